@@ -10,10 +10,10 @@ use std::time::Duration;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use driver_setup::{member, voter};
 use mimalloc::MiMalloc;
-use raft_consensus::{Config, Input, Output, Raft, Restored, Token};
+use raft_consensus::{Config, InitialState, Input, Output, Raft, RequestToken};
 use raft_model::{
-    Append, Batch, BatchBuilder, Body, Boot, Configuration, ENTRY_HEADER_BYTES, EntryKind,
-    HardState, Index, LogId, LogTime, Message, Span, Term, TermRun, Time,
+    AppendEntries, Batch, BatchBuilder, Boot, Configuration, ENTRY_HEADER_BYTES, EntryKind,
+    HardState, Index, IndexRange, LogId, LogTime, Message, MessageBody, Term, TermRun, Time,
 };
 use raft_test_cluster::driver_setup;
 
@@ -24,16 +24,16 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const NODES: u16 = 3;
 
 /// How much time passes in a round. Now and then heartbeats are due.
-const ROUND: Duration = Duration::from_micros(100);
+const ROUND_DURATION: Duration = Duration::from_micros(100);
 
 /// A node, and the state that its driver would keep.
 struct Node {
     raft: Raft,
     builder: BatchBuilder,
     /// The entries that it has proposed, for the other nodes.
-    recent: VecDeque<Batch>,
+    recent_batches: VecDeque<Batch>,
     /// The inputs that it gets next.
-    inputs: Vec<Input>,
+    pending_inputs: Vec<Input>,
 }
 
 struct Cluster {
@@ -43,20 +43,20 @@ struct Cluster {
     applied: Index,
 }
 
-fn config(number: u16) -> Config {
+fn config(id: u16) -> Config {
     Config {
         max_batch_bytes: 4 << 20,
-        recent_bytes: 1 << 20,
-        max_waiting_reads: 1,
+        max_cache_bytes: 1 << 20,
+        max_pending_reads: 1,
         keep_entries: 0,
-        ..driver_setup::config(number)
+        ..driver_setup::raft_config(id)
     }
 }
 
 /// A log that contains only the bootstrap entry.
-fn bootstrapped() -> Restored {
+fn bootstrapped_state() -> InitialState {
     let configuration = Configuration::new((1..=NODES).map(voter).collect());
-    Restored {
+    InitialState {
         hard_state: HardState::default(),
         base: LogId::ORIGIN,
         runs: vec![TermRun { term: Term::ZERO, first: Index(1) }],
@@ -71,52 +71,55 @@ fn bootstrapped() -> Restored {
 }
 
 impl Node {
-    fn new(number: u16) -> Node {
-        let raft = Raft::new(config(number), bootstrapped(), Time::ZERO, number.into());
-        let recent = VecDeque::new();
-        Node { raft, builder: BatchBuilder::default(), recent, inputs: Vec::new() }
+    fn new(id: u16) -> Node {
+        let raft = Raft::new(config(id), bootstrapped_state(), Time::ZERO, id.into());
+        let recent_batches = VecDeque::new();
+        Node { raft, builder: BatchBuilder::default(), recent_batches, pending_inputs: Vec::new() }
     }
 
     /// The entries of a span, in their original batches.
-    fn slices(&self, span: Span) -> impl Iterator<Item = Batch> {
-        let from = self.recent.partition_point(|batch| batch.last().index < span.first);
-        self.recent.range(from..).map_while(move |batch| batch.slice(span.first, span.last))
+    fn slices(&self, range: IndexRange) -> impl Iterator<Item = Batch> {
+        let start = self.recent_batches.partition_point(|batch| batch.last().index < range.first);
+        self.recent_batches
+            .range(start..)
+            .map_while(move |batch| batch.slice(range.first, range.last))
     }
 }
 
 impl Cluster {
     /// A cluster whose first node leads.
-    fn leading() -> Cluster {
+    fn with_leader() -> Cluster {
         let nodes = (1..=NODES).map(Node::new).collect();
         let (messages, applied) = (VecDeque::new(), Index::ZERO);
         let mut cluster = Cluster { now: Time::ZERO, nodes, messages, applied };
         cluster.nodes[0].raft.handle(Time::ZERO, Input::Campaign);
-        cluster.settle();
-        assert!(cluster.nodes[0].raft.leads().is_some(), "it is elected");
+        cluster.run_until_idle();
+        assert!(cluster.nodes[0].raft.leadership_term().is_some(), "it is elected");
         cluster
     }
 
     /// Proposes, commits and applies this many entries.
-    fn round(&mut self, entries: u64) {
-        self.now = self.now + ROUND;
+    fn run_round(&mut self, entry_count: u64) {
+        self.now = self.now + ROUND_DURATION;
         for node in &mut self.nodes {
             node.raft.handle(self.now, Input::Tick);
         }
-        let last = self.applied + entries;
+        let last = self.applied + entry_count;
         let bytes = ENTRY_HEADER_BYTES as u64;
-        for token in 0..entries {
-            let input = Input::Propose { token: Token(token), kind: EntryKind::COMMAND, bytes };
+        for token in 0..entry_count {
+            let input =
+                Input::Propose { token: RequestToken(token), kind: EntryKind::COMMAND, bytes };
             self.nodes[0].raft.handle(self.now, input);
         }
-        self.settle();
+        self.run_until_idle();
         assert_eq!(self.applied, last, "all are committed");
     }
 
     /// Continues until there is nothing left to do.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
-            for at in 0..self.nodes.len() {
-                self.carry_out(at);
+            for node_index in 0..self.nodes.len() {
+                self.process_outputs(node_index);
             }
             if self.messages.is_empty() {
                 return;
@@ -128,36 +131,50 @@ impl Cluster {
         }
     }
 
-    fn carry_out(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
+    fn process_outputs(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         loop {
             while let Some(output) = node.raft.poll() {
                 if let Output::Proposed { header, .. } = &output {
                     node.builder.push(*header, &[]);
                     continue;
                 }
-                node.recent.extend(node.builder.take());
+                node.recent_batches.extend(node.builder.take());
                 match output {
-                    Output::Write(write) => node.inputs.push(Input::Persisted(write.seq)),
+                    Output::Write(write) => node.pending_inputs.push(Input::Persisted(write.seq)),
                     Output::Send(message) => self.messages.push_back(message),
-                    Output::Replicate { to, term, mut prev, commit, span } => {
-                        for batch in node.slices(span) {
+                    Output::SendAppendEntries {
+                        to,
+                        term,
+                        mut prev_log_id,
+                        leader_commit,
+                        range,
+                    } => {
+                        for batch in node.slices(range) {
                             let last = batch.last();
-                            let body = Body::Append(Append { prev, commit, batch: Some(batch) });
-                            let from = member(at as u16 + 1);
+                            let body = MessageBody::Append(AppendEntries {
+                                prev: prev_log_id,
+                                commit: leader_commit,
+                                batch: Some(batch),
+                            });
+                            let from = member(node_index as u16 + 1);
                             self.messages.push_back(Message { from, to, term, body });
-                            prev = last;
+                            prev_log_id = last;
                         }
                     }
-                    Output::Apply(span) => {
-                        node.inputs.push(Input::Applied(span.last));
-                        if at == 0 {
-                            self.applied = span.last;
+                    Output::Apply(range) => {
+                        node.pending_inputs.push(Input::Applied(range.last));
+                        if node_index == 0 {
+                            self.applied = range.last;
                         }
                     }
-                    Output::Release(index) => {
-                        while node.recent.front().is_some_and(|batch| batch.last().index <= index) {
-                            node.recent.pop_front();
+                    Output::ReleaseEntries(index) => {
+                        while node
+                            .recent_batches
+                            .front()
+                            .is_some_and(|batch| batch.last().index <= index)
+                        {
+                            node.recent_batches.pop_front();
                         }
                     }
                     other => {
@@ -165,10 +182,10 @@ impl Cluster {
                     }
                 }
             }
-            if node.inputs.is_empty() {
+            if node.pending_inputs.is_empty() {
                 return;
             }
-            for input in node.inputs.drain(..) {
+            for input in node.pending_inputs.drain(..) {
                 node.raft.handle(self.now, input);
             }
         }
@@ -180,8 +197,8 @@ fn core(criterion: &mut Criterion) {
     for clients in [1, 64, 4096] {
         group.throughput(Throughput::Elements(clients));
         group.bench_function(format!("{clients}_clients"), |bencher| {
-            let mut cluster = Cluster::leading();
-            bencher.iter(|| cluster.round(clients));
+            let mut cluster = Cluster::with_leader();
+            bencher.iter(|| cluster.run_round(clients));
         });
     }
     group.finish();

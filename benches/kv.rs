@@ -8,14 +8,14 @@ use bytes::BytesMut;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
 use raft_model::{Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, Term};
-use raft_state::kv::{Command, Machine, Operation, Query, Scan, SessionId, SessionPart, State};
+use raft_state::kv::{Command, Machine, Operation, Query, Scan, SessionHeader, SessionId, State};
 
 /// The same allocator as in `raft`.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// How many keys the state machine holds before the measurements.
-const KEYS: u64 = 100_000;
+const KEY_COUNT: u64 = 100_000;
 
 const VALUE_BYTES: usize = 256;
 
@@ -23,57 +23,57 @@ const VALUE_BYTES: usize = 256;
 const BATCH_ENTRIES: u64 = 4096;
 
 /// A state machine, and the next position in its log.
-struct Log {
+struct Fixture {
     machine: Machine,
     builder: BatchBuilder,
-    random: u64,
-    answer: BytesMut,
+    rng_state: u64,
+    response: BytesMut,
 }
 
-impl Log {
-    fn filled() -> Log {
-        let mut log = Log {
+impl Fixture {
+    fn prefilled() -> Fixture {
+        let mut fixture = Fixture {
             machine: Machine::new(),
             builder: BatchBuilder::default(),
-            random: 0x2545_f491_4f6c_dd1d,
-            answer: BytesMut::new(),
+            rng_state: 0x2545_f491_4f6c_dd1d,
+            response: BytesMut::new(),
         };
-        let mut number = 0;
-        while number < KEYS {
-            let batch = log.batch(
+        let mut key_count = 0;
+        while key_count < KEY_COUNT {
+            let batch = fixture.next_batch(
                 |_| {
-                    number += 1;
-                    key(number - 1)
+                    key_count += 1;
+                    key(key_count - 1)
                 },
                 None,
             );
-            log.apply(&batch);
+            fixture.apply(&batch);
         }
-        log
+        fixture
     }
 
-    fn random(&mut self) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random
+    fn next_random(&mut self) -> u64 {
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        self.rng_state
     }
 
-    /// The next entries: puts of the keys that `choose` makes from random numbers.
-    fn batch(
+    /// The next entries: puts of the keys that `choose_key` makes from random numbers.
+    fn next_batch(
         &mut self,
-        mut choose: impl FnMut(u64) -> [u8; 16],
+        mut choose_key: impl FnMut(u64) -> [u8; 16],
         session: Option<SessionId<'_>>,
     ) -> Batch {
         let applied = self.machine.applied().index;
         let mut command = Vec::new();
-        for entry in 1..=BATCH_ENTRIES {
-            let index = applied + entry;
-            let key = choose(self.random());
+        for offset in 1..=BATCH_ENTRIES {
+            let index = applied + offset;
+            let key = choose_key(self.next_random());
             let value = [index.0 as u8; VALUE_BYTES];
             let session = session.map(|id| {
                 let lowest = index.0.saturating_sub(64).max(1);
-                SessionPart { id, number: index.0, lowest }
+                SessionHeader { id, number: index.0, lowest }
             });
             let operation = Operation::Put { key: &key, value: &value };
             command.clear();
@@ -87,9 +87,9 @@ impl Log {
 
     fn apply(&mut self, batch: &Batch) {
         for entry in batch.iter() {
-            self.answer.clear();
-            let applied = self.machine.apply(entry, &mut self.answer).expect("a good command");
-            black_box(applied);
+            self.response.clear();
+            let result = self.machine.apply(entry, &mut self.response).expect("a good command");
+            black_box(result);
         }
     }
 }
@@ -99,55 +99,60 @@ fn key(number: u64) -> [u8; 16] {
     *text.as_bytes().first_chunk().expect("it has 16 bytes")
 }
 
-/// The time for applying `entries` entries. `make` prepares each batch outside the measured time.
-fn apply_time(log: &mut Log, entries: u64, mut make: impl FnMut(&mut Log) -> Batch) -> Duration {
-    let mut left = entries;
-    let mut took = Duration::ZERO;
-    while left > 0 {
-        let batch = make(log);
+/// The time for applying `entries` entries. `make_batch` prepares each batch outside the measured time.
+fn time_apply(
+    fixture: &mut Fixture,
+    entries: u64,
+    mut make_batch: impl FnMut(&mut Fixture) -> Batch,
+) -> Duration {
+    let mut remaining = entries;
+    let mut elapsed = Duration::ZERO;
+    while remaining > 0 {
+        let batch = make_batch(fixture);
         let batch = batch
-            .slice(batch.first().index, batch.first().index + (left.min(BATCH_ENTRIES) - 1))
+            .slice(batch.first().index, batch.first().index + (remaining.min(BATCH_ENTRIES) - 1))
             .expect("it has entries");
-        left -= batch.len() as u64;
+        remaining -= batch.len() as u64;
         let start = Instant::now();
-        log.apply(&batch);
-        took += start.elapsed();
+        fixture.apply(&batch);
+        elapsed += start.elapsed();
     }
-    took
+    elapsed
 }
 
 fn apply(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(1));
-    let existing = |random: u64| key(random % KEYS);
+    let existing_key = |random: u64| key(random % KEY_COUNT);
     group.bench_function("put_existing", |bencher| {
-        let mut log = Log::filled();
-        bencher
-            .iter_custom(|entries| apply_time(&mut log, entries, |log| log.batch(existing, None)));
+        let mut fixture = Fixture::prefilled();
+        bencher.iter_custom(|entries| {
+            time_apply(&mut fixture, entries, |fixture| fixture.next_batch(existing_key, None))
+        });
     });
     group.bench_function("put_new", |bencher| {
-        let mut log = Log::filled();
+        let mut fixture = Fixture::prefilled();
         bencher.iter_custom(|entries| {
-            apply_time(&mut log, entries, |log| {
-                log.batch(|random| key(random % 10_000_000_000), None)
+            time_apply(&mut fixture, entries, |fixture| {
+                fixture.next_batch(|random| key(random % 10_000_000_000), None)
             })
         });
     });
     group.bench_function("put_existing_in_session", |bencher| {
         let id = SessionId { name: b"bench", opened_at: LogTime(1) };
-        let mut log = Log::filled();
-        open_session(&mut log, id);
+        let mut fixture = Fixture::prefilled();
+        open_session(&mut fixture, id);
         bencher.iter_custom(|entries| {
-            apply_time(&mut log, entries, |log| log.batch(existing, Some(id)))
+            time_apply(&mut fixture, entries, |fixture| fixture.next_batch(existing_key, Some(id)))
         });
     });
     group.bench_function("put_existing_beside_views", |bencher| {
-        let mut log = Log::filled();
+        let mut fixture = Fixture::prefilled();
         let mut view: Option<State> = None;
         bencher.iter_custom(|entries| {
-            apply_time(&mut log, entries, |log| {
-                view = Some(log.machine.view());
-                log.batch(existing, None)
+            time_apply(&mut fixture, entries, |fixture| {
+                view = Some(fixture.machine.view());
+                fixture.next_batch(existing_key, None)
             })
         });
         drop(view);
@@ -155,33 +160,33 @@ fn apply(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn open_session(log: &mut Log, id: SessionId<'_>) {
+fn open_session(fixture: &mut Fixture, id: SessionId<'_>) {
     let mut command = Vec::new();
     Command::OpenSession { id, timeout: None }.encode(&mut command);
-    let index = log.machine.applied().index.next();
+    let index = fixture.machine.applied().index.next();
     let header = EntryHeader {
         kind: EntryKind::COMMAND,
         id: LogId::new(Term(1), index),
         time: LogTime(index.0),
     };
-    log.builder.push(header, &command);
-    let batch = log.builder.take().expect("there is an entry");
-    log.apply(&batch);
+    fixture.builder.push(header, &command);
+    let batch = fixture.builder.take().expect("there is an entry");
+    fixture.apply(&batch);
 }
 
 fn read(criterion: &mut Criterion) {
-    let mut log = Log::filled();
+    let mut fixture = Fixture::prefilled();
     let mut group = criterion.benchmark_group("read");
-    group.bench_function("view", |bencher| bencher.iter(|| black_box(log.machine.view())));
+    group.bench_function("view", |bencher| bencher.iter(|| black_box(fixture.machine.view())));
     for (name, keys_only) in [("scan_1000", false), ("scan_1000_keys_only", true)] {
         group.throughput(Throughput::Elements(1000));
         group.bench_function(name, |bencher| {
-            let mut answer = BytesMut::new();
+            let mut response = BytesMut::new();
             let mut query = Vec::new();
             bencher.iter(|| {
-                let from = key(log.random() % (KEYS - 1000));
+                let from = key(fixture.next_random() % (KEY_COUNT - 1000));
                 query.clear();
-                answer.clear();
+                response.clear();
                 Query::Scan(Scan {
                     prefix: b"user:",
                     from: &from,
@@ -190,22 +195,22 @@ fn read(criterion: &mut Criterion) {
                     ..Scan::ALL
                 })
                 .encode(&mut query);
-                log.machine.view().query(&query, &mut answer).expect("a good query");
-                black_box(answer.len())
+                fixture.machine.view().query(&query, &mut response).expect("a good query");
+                black_box(response.len())
             });
         });
     }
     group.throughput(Throughput::Elements(1));
     group.bench_function("get", |bencher| {
-        let mut answer = BytesMut::new();
+        let mut response = BytesMut::new();
         let mut query = Vec::new();
         bencher.iter(|| {
-            let key = key(log.random() % KEYS);
+            let key = key(fixture.next_random() % KEY_COUNT);
             query.clear();
-            answer.clear();
+            response.clear();
             Query::Get { keys: vec![&key] }.encode(&mut query);
-            log.machine.query(&query, &mut answer).expect("a good query");
-            black_box(answer.len())
+            fixture.machine.query(&query, &mut response).expect("a good query");
+            black_box(response.len())
         });
     });
     group.finish();
@@ -215,16 +220,16 @@ fn read(criterion: &mut Criterion) {
 const SLICE_BYTES: usize = 1 << 20;
 
 fn snapshot(criterion: &mut Criterion) {
-    let log = Log::filled();
+    let fixture = Fixture::prefilled();
     let mut group = criterion.benchmark_group("snapshot");
     group.throughput(Throughput::Bytes(SLICE_BYTES as u64));
     group.bench_function("slice_1_mib", |bencher| {
-        let mut image = log.machine.image();
+        let mut image = fixture.machine.image();
         let mut slice = BytesMut::with_capacity(SLICE_BYTES);
         bencher.iter(|| {
             slice.clear();
-            if !image.next(&mut slice, SLICE_BYTES) {
-                image = log.machine.image();
+            if !image.next_chunk(&mut slice, SLICE_BYTES) {
+                image = fixture.machine.image();
             }
             black_box(slice.len())
         });

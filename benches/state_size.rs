@@ -21,7 +21,7 @@ use raft_model::{
     Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, MAX_CHUNK_BYTES, Term,
 };
 use raft_state::kv::{Command, Loader, Machine, Operation};
-use turns::{mixed, processor_time};
+use turns::{mix64, thread_cpu_time};
 
 /// The same allocator as in `raft`.
 #[global_allocator]
@@ -34,25 +34,25 @@ const BATCH_ENTRIES: u64 = 4096;
 
 /// The order in which keys are written.
 #[derive(Clone, Copy)]
-enum Order {
+enum KeyOrder {
     Random,
     Ascending,
     Descending,
 }
 
-impl Order {
-    const ALL: [(&str, Order); 3] = [
-        ("random", Order::Random),
-        ("ascending", Order::Ascending),
-        ("descending", Order::Descending),
+impl KeyOrder {
+    const ALL: [(&str, KeyOrder); 3] = [
+        ("random", KeyOrder::Random),
+        ("ascending", KeyOrder::Ascending),
+        ("descending", KeyOrder::Descending),
     ];
 
     /// The key at this position: 16 bytes, different for each position.
-    fn key(self, place: u64) -> [u8; 16] {
+    fn key(self, position: u64) -> [u8; 16] {
         let text = match self {
-            Order::Random => format!("{:016x}", mixed(place)),
-            Order::Ascending => format!("{place:016}"),
-            Order::Descending => format!("{:016}", u64::from(u32::MAX) - place),
+            KeyOrder::Random => format!("{:016x}", mix64(position)),
+            KeyOrder::Ascending => format!("{position:016}"),
+            KeyOrder::Descending => format!("{:016}", u64::from(u32::MAX) - position),
         };
         *text.as_bytes().first_chunk().expect("it has 16 bytes")
     }
@@ -60,32 +60,32 @@ impl Order {
 
 /// A state machine, and the next position in its log.
 #[derive(Default)]
-struct Log {
+struct Fixture {
     machine: Machine,
     builder: BatchBuilder,
-    answer: BytesMut,
+    response: BytesMut,
 }
 
-impl Log {
+impl Fixture {
     /// Puts this many keys, and returns how long applying them took.
-    fn put(&mut self, count: u64, mut key: impl FnMut(u64) -> [u8; 16]) -> Duration {
-        let mut took = Duration::ZERO;
-        let mut place = 0;
-        while place < count {
-            let next = count.min(place + BATCH_ENTRIES);
-            let batch = self.batch((place..next).map(&mut key));
-            place = next;
-            let start = processor_time();
+    fn put_keys(&mut self, count: u64, mut key_at: impl FnMut(u64) -> [u8; 16]) -> Duration {
+        let mut elapsed = Duration::ZERO;
+        let mut position = 0;
+        while position < count {
+            let next = count.min(position + BATCH_ENTRIES);
+            let batch = self.encode_batch((position..next).map(&mut key_at));
+            position = next;
+            let start = thread_cpu_time();
             for entry in batch.iter() {
-                self.answer.clear();
-                self.machine.apply(entry, &mut self.answer).expect("a good command");
+                self.response.clear();
+                self.machine.apply(entry, &mut self.response).expect("a good command");
             }
-            took += processor_time() - start;
+            elapsed += thread_cpu_time() - start;
         }
-        took
+        elapsed
     }
 
-    fn batch(&mut self, keys: impl Iterator<Item = [u8; 16]>) -> Batch {
+    fn encode_batch(&mut self, keys: impl Iterator<Item = [u8; 16]>) -> Batch {
         let mut command = Vec::new();
         let mut index = self.machine.applied().index;
         for key in keys {
@@ -109,122 +109,128 @@ fn resident_bytes() -> f64 {
     pages.expect("the second number is the resident pages") as f64 * 4096.0
 }
 
-fn nanoseconds_each(took: Duration, count: u64) -> f64 {
-    took.as_nanos() as f64 / count as f64
+fn nanos_per_op(elapsed: Duration, count: u64) -> f64 {
+    elapsed.as_nanos() as f64 / count as f64
 }
 
-fn measure(name: &str, order: Order, keys: u64) {
-    let each = |bytes: f64| bytes / keys as f64;
+fn measure(name: &str, order: KeyOrder, key_count: u64) {
+    let per_key = |bytes: f64| bytes / key_count as f64;
     let start = resident_bytes();
-    let mut log = Log::default();
-    let took = log.put(keys, |place| order.key(place));
-    let filled = resident_bytes();
+    let mut fixture = Fixture::default();
+    let elapsed = fixture.put_keys(key_count, |position| order.key(position));
+    let rss_after_fill = resident_bytes();
     println!(
         "{name}: {:.0} ns for a put, {:.1} resident bytes for a key",
-        nanoseconds_each(took, keys),
-        each(filled - start)
+        nanos_per_op(elapsed, key_count),
+        per_key(rss_after_fill - start)
     );
 
-    let (mut image, mut loader) = (log.machine.image(), Loader::new());
-    let (mut written, mut loaded, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
+    let (mut image, mut loader) = (fixture.machine.image(), Loader::new());
+    let (mut write_time, mut load_time, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
     let mut chunk = BytesMut::new();
-    let mut more = true;
-    while more {
+    let mut has_more = true;
+    while has_more {
         chunk.clear();
-        let start = processor_time();
-        more = image.next(&mut chunk, MAX_CHUNK_BYTES);
-        written += processor_time() - start;
+        let start = thread_cpu_time();
+        has_more = image.next_chunk(&mut chunk, MAX_CHUNK_BYTES);
+        write_time += thread_cpu_time() - start;
         bytes += chunk.len();
-        let start = processor_time();
-        loader.take(&chunk).expect("a good image");
-        loaded += processor_time() - start;
+        let start = thread_cpu_time();
+        loader.feed(&chunk).expect("a good image");
+        load_time += thread_cpu_time() - start;
     }
     let copy = loader.finish().expect("a whole image");
     println!(
         "  snapshot: {:.1} bytes for a key; {:.0} ns to write it, {:.0} ns to load it; {:.1} \
          resident bytes for a loaded key",
-        each(bytes as f64),
-        nanoseconds_each(written, keys),
-        nanoseconds_each(loaded, keys),
-        each(resident_bytes() - filled)
+        per_key(bytes as f64),
+        nanos_per_op(write_time, key_count),
+        nanos_per_op(load_time, key_count),
+        per_key(resident_bytes() - rss_after_fill)
     );
 
     // Otherwise the first puts would also run while an image exists.
     drop(image);
-    let puts = keys / 10;
-    let random = |place: u64| order.key(mixed(place + 1) % keys);
-    let alone = log.put(puts, random);
-    let before = resident_bytes();
-    let view = log.machine.view();
-    let beside = log.put(puts, random);
+    let puts = key_count / 10;
+    let random_key = |position: u64| order.key(mix64(position + 1) % key_count);
+    let time_without_view = fixture.put_keys(puts, random_key);
+    let rss_before_view = resident_bytes();
+    let view = fixture.machine.view();
+    let time_with_view = fixture.put_keys(puts, random_key);
     println!(
         "  puts of a tenth of the keys: {:.0} ns each; beside an image {:.0} ns and {:.0} resident \
          bytes more for each",
-        nanoseconds_each(alone, puts),
-        nanoseconds_each(beside, puts),
-        (resident_bytes() - before) / puts as f64
+        nanos_per_op(time_without_view, puts),
+        nanos_per_op(time_with_view, puts),
+        (resident_bytes() - rss_before_view) / puts as f64
     );
     drop((view, copy));
 }
 
 /// How many turns are measured after an image was taken, and how many entries each has: as many as
 /// the event loop applies in one turn.
-const TURNS: u64 = 200;
-const TURN_ENTRIES: u64 = 512;
+const ITERATIONS: u64 = 200;
+const ENTRIES_PER_ITERATION: u64 = 512;
 
 /// How often the same turns are measured.
-const TIMES: usize = 15;
+const REPETITIONS: usize = 15;
 
 /// Measures the same turns again and again, without an image and with one that is taken in the
 /// first turn. Delays by the machine hit other turns each time, so the shortest time of each turn
 /// is its real cost. The result is that of the longest turn.
-fn measure_turns(keys: u64) {
-    let mut log = Log::default();
-    log.put(keys, |place| Order::Random.key(place));
-    let mut shortest = [vec![Duration::MAX; TURNS as usize], vec![Duration::MAX; TURNS as usize]];
-    for _ in 0..TIMES {
+fn measure_iterations(key_count: u64) {
+    let mut fixture = Fixture::default();
+    fixture.put_keys(key_count, |position| KeyOrder::Random.key(position));
+    let mut shortest =
+        [vec![Duration::MAX; ITERATIONS as usize], vec![Duration::MAX; ITERATIONS as usize]];
+    for _ in 0..REPETITIONS {
         for (has_image, shortest) in shortest.iter_mut().enumerate() {
             let mut image = None;
-            for (turn, shortest) in (0..).zip(shortest.iter_mut()) {
-                let start = processor_time();
-                if has_image == 1 && turn == 0 {
-                    image = Some(log.machine.image());
+            for (iteration, shortest) in (0..).zip(shortest.iter_mut()) {
+                let start = thread_cpu_time();
+                if has_image == 1 && iteration == 0 {
+                    image = Some(fixture.machine.image());
                 }
-                let took = processor_time() - start;
-                let first = turn * TURN_ENTRIES;
-                let random = |place| Order::Random.key(mixed(first + place + 1) % keys);
-                *shortest = (*shortest).min(took + log.put(TURN_ENTRIES, random));
+                let elapsed = thread_cpu_time() - start;
+                let first = iteration * ENTRIES_PER_ITERATION;
+                let random_key =
+                    |position| KeyOrder::Random.key(mix64(first + position + 1) % key_count);
+                *shortest =
+                    (*shortest).min(elapsed + fixture.put_keys(ENTRIES_PER_ITERATION, random_key));
             }
             drop(image);
         }
     }
-    let [without, with] = shortest;
-    let longest = |turns: &[Duration]| turns.iter().max().copied().unwrap_or_default();
-    let added: Vec<Duration> =
-        with.iter().zip(&without).map(|(with, without)| with.saturating_sub(*without)).collect();
+    let [without_image, with_image] = shortest;
+    let longest = |times: &[Duration]| times.iter().max().copied().unwrap_or_default();
+    let overhead: Vec<Duration> = with_image
+        .iter()
+        .zip(&without_image)
+        .map(|(with_image, without_image)| with_image.saturating_sub(*without_image))
+        .collect();
     println!(
-        "a turn of {TURN_ENTRIES} puts: longest {} us, beside an image {} us; the image adds {} us at \
-         the most",
-        longest(&without).as_micros(),
-        longest(&with).as_micros(),
-        longest(&added).as_micros()
+        "a turn of {ENTRIES_PER_ITERATION} puts: longest {} us, beside an image {} us; the image \
+         adds {} us at the most",
+        longest(&without_image).as_micros(),
+        longest(&with_image).as_micros(),
+        longest(&overhead).as_micros()
     );
 }
 
 fn main() {
-    let words: Vec<String> = env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
-    let keys = words.iter().find_map(|word| word.parse().ok()).unwrap_or(1_000_000);
-    if words.iter().any(|word| word == "turns") {
-        return measure_turns(keys);
+    let args: Vec<String> = env::args().skip(1).filter(|arg| !arg.starts_with("--")).collect();
+    let key_count = args.iter().find_map(|arg| arg.parse().ok()).unwrap_or(1_000_000);
+    if args.iter().any(|arg| arg == "turns") {
+        return measure_iterations(key_count);
     }
-    let chosen = Order::ALL.iter().find(|(name, _)| words.iter().any(|word| word == name));
-    if let Some((name, order)) = chosen {
-        return measure(name, *order, keys);
+    let selected_order = KeyOrder::ALL.iter().find(|(name, _)| args.iter().any(|arg| arg == name));
+    if let Some((name, order)) = selected_order {
+        return measure(name, *order, key_count);
     }
-    println!("{keys} keys of 16 bytes with values of {VALUE_BYTES}");
-    for (name, _) in Order::ALL {
+    println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES}");
+    for (name, _) in KeyOrder::ALL {
         let program = env::current_exe().expect("Linux has it");
-        let status = Process::new(program).arg(name).arg(keys.to_string()).status();
+        let status = Process::new(program).arg(name).arg(key_count.to_string()).status();
         if !status.is_ok_and(|status| status.success()) {
             process::exit(1);
         }

@@ -12,7 +12,7 @@ use raft_model::{
     WriteSeq,
 };
 use raft_storage::{
-    Disk, LogWork, LogWriter, MemoryDisk, OpenOptions, RealDisk, Recovered, SyncMode,
+    Disk, LogWork, LogWriter, MemoryDisk, OpenOptions, RealDisk, RecoveredStorage, SyncMode,
 };
 use raft_test_cluster::driver_setup;
 
@@ -24,7 +24,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The size of a group commit, and how many of them fit into a segment.
 const BLOCK_BYTES: usize = 64 << 10;
-const BLOCKS: usize = 1000;
+const BLOCKS_PER_SEGMENT: usize = 1000;
 
 /// The size of a put of a 256-byte value under a 16-byte key.
 const COMMAND_BYTES: usize = 2 + 4 + 16 + 4 + 256;
@@ -32,16 +32,17 @@ const COMMAND_BYTES: usize = 2 + 4 + 16 + 4 + 256;
 const HARD_STATE: HardState = HardState { term: Term(1), vote: None, pledge: Duration::ZERO };
 
 /// Opens a log. A new one contains only its bootstrap entry.
-fn open<D: Disk>(disk: D, path: &Path) -> Recovered<D> {
-    let options = OpenOptions { sync: SyncMode::Rarely, ..driver_setup::options(1, SEGMENT_BYTES) };
-    driver_setup::open(disk, path, options)
+fn open_log<D: Disk>(disk: D, path: &Path) -> RecoveredStorage<D> {
+    let options =
+        OpenOptions { sync: SyncMode::Deferred, ..driver_setup::open_options(1, SEGMENT_BYTES) };
+    driver_setup::open_storage(disk, path, options)
 }
 
 /// The batches that fill a segment after the bootstrap entry.
-fn blocks() -> Vec<Batch> {
+fn segment_blocks() -> Vec<Batch> {
     let mut builder = BatchBuilder::default();
     let mut last = BootstrapEntry::ID.index;
-    let mut block = || {
+    let mut next_block = || {
         while builder.bytes_len() < BLOCK_BYTES {
             last = last.next();
             let id = LogId::new(HARD_STATE.term, last);
@@ -50,52 +51,52 @@ fn blocks() -> Vec<Batch> {
         }
         builder.take().expect("there are entries")
     };
-    (0..BLOCKS).map(|_| block()).collect()
+    (0..BLOCKS_PER_SEGMENT).map(|_| next_block()).collect()
 }
 
 /// Appends these blocks, and returns how long that took.
-fn append<D: Disk>(writer: &mut LogWriter<D>, blocks: &[Batch]) -> Duration {
-    let mut keep = BootstrapEntry::ID;
-    let works: Vec<LogWork> = (1..)
+fn time_appends<D: Disk>(writer: &mut LogWriter<D>, blocks: &[Batch]) -> Duration {
+    let mut last_id = BootstrapEntry::ID;
+    let jobs: Vec<LogWork> = (1..)
         .zip(blocks)
         .map(|(seq, block)| {
             let hard_state = (seq == 1).then_some(HARD_STATE);
-            let before = std::mem::replace(&mut keep, block.last());
+            let prev_id = std::mem::replace(&mut last_id, block.last());
             let batches = vec![block.clone()];
-            LogWork::Write { seq: WriteSeq(seq), hard_state, keep: before, batches }
+            LogWork::Write { seq: WriteSeq(seq), hard_state, prev: prev_id, batches }
         })
         .collect();
     let start = Instant::now();
-    for work in works {
-        black_box(writer.perform(work).expect("the disk is good"));
+    for job in jobs {
+        black_box(writer.perform(job).expect("the disk is good"));
     }
     start.elapsed()
 }
 
 fn storage(criterion: &mut Criterion) {
-    let blocks = blocks();
+    let blocks = segment_blocks();
     let block_bytes = blocks[0].bytes_len() as u64;
     let mut group = criterion.benchmark_group("log");
     group.throughput(Throughput::Bytes(block_bytes));
     group.bench_function("append_64_kib", |bencher| {
         bencher.iter_custom(|iterations| {
-            let (mut left, mut took) = (iterations as usize, Duration::ZERO);
-            while left > 0 {
-                let count = left.min(BLOCKS);
-                let mut writer = open(MemoryDisk::default(), Path::new("/data")).writer;
-                took += append(&mut writer, &blocks[..count]);
-                left -= count;
+            let (mut remaining, mut elapsed) = (iterations as usize, Duration::ZERO);
+            while remaining > 0 {
+                let count = remaining.min(BLOCKS_PER_SEGMENT);
+                let mut writer = open_log(MemoryDisk::default(), Path::new("/data")).writer;
+                elapsed += time_appends(&mut writer, &blocks[..count]);
+                remaining -= count;
             }
-            took
+            elapsed
         });
     });
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
-    append(&mut open(RealDisk, directory.path()).writer, &blocks);
-    group.throughput(Throughput::Bytes(block_bytes * BLOCKS as u64));
+    time_appends(&mut open_log(RealDisk, directory.path()).writer, &blocks);
+    group.throughput(Throughput::Bytes(block_bytes * BLOCKS_PER_SEGMENT as u64));
     group.sample_size(10);
     group.bench_function("recover_64_mib", |bencher| {
-        let last = blocks[BLOCKS - 1].last().index;
-        bencher.iter(|| assert_eq!(open(RealDisk, directory.path()).restored.last, last));
+        let last = blocks[BLOCKS_PER_SEGMENT - 1].last().index;
+        bencher.iter(|| assert_eq!(open_log(RealDisk, directory.path()).initial_state.last, last));
     });
     group.finish();
 }

@@ -19,7 +19,10 @@ use std::env;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clients::{Adders, NODES, check, heading, pauses, spread, verdict};
+use clients::{
+    CounterWorkload, NODES, assert_exactly_once, measure_stalls, print_header, print_percentiles,
+    verdict,
+};
 use processes::harness::Cluster;
 use raft_client::Client;
 use raft_model::NodeId;
@@ -29,103 +32,115 @@ use rustix::process::Signal;
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The length of a period with one transfer, and of one with a failing transfer.
-const STRETCH: Duration = Duration::from_millis(300);
-const STRETCH_OF_FAILURE: Duration = Duration::from_millis(1500);
+const TRANSFER_PERIOD: Duration = Duration::from_millis(300);
+const FAILED_TRANSFER_PERIOD: Duration = Duration::from_millis(1500);
 
 /// How many transfers fail.
-const FAILURES: usize = 10;
+const FAILED_TRANSFERS: usize = 10;
 
 /// The goals for the median and for the longest pause.
-const MEDIAN: Duration = Duration::from_millis(50);
-const MAX_TIME: Duration = ELECTION_TIMEOUT.saturating_mul(2);
+const MEDIAN_TARGET: Duration = Duration::from_millis(50);
+const MAX_TARGET: Duration = ELECTION_TIMEOUT.saturating_mul(2);
 
 /// Transfers leadership once in each period. Returns when each transfer began, and how long it
 /// took.
-fn transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> {
-    let mut begun = Vec::with_capacity(count);
+fn run_transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> {
+    let mut timings = Vec::with_capacity(count);
     for _ in 0..count {
         let leader = client.status().ok().and_then(|status| status.leader);
-        let next = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1));
+        let target = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1));
         let start = Instant::now();
-        if let Err(failure) = client.transfer_leadership(next) {
-            println!("  a transfer has failed: {failure}");
+        if let Err(error) = client.transfer_leadership(target) {
+            println!("  a transfer has failed: {error}");
         }
-        begun.push((start, start.elapsed()));
-        thread::sleep(STRETCH.saturating_sub(start.elapsed()));
+        timings.push((start, start.elapsed()));
+        thread::sleep(TRANSFER_PERIOD.saturating_sub(start.elapsed()));
     }
-    begun
+    timings
 }
 
 /// Transfers leadership to a paused node. Returns when each attempt began, and how long it took.
-fn failing(client: &mut Client, cluster: &mut Cluster) -> Vec<(Instant, Duration)> {
-    let mut begun = Vec::with_capacity(FAILURES);
-    while begun.len() < FAILURES {
+fn run_failing_transfers(client: &mut Client, cluster: &mut Cluster) -> Vec<(Instant, Duration)> {
+    let mut timings = Vec::with_capacity(FAILED_TRANSFERS);
+    while timings.len() < FAILED_TRANSFERS {
         // Only a leader answers this, so the client asks the leader for the rest, too.
         client.increment(b"before a failure", 1).expect("the cluster serves");
         let leader = client.status().ok().and_then(|status| status.leader);
-        let Some(next) = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1)) else {
+        let Some(target) = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1))
+        else {
             continue;
         };
-        let paused = cluster.node(next.number());
+        let paused = cluster.node(target.number());
         paused.signal(Signal::STOP);
         let start = Instant::now();
-        let taken_over = client.transfer_leadership(Some(next)).is_ok();
-        begun.push((start, start.elapsed()));
-        assert!(!taken_over, "a paused node can't take over");
+        let succeeded = client.transfer_leadership(Some(target)).is_ok();
+        timings.push((start, start.elapsed()));
+        assert!(!succeeded, "a paused node can't take over");
         paused.signal(Signal::CONT);
-        thread::sleep(STRETCH_OF_FAILURE.saturating_sub(start.elapsed()));
+        thread::sleep(FAILED_TRANSFER_PERIOD.saturating_sub(start.elapsed()));
     }
-    begun
+    timings
 }
 
 fn main() {
-    let numbers: Vec<usize> = env::args().skip(1).filter_map(|word| word.parse().ok()).collect();
-    let number = |place: usize, default| numbers.get(place).copied().unwrap_or(default);
-    let (clients, count) = (number(0, 16), number(1, 50));
+    let args: Vec<usize> = env::args().skip(1).filter_map(|arg| arg.parse().ok()).collect();
+    let arg_or = |index: usize, default| args.get(index).copied().unwrap_or(default);
+    let (client_count, transfer_count) = (arg_or(0, 16), arg_or(1, 50));
     let mut cluster = processes::cluster(NODES, "");
     cluster.start_all();
-    let mut operator = cluster.patient_client();
+    let mut operator = cluster.retrying_client();
     operator.increment(b"operator", 0).expect("the cluster forms");
 
-    let adders = Adders::start(&cluster, clients);
+    let workload = CounterWorkload::start(&cluster, client_count);
     thread::sleep(Duration::from_secs(1));
-    let quiet: Vec<Instant> = (0..=count)
+    let baseline_periods: Vec<Instant> = (0..=transfer_count)
         .map(|_| {
-            let begin = Instant::now();
-            thread::sleep(STRETCH);
-            begin
+            let start = Instant::now();
+            thread::sleep(TRANSFER_PERIOD);
+            start
         })
         .collect();
-    let handed = transfers(&mut operator, count);
-    let failed = failing(&mut operator, &mut cluster);
+    let successful = run_transfers(&mut operator, transfer_count);
+    let failed = run_failing_transfers(&mut operator, &mut cluster);
     let end = Instant::now();
-    let all = adders.stop();
+    let client_stats = workload.stop();
 
-    let answered: usize = all.iter().map(|seen| seen.calls.len()).sum();
-    println!("{clients} clients, {answered} additions, {count} transfers; in milliseconds:");
-    heading();
-    let (of_all, of_each) = pauses(&all, &quiet);
-    spread("without: no client is answered", of_all);
-    spread("without: the longest call of a client", of_each);
-    let begun = |of: &[(Instant, Duration)], end| {
-        of.iter().map(|(begin, _)| *begin).chain([end]).collect::<Vec<Instant>>()
+    let completed: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
+    println!(
+        "{client_count} clients, {completed} additions, {transfer_count} transfers; in \
+         milliseconds:"
+    );
+    print_header();
+    let (gaps, max_latencies) = measure_stalls(&client_stats, &baseline_periods);
+    print_percentiles("without: no client is answered", gaps);
+    print_percentiles("without: the longest call of a client", max_latencies);
+    let period_bounds = |timings: &[(Instant, Duration)], end| {
+        timings.iter().map(|(start, _)| *start).chain([end]).collect::<Vec<Instant>>()
     };
-    let (of_all, of_each) = pauses(&all, &begun(&handed, failed[0].0));
-    spread("transfer: no client is answered", of_all);
-    let handover = spread("transfer: the longest call of a client", of_each);
-    spread("transfer: as its caller sees it", handed.into_iter().map(|(_, took)| took).collect());
-    let (of_all, of_each) = pauses(&all, &begun(&failed, end));
-    spread("failed: no client is answered", of_all);
-    let failed_ones = spread("failed: the longest call of a client", of_each);
-    let longest = failed_ones.longest.max(handover.longest);
-    spread("failed: as its caller sees it", failed.into_iter().map(|(_, took)| took).collect());
+    let (gaps, max_latencies) =
+        measure_stalls(&client_stats, &period_bounds(&successful, failed[0].0));
+    print_percentiles("transfer: no client is answered", gaps);
+    let transfer_latency =
+        print_percentiles("transfer: the longest call of a client", max_latencies);
+    print_percentiles(
+        "transfer: as its caller sees it",
+        successful.into_iter().map(|(_, duration)| duration).collect(),
+    );
+    let (gaps, max_latencies) = measure_stalls(&client_stats, &period_bounds(&failed, end));
+    print_percentiles("failed: no client is answered", gaps);
+    let failure_latency = print_percentiles("failed: the longest call of a client", max_latencies);
+    let max_latency = failure_latency.max.max(transfer_latency.max);
+    print_percentiles(
+        "failed: as its caller sees it",
+        failed.into_iter().map(|(_, duration)| duration).collect(),
+    );
     println!(
         "the goals for the longest call of a client: {} ms in the median {}, 2 election timeouts \
          ({} ms) always {}",
-        MEDIAN.as_millis(),
-        verdict(handover.median < MEDIAN),
-        MAX_TIME.as_millis(),
-        verdict(longest < MAX_TIME)
+        MEDIAN_TARGET.as_millis(),
+        verdict(transfer_latency.median < MEDIAN_TARGET),
+        MAX_TARGET.as_millis(),
+        verdict(max_latency < MAX_TARGET)
     );
-    check(&mut operator, &all);
+    assert_exactly_once(&mut operator, &client_stats);
 }

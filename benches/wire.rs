@@ -6,11 +6,11 @@ use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
 use raft_model::{
-    Append, Batch, BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term,
+    AppendEntries, Batch, BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term,
 };
 use raft_wire::{
-    FrameReader, MAX_BULK_FRAME_BYTES, Traffic, encode_append_head, encode_done, encode_write,
-    split_append,
+    FrameReader, MAX_BULK_FRAME_BYTES, TrafficKind, encode_append_header, encode_write,
+    encode_write_reply, split_append,
 };
 
 /// The same allocator as in `raft`.
@@ -23,10 +23,10 @@ const TERM: Term = Term(3);
 const COMMAND_BYTES: usize = 2 + 4 + 16 + 4 + 256;
 
 /// How many requests and replies one turn of a busy node has.
-const TURN: u64 = 64;
+const FRAMES_PER_ITERATION: u64 = 64;
 
 /// A frame that is full of entries.
-fn full_frame() -> Append {
+fn full_frame() -> AppendEntries {
     let mut builder = BatchBuilder::default();
     let mut index = Index(0);
     while builder.bytes_len() < 2 * MAX_BULK_FRAME_BYTES {
@@ -39,14 +39,14 @@ fn full_frame() -> Append {
     split_append(LogId::ORIGIN, Index(0), batch).next().expect("there is a first frame")
 }
 
-fn entries(append: &Append) -> Batch {
+fn entries(append: &AppendEntries) -> Batch {
     append.batch.clone().expect("it was made of entries")
 }
 
-fn read_all(reader: &mut FrameReader, mut stream: &[u8]) {
+fn decode_all(reader: &mut FrameReader, mut stream: &[u8]) {
     while !stream.is_empty() {
         reader.fill(&mut stream, usize::MAX).expect("a slice has no errors");
-        while let Some(frame) = reader.frame().expect("the frames are sound") {
+        while let Some(frame) = reader.next_frame().expect("the frames are sound") {
             black_box(frame.decode().expect("the frames are sound"));
         }
     }
@@ -56,48 +56,48 @@ fn append(criterion: &mut Criterion) {
     let append = full_frame();
     let bytes = entries(&append).bytes();
     let mut stream = BytesMut::new();
-    encode_append_head(TERM, &append, &mut stream);
+    encode_append_header(TERM, &append, &mut stream);
     stream.extend_from_slice(&bytes);
 
     let mut group = criterion.benchmark_group("append_64_kib");
     group.throughput(Throughput::Bytes(stream.len() as u64));
-    let mut heads = BytesMut::new();
+    let mut headers = BytesMut::new();
     group.bench_function("encode", |bencher| {
         bencher.iter(|| {
-            encode_append_head(TERM, &append, &mut heads);
-            let queued: (Bytes, Bytes) = (heads.split().freeze(), entries(&append).bytes());
+            encode_append_header(TERM, &append, &mut headers);
+            let queued: (Bytes, Bytes) = (headers.split().freeze(), entries(&append).bytes());
             black_box(queued)
         });
     });
-    let mut reader = FrameReader::behind_greeting(Traffic::Peers);
+    let mut reader = FrameReader::behind_greeting(TrafficKind::Peers);
     group.bench_function("decode", |bencher| {
-        bencher.iter(|| read_all(&mut reader, &stream));
+        bencher.iter(|| decode_all(&mut reader, &stream));
     });
     group.finish();
 }
 
 fn clients(criterion: &mut Criterion) {
     let command = [7; COMMAND_BYTES];
-    let at = LogId::new(TERM, Index(9));
+    let log_id = LogId::new(TERM, Index(9));
     let mut out = BytesMut::new();
     let mut group = criterion.benchmark_group("clients");
-    group.throughput(Throughput::Elements(TURN));
+    group.throughput(Throughput::Elements(FRAMES_PER_ITERATION));
     group.bench_function("encode_reply", |bencher| {
         bencher.iter(|| {
             out.clear();
-            for id in 0..TURN {
-                encode_done(id, at, &[1; 9], &mut out);
+            for id in 0..FRAMES_PER_ITERATION {
+                encode_write_reply(id, log_id, &[1; 9], &mut out);
             }
             black_box(out.len())
         });
     });
     let mut stream = BytesMut::new();
-    for id in 0..TURN {
+    for id in 0..FRAMES_PER_ITERATION {
         encode_write(id, 5_000, &command, &mut stream);
     }
-    let mut reader = FrameReader::behind_greeting(Traffic::Requests);
+    let mut reader = FrameReader::behind_greeting(TrafficKind::Requests);
     group.bench_function("decode_request", |bencher| {
-        bencher.iter(|| read_all(&mut reader, &stream));
+        bencher.iter(|| decode_all(&mut reader, &stream));
     });
     group.finish();
 }

@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::client::{
-    Client, Endpoint, Failure, KeyEvent, KeyEventKind, Options, Watch, WatchEnd,
+    Client, ClientError, Endpoint, KeyEvent, KeyEventKind, Options, Watch, WatchError,
 };
 use raft_node::kv::{KeyRange, Scan};
 
@@ -31,23 +31,23 @@ struct Cache {
 impl Cache {
     fn open(options: Options) -> Result<Cache, Box<dyn Error>> {
         let mut client = Client::new(options.clone());
-        let (mut values, mut next) = (BTreeMap::new(), None);
+        let (mut values, mut next_index) = (BTreeMap::new(), None);
         for page in client.pages(&Scan { prefix: PREFIX, ..Scan::ALL })? {
             let page = page?;
-            next = Some(page.read_index.next());
+            next_index = Some(page.read_index.next());
             for record in page.answer.records {
                 values.insert(record.key, record.value.unwrap_or_default());
             }
         }
-        let watch = Watch::open(options.clone(), KeyRange::prefix(PREFIX), next)?;
+        let watch = Watch::open(options.clone(), KeyRange::prefix(PREFIX), next_index)?;
         Ok(Cache { options, watch, values })
     }
 
     /// Applies the next changes. Waits for them no longer than `max_wait`.
-    fn follow(&mut self, max_wait: Duration) -> Result<(), Box<dyn Error>> {
+    fn update(&mut self, max_wait: Duration) -> Result<(), Box<dyn Error>> {
         match self.watch.next(max_wait) {
-            Ok(told) => {
-                for KeyEvent { key, kind, .. } in told.into_iter().flat_map(|told| told.events) {
+            Ok(batch) => {
+                for KeyEvent { key, kind, .. } in batch.into_iter().flat_map(|batch| batch.events) {
                     match kind {
                         KeyEventKind::Put { value, .. } => drop(self.values.insert(key, value)),
                         KeyEventKind::Deleted | KeyEventKind::Expired => {
@@ -56,10 +56,10 @@ impl Cache {
                     }
                 }
             }
-            Err(WatchEnd::Gone { .. } | WatchEnd::Anew) => {
+            Err(WatchError::Gone { .. } | WatchError::Anew) => {
                 *self = Cache::open(self.options.clone())?;
             }
-            Err(WatchEnd::Failed(failure)) => eprintln!("the copy may be outdated: {failure}"),
+            Err(WatchError::Failed(error)) => eprintln!("the copy may be outdated: {error}"),
         }
         Ok(())
     }
@@ -71,17 +71,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     let options = Options::new(endpoints);
 
     let mut cache = Cache::open(options.clone())?;
-    let writer = thread::spawn(move || -> Result<(), Failure> {
+    let writer = thread::spawn(move || -> Result<(), ClientError> {
         let mut client = Client::new(options);
         for level in ["warn", "info", "debug"] {
             client.put(b"config/log-level", level.as_bytes())?;
         }
         Ok(())
     });
-    let begun = Instant::now();
+    let start = Instant::now();
     while cache.values.get(&b"config/log-level"[..]).is_none_or(|value| value != b"debug") {
-        cache.follow(Duration::from_secs(1))?;
-        assert!(begun.elapsed() < Duration::from_secs(30), "no change was reported");
+        cache.update(Duration::from_secs(1))?;
+        assert!(start.elapsed() < Duration::from_secs(30), "no change was reported");
     }
     writer.join().map_err(|_| "the writer has panicked")??;
     println!("{} key(s), the log level is debug", cache.values.len());

@@ -14,7 +14,7 @@ use std::thread;
 use raft_node::client::{Client, Endpoint, Options};
 
 const CLIENTS: i64 = 4;
-const ADDITIONS: i64 = 100;
+const INCREMENTS_PER_CLIENT: i64 = 100;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let nodes = std::env::args().nth(1).ok_or("which nodes? HOST:PORT,HOST:PORT,...")?;
@@ -24,27 +24,27 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut client = Client::new(options.clone());
     let before = client.increment(b"visits", 0)?.answer.value;
 
-    let counting: Vec<_> = (0..CLIENTS)
-        .map(|number| {
+    let threads: Vec<_> = (0..CLIENTS)
+        .map(|client_id| {
             let options = options.clone();
-            thread::spawn(move || count(options, number).map_err(|failure| failure.to_string()))
+            thread::spawn(move || run_client(options, client_id).map_err(|error| error.to_string()))
         })
         .collect();
-    for client in counting {
+    for client in threads {
         client.join().map_err(|_| "a client has panicked")??;
     }
 
     let after = client.increment(b"visits", 0)?.answer.value;
     println!("{} visits more, {after} in all", after - before);
-    assert_eq!(after - before, CLIENTS * ADDITIONS);
+    assert_eq!(after - before, CLIENTS * INCREMENTS_PER_CLIENT);
     Ok(())
 }
 
-fn count(options: Options, number: i64) -> Result<(), raft_node::client::Failure> {
+fn run_client(options: Options, client_id: i64) -> Result<(), raft_node::client::ClientError> {
     let mut client = Client::new(options);
     // No two clients may use a session at the same time, so each needs a name of its own.
-    client.open_session(format!("counter-{}-{number}", std::process::id()).as_bytes())?;
-    for _ in 0..ADDITIONS {
+    client.open_session(format!("counter-{}-{client_id}", std::process::id()).as_bytes())?;
+    for _ in 0..INCREMENTS_PER_CLIENT {
         client.increment(b"visits", 1)?;
     }
     client.close_session()

@@ -18,12 +18,12 @@ use raft_node::client::{Endpoint, Lock, Options};
 
 /// The resource that the lock protects. In practice it is another service, with the same rule.
 #[derive(Default)]
-struct Storage {
+struct FencedStorage {
     highest_token: u64,
     content: String,
 }
 
-impl Storage {
+impl FencedStorage {
     fn write(&mut self, token: u64, content: &str) -> Result<(), String> {
         if token < self.highest_token {
             return Err(format!("token {token} is old, {} has written", self.highest_token));
@@ -38,24 +38,24 @@ fn main() -> Result<(), Box<dyn Error>> {
     let nodes = std::env::args().nth(1).ok_or("which nodes? HOST:PORT,HOST:PORT,...")?;
     let endpoints = nodes.split(',').map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
     let options = Options::new(endpoints);
-    let time_to_live = Duration::from_secs(1);
-    let mut storage = Storage::default();
+    let ttl = Duration::from_secs(1);
+    let mut storage = FencedStorage::default();
 
-    let mut paused = Lock::queue_up(options.clone(), b"storage", b"first", time_to_live)?;
-    assert!(paused.acquire(Duration::from_secs(10))?);
-    println!("the first worker has the lock, token {}, and is paused", paused.token());
+    let mut first = Lock::enqueue(options.clone(), b"storage", b"first", ttl)?;
+    assert!(first.acquire(Duration::from_secs(10))?);
+    println!("the first worker has the lock, token {}, and is paused", first.token());
 
-    let mut second = Lock::queue_up(options, b"storage", b"second", time_to_live)?;
+    let mut second = Lock::enqueue(options, b"storage", b"second", ttl)?;
     while !second.acquire(Duration::from_secs(1))? {
         thread::yield_now();
     }
     storage.write(second.token(), "by the second")?;
     println!("the second worker has the lock, token {}, and has written", second.token());
 
-    let refused = storage.write(paused.token(), "by the first").expect_err("its token is old");
-    println!("the first worker continues, and is refused: {refused}");
-    let lost = paused.keep().expect_err("its session has ended");
-    assert!(lost.is_by_end_of_session());
+    let write_error = storage.write(first.token(), "by the first").expect_err("its token is old");
+    println!("the first worker continues, and is refused: {write_error}");
+    let renewal_error = first.renew().expect_err("its session has ended");
+    assert!(renewal_error.is_session_ended());
     assert_eq!(storage.content, "by the second");
     second.release()?;
     Ok(())

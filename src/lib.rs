@@ -39,7 +39,7 @@
 //!     type Command = u64;
 //!     type Reply = ();
 //!     type Query = ();
-//!     type Answer = u64;
+//!     type Response = u64;
 //!
 //!     fn apply(&mut self, _: &Context<'_>, by: u64) {
 //!         self.0 = self.0.saturating_add(by);
@@ -95,9 +95,9 @@
 //! log in `raft-storage`, and the event loop in `raft-server`. `cargo doc --no-deps --open` shows them all.
 
 mod api;
-mod released;
+mod compat;
 
 pub use api::*;
 #[doc(hidden)]
 #[allow(unused_imports, unreachable_pub, reason = "the module is empty without features")]
-pub use released::*;
+pub use compat::*;

@@ -13,10 +13,10 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 raft_ops::limit_huge_pages_at_start!();
 
 fn main() -> ExitCode {
-    raft_ops::allocator::return_large_blocks(&ALLOCATOR);
+    raft_ops::allocator::limit_arena_block_size(&ALLOCATOR);
     #[cfg(feature = "lua")]
     if let Some(code) = raft_commands::lua::serve_if_child() {
         return code;
     }
-    raft_node::cli::run_as(raft_kv_server::STORE, std::env::args_os())
+    raft_node::cli::run_as(raft_kv_server::KV_STORE, std::env::args_os())
 }

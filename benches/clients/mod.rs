@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use raft_client::{Client, Failure};
+use raft_client::{Client, ClientError};
 
 use crate::processes::harness::Cluster;
 
@@ -14,75 +14,85 @@ pub(crate) const NODES: u16 = 3;
 
 /// The measurements of a client.
 #[derive(Default)]
-pub(crate) struct Seen {
+pub(crate) struct ClientStats {
     /// When each call began and was answered.
-    pub(crate) calls: Vec<(Instant, Instant)>,
-    refused: u64,
+    pub(crate) requests: Vec<(Instant, Instant)>,
+    rejected: u64,
     unknown: u64,
 }
 
 /// Clients that increment one number each until they are stopped.
-pub(crate) struct Adders {
+pub(crate) struct CounterWorkload {
     stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Seen>>,
+    threads: Vec<JoinHandle<ClientStats>>,
 }
 
-impl Adders {
-    pub(crate) fn start(cluster: &Cluster, count: usize) -> Adders {
+impl CounterWorkload {
+    pub(crate) fn start(cluster: &Cluster, count: usize) -> CounterWorkload {
         let stop = Arc::new(AtomicBool::default());
-        let adding = |number| adding(cluster.patient_client(), number, Arc::clone(&stop));
-        let threads = (0..count).map(adding).collect();
-        Adders { stop, threads }
+        let spawn =
+            |client_id| spawn_client(cluster.retrying_client(), client_id, Arc::clone(&stop));
+        let threads = (0..count).map(spawn).collect();
+        CounterWorkload { stop, threads }
     }
 
-    pub(crate) fn stop(self) -> Vec<Seen> {
+    pub(crate) fn stop(self) -> Vec<ClientStats> {
         self.stop.store(true, Ordering::Relaxed);
-        let join = |thread: JoinHandle<Seen>| thread.join().expect("it doesn't fail");
+        let join = |thread: JoinHandle<ClientStats>| thread.join().expect("it doesn't fail");
         self.threads.into_iter().map(join).collect()
     }
 }
 
-fn key(number: usize) -> Vec<u8> {
-    format!("number {number}").into_bytes()
+fn counter_key(client_id: usize) -> Vec<u8> {
+    format!("number {client_id}").into_bytes()
 }
 
-fn adding(mut client: Client, number: usize, stop: Arc<AtomicBool>) -> JoinHandle<Seen> {
+fn spawn_client(
+    mut client: Client,
+    client_id: usize,
+    stop: Arc<AtomicBool>,
+) -> JoinHandle<ClientStats> {
     thread::spawn(move || {
-        client.open_session(format!("client {number}").as_bytes()).expect("the cluster serves");
-        let (key, mut seen) = (key(number), Seen::default());
+        client.open_session(format!("client {client_id}").as_bytes()).expect("the cluster serves");
+        let (key, mut stats) = (counter_key(client_id), ClientStats::default());
         while !stop.load(Ordering::Relaxed) {
-            let called = Instant::now();
+            let sent_at = Instant::now();
             match client.increment(&key, 1) {
-                Ok(_) => seen.calls.push((called, Instant::now())),
-                Err(Failure::Refused(_)) => seen.refused += 1,
-                Err(Failure::Unknown(_)) => seen.unknown += 1,
+                Ok(_) => stats.requests.push((sent_at, Instant::now())),
+                Err(ClientError::Refused(_)) => stats.rejected += 1,
+                Err(ClientError::Unknown(_)) => stats.unknown += 1,
             }
         }
-        seen
+        stats
     })
 }
 
 /// For each period, the longest time without any answer, and the longest call of each client. A
 /// call belongs to the period in which it began, and to those that it outlasts.
-pub(crate) fn pauses(all: &[Seen], stretches: &[Instant]) -> (Vec<Duration>, Vec<Duration>) {
-    let mut answers: Vec<Instant> =
-        all.iter().flat_map(|seen| &seen.calls).map(|(_, end)| *end).collect();
-    answers.sort_unstable();
-    let (mut of_all, mut of_each) = (Vec::new(), Vec::new());
-    for pair in stretches.windows(2) {
-        let (begin, end) = (pair[0], pair[1]);
-        let first = answers.partition_point(|at| *at < begin);
-        let last = answers.partition_point(|at| *at < end);
+pub(crate) fn measure_stalls(
+    client_stats: &[ClientStats],
+    period_bounds: &[Instant],
+) -> (Vec<Duration>, Vec<Duration>) {
+    let mut response_times: Vec<Instant> =
+        client_stats.iter().flat_map(|stats| &stats.requests).map(|(_, end)| *end).collect();
+    response_times.sort_unstable();
+    let (mut gaps, mut max_latencies) = (Vec::new(), Vec::new());
+    for period in period_bounds.windows(2) {
+        let (start, end) = (period[0], period[1]);
+        let first = response_times.partition_point(|time| *time < start);
+        let last = response_times.partition_point(|time| *time < end);
         // From the last answer before the period to the first one after it.
-        let around = &answers[first.saturating_sub(1)..answers.len().min(last + 1)];
-        of_all.extend(around.windows(2).map(|two| two[1] - two[0]).max());
-        for seen in all {
-            let first = seen.calls.partition_point(|(_, ended)| *ended < begin);
-            let within = seen.calls[first..].iter().take_while(|(called, _)| *called < end);
-            of_each.extend(within.map(|(called, ended)| *ended - *called).max());
+        let window = &response_times[first.saturating_sub(1)..response_times.len().min(last + 1)];
+        gaps.extend(window.windows(2).map(|pair| pair[1] - pair[0]).max());
+        for stats in client_stats {
+            let first = stats.requests.partition_point(|(_, completed_at)| *completed_at < start);
+            let overlapping =
+                stats.requests[first..].iter().take_while(|(sent_at, _)| *sent_at < end);
+            max_latencies
+                .extend(overlapping.map(|(sent_at, completed_at)| *completed_at - *sent_at).max());
         }
     }
-    (of_all, of_each)
+    (gaps, max_latencies)
 }
 
 fn milliseconds(time: Duration) -> f64 {
@@ -90,31 +100,31 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// The spread of some times.
-pub(crate) struct Spread {
+pub(crate) struct Percentiles {
     pub(crate) median: Duration,
     /// The value that 99 in 100 don't exceed.
-    pub(crate) rare: Duration,
-    pub(crate) longest: Duration,
+    pub(crate) p99: Duration,
+    pub(crate) max: Duration,
 }
 
-/// Prints the column titles for [`spread`].
-pub(crate) fn heading() {
+/// Prints the column titles for [`print_percentiles`].
+pub(crate) fn print_header() {
     println!("  {:42} {:>8} {:>8} {:>8} {:>8}", "", "least", "median", "99 %", "most");
 }
 
 /// Prints the spread of these times.
-pub(crate) fn spread(name: &str, mut times: Vec<Duration>) -> Spread {
+pub(crate) fn print_percentiles(name: &str, mut times: Vec<Duration>) -> Percentiles {
     times.sort_unstable();
-    let at = |share: usize| times[(times.len() * share / 100).min(times.len() - 1)];
-    let spread = Spread { median: at(50), rare: at(99), longest: at(100) };
+    let percentile = |percent: usize| times[(times.len() * percent / 100).min(times.len() - 1)];
+    let summary = Percentiles { median: percentile(50), p99: percentile(99), max: percentile(100) };
     println!(
         "  {name:42} {:8.1} {:8.1} {:8.1} {:8.1}",
-        milliseconds(at(0)),
-        milliseconds(spread.median),
-        milliseconds(spread.rare),
-        milliseconds(spread.longest)
+        milliseconds(percentile(0)),
+        milliseconds(summary.median),
+        milliseconds(summary.p99),
+        milliseconds(summary.max)
     );
-    spread
+    summary
 }
 
 pub(crate) fn verdict(is_met: bool) -> &'static str {
@@ -122,18 +132,18 @@ pub(crate) fn verdict(is_met: bool) -> &'static str {
 }
 
 /// Checks that each acknowledged addition took effect once, and no other did.
-pub(crate) fn check(client: &mut Client, all: &[Seen]) {
-    let (mut lost, mut doubled, mut unknown) = (0, 0, 0);
-    for (number, seen) in all.iter().enumerate() {
-        let found = client.get(&[&key(number)]).expect("the cluster serves").answer;
-        let value = found.into_iter().next().flatten().map(|value| value.value);
+pub(crate) fn assert_exactly_once(client: &mut Client, client_stats: &[ClientStats]) {
+    let (mut lost, mut duplicated, mut failed) = (0, 0, 0);
+    for (client_id, stats) in client_stats.iter().enumerate() {
+        let values = client.get(&[&counter_key(client_id)]).expect("the cluster serves").answer;
+        let value = values.into_iter().next().flatten().map(|value| value.value);
         let text = String::from_utf8(value.unwrap_or_default()).expect("a number is text");
-        let sum: u64 = text.parse().unwrap_or(0);
-        let done = seen.calls.len() as u64;
-        lost += done.saturating_sub(sum);
-        doubled += sum.saturating_sub(done + seen.unknown);
-        unknown += seen.unknown + seen.refused;
+        let counter: u64 = text.parse().unwrap_or(0);
+        let acknowledged = stats.requests.len() as u64;
+        lost += acknowledged.saturating_sub(counter);
+        duplicated += counter.saturating_sub(acknowledged + stats.unknown);
+        failed += stats.unknown + stats.rejected;
     }
-    println!("lost {lost}, doubled {doubled}, refused or unknown to their clients {unknown}");
-    assert!(lost == 0 && doubled == 0, "an addition wasn't done exactly once");
+    println!("lost {lost}, doubled {duplicated}, refused or unknown to their clients {failed}");
+    assert!(lost == 0 && duplicated == 0, "an addition wasn't done exactly once");
 }

@@ -9,7 +9,7 @@ pub(crate) use raft_test_cluster::harness;
 /// As in the tests, the nodes ignore `RAFT_*` variables and log to a file.
 pub(crate) fn cluster(nodes: u16, settings: &str) -> Cluster {
     // Unlike a test, a benchmark runs for as long as its arguments demand.
-    deadline::start_with(Duration::MAX);
+    deadline::start_with_timeout(Duration::MAX);
     let spares = 0;
     Cluster::with_settings(nodes, spares, settings)
 }

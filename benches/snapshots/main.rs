@@ -16,86 +16,95 @@ use std::path::Path;
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
-use node::{Figures, Node, UNDER_WAY, VALUE_BYTES};
+use node::{BenchNode, RunStats, VALUE_BYTES, WRITES_IN_FLIGHT};
 use raft_test_cluster::driver_setup;
-use turns::Spread;
+use turns::Percentiles;
 
 /// The same allocator as in `raft`.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-fn median(mut numbers: Vec<f64>) -> f64 {
-    numbers.sort_by(f64::total_cmp);
-    numbers[numbers.len() / 2]
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
-fn milliseconds(took: Duration) -> f64 {
-    took.as_secs_f64() * 1e3
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
 }
 
-fn show(name: &str, found: &Spread) {
+fn print_percentiles(name: &str, percentiles: &Percentiles) {
     println!(
         "    {name}: median {:.2} ms, 99.9 % {:.2} ms, longest {:.2} ms",
-        milliseconds(found.median),
-        milliseconds(found.rare),
-        milliseconds(found.longest)
+        milliseconds(percentiles.median),
+        milliseconds(percentiles.p999),
+        milliseconds(percentiles.max)
     );
 }
 
-/// Prints the results. `each` is the time of one entry without snapshots. Returns the longest time
+/// Prints the results. `time_per_entry` is the time of one entry without snapshots. Returns the longest time
 /// that a turn took beyond that.
-fn report(name: &str, found: &Figures, each: Duration) -> f64 {
+fn print_report(name: &str, stats: &RunStats, time_per_entry: Duration) -> f64 {
     println!(
         "  {name:7} snapshots: {:.0} writes a second, {:.0} ns of the loop for each; {} snapshots \
          in {:.1} s",
-        found.writes_per_second(),
-        found.processor_each(),
-        found.snapshots,
-        found.took.as_secs_f64()
+        stats.writes_per_second(),
+        stats.cpu_nanos_per_write(),
+        stats.snapshots,
+        stats.elapsed.as_secs_f64()
     );
-    show("a turn", &turns::spread(&found.turns));
-    let beyond = turns::spread_beyond(&found.turns, each);
-    show(&format!("beyond {} ns for each entry", each.as_nanos()), &beyond);
-    milliseconds(beyond.longest)
+    print_percentiles("a turn", &turns::cpu_time_percentiles(&stats.iterations));
+    let overhead = turns::overhead_percentiles(&stats.iterations, time_per_entry);
+    print_percentiles(
+        &format!("beyond {} ns for each entry", time_per_entry.as_nanos()),
+        &overhead,
+    );
+    milliseconds(overhead.max)
 }
 
-fn filled(data: &Path, keys: u64) -> Node {
-    let mut node = Node::leading(&data.join("1"));
-    let found = node.write(|place| place, |now| now.writes + UNDER_WAY >= keys);
-    println!("{keys} keys of 16 bytes with values of {VALUE_BYTES}");
-    println!("  filled at {:.0} writes a second", found.writes_per_second());
-    show("a turn", &turns::spread(&found.turns));
+fn prefilled_node(data_dir: &Path, key_count: u64) -> BenchNode {
+    let mut node = BenchNode::start_as_leader(&data_dir.join("1"));
+    let stats =
+        node.write_until(|index| index, |progress| progress.writes + WRITES_IN_FLIGHT >= key_count);
+    println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES}");
+    println!("  filled at {:.0} writes a second", stats.writes_per_second());
+    print_percentiles("a turn", &turns::cpu_time_percentiles(&stats.iterations));
     node
 }
 
-fn measure_turns(data: &Path, keys: u64, seconds: Duration, rounds: u64) {
-    let mut node = filled(data, keys);
-    let (mut longest, mut shares) = (Vec::new(), Vec::new());
+fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, rounds: u64) {
+    let mut node = prefilled_node(data_dir, key_count);
+    let (mut max_overheads, mut throughput_percents) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let without = node.overwrite(keys, seconds, false);
-        let each = turns::time_of_entry(&without.turns);
-        let beyond_without = report("without", &without, each);
-        let with = node.overwrite(keys, seconds, true);
-        longest.push((report("with", &with, each), beyond_without));
-        shares.push(with.writes_per_second() / without.writes_per_second() * 100.0);
-        let usual = turns::spread(&without.turns).median;
-        show("the same computation", &turns::spread_of_machine(usual, seconds));
+        let baseline = node.overwrite(key_count, duration, false);
+        let time_per_entry = turns::time_per_entry(&baseline.iterations);
+        let baseline_overhead = print_report("without", &baseline, time_per_entry);
+        let with_snapshots = node.overwrite(key_count, duration, true);
+        max_overheads
+            .push((print_report("with", &with_snapshots, time_per_entry), baseline_overhead));
+        throughput_percents
+            .push(with_snapshots.writes_per_second() / baseline.writes_per_second() * 100.0);
+        let median_iteration = turns::cpu_time_percentiles(&baseline.iterations).median;
+        print_percentiles(
+            "the same computation",
+            &turns::measure_host_jitter(median_iteration, duration),
+        );
     }
-    let (with, without): (Vec<f64>, Vec<f64>) = longest.into_iter().unzip();
+    let (with_snapshots, baseline): (Vec<f64>, Vec<f64>) = max_overheads.into_iter().unzip();
     println!(
         "median: {:.0} % of the writes without snapshots; longest time beyond that of its entries \
          {:.2} ms of a turn with snapshots, {:.2} ms without",
-        median(shares),
-        median(with),
-        median(without)
+        median(throughput_percents),
+        median(with_snapshots),
+        median(baseline)
     );
-    node.end();
+    node.stop();
 }
 
 fn main() {
-    let numbers: Vec<u64> = env::args().skip(1).filter_map(|word| word.parse().ok()).collect();
-    let number = |place: usize, default: u64| numbers.get(place).copied().unwrap_or(default);
-    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
-    let seconds = Duration::from_secs(number(1, 10));
-    measure_turns(data.path(), number(0, 1_000_000), seconds, number(2, 3));
+    let args: Vec<u64> = env::args().skip(1).filter_map(|arg| arg.parse().ok()).collect();
+    let arg_or = |index: usize, default: u64| args.get(index).copied().unwrap_or(default);
+    let data_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
+    let duration = Duration::from_secs(arg_or(1, 10));
+    run_rounds(data_dir.path(), arg_or(0, 1_000_000), duration, arg_or(2, 3));
 }

@@ -8,197 +8,202 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_model::Time;
-use raft_server::driver::{ClientId, Driver, DriverInput, DriverOutput, Notice};
+use raft_server::driver::{ClientId, Driver, DriverInput, DriverOutput, NodeEvent};
 use raft_state::kv::{Command, Operation};
-use raft_storage::{FileWork, LogWork, OpenOptions, RealDisk, Recovered};
-use raft_wire::{FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic};
+use raft_storage::{FileWork, LogWork, OpenOptions, RealDisk, RecoveredStorage};
+use raft_wire::{DecodedFrame, FrameReader, Reply, ReplyBody, Request, RequestBody, TrafficKind};
 
-use crate::driver_setup::{config, open, options, setup};
-use crate::turns::{Turn, mixed, processor_time};
+use crate::driver_setup::{open_options, open_storage, raft_config, setup};
+use crate::turns::{Iteration, mix64, thread_cpu_time};
 
-const WRITER: ClientId = ClientId(9);
+const WRITE_CLIENT: ClientId = ClientId(9);
 
 /// The client that requests snapshots.
-const TRIGGER: ClientId = ClientId(10);
+const SNAPSHOT_CLIENT: ClientId = ClientId(10);
 
 pub(crate) const VALUE_BYTES: usize = 100;
 
 /// How many writes are in flight: as many as from 64 clients with 32 each.
-pub(crate) const UNDER_WAY: u64 = 64 * 32;
+pub(crate) const WRITES_IN_FLIGHT: u64 = 64 * 32;
 
 /// The longest wait of a driver without a deadline.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// The results of a measurement.
 #[derive(Default)]
-pub(crate) struct Figures {
+pub(crate) struct RunStats {
     pub(crate) writes: u64,
-    pub(crate) took: Duration,
-    pub(crate) turns: Vec<Turn>,
+    pub(crate) elapsed: Duration,
+    pub(crate) iterations: Vec<Iteration>,
     pub(crate) snapshots: u64,
 }
 
-impl Figures {
+impl RunStats {
     pub(crate) fn writes_per_second(&self) -> f64 {
-        self.writes as f64 / self.took.as_secs_f64()
+        self.writes as f64 / self.elapsed.as_secs_f64()
     }
 
     /// The processor time of the loop's thread for each entry, in nanoseconds.
-    pub(crate) fn processor_each(&self) -> f64 {
-        let processor: Duration = self.turns.iter().map(|turn| turn.took).sum();
-        processor.as_nanos() as f64 / self.writes as f64
+    pub(crate) fn cpu_nanos_per_write(&self) -> f64 {
+        let cpu_time: Duration = self.iterations.iter().map(|iteration| iteration.cpu_time).sum();
+        cpu_time.as_nanos() as f64 / self.writes as f64
     }
 }
 
 /// A cluster of one node.
-pub(crate) struct Node {
-    origin: Instant,
+pub(crate) struct BenchNode {
+    started_at: Instant,
     driver: Driver,
-    log: Sender<LogWork>,
-    files: Sender<FileWork>,
+    log_tx: Sender<LogWork>,
+    file_tx: Sender<FileWork>,
     threads: [JoinHandle<()>; 2],
-    reports: Receiver<DriverInput>,
+    report_rx: Receiver<DriverInput>,
     inputs: VecDeque<DriverInput>,
-    replies: FrameReader,
-    last_request: u64,
+    reply_reader: FrameReader,
+    last_request_id: u64,
     /// How many writes were requested, and how many were answered.
-    asked: u64,
-    answered: u64,
+    writes_sent: u64,
+    writes_completed: u64,
     /// How many snapshots were finished, and whether the next one follows at once.
-    saved: u64,
-    is_repeated: bool,
+    snapshots_saved: u64,
+    repeat_snapshots: bool,
 }
 
 /// Starts a thread that does one piece of work after the other.
-fn start<W: Send + 'static>(
-    reports: &Sender<DriverInput>,
+fn spawn_worker<W: Send + 'static>(
+    report_tx: &Sender<DriverInput>,
     mut perform: impl FnMut(W) -> DriverInput + Send + 'static,
 ) -> (Sender<W>, JoinHandle<()>) {
-    let (works_in, works) = channel::<W>();
-    let reports = reports.clone();
+    let (job_tx, job_rx) = channel::<W>();
+    let report_tx = report_tx.clone();
     let thread = thread::spawn(move || {
-        for work in works {
-            if reports.send(perform(work)).is_err() {
+        for job in job_rx {
+            if report_tx.send(perform(job)).is_err() {
                 return;
             }
         }
     });
-    (works_in, thread)
+    (job_tx, thread)
 }
 
-impl Node {
+impl BenchNode {
     /// Starts a node on a new directory and waits until it leads.
-    pub(crate) fn leading(path: &Path) -> Node {
-        let options = OpenOptions { min_free_bytes: 256 << 20, ..options(1, 64 << 20) };
-        let recovered = open(RealDisk, path, options);
-        let mut setup = setup(&recovered, config(1), Time::ZERO, 1);
+    pub(crate) fn start_as_leader(path: &Path) -> BenchNode {
+        let options = OpenOptions { min_free_bytes: 256 << 20, ..open_options(1, 64 << 20) };
+        let recovered = open_storage(RealDisk, path, options);
+        let mut setup = setup(&recovered, raft_config(1), Time::ZERO, 1);
         setup.limits.request_timeout = Duration::from_secs(3600);
         let driver = Driver::new(setup, Time::ZERO);
-        let Recovered { mut writer, mut files, .. } = recovered;
-        let (reports_in, reports) = channel();
-        let (log, log_thread) = start(&reports_in, move |work| {
-            let begun = Instant::now();
-            let report = writer.perform(work).expect("the disk is good");
-            DriverInput::LogDone { report, took: begun.elapsed() }
+        let RecoveredStorage { mut writer, file_worker: mut files, .. } = recovered;
+        let (report_tx, report_rx) = channel();
+        let (log_tx, log_thread) = spawn_worker(&report_tx, move |job| {
+            let start = Instant::now();
+            let report = writer.perform(job).expect("the disk is good");
+            DriverInput::LogDone { report, elapsed: start.elapsed() }
         });
-        let (files, file_thread) = start(&reports_in, move |work| {
-            DriverInput::FileDone(files.perform(work).expect("the disk is good"))
+        let (files, file_thread) = spawn_worker(&report_tx, move |job| {
+            DriverInput::FileDone(files.perform(job).expect("the disk is good"))
         });
-        let clients = [WRITER, TRIGGER].map(DriverInput::ClientConnected);
-        let mut node = Node {
-            origin: Instant::now(),
+        let clients = [WRITE_CLIENT, SNAPSHOT_CLIENT].map(DriverInput::ClientConnected);
+        let mut node = BenchNode {
+            started_at: Instant::now(),
             driver,
-            log,
-            files,
+            log_tx,
+            file_tx: files,
             threads: [log_thread, file_thread],
-            reports,
+            report_rx,
             inputs: VecDeque::from(clients),
-            replies: FrameReader::behind_greeting(Traffic::Replies),
-            last_request: 0,
-            asked: 0,
-            answered: 0,
-            saved: 0,
-            is_repeated: false,
+            reply_reader: FrameReader::behind_greeting(TrafficKind::Replies),
+            last_request_id: 0,
+            writes_sent: 0,
+            writes_completed: 0,
+            snapshots_saved: 0,
+            repeat_snapshots: false,
         };
-        while !node.driver.raft().status().committed_in_term {
-            node.turn();
+        while !node.driver.raft().status().has_committed_in_term {
+            node.run_iteration();
         }
         node
     }
 
     fn now(&self) -> Time {
-        Time::from_nanos(self.origin.elapsed().as_nanos() as u64)
+        Time::from_nanos(self.started_at.elapsed().as_nanos() as u64)
     }
 
-    fn ask(&mut self, client: ClientId, body: RequestBody) {
-        self.last_request += 1;
-        let request = Request { id: self.last_request, timeout_ms: 0, body };
+    fn send_request(&mut self, client: ClientId, body: RequestBody) {
+        self.last_request_id += 1;
+        let request = Request { id: self.last_request_id, timeout_ms: 0, body };
         self.inputs.push_back(DriverInput::Request { client, request });
     }
 
     fn put(&mut self, key: u64) {
-        let (key, value) = (format!("{:016x}", mixed(key)), [key as u8; VALUE_BYTES]);
+        let (key, value) = (format!("{:016x}", mix64(key)), [key as u8; VALUE_BYTES]);
         let mut command = BytesMut::new();
         let operation = Operation::Put { key: key.as_bytes(), value: &value };
         Command::Change { session: None, operation }.encode(&mut command);
-        self.ask(WRITER, RequestBody::Write(command.freeze()));
-        self.asked += 1;
+        self.send_request(WRITE_CLIENT, RequestBody::Write(command.freeze()));
+        self.writes_sent += 1;
     }
 
     /// Waits for something to do, does it, and measures only that.
-    fn turn(&mut self) -> Turn {
+    fn run_iteration(&mut self) -> Iteration {
         let mut reports = Vec::new();
         if self.inputs.is_empty() {
-            let due = self.driver.deadline().map(|due| due.since(self.now()));
-            match self.reports.recv_timeout(due.unwrap_or(MAX_WAIT)) {
+            let timeout = self.driver.deadline().map(|timeout| timeout.since(self.now()));
+            match self.report_rx.recv_timeout(timeout.unwrap_or(MAX_WAIT)) {
                 Ok(report) => reports.push(report),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => unreachable!("the node holds the threads"),
             }
         }
-        let before = self.driver.state().applied().index;
-        let (now, start) = (self.now(), processor_time());
-        reports.extend(self.reports.try_iter());
+        let applied_before = self.driver.state().applied().index;
+        let (now, start) = (self.now(), thread_cpu_time());
+        reports.extend(self.report_rx.try_iter());
         for input in reports.into_iter().chain(self.inputs.drain(..)) {
             self.driver.handle(now, input);
         }
         self.driver.handle(now, DriverInput::Tick);
-        let (mut is_saved, mut answers) = (false, Vec::new());
+        let (mut snapshot_saved, mut write_replies) = (false, Vec::new());
         while let Some(output) = self.driver.poll() {
             match output {
-                DriverOutput::Log(work) => self.log.send(work).expect("the thread lives"),
-                DriverOutput::File(work) => self.files.send(work).expect("the thread lives"),
-                DriverOutput::ToClient { client, replies } => {
+                DriverOutput::Log(job) => self.log_tx.send(job).expect("the thread lives"),
+                DriverOutput::File(job) => self.file_tx.send(job).expect("the thread lives"),
+                DriverOutput::SendToClient { client, replies } => {
                     let bytes = replies.len();
-                    if client == WRITER {
-                        answers.push(replies);
+                    if client == WRITE_CLIENT {
+                        write_replies.push(replies);
                     }
-                    self.driver.handle(now, DriverInput::ClientSent { client, bytes });
+                    self.driver.handle(now, DriverInput::RepliesSent { client, bytes });
                 }
-                DriverOutput::Notice(Notice::SnapshotSaved { .. }) => is_saved = true,
-                DriverOutput::Halt(halt) => panic!("the node can't go on: {halt:?}"),
+                DriverOutput::Event(NodeEvent::SnapshotSaved { .. }) => snapshot_saved = true,
+                DriverOutput::Halt(error) => panic!("the node can't go on: {error:?}"),
                 _ => {}
             }
         }
-        let took = processor_time() - start;
-        answers.iter().for_each(|replies| self.count(replies));
-        if is_saved {
-            self.saved += 1;
-            if self.is_repeated {
-                self.ask(TRIGGER, RequestBody::TakeSnapshot);
+        let elapsed = thread_cpu_time() - start;
+        write_replies.iter().for_each(|replies| self.count_replies(replies));
+        if snapshot_saved {
+            self.snapshots_saved += 1;
+            if self.repeat_snapshots {
+                self.send_request(SNAPSHOT_CLIENT, RequestBody::TakeSnapshot);
             }
         }
-        Turn { took, applied: self.driver.state().applied().index.0 - before.0 }
+        Iteration {
+            cpu_time: elapsed,
+            applied_entries: self.driver.state().applied().index.0 - applied_before.0,
+        }
     }
 
     /// Counts the replies to writes.
-    fn count(&mut self, replies: &[u8]) {
+    fn count_replies(&mut self, replies: &[u8]) {
         let mut rest = replies;
         loop {
-            while let Some(frame) = self.replies.frame().expect("a driver sends good frames") {
+            while let Some(frame) =
+                self.reply_reader.next_frame().expect("a driver sends good frames")
+            {
                 match frame.decode() {
-                    Ok(Incoming::Reply(Reply { body: ReplyBody::Done { .. }, .. })) => {
-                        self.answered += 1;
+                    Ok(DecodedFrame::Reply(Reply { body: ReplyBody::Done { .. }, .. })) => {
+                        self.writes_completed += 1;
                     }
                     other => panic!("a write was not carried out: {other:?}"),
                 }
@@ -206,68 +211,71 @@ impl Node {
             if rest.is_empty() {
                 return;
             }
-            self.replies.fill(&mut rest, usize::MAX).expect("memory can be read");
+            self.reply_reader.fill(&mut rest, usize::MAX).expect("memory can be read");
         }
     }
 
-    /// Writes with the full number of writes in flight until `enough` is true, then waits until all
+    /// Writes with the full number of writes in flight until `should_stop` is true, then waits until all
     /// are answered.
-    pub(crate) fn write(
+    pub(crate) fn write_until(
         &mut self,
-        mut key: impl FnMut(u64) -> u64,
-        enough: impl Fn(&Figures) -> bool,
-    ) -> Figures {
-        let (begun, saved, mut figures) = (Instant::now(), self.saved, Figures::default());
-        let first = self.answered;
-        let mut is_over = false;
-        while !is_over || self.asked > self.answered {
-            for _ in self.asked - self.answered..UNDER_WAY {
-                if !is_over {
-                    self.put(key(self.asked));
+        mut key_at: impl FnMut(u64) -> u64,
+        should_stop: impl Fn(&RunStats) -> bool,
+    ) -> RunStats {
+        let (start, initial_snapshots, mut stats) =
+            (Instant::now(), self.snapshots_saved, RunStats::default());
+        let initial_writes = self.writes_completed;
+        let mut is_draining = false;
+        while !is_draining || self.writes_sent > self.writes_completed {
+            for _ in self.writes_sent - self.writes_completed..WRITES_IN_FLIGHT {
+                if !is_draining {
+                    self.put(key_at(self.writes_sent));
                 }
             }
-            let turn = self.turn();
-            figures.turns.push(turn);
-            figures.writes = self.answered - first;
-            figures.took = begun.elapsed();
-            figures.snapshots = self.saved - saved;
-            is_over = is_over || enough(&figures);
+            let iteration = self.run_iteration();
+            stats.iterations.push(iteration);
+            stats.writes = self.writes_completed - initial_writes;
+            stats.elapsed = start.elapsed();
+            stats.snapshots = self.snapshots_saved - initial_snapshots;
+            is_draining = is_draining || should_stop(&stats);
         }
-        figures
+        stats
     }
 
     /// Writes to random keys for this long. With snapshots, it continues until one is finished.
     pub(crate) fn overwrite(
         &mut self,
-        keys: u64,
-        wanted: Duration,
+        key_count: u64,
+        duration: Duration,
         with_snapshots: bool,
-    ) -> Figures {
-        self.is_repeated = with_snapshots;
+    ) -> RunStats {
+        self.repeat_snapshots = with_snapshots;
         if with_snapshots {
-            self.ask(TRIGGER, RequestBody::TakeSnapshot);
+            self.send_request(SNAPSHOT_CLIENT, RequestBody::TakeSnapshot);
         }
-        let least = u64::from(with_snapshots);
-        let key = |place: u64| mixed(place + 1) % keys;
-        let found = self.write(key, |now| now.took >= wanted && now.snapshots >= least);
+        let min_snapshots = u64::from(with_snapshots);
+        let random_key = |index: u64| mix64(index + 1) % key_count;
+        let stats = self.write_until(random_key, |progress| {
+            progress.elapsed >= duration && progress.snapshots >= min_snapshots
+        });
         if with_snapshots {
-            self.is_repeated = false;
+            self.repeat_snapshots = false;
             self.wait_for_snapshot();
         }
-        found
+        stats
     }
 
     fn wait_for_snapshot(&mut self) {
-        let last = self.saved + 1;
-        while self.saved < last {
-            self.turn();
+        let target = self.snapshots_saved + 1;
+        while self.snapshots_saved < target {
+            self.run_iteration();
         }
     }
 
     /// Ends the node and leaves the directory as after a kill.
-    pub(crate) fn end(self) {
-        let Node { log, files, threads, .. } = self;
-        drop((log, files));
+    pub(crate) fn stop(self) {
+        let BenchNode { log_tx, file_tx, threads, .. } = self;
+        drop((log_tx, file_tx));
         for thread in threads {
             thread.join().expect("it doesn't panic");
         }

@@ -6,79 +6,91 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Only turns with at least this many entries are used to compute the cost of one entry.
-const MANY: u64 = 64;
+const MIN_SAMPLE_ENTRIES: u64 = 64;
 
 /// One turn of the loop.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Turn {
+pub(crate) struct Iteration {
     /// The processor time of the thread.
-    pub(crate) took: Duration,
-    pub(crate) applied: u64,
+    pub(crate) cpu_time: Duration,
+    pub(crate) applied_entries: u64,
 }
 
 /// The median, the value that one in a thousand exceeds, and the longest.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Spread {
+pub(crate) struct Percentiles {
     pub(crate) median: Duration,
-    pub(crate) rare: Duration,
-    pub(crate) longest: Duration,
+    pub(crate) p999: Duration,
+    pub(crate) max: Duration,
 }
 
-impl Spread {
-    pub(crate) fn of(mut times: Vec<Duration>) -> Spread {
-        times.sort();
-        let at = |place: usize| times.get(place).copied().unwrap_or_default();
-        let last = times.len().saturating_sub(1);
-        Spread { median: at(last / 2), rare: at(last - last / 1000), longest: at(last) }
+impl Percentiles {
+    pub(crate) fn from_samples(mut samples: Vec<Duration>) -> Percentiles {
+        samples.sort();
+        let sample_at = |index: usize| samples.get(index).copied().unwrap_or_default();
+        let last = samples.len().saturating_sub(1);
+        Percentiles {
+            median: sample_at(last / 2),
+            p999: sample_at(last - last / 1000),
+            max: sample_at(last),
+        }
     }
 }
 
 /// The spread of the processor times of these turns.
-pub(crate) fn spread(turns: &[Turn]) -> Spread {
-    Spread::of(turns.iter().map(|turn| turn.took).collect())
+pub(crate) fn cpu_time_percentiles(iterations: &[Iteration]) -> Percentiles {
+    Percentiles::from_samples(iterations.iter().map(|iteration| iteration.cpu_time).collect())
 }
 
 /// The median cost of one entry in a turn.
-pub(crate) fn time_of_entry(turns: &[Turn]) -> Duration {
-    let many = turns.iter().filter(|turn| turn.applied >= MANY);
-    Spread::of(many.map(|turn| turn.took / turn.applied as u32).collect()).median
+pub(crate) fn time_per_entry(iterations: &[Iteration]) -> Duration {
+    let large_iterations =
+        iterations.iter().filter(|iteration| iteration.applied_entries >= MIN_SAMPLE_ENTRIES);
+    Percentiles::from_samples(
+        large_iterations
+            .map(|iteration| iteration.cpu_time / iteration.applied_entries as u32)
+            .collect(),
+    )
+    .median
 }
 
-/// How much longer these turns took than `each` for every entry.
-pub(crate) fn spread_beyond(turns: &[Turn], each: Duration) -> Spread {
-    let beyond = |turn: &Turn| turn.took.saturating_sub(each * turn.applied as u32);
-    Spread::of(turns.iter().map(beyond).collect())
+/// How much longer these turns took than `entry_cost` for every entry.
+pub(crate) fn overhead_percentiles(iterations: &[Iteration], entry_cost: Duration) -> Percentiles {
+    let overhead = |iteration: &Iteration| {
+        iteration.cpu_time.saturating_sub(entry_cost * iteration.applied_entries as u32)
+    };
+    Percentiles::from_samples(iterations.iter().map(overhead).collect())
 }
 
 /// The processor time that this thread has used. Other programs don't increase it.
-pub(crate) fn processor_time() -> Duration {
+pub(crate) fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Repeats the same computation of about this length for a while. If some runs take longer than
 /// others, the machine is the reason, not this program.
-pub(crate) fn spread_of_machine(length: Duration, wanted: Duration) -> Spread {
+pub(crate) fn measure_host_jitter(sample_time: Duration, duration: Duration) -> Percentiles {
     let compute = |steps: u64| {
-        let begun = processor_time();
-        black_box((0..steps).fold(1, |number: u64, step| mixed(number ^ step)));
-        processor_time() - begun
+        let start = thread_cpu_time();
+        black_box((0..steps).fold(1, |value: u64, step| mix64(value ^ step)));
+        thread_cpu_time() - start
     };
     let trials = (0..9).map(|_| compute(100_000)).collect();
-    let step = Spread::of(trials).median.as_secs_f64() / 1e5;
-    let steps = (length.as_secs_f64() / step) as u64;
-    let begun = Instant::now();
-    let mut times = Vec::new();
-    while begun.elapsed() < wanted {
-        times.push(compute(steps));
+    let step = Percentiles::from_samples(trials).median.as_secs_f64() / 1e5;
+    let steps = (sample_time.as_secs_f64() / step) as u64;
+    let start = Instant::now();
+    let mut samples = Vec::new();
+    while start.elapsed() < duration {
+        samples.push(compute(steps));
     }
-    Spread::of(times)
+    Percentiles::from_samples(samples)
 }
 
 /// A permutation of the 64-bit numbers.
-pub(crate) fn mixed(mut number: u64) -> u64 {
+pub(crate) fn mix64(mut value: u64) -> u64 {
     for factor in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {
-        number = (number ^ (number >> 30)).wrapping_mul(factor);
+        value = (value ^ (value >> 30)).wrapping_mul(factor);
     }
-    number ^ (number >> 31)
+    value ^ (value >> 31)
 }

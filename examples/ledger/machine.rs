@@ -33,10 +33,11 @@ impl SerdeMachine for Ledger {
             Command::Transfer { from, to, .. } if from == to => return Err("one account".into()),
             Command::Transfer { from, to, amount } => {
                 // Everything is checked before anything changes, and nothing may panic.
-                let left = self.balance(&from)?.checked_sub(amount).ok_or("not enough money")?;
-                let sum = self.balance(&to)?.checked_add(amount).ok_or("too much money")?;
-                self.accounts.insert(from, left);
-                self.accounts.insert(to, sum)
+                let from_balance =
+                    self.balance(&from)?.checked_sub(amount).ok_or("not enough money")?;
+                let to_balance = self.balance(&to)?.checked_add(amount).ok_or("too much money")?;
+                self.accounts.insert(from, from_balance);
+                self.accounts.insert(to, to_balance)
             }
         };
         Ok(())

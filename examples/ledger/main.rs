@@ -16,12 +16,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use machine::{Command, Ledger};
-use raft_node::client::{AccessFiles, Client, Options};
+use raft_node::client::{Client, ClientAuthFiles, Options};
 use raft_node::config::{self, Overrides};
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let command = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let command = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["open", account, balance] => {
             Command::Open { account: account.into(), balance: balance.parse()? }
         }
@@ -50,8 +50,8 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
 fn connect() -> Result<Client, Box<dyn Error>> {
     let path = env::var_os("RAFT_CONFIG").map_or("raft.ini".into(), PathBuf::from);
     let loaded = config::load(&path, &Overrides::default(), env::vars_os());
-    let loaded = loaded.map_err(|mistakes| mistakes.to_string())?;
-    let access = AccessFiles::default().load(Some(loaded.tls()))?;
-    let access = access.cluster_id(loaded.config.cluster.cluster_id);
-    Ok(Client::with(Options::from_config(&loaded.config).with(&access)))
+    let loaded = loaded.map_err(|errors| errors.to_string())?;
+    let auth = ClientAuthFiles::default().load(Some(loaded.tls()))?;
+    let auth = auth.cluster_id(loaded.config.cluster.cluster_id);
+    Ok(Client::from_setup(Options::from_config(&loaded.config).with_auth(&auth)))
 }

@@ -12,12 +12,12 @@ use sha2::{Digest, Sha256};
 const MASK: i64 = (1 << 62) - 1;
 /// A table can have more columns than a function has arguments.
 const COLUMNS_PER_CALL: usize = 100;
-const KEEPING_SCHEMA: [&str; 6] = ["insert", "update", "delete", "replace", "select", "with"];
+const DML_VERBS: [&str; 6] = ["insert", "update", "delete", "replace", "select", "with"];
 const SCHEMA: &str = "(SELECT * FROM sqlite_schema WHERE tbl_name NOT GLOB 'sqlite_*'
     AND tbl_name NOT IN ('raft_bookmark', 'raft_checksum', 'raft_hash'))";
 
 /// Verifies the checksum, and keeps it up to date from now on. A database without one gets one.
-pub(crate) fn start(db: &Connection) -> Result<(), Error> {
+pub(crate) fn install(db: &Connection) -> Result<(), Error> {
     if !db.table_exists(None, "raft_checksum")? {
         db.execute("CREATE TABLE raft_checksum AS SELECT ? AS sum", [compute(db)?])?;
     }
@@ -33,12 +33,12 @@ pub(crate) fn stored(db: &Connection) -> Result<i64> {
 
 /// Compares the rows with the checksum, and the indexes with the rows.
 pub(crate) fn verify(db: &Connection) -> Result<(), Error> {
-    let damage = |text: &str| Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
+    let corrupt = |text: &str| Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
     if compute(db)? != stored(db)? {
-        return damage("the database's rows don't match their checksum");
+        return corrupt("the database's rows don't match their checksum");
     }
     match db.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0)) {
-        Ok(finding) if finding != "ok" => damage(&format!("SQLite finds {finding:?}")),
+        Ok(result) if result != "ok" => corrupt(&format!("SQLite finds {result:?}")),
         // `Unknown` is an error in a client's expression, such as a generated column.
         Err(error) if error.sqlite_error_code() != Some(ErrorCode::Unknown) => Err(error.into()),
         _ => Ok(()),
@@ -53,14 +53,14 @@ pub(crate) fn track(
 ) -> Result<String> {
     let sql = sql.trim_start().to_lowercase();
     // A client's trigger could change a row after SQLite has read it for ours.
-    let has_triggers = !names(db, SCHEMA, "trigger")?.is_empty();
-    let uses_triggers = !has_triggers && KEEPING_SCHEMA.iter().any(|verb| sql.starts_with(verb));
+    let has_triggers = !object_names(db, SCHEMA, "trigger")?.is_empty();
+    let uses_triggers = !has_triggers && DML_VERBS.iter().any(|verb| sql.starts_with(verb));
     // Without this, REPLACE deletes rows unseen.
     db.pragma_update(None, "recursive_triggers", uses_triggers)?;
     if uses_triggers {
         return run(db);
     }
-    for trigger in names(db, "sqlite_temp_schema", "trigger")? {
+    for trigger in object_names(db, "sqlite_temp_schema", "trigger")? {
         db.execute_batch(&format!("DROP TRIGGER temp.{trigger}"))?;
     }
     let before = compute(db)?;
@@ -74,7 +74,7 @@ pub(crate) fn track(
 fn compute(db: &Connection) -> Result<i64> {
     db.create_scalar_function("raft_digest", -1, FunctionFlags::SQLITE_UTF8, digest)?;
     let mut selects = vec![format!("SELECT raft_digest(sql) FROM {SCHEMA}")];
-    for table in names(db, SCHEMA, "table")? {
+    for table in object_names(db, SCHEMA, "table")? {
         let digest = digest_sql(db, &table, "t")?;
         selects.push(format!("SELECT {digest} FROM {} AS t NOT INDEXED", quoted(&table)));
     }
@@ -89,14 +89,14 @@ fn compute(db: &Connection) -> Result<i64> {
 
 /// Only this connection has the triggers, so a write of another program shows as damage.
 fn create_triggers(db: &Connection) -> Result<()> {
-    for (number, table) in names(db, SCHEMA, "table")?.iter().enumerate() {
+    for (index, table) in object_names(db, SCHEMA, "table")?.iter().enumerate() {
         let old = digest_sql(db, table, "old")?;
         let new = digest_sql(db, table, "new")?;
         let table = quoted(table);
         let events = [("insert", "0", &*new), ("update", &old, &new), ("delete", &old, "0")];
         for (event, old, new) in events {
             db.execute_batch(&format!(
-                "CREATE TEMP TRIGGER {event}_{number} AFTER {event} ON main.{table}
+                "CREATE TEMP TRIGGER {event}_{index} AFTER {event} ON main.{table}
                  BEGIN UPDATE raft_checksum SET sum = (sum - {old} + {new}) & {MASK}; END"
             ))?;
         }
@@ -116,10 +116,10 @@ fn digest_sql(db: &Connection, table: &str, alias: &str) -> Result<String> {
     Ok(columns.chunks(COLUMNS_PER_CALL).fold(name, nest))
 }
 
-fn digest(arguments: &mut Context<'_>) -> Result<i64> {
+fn digest(args: &mut Context<'_>) -> Result<i64> {
     let mut hasher = Sha256::new();
-    for position in 0..arguments.len() {
-        let (tag, bytes): (u8, &[u8]) = match arguments.get_raw(position) {
+    for index in 0..args.len() {
+        let (tag, bytes): (u8, &[u8]) = match args.get_raw(index) {
             ValueRef::Null => (b'0', &[]),
             ValueRef::Integer(number) => (b'i', &number.to_le_bytes()),
             // A trigger may see 1 where a query sees 1.0.
@@ -137,7 +137,7 @@ fn digest(arguments: &mut Context<'_>) -> Result<i64> {
     Ok(i64::from_le_bytes(*hasher.finalize().first_chunk().expect("it has 32 bytes")) & MASK)
 }
 
-fn names(db: &Connection, schema: &str, kind: &str) -> Result<Vec<String>> {
+fn object_names(db: &Connection, schema: &str, kind: &str) -> Result<Vec<String>> {
     let mut select = db.prepare(&format!("SELECT name FROM {schema} WHERE type = ?"))?;
     select.query_map([kind], |row| row.get(0))?.collect()
 }

@@ -7,7 +7,7 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raft_node::machine::{Bookmark, BytesMut, Chunks, Commit, Context, Error, Machine};
+use raft_node::machine::{Bookmark, BytesMut, Commit, Context, Error, Machine, SnapshotChunks};
 use rusqlite::backup::NO_PROGRESS;
 use rusqlite::{Connection, ErrorCode, MAIN_DB};
 
@@ -32,8 +32,8 @@ pub(crate) struct Sqlite {
 impl Sqlite {
     pub(crate) fn open(directory: &Path) -> Result<Sqlite, Error> {
         fs::create_dir_all(directory)?;
-        let db = sql::connect(&directory.join(DATABASE)).map_err(mark_damage)?;
-        checksum::start(&db).map_err(mark_damage)?;
+        let db = sql::connect(&directory.join(DATABASE)).map_err(mark_corruption)?;
+        checksum::install(&db).map_err(mark_corruption)?;
         Ok(Sqlite { directory: directory.to_owned(), db })
     }
 
@@ -48,25 +48,25 @@ impl Machine for Sqlite {
     type Command<'a> = Vec<String>;
 
     fn decode(command: &[u8]) -> Result<Vec<String>, Error> {
-        let words: Vec<String> = serde_json::from_slice(command)?;
-        let statement = words.first().ok_or("there is no statement")?.to_lowercase();
-        let mut tokens = statement.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        let args: Vec<String> = serde_json::from_slice(command)?;
+        let statement = args.first().ok_or("there is no statement")?.to_lowercase();
+        let mut tokens = statement.split(|c: char| !c.is_alphanumeric() && c != '_');
         match tokens.find(|token| FORBIDDEN_WORDS.contains(token)) {
             Some(word) => Err(format!("a statement must not contain {word:?}").into()),
-            None => Ok(words),
+            None => Ok(args),
         }
     }
 
     fn apply(
         &mut self,
         _: &Context<'_>,
-        words: Vec<String>,
+        args: Vec<String>,
         out: &mut BytesMut,
     ) -> Result<(), Error> {
         self.begin_batch()?;
         self.db.execute_batch("DROP TABLE IF EXISTS raft_hash")?;
-        let run = |db: &mut Connection| sql::run(db, &words[0], &words[1..]);
-        let reply = checksum::track(&mut self.db, &words[0], run)?;
+        let run = |db: &mut Connection| sql::run(db, &args[0], &args[1..]);
+        let reply = checksum::track(&mut self.db, &args[0], run)?;
         out.extend_from_slice(reply.as_bytes());
         Ok(())
     }
@@ -91,11 +91,11 @@ impl Machine for Sqlite {
     }
 
     fn query(&mut self, _: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
-        let words = Sqlite::decode(query)?;
+        let args = Sqlite::decode(query)?;
         self.db.execute_batch("PRAGMA query_only = ON")?;
         let deadline = Instant::now() + MAX_QUERY_TIME;
         self.db.progress_handler(STEPS_PER_CHECK, Some(move || Instant::now() > deadline))?;
-        let reply = sql::run(&mut self.db, &words[0], &words[1..]);
+        let reply = sql::run(&mut self.db, &args[0], &args[1..]);
         self.db.progress_handler(0, None::<fn() -> bool>)?;
         self.db.execute_batch("PRAGMA query_only = OFF")?;
         out.extend_from_slice(reply?.as_bytes());
@@ -117,12 +117,12 @@ impl Machine for Sqlite {
         Ok(bytes.try_into()?)
     }
 
-    fn grows(words: &Vec<String>) -> bool {
-        let statement = words[0].trim_start().to_lowercase();
+    fn grows(args: &Vec<String>) -> bool {
+        let statement = args[0].trim_start().to_lowercase();
         !statement.starts_with("delete") && !statement.starts_with("drop")
     }
 
-    fn snapshot(&mut self) -> Result<Chunks, Error> {
+    fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {
         // This syncs the commits, and waits for no reader.
         self.db.execute_batch("PRAGMA wal_checkpoint(PASSIVE)")?;
         // This transaction sees the present state while the machine goes on.
@@ -179,7 +179,7 @@ fn verified_copy(reader: &Connection, path: &Path) -> Result<File, Error> {
 }
 
 /// `InvalidData` makes the node tell its operator how to rebuild the database.
-fn mark_damage(error: impl Into<Error>) -> Error {
+fn mark_corruption(error: impl Into<Error>) -> Error {
     use ErrorCode::{DatabaseCorrupt, NotADatabase, Unknown};
     let error = error.into();
     match error.downcast_ref().map(rusqlite::Error::sqlite_error_code) {

@@ -21,15 +21,15 @@ use raft_node::config::{self, Overrides};
 use raft_node::machine::{Error, Machine};
 
 fn main() -> Result<ExitCode, Error> {
-    let verb = env::args().nth(1).unwrap_or_default();
-    if verb != "execute" && verb != "query" {
+    let subcommand = env::args().nth(1).unwrap_or_default();
+    if subcommand != "execute" && subcommand != "query" {
         return Ok(raft_node::cli::run_with(Sqlite::open));
     }
     let request = serde_json::to_vec(&Vec::from_iter(env::args().skip(2)))?;
     let loaded = config::load(Path::new("raft.ini"), &Overrides::default(), env::vars_os());
-    let loaded = loaded.map_err(|mistakes| mistakes.to_string())?;
+    let loaded = loaded.map_err(|errors| errors.to_string())?;
     let mut client = Client::new(Options::from_config(&loaded.config));
-    let reply = if verb == "query" {
+    let reply = if subcommand == "query" {
         client.query_bytes(Sqlite::NAME, &request)?.answer
     } else {
         // In a session, a command takes effect once, also if it is sent again to the next leader.

@@ -10,9 +10,10 @@ use rusqlite::{Connection, Error, ErrorCode, Result, params_from_iter};
 use serde_json::{Value, json};
 
 /// The results of these functions depend on the node. Clients pass such values as parameters.
-const NOT_DETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid \
-    current_date current_time current_timestamp date time datetime julianday strftime timediff \
-    unixepoch sqlite_version sqlite_source_id";
+const NONDETERMINISTIC_FUNCTIONS: &str = "random randomblob changes total_changes \
+                                          last_insert_rowid current_date current_time \
+                                          current_timestamp date time datetime julianday strftime \
+                                          timediff unixepoch sqlite_version sqlite_source_id";
 
 pub(crate) fn connect(path: &Path) -> Result<Connection> {
     let db = Connection::open(path)?;
@@ -24,7 +25,7 @@ pub(crate) fn connect(path: &Path) -> Result<Connection> {
          PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF;
          CREATE TABLE IF NOT EXISTS raft_bookmark (key BLOB PRIMARY KEY, value BLOB);",
     )?;
-    for name in NOT_DETERMINISTIC.split(' ') {
+    for name in NONDETERMINISTIC_FUNCTIONS.split(' ') {
         db.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| -> Result<i64> {
             Err(Error::UserFunctionError(format!("{name}() differs between nodes").into()))
         })?;
@@ -37,7 +38,7 @@ pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Resu
     use ErrorCode::*;
     let is_command = !db.is_autocommit();
     db.authorizer(Some(move |context: AuthContext<'_>| authorize(context, is_command)))?;
-    let rows = rows(db, sql, parameters);
+    let rows = query_rows(db, sql, parameters);
     db.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
     match rows.as_ref().err().and_then(Error::sqlite_error_code).unwrap_or(Unknown) {
         Unknown | ConstraintViolation | TypeMismatch | TooBig | AuthorizationForStatementDenied => {
@@ -61,7 +62,7 @@ fn authorize(context: AuthContext<'_>, is_command: bool) -> Authorization {
     if is_denied { Authorization::Deny } else { Authorization::Allow }
 }
 
-fn rows(db: &Connection, sql: &str, parameters: &[String]) -> Result<Vec<Vec<Value>>> {
+fn query_rows(db: &Connection, sql: &str, parameters: &[String]) -> Result<Vec<Vec<Value>>> {
     let mut statement = db.prepare(sql)?;
     let columns = statement.column_count();
     let rows = statement.query_map(params_from_iter(parameters), |row| {

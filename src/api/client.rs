@@ -17,8 +17,8 @@
 //!
 //! - [`Client`] sends one request at a time to the nodes in its [`Options`]. Each node is an
 //!   [`Endpoint`].
-//! - [`Failure`] says how a request failed. [Refused](Failure::Refused) means that it certainly had
-//!   no effect, so it is safe to send it again. [Unknown](Failure::Unknown) means that the answer
+//! - [`ClientError`] says how a request failed. [Refused](ClientError::Refused) means that it certainly had
+//!   no effect, so it is safe to send it again. [Unknown](ClientError::Unknown) means that the answer
 //!   was lost: the request may have taken effect, or may still do so.
 //! - A session, opened with [`Client::open_session`], makes unknown outcomes rare: after a lost
 //!   answer the client sends the change again until the timeout, and the cluster applies it once.
@@ -27,8 +27,8 @@
 //! - `Client::history` and `Client::get_at`, with the feature `history`, read the earlier values of
 //!   a key.
 //! - [`Lock`] is a lock with a fencing token for the resource that it protects.
-//! - [`Access`] encrypts the connections, and proves to the nodes who the client is.
-//! - A client stays with the first cluster that serves it, or with that of [`Access::cluster_id`]. A
+//! - [`ClientAuth`] encrypts the connections, and proves to the nodes who the client is.
+//! - A client stays with the first cluster that serves it, or with that of [`ClientAuth::cluster_id`]. A
 //!   cluster that was restored from a backup is another one, and needs a new client.
 //! - [`Pipeline`] keeps many changes in flight, each of them applied exactly once.
 //! - `AsyncClient`, with the feature `tokio`, serves many tasks over one connection.
@@ -36,30 +36,35 @@
 //! [`rules`] has the same client without sockets and clock, for programs with an event loop of
 //! their own.
 
-#[cfg(feature = "tls")]
-#[doc(inline)]
-pub use raft_client::AccessFiles;
 #[cfg(feature = "tokio")]
 #[doc(inline)]
 pub use raft_client::AsyncClient;
+#[cfg(feature = "tls")]
+#[doc(inline)]
+pub use raft_client::ClientAuthFiles;
+#[doc(hidden)]
+pub use raft_client::compat::client::*;
 #[doc(inline)]
 pub use raft_client::{
-    Access, AccessError, Attempt, AttemptResult, Changed, Client, Done, Doubt, Endpoint,
-    EndpointError, EventDetails, Failure, Inspected, InspectedKey, InspectedPages, InspectedRange,
-    InspectedSession, Interrupted, KeyDetails, KeyEvent, KeyEventKind, KeyLife, Lock,
-    NamedSessions, NodeFacts, NumberOutcome, Options, Outcome, Page, Pages, Pipeline, Place,
-    Reason, Received, Record, Refused, Remembered, Seen, Setup, Sight, Sum, Swap, Ticket, Told,
-    Transacted, Unknown, Value, Watch, WatchEnd, ask_each, holder, rules, survey, survey_with,
+    Attempt, AttemptResult, CachedResponse, Client, ClientAuth, ClientAuthError, ClientError,
+    ClientSetup, CommandResult, Endpoint, EndpointError, EventDetails, IncrementResult,
+    InspectedKey, InspectedPages, InspectedRange, InspectedSession, InspectionResult, KeyDetails,
+    KeyEvent, KeyEventKind, KeyExpiry, Lock, LockWaiter, NamedSessions, NodeInfo, Options, Page,
+    Pages, Pipeline, PipelineResponse, ReadResponse, Record, RejectedError, RejectionReason,
+    ScanInterruptedError, SequenceOutcome, StepResult, SwapResult, Ticket, TransactionResult,
+    UnknownOutcomeError, UnknownOutcomeReason, Value, Watch, WatchBatch, WatchError, WriteResponse,
+    WriteResult, holder, query_each_node, rules, survey, survey_with,
 };
 #[doc(hidden)]
 pub use raft_client::{
-    Ask, Broken, Call, Channel, ChannelEvent, Connection, Dial, Dispatcher, Event, Finder,
-    Greeting, Leader, Lookout, Lost, Next, Numbering, ReplyReader, Session, Unopened, WatchNext,
-    Watching, dial, resolve,
+    Call, CallAction, CallEvent, Channel, ChannelEvent, ClientRequest, ConnectError, Connection,
+    ConnectionError, ConnectionLostError, DialRequest, Dispatcher, HandshakeOptions, LeaderFinder,
+    LeaderInfo, LeaderProbe, ReplyReader, Sequencer, Session, WatchAction, WatchCall, dial,
+    resolve,
 };
 #[cfg(feature = "history")]
 #[doc(inline)]
-pub use raft_client::{History, KeyChange, ValueAt};
+pub use raft_client::{KeyChange, KeyHistory, ValueAt};
 #[cfg(feature = "tokio")]
 #[doc(hidden)]
-pub use raft_client::{Number, RemainingParts};
+pub use raft_client::{RemainingParts, SequenceGuard};

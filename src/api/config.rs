@@ -7,13 +7,15 @@
 //!
 //! The format is that of Python's `configparser`; docs/raft-ini.md lists all keys.
 
+#[doc(hidden)]
+pub use raft_ops::config::compat::*;
 #[doc(inline)]
 pub use raft_ops::config::{
-    Address, Client, Cluster, Config, Diagnostic, Diagnostics, Listen, Loaded, Names, Node,
-    Overrides, Place, Role, Severity, Snapshot, Storage, StorageClass, SyncPolicy, Tls, TlsMode,
-    load, parse, usual_file,
+    Address, CertificateNames, ClientConfig, ClusterConfig, Config, Diagnostic, Diagnostics,
+    ListenAddress, LoadedConfig, Location, NodeConfig, Overrides, Role, Severity, SnapshotConfig,
+    StorageClass, StorageConfig, SyncPolicy, TlsConfig, TlsMode, find_default_file, load, parse,
 };
 #[doc(hidden)]
 pub use raft_ops::config::{
-    Gate, MaxArchiveAge, USUAL_FILES, parse_duration, parse_size, reference,
+    DEFAULT_PATHS, GateConfig, MaxArchiveAge, parse_duration, parse_size, reference,
 };

@@ -4,26 +4,29 @@
 //! Commands, queries and answers have one encoding each; docs/state-machine.md describes them. The types of
 //! sessions and users are here too, although every machine has them.
 
+#[doc(hidden)]
+pub use raft_state::kv::compat::*;
 #[doc(inline)]
 pub use raft_state::kv::{
-    ANSWER_OVERHEAD, Action, Answer, Applied, ApplyError, Checkpoint, CheckpointKeeper,
-    CheckpointReport, CheckpointVerdict, Command, CommandRefusal, Comparand, Condition,
-    DetailedEvent, Event, EventKind, Expected, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel,
-    Found, IMAGE_LAYOUT, Image, InspectedKey, InspectedPage, InspectedPart, InspectedSession,
-    Inspection, InspectionPage, InspectionPosition, Item, KEPT_CHECKPOINTS, KeyEnd, KeyRange,
-    KeyState, KnownUsers, Lifetime, LoadError, Loader, Lookup, MAX_ANSWER_BYTES, MAX_COMMAND_BYTES,
-    MAX_KEY_BYTES, MAX_KEYS, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_RANGE_KEYS,
-    MAX_ROLES, MAX_ROLES_OF_USER, MAX_SESSION_KEYS, MAX_SESSION_NAME_BYTES, MAX_STEPS,
-    MAX_TIME_TO_LIVE, MAX_TOKENS, MAX_USERS, Machine, NumberOutcome, Operation, PERMISSIONS_LEVEL,
-    PageEnd, PageItem, PermissionChange, PermissionRefusal, Permissions, Privilege, Query,
-    RangeQuery, Refusal, Rejected, Right, Role, SESSION_WINDOW, Scan, SessionId, SessionPart,
-    SessionState, Settings, Sign, State, TOLD_VALUE_BYTES, TokenHash, Transaction,
-    TransactionBuilder, UNKNOWN_CREATION, User, UserCommand, UserQuery, WatchQuery, Written,
-    check_command, check_settings, is_name, is_newer_answer, level_of_command, sets_values,
+    AccessRight, Action, ApplyError, ApplyResult, CACHED_RESPONSE_OVERHEAD, Checkpoint,
+    CheckpointReport, CheckpointVerdict, Command, CommandRejection, Comparand, CompareOp,
+    Condition, DetailedEvent, DivergenceDetector, Event, EventKind, ExpectedState, Expiry,
+    ExpiryPolicy, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, IMAGE_LAYOUT, InspectedKey,
+    InspectedPage, InspectedPart, InspectedSession, Inspection, InspectionPosition,
+    InspectionProgress, InvalidCommandError, Item, KeyRange, KeyState, LoadError, Loader, Lookup,
+    MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES,
+    MAX_RANGE_KEYS, MAX_RESPONSE_BYTES, MAX_RETURNED_VALUE_BYTES, MAX_ROLES, MAX_ROLES_PER_USER,
+    MAX_SESSION_KEYS, MAX_SESSION_NAME_BYTES, MAX_STEPS, MAX_TIME_TO_LIVE, MAX_TOKENS, MAX_USERS,
+    Machine, Operation, PERMISSIONS_LEVEL, PageEnd, PageItem, PermissionChange,
+    PermissionRejection, Permissions, PreviousState, Privilege, Query, RETAINED_CHECKPOINTS,
+    RangeQuery, Response, Role, SESSION_WINDOW, Scan, SequenceOutcome, SessionHeader, SessionId,
+    SessionState, Settings, SnapshotImage, State, TokenHash, Transaction, TransactionBuilder,
+    UNKNOWN_CREATION, User, UserCommand, UserQuery, UserQueryResponse, WatchQuery, WriteDetails,
+    check_command, check_settings, has_nested_response, is_valid_name, required_feature_level,
+    sets_values,
 };
 #[doc(hidden)]
 pub use raft_state::kv::{
-    Comparison, Effect, Executed, Execution, FOREIGN_SESSION_ANSWER, Fields, GATE_SESSION_PREFIX,
-    KEPT_POINTS, LEASE_PREFIX, MAPS_LEVEL, Map, MapKind, Operand, Point, PointKeeper, PointReport,
-    PointVerdict, Relation, Step, Typed, Verdict,
+    Effect, ExecutedCommand, ExecutionResult, FOREIGN_SESSION_RESPONSE, Fields,
+    GATE_SESSION_PREFIX, LEASE_PREFIX, MAPS_LEVEL, Map, MapKind, TypedValue,
 };

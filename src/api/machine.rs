@@ -7,9 +7,9 @@
 #[cfg(feature = "serde")]
 #[doc(inline)]
 pub use raft_state::machine::SerdeMachine;
-#[doc(hidden)]
-pub use raft_state::machine::own;
 #[doc(inline)]
 pub use raft_state::machine::{
-    Bookmark, BytesMut, Chunks, Commit, Context, Error, Machine, StateMachine,
+    Bookmark, BytesMut, Commit, Context, Error, Machine, SnapshotChunks, StateMachine,
 };
+#[doc(hidden)]
+pub use raft_state::machine::{SnapshotChunks as Chunks, custom as own};

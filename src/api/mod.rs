@@ -1,8 +1,6 @@
 //! The stable API. Each module lists its items, so a new public item of an inner crate never becomes stable by accident.
 //! The hidden items were public in a release.
 
-#![allow(deprecated, reason = "released names stay available")]
-
 #[cfg(feature = "node")]
 pub mod cli;
 pub mod client;

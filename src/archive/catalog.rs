@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use raft_model::Index;
 
-use super::error::Error;
-use super::moment::WallTime;
-use super::name::{Kind, Lineage, Name};
-use super::target::Target;
+use super::error::ArchiveError;
+use super::file_name::{ClusterHash, FileKind, FileName};
+use super::target::ArchiveTarget;
+use super::timestamp::WallTime;
 
 /// How far the clocks of two archivers may differ before a time counts as ambiguous.
 pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -25,130 +25,147 @@ const MAX_LISTINGS: usize = 4;
 pub struct Catalog {
     /// Everything before this entry has expired, so it may be missing.
     pub horizon: Index,
-    pub bases: Vec<Name>,
-    pub logs: Vec<Name>,
-    pub gaps: Vec<Name>,
+    pub full_backups: Vec<FileName>,
+    pub logs: Vec<FileName>,
+    pub gaps: Vec<FileName>,
     /// The marker that says so, if the archiver fails to store the next base.
-    pub overdue: Option<Name>,
+    pub overdue_marker: Option<FileName>,
     /// The paths of the files of other clusters.
-    pub foreign: Vec<String>,
+    pub foreign_paths: Vec<String>,
     /// The paths that no archiver would choose.
-    pub strays: Vec<String>,
+    pub unknown_paths: Vec<String>,
 }
 
 /// A base and all entries that follow it without a break. Each moment of it can be restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Period {
-    pub first: Index,
-    pub from: WallTime,
+pub struct RecoveryWindow {
+    pub first_index: Index,
+    pub start_time: WallTime,
     /// The file with its last entry.
-    pub end: Name,
-    pub until: WallTime,
+    pub last_file: FileName,
+    pub end_time: WallTime,
 }
 
 impl Catalog {
     /// Lists a whole timeline.
-    pub fn read(target: &Target) -> Result<Catalog, Error> {
+    pub fn read(target: &ArchiveTarget) -> Result<Catalog, ArchiveError> {
         let mut paths = BTreeSet::new();
         let mut catalog = Catalog::default();
         for _ in 0..MAX_LISTINGS {
             let known_holes = catalog.holes();
-            paths.extend(target.all_paths()?);
-            catalog = Catalog::of(paths.iter().filter_map(|path| Name::parse(path)).collect());
+            paths.extend(target.list_all_paths()?);
+            catalog = Catalog::from_names(
+                paths.iter().filter_map(|path| FileName::parse(path)).collect(),
+            );
             if catalog.holes().iter().all(|hole| known_holes.contains(hole)) {
                 break;
             }
         }
-        catalog.strays.extend(paths.into_iter().filter(|path| Name::parse(path).is_none()));
+        catalog
+            .unknown_paths
+            .extend(paths.into_iter().filter(|path| FileName::parse(path).is_none()));
         Ok(catalog)
     }
 
-    pub fn of(mut names: Vec<Name>) -> Catalog {
-        let lineage = usual_lineage(&names);
-        let foreign = names.extract_if(.., |name| Some(name.lineage) != lineage);
-        let foreign = foreign.map(|name| name.path()).collect();
-        let horizons = names.iter().filter(|name| name.kind == Kind::Horizon);
+    pub fn from_names(mut names: Vec<FileName>) -> Catalog {
+        let cluster_hash = dominant_cluster(&names);
+        let foreign_paths = names.extract_if(.., |name| Some(name.cluster_hash) != cluster_hash);
+        let foreign_paths = foreign_paths.map(|name| name.path()).collect();
+        let horizons = names.iter().filter(|name| name.kind == FileKind::Horizon);
         let horizon = horizons.map(|name| name.last.index).max().unwrap_or_default();
-        names.sort_by_key(Name::order);
+        names.sort_by_key(FileName::sort_key);
         names.dedup();
-        let of_kind = |kind| names.iter().copied().filter(move |name| name.kind == kind);
-        let bases: Vec<Name> = of_kind(Kind::Base).collect();
+        let with_kind = |kind| names.iter().copied().filter(move |name| name.kind == kind);
+        let full_backups: Vec<FileName> = with_kind(FileKind::FullBackup).collect();
         // A mirror may still have what has expired.
-        let first = bases.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
-        let is_useful = |name: &Name| name.last.index >= first;
-        let newest = bases.last().map(|base| base.last.index);
+        let first = full_backups.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
+        let is_needed = |name: &FileName| name.last.index >= first;
+        let newest = full_backups.last().map(|backup| backup.last.index);
         Catalog {
             horizon,
-            logs: of_kind(Kind::Log).filter(is_useful).collect(),
-            gaps: of_kind(Kind::Gap).filter(is_useful).collect(),
-            overdue: of_kind(Kind::Overdue).find(|marker| Some(marker.last.index) >= newest),
-            bases,
-            foreign,
-            strays: Vec::new(),
+            logs: with_kind(FileKind::Log).filter(is_needed).collect(),
+            gaps: with_kind(FileKind::Gap).filter(is_needed).collect(),
+            overdue_marker: with_kind(FileKind::Overdue)
+                .find(|marker| Some(marker.last.index) >= newest),
+            full_backups,
+            foreign_paths,
+            unknown_paths: Vec::new(),
         }
     }
 
     /// Leaves out what no restore to this time or a later one needs.
-    pub fn forget_before(&mut self, time: WallTime) {
-        let Some(base) = self.bases.iter().rfind(|base| base.moment.wall <= time) else { return };
-        let first = base.last.index;
+    pub fn remove_before(&mut self, time: WallTime) {
+        let Some(backup) = self.full_backups.iter().rfind(|backup| backup.timestamp.wall <= time)
+        else {
+            return;
+        };
+        let first = backup.last.index;
         self.horizon = self.horizon.max(first);
-        for names in [&mut self.bases, &mut self.logs, &mut self.gaps] {
+        for names in [&mut self.full_backups, &mut self.logs, &mut self.gaps] {
             names.retain(|name| name.last.index >= first);
         }
     }
 
     /// What can be restored, the oldest first.
-    pub fn periods(&self) -> Vec<Period> {
-        let mut periods: Vec<Period> = Vec::new();
-        for base in &self.bases {
-            if periods.last().is_none_or(|period| period.end.last.index < base.last.index) {
-                periods.push(self.period_from(base));
+    pub fn windows(&self) -> Vec<RecoveryWindow> {
+        let mut windows: Vec<RecoveryWindow> = Vec::new();
+        for backup in &self.full_backups {
+            if windows.last().is_none_or(|window| window.last_file.last.index < backup.last.index) {
+                windows.push(self.window_from(backup));
             }
         }
-        periods
+        windows
     }
 
-    pub fn period_from(&self, base: &Name) -> Period {
-        let from = base.moment.wall;
-        let mut period = Period { first: base.last.index, from, end: *base, until: from };
-        for log in self.logs_from(base.last.index) {
-            if log.after > period.end.last.index {
+    pub fn window_from(&self, backup: &FileName) -> RecoveryWindow {
+        let start_time = backup.timestamp.wall;
+        let mut window = RecoveryWindow {
+            first_index: backup.last.index,
+            start_time,
+            last_file: *backup,
+            end_time: start_time,
+        };
+        for log in self.logs_from(backup.last.index) {
+            if log.after > window.last_file.last.index {
                 break;
             }
             // A merged file comes before its originals, but ends after them.
-            if (log.last.index, log.moment.wall) >= (period.end.last.index, period.until) {
-                period.end = *log;
-                period.until = from.max(log.moment.wall);
+            if (log.last.index, log.timestamp.wall)
+                >= (window.last_file.last.index, window.end_time)
+            {
+                window.last_file = *log;
+                window.end_time = start_time.max(log.timestamp.wall);
             }
         }
-        period
+        window
     }
 
     /// The log files that end with this entry or a later one.
-    pub fn logs_from(&self, index: Index) -> impl Iterator<Item = &Name> {
+    pub fn logs_from(&self, index: Index) -> impl Iterator<Item = &FileName> {
         self.logs.iter().filter(move |log| log.last.index >= index)
     }
 
     /// If the clock was set back across this time: the entry at which it was first reached, and a later
     /// one that is dated before it.
-    pub fn passed_twice(&self, time: WallTime) -> Option<(Index, Index)> {
-        let later = self.logs.iter().filter(|log| log.moment.wall >= time);
-        let first = later.map(|log| log.last.index).min()?;
-        let is_earlier = |log: &&Name| time.since(log.moment.wall) > MAX_CLOCK_SKEW;
-        let again = self.logs.iter().rfind(is_earlier)?.last.index;
-        (again > first).then_some((first, again))
+    pub fn find_ambiguity(&self, time: WallTime) -> Option<(Index, Index)> {
+        let later_logs = self.logs.iter().filter(|log| log.timestamp.wall >= time);
+        let first = later_logs.map(|log| log.last.index).min()?;
+        let is_earlier = |log: &&FileName| time.since(log.timestamp.wall) > MAX_CLOCK_SKEW;
+        let second = self.logs.iter().rfind(is_earlier)?.last.index;
+        (second > first).then_some((first, second))
     }
 
     /// The entries that were archived, and that no file has any more: for each run of them, its first entry
     /// and the file that follows it.
-    pub fn holes(&self) -> Vec<(Index, Name)> {
-        let mut files: Vec<&Name> = self.logs.iter().chain(&self.gaps).collect();
+    pub fn holes(&self) -> Vec<(Index, FileName)> {
+        let mut files: Vec<&FileName> = self.logs.iter().chain(&self.gaps).collect();
         // A base appears only after the entries up to it, so the newest one shows a missing end.
         let last_logged = files.iter().map(|name| name.last.index).max();
-        files.extend(self.bases.last().filter(|base| Some(base.last.index) > last_logged));
+        files.extend(
+            self.full_backups.last().filter(|backup| Some(backup.last.index) > last_logged),
+        );
         files.sort_by_key(|name| name.after);
-        let mut holes: Vec<(Index, Name)> = Vec::new();
+        let mut holes: Vec<(Index, FileName)> = Vec::new();
         let mut covered = self.horizon;
         for file in files {
             if file.after > covered {
@@ -161,88 +178,113 @@ impl Catalog {
 }
 
 /// The cluster with the most files, of those that have a base.
-fn usual_lineage(names: &[Name]) -> Option<Lineage> {
-    let mut claims: BTreeMap<Lineage, (bool, usize)> = BTreeMap::new();
+fn dominant_cluster(names: &[FileName]) -> Option<ClusterHash> {
+    let mut scores: BTreeMap<ClusterHash, (bool, usize)> = BTreeMap::new();
     for name in names {
-        let (has_base, files) = claims.entry(name.lineage).or_default();
-        *has_base |= name.kind == Kind::Base;
-        *files += 1;
+        let (has_full_backup, file_count) = scores.entry(name.cluster_hash).or_default();
+        *has_full_backup |= name.kind == FileKind::FullBackup;
+        *file_count += 1;
     }
-    claims.into_iter().max_by_key(|(_, claim)| *claim).map(|(lineage, _)| lineage)
+    scores.into_iter().max_by_key(|(_, score)| *score).map(|(cluster_hash, _)| cluster_hash)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Kind::{Base, Gap, Horizon, Log};
+    use super::FileKind::{FullBackup, Gap, Horizon, Log};
     use super::*;
 
-    fn catalog(files: &[(Kind, u64, u64)]) -> Catalog {
-        let name = |&(kind, after, last): &(Kind, u64, u64)| Name::example(kind, after, last, last);
-        Catalog::of(files.iter().map(name).collect())
+    fn build_catalog(files: &[(FileKind, u64, u64)]) -> Catalog {
+        let name = |&(kind, after, last): &(FileKind, u64, u64)| {
+            FileName::example(kind, after, last, last)
+        };
+        Catalog::from_names(files.iter().map(name).collect())
     }
 
-    fn periods(catalog: &Catalog) -> Vec<(u64, u64)> {
-        catalog.periods().iter().map(|period| (period.first.0, period.end.last.index.0)).collect()
-    }
-
-    #[test]
-    fn the_files_of_two_archivers_make_one_period() {
-        let one = [(Gap, 0, 3), (Log, 3, 9), (Base, 5, 5), (Log, 9, 20), (Gap, 20, 40)];
-        let other = [(Gap, 0, 4), (Log, 4, 7), (Base, 6, 6), (Log, 7, 30), (Log, 30, 45)];
-        let both = catalog(&[one, other].concat());
-        assert_eq!(periods(&both), [(5, 45)]);
-        assert_eq!(both.holes(), []);
+    fn window_ranges(catalog: &Catalog) -> Vec<(u64, u64)> {
+        catalog
+            .windows()
+            .iter()
+            .map(|window| (window.first_index.0, window.last_file.last.index.0))
+            .collect()
     }
 
     #[test]
-    fn a_gap_ends_a_period_and_only_an_unexplained_one_is_a_hole() {
-        let files =
-            [(Gap, 0, 3), (Log, 3, 9), (Base, 5, 5), (Log, 20, 30), (Base, 22, 22), (Gap, 9, 20)];
-        assert_eq!(periods(&catalog(&files)), [(5, 9), (22, 30)]);
-        assert_eq!(catalog(&files).holes(), []);
-        assert_eq!(catalog(&files[..5]).holes(), [(Index(10), Name::example(Log, 20, 30, 30))]);
-        assert_eq!(periods(&catalog(&files[..4])), [(5, 9)], "entries are useless without a base");
+    fn overlapping_files_from_two_archivers_form_one_window() {
+        let first_archiver =
+            [(Gap, 0, 3), (Log, 3, 9), (FullBackup, 5, 5), (Log, 9, 20), (Gap, 20, 40)];
+        let second_archiver =
+            [(Gap, 0, 4), (Log, 4, 7), (FullBackup, 6, 6), (Log, 7, 30), (Log, 30, 45)];
+        let combined = build_catalog(&[first_archiver, second_archiver].concat());
+        assert_eq!(window_ranges(&combined), [(5, 45)]);
+        assert_eq!(combined.holes(), []);
     }
 
     #[test]
-    fn what_has_expired_is_never_missed_but_a_mirror_still_offers_it() {
+    fn gap_ends_window_and_is_a_hole_only_without_marker() {
         let files = [
-            (Base, 5, 5),
+            (Gap, 0, 3),
+            (Log, 3, 9),
+            (FullBackup, 5, 5),
+            (Log, 20, 30),
+            (FullBackup, 22, 22),
+            (Gap, 9, 20),
+        ];
+        assert_eq!(window_ranges(&build_catalog(&files)), [(5, 9), (22, 30)]);
+        assert_eq!(build_catalog(&files).holes(), []);
+        assert_eq!(
+            build_catalog(&files[..5]).holes(),
+            [(Index(10), FileName::example(Log, 20, 30, 30))]
+        );
+        assert_eq!(
+            window_ranges(&build_catalog(&files[..4])),
+            [(5, 9)],
+            "entries are useless without a base"
+        );
+    }
+
+    #[test]
+    fn expired_files_are_not_holes_and_remain_restorable_if_present() {
+        let files = [
+            (FullBackup, 5, 5),
             (Log, 3, 9),
             (Log, 9, 20),
             (Log, 20, 30),
-            (Base, 22, 22),
+            (FullBackup, 22, 22),
             (Horizon, 22, 22),
         ];
-        assert_eq!(periods(&catalog(&files)), [(5, 30)]);
-        let half_deleted = catalog(&files[2..]);
-        assert_eq!(periods(&half_deleted), [(22, 30)]);
+        assert_eq!(window_ranges(&build_catalog(&files)), [(5, 30)]);
+        let half_deleted = build_catalog(&files[2..]);
+        assert_eq!(window_ranges(&half_deleted), [(22, 30)]);
         assert_eq!(half_deleted.holes(), []);
     }
 
     #[test]
-    fn only_the_times_that_a_changed_clock_has_passed_twice_are_ambiguous() {
+    fn only_times_repeated_after_clock_step_are_ambiguous() {
         let seconds = [10, 20, 90, 40, 50, 100, 99, 110];
-        let log = |(after, second): (u64, u64)| Name::example(Log, after, after + 1, second * 1000);
-        let stepped = Catalog::of((0..).zip(seconds).map(log).collect());
-        assert_eq!(stepped.passed_twice(WallTime(20_000)), None);
-        assert_eq!(stepped.passed_twice(WallTime(60_000)), Some((Index(3), Index(5))));
-        assert_eq!(stepped.passed_twice(WallTime(100_000)), None, "a second is only skew");
+        let log =
+            |(after, second): (u64, u64)| FileName::example(Log, after, after + 1, second * 1000);
+        let stepped = Catalog::from_names((0..).zip(seconds).map(log).collect());
+        assert_eq!(stepped.find_ambiguity(WallTime(20_000)), None);
+        assert_eq!(stepped.find_ambiguity(WallTime(60_000)), Some((Index(3), Index(5))));
+        assert_eq!(stepped.find_ambiguity(WallTime(100_000)), None, "a second is only skew");
     }
 
     #[test]
-    fn the_remains_of_a_cluster_without_a_base_hide_no_archive() {
-        let remains = Name { lineage: Lineage(1), ..Name::example(Log, 0, 9, 0) };
-        let mixed = Catalog::of(vec![remains, remains, Name::example(Base, 5, 5, 0)]);
-        assert_eq!(periods(&mixed), [(5, 5)]);
+    fn cluster_with_full_backup_wins_over_leftover_files() {
+        let leftover = FileName { cluster_hash: ClusterHash(1), ..FileName::example(Log, 0, 9, 0) };
+        let mixed =
+            Catalog::from_names(vec![leftover, leftover, FileName::example(FullBackup, 5, 5, 0)]);
+        assert_eq!(window_ranges(&mixed), [(5, 5)]);
     }
 
     #[test]
-    fn a_file_of_another_cluster_counts_for_nothing() {
-        let foreign = Name { lineage: Lineage(1), ..Name::example(Horizon, 99, 99, 0) };
-        let names = vec![Name::example(Base, 5, 5, 0), Name::example(Log, 0, 9, 0), foreign];
-        let mixed = Catalog::of(names);
-        assert_eq!(periods(&mixed), [(5, 9)]);
-        assert_eq!(mixed.foreign, [foreign.path()]);
+    fn files_of_another_cluster_are_ignored() {
+        let foreign =
+            FileName { cluster_hash: ClusterHash(1), ..FileName::example(Horizon, 99, 99, 0) };
+        let names =
+            vec![FileName::example(FullBackup, 5, 5, 0), FileName::example(Log, 0, 9, 0), foreign];
+        let mixed = Catalog::from_names(names);
+        assert_eq!(window_ranges(&mixed), [(5, 9)]);
+        assert_eq!(mixed.foreign_paths, [foreign.path()]);
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong. A bad file is a [`Finding`], and other files may make up for it. Everything else is an
+//! What can go wrong. A bad file is a [`FileError`], and other files may make up for it. Everything else is an
 //! [`Error`].
 
 use std::fmt;
@@ -6,129 +6,134 @@ use std::io::{self, ErrorKind};
 
 use raft_model::Index;
 
-use super::catalog::Period;
-use super::moment::{Point, WallTime};
-use super::name::Name;
+use super::catalog::RecoveryWindow;
+use super::file_name::FileName;
+use super::timestamp::{RestorePoint, WallTime};
 
-pub type Checked<T> = Result<Result<T, Finding>, Error>;
+pub type CheckedResult<T> = Result<Result<T, FileError>, ArchiveError>;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
+pub enum ArchiveError {
     /// `action` is a participle, such as "read".
     #[error("{path} can't be {action}: {source}")]
-    Target { path: String, action: &'static str, source: io::Error },
+    Storage { path: String, action: &'static str, source: io::Error },
     /// An error from behind one of the other traits.
     #[error("{source}")]
-    Outside { source: Box<dyn std::error::Error + Send + Sync>, is_fatal: bool },
+    External { source: Box<dyn std::error::Error + Send + Sync>, is_fatal: bool },
     #[error("the cluster has no leader, or is changing it")]
     NoLeader,
     /// A later attempt may succeed.
     #[error("{0}")]
-    NotYet(&'static str),
+    Transient(&'static str),
     #[error("{0} is the archive of another cluster")]
-    OtherCluster(String),
+    ClusterMismatch(String),
     #[error("{0} is encrypted, and this archiver has no public key")]
-    Encrypted(String),
+    EncryptionRequired(String),
     /// A later version has written a file.
     #[error("{0}")]
-    Newer(String),
+    UnsupportedVersion(String),
     #[error("{0} has no snapshot, so nothing can be restored")]
     Empty(String),
     #[error("the archive doesn't have {point}")]
-    NotArchived { point: Point, periods: Vec<Period> },
+    NotArchived { point: RestorePoint, windows: Vec<RecoveryWindow> },
     #[error("the nodes were rolled back, so timelines {} and {} both have {point}", .timelines[0], .timelines[1])]
-    TwoTimelines { point: Point, timelines: [u32; 2] },
+    AmbiguousTimeline { point: RestorePoint, timelines: [u32; 2] },
     #[error(
-        "the archiver's clock was changed: it had passed {time} at entry {first}, and was before that \
-         time again at entry {again}"
+        "the archiver's clock was changed: it had passed {time} at entry {first}, and was before \
+         that time again at entry {again}"
     )]
-    TimePassedTwice { time: WallTime, first: Index, again: Index },
+    AmbiguousTime { time: WallTime, first: Index, again: Index },
     /// `reached` is the last entry that can be restored on the way there.
     #[error("{point} can't be restored")]
-    Unrestorable { point: Point, findings: Vec<Finding>, reached: Option<(Index, WallTime)> },
+    Unrestorable {
+        point: RestorePoint,
+        file_errors: Vec<FileError>,
+        reached: Option<(Index, WallTime)>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Flaw {
+pub enum FileErrorKind {
     Missing,
-    Damaged,
+    Corrupt,
     /// None of the private keys fits, unless its header is damaged.
-    Locked,
+    Undecryptable,
     /// It has the content of another file of this archive.
     Swapped,
     /// It is from another cluster.
-    Foreign,
+    ForeignCluster,
     /// Its replay gives another state than the cluster had.
-    Differs,
+    StateMismatch,
     /// It says that the archiver fails to store a base.
     Overdue,
 }
 
 /// What is wrong with a file.
 #[derive(Debug)]
-pub struct Finding {
-    pub kind: Flaw,
+pub struct FileError {
+    pub kind: FileErrorKind,
     pub file: String,
     pub message: String,
 }
 
-impl Error {
+impl ArchiveError {
     /// Whether only an operator or a restart can help.
     pub fn is_fatal(&self) -> bool {
         match self {
-            Error::Outside { is_fatal, .. } => *is_fatal,
-            Error::OtherCluster(_) | Error::Encrypted(_) => true,
-            _ => self.is_of_target(ErrorKind::InvalidInput),
+            ArchiveError::External { is_fatal, .. } => *is_fatal,
+            ArchiveError::ClusterMismatch(_) | ArchiveError::EncryptionRequired(_) => true,
+            _ => self.is_storage_error(ErrorKind::InvalidInput),
         }
     }
 
-    /// [`Storage`](super::Storage) says what the kinds mean.
-    pub fn is_of_target(&self, kind: ErrorKind) -> bool {
-        matches!(self, Error::Target { source, .. } if source.kind() == kind)
+    /// [`ObjectStore`](super::ObjectStore) says what the kinds mean.
+    pub fn is_storage_error(&self, kind: ErrorKind) -> bool {
+        matches!(self, ArchiveError::Storage { source, .. } if source.kind() == kind)
     }
 
-    pub(super) fn is_of_full_target(&self) -> bool {
-        self.is_of_target(ErrorKind::StorageFull) || self.is_of_target(ErrorKind::QuotaExceeded)
+    pub(super) fn is_storage_full(&self) -> bool {
+        self.is_storage_error(ErrorKind::StorageFull)
+            || self.is_storage_error(ErrorKind::QuotaExceeded)
     }
 }
 
-impl Flaw {
+impl FileErrorKind {
     /// As JSON has it.
     pub const fn name(self) -> &'static str {
         match self {
-            Flaw::Missing => "missing",
-            Flaw::Damaged | Flaw::Locked => "damaged",
-            Flaw::Swapped => "swapped",
-            Flaw::Foreign => "foreign",
-            Flaw::Differs => "differs",
-            Flaw::Overdue => "overdue",
+            FileErrorKind::Missing => "missing",
+            FileErrorKind::Corrupt | FileErrorKind::Undecryptable => "damaged",
+            FileErrorKind::Swapped => "swapped",
+            FileErrorKind::ForeignCluster => "foreign",
+            FileErrorKind::StateMismatch => "differs",
+            FileErrorKind::Overdue => "overdue",
         }
     }
 }
 
-impl Finding {
-    pub fn new(kind: Flaw, name: &Name, message: impl fmt::Display) -> Finding {
-        Finding { kind, file: name.path(), message: message.to_string() }
+impl FileError {
+    pub fn new(kind: FileErrorKind, name: &FileName, message: impl fmt::Display) -> FileError {
+        FileError { kind, file: name.path(), message: message.to_string() }
     }
 
-    pub fn foreign(name: &Name) -> Finding {
-        Finding::new(Flaw::Foreign, name, "its content is from another cluster")
+    pub fn foreign_cluster(name: &FileName) -> FileError {
+        FileError::new(FileErrorKind::ForeignCluster, name, "its content is from another cluster")
     }
 
-    pub fn deleted(name: &Name) -> Finding {
-        Finding::new(Flaw::Missing, name, "it has just been deleted")
+    pub fn deleted(name: &FileName) -> FileError {
+        FileError::new(FileErrorKind::Missing, name, "it has just been deleted")
     }
 
     /// For one of the [holes](super::Catalog::holes).
-    pub fn hole(first: Index, next: &Name) -> Finding {
+    pub fn hole(first: Index, next: &FileName) -> FileError {
         let message = format!("entries {first} to {} are missing before it", next.after);
-        Finding::new(Flaw::Missing, next, message)
+        FileError::new(FileErrorKind::Missing, next, message)
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.file.escape_debug(), self.message)
     }

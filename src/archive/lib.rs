@@ -14,25 +14,25 @@
 
 pub mod archiver;
 mod catalog;
-mod dating;
+mod entry_time;
 mod error;
+mod file_name;
 mod log_file;
-mod moment;
-mod name;
 mod reader;
 mod replayer;
 mod restore;
 mod target;
 mod timeline;
+mod timestamp;
 
-pub use self::catalog::{Catalog, Period};
-pub use self::dating::{Dating, crosses_outage};
-pub use self::error::{Checked, Error, Finding, Flaw};
+pub use self::catalog::{Catalog, RecoveryWindow};
+pub use self::entry_time::{EntryTimeResolver, crosses_outage};
+pub use self::error::{ArchiveError, CheckedResult, FileError, FileErrorKind};
+pub use self::file_name::{ClusterHash, FULL_BACKUP_DIR, FileKind, FileName, KeySetId};
 pub use self::log_file::LogFile;
-pub use self::moment::{Moment, Point, WallTime};
-pub use self::name::{BASES, KeysId, Kind, Lineage, Name};
-pub use self::reader::{Decrypt, LogReader};
+pub use self::reader::{Decrypt, LogFileReader};
 pub use self::replayer::{Replayable, Replayer};
-pub use self::restore::{Restored, restore};
-pub use self::target::{FIRST_TIMELINE, Storage, Target, Upload};
+pub use self::restore::{RestoreOutcome, restore};
+pub use self::target::{ArchiveTarget, FIRST_TIMELINE, ObjectStore, Upload};
 pub use self::timeline::Timeline;
+pub use self::timestamp::{DualTimestamp, RestorePoint, WallTime};

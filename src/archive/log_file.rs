@@ -1,30 +1,30 @@
 //! The content of a log file: either entries, or other log files that were merged.
 
 use bytes::{BufMut, Bytes};
-use raft_model::{Batch, ByteReader, EntryRef, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
+use raft_model::{Batch, ByteReader, DecodeError, EntryRef, Index, MAX_ENTRY_BYTES, PutBytes};
 use raft_state::machine::checkpoint::CheckpointReport;
 
-use super::name::{Fingerprint, Name};
+use super::file_name::{EntryFingerprint, FileName};
 
 const MAGIC: &[u8; 8] = b"RAFTARCH";
 
 /// The versions of the archive's format. Each file has the lowest that can express it.
-const OF_ENTRIES: u16 = 1;
-const OF_MERGED_FILES: u16 = 2;
+const VERSION_ENTRIES: u16 = 1;
+const VERSION_MERGED: u16 = 2;
 
 /// A file takes no further entries once it has so many bytes of them.
-pub(super) const FULL_BYTES: usize = 4 << 20;
+pub(super) const TARGET_FILE_BYTES: usize = 4 << 20;
 
 /// No file is longer, even if its last entries are the largest possible.
-pub(super) const MAX_BYTES: usize = FULL_BYTES + 2 * MAX_ENTRY_BYTES;
+pub(super) const MAX_FILE_BYTES: usize = TARGET_FILE_BYTES + 2 * MAX_ENTRY_BYTES;
 
 #[derive(Debug)]
 pub struct LogFile {
     /// Its own name, which gives away a file that was renamed.
-    pub name: Name,
+    pub name: FileName,
     /// The file before it and the newest base, as its writer knew them. So a missing file can be named.
-    pub previous: Option<Name>,
-    pub base: Option<Name>,
+    pub previous: Option<FileName>,
+    pub full_backup: Option<FileName>,
     /// The state hash that the leader has recorded at one of its entries.
     pub checkpoint: Option<CheckpointReport>,
     /// `None` if the cluster was idle.
@@ -33,28 +33,28 @@ pub struct LogFile {
 
 /// Log files as they were stored, so that encrypted ones can be merged without their key.
 #[derive(Debug)]
-pub(super) struct Merged {
-    pub(super) name: Name,
-    pub(super) originals: Vec<(Name, Bytes)>,
+pub(super) struct MergedFile {
+    pub(super) name: FileName,
+    pub(super) originals: Vec<(FileName, Bytes)>,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DecodeError {
+pub(super) enum LogFileError {
     #[error(
-        "it has version {0} of the archive's format, and this program reads up to {OF_MERGED_FILES}"
+        "it has version {0} of the archive's format, and this program reads up to {VERSION_MERGED}"
     )]
-    Newer(u16),
+    UnsupportedVersion(u16),
     #[error("{0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
     #[error(transparent)]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] DecodeError),
 }
 
 impl LogFile {
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = header(OF_ENTRIES);
-        for name in [Some(self.name), self.previous, self.base] {
-            let path = name.as_ref().map(Name::path).unwrap_or_default();
+        let mut out = encode_header(VERSION_ENTRIES);
+        for name in [Some(self.name), self.previous, self.full_backup] {
+            let path = name.as_ref().map(FileName::path).unwrap_or_default();
             out.put_short_bytes(path.as_bytes());
         }
         out.put_u64_le(self.checkpoint.map_or(0, |checkpoint| checkpoint.index.0));
@@ -62,19 +62,19 @@ impl LogFile {
         if let Some(entries) = &self.entries {
             out.put_slice(&entries.bytes());
         }
-        with_checksum(out)
+        append_checksum(out)
     }
 
-    pub(super) fn decode(bytes: &Bytes) -> Result<LogFile, DecodeError> {
-        let mut reader = fields(bytes, OF_ENTRIES)?;
-        let name = read_own_name(&mut reader)?;
+    pub(super) fn decode(bytes: &Bytes) -> Result<LogFile, LogFileError> {
+        let mut reader = open_body(bytes, VERSION_ENTRIES)?;
+        let name = read_required_name(&mut reader)?;
         let previous = read_name(&mut reader)?;
-        let base = read_name(&mut reader)?;
+        let full_backup = read_name(&mut reader)?;
         let index = Index(reader.u64("index of the checkpoint")?);
         let hash = reader.u128("state hash")?;
         let checkpoint = (index > Index::ZERO).then_some(CheckpointReport { index, hash });
         let entries = read_entries(&name, bytes.slice_ref(reader.rest()))?;
-        Ok(LogFile { name, previous, base, checkpoint, entries })
+        Ok(LogFile { name, previous, full_backup, checkpoint, entries })
     }
 
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
@@ -82,91 +82,91 @@ impl LogFile {
     }
 
     /// That of the entry before its first one.
-    pub(super) fn fingerprint_before(&self) -> Option<Fingerprint> {
+    pub(super) fn previous_fingerprint(&self) -> Option<EntryFingerprint> {
         // A random tag of version 0.9 may look as if it had one, but then this file's own is wrong.
         let is_genuine =
-            self.name.tag.fingerprint()? == self.fingerprint_of(self.name.last.index)?;
+            self.name.tag.fingerprint()? == self.fingerprint_at(self.name.last.index)?;
         self.previous?.tag.fingerprint().filter(|_| is_genuine)
     }
 
-    pub(super) fn fingerprint_of(&self, index: Index) -> Option<Fingerprint> {
-        self.entries.as_ref()?.entry(index).map(Fingerprint::of)
+    pub(super) fn fingerprint_at(&self, index: Index) -> Option<EntryFingerprint> {
+        self.entries.as_ref()?.entry(index).map(EntryFingerprint::from_entry)
     }
 }
 
-impl Merged {
-    pub(super) fn is_kind_of(bytes: &[u8]) -> bool {
-        bytes.starts_with(&header(OF_MERGED_FILES))
+impl MergedFile {
+    pub(super) fn matches_header(bytes: &[u8]) -> bool {
+        bytes.starts_with(&encode_header(VERSION_MERGED))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = header(OF_MERGED_FILES);
+        let mut out = encode_header(VERSION_MERGED);
         out.put_short_bytes(self.name.path().as_bytes());
         for (name, content) in &self.originals {
             out.put_short_bytes(name.path().as_bytes());
             out.put_long_bytes(content);
         }
-        with_checksum(out)
+        append_checksum(out)
     }
 
-    pub(super) fn decode(bytes: &Bytes) -> Result<Merged, DecodeError> {
-        let mut reader = fields(bytes, OF_MERGED_FILES)?;
-        let name = read_own_name(&mut reader)?;
+    pub(super) fn decode(bytes: &Bytes) -> Result<MergedFile, LogFileError> {
+        let mut reader = open_body(bytes, VERSION_MERGED)?;
+        let name = read_required_name(&mut reader)?;
         let mut originals = Vec::new();
-        while reader.left() > 0 {
-            let original = read_own_name(&mut reader)?;
-            let content = reader.long_bytes("merged file", MAX_BYTES as u32)?;
+        while reader.remaining() > 0 {
+            let original = read_required_name(&mut reader)?;
+            let content = reader.long_bytes("merged file", MAX_FILE_BYTES as u32)?;
             originals.push((original, bytes.slice_ref(content)));
         }
-        Ok(Merged { name, originals })
+        Ok(MergedFile { name, originals })
     }
 }
 
-fn header(version: u16) -> Vec<u8> {
+fn encode_header(version: u16) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.put_u16_le(version);
     out
 }
 
-fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
+fn append_checksum(mut out: Vec<u8>) -> Vec<u8> {
     let checksum = crc32fast::hash(&out);
     out.put_u32_le(checksum);
     out
 }
 
 /// Checks header and checksum, and returns what is between them.
-fn fields(bytes: &[u8], expected_version: u16) -> Result<ByteReader<'_>, DecodeError> {
+fn open_body(bytes: &[u8], expected_version: u16) -> Result<ByteReader<'_>, LogFileError> {
     let (content, checksum) =
-        bytes.split_last_chunk().ok_or(DecodeError::Damaged("it is cut off"))?;
+        bytes.split_last_chunk().ok_or(LogFileError::Corrupt("it is cut off"))?;
     if crc32fast::hash(content) != u32::from_le_bytes(*checksum) {
-        return Err(DecodeError::Damaged("its checksum is wrong"));
+        return Err(LogFileError::Corrupt("its checksum is wrong"));
     }
-    let fields = content.strip_prefix(MAGIC).ok_or(DecodeError::Damaged("it is no log file"))?;
-    let mut reader = ByteReader::new(fields);
+    let body = content.strip_prefix(MAGIC).ok_or(LogFileError::Corrupt("it is no log file"))?;
+    let mut reader = ByteReader::new(body);
     match reader.u16("version")? {
         version if version == expected_version => Ok(reader),
-        version if version > OF_MERGED_FILES => Err(DecodeError::Newer(version)),
-        _ => Err(DecodeError::Damaged("it has the wrong version")),
+        version if version > VERSION_MERGED => Err(LogFileError::UnsupportedVersion(version)),
+        _ => Err(LogFileError::Corrupt("it has the wrong version")),
     }
 }
 
-fn read_own_name(reader: &mut ByteReader<'_>) -> Result<Name, DecodeError> {
-    read_name(reader)?.ok_or(DecodeError::Damaged("it lacks its name"))
+fn read_required_name(reader: &mut ByteReader<'_>) -> Result<FileName, LogFileError> {
+    read_name(reader)?.ok_or(LogFileError::Corrupt("it lacks its name"))
 }
 
-fn read_name(reader: &mut ByteReader<'_>) -> Result<Option<Name>, Malformed> {
-    reader.short_text("name", u8::MAX).map(Name::parse)
+fn read_name(reader: &mut ByteReader<'_>) -> Result<Option<FileName>, DecodeError> {
+    reader.short_text("name", u8::MAX).map(FileName::parse)
 }
 
-fn read_entries(name: &Name, bytes: Bytes) -> Result<Option<Batch>, DecodeError> {
+fn read_entries(name: &FileName, bytes: Bytes) -> Result<Option<Batch>, LogFileError> {
     if bytes.is_empty() && name.after == name.last.index {
         return Ok(None);
     }
-    let is_named =
+    let matches_name =
         |batch: &Batch| batch.first().index == name.after.next() && batch.last() == name.last;
     match Batch::parse(bytes) {
-        Ok(batch) if is_named(&batch) => Ok(Some(batch)),
-        _ => Err(DecodeError::Damaged("its entries aren't those in its name")),
+        Ok(batch) if matches_name(&batch) => Ok(Some(batch)),
+        _ => Err(LogFileError::Corrupt("its entries aren't those in its name")),
     }
 }
 
@@ -175,16 +175,16 @@ mod tests {
     use raft_model::{BatchBuilder, EntryHeader, EntryKind, LogTime};
 
     use super::*;
-    use crate::Kind;
+    use crate::FileKind;
 
-    fn example() -> Vec<u8> {
-        let name = Name::example(Kind::Log, 4, 5, 1000);
+    fn example_file() -> Vec<u8> {
+        let name = FileName::example(FileKind::Log, 4, 5, 1000);
         let mut entries = BatchBuilder::default();
         entries
             .push(EntryHeader { kind: EntryKind::COMMAND, id: name.last, time: LogTime(1) }, b"x");
-        let base = Some(Name::example(Kind::Base, 3, 3, 900));
+        let full_backup = Some(FileName::example(FileKind::FullBackup, 3, 3, 900));
         let checkpoint = Some(CheckpointReport { index: Index(5), hash: 77 });
-        LogFile { name, previous: None, base, checkpoint, entries: entries.take() }.encode()
+        LogFile { name, previous: None, full_backup, checkpoint, entries: entries.take() }.encode()
     }
 
     fn with_new_checksum(mut bytes: Vec<u8>) -> Bytes {
@@ -194,18 +194,18 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_as_it_was_written_and_any_damage_is_noticed() {
-        let bytes = example();
+    fn log_file_round_trips_and_detects_corruption() {
+        let bytes = example_file();
         assert_eq!(LogFile::decode(&bytes.clone().into()).unwrap().encode(), bytes);
-        for at in 0..bytes.len() {
-            assert!(LogFile::decode(&bytes[..at].to_vec().into()).is_err(), "cut at {at}");
+        for offset in 0..bytes.len() {
+            assert!(LogFile::decode(&bytes[..offset].to_vec().into()).is_err(), "cut at {offset}");
             for bit in 0..8 {
-                let mut changed = bytes.clone();
-                changed[at] ^= 1 << bit;
-                let error = LogFile::decode(&changed.clone().into()).unwrap_err();
-                assert!(matches!(error, DecodeError::Damaged(_)), "{at}: {error}");
+                let mut corrupted = bytes.clone();
+                corrupted[offset] ^= 1 << bit;
+                let error = LogFile::decode(&corrupted.clone().into()).unwrap_err();
+                assert!(matches!(error, LogFileError::Corrupt(_)), "{offset}: {error}");
                 // A replay relies on this, whatever the checksum says.
-                if let Ok(file) = LogFile::decode(&with_new_checksum(changed)) {
+                if let Ok(file) = LogFile::decode(&with_new_checksum(corrupted)) {
                     assert_eq!(file.entries.unwrap().first().index, file.name.after.next());
                 }
             }
@@ -213,27 +213,34 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_file_has_its_originals_unchanged_and_any_damage_is_noticed() {
-        let originals = vec![(Name::example(Kind::Log, 4, 5, 1000), Bytes::from(example())); 2];
-        let merged = Merged { name: Name::example(Kind::Log, 4, 5, 2000), originals };
+    fn merged_file_round_trips_and_detects_corruption() {
+        let originals =
+            vec![(FileName::example(FileKind::Log, 4, 5, 1000), Bytes::from(example_file())); 2];
+        let merged = MergedFile { name: FileName::example(FileKind::Log, 4, 5, 2000), originals };
         let bytes = merged.encode();
-        assert_eq!(Merged::decode(&bytes.clone().into()).unwrap().originals, merged.originals);
-        for at in 0..bytes.len() {
-            assert!(Merged::decode(&bytes[..at].to_vec().into()).is_err(), "cut at {at}");
-            let mut changed = bytes.clone();
-            changed[at] ^= 1 << (at % 8);
-            assert!(Merged::decode(&changed.clone().into()).is_err(), "changed at {at}");
-            let changed = with_new_checksum(changed);
-            if let Ok(file) = Merged::decode(&changed) {
-                assert_eq!(file.encode(), changed);
+        assert_eq!(MergedFile::decode(&bytes.clone().into()).unwrap().originals, merged.originals);
+        for offset in 0..bytes.len() {
+            assert!(
+                MergedFile::decode(&bytes[..offset].to_vec().into()).is_err(),
+                "cut at {offset}"
+            );
+            let mut corrupted = bytes.clone();
+            corrupted[offset] ^= 1 << (offset % 8);
+            assert!(MergedFile::decode(&corrupted.clone().into()).is_err(), "changed at {offset}");
+            let corrupted = with_new_checksum(corrupted);
+            if let Ok(file) = MergedFile::decode(&corrupted) {
+                assert_eq!(file.encode(), corrupted);
             }
         }
     }
 
     #[test]
-    fn a_later_version_is_not_taken_for_damage() {
-        let mut bytes = example();
+    fn newer_version_is_not_reported_as_corruption() {
+        let mut bytes = example_file();
         bytes[MAGIC.len()] += 2;
-        assert!(matches!(LogFile::decode(&with_new_checksum(bytes)), Err(DecodeError::Newer(3))));
+        assert!(matches!(
+            LogFile::decode(&with_new_checksum(bytes)),
+            Err(LogFileError::UnsupportedVersion(3))
+        ));
     }
 }

@@ -6,34 +6,44 @@ use std::mem;
 use bytes::Bytes;
 use raft_model::Index;
 
-use super::error::{Checked, Error, Finding, Flaw};
-use super::log_file::{DecodeError, LogFile, Merged};
-use super::name::{Name, folder_of_hour};
-use super::target::{PARALLEL_REQUESTS, Target};
+use super::error::{ArchiveError, CheckedResult, FileError, FileErrorKind};
+use super::file_name::{FileName, hour_directory};
+use super::log_file::{LogFile, LogFileError, MergedFile};
+use super::target::{ArchiveTarget, PARALLEL_REQUESTS};
 
 /// A file that may be large counts as so many small ones, which bounds the memory for reading ahead.
-const WEIGHT_OF_LARGE_FILE: usize = 4;
+const LARGE_FILE_WEIGHT: usize = 4;
 
 /// The private keys.
 pub trait Decrypt: Sync {
-    fn decrypt(&self, name: &Name, content: Bytes) -> Checked<Bytes>;
+    fn decrypt(&self, name: &FileName, content: Bytes) -> CheckedResult<Bytes>;
 }
 
-type Original = (Name, Result<LogFile, Finding>);
+type DecodedFile = (FileName, Result<LogFile, FileError>);
 
 /// Reads files in order, a few ahead.
-pub struct LogReader<'a> {
-    target: &'a Target,
-    keys: &'a dyn Decrypt,
-    unread: &'a [Name],
-    ahead: VecDeque<Original>,
+pub struct LogFileReader<'a> {
+    target: &'a ArchiveTarget,
+    decryptor: &'a dyn Decrypt,
+    unread: &'a [FileName],
+    prefetched: VecDeque<DecodedFile>,
     /// The originals, by their paths, in the file that was last found to be merged since the listing.
-    moved: BTreeMap<String, Bytes>,
+    merged_cache: BTreeMap<String, Bytes>,
 }
 
-impl<'a> LogReader<'a> {
-    pub fn new(target: &'a Target, keys: &'a dyn Decrypt, names: &'a [Name]) -> LogReader<'a> {
-        LogReader { target, keys, unread: names, ahead: VecDeque::new(), moved: BTreeMap::new() }
+impl<'a> LogFileReader<'a> {
+    pub fn new(
+        target: &'a ArchiveTarget,
+        decryptor: &'a dyn Decrypt,
+        names: &'a [FileName],
+    ) -> LogFileReader<'a> {
+        LogFileReader {
+            target,
+            decryptor,
+            unread: names,
+            prefetched: VecDeque::new(),
+            merged_cache: BTreeMap::new(),
+        }
     }
 
     pub const fn unread_files(&self) -> usize {
@@ -41,124 +51,138 @@ impl<'a> LogReader<'a> {
     }
 
     /// The next original. It may skip files that have no entry after `needed`.
-    pub fn next_from(&mut self, needed: Index) -> Result<Option<Result<LogFile, Finding>>, Error> {
+    pub fn next_from(
+        &mut self,
+        needed: Index,
+    ) -> Result<Option<Result<LogFile, FileError>>, ArchiveError> {
         loop {
-            let next = self.ahead.front().map(|(name, _)| name.after);
-            let is_useless = |name: &&Name| {
-                let is_passed = next.is_some() && name.has_entries() && name.last.index == needed;
-                name.last.index < needed || is_passed
+            let next_after = self.prefetched.front().map(|(name, _)| name.after);
+            let can_skip = |name: &&FileName| {
+                let is_consumed =
+                    next_after.is_some() && name.has_entries() && name.last.index == needed;
+                name.last.index < needed || is_consumed
             };
-            let useless = self.unread.iter().take_while(is_useless).count();
-            self.unread = &self.unread[useless..];
+            let skip_count = self.unread.iter().take_while(can_skip).count();
+            self.unread = &self.unread[skip_count..];
             // An unread file may belong between two originals of a merged one.
-            let comes_first = |name: &Name| next.is_none_or(|next| name.after < next);
+            let comes_first =
+                |name: &FileName| next_after.is_none_or(|next_after| name.after < next_after);
             if !self.unread.first().is_some_and(comes_first) {
-                return Ok(self.ahead.pop_front().map(|(_, original)| original));
+                return Ok(self.prefetched.pop_front().map(|(_, original)| original));
             }
             self.read_ahead()?;
         }
     }
 
-    fn read_ahead(&mut self) -> Result<(), Error> {
-        let names = take_for_one_round(&mut self.unread);
-        let read = |name: &Name| {
+    fn read_ahead(&mut self) -> Result<(), ArchiveError> {
+        let names = take_read_batch(&mut self.unread);
+        let read = |name: &FileName| {
             let content = self.target.read(name)?;
             content.map(|content| self.unpack(name, content)).transpose()
         };
-        for (name, found) in names.iter().zip(self.target.in_parallel(names, read)?) {
-            match found {
-                Some(found) => self.ahead.extend(found),
+        for (name, files) in names.iter().zip(self.target.parallel_map(names, read)?) {
+            match files {
+                Some(files) => self.prefetched.extend(files),
                 None => {
-                    let moved = self.find_moved(name)?;
-                    self.ahead.push_back((*name, moved));
+                    let file = self.find_in_merged(name)?;
+                    self.prefetched.push_back((*name, file));
                 }
             }
         }
-        self.ahead.make_contiguous().sort_by_key(|(name, _)| name.order());
+        self.prefetched.make_contiguous().sort_by_key(|(name, _)| name.sort_key());
         Ok(())
     }
 
-    fn unpack(&self, name: &Name, content: Bytes) -> Result<Vec<Original>, Error> {
-        if !Merged::is_kind_of(&content) {
+    fn unpack(&self, name: &FileName, content: Bytes) -> Result<Vec<DecodedFile>, ArchiveError> {
+        if !MergedFile::matches_header(&content) {
             return Ok(vec![(*name, self.decode(name, content)?)]);
         }
         let merged = match decode_merged(name, &content)? {
             Ok(merged) => merged,
-            Err(finding) => return Ok(vec![(*name, Err(finding))]),
+            Err(error) => return Ok(vec![(*name, Err(error))]),
         };
-        let of_merged_file = |finding: Finding| Finding::new(finding.kind, name, finding);
+        let wrap_error = |error: FileError| FileError::new(error.kind, name, error);
         let decode = |(original, content)| {
-            Ok((original, self.decode(&original, content)?.map_err(of_merged_file)))
+            Ok((original, self.decode(&original, content)?.map_err(wrap_error)))
         };
         merged.originals.into_iter().map(decode).collect()
     }
 
-    fn decode(&self, name: &Name, content: Bytes) -> Checked<LogFile> {
-        let plain =
-            if name.is_encrypted() { self.keys.decrypt(name, content)? } else { Ok(content) };
-        match plain {
-            Ok(plain) => decode_plain(name, &plain),
-            Err(finding) => Ok(Err(finding)),
+    fn decode(&self, name: &FileName, content: Bytes) -> CheckedResult<LogFile> {
+        let plaintext =
+            if name.is_encrypted() { self.decryptor.decrypt(name, content)? } else { Ok(content) };
+        match plaintext {
+            Ok(plaintext) => decode_plaintext(name, &plaintext),
+            Err(error) => Ok(Err(error)),
         }
     }
 
     /// Looks for a file that was listed, and is gone. An archiver may have merged it meanwhile.
-    fn find_moved(&mut self, name: &Name) -> Checked<LogFile> {
+    fn find_in_merged(&mut self, name: &FileName) -> CheckedResult<LogFile> {
         let path = name.path();
-        if !self.moved.contains_key(&path) {
-            let listed = self.target.names_in(&folder_of_hour(name.moment.wall))?;
-            for candidate in listed.iter().filter(|candidate| candidate.may_contain(name)) {
+        if !self.merged_cache.contains_key(&path) {
+            let names = self.target.list_files(&hour_directory(name.timestamp.wall))?;
+            for candidate in names.iter().filter(|candidate| candidate.may_contain(name)) {
                 let content = self.target.read(candidate)?.unwrap_or_default();
-                let Ok(Merged { originals, .. }) = decode_merged(candidate, &content)? else {
+                let Ok(MergedFile { originals, .. }) = decode_merged(candidate, &content)? else {
                     continue;
                 };
-                self.moved =
+                self.merged_cache =
                     originals.into_iter().map(|(name, content)| (name.path(), content)).collect();
-                if self.moved.contains_key(&path) {
+                if self.merged_cache.contains_key(&path) {
                     break;
                 }
             }
         }
-        match self.moved.get(&path) {
+        match self.merged_cache.get(&path) {
             Some(content) => self.decode(name, content.clone()),
-            None => Ok(Err(Finding::deleted(name))),
+            None => Ok(Err(FileError::deleted(name))),
         }
     }
 }
 
 /// Takes as many of the first files as may be read at a time.
-pub(super) fn take_for_one_round<'a>(names: &mut &'a [Name]) -> &'a [Name] {
+pub(super) fn take_read_batch<'a>(names: &mut &'a [FileName]) -> &'a [FileName] {
     let mut weight = 0;
-    let fits = |name: &&Name| {
-        weight += if name.tag.is_small() { 1 } else { WEIGHT_OF_LARGE_FILE };
+    let fits = |name: &&FileName| {
+        weight += if name.tag.is_small() { 1 } else { LARGE_FILE_WEIGHT };
         weight <= PARALLEL_REQUESTS
     };
     let count = names.iter().take_while(fits).count();
-    let (taken, rest) = mem::take(names).split_at(count);
+    let (batch, rest) = mem::take(names).split_at(count);
     *names = rest;
-    taken
+    batch
 }
 
-pub(super) fn decode_plain(name: &Name, content: &Bytes) -> Checked<LogFile> {
-    check(name, LogFile::decode(content), |file| file.name)
+pub(super) fn decode_plaintext(name: &FileName, content: &Bytes) -> CheckedResult<LogFile> {
+    verify_decoded(name, LogFile::decode(content), |file| file.name)
 }
 
-fn decode_merged(name: &Name, content: &Bytes) -> Checked<Merged> {
-    check(name, Merged::decode(content), |file| file.name)
+fn decode_merged(name: &FileName, content: &Bytes) -> CheckedResult<MergedFile> {
+    verify_decoded(name, MergedFile::decode(content), |file| file.name)
 }
 
 /// Checks that a file is intact, and the one that its name promises.
-fn check<T>(name: &Name, decoded: Result<T, DecodeError>, own_name: fn(&T) -> Name) -> Checked<T> {
+fn verify_decoded<T>(
+    name: &FileName,
+    decoded: Result<T, LogFileError>,
+    stored_name: fn(&T) -> FileName,
+) -> CheckedResult<T> {
     Ok(match decoded {
-        Ok(file) if own_name(&file) == *name => Ok(file),
-        Ok(file) if own_name(&file).lineage != name.lineage => Err(Finding::foreign(name)),
+        Ok(file) if stored_name(&file) == *name => Ok(file),
+        Ok(file) if stored_name(&file).cluster_hash != name.cluster_hash => {
+            Err(FileError::foreign_cluster(name))
+        }
         Ok(file) => {
-            let message = format!("it has the content of {}", own_name(&file).path());
-            Err(Finding::new(Flaw::Swapped, name, message))
+            let message = format!("it has the content of {}", stored_name(&file).path());
+            Err(FileError::new(FileErrorKind::Swapped, name, message))
         }
-        Err(newer @ DecodeError::Newer(_)) => {
-            return Err(Error::Newer(format!("{}: {newer}", name.path())));
+        Err(unsupported @ LogFileError::UnsupportedVersion(_)) => {
+            return Err(ArchiveError::UnsupportedVersion(format!(
+                "{}: {unsupported}",
+                name.path()
+            )));
         }
-        Err(damage) => Err(Finding::new(Flaw::Damaged, name, damage)),
+        Err(error) => Err(FileError::new(FileErrorKind::Corrupt, name, error)),
     })
 }

@@ -2,28 +2,28 @@
 
 use raft_model::{Batch, Index};
 
-use super::error::{Checked, Error, Finding, Flaw};
+use super::error::{ArchiveError, CheckedResult, FileError, FileErrorKind};
+use super::file_name::{EntryFingerprint, FileName};
 use super::log_file::LogFile;
-use super::name::{Fingerprint, Name};
-use super::target::Target;
+use super::target::ArchiveTarget;
 
 /// A state machine into which an archive can be replayed.
 pub trait Replayable {
     /// Reads and checks a base. Only a good one replaces the state.
-    fn load(&mut self, target: &Target, base: &Name) -> Checked<()>;
+    fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()>;
 
     /// `file` is where the entries come from.
-    fn apply(&mut self, entries: Batch, file: &Name) -> Result<(), Error>;
+    fn apply(&mut self, entries: Batch, file: &FileName) -> Result<(), ArchiveError>;
 
-    fn hash(&mut self) -> Result<u128, Error>;
+    fn state_hash(&mut self) -> Result<u128, ArchiveError>;
 }
 
 pub struct Replayer<M> {
     pub machine: M,
     /// The last entry that was applied; `None` without a state that can be trusted.
-    pub position: Option<Index>,
+    pub applied_index: Option<Index>,
     /// Of that entry, unless it came with a base.
-    fingerprint: Option<Fingerprint>,
+    fingerprint: Option<EntryFingerprint>,
     /// How many of the cluster's state hashes it has matched, and the entry of the last one.
     pub matched_hashes: u64,
     pub last_matched: Index,
@@ -33,7 +33,7 @@ impl<M: Replayable> Replayer<M> {
     pub const fn new(machine: M) -> Replayer<M> {
         Replayer {
             machine,
-            position: None,
+            applied_index: None,
             fingerprint: None,
             matched_hashes: 0,
             last_matched: Index::ZERO,
@@ -41,53 +41,58 @@ impl<M: Replayable> Replayer<M> {
     }
 
     /// Replaces the state by that of a base.
-    pub fn load(&mut self, target: &Target, base: &Name) -> Checked<()> {
-        let loaded = self.machine.load(target, base)?;
-        if loaded.is_ok() {
-            self.position = Some(base.last.index);
+    pub fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()> {
+        let result = self.machine.load(target, backup)?;
+        if result.is_ok() {
+            self.applied_index = Some(backup.last.index);
             self.fingerprint = None;
-            self.last_matched = base.last.index;
+            self.last_matched = backup.last.index;
         }
-        Ok(loaded)
+        Ok(result)
     }
 
     /// Whether the file's entries continue the state, or overlap with it.
-    pub fn reaches(&self, file: &Name) -> bool {
-        self.position >= Some(file.after)
+    pub fn can_apply(&self, file: &FileName) -> bool {
+        self.applied_index >= Some(file.after)
     }
 
-    /// Applies the entries of a file that it [reaches](Replayer::reaches), up to `last`. If the state then
+    /// Applies the entries of a file that it [reaches](Replayer::can_apply), up to `last`. If the state then
     /// differs from the cluster's, it is given up.
-    pub fn advance(&mut self, file: &LogFile, last: Index) -> Checked<()> {
-        if self.is_contradicted_by(file) {
-            self.position = None;
+    pub fn advance(&mut self, file: &LogFile, last: Index) -> CheckedResult<()> {
+        if self.conflicts_with(file) {
+            self.applied_index = None;
             let message =
                 "it continues other entries than those before it: the nodes were rolled back";
-            return Ok(Err(Finding::new(Flaw::Differs, &file.name, message)));
+            return Ok(Err(FileError::new(FileErrorKind::StateMismatch, &file.name, message)));
         }
         if let Some(checkpoint) = file.checkpoint
-            && self.position < Some(checkpoint.index)
+            && self.applied_index < Some(checkpoint.index)
             && checkpoint.index <= last
         {
             self.apply(file, checkpoint.index)?;
-            let replayed = self.machine.hash()?;
-            if let Err(finding) = self.compare(&file.name, replayed, checkpoint.hash) {
-                self.position = None;
-                return Ok(Err(finding));
+            let replayed = self.machine.state_hash()?;
+            if let Err(error) = self.verify_hash(&file.name, replayed, checkpoint.hash) {
+                self.applied_index = None;
+                return Ok(Err(error));
             }
         }
         self.apply(file, last).map(Ok)
     }
 
     /// Compares a hash of the replay at the present entry with the cluster's, which `file` has.
-    pub fn compare(&mut self, file: &Name, replayed: u128, recorded: u128) -> Result<(), Finding> {
-        let index = self.position.expect("there is a state");
+    pub fn verify_hash(
+        &mut self,
+        file: &FileName,
+        replayed: u128,
+        recorded: u128,
+    ) -> Result<(), FileError> {
+        let index = self.applied_index.expect("there is a state");
         if replayed != recorded {
             let message = format!(
-                "the replay has the state hash {replayed:032x} at entry {index}, and the cluster had \
-                 {recorded:032x}"
+                "the replay has the state hash {replayed:032x} at entry {index}, and the cluster \
+                 had {recorded:032x}"
             );
-            return Err(Finding::new(Flaw::Differs, file, message));
+            return Err(FileError::new(FileErrorKind::StateMismatch, file, message));
         }
         self.matched_hashes += 1;
         self.last_matched = index;
@@ -95,23 +100,24 @@ impl<M: Replayable> Replayer<M> {
     }
 
     /// Whether the file knows another entry in the place of the last one that was applied.
-    fn is_contradicted_by(&self, file: &LogFile) -> bool {
-        let Some((index, applied)) = self.position.zip(self.fingerprint) else { return false };
-        let known = if index == file.name.after {
-            file.fingerprint_before()
+    fn conflicts_with(&self, file: &LogFile) -> bool {
+        let Some((index, applied)) = self.applied_index.zip(self.fingerprint) else { return false };
+        let recorded = if index == file.name.after {
+            file.previous_fingerprint()
         } else {
-            file.fingerprint_of(index)
+            file.fingerprint_at(index)
         };
-        known.is_some_and(|known| known != applied)
+        recorded.is_some_and(|recorded| recorded != applied)
     }
 
-    fn apply(&mut self, file: &LogFile, last: Index) -> Result<(), Error> {
-        let first = self.position.expect("the caller has checked that it reaches the file").next();
-        let Some(entries) = file.entries.as_ref().and_then(|all| all.slice(first, last)) else {
+    fn apply(&mut self, file: &LogFile, last: Index) -> Result<(), ArchiveError> {
+        let first =
+            self.applied_index.expect("the caller has checked that it reaches the file").next();
+        let Some(entries) = file.entries.as_ref().and_then(|batch| batch.slice(first, last)) else {
             return Ok(());
         };
-        self.position = Some(entries.last().index);
-        self.fingerprint = file.fingerprint_of(entries.last().index);
+        self.applied_index = Some(entries.last().index);
+        self.fingerprint = file.fingerprint_at(entries.last().index);
         self.machine.apply(entries, &file.name)
     }
 }

@@ -5,23 +5,23 @@ use std::ops::ControlFlow;
 use raft_model::log_target;
 use raft_model::{Index, LogTime};
 
-use super::catalog::{Catalog, Period};
-use super::dating::Dating;
-use super::error::{Error, Finding};
+use super::catalog::{Catalog, RecoveryWindow};
+use super::entry_time::EntryTimeResolver;
+use super::error::{ArchiveError, FileError};
+use super::file_name::FileName;
 use super::log_file::LogFile;
-use super::moment::{Moment, Point};
-use super::name::Name;
-use super::reader::{Decrypt, LogReader};
+use super::reader::{Decrypt, LogFileReader};
 use super::replayer::{Replayable, Replayer};
 use super::timeline::Timeline;
+use super::timestamp::{DualTimestamp, RestorePoint};
 
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct Restored {
+pub struct RestoreOutcome {
     pub timeline: u32,
     /// The last entry, and when it was made.
     pub index: Index,
-    pub moment: Moment,
+    pub timestamp: DualTimestamp,
     /// The log time at the wanted point, if that is after the entry.
     pub idle_until: Option<LogTime>,
     /// Whether the next entry has no date, and may have been made before the wanted time.
@@ -29,61 +29,71 @@ pub struct Restored {
 }
 
 /// A replay of the log files after a base.
-struct Restore<'a, M> {
+struct LogReplay<'a, M> {
     replayer: &'a mut Replayer<M>,
-    point: Point,
-    dating: Dating,
-    reached: Restored,
-    findings: Vec<Finding>,
+    point: RestorePoint,
+    time_resolver: EntryTimeResolver,
+    outcome: RestoreOutcome,
+    file_errors: Vec<FileError>,
 }
 
 /// Brings the replayer to the state at `until`, or else to the newest. `progress` gets how many log files
 /// were read, and how many are needed.
 pub fn restore<M: Replayable>(
     timelines: &[Timeline],
-    until: Option<Point>,
-    keys: &dyn Decrypt,
+    until: Option<RestorePoint>,
+    decryptor: &dyn Decrypt,
     replayer: &mut Replayer<M>,
     progress: &mut dyn FnMut(usize, usize),
-) -> Result<Restored, Error> {
-    let timeline = Timeline::choose(timelines, until)?;
-    let period = match until {
-        Some(point) => timeline.period_with(point).expect("it was chosen for that"),
-        None => newest_period(&timeline.catalog)?,
+) -> Result<RestoreOutcome, ArchiveError> {
+    let timeline = Timeline::select(timelines, until)?;
+    let window = match until {
+        Some(point) => timeline.window_containing(point).expect("it was chosen for that"),
+        None => newest_window(&timeline.catalog)?,
     };
     if until.is_none() && timelines.iter().any(|later| later.number() > timeline.number()) {
         log::warn!(target: log_target::ARCHIVE,
             "the nodes were rolled back after this state, and the newer timeline has no base"
         );
     }
-    let point = until.unwrap_or(Point::Entry(period.end.last.index));
-    let base = load_base(timeline, &period, point, replayer)?;
-    let reached = Restored {
+    let point = until.unwrap_or(RestorePoint::Entry(window.last_file.last.index));
+    let backup = load_full_backup(timeline, &window, point, replayer)?;
+    let outcome = RestoreOutcome {
         timeline: timeline.number(),
-        index: base.last.index,
-        moment: base.moment,
+        index: backup.last.index,
+        timestamp: backup.timestamp,
         idle_until: None,
         may_lack_entries: false,
     };
-    let restore =
-        Restore { replayer, point, dating: Dating::default(), reached, findings: Vec::new() };
-    let mut restored = restore.replay_logs(timeline, &period, keys, progress)?;
-    if let Point::Time(time) = until.unwrap_or(Point::Time(period.until)) {
-        restored.idle_until = Some(restored.moment.log_time() + time.since(restored.moment.wall));
+    let replay = LogReplay {
+        replayer,
+        point,
+        time_resolver: EntryTimeResolver::default(),
+        outcome,
+        file_errors: Vec::new(),
+    };
+    let mut restored = replay.replay_logs(timeline, &window, decryptor, progress)?;
+    if let RestorePoint::Time(time) = until.unwrap_or(RestorePoint::Time(window.end_time)) {
+        restored.idle_until =
+            Some(restored.timestamp.log_time() + time.since(restored.timestamp.wall));
     }
     Ok(restored)
 }
 
 /// Makes sure that nobody takes the end of a period for the newest state while later entries were archived.
-fn newest_period(catalog: &Catalog) -> Result<Period, Error> {
-    let newest = catalog.periods().pop().expect("it has a base");
-    let last = newest.end.last.index;
+fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
+    let newest = catalog.windows().pop().expect("it has a base");
+    let last = newest.last_file.last.index;
     if let Some((first, next)) =
         catalog.holes().into_iter().find(|(first, _)| *first == last.next())
     {
-        let findings = vec![Finding::hole(first, &next)];
-        let reached = Some((last, newest.until));
-        return Err(Error::Unrestorable { point: Point::Entry(first), findings, reached });
+        let file_errors = vec![FileError::hole(first, &next)];
+        let reached = Some((last, newest.end_time));
+        return Err(ArchiveError::Unrestorable {
+            point: RestorePoint::Entry(first),
+            file_errors,
+            reached,
+        });
     }
     if catalog.gaps.iter().any(|gap| gap.last.index > last) {
         log::warn!(target: log_target::ARCHIVE,
@@ -94,94 +104,97 @@ fn newest_period(catalog: &Catalog) -> Result<Period, Error> {
 }
 
 /// Loads the last base before the point. An earlier one stands in for a bad one.
-fn load_base<M: Replayable>(
+fn load_full_backup<M: Replayable>(
     timeline: &Timeline,
-    period: &Period,
-    point: Point,
+    window: &RecoveryWindow,
+    point: RestorePoint,
     replayer: &mut Replayer<M>,
-) -> Result<Name, Error> {
-    let is_before_point = |base: &&Name| {
-        (period.first..=period.end.last.index).contains(&base.last.index)
-            && point.compared_to(base.last.index, base.moment.wall).is_ge()
+) -> Result<FileName, ArchiveError> {
+    let is_before_point = |backup: &&FileName| {
+        (window.first_index..=window.last_file.last.index).contains(&backup.last.index)
+            && point.cmp_entry(backup.last.index, backup.timestamp.wall).is_ge()
     };
-    let mut findings = Vec::new();
-    for base in timeline.catalog.bases.iter().rev().filter(is_before_point) {
-        let Err(finding) = replayer.load(&timeline.target, base)? else { return Ok(*base) };
-        log::warn!(target: log_target::ARCHIVE, "{finding}");
-        findings.push(finding);
+    let mut file_errors = Vec::new();
+    for backup in timeline.catalog.full_backups.iter().rev().filter(is_before_point) {
+        let Err(error) = replayer.load(&timeline.target, backup)? else { return Ok(*backup) };
+        log::warn!(target: log_target::ARCHIVE, "{error}");
+        file_errors.push(error);
     }
-    Err(Error::Unrestorable { point, findings, reached: None })
+    Err(ArchiveError::Unrestorable { point, file_errors, reached: None })
 }
 
-impl<M: Replayable> Restore<'_, M> {
+impl<M: Replayable> LogReplay<'_, M> {
     fn replay_logs(
         mut self,
         timeline: &Timeline,
-        period: &Period,
-        keys: &dyn Decrypt,
+        window: &RecoveryWindow,
+        decryptor: &dyn Decrypt,
         progress: &mut dyn FnMut(usize, usize),
-    ) -> Result<Restored, Error> {
+    ) -> Result<RestoreOutcome, ArchiveError> {
         let point = self.point;
-        if point.compared_to(self.reached.index, self.reached.moment.wall).is_le() {
-            return Ok(self.reached);
+        if point.cmp_entry(self.outcome.index, self.outcome.timestamp.wall).is_le() {
+            return Ok(self.outcome);
         }
-        let later = timeline.catalog.logs_from(self.reached.index).copied();
-        let names: Vec<Name> = later.filter(|name| name.after <= period.end.last.index).collect();
-        let seems_enough =
-            |name: &Name| point.compared_to(name.last.index, name.moment.wall).is_le();
-        let needed_files = names.iter().position(seems_enough).unwrap_or(names.len());
-        let mut reader = LogReader::new(&timeline.target, keys, &names);
-        while let Some(read) = reader.next_from(self.reached.index)? {
+        let later_logs = timeline.catalog.logs_from(self.outcome.index).copied();
+        let names: Vec<FileName> =
+            later_logs.filter(|name| name.after <= window.last_file.last.index).collect();
+        let reaches_point =
+            |name: &FileName| point.cmp_entry(name.last.index, name.timestamp.wall).is_le();
+        let needed_files = names.iter().position(reaches_point).unwrap_or(names.len());
+        let mut reader = LogFileReader::new(&timeline.target, decryptor, &names);
+        while let Some(result) = reader.next_from(self.outcome.index)? {
             progress(names.len() - reader.unread_files(), needed_files);
-            match read {
+            match result {
                 // The file of another archiver may have the same entries.
-                Err(finding) => self.findings.push(finding),
-                Ok(file) if file.name.last.index < self.reached.index => {}
-                Ok(file) if self.replayer.reaches(&file.name) => {
-                    if self.replay(&file)?.is_break() {
-                        return Ok(self.reached);
+                Err(error) => self.file_errors.push(error),
+                Ok(file) if file.name.last.index < self.outcome.index => {}
+                Ok(file) if self.replayer.can_apply(&file.name) => {
+                    if self.replay_file(&file)?.is_break() {
+                        return Ok(self.outcome);
                     }
                 }
                 Ok(_) => break,
             }
         }
-        if self.reached.index < period.end.last.index {
-            return Err(self.failure());
+        if self.outcome.index < window.last_file.last.index {
+            return Err(self.unrestorable_error());
         }
         // The period ends while the archiver was catching up, so its last time is too late.
-        Ok(Restored { may_lack_entries: true, ..self.reached })
+        Ok(RestoreOutcome { may_lack_entries: true, ..self.outcome })
     }
 
     /// Applies the entries of a file up to the point. Breaks if it has got there.
-    fn replay(&mut self, file: &LogFile) -> Result<ControlFlow<()>, Error> {
-        self.dating.begin(file);
-        let mut wanted = self.reached;
-        for entry in file.iter().filter(|entry| entry.id().index > self.reached.index) {
+    fn replay_file(&mut self, file: &LogFile) -> Result<ControlFlow<()>, ArchiveError> {
+        self.time_resolver.start_file(file);
+        let mut next_outcome = self.outcome;
+        for entry in file.iter().filter(|entry| entry.id().index > self.outcome.index) {
             let index = entry.id().index;
-            let date = self.dating.date(entry, file);
-            if self.point.compared_to(index, date.latest).is_lt() {
-                wanted.may_lack_entries = self.point.compared_to(index, date.earliest).is_ge();
+            let bounds = self.time_resolver.resolve(entry, file);
+            if self.point.cmp_entry(index, bounds.latest).is_lt() {
+                next_outcome.may_lack_entries =
+                    self.point.cmp_entry(index, bounds.earliest).is_ge();
                 break;
             }
-            wanted.index = index;
-            wanted.moment = Moment::new(date.latest, entry.time());
+            next_outcome.index = index;
+            next_outcome.timestamp = DualTimestamp::new(bounds.latest, entry.time());
         }
-        if let Err(finding) = self.replayer.advance(file, wanted.index)? {
-            self.findings.push(finding);
-            return Err(self.failure());
+        if let Err(error) = self.replayer.advance(file, next_outcome.index)? {
+            self.file_errors.push(error);
+            return Err(self.unrestorable_error());
         }
-        self.reached = wanted;
+        self.outcome = next_outcome;
         let last = file.name.last.index;
-        let complete_until = self.dating.finish(file);
-        let is_done = wanted.index < last || self.point.compared_to(last, complete_until).is_le();
+        let complete_until = self.time_resolver.finish_file(file);
+        let is_done =
+            next_outcome.index < last || self.point.cmp_entry(last, complete_until).is_le();
         Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
-    fn failure(&mut self) -> Error {
-        let reached = Some((self.reached.index, self.reached.moment.wall));
-        Error::Unrestorable {
+    fn unrestorable_error(&mut self) -> ArchiveError {
+        let reached = Some((self.outcome.index, self.outcome.timestamp.wall));
+        ArchiveError::Unrestorable {
             point: self.point,
-            findings: std::mem::take(&mut self.findings),
+            file_errors: std::mem::take(&mut self.file_errors),
             reached,
         }
     }

@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use raft_ops::daemon::exit::BUG;
 pub(crate) use raft_ops::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, USAGE};
 
-pub(crate) const MEANINGS: [(u8, &str); 13] = [
+pub(crate) const DESCRIPTIONS: [(u8, &str); 13] = [
     (CLEAN, "shut down cleanly"),
     (USAGE, "the command line is wrong"),
     (6, "refused: wiped, copied, restored, removed, or another node's directory"),
@@ -22,61 +22,64 @@ pub(crate) const MEANINGS: [(u8, &str); 13] = [
     (143, "stopped at once by a second SIGTERM"),
 ];
 
-pub(crate) fn meaning(code: u8) -> Option<&'static str> {
-    MEANINGS.iter().find(|(known, _)| *known == code).map(|(_, meaning)| *meaning)
+pub(crate) fn code_description(code: u8) -> Option<&'static str> {
+    DESCRIPTIONS
+        .iter()
+        .find(|(known_code, _)| *known_code == code)
+        .map(|(_, description)| *description)
 }
 
 /// The exit code of a process as a shell reports it: 128 plus the signal if it was killed.
-pub(crate) fn code(status: ExitStatus) -> u8 {
+pub(crate) fn shell_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
 /// Describes in a few words how a process has ended.
-pub(crate) fn describe(status: ExitStatus) -> String {
+pub(crate) fn describe_status(status: ExitStatus) -> String {
     match status.signal() {
         Some(6) => "aborted: a bug, or SIGABRT from another process".to_owned(),
         Some(signal) => format!("killed by signal {signal}"),
-        None => match meaning(code(status)) {
-            Some(meaning) => format!("exit {}: {meaning}", code(status)),
-            None => format!("exit {}", code(status)),
+        None => match code_description(shell_code(status)) {
+            Some(description) => format!("exit {}: {description}", shell_code(status)),
+            None => format!("exit {}", shell_code(status)),
         },
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_server::Exit;
+    use raft_server::ExitReason;
 
     use super::*;
 
     #[test]
-    fn every_reason_for_which_a_node_stops_has_a_meaning() {
+    fn every_node_exit_code_has_a_description() {
         let text = String::new;
-        for why in [
-            Exit::Clean,
-            Exit::AtOnce { signal: 2 },
-            Exit::AtOnce { signal: 15 },
-            Exit::Refused(text()),
-            Exit::Corrupt(text()),
-            Exit::Differs(text()),
-            Exit::Memory(text()),
-            Exit::Disk(text()),
-            Exit::InUse(text()),
-            Exit::DiskStill(std::time::Duration::ZERO),
-            Exit::Configuration(text()),
-            Exit::Newer(text()),
+        for reason in [
+            ExitReason::Clean,
+            ExitReason::Forced { signal: 2 },
+            ExitReason::Forced { signal: 15 },
+            ExitReason::Rejected(text()),
+            ExitReason::Corrupt(text()),
+            ExitReason::StateDiverged(text()),
+            ExitReason::MemoryCorrupt(text()),
+            ExitReason::Disk(text()),
+            ExitReason::DirectoryInUse(text()),
+            ExitReason::DiskStalled(std::time::Duration::ZERO),
+            ExitReason::Configuration(text()),
+            ExitReason::UpgradeRequired(text()),
         ] {
-            assert!(meaning(why.code()).is_some(), "{} of {why:?}", why.code());
+            assert!(code_description(reason.code()).is_some(), "{} of {reason:?}", reason.code());
         }
     }
 
     #[test]
-    fn how_a_process_ended_is_said_with_its_meaning() {
+    fn exit_status_is_described() {
         let exited = |code| ExitStatus::from_raw(code << 8);
-        assert_eq!(describe(exited(76)), "exit 76: the disk didn't respond for too long");
-        assert_eq!(describe(exited(1)), "exit 1");
-        assert_eq!(describe(ExitStatus::from_raw(9)), "killed by signal 9");
-        assert_eq!(code(ExitStatus::from_raw(6)), 134);
+        assert_eq!(describe_status(exited(76)), "exit 76: the disk didn't respond for too long");
+        assert_eq!(describe_status(exited(1)), "exit 1");
+        assert_eq!(describe_status(ExitStatus::from_raw(9)), "killed by signal 9");
+        assert_eq!(shell_code(ExitStatus::from_raw(6)), 134);
     }
 }

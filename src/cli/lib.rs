@@ -7,10 +7,10 @@
 //! - Options and raft.ini are validated before the node opens its data directory.
 //! - Options and exit codes keep their meaning in later versions.
 
-mod arguments;
+mod args;
 mod certificates;
 mod exit;
-mod local;
+mod local_host;
 mod supervisor;
 
 use std::env;
@@ -24,17 +24,17 @@ use std::process::{Command, ExitCode};
 use std::slice;
 use std::thread;
 
-use arguments::Arguments;
+use args::CliArgs;
 use clap::{CommandFactory, FromArgMatches};
 use log::Level;
 use raft_model::log_target;
-use raft_ops::config::{self, Config, Loaded, Node};
-use raft_ops::daemon::{self, Lines, Log, Speaker};
-use raft_server::replay::{self, Replay};
-use raft_server::{MachineType, Signals, Start};
+use raft_ops::config::{self, Config, LoadedConfig, NodeConfig};
+use raft_ops::daemon::{self, EventSource, LineQueue, LogHandle};
+use raft_server::replay::{self, ReplayEngine};
+use raft_server::{MachineType, Signals, StartOptions};
 use raft_state::machine::{Error, Machine, StateMachine};
 use raft_storage::{Disk, MACHINE_DIRECTORY, RealDisk};
-use supervisor::{Events, Plan};
+use supervisor::{EventChannel, LaunchPlan};
 
 const GATE_PROGRAM: &str = "raft-gate";
 
@@ -51,7 +51,7 @@ const GATE_PROGRAM: &str = "raft-gate";
 pub fn run_with<M: Machine>(open: impl FnOnce(&Path) -> Result<M, Error>) -> ExitCode {
     let open = |directory: &Path| {
         RealDisk.create_directory(directory)?;
-        open(directory).map(MachineType::own)
+        open(directory).map(MachineType::custom)
     };
     run_program(Some(M::NAME), Box::new(open), env::args_os())
 }
@@ -64,221 +64,228 @@ pub fn run<M: StateMachine>() -> ExitCode {
 
 #[doc(hidden)]
 #[must_use]
-pub fn run_as(machine: MachineType, words: impl IntoIterator<Item = OsString>) -> ExitCode {
-    run_program(machine.name, Box::new(|_| Ok(machine)), words)
+pub fn run_as(machine: MachineType, argv: impl IntoIterator<Item = OsString>) -> ExitCode {
+    run_program(machine.name, Box::new(|_| Ok(machine)), argv)
 }
 
 /// Makes the machine, with its files in this directory.
-type Open<'a> = Box<dyn FnOnce(&Path) -> Result<MachineType, Error> + 'a>;
+type OpenMachineFn<'a> = Box<dyn FnOnce(&Path) -> Result<MachineType, Error> + 'a>;
 
 fn run_program(
     machine_name: Option<&'static str>,
-    open: Open<'_>,
-    words: impl IntoIterator<Item = OsString>,
+    open: OpenMachineFn<'_>,
+    argv: impl IntoIterator<Item = OsString>,
 ) -> ExitCode {
-    let words: Vec<OsString> = words.into_iter().collect();
-    if matches!(&words[..], [_, only] if only == replay::OPTION) {
+    let argv: Vec<OsString> = argv.into_iter().collect();
+    if matches!(&argv[..], [_, flag] if flag == replay::REPLAY_FLAG) {
         return replay_archive(open);
     }
-    let mut command = Arguments::command();
+    let mut command = CliArgs::command();
     if let Some(name) = machine_name {
         command = command.name(name).about(format!("Run a node of the replicated {name}"));
     }
-    let matches = command.try_get_matches_from(words).map_err(arguments::with_advice);
-    let parsed = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
-    let mut arguments = parsed.unwrap_or_else(|error| error.exit());
-    arguments.machine_name = machine_name;
-    arguments.expand_single();
-    daemon::run(arguments.log_format, |lines| {
-        carry_out(&arguments, open, lines).unwrap_or_else(|code| code)
-    })
+    let matches = command.try_get_matches_from(argv).map_err(args::add_runtime_tip);
+    let parsed = matches.and_then(|matches| CliArgs::from_arg_matches(&matches));
+    let mut args = parsed.unwrap_or_else(|error| error.exit());
+    args.machine_name = machine_name;
+    args.expand_single();
+    daemon::run(args.log_format, |output| dispatch(&args, open, output).unwrap_or_else(|code| code))
 }
 
 /// Serves `raft-ctl backup`, which has started this process.
-fn replay_archive(open: Open<'_>) -> ExitCode {
+fn replay_archive(open: OpenMachineFn<'_>) -> ExitCode {
     let directory = env::temp_dir().join(format!("raft-replay-{:032x}", rand::random::<u128>()));
     // Other users must not read the state. If this fails, so does a machine that needs the directory.
     let _ = fs::DirBuilder::new().mode(0o700).create(&directory);
-    let opened = open_machine(open, &directory).map_err(|exit| exit.to_string());
-    let served = opened.and_then(|machine| {
-        let misused =
-            |error| format!("{} is only for `raft-ctl backup --program`: {error}", replay::OPTION);
-        Replay::new(machine).serve().map_err(misused)
+    let open_result = open_machine(open, &directory).map_err(|exit| exit.to_string());
+    let result = open_result.and_then(|machine| {
+        let usage_error = |error| {
+            format!("{} is only for `raft-ctl backup --program`: {error}", replay::REPLAY_FLAG)
+        };
+        ReplayEngine::new(machine).serve().map_err(usage_error)
     });
     let _ = fs::remove_dir_all(&directory);
-    let Err(text) = served else { return ExitCode::SUCCESS };
-    eprintln!("error: {text}");
+    let Err(message) = result else { return ExitCode::SUCCESS };
+    eprintln!("error: {message}");
     ExitCode::FAILURE
 }
 
-fn open_machine(open: Open<'_>, directory: &Path) -> Result<MachineType, raft_server::Exit> {
+fn open_machine(
+    open: OpenMachineFn<'_>,
+    directory: &Path,
+) -> Result<MachineType, raft_server::ExitReason> {
     open(directory).map_err(|error| {
-        let place = directory.display();
+        let path = directory.display();
         match error.downcast_ref().map(io::Error::kind) {
-            Some(io::ErrorKind::InvalidData) => raft_server::Exit::Corrupt(format!(
-                "the state machine in {place} is damaged: {error}; nothing was started. Move that \
+            Some(io::ErrorKind::InvalidData) => raft_server::ExitReason::Corrupt(format!(
+                "the state machine in {path} is damaged: {error}; nothing was started. Move that \
                  directory out of the data directory, and start the node again: it rebuilds the \
                  machine from its snapshot and its log"
             )),
-            _ => raft_server::Exit::InUse(format!(
-                "can't open the state machine in {place}: {error}; nothing was started"
+            _ => raft_server::ExitReason::DirectoryInUse(format!(
+                "can't open the state machine in {path}: {error}; nothing was started"
             )),
         }
     })
 }
 
 /// Returns the exit code: as an error if nothing was started.
-fn carry_out(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, u8> {
-    match arguments {
-        Arguments { pages: Some(directory), .. } => {
-            Err(daemon::write_pages(Arguments::command(), directory, lines))
+fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
+    match args {
+        CliArgs { pages: Some(directory), .. } => {
+            Err(daemon::write_man_and_completions(CliArgs::command(), directory, output))
         }
-        Arguments { check_config: true, .. } => check_config(arguments, lines),
-        Arguments { all: true, .. } | Arguments { gate: true, .. } => supervise(arguments, lines),
-        _ => run_node(arguments, open, lines),
+        CliArgs { check_config: true, .. } => check_config(args, output),
+        CliArgs { all: true, .. } | CliArgs { gate: true, .. } => supervise(args, output),
+        _ => run_node(args, open, output),
     }
 }
 
 /// Reads the configuration, and prints its mistakes.
-fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
-    let path = arguments.config_path();
-    let loaded =
-        config::load(&path, &arguments.overrides(), env::vars_os().chain(arguments.variables()));
+fn load_config(args: &CliArgs, output: &LineQueue) -> Result<LoadedConfig, u8> {
+    let path = args.config_path();
+    let loaded = config::load(&path, &args.overrides(), env::vars_os().chain(args.extra_env()));
     let loaded = loaded.and_then(|loaded| match daemon::is_supervised() {
         true => Ok(loaded),
         false => loaded.check_start(
-            arguments.node.as_deref(),
+            args.node.as_deref(),
             // The cluster may have its name for long: on other hosts.
-            arguments.join.is_some() || arguments.check_config,
+            args.join.is_some() || args.check_config,
             raft_server::holds_data,
         ),
     });
-    let loaded = loaded.map_err(|mistakes| {
-        lines.report(Level::Error, &format!("{mistakes}\n"));
+    let loaded = loaded.map_err(|errors| {
+        output.print_with_level(Level::Error, &format!("{errors}\n"));
         exit::CONFIGURATION
     })?;
     // The supervisor has printed them already, once for all nodes.
     for warning in loaded.warnings.iter().filter(|_| !daemon::is_supervised()) {
-        lines.report(Level::Warn, &format!("{warning}\n"));
+        output.print_with_level(Level::Warn, &format!("{warning}\n"));
     }
     Ok(loaded)
 }
 
-fn named_node(arguments: &Arguments, config: &Config, lines: &Lines) -> Result<Option<Node>, u8> {
-    let Some(name) = arguments.node.as_deref() else { return Ok(None) };
-    let found = raft_server::find_node(config, name).map_err(|message| {
-        let path = arguments.config_path();
-        lines.report(
+fn selected_node(
+    args: &CliArgs,
+    config: &Config,
+    output: &LineQueue,
+) -> Result<Option<NodeConfig>, u8> {
+    let Some(name) = args.node.as_deref() else { return Ok(None) };
+    let node = raft_server::find_node(config, name).map_err(|message| {
+        let path = args.config_path();
+        output.print_with_level(
             Level::Error,
             &format!("{}: error: {message}; nothing was started\n", path.display()),
         );
         exit::CONFIGURATION
     });
-    found.cloned().map(Some)
+    node.cloned().map(Some)
 }
 
-fn check_config(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
-    let loaded = load(arguments, lines)?;
-    let node = named_node(arguments, &loaded.config, lines)?;
+fn check_config(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
+    let loaded = load_config(args, output)?;
+    let node = selected_node(args, &loaded.config, output)?;
     let nodes = node.as_ref().map_or(&loaded.config.nodes[..], slice::from_ref);
-    local::warn_of_cut_off(&arguments.config_path(), &loaded.config, nodes, lines);
+    local_host::warn_if_unreachable(&args.config_path(), &loaded.config, nodes, output);
     // If the reader closes the pipe, it has read enough.
     let _ = stdout().write_all(loaded.effective().as_bytes());
-    match certificates::check(&loaded, node.as_ref(), lines) {
+    match certificates::check(&loaded, node.as_ref(), output) {
         true => Ok(exit::CLEAN),
         false => Err(exit::CONFIGURATION),
     }
 }
 
-fn supervise(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
-    let events = Events::begin().map_err(|error| {
-        lines.report(
+fn supervise(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
+    let events = EventChannel::new().map_err(|error| {
+        output.print_with_level(
             Level::Error,
             &format!("error: signals can't be handled: {error}; nothing was started\n"),
         );
         exit::UNAVAILABLE
     })?;
-    let loaded = load(arguments, lines)?;
-    let node = named_node(arguments, &loaded.config, lines)?;
-    let gate = arguments.gate.then(|| find_gate(arguments, lines)).transpose()?;
-    let mut options = arguments.log_options(&loaded.config, Speaker::Process);
+    let loaded = load_config(args, output)?;
+    let node = selected_node(args, &loaded.config, output)?;
+    let gate_executable = args.gate.then(|| find_gate_executable(args, output)).transpose()?;
+    let mut options = args.log_options(&loaded.config, EventSource::Process);
     // With --gate, a node logs as much as without.
-    options.is_terse &= arguments.runs_cluster();
-    let plan = Plan { arguments, loaded: &loaded, node, gate, is_terse: options.is_terse };
-    let log = Log::start(lines, options);
+    options.is_terse &= args.runs_cluster();
+    let plan =
+        LaunchPlan { args, loaded: &loaded, node, gate_executable, is_terse: options.is_terse };
+    let log = LogHandle::start(output, options);
     Ok(supervisor::run(&plan, &log, events))
 }
 
 /// Finds `raft-gate`: beside this program, so that both have the same version, or else on the `PATH`.
-fn find_gate(arguments: &Arguments, lines: &Lines) -> Result<PathBuf, u8> {
-    let refuse = |code, why: &str| {
-        lines.report(Level::Error, &format!("error: {why}; nothing was started\n"));
+fn find_gate_executable(args: &CliArgs, output: &LineQueue) -> Result<PathBuf, u8> {
+    let fail = |code, message: &str| {
+        output.print_with_level(Level::Error, &format!("error: {message}; nothing was started\n"));
         code
     };
-    if arguments.machine_name.is_some() {
-        return Err(refuse(exit::USAGE, "--gate and --single work only with the key-value store"));
+    if args.machine_name.is_some() {
+        return Err(fail(exit::USAGE, "--gate and --single work only with the key-value store"));
     }
-    let beside = env::current_exe().map(|own| own.with_file_name(GATE_PROGRAM));
+    let sibling = env::current_exe().map(|current_exe| current_exe.with_file_name(GATE_PROGRAM));
     let path = env::var_os("PATH").unwrap_or_default();
     let directories = env::split_paths(&path).filter(|directory| directory.is_absolute());
     let on_path = directories.map(|directory| directory.join(GATE_PROGRAM));
-    let found = beside.into_iter().chain(on_path).find(|program| program.is_file());
-    let why = "raft-gate is missing: install it beside this program or on the PATH";
-    found.ok_or_else(|| refuse(exit::CONFIGURATION, why))
+    let executable = sibling.into_iter().chain(on_path).find(|program| program.is_file());
+    let message = "raft-gate is missing: install it beside this program or on the PATH";
+    executable.ok_or_else(|| fail(exit::CONFIGURATION, message))
 }
 
-fn run_node(arguments: &Arguments, open: Open<'_>, lines: &Lines) -> Result<u8, u8> {
-    let report = |exit: raft_server::Exit| {
-        lines.report(Level::Error, &format!("error: {exit}\n"));
+fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
+    let report = |exit: raft_server::ExitReason| {
+        output.print_with_level(Level::Error, &format!("error: {exit}\n"));
         exit.code()
     };
     // This comes first, since SIGHUP would end a process without a handler.
-    let signals = Signals::keep().map_err(report)?;
-    let loaded = load(arguments, lines)?;
-    let Some(node) = named_node(arguments, &loaded.config, lines)? else {
+    let signals = Signals::install().map_err(report)?;
+    let loaded = load_config(args, output)?;
+    let Some(node) = selected_node(args, &loaded.config, output)? else {
         unreachable!("the command line names a node, unless it asks for all or for a check")
     };
     let config = &loaded.config;
     let directory = config.data_directory(&node).join(MACHINE_DIRECTORY);
     let machine = open_machine(open, &directory).map_err(report)?;
-    let speaker = Speaker::Node { id: node.id, label: node.label.clone() };
-    let log = Log::start(lines, arguments.log_options(config, speaker));
-    if !arguments.one_of_all {
-        let (path, config, node) = (arguments.config_path(), config.clone(), node.clone());
-        let lines = lines.clone();
+    let source = EventSource::Node { id: node.id, label: node.label.clone() };
+    let log = LogHandle::start(output, args.log_options(config, source));
+    if !args.one_of_all {
+        let (path, config, node) = (args.config_path(), config.clone(), node.clone());
+        let output = output.clone();
         // If no thread can be started for this, the node itself will report the problem.
         let _ = thread::Builder::new()
             .name("host names".to_owned())
-            .spawn(move || local::warn_of_cut_off(&path, &config, [&node], &lines));
+            .spawn(move || local_host::warn_if_unreachable(&path, &config, [&node], &output));
     }
     // The nodes of `--all` have one limit together.
-    let is_here = |other: &&Node| arguments.one_of_all && local::share_machine(&node, other);
-    let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
+    let is_colocated =
+        |other: &&NodeConfig| args.one_of_all && local_host::is_same_host(&node, other);
+    let nodes_on_host = config.nodes.iter().filter(is_colocated).count().max(1) as u64;
     let is_brief =
         daemon::is_supervised() && !log::log_enabled!(target: log_target::CLI, Level::Info);
     let banner_log = log.clone();
-    let start = Start {
-        nodes_here,
-        begin: arguments.begin(),
-        restore: arguments.restore.clone(),
-        no_repair: arguments.no_repair,
-        ignore_permissions: arguments.ignore_permissions,
-        terminal: daemon::is_attached(),
+    let start = StartOptions {
+        nodes_on_host,
+        bootstrap_mode: args.bootstrap_mode(),
+        restore_path: args.restore.clone(),
+        no_repair: args.no_repair,
+        ignore_permissions: args.ignore_permissions,
+        is_terminal: daemon::stderr_is_terminal(),
         recorder: log.recorder(),
-        banner: Box::new(move |banner| match is_brief {
-            true => banner.show_briefly(&banner_log),
-            false => banner.show(&banner_log),
+        on_started: Box::new(move |banner| match is_brief {
+            true => banner.print_brief(&banner_log),
+            false => banner.print(&banner_log),
         }),
-        ..Start::new(machine, loaded, node.id, arguments.config_path(), arguments.overrides())
+        ..StartOptions::new(machine, loaded, node.id, args.config_path(), args.overrides())
     };
-    let why = raft_server::run_with(start, signals);
-    log.end(why.code(), &why);
+    let exit_reason = raft_server::run_with_signals(start, signals);
+    log.log_exit(exit_reason.code(), &exit_reason);
     // A program with a machine of its own may do anything before it gets here, so it isn't run twice.
-    if matches!(why, raft_server::Exit::Restart(_)) && arguments.machine_name.is_none() {
-        lines.finish();
+    if matches!(exit_reason, raft_server::ExitReason::Restart(_)) && args.machine_name.is_none() {
+        output.finish();
         restart();
     }
-    Ok(why.code())
+    Ok(exit_reason.code())
 }
 
 /// Runs this program anew in this process. If that fails, the exit code asks the service manager to.

@@ -5,12 +5,12 @@
 
 mod announcements;
 mod child;
+mod cluster_identity;
+mod discovery;
 mod events;
 mod gate;
-mod own_cluster;
 mod plan;
 mod readiness;
-mod search;
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -18,122 +18,125 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 use std::{slice, thread};
 
-use child::{Child, ChildPhase};
-use events::Event;
-pub(crate) use events::Events;
-use gate::Gate;
+use child::{ChildPhase, ChildProcess};
+use discovery::LocalNodes;
+pub(crate) use events::EventChannel;
+use events::SupervisorEvent;
+use gate::GateState;
 use log::{Level, error, info, log, warn};
-pub(crate) use plan::Plan;
+pub(crate) use plan::LaunchPlan;
 use raft_model::NodeId;
 use raft_model::log_target;
-use raft_ops::config::Node;
-use raft_ops::daemon::{self, Log, ONE_REQUEST, ServiceManager};
-use readiness::{Readiness, Watch};
+use raft_ops::config::NodeConfig;
+use raft_ops::daemon::{self, LogHandle, SIGNAL_DEBOUNCE, ServiceManager};
+use readiness::{Readiness, ReadinessProbe};
 use rustix::process::{Pid, Signal, WaitOptions, wait};
-use search::LocalNodes;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
 
-use super::{exit, local};
+use super::{exit, local_host};
 
 /// How much longer than its own timeouts a child may take to stop, before it is killed.
-const STOP_RESERVE: Duration = Duration::from_secs(5);
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Runs the processes of the plan until all of them have ended. Returns the exit code.
-pub(crate) fn run(plan: &Plan<'_>, log: &Log, events: Events) -> u8 {
+pub(crate) fn run(plan: &LaunchPlan<'_>, log: &LogHandle, events: EventChannel) -> u8 {
     if plan.is_terse {
-        for warning in raft_server::warnings(&plan.loaded.config) {
-            log.lines().report(Level::Warn, &format!("WARNING {warning}\n"));
+        for warning in raft_server::durability_warnings(&plan.loaded.config) {
+            log.queue().print_with_level(Level::Warn, &format!("WARNING {warning}\n"));
         }
     }
-    let mut manager = ServiceManager::find();
-    let watchdog = if plan.node.is_some() { manager.take_watchdog() } else { None };
+    let mut service_manager = ServiceManager::from_env();
+    let watchdog_timeout = if plan.node.is_some() { service_manager.take_watchdog() } else { None };
     let mut supervisor = Supervisor {
         plan,
         log,
-        sender: events.sender,
-        manager,
-        watchdog,
-        is_looking_for_nodes: false,
+        event_tx: events.sender,
+        service_manager,
+        watchdog_timeout,
+        is_resolving_nodes: false,
         nodes: Vec::new(),
-        gate: Gate::default(),
-        readiness: plan.arguments.runs_cluster().then(|| Watch::new(plan.loaded, &log.lines())),
-        unannounced: None,
-        last_ended: None,
-        has_terminal: daemon::is_attached(),
+        gate: GateState::default(),
+        readiness_probe: plan
+            .args
+            .runs_cluster()
+            .then(|| ReadinessProbe::new(plan.loaded, &log.queue())),
+        pending_announcement: None,
+        last_exited: None,
+        has_terminal: daemon::stderr_is_terminal(),
         signalled_at: None,
         kill_at: None,
-        exit: exit::CLEAN,
+        exit_code: exit::CLEAN,
     };
     match &plan.node {
-        Some(node) => supervisor.start(slice::from_ref(node)),
+        Some(node) => supervisor.start_nodes(slice::from_ref(node)),
         None => supervisor.resolve_nodes(),
     }
-    supervisor.watch(&events.receiver);
-    supervisor.exit
+    supervisor.run_event_loop(&events.receiver);
+    supervisor.exit_code
 }
 
 struct Supervisor<'a> {
-    plan: &'a Plan<'a>,
-    log: &'a Log,
+    plan: &'a LaunchPlan<'a>,
+    log: &'a LogHandle,
     /// Where all events are sent.
-    sender: Sender<Event>,
-    manager: ServiceManager,
+    event_tx: Sender<SupervisorEvent>,
+    service_manager: ServiceManager,
     /// The timeout of systemd's watchdog, if the only node feeds it. The gate has the same timeout.
-    watchdog: Option<Duration>,
+    watchdog_timeout: Option<Duration>,
     /// True until the nodes of this host are known.
-    is_looking_for_nodes: bool,
+    is_resolving_nodes: bool,
     /// The nodes that haven't ended.
-    nodes: Vec<(Node, Child)>,
-    gate: Gate,
+    nodes: Vec<(NodeConfig, ChildProcess)>,
+    gate: GateState,
     /// Finds out whether the cluster serves. One node of a cluster says that itself.
-    readiness: Option<Watch>,
+    readiness_probe: Option<ReadinessProbe>,
     /// What the watch has found while the gate was starting.
-    unannounced: Option<Readiness>,
+    pending_announcement: Option<Readiness>,
     /// The last node that has ended while others continued.
-    last_ended: Option<NodeId>,
+    last_exited: Option<NodeId>,
     /// Whether standard error was a terminal at the start.
     has_terminal: bool,
     /// When the first signal to stop arrived.
     signalled_at: Option<Instant>,
     /// During the shutdown: when the children that were asked to stop are killed.
     kill_at: Option<Instant>,
-    exit: u8,
+    exit_code: u8,
 }
 
 impl Supervisor<'_> {
     /// Looks up the hosts on another thread, so that the supervisor can handle signals meanwhile.
     fn resolve_nodes(&mut self) {
         let config = self.plan.loaded.config.clone();
-        let path = self.plan.arguments.config_path();
-        let (to, lines) = (self.sender.clone(), self.log.lines());
-        let look = move || {
-            let found = search::local_nodes(&config);
-            local::warn_of_cut_off(&path, &config, &found.nodes, &lines);
+        let path = self.plan.args.config_path();
+        let (event_tx, output) = (self.event_tx.clone(), self.log.queue());
+        let resolve = move || {
+            let local_nodes = discovery::find_local_nodes(&config);
+            local_host::warn_if_unreachable(&path, &config, &local_nodes.nodes, &output);
             // This fails only if the supervisor has ended.
-            let _ = to.send(Event::Found(found));
+            let _ = event_tx.send(SupervisorEvent::NodesResolved(local_nodes));
         };
-        match thread::Builder::new().name("host names".to_owned()).spawn(look) {
-            Ok(_) => self.is_looking_for_nodes = true,
+        match thread::Builder::new().name("host names".to_owned()).spawn(resolve) {
+            Ok(_) => self.is_resolving_nodes = true,
             Err(error) => {
                 error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
-                self.set_exit(exit::UNAVAILABLE);
+                self.set_exit_code(exit::UNAVAILABLE);
             }
         }
     }
 
-    fn found(&mut self, found: &LocalNodes) {
-        self.is_looking_for_nodes = false;
-        match found.check(&self.plan.loaded.config, &self.log.lines()) {
-            Ok(()) => self.start(&found.nodes),
-            Err(code) => self.set_exit(code),
+    fn handle_local_nodes(&mut self, local_nodes: &LocalNodes) {
+        self.is_resolving_nodes = false;
+        match local_nodes.check_can_start(&self.plan.loaded.config, &self.log.queue()) {
+            Ok(()) => self.start_nodes(&local_nodes.nodes),
+            Err(code) => self.set_exit_code(code),
         }
     }
 
-    fn start(&mut self, nodes: &[Node]) {
-        for (place, node) in nodes.iter().enumerate() {
-            let lines = self.log.lines_of(place, &node.label);
+    fn start_nodes(&mut self, nodes: &[NodeConfig]) {
+        for (index, node) in nodes.iter().enumerate() {
+            let output = self.log.child_writer(index, &node.label);
             let command = self.plan.node_command(node);
-            match command.and_then(|command| Child::start(command, lines, &self.sender)) {
+            match command.and_then(|command| ChildProcess::spawn(command, output, &self.event_tx)) {
                 Ok(child) => {
                     let process = child.pid.as_raw_pid();
                     info!(target: log_target::CLI, node:% = node.id, label = node.label, process; "started");
@@ -141,13 +144,13 @@ impl Supervisor<'_> {
                 }
                 Err(error) => {
                     error!(target: log_target::CLI, node:% = node.id, label = node.label, error:%; "not_started");
-                    self.set_exit(exit::UNAVAILABLE);
-                    self.stop();
+                    self.set_exit_code(exit::UNAVAILABLE);
+                    self.start_shutdown();
                     return;
                 }
             }
         }
-        match self.readiness {
+        match self.readiness_probe {
             Some(_) => self.probe_readiness(),
             // The gate can use the other nodes while this one reads its data.
             None => self.start_gate(),
@@ -155,109 +158,113 @@ impl Supervisor<'_> {
     }
 
     /// Handles events until all children have ended.
-    fn watch(&mut self, events: &Receiver<Event>) {
-        while self.is_looking_for_nodes || self.children().next().is_some() {
+    fn run_event_loop(&mut self, events: &Receiver<SupervisorEvent>) {
+        while self.is_resolving_nodes || self.children_mut().next().is_some() {
             match events.recv_timeout(self.max_wait()) {
-                Ok(Event::Signal(SIGCHLD)) => self.reap(),
-                Ok(Event::Signal(SIGUSR2)) => self.upgrade_gate(),
-                Ok(Event::Signal(signal)) => self.signalled(signal),
-                Ok(Event::Found(found)) => self.found(&found),
-                Ok(Event::OwnCluster(cluster)) => self.launch_gate(cluster),
-                Ok(Event::Reported(pid, report)) => self.reported(pid, &report),
-                Ok(Event::LogEnded(pid)) => {
-                    if let Some(child) = self.child(pid) {
-                        child.has_log_ended = true;
+                Ok(SupervisorEvent::Signal(SIGCHLD)) => self.reap(),
+                Ok(SupervisorEvent::Signal(SIGUSR2)) => self.upgrade_gate(),
+                Ok(SupervisorEvent::Signal(signal)) => self.handle_signal(signal),
+                Ok(SupervisorEvent::NodesResolved(result)) => self.handle_local_nodes(&result),
+                Ok(SupervisorEvent::ClusterIdentified(cluster)) => self.spawn_gate(cluster),
+                Ok(SupervisorEvent::Notification(pid, notification)) => {
+                    self.handle_notification(pid, &notification)
+                }
+                Ok(SupervisorEvent::OutputClosed(pid)) => {
+                    if let Some(child) = self.child_mut(pid) {
+                        child.output_closed = true;
                     }
                 }
-                Ok(Event::Probed(number, found)) => self.handle_probe(number, found),
+                Ok(SupervisorEvent::ProbeResult(generation, result)) => {
+                    self.handle_probe_result(generation, result)
+                }
                 // It can't be disconnected, since the supervisor itself holds a sender.
-                Err(_) => self.timed_out(),
+                Err(_) => self.handle_timeout(),
             }
-            self.remove_ended();
-            self.manager.feed();
+            self.remove_exited();
+            self.service_manager.feed_watchdog();
         }
     }
 
     /// How long to wait for the next event.
     fn max_wait(&self) -> Duration {
-        let due = self.kill_at.or(self.gate.due);
-        let left = due.map(|due| due.saturating_duration_since(Instant::now()));
-        left.into_iter().chain(self.manager.max_wait()).min().unwrap_or(Duration::MAX)
+        let deadline = self.kill_at.or(self.gate.deadline);
+        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        remaining.into_iter().chain(self.service_manager.max_wait()).min().unwrap_or(Duration::MAX)
     }
 
-    fn timed_out(&mut self) {
+    fn handle_timeout(&mut self) {
         let now = Instant::now();
-        match (self.kill_at, self.gate.due) {
+        match (self.kill_at, self.gate.deadline) {
             (Some(kill_at), _) if kill_at <= now => {
                 // A process that survives this is waiting for a disk. It is killed again later.
-                self.kill_at = Some(now + STOP_RESERVE);
+                self.kill_at = Some(now + STOP_GRACE_PERIOD);
                 match self.gate.child {
                     Some(_) => self.kill_gate("it didn't stop in time"),
                     None => self.kill_nodes("they didn't stop in time"),
                 }
             }
-            (None, Some(due)) if due <= now => self.gate_timed_out(),
+            (None, Some(deadline)) if deadline <= now => self.handle_gate_timeout(),
             _ => {}
         }
     }
 
-    fn children(&mut self) -> impl Iterator<Item = &mut Child> {
+    fn children_mut(&mut self) -> impl Iterator<Item = &mut ChildProcess> {
         self.nodes.iter_mut().map(|(_, child)| child).chain(&mut self.gate.child)
     }
 
-    fn child(&mut self, pid: Pid) -> Option<&mut Child> {
-        self.children().find(|child| child.pid == pid)
+    fn child_mut(&mut self, pid: Pid) -> Option<&mut ChildProcess> {
+        self.children_mut().find(|child| child.pid == pid)
     }
 
     /// Reaps all processes that have ended. As process 1 of a container, the supervisor also inherits
     /// orphans, which would otherwise stay zombies.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-            if let Some(child) = self.child(pid) {
+            if let Some(child) = self.child_mut(pid) {
                 child.status.get_or_insert(ExitStatus::from_raw(status.as_raw()));
             }
         }
     }
 
-    fn reported(&mut self, pid: Pid, report: &str) {
-        let Some(child) = self.child(pid) else { return };
-        let is_ready = child.note(report);
+    fn handle_notification(&mut self, pid: Pid, notification: &str) {
+        let Some(child) = self.child_mut(pid) else { return };
+        let is_ready = child.handle_notification(notification);
         match &self.gate.child {
-            Some(gate) if gate.pid == pid => self.gate_reported(gate.phase),
-            _ if self.plan.node.is_some() => self.manager.pass_on(report),
+            Some(gate) if gate.pid == pid => self.handle_gate_notification(gate.phase),
+            _ if self.plan.node.is_some() => self.service_manager.forward(notification),
             _ => {}
         }
         if is_ready {
-            self.report_if_ready();
-            self.announce();
+            self.notify_if_ready();
+            self.announce_readiness();
         }
     }
 
     /// Tells systemd if all children have started.
-    fn report_if_ready(&mut self) {
+    fn notify_if_ready(&mut self) {
         let are_nodes_ready = self.nodes.iter().all(|(_, child)| child.phase == ChildPhase::Ready);
-        if are_nodes_ready && !self.waits_for_gate() && !self.is_stopping() {
-            self.manager.ready();
+        if are_nodes_ready && !self.is_waiting_for_gate() && !self.is_stopping() {
+            self.service_manager.notify_ready();
         }
     }
 
-    fn signalled(&mut self, signal: i32) {
+    fn handle_signal(&mut self, signal: i32) {
         // SIGHUP also arrives when the terminal is closed. Then it stops the children, because Ctrl-C
         // can't stop them any more.
-        let hung_up = self.has_terminal && !daemon::is_attached();
+        let hung_up = self.has_terminal && !daemon::stderr_is_terminal();
         match self.signalled_at {
             _ if signal == SIGHUP && !hung_up => {
                 info!(target: log_target::CLI, "reload");
-                self.children().for_each(Child::reload);
+                self.children_mut().for_each(ChildProcess::reload);
             }
             None => {
                 self.signalled_at = Some(Instant::now());
                 if self.has_terminal {
-                    self.log.say("SHUTTING DOWN, PLEASE WAIT FOR FULL STOP\n");
+                    self.log.print("SHUTTING DOWN, PLEASE WAIT FOR FULL STOP\n");
                 }
-                self.stop();
+                self.start_shutdown();
             }
-            Some(first) if first.elapsed() < ONE_REQUEST => {}
+            Some(first_signal_at) if first_signal_at.elapsed() < SIGNAL_DEBOUNCE => {}
             Some(_) => {
                 let reason = "a second signal arrived";
                 self.kill_gate(reason);
@@ -271,10 +278,10 @@ impl Supervisor<'_> {
     }
 
     /// Begins the shutdown, unless it has begun.
-    fn stop(&mut self) {
+    fn start_shutdown(&mut self) {
         if !self.is_stopping() {
-            self.is_looking_for_nodes = false;
-            self.manager.stopping();
+            self.is_resolving_nodes = false;
+            self.service_manager.notify_stopping();
             self.stop_next();
         }
     }
@@ -290,7 +297,7 @@ impl Supervisor<'_> {
             self.nodes.iter().for_each(|(_, child)| child.stop());
             loaded.config.cluster.shutdown_timeout
         };
-        self.kill_at = Some(Instant::now() + timeout + STOP_RESERVE);
+        self.kill_at = Some(Instant::now() + timeout + STOP_GRACE_PERIOD);
     }
 
     /// Nodes that keep their data in files lose nothing by this that they have acknowledged.
@@ -299,52 +306,52 @@ impl Supervisor<'_> {
         self.nodes.iter().for_each(|(_, child)| child.signal(Signal::KILL));
     }
 
-    fn remove_ended(&mut self) {
-        for place in (0..self.nodes.len()).rev() {
-            let (_, child) = &self.nodes[place];
-            if let Some(status) = child.end() {
-                let (node, _) = self.nodes.remove(place);
-                self.node_ended(&node, status);
+    fn remove_exited(&mut self) {
+        for index in (0..self.nodes.len()).rev() {
+            let (_, child) = &self.nodes[index];
+            if let Some(status) = child.exit_status() {
+                let (node, _) = self.nodes.remove(index);
+                self.handle_node_exit(&node, status);
             }
         }
-        if let Some(status) = self.gate.child.as_ref().and_then(Child::end) {
-            self.gate_ended(status);
+        if let Some(status) = self.gate.child.as_ref().and_then(ChildProcess::exit_status) {
+            self.handle_gate_exit(status);
         }
     }
 
-    fn node_ended(&mut self, node: &Node, status: ExitStatus) {
-        let (code, how) = self.judge(status);
+    fn handle_node_exit(&mut self, node: &NodeConfig, status: ExitStatus) {
+        let (code, how) = self.classify_exit(status);
         let left = self.nodes.len();
-        log!(target: log_target::CLI, self.level_of_end(code), node:% = node.id, label = node.label, how, left; "ended");
+        log!(target: log_target::CLI, self.exit_log_level(code), node:% = node.id, label = node.label, how, left; "ended");
         if self.is_stopping() || left == 0 {
-            self.set_exit(code);
-            self.stop();
+            self.set_exit_code(code);
+            self.start_shutdown();
         } else {
             // The others continue, so this node doesn't affect the exit code.
-            self.last_ended = Some(node.id);
-            self.report_if_ready();
+            self.last_exited = Some(node.id);
+            self.notify_if_ready();
             self.probe_readiness();
         }
     }
 
     /// The exit code of a child, and how it has ended in words.
-    fn judge(&self, status: ExitStatus) -> (u8, String) {
+    fn classify_exit(&self, status: ExitStatus) -> (u8, String) {
         match status.signal() {
             Some(SIGINT | SIGTERM) if self.is_stopping() => {
                 (exit::CLEAN, "stopped before it had started".to_owned())
             }
-            _ => (exit::code(status), exit::describe(status)),
+            _ => (exit::shell_code(status), exit::describe_status(status)),
         }
     }
 
-    const fn level_of_end(&self, code: u8) -> Level {
+    const fn exit_log_level(&self, code: u8) -> Level {
         if self.is_stopping() && code == exit::CLEAN { Level::Info } else { Level::Warn }
     }
 
     /// The first failure decides the exit code.
-    const fn set_exit(&mut self, code: u8) {
-        if self.exit == exit::CLEAN {
-            self.exit = code;
+    const fn set_exit_code(&mut self, code: u8) {
+        if self.exit_code == exit::CLEAN {
+            self.exit_code = code;
         }
     }
 }

@@ -5,30 +5,34 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
+use raft_model::{ByteReader, Configuration, DecodeError, Index, NodeId, SnapshotId, Term, Time};
 use raft_ops::config::Address;
-use raft_state::kv::{Answer, Query};
+use raft_state::kv::{Query, Response};
 use raft_wire::{
-    EventPage, KeptSnapshot, LogPart, LogQuestion, NodeQuestion, ReplyBody, Sighting, StatusReply,
+    AdminRequest, EventPage, LogPage, LogRequest, ObservedAddress, ReplyBody, RetainedSnapshot,
+    StatusReply,
 };
 
-use super::ask::Ask;
 use super::clock::Clock;
-use super::connection::{Broken, Connection};
+use super::connection::{Connection, ConnectionError};
 use super::dispatcher::Dispatcher;
-use super::options::LATE;
-use super::outcome::{UNEXPECTED, answer};
-use super::reopening::{Bond, Reopening, is_left_out};
-use super::run::Run;
-use super::session::Numbering;
-use super::socket::Paced;
-use super::{AttemptResult, Done, Failure, Lost, Options, Reason, Seen, Setup};
+use super::options::SLOW_CALL_THRESHOLD;
+use super::outcome::{UNEXPECTED_RESPONSE, response_decoder};
+use super::request::ClientRequest;
+use super::request_tracker::RequestTracker;
+use super::session::Sequencer;
+use super::session_reopen::{ReopenState, SessionDependency, is_orphaned_write};
+use super::socket::DeadlineSocket;
+use super::{
+    AttemptResult, ClientError, ClientSetup, ConnectionLostError, Options, ReadResponse,
+    RejectionReason, WriteResponse,
+};
 
 /// A connection that was idle for longer is checked before something is sent on it.
-const FRESH: Duration = Duration::from_millis(100);
+const IDLE_CHECK_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// How often a client that waits for a socket looks whether another node leads.
-const DIAL_GLANCE: Duration = Duration::from_millis(5);
+const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A blocking client of a cluster. It sends one request at a time.
 ///
@@ -43,15 +47,15 @@ const DIAL_GLANCE: Duration = Duration::from_millis(5);
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
-/// use raft_node::client::{Client, Endpoint, Failure, Options};
+/// use raft_node::client::{Client, Endpoint, ClientError, Options};
 ///
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
 /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
 /// let mut client = Client::new(Options::new(vec![endpoint]));
 /// match client.put(b"user:1", b"ann") {
 ///     Ok(done) => println!("version {}, entry {}", done.answer, done.id),
-///     Err(Failure::Refused(refused)) => println!("nothing was changed: {refused}"),
-///     Err(Failure::Unknown(unknown)) => println!("{unknown}"),
+///     Err(ClientError::Refused(refused)) => println!("nothing was changed: {refused}"),
+///     Err(ClientError::Unknown(unknown)) => println!("{unknown}"),
 /// }
 /// let seen = client.get(&[b"user:1"])?;
 /// assert_eq!(seen.answer[0].as_ref().map(|value| value.value.as_slice()), Some(&b"ann"[..]));
@@ -60,13 +64,13 @@ const DIAL_GLANCE: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct Client {
     /// Only a pipeline needs the tags: they are the numbers of its changes.
-    pub(super) dispatcher: Dispatcher<Paced, u64>,
-    pub(super) numbering: Numbering,
-    pub(super) reopening: Reopening,
+    pub(super) dispatcher: Dispatcher<DeadlineSocket, u64>,
+    pub(super) sequencer: Sequencer,
+    pub(super) reopen_state: ReopenState,
     /// When the last request succeeded. After a refusal the node may close the connection.
-    succeeded: Option<Time>,
+    last_success_at: Option<Time>,
     /// The deadline of several requests that are one call together.
-    all_by: Option<Time>,
+    shared_deadline: Option<Time>,
     pub(super) clock: Clock,
 }
 
@@ -78,23 +82,23 @@ impl Client {
     /// If the options have no endpoint.
     #[must_use]
     pub fn new(options: Options) -> Client {
-        Client::with(options.into())
+        Client::from_setup(options.into())
     }
 
-    /// Like [`Client::new`], with an [`Access`](super::Access).
+    /// Like [`Client::new`], with an [`ClientAuth`](super::ClientAuth).
     ///
     /// # Panics
     ///
     /// If the options have no endpoint.
     #[must_use]
-    pub fn with(setup: Setup) -> Client {
-        let greeting = setup.greeting();
+    pub fn from_setup(setup: ClientSetup) -> Client {
+        let handshake = setup.handshake_options();
         Client {
-            dispatcher: Dispatcher::new(setup.options, greeting, rand::random()),
-            numbering: Numbering::default(),
-            reopening: Reopening::default(),
-            succeeded: None,
-            all_by: None,
+            dispatcher: Dispatcher::new(setup.options, handshake, rand::random()),
+            sequencer: Sequencer::default(),
+            reopen_state: ReopenState::default(),
+            last_success_at: None,
+            shared_deadline: None,
             clock: Clock::start(),
         }
     }
@@ -116,9 +120,9 @@ impl Client {
     /// What the node that has answered last has told in the handshake.
     #[doc(hidden)]
     #[must_use]
-    pub fn node_facts(&self) -> super::NodeFacts {
+    pub fn node_info(&self) -> super::NodeInfo {
         let connection = self.dispatcher.connection.as_ref();
-        connection.map(|connection| connection.node_facts()).unwrap_or_default()
+        connection.map(|connection| connection.node_info()).unwrap_or_default()
     }
 
     /// The highest feature level that the node which has answered last supports. `None` if the
@@ -129,21 +133,21 @@ impl Client {
     }
 
     /// The options with the access that the client was created with.
-    pub(super) fn setup(&self) -> Setup {
-        self.options().clone().with(self.dispatcher.access())
+    pub(super) fn setup(&self) -> ClientSetup {
+        self.options().clone().with_auth(self.dispatcher.auth())
     }
 
     /// Reads the status of the node that answers. A leader also reports on the other nodes.
-    pub fn status(&mut self) -> Result<Box<StatusReply>, Failure> {
-        match self.run(Ask::status())? {
+    pub fn status(&mut self) -> Result<Box<StatusReply>, ClientError> {
+        match self.execute(ClientRequest::status())? {
             ReplyBody::Status(status) => Ok(status),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
     }
 
     /// Asks something about the node that answers, and returns its encoded answer.
-    pub fn ask_node(&mut self, question: &NodeQuestion) -> Result<Bytes, Failure> {
-        match self.run(Ask::about_node(question))? {
+    pub fn admin_request(&mut self, request: &AdminRequest) -> Result<Bytes, ClientError> {
+        match self.execute(ClientRequest::admin(request))? {
             ReplyBody::Answer { answer, .. } => Ok(answer),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
@@ -152,39 +156,44 @@ impl Client {
     /// Asks the node where it sees the other members now. Each handshake tells that too, but all nodes may
     /// move during one connection.
     #[doc(hidden)]
-    pub fn update_routes(&mut self) -> Result<(), Failure> {
-        let answer = self.ask_node(&NodeQuestion::Sightings)?;
-        let sightings = Sighting::decode_list(&mut ByteReader::new(&answer))
-            .map_err(|error| Failure::refused(Reason::Answer(error), Vec::new()))?;
-        self.dispatcher.greeting.routes().learn(&sightings);
+    pub fn update_routes(&mut self) -> Result<(), ClientError> {
+        let response = self.admin_request(&AdminRequest::ObservedAddresses)?;
+        let addresses = ObservedAddress::decode_list(&mut ByteReader::new(&response))
+            .map_err(|error| ClientError::rejected(RejectionReason::Answer(error), Vec::new()))?;
+        self.dispatcher.handshake.routes().update(&addresses);
         Ok(())
     }
 
     /// Reads a page of the events that the node has recorded. `from` is 0, or where the page before
     /// ended.
-    pub fn events(&mut self, from: u64) -> Result<EventPage, Failure> {
-        let answer = self.ask_node(&NodeQuestion::Events { from })?;
-        let page = EventPage::decode(&answer);
-        self.checked(page.map_err(|error| Failure::refused(Reason::Answer(error), Vec::new())))
+    pub fn events(&mut self, from: u64) -> Result<EventPage, ClientError> {
+        let response = self.admin_request(&AdminRequest::Events { from })?;
+        let page = EventPage::decode(&response);
+        self.disconnect_if_unreadable(
+            page.map_err(|error| ClientError::rejected(RejectionReason::Answer(error), Vec::new())),
+        )
     }
 
     /// Sends a small request and measures how long the answer takes.
-    pub fn ping(&mut self) -> Result<Duration, Failure> {
-        self.as_one_call(|client| {
+    pub fn ping(&mut self) -> Result<Duration, ClientError> {
+        self.with_shared_deadline(|client| {
             // Connecting and the search for a node don't count.
             if client.dispatcher.connection.is_none() {
-                client.run(Ask::ping())?;
+                client.execute(ClientRequest::ping())?;
             }
             let start = Instant::now();
-            client.run(Ask::ping())?;
+            client.execute(ClientRequest::ping())?;
             Ok(start.elapsed())
         })
     }
 
     /// Asks the leader to transfer leadership to `to`, or to the most advanced of the others.
     /// Returns the new leader and its term.
-    pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<(NodeId, Term), Failure> {
-        match self.run(Ask::transfer(to))? {
+    pub fn transfer_leadership(
+        &mut self,
+        to: Option<NodeId>,
+    ) -> Result<(NodeId, Term), ClientError> {
+        match self.execute(ClientRequest::transfer(to))? {
             ReplyBody::Transferred { leader, term } => Ok((leader, term)),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
@@ -198,8 +207,8 @@ impl Client {
         &mut self,
         expected: Index,
         members: Configuration,
-    ) -> Result<Index, Failure> {
-        match self.run(Ask::change_members(expected, members))? {
+    ) -> Result<Index, ClientError> {
+        match self.execute(ClientRequest::change_members(expected, members))? {
             ReplyBody::Members { index } => Ok(index),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
@@ -207,20 +216,19 @@ impl Client {
 
     /// Asks the leader to have every node take a snapshot at the same entry. Returns the leader's
     /// snapshot, once it is durable there.
-    pub fn take_snapshot(&mut self) -> Result<KeptSnapshot, Failure> {
-        match self.run(Ask::take_snapshot())? {
-            ReplyBody::Snapshots(taken) => taken
-                .first()
-                .copied()
-                .ok_or_else(|| Failure::refused(Reason::Answer(UNEXPECTED), Vec::new())),
+    pub fn take_snapshot(&mut self) -> Result<RetainedSnapshot, ClientError> {
+        match self.execute(ClientRequest::take_snapshot())? {
+            ReplyBody::Snapshots(snapshots) => snapshots.first().copied().ok_or_else(|| {
+                ClientError::rejected(RejectionReason::Answer(UNEXPECTED_RESPONSE), Vec::new())
+            }),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
     }
 
     /// Lists the snapshots that the node keeps, the newest first.
-    pub fn snapshots(&mut self) -> Result<Vec<KeptSnapshot>, Failure> {
-        match self.run(Ask::snapshots())? {
-            ReplyBody::Snapshots(kept) => Ok(kept),
+    pub fn snapshots(&mut self) -> Result<Vec<RetainedSnapshot>, ClientError> {
+        match self.execute(ClientRequest::snapshots())? {
+            ReplyBody::Snapshots(snapshots) => Ok(snapshots),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
     }
@@ -228,18 +236,24 @@ impl Client {
     /// Reads the file of a snapshot that the node keeps, from `offset` on, which must be before the
     /// end of the file. Returns at least one byte and at most
     /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
-    pub fn snapshot_chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, Failure> {
-        match self.run(Ask::snapshot_chunk(snapshot, offset))? {
+    pub fn snapshot_chunk(
+        &mut self,
+        snapshot: SnapshotId,
+        offset: u64,
+    ) -> Result<Bytes, ClientError> {
+        match self.execute(ClientRequest::snapshot_chunk(snapshot, offset))? {
             ReplyBody::Piece(bytes) if !bytes.is_empty() => Ok(bytes),
-            ReplyBody::Piece(_) => Err(Failure::refused(Reason::Answer(UNEXPECTED), Vec::new())),
+            ReplyBody::Piece(_) => {
+                Err(ClientError::rejected(RejectionReason::Answer(UNEXPECTED_RESPONSE), Vec::new()))
+            }
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
     }
 
     /// Reads entries of the node's log, and the state of the log.
-    pub fn log(&mut self, question: LogQuestion) -> Result<LogPart, Failure> {
-        match self.run(Ask::log(question))? {
-            ReplyBody::Log(part) => Ok(part),
+    pub fn log(&mut self, request: LogRequest) -> Result<LogPage, ClientError> {
+        match self.execute(ClientRequest::log(request))? {
+            ReplyBody::Log(page) => Ok(page),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
         }
     }
@@ -247,166 +261,172 @@ impl Client {
     /// Carries out a change, and decodes its answer.
     pub(super) fn write<T>(
         &mut self,
-        ask: Ask,
-        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-    ) -> Result<Done<T>, Failure> {
-        let reply = self.run(ask)?;
-        self.checked(Done::decode(reply, decode))
+        request: ClientRequest,
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<WriteResponse<T>, ClientError> {
+        let reply = self.execute(request)?;
+        self.disconnect_if_unreadable(WriteResponse::decode(reply, decode))
     }
 
     /// Like [`Client::write`], for a change that gets the next number. It may reopen an expired session.
-    pub(super) fn write_numbered<T>(
+    pub(super) fn write_sequenced<T>(
         &mut self,
-        bond: Bond,
-        make_ask: impl Fn(&mut Numbering) -> Result<Ask, Failure>,
-        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-    ) -> Result<Done<T>, Failure> {
-        if !self.numbering.owns_next_number() {
-            let ask = make_ask(&mut self.numbering)?;
-            return self.write(ask, decode);
+        dependency: SessionDependency,
+        make_request: impl Fn(&mut Sequencer) -> Result<ClientRequest, ClientError>,
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<WriteResponse<T>, ClientError> {
+        if !self.sequencer.owns_next_seq() {
+            let request = make_request(&mut self.sequencer)?;
+            return self.write(request, decode);
         }
         let send = |client: &mut Client| {
-            let ask = make_ask(&mut client.numbering)?;
-            let mut run = client.begin(ask);
-            run.owns_number = true;
-            client.reopening.add(bond);
-            client.finish(run)
+            let request = make_request(&mut client.sequencer)?;
+            let mut tracker = client.new_tracker(request);
+            tracker.owns_seq = true;
+            client.reopen_state.add_dependency(dependency);
+            client.run_to_completion(tracker)
         };
-        let reply = self.as_one_call(|client| match send(client) {
-            Err(failure) if is_left_out(&failure) => {
-                client.reopening.remove(bond);
-                let ended =
-                    client.numbering.session().cloned().expect("it has numbered the change");
-                let successor = client.reopen(&ended).ok_or(failure)?;
-                client.numbering.begin(successor);
+        let reply = self.with_shared_deadline(|client| match send(client) {
+            Err(error) if is_orphaned_write(&error) => {
+                client.reopen_state.remove_dependency(dependency);
+                let old_session =
+                    client.sequencer.session().cloned().expect("it has numbered the change");
+                let successor = client.reopen_session(&old_session).ok_or(error)?;
+                client.sequencer.set_session(successor);
                 send(client)
             }
             result => result,
         })?;
-        self.checked(Done::decode(reply, decode))
+        self.disconnect_if_unreadable(WriteResponse::decode(reply, decode))
     }
 
     /// Asks a question, and decodes its answer.
     pub(super) fn read<T>(
         &mut self,
-        ask: Ask,
-        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-    ) -> Result<Seen<T>, Failure> {
-        let reply = self.run(ask)?;
-        self.checked(Seen::decode(reply, decode))
+        request: ClientRequest,
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<ReadResponse<T>, ClientError> {
+        let reply = self.execute(request)?;
+        self.disconnect_if_unreadable(ReadResponse::decode(reply, decode))
     }
 
     pub(super) fn query_store<T>(
         &mut self,
         query: &Query<'_>,
-        read: impl FnOnce(&Answer<'_>) -> Option<T>,
-    ) -> Result<Seen<T>, Failure> {
-        self.read(Ask::query(query, self.options().consistency)?, answer(read))
+        extract: impl FnOnce(&Response<'_>) -> Option<T>,
+    ) -> Result<ReadResponse<T>, ClientError> {
+        self.read(
+            ClientRequest::query(query, self.options().consistency)?,
+            response_decoder(extract),
+        )
     }
 
     /// Makes several requests one call: together they end within [`Options::timeout`].
-    pub fn as_one_call<T>(
+    pub fn with_shared_deadline<T>(
         &mut self,
-        requests: impl FnOnce(&mut Client) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        self.within(self.options().timeout, requests)
+        requests: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.with_time_limit(self.options().timeout, requests)
     }
 
     /// Makes several requests that together end within this time, and each of them within
     /// [`Options::timeout`].
-    pub fn within<T>(
+    pub fn with_time_limit<T>(
         &mut self,
-        time: Duration,
-        requests: impl FnOnce(&mut Client) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let (outer, end) = (self.all_by, self.end_within(time));
-        self.all_by = Some(end);
+        limit: Duration,
+        requests: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let (outer_deadline, deadline) = (self.shared_deadline, self.deadline_after(limit));
+        self.shared_deadline = Some(deadline);
         let result = requests(self);
-        self.all_by = outer;
+        self.shared_deadline = outer_deadline;
         result
     }
 
     /// The deadline of a request that may take this time, but no longer than the call it is part
     /// of.
-    pub(super) fn end_within(&self, time: Duration) -> Time {
-        let end = self.clock.now() + time;
-        self.all_by.map_or(end, |all_by| all_by.min(end))
+    pub(super) fn deadline_after(&self, timeout: Duration) -> Time {
+        let deadline = self.clock.now() + timeout;
+        self.shared_deadline.map_or(deadline, |shared_deadline| shared_deadline.min(deadline))
     }
 
     /// Carries out a request.
-    pub(super) fn run(&mut self, ask: Ask) -> Result<ReplyBody, Failure> {
-        self.finish(self.begin(ask))
+    pub(super) fn execute(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
+        self.run_to_completion(self.new_tracker(request))
     }
 
-    fn begin(&self, ask: Ask) -> Run {
+    fn new_tracker(&self, request: ClientRequest) -> RequestTracker {
         let options = self.options();
-        Run::begin(ask, options, self.end_within(options.timeout), options.timeout)
+        RequestTracker::new(request, options, self.deadline_after(options.timeout), options.timeout)
     }
 
     /// Sends a request, and waits for its outcome.
-    fn finish(&mut self, run: Run) -> Result<ReplyBody, Failure> {
+    fn run_to_completion(&mut self, tracker: RequestTracker) -> Result<ReplyBody, ClientError> {
         // A caller that isn't patient retries by itself, and a snapshot may take long.
-        let logs_delay = self.options().patient && !run.ask.takes_its_time();
-        let mut log_delay_at = logs_delay.then(|| self.clock.now() + LATE);
-        let deadline = run.deadline;
-        self.dispatcher.start(run, 0);
+        let should_log_delay = self.options().patient && !tracker.request.is_take_snapshot();
+        let mut log_delay_at = should_log_delay.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
+        let deadline = tracker.deadline;
+        self.dispatcher.enqueue(tracker, 0);
         loop {
-            if log_delay_at.is_some_and(|due| self.clock.now() >= due) {
+            if log_delay_at.is_some_and(|log_at| self.clock.now() >= log_at) {
                 log_delay_at = None;
-                self.options().log_search();
+                self.options().log_slow_call();
             }
             self.send(deadline);
             self.wait(log_delay_at.unwrap_or(deadline));
-            if let Some((_, result)) = self.dispatcher.take_ended() {
+            if let Some((_, result)) = self.dispatcher.take_completed() {
                 return result;
             }
         }
     }
 
-    /// Connects if that is needed, and sends what is due, until `latest` at most.
-    pub(super) fn send(&mut self, latest: Time) {
-        self.advance(latest);
-        self.flush(self.dispatcher.timer().map_or(latest, |timer| timer.min(latest)));
+    /// Connects if that is needed, and sends what is due, until `deadline` at most.
+    pub(super) fn send(&mut self, deadline: Time) {
+        self.advance(deadline);
+        self.flush(self.dispatcher.next_deadline().map_or(deadline, |timer| timer.min(deadline)));
     }
 
     /// Like [`Client::send`], but leaves the requests in the output of the connection.
-    pub(super) fn advance(&mut self, latest: Time) {
+    pub(super) fn advance(&mut self, deadline: Time) {
         let now = self.clock.now();
         // Anything sent into a closed connection would needlessly have an unknown outcome.
         if self.dispatcher.in_flight == 0
-            && self.succeeded.take().is_none_or(|at| now.since(at) >= FRESH)
+            && self
+                .last_success_at
+                .take()
+                .is_none_or(|succeeded_at| now.since(succeeded_at) >= IDLE_CHECK_THRESHOLD)
         {
             self.receive(Duration::ZERO);
         }
         if let Some(dial) = self.dispatcher.advance(now) {
-            self.dial(dial.address, self.clock.instant(dial.until.min(latest)));
+            self.dial(dial.address, self.clock.instant_at(dial.deadline.min(deadline)));
         }
     }
 
     /// Opens a socket. A thread does that, so that a silent host doesn't keep the client from a new leader.
     fn dial(&mut self, address: Address, deadline: Instant) {
-        let (sender, dialed) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let thread_address = address.clone();
         let dial = move || {
             // This fails if the client has turned to another node meanwhile.
-            let _ = sender.send(Paced::dial(&thread_address, deadline));
+            let _ = sender.send(DeadlineSocket::dial(&thread_address, deadline));
         };
-        let is_on_thread = self.dispatcher.may_ask_lookout()
+        let is_on_thread = self.dispatcher.can_probe()
             && thread::Builder::new().name("connect".to_owned()).spawn(dial).is_ok();
         if !is_on_thread {
-            return self.dispatcher.dialed(Paced::dial(&address, deadline));
+            return self.dispatcher.on_dialed(DeadlineSocket::dial(&address, deadline));
         }
         while self.dispatcher.is_connecting() {
-            match dialed.recv_timeout(DIAL_GLANCE) {
-                Ok(socket) => return self.dispatcher.dialed(socket),
-                Err(RecvTimeoutError::Timeout) => self.dispatcher.break_silence(self.clock.now()),
+            match receiver.recv_timeout(DIAL_POLL_INTERVAL) {
+                Ok(socket) => return self.dispatcher.on_dialed(socket),
+                Err(RecvTimeoutError::Timeout) => self.dispatcher.handle_stall(self.clock.now()),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    pub(super) fn flush(&mut self, latest: Time) {
-        let deadline = self.clock.instant(latest);
+    pub(super) fn flush(&mut self, until: Time) {
+        let deadline = self.clock.instant_at(until);
         if let Some(connection) = &mut self.dispatcher.connection
             && let Err(error) = connection.flush(deadline)
         {
@@ -414,27 +434,28 @@ impl Client {
         }
     }
 
-    /// Waits for something to happen, until `latest` at most.
-    pub(super) fn wait(&mut self, latest: Time) {
-        let Some(timer) = self.dispatcher.timer().filter(|_| self.dispatcher.is_waiting()) else {
+    /// Waits for something to happen, until `deadline` at most.
+    pub(super) fn wait(&mut self, deadline: Time) {
+        let Some(timer) = self.dispatcher.next_deadline().filter(|_| self.dispatcher.is_waiting())
+        else {
             return;
         };
         let now = self.clock.now();
-        let left = timer.min(latest).since(now);
+        let remaining = timer.min(deadline).since(now);
         if self.dispatcher.connection.is_none() {
-            thread::sleep(left);
+            thread::sleep(remaining);
         }
-        self.receive(left);
+        self.receive(remaining);
         // Only now is it certain that no reply came in time, however late the client has looked.
         self.dispatcher.handle_timeout(now);
-        let has_succeeded = matches!(self.dispatcher.ended.back(), Some((_, Ok(_))));
-        self.succeeded = has_succeeded.then(|| self.clock.now());
+        let has_succeeded = matches!(self.dispatcher.completed.back(), Some((_, Ok(_))));
+        self.last_success_at = has_succeeded.then(|| self.clock.now());
     }
 
     /// Processes what arrives within this time, or else all that has already arrived.
-    fn receive(&mut self, time: Duration) {
+    fn receive(&mut self, timeout: Duration) {
         if let Some(connection) = &self.dispatcher.connection
-            && let Err(error) = connection.socket().allow_read(time)
+            && let Err(error) = connection.socket().allow_read(timeout)
         {
             return self.dispatcher.close(error.into());
         }
@@ -442,21 +463,25 @@ impl Client {
     }
 
     /// Waits for the next reply to the last request, which has several.
-    pub(super) fn further_reply(&mut self) -> Result<ReplyBody, AttemptResult> {
-        let deadline = self.clock.instant(self.end_within(self.options().timeout));
+    pub(super) fn next_streamed_reply(&mut self) -> Result<ReplyBody, AttemptResult> {
+        let deadline = self.clock.instant_at(self.deadline_after(self.options().timeout));
         let Some(connection) = &mut self.dispatcher.connection else {
             return Err(AttemptResult::Cut);
         };
         let result = loop {
             match connection.receive(deadline, Connection::next_reply) {
                 Ok(Some(reply)) if reply.id == self.dispatcher.last_id => {
-                    self.succeeded = None;
+                    self.last_success_at = None;
                     return Ok(reply.body);
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => break AttemptResult::Silent,
-                Err(Broken::Tls(error)) => break AttemptResult::Unwelcome(error.to_string()),
-                Err(broken) => break Lost::from(broken).result(),
+                Err(ConnectionError::Tls(error)) => {
+                    break AttemptResult::Unwelcome(error.to_string());
+                }
+                Err(connection_error) => {
+                    break ConnectionLostError::from(connection_error).to_attempt_result();
+                }
             }
         };
         self.dispatcher.disconnect();
@@ -464,8 +489,11 @@ impl Client {
     }
 
     /// Closes the connection if the node gave an answer that doesn't belong to the request.
-    pub(super) fn checked<T>(&mut self, result: Result<T, Failure>) -> Result<T, Failure> {
-        if result.as_ref().is_err_and(Failure::is_unreadable) {
+    pub(super) fn disconnect_if_unreadable<T>(
+        &mut self,
+        result: Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        if result.as_ref().is_err_and(ClientError::is_unreadable) {
             self.dispatcher.disconnect();
         }
         result

@@ -5,38 +5,38 @@ use std::time::Duration;
 use raft_model::Time;
 use raft_wire::ReplyBody;
 
-use super::ask::Ask;
-use super::connection::{Lost, Unopened};
-use super::finder::Finder;
-use super::run::{Judged, Retry, Run};
-use super::{Channel, Endpoint, Failure, Options};
+use super::connection::{ConnectError, ConnectionLostError};
+use super::leader_finder::LeaderFinder;
+use super::request::ClientRequest;
+use super::request_tracker::{AttemptDecision, RequestTracker, RetryTarget};
+use super::{Channel, ClientError, Endpoint, Options};
 
 /// One request from start to end, without socket, clock or randomness.
 ///
-/// It says what to do [next](Next). The program does that and reports the [`Event`], until the call
-/// has ended. Every call ends by its deadline if [`Event::TimePassed`] is reported in time.
+/// It says what to do [next](CallAction). The program does that and reports the [`CallEvent`], until the call
+/// has ended. Every call ends by its deadline if [`CallEvent::TimePassed`] is reported in time.
 ///
 /// ```
 /// use std::time::Duration;
-/// use raft_node::client::{Ask, Call, Endpoint, Event, Finder, Next, Options};
+/// use raft_node::client::{ClientRequest, Call, Endpoint, CallEvent, LeaderFinder, CallAction, Options};
 /// use raft_node::model::Time;
 /// use raft_node::wire::ReplyBody;
 ///
 /// let options = Options::new(vec![Endpoint::parse("127.0.0.1:3111")?]);
-/// let mut finder = Finder::new(options.endpoints.clone(), options.fixed, 7);
+/// let mut finder = LeaderFinder::new(options.endpoints.clone(), options.fixed, 7);
 /// let now = Time::ZERO;
-/// let (mut call, next) = Call::begin(Ask::ping(), &options, &mut finder, now);
-/// assert!(matches!(next, Next::Connect { .. }));
-/// let next = call.handle(&mut finder, now, Event::Connected);
-/// assert!(matches!(next, Next::Send { .. }));
+/// let (mut call, next) = Call::begin(ClientRequest::ping(), &options, &mut finder, now);
+/// assert!(matches!(next, CallAction::Connect { .. }));
+/// let next = call.handle(&mut finder, now, CallEvent::Connected);
+/// assert!(matches!(next, CallAction::Send { .. }));
 /// let now = now + Duration::from_millis(1);
-/// let next = call.handle(&mut finder, now, Event::Replied(ReplyBody::Pong));
-/// assert!(matches!(next, Next::End(Ok(ReplyBody::Pong))));
+/// let next = call.handle(&mut finder, now, CallEvent::Replied(ReplyBody::Pong));
+/// assert!(matches!(next, CallAction::End(Ok(ReplyBody::Pong))));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
 pub struct Call {
-    run: Run,
+    tracker: RequestTracker,
     state: CallState,
 }
 
@@ -44,60 +44,65 @@ pub struct Call {
 #[derive(Debug)]
 enum CallState {
     Connecting(Endpoint),
-    Answering { endpoint: Endpoint, timeout: Duration },
-    Pausing,
-    Ended,
+    AwaitingReply { endpoint: Endpoint, timeout: Duration },
+    BackingOff,
+    Finished,
 }
 
 /// What a program has to do next for a call.
 #[derive(Debug)]
-pub enum Next {
+pub enum CallAction {
     /// Open a connection to this node, handshake included, or use the one that is open. Then report
-    /// [`Event::Connected`] or [`Event::Unopened`].
+    /// [`CallEvent::Connected`] or [`CallEvent::Unopened`].
     Connect {
         /// The node to connect to.
         endpoint: Endpoint,
-        /// When to report [`Event::TimePassed`] instead.
+        /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
     /// Send the request, which [`Call::write_request`] writes, on that connection. Then report
-    /// [`Event::Replied`] or [`Event::Lost`].
+    /// [`CallEvent::Replied`] or [`CallEvent::Lost`].
     Send {
-        /// When to report [`Event::TimePassed`] instead.
+        /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
     /// Wait.
     Pause {
-        /// When to report [`Event::TimePassed`].
+        /// When to report [`CallEvent::TimePassed`].
         until: Time,
     },
-    /// The call has ended, with the node's answer or with a failure. If [`Failure::is_unreadable`],
+    /// The call has ended, with the node's answer or with a failure. If [`ClientError::is_unreadable`],
     /// the answer didn't belong to the request: close the connection.
-    End(Result<ReplyBody, Failure>),
+    End(Result<ReplyBody, ClientError>),
 }
 
 /// What has happened since a call said what to do next.
 #[derive(Debug)]
-pub enum Event {
+pub enum CallEvent {
     /// The connection is open, and the node has accepted the handshake.
     Connected,
     /// The connection couldn't be opened, so nothing of the request was sent.
-    Unopened(Unopened),
+    Unopened(ConnectError),
     /// The node has replied.
     Replied(ReplyBody),
     /// The connection is lost. The request, or part of it, may have arrived.
-    Lost(Lost),
-    /// The time given by [`Next`] has come.
+    Lost(ConnectionLostError),
+    /// The time given by [`CallAction`] has come.
     TimePassed,
 }
 
 impl Call {
     /// Begins a request at the time `now`, and returns what to do first.
-    pub fn begin(ask: Ask, options: &Options, finder: &mut Finder, now: Time) -> (Call, Next) {
-        let run = Run::begin(ask, options, now + options.timeout, options.timeout);
-        let mut call = Call { run, state: CallState::Ended };
-        let next = call.try_next(None, finder, now);
-        (call, next)
+    pub fn begin(
+        request: ClientRequest,
+        options: &Options,
+        finder: &mut LeaderFinder,
+        now: Time,
+    ) -> (Call, CallAction) {
+        let tracker = RequestTracker::new(request, options, now + options.timeout, options.timeout);
+        let mut call = Call { tracker, state: CallState::Finished };
+        let action = call.next_action(None, finder, now);
+        (call, action)
     }
 
     /// Takes an event, and returns what to do next.
@@ -105,64 +110,73 @@ impl Call {
     /// # Panics
     ///
     /// If the event can't happen now, for example a reply before anything was sent.
-    pub fn handle(&mut self, finder: &mut Finder, now: Time, event: Event) -> Next {
-        let state = std::mem::replace(&mut self.state, CallState::Ended);
-        let judged = match (state, event) {
-            (CallState::Connecting(endpoint), Event::Connected) => match self.run.connected(now) {
-                Some(timeout) => {
-                    self.state = CallState::Answering { endpoint, timeout };
-                    return Next::Send { until: now + timeout };
+    pub fn handle(&mut self, finder: &mut LeaderFinder, now: Time, event: CallEvent) -> CallAction {
+        let state = std::mem::replace(&mut self.state, CallState::Finished);
+        let decision = match (state, event) {
+            (CallState::Connecting(endpoint), CallEvent::Connected) => {
+                match self.tracker.on_connected(now) {
+                    Some(timeout) => {
+                        self.state = CallState::AwaitingReply { endpoint, timeout };
+                        return CallAction::Send { until: now + timeout };
+                    }
+                    None => AttemptDecision::Complete(self.tracker.give_up()),
                 }
-                None => Judged::End(self.run.give_up()),
-            },
-            (CallState::Connecting(endpoint), Event::Unopened(unopened)) => {
-                self.run.unopened(&endpoint, &unopened, now);
-                return self.try_next(None, finder, now);
             }
-            (CallState::Connecting(endpoint), Event::TimePassed) => {
-                self.run.unopened(&endpoint, &Unopened::timed_out(), now);
-                return self.try_next(None, finder, now);
+            (CallState::Connecting(endpoint), CallEvent::Unopened(connect_error)) => {
+                self.tracker.on_connect_failed(&endpoint, &connect_error, now);
+                return self.next_action(None, finder, now);
             }
-            (CallState::Answering { endpoint, .. }, Event::Replied(body)) => {
-                self.run.replied(finder, &endpoint, body)
+            (CallState::Connecting(endpoint), CallEvent::TimePassed) => {
+                self.tracker.on_connect_failed(&endpoint, &ConnectError::timed_out(), now);
+                return self.next_action(None, finder, now);
             }
-            (CallState::Answering { endpoint, .. }, Event::Lost(lost)) => {
-                self.run.lost(&endpoint, &lost)
+            (CallState::AwaitingReply { endpoint, .. }, CallEvent::Replied(body)) => {
+                self.tracker.on_reply(finder, &endpoint, body)
             }
-            (CallState::Answering { endpoint, .. }, Event::TimePassed) => {
-                self.run.timed_out(&endpoint)
+            (CallState::AwaitingReply { endpoint, .. }, CallEvent::Lost(lost_error)) => {
+                self.tracker.on_connection_lost(&endpoint, &lost_error)
             }
-            (CallState::Pausing, Event::TimePassed) => return self.try_next(None, finder, now),
+            (CallState::AwaitingReply { endpoint, .. }, CallEvent::TimePassed) => {
+                self.tracker.on_timeout(&endpoint)
+            }
+            (CallState::BackingOff, CallEvent::TimePassed) => {
+                return self.next_action(None, finder, now);
+            }
             (state, event) => panic!("{event:?} can't happen to a call that is {state:?}"),
         };
-        match judged {
-            Judged::End(result) => Next::End(result),
-            Judged::Retry(retry) => self.try_next(Some(retry), finder, now),
+        match decision {
+            AttemptDecision::Complete(result) => CallAction::End(result),
+            AttemptDecision::Retry(retry) => self.next_action(Some(retry), finder, now),
         }
     }
 
-    /// Adds the request to the output of the channel, after [`Next::Send`]. Its reply has the
+    /// Adds the request to the output of the channel, after [`CallAction::Send`]. Its reply has the
     /// number `id`, which must be unique on its connection.
     ///
     /// # Panics
     ///
-    /// If the last step wasn't [`Next::Send`].
+    /// If the last step wasn't [`CallAction::Send`].
     pub fn write_request(&self, channel: &mut Channel, id: u64) {
-        let CallState::Answering { timeout, .. } = self.state else {
+        let CallState::AwaitingReply { timeout, .. } = self.state else {
             panic!("nothing is to be sent by a call that is {:?}", self.state);
         };
-        self.run.write_request(channel, id, timeout);
+        self.tracker.write_request(channel, id, timeout);
     }
 
     /// Asks the next node, pauses, or gives up.
-    fn try_next(&mut self, retry: Option<Retry>, finder: &mut Finder, now: Time) -> Next {
-        let Some(next) = self.run.next(retry, finder, now) else {
-            return Next::End(self.run.give_up());
+    fn next_action(
+        &mut self,
+        retry: Option<RetryTarget>,
+        finder: &mut LeaderFinder,
+        now: Time,
+    ) -> CallAction {
+        let Some(action) = self.tracker.next_action(retry, finder, now) else {
+            return CallAction::End(self.tracker.give_up());
         };
-        self.state = match &next {
-            Next::Connect { endpoint, .. } => CallState::Connecting(endpoint.clone()),
-            _ => CallState::Pausing,
+        self.state = match &action {
+            CallAction::Connect { endpoint, .. } => CallState::Connecting(endpoint.clone()),
+            _ => CallState::BackingOff,
         };
-        next
+        action
     }
 }

@@ -4,41 +4,41 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use raft_model::{Boot, Epoch, History, LogId, LogTime, NodeId, StartNumber, Term};
+use raft_model::{Boot, Epoch, HistoryId, LogId, LogTime, NodeId, StartNumber, Term};
 use raft_state::kv::{Command, FEATURE_LEVEL, Query};
 use raft_wire::{
-    Addressed, Authentication, Consistency, FillEnd, FrameReader, Hello, HelloAnswer, Incoming,
-    PROTOCOL, Party, Purpose, Reply, Request, RequestBody, Sighting, Tags, VersionRange, WireError,
-    encode_read, encode_write,
+    Authentication, ConnectionKind, Consistency, DecodedFrame, FillStopReason, FrameReader, Hello,
+    HelloReply, HelloTags, ObservedAddress, PROTOCOL_VERSIONS, PeerInfo, Recipient, Reply, Request,
+    RequestBody, VersionRange, WireError, encode_read, encode_write,
 };
 
-use super::Access;
-use super::routes::Routes;
+use super::ClientAuth;
+use super::routes::RouteTable;
 
 /// What a client says in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Greeting {
+pub struct HandshakeOptions {
     cluster: String,
-    start: StartNumber,
-    access: Access,
+    start_number: StartNumber,
+    auth: ClientAuth,
     feature_level: u32,
 }
 
-impl Greeting {
+impl HandshakeOptions {
     /// For a cluster of this name, or for any. The start number should be random: it distinguishes
     /// this client from others.
     #[must_use]
-    pub fn new(cluster: Option<&str>, start: StartNumber) -> Greeting {
+    pub fn new(cluster: Option<&str>, start_number: StartNumber) -> HandshakeOptions {
         let cluster = cluster.unwrap_or_default().to_owned();
-        let access = Access::new().cluster_id(None);
-        Greeting { cluster, start, feature_level: FEATURE_LEVEL, access }
+        let auth = ClientAuth::new().cluster_id(None);
+        HandshakeOptions { cluster, start_number, feature_level: FEATURE_LEVEL, auth }
     }
 
     /// The same for a client of an earlier version, which can't read what needs a higher feature
     /// level. Only tests need this.
     #[doc(hidden)]
     #[must_use]
-    pub const fn of_level(mut self, level: u32) -> Greeting {
+    pub const fn with_feature_level(mut self, level: u32) -> HandshakeOptions {
         self.feature_level = level;
         self
     }
@@ -46,10 +46,10 @@ impl Greeting {
     /// Adds how the client proves who it is, and how it recognises the nodes. It counts for a
     /// [`Connection`](super::Connection), and not for a channel alone.
     #[must_use]
-    pub fn with(self, access: &Access) -> Greeting {
-        let mut access = access.clone();
-        access.home = access.home.or(self.access.home);
-        Greeting { access, ..self }
+    pub fn with_auth(self, auth: &ClientAuth) -> HandshakeOptions {
+        let mut auth = auth.clone();
+        auth.binding = auth.binding.or(self.auth.binding);
+        HandshakeOptions { auth, ..self }
     }
 
     /// The name of the cluster, unless it may be any.
@@ -58,34 +58,34 @@ impl Greeting {
         Some(self.cluster.as_str()).filter(|name| !name.is_empty())
     }
 
-    pub(super) const fn access(&self) -> &Access {
-        &self.access
+    pub(super) const fn auth(&self) -> &ClientAuth {
+        &self.auth
     }
 
-    pub(super) const fn routes(&self) -> &Routes {
-        &self.access.home.as_ref().expect("each greeting has a home").routes
+    pub(super) const fn routes(&self) -> &RouteTable {
+        &self.auth.binding.as_ref().expect("each greeting has a home").routes
     }
 
     /// The part that decides which nodes the client trusts.
-    pub(super) fn without_claim(&self) -> Greeting {
-        Greeting { access: self.access.clone().without_claim(), ..self.clone() }
+    pub(super) fn without_claim(&self) -> HandshakeOptions {
+        HandshakeOptions { auth: self.auth.clone().without_claim(), ..self.clone() }
     }
 
     /// Whether nodes treat both clients alike.
-    pub(super) fn is_like(&self, other: &Greeting) -> bool {
-        self.cluster == other.cluster && self.access == other.access
+    pub(super) fn has_same_identity(&self, other: &HandshakeOptions) -> bool {
+        self.cluster == other.cluster && self.auth == other.auth
     }
 
-    fn hello(&self, to: Addressed, authentication: Authentication) -> Hello {
+    fn build_hello(&self, to: Recipient, authentication: Authentication) -> Hello {
         Hello {
-            party: Party {
-                protocol: PROTOCOL,
+            party: PeerInfo {
+                protocol: PROTOCOL_VERSIONS,
                 features: VersionRange { lowest: 0, highest: self.feature_level },
-                cluster: self.access.known_cluster(),
+                cluster: self.auth.known_cluster(),
                 epoch: Epoch::ZERO,
                 member: None,
                 boot: Boot::ZERO,
-                start: self.start,
+                start: self.start_number,
                 term: Term::ZERO,
                 last: LogId::ORIGIN,
                 nodes_hash: 0,
@@ -94,7 +94,7 @@ impl Greeting {
                 restores: None,
             },
             to,
-            purpose: Purpose::Client,
+            purpose: ConnectionKind::Client,
             authentication,
         }
     }
@@ -109,23 +109,23 @@ impl Greeting {
 /// # use raft_test_cluster::lone_node;
 /// use std::net::TcpStream;
 /// use std::time::Duration;
-/// use raft_node::client::{Channel, ChannelEvent, Greeting};
+/// use raft_node::client::{Channel, ChannelEvent, HandshakeOptions};
 /// use raft_node::kv::{Command, Operation};
 /// use raft_node::model::StartNumber;
-/// use raft_node::wire::FillEnd;
+/// use raft_node::wire::FillStopReason;
 ///
 /// let address = "127.0.0.1:3111";
 /// # let address = lone_node::start().0;
 /// let mut stream = TcpStream::connect(address)?;
 /// stream.set_nonblocking(true)?;
-/// let mut channel = Channel::new(&Greeting::new(None, StartNumber(7)), None);
+/// let mut channel = Channel::new(&HandshakeOptions::new(None, StartNumber(7)), None);
 /// let operation = Operation::Put { key: b"k", value: b"v" };
-/// channel.change(1, Duration::from_secs(5), &Command::Change { session: None, operation });
+/// channel.queue_command(1, Duration::from_secs(5), &Command::Change { session: None, operation });
 /// let reply = 'replied: loop {
 ///     // A loop over many sockets waits until one of them is ready.
 ///     std::thread::sleep(Duration::from_millis(1));
 ///     channel.write_to(&mut stream)?;
-///     assert_ne!(channel.read_from(&mut stream, 64 << 10)?, FillEnd::Closed);
+///     assert_ne!(channel.read_from(&mut stream, 64 << 10)?, FillStopReason::Closed);
 ///     while let Some(event) = channel.next_event()? {
 ///         if let ChannelEvent::Reply(reply) = event {
 ///             break 'replied reply;
@@ -138,17 +138,17 @@ impl Greeting {
 #[derive(Debug)]
 pub struct Channel {
     reader: FrameReader,
-    greeted: bool,
+    is_handshake_done: bool,
     pub(super) output: BytesMut,
     scratch: Vec<u8>,
 }
 
-/// What a node tells in the handshake beside its [`Party`]. Versions up to 0.9 tell only their machine.
+/// What a node tells in the handshake beside its [`PeerInfo`]. Versions up to 0.9 tell only their machine.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
-pub struct NodeFacts {
-    pub history: Option<History>,
+pub struct NodeInfo {
+    pub history: Option<HistoryId>,
     /// Its `MaxFeatureLevel`, if that holds the cluster back.
     pub held_level: Option<u32>,
     /// Whether it runs a program's own state machine.
@@ -159,7 +159,7 @@ pub struct NodeFacts {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ChannelEvent {
     /// The answer to the handshake, which comes first.
-    Greeted(Box<HelloAnswer>),
+    Greeted(Box<HelloReply>),
     /// The reply to a request.
     Reply(Reply),
     /// The node closes the connection for this reason.
@@ -169,43 +169,43 @@ pub enum ChannelEvent {
 impl Channel {
     /// Creates a channel. Its first output is the handshake, addressed to this node if it is known.
     #[must_use]
-    pub fn new(greeting: &Greeting, node: Option<NodeId>) -> Channel {
-        let to = Addressed { id: node, incarnation: None };
-        Channel::authenticated(greeting, to, Authentication::default())
+    pub fn new(handshake: &HandshakeOptions, node: Option<NodeId>) -> Channel {
+        let recipient = Recipient { id: node, incarnation: None };
+        Channel::with_authentication(handshake, recipient, Authentication::default())
     }
 
     /// Like [`Channel::new`], with a proof of who the client is.
-    pub(super) fn authenticated(
-        greeting: &Greeting,
-        to: Addressed,
+    pub(super) fn with_authentication(
+        handshake: &HandshakeOptions,
+        recipient: Recipient,
         authentication: Authentication,
     ) -> Channel {
         let mut output = BytesMut::new();
-        let mut tags = Tags::default();
+        let mut tags = HelloTags::default();
         // Nodes compare only the hash.
-        let history = |hash| History { hash, founded: LogTime(0), restored: None };
-        tags.identity.history = greeting.access.known_history().map(history);
-        greeting.hello(to, authentication).encode_tagged(&tags, &mut output);
-        let reader = FrameReader::calling(Purpose::Client);
-        Channel { reader, greeted: false, output, scratch: Vec::new() }
+        let history = |hash| HistoryId { hash, created_at: LogTime(0), restored: None };
+        tags.identity.history = handshake.auth.known_history().map(history);
+        handshake.build_hello(recipient, authentication).encode_with_tags(&tags, &mut output);
+        let reader = FrameReader::outbound(ConnectionKind::Client);
+        Channel { reader, is_handshake_done: false, output, scratch: Vec::new() }
     }
 
     /// Whether the node has answered the handshake.
-    pub(super) const fn is_greeted(&self) -> bool {
-        self.greeted
+    pub(super) const fn is_handshake_done(&self) -> bool {
+        self.is_handshake_done
     }
 
-    pub(super) fn node_facts(&self) -> NodeFacts {
-        NodeFacts {
+    pub(super) fn node_info(&self) -> NodeInfo {
+        NodeInfo {
             history: self.reader.identity().history,
             held_level: self.reader.max_feature_level(),
-            has_own_machine: self.reader.machine().is_some(),
+            has_own_machine: self.reader.state_machine().is_some(),
         }
     }
 
     /// Where the node saw the other members when it answered the handshake.
-    pub(super) fn sightings(&self) -> &[Sighting] {
-        self.reader.sightings()
+    pub(super) fn observed_addresses(&self) -> &[ObservedAddress] {
+        self.reader.observed_addresses()
     }
 
     /// Adds a change to the output.
@@ -214,14 +214,14 @@ impl Channel {
     ///
     /// If the command is so much longer than [`MAX_COMMAND_BYTES`](raft_state::kv::MAX_COMMAND_BYTES)
     /// that no frame can hold it.
-    pub fn change(&mut self, id: u64, timeout: Duration, command: &Command<'_>) {
+    pub fn queue_command(&mut self, id: u64, timeout: Duration, command: &Command<'_>) {
         self.scratch.clear();
         command.encode(&mut self.scratch);
-        encode_write(id, milliseconds(timeout), &self.scratch, &mut self.output);
+        encode_write(id, to_timeout_ms(timeout), &self.scratch, &mut self.output);
     }
 
     /// Adds a query to the output.
-    pub fn question(
+    pub fn queue_query(
         &mut self,
         id: u64,
         timeout: Duration,
@@ -230,12 +230,12 @@ impl Channel {
     ) {
         self.scratch.clear();
         query.encode(&mut self.scratch);
-        encode_read(id, milliseconds(timeout), consistency, &self.scratch, &mut self.output);
+        encode_read(id, to_timeout_ms(timeout), consistency, &self.scratch, &mut self.output);
     }
 
     /// Adds a request of another kind to the output.
-    pub fn request(&mut self, id: u64, timeout: Duration, body: RequestBody) {
-        Request { id, timeout_ms: milliseconds(timeout), body }.encode(&mut self.output);
+    pub fn queue_request(&mut self, id: u64, timeout: Duration, body: RequestBody) {
+        Request { id, timeout_ms: to_timeout_ms(timeout), body }.encode(&mut self.output);
     }
 
     /// Whether there is output that wasn't sent yet.
@@ -274,7 +274,11 @@ impl Channel {
     /// # Errors
     ///
     /// Errors of the socket, except that it would block.
-    pub fn read_from(&mut self, socket: &mut impl Read, budget: usize) -> io::Result<FillEnd> {
+    pub fn read_from(
+        &mut self,
+        socket: &mut impl Read,
+        budget: usize,
+    ) -> io::Result<FillStopReason> {
         Ok(self.reader.fill(socket, budget)?.end)
     }
 
@@ -284,15 +288,15 @@ impl Channel {
     ///
     /// If bytes arrived that no node sends. Nothing more can be read from the connection.
     pub fn next_event(&mut self) -> Result<Option<ChannelEvent>, WireError> {
-        if !self.greeted {
-            let answer = self.reader.answer()?;
-            self.greeted = answer.is_some();
-            return Ok(answer.map(|answer| ChannelEvent::Greeted(Box::new(answer))));
+        if !self.is_handshake_done {
+            let hello_reply = self.reader.read_hello_reply()?;
+            self.is_handshake_done = hello_reply.is_some();
+            return Ok(hello_reply.map(|hello_reply| ChannelEvent::Greeted(Box::new(hello_reply))));
         }
-        let Some(frame) = self.reader.frame()? else { return Ok(None) };
+        let Some(frame) = self.reader.next_frame()? else { return Ok(None) };
         Ok(match frame.decode()? {
-            Incoming::Reply(reply) => Some(ChannelEvent::Reply(reply)),
-            Incoming::Goodbye(text) => Some(ChannelEvent::Goodbye(text)),
+            DecodedFrame::Reply(reply) => Some(ChannelEvent::Reply(reply)),
+            DecodedFrame::Goodbye(text) => Some(ChannelEvent::Goodbye(text)),
             // The reader accepts no other frames on a client's connection.
             _ => None,
         })
@@ -300,6 +304,6 @@ impl Channel {
 }
 
 /// The timeout as it is sent: at least 1, because 0 lets the node choose.
-pub(super) fn milliseconds(timeout: Duration) -> u32 {
+pub(super) fn to_timeout_ms(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
 }

@@ -19,7 +19,7 @@ impl Clock {
         Time::ZERO + self.origin.elapsed()
     }
 
-    pub(super) fn instant(&self, time: Time) -> Instant {
+    pub(super) fn instant_at(&self, time: Time) -> Instant {
         self.origin + time.since(Time::ZERO)
     }
 }

@@ -7,41 +7,44 @@ use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 
 use raft_model::NodeId;
-use raft_wire::{Addressed, FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
+use raft_wire::{
+    FillStopReason, HelloRejection, HelloResult, PeerInfo, PolledStream, Recipient, Reply,
+    WireError,
+};
 
-use super::channel::{Channel, ChannelEvent, Greeting};
-use super::{Access, AccessError, AttemptResult};
+use super::channel::{Channel, ChannelEvent, HandshakeOptions};
+use super::{AttemptResult, ClientAuth, ClientAuthError};
 #[cfg(feature = "tls")]
 use crate::tls;
 
 /// The most bytes that are read before the replies in them are processed.
-pub(super) const READ_BYTES: usize = 256 << 10;
+pub(super) const READ_BUDGET_BYTES: usize = 256 << 10;
 
-/// A [`Channel`] over a socket. It uses TLS if the [`Access`] of its [`Greeting`] says so.
+/// A [`Channel`] over a socket. It uses TLS if the [`ClientAuth`] of its [`HandshakeOptions`] says so.
 ///
 /// The socket may block or not. A loop over many sockets calls [`Connection::write`] after it has
 /// added requests to the channel, and [`Connection::read`] and [`Connection::write`] whenever the
-/// socket is ready. An error becomes an [`Unopened`] or a [`Lost`] with `into()`.
+/// socket is ready. An error becomes an [`ConnectError`] or a [`ConnectionLostError`] with `into()`.
 #[derive(Debug)]
 pub struct Connection<S> {
     /// The requests and replies.
     pub channel: Channel,
-    stream: Stream<S>,
-    access: Access,
+    stream: MaybeTlsStream<S>,
+    auth: ClientAuth,
     /// The revision of `access` with which the connection began.
-    revision: u64,
+    auth_revision: u64,
     /// What the node said of itself when it accepted the handshake.
-    pub(super) node: Option<Party>,
+    pub(super) node: Option<PeerInfo>,
     has_replied: bool,
 }
 
 #[derive(Debug)]
-enum Stream<S> {
+enum MaybeTlsStream<S> {
     Plain(S),
     /// A caught panic leaves a session that fails. So a client can pass `catch_unwind`, with TLS or
     /// without.
     #[cfg(feature = "tls")]
-    Tls(AssertUnwindSafe<Box<tls::Stream<S>>>),
+    Tls(AssertUnwindSafe<Box<tls::TlsStream<S>>>),
 }
 
 impl<S: Read + Write> Connection<S> {
@@ -52,53 +55,58 @@ impl<S: Read + Write> Connection<S> {
     ///
     /// If others could read the token of the greeting on its way, or no certificate can name the
     /// cluster.
-    pub fn begin(
-        greeting: &Greeting,
+    pub fn new(
+        handshake: &HandshakeOptions,
         node: Option<NodeId>,
         socket: S,
         address: IpAddr,
-    ) -> Result<Connection<S>, AccessError> {
-        Connection::begin_to(greeting, Addressed { id: node, incarnation: None }, socket, address)
+    ) -> Result<Connection<S>, ClientAuthError> {
+        Connection::with_recipient(
+            handshake,
+            Recipient { id: node, incarnation: None },
+            socket,
+            address,
+        )
     }
 
-    /// Like [`Connection::begin`], for a node whose incarnation may be known too.
-    pub(super) fn begin_to(
-        greeting: &Greeting,
-        to: Addressed,
+    /// Like [`Connection::new`], for a node whose incarnation may be known too.
+    pub(super) fn with_recipient(
+        handshake: &HandshakeOptions,
+        recipient: Recipient,
         socket: S,
         address: IpAddr,
-    ) -> Result<Connection<S>, AccessError> {
+    ) -> Result<Connection<S>, ClientAuthError> {
         // Otherwise the handshake would load a changed file, and the connection be outdated at once.
-        greeting.access().refresh();
-        let (access, revision) = (greeting.access().clone(), greeting.access().revision());
-        let stream = Stream::new(greeting, to.id, socket)?;
-        let is_private = !stream.is_plain() || address.to_canonical().is_loopback();
-        let authentication = access.authentication(is_private)?;
-        let channel = Channel::authenticated(greeting, to, authentication);
-        Ok(Connection { channel, stream, access, revision, node: None, has_replied: false })
+        handshake.auth().refresh();
+        let (auth, auth_revision) = (handshake.auth().clone(), handshake.auth().revision());
+        let stream = MaybeTlsStream::new(handshake, recipient.id, socket)?;
+        let is_secure = !stream.is_plain() || address.to_canonical().is_loopback();
+        let authentication = auth.authentication(is_secure)?;
+        let channel = Channel::with_authentication(handshake, recipient, authentication);
+        Ok(Connection { channel, stream, auth, auth_revision, node: None, has_replied: false })
     }
 
     /// Whether the next request belongs on a new connection, because the handshake no longer holds: the
     /// files of the certificate or token have changed, or the node may be of another cluster.
     pub fn is_outdated(&self) -> bool {
-        self.access.revision() != self.revision || self.may_lead_elsewhere()
+        self.auth.revision() != self.auth_revision || self.may_be_wrong_cluster()
     }
 
-    pub(super) fn node_facts(&self) -> super::NodeFacts {
-        self.channel.node_facts()
+    pub(super) fn node_info(&self) -> super::NodeInfo {
+        self.channel.node_info()
     }
 
-    fn history(&self) -> Option<u128> {
-        self.node_facts().history.map(|history| history.hash)
+    fn history_hash(&self) -> Option<u128> {
+        self.node_info().history.map(|history| history.hash)
     }
 
-    fn may_lead_elsewhere(&self) -> bool {
+    fn may_be_wrong_cluster(&self) -> bool {
         match self.node.as_ref().and_then(|node| node.cluster) {
             // Another connection may have met a cluster since this one began.
             Some(cluster) => {
-                let histories = self.access.known_history().zip(self.history());
-                self.access.known_cluster().is_some_and(|known| known != cluster)
-                    || histories.is_some_and(|(known, theirs)| known != theirs)
+                let histories = self.auth.known_history().zip(self.history_hash());
+                self.auth.known_cluster().is_some_and(|expected| expected != cluster)
+                    || histories.is_some_and(|(expected, actual)| expected != actual)
             }
             // The node was in no cluster, and only a handshake tells which one it has joined since.
             None => self.has_replied,
@@ -124,74 +132,78 @@ impl<S: Read + Write> Connection<S> {
     /// # Errors
     ///
     /// Errors of TLS and of the socket, except that it would block.
-    pub fn read(&mut self, budget: usize) -> io::Result<FillEnd> {
+    pub fn read(&mut self, budget: usize) -> io::Result<FillStopReason> {
         let was_handshaking = self.is_handshaking();
-        let end = self.channel.read_from(&mut self.stream, budget)?;
+        let fill_end = self.channel.read_from(&mut self.stream, budget)?;
         if was_handshaking {
             // The output waits for the end of the TLS handshake, which may just have arrived.
             self.write()?;
         }
-        Ok(end)
+        Ok(fill_end)
     }
 
     /// Like [`Connection::read`], but saves the last read, which would find nothing. It is for a
     /// non-blocking socket after a poll that reports each arrival, as edge-triggered epoll does.
-    /// `has_ended` is whether the poll has reported the end of the connection.
+    /// `is_closed` is whether the poll has reported the end of the connection.
     ///
     /// # Errors
     ///
     /// Errors of TLS and of the socket, except that it would block.
-    pub fn read_polled(&mut self, budget: usize, has_ended: bool) -> io::Result<FillEnd> {
+    pub fn read_polled(&mut self, budget: usize, is_closed: bool) -> io::Result<FillStopReason> {
         if self.is_handshaking() {
             return self.read(budget);
         }
         match &mut self.stream {
-            Stream::Plain(socket) => {
-                self.channel.read_from(&mut Polled::new(socket, has_ended), budget)
+            MaybeTlsStream::Plain(socket) => {
+                self.channel.read_from(&mut PolledStream::new(socket, is_closed), budget)
             }
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => {
-                let (session, socket) = stream.0.parts();
-                let source = Polled::new(socket, has_ended);
-                self.channel.read_from(&mut tls::Decrypted { session, source }, budget)
+            MaybeTlsStream::Tls(stream) => {
+                let (session, socket) = stream.0.parts_mut();
+                let source = PolledStream::new(socket, is_closed);
+                self.channel.read_from(&mut tls::DecryptingReader { session, source }, budget)
             }
         }
     }
 
     /// Returns the next reply if it has arrived completely. It checks the node's answer to the
     /// handshake, which comes first.
-    pub(super) fn next_reply(&mut self) -> Result<Option<Reply>, Broken> {
+    pub(super) fn next_reply(&mut self) -> Result<Option<Reply>, ConnectionError> {
         loop {
             let event = self.channel.next_event();
-            match event.map_err(|error| Broken::Lost(Lost::Malformed(error)))? {
-                Some(ChannelEvent::Greeted(answer)) => match answer.verdict {
-                    Verdict::Accepted { .. } => self.note_acceptance(answer.party),
-                    Verdict::Refused { code, text, .. } => {
-                        return Err(Broken::Refused { code, text });
+            match event
+                .map_err(|error| ConnectionError::Lost(ConnectionLostError::Malformed(error)))?
+            {
+                Some(ChannelEvent::Greeted(hello_reply)) => match hello_reply.verdict {
+                    HelloResult::Accepted { .. } => self.on_accepted(hello_reply.party),
+                    HelloResult::Refused { code, text, .. } => {
+                        return Err(ConnectionError::Refused { code, text });
                     }
                 },
                 Some(ChannelEvent::Reply(reply)) => {
-                    self.note_reply(&reply);
+                    self.on_reply(&reply);
                     return Ok(Some(reply));
                 }
-                Some(ChannelEvent::Goodbye(text)) => return Err(Broken::Lost(Lost::Goodbye(text))),
+                Some(ChannelEvent::Goodbye(text)) => {
+                    return Err(ConnectionError::Lost(ConnectionLostError::Goodbye(text)));
+                }
                 None => return Ok(None),
             }
         }
     }
 
-    fn note_acceptance(&mut self, node: Party) {
+    fn on_accepted(&mut self, node: PeerInfo) {
         self.node = Some(node);
-        if let Some(home) = &self.access.home {
-            home.routes.learn(self.channel.sightings());
+        if let Some(binding) = &self.auth.binding {
+            binding.routes.update(self.channel.observed_addresses());
         }
     }
 
-    fn note_reply(&mut self, reply: &Reply) {
+    fn on_reply(&mut self, reply: &Reply) {
         self.has_replied = true;
         let cluster = self.node.as_ref().and_then(|node| node.cluster);
-        if let (Some(home), Some(cluster)) = (&self.access.home, cluster) {
-            home.learn(cluster, self.history(), &reply.body);
+        if let (Some(binding), Some(cluster)) = (&self.auth.binding, cluster) {
+            binding.bind_on_reply(cluster, self.history_hash(), &reply.body);
         }
     }
 
@@ -203,24 +215,24 @@ impl<S: Read + Write> Connection<S> {
 
     /// Whether the TLS handshake may still be going on, so that a write may have to read.
     pub(super) const fn is_handshaking(&self) -> bool {
-        !self.stream.is_plain() && !self.channel.is_greeted()
+        !self.stream.is_plain() && !self.channel.is_handshake_done()
     }
 
     /// The verified certificate of the node, once the handshake is complete. `None` without TLS.
     #[cfg(feature = "tls")]
     pub const fn node_certificate(&self) -> Option<&tls::Certificate> {
         match &self.stream {
-            Stream::Plain(_) => None,
-            Stream::Tls(stream) => stream.0.peer(),
+            MaybeTlsStream::Plain(_) => None,
+            MaybeTlsStream::Tls(stream) => stream.0.peer(),
         }
     }
 
     /// The socket.
     pub fn socket(&self) -> &S {
         match &self.stream {
-            Stream::Plain(socket) => socket,
+            MaybeTlsStream::Plain(socket) => socket,
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.socket(),
+            MaybeTlsStream::Tls(stream) => stream.socket(),
         }
     }
 }
@@ -230,7 +242,7 @@ impl<S: Read + Write> Connection<S> {
 pub struct ReplyReader {
     is_polled: bool,
     /// How the last read has ended. The replies that came before the end still count.
-    end: io::Result<FillEnd>,
+    last_read: io::Result<FillStopReason>,
 }
 
 impl ReplyReader {
@@ -238,92 +250,104 @@ impl ReplyReader {
     /// data. That saves a read, as in [`Connection::read_polled`].
     #[must_use]
     pub const fn new(is_polled: bool) -> ReplyReader {
-        ReplyReader { is_polled, end: Ok(FillEnd::Budget) }
+        ReplyReader { is_polled, last_read: Ok(FillStopReason::Budget) }
     }
 
     /// A reader that knows of no poll, and so reads until the socket says that it would block.
     #[must_use]
     pub const fn until_blocked() -> ReplyReader {
-        ReplyReader { is_polled: false, end: Ok(FillEnd::Budget) }
+        ReplyReader { is_polled: false, last_read: Ok(FillStopReason::Budget) }
     }
 
     /// The next reply, or `None` if the socket would block.
     pub fn read<S: Read + Write>(
         &mut self,
         connection: &mut Connection<S>,
-    ) -> Result<Option<Reply>, Broken> {
+    ) -> Result<Option<Reply>, ConnectionError> {
         loop {
             if let Some(reply) = connection.next_reply()? {
                 return Ok(Some(reply));
             }
-            self.end = match replace(&mut self.end, Ok(FillEnd::Blocked))? {
-                FillEnd::Budget if self.is_polled => connection.read_polled(READ_BYTES, false),
-                FillEnd::Budget => connection.read(READ_BYTES),
-                FillEnd::Blocked => return Ok(None),
-                FillEnd::Closed => return Err(Broken::Lost(Lost::Cut)),
+            self.last_read = match replace(&mut self.last_read, Ok(FillStopReason::Blocked))? {
+                FillStopReason::Budget if self.is_polled => {
+                    connection.read_polled(READ_BUDGET_BYTES, false)
+                }
+                FillStopReason::Budget => connection.read(READ_BUDGET_BYTES),
+                FillStopReason::Blocked => return Ok(None),
+                FillStopReason::Closed => {
+                    return Err(ConnectionError::Lost(ConnectionLostError::Cut));
+                }
             };
         }
     }
 }
 
-impl<S: Read + Write> Stream<S> {
+impl<S: Read + Write> MaybeTlsStream<S> {
     #[cfg(feature = "tls")]
-    fn new(greeting: &Greeting, node: Option<NodeId>, socket: S) -> Result<Stream<S>, AccessError> {
-        Ok(match greeting.access().session(greeting.cluster(), node)? {
-            Some(session) => {
-                Stream::Tls(AssertUnwindSafe(Box::new(tls::Stream::new(session, socket))))
-            }
-            None => Stream::Plain(socket),
+    fn new(
+        handshake: &HandshakeOptions,
+        node: Option<NodeId>,
+        socket: S,
+    ) -> Result<MaybeTlsStream<S>, ClientAuthError> {
+        Ok(match handshake.auth().new_tls_session(handshake.cluster(), node)? {
+            Some(session) => MaybeTlsStream::Tls(AssertUnwindSafe(Box::new(tls::TlsStream::new(
+                session, socket,
+            )))),
+            None => MaybeTlsStream::Plain(socket),
         })
     }
 
     #[cfg(not(feature = "tls"))]
-    fn new(_: &Greeting, _: Option<NodeId>, socket: S) -> Result<Stream<S>, AccessError> {
-        Ok(Stream::Plain(socket))
+    fn new(
+        _: &HandshakeOptions,
+        _: Option<NodeId>,
+        socket: S,
+    ) -> Result<MaybeTlsStream<S>, ClientAuthError> {
+        Ok(MaybeTlsStream::Plain(socket))
     }
 
     const fn is_plain(&self) -> bool {
-        matches!(self, Stream::Plain(_))
+        matches!(self, MaybeTlsStream::Plain(_))
     }
 }
 
-impl<S: Read + Write> Read for Stream<S> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+impl<S: Read + Write> Read for MaybeTlsStream<S> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         match self {
-            Stream::Plain(socket) => socket.read(room),
+            MaybeTlsStream::Plain(socket) => socket.read(buf),
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.read(room),
+            MaybeTlsStream::Tls(stream) => stream.read(buf),
         }
     }
 }
 
-impl<S: Read + Write> Write for Stream<S> {
+impl<S: Read + Write> Write for MaybeTlsStream<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Stream::Plain(socket) => socket.write(bytes),
+            MaybeTlsStream::Plain(socket) => socket.write(bytes),
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.write(bytes),
+            MaybeTlsStream::Tls(stream) => stream.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Stream::Plain(socket) => socket.flush(),
+            MaybeTlsStream::Plain(socket) => socket.flush(),
             #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.flush(),
+            MaybeTlsStream::Tls(stream) => stream.flush(),
         }
     }
 }
 
 /// Why a connection couldn't be opened.
 #[derive(Debug)]
-pub enum Unopened {
+pub enum ConnectError {
     /// The address can't be reached.
     Unreachable(io::Error),
     /// The node refused the connection.
     Refused {
         /// The code of the refusal.
-        code: HelloRefusal,
+        code: HelloRejection,
         /// The node's explanation.
         text: String,
     },
@@ -333,7 +357,7 @@ pub enum Unopened {
 
 /// Why a connection was lost.
 #[derive(Debug)]
-pub enum Lost {
+pub enum ConnectionLostError {
     /// It ended.
     Cut,
     /// The node closed it for this reason.
@@ -342,43 +366,43 @@ pub enum Lost {
     Malformed(WireError),
 }
 
-impl Lost {
-    pub(super) fn result(&self) -> AttemptResult {
+impl ConnectionLostError {
+    pub(super) fn to_attempt_result(&self) -> AttemptResult {
         match self {
-            Lost::Cut => AttemptResult::Cut,
-            Lost::Goodbye(text) => AttemptResult::Unwelcome(text.clone()),
-            Lost::Malformed(error) => AttemptResult::Unwelcome(error.to_string()),
+            ConnectionLostError::Cut => AttemptResult::Cut,
+            ConnectionLostError::Goodbye(text) => AttemptResult::Unwelcome(text.clone()),
+            ConnectionLostError::Malformed(error) => AttemptResult::Unwelcome(error.to_string()),
         }
     }
 }
 
-impl Unopened {
-    pub(super) fn timed_out() -> Unopened {
-        Unopened::Unreachable(io::ErrorKind::TimedOut.into())
+impl ConnectError {
+    pub(super) fn timed_out() -> ConnectError {
+        ConnectError::Unreachable(io::ErrorKind::TimedOut.into())
     }
 }
 
-/// Why a connection has ended. It becomes an [`Unopened`] during the handshake, and a [`Lost`] after
+/// Why a connection has ended. It becomes an [`ConnectError`] during the handshake, and a [`ConnectionLostError`] after
 /// it.
 #[derive(Debug)]
-pub enum Broken {
+pub enum ConnectionError {
     /// The node refused the handshake.
     Refused {
         /// The code of the refusal.
-        code: HelloRefusal,
+        code: HelloRejection,
         /// The node's explanation.
         text: String,
     },
     /// The socket has failed, or the node has closed it or broken the protocol.
-    Lost(Lost),
+    Lost(ConnectionLostError),
     /// TLS has failed.
     Tls(io::Error),
 }
 
 /// Whether an error comes from TLS, and not from the socket.
 #[cfg(feature = "tls")]
-fn is_by_tls(error: &io::Error) -> bool {
-    tls::Failure::of(error).is_some()
+fn is_tls_error(error: &io::Error) -> bool {
+    tls::TlsError::from_io(error).is_some()
 }
 
 #[cfg(not(feature = "tls"))]
@@ -389,9 +413,9 @@ const fn is_by_tls(_: &io::Error) -> bool {
 /// Why one side refuses the other's certificate, if the error says so. Other failures of TLS are like
 /// those of the network: they may pass.
 #[cfg(feature = "tls")]
-fn refusal(error: &io::Error) -> Option<String> {
-    match tls::Failure::of(error)? {
-        tls::Failure::Refused(text) | tls::Failure::RefusedByOther(text) => Some(text.clone()),
+fn certificate_rejection(error: &io::Error) -> Option<String> {
+    match tls::TlsError::from_io(error)? {
+        tls::TlsError::Refused(text) | tls::TlsError::RefusedByOther(text) => Some(text.clone()),
         _ => None,
     }
 }
@@ -401,51 +425,61 @@ const fn refusal(_: &io::Error) -> Option<String> {
     None
 }
 
-impl From<io::Error> for Unopened {
-    fn from(error: io::Error) -> Unopened {
-        match refusal(&error) {
-            Some(text) => Unopened::Refused { code: HelloRefusal::AUTHENTICATION, text },
-            None => Unopened::Unreachable(error),
+impl From<io::Error> for ConnectError {
+    fn from(error: io::Error) -> ConnectError {
+        match certificate_rejection(&error) {
+            Some(text) => ConnectError::Refused { code: HelloRejection::AUTHENTICATION, text },
+            None => ConnectError::Unreachable(error),
         }
     }
 }
 
-impl From<AccessError> for Unopened {
-    fn from(error: AccessError) -> Unopened {
-        Unopened::Refused { code: HelloRefusal::AUTHENTICATION, text: error.to_string() }
+impl From<ClientAuthError> for ConnectError {
+    fn from(error: ClientAuthError) -> ConnectError {
+        ConnectError::Refused { code: HelloRejection::AUTHENTICATION, text: error.to_string() }
     }
 }
 
-impl From<io::Error> for Lost {
-    fn from(error: io::Error) -> Lost {
-        refusal(&error).map_or(Lost::Cut, Lost::Goodbye)
+impl From<io::Error> for ConnectionLostError {
+    fn from(error: io::Error) -> ConnectionLostError {
+        certificate_rejection(&error).map_or(ConnectionLostError::Cut, ConnectionLostError::Goodbye)
     }
 }
 
-impl From<io::Error> for Broken {
-    fn from(error: io::Error) -> Broken {
-        if is_by_tls(&error) { Broken::Tls(error) } else { Broken::Lost(Lost::Cut) }
-    }
-}
-
-impl From<Broken> for Unopened {
-    fn from(broken: Broken) -> Unopened {
-        match broken {
-            Broken::Refused { code, text } => Unopened::Refused { code, text },
-            Broken::Lost(Lost::Cut) => Unopened::Unreachable(io::ErrorKind::ConnectionReset.into()),
-            Broken::Lost(Lost::Goodbye(text)) => Unopened::Unreachable(io::Error::other(text)),
-            Broken::Lost(Lost::Malformed(error)) => Unopened::Foreign(error),
-            Broken::Tls(error) => error.into(),
+impl From<io::Error> for ConnectionError {
+    fn from(error: io::Error) -> ConnectionError {
+        if is_tls_error(&error) {
+            ConnectionError::Tls(error)
+        } else {
+            ConnectionError::Lost(ConnectionLostError::Cut)
         }
     }
 }
 
-impl From<Broken> for Lost {
-    fn from(broken: Broken) -> Lost {
-        match broken {
-            Broken::Refused { text, .. } => Lost::Goodbye(text),
-            Broken::Lost(lost) => lost,
-            Broken::Tls(error) => error.into(),
+impl From<ConnectionError> for ConnectError {
+    fn from(source: ConnectionError) -> ConnectError {
+        match source {
+            ConnectionError::Refused { code, text } => ConnectError::Refused { code, text },
+            ConnectionError::Lost(ConnectionLostError::Cut) => {
+                ConnectError::Unreachable(io::ErrorKind::ConnectionReset.into())
+            }
+            ConnectionError::Lost(ConnectionLostError::Goodbye(text)) => {
+                ConnectError::Unreachable(io::Error::other(text))
+            }
+            ConnectionError::Lost(ConnectionLostError::Malformed(error)) => {
+                ConnectError::Foreign(error)
+            }
+            ConnectionError::Tls(error) => error.into(),
+        }
+    }
+}
+
+impl From<ConnectionError> for ConnectionLostError {
+    fn from(source: ConnectionError) -> ConnectionLostError {
+        match source {
+            ConnectionError::Refused { text, .. } => ConnectionLostError::Goodbye(text),
+            ConnectionError::Lost(cause) => cause,
+            ConnectionError::Tls(error) => error.into(),
         }
     }
 }

@@ -16,17 +16,17 @@ pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {
 /// Connects to the first of the addresses that accepts. Each gets an equal share of the time that
 /// is left, so one that doesn't answer leaves time for the others.
 fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for (address, untried) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
-        match TcpStream::connect_timeout(address, left(deadline)? / untried) {
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for (address, remaining_addrs) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
+        match TcpStream::connect_timeout(address, time_until(deadline)? / remaining_addrs) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
                 return Ok(stream);
             }
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// The IP addresses of `address`, in the order in which to try them.
@@ -40,19 +40,19 @@ pub fn resolve(address: &Address, deadline: Instant) -> io::Result<Vec<SocketAdd
     let (sender, receiver) = mpsc::channel();
     let (host, port) = (address.host.clone(), address.port);
     thread::Builder::new().name("name look-up".to_owned()).spawn(move || {
-        let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
+        let result = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
         // After the deadline, nobody waits for this any more.
-        let _ = sender.send(found);
+        let _ = sender.send(result);
     })?;
-    receiver.recv_timeout(left(deadline)?).unwrap_or_else(|_| {
+    receiver.recv_timeout(time_until(deadline)?).unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, "looking up the name timed out"))
     })
 }
 
 /// The time until `deadline`, or an error if it has passed.
-pub(super) fn left(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    if left.is_zero() { Err(io::Error::from(io::ErrorKind::TimedOut)) } else { Ok(left) }
+pub(super) fn time_until(deadline: Instant) -> io::Result<Duration> {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    if remaining.is_zero() { Err(io::Error::from(io::ErrorKind::TimedOut)) } else { Ok(remaining) }
 }
 
 #[cfg(test)]
@@ -64,21 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_does_not_answer_leaves_time_for_the_next_one() {
+    fn unresponsive_address_leaves_time_for_the_next() {
         // If nobody accepts connections and the queue is full, the system answers no further ones.
-        let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        silent.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-        silent.listen(0).unwrap();
-        let silent = silent.local_addr().unwrap().as_socket().unwrap();
-        let moment = Duration::from_millis(50);
-        let mut waiting = Vec::new();
-        while let Ok(stream) = TcpStream::connect_timeout(&silent, moment) {
-            waiting.push(stream);
+        let unresponsive = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        unresponsive.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
+        unresponsive.listen(0).unwrap();
+        let unresponsive = unresponsive.local_addr().unwrap().as_socket().unwrap();
+        let timeout = Duration::from_millis(50);
+        let mut backlog = Vec::new();
+        while let Ok(stream) = TcpStream::connect_timeout(&unresponsive, timeout) {
+            backlog.push(stream);
         }
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let good = listener.local_addr().unwrap();
+        let reachable = listener.local_addr().unwrap();
         let deadline = Instant::now() + Duration::from_secs(2);
-        let stream = connect(&[silent, good], deadline).unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), good);
+        let stream = connect(&[unresponsive, reachable], deadline).unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), reachable);
     }
 }

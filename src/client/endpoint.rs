@@ -34,27 +34,27 @@ impl Endpoint {
     /// assert!(Endpoint::parse("localhost").is_err());
     /// ```
     pub fn parse(text: &str) -> Result<Endpoint, EndpointError> {
-        let wrong = |reason| EndpointError { text: text.to_owned(), reason };
+        let invalid = |reason| EndpointError { text: text.to_owned(), reason };
         let text = text.trim();
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| wrong("there is no port"))?;
+        let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("there is no port"))?;
         let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
             Some(host) if host.parse::<Ipv6Addr>().is_ok() => host,
-            Some(_) => return Err(wrong("the brackets don't contain an IPv6 address")),
+            Some(_) => return Err(invalid("the brackets don't contain an IPv6 address")),
             None if text.parse::<SocketAddrV6>().is_err() && host.contains(':') => {
-                return Err(wrong("an IPv6 address needs brackets"));
+                return Err(invalid("an IPv6 address needs brackets"));
             }
             None => host,
         };
         if host.is_empty() {
-            return Err(wrong("there is no host"));
+            return Err(invalid("there is no host"));
         }
-        let letter = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
-        if host.len() > MAX_HOST_BYTES || !host.bytes().all(letter) {
-            return Err(wrong("the host is neither a name nor an address"));
+        let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
+        if host.len() > MAX_HOST_BYTES || !host.bytes().all(is_host_byte) {
+            return Err(invalid("the host is neither a name nor an address"));
         }
-        let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-        let port = port.parse::<u16>().ok().filter(|port| digits && *port > 0);
-        let port = port.ok_or_else(|| wrong("the port is not a number in 1..65535"))?;
+        let is_numeric = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+        let port = port.parse::<u16>().ok().filter(|port| is_numeric && *port > 0);
+        let port = port.ok_or_else(|| invalid("the port is not a number in 1..65535"))?;
         let address = Address { host: host.to_owned(), port };
         Ok(Endpoint { node: None, label: None, address })
     }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_addresses_of_both_versions_are_endpoints() {
+    fn parses_host_names_ipv4_and_ipv6() {
         for (text, host, port) in [
             ("10.0.0.1:3111", "10.0.0.1", 3111),
             ("db-1.example.org:1", "db-1.example.org", 1),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_says_why() {
+    fn parse_error_states_the_reason() {
         for (text, reason) in [
             ("", "no port"),
             ("localhost", "no port"),

@@ -1,6 +1,6 @@
 //! The earlier values of a key, from the changes that the leader still knows.
 //!
-//! The blocking and the async client both drive a [`Collector`], which says what to ask next. It gets the
+//! The blocking and the async client both drive a [`HistoryCollector`], which says what to ask next. It gets the
 //! changes by *polls*: reads that return the changes of a key from some log entry on, as events in etcd's
 //! format.
 
@@ -11,15 +11,15 @@ use bytes::Bytes;
 use prost::Message;
 use raft_model::Index;
 use raft_state::etcd::messages::{Event, EventType, KeyValue};
-use raft_state::etcd::{Changes, Poll, Span};
+use raft_state::etcd::{KeySpan, PollRequest, PollResponse};
 use raft_state::kv::Query;
 use raft_wire::{Consistency, ReplyBody};
 
-use super::keys::values;
-use super::outcome::{UNEXPECTED, answer};
-use super::{Ask, Client, Failure, Seen, Value};
+use super::keys::extract_values;
+use super::outcome::{UNEXPECTED_RESPONSE, response_decoder};
+use super::{Client, ClientError, ClientRequest, ReadResponse, Value};
 
-/// The most memory that a [`History`] takes, unless its last value alone has more.
+/// The most memory that a [`KeyHistory`] takes, unless its last value alone has more.
 const MAX_HISTORY_BYTES: usize = 16 << 20;
 
 /// A poll from this entry gets the earliest changes that the node has.
@@ -28,7 +28,7 @@ const FROM_EARLIEST: u64 = 0;
 /// The latest changes of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct History {
+pub struct KeyHistory {
     /// The key is known as it was after this entry and after all later ones. Between this entry and
     /// the first change, it didn't exist.
     pub known_since: Index,
@@ -54,7 +54,7 @@ pub enum ValueAt {
     Known(Option<Value>),
     /// The leader no longer knows. It knows the key from this later entry on.
     KnownSince(Index),
-    /// The entry isn't committed yet. [`Seen::read_index`] is the last one that is.
+    /// The entry isn't committed yet. [`ReadResponse::read_index`] is the last one that is.
     Future,
 }
 
@@ -79,22 +79,31 @@ impl Client {
     /// assert!(matches!(then, ValueAt::Known(Some(found)) if found.value == b"ann"));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn history(&mut self, key: &[u8]) -> Result<Seen<History>, Failure> {
-        self.collect(Collector::new(key, None))
+    pub fn history(&mut self, key: &[u8]) -> Result<ReadResponse<KeyHistory>, ClientError> {
+        self.collect_history(HistoryCollector::new(key, None))
     }
 
     /// Reads a key as it was after the entry `index`. This reaches as far back as
     /// [`Client::history`], however many changes have followed.
-    pub fn get_at(&mut self, key: &[u8], index: Index) -> Result<Seen<ValueAt>, Failure> {
-        let history = self.collect(Collector::new(key, Some(index)))?;
+    pub fn get_at(
+        &mut self,
+        key: &[u8],
+        index: Index,
+    ) -> Result<ReadResponse<ValueAt>, ClientError> {
+        let history = self.collect_history(HistoryCollector::new(key, Some(index)))?;
         Ok(value_at(history, index))
     }
 
-    fn collect(&mut self, mut collector: Collector<'_>) -> Result<Seen<History>, Failure> {
-        self.as_one_call(|client| {
+    fn collect_history(
+        &mut self,
+        mut collector: HistoryCollector<'_>,
+    ) -> Result<ReadResponse<KeyHistory>, ClientError> {
+        self.with_shared_deadline(|client| {
             loop {
-                let reply = client.run(collector.ask()?)?;
-                if let Some(history) = client.checked(collector.take(reply))? {
+                let reply = client.execute(collector.next_request()?)?;
+                if let Some(history) =
+                    client.disconnect_if_unreadable(collector.handle_reply(reply))?
+                {
                     return Ok(history);
                 }
             }
@@ -103,8 +112,13 @@ impl Client {
 }
 
 /// What a history says of the key after an entry.
-pub(super) fn value_at(seen: Seen<History>, index: Index) -> Seen<ValueAt> {
-    let Seen { read_index, log_time, heard_ago, answer: History { known_since, changes } } = seen;
+pub(super) fn value_at(response: ReadResponse<KeyHistory>, index: Index) -> ReadResponse<ValueAt> {
+    let ReadResponse {
+        read_index,
+        log_time,
+        heard_ago,
+        answer: KeyHistory { known_since, changes },
+    } = response;
     let answer = if index > read_index {
         ValueAt::Future
     } else if index < known_since {
@@ -113,7 +127,7 @@ pub(super) fn value_at(seen: Seen<History>, index: Index) -> Seen<ValueAt> {
         let last_change = changes.into_iter().rfind(|change| change.index <= index);
         ValueAt::Known(last_change.and_then(|change| change.value))
     };
-    Seen { read_index, log_time, heard_ago, answer }
+    ReadResponse { read_index, log_time, heard_ago, answer }
 }
 
 /// Collects the history of a key, without a socket or a clock. It makes these requests:
@@ -125,23 +139,23 @@ pub(super) fn value_at(seen: Seen<History>, index: Index) -> Seen<ValueAt> {
 /// A poll silently leaves out a key that the user may not read, while the read is refused. In this
 /// order, a poll also shows whether the rights have changed between the two.
 #[derive(Debug, Default)]
-pub(super) struct Collector<'a> {
+pub(super) struct HistoryCollector<'a> {
     key: &'a [u8],
     /// Set if the caller only wants the value after this entry. Then only the last change up to it
     /// is kept.
-    only_at: Option<Index>,
+    target_index: Option<Index>,
     /// `None` until the first poll is answered.
     last_poll: Option<PollPosition>,
     /// The key's value at the read. `None` until the read is answered.
-    present: Option<Seen<Option<Value>>>,
-    /// Becomes [`History::known_since`]. It rises when old changes are dropped.
+    current: Option<ReadResponse<Option<Value>>>,
+    /// Becomes [`KeyHistory::known_since`]. It rises when old changes are dropped.
     known_since: Index,
     /// Whether a poll has reported a change.
-    has_changed: bool,
+    has_seen_change: bool,
     /// The changes so far, the oldest first.
     changes: VecDeque<KeyChange>,
     /// The memory that `changes` take.
-    bytes: usize,
+    changes_bytes: usize,
 }
 
 /// Where a poll has ended.
@@ -150,96 +164,108 @@ struct PollPosition {
     /// The last entry that the poll has covered.
     through: u64,
     /// A number that changes when the rights of any user do.
-    rights: u64,
+    permissions_version: u64,
 }
 
-impl<'a> Collector<'a> {
-    pub(super) fn new(key: &'a [u8], only_at: Option<Index>) -> Collector<'a> {
-        Collector { key, only_at, ..Collector::default() }
+impl<'a> HistoryCollector<'a> {
+    pub(super) fn new(key: &'a [u8], target_index: Option<Index>) -> HistoryCollector<'a> {
+        HistoryCollector { key, target_index, ..HistoryCollector::default() }
     }
 
     /// Whether the read comes next, and not a poll.
     const fn is_read_next(&self) -> bool {
-        self.last_poll.is_some() && self.present.is_none()
+        self.last_poll.is_some() && self.current.is_none()
     }
 
     /// The next request.
-    pub(super) fn ask(&self) -> Result<Ask, Failure> {
+    pub(super) fn next_request(&self) -> Result<ClientRequest, ClientError> {
         if self.is_read_next() {
-            return Ask::query(&Query::Get { keys: vec![self.key] }, Consistency::Linearizable);
+            return ClientRequest::query(
+                &Query::Get { keys: vec![self.key] },
+                Consistency::Linearizable,
+            );
         }
-        Ok(Ask::poll(&Poll {
+        Ok(ClientRequest::poll(&PollRequest {
             from: self.last_poll.map_or(FROM_EARLIEST, |poll| poll.through.saturating_add(1)),
-            spans: vec![Span { key: Bytes::copy_from_slice(self.key), ..Span::default() }],
+            spans: vec![KeySpan { key: Bytes::copy_from_slice(self.key), ..KeySpan::default() }],
             // Only the value before the first change is of interest.
-            prev_kv: !self.has_changed,
+            prev_kv: !self.has_seen_change,
             // With this, a compaction by a client of etcd hides nothing that the node still has.
-            is_in_step: true,
+            is_synced: true,
         }))
     }
 
     /// Takes the reply to that request. Returns the history once it is complete.
-    pub(super) fn take(&mut self, reply: ReplyBody) -> Result<Option<Seen<History>>, Failure> {
+    pub(super) fn handle_reply(
+        &mut self,
+        reply: ReplyBody,
+    ) -> Result<Option<ReadResponse<KeyHistory>>, ClientError> {
         if self.is_read_next() {
-            self.present = Some(Seen::decode(reply, answer(|found| values(found, 1)?.pop()))?);
+            self.current = Some(ReadResponse::decode(
+                reply,
+                response_decoder(|response| extract_values(response, 1)?.pop()),
+            )?);
         } else {
-            let polled =
-                Seen::decode(reply, |bytes| Changes::decode(bytes).map_err(|_| UNEXPECTED))?;
-            self.take_poll(polled.answer);
+            let poll_response = ReadResponse::decode(reply, |bytes| {
+                PollResponse::decode(bytes).map_err(|_| UNEXPECTED_RESPONSE)
+            })?;
+            self.handle_poll(poll_response.answer);
         }
-        Ok(self.finish())
+        Ok(self.try_finish())
     }
 
     /// The history, if the polls have reached the read.
-    fn finish(&mut self) -> Option<Seen<History>> {
+    fn try_finish(&mut self) -> Option<ReadResponse<KeyHistory>> {
         let polled_through = self.last_poll?.through;
-        let present = self.present.take_if(|present| present.read_index.0 <= polled_through)?;
-        let Seen { read_index, log_time, heard_ago, answer: present_value } = present;
+        let current = self.current.take_if(|current| current.read_index.0 <= polled_through)?;
+        let ReadResponse { read_index, log_time, heard_ago, answer: current_value } = current;
         // Without any change, the present value is the whole history.
-        if !self.has_changed
-            && let Some(value) = present_value
+        if !self.has_seen_change
+            && let Some(value) = current_value
         {
-            self.begin_with(value);
+            self.push_initial_value(value);
         }
         let changes = mem::take(&mut self.changes).into();
-        let history = History { known_since: self.known_since, changes };
-        Some(Seen { read_index, log_time, heard_ago, answer: history })
+        let history = KeyHistory { known_since: self.known_since, changes };
+        Some(ReadResponse { read_index, log_time, heard_ago, answer: history })
     }
 
     /// Takes the answer to a poll. It has the changes of the entries `from` to `through`.
-    fn take_poll(&mut self, polled: Changes) {
-        let Changes { events, from, through, compact_revision, rights, .. } = polled;
+    fn handle_poll(&mut self, changes: PollResponse) {
+        let PollResponse { events, from, through, compact_revision, permissions_index, .. } =
+            changes;
         // The node no longer has the entry at which the poll was to begin.
         let is_compacted = compact_revision != 0;
-        let have_rights_changed = self.last_poll.is_some_and(|last| last.rights != rights);
-        if is_compacted || have_rights_changed {
+        let permissions_changed =
+            self.last_poll.is_some_and(|last| last.permissions_version != permissions_index);
+        if is_compacted || permissions_changed {
             // Changes may be missing between the two polls, so begin again.
-            *self = Collector::new(self.key, self.only_at);
+            *self = HistoryCollector::new(self.key, self.target_index);
             return;
         }
         if self.last_poll.is_none() {
             self.known_since = Index(from.saturating_sub(1));
         }
-        self.last_poll = Some(PollPosition { through, rights });
+        self.last_poll = Some(PollPosition { through, permissions_version: permissions_index });
         for event in events {
-            self.take_event(event);
+            self.handle_event(event);
         }
     }
 
     /// Adds one polled change. The first one also decides how far back the key is known.
-    fn take_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let is_put = event.r#type() == EventType::Put;
-        let written = value_of(event.kv.unwrap_or_default());
-        let change = KeyChange { index: written.mod_index, value: is_put.then_some(written) };
+        let new_value = value_from_etcd(event.kv.unwrap_or_default());
+        let change = KeyChange { index: new_value.mod_index, value: is_put.then_some(new_value) };
         // The history ends at the read.
-        if self.present.as_ref().is_some_and(|present| change.index > present.read_index) {
+        if self.current.as_ref().is_some_and(|current| change.index > current.read_index) {
             return;
         }
-        if !self.has_changed {
-            self.has_changed = true;
+        if !self.has_seen_change {
+            self.has_seen_change = true;
             let creates_key = change.value.as_ref().is_some_and(|value| value.version == 1);
             match event.prev_kv {
-                Some(previous) => self.begin_with(value_of(previous)),
+                Some(previous) => self.push_initial_value(value_from_etcd(previous)),
                 // The key didn't exist before, so it is known since the beginning of the first poll.
                 None if creates_key => {}
                 // The key had a value before, but the leader no longer knows it.
@@ -250,32 +276,33 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds the value that the key had before the polled entries.
-    fn begin_with(&mut self, value: Value) {
+    fn push_initial_value(&mut self, value: Value) {
         self.known_since = value.mod_index;
         self.push(KeyChange { index: value.mod_index, value: Some(value) });
     }
 
     /// Adds a change, and drops the oldest ones that aren't needed or don't fit.
     fn push(&mut self, change: KeyChange) {
-        if self.only_at.is_some_and(|index| change.index > index) {
+        if self.target_index.is_some_and(|index| change.index > index) {
             return;
         }
-        self.bytes += bytes_of(&change);
+        self.changes_bytes += memory_size(&change);
         self.changes.push_back(change);
-        let needs_only_last = self.only_at.is_some();
-        while self.changes.len() > 1 && (needs_only_last || self.bytes > MAX_HISTORY_BYTES) {
-            self.bytes -= bytes_of(&self.changes[0]);
+        let needs_only_last = self.target_index.is_some();
+        while self.changes.len() > 1 && (needs_only_last || self.changes_bytes > MAX_HISTORY_BYTES)
+        {
+            self.changes_bytes -= memory_size(&self.changes[0]);
             self.changes.pop_front();
             self.known_since = self.changes[0].index;
         }
     }
 }
 
-fn value_of(KeyValue { value, version, mod_revision, .. }: KeyValue) -> Value {
+fn value_from_etcd(KeyValue { value, version, mod_revision, .. }: KeyValue) -> Value {
     let mod_index = Index(mod_revision.cast_unsigned());
     Value { value: value.to_vec(), version: version.cast_unsigned(), mod_index }
 }
 
-fn bytes_of(change: &KeyChange) -> usize {
-    size_of::<KeyChange>() + change.value.as_ref().map_or(0, |found| found.value.len())
+fn memory_size(change: &KeyChange) -> usize {
+    size_of::<KeyChange>() + change.value.as_ref().map_or(0, |value| value.value.len())
 }

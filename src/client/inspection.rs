@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use raft_model::{Index, LogId, LogTime, Malformed};
+use raft_model::{DecodeError, Index, LogId, LogTime};
 use raft_state::kv::{self, Inspection};
 use raft_wire::{Consistency, ReplyBody};
 
-use super::ask::Ask;
-use super::{Client, Failure, KeyLife, Reason, Seen};
+use super::request::ClientRequest;
+use super::{Client, ClientError, KeyExpiry, ReadResponse, RejectionReason};
 
 /// What an inspection has found, all as of one entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Inspected {
+pub struct InspectionResult {
     /// The last entry that the state contains.
     pub id: LogId,
     /// The longest timeout that a session can have.
@@ -49,7 +49,7 @@ pub struct InspectedKey {
     /// The entry that wrote the key last.
     pub mod_index: Index,
     /// How long it lives.
-    pub life: KeyLife,
+    pub life: KeyExpiry,
 }
 
 /// What an inspection has found about an open session.
@@ -60,7 +60,7 @@ pub struct InspectedSession {
     /// The session expires after this much log time without a command.
     pub timeout: Duration,
     /// The log time at which the session expires if there is no further command.
-    /// [`Seen::log_time`] is the present one.
+    /// [`ReadResponse::log_time`] is the present one.
     pub expires_at: LogTime,
     /// The keys that belong to the session, in order.
     pub keys: Vec<Vec<u8>>,
@@ -88,7 +88,10 @@ impl Client {
     /// assert!(found.id > written);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn inspect(&mut self, inspection: &Inspection<'_>) -> Result<Seen<Inspected>, Failure> {
+    pub fn inspect(
+        &mut self,
+        inspection: &Inspection<'_>,
+    ) -> Result<ReadResponse<InspectionResult>, ClientError> {
         self.inspect_with(inspection, self.options().consistency)
     }
 
@@ -97,12 +100,12 @@ impl Client {
         &mut self,
         inspection: &Inspection<'_>,
         consistency: Consistency,
-    ) -> Result<Seen<Inspected>, Failure> {
-        let ask = Ask::inspection(inspection, consistency)?;
-        self.as_one_call(|client| {
+    ) -> Result<ReadResponse<InspectionResult>, ClientError> {
+        let request = ClientRequest::inspection(inspection, consistency)?;
+        self.with_shared_deadline(|client| {
             loop {
-                let mut reply = Ok(client.run(ask.clone())?);
-                let mut partial = Partial::default();
+                let mut reply = Ok(client.execute(request.clone())?);
+                let mut builder = InspectionBuilder::default();
                 while let Ok(body) = reply {
                     let is_last = matches!(body, ReplyBody::Answer { .. });
                     let (ReplyBody::Part { read_index, log_time, heard_ago, answer }
@@ -110,14 +113,20 @@ impl Client {
                     else {
                         break;
                     };
-                    if let Err(error) = partial.take(&answer) {
-                        let failure = Failure::refused(Reason::Answer(error), Vec::new());
-                        return client.checked(Err(failure));
+                    if let Err(error) = builder.add_page(&answer) {
+                        let rejection =
+                            ClientError::rejected(RejectionReason::Answer(error), Vec::new());
+                        return client.disconnect_if_unreadable(Err(rejection));
                     }
                     if is_last {
-                        return Ok(Seen { read_index, log_time, heard_ago, answer: partial.found });
+                        return Ok(ReadResponse {
+                            read_index,
+                            log_time,
+                            heard_ago,
+                            answer: builder.result,
+                        });
                     }
-                    reply = client.further_reply();
+                    reply = client.next_streamed_reply();
                 }
                 // The node couldn't send all pages. They must be of one state, so begin anew.
             }
@@ -127,29 +136,29 @@ impl Client {
 
 /// The pages of an inspection that have arrived.
 #[derive(Default)]
-struct Partial {
-    found: Inspected,
+struct InspectionBuilder {
+    result: InspectionResult,
     /// The range and the keys of the session that aren't complete yet.
-    range: InspectedRange,
+    current_range: InspectedRange,
     session_keys: Vec<Vec<u8>>,
 }
 
-impl Partial {
+impl InspectionBuilder {
     #[deny(clippy::wildcard_enum_match_arm)]
-    fn take(&mut self, page: &[u8]) -> Result<(), Malformed> {
+    fn add_page(&mut self, page: &[u8]) -> Result<(), DecodeError> {
         let page = kv::InspectedPage::decode(page)?;
-        (self.found.id, self.found.session_timeout) = (page.id, page.session_timeout);
+        (self.result.id, self.result.session_timeout) = (page.id, page.session_timeout);
         for part in page.parts {
             match part {
-                kv::InspectedPart::Key(key) => self.range.keys.push(key.into()),
+                kv::InspectedPart::Key(key) => self.current_range.keys.push(key.into()),
                 kv::InspectedPart::RangeEnd { has_more, keys } => {
-                    let range = std::mem::take(&mut self.range);
-                    self.found.ranges.push(InspectedRange { has_more, count: keys, ..range });
+                    let range = std::mem::take(&mut self.current_range);
+                    self.result.ranges.push(InspectedRange { has_more, count: keys, ..range });
                 }
                 kv::InspectedPart::SessionKey(key) => self.session_keys.push(key.to_vec()),
                 kv::InspectedPart::Session(session) => {
                     let keys = std::mem::take(&mut self.session_keys);
-                    self.found.sessions.push(session.map(|session| {
+                    self.result.sessions.push(session.map(|session| {
                         let kv::InspectedSession { opened_at, timeout, expires_at } = session;
                         InspectedSession { opened_at, timeout, expires_at, keys }
                     }));

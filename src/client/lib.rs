@@ -1,93 +1,98 @@
 //! The client library, and the TLS connections that clients and nodes share.
 //!
-//! Programs use it as `raft_node::client`, which is stable and has an introduction. The [`Dispatcher`] decides about
+//! Programs use it as `raft_node::build_client_config`, which is stable and has an introduction. The [`Dispatcher`] decides about
 //! retries without I/O; the blocking [`Client`], the async client and the gate each drive one.
 //!
 //! # Guarantees
 //!
-//! - A request fails with [`Failure::Refused`] only if every attempt certainly had no effect.
+//! - A request fails with [`ClientError::Refused`] only if every attempt certainly had no effect.
 //! - After an unknown outcome, only reads and the numbered writes of a session are retried. So a write takes effect at
 //!   most once.
 //! - A client stays with the first cluster that serves it.
 
-mod access;
-#[cfg(feature = "tls")]
-mod access_files;
-mod ask;
 #[cfg(feature = "tokio")]
 mod asynchronous;
+mod auth;
+#[cfg(feature = "tls")]
+mod auth_files;
 mod backoff;
 mod blocking;
 mod call;
 mod channel;
 mod clock;
+mod cluster_binding;
+#[doc(hidden)]
+pub mod compat;
 mod connection;
-mod deprecated;
+mod custom_machine;
 mod dial;
 mod dispatcher;
 mod endpoint;
-mod finder;
 #[cfg(feature = "history")]
 mod history;
-mod home;
 mod inspection;
 mod keys;
+mod leader_finder;
+mod leader_probe;
 mod lock;
-mod lookout;
-mod members;
+mod membership;
 mod options;
 mod outcome;
 mod pages;
 mod permissions;
 mod pipeline;
-mod proposals;
-mod reopening;
+mod request;
+mod request_tracker;
 mod routes;
 pub mod rules;
-mod run;
 mod session;
-mod sessions;
+mod session_ops;
+mod session_reopen;
 mod socket;
 mod survey;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod values;
 mod watch;
-mod watch_rules;
+mod watch_call;
 
-pub use access::{Access, AccessError, Setup};
-#[cfg(feature = "tls")]
-pub use access_files::AccessFiles;
 #[cfg(feature = "tokio")]
 pub use asynchronous::AsyncClient;
 #[cfg(feature = "tokio")]
-pub use asynchronous::{Number, RemainingParts};
+pub use asynchronous::{RemainingParts, SequenceGuard};
+pub use auth::{ClientAuth, ClientAuthError, ClientSetup};
+#[cfg(feature = "tls")]
+pub use auth_files::ClientAuthFiles;
 pub use blocking::Client;
-pub use channel::NodeFacts;
+pub use channel::NodeInfo;
+pub use custom_machine::CachedResponse;
 pub use endpoint::{Endpoint, EndpointError};
 #[cfg(feature = "history")]
-pub use history::{History, KeyChange, ValueAt};
-pub use inspection::{Inspected, InspectedKey, InspectedRange, InspectedSession};
-pub use lock::{Lock, Place, holder};
+pub use history::{KeyChange, KeyHistory, ValueAt};
+pub use inspection::{InspectedKey, InspectedRange, InspectedSession, InspectionResult};
+pub use lock::{Lock, LockWaiter, holder};
 pub use options::Options;
-pub use outcome::{Attempt, AttemptResult, Done, Doubt, Failure, Reason, Refused, Seen, Unknown};
-pub use pages::{InspectedPages, Interrupted, Pages};
-pub use pipeline::{Pipeline, Received, Ticket};
-pub use proposals::Remembered;
+pub use outcome::{
+    Attempt, AttemptResult, ClientError, ReadResponse, RejectedError, RejectionReason,
+    UnknownOutcomeError, UnknownOutcomeReason, WriteResponse,
+};
+pub use pages::{InspectedPages, Pages, ScanInterruptedError};
+pub use pipeline::{Pipeline, PipelineResponse, Ticket};
 #[doc(hidden)]
 pub use rules::*;
-pub use sessions::NamedSessions;
-pub use survey::{ask_each, survey, survey_with};
+pub use session_ops::NamedSessions;
+pub use survey::{query_each_node, survey, survey_with};
 pub use values::{
-    Changed, EventDetails, KeyDetails, KeyEvent, KeyEventKind, KeyLife, NumberOutcome, Outcome,
-    Page, Record, Sight, Sum, Swap, Told, Transacted, Value,
+    CommandResult, EventDetails, IncrementResult, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry,
+    Page, Record, SequenceOutcome, StepResult, SwapResult, TransactionResult, Value, WatchBatch,
+    WriteResult,
 };
 pub use watch::Watch;
-pub use watch_rules::WatchEnd;
+pub use watch_call::WatchError;
 pub use {
-    connection::{Broken, ReplyReader},
-    dispatcher::{Dial, Dispatcher},
-    lookout::{Leader, Lookout},
+    connection::{ConnectionError, ReplyReader},
+    dispatcher::{DialRequest, Dispatcher},
+    leader_probe::{LeaderInfo, LeaderProbe},
 };
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use raft_wire::Consistency;
 use super::Endpoint;
 
 /// After this time, a call that has no answer yet logs which nodes it tries.
-pub(super) const LATE: Duration = Duration::from_secs(1);
+pub(super) const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Which nodes a client uses, how long it tries, and how fresh its reads are.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,7 +46,7 @@ impl Options {
     }
 
     /// Options for the nodes of a raft.ini. They have no place for its `ClusterId`: give that to
-    /// [`Access::cluster_id`](super::Access::cluster_id).
+    /// [`ClientAuth::cluster_id`](super::ClientAuth::cluster_id).
     #[must_use]
     pub fn from_config(config: &Config) -> Options {
         let endpoints = config
@@ -63,21 +63,23 @@ impl Options {
 
     /// Logs a warning if the cluster that is being changed has this name, but another is expected.
     pub fn check_name(&self, name: &str) {
-        if let Some(expected) = self.cluster.as_ref().filter(|it| !name.is_empty() && *it != name) {
+        if let Some(expected) =
+            self.cluster.as_ref().filter(|configured| !name.is_empty() && *configured != name)
+        {
             log::warn!(target: log_target::CLIENT,
                 "the cluster that is being changed is named {name:?}, not {expected:?} as configured"
             );
         }
     }
 
-    pub(super) fn endpoint_of(&self, node: NodeId) -> Option<&Endpoint> {
+    pub(super) fn find_endpoint(&self, node: NodeId) -> Option<&Endpoint> {
         self.endpoints.iter().find(|endpoint| endpoint.node == Some(node))
     }
 
     /// Logs which nodes a call without an answer is trying.
-    pub(super) fn log_search(&self) {
+    pub(super) fn log_slow_call(&self) {
         // Such a call gets this late only if its process was paused, and it ends now.
-        if self.timeout <= LATE {
+        if self.timeout <= SLOW_CALL_THRESHOLD {
             return;
         }
         let nodes: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();

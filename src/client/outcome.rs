@@ -4,23 +4,24 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use raft_model::{Index, LogId, LogTime, Malformed};
-use raft_state::kv::{Answer, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Refusal};
-use raft_wire::{HelloRefusal, RefusalCause, RefusalCode, ReplyBody};
+use raft_model::{DecodeError, Index, LogId, LogTime};
+use raft_state::kv::{CommandRejection, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Response};
+use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
 
 use super::Endpoint;
 
 /// The answer belongs to another kind of request.
-pub(super) const UNEXPECTED: Malformed =
-    Malformed::Invalid { field: "answer", offset: 0, found: 0 };
+pub(super) const UNEXPECTED_RESPONSE: DecodeError =
+    DecodeError::Invalid { field: "answer", offset: 0, found: 0 };
 
-/// How the text of a failure begins if [`Failure::may_have_ended_node`]. Only the text can carry that:
+/// How the text of a failure begins if [`ClientError::may_have_crashed_node`]. Only the text can carry that:
 /// a new variant or field in these released types would break the programs that match on them.
-pub(super) const SUSPECT: &str = "the request may have ended a node, and isn't sent to another: ";
+pub(super) const SUSPECTED_CRASH_PREFIX: &str =
+    "the request may have ended a node, and isn't sent to another: ";
 
 /// A change that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Done<T> {
+pub struct WriteResponse<T> {
     /// The log entry that applied it.
     pub id: LogId,
     /// The result of the change.
@@ -29,7 +30,7 @@ pub struct Done<T> {
 
 /// The answer to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seen<T> {
+pub struct ReadResponse<T> {
     /// The answer shows the state after this entry: every change up to it, and no later one.
     pub read_index: Index,
     /// The log time of the answer. Unless the read was stale, the answer shows no key that had
@@ -43,71 +44,81 @@ pub struct Seen<T> {
     pub answer: T,
 }
 
-impl<T> Done<T> {
+impl<T> WriteResponse<T> {
     /// Decodes the reply to a change. The change was applied, so a failure is never a refusal.
     pub(super) fn decode(
         reply: ReplyBody,
-        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-    ) -> Result<Done<T>, Failure> {
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<WriteResponse<T>, ClientError> {
         let ReplyBody::Done { at, answer } = reply else {
             unreachable!("a call ends with the kind that was asked for, not {reply:?}");
         };
-        let unreadable = |error| Failure::unknown(Doubt::Answer(error), Vec::new());
-        Ok(Done { id: at, answer: decode(&answer).map_err(unreadable)? })
+        let to_client_error =
+            |error| ClientError::unknown(UnknownOutcomeReason::Answer(error), Vec::new());
+        Ok(WriteResponse { id: at, answer: decode(&answer).map_err(to_client_error)? })
     }
 }
 
-impl<T> Seen<T> {
+impl<T> ReadResponse<T> {
     /// Decodes the reply to a query.
     pub(super) fn decode(
         reply: ReplyBody,
-        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-    ) -> Result<Seen<T>, Failure> {
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<ReadResponse<T>, ClientError> {
         let ReplyBody::Answer { read_index, log_time, heard_ago, answer } = reply else {
             unreachable!("a call ends with the kind that was asked for, not {reply:?}");
         };
-        let unreadable = |error| Failure::refused(Reason::Answer(error), Vec::new());
-        Ok(Seen { read_index, log_time, heard_ago, answer: decode(&answer).map_err(unreadable)? })
+        let to_client_error =
+            |error| ClientError::rejected(RejectionReason::Answer(error), Vec::new());
+        Ok(ReadResponse {
+            read_index,
+            log_time,
+            heard_ago,
+            answer: decode(&answer).map_err(to_client_error)?,
+        })
     }
 }
 
 /// Reads the answer in a reply.
-pub(super) type Decoder<T> = fn(&[u8]) -> Result<T, Malformed>;
+pub(super) type ResponseDecoder<T> = fn(&[u8]) -> Result<T, DecodeError>;
 
-/// A decoder for an [`Answer`]. `read` returns `None` if it belongs to another kind of request.
-pub(super) fn answer<T>(
-    read: impl FnOnce(&Answer<'_>) -> Option<T>,
-) -> impl FnOnce(&[u8]) -> Result<T, Malformed> {
-    |bytes| read(&Answer::decode(bytes)?).ok_or(UNEXPECTED)
+/// A decoder for an [`Response`]. `extract` returns `None` if it belongs to another kind of request.
+pub(super) fn response_decoder<T>(
+    extract: impl FnOnce(&Response<'_>) -> Option<T>,
+) -> impl FnOnce(&[u8]) -> Result<T, DecodeError> {
+    |bytes| extract(&Response::decode(bytes)?).ok_or(UNEXPECTED_RESPONSE)
 }
 
 /// A request that had no effect, or whose outcome is unknown.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ClientError {
     /// The request certainly had no effect and never will. It is safe to send it again.
     #[error("{0}")]
-    Refused(Box<Refused>),
+    Refused(Box<RejectedError>),
     /// The request was sent, but its answer was lost: it may have taken effect, or may still do so.
     /// A second call is another change, also in a session, so the change could be applied twice. To
     /// retry safely, give both calls the same number with
-    /// [`Client::number_next`](super::Client::number_next).
+    /// [`Client::set_next_seq`](super::Client::set_next_seq).
     #[error("{0}")]
-    Unknown(Box<Unknown>),
+    Unknown(Box<UnknownOutcomeError>),
 }
 
-impl Failure {
-    pub(super) fn refused(reason: Reason, tried: Vec<Attempt>) -> Failure {
-        Failure::Refused(Box::new(Refused { reason, tried }))
+impl ClientError {
+    pub(super) fn rejected(reason: RejectionReason, attempts: Vec<Attempt>) -> ClientError {
+        ClientError::Refused(Box::new(RejectedError { reason, tried: attempts }))
     }
 
     /// The refusal of a request that no node would accept.
-    pub(super) fn unsent(mut text: String) -> Failure {
+    pub(super) fn invalid_request(mut text: String) -> ClientError {
         text.push_str("; nothing was sent");
-        Failure::refused(Reason::Node { code: RefusalCode::BadRequest, text }, Vec::new())
+        ClientError::rejected(
+            RejectionReason::Node { code: RejectionCode::BadRequest, text },
+            Vec::new(),
+        )
     }
 
-    pub(super) fn unknown(doubt: Doubt, tried: Vec<Attempt>) -> Failure {
-        Failure::Unknown(Box::new(Unknown { doubt, tried }))
+    pub(super) fn unknown(reason: UnknownOutcomeReason, attempts: Vec<Attempt>) -> ClientError {
+        ClientError::Unknown(Box::new(UnknownOutcomeError { doubt: reason, tried: attempts }))
     }
 
     /// Whether a node answered something that doesn't belong to the request. Nothing else on that
@@ -115,71 +126,75 @@ impl Failure {
     #[must_use]
     pub fn is_unreadable(&self) -> bool {
         match self {
-            Failure::Refused(refused) => matches!(refused.reason, Reason::Answer(_)),
-            Failure::Unknown(unknown) => matches!(unknown.doubt, Doubt::Answer(_)),
+            ClientError::Refused(rejected) => matches!(rejected.reason, RejectionReason::Answer(_)),
+            ClientError::Unknown(unknown) => {
+                matches!(unknown.doubt, UnknownOutcomeReason::Answer(_))
+            }
         }
     }
 
     /// Why a node has refused the request, if the code of the refusal doesn't tell that.
     #[must_use]
-    pub fn cause(&self) -> Option<RefusalCause> {
-        let Failure::Refused(refused) = self else { return None };
-        let Reason::Node { code, text } = &refused.reason else { return None };
-        RefusalCause::of(*code, text)
+    pub fn cause(&self) -> Option<RejectionCause> {
+        let ClientError::Refused(rejected) = self else { return None };
+        let RejectionReason::Node { code, text } = &rejected.reason else { return None };
+        RejectionCause::from_rejection(*code, text)
     }
 
     /// Whether the nodes have no memory for more data. Reads and deletions still work.
     #[must_use]
-    pub fn is_by_full_memory(&self) -> bool {
-        self.cause() == Some(RefusalCause::MemoryFull)
+    pub fn is_out_of_memory(&self) -> bool {
+        self.cause() == Some(RejectionCause::MemoryFull)
     }
 
     /// Whether a node vanished while it had been executing the request for long. Nobody should repeat it blindly.
     #[doc(hidden)]
     #[must_use]
-    pub fn may_have_ended_node(&self) -> bool {
+    pub fn may_have_crashed_node(&self) -> bool {
         match self {
-            Failure::Refused(refused) => {
-                matches!(&refused.reason, Reason::Node { text, .. } if text.starts_with(SUSPECT))
+            ClientError::Refused(rejected) => {
+                matches!(&rejected.reason, RejectionReason::Node { text, .. } if text.starts_with(SUSPECTED_CRASH_PREFIX))
             }
-            Failure::Unknown(unknown) => {
-                matches!(&unknown.doubt, Doubt::Node(text) if text.starts_with(SUSPECT))
+            ClientError::Unknown(unknown) => {
+                matches!(&unknown.doubt, UnknownOutcomeReason::Node(text) if text.starts_with(SUSPECTED_CRASH_PREFIX))
             }
         }
     }
 
     /// Whether the session of the request has ended. The keys that lived with it are gone too.
     #[must_use]
-    pub fn is_by_end_of_session(&self) -> bool {
-        let is_end = |refusal| refusal == Refusal::SessionForgotten;
+    pub fn is_session_ended(&self) -> bool {
+        let is_session_gone = |rejection| rejection == CommandRejection::SessionForgotten;
         match self {
-            Failure::Refused(refused) => matches!(refused.reason, Reason::Store(it) if is_end(it)),
-            Failure::Unknown(unknown) => {
-                matches!(unknown.doubt, Doubt::Forgotten(it) if is_end(it))
+            ClientError::Refused(rejected) => {
+                matches!(rejected.reason, RejectionReason::Store(cause) if is_session_gone(cause))
+            }
+            ClientError::Unknown(unknown) => {
+                matches!(unknown.doubt, UnknownOutcomeReason::Forgotten(cause) if is_session_gone(cause))
             }
         }
     }
 
     /// The last attempt at each node, in order.
     #[must_use]
-    pub fn tried(&self) -> &[Attempt] {
+    pub fn attempts(&self) -> &[Attempt] {
         match self {
-            Failure::Refused(refused) => &refused.tried,
-            Failure::Unknown(unknown) => &unknown.tried,
+            ClientError::Refused(rejected) => &rejected.tried,
+            ClientError::Unknown(unknown) => &unknown.tried,
         }
     }
 }
 
 /// A request that certainly had no effect.
 #[derive(Debug)]
-pub struct Refused {
+pub struct RejectedError {
     /// Why it was refused.
-    pub reason: Reason,
+    pub reason: RejectionReason,
     /// The last attempt at each node, in order.
     pub tried: Vec<Attempt>,
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for RejectedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.reason.fmt(f)
     }
@@ -187,7 +202,7 @@ impl fmt::Display for Refused {
 
 /// Why a request was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Reason {
+pub enum RejectionReason {
     /// No node could be reached before the deadline.
     #[error("no node could be reached; nothing was changed")]
     CannotConnect,
@@ -196,13 +211,13 @@ pub enum Reason {
     NoLeader,
     /// There was no answer before the deadline. The request was a read, or was never sent
     /// completely.
-    #[error("no answer within {}; nothing was changed", show_duration(.0))]
+    #[error("no answer within {}; nothing was changed", format_duration(.0))]
     TimedOut(Duration),
     /// A node refused the request.
     #[error("{text}")]
     Node {
         /// The code of the refusal.
-        code: RefusalCode,
+        code: RejectionCode,
         /// The node's explanation.
         text: String,
     },
@@ -210,13 +225,13 @@ pub enum Reason {
     #[error("{text}")]
     Door {
         /// The code of the refusal.
-        code: HelloRefusal,
+        code: HelloRejection,
         /// The node's explanation.
         text: String,
     },
     /// The state machine refused the command when it was applied.
     #[error("{0}")]
-    Store(Refusal),
+    Store(CommandRejection),
     /// The request is longer than any node accepts.
     #[error("the request has {bytes} bytes, {MAX_COMMAND_BYTES} are allowed; nothing was sent")]
     TooLarge {
@@ -228,23 +243,23 @@ pub enum Reason {
     SessionName,
     /// The node's answer doesn't belong to this request.
     #[error("the answer can't be read: {0}")]
-    Answer(Malformed),
+    Answer(DecodeError),
 }
 
 /// A request whose outcome is unknown: it may have taken effect, or may still do so.
 #[derive(Debug)]
-pub struct Unknown {
+pub struct UnknownOutcomeError {
     /// Why the outcome is unknown.
-    pub doubt: Doubt,
+    pub doubt: UnknownOutcomeReason,
     /// The last attempt at each node, in order.
     pub tried: Vec<Attempt>,
 }
 
-impl fmt::Display for Unknown {
+impl fmt::Display for UnknownOutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.doubt {
             // These texts say so themselves.
-            Doubt::Node(_) | Doubt::Forgotten(_) => self.doubt.fmt(f),
+            UnknownOutcomeReason::Node(_) | UnknownOutcomeReason::Forgotten(_) => self.doubt.fmt(f),
             _ => write!(f, "{}; it may have taken effect, or may still do so", self.doubt),
         }
     }
@@ -252,7 +267,7 @@ impl fmt::Display for Unknown {
 
 /// Why the outcome of a request is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Doubt {
+pub enum UnknownOutcomeReason {
     /// The connection ended before the answer.
     #[error("the connection to {0} ended before the answer")]
     Cut(Endpoint),
@@ -260,20 +275,20 @@ pub enum Doubt {
     #[error("{0} closed the connection: {1}")]
     Closed(Endpoint, String),
     /// The deadline passed before the answer.
-    #[error("no answer within {}", show_duration(.0))]
+    #[error("no answer within {}", format_duration(.0))]
     TimedOut(Duration),
     /// The node doesn't know either, for example because it lost its leadership meanwhile.
     #[error("{0}")]
     Node(String),
     /// The answer can't be read.
     #[error("the answer can't be read: {0}")]
-    Answer(Malformed),
+    Answer(DecodeError),
     /// The state machine no longer remembers the outcome.
     #[error("{0}")]
-    Forgotten(Refusal),
+    Forgotten(CommandRejection),
 }
 
-fn show_duration(duration: &Duration) -> String {
+fn format_duration(duration: &Duration) -> String {
     let milliseconds = duration.as_millis();
     match milliseconds {
         ..1000 => format!("{milliseconds} ms"),
@@ -295,7 +310,7 @@ pub struct Attempt {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AttemptResult {
     /// The node can't be reached.
-    #[error("{}", show_unreachable(*.kind, .text))]
+    #[error("{}", format_unreachable(*.kind, .text))]
     Unreachable {
         /// The kind of the system's error.
         kind: io::ErrorKind,
@@ -324,7 +339,7 @@ pub enum AttemptResult {
     Unknown(String),
 }
 
-fn show_unreachable(kind: io::ErrorKind, text: &str) -> String {
+fn format_unreachable(kind: io::ErrorKind, text: &str) -> String {
     match kind {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         io::ErrorKind::TimedOut => "timed out".to_owned(),

@@ -1,44 +1,44 @@
 //! All pages of a scan or an inspection, one after the other.
 
 use bytes::Bytes;
-use raft_model::Malformed;
+use raft_model::DecodeError;
 use raft_state::kv::{
     InspectedPage, InspectedPart, Inspection, KeyRange, MAX_KEY_BYTES, RangeQuery, Scan,
 };
 use raft_wire::ReplyBody;
 
-use super::ask::Ask;
-use super::outcome::{UNEXPECTED, answer};
-use super::{AttemptResult, Client, Failure, InspectedKey, Page, Seen};
+use super::outcome::{UNEXPECTED_RESPONSE, response_decoder};
+use super::request::ClientRequest;
+use super::{AttemptResult, Client, ClientError, InspectedKey, Page, ReadResponse};
 
 /// The pages of a scan as they arrive: see [`Client::pages`].
 #[derive(Debug)]
 pub struct Pages<'a> {
-    replies: Replies<'a>,
-    next: Vec<u8>,
+    replies: ReplyStream<'a>,
+    cursor: Vec<u8>,
 }
 
 /// What the cluster holds about the keys of a range, a page at a time: see
 /// [`Client::inspected_pages`].
 #[derive(Debug)]
 pub struct InspectedPages<'a> {
-    replies: Replies<'a>,
-    next: Vec<u8>,
+    replies: ReplyStream<'a>,
+    cursor: Vec<u8>,
 }
 
 /// The replies to a request that has several.
 #[derive(Debug)]
-struct Replies<'a> {
+struct ReplyStream<'a> {
     client: &'a mut Client,
     /// The reply that came when the request was sent, until it is returned.
-    first: Option<ReplyBody>,
-    is_over: bool,
+    first_reply: Option<ReplyBody>,
+    is_finished: bool,
 }
 
 /// A scan that ended before its last page.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the scan ended before its last page: {why}")]
-pub struct Interrupted {
+pub struct ScanInterruptedError {
     /// The cursor of the last page that arrived. Another scan can continue there, but sees a later
     /// state.
     pub next: Vec<u8>,
@@ -51,7 +51,7 @@ impl Client {
     /// The limit of the scan counts for all pages together.
     ///
     /// The node keeps that state while the scan runs, but not forever: a client that reads too
-    /// slowly gets [`Interrupted`], which says where to continue. Each page arrives within
+    /// slowly gets [`ScanInterruptedError`], which says where to continue. Each page arrives within
     /// [`Options::timeout`](super::Options).
     ///
     /// ```
@@ -71,9 +71,9 @@ impl Client {
     /// assert_eq!(users, 2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn pages(&mut self, scan: &Scan<'_>) -> Result<Pages<'_>, Failure> {
-        let ask = Ask::pages(scan, self.options().consistency)?;
-        Ok(Pages { replies: Replies::to(ask, self)?, next: scan.cursor().to_vec() })
+    pub fn pages(&mut self, scan: &Scan<'_>) -> Result<Pages<'_>, ClientError> {
+        let request = ClientRequest::pages(scan, self.options().consistency)?;
+        Ok(Pages { replies: ReplyStream::open(request, self)?, cursor: scan.cursor().to_vec() })
     }
 
     /// Reads what the cluster holds about the keys of a range like [`Client::inspect`], however many
@@ -100,10 +100,13 @@ impl Client {
     pub fn inspected_pages(
         &mut self,
         range: &RangeQuery<'_>,
-    ) -> Result<InspectedPages<'_>, Failure> {
+    ) -> Result<InspectedPages<'_>, ClientError> {
         let inspection = Inspection { ranges: vec![*range], sessions: Vec::new() };
-        let ask = Ask::inspection(&inspection, self.options().consistency)?;
-        Ok(InspectedPages { replies: Replies::to(ask, self)?, next: range.from.to_vec() })
+        let request = ClientRequest::inspection(&inspection, self.options().consistency)?;
+        Ok(InspectedPages {
+            replies: ReplyStream::open(request, self)?,
+            cursor: range.from.to_vec(),
+        })
     }
 
     /// Reads all pages of the answer to an encoded query, each with `decode`.
@@ -111,31 +114,37 @@ impl Client {
     pub fn encoded_pages<T>(
         &mut self,
         query: Vec<u8>,
-        decode: fn(&Bytes) -> Result<T, Malformed>,
-    ) -> Result<impl Iterator<Item = Result<Seen<T>, AttemptResult>>, Failure> {
-        let mut replies = Replies::to(Ask::encoded_pages(query, self.options().consistency), self)?;
-        Ok(std::iter::from_fn(move || replies.next(decode)))
+        decode: fn(&Bytes) -> Result<T, DecodeError>,
+    ) -> Result<impl Iterator<Item = Result<ReadResponse<T>, AttemptResult>>, ClientError> {
+        let mut replies = ReplyStream::open(
+            ClientRequest::encoded_pages(query, self.options().consistency),
+            self,
+        )?;
+        Ok(std::iter::from_fn(move || replies.next_page(decode)))
     }
 }
 
 impl Iterator for Pages<'_> {
-    type Item = Result<Seen<Page>, Interrupted>;
+    type Item = Result<ReadResponse<Page>, ScanInterruptedError>;
 
-    fn next(&mut self) -> Option<Result<Seen<Page>, Interrupted>> {
-        let page = self.replies.next(|page| answer(Page::from_answer)(page))?;
+    fn next(&mut self) -> Option<Result<ReadResponse<Page>, ScanInterruptedError>> {
+        let page = self.replies.next_page(|page| response_decoder(Page::from_response)(page))?;
         if let Ok(page) = &page {
-            self.next = page.answer.cursor.clone().unwrap_or_default();
+            self.cursor = page.answer.cursor.clone().unwrap_or_default();
         }
-        Some(page.map_err(|why| Interrupted { next: std::mem::take(&mut self.next), why }))
+        Some(page.map_err(|reason| ScanInterruptedError {
+            next: std::mem::take(&mut self.cursor),
+            why: reason,
+        }))
     }
 }
 
 impl Iterator for InspectedPages<'_> {
-    type Item = Result<Seen<Vec<InspectedKey>>, Interrupted>;
+    type Item = Result<ReadResponse<Vec<InspectedKey>>, ScanInterruptedError>;
 
-    fn next(&mut self) -> Option<Result<Seen<Vec<InspectedKey>>, Interrupted>> {
-        let page = self.replies.next(|answer| {
-            let parts = InspectedPage::decode(answer)?.parts.into_iter();
+    fn next(&mut self) -> Option<Result<ReadResponse<Vec<InspectedKey>>, ScanInterruptedError>> {
+        let page = self.replies.next_page(|response| {
+            let parts = InspectedPage::decode(response)?.parts.into_iter();
             let keys = parts.filter_map(|part| match part {
                 InspectedPart::Key(key) => Some(key.into()),
                 _ => None,
@@ -143,75 +152,81 @@ impl Iterator for InspectedPages<'_> {
             Ok(keys.collect::<Vec<InspectedKey>>())
         })?;
         if let Some(last) = page.as_ref().ok().and_then(|page| page.answer.last()) {
-            self.next = after(&last.key);
+            self.cursor = next_key_after(&last.key);
         }
-        Some(page.map_err(|why| Interrupted { next: std::mem::take(&mut self.next), why }))
+        Some(page.map_err(|reason| ScanInterruptedError {
+            next: std::mem::take(&mut self.cursor),
+            why: reason,
+        }))
     }
 }
 
 /// The lowest key that can come after this one.
-fn after(key: &[u8]) -> Vec<u8> {
+fn next_key_after(key: &[u8]) -> Vec<u8> {
     match key.len() < MAX_KEY_BYTES as usize {
         true => [key, &[0]].concat(),
         // No key is longer, so the next one doesn't begin with this one.
-        false => KeyRange::prefix(key).to().unwrap_or(key).to_vec(),
+        false => KeyRange::prefix(key).end().unwrap_or(key).to_vec(),
     }
 }
 
-impl<'a> Replies<'a> {
-    fn to(ask: Ask, client: &'a mut Client) -> Result<Replies<'a>, Failure> {
-        let first = Some(client.run(ask)?);
-        Ok(Replies { client, first, is_over: false })
+impl<'a> ReplyStream<'a> {
+    fn open(
+        request: ClientRequest,
+        client: &'a mut Client,
+    ) -> Result<ReplyStream<'a>, ClientError> {
+        let first_reply = Some(client.execute(request)?);
+        Ok(ReplyStream { client, first_reply, is_finished: false })
     }
 
     /// Waits for the next answer and reads it. `None` after the last one, or a failure.
-    fn next<T>(
+    fn next_page<T>(
         &mut self,
-        read: impl FnOnce(&Bytes) -> Result<T, Malformed>,
-    ) -> Option<Result<Seen<T>, AttemptResult>> {
-        if self.is_over {
+        decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
+    ) -> Option<Result<ReadResponse<T>, AttemptResult>> {
+        if self.is_finished {
             return None;
         }
-        let reply = match self.first.take() {
+        let reply = match self.first_reply.take() {
             Some(first) => Ok(first),
-            None => self.client.further_reply(),
+            None => self.client.next_streamed_reply(),
         };
-        let seen = reply.and_then(|reply| self.seen(reply, read));
-        self.is_over |= seen.is_err();
-        Some(seen)
+        let page = reply.and_then(|reply| self.decode_reply(reply, decode));
+        self.is_finished |= page.is_err();
+        Some(page)
     }
 
-    fn seen<T>(
+    fn decode_reply<T>(
         &mut self,
         reply: ReplyBody,
-        read: impl FnOnce(&Bytes) -> Result<T, Malformed>,
-    ) -> Result<Seen<T>, AttemptResult> {
+        decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
+    ) -> Result<ReadResponse<T>, AttemptResult> {
         let is_last = matches!(reply, ReplyBody::Answer { .. });
         match reply {
             ReplyBody::Part { read_index, log_time, heard_ago, answer }
             | ReplyBody::Answer { read_index, log_time, heard_ago, answer } => {
-                let answer = read(&answer).map_err(|error| self.unreadable(error))?;
-                self.is_over = is_last;
-                Ok(Seen { read_index, log_time, heard_ago, answer })
+                let answer = decode(&answer).map_err(|error| self.on_decode_error(error))?;
+                self.is_finished = is_last;
+                Ok(ReadResponse { read_index, log_time, heard_ago, answer })
             }
             ReplyBody::Refused { code, text, .. } => {
                 Err(AttemptResult::Refused { code: code.name(), text })
             }
-            _ => Err(self.unreadable(UNEXPECTED)),
+            _ => Err(self.on_decode_error(UNEXPECTED_RESPONSE)),
         }
     }
 
     /// Closes the connection, since nothing else on it can be trusted.
-    fn unreadable(&mut self, error: Malformed) -> AttemptResult {
+    fn on_decode_error(&mut self, error: DecodeError) -> AttemptResult {
         self.client.dispatcher.disconnect();
         AttemptResult::Unwelcome(format!("the answer can't be read: {error}"))
     }
 }
 
 /// The node sends the remaining replies in any case, so an unfinished scan closes the connection.
-impl Drop for Replies<'_> {
+impl Drop for ReplyStream<'_> {
     fn drop(&mut self) {
-        if !self.is_over {
+        if !self.is_finished {
             self.client.dispatcher.disconnect();
         }
     }

@@ -1,18 +1,21 @@
 //! Requests about users, roles and permissions.
 
 use raft_state::kv::{
-    KnownUsers, PermissionChange, PermissionRefusal, Permissions, TokenHash, UserQuery,
+    PermissionChange, PermissionRejection, Permissions, TokenHash, UserQuery, UserQueryResponse,
 };
-use raft_wire::{Intent, NodeQuestion, RefusalCause, RefusalCode};
+use raft_wire::{AdminRequest, IntendedAction, RejectionCause, RejectionCode};
 
-use super::ask::Ask;
-use super::outcome::UNEXPECTED;
-use super::{Client, Done, Failure, Reason, Seen};
+use super::outcome::UNEXPECTED_RESPONSE;
+use super::request::ClientRequest;
+use super::{Client, ClientError, ReadResponse, RejectionReason, WriteResponse};
 
 impl Client {
     /// Reads the users and roles. This needs a user with `admin`, if permissions are in force.
-    pub fn permissions(&mut self) -> Result<Seen<Permissions>, Failure> {
-        self.read(Ask::permissions(self.options().consistency), Permissions::decode_answer)
+    pub fn permissions(&mut self) -> Result<ReadResponse<Permissions>, ClientError> {
+        self.read(
+            ClientRequest::permissions(self.options().consistency),
+            Permissions::decode_response,
+        )
     }
 
     /// Asks which user the client is, and to whom these tokens belong. A program that serves others
@@ -26,25 +29,28 @@ impl Client {
     /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
     /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
     /// let mut client = Client::new(Options::new(vec![endpoint]));
-    /// let known = client.known_users(&[TokenHash::of(b"a guess")])?.answer;
+    /// let known = client.known_users(&[TokenHash::from_token(b"a guess")])?.answer;
     /// assert_eq!(known.owners, [None]);
     /// // The client has shown neither a token nor a certificate.
     /// assert_eq!(known.client, None);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn known_users(&mut self, tokens: &[TokenHash]) -> Result<Seen<KnownUsers>, Failure> {
+    pub fn known_users(
+        &mut self,
+        tokens: &[TokenHash],
+    ) -> Result<ReadResponse<UserQueryResponse>, ClientError> {
         let query = UserQuery { tokens: tokens.to_vec() };
-        let ask = Ask::known_users(&query, self.options().consistency);
-        self.read(ask, |answer| {
-            let known = KnownUsers::decode_answer(answer)?;
-            if known.owners.len() == tokens.len() { Ok(known) } else { Err(UNEXPECTED) }
+        let request = ClientRequest::known_users(&query, self.options().consistency);
+        self.read(request, |response| {
+            let users = UserQueryResponse::decode(response)?;
+            if users.owners.len() == tokens.len() { Ok(users) } else { Err(UNEXPECTED_RESPONSE) }
         })
     }
 
     /// Fails as the first request with these intents would for lack of a permission, but does nothing and
     /// causes no event. While permissions are on, that needs a node of version 0.8.
     #[doc(hidden)]
-    pub fn check_permissions(&mut self, intents: Vec<Intent>) -> Result<(), Failure> {
+    pub fn check_permissions(&mut self, intents: Vec<IntendedAction>) -> Result<(), ClientError> {
         // After this read, the node has applied all changes of users and roles.
         if !self.known_users(&[])?.answer.is_enabled {
             return Ok(());
@@ -52,16 +58,16 @@ impl Client {
         intents.into_iter().try_for_each(|intent| self.check_intent(intent))
     }
 
-    fn check_intent(&mut self, intent: Intent) -> Result<(), Failure> {
-        let refusal = self.ask_node(&NodeQuestion::Permits(intent))?;
-        if refusal.is_empty() {
+    fn check_intent(&mut self, intent: IntendedAction) -> Result<(), ClientError> {
+        let rejection = self.admin_request(&AdminRequest::CheckPermission(intent))?;
+        if rejection.is_empty() {
             return Ok(());
         }
         let (code, text) = (
-            RefusalCode::Unsupported,
-            String::from_utf8_lossy(&refusal).replace(char::is_control, "?"),
+            RejectionCode::Unsupported,
+            String::from_utf8_lossy(&rejection).replace(char::is_control, "?"),
         );
-        Err(Failure::refused(Reason::Node { code, text }, Vec::new()))
+        Err(ClientError::rejected(RejectionReason::Node { code, text }, Vec::new()))
     }
 
     /// Changes the users and roles. The answer says whether the cluster has refused that. After an
@@ -70,40 +76,40 @@ impl Client {
     /// ```
     /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
-    /// use raft_node::kv::{PermissionChange, PermissionRefusal, Right, Role};
+    /// use raft_node::kv::{PermissionChange, PermissionRejection, AccessRight, Role};
     ///
     /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
     /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
     /// let mut client = Client::new(Options::new(vec![endpoint]));
     /// let mut role = Role::default();
-    /// role.permit(b"billing/", Right::Write);
+    /// role.permit(b"billing/", AccessRight::Write);
     /// let done = client.change_permissions(&PermissionChange::SetRole { name: "billing", role })?;
     /// assert_eq!(done.answer, Ok(()));
     /// let remove = PermissionChange::RemoveUser { name: "ann" };
     /// let done = client.change_permissions(&remove)?;
-    /// assert_eq!(done.answer, Err(PermissionRefusal::NoSuchUser));
+    /// assert_eq!(done.answer, Err(PermissionRejection::NoSuchUser));
     /// assert_eq!(client.permissions()?.answer.roles().count(), 1);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn change_permissions(
         &mut self,
         change: &PermissionChange<'_>,
-    ) -> Result<Done<Result<(), PermissionRefusal>>, Failure> {
-        self.write(Ask::permission_change(change), PermissionChange::decode_answer)
+    ) -> Result<WriteResponse<Result<(), PermissionRejection>>, ClientError> {
+        self.write(ClientRequest::permission_change(change), PermissionChange::decode_response)
     }
 }
 
-impl Failure {
+impl ClientError {
     /// Whether the client lacks a permission. The text says which one.
     #[must_use]
     pub fn is_permission_denied(&self) -> bool {
-        self.cause().is_some_and(RefusalCause::is_denial)
+        self.cause().is_some_and(RejectionCause::is_permission_denied)
     }
 
     /// Whether it lacks the permission because it isn't a user: it has shown neither a token nor a
     /// certificate of one, or the cluster no longer has that token or user.
     #[must_use]
-    pub fn is_by_unknown_user(&self) -> bool {
-        self.cause() == Some(RefusalCause::UnknownUser)
+    pub fn is_unknown_user(&self) -> bool {
+        self.cause() == Some(RejectionCause::UnknownUser)
     }
 }

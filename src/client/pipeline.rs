@@ -4,26 +4,26 @@ use std::mem::take;
 use std::thread;
 use std::time::Duration;
 
-use raft_model::Malformed;
-use raft_state::kv::{Command, Operation, SessionPart, Transaction};
+use raft_model::DecodeError;
+use raft_state::kv::{Command, Operation, SessionHeader, Transaction};
 #[cfg(feature = "serde")]
 use raft_state::machine::SerdeMachine;
 
-use super::dispatcher::LeftOut;
-use super::options::LATE;
-use super::outcome::{Decoder, answer};
-use super::proposals::reply_bytes;
+use super::custom_machine::decode_reply_bytes;
 #[cfg(feature = "serde")]
-use super::proposals::{from_cbor, to_cbor};
-use super::reopening::Bond;
-use super::run::Run;
+use super::custom_machine::{from_cbor, to_cbor};
+use super::dispatcher::OrphanedWrite;
+use super::options::SLOW_CALL_THRESHOLD;
+use super::outcome::{ResponseDecoder, response_decoder};
+use super::request_tracker::RequestTracker;
 use super::session::Session;
-use super::{Ask, Changed, Client, Done, Failure, Options, Setup};
+use super::session_reopen::SessionDependency;
+use super::{Client, ClientError, ClientRequest, ClientSetup, Options, WriteResponse, WriteResult};
 
 /// The most bytes of changes in flight; the last change may exceed this. A node stops reading while
 /// its replies aren't read, so everything in flight must fit into the buffers between client and
 /// node.
-const MAX_BYTES: usize = 1 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 1 << 20;
 
 /// Sends many changes over one connection without waiting for the answer to each.
 ///
@@ -65,19 +65,19 @@ pub struct Pipeline {
 pub struct Ticket(pub u64);
 
 /// A change and its outcome.
-pub type Received<T = Changed> = (Ticket, Result<Done<T>, Failure>);
+pub type PipelineResponse<T = WriteResult> = (Ticket, Result<WriteResponse<T>, ClientError>);
 
 impl Pipeline {
     /// Connects to the leader and opens a session of this name. It replaces an open session of the
     /// same name, so two pipelines need two names.
-    pub fn open(options: Options, name: &[u8]) -> Result<Pipeline, Failure> {
+    pub fn open(options: Options, name: &[u8]) -> Result<Pipeline, ClientError> {
         Pipeline::open_with(options.into(), name)
     }
 
-    /// Like [`Pipeline::open`], with an [`Access`](super::Access).
-    pub fn open_with(setup: Setup, name: &[u8]) -> Result<Pipeline, Failure> {
-        let mut client = Client::with(setup);
-        let session = client.fresh_session(name, None)?;
+    /// Like [`Pipeline::open`], with an [`ClientAuth`](super::ClientAuth).
+    pub fn open_with(setup: ClientSetup, name: &[u8]) -> Result<Pipeline, ClientError> {
+        let mut client = Client::from_setup(setup);
+        let session = client.open_new_session(name, None)?;
         Ok(Pipeline { client, session })
     }
 
@@ -85,21 +85,21 @@ impl Pipeline {
     #[doc(hidden)]
     #[must_use]
     pub const fn without_reopening(mut self) -> Pipeline {
-        self.client.reopening.forbid();
+        self.client.reopen_state.disable();
         self
     }
 
     /// How many changes are in flight.
     #[must_use]
-    pub fn under_way(&self) -> usize {
-        self.client.dispatcher.pending().len() + self.client.dispatcher.left_out.len()
+    pub fn in_flight(&self) -> usize {
+        self.client.dispatcher.pending_tags().len() + self.client.dispatcher.orphaned_writes.len()
     }
 
     /// Submits a change, which is sent by the next [`Pipeline::receive`] or [`Pipeline::flush`].
     /// Returns `None` if no more changes may be in flight: call [`Pipeline::receive`] first.
     pub fn submit(&mut self, operation: &Operation<'_>) -> Option<Ticket> {
-        self.start(Bond::of_operation(operation), |session| {
-            Ask::command(&Command::Change { session, operation: *operation })
+        self.submit_with(SessionDependency::from_operation(operation), |session| {
+            ClientRequest::command(&Command::Change { session, operation: *operation })
         })
     }
 
@@ -107,64 +107,68 @@ impl Pipeline {
     /// returns its outcome.
     #[cfg(feature = "serde")]
     pub fn propose<M: SerdeMachine>(&mut self, command: &M::Command) -> Option<Ticket> {
-        self.start(Bond::None, |session| Ask::propose(session, M::NAME, &to_cbor(command)?))
+        self.submit_with(SessionDependency::None, |session| {
+            ClientRequest::propose(session, M::NAME, &to_cbor(command)?)
+        })
     }
 
     /// Like `propose`, for a machine with encodings of its own. [`Pipeline::receive_bytes`] returns the
     /// outcome.
     pub fn propose_bytes(&mut self, machine: &str, command: &[u8]) -> Option<Ticket> {
-        self.start(Bond::Opaque, |session| Ask::propose(session, machine, command))
+        self.submit_with(SessionDependency::Opaque, |session| {
+            ClientRequest::propose(session, machine, command)
+        })
     }
 
     /// Like [`Pipeline::submit`], with an encoded batch of Redis commands.
     #[doc(hidden)]
     pub fn execute(&mut self, batch: &[u8]) -> Option<Ticket> {
-        self.start(Bond::None, |session| Ask::execute(session, batch))
+        self.submit_with(SessionDependency::None, |session| ClientRequest::execute(session, batch))
     }
 
     /// Like [`Pipeline::submit`], with a transaction.
     #[doc(hidden)]
     pub fn transact(&mut self, transaction: Transaction<'_>) -> Option<Ticket> {
-        self.start(Bond::of_transaction(&transaction), |session| {
-            Ask::command(&Command::Transact { session, transaction })
+        self.submit_with(SessionDependency::from_transaction(&transaction), |session| {
+            ClientRequest::command(&Command::Transact { session, transaction })
         })
     }
 
-    fn start(
+    fn submit_with(
         &mut self,
-        bond: Bond,
-        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        dependency: SessionDependency,
+        request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
     ) -> Option<Ticket> {
-        if !self.has_room() {
+        if !self.has_capacity() {
             return None;
         }
-        let lowest = self.lowest();
-        let number = self.session.take();
+        let lowest_seq = self.lowest_pending_seq();
+        let seq = self.session.take_seq();
         let dispatcher = &mut self.client.dispatcher;
-        match ask(Some(self.session.part(number, lowest))) {
-            Ok(ask) => {
-                let mut run = Run::pipelined(ask, &dispatcher.options);
-                run.returns_with = Some(bond);
-                self.client.reopening.add(bond);
-                dispatcher.start(run, number);
+        match request(Some(self.session.session_part(seq, lowest_seq))) {
+            Ok(request) => {
+                let mut tracker = RequestTracker::pipelined(request, &dispatcher.options);
+                tracker.session_dependency = Some(dependency);
+                self.client.reopen_state.add_dependency(dependency);
+                dispatcher.enqueue(tracker, seq);
             }
-            Err(failure) => dispatcher.ended.push_back((number, Err(failure))),
+            Err(error) => dispatcher.completed.push_back((seq, Err(error))),
         }
-        Some(Ticket(number))
+        Some(Ticket(seq))
     }
 
     /// The lowest number whose outcome the session must still remember.
-    fn lowest(&self) -> u64 {
-        self.client.dispatcher.pending().next().copied().unwrap_or(self.session.next())
+    fn lowest_pending_seq(&self) -> u64 {
+        self.client.dispatcher.pending_tags().next().copied().unwrap_or(self.session.next_seq())
     }
 
     /// Whether another change can be submitted before one is received.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         let dispatcher = &self.client.dispatcher;
-        dispatcher.left_out.is_empty()
-            && dispatcher.bytes < MAX_BYTES
-            && self.session.has_room(self.lowest())
+        dispatcher.orphaned_writes.is_empty()
+            && dispatcher.pending_bytes < MAX_IN_FLIGHT_BYTES
+            && self.session.has_capacity(self.lowest_pending_seq())
     }
 
     /// Sends the submitted changes with one write. If the node doesn't read them, this ends after
@@ -180,113 +184,117 @@ impl Pipeline {
     ///
     /// # Errors
     ///
-    /// If there was no outcome within [`Options::timeout`]. [`Failure::Refused`] means that none of
-    /// the changes in flight was applied so far, [`Failure::Unknown`] that some may have been. All
+    /// If there was no outcome within [`Options::timeout`]. [`ClientError::Refused`] means that none of
+    /// the changes in flight was applied so far, [`ClientError::Unknown`] that some may have been. All
     /// of them stay in flight: call this again to keep trying.
-    pub fn receive(&mut self) -> Result<Option<Received>, Failure> {
-        self.receive_with(changed)
+    pub fn receive(&mut self) -> Result<Option<PipelineResponse>, ClientError> {
+        self.receive_with(decode_write_result)
     }
 
     /// Like [`Pipeline::receive`], with the reply of the state machine `M`.
     #[cfg(feature = "serde")]
     pub fn receive_reply<M: SerdeMachine>(
         &mut self,
-    ) -> Result<Option<Received<M::Reply>>, Failure> {
+    ) -> Result<Option<PipelineResponse<M::Reply>>, ClientError> {
         self.receive_with(from_cbor)
     }
 
     /// Like [`Pipeline::receive`], with the reply of a machine that has encodings of its own.
-    pub fn receive_bytes(&mut self) -> Result<Option<Received<Vec<u8>>>, Failure> {
-        self.receive_with(reply_bytes)
+    pub fn receive_bytes(&mut self) -> Result<Option<PipelineResponse<Vec<u8>>>, ClientError> {
+        self.receive_with(decode_reply_bytes)
     }
 
     /// Like [`Pipeline::receive`] with all outcomes that have arrived, and their answers as they are encoded.
     #[doc(hidden)]
-    pub fn receive_encoded(&mut self) -> Result<Vec<Received<Vec<u8>>>, Failure> {
-        let copy: Decoder<Vec<u8>> = |answer| Ok(answer.to_vec());
+    pub fn receive_encoded(&mut self) -> Result<Vec<PipelineResponse<Vec<u8>>>, ClientError> {
+        let copy: ResponseDecoder<Vec<u8>> = |response| Ok(response.to_vec());
         let first = self.receive_with(copy)?;
-        Ok(first.into_iter().chain(std::iter::from_fn(|| self.received_with(copy))).collect())
+        Ok(first.into_iter().chain(std::iter::from_fn(|| self.try_receive_with(copy))).collect())
     }
 
-    fn receive_with<T>(&mut self, decode: Decoder<T>) -> Result<Option<Received<T>>, Failure> {
-        if let Some(received) = self.received_with(decode) {
-            return Ok(Some(received));
+    fn receive_with<T>(
+        &mut self,
+        decode: ResponseDecoder<T>,
+    ) -> Result<Option<PipelineResponse<T>>, ClientError> {
+        if let Some(response) = self.try_receive_with(decode) {
+            return Ok(Some(response));
         }
         let clock = self.client.clock;
         let timeout = self.client.options().timeout;
         let deadline = clock.now() + timeout;
         // A flush may have read the last refusals already.
-        self.resend_left_out(timeout);
-        if let Some(received) = self.received_with(decode) {
-            return Ok(Some(received));
+        self.resend_orphaned_writes(timeout);
+        if let Some(response) = self.try_receive_with(decode) {
+            return Ok(Some(response));
         }
         // When to log, once, that the search for a node takes long.
-        let mut late = Some(clock.now() + LATE);
-        while self.under_way() > 0 && clock.now() < deadline {
+        let mut log_slow_at = Some(clock.now() + SLOW_CALL_THRESHOLD);
+        while self.in_flight() > 0 && clock.now() < deadline {
             let is_searching = self.client.dispatcher.connection.is_none();
-            if is_searching && late.is_some_and(|late| clock.now() >= late) {
-                late = None;
-                self.client.options().log_search();
+            if is_searching && log_slow_at.is_some_and(|log_slow_at| clock.now() >= log_slow_at) {
+                log_slow_at = None;
+                self.client.options().log_slow_call();
             }
-            let left = deadline.since(clock.now());
+            let remaining = deadline.since(clock.now());
             // Shortly before the deadline nothing is sent again: if the refusal came too late, the
             // outcome would be unknown.
-            let quiet_time = timeout / 20;
-            if left > quiet_time {
+            let resend_cutoff = timeout / 20;
+            if remaining > resend_cutoff {
                 self.client.send(deadline);
             } else if !self.client.dispatcher.is_waiting() {
-                thread::sleep(left);
+                thread::sleep(remaining);
             }
             self.client.wait(deadline);
-            self.resend_left_out(deadline.since(clock.now()));
-            if let Some(received) = self.received_with(decode) {
-                return Ok(Some(received));
+            self.resend_orphaned_writes(deadline.since(clock.now()));
+            if let Some(response) = self.try_receive_with(decode) {
+                return Ok(Some(response));
             }
         }
-        match self.client.dispatcher.report() {
-            Some(failure) => Err(failure),
+        match self.client.dispatcher.take_stall_error() {
+            Some(error) => Err(error),
             None => Ok(None),
         }
     }
 
     /// Once all changes of an ended session are answered, sends those that were left out in its
-    /// successor. If it gets none within `time`, their refusals become their outcomes.
-    fn resend_left_out(&mut self, time: Duration) {
+    /// successor. If it gets none within `timeout`, their refusals become their outcomes.
+    fn resend_orphaned_writes(&mut self, timeout: Duration) {
         let dispatcher = &mut self.client.dispatcher;
-        if dispatcher.left_out.is_empty() || dispatcher.pending().len() > 0 {
+        if dispatcher.orphaned_writes.is_empty() || dispatcher.pending_tags().len() > 0 {
             return;
         }
-        let mut changes = take(&mut dispatcher.left_out);
-        changes.sort_by_key(|change| change.tag);
-        for change in &changes {
-            self.client.reopening.remove(change.bond);
+        let mut writes = take(&mut dispatcher.orphaned_writes);
+        writes.sort_by_key(|write| write.tag);
+        for write in &writes {
+            self.client.reopen_state.remove_dependency(write.dependency);
         }
         // The client would mistake these for the outcomes of its own requests.
-        let outcomes = take(&mut dispatcher.ended);
-        let successor = self.client.within(time, |client| Ok(client.reopen(&self.session)));
+        let outcomes = take(&mut dispatcher.completed);
+        let successor =
+            self.client.with_time_limit(timeout, |client| Ok(client.reopen_session(&self.session)));
         let dispatcher = &mut self.client.dispatcher;
-        dispatcher.ended = outcomes;
+        dispatcher.completed = outcomes;
         let Ok(Some(successor)) = successor else {
-            let refusals = changes.into_iter().map(|change| (change.tag, Err(change.failure)));
-            return dispatcher.ended.extend(refusals);
+            let rejections = writes.into_iter().map(|write| (write.tag, Err(write.error)));
+            return dispatcher.completed.extend(rejections);
         };
         self.session = successor;
-        let lowest = changes[0].tag;
-        for LeftOut { tag: number, ask, bond, .. } in changes {
-            let ask = ask.moved_to(&self.session.part(number, lowest));
-            self.client.reopening.add(bond);
-            dispatcher.start(Run::pipelined(ask, &dispatcher.options), number);
+        let lowest_seq = writes[0].tag;
+        for OrphanedWrite { tag: seq, request, dependency, .. } in writes {
+            let request = request.with_session(&self.session.session_part(seq, lowest_seq));
+            self.client.reopen_state.add_dependency(dependency);
+            dispatcher.enqueue(RequestTracker::pipelined(request, &dispatcher.options), seq);
         }
     }
 
     /// Returns an outcome that has already arrived, without waiting.
-    pub fn received(&mut self) -> Option<Received> {
-        self.received_with(changed)
+    pub fn try_receive(&mut self) -> Option<PipelineResponse> {
+        self.try_receive_with(decode_write_result)
     }
 
-    fn received_with<T>(&mut self, decode: Decoder<T>) -> Option<Received<T>> {
-        let (number, result) = self.client.dispatcher.take_ended()?;
-        Some((Ticket(number), result.and_then(|reply| Done::decode(reply, decode))))
+    fn try_receive_with<T>(&mut self, decode: ResponseDecoder<T>) -> Option<PipelineResponse<T>> {
+        let (seq, result) = self.client.dispatcher.take_completed()?;
+        Some((Ticket(seq), result.and_then(|reply| WriteResponse::decode(reply, decode))))
     }
 
     /// Waits until all changes in flight are answered, then closes the session.
@@ -296,23 +304,23 @@ impl Pipeline {
     /// The failure of the first change in flight that was refused or has an unknown outcome. To
     /// know which one it is, receive all outcomes before. If [`Pipeline::receive`] fails, its error
     /// is returned at once, and the session stays open until it expires.
-    pub fn close(mut self) -> Result<(), Failure> {
-        let mut all_done = Ok(());
+    pub fn close(mut self) -> Result<(), ClientError> {
+        let mut overall_result = Ok(());
         // The answer may be that of a program's own machine, or that of the store.
-        let check_answer: Decoder<()> = |answer| {
-            if reply_bytes(answer).is_err() {
-                changed(answer)?;
+        let check_response: ResponseDecoder<()> = |response| {
+            if decode_reply_bytes(response).is_err() {
+                decode_write_result(response)?;
             }
             Ok(())
         };
-        while let Some((_, result)) = self.receive_with(check_answer)? {
-            all_done = all_done.and(result.map(|_| ()));
+        while let Some((_, result)) = self.receive_with(check_response)? {
+            overall_result = overall_result.and(result.map(|_| ()));
         }
-        self.client.numbering.begin(self.session);
-        all_done.and(self.client.close_session())
+        self.client.sequencer.set_session(self.session);
+        overall_result.and(self.client.close_session())
     }
 }
 
-fn changed(bytes: &[u8]) -> Result<Changed, Malformed> {
-    answer(Changed::from_answer)(bytes)
+fn decode_write_result(bytes: &[u8]) -> Result<WriteResult, DecodeError> {
+    response_decoder(WriteResult::from_response)(bytes)
 }

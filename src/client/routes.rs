@@ -10,22 +10,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use raft_model::MAX_MEMBERS;
 use raft_model::log_target;
 use raft_ops::config::Address;
-use raft_wire::{Addressed, Sighting};
+use raft_wire::{ObservedAddress, Recipient};
 
 use super::Endpoint;
 
 /// The most names that are remembered. Those of former members are dropped only at this bound.
-const MAX_NAMES: usize = 2 * MAX_MEMBERS as usize;
+const MAX_ENTRIES: usize = 2 * MAX_MEMBERS as usize;
 
 /// What the nodes have reported, by the members' addresses. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Routes(Arc<Mutex<BTreeMap<Address, Known>>>);
+pub(super) struct RouteTable(Arc<Mutex<BTreeMap<Address, RouteEntry>>>);
 
 #[derive(Debug)]
-struct Known {
-    sighting: Sighting,
+struct RouteEntry {
+    observed: ObservedAddress,
     /// Whether the IP address is tried before the name.
-    is_preferred: bool,
+    prefer_ip: bool,
 }
 
 /// One way to an endpoint.
@@ -34,9 +34,9 @@ pub(super) struct Route {
     pub(super) address: Address,
     /// The receiver of the hello. At a reported IP address it includes the incarnation, so that any other
     /// node refuses the connection, also before the client knows its cluster.
-    pub(super) to: Addressed,
+    pub(super) recipient: Recipient,
     /// The IP address to which it has led, once a socket is open.
-    pub(super) reached: Option<IpAddr>,
+    pub(super) peer_ip: Option<IpAddr>,
     /// Whether no other way is left to try after this one.
     is_last: bool,
 }
@@ -44,73 +44,76 @@ pub(super) struct Route {
 impl Route {
     /// The way by the endpoint's own address.
     pub(super) fn direct(endpoint: &Endpoint) -> Route {
-        let to = Addressed { id: endpoint.node, incarnation: None };
-        Route { address: endpoint.address.clone(), to, reached: None, is_last: false }
+        let recipient = Recipient { id: endpoint.node, incarnation: None };
+        Route { address: endpoint.address.clone(), recipient, peer_ip: None, is_last: false }
     }
 
-    fn sighted(endpoint: &Endpoint, Sighting { member, ip, .. }: &Sighting) -> Route {
+    fn via_observed_ip(
+        endpoint: &Endpoint,
+        ObservedAddress { member, ip, .. }: &ObservedAddress,
+    ) -> Route {
         let address = Address { host: ip.to_string(), port: endpoint.address.port };
         let id = endpoint.node.or(Some(member.id));
-        let to = Addressed { id, incarnation: Some(member.incarnation) };
-        Route { address, to, reached: None, is_last: false }
+        let recipient = Recipient { id, incarnation: Some(member.incarnation) };
+        Route { address, recipient, peer_ip: None, is_last: false }
     }
 
     const fn is_direct(&self) -> bool {
-        self.to.incarnation.is_none()
+        self.recipient.incarnation.is_none()
     }
 }
 
-impl Routes {
-    pub(super) fn learn(&self, sightings: &[Sighting]) {
-        let mut all = self.lock();
-        for sighting in sightings {
-            let Ok(address) = sighting.address.parse() else { continue };
-            let before = all.remove(&address);
-            if before.as_ref().is_none_or(|known| known.sighting.ip != sighting.ip) {
-                log::debug!(target: log_target::CLIENT, "node {} is at {}", sighting.member.id, sighting.ip);
+impl RouteTable {
+    pub(super) fn update(&self, addresses: &[ObservedAddress]) {
+        let mut entries = self.lock();
+        for observed in addresses {
+            let Ok(address) = observed.address.parse() else { continue };
+            let previous = entries.remove(&address);
+            if previous.as_ref().is_none_or(|entry| entry.observed.ip != observed.ip) {
+                log::debug!(target: log_target::CLIENT, "node {} is at {}", observed.member.id, observed.ip);
             }
-            let is_preferred = before
-                .is_some_and(|known| known.is_preferred || has_moved(&known.sighting, sighting));
-            if all.len() >= MAX_NAMES {
-                all.clear();
+            let prefer_ip = previous
+                .is_some_and(|entry| entry.prefer_ip || has_moved(&entry.observed, observed));
+            if entries.len() >= MAX_ENTRIES {
+                entries.clear();
             }
-            all.insert(address, Known { sighting: sighting.clone(), is_preferred });
+            entries.insert(address, RouteEntry { observed: observed.clone(), prefer_ip });
         }
     }
 
     /// The way to try first.
-    pub(super) fn first(&self, endpoint: &Endpoint) -> Route {
+    pub(super) fn preferred_route(&self, endpoint: &Endpoint) -> Route {
         match self.lock().get(&endpoint.address) {
-            Some(known) if known.is_preferred => Route::sighted(endpoint, &known.sighting),
+            Some(entry) if entry.prefer_ip => Route::via_observed_ip(endpoint, &entry.observed),
             _ => Route::direct(endpoint),
         }
     }
 
     /// Notes that a route has failed. The other way comes first from now on. Returns it, unless it has just
     /// failed too.
-    pub(super) fn failed(&self, endpoint: &Endpoint, route: &Route) -> Option<Route> {
-        let mut all = self.lock();
-        let known = all.get_mut(&endpoint.address)?;
+    pub(super) fn on_failure(&self, endpoint: &Endpoint, route: &Route) -> Option<Route> {
+        let mut entries = self.lock();
+        let entry = entries.get_mut(&endpoint.address)?;
         // The name isn't to blame if it has led to where the node is.
-        if route.is_direct() && route.reached == Some(known.sighting.ip) {
+        if route.is_direct() && route.peer_ip == Some(entry.observed.ip) {
             return None;
         }
-        let sighted = Route::sighted(endpoint, &known.sighting);
+        let ip_route = Route::via_observed_ip(endpoint, &entry.observed);
         // A report that has arrived meanwhile is a new way, too.
-        known.is_preferred = route.address != sighted.address;
-        let other = if known.is_preferred { sighted } else { Route::direct(endpoint) };
-        (!route.is_last).then_some(Route { is_last: true, ..other })
+        entry.prefer_ip = route.address != ip_route.address;
+        let fallback = if entry.prefer_ip { ip_route } else { Route::direct(endpoint) };
+        (!route.is_last).then_some(Route { is_last: true, ..fallback })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Address, Known>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Address, RouteEntry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Another IP address alone shows no move: behind NAT, each node may see a different one.
-fn has_moved(before: &Sighting, now: &Sighting) -> bool {
-    let has_restarted = before.member != now.member || before.boot != now.boot;
-    has_restarted && before.ip != now.ip
+fn has_moved(previous: &ObservedAddress, current: &ObservedAddress) -> bool {
+    let has_restarted = previous.member != current.member || previous.boot != current.boot;
+    has_restarted && previous.ip != current.ip
 }
 
 #[cfg(test)]
@@ -119,39 +122,44 @@ mod tests {
 
     use super::*;
 
-    fn report(routes: &Routes, boot: u64, ip: &str) -> Endpoint {
+    fn report_address(routes: &RouteTable, boot: u64, ip: &str) -> Endpoint {
         let member = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(5) };
         let address = "db:3111".to_owned();
-        routes.learn(&[Sighting { member, boot: Boot(boot), address, ip: ip.parse().unwrap() }]);
+        routes.update(&[ObservedAddress {
+            member,
+            boot: Boot(boot),
+            address,
+            ip: ip.parse().unwrap(),
+        }]);
         Endpoint::parse("db:3111").unwrap()
     }
 
     #[test]
-    fn the_name_comes_first_until_the_node_restarts_elsewhere() {
-        let routes = Routes::default();
-        for (boot, ip, first) in [
+    fn name_is_preferred_until_node_restarts_at_new_ip() {
+        let routes = RouteTable::default();
+        for (boot, ip, expected_host) in [
             (1, "10.0.0.1", "db"),
             (1, "10.0.0.2", "db"),
             (2, "10.0.0.2", "db"),
             (3, "10.0.0.3", "10.0.0.3"),
         ] {
-            let endpoint = report(&routes, boot, ip);
-            assert_eq!(routes.first(&endpoint).address.host, first);
+            let endpoint = report_address(&routes, boot, ip);
+            assert_eq!(routes.preferred_route(&endpoint).address.host, expected_host);
         }
     }
 
     #[test]
-    fn each_way_is_tried_once_and_an_unreachable_ip_address_loses_its_place() {
-        let routes = Routes::default();
-        let endpoint = report(&routes, 1, "10.0.0.1");
-        let by_name = routes.first(&endpoint);
-        let refused = Route { reached: "10.0.0.1".parse().ok(), ..by_name.clone() };
-        assert_eq!(routes.failed(&endpoint, &refused), None);
-        let by_ip = routes.failed(&endpoint, &by_name).unwrap();
-        assert_eq!(by_ip.to.incarnation, Some(Incarnation(5)));
-        assert_eq!(routes.first(&endpoint).address, by_ip.address);
-        assert_eq!(routes.failed(&endpoint, &by_ip), None);
-        report(&routes, 1, "10.0.0.1");
-        assert_eq!(routes.first(&endpoint), by_name);
+    fn each_route_is_tried_once_and_unreachable_ip_is_demoted() {
+        let routes = RouteTable::default();
+        let endpoint = report_address(&routes, 1, "10.0.0.1");
+        let by_name = routes.preferred_route(&endpoint);
+        let resolved_to_node = Route { peer_ip: "10.0.0.1".parse().ok(), ..by_name.clone() };
+        assert_eq!(routes.on_failure(&endpoint, &resolved_to_node), None);
+        let by_ip = routes.on_failure(&endpoint, &by_name).unwrap();
+        assert_eq!(by_ip.recipient.incarnation, Some(Incarnation(5)));
+        assert_eq!(routes.preferred_route(&endpoint).address, by_ip.address);
+        assert_eq!(routes.on_failure(&endpoint, &by_ip), None);
+        report_address(&routes, 1, "10.0.0.1");
+        assert_eq!(routes.preferred_route(&endpoint), by_name);
     }
 }

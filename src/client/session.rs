@@ -4,71 +4,72 @@ use std::time::Duration;
 
 use raft_model::LogTime;
 use raft_state::kv::{
-    Command, MAX_SESSION_NAME_BYTES, Operation, Query, Refusal, SESSION_WINDOW, SessionId,
-    SessionPart, SessionState, Transaction,
+    Command, CommandRejection, MAX_SESSION_NAME_BYTES, Operation, Query, SESSION_WINDOW,
+    SessionHeader, SessionId, SessionState, Transaction,
 };
 use raft_wire::Consistency;
 
-use super::ask::Ask;
-use super::{Doubt, Failure, Reason, Seen};
+use super::request::ClientRequest;
+use super::{ClientError, ReadResponse, RejectionReason, UnknownOutcomeReason};
 
 /// Numbers the changes of a client, so that each takes effect once, however often it is sent. The
-/// number of a change comes from the open session, or from [`Numbering::number_next`]. Without
+/// number of a change comes from the open session, or from [`Sequencer::set_next_seq`]. Without
 /// either, changes have no number.
 ///
 /// ```
-/// use raft_node::client::{Numbering, Session};
+/// use raft_node::client::{Sequencer, Session};
 /// use raft_node::kv::Operation;
 /// use raft_node::model::LogTime;
 ///
 /// let put = Operation::Put { key: b"k", value: b"v" };
-/// let mut numbering = Numbering::default();
-/// assert!(!numbering.change(put)?.is_repeatable());
-/// numbering.begin(Session::new(b"me", LogTime(77)));
-/// assert!(numbering.change(put)?.is_repeatable());
-/// # Ok::<(), raft_node::client::Failure>(())
+/// let mut numbering = Sequencer::default();
+/// assert!(!numbering.write_request(put)?.is_repeatable());
+/// numbering.set_session(Session::new(b"me", LogTime(77)));
+/// assert!(numbering.write_request(put)?.is_repeatable());
+/// # Ok::<(), raft_node::client::ClientError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Numbering {
+pub struct Sequencer {
     session: Option<Session>,
-    next: Option<Numbered>,
+    next_override: Option<SeqOverride>,
 }
 
-impl Numbering {
+impl Sequencer {
     /// Continues with a session that is open.
-    pub fn begin(&mut self, session: Session) {
+    pub fn set_session(&mut self, session: Session) {
         self.session = Some(session);
     }
 
     /// Stops numbering changes. Returns the session that was open.
-    pub fn end(&mut self) -> Option<Session> {
+    pub fn take_session(&mut self) -> Option<Session> {
         self.session.take()
     }
 
-    /// Gives the next change this number in the session of this name. `seen` is what the cluster
+    /// Gives the next change this number in the session of this name. `response` is what the cluster
     /// remembers of that session. If it remembers nothing, number 1 opens the session.
     ///
     /// # Errors
     ///
-    /// [`Failure::Unknown`] if the cluster no longer remembers the session: then nobody can tell
+    /// [`ClientError::Unknown`] if the cluster no longer remembers the session: then nobody can tell
     /// whether the number was used.
-    pub fn number_next(
+    pub fn set_next_seq(
         &mut self,
         name: &[u8],
-        number: u64,
-        seen: &Seen<Option<SessionState>>,
-    ) -> Result<(), Failure> {
-        let (opened_at, remembered) = match seen.answer {
+        seq: u64,
+        response: &ReadResponse<Option<SessionState>>,
+    ) -> Result<(), ClientError> {
+        let (opened_at, lowest_cached) = match response.answer {
             Some(state) => (state.opened_at, state.lowest),
-            None if number == 1 => (seen.log_time, 1),
+            None if seq == 1 => (response.log_time, 1),
             None => {
-                let doubt = Doubt::Forgotten(Refusal::SessionForgotten);
-                return Err(Failure::unknown(doubt, Vec::new()));
+                let unknown_reason =
+                    UnknownOutcomeReason::Forgotten(CommandRejection::SessionForgotten);
+                return Err(ClientError::unknown(unknown_reason, Vec::new()));
             }
         };
         let session = Session::new(name, opened_at);
-        let lowest = lowest_kept(remembered, number);
-        self.next = Some(Numbered { session, number, lowest });
+        let lowest_seq = lowest_seq_to_cache(lowest_cached, seq);
+        self.next_override = Some(SeqOverride { session, seq, lowest_seq });
         Ok(())
     }
 
@@ -77,8 +78,13 @@ impl Numbering {
     /// # Errors
     ///
     /// If the change is longer than any node accepts.
-    pub fn change(&mut self, operation: Operation<'_>) -> Result<Ask, Failure> {
-        self.ask(|session| Ask::command(&Command::Change { session, operation }))
+    pub fn write_request(
+        &mut self,
+        operation: Operation<'_>,
+    ) -> Result<ClientRequest, ClientError> {
+        self.build_request(|session| {
+            ClientRequest::command(&Command::Change { session, operation })
+        })
     }
 
     /// Makes a request from a transaction, with the next number.
@@ -86,46 +92,51 @@ impl Numbering {
     /// # Errors
     ///
     /// If the transaction is longer than any node accepts.
-    pub fn transact(&mut self, transaction: &Transaction<'_>) -> Result<Ask, Failure> {
-        self.ask(|session| Ask::command(&Command::Transact { session, transaction: *transaction }))
+    pub fn transact(
+        &mut self,
+        transaction: &Transaction<'_>,
+    ) -> Result<ClientRequest, ClientError> {
+        self.build_request(|session| {
+            ClientRequest::command(&Command::Transact { session, transaction: *transaction })
+        })
     }
 
     /// Makes a request from a command of the state machine of this name, with the next number.
     ///
     /// # Errors
     ///
-    /// Those of [`Ask::propose`].
-    pub fn propose(&mut self, machine: &str, command: &[u8]) -> Result<Ask, Failure> {
-        self.ask(|session| Ask::propose(session, machine, command))
+    /// Those of [`ClientRequest::propose`].
+    pub fn propose(&mut self, machine: &str, command: &[u8]) -> Result<ClientRequest, ClientError> {
+        self.build_request(|session| ClientRequest::propose(session, machine, command))
     }
 
     /// Makes a request from an encoded batch of Redis commands, with the next number.
     #[doc(hidden)]
-    pub fn execute(&mut self, batch: &[u8]) -> Result<Ask, Failure> {
-        self.ask(|session| Ask::execute(session, batch))
+    pub fn execute(&mut self, batch: &[u8]) -> Result<ClientRequest, ClientError> {
+        self.build_request(|session| ClientRequest::execute(session, batch))
     }
 
     /// Makes any request, with the next number.
     #[doc(hidden)]
-    pub fn ask(
+    pub fn build_request(
         &mut self,
-        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
-    ) -> Result<Ask, Failure> {
-        if let Some(Numbered { session, number, lowest }) = self.next.take() {
-            return ask(Some(session.part(number, lowest)));
+        make_request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
+    ) -> Result<ClientRequest, ClientError> {
+        if let Some(SeqOverride { session, seq, lowest_seq }) = self.next_override.take() {
+            return make_request(Some(session.session_part(seq, lowest_seq)));
         }
         let Some(session) = &mut self.session else {
-            return ask(None);
+            return make_request(None);
         };
         // The client only waits for this number: it knows the outcomes of earlier ones, or has
         // given them up.
-        let number = session.take();
-        ask(Some(session.part(number, number)))
+        let seq = session.take_seq();
+        make_request(Some(session.session_part(seq, seq)))
     }
 
     /// Whether the next change gets its number from the open session, and not from the caller.
-    pub(super) const fn owns_next_number(&self) -> bool {
-        self.session.is_some() && self.next.is_none()
+    pub(super) const fn owns_next_seq(&self) -> bool {
+        self.session.is_some() && self.next_override.is_none()
     }
 
     /// The session that is open.
@@ -135,11 +146,14 @@ impl Numbering {
 }
 
 /// Makes a request for what the cluster remembers of the session of this name.
-pub(super) fn ask_state(name: &[u8], consistency: Consistency) -> Result<Ask, Failure> {
+pub(super) fn session_state_request(
+    name: &[u8],
+    consistency: Consistency,
+) -> Result<ClientRequest, ClientError> {
     if !(1..=MAX_SESSION_NAME_BYTES as usize).contains(&name.len()) {
-        return Err(Failure::refused(Reason::SessionName, Vec::new()));
+        return Err(ClientError::rejected(RejectionReason::SessionName, Vec::new()));
     }
-    Ask::query(&Query::Session { name }, consistency)
+    ClientRequest::query(&Query::Session { name }, consistency)
 }
 
 /// A session: its name, and when it was opened.
@@ -149,15 +163,15 @@ pub struct Session {
     opened_at: LogTime,
     timeout: Option<Duration>,
     /// The number of the next change.
-    next: u64,
+    next_seq: u64,
 }
 
 impl Session {
     /// Creates a session that begins at this log time, which must come from the cluster: see
-    /// [`Session::ask`].
+    /// [`Session::state_request`].
     #[must_use]
     pub fn new(name: &[u8], opened_at: LogTime) -> Session {
-        Session { name: name.to_vec(), opened_at, timeout: None, next: 1 }
+        Session { name: name.to_vec(), opened_at, timeout: None, next_seq: 1 }
     }
 
     /// The same session, but it expires after this much log time without a change, from 1 second to
@@ -173,9 +187,9 @@ impl Session {
     /// # Errors
     ///
     /// If the name is empty or too long.
-    pub fn ask(name: &[u8]) -> Result<Ask, Failure> {
+    pub fn state_request(name: &[u8]) -> Result<ClientRequest, ClientError> {
         // Numbers that are based on an older state would be wrong.
-        ask_state(name, Consistency::Linearizable)
+        session_state_request(name, Consistency::Linearizable)
     }
 
     /// Makes a request that opens the session. It replaces an earlier one of the same name.
@@ -183,8 +197,8 @@ impl Session {
     /// # Errors
     ///
     /// If the request is longer than any node accepts.
-    pub fn open(&self) -> Result<Ask, Failure> {
-        Ask::command(&Command::OpenSession { id: self.id(), timeout: self.timeout })
+    pub fn open(&self) -> Result<ClientRequest, ClientError> {
+        ClientRequest::command(&Command::OpenSession { id: self.id(), timeout: self.timeout })
     }
 
     /// Makes a request that closes the session.
@@ -192,13 +206,13 @@ impl Session {
     /// # Errors
     ///
     /// If the request is longer than any node accepts.
-    pub fn close(&self) -> Result<Ask, Failure> {
-        Ask::command(&Command::CloseSession(self.id()))
+    pub fn close(&self) -> Result<ClientRequest, ClientError> {
+        ClientRequest::command(&Command::CloseSession(self.id()))
     }
 
-    /// A later session of the same name, whose first change has the number `next`.
-    pub(super) fn successor(&self, opened_at: LogTime, next: u64) -> Session {
-        Session { opened_at, next, ..self.clone() }
+    /// A later session of the same name, whose first change has the number `next_seq`.
+    pub(super) fn successor(&self, opened_at: LogTime, next_seq: u64) -> Session {
+        Session { opened_at, next_seq, ..self.clone() }
     }
 
     pub(super) fn name(&self) -> &[u8] {
@@ -218,40 +232,40 @@ impl Session {
     }
 
     /// The number of the next change.
-    pub(super) fn next(&self) -> u64 {
-        self.next
+    pub(super) fn next_seq(&self) -> u64 {
+        self.next_seq
     }
 
     /// Takes the next number.
-    pub(super) fn take(&mut self) -> u64 {
-        let number = self.next;
-        self.next += 1;
-        number
+    pub(super) fn take_seq(&mut self) -> u64 {
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        seq
     }
 
-    /// Whether the next number fits into the window above `lowest`.
-    pub(super) fn has_room(&self, lowest: u64) -> bool {
-        self.next < lowest.saturating_add(SESSION_WINDOW)
+    /// Whether the next number fits into the window above `lowest_seq`.
+    pub(super) fn has_capacity(&self, lowest_seq: u64) -> bool {
+        self.next_seq < lowest_seq.saturating_add(SESSION_WINDOW)
     }
 
-    /// What is sent with the change of this number while the client still waits for `lowest`.
-    pub(super) fn part(&self, number: u64, lowest: u64) -> SessionPart<'_> {
-        SessionPart { id: self.id(), number, lowest: lowest.min(number) }
+    /// What is sent with the change of this number while the client still waits for `lowest_seq`.
+    pub(super) fn session_part(&self, seq: u64, lowest_seq: u64) -> SessionHeader<'_> {
+        SessionHeader { id: self.id(), number: seq, lowest: lowest_seq.min(seq) }
     }
 }
 
 /// A number that the caller chose, in a session that other processes may use too.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Numbered {
+struct SeqOverride {
     session: Session,
-    number: u64,
-    lowest: u64,
+    seq: u64,
+    lowest_seq: u64,
 }
 
 /// The lowest number that the session must remember, so that the client can ask for the outcomes of
 /// as many numbers as possible.
-fn lowest_kept(remembered: u64, number: u64) -> u64 {
-    remembered.max(number.saturating_sub(SESSION_WINDOW - 1)).clamp(1, number)
+fn lowest_seq_to_cache(lowest_cached: u64, seq: u64) -> u64 {
+    lowest_cached.max(seq.saturating_sub(SESSION_WINDOW - 1)).clamp(1, seq)
 }
 
 #[cfg(test)]
@@ -261,38 +275,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_count_up_and_stay_in_the_window() {
+    fn sequence_numbers_increase_within_the_window() {
         let mut session = Session::new(b"s", LogTime(7));
-        assert_eq!(session.take(), 1);
-        assert_eq!(session.next(), 2);
+        assert_eq!(session.take_seq(), 1);
+        assert_eq!(session.next_seq(), 2);
         for _ in 2..=SESSION_WINDOW {
-            assert!(session.has_room(1));
-            session.take();
+            assert!(session.has_capacity(1));
+            session.take_seq();
         }
-        assert!(!session.has_room(1));
-        assert!(session.has_room(2));
+        assert!(!session.has_capacity(1));
+        assert!(session.has_capacity(2));
     }
 
     #[test]
-    fn only_what_has_a_number_may_be_sent_again() {
+    fn only_sequenced_writes_are_repeatable() {
         let builder = TransactionBuilder::default();
         let transaction = builder.transaction().unwrap();
         let put = Operation::Put { key: b"k", value: b"v" };
-        let mut numbering = Numbering::default();
-        assert!(!numbering.change(put).unwrap().is_repeatable());
-        assert!(!numbering.transact(&transaction).unwrap().is_repeatable());
-        numbering.begin(Session::new(b"s", LogTime(7)));
-        assert!(numbering.change(put).unwrap().is_repeatable());
-        assert!(numbering.transact(&transaction).unwrap().is_repeatable());
+        let mut sequencer = Sequencer::default();
+        assert!(!sequencer.write_request(put).unwrap().is_repeatable());
+        assert!(!sequencer.transact(&transaction).unwrap().is_repeatable());
+        sequencer.set_session(Session::new(b"s", LogTime(7)));
+        assert!(sequencer.write_request(put).unwrap().is_repeatable());
+        assert!(sequencer.transact(&transaction).unwrap().is_repeatable());
     }
 
     #[test]
-    fn as_many_answers_as_possible_stay_remembered() {
-        assert_eq!(lowest_kept(1, 1), 1);
-        assert_eq!(lowest_kept(1, SESSION_WINDOW), 1);
-        assert_eq!(lowest_kept(1, SESSION_WINDOW + 5), 6);
-        assert_eq!(lowest_kept(90, 100), 90);
+    fn as_many_responses_as_possible_stay_cached() {
+        assert_eq!(lowest_seq_to_cache(1, 1), 1);
+        assert_eq!(lowest_seq_to_cache(1, SESSION_WINDOW), 1);
+        assert_eq!(lowest_seq_to_cache(1, SESSION_WINDOW + 5), 6);
+        assert_eq!(lowest_seq_to_cache(90, 100), 90);
         // Number 100 is no longer remembered: the node says so.
-        assert_eq!(lowest_kept(200, 100), 100);
+        assert_eq!(lowest_seq_to_cache(200, 100), 100);
     }
 }

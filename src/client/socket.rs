@@ -1,7 +1,7 @@
 //! A connection over a blocking socket, where every wait has a deadline.
 //!
 //! A socket's timeout applies to each system call, but a deadline applies to all of them together.
-//! So [`Paced`] allows one call at a time, and the loops here set the time that is left before
+//! So [`DeadlineSocket`] allows one call at a time, and the loops here set the time that is left before
 //! each.
 
 use std::io::{self, IoSlice, Read, Write};
@@ -10,52 +10,52 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_ops::config::Address;
-use raft_wire::FillEnd;
+use raft_wire::FillStopReason;
 
-use super::connection::{Broken, Connection, Lost, READ_BYTES};
-use super::dial::{dial, left};
+use super::connection::{Connection, ConnectionError, ConnectionLostError, READ_BUDGET_BYTES};
+use super::dial::{dial, time_until};
 
-impl Connection<Paced> {
+impl Connection<DeadlineSocket> {
     /// Sends the output, with one write if the socket takes it all. At the deadline the rest stays in
     /// the output.
     pub(super) fn flush(&mut self, deadline: Instant) -> io::Result<()> {
         let mut is_sent = !self.channel.has_output();
         while !is_sent {
-            let Ok(time_left) = left(deadline) else { break };
+            let Ok(timeout) = time_until(deadline) else { break };
             if self.is_handshaking() {
                 // The TLS handshake must read before it can write more.
-                self.socket().allow_write_and_read(time_left)?;
+                self.socket().allow_write_and_read(timeout)?;
             } else {
-                self.socket().allow_write(time_left)?;
+                self.socket().allow_write(timeout)?;
             }
             is_sent = self.write()?;
         }
         Ok(())
     }
 
-    /// Reads until `take` finds something, or returns `None` at the deadline. What has already arrived
+    /// Reads until `poll` finds something, or returns `None` at the deadline. What has already arrived
     /// counts even after the deadline: otherwise a client that looks late would take the node for
     /// silent.
     pub(super) fn receive<T>(
         &mut self,
         deadline: Instant,
-        take: impl Fn(&mut Self) -> Result<Option<T>, Broken>,
-    ) -> Result<Option<T>, Broken> {
+        poll: impl Fn(&mut Self) -> Result<Option<T>, ConnectionError>,
+    ) -> Result<Option<T>, ConnectionError> {
         let mut has_timed_out = false;
         loop {
-            let found = take(self)?;
-            if found.is_some() || has_timed_out {
-                return Ok(found);
+            let item = poll(self)?;
+            if item.is_some() || has_timed_out {
+                return Ok(item);
             }
-            let time_left = deadline.saturating_duration_since(Instant::now());
-            self.socket().allow_read(time_left)?;
-            let end = self.read(READ_BYTES)?;
-            if end == FillEnd::Closed {
-                return Err(Broken::Lost(Lost::Cut));
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            self.socket().allow_read(timeout)?;
+            let fill_end = self.read(READ_BUDGET_BYTES)?;
+            if fill_end == FillStopReason::Closed {
+                return Err(ConnectionError::Lost(ConnectionLostError::Cut));
             }
-            // The wait is over only when a read after the deadline has drained the socket. `take` then gets
+            // The wait is over only when a read after the deadline has drained the socket. `poll` then gets
             // one last look at what has arrived.
-            has_timed_out = end == FillEnd::Blocked && time_left.is_zero();
+            has_timed_out = fill_end == FillStopReason::Blocked && timeout.is_zero();
         }
     }
 }
@@ -66,7 +66,7 @@ impl Connection<Paced> {
 ///
 /// The fields are atomic only because the connection lends its socket as `&self`.
 #[derive(Debug)]
-pub(super) struct Paced {
+pub(super) struct DeadlineSocket {
     stream: TcpStream,
     /// The socket's present mode, so that it is only switched when it differs.
     is_nonblocking: AtomicBool,
@@ -76,17 +76,20 @@ pub(super) struct Paced {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum BlockingMode {
     Blocking,
     Nonblocking,
 }
 
-impl Paced {
+impl DeadlineSocket {
     /// Connects, and returns the socket with the address that it leads to.
-    pub(super) fn dial(address: &Address, deadline: Instant) -> io::Result<(Paced, IpAddr)> {
+    pub(super) fn dial(
+        address: &Address,
+        deadline: Instant,
+    ) -> io::Result<(DeadlineSocket, IpAddr)> {
         let stream = dial(address, deadline)?;
         let address = stream.peer_addr()?.ip();
-        let socket = Paced {
+        let socket = DeadlineSocket {
             stream,
             is_nonblocking: AtomicBool::new(false),
             allowed_reads: AtomicUsize::new(0),
@@ -96,36 +99,36 @@ impl Paced {
     }
 
     /// Allows one write that may take this time.
-    fn allow_write(&self, time_left: Duration) -> io::Result<()> {
-        self.stream.set_write_timeout(Some(time_left))?;
+    fn allow_write(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_write_timeout(Some(timeout))?;
         let reads = 0;
-        self.allow(reads, Mode::Blocking)
+        self.set_allowance(reads, BlockingMode::Blocking)
     }
 
     /// Allows one write and one read, each of which may take this time.
-    fn allow_write_and_read(&self, time_left: Duration) -> io::Result<()> {
-        self.stream.set_write_timeout(Some(time_left))?;
-        self.stream.set_read_timeout(Some(time_left))?;
+    fn allow_write_and_read(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_write_timeout(Some(timeout))?;
+        self.stream.set_read_timeout(Some(timeout))?;
         let reads = 1;
-        self.allow(reads, Mode::Blocking)
+        self.set_allowance(reads, BlockingMode::Blocking)
     }
 
     /// Allows one read that may take this time. If no time is left, the socket stops blocking, and
     /// may be read as often as necessary.
-    pub(super) fn allow_read(&self, time_left: Duration) -> io::Result<()> {
-        if time_left.is_zero() {
-            return self.allow(usize::MAX, Mode::Nonblocking);
+    pub(super) fn allow_read(&self, timeout: Duration) -> io::Result<()> {
+        if timeout.is_zero() {
+            return self.set_allowance(usize::MAX, BlockingMode::Nonblocking);
         }
-        self.stream.set_read_timeout(Some(time_left))?;
+        self.stream.set_read_timeout(Some(timeout))?;
         let reads = 1;
-        self.allow(reads, Mode::Blocking)
+        self.set_allowance(reads, BlockingMode::Blocking)
     }
 
     /// Allows so many reads, and always one write: even a read may have to answer the TLS handshake.
-    fn allow(&self, reads: usize, mode: Mode) -> io::Result<()> {
+    fn set_allowance(&self, reads: usize, mode: BlockingMode) -> io::Result<()> {
         self.allowed_reads.store(reads, Ordering::Relaxed);
         self.allowed_writes.store(1, Ordering::Relaxed);
-        let is_nonblocking = mode == Mode::Nonblocking;
+        let is_nonblocking = mode == BlockingMode::Nonblocking;
         let was_nonblocking = self.is_nonblocking.swap(is_nonblocking, Ordering::Relaxed);
         if is_nonblocking != was_nonblocking {
             self.stream.set_nonblocking(is_nonblocking)?;
@@ -135,27 +138,27 @@ impl Paced {
 }
 
 /// Uses one of the calls that are allowed.
-fn use_one(calls: &mut AtomicUsize) -> io::Result<()> {
+fn consume_allowance(calls: &mut AtomicUsize) -> io::Result<()> {
     let calls = calls.get_mut();
     *calls = calls.checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?;
     Ok(())
 }
 
-impl Read for Paced {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        use_one(&mut self.allowed_reads)?;
+        consume_allowance(&mut self.allowed_reads)?;
         self.stream.read(buffer)
     }
 }
 
-impl Write for Paced {
+impl Write for DeadlineSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        use_one(&mut self.allowed_writes)?;
+        consume_allowance(&mut self.allowed_writes)?;
         self.stream.write(bytes)
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        use_one(&mut self.allowed_writes)?;
+        consume_allowance(&mut self.allowed_writes)?;
         self.stream.write_vectored(slices)
     }
 

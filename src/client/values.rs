@@ -3,9 +3,9 @@
 use std::fmt;
 
 use raft_model::{Index, LogTime};
-use raft_state::kv::{self, Answer, EventKind, Found, KeyEnd, Refusal};
+use raft_state::kv::{self, CommandRejection, EventKind, Expiry, PreviousState, Response};
 
-use super::Done;
+use super::WriteResponse;
 
 /// The value of a key, and when it was written.
 #[derive(Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl From<kv::Item<'_>> for Value {
 
 /// The result of a compare-and-swap.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Swap {
+pub enum SwapResult {
     /// The key was as expected and has the new value.
     Swapped {
         /// The key's new version.
@@ -47,13 +47,13 @@ pub enum Swap {
     },
 }
 
-impl From<Found<'_>> for Swap {
-    fn from(found: Found<'_>) -> Swap {
-        match found {
-            Found::Absent => Swap::Absent,
-            Found::Value(item) => Swap::Other(item.into()),
-            Found::Longer { length, version, mod_index } => {
-                Swap::Longer { length, version, mod_index }
+impl From<PreviousState<'_>> for SwapResult {
+    fn from(state: PreviousState<'_>) -> SwapResult {
+        match state {
+            PreviousState::Absent => SwapResult::Absent,
+            PreviousState::Value(item) => SwapResult::Other(item.into()),
+            PreviousState::Longer { length, version, mod_index } => {
+                SwapResult::Longer { length, version, mod_index }
             }
         }
     }
@@ -61,7 +61,7 @@ impl From<Found<'_>> for Swap {
 
 /// What a step of a transaction found at a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Sight {
+pub enum StepResult {
     /// The key doesn't exist.
     Absent,
     /// The key has this value.
@@ -77,13 +77,13 @@ pub enum Sight {
     },
 }
 
-impl From<Found<'_>> for Sight {
-    fn from(found: Found<'_>) -> Sight {
-        match found {
-            Found::Absent => Sight::Absent,
-            Found::Value(item) => Sight::Value(item.into()),
-            Found::Longer { length, version, mod_index } => {
-                Sight::Longer { length, version, mod_index }
+impl From<PreviousState<'_>> for StepResult {
+    fn from(state: PreviousState<'_>) -> StepResult {
+        match state {
+            PreviousState::Absent => StepResult::Absent,
+            PreviousState::Value(item) => StepResult::Value(item.into()),
+            PreviousState::Longer { length, version, mod_index } => {
+                StepResult::Longer { length, version, mod_index }
             }
         }
     }
@@ -91,52 +91,53 @@ impl From<Found<'_>> for Sight {
 
 /// How long a key lives.
 #[derive(Clone, PartialEq, Eq)]
-pub enum KeyLife {
+pub enum KeyExpiry {
     /// The key doesn't expire.
     Permanent,
-    /// The key expires at this log time. [`Seen::log_time`](super::Seen::log_time) is the present
+    /// The key expires at this log time. [`ReadResponse::log_time`](super::ReadResponse::log_time) is the present
     /// one.
     Until(LogTime),
     /// The key lives as long as the session of this name.
     WithSession(Vec<u8>),
 }
 
-impl From<KeyEnd<'_>> for KeyLife {
-    fn from(end: KeyEnd<'_>) -> KeyLife {
-        match end {
-            KeyEnd::Never => KeyLife::Permanent,
-            KeyEnd::At(time) => KeyLife::Until(time),
-            KeyEnd::WithSession(name) => KeyLife::WithSession(name.to_vec()),
+impl From<Expiry<'_>> for KeyExpiry {
+    fn from(expiry: Expiry<'_>) -> KeyExpiry {
+        match expiry {
+            Expiry::Never => KeyExpiry::Permanent,
+            Expiry::At(time) => KeyExpiry::Until(time),
+            Expiry::WithSession(name) => KeyExpiry::WithSession(name.to_vec()),
         }
     }
 }
 
 /// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Transacted {
+pub struct TransactionResult {
     /// Whether all comparisons held. If so, the first list of steps was carried out, otherwise the
     /// second.
     pub matched: bool,
     /// The result of each step of that list. Those of nested transactions are left out, see
     /// [`Client::transact_and`](super::Client::transact_and).
-    pub answers: Vec<Changed>,
+    pub answers: Vec<WriteResult>,
 }
 
-impl Transacted {
+impl TransactionResult {
     /// Reads the answer to a transaction; `None` if it is the answer to something else.
-    pub(super) fn from_answer(answer: &Answer<'_>) -> Option<Transacted> {
-        let Answer::Transacted { matched, answers } = answer else { return None };
-        let is_nested =
-            |answer: &&Answer<'_>| matches!(answer, Answer::Transacted { .. } | Answer::Refused(_));
-        let steps = answers.iter().filter(|answer| !is_nested(answer));
-        let answers = steps.map(Changed::from_answer).collect::<Option<_>>()?;
-        Some(Transacted { matched: *matched, answers })
+    pub(super) fn from_response(response: &Response<'_>) -> Option<TransactionResult> {
+        let Response::Transacted { matched, answers } = response else { return None };
+        let is_nested = |response: &&Response<'_>| {
+            matches!(response, Response::Transacted { .. } | Response::Refused(_))
+        };
+        let steps = answers.iter().filter(|response| !is_nested(response));
+        let answers = steps.map(WriteResult::from_response).collect::<Option<_>>()?;
+        Some(TransactionResult { matched: *matched, answers })
     }
 }
 
 /// The outcome of a number in a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum NumberOutcome {
+pub enum SequenceOutcome {
     /// Nobody can tell: the cluster doesn't remember the session, or the client has said that it no
     /// longer waits for this number.
     Forgotten,
@@ -144,47 +145,47 @@ pub enum NumberOutcome {
     /// same command again with the same number.
     NotDone,
     /// The state machine refused the command, for good.
-    Refused(Refusal),
+    Refused(CommandRejection),
     /// The command was applied.
-    Done(Done<Outcome>),
+    Done(WriteResponse<CommandResult>),
 }
 
 /// The result of a command that has a number.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum CommandResult {
     /// A change of one key.
-    Changed(Changed),
+    Changed(WriteResult),
     /// A transaction.
-    Transacted(Transacted),
+    Transacted(TransactionResult),
 }
 
-impl NumberOutcome {
+impl SequenceOutcome {
     /// Returns `None` if it contains an answer that doesn't belong to a change.
-    pub(super) fn from_answer(outcome: &kv::NumberOutcome<'_>) -> Option<NumberOutcome> {
-        let kv::NumberOutcome::Done { id, answer } = outcome else {
+    pub(super) fn from_response(outcome: &kv::SequenceOutcome<'_>) -> Option<SequenceOutcome> {
+        let kv::SequenceOutcome::Done { id, answer } = outcome else {
             return Some(match outcome {
-                kv::NumberOutcome::Forgotten => NumberOutcome::Forgotten,
-                _ => NumberOutcome::NotDone,
+                kv::SequenceOutcome::Forgotten => SequenceOutcome::Forgotten,
+                _ => SequenceOutcome::NotDone,
             });
         };
-        let answer = match Answer::decode(answer).ok()? {
+        let answer = match Response::decode(answer).ok()? {
             // The command was applied, but its reply was too long to be remembered.
-            Answer::Refused(Refusal::NumberForgotten { .. }) => {
-                return Some(NumberOutcome::Forgotten);
+            Response::Refused(CommandRejection::NumberForgotten { .. }) => {
+                return Some(SequenceOutcome::Forgotten);
             }
-            Answer::Refused(refusal) => return Some(NumberOutcome::Refused(refusal)),
-            answer @ Answer::Transacted { .. } => {
-                Outcome::Transacted(Transacted::from_answer(&answer)?)
+            Response::Refused(rejection) => return Some(SequenceOutcome::Refused(rejection)),
+            answer @ Response::Transacted { .. } => {
+                CommandResult::Transacted(TransactionResult::from_response(&answer)?)
             }
-            answer => Outcome::Changed(Changed::from_answer(&answer)?),
+            answer => CommandResult::Changed(WriteResult::from_response(&answer)?),
         };
-        Some(NumberOutcome::Done(Done { id: *id, answer }))
+        Some(SequenceOutcome::Done(WriteResponse { id: *id, answer }))
     }
 }
 
 /// The result of an increment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sum {
+pub struct IncrementResult {
     /// The new number.
     pub value: i64,
     /// The key's new version.
@@ -202,8 +203,8 @@ pub struct Page {
 
 impl Page {
     /// Reads the answer to a scan; `None` if it is the answer to something else.
-    pub(super) fn from_answer(answer: &Answer<'_>) -> Option<Page> {
-        let Answer::Page { items, cursor } = answer else { return None };
+    pub(super) fn from_response(response: &Response<'_>) -> Option<Page> {
+        let Response::Page { items, cursor } = response else { return None };
         let records = items.iter().copied().map(Into::into).collect();
         Some(Page { records, cursor: cursor.map(<[u8]>::to_vec) })
     }
@@ -235,7 +236,7 @@ impl From<kv::PageItem<'_>> for Record {
 
 /// Changes that a watch reports together.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct WatchBatch {
     /// The changes, in the order of the log.
     pub events: Vec<KeyEvent>,
     /// All changes up to this entry were reported. If the next entry has too many changes for one
@@ -290,21 +291,21 @@ pub struct KeyDetails {
     pub created: Index,
     /// How long the key lives. `None` if the write has left that as it was: an increment or a
     /// [`Replace`](raft_state::kv::Action::Replace) of a key that existed.
-    pub life: Option<KeyLife>,
+    pub life: Option<KeyExpiry>,
 }
 
 /// The details of several changes, one for each. They are `None` for a key that wasn't written.
 pub type EventDetails = Vec<Option<KeyDetails>>;
 
-impl From<kv::Written<'_>> for KeyDetails {
-    fn from(written: kv::Written<'_>) -> KeyDetails {
-        KeyDetails { created: written.created, life: written.end.map(KeyLife::from) }
+impl From<kv::WriteDetails<'_>> for KeyDetails {
+    fn from(details: kv::WriteDetails<'_>) -> KeyDetails {
+        KeyDetails { created: details.created, life: details.end.map(KeyExpiry::from) }
     }
 }
 
 /// The result of a change of any kind.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Changed {
+pub enum WriteResult {
     /// The key was written.
     Put {
         /// The key's new version.
@@ -316,40 +317,42 @@ pub enum Changed {
         existed: bool,
     },
     /// The result of a compare-and-swap.
-    Swap(Swap),
+    Swap(SwapResult),
     /// The number in the key was incremented.
-    Incremented(Sum),
+    Incremented(IncrementResult),
     /// The lifetime of the key was set.
     LifetimeSet {
         /// Whether the key exists.
         existed: bool,
     },
     /// What a step of a transaction found.
-    Found(Sight),
+    Found(StepResult),
 }
 
-impl Changed {
+impl WriteResult {
     /// Reads the answer to a change; `None` if it is the answer to something else.
-    pub(super) fn from_answer(answer: &Answer<'_>) -> Option<Changed> {
-        Some(match answer {
-            Answer::Put { version } => Changed::Put { version: *version },
-            Answer::Deleted { existed } => Changed::Deleted { existed: *existed },
-            Answer::Swapped { version } => Changed::Swap(Swap::Swapped { version: *version }),
-            Answer::NotSwapped(found) => Changed::Swap(Swap::from(*found)),
-            Answer::Incremented { value, version } => {
-                Changed::Incremented(Sum { value: *value, version: *version })
+    pub(super) fn from_response(response: &Response<'_>) -> Option<WriteResult> {
+        Some(match response {
+            Response::Put { version } => WriteResult::Put { version: *version },
+            Response::Deleted { existed } => WriteResult::Deleted { existed: *existed },
+            Response::Swapped { version } => {
+                WriteResult::Swap(SwapResult::Swapped { version: *version })
             }
-            Answer::LifetimeSet { existed } => Changed::LifetimeSet { existed: *existed },
-            Answer::Found(found) => Changed::Found(Sight::from(*found)),
+            Response::NotSwapped(state) => WriteResult::Swap(SwapResult::from(*state)),
+            Response::Incremented { value, version } => {
+                WriteResult::Incremented(IncrementResult { value: *value, version: *version })
+            }
+            Response::LifetimeSet { existed } => WriteResult::LifetimeSet { existed: *existed },
+            Response::Found(state) => WriteResult::Found(StepResult::from(*state)),
             _ => return None,
         })
     }
 }
 
 /// Shows keys and values as text, with escapes for bytes that aren't printable.
-struct Text<'a>(&'a [u8]);
+struct EscapedBytes<'a>(&'a [u8]);
 
-impl fmt::Debug for Text<'_> {
+impl fmt::Debug for EscapedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.0.escape_ascii())
     }
@@ -358,19 +361,21 @@ impl fmt::Debug for Text<'_> {
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Value")
-            .field("value", &Text(&self.value))
+            .field("value", &EscapedBytes(&self.value))
             .field("version", &self.version)
             .field("mod_index", &self.mod_index)
             .finish()
     }
 }
 
-impl fmt::Debug for KeyLife {
+impl fmt::Debug for KeyExpiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            KeyLife::Permanent => f.write_str("Permanent"),
-            KeyLife::Until(time) => f.debug_tuple("Until").field(time).finish(),
-            KeyLife::WithSession(name) => f.debug_tuple("WithSession").field(&Text(name)).finish(),
+            KeyExpiry::Permanent => f.write_str("Permanent"),
+            KeyExpiry::Until(time) => f.debug_tuple("Until").field(time).finish(),
+            KeyExpiry::WithSession(name) => {
+                f.debug_tuple("WithSession").field(&EscapedBytes(name)).finish()
+            }
         }
     }
 }
@@ -379,7 +384,7 @@ impl fmt::Debug for Page {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Page")
             .field("records", &self.records)
-            .field("cursor", &self.cursor.as_deref().map(Text))
+            .field("cursor", &self.cursor.as_deref().map(EscapedBytes))
             .finish()
     }
 }
@@ -387,8 +392,8 @@ impl fmt::Debug for Page {
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Record")
-            .field("key", &Text(&self.key))
-            .field("value", &self.value.as_deref().map(Text))
+            .field("key", &EscapedBytes(&self.key))
+            .field("value", &self.value.as_deref().map(EscapedBytes))
             .field("version", &self.version)
             .field("mod_index", &self.mod_index)
             .finish()
@@ -399,7 +404,7 @@ impl fmt::Debug for KeyEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyEvent")
             .field("index", &self.index)
-            .field("key", &Text(&self.key))
+            .field("key", &EscapedBytes(&self.key))
             .field("kind", &self.kind)
             .finish()
     }
@@ -411,7 +416,7 @@ impl fmt::Debug for KeyEventKind {
             KeyEventKind::Put { version, value } => f
                 .debug_struct("Put")
                 .field("version", version)
-                .field("value", &Text(value))
+                .field("value", &EscapedBytes(value))
                 .finish(),
             KeyEventKind::Deleted => f.write_str("Deleted"),
             KeyEventKind::Expired => f.write_str("Expired"),
@@ -424,7 +429,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_values_are_shown_as_text() {
+    fn debug_formats_keys_and_values_as_text() {
         let value = Value { value: b"hello\n".to_vec(), version: 3, mod_index: Index(7) };
         assert_eq!(format!("{value:?}"), r#"Value { value: "hello\n", version: 3, mod_index: 7 }"#);
         let record = Record { key: b"a b".to_vec(), value: None, version: 1, mod_index: Index(2) };

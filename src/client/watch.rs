@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use raft_model::{Index, Time};
 use raft_state::kv::{KeyRange, WatchQuery};
 
-use super::call::Event;
+use super::call::CallEvent;
 use super::clock::Clock;
-use super::finder::Finder;
-use super::options::LATE;
+use super::leader_finder::LeaderFinder;
+use super::options::SLOW_CALL_THRESHOLD;
 use super::routes::Route;
-use super::socket::Paced;
+use super::socket::DeadlineSocket;
 use super::{
-    Broken, Connection, Endpoint, EventDetails, Greeting, Lost, Options, Setup, Told, Unopened,
-    WatchEnd, WatchNext, Watching,
+    ClientSetup, ConnectError, Connection, ConnectionError, ConnectionLostError, Endpoint,
+    EventDetails, HandshakeOptions, Options, WatchAction, WatchBatch, WatchCall, WatchError,
 };
 
 /// Reports every change of some keys, in the order of the log.
@@ -46,19 +46,19 @@ use super::{
 #[derive(Debug)]
 pub struct Watch {
     options: Options,
-    rules: Watching,
+    call: WatchCall,
     /// When the search for a node is logged as slow; `None` without a search, or after that.
-    late: Option<Time>,
-    greeting: Greeting,
-    finder: Finder,
-    connection: Option<Connection<Paced>>,
+    log_slow_at: Option<Time>,
+    handshake: HandshakeOptions,
+    finder: LeaderFinder,
+    connection: Option<Connection<DeadlineSocket>>,
     /// What to do next; `None` at the beginning and after an end.
-    doing: Option<WatchNext>,
+    next_action: Option<WatchAction>,
     /// Changes that have arrived and weren't returned yet.
-    told: Option<Told>,
+    pending_batch: Option<WatchBatch>,
     ahead_of: Option<Index>,
     /// The number of the last request for changes.
-    request: u64,
+    watch_request_id: u64,
     last_id: u64,
     clock: Clock,
 }
@@ -73,17 +73,25 @@ impl Watch {
     /// # Panics
     ///
     /// If the options have no endpoint.
-    pub fn open(options: Options, keys: KeyRange, from: Option<Index>) -> Result<Watch, WatchEnd> {
+    pub fn open(
+        options: Options,
+        keys: KeyRange,
+        from: Option<Index>,
+    ) -> Result<Watch, WatchError> {
         Watch::open_with(options.into(), keys, from)
     }
 
-    /// Like [`Watch::open`], with an [`Access`](super::Access).
+    /// Like [`Watch::open`], with an [`ClientAuth`](super::ClientAuth).
     ///
     /// # Panics
     ///
     /// If the options have no endpoint.
-    pub fn open_with(setup: Setup, keys: KeyRange, from: Option<Index>) -> Result<Watch, WatchEnd> {
-        Watch::open_as(setup, WatchQuery { keys, is_detailed: false }, from, rand::random())
+    pub fn open_with(
+        setup: ClientSetup,
+        keys: KeyRange,
+        from: Option<Index>,
+    ) -> Result<Watch, WatchError> {
+        Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: false }, from, rand::random())
     }
 
     /// Like [`Watch::open_with`], but the watch knows more about each key that is written: see
@@ -92,7 +100,7 @@ impl Watch {
     /// ```
     /// # use raft_test_cluster::lone_node;
     /// use std::time::Duration;
-    /// use raft_node::client::{Client, Endpoint, KeyLife, Options, Watch};
+    /// use raft_node::client::{Client, Endpoint, KeyExpiry, Options, Watch};
     /// use raft_node::kv::KeyRange;
     ///
     /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
@@ -106,56 +114,57 @@ impl Watch {
     ///     watch.next_with_details(Duration::from_secs(10))?.expect("something has changed");
     /// assert_eq!((told.events.len(), details.len()), (1, 1));
     /// let details = details[0].as_ref().expect("the key was written");
-    /// assert_eq!((details.created, &details.life), (created, &Some(KeyLife::Permanent)));
+    /// assert_eq!((details.created, &details.life), (created, &Some(KeyExpiry::Permanent)));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open_detailed(
-        setup: Setup,
+        setup: ClientSetup,
         keys: KeyRange,
         from: Option<Index>,
-    ) -> Result<Watch, WatchEnd> {
-        Watch::open_as(setup, WatchQuery { keys, is_detailed: true }, from, rand::random())
+    ) -> Result<Watch, WatchError> {
+        Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: true }, from, rand::random())
     }
 
     /// Begins now, at the first endpoint that answers instead of a random one. A benchmark needs that
     /// for repeatable results.
     #[doc(hidden)]
-    pub fn open_in_order(setup: Setup, keys: KeyRange) -> Result<Watch, WatchEnd> {
+    pub fn open_in_order(setup: ClientSetup, keys: KeyRange) -> Result<Watch, WatchError> {
         let seed = 0;
-        Watch::open_as(setup, WatchQuery { keys, is_detailed: false }, None, seed)
+        Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: false }, None, seed)
     }
 
-    fn open_as(
-        setup: Setup,
+    fn open_with_seed(
+        setup: ClientSetup,
         query: WatchQuery,
         from: Option<Index>,
         seed: u64,
-    ) -> Result<Watch, WatchEnd> {
-        let greeting = setup.greeting();
+    ) -> Result<Watch, WatchError> {
+        let handshake = setup.handshake_options();
         let options = setup.options;
-        let finder = Finder::new(options.endpoints.clone(), options.fixed, seed);
+        let finder = LeaderFinder::new(options.endpoints.clone(), options.fixed, seed);
         let clock = Clock::start();
         let mut watch = Watch {
-            rules: Watching::with(options.clone(), query, from),
+            call: WatchCall::with_query(options.clone(), query, from),
             options,
-            late: Some(clock.now() + LATE),
-            greeting,
+            log_slow_at: Some(clock.now() + SLOW_CALL_THRESHOLD),
+            handshake,
             finder,
             connection: None,
-            doing: None,
-            told: None,
+            next_action: None,
+            pending_batch: None,
             ahead_of: None,
-            request: 0,
+            watch_request_id: 0,
             last_id: 0,
             clock,
         };
-        while !watch.rules.is_listening() {
+        while !watch.call.is_listening() {
             // The search for a node has a deadline of its own.
             watch.step(Time::from_nanos(u64::MAX))?;
         }
         let node = watch.connection.as_ref().and_then(|connection| connection.node.as_ref());
-        let last = node.map(|node| node.last.index);
-        watch.ahead_of = last.filter(|last| from.is_some_and(|from| from > last.next()));
+        let last_index = node.map(|node| node.last.index);
+        watch.ahead_of =
+            last_index.filter(|last_index| from.is_some_and(|from| from > last_index.next()));
         Ok(watch)
     }
 
@@ -164,7 +173,7 @@ impl Watch {
     ///
     /// Either the node lags, which does no harm, or the entry isn't there yet. That happens if its
     /// index is from another cluster, or from before a restore by a version before 0.9, and then the watch
-    /// misses changes. The [`read_index`](super::Seen::read_index) of a linearizable read tells which.
+    /// misses changes. The [`read_index`](super::ReadResponse::read_index) of a linearizable read tells which.
     #[must_use]
     pub const fn ahead_of(&self) -> Option<Index> {
         self.ahead_of
@@ -175,13 +184,13 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// After [`WatchEnd::Failed`] you can call this again, and miss nothing. After the others, read
+    /// After [`WatchError::Failed`] you can call this again, and miss nothing. After the others, read
     /// the state again and open a new watch.
-    pub fn next(&mut self, max_wait: Duration) -> Result<Option<Told>, WatchEnd> {
+    pub fn next(&mut self, max_wait: Duration) -> Result<Option<WatchBatch>, WatchError> {
         let deadline = self.clock.now() + max_wait;
         loop {
-            if let Some(told) = self.told.take() {
-                return Ok(Some(told));
+            if let Some(batch) = self.pending_batch.take() {
+                return Ok(Some(batch));
             }
             if !self.step(deadline)? {
                 return Ok(None);
@@ -198,99 +207,104 @@ impl Watch {
     pub fn next_with_details(
         &mut self,
         max_wait: Duration,
-    ) -> Result<Option<(Told, EventDetails)>, WatchEnd> {
-        let told = self.next(max_wait)?;
-        Ok(told.map(|told| (told, self.rules.take_details())))
+    ) -> Result<Option<(WatchBatch, EventDetails)>, WatchError> {
+        let batch = self.next(max_wait)?;
+        Ok(batch.map(|batch| (batch, self.call.take_details())))
     }
 
     /// The first entry whose changes weren't all reported. Another watch can continue there, also
     /// in another process. If some changes of that entry were reported, they are reported again.
     #[must_use]
     pub fn next_index(&self) -> Index {
-        self.rules.next_index().expect("a node has told where it begins")
+        self.call.next_index().expect("a node has told where it begins")
     }
 
     /// Does the next step, until `deadline` at most. Returns whether the step is done.
-    fn step(&mut self, deadline: Time) -> Result<bool, WatchEnd> {
+    fn step(&mut self, deadline: Time) -> Result<bool, WatchError> {
         let now = self.clock.now();
-        if self.late.take_if(|late| now >= *late).is_some() {
-            self.options.log_search();
+        if self.log_slow_at.take_if(|log_at| now >= *log_at).is_some() {
+            self.options.log_slow_call();
         }
-        let was_listening = self.rules.is_listening();
-        let next = match self.doing.take() {
+        let was_listening = self.call.is_listening();
+        let action = match self.next_action.take() {
             // The node gets its full time, however briefly the caller waits.
-            Some(WatchNext::Connect { endpoint, until }) => self.connect(&endpoint, until),
-            Some(WatchNext::Send { until }) => {
+            Some(WatchAction::Connect { endpoint, until }) => self.connect(&endpoint, until),
+            Some(WatchAction::Send { until }) => {
                 self.send(until);
-                WatchNext::Wait { until }
+                WatchAction::Wait { until }
             }
-            Some(WatchNext::Wait { until }) => match self.receive(until.min(deadline)) {
-                None if deadline < until => return Ok(self.put_off(WatchNext::Wait { until })),
-                event => self.handle(event.unwrap_or(Event::TimePassed)),
+            Some(WatchAction::Wait { until }) => match self.receive(until.min(deadline)) {
+                None if deadline < until => return Ok(self.defer(WatchAction::Wait { until })),
+                event => self.handle_event(event.unwrap_or(CallEvent::TimePassed)),
             },
-            Some(WatchNext::Pause { until }) => {
+            Some(WatchAction::Pause { until }) => {
                 thread::sleep(until.min(deadline).since(now));
                 if deadline < until {
-                    return Ok(self.put_off(WatchNext::Pause { until }));
+                    return Ok(self.defer(WatchAction::Pause { until }));
                 }
-                self.handle(Event::TimePassed)
+                self.handle_event(CallEvent::TimePassed)
             }
-            Some(WatchNext::Told { .. } | WatchNext::End(_)) | None => {
-                self.rules.begin(&mut self.finder, now)
+            Some(WatchAction::Told { .. } | WatchAction::End(_)) | None => {
+                self.call.begin(&mut self.finder, now)
             }
         };
-        self.late = match self.rules.is_listening() {
+        self.log_slow_at = match self.call.is_listening() {
             true => None,
-            false if was_listening => Some(self.clock.now() + LATE),
-            false => self.late,
+            false if was_listening => Some(self.clock.now() + SLOW_CALL_THRESHOLD),
+            false => self.log_slow_at,
         };
-        self.doing = Some(match next {
-            WatchNext::End(end) => return Err(end),
-            WatchNext::Told { told, until } => {
-                self.told = Some(told);
-                WatchNext::Wait { until }
+        self.next_action = Some(match action {
+            WatchAction::End(error) => return Err(error),
+            WatchAction::Told { told: batch, until } => {
+                self.pending_batch = Some(batch);
+                WatchAction::Wait { until }
             }
-            next => next,
+            action => action,
         });
         Ok(true)
     }
 
-    fn put_off(&mut self, next: WatchNext) -> bool {
-        self.doing = Some(next);
+    fn defer(&mut self, action: WatchAction) -> bool {
+        self.next_action = Some(action);
         false
     }
 
-    fn handle(&mut self, event: Event) -> WatchNext {
-        self.rules.handle(&mut self.finder, self.clock.now(), event)
+    fn handle_event(&mut self, event: CallEvent) -> WatchAction {
+        self.call.handle(&mut self.finder, self.clock.now(), event)
     }
 
-    fn connect(&mut self, endpoint: &Endpoint, until: Time) -> WatchNext {
+    fn connect(&mut self, endpoint: &Endpoint, until: Time) -> WatchAction {
         self.connection = None;
-        let route = self.greeting.routes().first(endpoint);
-        match self.handshake(&route, self.clock.instant(until)) {
+        let route = self.handshake.routes().preferred_route(endpoint);
+        match self.open_connection(&route, self.clock.instant_at(until)) {
             Ok(connection) => {
                 let node = self.connection.insert(connection).node.as_ref();
                 let cluster = node.and_then(|node| Some((node.cluster?, node.epoch)));
-                self.rules.connected(&mut self.finder, self.clock.now(), cluster)
+                self.call.on_connected(&mut self.finder, self.clock.now(), cluster)
             }
-            Err(unopened) => {
+            Err(error) => {
                 // The next round takes the other way.
-                self.greeting.routes().failed(endpoint, &route);
-                self.handle(Event::Unopened(unopened))
+                self.handshake.routes().on_failure(endpoint, &route);
+                self.handle_event(CallEvent::Unopened(error))
             }
         }
     }
 
-    fn handshake(&self, route: &Route, deadline: Instant) -> Result<Connection<Paced>, Unopened> {
-        let (socket, address) = Paced::dial(&route.address, deadline)?;
-        let mut connection = Connection::begin_to(&self.greeting, route.to, socket, address)?;
-        connection.flush(deadline).map_err(Broken::from)?;
+    fn open_connection(
+        &self,
+        route: &Route,
+        deadline: Instant,
+    ) -> Result<Connection<DeadlineSocket>, ConnectError> {
+        let (socket, address) = DeadlineSocket::dial(&route.address, deadline)?;
+        let mut connection =
+            Connection::with_recipient(&self.handshake, route.recipient, socket, address)?;
+        connection.flush(deadline).map_err(ConnectionError::from)?;
         let accepted = connection.receive(deadline, |connection| {
             connection.next_reply()?;
             Ok(connection.is_accepted().then_some(()))
         })?;
         if accepted.is_none() {
-            return Err(Unopened::timed_out());
+            return Err(ConnectError::timed_out());
         }
         Ok(connection)
     }
@@ -299,31 +313,35 @@ impl Watch {
     fn send(&mut self, until: Time) {
         let Some(connection) = &mut self.connection else { return };
         self.last_id += 1;
-        if !self.rules.is_listening() {
-            self.request = self.last_id;
+        if !self.call.is_listening() {
+            self.watch_request_id = self.last_id;
         }
-        self.rules.write_request(&mut connection.channel, self.last_id);
-        if connection.flush(self.clock.instant(until)).is_err() {
+        self.call.write_request(&mut connection.channel, self.last_id);
+        if connection.flush(self.clock.instant_at(until)).is_err() {
             self.connection = None;
         }
     }
 
     /// Waits for the next reply or the end of the connection; `None` if there was neither in time.
-    fn receive(&mut self, until: Time) -> Option<Event> {
-        let Some(connection) = &mut self.connection else { return Some(Event::Lost(Lost::Cut)) };
+    fn receive(&mut self, until: Time) -> Option<CallEvent> {
+        let Some(connection) = &mut self.connection else {
+            return Some(CallEvent::Lost(ConnectionLostError::Cut));
+        };
         loop {
-            let lost = match connection.receive(self.clock.instant(until), Connection::next_reply) {
+            let cause = match connection
+                .receive(self.clock.instant_at(until), Connection::next_reply)
+            {
                 Ok(None) => return None,
                 // The node ends the watch when the earlier token is removed.
-                Ok(Some(_)) if connection.is_outdated() => Lost::Cut,
-                Ok(Some(reply)) if [self.request, self.last_id].contains(&reply.id) => {
-                    return Some(Event::Replied(reply.body));
+                Ok(Some(_)) if connection.is_outdated() => ConnectionLostError::Cut,
+                Ok(Some(reply)) if [self.watch_request_id, self.last_id].contains(&reply.id) => {
+                    return Some(CallEvent::Replied(reply.body));
                 }
                 Ok(Some(_)) => continue,
-                Err(broken) => broken.into(),
+                Err(error) => error.into(),
             };
             self.connection = None;
-            return Some(Event::Lost(lost));
+            return Some(CallEvent::Lost(cause));
         }
     }
 }

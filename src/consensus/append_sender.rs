@@ -1,178 +1,202 @@
 //! Sending entries to the followers. The leader pipelines them, within a window for each member,
 //! while its own disk still writes them (dissertation, section 10.2.1).
 
-use raft_model::{Append, Body, Index, LogId, Member, Message, Span, Term, Time};
+use raft_model::{
+    AppendEntries, Index, IndexRange, LogId, Member, Message, MessageBody, Term, Time,
+};
 
+use super::compaction::SnapshotRetention;
 use super::core::{Raft, Role};
-use super::io::{Config, Output};
-use super::outputs::Outputs;
-use super::progress::{Pace, Progress};
-use super::replication::Leading;
-use super::snapshots::SnapshotRetention;
-use super::view::LogView;
+use super::interface::{Config, Output};
+use super::log_view::LogView;
+use super::output_queue::OutputQueue;
+use super::progress::{Progress, ProgressState};
+use super::replication::LeaderState;
 
 /// How many messages the entries of one read from disk may fill.
 const MESSAGES_PER_READ: u64 = 16;
 
 impl Raft {
     /// Sends each member the entries that it lacks, as far as its window has room.
-    pub(super) fn replicate(&mut self) {
-        let Some((leading, mut sender)) = self.sender() else { return };
-        for progress in &mut leading.peers {
-            sender.pump(progress);
+    pub(super) fn broadcast_append_entries(&mut self) {
+        let Some((leader_state, mut replicator)) = self.split_replicator() else { return };
+        for progress in &mut leader_state.peers {
+            replicator.replicate_to(progress);
         }
     }
 
     /// Entries were read from disk.
-    pub(super) fn log_read(&mut self, peer: Member, ticket: u64, first: Index, bytes: &[u32]) {
-        let Some((leading, mut sender)) = self.sender() else { return };
-        let Some(progress) = leading.peer_mut(peer) else { return };
-        if progress.reading != Some(ticket) {
+    pub(super) fn on_log_read(
+        &mut self,
+        peer: Member,
+        ticket: u64,
+        first: Index,
+        entry_sizes: &[u32],
+    ) {
+        let Some((leader_state, mut replicator)) = self.split_replicator() else { return };
+        let Some(progress) = leader_state.peer_mut(peer) else { return };
+        if progress.pending_read_ticket != Some(ticket) {
             return;
         }
-        progress.reading = None;
-        if progress.next == first {
-            sender.send_read(progress, bytes);
+        progress.pending_read_ticket = None;
+        if progress.next_index == first {
+            replicator.send_loaded_entries(progress, entry_sizes);
         }
     }
 
-    /// The leader's state, and a [`Sender`] with everything needed to send entries.
-    fn sender(&mut self) -> Option<(&mut Leading, Sender<'_>)> {
-        let Role::Leader(leading) = &mut self.role else { return None };
-        self.gates.assert_open();
-        let sender = Sender {
+    /// The leader's state, and a [`Replicator`] with everything needed to send entries.
+    fn split_replicator(&mut self) -> Option<(&mut LeaderState, Replicator<'_>)> {
+        let Role::Leader(leader_state) = &mut self.role else { return None };
+        self.durability.assert_term_durable();
+        let replicator = Replicator {
             config: &self.config,
             log: &self.log,
             snapshots: &self.snapshots,
-            term: self.gates.term(),
-            commit: self.commit,
+            term: self.durability.current_term(),
+            commit_index: self.commit_index,
             now: self.now,
             last_ticket: &mut self.last_ticket,
             outputs: &mut self.outputs,
         };
-        Some((leading, sender))
+        Some((leader_state, replicator))
     }
 }
 
 /// Everything needed to send entries to the members, one after the other.
-pub(super) struct Sender<'a> {
+pub(super) struct Replicator<'a> {
     pub(super) config: &'a Config,
     pub(super) log: &'a LogView,
     pub(super) snapshots: &'a SnapshotRetention,
     pub(super) term: Term,
-    commit: Index,
+    commit_index: Index,
     pub(super) now: Time,
     pub(super) last_ticket: &'a mut u64,
-    pub(super) outputs: &'a mut Outputs,
+    pub(super) outputs: &'a mut OutputQueue,
 }
 
-impl Sender<'_> {
-    fn pump(&mut self, progress: &mut Progress) {
+impl Replicator<'_> {
+    fn replicate_to(&mut self, progress: &mut Progress) {
         // Over a connection that keeps the order of messages, this only happens if something is
         // stalled.
         let election_timeout = self.config.election_timeout;
-        if progress.window.waiting_since().is_some_and(|since| self.now >= since + election_timeout)
+        if progress
+            .inflights
+            .waiting_since()
+            .is_some_and(|since| self.now >= since + election_timeout)
         {
             progress.reset(self.log.base().index, None);
         }
-        if progress.snapshot_sending().is_none() && self.prev(progress).is_none() {
-            self.begin_snapshot(progress);
+        if progress.outgoing_snapshot().is_none() && self.prev_log_id(progress).is_none() {
+            self.start_snapshot_transfer(progress);
         }
-        match progress.pace {
-            Pace::Probe { asked } => {
-                if asked.is_none_or(|asked| self.interval_passed(asked)) {
-                    progress.pace = Pace::Probe { asked: Some(self.now) };
-                    self.ask(progress);
+        match progress.state {
+            ProgressState::Probe { last_sent_at } => {
+                if last_sent_at
+                    .is_none_or(|last_sent_at| self.has_heartbeat_interval_elapsed(last_sent_at))
+                {
+                    progress.state = ProgressState::Probe { last_sent_at: Some(self.now) };
+                    self.send_probe(progress);
                 }
             }
-            Pace::Busy { asked } => {
-                if self.interval_passed(asked) {
-                    progress.pace = Pace::Busy { asked: self.now };
-                    self.send_next(progress);
+            ProgressState::Busy { last_sent_at } => {
+                if self.has_heartbeat_interval_elapsed(last_sent_at) {
+                    progress.state = ProgressState::Busy { last_sent_at: self.now };
+                    self.maybe_send_append_entries(progress);
                 }
             }
-            Pace::Replicate => while self.has_room(progress) && self.send_next(progress) {},
-            Pace::Snapshot(sending) => self.pump_chunks(progress, sending),
+            ProgressState::Replicate => {
+                while self.has_inflight_capacity(progress)
+                    && self.maybe_send_append_entries(progress)
+                {}
+            }
+            ProgressState::Snapshot(sending) => self.drive_snapshot_transfer(progress, sending),
         }
     }
 
-    pub(super) fn interval_passed(&self, since: Time) -> bool {
+    pub(super) fn has_heartbeat_interval_elapsed(&self, since: Time) -> bool {
         self.now >= since + self.config.heartbeat_interval
     }
 
-    fn has_room(&self, progress: &Progress) -> bool {
-        let window = &progress.window;
-        window.messages() < self.config.max_inflight_messages
-            && window.bytes() < self.config.max_inflight_bytes
-            || window.messages() == 0
+    fn has_inflight_capacity(&self, progress: &Progress) -> bool {
+        let inflights = &progress.inflights;
+        inflights.count() < self.config.max_inflight_messages
+            && inflights.bytes() < self.config.max_inflight_bytes
+            || inflights.count() == 0
     }
 
     /// Asks whether the follower's log holds the entry before the next one.
-    fn ask(&mut self, progress: &Progress) {
-        let Some(prev) = self.prev(progress) else { return };
-        let body = Body::Append(Append { prev, commit: self.commit, batch: None });
-        let (from, to, term) = (self.config.me, progress.member, self.term);
+    fn send_probe(&mut self, progress: &Progress) {
+        let Some(prev_log_id) = self.prev_log_id(progress) else { return };
+        let body = MessageBody::Append(AppendEntries {
+            prev: prev_log_id,
+            commit: self.commit_index,
+            batch: None,
+        });
+        let (from, to, term) = (self.config.local_member, progress.member, self.term);
         self.outputs.push_back(Output::Send(Message { from, to, term, body }));
     }
 
     /// The id of the entry before the next one, unless the log no longer holds it.
-    fn prev(&self, progress: &Progress) -> Option<LogId> {
-        self.log.id(progress.next.previous())
+    fn prev_log_id(&self, progress: &Progress) -> Option<LogId> {
+        self.log.log_id_at(progress.next_index.previous())
     }
 
     /// Sends one message with entries, or has them read from disk. Returns whether a message was
     /// sent.
-    fn send_next(&mut self, progress: &mut Progress) -> bool {
-        let first = progress.next;
+    fn maybe_send_append_entries(&mut self, progress: &mut Progress) -> bool {
+        let first = progress.next_index;
         if first > self.log.last_index() {
             return false;
         }
-        if first < self.log.memory_first() {
-            self.ask_for_read(progress);
+        if first < self.log.first_in_memory() {
+            self.request_log_read(progress);
             return false;
         }
-        let window = progress.window.bytes();
-        let room = self.config.max_inflight_bytes.saturating_sub(window);
-        let (span, bytes) = self.log.cut(first, self.config.max_batch_bytes.min(room));
-        self.send_span(progress, span, bytes)
+        let inflight_bytes = progress.inflights.bytes();
+        let available_bytes = self.config.max_inflight_bytes.saturating_sub(inflight_bytes);
+        let (range, bytes) =
+            self.log.batch_range(first, self.config.max_batch_bytes.min(available_bytes));
+        self.send_append_entries(progress, range, bytes)
     }
 
-    fn ask_for_read(&mut self, progress: &mut Progress) {
-        if progress.reading.is_some() || self.prev(progress).is_none() {
+    fn request_log_read(&mut self, progress: &mut Progress) {
+        if progress.pending_read_ticket.is_some() || self.prev_log_id(progress).is_none() {
             return;
         }
         *self.last_ticket += 1;
-        progress.reading = Some(*self.last_ticket);
-        let room = self.config.max_inflight_bytes.saturating_sub(progress.window.bytes());
+        progress.pending_read_ticket = Some(*self.last_ticket);
+        let available_bytes =
+            self.config.max_inflight_bytes.saturating_sub(progress.inflights.bytes());
         self.outputs.push_back(Output::ReadLog {
             peer: progress.member,
             ticket: *self.last_ticket,
-            first: progress.next,
-            last: self.log.memory_first().previous(),
-            max_bytes: room.min(self.config.max_batch_bytes * MESSAGES_PER_READ),
+            first: progress.next_index,
+            last: self.log.first_in_memory().previous(),
+            max_bytes: available_bytes.min(self.config.max_batch_bytes * MESSAGES_PER_READ),
         });
     }
 
-    /// Sends entries that were read from disk. `bytes` has the length of each.
-    fn send_read(&mut self, progress: &mut Progress, bytes: &[u32]) {
-        let mut rest = bytes;
-        let probes = matches!(progress.pace, Pace::Probe { .. });
-        while !rest.is_empty() && !probes && self.has_room(progress) {
-            let mut length = 0;
+    /// Sends entries that were read from disk. `entry_bytes` has the length of each.
+    fn send_loaded_entries(&mut self, progress: &mut Progress, entry_bytes: &[u32]) {
+        let mut remaining = entry_bytes;
+        let is_probing = matches!(progress.state, ProgressState::Probe { .. });
+        while !remaining.is_empty() && !is_probing && self.has_inflight_capacity(progress) {
+            let mut batch_bytes = 0;
             let mut count = 0;
-            for bytes in rest {
-                if count > 0 && length + u64::from(*bytes) > self.config.max_batch_bytes {
+            for entry_bytes in remaining {
+                if count > 0 && batch_bytes + u64::from(*entry_bytes) > self.config.max_batch_bytes
+                {
                     break;
                 }
-                length += u64::from(*bytes);
+                batch_bytes += u64::from(*entry_bytes);
                 count += 1;
             }
-            rest = &rest[count..];
-            let first = progress.next;
+            remaining = &remaining[count..];
+            let first = progress.next_index;
             let last = Index(first.0 + count as u64 - 1).min(self.log.last_index());
-            let is_replicating = progress.pace == Pace::Replicate;
+            let is_replicating = progress.state == ProgressState::Replicate;
             if first > last
-                || !self.send_span(progress, Span { first, last }, length)
+                || !self.send_append_entries(progress, IndexRange { first, last }, batch_bytes)
                 || !is_replicating
             {
                 return;
@@ -180,14 +204,25 @@ impl Sender<'_> {
         }
     }
 
-    fn send_span(&mut self, progress: &mut Progress, span: Span, bytes: u64) -> bool {
-        let Some(prev) = self.prev(progress) else { return false };
-        if progress.pace == Pace::Replicate {
-            progress.window.push(span, bytes, self.now);
-            progress.next = span.last.next();
+    fn send_append_entries(
+        &mut self,
+        progress: &mut Progress,
+        range: IndexRange,
+        bytes: u64,
+    ) -> bool {
+        let Some(prev_log_id) = self.prev_log_id(progress) else { return false };
+        if progress.state == ProgressState::Replicate {
+            progress.inflights.push(range, bytes, self.now);
+            progress.next_index = range.last.next();
         }
-        let (to, term, commit) = (progress.member, self.term, self.commit);
-        self.outputs.push_back(Output::Replicate { to, term, prev, commit, span });
+        let (to, term, leader_commit) = (progress.member, self.term, self.commit_index);
+        self.outputs.push_back(Output::SendAppendEntries {
+            to,
+            term,
+            prev_log_id,
+            leader_commit,
+            range,
+        });
         true
     }
 }

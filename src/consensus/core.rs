@@ -3,27 +3,27 @@
 use std::collections::BTreeMap;
 
 use raft_model::{
-    Boot, Configuration, EntryHeader, EntryKind, Index, LogId, LogTime, Member, Restored, Span,
-    Term, Time,
+    Boot, Configuration, EntryHeader, EntryKind, Index, IndexRange, InitialState, LogId, LogTime,
+    Member, Term, Time,
 };
 
-use super::abstention::HeldRequests;
-use super::disk::DiskReport;
-use super::election::Votes;
+use super::abstention::DeferredVoteRequests;
+use super::compaction::SnapshotRetention;
+use super::disk::DiskWaitReport;
+use super::durability::DurabilityTracker;
+use super::election::CandidateState;
 use super::event::Event;
-use super::follower::Following;
-use super::gates::Gates;
-use super::io::{Config, Input, Output, Refusal, RoleKind, Token};
-use super::membership::Configurations;
-use super::outputs::Outputs;
-use super::random::Random;
-use super::reads::FollowerReads;
-use super::replication::Leading;
-use super::snapshot_receiver::SnapshotReceiving;
-use super::snapshots::SnapshotRetention;
-use super::stamp::{LogClock, Stamp};
+use super::follower::FollowerState;
+use super::interface::{Config, Input, Output, RaftError, RequestToken, RoleKind};
+use super::log_clock::{LeaderTimestamp, LogClock};
+use super::log_view::LogView;
+use super::membership::ConfigurationStack;
+use super::output_queue::OutputQueue;
+use super::random::TimeoutRng;
+use super::read_index::FollowerReads;
+use super::replication::LeaderState;
+use super::snapshot_receiver::IncomingSnapshot;
 use super::timers::{Timer, Timers};
-use super::view::LogView;
 
 /// The consensus core of one node.
 ///
@@ -32,7 +32,7 @@ use super::view::LogView;
 ///   the outputs in order. The core works out what a batch requires only when the queue of outputs
 ///   is empty, so all proposals of a batch share one [`Output::Write`].
 /// - Time: [`Raft::deadline`] is the latest time for the next [`Input::Tick`].
-/// - Inspection: [`Raft::status`]. Simulators also use [`Raft::check`] and [`Raft::check_delta`].
+/// - Inspection: [`Raft::status`]. Simulators also use [`Raft::check_invariants`] and [`Raft::check_transition`].
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(super) config: Config,
@@ -40,59 +40,59 @@ pub struct Raft {
     pub(super) boot: Boot,
     /// The latest time that any input carried.
     pub(super) now: Time,
-    pub(super) random: Random,
+    pub(super) rng: TimeoutRng,
     pub(super) timers: Timers,
     pub(super) clock: LogClock,
     /// Whether the caller keeps all writes waiting, and has done so for long.
     pub(super) are_writes_blocked: bool,
     /// Whether this node has too much left to apply to serve clients soon, as the caller says.
-    pub(super) has_backlog: bool,
+    pub(super) has_apply_backlog: bool,
     /// Present while the node stays out of quorums.
-    pub(super) abstention: Option<HeldRequests>,
+    pub(super) abstention: Option<DeferredVoteRequests>,
     /// A log that ends before this entry gets no vote.
     pub(super) election_floor: LogId,
     pub(super) log: LogView,
-    pub(super) configurations: Configurations,
-    pub(super) gates: Gates,
-    pub(super) commit: Index,
+    pub(super) configurations: ConfigurationStack,
+    pub(super) durability: DurabilityTracker,
+    pub(super) commit_index: Index,
     /// The last index that was given out to be applied.
-    pub(super) apply_issued: Index,
-    pub(super) applied: Index,
+    pub(super) last_apply_issued: Index,
+    pub(super) last_applied: Index,
     pub(super) snapshots: SnapshotRetention,
     /// The snapshot that this node is receiving.
-    pub(super) receiving: Option<SnapshotReceiving>,
+    pub(super) incoming_snapshot: Option<IncomingSnapshot>,
     pub(super) role: Role,
     /// Reads of clients of this node, while it is a follower. They wait for the leader's answer.
     pub(super) follower_reads: FollowerReads,
-    pub(super) started: Time,
+    pub(super) node_started_at: Time,
     /// Until then this node gives no vote, because a leader's lease may rely on that. Candidates
     /// that the leader itself asked to take over are exempt.
-    pub(super) granted_until: Time,
+    pub(super) lease_granted_until: Time,
     /// When a leader's message last arrived.
-    pub(super) leader_heard: Option<Time>,
+    pub(super) last_leader_contact: Option<Time>,
     /// When a quorum last answered this node while it led. Says how old its state may be, and has no
     /// part in elections.
-    pub(super) led_until: Option<Time>,
+    pub(super) last_quorum_contact: Option<Time>,
     /// Whether a candidate with an older log has asked for this node's vote since a leader was heard.
-    pub(super) has_newer_log: bool,
+    pub(super) has_seen_stale_candidate: bool,
     /// The leader that this node has heard since it last timed out or stood. Only kept with PreVote.
-    pub(super) followed: Option<Member>,
+    pub(super) last_followed_leader: Option<Member>,
     /// The sign that the process of the last leader has ended, if there was one since it was heard.
-    pub(super) leader_gone: Option<&'static str>,
+    pub(super) leader_down_reason: Option<&'static str>,
     /// The last report that the log thread was waiting for the disk.
-    pub(super) disk: Option<DiskReport>,
+    pub(super) disk_wait: Option<DiskWaitReport>,
     /// The boot number and connection of each member, and of other connected nodes.
-    pub(super) contacts: BTreeMap<Member, PeerContact>,
+    pub(super) connections: BTreeMap<Member, PeerConnectionState>,
     /// The ticket of the last read for a peer.
     pub(super) last_ticket: u64,
-    pub(super) outputs: Outputs,
+    pub(super) outputs: OutputQueue,
     /// Whether an input has arrived since the queue of outputs was last empty.
-    pub(super) unsettled: bool,
+    pub(super) needs_flush: bool,
 }
 
 /// What this node knows of the connection to another one.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct PeerContact {
+pub(super) struct PeerConnectionState {
     /// The highest boot number under which that node was heard.
     pub(super) boot: Boot,
     /// Whether there is a connection to it now.
@@ -102,10 +102,10 @@ pub(super) struct PeerContact {
 /// The role of the node, with the state that only matters in that role.
 #[derive(Clone, Debug)]
 pub(super) enum Role {
-    Follower(Following),
-    PreCandidate(Votes),
-    Candidate(Votes),
-    Leader(Box<Leading>),
+    Follower(FollowerState),
+    PreCandidate(CandidateState),
+    Candidate(CandidateState),
+    Leader(Box<LeaderState>),
 }
 
 impl Role {
@@ -124,124 +124,136 @@ impl Raft {
     ///
     /// # Panics
     ///
-    /// If `restored` contradicts itself. Recovery must have checked it.
+    /// If `initial` contradicts itself. Recovery must have checked it.
     #[must_use]
-    pub fn new(config: Config, restored: Restored, now: Time, seed: u64) -> Raft {
-        let log = LogView::new(restored.base, restored.runs, restored.last);
-        let commit = restored.base.index.max(restored.applied);
-        assert!(commit <= restored.last, "more was applied than the log holds");
-        let receiving =
-            restored.receiving.map(|(snapshot, has)| SnapshotReceiving::left(snapshot, has));
-        let last_stamp = Stamp { term: log.last().term, time: restored.last_time };
+    pub fn new(config: Config, initial: InitialState, now: Time, seed: u64) -> Raft {
+        let log = LogView::new(initial.base, initial.runs, initial.last);
+        let commit_index = initial.base.index.max(initial.applied);
+        assert!(commit_index <= initial.last, "more was applied than the log holds");
+        let incoming_snapshot = initial
+            .receiving
+            .map(|(snapshot, stored_bytes)| IncomingSnapshot::new(snapshot, stored_bytes));
+        let last_timestamp =
+            LeaderTimestamp { term: log.last_log_id().term, time: initial.last_time };
         let mut raft = Raft {
-            boot: restored.boot,
+            boot: initial.boot,
             now,
-            random: Random::new(seed),
+            rng: TimeoutRng::new(seed),
             timers: Timers::default(),
-            clock: LogClock::new(last_stamp, now, config.election_timeout),
+            clock: LogClock::new(last_timestamp, now, config.election_timeout),
             are_writes_blocked: false,
-            has_backlog: false,
+            has_apply_backlog: false,
             abstention: None,
             election_floor: LogId::ORIGIN,
-            configurations: Configurations::new(restored.configurations),
-            gates: Gates::new(restored.hard_state, log.last()),
-            commit,
-            apply_issued: commit,
-            applied: commit,
-            snapshots: SnapshotRetention::new(restored.snapshots),
-            receiving,
-            role: Role::Follower(Following::new(None)),
+            configurations: ConfigurationStack::new(initial.configurations),
+            durability: DurabilityTracker::new(initial.hard_state, log.last_log_id()),
+            commit_index,
+            last_apply_issued: commit_index,
+            last_applied: commit_index,
+            snapshots: SnapshotRetention::new(initial.snapshots),
+            incoming_snapshot,
+            role: Role::Follower(FollowerState::new(None)),
             follower_reads: FollowerReads::default(),
-            started: now,
-            granted_until: now + restored.hard_state.pledge,
-            leader_heard: None,
-            led_until: None,
-            disk: None,
-            contacts: BTreeMap::new(),
-            has_newer_log: false,
-            followed: None,
-            leader_gone: None,
+            node_started_at: now,
+            lease_granted_until: now + initial.hard_state.pledge,
+            last_leader_contact: None,
+            last_quorum_contact: None,
+            disk_wait: None,
+            connections: BTreeMap::new(),
+            has_seen_stale_candidate: false,
+            last_followed_leader: None,
+            leader_down_reason: None,
             last_ticket: 0,
-            outputs: Outputs::default(),
-            unsettled: false,
+            outputs: OutputQueue::default(),
+            needs_flush: false,
             log,
             config,
         };
-        raft.set_first_election_timer();
-        raft.check();
+        raft.set_initial_election_timer();
+        raft.check_invariants();
         raft
     }
 
     /// Processes one input. Call [`Raft::poll`] for its effects; several inputs may come first.
     pub fn handle(&mut self, now: Time, input: Input) {
-        let before = self.marks();
+        let before = self.invariant_baseline();
         self.now = self.now.max(now);
         self.clock.advance_to(now);
-        self.unsettled = true;
+        self.needs_flush = true;
         match input {
             Input::Tick => self.tick(),
-            Input::Clock => {}
+            Input::ClockUpdate => {}
             Input::Message(message) => self.step(message),
-            Input::Connected { peer, boot } => self.connected(peer, boot),
-            Input::Disconnected(peer) => self.disconnected(peer),
-            Input::PortClosed(node) => self.port_closed(node),
-            Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),
-            Input::Read { token, by_lease } => self.read(token, by_lease),
-            Input::Transfer { token, to, reason } => self.transfer_leadership(token, to, reason),
+            Input::Connected { peer, boot } => self.on_connected(peer, boot),
+            Input::Disconnected(peer) => self.on_disconnected(peer),
+            Input::PortClosed(node) => self.on_port_closed(node),
+            Input::Propose { token, kind, bytes: entry_sizes } => {
+                self.propose(token, kind, entry_sizes)
+            }
+            Input::Read { token, allow_lease } => self.read(token, allow_lease),
+            Input::TransferLeadership { token, to, reason } => {
+                self.transfer_leadership(token, to, reason)
+            }
             Input::FillVacancy { token, member, address } => {
                 self.fill_vacancy(token, member, address)
             }
-            Input::ChangeMembers { token, expected, members } => {
-                self.change_members(token, expected, members);
+            Input::ChangeMembership { token, expected_index, members } => {
+                self.change_membership(token, expected_index, members);
             }
-            Input::Campaign => self.stand_if_allowed("asked to campaign"),
-            Input::Abstain(true) => self.begin_abstention(),
-            Input::Abstain(false) => self.end_abstention(),
-            Input::Persisted(seq) => self.persisted(seq),
-            Input::VotePersisted(seq) => self.vote_persisted(seq),
-            Input::DiskWaiting(age) => self.disk_waiting(age),
+            Input::Campaign => self.maybe_campaign("asked to campaign"),
+            Input::Abstain(true) => self.start_abstaining(),
+            Input::Abstain(false) => self.stop_abstaining(),
+            Input::Persisted(seq) => self.on_persisted(seq),
+            Input::HardStatePersisted(seq) => self.on_hard_state_persisted(seq),
+            Input::DiskWaiting(age) => self.on_disk_waiting(age),
             Input::Applied(index) => self.applied_to(index),
-            Input::LogRead { peer, ticket, first, bytes } => {
-                self.log_read(peer, ticket, first, &bytes);
+            Input::LogRead { peer, ticket, first, entry_sizes } => {
+                self.on_log_read(peer, ticket, first, &entry_sizes);
             }
-            Input::SnapshotSaved(snapshot) => self.snapshot_saved(snapshot),
-            Input::ChunkRead { peer, ticket, bytes } => self.chunk_read(peer, ticket, bytes),
-            Input::ChunkLost { peer, ticket } => self.chunk_lost(peer, ticket),
-            Input::ChunkStored { snapshot, has } => self.chunk_stored(snapshot, has),
-            Input::SnapshotReceived { snapshot, configuration, log_time } => {
-                self.snapshot_received(snapshot, configuration, log_time);
+            Input::SnapshotSaved(snapshot) => self.on_snapshot_saved(snapshot),
+            Input::ChunkRead { peer, ticket, bytes: entry_sizes } => {
+                self.on_chunk_read(peer, ticket, entry_sizes)
             }
-            Input::SnapshotRefused { snapshot, has } => self.snapshot_refused(snapshot, has),
-            Input::Compacted { base } => self.compacted(base),
+            Input::ChunkReadFailed { peer, ticket } => self.on_chunk_read_failed(peer, ticket),
+            Input::ChunkStored { snapshot, stored_bytes } => {
+                self.on_chunk_stored(snapshot, stored_bytes)
+            }
+            Input::SnapshotLoaded { snapshot, configuration, log_time } => {
+                self.on_snapshot_loaded(snapshot, configuration, log_time);
+            }
+            Input::SnapshotLoadFailed { snapshot, stored_bytes } => {
+                self.on_snapshot_load_failed(snapshot, stored_bytes)
+            }
+            Input::Compacted { base } => self.on_compacted(base),
         }
-        self.verify(&before);
+        self.check_after_step(&before);
     }
 
     /// The following inputs may have been sent as late as `now`, although they come with the time of
     /// their turn. A pause within a turn would otherwise count toward lifetimes that begin after it.
-    pub fn note_arrival(&mut self, now: Time) {
+    pub fn record_arrival_time(&mut self, now: Time) {
         self.clock.advance_to(now);
     }
 
     /// While the caller keeps all writes waiting, log time stands still as if there were no leader.
-    pub const fn note_writes_blocked(&mut self, are_blocked: bool) {
+    pub const fn set_writes_blocked(&mut self, are_blocked: bool) {
         self.are_writes_blocked = are_blocked;
     }
 
     /// The leader of `term` has reached this log time, as an entry or a message of it shows.
     pub(super) fn observe_log_time(&mut self, term: Term, time: LogTime) {
-        self.clock.observe(Stamp { term, time }, self.log.last().term);
+        self.clock.observe(LeaderTimestamp { term, time }, self.log.last_log_id().term);
     }
 
     /// The next output to carry out, or `None` if there is none.
     #[inline]
     #[must_use]
     pub fn poll(&mut self) -> Option<Output> {
-        if self.outputs.is_empty() && self.unsettled {
-            self.unsettled = false;
-            let before = self.marks();
-            self.settle();
-            self.verify(&before);
+        if self.outputs.is_empty() && self.needs_flush {
+            self.needs_flush = false;
+            let before = self.invariant_baseline();
+            self.flush();
+            self.check_after_step(&before);
         }
         self.outputs.pop_front()
     }
@@ -249,59 +261,59 @@ impl Raft {
     /// The latest time for the next [`Input::Tick`].
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
-        self.timers.next().into_iter().chain(self.grace_deadline()).min()
+        self.timers.next_deadline().into_iter().chain(self.grace_deadline()).min()
     }
 
     /// Works out what the inputs since the last call require. Writes come before messages, because
     /// a write seals the entries that the messages carry.
-    fn settle(&mut self) {
-        self.continue_change();
-        self.settle_lease_grant();
-        while let Some(write) = self.gates.next_write(&self.log) {
+    fn flush(&mut self) {
+        self.advance_membership_change();
+        self.update_stored_lease_grant();
+        while let Some(write) = self.durability.next_write(&self.log) {
             self.outputs.push_back(Output::Write(write));
         }
-        self.open_gates();
-        self.start_round();
-        self.replicate();
-        self.replace_declining_successor();
-        self.send_timeout_now();
-        self.load_received();
-        self.answer_about_snapshot();
-        self.answer_leader();
-        self.ask_leader();
+        self.send_deferred_messages();
+        self.maybe_broadcast_heartbeat();
+        self.broadcast_append_entries();
+        self.retarget_declined_transfer();
+        self.maybe_send_timeout_now();
+        self.load_or_discard_snapshot();
+        self.send_snapshot_reply();
+        self.send_pending_replies();
+        self.maybe_request_read_index();
         self.issue_apply();
-        self.answer_reads();
+        self.complete_confirmed_reads();
         self.release_memory();
-        self.settle_snapshots();
+        self.prune_snapshots_and_compact();
     }
 
     fn tick(&mut self) {
-        if self.timers.take(Timer::Election, self.now) {
-            self.election_timeout();
+        if self.timers.take_expired(Timer::Election, self.now) {
+            self.on_election_timeout();
         }
-        if self.grace_deadline().is_some_and(|at| at <= self.now) {
-            self.end_grace();
+        if self.grace_deadline().is_some_and(|deadline| deadline <= self.now) {
+            self.end_grace_period();
         }
-        if self.timers.take(Timer::Heartbeat, self.now) {
-            self.heartbeat_due();
+        if self.timers.take_expired(Timer::Heartbeat, self.now) {
+            self.on_heartbeat_timeout();
         }
-        if self.timers.take(Timer::Quorum, self.now) {
+        if self.timers.take_expired(Timer::CheckQuorum, self.now) {
             self.check_quorum();
         }
-        if self.timers.take(Timer::Transfer, self.now) {
-            self.transfer_timeout();
+        if self.timers.take_expired(Timer::Transfer, self.now) {
+            self.abort_transfer();
         }
     }
 
     /// Appends a client's entry, or refuses it.
-    fn propose(&mut self, token: Token, kind: EntryKind, bytes: u64) {
-        let owned =
+    fn propose(&mut self, token: RequestToken, kind: EntryKind, bytes: u64) {
+        let is_internal =
             matches!(kind, EntryKind::NOOP | EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION);
-        assert!(!owned, "entries of kind {kind:?} aren't proposed");
-        match self.proposal_refusal(bytes) {
-            Some(reason) => self.outputs.push_back(Output::Refused { token, reason }),
+        assert!(!is_internal, "entries of kind {kind:?} aren't proposed");
+        match self.proposal_error(bytes) {
+            Some(reason) => self.outputs.push_back(Output::Rejected { token, reason }),
             None => {
-                self.append_own(Some(token), kind, bytes, None);
+                self.append_as_leader(Some(token), kind, bytes, None);
             }
         }
     }
@@ -309,32 +321,32 @@ impl Raft {
     /// Why an entry of this size would be refused now.
     #[inline]
     #[must_use]
-    pub fn proposal_refusal(&self, bytes: u64) -> Option<Refusal> {
-        let Role::Leader(leading) = &self.role else {
-            return Some(Refusal::NotLeader(self.leader()));
+    pub fn proposal_error(&self, bytes: u64) -> Option<RaftError> {
+        let Role::Leader(leader_state) = &self.role else {
+            return Some(RaftError::NotLeader(self.leader()));
         };
-        if leading.transfer.is_some() || self.awaits_relief() {
-            return Some(Refusal::Transferring);
+        if leader_state.transfer.is_some() || self.needs_handoff() {
+            return Some(RaftError::TransferInProgress);
         }
-        if self.is_undecided() {
-            return Some(Refusal::NotYet);
+        if self.is_bootstrap_tentative() {
+            return Some(RaftError::NotReady);
         }
         // Entries count until they are both durable here and committed.
-        let settled = self.gates.durable_index().min(self.commit);
-        let waiting = self.log.bytes_above(settled);
-        (waiting > 0 && waiting + bytes > self.config.max_unpersisted_bytes)
-            .then_some(Refusal::Busy)
+        let durable_commit_index = self.durability.durable_index().min(self.commit_index);
+        let pending_bytes = self.log.bytes_above(durable_commit_index);
+        (pending_bytes > 0 && pending_bytes + bytes > self.config.max_unpersisted_bytes)
+            .then_some(RaftError::Busy)
     }
 
     /// Appends an entry as the leader and tells the caller about it.
-    pub(super) fn append_own(
+    pub(super) fn append_as_leader(
         &mut self,
-        token: Option<Token>,
+        token: Option<RequestToken>,
         kind: EntryKind,
         bytes: u64,
         configuration: Option<Box<Configuration>>,
     ) -> Index {
-        let term = self.gates.term();
+        let term = self.durability.current_term();
         let index = self.log.push(term, bytes);
         let time = self.clock.read();
         let header = EntryHeader { kind, id: LogId::new(term, index), time };
@@ -348,22 +360,23 @@ impl Raft {
     }
 
     fn issue_apply(&mut self) {
-        if self.apply_issued < self.commit {
-            let span = Span { first: self.apply_issued.next(), last: self.commit };
-            self.apply_issued = self.commit;
-            self.outputs.push_back(Output::Apply(span));
+        if self.last_apply_issued < self.commit_index {
+            let range =
+                IndexRange { first: self.last_apply_issued.next(), last: self.commit_index };
+            self.last_apply_issued = self.commit_index;
+            self.outputs.push_back(Output::Apply(range));
         }
     }
 
     pub(super) fn applied_to(&mut self, index: Index) {
-        assert!(index <= self.apply_issued, "{index} was applied without being asked for");
-        self.applied = self.applied.max(index);
-        self.configurations.prune(self.applied);
+        assert!(index <= self.last_apply_issued, "{index} was applied without being asked for");
+        self.last_applied = self.last_applied.max(index);
+        self.configurations.prune(self.last_applied);
     }
 
-    /// Sets how many bytes of entries are kept in memory: see [`Config::recent_bytes`].
-    pub fn set_recent_bytes(&mut self, recent_bytes: u64) {
-        self.config.recent_bytes = recent_bytes;
+    /// Sets how many bytes of entries are kept in memory: see [`Config::max_cache_bytes`].
+    pub fn set_max_cache_bytes(&mut self, max_cache_bytes: u64) {
+        self.config.max_cache_bytes = max_cache_bytes;
     }
 
     /// When the entries in memory exceed the bound, releases an eighth of the bound more than
@@ -371,11 +384,11 @@ impl Raft {
     /// released too: a state machine that is slow or is loading a snapshot reads them from disk
     /// later.
     fn release_memory(&mut self) {
-        let bound = self.config.recent_bytes;
-        if self.log.taken_memory() > bound {
-            let settled = self.commit.min(self.gates.durable_index());
-            let released = self.log.release(bound - bound / 8, settled);
-            self.outputs.extend(released.map(Output::Release));
+        let limit = self.config.max_cache_bytes;
+        if self.log.estimated_cache_bytes() > limit {
+            let durable_commit_index = self.commit_index.min(self.durability.durable_index());
+            let released_index = self.log.release(limit - limit / 8, durable_commit_index);
+            self.outputs.extend(released_index.map(Output::ReleaseEntries));
         }
     }
 
@@ -386,70 +399,70 @@ impl Raft {
         leader: Option<Member>,
         reason: &'static str,
     ) {
-        let leader_before = self.leader();
-        let (kind_before, term_before) = (self.role.kind(), self.gates.term());
-        if term > term_before {
-            self.gates.enter(term);
+        let old_leader = self.leader();
+        let (old_role, old_term) = (self.role.kind(), self.durability.current_term());
+        if term > old_term {
+            self.durability.advance_term(term);
         }
-        let role = Role::Follower(Following::new(leader));
-        let Role::Leader(leading) = std::mem::replace(&mut self.role, role) else {
-            self.report_role(kind_before, term_before, leader_before, reason);
+        let role = Role::Follower(FollowerState::new(leader));
+        let Role::Leader(leader_state) = std::mem::replace(&mut self.role, role) else {
+            self.report_role_change(old_role, old_term, old_leader, reason);
             return;
         };
-        self.led_until = Some(self.quorum_heard(&leading));
-        for timer in [Timer::Heartbeat, Timer::Quorum, Timer::Transfer] {
+        self.last_quorum_contact = Some(self.quorum_contact_time(&leader_state));
+        for timer in [Timer::Heartbeat, Timer::CheckQuorum, Timer::Transfer] {
             self.timers.stop(timer);
         }
-        self.set_election_timer();
-        self.report_role(kind_before, term_before, leader_before, reason);
-        self.close_leadership(*leading, term > term_before);
+        self.reset_election_timer();
+        self.report_role_change(old_role, old_term, old_leader, reason);
+        self.resolve_leader_requests(*leader_state, term > old_term);
     }
 
     /// Answers the requests that only a leader can complete.
-    fn close_leadership(&mut self, leading: Leading, succeeded: bool) {
-        for read in leading.reads {
-            self.answer_reader(read.reader, Err(Refusal::LeadershipLost));
+    fn resolve_leader_requests(&mut self, leader_state: LeaderState, transfer_succeeded: bool) {
+        for read in leader_state.pending_reads {
+            self.complete_read(read.origin, Err(RaftError::LeadershipLost));
         }
-        if let Some(transfer) = leading.transfer {
-            self.end_transfer(&transfer, succeeded);
+        if let Some(transfer) = leader_state.transfer {
+            self.finish_transfer(&transfer, transfer_succeeded);
         }
     }
 
     /// Reports changes of role, term and leader.
-    pub(super) fn report_role(
+    pub(super) fn report_role_change(
         &mut self,
-        kind_before: RoleKind,
-        term_before: Term,
-        leader_before: Option<Member>,
+        old_role: RoleKind,
+        old_term: Term,
+        old_leader: Option<Member>,
         reason: &'static str,
     ) {
-        let (role, term) = (self.role.kind(), self.gates.term());
-        if role != kind_before || term != term_before {
-            self.event(Event::Role { role, term, reason });
+        let (role, term) = (self.role.kind(), self.durability.current_term());
+        if role != old_role || term != old_term {
+            self.emit_event(Event::RoleChanged { role, term, reason });
         }
         let leader = self.leader();
-        if leader != leader_before {
-            self.event(Event::Leader { leader, term });
+        if leader != old_leader {
+            self.emit_event(Event::LeaderChanged { leader, term });
         }
-        if leader != leader_before || term != term_before {
-            self.refuse_follower_reads();
+        if leader != old_leader || term != old_term {
+            self.reject_follower_reads();
         }
     }
 
     /// The leader of the current term, if it is known.
     pub(super) const fn leader(&self) -> Option<Member> {
         match &self.role {
-            Role::Follower(following) => following.leader,
-            Role::Leader(_) => Some(self.config.me),
+            Role::Follower(follower_state) => follower_state.leader,
+            Role::Leader(_) => Some(self.config.local_member),
             Role::PreCandidate(_) | Role::Candidate(_) => None,
         }
     }
 
-    pub(super) fn event(&mut self, event: Event) {
+    pub(super) fn emit_event(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 
-    pub(super) fn dropped(&mut self, from: Member, reason: &'static str) {
-        self.event(Event::Dropped { from, reason });
+    pub(super) fn report_dropped(&mut self, from: Member, reason: &'static str) {
+        self.emit_event(Event::MessageDropped { from, reason });
     }
 }

@@ -9,9 +9,9 @@ use super::core::{Raft, Role};
 
 /// The last report of how long the log thread has been waiting for the disk.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DiskReport {
-    age: Duration,
-    at: Time,
+pub(super) struct DiskWaitReport {
+    wait_time: Duration,
+    reported_at: Time,
 }
 
 /// The settings of [`Config`](super::Config) that a node lowers while its disk is too small for them.
@@ -34,29 +34,29 @@ impl Raft {
         self.config.keep_entries = limits.keep_entries;
     }
 
-    pub(super) fn disk_waiting(&mut self, age: Duration) {
-        self.disk = Some(DiskReport { age, at: self.now });
-        if self.disk_is_stalled() && self.others_are_ahead() {
+    pub(super) fn on_disk_waiting(&mut self, wait_time: Duration) {
+        self.disk_wait = Some(DiskWaitReport { wait_time, reported_at: self.now });
+        if self.is_disk_stalled() && self.is_quorum_ahead() {
             self.yield_leadership("the local disk is stalled");
         }
     }
 
     /// Whether the log thread has been waiting for the disk for an election timeout. A report older
     /// than that is ignored.
-    pub(super) fn disk_is_stalled(&self) -> bool {
+    pub(super) fn is_disk_stalled(&self) -> bool {
         let election_timeout = self.config.election_timeout;
-        self.disk.is_some_and(|disk| {
-            disk.age >= election_timeout && self.now < disk.at + election_timeout
+        self.disk_wait.is_some_and(|report| {
+            report.wait_time >= election_timeout && self.now < report.reported_at + election_timeout
         })
     }
 
     /// Whether a quorum of the others has more durable entries than this leader, so that one of
     /// them would be a better leader.
-    fn others_are_ahead(&self) -> bool {
-        let Role::Leader(leading) = &self.role else { return false };
-        let quorum_index = self.configurations.voters().reached(Index::ZERO, |voter| {
-            leading.peer(voter).map_or(Index::ZERO, |progress| progress.matched)
+    fn is_quorum_ahead(&self) -> bool {
+        let Role::Leader(leader_state) = &self.role else { return false };
+        let quorum_index = self.configurations.voters().quorum_value(Index::ZERO, |voter| {
+            leader_state.peer(voter).map_or(Index::ZERO, |progress| progress.match_index)
         });
-        quorum_index > self.gates.durable_index()
+        quorum_index > self.durability.durable_index()
     }
 }

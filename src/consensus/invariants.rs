@@ -4,54 +4,54 @@
 use raft_model::{HardState, Index, LogId, Member, MemberInfo, MemberRole, WriteSeq};
 
 use super::core::{Raft, Role};
-use super::follower::Following;
-use super::replication::Leading;
+use super::follower::FollowerState;
+use super::replication::LeaderState;
 
 /// The values that a step may only change in certain ways.
 #[derive(Clone, Debug)]
-pub struct Marks {
+pub struct InvariantBaseline {
     hard_state: HardState,
-    base: Index,
-    last: LogId,
-    durable: Index,
-    commit: LogId,
-    apply_issued: Index,
-    applied: Index,
+    base_index: Index,
+    last_log_id: LogId,
+    durable_index: Index,
+    last_committed: LogId,
+    last_apply_issued: Index,
+    last_applied: Index,
     last_seq: WriteSeq,
-    leads: bool,
+    is_leader: bool,
     /// The matched index of each member. Only in debug builds.
-    matched: Vec<(Member, Index)>,
+    match_indexes: Vec<(Member, Index)>,
 }
 
 impl Raft {
-    /// The values that [`Raft::check_delta`] compares after the next step.
+    /// The values that [`Raft::check_transition`] compares after the next step.
     #[must_use]
-    pub fn marks(&self) -> Marks {
-        let matched = match &self.role {
-            Role::Leader(leading) if cfg!(debug_assertions) => {
-                leading.peers.iter().map(|peer| (peer.member, peer.matched)).collect()
+    pub fn invariant_baseline(&self) -> InvariantBaseline {
+        let match_indexes = match &self.role {
+            Role::Leader(leader_state) if cfg!(debug_assertions) => {
+                leader_state.peers.iter().map(|peer| (peer.member, peer.match_index)).collect()
             }
             _ => Vec::new(),
         };
-        Marks {
-            hard_state: self.gates.hard_state(),
-            base: self.log.base().index,
-            last: self.log.last(),
-            durable: self.gates.durable_index(),
-            commit: self.log.id(self.commit).unwrap_or(self.log.base()),
-            apply_issued: self.apply_issued,
-            applied: self.applied,
-            last_seq: self.gates.last_seq(),
-            leads: matches!(self.role, Role::Leader(_)),
-            matched,
+        InvariantBaseline {
+            hard_state: self.durability.hard_state(),
+            base_index: self.log.base().index,
+            last_log_id: self.log.last_log_id(),
+            durable_index: self.durability.durable_index(),
+            last_committed: self.log.log_id_at(self.commit_index).unwrap_or(self.log.base()),
+            last_apply_issued: self.last_apply_issued,
+            last_applied: self.last_applied,
+            last_seq: self.durability.last_seq(),
+            is_leader: matches!(self.role, Role::Leader(_)),
+            match_indexes,
         }
     }
 
     /// Checks the invariants after a step: the cheap half always, the rest in debug builds.
-    pub(super) fn verify(&self, before: &Marks) {
-        self.check_delta(before);
+    pub(super) fn check_after_step(&self, before: &InvariantBaseline) {
+        self.check_transition(before);
         if cfg!(debug_assertions) {
-            self.check();
+            self.check_invariants();
         }
     }
 
@@ -60,105 +60,138 @@ impl Raft {
     /// # Panics
     ///
     /// If one of them is broken.
-    pub fn check(&self) {
-        let (last, commit) = (self.log.last_index(), self.commit);
-        assert!(commit <= last, "commit {commit} of {last}");
-        assert!(self.log.base().index <= self.applied, "the log lacks what isn't applied");
-        assert!(self.applied <= self.apply_issued && self.apply_issued <= commit);
-        assert!(self.configurations.index() <= last, "a configuration that isn't in the log");
-        assert!(self.log.memory_first() <= last.next());
+    pub fn check_invariants(&self) {
+        let (last_index, commit_index) = (self.log.last_index(), self.commit_index);
+        assert!(commit_index <= last_index, "commit {commit_index} of {last_index}");
+        assert!(self.log.base().index <= self.last_applied, "the log lacks what isn't applied");
+        assert!(
+            self.last_applied <= self.last_apply_issued && self.last_apply_issued <= commit_index
+        );
+        assert!(
+            self.configurations.current_index() <= last_index,
+            "a configuration that isn't in the log"
+        );
+        assert!(self.log.first_in_memory() <= last_index.next());
         let mut runs = self.log.runs().iter().zip(self.log.runs().iter().skip(1));
-        assert!(runs.all(|(one, next)| one.term < next.term && one.first < next.first));
-        self.gates.check(&self.log);
+        assert!(runs.all(|(prev, next)| prev.term < next.term && prev.first < next.first));
+        self.durability.check_invariants(&self.log);
         self.check_snapshots();
-        self.follower_reads.check();
-        let follows = matches!(&self.role, Role::Follower(Following { leader: Some(_), .. }));
-        assert!(follows || self.follower_reads.is_empty(), "reads wait for no leader");
+        self.follower_reads.check_invariants();
+        let has_leader =
+            matches!(&self.role, Role::Follower(FollowerState { leader: Some(_), .. }));
+        assert!(has_leader || self.follower_reads.is_empty(), "reads wait for no leader");
         match &self.role {
-            Role::Leader(leading) => self.check_leading(leading),
-            Role::Follower(following) => self.check_following(following),
+            Role::Leader(leader_state) => self.check_leader_state(leader_state),
+            Role::Follower(follower_state) => self.check_follower_state(follower_state),
             Role::Candidate(_) => {
-                assert!(self.gates.vote() == Some(self.config.me), "a candidate votes for itself");
+                assert!(
+                    self.durability.voted_for() == Some(self.config.local_member),
+                    "a candidate votes for itself"
+                );
             }
             Role::PreCandidate(_) => {}
         }
     }
 
     fn check_snapshots(&self) {
-        let kept = self.snapshots.kept();
-        assert!(kept.windows(2).all(|pair| pair[0].last.index > pair[1].last.index), "{kept:?}");
-        for snapshot in kept {
+        let retained = self.snapshots.retained();
+        assert!(
+            retained.windows(2).all(|pair| pair[0].last.index > pair[1].last.index),
+            "{retained:?}"
+        );
+        for snapshot in retained {
             let last = snapshot.last;
-            assert!(last.index <= self.commit, "snapshot {snapshot} of what isn't committed");
-            let held = self.log.term(last.index);
-            assert!(held.is_none_or(|term| term == last.term), "{snapshot} isn't of this log");
+            assert!(last.index <= self.commit_index, "snapshot {snapshot} of what isn't committed");
+            let local_term = self.log.term(last.index);
+            assert!(
+                local_term.is_none_or(|term| term == last.term),
+                "{snapshot} isn't of this log"
+            );
         }
-        if let Some(receiving) = &self.receiving {
-            receiving.check();
+        if let Some(incoming) = &self.incoming_snapshot {
+            incoming.check_invariants();
         }
     }
 
-    fn check_leading(&self, leading: &Leading) {
-        let last = self.log.last_index();
-        assert!(self.gates.vote_is_durable(), "leads a term that isn't durable");
-        assert!(self.gates.vote() == Some(self.config.me), "leads without its own vote");
-        let first = self.log.term(leading.term_start);
-        assert!(first.is_none_or(|term| term == self.gates.term()));
-        let before = self.log.term(leading.term_start.previous());
-        assert!(before.is_none_or(|term| term < self.gates.term()));
-        let is_counted = self.commit >= leading.term_start && self.commit > leading.commit_at_reset;
-        if is_counted && self.commit >= self.configurations.index() {
-            let reached = self.quorum_index(leading);
-            assert!(self.commit <= reached, "committed {} on a quorum of {reached}", self.commit);
+    fn check_leader_state(&self, leader_state: &LeaderState) {
+        let last_index = self.log.last_index();
+        assert!(self.durability.is_vote_durable(), "leads a term that isn't durable");
+        assert!(
+            self.durability.voted_for() == Some(self.config.local_member),
+            "leads without its own vote"
+        );
+        let first_term = self.log.term(leader_state.term_start_index);
+        assert!(first_term.is_none_or(|term| term == self.durability.current_term()));
+        let prev_term = self.log.term(leader_state.term_start_index.previous());
+        assert!(prev_term.is_none_or(|term| term < self.durability.current_term()));
+        let is_committed_by_quorum = self.commit_index >= leader_state.term_start_index
+            && self.commit_index > leader_state.commit_at_reset;
+        if is_committed_by_quorum && self.commit_index >= self.configurations.current_index() {
+            let quorum_index = self.quorum_index(leader_state);
+            assert!(
+                self.commit_index <= quorum_index,
+                "committed {} on a quorum of {quorum_index}",
+                self.commit_index
+            );
         }
-        self.check_changes(leading);
-        for peer in &leading.peers {
-            assert!(peer.matched < peer.next && peer.next <= last.next(), "{peer:?}");
-            assert!(peer.round <= leading.round, "an answer to a round to come");
-            let messages = peer.window.messages();
-            assert!(messages <= self.config.max_inflight_messages.max(1), "{peer:?}");
-            if let Some(sending) = peer.snapshot_sending() {
-                assert!(sending.has <= sending.sent && sending.sent <= sending.snapshot.bytes);
-                assert!(messages == 0, "entries and a snapshot at the same time: {peer:?}");
+        self.check_membership(leader_state);
+        for peer in &leader_state.peers {
+            assert!(
+                peer.match_index < peer.next_index && peer.next_index <= last_index.next(),
+                "{peer:?}"
+            );
+            assert!(peer.round <= leader_state.round, "an answer to a round to come");
+            let inflight_count = peer.inflights.count();
+            assert!(inflight_count <= self.config.max_inflight_messages.max(1), "{peer:?}");
+            if let Some(transfer) = peer.outgoing_snapshot() {
+                assert!(
+                    transfer.acked_bytes <= transfer.sent_bytes
+                        && transfer.sent_bytes <= transfer.snapshot.bytes
+                );
+                assert!(inflight_count == 0, "entries and a snapshot at the same time: {peer:?}");
             }
         }
-        let rounds = leading.reads.iter().zip(leading.reads.iter().skip(1));
-        assert!(rounds.into_iter().all(|(one, next)| one.round <= next.round));
+        let read_pairs =
+            leader_state.pending_reads.iter().zip(leader_state.pending_reads.iter().skip(1));
+        assert!(read_pairs.into_iter().all(|(prev, next)| prev.round <= next.round));
     }
 
     /// Once a leader has committed an entry of its term, it has at most one uncommitted
     /// configuration. What is committed under the configuration in force is on a majority of each
     /// set of voters. This is counted member by member, without the code that the core itself uses.
-    fn check_changes(&self, leading: &Leading) {
-        if self.commit < leading.term_start {
+    fn check_membership(&self, leader_state: &LeaderState) {
+        if self.commit_index < leader_state.term_start_index {
             return;
         }
-        let pending = self.configurations.count_above(self.commit);
-        assert!(pending <= 1, "{pending} configurations above {}", self.commit);
-        if pending == 1 || self.commit == leading.commit_at_reset {
+        let pending = self.configurations.count_above(self.commit_index);
+        assert!(pending <= 1, "{pending} configurations above {}", self.commit_index);
+        if pending == 1 || self.commit_index == leader_state.commit_at_reset {
             return;
         }
-        let match_index = |member| match leading.peer(member) {
-            _ if member == self.config.me => self.gates.durable_index(),
-            progress => progress.map_or(Index::ZERO, |progress| progress.matched),
+        let match_index = |member| match leader_state.peer(member) {
+            _ if member == self.config.local_member => self.durability.durable_index(),
+            progress => progress.map_or(Index::ZERO, |progress| progress.match_index),
         };
-        for votes in [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming] {
+        for is_in_set in [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming] {
             let members = self.configurations.current().members();
-            let set = || members.iter().filter(|info| votes(info.standing));
-            let holds = |info: &&MemberInfo| {
-                info.identity().is_some_and(|it| match_index(it) >= self.commit)
+            let voter_set = || members.iter().filter(|info| is_in_set(info.standing));
+            let has_commit = |info: &&MemberInfo| {
+                info.identity().is_some_and(|voter| match_index(voter) >= self.commit_index)
             };
-            let (count, voters) = (set().filter(holds).count(), set().count());
-            assert!(count * 2 > voters, "{} is on {count} of {voters} disks", self.commit);
+            let (count, voters) = (voter_set().filter(has_commit).count(), voter_set().count());
+            assert!(count * 2 > voters, "{} is on {count} of {voters} disks", self.commit_index);
         }
     }
 
-    fn check_following(&self, following: &Following) {
-        assert!(following.matched <= self.log.last_index(), "matched more than there is");
-        assert!(following.acknowledged <= following.matched, "acknowledged more than matched");
-        let durable = self.gates.durable_index();
-        assert!(following.acknowledged <= durable, "acknowledged what isn't durable");
-        assert!(following.leader != Some(self.config.me), "follows itself");
+    fn check_follower_state(&self, follower_state: &FollowerState) {
+        assert!(follower_state.match_index <= self.log.last_index(), "matched more than there is");
+        assert!(
+            follower_state.acked_index <= follower_state.match_index,
+            "acknowledged more than matched"
+        );
+        let durable = self.durability.durable_index();
+        assert!(follower_state.acked_index <= durable, "acknowledged what isn't durable");
+        assert!(follower_state.leader != Some(self.config.local_member), "follows itself");
     }
 
     /// Checks the invariants of a step, whose earlier values are `before`.
@@ -166,40 +199,49 @@ impl Raft {
     /// # Panics
     ///
     /// If one of them is broken.
-    pub fn check_delta(&self, before: &Marks) {
-        let (term, vote) = (self.gates.term(), self.gates.vote());
+    pub fn check_transition(&self, before: &InvariantBaseline) {
+        let (term, voted_for) = (self.durability.current_term(), self.durability.voted_for());
         assert!(term >= before.hard_state.term, "the term fell");
         if term == before.hard_state.term && before.hard_state.vote.is_some() {
-            assert!(vote == before.hard_state.vote, "a second vote in term {term}");
+            assert!(voted_for == before.hard_state.vote, "a second vote in term {term}");
         }
-        assert!(self.commit >= before.commit.index, "the commit index fell");
-        let commit_before = before.commit;
+        assert!(self.commit_index >= before.last_committed.index, "the commit index fell");
+        let commit_before = before.last_committed;
         assert!(
-            self.log.holds(commit_before) || commit_before.index < self.log.base().index,
+            self.log.contains(commit_before) || commit_before.index < self.log.base().index,
             "a committed entry was replaced"
         );
-        assert!(self.log.base().index >= before.base, "removed entries came back");
-        assert!(self.apply_issued >= before.apply_issued && self.applied >= before.applied);
-        assert!(self.gates.last_seq() >= before.last_seq, "a write was numbered twice");
-        if self.log.holds(before.last) {
-            assert!(self.gates.durable_index() >= before.durable, "the durable index fell");
+        assert!(self.log.base().index >= before.base_index, "removed entries came back");
+        assert!(
+            self.last_apply_issued >= before.last_apply_issued
+                && self.last_applied >= before.last_applied
+        );
+        assert!(self.durability.last_seq() >= before.last_seq, "a write was numbered twice");
+        if self.log.contains(before.last_log_id) {
+            assert!(
+                self.durability.durable_index() >= before.durable_index,
+                "the durable index fell"
+            );
         }
-        let leads = matches!(self.role, Role::Leader(_));
-        if leads && before.leads && term == before.hard_state.term {
-            assert!(self.log.holds(before.last), "a leader cut its own log");
+        let is_leader = matches!(self.role, Role::Leader(_));
+        if is_leader && before.is_leader && term == before.hard_state.term {
+            assert!(self.log.contains(before.last_log_id), "a leader cut its own log");
         }
-        let installed = self.snapshots.newest().map(|newest| newest.last.index);
-        if leads && self.commit > before.commit.index && installed != Some(self.commit) {
-            let reached = self.log.term(self.commit);
-            assert!(reached == Some(term), "committed an entry of {reached:?} by counting");
+        let snapshot_index = self.snapshots.newest().map(|newest| newest.last.index);
+        if is_leader
+            && self.commit_index > before.last_committed.index
+            && snapshot_index != Some(self.commit_index)
+        {
+            let commit_term = self.log.term(self.commit_index);
+            assert!(commit_term == Some(term), "committed an entry of {commit_term:?} by counting");
         }
-        if let Role::Leader(leading) = &self.role
+        if let Role::Leader(leader_state) = &self.role
             && term == before.hard_state.term
         {
-            let fell = |(member, matched): &(Member, Index)| {
-                leading.peer(*member).is_some_and(|peer| peer.matched < *matched)
+            let has_decreased = |(member, match_index): &(Member, Index)| {
+                leader_state.peer(*member).is_some_and(|peer| peer.match_index < *match_index)
             };
-            assert!(!before.matched.iter().any(fell), "a match index fell");
+            assert!(!before.match_indexes.iter().any(has_decreased), "a match index fell");
         }
     }
 }

@@ -20,7 +20,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use raft_consensus::{Config, Input, Output, Raft, Restored};
+//! use raft_consensus::{Config, Input, Output, Raft, InitialState};
 //! use raft_model::*;
 //!
 //! let members = [1, 2, 3].map(|number| Member {
@@ -34,7 +34,7 @@
 //!     address: format!("host{}:3111", member.id),
 //! });
 //! // What each disk holds: an empty log, and the initial members.
-//! let disk = Restored {
+//! let disk = InitialState {
 //!     hard_state: HardState::default(),
 //!     base: LogId::ORIGIN,
 //!     runs: Vec::new(),
@@ -87,42 +87,42 @@
 
 mod abstention;
 mod append_sender;
+mod apply_backlog;
+mod compaction;
 mod core;
 mod disk;
+mod durability;
 mod election;
 mod event;
-mod fitness;
+mod failover;
 mod follower;
-mod gates;
+mod interface;
 mod invariants;
-mod io;
 mod leadership_transfer;
 mod lease;
+mod log_clock;
+mod log_view;
 mod membership;
 mod membership_change;
-mod outputs;
+mod output_queue;
 mod progress;
 mod quorum;
 mod random;
-mod reads;
+mod read_index;
 mod replication;
 mod snapshot_receiver;
 mod snapshot_sender;
-mod snapshots;
-mod stamp;
 mod status;
 mod step;
-mod succession;
 mod timers;
-mod view;
 
-pub use raft_model::Restored;
+pub use raft_model::InitialState;
 
 pub use self::core::Raft;
 pub use self::disk::LogLimits;
 pub use self::event::Event;
-pub use self::invariants::Marks;
-pub use self::io::{Config, Input, Output, Refusal, RoleKind, Token, Write};
-pub use self::membership_change::ChangeRefusal;
+pub use self::interface::{Config, Input, Output, RaftError, RequestToken, RoleKind, WriteRequest};
+pub use self::invariants::InvariantBaseline;
+pub use self::membership_change::MembershipChangeError;
 pub use self::quorum::is_quorum;
-pub use self::status::{ChangeStage, Memory, PeerStatus, Status};
+pub use self::status::{MembershipChangeStage, MemoryUsage, PeerStatus, Status};

@@ -3,29 +3,30 @@
 use std::collections::VecDeque;
 
 use raft_model::{
-    Bootstrap, ByteReader, Configuration, EntryKind, EntryRef, Index, Malformed, Member, MemberInfo,
+    Bootstrap, ByteReader, Configuration, DecodeError, EntryKind, EntryRef, Index, Member,
+    MemberInfo,
 };
 
 use super::core::{Raft, Role};
 use super::event::Event;
-use super::io::{Output, Refusal, Token};
-use super::quorum::Voters;
+use super::interface::{Output, RaftError, RequestToken};
+use super::quorum::VoterSets;
 
 /// The configurations in the log, each with its index. The last one is in force as soon as it is
 /// appended. If it is cut off, the one before it is in force again.
 #[derive(Clone, Debug)]
-pub(super) struct Configurations {
+pub(super) struct ConfigurationStack {
     /// Of the configurations at or below the applied index, only the last is kept.
     stack: VecDeque<(Index, Configuration)>,
     /// The voters of the last configuration.
-    voters: Voters,
+    voters: VoterSets,
 }
 
-impl Configurations {
+impl ConfigurationStack {
     /// # Panics
     ///
     /// If they aren't in the order of their indexes.
-    pub(super) fn new(configurations: Vec<(Index, Configuration)>) -> Configurations {
+    pub(super) fn new(configurations: Vec<(Index, Configuration)>) -> ConfigurationStack {
         assert!(
             configurations.windows(2).all(|pair| pair[0].0 < pair[1].0),
             "configurations out of order"
@@ -34,9 +35,9 @@ impl Configurations {
         if stack.is_empty() {
             stack.push_back((Index::ZERO, Configuration::default()));
         }
-        let mut made = Configurations { stack, voters: Voters::default() };
-        made.voters = Voters::new(made.current());
-        made
+        let mut this = ConfigurationStack { stack, voters: VoterSets::default() };
+        this.voters = VoterSets::new(this.current());
+        this
     }
 
     pub(super) fn current(&self) -> &Configuration {
@@ -44,7 +45,7 @@ impl Configurations {
     }
 
     /// The log index of the configuration in force.
-    pub(super) fn index(&self) -> Index {
+    pub(super) fn current_index(&self) -> Index {
         self.stack.back().expect("there always is a configuration").0
     }
 
@@ -55,69 +56,77 @@ impl Configurations {
         self.stack.front().expect("there always is a configuration").0
     }
 
-    pub(super) const fn voters(&self) -> &Voters {
+    pub(super) const fn voters(&self) -> &VoterSets {
         &self.voters
     }
 
     /// The configuration that is in force at `index`. `None` if it was dropped, which only happens
     /// to applied ones.
     pub(super) fn as_of(&self, index: Index) -> Option<(Index, &Configuration)> {
-        let found = self.stack.iter().rev().find(|(at, _)| *at <= index);
-        found.map(|(at, configuration)| (*at, configuration))
+        let found = self.stack.iter().rev().find(|(entry_index, _)| *entry_index <= index);
+        found.map(|(entry_index, configuration)| (*entry_index, configuration))
     }
 
-    /// The latest committed configuration, where `commit` is the commit index. It can't be cut off.
-    pub(super) fn settled(&self, commit: Index) -> (Index, &Configuration) {
-        let (index, configuration) = &self.stack[self.settled_at(commit)];
+    /// The latest committed configuration, where `commit_index` is the commit index. It can't be cut off.
+    pub(super) fn committed(&self, commit_index: Index) -> (Index, &Configuration) {
+        let (index, configuration) = &self.stack[self.committed_position(commit_index)];
         (*index, configuration)
     }
 
     /// The configurations that may turn out to be in force: the latest committed one, and all later
     /// ones.
-    fn from(&self, commit: Index) -> impl Iterator<Item = &Configuration> {
-        self.stack.range(self.settled_at(commit)..).map(|(_, configuration)| configuration)
+    fn possibly_active(&self, commit_index: Index) -> impl Iterator<Item = &Configuration> {
+        self.stack
+            .range(self.committed_position(commit_index)..)
+            .map(|(_, configuration)| configuration)
     }
 
-    /// How many configurations are above `commit`.
-    pub(super) fn count_above(&self, commit: Index) -> usize {
-        self.stack.iter().filter(|(index, _)| *index > commit).count()
+    /// How many configurations are above `commit_index`.
+    pub(super) fn count_above(&self, commit_index: Index) -> usize {
+        self.stack.iter().filter(|(index, _)| *index > commit_index).count()
     }
 
-    fn settled_at(&self, commit: Index) -> usize {
-        let later = self.stack.partition_point(|(index, _)| *index <= commit);
-        later.saturating_sub(1)
+    fn committed_position(&self, commit_index: Index) -> usize {
+        let committed_count = self.stack.partition_point(|(index, _)| *index <= commit_index);
+        committed_count.saturating_sub(1)
     }
 
     fn push(&mut self, index: Index, configuration: Configuration) {
-        assert!(index > self.index(), "a configuration at {index} after {}", self.index());
-        self.voters = Voters::new(&configuration);
+        assert!(
+            index > self.current_index(),
+            "a configuration at {index} after {}",
+            self.current_index()
+        );
+        self.voters = VoterSets::new(&configuration);
         self.stack.push_back((index, configuration));
     }
 
-    /// The log was cut above `keep`. Returns whether another configuration is in force now.
-    fn truncate(&mut self, keep: Index) -> bool {
+    /// The log was cut above `last_kept`. Returns whether another configuration is in force now.
+    fn truncate(&mut self, last_kept: Index) -> bool {
         let count = self.stack.len();
-        while self.stack.len() > 1 && self.index() > keep {
+        while self.stack.len() > 1 && self.current_index() > last_kept {
             self.stack.pop_back();
         }
         let changed = self.stack.len() != count;
         if changed {
-            self.voters = Voters::new(self.current());
+            self.voters = VoterSets::new(self.current());
         }
         changed
     }
 
     /// Drops configurations that are no longer needed, because a later one is applied and can't be
     /// cut off.
-    pub(super) fn prune(&mut self, applied: Index) {
-        while self.stack.get(1).is_some_and(|(index, _)| *index <= applied) {
+    pub(super) fn prune(&mut self, last_applied: Index) {
+        while self.stack.get(1).is_some_and(|(index, _)| *index <= last_applied) {
             self.stack.pop_front();
         }
     }
 }
 
 /// The configuration in an entry, if it is of a kind that has one.
-pub(super) fn configuration_of(entry: EntryRef<'_>) -> Result<Option<Configuration>, Malformed> {
+pub(super) fn decode_configuration(
+    entry: EntryRef<'_>,
+) -> Result<Option<Configuration>, DecodeError> {
     match entry.kind() {
         EntryKind::BOOTSTRAP => Ok(Some(Bootstrap::decode(entry.payload())?.configuration)),
         EntryKind::CONFIGURATION => {
@@ -133,7 +142,7 @@ pub(super) fn configuration_of(entry: EntryRef<'_>) -> Result<Option<Configurati
 impl Raft {
     /// Whether this node votes in the configuration in force.
     pub(super) fn is_voter(&self) -> bool {
-        self.configurations.voters().contains(self.config.me)
+        self.configurations.voters().contains(self.config.local_member)
     }
 
     /// Whether this node stands for election when there is no leader: it votes in the latest
@@ -145,91 +154,95 @@ impl Raft {
     /// A learner stands if a candidate with an older log has asked for its vote and there still is no
     /// leader. That candidate may have an uncommitted configuration in which this node votes, so
     /// that it can't win without this node, and nobody else without the candidate.
-    pub(super) fn may_stand(&self) -> bool {
-        if self.abstains() {
+    pub(super) fn is_promotable(&self) -> bool {
+        if self.is_abstaining() {
             return false;
         }
-        let is_member = self.configurations.current().member(self.config.me).is_some();
-        if is_member && self.has_newer_log && self.leader().is_none() {
+        let is_member = self.configurations.current().member(self.config.local_member).is_some();
+        if is_member && self.has_seen_stale_candidate && self.leader().is_none() {
             return true;
         }
-        self.configurations.from(self.commit).any(|one| one.is_voter(self.config.me))
+        self.configurations
+            .possibly_active(self.commit_index)
+            .any(|configuration| configuration.is_voter(self.config.local_member))
     }
 
     /// All other members, voters and learners.
-    pub(super) fn others(&self) -> Vec<Member> {
+    pub(super) fn peers(&self) -> Vec<Member> {
         let members = self.configurations.current().members().iter();
         members
             .filter_map(MemberInfo::identity)
-            .filter(|member| *member != self.config.me)
+            .filter(|member| *member != self.config.local_member)
             .collect()
     }
 
-    pub(super) fn enter_configuration(&mut self, index: Index, configuration: Configuration) {
+    pub(super) fn push_configuration(&mut self, index: Index, configuration: Configuration) {
         self.configurations.push(index, configuration);
-        self.configuration_changed();
+        self.on_configuration_changed();
     }
 
-    pub(super) fn leave_configurations_above(&mut self, keep: Index) {
-        if self.configurations.truncate(keep) {
-            self.configuration_changed();
+    pub(super) fn truncate_configurations(&mut self, last_kept: Index) {
+        if self.configurations.truncate(last_kept) {
+            self.on_configuration_changed();
         }
     }
 
     /// The log restarts with this configuration, which is committed and can't be cut off.
-    pub(super) fn restart_configurations(&mut self, only: (Index, Configuration)) {
-        let in_force = (self.configurations.index(), self.configurations.current());
-        let is_same = in_force == (only.0, &only.1);
-        self.configurations = Configurations::new(vec![only]);
+    pub(super) fn reset_configurations(&mut self, committed: (Index, Configuration)) {
+        let current = (self.configurations.current_index(), self.configurations.current());
+        let is_same = current == (committed.0, &committed.1);
+        self.configurations = ConfigurationStack::new(vec![committed]);
         if !is_same {
-            self.configuration_changed();
+            self.on_configuration_changed();
         }
     }
 
-    fn configuration_changed(&mut self) {
+    fn on_configuration_changed(&mut self) {
         let (index, configuration) =
-            (self.configurations.index(), self.configurations.current().clone());
-        self.outputs.push_back(Output::Event(Event::Configuration { index, configuration }));
-        self.forget_unknown_peers();
-        let others = self.others();
-        let (next, now) = (self.log.last_index().next(), self.now);
-        if let Role::Leader(leading) = &mut self.role {
-            leading.keep_peers(&others, next, now);
+            (self.configurations.current_index(), self.configurations.current().clone());
+        self.outputs.push_back(Output::Event(Event::ConfigurationChanged { index, configuration }));
+        self.prune_connections();
+        let peers = self.peers();
+        let (next_index, now) = (self.log.last_index().next(), self.now);
+        if let Role::Leader(leader_state) = &mut self.role {
+            leader_state.update_peers(&peers, next_index, now);
         }
     }
 
     /// Fills the vacancy of `member.id`. Every set of voters keeps its size and its present
     /// members, so any majority before overlaps with any majority after. An ordinary entry is
     /// therefore enough.
-    pub(super) fn fill_vacancy(&mut self, token: Token, member: Member, address: String) {
-        if let Some(reason) = self.vacancy_refusal(member) {
-            self.outputs.push_back(Output::Refused { token, reason });
+    pub(super) fn fill_vacancy(&mut self, token: RequestToken, member: Member, address: String) {
+        if let Some(reason) = self.fill_vacancy_error(member) {
+            self.outputs.push_back(Output::Rejected { token, reason });
             return;
         }
         let current = self.configurations.current();
         let members = current.members().iter().map(|info| {
-            let vacant = info.id == member.id && info.incarnation.is_none();
-            let incarnation = if vacant { Some(member.incarnation) } else { info.incarnation };
-            let address = if vacant { address.clone() } else { info.address.clone() };
+            let is_vacant = info.id == member.id && info.incarnation.is_none();
+            let incarnation = if is_vacant { Some(member.incarnation) } else { info.incarnation };
+            let address = if is_vacant { address.clone() } else { info.address.clone() };
             MemberInfo { incarnation, address, ..*info }
         });
-        let next = current.followed_by(members.collect());
+        let next = current.transition_to(members.collect());
         self.append_configuration(Some(token), next);
     }
 
-    fn vacancy_refusal(&self, member: Member) -> Option<Refusal> {
-        let Role::Leader(leading) = &self.role else {
-            return Some(Refusal::NotLeader(self.leader()));
+    fn fill_vacancy_error(&self, member: Member) -> Option<RaftError> {
+        let Role::Leader(leader_state) = &self.role else {
+            return Some(RaftError::NotLeader(self.leader()));
         };
-        if leading.transfer.is_some() {
-            return Some(Refusal::Transferring);
+        if leader_state.transfer.is_some() {
+            return Some(RaftError::TransferInProgress);
         }
-        if self.may_change(leading).is_err() {
-            return Some(Refusal::NotYet);
+        if self.check_change_allowed(leader_state).is_err() {
+            return Some(RaftError::NotReady);
         }
         let configuration = self.configurations.current();
-        let vacant = |info: &MemberInfo| info.id == member.id && info.incarnation.is_none();
-        let used = configuration.member(member).is_some() || configuration.was_removed(member);
-        (used || !configuration.members().iter().any(vacant)).then_some(Refusal::NoVacancy)
+        let is_vacant = |info: &MemberInfo| info.id == member.id && info.incarnation.is_none();
+        let is_known_member =
+            configuration.member(member).is_some() || configuration.was_removed(member);
+        (is_known_member || !configuration.members().iter().any(is_vacant))
+            .then_some(RaftError::NoVacancy)
     }
 }

@@ -18,17 +18,17 @@ use raft_model::{
 };
 
 use super::core::{Raft, Role};
-use super::io::{Output, Refusal, Token};
-use super::replication::Leading;
+use super::interface::{Output, RaftError, RequestToken};
+use super::replication::LeaderState;
 
 /// Why a membership change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ChangeRefusal {
+pub enum MembershipChangeError {
     /// The leader hasn't committed the first entry of its term yet.
     #[error(
         "the leader hasn't committed entry {first}, the first of its term, but only up to {commit}"
     )]
-    NotInTerm {
+    NoCommitInTerm {
         /// The index of the first entry of its term.
         first: Index,
         commit: Index,
@@ -36,20 +36,20 @@ pub enum ChangeRefusal {
     /// The leader was elected less than an election timeout ago, and hasn't heard enough of the
     /// future voters yet.
     #[error("the leader is new, and has heard only {live} of the {voters} future voters yet")]
-    NotHeard {
+    LivenessUnknown {
         /// How many of them it has heard.
         live: usize,
         voters: usize,
     },
     /// Another change is under way.
     #[error("another change of members is under way, at entry {index}")]
-    UnderWay {
+    InProgress {
         /// The log index of that change's latest configuration.
         index: Index,
     },
     /// The caller has seen another configuration than the one in force.
     #[error("the members have changed: entry {found} is in force, not entry {expected}")]
-    OtherInForce {
+    StaleConfiguration {
         /// The log index of the configuration that the caller has seen.
         expected: Index,
         /// The log index of the configuration in force.
@@ -70,91 +70,99 @@ pub enum ChangeRefusal {
     },
     /// The same id and incarnation were a member before.
     #[error("node {id} was a member before, and needs a new data directory", id = .0.id)]
-    UsedBefore(Member),
+    PreviouslyRemoved(Member),
     /// A node id may be listed twice only as a voter and a learner, with different incarnations.
     #[error(
         "node {0} may be listed twice only as a voter and a learner with different data directories"
     )]
-    ListedTwice(NodeId),
+    DuplicateNodeId(NodeId),
     /// Two node ids have the same address.
     #[error("nodes {0} and {1} have the same address")]
-    SameAddress(NodeId, NodeId),
+    DuplicateAddress(NodeId, NodeId),
     /// A member has no address, or one that is too long.
     #[error("the address of node {0} is empty or longer than {MAX_ADDRESS_BYTES} bytes")]
-    BadAddress(NodeId),
+    InvalidAddress(NodeId),
     /// A member has no incarnation, and isn't a vacancy already.
     #[error("node {0} has no incarnation")]
-    NoIncarnation(NodeId),
+    MissingIncarnation(NodeId),
     /// A member is neither a voter nor a learner.
     #[error("node {0} would be neither a voter nor a learner")]
-    NoGoal(NodeId),
+    InvalidRole(NodeId),
     /// There would be too many members during the change, including those that are leaving.
     #[error("the change needs {members} members, and at most {MAX_MEMBERS} are allowed")]
     TooManyMembers { members: usize },
 }
 
 impl Raft {
-    /// Changes the members to `goal`, if the configuration at `expected` is in force.
-    pub(super) fn change_members(&mut self, token: Token, expected: Index, goal: Vec<MemberInfo>) {
-        match self.plan_change(expected, goal) {
-            Err(reason) => self.outputs.push_back(Output::Refused { token, reason }),
+    /// Changes the members to `target`, if the configuration at `expected` is in force.
+    pub(super) fn change_membership(
+        &mut self,
+        token: RequestToken,
+        expected: Index,
+        target: Vec<MemberInfo>,
+    ) {
+        match self.plan_change(expected, target) {
+            Err(reason) => self.outputs.push_back(Output::Rejected { token, reason }),
             Ok(None) => {
-                let index = self.configurations.index();
-                self.outputs.push_back(Output::Unchanged { token, index });
+                let index = self.configurations.current_index();
+                self.outputs.push_back(Output::MembershipUnchanged { token, index });
             }
             Ok(Some(next)) => self.append_configuration(Some(token), next),
         }
     }
 
-    /// The first configuration on the way to `goal`. `None` if `goal` is reached, or a change to it
+    /// The first configuration on the way to `target`. `None` if `target` is reached, or a change to it
     /// is under way.
     fn plan_change(
         &self,
         expected: Index,
-        mut goal: Vec<MemberInfo>,
-    ) -> Result<Option<Configuration>, Refusal> {
-        let Role::Leader(leading) = &self.role else {
-            return Err(Refusal::NotLeader(self.leader()));
+        mut target: Vec<MemberInfo>,
+    ) -> Result<Option<Configuration>, RaftError> {
+        let Role::Leader(leader_state) = &self.role else {
+            return Err(RaftError::NotLeader(self.leader()));
         };
-        if leading.transfer.is_some() {
-            return Err(Refusal::Transferring);
+        if leader_state.transfer.is_some() {
+            return Err(RaftError::TransferInProgress);
         }
-        self.may_change(leading)?;
+        self.check_change_allowed(leader_state)?;
         let current = self.configurations.current();
-        goal.sort_by_key(|member| (member.id, member.incarnation));
-        if goal == current.goal() {
+        target.sort_by_key(|member| (member.id, member.incarnation));
+        if target == current.target_members() {
             return Ok(None);
         }
-        let found = self.configurations.index();
+        let found = self.configurations.current_index();
         if current.is_joint() {
-            return Err(ChangeRefusal::UnderWay { index: found }.into());
+            return Err(MembershipChangeError::InProgress { index: found }.into());
         }
         if expected != found {
-            return Err(ChangeRefusal::OtherInForce { expected, found }.into());
+            return Err(MembershipChangeError::StaleConfiguration { expected, found }.into());
         }
-        check_goal(&goal, current)?;
-        self.check_live(leading, &goal)?;
-        let mut members = prepared(current, &goal);
+        validate_target(&target, current)?;
+        self.check_live_quorum(leader_state, &target)?;
+        let mut members = prepared_members(current, &target);
         if members.len() > MAX_MEMBERS as usize {
-            return Err(ChangeRefusal::TooManyMembers { members: members.len() }.into());
+            return Err(MembershipChangeError::TooManyMembers { members: members.len() }.into());
         }
-        if self.have_caught_up(leading, &members) {
-            members = joint(&members);
+        if self.can_enter_joint(leader_state, &members) {
+            members = joint_members(&members);
         }
-        Ok(Some(current.followed_by(members)))
+        Ok(Some(current.transition_to(members)))
     }
 
     /// Whether the leader may append a configuration. At most one may be uncommitted at a time.
     /// Before a leader has committed an entry of its own term, it can't know whether a
     /// configuration of an earlier leader is committed. That was the bug in single-server changes
     /// that Ongaro reported in July 2015.
-    pub(super) fn may_change(&self, leading: &Leading) -> Result<(), ChangeRefusal> {
-        let (first, commit) = (leading.term_start, self.commit);
-        let index = self.configurations.index();
+    pub(super) fn check_change_allowed(
+        &self,
+        leader_state: &LeaderState,
+    ) -> Result<(), MembershipChangeError> {
+        let (first, commit) = (leader_state.term_start_index, self.commit_index);
+        let index = self.configurations.current_index();
         if commit < first {
-            Err(ChangeRefusal::NotInTerm { first, commit })
+            Err(MembershipChangeError::NoCommitInTerm { first, commit })
         } else if commit < index {
-            Err(ChangeRefusal::UnderWay { index })
+            Err(MembershipChangeError::InProgress { index })
         } else {
             Ok(())
         }
@@ -162,15 +170,23 @@ impl Raft {
 
     /// Whether a majority of the future voters is live. New members count as live, because the
     /// change waits for them.
-    fn check_live(&self, leading: &Leading, goal: &[MemberInfo]) -> Result<(), ChangeRefusal> {
+    fn check_live_quorum(
+        &self,
+        leader_state: &LeaderState,
+        target: &[MemberInfo],
+    ) -> Result<(), MembershipChangeError> {
         let election_timeout = self.config.election_timeout;
-        let (mut live, mut unheard, mut voters) = (0, 0, 0);
-        for info in goal.iter().filter(|info| info.standing == MemberRole::Voter) {
+        let (mut live, mut unknown, mut voters) = (0, 0, 0);
+        for info in target.iter().filter(|info| info.standing == MemberRole::Voter) {
             voters += 1;
             let Some(member) = info.identity() else { continue };
-            match leading.peer(member) {
+            match leader_state.peer(member) {
                 Some(progress) if progress.is_live(self.now, election_timeout) => live += 1,
-                Some(progress) if progress.is_unheard(self.now, election_timeout) => unheard += 1,
+                Some(progress)
+                    if progress.is_awaiting_first_response(self.now, election_timeout) =>
+                {
+                    unknown += 1
+                }
                 Some(_) => {}
                 None => live += 1,
             }
@@ -178,110 +194,117 @@ impl Raft {
         let needed = voters / 2 + 1;
         if live >= needed {
             Ok(())
-        } else if live + unheard >= needed {
-            Err(ChangeRefusal::NotHeard { live, voters })
+        } else if live + unknown >= needed {
+            Err(MembershipChangeError::LivenessUnknown { live, voters })
         } else {
-            Err(ChangeRefusal::NoLiveQuorum { live, voters, needed })
+            Err(MembershipChangeError::NoLiveQuorum { live, voters, needed })
         }
     }
 
     /// Whether all joining members have caught up and a majority of the future voters is live.
-    fn have_caught_up(&self, leading: &Leading, members: &[MemberInfo]) -> bool {
+    fn can_enter_joint(&self, leader_state: &LeaderState, members: &[MemberInfo]) -> bool {
         let election_timeout = self.config.election_timeout;
         let mut joining = members.iter().filter(|info| info.standing == MemberRole::Joining);
         let joining = joining.all(|info| {
             // A leader can be a joining member itself, if the last configuration took its vote away
             // and this change gives it back.
-            let leads = info.identity() == Some(self.config.me);
-            let progress = info.identity().and_then(|member| leading.peer(member));
-            leads
+            let is_local = info.identity() == Some(self.config.local_member);
+            let progress = info.identity().and_then(|member| leader_state.peer(member));
+            is_local
                 || progress
                     .is_some_and(|progress| progress.has_caught_up(self.now, election_timeout))
         });
-        let goal: Vec<MemberInfo> = members.iter().filter_map(MemberInfo::at_its_goal).collect();
-        joining && self.check_live(leading, &goal).is_ok()
+        let target: Vec<MemberInfo> = members.iter().filter_map(MemberInfo::after_change).collect();
+        joining && self.check_live_quorum(leader_state, &target).is_ok()
     }
 
     /// Takes the next step of a change of members, if that is possible now. A leader that has no
     /// vote once the change is over transfers its leadership to a voter.
-    pub(super) fn continue_change(&mut self) {
-        let Role::Leader(leading) = &self.role else { return };
-        if self.may_change(leading).is_err() {
+    pub(super) fn advance_membership_change(&mut self) {
+        let Role::Leader(leader_state) = &self.role else { return };
+        if self.check_change_allowed(leader_state).is_err() {
             return;
         }
         let current = self.configurations.current();
-        let is_transferring = leading.transfer.is_some();
+        let is_transferring = leader_state.transfer.is_some();
         let members = if current.is_joint() && !is_transferring {
-            current.goal()
+            current.target_members()
         } else if current.is_prepared() && !is_transferring {
-            if !self.have_caught_up(leading, current.members()) {
+            if !self.can_enter_joint(leader_state, current.members()) {
                 return;
             }
-            joint(current.members())
+            joint_members(current.members())
         } else if !self.is_voter() {
             return self.yield_leadership("this node is no longer a voter");
         } else {
             return;
         };
-        let next = current.followed_by(members);
+        let next = current.transition_to(members);
         self.append_configuration(None, next);
     }
 
     /// Appends a configuration. It is in force at once.
-    pub(super) fn append_configuration(&mut self, token: Option<Token>, next: Configuration) {
+    pub(super) fn append_configuration(
+        &mut self,
+        token: Option<RequestToken>,
+        next: Configuration,
+    ) {
         let mut payload = Vec::new();
         next.encode(&mut payload);
         let bytes = (ENTRY_HEADER_BYTES + payload.len()) as u64;
-        let entered = Some(Box::new(next.clone()));
-        let index = self.append_own(token, EntryKind::CONFIGURATION, bytes, entered);
-        self.enter_configuration(index, next);
+        let configuration = Some(Box::new(next.clone()));
+        let index = self.append_as_leader(token, EntryKind::CONFIGURATION, bytes, configuration);
+        self.push_configuration(index, next);
     }
 }
 
-/// Checks everything about a wanted set of members that doesn't depend on their state. `goal` is
+/// Checks everything about a wanted set of members that doesn't depend on their state. `target` is
 /// ordered.
-fn check_goal(goal: &[MemberInfo], current: &Configuration) -> Result<(), ChangeRefusal> {
-    for info in goal {
+fn validate_target(
+    target: &[MemberInfo],
+    current: &Configuration,
+) -> Result<(), MembershipChangeError> {
+    for info in target {
         if !matches!(info.standing, MemberRole::Voter | MemberRole::Learner) {
-            return Err(ChangeRefusal::NoGoal(info.id));
+            return Err(MembershipChangeError::InvalidRole(info.id));
         }
         if info.address.is_empty() || info.address.len() > usize::from(MAX_ADDRESS_BYTES) {
-            return Err(ChangeRefusal::BadAddress(info.id));
+            return Err(MembershipChangeError::InvalidAddress(info.id));
         }
         match info.identity() {
-            None if find(current.members(), info).is_none() => {
-                return Err(ChangeRefusal::NoIncarnation(info.id));
+            None if find_member(current.members(), info).is_none() => {
+                return Err(MembershipChangeError::MissingIncarnation(info.id));
             }
             Some(member) if current.was_removed(member) => {
-                return Err(ChangeRefusal::UsedBefore(member));
+                return Err(MembershipChangeError::PreviouslyRemoved(member));
             }
             _ => {}
         }
-        for other in goal.iter().filter(|other| !std::ptr::eq(*other, info)) {
+        for other in target.iter().filter(|other| !std::ptr::eq(*other, info)) {
             if other.id == info.id {
                 let is_same = other.incarnation == info.incarnation;
                 if is_same || other.standing == info.standing {
-                    return Err(ChangeRefusal::ListedTwice(info.id));
+                    return Err(MembershipChangeError::DuplicateNodeId(info.id));
                 }
             } else if other.address == info.address {
-                return Err(ChangeRefusal::SameAddress(info.id, other.id));
+                return Err(MembershipChangeError::DuplicateAddress(info.id, other.id));
             }
         }
     }
-    let mut voters = goal.iter().filter(|info| info.standing == MemberRole::Voter);
+    let mut voters = target.iter().filter(|info| info.standing == MemberRole::Voter);
     if !voters.any(|info| info.incarnation.is_some()) {
-        return Err(ChangeRefusal::NoVoters);
+        return Err(MembershipChangeError::NoVoters);
     }
     Ok(())
 }
 
-/// The members of the prepared configuration, with which a change to `goal` begins. It has the same
+/// The members of the prepared configuration, with which a change to `target` begins. It has the same
 /// voters as before.
-fn prepared(current: &Configuration, goal: &[MemberInfo]) -> Vec<MemberInfo> {
-    let mut members: Vec<MemberInfo> = Vec::with_capacity(goal.len());
+fn prepared_members(current: &Configuration, target: &[MemberInfo]) -> Vec<MemberInfo> {
+    let mut members: Vec<MemberInfo> = Vec::with_capacity(target.len());
     for member in current.members() {
-        let goal = find(goal, member);
-        let standing = match (member.standing.votes(), goal.map(|goal| goal.standing)) {
+        let target = find_member(target, member);
+        let role = match (member.standing.votes(), target.map(|target| target.standing)) {
             (true, Some(MemberRole::Voter)) => MemberRole::Voter,
             (true, Some(_)) => MemberRole::Retiring,
             (true, None) => MemberRole::Leaving,
@@ -289,35 +312,37 @@ fn prepared(current: &Configuration, goal: &[MemberInfo]) -> Vec<MemberInfo> {
             (false, Some(_)) => MemberRole::Learner,
             (false, None) => continue,
         };
-        let address = goal.map_or(&member.address, |goal| &goal.address).clone();
-        members.push(MemberInfo { standing, address, ..member.clone() });
+        let address = target.map_or(&member.address, |target| &target.address).clone();
+        members.push(MemberInfo { standing: role, address, ..member.clone() });
     }
-    for new in goal.iter().filter(|goal| find(current.members(), goal).is_none()) {
-        let standing = match new.standing {
+    for new_member in
+        target.iter().filter(|target| find_member(current.members(), target).is_none())
+    {
+        let role = match new_member.standing {
             MemberRole::Voter => MemberRole::Joining,
             other => other,
         };
-        members.push(MemberInfo { standing, ..new.clone() });
+        members.push(MemberInfo { standing: role, ..new_member.clone() });
     }
     members
 }
 
 /// The members of the joint configuration that follows a prepared one.
-fn joint(prepared: &[MemberInfo]) -> Vec<MemberInfo> {
-    let entered = prepared.iter().map(|member| {
-        let standing = match member.standing {
+fn joint_members(prepared: &[MemberInfo]) -> Vec<MemberInfo> {
+    let members = prepared.iter().map(|member| {
+        let role = match member.standing {
             MemberRole::Joining => MemberRole::Incoming,
             MemberRole::Leaving => MemberRole::Outgoing,
             MemberRole::Retiring => MemberRole::Demoted,
             other => other,
         };
-        MemberInfo { standing, ..member.clone() }
+        MemberInfo { standing: role, ..member.clone() }
     });
-    entered.collect()
+    members.collect()
 }
 
-fn find<'a>(members: &'a [MemberInfo], wanted: &MemberInfo) -> Option<&'a MemberInfo> {
-    members.iter().find(|member| (member.id, member.incarnation) == (wanted.id, wanted.incarnation))
+fn find_member<'a>(members: &'a [MemberInfo], needle: &MemberInfo) -> Option<&'a MemberInfo> {
+    members.iter().find(|member| (member.id, member.incarnation) == (needle.id, needle.incarnation))
 }
 
 #[cfg(test)]
@@ -329,10 +354,10 @@ mod tests {
 
     /// Up to eight nodes, each with one of two incarnations: a wanted set of members, or a
     /// configuration without a change.
-    fn members() -> impl Strategy<Value = Vec<MemberInfo>> {
+    fn arb_members() -> impl Strategy<Value = Vec<MemberInfo>> {
         let member = |id: u16| {
-            (0..4_u8, 0..2_u128).prop_map(move |(standing, number)| {
-                let standing = match standing {
+            (0..4_u8, 0..2_u128).prop_map(move |(role, number)| {
+                let role = match role {
                     0 | 1 => MemberRole::Voter,
                     2 => MemberRole::Learner,
                     _ => return None,
@@ -342,7 +367,7 @@ mod tests {
                 Some(MemberInfo {
                     id,
                     incarnation,
-                    standing,
+                    standing: role,
                     address: format!("host{id}:{number}"),
                 })
             })
@@ -353,11 +378,11 @@ mod tests {
             .prop_map(|members| members.into_iter().flatten().collect())
     }
 
-    fn set(
+    fn voter_set(
         members: &[MemberInfo],
-        votes: fn(MemberRole) -> bool,
+        is_in_set: fn(MemberRole) -> bool,
     ) -> Vec<(NodeId, Option<Incarnation>)> {
-        let voters = members.iter().filter(|member| votes(member.standing));
+        let voters = members.iter().filter(|member| is_in_set(member.standing));
         let mut set: Vec<_> = voters.map(|member| (member.id, member.incarnation)).collect();
         set.sort_unstable();
         set
@@ -367,30 +392,30 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2048))]
 
         #[test]
-        fn each_step_changes_one_set_of_voters_and_the_last_is_what_was_asked_for(
-            now in members(),
-            goal in members(),
+        fn each_step_changes_one_voter_set_and_the_last_reaches_the_target(
+            initial in arb_members(),
+            target in arb_members(),
         ) {
-            let both = [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming];
-            let current = Configuration::new(now);
-            let voters = set(current.members(), MemberRole::votes);
-            let prepared = current.followed_by(prepared(&current, &goal));
+            let set_predicates = [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming];
+            let current = Configuration::new(initial);
+            let voters = voter_set(current.members(), MemberRole::votes);
+            let prepared = current.transition_to(prepared_members(&current, &target));
             prop_assert!(!prepared.is_joint());
-            for votes in both {
-                prop_assert_eq!(set(prepared.members(), votes), voters.clone());
+            for is_in_set in set_predicates {
+                prop_assert_eq!(voter_set(prepared.members(), is_in_set), voters.clone());
             }
-            prop_assert_eq!(prepared.goal(), goal.clone());
-            let joint = prepared.followed_by(joint(prepared.members()));
+            prop_assert_eq!(prepared.target_members(), target.clone());
+            let joint = prepared.transition_to(joint_members(prepared.members()));
             prop_assert!(!joint.is_prepared());
-            prop_assert_eq!(set(joint.members(), MemberRole::votes_in_outgoing), voters.clone());
-            let to_be = set(&goal, MemberRole::votes);
-            prop_assert_eq!(set(joint.members(), MemberRole::votes_in_incoming), to_be.clone());
-            prop_assert_eq!(joint.is_joint(), voters != to_be);
-            let over = joint.followed_by(joint.goal());
-            prop_assert_eq!(over.members(), goal.as_slice());
-            prop_assert!(!over.is_joint() && !over.is_prepared());
-            let gone = current.members().iter().filter(|member| find(&goal, member).is_none());
-            prop_assert_eq!(gone.count(), over.removed().len());
+            prop_assert_eq!(voter_set(joint.members(), MemberRole::votes_in_outgoing), voters.clone());
+            let target_voters = voter_set(&target, MemberRole::votes);
+            prop_assert_eq!(voter_set(joint.members(), MemberRole::votes_in_incoming), target_voters.clone());
+            prop_assert_eq!(joint.is_joint(), voters != target_voters);
+            let final_config = joint.transition_to(joint.target_members());
+            prop_assert_eq!(final_config.members(), target.as_slice());
+            prop_assert!(!final_config.is_joint() && !final_config.is_prepared());
+            let removed = current.members().iter().filter(|member| find_member(&target, member).is_none());
+            prop_assert_eq!(removed.count(), final_config.removed().len());
         }
     }
 }

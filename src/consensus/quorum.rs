@@ -7,69 +7,74 @@ use raft_model::{Configuration, MAX_MEMBERS, Member};
 /// A vacancy counts towards the size of its set, but never towards a majority. A set without voters
 /// has no majority.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Voters {
+pub(super) struct VoterSets {
     outgoing: Vec<Option<Member>>,
     /// Present only while the configuration is joint.
     incoming: Option<Vec<Option<Member>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Tally {
+pub(super) enum VoteResult {
     Won,
     Lost,
-    Open,
+    Pending,
 }
 
-/// Whether `holds` is true for a quorum of this configuration.
-pub fn is_quorum(configuration: &Configuration, holds: impl Fn(Member) -> bool) -> bool {
-    Voters::new(configuration).agree(holds)
+/// Whether `predicate` is true for a quorum of this configuration.
+pub fn is_quorum(configuration: &Configuration, predicate: impl Fn(Member) -> bool) -> bool {
+    VoterSets::new(configuration).has_quorum(predicate)
 }
 
-impl Voters {
-    pub(super) fn new(configuration: &Configuration) -> Voters {
-        let set = |counts: fn(&raft_model::MemberInfo) -> bool| -> Vec<Option<Member>> {
+impl VoterSets {
+    pub(super) fn new(configuration: &Configuration) -> VoterSets {
+        let collect_set = |is_in_set: fn(&raft_model::MemberInfo) -> bool| -> Vec<Option<Member>> {
             let members = configuration.members().iter();
-            members.filter(|member| counts(member)).map(|member| member.identity()).collect()
+            members.filter(|member| is_in_set(member)).map(|member| member.identity()).collect()
         };
-        let outgoing = set(|member| member.standing.votes_in_outgoing());
-        let incoming =
-            configuration.is_joint().then(|| set(|member| member.standing.votes_in_incoming()));
-        Voters { outgoing, incoming }
+        let outgoing = collect_set(|member| member.standing.votes_in_outgoing());
+        let incoming = configuration
+            .is_joint()
+            .then(|| collect_set(|member| member.standing.votes_in_incoming()));
+        VoterSets { outgoing, incoming }
     }
 
     pub(super) fn contains(&self, member: Member) -> bool {
         self.sets().any(|set| set.contains(&Some(member)))
     }
 
-    /// The highest value that a majority of each set has reached. `value_of` gives the value of one
-    /// voter. `lowest` is the value of a vacancy, and the result for an empty set.
-    pub(super) fn reached<L: Copy + Ord>(&self, lowest: L, value_of: impl Fn(Member) -> L) -> L {
-        let reached = self.sets().map(|set| {
-            let mut values = [lowest; MAX_MEMBERS as usize];
+    /// The highest value that a majority of each set has reached. `voter_value` gives the value of one
+    /// voter. `min_value` is the value of a vacancy, and the result for an empty set.
+    pub(super) fn quorum_value<L: Copy + Ord>(
+        &self,
+        min_value: L,
+        voter_value: impl Fn(Member) -> L,
+    ) -> L {
+        let majority_values = self.sets().map(|set| {
+            let mut values = [min_value; MAX_MEMBERS as usize];
             let values = &mut values[..set.len()];
             for (slot, voter) in values.iter_mut().zip(set) {
-                *slot = voter.map_or(lowest, &value_of);
+                *slot = voter.map_or(min_value, &voter_value);
             }
-            values.sort_unstable_by(|one, other| other.cmp(one));
+            values.sort_unstable_by(|a, b| b.cmp(a));
             // In descending order, the values up to this one are the smallest majority.
-            values.get(set.len() / 2).copied().unwrap_or(lowest)
+            values.get(set.len() / 2).copied().unwrap_or(min_value)
         });
-        reached.min().unwrap_or(lowest)
+        majority_values.min().unwrap_or(min_value)
     }
 
-    /// Whether `holds` is true for a majority of each set.
-    pub(super) fn agree(&self, holds: impl Fn(Member) -> bool) -> bool {
-        self.reached(false, holds)
+    /// Whether `predicate` is true for a majority of each set.
+    pub(super) fn has_quorum(&self, predicate: impl Fn(Member) -> bool) -> bool {
+        self.quorum_value(false, predicate)
     }
 
     /// The state of a vote. `vote` gives the answer of a voter, if it has answered.
-    pub(super) fn tally(&self, vote: impl Fn(Member) -> Option<bool>) -> Tally {
-        if self.agree(|voter| vote(voter) == Some(true)) {
-            Tally::Won
-        } else if self.agree(|voter| vote(voter) != Some(false)) {
-            Tally::Open
+    pub(super) fn vote_result(&self, vote: impl Fn(Member) -> Option<bool>) -> VoteResult {
+        if self.has_quorum(|voter| vote(voter) == Some(true)) {
+            VoteResult::Won
+        } else if self.has_quorum(|voter| vote(voter) != Some(false)) {
+            VoteResult::Pending
         } else {
-            Tally::Lost
+            VoteResult::Lost
         }
     }
 
@@ -87,9 +92,14 @@ mod tests {
 
     use super::*;
 
-    fn member_info(id: u16, vacant: bool, standing: MemberRole) -> MemberInfo {
-        let incarnation = (!vacant).then_some(Incarnation(u128::from(id)));
-        MemberInfo { id: NodeId::new(id).unwrap(), incarnation, standing, address: String::new() }
+    fn member_info(id: u16, is_vacant: bool, role: MemberRole) -> MemberInfo {
+        let incarnation = (!is_vacant).then_some(Incarnation(u128::from(id)));
+        MemberInfo {
+            id: NodeId::new(id).unwrap(),
+            incarnation,
+            standing: role,
+            address: String::new(),
+        }
     }
 
     fn member(id: u16) -> Member {
@@ -97,26 +107,32 @@ mod tests {
     }
 
     /// Up to nine members: the role of each, whether it is vacant, and its value.
-    fn members() -> impl Strategy<Value = Vec<(usize, bool, u64)>> {
+    fn arb_members() -> impl Strategy<Value = Vec<(usize, bool, u64)>> {
         prop::collection::vec((0..8_usize, prop::bool::weighted(0.2), 0..6_u64), 0..10)
     }
 
-    fn build(members: &[(usize, bool, u64)]) -> (Configuration, BTreeMap<Member, u64>) {
-        let made = members
+    fn build_configuration(
+        members: &[(usize, bool, u64)],
+    ) -> (Configuration, BTreeMap<Member, u64>) {
+        let infos = members
             .iter()
             .zip(1..)
-            .map(|(&(role, vacant, _), id)| member_info(id, vacant, MemberRole::ALL[role]));
+            .map(|(&(role, is_vacant, _), id)| member_info(id, is_vacant, MemberRole::ALL[role]));
         let values = members.iter().zip(1..).map(|(&(_, _, value), id)| (member(id), value));
-        (Configuration::new(made.collect()), values.collect())
+        (Configuration::new(infos.collect()), values.collect())
     }
 
     /// The majority rule as in the paper: more than half of each set, one set after the other.
-    fn majority(configuration: &Configuration, holds: &dyn Fn(Member) -> bool) -> bool {
-        let more_than_half = |counts: &dyn Fn(&MemberInfo) -> bool| {
+    fn reference_has_quorum(
+        configuration: &Configuration,
+        predicate: &dyn Fn(Member) -> bool,
+    ) -> bool {
+        let more_than_half = |is_in_set: &dyn Fn(&MemberInfo) -> bool| {
             let set: Vec<&MemberInfo> =
-                configuration.members().iter().filter(|member| counts(member)).collect();
-            let holding = set.iter().filter(|member| member.identity().is_some_and(holds)).count();
-            holding * 2 > set.len()
+                configuration.members().iter().filter(|member| is_in_set(member)).collect();
+            let matching_count =
+                set.iter().filter(|member| member.identity().is_some_and(predicate)).count();
+            matching_count * 2 > set.len()
         };
         more_than_half(&|member| member.standing.votes_in_outgoing())
             && more_than_half(&|member| member.standing.votes_in_incoming())
@@ -126,53 +142,53 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4096))]
 
         #[test]
-        fn what_is_reached_is_what_trying_every_index_finds(members in members()) {
-            let (configuration, values) = build(&members);
+        fn quorum_value_matches_brute_force(members in arb_members()) {
+            let (configuration, values) = build_configuration(&members);
             let expected = (0..6)
-                .filter(|&tried| majority(&configuration, &|member| values[&member] >= tried))
+                .filter(|&index| reference_has_quorum(&configuration, &|member| values[&member] >= index))
                 .max()
                 .unwrap_or(0);
-            let reached = Voters::new(&configuration).reached(0, |member| values[&member]);
-            prop_assert_eq!(reached, expected);
+            let actual = VoterSets::new(&configuration).quorum_value(0, |member| values[&member]);
+            prop_assert_eq!(actual, expected);
         }
 
         #[test]
-        fn a_vote_is_lost_exactly_when_no_further_answers_could_win_it(members in members()) {
-            let (configuration, values) = build(&members);
+        fn vote_is_lost_exactly_when_remaining_responses_cannot_win_it(members in arb_members()) {
+            let (configuration, values) = build_configuration(&members);
             // Values 0 and 1 mean granted, 2 and 3 refused, others no answer yet.
             let vote = |member: Member| match values[&member] {
                 0 | 1 => Some(true),
                 2 | 3 => Some(false),
                 _ => None,
             };
-            let expected = if majority(&configuration, &|member| vote(member) == Some(true)) {
-                Tally::Won
-            } else if majority(&configuration, &|member| vote(member) != Some(false)) {
-                Tally::Open
+            let expected = if reference_has_quorum(&configuration, &|member| vote(member) == Some(true)) {
+                VoteResult::Won
+            } else if reference_has_quorum(&configuration, &|member| vote(member) != Some(false)) {
+                VoteResult::Pending
             } else {
-                Tally::Lost
+                VoteResult::Lost
             };
-            prop_assert_eq!(Voters::new(&configuration).tally(vote), expected);
+            prop_assert_eq!(VoterSets::new(&configuration).vote_result(vote), expected);
         }
     }
 
     #[test]
     fn an_empty_configuration_has_no_majority() {
-        let voters = Voters::new(&Configuration::default());
-        assert_eq!(voters.reached(0, |_| 9), 0);
-        assert!(!voters.agree(|_| true));
-        assert_eq!(voters.tally(|_| Some(true)), Tally::Lost);
+        let voters = VoterSets::new(&Configuration::default());
+        assert_eq!(voters.quorum_value(0, |_| 9), 0);
+        assert!(!voters.has_quorum(|_| true));
+        assert_eq!(voters.vote_result(|_| Some(true)), VoteResult::Lost);
     }
 
     #[test]
-    fn vacancies_count_in_the_size_only() {
+    fn vacancies_count_only_towards_set_size() {
         let members = [(1, false), (2, false), (3, true), (4, true)];
         let members = members
             .iter()
-            .map(|&(id, vacant)| member_info(id, vacant, MemberRole::Voter))
+            .map(|&(id, is_vacant)| member_info(id, is_vacant, MemberRole::Voter))
             .collect();
-        let voters = Voters::new(&Configuration::new(members));
-        assert!(!voters.agree(|_| true), "two present of four are no majority");
+        let voters = VoterSets::new(&Configuration::new(members));
+        assert!(!voters.has_quorum(|_| true), "two present of four are no majority");
     }
 
     #[test]
@@ -184,11 +200,11 @@ mod tests {
             member_info(4, false, MemberRole::Incoming),
             member_info(5, false, MemberRole::Incoming),
         ];
-        let voters = Voters::new(&Configuration::new(members));
+        let voters = VoterSets::new(&Configuration::new(members));
         let ids = |ids: &'static [u16]| move |member: Member| ids.contains(&member.id.number());
-        assert!(!voters.agree(ids(&[1, 2, 3])));
-        assert!(!voters.agree(ids(&[1, 4, 5])));
-        assert!(voters.agree(ids(&[1, 2, 4])));
-        assert!(voters.agree(ids(&[2, 3, 4, 5])));
+        assert!(!voters.has_quorum(ids(&[1, 2, 3])));
+        assert!(!voters.has_quorum(ids(&[1, 4, 5])));
+        assert!(voters.has_quorum(ids(&[1, 2, 4])));
+        assert!(voters.has_quorum(ids(&[2, 3, 4, 5])));
     }
 }

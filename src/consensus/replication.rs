@@ -5,56 +5,56 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_model::{
-    AppendReply, Body, Index, LogId, Member, Message, NodeId, PeerMatch, Round, Time,
+    AppendEntriesReply, Index, LogId, Member, Message, MessageBody, NodeId, PeerMatch, Round, Time,
 };
 
+use super::apply_backlog::LeadershipReadiness;
 use super::core::{Raft, Role};
 use super::event::Event;
-use super::fitness::Fitness;
-use super::io::Output;
+use super::interface::Output;
 use super::leadership_transfer::LeadershipTransfer;
-use super::lease::relied_on;
+use super::lease::usable_lease_duration;
 use super::progress::Progress;
-use super::reads::WaitingRead;
+use super::read_index::PendingReadIndex;
 use super::timers::Timer;
 
 /// For how many rounds the start time is kept, to measure round trips.
-const TIMED_ROUNDS: usize = 16;
+const MAX_TRACKED_ROUNDS: usize = 16;
 
 /// The state that only a leader has.
 #[derive(Clone, Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     /// All other members, in order.
     pub(super) peers: Vec<Progress>,
     /// The index of the first entry of this leader's term, its no-op.
-    pub(super) term_start: Index,
+    pub(super) term_start_index: Index,
     pub(super) round: Round,
     /// When the latest rounds began.
-    rounds: VecDeque<(Round, Time)>,
-    beat: bool,
+    round_start_times: VecDeque<(Round, Time)>,
+    is_heartbeat_due: bool,
     /// Reads that wait for a round, ordered by round.
-    pub(super) reads: VecDeque<WaitingRead>,
+    pub(super) pending_reads: VecDeque<PendingReadIndex>,
     pub(super) transfer: Option<LeadershipTransfer>,
     /// Whether the leader has told any member in this term to take over.
     pub(super) has_sent_timeout_now: bool,
     /// The voter that was last chosen to take over because this leader has a backlog.
-    pub(super) last_reliever: Option<Member>,
+    pub(super) last_handoff_target: Option<Member>,
     /// The commit index when a member's progress was last reset. The match indexes may no longer show its quorum.
     pub(super) commit_at_reset: Index,
 }
 
-impl Leading {
-    pub(super) fn new(others: &[Member], next: Index, now: Time) -> Leading {
-        Leading {
-            peers: others.iter().map(|peer| Progress::new(*peer, next, now)).collect(),
-            term_start: next,
+impl LeaderState {
+    pub(super) fn new(peers: &[Member], next_index: Index, now: Time) -> LeaderState {
+        LeaderState {
+            peers: peers.iter().map(|peer| Progress::new(*peer, next_index, now)).collect(),
+            term_start_index: next_index,
             round: Round::ZERO,
-            rounds: VecDeque::new(),
-            beat: true,
-            reads: VecDeque::new(),
+            round_start_times: VecDeque::new(),
+            is_heartbeat_due: true,
+            pending_reads: VecDeque::new(),
             transfer: None,
             has_sent_timeout_now: false,
-            last_reliever: None,
+            last_handoff_target: None,
             commit_at_reset: Index::ZERO,
         }
     }
@@ -68,11 +68,11 @@ impl Leading {
     }
 
     /// Another configuration is in force: keeps one [`Progress`] for each other member.
-    pub(super) fn keep_peers(&mut self, others: &[Member], next: Index, now: Time) {
-        self.peers.retain(|progress| others.contains(&progress.member));
-        for peer in others {
+    pub(super) fn update_peers(&mut self, peers: &[Member], next_index: Index, now: Time) {
+        self.peers.retain(|progress| peers.contains(&progress.member));
+        for peer in peers {
             if self.peer(*peer).is_none() {
-                self.peers.push(Progress::new(*peer, next, now));
+                self.peers.push(Progress::new(*peer, next_index, now));
             }
         }
         self.peers.sort_by_key(|progress| progress.member);
@@ -80,123 +80,142 @@ impl Leading {
 }
 
 impl Raft {
-    pub(super) fn heartbeat_due(&mut self) {
+    pub(super) fn on_heartbeat_timeout(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat_interval);
         // Only time counts in which clients can renew. They can't while a new leader applies earlier entries.
-        if let Role::Leader(leading) = &self.role
-            && self.applied >= leading.term_start
+        if let Role::Leader(leader_state) = &self.role
+            && self.last_applied >= leader_state.term_start_index
             && !self.are_writes_blocked
         {
-            self.clock.leader_active(self.gates.term(), self.quorum_heard(leading));
+            self.clock.on_leader_active(
+                self.durability.current_term(),
+                self.quorum_contact_time(leader_state),
+            );
         }
-        if let Role::Leader(leading) = &mut self.role {
-            leading.beat = true;
+        if let Role::Leader(leader_state) = &mut self.role {
+            leader_state.is_heartbeat_due = true;
         }
         self.report_silent_peers();
         // Not before the first of these heartbeats, so that a short backlog causes no second election.
-        self.seek_relief();
+        self.maybe_hand_off_leadership();
     }
 
     /// Reports each member once that hasn't answered for an election timeout.
     fn report_silent_peers(&mut self) {
         let (now, election_timeout) = (self.now, self.config.election_timeout);
-        let Role::Leader(leading) = &mut self.role else { return };
+        let Role::Leader(leader_state) = &mut self.role else { return };
         let is_silent = |progress: &&mut Progress| {
-            !progress.is_silence_reported && progress.heard + election_timeout <= now
+            !progress.is_silence_reported && progress.last_contact + election_timeout <= now
         };
-        let mut silent = Vec::new();
-        for progress in leading.peers.iter_mut().filter(is_silent) {
+        let mut silent_peers = Vec::new();
+        for progress in leader_state.peers.iter_mut().filter(is_silent) {
             progress.is_silence_reported = true;
-            silent.push((progress.member, now.since(progress.heard)));
+            silent_peers.push((progress.member, now.since(progress.last_contact)));
         }
-        for (peer, heard_ago) in silent {
+        for (peer, since_last_contact) in silent_peers {
             let is_connected = self.is_connected(peer);
-            self.event(Event::PeerSilent { peer, heard_ago, is_connected });
+            self.emit_event(Event::PeerSilent { peer, since_last_contact, is_connected });
         }
     }
 
     /// Starts a heartbeat round if one is due. Also starts one if reads are waiting and no other
     /// round is under way. Reads that arrive during a round share the next one.
-    pub(super) fn start_round(&mut self) {
-        let Role::Leader(leading) = &self.role else { return };
-        let waiting = leading.reads.back().is_some_and(|read| read.round > leading.round);
-        let free = waiting && self.confirmed_round(leading) == leading.round;
-        let Role::Leader(leading) = &mut self.role else { return };
-        if !leading.beat && !free {
+    pub(super) fn maybe_broadcast_heartbeat(&mut self) {
+        let Role::Leader(leader_state) = &self.role else { return };
+        let has_new_reads =
+            leader_state.pending_reads.back().is_some_and(|read| read.round > leader_state.round);
+        let needs_read_round =
+            has_new_reads && self.confirmed_round(leader_state) == leader_state.round;
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        if !leader_state.is_heartbeat_due && !needs_read_round {
             return;
         }
-        leading.round = leading.round.next();
-        if leading.rounds.len() == TIMED_ROUNDS {
-            leading.rounds.pop_front();
+        leader_state.round = leader_state.round.next();
+        if leader_state.round_start_times.len() == MAX_TRACKED_ROUNDS {
+            leader_state.round_start_times.pop_front();
         }
-        leading.rounds.push_back((leading.round, self.now));
-        let beat = std::mem::take(&mut leading.beat);
-        let (round, commit) = (leading.round, self.commit);
+        leader_state.round_start_times.push_back((leader_state.round, self.now));
+        let is_periodic = std::mem::take(&mut leader_state.is_heartbeat_due);
+        let (round, leader_commit) = (leader_state.round, self.commit_index);
         let log_time = self.clock.read();
         // A round between two heartbeats only serves reads, so it carries no match indexes.
-        let matches = if beat { self.peer_matches() } else { Vec::new() };
-        self.gates.assert_open();
-        let Role::Leader(leading) = &self.role else { return };
-        for progress in &leading.peers {
-            let body = Body::Heartbeat { round, commit, log_time, levels: matches.clone() };
-            let (from, to, term) = (self.config.me, progress.member, self.gates.term());
+        let peer_matches = if is_periodic { self.peer_matches() } else { Vec::new() };
+        self.durability.assert_term_durable();
+        let Role::Leader(leader_state) = &self.role else { return };
+        for progress in &leader_state.peers {
+            let body = MessageBody::Heartbeat {
+                round,
+                commit: leader_commit,
+                log_time,
+                levels: peer_matches.clone(),
+            };
+            let (from, to, term) =
+                (self.config.local_member, progress.member, self.durability.current_term());
             self.outputs.push_back(Output::Send(Message { from, to, term, body }));
         }
     }
 
     /// When this leader began a round of heartbeats. `None` if that was too long ago.
     #[must_use]
-    pub fn round_began(&self, round: Round) -> Option<Time> {
-        let Role::Leader(leading) = &self.role else { return None };
-        leading.rounds.iter().find(|(timed, _)| *timed == round).map(|(_, begun)| *begun)
+    pub fn round_start_time(&self, round: Round) -> Option<Time> {
+        let Role::Leader(leader_state) = &self.role else { return None };
+        leader_state
+            .round_start_times
+            .iter()
+            .find(|(tracked_round, _)| *tracked_round == round)
+            .map(|(_, started_at)| *started_at)
     }
 
     /// Whether this node leads a quorum that doesn't include `node`, and that answers and has all committed entries.
     #[must_use]
     pub fn has_quorum_without(&self, node: NodeId) -> bool {
-        let Role::Leader(leading) = &self.role else { return false };
-        let is_current = |progress: &&Progress| {
-            progress.matched >= self.commit
-                && self.now < progress.last_counted() + self.config.election_timeout
+        let Role::Leader(leader_state) = &self.role else { return false };
+        let is_healthy = |progress: &&Progress| {
+            progress.match_index >= self.commit_index
+                && self.now < progress.last_voting_contact() + self.config.election_timeout
         };
-        let counts = |voter: Member| {
-            let mut current = leading.peers.iter().filter(is_current);
-            voter == self.config.me || voter.id != node && current.any(|peer| peer.member == voter)
+        let counts_towards_quorum = |voter: Member| {
+            let mut healthy_peers = leader_state.peers.iter().filter(is_healthy);
+            voter == self.config.local_member
+                || voter.id != node && healthy_peers.any(|peer| peer.member == voter)
         };
-        self.has_committed_in_term() && self.configurations.voters().agree(counts)
+        self.has_committed_in_term()
+            && self.configurations.voters().has_quorum(counts_towards_quorum)
     }
 
     /// What each member has acknowledged, if this node leads.
     #[must_use]
     pub fn peer_matches(&self) -> Vec<PeerMatch> {
-        let Role::Leader(leading) = &self.role else { return Vec::new() };
-        let own = (self.config.me, self.gates.durable_index(), self.boot);
-        let peers = leading.peers.iter().map(|progress| {
-            let heard = self.contacts.get(&progress.member).copied().unwrap_or_default();
-            (progress.member, progress.matched, heard.boot)
+        let Role::Leader(leader_state) = &self.role else { return Vec::new() };
+        let local = (self.config.local_member, self.durability.durable_index(), self.boot);
+        let peers = leader_state.peers.iter().map(|progress| {
+            let connection = self.connections.get(&progress.member).copied().unwrap_or_default();
+            (progress.member, progress.match_index, connection.boot)
         });
-        std::iter::once(own)
+        std::iter::once(local)
             .chain(peers)
             .map(|(member, matched, boot)| PeerMatch { member, matched, boot })
             .collect()
     }
 
-    pub(super) fn on_append_reply(&mut self, from: Member, reply: AppendReply) {
+    pub(super) fn on_append_entries_reply(&mut self, from: Member, reply: AppendEntriesReply) {
         match reply {
-            AppendReply::Accepted { matched, durable } => {
-                self.on_acknowledged(from, matched, durable)
+            AppendEntriesReply::Accepted { matched, durable } => {
+                self.on_ack(from, matched, durable)
             }
-            AppendReply::Busy { matched, durable } => {
-                self.on_acknowledged(from, matched, durable);
+            AppendEntriesReply::Busy { matched, durable } => {
+                self.on_ack(from, matched, durable);
                 let now = self.now;
                 if matched <= self.log.last_index()
-                    && let Role::Leader(leading) = &mut self.role
-                    && let Some(progress) = leading.peer_mut(from)
+                    && let Role::Leader(leader_state) = &mut self.role
+                    && let Some(progress) = leader_state.peer_mut(from)
                 {
-                    progress.busy(matched, now);
+                    progress.become_busy(matched, now);
                 }
             }
-            AppendReply::Conflict { rejected, hint } => self.on_conflict(from, rejected, hint),
+            AppendEntriesReply::Conflict { rejected, hint } => {
+                self.on_conflict(from, rejected, hint)
+            }
         }
     }
 
@@ -204,12 +223,13 @@ impl Raft {
     /// last own entry whose term and index aren't above the hint's.
     fn on_conflict(&mut self, from: Member, rejected: Index, hint: LogId) {
         let now = self.now;
-        let meeting = self.log.last_within(LogId { index: hint.index.min(rejected), ..hint });
-        let below_base = self.log.base().index;
-        let Role::Leader(leading) = &mut self.role else { return };
-        let Some(progress) = leading.peer_mut(from) else { return };
-        progress.hear(now);
-        progress.conflict(rejected, meeting.map_or(below_base, |id| id.index.next()));
+        let possible_match =
+            self.log.find_conflict_by_term(LogId { index: hint.index.min(rejected), ..hint });
+        let base_index = self.log.base().index;
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let Some(progress) = leader_state.peer_mut(from) else { return };
+        progress.record_contact(now);
+        progress.on_conflict(rejected, possible_match.map_or(base_index, |id| id.index.next()));
     }
 
     pub(super) fn on_heartbeat_reply(
@@ -217,111 +237,127 @@ impl Raft {
         from: Member,
         round: Round,
         (matched, durable): (Index, Index),
-        grant: Duration,
+        lease_grant: Duration,
     ) {
         let now = self.now;
-        if let Role::Leader(leading) = &mut self.role
-            && round <= leading.round
-            && let Some(at) = leading.peers.iter().position(|progress| progress.member == from)
+        if let Role::Leader(leader_state) = &mut self.role
+            && round <= leader_state.round
+            && let Some(position) =
+                leader_state.peers.iter().position(|progress| progress.member == from)
         {
-            let progress = &mut leading.peers[at];
+            let progress = &mut leader_state.peers[position];
             // A member that abstains declines leadership and names no round. Otherwise round zero answers a
             // heartbeat of an earlier term, and says nothing of a backlog.
-            let abstains = round == Round::ZERO && progress.fitness == Fitness::JustDeclined;
-            if round > Round::ZERO || abstains {
-                progress.abstains_since = abstains.then(|| progress.last_counted());
-                progress.fitness = progress.fitness.after_heartbeat_reply();
+            let is_abstaining = round == Round::ZERO
+                && progress.leadership_readiness == LeadershipReadiness::JustDeclined;
+            if round > Round::ZERO || is_abstaining {
+                progress.abstaining_since = is_abstaining.then(|| progress.last_voting_contact());
+                progress.leadership_readiness =
+                    progress.leadership_readiness.after_heartbeat_reply();
             }
             progress.round = progress.round.max(round);
-            if let Some((_, begun)) = leading.rounds.iter().find(|(timed, _)| *timed == round) {
-                progress.round_trip = Some(now.since(*begun));
+            if let Some((_, started_at)) = leader_state
+                .round_start_times
+                .iter()
+                .find(|(tracked_round, _)| *tracked_round == round)
+            {
+                progress.round_trip = Some(now.since(*started_at));
                 // From the round's start: the member's promise began later, but nobody knows when.
-                let until = *begun + relied_on(grant);
-                progress.granted_until = progress.granted_until.max(until);
+                let lease_expiry = *started_at + usable_lease_duration(lease_grant);
+                progress.lease_granted_until = progress.lease_granted_until.max(lease_expiry);
             }
-            progress.remind(matched);
+            progress.probe_if_regressed(matched);
         }
-        self.on_acknowledged(from, matched, durable);
+        self.on_ack(from, matched, durable);
     }
 
-    pub(super) fn on_acknowledged(&mut self, from: Member, matched: Index, durable: Index) {
-        let (now, last) = (self.now, self.log.last_index());
-        let Role::Leader(leading) = &mut self.role else { return };
-        let Some(progress) = leading.peer_mut(from) else { return };
-        if durable > matched || matched > last {
-            return self.dropped(from, "it claims entries that were never sent");
+    pub(super) fn on_ack(&mut self, from: Member, matched: Index, durable: Index) {
+        let (now, last_index) = (self.now, self.log.last_index());
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let Some(progress) = leader_state.peer_mut(from) else { return };
+        if durable > matched || matched > last_index {
+            return self.report_dropped(from, "it claims entries that were never sent");
         }
-        progress.hear(now);
-        let sending = progress.snapshot_sending();
-        let has_risen = progress.acknowledge(matched, durable, now);
-        progress.count_laps(last, now);
-        if let Some(sending) = sending.filter(|_| progress.snapshot_sending().is_none()) {
-            let snapshot = sending.snapshot;
-            let what = "is complete";
-            self.event(Event::Sending { to: from, snapshot, has: snapshot.bytes, what });
+        progress.record_contact(now);
+        let transfer = progress.outgoing_snapshot();
+        let has_advanced = progress.on_ack(matched, durable, now);
+        progress.update_catch_up_round(last_index, now);
+        if let Some(transfer) = transfer.filter(|_| progress.outgoing_snapshot().is_none()) {
+            let snapshot = transfer.snapshot;
+            let status = "is complete";
+            self.emit_event(Event::SendingSnapshot {
+                to: from,
+                snapshot,
+                stored_bytes: snapshot.bytes,
+                status,
+            });
         }
-        if has_risen {
-            self.advance_commit();
+        if has_advanced {
+            self.advance_commit_index();
         }
     }
 
     /// Commits what a quorum holds durably, once that includes an entry of the leader's own term
     /// (paper, section 5.4.2). The quorum is counted anew each time.
-    pub(super) fn advance_commit(&mut self) {
-        let Role::Leader(leading) = &self.role else { return };
-        let reached = self.quorum_index(leading);
-        let is_first = self.commit < leading.term_start;
-        if reached > self.commit && reached >= leading.term_start {
-            self.commit = reached;
-            if is_first {
-                self.event(Event::LeaderReady { term: self.gates.term() });
+    pub(super) fn advance_commit_index(&mut self) {
+        let Role::Leader(leader_state) = &self.role else { return };
+        let quorum_index = self.quorum_index(leader_state);
+        let is_first_commit = self.commit_index < leader_state.term_start_index;
+        if quorum_index > self.commit_index && quorum_index >= leader_state.term_start_index {
+            self.commit_index = quorum_index;
+            if is_first_commit {
+                self.emit_event(Event::LeaderReady { term: self.durability.current_term() });
             }
         }
     }
 
     /// The highest index that a quorum holds durably.
-    pub(super) fn quorum_index(&self, leading: &Leading) -> Index {
-        let (me, own) = (self.config.me, self.gates.durable_index());
-        self.configurations.voters().reached(Index::ZERO, |voter| {
-            if voter == me {
-                return own;
+    pub(super) fn quorum_index(&self, leader_state: &LeaderState) -> Index {
+        let (local_member, durable_index) =
+            (self.config.local_member, self.durability.durable_index());
+        self.configurations.voters().quorum_value(Index::ZERO, |voter| {
+            if voter == local_member {
+                return durable_index;
             }
-            leading.peer(voter).map_or(Index::ZERO, |progress| progress.matched)
+            leader_state.peer(voter).map_or(Index::ZERO, |progress| progress.match_index)
         })
     }
 
     /// The latest time by which a quorum was heard.
-    pub(super) fn quorum_heard(&self, leading: &Leading) -> Time {
-        let (me, now) = (self.config.me, self.now);
-        self.configurations.voters().reached(Time::ZERO, |voter| {
-            if voter == me {
+    pub(super) fn quorum_contact_time(&self, leader_state: &LeaderState) -> Time {
+        let (local_member, now) = (self.config.local_member, self.now);
+        self.configurations.voters().quorum_value(Time::ZERO, |voter| {
+            if voter == local_member {
                 return now;
             }
-            leading.peer(voter).map_or(Time::ZERO, Progress::last_counted)
+            leader_state.peer(voter).map_or(Time::ZERO, Progress::last_voting_contact)
         })
     }
 
     /// CheckQuorum (dissertation, section 6.2): a leader that doesn't hear a quorum steps down.
     pub(super) fn check_quorum(&mut self) {
-        let Role::Leader(leading) = &self.role else { return };
-        let due = self.quorum_heard(leading) + self.config.election_timeout;
-        if due <= self.now {
-            let term = self.gates.term();
-            self.report_lost_quorum(self.now.since(self.quorum_heard(leading)));
+        let Role::Leader(leader_state) = &self.role else { return };
+        let deadline = self.quorum_contact_time(leader_state) + self.config.election_timeout;
+        if deadline <= self.now {
+            let term = self.durability.current_term();
+            self.report_lost_quorum(self.now.since(self.quorum_contact_time(leader_state)));
             self.become_follower(term, None, "no quorum was heard for an election timeout");
         } else {
-            self.timers.set(Timer::Quorum, due);
+            self.timers.set(Timer::CheckQuorum, deadline);
         }
     }
 
-    fn report_lost_quorum(&mut self, heard_ago: Duration) {
-        let Role::Leader(leading) = &self.role else { return };
+    fn report_lost_quorum(&mut self, since_last_contact: Duration) {
+        let Role::Leader(leader_state) = &self.role else { return };
         let (now, election_timeout) = (self.now, self.config.election_timeout);
-        let silent =
-            leading.peers.iter().filter(|progress| !progress.is_live(now, election_timeout));
-        let voters = self.configurations.current();
-        let votes = |member: &Member| voters.member(*member).is_some_and(|it| it.standing.votes());
-        let silent = silent.map(|progress| progress.member).filter(votes).collect();
-        self.event(Event::QuorumLost { heard_ago, silent });
+        let silent_voters =
+            leader_state.peers.iter().filter(|progress| !progress.is_live(now, election_timeout));
+        let configuration = self.configurations.current();
+        let is_voter = |member: &Member| {
+            configuration.member(*member).is_some_and(|info| info.standing.votes())
+        };
+        let silent_voters =
+            silent_voters.map(|progress| progress.member).filter(is_voter).collect();
+        self.emit_event(Event::QuorumLost { since_last_contact, silent_voters });
     }
 }

@@ -1,27 +1,28 @@
 //! The follower's side of a snapshot transfer, and how a received snapshot changes the log.
 
 use raft_model::{
-    Body, Chunk, ChunkReply, Configuration, Index, LogId, LogTime, Member, Receipt, SnapshotId,
+    Configuration, Index, InstallSnapshot, InstallSnapshotReply, LogId, LogTime, Member,
+    MessageBody, SnapshotId, SnapshotProgress,
 };
 
 use super::core::{Raft, Role};
 use super::event::Event;
-use super::io::Output;
+use super::interface::Output;
 use super::snapshot_sender::MAX_WINDOW_BYTES;
 
 /// A snapshot that this node is receiving. It outlives a change of leaders: any leader that has the
 /// same snapshot can continue the transfer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SnapshotReceiving {
+pub(super) struct IncomingSnapshot {
     snapshot: SnapshotId,
     /// How many bytes are stored.
-    has: u64,
+    stored_bytes: u64,
     /// How many bytes were given out to be stored.
-    taken: u64,
+    accepted_bytes: u64,
     /// How many chunks were given out and not yet reported as stored.
-    storing: u64,
+    pending_chunks: u64,
     /// Whether a leader has offered this snapshot since the node started.
-    is_wanted: bool,
+    is_offered: bool,
     /// Whether all bytes have arrived and the file is being verified and loaded.
     is_loading: bool,
 }
@@ -30,151 +31,173 @@ pub(super) struct SnapshotReceiving {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OfferedSnapshot {
     snapshot: SnapshotId,
-    reported: Option<(SnapshotId, u64)>,
+    last_reported: Option<(SnapshotId, u64)>,
     /// Whether the leader must get an answer even if nothing has changed.
-    owed: bool,
+    needs_reply: bool,
 }
 
 /// How the log relates to a snapshot.
-enum Coverage {
+enum SnapshotMatch {
     /// The log holds the snapshot's last entry, or is committed beyond it. The snapshot isn't
     /// needed.
-    Held,
+    AlreadyPresent,
     /// The log lacks entries that the snapshot covers.
     Missing,
     /// The snapshot contradicts the log. No leader of this cluster has it.
-    Contradicts,
+    Conflict,
 }
 
-impl SnapshotReceiving {
+impl IncomingSnapshot {
     /// What an earlier run of this node left of the file.
-    pub(super) fn left(snapshot: SnapshotId, has: u64) -> SnapshotReceiving {
-        let has = has.min(snapshot.bytes);
-        let (taken, storing) = (has, 0);
-        SnapshotReceiving { snapshot, has, taken, storing, is_wanted: false, is_loading: false }
+    pub(super) fn new(snapshot: SnapshotId, stored_bytes: u64) -> IncomingSnapshot {
+        let stored_bytes = stored_bytes.min(snapshot.bytes);
+        let (accepted_bytes, pending_chunks) = (stored_bytes, 0);
+        IncomingSnapshot {
+            snapshot,
+            stored_bytes,
+            accepted_bytes,
+            pending_chunks,
+            is_offered: false,
+            is_loading: false,
+        }
     }
 
     pub(super) const fn progress(&self) -> (SnapshotId, u64) {
-        (self.snapshot, self.has)
+        (self.snapshot, self.stored_bytes)
     }
 
     const fn is_complete(&self) -> bool {
-        self.has == self.snapshot.bytes
+        self.stored_bytes == self.snapshot.bytes
     }
 
     /// Checks what must always hold.
-    pub(super) fn check(&self) {
-        assert!(self.has <= self.taken && self.taken <= self.snapshot.bytes, "{self:?}");
+    pub(super) fn check_invariants(&self) {
+        assert!(
+            self.stored_bytes <= self.accepted_bytes && self.accepted_bytes <= self.snapshot.bytes,
+            "{self:?}"
+        );
         assert!(!self.is_loading || self.is_complete(), "loads what isn't complete: {self:?}");
     }
 }
 
 impl Raft {
-    pub(super) fn on_chunk(&mut self, from: Member, chunk: Chunk) {
-        if !self.follow(from) {
-            return self.dropped(from, "a second leader in one term");
+    pub(super) fn on_install_snapshot(&mut self, from: Member, chunk: InstallSnapshot) {
+        if !self.accept_leader(from) {
+            return self.report_dropped(from, "a second leader in one term");
         }
         let snapshot = chunk.snapshot;
-        let last = snapshot.last.index;
-        match self.coverage(snapshot.last) {
-            Coverage::Contradicts => {
-                return self.dropped(from, "a snapshot contradicts what is committed or matched");
+        let last_included_index = snapshot.last.index;
+        match self.check_snapshot_match(snapshot.last) {
+            SnapshotMatch::Conflict => {
+                return self
+                    .report_dropped(from, "a snapshot contradicts what is committed or matched");
             }
             // A snapshot covers only committed entries, so its end is a commit index, too.
-            Coverage::Held => self.matched_to(last, last),
-            Coverage::Missing => {}
+            SnapshotMatch::AlreadyPresent => {
+                self.advance_match_and_commit(last_included_index, last_included_index)
+            }
+            SnapshotMatch::Missing => {}
         }
-        self.snapshot_offered(snapshot, chunk.bytes.is_empty());
-        if last <= self.commit {
+        self.record_snapshot_offer(snapshot, chunk.bytes.is_empty());
+        if last_included_index <= self.commit_index {
             return;
         }
-        match self.receiving {
-            Some(receiving) if receiving.snapshot == snapshot => {}
+        match self.incoming_snapshot {
+            Some(incoming) if incoming.snapshot == snapshot => {}
             // A complete snapshot is installed before this node receives another one.
-            Some(receiving) if receiving.is_loading => return,
+            Some(incoming) if incoming.is_loading => return,
             // The leader learns from the answer which snapshot this node already has a part of, and
             // may continue with that one.
-            Some(receiving) if receiving.taken > 0 && chunk.bytes.is_empty() => return,
+            Some(incoming) if incoming.accepted_bytes > 0 && chunk.bytes.is_empty() => return,
             Some(_) | None if chunk.offset > 0 => return,
-            other => self.begin_receiving(snapshot, other),
+            other => self.start_receiving(snapshot, other),
         }
-        self.take_chunk(chunk);
+        self.accept_chunk(chunk);
     }
 
     /// How the log relates to a snapshot that ends with `last`. A snapshot covers only committed
     /// entries. So if the log holds the last of them, it holds all (log matching: paper, section
     /// 5.3).
-    fn coverage(&self, last: LogId) -> Coverage {
-        let held = self.log.term(last.index);
-        if held == Some(last.term) || held.is_none() && last.index <= self.commit {
-            Coverage::Held
-        } else if last.index <= self.fixed() {
-            Coverage::Contradicts
+    fn check_snapshot_match(&self, last: LogId) -> SnapshotMatch {
+        let local_term = self.log.term(last.index);
+        if local_term == Some(last.term) || local_term.is_none() && last.index <= self.commit_index
+        {
+            SnapshotMatch::AlreadyPresent
+        } else if last.index <= self.immutable_index() {
+            SnapshotMatch::Conflict
         } else {
-            Coverage::Missing
+            SnapshotMatch::Missing
         }
     }
 
     /// The leader offers a snapshot and must learn how much of it there is. If it sent bytes, the
     /// answer follows when they are stored.
-    fn snapshot_offered(&mut self, snapshot: SnapshotId, asks: bool) {
-        let Role::Follower(following) = &mut self.role else { return };
-        let before = following.offered.take();
-        let (reported, owed) = before.map_or((None, false), |it| (it.reported, it.owed));
-        following.offered =
-            Some(Box::new(OfferedSnapshot { snapshot, reported, owed: owed || asks }));
+    fn record_snapshot_offer(&mut self, snapshot: SnapshotId, is_probe: bool) {
+        let Role::Follower(follower_state) = &mut self.role else { return };
+        let previous = follower_state.offered_snapshot.take();
+        let (last_reported, owed) =
+            previous.map_or((None, false), |offer| (offer.last_reported, offer.needs_reply));
+        follower_state.offered_snapshot = Some(Box::new(OfferedSnapshot {
+            snapshot,
+            last_reported,
+            needs_reply: owed || is_probe,
+        }));
     }
 
-    fn begin_receiving(&mut self, snapshot: SnapshotId, before: Option<SnapshotReceiving>) {
-        if let Some(SnapshotReceiving { snapshot, has, .. }) = before {
-            let what = "is dropped for another snapshot";
-            self.event(Event::Receiving { snapshot, has, what });
+    fn start_receiving(&mut self, snapshot: SnapshotId, previous: Option<IncomingSnapshot>) {
+        if let Some(IncomingSnapshot { snapshot, stored_bytes, .. }) = previous {
+            let status = "is dropped for another snapshot";
+            self.emit_event(Event::ReceivingSnapshot { snapshot, stored_bytes, status });
         }
-        self.receiving = Some(SnapshotReceiving::left(snapshot, 0));
-        self.event(Event::Receiving { snapshot, has: 0, what: "begins" });
+        self.incoming_snapshot = Some(IncomingSnapshot::new(snapshot, 0));
+        self.emit_event(Event::ReceivingSnapshot { snapshot, stored_bytes: 0, status: "begins" });
     }
 
-    fn take_chunk(&mut self, chunk: Chunk) {
-        let Some(receiving) = &mut self.receiving else { return };
-        let (snapshot, has) = receiving.progress();
-        let goes_on = !receiving.is_wanted && has > 0;
-        receiving.is_wanted = true;
+    fn accept_chunk(&mut self, chunk: InstallSnapshot) {
+        let Some(incoming) = &mut self.incoming_snapshot else { return };
+        let (snapshot, stored_bytes) = incoming.progress();
+        let is_resuming = !incoming.is_offered && stored_bytes > 0;
+        incoming.is_offered = true;
         let bytes = chunk.bytes.len() as u64;
-        let waiting = receiving.taken - receiving.has;
-        let has_room = waiting + bytes <= MAX_WINDOW_BYTES;
-        if bytes > 0 && chunk.offset == receiving.taken && has_room && !receiving.is_loading {
-            receiving.taken += bytes;
-            receiving.storing += 1;
-            let Chunk { snapshot, offset, bytes } = chunk;
+        let pending_bytes = incoming.accepted_bytes - incoming.stored_bytes;
+        let has_capacity = pending_bytes + bytes <= MAX_WINDOW_BYTES;
+        if bytes > 0
+            && chunk.offset == incoming.accepted_bytes
+            && has_capacity
+            && !incoming.is_loading
+        {
+            incoming.accepted_bytes += bytes;
+            incoming.pending_chunks += 1;
+            let InstallSnapshot { snapshot, offset, bytes } = chunk;
             self.outputs.push_back(Output::StoreChunk { snapshot, offset, bytes });
         } else if bytes > 0 {
-            self.owe_receipt();
+            self.queue_snapshot_reply();
         }
-        if goes_on {
-            self.event(Event::Receiving { snapshot, has, what: "goes on" });
-        }
-    }
-
-    fn owe_receipt(&mut self) {
-        if let Role::Follower(following) = &mut self.role
-            && let Some(offered) = &mut following.offered
-        {
-            offered.owed = true;
+        if is_resuming {
+            self.emit_event(Event::ReceivingSnapshot { snapshot, stored_bytes, status: "goes on" });
         }
     }
 
-    pub(super) fn chunk_stored(&mut self, snapshot: SnapshotId, has: u64) {
-        if let Some(receiving) = &mut self.receiving
-            && receiving.snapshot == snapshot
-            && !receiving.is_loading
-            && has <= receiving.taken
+    fn queue_snapshot_reply(&mut self) {
+        if let Role::Follower(follower_state) = &mut self.role
+            && let Some(offer) = &mut follower_state.offered_snapshot
         {
-            receiving.has = has;
-            receiving.storing = receiving.storing.saturating_sub(1);
+            offer.needs_reply = true;
+        }
+    }
+
+    pub(super) fn on_chunk_stored(&mut self, snapshot: SnapshotId, stored_bytes: u64) {
+        if let Some(incoming) = &mut self.incoming_snapshot
+            && incoming.snapshot == snapshot
+            && !incoming.is_loading
+            && stored_bytes <= incoming.accepted_bytes
+        {
+            incoming.stored_bytes = stored_bytes;
+            incoming.pending_chunks = incoming.pending_chunks.saturating_sub(1);
             // The missing bytes were damaged, or there was no space for them. The leader must send
             // them again.
-            if receiving.storing == 0 {
-                receiving.taken = has;
+            if incoming.pending_chunks == 0 {
+                incoming.accepted_bytes = stored_bytes;
             }
         }
     }
@@ -182,113 +205,128 @@ impl Raft {
     /// Whether this node is receiving a snapshot that a leader has offered since its start.
     #[must_use]
     pub fn is_receiving_snapshot(&self) -> bool {
-        self.receiving.is_some_and(|receiving| receiving.is_wanted)
+        self.incoming_snapshot.is_some_and(|incoming| incoming.is_offered)
     }
 
     /// Drops a partly received snapshot that is no longer needed, or has a complete one loaded.
     /// Loading waits until the term is durable, because the file's final name can make an entry of
     /// that term durable.
-    pub(super) fn load_received(&mut self) {
-        let Some(receiving) = self.receiving.filter(|receiving| !receiving.is_loading) else {
+    pub(super) fn load_or_discard_snapshot(&mut self) {
+        let Some(incoming) = self.incoming_snapshot.filter(|incoming| !incoming.is_loading) else {
             return;
         };
-        if !matches!(self.coverage(receiving.snapshot.last), Coverage::Missing) {
-            self.receiving = None;
-            self.outputs.push_back(Output::DiscardReceived(receiving.snapshot));
-        } else if receiving.is_complete() && receiving.is_wanted && self.gates.term_is_durable() {
-            self.receiving = Some(SnapshotReceiving { is_loading: true, ..receiving });
-            self.outputs.push_back(Output::LoadReceived(receiving.snapshot));
+        if !matches!(self.check_snapshot_match(incoming.snapshot.last), SnapshotMatch::Missing) {
+            self.incoming_snapshot = None;
+            self.outputs.push_back(Output::DiscardSnapshot(incoming.snapshot));
+        } else if incoming.is_complete() && incoming.is_offered && self.durability.is_term_durable()
+        {
+            self.incoming_snapshot = Some(IncomingSnapshot { is_loading: true, ..incoming });
+            self.outputs.push_back(Output::LoadSnapshot(incoming.snapshot));
         }
     }
 
-    pub(super) fn snapshot_refused(&mut self, snapshot: SnapshotId, has: u64) {
-        self.loaded(snapshot);
+    pub(super) fn on_snapshot_load_failed(&mut self, snapshot: SnapshotId, stored_bytes: u64) {
+        self.finish_loading(snapshot);
         // If it isn't known which bytes are damaged, all of them must be sent again.
-        let has = if has < snapshot.bytes { has } else { 0 };
-        self.receiving =
-            Some(SnapshotReceiving { is_wanted: true, ..SnapshotReceiving::left(snapshot, has) });
-        self.event(Event::Receiving { snapshot, has, what: "is damaged" });
-        self.owe_receipt();
+        let stored_bytes = if stored_bytes < snapshot.bytes { stored_bytes } else { 0 };
+        self.incoming_snapshot = Some(IncomingSnapshot {
+            is_offered: true,
+            ..IncomingSnapshot::new(snapshot, stored_bytes)
+        });
+        self.emit_event(Event::ReceivingSnapshot { snapshot, stored_bytes, status: "is damaged" });
+        self.queue_snapshot_reply();
     }
 
     /// Loading has ended, whether it succeeded or not.
-    fn loaded(&mut self, snapshot: SnapshotId) {
-        let asked = self.receiving.take().filter(|it| it.is_loading && it.snapshot == snapshot);
-        assert!(asked.is_some(), "{snapshot} was never asked to be loaded");
+    fn finish_loading(&mut self, snapshot: SnapshotId) {
+        let loading = self
+            .incoming_snapshot
+            .take()
+            .filter(|incoming| incoming.is_loading && incoming.snapshot == snapshot);
+        assert!(loading.is_some(), "{snapshot} was never asked to be loaded");
     }
 
-    pub(super) fn snapshot_received(
+    pub(super) fn on_snapshot_loaded(
         &mut self,
         snapshot: SnapshotId,
         configuration: (Index, Configuration),
         log_time: LogTime,
     ) {
-        self.loaded(snapshot);
-        let last = snapshot.last;
-        let coverage = self.coverage(last);
-        let is_missing = matches!(coverage, Coverage::Missing);
-        let leads = matches!(self.role, Role::Leader(_));
-        let lies = matches!(coverage, Coverage::Contradicts) || configuration.0 > last.index;
-        if lies || is_missing && leads {
-            self.snapshots.refuse();
-            let (has, what) = (snapshot.bytes, "contradicts the log");
-            return self.event(Event::Receiving { snapshot, has, what });
+        self.finish_loading(snapshot);
+        let last_included = snapshot.last;
+        let snapshot_match = self.check_snapshot_match(last_included);
+        let is_missing = matches!(snapshot_match, SnapshotMatch::Missing);
+        let is_leader = matches!(self.role, Role::Leader(_));
+        let is_inconsistent = matches!(snapshot_match, SnapshotMatch::Conflict)
+            || configuration.0 > last_included.index;
+        if is_inconsistent || is_missing && is_leader {
+            self.snapshots.mark_received_obsolete();
+            let (stored_bytes, status) = (snapshot.bytes, "contradicts the log");
+            return self.emit_event(Event::ReceivingSnapshot { snapshot, stored_bytes, status });
         }
         self.snapshots.add(snapshot);
         // The entries themselves arrived first and are being applied. The state must not go back.
-        if last.index <= self.apply_issued {
+        if last_included.index <= self.last_apply_issued {
             return;
         }
-        let applied_before = self.applied;
-        self.outputs.push_back(Output::Install { snapshot, begins_anew: is_missing });
+        let applied_before = self.last_applied;
+        self.outputs.push_back(Output::RestoreSnapshot { snapshot, resets_log: is_missing });
         if is_missing {
-            let kept = self.fixed();
-            self.log.restart_after(last);
-            self.gates.restart_after(kept, last);
-            self.restart_configurations(configuration);
+            let last_kept = self.immutable_index();
+            self.log.reset(last_included);
+            self.durability.on_log_reset(last_kept, last_included);
+            self.reset_configurations(configuration);
         }
-        self.observe_log_time(last.term, log_time);
-        self.commit = self.commit.max(last.index);
-        self.apply_issued = last.index;
-        self.applied_to(last.index);
-        self.event(Event::Installed { snapshot, applied_before });
-        if let Role::Follower(following) = &self.role
-            && following.offered.as_ref().is_some_and(|offered| offered.snapshot == snapshot)
+        self.observe_log_time(last_included.term, log_time);
+        self.commit_index = self.commit_index.max(last_included.index);
+        self.last_apply_issued = last_included.index;
+        self.applied_to(last_included.index);
+        self.emit_event(Event::SnapshotInstalled { snapshot, applied_before });
+        if let Role::Follower(follower_state) = &self.role
+            && follower_state
+                .offered_snapshot
+                .as_ref()
+                .is_some_and(|offer| offer.snapshot == snapshot)
         {
-            self.matched_to(last.index, last.index);
+            self.advance_match_and_commit(last_included.index, last_included.index);
         }
     }
 
     /// Tells the leader how much of its snapshot is stored, if that has changed or the leader has
     /// asked.
-    pub(super) fn answer_about_snapshot(&mut self) {
-        let (commit, durable) = (self.commit, self.gates.durable_index());
-        let Role::Follower(following) = &mut self.role else { return };
-        let (Some(leader), Some(offered)) = (following.leader, &mut following.offered) else {
+    pub(super) fn send_snapshot_reply(&mut self) {
+        let (commit_index, durable_index) = (self.commit_index, self.durability.durable_index());
+        let Role::Follower(follower_state) = &mut self.role else { return };
+        let (Some(leader), Some(offer)) =
+            (follower_state.leader, &mut follower_state.offered_snapshot)
+        else {
             return;
         };
-        if !self.gates.term_is_durable() {
+        if !self.durability.is_term_durable() {
             return;
         }
-        let last = offered.snapshot.last.index;
-        let reply = if last <= commit {
+        let last_included_index = offer.snapshot.last.index;
+        let reply = if last_included_index <= commit_index {
             // The leader counts `Done` as an acknowledgement, so the entries must be durable.
-            if durable.min(following.matched) < last {
+            if durable_index.min(follower_state.match_index) < last_included_index {
                 return;
             }
-            let snapshot = offered.snapshot;
-            following.offered = None;
-            following.acknowledged = following.acknowledged.max(last);
-            ChunkReply { snapshot, receipt: Receipt::Done }
+            let snapshot = offer.snapshot;
+            follower_state.offered_snapshot = None;
+            follower_state.acked_index = follower_state.acked_index.max(last_included_index);
+            InstallSnapshotReply { snapshot, receipt: SnapshotProgress::Done }
         } else {
-            let Some(receiving) = &self.receiving else { return };
-            let state = Some(receiving.progress());
-            if offered.reported == state && !offered.owed {
+            let Some(incoming) = &self.incoming_snapshot else { return };
+            let progress = Some(incoming.progress());
+            if offer.last_reported == progress && !offer.needs_reply {
                 return;
             }
-            (offered.reported, offered.owed) = (state, false);
-            ChunkReply { snapshot: receiving.snapshot, receipt: Receipt::Has(receiving.has) }
+            (offer.last_reported, offer.needs_reply) = (progress, false);
+            InstallSnapshotReply {
+                snapshot: incoming.snapshot,
+                receipt: SnapshotProgress::Has(incoming.stored_bytes),
+            }
         };
-        self.send(leader, Body::PieceReply(reply));
+        self.send(leader, MessageBody::PieceReply(reply));
     }
 }

@@ -7,13 +7,13 @@ use raft_model::{
 };
 
 use super::core::{Raft, Role};
-use super::io::RoleKind;
+use super::interface::RoleKind;
 use super::progress::Progress;
 
 /// How many bytes of encoded entries are in memory. Entries that are durable and committed remain
-/// in memory as long as [`Config::recent_bytes`](super::Config::recent_bytes) allows.
+/// in memory as long as [`Config::max_cache_bytes`](super::Config::max_cache_bytes) allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Memory {
+pub struct MemoryUsage {
     /// All entries in memory.
     pub bytes: u64,
     /// Entries that aren't durable on this node.
@@ -25,10 +25,10 @@ pub struct Memory {
 
 /// How far a membership change has progressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ChangeStage {
+pub enum MembershipChangeStage {
     /// The last configuration of the change is in force, but this node doesn't know it to be
     /// committed.
-    Ending,
+    Finalizing,
     /// The change waits until its joining members have caught up.
     Prepared,
     /// There are two sets of voters, and decisions need a majority of each.
@@ -40,20 +40,20 @@ pub enum ChangeStage {
 pub struct PeerStatus {
     pub member: Member,
     /// The last index up to which its log equals the leader's and is durable.
-    pub matched: Index,
-    pub next: Index,
+    pub match_index: Index,
+    pub next_index: Index,
     /// Bytes in flight, of entries or of a snapshot.
     pub inflight_bytes: u64,
     /// The snapshot that is being sent to it, and how many bytes of it the member has.
     pub snapshot: Option<(SnapshotId, u64)>,
     /// How long ago it was last heard. `None` if it wasn't heard since leadership began.
-    pub heard_ago: Option<Duration>,
+    pub since_last_contact: Option<Duration>,
     /// The last round trip time of a heartbeat.
     pub round_trip: Option<Duration>,
     /// How many entries its log is behind the leader's.
-    pub behind: u64,
+    pub lag_entries: u64,
     /// Whether it has caught up well enough to become a voter.
-    pub caught_up: bool,
+    pub is_caught_up: bool,
 }
 
 /// The state of a core, for monitoring.
@@ -62,32 +62,32 @@ pub struct Status {
     pub role: RoleKind,
     pub term: Term,
     /// The candidate that got this node's vote in the term.
-    pub vote: Option<Member>,
+    pub voted_for: Option<Member>,
     pub leader: Option<Member>,
     /// Whether this node votes in the configuration in force.
-    pub voter: bool,
+    pub is_voter: bool,
     /// The id of the entry before the first one of the log.
-    pub base: LogId,
-    pub last: LogId,
+    pub log_base: LogId,
+    pub last_log_id: LogId,
     /// The last index that is durable on this node.
-    pub durable: Index,
+    pub durable_index: Index,
     /// The last index that this node knows to be committed.
-    pub commit: Index,
+    pub commit_index: Index,
     /// The last index that the state machine has applied.
-    pub applied: Index,
+    pub last_applied: Index,
     /// The undamaged snapshots that are kept, the newest first.
     pub snapshots: Vec<SnapshotId>,
     /// The snapshot that is being received, and how many bytes of it are stored.
-    pub receiving: Option<(SnapshotId, u64)>,
+    pub incoming_snapshot: Option<(SnapshotId, u64)>,
     pub log_time: LogTime,
     pub configuration: (Index, Configuration),
     /// The stage of the current change of members, if there is one.
-    pub change: Option<ChangeStage>,
+    pub membership_change: Option<MembershipChangeStage>,
     /// Whether the leader has committed an entry of its own term, so that it can answer reads.
     /// Always `false` on other nodes.
-    pub committed_in_term: bool,
+    pub has_committed_in_term: bool,
     /// The member to which leadership is being transferred. Only on a leader.
-    pub transferring: Option<Member>,
+    pub transfer_target: Option<Member>,
     /// The state of each other member. Only on a leader.
     pub peers: Vec<PeerStatus>,
 }
@@ -96,15 +96,16 @@ impl Raft {
     /// Whether there is a leader, and this node has all that was committed before its term.
     #[must_use]
     pub fn has_committed_in_term(&self) -> bool {
-        self.leader().is_some() && self.log.term(self.commit) == Some(self.gates.term())
+        self.leader().is_some()
+            && self.log.term(self.commit_index) == Some(self.durability.current_term())
     }
 
     /// The term that this node leads, if it is the leader. When the result changes, the outcome of
     /// earlier proposals that aren't committed yet is unknown.
     #[must_use]
-    pub const fn leads(&self) -> Option<Term> {
+    pub const fn leadership_term(&self) -> Option<Term> {
         match self.role {
-            Role::Leader(_) => Some(self.gates.term()),
+            Role::Leader(_) => Some(self.durability.current_term()),
             _ => None,
         }
     }
@@ -112,19 +113,19 @@ impl Raft {
     /// Term, vote and lease grant as they are now. They may not be durable yet.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
-        self.gates.hard_state()
+        self.durability.hard_state()
     }
 
     /// The current term, and its leader if that is known.
     #[must_use]
     pub const fn term_and_leader(&self) -> (Term, Option<Member>) {
-        (self.gates.term(), self.leader())
+        (self.durability.current_term(), self.leader())
     }
 
     /// The configuration in force, and the index of its entry.
     #[must_use]
     pub fn configuration(&self) -> (Index, &Configuration) {
-        (self.configurations.index(), self.configurations.current())
+        (self.configurations.current_index(), self.configurations.current())
     }
 
     /// The latest configuration that is known to be committed, and its log index. Right after a
@@ -132,7 +133,7 @@ impl Raft {
     /// uncommitted configuration may still be cut off.
     #[must_use]
     pub fn committed_configuration(&self) -> (Index, &Configuration) {
-        self.configurations.settled(self.commit)
+        self.configurations.committed(self.commit_index)
     }
 
     /// The configuration as of the entry at `index`, with its own log index. A snapshot taken after
@@ -148,83 +149,84 @@ impl Raft {
     /// since may be missing here. Zero on the leader itself, `None` if neither has happened since the
     /// start.
     #[must_use]
-    pub fn leader_heard_ago(&self) -> Option<Duration> {
+    pub fn since_leader_contact(&self) -> Option<Duration> {
         match self.role {
             Role::Leader(_) => Some(Duration::ZERO),
-            _ => self.leader_heard_at().map(|heard| self.now.since(heard)),
+            _ => self.leader_contact_time().map(|last_contact| self.now.since(last_contact)),
         }
     }
 
     /// When a node that doesn't lead last heard a leader, or led with a quorum that answered it.
     #[must_use]
-    pub fn leader_heard_at(&self) -> Option<Time> {
-        self.leader_heard.max(self.led_until)
+    pub fn leader_contact_time(&self) -> Option<Time> {
+        self.last_leader_contact.max(self.last_quorum_contact)
     }
 
     /// The id of the entry before the first one of the log.
     #[must_use]
-    pub const fn base(&self) -> LogId {
+    pub const fn log_base(&self) -> LogId {
         self.log.base()
     }
 
     /// The id of the last entry in the log.
     #[must_use]
-    pub fn last(&self) -> LogId {
-        self.log.last()
+    pub fn last_log_id(&self) -> LogId {
+        self.log.last_log_id()
     }
 
     /// The terms of the log's entries, in order.
-    pub fn runs(&self) -> impl DoubleEndedIterator<Item = TermRun> {
+    pub fn term_runs(&self) -> impl DoubleEndedIterator<Item = TermRun> {
         self.log.runs().iter().copied()
     }
 
     /// The id of the entry at `index`, if the log holds it or `index` is its base.
     #[must_use]
-    pub fn id(&self, index: Index) -> Option<LogId> {
-        self.log.id(index)
+    pub fn log_id_at(&self, index: Index) -> Option<LogId> {
+        self.log.log_id_at(index)
     }
 
     /// The last index up to which the log, as it is now, is durable.
     #[must_use]
-    pub const fn durable(&self) -> Index {
-        self.gates.durable_index()
+    pub const fn durable_index(&self) -> Index {
+        self.durability.durable_index()
     }
 
     /// The last index that this node knows to be committed.
     #[must_use]
-    pub const fn commit(&self) -> Index {
-        self.commit
+    pub const fn commit_index(&self) -> Index {
+        self.commit_index
     }
 
     /// The term and the last entry that are durable, as the last completed write left them on disk.
     /// That entry may have been replaced in memory since.
     #[must_use]
-    pub const fn written(&self) -> (Term, LogId) {
-        self.gates.written()
+    pub const fn on_disk_position(&self) -> (Term, LogId) {
+        self.durability.on_disk_position()
     }
 
     /// Whether the present term, vote and log are durable.
     #[must_use]
     pub fn is_all_durable(&self) -> bool {
-        self.gates.vote_is_durable() && self.gates.durable_index() == self.log.last_index()
+        self.durability.is_vote_durable()
+            && self.durability.durable_index() == self.log.last_index()
     }
 
     /// Whether this node could still join another cluster: its log holds nothing but the bootstrap
     /// entry and the no-ops of leaders, and none of these no-ops is known to be committed. Until
     /// one is, a leader accepts no other entry.
     #[must_use]
-    pub fn is_undecided(&self) -> bool {
+    pub fn is_bootstrap_tentative(&self) -> bool {
         // The bootstrap entry is only ever committed with a no-op, even if this node lacks that one.
-        self.commit == Index::ZERO && self.log.holds_only_elections()
+        self.commit_index == Index::ZERO && self.log.has_only_bootstrap_and_noops()
     }
 
     /// How many bytes of entries are in memory, and why.
     #[must_use]
-    pub fn memory(&self) -> Memory {
-        Memory {
+    pub fn memory_usage(&self) -> MemoryUsage {
+        MemoryUsage {
             bytes: self.log.bytes_in_memory(),
-            unpersisted_bytes: self.log.bytes_above(self.gates.durable_index()),
-            uncommitted_bytes: self.log.bytes_above(self.commit),
+            unpersisted_bytes: self.log.bytes_above(self.durability.durable_index()),
+            uncommitted_bytes: self.log.bytes_above(self.commit_index),
         }
     }
 
@@ -232,13 +234,13 @@ impl Raft {
     #[doc(hidden)]
     #[must_use]
     pub fn first_in_memory(&self) -> Index {
-        self.log.memory_first()
+        self.log.first_in_memory()
     }
 
     /// What the entries in memory take, roughly: their bytes and some overhead for each.
     #[must_use]
-    pub fn taken_memory(&self) -> u64 {
-        self.log.taken_memory()
+    pub fn estimated_cache_bytes(&self) -> u64 {
+        self.log.estimated_cache_bytes()
     }
 
     /// The present log time. On a leader, this is the time that a new entry would carry. Elsewhere
@@ -254,60 +256,68 @@ impl Raft {
     /// A copy of the whole state, for display.
     #[must_use]
     pub fn status(&self) -> Status {
-        let leading = match &self.role {
-            Role::Leader(leading) => Some(leading),
+        let leader_state = match &self.role {
+            Role::Leader(leader_state) => Some(leader_state),
             _ => None,
         };
         Status {
             role: self.role.kind(),
-            term: self.gates.term(),
-            vote: self.gates.vote(),
+            term: self.durability.current_term(),
+            voted_for: self.durability.voted_for(),
             leader: self.leader(),
-            voter: self.is_voter(),
-            base: self.log.base(),
-            last: self.log.last(),
-            durable: self.gates.durable_index(),
-            commit: self.commit,
-            applied: self.applied,
-            snapshots: self.snapshots.kept().to_vec(),
-            receiving: self.receiving.map(|receiving| receiving.progress()),
+            is_voter: self.is_voter(),
+            log_base: self.log.base(),
+            last_log_id: self.log.last_log_id(),
+            durable_index: self.durability.durable_index(),
+            commit_index: self.commit_index,
+            last_applied: self.last_applied,
+            snapshots: self.snapshots.retained().to_vec(),
+            incoming_snapshot: self.incoming_snapshot.map(|incoming| incoming.progress()),
             log_time: self.log_time(),
-            configuration: (self.configurations.index(), self.configurations.current().clone()),
-            change: self.change_stage(),
-            committed_in_term: leading.is_some_and(|leading| self.commit >= leading.term_start),
-            transferring: leading
-                .and_then(|leading| leading.transfer.as_ref())
+            configuration: (
+                self.configurations.current_index(),
+                self.configurations.current().clone(),
+            ),
+            membership_change: self.membership_change_stage(),
+            has_committed_in_term: leader_state
+                .is_some_and(|leader_state| self.commit_index >= leader_state.term_start_index),
+            transfer_target: leader_state
+                .and_then(|leader_state| leader_state.transfer.as_ref())
                 .map(|transfer| transfer.target),
-            peers: leading.map_or_else(Vec::new, |leading| {
-                leading.peers.iter().map(|progress| self.peer_status(progress)).collect()
+            peers: leader_state.map_or_else(Vec::new, |leader_state| {
+                leader_state.peers.iter().map(|progress| self.peer_status(progress)).collect()
             }),
         }
     }
 
-    fn change_stage(&self) -> Option<ChangeStage> {
+    fn membership_change_stage(&self) -> Option<MembershipChangeStage> {
         let current = self.configurations.current();
         if current.is_joint() {
-            Some(ChangeStage::Joint)
+            Some(MembershipChangeStage::Joint)
         } else if current.is_prepared() {
-            Some(ChangeStage::Prepared)
+            Some(MembershipChangeStage::Prepared)
         } else {
-            (self.commit < self.configurations.index()).then_some(ChangeStage::Ending)
+            (self.commit_index < self.configurations.current_index())
+                .then_some(MembershipChangeStage::Finalizing)
         }
     }
 
     fn peer_status(&self, progress: &Progress) -> PeerStatus {
-        let sending = progress.snapshot_sending();
-        let chunks = sending.map_or(0, |sending| sending.sent - sending.has);
+        let transfer = progress.outgoing_snapshot();
+        let inflight_chunk_bytes =
+            transfer.map_or(0, |transfer| transfer.sent_bytes - transfer.acked_bytes);
         PeerStatus {
             member: progress.member,
-            matched: progress.matched,
-            next: progress.next,
-            inflight_bytes: progress.window.bytes() + chunks,
-            snapshot: sending.map(|sending| (sending.snapshot, sending.has)),
-            heard_ago: progress.was_heard.then(|| self.now.since(progress.heard)),
+            match_index: progress.match_index,
+            next_index: progress.next_index,
+            inflight_bytes: progress.inflights.bytes() + inflight_chunk_bytes,
+            snapshot: transfer.map(|transfer| (transfer.snapshot, transfer.acked_bytes)),
+            since_last_contact: progress
+                .has_responded_in_term
+                .then(|| self.now.since(progress.last_contact)),
             round_trip: progress.round_trip,
-            behind: self.log.last_index().0 - progress.matched.0,
-            caught_up: progress.has_caught_up(self.now, self.config.election_timeout),
+            lag_entries: self.log.last_index().0 - progress.match_index.0,
+            is_caught_up: progress.has_caught_up(self.now, self.config.election_timeout),
         }
     }
 }

@@ -10,20 +10,20 @@ pub(super) enum Timer {
     /// The leader sends heartbeats.
     Heartbeat,
     /// The leader checks whether a quorum still answers.
-    Quorum,
+    CheckQuorum,
     /// A leadership transfer has taken too long.
     Transfer,
 }
 
-const TIMERS: usize = Timer::Transfer as usize + 1;
+const TIMER_COUNT: usize = Timer::Transfer as usize + 1;
 
 /// The deadline of each timer that is running.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Timers([Option<Time>; TIMERS]);
+pub(super) struct Timers([Option<Time>; TIMER_COUNT]);
 
 impl Timers {
-    pub(super) const fn set(&mut self, timer: Timer, at: Time) {
-        self.0[timer as usize] = Some(at);
+    pub(super) const fn set(&mut self, timer: Timer, deadline: Time) {
+        self.0[timer as usize] = Some(deadline);
     }
 
     pub(super) const fn stop(&mut self, timer: Timer) {
@@ -31,15 +31,15 @@ impl Timers {
     }
 
     /// Whether `timer` is due. If it is, it is stopped.
-    pub(super) fn take(&mut self, timer: Timer, now: Time) -> bool {
-        let due = self.0[timer as usize].is_some_and(|at| at <= now);
-        if due {
+    pub(super) fn take_expired(&mut self, timer: Timer, now: Time) -> bool {
+        let is_expired = self.0[timer as usize].is_some_and(|deadline| deadline <= now);
+        if is_expired {
             self.stop(timer);
         }
-        due
+        is_expired
     }
 
-    pub(super) fn next(&self) -> Option<Time> {
+    pub(super) fn next_deadline(&self) -> Option<Time> {
         self.0.iter().flatten().min().copied()
     }
 }

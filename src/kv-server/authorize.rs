@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use raft_commands::etcd::messages::{RangeRequest, TxnRequest};
-use raft_commands::etcd::{self, range_of, session_name};
-use raft_commands::redis::link::Update;
-use raft_commands::redis::typed_scan::{Detail, TypedScan};
+use raft_commands::etcd::{self, lease_session_name, to_key_range};
+use raft_commands::redis::link::LinkUpdate;
+use raft_commands::redis::typed_scan::{ScanDetail, TypedScan};
 use raft_server::driver::{AuthorizeError, Denial, Requester};
 use raft_state::kv::{
-    Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query,
-    RangeQuery, Right, Scan, State, Transaction, WatchQuery,
+    AccessRight, Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation,
+    Query, RangeQuery, Scan, State, Transaction, WatchQuery,
 };
 use raft_state::machine::command::Envelope;
 use raft_wire::RequestBody;
@@ -20,48 +20,48 @@ use super::executor;
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 /// Decides about a command, a query or a watch.
-pub(super) fn request(
+pub(super) fn check_request(
     requester: &Requester,
     request: &RequestBody,
     state: &State,
 ) -> Result<(), AuthorizeError> {
     match request {
-        RequestBody::Write(asked) => command(requester, asked, state),
-        RequestBody::Read { query: asked, .. } | RequestBody::Scan { query: asked, .. } => {
-            query(requester, asked, state)
+        RequestBody::Write(payload) => check_command(requester, payload, state),
+        RequestBody::Read { query: payload, .. } | RequestBody::Scan { query: payload, .. } => {
+            check_query(requester, payload, state)
         }
         RequestBody::Watch { keys, .. } => {
-            requester.keys(Right::Read, &WatchQuery::decode(keys)?.keys)
+            requester.check_range(AccessRight::Read, &WatchQuery::decode(keys)?.keys)
         }
         other => unreachable!("{other:?} isn't for the machine"),
     }
 }
 
-pub(super) fn command(
+pub(super) fn check_command(
     requester: &Requester,
     command: &[u8],
     state: &State,
 ) -> Result<(), AuthorizeError> {
     // The keys of a request that needs execution aren't known yet. The executor checks each one that it uses.
     let plain_command =
-        if executor::is_request(command) { None } else { Some(Command::decode(command)?) };
+        if executor::needs_execution(command) { None } else { Some(Command::decode(command)?) };
     match &plain_command {
-        Some(Command::Change { operation, .. }) => authorize_operation(requester, operation)?,
+        Some(Command::Change { operation, .. }) => check_operation(requester, operation)?,
         Some(Command::Transact { transaction, .. }) => {
-            authorize_transaction(requester, transaction, state)?;
+            check_transaction(requester, transaction, state)?;
         }
         Some(Command::OpenSession { .. } | Command::CloseSession(_)) | None => {}
     }
     // A command without keys has passed all checks so far, but it still needs a known user.
-    requester.any_user("write")?;
-    if let Some(name) = Envelope::of(command)?.session_name() {
-        authorize_session(requester, Right::Write, name, state)?;
+    requester.require_user("write")?;
+    if let Some(name) = Envelope::decode(command)?.session_name() {
+        check_session(requester, AccessRight::Write, name, state)?;
     }
     Ok(())
 }
 
 #[deny(clippy::wildcard_enum_match_arm)]
-fn authorize_transaction(
+fn check_transaction(
     requester: &Requester,
     transaction: &Transaction<'_>,
     state: &State,
@@ -69,32 +69,32 @@ fn authorize_transaction(
     for Condition { key, operand, .. } in transaction.conditions() {
         match operand {
             Comparand::Range { to, .. } => {
-                requester.keys(Right::Read, &KeyRange::between(key, to))?;
+                requester.check_range(AccessRight::Read, &KeyRange::between(key, to))?;
             }
-            Comparand::SessionOpened(_) => requester.session_name(key, state)?,
+            Comparand::SessionOpened(_) => requester.check_session_name(key, state)?,
             Comparand::Value(_)
             | Comparand::Number(_)
             | Comparand::Version(_)
             | Comparand::ModIndex(_)
-            | Comparand::State { .. } => requester.key(Right::Read, key)?,
+            | Comparand::State { .. } => requester.check_key(AccessRight::Read, key)?,
             _ => unreachable!("the lint above checks that each variant has an arm"),
         }
     }
     for action in transaction.actions(true).chain(transaction.actions(false)) {
         match action {
-            Action::Get { key } => requester.key(Right::Read, key)?,
+            Action::Get { key } => requester.check_key(AccessRight::Read, key)?,
             Action::Change(operation) | Action::Attempt(operation) => {
-                authorize_operation(requester, &operation)?;
+                check_operation(requester, &operation)?;
             }
-            Action::Replace { key, .. } => requester.key(Right::Write, key)?,
+            Action::Replace { key, .. } => requester.check_key(AccessRight::Write, key)?,
             Action::PutWithSession { key, session, .. } => {
-                requester.key(Right::Write, key)?;
-                authorize_session(requester, Right::Write, session, state)?;
+                requester.check_key(AccessRight::Write, key)?;
+                check_session(requester, AccessRight::Write, session, state)?;
             }
             Action::DeleteRange { from, to, .. } => {
-                requester.keys(Right::Write, &KeyRange::between(from, to))?;
+                requester.check_range(AccessRight::Write, &KeyRange::between(from, to))?;
             }
-            Action::Nested(nested) => authorize_transaction(requester, &nested, state)?,
+            Action::Nested(nested) => check_transaction(requester, &nested, state)?,
             _ => unreachable!("the lint above checks that each variant has an arm"),
         }
     }
@@ -102,98 +102,97 @@ fn authorize_transaction(
 }
 
 /// As in etcd, a transaction needs the rights for both of its branches.
-pub(super) fn etcd_request(
+pub(super) fn check_etcd_request(
     requester: &Requester,
     request: &etcd::Request,
     state: &State,
 ) -> Result<(), AuthorizeError> {
-    let keys = |right, key: &[u8], end: &[u8]| requester.keys(right, &range_of(key, end));
-    let write = |key: &[u8], end: &[u8], prev_kv: bool| {
-        keys(Right::Write, key, end)?;
-        if prev_kv { keys(Right::Read, key, end) } else { Ok(()) }
+    let check_range =
+        |right, key: &[u8], end: &[u8]| requester.check_range(right, &to_key_range(key, end));
+    let check_write = |key: &[u8], end: &[u8], prev_kv: bool| {
+        check_range(AccessRight::Write, key, end)?;
+        if prev_kv { check_range(AccessRight::Read, key, end) } else { Ok(()) }
     };
-    for txn in request.txn.iter().flat_map(TxnRequest::with_nested) {
+    for txn in request.txn.iter().flat_map(TxnRequest::self_and_nested) {
         for compare in &txn.compare {
-            keys(Right::Read, &compare.key, &compare.range_end)?;
+            check_range(AccessRight::Read, &compare.key, &compare.range_end)?;
         }
         for operation in txn.operations() {
             if let Some(range) = &operation.request_range {
-                keys(Right::Read, &range.key, &range.range_end)?;
+                check_range(AccessRight::Read, &range.key, &range.range_end)?;
             }
             if let Some(delete) = &operation.request_delete_range {
-                write(&delete.key, &delete.range_end, delete.prev_kv)?;
+                check_write(&delete.key, &delete.range_end, delete.prev_kv)?;
             }
             if let Some(put) = &operation.request_put {
-                write(&put.key, b"", put.prev_kv)?;
+                check_write(&put.key, b"", put.prev_kv)?;
                 if put.lease != 0 {
-                    authorize_lease(requester, &session_name(put.lease), state)?;
+                    check_lease(requester, &lease_session_name(put.lease), state)?;
                 }
             }
         }
     }
     if let Some(lease) = request.lease.as_ref().filter(|query| query.keys) {
-        authorize_session(requester, Right::Read, &session_name(lease.id), state)?;
+        check_session(requester, AccessRight::Read, &lease_session_name(lease.id), state)?;
     }
     if request.compaction.is_some() {
-        requester.key(Right::Write, COMPACTION_KEY)?;
+        requester.check_key(AccessRight::Write, COMPACTION_KEY)?;
     }
     Ok(())
 }
 
 /// Checks that the requester may attach a key to a lease. If the lease has an owner, only that user may.
-fn authorize_lease(
-    requester: &Requester,
-    name: &[u8],
-    state: &State,
-) -> Result<(), AuthorizeError> {
+fn check_lease(requester: &Requester, name: &[u8], state: &State) -> Result<(), AuthorizeError> {
     if state.session_owner(name).is_some_and(|owner| requester.user() != Some(owner)) {
         return Err(AuthorizeError::Denied(Denial::ForeignSession));
     }
-    authorize_session(requester, Right::Write, name, state)
+    check_session(requester, AccessRight::Write, name, state)
 }
 
-fn authorize_operation(
-    requester: &Requester,
-    operation: &Operation<'_>,
-) -> Result<(), AuthorizeError> {
+fn check_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(), AuthorizeError> {
     match operation {
         Operation::Put { key, .. }
         | Operation::PutFor { key, .. }
         | Operation::Delete { key }
-        | Operation::SetLifetime { key, .. } => requester.key(Right::Write, key),
+        | Operation::SetLifetime { key, .. } => requester.check_key(AccessRight::Write, key),
         // The answers to these reveal the value, so they also need the right to read.
         Operation::CompareAndSwap { key, .. } | Operation::Increment { key, .. } => {
-            requester.key(Right::Write, key)?;
-            requester.key(Right::Read, key)
+            requester.check_key(AccessRight::Write, key)?;
+            requester.check_key(AccessRight::Read, key)
         }
     }
 }
 
-pub(super) fn query(
+pub(super) fn check_query(
     requester: &Requester,
     query: &[u8],
     state: &State,
 ) -> Result<(), AuthorizeError> {
-    if executor::is_request(query) || Update::is_kind_of(query) {
-        return requester.any_user("read");
+    if executor::needs_execution(query) || LinkUpdate::matches_tag(query) {
+        return requester.require_user("read");
     }
     if let Ok(lookup) = Lookup::decode(query) {
-        return lookup.keys.iter().try_for_each(|key| requester.key(Right::Read, key));
+        return lookup.keys.iter().try_for_each(|key| requester.check_key(AccessRight::Read, key));
     }
-    if TypedScan::is_kind_of(query) {
-        return requester.keys(Right::Read, &TypedScan::decode(query)?.scan.range());
+    if TypedScan::matches_tag(query) {
+        return requester.check_range(AccessRight::Read, &TypedScan::decode(query)?.scan.range());
     }
-    if Inspection::is_kind_of(query) {
+    if Inspection::matches_tag(query) {
         let Inspection { ranges, sessions } = Inspection::decode(query)?;
-        requester.any_user("inspect keys and sessions")?;
-        ranges.iter().try_for_each(|range| requester.keys(Right::Read, &range.range()))?;
-        let session = |name: &&[u8]| authorize_session(requester, Right::Read, name, state);
-        return sessions.iter().try_for_each(session);
+        requester.require_user("inspect keys and sessions")?;
+        ranges
+            .iter()
+            .try_for_each(|range| requester.check_range(AccessRight::Read, &range.range()))?;
+        let check_readable =
+            |name: &&[u8]| check_session(requester, AccessRight::Read, name, state);
+        return sessions.iter().try_for_each(check_readable);
     }
     match Query::decode(query)? {
-        Query::Get { keys } => keys.iter().try_for_each(|key| requester.key(Right::Read, key)),
-        Query::Scan(scan) => requester.keys(Right::Read, &scan.range()),
-        Query::Lifetime { key } => requester.key(Right::Read, key),
+        Query::Get { keys } => {
+            keys.iter().try_for_each(|key| requester.check_key(AccessRight::Read, key))
+        }
+        Query::Scan(scan) => requester.check_range(AccessRight::Read, &scan.range()),
+        Query::Lifetime { key } => requester.check_key(AccessRight::Read, key),
         Query::Session { .. } | Query::Sessions { .. } | Query::Outcome { .. } => {
             unreachable!("the node answers those, and refuses them as scans")
         }
@@ -202,20 +201,21 @@ pub(super) fn query(
 
 /// Whether a query asks for the values of all keys, or for the first page of them.
 pub(super) fn reads_all_keys(query: &[u8]) -> bool {
-    let scans_all = |scan: &Scan<'_>| !scan.keys_only && is_everything(&scan.range());
-    if executor::is_of_etcd(query) {
+    let scans_all = |scan: &Scan<'_>| !scan.keys_only && covers_all_keys(&scan.range());
+    if executor::is_etcd_request(query) {
         return etcd_reads_all_keys(&query[1..]);
     }
-    if TypedScan::is_kind_of(query) {
+    if TypedScan::matches_tag(query) {
         return TypedScan::decode(query).is_ok_and(|TypedScan { scan, detail, .. }| {
-            let keys_only = scan.keys_only && detail != Detail::All;
+            let keys_only = scan.keys_only && detail != ScanDetail::Full;
             scans_all(&Scan { keys_only, ..scan })
         });
     }
-    if Inspection::is_kind_of(query) {
+    if Inspection::matches_tag(query) {
         let inspects_all =
-            |range: &RangeQuery<'_>| !range.keys_only && is_everything(&range.range());
-        return Inspection::decode(query).is_ok_and(|asked| asked.ranges.iter().any(inspects_all));
+            |range: &RangeQuery<'_>| !range.keys_only && covers_all_keys(&range.range());
+        return Inspection::decode(query)
+            .is_ok_and(|inspection| inspection.ranges.iter().any(inspects_all));
     }
     Query::is_scan(query)
         && matches!(Query::decode(query), Ok(Query::Scan(scan)) if scans_all(&scan))
@@ -223,38 +223,38 @@ pub(super) fn reads_all_keys(query: &[u8]) -> bool {
 
 fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
     /// A request for all keys is shorter than this. Longer calls are skipped, to save decoding them twice.
-    const MAX_BYTES: usize = 64;
-    if encoded.len() > MAX_BYTES {
+    const MAX_REQUEST_BYTES: usize = 64;
+    if encoded.len() > MAX_REQUEST_BYTES {
         return false;
     }
-    let Some(request) = etcd::Request::read(Bytes::copy_from_slice(encoded)) else { return false };
+    let Some(request) = etcd::Request::parse(Bytes::copy_from_slice(encoded)) else { return false };
     let reads_all = |range: &RangeRequest| {
         let has_values = !range.keys_only && !range.count_only;
-        has_values && is_everything(&range_of(&range.key, &range.range_end))
+        has_values && covers_all_keys(&to_key_range(&range.key, &range.range_end))
     };
     let operations = request.txn.iter().flat_map(TxnRequest::operations);
     operations.filter_map(|operation| operation.request_range.as_ref()).any(reads_all)
 }
 
 /// Whether a range has all keys. No key is empty, so etcd's clients begin at the byte 0.
-pub(super) fn is_everything(keys: &KeyRange) -> bool {
+pub(super) fn covers_all_keys(keys: &KeyRange) -> bool {
     keys.covers(&KeyRange::between(&[0], b""))
 }
 
 /// Checks that the requester may use a session's name, and has `right` for each key of the session.
 ///
-/// A command needs [`Right::Write`] here, because any command of a session can end it, which deletes its keys.
-fn authorize_session(
+/// A command needs [`AccessRight::Write`] here, because any command of a session can end it, which deletes its keys.
+fn check_session(
     requester: &Requester,
-    right: Right,
+    right: AccessRight,
     name: &[u8],
     state: &State,
 ) -> Result<(), AuthorizeError> {
-    requester.session_name(name, state)?;
-    let mut from = Some(Vec::new());
-    while let Some(key) = from.and_then(|from| state.key_of_session(name, &from)) {
+    requester.check_session_name(name, state)?;
+    let mut start_key = Some(Vec::new());
+    while let Some(key) = start_key.and_then(|start_key| state.next_session_key(name, &start_key)) {
         // The check returns a whole range that is permitted. Continue after it, and skip the keys within it.
-        from = requester.session_key(right, key)?.to().map(<[u8]>::to_vec);
+        start_key = requester.check_session_key(right, key)?.end().map(<[u8]>::to_vec);
     }
     Ok(())
 }

@@ -10,96 +10,108 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use raft_commands::etcd::{self, RangeParts, ReadLimits, ReadOutcome};
+use raft_commands::etcd::{self, ChunkedRange, ReadLimits, ReadOutcome};
 use raft_commands::redis::{
-    self, Batch, Environment, ReadAnswer, ReplyParts, Scripts, Spare, Unanswered, Undecoded,
+    self, Batch, BatchDecodeError, BatchReadResponse, ChunkedReply, ExecutionEnv,
+    ReadDeferredError, ScriptEngine, StoreSizeLimits,
 };
-use raft_model::{EntryKind, EntryRef, Index, LogId, LogTime, Malformed};
+use raft_model::{DecodeError, EntryKind, EntryRef, Index, LogId, LogTime};
 use raft_server::driver::{
-    Allowance, AnswerParts, Answered, AuthorizeError, Denial, Executed, Executor, Job, LongAnswer,
-    Read, ReadReply, RequestRefusal, Requester, Submitted, Unread, Writes, executor_job,
+    AuthorizeError, Denial, ExecutionResult, Executor, ExecutorRead, ExecutorRequest,
+    ExecutorWrites, Job, MemoryBudget, ReadOutput, ReadReply, RequestError, Requester,
+    ResponseParts, StreamingResponse, TryReadError, executor_job,
 };
 use raft_state::kv::effect::{EXECUTE, EXECUTE_ETCD};
-use raft_state::kv::{Machine, SessionPart, State, UserCommand};
-use raft_state::machine::command::Rejected;
-use raft_state::machine::fields::reader_after;
-use raft_wire::{encode_answer, encode_done, open_part};
+use raft_state::kv::{Machine, SessionHeader, State, UserCommand};
+use raft_state::machine::command::InvalidCommandError;
+use raft_state::machine::fields::reader_after_tag;
+use raft_wire::{encode_read_reply, encode_write_reply, start_read_part};
 
 use super::{PreparedStores, StoreService, authorize};
 
 /// A longer query isn't even decoded on the event loop.
-const QUICK_QUERY_BYTES: usize = 512 << 10;
+const MAX_INLINE_QUERY_BYTES: usize = 512 << 10;
 
 /// A longer answer is sent in parts of this size.
-const PART_BYTES: usize = 4 << 20;
+const RESPONSE_PART_BYTES: usize = 4 << 20;
 
 /// A job of writes ends once its results hold this part of its allowance. So each request gets nearly all of it.
-const RESULTS_DIVISOR: usize = 8;
+const RESULT_BUDGET_DIVISOR: usize = 8;
 
 /// What a script that may write can take even on a full node. Libraries empty a queue with one script, which first
 /// fetches the ids of all jobs. This is enough for 100,000.
-const LEAST_SCRIPT_BYTES: usize = 72 << 20;
+const MIN_SCRIPT_MEMORY_BYTES: usize = 72 << 20;
 
 /// The executor thread locks it during a job.
-pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
+pub(super) type SharedScriptEngine = Arc<Mutex<dyn ScriptEngine>>;
 
-pub(super) fn scripts() -> SharedScripts {
+pub(super) fn new_script_engine() -> SharedScriptEngine {
     #[cfg(feature = "lua")]
-    return Arc::new(Mutex::new(raft_commands::lua::Process::default()));
+    return Arc::new(Mutex::new(raft_commands::lua::ProcessRunner::default()));
     #[cfg(not(feature = "lua"))]
     Arc::new(Mutex::new(()))
 }
 
 /// Whether a command or a query needs execution: it is a batch of Redis commands, or a call of etcd.
-pub(super) fn is_request(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&EXECUTE) || is_of_etcd(bytes)
+pub(super) fn needs_execution(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&EXECUTE) || is_etcd_request(bytes)
 }
 
-pub(super) fn is_of_etcd(bytes: &[u8]) -> bool {
+pub(super) fn is_etcd_request(bytes: &[u8]) -> bool {
     bytes.first() == Some(&EXECUTE_ETCD)
 }
 
 /// The session of a write, and where its batch begins.
-pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usize), Malformed> {
-    let first_byte = if is_of_etcd(command) { EXECUTE_ETCD } else { EXECUTE };
-    let mut reader = reader_after(first_byte, "operation", command)?;
-    Ok((SessionPart::decode(&mut reader)?, reader.offset()))
+pub(super) fn decode_session(
+    command: &[u8],
+) -> Result<(Option<SessionHeader<'_>>, usize), DecodeError> {
+    let tag = if is_etcd_request(command) { EXECUTE_ETCD } else { EXECUTE };
+    let mut reader = reader_after_tag(tag, "operation", command)?;
+    Ok((SessionHeader::decode(&mut reader)?, reader.offset()))
 }
 
 /// The clock for `SLOWLOG`. It is read only for gates that ask for slow calls, which simulated ones don't.
-fn clock() -> Duration {
+fn slowlog_clock() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
 }
 
 impl StoreService {
-    fn environment(&self) -> Environment {
-        let (subscriptions, waiting) = self.hub.counts();
-        let cursors = self.cursors.clone();
-        Environment { subscriptions, waiting, cursors, clock, ..Environment::default() }
+    fn environment(&self) -> ExecutionEnv {
+        let (subscriptions, blocked_clients) = self.hub.client_counts();
+        let cursors = self.scan_cursors.clone();
+        ExecutionEnv {
+            subscriptions,
+            blocked_clients,
+            cursors,
+            clock: slowlog_clock,
+            ..ExecutionEnv::default()
+        }
     }
 }
 
 impl Executor for StoreService {
-    fn executes(&self, request: &[u8]) -> bool {
-        is_request(request)
+    fn needs_execution(&self, request: &[u8]) -> bool {
+        needs_execution(request)
     }
 
     fn is_slow(&self, query: &[u8]) -> bool {
-        self.machine.might_pass_many_hidden(query)
+        self.state_machine.might_skip_many_hidden_keys(query)
     }
 
-    fn read(&self, read: &Read) -> Result<Answered, Unread> {
-        let quick_bytes = match is_of_etcd(&read.request.bytes) {
-            true => etcd::QUICK_REQUEST_BYTES,
-            false => QUICK_QUERY_BYTES,
+    fn try_read(&self, read: &ExecutorRead) -> Result<ReadOutput, TryReadError> {
+        let max_inline_bytes = match is_etcd_request(&read.request.bytes) {
+            true => etcd::MAX_INLINE_REQUEST_BYTES,
+            false => MAX_INLINE_QUERY_BYTES,
         };
-        if read.request.bytes.len() > quick_bytes || !is_request(&read.request.bytes) {
-            return Err(Unread::Slow);
+        if read.request.bytes.len() > max_inline_bytes || !needs_execution(&read.request.bytes) {
+            return Err(TryReadError::TooSlow);
         }
-        answer(&self.machine, read, self.environment(), None).map_err(|why| match why {
-            Unanswered::Expired => Unread::Expired,
-            Unanswered::Slow => Unread::Slow,
+        execute_read(&self.state_machine, read, self.environment(), None).map_err(|reason| {
+            match reason {
+                ReadDeferredError::PendingExpiry => TryReadError::ExpiredKey,
+                ReadDeferredError::NeedsExecutor => TryReadError::TooSlow,
+            }
         })
     }
 
@@ -108,133 +120,137 @@ impl Executor for StoreService {
     }
 
     fn interpreter_bytes(&self) -> u64 {
-        self.scripts.try_lock().map_or(0, |scripts| scripts.kept_bytes() as u64)
+        self.scripts.try_lock().map_or(0, |scripts| scripts.retained_bytes() as u64)
     }
 
-    fn read_job(&self, read: Read) -> Job {
-        let state = self.machine.view();
+    fn read_job(&self, read: ExecutorRead) -> Job {
+        let state = self.state_machine.view();
         let environment = self.environment();
         let scripts = Arc::clone(&self.scripts);
         executor_job(move |_| {
             let mut scripts = scripts.lock().expect("a panic ends the process");
-            let frames = answer(&state, &read, environment, Some(&mut *scripts));
-            scripts.end_turn();
-            scripts.end_if_large();
-            vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
+            let frames = execute_read(&state, &read, environment, Some(&mut *scripts));
+            scripts.finish_job();
+            scripts.stop_if_oversized();
+            vec![ExecutionResult::Read(
+                frames.expect("no key has expired, and it has all the time"),
+            )]
         })
     }
 
-    fn is_heavy(&self, entry: EntryRef<'_>, effects: usize) -> bool {
-        !self.prepared.is_next(entry.id())
-            && raft_state::kv::Executed::of(entry).is_some_and(|executed| {
-                executed.count() >= effects && self.store().may_prepare(&executed)
+    fn is_heavy(&self, entry: EntryRef<'_>, min_effects: usize) -> bool {
+        !self.prepared_stores.is_next(entry.id())
+            && raft_state::kv::ExecutedCommand::from_entry(entry).is_some_and(|executed| {
+                executed.effect_count() >= min_effects && self.store().should_prepare(&executed)
             })
     }
 
-    fn entry_job(&self, entry: raft_model::Batch) -> Job {
-        let mut machine = Machine::of(self.machine.view());
+    fn heavy_entry_job(&self, entry: raft_model::Batch) -> Job {
+        let mut state_machine = Machine::from_state(self.state_machine.view());
         executor_job(move |_| {
             let entry = entry.iter().next().expect("no batch is empty");
-            let prepared = machine.apply_for_adoption(entry);
-            Vec::from_iter(prepared.map(|prepared| Executed::Prepared(Box::new(prepared))))
+            let prepared = state_machine.apply_for_adoption(entry);
+            Vec::from_iter(prepared.map(|prepared| ExecutionResult::Prepared(Box::new(prepared))))
         })
     }
 
-    fn write_job(&self, writes: Writes) -> Job {
-        let size = self.store().size();
-        let spare = Spare {
-            max_bytes: size.saturating_add_signed(writes.spare_bytes.for_all),
-            max_bytes_for_records: size.saturating_add_signed(writes.spare_bytes.for_records),
-            max_bytes_for_locks: size.saturating_add_signed(writes.spare_bytes.for_locks),
-            max_bytes_for_consumers: size.saturating_add_signed(writes.spare_bytes.for_consumers),
-            is_of_volume: writes.spare_bytes.is_of_volume,
+    fn write_job(&self, writes: ExecutorWrites) -> Job {
+        let store_size = self.store().memory_usage();
+        let size_limits = StoreSizeLimits {
+            max_bytes: store_size.saturating_add_signed(writes.headroom.for_all),
+            max_bytes_for_records: store_size.saturating_add_signed(writes.headroom.for_records),
+            max_bytes_for_locks: store_size.saturating_add_signed(writes.headroom.for_locks),
+            max_bytes_for_consumers: store_size
+                .saturating_add_signed(writes.headroom.for_consumers),
+            is_disk_bound: writes.headroom.is_volume_limited,
         };
-        let environment = Environment {
-            spare,
-            least_script_bytes: LEAST_SCRIPT_BYTES,
+        let environment = ExecutionEnv {
+            size_limits,
+            min_script_bytes: MIN_SCRIPT_MEMORY_BYTES,
             max_value_bytes: writes.max_value_bytes,
             max_script_time: writes.max_script_time,
             ..self.environment()
         };
-        let machine = Machine::of(self.machine.view());
+        let state_machine = Machine::from_state(self.state_machine.view());
         let scripts = Arc::clone(&self.scripts);
-        let prepared = self.prepared.clone();
+        let prepared = self.prepared_stores.clone();
         executor_job(move |_| {
             let mut scripts = scripts.lock().expect("a panic ends the process");
-            let results = execute_all(machine, prepared, &writes, environment, &mut *scripts);
-            scripts.end_turn();
-            scripts.end_if_large();
+            let results =
+                execute_writes(state_machine, prepared, &writes, environment, &mut *scripts);
+            scripts.finish_job();
+            scripts.stop_if_oversized();
             results
         })
     }
 }
 
 /// The client as the users and roles of this state know it; `None` if it may do everything.
-fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
-    let identity = asked.identity.as_ref().filter(|_| state.permissions().is_enabled())?;
+fn resolve_requester(request: &ExecutorRequest, state: &State) -> Option<Requester> {
+    let identity = request.identity.as_ref().filter(|_| state.permissions().is_enabled())?;
     Some(Requester::new(identity, state.permissions()))
 }
 
 /// The answer to a read.
-enum Found {
-    Whole(Vec<u8>),
-    InParts(Box<dyn AnswerParts>),
+enum ReadPayload {
+    Complete(Vec<u8>),
+    Streamed(Box<dyn ResponseParts>),
 }
 
-impl Found {
+impl ReadPayload {
     /// Refuses the read for now if earlier replies leave no room for this one.
-    fn within(self, allowance: Allowance) -> Result<Found, NoAnswer> {
+    fn check_memory_budget(self, budget: MemoryBudget) -> Result<ReadPayload, ExecuteReadError> {
         let bytes = match &self {
-            Found::Whole(answer) => answer.len(),
-            Found::InParts(parts) => parts.own_bytes(),
+            ReadPayload::Complete(response) => response.len(),
+            ReadPayload::Streamed(parts) => parts.owned_bytes(),
         };
-        if allowance.is_too_crowded_for(bytes) {
-            return Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow));
+        if budget.must_defer_reply(bytes) {
+            return Err(ExecuteReadError::Rejected(RequestError::ReplyMemoryExhausted));
         }
         Ok(self)
     }
 }
 
 /// Why a read gets no answer.
-enum NoAnswer {
-    Refused(RequestRefusal),
+enum ExecuteReadError {
+    Rejected(RequestError),
     /// The driver will try it again.
-    NotYet(Unanswered),
+    Deferred(ReadDeferredError),
 }
 
 #[derive(Debug)]
-struct EtcdParts(RangeParts);
+struct EtcdResponseParts(ChunkedRange);
 
-impl AnswerParts for EtcdParts {
-    fn put_next(&mut self, out: &mut BytesMut) -> usize {
-        self.0.put_next(out);
+impl ResponseParts for EtcdResponseParts {
+    fn encode_next(&mut self, out: &mut BytesMut) -> usize {
+        self.0.write_next_chunk(out);
         // The job has found the keys.
         0
     }
 
-    fn left_bytes(&self) -> usize {
-        self.0.left_bytes()
+    fn remaining_bytes(&self) -> usize {
+        self.0.remaining_bytes()
     }
 
-    fn own_bytes(&self) -> usize {
-        self.0.own_bytes()
+    fn owned_bytes(&self) -> usize {
+        self.0.owned_bytes()
     }
 }
 
 #[derive(Debug)]
-struct RedisParts(ReplyParts);
+struct RedisResponseParts(ChunkedReply);
 
-impl AnswerParts for RedisParts {
-    fn put_next(&mut self, out: &mut BytesMut) -> usize {
-        self.0.put_next(out)
+impl ResponseParts for RedisResponseParts {
+    fn encode_next(&mut self, out: &mut BytesMut) -> usize {
+        self.0.write_next_chunk(out)
     }
 
-    fn left_bytes(&self) -> usize {
-        self.0.left_bytes()
+    fn remaining_bytes(&self) -> usize {
+        self.0.remaining_bytes()
     }
 
-    fn own_bytes(&self) -> usize {
-        self.0.own_bytes()
+    fn owned_bytes(&self) -> usize {
+        self.0.owned_bytes()
     }
 
     fn shared_bytes(&self) -> usize {
@@ -244,209 +260,228 @@ impl AnswerParts for RedisParts {
 
 /// Answers a read: a call of etcd, a batch of Redis commands, or a scan that was too slow for the event loop.
 /// `scripts` is `None` on the event loop, where a read may take only about a millisecond.
-fn answer(
+fn execute_read(
     state: &State,
-    read: &Read,
-    mut environment: Environment,
-    scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> Result<Answered, Unanswered> {
-    let &Read { ref request, log_time, heard_ago, .. } = read;
-    let requester = requester(request, state);
-    let found = if !is_request(&request.bytes) {
+    read: &ExecutorRead,
+    mut environment: ExecutionEnv,
+    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+) -> Result<ReadOutput, ReadDeferredError> {
+    let &ExecutorRead { ref request, log_time, staleness, .. } = read;
+    let requester = resolve_requester(request, state);
+    let result = if !needs_execution(&request.bytes) {
         let mut page = BytesMut::new();
         state.query(&request.bytes, &mut page).expect("it was decoded as a scan");
-        Ok(Found::Whole(page.into()))
-    } else if is_of_etcd(&request.bytes) {
+        Ok(ReadPayload::Complete(page.into()))
+    } else if is_etcd_request(&request.bytes) {
         let is_on_event_loop = scripts.is_none();
-        read_for_etcd(state, read, requester.as_ref(), is_on_event_loop)
+        execute_etcd_read(state, read, requester.as_ref(), is_on_event_loop)
     } else {
         environment.roles = requester.map(Requester::into_roles);
-        read_for_redis(state, read, &mut environment, scripts)
+        execute_redis_read(state, read, &mut environment, scripts)
     };
 
     let read_index = state.applied().index;
     let mut denial = take_denial(&environment);
     let mut frames = BytesMut::new();
-    match found {
-        Ok(Found::Whole(answer)) => {
-            let last = put_parts(request.id, (read_index, log_time), &answer, &mut frames);
-            encode_answer(request.id, read_index, log_time, heard_ago, last, &mut frames);
+    match result {
+        Ok(ReadPayload::Complete(response)) => {
+            let last_part =
+                encode_leading_parts(request.id, (read_index, log_time), &response, &mut frames);
+            encode_read_reply(request.id, read_index, log_time, staleness, last_part, &mut frames);
         }
-        Ok(Found::InParts(parts)) => {
-            let answer = LongAnswer { read_index, log_time, heard_ago, parts };
-            return Ok(Answered { reply: ReadReply::InParts(answer), denial });
+        Ok(ReadPayload::Streamed(parts)) => {
+            let response = StreamingResponse { read_index, log_time, staleness, parts };
+            return Ok(ReadOutput { reply: ReadReply::Streaming(response), denial });
         }
-        Err(NoAnswer::Refused(refusal)) => {
-            refusal.encode(request.id, &mut frames);
-            if let RequestRefusal::Denied(denied) = refusal {
-                denial = Some(denied);
+        Err(ExecuteReadError::Rejected(error)) => {
+            error.encode(request.id, &mut frames);
+            if let RequestError::Denied(new_denial) = error {
+                denial = Some(new_denial);
             }
         }
-        Err(NoAnswer::NotYet(why)) => return Err(why),
+        Err(ExecuteReadError::Deferred(reason)) => return Err(reason),
     }
-    Ok(Answered { reply: ReadReply::Frames(frames), denial })
+    Ok(ReadOutput { reply: ReadReply::Frames(frames), denial })
 }
 
 /// A query without its first byte, which only tells its kind.
-fn content_of(read: &Read) -> Bytes {
+fn query_body(read: &ExecutorRead) -> Bytes {
     read.request.bytes.slice(1..)
 }
 
 /// Answers a batch of Redis commands that was sent as a read.
-fn read_for_redis(
+fn execute_redis_read(
     state: &State,
-    read: &Read,
-    environment: &mut Environment,
-    scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> Result<Found, NoAnswer> {
-    let decoded = Batch::decode_within(&content_of(read), read.allowance.bytes);
-    let (batch, memory_bytes) = decoded.map_err(|why| match why {
-        Undecoded::Malformed(error) => {
-            NoAnswer::Refused(RequestRefusal::Malformed { what: "query", error })
+    read: &ExecutorRead,
+    environment: &mut ExecutionEnv,
+    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+) -> Result<ReadPayload, ExecuteReadError> {
+    let decoded = Batch::decode_with_limit(&query_body(read), read.memory_budget.bytes);
+    let (batch, memory_bytes) = decoded.map_err(|reason| match reason {
+        BatchDecodeError::Malformed(error) => {
+            ExecuteReadError::Rejected(RequestError::Malformed { subject: "query", error })
         }
-        Undecoded::NoMemory if scripts.is_none() => NoAnswer::NotYet(Unanswered::Slow),
-        Undecoded::NoMemory => NoAnswer::Refused(lack_of_memory(read.allowance)),
+        BatchDecodeError::OutOfMemory if scripts.is_none() => {
+            ExecuteReadError::Deferred(ReadDeferredError::NeedsExecutor)
+        }
+        BatchDecodeError::OutOfMemory => {
+            ExecuteReadError::Rejected(out_of_memory_error(read.memory_budget))
+        }
     })?;
     environment.memory_bytes = memory_bytes;
     environment.max_script_time = read.max_script_time;
     (environment.used_memory, environment.max_memory) = read.memory_gauge;
-    let answer = redis::read_in_parts(state, read.log_time, &batch, environment, scripts);
-    let answer = answer.map_err(NoAnswer::NotYet)?;
-    if environment.has_lacked_memory.get() && read.allowance.may_grow {
-        return Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow));
+    let response = redis::read_chunked(state, read.log_time, &batch, environment, scripts);
+    let response = response.map_err(ExecuteReadError::Deferred)?;
+    if environment.ran_out_of_memory.get() && read.memory_budget.can_grow {
+        return Err(ExecuteReadError::Rejected(RequestError::ReplyMemoryExhausted));
     }
-    let found = match answer {
-        ReadAnswer::Whole(answer) => Found::Whole(answer),
-        ReadAnswer::InParts(parts) => Found::InParts(Box::new(RedisParts(parts))),
+    let payload = match response {
+        BatchReadResponse::Complete(response) => ReadPayload::Complete(response),
+        BatchReadResponse::Chunked(parts) => {
+            ReadPayload::Streamed(Box::new(RedisResponseParts(parts)))
+        }
     };
-    found.within(read.allowance)
+    payload.check_memory_budget(read.memory_budget)
 }
 
 /// Answers a call of etcd that was sent as a read.
-fn read_for_etcd(
+fn execute_etcd_read(
     state: &State,
-    read: &Read,
+    read: &ExecutorRead,
     requester: Option<&Requester>,
     is_on_event_loop: bool,
-) -> Result<Found, NoAnswer> {
-    let call = etcd_request(content_of(read), requester, state).map_err(NoAnswer::Refused)?;
-    if !call.is_read() {
-        return Err(NoAnswer::Refused(RequestRefusal::MalformedCall));
+) -> Result<ReadPayload, ExecuteReadError> {
+    let request = decode_and_authorize_etcd(query_body(read), requester, state)
+        .map_err(ExecuteReadError::Rejected)?;
+    if !request.is_read_only() {
+        return Err(ExecuteReadError::Rejected(RequestError::MalformedCall));
     }
-    let limits = ReadLimits { is_on_event_loop, memory_bytes: read.allowance.bytes };
-    let outcome = if call.is_about_leases() {
+    let limits = ReadLimits { is_on_event_loop, memory_bytes: read.memory_budget.bytes };
+    let outcome = if request.is_lease_query() {
         // An admin sees the leases of all users, and any other user only their own.
-        let restricted = requester.filter(|requester| !requester.is_admin());
-        let owner = restricted.and_then(Requester::user);
-        etcd::read_leases((state, read.log_time), &call, owner, limits)
-    } else if etcd::might_show_expired(state, &call, read.log_time) {
-        return Err(NoAnswer::NotYet(Unanswered::Expired));
+        let non_admin = requester.filter(|requester| !requester.is_admin());
+        let owner = non_admin.and_then(Requester::user);
+        etcd::read_leases((state, read.log_time), &request, owner, limits)
+    } else if etcd::might_return_expired(state, &request, read.log_time) {
+        return Err(ExecuteReadError::Deferred(ReadDeferredError::PendingExpiry));
     } else {
-        etcd::read(state, &call, limits)
+        etcd::read(state, &request, limits)
     };
     match outcome {
-        ReadOutcome::NoMemory(_) if read.allowance.may_grow => {
-            Err(NoAnswer::Refused(RequestRefusal::NoMemoryForNow))
+        ReadOutcome::OutOfMemory(_) if read.memory_budget.can_grow => {
+            Err(ExecuteReadError::Rejected(RequestError::ReplyMemoryExhausted))
         }
-        ReadOutcome::Whole(answer) | ReadOutcome::NoMemory(answer) => {
-            Found::Whole(answer).within(read.allowance)
+        ReadOutcome::Complete(response) | ReadOutcome::OutOfMemory(response) => {
+            ReadPayload::Complete(response).check_memory_budget(read.memory_budget)
         }
-        ReadOutcome::InParts(parts) => {
-            Found::InParts(Box::new(EtcdParts(parts))).within(read.allowance)
+        ReadOutcome::Chunked(parts) => ReadPayload::Streamed(Box::new(EtcdResponseParts(parts)))
+            .check_memory_budget(read.memory_budget),
+        ReadOutcome::NeedsExecutor => {
+            Err(ExecuteReadError::Deferred(ReadDeferredError::NeedsExecutor))
         }
-        ReadOutcome::Slow => Err(NoAnswer::NotYet(Unanswered::Slow)),
     }
 }
 
 /// The refusal of a whole request that doesn't fit into its allowance.
-const fn lack_of_memory(allowance: Allowance) -> RequestRefusal {
-    if allowance.may_grow { RequestRefusal::NoMemoryForNow } else { RequestRefusal::NoMemory }
+const fn out_of_memory_error(budget: MemoryBudget) -> RequestError {
+    if budget.can_grow {
+        RequestError::ReplyMemoryExhausted
+    } else {
+        RequestError::ExceedsMemoryLimit
+    }
 }
 
 /// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
-fn take_denial(environment: &Environment) -> Option<Denial> {
-    environment.has_denied.take().then_some(Denial::WithinAnswer { reason: redis::DENIAL_REASON })
+fn take_denial(environment: &ExecutionEnv) -> Option<Denial> {
+    environment.permission_denied.take().then_some(Denial::Partial { reason: redis::DENIAL_REASON })
 }
 
 /// Reads a call of etcd, and checks the rights for all that it may do.
-fn etcd_request(
+fn decode_and_authorize_etcd(
     encoded: Bytes,
     requester: Option<&Requester>,
     state: &State,
-) -> Result<etcd::Request, RequestRefusal> {
-    let request = etcd::Request::read(encoded).ok_or(RequestRefusal::MalformedCall)?;
-    match requester.map(|requester| authorize::etcd_request(requester, &request, state)) {
-        Some(Err(AuthorizeError::Denied(denial))) => Err(RequestRefusal::Denied(denial)),
-        Some(Err(AuthorizeError::Malformed(_))) => Err(RequestRefusal::MalformedCall),
+) -> Result<etcd::Request, RequestError> {
+    let request = etcd::Request::parse(encoded).ok_or(RequestError::MalformedCall)?;
+    match requester.map(|requester| authorize::check_etcd_request(requester, &request, state)) {
+        Some(Err(AuthorizeError::Denied(denial))) => Err(RequestError::Denied(denial)),
+        Some(Err(AuthorizeError::Malformed(_))) => Err(RequestError::MalformedCall),
         Some(Ok(())) | None => Ok(request),
     }
 }
 
 /// Appends the frames for all parts of an answer but the last, and returns that.
-pub(super) fn put_parts<'a>(
+pub(super) fn encode_leading_parts<'a>(
     id: u64,
     (index, time): (Index, LogTime),
-    mut answer: &'a [u8],
+    mut response: &'a [u8],
     out: &mut BytesMut,
 ) -> &'a [u8] {
     // A generous estimate, so that the buffer needn't grow again.
-    let framing_bytes = answer.len() / 1024 + 64;
-    out.reserve(answer.len() + framing_bytes);
+    let framing_bytes = response.len() / 1024 + 64;
+    out.reserve(response.len() + framing_bytes);
     // The pattern demands a rest that isn't empty, so the last part stays for the caller.
-    while let Some((part, rest @ [_, ..])) = answer.split_at_checked(PART_BYTES) {
-        let frame = open_part(id, index, time, None, out);
+    while let Some((part, rest @ [_, ..])) = response.split_at_checked(RESPONSE_PART_BYTES) {
+        let frame = start_read_part(id, index, time, None, out);
         out.extend_from_slice(part);
         let is_last = false;
-        frame.seal(is_last, out);
-        answer = rest;
+        frame.finish(is_last, out);
+        response = rest;
     }
-    answer
+    response
 }
 
 /// Runs a job of writes on a clone of the machine. Returns a result for each request that it has reached; it stops
 /// early after a request that was much work.
-fn execute_all(
-    mut machine: Machine,
+fn execute_writes(
+    mut state_machine: Machine,
     mut prepared: PreparedStores,
-    writes: &Writes,
-    mut environment: Environment,
-    scripts: &mut (dyn Scripts + 'static),
-) -> Vec<Executed> {
-    let room = prepared.room();
+    writes: &ExecutorWrites,
+    mut environment: ExecutionEnv,
+    scripts: &mut (dyn ScriptEngine + 'static),
+) -> Vec<ExecutionResult> {
+    let free_slots = prepared.remaining_capacity();
     // The new entries will follow the uncommitted ones, so the clone must apply those first.
-    let mut answer = BytesMut::new();
+    let mut response = BytesMut::new();
     for entry in writes.uncommitted.iter().flat_map(raft_model::Batch::iter) {
-        answer.clear();
-        prepared.offer(entry.id(), &mut machine);
-        machine.apply(entry, &mut answer).expect("this leader has made the entry");
+        response.clear();
+        prepared.stage_for_apply(entry.id(), &mut state_machine);
+        state_machine.apply(entry, &mut response).expect("this leader has made the entry");
     }
-    let mut state = machine.state;
+    let mut state = state_machine.state;
     let mut results = Vec::new();
     // The memory of the results so far.
-    let mut held_bytes = 0;
-    for asked in &writes.requests {
-        let id = LogId::new(writes.first.term, state.applied().index.next());
-        let at = (id, writes.time);
-        let allowance = writes.allowance.without(held_bytes);
+    let mut result_bytes = 0;
+    for request in &writes.requests {
+        let id = LogId::new(writes.first_entry.term, state.applied().index.next());
+        let id_and_time = (id, writes.log_time);
+        let budget = writes.memory_budget.reduced_by(result_bytes);
         writes.position.store(results.len(), Ordering::Relaxed);
-        let ExecutedWrite { mut result, ends_job } =
-            match execute(&mut state, at, asked, allowance, &mut environment, scripts) {
-                Ok(executed) => executed,
-                Err(refusal) => {
-                    ExecutedWrite { result: Executed::Refused(refusal), ends_job: false }
-                }
-            };
+        let ExecutedWrite { mut result, ends_job } = match execute_write(
+            &mut state,
+            id_and_time,
+            request,
+            budget,
+            &mut environment,
+            scripts,
+        ) {
+            Ok(executed) => executed,
+            Err(error) => {
+                ExecutedWrite { result: ExecutionResult::Rejected(error), ends_job: false }
+            }
+        };
         // The node keeps only a few prepared stores. It applies the effects of further entries again.
-        if results.len() >= room
-            && let Executed::Entry { prepared, .. } = &mut result
+        if results.len() >= free_slots
+            && let ExecutionResult::Entry { prepared, .. } = &mut result
         {
             *prepared = None;
         }
-        if let Executed::Entry { payload, reply, copied_bytes, .. } = &result {
-            held_bytes += payload.len() + reply.as_ref().map_or(0, BytesMut::len) + copied_bytes;
+        if let ExecutionResult::Entry { payload, reply, copied_bytes, .. } = &result {
+            result_bytes += payload.len() + reply.as_ref().map_or(0, BytesMut::len) + copied_bytes;
         }
         results.push(result);
-        if ends_job || held_bytes > writes.allowance.bytes / RESULTS_DIVISOR {
+        if ends_job || result_bytes > writes.memory_budget.bytes / RESULT_BUDGET_DIVISOR {
             break;
         }
     }
@@ -454,83 +489,90 @@ fn execute_all(
 }
 
 struct ExecutedWrite {
-    result: Executed,
+    result: ExecutionResult,
     /// Whether the job must leave the remaining writes to the next one, as after much work.
     ends_job: bool,
 }
 
-/// Executes a write as the next entry, whose id and log time are `at`.
-fn execute(
+/// Executes a write as the next entry, whose id and log time are `id_and_time`.
+fn execute_write(
     state: &mut State,
-    at: (LogId, LogTime),
-    asked: &Submitted,
-    allowance: Allowance,
-    environment: &mut Environment,
-    scripts: &mut (dyn Scripts + 'static),
-) -> Result<ExecutedWrite, RequestRefusal> {
-    let (session, start) = session_of(&asked.bytes).map_err(Rejected::Malformed)?;
+    id_and_time: (LogId, LogTime),
+    submitted: &ExecutorRequest,
+    budget: MemoryBudget,
+    environment: &mut ExecutionEnv,
+    scripts: &mut (dyn ScriptEngine + 'static),
+) -> Result<ExecutedWrite, RequestError> {
+    let (session, body_offset) =
+        decode_session(&submitted.bytes).map_err(InvalidCommandError::Malformed)?;
     // The users may have changed since the request arrived.
-    let requester = requester(asked, state);
+    let requester = resolve_requester(submitted, state);
     if let Some(requester) = &requester
         && let Err(AuthorizeError::Denied(denial)) =
-            authorize::command(requester, &asked.bytes, state)
+            authorize::check_command(requester, &submitted.bytes, state)
     {
-        return Err(RequestRefusal::Denied(denial));
+        return Err(RequestError::Denied(denial));
     }
     // While permissions are in force, the entry names the user.
-    let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
-    let done = if is_of_etcd(&asked.bytes) {
-        let request = etcd_request(asked.bytes.slice(start..), requester.as_ref(), state)?;
-        let Spare { max_bytes, max_bytes_for_locks, .. } = environment.spare;
+    let sender = requester.as_ref().and_then(|requester| requester.attach_user(&submitted.bytes));
+    let execution = if is_etcd_request(&submitted.bytes) {
+        let request = decode_and_authorize_etcd(
+            submitted.bytes.slice(body_offset..),
+            requester.as_ref(),
+            state,
+        )?;
+        let StoreSizeLimits { max_bytes, max_bytes_for_locks, .. } = environment.size_limits;
         let max_value_bytes = environment.max_value_bytes;
-        let environment = etcd::Environment {
+        let environment = etcd::WriteLimits {
             max_value_bytes,
             max_bytes,
             max_bytes_for_locks,
-            memory_bytes: allowance.bytes,
+            memory_bytes: budget.bytes,
         };
-        etcd::execute(state, at, (session, sent), &request, &environment)
+        etcd::execute(state, id_and_time, (session, sender), &request, &environment)
     } else {
-        let decoded = Batch::decode_within(&asked.bytes.slice(start..), allowance.bytes);
-        let (batch, memory_bytes) = decoded.map_err(|why| match why {
-            Undecoded::Malformed(error) => RequestRefusal::from(Rejected::Malformed(error)),
-            Undecoded::NoMemory => lack_of_memory(allowance),
+        let decoded = Batch::decode_with_limit(&submitted.bytes.slice(body_offset..), budget.bytes);
+        let (batch, memory_bytes) = decoded.map_err(|reason| match reason {
+            BatchDecodeError::Malformed(error) => {
+                RequestError::from(InvalidCommandError::Malformed(error))
+            }
+            BatchDecodeError::OutOfMemory => out_of_memory_error(budget),
         })?;
         environment.memory_bytes = memory_bytes;
         environment.roles = requester.clone().map(Requester::into_roles);
-        let request = redis::Request { session, sent, batch: &batch };
-        redis::execute(state, at, &request, environment, Some(scripts))
+        let request = redis::BatchRequest { session, user: sender, batch: &batch };
+        redis::execute(state, id_and_time, &request, environment, Some(scripts))
     };
-    let answer_bytes = done.answer.as_ref().map_or(0, Vec::len);
-    if (done.has_lacked_memory && allowance.may_grow) || allowance.is_too_crowded_for(answer_bytes)
-    {
+    let response_bytes = execution.response.as_ref().map_or(0, Vec::len);
+    if (execution.ran_out_of_memory && budget.can_grow) || budget.must_defer_reply(response_bytes) {
         // The write gets no entry, so its client can repeat it. The job ends, since its state has that entry.
-        let result = Executed::Refused(RequestRefusal::NoMemoryForNow);
+        let result = ExecutionResult::Rejected(RequestError::ReplyMemoryExhausted);
         return Ok(ExecutedWrite { result, ends_job: true });
     }
-    let (entry, time) = at;
-    let reply = done.answer.map(|answer| {
+    let (entry_id, time) = id_and_time;
+    let reply = execution.response.map(|response| {
         let mut frames = BytesMut::new();
-        let last = put_parts(asked.id, (entry.index, time), &answer, &mut frames);
-        encode_done(asked.id, entry, last, &mut frames);
+        let last_part =
+            encode_leading_parts(submitted.id, (entry_id.index, time), &response, &mut frames);
+        encode_write_reply(submitted.id, entry_id, last_part, &mut frames);
         frames
     });
-    let (kind, payload) = match sent {
-        Some(sent) => (
+    let (kind, payload) = match sender {
+        Some(sender) => (
             EntryKind::USER_COMMAND,
-            UserCommand::new(sent.user, &done.command, sent.opens_shared).encode(),
+            UserCommand::new(sender.user, &execution.command, sender.opens_shared).encode(),
         ),
-        None => (EntryKind::COMMAND, done.command),
+        None => (EntryKind::COMMAND, execution.command),
     };
     let denial = take_denial(environment);
-    let prepared = done.prepared.map(|store| Box::new(store) as _);
-    let result = Executed::Entry {
+    let prepared = execution.prepared.map(|store| Box::new(store) as _);
+    let result = ExecutionResult::Entry {
         kind,
         payload: Bytes::from(payload),
         reply,
         denial,
         prepared,
-        copied_bytes: done.copied_bytes,
+        copied_bytes: execution.copied_bytes,
     };
-    Ok(ExecutedWrite { result, ends_job: done.is_enough })
+    Ok(ExecutedWrite { result, ends_job: execution.should_yield })
 }

@@ -1,7 +1,7 @@
 //! The latest applied entries, with the [changes](Change) that they have made to keys.
 //!
-//! Entries get here in two steps. [`History::apply`] applies one entry and collects its changes. After
-//! the last entry of a batch, [`History::append_and_evict`] adds the batch with these changes. Only then do
+//! Entries get here in two steps. [`ChangeHistory::apply`] applies one entry and collects its changes. After
+//! the last entry of a batch, [`ChangeHistory::append_and_evict`] adds the batch with these changes. Only then do
 //! watches, polls and the gates' links see them.
 //!
 //! This costs little memory of its own: the entries share their buffers with the log in memory, and the
@@ -10,31 +10,31 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use raft_commands::redis::notifications::Notifications;
+use raft_commands::redis::notifications::NotificationFlags;
 use raft_model::{Batch, EntryRef, Index};
 use raft_state::kv::{
-    Applied, ApplyError, BatchChanges, Change, ChangeBuffer, ChangeKind, DetailedEvent, Executed,
-    Machine,
+    ApplyError, ApplyResult, BatchChanges, Change, ChangeBuffer, ChangeKind, DetailedEvent,
+    ExecutedCommand, Machine,
 };
-use raft_state::machine::users::command_of;
+use raft_state::machine::users::extract_command;
 
 /// The overhead of an [`AppliedBatch`] in memory, for the limit of the history.
-const BATCH_BYTES: usize = 256;
+const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// The latest applied entries.
 #[derive(Debug)]
-pub(crate) struct History {
+pub(crate) struct ChangeHistory {
     batches: VecDeque<AppliedBatch>,
     /// What `batches` take in memory, roughly.
-    bytes: usize,
+    memory_bytes: usize,
     /// The last entry in `batches`, or the one after which the history begins.
-    last: Index,
+    last_index: Index,
     /// The changes of the entries that are being applied. They aren't in `batches` yet.
-    changes: ChangeBuffer,
+    pending_changes: ChangeBuffer,
     /// The answer to the last of these entries.
-    answer: BytesMut,
+    last_response: BytesMut,
     /// The keyspace notifications that were on before the first of them; `None` between two batches.
-    notifications: Option<Notifications>,
+    notifications: Option<NotificationFlags>,
 }
 
 /// Consecutive entries that were applied together.
@@ -43,83 +43,84 @@ pub(crate) struct AppliedBatch {
     entries: Batch,
     changes: BatchChanges,
     /// The keyspace notifications that were on before its first entry.
-    pub(crate) notifications: Notifications,
+    pub(crate) notifications: NotificationFlags,
 }
 
-impl History {
-    /// An empty history that begins after the entry `last`.
-    pub(crate) fn after(last: Index) -> History {
-        History {
+impl ChangeHistory {
+    /// An empty history that begins after the entry `last_index`.
+    pub(crate) fn starting_after(last_index: Index) -> ChangeHistory {
+        ChangeHistory {
             batches: VecDeque::new(),
-            bytes: 0,
-            last,
-            changes: ChangeBuffer::default(),
-            answer: BytesMut::new(),
+            memory_bytes: 0,
+            last_index,
+            pending_changes: ChangeBuffer::default(),
+            last_response: BytesMut::new(),
             notifications: None,
         }
     }
 
-    /// Applies the next entry to `machine`, and takes over its changes.
+    /// Applies the next entry to `state_machine`, and takes over its changes.
     #[inline(always)]
     pub(crate) fn apply(
         &mut self,
-        machine: &mut Machine,
+        state_machine: &mut Machine,
         entry: EntryRef<'_>,
-    ) -> Result<Applied, ApplyError> {
-        self.answer.clear();
-        self.notifications.get_or_insert_with(|| Notifications::of(machine.store_mut()));
-        let applied = machine.apply(entry, &mut self.answer)?;
-        self.changes.append(&mut machine.store_mut().changes);
-        Ok(applied)
+    ) -> Result<ApplyResult, ApplyError> {
+        self.last_response.clear();
+        self.notifications
+            .get_or_insert_with(|| NotificationFlags::from_store(state_machine.store_mut()));
+        let result = state_machine.apply(entry, &mut self.last_response)?;
+        self.pending_changes.append(&mut state_machine.store_mut().changes);
+        Ok(result)
     }
 
     /// The answer to the last entry. Empty if the entry wasn't a command.
-    pub(crate) fn answer(&self) -> &[u8] {
-        &self.answer
+    pub(crate) fn last_response(&self) -> &[u8] {
+        &self.last_response
     }
 
     /// Adds `entries`, which were all applied. Drops the oldest batches while the history takes
-    /// more than `most_bytes`, but always keeps the new one.
-    pub(crate) fn append_and_evict(&mut self, entries: &Batch, most_bytes: usize) {
-        self.last = entries.last().index;
+    /// more than `max_bytes`, but always keeps the new one.
+    pub(crate) fn append_and_evict(&mut self, entries: &Batch, max_bytes: usize) {
+        self.last_index = entries.last().index;
         let batch = AppliedBatch {
             entries: entries.clone(),
-            changes: self.changes.take(),
+            changes: self.pending_changes.take_batch(),
             notifications: self.notifications.take().unwrap_or_default(),
         };
-        self.bytes += batch.bytes();
+        self.memory_bytes += batch.memory_bytes();
         self.batches.push_back(batch);
-        while self.bytes > most_bytes
+        while self.memory_bytes > max_bytes
             && self.batches.len() > 1
             && let Some(oldest) = self.batches.pop_front()
         {
-            self.bytes -= oldest.bytes();
+            self.memory_bytes -= oldest.memory_bytes();
         }
     }
 
     /// What the history takes in memory, roughly.
-    pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
+    pub(crate) const fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// The first entry of the history. If the history is empty, the next entry to be applied.
-    pub(crate) fn first(&self) -> Index {
-        self.batches.front().map_or(self.last.next(), AppliedBatch::first)
+    pub(crate) fn first_index(&self) -> Index {
+        self.batches.front().map_or(self.last_index.next(), AppliedBatch::first_index)
     }
 
     /// The last entry that was applied.
-    pub(crate) const fn last(&self) -> Index {
-        self.last
+    pub(crate) const fn last_index(&self) -> Index {
+        self.last_index
     }
 
     /// The batch that holds the entry at `index`.
-    pub(crate) fn batch_with(&self, index: Index) -> Option<&AppliedBatch> {
-        let at = self.batches.partition_point(|batch| batch.last() < index);
-        self.batches.get(at).filter(|batch| batch.first() <= index)
+    pub(crate) fn batch_containing(&self, index: Index) -> Option<&AppliedBatch> {
+        let position = self.batches.partition_point(|batch| batch.last_index() < index);
+        self.batches.get(position).filter(|batch| batch.first_index() <= index)
     }
 
     /// The batch that was applied last.
-    pub(crate) fn latest(&self) -> Option<&AppliedBatch> {
+    pub(crate) fn latest_batch(&self) -> Option<&AppliedBatch> {
         self.batches.back()
     }
 }
@@ -133,34 +134,34 @@ impl AppliedBatch {
         self.entries.iter()
     }
 
-    pub(crate) fn first(&self) -> Index {
+    pub(crate) fn first_index(&self) -> Index {
         self.entries.first().index
     }
 
-    pub(crate) fn last(&self) -> Index {
+    pub(crate) fn last_index(&self) -> Index {
         self.entries.last().index
     }
 
     /// What the batch takes in memory, roughly.
-    pub(crate) fn bytes(&self) -> usize {
-        self.entries.bytes_len() + self.changes.bytes() + BATCH_BYTES
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.entries.bytes_len() + self.changes.memory_usage() + BATCH_OVERHEAD_BYTES
     }
 
     /// The changes of the entries from `first` on, in the order in which they were recorded.
-    pub(crate) fn changes(&self, first: Index) -> impl Iterator<Item = Change<'_>> {
+    pub(crate) fn changes_from(&self, first: Index) -> impl Iterator<Item = Change<'_>> {
         self.entries_from(first).flat_map(|(_, changes)| changes)
     }
 
     /// The changes of the entries from `first` on, as the events that a watch reports.
-    pub(crate) fn events(&self, first: Index) -> Vec<DetailedEvent<'_>> {
+    pub(crate) fn events_from(&self, first: Index) -> Vec<DetailedEvent<'_>> {
         let mut events = Vec::with_capacity(self.entries.len());
-        let mut of_entry = Vec::new();
+        let mut entry_changes = Vec::new();
         for (entry, changes) in self.entries_from(first) {
-            of_entry.extend(changes);
-            if command_of(entry).is_some_and(Executed::is_kind_of) {
-                of_entry = as_executed(of_entry);
+            entry_changes.extend(changes);
+            if extract_command(entry).is_some_and(ExecutedCommand::matches_tag) {
+                entry_changes = normalize_executed_changes(entry_changes);
             }
-            events.extend(of_entry.drain(..).filter_map(|change| change.event()));
+            events.extend(entry_changes.drain(..).filter_map(|change| change.to_event()));
         }
         events
     }
@@ -170,8 +171,8 @@ impl AppliedBatch {
         &self,
         first: Index,
     ) -> impl Iterator<Item = (EntryRef<'_>, impl Iterator<Item = Change<'_>> + Clone)> {
-        let all = self.changes.by_entry(self.entries.iter());
-        all.skip_while(move |(entry, _)| entry.id().index < first)
+        let entries = self.changes.iter_by_entry(self.entries.iter());
+        entries.skip_while(move |(entry, _)| entry.id().index < first)
     }
 }
 
@@ -180,40 +181,41 @@ impl AppliedBatch {
 ///
 /// The record itself has the changes of an etcd transaction in the order of its operations, because etcd's own
 /// watches expect that.
-fn as_executed(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
-    changes.sort_by_key(Place::of);
-    let mut shown: Vec<Change<'_>> = Vec::with_capacity(changes.len());
+fn normalize_executed_changes(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
+    changes.sort_by_key(EventOrder::from_change);
+    let mut visible_changes: Vec<Change<'_>> = Vec::with_capacity(changes.len());
     for change in changes {
-        let is_deleted_by_change = |earlier: &mut Change<'_>| {
+        let is_deleted_by_change = |previous: &mut Change<'_>| {
             change.kind == ChangeKind::Deleted
-                && earlier.kind.is_write()
-                && earlier.key == change.key
+                && previous.kind.is_write()
+                && previous.key == change.key
         };
         // If this change deletes what the previous one has written, drop that write.
-        let deleted_write = shown.pop_if(is_deleted_by_change).and_then(|earlier| earlier.written);
+        let deleted_write =
+            visible_changes.pop_if(is_deleted_by_change).and_then(|previous| previous.new_version);
         // If that write has created the key, no client has seen the key, so drop the deletion, too.
-        let is_worth_showing = deleted_write.is_none_or(|written| written.version > 1);
-        if is_worth_showing {
-            shown.push(change);
+        let is_visible = deleted_write.is_none_or(|write| write.version > 1);
+        if is_visible {
+            visible_changes.push(change);
         }
     }
-    shown
+    visible_changes
 }
 
 /// The sort key for the changes of an executed command: the derived order is the order of the events.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'a> {
+enum EventOrder<'a> {
     ExpiredBefore,
-    OwnChange { key: &'a [u8] },
+    CommandChange { key: &'a [u8] },
     ExpiredAfter,
 }
 
-impl<'a> Place<'a> {
-    fn of(change: &Change<'a>) -> Place<'a> {
+impl<'a> EventOrder<'a> {
+    fn from_change(change: &Change<'a>) -> EventOrder<'a> {
         match change.kind {
-            ChangeKind::ExpiredBefore => Place::ExpiredBefore,
-            ChangeKind::ExpiredAfter => Place::ExpiredAfter,
-            _ => Place::OwnChange { key: change.key },
+            ChangeKind::ExpiredBefore => EventOrder::ExpiredBefore,
+            ChangeKind::ExpiredAfter => EventOrder::ExpiredAfter,
+            _ => EventOrder::CommandChange { key: change.key },
         }
     }
 }

@@ -2,13 +2,13 @@
 //! [`StateMachine`](raft_state::machine::StateMachine). That is scans, watches, rights to keys, the
 //! accounting of memory, and the execution of Redis commands and of etcd's calls.
 //!
-//! The driver calls a `StoreService` through the trait `Service`, which says what each method must do.
+//! The driver calls a `StoreService` through the trait `MachineService`, which says what each method must do.
 //! The service has three layers, each inside the one before:
 //!
 //! | Type | What it adds |
 //! |---|---|
 //! | `StoreService` | what isn't replicated: history, streams, waiting clients |
-//! | [`Machine`], a wrapper of `Replicated` | sessions, users, settings and the applied index |
+//! | [`Machine`], a wrapper of `ReplicatedState` | sessions, users, settings and the applied index |
 //! | `Store` | the keys and values, and the journal of their old values |
 //!
 //! # Guarantees
@@ -19,16 +19,16 @@
 
 mod authorize;
 mod executor;
+mod gate_registry;
 mod growth;
 mod history;
 mod hub;
-mod interests;
 mod polls;
 mod prepared;
-mod roster;
 mod scans;
 mod streams;
 mod summary;
+mod watch_index;
 mod watches;
 
 use std::any::Any;
@@ -36,37 +36,37 @@ use std::mem;
 
 use bytes::BytesMut;
 use raft_commands::etcd;
-use raft_commands::redis::Cursors;
-use raft_commands::redis::link::Update;
+use raft_commands::redis::CursorCache;
+use raft_commands::redis::link::LinkUpdate;
 use raft_model::{Batch, EntryRef, Index, LogId, LogTime, Time};
 use raft_server::driver::{
-    AuthorizeError, Driver, Executor, Growth, Halt, Limits, MachineType, RequestRefusal, Requester,
-    Served, Service, Usage,
+    AuthorizeError, Driver, Executor, FatalError, MachineService, MachineType, NodeLimits,
+    RequestError, Requester, StateGrowth, StateUsage, StoreFactory,
 };
 use raft_state::kv::{
-    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
-    has_executed_answer, is_newer_answer, level_of_command,
+    ApplyResult, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store, Value,
+    has_executed_response, has_nested_response, required_feature_level,
 };
 use raft_state::machine::Error;
-use raft_state::machine::command::{Rejected, bounded};
-use raft_state::machine::state::{Common, Replicated};
-use raft_wire::{MAX_CALLS_BYTES, RequestBody};
+use raft_state::machine::command::{InvalidCommandError, check_size};
+use raft_state::machine::state::{CommonState, ReplicatedState};
+use raft_wire::{MAX_REDIS_BATCH_BYTES, RequestBody};
 
-use self::history::History;
-use self::hub::Hub;
-use self::polls::Polls;
+use self::gate_registry::GateRegistry;
+use self::history::ChangeHistory;
+use self::hub::NotificationHub;
+use self::polls::PollQueue;
 use self::prepared::PreparedStores;
-use self::roster::Rosters;
-use self::scans::Scans;
-use self::streams::Budget;
+use self::scans::ScanQueue;
+use self::streams::StreamBudget;
 pub use self::summary::describe;
-use self::watches::Watches;
+use self::watches::WatchRegistry;
 
 /// The key-value store, as the machine of a node.
-pub const STORE: MachineType = MachineType::store::<StoreService>(describe);
+pub const KV_STORE: MachineType = MachineType::store::<StoreService>(describe);
 
 /// The feature level of clients that can read the answer to a nested transaction.
-const NESTED_ANSWERS_LEVEL: u32 = 3;
+const NESTED_RESPONSES_LEVEL: u32 = 3;
 
 /// The store of a driver that runs it.
 ///
@@ -74,128 +74,130 @@ const NESTED_ANSWERS_LEVEL: u32 = 3;
 ///
 /// If the driver runs another machine.
 #[must_use]
-pub fn store_of(driver: &Driver) -> &Machine {
+pub fn kv_state_machine(driver: &Driver) -> &Machine {
     driver.machine().expect("the driver runs the store")
 }
 
 /// The store with what this node keeps beside it. Only `machine` is replicated state.
 pub struct StoreService {
-    machine: Machine,
+    state_machine: Machine,
     /// The latest entries that it applied, for watches.
-    history: History,
-    scans: Scans,
-    watches: Watches,
-    polls: Polls,
-    compaction: Compaction,
+    history: ChangeHistory,
+    scans: ScanQueue,
+    watches: WatchRegistry,
+    polls: PollQueue,
+    last_compaction: ObservedCompaction,
     /// Redis' blocked clients and subscriptions. It is empty unless this node leads.
-    hub: Hub,
+    hub: NotificationHub,
     /// The gates that offer themselves to Sentinel clients.
-    rosters: Rosters,
+    gate_registry: GateRegistry,
     /// How much work the streams may still do in this turn.
-    budget: Budget,
+    budget: StreamBudget,
     /// What runs Lua scripts.
-    scripts: executor::SharedScripts,
+    scripts: executor::SharedScriptEngine,
     /// The keys that recent cursors of Redis' `SCAN` stand for.
-    cursors: Cursors,
+    scan_cursors: CursorCache,
     /// The large maps that the entries of this turn have dropped. Freeing them takes long, so they
     /// are passed to the file thread.
     garbage: Vec<Value>,
-    prepared: PreparedStores,
+    prepared_stores: PreparedStores,
 }
 
 /// The last compaction of the journal that the service has noticed.
 #[derive(Default)]
-struct Compaction {
+struct ObservedCompaction {
     revision: Index,
-    noticed_at: Time,
+    observed_at: Time,
 }
 
 impl StoreService {
     /// The keys and values, without the sessions, users and settings around them.
     fn store(&self) -> &Store {
-        &self.machine.machine
+        &self.state_machine.machine
     }
 }
 
-impl Served for StoreService {
+impl StoreFactory for StoreService {
     type Store = Store;
 
-    fn serve(mut state: Replicated<Store>) -> Box<dyn Service> {
-        let applied = state.applied().index;
-        state.machine.begin_journal(applied);
+    fn new_service(mut state: ReplicatedState<Store>) -> Box<dyn MachineService> {
+        let applied_index = state.applied().index;
+        state.machine.start_journal(applied_index);
         Box::new(StoreService {
-            history: History::after(applied),
-            polls: Polls::after(applied),
-            compaction: Compaction::default(),
-            machine: Machine::of(State(state)),
-            scans: Scans::default(),
-            watches: Watches::default(),
-            hub: Hub::default(),
-            rosters: Rosters::default(),
-            budget: Budget::default(),
-            scripts: executor::scripts(),
-            cursors: Cursors::default(),
+            history: ChangeHistory::starting_after(applied_index),
+            polls: PollQueue::new(applied_index),
+            last_compaction: ObservedCompaction::default(),
+            state_machine: Machine::from_state(State(state)),
+            scans: ScanQueue::default(),
+            watches: WatchRegistry::default(),
+            hub: NotificationHub::default(),
+            gate_registry: GateRegistry::default(),
+            budget: StreamBudget::default(),
+            scripts: executor::new_script_engine(),
+            scan_cursors: CursorCache::default(),
             garbage: Vec::new(),
-            prepared: PreparedStores::default(),
+            prepared_stores: PreparedStores::default(),
         })
     }
 }
 
-impl Service for StoreService {
+impl MachineService for StoreService {
     fn machine_type(&self) -> MachineType {
-        STORE
+        KV_STORE
     }
 
     fn as_any(&self) -> &dyn Any {
-        &self.machine
+        &self.state_machine
     }
 
-    fn common(&self) -> &Common {
-        &self.machine
+    fn common(&self) -> &CommonState {
+        &self.state_machine
     }
 
     fn state_hash(&self) -> u128 {
-        self.machine.state_hash()
+        self.state_machine.state_hash()
     }
 
-    fn image(&self, hash: u128) -> Image {
-        self.machine.image_of(hash)
+    fn snapshot_image(&self, hash: u128) -> SnapshotImage {
+        self.state_machine.image_with_hash(hash)
     }
 
-    fn due(&self) -> Option<LogTime> {
-        self.machine.due()
+    fn earliest_expiry(&self) -> Option<LogTime> {
+        self.state_machine.next_deadline()
     }
 
-    fn usage(&self) -> Usage {
-        Usage {
-            keys: self.machine.keys(),
-            bytes: self.machine.bytes(),
-            overhead_bytes: self.store().size() - self.machine.bytes(),
-            history_bytes: (self.history.bytes() + self.store().journal.bytes()) as u64,
+    fn usage(&self) -> StateUsage {
+        StateUsage {
+            keys: self.state_machine.key_count(),
+            bytes: self.state_machine.bytes(),
+            overhead_bytes: self.store().memory_usage() - self.state_machine.bytes(),
+            history_bytes: (self.history.memory_bytes() + self.store().journal.memory_usage())
+                as u64,
             disk_bytes: 0,
-            has_views: self.scans.are_open(),
+            has_views: self.scans.has_active(),
         }
     }
 
-    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, RequestRefusal> {
-        if executor::is_request(command) {
-            let (level, max_bytes) = match executor::is_of_etcd(command) {
-                true => (etcd::LEVEL, MAX_COMMAND_BYTES),
-                false => (MAPS_LEVEL, MAX_CALLS_BYTES),
+    fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError> {
+        if executor::needs_execution(command) {
+            let (level, max_bytes) = match executor::is_etcd_request(command) {
+                true => (etcd::MIN_FEATURE_LEVEL, MAX_COMMAND_BYTES),
+                false => (MAPS_LEVEL, MAX_REDIS_BATCH_BYTES),
             };
-            bounded("the command", command.len(), max_bytes as u64)?;
-            executor::session_of(command).map_err(Rejected::Malformed)?;
+            check_size("the command", command.len(), max_bytes as u64)?;
+            executor::decode_session(command).map_err(InvalidCommandError::Malformed)?;
             return Ok(level);
         }
-        level_of_command(command, limits.max_value_bytes).map_err(RequestRefusal::Rejected)
+        required_feature_level(command, limits.max_value_bytes)
+            .map_err(RequestError::InvalidCommand)
     }
 
-    fn growth(&self, command: &[u8]) -> Option<Growth> {
-        if executor::is_request(command) {
+    fn growth(&self, command: &[u8]) -> Option<StateGrowth> {
+        if executor::needs_execution(command) {
             // Only the execution shows how much it adds.
-            return Some(Growth::default());
+            return Some(StateGrowth::default());
         }
-        growth::of(command, &self.machine)
+        growth::classify(command, &self.state_machine)
     }
 
     fn authorize(
@@ -203,56 +205,56 @@ impl Service for StoreService {
         requester: &Requester,
         request: &RequestBody,
     ) -> Result<(), AuthorizeError> {
-        authorize::request(requester, request, &self.machine)
+        authorize::check_request(requester, request, &self.state_machine)
     }
 
-    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError> {
         // If the executor has already made the store that follows this entry, the machine adopts that.
-        self.prepared.offer(entry.id(), &mut self.machine);
-        match self.history.apply(&mut self.machine, entry) {
-            Ok(applied) => {
-                self.garbage.append(&mut self.machine.store_mut().garbage);
-                let steps = self.machine.steps();
-                Ok((applied, steps))
+        self.prepared_stores.stage_for_apply(entry.id(), &mut self.state_machine);
+        match self.history.apply(&mut self.state_machine, entry) {
+            Ok(result) => {
+                self.garbage.append(&mut self.state_machine.store_mut().garbage);
+                let steps = self.state_machine.steps();
+                Ok((result, steps))
             }
-            Err(error) => Err(Halt::Newer(error.to_string())),
+            Err(error) => Err(FatalError::UpgradeRequired(error.to_string())),
         }
     }
 
-    fn answer(&self) -> &[u8] {
-        self.history.answer()
+    fn last_response(&self) -> &[u8] {
+        self.history.last_response()
     }
 
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
-        self.machine.query_as(user, query, out)
+        self.state_machine.query_as(user, query, out)
     }
 
     fn install(&mut self, loaded: &mut dyn Any) {
         let loaded: &mut StoreService = loaded.downcast_mut().expect("it is of the same type");
         // The snapshot skips entries, so no watch is up to date any more.
-        self.watches.fall_behind(self.history.last());
-        mem::swap(&mut self.machine, &mut loaded.machine);
-        mem::swap(&mut self.prepared, &mut loaded.prepared);
+        self.watches.mark_all_unsynced(self.history.last_index());
+        mem::swap(&mut self.state_machine, &mut loaded.state_machine);
+        mem::swap(&mut self.prepared_stores, &mut loaded.prepared_stores);
         mem::swap(&mut self.history, &mut loaded.history);
         // After the swaps, `loaded` has the state that was replaced. The new journal takes over its
         // memory limit, and which keys it covers.
-        self.machine.store_mut().journal.inherit_from(&loaded.store().journal);
+        self.state_machine.store_mut().journal.inherit_from(&loaded.store().journal);
         // The snapshot may have other users and roles.
-        self.polls.rights_changed_at = self.history.last();
+        self.polls.permissions_changed_at = self.history.last_index();
     }
 
-    fn continue_at(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn Service> {
+    fn advance_to(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService> {
         // A restored cluster skips indexes, so that its revisions don't repeat those of the lost one.
-        let State(mut state) = self.machine.state;
+        let State(mut state) = self.state_machine.state;
         state.common.applied.index = index;
         state.common.log_time = time;
-        StoreService::serve(state)
+        StoreService::new_service(state)
     }
 
-    fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
+    fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
         entries.iter().try_for_each(|entry| self.apply(entry).map(drop))?;
         // Nobody watches yet, and the changes of a whole log may not fit into memory.
-        self.history = History::after(entries.last().index);
+        self.history = ChangeHistory::starting_after(entries.last().index);
         self.garbage.clear();
         Ok(())
     }
@@ -261,32 +263,32 @@ impl Service for StoreService {
         Some(self)
     }
 
-    fn prepare(&mut self, id: LogId, prepared: Box<dyn Any + Send>) {
-        self.prepared.push(id, *prepared.downcast().expect("its own job has made it"));
+    fn set_prepared(&mut self, id: LogId, prepared: Box<dyn Any + Send>) {
+        self.prepared_stores.insert(id, *prepared.downcast().expect("its own job has made it"));
     }
 
-    fn next_expiry(&self) -> Option<LogTime> {
-        self.machine.next_expiry()
+    fn next_key_expiry(&self) -> Option<LogTime> {
+        self.state_machine.next_expiry()
     }
 
-    fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
+    fn might_read_expired(&self, query: &[u8], now: LogTime) -> bool {
         // An update of a gate's link reads no key. A read of etcd's API shows a revision, and so shows a
         // key until the entry that deletes it, as etcd does.
-        !Update::is_kind_of(query)
-            && !executor::is_of_etcd(query)
-            && self.machine.might_show_expired(query, now)
+        !LinkUpdate::matches_tag(query)
+            && !executor::is_etcd_request(query)
+            && self.state_machine.might_show_expired(query, now)
     }
 
-    fn level_of_answer(&self, answer: &[u8]) -> u32 {
-        if has_executed_answer(answer) {
+    fn response_feature_level(&self, response: &[u8]) -> u32 {
+        if has_executed_response(response) {
             return MAPS_LEVEL;
         }
-        let has_nested_transaction = is_newer_answer(answer);
-        if has_nested_transaction { NESTED_ANSWERS_LEVEL } else { 0 }
+        let has_nested_transaction = has_nested_response(response);
+        if has_nested_transaction { NESTED_RESPONSES_LEVEL } else { 0 }
     }
 
-    fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
+    fn defragment(&mut self, after_key: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
         // Copies of the values fill the allocator's pages densely, so it can return the old ones.
-        self.machine.relocate_values(after, bytes)
+        self.state_machine.relocate_values(after_key, max_bytes)
     }
 }

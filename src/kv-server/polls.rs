@@ -1,12 +1,12 @@
 //! Polls: a client asks for the changes from some entry on, and waits a moment if there is no such entry
 //! yet. The gate serves all watches of etcd's clients with a few of them.
 //!
-//! A poll waits in a queue until its first entry is applied, or [`WAIT`] has passed. Then it gets one
+//! A poll waits in a queue until its first entry is applied, or [`POLL_TIMEOUT`] has passed. Then it gets one
 //! answer, and the node forgets it. The answer says `through` which entry it has all changes, and the
 //! client's next poll begins after that one.
 //!
 //! The changes come from one of two sources. The store's *journal* has old values, but only of keys that
-//! begin with the same byte as a key of etcd's clients. The [`History`] has all keys, but only
+//! begin with the same byte as a key of etcd's clients. The [`ChangeHistory`] has all keys, but only
 //! the latest entries. An entry that neither can serve is reported as *compacted*.
 
 use std::collections::VecDeque;
@@ -16,26 +16,26 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use raft_commands::etcd::messages::{Event, EventType, KeyValue};
-use raft_commands::etcd::{Changes, Poll, header_of, key_value, range_of};
+use raft_commands::etcd::{PollRequest, PollResponse, response_header, to_key_range, to_key_value};
 use raft_model::{Index, Time};
-use raft_server::driver::{ClientId, ClientRead, Clients, Host, RequestRefusal, Requester};
-use raft_state::kv::{Change, ChangeKind, KeyEnd, KeyRange, Right, State, Store};
-use raft_wire::encode_answer;
+use raft_server::driver::{ClientId, ClientRead, Clients, RequestError, Requester, StreamContext};
+use raft_state::kv::{AccessRight, Change, ChangeKind, Expiry, KeyRange, State, Store};
+use raft_wire::encode_read_reply;
 
-use super::executor::put_parts;
-use super::history::History;
+use super::executor::encode_leading_parts;
+use super::history::ChangeHistory;
 
 /// The most polls that wait, of all clients together and of one. A client's only poll is always admitted, so
 /// others can't stop a gate's watches.
 const MAX_POLLS: usize = 4096;
-const MAX_POLLS_OF_CLIENT: usize = 256;
+const MAX_POLLS_PER_CLIENT: usize = 256;
 
 /// How long a poll waits for an entry. After a second, its client would take the node for dead.
-const WAIT: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Once the work for an answer exceeds this, the answer ends after the present entry. Work is measured in bytes of
 /// encoded events.
-const ANSWER_BYTES: usize = 1 << 20;
+const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 
 /// An entry whose events take more counts as compacted: encoding them would hold up the event loop.
 const MAX_ENTRY_EVENT_BYTES: usize = 64 << 20;
@@ -44,20 +44,20 @@ const MAX_ENTRY_EVENT_BYTES: usize = 64 << 20;
 const WORK_PER_CHANGE: usize = 128;
 
 #[derive(Debug)]
-pub(super) struct Polls {
-    waiting: VecDeque<Waiting>,
+pub(super) struct PollQueue {
+    pending: VecDeque<PendingPoll>,
     /// Users and roles have been the same since this entry. Each answer reports it, so that the gate notices when
     /// it must check the rights of its watches again.
-    pub(super) rights_changed_at: Index,
+    pub(super) permissions_changed_at: Index,
 }
 
-/// A [`Poll`] that isn't answered yet.
+/// A [`PollRequest`] that isn't answered yet.
 #[derive(Debug)]
-struct Waiting {
+struct PendingPoll {
     client: ClientId,
-    request: u64,
+    request_id: u64,
     /// When it is answered even without a new entry.
-    until: Time,
+    deadline: Time,
     /// The first entry that it asks for. [`Index::ZERO`] means as far back as the node knows the changes.
     from: Index,
     /// In order, and without overlap.
@@ -65,109 +65,134 @@ struct Waiting {
     /// Whether each event also has the key's previous value.
     prev_kv: bool,
     /// Whether the watches that it serves are up to date. Then compactions don't apply to it.
-    is_in_step: bool,
+    is_synced: bool,
 }
 
-impl Polls {
-    pub(super) const fn after(applied: Index) -> Polls {
-        Polls { waiting: VecDeque::new(), rights_changed_at: applied }
+impl PollQueue {
+    pub(super) const fn new(applied_index: Index) -> PollQueue {
+        PollQueue { pending: VecDeque::new(), permissions_changed_at: applied_index }
     }
 
-    pub(super) fn begin(&mut self, host: &mut Host<'_>, read: &ClientRead) {
-        let ClientRead { client, request, .. } = *read;
-        let Some(Poll { from, spans, prev_kv, is_in_step }) = Poll::read(read.query.slice(1..))
+    pub(super) fn enqueue(&mut self, host: &mut StreamContext<'_>, read: &ClientRead) {
+        let ClientRead { client, request_id, .. } = *read;
+        let Some(PollRequest { from, spans, prev_kv, is_synced }) =
+            PollRequest::parse(read.query.slice(1..))
         else {
-            return host.clients.refuse(client, request, &RequestRefusal::MalformedPoll);
+            return host.clients.reject(client, request_id, &RequestError::MalformedPoll);
         };
-        let polls_of_client = self.waiting.iter().filter(|poll| poll.client == client).count();
-        let exceeds_total = polls_of_client > 0 && self.waiting.len() >= MAX_POLLS;
-        if exceeds_total || polls_of_client >= MAX_POLLS_OF_CLIENT {
-            return host.clients.refuse(client, request, &RequestRefusal::Busy);
+        let client_poll_count = self.pending.iter().filter(|poll| poll.client == client).count();
+        let exceeds_total = client_poll_count > 0 && self.pending.len() >= MAX_POLLS;
+        if exceeds_total || client_poll_count >= MAX_POLLS_PER_CLIENT {
+            return host.clients.reject(client, request_id, &RequestError::Busy);
         }
-        let ranges =
-            merged(spans.iter().map(|span| range_of(&span.key, &span.range_end)).collect());
-        self.waiting.push_back(Waiting {
+        let ranges = merge_ranges(
+            spans.iter().map(|span| to_key_range(&span.key, &span.range_end)).collect(),
+        );
+        self.pending.push_back(PendingPoll {
             client,
-            request,
-            until: host.now + WAIT,
+            request_id,
+            deadline: host.now + POLL_TIMEOUT,
             from: Index(from),
             ranges,
             prev_kv,
-            is_in_step,
+            is_synced,
         });
     }
 
-    /// The earliest time at which a poll can be answered. `last` is the last applied entry.
-    pub(super) fn deadline(&self, clients: &Clients, last: Index, now: Time) -> Option<Time> {
-        self.waiting.iter().filter_map(|poll| poll.due(clients, last, now)).min()
+    /// The earliest time at which a poll can be answered. `last_applied` is the last applied entry.
+    pub(super) fn deadline(
+        &self,
+        clients: &Clients,
+        last_applied: Index,
+        now: Time,
+    ) -> Option<Time> {
+        self.pending.iter().filter_map(|poll| poll.ready_at(clients, last_applied, now)).min()
     }
 
     /// Answers the next poll that is due. Returns how much work that was, in bytes.
-    pub(super) fn answer_next(
+    pub(super) fn respond_to_next(
         &mut self,
-        host: &mut Host<'_>,
+        host: &mut StreamContext<'_>,
         state: &State,
-        history: &History,
+        history: &ChangeHistory,
     ) -> Option<usize> {
-        let id = state.applied();
-        let is_due = |poll: &Waiting| {
-            poll.due(host.clients, id.index, host.now).is_some_and(|due| due <= host.now)
+        let applied_id = state.applied();
+        let is_ready = |poll: &PendingPoll| {
+            poll.ready_at(host.clients, applied_id.index, host.now)
+                .is_some_and(|ready_at| ready_at <= host.now)
         };
-        let first_due = self.waiting.iter().position(is_due)?;
-        let poll = self.waiting.remove(first_due)?;
+        let position = self.pending.iter().position(is_ready)?;
+        let poll = self.pending.remove(position)?;
         let permissions = state.permissions();
-        let is_checked = permissions.is_enabled() && !host.ignores_permissions;
-        let requester = is_checked.then(|| host.clients.requester(poll.client, permissions));
+        let checks_permissions = permissions.is_enabled() && !host.ignores_permissions;
+        let requester =
+            checks_permissions.then(|| host.clients.requester(poll.client, permissions));
         let mut collector = EventCollector {
             poll: &poll,
             store: &state.machine,
             requester,
             events: Vec::new(),
             work_bytes: 0,
-            too_long: None,
+            oversized_entry: None,
         };
-        let changes = collector.changes(history, id.index);
-        let answer = Changes { header: header_of(id), rights: self.rights_changed_at.0, ..changes }
-            .encode_to_vec();
-        let time = state.log_time();
+        let changes = collector.collect_changes(history, applied_id.index);
+        let response = PollResponse {
+            header: response_header(applied_id),
+            permissions_index: self.permissions_changed_at.0,
+            ..changes
+        }
+        .encode_to_vec();
+        let log_time = state.log_time();
         let mut frames = BytesMut::new();
-        let last = put_parts(poll.request, (id.index, time), &answer, &mut frames);
-        encode_answer(poll.request, id.index, time, None, last, &mut frames);
-        host.clients.reply_with(poll.client, frames);
+        let last_part = encode_leading_parts(
+            poll.request_id,
+            (applied_id.index, log_time),
+            &response,
+            &mut frames,
+        );
+        encode_read_reply(
+            poll.request_id,
+            applied_id.index,
+            log_time,
+            None,
+            last_part,
+            &mut frames,
+        );
+        host.clients.reply_with_frames(poll.client, frames);
         Some(collector.work_bytes + WORK_PER_CHANGE * (1 + poll.ranges.len()))
     }
 
-    pub(super) fn forget(&mut self, client: ClientId) {
-        self.waiting.retain(|poll| poll.client != client);
+    pub(super) fn remove_client(&mut self, client: ClientId) {
+        self.pending.retain(|poll| poll.client != client);
     }
 
-    pub(super) fn end_all(&mut self, clients: &mut Clients, refusal: &RequestRefusal) {
-        for Waiting { client, request, .. } in self.waiting.drain(..) {
-            clients.refuse(client, request, refusal);
+    pub(super) fn reject_all(&mut self, clients: &mut Clients, error: &RequestError) {
+        for PendingPoll { client, request_id, .. } in self.pending.drain(..) {
+            clients.reject(client, request_id, error);
         }
     }
 }
 
-impl Waiting {
+impl PendingPoll {
     /// When it can be answered; `None` while its client has earlier replies to read.
-    fn due(&self, clients: &Clients, last: Index, now: Time) -> Option<Time> {
-        if clients.has_unread(self.client) {
+    fn ready_at(&self, clients: &Clients, last_applied: Index, now: Time) -> Option<Time> {
+        if clients.has_reply_backlog(self.client) {
             return None;
         }
-        Some(if self.from <= last { now } else { self.until })
+        Some(if self.from <= last_applied { now } else { self.deadline })
     }
 }
 
 /// Sorts the ranges, drops the empty ones, and merges those that overlap.
-fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
-    ranges.retain(|range| range.to().is_none_or(|to| range.from() < to));
-    ranges.sort_unstable_by(|one, other| one.from().cmp(other.from()));
+fn merge_ranges(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.retain(|range| range.end().is_none_or(|to| range.start() < to));
+    ranges.sort_unstable_by(|a, b| a.start().cmp(b.start()));
     let mut merged: Vec<KeyRange> = Vec::with_capacity(ranges.len());
     for range in ranges {
         match merged.last_mut() {
             Some(last) if last.covers(&range) => {}
-            Some(last) if last.contains(range.from()) => {
-                *last = KeyRange::between(last.from(), range.to().unwrap_or_default());
+            Some(last) if last.contains(range.start()) => {
+                *last = KeyRange::between(last.start(), range.end().unwrap_or_default());
             }
             _ => merged.push(range),
         }
@@ -177,7 +202,7 @@ fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
 
 /// The events for a poll, as they are collected.
 struct EventCollector<'a> {
-    poll: &'a Waiting,
+    poll: &'a PendingPoll,
     store: &'a Store,
     /// `None` if the client may read everything.
     requester: Option<Arc<Requester>>,
@@ -185,121 +210,123 @@ struct EventCollector<'a> {
     /// The work so far: the bytes of the events, and [`WORK_PER_CHANGE`] for each change that was looked at.
     work_bytes: usize,
     /// The entry whose events have taken the work beyond [`MAX_ENTRY_EVENT_BYTES`]. Later events are ignored.
-    too_long: Option<Index>,
+    oversized_entry: Option<Index>,
 }
 
 impl EventCollector<'_> {
-    /// The answer, without its header. `last` is the last applied entry.
-    fn changes(&mut self, history: &History, last: Index) -> Changes {
+    /// The answer, without its header. `last_applied` is the last applied entry.
+    fn collect_changes(&mut self, history: &ChangeHistory, last_applied: Index) -> PollResponse {
         let journal = &self.store.journal;
         // From this entry on, the journal has every change of all the ranges.
         let journaled_from =
             self.poll.ranges.iter().map(|range| journal.complete_from(range)).max();
-        let journaled_from = journaled_from.unwrap_or(last.next());
+        let journaled_from = journaled_from.unwrap_or(last_applied.next());
         // The earliest entry from which this poll can be served, by the journal or by the history.
-        let mut first = journaled_from.min(history.first()).max(self.compacted());
-        let from = if self.poll.from == Index::ZERO { first } else { self.poll.from };
+        let mut first_available =
+            journaled_from.min(history.first_index()).max(self.compaction_floor());
+        let from = if self.poll.from == Index::ZERO { first_available } else { self.poll.from };
         // Prefer the journal to the history. It is quicker, because it has fewer changes of other keys.
-        let mut through = if from < first || from > last {
+        let mut through = if from < first_available || from > last_applied {
             // The entry is compacted, or not applied yet: the answer covers no entry.
             from.previous()
         } else if from >= journaled_from {
-            self.add_from_journal(from, last)
+            self.add_from_journal(from, last_applied)
         } else {
             self.add_from_history(history, from)
         };
-        if let Some(too_long) = self.too_long {
+        if let Some(oversized_entry) = self.oversized_entry {
             // End the answer before that entry. The next poll begins with it, and then it has all the room. If it
             // is the first entry already, it can never be sent, and counts as compacted.
-            through = too_long.previous();
-            self.events.retain(|event| index_of(event) <= through);
-            if too_long == from {
-                first = from.next();
+            through = oversized_entry.previous();
+            self.events.retain(|event| event_index(event) <= through);
+            if oversized_entry == from {
+                first_available = from.next();
             }
         }
-        Changes {
+        PollResponse {
             events: std::mem::take(&mut self.events),
             from: from.0,
             through: through.0,
-            compact_revision: if from < first { first.0 } else { 0 },
-            ..Changes::default()
+            compact_revision: if from < first_available { first_available.0 } else { 0 },
+            ..PollResponse::default()
         }
     }
 
     /// The index below which entries count as compacted for this poll, even if the node still has their changes.
-    fn compacted(&self) -> Index {
+    fn compaction_floor(&self) -> Index {
         let journal = &self.store.journal;
-        if self.poll.is_in_step {
+        if self.poll.is_synced {
             // A compaction between two polls must not cancel watches that are up to date.
             return Index::ZERO;
         }
         if !self.poll.prev_kv {
-            return journal.compacted;
+            return journal.compact_revision;
         }
         // The history may reach further back than the journal, but has no previous values.
         let retained = self.poll.ranges.iter().map(|range| journal.retained_from(range));
-        retained.fold(journal.compacted, Index::max)
+        retained.fold(journal.compact_revision, Index::max)
     }
 
     /// Adds events from the journal. Returns the last entry whose changes were all added.
-    fn add_from_journal(&mut self, from: Index, last: Index) -> Index {
-        let mut entry = from;
-        for journaled in self.store.journaled_within(&self.poll.ranges, from) {
-            let index = journaled.id.index;
+    fn add_from_journal(&mut self, from: Index, last_applied: Index) -> Index {
+        let mut current_index = from;
+        for record in self.store.changes_in_ranges(&self.poll.ranges, from) {
+            let index = record.id.index;
             // A full answer ends only between two entries.
-            if index > entry && self.work_bytes >= ANSWER_BYTES {
+            if index > current_index && self.work_bytes >= TARGET_RESPONSE_BYTES {
                 return index.previous();
             }
-            entry = index;
+            current_index = index;
             self.work_bytes += WORK_PER_CHANGE;
-            if self.wants(journaled.key()) {
-                self.add(&journaled.change());
+            if self.should_report(record.key()) {
+                self.add_change(&record.to_change());
             }
         }
-        last
+        last_applied
     }
 
     /// Adds events from the history. Returns the last entry whose changes were all added.
-    fn add_from_history(&mut self, history: &History, mut from: Index) -> Index {
-        while let Some(batch) = history.batch_with(from)
-            && self.work_bytes < ANSWER_BYTES
+    fn add_from_history(&mut self, history: &ChangeHistory, mut from: Index) -> Index {
+        while let Some(batch) = history.batch_containing(from)
+            && self.work_bytes < TARGET_RESPONSE_BYTES
         {
             self.work_bytes += WORK_PER_CHANGE * batch.len();
-            for change in batch.changes(from) {
+            for change in batch.changes_from(from) {
                 self.work_bytes += WORK_PER_CHANGE;
-                if self.wants(change.key) {
-                    self.add(&change);
+                if self.should_report(change.key) {
+                    self.add_change(&change);
                 }
             }
-            from = batch.last().next();
+            from = batch.last_index().next();
         }
         from.previous()
     }
 
     /// Whether the key is in one of the poll's ranges, and the client may read it.
-    fn wants(&self, key: &[u8]) -> bool {
+    fn should_report(&self, key: &[u8]) -> bool {
         let ranges = &self.poll.ranges;
-        let up_to_key = &ranges[..ranges.partition_point(|range| range.from() <= key)];
-        let is_polled = up_to_key.last().is_some_and(|range| range.contains(key));
-        is_polled && self.requester.as_ref().is_none_or(|user| user.permits_key(Right::Read, key))
+        let candidates = &ranges[..ranges.partition_point(|range| range.start() <= key)];
+        let is_polled = candidates.last().is_some_and(|range| range.contains(key));
+        is_polled
+            && self.requester.as_ref().is_none_or(|user| user.permits_key(AccessRight::Read, key))
     }
 
-    fn add(&mut self, change: &Change<'_>) {
-        if self.too_long.is_some() {
+    fn add_change(&mut self, change: &Change<'_>) {
+        if self.oversized_entry.is_some() {
             return;
         }
-        let Some(event) = self.event_of(change) else { return };
+        let Some(event) = self.build_event(change) else { return };
         self.work_bytes += event.encoded_len();
         if self.work_bytes <= MAX_ENTRY_EVENT_BYTES {
             self.events.push(event);
         } else {
-            self.too_long = Some(change.id.index);
+            self.oversized_entry = Some(change.id.index);
         }
     }
 
-    fn event_of(&self, change: &Change<'_>) -> Option<Event> {
-        let old = self.store.journal.get(change.id).and_then(|undo| undo.before());
-        let prev_kv = old.filter(|_| self.poll.prev_kv).map(key_value);
+    fn build_event(&self, change: &Change<'_>) -> Option<Event> {
+        let previous = self.store.journal.get(change.id).and_then(|undo| undo.previous());
+        let prev_kv = previous.filter(|_| self.poll.prev_kv).map(to_key_value);
         if change.kind.is_removal() {
             let key = Bytes::copy_from_slice(change.key);
             let mod_revision = change.id.index.0.cast_signed();
@@ -307,19 +334,20 @@ impl EventCollector<'_> {
             return Some(Event { r#type: EventType::Delete.into(), kv, prev_kv });
         }
         // A new expiry alone is no event.
-        let mut written = change.written?;
+        let mut new_version = change.new_version?;
         if change.kind == ChangeKind::Replaced {
             // The write has kept the key's lease, but its record doesn't say which one that is. Take it from the
             // version before the write, or else from the store, if the key wasn't written again since.
-            let present = self.store.version_of(change.key);
-            let unchanged = present.filter(|present| present.mod_index == change.id.index);
-            written.end = old.or(unchanged).map_or(KeyEnd::Never, |known| known.end);
+            let current = self.store.key_version(change.key);
+            let unchanged = current.filter(|current| current.mod_index == change.id.index);
+            new_version.expiry =
+                previous.or(unchanged).map_or(Expiry::Never, |version| version.expiry);
         }
-        Some(Event { r#type: EventType::Put.into(), kv: Some(key_value(written)), prev_kv })
+        Some(Event { r#type: EventType::Put.into(), kv: Some(to_key_value(new_version)), prev_kv })
     }
 }
 
 /// The entry that has made an event: a revision is an index.
-fn index_of(event: &Event) -> Index {
+fn event_index(event: &Event) -> Index {
     Index(event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned()))
 }

@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 
 use raft_model::LogId;
-use raft_state::kv::{Machine, Prepared};
+use raft_state::kv::{Machine, PreparedStore};
 
 /// The most stores that are kept, since each holds its own copy of what its entry has changed. An entry without a
 /// prepared store has its effects applied as on a follower.
-const MAX_STORES: usize = 8;
+const MAX_PREPARED_STORES: usize = 8;
 
 /// The prepared stores, each with the id of its entry, in the order of the log.
 ///
@@ -18,33 +18,33 @@ const MAX_STORES: usize = 8;
 /// leader changes. But once an entry of a later term is applied, the remaining entries were replaced, and their
 /// stores are dropped.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PreparedStores(VecDeque<(LogId, Prepared)>);
+pub(super) struct PreparedStores(VecDeque<(LogId, PreparedStore)>);
 
 impl PreparedStores {
     /// How many more may be added.
-    pub(super) fn room(&self) -> usize {
-        MAX_STORES.saturating_sub(self.0.len())
+    pub(super) fn remaining_capacity(&self) -> usize {
+        MAX_PREPARED_STORES.saturating_sub(self.0.len())
     }
 
     /// Whether the first store is for this entry.
     pub(super) fn is_next(&self, id: LogId) -> bool {
-        self.0.front().is_some_and(|(own, _)| *own == id)
+        self.0.front().is_some_and(|(entry_id, _)| *entry_id == id)
     }
 
     /// Adds the store for the last entry of the log, or for a heavy entry that is applied next.
-    pub(super) fn push(&mut self, id: LogId, prepared: Prepared) {
-        let place = self.0.partition_point(|(own, _)| own.index < id.index);
-        self.0.insert(place, (id, prepared));
+    pub(super) fn insert(&mut self, id: LogId, prepared: PreparedStore) {
+        let position = self.0.partition_point(|(entry_id, _)| entry_id.index < id.index);
+        self.0.insert(position, (id, prepared));
     }
 
     /// Lets the machine adopt the store for the entry that it applies next, if there is one.
     #[inline]
-    pub(super) fn offer(&mut self, id: LogId, machine: &mut Machine) {
+    pub(super) fn stage_for_apply(&mut self, id: LogId, state_machine: &mut Machine) {
         // Those of a leader are all of one term: it executes only once it has applied an entry of its own.
-        if self.0.front().is_some_and(|(own, _)| own.term < id.term) {
+        if self.0.front().is_some_and(|(entry_id, _)| entry_id.term < id.term) {
             self.0.clear();
         }
         let next = if self.is_next(id) { self.0.pop_front() } else { None };
-        machine.store_mut().prepared = next.map(|(_, prepared)| prepared);
+        state_machine.store_mut().prepared = next.map(|(_, prepared)| prepared);
     }
 }

@@ -2,102 +2,104 @@
 //!
 //! These are the *streams*: requests that outlive the turn in which they arrive. Each kind has its own
 //! file. This one passes the driver's calls on to them, and shares the work of a turn among them: `tick`
-//! refills a [`Budget`], and `applied` and `work` use it up.
+//! refills a [`StreamBudget`], and `applied` and `work` use it up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::redis::link::Update;
+use raft_commands::redis::link::LinkUpdate;
 use raft_model::{Batch, Time};
 use raft_server::driver::{
-    AuthorizeError, ClientId, ClientRead, Clients, Host, RequestRefusal, Streams, Watch,
+    AuthorizeError, ClientId, ClientRead, ClientWatch, Clients, RequestError, StreamContext,
+    StreamService,
 };
-use raft_state::kv::{Right, WatchQuery};
-use raft_wire::{Announcement, Reply, ReplyBody, Roster};
+use raft_state::kv::{AccessRight, WatchQuery};
+use raft_wire::{GateAnnouncement, GateRoster, Reply, ReplyBody};
 
-use super::executor::is_of_etcd;
-use super::hub::{Context, Hub};
-use super::{Compaction, StoreService, authorize, scans};
+use super::executor::is_etcd_request;
+use super::hub::{HubContext, NotificationHub};
+use super::{ObservedCompaction, StoreService, authorize, scans};
 
 /// The most bytes of pages that open scans get in one turn. The last page may exceed this.
-const PAGES_BYTES: usize = 1 << 20;
+const SCAN_BYTES_PER_ITERATION: usize = 1 << 20;
 
 /// How many comparisons of a key with a range are done in one turn for watches that lag. That takes
 /// half a millisecond. A single batch of the history may exceed this.
-const CATCH_UP_COMPARISONS: usize = 1 << 16;
+const CATCH_UP_COMPARISONS_PER_ITERATION: usize = 1 << 16;
 
 /// The most bytes of events that are sent in one turn to watches that are up to date, and as many
 /// again to those that lag, and to polls. Each reply counts with an overhead.
-const EVENT_BYTES: usize = 2 << 20;
+const EVENT_BYTES_PER_ITERATION: usize = 2 << 20;
 
 /// How long after a compaction the journal still keeps the compacted changes. A watch that is up to date may not
 /// have polled them yet.
 const COMPACTION_DELAY: Duration = Duration::from_secs(5);
 
 /// After that delay, each turn drops this many of the compacted changes.
-const TRIMMED_PER_TURN: usize = 2048;
+const TRIMMED_CHANGES_PER_ITERATION: usize = 2048;
 
 /// What is left of this turn's budgets.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Budget {
-    pages_bytes: usize,
+pub(super) struct StreamBudget {
+    scan_bytes: usize,
     catch_up_comparisons: usize,
     /// For watches that are up to date.
     live_event_bytes: usize,
     /// For watches that lag.
     catch_up_bytes: usize,
-    polled_bytes: usize,
+    poll_bytes: usize,
 }
 
-impl Streams for StoreService {
-    fn watch(&mut self, host: &mut Host<'_>, watch: Watch, is_cut_off: bool) {
-        let Watch { client, request, from, keys } = watch;
-        let mut refuse = |refusal: RequestRefusal| host.clients.refuse(client, request, &refusal);
+impl StreamService for StoreService {
+    fn start_watch(&mut self, host: &mut StreamContext<'_>, watch: ClientWatch, is_isolated: bool) {
+        let ClientWatch { client, request_id, start_index: from, keys } = watch;
+        let mut reject =
+            |rejection: RequestError| host.clients.reject(client, request_id, &rejection);
         let query = match WatchQuery::decode(&keys) {
             Err(error) => {
-                return refuse(RequestRefusal::Malformed { what: "range of keys", error });
+                return reject(RequestError::Malformed { subject: "range of keys", error });
             }
-            Ok(_) if is_cut_off => return refuse(RequestRefusal::CutOff),
-            Ok(_) if !self.watches.has_room(client) => return refuse(RequestRefusal::Busy),
+            Ok(_) if is_isolated => return reject(RequestError::Isolated),
+            Ok(_) if !self.watches.has_capacity(client) => return reject(RequestError::Busy),
             Ok(query) => query,
         };
         // A watch can begin only at an entry that the history still has.
-        let first = self.history.first();
-        let last = self.history.last();
-        let next = from.unwrap_or(last.next());
-        let body = if next < first {
-            ReplyBody::Gone { first }
+        let first_index = self.history.first_index();
+        let last_index = self.history.last_index();
+        let start_index = from.unwrap_or(last_index.next());
+        let body = if start_index < first_index {
+            ReplyBody::Gone { first: first_index }
         } else {
-            self.watches.open((client, request), query, next, last);
-            ReplyBody::Events { through: next.previous(), events: Bytes::new() }
+            self.watches.open((client, request_id), query, start_index, last_index);
+            ReplyBody::Events { through: start_index.previous(), events: Bytes::new() }
         };
-        host.clients.reply(client, |out| Reply { id: request, body }.encode(out));
+        host.clients.reply(client, |out| Reply { id: request_id, body }.encode(out));
     }
 
-    fn check_scan(&self, query: &[u8]) -> Result<(), RequestRefusal> {
+    fn validate_scan(&self, query: &[u8]) -> Result<(), RequestError> {
         // A gate's updates of its link and its polls also arrive as scans. They are checked when they begin.
-        if Update::is_kind_of(query) || is_of_etcd(query) {
+        if LinkUpdate::matches_tag(query) || is_etcd_request(query) {
             return Ok(());
         }
-        scans::first_cursor(query).map(drop)
+        scans::initial_cursor(query).map(drop)
     }
 
-    fn scan(
+    fn start_scan(
         &mut self,
-        host: &mut Host<'_>,
+        host: &mut StreamContext<'_>,
         read: &ClientRead,
-        heard_ago: Option<Duration>,
+        since_leader_contact: Option<Duration>,
     ) -> usize {
-        if Update::is_kind_of(&read.query) {
-            self.update_link(host, read);
+        if LinkUpdate::matches_tag(&read.query) {
+            self.handle_link_update(host, read);
             return read.query.len();
         }
-        if is_of_etcd(&read.query) {
-            self.polls.begin(host, read);
+        if is_etcd_request(&read.query) {
+            self.polls.enqueue(host, read);
             return read.query.len();
         }
-        self.scans.begin(host, read, heard_ago, self.machine.view())
+        self.scans.start(host, read, since_leader_contact, self.state_machine.view())
     }
 
     fn reads_all_keys(&self, query: &[u8]) -> bool {
@@ -105,185 +107,205 @@ impl Streams for StoreService {
     }
 
     fn watches_all_keys(&self, keys: &[u8]) -> bool {
-        WatchQuery::decode(keys).is_ok_and(|watch| authorize::is_everything(&watch.keys))
+        WatchQuery::decode(keys).is_ok_and(|watch| authorize::covers_all_keys(&watch.keys))
     }
 
-    fn applied(&mut self, host: &mut Host<'_>, entries: &Batch) {
+    fn on_applied(&mut self, host: &mut StreamContext<'_>, entries: &Batch) {
         if !self.garbage.is_empty() {
-            host.free(std::mem::take(&mut self.garbage));
+            host.defer_drop(std::mem::take(&mut self.garbage));
         }
         self.history.append_and_evict(entries, host.history_bytes);
-        self.watches.tell_latest(&self.history, host.clients, &mut self.budget.live_event_bytes);
-        self.with_hub(host, Hub::applied);
+        self.watches.send_latest_batch(
+            &self.history,
+            host.clients,
+            &mut self.budget.live_event_bytes,
+        );
+        self.with_hub(host, NotificationHub::on_applied);
     }
 
-    fn review(&mut self, host: &mut Host<'_>) {
+    fn recheck_permissions(&mut self, host: &mut StreamContext<'_>) {
         // Users or roles have changed: end each stream whose client has lost the right to its keys.
-        self.polls.rights_changed_at = self.machine.applied().index;
-        self.hub.review(host.clients, &self.machine);
-        let permissions = self.machine.permissions();
-        let mut ended = BTreeSet::new();
-        for (id @ (client, _), request, keys) in self.watches.all() {
+        self.polls.permissions_changed_at = self.state_machine.applied().index;
+        self.hub.reauthorize_links(host.clients, &self.state_machine);
+        let permissions = self.state_machine.permissions();
+        let mut denied_watches = BTreeSet::new();
+        for (id @ (client, _), request, keys) in self.watches.list() {
             let requester = host.clients.requester(client, permissions);
-            if let Err(AuthorizeError::Denied(denial)) = requester.keys(Right::Read, &keys) {
-                ended.insert(id);
-                host.clients.end_stream(client, request, &RequestRefusal::Denied(denial));
+            if let Err(AuthorizeError::Denied(denial)) =
+                requester.check_range(AccessRight::Read, &keys)
+            {
+                denied_watches.insert(id);
+                host.clients.close_stream(client, request, &RequestError::Denied(denial));
             }
         }
-        self.watches.end(&ended);
-        self.scans.end(host, |clients, client, query| {
+        self.watches.remove(&denied_watches);
+        self.scans.abort_matching(host, |clients, client, query| {
             let requester = clients.requester(client, permissions);
-            match authorize::query(&requester, query, &self.machine) {
-                Err(AuthorizeError::Denied(denial)) => Some(RequestRefusal::Denied(denial)),
+            match authorize::check_query(&requester, query, &self.state_machine) {
+                Err(AuthorizeError::Denied(denial)) => Some(RequestError::Denied(denial)),
                 _ => None,
             }
         });
     }
 
-    fn tick(&mut self, host: &mut Host<'_>, is_cut_off: bool, spare_memory: u64) {
-        self.budget = Budget {
-            pages_bytes: PAGES_BYTES,
-            catch_up_comparisons: CATCH_UP_COMPARISONS,
-            live_event_bytes: EVENT_BYTES,
-            catch_up_bytes: EVENT_BYTES,
-            polled_bytes: EVENT_BYTES,
+    fn tick(&mut self, host: &mut StreamContext<'_>, is_isolated: bool, spare_memory: u64) {
+        self.budget = StreamBudget {
+            scan_bytes: SCAN_BYTES_PER_ITERATION,
+            catch_up_comparisons: CATCH_UP_COMPARISONS_PER_ITERATION,
+            live_event_bytes: EVENT_BYTES_PER_ITERATION,
+            catch_up_bytes: EVENT_BYTES_PER_ITERATION,
+            poll_bytes: EVENT_BYTES_PER_ITERATION,
         };
-        self.with_hub(host, Hub::tick);
+        self.with_hub(host, NotificationHub::tick);
         self.trim_journal(host);
-        if self.scans.are_open() {
-            self.scans.expire(host, &self.machine, spare_memory);
+        if self.scans.has_active() {
+            self.scans.expire(host, &self.state_machine, spare_memory);
         }
-        if !self.watches.are_due(host.now, host.history_bytes) {
+        if !self.watches.is_progress_due(host.now, host.history_bytes) {
             return;
         }
-        match is_cut_off {
+        match is_isolated {
             // A client can't tell a node that is cut off from one where nothing changes.
-            true => self.end_watches(host, &RequestRefusal::CutOff),
-            false => self.watches.tell_progress(host.now, self.history.last(), host.clients),
+            true => self.cancel_all_watches(host, &RequestError::Isolated),
+            false => self.watches.send_progress(host.now, self.history.last_index(), host.clients),
         }
     }
 
-    fn work(&mut self, host: &mut Host<'_>) -> bool {
-        if !host.leads && !self.hub.is_idle() {
-            let ended = self.hub.end_all(host.clients, &RequestRefusal::LinkNeedsLeader);
-            host.free(ended);
+    fn produce_replies(&mut self, host: &mut StreamContext<'_>) -> bool {
+        if !host.is_active_leader && !self.hub.is_idle() {
+            let old_hub = self.hub.close_all_links(host.clients, &RequestError::LinkNeedsLeader);
+            host.defer_drop(old_hub);
             return true;
         }
-        let mut has_worked = self.with_hub(host, Hub::work);
+        let mut made_progress = self.with_hub(host, NotificationHub::process_pending);
         let budget = &mut self.budget;
-        while budget.pages_bytes > 0
-            && let Some(bytes) = self.scans.next_page(host)
+        while budget.scan_bytes > 0
+            && let Some(bytes) = self.scans.send_next_page(host)
         {
-            budget.pages_bytes = budget.pages_bytes.saturating_sub(bytes);
-            has_worked = true;
+            budget.scan_bytes = budget.scan_bytes.saturating_sub(bytes);
+            made_progress = true;
         }
-        while budget.polled_bytes > 0
-            && let Some(bytes) = self.polls.answer_next(host, &self.machine, &self.history)
+        while budget.poll_bytes > 0
+            && let Some(bytes) =
+                self.polls.respond_to_next(host, &self.state_machine, &self.history)
         {
-            budget.polled_bytes = budget.polled_bytes.saturating_sub(bytes);
-            has_worked = true;
+            budget.poll_bytes = budget.poll_bytes.saturating_sub(bytes);
+            made_progress = true;
         }
         while budget.catch_up_comparisons > 0
             && budget.catch_up_bytes > 0
-            && let Some(took) = self.watches.catch_up(
+            && let Some(comparisons) = self.watches.catch_up(
                 &self.history,
                 host.clients,
                 &mut budget.catch_up_bytes,
                 budget.catch_up_comparisons,
             )
         {
-            budget.catch_up_comparisons = budget.catch_up_comparisons.saturating_sub(took);
-            has_worked = true;
+            budget.catch_up_comparisons = budget.catch_up_comparisons.saturating_sub(comparisons);
+            made_progress = true;
         }
-        has_worked
+        made_progress
     }
 
     fn deadline(&self, clients: &Clients, now: Time) -> Option<Time> {
         if self.scans.has_work(clients) || self.watches.has_work() {
             return Some(now);
         }
-        let polls = self.polls.deadline(clients, self.history.last(), now);
-        [polls, self.scans.deadline(), self.watches.deadline(), self.hub.deadline(now)]
+        let poll_deadline = self.polls.deadline(clients, self.history.last_index(), now);
+        [poll_deadline, self.scans.deadline(), self.watches.deadline(), self.hub.deadline(now)]
             .into_iter()
             .flatten()
             .min()
     }
 
-    fn resume(&mut self, client: ClientId, clients: &Clients) {
+    fn resume_client(&mut self, client: ClientId, clients: &Clients) {
         self.watches.resume(client, clients);
         self.hub.resume(client);
     }
 
-    fn roster(
+    fn handle_gate_announcement(
         &mut self,
-        host: &mut Host<'_>,
+        host: &mut StreamContext<'_>,
         client: ClientId,
-        announcement: Announcement,
-    ) -> Roster {
-        self.rosters.note_gate(host, self.machine.permissions(), client, announcement)
+        announcement: GateAnnouncement,
+    ) -> GateRoster {
+        self.gate_registry.handle_announcement(
+            host,
+            self.state_machine.permissions(),
+            client,
+            announcement,
+        )
     }
 
-    fn forget(&mut self, host: &mut Host<'_>, gone: ClientId) {
+    fn on_client_disconnected(
+        &mut self,
+        host: &mut StreamContext<'_>,
+        disconnected_client: ClientId,
+    ) {
         // The client has disconnected, so it doesn't matter which refusal ends its streams.
-        self.scans.end(host, |_, client, _| (client == gone).then_some(RequestRefusal::Stopping));
-        self.watches.forget(gone);
-        self.polls.forget(gone);
-        self.hub.end(gone, host.clients, &RequestRefusal::Stopping);
+        self.scans.abort_matching(host, |_, client, _| {
+            (client == disconnected_client).then_some(RequestError::Stopping)
+        });
+        self.watches.remove_client(disconnected_client);
+        self.polls.remove_client(disconnected_client);
+        self.hub.close_link(disconnected_client, host.clients, &RequestError::Stopping);
     }
 
-    fn end_all(&mut self, host: &mut Host<'_>, refusal: &RequestRefusal) {
-        self.scans.end(host, |_, _, _| Some(refusal.clone()));
-        self.end_watches(host, refusal);
-        self.polls.end_all(host.clients, refusal);
+    fn close_all(&mut self, host: &mut StreamContext<'_>, rejection: &RequestError) {
+        self.scans.abort_matching(host, |_, _, _| Some(rejection.clone()));
+        self.cancel_all_watches(host, rejection);
+        self.polls.reject_all(host.clients, rejection);
     }
 }
 
 impl StoreService {
     /// Updates the journal's memory limit, and drops compacted changes once [`COMPACTION_DELAY`] has passed.
-    fn trim_journal(&mut self, host: &Host<'_>) {
-        let journal = &mut self.machine.store_mut().journal;
+    fn trim_journal(&mut self, host: &StreamContext<'_>) {
+        let journal = &mut self.state_machine.store_mut().journal;
         journal.max_bytes = host.history_bytes;
-        if journal.compacted != self.compaction.revision {
-            self.compaction = Compaction { revision: journal.compacted, noticed_at: host.now };
-        } else if host.now >= self.compaction.noticed_at + COMPACTION_DELAY {
-            journal.trim(TRIMMED_PER_TURN);
+        if journal.compact_revision != self.last_compaction.revision {
+            self.last_compaction =
+                ObservedCompaction { revision: journal.compact_revision, observed_at: host.now };
+        } else if host.now >= self.last_compaction.observed_at + COMPACTION_DELAY {
+            journal.trim(TRIMMED_CHANGES_PER_ITERATION);
         }
     }
 
     /// Calls the hub with the parts of the node that it uses.
     fn with_hub<T>(
         &mut self,
-        host: &mut Host<'_>,
-        act: impl FnOnce(&mut Hub, &mut Context<'_>) -> T,
+        host: &mut StreamContext<'_>,
+        f: impl FnOnce(&mut NotificationHub, &mut HubContext<'_>) -> T,
     ) -> T {
-        let mut context = Context {
+        let mut context = HubContext {
             now: host.now,
             clients: &mut *host.clients,
-            state: &self.machine.state,
+            state: &self.state_machine.state,
             history: &self.history,
             election_timeout: host.election_timeout,
         };
-        act(&mut self.hub, &mut context)
+        f(&mut self.hub, &mut context)
     }
 
-    fn update_link(&mut self, host: &mut Host<'_>, read: &ClientRead) {
-        let mut refuse =
-            |refusal: RequestRefusal| host.clients.refuse(read.client, read.request, &refusal);
-        let update = match Update::decode(&read.query) {
-            Ok(_) if !host.leads => return refuse(RequestRefusal::LinkNeedsLeader),
+    fn handle_link_update(&mut self, host: &mut StreamContext<'_>, read: &ClientRead) {
+        let mut reject =
+            |rejection: RequestError| host.clients.reject(read.client, read.request_id, &rejection);
+        let update = match LinkUpdate::decode(&read.query) {
+            Ok(_) if !host.is_active_leader => return reject(RequestError::LinkNeedsLeader),
             Ok(update) => update,
-            Err(error) => return refuse(RequestRefusal::Malformed { what: "update", error }),
+            Err(error) => return reject(RequestError::Malformed { subject: "update", error }),
         };
-        let permissions = self.machine.permissions();
-        let is_checked = permissions.is_enabled() && !host.ignores_permissions;
-        let requester = is_checked.then(|| host.clients.requester(read.client, permissions));
-        let id = (read.client, read.request);
-        self.with_hub(host, |hub, context| hub.update(context, id, update, requester));
+        let permissions = self.state_machine.permissions();
+        let checks_permissions = permissions.is_enabled() && !host.ignores_permissions;
+        let requester =
+            checks_permissions.then(|| host.clients.requester(read.client, permissions));
+        let id = (read.client, read.request_id);
+        self.with_hub(host, |hub, context| hub.handle_update(context, id, update, requester));
     }
 
-    fn end_watches(&mut self, host: &mut Host<'_>, refusal: &RequestRefusal) {
+    fn cancel_all_watches(&mut self, host: &mut StreamContext<'_>, rejection: &RequestError) {
         for (client, request) in self.watches.take_all() {
-            host.clients.end_stream(client, request, refusal);
+            host.clients.close_stream(client, request, rejection);
         }
     }
 }

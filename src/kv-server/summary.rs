@@ -4,41 +4,41 @@
 
 use bytes::Bytes;
 use raft_commands::etcd::{self, messages::RequestOp};
-use raft_commands::redis::link::Update;
+use raft_commands::redis::link::LinkUpdate;
 use raft_commands::redis::typed_scan::TypedScan;
 use raft_commands::redis::{Batch, table};
 use raft_state::kv::{
-    Action, Answer, Command, Inspection, Lookup, PermissionChange, Permissions, Query, SessionPart,
-    Transaction, UserQuery, WatchQuery,
+    Action, Command, Inspection, Lookup, PermissionChange, Permissions, Query, Response,
+    SessionHeader, Transaction, UserQuery, WatchQuery,
 };
-use raft_wire::{Incoming, Reply, ReplyBody, RequestBody, Summary};
+use raft_wire::{DecodedFrame, MessageSummary, Reply, ReplyBody, RequestBody};
 
 use super::executor;
 
 /// The most memory for decoding a batch of Redis commands. Those of a larger one aren't named.
-const BATCH_MEMORY_BYTES: usize = 4 << 20;
+const MAX_BATCH_DECODE_BYTES: usize = 4 << 20;
 
 /// Adds the store's fields. It adds none for bytes that are malformed, or those of another state machine.
 #[must_use]
-pub fn describe(summary: Summary, message: &Incoming) -> Summary {
+pub fn describe(summary: MessageSummary, message: &DecodedFrame) -> MessageSummary {
     match message {
-        Incoming::Request(request) => match &request.body {
+        DecodedFrame::Request(request) => match &request.body {
             RequestBody::Write(command) => describe_command(summary, command),
-            RequestBody::Scan { query, .. } if executor::is_of_etcd(query) => {
-                named(summary, "etcd_poll", None)
+            RequestBody::Scan { query, .. } if executor::is_etcd_request(query) => {
+                with_command(summary, "etcd_poll", None)
             }
             RequestBody::Read { query, .. } | RequestBody::Scan { query, .. } => {
                 describe_query(summary, query)
             }
             RequestBody::Watch { keys, .. } => match WatchQuery::decode(keys) {
-                Ok(watch) => summary.key(Some(watch.keys.from())),
+                Ok(watch) => summary.key(Some(watch.keys.start())),
                 Err(_) => summary,
             },
             _ => summary,
         },
-        Incoming::Reply(Reply { body: ReplyBody::Done { answer, .. }, .. }) => {
-            match Answer::decode(answer) {
-                Ok(Answer::Refused(refusal)) => summary.text("code", refusal.name()),
+        DecodedFrame::Reply(Reply { body: ReplyBody::Done { answer: response, .. }, .. }) => {
+            match Response::decode(response) {
+                Ok(Response::Refused(rejection)) => summary.text("code", rejection.name()),
                 _ => summary,
             }
         }
@@ -46,24 +46,24 @@ pub fn describe(summary: Summary, message: &Incoming) -> Summary {
     }
 }
 
-fn named(summary: Summary, command: &str, key: Option<&[u8]>) -> Summary {
+fn with_command(summary: MessageSummary, command: &str, key: Option<&[u8]>) -> MessageSummary {
     summary.text("command", command).key(key)
 }
 
 /// A retry has the same number.
-fn numbered(summary: Summary, session: Option<SessionPart<'_>>) -> Summary {
+fn with_seq(summary: MessageSummary, session: Option<SessionHeader<'_>>) -> MessageSummary {
     match session {
         Some(session) => summary.number("number", session.number),
         None => summary,
     }
 }
 
-fn describe_command(summary: Summary, bytes: &Bytes) -> Summary {
-    if PermissionChange::is_kind_of(bytes) {
-        return named(summary, "permissions", None);
+fn describe_command(summary: MessageSummary, bytes: &Bytes) -> MessageSummary {
+    if PermissionChange::matches_tag(bytes) {
+        return with_command(summary, "permissions", None);
     }
-    if let Ok((session, start)) = executor::session_of(bytes) {
-        return numbered(describe_executed(summary, bytes, start), session);
+    if let Ok((session, body_offset)) = executor::decode_session(bytes) {
+        return with_seq(describe_executed(summary, bytes, body_offset), session);
     }
     let Ok(command) = Command::decode(bytes) else { return summary };
     let (session, key) = match command {
@@ -71,7 +71,7 @@ fn describe_command(summary: Summary, bytes: &Bytes) -> Summary {
         Command::Transact { session, transaction } => (session, first_key(transaction)),
         Command::OpenSession { .. } | Command::CloseSession(_) => (None, None),
     };
-    numbered(named(summary, command.name(), key), session)
+    with_seq(with_command(summary, command.name(), key), session)
 }
 
 /// Skips the conditions, whose key may be the name of a session.
@@ -80,71 +80,81 @@ fn first_key(transaction: Transaction<'_>) -> Option<&[u8]> {
     actions.find_map(|action| match action {
         Action::Nested(nested) => first_key(nested),
         Action::DeleteRange { from, .. } => Some(from),
-        _ => action.only_key(),
+        _ => action.single_key(),
     })
 }
 
-fn describe_query(summary: Summary, query: &Bytes) -> Summary {
-    if executor::is_request(query) {
+fn describe_query(summary: MessageSummary, query: &Bytes) -> MessageSummary {
+    if executor::needs_execution(query) {
         return describe_executed(summary, query, 1);
     }
     if let Ok(lookup) = Lookup::decode(query) {
-        return named(summary, "lookup", lookup.keys.first().copied());
+        return with_command(summary, "lookup", lookup.keys.first().copied());
     }
     if let Ok(TypedScan { scan, .. }) = TypedScan::decode(query) {
-        return named(summary, "typed_scan", Some(scan.range().from()));
+        return with_command(summary, "typed_scan", Some(scan.range().start()));
     }
     if let Ok(inspection) = Inspection::decode(query) {
-        return named(summary, "inspection", inspection.ranges.first().map(|range| range.from));
+        return with_command(
+            summary,
+            "inspection",
+            inspection.ranges.first().map(|range| range.from),
+        );
     }
     match Query::decode(query) {
-        Ok(Query::Get { keys }) => named(summary, "get", keys.first().copied()),
-        Ok(Query::Scan(scan)) => named(summary, "scan", Some(scan.range().from())),
-        Ok(Query::Lifetime { key }) => named(summary, "lifetime", Some(key)),
-        Ok(Query::Session { .. }) => named(summary, "session", None),
-        Ok(Query::Sessions { .. }) => named(summary, "sessions", None),
-        Ok(Query::Outcome { .. }) => named(summary, "outcome", None),
-        Err(_) if Update::is_kind_of(query) => named(summary, "link", None),
-        Err(_) if Permissions::is_query(query) => named(summary, "permissions", None),
-        Err(_) if UserQuery::is_kind_of(query) => named(summary, "users", None),
+        Ok(Query::Get { keys }) => with_command(summary, "get", keys.first().copied()),
+        Ok(Query::Scan(scan)) => with_command(summary, "scan", Some(scan.range().start())),
+        Ok(Query::Lifetime { key }) => with_command(summary, "lifetime", Some(key)),
+        Ok(Query::Session { .. }) => with_command(summary, "session", None),
+        Ok(Query::Sessions { .. }) => with_command(summary, "sessions", None),
+        Ok(Query::Outcome { .. }) => with_command(summary, "outcome", None),
+        Err(_) if LinkUpdate::matches_tag(query) => with_command(summary, "link", None),
+        Err(_) if Permissions::is_query(query) => with_command(summary, "permissions", None),
+        Err(_) if UserQuery::matches_tag(query) => with_command(summary, "users", None),
         Err(_) => summary,
     }
 }
 
-/// The batch of Redis commands or the call of etcd begins at offset `start` of the request.
-fn describe_executed(summary: Summary, request: &Bytes, start: usize) -> Summary {
-    let content = request.slice(start..);
-    match executor::is_of_etcd(request) {
-        true => describe_etcd(named(summary, "etcd", None), content),
-        false => describe_redis(named(summary, "redis", None), &content),
+/// The batch of Redis commands or the call of etcd begins at offset `body_offset` of the request.
+fn describe_executed(
+    summary: MessageSummary,
+    request: &Bytes,
+    body_offset: usize,
+) -> MessageSummary {
+    let body = request.slice(body_offset..);
+    match executor::is_etcd_request(request) {
+        true => describe_etcd(with_command(summary, "etcd", None), body),
+        false => describe_redis(with_command(summary, "redis", None), &body),
     }
 }
 
-fn describe_redis(summary: Summary, content: &Bytes) -> Summary {
-    let Ok((batch, _)) = Batch::decode_within(content, BATCH_MEMORY_BYTES) else { return summary };
+fn describe_redis(summary: MessageSummary, body: &Bytes) -> MessageSummary {
+    let Ok((batch, _)) = Batch::decode_with_limit(body, MAX_BATCH_DECODE_BYTES) else {
+        return summary;
+    };
     let summary = summary.count("calls", batch.calls.len());
-    let Some(words) = batch.calls.iter().find_map(|call| call.commands.first()) else {
+    let Some(args) = batch.calls.iter().find_map(|call| call.commands.first()) else {
         return summary;
     };
     // The words of an unknown or incomplete command may be anything, such as a password.
-    let entry = words.first().and_then(|name| table::find(name));
-    let Some(entry) = entry.filter(|entry| entry.takes(words.len())) else { return summary };
-    let keys = entry.keys_of(words);
-    summary.text("call", entry.name).key(keys.first().map(Bytes::as_ref))
+    let spec = args.first().and_then(|name| table::find_command(name));
+    let Some(spec) = spec.filter(|spec| spec.accepts_arg_count(args.len())) else { return summary };
+    let keys = spec.extract_keys(args);
+    summary.text("call", spec.name).key(keys.first().map(Bytes::as_ref))
 }
 
-fn describe_etcd(summary: Summary, content: Bytes) -> Summary {
-    let Some(request) = etcd::Request::read(content) else { return summary };
+fn describe_etcd(summary: MessageSummary, body: Bytes) -> MessageSummary {
+    let Some(request) = etcd::Request::parse(body) else { return summary };
     let Some(txn) = &request.txn else {
         return summary
             .text("call", if request.compaction.is_some() { "compact" } else { "lease" });
     };
-    let (name, key) = txn.operations().find_map(name_and_key).unzip();
-    let lone_name = name.filter(|_| request.is_lone);
-    summary.text("call", lone_name.unwrap_or("txn")).key(key)
+    let (name, key) = txn.operations().find_map(etcd_op_name_and_key).unzip();
+    let single_op_name = name.filter(|_| request.is_standalone);
+    summary.text("call", single_op_name.unwrap_or("txn")).key(key)
 }
 
-fn name_and_key(operation: &RequestOp) -> Option<(&'static str, &[u8])> {
+fn etcd_op_name_and_key(operation: &RequestOp) -> Option<(&'static str, &[u8])> {
     match operation {
         RequestOp { request_range: Some(range), .. } => Some(("range", &range.key)),
         RequestOp { request_put: Some(put), .. } => Some(("put", &put.key)),

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::entry::seal;
+use super::entry::write_checksum;
 use super::{ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, Index, LogId};
 
 /// What a [`Batch`] knows of an entry without reading its bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EntryMark {
+pub struct EntryMeta {
     /// The entry's term and index.
     pub id: LogId,
     /// The entry's kind.
     pub kind: EntryKind,
     /// The offset of the entry's end in the buffer it was encoded into.
-    end: u32,
+    end_offset: u32,
 }
 
 /// One or more consecutive entries, encoded one after the other in a shared buffer.
@@ -27,7 +27,7 @@ pub struct EntryMark {
 #[derive(Clone)]
 pub struct Batch {
     buffer: Bytes,
-    marks: Arc<[EntryMark]>,
+    metadata: Arc<[EntryMeta]>,
     range: Range<usize>,
 }
 
@@ -62,25 +62,25 @@ impl Batch {
     /// Reads entries from `buffer`, which must hold nothing else. Verifies every checksum, and that
     /// indexes are consecutive and terms never fall.
     pub fn parse(buffer: Bytes) -> Result<Batch, BatchError> {
-        let mut marks: Vec<EntryMark> = Vec::new();
+        let mut metadata: Vec<EntryMeta> = Vec::new();
         let mut offset = 0;
         while offset < buffer.len() {
             let entry = EntryRef::read(&buffer[offset..])
                 .map_err(|error| BatchError::Entry { offset, error })?;
             let found = entry.id();
-            if let Some(previous) = marks.last().map(|mark| mark.id)
-                && !follows(previous, found)
+            if let Some(previous) = metadata.last().map(|meta| meta.id)
+                && !is_consecutive(previous, found)
             {
                 return Err(BatchError::Sequence { offset, previous, found });
             }
             offset += entry.bytes().len();
-            marks.push(EntryMark { id: found, kind: entry.kind(), end: offset as u32 });
+            metadata.push(EntryMeta { id: found, kind: entry.kind(), end_offset: offset as u32 });
         }
-        if marks.is_empty() {
+        if metadata.is_empty() {
             return Err(BatchError::Empty);
         }
-        let range = 0..marks.len();
-        Ok(Batch { buffer, marks: marks.into(), range })
+        let range = 0..metadata.len();
+        Ok(Batch { buffer, metadata: metadata.into(), range })
     }
 
     /// The number of entries, at least one.
@@ -94,24 +94,24 @@ impl Batch {
     #[inline]
     #[must_use]
     pub fn first(&self) -> LogId {
-        self.marks[self.range.start].id
+        self.metadata[self.range.start].id
     }
 
     /// The id of the last entry.
     #[inline]
     #[must_use]
     pub fn last(&self) -> LogId {
-        self.marks[self.range.end - 1].id
+        self.metadata[self.range.end - 1].id
     }
 
     /// Id and kind of each entry, in order.
     #[inline]
     #[must_use]
-    pub fn marks(&self) -> &[EntryMark] {
-        &self.marks[self.range.clone()]
+    pub fn metadata(&self) -> &[EntryMeta] {
+        &self.metadata[self.range.clone()]
     }
 
-    /// The encoded length of the entry at `position` of [`Batch::marks`].
+    /// The encoded length of the entry at `position` of [`Batch::metadata`].
     ///
     /// # Panics
     ///
@@ -119,50 +119,54 @@ impl Batch {
     #[must_use]
     pub fn entry_bytes(&self, position: usize) -> usize {
         assert!(position < self.len(), "position {position} of {}", self.len());
-        let at = self.range.start + position;
-        self.marks[at].end as usize - self.offset(at)
+        let slot = self.range.start + position;
+        self.metadata[slot].end_offset as usize - self.start_offset(slot)
     }
 
     /// The encoding of all entries. It shares the buffer.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
-        self.buffer.slice(self.offset(self.range.start)..self.offset(self.range.end))
+        self.buffer.slice(self.start_offset(self.range.start)..self.start_offset(self.range.end))
     }
 
     /// The encoded length of all entries.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
-        self.offset(self.range.end) - self.offset(self.range.start)
+        self.start_offset(self.range.end) - self.start_offset(self.range.start)
     }
 
     /// The entries from `first` to `last`, both included. They share the buffer. `None` if the
     /// batch holds none of them.
     #[must_use]
     pub fn slice(&self, first: Index, last: Index) -> Option<Batch> {
-        let own = self.first().index;
-        let from = first.0.max(own.0);
+        let batch_first = self.first().index;
+        let from = first.0.max(batch_first.0);
         let to = last.0.min(self.last().index.0);
         if from > to {
             return None;
         }
-        let start = self.range.start + (from - own.0) as usize;
+        let start = self.range.start + (from - batch_first.0) as usize;
         let range = start..start + (to - from + 1) as usize;
-        Some(Batch { buffer: self.buffer.clone(), marks: self.marks.clone(), range })
+        Some(Batch { buffer: self.buffer.clone(), metadata: self.metadata.clone(), range })
     }
 
     /// The same entries in a buffer of exactly their length.
-    pub fn copied(&self) -> Batch {
-        let start = self.offset(self.range.start) as u32;
-        let marks = self.marks().iter().map(|mark| EntryMark { end: mark.end - start, ..*mark });
+    pub fn deep_copy(&self) -> Batch {
+        let start = self.start_offset(self.range.start) as u32;
+        let metadata = self
+            .metadata()
+            .iter()
+            .map(|meta| EntryMeta { end_offset: meta.end_offset - start, ..*meta });
         let buffer = Bytes::copy_from_slice(&self.bytes());
-        Batch { buffer, marks: marks.collect(), range: 0..self.len() }
+        Batch { buffer, metadata: metadata.collect(), range: 0..self.len() }
     }
 
     /// The entries, in order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        self.range.clone().map(|at| {
-            let bytes = &self.buffer[self.offset(at)..self.marks[at].end as usize];
+        self.range.clone().map(|slot| {
+            let bytes =
+                &self.buffer[self.start_offset(slot)..self.metadata[slot].end_offset as usize];
             EntryRef::read_unchecked(bytes).expect("the batch was verified when it was made")
         })
     }
@@ -175,14 +179,14 @@ impl Batch {
         if position >= self.len() {
             return None;
         }
-        let at = self.range.start + position;
-        let bytes = &self.buffer[self.offset(at)..self.marks[at].end as usize];
+        let slot = self.range.start + position;
+        let bytes = &self.buffer[self.start_offset(slot)..self.metadata[slot].end_offset as usize];
         Some(EntryRef::read_unchecked(bytes).expect("the batch was verified when it was made"))
     }
 
-    /// The offset at which entry number `at` of all marks begins in the buffer.
-    fn offset(&self, at: usize) -> usize {
-        if at == 0 { 0 } else { self.marks[at - 1].end as usize }
+    /// The offset at which entry number `slot` of all marks begins in the buffer.
+    fn start_offset(&self, slot: usize) -> usize {
+        if slot == 0 { 0 } else { self.metadata[slot - 1].end_offset as usize }
     }
 }
 
@@ -201,7 +205,7 @@ impl std::fmt::Debug for Batch {
     }
 }
 
-fn follows(previous: LogId, next: LogId) -> bool {
+fn is_consecutive(previous: LogId, next: LogId) -> bool {
     previous.index.0.checked_add(1) == Some(next.index.0) && previous.term <= next.term
 }
 
@@ -221,26 +225,26 @@ fn follows(previous: LogId, next: LogId) -> bool {
 #[derive(Default, Debug)]
 pub struct BatchBuilder {
     buffer: BytesMut,
-    marks: Vec<EntryMark>,
+    metadata: Vec<EntryMeta>,
     /// The unused rest of a shared buffer, while a long entry has a buffer of its own.
-    set_aside: BytesMut,
+    spare_buffer: BytesMut,
 }
 
 /// How much memory is allocated at a time: enough for one batch, or for many small ones.
-const ALLOCATED_BYTES: usize = 256 << 10;
+const SHARED_BUFFER_BYTES: usize = 256 << 10;
 
 /// A longer entry that doesn't fit gets a buffer of exactly its length. So less than this stays unused at the end of
 /// a shared buffer, which is in memory for as long as any of its entries.
-const LONG_ENTRY_BYTES: usize = ALLOCATED_BYTES / 8;
+const LARGE_ENTRY_BYTES: usize = SHARED_BUFFER_BYTES / 8;
 
 impl BatchBuilder {
     /// Whether one more entry with this payload fits without moving the entries that were pushed so
     /// far. If not, it is cheaper to [`take`](BatchBuilder::take) those first.
     #[inline]
     #[must_use]
-    pub fn has_room(&self, payload: &[u8]) -> bool {
-        let room = self.buffer.capacity() - self.buffer.len();
-        self.marks.is_empty() || BatchBuilder::entry_bytes(payload) <= room
+    pub fn has_capacity_for(&self, payload: &[u8]) -> bool {
+        let free_bytes = self.buffer.capacity() - self.buffer.len();
+        self.metadata.is_empty() || BatchBuilder::entry_bytes(payload) <= free_bytes
     }
 
     /// Encodes one more entry.
@@ -249,29 +253,29 @@ impl BatchBuilder {
     ///
     /// If the entry doesn't follow the one before it.
     pub fn push(&mut self, header: EntryHeader, payload: &[u8]) {
-        if let Some(previous) = self.marks.last() {
-            assert!(follows(previous.id, header.id), "{} after {}", header.id, previous.id);
+        if let Some(previous) = self.metadata.last() {
+            assert!(is_consecutive(previous.id, header.id), "{} after {}", header.id, previous.id);
         }
         let needed = BatchBuilder::entry_bytes(payload);
         if self.buffer.is_empty() && self.buffer.capacity() < needed {
-            self.change_buffer(needed);
+            self.switch_buffer(needed);
         }
-        header.encode_unsealed(payload, &mut self.buffer);
-        let end = u32::try_from(self.buffer.len()).expect("batches are cut far below 4 GiB");
-        self.marks.push(EntryMark { id: header.id, kind: header.kind, end });
+        header.encode_without_checksum(payload, &mut self.buffer);
+        let end_offset = u32::try_from(self.buffer.len()).expect("batches are cut far below 4 GiB");
+        self.metadata.push(EntryMeta { id: header.id, kind: header.kind, end_offset });
     }
 
     /// Replaces the empty buffer with one that has room for so many bytes.
-    fn change_buffer(&mut self, needed: usize) {
-        if needed > LONG_ENTRY_BYTES {
-            let rest = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(needed));
-            if rest.capacity() > self.set_aside.capacity() {
-                self.set_aside = rest;
+    fn switch_buffer(&mut self, needed: usize) {
+        if needed > LARGE_ENTRY_BYTES {
+            let old_buffer = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(needed));
+            if old_buffer.capacity() > self.spare_buffer.capacity() {
+                self.spare_buffer = old_buffer;
             }
-        } else if needed <= self.set_aside.capacity() {
-            self.buffer = std::mem::take(&mut self.set_aside);
+        } else if needed <= self.spare_buffer.capacity() {
+            self.buffer = std::mem::take(&mut self.spare_buffer);
         } else {
-            self.buffer = BytesMut::with_capacity(ALLOCATED_BYTES);
+            self.buffer = BytesMut::with_capacity(SHARED_BUFFER_BYTES);
         }
     }
 
@@ -290,19 +294,19 @@ impl BatchBuilder {
     /// The entries that were pushed, or `None` if there are none. The builder is empty afterwards
     /// and keeps the rest of its buffer for the next batch.
     pub fn take(&mut self) -> Option<Batch> {
-        if self.marks.is_empty() {
+        if self.metadata.is_empty() {
             return None;
         }
         // Right after `push`, each checksum would wait until the processor has stored the entry.
         let mut start = 0;
-        for mark in &self.marks {
-            seal(&mut self.buffer[start..mark.end as usize]);
-            start = mark.end as usize;
+        for meta in &self.metadata {
+            write_checksum(&mut self.buffer[start..meta.end_offset as usize]);
+            start = meta.end_offset as usize;
         }
         let buffer = self.buffer.split().freeze();
-        let marks: Arc<[EntryMark]> = self.marks.as_slice().into();
-        self.marks.clear();
-        Some(Batch { buffer, range: 0..marks.len(), marks })
+        let metadata: Arc<[EntryMeta]> = self.metadata.as_slice().into();
+        self.metadata.clear();
+        Some(Batch { buffer, range: 0..metadata.len(), metadata })
     }
 }
 
@@ -312,34 +316,42 @@ mod tests {
     use crate::{LogTime, Term};
 
     #[test]
-    fn a_builder_that_is_emptied_when_it_is_full_never_moves_an_entry() {
+    fn builder_never_moves_entries_if_drained_when_full() {
         let mut builder = BatchBuilder::default();
         let payload = [7; 300];
         let mut batches = Vec::new();
         for index in 1..=2000 {
-            if !builder.has_room(&payload) {
+            if !builder.has_capacity_for(&payload) {
                 batches.extend(builder.take());
             }
-            let before = builder.buffer.as_ptr();
-            let is_first = builder.marks.is_empty();
+            let ptr_before = builder.buffer.as_ptr();
+            let is_first = builder.metadata.is_empty();
             builder.push(header(1, index), &payload);
-            assert!(is_first || before == builder.buffer.as_ptr(), "entry {index} moved others");
+            assert!(
+                is_first || ptr_before == builder.buffer.as_ptr(),
+                "entry {index} moved others"
+            );
         }
         batches.extend(builder.take());
         assert_eq!(batches.iter().map(Batch::len).sum::<usize>(), 2000);
-        assert!(batches.len() <= 2000 * BatchBuilder::entry_bytes(&payload) / ALLOCATED_BYTES + 1);
-        assert!(builder.has_room(&[0; 2 * ALLOCATED_BYTES]), "a long entry is a batch of its own");
+        assert!(
+            batches.len() <= 2000 * BatchBuilder::entry_bytes(&payload) / SHARED_BUFFER_BYTES + 1
+        );
+        assert!(
+            builder.has_capacity_for(&[0; 2 * SHARED_BUFFER_BYTES]),
+            "a long entry is a batch of its own"
+        );
     }
 
     #[test]
-    fn long_entries_leave_no_unused_memory_behind_short_ones() {
+    fn large_entries_do_not_waste_the_shared_buffer() {
         let mut builder = BatchBuilder::default();
         let mut push = |index, payload: &[u8]| {
             builder.push(header(1, index), payload);
             (builder.take().unwrap().bytes(), builder.buffer.capacity())
         };
         let (first, _) = push(1, b"short");
-        let (_, unused) = push(2, &[0; ALLOCATED_BYTES]);
+        let (_, unused) = push(2, &[0; SHARED_BUFFER_BYTES]);
         assert_eq!(unused, 0);
         let (second, _) = push(3, b"short");
         assert_eq!(second.as_ptr(), first.as_ptr_range().end);
@@ -348,9 +360,9 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_slice_has_only_its_entries_in_its_buffer() {
+    fn deep_copy_of_slice_contains_only_sliced_entries() {
         let middle = batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]).slice(Index(6), Index(7)).unwrap();
-        let copy = middle.copied();
+        let copy = middle.deep_copy();
         assert_eq!(copy.buffer, middle.bytes());
         assert_eq!(copy.entry(Index(7)).unwrap().payload(), b"entry 7");
     }
@@ -369,32 +381,35 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_reads_back_from_its_bytes() {
-        let made = batch(&[(1, 5), (1, 6), (3, 7)]);
-        let read = Batch::parse(made.bytes()).unwrap();
-        assert_eq!(read, made);
-        let payloads: Vec<_> = read.iter().map(|entry| entry.payload().to_vec()).collect();
+    fn batch_round_trips() {
+        let original = batch(&[(1, 5), (1, 6), (3, 7)]);
+        let parsed = Batch::parse(original.bytes()).unwrap();
+        assert_eq!(parsed, original);
+        let payloads: Vec<_> = parsed.iter().map(|entry| entry.payload().to_vec()).collect();
         assert_eq!(payloads, [b"entry 5".to_vec(), b"entry 6".to_vec(), b"entry 7".to_vec()]);
     }
 
     #[test]
-    fn a_slice_holds_the_entries_asked_for_and_no_others() {
-        let whole = batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]);
-        let middle = whole.slice(Index(6), Index(7)).unwrap();
-        assert_eq!((middle.first(), middle.last()), (whole.marks()[1].id, whole.marks()[2].id));
-        assert_eq!(Batch::parse(middle.bytes()).unwrap().marks().len(), 2);
+    fn slice_contains_only_the_requested_entries() {
+        let full_batch = batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]);
+        let middle = full_batch.slice(Index(6), Index(7)).unwrap();
+        assert_eq!(
+            (middle.first(), middle.last()),
+            (full_batch.metadata()[1].id, full_batch.metadata()[2].id)
+        );
+        assert_eq!(Batch::parse(middle.bytes()).unwrap().metadata().len(), 2);
         assert_eq!(middle.bytes_len(), middle.bytes().len());
         assert_eq!(middle, Batch::parse(middle.bytes()).unwrap());
         assert_eq!(middle.entry(Index(7)).unwrap().payload(), b"entry 7");
         assert!(middle.entry(Index(5)).is_none() && middle.entry(Index(8)).is_none());
         let last = middle.slice(Index(7), Index(100)).unwrap();
         assert_eq!((last.len(), last.entry_bytes(0)), (1, ENTRY_HEADER_BYTES + 7));
-        assert!(whole.slice(Index(9), Index(12)).is_none());
-        assert!(whole.slice(Index(1), Index(4)).is_none());
+        assert!(full_batch.slice(Index(9), Index(12)).is_none());
+        assert!(full_batch.slice(Index(1), Index(4)).is_none());
     }
 
     #[test]
-    fn entries_that_do_not_follow_each_other_are_refused() {
+    fn parse_rejects_non_consecutive_entries() {
         for ids in [[(1, 5), (1, 7)], [(1, 5), (1, 5)], [(2, 5), (1, 6)]] {
             let mut buffer = BytesMut::new();
             for (term, index) in ids {
@@ -406,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_not_a_batch() {
+    fn parse_rejects_empty_buffer() {
         assert_eq!(Batch::parse(Bytes::new()), Err(BatchError::Empty));
     }
 }

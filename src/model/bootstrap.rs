@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, BatchBuilder, BatchError, ByteReader, ClusterId, Configuration, ENTRY_HEADER_BYTES,
-    EntryHeader, EntryKind, Epoch, Hash128, Index, LogId, LogTime, Malformed, NodeId, PutBytes,
-    SnapshotId, Term,
+    Batch, BatchBuilder, BatchError, ByteReader, ClusterId, Configuration, DecodeError,
+    ENTRY_HEADER_BYTES, EntryHeader, EntryKind, Epoch, Hash128, Index, LogId, LogTime, NodeId,
+    PutBytes, SnapshotId, Term,
 };
 
 /// The payload of the first entry in a log. All initial members store the same bytes.
@@ -48,16 +48,16 @@ impl Bootstrap {
     }
 
     /// Reads what [`Bootstrap::encode`] wrote. No bytes may follow.
-    pub fn decode(payload: &[u8]) -> Result<Bootstrap, Malformed> {
+    pub fn decode(payload: &[u8]) -> Result<Bootstrap, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let cluster = ClusterId(reader.u128("cluster id")?);
         let epoch = Epoch(reader.u64("epoch")?);
-        let number = reader.u16("founder")?;
-        let founder = NodeId::new(number).ok_or_else(|| reader.invalid("founder", 2, 0))?;
+        let raw_id = reader.u16("founder")?;
+        let founder = NodeId::new(raw_id).ok_or_else(|| reader.invalid("founder", 2, 0))?;
         let name = reader.short_text("cluster name", u8::MAX)?.to_owned();
         let configuration = Configuration::decode(&mut reader)?;
         let settings = reader.long_bytes("settings", MAX_SETTINGS_BYTES)?.to_vec();
-        let is_restored = reader.left() > 0;
+        let is_restored = reader.remaining() > 0;
         let restored = is_restored.then(|| SnapshotId::decode(&mut reader)).transpose()?;
         reader.finish()?;
         Ok(Bootstrap { cluster, epoch, founder, name, configuration, settings, restored })
@@ -70,22 +70,22 @@ impl Bootstrap {
 /// Clones share the entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootstrapEntry {
-    shared: Arc<Shared>,
+    inner: Arc<BootstrapEntryInner>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
-struct Shared {
+struct BootstrapEntryInner {
     batch: Batch,
     bootstrap: Bootstrap,
 }
 
 /// What tells two clusters apart, even if raft.ini gives them the same name and id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct History {
+pub struct HistoryId {
     /// The hash of the bootstrap entry, which has the random incarnations of the initial members.
     pub hash: u128,
     /// When the cluster was formed, by the founder's clock.
-    pub founded: LogTime,
+    pub created_at: LogTime,
     /// The backup from which it was restored.
     pub restored: Option<SnapshotId>,
 }
@@ -103,7 +103,7 @@ impl BootstrapEntry {
         let header = EntryHeader { kind: EntryKind::BOOTSTRAP, id: BootstrapEntry::ID, time };
         builder.push(header, &payload);
         let batch = builder.take().expect("an entry was pushed");
-        BootstrapEntry { shared: Arc::new(Shared { batch, bootstrap }) }
+        BootstrapEntry { inner: Arc::new(BootstrapEntryInner { batch, bootstrap }) }
     }
 
     /// Reads the only entry of `batch`.
@@ -119,39 +119,40 @@ impl BootstrapEntry {
             return Err(BatchError::Sequence { offset: 0, previous: LogId::ORIGIN, found });
         }
         let entry = batch.entry(BootstrapEntry::ID.index).expect("its only entry has this index");
-        let malformed = |error: Malformed| BatchError::Entry { offset: 0, error: error.into() };
+        let to_batch_error =
+            |error: DecodeError| BatchError::Entry { offset: 0, error: error.into() };
         if entry.kind() != EntryKind::BOOTSTRAP {
             let found = u64::from(entry.kind().0);
-            return Err(malformed(Malformed::Invalid { field: "kind", offset: 10, found }));
+            return Err(to_batch_error(DecodeError::Invalid { field: "kind", offset: 10, found }));
         }
         let bootstrap = Bootstrap::decode(entry.payload())
-            .map_err(|error| malformed(error.shifted(ENTRY_HEADER_BYTES)))?;
-        Ok(BootstrapEntry { shared: Arc::new(Shared { batch, bootstrap }) })
+            .map_err(|error| to_batch_error(error.shifted(ENTRY_HEADER_BYTES)))?;
+        Ok(BootstrapEntry { inner: Arc::new(BootstrapEntryInner { batch, bootstrap }) })
     }
 
     /// The encoded entry, alone in its batch.
     #[must_use]
     pub fn batch(&self) -> &Batch {
-        &self.shared.batch
+        &self.inner.batch
     }
 
     /// The decoded payload.
     #[must_use]
     pub fn bootstrap(&self) -> &Bootstrap {
-        &self.shared.bootstrap
+        &self.inner.bootstrap
     }
 
     /// The history that begins with this entry.
     #[must_use]
-    pub fn history(&self) -> History {
+    pub fn history_id(&self) -> HistoryId {
         let hash = Hash128::new().bytes(&self.batch().bytes()).finish();
-        History { hash, founded: self.time(), restored: self.bootstrap().restored }
+        HistoryId { hash, created_at: self.time(), restored: self.bootstrap().restored }
     }
 
     /// The log time at which the entry was made.
     #[must_use]
     pub fn time(&self) -> LogTime {
-        self.shared.batch.iter().next().map_or(LogTime(0), |entry| entry.time())
+        self.inner.batch.iter().next().map_or(LogTime(0), |entry| entry.time())
     }
 }
 
@@ -161,11 +162,11 @@ mod tests {
     use crate::{Incarnation, MemberInfo, MemberRole};
 
     #[test]
-    fn a_bootstrap_reads_back_and_no_cut_of_it_does() {
+    fn bootstrap_round_trips_and_rejects_truncation() {
         let restored =
             SnapshotId { last: LogId::new(Term(7), Index(812)), bytes: 4160, hash: u128::MAX };
         for restored in [None, Some(restored)] {
-            reads_back(&bootstrap(restored));
+            assert_round_trip(&bootstrap(restored));
         }
     }
 
@@ -187,12 +188,12 @@ mod tests {
         }
     }
 
-    fn reads_back(bootstrap: &Bootstrap) {
+    fn assert_round_trip(bootstrap: &Bootstrap) {
         let mut bytes = Vec::new();
         bootstrap.encode(&mut bytes);
         assert_eq!(&Bootstrap::decode(&bytes).unwrap(), bootstrap);
-        let without = bootstrap.restored.map_or(usize::MAX, |_| bytes.len() - 40);
-        for length in (0..bytes.len()).filter(|length| *length != without) {
+        let len_without_snapshot = bootstrap.restored.map_or(usize::MAX, |_| bytes.len() - 40);
+        for length in (0..bytes.len()).filter(|length| *length != len_without_snapshot) {
             assert!(Bootstrap::decode(&bytes[..length]).is_err());
         }
         assert!(Bootstrap::decode(&[&bytes[..], &[0]].concat()).is_err());

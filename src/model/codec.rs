@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 /// `field` is the field's name on the format's page in docs/. `offset` counts from the first byte
 /// that the [`ByteReader`] was given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Malformed {
+pub enum DecodeError {
     /// The bytes end inside a field.
     #[error("{field} at offset {offset}: needs {needed} bytes, {left} are left")]
     Short {
@@ -53,15 +53,15 @@ pub enum Malformed {
     },
 }
 
-impl Malformed {
-    /// The same error with `by` added to its offset.
+impl DecodeError {
+    /// The same error with `delta` added to its offset.
     #[must_use]
-    pub const fn shifted(mut self, by: usize) -> Malformed {
+    pub const fn shifted(mut self, delta: usize) -> DecodeError {
         match &mut self {
-            Malformed::Short { offset, .. }
-            | Malformed::TooLarge { offset, .. }
-            | Malformed::Invalid { offset, .. }
-            | Malformed::Trailing { offset, .. } => *offset += by,
+            DecodeError::Short { offset, .. }
+            | DecodeError::TooLarge { offset, .. }
+            | DecodeError::Invalid { offset, .. }
+            | DecodeError::Trailing { offset, .. } => *offset += delta,
         }
         self
     }
@@ -81,37 +81,37 @@ impl Malformed {
 pub struct ByteReader<'a> {
     unread: &'a [u8],
     /// The length of all bytes.
-    length: usize,
+    total_len: usize,
 }
 
 impl<'a> ByteReader<'a> {
     /// A reader at the first byte of `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> ByteReader<'a> {
-        ByteReader { unread: bytes, length: bytes.len() }
+        ByteReader { unread: bytes, total_len: bytes.len() }
     }
 
     /// How many bytes were read so far.
     #[must_use]
     pub const fn offset(&self) -> usize {
-        self.length - self.unread.len()
+        self.total_len - self.unread.len()
     }
 
     /// How many bytes are left.
     #[must_use]
-    pub const fn left(&self) -> usize {
+    pub const fn remaining(&self) -> usize {
         self.unread.len()
     }
 
     /// The next `length` bytes.
     #[inline]
-    pub fn take(&mut self, field: &'static str, length: usize) -> Result<&'a [u8], Malformed> {
+    pub fn take(&mut self, field: &'static str, length: usize) -> Result<&'a [u8], DecodeError> {
         let Some((taken, unread)) = self.unread.split_at_checked(length) else {
-            return Err(Malformed::Short {
+            return Err(DecodeError::Short {
                 field,
                 offset: self.offset(),
                 needed: length,
-                left: self.left(),
+                left: self.remaining(),
             });
         };
         self.unread = unread;
@@ -120,51 +120,51 @@ impl<'a> ByteReader<'a> {
 
     /// All bytes that are left.
     pub fn rest(&mut self) -> &'a [u8] {
-        let (rest, nothing) = self.unread.split_at(self.left());
-        self.unread = nothing;
+        let (rest, empty) = self.unread.split_at(self.remaining());
+        self.unread = empty;
         rest
     }
 
     /// One byte.
     #[inline]
-    pub fn u8(&mut self, field: &'static str) -> Result<u8, Malformed> {
+    pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         Ok(self.take(field, 1)?[0])
     }
 
     /// Two bytes.
     #[inline]
-    pub fn u16(&mut self, field: &'static str) -> Result<u16, Malformed> {
+    pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         Ok(LittleEndian::read_u16(self.take(field, 2)?))
     }
 
     /// Four bytes.
     #[inline]
-    pub fn u32(&mut self, field: &'static str) -> Result<u32, Malformed> {
+    pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         Ok(LittleEndian::read_u32(self.take(field, 4)?))
     }
 
     /// Eight bytes.
     #[inline]
-    pub fn u64(&mut self, field: &'static str) -> Result<u64, Malformed> {
+    pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         Ok(LittleEndian::read_u64(self.take(field, 8)?))
     }
 
     /// Eight bytes with a value of at most `bound`.
     #[inline]
     #[doc(hidden)]
-    pub fn u64_up_to(&mut self, field: &'static str, bound: u64) -> Result<u64, Malformed> {
+    pub fn bounded_u64(&mut self, field: &'static str, bound: u64) -> Result<u64, DecodeError> {
         let found = self.u64(field)?;
-        self.bounded(field, 8, found, bound)?;
+        self.check_bound(field, 8, found, bound)?;
         Ok(found)
     }
 
     /// Sixteen bytes.
-    pub fn u128(&mut self, field: &'static str) -> Result<u128, Malformed> {
+    pub fn u128(&mut self, field: &'static str) -> Result<u128, DecodeError> {
         Ok(LittleEndian::read_u128(self.take(field, 16)?))
     }
 
     /// One byte, 0 or 1.
-    pub fn bool(&mut self, field: &'static str) -> Result<bool, Malformed> {
+    pub fn bool(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self.u8(field)? {
             0 => Ok(false),
             1 => Ok(true),
@@ -173,90 +173,94 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Reads a one-byte length, which must be at most `bound`, and as many bytes.
-    pub fn short_bytes(&mut self, field: &'static str, bound: u8) -> Result<&'a [u8], Malformed> {
+    pub fn short_bytes(&mut self, field: &'static str, bound: u8) -> Result<&'a [u8], DecodeError> {
         let length = self.u8(field)?;
-        self.bounded(field, 1, u64::from(length), u64::from(bound))?;
+        self.check_bound(field, 1, u64::from(length), u64::from(bound))?;
         self.take(field, usize::from(length))
     }
 
     /// Reads a four-byte length, which must be at most `bound`, and as many bytes.
     #[inline(always)]
-    pub fn long_bytes(&mut self, field: &'static str, bound: u32) -> Result<&'a [u8], Malformed> {
+    pub fn long_bytes(&mut self, field: &'static str, bound: u32) -> Result<&'a [u8], DecodeError> {
         let length = self.u32(field)?;
-        self.bounded(field, 4, u64::from(length), u64::from(bound))?;
+        self.check_bound(field, 4, u64::from(length), u64::from(bound))?;
         self.take(field, length as usize)
     }
 
-    /// Reads a four-byte count of elements, each at least `least_bytes` long. The count must be at
+    /// Reads a four-byte count of elements, each at least `min_element_bytes` long. The count must be at
     /// most `bound`, and that many elements must fit into the remaining bytes, so memory for them
     /// may be allocated.
     pub fn count(
         &mut self,
         field: &'static str,
         bound: u32,
-        least_bytes: usize,
-    ) -> Result<usize, Malformed> {
+        min_element_bytes: usize,
+    ) -> Result<usize, DecodeError> {
         let count = self.u32(field)?;
-        self.bounded(field, 4, u64::from(count), u64::from(bound))?;
-        let needed = (count as usize).saturating_mul(least_bytes);
-        if needed > self.left() {
-            let (offset, left) = (self.offset(), self.left());
-            return Err(Malformed::Short { field, offset, needed, left });
+        self.check_bound(field, 4, u64::from(count), u64::from(bound))?;
+        let needed = (count as usize).saturating_mul(min_element_bytes);
+        if needed > self.remaining() {
+            let (offset, left) = (self.offset(), self.remaining());
+            return Err(DecodeError::Short { field, offset, needed, left });
         }
         Ok(count as usize)
     }
 
-    /// Reads a text with a one-byte length, which must be at most `bound`; see [`printable`].
-    pub fn short_text(&mut self, field: &'static str, bound: u8) -> Result<&'a str, Malformed> {
+    /// Reads a text with a one-byte length, which must be at most `bound`; see [`decode_printable`].
+    pub fn short_text(&mut self, field: &'static str, bound: u8) -> Result<&'a str, DecodeError> {
         let start = self.offset() + 1;
         let bytes = self.short_bytes(field, bound)?;
-        printable(bytes, field, start)
+        decode_printable(bytes, field, start)
     }
 
     /// The error for a field of `width` bytes that was just read and can't have the value `found`.
     #[must_use]
-    pub const fn invalid(&self, field: &'static str, width: usize, found: u64) -> Malformed {
-        Malformed::Invalid { field, offset: self.offset() - width, found }
+    pub const fn invalid(&self, field: &'static str, width: usize, found: u64) -> DecodeError {
+        DecodeError::Invalid { field, offset: self.offset() - width, found }
     }
 
     /// Ends reading. Bytes after the last field are an error.
     #[inline]
-    pub fn finish(self) -> Result<(), Malformed> {
-        match self.left() {
+    pub fn finish(self) -> Result<(), DecodeError> {
+        match self.remaining() {
             0 => Ok(()),
-            left => Err(Malformed::Trailing { offset: self.offset(), left }),
+            left => Err(DecodeError::Trailing { offset: self.offset(), left }),
         }
     }
 
     #[inline]
-    fn bounded(
+    fn check_bound(
         &self,
         field: &'static str,
         width: usize,
         found: u64,
         bound: u64,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), DecodeError> {
         if found <= bound {
             return Ok(());
         }
-        Err(Malformed::TooLarge { field, offset: self.offset() - width, found, bound })
+        Err(DecodeError::TooLarge { field, offset: self.offset() - width, found, bound })
     }
 }
 
 /// Reads `bytes`, which begin at offset `start`, as UTF-8 text. Control characters are refused,
 /// since texts end up in logs and on terminals.
-pub fn printable<'a>(
+pub fn decode_printable<'a>(
     bytes: &'a [u8],
     field: &'static str,
     start: usize,
-) -> Result<&'a str, Malformed> {
-    let invalid = |at: usize, found: u64| Malformed::Invalid { field, offset: start + at, found };
+) -> Result<&'a str, DecodeError> {
+    let invalid = |position: usize, found: u64| DecodeError::Invalid {
+        field,
+        offset: start + position,
+        found,
+    };
     let text = std::str::from_utf8(bytes).map_err(|error| {
-        let at = error.valid_up_to();
-        invalid(at, u64::from(bytes[at]))
+        let position = error.valid_up_to();
+        invalid(position, u64::from(bytes[position]))
     })?;
     match text.char_indices().find(|(_, character)| character.is_control()) {
-        Some((at, character)) => Err(invalid(at, u64::from(character))),
+        Some((position, character)) => Err(invalid(position, u64::from(character))),
         None => Ok(text),
     }
 }
@@ -298,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_error_for_a_cut_field_has_its_name_and_offset() {
+    fn truncated_field_error_reports_name_and_offset() {
         let mut reader = ByteReader::new(&[1, 0, 9]);
         reader.u16("first").unwrap();
         let error = reader.u32("second").unwrap_err();
@@ -306,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_above_its_bound_is_refused_before_it_is_used() {
+    fn length_above_bound_is_rejected_before_use() {
         let mut reader = ByteReader::new(&[255, 255, 255, 255]);
         let error = reader.long_bytes("value", 1 << 20).unwrap_err();
         assert_eq!(
@@ -316,29 +320,29 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_cannot_fit_into_the_remaining_bytes_is_refused() {
+    fn count_exceeding_remaining_bytes_is_rejected() {
         let mut reader = ByteReader::new(&[200, 0, 0, 0, 1, 2, 3]);
-        assert!(matches!(reader.count("entries", 1000, 36), Err(Malformed::Short { .. })));
+        assert!(matches!(reader.count("entries", 1000, 36), Err(DecodeError::Short { .. })));
     }
 
     #[test]
-    fn text_that_is_not_utf8_is_refused_at_its_first_bad_byte() {
+    fn invalid_utf8_is_rejected_at_first_bad_byte() {
         let mut reader = ByteReader::new(&[3, b'a', 0xff, b'b']);
         let error = reader.short_text("name", 10).unwrap_err();
-        assert_eq!(error, Malformed::Invalid { field: "name", offset: 2, found: 0xff });
+        assert_eq!(error, DecodeError::Invalid { field: "name", offset: 2, found: 0xff });
     }
 
     #[test]
-    fn text_with_a_control_character_is_refused_at_that_character() {
+    fn control_character_is_rejected_at_its_offset() {
         let mut reader = ByteReader::new(b"\x05ab\x1b[m");
         let error = reader.short_text("name", 10).unwrap_err();
-        assert_eq!(error, Malformed::Invalid { field: "name", offset: 3, found: 0x1b });
+        assert_eq!(error, DecodeError::Invalid { field: "name", offset: 3, found: 0x1b });
     }
 
     #[test]
-    fn bytes_after_the_last_field_are_refused() {
+    fn trailing_bytes_are_rejected() {
         let mut reader = ByteReader::new(&[1, 2]);
         reader.u8("only").unwrap();
-        assert_eq!(reader.finish(), Err(Malformed::Trailing { offset: 1, left: 1 }));
+        assert_eq!(reader.finish(), Err(DecodeError::Trailing { offset: 1, left: 1 }));
     }
 }

@@ -1,6 +1,6 @@
 //! The members of the cluster. Changes of members use joint consensus.
 
-use super::{ByteReader, Incarnation, Malformed, Member, NodeId, PutBytes};
+use super::{ByteReader, DecodeError, Incarnation, Member, NodeId, PutBytes};
 
 /// The most members that a configuration can have.
 pub const MAX_MEMBERS: u32 = 64;
@@ -59,7 +59,7 @@ impl MemberRole {
     /// Whether it votes in the incoming set, which is the only one unless a change is joint.
     #[must_use]
     pub const fn votes_in_incoming(self) -> bool {
-        self.is_settled_voter() || matches!(self, MemberRole::Incoming)
+        self.votes_in_all_sets() || matches!(self, MemberRole::Incoming)
     }
 
     /// Whether the member votes in at least one set.
@@ -69,13 +69,13 @@ impl MemberRole {
     }
 
     /// Whether the member votes in both sets, or in the only one.
-    const fn is_settled_voter(self) -> bool {
+    const fn votes_in_all_sets(self) -> bool {
         matches!(self, MemberRole::Voter | MemberRole::Leaving | MemberRole::Retiring)
     }
 
     /// The role once the change is over: `Voter`, `Learner`, or `None` if the member is removed.
     #[must_use]
-    pub const fn goal(self) -> Option<MemberRole> {
+    pub const fn target_role(self) -> Option<MemberRole> {
         match self {
             MemberRole::Voter | MemberRole::Joining | MemberRole::Incoming => {
                 Some(MemberRole::Voter)
@@ -87,8 +87,8 @@ impl MemberRole {
         }
     }
 
-    fn from_number(number: u8) -> Option<MemberRole> {
-        MemberRole::ALL.into_iter().find(|role| *role as u8 == number)
+    fn from_u8(discriminant: u8) -> Option<MemberRole> {
+        MemberRole::ALL.into_iter().find(|role| *role as u8 == discriminant)
     }
 }
 
@@ -116,8 +116,8 @@ impl MemberInfo {
 
     /// The member once the current change of members is over. `None` if it is removed.
     #[must_use]
-    pub fn at_its_goal(&self) -> Option<MemberInfo> {
-        Some(MemberInfo { standing: self.standing.goal()?, ..self.clone() })
+    pub fn after_change(&self) -> Option<MemberInfo> {
+        Some(MemberInfo { standing: self.standing.target_role()?, ..self.clone() })
     }
 }
 
@@ -162,11 +162,11 @@ impl Configuration {
     ///
     /// As [`Configuration::new`].
     #[must_use]
-    pub fn followed_by(&self, infos: Vec<MemberInfo>) -> Configuration {
-        let mut next = Configuration::new(infos);
+    pub fn transition_to(&self, new_members: Vec<MemberInfo>) -> Configuration {
+        let mut next = Configuration::new(new_members);
         let members = self.members.iter().filter_map(MemberInfo::identity);
-        let gone = members.filter(|member| next.member(*member).is_none());
-        let mut removed: Vec<Member> = self.removed.iter().copied().chain(gone).collect();
+        let newly_removed = members.filter(|member| next.member(*member).is_none());
+        let mut removed: Vec<Member> = self.removed.iter().copied().chain(newly_removed).collect();
         removed.drain(..removed.len().saturating_sub(MAX_REMOVED as usize));
         next.removed = removed;
         next
@@ -186,9 +186,11 @@ impl Configuration {
 
     /// Whether `member` is listed, or its node has a vacancy.
     #[must_use]
-    pub fn has_place_for(&self, member: Member) -> bool {
+    pub fn has_slot_for(&self, member: Member) -> bool {
         let mut members = self.members.iter().filter(|info| info.id == member.id);
-        members.any(|info| info.incarnation.is_none_or(|own| own == member.incarnation))
+        members.any(|info| {
+            info.incarnation.is_none_or(|incarnation| incarnation == member.incarnation)
+        })
     }
 
     /// The members that were removed last, the latest at the end.
@@ -205,8 +207,8 @@ impl Configuration {
 
     /// The members after the current change, or the present ones if there is none.
     #[must_use]
-    pub fn goal(&self) -> Vec<MemberInfo> {
-        self.members.iter().filter_map(MemberInfo::at_its_goal).collect()
+    pub fn target_members(&self) -> Vec<MemberInfo> {
+        self.members.iter().filter_map(MemberInfo::after_change).collect()
     }
 
     /// Whether a change of voters is waiting for its joining members to catch up.
@@ -259,11 +261,11 @@ impl Configuration {
     }
 
     /// Reads what [`Configuration::encode`] wrote.
-    pub fn decode(reader: &mut ByteReader<'_>) -> Result<Configuration, Malformed> {
-        let count = bounded(reader, "members", MAX_MEMBERS)?;
-        let removed = bounded(reader, "removed members", MAX_REMOVED)?;
-        let mut members: Vec<MemberInfo> = Vec::with_capacity(count);
-        for _ in 0..count {
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<Configuration, DecodeError> {
+        let member_count = decode_count(reader, "members", MAX_MEMBERS)?;
+        let removed_count = decode_count(reader, "removed members", MAX_REMOVED)?;
+        let mut members: Vec<MemberInfo> = Vec::with_capacity(member_count);
+        for _ in 0..member_count {
             let member = decode_member(reader)?;
             if let Some(last) = members.last()
                 && (last.id, last.incarnation) >= (member.id, member.incarnation)
@@ -272,22 +274,22 @@ impl Configuration {
             }
             members.push(member);
         }
-        let mut gone: Vec<Member> = Vec::with_capacity(removed);
-        for _ in 0..removed {
+        let mut removed_members: Vec<Member> = Vec::with_capacity(removed_count);
+        for _ in 0..removed_count {
             let id = decode_id(reader, "removed id")?;
             let incarnation = Incarnation(reader.u128("removed incarnation")?);
-            gone.push(Member { id, incarnation });
+            removed_members.push(Member { id, incarnation });
         }
-        Ok(Configuration { members, removed: gone })
+        Ok(Configuration { members, removed: removed_members })
     }
 }
 
 /// Reads a count of at most `bound`, so memory for as many elements may be allocated.
-fn bounded(
+fn decode_count(
     reader: &mut ByteReader<'_>,
     field: &'static str,
     bound: u32,
-) -> Result<usize, Malformed> {
+) -> Result<usize, DecodeError> {
     let count = reader.u16(field)?;
     if u32::from(count) > bound {
         return Err(reader.invalid(field, 2, u64::from(count)));
@@ -295,23 +297,23 @@ fn bounded(
     Ok(usize::from(count))
 }
 
-fn decode_id(reader: &mut ByteReader<'_>, field: &'static str) -> Result<NodeId, Malformed> {
+fn decode_id(reader: &mut ByteReader<'_>, field: &'static str) -> Result<NodeId, DecodeError> {
     NodeId::new(reader.u16(field)?).ok_or_else(|| reader.invalid(field, 2, 0))
 }
 
-fn decode_member(reader: &mut ByteReader<'_>) -> Result<MemberInfo, Malformed> {
+fn decode_member(reader: &mut ByteReader<'_>) -> Result<MemberInfo, DecodeError> {
     let id = decode_id(reader, "member id")?;
-    let number = reader.u8("role")?;
-    let standing = MemberRole::from_number(number)
-        .ok_or_else(|| reader.invalid("role", 1, u64::from(number)))?;
-    let present = reader.bool("incarnation present")?;
+    let discriminant = reader.u8("role")?;
+    let role = MemberRole::from_u8(discriminant)
+        .ok_or_else(|| reader.invalid("role", 1, u64::from(discriminant)))?;
+    let has_incarnation = reader.bool("incarnation present")?;
     let incarnation = reader.u128("incarnation")?;
-    if !present && incarnation != 0 {
+    if !has_incarnation && incarnation != 0 {
         return Err(reader.invalid("incarnation", 16, incarnation as u64));
     }
-    let incarnation = present.then_some(Incarnation(incarnation));
+    let incarnation = has_incarnation.then_some(Incarnation(incarnation));
     let address = reader.short_text("address", MAX_ADDRESS_BYTES)?.to_owned();
-    Ok(MemberInfo { id, incarnation, standing, address })
+    Ok(MemberInfo { id, incarnation, standing: role, address })
 }
 
 #[cfg(test)]
@@ -320,21 +322,21 @@ mod tests {
 
     use super::*;
 
-    fn member_info(id: u16, incarnation: Option<u128>, standing: MemberRole) -> MemberInfo {
+    fn member_info(id: u16, incarnation: Option<u128>, role: MemberRole) -> MemberInfo {
         MemberInfo {
             id: NodeId::new(id).unwrap(),
             incarnation: incarnation.map(Incarnation),
-            standing,
+            standing: role,
             address: format!("host{id}:3111"),
         }
     }
 
-    fn joint() -> Configuration {
+    fn joint_configuration() -> Configuration {
         let before = Configuration::new(vec![
             member_info(1, Some(5), MemberRole::Learner),
             member_info(5, Some(6), MemberRole::Learner),
         ]);
-        before.followed_by(vec![
+        before.transition_to(vec![
             member_info(3, Some(9), MemberRole::Incoming),
             member_info(1, Some(7), MemberRole::Voter),
             member_info(3, Some(8), MemberRole::Outgoing),
@@ -348,11 +350,11 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_reads_back_as_it_was_written() {
+    fn configuration_round_trips() {
         let mut bytes = Vec::new();
-        joint().encode(&mut bytes);
+        joint_configuration().encode(&mut bytes);
         let mut reader = ByteReader::new(&bytes);
-        assert_eq!(Configuration::decode(&mut reader).unwrap(), joint());
+        assert_eq!(Configuration::decode(&mut reader).unwrap(), joint_configuration());
         reader.finish().unwrap();
         for length in 0..bytes.len() {
             assert!(Configuration::decode(&mut ByteReader::new(&bytes[..length])).is_err());
@@ -361,7 +363,7 @@ mod tests {
 
     #[test]
     fn one_id_can_be_listed_with_two_incarnations() {
-        let joint = joint();
+        let joint = joint_configuration();
         assert!(joint.is_joint());
         assert_eq!(joint.member(member(3, 8)).unwrap().standing, MemberRole::Outgoing);
         assert_eq!(joint.member(member(3, 9)).unwrap().standing, MemberRole::Incoming);
@@ -370,10 +372,10 @@ mod tests {
 
     #[test]
     fn the_last_sixty_four_removed_members_are_remembered() {
-        assert_eq!(joint().removed(), [member(1, 5), member(5, 6)]);
-        let mut configuration = joint();
+        assert_eq!(joint_configuration().removed(), [member(1, 5), member(5, 6)]);
+        let mut configuration = joint_configuration();
         for incarnation in 0..=u128::from(MAX_REMOVED) {
-            configuration = configuration.followed_by(vec![member_info(
+            configuration = configuration.transition_to(vec![member_info(
                 9,
                 Some(incarnation),
                 MemberRole::Voter,
@@ -388,31 +390,33 @@ mod tests {
     }
 
     #[test]
-    fn every_role_reads_back_and_has_a_lasting_goal() {
-        let all: Vec<MemberRole> = (0..=u8::MAX).map_while(MemberRole::from_number).collect();
-        assert_eq!(all.len(), 8);
-        for (role, number) in all.iter().zip(0..) {
-            assert_eq!(*role as u8, number);
-            let goal = role.goal();
-            assert!(goal.is_none_or(|goal| goal.goal() == Some(goal)), "{role:?}");
-            let counts = role.votes_in_outgoing() || role.votes_in_incoming();
-            assert_eq!(role.votes(), counts, "{role:?}");
+    fn every_role_round_trips_and_has_a_stable_target() {
+        let roles: Vec<MemberRole> = (0..=u8::MAX).map_while(MemberRole::from_u8).collect();
+        assert_eq!(roles.len(), 8);
+        for (role, discriminant) in roles.iter().zip(0..) {
+            assert_eq!(*role as u8, discriminant);
+            let target = role.target_role();
+            assert!(target.is_none_or(|target| target.target_role() == Some(target)), "{role:?}");
+            let is_in_any_set = role.votes_in_outgoing() || role.votes_in_incoming();
+            assert_eq!(role.votes(), is_in_any_set, "{role:?}");
         }
     }
 
     #[test]
-    fn more_members_or_removed_members_than_there_may_be_are_refused_before_they_are_read() {
+    fn decode_rejects_excessive_member_counts() {
         for (members, removed, field) in [(65, 0, "members"), (0, 65, "removed members")] {
             let mut bytes = Vec::new();
             bytes.put_u16_le(members);
             bytes.put_u16_le(removed);
             let error = Configuration::decode(&mut ByteReader::new(&bytes)).unwrap_err();
-            assert!(matches!(error, Malformed::Invalid { field: at, .. } if at == field));
+            assert!(
+                matches!(error, DecodeError::Invalid { field: actual_field, .. } if actual_field == field)
+            );
         }
     }
 
     #[test]
-    fn a_member_out_of_order_is_refused() {
+    fn decode_rejects_unordered_members() {
         let mut bytes = Vec::new();
         bytes.put_u32_le(2);
         for _ in 0..2 {
@@ -423,6 +427,6 @@ mod tests {
             bytes.put_short_bytes(b"");
         }
         let error = Configuration::decode(&mut ByteReader::new(&bytes)).unwrap_err();
-        assert!(matches!(error, Malformed::Invalid { field: "member order", .. }));
+        assert!(matches!(error, DecodeError::Invalid { field: "member order", .. }));
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{ByteReader, Index, LogId, LogTime, Malformed, Term};
+use super::{ByteReader, DecodeError, Index, LogId, LogTime, Term};
 
 /// The longest encoded entry, header included: 8 MiB.
 ///
@@ -17,7 +17,7 @@ pub const ENTRY_HEADER_BYTES: usize = 36;
 pub const ENTRY_FORMAT: u8 = 1;
 
 /// Offset of the first byte that the checksum covers, after the length and the checksum itself.
-const CHECKED_FROM: usize = 8;
+const CHECKSUMMED_START: usize = 8;
 
 /// What an entry is for. The number is stored in the entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -98,13 +98,13 @@ impl EntryHeader {
     /// when it arrived.
     pub fn encode(&self, payload: &[u8], out: &mut BytesMut) {
         let start = out.len();
-        self.encode_unsealed(payload, out);
-        seal(&mut out[start..]);
+        self.encode_without_checksum(payload, out);
+        write_checksum(&mut out[start..]);
     }
 
-    /// Like [`EntryHeader::encode`], but leaves the checksum to [`seal`].
+    /// Like [`EntryHeader::encode`], but leaves the checksum to [`write_checksum`].
     #[inline]
-    pub(super) fn encode_unsealed(&self, payload: &[u8], out: &mut BytesMut) {
+    pub(super) fn encode_without_checksum(&self, payload: &[u8], out: &mut BytesMut) {
         let length = ENTRY_HEADER_BYTES + payload.len();
         assert!(length <= MAX_ENTRY_BYTES, "an entry of {length} bytes is too long");
         // In an array, the fields need no checks of capacity.
@@ -123,9 +123,9 @@ impl EntryHeader {
 }
 
 /// Writes the checksum into an encoded entry.
-pub(super) fn seal(entry: &mut [u8]) {
-    let crc = crc32fast::hash(&entry[CHECKED_FROM..]);
-    entry[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
+pub(super) fn write_checksum(entry: &mut [u8]) {
+    let crc = crc32fast::hash(&entry[CHECKSUMMED_START..]);
+    entry[4..CHECKSUMMED_START].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Why an entry can't be read.
@@ -133,7 +133,7 @@ pub(super) fn seal(entry: &mut [u8]) {
 pub enum EntryError {
     /// It doesn't have the layout of an entry.
     #[error(transparent)]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] DecodeError),
     /// The checksum doesn't match: the bytes have changed since they were written.
     #[error("checksum {found:08x} found, {computed:08x} computed")]
     Checksum {
@@ -144,7 +144,7 @@ pub enum EntryError {
     },
     /// The checksum matches, but a field has a value that no version writes.
     #[error("{0}, although the checksum matches")]
-    Impossible(Malformed),
+    Impossible(DecodeError),
     /// A newer version wrote the entry.
     #[error("entry format {0} is newer than this program supports ({ENTRY_FORMAT}): upgrade raft")]
     Format(u8),
@@ -163,7 +163,7 @@ impl<'a> EntryRef<'a> {
     pub fn read(bytes: &'a [u8]) -> Result<EntryRef<'a>, EntryError> {
         let entry = EntryRef::read_unchecked(bytes)?;
         let found = entry.checksum();
-        let computed = crc32fast::hash(&entry.bytes[CHECKED_FROM..]);
+        let computed = crc32fast::hash(&entry.bytes[CHECKSUMMED_START..]);
         if found != computed {
             return Err(EntryError::Checksum { found, computed });
         }
@@ -176,7 +176,7 @@ impl<'a> EntryRef<'a> {
         {
             let found = u64::from(entry.bytes[offset]);
             if found != u64::from(value) {
-                return Err(EntryError::Impossible(Malformed::Invalid { field, offset, found }));
+                return Err(EntryError::Impossible(DecodeError::Invalid { field, offset, found }));
             }
         }
         Ok(entry)
@@ -193,7 +193,7 @@ impl<'a> EntryRef<'a> {
 
     /// Reads the entry at the start of `bytes`, whose checksum was verified earlier.
     #[inline(always)]
-    pub(super) fn read_unchecked(bytes: &'a [u8]) -> Result<EntryRef<'a>, Malformed> {
+    pub(super) fn read_unchecked(bytes: &'a [u8]) -> Result<EntryRef<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let length = reader.u32("length")?;
         if (length as usize) < ENTRY_HEADER_BYTES {
@@ -201,7 +201,7 @@ impl<'a> EntryRef<'a> {
         }
         if length as usize > MAX_ENTRY_BYTES {
             let (found, bound) = (u64::from(length), MAX_ENTRY_BYTES as u64);
-            return Err(Malformed::TooLarge { field: "length", offset: 0, found, bound });
+            return Err(DecodeError::TooLarge { field: "length", offset: 0, found, bound });
         }
         let bytes = ByteReader::new(bytes).take("entry", length as usize)?;
         reader.u32("checksum")?;
@@ -263,7 +263,7 @@ impl<'a> EntryRef<'a> {
 mod tests {
     use super::*;
 
-    fn encoded() -> BytesMut {
+    fn encoded_entry() -> BytesMut {
         let id = LogId::new(Term(7), Index(812));
         let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(99) };
         let mut out = BytesMut::new();
@@ -272,17 +272,17 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_of_an_entry_is_these_bytes() {
+    fn encoding_matches_golden_bytes() {
         let golden = [
             43, 0, 0, 0, 0x00, 0x2f, 0x46, 0x68, 1, 0, 3, 0, 0x2c, 3, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0,
             0, 0, 0, 0, 99, 0, 0, 0, 0, 0, 0, 0, b'p', b'a', b'y', b'l', b'o', b'a', b'd',
         ];
-        assert_eq!(encoded()[..], golden[..]);
+        assert_eq!(encoded_entry()[..], golden[..]);
     }
 
     #[test]
-    fn an_entry_reads_back_as_it_was_written() {
-        let mut bytes = encoded();
+    fn entry_round_trips() {
+        let mut bytes = encoded_entry();
         bytes.put_slice(b"what follows it");
         let entry = EntryRef::read(&bytes).unwrap();
         assert_eq!(entry.id(), LogId::new(Term(7), Index(812)));
@@ -293,12 +293,12 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
-        let bytes = encoded();
+    fn every_bit_flip_and_truncation_is_detected() {
+        let bytes = encoded_entry();
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(EntryRef::read(&damaged).is_err(), "bit {bit}");
+            let mut corrupted = bytes.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert!(EntryRef::read(&corrupted).is_err(), "bit {bit}");
         }
         for length in 0..bytes.len() {
             assert!(EntryRef::read(&bytes[..length]).is_err(), "cut at {length}");
@@ -306,8 +306,8 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_reported_as_such() {
-        let mut bytes = encoded();
+    fn newer_format_yields_format_error() {
+        let mut bytes = encoded_entry();
         bytes[8] = 2;
         let crc = crc32fast::hash(&bytes[8..]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -315,13 +315,13 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_no_version_writes_is_not_taken_for_a_newer_format() {
+    fn invalid_header_value_is_not_reported_as_newer_format() {
         for (offset, value, field) in [(8, 0, "format"), (9, 1, "flags"), (11, 1, "reserved")] {
-            let mut bytes = encoded();
+            let mut bytes = encoded_entry();
             bytes[offset] = value;
             let crc = crc32fast::hash(&bytes[8..]);
             bytes[4..8].copy_from_slice(&crc.to_le_bytes());
-            let error = Malformed::Invalid { field, offset, found: u64::from(value) };
+            let error = DecodeError::Invalid { field, offset, found: u64::from(value) };
             assert_eq!(EntryRef::read(&bytes), Err(EntryError::Impossible(error)));
         }
     }

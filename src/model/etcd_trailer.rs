@@ -8,27 +8,27 @@ const SHA256_BYTES: u64 = 32;
 const MAGIC: [u8; 8] = *b"RAFTETCD";
 
 /// The magic bytes and the length.
-pub const MARK_BYTES: usize = 16;
+pub const MARKER_BYTES: usize = 16;
 
 /// The zeros and the mark that follow a snapshot of this length.
 #[must_use]
 pub fn padding(snapshot_bytes: u64) -> Vec<u8> {
-    let used = snapshot_bytes + MARK_BYTES as u64;
+    let used = snapshot_bytes + MARKER_BYTES as u64;
     let zeros = vec![0; (used.next_multiple_of(SECTOR_BYTES) - used) as usize];
     [&zeros[..], &MAGIC, &snapshot_bytes.to_le_bytes()].concat()
 }
 
 /// Where a file of this length has the mark, if it can have one.
 #[must_use]
-pub fn mark_offset(file_bytes: u64) -> Option<u64> {
-    let offset = file_bytes.checked_sub(SHA256_BYTES + MARK_BYTES as u64)?;
+pub fn marker_offset(file_bytes: u64) -> Option<u64> {
+    let offset = file_bytes.checked_sub(SHA256_BYTES + MARKER_BYTES as u64)?;
     (file_bytes % SECTOR_BYTES == SHA256_BYTES).then_some(offset)
 }
 
 /// The snapshot's length, if these bytes are a mark. A bare snapshot has its number of chunks there.
 #[must_use]
-pub fn marked_length(mark: &[u8; MARK_BYTES]) -> Option<u64> {
-    mark.strip_prefix(&MAGIC)?.first_chunk().copied().map(u64::from_le_bytes)
+pub fn parse_marker(marker: &[u8; MARKER_BYTES]) -> Option<u64> {
+    marker.strip_prefix(&MAGIC)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]
@@ -36,11 +36,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_of_any_snapshot_is_found_again() {
+    fn snapshot_length_round_trips_through_trailer() {
         for length in 0..=2 * SECTOR_BYTES {
             let file = [vec![7; length as usize], padding(length), vec![9; 32]].concat();
-            let offset = mark_offset(file.len() as u64).unwrap() as usize;
-            assert_eq!(marked_length(file[offset..].first_chunk().unwrap()), Some(length));
+            let offset = marker_offset(file.len() as u64).unwrap() as usize;
+            assert_eq!(parse_marker(file[offset..].first_chunk().unwrap()), Some(length));
         }
     }
 }

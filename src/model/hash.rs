@@ -20,7 +20,7 @@ pub struct Hash128 {
     h1: u64,
     h2: u64,
     /// The bytes after the last whole block, the first one lowest.
-    rest: u128,
+    tail: u128,
     length: u64,
 }
 
@@ -34,14 +34,14 @@ impl Hash128 {
     /// The hash of no bytes yet.
     #[must_use]
     pub const fn new() -> Hash128 {
-        Hash128 { h1: 0, h2: 0, rest: 0, length: 0 }
+        Hash128 { h1: 0, h2: 0, tail: 0, length: 0 }
     }
 
     /// Starts the hash of a state element. `tag` is its first byte and tells the kind of the
     /// element.
     #[must_use]
     pub const fn element(tag: u8) -> Hash128 {
-        Hash128 { h1: 0, h2: 0, rest: tag as u128, length: 1 }
+        Hash128 { h1: 0, h2: 0, tail: tag as u128, length: 1 }
     }
 
     /// Feeds a number of 4 bytes.
@@ -63,16 +63,16 @@ impl Hash128 {
     #[inline(always)]
     pub fn bytes(mut self, bytes: &[u8]) -> Hash128 {
         let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) else {
-            return self.feed(little_endian(bytes), bytes.len());
+            return self.feed(read_uint_le(bytes), bytes.len());
         };
         // The first bytes complete the block that has begun. Whole blocks then need no buffer.
         let filled = (self.length % 16) as usize;
-        self.mix(self.rest | u128::from_le_bytes(*first) << (8 * filled));
+        self.mix(self.tail | u128::from_le_bytes(*first) << (8 * filled));
         let (blocks, rest) = bytes[16 - filled..].as_chunks::<16>();
         for block in blocks {
             self.mix(u128::from_le_bytes(*block));
         }
-        self.rest = u128::from_le_bytes(*last).unbounded_shr(8 * (16 - rest.len() as u32));
+        self.tail = u128::from_le_bytes(*last).unbounded_shr(8 * (16 - rest.len() as u32));
         self.length += bytes.len() as u64;
         self
     }
@@ -82,8 +82,8 @@ impl Hash128 {
     #[inline]
     pub fn finish(mut self) -> u128 {
         // Zero bytes change nothing here.
-        self.h2 ^= mix_second((self.rest >> 64) as u64);
-        self.h1 ^= mix_first(self.rest as u64);
+        self.h2 ^= mix_k2((self.tail >> 64) as u64);
+        self.h1 ^= mix_k1(self.tail as u64);
         let mut h1 = self.h1 ^ self.length;
         let mut h2 = self.h2 ^ self.length;
         h1 = h1.wrapping_add(h2);
@@ -100,20 +100,20 @@ impl Hash128 {
     fn feed(mut self, bytes: u128, count: usize) -> Hash128 {
         let filled = (self.length % 16) as usize;
         self.length += count as u64;
-        self.rest |= bytes << (8 * filled);
+        self.tail |= bytes << (8 * filled);
         if filled + count >= 16 {
-            self.mix(self.rest);
-            self.rest = bytes >> (8 * (16 - filled));
+            self.mix(self.tail);
+            self.tail = bytes >> (8 * (16 - filled));
         }
         self
     }
 
     #[inline]
     fn mix(&mut self, block: u128) {
-        self.h1 ^= mix_first(block as u64);
+        self.h1 ^= mix_k1(block as u64);
         self.h1 = self.h1.rotate_left(27).wrapping_add(self.h2);
         self.h1 = self.h1.wrapping_mul(5).wrapping_add(0x52dc_e729);
-        self.h2 ^= mix_second((block >> 64) as u64);
+        self.h2 ^= mix_k2((block >> 64) as u64);
         self.h2 = self.h2.rotate_left(31).wrapping_add(self.h1);
         self.h2 = self.h2.wrapping_mul(5).wrapping_add(0x3849_5ab5);
     }
@@ -121,7 +121,7 @@ impl Hash128 {
 
 /// At most 16 bytes as a number, the first one lowest. The two reads may overlap.
 #[inline(always)]
-pub fn little_endian(bytes: &[u8]) -> u128 {
+pub fn read_uint_le(bytes: &[u8]) -> u128 {
     match bytes.len() {
         len @ 8.. => {
             let last = u128::from(LittleEndian::read_u64(&bytes[len - 8..]));
@@ -131,15 +131,15 @@ pub fn little_endian(bytes: &[u8]) -> u128 {
             let last = u64::from(LittleEndian::read_u32(&bytes[len - 4..]));
             (u64::from(LittleEndian::read_u32(bytes)) | last << (8 * (len - 4))).into()
         }
-        _ => bytes.iter().rev().fold(0, |all, byte| all << 8 | u32::from(*byte)).into(),
+        _ => bytes.iter().rev().fold(0, |acc, byte| acc << 8 | u32::from(*byte)).into(),
     }
 }
 
-const fn mix_first(word: u64) -> u64 {
+const fn mix_k1(word: u64) -> u64 {
     word.wrapping_mul(C1).rotate_left(31).wrapping_mul(C2)
 }
 
-const fn mix_second(word: u64) -> u64 {
+const fn mix_k2(word: u64) -> u64 {
     word.wrapping_mul(C2).rotate_left(33).wrapping_mul(C1)
 }
 
@@ -156,18 +156,18 @@ mod tests {
     use super::*;
 
     /// The hash as two numbers of 64 bits, the first one first.
-    fn shown(text: &str) -> String {
+    fn hex_digest(text: &str) -> String {
         let (first, rest) = text.as_bytes().split_first().unwrap();
         let hash = Hash128::element(*first).bytes(rest).finish();
         format!("{:016x}{:016x}", hash as u64, (hash >> 64) as u64)
     }
 
     #[test]
-    fn it_gives_the_published_values_of_murmurhash3() {
-        assert_eq!(shown("hello"), "cbd8a7b341bd9b025b1e906a48ae1d19");
-        assert_eq!(shown("foo"), "e271865701f545617eaf87e42bba7d87");
+    fn matches_published_murmurhash3_vectors() {
+        assert_eq!(hex_digest("hello"), "cbd8a7b341bd9b025b1e906a48ae1d19");
+        assert_eq!(hex_digest("foo"), "e271865701f545617eaf87e42bba7d87");
         assert_eq!(
-            shown("The quick brown fox jumps over the lazy dog"),
+            hex_digest("The quick brown fox jumps over the lazy dog"),
             "e34bbc7bbc071b6c7a433ca9c49a9347"
         );
     }
@@ -176,11 +176,11 @@ mod tests {
     fn the_hash_does_not_depend_on_how_the_bytes_are_split() {
         let bytes: Vec<u8> = (0..100).collect();
         for length in 1..bytes.len() {
-            let whole = Hash128::element(bytes[0]).bytes(&bytes[1..length]).finish();
-            for cut in 1..length {
-                let (first, second) = bytes[1..length].split_at(cut - 1);
-                let chunks = Hash128::element(bytes[0]).bytes(first).bytes(second).finish();
-                assert_eq!(chunks, whole, "{length} bytes cut at {cut}");
+            let expected = Hash128::element(bytes[0]).bytes(&bytes[1..length]).finish();
+            for split in 1..length {
+                let (first, second) = bytes[1..length].split_at(split - 1);
+                let incremental = Hash128::element(bytes[0]).bytes(first).bytes(second).finish();
+                assert_eq!(incremental, expected, "{length} bytes cut at {split}");
             }
         }
     }

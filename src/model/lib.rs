@@ -12,58 +12,58 @@
 
 use std::time::Duration;
 
+mod audit;
 mod batch;
 mod bootstrap;
+mod clock_offset;
 mod codec;
-mod configuration;
-mod date;
 #[doc(hidden)]
-mod deprecated;
+#[doc(hidden)]
+pub mod compat;
+mod configuration;
 mod entry;
 pub mod etcd_trailer;
 mod hash;
 mod ids;
-mod incident;
+mod index_range;
+mod initial_state;
 mod lineage;
 pub mod log_target;
 mod message;
 pub mod names;
 mod permission_entries;
 mod provenance;
-mod restored;
 mod snapshot;
-mod span;
 mod splitmix;
 mod time;
 
+pub use audit::{AuditActor, AuditKind, AuditRecord};
 pub use batch::BatchError;
-pub use batch::{Batch, BatchBuilder, EntryMark};
-pub use bootstrap::{Bootstrap, BootstrapEntry, History};
-pub use codec::{ByteReader, Malformed, PutBytes, printable};
+pub use batch::{Batch, BatchBuilder, EntryMeta};
+pub use bootstrap::{Bootstrap, BootstrapEntry, HistoryId};
+pub use clock_offset::ClockOffset;
+pub use codec::{ByteReader, DecodeError, PutBytes, decode_printable};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };
-pub use date::ClockOffset;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef};
 pub use entry::{EntryError, MAX_ENTRY_BYTES};
 pub use hash::Hash128;
-pub use hash::little_endian;
+pub use hash::read_uint_le;
 pub use ids::{
     Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term,
 };
 pub use ids::{Round, WriteSeq};
-pub use incident::{Actor, Incident, IncidentKind};
+pub use index_range::{IndexRange, TermRun};
+pub use initial_state::InitialState;
 pub use lineage::Lineage;
 pub use message::{
-    Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
+    AppendEntries, AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message, MessageBody,
+    PeerMatch, ReadIndexId, SnapshotProgress,
 };
 pub use permission_entries::PermissionEntries;
-pub use provenance::{Doubt, Provenance};
-pub use restored::Restored;
+pub use provenance::{DoubtReason, Provenance};
 pub use snapshot::{MAX_CHUNK_BYTES, SnapshotId, SnapshotSource};
-pub use span::{Span, TermRun};
 pub use splitmix::SplitMix64;
 pub use time::{LogTime, Time};
 

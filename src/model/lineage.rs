@@ -3,7 +3,7 @@
 //! Raft never commits two entries at one index. But a majority that includes an old copy of a directory does, and may
 //! even elect a second leader for a term. The logs have then *forked*, and their lineages show where.
 
-use super::{ByteReader, Index, LogId, Malformed, PutBytes, StartNumber, Term};
+use super::{ByteReader, DecodeError, Index, LogId, PutBytes, StartNumber, Term};
 
 /// How many terms a lineage remembers, also beyond the beginning of its log.
 pub(super) const MAX_TERMS: usize = 32;
@@ -23,22 +23,22 @@ pub(super) struct TermSpan {
 pub struct Lineage {
     pub(super) committed: LogId,
     /// A term by which that entry was committed, so that the leaders from then on must have it.
-    pub committed_in: Option<Term>,
+    pub commit_term: Option<Term>,
     pub(super) spans: Vec<TermSpan>,
 }
 
 impl TermSpan {
-    const fn of(id: LogId) -> TermSpan {
+    const fn from_log_id(id: LogId) -> TermSpan {
         TermSpan { term: id.term, first: id.index, last: id.index, leader: None }
     }
 
     /// The part up to this index, if there is one.
-    fn through(self, last: Index) -> Option<TermSpan> {
+    fn truncated_to(self, last: Index) -> Option<TermSpan> {
         (self.first <= last).then(|| TermSpan { last: self.last.min(last), ..self })
     }
 
     /// An index at which two logs with these spans differ. Terms never fall within one log.
-    fn conflict(self, other: TermSpan) -> Option<Index> {
+    fn find_conflict(self, other: TermSpan) -> Option<Index> {
         let (earlier, later) = if self.term < other.term { (self, other) } else { (other, self) };
         (earlier.term < later.term && earlier.last >= later.first).then_some(later.first)
     }
@@ -51,9 +51,9 @@ impl Lineage {
         self.committed
     }
 
-    /// The terms of a log. `firsts` has its base, and the first entry of each term after it.
-    pub fn of_log(firsts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
-        let mut spans: Vec<TermSpan> = firsts.map(TermSpan::of).collect();
+    /// The terms of a log. `term_starts` has its base, and the first entry of each term after it.
+    pub fn from_log(term_starts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
+        let mut spans: Vec<TermSpan> = term_starts.map(TermSpan::from_log_id).collect();
         spans.dedup_by_key(|span| span.term);
         spans.drain(..spans.len().saturating_sub(MAX_TERMS));
         let mut end = last;
@@ -65,7 +65,7 @@ impl Lineage {
     }
 
     /// Names the process that has made the entries of `term`, if the log has some.
-    pub fn led_by(mut self, term: Term, leader: StartNumber) -> Lineage {
+    pub fn with_leader(mut self, term: Term, leader: StartNumber) -> Lineage {
         if let Some(span) = self.spans.iter_mut().find(|span| span.term == term) {
             span.leader = Some(leader);
         }
@@ -73,47 +73,51 @@ impl Lineage {
     }
 
     /// Where this log has forked from that of the process `leader`, if another one has made its entries of `term`.
-    pub fn fork_from_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
-        let span = self.span_of(term)?;
+    pub fn find_fork_by_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
+        let span = self.find_span(term)?;
         (span.leader? != leader).then_some(span.first)
     }
 
     /// Where this log has forked from that of a current leader, if the leader's entry `id` contradicts a committed one.
-    pub fn fork_from_entry(&self, id: LogId) -> Option<Index> {
+    pub fn find_fork_by_entry(&self, id: LogId) -> Option<Index> {
         // If the term of the commit is unknown, this may be a leader that was deposed before it.
-        self.committed_in?;
-        self.committed_spans().find_map(|own| own.conflict(TermSpan::of(id)))
+        self.commit_term?;
+        self.committed_spans().find_map(|local| local.find_conflict(TermSpan::from_log_id(id)))
     }
 
     /// The first index at which the logs differ, if Raft can't have produced both. They may be from different times.
     #[must_use]
-    pub fn fork_from(&self, other: &Lineage) -> Option<Index> {
+    pub fn find_fork(&self, other: &Lineage) -> Option<Index> {
         let spans = other.spans.iter();
-        let by_leader =
-            spans.filter_map(|span| self.fork_from_leader(span.term, span.leader?)).min();
-        if by_leader.is_none() && !self.contradicts_commit(other) && !other.contradicts_commit(self)
+        let leader_fork =
+            spans.filter_map(|span| self.find_fork_by_leader(span.term, span.leader?)).min();
+        if leader_fork.is_none()
+            && !self.contradicts_commit(other)
+            && !other.contradicts_commit(self)
         {
             return None;
         }
-        let conflicts =
-            self.spans.iter().flat_map(|own| other.spans.iter().filter_map(|it| own.conflict(*it)));
-        conflicts.chain(by_leader).min()
+        let conflicts = self
+            .spans
+            .iter()
+            .flat_map(|local| other.spans.iter().filter_map(|remote| local.find_conflict(*remote)));
+        conflicts.chain(leader_fork).min()
     }
 
     /// Whether this log contradicts an entry that `other` has committed. That is normal only for the uncommitted
     /// entries of a leader that was deposed before the commit.
     fn contradicts_commit(&self, other: &Lineage) -> bool {
-        let is_later = |last: &&TermSpan| other.committed_in.is_some_and(|term| last.term >= term);
+        let is_later = |last: &&TermSpan| other.commit_term.is_some_and(|term| last.term >= term);
         let end = self.spans.last().filter(is_later).map_or(self.committed.index, |span| span.last);
-        let mut own = self.spans.iter().filter_map(|span| span.through(end));
-        own.any(|own| other.committed_spans().any(|span| own.conflict(span).is_some()))
+        let mut local = self.spans.iter().filter_map(|span| span.truncated_to(end));
+        local.any(|local| other.committed_spans().any(|span| local.find_conflict(span).is_some()))
     }
 
     fn committed_spans(&self) -> impl Iterator<Item = TermSpan> {
-        self.spans.iter().filter_map(|span| span.through(self.committed.index))
+        self.spans.iter().filter_map(|span| span.truncated_to(self.committed.index))
     }
 
-    pub(super) fn span_of(&self, term: Term) -> Option<TermSpan> {
+    pub(super) fn find_span(&self, term: Term) -> Option<TermSpan> {
         self.spans.iter().copied().find(|span| span.term == term)
     }
 
@@ -131,11 +135,11 @@ impl Lineage {
     }
 
     /// Reads what [`Lineage::encode`] wrote.
-    pub fn decode(reader: &mut ByteReader<'_>) -> Result<Lineage, Malformed> {
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<Lineage, DecodeError> {
         let term = Term(reader.u64("committed term")?);
         let index = Index(reader.u64("committed index")?);
         let mut spans = Vec::new();
-        for _ in 0..reader.u64_up_to("terms", MAX_TERMS as u64)? {
+        for _ in 0..reader.bounded_u64("terms", MAX_TERMS as u64)? {
             spans.push(TermSpan {
                 term: Term(reader.u64("term")?),
                 first: Index(reader.u64("first index")?),
@@ -143,7 +147,7 @@ impl Lineage {
                 leader: Some(StartNumber(reader.u64("leader")?)).filter(|leader| leader.0 != 0),
             });
         }
-        Ok(Lineage { committed: LogId::new(term, index), committed_in: None, spans })
+        Ok(Lineage { committed: LogId::new(term, index), commit_term: None, spans })
     }
 
     /// The encoding, followed by the term of the commit.
@@ -156,19 +160,19 @@ impl Lineage {
     }
 
     /// Reads what [`Lineage::to_bytes`] wrote, and ignores what follows.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Lineage, Malformed> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Lineage, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let lineage = Lineage::decode(&mut reader)?;
-        Ok(Lineage { committed_in: Lineage::decode_commit_term(&mut reader)?, ..lineage })
+        Ok(Lineage { commit_term: Lineage::decode_commit_term(&mut reader)?, ..lineage })
     }
 
     /// Release 0.10 doesn't know this field, so it has an encoding of its own.
     pub fn encode_commit_term(&self, out: &mut impl PutBytes) {
-        out.put_u64_le(self.committed_in.unwrap_or_default().0);
+        out.put_u64_le(self.commit_term.unwrap_or_default().0);
     }
 
     /// Reads the term in which the commit became known.
-    pub fn decode_commit_term(reader: &mut ByteReader<'_>) -> Result<Option<Term>, Malformed> {
+    pub fn decode_commit_term(reader: &mut ByteReader<'_>) -> Result<Option<Term>, DecodeError> {
         Ok(Some(Term(reader.u64("term of the commit")?)).filter(|term| *term > Term::ZERO))
     }
 }
@@ -181,56 +185,57 @@ pub(super) mod tests {
     use super::*;
 
     /// The ids of a log from the origin on, in which the term rises by these steps.
-    pub(crate) fn log_of(steps: &[u64]) -> Vec<LogId> {
+    pub(crate) fn build_log(term_increments: &[u64]) -> Vec<LogId> {
         let mut log = vec![LogId::ORIGIN];
-        for step in steps {
+        for increment in term_increments {
             let last = log[log.len() - 1];
-            log.push(LogId::new(Term(last.term.0 + step), last.index.next()));
+            log.push(LogId::new(Term(last.term.0 + increment), last.index.next()));
         }
         log
     }
 
     /// The lineage of a log that is committed up to `commit`.
-    pub(crate) fn lineage_of(log: &[LogId], commit: usize) -> Lineage {
+    pub(crate) fn build_lineage(log: &[LogId], commit: usize) -> Lineage {
         let last = log[log.len() - 1].index;
-        Lineage { committed: log[commit], ..Lineage::of_log(log.iter().copied(), last) }
+        Lineage { committed: log[commit], ..Lineage::from_log(log.iter().copied(), last) }
     }
 
     proptest! {
         #[test]
         fn a_fork_is_the_first_committed_entry_that_differs(
-            steps in [vec(0..2_u64, 8), vec(0..2_u64, 8)],
+            term_increments in [vec(0..2_u64, 8), vec(0..2_u64, 8)],
             commits in [0..=8_usize, 0..=8_usize],
         ) {
-            let [own, other] = steps.map(|steps| log_of(&steps));
-            let mut both = own[..=commits[0]].iter().zip(&other[..=commits[1]]);
-            let expected = both.find(|(own, other)| own != other).map(|(own, _)| own.index);
-            let own = lineage_of(&own, commits[0]);
-            prop_assert_eq!(own.fork_from(&lineage_of(&other, commits[1])), expected);
+            let [local, other] = term_increments.map(|term_increments| build_log(&term_increments));
+            let mut pairs = local[..=commits[0]].iter().zip(&other[..=commits[1]]);
+            let expected = pairs.find(|(local, other)| local != other).map(|(local, _)| local.index);
+            let local = build_lineage(&local, commits[0]);
+            prop_assert_eq!(local.find_fork(&build_lineage(&other, commits[1])), expected);
 
             let mut bytes = Vec::new();
-            own.encode(&mut bytes);
-            prop_assert_eq!(Lineage::decode(&mut ByteReader::new(&bytes)), Ok(own));
+            local.encode(&mut bytes);
+            prop_assert_eq!(Lineage::decode(&mut ByteReader::new(&bytes)), Ok(local));
         }
     }
 
     #[test]
     fn two_leaders_of_one_term_fork_at_its_first_entry() {
-        let led_by =
-            |leader| lineage_of(&log_of(&[1, 0, 1, 0]), 0).led_by(Term(2), StartNumber(leader));
-        assert_eq!(led_by(7).fork_from(&led_by(7)), None);
-        assert_eq!(led_by(7).fork_from(&led_by(8)), Some(Index(3)));
+        let led_by = |leader| {
+            build_lineage(&build_log(&[1, 0, 1, 0]), 0).with_leader(Term(2), StartNumber(leader))
+        };
+        assert_eq!(led_by(7).find_fork(&led_by(7)), None);
+        assert_eq!(led_by(7).find_fork(&led_by(8)), Some(Index(3)));
     }
 
     #[test]
     fn uncommitted_entries_are_a_fork_only_if_their_leader_came_after_the_commit() {
-        let uncommitted = lineage_of(&log_of(&[1, 2, 0]), 1);
+        let uncommitted = build_lineage(&build_log(&[1, 2, 0]), 1);
         // Term 4 may commit an entry of term 2, as in figure 8 of the Raft paper.
         for (term, fork) in [(2, Some(Index(2))), (4, None)] {
             let committed =
-                Lineage { committed_in: Some(Term(term)), ..lineage_of(&log_of(&[1, 1]), 2) };
-            assert_eq!(uncommitted.fork_from(&committed), fork);
-            assert_eq!(committed.fork_from(&uncommitted), fork);
+                Lineage { commit_term: Some(Term(term)), ..build_lineage(&build_log(&[1, 1]), 2) };
+            assert_eq!(uncommitted.find_fork(&committed), fork);
+            assert_eq!(committed.find_fork(&uncommitted), fork);
         }
     }
 }

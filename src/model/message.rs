@@ -17,12 +17,12 @@ pub struct Message {
     /// The sender's term. It is durable before the message is sent.
     pub term: Term,
     /// The content of the message.
-    pub body: Body,
+    pub body: MessageBody,
 }
 
 /// The content of a [`Message`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Body {
+pub enum MessageBody {
     /// Asks whether the receiver would vote for the sender in `candidate_term`. The answer promises
     /// nothing (dissertation, section 9.6).
     PreVote {
@@ -31,7 +31,7 @@ pub enum Body {
         /// The last entry of the sender's log.
         last: LogId,
     },
-    /// The answer to a [`Body::PreVote`].
+    /// The answer to a [`MessageBody::PreVote`].
     PreVoteReply {
         /// The term that was asked about.
         candidate_term: Term,
@@ -47,16 +47,16 @@ pub enum Body {
         /// 4.2.3).
         transfer: bool,
     },
-    /// The answer to a [`Body::Vote`], in the voter's term.
+    /// The answer to a [`MessageBody::Vote`], in the voter's term.
     VoteReply {
         /// Whether the vote is granted. A granted vote is durable.
         granted: bool,
     },
     /// Entries of the leader's log, or a probe without entries.
-    Append(Append),
-    /// The answer to a [`Body::Append`]. A follower also sends it when more of its log has become
+    Append(AppendEntries),
+    /// The answer to a [`MessageBody::Append`]. A follower also sends it when more of its log has become
     /// durable.
-    AppendReply(AppendReply),
+    AppendReply(AppendEntriesReply),
     /// Tells followers that the leader is alive. A quorum of answers also confirms reads.
     Heartbeat {
         /// The number of the round. It grows with each round of a leader.
@@ -68,14 +68,14 @@ pub enum Body {
         /// What the leader knows of each member. Empty in rounds that only confirm reads.
         levels: Vec<PeerMatch>,
     },
-    /// The answer to a [`Body::Heartbeat`]: the sender follows the leader of this term, or has a
+    /// The answer to a [`MessageBody::Heartbeat`]: the sender follows the leader of this term, or has a
     /// later term than the heartbeat.
     HeartbeatReply {
         /// The round that is answered. Zero if the heartbeat was of an earlier term.
         round: Round,
-        /// As in [`AppendReply::Accepted`]. Zero if nothing has matched in this term yet.
+        /// As in [`AppendEntriesReply::Accepted`]. Zero if nothing has matched in this term yet.
         matched: Index,
-        /// As in [`AppendReply::Accepted`]. Zero if nothing has matched in this term yet.
+        /// As in [`AppendEntriesReply::Accepted`]. Zero if nothing has matched in this term yet.
         durable: Index,
         /// How long from now on the sender votes for no other candidate, even if it restarts.
         /// Candidates that the leader itself asked to take over are exempt. Zero promises nothing.
@@ -85,26 +85,26 @@ pub enum Body {
     TimeoutNow,
     /// Bytes of a snapshot, for a member that needs entries which the leader's log no longer holds
     /// (paper, section 7).
-    Piece(Chunk),
-    /// The answer to a [`Body::Piece`]. A follower also sends it when it has stored or loaded more
+    Piece(InstallSnapshot),
+    /// The answer to a [`MessageBody::Piece`]. A follower also sends it when it has stored or loaded more
     /// of the snapshot.
-    PieceReply(ChunkReply),
+    PieceReply(InstallSnapshotReply),
     /// A follower with waiting reads asks for the index that is committed by now (dissertation,
     /// section 6.4).
-    ReadIndex(ReadQuestion),
-    /// The answer to a [`Body::ReadIndex`].
+    ReadIndex(ReadIndexId),
+    /// The answer to a [`MessageBody::ReadIndex`].
     ReadIndexReply {
         /// The question that is answered.
-        question: ReadQuestion,
+        question: ReadIndexId,
         /// The leader's commit index, confirmed by a quorum after the question arrived, and the log
         /// time that an entry would carry now. `None` if the leader couldn't confirm it.
         confirmed: Option<(Index, LogTime)>,
     },
 }
 
-/// Identifies a [`Body::ReadIndex`]. A member never uses the same one twice.
+/// Identifies a [`MessageBody::ReadIndex`]. A member never uses the same one twice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReadQuestion {
+pub struct ReadIndexId {
     /// The boot number of the node that asks.
     pub boot: Boot,
     /// Grows with each question since that node was started.
@@ -113,7 +113,7 @@ pub struct ReadQuestion {
 
 /// A part of the leader's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Append {
+pub struct AppendEntries {
     /// The id of the entry before the first one sent.
     pub prev: LogId,
     /// The leader's commit index.
@@ -122,9 +122,9 @@ pub struct Append {
     pub batch: Option<Batch>,
 }
 
-/// A follower's answer to an [`Append`].
+/// A follower's answer to an [`AppendEntries`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AppendReply {
+pub enum AppendEntriesReply {
     /// The follower's log equals the leader's up to `matched`.
     Accepted {
         /// The last index up to which the log is known to equal the leader's in this term.
@@ -133,9 +133,9 @@ pub enum AppendReply {
         /// towards a commit.
         durable: Index,
     },
-    /// The follower's log doesn't hold [`Append::prev`].
+    /// The follower's log doesn't hold [`AppendEntries::prev`].
     Conflict {
-        /// The index of the [`Append::prev`] that is answered.
+        /// The index of the [`AppendEntries::prev`] that is answered.
         rejected: Index,
         /// The follower's last entry at or below `rejected` whose term isn't above the term of the
         /// rejected entry. The logs can't match between this entry and `rejected`.
@@ -145,16 +145,16 @@ pub enum AppendReply {
     /// sends them again, from after `matched`, when the follower's durable index rises or a
     /// heartbeat interval has passed.
     Busy {
-        /// As in [`AppendReply::Accepted`].
+        /// As in [`AppendEntriesReply::Accepted`].
         matched: Index,
-        /// As in [`AppendReply::Accepted`].
+        /// As in [`AppendEntriesReply::Accepted`].
         durable: Index,
     },
 }
 
 /// Some bytes of a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Chunk {
+pub struct InstallSnapshot {
     /// The snapshot that the bytes belong to.
     pub snapshot: SnapshotId,
     /// The offset of the first byte in the file.
@@ -164,18 +164,18 @@ pub struct Chunk {
     pub bytes: Bytes,
 }
 
-/// A follower's answer to a [`Chunk`].
+/// A follower's answer to a [`InstallSnapshot`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ChunkReply {
+pub struct InstallSnapshotReply {
     /// The snapshot that the follower is receiving or has received.
     pub snapshot: SnapshotId,
     /// How much of it the follower has.
-    pub receipt: Receipt,
+    pub receipt: SnapshotProgress,
 }
 
 /// How much of a snapshot a follower has received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Receipt {
+pub enum SnapshotProgress {
     /// The follower has the bytes before this offset and wants the next ones. The offset can fall
     /// when some of the received bytes turn out to be damaged.
     Has(u64),

@@ -14,12 +14,12 @@ pub struct PermissionEntries {
 
 impl PermissionEntries {
     /// How the payload of such an entry begins if it turns permissions on.
-    pub const ENABLING: [u8; 2] = [9, 7];
+    pub const ENABLE_PREFIX: [u8; 2] = [9, 7];
 
     /// The log has got such an entry, with this payload, at its end.
     pub fn add(&mut self, index: Index, payload: &[u8]) {
         self.last = index;
-        if payload.starts_with(&PermissionEntries::ENABLING) {
+        if payload.starts_with(&PermissionEntries::ENABLE_PREFIX) {
             self.last_enabling = index;
         }
     }
@@ -30,9 +30,9 @@ impl PermissionEntries {
         self.last_enabling = self.last_enabling.max(added.last_enabling);
     }
 
-    /// The log no longer has the entries after `keep`.
-    pub fn cut(&mut self, keep: Index) {
-        self.last = self.last.min(keep);
-        self.last_enabling = self.last_enabling.min(keep);
+    /// The log no longer has the entries after `last_kept`.
+    pub fn truncate(&mut self, last_kept: Index) {
+        self.last = self.last.min(last_kept);
+        self.last_enabling = self.last_enabling.min(last_kept);
     }
 }

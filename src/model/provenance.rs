@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::lineage::{MAX_TERMS, TermSpan};
-use super::{ByteReader, Index, Lineage, LogId, Malformed, PutBytes, StartNumber, Term};
+use super::{ByteReader, DecodeError, Index, Lineage, LogId, PutBytes, StartNumber, Term};
 
 /// The terms of the log, and those of two leaders that replace them. They fit into the hard state's page.
 const MAX_STORED_TERMS: usize = 3 * MAX_TERMS;
@@ -18,18 +18,18 @@ pub struct Provenance {
     /// The last entry that is known to be committed.
     pub committed: LogId,
     /// The term in which that became known, if it was recorded.
-    pub committed_in: Option<Term>,
+    pub commit_term: Option<Term>,
     /// The node votes for no log that ends before this entry.
     pub election_floor: LogId,
     /// Present from the first evidence of lost state until the node has caught up.
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<DoubtReason>,
     /// During the doubt after a quarantine, the index of the fork. A shorter log may not know the voters.
     pub fork_index: Index,
 }
 
 /// Why a node can't trust its own disk. The variants are named after their events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Doubt {
+pub enum DoubtReason {
     /// A peer has seen it acknowledge entries or terms that it lacks.
     Regressed,
     /// Another process has used its identity, or it has quarantined its log.
@@ -40,7 +40,7 @@ pub enum Doubt {
 struct TermStart {
     first: Index,
     /// The term of the entry before `first`. If it is unknown, the term may have begun earlier.
-    previous: Option<Term>,
+    prev_term: Option<Term>,
     leader: Option<StartNumber>,
 }
 
@@ -48,7 +48,7 @@ impl Provenance {
     /// The provenance of a node that has just quarantined its log.
     #[must_use]
     pub fn after_quarantine(fork_index: Index) -> Provenance {
-        Provenance { doubt: Some(Doubt::Suspended), fork_index, ..Provenance::default() }
+        Provenance { doubt: Some(DoubtReason::Suspended), fork_index, ..Provenance::default() }
     }
 
     /// The lineage of the log that ends with `last`.
@@ -56,18 +56,18 @@ impl Provenance {
         let mut spans = Vec::new();
         let mut end = Some(last);
         while let Some(LogId { term, index: last }) = end.filter(|_| spans.len() < MAX_TERMS)
-            && let Some(&TermStart { first, previous, leader }) = self.terms.get(&term)
+            && let Some(&TermStart { first, prev_term, leader }) = self.terms.get(&term)
             && first <= last
         {
             spans.push(TermSpan { term, first, last, leader });
-            end = previous.map(|term| LogId::new(term, Index(first.0.saturating_sub(1))));
+            end = prev_term.map(|term| LogId::new(term, Index(first.0.saturating_sub(1))));
         }
         spans.reverse();
-        Lineage { committed: self.committed, committed_in: self.committed_in, spans }
+        Lineage { committed: self.committed, commit_term: self.commit_term, spans }
     }
 
     /// The latest entry that this record names, for a log whose end is unreadable.
-    pub fn last_known(&self) -> LogId {
+    pub fn last_known_entry(&self) -> LogId {
         let latest = self.terms.last_key_value();
         latest
             .map_or(LogId::ORIGIN, |(term, start)| LogId::new(*term, start.first))
@@ -76,86 +76,96 @@ impl Provenance {
 
     /// Records the terms of `lineage`. Returns whether anything was new.
     pub fn record_terms(&mut self, lineage: &Lineage) -> bool {
-        let before = self.terms.clone();
-        let mut previous = None;
+        let old_terms = self.terms.clone();
+        let mut prev_term = None;
         for &TermSpan { term, first, leader, .. } in &lineage.spans {
-            let known = self.terms.entry(term).or_insert(TermStart { first, previous, leader });
-            if previous.is_some() || first < known.first {
-                (known.first, known.previous) = (first, previous);
+            let recorded = self.terms.entry(term).or_insert(TermStart { first, prev_term, leader });
+            if prev_term.is_some() || first < recorded.first {
+                (recorded.first, recorded.prev_term) = (first, prev_term);
             }
-            known.leader = leader.or(known.leader);
-            previous = Some(term);
+            recorded.leader = leader.or(recorded.leader);
+            prev_term = Some(term);
         }
         while self.terms.len() > MAX_STORED_TERMS {
             self.terms.pop_first();
         }
-        self.terms != before
+        self.terms != old_terms
     }
 
     /// Whether a term of `lineage` is recorded with another leader.
-    pub fn has_other_leader(&self, lineage: &Lineage) -> bool {
+    pub fn has_conflicting_leader(&self, lineage: &Lineage) -> bool {
         lineage.spans.iter().any(|span| {
-            let known = self.terms.get(&span.term).and_then(|start| start.leader);
-            known.zip(span.leader).is_some_and(|(known, leader)| known != leader)
+            let recorded_leader = self.terms.get(&span.term).and_then(|start| start.leader);
+            recorded_leader
+                .zip(span.leader)
+                .is_some_and(|(recorded_leader, leader)| recorded_leader != leader)
         })
     }
 
     /// Forgets the terms, and the commit, that aren't in the log that ends with `last`.
-    pub fn retain_log(&mut self, last: LogId) {
+    pub fn prune_to_log(&mut self, last: LogId) {
         let lineage = self.lineage(last);
-        self.terms.retain(|term, _| lineage.span_of(*term).is_some());
-        if lineage.span_of(self.committed.term).is_none_or(|span| span.last < self.committed.index)
+        self.terms.retain(|term, _| lineage.find_span(*term).is_some());
+        if lineage
+            .find_span(self.committed.term)
+            .is_none_or(|span| span.last < self.committed.index)
         {
-            (self.committed, self.committed_in) = (LogId::ORIGIN, None);
+            (self.committed, self.commit_term) = (LogId::ORIGIN, None);
         }
     }
 
     /// Adds what the unsynced file `lineage` knows. Release 0.10 stored its terms only there.
-    pub fn add_hint(&mut self, hint: &Lineage) {
+    pub fn merge_hint(&mut self, hint: &Lineage) {
         if self.terms.is_empty() {
             self.record_terms(hint);
         }
         if hint.committed > self.committed {
-            (self.committed, self.committed_in) = (hint.committed, hint.committed_in);
+            (self.committed, self.commit_term) = (hint.committed, hint.commit_term);
         }
     }
 
     /// Appends the encoding that docs/file-formats.md describes.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u64_le(u64::from(self.doubt == Some(Doubt::Suspended)));
+        out.put_u64_le(u64::from(self.doubt == Some(DoubtReason::Suspended)));
         out.put_u64_le(self.fork_index.0);
         for id in [self.election_floor, self.committed] {
             out.put_u64_le(id.term.0);
             out.put_u64_le(id.index.0);
         }
-        out.put_u64_le(self.committed_in.unwrap_or_default().0);
+        out.put_u64_le(self.commit_term.unwrap_or_default().0);
         out.put_u64_le(self.terms.len() as u64);
         for (term, start) in &self.terms {
             out.put_u64_le(term.0);
             out.put_u64_le(start.first.0);
-            out.put_u64_le(start.previous.unwrap_or(*term).0);
+            out.put_u64_le(start.prev_term.unwrap_or(*term).0);
             out.put_u64_le(start.leader.map_or(0, |leader| leader.0));
         }
     }
 
     /// Reads what [`Provenance::encode`] wrote, or the zeros of an earlier release. `is_in_doubt` is stored where
     /// release 0.10 looks for it.
-    pub fn decode(reader: &mut ByteReader<'_>, is_in_doubt: bool) -> Result<Provenance, Malformed> {
-        let doubt = if reader.u64("doubt")? == 0 { Doubt::Regressed } else { Doubt::Suspended };
+    pub fn decode(
+        reader: &mut ByteReader<'_>,
+        is_in_doubt: bool,
+    ) -> Result<Provenance, DecodeError> {
+        let doubt =
+            if reader.u64("doubt")? == 0 { DoubtReason::Regressed } else { DoubtReason::Suspended };
         let fork_index = Index(reader.u64("index of the fork")?);
-        let mut id = |field| Ok(LogId::new(Term(reader.u64(field)?), Index(reader.u64(field)?)));
-        let (election_floor, committed) = (id("election floor")?, id("committed entry")?);
-        let committed_in = Lineage::decode_commit_term(reader)?;
+        let mut read_log_id =
+            |field| Ok(LogId::new(Term(reader.u64(field)?), Index(reader.u64(field)?)));
+        let (election_floor, committed) =
+            (read_log_id("election floor")?, read_log_id("committed entry")?);
+        let commit_term = Lineage::decode_commit_term(reader)?;
         let mut terms = BTreeMap::new();
-        for _ in 0..reader.u64_up_to("terms", MAX_STORED_TERMS as u64)? {
+        for _ in 0..reader.bounded_u64("terms", MAX_STORED_TERMS as u64)? {
             let term = Term(reader.u64("term")?);
             let first = Index(reader.u64("first index")?);
-            let previous = Some(Term(reader.u64("previous term")?)).filter(|other| *other < term);
+            let prev_term = Some(Term(reader.u64("previous term")?)).filter(|other| *other < term);
             let leader = Some(StartNumber(reader.u64("leader")?)).filter(|leader| leader.0 != 0);
-            terms.insert(term, TermStart { first, previous, leader });
+            terms.insert(term, TermStart { first, prev_term, leader });
         }
         let doubt = is_in_doubt.then_some(doubt);
-        Ok(Provenance { terms, committed, committed_in, election_floor, doubt, fork_index })
+        Ok(Provenance { terms, committed, commit_term, election_floor, doubt, fork_index })
     }
 }
 
@@ -164,19 +174,19 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    use super::super::lineage::tests::{lineage_of, log_of};
+    use super::super::lineage::tests::{build_lineage, build_log};
     use super::*;
 
     proptest! {
         #[test]
-        fn terms_survive_compaction_and_encoding(steps in vec(0..2_u64, 20), base in 0..=20_usize) {
-            let log = log_of(&steps);
-            let whole = lineage_of(&log, 0).led_by(log[20].term, StartNumber(7));
+        fn terms_survive_compaction_and_encoding(term_increments in vec(0..2_u64, 20), base in 0..=20_usize) {
+            let log = build_log(&term_increments);
+            let full_lineage = build_lineage(&log, 0).with_leader(log[20].term, StartNumber(7));
             let mut provenance = Provenance::after_quarantine(Index(5));
-            prop_assert!(provenance.record_terms(&whole));
-            let compacted = Lineage::of_log(log[base..].iter().copied(), log[20].index);
+            prop_assert!(provenance.record_terms(&full_lineage));
+            let compacted = Lineage::from_log(log[base..].iter().copied(), log[20].index);
             prop_assert!(!provenance.record_terms(&compacted));
-            prop_assert_eq!(provenance.lineage(log[20]), whole);
+            prop_assert_eq!(provenance.lineage(log[20]), full_lineage);
 
             let mut bytes = Vec::new();
             provenance.encode(&mut bytes);
@@ -184,22 +194,22 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_records_cause_no_panic(words in vec(prop_oneof![4 => 0..4_u64, 1 => Just(u64::MAX)], 24)) {
-            let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
+        fn arbitrary_records_cause_no_panic(fields in vec(prop_oneof![4 => 0..4_u64, 1 => Just(u64::MAX)], 24)) {
+            let bytes: Vec<u8> = fields.into_iter().flat_map(u64::to_le_bytes).collect();
             if let Ok(provenance) = Provenance::decode(&mut ByteReader::new(&bytes), false) {
-                let lineage = provenance.lineage(provenance.last_known());
+                let lineage = provenance.lineage(provenance.last_known_entry());
                 prop_assert!(lineage.spans.len() <= provenance.terms.len());
             }
         }
     }
 
     #[test]
-    fn lineage_is_right_before_and_after_a_leader_replaces_the_end_of_the_log() {
-        let (old, new) = (log_of(&[1, 1, 0]), log_of(&[1, 0, 2]));
+    fn lineage_is_correct_before_and_after_log_tail_is_overwritten() {
+        let (old, new) = (build_log(&[1, 1, 0]), build_log(&[1, 0, 2]));
         let mut provenance = Provenance::default();
-        provenance.record_terms(&lineage_of(&old, 0));
-        provenance.record_terms(&lineage_of(&new, 0));
-        assert_eq!(provenance.lineage(old[3]), lineage_of(&old, 0));
-        assert_eq!(provenance.lineage(new[3]), lineage_of(&new, 0));
+        provenance.record_terms(&build_lineage(&old, 0));
+        provenance.record_terms(&build_lineage(&new, 0));
+        assert_eq!(provenance.lineage(old[3]), build_lineage(&old, 0));
+        assert_eq!(provenance.lineage(new[3]), build_lineage(&new, 0));
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 
-use super::{ByteReader, Index, LogId, Malformed, PutBytes, Term};
+use super::{ByteReader, DecodeError, Index, LogId, PutBytes, Term};
 
 /// The most bytes of a snapshot file that are sent, stored or read at a time. With its header, such
 /// a chunk fits into a frame of 64 KiB. It is a whole number of pages.
@@ -36,10 +36,10 @@ impl SnapshotId {
     }
 
     /// Reads what [`SnapshotId::encode`] wrote.
-    pub fn decode(reader: &mut ByteReader<'_>) -> Result<SnapshotId, Malformed> {
-        let term = Term(reader.u64_up_to("snapshot term", MAX_COUNTER)?);
-        let index = Index(reader.u64_up_to("snapshot index", MAX_COUNTER)?);
-        let bytes = reader.u64_up_to("snapshot length", MAX_COUNTER)?;
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<SnapshotId, DecodeError> {
+        let term = Term(reader.bounded_u64("snapshot term", MAX_COUNTER)?);
+        let index = Index(reader.bounded_u64("snapshot index", MAX_COUNTER)?);
+        let bytes = reader.bounded_u64("snapshot length", MAX_COUNTER)?;
         let hash = reader.u128("snapshot hash")?;
         Ok(SnapshotId { last: LogId { term, index }, bytes, hash })
     }
@@ -56,17 +56,17 @@ pub trait SnapshotSource: Send + Debug {
     /// Appends about `max_bytes` more bytes of the payload to `out`. Returns whether there are
     /// more. The payload doesn't depend on how it is divided. A source that has nothing ready appends
     /// nothing, which ends the step.
-    fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool;
+    fn next_chunk(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool;
 
     /// A lower bound for the length of the payload. If it doesn't fit on the disk, the snapshot
     /// isn't begun.
-    fn least_bytes(&self) -> u64 {
+    fn min_bytes(&self) -> u64 {
         0
     }
 
     /// Whether the payload, which has been read completely, is the state that the image was taken
     /// of. If not, memory was damaged, and the snapshot doesn't count.
-    fn is_sound(&self) -> bool;
+    fn is_intact(&self) -> bool;
 
     /// Why the payload has ended early, if it has. The snapshot then doesn't count.
     fn failure(&self) -> Option<&str> {

@@ -28,7 +28,7 @@ impl SplitMix64 {
 
     /// Draws a number below `bound`, or zero if that is zero.
     #[inline]
-    pub const fn below(&mut self, bound: u64) -> u64 {
+    pub const fn next_below(&mut self, bound: u64) -> u64 {
         // Scaling needs no division, unlike a remainder.
         ((self.next_u64() as u128 * bound as u128) >> u64::BITS) as u64
     }
@@ -45,19 +45,19 @@ mod tests {
     use super::*;
 
     /// The simulator's recorded seeds depend on the exact sequence.
-    const OF_SEED_0: [u64; 3] =
+    const SEED_0_SEQUENCE: [u64; 3] =
         [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4, 0x06c4_5d18_8009_454f];
 
     #[test]
-    fn a_seed_keeps_its_sequence() {
-        let mut random = SplitMix64::new(0);
-        assert_eq!([(); 3].map(|()| random.next_u64()), OF_SEED_0);
+    fn sequence_is_stable_for_a_seed() {
+        let mut rng = SplitMix64::new(0);
+        assert_eq!([(); 3].map(|()| rng.next_u64()), SEED_0_SEQUENCE);
     }
 
     #[test]
-    fn skipping_equals_drawing() {
-        let mut random = SplitMix64::new(0);
-        random.skip(2);
-        assert_eq!(random.next_u64(), OF_SEED_0[2]);
+    fn skip_is_equivalent_to_discarding_outputs() {
+        let mut rng = SplitMix64::new(0);
+        rng.skip(2);
+        assert_eq!(rng.next_u64(), SEED_0_SEQUENCE[2]);
     }
 }

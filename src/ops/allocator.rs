@@ -22,11 +22,11 @@ use mimalloc::MiMalloc;
 const ARENA_MAX_OBJECT_SIZE: c_int = 45;
 
 /// The largest block that may come from an arena: 16 MiB.
-const MAX_KEPT_BLOCK_KIB: c_long = 16 << 10;
+const MAX_ARENA_BLOCK_KIB: c_long = 16 << 10;
 
 /// `MI_UNIX_LARGE_PAGE_SIZE` in mimalloc, and the size of ordinary pages that goes with it.
-const USUAL_HUGE_PAGE_BYTES: u64 = 2 << 20;
-const USUAL_PAGE_BYTES: c_int = 4 << 10;
+const EXPECTED_HUGE_PAGE_BYTES: u64 = 2 << 20;
+const EXPECTED_PAGE_BYTES: c_int = 4 << 10;
 
 const HUGE_PAGE_SIZE_FILE: &str = "/sys/kernel/mm/transparent_hugepage/hpage_pmd_size";
 
@@ -40,13 +40,13 @@ unsafe extern "C" {
 /// starts a thread. The argument only shows that the program uses this allocator.
 // Inlined, so that a program without this allocator needn't link it.
 #[inline]
-pub fn return_large_blocks(_: &MiMalloc) {
+pub fn limit_arena_block_size(_: &MiMalloc) {
     // SAFETY: The declarations are those of `mimalloc.h`. Both functions check the option's number, and access only
     // its entry in a static table. That needs no lock, since the process has no other thread yet.
     unsafe {
         // An operator may have set a lower limit in the environment.
-        if mi_option_get(ARENA_MAX_OBJECT_SIZE) > MAX_KEPT_BLOCK_KIB {
-            mi_option_set(ARENA_MAX_OBJECT_SIZE, MAX_KEPT_BLOCK_KIB);
+        if mi_option_get(ARENA_MAX_OBJECT_SIZE) > MAX_ARENA_BLOCK_KIB {
+            mi_option_set(ARENA_MAX_OBJECT_SIZE, MAX_ARENA_BLOCK_KIB);
         }
     }
 }
@@ -66,11 +66,11 @@ macro_rules! limit_huge_pages_at_start {
 
 /// Turns transparent huge pages off if they are larger than mimalloc assumes. It must not allocate.
 pub extern "C" fn limit_huge_pages() {
-    let are_too_large = match huge_page_bytes() {
-        Some(bytes) => bytes > USUAL_HUGE_PAGE_BYTES,
-        None => getpagesize() > USUAL_PAGE_BYTES,
+    let too_large = match huge_page_bytes() {
+        Some(bytes) => bytes > EXPECTED_HUGE_PAGE_BYTES,
+        None => getpagesize() > EXPECTED_PAGE_BYTES,
     };
-    if are_too_large {
+    if too_large {
         // If a sandbox forbids this, the process only takes more memory.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }

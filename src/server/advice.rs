@@ -2,22 +2,22 @@
 
 use std::io;
 
-use raft_storage::{COME_IN_ANEW, StorageError};
+use raft_storage::{REJOIN_ADVICE, StorageError};
 use rustix::io::Errno;
 
 /// The error, what it means for a node that stops because of it, and what to do.
-pub(super) fn with_advice(error: &StorageError) -> String {
+pub(super) fn format_with_advice(error: &StorageError) -> String {
     let advice = match error {
         StorageError::Disk { source, .. } if source.kind() == io::ErrorKind::ReadOnlyFilesystem => {
-            "; everything that the node acknowledged was synced before. Look at the kernel's log: if \
-             the disk failed, the kernel may have mounted it read-only, so repair or replace it. \
-             Otherwise mount it writable. Then start the node again"
+            "; everything that the node acknowledged was synced before. Look at the kernel's log: \
+             if the disk failed, the kernel may have mounted it read-only, so repair or replace \
+             it. Otherwise mount it writable. Then start the node again"
                 .to_owned()
         }
-        StorageError::Disk { source, .. } if lacks_descriptors(source) => {
-            "; the node ran out of file descriptors, and stops: everything that it acknowledged was \
-             synced before. Raise the limit of open files (LimitNOFILE, or the host's fs.file-max), \
-             then start the node again"
+        StorageError::Disk { source, .. } if is_out_of_descriptors(source) => {
+            "; the node ran out of file descriptors, and stops: everything that it acknowledged \
+             was synced before. Raise the limit of open files (LimitNOFILE, or the host's \
+             fs.file-max), then start the node again"
                 .to_owned()
         }
         StorageError::Disk { .. } => {
@@ -25,28 +25,28 @@ pub(super) fn with_advice(error: &StorageError) -> String {
              before. Look at the kernel's log, repair or replace the disk, then start the node again"
                 .to_owned()
         }
-        StorageError::Newer { .. } => {
+        StorageError::UnsupportedFormat { .. } => {
             ": start the node with the newer version that wrote it".to_owned()
         }
-        StorageError::Corrupt(damage) if damage.is_held_by_others() => format!(
+        StorageError::Corrupt(corruption) if corruption.is_repairable_from_peers() => format!(
             ". `{}` shows the damage. A node that starts without --no-repair, while the others are \
-             up, repairs itself from their copies. If it can't, {COME_IN_ANEW}",
-            damage.command()
+             up, repairs itself from their copies. If it can't, {REJOIN_ADVICE}",
+            corruption.verify_command()
         ),
-        StorageError::Corrupt(damage) => {
-            format!(". `{}` shows the damage; then {COME_IN_ANEW}", damage.command())
+        StorageError::Corrupt(corruption) => {
+            format!(". `{}` shows the damage; then {REJOIN_ADVICE}", corruption.verify_command())
         }
         _ => String::new(),
     };
     format!("{error}{advice}")
 }
 
-fn lacks_descriptors(error: &io::Error) -> bool {
+fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Whether an operation failed only because of the path that it was given. Then the disk is fine.
-pub(super) fn is_wrong_name(error: &io::Error) -> bool {
+pub(super) fn is_path_error(error: &io::Error) -> bool {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
     matches!(error.kind(), NotFound | PermissionDenied | IsADirectory | NotADirectory)
 }

@@ -17,11 +17,11 @@ use raft_model::{
 };
 use raft_ops::config::Address;
 use raft_state::machine::settings::Settings;
-use raft_wire::{Awaited, HelloRefusal};
+use raft_wire::{HelloRejection, MissingNode};
 
 /// With `--form`: how long the set of connected nodes must stay the same before a quorum bootstraps
 /// the cluster. So nodes that are started together all become members with their incarnation.
-const SETTLING: Duration = Duration::from_secs(1);
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The first epoch of every cluster. 0 means none.
 const FIRST_EPOCH: Epoch = Epoch(1);
@@ -29,27 +29,27 @@ const FIRST_EPOCH: Epoch = Epoch(1);
 /// Why a quorum hasn't bootstrapped the cluster. Shown of the lowest voter that is up: either this
 /// node is it and was started without `--form`, or this node was started with it and another one is
 /// lower.
-const NEEDS_FORM: &str = "founds the cluster, as the lowest voter that is up; without the missing \
-                          nodes it does so only if it was started with --form, which is safe only \
-                          if they hold no data";
+const NEEDS_FORM_HINT: &str = "founds the cluster, as the lowest voter that is up; without the \
+                               missing nodes it does so only if it was started with --form, which \
+                               is safe only if they hold no data";
 
 /// All nodes are up and empty, and this one would have to found the cluster.
-const JOINS_ITSELF: &str = "was started with --join, so it doesn't found the cluster, though all \
-                            nodes of raft.ini are up and in no cluster: for a new cluster, start \
-                            it without --join";
+const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't found the cluster, though \
+                               all nodes of raft.ini are up and in no cluster: for a new cluster, \
+                               start it without --join";
 
 /// All nodes are up and empty, and another one has to found the cluster. Its hello doesn't say
 /// whether it was started with `--join`.
-const MAY_JOIN: &str = "founds the cluster, now that all nodes are up; if it doesn't, it was \
+const PEER_JOIN_HINT: &str = "founds the cluster, now that all nodes are up; if it doesn't, it was \
                         started with --join: start it without";
 
 /// What a node does if its data directory is empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Begin {
+pub enum BootstrapMode {
     /// It forms a cluster together with all nodes of raft.ini. With `InMemoryStorage` a quorum of
     /// them is enough.
     #[default]
-    Together,
+    AllNodes,
     /// It forms a cluster as soon as a quorum of the nodes of raft.ini is up.
     Quorum,
     /// It waits until an existing cluster adds it, and never bootstraps one. It finds the cluster
@@ -63,88 +63,99 @@ pub(crate) struct InitialMember {
     pub(crate) id: NodeId,
     /// The address at which it is reached, as `host:port`.
     pub(crate) address: String,
-    pub(crate) votes: bool,
+    pub(crate) is_voter: bool,
 }
 
 /// What raft.ini and the command line say about the new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct BootstrapPlan {
     pub(crate) cluster_name: String,
     /// The id that the cluster must have, if raft.ini sets one.
-    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) cluster_id: Option<ClusterId>,
     /// All nodes of raft.ini, ordered by id.
     pub(crate) initial_members: Vec<InitialMember>,
     /// Whether a quorum of the voters may found the cluster.
-    pub(crate) quorum_is_enough: bool,
+    pub(crate) quorum_suffices: bool,
     /// Whether the node waits until a cluster adds it, and never bootstraps one.
-    pub(crate) joins: bool,
+    pub(crate) join_only: bool,
     /// The state machine's first settings.
     pub(crate) settings: Vec<u8>,
     /// The snapshot that the new cluster is to restore.
-    pub(crate) restores: Option<SnapshotId>,
+    pub(crate) restore_snapshot: Option<SnapshotId>,
 }
 
 /// A connected node.
 #[derive(Clone, Copy, Debug)]
-struct Present {
+struct ConnectedPeer {
     incarnation: Incarnation,
     /// Whether it is in a cluster.
-    has_formed: bool,
+    is_bootstrapped: bool,
 }
 
 /// The state of a node that isn't in a cluster yet.
 #[derive(Debug)]
-pub(crate) struct Forming {
-    me: Member,
-    plan: Plan,
+pub(crate) struct Bootstrapper {
+    local_member: Member,
+    plan: BootstrapPlan,
     /// The other nodes that are connected.
-    present: BTreeMap<NodeId, Present>,
+    connected: BTreeMap<NodeId, ConnectedPeer>,
     /// Why the remaining nodes aren't.
-    absent: BTreeMap<NodeId, String>,
+    absence_reasons: BTreeMap<NodeId, String>,
     /// The members that refuse this node, and why. They keep calling it and then disconnect, which
     /// says less than the refusal.
-    refusals: BTreeMap<NodeId, (HelloRefusal, String)>,
+    rejections: BTreeMap<NodeId, (HelloRejection, String)>,
     /// The highest feature level of this node, and of each that was connected since its start.
-    levels: BTreeMap<NodeId, (Member, u32)>,
+    feature_levels: BTreeMap<NodeId, (Member, u32)>,
     /// When a node last connected or disconnected.
-    changed_at: Time,
+    peers_changed_at: Time,
     /// Whether not even `--form` would let a quorum form the cluster.
     needs_all_nodes: bool,
 }
 
-impl Forming {
-    pub(crate) fn new(me: Member, plan: Plan, now: Time) -> Forming {
-        let (present, absent, refusals) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let needs_all_nodes = plan.restores.is_some();
-        let levels = BTreeMap::new();
-        Forming { me, plan, present, absent, refusals, levels, changed_at: now, needs_all_nodes }
+impl Bootstrapper {
+    pub(crate) fn new(local_member: Member, plan: BootstrapPlan, now: Time) -> Bootstrapper {
+        let (connected, absence_reasons, rejections) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let needs_all_nodes = plan.restore_snapshot.is_some();
+        let feature_levels = BTreeMap::new();
+        Bootstrapper {
+            local_member,
+            plan,
+            connected,
+            absence_reasons,
+            rejections,
+            feature_levels,
+            peers_changed_at: now,
+            needs_all_nodes,
+        }
     }
 
     /// From now on, the cluster forms only when all nodes are up.
     pub(crate) const fn require_all_nodes(&mut self) {
-        self.plan.quorum_is_enough = false;
+        self.plan.quorum_suffices = false;
         self.needs_all_nodes = true;
     }
 
-    pub(crate) fn connected(&mut self, member: Member, has_formed: bool, now: Time) {
-        self.absent.remove(&member.id);
-        if !has_formed {
-            self.refusals.remove(&member.id);
+    pub(crate) fn on_connected(&mut self, member: Member, is_bootstrapped: bool, now: Time) {
+        self.absence_reasons.remove(&member.id);
+        if !is_bootstrapped {
+            self.rejections.remove(&member.id);
         }
-        self.changed_at = now;
-        self.present.insert(member.id, Present { incarnation: member.incarnation, has_formed });
+        self.peers_changed_at = now;
+        self.connected
+            .insert(member.id, ConnectedPeer { incarnation: member.incarnation, is_bootstrapped });
     }
 
     /// Records the highest feature level that a node supports.
-    pub(crate) fn supports(&mut self, member: Member, level: u32) {
-        self.levels.insert(member.id, (member, level));
+    pub(crate) fn record_feature_level(&mut self, member: Member, level: u32) {
+        self.feature_levels.insert(member.id, (member, level));
     }
 
     /// The highest feature level that all these initial members support; 0 if this node hasn't met
     /// them all.
-    pub(crate) fn level_of(&self, initial_members: &Configuration) -> u32 {
-        let level = |member: Member| match self.levels.get(&member.id) {
-            Some((met, level)) if *met == member => *level,
+    pub(crate) fn common_feature_level(&self, initial_members: &Configuration) -> u32 {
+        let level = |member: Member| match self.feature_levels.get(&member.id) {
+            Some((known_member, level)) if *known_member == member => *level,
             _ => 0,
         };
         initial_members
@@ -157,212 +168,227 @@ impl Forming {
     }
 
     /// Records that a node isn't connected or can't take part, and why.
-    pub(crate) fn is_missing(&mut self, id: NodeId, why: String, now: Time) {
-        match self.present.remove(&id) {
-            Some(_) => self.changed_at = now,
+    pub(crate) fn mark_missing(&mut self, id: NodeId, reason: String, now: Time) {
+        match self.connected.remove(&id) {
+            Some(_) => self.peers_changed_at = now,
             // This node has called the other one, and that has failed for a new reason.
-            None => drop(self.refusals.remove(&id)),
+            None => drop(self.rejections.remove(&id)),
         }
-        self.absent.insert(id, why);
+        self.absence_reasons.insert(id, reason);
     }
 
     /// Records that a member of a cluster refuses this node.
-    pub(crate) fn refused(&mut self, by: NodeId, code: HelloRefusal, why: &str) {
-        self.refusals.insert(by, (code, why.to_owned()));
+    pub(crate) fn on_rejected(&mut self, peer_id: NodeId, code: HelloRejection, reason: &str) {
+        self.rejections.insert(peer_id, (code, reason.to_owned()));
     }
 
     /// Records that a member has made this node an offer, so it no longer refuses it.
-    pub(crate) fn was_offered(&mut self, by: NodeId) {
-        self.refusals.remove(&by);
+    pub(crate) fn on_offer(&mut self, peer_id: NodeId) {
+        self.rejections.remove(&peer_id);
     }
 
     /// Whether this node's number belongs to a member with another data directory.
     pub(crate) fn has_lost_data(&self) -> bool {
-        self.refusals.values().any(|(code, _)| *code == HelloRefusal::WIPED)
+        self.rejections.values().any(|(code, _)| *code == HelloRejection::WIPED)
     }
 
     /// Returns the bootstrap entry if this node has to make it now. `random` becomes the cluster's
-    /// id unless raft.ini sets one, and `wall` is the present wall time.
-    pub(crate) fn found(&self, now: Time, wall: LogTime, random: u128) -> Option<BootstrapEntry> {
-        if !self.may_found(now) {
+    /// id unless raft.ini sets one, and `wall_time` is the present wall time.
+    pub(crate) fn try_bootstrap(
+        &self,
+        now: Time,
+        wall_time: LogTime,
+        random: u128,
+    ) -> Option<BootstrapEntry> {
+        if !self.can_bootstrap(now) {
             return None;
         }
-        let cluster = self.plan.cluster.unwrap_or(ClusterId(random.max(1)));
+        let cluster = self.plan.cluster_id.unwrap_or(ClusterId(random.max(1)));
         let configuration = Configuration::new(self.members());
         let mut settings = self.plan.settings.clone();
-        Settings::record_level(&mut settings, self.level_of(&configuration));
+        Settings::append_feature_level(&mut settings, self.common_feature_level(&configuration));
         let bootstrap = Bootstrap {
             cluster,
             epoch: FIRST_EPOCH,
-            founder: self.me.id,
+            founder: self.local_member.id,
             name: self.plan.cluster_name.clone(),
             configuration,
             settings,
-            restored: self.plan.restores,
+            restored: self.plan.restore_snapshot,
         };
-        Some(BootstrapEntry::make(bootstrap, wall))
+        Some(BootstrapEntry::make(bootstrap, wall_time))
     }
 
-    /// When [`Forming::found`] may return an entry although no node connects or disconnects.
+    /// When [`Bootstrapper::try_bootstrap`] may return an entry although no node connects or disconnects.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let may = self.plan.quorum_is_enough && !self.plan.joins;
-        (may && self.has_quorum() && self.is_lowest()).then(|| self.changed_at + SETTLING)
+        let quorum_can_bootstrap = self.plan.quorum_suffices && !self.plan.join_only;
+        (quorum_can_bootstrap && self.has_quorum() && self.is_lowest_voter())
+            .then(|| self.peers_changed_at + SETTLE_DELAY)
     }
 
     /// The nodes that this node waits for, and why. If the list is empty, it waits until a member
     /// of a cluster offers it the bootstrap entry.
-    pub(crate) fn waits_for(&self) -> Vec<Awaited> {
-        let awaited = |initial: &InitialMember, why: &str| Awaited {
-            id: initial.id,
-            address: initial.address.clone(),
-            why: why.to_owned(),
+    pub(crate) fn missing_nodes(&self) -> Vec<MissingNode> {
+        let missing_node = |member: &InitialMember, reason: &str| MissingNode {
+            id: member.id,
+            address: member.address.clone(),
+            why: reason.to_owned(),
         };
-        let others = self.plan.initial_members.iter().filter(|initial| initial.id != self.me.id);
-        let missing = others.filter(|initial| {
-            !self.present.contains_key(&initial.id) || self.refusals.contains_key(&initial.id)
+        let peers =
+            self.plan.initial_members.iter().filter(|member| member.id != self.local_member.id);
+        let missing = peers.filter(|member| {
+            !self.connected.contains_key(&member.id) || self.rejections.contains_key(&member.id)
         });
-        let refusal = |id| self.refusals.get(&id).map(|(_, why)| why);
-        let why =
-            |id| refusal(id).or(self.absent.get(&id)).map_or("not reached yet", String::as_str);
-        let mut waits: Vec<Awaited> =
-            missing.map(|initial| awaited(initial, why(initial.id))).collect();
-        let lowest = self.plan.initial_members.iter().find(|initial| {
-            initial.votes && (initial.id == self.me.id || self.present.contains_key(&initial.id))
+        let rejection = |id| self.rejections.get(&id).map(|(_, reason)| reason);
+        let reason = |id| {
+            rejection(id)
+                .or(self.absence_reasons.get(&id))
+                .map_or("not reached yet", String::as_str)
+        };
+        let mut nodes: Vec<MissingNode> =
+            missing.map(|member| missing_node(member, reason(member.id))).collect();
+        let lowest_voter = self.plan.initial_members.iter().find(|member| {
+            member.is_voter
+                && (member.id == self.local_member.id || self.connected.contains_key(&member.id))
         });
-        waits.extend(
-            lowest.zip(self.why_not_bootstrapped()).map(|(lowest, why)| awaited(lowest, why)),
+        nodes.extend(
+            lowest_voter
+                .zip(self.founder_hint())
+                .map(|(lowest_voter, reason)| missing_node(lowest_voter, reason)),
         );
-        waits
+        nodes
     }
 
     /// Checks a bootstrap entry that another node offers.
     ///
     /// The bootstrap entry needn't list this node. The other node has accepted its hello, so this
     /// node is in a later configuration.
-    pub(crate) fn accepts(&self, bootstrap: &Bootstrap) -> Result<(), String> {
+    pub(crate) fn check_offer(&self, bootstrap: &Bootstrap) -> Result<(), String> {
         check_cluster_identity(&self.plan, bootstrap)?;
         // A node that is added later gets the state from the leader.
-        let must_have =
-            bootstrap.configuration.has_place_for(self.me) || self.plan.restores.is_some();
-        if must_have && bootstrap.restored != self.plan.restores {
-            return Err(restored_differs(bootstrap.restored, self.plan.restores));
+        let snapshot_must_match = bootstrap.configuration.has_slot_for(self.local_member)
+            || self.plan.restore_snapshot.is_some();
+        if snapshot_must_match && bootstrap.restored != self.plan.restore_snapshot {
+            return Err(describe_restore_mismatch(bootstrap.restored, self.plan.restore_snapshot));
         }
         Ok(())
     }
 
     /// Whether the node waits until a cluster adds it, and never bootstraps one.
-    pub(crate) const fn joins(&self) -> bool {
-        self.plan.joins
+    pub(crate) const fn is_join_only(&self) -> bool {
+        self.plan.join_only
     }
 
     /// Whether it waits for a cluster that exists: it was told to, or has met one.
-    pub(crate) fn waits_to_join(&self) -> bool {
-        self.plan.joins || !self.refusals.is_empty()
+    pub(crate) fn is_waiting_to_join(&self) -> bool {
+        self.plan.join_only || !self.rejections.is_empty()
     }
 
-    fn may_found(&self, now: Time) -> bool {
-        let nobody_has_formed = self.present.values().all(|present| !present.has_formed);
-        if self.plan.joins || !nobody_has_formed || !self.is_lowest() {
+    fn can_bootstrap(&self, now: Time) -> bool {
+        let all_peers_empty = self.connected.values().all(|peer| !peer.is_bootstrapped);
+        if self.plan.join_only || !all_peers_empty || !self.is_lowest_voter() {
             return false;
         }
-        let all_are_there = self.present.len() + 1 == self.plan.initial_members.len();
-        let is_settled = self.changed_at + SETTLING <= now;
-        all_are_there || (self.plan.quorum_is_enough && self.has_quorum() && is_settled)
+        let all_connected = self.connected.len() + 1 == self.plan.initial_members.len();
+        let is_settled = self.peers_changed_at + SETTLE_DELAY <= now;
+        all_connected || (self.plan.quorum_suffices && self.has_quorum() && is_settled)
     }
 
     /// Why the lowest voter that is up may not have bootstrapped the cluster.
-    fn why_not_bootstrapped(&self) -> Option<&'static str> {
-        if self.present.is_empty() || self.present.values().any(|present| present.has_formed) {
+    fn founder_hint(&self) -> Option<&'static str> {
+        if self.connected.is_empty() || self.connected.values().any(|peer| peer.is_bootstrapped) {
             return None;
         }
-        let (is_founder, joins) = (self.is_lowest(), self.plan.joins);
-        if self.present.len() + 1 == self.plan.initial_members.len() {
+        let (is_founder, join_only) = (self.is_lowest_voter(), self.plan.join_only);
+        if self.connected.len() + 1 == self.plan.initial_members.len() {
             return match is_founder {
-                true => joins.then_some(JOINS_ITSELF),
-                false => Some(MAY_JOIN),
+                true => join_only.then_some(LOCAL_JOIN_HINT),
+                false => Some(PEER_JOIN_HINT),
             };
         }
-        let may_lack_leave = !joins && !self.needs_all_nodes && self.has_quorum();
-        (may_lack_leave && is_founder != self.plan.quorum_is_enough).then_some(NEEDS_FORM)
+        let form_flag_would_help = !join_only && !self.needs_all_nodes && self.has_quorum();
+        (form_flag_would_help && is_founder != self.plan.quorum_suffices).then_some(NEEDS_FORM_HINT)
     }
 
     /// Whether this node is a voter and no connected voter has a lower id.
-    fn is_lowest(&self) -> bool {
-        let votes =
-            |id: NodeId| self.plan.initial_members.iter().any(|node| node.id == id && node.votes);
-        votes(self.me.id) && !self.present.keys().any(|id| *id < self.me.id && votes(*id))
+    fn is_lowest_voter(&self) -> bool {
+        let is_voter = |id: NodeId| {
+            self.plan.initial_members.iter().any(|node| node.id == id && node.is_voter)
+        };
+        is_voter(self.local_member.id)
+            && !self.connected.keys().any(|id| *id < self.local_member.id && is_voter(*id))
     }
 
     fn has_quorum(&self) -> bool {
-        let voters = || self.plan.initial_members.iter().filter(|initial| initial.votes);
-        let is_there = |id| id == self.me.id || self.present.contains_key(&id);
-        let there = voters().filter(|initial| is_there(initial.id)).count();
-        there > voters().count() / 2
+        let voters = || self.plan.initial_members.iter().filter(|member| member.is_voter);
+        let is_up = |id| id == self.local_member.id || self.connected.contains_key(&id);
+        let voters_up = voters().filter(|member| is_up(member.id)).count();
+        voters_up > voters().count() / 2
     }
 
     fn members(&self) -> Vec<MemberInfo> {
-        let incarnation = |id| match id == self.me.id {
-            true => Some(self.me.incarnation),
-            false => self.present.get(&id).map(|present| present.incarnation),
+        let incarnation = |id| match id == self.local_member.id {
+            true => Some(self.local_member.incarnation),
+            false => self.connected.get(&id).map(|peer| peer.incarnation),
         };
-        let member = |initial: &InitialMember| MemberInfo {
-            id: initial.id,
-            incarnation: incarnation(initial.id),
-            standing: if initial.votes { MemberRole::Voter } else { MemberRole::Learner },
-            address: initial.address.clone(),
+        let member_info = |node: &InitialMember| MemberInfo {
+            id: node.id,
+            incarnation: incarnation(node.id),
+            standing: if node.is_voter { MemberRole::Voter } else { MemberRole::Learner },
+            address: node.address.clone(),
         };
-        self.plan.initial_members.iter().map(member).collect()
+        self.plan.initial_members.iter().map(member_info).collect()
     }
 }
 
 /// Checks that raft.ini doesn't name another cluster than the one that `bootstrap` begins.
-fn check_cluster_identity(plan: &Plan, bootstrap: &Bootstrap) -> Result<(), String> {
+fn check_cluster_identity(plan: &BootstrapPlan, bootstrap: &Bootstrap) -> Result<(), String> {
     if bootstrap.name != plan.cluster_name {
         return Err(format!(
             "the offered cluster is named {:?}, but this node's raft.ini says {:?}",
             bootstrap.name, plan.cluster_name
         ));
     }
-    if let Some(wanted) = plan.cluster.filter(|wanted| *wanted != bootstrap.cluster) {
+    if let Some(expected) = plan.cluster_id.filter(|expected| *expected != bootstrap.cluster) {
         return Err(format!(
-            "the offered cluster is {}, but this node's raft.ini says ClusterId = {wanted}",
+            "the offered cluster is {}, but this node's raft.ini says ClusterId = {expected}",
             bootstrap.cluster
         ));
     }
     Ok(())
 }
 
-/// Checks whether `me` may give up its own bootstrap entry for `bootstrap`. Its initial members
+/// Checks whether `local_member` may give up its own bootstrap entry for `bootstrap`. Its initial members
 /// may. If the other cluster has committed entries after its bootstrap entry (`is_decided`), any
 /// node may: it may have been added since, and if it wasn't, the members refuse it. An undecided
 /// cluster might never form.
-pub(crate) fn may_change_to(
-    me: Member,
-    plan: &Plan,
+pub(crate) fn check_cluster_switch(
+    local_member: Member,
+    plan: &BootstrapPlan,
     bootstrap: &Bootstrap,
     is_decided: bool,
 ) -> Result<(), String> {
     check_cluster_identity(plan, bootstrap)?;
-    if bootstrap.restored != plan.restores {
-        return Err(restored_differs(bootstrap.restored, plan.restores));
+    if bootstrap.restored != plan.restore_snapshot {
+        return Err(describe_restore_mismatch(bootstrap.restored, plan.restore_snapshot));
     }
     let configuration = &bootstrap.configuration;
-    if is_decided || configuration.has_place_for(me) {
+    if is_decided || configuration.has_slot_for(local_member) {
         return Ok(());
     }
-    Err(match configuration.members().iter().any(|member| member.id == me.id) {
+    Err(match configuration.members().iter().any(|member| member.id == local_member.id) {
         true => format!(
             "node {} is a member of the offered cluster, with a different data directory",
-            me.id
+            local_member.id
         ),
-        false => format!("node {} isn't a member of the offered cluster", me.id),
+        false => format!("node {} isn't a member of the offered cluster", local_member.id),
     })
 }
 
 /// Explains why a node can't take part without the state that the cluster was restored from: a
 /// majority of such nodes could elect a leader with an empty state.
-fn restored_differs(bootstrap: Option<SnapshotId>, own: Option<SnapshotId>) -> String {
-    match (bootstrap, own) {
+fn describe_restore_mismatch(offered: Option<SnapshotId>, local: Option<SnapshotId>) -> String {
+    match (offered, local) {
         (Some(restored), None) => format!(
             "the cluster was restored from the snapshot up to {restored}: start this node with \
              --restore and the same file",
@@ -371,13 +397,14 @@ fn restored_differs(bootstrap: Option<SnapshotId>, own: Option<SnapshotId>) -> S
                             --restore makes a new cluster. Start this node without it, or stop \
                             the others and give all of them empty directories"
             .to_owned(),
-        (restored, own) => {
-            let show = |id: Option<SnapshotId>| id.map_or("none".to_owned(), |id| id.to_string());
+        (restored, local) => {
+            let format_id =
+                |id: Option<SnapshotId>| id.map_or("none".to_owned(), |id| id.to_string());
             format!(
                 "the cluster was restored from the snapshot up to {}, and this node has the one up \
                  to {}: start all nodes with the same file",
-                show(restored),
-                show(own)
+                format_id(restored),
+                format_id(local)
             )
         }
     }
@@ -385,26 +412,26 @@ fn restored_differs(bootstrap: Option<SnapshotId>, own: Option<SnapshotId>) -> S
 
 /// A node's bootstrap entry, as compared with another node's.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim<'a> {
+pub(crate) struct BootstrapClaim<'a> {
     pub(crate) bootstrap: &'a Bootstrap,
     pub(crate) last_term: Term,
 }
 
-impl Claim<'_> {
+impl BootstrapClaim<'_> {
     /// Whether this bootstrap entry is given up for the other one, while no entry after it is
     /// committed. The bootstrap entry with the later election wins, as in a log, where a later
     /// leader's entries replace earlier ones. In the same term, the one of the lower founder wins.
-    pub(crate) fn gives_way_to(&self, other: &Claim<'_>) -> bool {
-        let rank = |claim: &Claim<'_>| {
+    pub(crate) fn yields_to(&self, other: &BootstrapClaim<'_>) -> bool {
+        let rank = |claim: &BootstrapClaim<'_>| {
             let Bootstrap { founder, cluster, .. } = claim.bootstrap;
             (Reverse(claim.last_term), *founder, *cluster)
         };
-        let voters = |claim: &Claim<'_>| -> Vec<NodeId> {
+        let voters = |claim: &BootstrapClaim<'_>| -> Vec<NodeId> {
             let members = claim.bootstrap.configuration.members().iter();
             members.filter(|member| member.standing.votes()).map(|member| member.id).collect()
         };
         // A cluster that restores a snapshot is bootstrapped only when all nodes are up.
-        let is_restored = |claim: &Claim<'_>| claim.bootstrap.restored.is_some();
+        let is_restored = |claim: &BootstrapClaim<'_>| claim.bootstrap.restored.is_some();
         if is_restored(self) || is_restored(other) {
             return false;
         }
@@ -416,7 +443,7 @@ impl Claim<'_> {
 }
 
 /// A warning for a cluster that forms without some of its voters.
-pub(crate) fn absent_initial_members(configuration: &Configuration) -> Option<String> {
+pub(crate) fn absent_voters_warning(configuration: &Configuration) -> Option<String> {
     let voters: Vec<&MemberInfo> =
         configuration.members().iter().filter(|member| member.standing.votes()).collect();
     let absent: Vec<NodeId> = voters
@@ -427,53 +454,55 @@ pub(crate) fn absent_initial_members(configuration: &Configuration) -> Option<St
     if absent.is_empty() {
         return None;
     }
-    let spare = (voters.len() - absent.len()).saturating_sub(voters.len() / 2 + 1);
-    let bound = match spare {
+    let tolerated_failures = (voters.len() - absent.len()).saturating_sub(voters.len() / 2 + 1);
+    let consequence = match tolerated_failures {
         0 => "if any other voter goes down, the cluster stops".to_owned(),
-        _ => format!("if more than {spare} of the other voters go down, the cluster stops"),
+        _ => format!(
+            "if more than {tolerated_failures} of the other voters go down, the cluster stops"
+        ),
     };
-    let absent = nodes(&absent);
-    Some(format!("the cluster forms without {absent}: until all have joined, {bound}"))
+    let absent = format_node_list(&absent);
+    Some(format!("the cluster forms without {absent}: until all have joined, {consequence}"))
 }
 
 /// Explains why the voters that are up can't elect a leader, if the reason is that others were
 /// absent when the cluster formed. A vacancy has no vote until a leader has recorded the
 /// incarnation of the node that takes it. Otherwise a node that was wiped could vote twice.
-pub(crate) fn missing_votes(
+pub(crate) fn describe_missing_votes(
     configuration: &Configuration,
-    is_there: impl Fn(Member) -> bool,
+    is_up: impl Fn(Member) -> bool,
 ) -> Option<String> {
     let voters: Vec<&MemberInfo> =
         configuration.members().iter().filter(|info| info.standing.votes()).collect();
     let absent: Vec<NodeId> =
         voters.iter().filter(|info| info.identity().is_none()).map(|info| info.id).collect();
-    let known = || voters.iter().filter_map(|info| info.identity());
+    let known_voters = || voters.iter().filter_map(|info| info.identity());
     let down: Vec<NodeId> =
-        known().filter(|member| !is_there(*member)).map(|member| member.id).collect();
-    let needed = voters.len() / 2 + 1;
-    let lacking = needed.saturating_sub(known().count() - down.len());
-    if absent.is_empty() || configuration.is_joint() || lacking == 0 || down.len() < lacking {
+        known_voters().filter(|member| !is_up(*member)).map(|member| member.id).collect();
+    let quorum = voters.len() / 2 + 1;
+    let shortfall = quorum.saturating_sub(known_voters().count() - down.len());
+    if absent.is_empty() || configuration.is_joint() || shortfall == 0 || down.len() < shortfall {
         return None;
     }
-    let start = match down.len() == lacking {
-        true => format!("start {}", nodes(&down)),
-        false => format!("start {lacking} of {}", nodes(&down)),
+    let remedy = match down.len() == shortfall {
+        true => format!("start {}", format_node_list(&down)),
+        false => format!("start {shortfall} of {}", format_node_list(&down)),
     };
     Some(format!(
-        "no leader can be elected: that takes {needed} of {} votes, and nodes that were absent \
-         when the cluster formed can't vote yet ({}). To continue, {start}. If that is impossible, \
+        "no leader can be elected: that takes {quorum} of {} votes, and nodes that were absent \
+         when the cluster formed can't vote yet ({}). To continue, {remedy}. If that is impossible, \
          see `raft-ctl recover plan`",
         voters.len(),
-        nodes(&absent)
+        format_node_list(&absent)
     ))
 }
 
 /// Formats a list of nodes: `node 1`, `nodes 1 and 2`, `nodes 1, 2 and 3`.
-fn nodes(ids: &[NodeId]) -> String {
+fn format_node_list(ids: &[NodeId]) -> String {
     let ids: Vec<String> = ids.iter().map(NodeId::to_string).collect();
     match &ids[..] {
-        [one] => format!("node {one}"),
-        [first @ .., last] => format!("nodes {} and {last}", first.join(", ")),
+        [id] => format!("node {id}"),
+        [rest @ .., last] => format!("nodes {} and {last}", rest.join(", ")),
         [] => "no node".to_owned(),
     }
 }

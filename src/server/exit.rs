@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use raft_ops::daemon::exit;
 
-use super::connections::sockets::LOOK_UP_FOR;
-use super::driver::Halt;
+use super::connections::sockets::RESOLVE_TIMEOUT;
+use super::driver::FatalError;
 
 /// Why a node has stopped. The text is for its operator: what failed, what that means for the data,
 /// and what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum Exit {
+pub enum ExitReason {
     /// The node was told to stop, and shut down cleanly.
     #[error("shut down cleanly")]
     Clean,
     /// The node was told to stop a second time, and stopped at once. That is as safe as a crash.
     #[error("stopped at once by a second signal; what was acknowledged is on disk")]
-    AtOnce { signal: i32 },
+    Forced { signal: i32 },
     /// The other nodes know this node with another identity or newer data, so it must not take
     /// part.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// The node must open its directory again. `raft` then starts anew by itself; other programs leave that to their
     /// service manager.
     #[error("{0}; the node must start again")]
@@ -31,78 +31,78 @@ pub enum Exit {
     #[error(
         "{0} was deleted or replaced while the node ran; start the node again on what is there now"
     )]
-    Replaced(String),
+    DirectoryReplaced(String),
     /// The data directory is damaged.
     #[error("{0}")]
     Corrupt(String),
     /// The node's state differs from that of the majority.
     #[error("{0}")]
-    Differs(String),
+    StateDiverged(String),
     /// The node's state was damaged in memory.
     #[error("{0}")]
-    Memory(String),
+    MemoryCorrupt(String),
     /// A disk operation failed.
     #[error("{0}")]
     Disk(String),
     /// Another process uses the directory.
     #[error("{0}")]
-    InUse(String),
+    DirectoryInUse(String),
     /// The node can't listen on its address. `place` also has the host's name, if there is one.
-    #[error("cannot listen on {place}: {error}; nothing was changed: {}", bind_advice(error))]
-    Listen { place: String, error: io::Error },
+    #[error("cannot listen on {address}: {error}; nothing was changed: {}", bind_advice(error))]
+    Listen { address: String, error: io::Error },
     /// The name of the node's own host can't be looked up.
     #[error(
         "the node's own host \"{host}\" could not be looked up for {} s: {error}; nothing was \
          changed: correct the name in raft.ini, or DNS or /etc/hosts, or set Listen = 0.0.0.0, \
          with which a node needs no name to start",
-        LOOK_UP_FOR.as_secs()
+        RESOLVE_TIMEOUT.as_secs()
     )]
-    Unresolved { host: String, error: io::Error },
+    UnresolvedHost { host: String, error: io::Error },
     /// The disk hasn't finished an operation for too long.
     #[error(
         "the disk has not finished an operation for {} s; what was acknowledged is on disk: look \
          at the disk of the data directory, then start the node again",
         .0.as_secs()
     )]
-    DiskStill(Duration),
+    DiskStalled(Duration),
     /// The configuration is wrong, or doesn't fit the data directory.
     #[error("{0}")]
     Configuration(String),
     /// The data, or an entry of the log, needs a newer version of the program.
     #[error("{0}")]
-    Newer(String),
+    UpgradeRequired(String),
     /// The state machine has panicked, or can't encode its state.
     #[error("{0}")]
     Panic(String),
     /// The system refuses a resource that every process needs: memory, threads, file descriptors.
     #[error(
-        "the system refuses {what}: {error}; nothing was lost: free some of it, then start the \
+        "the system refuses {resource}: {error}; nothing was lost: free some of it, then start the \
          node again"
     )]
-    System { what: &'static str, error: io::Error },
+    System { resource: &'static str, error: io::Error },
 }
 
-impl Exit {
+impl ExitReason {
     /// The exit code of the process.
     #[must_use]
     pub fn code(&self) -> u8 {
         match self {
-            Exit::Clean => exit::CLEAN,
-            Exit::Refused(_) => 6,
-            Exit::Corrupt(_) => 65,
-            Exit::Differs(_) => 70,
-            Exit::Memory(_) => 71,
-            Exit::Disk(_) => 74,
-            Exit::InUse(_)
-            | Exit::Restart(_)
-            | Exit::Replaced(_)
-            | Exit::Listen { .. }
-            | Exit::Unresolved { .. }
-            | Exit::System { .. } => exit::UNAVAILABLE,
-            Exit::DiskStill(_) => 76,
-            Exit::Configuration(_) | Exit::Newer(_) => exit::CONFIGURATION,
-            Exit::Panic(_) => exit::BUG,
-            Exit::AtOnce { signal } => exit::stopped_by(*signal),
+            ExitReason::Clean => exit::CLEAN,
+            ExitReason::Rejected(_) => 6,
+            ExitReason::Corrupt(_) => 65,
+            ExitReason::StateDiverged(_) => 70,
+            ExitReason::MemoryCorrupt(_) => 71,
+            ExitReason::Disk(_) => 74,
+            ExitReason::DirectoryInUse(_)
+            | ExitReason::Restart(_)
+            | ExitReason::DirectoryReplaced(_)
+            | ExitReason::Listen { .. }
+            | ExitReason::UnresolvedHost { .. }
+            | ExitReason::System { .. } => exit::UNAVAILABLE,
+            ExitReason::DiskStalled(_) => 76,
+            ExitReason::Configuration(_) | ExitReason::UpgradeRequired(_) => exit::CONFIGURATION,
+            ExitReason::Panic(_) => exit::BUG,
+            ExitReason::Forced { signal } => exit::from_signal(*signal),
         }
     }
 }
@@ -126,15 +126,15 @@ fn bind_advice(error: &io::Error) -> &'static str {
     }
 }
 
-impl From<Halt> for Exit {
-    fn from(halt: Halt) -> Exit {
-        match halt {
-            Halt::Newer(text) => Exit::Newer(text),
-            Halt::Panic(text) => Exit::Panic(text),
-            Halt::Corrupt(text) => Exit::Corrupt(text),
-            Halt::Disk(text) => Exit::Disk(text),
-            Halt::Differs(text) => Exit::Differs(text),
-            Halt::DiskStill(age) => Exit::DiskStill(age),
+impl From<FatalError> for ExitReason {
+    fn from(error: FatalError) -> ExitReason {
+        match error {
+            FatalError::UpgradeRequired(message) => ExitReason::UpgradeRequired(message),
+            FatalError::Panic(message) => ExitReason::Panic(message),
+            FatalError::Corrupt(message) => ExitReason::Corrupt(message),
+            FatalError::Disk(message) => ExitReason::Disk(message),
+            FatalError::StateDiverged(message) => ExitReason::StateDiverged(message),
+            FatalError::DiskStalled(duration) => ExitReason::DiskStalled(duration),
         }
     }
 }
@@ -144,18 +144,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_why_an_address_cannot_be_bound_has_its_own_advice() {
-        let said = |kind: io::ErrorKind| {
-            let place = "raft-1 (10.0.0.1:80)".to_owned();
-            Exit::Listen { place, error: kind.into() }.to_string()
+    fn each_bind_error_has_specific_advice() {
+        let message = |kind: io::ErrorKind| {
+            let address = "raft-1 (10.0.0.1:80)".to_owned();
+            ExitReason::Listen { address, error: kind.into() }.to_string()
         };
         for (kind, advice) in [
             (io::ErrorKind::AddrInUse, "stop the process that uses the port"),
             (io::ErrorKind::AddrNotAvailable, "isn't an address of this machine"),
             (io::ErrorKind::PermissionDenied, "ports below 1024"),
         ] {
-            let said = said(kind);
-            assert!(said.contains("raft-1 (10.0.0.1:80)") && said.contains(advice), "{said}");
+            let message = message(kind);
+            assert!(
+                message.contains("raft-1 (10.0.0.1:80)") && message.contains(advice),
+                "{message}"
+            );
         }
     }
 }

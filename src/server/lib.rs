@@ -9,7 +9,7 @@
 //! - A write is acknowledged only after it is committed and applied.
 //! - Once the node serves, the event loop never waits for the log or a snapshot file.
 //! - Each client and peer takes bounded memory, and a bounded share of each loop iteration.
-//! - The shell reaches the operating system only through [`Outside`], so the simulator runs the real code.
+//! - The shell reaches the operating system only through [`Io`], so the simulator runs the real code.
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
@@ -20,28 +20,28 @@ pub mod data;
 pub mod driver;
 mod exit;
 pub mod identity;
+mod io_trait;
 mod memory;
 mod monitoring;
-mod outside;
 mod process;
 pub mod repair;
 pub mod replay;
 mod shell;
 
-pub use bootstrap::Begin;
+pub use bootstrap::BootstrapMode;
 pub use bootstrap::may_be_undecided;
-pub use connections::connection::{Callee, ConnectionId};
-pub use data::directory::{BlankStore, Formed, Store, open_on};
-pub use data::own_machine::INCONSISTENT_MACHINE;
+pub use connections::connection::{ConnectionId, DialTarget};
+pub use data::custom_machine::INCONSISTENT_MACHINE;
+pub use data::directory::{BlankDirectory, BootstrappedDirectory, DataDirectory, open_on_disk};
 pub use driver::{Job, JobReport, MachineType};
-pub use exit::Exit;
-pub use outside::{FileThreadWorker, LogWorker, Outside, Readiness, Report, Workers};
-pub use process::banner::Banner;
-pub use process::banner::warnings;
-pub use process::misplaced::holds_data;
-pub use process::signals::Hooks;
+pub use exit::ExitReason;
+pub use io_trait::{DiskWorkers, FileWorkerFn, Io, LogWorkerFn, Readiness, WorkerReport};
+pub use process::banner::StartupBanner;
+pub use process::banner::durability_warnings;
+pub use process::misplaced_data::holds_data;
+pub use process::signals::EmbeddedHooks;
 pub use process::signals::Signals;
-pub use process::start::find_node;
-pub use process::start::{Start, run, run_with};
-pub use raft_ops::daemon::{ONE_REQUEST, TO_TERMINAL};
-pub use shell::{Server, Unsent};
+pub use process::startup::find_node;
+pub use process::startup::{StartOptions, run, run_with_signals};
+pub use raft_ops::daemon::{SIGNAL_DEBOUNCE, TERMINAL_TARGET};
+pub use shell::{SendQueueStats, Server};

@@ -5,23 +5,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_model::Time;
-use raft_ops::daemon::size_in_proc;
+use raft_ops::daemon::parse_proc_size;
 
 /// One of so many parts of the memory is left to the kernel, to buffers, and to what is there twice
 /// while a snapshot is written.
-const RESERVED_PART: u64 = 5;
+const RESERVE_DIVISOR: u64 = 5;
 
 /// The process may exceed its limit by one of so many parts, and always by so many bytes: after a start,
 /// it still has freed memory from reading the log.
-const EXCESS_PART: u64 = 16;
-const LEAST_EXCESS: u64 = 24 << 20;
+const TOLERANCE_DIVISOR: u64 = 16;
+const MIN_TOLERANCE_BYTES: u64 = 24 << 20;
 
-/// The most memory that the node may take, in bytes: `given`, or else what this process may have, less
-/// a reserve. `nodes` of this machine share that. `None` if the system doesn't say it.
-pub(super) fn limit(given: Option<u64>, nodes: u64) -> Option<u64> {
-    given.or_else(|| {
-        let whole = whole_memory(Path::new("/"))?;
-        Some((whole - whole / RESERVED_PART) / nodes.max(1))
+/// The most memory that the node may take, in bytes: `configured`, or else what this process may have, less
+/// a reserve. `nodes_on_host` of this machine share that. `None` if the system doesn't say it.
+pub(super) fn effective_limit(configured: Option<u64>, nodes_on_host: u64) -> Option<u64> {
+    configured.or_else(|| {
+        let total = total_memory(Path::new("/"))?;
+        Some((total - total / RESERVE_DIVISOR) / nodes_on_host.max(1))
     })
 }
 
@@ -30,11 +30,11 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Looks at the memory of the process.
 #[derive(Debug, Default)]
-pub(super) struct MemoryWatch {
+pub(super) struct MemorySampler {
     next_sample_at: Time,
 }
 
-impl MemoryWatch {
+impl MemorySampler {
     /// How much memory the process takes, unless the last look was moments ago.
     ///
     /// Pages of files don't count, since the kernel can drop them. Memory that was moved to swap does.
@@ -44,7 +44,10 @@ impl MemoryWatch {
         }
         self.next_sample_at = now + SAMPLE_INTERVAL;
         let status = fs::read_to_string("/proc/self/status").ok()?;
-        Some(size_in_proc(&status, "RssAnon:")? + size_in_proc(&status, "VmSwap:").unwrap_or(0))
+        Some(
+            parse_proc_size(&status, "RssAnon:")?
+                + parse_proc_size(&status, "VmSwap:").unwrap_or(0),
+        )
     }
 }
 
@@ -54,7 +57,7 @@ impl MemoryWatch {
 pub(super) struct MemoryLimit {
     pub(super) limit: Option<u64>,
     /// How much the process takes, if that is too much.
-    pub(super) excess: Option<u64>,
+    pub(super) excessive_usage: Option<u64>,
 }
 
 impl MemoryLimit {
@@ -62,37 +65,38 @@ impl MemoryLimit {
     pub(super) fn set(&mut self, limit: Option<u64>) -> bool {
         let has_changed = self.limit != limit;
         if has_changed {
-            *self = MemoryLimit { limit, excess: None };
+            *self = MemoryLimit { limit, excessive_usage: None };
         }
         has_changed
     }
 
     /// Takes in how much the process takes. It may exceed the limit a little. Returns whether it takes
     /// too much now and didn't before, or the other way round.
-    pub(super) fn note(&mut self, taken: u64) -> bool {
+    pub(super) fn record_usage(&mut self, usage: u64) -> bool {
         let Some(limit) = self.limit else { return false };
-        let most = (limit / EXCESS_PART).max(LEAST_EXCESS);
-        let most = limit + if self.excess.is_some() { most / 2 } else { most };
-        let excess = (taken > most).then_some(taken);
-        let has_changed = excess.is_some() != self.excess.is_some();
+        let threshold = (limit / TOLERANCE_DIVISOR).max(MIN_TOLERANCE_BYTES);
+        let threshold =
+            limit + if self.excessive_usage.is_some() { threshold / 2 } else { threshold };
+        let excess = (usage > threshold).then_some(usage);
+        let has_changed = excess.is_some() != self.excessive_usage.is_some();
         if has_changed {
-            self.excess = excess;
+            self.excessive_usage = excess;
         }
         has_changed
     }
 
     /// What the other nodes are told: 0 if this one can take no more data.
     pub(super) fn advertised_limit(&self) -> Option<u64> {
-        self.limit.map(|limit| if self.excess.is_some() { 0 } else { limit })
+        self.limit.map(|limit| if self.excessive_usage.is_some() { 0 } else { limit })
     }
 }
 
 /// The memory of the machine, or the lowest limit of a cgroup that the process is in.
-fn whole_memory(root: &Path) -> Option<u64> {
-    let machine = fs::read_to_string(root.join("proc/meminfo")).ok()?;
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let limits = groups.lines().flat_map(|line| group_limits(root, line));
-    limits.chain(size_in_proc(&machine, "MemTotal:")).min()
+fn total_memory(root: &Path) -> Option<u64> {
+    let meminfo = fs::read_to_string(root.join("proc/meminfo")).ok()?;
+    let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let limits = cgroups.lines().flat_map(|line| cgroup_limits(root, line));
+    limits.chain(parse_proc_size(&meminfo, "MemTotal:")).min()
 }
 
 /// The limits of a cgroup and of all above it. `line` is one of `/proc/self/cgroup`: the number of
@@ -100,21 +104,21 @@ fn whole_memory(root: &Path) -> Option<u64> {
 ///
 /// Programs expect the hierarchies at these places, since systemd mounts them there. In a container
 /// the path may be that of the host. Then only the top directory exists, and is that of the container.
-fn group_limits(root: &Path, line: &str) -> Vec<u64> {
+fn cgroup_limits(root: &Path, line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (controllers, path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let (top, names): (_, &[&str]) = match controllers {
+    let (mount_point, file_names): (_, &[&str]) = match controllers {
         // Above `memory.high`, the kernel slows the process down until it hardly runs.
         "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
-        _ if controllers.split(',').any(|one| one == "memory") => {
+        _ if controllers.split(',').any(|controller| controller == "memory") => {
             ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         }
         _ => return Vec::new(),
     };
-    let top = root.join(top);
-    let own = top.join(path.trim_start_matches('/'));
-    let groups = own.ancestors().take_while(|group| group.starts_with(&top));
-    let files = groups.flat_map(|group| names.iter().map(|name| group.join(name)));
+    let mount_point = root.join(mount_point);
+    let leaf = mount_point.join(path.trim_start_matches('/'));
+    let cgroups = leaf.ancestors().take_while(|cgroup| cgroup.starts_with(&mount_point));
+    let files = cgroups.flat_map(|cgroup| file_names.iter().map(|name| cgroup.join(name)));
     // A group without a limit has a word there.
     files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).collect()
 }
@@ -124,67 +128,76 @@ mod tests {
     use super::*;
 
     /// What a machine with 8 GiB tells a process in these cgroups.
-    fn whole(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+    fn total_with(cgroups: &str, files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().unwrap();
-        let own = [("proc/meminfo", "MemTotal:  8388608 kB\nMemFree: 7 kB\n")];
-        let groups = [("proc/self/cgroup", groups)];
-        for (path, text) in own.iter().chain(&groups).chain(files) {
+        let meminfo = [("proc/meminfo", "MemTotal:  8388608 kB\nMemFree: 7 kB\n")];
+        let cgroups = [("proc/self/cgroup", cgroups)];
+        for (path, text) in meminfo.iter().chain(&cgroups).chain(files) {
             let path = root.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        whole_memory(root.path())
+        total_memory(root.path())
     }
 
     #[test]
-    fn the_lowest_limit_of_all_cgroups_above_the_process_counts() {
-        let groups = "0::/system.slice/raft.service\n";
-        let own = ("sys/fs/cgroup/system.slice/raft.service/memory.max", "max\n");
-        let slow = ("sys/fs/cgroup/system.slice/raft.service/memory.high", "3000000\n");
-        let slice = ("sys/fs/cgroup/system.slice/memory.max", "4000000\n");
-        let other = ("sys/fs/cgroup/user.slice/memory.max", "1000000\n");
-        assert_eq!(whole(groups, &[own, other]), Some(8 << 30));
-        assert_eq!(whole(groups, &[own, slice, other]), Some(4_000_000));
-        assert_eq!(whole(groups, &[own, slice, slow, other]), Some(3_000_000));
-        assert_eq!(whole("", &[slice]), Some(8 << 30), "it is in no cgroup");
+    fn lowest_limit_among_ancestor_cgroups_applies() {
+        let cgroups = "0::/system.slice/raft.service\n";
+        let service_max = ("sys/fs/cgroup/system.slice/raft.service/memory.max", "max\n");
+        let service_high = ("sys/fs/cgroup/system.slice/raft.service/memory.high", "3000000\n");
+        let slice_max = ("sys/fs/cgroup/system.slice/memory.max", "4000000\n");
+        let unrelated = ("sys/fs/cgroup/user.slice/memory.max", "1000000\n");
+        assert_eq!(total_with(cgroups, &[service_max, unrelated]), Some(8 << 30));
+        assert_eq!(total_with(cgroups, &[service_max, slice_max, unrelated]), Some(4_000_000));
+        assert_eq!(
+            total_with(cgroups, &[service_max, slice_max, service_high, unrelated]),
+            Some(3_000_000)
+        );
+        assert_eq!(total_with("", &[slice_max]), Some(8 << 30), "it is in no cgroup");
     }
 
     #[test]
-    fn version_1_and_containers_with_the_path_of_their_host_are_understood() {
-        let groups = "5:cpu,cpuacct:/a\n4:hugetlb,memory:/docker/0123\n0::/\n";
+    fn supports_cgroup_v1_and_containers_with_host_paths() {
+        let cgroups = "5:cpu,cpuacct:/a\n4:hugetlb,memory:/docker/0123\n0::/\n";
         let unlimited =
             ("sys/fs/cgroup/memory/docker/0123/memory.limit_in_bytes", "9223372036854771712");
-        let inside = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "5000000\n");
-        assert_eq!(whole(groups, &[unlimited]), Some(8 << 30));
-        assert_eq!(whole(groups, &[inside]), Some(5_000_000));
+        let container = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "5000000\n");
+        assert_eq!(total_with(cgroups, &[unlimited]), Some(8 << 30));
+        assert_eq!(total_with(cgroups, &[container]), Some(5_000_000));
     }
 
     #[test]
-    fn a_process_that_takes_too_much_must_come_back_near_its_limit() {
+    fn over_limit_state_has_hysteresis() {
         let mut memory = MemoryLimit::default();
-        assert!(!memory.note(1 << 40), "there is no limit");
+        assert!(!memory.record_usage(1 << 40), "there is no limit");
         let limit = 1600 << 20;
         assert!(memory.set(Some(limit)) && !memory.set(Some(limit)));
         let mut advertised_limit =
-            |mebibytes: u64| (memory.note(mebibytes << 20), memory.advertised_limit());
+            |mebibytes: u64| (memory.record_usage(mebibytes << 20), memory.advertised_limit());
         assert_eq!(advertised_limit(1700), (false, Some(limit)));
         assert_eq!(advertised_limit(1701), (true, Some(0)));
         assert_eq!(advertised_limit(1651), (false, Some(0)));
         assert_eq!(advertised_limit(1650), (true, Some(limit)));
         assert_eq!(advertised_limit(1701), (true, Some(0)));
         assert!(!memory.set(Some(limit)), "a reload with the same limit");
-        assert!(memory.note(limit), "the others have heard 0, and must hear that it is over");
+        assert!(
+            memory.record_usage(limit),
+            "the others have heard 0, and must hear that it is over"
+        );
         memory.set(Some(64 << 20));
-        assert!(!memory.note(88 << 20) && memory.note(89 << 20), "a small limit leaves some, too");
-        let taken = MemoryWatch::default().sample(Time::ZERO).expect("Linux has it");
-        assert!((100 << 10..1 << 40).contains(&taken), "{taken}");
+        assert!(
+            !memory.record_usage(88 << 20) && memory.record_usage(89 << 20),
+            "a small limit leaves some, too"
+        );
+        let usage = MemorySampler::default().sample(Time::ZERO).expect("Linux has it");
+        assert!((100 << 10..1 << 40).contains(&usage), "{usage}");
     }
 
     #[test]
-    fn a_part_is_reserved_and_nodes_share_the_rest_unless_a_limit_is_given() {
-        assert_eq!(limit(Some(5 << 30), 3), Some(5 << 30));
-        let alone = limit(None, 1).expect("Linux has it");
-        assert!((1 << 20..1 << 50).contains(&alone), "{alone}");
-        assert_eq!(limit(None, 3), Some(alone / 3));
+    fn nodes_on_a_host_share_memory_unless_limit_is_configured() {
+        assert_eq!(effective_limit(Some(5 << 30), 3), Some(5 << 30));
+        let single_node_limit = effective_limit(None, 1).expect("Linux has it");
+        assert!((1 << 20..1 << 50).contains(&single_node_limit), "{single_node_limit}");
+        assert_eq!(effective_limit(None, 3), Some(single_node_limit / 3));
     }
 }

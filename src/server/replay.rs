@@ -1,5 +1,5 @@
 //! Applies archived entries to a snapshot, without a cluster. `raft-ctl backup` does that for the store. For
-//! another machine, it starts that machine's program with [`OPTION`], and sends it the same [`Request`]s.
+//! another machine, it starts that machine's program with [`REPLAY_FLAG`], and sends it the same [`ReplayRequest`]s.
 //!
 //! Public only for the programs and tests of this project: any version may change it. The messages are
 //! promised, and docs/archive-format.md describes them.
@@ -16,24 +16,24 @@ use std::path::{Path, PathBuf};
 use byteorder::{LittleEndian, ReadBytesExt, WriteBytesExt};
 use raft_model::{Batch, ByteReader, Configuration, EntryKind, LogTime};
 use raft_state::machine::Error;
-use raft_storage::{RealDisk, SnapshotFile, SnapshotHead, write_snapshot};
+use raft_storage::{RealDisk, SnapshotFile, SnapshotHeader, write_snapshot};
 
-use crate::driver::{Loading, MachineState, MachineType, check_end};
-use crate::exit::Exit;
+use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applied};
+use crate::exit::ExitReason;
 
 /// The only argument of a program that is to replay. Its standard input is then a socket.
-pub const OPTION: &str = "--replay";
+pub const REPLAY_FLAG: &str = "--replay";
 
 /// The tags of requests.
-const LOAD: u8 = 1;
-const APPLY: u8 = 2;
-const HASH: u8 = 3;
-const SAVE: u8 = 4;
-const IDLE: u8 = 5;
+const TAG_LOAD: u8 = 1;
+const TAG_APPLY: u8 = 2;
+const TAG_HASH: u8 = 3;
+const TAG_SAVE: u8 = 4;
+const TAG_ADVANCE_TIME: u8 = 5;
 
 /// The tags of answers.
-const DONE: u8 = 0;
-const FAILED: u8 = 1;
+const TAG_OK: u8 = 0;
+const TAG_ERROR: u8 = 1;
 
 const MAX_MESSAGE_BYTES: u32 = 64 << 20;
 
@@ -41,7 +41,7 @@ const MAX_MESSAGE_BYTES: u32 = 64 << 20;
 const NO_HASH: u128 = 0;
 
 #[derive(Debug)]
-pub enum Request {
+pub enum ReplayRequest {
     /// Replace the state by that of this snapshot.
     Load(PathBuf),
     /// Apply the next entries.
@@ -51,30 +51,30 @@ pub enum Request {
     /// Write a snapshot into this empty file, and tell its state hash.
     Save(PathBuf),
     /// Let log time pass without an entry.
-    IdleUntil(LogTime),
+    AdvanceTime(LogTime),
 }
 
 #[derive(Debug)]
-pub struct Replay {
+pub struct ReplayEngine {
     machine_type: MachineType,
-    state: Option<State>,
+    state: Option<ReplayState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ReplayState {
     machine: MachineState,
     /// The head of a snapshot of the present state.
-    head: SnapshotHead,
+    header: SnapshotHeader,
 }
 
-impl Replay {
+impl ReplayEngine {
     #[must_use]
-    pub const fn new(machine_type: MachineType) -> Replay {
-        Replay { machine_type, state: None }
+    pub const fn new(machine_type: MachineType) -> ReplayEngine {
+        ReplayEngine { machine_type, state: None }
     }
 
-    pub fn answer(&mut self, request: Request) -> Result<u128, String> {
-        self.carry_out(request).map_err(|error| error.to_string())
+    pub fn handle_request(&mut self, request: ReplayRequest) -> Result<u128, String> {
+        self.execute(request).map_err(|error| error.to_string())
     }
 
     /// The state machine, if one of this type is loaded.
@@ -91,107 +91,115 @@ impl Replay {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
                 message => message?,
             };
-            match Request::decode(tag, payload).and_then(|request| self.answer(request)) {
-                Ok(hash) => write_message(DONE, &hash.to_le_bytes(), &mut connection)?,
-                Err(text) => write_message(FAILED, text.as_bytes(), &mut connection)?,
+            match ReplayRequest::decode(tag, payload)
+                .and_then(|request| self.handle_request(request))
+            {
+                Ok(hash) => write_message(TAG_OK, &hash.to_le_bytes(), &mut connection)?,
+                Err(text) => write_message(TAG_ERROR, text.as_bytes(), &mut connection)?,
             }
         }
     }
 
-    fn carry_out(&mut self, request: Request) -> Result<u128, Error> {
+    fn execute(&mut self, request: ReplayRequest) -> Result<u128, Error> {
         match (request, &mut self.state) {
-            (Request::Load(path), state) => {
+            (ReplayRequest::Load(path), state) => {
                 // There may be no memory for two states.
                 *state = None;
-                *state = Some(State::load(&path, &self.machine_type)?);
+                *state = Some(ReplayState::load(&path, &self.machine_type)?);
                 Ok(NO_HASH)
             }
             (_, None) => Err("no snapshot is loaded".into()),
-            (Request::Apply(entries), Some(state)) => state.apply(&entries).map(|()| NO_HASH),
-            (Request::Hash, Some(state)) => state.machine.0.try_state_hash(),
-            (Request::Save(path), Some(state)) => state.save(&path),
-            (Request::IdleUntil(time), state) => {
-                *state = state.take().map(|state| state.idle_until(time));
+            (ReplayRequest::Apply(entries), Some(state)) => state.apply(&entries).map(|()| NO_HASH),
+            (ReplayRequest::Hash, Some(state)) => state.machine.0.try_state_hash(),
+            (ReplayRequest::Save(path), Some(state)) => state.save(&path),
+            (ReplayRequest::AdvanceTime(time), state) => {
+                *state = state.take().map(|state| state.advance_time(time));
                 Ok(NO_HASH)
             }
         }
     }
 }
 
-impl State {
-    fn load(path: &Path, machine_type: &MachineType) -> Result<State, Error> {
+impl ReplayState {
+    fn load(path: &Path, machine_type: &MachineType) -> Result<ReplayState, Error> {
         let file = SnapshotFile::open(&RealDisk, path)??;
-        let head = file.head().clone();
-        let mut sink = Loading::sink_on_thread(machine_type);
+        let header = file.header().clone();
+        let mut sink = SnapshotLoader::background_sink(machine_type);
         file.read(&mut |payload| sink.take(payload))??;
         sink.finish()?;
-        let machine = Loading::machine(sink);
-        check_end(&machine, head.last, head.time)?;
-        Ok(State { machine, head })
+        let machine = SnapshotLoader::extract_state(sink);
+        check_last_applied(&machine, header.last, header.time)?;
+        Ok(ReplayState { machine, header })
     }
 
     fn apply(&mut self, entries: &Batch) -> Result<(), Error> {
-        if entries.first().index != self.head.last.index.next() {
+        if entries.first().index != self.header.last.index.next() {
             return Err(
-                format!("entry {} doesn't follow {}", entries.first(), self.head.last).into()
+                format!("entry {} doesn't follow {}", entries.first(), self.header.last).into()
             );
         }
-        self.machine.0.replay(entries).map_err(|halt| Exit::from(halt).to_string())?;
+        self.machine.0.replay(entries).map_err(|error| ExitReason::from(error).to_string())?;
         for entry in entries.iter().filter(|entry| entry.kind() == EntryKind::CONFIGURATION) {
-            let members = Configuration::decode(&mut ByteReader::new(entry.payload()))?;
-            self.head.configuration = (entry.id().index, members);
+            let configuration = Configuration::decode(&mut ByteReader::new(entry.payload()))?;
+            self.header.configuration = (entry.id().index, configuration);
         }
-        self.head.last = entries.last();
-        self.head.time = self.machine.0.common().log_time();
+        self.header.last = entries.last();
+        self.header.time = self.machine.0.common().log_time();
         Ok(())
     }
 
-    fn idle_until(self, time: LogTime) -> State {
-        let State { machine, mut head } = self;
-        let machine = machine.idle_until(time);
-        head.time = machine.0.common().log_time();
-        State { machine, head }
+    fn advance_time(self, time: LogTime) -> ReplayState {
+        let ReplayState { machine, mut header } = self;
+        let machine = machine.advance_time_to(time);
+        header.time = machine.0.common().log_time();
+        ReplayState { machine, header }
     }
 
     fn save(&mut self, path: &Path) -> Result<u128, Error> {
         let hash = self.machine.0.try_state_hash()?;
         let mut file = BufWriter::new(File::options().write(true).open(path)?);
-        write_snapshot(&self.head, &mut self.machine.0.image(hash), &mut file)?;
+        write_snapshot(&self.header, &mut self.machine.0.snapshot_image(hash), &mut file)?;
         file.flush()?;
         Ok(hash)
     }
 }
 
-impl Request {
-    /// Has a program that was started with [`OPTION`] carry it out.
+impl ReplayRequest {
+    /// Has a program that was started with [`REPLAY_FLAG`] carry it out.
     pub fn send(&self, connection: &mut UnixStream) -> Result<u128, String> {
-        let sent = match self {
-            Request::Load(path) => write_message(LOAD, path.as_os_str().as_bytes(), connection),
-            Request::Apply(entries) => write_message(APPLY, &entries.bytes(), connection),
-            Request::IdleUntil(time) => write_message(IDLE, &time.0.to_le_bytes(), connection),
-            Request::Hash => write_message(HASH, &[], connection),
-            Request::Save(path) => write_message(SAVE, path.as_os_str().as_bytes(), connection),
+        let write_result = match self {
+            ReplayRequest::Load(path) => {
+                write_message(TAG_LOAD, path.as_os_str().as_bytes(), connection)
+            }
+            ReplayRequest::Apply(entries) => write_message(TAG_APPLY, &entries.bytes(), connection),
+            ReplayRequest::AdvanceTime(time) => {
+                write_message(TAG_ADVANCE_TIME, &time.0.to_le_bytes(), connection)
+            }
+            ReplayRequest::Hash => write_message(TAG_HASH, &[], connection),
+            ReplayRequest::Save(path) => {
+                write_message(TAG_SAVE, path.as_os_str().as_bytes(), connection)
+            }
         };
-        let answer = sent.and_then(|()| read_message(connection));
+        let response = write_result.and_then(|()| read_message(connection));
         let (tag, payload) =
-            answer.map_err(|error| format!("the program doesn't answer: {error}"))?;
+            response.map_err(|error| format!("the program doesn't answer: {error}"))?;
         match (tag, payload.first_chunk()) {
-            (DONE, Some(hash)) => Ok(u128::from_le_bytes(*hash)),
+            (TAG_OK, Some(hash)) => Ok(u128::from_le_bytes(*hash)),
             _ => Err(String::from_utf8_lossy(&payload).into_owned()),
         }
     }
 
-    fn decode(tag: u8, payload: Vec<u8>) -> Result<Request, String> {
+    fn decode(tag: u8, payload: Vec<u8>) -> Result<ReplayRequest, String> {
         Ok(match tag {
-            LOAD => Request::Load(OsString::from_vec(payload).into()),
-            APPLY => {
-                Request::Apply(Batch::parse(payload.into()).map_err(|error| error.to_string())?)
-            }
-            HASH => Request::Hash,
-            SAVE => Request::Save(OsString::from_vec(payload).into()),
-            IDLE => {
+            TAG_LOAD => ReplayRequest::Load(OsString::from_vec(payload).into()),
+            TAG_APPLY => ReplayRequest::Apply(
+                Batch::parse(payload.into()).map_err(|error| error.to_string())?,
+            ),
+            TAG_HASH => ReplayRequest::Hash,
+            TAG_SAVE => ReplayRequest::Save(OsString::from_vec(payload).into()),
+            TAG_ADVANCE_TIME => {
                 let time = ByteReader::new(&payload).u64("log time");
-                Request::IdleUntil(LogTime(time.map_err(|error| error.to_string())?))
+                ReplayRequest::AdvanceTime(LogTime(time.map_err(|error| error.to_string())?))
             }
             _ => return Err(format!("this program doesn't know request {tag}")),
         })

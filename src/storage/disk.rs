@@ -18,12 +18,12 @@ use std::path::Path;
 
 /// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Access {
+pub enum AccessMode {
     /// An existing file, for reading.
     Read,
     /// An existing file, for reading past the cache where the system supports that. So the reader
     /// gets what the device holds.
-    ReadDevice,
+    ReadDirect,
     /// An existing file, for reading and writing.
     Write,
     /// A new file, or an existing one that is emptied, for reading and writing.
@@ -42,7 +42,7 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// The names in a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    fn open(&self, path: &Path, access: Access) -> io::Result<Self::File>;
+    fn open(&self, path: &Path, access: AccessMode) -> io::Result<Self::File>;
 
     /// Renames a file within its file system. An existing file of the new name is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -66,7 +66,7 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
 /// An open file of a [`Disk`].
 pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// A mapping of a file for writing.
-    type Region: Region;
+    type Region: MappedRegion;
 
     fn length(&self) -> io::Result<u64>;
 
@@ -95,7 +95,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
 }
 
 /// A file's bytes, mapped for writing.
-pub trait Region: fmt::Debug + Send + 'static {
+pub trait MappedRegion: fmt::Debug + Send + 'static {
     /// Stores `bytes` at `offset`.
     ///
     /// # Panics
@@ -106,7 +106,7 @@ pub trait Region: fmt::Debug + Send + 'static {
     /// Writes `length` bytes of zeros at `offset`, durably, where nothing was stored yet. A file
     /// system that notes which space was written before does that now, and not with each later
     /// sync. Others have nothing to do.
-    fn fill(&self, _offset: usize, _length: usize) -> io::Result<()> {
+    fn zero_fill(&self, _offset: usize, _length: usize) -> io::Result<()> {
         Ok(())
     }
 
@@ -116,7 +116,7 @@ pub trait Region: fmt::Debug + Send + 'static {
 }
 
 /// `None` if the operation has failed because the file or directory doesn't exist.
-pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -129,7 +129,7 @@ pub(super) fn read_small_file(
     path: &Path,
     max_bytes: u64,
 ) -> io::Result<Vec<u8>> {
-    let file = disk.open(path, Access::Read)?;
+    let file = disk.open(path, AccessMode::Read)?;
     let mut bytes = vec![0; file.length()?.min(max_bytes) as usize];
     file.read_at(0, &mut bytes)?;
     Ok(bytes)

@@ -3,22 +3,27 @@
 
 use std::path::Path;
 
-use super::disk::{if_found, read_small_file};
+use super::disk::{ignore_not_found, read_small_file};
 use super::identity::replace_file;
 use super::{Disk, StorageError};
 
-pub const FILE: &str = "empty-hash";
+pub const FILE_NAME: &str = "empty-hash";
 
 const DIGITS: usize = 32;
 
 pub fn write<D: Disk>(disk: &D, directory: &Path, hash: u128) -> Result<(), StorageError> {
-    replace_file(disk, directory, &directory.join(FILE), format!("{hash:0DIGITS$x}").as_bytes())
+    replace_file(
+        disk,
+        directory,
+        &directory.join(FILE_NAME),
+        format!("{hash:0DIGITS$x}").as_bytes(),
+    )
 }
 
 /// `None` if the file is missing, or holds no hash.
 pub fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, StorageError> {
-    let path = directory.join(FILE);
-    let bytes = if_found(read_small_file(disk, &path, DIGITS as u64));
+    let path = directory.join(FILE_NAME);
+    let bytes = ignore_not_found(read_small_file(disk, &path, DIGITS as u64));
     let bytes = bytes.map_err(StorageError::disk("read", &path))?.unwrap_or_default();
     Ok(u128::from_str_radix(&String::from_utf8_lossy(&bytes), 16).ok())
 }

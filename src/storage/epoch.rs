@@ -11,20 +11,20 @@ use std::path::Path;
 
 use raft_model::{Batch, Boot, ClusterId, EntryKind, Epoch, HardState, LogId, Member, Term};
 
-use super::block::BLOCK_HEAD_BYTES;
-use super::hard_state::{self, Floor, HardStateFile, RecordFound};
-use super::identity::{self, Identity, IdentityFound, replace_file};
-use super::layout::Layout;
+use super::block::BLOCK_HEADER_BYTES;
+use super::hard_state::{self, DurableFloor, HardStateFile, LoadedHardState};
+use super::identity::{self, DirectoryIdentity, LoadedIdentity, replace_file};
+use super::layout::DirectoryLayout;
 use super::open_segment::OpenSegment;
-use super::recover::{LogFound, read_log};
-use super::segment::{FIRST_BLOCK, NewSegment, SegmentHead};
-use super::shared::{Shared, SharedParts};
-use super::start::{check_owner, cluster_of, lock, make_durable};
-use super::{Access, Disk, DiskFile, StorageError, SyncMode};
+use super::recover::{ScannedLog, read_log};
+use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader, SegmentSpec};
+use super::shared::{SharedStorage, SharedStorageParts};
+use super::startup::{check_owner, lock_directory, log_cluster, sync_all_files};
+use super::{AccessMode, Disk, DiskFile, StorageError, SyncMode};
 
 /// What is to be done in one directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewEpoch {
+pub struct EpochPlan {
     /// The node and the incarnation that the directory must belong to.
     pub member: Member,
     /// The cluster that it must belong to.
@@ -48,120 +48,121 @@ pub struct NewEpoch {
 
 /// Whether the epoch was begun by this call or by an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EpochBegun {
+pub enum EpochStart {
     /// The directory was in the old epoch until now.
     Now,
     /// The directory was already in the new epoch.
     Before,
 }
 
-/// See [`super::Directory::check_epoch`].
+/// See [`super::StorageDirectory::check_epoch`].
 pub(super) fn check<D: Disk>(
     disk: D,
     path: &Path,
-    order: &NewEpoch,
-) -> Result<EpochBegun, StorageError> {
-    Held::take(disk, path)?.judge(order)
+    plan: &EpochPlan,
+) -> Result<EpochStart, StorageError> {
+    LockedDirectory::open(disk, path)?.check_plan(plan)
 }
 
-/// See [`super::Directory::begin_epoch`].
-pub(super) fn begin<D: Disk>(
+/// See [`super::StorageDirectory::start_epoch`].
+pub(super) fn start<D: Disk>(
     disk: D,
     path: &Path,
-    order: &NewEpoch,
-) -> Result<EpochBegun, StorageError> {
-    check_order(order);
-    let held = Held::take(disk, path)?;
-    let begun = held.judge(order)?;
-    match begun {
-        EpochBegun::Now => held.begin(order)?,
-        EpochBegun::Before => held.finish()?,
+    plan: &EpochPlan,
+) -> Result<EpochStart, StorageError> {
+    assert_valid_plan(plan);
+    let directory = LockedDirectory::open(disk, path)?;
+    let outcome = directory.check_plan(plan)?;
+    match outcome {
+        EpochStart::Now => directory.start(plan)?,
+        EpochStart::Before => directory.finish()?,
     }
-    Ok(begun)
+    Ok(outcome)
 }
 
-fn check_order(order: &NewEpoch) {
-    assert!(order.to > order.from, "epoch {} doesn't follow {}", order.to, order.from);
-    let Some(first) = &order.first else { return };
+fn assert_valid_plan(plan: &EpochPlan) {
+    assert!(plan.to > plan.from, "epoch {} doesn't follow {}", plan.to, plan.from);
+    let Some(first) = &plan.first else { return };
     let entry = first.iter().next().expect("a batch has an entry");
-    let id = LogId::new(order.term, order.last.index + 1);
+    let id = LogId::new(plan.term, plan.last.index + 1);
     let well_formed = first.len() == 1 && entry.kind() == EntryKind::CONFIGURATION;
     assert!(well_formed && entry.id() == id, "{first:?} isn't a configuration at {id}");
-    assert!(order.term > order.last.term, "term {} isn't above {}", order.term, order.last);
+    assert!(plan.term > plan.last.term, "term {} isn't above {}", plan.term, plan.last);
 }
 
 /// A directory that is locked for this process, and its contents.
 #[derive(Debug)]
-struct Held<D: Disk> {
+struct LockedDirectory<D: Disk> {
     disk: D,
-    layout: Layout,
+    layout: DirectoryLayout,
     lock: D::Lock,
-    identity: IdentityFound,
-    record: RecordFound,
-    log: LogFound,
+    identity: LoadedIdentity,
+    hard_state: LoadedHardState,
+    log: ScannedLog,
 }
 
-impl<D: Disk> Held<D> {
-    fn take(disk: D, path: &Path) -> Result<Held<D>, StorageError> {
-        let layout = Layout::new(path);
+impl<D: Disk> LockedDirectory<D> {
+    fn open(disk: D, path: &Path) -> Result<LockedDirectory<D>, StorageError> {
+        let layout = DirectoryLayout::new(path);
         let missing = || StorageError::NoDirectory { path: path.to_owned() };
         // Checked before the lock, which would create a file in a directory that isn't a node's.
-        identity::read(&disk, &layout, Access::Read)?.ok_or_else(missing)?;
-        let lock = lock(&disk, &layout)?;
-        make_durable(&disk, &layout)?;
-        let identity = identity::read(&disk, &layout, Access::ReadDevice)?.ok_or_else(missing)?;
-        let record = hard_state::read(&disk, &layout, Access::ReadDevice)?;
-        check_owner(&layout, &identity.identity, &record.record.identity)?;
-        let log = read_log(&disk, &layout, Access::ReadDevice, &record.record)?;
-        match log.damage {
-            Some(damage) => Err(damage.into()),
-            None => Ok(Held { disk, layout, lock, identity, record, log }),
+        identity::read(&disk, &layout, AccessMode::Read)?.ok_or_else(missing)?;
+        let lock = lock_directory(&disk, &layout)?;
+        sync_all_files(&disk, &layout)?;
+        let identity =
+            identity::read(&disk, &layout, AccessMode::ReadDirect)?.ok_or_else(missing)?;
+        let hard_state = hard_state::read(&disk, &layout, AccessMode::ReadDirect)?;
+        check_owner(&layout, &identity.identity, &hard_state.record.identity)?;
+        let log = read_log(&disk, &layout, AccessMode::ReadDirect, &hard_state.record)?;
+        match log.corruption {
+            Some(corruption) => Err(corruption.into()),
+            None => Ok(LockedDirectory { disk, layout, lock, identity, hard_state, log }),
         }
     }
 
     /// Checks that this is the right directory, and whether it is already in the new epoch.
-    fn judge(&self, order: &NewEpoch) -> Result<EpochBegun, StorageError> {
+    fn check_plan(&self, plan: &EpochPlan) -> Result<EpochStart, StorageError> {
         let path = &self.layout.root;
-        let changed = |what| Err(StorageError::Changed { path: path.clone(), what });
+        let mismatch = |reason| Err(StorageError::Changed { path: path.clone(), reason });
         let identity = &self.identity.identity;
-        let (id, life) = (order.member.id, order.member.incarnation);
-        if (identity.node, identity.incarnation) != (id, life) {
-            let found = identity.node;
-            return changed(format!(
-                "it is the directory of node {found}, and the plan is for node {id} with another \
-                 incarnation"
+        let (id, incarnation) = (plan.member.id, plan.member.incarnation);
+        if (identity.node, identity.incarnation) != (id, incarnation) {
+            let actual_node = identity.node;
+            return mismatch(format!(
+                "it is the directory of node {actual_node}, and the plan is for node {id} with \
+                 another incarnation"
             ));
         }
-        let (from, to) = (Some((order.cluster, order.from)), Some((order.cluster, order.to)));
-        let of_log = cluster_of(&self.log);
-        if of_log == to {
-            return match self.was_begun_by(order)? {
-                true => Ok(EpochBegun::Before),
-                false => changed(format!("epoch {} was begun here by another plan", order.to)),
+        let (from, to) = (Some((plan.cluster, plan.from)), Some((plan.cluster, plan.to)));
+        let current = log_cluster(&self.log);
+        if current == to {
+            return match self.was_started_by(plan)? {
+                true => Ok(EpochStart::Before),
+                false => mismatch(format!("epoch {} was begun here by another plan", plan.to)),
             };
         }
-        if [of_log, identity.cluster, self.record.record.identity.cluster] != [from; 3] {
-            return changed(format!(
+        if [current, identity.cluster, self.hard_state.record.identity.cluster] != [from; 3] {
+            return mismatch(format!(
                 "it isn't in epoch {} of cluster {}",
-                order.from, order.cluster
+                plan.from, plan.cluster
             ));
         }
         let last = self.log.map.last();
-        if last != order.last {
-            return changed(format!(
+        if last != plan.last {
+            return mismatch(format!(
                 "its log ends with entry {last}, and ended with {} when the plan was made: the \
                  node has run since",
-                order.last
+                plan.last
             ));
         }
-        Ok(EpochBegun::Now)
+        Ok(EpochStart::Now)
     }
 
     /// Whether the epoch was begun by this plan, of which the directory keeps a copy.
-    fn was_begun_by(&self, order: &NewEpoch) -> Result<bool, StorageError> {
-        let record = self.layout.recovery(order.to);
-        match contents(&self.disk, &record) {
-            Ok(kept) => Ok(kept == order.record),
+    fn was_started_by(&self, plan: &EpochPlan) -> Result<bool, StorageError> {
+        let path = self.layout.recovery_plan(plan.to);
+        match read_file(&self.disk, &path) {
+            Ok(stored) => Ok(stored == plan.record),
             Err(StorageError::Disk { source, .. }) if source.kind() == ErrorKind::NotFound => {
                 Ok(false)
             }
@@ -169,84 +170,88 @@ impl<D: Disk> Held<D> {
         }
     }
 
-    fn begin(self, order: &NewEpoch) -> Result<(), StorageError> {
-        self.keep_copies(order)?;
-        let Held { disk, layout, lock, record, log, .. } = self;
-        let mut hard_state = HardStateFile::open(&disk, &layout, &record)?;
-        if hard_state.record().hard_state.term < order.term {
+    fn start(self, plan: &EpochPlan) -> Result<(), StorageError> {
+        self.back_up_files(plan)?;
+        let LockedDirectory { disk, layout, lock, hard_state: record, log, .. } = self;
+        let mut hard_state_file = HardStateFile::open(&disk, &layout, &record)?;
+        if hard_state_file.record().hard_state.term < plan.term {
             // Nobody has used this term yet, so no vote was given in it.
-            hard_state.save(|record| {
-                record.hard_state = HardState { term: order.term, vote: None, ..record.hard_state };
+            hard_state_file.update(|record| {
+                record.hard_state = HardState { term: plan.term, vote: None, ..record.hard_state };
             })?;
         }
-        let old = log.segments.last().expect("a log in a cluster has a segment").head;
-        let parts = SharedParts {
+        let prev_header = log.segments.last().expect("a log in a cluster has a segment").header;
+        let parts = SharedStorageParts {
             disk,
             layout,
             lock,
-            segment_bytes: 2 * FIRST_BLOCK,
+            segment_bytes: 2 * FIRST_BLOCK_OFFSET,
             min_free_bytes: 0,
             sync: SyncMode::Always,
-            seed: order.seed,
+            seed: plan.seed,
         };
-        let shared = Shared::new(parts, log.map);
-        let open = publish(&shared, &old, order, record.record.boot)?;
-        let (identity, ordinal, offset) = (open.head.identity, open.head.ordinal, open.end());
-        let floor = Floor { ordinal, offset };
-        hard_state.save(|record| (record.identity, record.floor) = (identity, floor))?;
+        let shared = SharedStorage::new(parts, log.map);
+        let segment = publish_segment(&shared, &prev_header, plan, record.record.boot)?;
+        let (identity, ordinal, offset) =
+            (segment.header.identity, segment.header.ordinal, segment.end());
+        let floor = DurableFloor { ordinal, offset };
+        hard_state_file.update(|record| (record.identity, record.floor) = (identity, floor))?;
         identity::write(&shared.disk, &shared.layout, &identity)
     }
 
     /// Finishes the change of a directory whose log is already in the new epoch.
     fn finish(self) -> Result<(), StorageError> {
         let last = self.log.segments.last().expect("the log is in a cluster");
-        let (identity, ordinal, end) = (last.head.identity, last.head.ordinal, last.end);
-        let mut hard_state = HardStateFile::open(&self.disk, &self.layout, &self.record)?;
+        let (identity, ordinal, end) = (last.header.identity, last.header.ordinal, last.end);
+        let mut hard_state = HardStateFile::open(&self.disk, &self.layout, &self.hard_state)?;
         if hard_state.record().identity != identity {
-            let floor = Floor { ordinal, offset: end };
-            hard_state.save(|record| (record.identity, record.floor) = (identity, floor))?;
+            let floor = DurableFloor { ordinal, offset: end };
+            hard_state.update(|record| (record.identity, record.floor) = (identity, floor))?;
         }
-        if self.identity.identity != identity || self.identity.copies != [true, true] {
+        if self.identity.identity != identity || self.identity.valid_copies != [true, true] {
             identity::write(&self.disk, &self.layout, &identity)?;
         }
         Ok(())
     }
 
     /// Keeps copies of the files that will change, and the plan that explains the change.
-    fn keep_copies(&self, order: &NewEpoch) -> Result<(), StorageError> {
+    fn back_up_files(&self, plan: &EpochPlan) -> Result<(), StorageError> {
         let (disk, root) = (&self.disk, &self.layout.root);
         for path in [&self.layout.identity, &self.layout.hard_state] {
             // An existing copy may be out of date: the node may have voted since that attempt. An
             // attempt that was just interrupted has only raised the term.
-            let copy = Layout::kept_of_epoch(path, order.from);
-            replace_file(disk, root, &copy, &contents(disk, path)?)?;
+            let copy = DirectoryLayout::epoch_backup_path(path, plan.from);
+            replace_file(disk, root, &copy, &read_file(disk, path)?)?;
         }
-        replace_file(disk, root, &self.layout.recovery(order.to), &order.record)
+        replace_file(disk, root, &self.layout.recovery_plan(plan.to), &plan.record)
     }
 }
 
-/// Publishes the segment of the new epoch. It follows the segment with the head `old`.
-fn publish<D: Disk>(
-    shared: &Shared<D>,
-    old: &SegmentHead,
-    order: &NewEpoch,
+/// Publishes the segment of the new epoch. It follows the segment with the head `prev_header`.
+fn publish_segment<D: Disk>(
+    shared: &SharedStorage<D>,
+    prev_header: &SegmentHeader,
+    plan: &EpochPlan,
     boot: Boot,
 ) -> Result<OpenSegment<D>, StorageError> {
-    let entry_bytes = order.first.as_ref().map_or(0, Batch::bytes_len);
-    let bytes = shared.segment_bytes_for((BLOCK_HEAD_BYTES + entry_bytes) as u64);
-    let spare = shared.make_spare(bytes)?;
-    let new = NewSegment {
-        identity: Identity { cluster: Some((order.cluster, order.to)), ..old.identity },
-        ordinal: old.ordinal + 1,
-        before: shared.map().last(),
+    let entry_bytes = plan.first.as_ref().map_or(0, Batch::bytes_len);
+    let bytes = shared.segment_bytes_for((BLOCK_HEADER_BYTES + entry_bytes) as u64);
+    let spare = shared.create_spare(bytes)?;
+    let spec = SegmentSpec {
+        identity: DirectoryIdentity {
+            cluster: Some((plan.cluster, plan.to)),
+            ..prev_header.identity
+        },
+        ordinal: prev_header.ordinal + 1,
+        prev: shared.log_map().last(),
         reset: false,
         boot,
     };
-    OpenSegment::begin(shared, spare, new, order.first.as_ref())
+    OpenSegment::create(shared, spare, spec, plan.first.as_ref())
 }
 
-fn contents<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, StorageError> {
-    let file = disk.open(path, Access::Read).map_err(StorageError::disk("open", path))?;
+fn read_file<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, StorageError> {
+    let file = disk.open(path, AccessMode::Read).map_err(StorageError::disk("open", path))?;
     let length = file.length().map_err(StorageError::disk("read the length of", path))?;
     let mut bytes = vec![0; usize::try_from(length).expect("it is a small file")];
     file.read_at(0, &mut bytes).map_err(StorageError::disk("read", path))?;

@@ -49,26 +49,26 @@ pub enum StorageError {
     Corrupt(Box<Corruption>),
     /// A newer version of this program wrote the file.
     #[error(
-        "{}: {what} has format {found}, and this program reads formats up to {supported}; nothing \
-         was changed",
+        "{}: {component} has format {found}, and this program reads formats up to {supported}; \
+         nothing was changed",
         path.display()
     )]
-    Newer {
+    UnsupportedFormat {
         path: PathBuf,
         /// Which part of the file.
-        what: &'static str,
+        component: &'static str,
         /// The format of that part.
         found: u16,
         /// The newest format that this program reads.
         supported: u16,
     },
     /// A snapshot is intact, but the state machine can't use it.
-    #[error("{}: {why}; nothing was changed: start the program that wrote it", path.display())]
-    Unreadable {
+    #[error("{}: {reason}; nothing was changed: start the program that wrote it", path.display())]
+    IncompatibleSnapshot {
         /// The file.
         path: PathBuf,
         /// What the machine says.
-        why: String,
+        reason: String,
     },
     /// The directory belongs to another node.
     #[error(
@@ -76,7 +76,7 @@ pub enum StorageError {
          {expected}; nothing was changed: start each node with its own directory",
         path.display()
     )]
-    OtherNode {
+    WrongNode {
         path: PathBuf,
         /// The node that it belongs to.
         found: NodeId,
@@ -91,7 +91,7 @@ pub enum StorageError {
          the node a directory of its own",
         path.display()
     )]
-    Foreign {
+    ForeignFile {
         path: PathBuf,
         /// The name of a file that was found in it.
         name: String,
@@ -100,20 +100,21 @@ pub enum StorageError {
     #[error("{}: not the data directory of a node: it has no identity file", path.display())]
     NoDirectory { path: PathBuf },
     /// The directory has changed since a new epoch was planned.
-    #[error("{}: {what}; nothing was changed here", path.display())]
+    #[error("{}: {reason}; nothing was changed here", path.display())]
     Changed {
         path: PathBuf,
         /// What differs.
-        what: String,
+        reason: String,
     },
     /// More data would have to be set aside than a node keeps.
     #[error(
-        "{}: the node must set data aside again, and has {folders} such folders already; nothing \
-         was changed: move them off this volume, and start the node again. Keep each `entries-from-*` \
-         until you have read it with `raft-ctl log dump`: it may have the only copy of acknowledged writes",
+        "{}: the node must set data aside again, and has {directories} such folders already; \
+         nothing was changed: move them off this volume, and start the node again. Keep each \
+         `entries-from-*` until you have read it with `raft-ctl log dump`: it may have the only \
+         copy of acknowledged writes",
         path.display()
     )]
-    TooMuchSetAside { path: PathBuf, folders: usize },
+    QuarantineFull { path: PathBuf, directories: usize },
     /// The state that a snapshot was to be made of has changed in memory.
     #[error(
         "the state in memory after entry {last} isn't the one that its entries produce: the memory \
@@ -121,7 +122,7 @@ pub enum StorageError {
          taken of this state is discarded: start the node again, and it rebuilds its state from the \
          previous snapshot and the log. Have the memory of this host checked"
     )]
-    StateDamaged {
+    StateCorrupt {
         /// The last entry of the snapshot.
         last: LogId,
     },
@@ -135,9 +136,9 @@ pub enum StorageError {
 
 /// What is left to do about a directory that can't be repaired. A copy of it lacks the votes and
 /// acknowledgements that the node has given since.
-pub const COME_IN_ANEW: &str = "start the node with --join and a new, empty data directory, and run \
-                                `raft-ctl members replace` for it; never restore an older copy of \
-                                this directory";
+pub const REJOIN_ADVICE: &str = "start the node with --join and a new, empty data directory, and \
+                                 run `raft-ctl members replace` for it; never restore an older \
+                                 copy of this directory";
 
 /// Damage that was found, and the entries that it affects.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -180,14 +181,14 @@ impl StorageError {
             StorageError::NoSpace { .. } => ErrorClass::NoSpace,
             StorageError::InUse { .. } => ErrorClass::InUse,
             StorageError::Corrupt(_) => ErrorClass::Corrupt,
-            StorageError::Newer { .. }
-            | StorageError::Unreadable { .. }
-            | StorageError::Foreign { .. }
+            StorageError::UnsupportedFormat { .. }
+            | StorageError::IncompatibleSnapshot { .. }
+            | StorageError::ForeignFile { .. }
             | StorageError::NoDirectory { .. } => ErrorClass::Configuration,
-            StorageError::OtherNode { .. }
+            StorageError::WrongNode { .. }
             | StorageError::Changed { .. }
-            | StorageError::TooMuchSetAside { .. } => ErrorClass::Identity,
-            StorageError::StateDamaged { .. } | StorageError::SourceFailed(_) => ErrorClass::Memory,
+            | StorageError::QuarantineFull { .. } => ErrorClass::Identity,
+            StorageError::StateCorrupt { .. } | StorageError::SourceFailed(_) => ErrorClass::Memory,
         }
     }
 
@@ -198,7 +199,7 @@ impl StorageError {
     }
 
     /// The same for an operation that fails on a full disk: the file was to hold `bytes`.
-    pub(super) fn room(
+    pub(super) fn disk_or_no_space(
         action: &'static str,
         path: &Path,
         bytes: u64,
@@ -222,7 +223,7 @@ impl From<Corruption> for StorageError {
 impl Corruption {
     /// The command that shows all damage of the file.
     #[must_use]
-    pub fn command(&self) -> String {
+    pub fn verify_command(&self) -> String {
         match self.is_in("snapshots") {
             true => format!("raft-ctl snapshot verify {}", self.path().display()),
             false => format!("raft-ctl log verify {}", self.directory.display()),
@@ -231,18 +232,18 @@ impl Corruption {
 
     /// The last entry before the damage.
     #[must_use]
-    pub fn intact_to(&self) -> Index {
+    pub fn last_intact_index(&self) -> Index {
         self.entries.map_or(Index::ZERO, |(first, _)| first.previous())
     }
 
     /// Whether other nodes hold what is damaged. A node's promises are nowhere but here.
     #[must_use]
-    pub fn is_held_by_others(&self) -> bool {
+    pub fn is_repairable_from_peers(&self) -> bool {
         self.is_in("log") || self.is_in("snapshots")
     }
 
-    fn is_in(&self, folder: &str) -> bool {
-        self.file.starts_with(folder)
+    fn is_in(&self, subdirectory: &str) -> bool {
+        self.file.starts_with(subdirectory)
     }
 
     fn path(&self) -> PathBuf {

@@ -7,19 +7,19 @@ use bytes::BytesMut;
 use raft_model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
 
 use super::log_map::Extent;
-use super::outline::Outliner;
+use super::outline::OutlineWriter;
 use super::reader::EntryReader;
-use super::segment::SegmentHead;
-use super::shared::{Shared, Spare};
-use super::snapshot::{ReceiptFound, SnapshotWorker};
+use super::segment::SegmentHeader;
+use super::shared::{SharedStorage, SpareSegment};
+use super::snapshot::{PartialSnapshot, SnapshotWorker};
 use super::{Disk, ErrorClass, FileReport, FileWork, StorageError, space};
 
 /// How many extents one read looks up.
-const EXTENTS: usize = 64;
+const MAX_EXTENTS_PER_READ: usize = 64;
 
 /// How many segments one step removes, unless the log can only begin after more of them. It is also
 /// the limit for voided segments.
-const REMOVED_AT_ONCE: usize = 4;
+const REMOVAL_BATCH_SIZE: usize = 4;
 
 /// The most bytes of entries that one read returns, whatever was asked for.
 const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;
@@ -27,26 +27,26 @@ const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;
 /// Does the slow work on files. It belongs to one thread and starts none.
 #[derive(Debug)]
 pub struct FileWorker<D: Disk> {
-    shared: Arc<Shared<D>>,
-    spare: Option<Spare<D>>,
+    shared: Arc<SharedStorage<D>>,
+    pending_spare: Option<SpareSegment<D>>,
     reader: EntryReader<D>,
     snapshots: SnapshotWorker<D>,
-    outliner: Outliner,
+    outline_writer: OutlineWriter,
 }
 
 impl<D: Disk> FileWorker<D> {
     pub(super) fn new(
-        shared: Arc<Shared<D>>,
-        kept: Vec<SnapshotId>,
-        receipt: Option<&ReceiptFound>,
+        shared: Arc<SharedStorage<D>>,
+        retained: Vec<SnapshotId>,
+        partial: Option<&PartialSnapshot>,
     ) -> Result<FileWorker<D>, StorageError> {
-        let snapshots = SnapshotWorker::new(shared.clone(), kept, receipt)?;
+        let snapshots = SnapshotWorker::new(shared.clone(), retained, partial)?;
         Ok(FileWorker {
             shared,
-            spare: None,
+            pending_spare: None,
             reader: EntryReader::new(),
             snapshots,
-            outliner: Outliner::default(),
+            outline_writer: OutlineWriter::default(),
         })
     }
 
@@ -59,59 +59,65 @@ impl<D: Disk> FileWorker<D> {
     /// newest snapshots doesn't cover.
     pub fn perform(&mut self, work: FileWork) -> Result<FileReport, StorageError> {
         match work {
-            FileWork::MakeSpare => match self.shared.stock(&mut self.spare) {
+            FileWork::CreateSpare => match self.shared.replenish_spares(&mut self.pending_spare) {
                 Ok(true) => Ok(FileReport::SpareReady),
-                Ok(false) => Ok(FileReport::SpareBegun),
+                Ok(false) => Ok(FileReport::SparePending),
                 Err(error) if error.class() == ErrorClass::NoSpace => {
-                    Ok(FileReport::NoRoomForSpare(error))
+                    Ok(FileReport::NoSpaceForSpare(error))
                 }
                 Err(error) => Err(error),
             },
-            FileWork::Read { ticket, first, last, max_bytes } => {
-                let read = self.read(first, last, max_bytes.min(MAX_READ_BYTES));
-                if read.is_err() {
-                    self.outliner.give_up(&self.shared);
+            FileWork::ReadEntries { request_id, first, last, max_bytes } => {
+                let result = self.read_entries(first, last, max_bytes.min(MAX_READ_BYTES));
+                if result.is_err() {
+                    self.outline_writer.disable(&self.shared);
                 }
-                reported(ticket, read, |found| match found {
-                    Some(batch) => FileReport::Entries { ticket, batch },
-                    None => FileReport::NotHeld { ticket },
+                report_read(request_id, result, |data| match data {
+                    Some(batch) => FileReport::Entries { request_id, batch },
+                    None => FileReport::EntriesUnavailable { request_id },
                 })
             }
-            FileWork::BeginSnapshot { head, source } => self.snapshots.begin(head, source),
+            FileWork::StartSnapshot { header, source } => {
+                self.snapshots.start_build(header, source)
+            }
             FileWork::ContinueSnapshot { budget } => self.snapshots.continue_build(budget),
-            FileWork::ReadChunk { ticket, snapshot, offset, max_bytes } => {
-                let read = self.snapshots.chunk(snapshot, offset, max_bytes);
-                reported(ticket, read, |found| match found {
-                    Some(bytes) => FileReport::Chunk { ticket, bytes },
-                    None => FileReport::ChunkLost { ticket },
+            FileWork::ReadChunk { request_id, snapshot, offset, max_bytes } => {
+                let result = self.snapshots.read_chunk(snapshot, offset, max_bytes);
+                report_read(request_id, result, |data| match data {
+                    Some(bytes) => FileReport::Chunk { request_id, bytes },
+                    None => FileReport::ChunkUnavailable { request_id },
                 })
             }
             FileWork::StoreChunk { snapshot, offset, bytes } => {
-                self.snapshots.store(snapshot, offset, &bytes)
+                self.snapshots.store_chunk(snapshot, offset, &bytes)
             }
-            FileWork::DiscardReceived { snapshot } => self.snapshots.discard(snapshot),
-            FileWork::LoadReceived { snapshot, sink } => self.snapshots.load(snapshot, sink),
-            FileWork::LoadKept { snapshot, sink } => self.snapshots.load_kept(snapshot, sink),
+            FileWork::DiscardReceived { snapshot } => self.snapshots.discard_received(snapshot),
+            FileWork::LoadReceived { snapshot, sink } => {
+                self.snapshots.load_received(snapshot, sink)
+            }
+            FileWork::LoadRetained { snapshot, sink } => {
+                self.snapshots.load_retained(snapshot, sink)
+            }
             FileWork::ContinueLoad { budget } => self.snapshots.continue_load(budget),
             FileWork::DropSnapshots { keep } => {
-                let base = self.shared.map().base();
-                self.snapshots.drop_others(&keep, base)
+                let base = self.shared.log_map().base();
+                self.snapshots.remove_all_except(&keep, base)
             }
             FileWork::MeasureSpace => Ok(FileReport::Space(space::measure(&self.shared).ok())),
-            FileWork::Outline => {
-                Ok(FileReport::Outlined { more: self.outliner.step(&self.shared) })
+            FileWork::WriteOutline => {
+                Ok(FileReport::OutlineWritten { has_more: self.outline_writer.step(&self.shared) })
             }
-            FileWork::Free(something) => {
-                drop(something);
+            FileWork::Free(value) => {
+                drop(value);
                 Ok(FileReport::Freed)
             }
-            FileWork::RemoveThrough { through, wanted, max_bytes } => {
-                self.remove_through(through, wanted, max_bytes)
+            FileWork::Compact { through, retain_after, max_bytes } => {
+                self.compact(through, retain_after, max_bytes)
             }
         }
     }
 
-    fn read(
+    fn read_entries(
         &mut self,
         first: Index,
         last: Index,
@@ -123,15 +129,15 @@ impl<D: Disk> FileWorker<D> {
         }
         let extent_bytes: u64 = extents.iter().map(|(extent, _)| extent.end - extent.offset).sum();
         let mut bytes = BytesMut::with_capacity(extent_bytes.min(max_bytes) as usize);
-        for (extent, head) in &extents {
+        for (extent, header) in &extents {
             let (disk, layout) = (&self.shared.disk, &self.shared.layout);
-            let flow = self.reader.read(disk, layout, head, extent, &mut |entry| {
+            let flow = self.reader.read(disk, layout, header, extent, &mut |entry| {
                 let index = entry.id().index;
                 if index < first {
                     return ControlFlow::Continue(());
                 }
-                let full = (bytes.len() + entry.bytes().len()) as u64 > max_bytes;
-                if index > last || (full && !bytes.is_empty()) {
+                let is_full = (bytes.len() + entry.bytes().len()) as u64 > max_bytes;
+                if index > last || (is_full && !bytes.is_empty()) {
                     return ControlFlow::Break(());
                 }
                 bytes.extend_from_slice(entry.bytes());
@@ -146,67 +152,68 @@ impl<D: Disk> FileWorker<D> {
     }
 
     /// The current extents from `first` on, each with the head of its segment.
-    fn extents(&self, first: Index, last: Index) -> Vec<(Extent, SegmentHead)> {
-        let map = self.shared.map();
-        let extents = map.extents_from(first, last, EXTENTS).into_iter();
+    fn extents(&self, first: Index, last: Index) -> Vec<(Extent, SegmentHeader)> {
+        let map = self.shared.log_map();
+        let extents = map.extents_from(first, last, MAX_EXTENTS_PER_READ).into_iter();
         extents
             .map(|extent| {
-                let head = map.head(extent.ordinal);
-                (extent, head.expect("an extent lies in a segment of the map"))
+                let header = map.segment_header(extent.ordinal);
+                (extent, header.expect("an extent lies in a segment of the map"))
             })
             .collect()
     }
 
     /// Removes segments that nobody needs, in the order of their ordinals. Each removal is durable
     /// before the next one, so the remaining log never has a gap.
-    fn remove_through(
+    fn compact(
         &mut self,
         through: Index,
         wanted: Index,
         max_bytes: u64,
     ) -> Result<FileReport, StorageError> {
-        let base = self.shared.map().base().index;
-        let covered = self.snapshots.covered(base);
+        let base = self.shared.log_map().base().index;
+        let covered = self.snapshots.compaction_limit(base);
         assert!(through <= covered, "{through} is to go, and snapshots cover {covered}");
-        let void = self.remove_void()?;
-        if !self.shared.void().is_empty() {
-            return Ok(self.removed(void, true));
+        let obsolete = self.remove_obsolete_segments()?;
+        if !self.shared.obsolete_segments().is_empty() {
+            return Ok(self.compaction_report(obsolete, true));
         }
-        let (heads, more) = {
+        let (headers, more) = {
             // Under one lock, because the log thread may replace the map at any time.
-            let mut map = self.shared.map();
-            let removable = map.removable(through, wanted, max_bytes);
-            let now = removable.at_once(REMOVED_AT_ONCE);
-            (map.remove_first_segments(now), removable.all() > now)
+            let mut map = self.shared.log_map();
+            let removable = map.removable_segments(through, wanted, max_bytes);
+            let batch_size = removable.batch_size(REMOVAL_BATCH_SIZE);
+            (map.remove_first_segments(batch_size), removable.total() > batch_size)
         };
-        for head in &heads {
-            self.reader.close(head.ordinal);
-            self.remove(&self.shared.layout.log.join(head.file_name()))?;
+        for header in &headers {
+            self.reader.close(header.ordinal);
+            self.remove_segment(&self.shared.layout.log.join(header.file_name()))?;
         }
-        Ok(self.removed(void + heads.len(), more))
+        Ok(self.compaction_report(obsolete + headers.len(), more))
     }
 
     /// Removes some of the voided segments and returns their number. There may be thousands, so one
     /// step doesn't remove them all.
-    fn remove_void(&mut self) -> Result<usize, StorageError> {
-        let void: Vec<_> = self.shared.void().iter().take(REMOVED_AT_ONCE).cloned().collect();
-        if !void.is_empty() {
+    fn remove_obsolete_segments(&mut self) -> Result<usize, StorageError> {
+        let obsolete: Vec<_> =
+            self.shared.obsolete_segments().iter().take(REMOVAL_BATCH_SIZE).cloned().collect();
+        if !obsolete.is_empty() {
             // The space of a removed file isn't free while the file is open.
             self.reader = EntryReader::new();
         }
-        for path in &void {
-            self.remove(path)?;
-            self.shared.void().remove(0);
+        for path in &obsolete {
+            self.remove_segment(path)?;
+            self.shared.obsolete_segments().remove(0);
         }
-        Ok(void.len())
+        Ok(obsolete.len())
     }
 
-    fn removed(&self, segments: usize, more: bool) -> FileReport {
-        let map = self.shared.map();
-        FileReport::Removed { segments, more, base: map.base(), log_bytes: map.bytes() }
+    fn compaction_report(&self, segments: usize, has_more: bool) -> FileReport {
+        let map = self.shared.log_map();
+        FileReport::Compacted { segments, has_more, base: map.base(), log_bytes: map.total_bytes() }
     }
 
-    fn remove(&self, path: &std::path::Path) -> Result<(), StorageError> {
+    fn remove_segment(&self, path: &std::path::Path) -> Result<(), StorageError> {
         let (disk, log) = (&self.shared.disk, &self.shared.layout.log);
         disk.remove(path).map_err(StorageError::disk("remove", path))?;
         disk.sync_directory(log).map_err(StorageError::disk("sync", log))
@@ -215,15 +222,17 @@ impl<D: Disk> FileWorker<D> {
 
 /// A failed read is reported and doesn't end the worker: it has changed nothing, and the caller
 /// decides what to do before the process exits.
-fn reported<T>(
-    ticket: u64,
-    read: Result<T, StorageError>,
-    report: impl FnOnce(T) -> FileReport,
+fn report_read<T>(
+    request_id: u64,
+    result: Result<T, StorageError>,
+    make_report: impl FnOnce(T) -> FileReport,
 ) -> Result<FileReport, StorageError> {
-    match read {
-        Ok(found) => Ok(report(found)),
+    match result {
+        Ok(data) => Ok(make_report(data)),
         Err(error) => match error.class() {
-            ErrorClass::Corrupt | ErrorClass::Disk => Ok(FileReport::Unreadable { ticket, error }),
+            ErrorClass::Corrupt | ErrorClass::Disk => {
+                Ok(FileReport::ReadFailed { request_id, error })
+            }
             _ => Err(error),
         },
     }

@@ -10,32 +10,32 @@ use raft_model::{
     Boot, ByteReader, HardState, Incarnation, Index, Member, NodeId, Provenance, Term,
 };
 
-use super::disk::if_found;
-use super::identity::{Identity, replace_file};
-use super::layout::Layout;
-use super::page::{MAX_COUNTER, PAGE_BYTES, PageFault, PageKind, counter};
-use super::{Access, Disk, DiskFile, StorageError};
+use super::disk::ignore_not_found;
+use super::identity::{DirectoryIdentity, replace_file};
+use super::layout::DirectoryLayout;
+use super::page::{MAX_COUNTER, PAGE_BYTES, PageError, PageKind, read_counter};
+use super::{AccessMode, Disk, DiskFile, StorageError};
 
 pub(super) const PAGE: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
 
 pub(super) const FILE_BYTES: usize = 65_536;
 
 /// The offsets of the two copies. They are so far apart that they share no block of the device.
-pub(super) const COPIES: [usize; 2] = [0, 32_768];
+pub(super) const COPY_OFFSETS: [usize; 2] = [0, 32_768];
 
 /// The flag of a node that was stopped cleanly.
-const CLEAN: u16 = 2;
+const FLAG_CLEAN_SHUTDOWN: u16 = 2;
 
 /// Stored in place of a judgement while the node is in doubt, so that release 0.10 gives it no vote either.
 const IN_DOUBT: u64 = 1;
 
 /// The highest value of the counters that each start raises. It is far below [`MAX_COUNTER`], so
 /// they stay readable after any number of starts.
-pub(super) const MAX_RAISED: u64 = MAX_COUNTER / 2;
+pub(super) const MAX_STARTUP_COUNTER: u64 = MAX_COUNTER / 2;
 
 /// A position in the log. Everything before it is known to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Floor {
+pub struct DurableFloor {
     /// The ordinal of the segment; 0 before there is one.
     pub ordinal: u64,
     pub offset: u64,
@@ -43,178 +43,188 @@ pub struct Floor {
 
 /// What the next start must quarantine, unless the epoch ends first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Judgement {
+pub enum QuarantineReason {
     /// The whole directory, since the cluster has gone on without it.
     Superseded,
     /// The log, which has forked from the leader's at this entry.
     Forked(Index),
 }
 
-impl Judgement {
+impl QuarantineReason {
     /// No log forks before entry 2, so the numbers above 2 can name that entry.
-    fn to_number(self) -> u64 {
+    fn to_code(self) -> u64 {
         match self {
-            Judgement::Superseded => 2,
-            Judgement::Forked(first) => first.0.max(2) + 1,
+            QuarantineReason::Superseded => 2,
+            QuarantineReason::Forked(first) => first.0.max(2) + 1,
         }
     }
 
-    const fn from_number(number: u64) -> Option<Judgement> {
-        match number {
+    const fn from_code(code: u64) -> Option<QuarantineReason> {
+        match code {
             0 | IN_DOUBT => None,
-            2 => Some(Judgement::Superseded),
-            _ => Some(Judgement::Forked(Index(number - 1))),
+            2 => Some(QuarantineReason::Superseded),
+            _ => Some(QuarantineReason::Forked(Index(code - 1))),
         }
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Record {
+pub(super) struct HardStateRecord {
     /// Rises by one with each change.
     pub(super) sequence: u64,
     /// The node and the cluster that the file belongs to.
-    pub(super) identity: Identity,
+    pub(super) identity: DirectoryIdentity,
     pub(super) boot: Boot,
     pub(super) hard_state: HardState,
-    pub(super) floor: Floor,
-    pub(super) clean: bool,
-    pub(super) judgement: Option<Judgement>,
+    pub(super) floor: DurableFloor,
+    pub(super) clean_shutdown: bool,
+    pub(super) pending_quarantine: Option<QuarantineReason>,
     pub(super) provenance: Provenance,
 }
 
-impl Record {
+impl HardStateRecord {
     /// The hard state of a new directory.
-    pub(super) fn fresh(identity: Identity) -> Record {
-        Record {
+    pub(super) fn new(identity: DirectoryIdentity) -> HardStateRecord {
+        HardStateRecord {
             sequence: 1,
             identity,
             boot: Boot(0),
             hard_state: HardState::default(),
-            floor: Floor::default(),
-            clean: true,
-            judgement: None,
+            floor: DurableFloor::default(),
+            clean_shutdown: true,
+            pending_quarantine: None,
             provenance: Provenance::default(),
         }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
-        self.identity.put(&mut body);
+        self.identity.encode_fields(&mut body);
         body.put_u64_le(self.sequence);
         body.put_u64_le(self.boot.0);
         body.put_u64_le(self.hard_state.term.0);
         let vote = self.hard_state.vote;
         body.put_u128_le(vote.map_or(0, |vote| vote.incarnation.0));
         body.put_u16_le(vote.map_or(0, |vote| vote.id.number()));
-        body.put_u32_le(milliseconds(self.hard_state.pledge));
+        body.put_u32_le(millis_rounded_up(self.hard_state.pledge));
         body.put_slice(&[0; 2]);
         body.put_u64_le(self.floor.ordinal);
         body.put_u64_le(self.floor.offset);
         let doubt = self.provenance.doubt.map_or(0, |_| IN_DOUBT);
-        body.put_u64_le(self.judgement.map_or(doubt, Judgement::to_number));
+        body.put_u64_le(self.pending_quarantine.map_or(doubt, QuarantineReason::to_code));
         self.provenance.encode(&mut body);
-        let clean = if self.clean { CLEAN } else { 0 };
-        PAGE.seal(self.identity.flags() | clean, &body)
+        let clean_flag = if self.clean_shutdown { FLAG_CLEAN_SHUTDOWN } else { 0 };
+        PAGE.encode(self.identity.flags() | clean_flag, &body)
     }
 
-    pub(super) fn decode(page: &[u8]) -> Result<Record, PageFault> {
-        let (flags, body) = PAGE.open(page)?;
+    pub(super) fn decode(page: &[u8]) -> Result<HardStateRecord, PageError> {
+        let (flags, body) = PAGE.decode(page)?;
         let mut reader = ByteReader::new(body);
-        let identity = Identity::take(flags, &mut reader)?;
-        let sequence = reader.u64_up_to("sequence", MAX_RAISED)?;
-        let boot = Boot(reader.u64_up_to("boot", MAX_RAISED)?);
-        let term = Term(counter(&mut reader, "term")?);
+        let identity = DirectoryIdentity::decode_fields(flags, &mut reader)?;
+        let sequence = reader.bounded_u64("sequence", MAX_STARTUP_COUNTER)?;
+        let boot = Boot(reader.bounded_u64("boot", MAX_STARTUP_COUNTER)?);
+        let term = Term(read_counter(&mut reader, "term")?);
         let incarnation = Incarnation(reader.u128("vote's incarnation")?);
         let vote = NodeId::new(reader.u16("vote's node")?).map(|id| Member { id, incarnation });
         let pledge = Duration::from_millis(u64::from(reader.u32("pledge")?));
         reader.take("reserved", 2)?;
-        let ordinal = counter(&mut reader, "floor's ordinal")?;
-        let floor = Floor { ordinal, offset: reader.u64("floor's offset")? };
+        let ordinal = read_counter(&mut reader, "floor's ordinal")?;
+        let floor = DurableFloor { ordinal, offset: reader.u64("floor's offset")? };
         let hard_state = HardState { term, vote, pledge };
-        let number = reader.u64("judgement")?;
-        let judgement = Judgement::from_number(number);
-        let provenance = Provenance::decode(&mut reader, number == IN_DOUBT)?;
-        let clean = flags & CLEAN != 0;
-        Ok(Record { sequence, identity, boot, hard_state, floor, clean, judgement, provenance })
+        let code = reader.u64("judgement")?;
+        let pending_quarantine = QuarantineReason::from_code(code);
+        let provenance = Provenance::decode(&mut reader, code == IN_DOUBT)?;
+        let clean_shutdown = flags & FLAG_CLEAN_SHUTDOWN != 0;
+        Ok(HardStateRecord {
+            sequence,
+            identity,
+            boot,
+            hard_state,
+            floor,
+            clean_shutdown,
+            pending_quarantine,
+            provenance,
+        })
     }
 }
 
-fn milliseconds(duration: Duration) -> u32 {
+fn millis_rounded_up(duration: Duration) -> u32 {
     // Rounded up, so that a restarted node never keeps a lease grant for less than it promised.
     u32::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct RecordFound {
+pub(super) struct LoadedHardState {
     /// The copy with the higher sequence.
-    pub(super) record: Record,
+    pub(super) record: HardStateRecord,
     /// Which copies are good.
-    pub(super) copies: [bool; 2],
+    pub(super) valid_copies: [bool; 2],
     /// The copy that is bad or out of date, if there is one.
-    pub(super) outdated: Option<usize>,
+    pub(super) outdated_copy: Option<usize>,
 }
 
 /// Reads both copies and chooses the newer one.
 pub(super) fn read<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    access: Access,
-) -> Result<RecordFound, StorageError> {
+    layout: &DirectoryLayout,
+    access: AccessMode,
+) -> Result<LoadedHardState, StorageError> {
     let path = &layout.hard_state;
-    let file = if_found(disk.open(path, access)).map_err(StorageError::disk("open", path))?;
-    let file = file.ok_or_else(|| damaged(layout, 0, "it is missing".to_owned()))?;
+    let file =
+        ignore_not_found(disk.open(path, access)).map_err(StorageError::disk("open", path))?;
+    let file = file.ok_or_else(|| corruption_error(layout, 0, "it is missing".to_owned()))?;
     let length = file.length().map_err(StorageError::disk("read the length of", path))?;
     if length < FILE_BYTES as u64 {
-        return Err(damaged(layout, length, "it is too short".to_owned()));
+        return Err(corruption_error(layout, length, "it is too short".to_owned()));
     }
-    let mut copies = COPIES.map(|_| Err(PageFault::Empty));
-    for (copy, offset) in copies.iter_mut().zip(COPIES) {
+    let mut copies = COPY_OFFSETS.map(|_| Err(PageError::Empty));
+    for (copy, offset) in copies.iter_mut().zip(COPY_OFFSETS) {
         let mut page = vec![0; PAGE_BYTES];
         file.read_at(offset as u64, &mut page).map_err(StorageError::disk("read", path))?;
-        *copy = Record::decode(&page);
-        if let Err(PageFault::Newer { found, supported }) = *copy {
-            let (path, what) = (path.clone(), "the hard state");
-            return Err(StorageError::Newer { path, what, found, supported });
+        *copy = HardStateRecord::decode(&page);
+        if let Err(PageError::UnsupportedFormat { found, supported }) = *copy {
+            let (path, component) = (path.clone(), "the hard state");
+            return Err(StorageError::UnsupportedFormat { path, component, found, supported });
         }
     }
-    choose(layout, copies)
+    choose_copy(layout, copies)
 }
 
-fn choose(
-    layout: &Layout,
-    copies: [Result<Record, PageFault>; 2],
-) -> Result<RecordFound, StorageError> {
-    let good = copies.each_ref().map(Result::is_ok);
-    let (record, outdated) = match copies {
+fn choose_copy(
+    layout: &DirectoryLayout,
+    copies: [Result<HardStateRecord, PageError>; 2],
+) -> Result<LoadedHardState, StorageError> {
+    let valid_copies = copies.each_ref().map(Result::is_ok);
+    let (record, outdated_copy) = match copies {
         [Ok(first), Ok(second)] if first == second => (first, None),
         [Ok(first), Ok(second)] if first.sequence == second.sequence => {
-            let what = "its two copies have the same sequence but differ".to_owned();
-            return Err(damaged(layout, COPIES[1] as u64, what));
+            let reason = "its two copies have the same sequence but differ".to_owned();
+            return Err(corruption_error(layout, COPY_OFFSETS[1] as u64, reason));
         }
         [Ok(first), Ok(second)] if first.sequence < second.sequence => (second, Some(0)),
         [Ok(first), _] => (first, Some(1)),
         [_, Ok(second)] => (second, Some(0)),
-        [Err(fault), Err(_)] => {
-            let what = format!("both copies are bad ({fault}): term and vote are lost");
-            return Err(damaged(layout, 0, what));
+        [Err(error), Err(_)] => {
+            let reason = format!("both copies are bad ({error}): term and vote are lost");
+            return Err(corruption_error(layout, 0, reason));
         }
     };
-    Ok(RecordFound { record, copies: good, outdated })
+    Ok(LoadedHardState { record, valid_copies, outdated_copy })
 }
 
-fn damaged(layout: &Layout, offset: u64, what: String) -> StorageError {
-    layout.damage(&layout.hard_state, offset, what).into()
+fn corruption_error(layout: &DirectoryLayout, offset: u64, reason: String) -> StorageError {
+    layout.corruption(&layout.hard_state, offset, reason).into()
 }
 
 /// Creates the file with two equal copies, durably.
 pub(super) fn create<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    record: &Record,
+    layout: &DirectoryLayout,
+    record: &HardStateRecord,
 ) -> Result<(), StorageError> {
     let mut contents = vec![0; FILE_BYTES];
-    for copy in COPIES {
-        contents[copy..copy + PAGE_BYTES].copy_from_slice(&record.encode());
+    for offset in COPY_OFFSETS {
+        contents[offset..offset + PAGE_BYTES].copy_from_slice(&record.encode());
     }
     replace_file(disk, &layout.root, &layout.hard_state, &contents)
 }
@@ -223,8 +233,8 @@ pub(super) fn create<D: Disk>(
 #[derive(Debug)]
 pub(super) struct HardStateFile<D: Disk> {
     file: D::File,
-    layout: Layout,
-    record: Record,
+    layout: DirectoryLayout,
+    record: HardStateRecord,
 }
 
 impl<D: Disk> HardStateFile<D> {
@@ -232,41 +242,45 @@ impl<D: Disk> HardStateFile<D> {
     /// otherwise the next change could tear the only good one.
     pub(super) fn open(
         disk: &D,
-        layout: &Layout,
-        found: &RecordFound,
+        layout: &DirectoryLayout,
+        loaded: &LoadedHardState,
     ) -> Result<HardStateFile<D>, StorageError> {
         let path = &layout.hard_state;
-        let file = disk.open(path, Access::Write).map_err(StorageError::disk("open", path))?;
-        let opened = HardStateFile { file, layout: layout.clone(), record: found.record.clone() };
-        if let Some(copy) = found.outdated {
-            opened.write(copy)?;
+        let file = disk.open(path, AccessMode::Write).map_err(StorageError::disk("open", path))?;
+        let hard_state_file =
+            HardStateFile { file, layout: layout.clone(), record: loaded.record.clone() };
+        if let Some(copy) = loaded.outdated_copy {
+            hard_state_file.write_copy(copy)?;
         }
-        Ok(opened)
+        Ok(hard_state_file)
     }
 
     /// The current contents, which are durable.
-    pub(super) fn record(&self) -> &Record {
+    pub(super) fn record(&self) -> &HardStateRecord {
         &self.record
     }
 
     /// Makes a change durable in both copies.
-    pub(super) fn save(&mut self, change: impl FnOnce(&mut Record)) -> Result<(), StorageError> {
+    pub(super) fn update(
+        &mut self,
+        modify: impl FnOnce(&mut HardStateRecord),
+    ) -> Result<(), StorageError> {
         let cluster_and_epoch = self.record.identity.cluster;
-        change(&mut self.record);
+        modify(&mut self.record);
         if self.record.identity.cluster != cluster_and_epoch {
-            self.record.judgement = None;
+            self.record.pending_quarantine = None;
             self.record.provenance = Provenance::default();
         }
         self.record.sequence += 1;
-        self.write(0)?;
-        self.write(1)
+        self.write_copy(0)?;
+        self.write_copy(1)
     }
 
-    fn write(&self, copy: usize) -> Result<(), StorageError> {
+    fn write_copy(&self, copy: usize) -> Result<(), StorageError> {
         let path = &self.layout.hard_state;
         let page = self.record.encode();
         self.file
-            .write_at(COPIES[copy] as u64, &page)
+            .write_at(COPY_OFFSETS[copy] as u64, &page)
             .map_err(StorageError::disk("write", path))?;
         self.file.sync().map_err(StorageError::disk("sync", path))
     }

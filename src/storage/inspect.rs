@@ -7,30 +7,33 @@ use std::path::Path;
 use bytes::Bytes;
 use raft_model::{Boot, EntryHeader, HardState, Index, LogId, Term};
 
-use super::hard_state::{self, Record, RecordFound};
-use super::identity::{self, IdentityFound};
-use super::layout::Layout;
-use super::{Access, Corruption, Disk, Floor, Identity, LogItem, LogView, StorageError, TornTail};
+use super::hard_state::{self, HardStateRecord, LoadedHardState};
+use super::identity::{self, LoadedIdentity};
+use super::layout::DirectoryLayout;
+use super::{
+    AccessMode, Corruption, DirectoryIdentity, Disk, DurableFloor, LogItem, LogView, StorageError,
+    TornTail,
+};
 
 /// A data directory that is only read. If its node runs, the log is never mapped, and is read up to
 /// its last whole block.
 #[derive(Debug)]
-pub struct Inspection<D: Disk> {
+pub struct Inspector<D: Disk> {
     pub(super) disk: D,
-    pub(super) layout: Layout,
-    live: bool,
+    pub(super) layout: DirectoryLayout,
+    is_live: bool,
 }
 
 /// Everything that a directory says apart from its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Meta {
+pub struct DirectoryMetadata {
     /// The node and the cluster that it belongs to.
-    pub identity: Identity,
+    pub identity: DirectoryIdentity,
     pub hard_state: HardState,
     /// How often the node was started.
     pub boot: Boot,
     /// The log is known to be durable up to this position.
-    pub floor: Floor,
+    pub floor: DurableFloor,
     pub clean: bool,
     /// Which copies of the hard state are good, in the order of the file.
     pub hard_state_copies: [bool; 2],
@@ -83,19 +86,19 @@ pub enum Integrity {
 
 /// The result of verifying a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Verification {
+pub struct VerifyReport {
     /// The worst of the findings.
     pub verdict: Integrity,
     /// The first and last entry of the log.
     pub entries: Option<(Index, Index)>,
     pub segments: Vec<SegmentSummary>,
     /// Everything that isn't as it should be.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<VerifyIssue>,
 }
 
 /// One thing that isn't as it should be.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Finding {
+pub enum VerifyIssue {
     /// An unfinished block at the end of the log.
     Torn(TornTail),
     /// Damage to durable data.
@@ -104,17 +107,17 @@ pub enum Finding {
     Note(String),
 }
 
-impl<D: Disk> Inspection<D> {
-    pub fn open(disk: D, path: &Path) -> Result<Inspection<D>, StorageError> {
-        let layout = Layout::new(path);
-        let live =
+impl<D: Disk> Inspector<D> {
+    pub fn open(disk: D, path: &Path) -> Result<Inspector<D>, StorageError> {
+        let layout = DirectoryLayout::new(path);
+        let is_live =
             disk.is_locked(&layout.lock).map_err(StorageError::disk("check the lock of", path))?;
-        match disk.open(&layout.identity, Access::Read) {
+        match disk.open(&layout.identity, AccessMode::Read) {
             Err(error) if error.kind() == NotFound => {
                 Err(StorageError::NoDirectory { path: path.to_owned() })
             }
             Err(source) => Err(StorageError::disk("open", &layout.identity)(source)),
-            Ok(_) => Ok(Inspection { disk, layout, live }),
+            Ok(_) => Ok(Inspector { disk, layout, is_live }),
         }
     }
 
@@ -122,106 +125,112 @@ impl<D: Disk> Inspection<D> {
     /// lost.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.live
+        self.is_live
     }
 
     /// Reads identity, hard state and floor.
-    pub fn meta(&self) -> Result<Meta, StorageError> {
+    pub fn metadata(&self) -> Result<DirectoryMetadata, StorageError> {
         let identity = self.identity()?;
-        let found = hard_state::read(&self.disk, &self.layout, self.access())?;
-        let record = found.record;
-        Ok(Meta {
+        let loaded = hard_state::read(&self.disk, &self.layout, self.access_mode())?;
+        let record = loaded.record;
+        Ok(DirectoryMetadata {
             identity: identity.identity,
             hard_state: record.hard_state,
             boot: record.boot,
             floor: record.floor,
-            clean: record.clean,
-            hard_state_copies: found.copies,
-            identity_copies: identity.copies,
+            clean: record.clean_shutdown,
+            hard_state_copies: loaded.valid_copies,
+            identity_copies: identity.valid_copies,
         })
     }
 
     /// Reads and verifies everything but the snapshots. Damage is a finding, not an error.
-    pub fn verify(&self) -> Result<Verification, StorageError> {
-        let findings = self.verify_meta()?;
-        Ok(Verification::new(&self.view()?, findings))
+    pub fn verify(&self) -> Result<VerifyReport, StorageError> {
+        let issues = self.verify_metadata()?;
+        Ok(VerifyReport::new(&self.view()?, issues))
     }
 
     /// Verifies the identity and the hard state.
-    pub fn verify_meta(&self) -> Result<Vec<Finding>, StorageError> {
-        let mut findings = Vec::new();
+    pub fn verify_metadata(&self) -> Result<Vec<VerifyIssue>, StorageError> {
+        let mut issues = Vec::new();
         match self.identity() {
-            Ok(found) => note_copies(&mut findings, "identity", found.copies),
-            Err(StorageError::Corrupt(damage)) => findings.push(Finding::Damage(*damage)),
+            Ok(loaded) => report_invalid_copies(&mut issues, "identity", loaded.valid_copies),
+            Err(StorageError::Corrupt(corruption)) => issues.push(VerifyIssue::Damage(*corruption)),
             Err(error) => return Err(error),
         }
-        match hard_state::read(&self.disk, &self.layout, self.access()) {
-            Ok(found) => note_copies(&mut findings, "hard state", found.copies),
-            Err(StorageError::Corrupt(damage)) => findings.push(Finding::Damage(*damage)),
+        match hard_state::read(&self.disk, &self.layout, self.access_mode()) {
+            Ok(loaded) => report_invalid_copies(&mut issues, "hard state", loaded.valid_copies),
+            Err(StorageError::Corrupt(corruption)) => issues.push(VerifyIssue::Damage(*corruption)),
             Err(error) => return Err(error),
         }
-        Ok(findings)
+        Ok(issues)
     }
 
     /// The first and the last index of the log, up to the first damage.
     pub fn range(&self) -> Result<Option<(Index, Index)>, StorageError> {
         let view = self.view()?;
         let Some((first, last)) = view.range() else { return Ok(None) };
-        let last = view.damage().first().map_or(last, |damage| damage.intact_to().min(last));
+        let last = view
+            .corruptions()
+            .first()
+            .map_or(last, |corruption| corruption.last_intact_index().min(last));
         Ok((first <= last).then_some((first, last)))
     }
 
-    /// Calls `each` for the entries from `first` to `last`, in order, until it returns `false`.
+    /// Calls `visit` for the entries from `first` to `last`, in order, until it returns `false`.
     /// Damage is reported as an error after the entries before it.
-    pub fn entries(
+    pub fn for_each_entry(
         &self,
         first: Index,
         last: Index,
-        each: &mut dyn FnMut(StoredEntry) -> bool,
+        visit: &mut dyn FnMut(StoredEntry) -> bool,
     ) -> Result<(), StorageError> {
         let view = self.view()?;
-        let damage = view.damage().first();
-        let intact_to = damage.map_or(last, |damage| damage.intact_to().min(last));
+        let corruption = view.corruptions().first();
+        let last_intact =
+            corruption.map_or(last, |corruption| corruption.last_intact_index().min(last));
         let mut wants_more = true;
-        let mut is_overtaken = false;
-        view.read(first..=intact_to, &mut |item| {
-            let LogItem::Entry(placed) = item else {
-                is_overtaken = matches!(item, LogItem::Compacted { .. });
+        let mut was_compacted = false;
+        view.read(first..=last_intact, &mut |item| {
+            let LogItem::Entry(located) = item else {
+                was_compacted = matches!(item, LogItem::Compacted { .. });
                 return ControlFlow::Break(());
             };
-            wants_more = each(StoredEntry {
-                header: placed.entry.header(),
-                payload: Bytes::copy_from_slice(placed.entry.payload()),
-                checksum: placed.entry.checksum(),
-                encoded_bytes: placed.entry.bytes().len() as u32,
-                segment: placed.segment.to_owned(),
-                offset: placed.offset,
-                ends_block: placed.ends_block,
+            wants_more = visit(StoredEntry {
+                header: located.entry.header(),
+                payload: Bytes::copy_from_slice(located.entry.payload()),
+                checksum: located.entry.checksum(),
+                encoded_bytes: located.entry.bytes().len() as u32,
+                segment: located.segment.to_owned(),
+                offset: located.offset,
+                ends_block: located.ends_block,
             });
             if wants_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        match damage {
-            _ if is_overtaken => Err(StorageError::disk("read", &self.layout.log)(NotFound.into())),
-            Some(damage) if wants_more && intact_to < last => Err(damage.clone().into()),
+        match corruption {
+            _ if was_compacted => {
+                Err(StorageError::disk("read", &self.layout.log)(NotFound.into()))
+            }
+            Some(corruption) if wants_more && last_intact < last => Err(corruption.clone().into()),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn access(&self) -> Access {
-        if self.live { Access::Read } else { Access::ReadDevice }
+    pub(super) fn access_mode(&self) -> AccessMode {
+        if self.is_live { AccessMode::Read } else { AccessMode::ReadDirect }
     }
 
-    fn identity(&self) -> Result<IdentityFound, StorageError> {
-        let found = identity::read(&self.disk, &self.layout, self.access())?;
-        found.ok_or_else(|| StorageError::NoDirectory { path: self.layout.root.clone() })
+    fn identity(&self) -> Result<LoadedIdentity, StorageError> {
+        let loaded = identity::read(&self.disk, &self.layout, self.access_mode())?;
+        loaded.ok_or_else(|| StorageError::NoDirectory { path: self.layout.root.clone() })
     }
 
-    pub(super) fn record(&self) -> Result<Record, StorageError> {
-        Ok(match hard_state::read(&self.disk, &self.layout, self.access()) {
-            Ok(RecordFound { record, .. }) => record,
+    pub(super) fn hard_state_record(&self) -> Result<HardStateRecord, StorageError> {
+        Ok(match hard_state::read(&self.disk, &self.layout, self.access_mode()) {
+            Ok(LoadedHardState { record, .. }) => record,
             // Without it, the terms and the floor can't be checked, but the log can be read.
             Err(StorageError::Corrupt(_)) => {
-                let mut record = Record::fresh(self.identity()?.identity);
+                let mut record = HardStateRecord::new(self.identity()?.identity);
                 record.hard_state.term = Term(u64::MAX);
                 record
             }
@@ -230,32 +239,32 @@ impl<D: Disk> Inspection<D> {
     }
 }
 
-impl Verification {
+impl VerifyReport {
     /// The result for a log, with these findings about other files.
     #[must_use]
-    pub fn new<D: Disk>(view: &LogView<D>, mut findings: Vec<Finding>) -> Verification {
-        findings.extend(view.findings());
-        let verdict = findings.iter().map(Finding::verdict).max().unwrap_or(Integrity::Ok);
+    pub fn new<D: Disk>(view: &LogView<D>, mut issues: Vec<VerifyIssue>) -> VerifyReport {
+        issues.extend(view.issues());
+        let verdict = issues.iter().map(VerifyIssue::integrity).max().unwrap_or(Integrity::Ok);
         let segments = view.segments().cloned().collect();
-        Verification { verdict, entries: view.range(), segments, findings }
+        VerifyReport { verdict, entries: view.range(), segments, findings: issues }
     }
 }
 
-impl Finding {
-    pub(super) fn verdict(&self) -> Integrity {
+impl VerifyIssue {
+    pub(super) fn integrity(&self) -> Integrity {
         match self {
-            Finding::Torn(_) => Integrity::Torn,
-            Finding::Damage(_) => Integrity::Corrupt,
-            Finding::Note(_) => Integrity::Ok,
+            VerifyIssue::Torn(_) => Integrity::Torn,
+            VerifyIssue::Damage(_) => Integrity::Corrupt,
+            VerifyIssue::Note(_) => Integrity::Ok,
         }
     }
 }
 
-fn note_copies(findings: &mut Vec<Finding>, name: &str, copies: [bool; 2]) {
-    for (copy, good) in copies.iter().enumerate() {
-        if !good {
+fn report_invalid_copies(issues: &mut Vec<VerifyIssue>, name: &str, copies: [bool; 2]) {
+    for (copy, is_valid) in copies.iter().enumerate() {
+        if !is_valid {
             let text = format!("copy {} of the {name} is bad; the other is used", copy + 1);
-            findings.push(Finding::Note(text));
+            issues.push(VerifyIssue::Note(text));
         }
     }
 }

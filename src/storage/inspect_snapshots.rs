@@ -4,10 +4,10 @@ use std::io;
 
 use raft_model::{LogId, SnapshotId};
 
-use super::inspect::Inspection;
-use super::layout::{SNAPSHOT, snapshot_name};
+use super::inspect::Inspector;
+use super::layout::{SNAPSHOT_SUFFIX, snapshot_name};
 use super::snapshot;
-use super::{Corruption, Disk, SnapshotFault, SnapshotFile, SnapshotHead, StorageError};
+use super::{Corruption, Disk, SnapshotFile, SnapshotFileError, SnapshotHeader, StorageError};
 
 /// A snapshot file in a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,55 +16,55 @@ pub struct StoredSnapshot {
     /// The last entry that the snapshot covers, according to the name.
     pub last: LogId,
     /// The id and the head of the snapshot, or what is wrong with its head or foot.
-    pub about: Result<(SnapshotId, SnapshotHead), SnapshotFault>,
+    pub metadata: Result<(SnapshotId, SnapshotHeader), SnapshotFileError>,
 }
 
-impl<D: Disk> Inspection<D> {
+impl<D: Disk> Inspector<D> {
     /// The complete snapshots, the newest first. Only their heads and feet are read.
     pub fn snapshots(&self) -> Result<Vec<StoredSnapshot>, StorageError> {
-        let mut stored = Vec::new();
-        for last in snapshot::find(&self.disk, &self.layout, self.access())?.files {
+        let mut snapshots = Vec::new();
+        for last in snapshot::list(&self.disk, &self.layout, self.access_mode())?.complete {
             if let Some(file) = self.open_snapshot(last)? {
-                stored.push(about(last, &file));
+                snapshots.push(describe_snapshot(last, &file));
             }
         }
-        Ok(stored)
+        Ok(snapshots)
     }
 
     /// Reads every byte of the snapshots, and checks that one has the entries up to `base`, after which
     /// the log begins.
     pub fn verify_snapshots(&self, base: LogId) -> Result<Vec<Corruption>, StorageError> {
-        let mut damage = Vec::new();
-        let names = snapshot::find(&self.disk, &self.layout, self.access())?.files;
-        if base != LogId::ORIGIN && names.iter().all(|last| last.index < base.index) {
-            let what = format!("the snapshot with the entries up to {base} is missing");
-            damage.push(self.layout.damage(&self.layout.snapshots, 0, what));
+        let mut corruptions = Vec::new();
+        let last_ids = snapshot::list(&self.disk, &self.layout, self.access_mode())?.complete;
+        if base != LogId::ORIGIN && last_ids.iter().all(|last| last.index < base.index) {
+            let reason = format!("the snapshot with the entries up to {base} is missing");
+            corruptions.push(self.layout.corruption(&self.layout.snapshots, 0, reason));
         }
-        for last in names {
-            let read = match self.open_snapshot(last)? {
+        for last in last_ids {
+            let result = match self.open_snapshot(last)? {
                 Some(Ok(file)) => file.read(&mut |_| Ok(()))?,
                 Some(Err(fault)) => Err(fault),
                 None => continue,
             };
-            damage.extend(read.err().map(|fault| self.snapshot_damage(last, fault)));
+            corruptions.extend(result.err().map(|fault| self.snapshot_corruption(last, fault)));
         }
-        Ok(damage)
+        Ok(corruptions)
     }
 
-    pub(super) fn snapshot_damage(&self, last: LogId, fault: SnapshotFault) -> Corruption {
+    pub(super) fn snapshot_corruption(&self, last: LogId, fault: SnapshotFileError) -> Corruption {
         let (offset, what) = match fault {
-            SnapshotFault::Damaged { offset, what } => (offset, what),
-            SnapshotFault::Refused(refusal) => (0, refusal.to_string()),
+            SnapshotFileError::Damaged { offset, what } => (offset, what),
+            SnapshotFileError::Refused(error) => (0, error.to_string()),
         };
-        self.layout.damage(&self.layout.snapshot(last), offset, what)
+        self.layout.corruption(&self.layout.snapshot(last), offset, what)
     }
 
     /// Opens the snapshot with this name; `None` if the running node has removed it.
     fn open_snapshot(
         &self,
         last: LogId,
-    ) -> Result<Option<Result<SnapshotFile<D>, SnapshotFault>>, StorageError> {
-        match snapshot::open(&self.disk, &self.layout, last, self.access()) {
+    ) -> Result<Option<Result<SnapshotFile<D>, SnapshotFileError>>, StorageError> {
+        match snapshot::open(&self.disk, &self.layout, last, self.access_mode()) {
             Ok(file) => Ok(Some(file)),
             Err(StorageError::Disk { source, .. })
                 if self.is_live() && source.kind() == io::ErrorKind::NotFound =>
@@ -76,10 +76,13 @@ impl<D: Disk> Inspection<D> {
     }
 }
 
-fn about<D: Disk>(last: LogId, file: &Result<SnapshotFile<D>, SnapshotFault>) -> StoredSnapshot {
-    let about = match file {
-        Ok(file) => Ok((file.id(), file.head().clone())),
+fn describe_snapshot<D: Disk>(
+    last: LogId,
+    file: &Result<SnapshotFile<D>, SnapshotFileError>,
+) -> StoredSnapshot {
+    let metadata = match file {
+        Ok(file) => Ok((file.id(), file.header().clone())),
         Err(fault) => Err(fault.clone()),
     };
-    StoredSnapshot { name: snapshot_name(last, SNAPSHOT), last, about }
+    StoredSnapshot { name: snapshot_name(last, SNAPSHOT_SUFFIX), last, metadata }
 }

@@ -8,7 +8,7 @@ use super::{Corruption, empty_hash};
 
 /// The paths of one node's files.
 #[derive(Clone, Debug)]
-pub(super) struct Layout {
+pub(super) struct DirectoryLayout {
     pub(super) root: PathBuf,
     pub(super) lock: PathBuf,
     pub(super) identity: PathBuf,
@@ -17,25 +17,25 @@ pub(super) struct Layout {
     pub(super) snapshots: PathBuf,
     pub(super) outlines: PathBuf,
     pub(super) lineage: PathBuf,
-    pub(super) set_aside: PathBuf,
+    pub(super) quarantine: PathBuf,
 }
 
 /// The suffix of unfinished files. The next start removes them.
-pub(super) const UNFINISHED: &str = ".tmp";
+pub(super) const TEMP_SUFFIX: &str = ".tmp";
 
 /// The directory that ext4 keeps at the root of a volume. The log or the snapshots may have a volume of their own.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
-const SEGMENT: &str = ".seg";
+const SEGMENT_SUFFIX: &str = ".seg";
 
 /// The suffixes of complete snapshots, of snapshots that are being received, and of damaged
 /// snapshots and segments.
-pub(super) const SNAPSHOT: &str = ".snap";
-pub(super) const RECEIVED: &str = ".part";
-pub(super) const BAD: &str = ".bad";
+pub(super) const SNAPSHOT_SUFFIX: &str = ".snap";
+pub(super) const PARTIAL_SUFFIX: &str = ".part";
+pub(super) const CORRUPT_SUFFIX: &str = ".bad";
 
 /// The file that records the progress of a snapshot that is being received.
-pub(super) const RECEIPT: &str = "receipt";
+pub(super) const PROGRESS_FILE: &str = "receipt";
 
 /// The files with the latest events of the node, the older ones first. Its log writes them.
 pub const EVENT_FILES: [&str; 2] = ["events.old.jsonl", "events.jsonl"];
@@ -43,9 +43,9 @@ pub const EVENT_FILES: [&str; 2] = ["events.old.jsonl", "events.jsonl"];
 /// The directory in which a program's own machine may keep its files.
 pub const MACHINE_DIRECTORY: &str = "machine";
 
-impl Layout {
-    pub(super) fn new(root: &Path) -> Layout {
-        Layout {
+impl DirectoryLayout {
+    pub(super) fn new(root: &Path) -> DirectoryLayout {
+        DirectoryLayout {
             root: root.to_owned(),
             lock: root.join("LOCK"),
             identity: root.join("identity"),
@@ -54,12 +54,12 @@ impl Layout {
             snapshots: root.join("snapshots"),
             outlines: root.join("outlines"),
             lineage: root.join("lineage"),
-            set_aside: root.join("set-aside"),
+            quarantine: root.join("set-aside"),
         }
     }
 
     /// Whether a name in the root belongs to a node, or to a fresh file system.
-    pub(super) fn is_own(name: &str) -> bool {
+    pub(super) fn is_known_name(name: &str) -> bool {
         let known = [
             "LOCK",
             "identity",
@@ -70,94 +70,96 @@ impl Layout {
             LOST_AND_FOUND,
             "outlines",
             MACHINE_DIRECTORY,
-            empty_hash::FILE,
+            empty_hash::FILE_NAME,
         ];
-        known.contains(&name) || EVENT_FILES.contains(&name) || name.ends_with(UNFINISHED)
+        known.contains(&name) || EVENT_FILES.contains(&name) || name.ends_with(TEMP_SUFFIX)
     }
 
     /// Whether a name in `log/`, `snapshots/` or `outlines/` is that of a node's finished file.
-    pub(super) fn is_data(name: &str) -> bool {
+    pub(super) fn is_data_file(name: &str) -> bool {
         let is_outline = u64::from_str_radix(name, 16).is_ok();
         is_outline
-            || name == RECEIPT
-            || [SEGMENT, SNAPSHOT, RECEIVED, BAD].iter().any(|suffix| name.ends_with(suffix))
+            || name == PROGRESS_FILE
+            || [SEGMENT_SUFFIX, SNAPSHOT_SUFFIX, PARTIAL_SUFFIX, CORRUPT_SUFFIX]
+                .iter()
+                .any(|suffix| name.ends_with(suffix))
     }
 
     /// The file of the snapshot up to `last`.
     pub(super) fn snapshot(&self, last: LogId) -> PathBuf {
-        self.snapshots.join(snapshot_name(last, SNAPSHOT))
+        self.snapshots.join(snapshot_name(last, SNAPSHOT_SUFFIX))
     }
 
     /// The file of the snapshot up to `last` while it is being received.
-    pub(super) fn received(&self, last: LogId) -> PathBuf {
-        self.snapshots.join(snapshot_name(last, RECEIVED))
+    pub(super) fn partial_snapshot(&self, last: LogId) -> PathBuf {
+        self.snapshots.join(snapshot_name(last, PARTIAL_SUFFIX))
     }
 
     /// The record of the snapshot that is being received.
-    pub(super) fn receipt(&self) -> PathBuf {
-        self.snapshots.join(RECEIPT)
+    pub(super) fn transfer_progress(&self) -> PathBuf {
+        self.snapshots.join(PROGRESS_FILE)
     }
 
     /// The copy that a new epoch keeps of a file in the root, as the file was in the epoch
-    /// `before`.
-    pub(super) fn kept_of_epoch(path: &Path, before: Epoch) -> PathBuf {
+    /// `epoch`.
+    pub(super) fn epoch_backup_path(path: &Path, epoch: Epoch) -> PathBuf {
         let mut name = path.as_os_str().to_owned();
-        name.push(format!(".epoch-{before}"));
+        name.push(format!(".epoch-{epoch}"));
         name.into()
     }
 
     /// The plan with which the epoch was begun.
-    pub(super) fn recovery(&self, epoch: Epoch) -> PathBuf {
+    pub(super) fn recovery_plan(&self, epoch: Epoch) -> PathBuf {
         self.root.join(format!("recovery-{epoch}.json"))
     }
 
     /// Damage in the file at `path`, which is one of this directory. It names no entries.
-    pub(super) fn damage(&self, path: &Path, offset: u64, what: String) -> Corruption {
+    pub(super) fn corruption(&self, path: &Path, offset: u64, what: String) -> Corruption {
         let file = path.strip_prefix(&self.root).unwrap_or(path).to_owned();
         Corruption { directory: self.root.clone(), file, offset, what, entries: None }
     }
 
     /// The name under which a damaged segment is kept. The number distinguishes several such files.
-    pub(super) fn kept_segment(name: &str, number: u32) -> String {
-        let stem = name.strip_suffix(SEGMENT).unwrap_or(name);
+    pub(super) fn corrupt_segment_name(name: &str, number: u32) -> String {
+        let stem = name.strip_suffix(SEGMENT_SUFFIX).unwrap_or(name);
         match number {
-            1 => format!("{stem}{BAD}"),
-            _ => format!("{stem}-{number}{BAD}"),
+            1 => format!("{stem}{CORRUPT_SUFFIX}"),
+            _ => format!("{stem}-{number}{CORRUPT_SUFFIX}"),
         }
     }
 
     /// The temporary file that will be renamed to `path`.
-    pub(super) fn unfinished(path: &Path) -> PathBuf {
+    pub(super) fn temp_path(path: &Path) -> PathBuf {
         let mut name = path.as_os_str().to_owned();
-        name.push(UNFINISHED);
+        name.push(TEMP_SUFFIX);
         name.into()
     }
 }
 
 pub(super) fn segment_name(ordinal: u64, first: Index) -> String {
-    format!("{ordinal:016x}-{:020}{SEGMENT}", first.0)
+    format!("{ordinal:016x}-{:020}{SEGMENT_SUFFIX}", first.0)
 }
 
 /// The ordinal and the first index in the file name of a segment; `None` if it isn't such a name.
 pub(super) fn parse_segment_name(name: &str) -> Option<(u64, Index)> {
-    let (ordinal, first) = name.strip_suffix(SEGMENT)?.split_once('-')?;
+    let (ordinal, first) = name.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
     let ordinal = u64::from_str_radix(ordinal, 16).ok()?;
     let first = Index(first.parse().ok()?);
     // Only the exact form counts: no sign, no missing zeros.
     (segment_name(ordinal, first) == name).then_some((ordinal, first))
 }
 
-/// The file name of the snapshot up to `last`, with the suffix `end`.
-pub(super) fn snapshot_name(last: LogId, end: &str) -> String {
-    format!("{:020}-{}{end}", last.index.0, last.term.0)
+/// The file name of the snapshot up to `last`, with the suffix `suffix`.
+pub(super) fn snapshot_name(last: LogId, suffix: &str) -> String {
+    format!("{:020}-{}{suffix}", last.index.0, last.term.0)
 }
 
-/// The last entry in the file name of a snapshot with the suffix `end`; `None` if it isn't such a
+/// The last entry in the file name of a snapshot with the suffix `suffix`; `None` if it isn't such a
 /// name.
-pub(super) fn parse_snapshot_name(name: &str, end: &str) -> Option<LogId> {
-    let (index, term) = name.strip_suffix(end)?.split_once('-')?;
+pub(super) fn parse_snapshot_name(name: &str, suffix: &str) -> Option<LogId> {
+    let (index, term) = name.strip_suffix(suffix)?.split_once('-')?;
     let last = LogId::new(Term(term.parse().ok()?), Index(index.parse().ok()?));
-    (snapshot_name(last, end) == name).then_some(last)
+    (snapshot_name(last, suffix) == name).then_some(last)
 }
 
 #[cfg(test)]
@@ -165,20 +167,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshots_name_is_read_back_and_nothing_else_is() {
+    fn only_canonical_snapshot_names_parse() {
         let last = LogId::new(Term(7), Index(881_703));
-        let name = snapshot_name(last, SNAPSHOT);
+        let name = snapshot_name(last, SNAPSHOT_SUFFIX);
         assert_eq!(name, "00000000000000881703-7.snap");
-        assert_eq!(parse_snapshot_name(&name, SNAPSHOT), Some(last));
+        assert_eq!(parse_snapshot_name(&name, SNAPSHOT_SUFFIX), Some(last));
         for other in
             ["00000000000000881703-7.part", "881703-7.snap", "00000000000000881703-07.snap"]
         {
-            assert_eq!(parse_snapshot_name(other, SNAPSHOT), None, "{other}");
+            assert_eq!(parse_snapshot_name(other, SNAPSHOT_SUFFIX), None, "{other}");
         }
     }
 
     #[test]
-    fn a_segments_name_is_read_back_and_nothing_else_is() {
+    fn only_canonical_segment_names_parse() {
         let name = segment_name(0x1f, Index(881_703));
         assert_eq!(name, "000000000000001f-00000000000000881703.seg");
         assert_eq!(parse_segment_name(&name), Some((0x1f, Index(881_703))));

@@ -2,15 +2,15 @@
 //! snapshots. All I/O goes through the trait [`Disk`], which the simulator implements too. docs/file-formats.md
 //! describes every byte.
 //!
-//! - [`Directory::open`] opens a data directory: it formats an empty one and recovers the log.
-//! - [`Unformed::bootstrap`] stores the first entry of a cluster, [`Unformed::restore`] the state that
+//! - [`StorageDirectory::open`] opens a data directory: it formats an empty one and recovers the log.
+//! - [`EmptyDirectory::bootstrap`] stores the first entry of a cluster, [`EmptyDirectory::restore`] the state that
 //!   a restored cluster begins with.
 //! - [`LogWriter`] and [`FileWorker`] do the work of the log thread and the file thread.
 //! - [`SnapshotSource`] and [`SnapshotSink`] connect snapshots to the state machine.
-//! - [`Directory::begin_epoch`] begins a new epoch after a majority was lost for good.
-//! - [`Repair`] repairs a damaged log with the entries that other nodes hold.
-//! - [`SettingAside`] keeps data that the cluster has left behind.
-//! - [`Inspection`] reads a directory without changing it, and a [`LogView`] its entries.
+//! - [`StorageDirectory::start_epoch`] begins a new epoch after a majority was lost for good.
+//! - [`LogRepair`] repairs a damaged log with the entries that other nodes hold.
+//! - [`PendingQuarantine`] keeps data that the cluster has left behind.
+//! - [`Inspector`] reads a directory without changing it, and a [`LogView`] its entries.
 //!
 //! # Guarantees
 //!
@@ -30,14 +30,14 @@
 //! use raft_storage::{LogItem, LogView, RealDisk};
 //!
 //! # use raft_model::*;
-//! # use raft_storage::{Directory, OpenOptions, Opened, SyncMode};
+//! # use raft_storage::{StorageDirectory, OpenOptions, OpenOutcome, SyncMode};
 //! # let temporary = tempfile::tempdir()?;
 //! # let data_directory = temporary.path().join("data");
 //! # let (node, incarnation) = (NodeId::new(1).unwrap(), Incarnation(1));
 //! # let sync = SyncMode::Always;
 //! # let options = OpenOptions { node, incarnation, seed: 1, segment_bytes: 1 << 20, sync, min_free_bytes: 0 };
-//! # let opened = Directory::open(RealDisk, &data_directory, options, &mut || unreachable!())?;
-//! # let Opened::Unformed(empty) = opened else { unreachable!() };
+//! # let opened = StorageDirectory::open(RealDisk, &data_directory, options, &mut || unreachable!())?;
+//! # let OpenOutcome::Empty(empty) = opened else { unreachable!() };
 //! # let address = "host1:3111".to_owned();
 //! # let voter = MemberInfo { id: node, incarnation: Some(incarnation), standing: MemberRole::Voter, address };
 //! # let bootstrap = Bootstrap {
@@ -52,7 +52,7 @@
 //! # empty.bootstrap(&BootstrapEntry::make(bootstrap, LogTime(1)))?;
 //! // The first segment of a node that has just bootstrapped its cluster.
 //! let path = data_directory.join("log/0000000000000001-00000000000000000001.seg");
-//! let segment = LogView::of_segment(RealDisk, &path)?;
+//! let segment = LogView::open_segment(RealDisk, &path)?;
 //! assert!(segment.damage().is_empty());
 //!
 //! let (first, last) = segment.range().expect("the segment has entries");
@@ -71,8 +71,12 @@
 #![allow(missing_docs, reason = "this is no stable API")]
 
 mod block;
+#[doc(hidden)]
+pub mod compat;
+mod deletion_monitor;
 mod directory;
 mod disk;
+mod empty_directory;
 pub mod empty_hash;
 mod epoch;
 mod error;
@@ -92,66 +96,61 @@ mod open_segment;
 mod options;
 mod outline;
 mod page;
-mod presence;
+mod quarantine;
 mod reader;
-mod real;
+mod real_disk;
 mod recover;
 mod recovered;
 mod repair;
 mod report;
 mod scan;
 mod segment;
-mod set_aside;
 mod shared;
 mod snapshot;
 mod space;
-mod start;
-mod survey;
-mod unformed;
+mod startup;
+mod summary;
 mod view;
 mod work;
 
 #[cfg(test)]
 mod tests;
 
-pub use directory::Directory;
-pub use disk::{Access, Disk, DiskFile, Region};
-pub use epoch::{EpochBegun, NewEpoch};
-pub use error::{COME_IN_ANEW, Corruption, ErrorClass, StorageError};
+pub use deletion_monitor::DeletionMonitor;
+pub use directory::StorageDirectory;
+pub use disk::{AccessMode, Disk, DiskFile, MappedRegion};
+pub use empty_directory::{EmptyDirectory, OpenOutcome, RestoreState};
+pub use epoch::{EpochPlan, EpochStart};
+pub use error::{Corruption, ErrorClass, REJOIN_ADVICE, StorageError};
 pub use file_worker::FileWorker;
-pub use hard_state::{Floor, Judgement};
-pub use identity::Identity;
-/// The earlier name of [`Integrity`].
-#[doc(hidden)]
-pub use inspect::Integrity as Verdict;
+pub use hard_state::{DurableFloor, QuarantineReason};
+pub use identity::DirectoryIdentity;
 pub use inspect::{
-    Finding, Inspection, Integrity, Meta, SegmentSummary, StoredEntry, Verification,
+    DirectoryMetadata, Inspector, Integrity, SegmentSummary, StoredEntry, VerifyIssue, VerifyReport,
 };
 pub use inspect_snapshots::StoredSnapshot;
 pub use layout::EVENT_FILES;
 pub use layout::MACHINE_DIRECTORY;
 pub use log_writer::LogWriter;
-pub use mapping::end_on_bus_error;
+pub use mapping::exit_on_sigbus;
 pub use memory::MemoryDisk;
 pub use options::{OpenOptions, SyncMode};
-pub use presence::Presence;
-pub use real::RealDisk;
-pub use recovered::Recovered;
+pub use quarantine::{PendingQuarantine, Quarantine};
+pub use real_disk::RealDisk;
+pub use recovered::RecoveredStorage;
 pub use repair::{
-    Anew, Attempt, HeldLog, Holder, Lack, Looked, Lost, PeerLineage, Repair, Repaired,
+    Diagnosis, LogProvider, LogRepair, MissingEntries, PeerLineage, RemoteLog, RepairNeed,
+    RepairOutcome, RepairReport, Resync,
 };
 pub use report::{RecoveryReport, TornTail};
-pub use set_aside::{SetAside, SettingAside};
-/// The earlier name of [`PayloadError`].
-#[doc(hidden)]
-pub use snapshot::PayloadError as Refusal;
 pub use snapshot::write_snapshot;
 pub use snapshot::{
-    LoadedSnapshot, PayloadError, SnapshotFault, SnapshotFile, SnapshotHead, SnapshotSink,
+    LoadedSnapshot, PayloadError, SnapshotFile, SnapshotFileError, SnapshotHeader, SnapshotSink,
     SnapshotSource,
 };
-pub use space::Space;
-pub use survey::Survey;
-pub use unformed::{Beginning, Opened, Unformed};
-pub use view::{Dates, LogItem, LogView, PlacedEntry};
-pub use work::{FileReport, FileWork, LogDone, LogReport, LogWork, Memo, Rotated};
+pub use space::DiskSpace;
+pub use summary::DirectorySummary;
+pub use view::{ClockOffsets, LocatedEntry, LogItem, LogView};
+pub use work::{
+    FileReport, FileWork, LogOutcome, LogReport, LogWork, MetadataUpdate, SegmentRotation,
+};

@@ -4,46 +4,50 @@
 use raft_model::{ByteReader, Lineage, Provenance};
 
 use super::disk::read_small_file;
-use super::hard_state::Record;
-use super::identity::Identity;
-use super::layout::Layout;
+use super::hard_state::HardStateRecord;
+use super::identity::DirectoryIdentity;
+use super::layout::DirectoryLayout;
 use super::page::{PAGE_BYTES, PageKind};
-use super::{Access, Disk, DiskFile};
+use super::{AccessMode, Disk, DiskFile};
 
 const PAGE: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
 
 /// The provenance of `record`, with what the file adds to it.
-pub(super) fn provenance<D: Disk>(disk: &D, layout: &Layout, record: &Record) -> Provenance {
+pub(super) fn load_provenance<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    record: &HardStateRecord,
+) -> Provenance {
     let mut provenance = record.provenance.clone();
     if let Some(hint) = read(disk, layout, record.identity) {
-        provenance.add_hint(&hint);
+        provenance.merge_hint(&hint);
     }
     provenance
 }
 
 /// `None` unless the file is intact, and of this node, cluster and epoch.
-fn read<D: Disk>(disk: &D, layout: &Layout, owner: Identity) -> Option<Lineage> {
+fn read<D: Disk>(disk: &D, layout: &DirectoryLayout, owner: DirectoryIdentity) -> Option<Lineage> {
     let page = read_small_file(disk, &layout.lineage, PAGE_BYTES as u64).ok()?;
-    let (flags, body) = PAGE.open(page.get(..PAGE_BYTES)?).ok()?;
+    let (flags, body) = PAGE.decode(page.get(..PAGE_BYTES)?).ok()?;
     let mut reader = ByteReader::new(body);
-    let found = Identity::take(flags, &mut reader).ok()?;
-    Lineage::from_bytes(reader.rest()).ok().filter(|_| found == owner)
+    let identity = DirectoryIdentity::decode_fields(flags, &mut reader).ok()?;
+    Lineage::from_bytes(reader.rest()).ok().filter(|_| identity == owner)
 }
 
 /// Opens the file for writing. The caller keeps it open: a volume that is mounted later has its own at this path.
-pub(super) fn open<D: Disk>(disk: &D, layout: &Layout) -> Option<D::File> {
-    let open = |access| disk.open(&layout.lineage, access);
-    open(Access::Write).or_else(|_| open(Access::Create)).ok()
+pub(super) fn open<D: Disk>(disk: &D, layout: &DirectoryLayout) -> Option<D::File> {
+    let segment = |access| disk.open(&layout.lineage, access);
+    segment(AccessMode::Write).or_else(|_| segment(AccessMode::Create)).ok()
 }
 
 /// Overwrites the file. A failure leaves an older hint or none, which is no reason to stop the node.
-pub(super) fn write(file: &impl DiskFile, owner: Identity, lineage: &Lineage) {
+pub(super) fn write(file: &impl DiskFile, owner: DirectoryIdentity, lineage: &Lineage) {
     let _ = file.write_at(0, &encode(owner, lineage));
 }
 
-fn encode(owner: Identity, lineage: &Lineage) -> Vec<u8> {
+fn encode(owner: DirectoryIdentity, lineage: &Lineage) -> Vec<u8> {
     let mut body = Vec::new();
-    owner.put(&mut body);
+    owner.encode_fields(&mut body);
     body.extend(lineage.to_bytes());
-    PAGE.seal(owner.flags(), &body)
+    PAGE.encode(owner.flags(), &body)
 }

@@ -4,114 +4,121 @@ use std::path::Path;
 
 use raft_model::Index;
 
-use super::disk::if_found;
-use super::identity::Identity;
-use super::layout::{BAD, Layout, UNFINISHED, parse_segment_name};
-use super::page::{PAGE_BYTES, PageFault};
-use super::segment::SegmentHead;
-use super::{Access, Disk, DiskFile, StorageError};
+use super::disk::ignore_not_found;
+use super::identity::DirectoryIdentity;
+use super::layout::{CORRUPT_SUFFIX, DirectoryLayout, TEMP_SUFFIX, parse_segment_name};
+use super::page::{PAGE_BYTES, PageError};
+use super::segment::SegmentHeader;
+use super::{AccessMode, Disk, DiskFile, StorageError};
 
 #[derive(Debug, Default)]
-pub(super) struct Listing {
+pub(super) struct LogListing {
     /// In the order of their ordinals.
     pub(super) segments: Vec<SegmentFile>,
     /// Temporary files.
-    pub(super) unfinished: Vec<String>,
+    pub(super) temp_files: Vec<String>,
     /// Damaged segments that a repair has kept as `.bad` files.
-    pub(super) kept: Vec<String>,
+    pub(super) corrupt_backups: Vec<String>,
     /// Names that don't belong there.
-    pub(super) unknown: Vec<String>,
+    pub(super) unknown_files: Vec<String>,
 }
 
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) name: String,
     pub(super) ordinal: u64,
-    pub(super) first: Index,
-    pub(super) head: Result<SegmentHead, PageFault>,
+    pub(super) first_index: Index,
+    pub(super) header: Result<SegmentHeader, PageError>,
 }
 
-impl Listing {
+impl LogListing {
     pub(super) fn read(
         disk: &impl Disk,
-        layout: &Layout,
-        access: Access,
-    ) -> Result<Listing, StorageError> {
+        layout: &DirectoryLayout,
+        access: AccessMode,
+    ) -> Result<LogListing, StorageError> {
         let log = &layout.log;
-        let names = if_found(disk.list(log)).map_err(StorageError::disk("list", log))?;
-        let mut listing = Listing::default();
+        let names = ignore_not_found(disk.list(log)).map_err(StorageError::disk("list", log))?;
+        let mut listing = LogListing::default();
         for name in names.unwrap_or_default() {
-            if let Some((ordinal, first)) = parse_segment_name(&name) {
+            if let Some((ordinal, first_index)) = parse_segment_name(&name) {
                 // A segment under another segment's name isn't trusted, not even its reset flag.
-                let own = |head: SegmentHead| match head.file_name() == name {
-                    true => Ok(head),
-                    false => Err(PageFault::OtherSegment { ordinal: head.ordinal }),
+                let check_name = |header: SegmentHeader| match header.file_name() == name {
+                    true => Ok(header),
+                    false => Err(PageError::WrongSegment { ordinal: header.ordinal }),
                 };
-                let head = read_head(disk, &log.join(&name), access)?.and_then(own);
-                listing.segments.push(SegmentFile { name, ordinal, first, head });
-            } else if name.ends_with(UNFINISHED) {
-                listing.unfinished.push(name);
-            } else if name.ends_with(BAD) {
-                listing.kept.push(name);
+                let header = read_header(disk, &log.join(&name), access)?.and_then(check_name);
+                listing.segments.push(SegmentFile { name, ordinal, first_index, header });
+            } else if name.ends_with(TEMP_SUFFIX) {
+                listing.temp_files.push(name);
+            } else if name.ends_with(CORRUPT_SUFFIX) {
+                listing.corrupt_backups.push(name);
             } else {
-                listing.unknown.push(name);
+                listing.unknown_files.push(name);
             }
         }
-        listing.segments.sort_by_key(|segment| (segment.ordinal, segment.first));
+        listing.segments.sort_by_key(|segment| (segment.ordinal, segment.first_index));
         Ok(listing)
     }
 
     /// Removes the segments that a later one has voided, and returns their names.
-    pub(super) fn take_void(&mut self) -> Vec<String> {
-        let is_reset = |segment: &SegmentFile| segment.head.is_ok_and(|head| head.reset);
-        let begin = self.segments.iter().rposition(is_reset).unwrap_or(0);
-        self.segments.drain(..begin).map(|segment| segment.name).collect()
+    pub(super) fn take_obsolete(&mut self) -> Vec<String> {
+        let is_reset = |segment: &SegmentFile| segment.header.is_ok_and(|header| header.reset);
+        let first_live = self.segments.iter().rposition(is_reset).unwrap_or(0);
+        self.segments.drain(..first_live).map(|segment| segment.name).collect()
     }
 }
 
 impl SegmentFile {
     /// The head, if it is good and belongs to the log of `owner`. Otherwise, what is wrong.
-    pub(super) fn checked_head(
+    pub(super) fn checked_header(
         &self,
-        owner: Option<&Identity>,
-        previous: Option<&SegmentHead>,
-    ) -> Result<SegmentHead, String> {
-        let head = self.head.map_err(|fault| format!("the segment's head is bad: {fault}"))?;
-        let Identity { node, incarnation, .. } = head.identity;
+        owner: Option<&DirectoryIdentity>,
+        previous: Option<&SegmentHeader>,
+    ) -> Result<SegmentHeader, String> {
+        let header = self.header.map_err(|error| format!("the segment's head is bad: {error}"))?;
+        let DirectoryIdentity { node, incarnation, .. } = header.identity;
         if owner.is_some_and(|owner| (owner.node, owner.incarnation) != (node, incarnation)) {
             return Err(format!("the segment belongs to node {node}, or to another incarnation"));
         }
-        if previous.is_some_and(|previous| !is_same_cluster(previous, &head)) {
+        if previous.is_some_and(|previous| !is_same_cluster(previous, &header)) {
             return Err("the segment belongs to another cluster or epoch".to_owned());
         }
-        Ok(head)
+        Ok(header)
     }
 }
 
 /// Whether a segment belongs to the cluster of the previous one. Its epoch may be a later one.
-fn is_same_cluster(before: &SegmentHead, head: &SegmentHead) -> bool {
-    match (before.identity.cluster, head.identity.cluster) {
-        (Some((before, ended)), Some((cluster, begun))) => cluster == before && begun >= ended,
-        (before, after) => before == after,
+fn is_same_cluster(previous: &SegmentHeader, header: &SegmentHeader) -> bool {
+    match (previous.identity.cluster, header.identity.cluster) {
+        (Some((previous, prev_epoch)), Some((cluster, epoch))) => {
+            cluster == previous && epoch >= prev_epoch
+        }
+        (previous, current) => previous == current,
     }
 }
 
-pub(super) fn read_head(
+pub(super) fn read_header(
     disk: &impl Disk,
     path: &Path,
-    access: Access,
-) -> Result<Result<SegmentHead, PageFault>, StorageError> {
+    access: AccessMode,
+) -> Result<Result<SegmentHeader, PageError>, StorageError> {
     let file = disk.open(path, access).map_err(StorageError::disk("open", path))?;
     let length = file.length().map_err(StorageError::disk("read the length of", path))?;
     if length < PAGE_BYTES as u64 {
-        return Ok(Err(PageFault::Empty));
+        return Ok(Err(PageError::Empty));
     }
     let mut page = vec![0; PAGE_BYTES];
     file.read_at(0, &mut page).map_err(StorageError::disk("read", path))?;
-    match SegmentHead::decode(&page) {
-        Err(PageFault::Newer { found, supported }) => {
-            Err(StorageError::Newer { path: path.to_owned(), what: "a segment", found, supported })
+    match SegmentHeader::decode(&page) {
+        Err(PageError::UnsupportedFormat { found, supported }) => {
+            Err(StorageError::UnsupportedFormat {
+                path: path.to_owned(),
+                component: "a segment",
+                found,
+                supported,
+            })
         }
-        head => Ok(head),
+        header => Ok(header),
     }
 }

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use raft_model::{Index, LogId, Term, TermRun};
 
-use super::block::BlockHead;
-use super::segment::{FIRST_BLOCK, SegmentHead};
+use super::block::BlockHeader;
+use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 
 /// An extent is closed once its entries take this many bytes. A read always takes whole extents.
 pub(super) const EXTENT_BYTES: u64 = 65_536;
@@ -23,45 +23,45 @@ pub(super) struct Extent {
     pub(super) end: u64,
     /// Whether it begins at the head of a block. It may then contain several whole blocks;
     /// otherwise it ends within its block.
-    pub(super) at_head: bool,
+    pub(super) starts_block: bool,
     pub(super) ends_block: bool,
     /// Whether the log was cut within this extent. Nothing may be added to it then.
-    pub(super) cut: bool,
+    pub(super) is_truncated: bool,
 }
 
 /// What the map knows about one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct SegmentPlace {
-    pub(super) head: SegmentHead,
+pub(super) struct SegmentInfo {
+    pub(super) header: SegmentHeader,
     pub(super) end: u64,
     /// The lowest index after which its head or one of its blocks continues the log.
-    pub(super) lowest_before: Index,
+    pub(super) min_prev_index: Index,
 }
 
 /// How many segments can be removed from the beginning of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Removable {
+pub(super) struct RemovableSegments {
     /// Each number of segments that can be removed together, in ascending order.
     counts: Vec<usize>,
 }
 
-impl Removable {
+impl RemovableSegments {
     /// The number of all removable segments.
-    pub(super) fn all(&self) -> usize {
+    pub(super) fn total(&self) -> usize {
         self.counts.last().copied().unwrap_or(0)
     }
 
-    /// The lowest number of segments that is at least `few` and can be removed together. If there
+    /// The lowest number of segments that is at least `min_count` and can be removed together. If there
     /// is none, all removable ones.
-    pub(super) fn at_once(&self, few: usize) -> usize {
-        self.counts.iter().copied().find(|count| *count >= few).unwrap_or(self.all())
+    pub(super) fn batch_size(&self, min_count: usize) -> usize {
+        self.counts.iter().copied().find(|count| *count >= min_count).unwrap_or(self.total())
     }
 }
 
 /// A block, as it is added to the map.
 #[derive(Clone, Debug)]
-pub(super) struct BlockPlace {
-    pub(super) head: BlockHead,
+pub(super) struct BlockLocation {
+    pub(super) header: BlockHeader,
     /// The last entry of the log after the block.
     pub(super) last: LogId,
     /// The terms of its entries, each with its first index. Empty without entries.
@@ -69,12 +69,14 @@ pub(super) struct BlockPlace {
     pub(super) extents: Vec<Extent>,
 }
 
-impl BlockPlace {
+impl BlockLocation {
     /// A node stores a term in its hard state before it writes entries of that term.
-    pub(super) fn check_term(&self, stored: Term) -> Result<(), String> {
-        let found = self.last.term;
-        if found > stored {
-            return Err(format!("the block reaches term {found}, above the hard state's {stored}"));
+    pub(super) fn check_term(&self, hard_state_term: Term) -> Result<(), String> {
+        let block_term = self.last.term;
+        if block_term > hard_state_term {
+            return Err(format!(
+                "the block reaches term {block_term}, above the hard state's {hard_state_term}"
+            ));
         }
         Ok(())
     }
@@ -87,7 +89,7 @@ pub(super) struct LogMap {
     last: LogId,
     runs: Vec<TermRun>,
     extents: VecDeque<Extent>,
-    segments: VecDeque<SegmentPlace>,
+    segments: VecDeque<SegmentInfo>,
 }
 
 impl LogMap {
@@ -108,17 +110,17 @@ impl LogMap {
         &self.runs
     }
 
-    pub(super) fn segments(&self) -> &VecDeque<SegmentPlace> {
+    pub(super) fn segments(&self) -> &VecDeque<SegmentInfo> {
         &self.segments
     }
 
     /// The total length of all segments up to the end of their last blocks.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn total_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.end).sum()
     }
 
     /// Whether the log contains this entry, or begins directly after it.
-    pub(super) fn holds(&self, id: LogId) -> bool {
+    pub(super) fn contains(&self, id: LogId) -> bool {
         id == self.base || self.term_at(id.index) == Some(id.term)
     }
 
@@ -134,32 +136,32 @@ impl LogMap {
         if index <= self.base.index || index > self.last.index {
             return None;
         }
-        let after = self.runs.partition_point(|run| run.first <= index);
-        Some(self.runs[after.checked_sub(1)?].term)
+        let run_count = self.runs.partition_point(|run| run.first <= index);
+        Some(self.runs[run_count.checked_sub(1)?].term)
     }
 
     /// Adds a segment at the end. It replaces the last one if that has the same ordinal.
-    pub(super) fn add_segment(&mut self, head: SegmentHead) {
-        if self.segments.back().is_some_and(|last| last.head.ordinal == head.ordinal) {
+    pub(super) fn add_segment(&mut self, header: SegmentHeader) {
+        if self.segments.back().is_some_and(|last| last.header.ordinal == header.ordinal) {
             self.segments.pop_back();
         }
-        let lowest_before = head.before.index;
-        self.segments.push_back(SegmentPlace { head, end: FIRST_BLOCK, lowest_before });
+        let min_prev_index = header.prev.index;
+        self.segments.push_back(SegmentInfo { header, end: FIRST_BLOCK_OFFSET, min_prev_index });
     }
 
     /// Adds a block to the last segment. Returns `false` and changes nothing if the log doesn't
     /// hold the entry that the block follows.
-    pub(super) fn add_block(&mut self, block: &BlockPlace) -> bool {
-        let before = block.head.before;
-        if before.index < self.base.index
-            && self.segments.front().is_some_and(|first| first.head.continues_log())
+    pub(super) fn add_block(&mut self, block: &BlockLocation) -> bool {
+        let prev = block.header.prev;
+        if prev.index < self.base.index
+            && self.segments.front().is_some_and(|first| first.header.continues_log())
         {
-            self.rebase(before);
+            self.rebase(prev);
         }
-        if !self.holds(before) {
+        if !self.contains(prev) {
             return false;
         }
-        self.cut(before);
+        self.truncate_after(prev);
         for run in &block.runs {
             if self.runs.last().is_none_or(|last| last.term != run.term) {
                 self.runs.push(*run);
@@ -170,8 +172,8 @@ impl LogMap {
         }
         self.last = block.last;
         let segment = self.segments.back_mut().expect("a block lies in a segment");
-        segment.end = block.head.end();
-        segment.lowest_before = segment.lowest_before.min(before.index);
+        segment.end = block.header.end();
+        segment.min_prev_index = segment.min_prev_index.min(prev.index);
         true
     }
 
@@ -184,7 +186,7 @@ impl LogMap {
     }
 
     /// Removes the entries after `keep`, which must be in the log.
-    fn cut(&mut self, keep: LogId) {
+    fn truncate_after(&mut self, keep: LogId) {
         if keep == self.last {
             return;
         }
@@ -198,7 +200,7 @@ impl LogMap {
                 continue;
             }
             extent.last = keep.index;
-            extent.cut = true;
+            extent.is_truncated = true;
             break;
         }
         self.last = keep;
@@ -206,16 +208,16 @@ impl LogMap {
 
     fn add_extent(&mut self, extent: Extent) {
         if let Some(last) = self.extents.back_mut()
-            && last.at_head
+            && last.starts_block
             && last.ends_block
-            && !last.cut
-            && extent.at_head
+            && !last.is_truncated
+            && extent.starts_block
             && last.ordinal == extent.ordinal
             && last.last.0 + 1 == extent.first.0
             && extent.end - last.offset <= EXTENT_BYTES
             && self.segments.back().is_some_and(|segment| {
                 // The new extent directly follows the last one.
-                segment.end == last.end && segment.head.aligned(last.end) == extent.offset
+                segment.end == last.end && segment.header.align_up(last.end) == extent.offset
             })
         {
             last.last = extent.last;
@@ -229,66 +231,74 @@ impl LogMap {
     /// The extents with the entries from `first` to `last`, at most `limit` of them. Empty if the
     /// log doesn't hold `first`.
     pub(super) fn extents_from(&self, first: Index, last: Index, limit: usize) -> Vec<Extent> {
-        let from = self.extents.partition_point(|extent| extent.last < first);
-        if self.extents.get(from).is_none_or(|extent| extent.first > first) {
+        let start = self.extents.partition_point(|extent| extent.last < first);
+        if self.extents.get(start).is_none_or(|extent| extent.first > first) {
             return Vec::new();
         }
-        let wanted = self.extents.iter().skip(from).take_while(|extent| extent.first <= last);
-        wanted.take(limit).copied().collect()
+        let in_range = self.extents.iter().skip(start).take_while(|extent| extent.first <= last);
+        in_range.take(limit).copied().collect()
     }
 
-    pub(super) fn head(&self, ordinal: u64) -> Option<SegmentHead> {
-        let at = self.segments.partition_point(|segment| segment.head.ordinal < ordinal);
-        let segment = self.segments.get(at)?;
-        (segment.head.ordinal == ordinal).then_some(segment.head)
+    pub(super) fn segment_header(&self, ordinal: u64) -> Option<SegmentHeader> {
+        let position = self.segments.partition_point(|segment| segment.header.ordinal < ordinal);
+        let segment = self.segments.get(position)?;
+        (segment.header.ordinal == ordinal).then_some(segment.header)
     }
 
     /// How many segments can be removed from the beginning if the entries up to `through` aren't
-    /// needed. Segments with entries above `wanted` stay while the log takes at most `max_bytes`
+    /// needed. Segments with entries above `retain_after` stay while the log takes at most `max_bytes`
     /// with them.
     ///
     /// The log then begins after the entry that the head of the next segment names. So no later
     /// block may follow an entry before that one. Blocks that replace entries can do so across
     /// segments.
-    pub(super) fn removable(&self, through: Index, wanted: Index, max_bytes: u64) -> Removable {
-        let (mut lowest, mut bytes) = (Index(u64::MAX), 0);
-        let mut places = Vec::new();
+    pub(super) fn removable_segments(
+        &self,
+        through: Index,
+        retain_after: Index,
+        max_bytes: u64,
+    ) -> RemovableSegments {
+        let (mut min_prev_index, mut bytes) = (Index(u64::MAX), 0);
+        let mut candidates = Vec::new();
         for (count, segment) in self.segments.iter().enumerate().skip(1).rev() {
-            lowest = lowest.min(segment.lowest_before);
+            min_prev_index = min_prev_index.min(segment.min_prev_index);
             bytes += segment.end;
-            let before = segment.head.before;
-            if before.index <= through && lowest >= before.index && self.holds(before) {
-                places.push((count, before.index, bytes));
+            let prev = segment.header.prev;
+            if prev.index <= through && min_prev_index >= prev.index && self.contains(prev) {
+                candidates.push((count, prev.index, bytes));
             }
         }
-        places.reverse();
-        let unwanted = places.partition_point(|(_, before, _)| *before <= wanted);
-        let left = unwanted.checked_sub(1).map_or(self.bytes(), |last| places[last].2);
-        let mut end = unwanted;
-        if left > max_bytes {
-            let fits = places[unwanted..].iter().position(|(_, _, left)| *left <= max_bytes);
-            end = fits.map_or(places.len(), |at| unwanted + at + 1);
+        candidates.reverse();
+        let unwanted_count = candidates.partition_point(|(_, prev, _)| *prev <= retain_after);
+        let remaining_bytes =
+            unwanted_count.checked_sub(1).map_or(self.total_bytes(), |last| candidates[last].2);
+        let mut end = unwanted_count;
+        if remaining_bytes > max_bytes {
+            let first_fit = candidates[unwanted_count..]
+                .iter()
+                .position(|(_, _, remaining_bytes)| *remaining_bytes <= max_bytes);
+            end = first_fit.map_or(candidates.len(), |position| unwanted_count + position + 1);
         }
-        Removable { counts: places[..end].iter().map(|(count, _, _)| *count).collect() }
+        RemovableSegments { counts: candidates[..end].iter().map(|(count, _, _)| *count).collect() }
     }
 
     /// Removes the first `count` segments from the map and returns their heads. The log then begins
     /// after the entry that the head of the next segment names.
-    pub(super) fn remove_first_segments(&mut self, count: usize) -> Vec<SegmentHead> {
-        let removed: Vec<SegmentHead> =
-            self.segments.drain(..count).map(|segment| segment.head).collect();
+    pub(super) fn remove_first_segments(&mut self, count: usize) -> Vec<SegmentHeader> {
+        let removed: Vec<SegmentHeader> =
+            self.segments.drain(..count).map(|segment| segment.header).collect();
         if removed.is_empty() {
             return removed;
         }
         let next = self.segments.front().expect("the open segment is never removed");
-        self.base = next.head.before;
-        let ordinal = next.head.ordinal;
+        self.base = next.header.prev;
+        let ordinal = next.header.ordinal;
         while self.extents.front().is_some_and(|extent| extent.ordinal < ordinal) {
             self.extents.pop_front();
         }
         let first = self.base.index + 1;
-        let under = self.runs.partition_point(|run| run.first <= first);
-        self.runs.drain(..under.saturating_sub(1));
+        let started_runs = self.runs.partition_point(|run| run.first <= first);
+        self.runs.drain(..started_runs.saturating_sub(1));
         if let Some(run) = self.runs.first_mut() {
             run.first = run.first.max(first);
         }
@@ -301,41 +311,54 @@ impl LogMap {
 
 /// Divides the entries of one block into extents.
 #[derive(Debug)]
-pub(super) struct ExtentCutter {
+pub(super) struct ExtentBuilder {
     ordinal: u64,
     extents: Vec<Extent>,
-    open: Option<Extent>,
-    next_at_head: Option<u64>,
+    current: Option<Extent>,
+    header_offset: Option<u64>,
 }
 
-impl ExtentCutter {
-    pub(super) fn new(ordinal: u64, head: &BlockHead) -> ExtentCutter {
-        ExtentCutter::into(Vec::new(), ordinal, head)
+impl ExtentBuilder {
+    pub(super) fn new(ordinal: u64, header: &BlockHeader) -> ExtentBuilder {
+        ExtentBuilder::with_buffer(Vec::new(), ordinal, header)
     }
 
     /// Reuses the memory of `extents`.
-    pub(super) fn into(mut extents: Vec<Extent>, ordinal: u64, head: &BlockHead) -> ExtentCutter {
+    pub(super) fn with_buffer(
+        mut extents: Vec<Extent>,
+        ordinal: u64,
+        header: &BlockHeader,
+    ) -> ExtentBuilder {
         extents.clear();
-        ExtentCutter { ordinal, extents, open: None, next_at_head: Some(head.offset) }
+        ExtentBuilder { ordinal, extents, current: None, header_offset: Some(header.offset) }
     }
 
     /// Adds the entries that lie between `offset` and `end`.
     pub(super) fn push(&mut self, first: Index, last: Index, offset: u64, end: u64) {
-        let extent = self.open.get_or_insert_with(|| {
-            let head = self.next_at_head.take();
-            let offset = head.unwrap_or(offset);
-            let (ordinal, at_head) = (self.ordinal, head.is_some());
-            Extent { first, last, ordinal, offset, end, at_head, ends_block: false, cut: false }
+        let extent = self.current.get_or_insert_with(|| {
+            let header_offset = self.header_offset.take();
+            let offset = header_offset.unwrap_or(offset);
+            let (ordinal, starts_block) = (self.ordinal, header_offset.is_some());
+            Extent {
+                first,
+                last,
+                ordinal,
+                offset,
+                end,
+                starts_block,
+                ends_block: false,
+                is_truncated: false,
+            }
         });
         extent.last = last;
         extent.end = end;
         if extent.end - extent.offset >= EXTENT_BYTES {
-            self.extents.extend(self.open.take());
+            self.extents.extend(self.current.take());
         }
     }
 
     pub(super) fn finish(mut self) -> Vec<Extent> {
-        self.extents.extend(self.open);
+        self.extents.extend(self.current);
         if let Some(last) = self.extents.last_mut() {
             last.ends_block = true;
         }

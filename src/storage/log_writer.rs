@@ -4,32 +4,35 @@ use std::sync::Arc;
 
 use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
-use super::block::BLOCK_HEAD_BYTES;
-use super::hard_state::{Floor, HardStateFile};
+use super::block::BLOCK_HEADER_BYTES;
+use super::hard_state::{DurableFloor, HardStateFile};
 use super::open_segment::OpenSegment;
-use super::segment::NewSegment;
-use super::shared::{Shared, Spare};
-use super::{Disk, ErrorClass, LogDone, LogReport, LogWork, Memo, Rotated, StorageError, SyncMode};
+use super::segment::SegmentSpec;
+use super::shared::{SharedStorage, SpareSegment};
+use super::{
+    Disk, ErrorClass, LogOutcome, LogReport, LogWork, MetadataUpdate, SegmentRotation,
+    StorageError, SyncMode,
+};
 use super::{identity, lineage};
 
 /// Writes the log and the hard state. It belongs to one thread and starts none.
 #[derive(Debug)]
 pub struct LogWriter<D: Disk> {
-    shared: Arc<Shared<D>>,
+    shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
-    open: OpenSegment<D>,
+    segment: OpenSegment<D>,
     lineage_file: Option<D::File>,
     /// Whether an error or a stop has ended all writing.
-    ended: bool,
+    is_closed: bool,
 }
 
 impl<D: Disk> LogWriter<D> {
     pub(super) fn new(
-        shared: Arc<Shared<D>>,
+        shared: Arc<SharedStorage<D>>,
         hard_state: HardStateFile<D>,
-        open: OpenSegment<D>,
+        segment: OpenSegment<D>,
     ) -> LogWriter<D> {
-        LogWriter { shared, hard_state, open, lineage_file: None, ended: false }
+        LogWriter { shared, hard_state, segment, lineage_file: None, is_closed: false }
     }
 
     /// Does `work` and returns what is durable now.
@@ -45,41 +48,52 @@ impl<D: Disk> LogWriter<D> {
     /// If the work doesn't fit what was written before: the entries aren't consecutive, the log
     /// doesn't hold the entry to keep, or an entry has a term above that of the hard state.
     pub fn perform(&mut self, work: LogWork) -> Result<LogReport, StorageError> {
-        if self.ended {
+        if self.is_closed {
             return Err(StorageError::Poisoned);
         }
-        let before = (self.open.head.ordinal, self.open.end());
-        let rest = self.open.rest();
-        let done = match work {
-            LogWork::Write { seq, hard_state, keep, batches } => {
-                self.write(seq, hard_state, keep, &batches)
+        let start_position = (self.segment.header.ordinal, self.segment.end());
+        let remaining_bytes = self.segment.remaining_bytes();
+        let outcome = match work {
+            LogWork::Write { seq, hard_state, prev, batches } => {
+                self.write(seq, hard_state, prev, &batches)
             }
-            LogWork::Mark => self.mark().map(|()| LogDone::Marked),
+            LogWork::Mark => self.write_mark().map(|()| LogOutcome::Marked),
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
             LogWork::Rebootstrap { bootstrap } => self.rebootstrap(&bootstrap),
             LogWork::Stop => self.stop(),
-            LogWork::Remember(memo) => self.remember(memo).map(|()| LogDone::Remembered),
+            LogWork::SaveMetadata(update) => {
+                self.save_metadata(update).map(|()| LogOutcome::MetadataSaved)
+            }
         };
-        match done {
-            Ok(done) => {
-                let overhead = self.grown_since(before) - entry_bytes(&done);
-                let unused = if self.open.head.ordinal == before.0 { 0 } else { rest };
-                Ok(LogReport { done, overhead, unused, spares_wanted: self.shared.spares_wanted() })
+        match outcome {
+            Ok(outcome) => {
+                let overhead_bytes = self.growth_since(start_position) - entry_bytes(&outcome);
+                let unused_bytes = if self.segment.header.ordinal == start_position.0 {
+                    0
+                } else {
+                    remaining_bytes
+                };
+                Ok(LogReport {
+                    outcome,
+                    overhead_bytes,
+                    unused_bytes,
+                    spares_needed: self.shared.spares_needed(),
+                })
             }
             Err(error) => {
                 // After a failed write or sync nobody knows what is on the disk: Linux may mark the
                 // pages as clean, so that a second sync succeeds without writing them.
-                self.ended = error.class() != ErrorClass::NoSpace;
+                self.is_closed = error.class() != ErrorClass::NoSpace;
                 Err(error)
             }
         }
     }
 
     /// How much the log has grown since the open segment had this ordinal and this end.
-    fn grown_since(&self, (ordinal, end): (u64, u64)) -> u64 {
-        match self.open.head.ordinal == ordinal {
-            true => self.open.end() - end,
-            false => self.open.end(),
+    fn growth_since(&self, (ordinal, end): (u64, u64)) -> u64 {
+        match self.segment.header.ordinal == ordinal {
+            true => self.segment.end() - end,
+            false => self.segment.end(),
         }
     }
 
@@ -87,111 +101,119 @@ impl<D: Disk> LogWriter<D> {
         &mut self,
         seq: WriteSeq,
         hard_state: Option<HardState>,
-        keep: LogId,
+        prev: LogId,
         batches: &[Batch],
-    ) -> Result<LogDone, StorageError> {
-        self.check(hard_state, keep, batches);
-        let last = self.shared.map().last();
+    ) -> Result<LogOutcome, StorageError> {
+        self.assert_valid_write(hard_state, prev, batches);
+        let last = self.shared.log_map().last();
         let bytes = batches.iter().map(|batch| batch.bytes_len() as u64).sum();
         // Nothing is overwritten: a block without entries cuts the log.
-        let appends = !batches.is_empty() || keep != last;
-        self.save(hard_state)?;
+        let needs_block = !batches.is_empty() || prev != last;
+        self.save_hard_state(hard_state)?;
         // Whatever can fail for lack of space comes before the log is changed.
-        let rotated = if appends { self.make_room(bytes)? } else { Rotated::No };
-        if appends {
-            let block = self.open.append(&self.shared, keep, batches)?;
+        let rotation =
+            if needs_block { self.rotate_if_full(bytes)? } else { SegmentRotation::None };
+        if needs_block {
+            let block = self.segment.append(&self.shared, prev, batches)?;
             if self.shared.sync == SyncMode::Always {
-                self.open.sync(&self.shared)?;
+                self.segment.sync(&self.shared)?;
             }
-            assert!(self.shared.map().add_block(&block), "the log holds the kept entry");
-            self.open.take_back(block);
+            assert!(self.shared.log_map().add_block(&block), "the log holds the kept entry");
+            self.segment.recycle(block);
         }
-        Ok(LogDone::Written { seq, bytes, rotated })
+        Ok(LogOutcome::Written { seq, bytes, rotation })
     }
 
     /// Saves term and vote. A vote needs no space, so a full disk doesn't delay it.
-    fn save(&mut self, hard_state: Option<HardState>) -> Result<(), StorageError> {
+    fn save_hard_state(&mut self, hard_state: Option<HardState>) -> Result<(), StorageError> {
         match hard_state {
             Some(hard_state) if hard_state != self.hard_state.record().hard_state => {
-                self.hard_state.save(|record| record.hard_state = hard_state)
+                self.hard_state.update(|record| record.hard_state = hard_state)
             }
             _ => Ok(()),
         }
     }
 
-    fn check(&self, hard_state: Option<HardState>, keep: LogId, batches: &[Batch]) {
-        let map = self.shared.map();
-        assert!(map.holds(keep), "{keep} is to be kept, but isn't in the log up to {}", map.last());
-        let before = self.hard_state.record().hard_state;
-        let term = hard_state.unwrap_or(before).term;
-        assert!(term >= before.term, "term {term} after {}", before.term);
-        if let Some(new) = hard_state
-            && new.term == before.term
-            && before.vote.is_some()
+    fn assert_valid_write(&self, hard_state: Option<HardState>, prev: LogId, batches: &[Batch]) {
+        let map = self.shared.log_map();
+        assert!(
+            map.contains(prev),
+            "{prev} is to be kept, but isn't in the log up to {}",
+            map.last()
+        );
+        let current = self.hard_state.record().hard_state;
+        let term = hard_state.unwrap_or(current).term;
+        assert!(term >= current.term, "term {term} after {}", current.term);
+        if let Some(updated) = hard_state
+            && updated.term == current.term
+            && current.vote.is_some()
         {
-            assert_eq!(new.vote, before.vote, "a vote is given once in a term");
+            assert_eq!(updated.vote, current.vote, "a vote is given once in a term");
         }
-        let mut previous = keep;
+        let mut tail = prev;
         for batch in batches {
             let (first, last) = (batch.first(), batch.last());
-            assert_eq!(previous.index + 1, first.index, "{batch:?} after {previous}");
-            assert!(previous.term <= first.term, "{batch:?} after {previous}");
+            assert_eq!(tail.index + 1, first.index, "{batch:?} after {tail}");
+            assert!(tail.term <= first.term, "{batch:?} after {tail}");
             assert!(last.term <= term, "{batch:?} in term {term}");
-            previous = last;
+            tail = last;
         }
     }
 
     /// Begins another segment if a block with this many bytes of entries doesn't fit.
-    fn make_room(&mut self, bytes: u64) -> Result<Rotated, StorageError> {
-        if self.open.fits(bytes) {
-            return Ok(Rotated::No);
+    fn rotate_if_full(&mut self, bytes: u64) -> Result<SegmentRotation, StorageError> {
+        if self.segment.has_space_for(bytes) {
+            return Ok(SegmentRotation::None);
         }
-        let block = BLOCK_HEAD_BYTES as u64 + bytes;
-        let (spare, rotated) = match self.shared.take_spare(block)? {
-            Some(spare) => (spare, Rotated::OntoSpare),
+        let block_bytes = BLOCK_HEADER_BYTES as u64 + bytes;
+        let (spare, rotation) = match self.shared.take_spare(block_bytes)? {
+            Some(spare) => (spare, SegmentRotation::WithSpare),
             None => {
-                let bytes = self.shared.segment_bytes_for(block);
-                (self.shared.make_further_spare(bytes)?, Rotated::WithoutSpare)
+                let bytes = self.shared.segment_bytes_for(block_bytes);
+                (self.shared.create_spare_checked(bytes)?, SegmentRotation::WithoutSpare)
             }
         };
         // The head of the next segment will say that everything before it is durable.
-        self.open.sync(&self.shared)?;
-        self.shared.had_blocks_of(self.open.mean_block_bytes());
-        let before = self.shared.map().last();
-        self.begin_segment(spare, before, false, None)?;
-        Ok(rotated)
+        self.segment.sync(&self.shared)?;
+        self.shared.record_mean_block_bytes(self.segment.mean_block_bytes());
+        let prev = self.shared.log_map().last();
+        self.start_segment(spare, prev, false, None)?;
+        Ok(rotation)
     }
 
     /// A spare for a segment that voids all others and begins with a block of `bytes`. It may use
     /// the space that `MinFreeSpace` keeps free, because the voided segments free more.
-    fn spare(&self, bytes: u64) -> Result<(Spare<D>, Rotated), StorageError> {
+    fn spare_for_reset(
+        &self,
+        bytes: u64,
+    ) -> Result<(SpareSegment<D>, SegmentRotation), StorageError> {
         match self.shared.take_spare(bytes)? {
-            Some(spare) => Ok((spare, Rotated::OntoSpare)),
+            Some(spare) => Ok((spare, SegmentRotation::WithSpare)),
             None => {
                 let bytes = self.shared.segment_bytes_for(bytes);
-                Ok((self.shared.make_spare(bytes)?, Rotated::WithoutSpare))
+                Ok((self.shared.create_spare(bytes)?, SegmentRotation::WithoutSpare))
             }
         }
     }
 
     /// Continues in a new segment. Before any further block is written, the hard state notes that
-    /// everything up to there is durable: see [`Floor`].
-    fn begin_segment(
+    /// everything up to there is durable: see [`DurableFloor`].
+    fn start_segment(
         &mut self,
-        spare: Spare<D>,
-        before: LogId,
+        spare: SpareSegment<D>,
+        prev: LogId,
         reset: bool,
         bootstrap: Option<&BootstrapEntry>,
     ) -> Result<(), StorageError> {
         let record = self.hard_state.record();
-        let ordinal = self.open.head.ordinal + 1;
+        let ordinal = self.segment.header.ordinal + 1;
         let identity =
-            bootstrap.map_or(record.identity, |entry| record.identity.bootstrapped(entry));
-        let new = NewSegment { identity, ordinal, before, reset, boot: record.boot };
+            bootstrap.map_or(record.identity, |entry| record.identity.with_bootstrap(entry));
+        let spec = SegmentSpec { identity, ordinal, prev, reset, boot: record.boot };
         let batch = bootstrap.map(BootstrapEntry::batch);
-        self.open = OpenSegment::begin(&self.shared, spare, new, batch)?;
-        let floor = Floor { ordinal, offset: self.open.end() };
-        self.hard_state.save(|record| {
+        self.segment = OpenSegment::create(&self.shared, spare, spec, batch)?;
+        let floor = DurableFloor { ordinal, offset: self.segment.end() };
+        self.hard_state.update(|record| {
             record.floor = floor;
             record.identity = identity;
         })
@@ -199,15 +221,15 @@ impl<D: Disk> LogWriter<D> {
 
     /// Makes everything written durable, and adds a block that says so. The block is omitted if it
     /// would say nothing new, or if it would need another segment.
-    fn mark(&mut self) -> Result<(), StorageError> {
-        self.open.sync(&self.shared)?;
-        if !self.open.is_unmarked() || !self.open.fits(0) {
+    fn write_mark(&mut self) -> Result<(), StorageError> {
+        self.segment.sync(&self.shared)?;
+        if !self.segment.needs_mark() || !self.segment.has_space_for(0) {
             return Ok(());
         }
-        let last = self.shared.map().last();
-        let block = self.open.append(&self.shared, last, &[])?;
-        self.open.sync(&self.shared)?;
-        assert!(self.shared.map().add_block(&block), "a mark follows the last entry");
+        let last = self.shared.log_map().last();
+        let block = self.segment.append(&self.shared, last, &[])?;
+        self.segment.sync(&self.shared)?;
+        assert!(self.shared.log_map().add_block(&block), "a mark follows the last entry");
         Ok(())
     }
 
@@ -216,33 +238,33 @@ impl<D: Disk> LogWriter<D> {
         seq: WriteSeq,
         hard_state: Option<HardState>,
         base: LogId,
-    ) -> Result<LogDone, StorageError> {
-        self.save(hard_state)?;
+    ) -> Result<LogOutcome, StorageError> {
+        self.save_hard_state(hard_state)?;
         let term = self.hard_state.record().hard_state.term;
         assert!(base.term <= term, "{base} in term {term}");
-        let (spare, rotated) = self.spare(0)?;
-        self.begin_segment(spare, base, true, None)?;
-        Ok(LogDone::Written { seq, bytes: 0, rotated })
+        let (spare, rotation) = self.spare_for_reset(0)?;
+        self.start_segment(spare, base, true, None)?;
+        Ok(LogOutcome::Written { seq, bytes: 0, rotation })
     }
 
-    fn rebootstrap(&mut self, bootstrap: &BootstrapEntry) -> Result<LogDone, StorageError> {
+    fn rebootstrap(&mut self, bootstrap: &BootstrapEntry) -> Result<LogOutcome, StorageError> {
         {
-            let map = self.shared.map();
+            let map = self.shared.log_map();
             let (base, last, terms) = (map.base(), map.last(), map.runs().len() as u64);
-            let only = base == LogId::ORIGIN && terms == last.index.0;
-            assert!(only, "a log up to {last} with {terms} terms can't be given up");
+            let only_elections = base == LogId::ORIGIN && terms == last.index.0;
+            assert!(only_elections, "a log up to {last} with {terms} terms can't be given up");
         }
-        let needed = BLOCK_HEAD_BYTES + bootstrap.batch().bytes_len();
-        let (spare, _) = self.spare(needed as u64)?;
-        self.begin_segment(spare, LogId::ORIGIN, true, Some(bootstrap))?;
+        let block_bytes = BLOCK_HEADER_BYTES + bootstrap.batch().bytes_len();
+        let (spare, _) = self.spare_for_reset(block_bytes as u64)?;
+        self.start_segment(spare, LogId::ORIGIN, true, Some(bootstrap))?;
         let identity = self.hard_state.record().identity;
         identity::write(&self.shared.disk, &self.shared.layout, &identity)?;
-        Ok(LogDone::Rebootstrapped)
+        Ok(LogOutcome::Rebootstrapped)
     }
 
-    fn remember(&mut self, memo: Memo) -> Result<(), StorageError> {
-        match memo {
-            Memo::Lineage(lineage) => {
+    fn save_metadata(&mut self, update: MetadataUpdate) -> Result<(), StorageError> {
+        match update {
+            MetadataUpdate::Lineage(lineage) => {
                 if self.lineage_file.is_none() {
                     self.lineage_file = lineage::open(&self.shared.disk, &self.shared.layout);
                 }
@@ -251,29 +273,37 @@ impl<D: Disk> LogWriter<D> {
                 }
                 Ok(())
             }
-            Memo::Judgement(made) => self.hard_state.save(|record| record.judgement = Some(made)),
-            Memo::Provenance(provenance) => {
-                self.hard_state.save(|record| record.provenance = provenance)
+            MetadataUpdate::Quarantine(reason) => {
+                self.hard_state.update(|record| record.pending_quarantine = Some(reason))
             }
-            Memo::Boot(boot) => self.hard_state.save(|record| record.boot = record.boot.max(boot)),
+            MetadataUpdate::Provenance(provenance) => {
+                self.hard_state.update(|record| record.provenance = provenance)
+            }
+            MetadataUpdate::Boot(boot) => {
+                self.hard_state.update(|record| record.boot = record.boot.max(boot))
+            }
         }
     }
 
-    fn stop(&mut self) -> Result<LogDone, StorageError> {
-        self.mark()?;
-        let floor = Floor { ordinal: self.open.head.ordinal, offset: self.open.end() };
-        self.hard_state.save(|record| {
+    fn stop(&mut self) -> Result<LogOutcome, StorageError> {
+        self.write_mark()?;
+        let floor =
+            DurableFloor { ordinal: self.segment.header.ordinal, offset: self.segment.end() };
+        self.hard_state.update(|record| {
             record.floor = floor;
-            record.clean = true;
+            record.clean_shutdown = true;
         })?;
-        self.ended = true;
-        Ok(LogDone::Stopped)
+        self.is_closed = true;
+        Ok(LogOutcome::Stopped)
     }
 }
 
-fn entry_bytes(done: &LogDone) -> u64 {
-    match done {
-        LogDone::Written { bytes, .. } => *bytes,
-        LogDone::Marked | LogDone::Remembered | LogDone::Rebootstrapped | LogDone::Stopped => 0,
+fn entry_bytes(outcome: &LogOutcome) -> u64 {
+    match outcome {
+        LogOutcome::Written { bytes, .. } => *bytes,
+        LogOutcome::Marked
+        | LogOutcome::MetadataSaved
+        | LogOutcome::Rebootstrapped
+        | LogOutcome::Stopped => 0,
     }
 }

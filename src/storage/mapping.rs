@@ -1,4 +1,4 @@
-//! Mapped files. Only this module, `allocator.rs` and `lua/shared.rs` have `unsafe`.
+//! Mapped files. Only this module, `allocator.rs` and `lua/shared_memory.rs` have `unsafe`.
 
 use std::fs::File;
 use std::io;
@@ -9,14 +9,14 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use signal_hook::consts::SIGBUS;
 
-use super::Region;
+use super::MappedRegion;
 
 /// The bytes of a file, mapped shared and for writing.
 ///
 /// The mapping is only written to. There is never a reference to the mapped bytes, so the kernel
 /// and readers of the file may access them without breaking the rules of Rust.
 #[derive(Debug)]
-pub struct Mapping {
+pub struct FileMapping {
     map: MmapRaw,
     /// The same open file. It reports an error of a sync once, and to this process.
     file: File,
@@ -25,28 +25,28 @@ pub struct Mapping {
 /// Stores of at least this many bytes write to the file instead of the mapping. Both fill the page
 /// cache, but a write fills it in larger pieces, which are synced faster than single pages. The
 /// measurements are in docs/performance.md.
-const WRITE_FROM_BYTES: usize = 16_384;
+const PWRITE_THRESHOLD: usize = 16_384;
 
 /// Zeros are written in pieces of one page, so that each page is a folio of its own in the cache. A
 /// longer write makes longer folios, and a small store then makes all of one dirty.
-const PAGE: [u8; 4096] = [0; 4096];
+const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
-impl Mapping {
+impl FileMapping {
     /// Maps the first `length` bytes of `file`.
-    pub(super) fn new(file: File, length: usize) -> io::Result<Mapping> {
+    pub(super) fn new(file: File, length: usize) -> io::Result<FileMapping> {
         let map = MmapOptions::new().len(length).map_raw(&file)?;
         // Otherwise a page that is touched brings its neighbours into the cache, in folios of up to
         // 2 MiB. One store then makes a whole folio dirty, and each sync writes all of it.
         map.advise(Advice::Random)?;
-        Ok(Mapping { map, file })
+        Ok(FileMapping { map, file })
     }
 }
 
-impl Region for Mapping {
+impl MappedRegion for FileMapping {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let end = offset.checked_add(bytes.len()).expect("a region is far smaller than memory");
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        if bytes.len() >= WRITE_FROM_BYTES {
+        if bytes.len() >= PWRITE_THRESHOLD {
             return self.file.write_all_at(bytes, offset as u64);
         }
         // SAFETY: the range lies within the mapping, as was just asserted, and the mapping lives
@@ -64,11 +64,14 @@ impl Region for Mapping {
         Ok(())
     }
 
-    fn fill(&self, offset: usize, length: usize) -> io::Result<()> {
+    fn zero_fill(&self, offset: usize, length: usize) -> io::Result<()> {
         let end = offset + length;
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        for at in (offset..end).step_by(PAGE.len()) {
-            self.file.write_all_at(&PAGE[..PAGE.len().min(end - at)], at as u64)?;
+        for page_offset in (offset..end).step_by(ZERO_PAGE.len()) {
+            self.file.write_all_at(
+                &ZERO_PAGE[..ZERO_PAGE.len().min(end - page_offset)],
+                page_offset as u64,
+            )?;
         }
         self.file.sync_data()
     }
@@ -79,11 +82,12 @@ impl Region for Mapping {
 }
 
 /// The message when the disk can't back a mapped page.
-const BUS_ERROR: &[u8] = b"error: SIGBUS: the disk can't back a mapped page of the log; what was \
+const SIGBUS_MESSAGE: &[u8] =
+    b"error: SIGBUS: the disk can't back a mapped page of the log; what was \
 acknowledged is on disk, nothing later is: look at the kernel's log; exit 74\n";
 
 /// How long the message may wait for standard error to accept it.
-const READER_PATIENCE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const STDERR_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 const EXIT_DISK: i32 = 74;
 
@@ -93,13 +97,13 @@ const EXIT_DISK: i32 = 74;
 /// No such signal is expected: space is reserved for every mapped page, the pages are only written,
 /// and a file is never cut while it is mapped. It can only happen if the device fails while a page
 /// is read back because a part of it is to be overwritten.
-pub fn end_on_bus_error() -> io::Result<()> {
+pub fn exit_on_sigbus() -> io::Result<()> {
     let stderr = io::stderr().as_fd().try_clone_to_owned()?;
     let action = move || {
         // The process exits even if a stuck terminal doesn't accept the line.
-        let mut reader = [PollFd::new(&stderr, PollFlags::OUT)];
-        if rustix::event::poll(&mut reader, Some(&READER_PATIENCE)).is_ok_and(|ready| ready > 0) {
-            let _ = rustix::io::write(&stderr, BUS_ERROR);
+        let mut poll_fds = [PollFd::new(&stderr, PollFlags::OUT)];
+        if rustix::event::poll(&mut poll_fds, Some(&STDERR_TIMEOUT)).is_ok_and(|ready| ready > 0) {
+            let _ = rustix::io::write(&stderr, SIGBUS_MESSAGE);
         }
         signal_hook::low_level::exit(EXIT_DISK);
     };

@@ -5,16 +5,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::{Access, Disk, DiskFile, Region};
+use super::{AccessMode, Disk, DiskFile, MappedRegion};
 
 /// A file system in memory. All clones share it, and it is gone when the last one is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
-    names: Arc<Mutex<Names>>,
+    namespace: Arc<Mutex<Namespace>>,
 }
 
 #[derive(Debug, Default)]
-struct Names {
+struct Namespace {
     files: BTreeMap<PathBuf, MemoryFile>,
     directories: BTreeSet<PathBuf>,
     locked: BTreeSet<PathBuf>,
@@ -39,8 +39,8 @@ pub struct MemoryLock {
 }
 
 impl MemoryDisk {
-    fn names(&self) -> MutexGuard<'_, Names> {
-        self.names.lock().expect("nothing panics while it holds the names")
+    fn namespace(&self) -> MutexGuard<'_, Namespace> {
+        self.namespace.lock().expect("nothing panics while it holds the names")
     }
 }
 
@@ -49,47 +49,47 @@ impl Disk for MemoryDisk {
     type Lock = MemoryLock;
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        self.names().directories.extend(path.ancestors().map(Path::to_owned));
+        self.namespace().directories.extend(path.ancestors().map(Path::to_owned));
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let names = self.names();
-        if !names.directories.contains(path) {
+        let namespace = self.namespace();
+        if !namespace.directories.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let inside = names.files.keys().chain(&names.directories);
-        let mut found: Vec<String> = inside
+        let paths = namespace.files.keys().chain(&namespace.directories);
+        let mut children: Vec<String> = paths
             .filter(|name| name.parent() == Some(path))
             .filter_map(|name| Some(name.file_name()?.to_string_lossy().into_owned()))
             .collect();
-        found.sort();
-        Ok(found)
+        children.sort();
+        Ok(children)
     }
 
-    fn open(&self, path: &Path, access: Access) -> io::Result<MemoryFile> {
-        let mut names = self.names();
+    fn open(&self, path: &Path, access: AccessMode) -> io::Result<MemoryFile> {
+        let mut namespace = self.namespace();
         match access {
-            Access::Create => {
+            AccessMode::Create => {
                 let file = MemoryFile::default();
-                names.files.insert(path.to_owned(), file.clone());
+                namespace.files.insert(path.to_owned(), file.clone());
                 Ok(file)
             }
-            Access::Read | Access::ReadDevice | Access::Write => {
-                names.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+            AccessMode::Read | AccessMode::ReadDirect | AccessMode::Write => {
+                namespace.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
             }
         }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut names = self.names();
-        let file = names.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
-        names.files.insert(to.to_owned(), file);
+        let mut namespace = self.namespace();
+        let file = namespace.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        namespace.files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        match self.names().files.remove(path) {
+        match self.namespace().files.remove(path) {
             Some(_) => Ok(()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
@@ -100,16 +100,16 @@ impl Disk for MemoryDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<MemoryLock> {
-        let mut names = self.names();
-        if !names.locked.insert(path.to_owned()) {
+        let mut namespace = self.namespace();
+        if !namespace.locked.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        names.files.entry(path.to_owned()).or_default();
+        namespace.files.entry(path.to_owned()).or_default();
         Ok(MemoryLock { disk: self.clone(), path: path.to_owned() })
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.names().locked.contains(path))
+        Ok(self.namespace().locked.contains(path))
     }
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
@@ -119,7 +119,7 @@ impl Disk for MemoryDisk {
 
 impl Drop for MemoryLock {
     fn drop(&mut self) {
-        self.disk.names().locked.remove(&self.path);
+        self.disk.namespace().locked.remove(&self.path);
     }
 }
 
@@ -138,12 +138,12 @@ impl DiskFile for MemoryFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let bytes = self.bytes();
-        let found = usize::try_from(offset).ok().and_then(|start| {
+        let source = usize::try_from(offset).ok().and_then(|start| {
             let end = start.checked_add(buffer.len())?;
             bytes.get(start..end)
         });
-        match found {
-            Some(found) => buffer.copy_from_slice(found),
+        match source {
+            Some(source) => buffer.copy_from_slice(source),
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
         Ok(())
@@ -196,7 +196,7 @@ impl DiskFile for MemoryFile {
     }
 }
 
-impl Region for MemoryRegion {
+impl MappedRegion for MemoryRegion {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let end = offset.checked_add(bytes.len()).expect("a region is far smaller than memory");
         assert!(end <= self.length, "{offset}..{end} of {}", self.length);

@@ -4,53 +4,53 @@ use std::mem;
 
 use raft_model::{Batch, LogId, TermRun};
 
-use super::block::{BLOCK_HEAD_BYTES, BlockHead};
-use super::log_map::{BlockPlace, EXTENT_BYTES, Extent, ExtentCutter, LogMap};
-use super::recover::SegmentRead;
-use super::segment::{FIRST_BLOCK, NewSegment, SegmentHead};
-use super::shared::{Shared, Spare};
-use super::{Access, Disk, DiskFile, Region, StorageError};
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::log_map::{BlockLocation, EXTENT_BYTES, Extent, ExtentBuilder, LogMap};
+use super::recover::ScannedSegment;
+use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader, SegmentSpec};
+use super::shared::{SharedStorage, SpareSegment};
+use super::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
 
 #[derive(Debug)]
 pub(super) struct OpenSegment<D: Disk> {
-    pub(super) head: SegmentHead,
+    pub(super) header: SegmentHeader,
     name: String,
     region: <D::File as DiskFile>::Region,
     /// The limit for the end of its blocks.
-    bytes: u64,
+    capacity: u64,
     /// The end of the last block.
     end: u64,
-    blocks: u64,
+    block_count: u64,
     /// Everything before this offset is durable.
-    durable: u64,
+    synced_end: u64,
     /// Whether the last block has entries, so that a mark would say something new.
-    unmarked: bool,
+    needs_mark: bool,
     /// The lists of an earlier block, whose memory is reused.
-    used: (Vec<TermRun>, Vec<Extent>),
+    recycled: (Vec<TermRun>, Vec<Extent>),
 }
 
 impl<D: Disk> OpenSegment<D> {
-    /// Begins a segment in a spare and adds it to the log. With `first`, it begins with these
+    /// Begins a segment in a spare and adds it to the log. With `first_batch`, it begins with these
     /// entries.
-    pub(super) fn begin(
-        shared: &Shared<D>,
-        spare: Spare<D>,
-        new: NewSegment,
-        first: Option<&Batch>,
+    pub(super) fn create(
+        shared: &SharedStorage<D>,
+        spare: SpareSegment<D>,
+        spec: SegmentSpec,
+        first_batch: Option<&Batch>,
     ) -> Result<OpenSegment<D>, StorageError> {
-        let head = new.head(shared.seed, spare.bytes);
-        let (segment, block) = OpenSegment::publish(shared, spare, head, first)?;
-        let mut map = shared.map();
-        if head.reset {
-            let old = mem::replace(&mut *map, LogMap::new(head.before));
+        let header = spec.into_header(shared.seed, spare.capacity);
+        let (segment, block) = OpenSegment::publish(shared, spare, header, first_batch)?;
+        let mut map = shared.log_map();
+        if header.reset {
+            let old = mem::replace(&mut *map, LogMap::new(header.prev));
             // A segment with the same ordinal was replaced by the rename.
-            let void = old.segments().iter().filter(|old| old.head.ordinal < head.ordinal);
-            let paths = void.map(|old| shared.layout.log.join(old.head.file_name()));
-            shared.void().extend(paths);
+            let obsolete = old.segments().iter().filter(|old| old.header.ordinal < header.ordinal);
+            let paths = obsolete.map(|old| shared.layout.log.join(old.header.file_name()));
+            shared.obsolete_segments().extend(paths);
         }
-        map.add_segment(head);
+        map.add_segment(header);
         if let Some(block) = block {
-            assert!(map.add_block(&block), "the first entry follows {}", head.before);
+            assert!(map.add_block(&block), "the first entry follows {}", header.prev);
         }
         drop(map);
         Ok(segment)
@@ -60,32 +60,32 @@ impl<D: Disk> OpenSegment<D> {
     /// durable in this order. The first entry of a cluster or an epoch is written before the file
     /// is renamed, so a segment with that name always contains it.
     fn publish(
-        shared: &Shared<D>,
-        spare: Spare<D>,
-        head: SegmentHead,
-        first: Option<&Batch>,
-    ) -> Result<(OpenSegment<D>, Option<BlockPlace>), StorageError> {
-        let name = head.file_name();
+        shared: &SharedStorage<D>,
+        spare: SpareSegment<D>,
+        header: SegmentHeader,
+        first_batch: Option<&Batch>,
+    ) -> Result<(OpenSegment<D>, Option<BlockLocation>), StorageError> {
+        let name = header.file_name();
         let path = shared.layout.log.join(&name);
         let mut segment = OpenSegment::<D> {
-            head,
+            header,
             name,
             region: spare.region,
-            bytes: spare.bytes,
-            end: FIRST_BLOCK,
-            blocks: 0,
-            durable: 0,
-            unmarked: false,
-            used: (Vec::new(), Vec::new()),
+            capacity: spare.capacity,
+            end: FIRST_BLOCK_OFFSET,
+            block_count: 0,
+            synced_end: 0,
+            needs_mark: false,
+            recycled: (Vec::new(), Vec::new()),
         };
         segment
             .region
-            .store(0, &head.encode())
+            .store(0, &header.encode())
             .map_err(StorageError::disk("write", &spare.path))?;
         segment.sync(shared)?;
-        let block = match first {
+        let block = match first_batch {
             Some(batch) => {
-                Some(segment.append(shared, head.before, std::slice::from_ref(batch))?)
+                Some(segment.append(shared, header.prev, std::slice::from_ref(batch))?)
             }
             None => None,
         };
@@ -102,25 +102,28 @@ impl<D: Disk> OpenSegment<D> {
 
     /// The last segment of an earlier start, for a disk without space for a new one. It counts as
     /// full, because nothing is appended to a recovered segment: the next block begins another one.
-    pub(super) fn full(
-        shared: &Shared<D>,
-        left: &SegmentRead,
+    pub(super) fn reopen_as_full(
+        shared: &SharedStorage<D>,
+        last_segment: &ScannedSegment,
     ) -> Result<OpenSegment<D>, StorageError> {
-        let path = shared.layout.log.join(&left.name);
-        let file =
-            shared.disk.open(&path, Access::Write).map_err(StorageError::disk("open", &path))?;
+        let path = shared.layout.log.join(&last_segment.name);
+        let file = shared
+            .disk
+            .open(&path, AccessMode::Write)
+            .map_err(StorageError::disk("open", &path))?;
         // Nothing is ever stored in it. The mapping only fills the field.
-        let region = file.map(FIRST_BLOCK as usize).map_err(StorageError::disk("map", &path))?;
+        let region =
+            file.map(FIRST_BLOCK_OFFSET as usize).map_err(StorageError::disk("map", &path))?;
         Ok(OpenSegment {
-            head: left.head,
-            name: left.name.clone(),
+            header: last_segment.header,
+            name: last_segment.name.clone(),
             region,
-            bytes: left.end,
-            end: left.end,
-            blocks: left.blocks,
-            durable: left.end,
-            unmarked: false,
-            used: (Vec::new(), Vec::new()),
+            capacity: last_segment.end,
+            end: last_segment.end,
+            block_count: last_segment.block_count,
+            synced_end: last_segment.end,
+            needs_mark: false,
+            recycled: (Vec::new(), Vec::new()),
         })
     }
 
@@ -129,82 +132,87 @@ impl<D: Disk> OpenSegment<D> {
     }
 
     /// The bytes after the last block.
-    pub(super) fn rest(&self) -> u64 {
-        self.bytes.saturating_sub(self.end)
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        self.capacity.saturating_sub(self.end)
     }
 
     pub(super) fn mean_block_bytes(&self) -> u64 {
-        self.end.saturating_sub(FIRST_BLOCK) / self.blocks.max(1)
+        self.end.saturating_sub(FIRST_BLOCK_OFFSET) / self.block_count.max(1)
     }
 
     /// Whether a mark would say something new.
-    pub(super) fn is_unmarked(&self) -> bool {
-        self.unmarked
+    pub(super) fn needs_mark(&self) -> bool {
+        self.needs_mark
     }
 
     /// Whether a block with this many bytes of entries fits.
-    pub(super) fn fits(&self, entry_bytes: u64) -> bool {
-        self.head.aligned(self.end) + BLOCK_HEAD_BYTES as u64 + entry_bytes <= self.bytes
+    pub(super) fn has_space_for(&self, entry_bytes: u64) -> bool {
+        self.header.align_up(self.end) + BLOCK_HEADER_BYTES as u64 + entry_bytes <= self.capacity
     }
 
     /// Stores one block without syncing it, and returns its place.
     pub(super) fn append(
         &mut self,
-        shared: &Shared<D>,
-        before: LogId,
+        shared: &SharedStorage<D>,
+        prev: LogId,
         batches: &[Batch],
-    ) -> Result<BlockPlace, StorageError> {
+    ) -> Result<BlockLocation, StorageError> {
         let count = batches.iter().map(Batch::len).sum::<usize>();
         let length = batches.iter().map(Batch::bytes_len).sum::<usize>();
-        let head = BlockHead {
-            offset: self.head.aligned(self.end),
-            before,
-            count: u32::try_from(count).expect("a write has less than 4 GiB"),
-            length: u32::try_from(length).expect("a write has less than 4 GiB"),
+        let header = BlockHeader {
+            offset: self.header.align_up(self.end),
+            prev,
+            entry_count: u32::try_from(count).expect("a write has less than 4 GiB"),
+            entry_bytes: u32::try_from(length).expect("a write has less than 4 GiB"),
             // Lets a recovery tell damage before this offset from a torn write.
-            watermark: self.durable,
+            watermark: self.synced_end,
         };
-        assert!(self.fits(length as u64), "a block is written where it fits");
-        self.store(shared, head.offset, &head.encode(self.head.salt))?;
-        let mut at = head.entries_at();
+        assert!(self.has_space_for(length as u64), "a block is written where it fits");
+        self.store(shared, header.offset, &header.encode(self.header.salt))?;
+        let mut offset = header.entries_offset();
         for batch in batches {
-            self.store(shared, at, &batch.bytes())?;
-            at += batch.bytes_len() as u64;
+            self.store(shared, offset, &batch.bytes())?;
+            offset += batch.bytes_len() as u64;
         }
-        self.end = head.end();
-        self.blocks += 1;
-        self.unmarked = count > 0;
-        let used = mem::take(&mut self.used);
-        Ok(place(self.head.ordinal, head, batches, used))
+        self.end = header.end();
+        self.block_count += 1;
+        self.needs_mark = count > 0;
+        let recycled = mem::take(&mut self.recycled);
+        Ok(locate_block(self.header.ordinal, header, batches, recycled))
     }
 
     /// Takes back the lists of a block that was added to the map, to reuse their memory.
-    pub(super) fn take_back(&mut self, block: BlockPlace) {
-        self.used = (block.runs, block.extents);
+    pub(super) fn recycle(&mut self, block: BlockLocation) {
+        self.recycled = (block.runs, block.extents);
     }
 
-    fn store(&mut self, shared: &Shared<D>, at: u64, bytes: &[u8]) -> Result<(), StorageError> {
+    fn store(
+        &mut self,
+        shared: &SharedStorage<D>,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), StorageError> {
         self.region
-            .store(at as usize, bytes)
+            .store(offset as usize, bytes)
             .map_err(|source| self.disk_error(shared, "write", source))
     }
 
     /// Makes everything that was stored durable.
-    pub(super) fn sync(&mut self, shared: &Shared<D>) -> Result<(), StorageError> {
-        if self.durable == self.end {
+    pub(super) fn sync(&mut self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
+        if self.synced_end == self.end {
             return Ok(());
         }
-        let (from, to) = (self.durable as usize, self.end as usize);
+        let (start, end) = (self.synced_end as usize, self.end as usize);
         self.region
-            .sync(from, to - from)
+            .sync(start, end - start)
             .map_err(|source| self.disk_error(shared, "sync", source))?;
-        self.durable = self.end;
+        self.synced_end = self.end;
         Ok(())
     }
 
     fn disk_error(
         &self,
-        shared: &Shared<D>,
+        shared: &SharedStorage<D>,
         action: &'static str,
         source: std::io::Error,
     ) -> StorageError {
@@ -213,36 +221,36 @@ impl<D: Disk> OpenSegment<D> {
 }
 
 /// The places of a block's entries.
-fn place(
+fn locate_block(
     ordinal: u64,
-    head: BlockHead,
+    header: BlockHeader,
     batches: &[Batch],
     (mut runs, extents): (Vec<TermRun>, Vec<Extent>),
-) -> BlockPlace {
+) -> BlockLocation {
     runs.clear();
-    let mut cutter = ExtentCutter::into(extents, ordinal, &head);
-    let mut at = head.entries_at();
+    let mut builder = ExtentBuilder::with_buffer(extents, ordinal, &header);
+    let mut offset = header.entries_offset();
     for batch in batches {
         let (first, last) = (batch.first(), batch.last());
         if first.term == last.term {
             add_run(&mut runs, first);
         } else {
-            batch.marks().iter().for_each(|mark| add_run(&mut runs, mark.id));
+            batch.metadata().iter().for_each(|meta| add_run(&mut runs, meta.id));
         }
         let bytes = batch.bytes_len() as u64;
         if bytes < EXTENT_BYTES {
-            cutter.push(first.index, last.index, at, at + bytes);
-            at += bytes;
+            builder.push(first.index, last.index, offset, offset + bytes);
+            offset += bytes;
             continue;
         }
-        for (position, mark) in batch.marks().iter().enumerate() {
-            let end = at + batch.entry_bytes(position) as u64;
-            cutter.push(mark.id.index, mark.id.index, at, end);
-            at = end;
+        for (position, meta) in batch.metadata().iter().enumerate() {
+            let end = offset + batch.entry_bytes(position) as u64;
+            builder.push(meta.id.index, meta.id.index, offset, end);
+            offset = end;
         }
     }
-    let last = batches.last().map_or(head.before, Batch::last);
-    BlockPlace { head, last, runs, extents: cutter.finish() }
+    let last = batches.last().map_or(header.prev, Batch::last);
+    BlockLocation { header, last, runs, extents: builder.finish() }
 }
 
 fn add_run(runs: &mut Vec<TermRun>, id: LogId) {

@@ -2,7 +2,7 @@
 
 use raft_model::{Incarnation, NodeId};
 
-/// The options for [`Directory::open`](super::Directory::open).
+/// The options for [`StorageDirectory::open`](super::StorageDirectory::open).
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
     /// The node that the directory must belong to.
@@ -25,5 +25,5 @@ pub enum SyncMode {
     Always,
     /// The log is only synced at a rotation, a mark and a clean stop. A power cut may lose reported
     /// writes.
-    Rarely,
+    Deferred,
 }

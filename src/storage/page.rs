@@ -4,28 +4,28 @@
 //! The first 16 bytes have the same layout in all formats of all versions. So a newer format can be
 //! told from damage.
 
-use raft_model::{ByteReader, Malformed};
+use raft_model::{ByteReader, DecodeError};
 
 pub(super) const PAGE_BYTES: usize = 4096;
 
 /// Where the fields of the page's own kind begin.
-pub(super) const PAGE_BODY: usize = 16;
+pub(super) const PAGE_BODY_OFFSET: usize = 16;
 
 /// A page that can't be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum PageFault {
+pub(super) enum PageError {
     #[error("nothing was written here")]
     Empty,
     #[error("it doesn't begin with {expected:?}")]
-    Magic { expected: &'static str },
+    BadMagic { expected: &'static str },
     #[error("checksum {found:08x} found, {computed:08x} computed")]
-    Checksum { found: u32, computed: u32 },
+    ChecksumMismatch { found: u32, computed: u32 },
     #[error("its format {found} is newer than {supported}")]
-    Newer { found: u16, supported: u16 },
+    UnsupportedFormat { found: u16, supported: u16 },
     #[error("it is the head of the segment with the number {ordinal:016x}")]
-    OtherSegment { ordinal: u64 },
+    WrongSegment { ordinal: u64 },
     #[error(transparent)]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] DecodeError),
 }
 
 /// The highest value of a counter on disk. No cluster reaches it in practice, and nothing that is
@@ -33,8 +33,11 @@ pub(super) enum PageFault {
 pub(super) const MAX_COUNTER: u64 = 1 << 62;
 
 /// Reads a counter, which is at most [`MAX_COUNTER`].
-pub(super) fn counter(reader: &mut ByteReader<'_>, field: &'static str) -> Result<u64, Malformed> {
-    reader.u64_up_to(field, MAX_COUNTER)
+pub(super) fn read_counter(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+) -> Result<u64, DecodeError> {
+    reader.bounded_u64(field, MAX_COUNTER)
 }
 
 /// One kind of page, such as the hard state.
@@ -49,45 +52,45 @@ pub(super) struct PageKind {
 impl PageKind {
     /// Makes a page from `flags` and `body`. A longer body takes several pages, which share one
     /// checksum.
-    pub(super) fn seal(self, flags: u16, body: &[u8]) -> Vec<u8> {
-        let mut page = vec![0; (PAGE_BODY + body.len()).next_multiple_of(PAGE_BYTES)];
+    pub(super) fn encode(self, flags: u16, body: &[u8]) -> Vec<u8> {
+        let mut page = vec![0; (PAGE_BODY_OFFSET + body.len()).next_multiple_of(PAGE_BYTES)];
         page[..8].copy_from_slice(self.magic.as_bytes());
         page[8..10].copy_from_slice(&self.format.to_le_bytes());
         page[10..12].copy_from_slice(&flags.to_le_bytes());
-        page[PAGE_BODY..PAGE_BODY + body.len()].copy_from_slice(body);
+        page[PAGE_BODY_OFFSET..PAGE_BODY_OFFSET + body.len()].copy_from_slice(body);
         let crc = checksum(&page, 12);
         page[12..16].copy_from_slice(&crc.to_le_bytes());
         page
     }
 
     /// Reads a page, or several that share one checksum. Returns the flags and the body.
-    pub(super) fn open(self, page: &[u8]) -> Result<(u16, &[u8]), PageFault> {
-        let is_whole = !page.is_empty() && page.len().is_multiple_of(PAGE_BYTES);
-        assert!(is_whole, "pages are read whole, not {} bytes", page.len());
+    pub(super) fn decode(self, page: &[u8]) -> Result<(u16, &[u8]), PageError> {
+        let is_page_multiple = !page.is_empty() && page.len().is_multiple_of(PAGE_BYTES);
+        assert!(is_page_multiple, "pages are read whole, not {} bytes", page.len());
         if page.iter().all(|&byte| byte == 0) {
-            return Err(PageFault::Empty);
+            return Err(PageError::Empty);
         }
         if &page[..8] != self.magic.as_bytes() {
-            return Err(PageFault::Magic { expected: self.magic });
+            return Err(PageError::BadMagic { expected: self.magic });
         }
         let found = u32::from_le_bytes([page[12], page[13], page[14], page[15]]);
         let computed = checksum(page, 12);
         if found != computed {
-            return Err(PageFault::Checksum { found, computed });
+            return Err(PageError::ChecksumMismatch { found, computed });
         }
         let format = u16::from_le_bytes([page[8], page[9]]);
         if format > self.format {
-            return Err(PageFault::Newer { found: format, supported: self.format });
+            return Err(PageError::UnsupportedFormat { found: format, supported: self.format });
         }
-        Ok((u16::from_le_bytes([page[10], page[11]]), &page[PAGE_BODY..]))
+        Ok((u16::from_le_bytes([page[10], page[11]]), &page[PAGE_BODY_OFFSET..]))
     }
 }
 
 /// The checksum of a page, of the head of a block or of the foot of a snapshot. It covers all bytes
-/// except the four at `at`, where it is stored.
-pub(super) fn checksum(bytes: &[u8], at: usize) -> u32 {
+/// except the four at `crc_offset`, where it is stored.
+pub(super) fn checksum(bytes: &[u8], crc_offset: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&bytes[..at]);
-    hasher.update(&bytes[at + 4..]);
+    hasher.update(&bytes[..crc_offset]);
+    hasher.update(&bytes[crc_offset + 4..]);
     hasher.finalize()
 }

@@ -6,14 +6,14 @@ use std::path::Path;
 
 use raft_model::{ENTRY_FORMAT, EntryError, EntryRef, Index};
 
-use super::block::{BLOCK_HEAD_BYTES, BlockHead};
-use super::layout::Layout;
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::layout::DirectoryLayout;
 use super::log_map::Extent;
-use super::segment::SegmentHead;
-use super::{Access, Corruption, Disk, DiskFile, StorageError};
+use super::segment::SegmentHeader;
+use super::{AccessMode, Corruption, Disk, DiskFile, StorageError};
 
 /// How many files are kept open.
-const OPEN_FILES: usize = 8;
+const MAX_OPEN_FILES: usize = 8;
 
 /// Reads entries, keeping a few files open.
 #[derive(Debug)]
@@ -21,12 +21,12 @@ pub(super) struct EntryReader<D: Disk> {
     /// By ordinal, each with the salt of its segment. After a start, another file may have the same
     /// ordinal.
     files: BTreeMap<u64, (u64, D::File)>,
-    bytes: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl<D: Disk> EntryReader<D> {
     pub(super) fn new() -> EntryReader<D> {
-        EntryReader { files: BTreeMap::new(), bytes: Vec::new() }
+        EntryReader { files: BTreeMap::new(), buffer: Vec::new() }
     }
 
     /// Closes the file of a segment that is about to be removed.
@@ -34,104 +34,109 @@ impl<D: Disk> EntryReader<D> {
         self.files.remove(&ordinal);
     }
 
-    /// Calls `each` for the entries of an extent, in order. `head` is that of the extent's segment.
+    /// Calls `visit` for the entries of an extent, in order. `header` is that of the extent's segment.
     pub(super) fn read(
         &mut self,
         disk: &D,
-        layout: &Layout,
-        head: &SegmentHead,
+        layout: &DirectoryLayout,
+        header: &SegmentHeader,
         extent: &Extent,
-        each: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let path = layout.log.join(head.file_name());
-        let mut bytes = std::mem::take(&mut self.bytes);
+        let path = layout.log.join(header.file_name());
+        let mut bytes = std::mem::take(&mut self.buffer);
         bytes.resize((extent.end - extent.offset) as usize, 0);
-        let file = self.file(disk, &path, head)?;
+        let file = self.open_cached(disk, &path, header)?;
         file.read_at(extent.offset, &mut bytes).map_err(StorageError::disk("read", &path))?;
-        let flow =
-            read_entries(head, extent, &bytes, each).map_err(|fault| fault.report(layout, &path));
-        self.bytes = bytes;
+        let flow = read_entries(header, extent, &bytes, visit)
+            .map_err(|error| error.into_storage_error(layout, &path));
+        self.buffer = bytes;
         flow
     }
 
-    fn file(
+    fn open_cached(
         &mut self,
         disk: &D,
         path: &Path,
-        head: &SegmentHead,
+        header: &SegmentHeader,
     ) -> Result<&D::File, StorageError> {
-        let known = self.files.get(&head.ordinal).is_some_and(|(salt, _)| *salt == head.salt);
-        if !known {
-            if self.files.len() >= OPEN_FILES {
+        let is_cached =
+            self.files.get(&header.ordinal).is_some_and(|(salt, _)| *salt == header.salt);
+        if !is_cached {
+            if self.files.len() >= MAX_OPEN_FILES {
                 self.files.pop_first();
             }
-            let file = disk.open(path, Access::Read).map_err(StorageError::disk("open", path))?;
-            self.files.insert(head.ordinal, (head.salt, file));
+            let file =
+                disk.open(path, AccessMode::Read).map_err(StorageError::disk("open", path))?;
+            self.files.insert(header.ordinal, (header.salt, file));
         }
-        let (_, file) = self.files.get(&head.ordinal).expect("it was just put in");
+        let (_, file) = self.files.get(&header.ordinal).expect("it was just put in");
         Ok(file)
     }
 }
 
 /// Why an entry can't be read.
-struct ReadFault {
+struct EntryReadError {
     offset: u64,
-    what: String,
+    reason: String,
     entries: (Index, Index),
-    newer: Option<u8>,
+    newer_format: Option<u8>,
 }
 
-impl ReadFault {
-    fn report(self, layout: &Layout, path: &Path) -> StorageError {
-        if let Some(format) = self.newer {
+impl EntryReadError {
+    fn into_storage_error(self, layout: &DirectoryLayout, path: &Path) -> StorageError {
+        if let Some(format) = self.newer_format {
             let (found, supported) = (u16::from(format), u16::from(ENTRY_FORMAT));
-            let (path, what) = (path.to_owned(), "an entry");
-            return StorageError::Newer { path, what, found, supported };
+            let (path, component) = (path.to_owned(), "an entry");
+            return StorageError::UnsupportedFormat { path, component, found, supported };
         }
         let (first, last) = self.entries;
         let entries = Some((first, Some(last)));
-        Corruption { entries, ..layout.damage(path, self.offset, self.what) }.into()
+        Corruption { entries, ..layout.corruption(path, self.offset, self.reason) }.into()
     }
 }
 
 /// Reads the entries in the bytes of an extent.
 fn read_entries(
-    head: &SegmentHead,
+    header: &SegmentHeader,
     extent: &Extent,
     bytes: &[u8],
-    each: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
-) -> Result<ControlFlow<()>, ReadFault> {
-    let mut at = extent.offset;
-    let mut block_end = if extent.at_head { at } else { extent.end };
+    visit: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, EntryReadError> {
+    let mut offset = extent.offset;
+    let mut block_end = if extent.starts_block { offset } else { extent.end };
     let mut index = extent.first;
-    let from = |at: u64| bytes.get((at - extent.offset) as usize..).unwrap_or_default();
+    let bytes_at = |offset: u64| bytes.get((offset - extent.offset) as usize..).unwrap_or_default();
     while index <= extent.last {
-        let fault = |what: String, newer| ReadFault {
-            offset: at,
-            what,
+        let make_error = |reason: String, newer_format| EntryReadError {
+            offset,
+            reason,
             entries: (index, extent.last),
-            newer,
+            newer_format,
         };
-        if at == block_end {
-            let begin = head.aligned(at);
-            let block = BlockHead::decode(from(begin), head.salt, begin)
-                .ok_or_else(|| fault("the head of a block is bad".to_owned(), None))?;
-            at = begin + BLOCK_HEAD_BYTES as u64;
+        if offset == block_end {
+            let block_offset = header.align_up(offset);
+            let block = BlockHeader::decode(bytes_at(block_offset), header.salt, block_offset)
+                .ok_or_else(|| make_error("the head of a block is bad".to_owned(), None))?;
+            offset = block_offset + BLOCK_HEADER_BYTES as u64;
             block_end = block.end();
             continue;
         }
-        let entry = EntryRef::read(from(at)).map_err(|error| match error {
-            EntryError::Format(format) => fault(String::new(), Some(format)),
-            other => fault(format!("an entry can't be read: {other}"), None),
+        let entry = EntryRef::read(bytes_at(offset)).map_err(|error| match error {
+            EntryError::Format(format) => make_error(String::new(), Some(format)),
+            other => make_error(format!("an entry can't be read: {other}"), None),
         })?;
         if entry.id().index != index {
-            return Err(fault(format!("entry {} is in the place of {index}", entry.id()), None));
+            return Err(make_error(
+                format!("entry {} is in the place of {index}", entry.id()),
+                None,
+            ));
         }
-        let end = at + entry.bytes().len() as u64;
-        if each(&entry).is_break() {
+        let end = offset + entry.bytes().len() as u64;
+        if visit(&entry).is_break() {
             return Ok(ControlFlow::Break(()));
         }
-        at = end;
+        offset = end;
         index = index + 1;
     }
     Ok(ControlFlow::Continue(()))

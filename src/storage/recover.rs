@@ -7,17 +7,19 @@ use std::path::PathBuf;
 
 use raft_model::{BootstrapEntry, Configuration, Index, LogId, LogTime, PermissionEntries};
 
-use super::hard_state::Record;
-use super::layout::Layout;
-use super::listing::{Listing, SegmentFile};
+use super::hard_state::HardStateRecord;
+use super::layout::DirectoryLayout;
+use super::listing::{LogListing, SegmentFile};
 use super::log_map::LogMap;
-use super::scan::{BlockFound, Meanwhile, NOTHING, SegmentScan, Window, scan, search_rest};
-use super::segment::SegmentHead;
-use super::{Access, Corruption, Disk, StorageError, TornTail, outline};
+use super::scan::{
+    NO_HOOK, ReadHook, ReadWindow, ScannedBlock, SegmentScan, scan_segment, scan_tail,
+};
+use super::segment::SegmentHeader;
+use super::{AccessMode, Corruption, Disk, StorageError, TornTail, outline};
 
 /// The contents of the log, up to the first damage.
 #[derive(Debug, Default)]
-pub(super) struct LogFound {
+pub(super) struct ScannedLog {
     pub(super) map: LogMap,
     /// The log time of the last entry, if it was read.
     pub(super) last_time: Option<LogTime>,
@@ -26,112 +28,109 @@ pub(super) struct LogFound {
     /// The bootstrap entry, if the log begins with it.
     pub(super) bootstrap: Option<BootstrapEntry>,
     /// The segments that were read, in order.
-    pub(super) segments: Vec<SegmentRead>,
+    pub(super) segments: Vec<ScannedSegment>,
     /// Segments that a later one has voided, in order.
-    pub(super) void: Vec<String>,
+    pub(super) obsolete: Vec<String>,
     /// Temporary files.
-    pub(super) unfinished: Vec<String>,
+    pub(super) temp_files: Vec<String>,
     /// Names in the log's directory that don't belong there.
-    pub(super) unknown: Vec<String>,
-    pub(super) torn: Option<TornTail>,
-    pub(super) damage: Option<Corruption>,
+    pub(super) unknown_files: Vec<String>,
+    pub(super) torn_tail: Option<TornTail>,
+    pub(super) corruption: Option<Corruption>,
     /// The segment with the damage, if a disk can have caused it. Only such damage can be repaired.
-    pub(super) hole: Option<Hole>,
+    pub(super) lost_segment: Option<LostSegment>,
     pub(super) bytes_read: u64,
 }
 
 /// A segment that is damaged or missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Hole {
+pub(super) struct LostSegment {
     pub(super) ordinal: u64,
     /// The name of the file, if it exists.
     pub(super) name: Option<String>,
-    pub(super) head: Option<SegmentHead>,
+    pub(super) header: Option<SegmentHeader>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct SegmentRead {
+pub(super) struct ScannedSegment {
     pub(super) name: String,
-    pub(super) head: SegmentHead,
+    pub(super) header: SegmentHeader,
     pub(super) file_bytes: u64,
     /// The end of the last block that counts.
     pub(super) end: u64,
     /// The number of blocks that count.
-    pub(super) blocks: u64,
+    pub(super) block_count: u64,
 }
 
 /// Reads the log. `record` is the hard state of the same directory.
 pub(super) fn read_log<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    access: Access,
-    record: &Record,
-) -> Result<LogFound, StorageError> {
+    layout: &DirectoryLayout,
+    access: AccessMode,
+    record: &HardStateRecord,
+) -> Result<ScannedLog, StorageError> {
     LogReader::new(disk, layout, access, record).read()
 }
 
-/// Reads the log for a start, which trusts [outlines](outline). It calls `meanwhile` after each read of a MiB or less.
-pub(super) fn read_log_while<D: Disk>(
+/// Reads the log for a start, which trusts [outlines](outline). It calls `after_read` after each read of a MiB or less.
+pub(super) fn read_log_at_startup<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    access: Access,
-    record: &Record,
-    meanwhile: &Meanwhile<'_>,
-) -> Result<LogFound, StorageError> {
-    LogReader { meanwhile, trusts_outlines: true, ..LogReader::new(disk, layout, access, record) }
+    layout: &DirectoryLayout,
+    access: AccessMode,
+    record: &HardStateRecord,
+    after_read: &ReadHook<'_>,
+) -> Result<ScannedLog, StorageError> {
+    LogReader { after_read, trusts_outlines: true, ..LogReader::new(disk, layout, access, record) }
         .read()
 }
 
-impl Hole {
-    const fn missing(ordinal: u64) -> Hole {
-        Hole { ordinal, name: None, head: None }
+impl LostSegment {
+    const fn missing(ordinal: u64) -> LostSegment {
+        LostSegment { ordinal, name: None, header: None }
     }
 }
 
 impl SegmentFile {
-    fn hole(&self) -> Option<Hole> {
-        let (ordinal, name, head) = (self.ordinal, Some(self.name.clone()), self.head.ok());
-        Some(Hole { ordinal, name, head })
+    fn to_lost_segment(&self) -> Option<LostSegment> {
+        let (ordinal, name, header) = (self.ordinal, Some(self.name.clone()), self.header.ok());
+        Some(LostSegment { ordinal, name, header })
     }
 }
 
 struct LogReader<'a, D: Disk> {
     disk: &'a D,
-    layout: &'a Layout,
-    access: Access,
-    record: &'a Record,
-    meanwhile: &'a Meanwhile<'a>,
+    layout: &'a DirectoryLayout,
+    access: AccessMode,
+    record: &'a HardStateRecord,
+    after_read: &'a ReadHook<'a>,
     trusts_outlines: bool,
-    found: LogFound,
+    log: ScannedLog,
 }
 
 /// The outer error is a failed read, the inner one is damage.
-type OrDamage<T> = Result<Result<T, Corruption>, StorageError>;
+type ScanResult<T> = Result<Result<T, Corruption>, StorageError>;
 
 impl<'a, D: Disk> LogReader<'a, D> {
-    fn new(disk: &'a D, layout: &'a Layout, access: Access, record: &'a Record) -> Self {
-        let found = LogFound::default();
-        LogReader {
-            disk,
-            layout,
-            access,
-            record,
-            meanwhile: NOTHING,
-            trusts_outlines: false,
-            found,
-        }
+    fn new(
+        disk: &'a D,
+        layout: &'a DirectoryLayout,
+        access: AccessMode,
+        record: &'a HardStateRecord,
+    ) -> Self {
+        let log = ScannedLog::default();
+        LogReader { disk, layout, access, record, after_read: NO_HOOK, trusts_outlines: false, log }
     }
 
-    fn read(mut self) -> Result<LogFound, StorageError> {
-        let mut listing = Listing::read(self.disk, self.layout, self.access)?;
-        self.found.void = listing.take_void();
-        self.found.unfinished = listing.unfinished;
-        self.found.unknown = listing.unknown;
-        match self.segments(&listing.segments)? {
-            Ok(()) => self.found.hole = None,
-            Err(damage) => self.found.damage = Some(damage),
+    fn read(mut self) -> Result<ScannedLog, StorageError> {
+        let mut listing = LogListing::read(self.disk, self.layout, self.access)?;
+        self.log.obsolete = listing.take_obsolete();
+        self.log.temp_files = listing.temp_files;
+        self.log.unknown_files = listing.unknown_files;
+        match self.read_segments(&listing.segments)? {
+            Ok(()) => self.log.lost_segment = None,
+            Err(corruption) => self.log.corruption = Some(corruption),
         }
-        Ok(self.found)
+        Ok(self.log)
     }
 
     fn open(&self, name: &str) -> Result<(D::File, PathBuf), StorageError> {
@@ -141,216 +140,226 @@ impl<'a, D: Disk> LogReader<'a, D> {
     }
 
     /// Reads all segments that count.
-    fn segments(&mut self, segments: &[SegmentFile]) -> OrDamage<()> {
+    fn read_segments(&mut self, segments: &[SegmentFile]) -> ScanResult<()> {
         let floor = self.record.floor;
         let Some(last) = segments.last() else {
             if floor.ordinal > 0 || self.record.identity.cluster.is_some() {
-                self.found.hole = Some(Hole::missing(floor.ordinal));
-                return Ok(Err(self.missing(floor.ordinal..floor.ordinal + 1, None)));
+                self.log.lost_segment = Some(LostSegment::missing(floor.ordinal));
+                return Ok(Err(self.missing_segments(floor.ordinal..floor.ordinal + 1, None)));
             }
             return Ok(Ok(()));
         };
-        for (at, segment) in segments.iter().enumerate() {
-            let next = segments.get(at + 1);
-            let head = match self.check_head(segment, at == 0) {
-                Ok(head) => head,
-                Err(damage) => {
+        for (position, segment) in segments.iter().enumerate() {
+            let next = segments.get(position + 1);
+            let header = match self.check_header(segment, position == 0) {
+                Ok(header) => header,
+                Err(corruption) => {
                     // A disk can damage a head, but it can't make one that belongs to another log.
-                    self.found.hole = segment.hole().filter(|hole| hole.head.is_none());
-                    return Ok(Err(damage));
+                    self.log.lost_segment =
+                        segment.to_lost_segment().filter(|lost| lost.header.is_none());
+                    return Ok(Err(corruption));
                 }
             };
-            let next_head = next.and_then(|next| next.head.ok());
-            let skipped = next.filter(|next| next.ordinal != segment.ordinal + 1);
+            let next_header = next.and_then(|next| next.header.ok());
+            let after_gap = next.filter(|next| next.ordinal != segment.ordinal + 1);
             // After a gap, the next head says nothing about the end of this segment.
-            let reaches = if skipped.is_none() { next_head.map(|head| head.before) } else { None };
-            if let Err(damage) = self.segment(segment, head, reaches, next.is_none())? {
-                return Ok(Err(damage));
+            let expected_last =
+                if after_gap.is_none() { next_header.map(|header| header.prev) } else { None };
+            if let Err(corruption) =
+                self.read_segment(segment, header, expected_last, next.is_none())?
+            {
+                return Ok(Err(corruption));
             }
-            if let Some(next) = skipped {
-                let until = next_head.map(|head| head.before.index);
-                self.found.hole = Some(Hole::missing(segment.ordinal + 1));
-                return Ok(Err(self.missing(segment.ordinal + 1..next.ordinal, until)));
+            if let Some(next) = after_gap {
+                let last_missing = next_header.map(|header| header.prev.index);
+                self.log.lost_segment = Some(LostSegment::missing(segment.ordinal + 1));
+                return Ok(Err(
+                    self.missing_segments(segment.ordinal + 1..next.ordinal, last_missing)
+                ));
             }
         }
         if floor.ordinal > last.ordinal {
-            self.found.hole = Some(Hole::missing(last.ordinal + 1));
-            return Ok(Err(self.missing(last.ordinal + 1..floor.ordinal + 1, None)));
+            self.log.lost_segment = Some(LostSegment::missing(last.ordinal + 1));
+            return Ok(Err(self.missing_segments(last.ordinal + 1..floor.ordinal + 1, None)));
         }
         Ok(Ok(()))
     }
 
     /// Checks that the segment's head is good and belongs to this log.
-    fn check_head(
+    fn check_header(
         &mut self,
         segment: &SegmentFile,
-        first: bool,
-    ) -> Result<SegmentHead, Corruption> {
-        let entries = Some((self.found.map.last().index + 1, None));
-        let damage = |what| self.damage(&segment.name, 0, what, entries);
-        let previous = self.found.map.segments().back().map(|last| &last.head);
-        let head = segment.checked_head(Some(&self.record.identity), previous).map_err(damage)?;
-        if first {
-            self.found.map = LogMap::new(head.before);
+        is_first: bool,
+    ) -> Result<SegmentHeader, Corruption> {
+        let entries = Some((self.log.map.last().index + 1, None));
+        let corruption = |reason| self.corruption(&segment.name, 0, reason, entries);
+        let previous = self.log.map.segments().back().map(|last| &last.header);
+        let header =
+            segment.checked_header(Some(&self.record.identity), previous).map_err(corruption)?;
+        if is_first {
+            self.log.map = LogMap::new(header.prev);
         }
-        self.found.map.add_segment(head);
-        Ok(head)
+        self.log.map.add_segment(header);
+        Ok(header)
     }
 
-    /// Reads one segment. `reaches` is the entry that the next segment's head names as the last
+    /// Reads one segment. `expected_last` is the entry that the next segment's head names as the last
     /// one.
-    fn segment(
+    fn read_segment(
         &mut self,
         segment: &SegmentFile,
-        head: SegmentHead,
-        reaches: Option<LogId>,
+        header: SegmentHeader,
+        expected_last: Option<LogId>,
         is_last: bool,
-    ) -> OrDamage<()> {
+    ) -> ScanResult<()> {
         let (file, path) = self.open(&segment.name)?;
-        let mut window = Window::new(&file, path)?.with(self.meanwhile);
+        let mut window = ReadWindow::new(&file, path)?.with_hook(self.after_read);
         if self.trusts_outlines
-            && let Some(outline) = outline::read(self.disk, self.layout, &head)
-            && Some(outline.place.last) == reaches
-            && outline.place.head.end() <= window.length()
+            && let Some(outline) = outline::read(self.disk, self.layout, &header)
+            && Some(outline.location.last) == expected_last
+            && outline.location.header.end() <= window.length()
         {
-            self.found.hole = None;
-            return Ok(self.apply(segment, head, window.length(), vec![outline]));
+            self.log.lost_segment = None;
+            return Ok(self.add_blocks(segment, header, window.length(), vec![outline]));
         }
-        let mut scan = scan(&mut window, &head)?;
-        let counting = match reaches {
+        let mut scan = scan_segment(&mut window, &header)?;
+        let live_blocks = match expected_last {
             None => Some(scan.blocks.len()),
-            Some(id) => self.position_of(id, &scan.blocks),
+            Some(id) => self.blocks_ending_at(id, &scan.blocks),
         };
-        if is_last || counting.is_none() {
-            search_rest(&mut window, &head, &mut scan)?;
+        if is_last || live_blocks.is_none() {
+            scan_tail(&mut window, &header, &mut scan)?;
         }
-        self.found.bytes_read += window.read;
-        let blocks: Vec<BlockFound> =
-            scan.blocks.drain(..counting.unwrap_or(scan.blocks.len())).collect();
+        self.log.bytes_read += window.bytes_read;
+        let blocks: Vec<ScannedBlock> =
+            scan.blocks.drain(..live_blocks.unwrap_or(scan.blocks.len())).collect();
         let file_bytes = window.length();
-        self.found.hole = None;
-        if let Err(damage) = self.apply(segment, head, file_bytes, blocks) {
-            return Ok(Err(damage));
+        self.log.lost_segment = None;
+        if let Err(corruption) = self.add_blocks(segment, header, file_bytes, blocks) {
+            return Ok(Err(corruption));
         }
-        self.found.hole = segment.hole();
-        if counting.is_none() {
-            let last = reaches.map(|id| id.index);
-            return Ok(Err(self.damage_at_end(segment, &head, &scan, last)));
+        self.log.lost_segment = segment.to_lost_segment();
+        if live_blocks.is_none() {
+            let last = expected_last.map(|id| id.index);
+            return Ok(Err(self.tail_corruption(segment, &header, &scan, last)));
         }
         if is_last {
-            return Ok(self.judge_end(segment, &head, file_bytes, &scan));
+            return Ok(self.check_tail(segment, &header, file_bytes, &scan));
         }
         Ok(Ok(()))
     }
 
     /// The number of blocks after which the log ends with `id`. If there are several, the last
     /// counts.
-    fn position_of(&self, id: LogId, blocks: &[BlockFound]) -> Option<usize> {
-        let last = blocks.iter().rposition(|block| block.place.last == id);
+    fn blocks_ending_at(&self, id: LogId, blocks: &[ScannedBlock]) -> Option<usize> {
+        let last = blocks.iter().rposition(|block| block.location.last == id);
         match last {
-            Some(at) => Some(at + 1),
-            None => (self.found.map.last() == id).then_some(0),
+            Some(position) => Some(position + 1),
+            None => (self.log.map.last() == id).then_some(0),
         }
     }
 
     /// Adds the blocks that count to the log.
-    fn apply(
+    fn add_blocks(
         &mut self,
         segment: &SegmentFile,
-        head: SegmentHead,
+        header: SegmentHeader,
         file_bytes: u64,
-        blocks: Vec<BlockFound>,
+        blocks: Vec<ScannedBlock>,
     ) -> Result<(), Corruption> {
         let name = segment.name.clone();
-        let (end, count) = (super::segment::FIRST_BLOCK, blocks.len() as u64);
-        let mut read = SegmentRead { name, head, file_bytes, end, blocks: count };
+        let (end, count) = (super::segment::FIRST_BLOCK_OFFSET, blocks.len() as u64);
+        let mut scanned = ScannedSegment { name, header, file_bytes, end, block_count: count };
         for block in blocks {
-            let block_head = block.place.head;
-            if let Err(what) = self.add(block) {
-                self.found.segments.push(read);
-                let entries = Some(block_head.lost_entries(self.found.map.last().index));
-                return Err(self.damage(&segment.name, block_head.offset, what, entries));
+            let block_header = block.location.header;
+            if let Err(reason) = self.add_block(block) {
+                self.log.segments.push(scanned);
+                let entries = Some(block_header.lost_entries(self.log.map.last().index));
+                return Err(self.corruption(&segment.name, block_header.offset, reason, entries));
             }
-            read.end = block_head.end();
+            scanned.end = block_header.end();
         }
-        self.found.segments.push(read);
+        self.log.segments.push(scanned);
         Ok(())
     }
 
-    fn add(&mut self, block: BlockFound) -> Result<(), String> {
-        let before = block.place.head.before;
-        let last = self.found.map.last();
-        block.place.check_term(self.record.hard_state.term)?;
-        if !self.found.map.add_block(&block.place) {
-            return Err(block.place.head.describe_missing_predecessor());
+    fn add_block(&mut self, block: ScannedBlock) -> Result<(), String> {
+        let prev = block.location.header.prev;
+        let last = self.log.map.last();
+        block.location.check_term(self.record.hard_state.term)?;
+        if !self.log.map.add_block(&block.location) {
+            return Err(block.location.header.describe_missing_predecessor());
         }
-        if block.last_time.is_some() || last != before {
-            self.found.last_time = block.last_time;
+        if block.last_time.is_some() || last != prev {
+            self.log.last_time = block.last_time;
         }
-        self.found.configurations.retain(|(index, _)| *index <= before.index);
-        self.found.configurations.extend(block.configurations);
-        self.found.permissions.cut(before.index);
-        self.found.permissions.append(block.permissions);
-        if block.bootstrap.is_some() || before < BootstrapEntry::ID {
-            self.found.bootstrap = block.bootstrap;
+        self.log.configurations.retain(|(index, _)| *index <= prev.index);
+        self.log.configurations.extend(block.configurations);
+        self.log.permissions.truncate(prev.index);
+        self.log.permissions.append(block.permissions);
+        if block.bootstrap.is_some() || prev < BootstrapEntry::ID {
+            self.log.bootstrap = block.bootstrap;
         }
         Ok(())
     }
 
     /// Decides whether the end of the last segment is clean, torn or damaged.
-    fn judge_end(
+    fn check_tail(
         &mut self,
         segment: &SegmentFile,
-        head: &SegmentHead,
+        header: &SegmentHeader,
         file_bytes: u64,
         scan: &SegmentScan,
     ) -> Result<(), Corruption> {
-        if let Err(what) = head.check_length(file_bytes) {
-            let entries = Some((self.found.map.last().index + 1, None));
-            return Err(self.damage(&segment.name, file_bytes, what, entries));
+        if let Err(reason) = header.check_length(file_bytes) {
+            let entries = Some((self.log.map.last().index + 1, None));
+            return Err(self.corruption(&segment.name, file_bytes, reason, entries));
         }
-        if scan.is_end_lost(head, self.record.floor) {
-            return Err(self.damage_at_end(segment, head, scan, None));
+        if scan.is_tail_lost(header, self.record.floor) {
+            return Err(self.tail_corruption(segment, header, scan, None));
         }
-        self.found.torn = scan.torn_tail(&segment.name);
+        self.log.torn_tail = scan.torn_tail(&segment.name);
         Ok(())
     }
 
     /// The damage at the end of the whole blocks. `last` is the last entry that is known to have
     /// been there.
-    fn damage_at_end(
+    fn tail_corruption(
         &self,
         segment: &SegmentFile,
-        head: &SegmentHead,
+        header: &SegmentHeader,
         scan: &SegmentScan,
         last: Option<Index>,
     ) -> Corruption {
-        let first = self.found.map.last().index + 1;
-        let (offset, mut what) = scan.describe_fault(head);
-        if scan.watermark > head.aligned(scan.end) {
-            what.push_str(&format!("; durable up to {:#x}", scan.watermark));
+        let first = self.log.map.last().index + 1;
+        let (offset, mut reason) = scan.describe_error(header);
+        if scan.watermark > header.align_up(scan.end) {
+            reason.push_str(&format!("; durable up to {:#x}", scan.watermark));
         }
-        let block_last = scan.faulty_entries().map(|(_, last)| last);
-        let last = scan.resumes.map(|next| next.before.index).or(last).or(block_last);
+        let block_last = scan.affected_entries().map(|(_, last)| last);
+        let last = scan.next_header.map(|next| next.prev.index).or(last).or(block_last);
         let last = last.filter(|last| *last >= first);
-        self.damage(&segment.name, offset, what, Some((first, last)))
+        self.corruption(&segment.name, offset, reason, Some((first, last)))
     }
 
-    fn missing(&self, ordinals: Range<u64>, until: Option<Index>) -> Corruption {
-        let what = describe_missing(&ordinals);
-        let first = self.found.map.last().index + 1;
-        let entries = Some((first, until.filter(|last| *last >= first)));
-        Corruption { entries, ..self.layout.damage(&self.layout.log, 0, what) }
+    fn missing_segments(&self, ordinals: Range<u64>, last_missing: Option<Index>) -> Corruption {
+        let reason = describe_missing(&ordinals);
+        let first = self.log.map.last().index + 1;
+        let entries = Some((first, last_missing.filter(|last| *last >= first)));
+        Corruption { entries, ..self.layout.corruption(&self.layout.log, 0, reason) }
     }
 
-    fn damage(
+    fn corruption(
         &self,
         name: &str,
         offset: u64,
-        what: String,
+        reason: String,
         entries: Option<(Index, Option<Index>)>,
     ) -> Corruption {
-        Corruption { entries, ..self.layout.damage(&self.layout.log.join(name), offset, what) }
+        Corruption {
+            entries,
+            ..self.layout.corruption(&self.layout.log.join(name), offset, reason)
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use raft_model::{Index, SnapshotId};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
     /// Whether the last stop was a clean one, with everything noted as durable.
-    pub clean: bool,
+    pub clean_shutdown: bool,
     pub segments_read: usize,
     /// The number of entries that the log holds.
     pub entries: u64,
@@ -15,7 +15,7 @@ pub struct RecoveryReport {
     /// The snapshot that was read and loaded.
     pub snapshot: Option<SnapshotId>,
     /// The unfinished end of the log that was cut off, if there was one.
-    pub torn: Option<TornTail>,
+    pub torn_tail: Option<TornTail>,
     /// Everything else that was found or repaired, one sentence each.
     pub notes: Vec<String>,
 }

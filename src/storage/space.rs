@@ -3,27 +3,27 @@
 use std::io;
 use std::path::Path;
 
-use super::layout::{BAD, LOST_AND_FOUND, Layout};
-use super::shared::Shared;
-use super::{Access, Disk, DiskFile};
+use super::layout::{CORRUPT_SUFFIX, DirectoryLayout, LOST_AND_FOUND};
+use super::shared::SharedStorage;
+use super::{AccessMode, Disk, DiskFile};
 
 /// The length of the segments of a new log, unless `SegmentSize` is less.
-const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
+const INITIAL_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// Segments grow with the log up to this length. Beyond it, each is one of `SEGMENTS_OF_LONG_LOG`.
-const USUAL_SEGMENT_BYTES: u64 = 32 << 20;
-const SEGMENTS_OF_LONG_LOG: u64 = 16;
+/// Segments grow with the log up to this length. Beyond it, each is one of `SEGMENTS_PER_LARGE_LOG`.
+const TYPICAL_SEGMENT_BYTES: u64 = 32 << 20;
+const SEGMENTS_PER_LARGE_LOG: u64 = 16;
 
 /// The volume has room for at least this many segments, unless they are of the first length.
-const SEGMENTS_OF_VOLUME: u64 = 32;
+const MIN_SEGMENTS_PER_VOLUME: u64 = 32;
 
 /// How many segments hold no entries that are needed: the two spares, the rest of the open one, and
 /// the beginning of the first one.
-const IDLE_SEGMENTS: u64 = 4;
+const OVERHEAD_SEGMENTS: u64 = 4;
 
 /// What the file system of a node offers it, without the space that `MinFreeSpace` keeps free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Space {
+pub struct DiskSpace {
     /// The bytes that are free now.
     pub free_bytes: u64,
     /// The most bytes that snapshots and entries may take, the present ones included. The node's own
@@ -32,45 +32,50 @@ pub struct Space {
 }
 
 /// Measures the space, and adapts the length of new segments to it.
-pub(super) fn measure<D: Disk>(shared: &Shared<D>) -> io::Result<Space> {
+pub(super) fn measure<D: Disk>(shared: &SharedStorage<D>) -> io::Result<DiskSpace> {
     let (disk, layout) = (&shared.disk, &shared.layout);
-    let all_free_bytes = disk.free_bytes(&layout.log)?;
-    let own_bytes = data_bytes(disk, layout)?;
-    let capacity = all_free_bytes.saturating_add(own_bytes).saturating_sub(shared.min_free_bytes);
-    let longest_segment = shared.limit_segments(longest_segment_of_volume(capacity));
-    Ok(Space {
-        free_bytes: all_free_bytes.saturating_sub(shared.min_free_bytes),
-        usable_bytes: capacity.saturating_sub(IDLE_SEGMENTS * longest_segment),
+    let total_free_bytes = disk.free_bytes(&layout.log)?;
+    let used_bytes = data_bytes(disk, layout)?;
+    let capacity =
+        total_free_bytes.saturating_add(used_bytes).saturating_sub(shared.min_free_bytes);
+    let max_segment_bytes = shared.limit_segment_bytes(max_segment_bytes_for_volume(capacity));
+    Ok(DiskSpace {
+        free_bytes: total_free_bytes.saturating_sub(shared.min_free_bytes),
+        usable_bytes: capacity.saturating_sub(OVERHEAD_SEGMENTS * max_segment_bytes),
     })
 }
 
 /// The length of the log and the snapshots.
-pub(super) fn data_bytes<D: Disk>(disk: &D, layout: &Layout) -> io::Result<u64> {
-    Ok(bytes_in(disk, &layout.log)? + bytes_in(disk, &layout.snapshots)?)
+pub(super) fn data_bytes<D: Disk>(disk: &D, layout: &DirectoryLayout) -> io::Result<u64> {
+    Ok(directory_bytes(disk, &layout.log)? + directory_bytes(disk, &layout.snapshots)?)
 }
 
 /// The length of the files in a directory, without the damaged ones, which the node never removes.
-fn bytes_in<D: Disk>(disk: &D, directory: &Path) -> io::Result<u64> {
+fn directory_bytes<D: Disk>(disk: &D, directory: &Path) -> io::Result<u64> {
     let names = match disk.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        listed => listed?,
+        result => result?,
     };
     let mut bytes = 0;
-    for name in names.iter().filter(|name| !name.ends_with(BAD) && *name != LOST_AND_FOUND) {
-        bytes += disk.open(&directory.join(name), Access::Read)?.length()?;
+    for name in
+        names.iter().filter(|name| !name.ends_with(CORRUPT_SUFFIX) && *name != LOST_AND_FOUND)
+    {
+        bytes += disk.open(&directory.join(name), AccessMode::Read)?.length()?;
     }
     Ok(bytes)
 }
 
-fn longest_segment_of_volume(capacity: u64) -> u64 {
-    1 << (capacity / SEGMENTS_OF_VOLUME).max(FIRST_SEGMENT_BYTES).ilog2()
+fn max_segment_bytes_for_volume(capacity: u64) -> u64 {
+    1 << (capacity / MIN_SEGMENTS_PER_VOLUME).max(INITIAL_SEGMENT_BYTES).ilog2()
 }
 
 /// The length of the next segment of a log. A small cluster takes little space on the disk, and a
 /// busy one soon rotates rarely.
-pub(super) fn segment_bytes_of_log(log_bytes: u64) -> u64 {
+pub(super) fn segment_bytes_for_log(log_bytes: u64) -> u64 {
     let log_bytes = log_bytes.next_power_of_two();
-    log_bytes.clamp(FIRST_SEGMENT_BYTES, USUAL_SEGMENT_BYTES).max(log_bytes / SEGMENTS_OF_LONG_LOG)
+    log_bytes
+        .clamp(INITIAL_SEGMENT_BYTES, TYPICAL_SEGMENT_BYTES)
+        .max(log_bytes / SEGMENTS_PER_LARGE_LOG)
 }
 
 #[cfg(test)]
@@ -78,10 +83,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segments_grow_with_the_log_and_stay_a_small_part_of_it_and_of_the_volume() {
-        let of_log = |mebibytes: u64| segment_bytes_of_log(mebibytes << 20) >> 20;
-        assert_eq!([0, 5, 32, 512, 513, 4096].map(of_log), [4, 8, 32, 32, 64, 256]);
-        let of_volume = |mebibytes: u64| longest_segment_of_volume(mebibytes << 20) >> 20;
-        assert_eq!([0, 255, 256, 768, 2048].map(of_volume), [4, 4, 8, 16, 64]);
+    fn segment_size_scales_with_log_and_volume() {
+        let for_log = |mebibytes: u64| segment_bytes_for_log(mebibytes << 20) >> 20;
+        assert_eq!([0, 5, 32, 512, 513, 4096].map(for_log), [4, 8, 32, 32, 64, 256]);
+        let for_volume = |mebibytes: u64| max_segment_bytes_for_volume(mebibytes << 20) >> 20;
+        assert_eq!([0, 255, 256, 768, 2048].map(for_volume), [4, 4, 8, 16, 64]);
     }
 }

@@ -8,7 +8,8 @@ use raft_model::{
 };
 
 use super::{
-    Judgement, SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource, Space, StorageError,
+    DiskSpace, QuarantineReason, SnapshotFileError, SnapshotHeader, SnapshotSink, SnapshotSource,
+    StorageError,
 };
 
 /// Work for [`LogWriter::perform`](super::LogWriter::perform).
@@ -21,7 +22,7 @@ pub enum LogWork {
         /// Term and vote, if they changed.
         hard_state: Option<HardState>,
         /// The last entry that stays in the log. Later ones are replaced.
-        keep: LogId,
+        prev: LogId,
         /// The entries after `keep`, consecutive across all batches. Without entries, and if `keep`
         /// is the last entry, only the hard state is written.
         batches: Vec<Batch>,
@@ -44,16 +45,16 @@ pub enum LogWork {
     /// The node stops: durably note that everything is durable.
     Stop,
     /// Keep this for the next start. It never fails for lack of space.
-    Remember(Memo),
+    SaveMetadata(MetadataUpdate),
 }
 
 /// What a node has learned about its own directory.
 #[derive(Clone, Debug)]
-pub enum Memo {
+pub enum MetadataUpdate {
     /// Written without a sync.
     Lineage(Lineage),
     Provenance(Provenance),
-    Judgement(Judgement),
+    Quarantine(QuarantineReason),
     /// The node has raised its boot above that of a copy.
     Boot(Boot),
 }
@@ -61,31 +62,31 @@ pub enum Memo {
 /// What [`LogWriter::perform`](super::LogWriter::perform) did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogReport {
-    pub done: LogDone,
+    pub outcome: LogOutcome,
     /// How many bytes the log has grown by, apart from entries: heads, and gaps between blocks.
-    pub overhead: u64,
+    pub overhead_bytes: u64,
     /// How many bytes at the end of the last segment stay unused, if the work has begun another one.
-    pub unused: u64,
-    /// How many spares are missing. Each takes one [`FileWork::MakeSpare`]. Spares that were asked
+    pub unused_bytes: u64,
+    /// How many spares are missing. Each takes one [`FileWork::CreateSpare`]. Spares that were asked
     /// for after earlier reports are counted until they are ready.
-    pub spares_wanted: usize,
+    pub spares_needed: usize,
 }
 
 /// The work that the log thread has completed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogDone {
+pub enum LogOutcome {
     /// The write with this number, and all earlier ones.
     Written {
         seq: WriteSeq,
         /// The length of its entries in bytes.
         bytes: u64,
         /// Whether it began a new segment.
-        rotated: Rotated,
+        rotation: SegmentRotation,
     },
     /// Nothing new, but the log now says how far it is durable.
     Marked,
-    /// A [`Memo`].
-    Remembered,
+    /// A [`MetadataUpdate`].
+    MetadataSaved,
     /// The log with its new bootstrap entry.
     Rebootstrapped,
     /// Everything, and the hard state says so. The log thread has nothing more to do.
@@ -94,11 +95,11 @@ pub enum LogDone {
 
 /// Whether a write began a new segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Rotated {
+pub enum SegmentRotation {
     /// No: the open segment had space.
-    No,
+    None,
     /// Yes, in a spare that was ready.
-    OntoSpare,
+    WithSpare,
     /// Yes, but no spare was ready, so the log thread had to make one. That is slow.
     WithoutSpare,
 }
@@ -110,11 +111,11 @@ pub enum Rotated {
 #[derive(Debug)]
 pub enum FileWork {
     /// Make a spare segment for the log thread, or continue with the one that was begun.
-    MakeSpare,
+    CreateSpare,
     /// Read entries that were reported as written.
-    Read {
+    ReadEntries {
         /// The caller's number for this request.
-        ticket: u64,
+        request_id: u64,
         first: Index,
         /// The last entry wanted.
         last: Index,
@@ -122,7 +123,7 @@ pub enum FileWork {
         max_bytes: u64,
     },
     /// Begin to write a snapshot. An unfinished one is discarded.
-    BeginSnapshot { head: SnapshotHead, source: Box<dyn SnapshotSource> },
+    StartSnapshot { header: SnapshotHeader, source: Box<dyn SnapshotSource> },
     /// Continue writing the snapshot.
     ContinueSnapshot {
         /// About how many bytes to write or to read back.
@@ -131,7 +132,7 @@ pub enum FileWork {
     /// Read a chunk of a snapshot.
     ReadChunk {
         /// The caller's number for this request.
-        ticket: u64,
+        request_id: u64,
         snapshot: SnapshotId,
         offset: u64,
         /// How many bytes at most; never more than
@@ -152,7 +153,7 @@ pub enum FileWork {
     /// Begin to verify and load the snapshot that was received.
     LoadReceived { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
     /// Begin to load a snapshot that is kept. Damage to it is an error.
-    LoadKept { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
+    LoadRetained { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
     /// Continue loading.
     ContinueLoad {
         /// About how many bytes to read.
@@ -166,18 +167,18 @@ pub enum FileWork {
     },
     /// Remove the segments that contain only entries up to `through`, unless `wanted` keeps them,
     /// and those that a [`LogWork::Reset`] or [`LogWork::Rebootstrap`] has voided.
-    RemoveThrough {
+    Compact {
         /// The last entry that may be removed. Both of the two newest snapshots must cover it.
         through: Index,
         /// Entries above this one are still wanted, for example by a follower that lags.
-        wanted: Index,
+        retain_after: Index,
         /// Wanted entries up to `through` stay only while the log takes at most this many bytes.
         max_bytes: u64,
     },
     /// Measure the space of the file system.
     MeasureSpace,
     /// Write the outline of a finished segment, so that a start needn't read it.
-    Outline,
+    WriteOutline,
     /// Drop this value. It may be large, and freeing its memory takes time.
     Free(Box<dyn Any + Send>),
 }
@@ -188,50 +189,50 @@ pub enum FileReport {
     /// A spare is ready, or there were enough already.
     SpareReady,
     /// A spare was begun and isn't ready yet: give the same work again.
-    SpareBegun,
+    SparePending,
     /// There is no space for a spare. The log continues in its existing segments.
-    NoRoomForSpare(StorageError),
+    NoSpaceForSpare(StorageError),
     /// The entries, verified.
     Entries {
-        ticket: u64,
+        request_id: u64,
         /// At least one entry, beginning with the first one asked for.
         batch: Batch,
     },
     /// The log doesn't hold the first entry, perhaps not any more.
-    NotHeld { ticket: u64 },
+    EntriesUnavailable { request_id: u64 },
     /// The data can't be read or is damaged. None of it may be used. If the node itself needs the
     /// data, the process must exit. Before that, it may do anything that doesn't read these files.
-    Unreadable { ticket: u64, error: StorageError },
+    ReadFailed { request_id: u64, error: StorageError },
     /// A part of the snapshot is written. It isn't finished yet.
-    SnapshotWritten {
+    SnapshotPending {
         /// The length of its file so far.
         bytes: u64,
         /// The source, once it has been read completely. Freeing it may take long.
-        used: Option<Box<dyn SnapshotSource>>,
+        drained_source: Option<Box<dyn SnapshotSource>>,
     },
     /// There is no space for the snapshot. The unfinished file was removed.
-    NoRoomForSnapshot(StorageError),
+    NoSpaceForSnapshot(StorageError),
     /// The snapshot is durable, was read back and verified, and can be used from now on.
     SnapshotSaved { snapshot: SnapshotId },
     /// A chunk, verified.
     Chunk {
-        ticket: u64,
+        request_id: u64,
         /// At least one byte, and no more than the rest of the chunk.
         bytes: Bytes,
     },
     /// The snapshot was removed, is damaged, or ends before the chunk.
-    ChunkLost { ticket: u64 },
+    ChunkUnavailable { request_id: u64 },
     /// The chunk was stored, or ignored because it doesn't follow what has been received.
     ChunkStored {
         snapshot: SnapshotId,
         /// The offset of the next missing byte. It may be lower after a crash.
-        has: u64,
+        next_offset: u64,
     },
     /// There is no space for a chunk. The previous ones stay.
-    NoRoomForChunk {
+    NoSpaceForChunk {
         snapshot: SnapshotId,
         /// The offset of the next missing byte.
-        has: u64,
+        next_offset: u64,
         error: StorageError,
     },
     /// The partly received snapshot was removed.
@@ -242,32 +243,32 @@ pub enum FileReport {
         bytes: u64,
     },
     /// The received snapshot was verified and loaded, is durable, and can be used from now on.
-    Received { snapshot: SnapshotId, head: SnapshotHead, sink: Box<dyn SnapshotSink> },
+    ReceivedLoaded { snapshot: SnapshotId, header: SnapshotHeader, sink: Box<dyn SnapshotSink> },
     /// The kept snapshot was loaded.
-    KeptLoaded { head: SnapshotHead, sink: Box<dyn SnapshotSink> },
+    RetainedLoaded { header: SnapshotHeader, sink: Box<dyn SnapshotSink> },
     /// The received snapshot is damaged, or the sink refused it. It can't be used.
-    ReceivedBad {
+    ReceivedInvalid {
         snapshot: SnapshotId,
-        reason: SnapshotFault,
+        reason: SnapshotFileError,
         /// The offset of the next missing byte; 0 if everything was discarded.
-        has: u64,
+        next_offset: u64,
     },
     /// Snapshots were removed.
     SnapshotsDropped { snapshots: usize },
     /// Segments were removed.
-    Removed {
+    Compacted {
         segments: usize,
         /// Whether more can be removed right away: give the same work again.
-        more: bool,
+        has_more: bool,
         /// The log now begins after this entry.
         base: LogId,
         log_bytes: u64,
     },
     /// The space of the file system. `None` if it couldn't be measured, for example because the log
     /// thread has renamed a file meanwhile.
-    Space(Option<Space>),
+    Space(Option<DiskSpace>),
     /// A segment was outlined, if one needed that. There may be `more`.
-    Outlined { more: bool },
+    OutlineWritten { has_more: bool },
     /// The value was dropped.
     Freed,
 }

@@ -1,18 +1,18 @@
 //! Frames with entries. Each receiver gets its own frame header, and all share the entries.
 
 use bytes::{BufMut, BytesMut};
-use raft_model::{Append, Batch, Index, LogId, Term};
+use raft_model::{AppendEntries, Batch, Index, LogId, Term};
 
-use super::{FRAME_HEADER_BYTES, Kind, MAX_BULK_FRAME_BYTES, OpenFrame, fields};
+use super::{FRAME_HEADER_BYTES, FrameBuilder, FrameKind, MAX_BULK_FRAME_BYTES, fields};
 
 /// The length of an append's body before its entries: term, log id before them, commit index.
-pub(super) const APPEND_HEAD_BYTES: usize = 8 + 16 + 8;
+pub(super) const APPEND_HEADER_BYTES: usize = 8 + 16 + 8;
 
 /// The most bytes of entries in a frame, if it holds more than one.
-const MAX_ENTRY_BYTES: usize = MAX_BULK_FRAME_BYTES - FRAME_HEADER_BYTES - APPEND_HEAD_BYTES;
+const MAX_BATCH_BYTES: usize = MAX_BULK_FRAME_BYTES - FRAME_HEADER_BYTES - APPEND_HEADER_BYTES;
 
 /// How much memory is allocated for headers at a time.
-const HEADS_BYTES: usize = 4 << 10;
+const HEADER_BUFFER_BYTES: usize = 4 << 10;
 
 /// Appends the frame of an append to `out`, except for the entries.
 ///
@@ -24,7 +24,7 @@ const HEADS_BYTES: usize = 4 << 10;
 /// use raft_model::{
 ///     BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term,
 /// };
-/// use raft_wire::{encode_append_head, split_append};
+/// use raft_wire::{encode_append_header, split_append};
 ///
 /// let mut builder = BatchBuilder::default();
 /// let id = LogId::new(Term(1), Index(1));
@@ -34,7 +34,7 @@ const HEADS_BYTES: usize = 4 << 10;
 /// let mut heads = BytesMut::new();
 /// let mut queue = Vec::new();
 /// for append in split_append(LogId::ORIGIN, Index(0), batch) {
-///     encode_append_head(Term(1), &append, &mut heads);
+///     encode_append_header(Term(1), &append, &mut heads);
 ///     queue.push(heads.split().freeze());
 ///     queue.push(append.batch.unwrap().bytes());
 /// }
@@ -44,23 +44,23 @@ const HEADS_BYTES: usize = 4 << 10;
 /// # Panics
 ///
 /// If the batch is longer than a frame can be. [`split_append`] makes none of those.
-pub fn encode_append_head(term: Term, append: &Append, out: &mut BytesMut) {
+pub fn encode_append_header(term: Term, append: &AppendEntries, out: &mut BytesMut) {
     // Headers are split off one by one, so memory for many of them is allocated at once.
-    if out.capacity() - out.len() < FRAME_HEADER_BYTES + APPEND_HEAD_BYTES {
-        out.reserve(HEADS_BYTES);
+    if out.capacity() - out.len() < FRAME_HEADER_BYTES + APPEND_HEADER_BYTES {
+        out.reserve(HEADER_BUFFER_BYTES);
     }
-    let frame = OpenFrame::begin(Kind::Append, out);
+    let frame = FrameBuilder::start(FrameKind::Append, out);
     out.put_u64_le(term.0);
     fields::put_log_id(append.prev, out);
     out.put_u64_le(append.commit.0);
-    frame.seal_before(append.batch.as_ref().map_or(0, Batch::bytes_len), out);
+    frame.finish_with_trailing(append.batch.as_ref().map_or(0, Batch::bytes_len), out);
 }
 
 /// Splits `batch`, which follows the entry `prev`, into appends. Their frames hold at most
 /// [`MAX_BULK_FRAME_BYTES`], or a single entry. Nothing is copied.
 #[must_use]
 pub fn split_append(prev: LogId, commit: Index, batch: Batch) -> SplitAppend {
-    SplitAppend { prev, commit, rest: Some(batch) }
+    SplitAppend { prev, commit, remaining: Some(batch) }
 }
 
 /// The appends that [`split_append`] makes, in order.
@@ -68,34 +68,34 @@ pub fn split_append(prev: LogId, commit: Index, batch: Batch) -> SplitAppend {
 pub struct SplitAppend {
     prev: LogId,
     commit: Index,
-    rest: Option<Batch>,
+    remaining: Option<Batch>,
 }
 
 impl Iterator for SplitAppend {
-    type Item = Append;
+    type Item = AppendEntries;
 
-    fn next(&mut self) -> Option<Append> {
-        let rest = self.rest.take()?;
-        let count = fitting(&rest);
-        let (first, last) = (rest.first().index, rest.last().index);
-        let middle = first + (count as u64 - 1);
-        let piece = rest.slice(first, middle).expect("at least the first entry fits");
-        self.rest = rest.slice(middle.next(), last);
-        let append = Append { prev: self.prev, commit: self.commit, batch: Some(piece) };
-        self.prev = rest.marks()[count - 1].id;
+    fn next(&mut self) -> Option<AppendEntries> {
+        let remaining = self.remaining.take()?;
+        let count = count_fitting_entries(&remaining);
+        let (first, last) = (remaining.first().index, remaining.last().index);
+        let chunk_last = first + (count as u64 - 1);
+        let chunk = remaining.slice(first, chunk_last).expect("at least the first entry fits");
+        self.remaining = remaining.slice(chunk_last.next(), last);
+        let append = AppendEntries { prev: self.prev, commit: self.commit, batch: Some(chunk) };
+        self.prev = remaining.metadata()[count - 1].id;
         Some(append)
     }
 }
 
 /// How many entries fit into a frame, counted from the first one. At least one.
-fn fitting(batch: &Batch) -> usize {
-    if batch.bytes_len() <= MAX_ENTRY_BYTES {
+fn count_fitting_entries(batch: &Batch) -> usize {
+    if batch.bytes_len() <= MAX_BATCH_BYTES {
         return batch.len();
     }
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     let fits = |position: &usize| {
-        bytes += batch.entry_bytes(*position);
-        bytes <= MAX_ENTRY_BYTES
+        total_bytes += batch.entry_bytes(*position);
+        total_bytes <= MAX_BATCH_BYTES
     };
     (0..batch.len()).take_while(fits).count().max(1)
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_model::{ByteReader, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
 /// All that archivers and nodes of version 0.9 know of an [`ArchiverStatus`].
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ArchiveReport {
+pub struct LegacyArchiveReport {
     /// How long ago the archive had all committed entries.
     pub age: Duration,
     /// The archiver still wants the entries after this one.
@@ -41,8 +41,8 @@ pub struct ArchiveState {
     pub age: Option<Duration>,
 }
 
-impl From<ArchiveReport> for ArchiverStatus {
-    fn from(ArchiveReport { age, last }: ArchiveReport) -> ArchiverStatus {
+impl From<LegacyArchiveReport> for ArchiverStatus {
+    fn from(LegacyArchiveReport { age, last }: LegacyArchiveReport) -> ArchiverStatus {
         ArchiverStatus { last, age: Some(age), audit_age: age, ..ArchiverStatus::default() }
     }
 }
@@ -50,8 +50,8 @@ impl From<ArchiveReport> for ArchiverStatus {
 impl ArchiverStatus {
     /// A node of version 0.9 can be alarmed only by silence.
     #[must_use]
-    pub fn as_report(&self) -> Option<ArchiveReport> {
-        self.age.map(|age| ArchiveReport { age, last: self.last })
+    pub fn to_legacy_report(&self) -> Option<LegacyArchiveReport> {
+        self.age.map(|age| LegacyArchiveReport { age, last: self.last })
     }
 
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
@@ -63,7 +63,7 @@ impl ArchiverStatus {
         out.put_bool(self.is_base_overdue);
     }
 
-    pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<ArchiverStatus, Malformed> {
+    pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<ArchiverStatus, DecodeError> {
         Ok(ArchiverStatus {
             archiver: reader.u32("archiver")?,
             last: Index(reader.u64("last archived entry")?),
@@ -85,7 +85,7 @@ impl ArchiveState {
     }
 
     /// Ignores what a later version may append.
-    pub fn decode(bytes: &[u8]) -> Result<ArchiveState, Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<ArchiveState, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         Ok(ArchiveState { is_configured: reader.bool("configured")?, age: read_age(&mut reader)? })
     }
@@ -100,7 +100,7 @@ fn put_duration(duration: Duration, out: &mut impl PutBytes) {
     out.put_u64_le(duration.as_nanos().try_into().unwrap_or(u64::MAX));
 }
 
-pub(super) fn read_age(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
+pub(super) fn read_age(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, DecodeError> {
     let is_known = reader.bool("age at all")?;
     let age = Duration::from_nanos(reader.u64("age")?);
     Ok(is_known.then_some(age))

@@ -3,14 +3,14 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{Batch, BootstrapEntry, ByteReader, ClusterId};
 
-use super::{Frame, Kind, OpenFrame, WireError, fields};
+use super::{Frame, FrameBuilder, FrameKind, WireError, fields};
 
 /// The longest bootstrap entry. It has room for 64 members with the longest addresses.
 pub(super) const MAX_BOOTSTRAP_BYTES: usize = 32 << 10;
 
 const STORED: u8 = 1;
 const PREFERS: u8 = 2;
-const REFUSED: u8 = 3;
+const REJECTED: u8 = 3;
 
 /// Appends a frame to `out` that offers the first entry of a cluster.
 ///
@@ -18,14 +18,14 @@ const REFUSED: u8 = 3;
 ///
 /// If the entry is longer than a bootstrap entry can be.
 pub fn encode_bootstrap(entry: &BootstrapEntry, out: &mut BytesMut) {
-    let frame = OpenFrame::begin(Kind::Founding, out);
+    let frame = FrameBuilder::start(FrameKind::Founding, out);
     out.put_slice(&entry.batch().bytes());
-    frame.seal(out);
+    frame.finish(out);
 }
 
 /// Reads the entry that a frame offers.
 pub(super) fn decode_bootstrap(frame: &Frame) -> Result<BootstrapEntry, WireError> {
-    let mut reader = frame.reader();
+    let mut reader = frame.body_reader();
     read_entry(frame, &mut reader)
 }
 
@@ -49,7 +49,7 @@ pub enum BootstrapReply {
 impl BootstrapReply {
     /// Appends the frame of this answer to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
-        let frame = OpenFrame::begin(Kind::FoundingReply, out);
+        let frame = FrameBuilder::start(FrameKind::FoundingReply, out);
         match self {
             BootstrapReply::Stored { cluster } => {
                 out.put_u8(STORED);
@@ -60,28 +60,28 @@ impl BootstrapReply {
                 out.put_slice(&entry.batch().bytes());
             }
             BootstrapReply::Refused { text } => {
-                out.put_u8(REFUSED);
+                out.put_u8(REJECTED);
                 fields::put_text(text, out);
             }
         }
-        frame.seal(out);
+        frame.finish(out);
     }
 
     pub(super) fn decode(frame: &Frame) -> Result<BootstrapReply, WireError> {
-        let mut reader = frame.reader();
-        let reply = match frame.body_error(reader.u8("result"))? {
+        let mut reader = frame.body_reader();
+        let reply = match frame.map_body_error(reader.u8("result"))? {
             STORED => BootstrapReply::Stored {
-                cluster: ClusterId(frame.body_error(reader.u128("cluster id"))?),
+                cluster: ClusterId(frame.map_body_error(reader.u128("cluster id"))?),
             },
             PREFERS => BootstrapReply::Prefers(read_entry(frame, &mut reader)?),
-            REFUSED => BootstrapReply::Refused {
-                text: frame.body_error(fields::text(&mut reader, "text"))?,
+            REJECTED => BootstrapReply::Refused {
+                text: frame.map_body_error(fields::read_text(&mut reader, "text"))?,
             },
             other => {
-                return frame.body_error(Err(reader.invalid("result", 1, u64::from(other))));
+                return frame.map_body_error(Err(reader.invalid("result", 1, u64::from(other))));
             }
         };
-        frame.body_error(reader.finish())?;
+        frame.map_body_error(reader.finish())?;
         Ok(reply)
     }
 }
@@ -91,6 +91,6 @@ fn read_entry(frame: &Frame, reader: &mut ByteReader<'_>) -> Result<BootstrapEnt
     let start = reader.offset();
     // The entry is copied. A node may keep it for long, and it would otherwise keep a whole receive
     // buffer in memory.
-    let bytes = Bytes::copy_from_slice(&frame.rest(reader));
-    frame.entries_error(start, Batch::parse(bytes).and_then(BootstrapEntry::new))
+    let bytes = Bytes::copy_from_slice(&frame.take_remaining(reader));
+    frame.map_entries_error(start, Batch::parse(bytes).and_then(BootstrapEntry::new))
 }

@@ -3,17 +3,18 @@
 use std::io::{self, BufRead, Read};
 
 use super::frame::FrameHeader;
-use super::handshake::Handshake;
+use super::handshake::HandshakeKind;
 use super::{
-    ANSWER_MAGIC, Describe, FRAME_HEADER_BYTES, FrameReader, Purpose, Summary, Traffic, WireError,
+    ConnectionKind, DescribeFn, FRAME_HEADER_BYTES, FrameReader, HELLO_REPLY_MAGIC, MessageSummary,
+    TrafficKind, WireError,
 };
 
 /// One direction of a connection, from its handshake or any later frame on. It holds one frame at a time.
 #[derive(Debug)]
-pub struct Capture<R> {
+pub struct CaptureReader<R> {
     source: R,
     reader: FrameReader,
-    describe: Describe,
+    describe: DescribeFn,
 }
 
 /// Why the rest of a capture can't be read.
@@ -28,21 +29,21 @@ pub enum CaptureError {
     Wire(#[from] WireError),
 }
 
-impl<R: BufRead> Capture<R> {
+impl<R: BufRead> CaptureReader<R> {
     /// Reads the first bytes, which tell the side.
-    pub fn open(mut source: R, describe: Describe) -> io::Result<Capture<R>> {
+    pub fn open(mut source: R, describe: DescribeFn) -> io::Result<CaptureReader<R>> {
         let mut first_bytes = Vec::new();
         source.by_ref().take(FRAME_HEADER_BYTES as u64).read_to_end(&mut first_bytes)?;
-        let mut reader = reader_for(&first_bytes);
+        let mut reader = detect_reader(&first_bytes);
         reader.fill(&mut &first_bytes[..], first_bytes.len())?;
-        Ok(Capture { source, reader, describe })
+        Ok(CaptureReader { source, reader, describe })
     }
 
     /// The offset and the summary of the next message, or `None` at the end. It waits for no bytes beyond that
     /// message, so the source can be a live connection.
-    pub fn next_message(&mut self) -> Result<Option<(u64, Summary)>, CaptureError> {
+    pub fn next_message(&mut self) -> Result<Option<(u64, MessageSummary)>, CaptureError> {
         loop {
-            if let Some(message) = self.take_buffered()? {
+            if let Some(message) = self.next_buffered_message()? {
                 return Ok(Some(message));
             }
             let mut available = match self.source.fill_buf() {
@@ -50,41 +51,43 @@ impl<R: BufRead> Capture<R> {
                 result => result?,
             };
             if available.is_empty() {
-                self.reader.at_end()?;
+                self.reader.check_eof()?;
                 return Ok(None);
             }
             let budget = available.len();
-            let filled = self.reader.fill(&mut available, budget)?;
-            self.source.consume(filled.bytes);
+            let fill_result = self.reader.fill(&mut available, budget)?;
+            self.source.consume(fill_result.bytes);
         }
     }
 
-    fn take_buffered(&mut self) -> Result<Option<(u64, Summary)>, WireError> {
-        match self.reader.awaited_handshake() {
-            Some(Handshake::Hello) => {
-                Ok(self.reader.hello()?.map(|hello| (0, Summary::of_hello(&hello))))
+    fn next_buffered_message(&mut self) -> Result<Option<(u64, MessageSummary)>, WireError> {
+        match self.reader.pending_handshake() {
+            Some(HandshakeKind::Hello) => {
+                Ok(self.reader.read_hello()?.map(|hello| (0, MessageSummary::from_hello(&hello))))
             }
-            Some(Handshake::Answer) => {
-                let Some(answer) = self.reader.answer()? else { return Ok(None) };
-                self.reader.expect_frames_for_caller(answer.purpose);
-                Ok(Some((0, Summary::of_answer(&answer))))
+            Some(HandshakeKind::Reply) => {
+                let Some(reply) = self.reader.read_hello_reply()? else { return Ok(None) };
+                self.reader.set_outbound_kind(reply.purpose);
+                Ok(Some((0, MessageSummary::from_hello_reply(&reply))))
             }
             None => {
-                let Some(frame) = self.reader.frame()? else { return Ok(None) };
-                Ok(Some((frame.offset(), Summary::of_frame(&frame, self.describe)?)))
+                let Some(frame) = self.reader.next_frame()? else { return Ok(None) };
+                Ok(Some((frame.offset(), MessageSummary::from_frame(&frame, self.describe)?)))
             }
         }
     }
 }
 
-fn reader_for(first_bytes: &[u8]) -> FrameReader {
-    if first_bytes.starts_with(&ANSWER_MAGIC) {
+fn detect_reader(first_bytes: &[u8]) -> FrameReader {
+    if first_bytes.starts_with(&HELLO_REPLY_MAGIC) {
         // The answer will name the real purpose.
-        return FrameReader::calling(Purpose::Client);
+        return FrameReader::outbound(ConnectionKind::Client);
     }
-    let fits =
-        |traffic: &Traffic| matches!(FrameHeader::read(first_bytes, 0, *traffic), Ok(Some(_)));
-    let traffic = [Traffic::Peers, Traffic::Requests, Traffic::Replies].into_iter().find(fits);
+    let matches_header =
+        |traffic: &TrafficKind| matches!(FrameHeader::parse(first_bytes, 0, *traffic), Ok(Some(_)));
+    let traffic = [TrafficKind::Peers, TrafficKind::Requests, TrafficKind::Replies]
+        .into_iter()
+        .find(matches_header);
     // The reader of hellos also recognises other protocols.
-    traffic.map_or_else(FrameReader::accepting, FrameReader::after_handshake)
+    traffic.map_or_else(FrameReader::inbound, FrameReader::after_handshake)
 }

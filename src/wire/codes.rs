@@ -2,48 +2,48 @@
 
 /// Declares the codes for refused requests: number, name, whether a retry is safe and may help,
 /// meaning.
-macro_rules! refusal_codes {
+macro_rules! rejection_codes {
     ($($variant:ident $number:literal $name:literal $retry_safe:literal $meaning:literal)*) => {
         /// Why a request was refused. A refused request never has an effect.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u16)]
-        pub enum RefusalCode {
+        pub enum RejectionCode {
             $(#[doc = $meaning] $variant = $number,)*
         }
 
-        impl RefusalCode {
+        impl RejectionCode {
             /// All codes, ordered by number.
-            pub const ALL: &[RefusalCode] = &[$(RefusalCode::$variant),*];
+            pub const ALL: &[RejectionCode] = &[$(RejectionCode::$variant),*];
 
             /// The code with this number.
             #[must_use]
-            pub const fn from_number(number: u16) -> Option<RefusalCode> {
-                match number { $($number => Some(RefusalCode::$variant),)* _ => None }
+            pub const fn from_number(number: u16) -> Option<RejectionCode> {
+                match number { $($number => Some(RejectionCode::$variant),)* _ => None }
             }
 
             /// The name in JSON and documentation.
             #[must_use]
             pub const fn name(self) -> &'static str {
-                match self { $(RefusalCode::$variant => $name),* }
+                match self { $(RejectionCode::$variant => $name),* }
             }
 
             /// Whether the same request may be sent again, to this node or another, and may then
             /// succeed.
             #[must_use]
             pub const fn retry_safe(self) -> bool {
-                match self { $(RefusalCode::$variant => $retry_safe),* }
+                match self { $(RejectionCode::$variant => $retry_safe),* }
             }
 
             /// The explanation in docs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
-                match self { $(RefusalCode::$variant => $meaning),* }
+                match self { $(RejectionCode::$variant => $meaning),* }
             }
         }
     };
 }
 
-refusal_codes! {
+rejection_codes! {
     NoLeader 1 "no_leader" true
         "This node doesn't know of a leader."
     NotLeader 2 "not_leader" true
@@ -51,8 +51,8 @@ refusal_codes! {
     Busy 3 "busy" true
         "The node has as much unfinished work as it can take."
     DiskFull 4 "disk_full" true
-        "The leader's disk is too full to accept more data, or the nodes lack memory for it: then the text \
-        begins with `no memory is left for more data: `."
+        "The leader's disk is too full to accept more data, or the nodes lack memory for it: then \
+         the text begins with `no memory is left for more data: `."
     TooLarge 5 "too_large" false
         "A key, a value or the whole request is longer than allowed."
     BadRequest 6 "bad_request" false
@@ -62,8 +62,8 @@ refusal_codes! {
     LeadershipLost 8 "leadership_lost" true
         "The leader was lost before it confirmed a read."
     TimedOut 9 "timed_out" true
-        "The request timed out before it was started, before a read was confirmed, or before an expired \
-        key was deleted."
+        "The request timed out before it was started, before a read was confirmed, or before an \
+         expired key was deleted."
     NotFormed 10 "not_formed" true
         "The cluster hasn't formed yet; the text names the missing nodes."
     Stopping 11 "stopping" true
@@ -75,8 +75,8 @@ refusal_codes! {
     NotYet 14 "not_yet" true
         "A change of members or permissions, the leader's first entry or a disputed state isn't settled yet."
     Unsupported 15 "unsupported" false
-        "The cluster's feature level is too low for the request, or the client lacks a permission: then the \
-        text begins with `permission denied: `."
+        "The cluster's feature level is too low for the request, or the client lacks a \
+         permission: then the text begins with `permission denied: `."
     SnapshotGone 16 "snapshot_gone" false
         "The node doesn't have this snapshot, or no longer has it."
     ChangeUnderWay 17 "change_under_way" true
@@ -94,31 +94,31 @@ refusal_codes! {
 }
 
 /// How the text of a refusal begins if the client lacks a permission. Its code is
-/// [`RefusalCode::Unsupported`], because clients of earlier versions can't read new codes.
+/// [`RejectionCode::Unsupported`], because clients of earlier versions can't read new codes.
 pub const PERMISSION_DENIED: &str = "permission denied: ";
 
 /// How it begins if the client hasn't shown that it is a user, or is no longer one.
-pub const NOT_A_USER: &str = "permission denied: a client that isn't a user";
+pub const UNKNOWN_USER: &str = "permission denied: a client that isn't a user";
 
 /// The whole text if the request names a session that another user has opened.
 pub const FOREIGN_SESSION: &str = "permission denied: the session belongs to another user; nothing \
                                    was done: use a session of another name";
 
 /// How the text of a refusal begins if the nodes have no memory for more data. Its code is
-/// [`RefusalCode::DiskFull`], for the same reason.
+/// [`RejectionCode::DiskFull`], for the same reason.
 pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 
-/// How the text of a [`RefusalCode::DiskFull`] begins if deletions still work.
+/// How the text of a [`RejectionCode::DiskFull`] begins if deletions still work.
 pub const VOLUME_FULL: &str = "the leader's disk is too small for more data: ";
 
 /// How the text of an `unsupported` begins if the request is for another state machine.
-pub const OTHER_MACHINE: &str = "this cluster runs ";
+pub const WRONG_STATE_MACHINE: &str = "this cluster runs ";
 
-/// A cause of a refusal that shares its [`RefusalCode`] with others. On the wire, only the beginning of the text
+/// A cause of a refusal that shares its [`RejectionCode`] with others. On the wire, only the beginning of the text
 /// tells it, because clients of earlier versions can't read new codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum RefusalCause {
+pub enum RejectionCause {
     /// The client hasn't shown that it is a user, or is no longer one.
     UnknownUser,
     /// The request names a session that another user has opened.
@@ -133,62 +133,63 @@ pub enum RefusalCause {
     VolumeFull,
 }
 
-impl RefusalCause {
+impl RejectionCause {
     /// Decodes a refusal. `None` if its code says all that is known.
     #[must_use]
-    pub fn of(code: RefusalCode, text: &str) -> Option<RefusalCause> {
-        let beginnings: &[(&str, RefusalCause)] = match code {
+    pub fn from_rejection(code: RejectionCode, text: &str) -> Option<RejectionCause> {
+        let prefixes: &[(&str, RejectionCause)] = match code {
             // The first two also begin like the third, so the order matters.
-            RefusalCode::Unsupported => &[
-                (NOT_A_USER, RefusalCause::UnknownUser),
-                (FOREIGN_SESSION, RefusalCause::ForeignSession),
-                (PERMISSION_DENIED, RefusalCause::MissingPermission),
-                (OTHER_MACHINE, RefusalCause::OtherMachine),
+            RejectionCode::Unsupported => &[
+                (UNKNOWN_USER, RejectionCause::UnknownUser),
+                (FOREIGN_SESSION, RejectionCause::ForeignSession),
+                (PERMISSION_DENIED, RejectionCause::MissingPermission),
+                (WRONG_STATE_MACHINE, RejectionCause::OtherMachine),
             ],
-            RefusalCode::DiskFull => {
-                &[(MEMORY_FULL, RefusalCause::MemoryFull), (VOLUME_FULL, RefusalCause::VolumeFull)]
-            }
+            RejectionCode::DiskFull => &[
+                (MEMORY_FULL, RejectionCause::MemoryFull),
+                (VOLUME_FULL, RejectionCause::VolumeFull),
+            ],
             _ => &[],
         };
-        let found = beginnings.iter().find(|(beginning, _)| text.starts_with(beginning));
-        found.map(|(_, cause)| *cause)
+        let matching = prefixes.iter().find(|(prefix, _)| text.starts_with(prefix));
+        matching.map(|(_, cause)| *cause)
     }
 
     /// Whether there is no room for more data. Deletions still work, and make room.
     #[doc(hidden)]
     #[must_use]
-    pub const fn is_lack_of_room(self) -> bool {
-        matches!(self, RefusalCause::MemoryFull | RefusalCause::VolumeFull)
+    pub const fn is_out_of_space(self) -> bool {
+        matches!(self, RejectionCause::MemoryFull | RejectionCause::VolumeFull)
     }
 
     /// Whether the client may not make the request.
     #[must_use]
-    pub const fn is_denial(self) -> bool {
+    pub const fn is_permission_denied(self) -> bool {
         match self {
-            RefusalCause::UnknownUser
-            | RefusalCause::ForeignSession
-            | RefusalCause::MissingPermission => true,
-            RefusalCause::MemoryFull | RefusalCause::OtherMachine | RefusalCause::VolumeFull => {
-                false
-            }
+            RejectionCause::UnknownUser
+            | RejectionCause::ForeignSession
+            | RejectionCause::MissingPermission => true,
+            RejectionCause::MemoryFull
+            | RejectionCause::OtherMachine
+            | RejectionCause::VolumeFull => false,
         }
     }
 }
 
 /// Declares the codes for refused connections: number, name, whether the code protects data,
 /// meaning.
-macro_rules! hello_refusals {
+macro_rules! hello_rejections {
     ($($constant:ident $number:literal $name:literal $guard:literal $meaning:literal)*) => {
         /// Why a hello was refused. Newer nodes may have other reasons, so this is a number, with
         /// names for the known ones.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        pub struct HelloRefusal(pub u16);
+        pub struct HelloRejection(pub u16);
 
-        impl HelloRefusal {
-            $(#[doc = $meaning] pub const $constant: HelloRefusal = HelloRefusal($number);)*
+        impl HelloRejection {
+            $(#[doc = $meaning] pub const $constant: HelloRejection = HelloRejection($number);)*
 
             /// The codes that this program knows, ordered by number.
-            pub const ALL: &[HelloRefusal] = &[$(HelloRefusal::$constant),*];
+            pub const ALL: &[HelloRejection] = &[$(HelloRejection::$constant),*];
 
             /// The name in logs and documentation. `None` for a code that a newer version added.
             #[must_use]
@@ -216,7 +217,7 @@ macro_rules! hello_refusals {
     };
 }
 
-hello_refusals! {
+hello_rejections! {
     PROTOCOL 1 "protocol" false
         "The two sides have no protocol version in common."
     FEATURE_LEVEL 2 "feature_level" false
@@ -267,20 +268,20 @@ hello_refusals! {
 
 #[cfg(test)]
 mod tests {
-    use super::RefusalCause::{
+    use super::RejectionCause::{
         ForeignSession, MemoryFull, MissingPermission, OtherMachine, UnknownUser,
     };
-    use super::RefusalCode::{BadRequest, DiskFull, Unsupported};
+    use super::RejectionCode::{BadRequest, DiskFull, Unsupported};
     use super::*;
 
     /// The texts are those that released nodes send.
     #[test]
-    fn the_cause_of_a_refusal_follows_from_its_code_and_the_beginning_of_its_text() {
-        let foreign = "permission denied: the session belongs to another user; nothing was done: \
-                       use a session of another name";
+    fn rejection_cause_is_derived_from_code_and_text_prefix() {
+        let foreign_session_text = "permission denied: the session belongs to another user; \
+                                    nothing was done: use a session of another name";
         let cases = [
             (Unsupported, "permission denied: a client that isn't a user may", Some(UnknownUser)),
-            (Unsupported, foreign, Some(ForeignSession)),
+            (Unsupported, foreign_session_text, Some(ForeignSession)),
             (Unsupported, "permission denied: user bot may not", Some(MissingPermission)),
             (Unsupported, "this cluster runs ledger, not the store", Some(OtherMachine)),
             (DiskFull, "no memory is left for more data: node 1", Some(MemoryFull)),
@@ -289,7 +290,7 @@ mod tests {
             (Unsupported, "no memory is left for more data: node 1", None),
         ];
         for (code, text, cause) in cases {
-            assert_eq!(RefusalCause::of(code, text), cause, "{code:?}: {text}");
+            assert_eq!(RejectionCause::from_rejection(code, text), cause, "{code:?}: {text}");
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use raft_model::{BatchError, Malformed};
+use raft_model::{BatchError, DecodeError};
 
-use super::{Kind, Traffic};
+use super::{FrameKind, TrafficKind};
 
 /// The received bytes violate the protocol. The caller must close this connection; other
 /// connections aren't affected. No part of the frame that the error names was carried out.
@@ -15,7 +15,7 @@ use super::{Kind, Traffic};
 pub enum WireError {
     /// The stream doesn't begin with a hello or its answer.
     #[error("the other side {0}; this port speaks raft's own protocol only")]
-    Foreign(Foreign),
+    Foreign(ForeignProtocol),
     /// A hello arrived instead of an answer, or the reverse.
     #[error("received {found} instead of {expected}")]
     Crossed {
@@ -52,7 +52,7 @@ pub enum WireError {
         /// Whether it is the hello or the answer.
         what: &'static str,
         /// The field that is wrong.
-        error: Malformed,
+        error: DecodeError,
     },
     /// This version of the protocol doesn't know the kind of the frame.
     #[error("frame at offset {offset}: unknown kind 0x{found:02x}")]
@@ -68,9 +68,9 @@ pub enum WireError {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
-        kind: Kind,
+        kind: FrameKind,
         /// The frames that the other side may send.
-        traffic: Traffic,
+        traffic: TrafficKind,
     },
     /// A frame of this kind can't have this length. No memory was allocated for it.
     #[error("frame at offset {offset}: {kind}: length {found} isn't {least}..{most}")]
@@ -78,7 +78,7 @@ pub enum WireError {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
-        kind: Kind,
+        kind: FrameKind,
         /// The length that it claims to have.
         found: u32,
         /// The shortest length that is possible.
@@ -92,7 +92,7 @@ pub enum WireError {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
-        kind: Kind,
+        kind: FrameKind,
         /// The flags that were set.
         found: u8,
     },
@@ -104,7 +104,7 @@ pub enum WireError {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
-        kind: Kind,
+        kind: FrameKind,
         /// The checksum in the frame.
         found: u32,
         /// The checksum of the bytes that arrived.
@@ -116,9 +116,9 @@ pub enum WireError {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
-        kind: Kind,
+        kind: FrameKind,
         /// The field that is wrong.
-        error: Malformed,
+        error: DecodeError,
     },
     /// The entries in a frame can't be read or don't follow each other. Offsets in `error` count
     /// from the first entry, which is at offset `start` of the frame.
@@ -127,7 +127,7 @@ pub enum WireError {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
-        kind: Kind,
+        kind: FrameKind,
         /// The offset of the first entry in the frame.
         start: usize,
         /// The entry that is wrong.
@@ -147,7 +147,7 @@ pub enum WireError {
 
 /// The protocol of a stream that doesn't begin as this protocol does.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Foreign {
+pub enum ForeignProtocol {
     /// An HTTP client or server.
     Http(FirstBytes),
     /// A TLS handshake.
@@ -168,22 +168,22 @@ pub enum Foreign {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct FirstBytes {
     bytes: [u8; 8],
-    count: usize,
+    len: usize,
 }
 
 impl FirstBytes {
     /// The first eight bytes of `stream`, or fewer if it is shorter.
-    fn of(stream: &[u8]) -> FirstBytes {
-        let count = stream.len().min(8);
+    fn from_stream(stream: &[u8]) -> FirstBytes {
+        let len = stream.len().min(8);
         let mut bytes = [0; 8];
-        bytes[..count].copy_from_slice(&stream[..count]);
-        FirstBytes { bytes, count }
+        bytes[..len].copy_from_slice(&stream[..len]);
+        FirstBytes { bytes, len }
     }
 
     /// The bytes as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
-        &self.bytes[..self.count]
+        &self.bytes[..self.len]
     }
 }
 
@@ -194,7 +194,7 @@ impl fmt::Debug for FirstBytes {
 }
 
 /// The first bytes of HTTP requests and responses. `PRI` begins version 2 without TLS.
-const HTTP: [&[u8]; 11] = [
+const HTTP_PREFIXES: [&[u8]; 11] = [
     b"GET ",
     b"HEAD ",
     b"POST ",
@@ -208,27 +208,27 @@ const HTTP: [&[u8]; 11] = [
     b"HTTP/",
 ];
 
-impl Foreign {
+impl ForeignProtocol {
     /// Recognises the protocol of a stream by its first bytes, which aren't those of raft.
     #[must_use]
-    pub fn recognise(stream: &[u8]) -> Foreign {
-        let first = FirstBytes::of(stream);
-        let begins = |text: &[u8]| stream.starts_with(text);
+    pub fn detect(stream: &[u8]) -> ForeignProtocol {
+        let first_bytes = FirstBytes::from_stream(stream);
+        let starts_with = |prefix: &[u8]| stream.starts_with(prefix);
         // A TLS record: handshake, major version 3.
-        if begins(&[0x16, 0x03]) {
-            Foreign::Tls(first)
-        } else if HTTP.iter().any(|word| begins(word)) {
-            Foreign::Http(first)
-        } else if begins(b"SSH-") {
-            Foreign::Ssh(first)
+        if starts_with(&[0x16, 0x03]) {
+            ForeignProtocol::Tls(first_bytes)
+        } else if HTTP_PREFIXES.iter().any(|method| starts_with(method)) {
+            ForeignProtocol::Http(first_bytes)
+        } else if starts_with(b"SSH-") {
+            ForeignProtocol::Ssh(first_bytes)
         } else if stream.first() == Some(&b'*') && stream.get(1).is_some_and(u8::is_ascii_digit) {
-            Foreign::Redis(first)
+            ForeignProtocol::Redis(first_bytes)
         } else if stream.first() == Some(&super::HELLO_MAGIC[0]) {
-            Foreign::Magic(first)
-        } else if first.as_slice().iter().all(|byte| is_text(*byte)) {
-            Foreign::Text(first)
+            ForeignProtocol::Magic(first_bytes)
+        } else if first_bytes.as_slice().iter().all(|byte| is_text(*byte)) {
+            ForeignProtocol::Text(first_bytes)
         } else {
-            Foreign::Binary(first)
+            ForeignProtocol::Binary(first_bytes)
         }
     }
 }
@@ -237,17 +237,19 @@ fn is_text(byte: u8) -> bool {
     byte == b' ' || byte.is_ascii_graphic() || matches!(byte, b'\t' | b'\r' | b'\n')
 }
 
-impl fmt::Display for Foreign {
+impl fmt::Display for ForeignProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, first) = match self {
-            Foreign::Http(first) => ("speaks HTTP", first),
-            Foreign::Tls(first) => ("speaks TLS", first),
-            Foreign::Ssh(first) => ("speaks SSH", first),
-            Foreign::Redis(first) => ("speaks the Redis protocol", first),
-            Foreign::Text(first) => ("sends text", first),
-            Foreign::Magic(first) => ("begins almost like raft, but not quite", first),
-            Foreign::Binary(first) => ("sends bytes that aren't raft's", first),
+        let (description, first_bytes) = match self {
+            ForeignProtocol::Http(first_bytes) => ("speaks HTTP", first_bytes),
+            ForeignProtocol::Tls(first_bytes) => ("speaks TLS", first_bytes),
+            ForeignProtocol::Ssh(first_bytes) => ("speaks SSH", first_bytes),
+            ForeignProtocol::Redis(first_bytes) => ("speaks the Redis protocol", first_bytes),
+            ForeignProtocol::Text(first_bytes) => ("sends text", first_bytes),
+            ForeignProtocol::Magic(first_bytes) => {
+                ("begins almost like raft, but not quite", first_bytes)
+            }
+            ForeignProtocol::Binary(first_bytes) => ("sends bytes that aren't raft's", first_bytes),
         };
-        write!(f, "{what} (its first bytes are {first:?})")
+        write!(f, "{description} (its first bytes are {first_bytes:?})")
     }
 }

@@ -1,7 +1,7 @@
-//! The answer to [`NodeQuestion::Events`](super::NodeQuestion::Events).
+//! The answer to [`AdminRequest::Events`](super::AdminRequest::Events).
 
 use bytes::Bytes;
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 /// Some of the events that a node has recorded, in their order.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,7 +24,7 @@ impl EventPage {
     }
 
     /// Reads what [`EventPage::encode`] wrote.
-    pub fn decode(bytes: &Bytes) -> Result<EventPage, Malformed> {
+    pub fn decode(bytes: &Bytes) -> Result<EventPage, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let (first, next) = (reader.u64("first event")?, reader.u64("next page")?);
         Ok(EventPage { first, next, lines: bytes.slice(reader.offset()..) })
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_read_as_it_was_written_and_a_cut_one_is_refused() {
+    fn page_round_trips_and_truncated_page_is_rejected() {
         let page = EventPage { first: 7, next: 9, lines: Bytes::from_static(b"{}\n{}\n") };
         let mut bytes = Vec::new();
         page.encode(&mut bytes);

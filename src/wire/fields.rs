@@ -4,44 +4,53 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
-    ByteReader, Incarnation, Index, LogId, LogTime, Malformed, Member, NodeId, PutBytes, Term,
-    printable,
+    ByteReader, DecodeError, Incarnation, Index, LogId, LogTime, Member, NodeId, PutBytes, Term,
+    decode_printable,
 };
 
 use super::{MAX_COUNTER, MAX_TEXT_BYTES};
 
 /// A term, index, round or boot number: eight bytes, at most [`MAX_COUNTER`].
-pub(super) fn counter(reader: &mut ByteReader<'_>, field: &'static str) -> Result<u64, Malformed> {
-    reader.u64_up_to(field, MAX_COUNTER)
+pub(super) fn read_counter(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+) -> Result<u64, DecodeError> {
+    reader.bounded_u64(field, MAX_COUNTER)
 }
 
-pub(super) fn term(reader: &mut ByteReader<'_>, field: &'static str) -> Result<Term, Malformed> {
-    counter(reader, field).map(Term)
+pub(super) fn read_term(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+) -> Result<Term, DecodeError> {
+    read_counter(reader, field).map(Term)
 }
 
-pub(super) fn index(reader: &mut ByteReader<'_>, field: &'static str) -> Result<Index, Malformed> {
-    counter(reader, field).map(Index)
+pub(super) fn read_index(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+) -> Result<Index, DecodeError> {
+    read_counter(reader, field).map(Index)
 }
 
 /// The id of an entry: its term, then its index.
-pub(super) fn log_id(
+pub(super) fn read_log_id(
     reader: &mut ByteReader<'_>,
     [term_field, index_field]: [&'static str; 2],
-) -> Result<LogId, Malformed> {
-    Ok(LogId { term: term(reader, term_field)?, index: index(reader, index_field)? })
+) -> Result<LogId, DecodeError> {
+    Ok(LogId { term: read_term(reader, term_field)?, index: read_index(reader, index_field)? })
 }
 
 /// The id of an entry in the sender's log. Its term can't be above the sender's own.
-pub(super) fn log_id_up_to(
+pub(super) fn read_bounded_log_id(
     reader: &mut ByteReader<'_>,
-    fields: [&'static str; 2],
-    own: Term,
-) -> Result<LogId, Malformed> {
+    field_names: [&'static str; 2],
+    sender_term: Term,
+) -> Result<LogId, DecodeError> {
     let offset = reader.offset();
-    let id = log_id(reader, fields)?;
-    if id.term > own {
-        let (found, bound) = (id.term.0, own.0);
-        return Err(Malformed::TooLarge { field: fields[0], offset, found, bound });
+    let id = read_log_id(reader, field_names)?;
+    if id.term > sender_term {
+        let (found, bound) = (id.term.0, sender_term.0);
+        return Err(DecodeError::TooLarge { field: field_names[0], offset, found, bound });
     }
     Ok(id)
 }
@@ -53,29 +62,32 @@ pub(super) fn put_log_id(id: LogId, out: &mut BytesMut) {
 }
 
 /// A node number, from 1.
-pub(super) fn node(reader: &mut ByteReader<'_>, field: &'static str) -> Result<NodeId, Malformed> {
-    let number = reader.u16(field)?;
-    NodeId::new(number).ok_or_else(|| reader.invalid(field, 2, 0))
+pub(super) fn read_node_id(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+) -> Result<NodeId, DecodeError> {
+    let raw_id = reader.u16(field)?;
+    NodeId::new(raw_id).ok_or_else(|| reader.invalid(field, 2, 0))
 }
 
 /// A node number, where 0 means none.
-pub(super) fn node_or_none(
+pub(super) fn read_optional_node_id(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-) -> Result<Option<NodeId>, Malformed> {
+) -> Result<Option<NodeId>, DecodeError> {
     reader.u16(field).map(NodeId::new)
 }
 
-pub(super) fn put_node_or_none(node: Option<NodeId>, out: &mut BytesMut) {
+pub(super) fn put_optional_node_id(node: Option<NodeId>, out: &mut BytesMut) {
     out.put_u16_le(node.map_or(0, NodeId::number));
 }
 
 /// A node number and an incarnation.
-pub(super) fn member(
+pub(super) fn read_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],
-) -> Result<Member, Malformed> {
-    let id = node(reader, node_field)?;
+) -> Result<Member, DecodeError> {
+    let id = read_node_id(reader, node_field)?;
     Ok(Member { id, incarnation: Incarnation(reader.u128(incarnation_field)?) })
 }
 
@@ -85,18 +97,18 @@ pub(super) fn put_member(member: Member, out: &mut BytesMut) {
 }
 
 /// A log time in nanoseconds.
-pub(super) fn log_time(
+pub(super) fn read_log_time(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-) -> Result<LogTime, Malformed> {
+) -> Result<LogTime, DecodeError> {
     reader.u64(field).map(LogTime)
 }
 
 /// A duration in nanoseconds.
-pub(super) fn duration(
+pub(super) fn read_duration(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-) -> Result<Duration, Malformed> {
+) -> Result<Duration, DecodeError> {
     reader.u64(field).map(Duration::from_nanos)
 }
 
@@ -105,59 +117,62 @@ pub(super) fn put_duration(duration: Duration, out: &mut BytesMut) {
 }
 
 /// A byte that says whether there is a duration, then the duration or 0.
-pub(super) fn duration_or_none(
+pub(super) fn read_optional_duration(
     reader: &mut ByteReader<'_>,
     [present_field, field]: [&'static str; 2],
-) -> Result<Option<Duration>, Malformed> {
-    let present = reader.bool(present_field)?;
+) -> Result<Option<Duration>, DecodeError> {
+    let is_present = reader.bool(present_field)?;
     let nanoseconds = reader.u64(field)?;
-    if !present && nanoseconds != 0 {
+    if !is_present && nanoseconds != 0 {
         return Err(reader.invalid(field, 8, nanoseconds));
     }
-    Ok(present.then_some(Duration::from_nanos(nanoseconds)))
+    Ok(is_present.then_some(Duration::from_nanos(nanoseconds)))
 }
 
-pub(super) fn put_duration_or_none(duration: Option<Duration>, out: &mut BytesMut) {
+pub(super) fn put_optional_duration(duration: Option<Duration>, out: &mut BytesMut) {
     out.put_bool(duration.is_some());
     put_duration(duration.unwrap_or_default(), out);
 }
 
 /// A two-byte length and as many bytes.
-pub(super) fn bytes<'a>(
+pub(super) fn read_bytes<'a>(
     reader: &mut ByteReader<'a>,
     field: &'static str,
     bound: usize,
-) -> Result<&'a [u8], Malformed> {
+) -> Result<&'a [u8], DecodeError> {
     let offset = reader.offset();
     let length = usize::from(reader.u16(field)?);
     if length > bound {
         let (found, bound) = (length as u64, bound as u64);
-        return Err(Malformed::TooLarge { field, offset, found, bound });
+        return Err(DecodeError::TooLarge { field, offset, found, bound });
     }
     reader.take(field, length)
 }
 
 /// A two-byte length and a text of at most [`MAX_TEXT_BYTES`].
-pub(super) fn text(reader: &mut ByteReader<'_>, field: &'static str) -> Result<String, Malformed> {
+pub(super) fn read_text(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+) -> Result<String, DecodeError> {
     let start = reader.offset() + 2;
-    let bytes = bytes(reader, field, MAX_TEXT_BYTES)?;
-    printable(bytes, field, start).map(str::to_owned)
+    let bytes = read_bytes(reader, field, MAX_TEXT_BYTES)?;
+    decode_printable(bytes, field, start).map(str::to_owned)
 }
 
 /// A one-byte length and a text of at most 255 bytes.
-pub(super) fn short_text(
+pub(super) fn read_short_text(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-) -> Result<String, Malformed> {
+) -> Result<String, DecodeError> {
     reader.short_text(field, u8::MAX).map(str::to_owned)
 }
 
-/// Writes what [`text`] reads. The text is cut to [`MAX_TEXT_BYTES`], and control characters become
+/// Writes what [`read_text`] reads. The text is cut to [`MAX_TEXT_BYTES`], and control characters become
 /// spaces.
 pub(super) fn put_text(text: &str, out: &mut BytesMut) {
     let start = out.len();
     out.put_u16_le(0);
-    put_printable(cut(text, MAX_TEXT_BYTES), out);
+    put_printable(truncate_str(text, MAX_TEXT_BYTES), out);
     let length = (out.len() - start - 2) as u16;
     out[start..start + 2].copy_from_slice(&length.to_le_bytes());
 }
@@ -167,41 +182,41 @@ pub(super) fn put_text(text: &str, out: &mut BytesMut) {
 pub(super) fn put_short_text(text: &str, out: &mut BytesMut) {
     let start = out.len();
     out.put_u8(0);
-    put_printable(cut(text, usize::from(u8::MAX)), out);
+    put_printable(truncate_str(text, usize::from(u8::MAX)), out);
     out[start] = (out.len() - start - 1) as u8;
 }
 
 fn put_printable(text: &str, out: &mut BytesMut) {
-    for (number, part) in text.split(char::is_control).enumerate() {
-        if number > 0 {
+    for (i, part) in text.split(char::is_control).enumerate() {
+        if i > 0 {
             out.put_u8(b' ');
         }
         out.put_slice(part.as_bytes());
     }
 }
 
-/// The longest part at the start of `text` that fits into `bound` bytes.
-fn cut(text: &str, bound: usize) -> &str {
-    let end = (0..=bound.min(text.len())).rev().find(|&end| text.is_char_boundary(end));
+/// The longest part at the start of `text` that fits into `max_len` bytes.
+fn truncate_str(text: &str, max_len: usize) -> &str {
+    let end = (0..=max_len.min(text.len())).rev().find(|&end| text.is_char_boundary(end));
     &text[..end.unwrap_or(0)]
 }
 
 /// Reads tagged fields up to the end: tag (2 bytes), length (2), and as many bytes, with rising
-/// tags. Each field is given to `take`, which ignores unknown tags.
-pub(super) fn tagged(
+/// tags. Each field is given to `on_field`, which ignores unknown tags.
+pub(super) fn read_tagged_fields(
     reader: &mut ByteReader<'_>,
-    mut take: impl FnMut(u16, &[u8]) -> Result<(), Malformed>,
-) -> Result<(), Malformed> {
-    let mut last = None;
-    while reader.left() > 0 {
+    mut on_field: impl FnMut(u16, &[u8]) -> Result<(), DecodeError>,
+) -> Result<(), DecodeError> {
+    let mut last_tag = None;
+    while reader.remaining() > 0 {
         let tag = reader.u16("tag")?;
-        if last.is_some_and(|last| last >= tag) {
+        if last_tag.is_some_and(|last_tag| last_tag >= tag) {
             return Err(reader.invalid("tag", 2, u64::from(tag)));
         }
-        last = Some(tag);
-        let value = bytes(reader, "tagged field", usize::from(u16::MAX))?;
+        last_tag = Some(tag);
+        let value = read_bytes(reader, "tagged field", usize::from(u16::MAX))?;
         let start = reader.offset() - value.len();
-        take(tag, value).map_err(|error| error.shifted(start))?;
+        on_field(tag, value).map_err(|error| error.shifted(start))?;
     }
     Ok(())
 }

@@ -4,14 +4,14 @@ use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{
-    BatchError, Body, BootstrapEntry, ByteReader, Index, MAX_ADDRESS_BYTES, MAX_CHUNK_BYTES,
-    MAX_ENTRY_BYTES, Malformed, Member, Term,
+    BatchError, BootstrapEntry, ByteReader, DecodeError, Index, MAX_ADDRESS_BYTES, MAX_CHUNK_BYTES,
+    MAX_ENTRY_BYTES, Member, MessageBody, Term,
 };
 
-use super::append::APPEND_HEAD_BYTES;
-use super::chunk::CHUNK_HEAD_BYTES;
-use super::peer;
+use super::append::APPEND_HEADER_BYTES;
+use super::message;
 use super::peer_state::{MAX_PEER_STATE_BYTES, PeerState};
+use super::snapshot::CHUNK_HEADER_BYTES;
 use super::{BootstrapReply, Reply, Request, WireError, bootstrap, fields};
 use super::{reply, request};
 
@@ -19,69 +19,69 @@ use super::{reply, request};
 pub const FRAME_HEADER_BYTES: usize = 10;
 
 /// The checksum covers the length, and everything from this offset on.
-const CHECKED_FROM: usize = 8;
+const CHECKSUM_END: usize = 8;
 
 /// Space for the fields of a request or reply other than the command, query or answer.
 const CLIENT_FIELDS_BYTES: usize = 4096;
 
 /// Declares the kinds of frames: number, name, shortest and longest body in bytes, meaning.
-macro_rules! kinds {
+macro_rules! frame_kinds {
     ($($variant:ident $number:literal $name:literal $least:expr, $most:expr, $meaning:literal)*) => {
         /// The kind of a frame.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
-        pub enum Kind {
+        pub enum FrameKind {
             $(#[doc = $meaning] $variant = $number,)*
         }
 
-        impl Kind {
+        impl FrameKind {
             /// All kinds, ordered by number.
-            pub const ALL: &[Kind] = &[$(Kind::$variant),*];
+            pub const ALL: &[FrameKind] = &[$(FrameKind::$variant),*];
 
             /// The kind with this number.
             #[must_use]
-            pub const fn from_number(number: u8) -> Option<Kind> {
-                match number { $($number => Some(Kind::$variant),)* _ => None }
+            pub const fn from_number(number: u8) -> Option<FrameKind> {
+                match number { $($number => Some(FrameKind::$variant),)* _ => None }
             }
 
             /// The name in documentation and errors.
             #[must_use]
             pub const fn name(self) -> &'static str {
-                match self { $(Kind::$variant => $name),* }
+                match self { $(FrameKind::$variant => $name),* }
             }
 
             /// The shortest and the longest frame of this kind, header included.
             #[must_use]
             pub const fn bounds(self) -> (usize, usize) {
-                let (least, most) = match self { $(Kind::$variant => ($least, $most)),* };
-                (FRAME_HEADER_BYTES + least, FRAME_HEADER_BYTES + most)
+                let (min_len, max_len) = match self { $(FrameKind::$variant => ($least, $most)),* };
+                (FRAME_HEADER_BYTES + min_len, FRAME_HEADER_BYTES + max_len)
             }
 
             /// The explanation in docs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
-                match self { $(Kind::$variant => $meaning),* }
+                match self { $(FrameKind::$variant => $meaning),* }
             }
         }
     };
 }
 
-kinds! {
+frame_kinds! {
     PreVote 0x01 "pre_vote" 32, 32, "Asks whether the receiver would vote for the sender."
     PreVoteReply 0x02 "pre_vote_reply" 17, 17, "The answer to pre_vote."
     Vote 0x03 "vote" 25, 25, "Asks for a vote, since the sender stands for election."
     VoteReply 0x04 "vote_reply" 9, 9, "The answer to vote."
-    Append 0x05 "append" APPEND_HEAD_BYTES, APPEND_HEAD_BYTES + MAX_ENTRY_BYTES,
+    Append 0x05 "append" APPEND_HEADER_BYTES, APPEND_HEADER_BYTES + MAX_ENTRY_BYTES,
         "Entries of the leader's log, or a probe without entries."
     AppendReply 0x06 "append_reply" 25, 33,
         "The answer to append; also sent when more of the log is durable."
-    Heartbeat 0x07 "heartbeat" 36, 36 + 64 * peer::PEER_MATCH_BYTES,
+    Heartbeat 0x07 "heartbeat" 36, 36 + 64 * message::PEER_MATCH_BYTES,
         "Tells the followers that the leader is alive."
     HeartbeatReply 0x08 "heartbeat_reply" 40, 40, "The answer to heartbeat."
     TimeoutNow 0x09 "timeout_now" 8, 8, "Tells the receiver to stand for election at once."
     PointReport 0x0a "point_report" 24, 24 + MAX_PEER_STATE_BYTES,
         "The hash of the sender's state at a point, or the state of its log."
-    Piece 0x0b "piece" CHUNK_HEAD_BYTES, CHUNK_HEAD_BYTES + MAX_CHUNK_BYTES,
+    Piece 0x0b "piece" CHUNK_HEADER_BYTES, CHUNK_HEADER_BYTES + MAX_CHUNK_BYTES,
         "Bytes of a snapshot, or a question how much of it the receiver has."
     PieceReply 0x0c "piece_reply" 49, 57,
         "The answer to piece; also sent when more of the snapshot is stored."
@@ -94,25 +94,25 @@ kinds! {
         "The first entry of the cluster, to be stored."
     FoundingReply 0x11 "founding_reply" 1, 1 + bootstrap::MAX_BOOTSTRAP_BYTES,
         "The answer to founding."
-    Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + super::MAX_CALLS_BYTES,
+    Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + super::MAX_REDIS_BATCH_BYTES,
         "A request of a client."
     Reply 0x21 "reply" 9, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The answer to request."
     Goodbye 0x30 "goodbye" 2, 2 + super::MAX_TEXT_BYTES,
         "The last frame of a connection: why the sender closes it."
 }
 
-impl Kind {
+impl FrameKind {
     /// How many bytes of a body of this length the frame's checksum covers. Entries have checksums
     /// of their own.
-    const fn checked(self, body: usize) -> usize {
+    const fn checksummed_len(self, body_len: usize) -> usize {
         match self {
-            Kind::Append => APPEND_HEAD_BYTES,
-            _ => body,
+            FrameKind::Append => APPEND_HEADER_BYTES,
+            _ => body_len,
         }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for FrameKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -120,7 +120,7 @@ impl fmt::Display for Kind {
 
 /// The frames that the other side of a connection may send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Traffic {
+pub enum TrafficKind {
     /// No frames. The purpose of the connection isn't known yet, or this version doesn't know it.
     Nothing,
     /// Messages between members.
@@ -131,26 +131,26 @@ pub enum Traffic {
     Replies,
 }
 
-impl Traffic {
+impl TrafficKind {
     /// Whether a frame of this kind may arrive.
     #[must_use]
-    pub const fn allows(self, kind: Kind) -> bool {
+    pub const fn allows(self, kind: FrameKind) -> bool {
         match kind {
-            Kind::Request => matches!(self, Traffic::Requests),
-            Kind::Reply => matches!(self, Traffic::Replies),
-            Kind::Goodbye => !matches!(self, Traffic::Nothing),
-            _ => matches!(self, Traffic::Peers),
+            FrameKind::Request => matches!(self, TrafficKind::Requests),
+            FrameKind::Reply => matches!(self, TrafficKind::Replies),
+            FrameKind::Goodbye => !matches!(self, TrafficKind::Nothing),
+            _ => matches!(self, TrafficKind::Peers),
         }
     }
 }
 
-impl fmt::Display for Traffic {
+impl fmt::Display for TrafficKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Traffic::Nothing => "nothing",
-            Traffic::Peers => "messages between members",
-            Traffic::Requests => "requests",
-            Traffic::Replies => "replies",
+            TrafficKind::Nothing => "nothing",
+            TrafficKind::Peers => "messages between members",
+            TrafficKind::Requests => "requests",
+            TrafficKind::Replies => "replies",
         })
     }
 }
@@ -160,20 +160,20 @@ impl fmt::Display for Traffic {
 /// If it is dropped, an unfinished frame remains in the buffer.
 #[must_use]
 #[derive(Debug)]
-pub struct OpenFrame {
+pub struct FrameBuilder {
     start: usize,
-    kind: Kind,
+    kind: FrameKind,
 }
 
-impl OpenFrame {
+impl FrameBuilder {
     /// Begins a frame. The caller appends its body to `out`.
     #[inline]
-    pub(super) fn begin(kind: Kind, out: &mut BytesMut) -> OpenFrame {
+    pub(super) fn start(kind: FrameKind, out: &mut BytesMut) -> FrameBuilder {
         let start = out.len();
         let mut header = [0; FRAME_HEADER_BYTES];
-        header[CHECKED_FROM] = kind as u8;
+        header[CHECKSUM_END] = kind as u8;
         out.put_slice(&header);
-        OpenFrame { start, kind }
+        FrameBuilder { start, kind }
     }
 
     /// Completes the frame with its length and checksum.
@@ -182,38 +182,42 @@ impl OpenFrame {
     ///
     /// If the body is longer than its kind allows. Commands, queries and answers are limited where
     /// they are made.
-    pub fn seal(self, out: &mut BytesMut) {
-        self.seal_before(0, out);
+    pub fn finish(self, out: &mut BytesMut) {
+        self.finish_with_trailing(0, out);
     }
 
-    /// Completes the frame. The caller must send `bulk` more bytes after it, which have checksums
+    /// Completes the frame. The caller must send `trailing_len` more bytes after it, which have checksums
     /// of their own.
     #[inline]
-    pub(super) fn seal_before(self, bulk: usize, out: &mut BytesMut) {
+    pub(super) fn finish_with_trailing(self, trailing_len: usize, out: &mut BytesMut) {
         let frame = &mut out[self.start..];
-        let length = frame.len() + bulk;
-        let (least, most) = self.kind.bounds();
-        assert!((least..=most).contains(&length), "a {} of {length} bytes was made", self.kind);
+        let length = frame.len() + trailing_len;
+        let (min_len, max_len) = self.kind.bounds();
+        assert!(
+            (min_len..=max_len).contains(&length),
+            "a {} of {length} bytes was made",
+            self.kind
+        );
         frame[..4].copy_from_slice(&(length as u32).to_le_bytes());
         let crc = checksum(frame, frame.len());
-        frame[4..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
+        frame[4..CHECKSUM_END].copy_from_slice(&crc.to_le_bytes());
     }
 }
 
-/// The checksum of a frame. It covers the length, and everything after the checksum up to `covered`
+/// The checksum of a frame. It covers the length, and everything after the checksum up to `checksummed_len`
 /// bytes from the start of the frame.
 #[inline(always)]
-fn checksum(frame: &[u8], covered: usize) -> u32 {
+fn checksum(frame: &[u8], checksummed_len: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&frame[..4]);
-    hasher.update(&frame[CHECKED_FROM..covered]);
+    hasher.update(&frame[CHECKSUM_END..checksummed_len]);
     hasher.finalize()
 }
 
 /// The header of a frame, whose kind, flags and length were checked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FrameHeader {
-    pub(super) kind: Kind,
+    pub(super) kind: FrameKind,
     pub(super) length: usize,
 }
 
@@ -221,15 +225,16 @@ impl FrameHeader {
     /// Reads the header at the start of `bytes`. `None` if it isn't complete yet. `offset` is the
     /// position of the frame in the stream.
     #[inline]
-    pub(super) fn read(
+    pub(super) fn parse(
         bytes: &[u8],
         offset: u64,
-        traffic: Traffic,
+        traffic: TrafficKind,
     ) -> Result<Option<FrameHeader>, WireError> {
         let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let [l0, l1, l2, l3, _, _, _, _, kind, flags] = *header;
         let found = u32::from_le_bytes([l0, l1, l2, l3]);
-        let kind = Kind::from_number(kind).ok_or(WireError::UnknownKind { offset, found: kind })?;
+        let kind =
+            FrameKind::from_number(kind).ok_or(WireError::UnknownKind { offset, found: kind })?;
         if !traffic.allows(kind) {
             return Err(WireError::Unexpected { offset, kind, traffic });
         }
@@ -248,7 +253,7 @@ impl FrameHeader {
 /// A frame whose checksum was verified. It shares the buffer that it was received in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    kind: Kind,
+    kind: FrameKind,
     offset: u64,
     bytes: Bytes,
 }
@@ -262,9 +267,10 @@ impl Frame {
         offset: u64,
     ) -> Result<Frame, WireError> {
         let kind = header.kind;
-        let covered = FRAME_HEADER_BYTES + kind.checked(bytes.len() - FRAME_HEADER_BYTES);
+        let checksummed_len =
+            FRAME_HEADER_BYTES + kind.checksummed_len(bytes.len() - FRAME_HEADER_BYTES);
         let found = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]);
-        let computed = checksum(&bytes, covered);
+        let computed = checksum(&bytes, checksummed_len);
         if found != computed {
             return Err(WireError::Checksum { offset, kind, found, computed });
         }
@@ -273,7 +279,7 @@ impl Frame {
 
     /// The kind of the frame.
     #[must_use]
-    pub const fn kind(&self) -> Kind {
+    pub const fn kind(&self) -> FrameKind {
         self.kind
     }
 
@@ -295,33 +301,35 @@ impl Frame {
     }
 
     /// Decodes the body.
-    pub fn decode(&self) -> Result<Incoming, WireError> {
-        let mut reader = self.reader();
+    pub fn decode(&self) -> Result<DecodedFrame, WireError> {
+        let mut reader = self.body_reader();
         Ok(match self.kind {
-            Kind::Founding => Incoming::Founding(bootstrap::decode_bootstrap(self)?),
-            Kind::FoundingReply => Incoming::FoundingReply(BootstrapReply::decode(self)?),
-            Kind::Request => Incoming::Request(self.body_error(request::decode(self))?),
-            Kind::Reply => Incoming::Reply(self.body_error(reply::decode(self))?),
-            Kind::PointReport => {
-                let (index, hash, _) = self.body_error(self.checkpoint_report())?;
-                Incoming::PointReport { index, hash }
+            FrameKind::Founding => DecodedFrame::Founding(bootstrap::decode_bootstrap(self)?),
+            FrameKind::FoundingReply => DecodedFrame::FoundingReply(BootstrapReply::decode(self)?),
+            FrameKind::Request => {
+                DecodedFrame::Request(self.map_body_error(request::decode(self))?)
             }
-            Kind::Follows => {
-                let names = ["leader node", "leader incarnation"];
-                let leader = self.body_error(fields::member(&mut reader, names))?;
-                let address = fields::short_text(&mut reader, "leader address");
-                let address = self.body_error(address)?;
-                self.body_error(reader.finish())?;
-                Incoming::Follows { leader, address }
+            FrameKind::Reply => DecodedFrame::Reply(self.map_body_error(reply::decode(self))?),
+            FrameKind::PointReport => {
+                let (index, hash, _) = self.map_body_error(self.decode_checkpoint_report())?;
+                DecodedFrame::PointReport { index, hash }
             }
-            Kind::Goodbye => {
-                let text = self.body_error(fields::text(&mut reader, "text"))?;
-                self.body_error(reader.finish())?;
-                Incoming::Goodbye(text)
+            FrameKind::Follows => {
+                let field_names = ["leader node", "leader incarnation"];
+                let leader = self.map_body_error(fields::read_member(&mut reader, field_names))?;
+                let address = fields::read_short_text(&mut reader, "leader address");
+                let address = self.map_body_error(address)?;
+                self.map_body_error(reader.finish())?;
+                DecodedFrame::Follows { leader, address }
+            }
+            FrameKind::Goodbye => {
+                let text = self.map_body_error(fields::read_text(&mut reader, "text"))?;
+                self.map_body_error(reader.finish())?;
+                DecodedFrame::Goodbye(text)
             }
             _ => {
-                let (term, body) = peer::decode(self)?;
-                Incoming::Message { term, body }
+                let (term, body) = message::decode(self)?;
+                DecodedFrame::Message { term, body }
             }
         })
     }
@@ -329,14 +337,14 @@ impl Frame {
     /// The sender's state, if this frame reports it.
     #[must_use]
     pub fn peer_state(&self) -> Option<PeerState> {
-        (self.kind == Kind::PointReport).then(|| self.checkpoint_report().ok()?.2)?
+        (self.kind == FrameKind::PointReport).then(|| self.decode_checkpoint_report().ok()?.2)?
     }
 
-    fn checkpoint_report(&self) -> Result<(Index, u128, Option<PeerState>), Malformed> {
-        let mut reader = self.reader();
-        let index = fields::index(&mut reader, "index")?;
+    fn decode_checkpoint_report(&self) -> Result<(Index, u128, Option<PeerState>), DecodeError> {
+        let mut reader = self.body_reader();
+        let index = fields::read_index(&mut reader, "index")?;
         let hash = reader.u128("state hash")?;
-        let has_state = (index, hash) == (Index::ZERO, 0) && reader.left() > 0;
+        let has_state = (index, hash) == (Index::ZERO, 0) && reader.remaining() > 0;
         let state = has_state.then(|| PeerState::decode(&mut reader)).transpose()?;
         reader.finish()?;
         Ok((index, hash, state))
@@ -344,7 +352,7 @@ impl Frame {
 
     /// A reader at the first field of the body. Its offsets count from the start of the frame.
     #[inline]
-    pub(super) fn reader(&self) -> ByteReader<'_> {
+    pub(super) fn body_reader(&self) -> ByteReader<'_> {
         let mut reader = ByteReader::new(&self.bytes);
         reader.take("header", FRAME_HEADER_BYTES).expect("a frame has a header");
         reader
@@ -352,20 +360,20 @@ impl Frame {
 
     /// The bytes that `reader` hasn't read yet. They share the frame's buffer.
     #[inline]
-    pub(super) fn rest(&self, reader: &mut ByteReader<'_>) -> Bytes {
+    pub(super) fn take_remaining(&self, reader: &mut ByteReader<'_>) -> Bytes {
         let start = reader.offset();
         reader.rest();
         self.bytes.slice(start..)
     }
 
     /// Adds the position and kind of the frame to an error in its body.
-    pub(super) fn body_error<T>(&self, result: Result<T, Malformed>) -> Result<T, WireError> {
+    pub(super) fn map_body_error<T>(&self, result: Result<T, DecodeError>) -> Result<T, WireError> {
         let (offset, kind) = (self.offset, self.kind);
         result.map_err(|error| WireError::Body { offset, kind, error })
     }
 
-    /// Like [`Frame::body_error`], for the entries that begin at offset `start` of the frame.
-    pub(super) fn entries_error<T>(
+    /// Like [`Frame::map_body_error`], for the entries that begin at offset `start` of the frame.
+    pub(super) fn map_entries_error<T>(
         &self,
         start: usize,
         result: Result<T, BatchError>,
@@ -377,13 +385,13 @@ impl Frame {
 
 /// A decoded frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Incoming {
+pub enum DecodedFrame {
     /// A message of a member. Sender and receiver are known from the connection's handshake.
     Message {
         /// The sender's term.
         term: Term,
         /// The content of the message.
-        body: Body,
+        body: MessageBody,
     },
     /// The hash of the sender's state at a checkpoint.
     PointReport {
@@ -413,23 +421,23 @@ pub enum Incoming {
 
 /// Appends a frame with the hash of the sender's state at a checkpoint.
 pub fn encode_checkpoint_report(index: Index, hash: u128, out: &mut BytesMut) {
-    let frame = OpenFrame::begin(Kind::PointReport, out);
+    let frame = FrameBuilder::start(FrameKind::PointReport, out);
     out.put_u64_le(index.0);
     out.put_u128_le(hash);
-    frame.seal(out);
+    frame.finish(out);
 }
 
 /// Appends a frame with the leader that the sender follows, and its address.
-pub fn encode_follows(leader: Member, address: &str, out: &mut BytesMut) {
-    let frame = OpenFrame::begin(Kind::Follows, out);
+pub fn encode_leader_hint(leader: Member, address: &str, out: &mut BytesMut) {
+    let frame = FrameBuilder::start(FrameKind::Follows, out);
     fields::put_member(leader, out);
     fields::put_short_text(address, out);
-    frame.seal(out);
+    frame.finish(out);
 }
 
 /// Appends the last frame of a connection, with the reason for closing it.
 pub fn encode_goodbye(text: &str, out: &mut BytesMut) {
-    let frame = OpenFrame::begin(Kind::Goodbye, out);
+    let frame = FrameBuilder::start(FrameKind::Goodbye, out);
     fields::put_text(text, out);
-    frame.seal(out);
+    frame.finish(out);
 }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use raft_model::ByteReader;
 
-use super::{ANSWER_MAGIC, Foreign, HELLO_MAGIC, MAX_HELLO_BYTES, WireError};
+use super::{ForeignProtocol, HELLO_MAGIC, HELLO_REPLY_MAGIC, MAX_HELLO_BYTES, WireError};
 
 const MAGIC_BYTES: usize = 8;
 
@@ -12,35 +12,35 @@ pub(super) const HEADER_BYTES: usize = 16;
 
 /// The shortest hello: header, the party's fixed fields, two empty texts, and an authentication
 /// without a proof.
-const LEAST_BYTES: usize = HEADER_BYTES + PARTY_BYTES + 2 + 3;
+const MIN_HELLO_BYTES: usize = HEADER_BYTES + FIXED_FIELDS_BYTES + 2 + 3;
 
 /// The length of all fields from the protocol versions to the hash of the nodes.
-const PARTY_BYTES: usize = 16 + 16 + 8 + 18 + 8 + 8 + 8 + 16 + 18 + 1 + 8;
+const FIXED_FIELDS_BYTES: usize = 16 + 16 + 8 + 18 + 8 + 8 + 8 + 16 + 18 + 1 + 8;
 
-pub(super) fn begin(magic: [u8; 8], out: &mut BytesMut) -> usize {
+pub(super) fn start_message(magic: [u8; 8], out: &mut BytesMut) -> usize {
     let start = out.len();
     out.put_slice(&magic);
     out.put_u64_le(0);
     start
 }
 
-pub(super) fn seal(start: usize, out: &mut BytesMut) {
-    let hello = &mut out[start..];
-    let length = hello.len() as u32;
-    hello[8..12].copy_from_slice(&length.to_le_bytes());
-    let crc = checksum(hello);
-    hello[12..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
+pub(super) fn finish_message(start: usize, out: &mut BytesMut) {
+    let message = &mut out[start..];
+    let length = message.len() as u32;
+    message[8..12].copy_from_slice(&length.to_le_bytes());
+    let crc = checksum(message);
+    message[12..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// The checksum of everything except the checksum itself.
-fn checksum(hello: &[u8]) -> u32 {
+fn checksum(message: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&hello[..12]);
-    hasher.update(&hello[HEADER_BYTES..]);
+    hasher.update(&message[..12]);
+    hasher.update(&message[HEADER_BYTES..]);
     hasher.finalize()
 }
 
-pub(super) fn after_header(bytes: &[u8]) -> ByteReader<'_> {
+pub(super) fn body_reader(bytes: &[u8]) -> ByteReader<'_> {
     let mut reader = ByteReader::new(bytes);
     reader.take("header", HEADER_BYTES).expect("the reader has verified the header");
     reader
@@ -48,71 +48,76 @@ pub(super) fn after_header(bytes: &[u8]) -> ByteReader<'_> {
 
 /// The two messages of the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Handshake {
+pub(super) enum HandshakeKind {
     Hello,
-    Answer,
+    Reply,
 }
 
-impl Handshake {
+impl HandshakeKind {
     pub(super) const fn name(self) -> &'static str {
         match self {
-            Handshake::Hello => "hello",
-            Handshake::Answer => "answer to the hello",
+            HandshakeKind::Hello => "hello",
+            HandshakeKind::Reply => "answer to the hello",
         }
     }
 
-    const fn with_article(self) -> &'static str {
+    const fn name_with_article(self) -> &'static str {
         match self {
-            Handshake::Hello => "a hello",
-            Handshake::Answer => "an answer to the hello",
+            HandshakeKind::Hello => "a hello",
+            HandshakeKind::Reply => "an answer to the hello",
         }
     }
 
     const fn magic(self) -> [u8; 8] {
         match self {
-            Handshake::Hello => HELLO_MAGIC,
-            Handshake::Answer => ANSWER_MAGIC,
+            HandshakeKind::Hello => HELLO_MAGIC,
+            HandshakeKind::Reply => HELLO_REPLY_MAGIC,
         }
     }
 
     /// Whether a stream with these first bytes can still turn out to be this message.
-    pub(super) fn may_begin(self, stream: &[u8]) -> bool {
-        let known = stream.len().min(MAGIC_BYTES);
-        stream[..known] == self.magic()[..known]
+    pub(super) fn matches_magic_prefix(self, stream: &[u8]) -> bool {
+        let prefix_len = stream.len().min(MAGIC_BYTES);
+        stream[..prefix_len] == self.magic()[..prefix_len]
     }
 
     /// The length of the message at the start of `stream`. `None` if it isn't complete yet.
     /// Verifies its checksum.
-    pub(super) fn measure(self, stream: &[u8]) -> Result<Option<usize>, WireError> {
-        if stream.len() >= MAGIC_BYTES && !self.may_begin(stream) {
-            return Err(self.not_magic(stream));
+    pub(super) fn verified_len(self, stream: &[u8]) -> Result<Option<usize>, WireError> {
+        if stream.len() >= MAGIC_BYTES && !self.matches_magic_prefix(stream) {
+            return Err(self.bad_magic_error(stream));
         }
         let Some(header) = stream.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
-        let what = self.name();
+        let message_name = self.name();
         let found = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);
         let length = found as usize;
-        if !(LEAST_BYTES..=MAX_HELLO_BYTES).contains(&length) {
-            let (least, most) = (LEAST_BYTES, MAX_HELLO_BYTES);
-            return Err(WireError::HelloLength { what, found, least, most });
+        if !(MIN_HELLO_BYTES..=MAX_HELLO_BYTES).contains(&length) {
+            let (min_len, max_len) = (MIN_HELLO_BYTES, MAX_HELLO_BYTES);
+            return Err(WireError::HelloLength {
+                what: message_name,
+                found,
+                least: min_len,
+                most: max_len,
+            });
         }
-        let Some(handshake) = stream.get(..length) else { return Ok(None) };
+        let Some(message) = stream.get(..length) else { return Ok(None) };
         let found = u32::from_le_bytes([header[12], header[13], header[14], header[15]]);
-        let computed = checksum(handshake);
+        let computed = checksum(message);
         if found != computed {
-            return Err(WireError::HelloChecksum { what, found, computed });
+            return Err(WireError::HelloChecksum { what: message_name, found, computed });
         }
         Ok(Some(length))
     }
 
-    fn not_magic(self, stream: &[u8]) -> WireError {
+    fn bad_magic_error(self, stream: &[u8]) -> WireError {
         let other = match self {
-            Handshake::Hello => Handshake::Answer,
-            Handshake::Answer => Handshake::Hello,
+            HandshakeKind::Hello => HandshakeKind::Reply,
+            HandshakeKind::Reply => HandshakeKind::Hello,
         };
-        if other.may_begin(stream) {
-            let (expected, found) = (self.with_article(), other.with_article());
+        if other.matches_magic_prefix(stream) {
+            let (expected, found) = (self.name_with_article(), other.name_with_article());
             return WireError::Crossed { expected, found };
         }
-        WireError::Foreign(Foreign::recognise(stream))
+        WireError::Foreign(ForeignProtocol::detect(stream))
     }
 }

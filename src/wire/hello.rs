@@ -4,21 +4,21 @@ use std::fmt;
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
-    Boot, ByteReader, ClusterId, Epoch, Incarnation, Index, LogId, Malformed, Member, NodeId,
+    Boot, ByteReader, ClusterId, DecodeError, Epoch, Incarnation, Index, LogId, Member, NodeId,
     SnapshotId, StartNumber, Term,
 };
 
-use super::chunk::SNAPSHOT_BYTES;
-use super::handshake::{HEADER_BYTES, after_header, begin, seal};
+use super::handshake::{HEADER_BYTES, body_reader, finish_message, start_message};
 use super::identity::IdentityTags;
-use super::{HelloRefusal, Sighting, fields};
+use super::snapshot::SNAPSHOT_ID_BYTES;
+use super::{HelloRejection, ObservedAddress, fields};
 
 /// The first bytes of the side that opened the connection. The first byte is neither ASCII nor the
 /// start of TLS. The line break shows whether something treated the stream as text.
 pub const HELLO_MAGIC: [u8; 8] = *b"\xf7RAFT\r\nH";
 
 /// The first bytes of the side that accepted the connection.
-pub const ANSWER_MAGIC: [u8; 8] = *b"\xf7RAFT\r\nA";
+pub const HELLO_REPLY_MAGIC: [u8; 8] = *b"\xf7RAFT\r\nA";
 
 /// The longest hello or answer in bytes.
 pub const MAX_HELLO_BYTES: usize = 8192;
@@ -27,61 +27,61 @@ pub const MAX_HELLO_BYTES: usize = 8192;
 const MAX_PROOF_BYTES: usize = 4096;
 
 /// The tag of the field with the snapshot to restore.
-const RESTORES: u16 = 1;
+const TAG_RESTORE_SNAPSHOT: u16 = 1;
 
 /// The tag of the field with the most memory that the sender may take.
-const MAX_MEMORY: u16 = 2;
+const TAG_MAX_MEMORY: u16 = 2;
 
 /// The tag of the field with the name of the sender's state machine.
-const MACHINE: u16 = 3;
+const TAG_STATE_MACHINE: u16 = 3;
 
 /// The tag of the field with the sender's priority as a leader.
-const PRIORITY: u16 = 4;
+const TAG_PRIORITY: u16 = 4;
 
 /// The tag of the field with the feature level at which the sender holds the cluster.
-const MAX_FEATURE_LEVEL: u16 = 5;
+const TAG_MAX_FEATURE_LEVEL: u16 = 5;
 
 /// The tag of the field with which the sender asks to become a member.
-const APPLICATION: u16 = 6;
+const TAG_JOIN_REQUEST: u16 = 6;
 
 /// The tag of the field that tells an applicant where the leader is.
-const LEADER: u16 = 7;
+const TAG_LEADER: u16 = 7;
 
 /// The tag of the field that tells where the sender sees the other members.
-const SIGHTINGS: u16 = 8;
+const TAG_OBSERVED_ADDRESSES: u16 = 8;
 
 /// A node with an empty directory asks to become a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Application {
+pub struct JoinRequest {
     /// Whether its raft.ini makes it a voter.
-    pub votes: bool,
+    pub is_voter: bool,
     /// The only cluster that it would join, if its raft.ini names one.
     pub cluster: Option<ClusterId>,
 }
 
-/// The tagged fields that [`Party`] lacks.
+/// The tagged fields that [`PeerInfo`] lacks.
 #[derive(Clone, Debug, Default)]
-pub struct Tags {
+pub struct HelloTags {
     /// The most memory that the sender may take, in bytes.
     pub max_memory: Option<u64>,
     /// The sender's state machine; `None` for the key-value store.
-    pub machine: Option<String>,
+    pub state_machine: Option<String>,
     /// The sender's priority as a leader.
     pub priority: u16,
     /// The feature level at which the sender holds the cluster.
     pub max_feature_level: Option<u32>,
     /// The sender's request to become a member.
-    pub application: Option<Application>,
+    pub join_request: Option<JoinRequest>,
     /// The leader that the sender follows, and its address.
     pub leader: Option<(NodeId, String)>,
     /// Where the sender has seen other members.
-    pub sightings: Vec<Sighting>,
+    pub observed_addresses: Vec<ObservedAddress>,
     /// The fields of the rollback protocol.
     pub identity: IdentityTags,
 }
 
-const PEER: u8 = 1;
-const CLIENT: u8 = 2;
+const KIND_PEER: u8 = 1;
+const KIND_CLIENT: u8 = 2;
 
 /// A range of versions or feature levels, both ends included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,11 +100,11 @@ impl VersionRange {
     /// use raft_node::wire::VersionRange;
     /// let old = VersionRange { lowest: 1, highest: 2 };
     /// let new = VersionRange { lowest: 2, highest: 5 };
-    /// assert_eq!(old.common(new), Some(2));
-    /// assert_eq!(old.common(VersionRange { lowest: 3, highest: 5 }), None);
+    /// assert_eq!(old.highest_common(new), Some(2));
+    /// assert_eq!(old.highest_common(VersionRange { lowest: 3, highest: 5 }), None);
     /// ```
     #[must_use]
-    pub fn common(self, other: VersionRange) -> Option<u32> {
+    pub fn highest_common(self, other: VersionRange) -> Option<u32> {
         let highest = self.highest.min(other.highest);
         (highest >= self.lowest.max(other.lowest)).then_some(highest)
     }
@@ -118,7 +118,7 @@ impl VersionRange {
 
 /// The purpose of a connection. In the hello it is called the role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
+pub enum ConnectionKind {
     /// Messages between members.
     Peer,
     /// Requests of a client.
@@ -129,7 +129,7 @@ pub enum Purpose {
 
 /// What each side tells about itself in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Party {
+pub struct PeerInfo {
     /// The protocol versions that it supports.
     pub protocol: VersionRange,
     /// The feature levels that it supports.
@@ -161,7 +161,7 @@ pub struct Party {
 
 /// The node that a hello or its answer is for, as far as its sender knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Addressed {
+pub struct Recipient {
     /// The number of the node.
     pub id: Option<NodeId>,
     /// The incarnation of the node.
@@ -169,16 +169,16 @@ pub struct Addressed {
 }
 
 /// The authentication method of a client that sends a token. The proof is the token's text.
-pub const TOKEN: u8 = 1;
+pub const AUTH_TOKEN: u8 = 1;
 
 /// The authentication method of an admin that acts as another user. The proof is the length of that user's
 /// name in one byte, the name, and the admin's token unless its certificate counts.
-const ON_BEHALF: u8 = 2;
+const AUTH_ON_BEHALF: u8 = 2;
 
 /// The sender's proof of its identity.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Authentication {
-    /// The authentication method. 0 means none, [`TOKEN`] a token, 2 acting as another user.
+    /// The authentication method. 0 means none, [`AUTH_TOKEN`] a token, 2 acting as another user.
     pub method: u8,
     /// The proof, in an encoding that depends on the method.
     pub proof: Vec<u8>,
@@ -186,14 +186,14 @@ pub struct Authentication {
 
 /// What a client says of itself.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub struct Claim<'a> {
+pub struct ClientClaim<'a> {
     /// The token that authenticates the client.
     pub token: Option<&'a [u8]>,
     /// The user as whom it wants to act.
     pub on_behalf_of: Option<&'a str>,
 }
 
-impl Claim<'_> {
+impl ClientClaim<'_> {
     /// # Panics
     ///
     /// If the name has more than 255 bytes.
@@ -203,9 +203,11 @@ impl Claim<'_> {
             Some(user) => {
                 let length = u8::try_from(user.len()).expect("the caller has checked it");
                 let proof = [&[length], user.as_bytes(), token].concat();
-                Authentication { method: ON_BEHALF, proof }
+                Authentication { method: AUTH_ON_BEHALF, proof }
             }
-            None if self.token.is_some() => Authentication { method: TOKEN, proof: token.to_vec() },
+            None if self.token.is_some() => {
+                Authentication { method: AUTH_TOKEN, proof: token.to_vec() }
+            }
             None => Authentication::default(),
         }
     }
@@ -213,15 +215,15 @@ impl Claim<'_> {
 
 impl Authentication {
     /// What a client claims with it. `None` if the method is unknown, or the proof is malformed.
-    pub fn claim(&self) -> Option<Claim<'_>> {
+    pub fn claim(&self) -> Option<ClientClaim<'_>> {
         match self.method {
-            0 => Some(Claim::default()),
-            TOKEN => Some(Claim { token: Some(&self.proof), on_behalf_of: None }),
-            ON_BEHALF => {
+            0 => Some(ClientClaim::default()),
+            AUTH_TOKEN => Some(ClientClaim { token: Some(&self.proof), on_behalf_of: None }),
+            AUTH_ON_BEHALF => {
                 let (length, rest) = self.proof.split_first()?;
                 let (user, token) = rest.split_at_checked((*length).into())?;
                 let token = Some(token).filter(|token| !token.is_empty());
-                Some(Claim { token, on_behalf_of: Some(str::from_utf8(user).ok()?) })
+                Some(ClientClaim { token, on_behalf_of: Some(str::from_utf8(user).ok()?) })
             }
             _ => None,
         }
@@ -239,31 +241,31 @@ impl fmt::Debug for Authentication {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
     /// The sender.
-    pub party: Party,
+    pub party: PeerInfo,
     /// The node that the sender wants to reach.
-    pub to: Addressed,
+    pub to: Recipient,
     /// The purpose of the connection.
-    pub purpose: Purpose,
+    pub purpose: ConnectionKind,
     /// The sender's proof of its identity.
     pub authentication: Authentication,
 }
 
 /// The answer to a [`Hello`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HelloAnswer {
+pub struct HelloReply {
     /// The node that answers.
-    pub party: Party,
+    pub party: PeerInfo,
     /// The sender of the hello.
-    pub to: Addressed,
+    pub to: Recipient,
     /// The purpose of the connection, as in the hello.
-    pub purpose: Purpose,
+    pub purpose: ConnectionKind,
     /// Whether the connection is accepted.
-    pub verdict: HelloVerdict,
+    pub verdict: HelloResult,
 }
 
 /// Whether a connection is accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum HelloVerdict {
+pub enum HelloResult {
     /// It is accepted, and frames follow.
     Accepted {
         /// The protocol version that both sides use from here on.
@@ -275,7 +277,7 @@ pub enum HelloVerdict {
     /// It is refused. The answering side then closes the connection.
     Refused {
         /// The reason.
-        code: HelloRefusal,
+        code: HelloRejection,
         /// The index of the log entry that is the reason, or 0.
         index: Index,
         /// The reason, for people.
@@ -290,7 +292,7 @@ impl Hello {
     ///
     /// If the proof is longer than 4,096 bytes.
     pub fn encode(&self, out: &mut BytesMut) {
-        self.encode_with(None, out);
+        self.encode_with_max_memory(None, out);
     }
 
     /// Appends the hello of a node that may take so many bytes of memory. The other side finds them
@@ -299,85 +301,86 @@ impl Hello {
     /// # Panics
     ///
     /// If the proof is longer than 4,096 bytes.
-    pub fn encode_with(&self, max_memory: Option<u64>, out: &mut BytesMut) {
-        self.encode_tagged(&Tags { max_memory, ..Tags::default() }, out);
+    pub fn encode_with_max_memory(&self, max_memory: Option<u64>, out: &mut BytesMut) {
+        self.encode_with_tags(&HelloTags { max_memory, ..HelloTags::default() }, out);
     }
 
     #[doc(hidden)]
-    pub fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
-        let start = begin(HELLO_MAGIC, out);
-        put_party(&self.party, self.to, self.purpose, out);
+    pub fn encode_with_tags(&self, tags: &HelloTags, out: &mut BytesMut) {
+        let start = start_message(HELLO_MAGIC, out);
+        put_peer_info(&self.party, self.to, self.purpose, out);
         let proof = &self.authentication.proof;
         assert!(proof.len() <= MAX_PROOF_BYTES, "a proof of {} bytes", proof.len());
         out.put_u8(self.authentication.method);
         out.put_u16_le(proof.len() as u16);
         out.put_slice(proof);
-        put_tagged(&self.party, tags, out);
-        seal(start, out);
+        put_tagged_fields(&self.party, tags, out);
+        finish_message(start, out);
     }
 
     /// Reads a complete hello, whose magic bytes, length and checksum were verified.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Hello, Tags), Malformed> {
-        let mut reader = after_header(bytes);
-        let (mut party, to, purpose) = read_party(&mut reader)?;
-        if purpose == Purpose::Peer && party.member.is_none() {
-            return Err(Malformed::Invalid { field: "sender", offset: SENDER_AT, found: 0 });
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Hello, HelloTags), DecodeError> {
+        let mut reader = body_reader(bytes);
+        let (mut peer_info, recipient, kind) = read_peer_info(&mut reader)?;
+        if kind == ConnectionKind::Peer && peer_info.member.is_none() {
+            return Err(DecodeError::Invalid { field: "sender", offset: SENDER_OFFSET, found: 0 });
         }
         let method = reader.u8("authentication method")?;
-        let proof = fields::bytes(&mut reader, "authentication proof", MAX_PROOF_BYTES)?.to_vec();
-        let tags = take_tagged(&mut party, &mut reader)?;
+        let proof =
+            fields::read_bytes(&mut reader, "authentication proof", MAX_PROOF_BYTES)?.to_vec();
+        let tags = read_tagged_fields(&mut peer_info, &mut reader)?;
         let authentication = Authentication { method, proof };
-        Ok((Hello { party, to, purpose, authentication }, tags))
+        Ok((Hello { party: peer_info, to: recipient, purpose: kind, authentication }, tags))
     }
 }
 
-impl HelloAnswer {
+impl HelloReply {
     /// Appends the answer to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
-        self.encode_with(None, out);
+        self.encode_with_max_memory(None, out);
     }
 
     /// Appends the answer of a node that may take so many bytes of memory.
-    pub fn encode_with(&self, max_memory: Option<u64>, out: &mut BytesMut) {
-        self.encode_tagged(&Tags { max_memory, ..Tags::default() }, out);
+    pub fn encode_with_max_memory(&self, max_memory: Option<u64>, out: &mut BytesMut) {
+        self.encode_with_tags(&HelloTags { max_memory, ..HelloTags::default() }, out);
     }
 
     #[doc(hidden)]
-    pub fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
-        let start = begin(ANSWER_MAGIC, out);
-        put_party(&self.party, self.to, self.purpose, out);
+    pub fn encode_with_tags(&self, tags: &HelloTags, out: &mut BytesMut) {
+        let start = start_message(HELLO_REPLY_MAGIC, out);
+        put_peer_info(&self.party, self.to, self.purpose, out);
         match &self.verdict {
-            HelloVerdict::Accepted { protocol, feature_level } => {
-                put_verdict(HelloRefusal(0), *protocol, *feature_level, Index::ZERO, "", out);
+            HelloResult::Accepted { protocol, feature_level } => {
+                put_result(HelloRejection(0), *protocol, *feature_level, Index::ZERO, "", out);
             }
-            HelloVerdict::Refused { code, index, text } => {
-                put_verdict(*code, 0, 0, *index, text, out)
+            HelloResult::Refused { code, index, text } => {
+                put_result(*code, 0, 0, *index, text, out)
             }
         }
-        put_tagged(&self.party, tags, out);
-        seal(start, out);
+        put_tagged_fields(&self.party, tags, out);
+        finish_message(start, out);
     }
 
     /// Reads a complete answer, as [`Hello::decode`] does.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(HelloAnswer, Tags), Malformed> {
-        let mut reader = after_header(bytes);
-        let (mut party, to, purpose) = read_party(&mut reader)?;
-        let code = HelloRefusal(reader.u16("verdict")?);
+    pub(super) fn decode(bytes: &[u8]) -> Result<(HelloReply, HelloTags), DecodeError> {
+        let mut reader = body_reader(bytes);
+        let (mut peer_info, recipient, kind) = read_peer_info(&mut reader)?;
+        let code = HelloRejection(reader.u16("verdict")?);
         let protocol = reader.u32("protocol version")?;
         let feature_level = reader.u32("feature level")?;
-        let index = fields::index(&mut reader, "verdict index")?;
-        let text = fields::text(&mut reader, "verdict text")?;
-        let tags = take_tagged(&mut party, &mut reader)?;
-        let verdict = match code.0 {
-            0 => HelloVerdict::Accepted { protocol, feature_level },
-            _ => HelloVerdict::Refused { code, index, text },
+        let index = fields::read_index(&mut reader, "verdict index")?;
+        let text = fields::read_text(&mut reader, "verdict text")?;
+        let tags = read_tagged_fields(&mut peer_info, &mut reader)?;
+        let result = match code.0 {
+            0 => HelloResult::Accepted { protocol, feature_level },
+            _ => HelloResult::Refused { code, index, text },
         };
-        Ok((HelloAnswer { party, to, purpose, verdict }, tags))
+        Ok((HelloReply { party: peer_info, to: recipient, purpose: kind, verdict: result }, tags))
     }
 }
 
-fn put_verdict(
-    code: HelloRefusal,
+fn put_result(
+    code: HelloRejection,
     protocol: u32,
     feature_level: u32,
     index: Index,
@@ -392,106 +395,118 @@ fn put_verdict(
 }
 
 /// The offset of the sender's node number.
-const SENDER_AT: usize = HEADER_BYTES + 16 + 16 + 8;
+const SENDER_OFFSET: usize = HEADER_BYTES + 16 + 16 + 8;
 
-fn put_party(party: &Party, to: Addressed, purpose: Purpose, out: &mut BytesMut) {
-    for range in [party.protocol, party.features] {
+fn put_peer_info(
+    peer_info: &PeerInfo,
+    recipient: Recipient,
+    kind: ConnectionKind,
+    out: &mut BytesMut,
+) {
+    for range in [peer_info.protocol, peer_info.features] {
         out.put_u32_le(range.lowest);
         out.put_u32_le(range.highest);
     }
-    put_optional_cluster(party.cluster, out);
-    out.put_u64_le(party.epoch.0);
+    put_optional_cluster(peer_info.cluster, out);
+    out.put_u64_le(peer_info.epoch.0);
     put_optional_member(
-        party.member.map(|member| member.id),
-        party.member.map(|m| m.incarnation),
+        peer_info.member.map(|member| member.id),
+        peer_info.member.map(|m| m.incarnation),
         out,
     );
-    out.put_u64_le(party.boot.0);
-    out.put_u64_le(party.start.0);
-    out.put_u64_le(party.term.0);
-    fields::put_log_id(party.last, out);
-    put_optional_member(to.id, to.incarnation, out);
-    out.put_u8(match purpose {
-        Purpose::Peer => PEER,
-        Purpose::Client => CLIENT,
-        Purpose::Unknown(number) => number,
+    out.put_u64_le(peer_info.boot.0);
+    out.put_u64_le(peer_info.start.0);
+    out.put_u64_le(peer_info.term.0);
+    fields::put_log_id(peer_info.last, out);
+    put_optional_member(recipient.id, recipient.incarnation, out);
+    out.put_u8(match kind {
+        ConnectionKind::Peer => KIND_PEER,
+        ConnectionKind::Client => KIND_CLIENT,
+        ConnectionKind::Unknown(number) => number,
     });
-    out.put_u64_le(party.nodes_hash);
-    fields::put_short_text(&party.cluster_name, out);
-    fields::put_short_text(&party.address, out);
+    out.put_u64_le(peer_info.nodes_hash);
+    fields::put_short_text(&peer_info.cluster_name, out);
+    fields::put_short_text(&peer_info.address, out);
 }
 
 /// Appends the tagged fields, which are at the end of both the hello and the answer.
-fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
-    if let Some(restores) = &party.restores {
-        out.put_u16_le(RESTORES);
-        out.put_u16_le(SNAPSHOT_BYTES as u16);
-        restores.encode(out);
+fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
+    if let Some(snapshot) = &peer_info.restores {
+        out.put_u16_le(TAG_RESTORE_SNAPSHOT);
+        out.put_u16_le(SNAPSHOT_ID_BYTES as u16);
+        snapshot.encode(out);
     }
-    if let Some(bytes) = tags.max_memory {
-        out.put_u16_le(MAX_MEMORY);
+    if let Some(max_memory) = tags.max_memory {
+        out.put_u16_le(TAG_MAX_MEMORY);
         out.put_u16_le(8);
-        out.put_u64_le(bytes);
+        out.put_u64_le(max_memory);
     }
-    if let Some(name) = &tags.machine {
-        out.put_u16_le(MACHINE);
+    if let Some(name) = &tags.state_machine {
+        out.put_u16_le(TAG_STATE_MACHINE);
         out.put_u16_le(1 + name.len() as u16);
         fields::put_short_text(name, out);
     }
     if tags.priority > 0 {
-        out.put_u16_le(PRIORITY);
+        out.put_u16_le(TAG_PRIORITY);
         out.put_u16_le(2);
         out.put_u16_le(tags.priority);
     }
     if let Some(level) = tags.max_feature_level {
-        out.put_u16_le(MAX_FEATURE_LEVEL);
+        out.put_u16_le(TAG_MAX_FEATURE_LEVEL);
         out.put_u16_le(4);
         out.put_u32_le(level);
     }
-    if let Some(Application { votes, cluster }) = tags.application {
-        out.put_u16_le(APPLICATION);
+    if let Some(JoinRequest { is_voter, cluster }) = tags.join_request {
+        out.put_u16_le(TAG_JOIN_REQUEST);
         out.put_u16_le(1 + 16);
-        out.put_u8(votes.into());
+        out.put_u8(is_voter.into());
         put_optional_cluster(cluster, out);
     }
     if let Some((leader, address)) = &tags.leader {
-        out.put_u16_le(LEADER);
+        out.put_u16_le(TAG_LEADER);
         out.put_u16_le(2 + 1 + address.len() as u16);
         out.put_u16_le(leader.number());
         fields::put_short_text(address, out);
     }
-    if !tags.sightings.is_empty() {
-        let list = Sighting::encode_list(&tags.sightings);
-        out.put_u16_le(SIGHTINGS);
-        out.put_u16_le(list.len() as u16);
-        out.put_slice(&list);
+    if !tags.observed_addresses.is_empty() {
+        let encoded = ObservedAddress::encode_list(&tags.observed_addresses);
+        out.put_u16_le(TAG_OBSERVED_ADDRESSES);
+        out.put_u16_le(encoded.len() as u16);
+        out.put_slice(&encoded);
     }
     tags.identity.encode(out);
 }
 
 /// Reads the tagged fields.
-fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, Malformed> {
-    let mut tags = Tags::default();
-    fields::tagged(reader, |tag, value| {
+fn read_tagged_fields(
+    peer_info: &mut PeerInfo,
+    reader: &mut ByteReader<'_>,
+) -> Result<HelloTags, DecodeError> {
+    let mut tags = HelloTags::default();
+    fields::read_tagged_fields(reader, |tag, value| {
         let mut value = ByteReader::new(value);
         match tag {
-            RESTORES => party.restores = Some(SnapshotId::decode(&mut value)?),
-            MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
-            MACHINE => tags.machine = Some(fields::short_text(&mut value, "state machine")?),
-            PRIORITY => tags.priority = value.u16("priority")?,
-            MAX_FEATURE_LEVEL => tags.max_feature_level = Some(value.u32("feature level")?),
-            APPLICATION => {
-                let votes = value.bool("voter")?;
-                let cluster = read_optional_cluster(&mut value)?;
-                tags.application = Some(Application { votes, cluster });
+            TAG_RESTORE_SNAPSHOT => peer_info.restores = Some(SnapshotId::decode(&mut value)?),
+            TAG_MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
+            TAG_STATE_MACHINE => {
+                tags.state_machine = Some(fields::read_short_text(&mut value, "state machine")?)
             }
-            LEADER => {
-                let leader = fields::node_or_none(&mut value, "leader")?;
-                let address = fields::short_text(&mut value, "address of the leader")?;
+            TAG_PRIORITY => tags.priority = value.u16("priority")?,
+            TAG_MAX_FEATURE_LEVEL => tags.max_feature_level = Some(value.u32("feature level")?),
+            TAG_JOIN_REQUEST => {
+                let is_voter = value.bool("voter")?;
+                let cluster = read_optional_cluster(&mut value)?;
+                tags.join_request = Some(JoinRequest { is_voter, cluster });
+            }
+            TAG_LEADER => {
+                let leader = fields::read_optional_node_id(&mut value, "leader")?;
+                let address = fields::read_short_text(&mut value, "address of the leader")?;
                 tags.leader = leader.zip(Some(address));
             }
-            SIGHTINGS => tags.sightings = Sighting::decode_list(&mut value)?,
-            _ => return tags.identity.take(tag, value),
+            TAG_OBSERVED_ADDRESSES => {
+                tags.observed_addresses = ObservedAddress::decode_list(&mut value)?
+            }
+            _ => return tags.identity.decode_field(tag, value),
         }
         value.finish()
     })?;
@@ -502,38 +517,41 @@ fn put_optional_cluster(cluster: Option<ClusterId>, out: &mut BytesMut) {
     out.put_u128_le(cluster.map_or(0, |cluster| cluster.0));
 }
 
-fn read_optional_cluster(reader: &mut ByteReader<'_>) -> Result<Option<ClusterId>, Malformed> {
-    let number = reader.u128("cluster id")?;
-    Ok((number != 0).then_some(ClusterId(number)))
+fn read_optional_cluster(reader: &mut ByteReader<'_>) -> Result<Option<ClusterId>, DecodeError> {
+    let raw_id = reader.u128("cluster id")?;
+    Ok((raw_id != 0).then_some(ClusterId(raw_id)))
 }
 
 fn put_optional_member(id: Option<NodeId>, incarnation: Option<Incarnation>, out: &mut BytesMut) {
-    fields::put_node_or_none(id, out);
+    fields::put_optional_node_id(id, out);
     out.put_u128_le(incarnation.map_or(0, |incarnation| incarnation.0));
 }
 
-fn read_party(reader: &mut ByteReader<'_>) -> Result<(Party, Addressed, Purpose), Malformed> {
-    let protocol = read_range(reader, ["lowest protocol version", "highest protocol version"])?;
-    let features = read_range(reader, ["lowest feature level", "highest feature level"])?;
+fn read_peer_info(
+    reader: &mut ByteReader<'_>,
+) -> Result<(PeerInfo, Recipient, ConnectionKind), DecodeError> {
+    let protocol =
+        read_version_range(reader, ["lowest protocol version", "highest protocol version"])?;
+    let features = read_version_range(reader, ["lowest feature level", "highest feature level"])?;
     let cluster = read_optional_cluster(reader)?;
-    let epoch = Epoch(fields::counter(reader, "epoch")?);
+    let epoch = Epoch(fields::read_counter(reader, "epoch")?);
     let sender = read_optional_member(reader, ["sender", "sender incarnation"])?;
     let member = sender.id.zip(sender.incarnation);
     let member = member.map(|(id, incarnation)| Member { id, incarnation });
-    let boot = Boot(fields::counter(reader, "boot")?);
+    let boot = Boot(fields::read_counter(reader, "boot")?);
     let start = StartNumber(reader.u64("start number")?);
-    let term = fields::term(reader, "term")?;
-    let last = fields::log_id(reader, ["last term", "last index"])?;
-    let to = read_optional_member(reader, ["addressed node", "addressed incarnation"])?;
-    let purpose = match reader.u8("role")? {
-        PEER => Purpose::Peer,
-        CLIENT => Purpose::Client,
-        other => Purpose::Unknown(other),
+    let term = fields::read_term(reader, "term")?;
+    let last = fields::read_log_id(reader, ["last term", "last index"])?;
+    let recipient = read_optional_member(reader, ["addressed node", "addressed incarnation"])?;
+    let kind = match reader.u8("role")? {
+        KIND_PEER => ConnectionKind::Peer,
+        KIND_CLIENT => ConnectionKind::Client,
+        other => ConnectionKind::Unknown(other),
     };
     let nodes_hash = reader.u64("hash of the nodes")?;
-    let cluster_name = fields::short_text(reader, "cluster name")?;
-    let address = fields::short_text(reader, "address")?;
-    let party = Party {
+    let cluster_name = fields::read_short_text(reader, "cluster name")?;
+    let address = fields::read_short_text(reader, "address")?;
+    let peer_info = PeerInfo {
         protocol,
         features,
         cluster,
@@ -548,13 +566,13 @@ fn read_party(reader: &mut ByteReader<'_>) -> Result<(Party, Addressed, Purpose)
         address,
         restores: None,
     };
-    Ok((party, to, purpose))
+    Ok((peer_info, recipient, kind))
 }
 
-fn read_range(
+fn read_version_range(
     reader: &mut ByteReader<'_>,
     [lowest_field, highest_field]: [&'static str; 2],
-) -> Result<VersionRange, Malformed> {
+) -> Result<VersionRange, DecodeError> {
     let lowest = reader.u32(lowest_field)?;
     let highest = reader.u32(highest_field)?;
     if highest < lowest {
@@ -568,12 +586,12 @@ fn read_range(
 fn read_optional_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],
-) -> Result<Addressed, Malformed> {
-    let id = fields::node_or_none(reader, node_field)?;
-    let number = reader.u128(incarnation_field)?;
-    if id.is_none() && number != 0 {
-        return Err(reader.invalid(incarnation_field, 16, number as u64));
+) -> Result<Recipient, DecodeError> {
+    let id = fields::read_optional_node_id(reader, node_field)?;
+    let raw_incarnation = reader.u128(incarnation_field)?;
+    if id.is_none() && raw_incarnation != 0 {
+        return Err(reader.invalid(incarnation_field, 16, raw_incarnation as u64));
     }
-    let incarnation = Some(Incarnation(number)).filter(|incarnation| incarnation.0 != 0);
-    Ok(Addressed { id, incarnation })
+    let incarnation = Some(Incarnation(raw_incarnation)).filter(|incarnation| incarnation.0 != 0);
+    Ok(Recipient { id, incarnation })
 }

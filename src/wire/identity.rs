@@ -2,36 +2,36 @@
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
-    Boot, ByteReader, History, Incarnation, Index, Lineage, LogTime, Malformed, PeerMatch,
+    Boot, ByteReader, DecodeError, HistoryId, Incarnation, Index, Lineage, LogTime, PeerMatch,
     SnapshotId, StartNumber, Term,
 };
 
-use super::{Party, PeerState, fields};
+use super::{PeerInfo, PeerState, fields};
 
-const HISTORY: u16 = 9;
-const LINEAGE: u16 = 10;
-const KNOWN_PROGRESS: u16 = 11;
-const SEAT: u16 = 12;
-const REGRESSED: u16 = 13;
-const ADDRESSES: u16 = 14;
-const STATE: u16 = 15;
-const ADMITTED_START: u16 = 16;
+const TAG_HISTORY: u16 = 9;
+const TAG_LINEAGE: u16 = 10;
+const TAG_KNOWN_PROGRESS: u16 = 11;
+const TAG_MEMBER_STATE: u16 = 12;
+const TAG_REGRESSED: u16 = 13;
+const TAG_ADDRESS_HASHES: u16 = 14;
+const TAG_PEER_STATE: u16 = 15;
+const TAG_ADMITTED_START: u16 = 16;
 
 /// Nodes up to version 0.9 send none of these.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct IdentityTags {
     /// The history of the sender's cluster.
-    pub history: Option<History>,
+    pub history: Option<HistoryId>,
     /// The branch of the sender's log.
     pub lineage: Option<Lineage>,
     /// What the sender knows of this incarnation of the addressed node.
-    pub known_progress: Option<(Incarnation, KnownMatch)>,
-    /// With a guard's refusal, unless no member has the number of the refused node. [`Seat::Free`] needs no refusal.
-    pub seat: Option<Seat>,
+    pub known_progress: Option<(Incarnation, KnownProgress)>,
+    /// With a guard's refusal, unless no member has the number of the refused node. [`MemberState::Replaceable`] needs no refusal.
+    pub member_state: Option<MemberState>,
     /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
     pub is_regressed: bool,
     /// From an empty node: hashes of the addresses in its raft.ini, if that lists other nodes.
-    pub addresses: Vec<u64>,
+    pub address_hashes: Vec<u64>,
     /// Absent up to release 0.10. A sender of this field also sends and accepts frames with the state.
     pub state: Option<PeerState>,
     /// The process of the addressed node that the sender has admitted under the boot of the known progress.
@@ -40,23 +40,23 @@ pub struct IdentityTags {
 
 /// What leaders have reported about a member's log, and the boot in which it acknowledged that.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct KnownMatch {
+pub struct KnownProgress {
     /// The latest term in which it acknowledged entries.
     pub term: Term,
     /// The last entry that it acknowledged in that term.
     pub matched: Index,
     /// The last entry that it acknowledged, in any term, and that its leader had committed. Such an
     /// entry is never replaced, so the member must still have it.
-    pub floor: Index,
+    pub committed_floor: Index,
     /// The highest boot number seen.
     pub boot: Boot,
 }
 
-impl KnownMatch {
+impl KnownProgress {
     /// Adds a report of the leader of `term`, which has committed up to `commit`.
     pub fn record(&mut self, term: Term, commit: Index, report: PeerMatch) {
         self.boot = self.boot.max(report.boot);
-        self.floor = self.floor.max(report.matched.min(commit));
+        self.committed_floor = self.committed_floor.max(report.matched.min(commit));
         // A leader reports zero for a member that it hasn't heard in its term.
         if report.matched > Index::ZERO {
             (self.term, self.matched) = (self.term, self.matched).max((term, report.matched));
@@ -66,89 +66,97 @@ impl KnownMatch {
 
 /// The state of the member that has the number of a refused node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Seat {
+pub enum MemberState {
     /// Another process answers under that number.
-    Taken = 1,
+    InUse = 1,
     /// None is known to, but the cluster may still need the refused directory.
-    Listed = 2,
+    Reserved = 2,
     /// The sender leads, has long heard no such process, and has a majority without it.
-    Free = 3,
+    Replaceable = 3,
 }
 
 impl IdentityTags {
-    /// The state of the sender, which describes itself as `party`.
-    pub fn peer_state(&self, party: &Party) -> PeerState {
+    /// The state of the sender, which describes itself as `peer_info`.
+    pub fn peer_state(&self, peer_info: &PeerInfo) -> PeerState {
         self.state
             .clone()
-            .unwrap_or_else(|| PeerState::of_earlier_release(party, self.lineage.as_ref()))
+            .unwrap_or_else(|| PeerState::from_legacy_hello(peer_info, self.lineage.as_ref()))
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        if let Some(History { hash, founded, restored }) = self.history {
-            put_field(HISTORY, out, |value| {
+        if let Some(HistoryId { hash, created_at, restored }) = self.history {
+            put_field(TAG_HISTORY, out, |value| {
                 value.put_u128_le(hash);
-                value.put_u64_le(founded.0);
+                value.put_u64_le(created_at.0);
                 if let Some(restored) = restored {
                     restored.encode(value);
                 }
             });
         }
         if let Some(lineage) = &self.lineage {
-            put_field(LINEAGE, out, |value| lineage.encode(value));
+            put_field(TAG_LINEAGE, out, |value| lineage.encode(value));
         }
-        if let Some((incarnation, known)) = self.known_progress {
-            put_field(KNOWN_PROGRESS, out, |value| {
+        if let Some((incarnation, progress)) = self.known_progress {
+            put_field(TAG_KNOWN_PROGRESS, out, |value| {
                 value.put_u128_le(incarnation.0);
-                value.put_u64_le(known.term.0);
-                value.put_u64_le(known.matched.0);
-                value.put_u64_le(known.floor.0);
-                value.put_u64_le(known.boot.0);
+                value.put_u64_le(progress.term.0);
+                value.put_u64_le(progress.matched.0);
+                value.put_u64_le(progress.committed_floor.0);
+                value.put_u64_le(progress.boot.0);
             });
         }
-        if let Some(seat) = self.seat {
-            put_field(SEAT, out, |value| value.put_u8(seat as u8));
+        if let Some(member_state) = self.member_state {
+            put_field(TAG_MEMBER_STATE, out, |value| value.put_u8(member_state as u8));
         }
         if self.is_regressed {
-            put_field(REGRESSED, out, |_| ());
+            put_field(TAG_REGRESSED, out, |_| ());
         }
-        if !self.addresses.is_empty() {
-            put_field(ADDRESSES, out, |value| {
-                self.addresses.iter().for_each(|hash| value.put_u64_le(*hash));
+        if !self.address_hashes.is_empty() {
+            put_field(TAG_ADDRESS_HASHES, out, |value| {
+                self.address_hashes.iter().for_each(|hash| value.put_u64_le(*hash));
             });
         }
         if let Some(state) = &self.state {
-            put_field(STATE, out, |value| state.encode_without_lineage(value));
+            put_field(TAG_PEER_STATE, out, |value| state.encode_without_lineage(value));
         }
         if let Some(start) = self.admitted_start {
-            put_field(ADMITTED_START, out, |value| value.put_u64_le(start.0));
+            put_field(TAG_ADMITTED_START, out, |value| value.put_u64_le(start.0));
         }
     }
 
     /// Reads the value of a field, unless its tag is unknown.
-    pub(super) fn take(&mut self, tag: u16, mut value: ByteReader<'_>) -> Result<(), Malformed> {
+    pub(super) fn decode_field(
+        &mut self,
+        tag: u16,
+        mut reader: ByteReader<'_>,
+    ) -> Result<(), DecodeError> {
         match tag {
-            HISTORY => self.history = Some(read_history(&mut value)?),
-            LINEAGE => self.lineage = Some(Lineage::decode(&mut value)?),
-            KNOWN_PROGRESS => self.known_progress = Some(read_known_progress(&mut value)?),
-            SEAT => {
-                let number = value.u8("seat")?;
-                let mut seats = [Seat::Taken, Seat::Listed, Seat::Free].into_iter();
-                self.seat = seats.find(|seat| *seat as u8 == number);
+            TAG_HISTORY => self.history = Some(read_history_id(&mut reader)?),
+            TAG_LINEAGE => self.lineage = Some(Lineage::decode(&mut reader)?),
+            TAG_KNOWN_PROGRESS => self.known_progress = Some(read_known_progress(&mut reader)?),
+            TAG_MEMBER_STATE => {
+                let code = reader.u8("seat")?;
+                let mut member_states =
+                    [MemberState::InUse, MemberState::Reserved, MemberState::Replaceable]
+                        .into_iter();
+                self.member_state = member_states.find(|member_state| *member_state as u8 == code);
             }
-            REGRESSED => self.is_regressed = true,
-            ADDRESSES => {
-                while value.left() > 0 {
-                    self.addresses.push(value.u64("hash of an address")?);
+            TAG_REGRESSED => self.is_regressed = true,
+            TAG_ADDRESS_HASHES => {
+                while reader.remaining() > 0 {
+                    self.address_hashes.push(reader.u64("hash of an address")?);
                 }
             }
-            STATE => {
+            TAG_PEER_STATE => {
                 let lineage = self.lineage.clone().unwrap_or_default();
-                self.state = Some(PeerState::decode_with(lineage, &mut value)?);
+                self.state = Some(PeerState::decode_after_lineage(lineage, &mut reader)?);
             }
-            ADMITTED_START => self.admitted_start = Some(StartNumber(value.u64("admitted start")?)),
+            TAG_ADMITTED_START => {
+                self.admitted_start = Some(StartNumber(reader.u64("admitted start")?))
+            }
             _ => return Ok(()),
         }
-        value.finish()
+        reader.finish()
     }
 }
 
@@ -160,22 +168,24 @@ fn put_field(tag: u16, out: &mut BytesMut, put_value: impl FnOnce(&mut BytesMut)
     out.put_slice(&value);
 }
 
-fn read_history(value: &mut ByteReader<'_>) -> Result<History, Malformed> {
-    let hash = value.u128("history")?;
-    let founded = LogTime(value.u64("time of the founding")?);
-    let restored = (value.left() > 0).then(|| SnapshotId::decode(value)).transpose()?;
-    Ok(History { hash, founded, restored })
+fn read_history_id(reader: &mut ByteReader<'_>) -> Result<HistoryId, DecodeError> {
+    let hash = reader.u128("history")?;
+    let created_at = LogTime(reader.u64("time of the founding")?);
+    let restored = (reader.remaining() > 0).then(|| SnapshotId::decode(reader)).transpose()?;
+    Ok(HistoryId { hash, created_at, restored })
 }
 
-fn read_known_progress(value: &mut ByteReader<'_>) -> Result<(Incarnation, KnownMatch), Malformed> {
-    let incarnation = Incarnation(value.u128("incarnation")?);
-    let known = KnownMatch {
-        term: fields::term(value, "acknowledged term")?,
-        matched: fields::index(value, "acknowledged index")?,
-        floor: fields::index(value, "committed index")?,
-        boot: Boot(fields::counter(value, "boot")?),
+fn read_known_progress(
+    reader: &mut ByteReader<'_>,
+) -> Result<(Incarnation, KnownProgress), DecodeError> {
+    let incarnation = Incarnation(reader.u128("incarnation")?);
+    let progress = KnownProgress {
+        term: fields::read_term(reader, "acknowledged term")?,
+        matched: fields::read_index(reader, "acknowledged index")?,
+        committed_floor: fields::read_index(reader, "committed index")?,
+        boot: Boot(fields::read_counter(reader, "boot")?),
     };
-    Ok((incarnation, known))
+    Ok((incarnation, progress))
 }
 
 #[cfg(test)]
@@ -187,20 +197,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_value_is_refused_or_survives_a_round_trip(
-            tag in HISTORY..=ADMITTED_START,
+        fn tagged_field_is_rejected_or_round_trips(
+            tag in TAG_HISTORY..=TAG_ADMITTED_START,
             words in vec(prop_oneof![0..3_u64, any::<u64>()], 0..9),
-            rest in vec(0..4_u8, 0..4),
+            tail in vec(0..4_u8, 0..4),
         ) {
-            let value: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).chain(rest).collect();
+            let value: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).chain(tail).collect();
             let mut tags = IdentityTags::default();
-            if tags.take(tag, ByteReader::new(&value)).is_ok() {
+            if tags.decode_field(tag, ByteReader::new(&value)).is_ok() {
                 let mut bytes = BytesMut::new();
                 tags.encode(&mut bytes);
-                let mut again = IdentityTags::default();
-                let take = |tag, value: &[u8]| again.take(tag, ByteReader::new(value));
-                fields::tagged(&mut ByteReader::new(&bytes), take).unwrap();
-                prop_assert_eq!(again, tags);
+                let mut decoded = IdentityTags::default();
+                let on_field = |tag, value: &[u8]| decoded.decode_field(tag, ByteReader::new(value));
+                fields::read_tagged_fields(&mut ByteReader::new(&bytes), on_field).unwrap();
+                prop_assert_eq!(decoded, tags);
             }
         }
     }

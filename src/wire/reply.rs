@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raft_model::{ByteReader, Index, LogId, LogTime, Malformed, NodeId, SnapshotId, Term};
+use raft_model::{ByteReader, DecodeError, Index, LogId, LogTime, NodeId, SnapshotId, Term};
 
-use super::log_part::{self, LogPart};
-use super::{Frame, Kind, OpenFrame, RefusalCode, StatusReply, chunk, fields, status};
+use super::log_page::{self, LogPage};
+use super::{Frame, FrameBuilder, FrameKind, RejectionCode, StatusReply, fields, snapshot, status};
 
-const DONE: u8 = 1;
-const ANSWER: u8 = 2;
-const REFUSED: u8 = 3;
-const UNKNOWN: u8 = 4;
+const WRITE_RESULT: u8 = 1;
+const READ_RESULT: u8 = 2;
+const REJECTED: u8 = 3;
+const UNKNOWN_OUTCOME: u8 = 4;
 const STATUS: u8 = 5;
 const TRANSFERRED: u8 = 6;
 const PONG: u8 = 7;
 const SNAPSHOTS: u8 = 8;
-const CHUNK: u8 = 9;
+const SNAPSHOT_CHUNK: u8 = 9;
 const MEMBERS: u8 = 10;
 const LOG: u8 = 11;
-const PART: u8 = 12;
+const READ_PART: u8 = 12;
 const EVENTS: u8 = 13;
-const GONE: u8 = 14;
+const COMPACTED: u8 = 14;
 
 /// The most snapshots in one reply.
 const MAX_SNAPSHOTS: u32 = 64;
@@ -61,7 +61,7 @@ pub enum ReplyBody {
     /// The request was refused. It has no effect, now or later.
     Refused {
         /// The reason.
-        code: RefusalCode,
+        code: RejectionCode,
         /// The leader, if the node knows it.
         leader: Option<LeaderHint>,
         /// The reason, for people.
@@ -84,7 +84,7 @@ pub enum ReplyBody {
     /// The answer to a ping.
     Pong,
     /// The snapshots that the node keeps, the newest first. Or the one that it was asked to take.
-    Snapshots(Vec<KeptSnapshot>),
+    Snapshots(Vec<RetainedSnapshot>),
     /// Bytes of a snapshot file.
     Piece(Bytes),
     /// The wanted change of members is complete, or is committed and continues by itself. The
@@ -94,7 +94,7 @@ pub enum ReplyBody {
         index: Index,
     },
     /// Entries of the node's log.
-    Log(LogPart),
+    Log(LogPage),
     /// A part of the result of a read. More replies to the request follow, up to an
     /// [`Answer`](ReplyBody::Answer). All have the same read index.
     Part {
@@ -124,7 +124,7 @@ pub enum ReplyBody {
 
 /// A snapshot that is durable and verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct KeptSnapshot {
+pub struct RetainedSnapshot {
     /// Identifies the snapshot.
     pub id: SnapshotId,
     /// The log time of its last entry.
@@ -151,68 +151,68 @@ impl Reply {
     pub fn encode(&self, out: &mut BytesMut) {
         let id = self.id;
         match &self.body {
-            ReplyBody::Done { at, answer } => encode_done(id, *at, answer, out),
+            ReplyBody::Done { at, answer } => encode_write_reply(id, *at, answer, out),
             ReplyBody::Answer { read_index, log_time, heard_ago, answer } => {
-                encode_answer(id, *read_index, *log_time, *heard_ago, answer, out);
+                encode_read_reply(id, *read_index, *log_time, *heard_ago, answer, out);
             }
             ReplyBody::Refused { code, leader, text } => {
-                encode_refused(id, *code, leader.as_ref(), text, out);
+                encode_rejection(id, *code, leader.as_ref(), text, out);
             }
             ReplyBody::Unknown { text } => {
-                let frame = begin(id, UNKNOWN, out);
+                let frame = start_reply(id, UNKNOWN_OUTCOME, out);
                 fields::put_text(text, out);
-                frame.seal(out);
+                frame.finish(out);
             }
             ReplyBody::Status(reply) => {
-                let frame = begin(id, STATUS, out);
-                status::put(reply, out);
-                frame.seal(out);
+                let frame = start_reply(id, STATUS, out);
+                status::encode(reply, out);
+                frame.finish(out);
             }
             ReplyBody::Transferred { leader, term } => {
-                let frame = begin(id, TRANSFERRED, out);
+                let frame = start_reply(id, TRANSFERRED, out);
                 out.put_u16_le(leader.number());
                 out.put_u64_le(term.0);
-                frame.seal(out);
+                frame.finish(out);
             }
-            ReplyBody::Pong => begin(id, PONG, out).seal(out),
+            ReplyBody::Pong => start_reply(id, PONG, out).finish(out),
             ReplyBody::Snapshots(snapshots) => {
-                let frame = begin(id, SNAPSHOTS, out);
+                let frame = start_reply(id, SNAPSHOTS, out);
                 out.put_u32_le(snapshots.len() as u32);
                 for snapshot in snapshots {
                     snapshot.id.encode(out);
                     out.put_u64_le(snapshot.log_time.0);
                 }
-                frame.seal(out);
+                frame.finish(out);
             }
             ReplyBody::Piece(bytes) => {
-                let frame = begin(id, CHUNK, out);
+                let frame = start_reply(id, SNAPSHOT_CHUNK, out);
                 out.put_slice(bytes);
-                frame.seal(out);
+                frame.finish(out);
             }
             ReplyBody::Members { index } => {
-                let frame = begin(id, MEMBERS, out);
+                let frame = start_reply(id, MEMBERS, out);
                 out.put_u64_le(index.0);
-                frame.seal(out);
+                frame.finish(out);
             }
-            ReplyBody::Log(part) => {
-                let frame = begin(id, LOG, out);
-                log_part::put_part(part, out);
-                frame.seal(out);
+            ReplyBody::Log(page) => {
+                let frame = start_reply(id, LOG, out);
+                log_page::put_page(page, out);
+                frame.finish(out);
             }
             ReplyBody::Part { read_index, log_time, heard_ago, answer } => {
-                let frame = open_part(id, *read_index, *log_time, *heard_ago, out);
+                let frame = start_read_part(id, *read_index, *log_time, *heard_ago, out);
                 out.put_slice(answer);
-                frame.seal(false, out);
+                frame.finish(false, out);
             }
             ReplyBody::Events { through, events } => {
-                let frame = open_events(id, out);
+                let frame = start_events_reply(id, out);
                 out.put_slice(events);
-                frame.seal(*through, out);
+                frame.finish(*through, out);
             }
             ReplyBody::Gone { first } => {
-                let frame = begin(id, GONE, out);
+                let frame = start_reply(id, COMPACTED, out);
                 out.put_u64_le(first.0);
-                frame.seal(out);
+                frame.finish(out);
             }
         }
     }
@@ -223,10 +223,10 @@ impl Reply {
 /// # Panics
 ///
 /// If the answer is too long for a frame.
-pub fn encode_done(id: u64, at: LogId, answer: &[u8], out: &mut BytesMut) {
-    let frame = open_done(id, at, out);
-    out.put_slice(answer);
-    frame.seal(out);
+pub fn encode_write_reply(id: u64, entry_id: LogId, response: &[u8], out: &mut BytesMut) {
+    let frame = start_write_reply(id, entry_id, out);
+    out.put_slice(response);
+    frame.finish(out);
 }
 
 /// Begins the frame of a [`ReplyBody::Done`]. The caller appends the answer to `out` and then seals
@@ -235,22 +235,22 @@ pub fn encode_done(id: u64, at: LogId, answer: &[u8], out: &mut BytesMut) {
 /// ```
 /// use bytes::{BufMut, BytesMut};
 /// use raft_model::{Index, LogId, Term};
-/// use raft_wire::{encode_done, open_done};
+/// use raft_wire::{encode_write_reply, start_write_reply};
 ///
 /// let at = LogId::new(Term(7), Index(812));
 /// let mut out = BytesMut::new();
-/// let frame = open_done(1, at, &mut out);
+/// let frame = start_write_reply(1, at, &mut out);
 /// out.put_slice(b"made in place");
-/// frame.seal(&mut out);
+/// frame.finish(&mut out);
 ///
 /// let mut same = BytesMut::new();
-/// encode_done(1, at, b"made in place", &mut same);
+/// encode_write_reply(1, at, b"made in place", &mut same);
 /// assert_eq!(out, same);
 /// ```
 #[inline]
-pub fn open_done(id: u64, at: LogId, out: &mut BytesMut) -> OpenFrame {
-    let frame = begin(id, DONE, out);
-    fields::put_log_id(at, out);
+pub fn start_write_reply(id: u64, entry_id: LogId, out: &mut BytesMut) -> FrameBuilder {
+    let frame = start_reply(id, WRITE_RESULT, out);
+    fields::put_log_id(entry_id, out);
     frame
 }
 
@@ -259,29 +259,29 @@ pub fn open_done(id: u64, at: LogId, out: &mut BytesMut) -> OpenFrame {
 /// # Panics
 ///
 /// If the answer is too long for a frame.
-pub fn encode_answer(
+pub fn encode_read_reply(
     id: u64,
     read_index: Index,
     log_time: LogTime,
-    heard_ago: Option<Duration>,
-    answer: &[u8],
+    since_leader_contact: Option<Duration>,
+    response: &[u8],
     out: &mut BytesMut,
 ) {
-    let frame = open_answer(id, read_index, log_time, heard_ago, out);
-    out.put_slice(answer);
-    frame.seal(out);
+    let frame = start_read_reply(id, read_index, log_time, since_leader_contact, out);
+    out.put_slice(response);
+    frame.finish(out);
 }
 
-/// Begins the frame of a [`ReplyBody::Answer`], as [`open_done`] does.
-pub fn open_answer(
+/// Begins the frame of a [`ReplyBody::Answer`], as [`start_write_reply`] does.
+pub fn start_read_reply(
     id: u64,
     read_index: Index,
     log_time: LogTime,
-    heard_ago: Option<Duration>,
+    since_leader_contact: Option<Duration>,
     out: &mut BytesMut,
-) -> OpenFrame {
-    let frame = begin(id, ANSWER, out);
-    put_moment(read_index, log_time, heard_ago, out);
+) -> FrameBuilder {
+    let frame = start_reply(id, READ_RESULT, out);
+    put_read_header(read_index, log_time, since_leader_contact, out);
     frame
 }
 
@@ -289,172 +289,174 @@ pub fn open_answer(
 /// [`ReplyBody::Answer`] if it turns out to be the last one.
 #[must_use]
 #[derive(Debug)]
-pub struct OpenPart {
-    frame: OpenFrame,
-    outcome_at: usize,
+pub struct ReadPartBuilder {
+    frame: FrameBuilder,
+    outcome_offset: usize,
 }
 
-/// Begins a frame with a part of the result of a read, as [`open_done`] does.
-pub fn open_part(
+/// Begins a frame with a part of the result of a read, as [`start_write_reply`] does.
+pub fn start_read_part(
     id: u64,
     read_index: Index,
     log_time: LogTime,
-    heard_ago: Option<Duration>,
+    since_leader_contact: Option<Duration>,
     out: &mut BytesMut,
-) -> OpenPart {
-    let frame = begin(id, PART, out);
-    let outcome_at = out.len() - 1;
-    put_moment(read_index, log_time, heard_ago, out);
-    OpenPart { frame, outcome_at }
+) -> ReadPartBuilder {
+    let frame = start_reply(id, READ_PART, out);
+    let outcome_offset = out.len() - 1;
+    put_read_header(read_index, log_time, since_leader_contact, out);
+    ReadPartBuilder { frame, outcome_offset }
 }
 
-impl OpenPart {
+impl ReadPartBuilder {
     /// Completes the frame. The last one is an [`ReplyBody::Answer`].
     ///
     /// # Panics
     ///
     /// If the answer is too long for a frame.
-    pub fn seal(self, is_last: bool, out: &mut BytesMut) {
-        out[self.outcome_at] = if is_last { ANSWER } else { PART };
-        self.frame.seal(out);
+    pub fn finish(self, is_last: bool, out: &mut BytesMut) {
+        out[self.outcome_offset] = if is_last { READ_RESULT } else { READ_PART };
+        self.frame.finish(out);
     }
 }
 
 /// Appends the index and time of a read.
-fn put_moment(
+fn put_read_header(
     read_index: Index,
     log_time: LogTime,
-    heard_ago: Option<Duration>,
+    since_leader_contact: Option<Duration>,
     out: &mut BytesMut,
 ) {
     out.put_u64_le(read_index.0);
     out.put_u64_le(log_time.0);
-    fields::put_duration_or_none(heard_ago, out);
+    fields::put_optional_duration(since_leader_contact, out);
 }
 
 /// An unfinished frame of [`ReplyBody::Events`]. Up to which entry everything was sent is known
 /// only when all its events are written.
 #[must_use]
 #[derive(Debug)]
-pub struct OpenEvents {
-    frame: OpenFrame,
-    through_at: usize,
+pub struct EventsReplyBuilder {
+    frame: FrameBuilder,
+    through_offset: usize,
 }
 
 /// Begins the frame of a [`ReplyBody::Events`]. The caller appends the events to `out` and then
 /// seals the frame.
-pub fn open_events(id: u64, out: &mut BytesMut) -> OpenEvents {
-    let frame = begin(id, EVENTS, out);
-    let through_at = out.len();
+pub fn start_events_reply(id: u64, out: &mut BytesMut) -> EventsReplyBuilder {
+    let frame = start_reply(id, EVENTS, out);
+    let through_offset = out.len();
     out.put_u64_le(0);
-    OpenEvents { frame, through_at }
+    EventsReplyBuilder { frame, through_offset }
 }
 
-impl OpenEvents {
+impl EventsReplyBuilder {
     /// Completes the frame. With it, all changes by entries up to `through` were sent.
     ///
     /// # Panics
     ///
     /// If the events are too long for a frame.
-    pub fn seal(self, through: Index, out: &mut BytesMut) {
-        out[self.through_at..self.through_at + 8].copy_from_slice(&through.0.to_le_bytes());
-        self.frame.seal(out);
+    pub fn finish(self, through: Index, out: &mut BytesMut) {
+        out[self.through_offset..self.through_offset + 8].copy_from_slice(&through.0.to_le_bytes());
+        self.frame.finish(out);
     }
 }
 
 /// Appends the frame of [`ReplyBody::Refused`] to `out`.
-pub fn encode_refused(
+pub fn encode_rejection(
     id: u64,
-    code: RefusalCode,
+    code: RejectionCode,
     leader: Option<&LeaderHint>,
     text: &str,
     out: &mut BytesMut,
 ) {
-    let frame = begin(id, REFUSED, out);
+    let frame = start_reply(id, REJECTED, out);
     out.put_u16_le(code as u16);
-    fields::put_node_or_none(leader.map(|leader| leader.id), out);
+    fields::put_optional_node_id(leader.map(|leader| leader.id), out);
     out.put_u64_le(leader.map_or(0, |leader| leader.term.0));
     fields::put_short_text(leader.map_or("", |leader| &leader.address), out);
     fields::put_text(text, out);
-    frame.seal(out);
+    frame.finish(out);
 }
 
 #[inline]
-fn begin(id: u64, outcome: u8, out: &mut BytesMut) -> OpenFrame {
-    let frame = OpenFrame::begin(Kind::Reply, out);
+fn start_reply(id: u64, outcome: u8, out: &mut BytesMut) -> FrameBuilder {
+    let frame = FrameBuilder::start(FrameKind::Reply, out);
     out.put_u64_le(id);
     out.put_u8(outcome);
     frame
 }
 
 /// Reads the body of a reply's frame.
-pub(super) fn decode(frame: &Frame) -> Result<Reply, Malformed> {
-    let mut reader = frame.reader();
+pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
+    let mut reader = frame.body_reader();
     let id = reader.u64("request id")?;
     let body = match reader.u8("outcome")? {
-        DONE => ReplyBody::Done {
-            at: fields::log_id(&mut reader, ["entry term", "entry index"])?,
-            answer: frame.rest(&mut reader),
+        WRITE_RESULT => ReplyBody::Done {
+            at: fields::read_log_id(&mut reader, ["entry term", "entry index"])?,
+            answer: frame.take_remaining(&mut reader),
         },
-        ANSWER => ReplyBody::Answer {
-            read_index: fields::index(&mut reader, "read index")?,
-            log_time: fields::log_time(&mut reader, "log time")?,
-            heard_ago: fields::duration_or_none(&mut reader, ["heard at all", "heard ago"])?,
-            answer: frame.rest(&mut reader),
+        READ_RESULT => ReplyBody::Answer {
+            read_index: fields::read_index(&mut reader, "read index")?,
+            log_time: fields::read_log_time(&mut reader, "log time")?,
+            heard_ago: fields::read_optional_duration(&mut reader, ["heard at all", "heard ago"])?,
+            answer: frame.take_remaining(&mut reader),
         },
-        REFUSED => read_refused(&mut reader)?,
-        UNKNOWN => ReplyBody::Unknown { text: fields::text(&mut reader, "text")? },
-        STATUS => ReplyBody::Status(Box::new(status::read(&mut reader)?)),
+        REJECTED => read_rejection(&mut reader)?,
+        UNKNOWN_OUTCOME => ReplyBody::Unknown { text: fields::read_text(&mut reader, "text")? },
+        STATUS => ReplyBody::Status(Box::new(status::decode(&mut reader)?)),
         TRANSFERRED => ReplyBody::Transferred {
-            leader: fields::node(&mut reader, "leader")?,
-            term: fields::term(&mut reader, "leader term")?,
+            leader: fields::read_node_id(&mut reader, "leader")?,
+            term: fields::read_term(&mut reader, "leader term")?,
         },
         PONG => ReplyBody::Pong,
         SNAPSHOTS => ReplyBody::Snapshots(read_snapshots(&mut reader)?),
-        CHUNK => ReplyBody::Piece(frame.rest(&mut reader)),
-        MEMBERS => ReplyBody::Members { index: fields::index(&mut reader, "configuration index")? },
-        LOG => ReplyBody::Log(log_part::read_part(frame, &mut reader)?),
-        PART => ReplyBody::Part {
-            read_index: fields::index(&mut reader, "read index")?,
-            log_time: fields::log_time(&mut reader, "log time")?,
-            heard_ago: fields::duration_or_none(&mut reader, ["heard at all", "heard ago"])?,
-            answer: frame.rest(&mut reader),
+        SNAPSHOT_CHUNK => ReplyBody::Piece(frame.take_remaining(&mut reader)),
+        MEMBERS => {
+            ReplyBody::Members { index: fields::read_index(&mut reader, "configuration index")? }
+        }
+        LOG => ReplyBody::Log(log_page::read_page(frame, &mut reader)?),
+        READ_PART => ReplyBody::Part {
+            read_index: fields::read_index(&mut reader, "read index")?,
+            log_time: fields::read_log_time(&mut reader, "log time")?,
+            heard_ago: fields::read_optional_duration(&mut reader, ["heard at all", "heard ago"])?,
+            answer: frame.take_remaining(&mut reader),
         },
         EVENTS => ReplyBody::Events {
-            through: fields::index(&mut reader, "last index")?,
-            events: frame.rest(&mut reader),
+            through: fields::read_index(&mut reader, "last index")?,
+            events: frame.take_remaining(&mut reader),
         },
-        GONE => ReplyBody::Gone { first: fields::index(&mut reader, "first index")? },
+        COMPACTED => ReplyBody::Gone { first: fields::read_index(&mut reader, "first index")? },
         other => return Err(reader.invalid("outcome", 1, u64::from(other))),
     };
     reader.finish()?;
     Ok(Reply { id, body })
 }
 
-fn read_snapshots(reader: &mut ByteReader<'_>) -> Result<Vec<KeptSnapshot>, Malformed> {
-    let count = reader.count("snapshots", MAX_SNAPSHOTS, chunk::SNAPSHOT_BYTES + 8)?;
+fn read_snapshots(reader: &mut ByteReader<'_>) -> Result<Vec<RetainedSnapshot>, DecodeError> {
+    let count = reader.count("snapshots", MAX_SNAPSHOTS, snapshot::SNAPSHOT_ID_BYTES + 8)?;
     let mut snapshots = Vec::with_capacity(count);
     for _ in 0..count {
         let id = SnapshotId::decode(reader)?;
-        let log_time = fields::log_time(reader, "snapshot time")?;
-        snapshots.push(KeptSnapshot { id, log_time });
+        let log_time = fields::read_log_time(reader, "snapshot time")?;
+        snapshots.push(RetainedSnapshot { id, log_time });
     }
     Ok(snapshots)
 }
 
-fn read_refused(reader: &mut ByteReader<'_>) -> Result<ReplyBody, Malformed> {
-    let number = reader.u16("refusal code")?;
-    let code = RefusalCode::from_number(number)
-        .ok_or_else(|| reader.invalid("refusal code", 2, u64::from(number)))?;
-    let leader = fields::node_or_none(reader, "leader")?;
-    let term = fields::term(reader, "leader term")?;
+fn read_rejection(reader: &mut ByteReader<'_>) -> Result<ReplyBody, DecodeError> {
+    let raw_code = reader.u16("refusal code")?;
+    let code = RejectionCode::from_number(raw_code)
+        .ok_or_else(|| reader.invalid("refusal code", 2, u64::from(raw_code)))?;
+    let leader = fields::read_optional_node_id(reader, "leader")?;
+    let term = fields::read_term(reader, "leader term")?;
     if leader.is_none() && term != Term::ZERO {
         return Err(reader.invalid("leader term", 8, term.0));
     }
-    let address = fields::short_text(reader, "leader address")?;
+    let address = fields::read_short_text(reader, "leader address")?;
     if leader.is_none() && !address.is_empty() {
         return Err(reader.invalid("leader address", address.len(), 0));
     }
-    let text = fields::text(reader, "text")?;
+    let text = fields::read_text(reader, "text")?;
     Ok(ReplyBody::Refused { code, leader: leader.map(|id| LeaderHint { id, term, address }), text })
 }

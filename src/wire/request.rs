@@ -1,10 +1,10 @@
 //! Requests of clients.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raft_model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId};
+use raft_model::{ByteReader, Configuration, DecodeError, Index, NodeId, SnapshotId};
 
-use super::log_part::{self, LogQuestion};
-use super::{Frame, Kind, OpenFrame, chunk, fields};
+use super::log_page::{self, LogRequest};
+use super::{Frame, FrameBuilder, FrameKind, fields, snapshot};
 
 const WRITE: u8 = 1;
 const READ: u8 = 2;
@@ -71,7 +71,7 @@ pub enum RequestBody {
         members: Configuration,
     },
     /// Read entries of this node's log, for a node that has lost them.
-    Log(LogQuestion),
+    Log(LogRequest),
     /// Read keys in order, page by page, all at the same index. Each page is a reply.
     Scan {
         /// How recent the state must be.
@@ -127,43 +127,45 @@ impl Request {
             RequestBody::Read { consistency, query } => {
                 encode_read(id, timeout_ms, *consistency, query, out);
             }
-            RequestBody::Status => begin(id, timeout_ms, STATUS, out).seal(out),
-            RequestBody::Transfer(to) => {
-                let frame = begin(id, timeout_ms, TRANSFER, out);
-                fields::put_node_or_none(*to, out);
-                frame.seal(out);
+            RequestBody::Status => start_request(id, timeout_ms, STATUS, out).finish(out),
+            RequestBody::Transfer(target) => {
+                let frame = start_request(id, timeout_ms, TRANSFER, out);
+                fields::put_optional_node_id(*target, out);
+                frame.finish(out);
             }
-            RequestBody::Ping => begin(id, timeout_ms, PING, out).seal(out),
-            RequestBody::TakeSnapshot => begin(id, timeout_ms, TAKE_SNAPSHOT, out).seal(out),
-            RequestBody::Snapshots => begin(id, timeout_ms, SNAPSHOTS, out).seal(out),
+            RequestBody::Ping => start_request(id, timeout_ms, PING, out).finish(out),
+            RequestBody::TakeSnapshot => {
+                start_request(id, timeout_ms, TAKE_SNAPSHOT, out).finish(out)
+            }
+            RequestBody::Snapshots => start_request(id, timeout_ms, SNAPSHOTS, out).finish(out),
             RequestBody::SnapshotPiece { snapshot, offset } => {
-                let frame = begin(id, timeout_ms, SNAPSHOT_CHUNK, out);
+                let frame = start_request(id, timeout_ms, SNAPSHOT_CHUNK, out);
                 snapshot.encode(out);
                 out.put_u64_le(*offset);
-                frame.seal(out);
+                frame.finish(out);
             }
             RequestBody::ChangeMembers { expected, members } => {
-                let frame = begin(id, timeout_ms, CHANGE_MEMBERS, out);
+                let frame = start_request(id, timeout_ms, CHANGE_MEMBERS, out);
                 out.put_u64_le(expected.0);
                 members.encode(out);
-                frame.seal(out);
+                frame.finish(out);
             }
-            RequestBody::Log(question) => {
-                let frame = begin(id, timeout_ms, LOG, out);
-                log_part::put_question(question, out);
-                frame.seal(out);
+            RequestBody::Log(request) => {
+                let frame = start_request(id, timeout_ms, LOG, out);
+                log_page::put_request(request, out);
+                frame.finish(out);
             }
             RequestBody::Scan { consistency, query } => {
-                let frame = begin(id, timeout_ms, SCAN, out);
+                let frame = start_request(id, timeout_ms, SCAN, out);
                 out.put_u8(*consistency as u8);
                 out.put_slice(query);
-                frame.seal(out);
+                frame.finish(out);
             }
             RequestBody::Watch { from, keys } => {
-                let frame = begin(id, timeout_ms, WATCH, out);
+                let frame = start_request(id, timeout_ms, WATCH, out);
                 out.put_u64_le(from.map_or(0, |from| from.0));
                 out.put_slice(keys);
-                frame.seal(out);
+                frame.finish(out);
             }
         }
     }
@@ -175,9 +177,9 @@ impl Request {
 ///
 /// If the command is too long for a frame.
 pub fn encode_write(id: u64, timeout_ms: u32, command: &[u8], out: &mut BytesMut) {
-    let frame = begin(id, timeout_ms, WRITE, out);
+    let frame = start_request(id, timeout_ms, WRITE, out);
     out.put_slice(command);
-    frame.seal(out);
+    frame.finish(out);
 }
 
 /// Appends the frame of a read to `out`, without owning the query.
@@ -192,14 +194,14 @@ pub fn encode_read(
     query: &[u8],
     out: &mut BytesMut,
 ) {
-    let frame = begin(id, timeout_ms, READ, out);
+    let frame = start_request(id, timeout_ms, READ, out);
     out.put_u8(consistency as u8);
     out.put_slice(query);
-    frame.seal(out);
+    frame.finish(out);
 }
 
-fn begin(id: u64, timeout_ms: u32, operation: u8, out: &mut BytesMut) -> OpenFrame {
-    let frame = OpenFrame::begin(Kind::Request, out);
+fn start_request(id: u64, timeout_ms: u32, operation: u8, out: &mut BytesMut) -> FrameBuilder {
+    let frame = FrameBuilder::start(FrameKind::Request, out);
     out.put_u64_le(id);
     out.put_u32_le(timeout_ms);
     out.put_u8(operation);
@@ -208,39 +210,39 @@ fn begin(id: u64, timeout_ms: u32, operation: u8, out: &mut BytesMut) -> OpenFra
 
 /// Reads the body of a request's frame.
 #[inline(always)]
-pub(super) fn decode(frame: &Frame) -> Result<Request, Malformed> {
-    let mut reader = frame.reader();
+pub(super) fn decode(frame: &Frame) -> Result<Request, DecodeError> {
+    let mut reader = frame.body_reader();
     let id = reader.u64("request id")?;
     let timeout_ms = reader.u32("timeout")?;
     let body = match reader.u8("operation")? {
-        WRITE => RequestBody::Write(frame.rest(&mut reader)),
+        WRITE => RequestBody::Write(frame.take_remaining(&mut reader)),
         READ => RequestBody::Read {
             consistency: read_consistency(&mut reader)?,
-            query: frame.rest(&mut reader),
+            query: frame.take_remaining(&mut reader),
         },
         STATUS => RequestBody::Status,
-        TRANSFER => RequestBody::Transfer(fields::node_or_none(&mut reader, "target")?),
+        TRANSFER => RequestBody::Transfer(fields::read_optional_node_id(&mut reader, "target")?),
         PING => RequestBody::Ping,
         TAKE_SNAPSHOT => RequestBody::TakeSnapshot,
         SNAPSHOTS => RequestBody::Snapshots,
         SNAPSHOT_CHUNK => {
             let snapshot = SnapshotId::decode(&mut reader)?;
-            let offset = chunk::read_offset(snapshot.bytes, 1, &mut reader)?;
+            let offset = snapshot::read_offset(snapshot.bytes, 1, &mut reader)?;
             RequestBody::SnapshotPiece { snapshot, offset }
         }
         CHANGE_MEMBERS => RequestBody::ChangeMembers {
-            expected: fields::index(&mut reader, "expected index")?,
+            expected: fields::read_index(&mut reader, "expected index")?,
             members: Configuration::decode(&mut reader)?,
         },
-        LOG => RequestBody::Log(log_part::read_question(&mut reader)?),
+        LOG => RequestBody::Log(log_page::read_request(&mut reader)?),
         SCAN => RequestBody::Scan {
             consistency: read_consistency(&mut reader)?,
-            query: frame.rest(&mut reader),
+            query: frame.take_remaining(&mut reader),
         },
         WATCH => {
-            let from = fields::index(&mut reader, "first index")?;
+            let from = fields::read_index(&mut reader, "first index")?;
             let from = (from > Index::ZERO).then_some(from);
-            RequestBody::Watch { from, keys: frame.rest(&mut reader) }
+            RequestBody::Watch { from, keys: frame.take_remaining(&mut reader) }
         }
         other => return Err(reader.invalid("operation", 1, u64::from(other))),
     };
@@ -248,7 +250,7 @@ pub(super) fn decode(frame: &Frame) -> Result<Request, Malformed> {
     Ok(Request { id, timeout_ms, body })
 }
 
-fn read_consistency(reader: &mut ByteReader<'_>) -> Result<Consistency, Malformed> {
+fn read_consistency(reader: &mut ByteReader<'_>) -> Result<Consistency, DecodeError> {
     match reader.u8("consistency")? {
         0 => Ok(Consistency::Linearizable),
         1 => Ok(Consistency::Lease),

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
-    Boot, ByteReader, ClusterId, Configuration, Epoch, Index, LogTime, MAX_MEMBERS, Malformed,
+    Boot, ByteReader, ClusterId, Configuration, DecodeError, Epoch, Index, LogTime, MAX_MEMBERS,
     Member, NodeId, PutBytes, Term,
 };
 
 use super::fields;
 
 /// The most health problems in one status.
-const MAX_REASONS: u32 = 16;
+const MAX_HEALTH_REASONS: u32 = 16;
 
 /// The state of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,7 +97,7 @@ pub struct StatusReply {
     /// The state of each other member. Only on a leader.
     pub peers: Vec<PeerReport>,
     /// The nodes that are missing to form the cluster.
-    pub waits_for: Vec<Awaited>,
+    pub waits_for: Vec<MissingNode>,
     /// The health problems that this node knows of.
     pub reasons: Vec<HealthReason>,
 }
@@ -178,7 +178,7 @@ pub struct PeerReport {
 
 /// A node that is missing to form the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Awaited {
+pub struct MissingNode {
     /// The number of the node.
     pub id: NodeId,
     /// The address at which it is expected.
@@ -199,32 +199,32 @@ pub struct HealthReason {
 }
 
 /// Appends the fields of a status to `out`. Lists that are too long for a status are cut.
-pub(super) fn put(status: &StatusReply, out: &mut BytesMut) {
+pub(super) fn encode(status: &StatusReply, out: &mut BytesMut) {
     put_identity(status, out);
-    put_log(status, out);
+    put_log_fields(status, out);
     put_storage_and_state(status, out);
     out.put_u64_le(status.configuration_index.0);
     status.configuration.encode(out);
-    for peer in put_count(&status.peers, MAX_MEMBERS, out) {
-        put_peer(peer, out);
+    for peer in put_list_len(&status.peers, MAX_MEMBERS, out) {
+        put_peer_report(peer, out);
     }
-    for awaited in put_count(&status.waits_for, MAX_MEMBERS, out) {
-        out.put_u16_le(awaited.id.number());
-        fields::put_short_text(&awaited.address, out);
-        fields::put_text(&awaited.why, out);
+    for missing_node in put_list_len(&status.waits_for, MAX_MEMBERS, out) {
+        out.put_u16_le(missing_node.id.number());
+        fields::put_short_text(&missing_node.address, out);
+        fields::put_text(&missing_node.why, out);
     }
-    for reason in put_count(&status.reasons, MAX_REASONS, out) {
+    for reason in put_list_len(&status.reasons, MAX_HEALTH_REASONS, out) {
         fields::put_short_text(&reason.code, out);
-        fields::put_node_or_none(reason.node, out);
+        fields::put_optional_node_id(reason.node, out);
         fields::put_text(&reason.message, out);
     }
 }
 
-/// Writes the length of `list`, cut to `most` elements, and returns that part.
-fn put_count<'a, T>(list: &'a [T], most: u32, out: &mut BytesMut) -> &'a [T] {
-    let told = &list[..list.len().min(most as usize)];
-    out.put_u32_le(told.len() as u32);
-    told
+/// Writes the length of `list`, cut to `max_len` elements, and returns that part.
+fn put_list_len<'a, T>(list: &'a [T], max_len: u32, out: &mut BytesMut) -> &'a [T] {
+    let items = &list[..list.len().min(max_len as usize)];
+    out.put_u32_le(items.len() as u32);
+    items
 }
 
 fn put_identity(status: &StatusReply, out: &mut BytesMut) {
@@ -240,12 +240,12 @@ fn put_identity(status: &StatusReply, out: &mut BytesMut) {
     out.put_u8(status.role as u8);
     fields::put_duration(status.role_for, out);
     out.put_u64_le(status.term.0);
-    fields::put_node_or_none(status.leader, out);
-    fields::put_duration_or_none(status.heard_ago, out);
+    fields::put_optional_node_id(status.leader, out);
+    fields::put_optional_duration(status.heard_ago, out);
     out.put_bool(status.voter);
 }
 
-fn put_log(status: &StatusReply, out: &mut BytesMut) {
+fn put_log_fields(status: &StatusReply, out: &mut BytesMut) {
     for index in [status.first, status.last, status.durable, status.commit, status.applied] {
         out.put_u64_le(index.0);
     }
@@ -261,7 +261,7 @@ fn put_log(status: &StatusReply, out: &mut BytesMut) {
 fn put_storage_and_state(status: &StatusReply, out: &mut BytesMut) {
     out.put_u8(status.storage as u8);
     out.put_bool(status.disk_ok);
-    fields::put_duration_or_none(status.sync_p99, out);
+    fields::put_optional_duration(status.sync_p99, out);
     out.put_u32_le(status.feature_level);
     out.put_u128_le(status.state_hash);
     out.put_u64_le(status.state_hash_index.0);
@@ -272,83 +272,83 @@ fn put_storage_and_state(status: &StatusReply, out: &mut BytesMut) {
 
 /// The length of one peer: node, incarnation, connected, match, next, bytes in flight, and two
 /// optional durations.
-const PEER_BYTES: usize = 2 + 16 + 1 + 8 + 8 + 8 + 9 + 9;
+const PEER_REPORT_BYTES: usize = 2 + 16 + 1 + 8 + 8 + 8 + 9 + 9;
 
-fn put_peer(peer: &PeerReport, out: &mut BytesMut) {
+fn put_peer_report(peer: &PeerReport, out: &mut BytesMut) {
     fields::put_member(peer.member, out);
     out.put_bool(peer.connected);
     out.put_u64_le(peer.matched.0);
     out.put_u64_le(peer.next.0);
     out.put_u64_le(peer.inflight_bytes);
-    fields::put_duration_or_none(peer.round_trip, out);
-    fields::put_duration_or_none(peer.heard_ago, out);
+    fields::put_optional_duration(peer.round_trip, out);
+    fields::put_optional_duration(peer.heard_ago, out);
 }
 
 /// Reads the fields of a status, and skips the tagged fields after them.
-pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<StatusReply, Malformed> {
+pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<StatusReply, DecodeError> {
     let status = StatusReply {
-        node: fields::member(reader, ["node", "incarnation"])?,
-        label: fields::short_text(reader, "label")?,
-        address: fields::short_text(reader, "address")?,
-        version: fields::short_text(reader, "version")?,
-        boot: Boot(fields::counter(reader, "boot")?),
-        uptime: fields::duration(reader, "uptime")?,
-        cluster_name: fields::short_text(reader, "cluster name")?,
+        node: fields::read_member(reader, ["node", "incarnation"])?,
+        label: fields::read_short_text(reader, "label")?,
+        address: fields::read_short_text(reader, "address")?,
+        version: fields::read_short_text(reader, "version")?,
+        boot: Boot(fields::read_counter(reader, "boot")?),
+        uptime: fields::read_duration(reader, "uptime")?,
+        cluster_name: fields::read_short_text(reader, "cluster name")?,
         cluster: Some(ClusterId(reader.u128("cluster id")?)).filter(|cluster| cluster.0 != 0),
-        epoch: Epoch(fields::counter(reader, "epoch")?),
+        epoch: Epoch(fields::read_counter(reader, "epoch")?),
         role: read_role(reader)?,
-        role_for: fields::duration(reader, "time in role")?,
-        term: fields::term(reader, "term")?,
-        leader: fields::node_or_none(reader, "leader")?,
-        heard_ago: fields::duration_or_none(reader, ["heard at all", "heard ago"])?,
+        role_for: fields::read_duration(reader, "time in role")?,
+        term: fields::read_term(reader, "term")?,
+        leader: fields::read_optional_node_id(reader, "leader")?,
+        heard_ago: fields::read_optional_duration(reader, ["heard at all", "heard ago"])?,
         voter: reader.bool("voter")?,
-        first: fields::index(reader, "first index")?,
-        last: fields::index(reader, "last index")?,
-        durable: fields::index(reader, "durable index")?,
-        commit: fields::index(reader, "commit index")?,
-        applied: fields::index(reader, "applied index")?,
-        applied_time: fields::log_time(reader, "applied time")?,
-        log_time: fields::log_time(reader, "log time")?,
-        snapshot: fields::index(reader, "snapshot index")?,
-        snapshot_time: fields::log_time(reader, "snapshot time")?,
+        first: fields::read_index(reader, "first index")?,
+        last: fields::read_index(reader, "last index")?,
+        durable: fields::read_index(reader, "durable index")?,
+        commit: fields::read_index(reader, "commit index")?,
+        applied: fields::read_index(reader, "applied index")?,
+        applied_time: fields::read_log_time(reader, "applied time")?,
+        log_time: fields::read_log_time(reader, "log time")?,
+        snapshot: fields::read_index(reader, "snapshot index")?,
+        snapshot_time: fields::read_log_time(reader, "snapshot time")?,
         log_bytes: reader.u64("log bytes")?,
         segments: reader.u32("segments")?,
         writes: reader.u64("writes")?,
-        storage: read_storage(reader)?,
+        storage: read_storage_kind(reader)?,
         disk_ok: reader.bool("disk ok")?,
-        sync_p99: fields::duration_or_none(reader, ["synced at all", "sync p99"])?,
+        sync_p99: fields::read_optional_duration(reader, ["synced at all", "sync p99"])?,
         feature_level: reader.u32("feature level")?,
         state_hash: reader.u128("state hash")?,
-        state_hash_index: fields::index(reader, "state hash index")?,
+        state_hash_index: fields::read_index(reader, "state hash index")?,
         keys: reader.u64("keys")?,
         state_bytes: reader.u64("state bytes")?,
         clients: reader.u32("clients")?,
-        configuration_index: fields::index(reader, "configuration index")?,
+        configuration_index: fields::read_index(reader, "configuration index")?,
         configuration: Configuration::decode(reader)?,
-        peers: read_list(reader, "peers", MAX_MEMBERS, PEER_BYTES, read_peer)?,
-        waits_for: read_list(reader, "awaited nodes", MAX_MEMBERS, 2 + 1 + 2, read_awaited)?,
-        reasons: read_list(reader, "reasons", MAX_REASONS, 1 + 2 + 2, read_reason)?,
+        peers: read_list(reader, "peers", MAX_MEMBERS, PEER_REPORT_BYTES, read_peer_report)?,
+        waits_for: read_list(reader, "awaited nodes", MAX_MEMBERS, 2 + 1 + 2, read_missing_node)?,
+        reasons: read_list(reader, "reasons", MAX_HEALTH_REASONS, 1 + 2 + 2, read_health_reason)?,
     };
-    fields::tagged(reader, |_, _| Ok(()))?;
+    fields::read_tagged_fields(reader, |_, _| Ok(()))?;
     Ok(status)
 }
 
 fn read_list<T>(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-    bound: u32,
-    least_bytes: usize,
-    read_one: impl Fn(&mut ByteReader<'_>) -> Result<T, Malformed>,
-) -> Result<Vec<T>, Malformed> {
-    let count = reader.count(field, bound, least_bytes)?;
+    max_len: u32,
+    min_item_bytes: usize,
+    read_item: impl Fn(&mut ByteReader<'_>) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    let count = reader.count(field, max_len, min_item_bytes)?;
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
-        list.push(read_one(reader)?);
+        list.push(read_item(reader)?);
     }
     Ok(list)
 }
 
-fn read_role(reader: &mut ByteReader<'_>) -> Result<StatusRole, Malformed> {
+fn read_role(reader: &mut ByteReader<'_>) -> Result<StatusRole, DecodeError> {
     Ok(match reader.u8("role")? {
         0 => StatusRole::Forming,
         1 => StatusRole::Follower,
@@ -360,7 +360,7 @@ fn read_role(reader: &mut ByteReader<'_>) -> Result<StatusRole, Malformed> {
     })
 }
 
-fn read_storage(reader: &mut ByteReader<'_>) -> Result<StorageKind, Malformed> {
+fn read_storage_kind(reader: &mut ByteReader<'_>) -> Result<StorageKind, DecodeError> {
     Ok(match reader.u8("storage")? {
         0 => StorageKind::Synced,
         1 => StorageKind::Unsynced,
@@ -369,30 +369,33 @@ fn read_storage(reader: &mut ByteReader<'_>) -> Result<StorageKind, Malformed> {
     })
 }
 
-fn read_peer(reader: &mut ByteReader<'_>) -> Result<PeerReport, Malformed> {
+fn read_peer_report(reader: &mut ByteReader<'_>) -> Result<PeerReport, DecodeError> {
     Ok(PeerReport {
-        member: fields::member(reader, ["peer", "peer incarnation"])?,
+        member: fields::read_member(reader, ["peer", "peer incarnation"])?,
         connected: reader.bool("peer connected")?,
-        matched: fields::index(reader, "peer match")?,
-        next: fields::index(reader, "peer next")?,
+        matched: fields::read_index(reader, "peer match")?,
+        next: fields::read_index(reader, "peer next")?,
         inflight_bytes: reader.u64("peer bytes in flight")?,
-        round_trip: fields::duration_or_none(reader, ["peer timed at all", "peer round trip"])?,
-        heard_ago: fields::duration_or_none(reader, ["peer heard at all", "peer heard ago"])?,
+        round_trip: fields::read_optional_duration(
+            reader,
+            ["peer timed at all", "peer round trip"],
+        )?,
+        heard_ago: fields::read_optional_duration(reader, ["peer heard at all", "peer heard ago"])?,
     })
 }
 
-fn read_awaited(reader: &mut ByteReader<'_>) -> Result<Awaited, Malformed> {
-    Ok(Awaited {
-        id: fields::node(reader, "awaited node")?,
-        address: fields::short_text(reader, "awaited address")?,
-        why: fields::text(reader, "awaited reason")?,
+fn read_missing_node(reader: &mut ByteReader<'_>) -> Result<MissingNode, DecodeError> {
+    Ok(MissingNode {
+        id: fields::read_node_id(reader, "awaited node")?,
+        address: fields::read_short_text(reader, "awaited address")?,
+        why: fields::read_text(reader, "awaited reason")?,
     })
 }
 
-fn read_reason(reader: &mut ByteReader<'_>) -> Result<HealthReason, Malformed> {
+fn read_health_reason(reader: &mut ByteReader<'_>) -> Result<HealthReason, DecodeError> {
     Ok(HealthReason {
-        code: fields::short_text(reader, "reason code")?,
-        node: fields::node_or_none(reader, "reason node")?,
-        message: fields::text(reader, "reason message")?,
+        code: fields::read_short_text(reader, "reason code")?,
+        node: fields::read_optional_node_id(reader, "reason node")?,
+        message: fields::read_text(reader, "reason message")?,
     })
 }

@@ -5,32 +5,36 @@
 
 use std::fmt::Display;
 
-use raft_model::{Append, AppendReply, Batch, Body, ChunkReply, NodeId, Receipt};
+use raft_model::{
+    AppendEntries, AppendEntriesReply, Batch, InstallSnapshotReply, MessageBody, NodeId,
+    SnapshotProgress,
+};
 
 use super::{
-    BootstrapReply, Consistency, Frame, Hello, HelloAnswer, HelloVerdict, Incoming, NodeQuestion,
-    Party, Purpose, Reply, ReplyBody, Request, RequestBody, VersionRange, WireError,
+    AdminRequest, BootstrapReply, ConnectionKind, Consistency, DecodedFrame, Frame, Hello,
+    HelloReply, HelloResult, PeerInfo, Reply, ReplyBody, Request, RequestBody, VersionRange,
+    WireError,
 };
 
 /// A longer key is cut.
-const SHOWN_KEY_BYTES: usize = 64;
+const MAX_DISPLAYED_KEY_BYTES: usize = 64;
 
 /// Adds the fields that only a state machine can read, such as the name of a command.
-pub type Describe = fn(Summary, &Incoming) -> Summary;
+pub type DescribeFn = fn(MessageSummary, &DecodedFrame) -> MessageSummary;
 
 /// The kind of a message, and its most telling fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Summary {
+pub struct MessageSummary {
     /// `hello`, `hello_answer`, or the kind of a frame.
     pub kind: &'static str,
     /// No name is one that a log event or a line of raft-ctl has already, such as `term` and `offset`.
-    pub fields: Vec<(&'static str, Field)>,
+    pub fields: Vec<(&'static str, SummaryValue)>,
 }
 
 /// The value of a field.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Field {
+pub enum SummaryValue {
     /// An index, a count or a length.
     Number(u64),
     /// Yes or no.
@@ -39,179 +43,185 @@ pub enum Field {
     Text(String),
 }
 
-impl Summary {
+impl MessageSummary {
     /// Summarizes a hello.
-    pub fn of_hello(hello: &Hello) -> Summary {
-        Summary::new("hello")
-            .party(hello.purpose, &hello.party)
-            .text("versions", range(hello.party.protocol))
-            .text("feature_levels", range(hello.party.features))
+    pub fn from_hello(hello: &Hello) -> MessageSummary {
+        MessageSummary::new("hello")
+            .peer_info(hello.purpose, &hello.party)
+            .text("versions", format_version_range(hello.party.protocol))
+            .text("feature_levels", format_version_range(hello.party.features))
             .number("authentication", hello.authentication.method)
     }
 
     /// Summarizes the answer to a hello.
-    pub fn of_answer(answer: &HelloAnswer) -> Summary {
-        let summary = Summary::new("hello_answer").party(answer.purpose, &answer.party);
-        match &answer.verdict {
-            HelloVerdict::Accepted { protocol, feature_level } => summary
+    pub fn from_hello_reply(reply: &HelloReply) -> MessageSummary {
+        let summary = MessageSummary::new("hello_answer").peer_info(reply.purpose, &reply.party);
+        match &reply.verdict {
+            HelloResult::Accepted { protocol, feature_level } => summary
                 .text("verdict", "accepted")
                 .number("version", *protocol)
                 .number("feature_level", *feature_level),
-            HelloVerdict::Refused { code, text, .. } => {
-                let verdict = code.name().map_or_else(|| code.0.to_string(), str::to_owned);
-                summary.text("verdict", verdict).text("reason", text)
+            HelloResult::Refused { code, text, .. } => {
+                let code_name = code.name().map_or_else(|| code.0.to_string(), str::to_owned);
+                summary.text("verdict", code_name).text("reason", text)
             }
         }
     }
 
     /// Decodes and summarizes a frame. `describe` adds the details of commands and queries.
-    pub fn of_frame(frame: &Frame, describe: Describe) -> Result<Summary, WireError> {
-        let incoming = frame.decode()?;
-        let summary = Summary::new(frame.kind().name());
-        let summary = match &incoming {
-            Incoming::Message { term, body } => summary.number("sender_term", term.0).message(body),
-            Incoming::PointReport { index, hash } => {
+    pub fn from_frame(frame: &Frame, describe: DescribeFn) -> Result<MessageSummary, WireError> {
+        let decoded = frame.decode()?;
+        let summary = MessageSummary::new(frame.kind().name());
+        let summary = match &decoded {
+            DecodedFrame::Message { term, body } => {
+                summary.number("sender_term", term.0).message(body)
+            }
+            DecodedFrame::PointReport { index, hash } => {
                 let summary =
                     summary.number("index", index.0).text("hash", format_args!("{hash:032x}"));
                 match frame.peer_state() {
                     Some(state) => summary
                         .number("sender_term", state.term.0)
                         .number("commit", state.lineage.committed().index.0)
-                        .with("serves", Field::Flag(state.serves))
-                        .with("in_doubt", Field::Flag(state.is_in_doubt)),
+                        .field("serves", SummaryValue::Flag(state.is_serving))
+                        .field("in_doubt", SummaryValue::Flag(state.is_in_doubt)),
                     None => summary,
                 }
             }
-            Incoming::Follows { leader, address } => {
+            DecodedFrame::Follows { leader, address } => {
                 summary.node("leader", Some(leader.id)).text("leader_address", address)
             }
-            Incoming::Founding(entry) => summary.text("cluster", entry.bootstrap().cluster),
-            Incoming::FoundingReply(reply) => summary.bootstrap_reply(reply),
-            Incoming::Request(request) => summary.request(request),
-            Incoming::Reply(reply) => summary.reply(reply),
-            Incoming::Goodbye(text) => summary.text("reason", text),
+            DecodedFrame::Founding(entry) => summary.text("cluster", entry.bootstrap().cluster),
+            DecodedFrame::FoundingReply(reply) => summary.bootstrap_reply(reply),
+            DecodedFrame::Request(request) => summary.request(request),
+            DecodedFrame::Reply(reply) => summary.reply(reply),
+            DecodedFrame::Goodbye(text) => summary.text("reason", text),
         };
-        Ok(describe(summary, &incoming).count("bytes", frame.length()))
+        Ok(describe(summary, &decoded).count("bytes", frame.length()))
     }
 
-    const fn new(kind: &'static str) -> Summary {
-        Summary { kind, fields: Vec::new() }
+    const fn new(kind: &'static str) -> MessageSummary {
+        MessageSummary { kind, fields: Vec::new() }
     }
 
-    fn with(mut self, name: &'static str, value: Field) -> Summary {
+    fn field(mut self, name: &'static str, value: SummaryValue) -> MessageSummary {
         self.fields.push((name, value));
         self
     }
 
     /// Adds a numeric field.
-    pub fn number(self, name: &'static str, number: impl Into<u64>) -> Summary {
-        self.with(name, Field::Number(number.into()))
+    pub fn number(self, name: &'static str, number: impl Into<u64>) -> MessageSummary {
+        self.field(name, SummaryValue::Number(number.into()))
     }
 
     /// Adds a field with a count or length.
-    pub fn count(self, name: &'static str, count: usize) -> Summary {
+    pub fn count(self, name: &'static str, count: usize) -> MessageSummary {
         self.number(name, count as u64)
     }
 
-    fn flag(self, name: &'static str, flag: bool) -> Summary {
-        self.with(name, Field::Flag(flag))
+    fn flag(self, name: &'static str, flag: bool) -> MessageSummary {
+        self.field(name, SummaryValue::Flag(flag))
     }
 
     /// Adds a text field.
-    pub fn text(self, name: &'static str, text: impl Display) -> Summary {
-        self.with(name, Field::Text(escaped(text.to_string().as_bytes())))
+    pub fn text(self, name: &'static str, text: impl Display) -> MessageSummary {
+        self.field(name, SummaryValue::Text(escape_bytes(text.to_string().as_bytes())))
     }
 
     /// Adds the beginning of a key, if there is one.
-    pub fn key(self, key: Option<&[u8]>) -> Summary {
+    pub fn key(self, key: Option<&[u8]>) -> MessageSummary {
         let text = match key {
             None => return self,
-            Some(key) if key.len() <= SHOWN_KEY_BYTES => escaped(key),
-            Some(key) => escaped(&key[..SHOWN_KEY_BYTES]) + "...",
+            Some(key) if key.len() <= MAX_DISPLAYED_KEY_BYTES => escape_bytes(key),
+            Some(key) => escape_bytes(&key[..MAX_DISPLAYED_KEY_BYTES]) + "...",
         };
-        self.with("key", Field::Text(text))
+        self.field("key", SummaryValue::Text(text))
     }
 
-    fn node(self, name: &'static str, node: Option<NodeId>) -> Summary {
+    fn node(self, name: &'static str, node: Option<NodeId>) -> MessageSummary {
         match node {
             Some(node) => self.number(name, node.number()),
             None => self,
         }
     }
 
-    fn operation(self, name: &str) -> Summary {
+    fn operation(self, name: &str) -> MessageSummary {
         self.text("operation", name)
     }
 
-    fn outcome(self, name: &str) -> Summary {
+    fn outcome(self, name: &str) -> MessageSummary {
         self.text("outcome", name)
     }
 
-    fn party(self, purpose: Purpose, party: &Party) -> Summary {
-        let summary = match purpose {
-            Purpose::Peer => self.text("caller", "peer"),
-            Purpose::Client => self.text("caller", "client"),
-            Purpose::Unknown(number) => self.text("caller", number),
+    fn peer_info(self, kind: ConnectionKind, peer_info: &PeerInfo) -> MessageSummary {
+        let summary = match kind {
+            ConnectionKind::Peer => self.text("caller", "peer"),
+            ConnectionKind::Client => self.text("caller", "client"),
+            ConnectionKind::Unknown(number) => self.text("caller", number),
         };
-        let Some(member) = party.member else { return summary };
+        let Some(member) = peer_info.member else { return summary };
         summary
             .node("sender", Some(member.id))
-            .number("sender_term", party.term.0)
-            .text("last", party.last)
+            .number("sender_term", peer_info.term.0)
+            .text("last", peer_info.last)
     }
 
-    fn message(self, body: &Body) -> Summary {
+    fn message(self, body: &MessageBody) -> MessageSummary {
         match body {
-            Body::PreVote { candidate_term, last } => {
+            MessageBody::PreVote { candidate_term, last } => {
                 self.number("proposed_term", candidate_term.0).text("last", last)
             }
-            Body::PreVoteReply { candidate_term, granted } => {
+            MessageBody::PreVoteReply { candidate_term, granted } => {
                 self.number("proposed_term", candidate_term.0).flag("granted", *granted)
             }
-            Body::Vote { last, transfer } => self.text("last", last).flag("transfer", *transfer),
-            Body::VoteReply { granted } => self.flag("granted", *granted),
-            Body::Append(Append { prev, commit, batch }) => self
+            MessageBody::Vote { last, transfer } => {
+                self.text("last", last).flag("transfer", *transfer)
+            }
+            MessageBody::VoteReply { granted } => self.flag("granted", *granted),
+            MessageBody::Append(AppendEntries { prev, commit, batch }) => self
                 .text("after", prev)
                 .count("entries", batch.as_ref().map_or(0, Batch::len))
                 .number("commit", commit.0),
-            Body::AppendReply(AppendReply::Accepted { matched, durable }) => {
+            MessageBody::AppendReply(AppendEntriesReply::Accepted { matched, durable }) => {
                 self.outcome("accepted").number("matched", matched.0).number("durable", durable.0)
             }
-            Body::AppendReply(AppendReply::Busy { matched, durable }) => {
+            MessageBody::AppendReply(AppendEntriesReply::Busy { matched, durable }) => {
                 self.outcome("busy").number("matched", matched.0).number("durable", durable.0)
             }
-            Body::AppendReply(AppendReply::Conflict { rejected, hint }) => {
+            MessageBody::AppendReply(AppendEntriesReply::Conflict { rejected, hint }) => {
                 self.outcome("conflict").number("rejected", rejected.0).text("hint", hint)
             }
-            Body::Heartbeat { round, commit, .. } => {
+            MessageBody::Heartbeat { round, commit, .. } => {
                 self.number("round", round.0).number("commit", commit.0)
             }
-            Body::HeartbeatReply { round, matched, durable, .. } => self
+            MessageBody::HeartbeatReply { round, matched, durable, .. } => self
                 .number("round", round.0)
                 .number("matched", matched.0)
                 .number("durable", durable.0),
-            Body::TimeoutNow => self,
-            Body::Piece(chunk) => self
+            MessageBody::TimeoutNow => self,
+            MessageBody::Piece(chunk) => self
                 .text("snapshot", chunk.snapshot.last)
                 .number("file_offset", chunk.offset)
                 .number("file_bytes", chunk.snapshot.bytes),
-            Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Has(offset) }) => {
-                self.text("snapshot", snapshot.last).number("file_offset", *offset)
+            MessageBody::PieceReply(InstallSnapshotReply {
+                snapshot,
+                receipt: SnapshotProgress::Has(offset),
+            }) => self.text("snapshot", snapshot.last).number("file_offset", *offset),
+            MessageBody::PieceReply(InstallSnapshotReply {
+                snapshot,
+                receipt: SnapshotProgress::Done,
+            }) => self.text("snapshot", snapshot.last).outcome("done"),
+            MessageBody::ReadIndex(read_id) => self.number("id", read_id.number),
+            MessageBody::ReadIndexReply { question: read_id, confirmed: Some((commit, _)) } => {
+                self.number("id", read_id.number).outcome("confirmed").number("commit", commit.0)
             }
-            Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Done }) => {
-                self.text("snapshot", snapshot.last).outcome("done")
-            }
-            Body::ReadIndex(question) => self.number("id", question.number),
-            Body::ReadIndexReply { question, confirmed: Some((commit, _)) } => {
-                self.number("id", question.number).outcome("confirmed").number("commit", commit.0)
-            }
-            Body::ReadIndexReply { question, confirmed: None } => {
-                self.number("id", question.number).outcome("unconfirmed")
+            MessageBody::ReadIndexReply { question: read_id, confirmed: None } => {
+                self.number("id", read_id.number).outcome("unconfirmed")
             }
         }
     }
 
-    fn bootstrap_reply(self, reply: &BootstrapReply) -> Summary {
+    fn bootstrap_reply(self, reply: &BootstrapReply) -> MessageSummary {
         match reply {
             BootstrapReply::Stored { cluster } => self.outcome("stored").text("cluster", cluster),
             BootstrapReply::Prefers(entry) => {
@@ -221,7 +231,7 @@ impl Summary {
         }
     }
 
-    fn request(self, request: &Request) -> Summary {
+    fn request(self, request: &Request) -> MessageSummary {
         let summary = self.number("id", request.id).number("timeout_ms", request.timeout_ms);
         match &request.body {
             RequestBody::Write(_) => summary.operation("write"),
@@ -244,8 +254,8 @@ impl Summary {
                 .operation("change_members")
                 .number("index", expected.0)
                 .count("members", members.members().len()),
-            RequestBody::Log(question) => {
-                summary.operation("log").count("anchors", question.behind.len())
+            RequestBody::Log(log_request) => {
+                summary.operation("log").count("anchors", log_request.behind.len())
             }
             RequestBody::Watch { from, .. } => {
                 summary.operation("watch").number("index", from.map_or(0, |index| index.0))
@@ -253,24 +263,24 @@ impl Summary {
         }
     }
 
-    fn query(self, consistency: Consistency, query: &[u8]) -> Summary {
+    fn query(self, consistency: Consistency, query: &[u8]) -> MessageSummary {
         let summary = self.text("consistency", consistency.name());
-        let name = match NodeQuestion::decode(query) {
-            Ok(NodeQuestion::Events { .. }) => "events",
-            Ok(NodeQuestion::LogLevels { .. }) => "log_levels",
-            Ok(NodeQuestion::Clients) => "clients",
-            Ok(NodeQuestion::Permits(_)) => "permits",
-            Ok(NodeQuestion::Report(_)) => "report",
-            Ok(NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_)) => "archive",
-            Ok(NodeQuestion::Sightings) => "sightings",
-            Ok(NodeQuestion::PeerState) => "peer_state",
-            Ok(NodeQuestion::Roster(_)) => "roster",
+        let name = match AdminRequest::decode(query) {
+            Ok(AdminRequest::Events { .. }) => "events",
+            Ok(AdminRequest::LogLevels { .. }) => "log_levels",
+            Ok(AdminRequest::Clients) => "clients",
+            Ok(AdminRequest::CheckPermission(_)) => "permits",
+            Ok(AdminRequest::AuditReport(_)) => "report",
+            Ok(AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_)) => "archive",
+            Ok(AdminRequest::ObservedAddresses) => "sightings",
+            Ok(AdminRequest::PeerState) => "peer_state",
+            Ok(AdminRequest::AnnounceGate(_)) => "roster",
             Err(_) => return summary,
         };
         summary.text("question", name)
     }
 
-    fn reply(self, reply: &Reply) -> Summary {
+    fn reply(self, reply: &Reply) -> MessageSummary {
         let summary = self.number("id", reply.id);
         match &reply.body {
             ReplyBody::Done { at, .. } => summary.outcome("done").text("entry", at),
@@ -281,7 +291,7 @@ impl Summary {
                 summary.outcome("part").number("index", read_index.0)
             }
             // The text may be the error of a program's own machine, which can quote a value.
-            ReplyBody::Refused { code: code @ super::RefusalCode::BadRequest, .. } => {
+            ReplyBody::Refused { code: code @ super::RejectionCode::BadRequest, .. } => {
                 summary.outcome("refused").text("code", code.name())
             }
             ReplyBody::Refused { code, leader, text } => summary
@@ -298,12 +308,12 @@ impl Summary {
                 summary.outcome("transferred").node("leader", Some(*leader))
             }
             ReplyBody::Pong => summary.outcome("pong"),
-            ReplyBody::Snapshots(kept) => {
-                summary.outcome("snapshots").count("snapshots", kept.len())
+            ReplyBody::Snapshots(snapshots) => {
+                summary.outcome("snapshots").count("snapshots", snapshots.len())
             }
             ReplyBody::Piece(_) => summary.outcome("piece"),
             ReplyBody::Members { index } => summary.outcome("members").number("index", index.0),
-            ReplyBody::Log(part) => summary.outcome("log").text("last", part.last),
+            ReplyBody::Log(page) => summary.outcome("log").text("last", page.last),
             ReplyBody::Events { through, .. } => {
                 summary.outcome("events").number("index", through.0)
             }
@@ -312,12 +322,12 @@ impl Summary {
     }
 }
 
-fn range(range: VersionRange) -> String {
+fn format_version_range(range: VersionRange) -> String {
     format!("{}-{}", range.lowest, range.highest)
 }
 
 /// Keeps printable UTF-8, and escapes backslashes and all other bytes.
-fn escaped(bytes: &[u8]) -> String {
+fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {

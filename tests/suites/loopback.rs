@@ -7,76 +7,76 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_model::{Boot, Epoch, LogId, StartNumber, Term};
-use raft_server::Exit;
+use raft_server::ExitReason;
 use raft_state::kv::{Command, Operation, Query};
 use raft_test_cluster::lone_node;
 use raft_wire::{
-    Addressed, Authentication, Consistency, FrameReader, Hello, HelloAnswer, HelloRefusal,
-    Incoming, PROTOCOL, Party, Purpose, RefusalCode, Reply, ReplyBody, Request, RequestBody,
-    Verdict, VersionRange,
+    Authentication, ConnectionKind, Consistency, DecodedFrame, FrameReader, Hello, HelloRejection,
+    HelloReply, HelloResult, PROTOCOL_VERSIONS, PeerInfo, Recipient, RejectionCode, Reply,
+    ReplyBody, Request, RequestBody, VersionRange,
 };
 use rustix::process::{Signal, getpid, kill_process};
 
 /// How long anything here may take.
 const MAX_WAIT: Duration = Duration::from_secs(20);
 
-struct Client {
+struct RawClient {
     stream: TcpStream,
     reader: FrameReader,
-    last_request: u64,
+    last_request_id: u64,
 }
 
-impl Client {
-    fn connect(address: SocketAddr) -> (Client, HelloAnswer) {
+impl RawClient {
+    fn connect(address: SocketAddr) -> (RawClient, HelloReply) {
         let stream = TcpStream::connect(address).expect("it works");
         stream.set_read_timeout(Some(MAX_WAIT)).expect("it works");
         stream.set_write_timeout(Some(MAX_WAIT)).expect("it works");
-        let reader = FrameReader::calling(Purpose::Client);
-        let mut client = Client { stream, reader, last_request: 0 };
+        let reader = FrameReader::outbound(ConnectionKind::Client);
+        let mut client = RawClient { stream, reader, last_request_id: 0 };
         let mut bytes = BytesMut::new();
         hello().encode(&mut bytes);
         client.stream.write_all(&bytes).expect("it works");
-        let answer = loop {
-            if let Some(answer) = client.reader.answer().expect("a good answer") {
-                break answer;
+        let hello_reply = loop {
+            if let Some(hello_reply) = client.reader.read_hello_reply().expect("a good answer") {
+                break hello_reply;
             }
-            client.fill();
+            client.fill_reader();
         };
-        (client, answer)
+        (client, hello_reply)
     }
 
     /// Waits for some bytes.
-    fn fill(&mut self) {
-        let ready = self.stream.peek(&mut [0; 64 << 10]).expect("the node answers");
-        assert!(ready > 0, "the node has closed the connection");
-        self.reader.fill(&mut self.stream, ready).expect("they have arrived");
+    fn fill_reader(&mut self) {
+        let available = self.stream.peek(&mut [0; 64 << 10]).expect("the node answers");
+        assert!(available > 0, "the node has closed the connection");
+        self.reader.fill(&mut self.stream, available).expect("they have arrived");
     }
 
     fn send(&mut self, body: RequestBody) -> u64 {
-        self.last_request += 1;
+        self.last_request_id += 1;
         let mut bytes = BytesMut::new();
-        Request { id: self.last_request, timeout_ms: 0, body }.encode(&mut bytes);
+        Request { id: self.last_request_id, timeout_ms: 0, body }.encode(&mut bytes);
         self.stream.write_all(&bytes).expect("it works");
-        self.last_request
+        self.last_request_id
     }
 
     fn receive(&mut self) -> Reply {
         loop {
-            if let Some(frame) = self.reader.frame().expect("good frames") {
-                let Incoming::Reply(reply) = frame.decode().expect("good frames") else {
+            if let Some(frame) = self.reader.next_frame().expect("good frames") {
+                let DecodedFrame::Reply(reply) = frame.decode().expect("good frames") else {
                     panic!("a reply")
                 };
                 return reply;
             }
-            self.fill();
+            self.fill_reader();
         }
     }
 }
 
 fn hello() -> Hello {
     Hello {
-        party: Party {
-            protocol: PROTOCOL,
+        party: PeerInfo {
+            protocol: PROTOCOL_VERSIONS,
             features: VersionRange { lowest: 1, highest: 1 },
             cluster: None,
             epoch: Epoch(0),
@@ -90,8 +90,8 @@ fn hello() -> Hello {
             address: String::new(),
             restores: None,
         },
-        to: Addressed::default(),
-        purpose: Purpose::Client,
+        to: Recipient::default(),
+        purpose: ConnectionKind::Client,
         authentication: Authentication::default(),
     }
 }
@@ -110,14 +110,14 @@ fn get(key: &str) -> RequestBody {
 }
 
 /// Repeats a put until it is done. The node refuses it while there is no leader.
-fn put_until_done(client: &mut Client, key: &str, value: &[u8]) {
-    let begun = Instant::now();
+fn put_until_acked(client: &mut RawClient, key: &str, value: &[u8]) {
+    let started_at = Instant::now();
     loop {
         client.send(put(key, value));
         match client.receive().body {
             ReplyBody::Done { .. } => return,
             ReplyBody::Refused { code, .. } if code.retry_safe() => {
-                assert!(begun.elapsed() < MAX_WAIT, "still refused: {}", code.name());
+                assert!(started_at.elapsed() < MAX_WAIT, "still refused: {}", code.name());
                 thread::sleep(Duration::from_millis(5)); // polls
             }
             other => panic!("{other:?}"),
@@ -135,70 +135,73 @@ fn wait_until_closed(stream: &mut TcpStream) {
 }
 
 #[test]
-fn a_node_serves_its_clients_bounds_them_and_stops_in_good_order() {
+fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     let (address, node) = lone_node::start();
-    let (mut client, answer) = Client::connect(address);
-    assert!(matches!(answer.verdict, Verdict::Accepted { .. }));
+    let (mut client, response) = RawClient::connect(address);
+    assert!(matches!(response.verdict, HelloResult::Accepted { .. }));
     let value = vec![b'x'; 100 << 10];
-    put_until_done(&mut client, "k", &value);
+    put_until_acked(&mut client, "k", &value);
 
     // These answers are far larger than the node's buffer. It reads further requests as the client
     // takes the answers.
-    let asked: Vec<u64> = (0..300).map(|_| client.send(get("k"))).collect();
-    for _ in &asked {
-        let ReplyBody::Answer { answer, .. } = client.receive().body else { panic!("an answer") };
-        assert!(answer.len() > value.len());
+    let request_ids: Vec<u64> = (0..300).map(|_| client.send(get("k"))).collect();
+    for _ in &request_ids {
+        let ReplyBody::Answer { answer: response, .. } = client.receive().body else {
+            panic!("an answer")
+        };
+        assert!(response.len() > value.len());
     }
 
     // A silent connection is closed after a while, and one with another protocol at once.
     let mut silent = TcpStream::connect(address).expect("it works");
     silent.set_read_timeout(Some(MAX_WAIT)).expect("it works");
-    let mut foreign = TcpStream::connect(address).expect("it works");
-    foreign.set_read_timeout(Some(MAX_WAIT)).expect("it works");
-    foreign.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it works");
-    wait_until_closed(&mut foreign);
+    let mut http_client = TcpStream::connect(address).expect("it works");
+    http_client.set_read_timeout(Some(MAX_WAIT)).expect("it works");
+    http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it works");
+    wait_until_closed(&mut http_client);
     wait_until_closed(&mut silent);
 
     // The node notices a client that disconnects right after a request, even if one event reports
     // both.
     for _ in 0..20 {
-        let (mut hasty, _) = Client::connect(address);
-        hasty.send(RequestBody::Ping);
-        hasty.stream.shutdown(Shutdown::Write).expect("it works");
-        wait_until_closed(&mut hasty.stream);
+        let (mut short_lived, _) = RawClient::connect(address);
+        short_lived.send(RequestBody::Ping);
+        short_lived.stream.shutdown(Shutdown::Write).expect("it works");
+        wait_until_closed(&mut short_lived.stream);
     }
 
     // A client beyond the maximum can ask for the node's status, but can neither write nor read
     // until another one disconnects.
-    let others = [Client::connect(address), Client::connect(address)];
+    let other_clients = [RawClient::connect(address), RawClient::connect(address)];
     for body in [get("k"), put("k", b"v")] {
-        let (mut guest, _) = Client::connect(address);
-        guest.send(RequestBody::Status);
-        assert!(matches!(guest.receive().body, ReplyBody::Status(_)));
-        guest.send(body);
-        let reply = guest.receive().body;
-        assert!(matches!(reply, ReplyBody::Refused { code: RefusalCode::Busy, .. }), "{reply:?}");
-        wait_until_closed(&mut guest.stream);
+        let (mut excess_client, _) = RawClient::connect(address);
+        excess_client.send(RequestBody::Status);
+        assert!(matches!(excess_client.receive().body, ReplyBody::Status(_)));
+        excess_client.send(body);
+        let reply = excess_client.receive().body;
+        assert!(matches!(reply, ReplyBody::Refused { code: RejectionCode::Busy, .. }), "{reply:?}");
+        wait_until_closed(&mut excess_client.stream);
     }
-    let (mut guest, _) = Client::connect(address);
-    for (mut other, _) in others {
+    let (mut excess_client, _) = RawClient::connect(address);
+    for (mut other, _) in other_clients {
         other.stream.shutdown(Shutdown::Write).expect("it works");
         wait_until_closed(&mut other.stream);
     }
-    guest.send(get("k"));
-    assert!(matches!(guest.receive().body, ReplyBody::Answer { .. }));
+    excess_client.send(get("k"));
+    assert!(matches!(excess_client.receive().body, ReplyBody::Answer { .. }));
 
     // The number of these guests is limited, too. The refusal says so.
-    let all: Vec<(Client, HelloAnswer)> = (0..20).map(|_| Client::connect(address)).collect();
-    let refused = all.iter().filter(|(_, answer)| {
-        matches!(&answer.verdict, Verdict::Refused { code, .. } if *code == HelloRefusal::TOO_MANY)
+    let connections: Vec<(RawClient, HelloReply)> =
+        (0..20).map(|_| RawClient::connect(address)).collect();
+    let rejected = connections.iter().filter(|(_, response)| {
+        matches!(&response.verdict, HelloResult::Refused { code, .. } if *code == HelloRejection::TOO_MANY)
     });
-    assert_eq!(refused.count(), 3, "1 client and 16 guests are let in");
+    assert_eq!(rejected.count(), 3, "1 client and 16 guests are let in");
 
     client.send(RequestBody::Ping);
     assert_eq!(client.receive().body, ReplyBody::Pong);
     kill_process(getpid(), Signal::TERM).expect("it works");
     let exit = node.join().expect("it works");
-    assert!(matches!(exit, Exit::Clean), "{exit}");
+    assert!(matches!(exit, ExitReason::Clean), "{exit}");
     wait_until_closed(&mut client.stream);
 }

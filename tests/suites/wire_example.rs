@@ -1,15 +1,15 @@
 //! The worked example of tests/data/wire-vectors.md means what the page says: its opaque bytes are
 //! the command and the answer that docs/state-machine.md describes.
 
-use raft_state::kv::{Answer, Command, Operation};
-use raft_wire::{FrameReader, Incoming, ReplyBody, RequestBody, Traffic};
+use raft_state::kv::{Command, Operation, Response};
+use raft_wire::{DecodedFrame, FrameReader, ReplyBody, RequestBody, TrafficKind};
 
-const PAGE: &str = include_str!("../data/wire-vectors.md");
+const WIRE_VECTORS: &str = include_str!("../data/wire-vectors.md");
 
 /// The message of the block of this name.
-fn message(name: &str, traffic: Traffic) -> Incoming {
-    let head = format!("```hex {name}");
-    let block = PAGE.lines().skip_while(|line| *line != head).skip(1);
+fn decode_example(name: &str, traffic: TrafficKind) -> DecodedFrame {
+    let fence = format!("```hex {name}");
+    let block = WIRE_VECTORS.lines().skip_while(|line| *line != fence).skip(1);
     let bytes: Vec<u8> = block
         .take_while(|line| *line != "```")
         .flat_map(|line| line.split("  ").next().into_iter().flat_map(str::split_whitespace))
@@ -17,12 +17,13 @@ fn message(name: &str, traffic: Traffic) -> Incoming {
         .collect();
     let mut reader = FrameReader::behind_greeting(traffic);
     reader.fill(&mut &bytes[..], usize::MAX).expect("a slice has no errors");
-    reader.frame().expect("a sound frame").expect("a whole frame").decode().expect("a message")
+    reader.next_frame().expect("a sound frame").expect("a whole frame").decode().expect("a message")
 }
 
 #[test]
-fn the_example_puts_ann_under_user_1() {
-    let Incoming::Request(request) = message("request write", Traffic::Requests) else {
+fn example_request_decodes_to_put() {
+    let DecodedFrame::Request(request) = decode_example("request write", TrafficKind::Requests)
+    else {
         panic!("not a request");
     };
     let RequestBody::Write(command) = request.body else { panic!("not a write") };
@@ -32,10 +33,10 @@ fn the_example_puts_ann_under_user_1() {
 }
 
 #[test]
-fn the_example_is_answered_with_the_version_of_the_key() {
-    let Incoming::Reply(reply) = message("reply done", Traffic::Replies) else {
+fn example_reply_contains_key_version() {
+    let DecodedFrame::Reply(reply) = decode_example("reply done", TrafficKind::Replies) else {
         panic!("not a reply");
     };
     let ReplyBody::Done { answer, .. } = reply.body else { panic!("not done") };
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Put { version: 3 }));
+    assert_eq!(Response::decode(&answer), Ok(Response::Put { version: 3 }));
 }

@@ -24,7 +24,7 @@ MAX_RATIOS = {"put": 1.03, "set": 1.03, "hset": 1.03, "script": 1.03, "job": 1.0
 
 DIRECTORY = TARGET.absolute() / "instructions"
 # It has the commit of each release, the newest last.
-RELEASES = ROOT / "tests/helpers/cluster/harness/earlier.rs"
+RELEASES = ROOT / "tests/helpers/cluster/harness/releases.rs"
 BUILD = ["cargo", "build", "--release", "--locked"]
 
 # The instructions in each round, by load and by build.

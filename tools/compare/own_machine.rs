@@ -10,16 +10,16 @@ use std::{env, iter};
 
 use raft_node::client::{Endpoint, Options, Pipeline};
 use raft_node::machine::{BytesMut, Chunks, Context, StateMachine};
-use write_load::{Plan, Result, in_threads, next_key, open_loop, per_second};
+use write_load::{LoadPlan, Result, next_key, open_loop, run_in_threads, writes_per_second};
 
 /// The connections that share the writes of a closed loop.
 const PIPELINES: usize = 4;
 
 /// Counts the bytes of its commands.
 #[derive(Default)]
-struct Tally(u64);
+struct ByteCounter(u64);
 
-impl StateMachine for Tally {
+impl StateMachine for ByteCounter {
     const NAME: &'static str = "tally";
 
     type Command<'a> = &'a [u8];
@@ -48,15 +48,15 @@ impl StateMachine for Tally {
 }
 
 fn main() -> Result<ExitCode> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let ["load", endpoint, plan] = words.iter().map(String::as_str).collect::<Vec<_>>()[..] else {
-        return Ok(raft_node::cli::run::<Tally>());
+    let args: Vec<String> = env::args().skip(1).collect();
+    let ["load", endpoint, plan] = args.iter().map(String::as_str).collect::<Vec<_>>()[..] else {
+        return Ok(raft_node::cli::run::<ByteCounter>());
     };
-    let plan = Plan::parse(plan)?;
+    let plan = LoadPlan::parse(plan)?;
     if let Some(rate) = plan.rate {
         let pipelines = connect(endpoint, plan.in_flight)?;
         let write = |pipeline: &mut Pipeline| {
-            fill(pipeline, plan, 1);
+            fill_pipeline(pipeline, plan, 1);
             receive(pipeline)
         };
         println!("{}", open_loop(rate, plan.duration, pipelines, write)?);
@@ -68,29 +68,29 @@ fn main() -> Result<ExitCode> {
 
 fn connect(endpoint: &str, count: usize) -> Result<Vec<Pipeline>> {
     let options = Options::new(vec![Endpoint::parse(endpoint)?]);
-    let names = (0..count).map(|number| format!("load-{number}"));
+    let names = (0..count).map(|index| format!("load-{index}"));
     names.map(|name| Ok(Pipeline::open(options.clone(), name.as_bytes())?)).collect()
 }
 
 /// Returns the writes per second.
-fn closed_loop(pipelines: Vec<Pipeline>, plan: Plan) -> Result<f64> {
+fn closed_loop(pipelines: Vec<Pipeline>, plan: LoadPlan) -> Result<f64> {
     let start = Instant::now();
-    let writes = in_threads(pipelines, |mut pipeline| {
+    let writes = run_in_threads(pipelines, |mut pipeline| {
         let mut writes = 0;
         while start.elapsed() < plan.duration {
-            fill(&mut pipeline, plan, plan.in_flight / PIPELINES);
+            fill_pipeline(&mut pipeline, plan, plan.in_flight / PIPELINES);
             receive(&mut pipeline)?;
             writes += 1;
         }
         Ok(writes)
     })?;
-    Ok(per_second(writes.iter().sum(), start))
+    Ok(writes_per_second(writes.iter().sum(), start))
 }
 
-fn fill(pipeline: &mut Pipeline, plan: Plan, depth: usize) {
+fn fill_pipeline(pipeline: &mut Pipeline, plan: LoadPlan, depth: usize) {
     while pipeline.under_way() < depth && pipeline.has_room() {
         let command = [next_key().into_bytes(), plan.value()].concat();
-        pipeline.propose_bytes(Tally::NAME, &command);
+        pipeline.propose_bytes(ByteCounter::NAME, &command);
     }
 }
 

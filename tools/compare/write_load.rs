@@ -12,7 +12,7 @@ const KEY_STRIDE: u32 = 7919;
 
 /// One measurement.
 #[derive(Clone, Copy)]
-pub struct Plan {
+pub struct LoadPlan {
     pub value_bytes: usize,
     pub in_flight: usize,
     pub duration: Duration,
@@ -20,13 +20,13 @@ pub struct Plan {
     pub rate: Option<u32>,
 }
 
-impl Plan {
-    pub fn parse(line: &str) -> Result<Plan> {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [value_bytes, in_flight, seconds, ref rate @ ..] = words[..] else {
+impl LoadPlan {
+    pub fn parse(line: &str) -> Result<LoadPlan> {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [value_bytes, in_flight, seconds, ref rate @ ..] = fields[..] else {
             return Err("expected VALUE_BYTES IN_FLIGHT SECONDS [RATE]".into());
         };
-        Ok(Plan {
+        Ok(LoadPlan {
             value_bytes: value_bytes.parse()?,
             in_flight: in_flight.parse()?,
             duration: Duration::from_secs(seconds.parse()?),
@@ -47,7 +47,7 @@ pub fn next_key() -> String {
 }
 
 /// Gives each client a thread, and returns their results.
-pub fn in_threads<C: Send, T: Send>(
+pub fn run_in_threads<C: Send, T: Send>(
     clients: Vec<C>,
     work: impl Fn(C) -> Result<T> + Sync,
 ) -> Result<Vec<T>> {
@@ -69,24 +69,24 @@ pub fn open_loop<C: Send>(
     let interval = Duration::from_secs(1).checked_div(rate).ok_or("the rate is 0")?;
     let scheduled = AtomicU32::new(0);
     let start = Instant::now();
-    let by_client = in_threads(clients, |mut client| {
+    let client_latencies = run_in_threads(clients, |mut client| {
         let mut latencies = Vec::new();
         loop {
-            let due = start + interval * scheduled.fetch_add(1, Ordering::Relaxed);
-            if due > start + duration {
+            let scheduled_at = start + interval * scheduled.fetch_add(1, Ordering::Relaxed);
+            if scheduled_at > start + duration {
                 return Ok(latencies);
             }
-            thread::sleep(due.saturating_duration_since(Instant::now()));
+            thread::sleep(scheduled_at.saturating_duration_since(Instant::now()));
             write(&mut client)?;
-            latencies.push(due.elapsed());
+            latencies.push(scheduled_at.elapsed());
         }
     })?;
-    let mut latencies = by_client.concat();
+    let mut latencies = client_latencies.concat();
     latencies.sort_unstable();
-    let percentile = latencies.get(latencies.len() * 99 / 100).ok_or("nothing was written")?;
-    Ok(percentile.as_micros())
+    let p99 = latencies.get(latencies.len() * 99 / 100).ok_or("nothing was written")?;
+    Ok(p99.as_micros())
 }
 
-pub fn per_second(writes: u32, start: Instant) -> f64 {
+pub fn writes_per_second(writes: u32, start: Instant) -> f64 {
     f64::from(writes) / start.elapsed().as_secs_f64()
 }

@@ -7,13 +7,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 fn main() -> io::Result<()> {
-    let here = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
+    let manifest_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     let mut files = Vec::new();
     // A published package has only its own sources.
-    let directories = [here.join("src"), here.join("../../src"), here.join("../raft-gate/src")];
+    let directories = [
+        manifest_dir.join("src"),
+        manifest_dir.join("../../src"),
+        manifest_dir.join("../raft-gate/src"),
+    ];
     for directory in directories.into_iter().filter(|directory| directory.exists()) {
         println!("cargo:rerun-if-changed={}", directory.display());
-        collect(&directory, &mut files)?;
+        collect_source_files(&directory, &mut files)?;
     }
     files.sort();
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
@@ -26,11 +30,11 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+fn collect_source_files(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            collect(&path, files)?;
+            collect_source_files(&path, files)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             files.push(path);
         }

@@ -1,7 +1,7 @@
 //! A node inside your own process. It handles no signals and installs no logger: its events go to the
 //! [`log`] crate. The [front page](crate) has an example.
 
-mod end;
+mod exit_latch;
 mod settings;
 
 use std::cell::OnceCell;
@@ -17,16 +17,18 @@ use std::thread::{self, JoinHandle};
 use env_logger::Logger;
 use log::{Level, Log, Metadata, Record};
 use mio::net::UnixStream;
-use raft_client::{Access, AccessFiles, Client};
+use raft_client::{Client, ClientAuth, ClientAuthFiles};
 use raft_model::log_target;
 use raft_model::{Index, NodeId, Term};
 use raft_ops::config::NO_FILE;
-use raft_ops::daemon::{Speaker, TO_RECORD};
-use raft_server::{Begin, Exit, Hooks, MachineType, Signals, Start};
+use raft_ops::daemon::{EventSource, RECORDER_TARGET};
+use raft_server::{BootstrapMode, EmbeddedHooks, ExitReason, MachineType, Signals, StartOptions};
 use raft_state::machine::{Machine, StateMachine};
 
-use self::end::End;
-use self::settings::InCode;
+use self::exit_latch::ExitLatch;
+use self::settings::InlineConfig;
+#[doc(hidden)]
+pub use self::{NodeStoppedError as Stopped, recording_logger as recording};
 
 /// How a [`Node`] starts.
 #[non_exhaustive]
@@ -40,7 +42,7 @@ pub struct Options {
     /// Wait until a cluster adds this node, as with `--join`.
     pub join: bool,
     /// Who the node's [clients](Node::client) are. By default, what `[Tls]` in the file says.
-    pub access: Option<Access>,
+    pub access: Option<ClientAuth>,
     /// Is told whether this node leads, and the term, whenever its role or term changes. It runs on the
     /// event loop, so it must not block. A leader may have been deposed without knowing yet.
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
@@ -50,7 +52,7 @@ pub struct Options {
     /// Returns your own metrics, as whole lines in the text format of Prometheus. They follow the node's at
     /// `/metrics` and in [`Node::metrics`]. It must not block either.
     pub own_metrics: Box<dyn Fn() -> String + Send>,
-    in_code: Option<InCode>,
+    inline_config: Option<InlineConfig>,
 }
 
 impl Options {
@@ -65,7 +67,7 @@ impl Options {
             on_leadership: Box::new(|_, _| ()),
             on_applied: Box::new(|_| ()),
             own_metrics: Box::new(String::new),
-            in_code: None,
+            inline_config: None,
         }
     }
 
@@ -77,8 +79,8 @@ impl Options {
         directory: impl Into<PathBuf>,
     ) -> Options {
         let nodes = nodes.into_iter().map(|(id, address)| (id, address.into())).collect();
-        let in_code = Some(InCode { nodes, directory: directory.into() });
-        Options { in_code, ..Options::new(NO_FILE, node.to_string()) }
+        let inline_config = Some(InlineConfig { nodes, directory: directory.into() });
+        Options { inline_config, ..Options::new(NO_FILE, node.to_string()) }
     }
 }
 
@@ -86,16 +88,16 @@ impl Options {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 #[non_exhaustive]
-pub struct Stopped {
+pub struct NodeStoppedError {
     /// The exit code that `raft` has for this reason.
     pub code: u8,
     /// What failed, what that means for the data, and what to do.
     pub text: String,
 }
 
-impl From<Exit> for Stopped {
-    fn from(exit: Exit) -> Stopped {
-        Stopped { code: exit.code(), text: exit.to_string() }
+impl From<ExitReason> for NodeStoppedError {
+    fn from(exit: ExitReason) -> NodeStoppedError {
+        NodeStoppedError { code: exit.code(), text: exit.to_string() }
     }
 }
 
@@ -103,14 +105,14 @@ impl From<Exit> for Stopped {
 pub struct Node<M> {
     /// One end of a socket pair. The event loop polls the other end, and shuts the node down when this closes.
     /// A byte only wakes it.
-    stop: UnixStream,
+    control_socket: UnixStream,
     /// Each request is where the event loop sends its answer.
     metrics_requests: Sender<Sender<String>>,
     id: NodeId,
     thread: JoinHandle<()>,
-    end: Arc<End>,
+    exit_latch: Arc<ExitLatch>,
     /// How its clients reach the cluster.
-    setup: raft_client::Setup,
+    setup: raft_client::ClientSetup,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -119,72 +121,85 @@ impl<M: Machine> Node<M> {
     /// cluster may have no leader yet. The machine is dropped when the node has stopped.
     ///
     /// A machine on disk may keep its files in the folder `machine` of the node's data directory.
-    pub fn start_with(options: Options, machine: M) -> Result<Node<M>, Stopped> {
-        Node::launch(options, MachineType::own(machine))
+    pub fn start_with(options: Options, machine: M) -> Result<Node<M>, NodeStoppedError> {
+        Node::launch(options, MachineType::custom(machine))
     }
 }
 
 impl<M: StateMachine> Node<M> {
     /// Like [`Node::start_with`], for a machine that begins as its `Default`.
-    pub fn start(options: Options) -> Result<Node<M>, Stopped> {
+    pub fn start(options: Options) -> Result<Node<M>, NodeStoppedError> {
         Node::launch(options, MachineType::of::<M>())
     }
 }
 
 impl<M> Node<M> {
-    fn launch(options: Options, machine: MachineType) -> Result<Node<M>, Stopped> {
-        let misconfigured = |text: String| Stopped::from(Exit::Configuration(text));
-        let (loaded, overrides) = settings::load(&options).map_err(misconfigured)?;
-        let Options { config: config_path, node, join, access, .. } = options;
-        let Options { on_leadership, on_applied, own_metrics, .. } = options;
-        let hooks = Hooks { on_leadership, on_applied, own_metrics };
-        let me = raft_server::find_node(&loaded.config, &node).map_err(misconfigured)?.clone();
+    fn launch(options: Options, machine: MachineType) -> Result<Node<M>, NodeStoppedError> {
+        let config_error = |text: String| NodeStoppedError::from(ExitReason::Configuration(text));
+        let (loaded_config, overrides) = settings::load(&options).map_err(config_error)?;
+        let Options { config: config_path, node, join, access: auth, .. } = options;
+        let Options { on_leadership, on_applied, own_metrics: custom_metrics, .. } = options;
+        let hooks = EmbeddedHooks { on_leadership, on_applied, custom_metrics };
+        let local_node =
+            raft_server::find_node(&loaded_config.config, &node).map_err(config_error)?.clone();
 
-        let access = match access {
-            Some(access) => access,
-            None => AccessFiles::default()
-                .load(Some(loaded.tls()))
-                .map_err(|error| misconfigured(error.to_string()))?,
+        let auth = match auth {
+            Some(auth) => auth,
+            None => ClientAuthFiles::default()
+                .load(Some(loaded_config.tls()))
+                .map_err(|error| config_error(error.to_string()))?,
         };
-        let access = access.cluster_id(loaded.config.cluster.cluster_id);
-        let setup = raft_client::Options::from_config(&loaded.config).with(&access);
+        let auth = auth.cluster_id(loaded_config.config.cluster.cluster_id);
+        let setup = raft_client::Options::from_config(&loaded_config.config).with_auth(&auth);
 
-        let system_error = |error| Exit::System { what: "to start a node", error };
-        let (stop, stop_receiver) = UnixStream::pair().map_err(system_error)?;
-        let (report_listening, listening) = channel();
+        let system_error = |error| ExitReason::System { resource: "to start a node", error };
+        let (control_socket, control_receiver) = UnixStream::pair().map_err(system_error)?;
+        let (listening_tx, listening_rx) = channel();
         let (metrics_requests, metrics_receiver) = channel();
-        let signals = Signals::embedded(stop_receiver, hooks, metrics_receiver);
-        let id = me.id;
+        let signals = Signals::embedded(control_receiver, hooks, metrics_receiver);
+        let id = local_node.id;
         let run = move || {
-            let start = Start {
-                begin: if join { Begin::Join(None) } else { Begin::Together },
+            let start = StartOptions {
+                bootstrap_mode: if join {
+                    BootstrapMode::Join(None)
+                } else {
+                    BootstrapMode::AllNodes
+                },
                 // The node shows its banner as soon as it listens.
-                banner: Box::new(move |banner| {
+                on_started: Box::new(move |banner| {
                     banner.log(log_target::EMBEDDED);
-                    let _ = report_listening.send(());
+                    let _ = listening_tx.send(());
                 }),
-                ..Start::new(machine, loaded, me.id, config_path, overrides)
+                ..StartOptions::new(machine, loaded_config, local_node.id, config_path, overrides)
             };
-            let speaker = Speaker::Node { id: me.id, label: me.label };
-            run_event_loop(start, speaker, signals)
+            let source = EventSource::Node { id: local_node.id, label: local_node.label };
+            run_event_loop(start, source, signals)
         };
-        let end = Arc::new(End::default());
-        let thread = spawn(run, Arc::clone(&end)).map_err(system_error)?;
-        let node = Node { stop, metrics_requests, id, thread, end, setup, machine: PhantomData };
-        if listening.recv().is_ok() {
+        let exit_latch = Arc::new(ExitLatch::default());
+        let thread = spawn_event_loop(run, Arc::clone(&exit_latch)).map_err(system_error)?;
+        let node = Node {
+            control_socket,
+            metrics_requests,
+            id,
+            thread,
+            exit_latch,
+            setup,
+            machine: PhantomData,
+        };
+        if listening_rx.recv().is_ok() {
             return Ok(node);
         }
         // The sender was dropped: the thread has ended before the node listened. `shut_down` returns its
         // error. Even a clean exit means that the node didn't start.
         node.shut_down()?;
-        Err(Exit::Clean.into())
+        Err(ExitReason::Clean.into())
     }
 
     /// A new client of the cluster, to [propose](Client::propose_bytes) and to query. It finds the
     /// leader wherever that is. Give each thread its own, and open a session for exactly-once commands.
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::with(self.setup.clone())
+        Client::from_setup(self.setup.clone())
     }
 
     /// A new async client of the cluster. It begins at this node, and moves to the leader when it writes. It needs
@@ -196,7 +211,7 @@ impl<M> Node<M> {
     #[cfg(feature = "tokio")]
     #[must_use]
     pub fn async_client(&self) -> raft_client::AsyncClient {
-        raft_client::AsyncClient::beginning_at(self.setup.clone(), Some(self.id))
+        raft_client::AsyncClient::with_preferred_node(self.setup.clone(), Some(self.id))
     }
 
     /// The number of this node.
@@ -210,69 +225,72 @@ impl<M> Node<M> {
     /// This blocks until the event loop has finished a turn. So never call it from a function in the [`Options`].
     #[must_use]
     pub fn metrics(&self) -> Option<String> {
-        let (request, answer) = channel();
-        self.metrics_requests.send(request).ok()?;
+        let (response_tx, response_rx) = channel();
+        self.metrics_requests.send(response_tx).ok()?;
         // If the socket is full or closed, the event loop is awake anyway.
-        let _ = (&self.stop).write(&[0]);
-        answer.recv().ok()
+        let _ = (&self.control_socket).write(&[0]);
+        response_rx.recv().ok()
     }
 
     /// Whether the node has stopped. [`Node::wait`] and [`Node::shut_down`] then say why.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
-        self.end.has_come()
+        self.exit_latch.is_set()
     }
 
     /// Blocks until the node has stopped: by itself, which is an error, or after [`Node::begin_shutdown`].
-    pub fn wait(&self) -> Result<(), Stopped> {
-        self.end.wait()
+    pub fn wait(&self) -> Result<(), NodeStoppedError> {
+        self.exit_latch.wait()
     }
 
     /// Like [`Node::wait`], for a task. You can drop the future at any time. It needs the feature `tokio`.
     #[cfg(feature = "tokio")]
-    pub async fn stopped(&self) -> Result<(), Stopped> {
-        self.end.wait_async().await
+    pub async fn stopped(&self) -> Result<(), NodeStoppedError> {
+        self.exit_latch.wait_async().await
     }
 
     /// Like [`Node::shut_down`], without waiting. So it also works while others wait for the node.
     pub fn begin_shutdown(&self) {
         // This can fail only if the node has stopped already.
-        let _ = self.stop.shutdown(Shutdown::Write);
+        let _ = self.control_socket.shutdown(Shutdown::Write);
     }
 
     /// Answers the requests in flight, transfers leadership, and waits until the node has let go of its
     /// directory and its port.
-    pub fn shut_down(self) -> Result<(), Stopped> {
+    pub fn shut_down(self) -> Result<(), NodeStoppedError> {
         self.begin_shutdown();
         // The thread catches its panics.
         let _ = self.thread.join();
-        self.end.wait()
+        self.exit_latch.wait()
     }
 }
 
 /// Starts the thread of the event loop, which announces its end even after a panic.
-fn spawn(run: impl FnOnce() -> Exit + Send + 'static, end: Arc<End>) -> io::Result<JoinHandle<()>> {
+fn spawn_event_loop(
+    run: impl FnOnce() -> ExitReason + Send + 'static,
+    exit_latch: Arc<ExitLatch>,
+) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name("raft".to_owned()).spawn(move || {
-        let panicked = |_| Exit::Panic("the node's event loop has panicked".to_owned());
-        let exit = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(panicked);
-        end.announce(exit);
+        let on_panic = |_| ExitReason::Panic("the node's event loop has panicked".to_owned());
+        let exit = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(on_panic);
+        exit_latch.set(exit);
     })
 }
 
 /// Runs a node on this thread until it stops, and records its events.
-fn run_event_loop(start: Start, speaker: Speaker, signals: Signals) -> Exit {
+fn run_event_loop(start: StartOptions, source: EventSource, signals: Signals) -> ExitReason {
     let recorder = start.recorder.clone();
     // From now on, a logger that was wrapped by `recording` passes this thread's events to this node's files.
     RECORDER.with(|slot| {
-        slot.get_or_init(|| recorder.logger(speaker));
+        slot.get_or_init(|| recorder.logger(source));
     });
-    let exit = raft_server::run_with(start, signals);
-    let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
+    let exit = raft_server::run_with_signals(start, signals);
+    let level = if matches!(exit, ExitReason::Clean) { Level::Info } else { Level::Error };
     log::log!(target: log_target::EMBEDDED, level, code = exit.code(), reason:% = exit; "stopped");
     recorder.finish();
     // The process may start the node again, so wait until the event files are closed. On a stuck
     // disk they never are.
-    if !matches!(exit, Exit::DiskStill(_)) {
+    if !matches!(exit, ExitReason::DiskStalled(_)) {
         recorder.join();
     }
     exit
@@ -286,16 +304,16 @@ thread_local! {
 /// Wraps your logger, so that the nodes of this process also keep their events for `raft-ctl explain`
 /// and `raft-ctl events`. Some of these have the level debug, so [`log::set_max_level`] should let
 /// that pass; your logger still gets only what it has [enabled](Log::enabled).
-pub fn recording(logger: impl Log + 'static) -> Box<dyn Log> {
-    Box::new(Recording(logger))
+pub fn recording_logger(logger: impl Log + 'static) -> Box<dyn Log> {
+    Box::new(RecordingLogger(logger))
 }
 
-struct Recording<L>(L);
+struct RecordingLogger<L>(L);
 
-impl<L: Log> Log for Recording<L> {
+impl<L: Log> Log for RecordingLogger<L> {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // Events with this target are only for the node's files, never for the program's own log.
-        metadata.target() != TO_RECORD && self.0.enabled(metadata)
+        metadata.target() != RECORDER_TARGET && self.0.enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::{env, iter};
 
 use raft_model::log_target;
-use raft_ops::config::{self, Address, Loaded, Overrides};
+use raft_ops::config::{self, Address, LoadedConfig, Overrides};
 
 use super::Options;
 
@@ -12,48 +12,55 @@ use super::Options;
 const SOURCE_NAME: &str = "embedded::Options";
 
 /// What a program gives in place of a raft.ini.
-pub(super) struct InCode {
+pub(super) struct InlineConfig {
     /// The number and the address of each node.
     pub(super) nodes: Vec<(u16, String)>,
     pub(super) directory: PathBuf,
 }
 
-impl InCode {
+impl InlineConfig {
     /// The nodes as a raft.ini, so that they get the checks of a file.
-    fn as_ini(&self) -> Result<String, String> {
-        let mut list = "[Nodes]\n".to_owned();
+    fn to_ini(&self) -> Result<String, String> {
+        let mut node_list = "[Nodes]\n".to_owned();
         let mut sections = String::new();
         for (id, address) in &self.nodes {
-            let wrong = |reason| format!("the address {address:?} of node {id} {reason}");
-            let Address { host, port } = address.parse().map_err(wrong)?;
-            list += &format!("Node{id} = node{id}\n");
+            let invalid_address = |reason| format!("the address {address:?} of node {id} {reason}");
+            let Address { host, port } = address.parse().map_err(invalid_address)?;
+            node_list += &format!("Node{id} = node{id}\n");
             sections += &format!("[Node.node{id}]\nHost = {host}\nPort = {port}\n");
         }
-        Ok(list + &sections)
+        Ok(node_list + &sections)
     }
 }
 
 /// Reads and checks the settings, and logs their warnings.
-pub(super) fn load(options: &Options) -> Result<(Loaded, Overrides), String> {
+pub(super) fn load(options: &Options) -> Result<(LoadedConfig, Overrides), String> {
     let node = Some(options.node.clone());
     let mut overrides = Overrides { set: options.set.clone(), node, ..Overrides::default() };
-    let loaded = match &options.in_code {
+    let loaded_config = match &options.inline_config {
         None => config::load(&options.config, &overrides, env::vars_os()),
-        Some(in_code) => {
-            let directory =
-                in_code.directory.to_str().ok_or("the path of the data directory isn't UTF-8")?;
+        Some(inline_config) => {
+            let directory = inline_config
+                .directory
+                .to_str()
+                .ok_or("the path of the data directory isn't UTF-8")?;
             overrides.data = Some(directory.to_owned());
             let no_environment = iter::empty::<(&str, &str)>();
-            config::parse(SOURCE_NAME, in_code.as_ini()?.as_bytes(), &overrides, no_environment)
+            config::parse(
+                SOURCE_NAME,
+                inline_config.to_ini()?.as_bytes(),
+                &overrides,
+                no_environment,
+            )
         }
     };
-    let loaded = loaded
-        .and_then(|loaded| {
-            loaded.check_start(Some(&options.node), options.join, raft_server::holds_data)
+    let loaded_config = loaded_config
+        .and_then(|loaded_config| {
+            loaded_config.check_start(Some(&options.node), options.join, raft_server::holds_data)
         })
-        .map_err(|mistakes| mistakes.to_string())?;
-    for warning in &loaded.warnings {
+        .map_err(|diagnostics| diagnostics.to_string())?;
+    for warning in &loaded_config.warnings {
         log::warn!(target: log_target::EMBEDDED, "{warning}");
     }
-    Ok((loaded, overrides))
+    Ok((loaded_config, overrides))
 }

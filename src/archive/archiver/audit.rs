@@ -3,155 +3,175 @@
 use std::time::Duration;
 
 use super::Archiver;
-use super::copier::Copier;
-use super::outside::Event;
-use super::source::Source;
-use super::state::{Audit, State, Verdict};
+use super::copier::LogCopier;
+use super::environment::ArchiverEvent;
+use super::source::LogSource;
+use super::state::{ArchiverState, AuditResult, AuditStatus};
 use crate::catalog::MAX_CLOCK_SKEW;
-use crate::{Catalog, Error, Name, Target};
+use crate::{ArchiveError, ArchiveTarget, Catalog, FileName};
 
 /// An audit follows so many rounds of entries, but at least three fit into a minute.
 const ROUNDS_PER_AUDIT: u32 = 20;
 const MAX_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The pause while the archiver is still looking for the end of the archive.
-const START_PAUSE: Duration = Duration::from_millis(50);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The files from the newest base on.
-struct Listing {
-    audit: Audit,
-    logs: Catalog,
+struct AuditListing {
+    audit: AuditResult,
+    catalog: Catalog,
     /// The last file that follows the base without a break.
-    reached: Option<Name>,
+    last_contiguous: Option<FileName>,
 }
 
 /// Returns the pause until the next call.
-pub(super) fn run(archiver: &Archiver) -> Result<Duration, Error> {
-    let (target, before) = archiver.timeline();
-    let Some(end) = before.end else { return Ok(START_PAUSE) };
-    let listing = list(archiver, &target, &end)?;
-    let is_loss = listing.shows_loss(&archiver.state(), &before);
-    if is_loss {
-        let after = listing.reached.map(|file| file.last.index);
-        archiver.outside.tell(Event::Missing { after });
-        archiver.lock().is_end_in_doubt = true;
+pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
+    let (target, before) = archiver.current_timeline();
+    let Some(last_file) = before.last_file else { return Ok(STARTUP_POLL_INTERVAL) };
+    let listing = list_with_retry(archiver, &target, &last_file)?;
+    let files_lost = listing.has_lost_files(&archiver.state(), &before);
+    if files_lost {
+        let after = listing.last_contiguous.map(|file| file.last.index);
+        archiver.io.emit_event(ArchiverEvent::Missing { after });
+        archiver.lock().needs_tail_refresh = true;
     }
-    match listing.audit.base.filter(|_| is_loss) {
-        None => record(archiver, &target, listing.audit),
-        Some(base) => {
-            record(archiver, &target, Audit { verdict: Verdict::Mending, ..listing.audit });
-            let mended = mend(archiver, &target, &base, &end, listing.logs);
-            if let Err(error) = mended.and_then(|()| refresh(archiver)) {
-                record(archiver, &target, listing.audit);
+    match listing.audit.full_backup.filter(|_| files_lost) {
+        None => record_audit(archiver, &target, listing.audit),
+        Some(backup) => {
+            record_audit(
+                archiver,
+                &target,
+                AuditResult { status: AuditStatus::Repairing, ..listing.audit },
+            );
+            let repair_result =
+                repair_holes(archiver, &target, &backup, &last_file, listing.catalog);
+            if let Err(error) = repair_result.and_then(|()| refresh(archiver)) {
+                record_audit(archiver, &target, listing.audit);
                 return Err(error);
             }
         }
     }
-    let interval = MAX_INTERVAL.min(ROUNDS_PER_AUDIT * archiver.settings.interval);
-    let elapsed = archiver.outside.now().since(listing.audit.begun_at);
+    let interval = MAX_INTERVAL.min(ROUNDS_PER_AUDIT * archiver.config.interval);
+    let elapsed = archiver.io.now().since(listing.audit.started_at);
     Ok(interval.saturating_sub(elapsed))
 }
 
 /// Audits the target at once, after a change that should have made it whole.
-pub(super) fn refresh(archiver: &Archiver) -> Result<(), Error> {
-    let (target, state) = archiver.timeline();
-    if let Some(end) = state.end {
-        record(archiver, &target, list(archiver, &target, &end)?.audit);
+pub(super) fn refresh(archiver: &Archiver) -> Result<(), ArchiveError> {
+    let (target, state) = archiver.current_timeline();
+    if let Some(last_file) = state.last_file {
+        record_audit(archiver, &target, list_with_retry(archiver, &target, &last_file)?.audit);
     }
     Ok(())
 }
 
-fn record(archiver: &Archiver, target: &Target, audit: Audit) {
-    archiver.update(target, |state| {
-        state.had_base |= audit.base.is_some();
+fn record_audit(archiver: &Archiver, target: &ArchiveTarget, audit: AuditResult) {
+    archiver.update_state(target, |state| {
+        state.had_full_backup |= audit.full_backup.is_some();
         // Another mount may have brought that base, with files from before a rollback.
-        state.is_end_in_doubt |= state.audit.is_some_and(|known| known.base != audit.base);
-        if state.audit.is_none_or(|known| known.begun_at <= audit.begun_at) {
+        state.needs_tail_refresh |=
+            state.audit.is_some_and(|previous| previous.full_backup != audit.full_backup);
+        if state.audit.is_none_or(|previous| previous.started_at <= audit.started_at) {
             state.audit = Some(audit);
         }
     });
 }
 
-/// `end` must have been stored before this call.
-fn list(archiver: &Archiver, target: &Target, end: &Name) -> Result<Listing, Error> {
-    if archiver.archive.timelines()?.iter().any(|other| other.timeline() > target.timeline()) {
-        archiver.lock().is_end_in_doubt = true;
-        return Err(Error::NotYet("another archiver has begun a new timeline"));
+/// `last_file` must have been stored before this call.
+fn list_with_retry(
+    archiver: &Archiver,
+    target: &ArchiveTarget,
+    last_file: &FileName,
+) -> Result<AuditListing, ArchiveError> {
+    if archiver.archive.list_timelines()?.iter().any(|other| other.timeline() > target.timeline()) {
+        archiver.lock().needs_tail_refresh = true;
+        return Err(ArchiveError::Transient("another archiver has begun a new timeline"));
     }
-    let listing = list_once(archiver, target, end)?;
+    let listing = list_once(archiver, target, last_file)?;
     // A listing may miss files that are being merged, or that expire after another archiver's base.
-    match listing.audit.verdict {
-        Verdict::Whole => Ok(listing),
-        _ => list_once(archiver, target, end),
+    match listing.audit.status {
+        AuditStatus::Complete => Ok(listing),
+        _ => list_once(archiver, target, last_file),
     }
 }
 
-fn list_once(archiver: &Archiver, target: &Target, end: &Name) -> Result<Listing, Error> {
-    let begun_at = archiver.outside.now();
-    let is_readable = |name: &Name| name.keys.is_none() || name.keys == archiver.settings.keys;
-    let Catalog { bases, overdue, .. } = archiver.list_bases(target)?;
-    let base = bases.into_iter().rfind(|base| base.keys == archiver.settings.keys);
+fn list_once(
+    archiver: &Archiver,
+    target: &ArchiveTarget,
+    last_file: &FileName,
+) -> Result<AuditListing, ArchiveError> {
+    let started_at = archiver.io.now();
+    let is_readable =
+        |name: &FileName| name.key_set.is_none() || name.key_set == archiver.config.key_set;
+    let Catalog { full_backups, overdue_marker, .. } = archiver.list_full_backups(target)?;
+    let backup = full_backups.into_iter().rfind(|backup| backup.key_set == archiver.config.key_set);
     let mut names = Vec::new();
-    if let Some(base) = base.filter(|base| base.last.index < end.last.index) {
-        let since = base.moment.wall.min(end.moment.wall).earlier_by(MAX_CLOCK_SKEW);
+    if let Some(backup) = backup.filter(|backup| backup.last.index < last_file.last.index) {
+        let since =
+            backup.timestamp.wall.min(last_file.timestamp.wall).saturating_sub(MAX_CLOCK_SKEW);
         names = archiver.list_logs(target, since)?;
-        names.retain(|name| is_readable(name) && name.last.index > base.last.index);
+        names.retain(|name| is_readable(name) && name.last.index > backup.last.index);
     }
-    let logs = Catalog::of(names);
-    let reached = base.map(|base| logs.period_from(&base).end);
-    let is_whole = reached.is_some_and(|file| file.last.index >= end.last.index);
-    let audit = Audit {
-        begun_at,
-        verdict: if is_whole { Verdict::Whole } else { Verdict::NeedsBase },
-        base,
-        changed_at: logs.logs.first().map(|log| log.moment.wall),
-        files: logs.logs.len(),
-        is_marked_overdue: overdue.is_some(),
+    let catalog = Catalog::from_names(names);
+    let last_contiguous = backup.map(|backup| catalog.window_from(&backup).last_file);
+    let is_complete = last_contiguous.is_some_and(|file| file.last.index >= last_file.last.index);
+    let audit = AuditResult {
+        started_at,
+        status: if is_complete { AuditStatus::Complete } else { AuditStatus::NeedsFullBackup },
+        full_backup: backup,
+        first_write_at: catalog.logs.first().map(|log| log.timestamp.wall),
+        log_file_count: catalog.logs.len(),
+        is_marked_overdue: overdue_marker.is_some(),
     };
-    Ok(Listing { audit, logs, reached })
+    Ok(AuditListing { audit, catalog, last_contiguous })
 }
 
-impl Listing {
+impl AuditListing {
     /// Whether files are missing that no archiver has skipped or given up. `before` is the state before the listing;
-    /// `now` knows what was given up during it.
-    fn shows_loss(&self, now: &State, before: &State) -> bool {
-        let Some((base, reached)) = self.audit.base.zip(self.reached) else {
-            return before.audit.is_some_and(|audit| audit.base.is_some());
+    /// `after` knows what was given up during it.
+    fn has_lost_files(&self, after: &ArchiverState, before: &ArchiverState) -> bool {
+        let Some((backup, last_contiguous)) = self.audit.full_backup.zip(self.last_contiguous)
+        else {
+            return before.audit.is_some_and(|audit| audit.full_backup.is_some());
         };
-        let has_gap = self.logs.gaps.iter().any(|gap| gap.last.index > reached.last.index);
-        let was_whole = before.good_base().is_some() && before.min_base == now.min_base;
-        let should_be_whole = was_whole || base.last.index >= now.min_base;
-        should_be_whole && self.audit.verdict != Verdict::Whole && !has_gap
+        let has_gap =
+            self.catalog.gaps.iter().any(|gap| gap.last.index > last_contiguous.last.index);
+        let was_complete =
+            before.usable_backup().is_some() && before.min_backup_index == after.min_backup_index;
+        let should_be_complete = was_complete || backup.last.index >= after.min_backup_index;
+        should_be_complete && self.audit.status != AuditStatus::Complete && !has_gap
     }
 }
 
 /// Fills the holes between a base and the end, as long as the nodes still have their entries.
-fn mend(
+fn repair_holes(
     archiver: &Archiver,
-    target: &Target,
-    base: &Name,
-    end: &Name,
-    logs: Catalog,
-) -> Result<(), Error> {
-    let source = Source::new(archiver.leader()?)?;
-    let mut copier = Copier { archiver, target: target.clone(), source };
-    let mut reached = logs.period_from(base).end;
-    while reached.last.index < end.last.index {
-        let first = reached.last.index.next();
-        let next = logs.logs.iter().find(|log| (first..=end.last.index).contains(&log.after));
-        let (last, clock) =
-            next.map_or((end.last.index, end.moment), |log| (log.after, log.moment));
-        while reached.last.index < last {
+    target: &ArchiveTarget,
+    backup: &FileName,
+    last_file: &FileName,
+    catalog: Catalog,
+) -> Result<(), ArchiveError> {
+    let source = LogSource::new(archiver.find_leader()?)?;
+    let mut copier = LogCopier { archiver, target: target.clone(), source };
+    let mut last_contiguous = catalog.window_from(backup).last_file;
+    while last_contiguous.last.index < last_file.last.index {
+        let first = last_contiguous.last.index.next();
+        let next_file =
+            catalog.logs.iter().find(|log| (first..=last_file.last.index).contains(&log.after));
+        let (last, reference_time) = next_file
+            .map_or((last_file.last.index, last_file.timestamp), |log| (log.after, log.timestamp));
+        while last_contiguous.last.index < last {
             // The entries must fit both sides of the hole.
-            copier.source.find_end_of(end)?.fingerprint()?;
-            if copier.source.find_end_of(&reached)?.fingerprint()?.is_none() {
-                archiver.update(target, |state| state.require_base_from(last));
+            copier.source.find_last_entry(last_file)?.fingerprint()?;
+            if copier.source.find_last_entry(&last_contiguous)?.fingerprint()?.is_none() {
+                archiver.update_state(target, |state| state.require_backup_from(last));
                 return Ok(());
             }
-            (reached, _) = copier.copy_one_file(reached, last, clock)?;
+            (last_contiguous, _) = copier.copy_one_file(last_contiguous, last, reference_time)?;
         }
-        archiver.outside.tell(Event::Mended { first, last });
-        reached = logs.period_from(&reached).end;
+        archiver.io.emit_event(ArchiverEvent::Repaired { first, last });
+        last_contiguous = catalog.window_from(&last_contiguous).last_file;
     }
     Ok(())
 }

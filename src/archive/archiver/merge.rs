@@ -13,90 +13,93 @@ use raft_model::log_target;
 
 use super::Archiver;
 use crate::catalog::MAX_CLOCK_SKEW;
-use crate::log_file::Merged;
-use crate::name::{Tag, folder_of_hour};
-use crate::reader::{decode_plain, take_for_one_round};
-use crate::{Error, Kind, Name, Target};
+use crate::file_name::{FileTag, hour_directory};
+use crate::log_file::MergedFile;
+use crate::reader::{decode_plaintext, take_read_batch};
+use crate::{ArchiveError, ArchiveTarget, FileKind, FileName};
 
 /// A file with more bytes of entries isn't worth being downloaded and uploaded again.
-pub(super) const SMALL_BYTES: usize = 256 << 10;
+pub(super) const SMALL_FILE_BYTES: usize = 256 << 10;
 
 /// A name of version 0.9 tells only the number of entries. A file with more is probably large.
-const SMALL_ENTRIES: u64 = 1024;
+const SMALL_FILE_ENTRIES: u64 = 1024;
 
 /// The most bytes of originals in a merged file.
-const MERGED_BYTES: usize = 8 << 20;
+const MAX_MERGED_BYTES: usize = 8 << 20;
 
 /// How often the folder is listed in the time in which the files for one merge are stored.
 const LISTINGS_PER_MERGE: u32 = 5;
 
 /// The pause while there is nothing that it may do.
-const LONG_PAUSE: Duration = Duration::from_secs(3600);
+const IDLE_DELAY: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
-pub(super) struct Merger {
+pub(super) struct LogMerger {
     /// The full paths of the folders of past hours that are done.
-    finished: BTreeSet<String>,
+    finished_hours: BTreeSet<String>,
     /// The paths of the files that are left alone: they have turned out to be large or damaged.
-    unfit: BTreeSet<String>,
+    unmergeable: BTreeSet<String>,
 }
 
-impl Merger {
+impl LogMerger {
     /// Returns the pause until the next call.
-    pub(super) fn merge_next(&mut self, archiver: &Archiver) -> Result<Duration, Error> {
-        if archiver.settings.merged_files < 2 {
-            return Ok(LONG_PAUSE);
+    pub(super) fn merge_next(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
+        if archiver.config.files_per_merge < 2 {
+            return Ok(IDLE_DELAY);
         }
-        match self.merge_two_hours(archiver) {
-            Err(denied) if denied.is_of_target(ErrorKind::PermissionDenied) => {
+        match self.merge_current_and_backlog(archiver) {
+            Err(error) if error.is_storage_error(ErrorKind::PermissionDenied) => {
                 log::warn!(target: log_target::ARCHIVE,
-                    "{denied}; so files aren't merged, and a restore is slower. If that is intended, pass --merge 0"
+                    "{error}; so files aren't merged, and a restore is slower. If that is \
+                     intended, pass --merge 0"
                 );
-                Ok(LONG_PAUSE)
+                Ok(IDLE_DELAY)
             }
             result => result,
         }
     }
 
     /// Merges in the present hour, and in the newest past one that isn't done.
-    fn merge_two_hours(&mut self, archiver: &Archiver) -> Result<Duration, Error> {
-        let settings = &archiver.settings;
-        let (target, state) = archiver.timeline();
-        let Some(end) = state.end else { return Ok(settings.interval) };
-        let present = folder_of_hour(end.moment.wall);
-        self.merge_hour(archiver, &target, &present, &end)?;
+    fn merge_current_and_backlog(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
+        let config = &archiver.config;
+        let (target, state) = archiver.current_timeline();
+        let Some(last_file) = state.last_file else { return Ok(config.interval) };
+        let current_hour = hour_directory(last_file.timestamp.wall);
+        self.merge_hour(archiver, &target, &current_hour, &last_file)?;
 
-        let hours = target.hours()?;
+        let hours = target.list_hours()?;
         let existing: BTreeSet<String> = hours.iter().map(|hour| target.full_path(hour)).collect();
-        self.finished.retain(|hour| existing.contains(hour));
-        let is_left =
-            |hour: &&String| **hour < present && !self.finished.contains(&target.full_path(hour));
-        let Some(past) = hours.iter().rfind(is_left) else {
-            let pause = settings.interval * settings.merged_files as u32 / LISTINGS_PER_MERGE;
-            return Ok(pause.min(LONG_PAUSE));
+        self.finished_hours.retain(|hour| existing.contains(hour));
+        let is_pending = |hour: &&String| {
+            **hour < current_hour && !self.finished_hours.contains(&target.full_path(hour))
         };
-        self.merge_hour(archiver, &target, past, &end)?;
-        self.finished.insert(target.full_path(past));
-        self.unfit.retain(|path| !path.starts_with(past));
+        let Some(past_hour) = hours.iter().rfind(is_pending) else {
+            let delay = config.interval * config.files_per_merge as u32 / LISTINGS_PER_MERGE;
+            return Ok(delay.min(IDLE_DELAY));
+        };
+        self.merge_hour(archiver, &target, past_hour, &last_file)?;
+        self.finished_hours.insert(target.full_path(past_hour));
+        self.unmergeable.retain(|path| !path.starts_with(past_hour));
         Ok(Duration::ZERO)
     }
 
     fn merge_hour(
         &mut self,
         archiver: &Archiver,
-        target: &Target,
+        target: &ArchiveTarget,
         hour: &str,
-        end: &Name,
-    ) -> Result<(), Error> {
-        let mut names = archiver.names_in(target, hour)?;
+        last_file: &FileName,
+    ) -> Result<(), ArchiveError> {
+        let mut names = archiver.list_files(target, hour)?;
         // The newest file stays, since its name has the fingerprint that the next start needs.
-        names.retain(|name| name.moment.wall < end.moment.wall);
-        names.retain(|name| !self.unfit.contains(&name.path()));
-        let full = archiver.settings.merged_files;
-        let runs = runs(&names);
-        let mut groups: Vec<&[Name]> = runs.iter().flat_map(|run| run.chunks(full)).collect();
-        let may_grow = hour == folder_of_hour(end.moment.wall);
-        groups.pop_if(|group| may_grow && group.len() < full);
+        names.retain(|name| name.timestamp.wall < last_file.timestamp.wall);
+        names.retain(|name| !self.unmergeable.contains(&name.path()));
+        let group_size = archiver.config.files_per_merge;
+        let runs = split_into_runs(&names);
+        let mut groups: Vec<&[FileName]> =
+            runs.iter().flat_map(|run| run.chunks(group_size)).collect();
+        let may_grow = hour == hour_directory(last_file.timestamp.wall);
+        groups.pop_if(|group| may_grow && group.len() < group_size);
         groups.retain(|group| group.len() > 1);
         groups.into_iter().try_for_each(|group| self.merge_group(archiver, target, group))
     }
@@ -105,50 +108,52 @@ impl Merger {
     fn merge_group(
         &mut self,
         archiver: &Archiver,
-        target: &Target,
-        mut unread: &[Name],
-    ) -> Result<(), Error> {
-        let mut originals: Vec<(Name, Bytes)> = Vec::new();
+        target: &ArchiveTarget,
+        mut unread: &[FileName],
+    ) -> Result<(), ArchiveError> {
+        let mut originals: Vec<(FileName, Bytes)> = Vec::new();
         let mut bytes = 0;
         while !unread.is_empty() {
-            let names = take_for_one_round(&mut unread);
+            let names = take_read_batch(&mut unread);
             for (name, content) in
-                names.iter().zip(target.in_parallel(names, |name| target.read(name))?)
+                names.iter().zip(target.parallel_map(names, |name| target.read(name))?)
             {
                 // Another archiver is faster.
                 let Some(content) = content else { return Ok(()) };
-                if !is_fit(archiver, target, name, &content)? {
-                    self.unfit.insert(name.path());
+                if !check_mergeable(archiver, target, name, &content)? {
+                    self.unmergeable.insert(name.path());
                     continue;
                 }
-                let follows = originals.iter().any(|(earlier, _)| earlier.last.index >= name.after);
-                if !follows || bytes + content.len() > MERGED_BYTES {
-                    replace(archiver, target, mem::take(&mut originals))?;
+                let is_contiguous =
+                    originals.iter().any(|(earlier, _)| earlier.last.index >= name.after);
+                if !is_contiguous || bytes + content.len() > MAX_MERGED_BYTES {
+                    replace_with_merged(archiver, target, mem::take(&mut originals))?;
                     bytes = 0;
                 }
                 bytes += content.len();
                 originals.push((*name, content));
             }
         }
-        replace(archiver, target, originals)
+        replace_with_merged(archiver, target, originals)
     }
 }
 
 /// Splits the small files of a folder into runs that have one key and no break.
-fn runs(names: &[Name]) -> Vec<Vec<Name>> {
-    let set_back = after_changes_of_clock(names);
+fn split_into_runs(names: &[FileName]) -> Vec<Vec<FileName>> {
+    let after_clock_step = files_after_clock_steps(names);
     // Merged files don't end a run, so a failed merge is repeated under the same name.
     let originals = names.iter().filter(|name| !name.tag.is_merged());
     let mut runs = Vec::new();
-    let mut run: Vec<Name> = Vec::new();
+    let mut run: Vec<FileName> = Vec::new();
     for name in originals {
-        let is_wanted = is_small(name) && !set_back.contains(&name);
-        let precedes =
-            |earlier: &Name| earlier.keys == name.keys && earlier.last.index >= name.after;
-        if !is_wanted || !run.iter().rev().any(precedes) {
+        let is_candidate = is_small(name) && !after_clock_step.contains(&name);
+        let precedes = |earlier: &FileName| {
+            earlier.key_set == name.key_set && earlier.last.index >= name.after
+        };
+        if !is_candidate || !run.iter().rev().any(precedes) {
             runs.push(mem::take(&mut run));
         }
-        run.extend(is_wanted.then_some(name));
+        run.extend(is_candidate.then_some(name));
     }
     runs.push(run);
     runs.retain(|run| !run.is_empty());
@@ -156,53 +161,55 @@ fn runs(names: &[Name]) -> Vec<Vec<Name>> {
 }
 
 /// The files that are dated before their predecessors. Readers tell by them where a clock was set back.
-fn after_changes_of_clock(names: &[Name]) -> Vec<&Name> {
-    let is_set_back = |(earlier, later): &(&Name, &Name)| {
-        let step_back = earlier.moment.wall.since(later.moment.wall);
+fn files_after_clock_steps(names: &[FileName]) -> Vec<&FileName> {
+    let is_set_back = |(earlier, later): &(&FileName, &FileName)| {
+        let step_back = earlier.timestamp.wall.since(later.timestamp.wall);
         earlier.last.index <= later.after && step_back > MAX_CLOCK_SKEW
     };
     let pairs = names.iter().zip(names.iter().skip(1));
     pairs.filter(is_set_back).map(|(_, later)| later).collect()
 }
 
-fn is_small(name: &Name) -> bool {
-    let has_few_entries = name.last.index.0 - name.after.0 <= SMALL_ENTRIES;
-    name.kind == Kind::Log && (name.tag.is_small() || name.tag.is_random() && has_few_entries)
+fn is_small(name: &FileName) -> bool {
+    let has_few_entries = name.last.index.0 - name.after.0 <= SMALL_FILE_ENTRIES;
+    name.kind == FileKind::Log && (name.tag.is_small() || name.tag.is_random() && has_few_entries)
 }
 
 /// A damaged file stays under its own name, and the archive needs a base after it.
-fn is_fit(
+fn check_mergeable(
     archiver: &Archiver,
-    target: &Target,
-    name: &Name,
+    target: &ArchiveTarget,
+    name: &FileName,
     content: &Bytes,
-) -> Result<bool, Error> {
+) -> Result<bool, ArchiveError> {
     if !name.is_encrypted()
-        && let Err(finding) = decode_plain(name, content)?
+        && let Err(error) = decode_plaintext(name, content)?
     {
-        log::warn!(target: log_target::ARCHIVE, "{finding}");
-        archiver.update(target, |state| state.require_base_from(name.last.index));
+        log::warn!(target: log_target::ARCHIVE, "{error}");
+        archiver.update_state(target, |state| state.require_backup_from(name.last.index));
         return Ok(false);
     }
-    Ok(content.len() <= MERGED_BYTES / 2)
+    Ok(content.len() <= MAX_MERGED_BYTES / 2)
 }
 
 /// Replaces files by one that has them all.
-fn replace(
+fn replace_with_merged(
     archiver: &Archiver,
-    target: &Target,
-    originals: Vec<(Name, Bytes)>,
-) -> Result<(), Error> {
-    let names: Vec<Name> = originals.iter().map(|(name, _)| *name).collect();
+    target: &ArchiveTarget,
+    originals: Vec<(FileName, Bytes)>,
+) -> Result<(), ArchiveError> {
+    let names: Vec<FileName> = originals.iter().map(|(name, _)| *name).collect();
     let [first, _, ..] = names[..] else { return Ok(()) };
     let last =
-        names.iter().max_by_key(|name| (name.last.index, name.moment.wall)).unwrap_or(&first);
-    let paths: String = names.iter().map(Name::path).collect();
-    let name = Name { after: first.after, tag: Tag::merged(paths.as_bytes()), ..*last };
-    let content = Merged { name, originals }.encode();
-    archiver.store(target, &name, |write| write(&content))?;
+        names.iter().max_by_key(|name| (name.last.index, name.timestamp.wall)).unwrap_or(&first);
+    let paths: String = names.iter().map(FileName::path).collect();
+    let name = FileName { after: first.after, tag: FileTag::merged(paths.as_bytes()), ..*last };
+    let content = MergedFile { name, originals }.encode();
+    archiver.store_file(target, &name, |write| write(&content))?;
     if target.read(&name)?.is_none_or(|stored| stored != content) {
-        return Err(Error::NotYet("the target doesn't return a merged file as it was written"));
+        return Err(ArchiveError::Transient(
+            "the target doesn't return a merged file as it was written",
+        ));
     }
     target.delete(&names).map(drop)
 }
@@ -210,31 +217,45 @@ fn replace(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::KeysId;
+    use crate::KeySetId;
 
-    fn log(after: u64, last: u64, second: u64) -> Name {
-        Name::example(Kind::Log, after, last, second * 1000)
+    fn log_file(after: u64, last: u64, second: u64) -> FileName {
+        FileName::example(FileKind::Log, after, last, second * 1000)
     }
 
-    fn lengths(names: &[Name]) -> Vec<usize> {
-        runs(names).iter().map(Vec::len).collect()
-    }
-
-    #[test]
-    fn a_run_has_overlapping_and_empty_files() {
-        assert_eq!(lengths(&[log(0, 5, 2), log(1, 2, 1), log(5, 5, 3), log(5, 6, 4)]), [4]);
+    fn run_lengths(names: &[FileName]) -> Vec<usize> {
+        split_into_runs(names).iter().map(Vec::len).collect()
     }
 
     #[test]
-    fn a_run_crosses_no_hole_gap_key_or_change_of_the_clock() {
-        let around = |middle: &[Name], second| {
-            let after = [log(3, 4, second), log(4, 5, second + 1)];
-            lengths(&[&[log(0, 1, 50), log(1, 2, 51)], middle, &after].concat())
+    fn run_includes_overlapping_and_empty_files() {
+        assert_eq!(
+            run_lengths(&[
+                log_file(0, 5, 2),
+                log_file(1, 2, 1),
+                log_file(5, 5, 3),
+                log_file(5, 6, 4)
+            ]),
+            [4]
+        );
+    }
+
+    #[test]
+    fn run_ends_at_hole_gap_key_change_or_clock_step() {
+        let runs_around = |middle: &[FileName], second| {
+            let after = [log_file(3, 4, second), log_file(4, 5, second + 1)];
+            run_lengths(&[&[log_file(0, 1, 50), log_file(1, 2, 51)], middle, &after].concat())
         };
-        assert_eq!(around(&[log(2, 3, 52)], 53), [5]);
-        assert_eq!(around(&[], 53), [2, 2]);
-        assert_eq!(around(&[Name { kind: Kind::Gap, ..log(2, 3, 52) }], 53), [2, 2]);
-        assert_eq!(around(&[Name { keys: Some(KeysId(1)), ..log(2, 3, 52) }], 53), [2, 1, 2]);
-        assert_eq!(around(&[log(2, 3, 10)], 11), [2, 2]);
+        assert_eq!(runs_around(&[log_file(2, 3, 52)], 53), [5]);
+        assert_eq!(runs_around(&[], 53), [2, 2]);
+        assert_eq!(
+            runs_around(&[FileName { kind: FileKind::Gap, ..log_file(2, 3, 52) }], 53),
+            [2, 2]
+        );
+        assert_eq!(
+            runs_around(&[FileName { key_set: Some(KeySetId(1)), ..log_file(2, 3, 52) }], 53),
+            [2, 1, 2]
+        );
+        assert_eq!(runs_around(&[log_file(2, 3, 10)], 11), [2, 2]);
     }
 }

@@ -10,11 +10,11 @@
 //! - the last one reports the `state`, which they share, to the nodes.
 
 mod audit;
-mod bases;
 mod copier;
-mod entries;
+mod environment;
+mod full_backups;
+mod log_shipper;
 mod merge;
-mod outside;
 mod retention;
 mod source;
 mod state;
@@ -27,13 +27,16 @@ use std::time::Duration;
 use raft_model::log_target;
 use raft_model::{Index, LogId};
 
-use self::bases::Bases;
-use self::entries::Entries;
-use self::merge::Merger;
-pub use self::outside::{Event, Front, Leader, Outside, Sink};
-use self::state::State;
-use super::name::{Tag, folder_of_hour};
-use super::{BASES, Catalog, Error, KeysId, Kind, Lineage, Moment, Name, Target, WallTime};
+pub use self::environment::{ArchiverEvent, ArchiverIo, ByteSink, LeaderConnection, LogHead};
+use self::full_backups::FullBackupScheduler;
+use self::log_shipper::LogShipper;
+use self::merge::LogMerger;
+use self::state::ArchiverState;
+use super::file_name::{FileTag, hour_directory};
+use super::{
+    ArchiveError, ArchiveTarget, Catalog, ClusterHash, DualTimestamp, FULL_BACKUP_DIR, FileKind,
+    FileName, KeySetId, WallTime,
+};
 
 /// The first pause after a failure, and the longest. It doubles with each further failure.
 type Backoff = (Duration, Duration);
@@ -47,15 +50,15 @@ const LONG_BACKOFF: Backoff = (Duration::from_secs(2), Duration::from_secs(300))
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct ArchiverConfig {
     /// How often the new entries are stored.
     pub interval: Duration,
-    pub base_interval: Duration,
-    pub keep: Duration,
+    pub full_backup_interval: Duration,
+    pub retention_period: Duration,
     /// How many small files are merged into one; below 2, none are.
-    pub merged_files: usize,
+    pub files_per_merge: usize,
     /// `None` without encryption.
-    pub keys: Option<KeysId>,
+    pub key_set: Option<KeySetId>,
     /// Whether an encrypted archive may be continued without encryption.
     pub allows_plaintext: bool,
     /// Random for each start.
@@ -63,170 +66,194 @@ pub struct Settings {
 }
 
 /// Runs until it fails in a way that ends the archiver.
-pub type Task = fn(&Archiver) -> Error;
+pub type ArchiverTask = fn(&Archiver) -> ArchiveError;
 
 pub struct Archiver {
-    outside: Box<dyn Outside>,
-    archive: Target,
-    settings: Settings,
-    lineage: Lineage,
-    state: Mutex<State>,
+    io: Box<dyn ArchiverIo>,
+    archive: ArchiveTarget,
+    config: ArchiverConfig,
+    cluster_hash: ClusterHash,
+    state: Mutex<ArchiverState>,
 }
 
 impl Archiver {
-    pub const TASKS: [Task; 6] = [
-        Archiver::store_entries,
-        |archiver| archiver.repeat(LONG_BACKOFF, Bases::store_if_due),
-        |archiver| archiver.repeat(SHORT_BACKOFF, |(), archiver| audit::run(archiver)),
-        |archiver| archiver.repeat(LONG_BACKOFF, Merger::merge_next),
-        |archiver| archiver.repeat(LONG_BACKOFF, |(), archiver| retention::run(archiver)),
-        |archiver| archiver.repeat(SHORT_BACKOFF, |(), archiver| Ok(archiver.report())),
+    pub const TASKS: [ArchiverTask; 6] = [
+        Archiver::ship_log,
+        |archiver| archiver.run_task(LONG_BACKOFF, FullBackupScheduler::store_if_due),
+        |archiver| archiver.run_task(SHORT_BACKOFF, |(), archiver| audit::run(archiver)),
+        |archiver| archiver.run_task(LONG_BACKOFF, LogMerger::merge_next),
+        |archiver| archiver.run_task(LONG_BACKOFF, |(), archiver| retention::run(archiver)),
+        |archiver| archiver.run_task(SHORT_BACKOFF, |(), archiver| Ok(archiver.report_status())),
     ];
 
     /// Waits for the cluster, and checks that it may continue the archive.
     pub fn start(
-        outside: Box<dyn Outside>,
-        archive: Target,
-        settings: Settings,
-    ) -> Result<Archiver, Error> {
-        let lineage = with_retries(&*outside, SHORT_BACKOFF, || outside.find_leader())?.lineage();
-        let archiver = Archiver { outside, archive, settings, lineage, state: Mutex::default() };
-        let end =
-            with_retries(&*archiver.outside, SHORT_BACKOFF, || tail::check_archive(&archiver))?;
-        archiver.outside.tell(Event::Following { after: end });
+        io: Box<dyn ArchiverIo>,
+        archive: ArchiveTarget,
+        config: ArchiverConfig,
+    ) -> Result<Archiver, ArchiveError> {
+        let cluster_hash = with_retries(&*io, SHORT_BACKOFF, || io.find_leader())?.cluster_hash();
+        let archiver = Archiver { io, archive, config, cluster_hash, state: Mutex::default() };
+        let last_index =
+            with_retries(&*archiver.io, SHORT_BACKOFF, || tail::check_archive(&archiver))?;
+        archiver.io.emit_event(ArchiverEvent::Started { after: last_index });
         Ok(archiver)
     }
 
     /// Has it raise the alarm until there is a base, although the archive looks new.
-    pub fn expect_base(&self) {
-        self.lock().had_base = true;
+    pub fn expect_full_backup(&self) {
+        self.lock().had_full_backup = true;
     }
 
-    pub fn store_entries(&self) -> Error {
-        self.repeat(SHORT_BACKOFF, |entries: &mut Entries, archiver| {
-            let pause = entries.store_next(archiver);
-            pause.inspect_err(|_| archiver.lock().troubled_at = Some(archiver.outside.now()))
+    pub fn ship_log(&self) -> ArchiveError {
+        self.run_task(SHORT_BACKOFF, |shipper: &mut LogShipper, archiver| {
+            let delay = shipper.run_round(archiver);
+            delay.inspect_err(|_| archiver.lock().last_failure_at = Some(archiver.io.now()))
         })
     }
 
-    /// Stores one base, whether it is due or not. [`Archiver::store_entries`] must run meanwhile.
-    pub fn store_base(&self) -> Result<(), Error> {
-        bases::wait_until(self, |state| state.complete_at.is_some())?;
-        bases::store(self, || audit::refresh(self)).map(drop)
+    /// Stores one base, whether it is due or not. [`Archiver::ship_log`] must run meanwhile.
+    pub fn store_full_backup(&self) -> Result<(), ArchiveError> {
+        full_backups::wait_until(self, |state| state.complete_at.is_some())?;
+        full_backups::store(self, || audit::refresh(self)).map(drop)
     }
 
     /// Runs a step again and again. It returns the pause until its next run.
-    fn repeat<T: Default>(
+    fn run_task<T: Default>(
         &self,
         backoff: Backoff,
-        step: fn(&mut T, &Archiver) -> Result<Duration, Error>,
-    ) -> Error {
+        step: fn(&mut T, &Archiver) -> Result<Duration, ArchiveError>,
+    ) -> ArchiveError {
         let mut task = T::default();
         loop {
-            let pause = with_retries(&*self.outside, backoff, || step(&mut task, self));
-            if let Err(error) = pause.and_then(|pause| self.outside.sleep(pause)) {
+            let delay = with_retries(&*self.io, backoff, || step(&mut task, self));
+            if let Err(error) = delay.and_then(|delay| self.io.sleep(delay)) {
                 return error;
             }
         }
     }
 
     /// A node that misses a report gets the next one.
-    fn report(&self) -> Duration {
-        self.outside.report(&|| self.state().status(&self.settings, self.outside.now()));
-        if self.lock().has_caught_up(&self.settings, self.outside.now()) {
-            self.outside.tell(Event::CaughtUp);
+    fn report_status(&self) -> Duration {
+        self.io.report_status(&|| self.state().status(&self.config, self.io.now()));
+        if self.lock().poll_caught_up(&self.config, self.io.now()) {
+            self.io.emit_event(ArchiverEvent::CaughtUp);
         }
-        REPORT_INTERVAL.min(2 * self.settings.interval)
+        REPORT_INTERVAL.min(2 * self.config.interval)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ArchiverState> {
         self.state.lock().expect("nobody panics while holding it")
     }
 
-    fn state(&self) -> State {
+    fn state(&self) -> ArchiverState {
         *self.lock()
     }
 
     /// Records what a task has done in a timeline, unless the archiver has left that meanwhile.
-    fn update(&self, target: &Target, change: impl FnOnce(&mut State)) {
+    fn update_state(&self, target: &ArchiveTarget, update: impl FnOnce(&mut ArchiverState)) {
         let mut state = self.lock();
         if state.timeline == target.timeline() {
-            change(&mut state);
+            update(&mut state);
         }
     }
 
     /// The present timeline, and what is known of it.
-    fn timeline(&self) -> (Target, State) {
+    fn current_timeline(&self) -> (ArchiveTarget, ArchiverState) {
         let state = self.state();
-        (self.archive.of_timeline(state.timeline), state)
+        (self.archive.with_timeline(state.timeline), state)
     }
 
-    fn leader(&self) -> Result<Box<dyn Leader>, Error> {
-        let leader = self.outside.find_leader()?;
-        self.check_lineage(leader.lineage())?;
+    fn find_leader(&self) -> Result<Box<dyn LeaderConnection>, ArchiveError> {
+        let leader = self.io.find_leader()?;
+        self.check_cluster(leader.cluster_hash())?;
         Ok(leader)
     }
 
     /// An empty cluster must never make the archive of the lost one expire.
-    fn check_lineage(&self, found: Lineage) -> Result<(), Error> {
-        if found == self.lineage {
+    fn check_cluster(&self, actual: ClusterHash) -> Result<(), ArchiveError> {
+        if actual == self.cluster_hash {
             Ok(())
         } else {
-            Err(Error::OtherCluster(self.archive.to_string()))
+            Err(ArchiveError::ClusterMismatch(self.archive.to_string()))
         }
     }
 
-    fn name(&self, kind: Kind, after: Index, last: LogId, moment: Moment, tag: Tag) -> Name {
-        let keys = self.settings.keys.filter(|_| kind.has_content());
-        Name { kind, after, last, moment, lineage: self.lineage, tag, keys }
+    fn file_name(
+        &self,
+        kind: FileKind,
+        after: Index,
+        last: LogId,
+        timestamp: DualTimestamp,
+        tag: FileTag,
+    ) -> FileName {
+        let key_set = self.config.key_set.filter(|_| kind.has_content());
+        FileName { kind, after, last, timestamp, cluster_hash: self.cluster_hash, tag, key_set }
     }
 
     /// Stores the bytes that `produce` gives to its sink. The file appears only if all of them are durable.
-    fn store(
+    fn store_file(
         &self,
-        target: &Target,
-        name: &Name,
-        produce: impl FnOnce(Sink<'_>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let failed = |error| target.unwritable(name, error);
-        let mut upload = target.create(name).map_err(failed)?;
+        target: &ArchiveTarget,
+        name: &FileName,
+        produce: impl FnOnce(ByteSink<'_>) -> Result<(), ArchiveError>,
+    ) -> Result<(), ArchiveError> {
+        let write_error = |error| target.write_error(name, error);
+        let mut upload = target.create(name).map_err(write_error)?;
         // The originals in a merged file are encrypted already.
         if name.is_encrypted() && !name.tag.is_merged() {
-            upload = self.outside.encrypt(upload).map_err(failed)?;
+            upload = self.io.encrypt(upload).map_err(write_error)?;
         }
-        produce(&mut |bytes| upload.write_all(bytes).map_err(failed))?;
-        upload.finish().map_err(failed)
+        produce(&mut |bytes| upload.write_all(bytes).map_err(write_error))?;
+        upload.finish().map_err(write_error)
     }
 
     /// Stores an empty file that says something about a base.
-    fn mark_base(&self, target: &Target, kind: Kind, base: &Name) -> Result<(), Error> {
-        let marker = self.name(kind, base.after, base.last, base.moment, Tag::NONE);
-        self.store(target, &marker, |_| Ok(()))
+    fn store_marker(
+        &self,
+        target: &ArchiveTarget,
+        kind: FileKind,
+        backup: &FileName,
+    ) -> Result<(), ArchiveError> {
+        let marker =
+            self.file_name(kind, backup.after, backup.last, backup.timestamp, FileTag::NONE);
+        self.store_file(target, &marker, |_| Ok(()))
     }
 
     /// The files of this cluster in a folder.
-    fn names_in(&self, target: &Target, folder: &str) -> Result<Vec<Name>, Error> {
-        let mut names = target.names_in(folder)?;
-        names.retain(|name| name.lineage == self.lineage);
+    fn list_files(
+        &self,
+        target: &ArchiveTarget,
+        directory: &str,
+    ) -> Result<Vec<FileName>, ArchiveError> {
+        let mut names = target.list_files(directory)?;
+        names.retain(|name| name.cluster_hash == self.cluster_hash);
         Ok(names)
     }
 
     /// Lists only the folder of the bases. Fails if they are those of another cluster.
-    fn list_bases(&self, target: &Target) -> Result<Catalog, Error> {
-        let catalog = Catalog::of(target.names_in(BASES)?);
-        catalog.bases.iter().try_for_each(|base| self.check_lineage(base.lineage))?;
+    fn list_full_backups(&self, target: &ArchiveTarget) -> Result<Catalog, ArchiveError> {
+        let catalog = Catalog::from_names(target.list_files(FULL_BACKUP_DIR)?);
+        catalog
+            .full_backups
+            .iter()
+            .try_for_each(|backup| self.check_cluster(backup.cluster_hash))?;
         Ok(catalog)
     }
 
     /// The log files and gaps from the hour of this time on. If that has none, an earlier one stands in.
-    fn list_logs(&self, target: &Target, since: WallTime) -> Result<Vec<Name>, Error> {
-        let first_hour = folder_of_hour(since);
+    fn list_logs(
+        &self,
+        target: &ArchiveTarget,
+        since: WallTime,
+    ) -> Result<Vec<FileName>, ArchiveError> {
+        let first_hour = hour_directory(since);
         let mut names = Vec::new();
-        for hour in target.hours()?.iter().rev() {
-            let listed = self.names_in(target, hour)?;
-            let is_enough = *hour <= first_hour && !listed.is_empty();
-            names.extend(listed);
-            if is_enough {
+        for hour in target.list_hours()?.iter().rev() {
+            let hour_files = self.list_files(target, hour)?;
+            let reached_start = *hour <= first_hour && !hour_files.is_empty();
+            names.extend(hour_files);
+            if reached_start {
                 break;
             }
         }
@@ -236,10 +263,10 @@ impl Archiver {
 
 /// Repeats an attempt until it succeeds, or fails in a way that needs an operator.
 fn with_retries<T>(
-    outside: &dyn Outside,
+    io: &dyn ArchiverIo,
     (mut backoff, max_backoff): Backoff,
-    mut attempt: impl FnMut() -> Result<T, Error>,
-) -> Result<T, Error> {
+    mut attempt: impl FnMut() -> Result<T, ArchiveError>,
+) -> Result<T, ArchiveError> {
     loop {
         match attempt() {
             Err(error) if !error.is_fatal() => {
@@ -247,7 +274,7 @@ fn with_retries<T>(
             }
             result => return result,
         }
-        outside.sleep(backoff)?;
+        io.sleep(backoff)?;
         backoff = (2 * backoff).min(max_backoff);
     }
 }

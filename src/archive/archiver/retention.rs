@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use raft_model::log_target;
 
-use super::copier::Copier;
-use super::outside::Event;
+use super::copier::LogCopier;
+use super::environment::ArchiverEvent;
 use super::{Archiver, REPORT_INTERVAL};
-use crate::name::folder_of_hour;
-use crate::{BASES, Error, Kind, Moment, Name, Target};
+use crate::file_name::hour_directory;
+use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FULL_BACKUP_DIR, FileKind, FileName};
 
 /// The pause between two rounds is the kept time, within these bounds.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,109 +19,133 @@ const MAX_INTERVAL: Duration = Duration::from_secs(600);
 const MAX_WARNING_TIME: Duration = Duration::from_secs(3600);
 
 /// Returns the pause until the next call.
-pub(super) fn run(archiver: &Archiver) -> Result<Duration, Error> {
-    let (target, _) = archiver.timeline();
+pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
+    let (target, _) = archiver.current_timeline();
     // Only the cluster's own time counts, so nothing expires once the cluster is lost.
-    let now = archiver.leader()?.front()?.moment;
-    let keep = archiver.settings.keep;
-    delete_expired(archiver, &target, now.earlier_by(keep))?;
-    Ok(keep.clamp(MIN_INTERVAL, MAX_INTERVAL))
+    let now = archiver.find_leader()?.log_head()?.timestamp;
+    let retention_period = archiver.config.retention_period;
+    delete_expired(archiver, &target, now.saturating_sub(retention_period))?;
+    Ok(retention_period.clamp(MIN_INTERVAL, MAX_INTERVAL))
 }
 
 /// Raises the alarm for a full target. Entries usually expire when a later base does, but such a target takes
 /// none. So once all entries after the newest base are older than the kept time, they make room for the next.
-pub(super) fn make_room(copier: &mut Copier<'_>) -> Result<(), Error> {
+pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveError> {
     let (archiver, target) = (copier.archiver, &copier.target.clone());
-    let keep = archiver.settings.keep;
-    let now = archiver.outside.now();
+    let retention_period = archiver.config.retention_period;
+    let now = archiver.io.now();
     let full_since = *archiver.lock().full_since.get_or_insert(now);
-    let limit = copier.source.front.moment.earlier_by(keep);
-    let has_expired = |name: &Name| name.moment.is_certainly_before(limit);
-    if !archiver.state().end.as_ref().is_some_and(has_expired) {
+    let cutoff = copier.source.head.timestamp.saturating_sub(retention_period);
+    let has_expired = |name: &FileName| name.timestamp.is_certainly_before(cutoff);
+    if !archiver.state().last_file.as_ref().is_some_and(has_expired) {
         log::warn!(target: log_target::ARCHIVE,
             "{target} is full of files that are still kept: add space, or lower the archiver's --keep"
         );
         return Ok(());
     }
-    let has_warned = now.since(full_since) > keep.min(MAX_WARNING_TIME) + REPORT_INTERVAL;
-    if !has_warned || delete_expired(archiver, target, limit)? > 0 {
+    let has_warned =
+        now.since(full_since) > retention_period.min(MAX_WARNING_TIME) + REPORT_INTERVAL;
+    if !has_warned || delete_expired(archiver, target, cutoff)? > 0 {
         return Ok(());
     }
-    let Some(base) = archiver.list_bases(target)?.bases.pop() else { return Ok(()) };
-    let mut later = archiver.list_logs(target, base.moment.wall)?;
-    later.retain(|name| name.after >= base.last.index);
-    if !later.iter().any(Name::has_entries) || !later.iter().all(has_expired) {
+    let Some(backup) = archiver.list_full_backups(target)?.full_backups.pop() else {
+        return Ok(());
+    };
+    let mut later_logs = archiver.list_logs(target, backup.timestamp.wall)?;
+    later_logs.retain(|name| name.after >= backup.last.index);
+    if !later_logs.iter().any(FileName::has_entries) || !later_logs.iter().all(has_expired) {
         return Ok(());
     }
-    archiver.lock().require_base_from(base.last.index.next());
-    later.sort_by_key(|name| Reverse(name.order()));
+    archiver.lock().require_backup_from(backup.last.index.next());
+    later_logs.sort_by_key(|name| Reverse(name.sort_key()));
     // Until the gap is recorded, the newest file keeps readers from taking the base for the newest state.
-    let (newest, others) = later.split_at(1);
-    target.delete(others)?;
-    copier.skip_to_front(Some(base))?;
+    let (newest, older) = later_logs.split_at(1);
+    target.delete(older)?;
+    copier.skip_to_head(Some(backup))?;
     target.delete(newest)?;
-    archiver.outside.tell(Event::Expired { files: later.len() as u64, oldest: base.moment.wall });
+    archiver.io.emit_event(ArchiverEvent::Expired {
+        files: later_logs.len() as u64,
+        oldest: backup.timestamp.wall,
+    });
     Ok(())
 }
 
 /// Returns how many files were deleted.
-fn delete_expired(archiver: &Archiver, target: &Target, limit: Moment) -> Result<u64, Error> {
-    let listed = archiver.names_in(target, BASES)?;
-    let Some(oldest) = oldest_needed_base(&listed, limit) else { return Ok(0) };
+fn delete_expired(
+    archiver: &Archiver,
+    target: &ArchiveTarget,
+    cutoff: DualTimestamp,
+) -> Result<u64, ArchiveError> {
+    let backup_files = archiver.list_files(target, FULL_BACKUP_DIR)?;
+    let Some(oldest) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(0) };
     let horizon = oldest.last.index;
     // First, so that readers don't miss what is being deleted.
-    let is_marked =
-        listed.iter().any(|name| name.kind == Kind::Horizon && name.last.index >= horizon);
-    let marked = if is_marked { Ok(()) } else { archiver.mark_base(target, Kind::Horizon, oldest) };
+    let is_marked = backup_files
+        .iter()
+        .any(|name| name.kind == FileKind::Horizon && name.last.index >= horizon);
+    let marker_result =
+        if is_marked { Ok(()) } else { archiver.store_marker(target, FileKind::Horizon, oldest) };
     // The recent files of an idle cluster say until when its state has lasted.
-    let is_useless = |name: &Name| {
+    let should_delete = |name: &FileName| {
         name.has_expired(horizon)
-            && (name.kind != Kind::Log || name.moment.is_certainly_before(limit))
+            && (name.kind != FileKind::Log || name.timestamp.is_certainly_before(cutoff))
     };
-    let mut files = delete_where(archiver, target, limit, is_useless)?;
-    for earlier in target.timelines()?.iter().filter(|other| other.timeline() < target.timeline()) {
-        files += delete_timeline(archiver, earlier, limit)?;
+    let mut files = delete_where(archiver, target, cutoff, should_delete)?;
+    for old_timeline in
+        target.list_timelines()?.iter().filter(|other| other.timeline() < target.timeline())
+    {
+        files += delete_timeline(archiver, old_timeline, cutoff)?;
     }
     if files > 0 {
-        archiver.outside.tell(Event::Expired { files, oldest: oldest.moment.wall });
+        archiver.io.emit_event(ArchiverEvent::Expired { files, oldest: oldest.timestamp.wall });
     }
     // A full target may take the marker only after these deletions, in the next attempt.
     if files > 0 {
-        marked?;
+        marker_result?;
     }
     Ok(files)
 }
 
 /// An earlier timeline has ended before the oldest needed base, unless an archiver of version 0.9 continues it.
-fn delete_timeline(archiver: &Archiver, earlier: &Target, limit: Moment) -> Result<u64, Error> {
-    if archiver.list_logs(earlier, limit.wall)?.iter().any(|name| name.moment.wall > limit.wall) {
+fn delete_timeline(
+    archiver: &Archiver,
+    old_timeline: &ArchiveTarget,
+    cutoff: DualTimestamp,
+) -> Result<u64, ArchiveError> {
+    if archiver
+        .list_logs(old_timeline, cutoff.wall)?
+        .iter()
+        .any(|name| name.timestamp.wall > cutoff.wall)
+    {
         log::warn!(target: log_target::ARCHIVE,
             "timeline {} has files from after the rollback: stop old archivers",
-            earlier.timeline()
+            old_timeline.timeline()
         );
         return Ok(0);
     }
-    delete_where(archiver, earlier, limit, |_| true)
+    delete_where(archiver, old_timeline, cutoff, |_| true)
 }
 
-/// The base from which a restore to `limit` begins.
-fn oldest_needed_base(listed: &[Name], limit: Moment) -> Option<&Name> {
-    listed.iter().rfind(|name| name.kind == Kind::Base && name.moment.is_certainly_before(limit))
+/// The base from which a restore to `cutoff` begins.
+fn oldest_needed_backup(backup_files: &[FileName], cutoff: DualTimestamp) -> Option<&FileName> {
+    backup_files.iter().rfind(|name| {
+        name.kind == FileKind::FullBackup && name.timestamp.is_certainly_before(cutoff)
+    })
 }
 
 /// Begins with the bases, so that readers don't offer what is being deleted.
 fn delete_where(
     archiver: &Archiver,
-    target: &Target,
-    limit: Moment,
-    is_useless: impl Fn(&Name) -> bool,
-) -> Result<u64, Error> {
-    let last_hour = folder_of_hour(limit.wall);
-    let hours = target.hours()?.into_iter().filter(|hour| *hour <= last_hour);
+    target: &ArchiveTarget,
+    cutoff: DualTimestamp,
+    should_delete: impl Fn(&FileName) -> bool,
+) -> Result<u64, ArchiveError> {
+    let last_hour = hour_directory(cutoff.wall);
+    let hours = target.list_hours()?.into_iter().filter(|hour| *hour <= last_hour);
     let mut deleted = 0;
-    for folder in [BASES.to_owned()].into_iter().chain(hours) {
-        let mut names = archiver.names_in(target, &folder)?;
-        names.retain(&is_useless);
+    for directory in [FULL_BACKUP_DIR.to_owned()].into_iter().chain(hours) {
+        let mut names = archiver.list_files(target, &directory)?;
+        names.retain(&should_delete);
         deleted += target.delete(&names)?;
     }
     Ok(deleted)
@@ -133,13 +157,15 @@ mod tests {
     use crate::WallTime;
 
     #[test]
-    fn the_last_base_before_the_limit_stays_whatever_the_wall_clock_says() {
-        let bases = [10, 20, 30].map(|number| Name::example(Kind::Base, number, number, number));
-        let oldest =
-            |wall, log_ms| oldest_needed_base(&bases, Moment { wall: WallTime(wall), log_ms });
+    fn last_backup_before_cutoff_is_retained_despite_wall_clock_jump() {
+        let backups = [10, 20, 30]
+            .map(|number| FileName::example(FileKind::FullBackup, number, number, number));
+        let oldest = |wall, log_ms| {
+            oldest_needed_backup(&backups, DualTimestamp { wall: WallTime(wall), log_ms })
+        };
         assert_eq!(oldest(9, 9), None);
-        assert_eq!(oldest(29, 29), Some(&bases[1]));
-        assert_eq!(oldest(999, 999), Some(&bases[2]));
-        assert_eq!(oldest(999, 15), Some(&bases[0]), "the wall clock has jumped ahead");
+        assert_eq!(oldest(29, 29), Some(&backups[1]));
+        assert_eq!(oldest(999, 999), Some(&backups[2]));
+        assert_eq!(oldest(999, 15), Some(&backups[0]), "the wall clock has jumped ahead");
     }
 }

@@ -5,118 +5,130 @@
 
 use bytes::BytesMut;
 use raft_model::{Batch, Index, LogId, LogTime, Term};
-use raft_wire::{LogPart, LogQuestion, MAX_PLACES};
+use raft_wire::{LogPage, LogRequest, MAX_LOG_ANCHORS};
 
-use super::outside::{Front, Leader};
-use crate::log_file::FULL_BYTES;
-use crate::moment::milliseconds;
-use crate::name::Fingerprint;
-use crate::{Error, Kind, Name};
+use super::environment::{LeaderConnection, LogHead};
+use crate::file_name::EntryFingerprint;
+use crate::log_file::TARGET_FILE_BYTES;
+use crate::timestamp::log_time_ms;
+use crate::{ArchiveError, FileKind, FileName};
 
-const NOT_SENT: Error = Error::NotYet("the leader doesn't send the entries that the archive needs");
+const ENTRIES_UNAVAILABLE: ArchiveError =
+    ArchiveError::Transient("the leader doesn't send the entries that the archive needs");
 
-pub(super) const ROLLED_BACK: Error = Error::NotYet("the nodes seem to have been rolled back");
+pub(super) const ROLLED_BACK: ArchiveError =
+    ArchiveError::Transient("the nodes seem to have been rolled back");
 
 /// A leader, and its log up to one front.
-pub(super) struct Source {
-    pub(super) leader: Box<dyn Leader>,
-    pub(super) front: Front,
+pub(super) struct LogSource {
+    pub(super) leader: Box<dyn LeaderConnection>,
+    pub(super) head: LogHead,
 }
 
 /// Whether the cluster has a certain entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lookup {
-    Found(Fingerprint),
+pub(super) enum EntryLookup {
+    Found(EntryFingerprint),
     /// Nobody can tell any more.
     Compacted,
     /// It has another entry at that index, or none.
     Absent,
 }
 
-impl Lookup {
+impl EntryLookup {
     /// Fails if the entry is absent.
-    pub(super) fn fingerprint(self) -> Result<Option<Fingerprint>, Error> {
+    pub(super) fn fingerprint(self) -> Result<Option<EntryFingerprint>, ArchiveError> {
         match self {
-            Lookup::Found(fingerprint) => Ok(Some(fingerprint)),
-            Lookup::Compacted => Ok(None),
-            Lookup::Absent => Err(ROLLED_BACK),
+            EntryLookup::Found(fingerprint) => Ok(Some(fingerprint)),
+            EntryLookup::Compacted => Ok(None),
+            EntryLookup::Absent => Err(ROLLED_BACK),
         }
     }
 }
 
-impl Source {
-    pub(super) fn new(mut leader: Box<dyn Leader>) -> Result<Source, Error> {
-        let front = leader.front()?;
-        Ok(Source { leader, front })
+impl LogSource {
+    pub(super) fn new(mut leader: Box<dyn LeaderConnection>) -> Result<LogSource, ArchiveError> {
+        let head = leader.log_head()?;
+        Ok(LogSource { leader, head })
     }
 
     /// Looks for the last entry of a file. Without a fingerprint, only its time can tell it from another.
-    pub(super) fn find_end_of(&mut self, file: &Name) -> Result<Lookup, Error> {
-        self.find(file.last, |found, time| match file.tag.fingerprint() {
-            Some(archived) => found == archived,
-            None if file.kind == Kind::Base => milliseconds(time) == file.moment.log_ms,
-            None => milliseconds(time) <= file.moment.log_ms,
+    pub(super) fn find_last_entry(&mut self, file: &FileName) -> Result<EntryLookup, ArchiveError> {
+        self.find_entry(file.last, |actual, time| match file.tag.fingerprint() {
+            Some(archived) => actual == archived,
+            None if file.kind == FileKind::FullBackup => log_time_ms(time) == file.timestamp.log_ms,
+            None => log_time_ms(time) <= file.timestamp.log_ms,
         })
     }
 
     /// Looks for the entry at the front. It is absent if the nodes were rolled back since they told it.
-    pub(super) fn find_front(&mut self) -> Result<Lookup, Error> {
-        let Front { last, last_time, .. } = self.front;
-        self.find(last, |_, time| time == last_time)
+    pub(super) fn find_head_entry(&mut self) -> Result<EntryLookup, ArchiveError> {
+        let LogHead { last, last_time, .. } = self.head;
+        self.find_entry(last, |_, time| time == last_time)
     }
 
-    pub(super) fn find(
+    pub(super) fn find_entry(
         &mut self,
         id: LogId,
-        is_same: impl Fn(Fingerprint, LogTime) -> bool,
-    ) -> Result<Lookup, Error> {
-        if id.index <= self.front.compacted.index {
-            return Ok(Lookup::Compacted);
+        is_match: impl Fn(EntryFingerprint, LogTime) -> bool,
+    ) -> Result<EntryLookup, ArchiveError> {
+        if id.index <= self.head.compacted.index {
+            return Ok(EntryLookup::Compacted);
         }
-        if id.index > self.front.last.index {
-            return Ok(Lookup::Absent);
+        if id.index > self.head.last.index {
+            return Ok(EntryLookup::Absent);
         }
         // A request names the entry before the wanted one, whose term the archiver doesn't know.
-        let terms = (self.front.compacted.term.0..=id.term.0).rev();
+        let terms = (self.head.compacted.term.0..=id.term.0).rev();
         let mut candidates =
             terms.map(|term| LogId::new(Term(term), id.index.previous())).peekable();
         while candidates.peek().is_some() {
-            let part = self.ask(candidates.by_ref().take(MAX_PLACES).collect(), id)?;
-            if part.behind.is_some() {
-                let entries = Batch::parse(part.entries).map_err(|_| NOT_SENT)?;
-                let entry = entries.entry(id.index).ok_or(NOT_SENT)?;
-                let fingerprint = Fingerprint::of(entry);
-                return Ok(match is_same(fingerprint, entry.time()) {
-                    true => Lookup::Found(fingerprint),
-                    false => Lookup::Absent,
+            let page = self.request_log(candidates.by_ref().take(MAX_LOG_ANCHORS).collect(), id)?;
+            if page.behind.is_some() {
+                let entries = Batch::parse(page.entries).map_err(|_| ENTRIES_UNAVAILABLE)?;
+                let entry = entries.entry(id.index).ok_or(ENTRIES_UNAVAILABLE)?;
+                let fingerprint = EntryFingerprint::from_entry(entry);
+                return Ok(match is_match(fingerprint, entry.time()) {
+                    true => EntryLookup::Found(fingerprint),
+                    false => EntryLookup::Absent,
                 });
             }
-            let probe = self.ask(vec![id], id)?;
+            let probe = self.request_log(vec![id], id)?;
             if id.index <= probe.base.index {
-                return Ok(Lookup::Compacted);
+                return Ok(EntryLookup::Compacted);
             }
             if probe.behind.is_none() {
-                return Ok(Lookup::Absent);
+                return Ok(EntryLookup::Absent);
             }
         }
-        if id.term < self.front.compacted.term { Ok(Lookup::Absent) } else { Err(NOT_SENT) }
+        if id.term < self.head.compacted.term {
+            Ok(EntryLookup::Absent)
+        } else {
+            Err(ENTRIES_UNAVAILABLE)
+        }
     }
 
     /// Fetches the entries for one file: at least one, and none beyond `last`.
-    pub(super) fn fetch(&mut self, mut after: LogId, last: Index) -> Result<Batch, Error> {
+    pub(super) fn fetch(&mut self, mut after: LogId, last: Index) -> Result<Batch, ArchiveError> {
         let mut bytes = BytesMut::new();
-        while after.index < last && bytes.len() < FULL_BYTES {
+        while after.index < last && bytes.len() < TARGET_FILE_BYTES {
             let first = after.index.next();
-            let part = self.ask(vec![after], self.front.last)?;
-            let sent = Batch::parse(part.entries).ok().filter(|sent| sent.first().index == first);
-            let entries = sent.and_then(|sent| sent.slice(first, last)).ok_or(NOT_SENT)?;
+            let page = self.request_log(vec![after], self.head.last)?;
+            let batch =
+                Batch::parse(page.entries).ok().filter(|batch| batch.first().index == first);
+            let entries =
+                batch.and_then(|batch| batch.slice(first, last)).ok_or(ENTRIES_UNAVAILABLE)?;
             bytes.extend_from_slice(&entries.bytes());
             after = entries.last();
         }
-        Batch::parse(bytes.freeze()).map_err(|_| NOT_SENT)
+        Batch::parse(bytes.freeze()).map_err(|_| ENTRIES_UNAVAILABLE)
     }
 
-    fn ask(&mut self, behind: Vec<LogId>, until: LogId) -> Result<LogPart, Error> {
-        self.leader.log(LogQuestion { behind, until: Some(until) })
+    fn request_log(
+        &mut self,
+        predecessors: Vec<LogId>,
+        until: LogId,
+    ) -> Result<LogPage, ArchiveError> {
+        self.leader.read_log(LogRequest { behind: predecessors, until: Some(until) })
     }
 }

@@ -5,112 +5,119 @@ use std::time::Duration;
 use raft_model::{Index, Time};
 use raft_wire::ArchiverStatus;
 
-use super::Settings;
-use crate::{FIRST_TIMELINE, Moment, Name, WallTime};
+use super::ArchiverConfig;
+use crate::{DualTimestamp, FIRST_TIMELINE, FileName, WallTime};
 
 /// Without a failure, a base may be late by this time, or by a whole interval.
 const MIN_GRACE: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct State {
+pub(super) struct ArchiverState {
     pub(super) timeline: u32,
     /// The file with the newest entry.
-    pub(super) end: Option<Name>,
+    pub(super) last_file: Option<FileName>,
     /// Only a base at this entry or later counts: a gap, damage or a doubt precedes it.
-    pub(super) min_base: Index,
-    pub(super) audit: Option<Audit>,
+    pub(super) min_backup_index: Index,
+    pub(super) audit: Option<AuditResult>,
     /// Whether a missing base is a loss, and not the beginning of the archive.
-    pub(super) had_base: bool,
+    pub(super) had_full_backup: bool,
     /// Whether somebody else may have changed the end of the archive.
-    pub(super) is_end_in_doubt: bool,
+    pub(super) needs_tail_refresh: bool,
     /// How many bytes of entries this process has stored since its last base.
-    pub(super) bytes_since_base: u64,
+    pub(super) bytes_since_backup: u64,
     /// Whether the attempts at a base have failed for too long.
-    pub(super) do_bases_fail: bool,
+    pub(super) backups_failing: bool,
     /// When it last had a failure or an alarm, until it has told that this is over.
-    pub(super) troubled_at: Option<Time>,
+    pub(super) last_failure_at: Option<Time>,
     /// Since when the target has no room for new entries.
     pub(super) full_since: Option<Time>,
     /// When the archive last had all committed entries, by the monotonic clock and by the others.
-    pub(super) complete_at: Option<(Time, Moment)>,
+    pub(super) complete_at: Option<(Time, DualTimestamp)>,
 }
 
 /// What a listing of the target has shown.
 #[derive(Clone, Copy)]
-pub(super) struct Audit {
-    pub(super) begun_at: Time,
-    pub(super) verdict: Verdict,
+pub(super) struct AuditResult {
+    pub(super) started_at: Time,
+    pub(super) status: AuditStatus,
     /// The newest base for the keys of this archiver. Earlier keys may be lost.
-    pub(super) base: Option<Name>,
+    pub(super) full_backup: Option<FileName>,
     /// When the first entry after that base was archived, and how many files follow it.
-    pub(super) changed_at: Option<WallTime>,
-    pub(super) files: usize,
+    pub(super) first_write_at: Option<WallTime>,
+    pub(super) log_file_count: usize,
     pub(super) is_marked_overdue: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum AuditStatus {
     /// All entries follow the base without a break.
-    Whole,
+    Complete,
     /// Some are being fetched again.
-    Mending,
-    NeedsBase,
+    Repairing,
+    NeedsFullBackup,
 }
 
-impl State {
-    pub(super) fn of_timeline(timeline: u32) -> State {
-        State { timeline, had_base: timeline > FIRST_TIMELINE, ..State::default() }
+impl ArchiverState {
+    pub(super) fn for_timeline(timeline: u32) -> ArchiverState {
+        ArchiverState {
+            timeline,
+            had_full_backup: timeline > FIRST_TIMELINE,
+            ..ArchiverState::default()
+        }
     }
 
-    pub(super) const fn extend_to(&mut self, file: Name, bytes: usize) {
-        self.end = Some(file);
-        self.bytes_since_base += bytes as u64;
+    pub(super) const fn record_stored_file(&mut self, file: FileName, bytes: usize) {
+        self.last_file = Some(file);
+        self.bytes_since_backup += bytes as u64;
     }
 
-    pub(super) fn require_base_from(&mut self, index: Index) {
-        self.min_base = self.min_base.max(index);
+    pub(super) fn require_backup_from(&mut self, index: Index) {
+        self.min_backup_index = self.min_backup_index.max(index);
     }
 
     /// The base from which the newest entries can be restored.
-    pub(super) fn good_base(&self) -> Option<Name> {
-        let audit = self.audit.filter(|audit| audit.verdict == Verdict::Whole)?;
-        audit.base.filter(|base| base.last.index >= self.min_base)
+    pub(super) fn usable_backup(&self) -> Option<FileName> {
+        let audit = self.audit.filter(|audit| audit.status == AuditStatus::Complete)?;
+        audit.full_backup.filter(|backup| backup.last.index >= self.min_backup_index)
     }
 
-    fn is_base_overdue(&self, interval: Duration) -> bool {
-        self.do_bases_fail
+    fn is_backup_overdue(&self, interval: Duration) -> bool {
+        self.backups_failing
             || self.audit.is_some_and(|audit| audit.is_marked_overdue)
-            || self.lateness_of_base(interval) > Some(interval.max(MIN_GRACE))
+            || self.backup_lateness(interval) > Some(interval.max(MIN_GRACE))
     }
 
     /// It goes by the archive alone, since an archiver that keeps restarting never sees a failure.
-    fn lateness_of_base(&self, interval: Duration) -> Option<Duration> {
+    fn backup_lateness(&self, interval: Duration) -> Option<Duration> {
         let (audit, (_, now)) = self.audit.zip(self.complete_at)?;
-        let beyond_interval = now.wall.since(audit.base?.moment.wall).saturating_sub(interval);
-        Some(beyond_interval.min(now.wall.since(audit.changed_at?)))
+        let beyond_interval =
+            now.wall.since(audit.full_backup?.timestamp.wall).saturating_sub(interval);
+        Some(beyond_interval.min(now.wall.since(audit.first_write_at?)))
     }
 
     /// Says so once after each trouble.
-    pub(super) fn has_caught_up(&mut self, settings: &Settings, now: Time) -> bool {
-        let status = self.status(settings, now);
+    pub(super) fn poll_caught_up(&mut self, config: &ArchiverConfig, now: Time) -> bool {
+        let status = self.status(config, now);
         if status.is_broken || status.is_base_overdue {
-            self.troubled_at = Some(now);
+            self.last_failure_at = Some(now);
         }
-        let is_over = |at: &mut Time| status.age.is_some_and(|age| age < now.since(*at));
-        self.troubled_at.take_if(is_over).is_some()
+        let has_recovered = |time: &mut Time| status.age.is_some_and(|age| age < now.since(*time));
+        self.last_failure_at.take_if(has_recovered).is_some()
     }
 
-    pub(super) fn status(&self, settings: &Settings, now: Time) -> ArchiverStatus {
-        let is_restorable = self.good_base().is_some() && self.full_since.is_none();
+    pub(super) fn status(&self, config: &ArchiverConfig, now: Time) -> ArchiverStatus {
+        let is_restorable = self.usable_backup().is_some() && self.full_since.is_none();
         let complete_at = self.complete_at.filter(|_| is_restorable);
         ArchiverStatus {
-            archiver: settings.id,
+            archiver: config.id,
             // The last archived entry is compared with the cluster's before the next ones are stored.
-            last: self.end.map_or(Index::ZERO, |end| Index(end.last.index.0.saturating_sub(1))),
-            age: complete_at.map(|(at, _)| now.since(at)),
-            audit_age: self.audit.map_or(Duration::ZERO, |audit| now.since(audit.begun_at)),
-            is_broken: self.had_base && self.audit.is_some() && !is_restorable,
-            is_base_overdue: self.is_base_overdue(settings.base_interval),
+            last: self
+                .last_file
+                .map_or(Index::ZERO, |file| Index(file.last.index.0.saturating_sub(1))),
+            age: complete_at.map(|(time, _)| now.since(time)),
+            audit_age: self.audit.map_or(Duration::ZERO, |audit| now.since(audit.started_at)),
+            is_broken: self.had_full_backup && self.audit.is_some() && !is_restorable,
+            is_base_overdue: self.is_backup_overdue(config.full_backup_interval),
         }
     }
 }

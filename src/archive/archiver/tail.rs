@@ -8,115 +8,137 @@ use std::io::ErrorKind;
 use raft_model::Index;
 
 use super::Archiver;
-use super::source::{Lookup, Source};
-use super::state::State;
-use crate::log_file::{LogFile, Merged};
-use crate::name::Fingerprint;
-use crate::{Error, Name, Target};
+use super::source::{EntryLookup, LogSource};
+use super::state::ArchiverState;
+use crate::file_name::EntryFingerprint;
+use crate::log_file::{LogFile, MergedFile};
+use crate::{ArchiveError, ArchiveTarget, FileName};
 
 /// The newest files of a timeline.
-pub(super) struct Tail {
+pub(super) struct ArchiveTail {
     /// The one with the highest entry.
-    top: Name,
+    last_file: FileName,
     /// Of that entry, if the file's name or content tells.
-    fingerprint: Option<Fingerprint>,
+    fingerprint: Option<EntryFingerprint>,
     /// The highest one with a fingerprint in its name. An archiver of version 0.9 may have gone on after a
     /// rollback, and then `top` doesn't show it.
-    tagged: Option<Name>,
+    last_tagged: Option<FileName>,
 }
 
 /// Checks that this archiver may continue the archive. Returns its last entry.
-pub(super) fn check_archive(archiver: &Archiver) -> Result<Option<Index>, Error> {
+pub(super) fn check_archive(archiver: &Archiver) -> Result<Option<Index>, ArchiveError> {
     let mut last = None;
     let mut is_encrypted = false;
-    for target in archiver.archive.timelines()? {
-        let names = recent_files(archiver, &target)?;
+    for target in archiver.archive.list_timelines()? {
+        let names = list_recent_files(archiver, &target)?;
         let with_content = names.iter().filter(|name| name.kind.has_content());
-        if let Some(newest) = with_content.max_by_key(|name| (name.last.index, name.moment.wall)) {
+        if let Some(newest) = with_content.max_by_key(|name| (name.last.index, name.timestamp.wall))
+        {
             last = Some(newest.last.index);
             is_encrypted = newest.is_encrypted();
         }
-        *archiver.lock() = State::of_timeline(target.timeline());
+        *archiver.lock() = ArchiverState::for_timeline(target.timeline());
     }
-    let settings = &archiver.settings;
-    if is_encrypted && settings.keys.is_none() && !settings.allows_plaintext {
-        return Err(Error::Encrypted(archiver.archive.to_string()));
+    let config = &archiver.config;
+    if is_encrypted && config.key_set.is_none() && !config.allows_plaintext {
+        return Err(ArchiveError::EncryptionRequired(archiver.archive.to_string()));
     }
     Ok(last)
 }
 
-impl Tail {
+impl ArchiveTail {
     /// Moves the archiver to the newest timeline, and lists its end. `None` if it is empty.
-    pub(super) fn list(archiver: &Archiver) -> Result<Option<Tail>, Error> {
-        archiver.lock().is_end_in_doubt = false;
-        let newest = archiver.archive.timelines()?.pop().expect("there is a first one");
+    pub(super) fn list(archiver: &Archiver) -> Result<Option<ArchiveTail>, ArchiveError> {
+        archiver.lock().needs_tail_refresh = false;
+        let newest = archiver.archive.list_timelines()?.pop().expect("there is a first one");
         if newest.timeline() > archiver.state().timeline {
-            *archiver.lock() = State::of_timeline(newest.timeline());
+            *archiver.lock() = ArchiverState::for_timeline(newest.timeline());
         }
-        let (target, _) = archiver.timeline();
-        let mut names = recent_files(archiver, &target)?;
-        let is_tagged = |name: &Name| name.tag.fingerprint().is_some();
-        let has_proof = |name: &Name| is_tagged(name) || name.has_entries();
+        let (target, _) = archiver.current_timeline();
+        let mut names = list_recent_files(archiver, &target)?;
+        let is_tagged = |name: &FileName| name.tag.fingerprint().is_some();
+        let is_verifiable = |name: &FileName| is_tagged(name) || name.has_entries();
         names.sort_by_key(|name| {
-            (name.last.index, is_tagged(name), has_proof(name), name.moment.wall)
+            (name.last.index, is_tagged(name), is_verifiable(name), name.timestamp.wall)
         });
-        let Some(top) = names.last().copied() else { return Ok(None) };
-        let tagged = names.into_iter().rfind(is_tagged);
-        Ok(Some(Tail { top, fingerprint: read_fingerprint(&target, &top)?, tagged }))
+        let Some(last_file) = names.last().copied() else { return Ok(None) };
+        let last_tagged = names.into_iter().rfind(is_tagged);
+        Ok(Some(ArchiveTail {
+            last_file,
+            fingerprint: read_fingerprint(&target, &last_file)?,
+            last_tagged,
+        }))
     }
 
     /// An archived entry that the cluster doesn't have. The source must be newer than the listing.
-    pub(super) fn lost_entry(&self, source: &mut Source) -> Result<Option<Index>, Error> {
-        let top = match self.fingerprint {
-            Some(archived) => source.find(self.top.last, |found, _| found == archived)?,
-            None => source.find_end_of(&self.top)?,
+    pub(super) fn find_lost_entry(
+        &self,
+        source: &mut LogSource,
+    ) -> Result<Option<Index>, ArchiveError> {
+        let lookup = match self.fingerprint {
+            Some(archived) => {
+                source.find_entry(self.last_file.last, |actual, _| actual == archived)?
+            }
+            None => source.find_last_entry(&self.last_file)?,
         };
-        if top == Lookup::Absent {
-            return Ok(Some(self.top.last.index));
+        if lookup == EntryLookup::Absent {
+            return Ok(Some(self.last_file.last.index));
         }
-        let Some(tagged) = self.tagged.filter(|tagged| *tagged != self.top) else {
+        let Some(tagged) = self.last_tagged.filter(|tagged| *tagged != self.last_file) else {
             return Ok(None);
         };
-        Ok((source.find_end_of(&tagged)? == Lookup::Absent).then_some(tagged.last.index))
+        Ok((source.find_last_entry(&tagged)? == EntryLookup::Absent).then_some(tagged.last.index))
     }
 
     /// Continues the archive here, unless this process has an end of its own that is as good.
     pub(super) fn adopt(&self, archiver: &Archiver) {
-        let is_trusted = self.fingerprint.is_some() && self.top.keys == archiver.settings.keys;
+        let is_trusted =
+            self.fingerprint.is_some() && self.last_file.key_set == archiver.config.key_set;
         let mut state = archiver.lock();
-        if state.end.is_some_and(|own| !is_trusted || own.last.index >= self.top.last.index) {
+        if state
+            .last_file
+            .is_some_and(|current| !is_trusted || current.last.index >= self.last_file.last.index)
+        {
             return;
         }
-        state.end = Some(self.top);
+        state.last_file = Some(self.last_file);
         // Only the next audit can tell whether the files up to there are complete.
         state.audit = None;
         if self.fingerprint.is_none() {
-            state.require_base_from(self.top.last.index);
+            state.require_backup_from(self.last_file.last.index);
         }
     }
 }
 
 /// The bases, and the log files of the last hours.
-fn recent_files(archiver: &Archiver, target: &Target) -> Result<Vec<Name>, Error> {
-    let now = archiver.outside.wall_time();
-    let since = archiver.state().end.map_or(now, |end| end.moment.wall.min(now));
-    let mut names = archiver.list_bases(target)?.bases;
+fn list_recent_files(
+    archiver: &Archiver,
+    target: &ArchiveTarget,
+) -> Result<Vec<FileName>, ArchiveError> {
+    let now = archiver.io.wall_time();
+    let since =
+        archiver.state().last_file.map_or(now, |last_file| last_file.timestamp.wall.min(now));
+    let mut names = archiver.list_full_backups(target)?.full_backups;
     names.extend(archiver.list_logs(target, since)?);
     Ok(names)
 }
 
 /// That of a file's last entry. The name of a merged file doesn't have it, nor one of version 0.9.
-fn read_fingerprint(target: &Target, name: &Name) -> Result<Option<Fingerprint>, Error> {
+fn read_fingerprint(
+    target: &ArchiveTarget,
+    name: &FileName,
+) -> Result<Option<EntryFingerprint>, ArchiveError> {
     if name.tag.fingerprint().is_some() || !(name.has_entries() || name.tag.is_merged()) {
         return Ok(name.tag.fingerprint());
     }
     let content = match target.read(name) {
-        Err(error) if error.is_of_target(ErrorKind::PermissionDenied) => return Ok(None),
-        read => read?.unwrap_or_default(),
+        Err(error) if error.is_storage_error(ErrorKind::PermissionDenied) => return Ok(None),
+        result => result?.unwrap_or_default(),
     };
-    if let Ok(merged) = Merged::decode(&content) {
-        let mut at_end = merged.originals.iter().filter(|(original, _)| original.last == name.last);
-        return Ok(at_end.find_map(|(original, _)| original.tag.fingerprint()));
+    if let Ok(merged) = MergedFile::decode(&content) {
+        let mut last_originals =
+            merged.originals.iter().filter(|(original, _)| original.last == name.last);
+        return Ok(last_originals.find_map(|(original, _)| original.tag.fingerprint()));
     }
-    Ok(LogFile::decode(&content).ok().and_then(|file| file.fingerprint_of(name.last.index)))
+    Ok(LogFile::decode(&content).ok().and_then(|file| file.fingerprint_at(name.last.index)))
 }

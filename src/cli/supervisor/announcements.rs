@@ -5,65 +5,65 @@ use raft_model::log_target;
 use raft_ops::daemon::LogFormat;
 
 use super::Supervisor;
-use super::events::Event;
+use super::events::SupervisorEvent;
 use super::readiness::Readiness;
 
 impl Supervisor<'_> {
     /// Starts to ask the running nodes whether the cluster serves. The result arrives as
-    /// [`Event::Probed`].
+    /// [`SupervisorEvent::ProbeResult`].
     pub(super) fn probe_readiness(&self) {
-        let Some(watch) = &self.readiness else { return };
+        let Some(probe) = &self.readiness_probe else { return };
         let nodes = self.nodes.iter().map(|(node, _)| node.clone()).collect();
-        let to = self.sender.clone();
-        watch.begin(&self.plan.loaded.config, nodes, move |number, found| {
-            to.send(Event::Probed(number, found)).is_ok()
+        let event_tx = self.event_tx.clone();
+        probe.start(&self.plan.loaded.config, nodes, move |generation, readiness| {
+            event_tx.send(SupervisorEvent::ProbeResult(generation, readiness)).is_ok()
         });
     }
 
-    pub(super) fn handle_probe(&mut self, number: u64, found: Readiness) {
-        if self.readiness.as_ref().is_some_and(|watch| watch.is_latest(number)) {
-            self.unannounced = Some(found);
+    pub(super) fn handle_probe_result(&mut self, generation: u64, readiness: Readiness) {
+        if self.readiness_probe.as_ref().is_some_and(|probe| probe.is_latest(generation)) {
+            self.pending_announcement = Some(readiness);
             // The gate starts only now, so that a script can wait for its port.
             self.start_gate();
-            self.announce();
+            self.announce_readiness();
         }
     }
 
     /// Says what the watch has found, as soon as the gate listens.
-    pub(super) fn announce(&mut self) {
-        if self.is_stopping() || self.waits_for_gate() {
+    pub(super) fn announce_readiness(&mut self) {
+        if self.is_stopping() || self.is_waiting_for_gate() {
             return;
         }
-        let Some(found) = self.unannounced.take() else { return };
-        match (found, self.log.format()) {
-            (Readiness::Serves { nodes, leader }, LogFormat::Json) => {
+        let Some(readiness) = self.pending_announcement.take() else { return };
+        match (readiness, self.log.format()) {
+            (Readiness::Ready { nodes, leader }, LogFormat::Json) => {
                 info!(target: log_target::CLI, nodes, leader; "cluster_serves")
             }
-            (Readiness::Serves { nodes, leader }, LogFormat::Text) => {
-                let is_or_are = if nodes == 1 { "node is" } else { "nodes are" };
-                let next = self.next_command();
-                self.log.say(&format!("{nodes} {is_or_are} up, {leader} leads; {next}\n"));
+            (Readiness::Ready { nodes, leader }, LogFormat::Text) => {
+                let subject = if nodes == 1 { "node is" } else { "nodes are" };
+                let suggestion = self.suggest_command();
+                self.log.print(&format!("{nodes} {subject} up, {leader} leads; {suggestion}\n"));
             }
-            (Readiness::Waits(reason), LogFormat::Json) => {
+            (Readiness::NoLeader(reason), LogFormat::Json) => {
                 warn!(target: log_target::CLI, reason; "cluster_waits")
             }
-            (Readiness::Waits(reason), LogFormat::Text) => {
-                self.log.say(&format!("no leader yet: {reason}\n"))
+            (Readiness::NoLeader(reason), LogFormat::Text) => {
+                self.log.print(&format!("no leader yet: {reason}\n"))
             }
         }
     }
 
     /// What the user may want to type now.
-    fn next_command(&self) -> String {
-        let arguments = self.plan.arguments;
-        let own = arguments.machine_name;
-        let Some(id) = self.last_ended else {
-            let flag = arguments.config_flag(&self.plan.loaded.config);
-            let example = if own.is_some() { "status" } else { "put greeting hello" };
+    fn suggest_command(&self) -> String {
+        let args = self.plan.args;
+        let machine_name = args.machine_name;
+        let Some(id) = self.last_exited else {
+            let flag = args.config_flag(&self.plan.loaded.config);
+            let example = if machine_name.is_some() { "status" } else { "put greeting hello" };
             return format!("try: raft-ctl{flag} {example}");
         };
-        let path = arguments.config_path();
-        let program = own.unwrap_or("raft");
+        let path = args.config_path();
+        let program = machine_name.unwrap_or("raft");
         format!("to start node {id} again: {program} -c {} -n {id}", path.display())
     }
 }

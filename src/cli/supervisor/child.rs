@@ -12,13 +12,13 @@ use raft_ops::daemon::{self, SUPERVISOR_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Socket, Type};
 
-use super::events::Event;
+use super::events::SupervisorEvent;
 
 /// Longer lines of a child's log are split into lines of this many bytes.
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
 /// The longest report of a child.
-const MAX_REPORT_BYTES: usize = 4096;
+const MAX_NOTIFICATION_BYTES: usize = 4096;
 
 /// What a child has last reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,72 +30,76 @@ pub(super) enum ChildPhase {
 }
 
 /// The process of a node or a gate.
-pub(super) struct Child {
+pub(super) struct ChildProcess {
     pub(super) pid: Pid,
     pub(super) phase: ChildPhase,
     /// Set when the process is reaped. From then on, its id may belong to another process.
     pub(super) status: Option<ExitStatus>,
-    pub(super) has_log_ended: bool,
+    pub(super) output_closed: bool,
     /// Whether it gets SIGHUP once it is ready.
-    is_reload_due: bool,
+    reload_pending: bool,
 }
 
-impl Child {
+impl ChildProcess {
     /// Starts the program in its own process group, so that Ctrl-C on a terminal reaches it only
-    /// through the supervisor. Its output goes to `lines`. The caller must reap it.
-    pub(super) fn start(
+    /// through the supervisor. Its output goes to `log_writer`. The caller must reap it.
+    pub(super) fn spawn(
         mut command: Command,
-        lines: impl Write + Send + 'static,
-        events: &Sender<Event>,
-    ) -> io::Result<Child> {
-        let (output, input) = pipe()?;
-        let (reports, reporter) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
+        log_writer: impl Write + Send + 'static,
+        events: &Sender<SupervisorEvent>,
+    ) -> io::Result<ChildProcess> {
+        let (pipe_reader, pipe_writer) = pipe()?;
+        let (notify_rx, notify_tx) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
         command.env(SUPERVISOR_VARIABLE, process::id().to_string());
         // The service is this process, and not one of its children.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_PID");
-        daemon::pass_on_journal(&mut command, &input);
-        command.stdin(OwnedFd::from(reporter)).stdout(input.try_clone()?).stderr(input);
+        daemon::pass_on_journal(&mut command, &pipe_writer);
+        command
+            .stdin(OwnedFd::from(notify_tx))
+            .stdout(pipe_writer.try_clone()?)
+            .stderr(pipe_writer);
         let pid = Pid::from_child(&command.process_group(0).spawn()?);
-        let child = Child {
+        let child = ChildProcess {
             pid,
             phase: ChildPhase::Starting,
             status: None,
-            has_log_ended: false,
-            is_reload_due: false,
+            output_closed: false,
+            reload_pending: false,
         };
 
         let sender = events.clone();
         let copy_log = move || {
-            follow(output, lines);
+            forward_output(pipe_reader, log_writer);
             // This fails only if the supervisor has ended.
-            let _ = sender.send(Event::LogEnded(pid));
+            let _ = sender.send(SupervisorEvent::OutputClosed(pid));
         };
         let sender = events.clone();
-        let read_reports = move || forward_reports(reports, pid, &sender);
-        let named = |name: &str| thread::Builder::new().name(name.to_owned());
-        let followed = named("child's log").spawn(copy_log);
-        let followed = followed.and_then(|_| named("child's reports").spawn(read_reports));
-        followed.inspect_err(|_| child.signal(Signal::KILL))?;
+        let read_notifications = move || forward_notifications(notify_rx, pid, &sender);
+        let named_thread = |name: &str| thread::Builder::new().name(name.to_owned());
+        let spawn_result = named_thread("child's log").spawn(copy_log);
+        let spawn_result =
+            spawn_result.and_then(|_| named_thread("child's reports").spawn(read_notifications));
+        spawn_result.inspect_err(|_| child.signal(Signal::KILL))?;
         Ok(child)
     }
 
     /// How it has ended, once all of its output is in the log, too.
-    pub(super) fn end(&self) -> Option<ExitStatus> {
-        self.status.filter(|_| self.has_log_ended)
+    pub(super) fn exit_status(&self) -> Option<ExitStatus> {
+        self.status.filter(|_| self.output_closed)
     }
 
     /// Takes note of a report. Returns whether it says that a start or a reload is finished.
-    pub(super) fn note(&mut self, report: &str) -> bool {
-        let says = |wanted| report.lines().any(|line| line == wanted);
-        if says("STOPPING=1") {
+    pub(super) fn handle_notification(&mut self, notification: &str) -> bool {
+        let contains = |expected| notification.lines().any(|line| line == expected);
+        if contains("STOPPING=1") {
             self.phase = ChildPhase::Stopping;
-        } else if says("RELOADING=1") && self.phase == ChildPhase::Ready {
+        } else if contains("RELOADING=1") && self.phase == ChildPhase::Ready {
             self.phase = ChildPhase::Starting;
         }
-        let is_ready = says("READY=1") && self.phase != ChildPhase::Stopping;
+        let is_ready = contains("READY=1") && self.phase != ChildPhase::Stopping;
         if is_ready {
             self.phase = ChildPhase::Ready;
-            if mem::take(&mut self.is_reload_due) {
+            if mem::take(&mut self.reload_pending) {
                 self.reload();
             }
         }
@@ -105,7 +109,7 @@ impl Child {
     pub(super) fn reload(&mut self) {
         match self.phase {
             // The signal would kill a process that has no handler yet.
-            ChildPhase::Starting => self.is_reload_due = true,
+            ChildPhase::Starting => self.reload_pending = true,
             ChildPhase::Ready => self.signal(Signal::HUP),
             ChildPhase::Stopping => {}
         }
@@ -129,7 +133,7 @@ impl Child {
 }
 
 /// Copies the output of a child line by line, until it has ended.
-fn follow(output: PipeReader, mut lines: impl Write) {
+fn forward_output(output: PipeReader, mut log_writer: impl Write) {
     let mut output = BufReader::new(output);
     let mut line = Vec::new();
     loop {
@@ -142,16 +146,16 @@ fn follow(output: PipeReader, mut lines: impl Write) {
             line.push(b'\n');
         }
         // The child must not be blocked if the log's reader is gone.
-        let _ = lines.write_all(&line);
+        let _ = log_writer.write_all(&line);
     }
 }
 
 /// Turns each report of a child into an event, until the child has ended.
-fn forward_reports(mut reports: Socket, pid: Pid, events: &Sender<Event>) {
-    let mut buffer = [0; MAX_REPORT_BYTES];
-    while let Ok(length @ 1..) = reports.read(&mut buffer) {
-        let report = String::from_utf8_lossy(&buffer[..length]).into_owned();
-        if events.send(Event::Reported(pid, report)).is_err() {
+fn forward_notifications(mut notify_rx: Socket, pid: Pid, events: &Sender<SupervisorEvent>) {
+    let mut buffer = [0; MAX_NOTIFICATION_BYTES];
+    while let Ok(length @ 1..) = notify_rx.read(&mut buffer) {
+        let notification = String::from_utf8_lossy(&buffer[..length]).into_owned();
+        if events.send(SupervisorEvent::Notification(pid, notification)).is_err() {
             return;
         }
     }

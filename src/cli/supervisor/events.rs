@@ -8,47 +8,47 @@ use rustix::process::Pid;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
 use signal_hook::iterator::Signals;
 
-use super::own_cluster::OwnCluster;
+use super::cluster_identity::ClusterIdentity;
+use super::discovery::LocalNodes;
 use super::readiness::Readiness;
-use super::search::LocalNodes;
 
-pub(super) enum Event {
+pub(super) enum SupervisorEvent {
     /// A signal arrived.
     Signal(i32),
     /// The search for the nodes of this host is finished.
-    Found(LocalNodes),
+    NodesResolved(LocalNodes),
     /// The node's data directory was read, so its gate can start.
-    OwnCluster(Option<OwnCluster>),
+    ClusterIdentified(Option<ClusterIdentity>),
     /// A child has sent these lines of sd_notify(3).
-    Reported(Pid, String),
+    Notification(Pid, String),
     /// All output of a child is written to the log.
-    LogEnded(Pid),
+    OutputClosed(Pid),
     /// The watch with this number has found out whether the cluster serves.
-    Probed(u64, Readiness),
+    ProbeResult(u64, Readiness),
 }
 
 /// The supervisor's events. Signals are kept from the moment when this is created.
-pub(crate) struct Events {
-    pub(super) sender: Sender<Event>,
-    pub(super) receiver: Receiver<Event>,
+pub(crate) struct EventChannel {
+    pub(super) sender: Sender<SupervisorEvent>,
+    pub(super) receiver: Receiver<SupervisorEvent>,
 }
 
-impl Events {
+impl EventChannel {
     /// Starts to keep signals, which would otherwise end the process.
-    pub(crate) fn begin() -> io::Result<Events> {
+    pub(crate) fn new() -> io::Result<EventChannel> {
         let (sender, receiver) = channel();
         forward_signals(sender.clone())?;
-        Ok(Events { sender, receiver })
+        Ok(EventChannel { sender, receiver })
     }
 }
 
-fn forward_signals(sender: Sender<Event>) -> io::Result<()> {
+fn forward_signals(sender: Sender<SupervisorEvent>) -> io::Result<()> {
     // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
     // codes of the nodes. Any handler undoes it.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGUSR2, SIGCHLD])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         for signal in signals.forever() {
-            if sender.send(Event::Signal(signal)).is_err() {
+            if sender.send(SupervisorEvent::Signal(signal)).is_err() {
                 return;
             }
         }

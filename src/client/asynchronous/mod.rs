@@ -1,16 +1,16 @@
 //! The client for tokio. Its methods turn calls into requests, and hand them to one [task] that
 //! owns the connection.
 //!
-//! 1. A method builds an [`Ask`], the encoded request. In a session, a write first takes a sequence
-//!    [`Number`] from the session's [`Window`], by which the cluster recognises a retry.
+//! 1. A method builds an [`ClientRequest`], the encoded request. In a session, a write first takes a sequence
+//!    [`SequenceGuard`] from the session's [`SequenceWindow`], by which the cluster recognises a retry.
 //! 2. `submit` queues the request for the task, which sends and retries it, and returns the reply.
 //! 3. The method decodes the reply.
 //!
 //! All waits of a call count against one deadline.
 
-mod parts;
+mod remaining_parts;
+mod sequence_window;
 mod task;
-mod window;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -22,35 +22,39 @@ use std::time::Duration;
 use raft_model::Index;
 use raft_model::{NodeId, Term, Time};
 use raft_state::kv::{
-    Answer, Command, Expected, Lifetime, Operation, Query, Scan, SessionPart, Transaction,
+    Command, ExpectedState, ExpiryPolicy, Operation, Query, Response, Scan, SessionHeader,
+    Transaction,
 };
 #[cfg(feature = "serde")]
 use raft_state::machine::SerdeMachine;
 use raft_wire::ReplyBody;
 use tokio::sync::{RwLock, mpsc, oneshot};
 
-pub use self::parts::RemainingParts;
-use self::task::{Caller, Job, MAX_REQUESTS};
-pub use self::window::Number;
-use self::window::Window;
+pub use self::remaining_parts::RemainingParts;
+pub use self::sequence_window::SequenceGuard;
+use self::sequence_window::SequenceWindow;
+use self::task::{Job, MAX_PENDING_REQUESTS, Responder};
 use super::clock::Clock;
+use super::custom_machine::decode_reply_bytes;
+#[cfg(feature = "serde")]
+use super::custom_machine::{from_cbor, to_cbor};
 use super::dispatcher::Dispatcher;
 #[cfg(feature = "history")]
-use super::history::{Collector, History, ValueAt, value_at};
-use super::keys::{existed, sum, swap, values, version};
-use super::outcome::answer;
-use super::proposals::reply_bytes;
-#[cfg(feature = "serde")]
-use super::proposals::{from_cbor, to_cbor};
-use super::reopening::{Bond, Reopening, is_left_out};
-use super::sessions::{closed, opened, session_state};
+use super::history::{HistoryCollector, KeyHistory, ValueAt, value_at};
+use super::keys::{
+    extract_existed, extract_increment, extract_swap, extract_values, extract_version,
+};
+use super::outcome::response_decoder;
+use super::session_ops::{extract_closed, extract_opened, extract_session_state};
+use super::session_reopen::{ReopenState, SessionDependency, is_orphaned_write};
 use super::{
-    Ask, Done, Doubt, Failure, Options, Page, Reason, Seen, Session, Setup, Sum, Swap, Transacted,
-    Value,
+    ClientError, ClientRequest, ClientSetup, IncrementResult, Options, Page, ReadResponse,
+    RejectionReason, Session, SwapResult, TransactionResult, UnknownOutcomeReason, Value,
+    WriteResponse,
 };
 
 /// As `max_joined_bytes`: the caller gets the whole answer, however long it is.
-const JOIN_ALL: usize = usize::MAX;
+const NO_JOIN_LIMIT: usize = usize::MAX;
 
 /// A client for tokio, with the calls and outcomes of [`Client`](super::Client). It needs the feature
 /// `tokio`.
@@ -58,7 +62,7 @@ const JOIN_ALL: usize = usize::MAX;
 /// Clones are cheap, and share one connection and one session. Their requests are in flight at the same
 /// time, and may take effect in any order. Every call ends within [`Options::timeout`].
 ///
-/// You can drop a future at any time. That is like [`Failure::Unknown`]: its change takes effect once or
+/// You can drop a future at any time. That is like [`ClientError::Unknown`]: its change takes effect once or
 /// not at all, possibly after later calls.
 ///
 /// ```
@@ -81,21 +85,21 @@ const JOIN_ALL: usize = usize::MAX;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct AsyncClient(Arc<Shared>);
+pub struct AsyncClient(Arc<ClientInner>);
 
 /// What the clones of a client share.
 #[derive(Debug)]
-struct Shared {
+struct ClientInner {
     options: Options,
     clock: Clock,
     /// The queue to the task. The task ends after this sender is dropped.
-    jobs: mpsc::Sender<Job>,
+    job_tx: mpsc::Sender<Job>,
     /// The open session, if there is one.
     ///
     /// It stays locked while a session is opened. Two tasks could otherwise open the same session,
     /// and both would use its numbers from 1 on. It is no mutex, because the writes of several
     /// threads would then queue here.
-    session: RwLock<Option<Arc<Window>>>,
+    session: RwLock<Option<Arc<SequenceWindow>>>,
 }
 
 impl AsyncClient {
@@ -108,28 +112,28 @@ impl AsyncClient {
     /// enabled.
     #[must_use]
     pub fn new(options: Options) -> AsyncClient {
-        AsyncClient::with(options.into())
+        AsyncClient::from_setup(options.into())
     }
 
-    /// Like [`AsyncClient::new`], with an [`Access`](super::Access) for TLS and tokens.
+    /// Like [`AsyncClient::new`], with an [`ClientAuth`](super::ClientAuth) for TLS and tokens.
     #[must_use]
-    pub fn with(setup: Setup) -> AsyncClient {
-        AsyncClient::beginning_at(setup, None)
+    pub fn from_setup(setup: ClientSetup) -> AsyncClient {
+        AsyncClient::with_preferred_node(setup, None)
     }
 
-    /// Like [`AsyncClient::with`], but asks this node first.
+    /// Like [`AsyncClient::from_setup`], but asks this node first.
     #[doc(hidden)]
-    pub fn beginning_at(setup: Setup, first: Option<NodeId>) -> AsyncClient {
+    pub fn with_preferred_node(setup: ClientSetup, preferred: Option<NodeId>) -> AsyncClient {
         let mut dispatcher =
-            Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
-        if let Some(endpoint) = first.and_then(|node| setup.options.endpoint_of(node)) {
-            dispatcher.prefer(endpoint);
+            Dispatcher::new(setup.options.clone(), setup.handshake_options(), rand::random());
+        if let Some(endpoint) = preferred.and_then(|node| setup.options.find_endpoint(node)) {
+            dispatcher.prefer_endpoint(endpoint);
         }
-        let (jobs, queue) = mpsc::channel(MAX_REQUESTS);
+        let (job_tx, job_rx) = mpsc::channel(MAX_PENDING_REQUESTS);
         let clock = Clock::start();
-        tokio::spawn(task::serve(dispatcher, queue, clock));
+        tokio::spawn(task::serve(dispatcher, job_rx, clock));
         let session = RwLock::new(None);
-        AsyncClient(Arc::new(Shared { options: setup.options, clock, jobs, session }))
+        AsyncClient(Arc::new(ClientInner { options: setup.options, clock, job_tx, session }))
     }
 
     /// The options that the client was created with.
@@ -144,11 +148,14 @@ impl AsyncClient {
     pub async fn propose<M: SerdeMachine>(
         &self,
         command: &M::Command,
-    ) -> Result<Done<M::Reply>, Failure> {
+    ) -> Result<WriteResponse<M::Reply>, ClientError> {
         let command = to_cbor(command)?;
-        let reply =
-            self.write(Bond::None, |session| Ask::propose(session, M::NAME, &command)).await?;
-        Done::decode(reply, from_cbor)
+        let reply = self
+            .write(SessionDependency::None, |session| {
+                ClientRequest::propose(session, M::NAME, &command)
+            })
+            .await?;
+        WriteResponse::decode(reply, from_cbor)
     }
 
     /// Asks the cluster's state machine `M`, with the consistency of the options.
@@ -156,9 +163,10 @@ impl AsyncClient {
     pub async fn query<M: SerdeMachine>(
         &self,
         query: &M::Query,
-    ) -> Result<Seen<M::Answer>, Failure> {
-        let ask = Ask::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?;
-        Seen::decode(self.ask(ask).await?, from_cbor)
+    ) -> Result<ReadResponse<M::Answer>, ClientError> {
+        let request =
+            ClientRequest::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?;
+        ReadResponse::decode(self.execute(request).await?, from_cbor)
     }
 
     /// Like `propose`, for the machine of this name, which has encodings of its own.
@@ -166,10 +174,13 @@ impl AsyncClient {
         &self,
         machine: &str,
         command: &[u8],
-    ) -> Result<Done<Vec<u8>>, Failure> {
-        let reply =
-            self.write(Bond::Opaque, |session| Ask::propose(session, machine, command)).await?;
-        Done::decode(reply, reply_bytes)
+    ) -> Result<WriteResponse<Vec<u8>>, ClientError> {
+        let reply = self
+            .write(SessionDependency::Opaque, |session| {
+                ClientRequest::propose(session, machine, command)
+            })
+            .await?;
+        WriteResponse::decode(reply, decode_reply_bytes)
     }
 
     /// See [`Client::propose_bytes_in_term`](super::Client::propose_bytes_in_term).
@@ -178,11 +189,13 @@ impl AsyncClient {
         term: Term,
         machine: &str,
         command: &[u8],
-    ) -> Result<Done<Vec<u8>>, Failure> {
+    ) -> Result<WriteResponse<Vec<u8>>, ClientError> {
         let reply = self
-            .write(Bond::Opaque, |session| Ask::propose_in_term(term, session, machine, command))
+            .write(SessionDependency::Opaque, |session| {
+                ClientRequest::propose_in_term(term, session, machine, command)
+            })
             .await?;
-        Done::decode(reply, reply_bytes)
+        WriteResponse::decode(reply, decode_reply_bytes)
     }
 
     /// The same for the state machine `M`.
@@ -191,134 +204,160 @@ impl AsyncClient {
         &self,
         term: Term,
         command: &M::Command,
-    ) -> Result<Done<M::Reply>, Failure> {
+    ) -> Result<WriteResponse<M::Reply>, ClientError> {
         let command = to_cbor(command)?;
         let reply = self
-            .write(Bond::None, |session| Ask::propose_in_term(term, session, M::NAME, &command))
+            .write(SessionDependency::None, |session| {
+                ClientRequest::propose_in_term(term, session, M::NAME, &command)
+            })
             .await?;
-        Done::decode(reply, from_cbor)
+        WriteResponse::decode(reply, from_cbor)
     }
 
     /// Like `query`, for a machine with encodings of its own.
-    pub async fn query_bytes(&self, machine: &str, query: &[u8]) -> Result<Seen<Vec<u8>>, Failure> {
-        let ask = Ask::query_bytes(machine, query, self.options().consistency)?;
-        Seen::decode(self.ask(ask).await?, reply_bytes)
+    pub async fn query_bytes(
+        &self,
+        machine: &str,
+        query: &[u8],
+    ) -> Result<ReadResponse<Vec<u8>>, ClientError> {
+        let request = ClientRequest::query_bytes(machine, query, self.options().consistency)?;
+        ReadResponse::decode(self.execute(request).await?, decode_reply_bytes)
     }
 
     /// Reads one key. The answer is `None` if the key doesn't exist.
-    pub async fn get_one(&self, key: &[u8]) -> Result<Seen<Option<Value>>, Failure> {
-        self.query_store(&Query::Get { keys: vec![key] }, |answer| values(answer, 1)?.pop()).await
+    pub async fn get_one(&self, key: &[u8]) -> Result<ReadResponse<Option<Value>>, ClientError> {
+        self.query_store(&Query::Get { keys: vec![key] }, |response| {
+            extract_values(response, 1)?.pop()
+        })
+        .await
     }
 
     /// Reads several keys at one index, as [`Client::get`](super::Client::get) does.
-    pub async fn get(&self, keys: &[&[u8]]) -> Result<Seen<Vec<Option<Value>>>, Failure> {
+    pub async fn get(
+        &self,
+        keys: &[&[u8]],
+    ) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
         let query = Query::Get { keys: keys.to_vec() };
-        self.query_store(&query, |answer| values(answer, keys.len())).await
+        self.query_store(&query, |response| extract_values(response, keys.len())).await
     }
 
     /// Reads one page of keys.
-    pub async fn scan(&self, scan: &Scan<'_>) -> Result<Seen<Page>, Failure> {
-        self.query_store(&Query::Scan(*scan), Page::from_answer).await
+    pub async fn scan(&self, scan: &Scan<'_>) -> Result<ReadResponse<Page>, ClientError> {
+        self.query_store(&Query::Scan(*scan), Page::from_response).await
     }
 
     /// Reads the latest changes of a key, as [`Client::history`](super::Client::history) does.
     #[cfg(feature = "history")]
-    pub async fn history(&self, key: &[u8]) -> Result<Seen<History>, Failure> {
-        self.collect(Collector::new(key, None)).await
+    pub async fn history(&self, key: &[u8]) -> Result<ReadResponse<KeyHistory>, ClientError> {
+        self.collect_history(HistoryCollector::new(key, None)).await
     }
 
     /// Reads a key as it was after an entry, as [`Client::get_at`](super::Client::get_at) does.
     #[cfg(feature = "history")]
-    pub async fn get_at(&self, key: &[u8], index: Index) -> Result<Seen<ValueAt>, Failure> {
-        let history = self.collect(Collector::new(key, Some(index))).await?;
+    pub async fn get_at(
+        &self,
+        key: &[u8],
+        index: Index,
+    ) -> Result<ReadResponse<ValueAt>, ClientError> {
+        let history = self.collect_history(HistoryCollector::new(key, Some(index))).await?;
         Ok(value_at(history, index))
     }
 
     /// Makes the requests that the collector asks for, until it has the whole history.
     #[cfg(feature = "history")]
-    async fn collect(&self, mut collector: Collector<'_>) -> Result<Seen<History>, Failure> {
+    async fn collect_history(
+        &self,
+        mut collector: HistoryCollector<'_>,
+    ) -> Result<ReadResponse<KeyHistory>, ClientError> {
         let deadline = self.deadline();
         loop {
-            let reply = self.run(collector.ask()?, deadline).await?;
-            if let Some(history) = collector.take(reply)? {
+            let reply = self.execute_with_deadline(collector.next_request()?, deadline).await?;
+            if let Some(history) = collector.handle_reply(reply)? {
                 return Ok(history);
             }
         }
     }
 
     /// Sets the value of a key. Returns the key's new version.
-    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<Done<u64>, Failure> {
-        self.change(Operation::Put { key, value }, version).await
+    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<WriteResponse<u64>, ClientError> {
+        self.write_operation(Operation::Put { key, value }, extract_version).await
     }
 
-    /// Sets the value of a key that expires, as [`Client::put_for`](super::Client::put_for) does.
-    pub async fn put_for(
+    /// Sets the value of a key that expires, as [`Client::put_with_expiry`](super::Client::put_with_expiry) does.
+    pub async fn put_with_expiry(
         &self,
         key: &[u8],
         value: &[u8],
-        lifetime: Lifetime,
-    ) -> Result<Done<u64>, Failure> {
-        self.change(Operation::PutFor { key, value, lifetime }, version).await
+        lifetime: ExpiryPolicy,
+    ) -> Result<WriteResponse<u64>, ClientError> {
+        self.write_operation(Operation::PutFor { key, value, lifetime }, extract_version).await
     }
 
     /// Deletes a key. Returns whether it existed.
-    pub async fn delete(&self, key: &[u8]) -> Result<Done<bool>, Failure> {
-        self.change(Operation::Delete { key }, existed).await
+    pub async fn delete(&self, key: &[u8]) -> Result<WriteResponse<bool>, ClientError> {
+        self.write_operation(Operation::Delete { key }, extract_existed).await
     }
 
     /// Sets the value of a key if the key is as expected.
     pub async fn compare_and_swap(
         &self,
         key: &[u8],
-        expected: Expected<'_>,
+        expected: ExpectedState<'_>,
         value: &[u8],
-    ) -> Result<Done<Swap>, Failure> {
-        self.change(Operation::CompareAndSwap { key, expected, value }, swap).await
+    ) -> Result<WriteResponse<SwapResult>, ClientError> {
+        self.write_operation(Operation::CompareAndSwap { key, expected, value }, extract_swap).await
     }
 
     /// Adds to the decimal number that is the value of a key. A missing key counts as 0.
-    pub async fn increment(&self, key: &[u8], by: i64) -> Result<Done<Sum>, Failure> {
-        self.change(Operation::Increment { key, by }, sum).await
+    pub async fn increment(
+        &self,
+        key: &[u8],
+        by: i64,
+    ) -> Result<WriteResponse<IncrementResult>, ClientError> {
+        self.write_operation(Operation::Increment { key, by }, extract_increment).await
     }
 
     /// Compares keys, then carries out one of two lists of steps, all at one index.
     pub async fn transact(
         &self,
         transaction: &Transaction<'_>,
-    ) -> Result<Done<Transacted>, Failure> {
+    ) -> Result<WriteResponse<TransactionResult>, ClientError> {
         let transaction = *transaction;
-        let bond = Bond::of_transaction(&transaction);
+        let dependency = SessionDependency::from_transaction(&transaction);
         let reply = self
-            .write(bond, |session| Ask::command(&Command::Transact { session, transaction }))
+            .write(dependency, |session| {
+                ClientRequest::command(&Command::Transact { session, transaction })
+            })
             .await?;
-        Done::decode(reply, answer(Transacted::from_answer))
+        WriteResponse::decode(reply, response_decoder(TransactionResult::from_response))
     }
 
     /// Opens a session for this client and its clones, as
     /// [`Client::open_session`](super::Client::open_session) does: from now on a change is sent again
     /// after a lost answer, and takes effect once. Changes that begin meanwhile wait for this call.
     /// An expired session is replaced by the same rules.
-    pub async fn open_session(&self, name: &[u8]) -> Result<(), Failure> {
+    pub async fn open_session(&self, name: &[u8]) -> Result<(), ClientError> {
         self.open_session_for(name, None).await
     }
 
     /// Like [`AsyncClient::open_session`], but the session expires after this much log time without a
-    /// change or a call of [`AsyncClient::keep_session`].
+    /// change or a call of [`AsyncClient::keep_session_alive`].
     pub async fn open_session_for(
         &self,
         name: &[u8],
         timeout: Option<Duration>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ClientError> {
         let deadline = self.deadline();
-        let mut open_session = self.wait_until(deadline, self.0.session.write()).await?;
+        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await?;
         // A session is identified by its name and the log time of its opening, so read that time first.
-        let state = self.run(Session::ask(name)?, deadline).await?;
-        let opened_at = Seen::decode(state, answer(session_state))?.log_time;
+        let state = self.execute_with_deadline(Session::state_request(name)?, deadline).await?;
+        let opened_at =
+            ReadResponse::decode(state, response_decoder(extract_session_state))?.log_time;
         let session = Session::new(name, opened_at).with_timeout(timeout);
-        let reply = self.run(session.open()?, deadline).await?;
-        Done::decode(reply, answer(opened))?;
-        let reopening = Reopening::of(&session);
-        *open_session = Some(Arc::new(Window::new(session, reopening)));
+        let reply = self.execute_with_deadline(session.open()?, deadline).await?;
+        WriteResponse::decode(reply, response_decoder(extract_opened))?;
+        let reopen_state = ReopenState::for_session(&session);
+        *open_session = Some(Arc::new(SequenceWindow::new(session, reopen_state)));
         Ok(())
     }
 
@@ -326,16 +365,16 @@ impl AsyncClient {
     ///
     /// # Errors
     ///
-    /// If [`Failure::is_by_end_of_session`], the session has ended, and the keys that lived with it
+    /// If [`ClientError::is_session_ended`], the session has ended, and the keys that lived with it
     /// are gone. After any other failure you can call this again.
-    pub async fn keep_session(&self) -> Result<(), Failure> {
+    pub async fn keep_session_alive(&self) -> Result<(), ClientError> {
         let deadline = self.deadline();
-        let open_session = self.wait_until(deadline, self.0.session.read()).await?.clone();
+        let open_session = self.with_deadline(deadline, self.0.session.read()).await?.clone();
         let Some(window) = open_session else { return Ok(()) };
-        window.reopening().forbid();
+        window.reopen_state().disable();
         // Opening a session again renews it.
-        let reply = self.run(window.session.open()?, deadline).await?;
-        Done::decode(reply, answer(opened))?;
+        let reply = self.execute_with_deadline(window.session.open()?, deadline).await?;
+        WriteResponse::decode(reply, response_decoder(extract_opened))?;
         Ok(())
     }
 
@@ -345,140 +384,160 @@ impl AsyncClient {
     /// # Errors
     ///
     /// If this fails, the session may still be open, and you can call this again.
-    pub async fn close_session(&self) -> Result<(), Failure> {
+    pub async fn close_session(&self) -> Result<(), ClientError> {
         let deadline = self.deadline();
-        let mut open_session = self.wait_until(deadline, self.0.session.write()).await?;
+        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await?;
         let Some(window) = &*open_session else { return Ok(()) };
-        let reply = self.run(window.session.close()?, deadline).await?;
-        Done::decode(reply, answer(closed))?;
+        let reply = self.execute_with_deadline(window.session.close()?, deadline).await?;
+        WriteResponse::decode(reply, response_decoder(extract_closed))?;
         *open_session = None;
         Ok(())
     }
 
-    /// Sends a query to the key-value store. `read` extracts the result, or returns `None` for a wrong
+    /// Sends a query to the key-value store. `extract` extracts the result, or returns `None` for a wrong
     /// answer.
     async fn query_store<T>(
         &self,
         query: &Query<'_>,
-        read: impl FnOnce(&Answer<'_>) -> Option<T>,
-    ) -> Result<Seen<T>, Failure> {
-        let ask = Ask::query(query, self.options().consistency)?;
-        Seen::decode(self.ask(ask).await?, answer(read))
+        extract: impl FnOnce(&Response<'_>) -> Option<T>,
+    ) -> Result<ReadResponse<T>, ClientError> {
+        let request = ClientRequest::query(query, self.options().consistency)?;
+        ReadResponse::decode(self.execute(request).await?, response_decoder(extract))
     }
 
     /// Like `query_store`, for an operation that writes.
-    async fn change<T>(
+    async fn write_operation<T>(
         &self,
         operation: Operation<'_>,
-        read: fn(&Answer<'_>) -> Option<T>,
-    ) -> Result<Done<T>, Failure> {
-        let bond = Bond::of_operation(&operation);
+        extract: fn(&Response<'_>) -> Option<T>,
+    ) -> Result<WriteResponse<T>, ClientError> {
+        let dependency = SessionDependency::from_operation(&operation);
         let reply = self
-            .write(bond, |session| Ask::command(&Command::Change { session, operation }))
+            .write(dependency, |session| {
+                ClientRequest::command(&Command::Change { session, operation })
+            })
             .await?;
-        Done::decode(reply, answer(read))
+        WriteResponse::decode(reply, response_decoder(extract))
     }
 
-    /// Carries out the change that `make_ask` builds. If a session is open, the change gets its
+    /// Carries out the change that `make_request` builds. If a session is open, the change gets its
     /// next number.
     async fn write(
         &self,
-        bond: Bond,
-        make_ask: impl Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
-    ) -> Result<ReplyBody, Failure> {
+        dependency: SessionDependency,
+        make_request: impl Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
+    ) -> Result<ReplyBody, ClientError> {
         let deadline = self.deadline();
-        let open_session = self.wait_until(deadline, self.0.session.read()).await?.clone();
-        let Some(window) = open_session else { return self.run(make_ask(None)?, deadline).await };
-        let failure = match self.write_in(&window, bond, &make_ask, deadline).await {
-            Err(failure) if is_left_out(&failure) => failure,
+        let open_session = self.with_deadline(deadline, self.0.session.read()).await?.clone();
+        let Some(window) = open_session else {
+            return self.execute_with_deadline(make_request(None)?, deadline).await;
+        };
+        let error = match self.write_in_session(&window, dependency, &make_request, deadline).await
+        {
+            Err(error) if is_orphaned_write(&error) => error,
             result => return result,
         };
-        window.reopening().remove(bond);
+        window.reopen_state().remove_dependency(dependency);
         // The box keeps this rare path from making every call's future larger.
-        let successor = Box::pin(self.reopen(&window, deadline)).await.ok_or(failure)?;
-        self.write_in(&successor, bond, &make_ask, deadline).await
+        let successor = Box::pin(self.reopen_session(&window, deadline)).await.ok_or(error)?;
+        self.write_in_session(&successor, dependency, &make_request, deadline).await
     }
 
     /// Carries out a change with the next number of this session.
-    async fn write_in(
+    async fn write_in_session(
         &self,
-        window: &Arc<Window>,
-        bond: Bond,
-        make_ask: &impl Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        window: &Arc<SequenceWindow>,
+        dependency: SessionDependency,
+        make_request: &impl Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
         deadline: Time,
-    ) -> Result<ReplyBody, Failure> {
-        let number = self.wait_until(deadline, Arc::clone(window).take_number()).await?;
-        let ask = make_ask(Some(number.part()))?;
-        window.reopening().add(bond);
-        let (reply, _) = self.submit(ask, Some(number), deadline, JOIN_ALL).await?;
+    ) -> Result<ReplyBody, ClientError> {
+        let seq = self.with_deadline(deadline, Arc::clone(window).acquire()).await?;
+        let request = make_request(Some(seq.part()))?;
+        window.reopen_state().add_dependency(dependency);
+        let (reply, _) = self.submit(request, Some(seq), deadline, NO_JOIN_LIMIT).await?;
         Ok(reply)
     }
 
     /// The successor of a session that has ended, if it may have one. The first caller opens it. After a
     /// failure, the next change tries again.
-    async fn reopen(&self, ended: &Arc<Window>, deadline: Time) -> Option<Arc<Window>> {
-        let mut open_session = self.wait_until(deadline, self.0.session.write()).await.ok()?;
-        if !Arc::ptr_eq(open_session.as_ref()?, ended) {
+    async fn reopen_session(
+        &self,
+        old_window: &Arc<SequenceWindow>,
+        deadline: Time,
+    ) -> Option<Arc<SequenceWindow>> {
+        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await.ok()?;
+        if !Arc::ptr_eq(open_session.as_ref()?, old_window) {
             // There is none if the program itself has replaced the session.
-            return ended.successor.get().cloned();
+            return old_window.successor.get().cloned();
         }
-        if !ended.reopening().request() {
+        if !old_window.reopen_state().try_start() {
             return None;
         }
-        let state = self.run(Session::ask(ended.session.name()).ok()?, deadline).await.ok()?;
-        let seen = Seen::decode(state, answer(session_state)).ok()?;
-        let opened_at = ended.reopening().successor_time(&ended.session, &seen)?;
-        let session = ended.session.successor(opened_at, ended.next_number());
-        let reply = self.run(session.open().ok()?, deadline).await.ok()?;
-        Done::decode(reply, answer(opened)).ok()?;
-        let window = Arc::new(Window::new(session, Reopening::default()));
+        let state = self
+            .execute_with_deadline(
+                Session::state_request(old_window.session.name()).ok()?,
+                deadline,
+            )
+            .await
+            .ok()?;
+        let response = ReadResponse::decode(state, response_decoder(extract_session_state)).ok()?;
+        let opened_at =
+            old_window.reopen_state().successor_opened_at(&old_window.session, &response)?;
+        let session = old_window.session.successor(opened_at, old_window.next_seq());
+        let reply = self.execute_with_deadline(session.open().ok()?, deadline).await.ok()?;
+        WriteResponse::decode(reply, response_decoder(extract_opened)).ok()?;
+        let window = Arc::new(SequenceWindow::new(session, ReopenState::default()));
         *open_session = Some(Arc::clone(&window));
-        Some(Arc::clone(ended.successor.get_or_init(|| window)))
+        Some(Arc::clone(old_window.successor.get_or_init(|| window)))
     }
 
-    /// Like `write`, but leaves the change's sequence number in `number`, also after a failure. While the
+    /// Like `write`, but leaves the change's sequence number in `seq`, also after a failure. While the
     /// caller keeps it, the cluster keeps the answer. So the caller can settle an unknown outcome by sending
     /// another change with that number: it gets the answer of this one, or else this one never takes effect.
     /// It never reopens the session: that is up to the caller.
     #[doc(hidden)]
-    pub async fn write_keeping(
+    pub async fn write_retaining_seq(
         &self,
-        make_ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
-        number: &mut Option<Number>,
-    ) -> Result<ReplyBody, Failure> {
+        make_request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
+        seq: &mut Option<SequenceGuard>,
+    ) -> Result<ReplyBody, ClientError> {
         let deadline = self.deadline();
-        *number = self.wait_until(deadline, self.next_number()).await?;
-        let ask = make_ask(number.as_ref().map(Number::part))?;
-        self.run(ask, deadline).await
+        *seq = self.with_deadline(deadline, self.acquire_seq()).await?;
+        let request = make_request(seq.as_ref().map(SequenceGuard::part))?;
+        self.execute_with_deadline(request, deadline).await
     }
 
     /// The next number of the open session; `None` if there is no session.
-    async fn next_number(&self) -> Option<Number> {
+    async fn acquire_seq(&self) -> Option<SequenceGuard> {
         let window = self.0.session.read().await.clone()?;
-        Some(window.take_number().await)
+        Some(window.acquire().await)
     }
 
     /// Carries out any request that has no number.
     #[doc(hidden)]
-    pub async fn ask(&self, ask: Ask) -> Result<ReplyBody, Failure> {
-        self.run(ask, self.deadline()).await
+    pub async fn execute(&self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
+        self.execute_with_deadline(request, self.deadline()).await
     }
 
-    /// Like `ask`, for a read that a node executes. Once more than `max_joined_bytes` of an unfinished answer have
+    /// Like `request`, for a read that a node executes. Once more than `max_joined_bytes` of an unfinished answer have
     /// arrived, they are returned as a [`ReplyBody::Part`]. The other requests in flight are then sent again, so
     /// this client should only read.
     #[doc(hidden)]
-    pub async fn ask_in_parts(
+    pub async fn execute_streaming(
         &self,
-        ask: Ask,
+        request: ClientRequest,
         max_joined_bytes: usize,
-    ) -> Result<(ReplyBody, RemainingParts), Failure> {
-        self.submit(ask, None, self.deadline(), max_joined_bytes).await
+    ) -> Result<(ReplyBody, RemainingParts), ClientError> {
+        self.submit(request, None, self.deadline(), max_joined_bytes).await
     }
 
     /// Carries out a request whose sequence number, if it has one, the task needn't keep in use.
-    async fn run(&self, ask: Ask, deadline: Time) -> Result<ReplyBody, Failure> {
-        let (reply, _) = self.submit(ask, None, deadline, JOIN_ALL).await?;
+    async fn execute_with_deadline(
+        &self,
+        request: ClientRequest,
+        deadline: Time,
+    ) -> Result<ReplyBody, ClientError> {
+        let (reply, _) = self.submit(request, None, deadline, NO_JOIN_LIMIT).await?;
         Ok(reply)
     }
 
@@ -486,25 +545,25 @@ impl AsyncClient {
     /// task no longer sends or retries the request.
     async fn submit(
         &self,
-        ask: Ask,
-        number: Option<Number>,
+        request: ClientRequest,
+        seq: Option<SequenceGuard>,
         deadline: Time,
         max_joined_bytes: usize,
-    ) -> Result<(ReplyBody, RemainingParts), Failure> {
-        let has_effect = ask.has_effect();
-        let (outcome, receiver) = oneshot::channel();
-        let caller = Caller { outcome, number };
-        let job = Job { ask, deadline, max_joined_bytes, caller };
-        let is_queued = self.wait_until(deadline, self.0.jobs.send(job)).await?.is_ok();
-        match receiver.await {
-            Ok(outcome) => outcome,
+    ) -> Result<(ReplyBody, RemainingParts), ClientError> {
+        let has_effect = request.has_effect();
+        let (result, result_rx) = oneshot::channel();
+        let responder = Responder { result_tx: result, seq };
+        let job = Job { request, deadline, max_joined_bytes, responder };
+        let is_queued = self.with_deadline(deadline, self.0.job_tx.send(job)).await?.is_ok();
+        match result_rx.await {
+            Ok(result) => result,
             // The task has dropped the job, which happens only when its runtime shuts down.
             Err(_) if is_queued && has_effect => {
                 let text = "the client's runtime has shut down; the change may have taken effect";
-                Err(Failure::unknown(Doubt::Node(text.to_owned()), Vec::new()))
+                Err(ClientError::unknown(UnknownOutcomeReason::Node(text.to_owned()), Vec::new()))
             }
             // The task is gone, too, but the request never reached it or only reads.
-            Err(_) => Err(Failure::refused(Reason::CannotConnect, Vec::new())),
+            Err(_) => Err(ClientError::rejected(RejectionReason::CannotConnect, Vec::new())),
         }
     }
 
@@ -515,20 +574,22 @@ impl AsyncClient {
 
     /// Waits for something that a request needs before it can be sent. At the deadline, the request
     /// is refused.
-    async fn wait_until<T>(
+    async fn with_deadline<T>(
         &self,
         deadline: Time,
         future: impl Future<Output = T>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ClientError> {
         // Nearly always the future is ready at once. So poll it once before paying for a timer.
         let mut future = pin!(future);
         let first_poll = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
         if let Poll::Ready(output) = first_poll {
             return Ok(output);
         }
-        let time_left = deadline.since(self.0.clock.now());
+        let remaining = deadline.since(self.0.clock.now());
         // The box keeps the timer from making every call's future larger.
-        let result = Box::pin(tokio::time::timeout(time_left, future)).await;
-        result.map_err(|_| Failure::refused(Reason::TimedOut(self.options().timeout), Vec::new()))
+        let result = Box::pin(tokio::time::timeout(remaining, future)).await;
+        result.map_err(|_| {
+            ClientError::rejected(RejectionReason::TimedOut(self.options().timeout), Vec::new())
+        })
     }
 }

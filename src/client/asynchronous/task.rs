@@ -15,86 +15,87 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::parts::RemainingParts;
-use super::window::Number;
+use super::remaining_parts::RemainingParts;
+use super::sequence_window::SequenceGuard;
 use crate::clock::Clock;
-use crate::run::Run;
-use crate::{Ask, Connection, Dispatcher, Failure, dial};
+use crate::request_tracker::RequestTracker;
+use crate::{ClientError, ClientRequest, Connection, Dispatcher, dial};
 
 /// The most requests in the dispatcher. The queue holds as many again, and further callers wait for room.
-pub(super) const MAX_REQUESTS: usize = 1024;
+pub(super) const MAX_PENDING_REQUESTS: usize = 1024;
 
 /// A request that a client hands to the task.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub(super) ask: Ask,
+    pub(super) request: ClientRequest,
     pub(super) deadline: Time,
-    /// See [`Run::max_joined_bytes`].
+    /// See [`RequestTracker::max_joined_bytes`].
     pub(super) max_joined_bytes: usize,
-    pub(super) caller: Caller,
+    pub(super) responder: Responder,
 }
 
 /// The caller's side of a request.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(super) struct Responder {
     /// Where the outcome goes. It is closed if the caller has dropped its future.
-    pub(super) outcome: oneshot::Sender<Result<(ReplyBody, RemainingParts), Failure>>,
+    pub(super) result_tx: oneshot::Sender<Result<(ReplyBody, RemainingParts), ClientError>>,
     /// The write's sequence number in the session. It is kept here, so that it stays in use until the
     /// request has ended, even if its future is dropped.
-    pub(super) number: Option<Number>,
+    pub(super) seq: Option<SequenceGuard>,
 }
 
 /// Carries out the jobs until all clients are dropped and no request is left.
 pub(super) async fn serve(
-    mut dispatcher: Dispatcher<Socket, Caller>,
-    mut queue: mpsc::Receiver<Job>,
+    mut dispatcher: Dispatcher<AsyncSocket, Responder>,
+    mut job_rx: mpsc::Receiver<Job>,
     clock: Clock,
 ) {
     let mut new_jobs = Vec::new();
     // The thread that opens a socket, while there is one.
-    let mut dialing = None;
+    let mut dial_task = None;
     let mut has_clients = true;
     loop {
         // A request whose future was dropped isn't sent, or sent again.
-        dispatcher.abandon(|caller| caller.outcome.is_closed());
+        dispatcher.cancel_unsent(|responder| responder.result_tx.is_closed());
         // If the dispatcher has no connection to send on, it asks for one.
         if let Some(target) = dispatcher.send(clock.now()) {
             // Resolving a host name blocks.
-            dialing =
-                Some(spawn_blocking(move || dial(&target.address, clock.instant(target.until))));
+            dial_task = Some(spawn_blocking(move || {
+                dial(&target.address, clock.instant_at(target.deadline))
+            }));
         }
         deliver_outcomes(&mut dispatcher);
-        let pending_requests = dispatcher.pending().len();
+        let pending_requests = dispatcher.pending_tags().len();
         if !has_clients && pending_requests == 0 {
             return;
         }
 
-        let room = MAX_REQUESTS - pending_requests;
+        let capacity = MAX_PENDING_REQUESTS - pending_requests;
         let socket = dispatcher.connection.as_ref().map(Connection::socket);
-        let timer = dispatcher.timer().map(|due| sleep(due.since(clock.now())));
+        let timer = dispatcher.next_deadline().map(|wake_at| sleep(wake_at.since(clock.now())));
         tokio::select! {
-            received = queue.recv_many(&mut new_jobs, room), if has_clients && room > 0 => {
+            count = job_rx.recv_many(&mut new_jobs, capacity), if has_clients && capacity > 0 => {
                 // The queue delivers nothing only after its last sender was dropped.
-                has_clients = received > 0;
-                for Job { ask, deadline, max_joined_bytes, caller } in new_jobs.drain(..) {
+                has_clients = count > 0;
+                for Job { request, deadline, max_joined_bytes, responder } in new_jobs.drain(..) {
                     let options = &dispatcher.options;
-                    let mut run = Run::begin(ask, options, deadline, options.timeout);
-                    run.max_joined_bytes = max_joined_bytes;
-                    run.owns_number = caller.number.is_some();
-                    dispatcher.start(run, caller);
+                    let mut tracker = RequestTracker::new(request, options, deadline, options.timeout);
+                    tracker.max_joined_bytes = max_joined_bytes;
+                    tracker.owns_seq = responder.seq.is_some();
+                    dispatcher.enqueue(tracker, responder);
                 }
             }
-            joined = or_never(dialing.as_mut()) => {
-                dialing = None;
-                let stream = joined.map_err(io::Error::other).flatten();
-                dispatcher.dialed(stream.and_then(Socket::new));
+            join_result = await_or_pending(dial_task.as_mut()) => {
+                dial_task = None;
+                let stream = join_result.map_err(io::Error::other).flatten();
+                dispatcher.on_dialed(stream.and_then(AsyncSocket::new));
             }
-            ready = or_never(socket.map(Socket::ready)) => match ready {
+            ready = await_or_pending(socket.map(AsyncSocket::ready)) => match ready {
                 // If the socket has become writable, the next round sends.
                 Ok(()) => dispatcher.read(),
                 Err(error) => dispatcher.close(error.into()),
             },
-            () = or_never(timer) => {
+            () = await_or_pending(timer) => {
                 // A reply that has arrived counts, however late this task runs.
                 dispatcher.read();
                 dispatcher.handle_timeout(clock.now());
@@ -103,19 +104,19 @@ pub(super) async fn serve(
     }
 }
 
-fn deliver_outcomes(dispatcher: &mut Dispatcher<Socket, Caller>) {
-    while let Some((caller, result)) = dispatcher.take_ended() {
+fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
+    while let Some((responder, result)) = dispatcher.take_completed() {
         // A read stops at the first request that ends with a part, so the connection belongs to this one.
         let is_part = matches!(result, Ok(ReplyBody::Part { .. }));
         let detached = dispatcher.detached.take_if(|_| is_part);
         let remaining = RemainingParts { detached, idle_timeout: dispatcher.options.timeout };
         // This fails only if the caller has dropped its future.
-        let _ = caller.outcome.send(result.map(|body| (body, remaining)));
+        let _ = responder.result_tx.send(result.map(|body| (body, remaining)));
     }
 }
 
 /// Waits for a future, or for ever if there is none.
-async fn or_never<F: Future>(future: Option<F>) -> F::Output {
+async fn await_or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
         None => pending().await,
@@ -124,20 +125,20 @@ async fn or_never<F: Future>(future: Option<F>) -> F::Output {
 
 /// Gives a socket of tokio the non-blocking `Read` and `Write` that the dispatcher uses.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(super) struct AsyncSocket {
     stream: TcpStream,
     /// Whether the last write would have blocked. Only then does the task wait until the socket is
     /// writable. Waiting whenever there is output would spin: during the TLS handshake, output
     /// waits for a read.
-    is_full: bool,
+    is_write_blocked: bool,
 }
 
-impl Socket {
+impl AsyncSocket {
     /// Also returns the address of the node.
-    fn new(stream: std::net::TcpStream) -> io::Result<(Socket, IpAddr)> {
+    fn new(stream: std::net::TcpStream) -> io::Result<(AsyncSocket, IpAddr)> {
         stream.set_nonblocking(true)?;
         let address = stream.peer_addr()?.ip();
-        Ok((Socket { stream: TcpStream::from_std(stream)?, is_full: false }, address))
+        Ok((AsyncSocket { stream: TcpStream::from_std(stream)?, is_write_blocked: false }, address))
     }
 
     pub(super) async fn readable(&self) -> io::Result<()> {
@@ -146,7 +147,7 @@ impl Socket {
 
     async fn ready(&self) -> io::Result<()> {
         let mut interest = Interest::READABLE;
-        if self.is_full {
+        if self.is_write_blocked {
             interest |= Interest::WRITABLE;
         }
         self.stream.ready(interest).await?;
@@ -154,17 +155,18 @@ impl Socket {
     }
 }
 
-impl Read for Socket {
+impl Read for AsyncSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.try_read(buffer)
     }
 }
 
-impl Write for Socket {
+impl Write for AsyncSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.stream.try_write(bytes);
-        self.is_full = matches!(&written, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-        written
+        let result = self.stream.try_write(bytes);
+        self.is_write_blocked =
+            matches!(&result, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
+        result
     }
 
     fn flush(&mut self) -> io::Result<()> {

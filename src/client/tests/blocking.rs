@@ -8,22 +8,25 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_model::{Configuration, Index, LogId, LogTime, SnapshotId, Term};
 use raft_state::kv::{
-    Answer, Command, Expected, Found, InspectedKey, InspectedPage, InspectedPart, Item, KeyEnd,
-    KeyRange, MAX_KEY_BYTES, Query, RangeQuery, Refusal, Scan,
+    Command, CommandRejection, ExpectedState, Expiry, InspectedKey, InspectedPage, InspectedPart,
+    Item, KeyRange, MAX_KEY_BYTES, PreviousState, Query, RangeQuery, Response, Scan,
 };
-use raft_wire::{HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
+use raft_wire::{HelloRejection, RejectionCode, ReplyBody, RequestBody, RetainedSnapshot};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{
-    FakeNodeExt, LONG, OPEN, PUT, SHORT, applied, by_number, code, done, doubt, endpoint, idle,
-    numbers, reason, referred, refusal, refused, seen, session_reaction,
+use super::support::{
+    FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, PUT_RESPONSE, SHORT_TIMEOUT, default_reaction,
+    endpoint, idle_for, redirect_to, reject, rejection_code, rejection_reason, rejection_reply,
+    reply_to_read, reply_to_write, session_fields, start_session_node, unknown_outcome_reason,
+    write_reply,
 };
 use crate::{
-    AttemptResult, Client, Doubt, Endpoint, Finder, Options, Reason, Swap, Value, Watch, survey,
+    AttemptResult, Client, Endpoint, LeaderFinder, Options, RejectionReason, SwapResult,
+    UnknownOutcomeReason, Value, Watch, survey,
 };
 
 /// Longer than anything takes that doesn't wait for a timeout, however busy the machine is.
-const LATE: Duration = Duration::from_secs(30);
+const MAX_ELAPSED: Duration = Duration::from_secs(30);
 
 fn listen() -> (TcpListener, Endpoint) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -32,208 +35,231 @@ fn listen() -> (TcpListener, Endpoint) {
 }
 
 #[test]
-fn a_hint_leads_to_the_leader_and_the_leader_is_asked_first_from_then_on() {
-    let leader = FakeNode::start(|_| done(5, &PUT));
+fn client_follows_leader_hint_and_remembers_the_leader() {
+    let leader = FakeNode::start(|_| reply_to_write(5, &PUT_RESPONSE));
     let port = leader.port();
-    let follower = FakeNode::start(move |_| referred(port));
-    let mut client = follower.client(LONG);
+    let follower = FakeNode::start(move |_| redirect_to(port));
+    let mut client = follower.client(LONG_TIMEOUT);
     for _ in 0..3 {
-        let done = client.put(b"k", b"v").unwrap();
-        assert_eq!(done.id, LogId::new(Term(3), Index(5)));
-        assert_eq!(done.answer, 1);
+        let response = client.put(b"k", b"v").unwrap();
+        assert_eq!(response.id, LogId::new(Term(3), Index(5)));
+        assert_eq!(response.answer, 1);
     }
-    assert_eq!((follower.count(), leader.count()), (1, 3));
+    assert_eq!((follower.request_count(), leader.request_count()), (1, 3));
 }
 
 #[test]
-fn a_write_that_was_cut_in_its_reply_is_unknown_and_sent_once() {
-    let node = FakeNode::start(|_| Reaction::CutIn(applied(5, &PUT)));
-    let mut client = node.client(LONG);
-    let begun = Instant::now();
-    let failure = client.put(b"k", b"v").unwrap_err();
-    assert_eq!(doubt(failure), Doubt::Cut(node.endpoint()));
-    assert_eq!(node.count(), 1);
-    assert!(begun.elapsed() < LATE, "nothing is waited for");
+fn write_with_truncated_reply_is_unknown_and_not_retried() {
+    let node = FakeNode::start(|_| Reaction::DisconnectMidReply(write_reply(5, &PUT_RESPONSE)));
+    let mut client = node.client(LONG_TIMEOUT);
+    let started_at = Instant::now();
+    let error = client.put(b"k", b"v").unwrap_err();
+    assert_eq!(unknown_outcome_reason(error), UnknownOutcomeReason::Cut(node.endpoint()));
+    assert_eq!(node.request_count(), 1);
+    assert!(started_at.elapsed() < MAX_ELAPSED, "nothing is waited for");
 }
 
 #[test]
-fn a_write_in_a_session_is_sent_again_with_its_number_until_it_is_done() {
-    let mut cuts = 2;
-    let node = by_number(move |_| {
-        cuts -= 1;
-        if cuts >= 0 { Reaction::Cut } else { done(5, &PUT) }
+fn session_write_is_retried_with_the_same_seq() {
+    let mut disconnects = 2;
+    let node = start_session_node(move |_| {
+        disconnects -= 1;
+        if disconnects >= 0 { Reaction::Disconnect } else { reply_to_write(5, &PUT_RESPONSE) }
     });
-    let mut client = node.client(LONG);
+    let mut client = node.client(LONG_TIMEOUT);
     client.open_session(b"s").unwrap();
     client.put(b"a", b"1").unwrap();
     client.put(b"b", b"2").unwrap();
     client.close_session().unwrap();
-    let numbers: Vec<_> = node.requests().iter().filter_map(numbers).collect();
-    let time = LogTime(77);
-    assert_eq!(numbers, [(1, 1, time), (1, 1, time), (1, 1, time), (2, 2, time)]);
+    let seqs: Vec<_> = node.requests().iter().filter_map(session_fields).collect();
+    let opened_at = LogTime(77);
+    assert_eq!(seqs, [(1, 1, opened_at), (1, 1, opened_at), (1, 1, opened_at), (2, 2, opened_at)]);
 }
 
 #[test]
-fn a_node_that_refuses_and_hangs_up_leaves_no_doubt() {
-    let node = FakeNode::start(|_| Reaction::Last(refusal(RefusalCode::Busy, None)));
-    assert_eq!(code(node.client(SHORT).put(b"k", b"v").unwrap_err()), RefusalCode::Busy);
-    assert!((2..60).contains(&node.count()), "it is asked again, after pauses: {}", node.count());
+fn rejection_followed_by_disconnect_is_a_rejection() {
+    let node =
+        FakeNode::start(|_| Reaction::ReplyThenGoodbye(rejection_reply(RejectionCode::Busy, None)));
+    assert_eq!(
+        rejection_code(node.client(SHORT_TIMEOUT).put(b"k", b"v").unwrap_err()),
+        RejectionCode::Busy
+    );
+    assert!(
+        (2..60).contains(&node.request_count()),
+        "it is asked again, after pauses: {}",
+        node.request_count()
+    );
 }
 
 #[test]
-fn without_an_answer_a_write_is_unknown_and_a_read_refused_at_the_deadline() {
-    let node = FakeNode::start(|_| Reaction::Silence);
-    let mut client = node.client(SHORT);
-    let begun = Instant::now();
-    assert_eq!(doubt(client.put(b"k", b"v").unwrap_err()), Doubt::TimedOut(SHORT));
-    assert!(begun.elapsed() >= SHORT && begun.elapsed() < LATE);
-    assert_eq!(node.count(), 1);
-    assert_eq!(reason(client.get(&[b"k"]).unwrap_err()), Reason::TimedOut(SHORT));
+fn on_timeout_write_is_unknown_and_read_is_rejected() {
+    let node = FakeNode::start(|_| Reaction::Ignore);
+    let mut client = node.client(SHORT_TIMEOUT);
+    let started_at = Instant::now();
+    assert_eq!(
+        unknown_outcome_reason(client.put(b"k", b"v").unwrap_err()),
+        UnknownOutcomeReason::TimedOut(SHORT_TIMEOUT)
+    );
+    assert!(started_at.elapsed() >= SHORT_TIMEOUT && started_at.elapsed() < MAX_ELAPSED);
+    assert_eq!(node.request_count(), 1);
+    assert_eq!(
+        rejection_reason(client.get(&[b"k"]).unwrap_err()),
+        RejectionReason::TimedOut(SHORT_TIMEOUT)
+    );
 }
 
 #[test]
-fn a_read_moves_to_the_next_node_when_one_is_silent() {
-    let silent = FakeNode::start(|_| Reaction::Silence);
-    let other = FakeNode::start(|_| seen(1, &Answer::Values(vec![None])));
-    let mut client = silent.client(Duration::from_secs(4));
+fn read_fails_over_from_unresponsive_node() {
+    let unresponsive = FakeNode::start(|_| Reaction::Ignore);
+    let healthy = FakeNode::start(|_| reply_to_read(1, &Response::Values(vec![None])));
+    let mut client = unresponsive.client(Duration::from_secs(4));
     // With this seed, the first node is asked first.
-    client.dispatcher.finder = Finder::new(vec![silent.endpoint(), other.endpoint()], false, 0);
-    let seen = client.get(&[b"k"]).unwrap();
-    assert_eq!(seen.answer, [None]);
-    assert_eq!(seen.read_index, Index(9));
+    client.dispatcher.finder =
+        LeaderFinder::new(vec![unresponsive.endpoint(), healthy.endpoint()], false, 0);
+    let response = client.get(&[b"k"]).unwrap();
+    assert_eq!(response.answer, [None]);
+    assert_eq!(response.read_index, Index(9));
     // While the second node is dialed, the lookout may ask the first for its status.
-    let mut requests = silent.requests();
+    let mut requests = unresponsive.requests();
     requests.retain(|request| request.body != RequestBody::Status);
     assert_eq!(requests.len(), 1, "{requests:?}");
 }
 
 #[test]
-fn without_a_listening_node_nothing_was_changed_and_every_node_is_named() {
+fn unreachable_cluster_error_lists_every_node() {
     let endpoints = [listen(), listen()].map(|(_, endpoint)| endpoint).to_vec();
-    let mut client = Client::new(Options { timeout: SHORT, ..Options::new(endpoints) });
-    let failure = client.put(b"k", b"v").unwrap_err();
-    assert_eq!(failure.tried().len(), 2);
-    for attempt in failure.tried() {
+    let mut client = Client::new(Options { timeout: SHORT_TIMEOUT, ..Options::new(endpoints) });
+    let error = client.put(b"k", b"v").unwrap_err();
+    assert_eq!(error.attempts().len(), 2);
+    for attempt in error.attempts() {
         assert_eq!(attempt.result.to_string(), "connection refused");
     }
-    assert_eq!(reason(failure), Reason::CannotConnect);
+    assert_eq!(rejection_reason(error), RejectionReason::CannotConnect);
 }
 
 #[test]
-fn a_port_that_speaks_something_else_is_told_from_a_node() {
+fn foreign_protocol_is_reported() {
     let (listener, endpoint) = listen();
     thread::spawn(move || {
         for stream in listener.incoming() {
             let _ = stream.unwrap().write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
         }
     });
-    let options = Options { timeout: SHORT, ..Options::new(vec![endpoint]) };
-    let failure = Client::new(options).put(b"k", b"v").unwrap_err();
-    let Reason::Door { code, text } = reason(failure) else {
+    let options = Options { timeout: SHORT_TIMEOUT, ..Options::new(vec![endpoint]) };
+    let error = Client::new(options).put(b"k", b"v").unwrap_err();
+    let RejectionReason::Door { code, text } = rejection_reason(error) else {
         panic!("the connection wasn't refused")
     };
-    assert_eq!(code, HelloRefusal::PROTOCOL);
+    assert_eq!(code, HelloRejection::PROTOCOL);
     assert!(text.contains("HTTP"), "{text}");
 }
 
 #[test]
-fn a_node_of_another_cluster_says_so() {
-    let node = FakeNode::refusing(HelloRefusal::WRONG_NAME);
-    let mut client = node.client(SHORT);
-    let failure = client.put(b"k", b"v").unwrap_err();
-    assert!(matches!(failure.tried()[0].result, AttemptResult::Unwelcome(_)));
-    assert!(matches!(reason(failure), Reason::Door { code: HelloRefusal::WRONG_NAME, .. }));
-    assert_eq!(node.count(), 0);
+fn wrong_cluster_rejection_is_reported() {
+    let node = FakeNode::rejecting(HelloRejection::WRONG_NAME);
+    let mut client = node.client(SHORT_TIMEOUT);
+    let error = client.put(b"k", b"v").unwrap_err();
+    assert!(matches!(error.attempts()[0].result, AttemptResult::Unwelcome(_)));
+    assert!(matches!(
+        rejection_reason(error),
+        RejectionReason::Door { code: HelloRejection::WRONG_NAME, .. }
+    ));
+    assert_eq!(node.request_count(), 0);
 }
 
 #[test]
-fn a_connection_that_was_closed_meanwhile_leaves_no_doubt() {
-    for stop in [FakeNode::stop, FakeNode::leave] {
-        let first = FakeNode::start(|_| done(5, &PUT));
-        let port = first.port();
-        let mut client = first.client(LONG);
+fn connection_closed_while_idle_is_replaced_before_sending() {
+    for stop in [FakeNode::stop, FakeNode::shut_down] {
+        let node = FakeNode::start(|_| reply_to_write(5, &PUT_RESPONSE));
+        let port = node.port();
+        let mut client = node.client(LONG_TIMEOUT);
         client.put(b"k", b"1").unwrap();
-        stop(&first);
+        stop(&node);
         // The client checks a connection before it sends only if the connection was idle for a
         // while.
-        idle(Duration::from_millis(150));
-        let again = FakeNode::start_at(port, None, |_| done(6, &PUT));
+        idle_for(Duration::from_millis(150));
+        let restarted = FakeNode::start_on_port(port, None, |_| reply_to_write(6, &PUT_RESPONSE));
         assert_eq!(client.put(b"k", b"2").unwrap().id.index, Index(6));
-        assert_eq!(again.count(), 1);
+        assert_eq!(restarted.request_count(), 1);
     }
 }
 
 #[test]
-fn a_session_that_could_not_be_closed_is_open_until_it_is_closed() {
-    let mut refusals = 1;
-    let node = FakeNode::start(move |request| match session_reaction(request) {
-        Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(9) && refusals > 0 => {
-            refusals -= 1;
-            refused(RefusalCode::TooLarge)
+fn failed_session_close_can_be_retried() {
+    let mut rejections = 1;
+    let node = FakeNode::start(move |request| match default_reaction(request) {
+        Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(9) && rejections > 0 => {
+            rejections -= 1;
+            reject(RejectionCode::TooLarge)
         }
         reaction => reaction,
     });
-    let mut client = node.client(LONG);
+    let mut client = node.client(LONG_TIMEOUT);
     client.open_session(b"s").unwrap();
     client.close_session().unwrap_err();
-    let count = node.count();
+    let count = node.request_count();
     client.close_session().unwrap();
-    assert_eq!(node.count(), count + 1);
+    assert_eq!(node.request_count(), count + 1);
     client.close_session().unwrap();
-    assert_eq!(node.count(), count + 1, "there is none any more");
+    assert_eq!(node.request_count(), count + 1, "there is none any more");
 }
 
 #[test]
-fn the_requests_of_one_call_share_its_time() {
-    let moment = Duration::from_millis(300);
+fn requests_of_one_call_share_its_deadline() {
+    let latency = Duration::from_millis(300);
     let node = FakeNode::start(move |request| {
-        thread::sleep(moment);
-        session_reaction(request)
+        thread::sleep(latency);
+        default_reaction(request)
     });
-    let mut client = node.client(SHORT);
+    let mut client = node.client(SHORT_TIMEOUT);
     client.open_session(b"s").unwrap();
-    let left = SHORT - moment;
-    let second = node.requests()[1].timeout_ms;
-    assert!(u128::from(second) <= left.as_millis(), "{second} ms, though only {left:?} are left");
+    let remaining = SHORT_TIMEOUT - latency;
+    let second_timeout_ms = node.requests()[1].timeout_ms;
+    assert!(
+        u128::from(second_timeout_ms) <= remaining.as_millis(),
+        "{second_timeout_ms} ms, though only {remaining:?} are left"
+    );
 }
 
 #[test]
-fn a_number_of_another_process_is_sent_with_the_time_its_session_was_opened() {
+fn explicit_seq_is_sent_with_the_session_opening_time() {
     let node = FakeNode::start(|request| match &request.body {
-        RequestBody::Read { .. } => seen(90, &Answer::Session(Some(OPEN))),
-        _ => done(5, &PUT),
+        RequestBody::Read { .. } => reply_to_read(90, &Response::Session(Some(OPEN_SESSION))),
+        _ => reply_to_write(5, &PUT_RESPONSE),
     });
-    let mut client = node.client(LONG);
+    let mut client = node.client(LONG_TIMEOUT);
     client.number_next(b"job", 7).unwrap();
     client.put(b"k", b"v").unwrap();
-    assert_eq!(numbers(&node.requests()[1]), Some((7, 3, LogTime(40))));
+    assert_eq!(session_fields(&node.requests()[1]), Some((7, 3, LogTime(40))));
 }
 
 #[test]
-fn answers_of_every_kind_are_read() {
+fn every_response_kind_is_decoded() {
     let last = LogId::new(Term(3), Index(7));
     let id = SnapshotId { last, bytes: 4096, hash: 9 };
-    let kept = KeptSnapshot { id, log_time: LogTime(5) };
+    let snapshot = RetainedSnapshot { id, log_time: LogTime(5) };
     let node = FakeNode::start(move |request| match &request.body {
         RequestBody::Read { query, .. } => match Query::decode(query).unwrap() {
             Query::Get { .. } => {
                 let item = Item { value: b"v", version: 3, mod_index: Index(8) };
-                seen(1, &Answer::Values(vec![Some(item), None]))
+                reply_to_read(1, &Response::Values(vec![Some(item), None]))
             }
-            Query::Scan(_) => seen(1, &Answer::Page { items: vec![], cursor: Some(b"next") }),
-            Query::Session { .. } => seen(1, &Answer::Session(None)),
+            Query::Scan(_) => {
+                reply_to_read(1, &Response::Page { items: vec![], cursor: Some(b"next") })
+            }
+            Query::Session { .. } => reply_to_read(1, &Response::Session(None)),
             other => panic!("nobody asks {other:?} here"),
         },
         RequestBody::Write(command) => match Command::decode(command).unwrap().name() {
-            "del" => done(2, &Answer::Deleted { existed: true }),
-            "cas" => done(3, &Answer::NotSwapped(Found::Absent)),
-            "incr" => done(4, &Answer::Incremented { value: -7, version: 2 }),
-            _ => done(5, &Answer::Refused(Refusal::NotANumber)),
+            "del" => reply_to_write(2, &Response::Deleted { existed: true }),
+            "cas" => reply_to_write(3, &Response::NotSwapped(PreviousState::Absent)),
+            "incr" => reply_to_write(4, &Response::Incremented { value: -7, version: 2 }),
+            _ => reply_to_write(5, &Response::Refused(CommandRejection::NotANumber)),
         },
-        RequestBody::Transfer(_) => refused(RefusalCode::NoTarget),
+        RequestBody::Transfer(_) => reject(RejectionCode::NoTarget),
         RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
         RequestBody::TakeSnapshot | RequestBody::Snapshots => {
-            Reaction::Reply(ReplyBody::Snapshots(vec![kept]))
+            Reaction::Reply(ReplyBody::Snapshots(vec![snapshot]))
         }
         RequestBody::SnapshotPiece { offset, .. } => {
             Reaction::Reply(ReplyBody::Piece(Bytes::copy_from_slice(&offset.to_le_bytes())))
@@ -241,10 +267,10 @@ fn answers_of_every_kind_are_read() {
         RequestBody::ChangeMembers { expected, .. } => {
             Reaction::Reply(ReplyBody::Members { index: expected.next() })
         }
-        RequestBody::Status | RequestBody::Log(_) => Reaction::Silence,
-        RequestBody::Scan { .. } | RequestBody::Watch { .. } => Reaction::Silence,
+        RequestBody::Status | RequestBody::Log(_) => Reaction::Ignore,
+        RequestBody::Scan { .. } | RequestBody::Watch { .. } => Reaction::Ignore,
     });
-    let mut client = node.client(LONG);
+    let mut client = node.client(LONG_TIMEOUT);
     let members = Configuration::default();
     assert_eq!(client.change_members(Index(7), members).unwrap(), Index(8));
     let values = client.get(&[b"a", b"b"]).unwrap().answer;
@@ -253,58 +279,75 @@ fn answers_of_every_kind_are_read() {
     let page = client.scan(&Scan::ALL).unwrap().answer;
     assert_eq!((page.records.len(), page.cursor.as_deref()), (0, Some(&b"next"[..])));
     assert!(client.delete(b"k").unwrap().answer);
-    let swap = client.compare_and_swap(b"k", Expected::Absent, b"v").unwrap().answer;
-    assert_eq!(swap, Swap::Absent);
+    let swap = client.compare_and_swap(b"k", ExpectedState::Absent, b"v").unwrap().answer;
+    assert_eq!(swap, SwapResult::Absent);
     assert_eq!(client.increment(b"k", -7).unwrap().answer.value, -7);
-    let failure = client.put(b"k", b"v").unwrap_err();
-    assert_eq!(reason(failure), Reason::Store(Refusal::NotANumber));
+    let error = client.put(b"k", b"v").unwrap_err();
+    assert_eq!(rejection_reason(error), RejectionReason::Store(CommandRejection::NotANumber));
     client.ping().unwrap();
-    assert_eq!((client.take_snapshot().unwrap(), client.snapshots().unwrap()), (kept, vec![kept]));
+    assert_eq!(
+        (client.take_snapshot().unwrap(), client.snapshots().unwrap()),
+        (snapshot, vec![snapshot])
+    );
     assert_eq!(client.snapshot_chunk(id, 258).unwrap()[..], 258_u64.to_le_bytes());
 }
 
 #[test]
-fn an_answer_to_another_question_is_no_answer() {
-    let node = FakeNode::start(|_| done(5, &Answer::Deleted { existed: true }));
-    let mut client = node.client(LONG);
-    assert!(matches!(doubt(client.put(b"k", b"v").unwrap_err()), Doubt::Answer(_)));
-    assert!(matches!(reason(client.get(&[b"k"]).unwrap_err()), Reason::Answer(_)));
+fn mismatched_response_is_an_error() {
+    let node = FakeNode::start(|_| reply_to_write(5, &Response::Deleted { existed: true }));
+    let mut client = node.client(LONG_TIMEOUT);
+    assert!(matches!(
+        unknown_outcome_reason(client.put(b"k", b"v").unwrap_err()),
+        UnknownOutcomeReason::Answer(_)
+    ));
+    assert!(matches!(
+        rejection_reason(client.get(&[b"k"]).unwrap_err()),
+        RejectionReason::Answer(_)
+    ));
 }
 
 #[test]
-fn a_survey_asks_each_node_once_and_waits_for_none_that_is_down() {
-    let up = FakeNode::start(|_| refused(RefusalCode::BadRequest));
-    let mut options = up.options(LONG);
+fn survey_tries_each_node_once_without_waiting_for_dead_nodes() {
+    let live_node = FakeNode::start(|_| reject(RejectionCode::BadRequest));
+    let mut options = live_node.options(LONG_TIMEOUT);
     options.endpoints.push(listen().1);
-    let begun = Instant::now();
-    let answers = survey(&options);
-    assert!(begun.elapsed() < LATE, "{:?}", begun.elapsed());
-    assert_eq!(answers.len(), 2);
-    assert!(answers.iter().all(|(_, answer)| answer.is_err()));
-    assert_eq!(up.count(), 1);
+    let started_at = Instant::now();
+    let results = survey(&options);
+    assert!(started_at.elapsed() < MAX_ELAPSED, "{:?}", started_at.elapsed());
+    assert_eq!(results.len(), 2);
+    assert!(results.iter().all(|(_, result)| result.is_err()));
+    assert_eq!(live_node.request_count(), 1);
 }
 
 #[test]
-fn what_no_frame_can_hold_is_refused_before_anything_is_sent() {
-    let node = FakeNode::start(|_| done(5, &PUT));
-    let mut client = node.client(LONG);
-    let large = vec![0; 6 << 20];
-    let failure = client.compare_and_swap(b"k", Expected::Value(&large), &large).unwrap_err();
-    assert!(matches!(reason(failure), Reason::TooLarge { .. }));
+fn invalid_request_size_is_rejected_before_sending() {
+    let node = FakeNode::start(|_| reply_to_write(5, &PUT_RESPONSE));
+    let mut client = node.client(LONG_TIMEOUT);
+    let large_value = vec![0; 6 << 20];
+    let error = client
+        .compare_and_swap(b"k", ExpectedState::Value(&large_value), &large_value)
+        .unwrap_err();
+    assert!(matches!(rejection_reason(error), RejectionReason::TooLarge { .. }));
     for name in [&b""[..], &[b'x'; 300]] {
-        assert_eq!(reason(client.open_session(name).unwrap_err()), Reason::SessionName);
-        assert_eq!(reason(client.number_next(name, 1).unwrap_err()), Reason::SessionName);
+        assert_eq!(
+            rejection_reason(client.open_session(name).unwrap_err()),
+            RejectionReason::SessionName
+        );
+        assert_eq!(
+            rejection_reason(client.number_next(name, 1).unwrap_err()),
+            RejectionReason::SessionName
+        );
     }
-    assert_eq!(node.count(), 0);
+    assert_eq!(node.request_count(), 0);
 }
 
 /// An endpoint that leads to the node over a slow link, which carries a few bytes at a time.
-fn far_away(node: &FakeNode) -> Endpoint {
-    let ((listener, endpoint), target) = (listen(), node.port());
+fn start_slow_proxy(node: &FakeNode) -> Endpoint {
+    let ((listener, endpoint), node_port) = (listen(), node.port());
     thread::spawn(move || {
-        while let Ok((caller, _)) = listener.accept() {
-            let Ok(node) = TcpStream::connect((Ipv4Addr::LOCALHOST, target)) else { return };
-            for (from, to) in [(&caller, &node), (&node, &caller)] {
+        while let Ok((client, _)) = listener.accept() {
+            let Ok(node) = TcpStream::connect((Ipv4Addr::LOCALHOST, node_port)) else { return };
+            for (from, to) in [(&client, &node), (&node, &client)] {
                 let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                 thread::spawn(move || {
                     let mut chunk = [0; 4096];
@@ -324,73 +367,73 @@ fn far_away(node: &FakeNode) -> Endpoint {
 }
 
 /// A watch whose connection to a distant node was cut. Its next index is 6 until it is served again.
-fn cut_watch(timeout: Duration) -> (FakeNode, Watch) {
+fn disconnected_watch(timeout: Duration) -> (FakeNode, Watch) {
     let mut through = 4;
     let node = FakeNode::start(move |request| {
-        let RequestBody::Watch { .. } = request.body else { return Reaction::Silence };
+        let RequestBody::Watch { .. } = request.body else { return Reaction::Ignore };
         through += 1;
         Reaction::Reply(ReplyBody::Events { through: Index(through), events: Bytes::new() })
     });
-    let options = Options { timeout, ..Options::new(vec![far_away(&node)]) };
+    let options = Options { timeout, ..Options::new(vec![start_slow_proxy(&node)]) };
     let watch = Watch::open(options, KeyRange::all(), None).unwrap();
     assert_eq!(watch.next_index(), Index(6));
-    node.cut();
+    node.close_connections();
     (node, watch)
 }
 
 #[test]
-fn a_watch_reconnects_however_short_the_callers_patience_is() {
-    let (_node, mut watch) = cut_watch(LONG);
-    let begun = Instant::now();
+fn watch_reconnects_despite_short_poll_timeouts() {
+    let (_node, mut watch) = disconnected_watch(LONG_TIMEOUT);
+    let started_at = Instant::now();
     while watch.next_index() == Index(6) {
         let _ = watch.next(Duration::from_millis(1));
-        assert!(begun.elapsed() < LATE, "it never finds it");
+        assert!(started_at.elapsed() < MAX_ELAPSED, "it never finds it");
     }
 }
 
 #[test]
-fn a_watch_misses_nothing_however_rarely_it_is_read() {
-    let (_node, mut watch) = cut_watch(SHORT);
+fn rarely_polled_watch_makes_progress() {
+    let (_node, mut watch) = disconnected_watch(SHORT_TIMEOUT);
     for _ in 0..3 {
         let _ = watch.next(Duration::ZERO);
-        idle(SHORT * 5 / 4);
+        idle_for(SHORT_TIMEOUT * 5 / 4);
     }
     assert!(watch.next_index() > Index(6), "it takes the node for silent each time");
 }
 
 #[test]
-fn an_interrupted_inspection_says_where_to_continue_with_a_key_that_is_allowed() {
-    let longest = vec![b'k'; MAX_KEY_BYTES as usize];
-    let mut after_longest = longest.clone();
+fn interrupted_inspection_returns_a_valid_resume_key() {
+    let longest_key = vec![b'k'; MAX_KEY_BYTES as usize];
+    let mut after_longest = longest_key.clone();
     *after_longest.last_mut().unwrap() = b'l';
-    for (key, next) in [(b"k".to_vec(), b"k\0".to_vec()), (longest, after_longest)] {
-        let told = InspectedKey {
+    for (key, resume_key) in [(b"k".to_vec(), b"k\0".to_vec()), (longest_key, after_longest)] {
+        let inspected_key = InspectedKey {
             key: &key,
             version: 1,
             created: Index(1),
             mod_index: Index(1),
-            end: KeyEnd::Never,
+            end: Expiry::Never,
             length: 1,
             value: None,
         };
         let page = InspectedPage {
             id: LogId::new(Term(3), Index(9)),
             log_time: LogTime(1),
-            session_timeout: SHORT,
-            parts: vec![InspectedPart::Key(told)],
+            session_timeout: SHORT_TIMEOUT,
+            parts: vec![InspectedPart::Key(inspected_key)],
         };
-        let mut answer = Vec::new();
-        page.encode(&mut answer);
+        let mut response = Vec::new();
+        page.encode(&mut response);
         let part = ReplyBody::Part {
             read_index: Index(9),
             log_time: LogTime(1),
             heard_ago: Some(Duration::ZERO),
-            answer: answer.into(),
+            answer: response.into(),
         };
-        let node = FakeNode::start(move |_| Reaction::Last(part.clone()));
-        let mut client = node.client(LONG);
+        let node = FakeNode::start(move |_| Reaction::ReplyThenGoodbye(part.clone()));
+        let mut client = node.client(LONG_TIMEOUT);
         let mut pages = client.inspected_pages(&RangeQuery::new(b"", b"")).unwrap();
         assert_eq!(pages.next().unwrap().unwrap().answer.len(), 1);
-        assert_eq!(pages.next().unwrap().unwrap_err().next, next);
+        assert_eq!(pages.next().unwrap().unwrap_err().next, resume_key);
     }
 }

@@ -7,38 +7,44 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::Index;
-use raft_state::kv::{Answer, Command, PageItem, Query};
+use raft_state::kv::{Command, PageItem, Query, Response};
 use raft_wire::{ReplyBody, Request, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{FakeNodeExt, LONG, OPEN, command, done, seen, session_reaction};
+use super::support::{
+    FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, decode_command, default_reaction, reply_to_read,
+    reply_to_write,
+};
 use crate::Lock;
 
 /// The session of the place that entry 4 wrote, and the end of its key.
-const OTHER: &[u8] = b"lock-0123456789abcdef";
+const PREDECESSOR: &[u8] = b"lock-0123456789abcdef";
 
-/// A node where entry 5 writes the place. `others` says whether there is a place before it, written
+/// A node where entry 5 writes the place. `has_predecessor` says whether there is a place before it, written
 /// by entry 4.
-fn react(request: &Request, others: bool) -> Reaction {
+fn handle_request(request: &Request, has_predecessor: bool) -> Reaction {
     match &request.body {
         RequestBody::Write(command) => match Command::decode(command).unwrap() {
             Command::Transact { .. } => {
-                done(8, &Answer::Transacted { matched: true, answers: Vec::new() })
+                reply_to_write(8, &Response::Transacted { matched: true, answers: Vec::new() })
             }
-            _ => session_reaction(request),
+            _ => default_reaction(request),
         },
         RequestBody::Read { query, .. } => match Query::decode(query).unwrap() {
-            Query::Session { name } => seen(77, &Answer::Session((name == OTHER).then_some(OPEN))),
+            Query::Session { name } => {
+                reply_to_read(77, &Response::Session((name == PREDECESSOR).then_some(OPEN_SESSION)))
+            }
             _ => {
-                let key = [b"l/", OTHER].concat();
-                let place = |index| PageItem {
+                let key = [b"l/", PREDECESSOR].concat();
+                let waiter = |index| PageItem {
                     key: &key,
                     value: None,
                     version: 1,
                     mod_index: Index(index),
                 };
-                let places = if others { vec![place(4), place(5)] } else { vec![place(5)] };
-                seen(77, &Answer::Page { items: places, cursor: None })
+                let waiters =
+                    if has_predecessor { vec![waiter(4), waiter(5)] } else { vec![waiter(5)] };
+                reply_to_read(77, &Response::Page { items: waiters, cursor: None })
             }
         },
         RequestBody::Watch { .. } => {
@@ -49,48 +55,52 @@ fn react(request: &Request, others: bool) -> Reaction {
 }
 
 #[test]
-fn a_place_without_an_answer_is_given_up() {
-    let node = FakeNode::start(|request| match react(request, false) {
-        Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(5) => Reaction::Silence,
+fn enqueue_timeout_closes_the_session() {
+    let node = FakeNode::start(|request| match handle_request(request, false) {
+        Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(5) => Reaction::Ignore,
         reaction => reaction,
     });
-    Lock::queue_up(node.options(Duration::from_secs(2)), b"l", b"", Duration::from_secs(600))
+    Lock::enqueue(node.options(Duration::from_secs(2)), b"l", b"", Duration::from_secs(600))
         .unwrap_err();
-    assert_eq!(node.commands().last(), Some(&"session_close"));
+    assert_eq!(node.command_names().last(), Some(&"session_close"));
 }
 
 #[test]
-fn a_place_is_kept_alive_before_the_one_before_it_is_checked() {
-    let node = FakeNode::start(|request| react(request, false));
-    let mut lock = Lock::queue_up(node.options(LONG), b"l", b"", Duration::from_secs(3)).unwrap();
-    while !lock.wants_to_be_kept() {
+fn waiter_is_renewed_before_its_predecessor_is_checked() {
+    let node = FakeNode::start(|request| handle_request(request, false));
+    let mut lock =
+        Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(3)).unwrap();
+    while !lock.needs_renewal() {
         thread::yield_now();
     }
-    let count = node.count();
+    let count = node.request_count();
     assert!(lock.acquire(Duration::ZERO).unwrap());
     assert!(matches!(node.requests()[count].body, RequestBody::Write(_)), "it is lost meanwhile");
 }
 
 #[test]
-fn a_client_whose_wait_timed_out_learns_that_the_lock_is_free() {
-    let others = Arc::new(AtomicBool::new(true));
-    let seen = Arc::clone(&others);
-    let node = FakeNode::start(move |request| react(request, seen.load(Ordering::Relaxed)));
-    let mut lock = Lock::queue_up(node.options(LONG), b"l", b"", Duration::from_secs(600)).unwrap();
+fn acquire_after_timeout_sees_that_the_lock_is_free() {
+    let has_predecessor = Arc::new(AtomicBool::new(true));
+    let node_flag = Arc::clone(&has_predecessor);
+    let node =
+        FakeNode::start(move |request| handle_request(request, node_flag.load(Ordering::Relaxed)));
+    let mut lock =
+        Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600)).unwrap();
     assert!(!lock.acquire(Duration::from_millis(50)).unwrap());
-    others.store(false, Ordering::Relaxed);
+    has_predecessor.store(false, Ordering::Relaxed);
     assert!(lock.acquire(Duration::ZERO).unwrap());
 }
 
 #[test]
-fn keeping_a_place_fails_where_its_key_was_deleted_or_overwritten() {
-    let node = FakeNode::start(|request| match command(request) {
+fn renew_fails_if_key_was_deleted_or_overwritten() {
+    let node = FakeNode::start(|request| match decode_command(request) {
         Some(Command::Transact { .. }) => {
-            done(8, &Answer::Transacted { matched: false, answers: Vec::new() })
+            reply_to_write(8, &Response::Transacted { matched: false, answers: Vec::new() })
         }
-        _ => react(request, false),
+        _ => handle_request(request, false),
     });
-    let mut lock = Lock::queue_up(node.options(LONG), b"l", b"", Duration::from_secs(600)).unwrap();
+    let mut lock =
+        Lock::enqueue(node.options(LONG_TIMEOUT), b"l", b"", Duration::from_secs(600)).unwrap();
     assert!(lock.acquire(Duration::ZERO).unwrap());
-    assert!(lock.keep().unwrap_err().is_by_end_of_session());
+    assert!(lock.renew().unwrap_err().is_session_ended());
 }

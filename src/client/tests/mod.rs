@@ -1,26 +1,26 @@
 //! The rules of the client, and the client against nodes that do what a test says.
 
-#[cfg(feature = "tls")]
-mod access;
-mod adversary;
-mod asked;
 #[cfg(feature = "tokio")]
 mod asynchronous;
+#[cfg(feature = "tls")]
+mod auth;
 mod blocking;
 mod call;
+mod call_harness;
+mod call_properties;
+#[cfg(feature = "serde")]
+mod custom_machine;
 mod dispatcher;
 #[cfg(feature = "history")]
 mod history;
 mod lock;
-mod parts;
 mod pipeline;
-#[cfg(feature = "serde")]
-mod proposals;
 #[cfg(feature = "tokio")]
-mod reopening;
+mod session_reopen;
 mod sessions;
-mod silence;
-mod watching;
+mod stall;
+mod support;
+mod watch_call;
 
 use raft_test_cluster::fake;
 use raft_test_support::certificates;

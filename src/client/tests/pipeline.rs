@@ -5,32 +5,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_state::kv::{Answer, Operation, Refusal, SESSION_WINDOW};
-use raft_wire::{RefusalCode, ReplyBody};
+use raft_state::kv::{CommandRejection, Operation, Response, SESSION_WINDOW};
+use raft_wire::{RejectionCode, ReplyBody};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{
-    FakeNodeExt, LONG, PUT, SHORT, applied, by_number, code, done, idle, numbers, referred, refused,
+use super::support::{
+    FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, SHORT_TIMEOUT, idle_for, redirect_to, reject,
+    rejection_code, reply_to_write, session_fields, start_session_node, write_reply,
 };
-use crate::{Failure, Pipeline, Ticket};
+use crate::{ClientError, Pipeline, Ticket};
 
 /// A pipeline to this node, to which so many changes were submitted.
-fn open(node: &FakeNode, timeout: Duration, changes: u64) -> Pipeline {
+fn open_pipeline(node: &FakeNode, timeout: Duration, write_count: u64) -> Pipeline {
     let mut pipeline = Pipeline::open(node.options(timeout), b"p").unwrap();
-    assert!((0..changes).all(|key| put(&mut pipeline, key).is_some()));
+    assert!((0..write_count).all(|key| submit_put(&mut pipeline, key).is_some()));
     pipeline
 }
 
-fn put(pipeline: &mut Pipeline, key: u64) -> Option<Ticket> {
+fn submit_put(pipeline: &mut Pipeline, key: u64) -> Option<Ticket> {
     let (key, value) = (key.to_be_bytes(), [1; 100]);
     pipeline.submit(&Operation::Put { key: &key, value: &value })
 }
 
 /// Submits this many further changes. Returns all outcomes, in the order of their submission.
-fn run(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
+fn submit_and_drain(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
     let (mut outcomes, mut submitted) = (BTreeMap::new(), 0);
     loop {
-        while submitted < count && put(pipeline, submitted).is_some() {
+        while submitted < count && submit_put(pipeline, submitted).is_some() {
             submitted += 1;
         }
         let Some((ticket, result)) = pipeline.receive().unwrap() else {
@@ -38,179 +39,193 @@ fn run(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
         };
         let outcome = match result {
             Ok(_) => "done",
-            Err(Failure::Refused(_)) => "refused",
-            Err(Failure::Unknown(_)) => "unknown",
+            Err(ClientError::Refused(_)) => "refused",
+            Err(ClientError::Unknown(_)) => "unknown",
         };
         assert!(outcomes.insert(ticket, outcome).is_none(), "{ticket:?} twice");
     }
 }
 
 /// The number of each change that has arrived.
-fn arrived(node: &FakeNode) -> Vec<u64> {
-    node.requests().iter().filter_map(numbers).map(|(number, ..)| number).collect()
+fn received_seqs(node: &FakeNode) -> Vec<u64> {
+    node.requests().iter().filter_map(session_fields).map(|(seq, ..)| seq).collect()
 }
 
 #[cfg(feature = "tls")]
 #[test]
-fn a_pipeline_that_is_never_empty_changes_to_a_new_token() {
-    let node = by_number(|number| done(number, &PUT));
+fn busy_pipeline_switches_to_a_new_token() {
+    let node = start_session_node(|seq| reply_to_write(seq, &PUT_RESPONSE));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "old").unwrap();
-    let files = crate::AccessFiles { token: Some(file.path().into()), ..Default::default() };
-    let access = files.load(None).unwrap();
-    let mut pipeline = Pipeline::open_with(node.options(LONG).with(&access), b"p").unwrap();
-    put(&mut pipeline, 1).unwrap();
+    let files = crate::ClientAuthFiles { token: Some(file.path().into()), ..Default::default() };
+    let auth = files.load(None).unwrap();
+    let mut pipeline = Pipeline::open_with(node.options(LONG_TIMEOUT).with(&auth), b"p").unwrap();
+    submit_put(&mut pipeline, 1).unwrap();
     std::fs::write(&file, "new").unwrap();
-    access.reload().unwrap();
-    assert_eq!(run(&mut pipeline, 2), ["done"; 3]);
+    auth.reload().unwrap();
+    assert_eq!(submit_and_drain(&mut pipeline, 2), ["done"; 3]);
     assert_eq!(node.hellos().last().unwrap().authentication.proof, b"new");
-    assert_eq!(arrived(&node).len(), 3, "none was sent twice");
+    assert_eq!(received_seqs(&node).len(), 3, "none was sent twice");
 }
 
 #[test]
-fn many_changes_are_under_way_at_once_and_answers_come_in_any_order() {
-    let node = by_number(|number| match number % 3 {
-        1 => Reaction::ReplyLater(applied(number, &PUT)),
-        _ => done(number, &PUT),
+fn responses_may_arrive_out_of_order() {
+    let node = start_session_node(|seq| match seq % 3 {
+        1 => Reaction::ReplyLater(write_reply(seq, &PUT_RESPONSE)),
+        _ => reply_to_write(seq, &PUT_RESPONSE),
     });
-    let mut pipeline = open(&node, LONG, 0);
-    assert_eq!(run(&mut pipeline, 3000), ["done"; 3000]);
+    let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 0);
+    assert_eq!(submit_and_drain(&mut pipeline, 3000), ["done"; 3000]);
     pipeline.close().unwrap();
-    assert!(matches!(node.commands()[..], ["session_open", .., "session_close"]));
+    assert!(matches!(node.command_names()[..], ["session_open", .., "session_close"]));
 }
 
 #[test]
-fn what_a_failing_leader_left_unanswered_is_sent_to_the_next_one_with_the_same_numbers() {
-    let mut cuts = 5;
-    let node = by_number(move |number| {
-        if number % 400 == 399 && cuts > 0 {
-            cuts -= 1;
-            return Reaction::Cut;
+fn unacknowledged_writes_are_resent_with_the_same_seqs() {
+    let mut disconnects = 5;
+    let node = start_session_node(move |seq| {
+        if seq % 400 == 399 && disconnects > 0 {
+            disconnects -= 1;
+            return Reaction::Disconnect;
         }
-        done(number, &PUT)
+        reply_to_write(seq, &PUT_RESPONSE)
     });
-    assert_eq!(run(&mut open(&node, LONG, 0), 2000), ["done"; 2000]);
-    assert_eq!(BTreeSet::from_iter(arrived(&node)).len(), 2000);
-    assert!(arrived(&node).len() > 2000, "some were sent again");
+    assert_eq!(submit_and_drain(&mut open_pipeline(&node, LONG_TIMEOUT, 0), 2000), ["done"; 2000]);
+    assert_eq!(BTreeSet::from_iter(received_seqs(&node)).len(), 2000);
+    assert!(received_seqs(&node).len() > 2000, "some were sent again");
 }
 
 #[test]
-fn a_change_that_was_refused_for_the_moment_is_sent_again_and_the_rest_continues() {
-    let mut refusals = BTreeSet::new();
-    let node = by_number(move |number| match number % 7 {
-        0 if refusals.insert(number) => refused(RefusalCode::Busy),
-        _ => done(number, &PUT),
+fn temporarily_rejected_writes_are_retried() {
+    let mut rejected_seqs = BTreeSet::new();
+    let node = start_session_node(move |seq| match seq % 7 {
+        0 if rejected_seqs.insert(seq) => reject(RejectionCode::Busy),
+        _ => reply_to_write(seq, &PUT_RESPONSE),
     });
-    assert_eq!(run(&mut open(&node, LONG, 0), 500), ["done"; 500]);
+    assert_eq!(submit_and_drain(&mut open_pipeline(&node, LONG_TIMEOUT, 0), 500), ["done"; 500]);
 }
 
 #[test]
-fn a_leader_that_stepped_down_is_left_for_the_one_it_names() {
-    let next = by_number(|number| done(number, &PUT));
-    let port = next.port();
-    let first =
-        by_number(move |number| if number > 50 { referred(port) } else { done(number, &PUT) });
-    assert_eq!(run(&mut open(&first, LONG, 0), 500), ["done"; 500]);
-    assert!(next.count() >= 450, "{}", next.count());
+fn pipeline_follows_redirect_after_leader_steps_down() {
+    let new_leader = start_session_node(|seq| reply_to_write(seq, &PUT_RESPONSE));
+    let port = new_leader.port();
+    let old_leader = start_session_node(move |seq| {
+        if seq > 50 { redirect_to(port) } else { reply_to_write(seq, &PUT_RESPONSE) }
+    });
+    assert_eq!(
+        submit_and_drain(&mut open_pipeline(&old_leader, LONG_TIMEOUT, 0), 500),
+        ["done"; 500]
+    );
+    assert!(new_leader.request_count() >= 450, "{}", new_leader.request_count());
 }
 
 #[test]
-fn what_can_never_be_done_is_refused_and_the_rest_is_done() {
-    let node = by_number(|number| match number {
-        3 => refused(RefusalCode::TooLarge),
-        4 => done(4, &Answer::Refused(Refusal::SessionForgotten)),
-        _ => done(number, &PUT),
+fn permanent_rejections_do_not_affect_other_writes() {
+    let node = start_session_node(|seq| match seq {
+        3 => reject(RejectionCode::TooLarge),
+        4 => reply_to_write(4, &Response::Refused(CommandRejection::SessionForgotten)),
+        _ => reply_to_write(seq, &PUT_RESPONSE),
     });
-    let mut pipeline = open(&node, LONG, 5);
+    let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 5);
     // No frame can hold this one.
     pipeline.submit(&Operation::Put { key: b"k", value: &vec![0; 9 << 20] }).unwrap();
     let expected = ["done", "done", "refused", "refused", "done", "refused", "done"];
-    assert_eq!(run(&mut pipeline, 1), expected);
+    assert_eq!(submit_and_drain(&mut pipeline, 1), expected);
 }
 
 #[test]
-fn a_silent_cluster_ends_the_waiting_at_the_deadline_and_may_answer_later() {
-    let is_silent = Arc::new(AtomicBool::new(true));
-    let seen = Arc::clone(&is_silent);
-    let node = by_number(move |number| match seen.load(Ordering::Relaxed) {
-        true => Reaction::Silence,
-        false => done(number, &PUT),
+fn receive_times_out_and_can_succeed_later() {
+    let is_unresponsive = Arc::new(AtomicBool::new(true));
+    let node_flag = Arc::clone(&is_unresponsive);
+    let node = start_session_node(move |seq| match node_flag.load(Ordering::Relaxed) {
+        true => Reaction::Ignore,
+        false => reply_to_write(seq, &PUT_RESPONSE),
     });
-    let (mut pipeline, begun) = (open(&node, SHORT, 1), Instant::now());
-    assert!(matches!(pipeline.receive(), Err(Failure::Unknown(_))));
-    assert!(begun.elapsed() < SHORT * 30, "{:?}", begun.elapsed());
-    assert_eq!(pipeline.under_way(), 1);
-    is_silent.store(false, Ordering::Relaxed);
-    assert_eq!(run(&mut pipeline, 0), ["done"]);
+    let (mut pipeline, started_at) = (open_pipeline(&node, SHORT_TIMEOUT, 1), Instant::now());
+    assert!(matches!(pipeline.receive(), Err(ClientError::Unknown(_))));
+    assert!(started_at.elapsed() < SHORT_TIMEOUT * 30, "{:?}", started_at.elapsed());
+    assert_eq!(pipeline.in_flight(), 1);
+    is_unresponsive.store(false, Ordering::Relaxed);
+    assert_eq!(submit_and_drain(&mut pipeline, 0), ["done"]);
 }
 
 #[test]
-fn an_answer_that_arrived_while_the_client_was_idle_is_received() {
-    let node = by_number(|number| done(number, &PUT));
-    let mut pipeline = open(&node, SHORT, 1);
+fn response_that_arrived_while_idle_is_received() {
+    let node = start_session_node(|seq| reply_to_write(seq, &PUT_RESPONSE));
+    let mut pipeline = open_pipeline(&node, SHORT_TIMEOUT, 1);
     pipeline.flush();
-    idle(SHORT * 5 / 4);
-    assert_eq!(run(&mut pipeline, 0), ["done"]);
-    assert_eq!(node.count(), 3, "it was sent once");
+    idle_for(SHORT_TIMEOUT * 5 / 4);
+    assert_eq!(submit_and_drain(&mut pipeline, 0), ["done"]);
+    assert_eq!(node.request_count(), 3, "it was sent once");
 }
 
 #[test]
-fn what_was_refused_until_the_time_was_over_leaves_no_doubt() {
-    let node = by_number(|_| refused(RefusalCode::DiskFull));
-    let mut pipeline = open(&node, Duration::from_secs(2), 1000);
-    assert_eq!(code(pipeline.receive().unwrap_err()), RefusalCode::DiskFull);
-    assert_eq!(pipeline.under_way(), 1000);
+fn writes_rejected_until_timeout_are_reported_as_rejected() {
+    let node = start_session_node(|_| reject(RejectionCode::DiskFull));
+    let mut pipeline = open_pipeline(&node, Duration::from_secs(2), 1000);
+    assert_eq!(rejection_code(pipeline.receive().unwrap_err()), RejectionCode::DiskFull);
+    assert_eq!(pipeline.in_flight(), 1000);
 }
 
 #[test]
-fn closing_a_pipeline_tells_that_something_was_not_done() {
-    let node = by_number(|number| match number {
-        2 => refused(RefusalCode::TooLarge),
-        _ => done(number, &PUT),
+fn close_reports_a_failed_write() {
+    let node = start_session_node(|seq| match seq {
+        2 => reject(RejectionCode::TooLarge),
+        _ => reply_to_write(seq, &PUT_RESPONSE),
     });
-    assert_eq!(code(open(&node, LONG, 3).close().unwrap_err()), RefusalCode::TooLarge);
-    assert_eq!(node.commands().last(), Some(&"session_close"));
+    assert_eq!(
+        rejection_code(open_pipeline(&node, LONG_TIMEOUT, 3).close().unwrap_err()),
+        RejectionCode::TooLarge
+    );
+    assert_eq!(node.command_names().last(), Some(&"session_close"));
 }
 
 #[test]
-fn no_more_is_under_way_than_the_session_remembers() {
-    let mut pipeline = open(&by_number(|_| Reaction::Silence), LONG, SESSION_WINDOW);
-    assert!(!pipeline.has_room() && put(&mut pipeline, 0).is_none());
+fn in_flight_writes_are_limited_to_the_session_window() {
+    let mut pipeline =
+        open_pipeline(&start_session_node(|_| Reaction::Ignore), LONG_TIMEOUT, SESSION_WINDOW);
+    assert!(!pipeline.has_capacity() && submit_put(&mut pipeline, 0).is_none());
 }
 
 #[test]
-fn a_change_that_is_refused_after_it_may_have_arrived_is_unknown() {
-    let mut seen_before = BTreeSet::new();
-    let node = by_number(move |number| match number {
-        _ if !seen_before.insert(number) => refused(RefusalCode::TooLarge),
-        1 => refused(RefusalCode::Busy),
+fn rejection_after_unknown_attempt_is_unknown() {
+    let mut seen_seqs = BTreeSet::new();
+    let node = start_session_node(move |seq| match seq {
+        _ if !seen_seqs.insert(seq) => reject(RejectionCode::TooLarge),
+        1 => reject(RejectionCode::Busy),
         2 => Reaction::Reply(ReplyBody::Unknown { text: "stepped down".to_owned() }),
-        _ => Reaction::Cut,
+        _ => Reaction::Disconnect,
     });
-    let mut pipeline = open(&node, LONG, 0);
-    assert_eq!([(); 3].map(|()| run(&mut pipeline, 1)), [["refused"], ["unknown"], ["unknown"]]);
+    let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 0);
+    assert_eq!(
+        [(); 3].map(|()| submit_and_drain(&mut pipeline, 1)),
+        [["refused"], ["unknown"], ["unknown"]]
+    );
 }
 
 #[test]
-fn changes_that_a_follower_and_then_the_leader_refuse_leave_no_doubt() {
-    let leader = FakeNode::start(|_| refused(RefusalCode::TooLarge));
+fn writes_rejected_by_follower_and_leader_are_reported_as_rejected() {
+    let leader = FakeNode::start(|_| reject(RejectionCode::TooLarge));
     let port = leader.port();
-    let follower = by_number(move |_| referred(port));
-    assert_eq!(run(&mut open(&follower, LONG, 100), 0), ["refused"; 100]);
+    let follower = start_session_node(move |_| redirect_to(port));
+    assert_eq!(
+        submit_and_drain(&mut open_pipeline(&follower, LONG_TIMEOUT, 100), 0),
+        ["refused"; 100]
+    );
 }
 
 #[test]
-fn the_end_of_the_session_leaves_a_doubt_only_after_an_attempt_without_an_answer() {
+fn session_end_is_unknown_only_after_a_lost_response() {
     let mut is_first = true;
-    let node = by_number(move |number| match std::mem::take(&mut is_first) {
-        true => Reaction::Cut,
-        false => done(number, &Answer::Refused(Refusal::SessionForgotten)),
+    let node = start_session_node(move |seq| match std::mem::take(&mut is_first) {
+        true => Reaction::Disconnect,
+        false => reply_to_write(seq, &Response::Refused(CommandRejection::SessionForgotten)),
     });
-    let mut pipeline = open(&node, LONG, 0);
+    let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 0);
     for is_unknown in [true, false] {
-        put(&mut pipeline, 1).unwrap();
-        let failure = pipeline.receive().unwrap().unwrap().1.unwrap_err();
-        assert!(failure.is_by_end_of_session(), "{failure}");
-        assert_eq!(matches!(failure, Failure::Unknown(_)), is_unknown, "{failure}");
+        submit_put(&mut pipeline, 1).unwrap();
+        let error = pipeline.receive().unwrap().unwrap().1.unwrap_err();
+        assert!(error.is_session_ended(), "{error}");
+        assert_eq!(matches!(error, ClientError::Unknown(_)), is_unknown, "{error}");
     }
 }

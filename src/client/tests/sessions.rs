@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use raft_model::{Index, LogId, LogTime, Term};
-use raft_state::kv::{Answer, Command, InspectedPage, Inspection, SessionState};
+use raft_state::kv::{Command, InspectedPage, Inspection, Response, SessionState};
 use raft_wire::{ReplyBody, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{FakeNodeExt, LONG, OPEN, done, seen};
+use super::support::{FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, reply_to_read, reply_to_write};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A node at which this session may be open. No session lives longer than a minute there.
-fn node(open: Option<SessionState>) -> FakeNode {
+fn start_node(session: Option<SessionState>) -> FakeNode {
     FakeNode::start(move |request| match &request.body {
-        RequestBody::Read { .. } => seen(77, &Answer::Session(open)),
+        RequestBody::Read { .. } => reply_to_read(77, &Response::Session(session)),
         RequestBody::Scan { .. } => {
             let (id, log_time) = (LogId::new(Term(3), Index(9)), LogTime(77));
             let page = InspectedPage { id, log_time, session_timeout: MINUTE, parts: Vec::new() };
@@ -24,16 +24,20 @@ fn node(open: Option<SessionState>) -> FakeNode {
             let (read_index, heard_ago, answer) = (id.index, None, answer.into());
             Reaction::Reply(ReplyBody::Answer { read_index, log_time, heard_ago, answer })
         }
-        _ => done(10, &Answer::SessionOpened),
+        _ => reply_to_write(10, &Response::SessionOpened),
     })
 }
 
 /// With which opening time and timeout the session was opened.
-fn opened(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
+fn open_session_args(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
     node.requests().iter().find_map(|request| match &request.body {
         RequestBody::Scan { query, .. } => {
-            let asked = Inspection::decode(query);
-            assert_eq!(asked, Ok(Inspection::default()), "that needs no permission to read keys");
+            let inspection = Inspection::decode(query);
+            assert_eq!(
+                inspection,
+                Ok(Inspection::default()),
+                "that needs no permission to read keys"
+            );
             None
         }
         RequestBody::Write(command) => match Command::decode(command) {
@@ -45,18 +49,20 @@ fn opened(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
 }
 
 #[test]
-fn to_create_or_renew_a_session_a_client_need_not_read_its_keys() {
-    for (wished, granted) in [(SECOND, SECOND), (2 * MINUTE, MINUTE)] {
-        let node = node(None);
-        let created = node.client(LONG).create_session(b"s", wished).unwrap();
+fn creating_or_renewing_a_session_does_not_read_its_keys() {
+    for (requested, granted) in [(SECOND, SECOND), (2 * MINUTE, MINUTE)] {
+        let node = start_node(None);
+        let created = node.client(LONG_TIMEOUT).create_session(b"s", requested).unwrap();
         assert_eq!(created.unwrap().answer, granted);
-        assert_eq!(opened(&node), Some((LogTime(77), Some(granted))));
+        assert_eq!(open_session_args(&node), Some((LogTime(77), Some(granted))));
     }
-    for (own, kept) in [(Some(SECOND), SECOND), (Some(2 * MINUTE), MINUTE), (None, MINUTE)] {
-        let node = node(Some(SessionState { timeout: own, ..OPEN }));
-        assert_eq!(node.client(LONG).create_session(b"s", MINUTE).unwrap(), None);
-        let renewed = node.client(LONG).renew_session(b"s").unwrap();
-        assert_eq!(renewed.unwrap().answer, kept);
-        assert_eq!(opened(&node), Some((OPEN.opened_at, Some(kept))));
+    for (current_timeout, renewed_timeout) in
+        [(Some(SECOND), SECOND), (Some(2 * MINUTE), MINUTE), (None, MINUTE)]
+    {
+        let node = start_node(Some(SessionState { timeout: current_timeout, ..OPEN_SESSION }));
+        assert_eq!(node.client(LONG_TIMEOUT).create_session(b"s", MINUTE).unwrap(), None);
+        let renewed = node.client(LONG_TIMEOUT).renew_session(b"s").unwrap();
+        assert_eq!(renewed.unwrap().answer, renewed_timeout);
+        assert_eq!(open_session_args(&node), Some((OPEN_SESSION.opened_at, Some(renewed_timeout))));
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use raft_ops::config::Names;
+use raft_ops::config::CertificateNames;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -15,30 +15,30 @@ use rustls::{
     SupportedCipherSuite, SupportedProtocolVersion,
 };
 
-use super::certificate::{Certificate, is_of_ca};
-use super::failure::Failure;
-use super::files::{self, Files, LoadError};
-use super::names::{CertificateName, Holder};
-use super::reasons;
-use super::session::Session;
+use super::certificate::{Certificate, is_ca_certificate};
+use super::error::TlsError;
+use super::files::{self, LoadError, TlsFiles};
+use super::messages;
+use super::names::{CertificateName, CertificateSubject};
+use super::session::TlsSession;
 use super::validity::Validity;
-use super::verifier::{Expected, NodeVerifier};
+use super::verifier::{ExpectedPeer, NodeVerifier};
 
 /// What nodes and their own clients speak.
-const NODE_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
+const NODE_TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// The certificates of the CAs and, if there is one, the own certificate with its key.
 #[derive(Clone)]
 pub struct Credentials {
     /// For connections that others make. `None` without a certificate.
-    server: Option<Arc<ServerConfig>>,
+    server_config: Option<Arc<ServerConfig>>,
     /// For connections that this side makes.
-    client: Arc<ClientConfig>,
+    client_config: Arc<ClientConfig>,
     certificate: Option<Certificate>,
     validity: Validity,
     /// Verifies certificates of callers.
-    callers: Arc<dyn ClientCertVerifier>,
-    names: Arc<Names>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    names: Arc<CertificateNames>,
 }
 
 impl Credentials {
@@ -50,49 +50,63 @@ impl Credentials {
     /// # Errors
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
-    pub fn load(files: &Files) -> Result<Credentials, LoadError> {
-        Credentials::load_with(files, &Names::default())
+    pub fn load(files: &TlsFiles) -> Result<Credentials, LoadError> {
+        Credentials::load_with(files, &CertificateNames::default())
     }
 
-    /// Like [`Credentials::load`], with the [`names`](raft_ops::config::Tls::names) that raft.ini gives nodes
+    /// Like [`Credentials::load`], with the [`names`](raft_ops::config::TlsConfig::names) that raft.ini gives nodes
     /// and users.
     ///
     /// # Errors
     ///
     /// As for [`Credentials::load`].
-    pub fn load_with(files: &Files, names: &Names) -> Result<Credentials, LoadError> {
-        let provider = Arc::new(provider());
-        let cas = files::certificates(&files.ca)?;
-        let roots = roots(&files.ca, &cas)?;
-        let lists = match &files.revoked {
-            Some(path) => match files::revocation_lists(path)? {
+    pub fn load_with(files: &TlsFiles, names: &CertificateNames) -> Result<Credentials, LoadError> {
+        let provider = Arc::new(crypto_provider());
+        let cas = files::read_certificates(&files.ca)?;
+        let roots = build_root_store(&files.ca, &cas)?;
+        let crls = match &files.revoked {
+            Some(path) => match files::read_revocation_lists(path)? {
                 None if !files.revoked_may_be_missing => {
                     return Err(LoadError::new(path, "doesn't exist"));
                 }
-                found => found.unwrap_or_default(),
+                loaded_crls => loaded_crls.unwrap_or_default(),
             },
             None => Vec::new(),
         };
-        let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .with_crls(lists)
-            .allow_unknown_revocation_status()
-            .allow_unauthenticated()
-            .build()
-            .map_err(|error| files.unverifying(&error))?;
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+                .with_crls(crls)
+                .allow_unknown_revocation_status()
+                .allow_unauthenticated()
+                .build()
+                .map_err(|error| files.verifier_error(&error))?;
         let algorithms = provider.signature_verification_algorithms;
         let names = Arc::new(names.clone());
-        let verifier =
-            NodeVerifier { roots, algorithms, callers: callers.clone(), names: names.clone() };
-        let own = Own::load(files, &cas, &verifier)?;
-        let validity = match &own {
-            Some(own) => own.validity(),
-            None => Validity::of_cas(&cas).expect("they were read above").in_file(&files.ca),
+        let verifier = NodeVerifier {
+            roots,
+            algorithms,
+            client_verifier: client_verifier.clone(),
+            names: names.clone(),
         };
-        let certificate = own.as_ref().map(|own| own.certificate.clone());
-        let server = own.as_ref().map(|own| own.server(&provider, NODE_VERSIONS, callers.clone()));
-        let server = server.transpose()?;
-        let client = client(&provider, verifier, own)?;
-        Ok(Credentials { server, client, certificate, validity, callers, names })
+        let identity = LocalIdentity::load(files, &cas, &verifier)?;
+        let validity = match &identity {
+            Some(identity) => identity.validity(),
+            None => Validity::from_cas(&cas).expect("they were read above").with_file(&files.ca),
+        };
+        let certificate = identity.as_ref().map(|identity| identity.certificate.clone());
+        let server_config = identity.as_ref().map(|identity| {
+            identity.build_server_config(&provider, NODE_TLS_VERSIONS, client_verifier.clone())
+        });
+        let server_config = server_config.transpose()?;
+        let client_config = build_client_config(&provider, verifier, identity)?;
+        Ok(Credentials {
+            server_config,
+            client_config,
+            certificate,
+            validity,
+            client_verifier,
+            names,
+        })
     }
 
     /// Loads the files of the node or user with this name. A node does this at its start and at each
@@ -102,25 +116,26 @@ impl Credentials {
     ///
     /// As for [`Credentials::load`], and if the certificate is for somebody else.
     pub fn load_as(
-        files: &Files,
-        names: &Names,
+        files: &TlsFiles,
+        names: &CertificateNames,
         name: &CertificateName,
     ) -> Result<Credentials, LoadError> {
         let credentials = Credentials::load_with(files, names)?;
-        let holder = name.holder();
+        let subject = name.subject();
         let cluster = name.cluster();
         match (&files.own, &credentials.certificate) {
-            (Some((path, _)), Some(own))
-                if !own.holders(Some(cluster)).any(|named| named == holder) =>
+            (Some((path, _)), Some(certificate))
+                if !certificate.subjects(Some(cluster)).any(|candidate| candidate == subject) =>
             {
-                let wanted = match holder {
-                    _ if !names.are_given() => format!("the subject alternative name DNS:{name}"),
-                    Holder::Node(id) => names.of_node(*id).join(" or "),
-                    Holder::User(_) => "a name of UserNames".to_owned(),
+                let expected_name = match subject {
+                    _ if !names.has_rules() => format!("the subject alternative name DNS:{name}"),
+                    CertificateSubject::Node(id) => names.names_for_node(*id).join(" or "),
+                    CertificateSubject::User(_) => "a name of UserNames".to_owned(),
                 };
                 let problem = format!(
-                    "the certificate names {own}, but this is {holder} of the cluster {cluster}: use \
-                     its own certificate, with {wanted}, or see NodeNames in [Tls]"
+                    "the certificate names {certificate}, but this is {subject} of the cluster \
+                     {cluster}: use its own certificate, with {expected_name}, or see NodeNames \
+                     in [Tls]"
                 );
                 Err(LoadError::new(path, problem))
             }
@@ -147,51 +162,60 @@ impl Credentials {
     /// # Errors
     ///
     /// Why not.
-    pub fn verify_again(&self, session: &Session) -> Result<(), Failure> {
-        let Some(certificates) = session.certificates() else { return Ok(()) };
-        self.verify(certificates)?;
+    pub fn reverify_peer(&self, session: &TlsSession) -> Result<(), TlsError> {
+        let Some(certificates) = session.peer_certificates() else { return Ok(()) };
+        self.verify_ignoring_time(certificates)?;
         // The rules for names may have changed since the handshake. The certificate must still be
         // for the same holders.
-        let by_new_rules = Certificate::read(certificates, &[], &self.names).ok();
-        let new_holders = || by_new_rules.iter().flat_map(|certificate| certificate.holders(None));
-        let is_lost = |holder: &&Holder| !new_holders().any(|kept| kept == *holder);
-        match session.peer().and_then(|peer| peer.holders(None).find(is_lost)) {
-            Some(holder) => Err(Failure::Refused(format!(
-                "the other side's certificate is no longer one of {holder}: NodeNames or UserNames \
-                 in [Tls] has changed"
+        let reparsed = Certificate::parse(certificates, &[], &self.names).ok();
+        let new_subjects = || reparsed.iter().flat_map(|certificate| certificate.subjects(None));
+        let is_removed =
+            |subject: &&CertificateSubject| !new_subjects().any(|candidate| candidate == *subject);
+        match session.peer().and_then(|peer| peer.subjects(None).find(is_removed)) {
+            Some(subject) => Err(TlsError::Refused(format!(
+                "the other side's certificate is no longer one of {subject}: NodeNames or \
+                 UserNames in [Tls] has changed"
             ))),
             None => Ok(()),
         }
     }
 
     /// Verifies everything about a certificate, and those of its intermediate CAs, but the time.
-    pub(super) fn verify(&self, certificates: &[CertificateDer<'_>]) -> Result<(), Failure> {
-        let Some((first, rest)) = certificates.split_first() else { return Ok(()) };
-        let validity = Validity::of_chain(certificates, &[]);
-        let then = validity.map_or_else(|_| UnixTime::now(), |validity| validity.last_accepted());
-        match self.callers.verify_client_cert(first, rest, then) {
-            Err(error) if !is_about_time(&error) => Err(Failure::from_tls(&error)),
+    pub(super) fn verify_ignoring_time(
+        &self,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<(), TlsError> {
+        let Some((leaf, intermediates)) = certificates.split_first() else { return Ok(()) };
+        let validity = Validity::from_chain(certificates, &[]);
+        let valid_at =
+            validity.map_or_else(|_| UnixTime::now(), |validity| validity.last_accepted_time());
+        match self.client_verifier.verify_client_cert(leaf, intermediates, valid_at) {
+            Err(error) if !is_validity_period_error(&error) => Err(TlsError::from_rustls(&error)),
             _ => Ok(()),
         }
     }
 
     /// Begins a session on a connection that the other side has made. Its certificate is verified
-    /// if it has one; [`Session::peer`] says whether.
+    /// if it has one; [`TlsSession::peer`] says whether.
     ///
     /// # Panics
     ///
     /// Without an own certificate.
     #[must_use]
-    pub fn accept(&self) -> Session {
-        let config = self.server.clone().expect("only a side with a certificate accepts");
-        Session::accept(config, self.names.clone())
+    pub fn accept(&self) -> TlsSession {
+        let config = self.server_config.clone().expect("only a side with a certificate accepts");
+        TlsSession::accept(config, self.names.clone())
     }
 
     /// Begins a session on a connection that this side has made, to the expected node.
     #[must_use]
-    pub fn call(&self, expected: &Expected) -> Session {
-        let connection = rustls::ClientConnection::new(self.client.clone(), expected.server_name());
-        Session::new(connection.expect("the configuration is complete").into(), self.names.clone())
+    pub fn connect(&self, expected: &ExpectedPeer) -> TlsSession {
+        let connection =
+            rustls::ClientConnection::new(self.client_config.clone(), expected.server_name());
+        TlsSession::new(
+            connection.expect("the configuration is complete").into(),
+            self.names.clone(),
+        )
     }
 }
 
@@ -203,87 +227,93 @@ impl fmt::Debug for Credentials {
 }
 
 /// The own certificate, those of intermediate CAs, and the key.
-pub(super) struct Own<'a> {
-    files: (&'a Path, &'a Path),
+pub(super) struct LocalIdentity<'a> {
+    paths: (&'a Path, &'a Path),
     certificate: Certificate,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
-impl Own<'_> {
+impl LocalIdentity<'_> {
     fn load<'a>(
-        files: &'a Files,
+        files: &'a TlsFiles,
         cas: &[CertificateDer<'_>],
         verifier: &NodeVerifier,
-    ) -> Result<Option<Own<'a>>, LoadError> {
+    ) -> Result<Option<LocalIdentity<'a>>, LoadError> {
         let Some((path, key_path)) = &files.own else { return Ok(None) };
-        let own = Own::read(path, key_path, cas, &verifier.names)?;
-        let first = &own.chain[0];
-        let rest = &own.chain[1..];
+        let identity = LocalIdentity::read(path, key_path, cas, &verifier.names)?;
+        let leaf = &identity.chain[0];
+        let intermediates = &identity.chain[1..];
         // It is verified at a time when it is valid, so that its expiry hides no other problem.
-        let valid_at = own.certificate.validity().last_accepted();
-        let is_of_node =
-            own.certificate.holders(None).any(|holder| matches!(holder, Holder::Node(_)));
-        let result = if is_of_node {
-            verifier.verify_chain(first, rest, valid_at)
+        let valid_at = identity.certificate.validity().last_accepted_time();
+        let is_node_certificate = identity
+            .certificate
+            .subjects(None)
+            .any(|subject| matches!(subject, CertificateSubject::Node(_)));
+        let result = if is_node_certificate {
+            verifier.verify_chain(leaf, intermediates, valid_at)
         } else {
-            verifier.callers.verify_client_cert(first, rest, valid_at).map(drop)
+            verifier.client_verifier.verify_client_cert(leaf, intermediates, valid_at).map(drop)
         };
         match result {
-            Err(error) if !is_about_time(&error) => {
-                return Err(files.wrong_certificate(path, &error));
+            Err(error) if !is_validity_period_error(&error) => {
+                return Err(files.certificate_error(path, &error));
             }
             _ => {}
         }
-        Ok(Some(own))
+        Ok(Some(identity))
     }
 
     pub(super) fn read<'a>(
         path: &'a Path,
         key_path: &'a Path,
         cas: &[CertificateDer<'_>],
-        names: &Names,
-    ) -> Result<Own<'a>, LoadError> {
-        let chain = files::certificates(path)?;
-        let key = files::private_key(key_path)?;
-        let certificate = Certificate::read(&chain, cas, names).map_err(|reason| {
-            LoadError::new(path, format!("its certificate {}", reasons::of_chain(&reason)))
+        names: &CertificateNames,
+    ) -> Result<LocalIdentity<'a>, LoadError> {
+        let chain = files::read_certificates(path)?;
+        let key = files::read_private_key(key_path)?;
+        let certificate = Certificate::parse(&chain, cas, names).map_err(|reason| {
+            LoadError::new(
+                path,
+                format!("its certificate {}", messages::describe_chain_error(&reason)),
+            )
         })?;
-        Ok(Own { files: (path, key_path), certificate, chain, key })
+        Ok(LocalIdentity { paths: (path, key_path), certificate, chain, key })
     }
 
     pub(super) fn validity(&self) -> Validity {
-        self.certificate.validity().clone().in_file(self.files.0)
+        self.certificate.validity().clone().with_file(self.paths.0)
     }
 
-    pub(super) fn server(
+    pub(super) fn build_server_config(
         &self,
         provider: &Arc<CryptoProvider>,
         versions: &[&'static SupportedProtocolVersion],
-        callers: Arc<dyn ClientCertVerifier>,
+        client_verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<Arc<ServerConfig>, LoadError> {
-        let mut server = ServerConfig::builder_with_provider(provider.clone())
+        let mut config = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(versions)
-            .map_err(|error| self.unusable(&error))?
-            .with_client_cert_verifier(callers)
+            .map_err(|error| self.to_load_error(&error))?
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(|error| self.unusable(&error))?;
+            .map_err(|error| self.to_load_error(&error))?;
         // Tickets are encrypted with a key of these credentials. So a client whose certificate is
         // no longer accepted after a reload can't resume a session.
-        server.ticketer = ring::Ticketer::new().map_err(|error| self.unusable(&error))?;
-        server.send_tls13_tickets = 1;
-        Ok(Arc::new(server))
+        config.ticketer = ring::Ticketer::new().map_err(|error| self.to_load_error(&error))?;
+        config.send_tls13_tickets = 1;
+        Ok(Arc::new(config))
     }
 
-    fn unusable(&self, error: &Error) -> LoadError {
-        let (certificate, key) = self.files;
+    fn to_load_error(&self, error: &Error) -> LoadError {
+        let (certificate, key) = self.paths;
         match error {
             Error::InconsistentKeys(_) => {
                 let certificate = certificate.display();
                 LoadError::new(key, format!("isn't the key of the certificate in {certificate}"))
             }
             Error::InvalidCertificate(reason) => {
-                let problem = format!("its certificate {}", reasons::of_certificate(reason));
+                let problem =
+                    format!("its certificate {}", messages::describe_certificate_error(reason));
                 LoadError::new(certificate, problem)
             }
             Error::General(_) => {
@@ -291,19 +321,22 @@ impl Own<'_> {
                                ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
                 LoadError::new(key, problem)
             }
-            other => LoadError::new(key, format!("can't be used: {}", reasons::of_protocol(other))),
+            other => LoadError::new(
+                key,
+                format!("can't be used: {}", messages::describe_protocol_error(other)),
+            ),
         }
     }
 }
 
 /// Trusts the certificates of the file at `path` as CAs.
-pub(super) fn roots(
+pub(super) fn build_root_store(
     path: &Path,
     cas: &[CertificateDer<'_>],
 ) -> Result<Arc<RootCertStore>, LoadError> {
     let mut roots = RootCertStore::empty();
     for certificate in cas {
-        if !is_of_ca(certificate) || roots.add(certificate.clone()).is_err() {
+        if !is_ca_certificate(certificate) || roots.add(certificate.clone()).is_err() {
             let problem = "a certificate in it isn't a CA certificate (X.509 version 3 with \
                            CA:TRUE): remove it, since its owner could issue certificates for everybody";
             return Err(LoadError::new(path, problem));
@@ -315,7 +348,7 @@ pub(super) fn roots(
 /// The cryptography of ring, which takes half as long to build as the alternative. AES-128 comes first:
 /// it takes less time than AES-256, and no attack on either is known.
 #[allow(deprecated, reason = "it has no post-quantum key exchange, which is known and accepted")]
-pub(super) fn provider() -> CryptoProvider {
+pub(super) fn crypto_provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     let is_slower =
         |suite: &SupportedCipherSuite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256;
@@ -323,30 +356,30 @@ pub(super) fn provider() -> CryptoProvider {
     provider
 }
 
-fn client(
+fn build_client_config(
     provider: &Arc<CryptoProvider>,
     verifier: NodeVerifier,
-    own: Option<Own<'_>>,
+    identity: Option<LocalIdentity<'_>>,
 ) -> Result<Arc<ClientConfig>, LoadError> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(NODE_VERSIONS)
+        .with_protocol_versions(NODE_TLS_VERSIONS)
         .expect("the provider supports TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut client = match own {
-        Some(own) => builder
-            .with_client_auth_cert(own.chain.clone(), own.key.clone_key())
-            .map_err(|error| own.unusable(&error))?,
+    let mut config = match identity {
+        Some(identity) => builder
+            .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())
+            .map_err(|error| identity.to_load_error(&error))?,
         None => builder.with_no_client_auth(),
     };
     // The server has one certificate, and the name isn't one that it knows.
-    client.enable_sni = false;
-    Ok(Arc::new(client))
+    config.enable_sni = false;
+    Ok(Arc::new(config))
 }
 
 /// Whether a certificate is refused only because of the time. The clock of a host that has just
 /// started may be wrong.
-const fn is_about_time(error: &Error) -> bool {
+const fn is_validity_period_error(error: &Error) -> bool {
     matches!(
         error,
         Error::InvalidCertificate(
@@ -362,8 +395,8 @@ const fn is_about_time(error: &Error) -> bool {
 impl Credentials {
     /// The same credentials, which give each caller this many tickets.
     pub(super) fn with_tickets(&self, count: usize) -> Credentials {
-        let mut server = (**self.server.as_ref().expect("it accepts")).clone();
-        server.send_tls13_tickets = count;
-        Credentials { server: Some(Arc::new(server)), ..self.clone() }
+        let mut config = (**self.server_config.as_ref().expect("it accepts")).clone();
+        config.send_tls13_tickets = count;
+        Credentials { server_config: Some(Arc::new(config)), ..self.clone() }
     }
 }

@@ -13,14 +13,14 @@ use rustls::server::VerifierBuilderError;
 use rustls::{CertificateError, Error};
 use webpki::{BorrowedCertRevocationList, CertRevocationList};
 
-use super::reasons;
+use super::messages;
 
 /// The longest file that is read.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// The files from which [`Credentials`](super::Credentials) are loaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Files {
+pub struct TlsFiles {
     /// The certificates of the CAs.
     pub ca: PathBuf,
     /// The own certificate and its private key. A client may have none.
@@ -42,45 +42,45 @@ pub struct LoadError {
 
 /// When the files were changed last. If two stamps differ, the files must be loaded again.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stamp(Vec<Option<(i64, i64, u64)>>);
+pub struct FileTimestamps(Vec<Option<(i64, i64, u64)>>);
 
-impl Files {
+impl TlsFiles {
     /// The files of node `id`, which is started on this host.
     #[must_use]
-    pub fn of_node(settings: &config::Tls, id: NodeId) -> Files {
-        Files::of(settings, Some(settings.node_files(id)))
+    pub fn for_node(settings: &config::TlsConfig, id: NodeId) -> TlsFiles {
+        TlsFiles::from_config(settings, Some(settings.node_files(id)))
     }
 
     /// The files of the clients on this host. Without a certificate of their own, they have only
     /// those of the CAs.
     #[must_use]
-    pub fn of_client(settings: &config::Tls) -> Files {
-        let own = settings.client_files();
-        Files::of(settings, own.0.exists().then_some(own))
+    pub fn for_client(settings: &config::TlsConfig) -> TlsFiles {
+        let identity = settings.client_files();
+        TlsFiles::from_config(settings, identity.0.exists().then_some(identity))
     }
 
-    fn of(settings: &config::Tls, own: Option<(PathBuf, PathBuf)>) -> Files {
-        Files {
+    fn from_config(settings: &config::TlsConfig, identity: Option<(PathBuf, PathBuf)>) -> TlsFiles {
+        TlsFiles {
             ca: settings.ca_file(),
-            own,
+            own: identity,
             revoked: Some(settings.revoked_file()),
             revoked_may_be_missing: settings.revoked.is_none(),
         }
     }
 
     /// The certificates of the CAs and the revocation lists don't make a verifier.
-    pub(super) fn unverifying(&self, error: &VerifierBuilderError) -> LoadError {
+    pub(super) fn verifier_error(&self, error: &VerifierBuilderError) -> LoadError {
         match (error, &self.revoked) {
             (VerifierBuilderError::InvalidCrl(reason), Some(path)) => LoadError::new(
                 path,
-                format!("a revocation list in it {}", reasons::of_list(reason)),
+                format!("a revocation list in it {}", messages::describe_crl_error(reason)),
             ),
             _ => LoadError::new(&self.ca, "there is no usable CA certificate in it"),
         }
     }
 
     /// The own certificate, which is in the file `path`, isn't accepted.
-    pub(super) fn wrong_certificate(&self, path: &Path, error: &Error) -> LoadError {
+    pub(super) fn certificate_error(&self, path: &Path, error: &Error) -> LoadError {
         use CertificateError as Reason;
         let ca = self.ca.display();
         let problem = match error {
@@ -89,13 +89,17 @@ impl Files {
                  elsewhere, or the certificate of an intermediate CA must follow it"
             ),
             Error::InvalidCertificate(reason) => {
-                format!("its certificate {}", reasons::of_certificate(reason))
+                format!("its certificate {}", messages::describe_certificate_error(reason))
             }
             Error::InvalidCertRevocationList(reason) => {
-                let problem = format!("the revocation list {}", reasons::of_list(reason));
+                let problem =
+                    format!("the revocation list {}", messages::describe_crl_error(reason));
                 return LoadError::new(self.revoked.as_deref().unwrap_or(path), problem);
             }
-            other => format!("its certificate can't be verified: {}", reasons::of_protocol(other)),
+            other => format!(
+                "its certificate can't be verified: {}",
+                messages::describe_protocol_error(other)
+            ),
         };
         let is_revoked = matches!(error, Error::InvalidCertificate(Reason::Revoked));
         LoadError { is_revoked, ..LoadError::new(path, problem) }
@@ -103,25 +107,25 @@ impl Files {
 
     /// When the files were changed last.
     #[must_use]
-    pub fn stamp(&self) -> Stamp {
-        Stamp::of(self.paths())
+    pub fn timestamps(&self) -> FileTimestamps {
+        FileTimestamps::from_paths(self.paths())
     }
 
     pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        let own = self.own.iter().flat_map(|(certificate, key)| [certificate, key]);
-        [&self.ca].into_iter().chain(own).chain(&self.revoked)
+        let identity = self.own.iter().flat_map(|(certificate, key)| [certificate, key]);
+        [&self.ca].into_iter().chain(identity).chain(&self.revoked)
     }
 }
 
-impl Stamp {
+impl FileTimestamps {
     /// When these files were changed last.
-    pub(super) fn of<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Stamp {
-        let stamp = |path: &PathBuf| {
-            let about = fs::metadata(path).ok()?;
+    pub(super) fn from_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> FileTimestamps {
+        let timestamp = |path: &PathBuf| {
+            let metadata = fs::metadata(path).ok()?;
             // Unlike the time of the content, this one also changes with the owner and the mode.
-            Some((about.ctime(), about.ctime_nsec(), about.ino()))
+            Some((metadata.ctime(), metadata.ctime_nsec(), metadata.ino()))
         };
-        Stamp(paths.into_iter().map(stamp).collect())
+        FileTimestamps(paths.into_iter().map(timestamp).collect())
     }
 }
 
@@ -151,34 +155,34 @@ impl LoadError {
 }
 
 /// Reads the certificates in a file. There is at least one.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
-    let text = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    match found.map_err(|error| not_pem(path, &error))? {
-        none if none.is_empty() => {
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
+    let text = read_pem_file(path)?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    match certificates.map_err(|error| pem_error(path, &error))? {
+        empty if empty.is_empty() => {
             Err(LoadError::new(path, "there is no certificate in it: it must be a PEM file"))
         }
-        found => Ok(found),
+        certificates => Ok(certificates),
     }
 }
 
 /// Reads a private key. Others than its owner must not be able to read it.
-pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
-    let about = fs::metadata(path).map_err(|error| unreadable(path, &error))?;
+pub(super) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
+    let metadata = fs::metadata(path).map_err(|error| read_error(path, &error))?;
     // Root often owns keys that the group of a service may read.
-    let allowed = if about.uid() == 0 { 0o740 } else { 0o700 };
-    let mode = about.mode() & 0o777;
-    if mode & !allowed != 0 {
-        let (shown, right) = (path.display(), allowed & 0o660);
+    let allowed_mode = if metadata.uid() == 0 { 0o740 } else { 0o700 };
+    let mode = metadata.mode() & 0o777;
+    if mode & !allowed_mode != 0 {
+        let (display_path, suggested_mode) = (path.display(), allowed_mode & 0o660);
         return Err(LoadError::new(
             path,
             format!(
                 "others may read this private key (mode {mode:03o}), so it isn't used: run `chmod \
-                 {right:o} {shown}`, and issue another one if anybody may have read it"
+                 {suggested_mode:o} {display_path}`, and issue another one if anybody may have read it"
             ),
         ));
     }
-    let text = read(path)?;
+    let text = read_pem_file(path)?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
         _ if String::from_utf8_lossy(&text).contains("ENCRYPTED") => {
             LoadError::new(path, "the private key has a password: remove it with `openssl pkey`")
@@ -187,33 +191,36 @@ pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadErr
             let problem = "there is no private key in it: it must be a PEM file";
             LoadError::new(path, problem)
         }
-        other => not_pem(path, &other),
+        other => pem_error(path, &other),
     })
 }
 
 /// Reads lists of revoked certificates. `None` if there is no such file.
-pub(super) fn revocation_lists(
+pub(super) fn read_revocation_lists(
     path: &Path,
 ) -> Result<Option<Vec<CertificateRevocationListDer<'static>>>, LoadError> {
     if fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Ok(None);
     }
-    let text = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&text).collect();
-    match found.map_err(|error| not_pem(path, &error))? {
-        none if none.is_empty() => {
+    let text = read_pem_file(path)?;
+    let crls: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&text).collect();
+    match crls.map_err(|error| pem_error(path, &error))? {
+        empty if empty.is_empty() => {
             Err(LoadError::new(path, "there is no revocation list in it: it must be a PEM file"))
         }
-        found => {
-            let issuers = found.iter().map(|list| {
-                let list = BorrowedCertRevocationList::from_der(list);
-                list.map(|list| CertRevocationList::from(list).issuer().to_vec())
+        crls => {
+            let issuers = crls.iter().map(|crl| {
+                let crl = BorrowedCertRevocationList::from_der(crl);
+                crl.map(|crl| CertRevocationList::from(crl).issuer().to_vec())
             });
             let issuers: Result<Vec<_>, _> = issuers.collect();
             let mut issuers = issuers.map_err(|error| {
                 LoadError::new(
                     path,
-                    format!("a revocation list in it {}", reasons::of_unread_list(&error)),
+                    format!(
+                        "a revocation list in it {}",
+                        messages::describe_crl_parse_error(&error)
+                    ),
                 )
             })?;
             issuers.sort();
@@ -222,16 +229,16 @@ pub(super) fn revocation_lists(
                 let problem = "has two revocation lists of the same CA: keep only the newest";
                 return Err(LoadError::new(path, problem));
             }
-            Ok(Some(found))
+            Ok(Some(crls))
         }
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, LoadError> {
     let mut text = Vec::new();
-    let file = File::open(path).map_err(|error| unreadable(path, &error))?;
-    let read = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text);
-    read.map_err(|error| unreadable(path, &error))?;
+    let file = File::open(path).map_err(|error| read_error(path, &error))?;
+    let result = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text);
+    result.map_err(|error| read_error(path, &error))?;
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(LoadError::new(path, "is longer than 4 MiB, the limit"));
     }
@@ -241,16 +248,16 @@ fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     Ok(text.replace("----------BEGIN ", "-----\n-----BEGIN ").into_bytes())
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> LoadError {
+fn read_error(path: &Path, error: &io::Error) -> LoadError {
     LoadError::new(path, format!("can't be read: {error}"))
 }
 
 /// The message never quotes the file, which may be a key.
-fn not_pem(path: &Path, error: &pem::Error) -> LoadError {
-    let what = match error {
+fn pem_error(path: &Path, error: &pem::Error) -> LoadError {
+    let reason = match error {
         pem::Error::MissingSectionEnd { .. } => "its end is missing",
         pem::Error::IllegalSectionStart { .. } => "a BEGIN line is wrong",
         _ => "its text is damaged",
     };
-    LoadError::new(path, format!("isn't a PEM file: {what}"))
+    LoadError::new(path, format!("isn't a PEM file: {reason}"))
 }

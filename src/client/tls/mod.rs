@@ -2,11 +2,11 @@
 
 mod certificate;
 mod credentials;
-mod failure;
+mod error;
 mod files;
-mod followed;
+mod messages;
 mod names;
-mod reasons;
+mod reloadable;
 mod server_certificate;
 mod session;
 mod stream;
@@ -16,15 +16,15 @@ mod verifier;
 
 pub use certificate::Certificate;
 pub use credentials::Credentials;
-pub use failure::Failure;
-pub use files::{Files, LoadError, Stamp};
-pub(crate) use followed::Followed;
-pub use names::{CertificateName, Holder, NameError, cluster_label};
+pub use error::TlsError;
+pub use files::{FileTimestamps, LoadError, TlsFiles};
+pub use names::{CertificateName, CertificateSubject, NameError, cluster_label};
+pub(crate) use reloadable::Reloadable;
 pub use server_certificate::ServerCertificate;
-pub use session::{Decrypted, Session};
-pub use stream::Stream;
+pub use session::{DecryptingReader, TlsSession};
+pub use stream::TlsStream;
 pub use validity::Validity;
-pub use verifier::Expected;
+pub use verifier::ExpectedPeer;
 
 /// The first byte of a TLS connection. One of the plain protocol begins with the first byte of
 /// [`HELLO_MAGIC`](raft_wire::HELLO_MAGIC).

@@ -4,22 +4,22 @@ use std::fmt;
 use std::str::FromStr;
 
 use raft_model::NodeId;
-use raft_model::names::{MAX_NAME_BYTES, is_name};
+use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 
 /// What all names end with. No public name does (`internal` is reserved for private use).
 const SUFFIX: &str = ".raft.internal";
 
 /// The longest name of a cluster, as in raft.ini. With it, every name is a DNS name.
-const MAX_CLUSTER_BYTES: usize = 64;
+const MAX_CLUSTER_NAME_BYTES: usize = 64;
 
 /// The name in a certificate, a DNS name in its subject alternative names. It says for which node
 /// or user of which cluster the certificate is.
 ///
 /// ```
 /// use raft_node::model::NodeId;
-/// use raft_node::tls::{CertificateName, Holder};
+/// use raft_node::tls::{CertificateName, CertificateSubject};
 ///
-/// let node = Holder::Node(NodeId::new(3).unwrap());
+/// let node = CertificateSubject::Node(NodeId::new(3).unwrap());
 /// let name = CertificateName::new(node, "Billing")?;
 /// assert_eq!(name.to_string(), "node-3.billing.raft.internal");
 /// assert_eq!("node-3.billing.raft.internal".parse(), Ok(name));
@@ -27,24 +27,24 @@ const MAX_CLUSTER_BYTES: usize = 64;
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CertificateName {
-    holder: Holder,
+    subject: CertificateSubject,
     cluster: String,
 }
 
 /// For whom a certificate is.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Holder {
+pub enum CertificateSubject {
     /// A node. Its certificate must allow the authentication of servers and of clients.
     Node(NodeId),
     /// A user. Its certificate must allow the authentication of clients.
     User(String),
 }
 
-impl fmt::Display for Holder {
+impl fmt::Display for CertificateSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Holder::Node(id) => write!(f, "node {id}"),
-            Holder::User(user) => write!(f, "user {user}"),
+            CertificateSubject::Node(id) => write!(f, "node {id}"),
+            CertificateSubject::User(user) => write!(f, "user {user}"),
         }
     }
 }
@@ -61,10 +61,10 @@ impl CertificateName {
     ///
     /// If the name of the cluster or user can't be part of a DNS name. The error says what is
     /// allowed.
-    pub fn new(holder: Holder, cluster: &str) -> Result<CertificateName, NameError> {
+    pub fn new(subject: CertificateSubject, cluster: &str) -> Result<CertificateName, NameError> {
         let cluster = cluster_label(cluster)?;
-        if let Holder::User(user) = &holder
-            && !is_name(user)
+        if let CertificateSubject::User(user) = &subject
+            && !is_valid_name(user)
         {
             return Err(NameError(format!(
                 "the user name \"{}\" can't be used in a certificate: choose one of at most \
@@ -72,13 +72,13 @@ impl CertificateName {
                 user.escape_debug()
             )));
         }
-        Ok(CertificateName { holder, cluster })
+        Ok(CertificateName { subject, cluster })
     }
 
     /// The node or user.
     #[must_use]
-    pub const fn holder(&self) -> &Holder {
-        &self.holder
+    pub const fn subject(&self) -> &CertificateSubject {
+        &self.subject
     }
 
     /// The cluster's name, as [`cluster_label`] writes it.
@@ -90,10 +90,10 @@ impl CertificateName {
 
 impl fmt::Display for CertificateName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CertificateName { holder, cluster } = self;
-        match holder {
-            Holder::Node(id) => write!(f, "node-{id}.{cluster}{SUFFIX}"),
-            Holder::User(user) => write!(f, "user-{user}.{cluster}{SUFFIX}"),
+        let CertificateName { subject, cluster } = self;
+        match subject {
+            CertificateSubject::Node(id) => write!(f, "node-{id}.{cluster}{SUFFIX}"),
+            CertificateSubject::User(user) => write!(f, "user-{user}.{cluster}{SUFFIX}"),
         }
     }
 }
@@ -103,23 +103,23 @@ impl FromStr for CertificateName {
 
     /// Reads a name as [`Display`](fmt::Display) writes it.
     fn from_str(text: &str) -> Result<CertificateName, NameError> {
-        let wrong = || {
+        let invalid = || {
             let text = text.escape_debug();
             NameError(format!(
                 "\"{text}\" isn't of the form node-3.NAME{SUFFIX} or user-alice.NAME{SUFFIX}"
             ))
         };
         let lower_case = text.to_ascii_lowercase();
-        let rest = lower_case.strip_suffix(SUFFIX).ok_or_else(wrong)?;
-        let (holder, cluster) = rest.split_once('.').ok_or_else(wrong)?;
-        let holder = match holder.split_once('-').ok_or_else(wrong)? {
-            ("node", number) if !number.starts_with(['0', '+']) => {
-                Holder::Node(number.parse().ok().and_then(NodeId::new).ok_or_else(wrong)?)
+        let rest = lower_case.strip_suffix(SUFFIX).ok_or_else(invalid)?;
+        let (subject, cluster) = rest.split_once('.').ok_or_else(invalid)?;
+        let subject = match subject.split_once('-').ok_or_else(invalid)? {
+            ("node", id) if !id.starts_with(['0', '+']) => {
+                CertificateSubject::Node(id.parse().ok().and_then(NodeId::new).ok_or_else(invalid)?)
             }
-            ("user", user) => Holder::User(user.to_owned()),
-            _ => return Err(wrong()),
+            ("user", user) => CertificateSubject::User(user.to_owned()),
+            _ => return Err(invalid()),
         };
-        CertificateName::new(holder, cluster)
+        CertificateName::new(subject, cluster)
     }
 }
 
@@ -130,21 +130,21 @@ impl FromStr for CertificateName {
 /// If the name has other characters than a DNS name. Such a cluster needs another name before it can
 /// use TLS.
 pub fn cluster_label(name: &str) -> Result<String, NameError> {
-    if name.len() <= MAX_CLUSTER_BYTES && name.split('.').all(is_label) {
+    if name.len() <= MAX_CLUSTER_NAME_BYTES && name.split('.').all(is_dns_label) {
         return Ok(name.to_ascii_lowercase());
     }
     Err(NameError(format!(
         "the cluster's name \"{}\" can't be used in certificates: TLS needs a Name of at most \
-         {MAX_CLUSTER_BYTES} letters, digits, \"-\", \"_\" and \".\" in [Cluster], with a letter or \
+         {MAX_CLUSTER_NAME_BYTES} letters, digits, \"-\", \"_\" and \".\" in [Cluster], with a letter or \
          digit around each \"-\" and \".\"",
         name.escape_debug()
     )))
 }
 
-fn is_label(text: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+fn is_dns_label(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     (1..=63).contains(&text.len())
-        && text.bytes().all(allowed)
+        && text.bytes().all(is_allowed)
         && !text.starts_with('-')
         && !text.ends_with('-')
 }
@@ -153,27 +153,27 @@ fn is_label(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn node(number: u16) -> Holder {
-        Holder::Node(NodeId::new(number).unwrap())
+    fn node(id: u16) -> CertificateSubject {
+        CertificateSubject::Node(NodeId::new(id).unwrap())
     }
 
     #[test]
-    fn names_are_read_as_they_are_written() {
-        for (holder, cluster) in [
+    fn names_round_trip() {
+        for (subject, cluster) in [
             (node(1), "raft"),
             (node(65535), "eu.prod_2"),
-            (Holder::User("alice".to_owned()), "raft"),
-            (Holder::User("ci-runner_7".to_owned()), "node-3"),
+            (CertificateSubject::User("alice".to_owned()), "raft"),
+            (CertificateSubject::User("ci-runner_7".to_owned()), "node-3"),
         ] {
-            let name = CertificateName::new(holder.clone(), cluster).unwrap();
-            let read: CertificateName = name.to_string().parse().unwrap();
-            assert_eq!((read.holder(), read.cluster()), (&holder, cluster));
+            let name = CertificateName::new(subject.clone(), cluster).unwrap();
+            let parsed: CertificateName = name.to_string().parse().unwrap();
+            assert_eq!((parsed.subject(), parsed.cluster()), (&subject, cluster));
         }
     }
 
     #[test]
-    fn other_names_are_refused() {
-        for wrong in [
+    fn malformed_names_are_rejected() {
+        for invalid in [
             "",
             "node-3",
             "node-3.raft.internal",
@@ -188,21 +188,21 @@ mod tests {
             "node-3..raft.internal",
             "node-3.a.raft.internal.example.org",
         ] {
-            assert!(wrong.parse::<CertificateName>().is_err(), "{wrong}");
+            assert!(invalid.parse::<CertificateName>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_name_that_does_not_fit_says_what_does() {
+    fn invalid_name_error_explains_what_is_allowed() {
         let error = cluster_label("our cluster").unwrap_err().to_string();
         assert!(error.contains("\"our cluster\"") && error.contains("[Cluster]"), "{error}");
-        for wrong in ["", "-a", "a-", "a..b", "100%", &"a".repeat(64), &"a.b".repeat(100)] {
-            assert!(cluster_label(wrong).is_err(), "{wrong}");
+        for invalid in ["", "-a", "a-", "a..b", "100%", &"a".repeat(64), &"a.b".repeat(100)] {
+            assert!(cluster_label(invalid).is_err(), "{invalid}");
         }
         assert_eq!(cluster_label("Prod-7"), Ok("prod-7".to_owned()));
-        for wrong in ["", "Alice", "a.b", "a b", &"a".repeat(59)] {
-            let user = Holder::User(wrong.to_owned());
-            assert!(CertificateName::new(user, "raft").is_err(), "{wrong}");
+        for invalid in ["", "Alice", "a.b", "a b", &"a".repeat(59)] {
+            let user = CertificateSubject::User(invalid.to_owned());
+            assert!(CertificateName::new(user, "raft").is_err(), "{invalid}");
         }
     }
 }

@@ -4,15 +4,15 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_ops::config::Names;
+use raft_ops::config::CertificateNames;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ALL_VERSIONS, ServerConfig, ServerConnection};
 
-use super::credentials::{Own, provider, roots};
+use super::credentials::{LocalIdentity, build_root_store, crypto_provider};
 use super::files::{self, LoadError};
-use super::followed::Followed;
-use super::session::Session;
+use super::reloadable::Reloadable;
+use super::session::TlsSession;
 use super::subject;
 use super::validity::Validity;
 
@@ -24,12 +24,12 @@ use super::validity::Validity;
 /// Clients may use TLS 1.2 if the program turns on rustls' feature `tls12`, as the gate does.
 #[derive(Clone)]
 pub struct ServerCertificate {
-    loaded: Followed<Loaded>,
-    client_names: Arc<Names>,
+    configs: Reloadable<ServerConfigs>,
+    client_names: Arc<CertificateNames>,
 }
 
-struct Loaded {
-    plain: Arc<ServerConfig>,
+struct ServerConfigs {
+    tcp: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
     validity: Validity,
 }
@@ -41,7 +41,7 @@ impl ServerCertificate {
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
     pub fn load(certificate: PathBuf, key: PathBuf) -> Result<ServerCertificate, LoadError> {
-        ServerCertificate::load_with(certificate, key, None, Names::default())
+        ServerCertificate::load_with(certificate, key, None, CertificateNames::default())
     }
 
     /// The same, with the CAs whose certificates identify clients of HTTP, and the users of their names.
@@ -53,30 +53,38 @@ impl ServerCertificate {
         certificate: PathBuf,
         key: PathBuf,
         client_ca: Option<PathBuf>,
-        client_names: Names,
+        client_names: CertificateNames,
     ) -> Result<ServerCertificate, LoadError> {
         let paths = [&certificate, &key].into_iter().chain(&client_ca).cloned().collect();
         let load = move || {
-            let own = Own::read(&certificate, &key, &[], &Names::default())?;
-            let provider = Arc::new(provider());
-            let plain =
-                own.server(&provider, ALL_VERSIONS, WebPkiClientVerifier::no_client_auth())?;
-            let mut http = own.server(&provider, ALL_VERSIONS, verifier(client_ca.as_deref())?)?;
+            let identity =
+                LocalIdentity::read(&certificate, &key, &[], &CertificateNames::default())?;
+            let provider = Arc::new(crypto_provider());
+            let tcp = identity.build_server_config(
+                &provider,
+                ALL_VERSIONS,
+                WebPkiClientVerifier::no_client_auth(),
+            )?;
+            let mut http = identity.build_server_config(
+                &provider,
+                ALL_VERSIONS,
+                build_client_verifier(client_ca.as_deref())?,
+            )?;
             Arc::make_mut(&mut http).alpn_protocols =
                 ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
-            Ok(Loaded { plain, http, validity: own.validity() })
+            Ok(ServerConfigs { tcp, http, validity: identity.validity() })
         };
         Ok(ServerCertificate {
-            loaded: Followed::load(paths, load)?,
+            configs: Reloadable::load(paths, load)?,
             client_names: client_names.into(),
         })
     }
 
     /// Begins a session on a connection that a client has made. It isn't asked for a certificate.
     #[must_use]
-    pub fn accept(&self) -> Session {
-        Session::accept(
-            self.loaded.with(|loaded| Arc::clone(&loaded.plain)),
+    pub fn accept(&self) -> TlsSession {
+        TlsSession::accept(
+            self.configs.with(|configs| Arc::clone(&configs.tcp)),
             self.client_names.clone(),
         )
     }
@@ -85,7 +93,7 @@ impl ServerCertificate {
     /// client may show a certificate, which one of them must have issued.
     #[must_use]
     pub fn http_config(&self) -> Arc<ServerConfig> {
-        self.loaded.with(|loaded| Arc::clone(&loaded.http))
+        self.configs.with(|configs| Arc::clone(&configs.http))
     }
 
     /// The user of the certificate that the handshake has verified, or `None` if the client has shown
@@ -95,13 +103,13 @@ impl ServerCertificate {
     ///
     /// If there are rules, and none fits.
     pub fn client_name(&self, connection: &ServerConnection) -> Result<Option<String>, String> {
-        let Some([first, ..]) = connection.peer_certificates() else { return Ok(None) };
-        if !self.client_names.are_given() {
-            return Ok(Some(subject::common_name(first).unwrap_or_default()));
+        let Some([leaf, ..]) = connection.peer_certificates() else { return Ok(None) };
+        if !self.client_names.has_rules() {
+            return Ok(Some(subject::common_name(leaf).unwrap_or_default()));
         }
-        let names = subject::names(first);
-        let (user, _) = self.client_names.user(&names).ok_or_else(|| {
-            let names = subject::shown(&names);
+        let names = subject::parse_names(leaf);
+        let (user, _) = self.client_names.match_user(&names).ok_or_else(|| {
+            let names = subject::format_names(&names);
             format!("a client's certificate has {names}, which ClientNames in [Gate] doesn't list")
         })?;
         Ok(Some(user))
@@ -110,7 +118,7 @@ impl ServerCertificate {
     /// When the certificate, and the CAs in its file, are valid.
     #[must_use]
     pub fn validity(&self) -> Validity {
-        self.loaded.with(|loaded| loaded.validity.clone())
+        self.configs.with(|configs| configs.validity.clone())
     }
 
     /// Loads the files again, whether they have changed or not.
@@ -119,15 +127,15 @@ impl ServerCertificate {
     ///
     /// As for [`ServerCertificate::load`]. The earlier certificate then stays in use.
     pub fn reload(&self) -> Result<(), LoadError> {
-        self.loaded.reload()
+        self.configs.reload()
     }
 }
 
 /// Accepts clients without a certificate, and those with one of these CAs.
-fn verifier(ca: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, LoadError> {
+fn build_client_verifier(ca: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, LoadError> {
     let Some(ca) = ca else { return Ok(WebPkiClientVerifier::no_client_auth()) };
-    let roots = roots(ca, &files::certificates(ca)?)?;
-    let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(provider()));
+    let roots = build_root_store(ca, &files::read_certificates(ca)?)?;
+    let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(crypto_provider()));
     builder.allow_unauthenticated().build().map_err(|error| LoadError::new(ca, error.to_string()))
 }
 

@@ -3,42 +3,42 @@
 use std::io::{self, IoSlice, Read, Write};
 
 use super::certificate::Certificate;
-use super::session::Session;
+use super::session::TlsSession;
 
 /// A TLS connection over a socket, which may block or not. The handshake happens with the first
-/// reads and writes, or in [`Stream::establish`].
+/// reads and writes, or in [`TlsStream::complete_handshake`].
 #[derive(Debug)]
-pub struct Stream<S> {
-    session: Session,
+pub struct TlsStream<S> {
+    session: TlsSession,
     socket: S,
 }
 
-impl<S: Read + Write> Stream<S> {
+impl<S: Read + Write> TlsStream<S> {
     /// A session of [`Credentials`](super::Credentials) over a connected socket.
-    pub const fn new(session: Session, socket: S) -> Stream<S> {
-        Stream { session, socket }
+    pub const fn new(session: TlsSession, socket: S) -> TlsStream<S> {
+        TlsStream { session, socket }
     }
 
     /// Completes the handshake.
     ///
     /// # Errors
     ///
-    /// Those of the socket, and [`Failure`](super::Failure)s. After `WouldBlock` or a timeout, call
+    /// Those of the socket, and [`TlsError`](super::TlsError)s. After `WouldBlock` or a timeout, call
     /// it again.
-    pub fn establish(&mut self) -> io::Result<()> {
+    pub fn complete_handshake(&mut self) -> io::Result<()> {
         if self.session.is_established() {
             return Ok(());
         }
         while !self.session.is_established() {
-            self.send()?;
-            let step = self.session.advance(&mut self.socket);
-            if step.is_err() {
+            self.flush_session()?;
+            let result = self.session.process_input(&mut self.socket);
+            if result.is_err() {
                 // The other side learns the reason, if it still listens.
                 let _ = self.session.flush(&mut self.socket);
             }
-            step?;
+            result?;
         }
-        self.send()
+        self.flush_session()
     }
 
     /// The verified certificate of the other side, once the handshake is complete.
@@ -52,12 +52,12 @@ impl<S: Read + Write> Stream<S> {
     }
 
     /// The session and its socket, for a caller that moves the bytes between them itself.
-    pub const fn parts(&mut self) -> (&mut Session, &mut S) {
+    pub const fn parts_mut(&mut self) -> (&mut TlsSession, &mut S) {
         (&mut self.session, &mut self.socket)
     }
 
     /// Sends everything that waits, or returns `WouldBlock`.
-    fn send(&mut self) -> io::Result<()> {
+    fn flush_session(&mut self) -> io::Result<()> {
         match self.session.flush(&mut self.socket)? {
             true => Ok(()),
             false => Err(io::ErrorKind::WouldBlock.into()),
@@ -65,23 +65,23 @@ impl<S: Read + Write> Stream<S> {
     }
 }
 
-impl<S: Read + Write> Read for Stream<S> {
+impl<S: Read + Write> Read for TlsStream<S> {
     /// Reads decrypted bytes. It reads from the socket only if none are there.
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        self.establish()?;
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.complete_handshake()?;
         loop {
             // What the socket doesn't take now is sent later. The other side may accept nothing until
             // its own data is read.
             self.session.flush(&mut self.socket)?;
-            if let Some(count) = self.session.take(room)? {
+            if let Some(count) = self.session.read_buffered(buf)? {
                 return Ok(count);
             }
-            self.session.advance(&mut self.socket)?;
+            self.session.process_input(&mut self.socket)?;
         }
     }
 }
 
-impl<S: Read + Write> Write for Stream<S> {
+impl<S: Read + Write> Write for TlsStream<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
@@ -89,16 +89,16 @@ impl<S: Read + Write> Write for Stream<S> {
     /// Takes no bytes while earlier ones wait for the socket. The bytes that it takes are sent now,
     /// or with the next write, read or flush.
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.establish()?;
-        let offered: usize = slices.iter().map(|slice| slice.len()).sum();
+        self.complete_handshake()?;
+        let total_len: usize = slices.iter().map(|slice| slice.len()).sum();
         match self.session.write(&mut self.socket, slices)? {
-            0 if offered > 0 => Err(io::ErrorKind::WouldBlock.into()),
-            taken => Ok(taken),
+            0 if total_len > 0 => Err(io::ErrorKind::WouldBlock.into()),
+            consumed => Ok(consumed),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.send()?;
+        self.flush_session()?;
         self.socket.flush()
     }
 }

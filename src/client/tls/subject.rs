@@ -18,7 +18,7 @@ use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Element<'a> {
+struct DerElement<'a> {
     tag: u8,
     value: &'a [u8],
 }
@@ -46,24 +46,25 @@ const ONE_LENGTH_BYTE: u8 = 0x81;
 const TWO_LENGTH_BYTES: u8 = 0x82;
 
 /// The object identifier 2.5.4.3.
-const COMMON_NAME: Element<'_> = Element { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x04, 0x03] };
+const COMMON_NAME_OID: DerElement<'_> =
+    DerElement { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x04, 0x03] };
 
 /// The object identifier 2.5.29.17.
-const ALTERNATIVE_NAMES: Element<'_> =
-    Element { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x1d, 0x11] };
+const SUBJECT_ALT_NAME_OID: DerElement<'_> =
+    DerElement { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x1d, 0x11] };
 
 /// The most subject alternative names that are read from one certificate.
 const MAX_NAMES: usize = 256;
 
 /// How many names a message shows, and how many characters of each.
-const SHOWN_NAMES: usize = 4;
-const SHOWN_CHARACTERS: usize = 128;
+const MAX_DISPLAYED_NAMES: usize = 4;
+const MAX_DISPLAYED_CHARS: usize = 128;
 
 /// All names, each with its kind, as `DNS:db.example.com` or `CN:Ann`.
-pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
-    let alternative = alternative_names(certificate).unwrap_or_default();
+pub(super) fn parse_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let alt_names = alternative_names(certificate).unwrap_or_default();
     let mut names: Vec<String> =
-        alternative.into_iter().take(MAX_NAMES).filter_map(name_as_text).collect();
+        alt_names.into_iter().take(MAX_NAMES).filter_map(format_alternative_name).collect();
     if let Some(name) = common_name(certificate) {
         names.push(format!("CN:{name}"));
     }
@@ -71,60 +72,61 @@ pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
 }
 
 /// Writes names for a message.
-pub(super) fn shown(names: &[String]) -> String {
-    let show = |name: &String| name.escape_debug().take(SHOWN_CHARACTERS).collect::<String>();
-    let shown: Vec<String> = names.iter().take(SHOWN_NAMES).map(show).collect();
+pub(super) fn format_names(names: &[String]) -> String {
+    let truncate =
+        |name: &String| name.escape_debug().take(MAX_DISPLAYED_CHARS).collect::<String>();
+    let displayed: Vec<String> = names.iter().take(MAX_DISPLAYED_NAMES).map(truncate).collect();
     match names.len() {
         0 => "no name".to_owned(),
-        1..=SHOWN_NAMES => shown.join(", "),
-        _ => shown.join(", ") + ", ...",
+        1..=MAX_DISPLAYED_NAMES => displayed.join(", "),
+        _ => displayed.join(", ") + ", ...",
     }
 }
 
-fn alternative_names(certificate: &[u8]) -> Option<Vec<Element<'_>>> {
-    let signed_part = *sequence_items(certificate)?.first()?;
-    let fields = elements(signed_part.value)?;
+fn alternative_names(certificate: &[u8]) -> Option<Vec<DerElement<'_>>> {
+    let signed_part = *parse_sequence(certificate)?.first()?;
+    let fields = parse_elements(signed_part.value)?;
     let extensions = fields.into_iter().find(|field| field.tag == EXTENSIONS_TAG)?;
-    sequence_items(extensions.value)?.into_iter().find_map(|extension| {
-        match elements(extension.value)?[..] {
-            [ALTERNATIVE_NAMES, .., octet_string] => sequence_items(octet_string.value),
+    parse_sequence(extensions.value)?.into_iter().find_map(|extension| {
+        match parse_elements(extension.value)?[..] {
+            [SUBJECT_ALT_NAME_OID, .., octet_string] => parse_sequence(octet_string.value),
             _ => None,
         }
     })
 }
 
 /// An alternative name with its kind; `None` for a kind that isn't supported.
-fn name_as_text(name: Element<'_>) -> Option<String> {
+fn format_alternative_name(name: DerElement<'_>) -> Option<String> {
     let kind = match name.tag {
         EMAIL_TAG => "email",
         DNS_TAG => "DNS",
         URI_TAG => "URI",
-        IP_ADDRESS_TAG => return Some(format!("IP:{}", ip_address(name.value)?)),
+        IP_ADDRESS_TAG => return Some(format!("IP:{}", parse_ip_address(name.value)?)),
         _ => return None,
     };
     let text = str::from_utf8(name.value).ok()?;
     Some(format!("{kind}:{text}"))
 }
 
-fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
-    if let Ok(version_4) = <[u8; 4]>::try_from(bytes) {
-        return Some(version_4.into());
+fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Ok(ipv4) = <[u8; 4]>::try_from(bytes) {
+        return Some(ipv4.into());
     }
-    let version_6 = <[u8; 16]>::try_from(bytes).ok()?;
-    Some(version_6.into())
+    let ipv6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(ipv6.into())
 }
 
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
-    common_name_in(certificate.subject()).map(str::to_owned)
+    find_common_name(certificate.subject()).map(str::to_owned)
 }
 
 /// Of several Common Names in a subject the last one counts, as in etcd.
-fn common_name_in(subject: &[u8]) -> Option<&str> {
+fn find_common_name(subject: &[u8]) -> Option<&str> {
     let mut last = None;
-    for set in elements(subject)? {
-        for attribute in elements(set.value)? {
-            if let [COMMON_NAME, text] = elements(attribute.value)?[..] {
+    for set in parse_elements(subject)? {
+        for attribute in parse_elements(set.value)? {
+            if let [COMMON_NAME_OID, text] = parse_elements(attribute.value)?[..] {
                 last = Some(text);
             }
         }
@@ -134,13 +136,13 @@ fn common_name_in(subject: &[u8]) -> Option<&str> {
 }
 
 /// The elements within the sequence with which these bytes begin.
-fn sequence_items(der: &[u8]) -> Option<Vec<Element<'_>>> {
-    let sequence = *elements(der)?.first()?;
-    elements(sequence.value)
+fn parse_sequence(der: &[u8]) -> Option<Vec<DerElement<'_>>> {
+    let sequence = *parse_elements(der)?.first()?;
+    parse_elements(sequence.value)
 }
 
 /// Splits bytes into the elements that follow each other in them; `None` if they are malformed.
-fn elements(mut der: &[u8]) -> Option<Vec<Element<'_>>> {
+fn parse_elements(mut der: &[u8]) -> Option<Vec<DerElement<'_>>> {
     let mut elements = Vec::new();
     while let Some((&tag, after_tag)) = der.split_first() {
         let (length, after_length) = match after_tag {
@@ -151,7 +153,7 @@ fn elements(mut der: &[u8]) -> Option<Vec<Element<'_>>> {
             _ => return None,
         };
         let (value, after_value) = after_length.split_at_checked(length.into())?;
-        elements.push(Element { tag, value });
+        elements.push(DerElement { tag, value });
         der = after_value;
     }
     Some(elements)
@@ -169,7 +171,7 @@ mod tests {
     const SEQUENCE_TAG: u8 = 0x30;
     const SET_TAG: u8 = 0x31;
 
-    fn element(tag: u8, value: &[u8]) -> Vec<u8> {
+    fn encode_element(tag: u8, value: &[u8]) -> Vec<u8> {
         let length = match (value.len() as u16).to_be_bytes() {
             [0, short @ ..=MAX_SHORT_LENGTH] => vec![short],
             [0, low] => vec![ONE_LENGTH_BYTE, low],
@@ -178,27 +180,27 @@ mod tests {
         [&[tag], &length[..], value].concat()
     }
 
-    fn attribute(kind: u8, text_tag: u8, text: &[u8]) -> Vec<u8> {
-        let identifier = element(OBJECT_IDENTIFIER_TAG, &[0x55, 0x04, kind]);
-        let pair = [identifier, element(text_tag, text)].concat();
-        element(SET_TAG, &element(SEQUENCE_TAG, &pair))
+    fn encode_attribute(kind: u8, text_tag: u8, text: &[u8]) -> Vec<u8> {
+        let identifier = encode_element(OBJECT_IDENTIFIER_TAG, &[0x55, 0x04, kind]);
+        let pair = [identifier, encode_element(text_tag, text)].concat();
+        encode_element(SET_TAG, &encode_element(SEQUENCE_TAG, &pair))
     }
 
     #[test]
-    fn the_last_common_name_counts_and_no_text_within_another_attribute() {
-        let ann = attribute(CN, UTF8_STRING_TAG, b"ann");
-        let root = attribute(CN, UTF8_STRING_TAG, b"root");
+    fn last_common_name_wins_and_other_attributes_are_ignored() {
+        let ann = encode_attribute(CN, UTF8_STRING_TAG, b"ann");
+        let root = encode_attribute(CN, UTF8_STRING_TAG, b"root");
         // The padding gives each form of a length.
         for padding in [0, 150, 300] {
             let looks_like_root = [&root[..], &vec![b'x'; padding]].concat();
-            let other = attribute(ORGANIZATION, UTF8_STRING_TAG, &looks_like_root);
-            assert_eq!(common_name_in(&other), None);
-            assert_eq!(common_name_in(&[&root[..], &other, &ann, &other].concat()), Some("ann"));
+            let other = encode_attribute(ORGANIZATION, UTF8_STRING_TAG, &looks_like_root);
+            assert_eq!(find_common_name(&other), None);
+            assert_eq!(find_common_name(&[&root[..], &other, &ann, &other].concat()), Some("ann"));
         }
-        let in_utf16 = attribute(CN, UTF16_STRING_TAG, b"root");
-        assert_eq!(common_name_in(&[&ann[..], &in_utf16].concat()), None);
+        let in_utf16 = encode_attribute(CN, UTF16_STRING_TAG, b"root");
+        assert_eq!(find_common_name(&[&ann[..], &in_utf16].concat()), None);
         for end in 1..ann.len() {
-            assert_eq!(common_name_in(&[&root[..], &ann[..end]].concat()), None);
+            assert_eq!(find_common_name(&[&root[..], &ann[..end]].concat()), None);
         }
     }
 }

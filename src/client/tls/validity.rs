@@ -19,30 +19,30 @@ const WARNING_DIVISOR: u64 = 10;
 const MAX_WARNING_SECONDS: u64 = 30 * 24 * SECONDS_PER_HOUR;
 
 /// The most certificates of a chain that are read.
-const MAX_CHAIN: usize = 16;
+const MAX_CHAIN_LEN: usize = 16;
 
 /// When a certificate and the CAs that it depends on are valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Validity {
     /// The period of the certificate, followed by those of its issuers up to the CA. There is at
     /// least one.
-    periods: Vec<Period>,
+    periods: Vec<ValidityPeriod>,
     /// The file that warnings name.
     file: Option<PathBuf>,
 }
 
 /// The first and the last second in which one certificate is valid, counted from 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Period {
+struct ValidityPeriod {
     role: ChainRole,
-    begin: u64,
-    end: u64,
+    not_before: u64,
+    not_after: u64,
 }
 
 /// The place of a certificate in its chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChainRole {
-    Certificate,
+    Leaf,
     Intermediate,
     /// Nodes and their clients trust it even after its end. But it can't issue certificates any more,
     /// and other programs refuse it.
@@ -52,20 +52,20 @@ enum ChainRole {
 impl Validity {
     /// The validity of the first certificate of `chain`, and of its issuers there and in `cas`. Other
     /// certificates don't count.
-    pub(super) fn of_chain(
+    pub(super) fn from_chain(
         chain: &[CertificateDer<'_>],
         cas: &[CertificateDer<'_>],
     ) -> Result<Validity, webpki::Error> {
-        let (first, rest) = chain.split_first().ok_or(webpki::Error::BadDer)?;
-        let first = EndEntityCert::try_from(first)?;
-        let mut periods = vec![Period::read(&first, ChainRole::Certificate)?];
+        let (leaf, rest) = chain.split_first().ok_or(webpki::Error::BadDer)?;
+        let leaf = EndEntityCert::try_from(leaf)?;
+        let mut periods = vec![ValidityPeriod::from_certificate(&leaf, ChainRole::Leaf)?];
         let mut intermediates =
-            read_issuers(&rest[..rest.len().min(MAX_CHAIN)], ChainRole::Intermediate);
-        let mut cas = read_issuers(cas, ChainRole::Ca);
+            parse_issuers(&rest[..rest.len().min(MAX_CHAIN_LEN)], ChainRole::Intermediate);
+        let mut cas = parse_issuers(cas, ChainRole::Ca);
 
         // Follow the names of the issuers upwards. Each issuer is taken from its list, so even a
         // cycle ends.
-        let mut name = first.issuer().to_vec();
+        let mut name = leaf.issuer().to_vec();
         loop {
             let issuer =
                 take_issuer(&mut cas, &name).or_else(|| take_issuer(&mut intermediates, &name));
@@ -73,7 +73,7 @@ impl Validity {
             let is_self_signed = certificate.issuer() == certificate.subject();
             // A chain may include its root, which then counts as the CA.
             if period.role == ChainRole::Ca || is_self_signed {
-                periods.push(Period { role: ChainRole::Ca, ..period });
+                periods.push(ValidityPeriod { role: ChainRole::Ca, ..period });
                 break;
             }
             periods.push(period);
@@ -83,51 +83,53 @@ impl Validity {
     }
 
     /// The validity of the CA that lasts longest. The others may be on their way out.
-    pub(super) fn of_cas(cas: &[CertificateDer<'_>]) -> Option<Validity> {
-        let periods = read_issuers(cas, ChainRole::Ca).into_iter().map(|issuer| issuer.period);
-        let longest_lasting = periods.max_by_key(|period| period.end)?;
-        Some(Validity { periods: vec![longest_lasting], file: None })
+    pub(super) fn from_cas(cas: &[CertificateDer<'_>]) -> Option<Validity> {
+        let periods = parse_issuers(cas, ChainRole::Ca).into_iter().map(|issuer| issuer.period);
+        let last_to_expire = periods.max_by_key(|period| period.not_after)?;
+        Some(Validity { periods: vec![last_to_expire], file: None })
     }
 
     /// Lets its warnings name this file.
-    pub(super) fn in_file(self, file: &Path) -> Validity {
+    pub(super) fn with_file(self, file: &Path) -> Validity {
         Validity { file: Some(file.to_owned()), ..self }
     }
 
     /// The last second in which the certificate and all its CAs are valid.
     #[must_use]
-    pub fn end(&self) -> SystemTime {
-        time(self.periods.iter().map(|period| period.end).min().unwrap_or_default())
+    pub fn expires_at(&self) -> SystemTime {
+        from_unix_secs(self.periods.iter().map(|period| period.not_after).min().unwrap_or_default())
     }
 
     /// The last second of the certificate itself.
-    pub(super) fn own_end(&self) -> SystemTime {
-        time(self.periods[0].end)
+    pub(super) fn leaf_expires_at(&self) -> SystemTime {
+        from_unix_secs(self.periods[0].not_after)
     }
 
     /// The last second in which a handshake accepts the certificate. To learn what else is wrong with an
     /// expired certificate, verify it at this time: at a later one, the library reports only the expiry.
-    pub(super) fn last_accepted(&self) -> UnixTime {
-        let end = self.verified().map(|period| period.end).min().unwrap_or_default();
-        UnixTime::since_unix_epoch(Duration::from_secs(end))
+    pub(super) fn last_accepted_time(&self) -> UnixTime {
+        let not_after =
+            self.verified_periods().map(|period| period.not_after).min().unwrap_or_default();
+        UnixTime::since_unix_epoch(Duration::from_secs(not_after))
     }
 
     /// Whether a handshake accepts the certificate at this time.
     #[must_use]
     pub fn is_accepted(&self, now: SystemTime) -> bool {
-        self.verified().all(|period| (period.begin..=period.end).contains(&seconds(now)))
+        self.verified_periods()
+            .all(|period| (period.not_before..=period.not_after).contains(&to_unix_secs(now)))
     }
 
     /// Whether the periods of the certificate and all its CAs have begun. If so, a
     /// [problem](Validity::problem) is that one of them has ended or ends soon.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_begun(&self, now: SystemTime) -> bool {
-        self.periods.iter().all(|period| period.begin <= seconds(now))
+    pub fn has_started(&self, now: SystemTime) -> bool {
+        self.periods.iter().all(|period| period.not_before <= to_unix_secs(now))
     }
 
     /// The periods that a handshake checks.
-    fn verified(&self) -> impl Iterator<Item = &Period> {
+    fn verified_periods(&self) -> impl Iterator<Item = &ValidityPeriod> {
         self.periods.iter().filter(|period| period.role != ChainRole::Ca)
     }
 
@@ -135,30 +137,32 @@ impl Validity {
     /// lifetime, and within 30 days.
     #[must_use]
     pub fn problem(&self, now: SystemTime) -> Option<String> {
-        let now = seconds(now);
+        let now = to_unix_secs(now);
         // Of those that end together, report the issuer: a certificate can't be renewed before its CA.
         let issuers_first = self.periods.iter().rev();
-        let ends_soon = |period: &Period| now + self.warning_time(period) > period.end;
-        let troubled = issuers_first.filter(|period| now < period.begin || ends_soon(period));
+        let expires_soon =
+            |period: &ValidityPeriod| now + self.warning_lead_secs(period) > period.not_after;
+        let affected =
+            issuers_first.filter(|period| now < period.not_before || expires_soon(period));
         // One that isn't valid yet is the most urgent, then the one that ends first.
-        let period =
-            troubled.min_by_key(|period| if now < period.begin { 0 } else { period.end })?;
-        let what = match period.role {
-            ChainRole::Certificate => "its certificate",
+        let period = affected
+            .min_by_key(|period| if now < period.not_before { 0 } else { period.not_after })?;
+        let subject = match period.role {
+            ChainRole::Leaf => "its certificate",
             ChainRole::Intermediate => "its intermediate CA",
             ChainRole::Ca => "its CA",
         };
-        Some(if now < period.begin {
-            format!("{what} isn't valid yet: check this host's clock")
-        } else if now <= period.end {
-            format!("{what} expires in {}: renew it", time_left(period.end - now))
+        Some(if now < period.not_before {
+            format!("{subject} isn't valid yet: check this host's clock")
+        } else if now <= period.not_after {
+            format!("{subject} expires in {}: renew it", format_remaining(period.not_after - now))
         } else {
-            format!("{what} has expired: renew it")
+            format!("{subject} has expired: renew it")
         })
     }
 
     /// How many seconds before the end of a period its warning begins.
-    fn warning_time(&self, period: &Period) -> u64 {
+    fn warning_lead_secs(&self, period: &ValidityPeriod) -> u64 {
         // The operator renews by the lifetime of the certificate itself, even if a CA has a shorter
         // one.
         let lifetime = period.lifetime().max(self.periods[0].lifetime());
@@ -176,63 +180,66 @@ impl Validity {
     }
 }
 
-impl Period {
+impl ValidityPeriod {
     /// webpki has no accessor for these times, but its errors name them. So this verifies the
     /// certificate at the earliest and at the latest possible time. webpki checks the time before
     /// anything else, so that costs no signature.
-    fn read(certificate: &EndEntityCert<'_>, role: ChainRole) -> Result<Period, webpki::Error> {
+    fn from_certificate(
+        certificate: &EndEntityCert<'_>,
+        role: ChainRole,
+    ) -> Result<ValidityPeriod, webpki::Error> {
         let error_at = |seconds| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             let usage = KeyUsage::client_auth();
             certificate.verify_for_usage(&[], &[], &[], time, usage, None, None).err()
         };
-        let begin = match error_at(0) {
+        let start = match error_at(0) {
             Some(webpki::Error::CertNotValidYet { not_before, .. }) => not_before.as_secs(),
             _ => 0,
         };
         match error_at(u64::MAX) {
             Some(webpki::Error::CertExpired { not_after, .. }) => {
-                Ok(Period { role, begin, end: not_after.as_secs() })
+                Ok(ValidityPeriod { role, not_before: start, not_after: not_after.as_secs() })
             }
             other => Err(other.unwrap_or(webpki::Error::BadDerTime)),
         }
     }
 
     const fn lifetime(&self) -> u64 {
-        self.end.saturating_sub(self.begin)
+        self.not_after.saturating_sub(self.not_before)
     }
 }
 
 /// The certificate of a CA or an intermediate CA.
 struct Issuer<'a> {
     certificate: EndEntityCert<'a>,
-    period: Period,
+    period: ValidityPeriod,
 }
 
 /// Parses certificates, and skips those that can't be read.
-fn read_issuers<'a>(certificates: &'a [CertificateDer<'a>], role: ChainRole) -> Vec<Issuer<'a>> {
-    let read = |der| {
+fn parse_issuers<'a>(certificates: &'a [CertificateDer<'a>], role: ChainRole) -> Vec<Issuer<'a>> {
+    let parse = |der| {
         let certificate = EndEntityCert::try_from(der).ok()?;
-        let period = Period::read(&certificate, role).ok()?;
+        let period = ValidityPeriod::from_certificate(&certificate, role).ok()?;
         Some(Issuer { certificate, period })
     };
-    certificates.iter().filter_map(read).collect()
+    certificates.iter().filter_map(parse).collect()
 }
 
 /// Takes the issuer with this name from the list. If it was renewed, there are several: then the
 /// first begin and the last end count.
 fn take_issuer<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<'a>> {
-    let named =
+    let matching =
         issuers.iter().enumerate().filter(|(_, issuer)| issuer.certificate.subject() == name);
-    let first_begin = named.clone().map(|(_, issuer)| issuer.period.begin).min()?;
-    let (position, _) = named.max_by_key(|(_, issuer)| issuer.period.end)?;
-    let mut longest_lasting = issuers.swap_remove(position);
-    longest_lasting.period.begin = first_begin;
-    Some(longest_lasting)
+    let earliest_start = matching.clone().map(|(_, issuer)| issuer.period.not_before).min()?;
+    let (position, _) = matching.max_by_key(|(_, issuer)| issuer.period.not_after)?;
+    let mut last_to_expire = issuers.swap_remove(position);
+    last_to_expire.period.not_before = earliest_start;
+    Some(last_to_expire)
 }
 
 /// Words for a remaining time. They change at most once an hour, since each new warning is logged.
-fn time_left(seconds: u64) -> String {
+fn format_remaining(seconds: u64) -> String {
     match seconds / SECONDS_PER_HOUR {
         0 => "less than an hour".to_owned(),
         1 => "one hour".to_owned(),
@@ -242,10 +249,10 @@ fn time_left(seconds: u64) -> String {
 }
 
 /// Converts seconds since 1970. That can't overflow: a certificate's year is at most 9999.
-fn time(seconds: u64) -> SystemTime {
+fn from_unix_secs(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)
 }
 
-fn seconds(time: SystemTime) -> u64 {
+fn to_unix_secs(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -4,7 +4,7 @@ use std::slice;
 use std::sync::Arc;
 
 use raft_model::NodeId;
-use raft_ops::config::Names;
+use raft_ops::config::CertificateNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -16,31 +16,31 @@ use rustls::{
 };
 
 use super::certificate::Certificate;
-use super::names::{Holder, NameError, cluster_label};
+use super::names::{CertificateSubject, NameError, cluster_label};
 
 /// The end of the name for a node of any cluster.
-const ANY_CLUSTER: &str = ".any.internal";
+const ANY_CLUSTER_SUFFIX: &str = ".any.internal";
 
 /// The end of the name for a node of a certain cluster.
-const ONE_CLUSTER: &str = ".raft.internal";
+const NAMED_CLUSTER_SUFFIX: &str = ".raft.internal";
 
 /// The node that a caller wants to reach.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Expected {
+pub struct ExpectedPeer {
     /// The cluster's name, as certificates contain it.
     cluster: Option<String>,
     node: Option<NodeId>,
 }
 
-impl Expected {
+impl ExpectedPeer {
     /// A node of the cluster with this name, or of any cluster that has a certificate from a
     /// trusted CA. If its number is known, no other node is accepted.
     ///
     /// # Errors
     ///
     /// If no certificate can contain the name of the cluster.
-    pub fn new(cluster: Option<&str>, node: Option<NodeId>) -> Result<Expected, NameError> {
-        Ok(Expected { cluster: cluster.map(cluster_label).transpose()?, node })
+    pub fn new(cluster: Option<&str>, node: Option<NodeId>) -> Result<ExpectedPeer, NameError> {
+        Ok(ExpectedPeer { cluster: cluster.map(cluster_label).transpose()?, node })
     }
 
     /// The name under which the TLS library stores tickets, and which it hands to the verifier.
@@ -49,33 +49,33 @@ impl Expected {
     pub(super) fn server_name(&self) -> ServerName<'static> {
         let node = self.node.map_or_else(|| "any".to_owned(), |id| format!("node-{id}"));
         let name = match &self.cluster {
-            Some(cluster) => format!("{node}.{cluster}{ONE_CLUSTER}"),
-            None => format!("{node}{ANY_CLUSTER}"),
+            Some(cluster) => format!("{node}.{cluster}{NAMED_CLUSTER_SUFFIX}"),
+            None => format!("{node}{ANY_CLUSTER_SUFFIX}"),
         };
         ServerName::try_from(name).expect("it consists of labels that were checked")
     }
 
-    fn from_server_name(name: &ServerName<'_>) -> Option<Expected> {
+    fn from_server_name(name: &ServerName<'_>) -> Option<ExpectedPeer> {
         let ServerName::DnsName(name) = name else { return None };
         let name = name.as_ref();
-        let (node, cluster) = match name.strip_suffix(ANY_CLUSTER) {
+        let (node, cluster) = match name.strip_suffix(ANY_CLUSTER_SUFFIX) {
             Some(node) => (node, None),
             None => {
-                let (node, cluster) = name.strip_suffix(ONE_CLUSTER)?.split_once('.')?;
+                let (node, cluster) = name.strip_suffix(NAMED_CLUSTER_SUFFIX)?.split_once('.')?;
                 (node, Some(cluster.to_owned()))
             }
         };
         let node = match node.strip_prefix("node-") {
-            Some(number) => Some(NodeId::new(number.parse().ok()?)?),
+            Some(id) => Some(NodeId::new(id.parse().ok()?)?),
             None => None,
         };
-        Some(Expected { cluster, node })
+        Some(ExpectedPeer { cluster, node })
     }
 
     fn accepts(&self, certificate: &Certificate) -> bool {
-        certificate.holders(self.cluster.as_deref()).any(|holder| match holder {
-            Holder::Node(id) => self.node.is_none_or(|expected| *id == expected),
-            Holder::User(_) => false,
+        certificate.subjects(self.cluster.as_deref()).any(|subject| match subject {
+            CertificateSubject::Node(id) => self.node.is_none_or(|expected| *id == expected),
+            CertificateSubject::User(_) => false,
         })
     }
 }
@@ -83,16 +83,16 @@ impl Expected {
 /// The other side's certificate is valid, but for something else.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct WrongName(String);
+pub(super) struct NameMismatchError(String);
 
-impl WrongName {
-    fn new(expected: &Expected, certificate: &Certificate) -> WrongName {
+impl NameMismatchError {
+    fn new(expected: &ExpectedPeer, certificate: &Certificate) -> NameMismatchError {
         let node = expected.node.map_or_else(|| "a node".to_owned(), |id| format!("node {id}"));
         let cluster = match &expected.cluster {
             Some(cluster) => format!(" of cluster {cluster}"),
             None => String::new(),
         };
-        WrongName(format!(
+        NameMismatchError(format!(
             "this side called {node}{cluster}, but the certificate there names \
              {certificate}: compare the addresses, the certificate on that host, and NodeNames in [Tls]"
         ))
@@ -105,8 +105,8 @@ pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
     /// Verifies certificates of callers.
-    pub(super) callers: Arc<dyn ClientCertVerifier>,
-    pub(super) names: Arc<Names>,
+    pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) names: Arc<CertificateNames>,
 }
 
 impl NodeVerifier {
@@ -114,14 +114,20 @@ impl NodeVerifier {
     /// would want a DNS name. A node is a caller, too, and that verifier reads the revocation lists.
     pub(super) fn verify_chain(
         &self,
-        first: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        self.callers.verify_client_cert(first, rest, now)?;
-        let first = ParsedCertificate::try_from(first)?;
+        self.client_verifier.verify_client_cert(leaf, intermediates, now)?;
+        let leaf = ParsedCertificate::try_from(leaf)?;
         let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&first, &self.roots, rest, now, algorithms)
+        verify_server_cert_signed_by_trust_anchor(
+            &leaf,
+            &self.roots,
+            intermediates,
+            now,
+            algorithms,
+        )
     }
 }
 
@@ -135,14 +141,15 @@ impl ServerCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify_chain(end_entity, intermediates, now)?;
-        let certificate = Certificate::read(slice::from_ref(end_entity), &[], &self.names)
+        let certificate = Certificate::parse(slice::from_ref(end_entity), &[], &self.names)
             .or(Err(Error::InvalidCertificate(CertificateError::BadEncoding)))?;
-        let expected = Expected::from_server_name(server_name).ok_or(Error::UnsupportedNameType)?;
+        let expected =
+            ExpectedPeer::from_server_name(server_name).ok_or(Error::UnsupportedNameType)?;
         if expected.accepts(&certificate) {
             return Ok(ServerCertVerified::assertion());
         }
-        let wrong = OtherError(Arc::new(WrongName::new(&expected, &certificate)));
-        Err(Error::InvalidCertificate(CertificateError::Other(wrong)))
+        let mismatch = OtherError(Arc::new(NameMismatchError::new(&expected, &certificate)));
+        Err(Error::InvalidCertificate(CertificateError::Other(mismatch)))
     }
 
     fn verify_tls12_signature(
@@ -151,7 +158,7 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.callers.verify_tls12_signature(message, cert, dss)
+        self.client_verifier.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -160,10 +167,10 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.callers.verify_tls13_signature(message, cert, dss)
+        self.client_verifier.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.callers.supported_verify_schemes()
+        self.client_verifier.supported_verify_schemes()
     }
 }

@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use raft_model::LogTime;
-use raft_state::kv::{KeyEnd, LEASE_PREFIX, State};
+use raft_state::kv::{Expiry, LEASE_PREFIX, State};
 
-use super::executor::{ReadLimits, ReadOutcome, outcome_of};
-use super::problem::Problem;
+use super::error::EtcdError;
+use super::executor::{ReadLimits, ReadOutcome, finish_read};
 use super::range::Budget;
-use super::{Answer, Lease, LeaseQuery, Request, lease_of, session_name};
+use super::{EtcdResponse, Lease, LeaseQuery, Request, attached_lease_id, lease_session_name};
 
 /// What the id of a lease takes in a growing vector, and encoded.
 const ID_MEMORY_BYTES: usize = 32;
@@ -22,36 +22,37 @@ pub fn read_leases(
     limits: ReadLimits,
 ) -> ReadOutcome {
     let mut budget = limits.budget();
-    let answer = match &request.lease {
-        Some(query) => lease(state, now, query, &mut budget)
-            .map(|lease| Answer { lease: Some(lease), ..Answer::default() }),
-        None => ids(state, owner, &mut budget).map(|leases| Answer { leases, ..Answer::default() }),
+    let response = match &request.lease {
+        Some(query) => find_lease(state, now, query, &mut budget)
+            .map(|lease| EtcdResponse { lease: Some(lease), ..EtcdResponse::default() }),
+        None => list_lease_ids(state, owner, &mut budget)
+            .map(|leases| EtcdResponse { leases, ..EtcdResponse::default() }),
     };
-    outcome_of((answer, budget), state, limits)
+    finish_read((response, budget), state, limits)
 }
 
-fn lease(
+fn find_lease(
     state: &State,
     now: LogTime,
     query: &LeaseQuery,
     budget: &mut Budget,
-) -> Result<Lease, Problem> {
-    let name = session_name(query.id);
+) -> Result<Lease, EtcdError> {
+    let name = lease_session_name(query.id);
     let max_seconds = state.max_lease_timeout().as_secs();
     let mut lease =
-        Lease { log_time: now.0, max_seconds: max_seconds.cast_signed(), ..Lease::default() };
+        Lease { log_time: now.0, max_ttl_seconds: max_seconds.cast_signed(), ..Lease::default() };
     let Some(session) = state.session(&name).filter(|session| !session.is_closed()) else {
         // The missing `opened_at` tells the gate that there is no such lease.
         return Ok(lease);
     };
-    let timeout = state.timeout_of(&name, &session);
+    let timeout = state.effective_timeout(&name, &session);
     lease.opened_at = Some(session.opened_at.0);
     lease.timeout_nanos = timeout.as_nanos() as u64;
     let expires_at = session.active_at + timeout;
-    lease.left_nanos = expires_at.0.saturating_sub(now.0);
+    lease.remaining_nanos = expires_at.0.saturating_sub(now.0);
     if query.keys {
         for key in state.session_keys(&name) {
-            budget.spend(1, key.len())?;
+            budget.charge(1, key.len())?;
             budget.reserve(2 * (size_of::<Bytes>() + key.len()))?;
             lease.keys.push(Bytes::copy_from_slice(key));
         }
@@ -59,16 +60,20 @@ fn lease(
     Ok(lease)
 }
 
-fn ids(state: &State, owner: Option<&str>, budget: &mut Budget) -> Result<Vec<i64>, Problem> {
+fn list_lease_ids(
+    state: &State,
+    owner: Option<&str>,
+    budget: &mut Budget,
+) -> Result<Vec<i64>, EtcdError> {
     let mut ids = Vec::new();
     let sessions = state.sessions.states_after(LEASE_PREFIX);
     for (name, session) in sessions.take_while(|(name, _)| name.starts_with(LEASE_PREFIX)) {
-        budget.spend_steps(1)?;
-        let id = lease_of(KeyEnd::WithSession(name));
-        let is_shown = owner.is_none() || owner == state.session_owner(name);
+        budget.charge_steps(1)?;
+        let id = attached_lease_id(Expiry::WithSession(name));
+        let is_visible = owner.is_none() || owner == state.session_owner(name);
         // Another client may have opened a session with this prefix whose name is no lease id.
         let is_lease = id != 0;
-        if is_lease && is_shown && !session.is_closed() {
+        if is_lease && is_visible && !session.is_closed() {
             budget.reserve(ID_MEMORY_BYTES)?;
             ids.push(id);
         }

@@ -1,19 +1,19 @@
 //! What the calls of etcd's API do to keys, without socket or clock. The gate sends them, and a node
 //! executes them: writes at the leader, into [effects](raft_state::kv::Effect), and reads at any node.
 
-mod check;
+mod chunked;
 mod executor;
-mod key_set;
 mod leases;
-mod parts;
 mod range;
+mod range_set;
 mod txn;
+mod validation;
 
-pub use executor::{Environment, ReadLimits, ReadOutcome, execute, might_show_expired, read};
+pub use chunked::ChunkedRange;
+pub use executor::{ReadLimits, ReadOutcome, WriteLimits, execute, might_return_expired, read};
 pub use leases::read_leases;
-pub use parts::RangeParts;
 pub use raft_state::etcd::*;
-pub use {executor::header_of, range::key_value};
+pub use {executor::response_header, range::to_key_value};
 
 /// The feature level that writes need.
-pub const LEVEL: u32 = 8;
+pub const MIN_FEATURE_LEVEL: u32 = 8;

@@ -13,20 +13,21 @@
 use raft_model::Index;
 use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
 use raft_state::kv::execution::PAGE_BYTES;
-use raft_state::kv::{Effect, Expiration, KEY_BYTES, KeyEnd, KeyVersion, Store};
-use raft_state::machine::state::Common;
+use raft_state::kv::{Effect, Expiry, KEY_OVERHEAD_BYTES, KeyVersion, OwnedExpiry, Store};
+use raft_state::machine::state::CommonState;
 
-use super::executor::Environment;
+use super::error::{
+    COMPACTED, Code, EtcdError, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE,
+    TOO_LARGE,
+};
+use super::executor::WriteLimits;
 use super::messages::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
-use super::problem::{
-    COMPACTED, Code, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
-};
-use super::range::{BYTES_PER_STEP, Budget, Shown, present, range};
-use super::{lease_of, range_of, session_name};
+use super::range::{BYTES_PER_STEP, Budget, Projection, current_keys, read_range};
+use super::{attached_lease_id, lease_session_name, to_key_range};
 
 /// The most keys that one entry deletes. Applying it takes each node a few microseconds for each.
 const MAX_DELETED_KEYS: usize = 100_000;
@@ -38,23 +39,23 @@ const PUT_EFFECT_BYTES: usize = 64;
 const DELETE_EFFECT_BYTES: usize = 8;
 
 /// The most bytes of a put that may use the memory that is reserved for locks and leases.
-const LOCK_BYTES: u64 = 4 << 10;
+const MAX_LOCK_BYTES: u64 = 4 << 10;
 
 /// The store that a transaction sees.
-pub(super) enum Target<'a> {
+pub(super) enum StoreAccess<'a> {
     Read(&'a Store),
     /// The store that the transaction changes, its effects so far, and the limits on what it may add.
-    Write(&'a mut Store, &'a mut EffectLog, &'a Environment),
+    Write(&'a mut Store, &'a mut EffectLog, &'a WriteLimits),
 }
 
 /// A request under way. An operation that fails has changed nothing; the caller rolls back those before it.
-pub(super) struct Run<'a> {
-    pub(super) target: Target<'a>,
+pub(super) struct TxnExecutor<'a> {
+    pub(super) access: StoreAccess<'a>,
     /// The sessions and settings. For a write, `common.applied()` is already the entry that is being made.
-    pub(super) common: &'a Common,
+    pub(super) common: &'a CommonState,
     pub(super) budget: Budget,
     /// Whether the client has sent a lone operation, and no transaction.
-    pub(super) is_lone: bool,
+    pub(super) is_standalone: bool,
     /// Set if a lone deletion has filled its entry or its memory, and has left keys for the next request.
     pub(super) is_partial: bool,
     /// How many keys all deletions of the request have found so far; see [`MAX_DELETED_KEYS`].
@@ -63,17 +64,17 @@ pub(super) struct Run<'a> {
 
 /// The branch that a transaction's comparisons have chosen. As in etcd, all branches, also those of nested
 /// transactions, are chosen before the first operation runs.
-struct Plan<'a> {
+struct TxnPlan<'a> {
     /// Whether all comparisons hold.
     succeeded: bool,
     operations: &'a [RequestOp],
     /// The plans of the transactions among the operations, in order.
-    nested: Vec<Plan<'a>>,
+    nested: Vec<TxnPlan<'a>>,
 }
 
-impl Plan<'_> {
+impl TxnPlan<'_> {
     /// Checks each operation, also those of nested transactions.
-    fn check(&self, check: &impl Fn(&RequestOp) -> Result<(), Problem>) -> Result<(), Problem> {
+    fn check(&self, check: &impl Fn(&RequestOp) -> Result<(), EtcdError>) -> Result<(), EtcdError> {
         let mut nested = self.nested.iter();
         self.operations.iter().try_for_each(|operation| match operation.request_txn {
             Some(_) => nested.next().expect("each has its plan").check(check),
@@ -82,22 +83,22 @@ impl Plan<'_> {
     }
 }
 
-impl Target<'_> {
+impl StoreAccess<'_> {
     fn store(&self) -> &Store {
         match self {
-            Target::Read(store) => store,
-            Target::Write(store, ..) => store,
+            StoreAccess::Read(store) => store,
+            StoreAccess::Write(store, ..) => store,
         }
     }
 
     fn logged_bytes(&self) -> usize {
-        if let Target::Write(_, log, _) = self { log.len() } else { 0 }
+        if let StoreAccess::Write(_, log, _) = self { log.len() } else { 0 }
     }
 }
 
-impl Run<'_> {
+impl TxnExecutor<'_> {
     /// Carries out a transaction that was [checked](super::check).
-    pub(super) fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Problem> {
+    pub(super) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         // As in etcd, all comparisons come first, then the errors of puts, then those of ranges.
         let plan = self.plan(txn)?;
         plan.check(&|operation| match &operation.request_put {
@@ -105,13 +106,13 @@ impl Run<'_> {
             None => Ok(()),
         })?;
         // The revision of the last compaction is still readable. One of 0 or less means the present one.
-        let compacted = 1..self.target.store().journal.compacted.0.cast_signed();
+        let compacted = 1..self.access.store().journal.compact_revision.0.cast_signed();
         plan.check(&|operation| match &operation.request_range {
             Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
             Some(range) if compacted.contains(&range.revision) => Err(COMPACTED),
             _ => Ok(()),
         })?;
-        self.carry_out(&plan)
+        self.execute_plan(&plan)
     }
 
     /// The revision that the transaction sees at this moment.
@@ -120,9 +121,11 @@ impl Run<'_> {
     /// expiry counts as such a change: keys that expire with the entry are deleted before the transaction begins.
     pub(super) fn revision(&self) -> i64 {
         let applied = self.common.applied().index.0.cast_signed();
-        match &self.target {
-            Target::Write(store, log, _) if log.len() == 0 && !store.has_changes() => applied - 1,
-            Target::Write(..) | Target::Read(_) => applied,
+        match &self.access {
+            StoreAccess::Write(store, log, _) if log.len() == 0 && !store.has_changes() => {
+                applied - 1
+            }
+            StoreAccess::Write(..) | StoreAccess::Read(_) => applied,
         }
     }
 
@@ -130,69 +133,70 @@ impl Run<'_> {
         Some(ResponseHeader { revision: self.revision(), ..ResponseHeader::default() })
     }
 
-    fn plan<'t>(&mut self, txn: &'t TxnRequest) -> Result<Plan<'t>, Problem> {
+    fn plan<'t>(&mut self, txn: &'t TxnRequest) -> Result<TxnPlan<'t>, EtcdError> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && self.holds(compare)?;
+            succeeded = succeeded && self.evaluate_compare(compare)?;
         }
         let operations = if succeeded { &txn.success } else { &txn.failure };
         // Each comparison and operation takes a look-up, even if it finds no key.
-        self.budget.spend_steps(txn.compare.len() + operations.len())?;
+        self.budget.charge_steps(txn.compare.len() + operations.len())?;
         let nested = operations.iter().filter_map(|operation| operation.request_txn.as_ref());
         let nested = nested.map(|txn| self.plan(txn)).collect::<Result<_, _>>()?;
-        Ok(Plan { succeeded, operations, nested })
+        Ok(TxnPlan { succeeded, operations, nested })
     }
 
     /// Whether a comparison holds for all keys of its range, or for an absent one if there are none.
-    fn holds(&mut self, compare: &Compare) -> Result<bool, Problem> {
-        let range = range_of(&compare.key, &compare.range_end);
-        let living = self.target.store().living(self.common);
-        let (count, mut keys) = present(living, &range, &mut self.budget)?;
+    fn evaluate_compare(&mut self, compare: &Compare) -> Result<bool, EtcdError> {
+        let range = to_key_range(&compare.key, &compare.range_end);
+        let live_view = self.access.store().live_view(self.common);
+        let (count, mut keys) = current_keys(live_view, &range, &mut self.budget)?;
         let steps_per_key = 1 + compare.value.len() / BYTES_PER_STEP;
-        self.budget.spend_steps(count * steps_per_key)?;
+        self.budget.charge_steps(count * steps_per_key)?;
         Ok(match count {
-            0 => holds_for_key(compare, None),
-            _ => keys.all(|key| holds_for_key(compare, Some(key))),
+            0 => compare_key(compare, None),
+            _ => keys.all(|key| compare_key(compare, Some(key))),
         })
     }
 
     fn is_hidden(&self, key: &[u8]) -> bool {
-        self.target.store().living(self.common).hides(key)
+        self.access.store().live_view(self.common).is_hidden(key)
     }
 
     /// Checks that a put's lease exists, and also its key if the put is to keep the old value or lease.
-    fn check_put(&self, put: &PutRequest) -> Result<(), Problem> {
+    fn check_put(&self, put: &PutRequest) -> Result<(), EtcdError> {
         let needs_key = put.ignore_value || put.ignore_lease;
-        let lacks_key = needs_key
-            && (self.target.store().version_of(&put.key).is_none() || self.is_hidden(&put.key));
-        let lacks_lease =
-            put.lease != 0 && self.common.sessions.opened_at(&session_name(put.lease)).is_none();
+        let is_key_missing = needs_key
+            && (self.access.store().key_version(&put.key).is_none() || self.is_hidden(&put.key));
+        let is_lease_missing = put.lease != 0
+            && self.common.sessions.opened_at(&lease_session_name(put.lease)).is_none();
         // If both are missing, etcd names the lease for a lone put, and the key in a transaction.
-        if lacks_lease && (self.is_lone || !lacks_key) {
+        if is_lease_missing && (self.is_standalone || !is_key_missing) {
             return Err(LEASE_NOT_FOUND);
         }
-        if lacks_key { Err(KEY_NOT_FOUND) } else { Ok(()) }
+        if is_key_missing { Err(KEY_NOT_FOUND) } else { Ok(()) }
     }
 
-    fn carry_out(&mut self, plan: &Plan<'_>) -> Result<TxnResponse, Problem> {
+    fn execute_plan(&mut self, plan: &TxnPlan<'_>) -> Result<TxnResponse, EtcdError> {
         let mut nested = plan.nested.iter();
         let mut responses = Vec::with_capacity(plan.operations.len());
         for operation in plan.operations {
             let mut response = ResponseOp::default();
             if let Some(request) = &operation.request_range {
-                let living = self.target.store().living(self.common);
-                let found = range(living, request, &mut self.budget)?;
-                response.response_range = Some(RangeResponse { header: self.header(), ..found });
+                let live_view = self.access.store().live_view(self.common);
+                let range_response = read_range(live_view, request, &mut self.budget)?;
+                response.response_range =
+                    Some(RangeResponse { header: self.header(), ..range_response });
             } else if let Some(put) = &operation.request_put {
                 response.response_put = Some(self.put(put)?);
             } else if let Some(delete) = &operation.request_delete_range {
                 response.response_delete_range = Some(self.delete(delete)?);
             } else {
                 let nested_plan = nested.next().expect("every other one is a transaction");
-                let done = self.carry_out(nested_plan)?;
+                let txn_response = self.execute_plan(nested_plan)?;
                 // As in etcd, a nested transaction has an empty header.
                 let header = Some(ResponseHeader::default());
-                response.response_txn = Some(TxnResponse { header, ..done });
+                response.response_txn = Some(TxnResponse { header, ..txn_response });
             }
             responses.push(response);
         }
@@ -200,98 +204,102 @@ impl Run<'_> {
     }
 
     /// Writes a key. All checks come before the first effect, so a put that fails has changed nothing.
-    fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Problem> {
-        let Target::Write(store, _, environment) = &self.target else {
+    fn put(&mut self, put: &PutRequest) -> Result<PutResponse, EtcdError> {
+        let StoreAccess::Write(store, _, limits) = &self.access else {
             unreachable!("a read has no put");
         };
         let is_hidden = self.is_hidden(&put.key);
-        let previous = store.version_of(&put.key).filter(|_| !is_hidden);
+        let previous = store.key_version(&put.key).filter(|_| !is_hidden);
         let value = match previous {
-            Some(previous) if put.ignore_value => previous.value.shared(),
+            Some(previous) if put.ignore_value => previous.value.to_shared_bytes(),
             _ => put.value.clone(),
         };
         let logged_bytes =
-            self.target.logged_bytes() + put.key.len() + value.len() + PUT_EFFECT_BYTES;
-        if put.value.len() as u64 > environment.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
+            self.access.logged_bytes() + put.key.len() + value.len() + PUT_EFFECT_BYTES;
+        if put.value.len() as u64 > limits.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
             return Err(TOO_LARGE);
         }
         // In the store, a lease is a session, and a key with a lease ends with that session.
         let expiration = match previous {
-            Some(previous) if put.ignore_lease => Expiration::of(previous.end),
-            _ if put.lease != 0 => Expiration::of(KeyEnd::WithSession(&session_name(put.lease))),
+            Some(previous) if put.ignore_lease => OwnedExpiry::from_expiry(previous.expiry),
+            _ if put.lease != 0 => {
+                OwnedExpiry::from_expiry(Expiry::WithSession(&lease_session_name(put.lease)))
+            }
             _ => None,
         };
-        let end = expiration.as_ref().map_or(KeyEnd::Never, Expiration::key_end);
+        let expiry = expiration.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
         // A lease holds a limited number of keys. A key that is attached to it already adds none.
-        if let KeyEnd::WithSession(name) = end
-            && previous.is_none_or(|previous| previous.end != end)
-            && store.keys_of_session(name) >= self.common.max_keys_of(name)
+        if let Expiry::WithSession(name) = expiry
+            && previous.is_none_or(|previous| previous.expiry != expiry)
+            && store.count_session_keys(name) >= self.common.max_session_keys(name)
         {
             return Err(NO_SPACE);
         }
-        let has_lease = matches!(end, KeyEnd::WithSession(_));
-        environment.check_memory(store, previous, (&put.key, &value), has_lease)?;
+        let has_lease = matches!(expiry, Expiry::WithSession(_));
+        limits.check_memory(store, previous, (&put.key, &value), has_lease)?;
         let prev_kv = match previous {
-            Some(previous) if put.prev_kv => Some(self.budget.show(previous, Shown::WithValue)?),
+            Some(previous) if put.prev_kv => {
+                Some(self.budget.build_key_value(previous, Projection::WithValue)?)
+            }
             _ => None,
         };
         self.budget.reserve(PAGE_BYTES)?;
         // Nothing can fail from here on.
         if is_hidden {
             // Delete the expired key first, so that the put creates a new one.
-            self.apply(&put.key, Effect::Expire);
+            self.apply_effect(&put.key, Effect::Expire);
         }
-        self.apply(&put.key, Effect::JournaledPut { value: &value, end });
+        self.apply_effect(&put.key, Effect::JournaledPut { value: &value, expiry });
         Ok(PutResponse { header: self.header(), prev_kv })
     }
 
-    fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Problem> {
-        let found = self.keys_to_delete(request)?;
-        for deleted in &found {
-            self.apply(&deleted.key, Effect::JournaledDelete);
+    fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, EtcdError> {
+        let kvs = self.keys_to_delete(request)?;
+        for deleted in &kvs {
+            self.apply_effect(&deleted.key, Effect::JournaledDelete);
         }
-        let deleted = found.len() as i64;
-        let prev_kvs = if request.prev_kv { found } else { Vec::new() };
+        let deleted = kvs.len() as i64;
+        let prev_kvs = if request.prev_kv { kvs } else { Vec::new() };
         Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
     }
 
     /// All keys of the range, or as many as fit into the entry and the memory if the gate can ask again for the rest.
-    fn keys_to_delete(&mut self, request: &DeleteRangeRequest) -> Result<Vec<KeyValue>, Problem> {
-        let range = range_of(&request.key, &request.range_end);
-        let shown = if request.prev_kv { Shown::WithValue } else { Shown::KeyOnly };
-        let living = self.target.store().living(self.common);
-        let (_, keys) = present(living, &range, &mut self.budget)?;
+    fn keys_to_delete(&mut self, request: &DeleteRangeRequest) -> Result<Vec<KeyValue>, EtcdError> {
+        let range = to_key_range(&request.key, &request.range_end);
+        let projection = if request.prev_kv { Projection::WithValue } else { Projection::KeyOnly };
+        let live_view = self.access.store().live_view(self.common);
+        let (_, keys) = current_keys(live_view, &range, &mut self.budget)?;
         // The gate repeats a lone deletion until all keys are gone. That won't do for a transaction, which must be
         // atomic, or with `prev_kv`, whose answer must have all keys.
-        let may_be_partial = self.is_lone && !request.prev_kv;
-        let mut found = Vec::new();
-        let mut logged_bytes = self.target.logged_bytes();
+        let may_be_partial = self.is_standalone && !request.prev_kv;
+        let mut kvs = Vec::new();
+        let mut logged_bytes = self.access.logged_bytes();
         for key in keys {
             self.deleted_keys += 1;
             logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
             let is_entry_full =
                 self.deleted_keys > MAX_DELETED_KEYS || logged_bytes > MAX_EFFECT_BYTES;
-            let lacks_memory = self.budget.memory_for(key.key, 0) > self.budget.memory_bytes;
-            if may_be_partial && (is_entry_full || (lacks_memory && !found.is_empty())) {
+            let is_out_of_memory = self.budget.memory_cost(key.key, 0) > self.budget.memory_bytes;
+            if may_be_partial && (is_entry_full || (is_out_of_memory && !kvs.is_empty())) {
                 self.is_partial = true;
                 break;
             }
             if is_entry_full {
-                let text = format!(
-                    "a transaction, or a deletion with prev_kv, deletes at most {MAX_DELETED_KEYS} keys \
-                     of 8 MB in all; nothing was deleted"
+                let message = format!(
+                    "a transaction, or a deletion with prev_kv, deletes at most \
+                     {MAX_DELETED_KEYS} keys of 8 MB in all; nothing was deleted"
                 );
-                return Err(Problem::new(Code::ResourceExhausted, text));
+                return Err(EtcdError::new(Code::ResourceExhausted, message));
             }
-            self.budget.spend_steps(1)?;
-            found.push(self.budget.show(key, shown)?);
+            self.budget.charge_steps(1)?;
+            kvs.push(self.budget.build_key_value(key, projection)?);
         }
-        Ok(found)
+        Ok(kvs)
     }
 
     /// Makes the revisions before this one unreadable.
-    pub(super) fn compact(&mut self, revision: i64) -> Result<(), Problem> {
-        let compacted = self.target.store().journal.compacted.0.cast_signed();
+    pub(super) fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
+        let compacted = self.access.store().journal.compact_revision.0.cast_signed();
         // `compacted` is 0 before the first compaction, so a request for 0 repeats none.
         let is_repeated = revision == compacted && revision != 0;
         if revision < compacted || is_repeated {
@@ -301,13 +309,13 @@ impl Run<'_> {
             return Err(FUTURE_REVISION);
         }
         // This effect has no key.
-        self.apply(b"", Effect::Compact(Index(revision.cast_unsigned())));
+        self.apply_effect(b"", Effect::Compact(Index(revision.cast_unsigned())));
         Ok(())
     }
 
     /// Logs an effect for the entry, and applies it to the store, so that later operations see it.
-    fn apply(&mut self, key: &[u8], effect: Effect<'_>) {
-        let Target::Write(store, log, _) = &mut self.target else {
+    fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>) {
+        let StoreAccess::Write(store, log, _) = &mut self.access else {
             unreachable!("a read changes nothing");
         };
         log.push(key, effect);
@@ -315,7 +323,7 @@ impl Run<'_> {
     }
 }
 
-impl Environment {
+impl WriteLimits {
     /// Refuses a put that would make the store larger than it may be.
     fn check_memory(
         &self,
@@ -323,27 +331,36 @@ impl Environment {
         previous: Option<KeyVersion<'_>>,
         (key, value): (&[u8], &[u8]),
         has_lease: bool,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), EtcdError> {
         let growth = match previous {
             Some(previous) => value.len().saturating_sub(previous.value.bytes().len()) as u64,
-            None => (key.len() + value.len()) as u64 + KEY_BYTES,
+            None => (key.len() + value.len()) as u64 + KEY_OVERHEAD_BYTES,
         };
         // Locks must keep working when memory is short, so short values with a lease may use a reserve. So may
         // short values of existing keys, because the holder of a lock often updates such a record.
-        let may_use_reserve = (has_lease || previous.is_some()) && value.len() as u64 <= LOCK_BYTES;
-        let most = if may_use_reserve { self.max_bytes_for_locks } else { self.max_bytes };
-        if growth == 0 || store.size() + growth <= most { Ok(()) } else { Err(NO_SPACE) }
+        let may_use_reserve =
+            (has_lease || previous.is_some()) && value.len() as u64 <= MAX_LOCK_BYTES;
+        let max_bytes = if may_use_reserve { self.max_bytes_for_locks } else { self.max_bytes };
+        if growth == 0 || store.memory_usage() + growth <= max_bytes {
+            Ok(())
+        } else {
+            Err(NO_SPACE)
+        }
     }
 }
 
 /// Whether a comparison holds for a key. An absent key has 0 as its version, revisions and lease.
-fn holds_for_key(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
-    let number = |field: fn(KeyVersion<'_>) -> u64| key.map_or(0, field).cast_signed();
-    let order = match compare.target() {
-        CompareTarget::Version => number(|key| key.version).cmp(&compare.version),
-        CompareTarget::Create => number(|key| key.created.0).cmp(&compare.create_revision),
-        CompareTarget::Mod => number(|key| key.mod_index.0).cmp(&compare.mod_revision),
-        CompareTarget::Lease => key.map_or(0, |key| lease_of(key.end)).cmp(&compare.lease),
+fn compare_key(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
+    let field_value = |field: fn(KeyVersion<'_>) -> u64| key.map_or(0, field).cast_signed();
+    let ordering = match compare.target() {
+        CompareTarget::Version => field_value(|key| key.version).cmp(&compare.version),
+        CompareTarget::Create => {
+            field_value(|key| key.create_index.0).cmp(&compare.create_revision)
+        }
+        CompareTarget::Mod => field_value(|key| key.mod_index.0).cmp(&compare.mod_revision),
+        CompareTarget::Lease => {
+            key.map_or(0, |key| attached_lease_id(key.expiry)).cmp(&compare.lease)
+        }
         // An absent key has no value, not an empty one.
         CompareTarget::Value => match key {
             Some(key) => key.value.bytes().cmp(&compare.value),
@@ -351,9 +368,9 @@ fn holds_for_key(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
         },
     };
     match compare.result() {
-        CompareResult::Equal => order.is_eq(),
-        CompareResult::Greater => order.is_gt(),
-        CompareResult::Less => order.is_lt(),
-        CompareResult::NotEqual => order.is_ne(),
+        CompareResult::Equal => ordering.is_eq(),
+        CompareResult::Greater => ordering.is_gt(),
+        CompareResult::Less => ordering.is_lt(),
+        CompareResult::NotEqual => ordering.is_ne(),
     }
 }

@@ -12,28 +12,30 @@ use rustix::process::{
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::instance::{Instance, ScriptOutcome};
-use super::limits::{MAX_MEMORY, MAX_PROCESS_BYTES, STACK_BYTES};
-use super::link::{HALT, Job, Link, NO_MEMORY, READY, REPLY, UNKNOWN, put_reply};
-use super::mailbox::{Descriptors, Mailbox};
+use super::instance::{LuaInstance, ScriptOutcome};
+use super::limits::{MAX_LUA_BYTES, MAX_PROCESS_BYTES, STACK_BYTES};
+use super::mailbox::{Mailbox, MailboxFds};
+use super::protocol::{
+    ABORT, MessageChannel, NEEDS_SOURCE, NO_MEMORY, READY, REPLY, RunRequest, put_reply,
+};
 use super::sandbox;
-use super::state::State;
+use super::state::ScriptState;
 
 /// What `ps` shows.
-pub(super) const NAME: &str = "raft-lua";
+pub(super) const PROCESS_NAME: &str = "raft-lua";
 
 /// The only argument of the child.
-pub(super) const ARGUMENT: &str = "--run-scripts-of-parent";
+pub(super) const CHILD_ARG: &str = "--run-scripts-of-parent";
 
-/// Whether this program calls [`serve_if_child`], and so understands [`ARGUMENT`]. If it doesn't, starting it
+/// Whether this program calls [`serve_if_child`], and so understands [`CHILD_ARG`]. If it doesn't, starting it
 /// again as a child would run its ordinary `main`.
-pub(super) static CAN_BE_CHILD: AtomicBool = AtomicBool::new(false);
+pub(super) static SUPPORTS_CHILD_MODE: AtomicBool = AtomicBool::new(false);
 
 /// The first thing that `main` does. If this process is a node's interpreter, it serves the node, and
 /// returns the exit code.
 pub fn serve_if_child() -> Option<ExitCode> {
-    CAN_BE_CHILD.store(true, Ordering::Relaxed);
-    if std::env::args_os().nth(1)? != ARGUMENT {
+    SUPPORTS_CHILD_MODE.store(true, Ordering::Relaxed);
+    if std::env::args_os().nth(1)? != CHILD_ARG {
         return None;
     }
     // Serving always ends with an error. The end of the input is the normal one: the node has closed the pipe.
@@ -44,17 +46,17 @@ pub fn serve_if_child() -> Option<ExitCode> {
 fn serve_parent() -> io::Result<()> {
     // Duplicate the descriptors, to bypass the buffering of Rust's standard streams. This must come first,
     // because a confined process can't create descriptors.
-    let mailbox = Mailbox::open(Descriptors {
+    let mailbox = Mailbox::open(MailboxFds {
         input: io::stdin().as_fd().try_clone_to_owned()?.into(),
         output: io::stdout().as_fd().try_clone_to_owned()?.into(),
         memory: io::stderr().as_fd().try_clone_to_owned()?.into(),
     })?;
-    confine()?;
+    confine_process()?;
     serve(mailbox)
 }
 
 /// Ties this process to the node, and limits its resources and system calls.
-fn confine() -> io::Result<()> {
+fn confine_process() -> io::Result<()> {
     // Die with the node. A script that is stuck in a C function wouldn't notice that the pipes have closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // Ignore these signals. systemd sends them to all processes of a service, and a node that is shutting
@@ -63,7 +65,7 @@ fn confine() -> io::Result<()> {
         signal_hook::flag::register(signal, Arc::default())?;
     }
     // The next two settings are optional, so their errors are ignored.
-    let _ = std::fs::write("/proc/self/comm", NAME);
+    let _ = std::fs::write("/proc/self/comm", PROCESS_NAME);
     // This is the highest score: if the host runs out of memory, Linux kills this process before the node.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let limits = [
@@ -73,42 +75,42 @@ fn confine() -> io::Result<()> {
         (Resource::Nofile, 0),
         (Resource::Nproc, 0),
     ];
-    for (resource, most) in limits {
+    for (resource, limit) in limits {
         // No process may raise its hard limit.
-        let most = Some(getrlimit(resource).maximum.map_or(most, |hard| hard.min(most)));
-        setrlimit(resource, Rlimit { current: most, maximum: most })?;
+        let limit = Some(getrlimit(resource).maximum.map_or(limit, |hard| hard.min(limit)));
+        setrlimit(resource, Rlimit { current: limit, maximum: limit })?;
     }
     sandbox::enter()
 }
 
 /// Runs scripts until the node is gone.
 pub(super) fn serve(mailbox: Mailbox) -> io::Result<()> {
-    let state = Rc::new(State::new(mailbox));
-    let mut instance = Instance::new(&state).map_err(to_io_error)?;
-    state.link.borrow_mut().send(READY, |_| {})?;
+    let state = Rc::new(ScriptState::new(mailbox));
+    let mut instance = LuaInstance::new(&state).map_err(to_io_error)?;
+    state.channel.borrow_mut().send(READY, |_| {})?;
     loop {
         // Between two scripts, the node sends only `RUN`.
-        let (_, message) = state.link.borrow_mut().mailbox.receive(usize::MAX)?;
-        let job = Job::read(&message).map_err(io::Error::other)?;
+        let (_, message) = state.channel.borrow_mut().mailbox.receive(usize::MAX)?;
+        let request = RunRequest::decode(&message).map_err(io::Error::other)?;
         // The node may have less to spare than for the last script.
-        if instance.holds_too_much_of(job.lua_bytes()) {
-            instance = Instance::new(&state).map_err(to_io_error)?;
+        if instance.retains_too_much_memory(request.lua_memory_limit()) {
+            instance = LuaInstance::new(&state).map_err(to_io_error)?;
         }
-        let outcome = instance.run(&job);
-        if instance.holds_too_much_of(MAX_MEMORY) {
-            instance = Instance::new(&state).map_err(to_io_error)?;
+        let outcome = instance.run(&request);
+        if instance.retains_too_much_memory(MAX_LUA_BYTES) {
+            instance = LuaInstance::new(&state).map_err(to_io_error)?;
         }
-        send_outcome(outcome, &mut state.link.borrow_mut())?;
+        send_outcome(outcome, &mut state.channel.borrow_mut())?;
     }
 }
 
-fn send_outcome(outcome: ScriptOutcome, link: &mut Link) -> io::Result<()> {
+fn send_outcome(outcome: ScriptOutcome, channel: &mut MessageChannel) -> io::Result<()> {
     match outcome {
-        ScriptOutcome::LacksMemory => link.send(NO_MEMORY, |_| {}),
-        ScriptOutcome::NeedsText => link.send(UNKNOWN, |_| {}),
+        ScriptOutcome::OutOfMemory => channel.send(NO_MEMORY, |_| {}),
+        ScriptOutcome::NeedsSource => channel.send(NEEDS_SOURCE, |_| {}),
         // `move` frees the reply before the node allocates its copy.
-        ScriptOutcome::Finished(reply) => link.send(REPLY, move |out| put_reply(&reply, out)),
-        ScriptOutcome::Aborted(error) => link.send(HALT, |out| put_reply(&error, out)),
+        ScriptOutcome::Finished(reply) => channel.send(REPLY, move |out| put_reply(&reply, out)),
+        ScriptOutcome::Aborted(error) => channel.send(ABORT, |out| put_reply(&error, out)),
     }
 }
 

@@ -1,19 +1,19 @@
 //! Converts the errors of Lua: for a script that catches one, and for the client if the script doesn't.
-//! It also recognises the errors that come from a [`Limit`], which no script may catch.
+//! It also recognises the errors that come from a [`LimitError`], which no script may catch.
 
 use mlua::{Error, Lua, Result, Value};
 
-use super::limits::Limit;
+use super::limits::LimitError;
 use super::memory::memory_limit;
-use super::state::Failure;
-use crate::redis::{Reply, quoted};
+use super::state::UncaughtError;
+use crate::redis::{Reply, quote_arg};
 
 /// The name of `prelude.lua` in Lua's errors. Users don't know that file, so such a location is removed, or
 /// replaced with the line of the script that has called the prelude.
-pub(super) const PRELUDE: &str = "prelude";
+pub(super) const PRELUDE_CHUNK_NAME: &str = "prelude";
 
 /// The name of every script in errors.
-pub(super) const SCRIPT: &str = "@user_script";
+pub(super) const SCRIPT_CHUNK_NAME: &str = "@user_script";
 
 /// The longest part of an error's text that a client gets.
 const MAX_ERROR_BYTES: usize = 4096;
@@ -21,23 +21,23 @@ const MAX_ERROR_BYTES: usize = 4096;
 /// An error whose first word is the code that clients compare.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Coded(pub(super) String);
+pub(super) struct RedisError(pub(super) String);
 
 /// An error with the code that Redis has for most errors.
-pub(super) fn coded(text: &str) -> Error {
-    Error::external(Coded(format!("ERR {text}")))
+pub(super) fn redis_error(text: &str) -> Error {
+    Error::external(RedisError(format!("ERR {text}")))
 }
 
 /// The message of an error, without its stack trace.
-pub(super) fn reason(error: &Error) -> String {
+pub(super) fn error_message(error: &Error) -> String {
     match error {
-        Error::CallbackError { cause, .. } => reason(cause),
+        Error::CallbackError { cause, .. } => error_message(cause),
         Error::RuntimeError(text) | Error::MemoryError(text) => {
             text.split_once("\nstack traceback:").map_or(&text[..], |(text, _)| text).to_owned()
         }
         Error::SyntaxError { message, .. } => message.clone(),
         Error::BadArgument { pos, cause, .. } => {
-            format!("bad argument #{pos} ({})", reason(cause))
+            format!("bad argument #{pos} ({})", error_message(cause))
         }
         Error::FromLuaConversionError { from, to, .. } => {
             let to = if to == "f64" { "number" } else { to };
@@ -48,54 +48,56 @@ pub(super) fn reason(error: &Error) -> String {
 }
 
 /// The limit that has caused an error which Lua passes as a value, if one has.
-pub(super) fn limit_of_value(lua: &Lua, problem: &Value) -> Option<Limit> {
-    match problem {
-        Value::Error(error) => limit_of_error(lua, error),
-        Value::String(text) => limit_of_text(lua, &truncated(&text.as_bytes())),
+pub(super) fn limit_from_value(lua: &Lua, error_value: &Value) -> Option<LimitError> {
+    match error_value {
+        Value::Error(error) => limit_from_error(lua, error),
+        Value::String(text) => limit_from_message(lua, &truncate_message(&text.as_bytes())),
         _ => None,
     }
 }
 
 /// The limit that has caused an error of `mlua`, if one has.
-pub(super) fn limit_of_error(lua: &Lua, error: &Error) -> Option<Limit> {
+pub(super) fn limit_from_error(lua: &Lua, error: &Error) -> Option<LimitError> {
     match error {
         Error::CallbackError { cause, .. } | Error::BadArgument { cause, .. } => {
-            limit_of_error(lua, cause)
+            limit_from_error(lua, cause)
         }
-        Error::MemoryError(_) => Some(Limit::Memory),
-        Error::StackError if may_lack_stack(lua) => Some(Limit::Memory),
+        Error::MemoryError(_) => Some(LimitError::LuaMemory),
+        Error::StackError if may_stack_growth_fail(lua) => Some(LimitError::LuaMemory),
         // `mlua` can hold some 8,000 strings and tables at once.
-        Error::StackError => Some(Limit::Arguments),
+        Error::StackError => Some(LimitError::Arguments),
         error => error.downcast_ref().copied(),
     }
 }
 
 /// Recognises a lack of memory by the error's text, since Lua passes nothing else to a handler. A script's
 /// own `error("not enough memory")` doesn't match, because Lua prefixes it with its line.
-fn limit_of_text(lua: &Lua, text: &str) -> Option<Limit> {
+fn limit_from_message(lua: &Lua, text: &str) -> Option<LimitError> {
     /// Parts of Lua's errors about a stack that can't grow.
-    const FULL_STACK: [&str; 3] = ["too many results to", "too many arguments to", "overflow ("];
-    let lacks_stack = may_lack_stack(lua) && FULL_STACK.iter().any(|words| text.contains(words));
-    (text == "not enough memory" || lacks_stack).then_some(Limit::Memory)
+    const STACK_FULL_MESSAGES: [&str; 3] =
+        ["too many results to", "too many arguments to", "overflow ("];
+    let is_stack_full = may_stack_growth_fail(lua)
+        && STACK_FULL_MESSAGES.iter().any(|fragment| text.contains(fragment));
+    (text == "not enough memory" || is_stack_full).then_some(LimitError::LuaMemory)
 }
 
 /// Whether the memory limit may be why a stack couldn't grow. A stack grows by doubling, so that can happen
 /// once half of the memory is in use.
-fn may_lack_stack(lua: &Lua) -> bool {
+fn may_stack_growth_fail(lua: &Lua) -> bool {
     lua.used_memory() > memory_limit(lua) / 2
 }
 
 /// Turns `prelude:12: message` into `message`; `None` if the text doesn't begin with such a location.
 fn strip_prelude_location(text: &[u8]) -> Option<&[u8]> {
-    let rest = text.strip_prefix(PRELUDE.as_bytes())?.strip_prefix(b":")?;
+    let rest = text.strip_prefix(PRELUDE_CHUNK_NAME.as_bytes())?.strip_prefix(b":")?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     rest[digits..].strip_prefix(b": ")
 }
 
-/// The value that a script gets when it catches an error. A [`Coded`] error becomes a table with the field
+/// The value that a script gets when it catches an error. A [`RedisError`] error becomes a table with the field
 /// `err`, and any other error from Rust a string.
-pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
-    let error = match problem {
+pub(super) fn convert_caught_error(lua: &Lua, error_value: Value) -> Result<Value> {
+    let error = match error_value {
         Value::Error(error) => error,
         Value::String(text) => {
             let text = match strip_prelude_location(&text.as_bytes()) {
@@ -106,8 +108,8 @@ pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
         }
         other => return Ok(other),
     };
-    let text = lua.create_string(reason(&error))?;
-    if error.downcast_ref::<Coded>().is_none() {
+    let text = lua.create_string(error_message(&error))?;
+    if error.downcast_ref::<RedisError>().is_none() {
         return Ok(Value::String(text));
     }
     let table = lua.create_table()?;
@@ -117,42 +119,42 @@ pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
 
 /// Describes an uncaught error for the client. Lua calls this before it unwinds the stack, so the script's
 /// line can still be found. It allocates nothing in Lua, whose memory may be exhausted.
-pub(super) fn fatal(lua: &Lua, problem: &Value) -> Failure {
-    let place = place(lua);
+pub(super) fn describe_uncaught_error(lua: &Lua, error_value: &Value) -> UncaughtError {
+    let location = script_location(lua);
     // Lua's own errors begin with the line, so the others get it, too.
-    let line = match &place {
-        Some(place) => format!("{}: ", place.trim_start_matches('@')),
+    let line = match &location {
+        Some(location) => format!("{}: ", location.trim_start_matches('@')),
         // After a tail call, the script has no frame on the stack.
         None => String::new(),
     };
-    let text = match problem {
-        Value::Error(error) if error.downcast_ref::<Coded>().is_some() => reason(error),
-        Value::Error(error) => format!("ERR {line}{}", reason(error)),
+    let message = match error_value {
+        Value::Error(error) if error.downcast_ref::<RedisError>().is_some() => error_message(error),
+        Value::Error(error) => format!("ERR {line}{}", error_message(error)),
         Value::Table(table) => match table.raw_get("err") {
-            Ok(Value::String(text)) => truncated(&text.as_bytes()),
+            Ok(Value::String(message)) => truncate_message(&message.as_bytes()),
             _ => "ERR the error is a table without the field 'err'".to_owned(),
         },
-        Value::String(text) => match strip_prelude_location(&text.as_bytes()) {
-            Some(rest) => format!("ERR {line}{}", truncated(rest)),
-            None => format!("ERR {}", truncated(&text.as_bytes())),
+        Value::String(message) => match strip_prelude_location(&message.as_bytes()) {
+            Some(rest) => format!("ERR {line}{}", truncate_message(rest)),
+            None => format!("ERR {}", truncate_message(&message.as_bytes())),
         },
         other => format!("ERR {}", other.to_string().unwrap_or_default()),
     };
-    Failure { text, place }
+    UncaughtError { message, location }
 }
 
 /// The reply of a script that an error has ended at this place.
-pub(super) fn failed_at(text: &str, digest: &[u8], place: &str) -> Reply {
-    Reply::Error(format!("{text} script: {}, on {place}.", quoted(digest)).into())
+pub(super) fn script_error_reply(text: &str, digest: &[u8], location: &str) -> Reply {
+    Reply::Error(format!("{text} script: {}, on {location}.", quote_arg(digest)).into())
 }
 
 /// As much of an error as a client gets.
-fn truncated(text: &[u8]) -> String {
+fn truncate_message(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(MAX_ERROR_BYTES)]).into_owned()
 }
 
 /// The innermost running line outside the prelude, as `source:line`.
-fn place(lua: &Lua) -> Option<String> {
+fn script_location(lua: &Lua) -> Option<String> {
     // Lua walks the stack from its top for each level, so an unbounded search would take quadratic time.
     const MAX_LEVELS: usize = 200;
     // Level 0 is the handler itself. `map_while` ends with the stack, and `flatten` skips the levels that have no
@@ -165,7 +167,7 @@ fn place(lua: &Lua) -> Option<String> {
                 // The source of a text that the script has loaded is the text itself.
                 let name =
                     source.source.filter(|name| name.starts_with('@')).or(source.short_src)?;
-                (name != PRELUDE).then(|| format!("{name}:{line}"))
+                (name != PRELUDE_CHUNK_NAME).then(|| format!("{name}:{line}"))
             })
         })
         .flatten()

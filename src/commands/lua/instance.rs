@@ -8,13 +8,16 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
-use super::errors::{PRELUDE, SCRIPT, failed_at, limit_of_error, limit_of_value, reason};
-use super::library;
-use super::limits::{KEPT_MEMORY_DIVISOR, Limit, MAX_MEMORY};
-use super::link::Job;
+use super::conversion::to_reply;
+use super::errors::{
+    PRELUDE_CHUNK_NAME, SCRIPT_CHUNK_NAME, error_message, limit_from_error, limit_from_value,
+    script_error_reply,
+};
+use super::limits::{LimitError, MAX_LUA_BYTES, RETAINED_MEMORY_DIVISOR};
 use super::memory::{UsesCoroutines, without_limit_if_safe};
-use super::state::{Failure, State};
-use super::values::to_reply;
+use super::native;
+use super::protocol::RunRequest;
+use super::state::{ScriptState, UncaughtError};
 use crate::redis::{COMPILE_ERROR, Reply};
 
 /// How a job has ended.
@@ -25,23 +28,25 @@ pub(super) enum ScriptOutcome {
     /// A limit or a failure of Lua has aborted the script with this error. The node rolls its writes back.
     Aborted(Reply),
     /// The same for a script that needs more memory than the node can spare at present.
-    LacksMemory,
+    OutOfMemory,
     /// The job has only a digest, and no script with that digest is compiled.
-    NeedsText,
+    NeedsSource,
 }
 
 impl ScriptOutcome {
-    fn of_limit(limit: Limit, job: &Job<'_>) -> ScriptOutcome {
+    fn from_limit(limit: LimitError, request: &RunRequest<'_>) -> ScriptOutcome {
         match limit {
-            Limit::NodeMemory => ScriptOutcome::LacksMemory,
-            Limit::Memory if job.lua_bytes() < MAX_MEMORY => ScriptOutcome::LacksMemory,
+            LimitError::NodeMemory => ScriptOutcome::OutOfMemory,
+            LimitError::LuaMemory if request.lua_memory_limit() < MAX_LUA_BYTES => {
+                ScriptOutcome::OutOfMemory
+            }
             limit => ScriptOutcome::Aborted(limit.into()),
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Instance {
+pub(super) struct LuaInstance {
     lua: Lua,
     /// The function of `prelude.lua` that compiles a script. It returns a function, or nil and an error.
     compile: Function,
@@ -49,70 +54,76 @@ pub(super) struct Instance {
     /// has succeeded, and a value.
     run_compiled: Function,
     /// The scripts that were compiled, by their digests.
-    compiled: Table,
-    state: Rc<State>,
+    compiled_scripts: Table,
+    state: Rc<ScriptState>,
 }
 
-impl Instance {
-    pub(super) fn new(state: &Rc<State>) -> Result<Instance> {
+impl LuaInstance {
+    pub(super) fn new(state: &Rc<ScriptState>) -> Result<LuaInstance> {
         let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let native = library::native(&lua, state)?;
-        let prelude = lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE}"));
+        let native = native::create_table(&lua, state)?;
+        let prelude =
+            lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE_CHUNK_NAME}"));
         let (compile, run_compiled) = prelude.call(native)?;
-        let compiled = lua.create_table()?;
+        let compiled_scripts = lua.create_table()?;
         state.install_time_check(&lua)?;
-        Ok(Instance { lua, compile, run_compiled, compiled, state: Rc::clone(state) })
+        Ok(LuaInstance { lua, compile, run_compiled, compiled_scripts, state: Rc::clone(state) })
     }
 
     /// Whether this instance should be replaced, so that a script with this limit has enough memory.
-    pub(super) fn holds_too_much_of(&self, limit_bytes: usize) -> bool {
-        self.lua.used_memory() > limit_bytes / KEPT_MEMORY_DIVISOR
+    pub(super) fn retains_too_much_memory(&self, limit_bytes: usize) -> bool {
+        self.lua.used_memory() > limit_bytes / RETAINED_MEMORY_DIVISOR
     }
 
-    pub(super) fn run(&mut self, job: &Job<'_>) -> ScriptOutcome {
-        let ran = self.state.begin(&self.lua, job).and_then(|()| self.try_run(job));
-        self.state.pause();
+    pub(super) fn run(&mut self, request: &RunRequest<'_>) -> ScriptOutcome {
+        let result =
+            self.state.start_script(&self.lua, request).and_then(|()| self.try_run(request));
+        self.state.pause_stopwatch();
         // A recorded limit comes first: whatever the script has returned or raised since is only its consequence.
         if let Some(limit) = self.state.aborted_by.get() {
-            return ScriptOutcome::of_limit(limit, job);
+            return ScriptOutcome::from_limit(limit, request);
         }
-        match ran {
+        match result {
             Ok(outcome) => outcome,
-            Err(error) => match limit_of_error(&self.lua, &error) {
-                Some(limit) => ScriptOutcome::of_limit(limit, job),
-                None => ScriptOutcome::Aborted(Reply::error(reason(&error))),
+            Err(error) => match limit_from_error(&self.lua, &error) {
+                Some(limit) => ScriptOutcome::from_limit(limit, request),
+                None => ScriptOutcome::Aborted(Reply::error(error_message(&error))),
             },
         }
     }
 
     /// Compiles the job's text, if it has one, and runs the script.
-    fn try_run(&mut self, job: &Job<'_>) -> Result<ScriptOutcome> {
+    fn try_run(&mut self, request: &RunRequest<'_>) -> Result<ScriptOutcome> {
         // The previous script may have left this marker.
         self.lua.remove_app_data::<UsesCoroutines>();
         let (digest, keys, arguments) =
-            without_limit_if_safe(&self.lua, job.input_bytes(), || {
-                let digest = self.lua.create_string(job.digest)?;
-                Ok((digest, self.strings(&job.keys)?, self.strings(&job.arguments)?))
+            without_limit_if_safe(&self.lua, request.input_bytes(), || {
+                let digest = self.lua.create_string(request.digest)?;
+                Ok((
+                    digest,
+                    self.create_string_array(&request.keys)?,
+                    self.create_string_array(&request.arguments)?,
+                ))
             })?;
-        if let Some(text) = job.text {
+        if let Some(text) = request.source {
             // Forget the old script first. If the new text doesn't compile, the digest must not find the old one.
-            self.compiled.raw_set(&digest, Value::Nil)?;
-            let (function, problem): (Option<Function>, Value) =
-                self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
+            self.compiled_scripts.raw_set(&digest, Value::Nil)?;
+            let (function, error): (Option<Function>, Value) =
+                self.compile.call((self.lua.create_string(text)?, SCRIPT_CHUNK_NAME))?;
             let Some(function) = function else {
-                let text = format!("{COMPILE_ERROR} (new function): {}", problem.to_string()?);
+                let text = format!("{COMPILE_ERROR} (new function): {}", error.to_string()?);
                 return Ok(ScriptOutcome::Finished(Reply::error(text)));
             };
-            self.compiled.raw_set(&digest, function)?;
+            self.compiled_scripts.raw_set(&digest, function)?;
         }
-        match self.compiled.raw_get(digest)? {
-            None => Ok(ScriptOutcome::NeedsText),
+        match self.compiled_scripts.raw_get(digest)? {
+            None => Ok(ScriptOutcome::NeedsSource),
             // Compiling, or the earlier scripts of the transaction, may have used up the time.
-            Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit().into()),
-            Some(_) if job.only_compiles => Ok(ScriptOutcome::Finished(Reply::Null)),
+            Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit_error().into()),
+            Some(_) if request.compile_only => Ok(ScriptOutcome::Finished(Reply::Null)),
             Some(function) => {
-                self.run_script(function, keys, arguments, job).map(ScriptOutcome::Finished)
+                self.run_script(function, keys, arguments, request).map(ScriptOutcome::Finished)
             }
         }
     }
@@ -123,13 +134,14 @@ impl Instance {
         function: Function,
         keys: Table,
         arguments: Table,
-        job: &Job<'_>,
+        request: &RunRequest<'_>,
     ) -> Result<Reply> {
-        self.state.seed(job.seed);
-        let (has_succeeded, value): (bool, Value) =
+        self.state.seed_rng(request.seed);
+        let (succeeded, value): (bool, Value) =
             self.run_compiled.call((function, keys, arguments))?;
-        if has_succeeded {
-            let convert = || to_reply(&value, self.state.version.get(), self.state.message_room());
+        if succeeded {
+            let convert =
+                || to_reply(&value, self.state.resp_version.get(), self.state.message_budget());
             // The reply is made in Rust. Only the names of a table's fields take memory of Lua.
             return if value.is_table() {
                 without_limit_if_safe(&self.lua, 0, convert)
@@ -138,12 +150,14 @@ impl Instance {
             };
         }
         // The prelude's handler of errors has left the failure in the state, and returned nil.
-        let failure = self.state.failure.take();
-        match failure.filter(|_| value.is_nil()) {
-            Some(Failure { text, place: Some(place) }) => Ok(failed_at(&text, job.digest, &place)),
-            Some(Failure { text, place: None }) => Ok(Reply::Error(text.into())),
+        let uncaught_error = self.state.uncaught_error.take();
+        match uncaught_error.filter(|_| value.is_nil()) {
+            Some(UncaughtError { message, location: Some(place) }) => {
+                Ok(script_error_reply(&message, request.digest, &place))
+            }
+            Some(UncaughtError { message, location: None }) => Ok(Reply::Error(message.into())),
             // Lua couldn't run the handler, for lack of memory or stack, so `value` is the raw error.
-            None => match limit_of_value(&self.lua, &value) {
+            None => match limit_from_value(&self.lua, &value) {
                 Some(limit) => Err(limit.into()),
                 None => Err(Error::runtime(value.to_string()?)),
             },
@@ -151,7 +165,7 @@ impl Instance {
     }
 
     /// Makes `KEYS` or `ARGV`.
-    fn strings(&self, texts: &[&[u8]]) -> Result<Table> {
-        self.lua.create_sequence_from(texts.iter().map(mlua::LuaString::wrap))
+    fn create_string_array(&self, strings: &[&[u8]]) -> Result<Table> {
+        self.lua.create_sequence_from(strings.iter().map(mlua::LuaString::wrap))
     }
 }

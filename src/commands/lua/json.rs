@@ -9,65 +9,74 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 
-pub(super) use self::settings::Settings;
+pub(super) use self::settings::JsonSettings;
 use self::settings::Switch;
-use super::limits::{Limit, MAX_JSON_NESTING, MAX_TEXT_BYTES};
+use super::limits::{LimitError, MAX_JSON_DEPTH, MAX_STRING_BYTES};
 use super::memory::without_limit_if_safe;
 
 /// The field of a metatable that makes an empty table an array.
-const ARRAY_MARK: &str = "__is_cjson_array";
+const ARRAY_MARKER: &str = "__is_cjson_array";
 
 const BACKSPACE: u8 = 0x08;
 const FORM_FEED: u8 = 0x0c;
 const DELETE: u8 = 0x7f;
 
 /// What all instances of the library share. `cjson.new` makes further ones, each with its own settings.
-struct Shared {
+struct LuaBuiltins {
     /// Lua's `string.format`.
     format: Function,
     /// Lua's `getmetatable`. `Table::metatable` of `mlua` would panic if Lua's memory is full.
-    metatable: Function,
+    get_metatable: Function,
 }
 
-pub(super) fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> Result<Table> {
+pub(super) fn create_library(lua: &Lua, settings: &Rc<Cell<JsonSettings>>) -> Result<Table> {
     let format = lua.globals().get::<Table>("string")?.get("format")?;
-    let metatable = lua.globals().get("getmetatable")?;
-    new_instance(lua, &Rc::new(Shared { format, metatable }), settings)
+    let get_metatable = lua.globals().get("getmetatable")?;
+    new_instance(lua, &Rc::new(LuaBuiltins { format, get_metatable }), settings)
 }
 
 /// An instance of the library with these settings.
-fn new_instance(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result<Table> {
+fn new_instance(
+    lua: &Lua,
+    builtins: &Rc<LuaBuiltins>,
+    settings: &Rc<Cell<JsonSettings>>,
+) -> Result<Table> {
     let library = lua.create_table()?;
     // Each closure outlives this function, so it gets its own clones of the `Rc`s.
-    let own_shared = Rc::clone(shared);
-    let own_settings = Rc::clone(settings);
+    let captured_builtins = Rc::clone(builtins);
+    let captured_settings = Rc::clone(settings);
     let encode = move |lua: &Lua, value| {
-        let mut writer =
-            Writer { lua, shared: &own_shared, settings: own_settings.get(), text: Vec::new() };
-        writer.value(&value, 0)?;
-        lua.create_string(&writer.text)
+        let mut encoder = JsonEncoder {
+            lua,
+            builtins: &captured_builtins,
+            settings: captured_settings.get(),
+            out: Vec::new(),
+        };
+        encoder.encode_value(&value, 0)?;
+        lua.create_string(&encoder.out)
     };
     library.set("encode", lua.create_function(encode)?)?;
-    let own_settings = Rc::clone(settings);
+    let captured_settings = Rc::clone(settings);
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
-        let settings = own_settings.get();
-        let array_mark = match settings.marks_arrays {
-            Switch::On => Some(lua.create_table_from([(ARRAY_MARK, true)])?),
+        let settings = captured_settings.get();
+        let array_metatable = match settings.mark_arrays {
+            Switch::On => Some(lua.create_table_from([(ARRAY_MARKER, true)])?),
             _ => None,
         };
-        let mut reader = Reader { lua, settings, array_mark, text: &text, at: 0 };
-        let value = without_limit_if_safe(lua, text.len(), || reader.value(0))?;
-        match reader.peek() {
+        let mut decoder = JsonDecoder { lua, settings, array_metatable, input: &text, pos: 0 };
+        let value = without_limit_if_safe(lua, text.len(), || decoder.parse_value(0))?;
+        match decoder.peek() {
             None => Ok(value),
-            Some(_) => Err(reader.expected("the end")),
+            Some(_) => Err(decoder.syntax_error("the end")),
         }
     };
     library.set("decode", lua.create_function(decode)?)?;
-    let own_shared = Rc::clone(shared);
-    let new = lua.create_function(move |lua, ()| new_instance(lua, &own_shared, &Rc::default()))?;
+    let captured_builtins = Rc::clone(builtins);
+    let new =
+        lua.create_function(move |lua, ()| new_instance(lua, &captured_builtins, &Rc::default()))?;
     library.set("new", new)?;
-    settings::add_to(&library, lua, settings)?;
+    settings::register_functions(&library, lua, settings)?;
     library.set("null", Value::NULL)?;
     library.set("_NAME", "cjson")?;
     library.set("_VERSION", "2.1.0")?;
@@ -75,53 +84,57 @@ fn new_instance(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -
 }
 
 /// One run of `cjson.encode`. In its methods, `nesting` counts the tables that are open.
-struct Writer<'a> {
+struct JsonEncoder<'a> {
     lua: &'a Lua,
-    shared: &'a Shared,
-    settings: Settings,
+    builtins: &'a LuaBuiltins,
+    settings: JsonSettings,
     /// The JSON so far.
-    text: Vec<u8>,
+    out: Vec<u8>,
 }
 
-impl Writer<'_> {
-    fn value(&mut self, value: &Value, nesting: usize) -> Result<()> {
-        self.check_room(0)?;
+impl JsonEncoder<'_> {
+    fn encode_value(&mut self, value: &Value, depth: usize) -> Result<()> {
+        self.check_size(0)?;
         match value {
-            value if value.is_nil() || value.is_null() => self.text.extend_from_slice(b"null"),
-            Value::Boolean(true) => self.text.extend_from_slice(b"true"),
-            Value::Boolean(false) => self.text.extend_from_slice(b"false"),
-            Value::Integer(_) | Value::Number(_) => self.number(value)?,
-            Value::String(string) => self.string(&string.as_bytes())?,
-            Value::Table(table) => self.table(table, nesting + 1)?,
-            other => return Err(unsuitable(other, "type not supported")),
+            value if value.is_nil() || value.is_null() => self.out.extend_from_slice(b"null"),
+            Value::Boolean(true) => self.out.extend_from_slice(b"true"),
+            Value::Boolean(false) => self.out.extend_from_slice(b"false"),
+            Value::Integer(_) | Value::Number(_) => self.encode_number(value)?,
+            Value::String(string) => self.encode_string(&string.as_bytes())?,
+            Value::Table(table) => self.encode_table(table, depth + 1)?,
+            other => return Err(serialise_error(other, "type not supported")),
         }
         Ok(())
     }
 
     /// Fails if so many more bytes would make the JSON too long. With 0 it checks what is already written.
-    fn check_room(&self, bytes: usize) -> Result<()> {
-        if self.text.len() + bytes > MAX_TEXT_BYTES { Err(Limit::Text.into()) } else { Ok(()) }
+    fn check_size(&self, additional: usize) -> Result<()> {
+        if self.out.len() + additional > MAX_STRING_BYTES {
+            Err(LimitError::StringSize.into())
+        } else {
+            Ok(())
+        }
     }
 
-    fn table(&mut self, table: &Table, nesting: usize) -> Result<()> {
-        if nesting > self.settings.encode_depth {
-            return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({nesting})")));
+    fn encode_table(&mut self, table: &Table, depth: usize) -> Result<()> {
+        if depth > self.settings.encode_max_depth {
+            return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
         }
-        if nesting > MAX_JSON_NESTING {
-            return Err(Limit::Nesting.into());
+        if depth > MAX_JSON_DEPTH {
+            return Err(LimitError::NestingDepth.into());
         }
         match self.array_length(table)? {
             // An empty table is an object, unless it was decoded from an array.
-            Some(length) if length > 0 || self.has_array_mark(table)? => {
-                self.array(table, length, nesting)
+            Some(length) if length > 0 || self.has_array_marker(table)? => {
+                self.encode_array(table, length, depth)
             }
-            _ => self.object(table, nesting),
+            _ => self.encode_object(table, depth),
         }
     }
 
-    fn has_array_mark(&self, table: &Table) -> Result<bool> {
-        match self.shared.metatable.call(table)? {
-            Value::Table(metatable) => metatable.raw_get(ARRAY_MARK),
+    fn has_array_marker(&self, table: &Table) -> Result<bool> {
+        match self.builtins.get_metatable.call(table)? {
+            Value::Table(metatable) => metatable.raw_get(ARRAY_MARKER),
             _ => Ok(false),
         }
     }
@@ -129,30 +142,30 @@ impl Writer<'_> {
     /// The highest index of a table that is to be written as an array; `None` for an object. An array has only
     /// positive integers as keys. It may have holes, which become `null`, as far as the settings allow.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
-        let mut last = 0;
+        let mut max_index = 0;
         let mut count = 0;
         for pair in table.pairs::<Value, Value>() {
             match pair?.0 {
-                Value::Integer(at @ 1..) => last = last.max(at as usize),
+                Value::Integer(index @ 1..) => max_index = max_index.max(index as usize),
                 _ => return Ok(None),
             }
             count += 1;
         }
-        let Settings { converts_sparse, sparse_ratio, sparse_safe, .. } = self.settings;
-        let has_few_holes = last <= sparse_safe.max(sparse_ratio.saturating_mul(count));
+        let JsonSettings { sparse_convert, sparse_ratio, sparse_safe, .. } = self.settings;
+        let has_few_holes = max_index <= sparse_safe.max(sparse_ratio.saturating_mul(count));
         if sparse_ratio == 0 || has_few_holes {
-            return Ok(Some(last));
+            return Ok(Some(max_index));
         }
-        match converts_sparse {
+        match sparse_convert {
             Switch::On => Ok(None),
             _ => Err(Error::runtime("Cannot serialise table: excessively sparse array")),
         }
     }
 
-    fn number(&mut self, value: &Value) -> Result<()> {
+    fn encode_number(&mut self, value: &Value) -> Result<()> {
         if let Some(number) = value.as_f64().filter(|number| !number.is_finite()) {
-            self.text.extend_from_slice(match self.settings.encodes_invalid {
-                Switch::Off => return Err(unsuitable(value, "must not be NaN or Inf")),
+            self.out.extend_from_slice(match self.settings.encode_invalid_numbers {
+                Switch::Off => return Err(serialise_error(value, "must not be NaN or Inf")),
                 Switch::Null => b"null",
                 Switch::On if number.is_nan() => b"nan",
                 Switch::On if number > 0.0 => b"inf",
@@ -163,243 +176,248 @@ impl Writer<'_> {
         let digits = match self.settings.precision {
             // Lua's own conversion has this precision, and saves the call of `string.format`.
             settings::MAX_PRECISION => self.lua.coerce_string(value.clone())?,
-            precision => self.shared.format.call((format!("%.{precision}g"), value))?,
+            precision => self.builtins.format.call((format!("%.{precision}g"), value))?,
         };
         if let Some(digits) = digits {
-            self.text.extend_from_slice(&digits.as_bytes());
+            self.out.extend_from_slice(&digits.as_bytes());
         }
         Ok(())
     }
 
-    fn string(&mut self, string: &[u8]) -> Result<()> {
-        self.check_room(string.len())?;
-        self.text.push(b'"');
+    fn encode_string(&mut self, string: &[u8]) -> Result<()> {
+        self.check_size(string.len())?;
+        self.out.push(b'"');
         for &byte in string {
             match byte {
-                b'"' | b'\\' | b'/' => self.text.extend_from_slice(&[b'\\', byte]),
-                b'\n' => self.text.extend_from_slice(b"\\n"),
-                b'\r' => self.text.extend_from_slice(b"\\r"),
-                b'\t' => self.text.extend_from_slice(b"\\t"),
-                BACKSPACE => self.text.extend_from_slice(b"\\b"),
-                FORM_FEED => self.text.extend_from_slice(b"\\f"),
+                b'"' | b'\\' | b'/' => self.out.extend_from_slice(&[b'\\', byte]),
+                b'\n' => self.out.extend_from_slice(b"\\n"),
+                b'\r' => self.out.extend_from_slice(b"\\r"),
+                b'\t' => self.out.extend_from_slice(b"\\t"),
+                BACKSPACE => self.out.extend_from_slice(b"\\b"),
+                FORM_FEED => self.out.extend_from_slice(b"\\f"),
                 // The other control characters.
                 0..b' ' | DELETE => {
                     let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
-                    self.text.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+                    self.out.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
                 }
-                _ => self.text.push(byte),
+                _ => self.out.push(byte),
             }
         }
-        self.text.push(b'"');
+        self.out.push(b'"');
         Ok(())
     }
 
-    fn array(&mut self, table: &Table, length: usize, nesting: usize) -> Result<()> {
-        self.text.push(b'[');
-        for at in 1..=length {
-            if at > 1 {
-                self.text.push(b',');
+    fn encode_array(&mut self, table: &Table, length: usize, depth: usize) -> Result<()> {
+        self.out.push(b'[');
+        for index in 1..=length {
+            if index > 1 {
+                self.out.push(b',');
             }
-            self.value(&table.raw_get(at)?, nesting)?;
+            self.encode_value(&table.raw_get(index)?, depth)?;
         }
-        self.text.push(b']');
+        self.out.push(b']');
         Ok(())
     }
 
-    fn object(&mut self, table: &Table, nesting: usize) -> Result<()> {
-        self.text.push(b'{');
-        for (at, pair) in table.pairs::<Value, Value>().enumerate() {
+    fn encode_object(&mut self, table: &Table, depth: usize) -> Result<()> {
+        self.out.push(b'{');
+        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
             let (name, value) = pair?;
-            if at > 0 {
-                self.text.push(b',');
+            if index > 0 {
+                self.out.push(b',');
             }
             match &name {
-                Value::String(name) => self.string(&name.as_bytes())?,
+                Value::String(name) => self.encode_string(&name.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
-                    self.text.push(b'"');
-                    self.number(&name)?;
-                    self.text.push(b'"');
+                    self.out.push(b'"');
+                    self.encode_number(&name)?;
+                    self.out.push(b'"');
                 }
                 other => {
-                    return Err(unsuitable(other, "table key must be a number or string"));
+                    return Err(serialise_error(other, "table key must be a number or string"));
                 }
             }
-            self.text.push(b':');
-            self.value(&value, nesting)?;
+            self.out.push(b':');
+            self.encode_value(&value, depth)?;
         }
-        self.text.push(b'}');
+        self.out.push(b'}');
         Ok(())
     }
 }
 
-fn unsuitable(value: &Value, reason: &str) -> Error {
+fn serialise_error(value: &Value, reason: &str) -> Error {
     Error::runtime(format_args!("Cannot serialise {}: {reason}", value.type_name()))
 }
 
 /// One run of `cjson.decode`. In its methods, `nesting` counts the arrays and objects that are open.
-struct Reader<'a> {
+struct JsonDecoder<'a> {
     lua: &'a Lua,
-    settings: Settings,
+    settings: JsonSettings,
     /// The metatable of arrays, if they get one.
-    array_mark: Option<Table>,
-    text: &'a [u8],
+    array_metatable: Option<Table>,
+    input: &'a [u8],
     /// The position in `text` of the first unread byte.
-    at: usize,
+    pos: usize,
 }
 
-impl Reader<'_> {
+impl JsonDecoder<'_> {
     /// Skips white space, and returns the next character without consuming it.
     fn peek(&mut self) -> Option<u8> {
-        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
-            self.at += 1;
+        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.input.get(self.pos) {
+            self.pos += 1;
         }
-        self.text.get(self.at).copied()
+        self.input.get(self.pos).copied()
     }
 
     /// Reads the next character that isn't a space, if it is this one.
-    fn takes(&mut self, character: u8) -> bool {
+    fn consume_if(&mut self, character: u8) -> bool {
         let is_next = self.peek() == Some(character);
-        self.at += usize::from(is_next);
+        self.pos += usize::from(is_next);
         is_next
     }
 
-    fn expected(&self, what: &str) -> Error {
-        let found = if self.at < self.text.len() { "invalid token" } else { "T_END" };
-        let place = self.at + 1;
-        Error::runtime(format_args!("Expected {what} but found {found} at character {place}"))
+    fn syntax_error(&self, expected: &str) -> Error {
+        let found = if self.pos < self.input.len() { "invalid token" } else { "T_END" };
+        let position = self.pos + 1;
+        Error::runtime(format_args!(
+            "Expected {expected} but found {found} at character {position}"
+        ))
     }
 
-    fn value(&mut self, nesting: usize) -> Result<Value> {
+    fn parse_value(&mut self, depth: usize) -> Result<Value> {
         match self.peek() {
-            Some(b'{') => self.object(nesting + 1),
-            Some(b'[') => self.array(nesting + 1),
-            Some(b'"') => self.string().map(Value::String),
-            _ => self.word(),
+            Some(b'{') => self.parse_object(depth + 1),
+            Some(b'[') => self.parse_array(depth + 1),
+            Some(b'"') => self.parse_string().map(Value::String),
+            _ => self.parse_literal(),
         }
     }
 
     /// Reads the first character of an array or an object, and makes its table.
-    fn open(&mut self, nesting: usize) -> Result<Table> {
-        self.at += 1;
-        if nesting > self.settings.decode_depth {
-            let text = "Found too many nested data structures";
-            return Err(Error::runtime(format!("{text} ({nesting}) at character {}", self.at)));
+    fn open_container(&mut self, depth: usize) -> Result<Table> {
+        self.pos += 1;
+        if depth > self.settings.decode_max_depth {
+            let message = "Found too many nested data structures";
+            return Err(Error::runtime(format!("{message} ({depth}) at character {}", self.pos)));
         }
-        if nesting > MAX_JSON_NESTING {
-            return Err(Limit::Nesting.into());
+        if depth > MAX_JSON_DEPTH {
+            return Err(LimitError::NestingDepth.into());
         }
         self.lua.create_table()
     }
 
     /// Reads a constant or a number.
-    fn word(&mut self) -> Result<Value> {
-        let rest = &self.text[self.at..];
-        let words = [
+    fn parse_literal(&mut self) -> Result<Value> {
+        let rest = &self.input[self.pos..];
+        let literals = [
             (&b"true"[..], Value::Boolean(true)),
             (b"false", Value::Boolean(false)),
             (b"null", Value::NULL),
         ];
-        if let Some((word, value)) = words.into_iter().find(|(word, _)| rest.starts_with(word)) {
-            self.at += word.len();
+        if let Some((token, value)) =
+            literals.into_iter().find(|(token, _)| rest.starts_with(token))
+        {
+            self.pos += token.len();
             return Ok(value);
         }
         match rest.strip_prefix(b"-").unwrap_or(rest) {
             // A leading zero, a hexadecimal number, a plus sign, `inf` or `nan`.
             [b'0', b'0'..=b'9' | b'x' | b'X', ..] | [b'+' | b'i' | b'I' | b'n' | b'N', ..] => {
-                self.invalid_number()
+                self.parse_nonstandard_number()
             }
-            _ if matches!(rest, [b'-' | b'0'..=b'9', ..]) => self.number(),
-            _ => Err(self.expected("value")),
+            _ if matches!(rest, [b'-' | b'0'..=b'9', ..]) => self.parse_number(),
+            _ => Err(self.syntax_error("value")),
         }
     }
 
     /// Reads a number that C knows and JSON doesn't, such as `NaN`, `0x1f` or `+1`.
-    fn invalid_number(&mut self) -> Result<Value> {
-        let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-        let rest = &self.text[self.at..];
-        let word = &rest[..rest.iter().take_while(|byte| is_part(byte)).count()];
-        let number = match self.settings.decodes_invalid {
-            Switch::On => self.lua.coerce_number(Value::String(self.lua.create_string(word)?))?,
+    fn parse_nonstandard_number(&mut self) -> Result<Value> {
+        let is_number_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+        let rest = &self.input[self.pos..];
+        let token = &rest[..rest.iter().take_while(|byte| is_number_byte(byte)).count()];
+        let number = match self.settings.decode_invalid_numbers {
+            Switch::On => self.lua.coerce_number(Value::String(self.lua.create_string(token)?))?,
             _ => None,
         };
-        let number = number.ok_or_else(|| match word {
+        let number = number.ok_or_else(|| match token {
             [b'-' | b'0', ..] => {
-                let text = "Expected value but found invalid number at character";
-                Error::runtime(format_args!("{text} {}", self.at + 1))
+                let message = "Expected value but found invalid number at character";
+                Error::runtime(format_args!("{message} {}", self.pos + 1))
             }
-            _ => self.expected("value"),
+            _ => self.syntax_error("value"),
         })?;
-        self.at += word.len();
+        self.pos += token.len();
         Ok(Value::Number(number))
     }
 
-    fn number(&mut self) -> Result<Value> {
-        let is_part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-        let rest = &self.text[self.at..];
-        let digits = &rest[..rest.iter().take_while(|byte| is_part(byte)).count()];
+    fn parse_number(&mut self) -> Result<Value> {
+        let is_number_byte =
+            |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let rest = &self.input[self.pos..];
+        let digits = &rest[..rest.iter().take_while(|byte| is_number_byte(byte)).count()];
         let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-        let number = number.ok_or_else(|| self.expected("value"))?;
-        self.at += digits.len();
+        let number = number.ok_or_else(|| self.syntax_error("value"))?;
+        self.pos += digits.len();
         Ok(Value::Number(number))
     }
 
-    fn array(&mut self, nesting: usize) -> Result<Value> {
-        let table = self.open(nesting)?;
-        if let Some(mark) = &self.array_mark {
-            table.set_metatable(Some(mark.clone()))?;
+    fn parse_array(&mut self, depth: usize) -> Result<Value> {
+        let table = self.open_container(depth)?;
+        if let Some(metatable) = &self.array_metatable {
+            table.set_metatable(Some(metatable.clone()))?;
         }
         let mut length = 0_usize;
-        while !self.takes(b']') {
-            if length > 0 && !self.takes(b',') {
-                return Err(self.expected("comma or array end"));
+        while !self.consume_if(b']') {
+            if length > 0 && !self.consume_if(b',') {
+                return Err(self.syntax_error("comma or array end"));
             }
             length += 1;
-            table.raw_set(length, self.value(nesting)?)?;
+            table.raw_set(length, self.parse_value(depth)?)?;
         }
         Ok(Value::Table(table))
     }
 
-    fn object(&mut self, nesting: usize) -> Result<Value> {
-        let table = self.open(nesting)?;
+    fn parse_object(&mut self, depth: usize) -> Result<Value> {
+        let table = self.open_container(depth)?;
         let mut is_first = true;
-        while !self.takes(b'}') {
-            if !is_first && !self.takes(b',') {
-                return Err(self.expected("comma or object end"));
+        while !self.consume_if(b'}') {
+            if !is_first && !self.consume_if(b',') {
+                return Err(self.syntax_error("comma or object end"));
             }
             is_first = false;
             if self.peek() != Some(b'"') {
-                return Err(self.expected("object key string"));
+                return Err(self.syntax_error("object key string"));
             }
-            let name = self.string()?;
-            if !self.takes(b':') {
-                return Err(self.expected("colon"));
+            let name = self.parse_string()?;
+            if !self.consume_if(b':') {
+                return Err(self.syntax_error("colon"));
             }
-            table.raw_set(name, self.value(nesting)?)?;
+            table.raw_set(name, self.parse_value(depth)?)?;
         }
         Ok(Value::Table(table))
     }
 
-    fn string(&mut self) -> Result<LuaString> {
+    fn parse_string(&mut self) -> Result<LuaString> {
         // The opening quotation mark.
-        self.at += 1;
+        self.pos += 1;
         let mut string = Vec::new();
         loop {
-            let rest = &self.text[self.at..];
+            let rest = &self.input[self.pos..];
             let length = rest.iter().position(|byte| matches!(byte, b'"' | b'\\'));
             let length =
                 length.ok_or_else(|| Error::runtime("Expected value but found unclosed string"))?;
             string.extend_from_slice(&rest[..length]);
-            self.at += length + 1;
+            self.pos += length + 1;
             if rest[length] == b'"' {
                 return self.lua.create_string(&string);
             }
-            self.escaped(&mut string)?;
+            self.parse_escape(&mut string)?;
         }
     }
 
     /// Reads what follows a backslash.
-    fn escaped(&mut self, string: &mut Vec<u8>) -> Result<()> {
-        let byte = match self.text.get(self.at) {
+    fn parse_escape(&mut self, string: &mut Vec<u8>) -> Result<()> {
+        let byte = match self.input.get(self.pos) {
             Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
             Some(b'n') => b'\n',
             Some(b'r') => b'\r',
@@ -407,36 +425,37 @@ impl Reader<'_> {
             Some(b'b') => BACKSPACE,
             Some(b'f') => FORM_FEED,
             Some(b'u') => {
-                let character =
-                    self.unicode_escape().ok_or_else(|| self.expected("unicode escape code"))?;
+                let character = self
+                    .parse_unicode_escape()
+                    .ok_or_else(|| self.syntax_error("unicode escape code"))?;
                 string.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
-            _ => return Err(self.expected("escape code")),
+            _ => return Err(self.syntax_error("escape code")),
         };
         string.push(byte);
-        self.at += 1;
+        self.pos += 1;
         Ok(())
     }
 
     /// Reads `uXXXX`, or `uXXXX\uXXXX` for a character beyond U+FFFF, which takes two code units of UTF-16.
-    fn unicode_escape(&mut self) -> Option<char> {
+    fn parse_unicode_escape(&mut self) -> Option<char> {
         const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
-        let (first, mut rest) = code_unit(&self.text[self.at..])?;
+        let (first, mut rest) = parse_code_unit(&self.input[self.pos..])?;
         let mut second = None;
         if HIGH_SURROGATES.contains(&first) {
-            let (unit, after) = code_unit(rest.strip_prefix(b"\\")?)?;
+            let (unit, after) = parse_code_unit(rest.strip_prefix(b"\\")?)?;
             second = Some(unit);
             rest = after;
         }
         let character = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
-        self.at = self.text.len() - rest.len();
+        self.pos = self.input.len() - rest.len();
         Some(character)
     }
 }
 
 /// The number in the `uXXXX` with which a text begins, and the rest of the text.
-fn code_unit(text: &[u8]) -> Option<(u16, &[u8])> {
+fn parse_code_unit(text: &[u8]) -> Option<(u16, &[u8])> {
     let (digits, rest) = text.strip_prefix(b"u")?.split_first_chunk::<4>()?;
     // `from_str_radix` would also accept a sign.
     if !digits.iter().all(u8::is_ascii_hexdigit) {

@@ -15,78 +15,79 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
-use raft_model::little_endian;
+use raft_model::read_uint_le;
 
-use super::shared::{self, SharedMemory};
+use super::shared_memory::{self, SharedMemory};
 
 const CELL_BYTES: usize = size_of::<AtomicU64>();
 const MEMORY_BYTES: usize = 64 << 10;
 
 // The positions of the cells. The flags seldom change, so they stay out of the cache lines of the messages.
-const NODE_SLEEPS: usize = 0;
-const INTERPRETER_SLEEPS: usize = 1;
-const MAY_SPIN: usize = 2;
-const HEADER: usize = 16;
-const PAYLOAD: usize = HEADER + 1;
+const NODE_ASLEEP_CELL: usize = 0;
+const INTERPRETER_ASLEEP_CELL: usize = 1;
+const MAY_SPIN_CELL: usize = 2;
+const HEADER_CELL: usize = 16;
+const PAYLOAD_CELL: usize = HEADER_CELL + 1;
 
-pub(super) const CHUNK_BYTES: usize = MEMORY_BYTES - PAYLOAD * CELL_BYTES;
+pub(super) const CHUNK_BYTES: usize = MEMORY_BYTES - PAYLOAD_CELL * CELL_BYTES;
 
 /// How often a spinning end looks at the header between two readings of the clock.
-const POLLS_PER_CHECK: usize = 128;
+const POLLS_PER_CLOCK_READ: usize = 128;
 
 /// Longer than waking a process usually takes. Otherwise each end would fall asleep while the other wakes up.
 const MAX_SPIN: Duration = Duration::from_micros(50);
 
 /// The two ends. New memory has zeros, so the interpreter holds the mailbox first.
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum Side {
     Interpreter = 0,
     Node = 1,
 }
 
-impl End {
-    const fn other(self) -> End {
+impl Side {
+    const fn other(self) -> Side {
         match self {
-            End::Interpreter => End::Node,
-            End::Node => End::Interpreter,
+            Side::Interpreter => Side::Node,
+            Side::Node => Side::Interpreter,
         }
     }
 
     const fn sleep_flag(self) -> usize {
         match self {
-            End::Interpreter => INTERPRETER_SLEEPS,
-            End::Node => NODE_SLEEPS,
+            Side::Interpreter => INTERPRETER_ASLEEP_CELL,
+            Side::Node => NODE_ASLEEP_CELL,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Header {
+struct MessageHeader {
     kind: u8,
     /// The length of the whole payload.
-    bytes: u32,
+    payload_len: u32,
 }
 
-impl Header {
-    fn encode(self, holder: End) -> u64 {
+impl MessageHeader {
+    fn encode(self, holder: Side) -> u64 {
         let mut cell = [0; CELL_BYTES];
         let [holder_byte, kind, _, _, length @ ..] = &mut cell;
         *holder_byte = holder as u8;
         *kind = self.kind;
-        *length = self.bytes.to_le_bytes();
+        *length = self.payload_len.to_le_bytes();
         u64::from_le_bytes(cell)
     }
 
     /// `None` if this end doesn't hold the mailbox.
-    fn decode(cell: u64, end: End) -> Option<Header> {
+    fn decode(cell: u64, side: Side) -> Option<MessageHeader> {
         let [holder, kind, _, _, length @ ..] = cell.to_le_bytes();
-        (holder == end as u8).then_some(Header { kind, bytes: u32::from_le_bytes(length) })
+        (holder == side as u8)
+            .then_some(MessageHeader { kind, payload_len: u32::from_le_bytes(length) })
     }
 }
 
 /// What the interpreter needs to open its end.
 #[derive(Debug)]
-pub(super) struct Descriptors {
+pub(super) struct MailboxFds {
     pub(super) input: PipeReader,
     pub(super) output: PipeWriter,
     pub(super) memory: File,
@@ -95,7 +96,7 @@ pub(super) struct Descriptors {
 /// One end of the mailbox.
 #[derive(Debug)]
 pub(super) struct Mailbox {
-    end: End,
+    side: Side,
     memory: SharedMemory,
     input: PipeReader,
     output: PipeWriter,
@@ -103,92 +104,92 @@ pub(super) struct Mailbox {
 
 impl Mailbox {
     /// Creates a mailbox, and returns the node's end.
-    pub(super) fn create() -> io::Result<(Mailbox, Descriptors)> {
-        let file = shared::create_file("raft-mailbox", MEMORY_BYTES)?;
+    pub(super) fn create() -> io::Result<(Mailbox, MailboxFds)> {
+        let file = shared_memory::create_file("raft-mailbox", MEMORY_BYTES)?;
         let memory = SharedMemory::map(&file)?;
         let (input, other_output) = io::pipe()?;
         let (other_input, output) = io::pipe()?;
-        let descriptors = Descriptors { input: other_input, output: other_output, memory: file };
-        Ok((Mailbox { end: End::Node, memory, input, output }, descriptors))
+        let descriptors = MailboxFds { input: other_input, output: other_output, memory: file };
+        Ok((Mailbox { side: Side::Node, memory, input, output }, descriptors))
     }
 
     /// Opens the interpreter's end.
-    pub(super) fn open(Descriptors { input, output, memory }: Descriptors) -> io::Result<Mailbox> {
+    pub(super) fn open(MailboxFds { input, output, memory }: MailboxFds) -> io::Result<Mailbox> {
         let memory = SharedMemory::map(&memory)?;
         if size_of_val(memory.cells()) != MEMORY_BYTES {
             return Err(ErrorKind::InvalidInput.into());
         }
-        Ok(Mailbox { end: End::Interpreter, memory, input, output })
+        Ok(Mailbox { side: Side::Interpreter, memory, input, output })
     }
 
     /// Sets whether both ends spin before they sleep. That only helps while they are on different processors.
     pub(super) fn allow_spinning(&self, is_allowed: bool) {
-        self.set_flag(MAY_SPIN, is_allowed);
+        self.set_flag(MAY_SPIN_CELL, is_allowed);
     }
 
     /// Makes the next message write to the pipe, so that sending it fails if the other end has died.
-    pub(super) fn assume_asleep(&self) {
-        self.set_flag(self.end.other().sleep_flag(), true);
+    pub(super) fn assume_peer_asleep(&self) {
+        self.set_flag(self.side.other().sleep_flag(), true);
     }
 
     /// Sends a message. This end must hold the mailbox.
     pub(super) fn send(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let bytes = u32::try_from(payload.len()).map_err(io::Error::other)?;
+        let payload_len = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let mut rest = payload;
         loop {
-            let (chunk, later) = rest.split_at(rest.len().min(CHUNK_BYTES));
+            let (chunk, tail) = rest.split_at(rest.len().min(CHUNK_BYTES));
             self.write_chunk(chunk);
-            self.hand_over(Header { kind, bytes })?;
-            if later.is_empty() {
+            self.hand_over(MessageHeader { kind, payload_len })?;
+            if tail.is_empty() {
                 return Ok(());
             }
             self.wait()?;
-            rest = later;
+            rest = tail;
         }
     }
 
     /// Waits for a message, and returns its kind and its payload.
     pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Vec<u8>)> {
         let header = self.wait()?;
-        let bytes = header.bytes as usize;
-        if bytes > max_bytes {
+        let len = header.payload_len as usize;
+        if len > max_bytes {
             return Err(ErrorKind::InvalidData.into());
         }
-        let mut cells = Vec::with_capacity(bytes.div_ceil(CELL_BYTES));
-        let mut left = bytes;
-        while left > CHUNK_BYTES {
+        let mut cells = Vec::with_capacity(len.div_ceil(CELL_BYTES));
+        let mut remaining = len;
+        while remaining > CHUNK_BYTES {
             cells.extend(self.read_chunk(CHUNK_BYTES));
-            left -= CHUNK_BYTES;
+            remaining -= CHUNK_BYTES;
             self.hand_over(header)?;
             self.wait()?;
         }
-        cells.extend(self.read_chunk(left));
+        cells.extend(self.read_chunk(remaining));
         let mut payload = cells.into_flattened();
-        payload.truncate(bytes);
+        payload.truncate(len);
         Ok((header.kind, payload))
     }
 
     fn write_chunk(&self, chunk: &[u8]) {
-        let cells = &self.memory.cells()[PAYLOAD..];
-        let (whole, rest) = chunk.as_chunks();
-        for (cell, bytes) in cells.iter().zip(whole) {
+        let cells = &self.memory.cells()[PAYLOAD_CELL..];
+        let (full_cells, rest) = chunk.as_chunks();
+        for (cell, bytes) in cells.iter().zip(full_cells) {
             cell.store(u64::from_le_bytes(*bytes), Relaxed);
         }
         if !rest.is_empty() {
-            cells[whole.len()].store(little_endian(rest) as u64, Relaxed);
+            cells[full_cells.len()].store(read_uint_le(rest) as u64, Relaxed);
         }
     }
 
-    fn read_chunk(&self, bytes: usize) -> impl Iterator<Item = [u8; CELL_BYTES]> {
-        let cells = &self.memory.cells()[PAYLOAD..][..bytes.div_ceil(CELL_BYTES)];
+    fn read_chunk(&self, len: usize) -> impl Iterator<Item = [u8; CELL_BYTES]> {
+        let cells = &self.memory.cells()[PAYLOAD_CELL..][..len.div_ceil(CELL_BYTES)];
         cells.iter().map(|cell| cell.load(Relaxed).to_le_bytes())
     }
 
     /// This writes the header and then reads the flag; [`Mailbox::sleep`] writes the flag and then reads the header.
     /// With `SeqCst`, at least one of them sees the other's write, so no end sleeps through its turn.
-    fn hand_over(&mut self, header: Header) -> io::Result<()> {
-        let other = self.end.other();
-        self.memory.cells()[HEADER].store(header.encode(other), SeqCst);
+    fn hand_over(&mut self, header: MessageHeader) -> io::Result<()> {
+        let other = self.side.other();
+        self.memory.cells()[HEADER_CELL].store(header.encode(other), SeqCst);
         if self.flag(other.sleep_flag()) {
             self.output.write_all(&[0])?;
         }
@@ -196,22 +197,22 @@ impl Mailbox {
     }
 
     /// Waits until this end holds the mailbox.
-    fn wait(&mut self) -> io::Result<Header> {
+    fn wait(&mut self) -> io::Result<MessageHeader> {
         let header = match self.spin() {
             Some(header) => header,
             None => self.sleep()?,
         };
         // `sleep` or `assume_asleep` may have set it. A needless write would take it from the other end's cache.
-        if self.flag(self.end.sleep_flag()) {
-            self.set_flag(self.end.sleep_flag(), false);
+        if self.flag(self.side.sleep_flag()) {
+            self.set_flag(self.side.sleep_flag(), false);
         }
         Ok(header)
     }
 
-    fn spin(&self) -> Option<Header> {
+    fn spin(&self) -> Option<MessageHeader> {
         let mut first_check = None;
-        while self.flag(MAY_SPIN) {
-            for _ in 0..POLLS_PER_CHECK {
+        while self.flag(MAY_SPIN_CELL) {
+            for _ in 0..POLLS_PER_CLOCK_READ {
                 if let Some(header) = self.poll() {
                     return Some(header);
                 }
@@ -225,8 +226,8 @@ impl Mailbox {
         None
     }
 
-    fn sleep(&mut self) -> io::Result<Header> {
-        self.set_flag(self.end.sleep_flag(), true);
+    fn sleep(&mut self) -> io::Result<MessageHeader> {
+        self.set_flag(self.side.sleep_flag(), true);
         loop {
             if let Some(header) = self.poll() {
                 return Ok(header);
@@ -236,16 +237,16 @@ impl Mailbox {
         }
     }
 
-    fn poll(&self) -> Option<Header> {
-        Header::decode(self.memory.cells()[HEADER].load(SeqCst), self.end)
+    fn poll(&self) -> Option<MessageHeader> {
+        MessageHeader::decode(self.memory.cells()[HEADER_CELL].load(SeqCst), self.side)
     }
 
-    fn flag(&self, at: usize) -> bool {
-        self.memory.cells()[at].load(SeqCst) != 0
+    fn flag(&self, index: usize) -> bool {
+        self.memory.cells()[index].load(SeqCst) != 0
     }
 
-    fn set_flag(&self, at: usize, is_set: bool) {
-        self.memory.cells()[at].store(is_set.into(), SeqCst);
+    fn set_flag(&self, index: usize, is_set: bool) {
+        self.memory.cells()[index].store(is_set.into(), SeqCst);
     }
 }
 
@@ -258,29 +259,29 @@ mod tests {
     use super::*;
 
     /// The ends of the node and of the interpreter.
-    fn ends() -> (Mailbox, Mailbox) {
+    fn mailbox_pair() -> (Mailbox, Mailbox) {
         let (node, descriptors) = Mailbox::create().unwrap();
         (node, Mailbox::open(descriptors).unwrap())
     }
 
     #[test]
-    fn messages_of_any_length_arrive_whether_the_ends_spin_or_sleep() {
-        for spins in [false, true] {
-            let (mut node, mut interpreter) = ends();
-            node.allow_spinning(spins);
+    fn messages_of_any_length_arrive_with_and_without_spinning() {
+        for may_spin in [false, true] {
+            let (mut node, mut interpreter) = mailbox_pair();
+            node.allow_spinning(may_spin);
             let echo = thread::spawn(move || {
                 while let Ok((kind, payload)) = node.receive(usize::MAX) {
-                    node.assume_asleep();
+                    node.assume_peer_asleep();
                     node.send(kind, &payload).unwrap();
                 }
             });
-            let mut random = SplitMix64::new(1);
-            let around = |bytes: usize| bytes - CELL_BYTES..=bytes + CELL_BYTES;
-            for bytes in [CELL_BYTES, CHUNK_BYTES, 3 * CHUNK_BYTES].into_iter().flat_map(around) {
-                let kind = bytes as u8;
-                let payload: Vec<u8> = (0..bytes).map(|_| random.below(256) as u8).collect();
+            let mut rng = SplitMix64::new(1);
+            let around = |len: usize| len - CELL_BYTES..=len + CELL_BYTES;
+            for len in [CELL_BYTES, CHUNK_BYTES, 3 * CHUNK_BYTES].into_iter().flat_map(around) {
+                let kind = len as u8;
+                let payload: Vec<u8> = (0..len).map(|_| rng.next_below(256) as u8).collect();
                 interpreter.send(kind, &payload).unwrap();
-                assert!(interpreter.receive(bytes).unwrap() == (kind, payload), "{bytes}");
+                assert!(interpreter.receive(len).unwrap() == (kind, payload), "{len}");
             }
             // The last byte for the pipe may follow the last message.
             drop(interpreter.output);
@@ -289,35 +290,35 @@ mod tests {
     }
 
     #[test]
-    fn a_length_above_the_limit_is_refused() {
-        let (mut node, mut interpreter) = ends();
+    fn oversized_message_is_rejected() {
+        let (mut node, mut interpreter) = mailbox_pair();
         interpreter.send(0, b"12345").unwrap();
         assert_eq!(node.receive(4).unwrap_err().kind(), ErrorKind::InvalidData);
     }
 
     #[test]
-    fn the_length_of_a_message_cannot_change_between_its_chunks() {
-        let (mut node, mut interpreter) = ends();
-        let bytes = CHUNK_BYTES + 1;
+    fn message_length_cannot_change_between_chunks() {
+        let (mut node, mut interpreter) = mailbox_pair();
+        let len = CHUNK_BYTES + 1;
         let (_, payload) = thread::scope(|scope| {
             scope.spawn(|| {
-                interpreter.hand_over(Header { kind: 0, bytes: bytes as u32 }).unwrap();
+                interpreter.hand_over(MessageHeader { kind: 0, payload_len: len as u32 }).unwrap();
                 interpreter.wait().unwrap();
-                interpreter.hand_over(Header { kind: 0, bytes: u32::MAX }).unwrap();
+                interpreter.hand_over(MessageHeader { kind: 0, payload_len: u32::MAX }).unwrap();
             });
-            node.receive(bytes).unwrap()
+            node.receive(len).unwrap()
         });
-        assert_eq!(payload.len(), bytes);
+        assert_eq!(payload.len(), len);
     }
 
     #[test]
-    fn the_node_notices_a_dead_interpreter_whatever_it_has_left_in_the_memory() {
+    fn node_detects_dead_interpreter_despite_garbage_in_shared_memory() {
         for garbage in [0, u64::MAX] {
-            let (mut node, interpreter) = ends();
+            let (mut node, interpreter) = mailbox_pair();
             interpreter.memory.cells().iter().for_each(|cell| cell.store(garbage, SeqCst));
             drop(interpreter);
             assert_eq!(node.receive(0).unwrap_err().kind(), ErrorKind::UnexpectedEof);
-            node.assume_asleep();
+            node.assume_peer_asleep();
             // A child that another test starts has a copy of the pipe for a moment.
             let error = (0..MEMORY_BYTES * 2).find_map(|_| node.send(0, b"").err());
             assert_eq!(error.unwrap().kind(), ErrorKind::BrokenPipe);

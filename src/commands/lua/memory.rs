@@ -5,14 +5,14 @@
 
 use mlua::{Lua, Result};
 
-use super::limits::MAX_MEMORY;
+use super::limits::MAX_LUA_BYTES;
 
 /// An input of up to this part of the limit is converted without the limit. A message, JSON or MessagePack
 /// grows less than a hundredfold as values of Lua.
 const SHORT_INPUT_DIVISOR: usize = 1024;
 
 /// The deepest stack at which the limit is lifted: far below the 200 nested C calls that Lua allows.
-const MAX_SHALLOW_LEVELS: usize = 64;
+const MAX_SAFE_STACK_DEPTH: usize = 64;
 
 /// What `mlua` takes for no limit.
 const NO_LIMIT: usize = 0;
@@ -23,7 +23,7 @@ pub(super) struct UsesCoroutines;
 /// In Lua's app data: the limit of the running script, in bytes.
 struct MemoryLimit(usize);
 
-pub(super) fn limit_memory(lua: &Lua, bytes: usize) -> Result<()> {
+pub(super) fn set_memory_limit(lua: &Lua, bytes: usize) -> Result<()> {
     let bytes = bytes.max(NO_LIMIT + 1);
     lua.set_app_data(MemoryLimit(bytes));
     lua.set_memory_limit(bytes).map(drop)
@@ -31,25 +31,25 @@ pub(super) fn limit_memory(lua: &Lua, bytes: usize) -> Result<()> {
 
 /// The most bytes that Lua may allocate.
 pub(super) fn memory_limit(lua: &Lua) -> usize {
-    lua.app_data_ref::<MemoryLimit>().map_or(MAX_MEMORY, |limit| limit.0)
+    lua.app_data_ref::<MemoryLimit>().map_or(MAX_LUA_BYTES, |limit| limit.0)
 }
 
-/// Runs `make`, which builds Lua values from an input of so many `bytes`. The memory limit is lifted meanwhile
-/// if those values can't reach it. `make` must not run code of a script.
+/// Runs `convert`, which builds Lua values from an input of so many `input_len`. The memory limit is lifted meanwhile
+/// if those values can't reach it. `convert` must not run code of a script.
 pub(super) fn without_limit_if_safe<T>(
     lua: &Lua,
-    bytes: usize,
-    make: impl FnOnce() -> Result<T>,
+    input_len: usize,
+    convert: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     let limit = memory_limit(lua);
-    let may_reach_limit = bytes > limit / SHORT_INPUT_DIVISOR || lua.used_memory() > limit / 2;
+    let may_reach_limit = input_len > limit / SHORT_INPUT_DIVISOR || lua.used_memory() > limit / 2;
     if may_reach_limit || may_overflow_stack(lua) {
-        return make();
+        return convert();
     }
     lua.set_memory_limit(NO_LIMIT)?;
-    let made = make();
+    let result = convert();
     lua.set_memory_limit(limit)?;
-    made
+    result
 }
 
 /// Whether one more nested call might overflow Lua's stack.
@@ -59,7 +59,7 @@ pub(super) fn without_limit_if_safe<T>(
 /// coroutine the depth is unknown, since it can't see the levels of those that have resumed it.
 fn may_overflow_stack(lua: &Lua) -> bool {
     lua.app_data_ref::<UsesCoroutines>().is_some()
-        || lua.inspect_stack(MAX_SHALLOW_LEVELS, |_| ()).is_some()
+        || lua.inspect_stack(MAX_SAFE_STACK_DEPTH, |_| ()).is_some()
 }
 
 #[cfg(test)]
@@ -67,18 +67,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_stays_in_deep_calls_and_with_coroutines() {
+    fn limit_is_not_lifted_in_deep_calls_or_with_coroutines() {
         let lua = Lua::new();
-        limit_memory(&lua, MAX_MEMORY).unwrap();
+        set_memory_limit(&lua, MAX_LUA_BYTES).unwrap();
         // `set_memory_limit` returns the previous limit, so Lua's `limit()` tells which one was in force.
         let limit =
-            |lua: &Lua, ()| without_limit_if_safe(lua, 0, || lua.set_memory_limit(MAX_MEMORY));
+            |lua: &Lua, ()| without_limit_if_safe(lua, 0, || lua.set_memory_limit(MAX_LUA_BYTES));
         lua.globals().set("limit", lua.create_function(limit).unwrap()).unwrap();
         // `0 +` prevents tail calls, which wouldn't deepen the stack.
         let code = "local function deep(n) return 0 + (n == 0 and limit() or deep(n - 1)) end
             return {deep(3), deep(100)}";
-        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [NO_LIMIT, MAX_MEMORY]);
+        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [NO_LIMIT, MAX_LUA_BYTES]);
         lua.set_app_data(UsesCoroutines);
-        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [MAX_MEMORY; 2]);
+        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [MAX_LUA_BYTES; 2]);
     }
 }

@@ -8,26 +8,26 @@
 //! several scripts, which share one time limit.
 
 mod bits;
-mod calls;
 mod child;
+mod conversion;
 mod errors;
 mod instance;
 mod json;
-mod library;
 mod limits;
-mod link;
 mod mailbox;
 mod memory;
 mod msgpack;
+mod native;
 mod pinning;
 mod placement;
+mod protocol;
+mod redis_call;
 mod runner;
 mod sandbox;
-mod shared;
+mod shared_memory;
 mod state;
 mod structs;
-mod timed;
-mod values;
+mod watchdog;
 
 pub use child::serve_if_child;
-pub use runner::{Interpreter, Process, Runner};
+pub use runner::{LuaRunner, ProcessRunner, ThreadRunner};

@@ -2,12 +2,12 @@
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::limits::{Limit, MAX_JSON_NESTING, MAX_MESSAGE_BYTES};
+use super::conversion::sign_extend;
+use super::limits::{LimitError, MAX_JSON_DEPTH, MAX_MESSAGE_BYTES};
 use super::memory::{memory_limit, without_limit_if_safe};
-use super::values::extend_sign;
 
 /// A table that is nested deeper is packed as nil, so that packing a cyclic table terminates.
-const MAX_PACKED_NESTING: usize = 16;
+const MAX_PACK_DEPTH: usize = 16;
 
 /// The most results that Lua's stack takes from a function (`LUAI_MAXCSTACK`).
 const MAX_RESULTS: usize = 8000;
@@ -45,13 +45,13 @@ mod tag {
     pub(super) const NEGATIVE_FIXINT: u8 = 0xe0;
 }
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn create_library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
-    let all = |lua: &Lua, text: LuaString| unpack(lua, (text, NO_LIMIT, None));
-    library.set("unpack", lua.create_function(all)?)?;
-    let one = |lua: &Lua, (text, offset)| unpack(lua, (text, 1, offset));
-    library.set("unpack_one", lua.create_function(one)?)?;
+    let unpack_all = |lua: &Lua, text: LuaString| unpack(lua, (text, NO_LIMIT, None));
+    library.set("unpack", lua.create_function(unpack_all)?)?;
+    let unpack_one = |lua: &Lua, (text, offset)| unpack(lua, (text, 1, offset));
+    library.set("unpack_one", lua.create_function(unpack_one)?)?;
     library.set("unpack_limit", lua.create_function(unpack)?)?;
     Ok(library)
 }
@@ -63,11 +63,11 @@ fn pack(lua: &Lua, values: MultiValue) -> Result<LuaString> {
     let mut out = Vec::new();
     // The text is there twice at the end: here, and in Lua.
     let max_bytes = memory_limit(lua) / 2;
-    values.iter().try_for_each(|value| put(value, 0, max_bytes, &mut out))?;
+    values.iter().try_for_each(|value| put_value(value, 0, max_bytes, &mut out))?;
     lua.create_string(out)
 }
 
-fn put(value: &Value, nesting: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
+fn put_value(value: &Value, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
     match value {
         Value::Boolean(false) => out.push(tag::FALSE),
         Value::Boolean(true) => out.push(tag::TRUE),
@@ -88,21 +88,21 @@ fn put(value: &Value, nesting: usize, max_bytes: usize, out: &mut Vec<u8>) -> Re
             }
             out.extend_from_slice(&bytes);
         }
-        Value::Table(table) if nesting < MAX_PACKED_NESTING => {
-            put_table(table, nesting + 1, max_bytes, out)?
+        Value::Table(table) if depth < MAX_PACK_DEPTH => {
+            put_table(table, depth + 1, max_bytes, out)?
         }
         _ => out.push(tag::NIL),
     }
     if out.len() > MAX_MESSAGE_BYTES {
-        return Err(Limit::Text.into());
+        return Err(LimitError::StringSize.into());
     }
-    if out.len() > max_bytes { Err(Limit::Memory.into()) } else { Ok(()) }
+    if out.len() > max_bytes { Err(LimitError::LuaMemory.into()) } else { Ok(()) }
 }
 
-/// Appends a tag, and the lowest `bytes` of a number.
-fn put_tagged(tag: u8, number: u64, bytes: usize, out: &mut Vec<u8>) {
+/// Appends a tag, and the lowest `width` of a number.
+fn put_tagged(tag: u8, number: u64, width: usize, out: &mut Vec<u8>) {
     out.push(tag);
-    out.extend_from_slice(&number.to_be_bytes()[size_of::<u64>() - bytes..]);
+    out.extend_from_slice(&number.to_be_bytes()[size_of::<u64>() - width..]);
 }
 
 /// Appends a length with this tag if it fits into 16 bits, and else with the next one.
@@ -123,13 +123,13 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
         ..-32 => (tag::INT_8, i64::BITS - number.leading_ones() + 1),
         128.. => (tag::UINT_8, i64::BITS - number.leading_zeros()),
     };
-    let bytes = bits.div_ceil(u8::BITS).next_power_of_two();
+    let width = bits.div_ceil(u8::BITS).next_power_of_two();
     // The tags for 1, 2, 4 and 8 bytes are consecutive.
-    put_tagged(tag_8 + bytes.ilog2() as u8, number.cast_unsigned(), bytes as usize, out);
+    put_tagged(tag_8 + width.ilog2() as u8, number.cast_unsigned(), width as usize, out);
 }
 
 /// A table is an array if its keys are the numbers from 1 to their count.
-fn put_table(table: &Table, nesting: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
+fn put_table(table: &Table, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
     let mut count = 0;
     let mut highest_index = 0;
     let mut has_other_keys = false;
@@ -142,19 +142,19 @@ fn put_table(table: &Table, nesting: usize, max_bytes: usize, out: &mut Vec<u8>)
         Ok(())
     })?;
     if !has_other_keys && highest_index == count {
-        put_count(tag::FIXARRAY, tag::ARRAY_16, count, out);
+        put_container_header(tag::FIXARRAY, tag::ARRAY_16, count, out);
         return (1..=count)
-            .try_for_each(|index| put(&table.raw_get(index)?, nesting, max_bytes, out));
+            .try_for_each(|index| put_value(&table.raw_get(index)?, depth, max_bytes, out));
     }
-    put_count(tag::FIXMAP, tag::MAP_16, count, out);
+    put_container_header(tag::FIXMAP, tag::MAP_16, count, out);
     table.for_each(|key, value| {
-        put(&key, nesting, max_bytes, out)?;
-        put(&value, nesting, max_bytes, out)
+        put_value(&key, depth, max_bytes, out)?;
+        put_value(&value, depth, max_bytes, out)
     })
 }
 
 /// Appends the beginning of an array or a map.
-fn put_count(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>) {
+fn put_container_header(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>) {
     match count {
         ..16 => out.push(fixed_tag + count as u8),
         _ => put_length(tag_16, count, out),
@@ -175,101 +175,101 @@ fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Re
         let text = format!("Start offset {offset} greater than input length {}.", text.len());
         return Err(Error::runtime(text));
     };
-    let mut reader = Reader { lua, rest };
+    let mut decoder = MsgpackDecoder { lua, rest };
     let mut values = MultiValue::new();
-    let takes_all = limit == NO_LIMIT && offset == 0;
-    while !reader.rest.is_empty() && (takes_all || values.len() < limit as usize) {
+    let unpacks_all = limit == NO_LIMIT && offset == 0;
+    while !decoder.rest.is_empty() && (unpacks_all || values.len() < limit as usize) {
         if values.len() > MAX_RESULTS {
-            return Err(Limit::Arguments.into());
+            return Err(LimitError::Arguments.into());
         }
-        values.push_back(without_limit_if_safe(lua, reader.rest.len(), || reader.value(0))?);
+        values.push_back(without_limit_if_safe(lua, decoder.rest.len(), || decoder.read_value(0))?);
     }
-    if !takes_all {
-        let next = if reader.rest.is_empty() {
+    if !unpacks_all {
+        let next_offset = if decoder.rest.is_empty() {
             END_OF_INPUT
         } else {
-            (text.len() - reader.rest.len()) as i64
+            (text.len() - decoder.rest.len()) as i64
         };
-        values.push_front(Value::Integer(next));
+        values.push_front(Value::Integer(next_offset));
     }
     Ok(values)
 }
 
-struct Reader<'a> {
+struct MsgpackDecoder<'a> {
     lua: &'a Lua,
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
-    fn take(&mut self, length: u64) -> Result<&'a [u8]> {
-        let taken = self.rest.split_off(..length as usize);
-        taken.ok_or_else(|| Error::runtime("Missing bytes in input."))
+impl<'a> MsgpackDecoder<'a> {
+    fn read_bytes(&mut self, length: u64) -> Result<&'a [u8]> {
+        let bytes = self.rest.split_off(..length as usize);
+        bytes.ok_or_else(|| Error::runtime("Missing bytes in input."))
     }
 
     /// Reads an unsigned number of so many bytes.
-    fn number(&mut self, bytes: u64) -> Result<u64> {
+    fn read_uint(&mut self, width: u64) -> Result<u64> {
         let append = |number: u64, byte: &u8| number << u8::BITS | u64::from(*byte);
-        Ok(self.take(bytes)?.iter().fold(0, append))
+        Ok(self.read_bytes(width)?.iter().fold(0, append))
     }
 
-    fn value(&mut self, nesting: usize) -> Result<Value> {
-        if nesting > MAX_JSON_NESTING {
-            return Err(Limit::Nesting.into());
+    fn read_value(&mut self, depth: usize) -> Result<Value> {
+        if depth > MAX_JSON_DEPTH {
+            return Err(LimitError::NestingDepth.into());
         }
-        let tag = self.take(1)?[0];
+        let tag = self.read_bytes(1)?[0];
         // Within a family of tags, each tag doubles the bytes of the number after it. Hence the shifts below.
         Ok(match tag {
             ..tag::FIXMAP | tag::NEGATIVE_FIXINT.. => Value::Integer(tag.cast_signed().into()),
-            tag::FIXMAP..tag::FIXARRAY => self.map((tag - tag::FIXMAP).into(), nesting)?,
-            tag::FIXARRAY..tag::FIXSTR => self.array((tag - tag::FIXARRAY).into(), nesting)?,
-            tag::FIXSTR..tag::NIL => self.string((tag - tag::FIXSTR).into())?,
+            tag::FIXMAP..tag::FIXARRAY => self.read_map((tag - tag::FIXMAP).into(), depth)?,
+            tag::FIXARRAY..tag::FIXSTR => self.read_array((tag - tag::FIXARRAY).into(), depth)?,
+            tag::FIXSTR..tag::NIL => self.read_string((tag - tag::FIXSTR).into())?,
             tag::NIL => Value::Nil,
             tag::FALSE => Value::Boolean(false),
             tag::TRUE => Value::Boolean(true),
-            tag::FLOAT_32 => Value::Number(f32::from_bits(self.number(4)? as u32).into()),
-            tag::FLOAT_64 => Value::Number(f64::from_bits(self.number(8)?)),
+            tag::FLOAT_32 => Value::Number(f32::from_bits(self.read_uint(4)? as u32).into()),
+            tag::FLOAT_64 => Value::Number(f64::from_bits(self.read_uint(8)?)),
             tag::UINT_8..=tag::UINT_64 => {
-                Value::Number(self.number(1 << (tag - tag::UINT_8))? as f64)
+                Value::Number(self.read_uint(1 << (tag - tag::UINT_8))? as f64)
             }
             tag::INT_8..=tag::INT_64 => {
-                let bytes = 1 << (tag - tag::INT_8);
-                Value::Integer(extend_sign(self.number(bytes)?, bytes as usize))
+                let width = 1 << (tag - tag::INT_8);
+                Value::Integer(sign_extend(self.read_uint(width)?, width as usize))
             }
             tag::STR_8..=tag::STR_32 => {
-                let length = self.number(1 << (tag - tag::STR_8))?;
-                self.string(length)?
+                let length = self.read_uint(1 << (tag - tag::STR_8))?;
+                self.read_string(length)?
             }
             tag::ARRAY_16 | tag::ARRAY_32 => {
-                let count = self.number(2 << (tag - tag::ARRAY_16))?;
-                self.array(count, nesting)?
+                let count = self.read_uint(2 << (tag - tag::ARRAY_16))?;
+                self.read_array(count, depth)?
             }
             tag::MAP_16 | tag::MAP_32 => {
-                let count = self.number(2 << (tag - tag::MAP_16))?;
-                self.map(count, nesting)?
+                let count = self.read_uint(2 << (tag - tag::MAP_16))?;
+                self.read_map(count, depth)?
             }
             _ => return Err(Error::runtime("Bad data format in input.")),
         })
     }
 
-    fn string(&mut self, length: u64) -> Result<Value> {
-        self.lua.create_string(self.take(length)?).map(Value::String)
+    fn read_string(&mut self, length: u64) -> Result<Value> {
+        self.lua.create_string(self.read_bytes(length)?).map(Value::String)
     }
 
-    fn array(&mut self, count: u64, nesting: usize) -> Result<Value> {
+    fn read_array(&mut self, count: u64, depth: usize) -> Result<Value> {
         // The table isn't preallocated. Lua's `#` of an array with nils depends on the table's capacity, and
         // must give the same result as in Redis.
         let table = self.lua.create_table()?;
         for index in 1..=count {
-            table.raw_set(Value::Integer(index as i64), self.value(nesting + 1)?)?;
+            table.raw_set(Value::Integer(index as i64), self.read_value(depth + 1)?)?;
         }
         Ok(Value::Table(table))
     }
 
-    fn map(&mut self, count: u64, nesting: usize) -> Result<Value> {
+    fn read_map(&mut self, count: u64, depth: usize) -> Result<Value> {
         let table = self.lua.create_table()?;
         for _ in 0..count {
-            let key = self.value(nesting + 1)?;
-            let value = self.value(nesting + 1)?;
+            let key = self.read_value(depth + 1)?;
+            let value = self.read_value(depth + 1)?;
             table.raw_set(key, value)?;
         }
         Ok(Value::Table(table))

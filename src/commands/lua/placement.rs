@@ -13,54 +13,54 @@ const PERIOD: Duration = Duration::from_millis(20);
 const PERIODS_PER_TRIAL: u32 = 24;
 
 /// How many times as fast scripts must be, to be worth a second processor.
-const LEAST_SPEEDUP: f64 = 1.3;
+const MIN_SPEEDUP: f64 = 1.3;
 
 /// Each turn must wake the second processor. That isn't worth it for fewer round trips, on average.
-const LEAST_ROUND_TRIPS_PER_TURN: u64 = 32;
+const MIN_ROUND_TRIPS_PER_SLICE: u64 = 32;
 
 /// The weight of the last period in a moving average.
-const SMOOTHING: f64 = 0.125;
+const SMOOTHING_FACTOR: f64 = 0.125;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Placement {
     #[default]
-    Together,
-    Apart,
+    SameCpu,
+    SeparateCpus,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Chooser {
+pub(super) struct PlacementTuner {
     /// The round trips per second with each placement; 0 until it is measured.
-    rate_together: f64,
-    rate_apart: f64,
-    /// Whether the last period has reached [`LEAST_ROUND_TRIPS_PER_TURN`].
-    has_long_turns: bool,
+    same_cpu_rate: f64,
+    separate_cpus_rate: f64,
+    /// Whether the last period has reached [`MIN_ROUND_TRIPS_PER_SLICE`].
+    has_long_slices: bool,
     /// The number of this period, modulo [`PERIODS_PER_TRIAL`].
     period: u32,
     time_in_period: Duration,
     round_trips_in_period: u64,
     /// Only turns with scripts count.
-    turns_in_period: u64,
+    slices_in_period: u64,
 }
 
-impl Chooser {
+impl PlacementTuner {
     /// The placement for the next turn.
     pub(super) fn placement(&self) -> Placement {
-        if !self.has_long_turns {
-            return Placement::Together;
+        if !self.has_long_slices {
+            return Placement::SameCpu;
         }
-        let is_apart_better = self.rate_apart > LEAST_SPEEDUP * self.rate_together;
-        match (is_apart_better, self.is_trial()) {
-            (true, false) | (false, true) => Placement::Apart,
-            (false, false) | (true, true) => Placement::Together,
+        let is_separate_better = self.separate_cpus_rate > MIN_SPEEDUP * self.same_cpu_rate;
+        match (is_separate_better, self.is_trial()) {
+            (true, false) | (false, true) => Placement::SeparateCpus,
+            (false, false) | (true, true) => Placement::SameCpu,
         }
     }
 
     /// Notes a turn, whose scripts took this time.
-    pub(super) fn record(&mut self, time: Duration, round_trips: u64) {
-        self.time_in_period += time;
+    pub(super) fn record_slice(&mut self, elapsed: Duration, round_trips: u64) {
+        self.time_in_period += elapsed;
         self.round_trips_in_period += round_trips;
-        self.turns_in_period += u64::from(round_trips > 0);
+        self.slices_in_period += u64::from(round_trips > 0);
         if self.time_in_period >= PERIOD {
             self.end_period();
         }
@@ -72,21 +72,21 @@ impl Chooser {
     }
 
     fn end_period(&mut self) {
-        let measured = self.round_trips_in_period as f64 / self.time_in_period.as_secs_f64();
+        let measured_rate = self.round_trips_in_period as f64 / self.time_in_period.as_secs_f64();
         let is_trial = self.is_trial();
         let rate = match self.placement() {
-            Placement::Together => &mut self.rate_together,
-            Placement::Apart => &mut self.rate_apart,
+            Placement::SameCpu => &mut self.same_cpu_rate,
+            Placement::SeparateCpus => &mut self.separate_cpus_rate,
         };
         // The rate before a trial may be that of other scripts.
-        let weight = if is_trial || *rate == 0.0 { 1.0 } else { SMOOTHING };
-        *rate += weight * (measured - *rate);
-        self.has_long_turns =
-            self.round_trips_in_period >= LEAST_ROUND_TRIPS_PER_TURN * self.turns_in_period;
+        let weight = if is_trial || *rate == 0.0 { 1.0 } else { SMOOTHING_FACTOR };
+        *rate += weight * (measured_rate - *rate);
+        self.has_long_slices =
+            self.round_trips_in_period >= MIN_ROUND_TRIPS_PER_SLICE * self.slices_in_period;
         self.period = (self.period + 1) % PERIODS_PER_TRIAL;
         self.time_in_period = Duration::ZERO;
         self.round_trips_in_period = 0;
-        self.turns_in_period = 0;
+        self.slices_in_period = 0;
     }
 }
 
@@ -95,40 +95,50 @@ mod tests {
     use super::*;
 
     /// Runs the periods from one trial to the next, with so many round trips each. Returns how many were apart.
-    fn periods_apart(chooser: &mut Chooser, together: u64, apart: u64) -> u32 {
+    fn count_separate_periods(
+        tuner: &mut PlacementTuner,
+        same_cpu_trips: u64,
+        separate_trips: u64,
+    ) -> u32 {
         let mut count = 0;
         for _ in 0..PERIODS_PER_TRIAL {
-            let is_apart = chooser.placement() == Placement::Apart;
-            chooser.record(PERIOD, if is_apart { apart } else { together });
-            count += u32::from(is_apart);
+            let is_separate = tuner.placement() == Placement::SeparateCpus;
+            tuner.record_slice(PERIOD, if is_separate { separate_trips } else { same_cpu_trips });
+            count += u32::from(is_separate);
         }
         count
     }
 
     #[test]
-    fn a_second_processor_is_taken_only_while_it_makes_scripts_much_faster() {
-        let mut chooser = Chooser::default();
-        let most = PERIODS_PER_TRIAL - 1;
-        let loads = [(100, 200, most), (100, 50, 1), (40, 80, most), (100, 110, 1), (2, 4, 0)];
-        for (together, apart, expected) in loads {
+    fn second_cpu_is_used_only_while_it_gives_a_large_speedup() {
+        let mut tuner = PlacementTuner::default();
+        let non_trial_periods = PERIODS_PER_TRIAL - 1;
+        let loads = [
+            (100, 200, non_trial_periods),
+            (100, 50, 1),
+            (40, 80, non_trial_periods),
+            (100, 110, 1),
+            (2, 4, 0),
+        ];
+        for (same_cpu_trips, separate_trips, expected) in loads {
             // It takes two trials to notice some changes.
             for _ in 0..2 {
-                periods_apart(&mut chooser, together, apart);
+                count_separate_periods(&mut tuner, same_cpu_trips, separate_trips);
             }
             assert_eq!(
-                periods_apart(&mut chooser, together, apart),
+                count_separate_periods(&mut tuner, same_cpu_trips, separate_trips),
                 expected,
-                "{together} {apart}"
+                "{same_cpu_trips} {separate_trips}"
             );
         }
     }
 
     #[test]
-    fn one_slow_turn_changes_nothing() {
-        let mut chooser = Chooser::default();
-        chooser.record(PERIOD, 100);
-        chooser.record(PERIOD, 200);
-        chooser.record(100 * PERIOD, LEAST_ROUND_TRIPS_PER_TURN);
-        assert_eq!(chooser.placement(), Placement::Apart);
+    fn single_slow_slice_does_not_change_placement() {
+        let mut tuner = PlacementTuner::default();
+        tuner.record_slice(PERIOD, 100);
+        tuner.record_slice(PERIOD, 200);
+        tuner.record_slice(100 * PERIOD, MIN_ROUND_TRIPS_PER_SLICE);
+        assert_eq!(tuner.placement(), Placement::SeparateCpus);
     }
 }

@@ -1,9 +1,9 @@
 //! The node's side of scripts: it starts the *interpreter*, the child process that runs Lua, gives it scripts, and
-//! kills it. The executor thread calls it through [`Scripts`]. The interpreter's messages aren't trusted.
+//! kills it. The executor thread calls it through [`ScriptEngine`]. The interpreter's messages aren't trusted.
 //!
 //! The life of a script:
 //!
-//! 1. The runner starts an interpreter if it has none, and sends it the script as a `Job`.
+//! 1. The runner starts an interpreter if it has none, and sends it the script as a `RunRequest`.
 //! 2. The interpreter sends each `redis.call` back. The runner has the executor carry it out, and replies.
 //! 3. The interpreter sends the script's reply, or the limit that has aborted the script.
 //!
@@ -24,24 +24,26 @@ use bytes::Bytes;
 use raft_model::ByteReader;
 use raft_model::log_target;
 
-use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
+use super::child::{CHILD_ARG, PROCESS_NAME, SUPPORTS_CHILD_MODE, serve};
 use super::limits::{
-    Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, STACK_BYTES,
+    LimitError, MAX_LOG_LINE_BYTES, MAX_MESSAGE_BYTES, MAX_RETAINED_BYTES, MAX_SCRIPT_BYTES,
+    STACK_BYTES,
 };
-use super::link::{
-    CALL, HALT, Job, LOG, NO_MEMORY, REPLY, RUN, UNKNOWN, put_reply, read_reply, read_words,
+use super::mailbox::{Mailbox, MailboxFds};
+use super::pinning::AffinityGuard;
+use super::placement::{Placement, PlacementTuner};
+use super::protocol::{
+    ABORT, CALL, LOG, NEEDS_SOURCE, NO_MEMORY, REPLY, RUN, RunRequest, put_reply, read_args,
+    read_reply,
 };
-use super::mailbox::{Descriptors, Mailbox};
-use super::pinning::Pinned;
-use super::placement::{Chooser, Placement};
-use super::timed::Timed;
-use crate::redis::{Halt, Invocation, Reply, Scripts};
+use super::watchdog::TimedChannel;
+use crate::redis::{AbortError, Reply, ScriptEngine, ScriptInvocation};
 
 /// Once scripts have run for so long, the executor ends its batch, so that other work gets a turn.
-const TIME_PER_TURN: Duration = Duration::from_millis(15);
+const TIME_SLICE: Duration = Duration::from_millis(15);
 
 /// The interpreter's memory is measured whenever scripts have run for so long since the last time.
-const MEASURE_AFTER: Duration = Duration::from_millis(5);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long an interpreter may compute to start.
 const MAX_START_TIME: Duration = Duration::from_secs(2);
@@ -49,128 +51,136 @@ const MAX_START_TIME: Duration = Duration::from_secs(2);
 /// The most lines of `redis.log` that are kept for a batch.
 const MAX_LOG_LINES: usize = 64;
 
-/// The memory that an entry of `Handle::texts` needs in addition to its digest and text.
-const TEXT_OVERHEAD_BYTES: usize = 128;
+/// The memory that an entry of `InterpreterHandle::sources` needs in addition to its digest and text.
+const SOURCE_OVERHEAD_BYTES: usize = 128;
 
 /// Runs scripts in a child process. The child is started for the first script, and dies with the thread that
 /// has started it. A program that doesn't call [`serve_if_child`](super::serve_if_child) gets a thread instead.
-pub type Process = Runner<true>;
+pub type ProcessRunner = LuaRunner<true>;
 
 /// Runs scripts in a thread, for tests. It can't be killed, and never cuts a batch short.
-pub type Interpreter = Runner<false>;
+pub type ThreadRunner = LuaRunner<false>;
 
-/// A [`Process`] or an [`Interpreter`].
+/// A [`ProcessRunner`] or an [`ThreadRunner`].
 #[derive(Debug, Default)]
-pub struct Runner<const IS_PROCESS: bool> {
+pub struct LuaRunner<const IS_PROCESS: bool> {
     /// `None` before the first script, and after a failure until the next script.
-    interpreter: Option<Handle>,
-    /// How long scripts and their commands have run since the last [`Scripts::end_turn`].
-    time_in_turn: Duration,
+    interpreter: Option<InterpreterHandle>,
+    /// How long scripts and their commands have run since the last [`ScriptEngine::finish_job`].
+    time_in_slice: Duration,
     /// How long the node has waited for the scripts of this call; `None` until one of them has run.
-    waited_in_call: Option<Duration>,
-    /// The lines of `redis.log` since the last [`Scripts::take_log`].
-    log: Vec<Bytes>,
-    /// The digest and the time of the slowest script since the last [`Scripts::take_slowest`].
+    call_wait_time: Option<Duration>,
+    /// The lines of `redis.log` since the last [`ScriptEngine::take_log`].
+    log_lines: Vec<Bytes>,
+    /// The digest and the time of the slowest script since the last [`ScriptEngine::take_slowest`].
     slowest: Option<(String, Duration)>,
 }
 
-impl Interpreter {
+impl ThreadRunner {
     /// The same as `default`.
-    pub fn new() -> Interpreter {
-        Interpreter::default()
+    pub fn new() -> ThreadRunner {
+        ThreadRunner::default()
     }
 }
 
 /// Executes a command for a script, as `redis.call` asks.
-type Commands<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>;
+type CommandCallback<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, AbortError>;
 
-impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
-    fn end_if_large(&mut self) {
+impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
+    fn stop_if_oversized(&mut self) {
         // An idle process doesn't return what it has freed. The next script starts a new one.
-        if self.kept_bytes() > MAX_MEMORY_KEPT {
+        if self.retained_bytes() > MAX_RETAINED_BYTES {
             self.interpreter = None;
         }
     }
 
-    fn kept_bytes(&self) -> usize {
-        let kept = |interpreter: &Handle| interpreter.process_bytes + interpreter.text_bytes;
-        self.interpreter.as_ref().filter(|interpreter| interpreter.child.is_some()).map_or(0, kept)
+    fn retained_bytes(&self) -> usize {
+        let retained_bytes =
+            |interpreter: &InterpreterHandle| interpreter.process_bytes + interpreter.source_bytes;
+        self.interpreter
+            .as_ref()
+            .filter(|interpreter| interpreter.child.is_some())
+            .map_or(0, retained_bytes)
     }
 
-    fn end_turn(&mut self) {
+    fn finish_job(&mut self) {
         if let Some(interpreter) = &mut self.interpreter {
-            interpreter.end_turn(self.time_in_turn);
+            interpreter.end_slice(self.time_in_slice);
         }
-        self.time_in_turn = Duration::ZERO;
+        self.time_in_slice = Duration::ZERO;
     }
 
     fn take_log(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.log)
+        std::mem::take(&mut self.log_lines)
     }
 
     fn take_slowest(&mut self) -> Option<(String, Duration)> {
         self.slowest.take()
     }
 
-    fn has_had_its_turn(&self) -> bool {
-        IS_PROCESS && self.time_in_turn > TIME_PER_TURN
+    fn should_yield(&self) -> bool {
+        IS_PROCESS && self.time_in_slice > TIME_SLICE
     }
 
-    fn begin_call(&mut self) {
-        self.waited_in_call = None;
+    fn start_call(&mut self) {
+        self.call_wait_time = None;
     }
 
-    fn run(&mut self, invocation: &Invocation<'_>, execute: Commands<'_>) -> Result<Reply, Halt> {
-        if invocation.text.len() > MAX_SCRIPT_BYTES {
-            return Err(Halt::Limit(Limit::Script.into()));
+    fn run(
+        &mut self,
+        invocation: &ScriptInvocation<'_>,
+        execute: CommandCallback<'_>,
+    ) -> Result<Reply, AbortError> {
+        if invocation.source.len() > MAX_SCRIPT_BYTES {
+            return Err(AbortError::LimitExceeded(LimitError::ScriptSize.into()));
         }
-        let began = Instant::now();
-        let ran = self.try_run(invocation, execute);
-        let took = began.elapsed();
-        self.time_in_turn += took;
+        let start = Instant::now();
+        let run_result = self.try_run(invocation, execute);
+        let elapsed = start.elapsed();
+        self.time_in_slice += elapsed;
         // A script that is shorter than a turn isn't worth reporting as slow.
-        let longest = self.slowest.as_ref().map_or(TIME_PER_TURN, |(_, longest)| *longest);
-        if took > longest {
-            self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), took));
+        let longest = self.slowest.as_ref().map_or(TIME_SLICE, |(_, longest)| *longest);
+        if elapsed > longest {
+            self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), elapsed));
         }
-        match ran {
+        match run_result {
             Ok(result) => result,
             Err(error) => {
                 let reply = self.kill_interpreter(error);
-                Err(Halt::Limit(reply))
+                Err(AbortError::LimitExceeded(reply))
             }
         }
     }
 }
 
-impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
+impl<const IS_PROCESS: bool> LuaRunner<IS_PROCESS> {
     /// Runs a script. The inner result is the script's. An I/O error means that the interpreter has crashed,
     /// timed out or sent nonsense, and must be replaced.
     fn try_run(
         &mut self,
-        invocation: &Invocation<'_>,
-        execute: Commands<'_>,
-    ) -> io::Result<Result<Reply, Halt>> {
+        invocation: &ScriptInvocation<'_>,
+        execute: CommandCallback<'_>,
+    ) -> io::Result<Result<Reply, AbortError>> {
         // If the interpreter has died since the last turn, sending fails. This script hasn't run yet, so a
         // new interpreter gets it below.
         if let Some(interpreter) = &mut self.interpreter {
-            let sent = interpreter.send_script(invocation, self.waited_in_call);
-            if sent.is_err() {
+            let send_result = interpreter.send_script(invocation, self.call_wait_time);
+            if send_result.is_err() {
                 self.interpreter = None;
             }
         }
         let interpreter = match &mut self.interpreter {
             Some(interpreter) => interpreter,
-            absent => {
-                let is_process = IS_PROCESS && CAN_BE_CHILD.load(Ordering::Relaxed);
-                let interpreter = absent.insert(Handle::start(is_process)?);
-                interpreter.send_script(invocation, self.waited_in_call)?;
+            slot => {
+                let is_process = IS_PROCESS && SUPPORTS_CHILD_MODE.load(Ordering::Relaxed);
+                let interpreter = slot.insert(InterpreterHandle::start(is_process)?);
+                interpreter.send_script(invocation, self.call_wait_time)?;
                 interpreter
             }
         };
-        let ran = interpreter.serve_script(invocation, execute, &mut self.log);
-        self.waited_in_call = Some(interpreter.link.waited);
-        ran
+        let run_result = interpreter.serve_script(invocation, execute, &mut self.log_lines);
+        self.call_wait_time = Some(interpreter.channel.wait_time);
+        run_result
     }
 
     /// Kills the interpreter after this error, and returns the reply to its script.
@@ -182,7 +192,7 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
             _ => error.to_string(),
         };
         log::warn!(target: log_target::LUA, cause; "interpreter_ended");
-        match error.downcast::<Limit>() {
+        match error.downcast::<LimitError>() {
             Ok(limit) => limit.into(),
             Err(_) => Reply::error(format_args!(
                 "the script's interpreter has failed ({cause}); nothing was done"
@@ -193,183 +203,188 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
 
 /// The node's handle on a running interpreter.
 #[derive(Debug)]
-struct Handle {
+struct InterpreterHandle {
     /// `None` for a thread.
     child: Option<Child>,
-    link: Timed,
+    channel: TimedChannel,
     /// Keeps this thread and the child on their processors, from the first script of a turn to its end. It ends
     /// with the handle, so the watchdog of the next interpreter doesn't inherit the affinity.
-    pinned: Option<Pinned>,
-    chooser: Chooser,
+    affinity: Option<AffinityGuard>,
+    tuner: PlacementTuner,
     /// Spinning would use up a smaller quota of processor time, and Linux would then pause the whole node.
-    has_two_processors: bool,
-    round_trips_in_turn: u64,
+    has_multiple_cpus: bool,
+    round_trips_in_slice: u64,
     /// The text that was last sent with each digest. Nodes don't verify digests, so a user could send another
     /// text under a known digest. Therefore a compiled script is reused only if the texts are equal.
-    texts: HashMap<Box<[u8]>, Box<[u8]>>,
+    sources: HashMap<Box<[u8]>, Box<[u8]>>,
     /// The memory that was added to `texts` since it was last cleared.
-    text_bytes: usize,
+    source_bytes: usize,
     /// The memory of the child at the last measurement, and how long scripts have run since.
     process_bytes: usize,
-    unmeasured: Duration,
+    time_since_sample: Duration,
 }
 
-impl Handle {
+impl InterpreterHandle {
     /// Starts an interpreter in a child process, or else in a thread, and waits until it is ready.
-    fn start(is_process: bool) -> io::Result<Handle> {
+    fn start(is_process: bool) -> io::Result<InterpreterHandle> {
         let (mailbox, descriptors) = Mailbox::create()?;
         let child = if is_process {
-            Some(spawn(descriptors)?)
+            Some(spawn_interpreter(descriptors)?)
         } else {
-            let thread = std::thread::Builder::new().name(NAME.into()).stack_size(STACK_BYTES);
+            let thread =
+                std::thread::Builder::new().name(PROCESS_NAME.into()).stack_size(STACK_BYTES);
             thread.spawn(move || serve(Mailbox::open(descriptors)?))?;
             None
         };
-        let mut interpreter = Handle {
+        let mut interpreter = InterpreterHandle {
             child,
-            link: Timed::new(mailbox, MAX_START_TIME),
-            pinned: None,
-            chooser: Chooser::default(),
-            has_two_processors: std::thread::available_parallelism()
+            channel: TimedChannel::new(mailbox, MAX_START_TIME),
+            affinity: None,
+            tuner: PlacementTuner::default(),
+            has_multiple_cpus: std::thread::available_parallelism()
                 .is_ok_and(|count| count.get() > 1),
-            round_trips_in_turn: 0,
-            texts: HashMap::new(),
-            text_bytes: 0,
+            round_trips_in_slice: 0,
+            sources: HashMap::new(),
+            source_bytes: 0,
             process_bytes: 0,
             // So the first turn ends with a measurement.
-            unmeasured: MEASURE_AFTER,
+            time_since_sample: MEMORY_SAMPLE_INTERVAL,
         };
         if let Some(child) = &interpreter.child {
-            interpreter.link.start_watchdog(child)?;
+            interpreter.channel.start_watchdog(child)?;
         }
         // Wait for the interpreter's first message, `READY`, which has no payload.
         let max_payload_bytes = 0;
-        interpreter.link.receive(max_payload_bytes)?;
+        interpreter.channel.receive(max_payload_bytes)?;
         Ok(interpreter)
     }
 
-    fn begin_turn(&mut self) {
-        let wanted =
-            if self.has_two_processors { self.chooser.placement() } else { Placement::Together };
-        self.pinned = self.child.as_ref().and_then(|child| Pinned::with(child, wanted));
-        let placement = self.pinned.as_ref().map(|pinned| pinned.placement);
-        self.link.mailbox().allow_spinning(placement == Some(Placement::Apart));
-        self.link.mailbox().assume_asleep();
+    fn start_slice(&mut self) {
+        let requested =
+            if self.has_multiple_cpus { self.tuner.placement() } else { Placement::SameCpu };
+        self.affinity = self.child.as_ref().and_then(|child| AffinityGuard::pin(child, requested));
+        let placement = self.affinity.as_ref().map(|guard| guard.placement);
+        self.channel.mailbox().allow_spinning(placement == Some(Placement::SeparateCpus));
+        self.channel.mailbox().assume_peer_asleep();
     }
 
     /// Ends a turn whose scripts have run for this long.
-    fn end_turn(&mut self, ran: Duration) {
-        self.link.mailbox().allow_spinning(false);
-        self.pinned = None;
-        self.chooser.record(ran, std::mem::take(&mut self.round_trips_in_turn));
-        self.measure_after(ran);
+    fn end_slice(&mut self, run_time: Duration) {
+        self.channel.mailbox().allow_spinning(false);
+        self.affinity = None;
+        self.tuner.record_slice(run_time, std::mem::take(&mut self.round_trips_in_slice));
+        self.maybe_sample_memory(run_time);
     }
 
     /// Notes that scripts have run for this long, and measures the child's memory if that is due.
-    fn measure_after(&mut self, ran: Duration) {
-        self.unmeasured += ran;
-        if self.unmeasured >= MEASURE_AFTER {
-            self.unmeasured = Duration::ZERO;
-            self.process_bytes = self.child.as_ref().and_then(memory_of).unwrap_or(0);
+    fn maybe_sample_memory(&mut self, run_time: Duration) {
+        self.time_since_sample += run_time;
+        if self.time_since_sample >= MEMORY_SAMPLE_INTERVAL {
+            self.time_since_sample = Duration::ZERO;
+            self.process_bytes = self.child.as_ref().and_then(anonymous_rss).unwrap_or(0);
         }
     }
 
-    /// Starts a script. `waited` is the time of the earlier scripts of its call, if there were any.
+    /// Starts a script. `wait_time` is the time of the earlier scripts of its call, if there were any.
     fn send_script(
         &mut self,
-        invocation: &Invocation<'_>,
-        waited: Option<Duration>,
+        invocation: &ScriptInvocation<'_>,
+        wait_time: Option<Duration>,
     ) -> io::Result<()> {
-        if self.pinned.is_none() {
-            self.begin_turn();
+        if self.affinity.is_none() {
+            self.start_slice();
         }
-        self.link.max_time = invocation.max_time;
-        self.link.waited = waited.unwrap_or_default();
-        let begins_call = waited.is_none();
-        self.send_job(invocation, begins_call)
+        self.channel.max_time = invocation.max_time;
+        self.channel.wait_time = wait_time.unwrap_or_default();
+        let starts_call = wait_time.is_none();
+        self.send_run_request(invocation, starts_call)
     }
 
     /// Sends the message that runs a script. It has the script's text, unless that was sent before.
-    fn send_job(&mut self, invocation: &Invocation<'_>, begins_call: bool) -> io::Result<()> {
-        let &Invocation {
+    fn send_run_request(
+        &mut self,
+        invocation: &ScriptInvocation<'_>,
+        starts_call: bool,
+    ) -> io::Result<()> {
+        let &ScriptInvocation {
             digest,
-            text,
+            source,
             keys,
-            arguments,
+            args,
             seed,
             max_time,
-            memory_bytes,
-            only_compiles,
+            max_memory_bytes,
+            compile_only,
         } = invocation;
-        let is_new = self.texts.get(digest).is_none_or(|known| **known != *text);
+        let is_new = self.sources.get(digest).is_none_or(|cached| **cached != *source);
         if is_new {
-            self.remember(digest, text);
+            self.cache_source(digest, source);
         }
-        let text = is_new.then_some(text);
-        let job = Job {
-            begins_call,
-            only_compiles,
+        let source = is_new.then_some(source);
+        let request = RunRequest {
+            starts_call,
+            compile_only,
             seed,
             max_time,
-            memory_bytes,
+            memory_bytes: max_memory_bytes,
             digest,
-            text,
+            source,
             keys,
-            arguments,
+            arguments: args,
         };
-        self.link.send(RUN, |out| job.write(out))
+        self.channel.send(RUN, |out| request.encode(out))
     }
 
     /// Notes the text of a digest. A full table is cleared, which only means that texts are sent again.
-    fn remember(&mut self, digest: &[u8], text: &[u8]) {
-        if self.text_bytes > MAX_MEMORY_KEPT {
-            self.texts = HashMap::new();
-            self.text_bytes = 0;
+    fn cache_source(&mut self, digest: &[u8], source: &[u8]) {
+        if self.source_bytes > MAX_RETAINED_BYTES {
+            self.sources = HashMap::new();
+            self.source_bytes = 0;
         }
-        self.text_bytes += digest.len() + text.len() + TEXT_OVERHEAD_BYTES;
-        self.texts.insert(digest.into(), text.into());
+        self.source_bytes += digest.len() + source.len() + SOURCE_OVERHEAD_BYTES;
+        self.sources.insert(digest.into(), source.into());
     }
 
     /// Carries out the commands of the script until it has ended.
     fn serve_script(
         &mut self,
-        invocation: &Invocation<'_>,
-        execute: Commands<'_>,
-        log: &mut Vec<Bytes>,
-    ) -> io::Result<Result<Reply, Halt>> {
+        invocation: &ScriptInvocation<'_>,
+        execute: CommandCallback<'_>,
+        log_lines: &mut Vec<Bytes>,
+    ) -> io::Result<Result<Reply, AbortError>> {
         loop {
-            let (kind, message) = self.link.receive(MAX_MESSAGE_BYTES)?;
-            self.round_trips_in_turn += 1;
-            if matches!(kind, HALT | NO_MEMORY | UNKNOWN) {
+            let (kind, message) = self.channel.receive(MAX_MESSAGE_BYTES)?;
+            self.round_trips_in_slice += 1;
+            if matches!(kind, ABORT | NO_MEMORY | NEEDS_SOURCE) {
                 // The interpreter may not have got to the text, and still have another script under this digest.
-                self.texts.remove(invocation.digest);
+                self.sources.remove(invocation.digest);
             }
             match kind {
                 CALL => {
-                    let words =
-                        read_words(&mut ByteReader::new(&message), |word| message.slice_ref(word));
-                    let words = words.map_err(io::Error::other)?;
-                    match execute(&words) {
-                        Ok(reply) => self.link.send(REPLY, move |out| put_reply(&reply, out))?,
-                        Err(halt) => {
+                    let args =
+                        read_args(&mut ByteReader::new(&message), |arg| message.slice_ref(arg));
+                    let args = args.map_err(io::Error::other)?;
+                    match execute(&args) {
+                        Ok(reply) => self.channel.send(REPLY, move |out| put_reply(&reply, out))?,
+                        Err(abort_error) => {
                             self.abort_script()?;
-                            return Ok(Err(halt));
+                            return Ok(Err(abort_error));
                         }
                     }
                 }
                 REPLY => return read_reply(&message).map(Ok),
-                HALT => return Ok(Err(Halt::Limit(read_reply(&message)?))),
-                NO_MEMORY => return Ok(Err(Halt::NoMemory)),
+                ABORT => return Ok(Err(AbortError::LimitExceeded(read_reply(&message)?))),
+                NO_MEMORY => return Ok(Err(AbortError::OutOfMemory)),
                 // The job came without its text, but the interpreter lacks the compiled script: it has reset
                 // Lua to free memory, or the text didn't compile the last time.
-                UNKNOWN => {
+                NEEDS_SOURCE => {
                     // The call has begun by now, at the latest with the job that lacked the text.
-                    let begins_call = false;
-                    self.send_job(invocation, begins_call)?;
+                    let starts_call = false;
+                    self.send_run_request(invocation, starts_call)?;
                 }
-                LOG if message.len() <= MAX_LINE_BYTES => {
-                    keep_line(message, log);
-                    self.link.send(REPLY, |_| {})?;
+                LOG if message.len() <= MAX_LOG_LINE_BYTES => {
+                    record_log_line(message, log_lines);
+                    self.channel.send(REPLY, |_| {})?;
                 }
                 _ => return Err(ErrorKind::InvalidData.into()),
             }
@@ -379,8 +394,8 @@ impl Handle {
     /// Aborts a script that waits for the reply to a command, and discards what it still sends.
     fn abort_script(&mut self) -> io::Result<()> {
         loop {
-            self.link.send(HALT, |_| {})?;
-            let (kind, _) = self.link.receive(MAX_MESSAGE_BYTES)?;
+            self.channel.send(ABORT, |_| {})?;
+            let (kind, _) = self.channel.receive(MAX_MESSAGE_BYTES)?;
             // Any other message is the script's last one.
             if !matches!(kind, CALL | LOG) {
                 return Ok(());
@@ -395,35 +410,35 @@ impl Handle {
     }
 }
 
-impl Drop for Handle {
+impl Drop for InterpreterHandle {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 /// Logs a line of `redis.log`, and keeps it for the gate if there is room.
-fn keep_line(line: Bytes, kept: &mut Vec<Bytes>) {
-    let whole = String::from_utf8_lossy(&line);
-    let (level, text) = whole.split_once(' ').unwrap_or_default();
+fn record_log_line(line: Bytes, log_lines: &mut Vec<Bytes>) {
+    let decoded = String::from_utf8_lossy(&line);
+    let (level, text) = decoded.split_once(' ').unwrap_or_default();
     log::debug!(target: log_target::LUA, level, text = text.trim_end(); "script_log");
-    if kept.len() < MAX_LOG_LINES {
-        kept.push(line);
+    if log_lines.len() < MAX_LOG_LINES {
+        log_lines.push(line);
     }
 }
 
 /// The memory of a process, without the pages of its program, which it shares with the node.
-fn memory_of(child: &Child) -> Option<usize> {
+fn anonymous_rss(child: &Child) -> Option<usize> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kibibytes: usize = size.trim().strip_suffix(" kB")?.parse().ok()?;
     Some(kibibytes << 10)
 }
 
-fn spawn(Descriptors { input, output, memory }: Descriptors) -> io::Result<Child> {
+fn spawn_interpreter(MailboxFds { input, output, memory }: MailboxFds) -> io::Result<Child> {
     // This path names the node's own program, also after an upgrade has replaced its file.
     Command::new("/proc/self/exe")
-        .arg0(NAME)
-        .arg(ARGUMENT)
+        .arg0(PROCESS_NAME)
+        .arg(CHILD_ARG)
         .env_clear()
         // By default mimalloc reserves a gigabyte, which is more than the child's memory limit.
         .env("MIMALLOC_ARENA_RESERVE", "32MiB")

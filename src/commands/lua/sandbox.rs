@@ -11,7 +11,7 @@ use seccompiler::{
 };
 
 /// The system calls that are allowed with any arguments.
-const ALLOWED: &[libc::c_long] = &[
+const ALLOWED_SYSCALLS: &[libc::c_long] = &[
     // The pipes.
     libc::SYS_read,
     libc::SYS_write,
@@ -37,22 +37,22 @@ const ALLOWED: &[libc::c_long] = &[
 ];
 
 /// The system calls that are allowed unless they make memory executable.
-const MAPPING: [libc::c_long; 2] = [libc::SYS_mmap, libc::SYS_mprotect];
+const MAPPING_SYSCALLS: [libc::c_long; 2] = [libc::SYS_mmap, libc::SYS_mprotect];
 
 /// The position of `prot` among their arguments, counted from 0.
-const PROTECTION_ARGUMENT: u8 = 2;
+const PROT_ARG_INDEX: u8 = 2;
 
 /// Confines the calling thread permanently. It must be the only thread, since others would stay unconfined.
 pub(super) fn enter() -> io::Result<()> {
     drop_capabilities()?;
     // On a processor for which no filter can be built, scripts run without one.
     let Ok(architecture) = TargetArch::try_from(std::env::consts::ARCH) else { return Ok(()) };
-    match seccompiler::apply_filter(&filter(architecture).map_err(io::Error::other)?) {
+    match seccompiler::apply_filter(&build_filter(architecture).map_err(io::Error::other)?) {
         // They also do so on a kernel without seccomp filters, which answers `EINVAL`.
         Err(seccompiler::Error::Prctl(error)) if error.kind() == io::ErrorKind::InvalidInput => {
             Ok(())
         }
-        applied => applied.map_err(io::Error::other),
+        result => result.map_err(io::Error::other),
     }
 }
 
@@ -62,26 +62,26 @@ fn drop_capabilities() -> io::Result<()> {
     if capabilities(None)?.permitted.is_empty() {
         return Ok(());
     }
-    let none = CapabilitySet::empty();
+    let empty = CapabilitySet::empty();
     Ok(set_capabilities(
         None,
-        CapabilitySets { effective: none, permitted: none, inheritable: none },
+        CapabilitySets { effective: empty, permitted: empty, inheritable: empty },
     )?)
 }
 
 /// Builds the seccomp filter. A forbidden system call fails with `EPERM` instead of killing the process,
 /// because the allocator and libc try some that they can do without.
-fn filter(architecture: TargetArch) -> Result<BpfProgram, BackendError> {
+fn build_filter(architecture: TargetArch) -> Result<BpfProgram, BackendError> {
     // The condition is `prot & PROT_EXEC == 0`.
-    let executable = SeccompCmpOp::MaskedEq(libc::PROT_EXEC as u64);
-    let is_data =
-        SeccompCondition::new(PROTECTION_ARGUMENT, SeccompCmpArgLen::Dword, executable, 0)?;
-    let only_data = SeccompRule::new(vec![is_data])?;
+    let exec_mask = SeccompCmpOp::MaskedEq(libc::PROT_EXEC as u64);
+    let no_exec = SeccompCondition::new(PROT_ARG_INDEX, SeccompCmpArgLen::Dword, exec_mask, 0)?;
+    let no_exec_rule = SeccompRule::new(vec![no_exec])?;
     // An empty list of rules allows a call with any arguments.
-    let mut rules: BTreeMap<_, _> = ALLOWED.iter().map(|call| (*call, Vec::new())).collect();
-    rules.extend(MAPPING.map(|call| (call, vec![only_data.clone()])));
-    let otherwise = SeccompAction::Errno(libc::EPERM as u32);
-    SeccompFilter::new(rules, otherwise, SeccompAction::Allow, architecture)?.try_into()
+    let mut rules: BTreeMap<_, _> =
+        ALLOWED_SYSCALLS.iter().map(|syscall| (*syscall, Vec::new())).collect();
+    rules.extend(MAPPING_SYSCALLS.map(|syscall| (syscall, vec![no_exec_rule.clone()])));
+    let default_action = SeccompAction::Errno(libc::EPERM as u32);
+    SeccompFilter::new(rules, default_action, SeccompAction::Allow, architecture)?.try_into()
 }
 
 #[cfg(test)]
@@ -91,9 +91,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_confined_thread_uses_pipes_and_memory_but_no_files_sockets_or_other_processes() {
+    fn sandbox_allows_pipes_and_memory_but_not_files_sockets_or_signals() {
         let (mut reader, mut writer) = io::pipe().unwrap();
-        let node = rustix::process::getpid();
+        let pid = rustix::process::getpid();
         let confined = std::thread::spawn(move || {
             enter().unwrap();
             // The large vector makes the allocator ask the kernel for memory.
@@ -101,7 +101,7 @@ mod tests {
             [
                 std::fs::metadata("/").map(drop),
                 std::os::unix::net::UnixDatagram::unbound().map(drop),
-                rustix::process::test_kill_process(node).map_err(io::Error::from),
+                rustix::process::test_kill_process(pid).map_err(io::Error::from),
                 memmap2::MmapMut::map_anon(1).unwrap().make_exec().map(drop),
             ]
         });

@@ -1,13 +1,13 @@
 //! The interpreter's state for the running script: the time that it has used, why it was aborted, and its settings.
 //! All functions in Rust that Lua calls share it, which is why its fields are cells.
 //!
-//! [`State::begin`] resets it for each script. The time is the exception: the scripts of a *call*, a client's command
+//! [`ScriptState::start_script`] resets it for each script. The time is the exception: the scripts of a *call*, a client's command
 //! or transaction, share one limit. Two clocks measure them:
 //!
 //! - A *stopwatch* counts real time. It is paused while the node executes a `redis.call`, and between scripts.
 //! - The thread's processor time is compared with a reading from the beginning of the call.
 //!
-//! A Lua hook checks both regularly. At this or any other limit, [`State::abort`] records the limit, and replaces
+//! A Lua hook checks both regularly. At this or any other limit, [`ScriptState::abort`] records the limit, and replaces
 //! the hook with one that fails at every instruction, so that the script unwinds whatever it catches.
 
 use std::cell::{Cell, RefCell};
@@ -17,129 +17,136 @@ use std::time::{Duration, Instant};
 use mlua::{Error, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, Result, VmState};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::json::Settings;
-use super::limits::{INSTRUCTIONS_PER_CHECK, Limit};
-use super::link::{Job, Link};
+use super::conversion::MessageBudget;
+use super::json::JsonSettings;
+use super::limits::{INSTRUCTIONS_PER_CHECK, LimitError};
 use super::mailbox::Mailbox;
-use super::memory::limit_memory;
-use super::values::Room;
-use crate::redis::Version;
+use super::memory::set_memory_limit;
+use super::protocol::{MessageChannel, RunRequest};
+use crate::redis::RespVersion;
 
 /// The generator of random numbers is that of Redis, `lrand48`. POSIX defines these constants.
 const RANDOM_MULTIPLIER: u64 = 0x5_deec_e66d;
 const RANDOM_INCREMENT: u64 = 0xb;
 const RANDOM_MASK: u64 = (1 << 48) - 1;
-const LOW_BITS_OF_SEED: u64 = 0x330e;
+const SEED_LOW_BITS: u64 = 0x330e;
 
 /// A reading of this thread's processor time, and when it was taken.
 #[derive(Clone, Copy, Debug)]
-struct Clocks {
-    processor: Duration,
-    real: Instant,
+struct CpuTimeSample {
+    cpu_time: Duration,
+    taken_at: Instant,
 }
 
 /// An error that the script hasn't caught.
 #[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) text: String,
+pub(super) struct UncaughtError {
+    pub(super) message: String,
     /// Where it was raised, as `source:line`, if that is known.
-    pub(super) place: Option<String>,
+    pub(super) location: Option<String>,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct ScriptState {
     /// The link to the node.
-    pub(super) link: RefCell<Link>,
+    pub(super) channel: RefCell<MessageChannel>,
     /// The clocks when the call began. The scripts of a call share their time.
-    call_start: Cell<Clocks>,
+    call_start: Cell<CpuTimeSample>,
     /// What the stopwatch showed when it was last paused; zero at the beginning of a call.
     time_at_pause: Cell<Duration>,
     /// When the stopwatch was last started.
     resumed_at: Cell<Instant>,
     /// How long the scripts of the call may compute.
     max_time: Cell<Duration>,
-    /// [`Job::memory_bytes`] of the running script.
+    /// [`RunRequest::memory_bytes`] of the running script.
     memory_bytes: Cell<usize>,
     /// The limit that has aborted the script, if any.
-    pub(super) aborted_by: Cell<Option<Limit>>,
+    pub(super) aborted_by: Cell<Option<LimitError>>,
     /// The settings of the library `cjson`.
-    pub(super) json: Rc<Cell<Settings>>,
+    pub(super) json_settings: Rc<Cell<JsonSettings>>,
     /// The version of RESP whose types the script uses, as `redis.setresp` chooses it.
-    pub(super) version: Cell<Version>,
+    pub(super) resp_version: Cell<RespVersion>,
     /// The state of the random number generator.
-    random: Cell<u64>,
+    rng_state: Cell<u64>,
     /// The uncaught error that has ended the script. The error handler sets it, and it is taken for the reply.
-    pub(super) failure: RefCell<Option<Failure>>,
+    pub(super) uncaught_error: RefCell<Option<UncaughtError>>,
 }
 
-impl State {
-    pub(super) fn new(mailbox: Mailbox) -> State {
-        State {
-            link: RefCell::new(Link::new(mailbox)),
-            call_start: Cell::new(Clocks { processor: processor_time(), real: Instant::now() }),
+impl ScriptState {
+    pub(super) fn new(mailbox: Mailbox) -> ScriptState {
+        ScriptState {
+            channel: RefCell::new(MessageChannel::new(mailbox)),
+            call_start: Cell::new(CpuTimeSample {
+                cpu_time: thread_cpu_time(),
+                taken_at: Instant::now(),
+            }),
             time_at_pause: Cell::default(),
             resumed_at: Cell::new(Instant::now()),
             max_time: Cell::new(Duration::MAX),
             memory_bytes: Cell::new(0),
             aborted_by: Cell::new(None),
-            json: Rc::default(),
-            version: Cell::new(Version::Two),
-            random: Cell::new(0),
-            failure: RefCell::new(None),
+            json_settings: Rc::default(),
+            resp_version: Cell::new(RespVersion::Resp2),
+            rng_state: Cell::new(0),
+            uncaught_error: RefCell::new(None),
         }
     }
 
     /// Makes a function for Lua that uses this state.
-    pub(super) fn function<A: FromLuaMulti, R: IntoLuaMulti>(
-        self: &Rc<State>,
+    pub(super) fn create_function<A: FromLuaMulti, R: IntoLuaMulti>(
+        self: &Rc<ScriptState>,
         lua: &Lua,
-        function: impl Fn(&Lua, &State, A) -> Result<R> + 'static,
+        function: impl Fn(&Lua, &ScriptState, A) -> Result<R> + 'static,
     ) -> Result<Function> {
         let state = Rc::clone(self);
         lua.create_function(move |lua, arguments| function(lua, &state, arguments))
     }
 
     /// Installs the hook that aborts a script which has computed for too long.
-    pub(super) fn install_time_check(self: &Rc<State>, lua: &Lua) -> Result<()> {
+    pub(super) fn install_time_check(self: &Rc<ScriptState>, lua: &Lua) -> Result<()> {
         let state = Rc::clone(self);
-        let often = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-        lua.set_global_hook(often, move |lua, _| match state.is_out_of_time() {
-            true => Err(state.abort(lua, state.time_limit())),
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
+        lua.set_global_hook(triggers, move |lua, _| match state.is_out_of_time() {
+            true => Err(state.abort(lua, state.time_limit_error())),
             false => Ok(VmState::Continue),
         })
     }
 
     /// Resets the state for a new script, and starts the stopwatch.
-    pub(super) fn begin(self: &Rc<State>, lua: &Lua, job: &Job<'_>) -> Result<()> {
+    pub(super) fn start_script(
+        self: &Rc<ScriptState>,
+        lua: &Lua,
+        request: &RunRequest<'_>,
+    ) -> Result<()> {
         /// Reading the processor time costs a system call. A reading that is at most this old is reused.
-        const PRECISION: Duration = Duration::from_millis(1);
+        const MAX_SAMPLE_AGE: Duration = Duration::from_millis(1);
         let now = Instant::now();
-        if job.begins_call {
-            let is_reading_stale = now > self.call_start.get().real + PRECISION;
-            if is_reading_stale {
-                self.call_start.set(Clocks { processor: processor_time(), real: now });
+        if request.starts_call {
+            let is_sample_stale = now > self.call_start.get().taken_at + MAX_SAMPLE_AGE;
+            if is_sample_stale {
+                self.call_start.set(CpuTimeSample { cpu_time: thread_cpu_time(), taken_at: now });
             }
             self.time_at_pause.set(Duration::ZERO);
         }
         self.resumed_at.set(now);
-        self.max_time.set(job.max_time);
-        self.memory_bytes.set(job.memory_bytes);
-        limit_memory(lua, job.lua_bytes())?;
-        self.version.set(Version::default());
-        self.json.set(Settings::default());
-        self.failure.replace(None);
+        self.max_time.set(request.max_time);
+        self.memory_bytes.set(request.memory_bytes);
+        set_memory_limit(lua, request.lua_memory_limit())?;
+        self.resp_version.set(RespVersion::default());
+        self.json_settings.set(JsonSettings::default());
+        self.uncaught_error.replace(None);
         let previous_abort = self.aborted_by.take();
         // Aborting the previous script has replaced the hook with one that always fails.
         if previous_abort.is_some() { self.install_time_check(lua) } else { Ok(()) }
     }
 
     /// The room for a command or the reply of the running script.
-    pub(super) fn message_room(&self) -> Room {
-        Room::new(self.memory_bytes.get().saturating_mul(2))
+    pub(super) fn message_budget(&self) -> MessageBudget {
+        MessageBudget::new(self.memory_bytes.get().saturating_mul(2))
     }
 
     /// Pauses the stopwatch. Setting `resumed_at` starts it again.
-    pub(super) fn pause(&self) {
+    pub(super) fn pause_stopwatch(&self) {
         self.time_at_pause.set(self.read_stopwatch());
     }
 
@@ -149,8 +156,8 @@ impl State {
     }
 
     /// Does work that doesn't count as the script's time, such as a command. Only the node's watchdog limits it.
-    pub(super) fn untimed<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.pause();
+    pub(super) fn run_untimed<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.pause_stopwatch();
         let result = work();
         self.resumed_at.set(Instant::now());
         result
@@ -162,60 +169,60 @@ impl State {
     /// during commands. So both must be over the limit. The second costs a system call, and comes last.
     pub(super) fn is_out_of_time(&self) -> bool {
         let max_time = self.max_time.get();
-        self.read_stopwatch() > max_time && self.processor_time_of_call() > max_time
+        self.read_stopwatch() > max_time && self.call_cpu_time() > max_time
     }
 
     /// The limit to report for a script that is out of time.
-    pub(super) fn time_limit(&self) -> Limit {
-        Limit::Time(self.max_time.get())
+    pub(super) fn time_limit_error(&self) -> LimitError {
+        LimitError::ScriptTime(self.max_time.get())
     }
 
     /// Aborts the script, and returns the error to raise. Only the first limit is recorded, since later ones
     /// may be mere consequences of it.
-    pub(super) fn abort(&self, lua: &Lua, limit: Limit) -> Error {
+    pub(super) fn abort(&self, lua: &Lua, limit: LimitError) -> Error {
         if self.aborted_by.get().is_none() {
             self.aborted_by.set(Some(limit));
         }
-        fail_always(lua)
+        install_abort_hook(lua)
     }
 
     /// How long the scripts of this call have computed: the lower of the two estimates.
-    pub(super) fn time_of_call(&self) -> Duration {
-        self.read_stopwatch().min(self.processor_time_of_call())
+    pub(super) fn call_time(&self) -> Duration {
+        self.read_stopwatch().min(self.call_cpu_time())
     }
 
     /// The processor time since the call began.
-    fn processor_time_of_call(&self) -> Duration {
-        processor_time().saturating_sub(self.call_start.get().processor)
+    fn call_cpu_time(&self) -> Duration {
+        thread_cpu_time().saturating_sub(self.call_start.get().cpu_time)
     }
 
-    pub(super) fn seed(&self, seed: u32) {
-        self.random.set(u64::from(seed) << 16 | LOW_BITS_OF_SEED);
+    pub(super) fn seed_rng(&self, seed: u32) {
+        self.rng_state.set(u64::from(seed) << 16 | SEED_LOW_BITS);
     }
 
     /// A random number from 0 to 1, 1 excluded.
-    pub(super) fn random(&self) -> f64 {
-        let product = self.random.get().wrapping_mul(RANDOM_MULTIPLIER);
+    pub(super) fn next_random(&self) -> f64 {
+        let product = self.rng_state.get().wrapping_mul(RANDOM_MULTIPLIER);
         let next = product.wrapping_add(RANDOM_INCREMENT) & RANDOM_MASK;
-        self.random.set(next);
+        self.rng_state.set(next);
         let highest_31_bits = (next >> 17) as f64;
-        let most = f64::from(i32::MAX);
+        let max = f64::from(i32::MAX);
         // The remainder keeps the result below 1.
-        highest_31_bits % most / most
+        highest_31_bits % max / max
     }
 }
 
 /// Makes each further instruction fail, so that the script can't continue by catching the error. Each
 /// coroutine has its own instruction counter, so the hook installs itself again wherever it fires.
-fn fail_always(lua: &Lua) -> Error {
-    let always = HookTriggers::new().every_nth_instruction(1);
-    match lua.set_global_hook(always, |lua, _| Err(fail_always(lua))) {
+fn install_abort_hook(lua: &Lua) -> Error {
+    let triggers = HookTriggers::new().every_nth_instruction(1);
+    match lua.set_global_hook(triggers, |lua, _| Err(install_abort_hook(lua))) {
         Ok(()) => Error::runtime("the script was ended"),
         Err(error) => error,
     }
 }
 
-fn processor_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

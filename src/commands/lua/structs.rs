@@ -15,12 +15,12 @@
 
 use mlua::{Error, FromLua, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::limits::{Limit, MAX_TEXT_BYTES};
-use super::values::{extend_sign, number};
+use super::conversion::{as_number, sign_extend};
+use super::limits::{LimitError, MAX_STRING_BYTES};
 
 const MAX_INTEGER_BYTES: usize = 32;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn create_library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
     library.set("unpack", lua.create_function(unpack)?)?;
@@ -29,16 +29,16 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
 }
 
 /// A parser of a format string: the unread part, and the options that the part before has set.
-struct Format<'a> {
+struct FormatParser<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
     /// The name of the Lua function, for errors.
-    name: &'static str,
+    function_name: &'static str,
 }
 
 /// A field of a record.
-struct Field {
+struct StructField {
     letter: u8,
     /// Its position, after any padding.
     start: usize,
@@ -46,41 +46,50 @@ struct Field {
     size: usize,
 }
 
-impl<'a> Format<'a> {
-    const fn new(rest: &'a [u8], name: &'static str) -> Format<'a> {
-        Format { rest, is_big_endian: false, alignment: 1, name }
+impl<'a> FormatParser<'a> {
+    const fn new(rest: &'a [u8], function_name: &'static str) -> FormatParser<'a> {
+        FormatParser { rest, is_big_endian: false, alignment: 1, function_name }
     }
 
-    fn bad(&self, argument: usize, problem: &str) -> Error {
-        Error::runtime(format_args!("bad argument #{argument} to '{}' ({problem})", self.name))
+    fn bad_argument(&self, argument: usize, reason: &str) -> Error {
+        Error::runtime(format_args!(
+            "bad argument #{argument} to '{}' ({reason})",
+            self.function_name
+        ))
     }
 
     /// The next field, if the last one ends at `end`.
-    fn next(&mut self, end: usize) -> Result<Option<Field>> {
+    fn next_field(&mut self, end: usize) -> Result<Option<StructField>> {
         while let Some(&letter) = self.rest.split_off_first() {
             let size = match letter {
-                b'c' => return Ok(Some(Field { letter, start: end, size: self.number_or(1)? })),
-                b's' => return Ok(Some(Field { letter, start: end, size: 0 })),
+                b'c' => {
+                    return Ok(Some(StructField {
+                        letter,
+                        start: end,
+                        size: self.read_number_or(1)?,
+                    }));
+                }
+                b's' => return Ok(Some(StructField { letter, start: end, size: 0 })),
                 b'b' | b'B' | b'x' => 1,
                 b'h' | b'H' => 2,
                 b'f' => 4,
                 b'l' | b'L' | b'T' | b'd' => 8,
-                b'i' | b'I' => self.number_or(4)?,
+                b'i' | b'I' => self.read_number_or(4)?,
                 _ => {
                     self.set_option(letter)?;
                     continue;
                 }
             };
             if size > MAX_INTEGER_BYTES {
-                let text =
+                let message =
                     format!("integral size {size} is larger than limit of {MAX_INTEGER_BYTES}");
-                return Err(Error::runtime(text));
+                return Err(Error::runtime(message));
             }
             // This is the formula of Redis. It rounds up only for sizes that are powers of two, but `i3` must
             // get the same padding as there.
             let mask = size.clamp(1, self.alignment) - 1;
             let padding = (mask + 1 - (end & mask)) & mask;
-            return Ok(Some(Field { letter, start: end + padding, size }));
+            return Ok(Some(StructField { letter, start: end + padding, size }));
         }
         Ok(None)
     }
@@ -90,21 +99,22 @@ impl<'a> Format<'a> {
         match letter {
             b' ' => {}
             b'<' | b'>' => self.is_big_endian = letter == b'>',
-            b'!' => match self.number_or(8)? {
+            b'!' => match self.read_number_or(8)? {
                 bytes if bytes.is_power_of_two() => self.alignment = bytes,
                 bytes => {
                     return Err(Error::runtime(format!("alignment {bytes} is not a power of 2")));
                 }
             },
             _ => {
-                return Err(self.bad(1, &format!("invalid format option '{}'", char::from(letter))));
+                return Err(self
+                    .bad_argument(1, &format!("invalid format option '{}'", char::from(letter))));
             }
         }
         Ok(())
     }
 
     /// Reads the number after a letter, as in `i2`; `default` if there is none.
-    fn number_or(&mut self, default: usize) -> Result<usize> {
+    fn read_number_or(&mut self, default: usize) -> Result<usize> {
         let length = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(length);
         self.rest = rest;
@@ -118,10 +128,10 @@ impl<'a> Format<'a> {
 
 fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaString> {
     let format = format.as_bytes();
-    let mut format = Format::new(&format, "pack");
+    let mut format = FormatParser::new(&format, "pack");
     let mut out = Vec::new();
     let count = values.len();
-    while let Some(Field { letter, start, size }) = format.next(out.len())? {
+    while let Some(StructField { letter, start, size }) = format.next_field(out.len())? {
         out.resize(start, 0);
         let mut next_value = || values.pop_front().unwrap_or(Value::Nil);
         match letter {
@@ -132,7 +142,7 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
                 let Some(text) = text.get(..length) else {
                     // The format is argument 1, and Redis names the argument after the wrong one.
                     let argument = count - values.len() + 2;
-                    return Err(format.bad(argument, "string too short"));
+                    return Err(format.bad_argument(argument, "string too short"));
                 };
                 out.extend(text);
                 if letter == b's' {
@@ -140,7 +150,7 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
                 }
             }
             _ => {
-                let bits = bits_of(letter, f64::from_lua(next_value(), lua)?);
+                let bits = number_to_bits(letter, f64::from_lua(next_value(), lua)?);
                 out.extend(bits.to_le_bytes());
                 // This cuts the eight bytes to the field's size, or fills it up.
                 out.resize(start + size, 0);
@@ -149,15 +159,15 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
                 }
             }
         }
-        if out.len() > MAX_TEXT_BYTES {
-            return Err(Limit::Text.into());
+        if out.len() > MAX_STRING_BYTES {
+            return Err(LimitError::StringSize.into());
         }
     }
     lua.create_string(out)
 }
 
 /// The bits that represent a number in a field with this letter.
-fn bits_of(letter: u8, number: f64) -> u64 {
+fn number_to_bits(letter: u8, number: f64) -> u64 {
     match letter {
         b'f' => (number as f32).to_bits().into(),
         b'd' => number.to_bits(),
@@ -169,30 +179,30 @@ fn bits_of(letter: u8, number: f64) -> u64 {
 /// `struct.unpack`: returns the values of the fields, followed by the position of the first unread byte.
 fn unpack(
     lua: &Lua,
-    (format, data, first): (LuaString, LuaString, Option<i64>),
+    (format, data, start_position): (LuaString, LuaString, Option<i64>),
 ) -> Result<MultiValue> {
     let format = format.as_bytes();
-    let mut format = Format::new(&format, "unpack");
+    let mut format = FormatParser::new(&format, "unpack");
     let data = data.as_bytes();
     let mut values = MultiValue::new();
     // Lua counts positions from 1.
-    let mut end = match first.unwrap_or(1) {
-        ..1 => return Err(format.bad(3, "offset must be 1 or greater")),
-        first => first as usize - 1,
+    let mut end = match start_position.unwrap_or(1) {
+        ..1 => return Err(format.bad_argument(3, "offset must be 1 or greater")),
+        start_position => start_position as usize - 1,
     };
-    while let Some(Field { letter, start, mut size }) = format.next(end)? {
+    while let Some(StructField { letter, start, mut size }) = format.next_field(end)? {
         let rest = data.get(start..);
         if letter == b's' {
             let length = rest.and_then(|rest| rest.iter().position(|byte| *byte == 0));
             size = length.ok_or_else(|| Error::runtime("unfinished string in data"))? + 1;
         } else if letter == b'c' && size == 0 {
             // `c0` takes its length from the previous field, which then isn't returned.
-            let length = values.pop_back().as_ref().and_then(number);
+            let length = values.pop_back().as_ref().and_then(as_number);
             size =
                 length.ok_or_else(|| Error::runtime("format 'c0' needs a previous size"))? as usize;
         }
         let bytes = rest.and_then(|rest| rest.get(..size));
-        let bytes = bytes.ok_or_else(|| format.bad(2, "data string too short"))?;
+        let bytes = bytes.ok_or_else(|| format.bad_argument(2, "data string too short"))?;
         end = start + size;
         values.push_back(match letter {
             b'x' => continue,
@@ -212,19 +222,19 @@ fn read_number(letter: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
     match letter {
         b'f' => f32::from_bits(bits as u32).into(),
         b'd' => f64::from_bits(bits),
-        b'a'..=b'z' => extend_sign(bits, bytes.len().clamp(1, size_of::<u64>())) as f64,
+        b'a'..=b'z' => sign_extend(bits, bytes.len().clamp(1, size_of::<u64>())) as f64,
         _ => bits as f64,
     }
 }
 
 fn size(_: &Lua, format: LuaString) -> Result<usize> {
     let format = format.as_bytes();
-    let mut format = Format::new(&format, "size");
+    let mut format = FormatParser::new(&format, "size");
     let mut end = 0;
-    while let Some(field) = format.next(end)? {
+    while let Some(field) = format.next_field(end)? {
         end = match (field.letter, field.size) {
-            (b's', _) => return Err(format.bad(1, "option 's' has no fixed size")),
-            (b'c', 0) => return Err(format.bad(1, "option 'c0' has no fixed size")),
+            (b's', _) => return Err(format.bad_argument(1, "option 's' has no fixed size")),
+            (b'c', 0) => return Err(format.bad_argument(1, "option 'c0' has no fixed size")),
             _ => field.start + field.size,
         };
     }

@@ -5,7 +5,7 @@
 //! - A *short* cursor is `1` and 13 digits of the name's hash. Clients and scripts get this form, since they
 //!   keep a cursor in a double, and Lua's `tostring` has only 14 digits.
 //!
-//! A gate or node that hands out a short cursor remembers its name in [`Cursors`]. That is only a cache: a gate
+//! A gate or node that hands out a short cursor remembers its name in [`CursorCache`]. That is only a cache: a gate
 //! passes an unknown cursor on, and the leader searches the keys for the hash. If that key is gone, the scan
 //! begins again, so it misses nothing.
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use raft_model::Hash128;
 
 use super::Reply;
-use super::scan_progress::Progress;
+use super::scan_progress::ScanProgress;
 
 /// How many names are remembered. Each has at most 4 KiB.
 const MAX_CURSORS: usize = 4096;
@@ -27,39 +27,39 @@ const HASH_DIGITS: usize = 13;
 
 /// Where a scan continues.
 #[derive(Debug)]
-pub(super) enum Cursor {
+pub(super) enum ScanCursor {
     /// At this name. It is empty at the beginning.
-    Spelled(Vec<u8>),
-    /// At the name with this [`hash`].
+    Full(Vec<u8>),
+    /// At the name with this [`hash_name`].
     Short(u64),
 }
 
-impl Cursor {
-    pub(super) fn parse(text: &[u8]) -> Option<Cursor> {
+impl ScanCursor {
+    pub(super) fn parse(text: &[u8]) -> Option<ScanCursor> {
         if text == b"0" {
-            return Some(Cursor::Spelled(Vec::new()));
+            return Some(ScanCursor::Full(Vec::new()));
         }
         let digits = text.strip_prefix(b"1")?;
         if digits.len() == HASH_DIGITS {
-            return decimal(digits).map(Cursor::Short);
+            return parse_decimal(digits).map(ScanCursor::Short);
         }
         let (bytes, []) = digits.as_chunks::<3>() else { return None };
-        bytes.iter().map(|byte| decimal(byte)).collect::<Option<_>>().map(Cursor::Spelled)
+        bytes.iter().map(|byte| parse_decimal(byte)).collect::<Option<_>>().map(ScanCursor::Full)
     }
 }
 
-fn decimal<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
+fn parse_decimal<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// The spelled cursor for a name.
-pub(super) fn spell(name: &[u8]) -> Bytes {
+pub(super) fn full_cursor(name: &[u8]) -> Bytes {
     let digits = |byte: &u8| [byte / 100, byte / 10 % 10, byte % 10].map(|digit| b'0' + digit);
     std::iter::once(b'1').chain(name.iter().flat_map(digits)).collect()
 }
 
 /// The number in the short cursor for a name. Gates and nodes of all versions must agree on it.
-pub(super) fn hash(name: &[u8]) -> u64 {
+pub(super) fn hash_name(name: &[u8]) -> u64 {
     Hash128::new().bytes(name).finish() as u64 % 10_u64.pow(HASH_DIGITS as u32)
 }
 
@@ -68,25 +68,25 @@ pub(super) fn hash(name: &[u8]) -> u64 {
 /// Names are remembered separately for each `user`, a number that the caller chooses. Otherwise a user could
 /// send the hash of a guessed name, and learn whether another user's scan has passed such a key.
 #[derive(Clone, Debug, Default)]
-pub struct Cursors(Arc<Mutex<Table>>);
+pub struct CursorCache(Arc<Mutex<CursorTable>>);
 
 /// A user, and the hash of a name.
-type Slot = (u64, u64);
+type CacheKey = (u64, u64);
 
 #[derive(Debug, Default)]
-struct Table {
-    remembered: HashMap<Slot, Remembered>,
+struct CursorTable {
+    entries: HashMap<CacheKey, CachedCursor>,
     /// The same cursors in the order of eviction.
-    by_priority: BTreeMap<Priority, Slot>,
+    by_priority: BTreeMap<RetentionPriority, CacheKey>,
     /// A counter that serves as the clock for `last_use`.
-    uses: u64,
+    use_counter: u64,
 }
 
 #[derive(Debug)]
-struct Remembered {
+struct CachedCursor {
     name: Box<[u8]>,
     /// Only nodes use this.
-    progress: Progress,
+    progress: ScanProgress,
     /// How many scans have got this cursor and not continued yet. Scans of the same keys get the same ones.
     holders: u32,
     last_use: u64,
@@ -95,25 +95,25 @@ struct Remembered {
 /// A cursor that nobody holds is needed only for a retry. It is evicted first, so a fast scan doesn't displace
 /// a slow one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Priority {
+struct RetentionPriority {
     is_held: bool,
     last_use: u64,
 }
 
-impl Remembered {
-    const fn priority(&self) -> Priority {
-        Priority { is_held: self.holders > 0, last_use: self.last_use }
+impl CachedCursor {
+    const fn priority(&self) -> RetentionPriority {
+        RetentionPriority { is_held: self.holders > 0, last_use: self.last_use }
     }
 }
 
-impl Cursors {
+impl CursorCache {
     /// Remembers a name, and returns its short cursor.
-    pub(super) fn open(&self, user: u64, name: &[u8], progress: Progress) -> Bytes {
-        let hash = hash(name);
-        let mut table = self.table();
+    pub(super) fn issue(&self, user: u64, name: &[u8], progress: ScanProgress) -> Bytes {
+        let hash = hash_name(name);
+        let mut table = self.lock();
         let (progress, holders) = match table.remove((user, hash)) {
-            Some(held) if held.holders > 0 => {
-                (held.progress.merge(progress), held.holders.saturating_add(1))
+            Some(cached) if cached.holders > 0 => {
+                (cached.progress.merge(progress), cached.holders.saturating_add(1))
             }
             _ => (progress, 1),
         };
@@ -122,19 +122,19 @@ impl Cursors {
     }
 
     /// Notes that a scan continues at the name with this hash, and returns what is cached of it.
-    pub(super) fn resume(&self, user: u64, hash: u64) -> Option<(Vec<u8>, Progress)> {
-        let mut table = self.table();
-        let Remembered { name, progress, holders, .. } = table.remove((user, hash))?;
+    pub(super) fn resume(&self, user: u64, hash: u64) -> Option<(Vec<u8>, ScanProgress)> {
+        let mut table = self.lock();
+        let CachedCursor { name, progress, holders, .. } = table.remove((user, hash))?;
         table.insert((user, hash), name.clone(), progress, holders.saturating_sub(1));
         Some((name.into(), progress))
     }
 
     /// Replaces a client's short cursor with the spelled one, if its name is known.
-    pub fn lengthen(&self, user: u64, cursor: &mut Bytes) {
-        if let Some(Cursor::Short(hash)) = Cursor::parse(cursor)
+    pub fn expand(&self, user: u64, cursor: &mut Bytes) {
+        if let Some(ScanCursor::Short(hash)) = ScanCursor::parse(cursor)
             && let Some((name, _)) = self.resume(user, hash)
         {
-            *cursor = spell(&name);
+            *cursor = full_cursor(&name);
         }
     }
 
@@ -142,35 +142,35 @@ impl Cursors {
     pub fn shorten(&self, user: u64, reply: &mut Reply) {
         if let Reply::Array(parts) = reply
             && let Some(Reply::Bulk(cursor)) = parts.first_mut()
-            && let Some(Cursor::Spelled(name)) = Cursor::parse(cursor)
+            && let Some(ScanCursor::Full(name)) = ScanCursor::parse(cursor)
             && !name.is_empty()
         {
-            *cursor = self.open(user, &name, Progress::default());
+            *cursor = self.issue(user, &name, ScanProgress::default());
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, CursorTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Table {
-    fn remove(&mut self, slot: Slot) -> Option<Remembered> {
-        let removed = self.remembered.remove(&slot)?;
+impl CursorTable {
+    fn remove(&mut self, key: CacheKey) -> Option<CachedCursor> {
+        let removed = self.entries.remove(&key)?;
         self.by_priority.remove(&removed.priority());
         Some(removed)
     }
 
     /// The slot must be free.
-    fn insert(&mut self, slot: Slot, name: Box<[u8]>, progress: Progress, holders: u32) {
-        self.uses += 1;
-        let remembered = Remembered { name, progress, holders, last_use: self.uses };
-        self.by_priority.insert(remembered.priority(), slot);
-        self.remembered.insert(slot, remembered);
-        if self.remembered.len() > MAX_CURSORS
+    fn insert(&mut self, key: CacheKey, name: Box<[u8]>, progress: ScanProgress, holders: u32) {
+        self.use_counter += 1;
+        let entry = CachedCursor { name, progress, holders, last_use: self.use_counter };
+        self.by_priority.insert(entry.priority(), key);
+        self.entries.insert(key, entry);
+        if self.entries.len() > MAX_CURSORS
             && let Some((_, evicted)) = self.by_priority.pop_first()
         {
-            self.remembered.remove(&evicted);
+            self.entries.remove(&evicted);
         }
     }
 }
@@ -182,30 +182,30 @@ mod tests {
     const USER: u64 = 1;
 
     #[test]
-    fn abandoned_scans_displace_the_oldest_cursor_and_a_long_scan_displaces_none() {
-        let cursors = Cursors::default();
-        let is_known = |name: &[u8]| cursors.table().remembered.contains_key(&(USER, hash(name)));
+    fn abandoned_scans_evict_a_held_cursor_but_a_long_scan_does_not() {
+        let cursors = CursorCache::default();
+        let is_cached = |name: &[u8]| cursors.lock().entries.contains_key(&(USER, hash_name(name)));
         // The long scan passes this name, too.
-        let slow = 7_usize.to_be_bytes();
-        cursors.open(USER, &slow, Progress::default());
+        let slow_scan_key = 7_usize.to_be_bytes();
+        cursors.issue(USER, &slow_scan_key, ScanProgress::default());
         for page in 0..2 * MAX_CURSORS {
             let name = page.to_be_bytes();
-            cursors.open(USER, &name, Progress::default());
-            assert_eq!(cursors.resume(USER, hash(&name)).unwrap().0, name);
+            cursors.issue(USER, &name, ScanProgress::default());
+            assert_eq!(cursors.resume(USER, hash_name(&name)).unwrap().0, name);
         }
-        assert!(is_known(&slow));
+        assert!(is_cached(&slow_scan_key));
         for scan in 0..MAX_CURSORS {
-            cursors.open(USER, scan.to_string().as_bytes(), Progress::default());
+            cursors.issue(USER, scan.to_string().as_bytes(), ScanProgress::default());
         }
-        assert!(!is_known(&slow) && is_known(b"0"));
-        let table = cursors.table();
-        assert_eq!([table.remembered.len(), table.by_priority.len()], [MAX_CURSORS; 2]);
+        assert!(!is_cached(&slow_scan_key) && is_cached(b"0"));
+        let table = cursors.lock();
+        assert_eq!([table.entries.len(), table.by_priority.len()], [MAX_CURSORS; 2]);
     }
 
     #[test]
-    fn a_user_learns_nothing_from_the_cursor_of_another() {
-        let cursors = Cursors::default();
-        cursors.open(USER, b"secret", Progress::default());
-        assert_eq!(cursors.resume(USER + 1, hash(b"secret")), None);
+    fn cursors_are_isolated_between_users() {
+        let cursors = CursorCache::default();
+        cursors.issue(USER, b"secret", ScanProgress::default());
+        assert_eq!(cursors.resume(USER + 1, hash_name(b"secret")), None);
     }
 }

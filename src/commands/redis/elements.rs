@@ -16,11 +16,11 @@
 use bytes::Bytes;
 use raft_state::kv::{Map, MapKind};
 
-use super::batch::MAX_WALL;
+use super::batch::MAX_WALL_CLOCK_MS;
 use super::commands::{
-    double, scored_members, stream_elements, stream_entries, stream_length, unhashed,
+    field_to_name, parse_double, scored_members, stream_elements, stream_entries, stream_length,
 };
-use super::{Batch, Call, Database, integer};
+use super::{Batch, Call, Database, parse_integer};
 
 pub type Element = Vec<Bytes>;
 
@@ -32,121 +32,123 @@ const TEMPORARY_ID: &[u8] = b"18446744073709551615-7046029254386353131";
 const NO_MIN_IDLE: &[u8] = b"0";
 
 /// Whether each element of this kind of collection is one word.
-pub const fn has_single_words(kind: MapKind) -> bool {
+pub const fn has_scalar_elements(kind: MapKind) -> bool {
     matches!(kind, MapKind::List | MapKind::Set)
 }
 
 /// The length of a collection, as `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN` reports it.
 pub(super) fn length(map: Map<'_>) -> usize {
     match map.kind() {
-        MapKind::Hash | MapKind::List | MapKind::Set | MapKind::SortedSet => map.elements(),
+        MapKind::Hash | MapKind::List | MapKind::Set | MapKind::SortedSet => map.element_count(),
         MapKind::Stream => stream_length(map),
     }
 }
 
-/// The elements of a collection, without the first `skipped` ones.
-pub(super) fn all<'a>(map: Map<'a>, skipped: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
-    let fields = map.range(skipped..usize::MAX);
+/// The elements of a collection, without the first `offset` ones.
+pub(super) fn iter_from<'a>(map: Map<'a>, offset: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
+    let fields = map.range(offset..usize::MAX);
     let copy = Bytes::copy_from_slice;
     // The fields of hashes and sets begin with a hash of their name, which `unhashed` strips.
     match map.kind() {
         MapKind::Hash => Box::new(
-            fields.map(move |(field, value)| vec![copy(unhashed(&[], field)), copy(value)]),
+            fields.map(move |(field, value)| vec![copy(field_to_name(&[], field)), copy(value)]),
         ),
         MapKind::List => Box::new(fields.map(move |(_, element)| vec![copy(element)])),
-        MapKind::Set => Box::new(fields.map(move |(field, _)| vec![copy(unhashed(&[], field))])),
-        MapKind::SortedSet => Box::new(scored_members(map, skipped)),
-        MapKind::Stream => Box::new(stream_elements(map, skipped)),
+        MapKind::Set => {
+            Box::new(fields.map(move |(field, _)| vec![copy(field_to_name(&[], field))]))
+        }
+        MapKind::SortedSet => Box::new(scored_members(map, offset)),
+        MapKind::Stream => Box::new(stream_elements(map, offset)),
     }
 }
 
 /// The elements that [`length`] counts: of a stream only the entries, and of other collections all.
-pub(super) fn data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
+pub(super) fn iter_data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
     match map.kind() {
         MapKind::Stream => Box::new(stream_entries(map)),
-        _ => all(map, 0),
+        _ => iter_from(map, 0),
     }
 }
 
 /// Checks the form of an element. The commands check what its words say.
-pub fn check(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
+pub fn validate(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
     match kind {
         MapKind::List | MapKind::Set => require(element.len() == 1, "expected one value"),
         MapKind::Hash => require(element.len() == 2, "expected a field and its value"),
         MapKind::SortedSet => {
-            let is_valid = matches!(element, [_member, score] if double(score).is_some());
+            let is_valid = matches!(element, [_member, score] if parse_double(score).is_some());
             require(is_valid, "expected a member and its score")
         }
-        MapKind::Stream => check_stream_element(element),
+        MapKind::Stream => validate_stream_element(element),
     }
 }
 
-fn check_stream_element(element: &[Bytes]) -> Result<(), &'static str> {
-    const UNKNOWN_FORM: &str =
+fn validate_stream_element(element: &[Bytes]) -> Result<(), &'static str> {
+    const INVALID_ELEMENT: &str =
         "expected a group, pending, consumer, entry or end with all its words";
-    let Some((label, words)) = element.split_first() else { return Err(UNKNOWN_FORM) };
-    match (&label[..], words) {
+    let Some((label, args)) = element.split_first() else { return Err(INVALID_ELEMENT) };
+    match (&label[..], args) {
         (b"group", [_name, _last_id, _entries_read]) => Ok(()),
         (b"pending", [_group, _id, _consumer, delivered_at, _deliveries]) => {
-            require(is_time(delivered_at), "the time is invalid")
+            require(is_timestamp(delivered_at), "the time is invalid")
         }
         (b"consumer", [_group, _name, seen_at, active_at]) => {
-            require(is_time(seen_at) && is_time(active_at), "a time is invalid")
+            require(is_timestamp(seen_at) && is_timestamp(active_at), "a time is invalid")
         }
         (b"entry", [_id, fields_and_values @ ..]) if fields_and_values.len() >= 2 => {
             require(fields_and_values.len().is_multiple_of(2), "a field has no value")
         }
         (b"end", [_last_id, _entries_added, _max_deleted_id]) => Ok(()),
-        _ => Err(UNKNOWN_FORM),
+        _ => Err(INVALID_ELEMENT),
     }
 }
 
 /// Whether a word is a time of the wall clock, or -1 for an unknown one.
-fn is_time(word: &[u8]) -> bool {
-    integer(word).is_some_and(|time| (-1..=MAX_WALL).contains(&time))
+fn is_timestamp(arg: &[u8]) -> bool {
+    parse_integer(arg).is_some_and(|time| (-1..=MAX_WALL_CLOCK_MS).contains(&time))
 }
 
-fn require(is_valid: bool, problem: &'static str) -> Result<(), &'static str> {
-    if is_valid { Ok(()) } else { Err(problem) }
+fn require(is_valid: bool, message: &'static str) -> Result<(), &'static str> {
+    if is_valid { Ok(()) } else { Err(message) }
 }
 
 /// A collection that is restored.
 #[derive(Debug)]
-pub struct Target {
+pub struct RestoreTarget {
     pub database: Database,
     /// Its key, as the clients of that database name it.
     pub name: Bytes,
     pub kind: MapKind,
 }
 
-impl Target {
-    /// The batches that add elements which have passed [`check`]. Each is one transaction. A large collection
+impl RestoreTarget {
+    /// The batches that add elements which have passed [`validate`]. Each is one transaction. A large collection
     /// is restored in parts; `is_first` marks the first part, which replaces whatever the key holds.
-    pub fn restore(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
-        let mut builder = Builder { target: self, batches: Vec::new() };
+    pub fn build_batches(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
+        let mut builder = BatchBuilder { target: self, batches: Vec::new() };
         // This begins the first batch. Only the commands for streams depend on the clock, and they set it again.
         builder.set_clock(0);
         if is_first {
-            builder.add("DEL", &[]);
+            builder.add_command("DEL", &[]);
         }
-        let words: Vec<&[u8]> = elements.iter().flatten().map(|word| &word[..]).collect();
+        let args: Vec<&[u8]> = elements.iter().flatten().map(|arg| &arg[..]).collect();
         match self.kind {
             _ if elements.is_empty() => {}
-            MapKind::Hash => builder.add("HSET", &words),
-            MapKind::List => builder.add("RPUSH", &words),
-            MapKind::Set => builder.add("SADD", &words),
+            MapKind::Hash => builder.add_command("HSET", &args),
+            MapKind::List => builder.add_command("RPUSH", &args),
+            MapKind::Set => builder.add_command("SADD", &args),
             MapKind::SortedSet => {
                 // `ZADD` takes the score before the member.
-                let pairs = words.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]);
-                builder.add("ZADD", &pairs.collect::<Vec<_>>());
+                let pairs = args.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]);
+                builder.add_command("ZADD", &pairs.collect::<Vec<_>>());
             }
             MapKind::Stream => {
                 if is_first {
                     // This creates the stream without an entry.
-                    builder.add("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
-                    builder.add("XGROUP DESTROY", &[b""]);
+                    builder.add_command("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
+                    builder.add_command("XGROUP DESTROY", &[b""]);
                 }
-                elements.iter().for_each(|element| builder.add_to_stream(element));
+                elements.iter().for_each(|element| builder.add_stream_element(element));
             }
         }
         builder.batches
@@ -154,28 +156,28 @@ impl Target {
 }
 
 /// The commands that restore a collection, as they are gathered.
-struct Builder<'a> {
-    target: &'a Target,
+struct BatchBuilder<'a> {
+    target: &'a RestoreTarget,
     /// Each has one transaction. Commands are added to the last one.
     batches: Vec<Batch>,
 }
 
-impl Builder<'_> {
+impl BatchBuilder<'_> {
     /// Makes the following commands run at this wall-clock time, in a new batch if necessary. No command
     /// takes a consumer's times as arguments, so they can only be restored through the clock.
-    fn set_clock(&mut self, wall: i64) {
-        let wall = wall.max(0);
-        if self.batches.last().is_none_or(|batch| batch.wall != wall) {
+    fn set_clock(&mut self, wall_clock_ms: i64) {
+        let wall_clock_ms = wall_clock_ms.max(0);
+        if self.batches.last().is_none_or(|batch| batch.wall_clock_ms != wall_clock_ms) {
             let call =
                 Call { database: self.target.database, is_transaction: true, ..Call::default() };
-            self.batches.push(Batch { wall, calls: vec![call], ..Batch::default() });
+            self.batches.push(Batch { wall_clock_ms, calls: vec![call], ..Batch::default() });
         }
     }
 
     /// Adds a command: its name, perhaps with a subcommand, then the key and these words.
-    fn add(&mut self, name: &'static str, words: &[&[u8]]) {
+    fn add_command(&mut self, name: &'static str, args: &[&[u8]]) {
         let head = name.split(' ').map(Bytes::from).chain([self.target.name.clone()]);
-        let command = head.chain(words.iter().map(|word| Bytes::copy_from_slice(word))).collect();
+        let command = head.chain(args.iter().map(|arg| Bytes::copy_from_slice(arg))).collect();
         self.batches.last_mut().expect("one was begun").calls[0].commands.push(command);
     }
 
@@ -183,54 +185,57 @@ impl Builder<'_> {
     /// existing entry, but the real entry of a pending id may have been deleted.
     fn with_temporary_entry(&mut self, id: &[u8], claim: impl FnOnce(&mut Self)) {
         // This fails if the stream already has entries, which means that the elements are out of order.
-        self.add("XSETID", &[b"0-0"]);
-        self.add("XADD", &[id, b"", b""]);
+        self.add_command("XSETID", &[b"0-0"]);
+        self.add_command("XADD", &[id, b"", b""]);
         claim(self);
-        self.add("XTRIM", &[b"MAXLEN", b"0"]);
-        self.add("XSETID", &[b"0-0", b"ENTRIESADDED", b"0"]);
+        self.add_command("XTRIM", &[b"MAXLEN", b"0"]);
+        self.add_command("XSETID", &[b"0-0", b"ENTRIESADDED", b"0"]);
     }
 
     /// Adds the commands that restore one element of a stream.
-    fn add_to_stream(&mut self, element: &Element) {
-        let time = |word| integer(word).unwrap_or(0);
-        match element.iter().map(|word| &word[..]).collect::<Vec<_>>()[..] {
-            [b"group", name, last, read] => {
-                self.add("XGROUP CREATE", &[name, last, b"ENTRIESREAD", read])
+    fn add_stream_element(&mut self, element: &Element) {
+        let parse_time = |arg| parse_integer(arg).unwrap_or(0);
+        match element.iter().map(|arg| &arg[..]).collect::<Vec<_>>()[..] {
+            [b"group", name, last_id, entries_read] => {
+                self.add_command("XGROUP CREATE", &[name, last_id, b"ENTRIESREAD", entries_read])
             }
-            [b"pending", group, id, consumer, delivered, count] => {
+            [b"pending", group, id, consumer, delivered_at, count] => {
                 // `XCLAIM` doesn't accept a `TIME` in the future, so the clock is set to its maximum.
-                self.set_clock(MAX_WALL);
+                self.set_clock(MAX_WALL_CLOCK_MS);
                 let claim = [
                     group,
                     consumer,
                     NO_MIN_IDLE,
                     id,
                     b"TIME",
-                    delivered,
+                    delivered_at,
                     b"RETRYCOUNT",
                     count,
                     b"FORCE",
                     b"JUSTID",
                 ];
-                self.with_temporary_entry(id, |builder| builder.add("XCLAIM", &claim));
+                self.with_temporary_entry(id, |builder| builder.add_command("XCLAIM", &claim));
             }
-            [b"consumer", group, name, seen, active] => {
+            [b"consumer", group, name, seen_at, active_at] => {
                 // The time is -1 if the consumer has never got an entry.
-                if time(active) >= 0 {
-                    self.set_clock(time(active));
+                if parse_time(active_at) >= 0 {
+                    self.set_clock(parse_time(active_at));
                     let claim = [group, name, NO_MIN_IDLE, TEMPORARY_ID, b"FORCE", b"JUSTID"];
                     self.with_temporary_entry(TEMPORARY_ID, |builder| {
-                        builder.add("XCLAIM", &claim);
-                        builder.add("XACK", &[group, TEMPORARY_ID]);
+                        builder.add_command("XCLAIM", &claim);
+                        builder.add_command("XACK", &[group, TEMPORARY_ID]);
                     });
                 }
                 // A claim that gets nothing creates the consumer, and counts as seen.
-                self.set_clock(time(seen));
-                self.add("XCLAIM", &[group, name, NO_MIN_IDLE, b"0-0"]);
+                self.set_clock(parse_time(seen_at));
+                self.add_command("XCLAIM", &[group, name, NO_MIN_IDLE, b"0-0"]);
             }
-            [b"entry", ref words @ ..] => self.add("XADD", words),
-            [b"end", last, added, deleted] => {
-                self.add("XSETID", &[last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted]);
+            [b"entry", ref args @ ..] => self.add_command("XADD", args),
+            [b"end", last_id, entries_added, max_deleted_id] => {
+                self.add_command(
+                    "XSETID",
+                    &[last_id, b"ENTRIESADDED", entries_added, b"MAXDELETEDID", max_deleted_id],
+                );
             }
             // `check` admits no other element.
             _ => {}

@@ -4,23 +4,23 @@
 //! answer as the node has [encoded](super::reply_codec) them, and translates them straight into Redis' protocol.
 
 use bytes::{Bytes, BytesMut};
-use raft_model::{ByteReader, Malformed};
+use raft_model::{ByteReader, DecodeError};
 
-use super::reply::{Shape, encode_bulk};
-use super::reply_codec::{BULK, MAX_DEPTH, shape_of};
-use super::{Reply, Version};
+use super::reply::{ReplyShape, encode_bulk};
+use super::reply_codec::{BULK, MAX_DEPTH, shape_from_tag};
+use super::{Reply, RespVersion};
 
 /// By how much a string is longer in Redis' protocol, at most: its length is in digits there.
-const ADDED_BYTES: usize = 8;
+const RESP_EXTRA_BYTES: usize = 8;
 
-const CHECKED: &str = "the reply was checked when it was read";
+const ALREADY_VALIDATED: &str = "the reply was checked when it was read";
 
 /// A collection as the node has encoded it. It is well-formed.
 #[derive(Clone, PartialEq, Debug)]
 pub struct EncodedReply {
     pub(super) bytes: Bytes,
     /// How many values it has at all levels.
-    pub(super) values: usize,
+    pub(super) value_count: usize,
 }
 
 impl Reply {
@@ -28,21 +28,21 @@ impl Reply {
     pub(crate) fn read_lazily(
         reader: &mut ByteReader<'_>,
         source: &Bytes,
-    ) -> Result<Reply, Malformed> {
-        if next_tag(reader).and_then(shape_of).is_none() {
+    ) -> Result<Reply, DecodeError> {
+        if peek_tag(reader).and_then(shape_from_tag).is_none() {
             return Reply::read(reader, source);
         }
         let start = reader.offset();
         let depth = 0;
-        let values = count_values(reader, source, depth)?;
+        let value_count = count_values(reader, source, depth)?;
         let bytes = source.slice(start..reader.offset());
-        Ok(Reply::Encoded(Box::new(EncodedReply { bytes, values })))
+        Ok(Reply::Encoded(Box::new(EncodedReply { bytes, value_count })))
     }
 
     /// Turns an encoded array into a [`Reply::Array`], whose own collections stay encoded. Any other reply stays as
     /// it is.
     #[must_use]
-    pub fn opened(self) -> Reply {
+    pub fn expand_array(self) -> Reply {
         let Reply::Encoded(encoded) = &self else { return self };
         let items = encoded.array_items().map(Vec::from_iter);
         items.map_or(self, Reply::Array)
@@ -53,36 +53,45 @@ impl EncodedReply {
     /// Its items, if it is an array. Those that are collections stay encoded.
     pub(crate) fn array_items(&self) -> Option<impl Iterator<Item = Reply>> {
         let mut reader = ByteReader::new(&self.bytes);
-        let Ok(Some((Shape::Array, count))) = read_head(&mut reader) else { return None };
-        Some((0..count).map(move |_| Reply::read_lazily(&mut reader, &self.bytes).expect(CHECKED)))
+        let Ok(Some((ReplyShape::Array, count))) = read_collection_header(&mut reader) else {
+            return None;
+        };
+        Some(
+            (0..count).map(move |_| {
+                Reply::read_lazily(&mut reader, &self.bytes).expect(ALREADY_VALIDATED)
+            }),
+        )
     }
 
     /// The whole tree.
     pub fn decode(&self) -> Reply {
-        Reply::read(&mut ByteReader::new(&self.bytes), &self.bytes).expect(CHECKED)
+        Reply::read(&mut ByteReader::new(&self.bytes), &self.bytes).expect(ALREADY_VALIDATED)
     }
 
-    pub(super) fn encode(&self, version: Version, out: &mut BytesMut) {
+    pub(super) fn encode(&self, version: RespVersion, out: &mut BytesMut) {
         // Growing in steps would copy long replies several times.
-        out.reserve(self.bytes.len() + self.values * ADDED_BYTES);
-        translate(&mut ByteReader::new(&self.bytes), &self.bytes, version, out).expect(CHECKED);
+        out.reserve(self.bytes.len() + self.value_count * RESP_EXTRA_BYTES);
+        transcode(&mut ByteReader::new(&self.bytes), &self.bytes, version, out)
+            .expect(ALREADY_VALIDATED);
     }
 }
 
-fn next_tag(reader: &ByteReader<'_>) -> Option<u8> {
+fn peek_tag(reader: &ByteReader<'_>) -> Option<u8> {
     reader.clone().u8("reply").ok()
 }
 
 /// Reads the shape and the number of items, if a collection comes next.
-fn read_head(reader: &mut ByteReader<'_>) -> Result<Option<(Shape, usize)>, Malformed> {
-    let Some(shape) = next_tag(reader).and_then(shape_of) else { return Ok(None) };
+fn read_collection_header(
+    reader: &mut ByteReader<'_>,
+) -> Result<Option<(ReplyShape, usize)>, DecodeError> {
+    let Some(shape) = peek_tag(reader).and_then(shape_from_tag) else { return Ok(None) };
     reader.u8("reply")?;
     Ok(Some((shape, reader.count("items", u32::MAX, 1)?)))
 }
 
 /// Reads a string, if one comes next. Nearly all values are strings, and this is faster than [`Reply::read`].
-fn read_bulk<'a>(reader: &mut ByteReader<'a>) -> Result<Option<&'a [u8]>, Malformed> {
-    if next_tag(reader) != Some(BULK) {
+fn read_bulk<'a>(reader: &mut ByteReader<'a>) -> Result<Option<&'a [u8]>, DecodeError> {
+    if peek_tag(reader) != Some(BULK) {
         return Ok(None);
     }
     reader.u8("reply")?;
@@ -94,36 +103,36 @@ fn count_values(
     reader: &mut ByteReader<'_>,
     source: &Bytes,
     depth: usize,
-) -> Result<usize, Malformed> {
+) -> Result<usize, DecodeError> {
     if depth > MAX_DEPTH {
         return Err(reader.invalid("depth", 0, depth as u64));
     }
-    let mut values = 1;
-    if let Some((shape, count)) = read_head(reader)? {
+    let mut value_count = 1;
+    if let Some((shape, count)) = read_collection_header(reader)? {
         for _ in 0..count * shape.values_per_item() {
-            values += count_values(reader, source, depth + 1)?;
+            value_count += count_values(reader, source, depth + 1)?;
         }
     } else if read_bulk(reader)?.is_none() {
         Reply::read(reader, source)?;
     }
-    Ok(values)
+    Ok(value_count)
 }
 
 /// Appends the next reply in Redis' protocol.
-fn translate(
+fn transcode(
     reader: &mut ByteReader<'_>,
     source: &Bytes,
-    version: Version,
+    version: RespVersion,
     out: &mut BytesMut,
-) -> Result<(), Malformed> {
+) -> Result<(), DecodeError> {
     if let Some(bytes) = read_bulk(reader)? {
         encode_bulk(bytes, out);
-    } else if let Some((shape, count)) = read_head(reader)? {
-        shape.begin(count, version, out);
+    } else if let Some((shape, count)) = read_collection_header(reader)? {
+        shape.encode_header(count, version, out);
         for _ in 0..count {
-            shape.begin_item(version, out);
+            shape.encode_item_header(version, out);
             for _ in 0..shape.values_per_item() {
-                translate(reader, source, version, out)?;
+                transcode(reader, source, version, out)?;
             }
         }
     } else {
@@ -136,22 +145,26 @@ fn translate(
 mod tests {
     use super::*;
 
-    fn written(reply: &Reply) -> Bytes {
+    fn serialize(reply: &Reply) -> Bytes {
         let mut bytes = Vec::new();
         reply.write(&mut bytes);
-        assert_eq!(bytes.len(), reply.written_bytes());
+        assert_eq!(bytes.len(), reply.encoded_len());
         bytes.into()
     }
 
-    fn read_lazily(bytes: &Bytes) -> Result<Reply, Malformed> {
+    fn read_lazily(bytes: &Bytes) -> Result<Reply, DecodeError> {
         Reply::read_lazily(&mut ByteReader::new(bytes), bytes)
     }
 
-    fn of_every_kind() -> Reply {
+    fn reply_with_all_variants() -> Reply {
         let pairs = || vec![(Reply::bulk("a"), Reply::Double(1.5)), (Reply::OK, Reply::Null)];
         Reply::Array(vec![
             Reply::Set(vec![Reply::Boolean(true), Reply::NullArray, Reply::Array(Vec::new())]),
-            Reply::Push(vec![Reply::text("b"), Reply::BigNumber("12".into()), Reply::error("c")]),
+            Reply::Push(vec![
+                Reply::verbatim("b"),
+                Reply::BigNumber("12".into()),
+                Reply::error("c"),
+            ]),
             Reply::Map(pairs()),
             Reply::Pairs(pairs()),
             Reply::Groups(vec![(Reply::bulk(""), Reply::Pairs(pairs()))]),
@@ -160,31 +173,31 @@ mod tests {
     }
 
     #[test]
-    fn a_client_gets_the_same_bytes_as_from_the_tree() {
-        let tree = of_every_kind();
-        let lazy = read_lazily(&written(&tree)).unwrap();
+    fn lazy_and_decoded_replies_produce_the_same_resp() {
+        let tree = reply_with_all_variants();
+        let lazy = read_lazily(&serialize(&tree)).unwrap();
         assert!(matches!(&lazy, Reply::Encoded(encoded) if encoded.decode() == tree));
-        let opened = lazy.clone().opened();
-        assert!(matches!(&opened, Reply::Array(items) if items[5] == Reply::Integer(-7)));
-        for version in [Version::Two, Version::Three] {
-            let [expected, translated, half_translated] = [&tree, &lazy, &opened].map(|reply| {
+        let expanded = lazy.clone().expand_array();
+        assert!(matches!(&expanded, Reply::Array(items) if items[5] == Reply::Integer(-7)));
+        for version in [RespVersion::Resp2, RespVersion::Resp3] {
+            let [expected, from_lazy, from_expanded] = [&tree, &lazy, &expanded].map(|reply| {
                 let mut out = BytesMut::new();
                 reply.encode(version, &mut out);
                 out
             });
-            assert_eq!(translated, expected);
-            assert_eq!(half_translated, expected);
+            assert_eq!(from_lazy, expected);
+            assert_eq!(from_expanded, expected);
         }
     }
 
     #[test]
-    fn a_reply_that_is_cut_short_or_nested_too_deep_is_malformed() {
-        let whole = written(&of_every_kind());
-        for length in 0..whole.len() {
-            assert!(read_lazily(&whole.slice(..length)).is_err(), "{length}");
+    fn truncated_or_too_deeply_nested_reply_is_rejected() {
+        let encoded = serialize(&reply_with_all_variants());
+        for length in 0..encoded.len() {
+            assert!(read_lazily(&encoded.slice(..length)).is_err(), "{length}");
         }
         let nested = |depth| (0..depth).fold(Reply::Null, |inner, _| Reply::Array(vec![inner]));
-        assert!(read_lazily(&written(&nested(MAX_DEPTH))).is_ok());
-        assert!(read_lazily(&written(&nested(MAX_DEPTH + 1))).is_err());
+        assert!(read_lazily(&serialize(&nested(MAX_DEPTH))).is_ok());
+        assert!(read_lazily(&serialize(&nested(MAX_DEPTH + 1))).is_err());
     }
 }

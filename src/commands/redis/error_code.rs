@@ -14,7 +14,7 @@ pub const COMPILE_ERROR: &str = "Error compiling script";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorCode {
     /// Most errors.
-    General,
+    Generic,
     /// The command wasn't executed. Clients send the command or its whole pipeline again.
     Loading,
     /// The command wasn't executed, and no client retries.
@@ -31,7 +31,7 @@ pub enum ErrorCode {
 
 impl ErrorCode {
     const ALL: [ErrorCode; 7] = [
-        ErrorCode::General,
+        ErrorCode::Generic,
         ErrorCode::Loading,
         ErrorCode::NotReady,
         ErrorCode::NoAuth,
@@ -40,9 +40,9 @@ impl ErrorCode {
         ErrorCode::Unknown,
     ];
 
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
-            ErrorCode::General => "ERR",
+            ErrorCode::Generic => "ERR",
             ErrorCode::Loading => "LOADING",
             ErrorCode::NotReady => "NOTREADY",
             ErrorCode::NoAuth => "NOAUTH",
@@ -54,7 +54,7 @@ impl ErrorCode {
 
     /// An error with this code.
     pub fn reply(self, message: impl Display) -> Reply {
-        Reply::Error(format!("{} {message}", self.word()).into())
+        Reply::Error(format!("{} {message}", self.as_str()).into())
     }
 }
 
@@ -62,8 +62,8 @@ impl Reply {
     /// `None` if this isn't an error, or has another code.
     #[inline]
     pub fn error_code(&self) -> Option<ErrorCode> {
-        let (word, _) = self.split_error()?;
-        ErrorCode::ALL.into_iter().find(|code| code.word() == word)
+        let (prefix, _) = self.split_error()?;
+        ErrorCode::ALL.into_iter().find(|code| code.as_str() == prefix)
     }
 
     /// The first word of an error, and the message after it.
@@ -79,11 +79,11 @@ impl Reply {
     }
 
     /// Whether a script can never run, because its syntax or its first line is wrong.
-    pub fn is_of_broken_script(&self) -> bool {
+    pub fn is_invalid_script_error(&self) -> bool {
         let Some((_, message)) = self.split_error() else { return false };
         // Each error about a first line such as `#!lua` calls it a shebang.
-        let is_about_text = message.starts_with(COMPILE_ERROR) || message.contains("shebang");
-        is_about_text && self.error_code() == Some(ErrorCode::General)
+        let is_source_error = message.starts_with(COMPILE_ERROR) || message.contains("shebang");
+        is_source_error && self.error_code() == Some(ErrorCode::Generic)
     }
 }
 
@@ -92,9 +92,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_first_word_of_an_error_is_its_code() {
+    fn error_code_must_match_the_first_word_exactly() {
         let cases = [
-            ("ERR LOADING x", Some(ErrorCode::General)),
+            ("ERR LOADING x", Some(ErrorCode::Generic)),
             ("LOADING x", Some(ErrorCode::Loading)),
             ("NOTREADY x", Some(ErrorCode::NotReady)),
             ("NOAUTH x", Some(ErrorCode::NoAuth)),

@@ -2,7 +2,7 @@
 //!
 //! - [`execute`] is for a batch that may write. The leader runs it on the executor thread, on a clone of its state.
 //!   The batch's *effects*, its elementary writes, become the next entry of the log.
-//! - [`read_in_parts`] is for a batch that changes nothing. It runs on the event loop with a small budget of work. If
+//! - [`read_chunked`] is for a batch that changes nothing. It runs on the event loop with a small budget of work. If
 //!   that isn't enough for its first call, it runs again on the executor thread with the full budget.
 //!
 //! The calls run in order, and each ends in one of three ways:
@@ -12,7 +12,7 @@
 //! 3. It is *deferred*, because the batch has done enough or has no budget or memory left for it. It leaves neither effects nor
 //!    an outcome, nor do the calls after it, and the gate sends them all again. The first call is never deferred.
 //!
-//! A reply that is encoded in [parts](super::parts) ends its batch, and the later calls are deferred.
+//! A reply that is encoded in [parts](super::chunked) ends its batch, and the later calls are deferred.
 
 mod reporter;
 
@@ -22,23 +22,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Index, LogId, LogTime, SplitMix64, Term};
-use raft_state::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
-use raft_state::kv::execution::can_remember;
-use raft_state::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
-
-pub(super) use self::reporter::Reporter;
-use super::batch::put_line;
-use super::keyspace::{
-    Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, Omission,
-    PATCH_BUDGET_BYTES, Removals, Room, Target,
+use raft_state::kv::effect::{EXECUTED_RESPONSE, PATCH_LEVEL};
+use raft_state::kv::execution::can_cache_response;
+use raft_state::kv::{
+    AccessRight, ExecutionResult, Role, SessionHeader, State, Store, UserCommand,
 };
-use super::notifications::Notifications;
-use super::parts::{LongReply, ReadAnswer, ReplyParts};
-use super::reserves::{Footprint, Spare};
-use super::stop::{Halt, NO_MEMORY, NOT_PERMITTED, Result, Stop};
-use super::table::find;
+
+pub(super) use self::reporter::ReportBuilder;
+use super::batch::put_log_line;
+use super::chunked::{BatchReadResponse, ChunkedReply, LongReply};
+use super::error::{AbortError, CommandError, NO_MEMORY, NOT_PERMITTED, Result};
+use super::keyspace::{
+    Budget, CALLS_PER_UNPATCHED_CALL, EFFECT_STEPS, Keyspace, MAX_CHANGES, MemoryBudget,
+    NotificationOverflow, PATCH_BUDGET_BYTES, RemovalCounter, StoreAccess,
+};
+use super::notifications::NotificationFlags;
+use super::reserves::{StoreSizeLimits, WriteFootprint};
+use super::table::find_command;
 use super::{
-    Batch, Call, CallOutcome, Counts, Mistake, Reply, Scripts, Subscriptions, Words, quoted,
+    ArgError, Args, Batch, Call, CallOutcome, ClientCounts, Reply, ScriptEngine, Subscriptions,
+    quote_arg,
 };
 
 /// What a batch may use on the executor thread, and so the most for one call. It is about a second of work.
@@ -49,12 +52,12 @@ const FULL_BUDGET: Budget =
 const EVENT_LOOP_BUDGET: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, changes: 0 };
 
 /// After so many steps, or bytes of answers and effects, a batch leaves its other calls to the next one.
-const ENOUGH_STEPS: usize = 40_000;
-const ENOUGH_BYTES: usize = 1 << 20;
+const YIELD_AFTER_STEPS: usize = 40_000;
+const YIELD_AFTER_BYTES: usize = 1 << 20;
 
 /// What commands need to know in addition to the replicated state.
 #[derive(Clone, Debug)]
-pub struct Environment {
+pub struct ExecutionEnv {
     /// The user's roles; `None` if permissions are off.
     pub roles: Option<Vec<Arc<Role>>>,
     /// `MaxValueSize`.
@@ -62,56 +65,56 @@ pub struct Environment {
     /// How long Lua may compute for the scripts of a call.
     pub max_script_time: Duration,
     /// How large the store may become.
-    pub spare: Spare,
+    pub size_limits: StoreSizeLimits,
     /// The bytes that `INFO` reports as `used_memory` and `maxmemory`. Only reads know them.
     pub used_memory: u64,
     pub max_memory: Option<u64>,
     /// How much memory the batch may take for its work and its answer.
     pub memory_bytes: usize,
     /// How much it may take while a script runs, if that is more.
-    pub least_script_bytes: usize,
+    pub min_script_bytes: usize,
     /// How many clients of all gates subscribe to each channel and pattern.
     pub subscriptions: Subscriptions,
     /// How many clients wait for an element of each key, or were woken for one.
-    pub waiting: Counts,
+    pub blocked_clients: ClientCounts,
     /// The node's cache for the cursors of `SCAN`.
-    pub cursors: super::Cursors,
+    pub cursors: super::CursorCache,
     /// Reads a monotonic clock. Only the report of slow calls depends on it.
     pub clock: fn() -> Duration,
     /// An output: it is set when a call lacks a permission. The caller takes it, to report the denial.
-    pub has_denied: Cell<bool>,
+    pub permission_denied: Cell<bool>,
     /// An output: it is set when a call gets the reply [`NO_MEMORY`].
-    pub has_lacked_memory: Cell<bool>,
+    pub ran_out_of_memory: Cell<bool>,
 }
 
-impl Default for Environment {
-    fn default() -> Environment {
-        Environment {
+impl Default for ExecutionEnv {
+    fn default() -> ExecutionEnv {
+        ExecutionEnv {
             roles: None,
             max_value_bytes: 1 << 20,
             max_script_time: Duration::from_secs(2),
-            spare: Spare::UNLIMITED,
+            size_limits: StoreSizeLimits::UNLIMITED,
             used_memory: 0,
             max_memory: None,
             memory_bytes: usize::MAX,
-            least_script_bytes: 0,
+            min_script_bytes: 0,
             subscriptions: Subscriptions::default(),
-            waiting: Counts::default(),
-            cursors: super::Cursors::default(),
+            blocked_clients: ClientCounts::default(),
+            cursors: super::CursorCache::default(),
             clock: || Duration::ZERO,
-            has_denied: Cell::new(false),
-            has_lacked_memory: Cell::new(false),
+            permission_denied: Cell::new(false),
+            ran_out_of_memory: Cell::new(false),
         }
     }
 }
 
 /// A batch that is to become an entry.
 #[derive(Debug)]
-pub struct Request<'a> {
+pub struct BatchRequest<'a> {
     /// The session that remembers the answer, in case the gate repeats the batch.
-    pub session: Option<SessionPart<'a>>,
+    pub session: Option<SessionHeader<'a>>,
     /// The user who has sent the batch, if permissions are on. Only the user counts, not the command in it.
-    pub sent: Option<UserCommand<'a>>,
+    pub user: Option<UserCommand<'a>>,
     pub batch: &'a Batch,
 }
 
@@ -120,107 +123,114 @@ pub struct Request<'a> {
 pub fn execute(
     state: &mut State,
     (id, time): (LogId, LogTime),
-    request: &Request<'_>,
-    environment: &Environment,
-    scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> Execution {
-    let mut appendix = Vec::new();
+    request: &BatchRequest<'_>,
+    environment: &ExecutionEnv,
+    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+) -> ExecutionResult {
+    let mut trailer = Vec::new();
     let mut copied_bytes = 0;
-    let sender = (request.session, request.sent);
-    let mut done = state.execute((id, time), sender, |store, context, log, session_room| {
-        let before = store.clone();
-        let target = Target::Write(store, log, id.index);
-        let mut keyspace =
-            Keyspace::new(target, context.time(), request.batch, environment, scripts, FULL_BUDGET);
-        keyspace.feature_level = context.common.feature_level();
-        keyspace.notifications = Notifications::of(&before);
-        let mode = Mode::Write { before: &before, session_room };
-        let (outcomes, _) = keyspace.run_batch(mode).expect("only reads are left unanswered");
-        // After so much work, the executor thread also ends its job, to let other writes in.
-        let is_enough = keyspace.has_done_enough(FULL_BUDGET, outcomes.len());
-        keyspace.put_appendix(id.term, &mut appendix);
-        copied_bytes = keyspace.room.writes.copied_bytes();
-        (outcomes, is_enough)
-    });
-    done.copied_bytes = copied_bytes;
-    done.has_lacked_memory = environment.has_lacked_memory.take();
+    let sender = (request.session, request.user);
+    let mut execution =
+        state.execute((id, time), sender, |store, context, log, session_capacity| {
+            let original_store = store.clone();
+            let access = StoreAccess::Write(store, log, id.index);
+            let mut keyspace = Keyspace::new(
+                access,
+                context.time(),
+                request.batch,
+                environment,
+                scripts,
+                FULL_BUDGET,
+            );
+            keyspace.feature_level = context.common.feature_level();
+            keyspace.notifications = NotificationFlags::from_store(&original_store);
+            let mode = ExecutionMode::Write { original_store: &original_store, session_capacity };
+            let (outcomes, _) = keyspace.run_batch(mode).expect("only reads are left unanswered");
+            // After so much work, the executor thread also ends its job, to let other writes in.
+            let should_yield = keyspace.should_yield(FULL_BUDGET, outcomes.len());
+            keyspace.put_trailer(id.term, &mut trailer);
+            copied_bytes = keyspace.memory.writes.copied_bytes();
+            (outcomes, should_yield)
+        });
+    execution.copied_bytes = copied_bytes;
+    execution.ran_out_of_memory = environment.ran_out_of_memory.take();
     // The appendix is added only now, so that no session remembers it.
-    if let Some(answer) = &mut done.answer {
-        extend_exactly(answer, &appendix);
+    if let Some(response) = &mut execution.response {
+        extend_exact(response, &trailer);
     }
-    done
+    execution
 }
 
 /// An ordinary `extend` would double the memory of a long answer.
-fn extend_exactly(answer: &mut Vec<u8>, appendix: &[u8]) {
-    answer.reserve_exact(appendix.len());
-    answer.extend_from_slice(appendix);
+fn extend_exact(response: &mut Vec<u8>, trailer: &[u8]) {
+    response.reserve_exact(trailer.len());
+    response.extend_from_slice(trailer);
 }
 
 /// Why a read has no answer yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unanswered {
+pub enum ReadDeferredError {
     /// It has found a key that has expired since the last entry, and must wait for the next entry.
-    Expired,
+    PendingExpiry,
     /// It is too much work for the event loop, or has a script.
-    Slow,
+    NeedsExecutor,
 }
 
 /// Answers a read-only batch. The event loop passes no `scripts`, and gets a small budget. If the result is
-/// [`Unanswered::Slow`], the executor thread repeats the read with `scripts` and the full budget.
-pub fn read_in_parts(
+/// [`ReadDeferredError::NeedsExecutor`], the executor thread repeats the read with `scripts` and the full budget.
+pub fn read_chunked(
     state: &State,
     now: LogTime,
     batch: &Batch,
-    environment: &Environment,
-    scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> std::result::Result<ReadAnswer, Unanswered> {
-    let mode = if scripts.is_some() { Mode::Read } else { Mode::ReadOnEventLoop };
+    environment: &ExecutionEnv,
+    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+) -> std::result::Result<BatchReadResponse, ReadDeferredError> {
+    let mode = if scripts.is_some() { ExecutionMode::Read } else { ExecutionMode::ReadOnEventLoop };
     let budget = if scripts.is_some() { FULL_BUDGET } else { EVENT_LOOP_BUDGET };
-    let living = state.living();
-    let target = Target::Read(living.store);
-    let mut keyspace = Keyspace::new(target, now, batch, environment, scripts, budget);
+    let live_view = state.live_view();
+    let access = StoreAccess::Read(live_view.store);
+    let mut keyspace = Keyspace::new(access, now, batch, environment, scripts, budget);
     // A read may call a key absent only if it had expired by the last applied entry.
-    keyspace.hidden_until = living.time;
+    keyspace.expiry_cutoff = live_view.cutoff;
     keyspace.feature_level = state.feature_level();
-    let (mut answer, long_reply) = keyspace.run_batch(mode)?;
-    let mut appendix = Vec::new();
-    keyspace.put_appendix(state.applied().term, &mut appendix);
+    let (mut response, long_reply) = keyspace.run_batch(mode)?;
+    let mut trailer = Vec::new();
+    keyspace.put_trailer(state.applied().term, &mut trailer);
     let Some(reply) = long_reply else {
-        extend_exactly(&mut answer, &appendix);
-        return Ok(ReadAnswer::Whole(answer));
+        extend_exact(&mut response, &trailer);
+        return Ok(BatchReadResponse::Complete(response));
     };
-    Ok(ReadAnswer::InParts(ReplyParts::new(answer, *reply, appendix)))
+    Ok(BatchReadResponse::Chunked(ChunkedReply::new(response, *reply, trailer)))
 }
 
-/// Like [`read_in_parts`], but joins the parts. It is for tests and the simulator.
+/// Like [`read_chunked`], but joins the parts. It is for tests and the simulator.
 pub fn read(
     state: &State,
     now: LogTime,
     batch: &Batch,
-    environment: &Environment,
-    scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> std::result::Result<Vec<u8>, Unanswered> {
-    Ok(match read_in_parts(state, now, batch, environment, scripts)? {
-        ReadAnswer::Whole(answer) => answer,
-        ReadAnswer::InParts(parts) => parts.join(),
+    environment: &ExecutionEnv,
+    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+) -> std::result::Result<Vec<u8>, ReadDeferredError> {
+    Ok(match read_chunked(state, now, batch, environment, scripts)? {
+        BatchReadResponse::Complete(response) => response,
+        BatchReadResponse::Chunked(chunks) => chunks.into_bytes(),
     })
 }
 
 /// The result of a call that wasn't halted.
-enum Completed {
-    Whole(CallOutcome),
-    Long(Box<LongReply>),
+enum CompletedCall {
+    Outcome(CallOutcome),
+    Chunked(Box<LongReply>),
 }
 
 /// How a batch is run.
 #[derive(Clone, Copy)]
-enum Mode<'a> {
+enum ExecutionMode<'a> {
     Write {
         /// A clone of the store from before the batch, for rolling back a call.
-        before: &'a Store,
+        original_store: &'a Store,
         /// The longest answer that the batch's session can remember for a retry.
-        session_room: usize,
+        session_capacity: usize,
     },
     /// A read on the executor thread, which has the full budget.
     Read,
@@ -230,35 +240,36 @@ enum Mode<'a> {
 
 impl<'a> Keyspace<'a> {
     fn new(
-        target: Target<'a>,
+        access: StoreAccess<'a>,
         now: LogTime,
         batch: &'a Batch,
-        environment: &'a Environment,
-        scripts: Option<&'a mut (dyn Scripts + 'static)>,
+        env: &'a ExecutionEnv,
+        scripts: Option<&'a mut (dyn ScriptEngine + 'static)>,
         budget: Budget,
     ) -> Keyspace<'a> {
-        let store_bytes = if let Target::Write(store, ..) = &target { store.size() } else { 0 };
+        let store_bytes =
+            if let StoreAccess::Write(store, ..) = &access { store.memory_usage() } else { 0 };
         Keyspace {
-            target,
-            environment,
+            access,
+            env,
             batch,
-            scripts: scripts.map(|scripts| scripts as &mut dyn Scripts),
+            scripts: scripts.map(|scripts| scripts as &mut dyn ScriptEngine),
             now,
-            hidden_until: now,
+            expiry_cutoff: now,
             database: super::Database::default(),
-            may_wait: false,
-            is_newcomer: false,
-            footprint: Footprint::default(),
-            key_effects: 0,
+            may_block: false,
+            is_first_attempt: false,
+            footprint: WriteFootprint::default(),
+            key_effect_count: 0,
             feature_level: 0,
-            notifications: Notifications::OFF,
-            reporter: Reporter::new(batch, environment.clock),
+            notifications: NotificationFlags::OFF,
+            reporter: ReportBuilder::new(batch, env.clock),
             patch_budget: 0,
             budget: Cell::new(budget),
-            room: Room::new(environment.memory_bytes, store_bytes),
-            removals: Removals::default(),
-            omission: Omission::default(),
-            random: Cell::new(SplitMix64::new(batch.seed)),
+            memory: MemoryBudget::new(env.memory_bytes, store_bytes),
+            removals: RemovalCounter::default(),
+            omission: NotificationOverflow::default(),
+            rng: Cell::new(SplitMix64::new(batch.seed)),
         }
     }
 
@@ -266,129 +277,139 @@ impl<'a> Keyspace<'a> {
     /// long reply may follow these. The gate sends the other calls again.
     fn run_batch(
         &mut self,
-        mode: Mode<'_>,
-    ) -> std::result::Result<(Vec<u8>, Option<Box<LongReply>>), Unanswered> {
-        let mut answer = vec![EXECUTED_ANSWER];
+        mode: ExecutionMode<'_>,
+    ) -> std::result::Result<(Vec<u8>, Option<Box<LongReply>>), ReadDeferredError> {
+        let mut response = vec![EXECUTED_RESPONSE];
         let initial_budget = self.budget.get();
-        let is_on_event_loop = matches!(mode, Mode::ReadOnEventLoop);
-        for (at, call) in self.batch.calls.iter().enumerate() {
+        let is_on_event_loop = matches!(mode, ExecutionMode::ReadOnEventLoop);
+        for (position, call) in self.batch.calls.iter().enumerate() {
             // The first call must get its outcome, or the gate would send the same batch for ever.
-            let may_defer = at > 0;
-            let mark = self.mark();
-            let earlier_writes = self.room.writes;
+            let may_defer = position > 0;
+            let savepoint = self.savepoint();
+            let earlier_writes = self.memory.writes;
             // A script of an earlier call may have enlarged the room.
-            self.room.total = self.environment.memory_bytes;
+            self.memory.limit = self.env.memory_bytes;
             // The replies of the earlier calls are in the answer now, which is copied when it grows.
-            self.room.held.set(2 * answer.len());
-            let ran = self.run_within_limits(call, mark);
-            if let Mode::Write { before, .. } = mode
-                && ran.is_err()
+            self.memory.reserved.set(2 * response.len());
+            let result = self.run_within_limits(call, savepoint);
+            if let ExecutionMode::Write { original_store, .. } = mode
+                && result.is_err()
             {
-                self.undo(before, mark);
-                self.room.writes = earlier_writes;
+                self.rollback_to(original_store, savepoint);
+                self.memory.writes = earlier_writes;
             }
-            let outcome = match ran {
-                Ok(Completed::Whole(outcome)) => outcome,
-                Ok(Completed::Long(reply)) => {
-                    self.reporter.end_call(at);
-                    return Ok((answer, Some(reply)));
+            let outcome = match result {
+                Ok(CompletedCall::Outcome(outcome)) => outcome,
+                Ok(CompletedCall::Chunked(reply)) => {
+                    self.reporter.finish_call(position);
+                    return Ok((response, Some(reply)));
                 }
                 // The call will be the first of the next batch, and have the full budget there.
-                Err(Halt::Exhausted(_) | Halt::NoMemory | Halt::Expired) if may_defer => break,
-                Err(Halt::Expired) => return Err(Unanswered::Expired),
-                Err(Halt::Exhausted(_) | Halt::NoMemory) if is_on_event_loop => {
-                    return Err(Unanswered::Slow);
+                Err(
+                    AbortError::BudgetExhausted(_)
+                    | AbortError::OutOfMemory
+                    | AbortError::PendingExpiry,
+                ) if may_defer => break,
+                Err(AbortError::PendingExpiry) => return Err(ReadDeferredError::PendingExpiry),
+                Err(AbortError::BudgetExhausted(_) | AbortError::OutOfMemory)
+                    if is_on_event_loop =>
+                {
+                    return Err(ReadDeferredError::NeedsExecutor);
                 }
-                Err(Halt::NoMemory) => {
-                    self.environment.has_lacked_memory.set(true);
+                Err(AbortError::OutOfMemory) => {
+                    self.env.ran_out_of_memory.set(true);
                     CallOutcome::Reply(Reply::Error(NO_MEMORY.into()))
                 }
-                Err(Halt::Exhausted(why)) => CallOutcome::Reply(Reply::error(format_args!(
-                    "the command {why}; nothing was done"
-                ))),
-                Err(Halt::Denied) => {
-                    self.environment.has_denied.set(true);
+                Err(AbortError::BudgetExhausted(reason)) => CallOutcome::Reply(Reply::error(
+                    format_args!("the command {reason}; nothing was done"),
+                )),
+                Err(AbortError::PermissionDenied) => {
+                    self.env.permission_denied.set(true);
                     CallOutcome::Reply(Reply::Error(NOT_PERMITTED.into()))
                 }
-                Err(Halt::Limit(error)) => CallOutcome::Reply(error),
+                Err(AbortError::LimitExceeded(error)) => CallOutcome::Reply(error),
             };
-            let earlier_bytes = answer.len();
-            outcome.encode(&mut answer);
+            let previous_len = response.len();
+            outcome.encode(&mut response);
             // A session remembers an answer whole or not at all. If this reply makes the answer too long, a
             // retry after a fail-over would lose the replies to the earlier calls, too. So the call is rolled
             // back and left to the next batch.
-            if let Mode::Write { before, session_room } = mode
+            if let ExecutionMode::Write { original_store, session_capacity } = mode
                 && may_defer
-                && !can_remember(answer.len(), self.effect_bytes(), session_room)
+                && !can_cache_response(response.len(), self.effect_bytes(), session_capacity)
             {
-                self.undo(before, mark);
-                answer.truncate(earlier_bytes);
+                self.rollback_to(original_store, savepoint);
+                response.truncate(previous_len);
                 break;
             }
-            self.reporter.end_call(at);
-            if self.has_done_enough(initial_budget, answer.len()) {
+            self.reporter.finish_call(position);
+            if self.should_yield(initial_budget, response.len()) {
                 break;
             }
         }
-        Ok((answer, None))
+        Ok((response, None))
     }
 
-    /// Runs a call whose effects begin at `mark`, and checks the limits that count only at its end.
+    /// Runs a call whose effects begin at `savepoint`, and checks the limits that count only at its end.
     fn run_within_limits(
         &mut self,
         call: &Call,
-        mark: usize,
-    ) -> std::result::Result<Completed, Halt> {
-        let size_before = self.store().size();
+        savepoint: usize,
+    ) -> std::result::Result<CompletedCall, AbortError> {
+        let size_before = self.store().memory_usage();
         let completed = self.run_call(call)?;
-        self.environment.spare.admit(&self.footprint, size_before, self.store().size())?;
-        self.count_removals(mark)?;
-        self.mark_omission(size_before)?;
+        self.env.size_limits.check_growth(
+            &self.footprint,
+            size_before,
+            self.store().memory_usage(),
+        )?;
+        self.charge_removals(savepoint)?;
+        self.append_omission_marker(size_before)?;
         Ok(completed)
     }
 
     /// Appends the report and what the scripts have logged, if the gate wants them.
-    fn put_appendix(&mut self, term: Term, answer: &mut Vec<u8>) {
+    fn put_trailer(&mut self, term: Term, response: &mut Vec<u8>) {
         if self.batch.report.is_some() {
-            self.reporter.report.expired_keys = self.store().expired_keys;
+            self.reporter.report.expired_keys = self.store().expired_key_count;
             self.reporter.report.term = term;
-            self.reporter.report.encode(answer);
+            self.reporter.report.encode(response);
         }
         let Some(scripts) = &mut self.scripts else { return };
         // They are taken in any case, so that the next batch doesn't get them.
         let lines = scripts.take_log();
         if self.batch.wants_log {
-            lines.iter().for_each(|line| put_line(line, answer));
+            lines.iter().for_each(|line| put_log_line(line, response));
         }
     }
 
     /// The bytes of the effects so far.
     fn effect_bytes(&self) -> usize {
-        if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 }
+        if let StoreAccess::Write(_, log, _) = &self.access { log.len() } else { 0 }
     }
 
     /// Whether the batch should defer its other calls, so that other clients get their turn.
-    fn has_done_enough(&self, initial_budget: Budget, answer_bytes: usize) -> bool {
-        initial_budget.steps - self.budget.get().steps > ENOUGH_STEPS
-            || answer_bytes + self.effect_bytes() > ENOUGH_BYTES
-            || self.scripts.as_ref().is_some_and(|scripts| scripts.has_had_its_turn())
+    fn should_yield(&self, initial_budget: Budget, response_bytes: usize) -> bool {
+        initial_budget.steps - self.budget.get().steps > YIELD_AFTER_STEPS
+            || response_bytes + self.effect_bytes() > YIELD_AFTER_BYTES
+            || self.scripts.as_ref().is_some_and(|scripts| scripts.should_yield())
     }
 
-    /// The position in the effects to which [`Keyspace::undo`] can go back.
-    fn mark(&mut self) -> usize {
-        if let Target::Write(_, log, _) = &mut self.target { log.mark() } else { 0 }
+    /// The position in the effects to which [`Keyspace::rollback_to`] can go back.
+    fn savepoint(&mut self) -> usize {
+        if let StoreAccess::Write(_, log, _) = &mut self.access { log.savepoint() } else { 0 }
     }
 
-    /// Rolls back the effects after `mark`: restores the store from `before` the batch, and replays the
+    /// Rolls back the effects after `savepoint`: restores the store from `original_store` the batch, and replays the
     /// effects of the earlier calls. A clone before each call would be simpler, but then every call would
     /// pay for copy-on-write, and rollbacks are rare.
-    fn undo(&mut self, before: &Store, mark: usize) {
-        let Target::Write(store, log, index) = &mut self.target else { return };
-        if log.len() > mark {
-            store.clone_from(before);
+    fn rollback_to(&mut self, original_store: &Store, savepoint: usize) {
+        let StoreAccess::Write(store, log, index) = &mut self.access else { return };
+        if log.len() > savepoint {
+            store.clone_from(original_store);
             let mut replayed = 0;
             // `cut` truncates the log, and returns the effects that remain.
-            for (key, effect) in log.cut(mark) {
+            for (key, effect) in log.rollback_to(savepoint) {
                 store.apply_effect(key, effect, *index);
                 replayed += 1;
             }
@@ -397,42 +418,47 @@ impl<'a> Keyspace<'a> {
             let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed);
             self.budget.set(Budget { steps, ..budget });
             // The call may have changed the setting.
-            self.notifications = Notifications::of(store);
+            self.notifications = NotificationFlags::from_store(store);
         }
     }
 
     /// Resets what belongs to a single call.
-    fn begin_call(&mut self, call: &Call) {
+    fn start_call(&mut self, call: &Call) {
         self.database = call.database;
-        self.may_wait = !call.is_transaction;
-        self.is_newcomer = call.is_newcomer;
-        self.footprint = Footprint::default();
-        self.removals = Removals::default();
-        self.omission = Omission::new(self.effect_bytes() == 0 && !self.notifications.are_off());
-        self.reporter.begin_call(call);
+        self.may_block = !call.is_transaction;
+        self.is_first_attempt = call.is_first_attempt;
+        self.footprint = WriteFootprint::default();
+        self.removals = RemovalCounter::default();
+        self.omission =
+            NotificationOverflow::new(self.effect_bytes() == 0 && !self.notifications.is_off());
+        self.reporter.start_call(call);
         if self.feature_level >= PATCH_LEVEL {
             // A few calls, chosen at random, use no patches; the constant says why.
             let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
             self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         }
         if let Some(scripts) = &mut self.scripts {
-            scripts.begin_call();
+            scripts.start_call();
         }
     }
 
     /// Runs a call. After an `Err`, the caller must roll it back.
-    fn run_call(&mut self, call: &Call) -> std::result::Result<Completed, Halt> {
-        self.begin_call(call);
-        let ran = match call.is_transaction {
+    fn run_call(&mut self, call: &Call) -> std::result::Result<CompletedCall, AbortError> {
+        self.start_call(call);
+        let result = match call.is_transaction {
             true => self.run_transaction(call),
-            false => self.run(&call.commands[0]),
+            false => self.run_command(&call.commands[0]),
         };
-        match ran {
-            Ok(reply) | Err(Stop::Error(reply)) => Ok(Completed::Whole(CallOutcome::Reply(reply))),
-            Err(Stop::Wait(wait)) => Ok(Completed::Whole(CallOutcome::Wait(*wait))),
-            Err(Stop::Long(reply)) => Ok(Completed::Long(reply)),
-            Err(Stop::Refused(error)) => Err(Halt::Limit(error)),
-            Err(Stop::Halt(halt)) => Err(halt),
+        match result {
+            Ok(reply) | Err(CommandError::Redis(reply)) => {
+                Ok(CompletedCall::Outcome(CallOutcome::Reply(reply)))
+            }
+            Err(CommandError::Blocked(wait)) => {
+                Ok(CompletedCall::Outcome(CallOutcome::Wait(*wait)))
+            }
+            Err(CommandError::ChunkedReply(reply)) => Ok(CompletedCall::Chunked(reply)),
+            Err(CommandError::Unsupported(error)) => Err(AbortError::LimitExceeded(error)),
+            Err(CommandError::Abort(abort_error)) => Err(abort_error),
         }
     }
 
@@ -440,25 +466,29 @@ impl<'a> Keyspace<'a> {
     /// its reply, and the others still run.
     fn run_transaction(&mut self, call: &Call) -> Result {
         for watched in &call.watched {
-            let has_changed = self.watch(&watched.key)? != (watched.mod_index, watched.expires_at);
+            let has_changed =
+                self.watched_state(&watched.key)? != (watched.mod_index, watched.expires_at);
             if has_changed {
                 return Ok(Reply::NullArray);
             }
         }
         self.reserve(call.commands.len() * size_of::<Reply>())?;
         let mut replies = Vec::with_capacity(call.commands.len());
-        for words in &call.commands {
-            match self.run(words) {
-                Ok(reply) | Err(Stop::Error(reply)) => replies.push(reply),
+        for args in &call.commands {
+            match self.run_command(args) {
+                Ok(reply) | Err(CommandError::Redis(reply)) => replies.push(reply),
                 // The whole transaction is rolled back. Clients expect one reply for each command, so the
                 // error is repeated for all of them, unless that would make the reply too long.
-                Err(Stop::Refused(error) | Stop::Halt(Halt::Limit(error))) => {
+                Err(
+                    CommandError::Unsupported(error)
+                    | CommandError::Abort(AbortError::LimitExceeded(error)),
+                ) => {
                     let count = call.commands.len();
-                    let is_short = error.bytes() * count <= self.budget.get().reply_bytes
+                    let fits = error.payload_len() * count <= self.budget.get().reply_bytes
                         && (size_of::<Reply>() + error.memory_bytes()) * count
                             <= self.free_memory();
-                    let reply = if is_short { Reply::Array(vec![error; count]) } else { error };
-                    return Err(Halt::Limit(reply).into());
+                    let reply = if fits { Reply::Array(vec![error; count]) } else { error };
+                    return Err(AbortError::LimitExceeded(reply).into());
                 }
                 Err(other) => return Err(other),
             }
@@ -467,42 +497,43 @@ impl<'a> Keyspace<'a> {
     }
 
     /// What `WATCH` compares of a key: the entry that wrote it, and when it expires. Both are 0 for an absent key.
-    pub(super) fn watch(&self, key: &[u8]) -> Result<(Index, LogTime)> {
-        self.permit(Right::Read, key)?;
+    pub(super) fn watched_state(&self, key: &[u8]) -> Result<(Index, LogTime)> {
+        self.check_permission(AccessRight::Read, key)?;
         Ok(match self.peek(key)? {
-            Some((_, written)) => (written, self.expires_at(key).unwrap_or_default()),
+            Some((_, mod_index)) => (mod_index, self.expires_at(key).unwrap_or_default()),
             None => (Index::ZERO, LogTime(0)),
         })
     }
 
     /// Runs one command. The memory of its reply stays reserved.
-    pub(super) fn run(&mut self, words: &[Bytes]) -> Result {
-        self.spend(words.len())?;
-        let name = words.first().map_or(&[][..], |name| name);
-        let Some((entry, run)) = find(name).and_then(|entry| Some((entry, entry.run?))) else {
-            return Err(Stop::Refused(Reply::error(format_args!(
+    pub(super) fn run_command(&mut self, args: &[Bytes]) -> Result {
+        self.charge_steps(args.len())?;
+        let name = args.first().map_or(&[][..], |name| name);
+        let Some((spec, handler)) = find_command(name).and_then(|spec| Some((spec, spec.handler?)))
+        else {
+            return Err(CommandError::Unsupported(Reply::error(format_args!(
                 "unknown command '{}'",
-                quoted(name)
+                quote_arg(name)
             ))));
         };
-        if !entry.takes(words.len()) {
-            return Err(Mistake::Count(entry.name).into());
+        if !spec.accepts_arg_count(args.len()) {
+            return Err(ArgError::WrongArity(spec.name).into());
         }
-        let key_effects_before = self.key_effects;
-        let held_before = self.room.held.get();
+        let key_effects_before = self.key_effect_count;
+        let reserved_before = self.memory.reserved.get();
         // These keep nothing of their words, so a full node can delete all that `KEYS` has listed.
-        if !matches!(entry.name, "del" | "unlink") {
-            self.reserve_words(words)?;
+        if !matches!(spec.name, "del" | "unlink") {
+            self.reserve_args(args)?;
         }
-        self.reporter.begin_command(entry, words);
-        let ran = run(self, &mut Words::with_any_keys(&words[1..], self.database));
-        self.room.held.set(held_before);
-        if let Ok(reply) | Err(Stop::Error(reply)) = &ran {
+        self.reporter.start_command(spec, args);
+        let result = handler(self, &mut Args::with_unchecked_keys(&args[1..], self.database));
+        self.memory.reserved.set(reserved_before);
+        if let Ok(reply) | Err(CommandError::Redis(reply)) = &result {
             self.reserve(reply.memory_bytes())?;
         }
-        if self.key_effects != key_effects_before {
-            self.footprint.note_writer(entry.name);
+        if self.key_effect_count != key_effects_before {
+            self.footprint.on_write_command(spec.name);
         }
-        ran
+        result
     }
 }

@@ -4,43 +4,43 @@
 /// `[^a]` one byte outside a set. A backslash escapes the next byte.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let mut unlimited = usize::MAX;
-    matches_within(pattern, text, &mut unlimited) == Some(true)
+    matches_with_budget(pattern, text, &mut unlimited) == Some(true)
 }
 
 /// Matches within a budget. Each byte of the pattern that is examined takes one from `comparisons`. Returns
 /// `None` if the budget runs out.
 ///
 /// Most texts take about one for each of their bytes. The worst take the product of the two lengths.
-pub(super) fn matches_within(
+pub(super) fn matches_with_budget(
     mut pattern: &[u8],
     mut text: &[u8],
     comparisons: &mut usize,
 ) -> Option<bool> {
     // The pattern after the latest star, and the text from which it was last tried. After a mismatch, the
     // star takes one more byte of that text, and the match resumes there.
-    let mut retry: Option<(&[u8], &[u8])> = None;
+    let mut backtrack: Option<(&[u8], &[u8])> = None;
     loop {
-        if let [b'*', after @ ..] = pattern {
+        if let [b'*', pattern_rest @ ..] = pattern {
             *comparisons = comparisons.checked_sub(1)?;
             // A star at the end of the pattern matches the rest of any text.
-            if after.is_empty() {
+            if pattern_rest.is_empty() {
                 return Some(true);
             }
-            pattern = after;
-            retry = Some((after, text));
+            pattern = pattern_rest;
+            backtrack = Some((pattern_rest, text));
             continue;
         }
         let Some((byte, rest)) = text.split_first() else { return Some(pattern.is_empty()) };
-        let (fits, after) = match_byte(pattern, *byte);
-        let examined_bytes = pattern.len() - after.len();
+        let (is_match, pattern_rest) = match_byte(pattern, *byte);
+        let examined_bytes = pattern.len() - pattern_rest.len();
         *comparisons = comparisons.checked_sub(examined_bytes.max(1))?;
-        if fits {
-            pattern = after;
+        if is_match {
+            pattern = pattern_rest;
             text = rest;
-        } else if let Some((after_star, [_, later @ ..])) = retry {
-            retry = Some((after_star, later));
+        } else if let Some((after_star, [_, remaining_text @ ..])) = backtrack {
+            backtrack = Some((after_star, remaining_text));
             pattern = after_star;
-            text = later;
+            text = remaining_text;
         } else {
             return Some(false);
         }
@@ -48,7 +48,7 @@ pub(super) fn matches_within(
 }
 
 /// The part of a pattern after its first star. It is the costly part: a match may try it at each byte of a text.
-pub(super) fn tail(pattern: &[u8]) -> Option<&[u8]> {
+pub(super) fn after_first_star(pattern: &[u8]) -> Option<&[u8]> {
     pattern.splitn(2, |byte| *byte == b'*').nth(1)
 }
 
@@ -56,9 +56,11 @@ pub(super) fn tail(pattern: &[u8]) -> Option<&[u8]> {
 fn match_byte(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
         [] => (false, pattern),
-        [b'?', after @ ..] => (true, after),
+        [b'?', pattern_rest @ ..] => (true, pattern_rest),
         [b'[', set @ ..] => match_set(set, byte),
-        [b'\\', literal, after @ ..] | [literal, after @ ..] => (*literal == byte, after),
+        [b'\\', literal, pattern_rest @ ..] | [literal, pattern_rest @ ..] => {
+            (*literal == byte, pattern_rest)
+        }
     }
 }
 
@@ -68,25 +70,25 @@ fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
         [b'^', rest @ ..] => (true, rest),
         _ => (false, set),
     };
-    let mut is_in = false;
+    let mut is_member = false;
     loop {
-        let (first, last, after) = match rest {
+        let (first, last, pattern_rest) = match rest {
             // Without a closing bracket, the set ends with the pattern.
-            [] => return (is_in != is_negated, rest),
-            [b']', after @ ..] => return (is_in != is_negated, after),
-            [b'\\', literal, after @ ..] => (literal, literal, after),
-            [first, b'-', last, after @ ..] => (first, last, after),
-            [literal, after @ ..] => (literal, literal, after),
+            [] => return (is_member != is_negated, rest),
+            [b']', pattern_rest @ ..] => return (is_member != is_negated, pattern_rest),
+            [b'\\', literal, pattern_rest @ ..] => (literal, literal, pattern_rest),
+            [first, b'-', last, pattern_rest @ ..] => (first, last, pattern_rest),
+            [literal, pattern_rest @ ..] => (literal, literal, pattern_rest),
         };
-        is_in |= (*first.min(last)..=*first.max(last)).contains(&byte);
-        rest = after;
+        is_member |= (*first.min(last)..=*first.max(last)).contains(&byte);
+        rest = pattern_rest;
     }
 }
 
 /// The literal beginning of a pattern. Every text that matches begins with it.
-pub fn prefix(pattern: &[u8]) -> &[u8] {
-    let special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
-    &pattern[..pattern.iter().position(special).unwrap_or(pattern.len())]
+pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
+    &pattern[..pattern.iter().position(is_special).unwrap_or(pattern.len())]
 }
 
 #[cfg(test)]
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_fit_the_texts_that_redis_says() {
+    fn patterns_match_as_in_redis() {
         let cases = [
             ("*", "", true),
             ("*", "anything", true),
@@ -116,23 +118,24 @@ mod tests {
             ("a*", "a", true),
         ];
         for (pattern, text, expected) in cases {
-            let found = matches(pattern.as_bytes(), text.as_bytes());
-            assert_eq!(found, expected, "{pattern} and {text}");
+            let actual = matches(pattern.as_bytes(), text.as_bytes());
+            assert_eq!(actual, expected, "{pattern} and {text}");
         }
     }
 
     #[test]
-    fn many_stars_take_no_longer_than_the_product_of_the_lengths() {
+    fn many_stars_do_not_cause_exponential_backtracking() {
         // Trying every place for each star would take longer than the universe exists.
         let pattern = [&b"a*".repeat(60)[..], b"b"].concat();
         assert!(!matches(&pattern, &b"a".repeat(10_000)));
     }
 
     #[test]
-    fn only_the_comparisons_that_are_made_count() {
+    fn budget_counts_only_actual_comparisons() {
         let comparisons = |pattern: &str, text: &str| {
-            let mut left = 100;
-            matches_within(pattern.as_bytes(), text.as_bytes(), &mut left).map(|_| 100 - left)
+            let mut remaining = 100;
+            matches_with_budget(pattern.as_bytes(), text.as_bytes(), &mut remaining)
+                .map(|_| 100 - remaining)
         };
         assert_eq!(comparisons("my:*abc", "your:channel"), Some(1));
         assert_eq!(comparisons("my:*xyz", "my:channel"), Some(4 + 7));
@@ -142,9 +145,9 @@ mod tests {
     }
 
     #[test]
-    fn the_prefix_ends_where_something_can_vary() {
-        assert_eq!(prefix(b"user:*:name"), b"user:");
-        assert_eq!(prefix(b"user"), b"user");
-        assert_eq!(prefix(b"*"), b"");
+    fn literal_prefix_ends_at_first_wildcard() {
+        assert_eq!(literal_prefix(b"user:*:name"), b"user:");
+        assert_eq!(literal_prefix(b"user"), b"user");
+        assert_eq!(literal_prefix(b"*"), b"");
     }
 }

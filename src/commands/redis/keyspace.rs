@@ -12,12 +12,12 @@
 //! - *Steps* measure the time that the leader needs to execute the commands.
 //! - *Changes* measure the time that every node needs to apply the effects.
 //!
-//! Memory is counted separately, in the batch's [`Room`].
+//! Memory is counted separately, in the batch's [`MemoryBudget`].
 
-mod notifying;
-mod omission;
+mod memory_budget;
+mod notification_overflow;
+mod notify;
 mod removals;
-mod room;
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -26,20 +26,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_model::{Index, LogTime, SplitMix64};
 use raft_state::kv::effect::EffectLog;
-use raft_state::kv::living::Living;
-use raft_state::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
+use raft_state::kv::live_view::LiveView;
+use raft_state::kv::{AccessRight, Effect, Expiry, KeyRange, Map, MapKind, Store, TypedValue};
 
-pub(super) use self::omission::Omission;
-pub(super) use self::removals::Removals;
-pub(super) use self::room::Room;
-use super::executor::{Environment, Reporter};
-use super::expiry::Left;
+pub(super) use self::memory_budget::MemoryBudget;
+pub(super) use self::notification_overflow::NotificationOverflow;
+pub(super) use self::removals::RemovalCounter;
+use super::args::check_key;
+use super::error::{AbortError, CommandError, Result};
+use super::executor::{ExecutionEnv, ReportBuilder};
+use super::expiry::Ttl;
 use super::link::Topic;
-use super::notifications::{Notifications, OMISSION_CHANNEL};
-use super::reserves::Footprint;
-use super::stop::{Halt, Result, Stop};
-use super::words::check_key;
-use super::{Batch, Database, Reply, Wait, glob};
+use super::notifications::{NotificationFlags, OMISSION_CHANNEL};
+use super::reserves::WriteFootprint;
+use super::{Batch, Database, Reply, WaitCondition, glob};
 
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
@@ -93,8 +93,9 @@ pub(super) const CALLS_PER_UNPATCHED_CALL: usize = 64;
 /// can merge repeated writes of those, but not patches.
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
 
-const TOO_MANY_STEPS: Halt = Halt::Exhausted("takes too many steps");
-const TOO_MANY_BYTES: Halt = Halt::Exhausted("writes more than an entry of the log can hold");
+const TOO_MANY_STEPS: AbortError = AbortError::BudgetExhausted("takes too many steps");
+const TOO_MANY_BYTES: AbortError =
+    AbortError::BudgetExhausted("writes more than an entry of the log can hold");
 
 /// What a batch may still use.
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +109,7 @@ pub(super) struct Budget {
 }
 
 /// The store on which a batch runs.
-pub(super) enum Target<'a> {
+pub(super) enum StoreAccess<'a> {
     Read(&'a Store),
     /// The store that the batch changes, the effects so far, and the index of the entry that will hold them.
     Write(&'a mut Store, &'a mut EffectLog, Index),
@@ -116,50 +117,50 @@ pub(super) enum Target<'a> {
 
 /// The store and the context in which the calls of one batch run.
 pub(super) struct Keyspace<'a> {
-    pub(super) target: Target<'a>,
-    pub(super) environment: &'a Environment,
+    pub(super) access: StoreAccess<'a>,
+    pub(super) env: &'a ExecutionEnv,
     /// Commands that take or return a date, such as `EXPIREAT`, use the wall clock of this batch.
     pub(super) batch: &'a Batch,
     /// The runner of scripts. It is `None` on the event loop, and while a script is running.
-    pub(super) scripts: Option<&'a mut dyn super::Scripts>,
+    pub(super) scripts: Option<&'a mut dyn super::ScriptEngine>,
     /// Log time, by which keys expire.
     pub(super) now: LogTime,
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.
-    pub(super) hidden_until: LogTime,
+    pub(super) expiry_cutoff: LogTime,
     /// The cluster's feature level.
     pub(super) feature_level: u32,
     /// The keyspace notifications that commands publish. For a read they are off.
-    pub(super) notifications: Notifications,
-    pub(super) reporter: Reporter,
+    pub(super) notifications: NotificationFlags,
+    pub(super) reporter: ReportBuilder,
     /// How many effects have changed a key. Messages don't.
-    pub(super) key_effects: usize,
+    pub(super) key_effect_count: usize,
     /// What is left for the whole batch. It is a cell, since reads count their work through `&self`.
     pub(super) budget: Cell<Budget>,
-    pub(super) room: Room,
+    pub(super) memory: MemoryBudget,
     /// The state of [`Keyspace::random_below`].
-    pub(super) random: Cell<SplitMix64>,
+    pub(super) rng: Cell<SplitMix64>,
 
     // The executor resets the remaining fields at the beginning of each call.
     /// The client's database. `SELECT` changes it for the rest of a transaction or script.
     pub(super) database: Database,
     /// Whether a command may wait: not in a transaction or script.
-    pub(super) may_wait: bool,
-    /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_spare_element`].
-    pub(super) is_newcomer: bool,
+    pub(super) may_block: bool,
+    /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_unclaimed_element`].
+    pub(super) is_first_attempt: bool,
     /// Decides which reserve of a full store the call may use.
-    pub(super) footprint: Footprint,
+    pub(super) footprint: WriteFootprint,
     /// How many bytes of values the call may still patch; see [`PATCH_BUDGET_BYTES`].
     pub(super) patch_budget: usize,
     /// The call's effects that remove fields. They count toward the limits of an entry only when the call ends.
-    pub(super) removals: Removals,
-    pub(super) omission: Omission,
+    pub(super) removals: RemovalCounter,
+    pub(super) omission: NotificationOverflow,
 }
 
 /// Work and replies.
 impl Keyspace<'_> {
-    /// Counts work that isn't counted elsewhere. Every loop over elements calls this or [`Keyspace::bulk`].
-    pub(super) fn spend(&self, steps: usize) -> Result<()> {
+    /// Counts work that isn't counted elsewhere. Every loop over elements calls this or [`Keyspace::bulk_reply`].
+    pub(super) fn charge_steps(&self, steps: usize) -> Result<()> {
         let budget = self.budget.get();
         let steps = budget.steps.checked_sub(steps).ok_or(TOO_MANY_STEPS)?;
         self.budget.set(Budget { steps, ..budget });
@@ -167,56 +168,58 @@ impl Keyspace<'_> {
     }
 
     /// Counts the work of visiting an element, or of computing on so many bytes.
-    pub(super) fn visit(&self, bytes: usize) -> Result<()> {
-        self.spend(1 + bytes / BYTES_PER_STEP)
+    pub(super) fn charge_visit(&self, len: usize) -> Result<()> {
+        self.charge_steps(1 + len / BYTES_PER_STEP)
     }
 
     /// A copy of stored bytes, which counts as work and as part of a reply.
-    pub(super) fn copy(&self, bytes: &[u8]) -> Result<Bytes> {
-        self.count_value(bytes)?;
+    pub(super) fn copy_bytes(&self, bytes: &[u8]) -> Result<Bytes> {
+        self.charge_value(bytes)?;
         self.reserve_value(bytes.len())?;
         Ok(Bytes::copy_from_slice(bytes))
     }
 
     /// Counts stored bytes as work and as part of a reply.
-    pub(super) fn count_value(&self, bytes: &[u8]) -> Result<()> {
-        self.visit(bytes.len())?;
-        self.count_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)
+    pub(super) fn charge_value(&self, bytes: &[u8]) -> Result<()> {
+        self.charge_visit(bytes.len())?;
+        self.charge_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)
     }
 
     /// Subtracts so many bytes from the budget for replies.
-    pub(super) fn count_reply_bytes(&self, bytes: usize) -> Result<()> {
+    pub(super) fn charge_reply_bytes(&self, len: usize) -> Result<()> {
         let budget = self.budget.get();
-        let remaining = budget.reply_bytes.checked_sub(bytes);
-        let reply_bytes = remaining.ok_or(Halt::Exhausted("reads or answers too many bytes"))?;
+        let remaining = budget.reply_bytes.checked_sub(len);
+        let reply_bytes =
+            remaining.ok_or(AbortError::BudgetExhausted("reads or answers too many bytes"))?;
         self.budget.set(Budget { reply_bytes, ..budget });
         Ok(())
     }
 
-    /// A [copy](Keyspace::copy) of stored bytes, as a reply.
-    pub(super) fn bulk(&self, bytes: &[u8]) -> Result {
-        self.copy(bytes).map(Reply::Bulk)
+    /// A [copy](Keyspace::copy_bytes) of stored bytes, as a reply.
+    pub(super) fn bulk_reply(&self, bytes: &[u8]) -> Result {
+        self.copy_bytes(bytes).map(Reply::Bulk)
     }
 
     pub(super) fn bulk_or_null(&self, bytes: Option<&[u8]>) -> Result {
-        bytes.map_or(Ok(Reply::Null), |bytes| self.bulk(bytes))
+        bytes.map_or(Ok(Reply::Null), |bytes| self.bulk_reply(bytes))
     }
 
     /// Whether a text matches a glob pattern. The comparisons count as work.
-    pub(super) fn matches(&self, pattern: &[u8], text: &[u8]) -> Result<bool> {
-        let allowed = self.budget.get().steps * COMPARISONS_PER_STEP;
-        let mut remaining = allowed;
-        let is_match = glob::matches_within(pattern, text, &mut remaining).ok_or(TOO_MANY_STEPS)?;
-        let comparisons = allowed - remaining;
-        self.spend(1 + comparisons / COMPARISONS_PER_STEP)?;
+    pub(super) fn matches_glob(&self, pattern: &[u8], text: &[u8]) -> Result<bool> {
+        let max_comparisons = self.budget.get().steps * COMPARISONS_PER_STEP;
+        let mut remaining = max_comparisons;
+        let is_match =
+            glob::matches_with_budget(pattern, text, &mut remaining).ok_or(TOO_MANY_STEPS)?;
+        let comparisons = max_comparisons - remaining;
+        self.charge_steps(1 + comparisons / COMPARISONS_PER_STEP)?;
         Ok(is_match)
     }
 
-    /// A random number below `end`, which isn't 0.
-    pub(super) fn random_below(&self, end: usize) -> usize {
-        let mut random = self.random.get();
-        let number = random.below(end as u64) as usize;
-        self.random.set(random);
+    /// A random number below `bound`, which isn't 0.
+    pub(super) fn random_below(&self, bound: usize) -> usize {
+        let mut rng = self.rng.get();
+        let number = rng.next_below(bound as u64) as usize;
+        self.rng.set(rng);
         number
     }
 
@@ -224,144 +227,152 @@ impl Keyspace<'_> {
     ///
     /// Clients are served in order of arrival. If A waits in `BLPOP` and an element is pushed, A is woken
     /// and sends its command again. A new `BLPOP` of B may arrive before that, and must leave the element to A.
-    pub(super) fn has_spare_element(&self, key: &[u8], map: Map<'_>) -> bool {
-        let earlier_clients = if self.is_newcomer { self.environment.waiting.get(key) } else { 0 };
-        map.elements() as u64 > earlier_clients
+    pub(super) fn has_unclaimed_element(&self, key: &[u8], map: Map<'_>) -> bool {
+        let earlier_clients =
+            if self.is_first_attempt { self.env.blocked_clients.get(key) } else { 0 };
+        map.element_count() as u64 > earlier_clients
     }
 
-    /// Blocks the client. A transaction or script can't block, so there the command returns `otherwise`.
-    pub(super) fn wait(&self, mut wait: Wait, otherwise: Reply) -> Result {
+    /// Blocks the client. A transaction or script can't block, so there the command returns `fallback`.
+    pub(super) fn block_client(&self, mut condition: WaitCondition, fallback: Reply) -> Result {
         // An impossible key never gets an element.
-        wait.keys.retain(|key| check_key(key).is_ok());
+        condition.keys.retain(|key| check_key(key).is_ok());
         // Popping an element needs the right to write. A client without it would be woken in vain, and
         // delay the clients after it in the queue.
-        if wait.kind != MapKind::Stream {
-            wait.keys.iter().try_for_each(|key| self.permit(Right::Write, key))?;
+        if condition.kind != MapKind::Stream {
+            condition
+                .keys
+                .iter()
+                .try_for_each(|key| self.check_permission(AccessRight::Write, key))?;
         }
-        if self.may_wait { Err(Stop::Wait(Box::new(wait))) } else { Ok(otherwise) }
+        if self.may_block { Err(CommandError::Blocked(Box::new(condition))) } else { Ok(fallback) }
     }
 }
 
-/// Reads. They need the right to read, and take keys as [`Words::key`](super::Words::key) gives them.
+/// Reads. They need the right to read, and take keys as [`Args::next_key`](super::Args::next_key) gives them.
 impl Keyspace<'_> {
     /// The store itself, without checks.
     pub(super) fn store(&self) -> &Store {
-        match &self.target {
-            Target::Read(store) => store,
-            Target::Write(store, ..) => store,
+        match &self.access {
+            StoreAccess::Read(store) => store,
+            StoreAccess::Write(store, ..) => store,
         }
     }
 
     /// Halts the call unless the user has this right to the key. Without roles, permissions are off.
-    pub(super) fn permit(&self, right: Right, key: &[u8]) -> Result<()> {
-        let Some(roles) = &self.environment.roles else { return Ok(()) };
+    pub(super) fn check_permission(&self, right: AccessRight, key: &[u8]) -> Result<()> {
+        let Some(roles) = &self.env.roles else { return Ok(()) };
         let is_permitted = roles.iter().any(|role| role.permits_key(right, key));
-        if is_permitted { Ok(()) } else { Err(Halt::Denied.into()) }
+        if is_permitted { Ok(()) } else { Err(AbortError::PermissionDenied.into()) }
     }
 
     /// Whether the user may do everything.
     pub(super) fn is_admin(&self) -> bool {
-        self.environment.roles.as_ref().is_none_or(|roles| roles.iter().any(|role| role.is_admin()))
+        self.env.roles.as_ref().is_none_or(|roles| roles.iter().any(|role| role.is_admin()))
     }
 
-    pub(super) fn permit_range(&self, right: Right, keys: &KeyRange) -> Result<()> {
-        let Some(roles) = &self.environment.roles else { return Ok(()) };
+    pub(super) fn check_range_permission(&self, right: AccessRight, keys: &KeyRange) -> Result<()> {
+        let Some(roles) = &self.env.roles else { return Ok(()) };
         let is_permitted = roles.iter().any(|role| role.permits_range(right, keys));
-        if is_permitted { Ok(()) } else { Err(Halt::Denied.into()) }
+        if is_permitted { Ok(()) } else { Err(AbortError::PermissionDenied.into()) }
     }
 
     /// The store without the keys that have expired by `hidden_until`.
-    pub(super) fn living(&self) -> Living<'_> {
-        Living { store: self.store(), time: self.hidden_until }
+    pub(super) fn live_view(&self) -> LiveView<'_> {
+        LiveView { store: self.store(), cutoff: self.expiry_cutoff }
     }
 
     /// Whether a key has expired, and so counts as absent.
     pub(super) fn has_expired(&self, key: &[u8]) -> Result<bool> {
-        match self.store().end_of(key) {
-            KeyEnd::At(end) if end <= self.hidden_until => Ok(true),
+        match self.store().expiry(key) {
+            Expiry::At(expires_at) if expires_at <= self.expiry_cutoff => Ok(true),
             // Only a read gets here: the key has expired by this node's clock, but not yet by the log. If
             // the read called it absent, a new leader with a slower clock could show it again.
-            KeyEnd::At(end) if end <= self.now => Err(Halt::Expired.into()),
+            Expiry::At(expires_at) if expires_at <= self.now => {
+                Err(AbortError::PendingExpiry.into())
+            }
             _ => Ok(false),
         }
     }
 
     /// Postpones a read if any key has expired since the last entry. Commands that count keys need this,
     /// because they don't check each key with [`Keyspace::has_expired`].
-    pub(super) fn await_expirations(&self) -> Result<()> {
-        let is_due = self.living().next_expiry().is_some_and(|end| end <= self.now);
-        if is_due { Err(Halt::Expired.into()) } else { Ok(()) }
+    pub(super) fn check_pending_expirations(&self) -> Result<()> {
+        let has_pending =
+            self.live_view().next_expiry().is_some_and(|expires_at| expires_at <= self.now);
+        if has_pending { Err(AbortError::PendingExpiry.into()) } else { Ok(()) }
     }
 
     /// The value of a key and the entry that wrote it last, whatever the user's rights are.
-    pub(super) fn peek(&self, key: &[u8]) -> Result<Option<(Typed<'_>, Index)>> {
-        self.spend(LOOKUP_STEPS)?;
-        let found = self.store().typed(key);
-        Ok(if found.is_some() && self.has_expired(key)? { None } else { found })
+    pub(super) fn peek(&self, key: &[u8]) -> Result<Option<(TypedValue<'_>, Index)>> {
+        self.charge_steps(LOOKUP_STEPS)?;
+        let entry = self.store().get_typed(key);
+        Ok(if entry.is_some() && self.has_expired(key)? { None } else { entry })
     }
 
     /// The value of a key of any type; `None` if the key is absent or has expired.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Typed<'_>>> {
-        self.permit(Right::Read, key)?;
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<TypedValue<'_>>> {
+        self.check_permission(AccessRight::Read, key)?;
         let value = self.peek(key)?.map(|(value, _)| value);
-        self.reporter.count_lookup(value.is_some());
+        self.reporter.record_lookup(value.is_some());
         Ok(value)
     }
 
     /// The value of a string key; `None` if the key is absent. Another type gives `WRONGTYPE`.
-    pub(super) fn string(&self, key: &[u8]) -> Result<Option<&[u8]>> {
+    pub(super) fn get_string(&self, key: &[u8]) -> Result<Option<&[u8]>> {
         match self.get(key)? {
             None => Ok(None),
-            Some(Typed::String(value)) => Ok(Some(value)),
-            Some(Typed::Map(_)) => Err(Stop::WRONG_TYPE),
+            Some(TypedValue::String(value)) => Ok(Some(value)),
+            Some(TypedValue::Map(_)) => Err(CommandError::WRONG_TYPE),
         }
     }
 
     /// The map of a key of this kind. Another type gives `WRONGTYPE`. An absent key gives an empty map; a
     /// stored map is never empty.
-    pub(super) fn map(&self, key: &[u8], kind: MapKind) -> Result<Map<'_>> {
+    pub(super) fn get_map(&self, key: &[u8], kind: MapKind) -> Result<Map<'_>> {
         match self.get(key)? {
             None => Ok(Map::empty(kind)),
-            Some(Typed::Map(map)) if map.kind() == kind => Ok(map),
-            Some(_) => Err(Stop::WRONG_TYPE),
+            Some(TypedValue::Map(map)) if map.kind() == kind => Ok(map),
+            Some(_) => Err(CommandError::WRONG_TYPE),
         }
     }
 
     /// When an existing key expires; `None` if it has no time to live.
     pub(super) fn expires_at(&self, key: &[u8]) -> Option<LogTime> {
-        match self.store().end_of(key) {
-            KeyEnd::At(time) => Some(time),
-            KeyEnd::Never | KeyEnd::WithSession(_) => None,
+        match self.store().expiry(key) {
+            Expiry::At(time) => Some(time),
+            Expiry::Never | Expiry::WithSession(_) => None,
         }
     }
 
     /// How long an existing key still lives; `None` if it has no time to live.
-    pub(super) fn time_left(&self, key: &[u8]) -> Option<Duration> {
-        self.expires_at(key).map(|at| Duration::from_nanos(at.0.saturating_sub(self.now.0)))
+    pub(super) fn remaining_ttl(&self, key: &[u8]) -> Option<Duration> {
+        self.expires_at(key)
+            .map(|expires_at| Duration::from_nanos(expires_at.0.saturating_sub(self.now.0)))
     }
 }
 
 /// Changes. They need the right to write.
 impl Keyspace<'_> {
     /// Sets a key of any type to a string.
-    pub(super) fn put(&mut self, key: &[u8], value: &[u8], time_to_live: Left) -> Result<()> {
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<()> {
         // An expiry in the past deletes the key.
-        if time_to_live == Left::Nothing {
+        if ttl == Ttl::Expired {
             return self.delete(key).map(drop);
         }
         self.check_value_length(value)?;
-        let existed = self.prepare_value(key)?;
+        let existed = self.prepare_upsert(key)?;
         let bytes_before = self.store().bytes();
-        self.record(key, Effect::Put(value), ONE_CHANGE)?;
+        self.record_effect(key, Effect::Put(value), ONE_CHANGE)?;
         if self.store().bytes() > bytes_before {
-            let time_left = match time_to_live {
-                Left::Time(time) => Some(time),
-                Left::Kept => self.time_left(key),
-                Left::Unlimited | Left::Nothing => None,
+            let remaining_ttl = match ttl {
+                Ttl::Remaining(time) => Some(time),
+                Ttl::Keep => self.remaining_ttl(key),
+                Ttl::Unlimited | Ttl::Expired => None,
             };
-            self.footprint.note_grown_string(existed, value.len(), time_left);
+            self.footprint.on_string_grown(existed, value.len(), remaining_ttl);
         }
-        self.set_time_to_live(key, time_to_live)
+        self.set_ttl(key, ttl)
     }
 
     /// Sets a string to `value`, but logs only the bytes in `changed` if that pays, as for `APPEND`.
@@ -373,18 +384,18 @@ impl Keyspace<'_> {
         let saves_enough = value.len() >= MIN_BYTES_SAVED_BY_PATCH + changed.len();
         let is_within_budget = value.len() <= self.patch_budget;
         if !saves_enough || !is_within_budget {
-            return self.put(key, value, Left::Kept);
+            return self.put(key, value, Ttl::Keep);
         }
         self.check_value_length(value)?;
-        self.visit(value.len())?;
-        let existed = self.prepare_value(key)?;
+        self.charge_visit(value.len())?;
+        let existed = self.prepare_upsert(key)?;
         self.patch_budget -= value.len();
-        self.note_patched(value.len());
+        self.record_patch(value.len());
         let effect = Effect::Patch { offset: changed.start as u32, bytes: &value[changed] };
         let bytes_before = self.store().bytes();
-        self.record(key, effect, ONE_CHANGE)?;
+        self.record_effect(key, effect, ONE_CHANGE)?;
         if self.store().bytes() > bytes_before {
-            self.footprint.note_grown_string(existed, value.len(), self.time_left(key));
+            self.footprint.on_string_grown(existed, value.len(), self.remaining_ttl(key));
         }
         Ok(())
     }
@@ -393,26 +404,28 @@ impl Keyspace<'_> {
     pub(super) fn delete(&mut self, key: &[u8]) -> Result<bool> {
         let existed = self.prepare_write(key)?;
         if existed {
-            self.record(key, Effect::Delete, ONE_CHANGE)?;
+            self.record_effect(key, Effect::Delete, ONE_CHANGE)?;
         }
         Ok(existed)
     }
 
     /// Sets the time to live of an existing key.
-    pub(super) fn set_time_to_live(&mut self, key: &[u8], time_to_live: Left) -> Result<()> {
+    pub(super) fn set_ttl(&mut self, key: &[u8], ttl: Ttl) -> Result<()> {
         check_key(key)?;
-        self.permit(Right::Write, key)?;
-        match time_to_live {
-            Left::Kept => Ok(()),
-            Left::Unlimited if self.store().end_of(key) == KeyEnd::Never => Ok(()),
-            Left::Unlimited => self.record(key, Effect::SetEnd(None), ONE_CHANGE),
-            Left::Time(time) => self.record(key, Effect::SetEnd(Some(self.now + time)), ONE_CHANGE),
-            Left::Nothing => self.delete(key).map(drop),
+        self.check_permission(AccessRight::Write, key)?;
+        match ttl {
+            Ttl::Keep => Ok(()),
+            Ttl::Unlimited if self.store().expiry(key) == Expiry::Never => Ok(()),
+            Ttl::Unlimited => self.record_effect(key, Effect::SetExpiry(None), ONE_CHANGE),
+            Ttl::Remaining(time) => {
+                self.record_effect(key, Effect::SetExpiry(Some(self.now + time)), ONE_CHANGE)
+            }
+            Ttl::Expired => self.delete(key).map(drop),
         }
     }
 
     /// Sets a field, and creates the key if it is absent. The caller must have checked the key's type with
-    /// [`Keyspace::map`].
+    /// [`Keyspace::get_map`].
     pub(super) fn set_field(
         &mut self,
         key: &[u8],
@@ -422,22 +435,22 @@ impl Keyspace<'_> {
     ) -> Result<()> {
         self.check_length(field.len(), FIELD_SLACK_BYTES)?;
         self.check_value_length(value)?;
-        self.prepare_value(key)?;
-        self.footprint.note_field(kind);
+        self.prepare_upsert(key)?;
+        self.footprint.on_field_set(kind);
         let bytes_before = self.store().bytes();
-        self.record(key, Effect::SetField { kind, field, value }, ONE_CHANGE)?;
+        self.record_effect(key, Effect::SetField { kind, field, value }, ONE_CHANGE)?;
         // Overwriting a long value costs extra. Measuring how much the store has shrunk saves a look-up of
         // the old value.
         let freed_bytes = bytes_before.saturating_sub(self.store().bytes()) as usize;
-        Ok(self.count_changes(freed_bytes / BYTES_PER_CHANGE)?)
+        Ok(self.charge_changes(freed_bytes / BYTES_PER_CHANGE)?)
     }
 
     /// Removes a field, and returns whether it existed. A key is deleted with its last field.
     pub(super) fn remove_field(&mut self, key: &[u8], kind: MapKind, field: &[u8]) -> Result<bool> {
-        self.permit(Right::Write, key)?;
-        let Some(old) = self.map(key, kind)?.get(field) else { return Ok(false) };
+        self.check_permission(AccessRight::Write, key)?;
+        let Some(old) = self.get_map(key, kind)?.get(field) else { return Ok(false) };
         let changes = 1 + old.len() / BYTES_PER_CHANGE;
-        self.record(key, Effect::RemoveFields { first: field, last: field }, changes)?;
+        self.record_effect(key, Effect::RemoveFields { first: field, last: field }, changes)?;
         Ok(true)
     }
 
@@ -449,8 +462,8 @@ impl Keyspace<'_> {
         kind: MapKind,
         ranks: Range<usize>,
     ) -> Result<()> {
-        self.permit(Right::Write, key)?;
-        let map = self.map(key, kind)?;
+        self.check_permission(AccessRight::Write, key)?;
+        let map = self.get_map(key, kind)?;
         let mut fields = map.range(ranks).map(|(field, _)| field);
         let removes_all = fields.len() == map.len();
         if removes_all {
@@ -459,39 +472,39 @@ impl Keyspace<'_> {
         let changes = 1 + fields.len() / RANGE_FIELDS_PER_CHANGE;
         let Some(first) = fields.next().map(<[u8]>::to_vec) else { return Ok(()) };
         let last = fields.next_back().unwrap_or(&first).to_vec();
-        self.record(key, Effect::RemoveFields { first: &first, last: &last }, changes)
+        self.record_effect(key, Effect::RemoveFields { first: &first, last: &last }, changes)
     }
 
     /// Copies the value and the time to live of `from`, which must exist. It replaces whatever `to` holds.
     pub(super) fn copy_key(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         check_key(to)?;
-        let time_to_live = self.time_left(from).map_or(Left::Unlimited, Left::Time);
-        if let Some(Typed::String(value)) = self.get(from)? {
+        let ttl = self.remaining_ttl(from).map_or(Ttl::Unlimited, Ttl::Remaining);
+        if let Some(TypedValue::String(value)) = self.get(from)? {
             self.reserve(value.len())?;
             let value = value.to_vec();
             self.delete(to)?;
-            return self.put(to, &value, time_to_live);
+            return self.put(to, &value, ttl);
         }
         // The value is a map, which a single effect copies.
         self.delete(to)?;
         self.notify_creation(to)?;
-        self.footprint.produces = true;
+        self.footprint.is_producer = true;
         let bytes_before = self.store().bytes();
-        self.record(to, Effect::CopyMap(from), ONE_CHANGE)?;
+        self.record_effect(to, Effect::CopyMap(from), ONE_CHANGE)?;
         let copied_bytes = self.store().bytes() - bytes_before;
         let changes = (copied_bytes / COPY_BYTES_PER_CHANGE).min(MAX_COPY_CHANGES);
-        self.count_changes(changes as usize)?;
-        self.set_time_to_live(to, time_to_live)
+        self.charge_changes(changes as usize)?;
+        self.set_ttl(to, ttl)
     }
 
     /// Sends a message to the subscribers of a channel, once the entry is committed.
     pub(super) fn publish(&mut self, channel: &Topic, message: &[u8]) -> Result<()> {
-        self.permit(Right::Write, &channel.name)?;
-        let channel = channel.in_entry();
+        self.check_permission(AccessRight::Write, &channel.name)?;
+        let channel = channel.to_logged_channel();
         if channel == OMISSION_CHANNEL {
-            return Err(Stop::Refused(Reply::error("this shard channel is reserved")));
+            return Err(CommandError::Unsupported(Reply::error("this shard channel is reserved")));
         }
-        self.record(&channel, Effect::Publish(message), ONE_CHANGE)
+        self.record_effect(&channel, Effect::Publish(message), ONE_CHANGE)
     }
 
     /// Refuses a value that is longer than `MaxValueSize`.
@@ -501,16 +514,16 @@ impl Keyspace<'_> {
 
     /// Refuses a value that is more than `slack` bytes longer than `MaxValueSize`.
     fn check_length(&self, bytes: usize, slack: u64) -> Result<()> {
-        let most = self.environment.max_value_bytes;
-        if bytes as u64 <= most.saturating_add(slack) {
+        let max = self.env.max_value_bytes;
+        if bytes as u64 <= max.saturating_add(slack) {
             return Ok(());
         }
-        let text = format_args!("the value has {bytes} bytes; MaxValueSize allows {most}");
-        Err(Halt::Limit(Reply::error(text)).into())
+        let message = format_args!("the value has {bytes} bytes; MaxValueSize allows {max}");
+        Err(AbortError::LimitExceeded(Reply::error(message)).into())
     }
 
     /// Like [`Keyspace::prepare_write`], for a write that creates the key if it is absent.
-    fn prepare_value(&mut self, key: &[u8]) -> Result<bool> {
+    fn prepare_upsert(&mut self, key: &[u8]) -> Result<bool> {
         check_key(key)?;
         let exists = self.prepare_write(key)?;
         if !exists {
@@ -521,55 +534,59 @@ impl Keyspace<'_> {
 
     /// Checks that a key may be written, deletes it if it has expired, and returns whether it exists.
     fn prepare_write(&mut self, key: &[u8]) -> Result<bool> {
-        self.permit(Right::Write, key)?;
-        let Some((value, written_by)) = self.store().typed(key) else { return Ok(false) };
+        self.check_permission(AccessRight::Write, key)?;
+        let Some((value, mod_index)) = self.store().get_typed(key) else { return Ok(false) };
         // Every node hashes the old string to take it out of the state hash, which counts as changes. If
         // this same entry has written the old string, that write has paid for it.
-        if let (Typed::String(value), Target::Write(.., index)) = (value, &self.target) {
-            self.visit(value.len())?;
-            if written_by != *index {
-                self.count_changes(value.len() / BYTES_PER_CHANGE)?;
+        if let (TypedValue::String(value), StoreAccess::Write(.., index)) = (value, &self.access) {
+            self.charge_visit(value.len())?;
+            if mod_index != *index {
+                self.charge_changes(value.len() / BYTES_PER_CHANGE)?;
             }
         }
         let has_expired = self.has_expired(key)?;
         if has_expired {
-            self.record(key, Effect::Expire, ONE_CHANGE)?;
+            self.record_effect(key, Effect::Expire, ONE_CHANGE)?;
         }
         Ok(!has_expired)
     }
 
     /// Subtracts so many changes from the budget.
-    fn count_changes(&self, changes: usize) -> std::result::Result<(), Halt> {
+    fn charge_changes(&self, changes: usize) -> std::result::Result<(), AbortError> {
         let budget = self.budget.get();
-        let changes =
-            budget.changes.checked_sub(changes).ok_or(Halt::Exhausted("makes too many changes"))?;
+        let changes = budget
+            .changes
+            .checked_sub(changes)
+            .ok_or(AbortError::BudgetExhausted("makes too many changes"))?;
         self.budget.set(Budget { changes, ..budget });
         Ok(())
     }
 
     /// Applies an effect to the store, and adds it to the entry. It counts as so many `changes`.
-    fn record(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
-        if !self.omission.admit(key, effect) {
+    fn record_effect(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
+        if !self.omission.admit_effect(key, effect) {
             return Ok(());
         }
         // A removal costs one change less here. `count_removals` charges that one at the end of the call,
         // when it knows whether the removals can be merged into ranges.
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
-        self.count_changes(changes - usize::from(is_removal))?;
-        self.spend(EFFECT_STEPS)?;
+        self.charge_changes(changes - usize::from(is_removal))?;
+        self.charge_steps(EFFECT_STEPS)?;
         self.reserve_effect(key, effect)?;
-        let Target::Write(store, log, index) = &mut self.target else {
-            return Err(Stop::error("Write commands are not allowed from read-only scripts."));
+        let StoreAccess::Write(store, log, index) = &mut self.access else {
+            return Err(CommandError::generic(
+                "Write commands are not allowed from read-only scripts.",
+            ));
         };
-        let logged = log.len();
+        let len_before = log.len();
         log.push(key, effect);
         if is_removal {
-            self.removals.add(log.len() - logged)?;
+            self.removals.record(log.len() - len_before)?;
         }
         store.apply_effect(key, effect, *index);
-        let added_bytes = log.len().saturating_sub(logged);
-        self.key_effects += usize::from(!matches!(effect, Effect::Publish(_)));
-        self.note_logged(added_bytes);
-        Ok(self.fit_effects(self.removals.max_log_bytes())?)
+        let added_bytes = log.len().saturating_sub(len_before);
+        self.key_effect_count += usize::from(!matches!(effect, Effect::Publish(_)));
+        self.record_logged_bytes(added_bytes);
+        Ok(self.ensure_effects_fit(self.removals.max_log_bytes())?)
     }
 }

@@ -1,29 +1,29 @@
 //! What a gate and the leader tell each other about waiting clients, subscribers and caches.
 //! docs/wire-protocol.md has the encodings.
 //!
-//! A *link* is a gate's connection for this purpose. The gate sends an [`Update`] when its clients subscribe
-//! or block. The leader sends a [`Notice`] to deliver a published message or to wake a blocked client.
+//! A *link* is a gate's connection for this purpose. The gate sends an [`LinkUpdate`] when its clients subscribe
+//! or block. The leader sends a [`LinkNotification`] to deliver a published message or to wake a blocked client.
 //!
-//! The gate opens a link with [`Update::Open`], repeats what an earlier leader knew with [`Update::Restore`], and
-//! from then on sends [`Update::Change`]. A client that blocks in `BLPOP` goes through these steps:
+//! The gate opens a link with [`LinkUpdate::Open`], repeats what an earlier leader knew with [`LinkUpdate::Restore`], and
+//! from then on sends [`LinkUpdate::Change`]. A client that blocks in `BLPOP` goes through these steps:
 //!
-//! 1. Its *attempt*, a run of the command, finds no element. The gate sends [`Change::Wait`] with a [`Ticket`].
-//! 2. When a key gets an element, the leader sends [`Notice::Wake`] for the oldest ticket that waits for the key.
-//! 3. The gate makes another attempt. Then it sends [`Change::Forget`], or [`Change::Wait`] with the same ticket if
+//! 1. Its *attempt*, a run of the command, finds no element. The gate sends [`InterestChange::Wait`] with a [`WaitTicket`].
+//! 2. When a key gets an element, the leader sends [`LinkNotification::Wake`] for the oldest ticket that waits for the key.
+//! 3. The gate makes another attempt. Then it sends [`InterestChange::CancelWait`], or [`InterestChange::Wait`] with the same ticket if
 //!    the client must go on waiting.
 
 use bytes::{BufMut, Bytes};
-use raft_model::{ByteReader, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 use raft_state::kv::{MAX_KEY_BYTES, MapKind};
-use raft_state::machine::fields::reader_after;
+use raft_state::machine::fields::reader_after_tag;
 
 use super::glob;
 use super::reply_codec::read_bytes;
 
-/// The first byte of an [`Update`]. An update travels as the query of a scan, and this byte tells them apart.
+/// The first byte of an [`LinkUpdate`]. An update travels as the query of a scan, and this byte tells them apart.
 const LINK: u8 = 13;
 
-/// The most that the changes of an update may [weigh](Change::weight) together.
+/// The most that the changes of an update may [weigh](InterestChange::weight) together.
 pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
 
 /// What a name takes in the leader's memory beside its bytes.
@@ -33,28 +33,28 @@ const NAME_OVERHEAD_BYTES: usize = 192;
 const MAX_TAIL_BYTES: usize = 256;
 
 /// The prefix that tells a shard channel (`SPUBLISH`) from an ordinary one in a log entry.
-const SHARD_MARK: &[u8] = b"\xffshard/";
+const SHARD_PREFIX: &[u8] = b"\xffshard/";
 
 /// An entry with a message on this channel has flushed a database. It is a shard channel, so no pattern matches it.
 pub const FLUSH_CHANNEL: &[u8] = b"\xffshard/\xffflush";
 
-/// The first byte of each kind of [`Change`].
+/// The first byte of each kind of [`InterestChange`].
 const SUBSCRIBERS: u8 = 1;
 const WAIT: u8 = 2;
-const FORGET: u8 = 3;
+const CANCEL_WAIT: u8 = 3;
 
-/// The byte after [`LINK`] for each kind of [`Update`].
+/// The byte after [`LINK`] for each kind of [`LinkUpdate`].
 const OPEN: u8 = 1;
 const RESTORE: u8 = 2;
 const CHANGE: u8 = 3;
 
-/// The first byte of each kind of [`Notice`].
+/// The first byte of each kind of [`LinkNotification`].
 const MESSAGE: u8 = 1;
 const WAKE: u8 = 2;
 const GAP: u8 = 3;
-const TOPIC_REFUSED: u8 = 4;
-const WAIT_REFUSED: u8 = 5;
-const CHANGED: u8 = 6;
+const TOPIC_REJECTED: u8 = 4;
+const WAIT_REJECTED: u8 = 5;
+const KEY_CHANGED: u8 = 6;
 const FLUSHED: u8 = 7;
 
 /// The namespaces of subscriptions.
@@ -78,11 +78,11 @@ pub struct Topic {
 
 /// A client's place among those that wait: the entry of its first attempt, and its call's position there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Ticket(pub Index, pub u32);
+pub struct WaitTicket(pub Index, pub u32);
 
 /// When a waiting client should try again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Awaited {
+pub enum WakeCondition {
     /// A list has an element that nobody else was woken for.
     List,
     /// A sorted set has an element that nobody else was woken for.
@@ -96,52 +96,52 @@ pub enum Awaited {
 /// A client that is blocked in a command such as `BLPOP`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waiter {
-    pub ticket: Ticket,
-    pub awaited: Awaited,
+    pub ticket: WaitTicket,
+    pub condition: WakeCondition,
     /// The index of the entry in which its command has last run, and found nothing.
-    pub attempt: Index,
+    pub attempt_index: Index,
     /// The keys in the cluster.
     pub keys: Vec<Bytes>,
 }
 
 /// A change of a gate's subscribers or waiting clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum InterestChange {
     /// So many clients of the link subscribe to the topic now.
     Subscribers(Topic, u32),
     /// A client waits, or waits again after a wake.
     Wait(Waiter),
     /// The client with this ticket no longer waits.
-    Forget(Ticket),
+    CancelWait(WaitTicket),
 }
 
 /// A gate's request. It sends the next one when this one is answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Update {
+pub enum LinkUpdate {
     /// Makes the connection a link. The gate has received all messages up to this entry, and wants the later
     /// ones. With an index beyond the log, it gets only the messages from now on.
     Open(Index),
     /// Repeats the subscriptions and waiters that the gate had at the previous leader. The new leader holds
-    /// back messages until the first [`Update::Change`], since more subscriptions may follow.
-    Restore(Vec<Change>),
+    /// back messages until the first [`LinkUpdate::Change`], since more subscriptions may follow.
+    Restore(Vec<InterestChange>),
     /// Reports new changes. The answer to the first such update, and to any that changes subscribers, is a
     /// barrier: messages that were published before the update arrive before it, and later ones after it.
-    Change(Vec<Change>),
+    Change(Vec<InterestChange>),
 }
 
 /// What the leader sends on a link.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Notice {
-    /// A channel, in the form that [`Topic::of_entry`] reads, and a message that was published to it.
+pub enum LinkNotification {
+    /// A channel, in the form that [`Topic::parse_logged_channel`] reads, and a message that was published to it.
     Message(Bytes, Bytes),
     /// This client should try again. The leader has forgotten that it waits.
-    Wake(Ticket),
+    Wake(WaitTicket),
     /// The leader no longer has some messages that the link may have missed.
     Gap,
-    TopicRefused(Topic, Refusal),
-    WaitRefused(Ticket, Refusal),
+    TopicRejected(Topic, LinkRejection),
+    WaitRejected(WaitTicket, LinkRejection),
     /// A tracked key has changed.
-    Changed(ChangedKey),
+    KeyChanged(ChangedKey),
     /// Any key may have changed.
     Flushed,
 }
@@ -152,21 +152,21 @@ pub struct ChangedKey {
     pub index: Index,
     /// Its name, without its database.
     pub name: Bytes,
-    pub cause: Cause,
+    pub cause: ChangeCause,
 }
 
 /// Why an entry has changed a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Cause {
+pub enum ChangeCause {
     Command,
     Expiry,
 }
 
 /// Why the leader has refused a subscription or a waiting client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum LinkRejection {
     /// The user may not read the channel or key.
-    Denied,
+    PermissionDenied,
     /// The leader has no room for it.
     Full,
 }
@@ -181,12 +181,11 @@ impl TopicKind {
     ];
 
     /// The kinds of pub/sub, and those of `CLIENT TRACKING`.
-    pub const OF_MESSAGES: [TopicKind; 3] =
-        [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
-    pub const OF_KEYS: [TopicKind; 2] = [TopicKind::KeyPrefix, TopicKind::ReadKeys];
+    pub const PUBSUB: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
+    pub const TRACKING: [TopicKind; 2] = [TopicKind::KeyPrefix, TopicKind::ReadKeys];
 
-    pub fn is_of_keys(self) -> bool {
-        TopicKind::OF_KEYS.contains(&self)
+    pub fn is_tracking(self) -> bool {
+        TopicKind::TRACKING.contains(&self)
     }
 }
 
@@ -201,7 +200,7 @@ impl Topic {
             _ if topic.tail_bytes() > MAX_TAIL_BYTES => {
                 Err("a pattern has at most 256 bytes after its first *")
             }
-            TopicKind::Channel if topic.name.starts_with(SHARD_MARK) => {
+            TopicKind::Channel if topic.name.starts_with(SHARD_PREFIX) => {
                 Err("a channel can't begin with \\xffshard/: that marks shard channels")
             }
             _ => Ok(topic),
@@ -209,30 +208,32 @@ impl Topic {
     }
 
     /// The channel as an entry names it.
-    pub(super) fn in_entry(&self) -> Vec<u8> {
-        let mark: &[u8] = if self.kind == TopicKind::Shard { SHARD_MARK } else { b"" };
-        [mark, &self.name[..]].concat()
+    pub(super) fn to_logged_channel(&self) -> Vec<u8> {
+        let prefix: &[u8] = if self.kind == TopicKind::Shard { SHARD_PREFIX } else { b"" };
+        [prefix, &self.name[..]].concat()
     }
 
     /// The kind and name of a channel that an entry names.
-    pub fn of_entry(channel: &[u8]) -> (TopicKind, &[u8]) {
-        let shard = channel.strip_prefix(SHARD_MARK);
+    pub fn parse_logged_channel(channel: &[u8]) -> (TopicKind, &[u8]) {
+        let shard = channel.strip_prefix(SHARD_PREFIX);
         shard.map_or((TopicKind::Channel, channel), |name| (TopicKind::Shard, name))
     }
 
     /// What all channels of a pattern begin with; `None` if this is a channel.
     pub fn prefix(&self) -> Option<&[u8]> {
-        (self.kind == TopicKind::Pattern).then(|| glob::prefix(&self.name))
+        (self.kind == TopicKind::Pattern).then(|| glob::literal_prefix(&self.name))
     }
 
     /// The length of a pattern after its first star, which bounds the cost of a match; 0 for a channel.
     pub fn tail_bytes(&self) -> usize {
-        glob::tail(&self.name).filter(|_| self.kind == TopicKind::Pattern).map_or(0, <[u8]>::len)
+        glob::after_first_star(&self.name)
+            .filter(|_| self.kind == TopicKind::Pattern)
+            .map_or(0, <[u8]>::len)
     }
 
     /// About how many bytes it takes in the leader's memory.
     pub fn weight(&self) -> usize {
-        weight_of(&self.name)
+        name_weight(&self.name)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -240,33 +241,41 @@ impl Topic {
         out.put_long_bytes(&self.name);
     }
 
-    fn decode(reader: &mut ByteReader<'_>) -> Result<Topic, Malformed> {
-        Ok(Topic { kind: one_of(reader, "topic", &TopicKind::ALL)?, name: read_name(reader)? })
+    fn decode(reader: &mut ByteReader<'_>) -> Result<Topic, DecodeError> {
+        Ok(Topic {
+            kind: read_variant(reader, "topic", &TopicKind::ALL)?,
+            name: read_name(reader)?,
+        })
     }
 }
 
-impl Ticket {
+impl WaitTicket {
     fn encode(self, out: &mut Vec<u8>) {
-        let Ticket(first_attempt, position) = self;
+        let WaitTicket(first_attempt, position) = self;
         out.put_u64_le(first_attempt.0);
         out.put_u32_le(position);
     }
 
-    fn decode(reader: &mut ByteReader<'_>) -> Result<Ticket, Malformed> {
-        Ok(Ticket(Index(reader.u64("ticket")?), reader.u32("position")?))
+    fn decode(reader: &mut ByteReader<'_>) -> Result<WaitTicket, DecodeError> {
+        Ok(WaitTicket(Index(reader.u64("ticket")?), reader.u32("position")?))
     }
 }
 
-impl Awaited {
-    const ALL: [Awaited; 4] = [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::Group];
+impl WakeCondition {
+    const ALL: [WakeCondition; 4] = [
+        WakeCondition::List,
+        WakeCondition::SortedSet,
+        WakeCondition::Stream,
+        WakeCondition::Group,
+    ];
 
     /// What the command of this name waits for, if it waits for a key of this kind.
-    pub fn of(kind: MapKind, command: &[u8]) -> Awaited {
+    pub fn for_command(kind: MapKind, command: &[u8]) -> WakeCondition {
         match kind {
-            MapKind::List => Awaited::List,
-            MapKind::SortedSet => Awaited::SortedSet,
-            _ if command.eq_ignore_ascii_case(b"xreadgroup") => Awaited::Group,
-            _ => Awaited::Stream,
+            MapKind::List => WakeCondition::List,
+            MapKind::SortedSet => WakeCondition::SortedSet,
+            _ if command.eq_ignore_ascii_case(b"xreadgroup") => WakeCondition::Group,
+            _ => WakeCondition::Stream,
         }
     }
 }
@@ -274,101 +283,103 @@ impl Awaited {
 impl Waiter {
     /// About how many bytes it takes in the leader's memory.
     pub fn weight(&self) -> usize {
-        NAME_OVERHEAD_BYTES + self.keys.iter().map(|key| weight_of(key)).sum::<usize>()
+        NAME_OVERHEAD_BYTES + self.keys.iter().map(|key| name_weight(key)).sum::<usize>()
     }
 }
 
-impl Change {
+impl InterestChange {
     /// A measure of the memory and the work that it costs the leader.
     pub fn weight(&self) -> usize {
         match self {
-            Change::Subscribers(topic, _) => topic.weight(),
-            Change::Wait(waiter) => waiter.weight(),
-            Change::Forget(_) => NAME_OVERHEAD_BYTES,
+            InterestChange::Subscribers(topic, _) => topic.weight(),
+            InterestChange::Wait(waiter) => waiter.weight(),
+            InterestChange::CancelWait(_) => NAME_OVERHEAD_BYTES,
         }
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Change::Subscribers(topic, count) => {
+            InterestChange::Subscribers(topic, count) => {
                 out.put_u8(SUBSCRIBERS);
                 topic.encode(out);
                 out.put_u32_le(*count);
             }
-            Change::Wait(Waiter { ticket, awaited, attempt, keys }) => {
+            InterestChange::Wait(Waiter { ticket, condition, attempt_index, keys }) => {
                 out.put_u8(WAIT);
                 ticket.encode(out);
-                out.put_u8(*awaited as u8);
-                out.put_u64_le(attempt.0);
+                out.put_u8(*condition as u8);
+                out.put_u64_le(attempt_index.0);
                 out.put_u32_le(keys.len() as u32);
                 keys.iter().for_each(|key| out.put_long_bytes(key));
             }
-            Change::Forget(ticket) => {
-                out.put_u8(FORGET);
+            InterestChange::CancelWait(ticket) => {
+                out.put_u8(CANCEL_WAIT);
                 ticket.encode(out);
             }
         }
     }
 
-    fn decode(reader: &mut ByteReader<'_>) -> Result<Change, Malformed> {
+    fn decode(reader: &mut ByteReader<'_>) -> Result<InterestChange, DecodeError> {
         Ok(match reader.u8("change")? {
-            SUBSCRIBERS => Change::Subscribers(Topic::decode(reader)?, reader.u32("subscribers")?),
+            SUBSCRIBERS => {
+                InterestChange::Subscribers(Topic::decode(reader)?, reader.u32("subscribers")?)
+            }
             WAIT => {
-                let ticket = Ticket::decode(reader)?;
-                let awaited = one_of(reader, "awaited", &Awaited::ALL)?;
-                let attempt = Index(reader.u64("attempt")?);
+                let ticket = WaitTicket::decode(reader)?;
+                let condition = read_variant(reader, "awaited", &WakeCondition::ALL)?;
+                let attempt_index = Index(reader.u64("attempt")?);
                 // More keys would exceed the weight of an update even if all were empty.
                 let max_keys = (MAX_UPDATE_WEIGHT / NAME_OVERHEAD_BYTES) as u32;
                 let count = reader.count("keys", max_keys, size_of::<u32>())?;
                 let keys = (0..count).map(|_| read_name(reader)).collect::<Result<_, _>>()?;
-                Change::Wait(Waiter { ticket, awaited, attempt, keys })
+                InterestChange::Wait(Waiter { ticket, condition, attempt_index, keys })
             }
-            FORGET => Change::Forget(Ticket::decode(reader)?),
+            CANCEL_WAIT => InterestChange::CancelWait(WaitTicket::decode(reader)?),
             other => return Err(reader.invalid("change", 1, other.into())),
         })
     }
 }
 
-impl Update {
+impl LinkUpdate {
     /// Whether the query of a scan is an update.
-    pub fn is_kind_of(query: &[u8]) -> bool {
+    pub fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&LINK)
     }
 
     pub fn encode(&self) -> Vec<u8> {
         let (tag, changes) = match self {
-            Update::Open(after) => return [&[LINK, OPEN][..], &after.0.to_le_bytes()].concat(),
-            Update::Restore(changes) => (RESTORE, changes),
-            Update::Change(changes) => (CHANGE, changes),
+            LinkUpdate::Open(after) => return [&[LINK, OPEN][..], &after.0.to_le_bytes()].concat(),
+            LinkUpdate::Restore(changes) => (RESTORE, changes),
+            LinkUpdate::Change(changes) => (CHANGE, changes),
         };
         let mut out = vec![LINK, tag];
         changes.iter().for_each(|change| change.encode(&mut out));
         out
     }
 
-    pub fn decode(query: &[u8]) -> Result<Update, Malformed> {
-        let mut reader = reader_after(LINK, "query", query)?;
+    pub fn decode(query: &[u8]) -> Result<LinkUpdate, DecodeError> {
+        let mut reader = reader_after_tag(LINK, "query", query)?;
         let update = match reader.u8("update")? {
-            OPEN => Update::Open(Index(reader.u64("last entry")?)),
-            RESTORE => Update::Restore(read_changes(&mut reader)?),
-            CHANGE => Update::Change(read_changes(&mut reader)?),
+            OPEN => LinkUpdate::Open(Index(reader.u64("last entry")?)),
+            RESTORE => LinkUpdate::Restore(read_changes(&mut reader)?),
+            CHANGE => LinkUpdate::Change(read_changes(&mut reader)?),
             other => return Err(reader.invalid("update", 1, other.into())),
         };
         reader.finish().map(|()| update)
     }
 }
 
-impl Notice {
-    /// Appends a [`Notice::Message`].
+impl LinkNotification {
+    /// Appends a [`LinkNotification::Message`].
     pub fn put_message(channel: &[u8], message: &[u8], out: &mut Vec<u8>) {
         out.put_u8(MESSAGE);
         out.put_long_bytes(channel);
         out.put_long_bytes(message);
     }
 
-    /// Appends a [`Notice::Changed`].
-    pub fn put_changed(index: Index, name: &[u8], cause: Cause, out: &mut Vec<u8>) {
-        out.put_u8(CHANGED);
+    /// Appends a [`LinkNotification::KeyChanged`].
+    pub fn put_key_changed(index: Index, name: &[u8], cause: ChangeCause, out: &mut Vec<u8>) {
+        out.put_u8(KEY_CHANGED);
         out.put_u64_le(index.0);
         out.put_long_bytes(name);
         out.put_u8(cause as u8);
@@ -376,65 +387,79 @@ impl Notice {
 
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Notice::Changed(key) => Notice::put_changed(key.index, &key.name, key.cause, out),
-            Notice::Flushed => out.put_u8(FLUSHED),
-            Notice::Message(channel, message) => Notice::put_message(channel, message, out),
-            Notice::Wake(ticket) => {
+            LinkNotification::KeyChanged(key) => {
+                LinkNotification::put_key_changed(key.index, &key.name, key.cause, out)
+            }
+            LinkNotification::Flushed => out.put_u8(FLUSHED),
+            LinkNotification::Message(channel, message) => {
+                LinkNotification::put_message(channel, message, out)
+            }
+            LinkNotification::Wake(ticket) => {
                 out.put_u8(WAKE);
                 ticket.encode(out);
             }
-            Notice::Gap => out.put_u8(GAP),
-            Notice::TopicRefused(topic, refusal) => {
-                out.put_u8(TOPIC_REFUSED);
+            LinkNotification::Gap => out.put_u8(GAP),
+            LinkNotification::TopicRejected(topic, rejection) => {
+                out.put_u8(TOPIC_REJECTED);
                 topic.encode(out);
-                out.put_u8(*refusal as u8);
+                out.put_u8(*rejection as u8);
             }
-            Notice::WaitRefused(ticket, refusal) => {
-                out.put_u8(WAIT_REFUSED);
+            LinkNotification::WaitRejected(ticket, rejection) => {
+                out.put_u8(WAIT_REJECTED);
                 ticket.encode(out);
-                out.put_u8(*refusal as u8);
+                out.put_u8(*rejection as u8);
             }
         }
     }
 
     /// Reads the notices of one reply.
-    pub fn decode_all(source: &Bytes) -> Result<Vec<Notice>, Malformed> {
+    pub fn decode_all(source: &Bytes) -> Result<Vec<LinkNotification>, DecodeError> {
         let reader = &mut ByteReader::new(source);
-        let mut notices = Vec::new();
-        let refusal = |reader: &mut ByteReader<'_>| {
-            one_of(reader, "refusal", &[Refusal::Denied, Refusal::Full])
+        let mut notifications = Vec::new();
+        let read_rejection = |reader: &mut ByteReader<'_>| {
+            read_variant(reader, "refusal", &[LinkRejection::PermissionDenied, LinkRejection::Full])
         };
-        while reader.left() > 0 {
-            notices.push(match reader.u8("notice")? {
-                MESSAGE => {
-                    Notice::Message(read_bytes(reader, source)?, read_bytes(reader, source)?)
-                }
-                WAKE => Notice::Wake(Ticket::decode(reader)?),
-                GAP => Notice::Gap,
-                CHANGED => Notice::Changed(ChangedKey {
+        while reader.remaining() > 0 {
+            notifications.push(match reader.u8("notice")? {
+                MESSAGE => LinkNotification::Message(
+                    read_bytes(reader, source)?,
+                    read_bytes(reader, source)?,
+                ),
+                WAKE => LinkNotification::Wake(WaitTicket::decode(reader)?),
+                GAP => LinkNotification::Gap,
+                KEY_CHANGED => LinkNotification::KeyChanged(ChangedKey {
                     index: Index(reader.u64("entry")?),
                     name: read_name(reader)?,
-                    cause: one_of(reader, "cause", &[Cause::Command, Cause::Expiry])?,
+                    cause: read_variant(
+                        reader,
+                        "cause",
+                        &[ChangeCause::Command, ChangeCause::Expiry],
+                    )?,
                 }),
-                FLUSHED => Notice::Flushed,
-                TOPIC_REFUSED => Notice::TopicRefused(Topic::decode(reader)?, refusal(reader)?),
-                WAIT_REFUSED => Notice::WaitRefused(Ticket::decode(reader)?, refusal(reader)?),
+                FLUSHED => LinkNotification::Flushed,
+                TOPIC_REJECTED => {
+                    LinkNotification::TopicRejected(Topic::decode(reader)?, read_rejection(reader)?)
+                }
+                WAIT_REJECTED => LinkNotification::WaitRejected(
+                    WaitTicket::decode(reader)?,
+                    read_rejection(reader)?,
+                ),
                 other => return Err(reader.invalid("notice", 1, other.into())),
             });
         }
-        Ok(notices)
+        Ok(notifications)
     }
 }
 
-const fn weight_of(name: &[u8]) -> usize {
+const fn name_weight(name: &[u8]) -> usize {
     name.len() + NAME_OVERHEAD_BYTES
 }
 
-fn read_changes(reader: &mut ByteReader<'_>) -> Result<Vec<Change>, Malformed> {
+fn read_changes(reader: &mut ByteReader<'_>) -> Result<Vec<InterestChange>, DecodeError> {
     let mut changes = Vec::new();
     let mut weight = 0;
-    while reader.left() > 0 {
-        let change = Change::decode(reader)?;
+    while reader.remaining() > 0 {
+        let change = InterestChange::decode(reader)?;
         weight += change.weight();
         if weight > MAX_UPDATE_WEIGHT {
             return Err(reader.invalid("weight of the changes", 0, weight as u64));
@@ -445,16 +470,16 @@ fn read_changes(reader: &mut ByteReader<'_>) -> Result<Vec<Change>, Malformed> {
 }
 
 /// Reads a channel, pattern or key. It is copied, since it is kept for longer than the buffer that it came in.
-fn read_name(reader: &mut ByteReader<'_>) -> Result<Bytes, Malformed> {
+fn read_name(reader: &mut ByteReader<'_>) -> Result<Bytes, DecodeError> {
     reader.long_bytes("name", MAX_KEY_BYTES).map(Bytes::copy_from_slice)
 }
 
-/// Reads a byte that is a position in `all`.
-fn one_of<T: Copy>(
+/// Reads a byte that is a position in `variants`.
+fn read_variant<T: Copy>(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-    all: &[T],
-) -> Result<T, Malformed> {
-    let number = reader.u8(field)?;
-    all.get(usize::from(number)).copied().ok_or_else(|| reader.invalid(field, 1, number.into()))
+    variants: &[T],
+) -> Result<T, DecodeError> {
+    let index = reader.u8(field)?;
+    variants.get(usize::from(index)).copied().ok_or_else(|| reader.invalid(field, 1, index.into()))
 }

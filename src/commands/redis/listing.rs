@@ -1,199 +1,221 @@
 //! Replies that list stored elements, such as those of `LRANGE` and `HGETALL`.
 //!
-//! A command only describes such a reply, as a [`Listing`]. Usually [`Keyspace::list`] builds it at once. If it is
-//! long, and goes straight to a client, it is only measured, and encoded later in [parts](super::parts).
+//! A command only describes such a reply, as a [`Listing`]. Usually [`Keyspace::listing_reply`] builds it at once. If it is
+//! long, and goes straight to a client, it is only measured, and encoded later in [parts](super::chunked).
 
 use std::ops::Range;
 use std::{iter, vec};
 
 use bytes::Bytes;
 use raft_model::SplitMix64;
-use raft_state::kv::{Map, Typed};
+use raft_state::kv::{Map, TypedValue};
 
 use super::Reply;
-use super::keyspace::{Keyspace, Target};
-use super::parts::{LongReply, PART_BYTES, Source};
-use super::reply::Shape;
-use super::stop::{Result, Stop};
+use super::chunked::{CHUNK_BYTES, ItemSource, LongReply};
+use super::error::{CommandError, Result};
+use super::keyspace::{Keyspace, StoreAccess};
+use super::reply::ReplyShape;
 
 /// One item of a reply. It borrows from the store.
 #[derive(Clone, Copy)]
-pub(super) enum Item<'a> {
+pub(super) enum ReplyItem<'a> {
     Null,
     Bulk(&'a [u8]),
     Pair(&'a [u8], &'a [u8]),
     Scored(&'a [u8], f64),
 }
 
-impl<'a> Item<'a> {
-    pub(super) fn bulk_or_null(bytes: Option<&'a [u8]>) -> Item<'a> {
-        bytes.map_or(Item::Null, Item::Bulk)
+impl<'a> ReplyItem<'a> {
+    pub(super) fn bulk_or_null(bytes: Option<&'a [u8]>) -> ReplyItem<'a> {
+        bytes.map_or(ReplyItem::Null, ReplyItem::Bulk)
     }
 }
 
 /// Which fields of a map a reply has, and how it shows them.
 #[derive(Clone, Debug)]
 pub(super) struct Listing {
-    pub(super) shape: Shape,
-    pub(super) ranks: Ranks,
+    pub(super) shape: ReplyShape,
+    pub(super) ranks: RankSelection,
     /// Makes an item of a field and its value: a pair if the shape has pairs, and else a single value.
-    pub(super) show: for<'a> fn(&'a [u8], &'a [u8]) -> Item<'a>,
+    pub(super) to_item: for<'a> fn(&'a [u8], &'a [u8]) -> ReplyItem<'a>,
 }
 
 /// The ranks of fields, in the order of the reply. The map has them all.
 #[derive(Clone, Debug)]
-pub(super) enum Ranks {
+pub(super) enum RankSelection {
     Ascending(Range<usize>),
     Descending(Range<usize>),
-    Chosen(vec::IntoIter<usize>),
+    Explicit(vec::IntoIter<usize>),
     /// So many random ranks, which may repeat. `among` isn't empty.
-    Drawn {
-        among: Range<usize>,
+    Random {
+        range: Range<usize>,
         count: usize,
-        random: SplitMix64,
+        rng: SplitMix64,
     },
 }
 
-impl Ranks {
+impl RankSelection {
     /// Yields the fields with their values. Each takes its rank out of `self`, so a later call continues after it.
     pub(super) fn take_fields<'a>(
         &mut self,
         map: Map<'a>,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         // Neighbours need no search from the root.
-        let mut neighbours = match self {
-            Ranks::Ascending(ranks) | Ranks::Descending(ranks) => map.range(ranks.clone()),
-            Ranks::Chosen(_) | Ranks::Drawn { .. } => map.range(0..0),
+        let mut contiguous = match self {
+            RankSelection::Ascending(ranks) | RankSelection::Descending(ranks) => {
+                map.range(ranks.clone())
+            }
+            RankSelection::Explicit(_) | RankSelection::Random { .. } => map.range(0..0),
         };
         iter::from_fn(move || match self {
-            Ranks::Ascending(ranks) => ranks.next().and(neighbours.next()),
-            Ranks::Descending(ranks) => ranks.next_back().and(neighbours.next_back()),
-            Ranks::Chosen(ranks) => map.nth(ranks.next()?),
-            Ranks::Drawn { among, count, random } => {
+            RankSelection::Ascending(ranks) => ranks.next().and(contiguous.next()),
+            RankSelection::Descending(ranks) => ranks.next_back().and(contiguous.next_back()),
+            RankSelection::Explicit(ranks) => map.nth(ranks.next()?),
+            RankSelection::Random { range, count, rng } => {
                 *count = count.checked_sub(1)?;
-                map.nth(among.start + random.below(among.len() as u64) as usize)
+                map.nth(range.start + rng.next_below(range.len() as u64) as usize)
             }
         })
     }
 }
 
 impl Listing {
-    /// Like [`Ranks::take_fields`], for the items of the reply.
-    pub(super) fn take_items<'a>(&mut self, map: Map<'a>) -> impl Iterator<Item = Item<'a>> {
-        let show = self.show;
-        self.ranks.take_fields(map).map(move |(field, value)| show(field, value))
+    /// Like [`RankSelection::take_fields`], for the items of the reply.
+    pub(super) fn take_items<'a>(&mut self, map: Map<'a>) -> impl Iterator<Item = ReplyItem<'a>> {
+        let to_item = self.to_item;
+        self.ranks.take_fields(map).map(move |(field, value)| to_item(field, value))
     }
 }
 
 /// The size of a reply's items.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Extent {
+pub(super) struct ReplySize {
     pub(super) count: usize,
-    pub(super) written_bytes: usize,
+    pub(super) encoded_len: usize,
 }
 
 impl Keyspace<'_> {
     /// Ends a command with a listing of `map`, which is the value of `key`. The command must return the result as
-    /// it is, since that may be a [`Stop::Long`].
-    pub(super) fn list(&self, key: &[u8], map: Map<'_>, mut listing: Listing) -> Result {
+    /// it is, since that may be a [`CommandError::ChunkedReply`].
+    pub(super) fn listing_reply(&self, key: &[u8], map: Map<'_>, mut listing: Listing) -> Result {
         let shape = listing.shape;
-        if self.may_reply_in_parts()
-            && let Some(extent) = self.extent_if_long(listing.clone().take_items(map))?
-            && let Some(stored) = self.store().version_of(key)
+        if self.can_chunk_reply()
+            && let Some(size) = self.measure_if_long(listing.clone().take_items(map))?
+            && let Some(stored) = self.store().key_version(key)
         {
-            let source = Source::Map(stored.value.to_owned(), listing);
-            return Err(self.stop_with(shape, extent, source));
+            let source = ItemSource::Map(stored.value.to_owned(), listing);
+            return Err(self.chunked_reply(shape, size, source));
         }
-        self.build(shape, listing.take_items(map))
+        self.build_reply(shape, listing.take_items(map))
     }
 
     /// The same for the strings of these keys. A key of another type counts as absent.
-    pub(super) fn list_strings(&self, keys: &[Bytes]) -> Result {
+    pub(super) fn strings_reply(&self, keys: &[Bytes]) -> Result {
         let mut strings = Vec::with_capacity(keys.len());
         for key in keys {
             strings.push(match self.get(key)? {
-                Some(Typed::String(string)) => Some(string),
-                Some(Typed::Map(_)) | None => None,
+                Some(TypedValue::String(string)) => Some(string),
+                Some(TypedValue::Map(_)) | None => None,
             });
         }
-        let items = strings.iter().copied().map(Item::bulk_or_null);
-        if self.may_reply_in_parts()
-            && let Some(extent) = self.extent_if_long(items.clone())?
+        let items = strings.iter().copied().map(ReplyItem::bulk_or_null);
+        if self.can_chunk_reply()
+            && let Some(size) = self.measure_if_long(items.clone())?
         {
             let mut shared = Vec::with_capacity(keys.len());
             for (key, string) in keys.iter().zip(&strings) {
                 // The store may still have a key that has expired.
                 shared.push(if string.is_some() { self.share_string(key)? } else { None });
             }
-            return Err(self.stop_with(Shape::Array, extent, Source::Strings(shared.into_iter())));
+            return Err(self.chunked_reply(
+                ReplyShape::Array,
+                size,
+                ItemSource::Strings(shared.into_iter()),
+            ));
         }
-        self.build(Shape::Array, items)
+        self.build_reply(ReplyShape::Array, items)
     }
 
     /// A stored string. Only a short one is copied.
     fn share_string(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let Some(stored) = self.store().version_of(key) else { return Ok(None) };
-        if !stored.value.can_be_shared() {
+        let Some(stored) = self.store().key_version(key) else { return Ok(None) };
+        if !stored.value.is_shareable() {
             self.reserve(stored.value.bytes().len())?;
         }
-        Ok(Some(stored.value.shared()))
+        Ok(Some(stored.value.to_shared_bytes()))
     }
 
     /// Whether nothing needs the whole reply, as a transaction, a script and the session of a write do. What the
     /// event loop can answer is short anyway.
-    pub(super) const fn may_reply_in_parts(&self) -> bool {
-        let is_plain_command = self.may_wait;
+    pub(super) const fn can_chunk_reply(&self) -> bool {
+        let is_plain_command = self.may_block;
         let is_on_executor_thread = self.scripts.is_some();
-        matches!(self.target, Target::Read(_)) && is_plain_command && is_on_executor_thread
+        matches!(self.access, StoreAccess::Read(_)) && is_plain_command && is_on_executor_thread
     }
 
     /// Measures items, and returns `None` if they fit into one part. They have the same limits as a built reply.
-    fn extent_if_long<'a>(&self, items: impl Iterator<Item = Item<'a>>) -> Result<Option<Extent>> {
+    fn measure_if_long<'a>(
+        &self,
+        items: impl Iterator<Item = ReplyItem<'a>>,
+    ) -> Result<Option<ReplySize>> {
         let budget_before = self.budget.get();
-        let mut extent = Extent::default();
+        let mut size = ReplySize::default();
         for item in items {
             match item {
-                Item::Null => {}
-                Item::Bulk(bytes) | Item::Scored(bytes, _) => self.count_value(bytes)?,
-                Item::Pair(name, value) => {
-                    self.count_value(name)?;
-                    self.count_value(value)?;
+                ReplyItem::Null => {}
+                ReplyItem::Bulk(bytes) | ReplyItem::Scored(bytes, _) => self.charge_value(bytes)?,
+                ReplyItem::Pair(name, value) => {
+                    self.charge_value(name)?;
+                    self.charge_value(value)?;
                 }
             }
-            extent.count += 1;
-            extent.written_bytes += item.written_bytes();
+            size.count += 1;
+            size.encoded_len += item.encoded_len();
         }
-        if extent.written_bytes > PART_BYTES {
-            return Ok(Some(extent));
+        if size.encoded_len > CHUNK_BYTES {
+            return Ok(Some(size));
         }
         // Building the reply counts them again.
         self.budget.set(budget_before);
         Ok(None)
     }
 
-    pub(super) fn stop_with(&self, shape: Shape, extent: Extent, source: Source) -> Stop {
-        let own_bytes = self.room.held.get();
-        Stop::Long(Box::new(LongReply { shape, extent, source, own_bytes }))
+    pub(super) fn chunked_reply(
+        &self,
+        shape: ReplyShape,
+        size: ReplySize,
+        source: ItemSource,
+    ) -> CommandError {
+        let owned_bytes = self.memory.reserved.get();
+        CommandError::ChunkedReply(Box::new(LongReply { shape, size, source, owned_bytes }))
     }
 
-    fn build<'a>(&self, shape: Shape, items: impl Iterator<Item = Item<'a>>) -> Result {
+    fn build_reply<'a>(
+        &self,
+        shape: ReplyShape,
+        items: impl Iterator<Item = ReplyItem<'a>>,
+    ) -> Result {
         let mut values = Vec::new();
         let mut pairs = Vec::new();
         for item in items {
             match item {
-                Item::Null => values.push(Reply::Null),
-                Item::Bulk(bytes) => values.push(self.bulk(bytes)?),
-                Item::Pair(name, value) => pairs.push((self.bulk(name)?, self.bulk(value)?)),
-                Item::Scored(name, score) => pairs.push((self.bulk(name)?, Reply::Double(score))),
+                ReplyItem::Null => values.push(Reply::Null),
+                ReplyItem::Bulk(bytes) => values.push(self.bulk_reply(bytes)?),
+                ReplyItem::Pair(name, value) => {
+                    pairs.push((self.bulk_reply(name)?, self.bulk_reply(value)?))
+                }
+                ReplyItem::Scored(name, score) => {
+                    pairs.push((self.bulk_reply(name)?, Reply::Double(score)))
+                }
             }
         }
         Ok(match shape {
-            Shape::Array => Reply::Array(values),
-            Shape::Set => Reply::Set(values),
-            Shape::Push => Reply::Push(values),
-            Shape::Map => Reply::Map(pairs),
-            Shape::Pairs => Reply::Pairs(pairs),
-            Shape::Groups => Reply::Groups(pairs),
+            ReplyShape::Array => Reply::Array(values),
+            ReplyShape::Set => Reply::Set(values),
+            ReplyShape::Push => Reply::Push(values),
+            ReplyShape::Map => Reply::Map(pairs),
+            ReplyShape::Pairs => Reply::Pairs(pairs),
+            ReplyShape::Groups => Reply::Groups(pairs),
         })
     }
 }

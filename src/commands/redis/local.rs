@@ -5,34 +5,38 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
 use raft_state::kv::{
-    Effect, Executed, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart,
+    Effect, ExecutedCommand, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine,
+    SessionHeader,
 };
 
-use super::table::find;
-use super::{Batch, Call, CallOutcome, Database, Environment, Reply, Request, Scripts, Unanswered};
+use super::table::find_command;
+use super::{
+    Batch, BatchRequest, Call, CallOutcome, Database, ExecutionEnv, ReadDeferredError, Reply,
+    ScriptEngine,
+};
 
 /// Does what a leader does, and commits each entry at once.
-pub struct Local {
+pub struct LocalExecutor {
     pub machine: Machine,
-    pub environment: Environment,
-    pub scripts: Box<dyn Scripts>,
+    pub env: ExecutionEnv,
+    pub scripts: Box<dyn ScriptEngine>,
     pub log_time: LogTime,
-    /// The wall clock of [`Local::call`], in milliseconds since 1970.
-    pub wall: i64,
-    /// The channels and messages that the last entry of [`Local::execute`] has published.
+    /// The wall clock of [`LocalExecutor::call`], in milliseconds since 1970.
+    pub wall_clock_ms: i64,
+    /// The channels and messages that the last entry of [`LocalExecutor::execute`] has published.
     pub published: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Local {
-    pub fn new(scripts: Box<dyn Scripts>) -> Local {
+impl LocalExecutor {
+    pub fn new(scripts: Box<dyn ScriptEngine>) -> LocalExecutor {
         let machine = Machine::new();
-        let environment = Environment::default();
-        let mut local = Local {
+        let env = ExecutionEnv::default();
+        let mut local = LocalExecutor {
             machine,
-            environment,
+            env,
             scripts,
             log_time: LogTime(1),
-            wall: 1_700_000_000_000,
+            wall_clock_ms: 1_700_000_000_000,
             published: Vec::new(),
         };
         let mut level = Vec::new();
@@ -42,9 +46,9 @@ impl Local {
     }
 
     /// Lets time pass: advances the log time and the wall clock.
-    pub fn pass(&mut self, time: Duration) {
-        self.log_time = self.log_time + time;
-        self.wall += time.as_millis() as i64;
+    pub fn advance_time(&mut self, duration: Duration) {
+        self.log_time = self.log_time + duration;
+        self.wall_clock_ms += duration.as_millis() as i64;
     }
 
     fn next_id(&self) -> LogId {
@@ -55,32 +59,33 @@ impl Local {
     pub fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> (LogId, Bytes) {
         let id = self.next_id();
         let mut entry = BytesMut::new();
-        let mut answer = BytesMut::new();
+        let mut response = BytesMut::new();
         EntryHeader { kind, id, time: self.log_time }.encode(payload, &mut entry);
         let entry = EntryRef::read(&entry).expect("it was just encoded");
-        self.machine.apply(entry, &mut answer).expect("it is of this version");
-        (id, answer.freeze())
+        self.machine.apply(entry, &mut response).expect("it is of this version");
+        (id, response.freeze())
     }
 
     /// Executes a batch and applies its entry, which must give the state that the execution has left.
     /// Returns the entry's id and the answer.
-    pub fn execute(&mut self, session: Option<SessionPart<'_>>, batch: &Batch) -> (LogId, Bytes) {
+    pub fn execute(&mut self, session: Option<SessionHeader<'_>>, batch: &Batch) -> (LogId, Bytes) {
         let mut state = self.machine.view();
-        let at = (self.next_id(), self.log_time);
-        let request = Request { session, sent: None, batch };
-        let done =
-            super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
-        let (id, answer) = self.apply(EntryKind::COMMAND, &done.command);
+        let id_and_time = (self.next_id(), self.log_time);
+        let request = BatchRequest { session, user: None, batch };
+        let execution =
+            super::execute(&mut state, id_and_time, &request, &self.env, Some(&mut *self.scripts));
+        let (id, response) = self.apply(EntryKind::COMMAND, &execution.command);
         assert_eq!(self.machine.state_hash(), state.state_hash(), "the effects aren't all");
         self.published.clear();
-        for (channel, effect) in Executed::decode(&done.command).iter().flat_map(Executed::effects)
+        for (channel, effect) in
+            ExecutedCommand::decode(&execution.command).iter().flat_map(ExecutedCommand::effects)
         {
             if let Effect::Publish(message) = effect {
                 self.published.push((channel.to_vec(), message.to_vec()));
             }
         }
         // A batch that its session repeats or refuses isn't executed. Then the answer is that of applying the entry.
-        (id, done.answer.map_or(answer, Bytes::from))
+        (id, execution.response.map_or(response, Bytes::from))
     }
 
     /// Answers a batch as a leader does: first as its event loop, and if that gives up, as its executor.
@@ -88,30 +93,34 @@ impl Local {
         let mut is_on_executor = false;
         loop {
             let scripts = is_on_executor.then_some(&mut *self.scripts);
-            match super::read(&self.machine, self.log_time, batch, &self.environment, scripts) {
-                Ok(answer) => return answer.into(),
-                Err(Unanswered::Slow) => is_on_executor = true,
+            match super::read(&self.machine, self.log_time, batch, &self.env, scripts) {
+                Ok(response) => return response.into(),
+                Err(ReadDeferredError::NeedsExecutor) => is_on_executor = true,
                 // An entry with the present log time deletes the key.
-                Err(Unanswered::Expired) => drop(self.apply(EntryKind::NOOP, &[])),
+                Err(ReadDeferredError::PendingExpiry) => drop(self.apply(EntryKind::NOOP, &[])),
             }
         }
     }
 
     /// Runs one command in database 0, as a read if it is one.
-    pub fn outcome<W: AsRef<[u8]>>(&mut self, words: &[W]) -> CallOutcome {
-        let words: Vec<Bytes> =
-            words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
-        let writes = find(&words[0]).is_none_or(|entry| entry.writes());
-        let calls = vec![Call::one(Database::default(), words)];
-        let batch =
-            Batch { wall: self.wall, seed: self.next_id().index.0, calls, ..Batch::default() };
-        let answer = if writes { self.execute(None, &batch).1 } else { self.read(&batch) };
-        CallOutcome::decode_all(&answer).expect("it was just encoded").remove(0)
+    pub fn run_command<W: AsRef<[u8]>>(&mut self, args: &[W]) -> CallOutcome {
+        let args: Vec<Bytes> =
+            args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
+        let is_write = find_command(&args[0]).is_none_or(|spec| spec.is_write());
+        let calls = vec![Call::single(Database::default(), args)];
+        let batch = Batch {
+            wall_clock_ms: self.wall_clock_ms,
+            seed: self.next_id().index.0,
+            calls,
+            ..Batch::default()
+        };
+        let response = if is_write { self.execute(None, &batch).1 } else { self.read(&batch) };
+        CallOutcome::decode_all(&response).expect("it was just encoded").remove(0)
     }
 
-    /// Like [`Local::outcome`], but a command that would block gets the reply of its timeout.
-    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Reply {
-        match self.outcome(words) {
+    /// Like [`LocalExecutor::run_command`], but a command that would block gets the reply of its timeout.
+    pub fn call<W: AsRef<[u8]>>(&mut self, args: &[W]) -> Reply {
+        match self.run_command(args) {
             CallOutcome::Reply(reply) => reply,
             CallOutcome::Wait(_) => Reply::NullArray,
         }

@@ -4,24 +4,26 @@
 //! A command is a function of a `Keyspace` and its words. Each module of `commands` has those of one type,
 //! and says how that type lies in the fields of a map.
 
+mod args;
 mod batch;
+mod chunked;
+mod client_counts;
 mod commands;
-mod counts;
 mod cursors;
 pub mod elements;
 mod encoded_reply;
+mod error;
 mod error_code;
 mod executor;
 pub mod expiry;
 pub mod glob;
+mod key_list;
 mod keyspace;
 pub mod link;
 mod listing;
 mod local;
-mod name_list;
 pub mod notifications;
 mod number;
-mod parts;
 mod prefixes;
 mod reply;
 mod reply_codec;
@@ -29,27 +31,29 @@ pub mod report;
 pub mod reserves;
 mod scan_progress;
 pub mod set_options;
-mod stop;
 pub mod table;
 pub mod typed_scan;
-mod words;
 
-pub use batch::{Appendix, Batch, Call, CallOutcome, Script, Undecoded, Wait, Watched};
-pub use commands::pubsub::Subscriptions;
-pub use commands::scripting::{Invocation, Scripts};
-pub use commands::{FieldChange, hyperloglog_registers};
-pub use counts::Counts;
-pub use cursors::Cursors;
-pub use encoded_reply::EncodedReply;
-pub use error_code::{COMPILE_ERROR, ErrorCode};
-pub use executor::{Environment, Request, Unanswered, execute, read, read_in_parts};
-pub use local::Local;
-pub use number::digits;
-pub use parts::{ReadAnswer, ReplyParts};
-pub use prefixes::prefixes_of;
-pub use reply::{Reply, Version};
-pub use reserves::Spare;
-pub use stop::{
-    DENIAL_REASON, Halt, MEMORY_FULL, NO_MEMORY, NOT_PERMITTED, VOLUME_FULL, WRONG_TYPE,
+pub use args::{
+    ArgError, Args, DATABASE_COUNT, Database, MAX_QUOTED_BYTES, parse_integer, quote_arg,
 };
-pub use words::{DATABASES, Database, Mistake, QUOTED_BYTES, Words, integer, quoted};
+pub use batch::{
+    Batch, BatchDecodeError, Call, CallOutcome, ResponseTrailer, Script, WaitCondition, WatchedKey,
+};
+pub use chunked::{BatchReadResponse, ChunkedReply};
+pub use client_counts::ClientCounts;
+pub use commands::pubsub::Subscriptions;
+pub use commands::scripting::{ScriptEngine, ScriptInvocation};
+pub use commands::{FieldChange, hyperloglog_registers};
+pub use cursors::CursorCache;
+pub use encoded_reply::EncodedReply;
+pub use error::{
+    AbortError, DENIAL_REASON, MEMORY_FULL, NO_MEMORY, NOT_PERMITTED, VOLUME_FULL, WRONG_TYPE,
+};
+pub use error_code::{COMPILE_ERROR, ErrorCode};
+pub use executor::{BatchRequest, ExecutionEnv, ReadDeferredError, execute, read, read_chunked};
+pub use local::LocalExecutor;
+pub use number::format_double;
+pub use prefixes::find_prefixes;
+pub use reply::{Reply, RespVersion};
+pub use reserves::StoreSizeLimits;

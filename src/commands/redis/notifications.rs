@@ -1,12 +1,12 @@
 //! Keyspace notifications: which of them are on, and their messages.
 //!
 //! Only a command knows the name of its event, such as `lpush`. So the commands that the leader executes publish
-//! their notifications in their entries (`keyspace/notifying.rs`). For all other changes, such as an expiry, the
+//! their notifications in their entries (`keyspace/notify.rs`). For all other changes, such as an expiry, the
 //! leader derives them from the record of changes (`kv_server/hub/notices.rs`).
 
 use std::fmt::{self, Write};
 
-use raft_state::kv::{Effect, Store, Typed};
+use raft_state::kv::{Effect, Store, TypedValue};
 
 use super::Database;
 
@@ -17,25 +17,25 @@ pub const SETTING_KEY: &[u8] = b"\xffredis/notify-keyspace-events";
 /// What the channels of all notifications begin with.
 pub const CHANNEL_PREFIX: &[u8] = b"__key";
 
-/// The channel of the mark for [`Omitted`] notifications. It is a shard channel, so no pattern matches it.
+/// The channel of the mark for [`OmittedEvents`] notifications. It is a shard channel, so no pattern matches it.
 pub const OMISSION_CHANNEL: &[u8] = b"\xffshard/\xffomitted";
 
-/// The letters of the setting. The first [`CLASSES_OF_A`] are in the order in which Redis shows them. `e` (evictions)
+/// The letters of the setting. The first [`ALL_CLASSES_COUNT`] are in the order in which Redis shows them. `e` (evictions)
 /// and `d` (modules) are accepted, but never happen here.
-const LETTERS: &[u8] = b"g$lshzxetdnKE";
+const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
 
-/// The letter `A` stands for so many of the [`LETTERS`].
-const CLASSES_OF_A: usize = 10;
-const BITS_OF_A: u16 = (1 << CLASSES_OF_A) - 1;
+/// The letter `A` stands for so many of the [`FLAG_LETTERS`].
+const ALL_CLASSES_COUNT: usize = 10;
+const ALL_CLASSES_MASK: u16 = (1 << ALL_CLASSES_COUNT) - 1;
 
 /// The letters for the two kinds of channels: one for each key, and one for each event.
-const BY_KEY: u8 = b'K';
-const BY_EVENT: u8 = b'E';
+const KEYSPACE_FLAG: u8 = b'K';
+const KEYEVENT_FLAG: u8 = b'E';
 
 /// A group of events, with its letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Class {
+pub enum EventClass {
     Generic = b'g',
     String = b'$',
     List = b'l',
@@ -49,27 +49,27 @@ pub enum Class {
 
 /// The notifications for which an entry had no room. They belong to the effects before the mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Omitted {
+pub enum OmittedEvents {
     /// The event `del` for each deleted key, which the leader can derive.
     Deletions,
     /// Unknown events, which subscribers miss.
     Any,
 }
 
-impl Omitted {
+impl OmittedEvents {
     pub const fn message(self) -> &'static [u8] {
         match self {
-            Omitted::Deletions => b"del",
-            Omitted::Any => b"any",
+            OmittedEvents::Deletions => b"del",
+            OmittedEvents::Any => b"any",
         }
     }
 
     /// What an effect says, if it is the mark.
-    pub fn of_mark(channel: &[u8], effect: Effect<'_>) -> Option<Omitted> {
-        let is_marked = |omitted: &Omitted| {
+    pub fn from_marker(channel: &[u8], effect: Effect<'_>) -> Option<OmittedEvents> {
+        let matches_marker = |omitted: &OmittedEvents| {
             channel == OMISSION_CHANNEL && effect == Effect::Publish(omitted.message())
         };
-        [Omitted::Deletions, Omitted::Any].into_iter().find(is_marked)
+        [OmittedEvents::Deletions, OmittedEvents::Any].into_iter().find(matches_marker)
     }
 }
 
@@ -79,87 +79,88 @@ pub(super) fn is_notification(channel: &[u8], effect: Effect<'_>) -> bool {
 
 /// The value of `notify-keyspace-events`: a bit for each of its letters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Notifications(u16);
+pub struct NotificationFlags(u16);
 
-impl Notifications {
-    pub const OFF: Notifications = Notifications(0);
+impl NotificationFlags {
+    pub const OFF: NotificationFlags = NotificationFlags(0);
 
     /// Reads the letters of the setting.
-    pub fn parse(letters: &[u8]) -> Result<Notifications, &'static str> {
+    pub fn parse(letters: &[u8]) -> Result<NotificationFlags, &'static str> {
         let mut bits = 0;
         for letter in letters {
             bits |= match letter {
-                b'A' => BITS_OF_A,
+                b'A' => ALL_CLASSES_MASK,
                 b'm' => return Err("Key-miss events aren't supported: reads leave no trace."),
-                _ => {
-                    bit_of(*letter).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtdn'.")?
-                }
+                _ => flag_bit(*letter)
+                    .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtdn'.")?,
             };
         }
-        Ok(Notifications(bits))
+        Ok(NotificationFlags(bits))
     }
 
     /// The setting that a value of [`SETTING_KEY`] means. Any program can write the key, so it may be invalid.
-    pub fn of_value(value: &[u8]) -> Notifications {
-        if value.len() > LETTERS.len() {
-            return Notifications::OFF;
+    pub fn from_value(value: &[u8]) -> NotificationFlags {
+        if value.len() > FLAG_LETTERS.len() {
+            return NotificationFlags::OFF;
         }
-        Notifications::parse(value).unwrap_or_default()
+        NotificationFlags::parse(value).unwrap_or_default()
     }
 
     /// The setting in a store.
-    pub fn of(store: &Store) -> Notifications {
-        match store.typed(SETTING_KEY) {
-            Some((Typed::String(value), _)) => Notifications::of_value(value),
-            _ => Notifications::OFF,
+    pub fn from_store(store: &Store) -> NotificationFlags {
+        match store.get_typed(SETTING_KEY) {
+            Some((TypedValue::String(value), _)) => NotificationFlags::from_value(value),
+            _ => NotificationFlags::OFF,
         }
     }
 
-    pub const fn are_off(self) -> bool {
+    pub const fn is_off(self) -> bool {
         self.0 == 0
     }
 
-    fn has(self, letter: u8) -> bool {
-        bit_of(letter).is_some_and(|bit| self.0 & bit != 0)
+    fn has_flag(self, letter: u8) -> bool {
+        flag_bit(letter).is_some_and(|bit| self.0 & bit != 0)
     }
 
     /// The channels on which an event of this key of the store is published, each with its message.
     pub fn messages<'a>(
         self,
-        class: Class,
+        class: EventClass,
         event: &'a str,
         key: &'a [u8],
     ) -> Vec<(Vec<u8>, &'a [u8])> {
         let mut messages = Vec::new();
-        let Some((database, name)) = Database::split(key).filter(|_| self.has(class as u8)) else {
+        let Some((database, name)) =
+            Database::split_key(key).filter(|_| self.has_flag(class as u8))
+        else {
             return messages;
         };
         let number = database.number();
-        if self.has(BY_KEY) {
+        if self.has_flag(KEYSPACE_FLAG) {
             let channel = [format!("__keyspace@{number}__:").as_bytes(), name].concat();
             messages.push((channel, event.as_bytes()));
         }
-        if self.has(BY_EVENT) {
+        if self.has_flag(KEYEVENT_FLAG) {
             messages.push((format!("__keyevent@{number}__:{event}").into_bytes(), name));
         }
         messages
     }
 }
 
-impl fmt::Display for Notifications {
+impl fmt::Display for NotificationFlags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut letters = LETTERS;
-        if self.0 & BITS_OF_A == BITS_OF_A {
+        let mut letters = FLAG_LETTERS;
+        if self.0 & ALL_CLASSES_MASK == ALL_CLASSES_MASK {
             f.write_char('A')?;
-            letters = &LETTERS[CLASSES_OF_A..];
+            letters = &FLAG_LETTERS[ALL_CLASSES_COUNT..];
         }
-        let mut present = letters.iter().filter(|letter| self.has(**letter));
-        present.try_for_each(|letter| f.write_char(char::from(*letter)))
+        let mut enabled = letters.iter().filter(|letter| self.has_flag(**letter));
+        enabled.try_for_each(|letter| f.write_char(char::from(*letter)))
     }
 }
 
-fn bit_of(letter: u8) -> Option<u16> {
-    LETTERS.iter().position(|known| *known == letter).map(|at| 1 << at)
+fn flag_bit(letter: u8) -> Option<u16> {
+    FLAG_LETTERS.iter().position(|known| *known == letter).map(|index| 1 << index)
 }
 
 #[cfg(test)]
@@ -167,24 +168,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_survives_its_key() {
-        for setting in (0..1 << LETTERS.len()).map(Notifications) {
-            assert_eq!(Notifications::of_value(setting.to_string().as_bytes()), setting);
+    fn every_flag_combination_round_trips() {
+        for setting in (0..1 << FLAG_LETTERS.len()).map(NotificationFlags) {
+            assert_eq!(NotificationFlags::from_value(setting.to_string().as_bytes()), setting);
         }
     }
 
     #[test]
-    fn channels_name_the_database_and_keys_of_none_have_no_events() {
-        let all = Notifications::parse(b"KEA").unwrap();
-        assert_eq!(all.to_string(), "AKE");
+    fn channels_include_the_database_and_keys_outside_databases_have_no_events() {
+        let flags = NotificationFlags::parse(b"KEA").unwrap();
+        assert_eq!(flags.to_string(), "AKE");
         let expected = [
             (b"__keyspace@12__:k".to_vec(), &b"del"[..]),
             (b"__keyevent@12__:del".to_vec(), &b"k"[..]),
         ];
-        assert_eq!(all.messages(Class::Generic, "del", b"\xff12/k"), expected);
-        assert_eq!(all.messages(Class::NewKey, "new", b"k"), []);
+        assert_eq!(flags.messages(EventClass::Generic, "del", b"\xff12/k"), expected);
+        assert_eq!(flags.messages(EventClass::NewKey, "new", b"k"), []);
         for key in [SETTING_KEY, b"\xff0/k", b"\xff01/k", b"\xff16/k", b"\xff1/", b"\xff"] {
-            assert_eq!(all.messages(Class::Generic, "del", key), []);
+            assert_eq!(flags.messages(EventClass::Generic, "del", key), []);
         }
     }
 }

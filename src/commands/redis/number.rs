@@ -2,9 +2,9 @@
 
 /// The shortest digits that stand for this number. Whole numbers up to 2^62 have all of their digits;
 /// others that would have many zeros, or digits far from the point, have an exponent.
-pub fn digits(number: f64) -> String {
-    const MAX_WHOLE: f64 = (1_u64 << 62) as f64;
-    if number.trunc() == number && number.abs() <= MAX_WHOLE {
+pub fn format_double(number: f64) -> String {
+    const MAX_PLAIN_INTEGER: f64 = (1_u64 << 62) as f64;
+    if number.trunc() == number && number.abs() <= MAX_PLAIN_INTEGER {
         return (number as i64).to_string();
     }
     let scientific = format!("{number:e}");
@@ -35,7 +35,7 @@ mod tests {
 
     /// What Redis 8 writes, as in `fpconv_dtoa.c` and `double2ll` of its source.
     #[test]
-    fn numbers_have_the_digits_of_redis() {
+    fn doubles_are_formatted_as_in_redis() {
         let cases = [
             (0.1, "0.1"),
             (3.0, "3"),
@@ -60,7 +60,7 @@ mod tests {
             (f64::NEG_INFINITY, "-inf"),
         ];
         for (number, expected) in cases {
-            assert_eq!(digits(number), expected);
+            assert_eq!(format_double(number), expected);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 /// The entries whose key is a prefix of `name`, the longest first. Adds its lookups to `steps`.
-pub fn prefixes_of<'a, T>(
+pub fn find_prefixes<'a, T>(
     name: &'a [u8],
     map: &'a BTreeMap<Bytes, T>,
     steps: &'a mut usize,
@@ -20,14 +20,15 @@ pub fn prefixes_of<'a, T>(
             let up_to_name = (Bound::Unbounded, Bound::Included(name));
             let (nearest, value) = map.range::<[u8], _>(up_to_name).next_back()?;
             *steps += 1;
-            let common = nearest.iter().zip(name).take_while(|(left, right)| left == right).count();
-            if common == nearest.len() {
-                rest = common.checked_sub(1).map(|shorter| &name[..shorter]);
+            let common_len =
+                nearest.iter().zip(name).take_while(|(left, right)| left == right).count();
+            if common_len == nearest.len() {
+                rest = common_len.checked_sub(1).map(|len| &name[..len]);
                 return Some((nearest, value));
             }
             // A prefix of the name would also be a prefix of `nearest`, which sorts between the two. So
             // only their common part is left to search: for `abd`, after finding `abc`, search `ab`.
-            rest = Some(&name[..common]);
+            rest = Some(&name[..common_len]);
         }
     })
 }
@@ -40,13 +41,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_a_full_search_finds(
+        fn find_prefixes_matches_linear_search(
             keys in prop::collection::vec("[ab]{0,4}", 0..12),
             name in "[ab]{0,5}",
         ) {
             let map: BTreeMap<Bytes, ()> = keys.into_iter().map(|key| (key.into(), ())).collect();
             let expected = map.iter().rev().filter(|(key, ())| name.as_bytes().starts_with(key));
-            prop_assert!(prefixes_of(name.as_bytes(), &map, &mut 0).eq(expected));
+            prop_assert!(find_prefixes(name.as_bytes(), &map, &mut 0).eq(expected));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::number::digits;
+use super::number::format_double;
 use super::{EncodedReply, ErrorCode};
 
 /// What the encoding adds to a value of up to 100 MB.
@@ -12,16 +12,16 @@ const FRAMING_BYTES: usize = "$99999999\r\n\r\n".len();
 
 /// A node has the bytes of a value three times: in the reply, in its encoding, and in the frames. The reply is freed
 /// before the frames are made, but the allocator keeps its memory for a while.
-pub(super) const COPIES_OF_VALUE: usize = 3;
+pub(super) const COPIES_PER_VALUE: usize = 3;
 
 /// The version of the protocol that a connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Version {
+pub enum RespVersion {
     /// What every client speaks, and a connection begins with.
     #[default]
-    Two = 2,
+    Resp2 = 2,
     /// What a client has asked for with `HELLO 3`.
-    Three = 3,
+    Resp3 = 3,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -56,14 +56,14 @@ pub enum Reply {
     /// The digits of a whole number of any length. Version 2 has them as bytes.
     BigNumber(String),
     /// Text for people, and the three letters that name its format. Version 2 has only the text.
-    Text([u8; 3], Bytes),
+    Verbatim([u8; 3], Bytes),
     /// A collection that a gate passes on without decoding it.
     Encoded(Box<EncodedReply>),
 }
 
 /// The kinds of collections, named like their variants of [`Reply`]. An *item* is a value, or a pair of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Shape {
+pub(super) enum ReplyShape {
     Array,
     Set,
     Push,
@@ -72,25 +72,28 @@ pub(super) enum Shape {
     Groups,
 }
 
-impl Shape {
+impl ReplyShape {
     pub(super) const fn values_per_item(self) -> usize {
         match self {
-            Shape::Array | Shape::Set | Shape::Push => 1,
-            Shape::Map | Shape::Pairs | Shape::Groups => 2,
+            ReplyShape::Array | ReplyShape::Set | ReplyShape::Push => 1,
+            ReplyShape::Map | ReplyShape::Pairs | ReplyShape::Groups => 2,
         }
     }
 
-    const fn has_array_per_pair(self, version: Version) -> bool {
-        matches!((self, version), (Shape::Pairs, Version::Three) | (Shape::Groups, Version::Two))
+    const fn has_array_per_pair(self, version: RespVersion) -> bool {
+        matches!(
+            (self, version),
+            (ReplyShape::Pairs, RespVersion::Resp3) | (ReplyShape::Groups, RespVersion::Resp2)
+        )
     }
 
     /// Appends what precedes so many items.
-    pub(super) fn begin(self, count: usize, version: Version, out: &mut BytesMut) {
+    pub(super) fn encode_header(self, count: usize, version: RespVersion, out: &mut BytesMut) {
         let (kind, count) = match (self, version) {
             _ if self.has_array_per_pair(version) => (b'*', count),
-            (Shape::Set, Version::Three) => (b'~', count),
-            (Shape::Push, Version::Three) => (b'>', count),
-            (Shape::Map | Shape::Groups, Version::Three) => (b'%', count),
+            (ReplyShape::Set, RespVersion::Resp3) => (b'~', count),
+            (ReplyShape::Push, RespVersion::Resp3) => (b'>', count),
+            (ReplyShape::Map | ReplyShape::Groups, RespVersion::Resp3) => (b'%', count),
             // One array with all values.
             _ => (b'*', count * self.values_per_item()),
         };
@@ -98,7 +101,7 @@ impl Shape {
     }
 
     /// Appends what precedes each item.
-    pub(super) fn begin_item(self, version: Version, out: &mut BytesMut) {
+    pub(super) fn encode_item_header(self, version: RespVersion, out: &mut BytesMut) {
         if self.has_array_per_pair(version) {
             put_number_line(b'*', 2, out);
         }
@@ -115,7 +118,7 @@ impl Reply {
 
     /// An error with the code that Redis has for most errors.
     pub fn error(text: impl std::fmt::Display) -> Reply {
-        ErrorCode::General.reply(text)
+        ErrorCode::Generic.reply(text)
     }
 
     /// A count, a length or a position.
@@ -128,8 +131,8 @@ impl Reply {
     }
 
     /// Text for people, without a format.
-    pub fn text(text: impl Into<Bytes>) -> Reply {
-        Reply::Text(*b"txt", text.into())
+    pub fn verbatim(text: impl Into<Bytes>) -> Reply {
+        Reply::Verbatim(*b"txt", text.into())
     }
 
     pub fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
@@ -137,17 +140,17 @@ impl Reply {
     }
 
     /// How many bytes of texts and values it has.
-    pub fn bytes(&self) -> usize {
+    pub fn payload_len(&self) -> usize {
         match self {
             Reply::Status(text) | Reply::Error(text) => text.len(),
-            Reply::Bulk(bytes) | Reply::Text(_, bytes) => bytes.len(),
+            Reply::Bulk(bytes) | Reply::Verbatim(_, bytes) => bytes.len(),
             Reply::BigNumber(digits) => digits.len(),
             Reply::Encoded(encoded) => encoded.bytes.len(),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-                items.iter().map(Reply::bytes).sum()
+                items.iter().map(Reply::payload_len).sum()
             }
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
-                pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum()
+                pairs.iter().map(|(name, value)| name.payload_len() + value.payload_len()).sum()
             }
             Reply::Integer(_)
             | Reply::Null
@@ -160,7 +163,7 @@ impl Reply {
     /// About how much memory it takes, together with what [`Reply::write`] makes of it.
     pub(super) fn memory_bytes(&self) -> usize {
         // The values in the tree are no longer than their encodings.
-        self.vector_bytes() + COPIES_OF_VALUE * self.written_bytes()
+        self.vector_bytes() + COPIES_PER_VALUE * self.encoded_len()
     }
 
     /// The memory of the vectors in its tree.
@@ -179,63 +182,64 @@ impl Reply {
         }
     }
 
-    pub fn encode(&self, version: Version, out: &mut BytesMut) {
+    pub fn encode(&self, version: RespVersion, out: &mut BytesMut) {
         match self {
             Reply::Status(text) => put_text_line(b'+', text, out),
             Reply::Error(text) => put_text_line(b'-', text, out),
             Reply::Integer(number) => put_number_line(b':', *number, out),
             Reply::Bulk(bytes) => encode_bulk(bytes, out),
-            Reply::Null if version == Version::Two => out.put_slice(b"$-1\r\n"),
-            Reply::NullArray if version == Version::Two => out.put_slice(b"*-1\r\n"),
+            Reply::Null if version == RespVersion::Resp2 => out.put_slice(b"$-1\r\n"),
+            Reply::NullArray if version == RespVersion::Resp2 => out.put_slice(b"*-1\r\n"),
             Reply::Null | Reply::NullArray => out.put_slice(b"_\r\n"),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 // Growing in steps would copy long values several times.
-                out.reserve(self.bytes() + (items.len() + 1) * FRAMING_BYTES);
+                out.reserve(self.payload_len() + (items.len() + 1) * FRAMING_BYTES);
                 let shape = match self {
-                    Reply::Set(_) => Shape::Set,
-                    Reply::Push(_) => Shape::Push,
-                    _ => Shape::Array,
+                    Reply::Set(_) => ReplyShape::Set,
+                    Reply::Push(_) => ReplyShape::Push,
+                    _ => ReplyShape::Array,
                 };
-                shape.begin(items.len(), version, out);
+                shape.encode_header(items.len(), version, out);
                 items.iter().for_each(|item| item.encode(version, out));
             }
-            Reply::Boolean(value) if version == Version::Three => {
+            Reply::Boolean(value) if version == RespVersion::Resp3 => {
                 out.put_slice(if *value { b"#t\r\n" } else { b"#f\r\n" });
             }
             Reply::Boolean(value) => put_number_line(b':', i64::from(*value), out),
             Reply::Double(number) => {
                 let is_negative_zero = *number == 0.0 && number.is_sign_negative();
-                let digits = if is_negative_zero { "-0".to_owned() } else { digits(*number) };
+                let digits =
+                    if is_negative_zero { "-0".to_owned() } else { format_double(*number) };
                 match version {
-                    Version::Two => encode_bulk(digits.as_bytes(), out),
-                    Version::Three => put_text_line(b',', &digits, out),
+                    RespVersion::Resp2 => encode_bulk(digits.as_bytes(), out),
+                    RespVersion::Resp3 => put_text_line(b',', &digits, out),
                 }
             }
             Reply::BigNumber(digits) => match version {
-                Version::Two => encode_bulk(digits.as_bytes(), out),
-                Version::Three => put_text_line(b'(', digits, out),
+                RespVersion::Resp2 => encode_bulk(digits.as_bytes(), out),
+                RespVersion::Resp3 => put_text_line(b'(', digits, out),
             },
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
                 let shape = match self {
-                    Reply::Pairs(_) => Shape::Pairs,
-                    Reply::Groups(_) => Shape::Groups,
-                    _ => Shape::Map,
+                    Reply::Pairs(_) => ReplyShape::Pairs,
+                    Reply::Groups(_) => ReplyShape::Groups,
+                    _ => ReplyShape::Map,
                 };
-                shape.begin(pairs.len(), version, out);
+                shape.encode_header(pairs.len(), version, out);
                 for (name, value) in pairs {
-                    shape.begin_item(version, out);
+                    shape.encode_item_header(version, out);
                     name.encode(version, out);
                     value.encode(version, out);
                 }
             }
-            Reply::Text(format, text) if version == Version::Three => {
+            Reply::Verbatim(format, text) if version == RespVersion::Resp3 => {
                 put_number_line(b'=', (format.len() + ":".len() + text.len()) as i64, out);
                 out.put_slice(format);
                 out.put_u8(b':');
                 out.put_slice(text);
                 out.put_slice(b"\r\n");
             }
-            Reply::Text(_, text) => encode_bulk(text, out),
+            Reply::Verbatim(_, text) => encode_bulk(text, out),
             Reply::Encoded(encoded) => encoded.encode(version, out),
         }
     }

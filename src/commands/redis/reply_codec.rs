@@ -2,11 +2,11 @@
 //! version that a client speaks, so a remembered reply serves any client.
 
 use bytes::{BufMut, Bytes};
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::Reply;
-use super::listing::Item;
-use super::reply::Shape;
+use super::listing::ReplyItem;
+use super::reply::ReplyShape;
 
 /// How deep replies can be nested: above what scripts may return.
 pub(super) const MAX_DEPTH: usize = 128;
@@ -27,7 +27,7 @@ impl Reply {
             Reply::Error(text) => put_bytes(b'-', text.as_bytes(), out),
             Reply::Bulk(bytes) => put_bytes(BULK, bytes, out),
             Reply::BigNumber(digits) => put_bytes(b'(', digits.as_bytes(), out),
-            Reply::Text(format, text) => {
+            Reply::Verbatim(format, text) => {
                 put_bytes(b'=', text, out);
                 out.put_slice(format);
             }
@@ -36,97 +36,97 @@ impl Reply {
             Reply::Null => out.put_u8(b'_'),
             Reply::NullArray => out.put_u8(b'N'),
             Reply::Boolean(value) => out.put_u8(if *value { b't' } else { b'f' }),
-            Reply::Array(items) => put_items(Shape::Array, items, out),
-            Reply::Set(items) => put_items(Shape::Set, items, out),
-            Reply::Push(items) => put_items(Shape::Push, items, out),
-            Reply::Map(pairs) => put_pairs(Shape::Map, pairs, out),
-            Reply::Pairs(pairs) => put_pairs(Shape::Pairs, pairs, out),
-            Reply::Groups(pairs) => put_pairs(Shape::Groups, pairs, out),
+            Reply::Array(items) => put_items(ReplyShape::Array, items, out),
+            Reply::Set(items) => put_items(ReplyShape::Set, items, out),
+            Reply::Push(items) => put_items(ReplyShape::Push, items, out),
+            Reply::Map(pairs) => put_pairs(ReplyShape::Map, pairs, out),
+            Reply::Pairs(pairs) => put_pairs(ReplyShape::Pairs, pairs, out),
+            Reply::Groups(pairs) => put_pairs(ReplyShape::Groups, pairs, out),
             Reply::Encoded(encoded) => out.put_slice(&encoded.bytes),
         }
     }
 
     /// How many bytes [`Reply::write`] appends.
-    pub fn written_bytes(&self) -> usize {
-        let after_tag = match self {
+    pub fn encoded_len(&self) -> usize {
+        let body_len = match self {
             Reply::Status(_) | Reply::Error(_) | Reply::Bulk(_) | Reply::BigNumber(_) => {
-                COUNT_BYTES + self.bytes()
+                COUNT_BYTES + self.payload_len()
             }
-            Reply::Text(format, text) => COUNT_BYTES + text.len() + format.len(),
+            Reply::Verbatim(format, text) => COUNT_BYTES + text.len() + format.len(),
             Reply::Integer(_) | Reply::Double(_) => NUMBER_BYTES,
             Reply::Null | Reply::NullArray | Reply::Boolean(_) => 0,
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-                COUNT_BYTES + items.iter().map(Reply::written_bytes).sum::<usize>()
+                COUNT_BYTES + items.iter().map(Reply::encoded_len).sum::<usize>()
             }
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
-                let each =
-                    pairs.iter().map(|(name, value)| name.written_bytes() + value.written_bytes());
-                COUNT_BYTES + each.sum::<usize>()
+                let pair_lens =
+                    pairs.iter().map(|(name, value)| name.encoded_len() + value.encoded_len());
+                COUNT_BYTES + pair_lens.sum::<usize>()
             }
             Reply::Encoded(encoded) => return encoded.bytes.len(),
         };
-        TAG_BYTES + after_tag
+        TAG_BYTES + body_len
     }
 
     /// Reads what [`Reply::write`] wrote. The reader is on `source`, whose memory the reply shares.
-    pub fn read(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Reply, Malformed> {
-        read(reader, source, 0)
+    pub fn read(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Reply, DecodeError> {
+        read_nested(reader, source, 0)
     }
 }
 
-impl Item<'_> {
+impl ReplyItem<'_> {
     /// Appends the same as [`Reply::write`] does for its values.
     pub(super) fn write(self, out: &mut impl PutBytes) {
         match self {
-            Item::Null => Reply::Null.write(out),
-            Item::Bulk(bytes) => put_bytes(BULK, bytes, out),
-            Item::Pair(name, value) => {
+            ReplyItem::Null => Reply::Null.write(out),
+            ReplyItem::Bulk(bytes) => put_bytes(BULK, bytes, out),
+            ReplyItem::Pair(name, value) => {
                 put_bytes(BULK, name, out);
                 put_bytes(BULK, value, out);
             }
-            Item::Scored(name, score) => {
+            ReplyItem::Scored(name, score) => {
                 put_bytes(BULK, name, out);
                 Reply::Double(score).write(out);
             }
         }
     }
 
-    /// How many bytes [`Item::write`] appends.
-    pub(super) fn written_bytes(self) -> usize {
+    /// How many bytes [`ReplyItem::write`] appends.
+    pub(super) fn encoded_len(self) -> usize {
         let bulk_bytes = |bytes: &[u8]| TAG_BYTES + COUNT_BYTES + bytes.len();
         match self {
-            Item::Null => TAG_BYTES,
-            Item::Bulk(bytes) => bulk_bytes(bytes),
-            Item::Pair(name, value) => bulk_bytes(name) + bulk_bytes(value),
-            Item::Scored(name, _) => bulk_bytes(name) + TAG_BYTES + NUMBER_BYTES,
+            ReplyItem::Null => TAG_BYTES,
+            ReplyItem::Bulk(bytes) => bulk_bytes(bytes),
+            ReplyItem::Pair(name, value) => bulk_bytes(name) + bulk_bytes(value),
+            ReplyItem::Scored(name, _) => bulk_bytes(name) + TAG_BYTES + NUMBER_BYTES,
         }
     }
 }
 
-impl Shape {
+impl ReplyShape {
     /// Appends what precedes so many items.
-    pub(super) fn write_head(self, count: usize, out: &mut impl BufMut) {
+    pub(super) fn write_header(self, count: usize, out: &mut impl BufMut) {
         out.put_u8(match self {
-            Shape::Array => b'*',
-            Shape::Set => b'~',
-            Shape::Push => b'>',
-            Shape::Map => b'%',
-            Shape::Pairs => b'P',
-            Shape::Groups => b'G',
+            ReplyShape::Array => b'*',
+            ReplyShape::Set => b'~',
+            ReplyShape::Push => b'>',
+            ReplyShape::Map => b'%',
+            ReplyShape::Pairs => b'P',
+            ReplyShape::Groups => b'G',
         });
         out.put_u32_le(count as u32);
     }
 }
 
 /// The collection that begins with this tag, if one does.
-pub(super) const fn shape_of(tag: u8) -> Option<Shape> {
+pub(super) const fn shape_from_tag(tag: u8) -> Option<ReplyShape> {
     match tag {
-        b'*' => Some(Shape::Array),
-        b'~' => Some(Shape::Set),
-        b'>' => Some(Shape::Push),
-        b'%' => Some(Shape::Map),
-        b'P' => Some(Shape::Pairs),
-        b'G' => Some(Shape::Groups),
+        b'*' => Some(ReplyShape::Array),
+        b'~' => Some(ReplyShape::Set),
+        b'>' => Some(ReplyShape::Push),
+        b'%' => Some(ReplyShape::Map),
+        b'P' => Some(ReplyShape::Pairs),
+        b'G' => Some(ReplyShape::Groups),
         _ => None,
     }
 }
@@ -141,13 +141,13 @@ fn put_number(tag: u8, number: u64, out: &mut impl BufMut) {
     out.put_u64_le(number);
 }
 
-fn put_items(shape: Shape, items: &[Reply], out: &mut impl PutBytes) {
-    shape.write_head(items.len(), out);
+fn put_items(shape: ReplyShape, items: &[Reply], out: &mut impl PutBytes) {
+    shape.write_header(items.len(), out);
     items.iter().for_each(|item| item.write(out));
 }
 
-fn put_pairs(shape: Shape, pairs: &[(Reply, Reply)], out: &mut impl PutBytes) {
-    shape.write_head(pairs.len(), out);
+fn put_pairs(shape: ReplyShape, pairs: &[(Reply, Reply)], out: &mut impl PutBytes) {
+    shape.write_header(pairs.len(), out);
     for (name, value) in pairs {
         name.write(out);
         value.write(out);
@@ -155,31 +155,38 @@ fn put_pairs(shape: Shape, pairs: &[(Reply, Reply)], out: &mut impl PutBytes) {
 }
 
 /// Bytes after their four-byte length, which share the memory of `source`.
-pub(super) fn read_bytes(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Bytes, Malformed> {
+pub(super) fn read_bytes(
+    reader: &mut ByteReader<'_>,
+    source: &Bytes,
+) -> Result<Bytes, DecodeError> {
     Ok(source.slice_ref(reader.long_bytes("bytes", u32::MAX)?))
 }
 
 /// A four-byte count, and as many items. Each has at least one byte.
 pub(super) fn read_list<'a, T>(
     reader: &mut ByteReader<'a>,
-    mut item: impl FnMut(&mut ByteReader<'a>) -> Result<T, Malformed>,
-) -> Result<Vec<T>, Malformed> {
+    mut read_item: impl FnMut(&mut ByteReader<'a>) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
     let count = reader.count("items", u32::MAX, 1)?;
     // The count isn't trusted, and an item takes far more memory than its shortest encoding.
     const MAX_PREALLOCATED_ITEMS: usize = 1024;
     let mut items = Vec::with_capacity(count.min(MAX_PREALLOCATED_ITEMS));
     for _ in 0..count {
-        items.push(item(reader)?);
+        items.push(read_item(reader)?);
     }
     Ok(items)
 }
 
-fn read(reader: &mut ByteReader<'_>, source: &Bytes, depth: usize) -> Result<Reply, Malformed> {
+fn read_nested(
+    reader: &mut ByteReader<'_>,
+    source: &Bytes,
+    depth: usize,
+) -> Result<Reply, DecodeError> {
     let text = |reader: &mut ByteReader<'_>| {
         Ok(String::from_utf8_lossy(reader.long_bytes("text", u32::MAX)?).into_owned())
     };
-    let item = |reader: &mut ByteReader<'_>| read(reader, source, depth + 1);
-    let pair = |reader: &mut ByteReader<'_>| Ok((item(reader)?, item(reader)?));
+    let read_item = |reader: &mut ByteReader<'_>| read_nested(reader, source, depth + 1);
+    let read_pair = |reader: &mut ByteReader<'_>| Ok((read_item(reader)?, read_item(reader)?));
     Ok(match reader.u8("reply")? {
         _ if depth > MAX_DEPTH => return Err(reader.invalid("depth", 1, depth as u64)),
         b'+' => Reply::Status(text(reader)?.into()),
@@ -188,19 +195,19 @@ fn read(reader: &mut ByteReader<'_>, source: &Bytes, depth: usize) -> Result<Rep
         b'(' => Reply::BigNumber(text(reader)?),
         b'=' => {
             let text = read_bytes(reader, source)?;
-            Reply::Text(reader.take("format", 3)?.try_into().expect("they are three"), text)
+            Reply::Verbatim(reader.take("format", 3)?.try_into().expect("they are three"), text)
         }
         b':' => Reply::Integer(reader.u64("integer")?.cast_signed()),
         b',' => Reply::Double(f64::from_bits(reader.u64("double")?)),
         b'_' => Reply::Null,
         b'N' => Reply::NullArray,
         tag @ (b't' | b'f') => Reply::Boolean(tag == b't'),
-        b'*' => Reply::Array(read_list(reader, item)?),
-        b'~' => Reply::Set(read_list(reader, item)?),
-        b'>' => Reply::Push(read_list(reader, item)?),
-        b'%' => Reply::Map(read_list(reader, pair)?),
-        b'P' => Reply::Pairs(read_list(reader, pair)?),
-        b'G' => Reply::Groups(read_list(reader, pair)?),
+        b'*' => Reply::Array(read_list(reader, read_item)?),
+        b'~' => Reply::Set(read_list(reader, read_item)?),
+        b'>' => Reply::Push(read_list(reader, read_item)?),
+        b'%' => Reply::Map(read_list(reader, read_pair)?),
+        b'P' => Reply::Pairs(read_list(reader, read_pair)?),
+        b'G' => Reply::Groups(read_list(reader, read_pair)?),
         other => return Err(reader.invalid("reply", 1, other.into())),
     })
 }

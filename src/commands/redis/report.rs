@@ -6,29 +6,29 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use raft_model::{ByteReader, Malformed, Term};
+use raft_model::{ByteReader, DecodeError, Term};
 
-use super::batch::{put_list, put_words, read_words};
+use super::batch::{put_args, put_list, read_args};
 use super::reply_codec::read_list;
 
 /// The feature level from which all nodes make reports, and send keyspace notifications and changed keys.
 pub const REPORTS_LEVEL: u32 = 10;
 
-/// The first byte of a [`ReportRequest`] and of a [`Report`]. No reply begins with it.
+/// The first byte of a [`ReportRequest`] and of a [`BatchReport`]. No reply begins with it.
 pub(super) const REPORT: u8 = b'R';
 
 /// In the place of a number of microseconds: no call is slow.
-const NEVER_SLOW: u32 = u32::MAX;
+const NO_DURATION: u32 = u32::MAX;
 
-/// Asks for the [`Report`] of a batch.
+/// Asks for the [`BatchReport`] of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReportRequest {
     /// Calls that take this long are reported. With `None`, the node doesn't read its clock.
-    pub slow_after: Option<Duration>,
+    pub slow_threshold: Option<Duration>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Report {
+pub struct BatchReport {
     /// How often commands that only read have found their key, and how often they haven't.
     pub hits: u32,
     pub misses: u32,
@@ -45,7 +45,7 @@ pub struct CallReport {
     /// The call's position in its batch.
     pub position: u32,
     /// How long its execution took, if it was slow.
-    pub slow_time: Option<Duration>,
+    pub slow_duration: Option<Duration>,
     /// The names of the keys that it has read. `None` if it isn't tracked, or if they are too many.
     pub read_keys: Option<Vec<Bytes>>,
 }
@@ -53,16 +53,16 @@ pub struct CallReport {
 impl ReportRequest {
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         out.put_u8(REPORT);
-        put_time(self.slow_after, out);
+        put_duration(self.slow_threshold, out);
     }
 
-    pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<ReportRequest, Malformed> {
+    pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<ReportRequest, DecodeError> {
         reader.u8("flag")?;
-        Ok(ReportRequest { slow_after: read_time(reader)? })
+        Ok(ReportRequest { slow_threshold: read_duration(reader)? })
     }
 }
 
-impl Report {
+impl BatchReport {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(REPORT);
         out.put_u32_le(self.hits);
@@ -71,15 +71,18 @@ impl Report {
         out.put_u64_le(self.term.0);
         put_list(&self.calls, out, |call, out| {
             out.put_u32_le(call.position);
-            put_time(call.slow_time, out);
+            put_duration(call.slow_duration, out);
             out.put_u8(call.read_keys.is_some().into());
             if let Some(names) = &call.read_keys {
-                put_words(names, out);
+                put_args(names, out);
             }
         });
     }
 
-    pub(super) fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Report, Malformed> {
+    pub(super) fn decode(
+        reader: &mut ByteReader<'_>,
+        source: &Bytes,
+    ) -> Result<BatchReport, DecodeError> {
         reader.u8("report")?;
         let hits = reader.u32("hits")?;
         let misses = reader.u32("misses")?;
@@ -87,29 +90,30 @@ impl Report {
         let term = Term(reader.u64("term")?);
         let calls = read_list(reader, |reader| {
             let position = reader.u32("position")?;
-            let slow_time = read_time(reader)?;
+            let slow_duration = read_duration(reader)?;
             let has_keys = reader.bool("has keys")?;
-            let read_keys = has_keys.then(|| read_words(reader, source)).transpose()?;
-            Ok(CallReport { position, slow_time, read_keys })
+            let read_keys = has_keys.then(|| read_args(reader, source)).transpose()?;
+            Ok(CallReport { position, slow_duration, read_keys })
         })?;
-        Ok(Report { hits, misses, expired_keys, term, calls })
+        Ok(BatchReport { hits, misses, expired_keys, term, calls })
     }
 
     /// What it says about the call at this position.
-    pub fn call(&self, position: usize) -> Option<&CallReport> {
-        let at = self.calls.binary_search_by_key(&position, |call| call.position as usize).ok()?;
-        Some(&self.calls[at])
+    pub fn find_call(&self, position: usize) -> Option<&CallReport> {
+        let index =
+            self.calls.binary_search_by_key(&position, |call| call.position as usize).ok()?;
+        Some(&self.calls[index])
     }
 }
 
-fn put_time(time: Option<Duration>, out: &mut Vec<u8>) {
-    let microseconds = time.and_then(|time| time.as_micros().try_into().ok());
-    out.put_u32_le(microseconds.unwrap_or(NEVER_SLOW));
+fn put_duration(duration: Option<Duration>, out: &mut Vec<u8>) {
+    let microseconds = duration.and_then(|duration| duration.as_micros().try_into().ok());
+    out.put_u32_le(microseconds.unwrap_or(NO_DURATION));
 }
 
-fn read_time(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
+fn read_duration(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, DecodeError> {
     Ok(match reader.u32("microseconds")? {
-        NEVER_SLOW => None,
+        NO_DURATION => None,
         microseconds => Some(Duration::from_micros(microseconds.into())),
     })
 }

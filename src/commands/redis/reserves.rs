@@ -1,6 +1,6 @@
 //! Which calls may make a full store larger.
 //!
-//! A *call* is a client's command, script or transaction. It is judged by its `Footprint` after it has run, and
+//! A *call* is a client's command, script or transaction. It is judged by its `WriteFootprint` after it has run, and
 //! rolled back if it has passed the limit for its kind:
 //!
 //! | Kind | What it does | Example |
@@ -17,99 +17,104 @@ use std::time::Duration;
 
 use raft_state::kv::MapKind;
 
-use super::{Halt, MEMORY_FULL, Reply, VOLUME_FULL};
+use super::{AbortError, MEMORY_FULL, Reply, VOLUME_FULL};
 
 /// A lock or lease has at most this many bytes, and belongs to a session or expires within this time.
-pub const LOCK_BYTES: usize = 4 << 10;
-pub const LOCK_TIME: Duration = Duration::from_secs(3600);
+pub const MAX_LOCK_BYTES: usize = 4 << 10;
+pub const MAX_LOCK_TTL: Duration = Duration::from_secs(3600);
 
 /// An existing string may grow to this length from the reserve for locks, whose holders often change a counter.
-pub const COUNTER_BYTES: usize = 128;
+pub const MAX_COUNTER_BYTES: usize = 128;
 
-/// How large each kind of call may make the store, as `Store::size` counts it. A call that doesn't grow it always runs.
+/// How large each kind of call may make the store, as `Store::memory_usage` counts it. A call that doesn't grow it always runs.
 #[derive(Clone, Copy, Debug)]
-pub struct Spare {
+pub struct StoreSizeLimits {
     pub max_bytes: u64,
     pub max_bytes_for_records: u64,
     pub max_bytes_for_locks: u64,
     pub max_bytes_for_consumers: u64,
     /// Whether the volume sets `max_bytes`, and not the memory.
-    pub is_of_volume: bool,
+    pub is_disk_bound: bool,
 }
 
-impl Spare {
-    pub(super) const UNLIMITED: Spare = Spare {
+impl StoreSizeLimits {
+    pub(super) const UNLIMITED: StoreSizeLimits = StoreSizeLimits {
         max_bytes: u64::MAX,
         max_bytes_for_records: u64::MAX,
         max_bytes_for_locks: u64::MAX,
         max_bytes_for_consumers: u64::MAX,
-        is_of_volume: false,
+        is_disk_bound: false,
     };
 
     /// Refuses a call that has grown the store beyond the limit for its kind.
-    pub(super) fn admit(&self, call: &Footprint, size_before: u64, size: u64) -> Result<(), Halt> {
+    pub(super) fn check_growth(
+        &self,
+        footprint: &WriteFootprint,
+        size_before: u64,
+        size: u64,
+    ) -> Result<(), AbortError> {
         let fits = size <= size_before
             || size <= self.max_bytes
-            || (call.is_record() && size <= self.max_bytes_for_records)
-            || (call.is_lock(size - size_before) && size <= self.max_bytes_for_locks)
-            || (call.is_consumer() && size <= self.max_bytes_for_consumers);
-        let error = if self.is_of_volume { VOLUME_FULL } else { MEMORY_FULL };
-        if fits { Ok(()) } else { Err(Halt::Limit(Reply::Error(error.into()))) }
+            || (footprint.is_record() && size <= self.max_bytes_for_records)
+            || (footprint.is_lock(size - size_before) && size <= self.max_bytes_for_locks)
+            || (footprint.is_consumer() && size <= self.max_bytes_for_consumers);
+        let error = if self.is_disk_bound { VOLUME_FULL } else { MEMORY_FULL };
+        if fits { Ok(()) } else { Err(AbortError::LimitExceeded(Reply::Error(error.into()))) }
     }
 }
 
 /// What a call has changed so far.
 #[derive(Debug, Default)]
-pub(super) struct Footprint {
+pub(super) struct WriteFootprint {
     /// Whether it has written a list or stream, copied a collection, or grown a string that is no lock or counter.
-    pub(super) produces: bool,
+    pub(super) is_producer: bool,
     /// Whether it has written a hash, a set or a sorted set.
     writes_record: bool,
     removes_element: bool,
     /// The name of its first command that has changed a key.
-    first_writer: Option<&'static str>,
+    first_write_command: Option<&'static str>,
     /// Whether one of its scripts has the flag `allow-oom`.
     pub(super) allows_oom: bool,
 }
 
-impl Footprint {
+impl WriteFootprint {
     /// Notes a string that is new, or longer than before.
-    pub(super) fn note_grown_string(
+    pub(super) fn on_string_grown(
         &mut self,
         existed: bool,
         length: usize,
-        time_left: Option<Duration>,
+        remaining_ttl: Option<Duration>,
     ) {
-        let may_be_lock = time_left.is_some_and(|time| time <= LOCK_TIME);
-        let may_be_counter = existed && length <= COUNTER_BYTES;
-        self.produces |= !may_be_lock && !may_be_counter;
+        let may_be_lock = remaining_ttl.is_some_and(|ttl| ttl <= MAX_LOCK_TTL);
+        let may_be_counter = existed && length <= MAX_COUNTER_BYTES;
+        self.is_producer |= !may_be_lock && !may_be_counter;
     }
 
-    pub(super) const fn note_field(&mut self, kind: MapKind) {
+    pub(super) const fn on_field_set(&mut self, kind: MapKind) {
         match kind {
-            MapKind::List | MapKind::Stream => self.produces = true,
+            MapKind::List | MapKind::Stream => self.is_producer = true,
             MapKind::Hash | MapKind::Set | MapKind::SortedSet => self.writes_record = true,
         }
     }
 
     /// Notes a command that has changed a key. Others don't count, or a producer that deletes an absent key would
     /// pass for a consumer.
-    pub(super) fn note_writer(&mut self, name: &'static str) {
-        self.first_writer.get_or_insert(name);
+    pub(super) fn on_write_command(&mut self, name: &'static str) {
+        self.first_write_command.get_or_insert(name);
         self.removes_element |= removes_element(name);
     }
 
     const fn is_record(&self) -> bool {
-        self.removes_element || (self.writes_record && !self.produces)
+        self.removes_element || (self.writes_record && !self.is_producer)
     }
 
     const fn is_lock(&self, added_bytes: u64) -> bool {
-        !self.writes_record && !self.produces && added_bytes <= LOCK_BYTES as u64
+        !self.writes_record && !self.is_producer && added_bytes <= MAX_LOCK_BYTES as u64
     }
 
     /// As in a script of Redis, the first write decides for the whole call.
     fn is_consumer(&self) -> bool {
-        self.allows_oom || self.first_writer.is_some_and(consumes)
+        self.allows_oom || self.first_write_command.is_some_and(is_consumer_command)
     }
 }
 
@@ -125,7 +130,7 @@ fn removes_element(name: &str) -> bool {
 /// Whether a command removes or moves data. These are the writes that Redis doesn't flag `denyoom`, and the moves
 /// between lists. They may need a little memory first: a pending entry, or the key of a destination.
 #[rustfmt::skip]
-fn consumes(name: &str) -> bool {
+fn is_consumer_command(name: &str) -> bool {
     removes_element(name) || matches!(name,
         "del" | "delex" | "expire" | "expireat" | "flushall" | "flushdb" | "getdel" | "getex" | "ltrim" | "move"
         | "persist" | "pexpire" | "pexpireat" | "rename" | "renamenx" | "unlink" | "xautoclaim" | "xclaim"

@@ -12,47 +12,58 @@ pub(super) const MAX_PAGE_KEYS: usize = 4096;
 
 /// How far a scan has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct ScanProgress {
     /// A hash of the first key of its range. Scans of other databases or prefixes can have the same cursor.
-    range: u64,
+    range_hash: u64,
     /// How many keys were ahead of it at its start.
-    expected: usize,
-    visited: usize,
+    expected_keys: usize,
+    visited_keys: usize,
     /// Whether keys were added ahead of it since.
-    is_chasing: bool,
+    has_range_grown: bool,
 }
 
-impl Progress {
+impl ScanProgress {
     /// The progress before a page: the cached one if it belongs to this range, or else a new one.
-    pub(super) fn resume(cached: Option<Progress>, range: u64, keys_ahead: usize) -> Progress {
-        match cached.filter(|cached| cached.range == range) {
-            Some(cached) => Progress { is_chasing: keys_ahead > cached.keys_left(), ..cached },
-            None => Progress { range, expected: keys_ahead, visited: 0, is_chasing: false },
+    pub(super) fn resume(
+        cached: Option<ScanProgress>,
+        range_hash: u64,
+        keys_ahead: usize,
+    ) -> ScanProgress {
+        match cached.filter(|cached| cached.range_hash == range_hash) {
+            Some(cached) => {
+                ScanProgress { has_range_grown: keys_ahead > cached.remaining_keys(), ..cached }
+            }
+            None => ScanProgress {
+                range_hash,
+                expected_keys: keys_ahead,
+                visited_keys: 0,
+                has_range_grown: false,
+            },
         }
     }
 
-    pub(super) const fn after_page(self, keys: usize) -> Progress {
-        Progress { visited: self.visited + keys, ..self }
+    pub(super) const fn after_page(self, key_count: usize) -> ScanProgress {
+        ScanProgress { visited_keys: self.visited_keys + key_count, ..self }
     }
 
-    /// The progress that stays if a `later` scan gets the same cursor. This one may have been abandoned, so it stays
+    /// The progress that stays if a `newer` scan gets the same cursor. This one may have been abandoned, so it stays
     /// only if the later one would keep it from ending.
-    pub(super) const fn merge(self, later: Progress) -> Progress {
-        let is_needed = self.is_chasing && self.keys_left() < later.keys_left();
-        if is_needed && self.range == later.range { self } else { later }
+    pub(super) const fn merge(self, newer: ScanProgress) -> ScanProgress {
+        let is_needed = self.has_range_grown && self.remaining_keys() < newer.remaining_keys();
+        if is_needed && self.range_hash == newer.range_hash { self } else { newer }
     }
 
-    const fn keys_left(self) -> usize {
-        self.expected.saturating_sub(self.visited)
+    const fn remaining_keys(self) -> usize {
+        self.expected_keys.saturating_sub(self.visited_keys)
     }
 
     /// How many keys the next page visits, if the client has asked for `count`.
-    pub(super) fn page_keys(self, count: usize, keys_ahead: usize) -> usize {
-        match self.visited.checked_sub(self.expected) {
+    pub(super) fn page_size(self, count: usize, keys_ahead: usize) -> usize {
+        match self.visited_keys.checked_sub(self.expected_keys) {
             None => count.min(MAX_PAGE_KEYS),
             // Even a whole pass with full pages hasn't reached the end. Probably the client adds a key for each
             // that it gets, so only a page with all of them will.
-            Some(added) if added >= self.expected.max(keys_ahead) => keys_ahead,
+            Some(extra_keys) if extra_keys >= self.expected_keys.max(keys_ahead) => keys_ahead,
             Some(_) => MAX_PAGE_KEYS,
         }
     }

@@ -2,35 +2,35 @@
 
 use bytes::Bytes;
 
-use super::expiry::{Expiry, Since, Unit};
-use super::words::{Mistake, Words, integer};
+use super::args::{ArgError, Args, parse_integer};
+use super::expiry::{ExpiryArg, TimeBase, TimeUnit};
 
-type Parsed<T> = Result<T, Mistake>;
+type ParseResult<T> = Result<T, ArgError>;
 
 /// `SET` and its older forms.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Set {
+pub struct SetCommand {
     pub key: Bytes,
     pub value: Bytes,
-    pub condition: Condition,
-    pub expiry: Expiry,
-    pub answer: SetAnswer,
+    pub condition: SetCondition,
+    pub expiry: ExpiryArg,
+    pub reply_kind: SetReplyKind,
 }
 
 /// The reply that a form of `SET` gives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SetAnswer {
+pub enum SetReplyKind {
     /// `OK`, or null if the condition didn't hold.
-    Done,
+    Status,
     /// 1, or 0 if the condition didn't hold.
-    Number,
+    Integer,
     /// The value before, whether the condition held or not.
-    Old,
+    OldValue,
 }
 
 /// What must hold for a key to be changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Condition {
+pub enum SetCondition {
     None,
     Absent,
     Present,
@@ -40,23 +40,23 @@ pub enum Condition {
     NotEqual(Bytes),
 }
 
-impl Condition {
+impl SetCondition {
     /// The length of the value that is compared.
-    pub fn bytes(&self) -> usize {
+    pub fn value_len(&self) -> usize {
         match self {
-            Condition::Equal(value) | Condition::NotEqual(value) => value.len(),
-            Condition::None | Condition::Absent | Condition::Present => 0,
+            SetCondition::Equal(value) | SetCondition::NotEqual(value) => value.len(),
+            SetCondition::None | SetCondition::Absent | SetCondition::Present => 0,
         }
     }
 
     /// Whether it holds for a key with this value.
-    pub fn holds(&self, value: Option<&[u8]>) -> bool {
+    pub fn is_met(&self, value: Option<&[u8]>) -> bool {
         match self {
-            Condition::None => true,
-            Condition::Absent => value.is_none(),
-            Condition::Present => value.is_some(),
-            Condition::Equal(expected) => value == Some(&expected[..]),
-            Condition::NotEqual(unwanted) => value != Some(&unwanted[..]),
+            SetCondition::None => true,
+            SetCondition::Absent => value.is_none(),
+            SetCondition::Present => value.is_some(),
+            SetCondition::Equal(expected) => value == Some(&expected[..]),
+            SetCondition::NotEqual(unwanted) => value != Some(&unwanted[..]),
         }
     }
 }
@@ -66,40 +66,41 @@ impl Condition {
 /// ```text
 /// key value [NX | XX | IFEQ value | IFNE value] [GET] [EX time | PX time | EXAT time | PXAT time | KEEPTTL]
 /// ```
-pub fn parse_set(words: &mut Words<'_>) -> Parsed<Set> {
-    let key = words.key()?;
-    let value = words.next()?;
-    let mut condition = Condition::None;
-    let mut answer = SetAnswer::Done;
+pub fn parse_set(args: &mut Args<'_>) -> ParseResult<SetCommand> {
+    let key = args.next_key()?;
+    let value = args.next()?;
+    let mut condition = SetCondition::None;
+    let mut reply_kind = SetReplyKind::Status;
     let mut expiry = ExpiryOption::default();
-    while !words.is_empty() {
-        if words.takes("GET") {
-            answer = SetAnswer::Old;
-        } else if let Some(next) = condition_option(words)? {
+    while !args.is_empty() {
+        if args.consume_option("GET") {
+            reply_kind = SetReplyKind::OldValue;
+        } else if let Some(new_condition) = parse_condition(args)? {
             // A condition may be repeated, but not combined with another.
-            let is_same = std::mem::discriminant(&condition) == std::mem::discriminant(&next);
-            if condition != Condition::None && !is_same {
-                return Err(Mistake::Syntax);
+            let is_same =
+                std::mem::discriminant(&condition) == std::mem::discriminant(&new_condition);
+            if condition != SetCondition::None && !is_same {
+                return Err(ArgError::Syntax);
             }
-            condition = next;
+            condition = new_condition;
         } else {
-            expiry.take(words, "KEEPTTL")?;
+            expiry.consume(args, "KEEPTTL")?;
         }
     }
-    let expiry = expiry.read("set")?.unwrap_or(Expiry::Never);
-    Ok(Set { key, value, condition, expiry, answer })
+    let expiry = expiry.to_expiry("set")?.unwrap_or(ExpiryArg::Never);
+    Ok(SetCommand { key, value, condition, expiry, reply_kind })
 }
 
 /// Takes `NX`, `XX`, `IFEQ` or `IFNE`, if the next word is one of them.
-fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
-    let condition = if words.takes("NX") {
-        Condition::Absent
-    } else if words.takes("XX") {
-        Condition::Present
-    } else if words.takes("IFEQ") {
-        Condition::Equal(words.next()?)
-    } else if words.takes("IFNE") {
-        Condition::NotEqual(words.next()?)
+fn parse_condition(args: &mut Args<'_>) -> ParseResult<Option<SetCondition>> {
+    let condition = if args.consume_option("NX") {
+        SetCondition::Absent
+    } else if args.consume_option("XX") {
+        SetCondition::Present
+    } else if args.consume_option("IFEQ") {
+        SetCondition::Equal(args.next()?)
+    } else if args.consume_option("IFNE") {
+        SetCondition::NotEqual(args.next()?)
     } else {
         return Ok(None);
     };
@@ -116,46 +117,52 @@ pub(super) struct ExpiryOption {
 }
 
 impl ExpiryOption {
-    /// Consumes `EX`, `PX`, `EXAT` or `PXAT` with its time, or else `timeless`. That is the command's option
+    /// Consumes `EX`, `PX`, `EXAT` or `PXAT` with its time, or else `flag_option`. That is the command's option
     /// without an argument: `KEEPTTL` for `SET`, and `PERSIST` for `GETEX`.
-    pub(super) fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Parsed<()> {
-        let names = [timeless, "EX", "PX", "EXAT", "PXAT"];
+    pub(super) fn consume(
+        &mut self,
+        args: &mut Args<'_>,
+        flag_option: &'static str,
+    ) -> ParseResult<()> {
+        let names = [flag_option, "EX", "PX", "EXAT", "PXAT"];
         // `takes` consumes the word if it matches.
-        let name = names.into_iter().find(|name| words.takes(name)).ok_or(Mistake::Syntax)?;
-        if self.name.is_some_and(|before| before != name) {
-            return Err(Mistake::Syntax);
+        let name =
+            names.into_iter().find(|name| args.consume_option(name)).ok_or(ArgError::Syntax)?;
+        if self.name.is_some_and(|previous| previous != name) {
+            return Err(ArgError::Syntax);
         }
         self.name = Some(name);
-        if name != timeless {
-            self.time = words.next()?;
+        if name != flag_option {
+            self.time = args.next()?;
         }
         Ok(())
     }
 
     /// When the key expires, if there was an option.
-    pub(super) fn read(&self, command: &'static str) -> Parsed<Option<Expiry>> {
+    pub(super) fn to_expiry(&self, command: &'static str) -> ParseResult<Option<ExpiryArg>> {
         let Some(name) = self.name else { return Ok(None) };
         let unit = match name {
-            "KEEPTTL" => return Ok(Some(Expiry::Kept)),
-            "PERSIST" => return Ok(Some(Expiry::Never)),
-            "EX" | "EXAT" => Unit::Seconds,
-            _ => Unit::Milliseconds,
+            "KEEPTTL" => return Ok(Some(ExpiryArg::Keep)),
+            "PERSIST" => return Ok(Some(ExpiryArg::Never)),
+            "EX" | "EXAT" => TimeUnit::Seconds,
+            _ => TimeUnit::Milliseconds,
         };
-        let since = if matches!(name, "EXAT" | "PXAT") { Since::UnixEpoch } else { Since::Now };
-        let time = integer(&self.time).ok_or(Mistake::NotAnInteger)?;
-        positive_expiry(time, unit, since, command).map(Some)
+        let base =
+            if matches!(name, "EXAT" | "PXAT") { TimeBase::UnixEpoch } else { TimeBase::Now };
+        let time = parse_integer(&self.time).ok_or(ArgError::NotAnInteger)?;
+        positive_expiry(time, unit, base, command).map(Some)
     }
 }
 
-/// Like [`Expiry::read`], for the commands that refuse a time of zero or less.
+/// Like [`ExpiryArg::from_number`], for the commands that refuse a time of zero or less.
 pub fn positive_expiry(
     time: i64,
-    unit: Unit,
-    since: Since,
+    unit: TimeUnit,
+    base: TimeBase,
     command: &'static str,
-) -> Parsed<Expiry> {
+) -> ParseResult<ExpiryArg> {
     match time {
-        ..=0 => Err(Mistake::ExpireTime(command)),
-        time => Expiry::read(time, unit, since, command),
+        ..=0 => Err(ArgError::InvalidExpireTime(command)),
+        time => ExpiryArg::from_number(time, unit, base, command),
     }
 }

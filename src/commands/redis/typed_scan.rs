@@ -5,16 +5,16 @@
 //! takes many, so a page can end in the middle of one.
 //!
 //! The node keeps no state between two pages other than a query: [`TypedScan::put_page`] writes one page, and returns
-//! the query for the rest. That query begins at the first unfinished key, and its [`Resume`] says how many elements
+//! the query for the rest. That query begins at the first unfinished key, and its [`ResumePosition`] says how many elements
 //! of that key were already sent.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raft_model::{ByteReader, Index, Malformed, PutBytes};
-use raft_state::kv::living::FEW_HIDDEN;
-use raft_state::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, Typed};
-use raft_state::machine::fields::{read_up_to, reader_after};
+use raft_model::{ByteReader, DecodeError, Index, PutBytes};
+use raft_state::kv::live_view::HIDDEN_SKIP_LIMIT;
+use raft_state::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Store, TypedValue};
+use raft_state::machine::fields::{read_bounded_u8, reader_after_tag};
 
-use super::batch::{bytes_of_words, put_list, put_words, read_words};
+use super::batch::{args_encoded_len, put_args, put_list, read_args};
 use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
 
@@ -32,17 +32,17 @@ const COLLECTION: u8 = 4;
 
 /// A large collection is split into records of at most so many elements and bytes; a single element may be
 /// longer. The limits are fixed, so the split doesn't depend on the size of the pages.
-const RECORD_ELEMENTS: usize = 1000;
-const RECORD_BYTES: usize = 64 << 10;
+const MAX_RECORD_ELEMENTS: usize = 1000;
+const MAX_RECORD_BYTES: usize = 64 << 10;
 
 /// Which elements of each collection a scan returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Detail {
-    Nothing = 0,
+pub enum ScanDetail {
+    MetadataOnly = 0,
     /// One record with the first ones. Of a stream these are only entries.
-    First = 1,
+    Preview = 1,
     /// All, in as many records as that takes.
-    All = 2,
+    Full = 2,
 }
 
 /// The query. It can only be asked as a scan, since the answer may have many pages.
@@ -50,15 +50,15 @@ pub enum Detail {
 pub struct TypedScan<'a> {
     /// The keys. Its `limit` counts keys, not records.
     pub scan: Scan<'a>,
-    pub detail: Detail,
+    pub detail: ScanDetail,
     /// Where to continue within a collection. The default, with an empty key, resumes nothing.
-    pub resume: Resume,
+    pub resume: ResumePosition,
 }
 
 /// The position within a collection at which the last page has ended. If the key has been modified since, the
 /// scan returns that collection from its beginning.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Resume {
+pub struct ResumePosition {
     pub key: Vec<u8>,
     /// The entry that had last written the key when that page was made.
     pub mod_index: Index,
@@ -78,20 +78,20 @@ pub struct TypedRecord {
     pub key: Bytes,
     pub version: u64,
     pub mod_index: Index,
-    pub content: Content,
+    pub content: RecordContent,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Content {
+pub enum RecordContent {
     /// The length of a string, if only keys were asked for.
     Length(u32),
     Value(Bytes),
-    Collection(Collection),
+    CollectionChunk(CollectionChunk),
 }
 
 /// A collection, with some of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Collection {
+pub struct CollectionChunk {
     pub kind: MapKind,
     /// What `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN` answers.
     pub length: u64,
@@ -106,7 +106,7 @@ pub struct Collection {
 
 impl<'a> TypedScan<'a> {
     /// Whether the query of a scan is a typed scan.
-    pub fn is_kind_of(query: &[u8]) -> bool {
+    pub fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&TYPED_SCAN)
     }
 
@@ -119,11 +119,12 @@ impl<'a> TypedScan<'a> {
         out
     }
 
-    pub fn decode(bytes: &'a [u8]) -> Result<TypedScan<'a>, Malformed> {
-        let mut reader = reader_after(TYPED_SCAN, "query", bytes)?;
-        let detail = read_up_to(Detail::All as u8, "detail", &mut reader)?;
-        let detail = [Detail::Nothing, Detail::First, Detail::All][usize::from(detail)];
-        let resume = Resume {
+    pub fn decode(bytes: &'a [u8]) -> Result<TypedScan<'a>, DecodeError> {
+        let mut reader = reader_after_tag(TYPED_SCAN, "query", bytes)?;
+        let detail = read_bounded_u8(ScanDetail::Full as u8, "detail", &mut reader)?;
+        let detail =
+            [ScanDetail::MetadataOnly, ScanDetail::Preview, ScanDetail::Full][usize::from(detail)];
+        let resume = ResumePosition {
             key: reader.long_bytes("key", MAX_KEY_BYTES)?.to_vec(),
             mod_index: Index(reader.u64("modification index")?),
             offset: reader.u64("offset")?,
@@ -145,26 +146,26 @@ impl<'a> TypedScan<'a> {
         // The iterator borrows this copy, while `self` turns into the query for the rest.
         let scan = self.scan;
         out.put_u8(TYPED_PAGE);
-        let full_length = out.len() + scan.max_bytes.clamp(1, max_bytes) as usize;
+        let target_len = out.len() + scan.max_bytes.clamp(1, max_bytes) as usize;
         let mut previous_key = scan.to;
         let mut expired_keys = 0;
-        let store = state.living().store;
-        for (key, item) in state.living().scanned(&scan) {
+        let store = state.live_view().store;
+        for (key, item) in state.live_view().scan_iter(&scan) {
             // If the page ends here, the next one must begin with this key. The cursor of a backward scan is
             // an exclusive upper bound, so there it is the key that was visited before this one.
             let cursor = if scan.backward { previous_key } else { key };
             // A key without an item has expired. Passing many of those would take too long for one page.
             let item = match item {
                 Some(item) => item,
-                None if expired_keys == FEW_HIDDEN => return self.end_page(cursor, out),
+                None if expired_keys == HIDDEN_SKIP_LIMIT => return self.end_page(cursor, out),
                 None => {
                     previous_key = key;
                     expired_keys += 1;
                     continue;
                 }
             };
-            let map = collection_of(store, key, item);
-            let is_finished = self.put_records_of_key(key, item, map, full_length, out);
+            let map = find_collection(store, key, item);
+            let is_finished = self.put_key_records(key, item, map, target_len, out);
             if !is_finished {
                 return self.end_page(cursor, out);
             }
@@ -176,20 +177,20 @@ impl<'a> TypedScan<'a> {
     }
 
     /// Appends the remaining records of a key, and returns whether it has finished the key. It stops early if the
-    /// scan's limit is used up, or `out` has reached `full_length`. Then `resume` says where to continue.
-    fn put_records_of_key(
+    /// scan's limit is used up, or `out` has reached `target_len`. Then `resume` says where to continue.
+    fn put_key_records(
         &mut self,
         key: &[u8],
         item: Item<'_>,
         map: Option<Map<'_>>,
-        full_length: usize,
+        target_len: usize,
         out: &mut BytesMut,
     ) -> bool {
         let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
         if !is_resumed {
             self.resume.offset = 0;
         }
-        while self.scan.limit > 0 && out.len() < full_length {
+        while self.scan.limit > 0 && out.len() < target_len {
             let Some(next_offset) = self.put_record(key, item, map, out) else {
                 self.resume.offset = 0;
                 return true;
@@ -205,8 +206,8 @@ impl<'a> TypedScan<'a> {
     fn end_page(self, cursor: &[u8], out: &mut BytesMut) -> Option<Vec<u8>> {
         out.put_u8(CURSOR);
         out.put_long_bytes(cursor);
-        let rest = TypedScan { scan: self.scan.behind(cursor), ..self };
-        (rest.scan.limit > 0).then(|| rest.encode())
+        let next_query = TypedScan { scan: self.scan.next_page(cursor), ..self };
+        (next_query.scan.limit > 0).then(|| next_query.encode())
     }
 
     /// Appends the record of a string, or that of a collection at `resume.offset`. Returns the offset of the key's
@@ -229,59 +230,61 @@ impl<'a> TypedScan<'a> {
             return None;
         };
         let offset = self.resume.offset;
-        let (included, has_more) = match self.detail {
-            Detail::Nothing => (Vec::new(), false),
-            Detail::First => {
+        let (record_elements, has_more) = match self.detail {
+            ScanDetail::MetadataOnly => (Vec::new(), false),
+            ScanDetail::Preview => {
                 // No second record follows, even if the collection has more elements.
-                let (first_elements, _) = one_record(elements::data(map));
+                let (first_elements, _) = take_record(elements::iter_data(map));
                 (first_elements, false)
             }
-            Detail::All => one_record(elements::all(map, offset.try_into().unwrap_or(usize::MAX))),
+            ScanDetail::Full => {
+                take_record(elements::iter_from(map, offset.try_into().unwrap_or(usize::MAX)))
+            }
         };
         out.put_u8(map.kind() as u8);
         out.put_u64_le(elements::length(map) as u64);
-        out.put_u64_le(map.bytes());
+        out.put_u64_le(map.memory_usage());
         out.put_u64_le(offset);
         out.put_bool(has_more);
-        put_list(&included, out, |words, out| put_words(words, out));
-        if has_more { Some(offset + included.len() as u64) } else { None }
+        put_list(&record_elements, out, |element, out| put_args(element, out));
+        if has_more { Some(offset + record_elements.len() as u64) } else { None }
     }
 }
 
 /// The map of a key, if it holds a collection.
-fn collection_of<'a>(store: &'a Store, key: &[u8], item: Item<'_>) -> Option<Map<'a>> {
+fn find_collection<'a>(store: &'a Store, key: &[u8], item: Item<'_>) -> Option<Map<'a>> {
     // A plain scan shows a collection as an empty value, so other keys need no second look-up.
     if !item.value.is_empty() {
         return None;
     }
-    match store.typed(key)? {
-        (Typed::Map(map), _) => Some(map),
-        (Typed::String(_), _) => None,
+    match store.get_typed(key)? {
+        (TypedValue::Map(map), _) => Some(map),
+        (TypedValue::String(_), _) => None,
     }
 }
 
 /// The elements of a record, and whether more follow.
-fn one_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) {
-    let mut included = Vec::new();
+fn take_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) {
+    let mut record_elements = Vec::new();
     let mut bytes = 0;
     for element in elements {
-        bytes += bytes_of_words(&element);
+        bytes += args_encoded_len(&element);
         // The first element is included however long it is, or the scan would never get past it.
-        let is_too_long = bytes > RECORD_BYTES && !included.is_empty();
-        if included.len() == RECORD_ELEMENTS || is_too_long {
-            return (included, true);
+        let is_too_long = bytes > MAX_RECORD_BYTES && !record_elements.is_empty();
+        if record_elements.len() == MAX_RECORD_ELEMENTS || is_too_long {
+            return (record_elements, true);
         }
-        included.push(element);
+        record_elements.push(element);
     }
-    (included, false)
+    (record_elements, false)
 }
 
 impl TypedPage {
-    pub fn decode(page: &Bytes) -> Result<TypedPage, Malformed> {
-        let mut reader = reader_after(TYPED_PAGE, "answer", page)?;
+    pub fn decode(page: &Bytes) -> Result<TypedPage, DecodeError> {
+        let mut reader = reader_after_tag(TYPED_PAGE, "answer", page)?;
         let mut records = Vec::new();
         let cursor = loop {
-            match read_up_to(COLLECTION, "what follows", &mut reader)? {
+            match read_bounded_u8(COLLECTION, "what follows", &mut reader)? {
                 LAST => break None,
                 CURSOR => break Some(reader.long_bytes("cursor", MAX_KEY_BYTES)?.to_vec()),
                 tag => records.push(TypedRecord::decode(tag, &mut reader, page)?),
@@ -297,33 +300,37 @@ impl TypedRecord {
         tag: u8,
         reader: &mut ByteReader<'_>,
         page: &Bytes,
-    ) -> Result<TypedRecord, Malformed> {
+    ) -> Result<TypedRecord, DecodeError> {
         let key = read_bytes(reader, page)?;
         let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
         let content = match tag {
-            LENGTH => Content::Length(reader.u32("length")?),
-            VALUE => Content::Value(read_bytes(reader, page)?),
-            _ => Content::Collection(Collection {
+            LENGTH => RecordContent::Length(reader.u32("length")?),
+            VALUE => RecordContent::Value(read_bytes(reader, page)?),
+            _ => RecordContent::CollectionChunk(CollectionChunk {
                 kind: MapKind::decode(reader)?,
                 length: reader.u64("length")?,
                 bytes: reader.u64("bytes")?,
                 offset: reader.u64("offset")?,
                 has_more: reader.bool("more")?,
-                elements: read_list(reader, |reader| read_words(reader, page))?,
+                elements: read_list(reader, |reader| read_args(reader, page))?,
             }),
         };
         Ok(TypedRecord { key, version, mod_index, content })
     }
 
-    pub const fn collection(&self) -> Option<&Collection> {
-        if let Content::Collection(collection) = &self.content { Some(collection) } else { None }
+    pub const fn collection(&self) -> Option<&CollectionChunk> {
+        if let RecordContent::CollectionChunk(collection) = &self.content {
+            Some(collection)
+        } else {
+            None
+        }
     }
 
     /// Where its collection continues, if another record of it follows.
-    pub fn resume(&self) -> Option<Resume> {
+    pub fn resume_position(&self) -> Option<ResumePosition> {
         let collection = self.collection().filter(|collection| collection.has_more)?;
         let offset = collection.offset.saturating_add(collection.elements.len() as u64);
-        Some(Resume { key: self.key.to_vec(), mod_index: self.mod_index, offset })
+        Some(ResumePosition { key: self.key.to_vec(), mod_index: self.mod_index, offset })
     }
 }

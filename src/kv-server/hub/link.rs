@@ -20,27 +20,27 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_commands::redis::link::{Change, Notice, Topic, Waiter};
+use raft_commands::redis::link::{InterestChange, LinkNotification, Topic, Waiter};
 use raft_model::Index;
 use raft_server::driver::{ClientId, Clients, Requester};
-use raft_state::kv::{KeyRange, Right};
+use raft_state::kv::{AccessRight, KeyRange};
 use raft_wire::{Reply, ReplyBody};
 
-use super::Context;
+use super::HubContext;
 use super::notices::{EncodedNotices, encode_batch};
-use super::topics::Topics;
+use super::topics::SubscribedTopics;
 use crate::history::AppliedBatch;
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct GateLink {
     /// The gate's connection.
     pub(super) client: ClientId,
     /// The number of the request that has opened the link. All notices are replies to it.
-    pub(super) opening_request: u64,
+    pub(super) open_request_id: u64,
     /// The gate's user; `None` if permissions aren't checked.
     pub(super) requester: Option<Arc<Requester>>,
     /// What the gate's clients subscribe to.
-    pub(super) topics: Topics,
+    pub(super) topics: SubscribedTopics,
     /// The cursor: the messages up to this entry were sent.
     delivered_through: Index,
     /// Whether the gate is still repeating its subscriptions. The cursor waits, or it would skip their messages.
@@ -55,24 +55,24 @@ pub(super) struct Link {
 /// An update that isn't answered yet.
 #[derive(Debug)]
 pub(super) struct PendingUpdate {
-    pub(super) request: u64,
-    pub(super) changes: Vec<Change>,
+    pub(super) request_id: u64,
+    pub(super) changes: Vec<InterestChange>,
     /// The update is due when the cursor has reached this entry.
     due_after: Index,
 }
 
-impl Link {
+impl GateLink {
     pub(super) fn new(
         client: ClientId,
-        opening_request: u64,
+        open_request_id: u64,
         requester: Option<Arc<Requester>>,
         delivered_through: Index,
-    ) -> Link {
-        Link {
+    ) -> GateLink {
+        GateLink {
             client,
-            opening_request,
+            open_request_id,
             requester,
-            topics: Topics::default(),
+            topics: SubscribedTopics::default(),
             delivered_through,
             is_restoring: true,
             pending_update: None,
@@ -90,35 +90,40 @@ impl Link {
     }
 
     /// Notes that the hub has taken the link from its queue.
-    pub(super) const fn note_dequeued(&mut self) {
+    pub(super) const fn on_dequeued(&mut self) {
         self.is_scheduled = false;
     }
 
-    pub(super) const fn note_expired_claim(&mut self) {
+    pub(super) const fn on_claim_expired(&mut self) {
         self.is_unresponsive = true;
     }
 
     /// Whether elements are reserved for the woken clients of this gate.
-    pub(super) const fn gets_claims(&self) -> bool {
+    pub(super) const fn can_hold_claims(&self) -> bool {
         !self.is_unresponsive
     }
 }
 
 /// Updates, from the gate to the leader.
-impl Link {
+impl GateLink {
     pub(super) const fn has_pending_update(&self) -> bool {
         self.pending_update.is_some()
     }
 
     /// Keeps an update until it is due. `last_applied` is the newest entry at its arrival.
-    pub(super) fn queue_update(&mut self, request: u64, changes: Vec<Change>, last_applied: Index) {
+    pub(super) fn queue_update(
+        &mut self,
+        request_id: u64,
+        changes: Vec<InterestChange>,
+        last_applied: Index,
+    ) {
         // A subscription must take effect at its place among the messages. Waiters needn't queue
         // behind those.
         let changes_subscribers =
-            changes.iter().any(|change| matches!(change, Change::Subscribers(..)));
+            changes.iter().any(|change| matches!(change, InterestChange::Subscribers(..)));
         let due_after =
             if self.is_restoring || changes_subscribers { last_applied } else { Index::ZERO };
-        self.pending_update = Some(PendingUpdate { request, changes, due_after });
+        self.pending_update = Some(PendingUpdate { request_id, changes, due_after });
         self.is_unresponsive = false;
     }
 
@@ -138,41 +143,42 @@ impl Link {
 }
 
 /// Notices, from the leader to the gate.
-impl Link {
+impl GateLink {
     /// Whether there are entries whose messages can be sent now.
     pub(super) fn is_lagging(&self, last_applied: Index) -> bool {
         !self.is_restoring && self.delivered_through < last_applied
     }
 
     /// Moves the cursor over a new batch if that comes next and has nothing for this gate. Returns whether it did.
-    pub(super) fn try_skip(&mut self, batch: &AppliedBatch, has_messages: bool) -> bool {
+    pub(super) fn try_skip_batch(&mut self, batch: &AppliedBatch, has_messages: bool) -> bool {
         let may_get_messages = has_messages && !self.topics.is_empty();
-        let may_get_notices = may_get_messages || self.is_restoring || self.topics.tracks_keys();
-        if may_get_notices || self.delivered_through.next() != batch.first() {
+        let may_get_notices =
+            may_get_messages || self.is_restoring || self.topics.has_key_tracking();
+        if may_get_notices || self.delivered_through.next() != batch.first_index() {
             return false;
         }
-        self.delivered_through = batch.last();
+        self.delivered_through = batch.last_index();
         true
     }
 
     /// Advances the cursor by at most one reply. Returns the cost, in the hub's steps.
-    pub(super) fn send_messages(&mut self, context: &mut Context<'_>) -> usize {
+    pub(super) fn send_messages(&mut self, context: &mut HubContext<'_>) -> usize {
         if self.topics.is_empty() {
-            self.delivered_through = context.history.last();
+            self.delivered_through = context.history.last_index();
             return 1;
         }
-        let next = self.delivered_through.next();
-        let Some(batch) = context.history.batch_with(next) else {
+        let next_index = self.delivered_through.next();
+        let Some(batch) = context.history.batch_containing(next_index) else {
             // The history no longer has that entry.
-            self.delivered_through = context.history.last();
-            self.send_notice(&Notice::Gap, context.clients);
+            self.delivered_through = context.history.last_index();
+            self.send_notice(&LinkNotification::Gap, context.clients);
             return 1;
         };
         let EncodedNotices { notices, through, steps } =
             encode_batch(self, batch, self.delivered_through, context.notifications_after(batch));
         self.delivered_through = through;
         // A gate whose clients have caches answers a write only when it has heard of its entry here.
-        if !notices.is_empty() || self.topics.tracks_keys() {
+        if !notices.is_empty() || self.topics.has_key_tracking() {
             self.send_notices(notices, context.clients);
         }
         steps
@@ -183,7 +189,7 @@ impl Link {
         self.send_notices(Vec::new(), clients);
     }
 
-    pub(super) fn send_notice(&self, notice: &Notice, clients: &mut Clients) {
+    pub(super) fn send_notice(&self, notice: &LinkNotification, clients: &mut Clients) {
         let mut encoded = Vec::new();
         notice.encode(&mut encoded);
         self.send_notices(encoded, clients);
@@ -192,28 +198,34 @@ impl Link {
     pub(super) fn send_notices(&self, encoded: Vec<u8>, clients: &mut Clients) {
         let body =
             ReplyBody::Events { through: self.delivered_through, events: Bytes::from(encoded) };
-        clients.tell(self.client, |out| Reply { id: self.opening_request, body }.encode(out));
+        clients.send_stream_reply(self.client, |out| {
+            Reply { id: self.open_request_id, body }.encode(out)
+        });
     }
 }
 
 /// The permissions of the gate's user.
-impl Link {
-    pub(super) fn may_wait(&self, waiter: &Waiter) -> bool {
-        waiter.keys.iter().all(|key| self.may_read_key(key))
+impl GateLink {
+    pub(super) fn can_wait(&self, waiter: &Waiter) -> bool {
+        waiter.keys.iter().all(|key| self.can_read_key(key))
     }
 
-    pub(super) fn may_read_key(&self, key: &[u8]) -> bool {
-        self.requester.as_ref().is_none_or(|requester| requester.permits_key(Right::Read, key))
+    pub(super) fn can_read_key(&self, key: &[u8]) -> bool {
+        self.requester
+            .as_ref()
+            .is_none_or(|requester| requester.permits_key(AccessRight::Read, key))
     }
 
-    pub(super) fn may_subscribe(&self, topic: &Topic) -> bool {
+    pub(super) fn can_subscribe(&self, topic: &Topic) -> bool {
         let Some(requester) = &self.requester else { return true };
         match topic.prefix() {
             // The right to each key is checked when it changes.
-            _ if topic.kind.is_of_keys() => true,
+            _ if topic.kind.is_tracking() => true,
             // A pattern needs the right to all channels that it could match.
-            Some(prefix) => requester.keys(Right::Read, &KeyRange::prefix(prefix)).is_ok(),
-            None => requester.permits_key(Right::Read, &topic.name),
+            Some(prefix) => {
+                requester.check_range(AccessRight::Read, &KeyRange::prefix(prefix)).is_ok()
+            }
+            None => requester.permits_key(AccessRight::Read, &topic.name),
         }
     }
 }

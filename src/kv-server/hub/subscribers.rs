@@ -6,7 +6,7 @@
 use raft_commands::redis::Subscriptions;
 use raft_commands::redis::link::{Topic, TopicKind};
 
-const MAX_WEIGHT: usize = 64 << 20;
+const MAX_TOTAL_WEIGHT: usize = 64 << 20;
 
 /// Each `PUBLISH` is matched against all patterns. This lower limit keeps it from running out of steps.
 pub(super) const MAX_PATTERN_WEIGHT: usize = 2 << 20;
@@ -16,27 +16,27 @@ pub(super) const MAX_PATTERN_WEIGHT: usize = 2 << 20;
 const TAIL_BYTE_WEIGHT: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Subscribers {
+pub(super) struct SubscriptionTotals {
     /// The number of clients for each topic.
     pub(super) counts: Subscriptions,
     pub(super) weight: usize,
     pattern_weight: usize,
 }
 
-impl Subscribers {
+impl SubscriptionTotals {
     /// Whether a link may add this topic.
-    pub(super) fn has_room_for(&self, topic: &Topic) -> bool {
+    pub(super) fn has_capacity_for(&self, topic: &Topic) -> bool {
         let is_pattern = topic.kind == TopicKind::Pattern;
-        self.weight < MAX_WEIGHT && (!is_pattern || self.pattern_weight < MAX_PATTERN_WEIGHT)
+        self.weight < MAX_TOTAL_WEIGHT && (!is_pattern || self.pattern_weight < MAX_PATTERN_WEIGHT)
     }
 
-    /// Records that a link had `before` subscribers of the topic, and has `after` now.
-    pub(super) fn change(&mut self, topic: &Topic, before: u32, after: u32) {
-        self.counts.change(topic, before, after);
-        if before == 0 && after > 0 {
+    /// Records that a link had `old_count` subscribers of the topic, and has `new_count` now.
+    pub(super) fn update_count(&mut self, topic: &Topic, old_count: u32, new_count: u32) {
+        self.counts.update(topic, old_count, new_count);
+        if old_count == 0 && new_count > 0 {
             self.weight += topic.weight();
             self.pattern_weight += pattern_weight(topic);
-        } else if before > 0 && after == 0 {
+        } else if old_count > 0 && new_count == 0 {
             self.weight -= topic.weight();
             self.pattern_weight -= pattern_weight(topic);
         }

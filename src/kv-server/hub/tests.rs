@@ -1,383 +1,447 @@
 //! Runs the hub with two gates, `A` and `B`, on a leader without a cluster.
 
-mod keys;
+mod keyspace;
 
 use bytes::Bytes;
-use raft_commands::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Waiter};
+use raft_commands::redis::link::{
+    MAX_UPDATE_WEIGHT, Topic, TopicKind, WaitTicket, Waiter, WakeCondition,
+};
 use raft_model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
 use raft_state::kv::effect::EffectLog;
 use raft_state::kv::{
     Command, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, MapKind, Operation,
 };
-use raft_wire::{FrameReader, Incoming, Reply, ReplyBody, Traffic};
+use raft_wire::{DecodedFrame, FrameReader, Reply, ReplyBody, TrafficKind};
 
 use super::subscribers::MAX_PATTERN_WEIGHT;
-use super::waiters::CLAIM_TIME;
+use super::waiters::CLAIM_TIMEOUT;
 use super::*;
 
-const A: ClientId = ClientId(1);
-const B: ClientId = ClientId(2);
+const GATE_A: ClientId = ClientId(1);
+const GATE_B: ClientId = ClientId(2);
 
 /// Opens a link that wants no earlier messages.
-const OPEN_FROM_NOW: Update = Update::Open(Index(u64::MAX));
+const OPEN_FROM_NOW: LinkUpdate = LinkUpdate::Open(Index(u64::MAX));
 
 /// Stands for the answer to an update among the notices that a gate reads.
-const ANSWER: Option<Notice> = None;
+const UPDATE_ACK: Option<LinkNotification> = None;
 
 /// A leader that commits each entry at once.
-struct Leader {
-    hub: Hub,
+struct TestLeader {
+    hub: NotificationHub,
     clients: Clients,
-    machine: Machine,
-    history: History,
-    history_bytes: usize,
+    state_machine: Machine,
+    history: ChangeHistory,
+    max_history_bytes: usize,
     now: Time,
     log_time: LogTime,
-    unread: BTreeMap<ClientId, Vec<u8>>,
+    unread_replies: BTreeMap<ClientId, Vec<u8>>,
 }
 
-impl Leader {
-    fn new() -> Leader {
-        let mut leader = Leader {
-            hub: Hub::default(),
+impl TestLeader {
+    fn new() -> TestLeader {
+        let mut leader = TestLeader {
+            hub: NotificationHub::default(),
             clients: Clients::default(),
-            machine: Machine::new(),
-            history: History::after(Index::ZERO),
-            history_bytes: 64 << 20,
+            state_machine: Machine::new(),
+            history: ChangeHistory::starting_after(Index::ZERO),
+            max_history_bytes: 64 << 20,
             now: Time::ZERO,
             log_time: LogTime(1),
-            unread: BTreeMap::new(),
+            unread_replies: BTreeMap::new(),
         };
-        let mut level = Vec::new();
-        FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut level);
-        leader.apply(EntryKind::FEATURE_LEVEL, &level);
-        leader.clients.connect(A);
-        leader.clients.connect(B);
+        let mut payload = Vec::new();
+        FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut payload);
+        leader.apply(EntryKind::FEATURE_LEVEL, &payload);
+        leader.clients.connect(GATE_A);
+        leader.clients.connect(GATE_B);
         leader
     }
 
-    fn with_links() -> Leader {
-        let mut leader = Leader::new();
-        for client in [A, B] {
-            leader.update(client, OPEN_FROM_NOW);
+    fn with_links() -> TestLeader {
+        let mut leader = TestLeader::new();
+        for client in [GATE_A, GATE_B] {
+            leader.send_update(client, OPEN_FROM_NOW);
             // The first change ends the restoring.
-            leader.change(client, []);
+            leader.send_changes(client, []);
         }
         leader
     }
 
     /// Lets the hub do something, and then take turns until it is done.
-    fn act(&mut self, act: impl FnOnce(&mut Hub, &mut Context<'_>)) {
-        let context = &mut Context {
+    fn run_until_idle(&mut self, action: impl FnOnce(&mut NotificationHub, &mut HubContext<'_>)) {
+        let context = &mut HubContext {
             now: self.now,
             clients: &mut self.clients,
-            state: &self.machine.state,
+            state: &self.state_machine.state,
             history: &self.history,
             election_timeout: Duration::from_secs(1),
         };
-        act(&mut self.hub, context);
+        action(&mut self.hub, context);
         while self.hub.has_work(self.now) {
             self.hub.tick(context);
-            self.hub.work(context);
+            self.hub.process_pending(context);
         }
     }
 
     fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> Index {
-        let id = LogId::new(Term(1), self.history.last().next());
+        let id = LogId::new(Term(1), self.history.last_index().next());
         let mut batch = BatchBuilder::default();
         batch.push(EntryHeader { kind, id, time: self.log_time }, payload);
         let batch = batch.take().expect("it has an entry");
         self.history
-            .apply(&mut self.machine, batch.iter().next().expect("it has one"))
+            .apply(&mut self.state_machine, batch.iter().next().expect("it has one"))
             .expect("it is valid");
-        self.history.append_and_evict(&batch, self.history_bytes);
-        self.act(Hub::applied);
+        self.history.append_and_evict(&batch, self.max_history_bytes);
+        self.run_until_idle(NotificationHub::on_applied);
         id.index
     }
 
-    fn execute(&mut self, effects: &[(&str, Effect<'_>)]) -> Index {
+    fn apply_effects(&mut self, effects: &[(&str, Effect<'_>)]) -> Index {
         let mut log = EffectLog::default();
         for (key, effect) in effects {
             log.push(key.as_bytes(), *effect);
         }
-        self.apply(EntryKind::COMMAND, &Executed::encode(None, &[], &log))
+        self.apply(EntryKind::COMMAND, &ExecutedCommand::encode(None, &[], &log))
     }
 
-    fn set(&mut self, key: &str, kind: MapKind, fields: &[&str]) -> Index {
+    fn set_fields(&mut self, key: &str, kind: MapKind, fields: &[&str]) -> Index {
         let set_field = |field| (key, Effect::SetField { kind, field, value: b"" });
         let effects: Vec<_> = fields.iter().map(|field| set_field(field.as_bytes())).collect();
-        self.execute(&effects)
+        self.apply_effects(&effects)
     }
 
     fn publish(&mut self, channel: &str, message: &str) -> Index {
-        self.execute(&[(channel, Effect::Publish(message.as_bytes()))])
+        self.apply_effects(&[(channel, Effect::Publish(message.as_bytes()))])
     }
 
-    fn update(&mut self, client: ClientId, update: Update) {
-        let update = Update::decode(&update.encode()).expect("it was just encoded");
-        self.act(|hub, context| hub.update(context, (client, 1), update, None));
+    fn send_update(&mut self, client: ClientId, update: LinkUpdate) {
+        let update = LinkUpdate::decode(&update.encode()).expect("it was just encoded");
+        self.run_until_idle(|hub, context| hub.handle_update(context, (client, 1), update, None));
     }
 
-    fn change(&mut self, client: ClientId, changes: impl IntoIterator<Item = Change>) {
-        self.update(client, Update::Change(changes.into_iter().collect()));
+    fn send_changes(
+        &mut self,
+        client: ClientId,
+        changes: impl IntoIterator<Item = InterestChange>,
+    ) {
+        self.send_update(client, LinkUpdate::Change(changes.into_iter().collect()));
     }
 
-    /// What a gate reads until nothing more comes: notices, and [`ANSWER`].
-    fn read(&mut self, client: ClientId) -> Vec<Option<Notice>> {
-        let mut read = Vec::new();
+    /// What a gate reads until nothing more comes: notices, and [`UPDATE_ACK`].
+    fn read_replies(&mut self, client: ClientId) -> Vec<Option<LinkNotification>> {
+        let mut received = Vec::new();
         loop {
-            while let Some((to, replies)) = self.clients.take_replies() {
-                self.unread.entry(to).or_default().extend(replies);
+            while let Some((recipient, replies)) = self.clients.take_replies() {
+                self.unread_replies.entry(recipient).or_default().extend(replies);
             }
-            let Some(bytes) = self.unread.remove(&client) else { return read };
-            let mut reader = FrameReader::after_handshake(Traffic::Replies);
-            let mut rest = &bytes[..];
-            while !rest.is_empty() || reader.pending_bytes() > 0 {
-                reader.fill(&mut rest, usize::MAX).expect("it reads memory");
-                let Some(frame) = reader.frame().expect("the frames are whole") else { continue };
+            let Some(bytes) = self.unread_replies.remove(&client) else { return received };
+            let mut reader = FrameReader::after_handshake(TrafficKind::Replies);
+            let mut remaining = &bytes[..];
+            while !remaining.is_empty() || reader.pending_bytes() > 0 {
+                reader.fill(&mut remaining, usize::MAX).expect("it reads memory");
+                let Some(frame) = reader.next_frame().expect("the frames are whole") else {
+                    continue;
+                };
                 match frame.decode().expect("it is a reply") {
-                    Incoming::Reply(Reply { body: ReplyBody::Events { events, .. }, .. }) => {
-                        let notices = Notice::decode_all(&events).expect("they are notices");
-                        read.extend(notices.into_iter().map(Some));
+                    DecodedFrame::Reply(Reply {
+                        body: ReplyBody::Events { events, .. }, ..
+                    }) => {
+                        let notices =
+                            LinkNotification::decode_all(&events).expect("they are notices");
+                        received.extend(notices.into_iter().map(Some));
                     }
-                    _ => read.push(ANSWER),
+                    _ => received.push(UPDATE_ACK),
                 }
             }
-            self.clients.sent(client, bytes.len());
-            self.act(|hub, _| hub.resume(client));
+            self.clients.on_sent(client, bytes.len());
+            self.run_until_idle(|hub, _| hub.resume(client));
         }
     }
 
-    fn notices(&mut self, client: ClientId) -> Vec<Notice> {
-        self.read(client).into_iter().flatten().collect()
+    fn read_notices(&mut self, client: ClientId) -> Vec<LinkNotification> {
+        self.read_replies(client).into_iter().flatten().collect()
     }
 }
 
-fn ticket(number: u32) -> Ticket {
-    Ticket(Index(1), number)
+fn ticket(id: u32) -> WaitTicket {
+    WaitTicket(Index(1), id)
 }
 
-fn wait(number: u32, awaited: Awaited, attempt: Index, keys: &[&'static str]) -> Change {
+fn wait(
+    ticket_id: u32,
+    kind: WakeCondition,
+    attempt_index: Index,
+    keys: &[&'static str],
+) -> InterestChange {
     let keys = keys.iter().map(|key| Bytes::from(*key)).collect();
-    Change::Wait(Waiter { ticket: ticket(number), awaited, attempt, keys })
+    InterestChange::Wait(Waiter { ticket: ticket(ticket_id), condition: kind, attempt_index, keys })
 }
 
 /// A client that is blocked on the key `list`. It also names an absent key, and `list` twice.
-fn pop(number: u32) -> Change {
-    wait(number, Awaited::List, Index(1), &["other", "list", "list"])
+fn blpop(ticket_id: u32) -> InterestChange {
+    wait(ticket_id, WakeCondition::List, Index(1), &["other", "list", "list"])
 }
 
-fn wake(number: u32) -> Notice {
-    Notice::Wake(ticket(number))
+fn wake(ticket_id: u32) -> LinkNotification {
+    LinkNotification::Wake(ticket(ticket_id))
 }
 
-fn subscribe(kind: TopicKind, name: impl Into<Bytes>) -> Change {
-    Change::Subscribers(Topic { kind, name: name.into() }, 1)
+fn subscribe(kind: TopicKind, name: impl Into<Bytes>) -> InterestChange {
+    InterestChange::Subscribers(Topic { kind, name: name.into() }, 1)
 }
 
-fn message(channel: &'static str, message: impl Into<Bytes>) -> Notice {
-    Notice::Message(channel.into(), message.into())
+fn message(channel: &'static str, message: impl Into<Bytes>) -> LinkNotification {
+    LinkNotification::Message(channel.into(), message.into())
 }
 
 #[test]
-fn a_list_that_has_expired_wakes_nobody_while_it_waits_for_its_deletion() {
-    let mut leader = Leader::with_links();
-    leader.set("list", MapKind::List, &["a"]);
+fn expired_list_awaiting_deletion_wakes_no_waiter() {
+    let mut leader = TestLeader::with_links();
+    leader.set_fields("list", MapKind::List, &["a"]);
     // So many keys expire at once that one entry can't delete them all.
-    let other_keys: Vec<String> = (0..5000).map(|number| number.to_string()).collect();
-    let expire_now = Effect::SetEnd(Some(LogTime(1)));
+    let other_keys: Vec<String> = (0..5000).map(|i| i.to_string()).collect();
+    let expire_now = Effect::SetExpiry(Some(LogTime(1)));
     let mut effects = Vec::new();
     for key in &other_keys {
         effects.push((&key[..], Effect::Put(b"")));
         effects.push((key, expire_now));
     }
     effects.push(("list", expire_now));
-    leader.execute(&effects);
-    assert!(leader.machine.get(b"list").is_some());
-    leader.change(A, [pop(1)]);
-    assert_eq!(leader.notices(A), []);
+    leader.apply_effects(&effects);
+    assert!(leader.state_machine.get(b"list").is_some());
+    leader.send_changes(GATE_A, [blpop(1)]);
+    assert_eq!(leader.read_notices(GATE_A), []);
 }
 
 #[test]
-fn the_earliest_tickets_of_all_links_are_woken_one_for_each_element() {
-    let mut leader = Leader::with_links();
-    leader.change(A, [pop(3), pop(2)]);
-    leader.change(B, [pop(4), pop(1), wait(5, Awaited::SortedSet, Index(1), &["list", "set"])]);
-    leader.set("list", MapKind::List, &["a", "b"]);
-    assert_eq!((leader.notices(A), leader.notices(B)), (vec![wake(2)], vec![wake(1)]));
-    leader.change(B, [wait(6, Awaited::SortedSet, Index(1), &["set"])]);
-    leader.set("set", MapKind::SortedSet, &["member", "its score"]);
-    assert_eq!((leader.notices(A), leader.notices(B)), (vec![], vec![wake(5)]));
+fn each_element_wakes_the_earliest_waiter_across_links() {
+    let mut leader = TestLeader::with_links();
+    leader.send_changes(GATE_A, [blpop(3), blpop(2)]);
+    leader.send_changes(
+        GATE_B,
+        [blpop(4), blpop(1), wait(5, WakeCondition::SortedSet, Index(1), &["list", "set"])],
+    );
+    leader.set_fields("list", MapKind::List, &["a", "b"]);
+    assert_eq!(
+        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (vec![wake(2)], vec![wake(1)])
+    );
+    leader.send_changes(GATE_B, [wait(6, WakeCondition::SortedSet, Index(1), &["set"])]);
+    leader.set_fields("set", MapKind::SortedSet, &["member", "its score"]);
+    assert_eq!((leader.read_notices(GATE_A), leader.read_notices(GATE_B)), (vec![], vec![wake(5)]));
 }
 
 #[test]
-fn a_claim_passes_on_when_its_gate_reports_leaves_or_is_silent() {
-    let mut leader = Leader::with_links();
-    leader.set("list", MapKind::List, &["a"]);
-    leader.change(A, [pop(1), pop(2), pop(3), pop(6)]);
-    leader.change(B, [pop(4), pop(5)]);
-    assert_eq!(leader.hub.waiters.earlier_clients.get(b"list"), 6);
-    assert_eq!(leader.notices(A), [wake(1)]);
+fn claim_passes_to_next_waiter_on_release_timeout_or_link_close() {
+    let mut leader = TestLeader::with_links();
+    leader.set_fields("list", MapKind::List, &["a"]);
+    leader.send_changes(GATE_A, [blpop(1), blpop(2), blpop(3), blpop(6)]);
+    leader.send_changes(GATE_B, [blpop(4), blpop(5)]);
+    assert_eq!(leader.hub.waiters.demand_by_key.get(b"list"), 6);
+    assert_eq!(leader.read_notices(GATE_A), [wake(1)]);
 
     // The gate reports that its client has gone.
-    leader.change(A, [Change::Forget(ticket(1))]);
-    assert_eq!(leader.notices(A), [wake(2)]);
+    leader.send_changes(GATE_A, [InterestChange::CancelWait(ticket(1))]);
+    assert_eq!(leader.read_notices(GATE_A), [wake(2)]);
 
     // The gate stays silent, so its next client is woken without a claim.
-    leader.now = leader.now + CLAIM_TIME;
-    leader.act(|_, _| {});
-    assert_eq!((leader.notices(A), leader.notices(B)), (vec![wake(3)], vec![wake(4)]));
+    leader.now = leader.now + CLAIM_TIMEOUT;
+    leader.run_until_idle(|_, _| {});
+    assert_eq!(
+        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (vec![wake(3)], vec![wake(4)])
+    );
 
     // The first gate responds again, and the one with the claim leaves.
-    leader.change(A, []);
-    leader.act(|hub, context| hub.end(B, context.clients, &RequestRefusal::Stopping));
-    assert_eq!(leader.notices(A), [wake(6)]);
+    leader.send_changes(GATE_A, []);
+    leader.run_until_idle(|hub, context| {
+        hub.close_link(GATE_B, context.clients, &RequestError::Stopping)
+    });
+    assert_eq!(leader.read_notices(GATE_A), [wake(6)]);
 
-    leader.change(A, [Change::Forget(ticket(6))]);
-    assert_eq!(leader.hub.waiters.earlier_clients.get(b"list"), 0);
-    let Hub { waiters, ended, .. } = &leader.hub;
-    assert!(waiters.is_empty() && waiters.weight() == 0 && ended.is_empty());
+    leader.send_changes(GATE_A, [InterestChange::CancelWait(ticket(6))]);
+    assert_eq!(leader.hub.waiters.demand_by_key.get(b"list"), 0);
+    let NotificationHub { waiters, closed_links, .. } = &leader.hub;
+    assert!(waiters.is_empty() && waiters.weight() == 0 && closed_links.is_empty());
     assert_eq!(waiters.deadline(), None);
 }
 
 #[test]
-fn a_stream_wakes_all_who_may_not_have_seen_its_last_change() {
-    let mut leader = Leader::with_links();
-    let written = leader.set("stream", MapKind::Stream, &["a"]);
-    let later = leader.execute(&[]);
-    let read = |number, awaited, attempt| wait(number, awaited, attempt, &["stream"]);
-    let alone = Awaited::Stream;
-    let group = Awaited::Group;
-    leader.change(A, [read(1, alone, later), read(2, alone, written), read(3, group, later)]);
-    assert_eq!(leader.notices(A), [wake(2)]);
-    leader.set("stream", MapKind::Stream, &["b"]);
-    assert_eq!(leader.notices(A), [wake(3), wake(1)]);
+fn stream_wakes_all_readers_that_may_have_missed_its_last_change() {
+    let mut leader = TestLeader::with_links();
+    let write_index = leader.set_fields("stream", MapKind::Stream, &["a"]);
+    let later_index = leader.apply_effects(&[]);
+    let xread = |ticket_id, kind, attempt| wait(ticket_id, kind, attempt, &["stream"]);
+    let plain_reader = WakeCondition::Stream;
+    let group_reader = WakeCondition::Group;
+    leader.send_changes(
+        GATE_A,
+        [
+            xread(1, plain_reader, later_index),
+            xread(2, plain_reader, write_index),
+            xread(3, group_reader, later_index),
+        ],
+    );
+    assert_eq!(leader.read_notices(GATE_A), [wake(2)]);
+    leader.set_fields("stream", MapKind::Stream, &["b"]);
+    assert_eq!(leader.read_notices(GATE_A), [wake(3), wake(1)]);
 
-    let later = leader.execute(&[]);
-    leader.change(A, [read(1, alone, later), read(3, group, later)]);
+    let later_index = leader.apply_effects(&[]);
+    leader.send_changes(
+        GATE_A,
+        [xread(1, plain_reader, later_index), xread(3, group_reader, later_index)],
+    );
     let mut delete = Vec::new();
     let operation = Operation::Delete { key: b"stream" };
     Command::Change { session: None, operation }.encode(&mut delete);
     leader.apply(EntryKind::COMMAND, &delete);
-    leader.change(B, [read(4, group, later)]);
-    assert_eq!((leader.notices(A), leader.notices(B)), (vec![wake(3)], vec![wake(4)]));
+    leader.send_changes(GATE_B, [xread(4, group_reader, later_index)]);
+    assert_eq!(
+        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (vec![wake(3)], vec![wake(4)])
+    );
 }
 
 #[test]
-fn a_link_gets_a_message_once_if_a_channel_or_the_prefix_of_a_pattern_fits() {
-    let mut leader = Leader::with_links();
+fn message_is_sent_once_if_a_channel_or_pattern_prefix_matches() {
+    let mut leader = TestLeader::with_links();
     leader.publish("news", "too early");
     let patterns =
         ["a*", "ab?", "abz*", "new[s]"].map(|pattern| subscribe(TopicKind::Pattern, pattern));
-    leader.change(A, patterns.into_iter().chain([subscribe(TopicKind::Channel, "news")]));
-    leader.change(B, [subscribe(TopicKind::Shard, "news")]);
+    leader
+        .send_changes(GATE_A, patterns.into_iter().chain([subscribe(TopicKind::Channel, "news")]));
+    leader.send_changes(GATE_B, [subscribe(TopicKind::Shard, "news")]);
     for channel in ["news", "b", "ac", ""] {
         leader.publish(channel, "m");
     }
-    assert_eq!(leader.notices(A), [message("news", "m"), message("ac", "m")]);
-    assert_eq!(leader.notices(B), []);
+    assert_eq!(leader.read_notices(GATE_A), [message("news", "m"), message("ac", "m")]);
+    assert_eq!(leader.read_notices(GATE_B), []);
 }
 
 #[test]
-fn a_link_continues_where_it_was_or_learns_of_the_gap() {
-    let mut leader = Leader::new();
-    let had = leader.publish("c", "1");
+fn link_resumes_at_its_cursor_or_gets_a_gap_notice() {
+    let mut leader = TestLeader::new();
+    let resume_index = leader.publish("c", "1");
     leader.publish("c", "2");
-    let restore = Update::Restore(vec![subscribe(TopicKind::Channel, "c")]);
-    leader.update(A, Update::Open(had));
+    let restore = LinkUpdate::Restore(vec![subscribe(TopicKind::Channel, "c")]);
+    leader.send_update(GATE_A, LinkUpdate::Open(resume_index));
     leader.publish("c", "3");
-    leader.update(A, restore.clone());
+    leader.send_update(GATE_A, restore.clone());
     leader.publish("d", "before its subscription");
-    leader.change(A, [subscribe(TopicKind::Channel, "d")]);
+    leader.send_changes(GATE_A, [subscribe(TopicKind::Channel, "d")]);
     leader.publish("d", "4");
     let expected = [
-        ANSWER,
-        ANSWER,
+        UPDATE_ACK,
+        UPDATE_ACK,
         Some(message("c", "2")),
         Some(message("c", "3")),
-        ANSWER,
+        UPDATE_ACK,
         Some(message("d", "4")),
     ];
-    assert_eq!(leader.read(A), expected);
+    assert_eq!(leader.read_replies(GATE_A), expected);
 
-    leader.history_bytes = 0;
+    leader.max_history_bytes = 0;
     leader.publish("c", "5");
-    leader.update(B, Update::Open(had));
-    leader.update(B, restore);
-    leader.change(B, []);
+    leader.send_update(GATE_B, LinkUpdate::Open(resume_index));
+    leader.send_update(GATE_B, restore);
+    leader.send_changes(GATE_B, []);
     assert_eq!(
-        (leader.notices(A), leader.notices(B)),
-        (vec![message("c", "5")], vec![Notice::Gap])
+        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (vec![message("c", "5")], vec![LinkNotification::Gap])
     );
 }
 
 #[test]
 fn messages_for_a_slow_gate_wait_in_the_history() {
-    let mut leader = Leader::with_links();
-    leader.change(A, [subscribe(TopicKind::Channel, "c")]);
-    let texts: Vec<String> = (0..40).map(|number| number.to_string().repeat(50_000)).collect();
-    for text in &texts {
-        leader.publish("c", text);
+    let mut leader = TestLeader::with_links();
+    leader.send_changes(GATE_A, [subscribe(TopicKind::Channel, "c")]);
+    let payloads: Vec<String> = (0..40).map(|i| i.to_string().repeat(50_000)).collect();
+    for payload in &payloads {
+        leader.publish("c", payload);
     }
-    assert!(leader.clients.has_room(A), "less than a MiB waits for it");
-    assert!(leader.notices(A).into_iter().eq(texts.into_iter().map(|text| message("c", text))));
+    assert!(leader.clients.can_accept_requests(GATE_A), "less than a MiB waits for it");
+    assert!(
+        leader
+            .read_notices(GATE_A)
+            .into_iter()
+            .eq(payloads.into_iter().map(|payload| message("c", payload)))
+    );
 }
 
 #[test]
-fn patterns_beyond_the_limit_are_refused_until_others_have_gone() {
-    let mut leader = Leader::with_links();
+fn patterns_over_the_limit_are_rejected_until_others_are_removed() {
+    let mut leader = TestLeader::with_links();
     // That is the weight of a pattern of 3904 bytes.
-    const WEIGHT: usize = 4096;
-    let pattern = |number: usize| subscribe(TopicKind::Pattern, format!("{number:3904}"));
-    let per_update = MAX_UPDATE_WEIGHT / WEIGHT;
-    for first in (0..MAX_PATTERN_WEIGHT / WEIGHT).step_by(per_update) {
-        leader.change(A, (first..first + per_update).map(pattern));
+    const PATTERN_WEIGHT: usize = 4096;
+    let pattern = |i: usize| subscribe(TopicKind::Pattern, format!("{i:3904}"));
+    let patterns_per_update = MAX_UPDATE_WEIGHT / PATTERN_WEIGHT;
+    for first in (0..MAX_PATTERN_WEIGHT / PATTERN_WEIGHT).step_by(patterns_per_update) {
+        leader.send_changes(GATE_A, (first..first + patterns_per_update).map(pattern));
     }
-    assert_eq!(leader.notices(A), []);
-    leader.change(B, [pattern(0)]);
-    assert!(matches!(leader.notices(B)[..], [Notice::TopicRefused(_, Refusal::Full)]));
-    leader.act(|hub, context| hub.end(A, context.clients, &RequestRefusal::Stopping));
-    leader.change(B, [pattern(0)]);
-    assert_eq!(leader.notices(B), []);
-    assert_eq!(leader.hub.subscribers.weight, WEIGHT);
+    assert_eq!(leader.read_notices(GATE_A), []);
+    leader.send_changes(GATE_B, [pattern(0)]);
+    assert!(matches!(
+        leader.read_notices(GATE_B)[..],
+        [LinkNotification::TopicRejected(_, LinkRejection::Full)]
+    ));
+    leader.run_until_idle(|hub, context| {
+        hub.close_link(GATE_A, context.clients, &RequestError::Stopping)
+    });
+    leader.send_changes(GATE_B, [pattern(0)]);
+    assert_eq!(leader.read_notices(GATE_B), []);
+    assert_eq!(leader.hub.subscribers.weight, PATTERN_WEIGHT);
 
-    let too_heavy = Update::Change((0..=per_update).map(pattern).collect());
-    assert!(Update::decode(&too_heavy.encode()).is_err());
+    let oversized_update = LinkUpdate::Change((0..=patterns_per_update).map(pattern).collect());
+    assert!(LinkUpdate::decode(&oversized_update.encode()).is_err());
 }
 
 #[test]
 fn patterns_that_are_slow_to_match_reach_the_limit_sooner() {
-    let mut leader = Leader::with_links();
-    let pattern = |number: usize| subscribe(TopicKind::Pattern, format!("*{number:256}"));
-    leader.change(A, (0..126).map(pattern));
-    assert!(matches!(leader.notices(A)[..], [Notice::TopicRefused(_, Refusal::Full)]));
+    let mut leader = TestLeader::with_links();
+    let pattern = |i: usize| subscribe(TopicKind::Pattern, format!("*{i:256}"));
+    leader.send_changes(GATE_A, (0..126).map(pattern));
+    assert!(matches!(
+        leader.read_notices(GATE_A)[..],
+        [LinkNotification::TopicRejected(_, LinkRejection::Full)]
+    ));
 }
 
 #[test]
-fn a_slow_gate_s_waiters_pass_its_messages_and_its_subscriptions_wait_only_for_earlier_ones() {
-    let mut leader = Leader::with_links();
-    leader.change(A, [subscribe(TopicKind::Channel, "c")]);
-    leader.set("list", MapKind::List, &["a"]);
-    leader.read(A);
-    let flood = |leader: &mut Leader| {
+fn waiters_bypass_the_message_backlog_but_subscriptions_stay_in_order() {
+    let mut leader = TestLeader::with_links();
+    leader.send_changes(GATE_A, [subscribe(TopicKind::Channel, "c")]);
+    leader.set_fields("list", MapKind::List, &["a"]);
+    leader.read_replies(GATE_A);
+    let flood = |leader: &mut TestLeader| {
         for _ in 0..40 {
             leader.publish("c", &"m".repeat(50_000));
         }
     };
     flood(&mut leader);
-    leader.change(A, [pop(1)]);
-    leader.change(A, [subscribe(TopicKind::Channel, "d")]);
+    leader.send_changes(GATE_A, [blpop(1)]);
+    leader.send_changes(GATE_A, [subscribe(TopicKind::Channel, "d")]);
     flood(&mut leader);
     // What comes between the messages, and after how many of them.
-    let mut others = Vec::new();
-    let mut messages = 0;
-    for read in leader.read(A) {
-        match read {
-            Some(Notice::Message(..)) => messages += 1,
-            other => others.push((other, messages)),
+    let mut other_replies = Vec::new();
+    let mut message_count = 0;
+    for reply in leader.read_replies(GATE_A) {
+        match reply {
+            Some(LinkNotification::Message(..)) => message_count += 1,
+            other => other_replies.push((other, message_count)),
         }
     }
-    let (_, early) = others[0];
-    assert!(early < 40 && messages == 80, "{early} of {messages}");
-    assert_eq!(others, [(ANSWER, early), (Some(wake(1)), early), (ANSWER, 40)]);
+    let (_, messages_before_wake) = other_replies[0];
+    assert!(
+        messages_before_wake < 40 && message_count == 80,
+        "{messages_before_wake} of {message_count}"
+    );
+    assert_eq!(
+        other_replies,
+        [
+            (UPDATE_ACK, messages_before_wake),
+            (Some(wake(1)), messages_before_wake),
+            (UPDATE_ACK, 40)
+        ]
+    );
 }

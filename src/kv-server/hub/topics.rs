@@ -3,34 +3,34 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use raft_commands::redis::find_prefixes;
 use raft_commands::redis::link::{Topic, TopicKind};
-use raft_commands::redis::prefixes_of;
 
 /// A count for each name. Names whose count is 0 are absent.
 type NameCounts = BTreeMap<Bytes, u32>;
 
 #[derive(Debug, Default)]
-pub(super) struct Topics {
+pub(super) struct SubscribedTopics {
     /// The number of subscribers for each name, by kind.
     subscribers: [NameCounts; TopicKind::ALL.len()],
     /// The text before the first wildcard of each pattern, and how many patterns have it. The link
     /// gets all channels that begin with such a prefix, so the event loop never matches a pattern:
     /// the gate does.
-    prefixes: NameCounts,
+    pattern_prefixes: NameCounts,
 }
 
-impl Topics {
+impl SubscribedTopics {
     pub(super) fn is_empty(&self) -> bool {
         self.subscribers.iter().all(BTreeMap::is_empty)
     }
 
     /// The number of subscribers of a topic.
-    pub(super) fn count(&self, topic: &Topic) -> u32 {
+    pub(super) fn subscriber_count(&self, topic: &Topic) -> u32 {
         self.subscribers[topic.kind as usize].get(&topic.name).copied().unwrap_or(0)
     }
 
     /// Any topic that has subscribers.
-    pub(super) fn any(&self) -> Option<Topic> {
+    pub(super) fn first_topic(&self) -> Option<Topic> {
         TopicKind::ALL.into_iter().find_map(|kind| {
             let (name, _) = self.subscribers[kind as usize].first_key_value()?;
             Some(Topic { kind, name: name.clone() })
@@ -38,49 +38,56 @@ impl Topics {
     }
 
     /// Sets the number of subscribers of a topic, and returns the previous one.
-    pub(super) fn set(&mut self, topic: &Topic, count: u32) -> u32 {
+    pub(super) fn set_subscriber_count(&mut self, topic: &Topic, count: u32) -> u32 {
         let old_count =
             replace_count(&mut self.subscribers[topic.kind as usize], topic.name.clone(), count);
         if let Some(prefix) = topic.prefix() {
             // The pattern counts once for its prefix, however many subscribers it has.
-            let old_patterns = self.prefixes.get(prefix).copied().unwrap_or(0);
-            let patterns = old_patterns + u32::from(count > 0) - u32::from(old_count > 0);
-            replace_count(&mut self.prefixes, Bytes::copy_from_slice(prefix), patterns);
+            let old_pattern_count = self.pattern_prefixes.get(prefix).copied().unwrap_or(0);
+            let pattern_count = old_pattern_count + u32::from(count > 0) - u32::from(old_count > 0);
+            replace_count(
+                &mut self.pattern_prefixes,
+                Bytes::copy_from_slice(prefix),
+                pattern_count,
+            );
         }
         old_count
     }
 
     /// Whether the link gets the messages of a channel, as an entry of the log names it. Adds its
     /// lookups to `steps`.
-    pub(super) fn wants(&self, channel: &[u8], steps: &mut usize) -> bool {
-        let (kind, name) = Topic::of_entry(channel);
+    pub(super) fn matches_channel(&self, channel: &[u8], steps: &mut usize) -> bool {
+        let (kind, name) = Topic::parse_logged_channel(channel);
         if self.subscribers[kind as usize].contains_key(name) {
             return true;
         }
         // Patterns don't apply to shard channels.
-        kind != TopicKind::Shard && prefixes_of(name, &self.prefixes, steps).next().is_some()
+        kind != TopicKind::Shard
+            && find_prefixes(name, &self.pattern_prefixes, steps).next().is_some()
     }
 
     /// Whether the link may get the messages of any channel with this prefix.
-    pub(super) fn may_want(&self, prefix: &'static [u8]) -> bool {
-        let has_longer = |names: &NameCounts| {
+    pub(super) fn may_match_prefix(&self, prefix: &'static [u8]) -> bool {
+        let has_name_with_prefix = |names: &NameCounts| {
             let first = names.range(Bytes::from_static(prefix)..).next();
             first.is_some_and(|(name, _)| name.starts_with(prefix))
         };
         let channels = &self.subscribers[TopicKind::Channel as usize];
-        has_longer(channels) || has_longer(&self.prefixes) || self.wants(prefix, &mut 0)
+        has_name_with_prefix(channels)
+            || has_name_with_prefix(&self.pattern_prefixes)
+            || self.matches_channel(prefix, &mut 0)
     }
 
     /// Whether the link gets the changes of any keys.
-    pub(super) fn tracks_keys(&self) -> bool {
-        TopicKind::OF_KEYS.into_iter().any(|kind| !self.subscribers[kind as usize].is_empty())
+    pub(super) fn has_key_tracking(&self) -> bool {
+        TopicKind::TRACKING.into_iter().any(|kind| !self.subscribers[kind as usize].is_empty())
     }
 
     /// Whether it gets those of the keys with this name. Adds its lookups to `steps`.
-    pub(super) fn tracks(&self, name: &[u8], steps: &mut usize) -> bool {
+    pub(super) fn tracks_key(&self, name: &[u8], steps: &mut usize) -> bool {
         let prefixes = &self.subscribers[TopicKind::KeyPrefix as usize];
         let tracks_all = !self.subscribers[TopicKind::ReadKeys as usize].is_empty();
-        tracks_all || prefixes_of(name, prefixes, steps).next().is_some()
+        tracks_all || find_prefixes(name, prefixes, steps).next().is_some()
     }
 }
 

@@ -7,12 +7,12 @@
 //!
 //! The life of a client that waits in `BLPOP`:
 //!
-//! 1. Its attempt finds no element, and its gate registers it: [`Waiters::add`].
-//! 2. An entry changes one of its keys: [`Waiters::mark_changed`].
-//! 3. [`Waiters::wake_next`] finds an element there, and wakes the waiter with the lowest ticket.
+//! 1. Its attempt finds no element, and its gate registers it: [`WaiterRegistry::insert`].
+//! 2. An entry changes one of its keys: [`WaiterRegistry::mark_changed`].
+//! 3. [`WaiterRegistry::wake_next`] finds an element there, and wakes the waiter with the lowest ticket.
 //!    That client stops being a waiter, and gets a *claim*: one element is reserved for it, so that
 //!    this element wakes nobody else.
-//! 4. Its gate reports back after the new attempt, or the claim expires: [`Waiters::remove`].
+//! 4. Its gate reports back after the new attempt, or the claim expires: [`WaiterRegistry::remove`].
 //!
 //! Sorted sets work like lists. Reading a stream takes nothing away, so its readers get no claims: a
 //! stream wakes all clients that may not have seen its last change.
@@ -24,14 +24,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::redis::Counts;
-use raft_commands::redis::link::{Awaited, Ticket, Waiter};
+use raft_commands::redis::ClientCounts;
+use raft_commands::redis::link::{WaitTicket, Waiter, WakeCondition};
 use raft_model::{Index, Time};
 use raft_server::driver::ClientId;
-use raft_state::kv::{MapKind, State, Typed};
+use raft_state::kv::{MapKind, State, TypedValue};
 
 /// How long an element is reserved for a woken client whose gate doesn't report.
-pub(super) const CLAIM_TIME: Duration = Duration::from_secs(1);
+pub(super) const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies a waiter, and later its claim.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,25 +39,25 @@ pub(super) struct WaiterId {
     /// The connection of the client's gate.
     pub(super) link: ClientId,
     /// No two waiters of one link have the same ticket.
-    pub(super) ticket: Ticket,
+    pub(super) ticket: WaitTicket,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
+pub(super) struct WaiterRegistry {
     /// The clients that aren't woken yet. Each has a place in the queue of each of its keys.
     waiting: BTreeMap<WaiterId, Waiter>,
     /// A key has a queue exactly while it has waiters or claims.
-    queues: BTreeMap<Bytes, Queue>,
-    /// The keys that [`Waiters::wake_next`] still has to look at. A key stays here until it has
+    queues: BTreeMap<Bytes, WaitQueue>,
+    /// The keys that [`WaiterRegistry::wake_next`] still has to look at. A key stays here until it has
     /// nobody left to wake. Its queue may be gone by then.
     changed_keys: VecDeque<Bytes>,
     /// The claims of woken clients. No id is both here and in `waiting`.
-    claims: BTreeMap<WaiterId, Claim>,
+    claims: BTreeMap<WaiterId, ElementClaim>,
     /// The same claims, in the order in which they expire.
     claims_by_expiry: BTreeSet<(Time, WaiterId)>,
     /// For each key, the number of its claims plus its waiters that want an element. The executor
     /// reads this: a newly arrived `BLPOP` leaves that many elements to the earlier clients.
-    pub(super) earlier_clients: Counts,
+    pub(super) demand_by_key: ClientCounts,
     /// How many clients wait in `XREADGROUP`.
     group_readers: usize,
     /// An estimate of the memory of `waiting`, in bytes.
@@ -66,35 +66,35 @@ pub(super) struct Waiters {
 
 /// An element that is reserved for a woken client. It is no particular one: claims are only counted.
 #[derive(Debug)]
-struct Claim {
+struct ElementClaim {
     key: Bytes,
     expires_at: Time,
 }
 
 /// The waiters of one key.
 #[derive(Debug, Default)]
-struct Queue {
-    places: BTreeSet<Place>,
+struct WaitQueue {
+    entries: BTreeSet<QueueEntry>,
     /// How many elements of the key are reserved for woken clients.
     claimed_elements: usize,
     /// Whether the key is in `changed_keys`, so that further changes needn't add it again.
-    is_marked: bool,
+    is_marked_changed: bool,
 }
 
 /// A waiter's place in a queue. The derived order compares the fields from top to bottom. So the
 /// waiters of each kind are adjacent, and the first of them is the next to be woken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Place {
+struct QueueEntry {
     /// The kind of waiter. Clients may wait on one key for different types of value.
-    awaited: Awaited,
+    kind: WakeCondition,
     /// For a reader of a stream, the entry of its last attempt: the reader that has seen least comes
     /// first. For all others it is 0, so that their tickets decide.
-    attempt: Index,
-    ticket: Ticket,
+    attempt_index: Index,
+    ticket: WaitTicket,
     link: ClientId,
 }
 
-/// What one call of [`Waiters::wake_next`] has done.
+/// What one call of [`WaiterRegistry::wake_next`] has done.
 pub(super) struct WakeOutcome {
     /// The client whose gate must be told.
     pub(super) woken: Option<WaiterId>,
@@ -103,22 +103,23 @@ pub(super) struct WakeOutcome {
 }
 
 impl WakeOutcome {
-    const NOBODY: WakeOutcome = WakeOutcome { woken: None, steps: 1 };
+    const NONE: WakeOutcome = WakeOutcome { woken: None, steps: 1 };
 }
 
-impl Place {
-    fn of(link: ClientId, waiter: &Waiter) -> Place {
-        let attempt = if takes_element(waiter.awaited) { Index::ZERO } else { waiter.attempt };
-        Place { awaited: waiter.awaited, attempt, ticket: waiter.ticket, link }
+impl QueueEntry {
+    fn new(link: ClientId, waiter: &Waiter) -> QueueEntry {
+        let attempt_index =
+            if consumes_element(waiter.condition) { Index::ZERO } else { waiter.attempt_index };
+        QueueEntry { kind: waiter.condition, attempt_index, ticket: waiter.ticket, link }
     }
 }
 
 /// Whether such a waiter removes an element when it is served, and so needs a claim.
-const fn takes_element(awaited: Awaited) -> bool {
-    matches!(awaited, Awaited::List | Awaited::SortedSet)
+const fn consumes_element(kind: WakeCondition) -> bool {
+    matches!(kind, WakeCondition::List | WakeCondition::SortedSet)
 }
 
-impl Waiters {
+impl WaiterRegistry {
     /// Whether no key has waiters or claims.
     pub(super) fn is_empty(&self) -> bool {
         self.queues.is_empty()
@@ -126,7 +127,7 @@ impl Waiters {
 
     /// Whether the deletion of a key can wake a client. It wakes only those in `XREADGROUP`, which
     /// get an error once their stream is gone.
-    pub(super) const fn wake_on_deletions(&self) -> bool {
+    pub(super) const fn wakes_on_deletion(&self) -> bool {
         self.group_readers > 0
     }
 
@@ -134,7 +135,7 @@ impl Waiters {
         self.weight
     }
 
-    /// Whether [`Waiters::wake_next`] has a key to look at.
+    /// Whether [`WaiterRegistry::wake_next`] has a key to look at.
     pub(super) fn has_work(&self) -> bool {
         !self.changed_keys.is_empty()
     }
@@ -151,29 +152,29 @@ impl Waiters {
     }
 
     /// Any client of this link that waits or has a claim.
-    pub(super) fn any_of(&self, link: ClientId) -> Option<WaiterId> {
+    pub(super) fn first_for_link(&self, link: ClientId) -> Option<WaiterId> {
         // Ids are sorted by link, so the first one from here on is of this link, if it has any.
-        let lowest = WaiterId { link, ticket: Ticket::default() };
-        let waiting = self.waiting.range(lowest..).next().map(|(id, _)| *id);
-        let claiming = self.claims.range(lowest..).next().map(|(id, _)| *id);
-        [waiting, claiming].into_iter().flatten().find(|id| id.link == link)
+        let lower_bound = WaiterId { link, ticket: WaitTicket::default() };
+        let first_waiter = self.waiting.range(lower_bound..).next().map(|(id, _)| *id);
+        let first_claimant = self.claims.range(lower_bound..).next().map(|(id, _)| *id);
+        [first_waiter, first_claimant].into_iter().flatten().find(|id| id.link == link)
     }
 
     /// Adds a waiter. Its id must not be in use.
-    pub(super) fn add(&mut self, link: ClientId, mut waiter: Waiter) {
+    pub(super) fn insert(&mut self, link: ClientId, mut waiter: Waiter) {
         // A command may name a key twice, but its client counts only once for it.
         waiter.keys.sort_unstable();
         waiter.keys.dedup();
         for key in &waiter.keys {
-            if takes_element(waiter.awaited) {
-                self.count_client(key);
+            if consumes_element(waiter.condition) {
+                self.increment_demand(key);
             }
             let queue = self.queues.entry(key.clone()).or_default();
-            queue.places.insert(Place::of(link, &waiter));
+            queue.entries.insert(QueueEntry::new(link, &waiter));
             // The key may have got an element since the client's attempt.
             self.mark_changed(key);
         }
-        self.group_readers += usize::from(waiter.awaited == Awaited::Group);
+        self.group_readers += usize::from(waiter.condition == WakeCondition::Group);
         self.weight += waiter.weight();
         self.waiting.insert(WaiterId { link, ticket: waiter.ticket }, waiter);
     }
@@ -181,52 +182,52 @@ impl Waiters {
     /// Forgets a client, whether it still waits or has a claim. Returns the work in steps: one,
     /// and one for each key that it waited on.
     pub(super) fn remove(&mut self, id: WaiterId) -> usize {
-        self.end_claim(id);
+        self.release_claim(id);
         let Some(waiter) = self.waiting.remove(&id) else { return 1 };
-        let place = Place::of(id.link, &waiter);
+        let entry = QueueEntry::new(id.link, &waiter);
         for key in &waiter.keys {
-            if takes_element(waiter.awaited) {
-                self.uncount_client(key);
+            if consumes_element(waiter.condition) {
+                self.decrement_demand(key);
             }
-            self.edit_queue(key, |queue| {
-                queue.places.remove(&place);
+            self.update_queue(key, |queue| {
+                queue.entries.remove(&entry);
             });
         }
-        self.group_readers -= usize::from(waiter.awaited == Awaited::Group);
+        self.group_readers -= usize::from(waiter.condition == WakeCondition::Group);
         self.weight -= waiter.weight();
         1 + waiter.keys.len()
     }
 
-    fn end_claim(&mut self, id: WaiterId) {
-        let Some(Claim { key, expires_at }) = self.claims.remove(&id) else { return };
+    fn release_claim(&mut self, id: WaiterId) {
+        let Some(ElementClaim { key, expires_at }) = self.claims.remove(&id) else { return };
         self.claims_by_expiry.remove(&(expires_at, id));
-        self.uncount_client(&key);
-        self.edit_queue(&key, |queue| queue.claimed_elements -= 1);
+        self.decrement_demand(&key);
+        self.update_queue(&key, |queue| queue.claimed_elements -= 1);
         // If the client hasn't taken its element, the next one gets it.
         self.mark_changed(&key);
     }
 
-    /// Notes that a key may have changed, so that [`Waiters::wake_next`] looks at it.
+    /// Notes that a key may have changed, so that [`WaiterRegistry::wake_next`] looks at it.
     pub(super) fn mark_changed(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
-            && !queue.is_marked
+            && !queue.is_marked_changed
         {
-            queue.is_marked = true;
+            queue.is_marked_changed = true;
             self.changed_keys.push_back(Bytes::copy_from_slice(key));
         }
     }
 
     /// Looks at the next key that has changed, and wakes at most one of its waiters.
     pub(super) fn wake_next(&mut self, state: &State, now: Time) -> WakeOutcome {
-        let Some(key) = self.changed_keys.pop_front() else { return WakeOutcome::NOBODY };
+        let Some(key) = self.changed_keys.pop_front() else { return WakeOutcome::NONE };
         let ready = self.queues.get(&key).and_then(|queue| queue.first_ready(state, &key));
-        let Some(Place { awaited, ticket, link, .. }) = ready else {
-            self.edit_queue(&key, |queue| queue.is_marked = false);
-            return WakeOutcome::NOBODY;
+        let Some(QueueEntry { kind, ticket, link, .. }) = ready else {
+            self.update_queue(&key, |queue| queue.is_marked_changed = false);
+            return WakeOutcome::NONE;
         };
         let id = WaiterId { link, ticket };
-        let steps = if takes_element(awaited) {
-            self.turn_into_claim(id, &key, now + CLAIM_TIME)
+        let steps = if consumes_element(kind) {
+            self.convert_to_claim(id, &key, now + CLAIM_TIMEOUT)
         } else {
             self.remove(id)
         };
@@ -237,32 +238,32 @@ impl Waiters {
 
     /// Removes a waiter from the queues of all its keys, and reserves an element of `key` for it.
     /// Returns the work in steps.
-    fn turn_into_claim(&mut self, id: WaiterId, key: &Bytes, expires_at: Time) -> usize {
+    fn convert_to_claim(&mut self, id: WaiterId, key: &Bytes, expires_at: Time) -> usize {
         // Count the claim before the removal, which would drop a queue that it leaves empty.
-        self.edit_queue(key, |queue| queue.claimed_elements += 1);
+        self.update_queue(key, |queue| queue.claimed_elements += 1);
         let steps = self.remove(id);
         // Record the claim after the removal, which would end it.
-        self.claims.insert(id, Claim { key: key.clone(), expires_at });
+        self.claims.insert(id, ElementClaim { key: key.clone(), expires_at });
         self.claims_by_expiry.insert((expires_at, id));
-        self.count_client(key);
+        self.increment_demand(key);
         steps
     }
 
     /// Adds one to the `earlier_clients` of a key.
-    fn count_client(&mut self, key: &[u8]) {
-        self.earlier_clients.change(key, 0, 1);
+    fn increment_demand(&mut self, key: &[u8]) {
+        self.demand_by_key.update(key, 0, 1);
     }
 
     /// Subtracts one from the `earlier_clients` of a key.
-    fn uncount_client(&mut self, key: &[u8]) {
-        self.earlier_clients.change(key, 1, 0);
+    fn decrement_demand(&mut self, key: &[u8]) {
+        self.demand_by_key.update(key, 1, 0);
     }
 
     /// Changes the queue of a key, and drops it if it has become empty.
-    fn edit_queue(&mut self, key: &[u8], change: impl FnOnce(&mut Queue)) {
+    fn update_queue(&mut self, key: &[u8], update: impl FnOnce(&mut WaitQueue)) {
         let Some(queue) = self.queues.get_mut(key) else { return };
-        change(queue);
-        if queue.places.is_empty() && queue.claimed_elements == 0 {
+        update(queue);
+        if queue.entries.is_empty() && queue.claimed_elements == 0 {
             self.queues.remove(key);
         }
     }
@@ -270,42 +271,49 @@ impl Waiters {
 
 /// The value of a key, and the entry that wrote it last. `None` if the key is absent, or has expired
 /// and only waits for its deletion.
-fn unexpired_value<'a>(state: &'a State, key: &[u8]) -> Option<(Typed<'a>, Index)> {
-    let living = state.living();
-    living.store.typed(key).filter(|_| !living.hides(key))
+fn unexpired_value<'a>(state: &'a State, key: &[u8]) -> Option<(TypedValue<'a>, Index)> {
+    let live_view = state.live_view();
+    live_view.store.get_typed(key).filter(|_| !live_view.is_hidden(key))
 }
 
-impl Queue {
+impl WaitQueue {
     /// The first waiter for which a new attempt is worthwhile. `key` is that of this queue.
-    fn first_ready(&self, state: &State, key: &[u8]) -> Option<Place> {
+    fn first_ready(&self, state: &State, key: &[u8]) -> Option<QueueEntry> {
         // If the key is no stream any more, clients in `XREADGROUP` must wake up to get their error.
-        let orphaned_group_reader = || self.first(Awaited::Group);
+        let orphaned_group_reader = || self.first_of_kind(WakeCondition::Group);
         // The store keeps lists, sets, hashes and streams all as maps.
-        let Some((Typed::Map(collection), written_at)) = unexpired_value(state, key) else {
+        let Some((TypedValue::Map(collection), written_at)) = unexpired_value(state, key) else {
             return orphaned_group_reader();
         };
 
-        let first_if_element_is_free =
-            |awaited| self.first(awaited).filter(|_| collection.elements() > self.claimed_elements);
+        let first_if_element_is_free = |kind| {
+            self.first_of_kind(kind).filter(|_| collection.element_count() > self.claimed_elements)
+        };
         // Equal indexes count, too: one entry has the commands of many clients, and a later one of
         // them may have written the key.
         let first_if_written_since_attempt =
-            |awaited| self.first(awaited).filter(|place| place.attempt <= written_at);
+            |kind| self.first_of_kind(kind).filter(|entry| entry.attempt_index <= written_at);
         match collection.kind() {
-            MapKind::Stream => first_if_written_since_attempt(Awaited::Group)
-                .or_else(|| first_if_written_since_attempt(Awaited::Stream)),
-            MapKind::List => first_if_element_is_free(Awaited::List).or_else(orphaned_group_reader),
+            MapKind::Stream => first_if_written_since_attempt(WakeCondition::Group)
+                .or_else(|| first_if_written_since_attempt(WakeCondition::Stream)),
+            MapKind::List => {
+                first_if_element_is_free(WakeCondition::List).or_else(orphaned_group_reader)
+            }
             MapKind::SortedSet => {
-                first_if_element_is_free(Awaited::SortedSet).or_else(orphaned_group_reader)
+                first_if_element_is_free(WakeCondition::SortedSet).or_else(orphaned_group_reader)
             }
             MapKind::Hash | MapKind::Set => orphaned_group_reader(),
         }
     }
 
     /// The first waiter of this kind.
-    fn first(&self, awaited: Awaited) -> Option<Place> {
-        let lowest =
-            Place { awaited, attempt: Index::ZERO, ticket: Ticket::default(), link: ClientId(0) };
-        self.places.range(lowest..).next().copied().filter(|place| place.awaited == awaited)
+    fn first_of_kind(&self, kind: WakeCondition) -> Option<QueueEntry> {
+        let lower_bound = QueueEntry {
+            kind,
+            attempt_index: Index::ZERO,
+            ticket: WaitTicket::default(),
+            link: ClientId(0),
+        };
+        self.entries.range(lower_bound..).next().copied().filter(|entry| entry.kind == kind)
     }
 }

@@ -23,7 +23,7 @@ impl fmt::Display for Severity {
 
 /// What a finding is about.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Place {
+pub enum Location {
     /// The file as a whole.
     File {
         /// Its name, as it was given.
@@ -52,15 +52,15 @@ pub enum Place {
     },
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::File { file } => write!(f, "{}", printable(file)),
-            Place::Line { file, line, column, .. } => {
-                write!(f, "{}:{line}:{column}", printable(file))
+            Location::File { file } => write!(f, "{}", sanitize(file)),
+            Location::Line { file, line, column, .. } => {
+                write!(f, "{}:{line}:{column}", sanitize(file))
             }
-            Place::Environment { name } => write!(f, "environment {}", printable(name)),
-            Place::Flag { text } => write!(f, "{}", printable(text)),
+            Location::Environment { name } => write!(f, "environment {}", sanitize(name)),
+            Location::Flag { text } => write!(f, "{}", sanitize(text)),
         }
     }
 }
@@ -79,7 +79,7 @@ pub struct Diagnostic {
     /// Whether it prevents the node from starting.
     pub severity: Severity,
     /// Where the cause is.
-    pub place: Place,
+    pub place: Location,
     /// What was found and what is allowed, in one line.
     pub message: String,
 }
@@ -87,8 +87,8 @@ pub struct Diagnostic {
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}: {}", self.place, self.severity, self.message)?;
-        if let Place::Line { line, text, .. } = &self.place {
-            write!(f, "\n{line:>5} | {}", printable(text))?;
+        if let Location::Line { line, text, .. } = &self.place {
+            write!(f, "\n{line:>5} | {}", sanitize(text))?;
         }
         Ok(())
     }
@@ -100,54 +100,54 @@ impl fmt::Display for Diagnostic {
 /// flags, and ends with the number of errors.
 #[derive(Debug)]
 pub struct Diagnostics {
-    findings: Vec<Diagnostic>,
+    diagnostics: Vec<Diagnostic>,
     cause: Option<io::Error>,
 }
 
 impl Diagnostics {
     /// The findings, sorted by place.
     #[must_use]
-    pub fn findings(&self) -> &[Diagnostic] {
-        &self.findings
+    pub fn as_slice(&self) -> &[Diagnostic] {
+        &self.diagnostics
     }
 
     /// How many of the findings are errors.
     #[must_use]
     pub fn error_count(&self) -> usize {
-        self.findings.iter().filter(|finding| finding.severity == Severity::Error).count()
+        self.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count()
     }
 
     /// The findings as text, without the final line with the number of errors.
     #[must_use]
-    pub fn listing(&self) -> String {
+    pub fn format_list(&self) -> String {
         let mut lines: Vec<String> =
-            self.findings.iter().take(SHOWN).map(Diagnostic::to_string).collect();
-        if self.findings.len() > SHOWN {
-            lines.push(format!("... and {} more", self.findings.len() - SHOWN));
+            self.diagnostics.iter().take(MAX_DISPLAYED).map(Diagnostic::to_string).collect();
+        if self.diagnostics.len() > MAX_DISPLAYED {
+            lines.push(format!("... and {} more", self.diagnostics.len() - MAX_DISPLAYED));
         }
         lines.join("\n")
     }
 
-    pub(super) fn new(mut findings: Vec<Diagnostic>) -> Diagnostics {
-        sort(&mut findings);
-        Diagnostics { findings, cause: None }
+    pub(super) fn new(mut diagnostics: Vec<Diagnostic>) -> Diagnostics {
+        sort_by_location(&mut diagnostics);
+        Diagnostics { diagnostics, cause: None }
     }
 
     pub(super) fn unreadable(file: &str, message: String, cause: Option<io::Error>) -> Diagnostics {
-        let place = Place::File { file: file.to_owned() };
-        let findings = vec![Diagnostic { severity: Severity::Error, place, message }];
-        Diagnostics { findings, cause }
+        let place = Location::File { file: file.to_owned() };
+        let diagnostics = vec![Diagnostic { severity: Severity::Error, place, message }];
+        Diagnostics { diagnostics, cause }
     }
 }
 
 /// The most findings that are shown: a file with more of them isn't a raft.ini.
-const SHOWN: usize = 100;
+const MAX_DISPLAYED: usize = 100;
 
 impl fmt::Display for Diagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.error_count();
         let noun = if count == 1 { "error" } else { "errors" };
-        write!(f, "{}\n{count} {noun}; nothing was started", self.listing())
+        write!(f, "{}\n{count} {noun}; nothing was started", self.format_list())
     }
 }
 
@@ -158,33 +158,33 @@ impl std::error::Error for Diagnostics {
 }
 
 /// Sorts by place. Findings about the same place keep their order.
-pub(super) fn sort(findings: &mut [Diagnostic]) {
-    let rank = |place: &Place| match place {
-        Place::File { .. } => (0, 0, 0),
-        Place::Line { line, column, .. } => (1, *line, *column),
-        Place::Environment { .. } => (2, 0, 0),
-        Place::Flag { .. } => (3, 0, 0),
+pub(super) fn sort_by_location(diagnostics: &mut [Diagnostic]) {
+    let rank = |location: &Location| match location {
+        Location::File { .. } => (0, 0, 0),
+        Location::Line { line, column, .. } => (1, *line, *column),
+        Location::Environment { .. } => (2, 0, 0),
+        Location::Flag { .. } => (3, 0, 0),
     };
-    findings.sort_by_key(|finding| rank(&finding.place));
+    diagnostics.sort_by_key(|diagnostic| rank(&diagnostic.place));
 }
 
 /// The most characters that a message shows of a text from outside.
-const MAX_TEXT_BYTES: usize = 200;
+const MAX_TEXT_CHARS: usize = 200;
 
 /// Makes text from outside safe to print: it escapes control characters, which could send commands
 /// to the terminal, and cuts long texts.
-pub(super) fn printable(text: &str) -> String {
-    let mut shown = String::new();
+pub(super) fn sanitize(text: &str) -> String {
+    let mut sanitized = String::new();
     for (count, character) in text.chars().enumerate() {
-        if count == MAX_TEXT_BYTES {
-            shown.push_str("...");
+        if count == MAX_TEXT_CHARS {
+            sanitized.push_str("...");
             break;
         }
         match character {
-            '\t' => shown.push('\t'),
-            _ if character.is_control() => shown.extend(character.escape_default()),
-            _ => shown.push(character),
+            '\t' => sanitized.push('\t'),
+            _ if character.is_control() => sanitized.extend(character.escape_default()),
+            _ => sanitized.push(character),
         }
     }
-    shown
+    sanitized
 }

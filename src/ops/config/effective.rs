@@ -1,86 +1,86 @@
 //! Writes the effective configuration as a raft.ini.
 
-use super::diagnostics::printable;
-use super::disk_need::disk_need;
-use super::gate::GATE;
-use super::keys::Key;
-use super::load::Loaded;
+use super::diagnostics::sanitize;
+use super::disk_space::describe_disk_requirement;
+use super::gate::GATE_KEYS;
+use super::keys::KeySpec;
+use super::load::LoadedConfig;
 use super::report::Origin;
-use super::table::{self, ClientDraft, ClusterDraft, NodeDraft, StorageDraft};
-use super::tls::TLS;
+use super::schema::{self, ClientSection, ClusterSection, NodeSection, StorageSection};
+use super::tls::TLS_KEYS;
 
-pub(super) fn write(loaded: &Loaded) -> String {
-    let Loaded { config, max_memory, max_script_time, tls, gate, .. } = loaded;
-    let mut writer = Writer { text: String::new(), loaded };
-    let cluster = ClusterDraft {
+pub(super) fn render(loaded: &LoadedConfig) -> String {
+    let LoadedConfig { config, max_memory, max_script_time, tls, gate, .. } = loaded;
+    let mut writer = IniWriter { text: String::new(), loaded };
+    let cluster = ClusterSection {
         cluster: config.cluster.clone(),
         auto_join: loaded.auto_join,
         form_cluster: loaded.form_cluster,
         max_feature_level: loaded.max_feature_level,
         max_archive_age: loaded.max_archive_age,
     };
-    writer.section("Cluster", table::CLUSTER, &cluster);
-    let storage = StorageDraft { log: config.storage.clone(), max_memory: *max_memory };
-    writer.section("Storage", table::STORAGE, &storage);
-    writer.section("Snapshot", table::SNAPSHOT, &config.snapshot);
-    if let Some(need) = disk_need(config) {
-        writer.push("");
-        writer.push(&format!("; Disk of each node: {need}."));
+    writer.write_section("Cluster", schema::CLUSTER_KEYS, &cluster);
+    let storage = StorageSection { log: config.storage.clone(), max_memory: *max_memory };
+    writer.write_section("Storage", schema::STORAGE_KEYS, &storage);
+    writer.write_section("Snapshot", schema::SNAPSHOT_KEYS, &config.snapshot);
+    if let Some(requirement) = describe_disk_requirement(config) {
+        writer.push_line("");
+        writer.push_line(&format!("; Disk of each node: {requirement}."));
     }
-    let client = ClientDraft { limits: config.client.clone(), max_script_time: *max_script_time };
-    writer.section("Client", table::CLIENT, &client);
-    writer.section("Tls", TLS, tls);
-    writer.section("Gate", GATE, gate);
-    writer.header("Nodes");
+    let client = ClientSection { limits: config.client.clone(), max_script_time: *max_script_time };
+    writer.write_section("Client", schema::CLIENT_KEYS, &client);
+    writer.write_section("Tls", TLS_KEYS, tls);
+    writer.write_section("Gate", GATE_KEYS, gate);
+    writer.write_header("Nodes");
     for node in &config.nodes {
-        writer.line(&format!("Node{}", node.id), &node.label);
+        writer.write_entry(&format!("Node{}", node.id), &node.label);
     }
     for node in &config.nodes {
-        let draft = NodeDraft::of(node, loaded.http(node.id), loaded.priority(node.id));
-        writer.section(&format!("Node.{}", node.label), table::NODE, &draft);
+        let section = NodeSection::from_node(node, loaded.http(node.id), loaded.priority(node.id));
+        writer.write_section(&format!("Node.{}", node.label), schema::NODE_KEYS, &section);
     }
     writer.text
 }
 
-struct Writer<'a> {
+struct IniWriter<'a> {
     text: String,
-    loaded: &'a Loaded,
+    loaded: &'a LoadedConfig,
 }
 
-impl Writer<'_> {
-    fn section<T: Clone>(&mut self, name: &str, keys: &[Key<T>], values: &T) {
-        self.header(name);
+impl IniWriter<'_> {
+    fn write_section<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], values: &T) {
+        self.write_header(name);
         for key in keys {
-            let Some(value) = key.show(values) else { continue };
+            let Some(value) = key.format(values) else { continue };
             if let Some(origin) = self.loaded.origins.get(&(name.to_owned(), key.name)) {
-                let origin = self.describe(origin);
-                self.push(&format!("; {origin}"));
+                let origin = self.describe_origin(origin);
+                self.push_line(&format!("; {origin}"));
             }
-            self.line(key.name, &value);
+            self.write_entry(key.name, &value);
         }
     }
 
-    fn header(&mut self, name: &str) {
+    fn write_header(&mut self, name: &str) {
         if !self.text.is_empty() {
-            self.push("");
+            self.push_line("");
         }
-        self.push(&format!("[{name}]"));
+        self.push_line(&format!("[{name}]"));
     }
 
-    fn line(&mut self, key: &str, value: &str) {
-        self.push(&format!("{key} = {}", value.replace('%', "%%")));
+    fn write_entry(&mut self, key: &str, value: &str) {
+        self.push_line(&format!("{key} = {}", value.replace('%', "%%")));
     }
 
-    fn describe(&self, origin: &Origin) -> String {
+    fn describe_origin(&self, origin: &Origin) -> String {
         match origin {
             Origin::Default => "default".to_owned(),
-            Origin::File(at) => format!("{}:{}", printable(&self.loaded.file), at.line),
+            Origin::File(position) => format!("{}:{}", sanitize(&self.loaded.file), position.line),
             Origin::Environment(name) => format!("environment {name}"),
-            Origin::Flag(text) => printable(text),
+            Origin::Flag(text) => sanitize(text),
         }
     }
 
-    fn push(&mut self, line: &str) {
+    fn push_line(&mut self, line: &str) {
         self.text.extend([line, "\n"]);
     }
 }

@@ -4,18 +4,18 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::ini::folded;
-use super::keys::{Fallback, Key, Kind};
-use super::names::Names;
+use super::certificate_names::CertificateNames;
+use super::ini::normalize_key;
+use super::keys::{KeyDefault, KeySpec, ValueKind};
+use super::schema::{HOUR, millis, with_defaults};
 use super::settings::Address;
-use super::table::{HOUR, millis, with_defaults};
 use super::values::parse_listen;
 
 /// `[Gate]`: settings of `raft-gate`, which serves Redis and etcd clients from a cluster. The default has the
 /// default of each key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Gate {
+pub struct GateConfig {
     /// Where it listens for Redis clients, if anywhere.
     pub redis: Option<SocketAddr>,
     /// The Unix socket at which it also listens for them, if it has one.
@@ -39,12 +39,12 @@ pub struct Gate {
     /// The certificate that it shows its clients. With one, they must use TLS.
     pub certificate: Option<PathBuf>,
     /// The private key of that certificate, if it hasn't the same name with the ending `.key`; see
-    /// [`Gate::certificate_files`].
+    /// [`GateConfig::certificate_files`].
     pub key: Option<PathBuf>,
     /// The CAs whose certificates name the users of etcd clients.
     pub client_ca: Option<PathBuf>,
     /// Which name in these certificates is which user. Without rules, the Common Name is the user.
-    pub client_names: Names,
+    pub client_names: CertificateNames,
     /// How long a command may take.
     pub timeout: Duration,
     /// The most clients that may be connected at a time.
@@ -57,173 +57,173 @@ pub struct Gate {
     pub require_login: bool,
 }
 
-pub(super) const GATE: &[Key<Gate>] = &[
-    Key {
+pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
+    KeySpec {
         name: "Redis",
-        default: Fallback::Text("127.0.0.1:6379"),
-        kind: Kind::Text {
+        default: KeyDefault::Text("127.0.0.1:6379"),
+        kind: ValueKind::Text {
             allowed: "IP:PORT or off",
             store: |gate, text| parse_listener(text).map(|address| gate.redis = address),
-            show: |gate| Some(show_listener(gate.redis)),
+            format: |gate| Some(format_listener(gate.redis)),
         },
         doc: "Where the gate listens for Redis clients. Port 0 picks a free port, which the log \
               names.",
     },
-    Key {
+    KeySpec {
         name: "RedisSocket",
-        default: Fallback::Absent("none"),
-        kind: Kind::File(|gate| &mut gate.redis_socket),
+        default: KeyDefault::Absent("none"),
+        kind: ValueKind::File(|gate| &mut gate.redis_socket),
         doc: "An additional Unix socket without TLS, for the gate's user and group.",
     },
-    Key {
+    KeySpec {
         name: "Sentinel",
-        default: Fallback::Absent("off"),
-        kind: Kind::Text {
+        default: KeyDefault::Absent("off"),
+        kind: ValueKind::Text {
             allowed: "IP:PORT or off",
             store: |gate, text| parse_listener(text).map(|address| gate.sentinel = address),
-            show: |gate| gate.sentinel.as_ref().map(SocketAddr::to_string),
+            format: |gate| gate.sentinel.as_ref().map(SocketAddr::to_string),
         },
         doc: "Where the gate listens as a [Sentinel](gates.md#sentinel), usually at port 26379.",
     },
-    Key {
+    KeySpec {
         name: "SentinelNames",
-        default: Fallback::Text("mymaster"),
-        kind: Kind::Text {
+        default: KeyDefault::Text("mymaster"),
+        kind: ValueKind::Text {
             allowed: "comma-separated names",
             store: |gate, text| parse_master_names(text).map(|names| gate.sentinel_names = names),
-            show: |gate| Some(gate.sentinel_names.join(",")),
+            format: |gate| Some(gate.sentinel_names.join(",")),
         },
         doc: "The names that `SENTINEL MASTERS` lists, where redis-py and Celery look for theirs. \
               Events name them too. Gates with the same first name agree on one master.",
     },
-    Key {
+    KeySpec {
         name: "SentinelAddress",
-        default: Fallback::Absent("the gate's own address"),
-        kind: Kind::Text {
+        default: KeyDefault::Absent("the gate's own address"),
+        kind: ValueKind::Text {
             allowed: "HOST:PORT",
             store: |gate, text| {
                 parse_address(text).map(|address| gate.sentinel_address = Some(address))
             },
-            show: |gate| gate.sentinel_address.as_ref().map(Address::to_string),
+            format: |gate| gate.sentinel_address.as_ref().map(Address::to_string),
         },
         doc: "Where Sentinel clients reach this gate's `Redis` port. Set it behind NAT or a \
               published port, or to a name in the `Certificate`.",
     },
-    Key {
+    KeySpec {
         name: "SentinelAnnounce",
-        default: Fallback::Absent("the host of SentinelAddress, and the port of Sentinel"),
-        kind: Kind::Text {
+        default: KeyDefault::Absent("the host of SentinelAddress, and the port of Sentinel"),
+        kind: ValueKind::Text {
             allowed: "HOST:PORT",
             store: |gate, text| {
                 parse_address(text).map(|address| gate.sentinel_announce = Some(address))
             },
-            show: |gate| gate.sentinel_announce.as_ref().map(Address::to_string),
+            format: |gate| gate.sentinel_announce.as_ref().map(Address::to_string),
         },
         doc: "Where they reach its `Sentinel` port. The other gates list this address.",
     },
-    Key {
+    KeySpec {
         name: "SentinelPasswordFile",
-        default: Fallback::Absent("no login"),
-        kind: Kind::File(|gate| &mut gate.sentinel_password_file),
+        default: KeyDefault::Absent("no login"),
+        kind: ValueKind::File(|gate| &mut gate.sentinel_password_file),
         doc: "A file with the password of the `Sentinel` port. Any user's token works too.",
     },
-    Key {
+    KeySpec {
         name: "SentinelOnRedisPort",
-        default: Fallback::Text("True"),
-        kind: Kind::Switch(|gate| &mut gate.sentinel_on_redis_port),
+        default: KeyDefault::Text("True"),
+        kind: ValueKind::Bool(|gate| &mut gate.sentinel_on_redis_port),
         doc: "Answer `SENTINEL` [on the `Redis` port](gates.md#sentinel-on-the-redis-port) too.",
     },
-    Key {
+    KeySpec {
         name: "Etcd",
-        default: Fallback::Text("127.0.0.1:2379"),
-        kind: Kind::Text {
+        default: KeyDefault::Text("127.0.0.1:2379"),
+        kind: ValueKind::Text {
             allowed: "IP:PORT or off",
             store: |gate, text| parse_listener(text).map(|address| gate.etcd = address),
-            show: |gate| Some(show_listener(gate.etcd)),
+            format: |gate| Some(format_listener(gate.etcd)),
         },
         doc: "Where the gate listens for [etcd](etcd.md) clients. If this is unset and the port is \
               taken, it serves only Redis.",
     },
-    Key {
+    KeySpec {
         name: "EtcdUrls",
-        default: Fallback::Absent("the URL that the client reached"),
-        kind: Kind::Text {
+        default: KeyDefault::Absent("the URL that the client reached"),
+        kind: ValueKind::Text {
             allowed: "comma-separated URLs",
             store: |gate, text| parse_urls(text).map(|urls| gate.etcd_urls = urls),
-            show: |gate| Some(gate.etcd_urls.join(",")).filter(|urls| !urls.is_empty()),
+            format: |gate| Some(gate.etcd_urls.join(",")).filter(|urls| !urls.is_empty()),
         },
         doc: "The URLs of all gates, between which etcd clients fail over. With a `Certificate`, \
               use `https`.",
     },
-    Key {
+    KeySpec {
         name: "Certificate",
-        default: Fallback::Absent("no TLS"),
-        kind: Kind::File(|gate| &mut gate.certificate),
+        default: KeyDefault::Absent("no TLS"),
+        kind: ValueKind::File(|gate| &mut gate.certificate),
         doc: "The gate's certificate, followed by any intermediate CAs. Clients [must then use \
               TLS](redis.md#tls).",
     },
-    Key {
+    KeySpec {
         name: "Key",
-        default: Fallback::Absent("Certificate with the extension `.key`"),
-        kind: Kind::File(|gate| &mut gate.key),
+        default: KeyDefault::Absent("Certificate with the extension `.key`"),
+        kind: ValueKind::File(|gate| &mut gate.key),
         doc: "Its private key, which only the owner may read. If root owns it, mode 640 is allowed \
               too.",
     },
-    Key {
+    KeySpec {
         name: "ClientCa",
-        default: Fallback::Absent("none"),
-        kind: Kind::File(|gate| &mut gate.client_ca),
+        default: KeyDefault::Absent("none"),
+        kind: ValueKind::File(|gate| &mut gate.client_ca),
         doc: "The CAs whose certificates [identify etcd \
               clients](permissions.md#certificates-of-etcd-clients) that send no token. Needs a \
               `Certificate`.",
     },
-    Key {
+    KeySpec {
         name: "ClientNames",
-        default: Fallback::Absent("the Common Name is the user"),
-        kind: Kind::Text {
+        default: KeyDefault::Absent("the Common Name is the user"),
+        kind: ValueKind::Text {
             allowed: "comma-separated names",
-            store: |gate, text| gate.client_names.set_users(text),
-            show: |gate| gate.client_names.show_users(),
+            store: |gate, text| gate.client_names.set_user_rules(text),
+            format: |gate| gate.client_names.format_user_rules(),
         },
         doc: "Maps names in those certificates to users, like [`UserNames`](security.md#names), \
               and refuses all others. Set it if the CA also signs for other purposes.",
     },
-    Key {
+    KeySpec {
         name: "Timeout",
-        default: Fallback::Text("2800ms"),
-        kind: Kind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
+        default: KeyDefault::Text("2800ms"),
+        kind: ValueKind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
         doc: "How long a command may take. Keep it below the clients' timeout (3 or 5 seconds in \
               go-redis), since many retry after theirs.",
     },
-    Key {
+    KeySpec {
         name: "MaxClients",
-        default: Fallback::Text("10000"),
-        kind: Kind::Count(|gate| &mut gate.max_clients, 1..=1_000_000),
+        default: KeyDefault::Text("10000"),
+        kind: ValueKind::Count(|gate| &mut gate.max_clients, 1..=1_000_000),
         doc: "The limit of connected clients. Each takes a file descriptor.",
     },
-    Key {
+    KeySpec {
         name: "MaxTxnOps",
-        default: Fallback::Text("128"),
-        kind: Kind::Count(|gate| &mut gate.max_txn_ops, 128..=16_384),
+        default: KeyDefault::Text("128"),
+        kind: ValueKind::Count(|gate| &mut gate.max_txn_ops, 128..=16_384),
         doc: "The limit of comparisons, and of operations per branch, in an etcd transaction. \
               Other writes wait while one runs.",
     },
-    Key {
+    KeySpec {
         name: "AllowFlush",
-        default: Fallback::Text("False"),
-        kind: Kind::Switch(|gate| &mut gate.allow_flush),
+        default: KeyDefault::Text("False"),
+        kind: ValueKind::Bool(|gate| &mut gate.allow_flush),
         doc: "Allow `FLUSHDB` and `FLUSHALL`, which delete all keys.",
     },
-    Key {
+    KeySpec {
         name: "RequireLogin",
-        default: Fallback::Text("False"),
-        kind: Kind::Switch(|gate| &mut gate.require_login),
+        default: KeyDefault::Text("False"),
+        kind: ValueKind::Bool(|gate| &mut gate.require_login),
         doc: "Serve only clients that log in as [users of the cluster](permissions.md). Otherwise, \
               anyone who reaches the gate has the permissions of its own user.",
     },
 ];
 
-impl Gate {
+impl GateConfig {
     /// Sets a key to a value that is written as in raft.ini, for programs that take the same
     /// settings as options.
     ///
@@ -235,8 +235,9 @@ impl Gate {
     ///
     /// If there is no such key.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
-        let found = GATE.iter().find(|known| folded(known.name) == folded(key));
-        found.expect("the program names a key of [Gate]").store(self, value.trim())
+        let spec =
+            GATE_KEYS.iter().find(|candidate| normalize_key(candidate.name) == normalize_key(key));
+        spec.expect("the program names a key of [Gate]").store(self, value.trim())
     }
 
     /// The certificate that clients are shown, and its private key, if there is one.
@@ -248,9 +249,9 @@ impl Gate {
     }
 }
 
-impl Default for Gate {
-    fn default() -> Gate {
-        let blank = Gate {
+impl Default for GateConfig {
+    fn default() -> GateConfig {
+        let blank = GateConfig {
             redis: None,
             redis_socket: None,
             sentinel: None,
@@ -264,14 +265,14 @@ impl Default for Gate {
             certificate: None,
             key: None,
             client_ca: None,
-            client_names: Names::default(),
+            client_names: CertificateNames::default(),
             timeout: Duration::ZERO,
             max_clients: 0,
             max_txn_ops: 0,
             allow_flush: false,
             require_login: false,
         };
-        with_defaults(blank, GATE)
+        with_defaults(blank, GATE_KEYS)
     }
 }
 
@@ -295,17 +296,17 @@ fn parse_master_names(text: &str) -> Result<Vec<String>, String> {
 
 /// Parses an address that clients connect to.
 fn parse_address(text: &str) -> Result<Address, String> {
-    let mistake = "must be a host with a port, such as 10.0.0.1:6379 or [::1]:6379";
-    let parsed = parse_listen(text).map_err(|_| mistake)?;
-    Ok(Address { host: parsed.host, port: parsed.port.ok_or(mistake)? })
+    let error = "must be a host with a port, such as 10.0.0.1:6379 or [::1]:6379";
+    let parsed = parse_listen(text).map_err(|_| error)?;
+    Ok(Address { host: parsed.host, port: parsed.port.ok_or(error)? })
 }
 
 /// Parses a list of URLs without paths.
 fn parse_urls(text: &str) -> Result<Vec<String>, String> {
     let is_url = |url: &&str| {
         let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
-        host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_part))
+        let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
+        host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_host_byte))
     };
     let urls: Vec<&str> = text.split(',').map(|url| url.trim().trim_end_matches('/')).collect();
     match urls.iter().all(is_url) {
@@ -316,6 +317,6 @@ fn parse_urls(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-fn show_listener(address: Option<SocketAddr>) -> String {
+fn format_listener(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "off".to_owned(), |address| address.to_string())
 }

@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 
-use super::diagnostics::printable;
+use super::diagnostics::sanitize;
 
 /// A place in the file; both numbers count from 1, the column in characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,16 +24,16 @@ pub(super) struct Position {
 pub(super) struct Entry {
     /// The key as it is written.
     pub(super) key: String,
-    pub(super) key_at: Position,
+    pub(super) key_position: Position,
     /// The value without surrounding white space, `%%` folded to `%`; `None` after a mistake.
     pub(super) value: Option<String>,
-    pub(super) value_at: Position,
+    pub(super) value_position: Position,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Section {
     pub(super) name: String,
-    pub(super) at: Position,
+    pub(super) position: Position,
     pub(super) entries: Vec<Entry>,
     pub(super) state: SectionState,
 }
@@ -42,17 +42,17 @@ pub(super) struct Section {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SectionState {
     /// The first section of its name.
-    Good,
+    Valid,
     /// An earlier section has the same name. The keys are checked but not used.
-    Repeated,
+    Duplicate,
     /// The header is a mistake, and the keys are ignored.
-    Broken,
+    Invalid,
 }
 
 /// A mistake in the format of the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Mistake {
-    pub(super) at: Position,
+pub(super) struct SyntaxError {
+    pub(super) position: Position,
     pub(super) message: String,
 }
 
@@ -60,50 +60,50 @@ pub(super) struct Mistake {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Document {
     pub(super) sections: Vec<Section>,
-    pub(super) mistakes: Vec<Mistake>,
+    pub(super) errors: Vec<SyntaxError>,
     /// The lines of the file, for messages; bytes that aren't UTF-8 are replaced.
     pub(super) lines: Vec<String>,
 }
 
 /// The text without the mark that some editors on Windows write at the beginning of UTF-8.
-pub fn without_byte_order_mark(text: &[u8]) -> &[u8] {
+pub fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
 /// Reads a whole file. Any bytes give a document.
-pub(super) fn read(bytes: &[u8]) -> Document {
-    let mut reader = Reader::default();
-    for (number, line) in (1..).zip(lines(without_byte_order_mark(bytes))) {
-        reader.document.lines.push(String::from_utf8_lossy(line).into_owned());
+pub(super) fn parse(bytes: &[u8]) -> Document {
+    let mut parser = Parser::default();
+    for (line_number, line) in (1..).zip(split_lines(strip_bom(bytes))) {
+        parser.document.lines.push(String::from_utf8_lossy(line).into_owned());
         match std::str::from_utf8(line) {
-            Ok(text) => reader.line(number, text),
-            Err(error) => reader.not_utf8(number, line, error.valid_up_to()),
+            Ok(text) => parser.parse_line(line_number, text),
+            Err(error) => parser.report_invalid_utf8(line_number, line, error.valid_up_to()),
         }
     }
-    reader.document
+    parser.document
 }
 
 /// The key in lower case, as keys are compared.
-pub(super) fn folded(key: &str) -> String {
+pub(super) fn normalize_key(key: &str) -> String {
     key.to_lowercase()
 }
 
 #[derive(Default)]
-struct Reader {
+struct Parser {
     document: Document,
     /// The line of each section's first header, by name.
-    headers: HashMap<String, u32>,
+    header_lines: HashMap<String, u32>,
     /// The line of each key of the section being read, by folded name.
-    keys: HashMap<String, u32>,
+    key_lines: HashMap<String, u32>,
     /// The indentation of the last header or key. After a key, a line that is indented further
     /// continues its value.
     indent: usize,
     in_value: bool,
-    orphan_seen: bool,
+    reported_missing_section: bool,
 }
 
-impl Reader {
-    fn line(&mut self, number: u32, line: &str) {
+impl Parser {
+    fn parse_line(&mut self, line_number: u32, line: &str) {
         let text = line.trim_matches(is_space);
         if text.is_empty() || text.starts_with(['#', ';']) {
             return;
@@ -111,136 +111,142 @@ impl Reader {
         let indent = line.chars().take_while(|character| is_space(*character)).count();
         let column = column_after(indent);
         if let Some(offset) = text.chars().position(|c| c.is_control() && c != '\t') {
-            let found = text.chars().nth(offset).unwrap_or_default();
-            let message =
-                format!("control character U+{:04X}; a value is plain text", u32::from(found));
-            self.mistake(number, column_after(indent + offset), message);
+            let control_char = text.chars().nth(offset).unwrap_or_default();
+            let message = format!(
+                "control character U+{:04X}; a value is plain text",
+                u32::from(control_char)
+            );
+            self.report_error(line_number, column_after(indent + offset), message);
             return;
         }
         if self.in_value && indent > self.indent {
             let message = "an indented line continues the value above it, which isn't supported; \
                            remove the indentation";
-            self.mistake(number, column, message.to_owned());
+            self.report_error(line_number, column, message.to_owned());
             // It is probably only indented, so it is still checked.
             if text.starts_with('[') {
-                self.header(number, indent, text);
+                self.parse_header(line_number, indent, text);
             } else if text.contains(['=', ':']) {
-                self.entry(number, indent, text);
+                self.parse_entry(line_number, indent, text);
             }
             return;
         }
         self.indent = indent;
         if text.starts_with('[') {
-            self.header(number, indent, text);
+            self.parse_header(line_number, indent, text);
         } else {
-            self.entry(number, indent, text);
+            self.parse_entry(line_number, indent, text);
         }
     }
 
-    fn header(&mut self, number: u32, indent: usize, text: &str) {
+    fn parse_header(&mut self, line_number: u32, indent: usize, text: &str) {
         let column = column_after(indent);
         self.in_value = false;
-        self.keys.clear();
+        self.key_lines.clear();
         let Some((name, rest)) = text[1..].rsplit_once(']') else {
-            self.mistake(number, column, "the section header has no closing \"]\"".to_owned());
-            self.open("", number, column, SectionState::Broken);
+            self.report_error(
+                line_number,
+                column,
+                "the section header has no closing \"]\"".to_owned(),
+            );
+            self.start_section("", line_number, column, SectionState::Invalid);
             return;
         };
         let rest = rest.trim_matches(is_space);
         if !rest.is_empty() && !rest.starts_with(['#', ';']) {
-            let message = format!("\"{}\" follows the section header", printable(rest));
-            self.mistake(number, column, message);
+            let message = format!("\"{}\" follows the section header", sanitize(rest));
+            self.report_error(line_number, column, message);
         }
-        let first = self.headers.get(name).copied();
-        let (state, message) = match (name, first) {
-            ("", _) => (SectionState::Broken, "a section needs a name".to_owned()),
+        let first_line = self.header_lines.get(name).copied();
+        let (state, message) = match (name, first_line) {
+            ("", _) => (SectionState::Invalid, "a section needs a name".to_owned()),
             ("DEFAULT", _) => {
                 let message = "[DEFAULT] isn't supported: write each key in its own section";
-                (SectionState::Broken, message.to_owned())
+                (SectionState::Invalid, message.to_owned())
             }
-            (_, Some(first)) => {
-                let name = printable(name);
+            (_, Some(first_line)) => {
+                let name = sanitize(name);
                 let message =
-                    format!("section [{name}] appears twice; the first is on line {first}");
-                (SectionState::Repeated, message)
+                    format!("section [{name}] appears twice; the first is on line {first_line}");
+                (SectionState::Duplicate, message)
             }
             (_, None) => {
-                self.headers.insert(name.to_owned(), number);
-                self.open(name, number, column, SectionState::Good);
+                self.header_lines.insert(name.to_owned(), line_number);
+                self.start_section(name, line_number, column, SectionState::Valid);
                 return;
             }
         };
-        self.mistake(number, column, message);
-        self.open(name, number, column, state);
+        self.report_error(line_number, column, message);
+        self.start_section(name, line_number, column, state);
     }
 
-    fn open(&mut self, name: &str, line: u32, column: u32, state: SectionState) {
-        let at = Position { line, column };
+    fn start_section(&mut self, name: &str, line: u32, column: u32, state: SectionState) {
+        let position = Position { line, column };
         let name = name.to_owned();
-        self.document.sections.push(Section { name, at, entries: Vec::new(), state });
+        self.document.sections.push(Section { name, position, entries: Vec::new(), state });
     }
 
-    fn entry(&mut self, number: u32, indent: usize, text: &str) {
+    fn parse_entry(&mut self, line_number: u32, indent: usize, text: &str) {
         let column = column_after(indent);
         if self.document.sections.is_empty() {
             // This is reported once, since in a file of another format it is true of each line.
-            if !self.orphan_seen {
-                self.orphan_seen = true;
+            if !self.reported_missing_section {
+                self.reported_missing_section = true;
                 let message = "this is before the first section, such as [Cluster]";
-                self.mistake(number, column, message.to_owned());
+                self.report_error(line_number, column, message.to_owned());
             }
             return;
         }
         let Some((key, value)) = text.split_once(['=', ':']) else {
             let message = format!(
                 "\"{}\" is neither a section, a key with \"=\" or \":\", nor a comment",
-                printable(text)
+                sanitize(text)
             );
-            self.mistake(number, column, message);
+            self.report_error(line_number, column, message);
             return;
         };
         let value_start = text.len() - value.trim_start_matches(is_space).len();
         let value_column = column_after(indent + text[..value_start].chars().count());
         let key = key.trim_end_matches(is_space);
         if key.is_empty() {
-            self.mistake(number, column, "a key is missing before the value".to_owned());
+            self.report_error(line_number, column, "a key is missing before the value".to_owned());
             return;
         }
         self.in_value = true;
-        if let Some(first) = self.keys.get(&folded(key)).copied() {
-            let key = printable(key);
-            let message = format!("key \"{key}\" appears twice; the first is on line {first}");
-            self.mistake(number, column, message);
+        if let Some(first_line) = self.key_lines.get(&normalize_key(key)).copied() {
+            let key = sanitize(key);
+            let message = format!("key \"{key}\" appears twice; the first is on line {first_line}");
+            self.report_error(line_number, column, message);
             return;
         }
-        self.keys.insert(folded(key), number);
-        let value = percent_folded(value.trim_matches(is_space))
-            .map_err(|message| self.mistake(number, value_column, message.to_owned()))
+        self.key_lines.insert(normalize_key(key), line_number);
+        let value = unescape_percent(value.trim_matches(is_space))
+            .map_err(|message| self.report_error(line_number, value_column, message.to_owned()))
             .ok();
         if let Some(section) = self.document.sections.last_mut() {
             section.entries.push(Entry {
                 key: key.to_owned(),
-                key_at: Position { line: number, column },
+                key_position: Position { line: line_number, column },
                 value,
-                value_at: Position { line: number, column: value_column },
+                value_position: Position { line: line_number, column: value_column },
             });
         }
     }
 
-    fn not_utf8(&mut self, number: u32, line: &[u8], offset: usize) {
-        let before = String::from_utf8_lossy(&line[..offset]).chars().count();
+    fn report_invalid_utf8(&mut self, line_number: u32, line: &[u8], offset: usize) {
+        let valid_chars = String::from_utf8_lossy(&line[..offset]).chars().count();
         let byte = line.get(offset).copied().unwrap_or_default();
         let message = format!("byte 0x{byte:02x} isn't UTF-8; save the file as UTF-8");
-        self.mistake(number, column_after(before), message);
+        self.report_error(line_number, column_after(valid_chars), message);
     }
 
-    fn mistake(&mut self, line: u32, column: u32, message: String) {
-        self.document.mistakes.push(Mistake { at: Position { line, column }, message });
+    fn report_error(&mut self, line: u32, column: u32, message: String) {
+        self.document.errors.push(SyntaxError { position: Position { line, column }, message });
     }
 }
 
 /// Splits at `\n`, `\r\n` and `\r`, as Python's text files do.
-fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -250,8 +256,8 @@ fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
             return Some(std::mem::take(&mut rest));
         };
         let line = &rest[..end];
-        let ending = if rest[end..].starts_with(b"\r\n") { 2 } else { 1 };
-        rest = &rest[end + ending..];
+        let ending_len = if rest[end..].starts_with(b"\r\n") { 2 } else { 1 };
+        rest = &rest[end + ending_len..];
         Some(line)
     })
 }
@@ -266,11 +272,11 @@ fn column_after(characters: usize) -> u32 {
 }
 
 /// Undoes the doubling of percent signs.
-fn percent_folded(value: &str) -> Result<String, &'static str> {
-    let mut folded = String::with_capacity(value.len());
+fn unescape_percent(value: &str) -> Result<String, &'static str> {
+    let mut unescaped = String::with_capacity(value.len());
     let mut characters = value.chars();
     while let Some(character) = characters.next() {
-        folded.push(character);
+        unescaped.push(character);
         if character == '%' {
             match characters.next() {
                 Some('%') => {}
@@ -279,5 +285,5 @@ fn percent_folded(value: &str) -> Result<String, &'static str> {
             }
         }
     }
-    Ok(folded)
+    Ok(unescaped)
 }

@@ -12,47 +12,47 @@ use std::time::Duration;
 
 use raft_model::NodeId;
 
-use super::check;
-use super::diagnostics::{Diagnostic, Diagnostics, printable};
-use super::gate::{GATE, Gate};
-use super::ini::{self, Document, Section, SectionState, folded};
-use super::keys::{Key, Kind};
-use super::literal::{self, Literal};
-use super::overrides::{Environment, Flags, Given, NODES_VARIABLE, Overrides};
-use super::report::{Origin, Origins, Report};
-use super::settings::{Address, Client, Config, Snapshot};
-use super::table::{self, ClientDraft, ClusterDraft, MaxArchiveAge, StorageDraft};
-use super::tls::{TLS, Tls};
-use super::unknown;
+use super::diagnostics::{Diagnostic, Diagnostics, sanitize};
+use super::gate::{GATE_KEYS, GateConfig};
+use super::ini::{self, Document, Section, SectionState, normalize_key};
+use super::keys::{KeySpec, ValueKind};
+use super::overrides::{EnvOverrides, FlagOverrides, NODES_VARIABLE, OverrideValue, Overrides};
+use super::report::{DiagnosticReport, Origin, Origins};
+use super::schema::{self, ClientSection, ClusterSection, MaxArchiveAge, StorageSection};
+use super::settings::{Address, ClientConfig, Config, SnapshotConfig};
+use super::suspicious_values::{self, SuspiciousValue};
+use super::tls::{TLS_KEYS, TlsConfig};
+use super::unknown_names;
+use super::validate;
 use super::{effective, values};
 
 /// The longest file that is read. A longer one can't be a configuration.
-const LARGEST_FILE: u64 = 256 << 10;
+const MAX_FILE_BYTES: u64 = 256 << 10;
 
 /// Where programs look for the configuration if none is named.
-pub const USUAL_FILES: [&str; 2] = ["raft.ini", "/etc/raft/raft.ini"];
+pub const DEFAULT_PATHS: [&str; 2] = ["raft.ini", "/etc/raft/raft.ini"];
 
 /// Stands for the file if the environment and the flags are the whole configuration.
 pub const NO_FILE: &str = "/dev/null";
 
-/// The first of the [`USUAL_FILES`] that exists. If none does and `RAFT_NODES` lists the nodes, no
+/// The first of the [`DEFAULT_PATHS`] that exists. If none does and `RAFT_NODES` lists the nodes, no
 /// file is needed, and this is `/dev/null`.
 #[must_use]
-pub fn usual_file() -> Option<PathBuf> {
-    let found = USUAL_FILES.iter().map(PathBuf::from).find(|path| path.exists());
-    let has_list = env::var_os(NODES_VARIABLE).is_some_and(|list| !list.is_empty());
-    found.or_else(|| has_list.then(|| PathBuf::from(NO_FILE)))
+pub fn find_default_file() -> Option<PathBuf> {
+    let existing = DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| path.exists());
+    let has_node_list = env::var_os(NODES_VARIABLE).is_some_and(|list| !list.is_empty());
+    existing.or_else(|| has_node_list.then(|| PathBuf::from(NO_FILE)))
 }
 
 /// A configuration with its warnings.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The configuration.
     pub config: Config,
     /// Warnings, in the order of the file. They don't prevent a node from starting.
     pub warnings: Vec<Diagnostic>,
     /// Paths and names that were probably not meant as they are written.
-    pub(super) literals: Vec<Literal>,
+    pub(super) suspicious_values: Vec<SuspiciousValue>,
     #[doc(hidden)]
     pub auto_join: bool,
     #[doc(hidden)]
@@ -63,8 +63,8 @@ pub struct Loaded {
     pub max_archive_age: MaxArchiveAge,
     pub(super) max_memory: Option<u64>,
     pub(super) max_script_time: Duration,
-    pub(super) tls: Tls,
-    pub(super) gate: Gate,
+    pub(super) tls: TlsConfig,
+    pub(super) gate: GateConfig,
     /// The HTTP addresses of the nodes that have one.
     http: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
@@ -76,7 +76,7 @@ pub struct Loaded {
     pub flag_variables: BTreeMap<String, String>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// The most memory that a node may take, in bytes, if the configuration gives it.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
@@ -91,13 +91,13 @@ impl Loaded {
 
     /// The settings of encrypted connections.
     #[must_use]
-    pub const fn tls(&self) -> &Tls {
+    pub const fn tls(&self) -> &TlsConfig {
         &self.tls
     }
 
     /// The settings of `raft-gate`.
     #[must_use]
-    pub const fn gate(&self) -> &Gate {
+    pub const fn gate(&self) -> &GateConfig {
         &self.gate
     }
 
@@ -115,8 +115,8 @@ impl Loaded {
 
     /// Whether the file, the environment or a flag gives this key, so that its value is no default.
     #[must_use]
-    pub fn is_given(&self, section: &str, key: &str) -> bool {
-        self.origins.keys().any(|(in_section, name)| in_section == section && *name == key)
+    pub fn is_set(&self, section: &str, key: &str) -> bool {
+        self.origins.keys().any(|(key_section, name)| key_section == section && *name == key)
     }
 
     /// The effective configuration as a raft.ini: every key with its value. A comment above each
@@ -124,7 +124,7 @@ impl Loaded {
     /// configuration.
     #[must_use]
     pub fn effective(&self) -> String {
-        effective::write(self)
+        effective::render(self)
     }
 }
 
@@ -138,14 +138,14 @@ pub fn load<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     path: &Path,
     overrides: &Overrides,
     environment: impl IntoIterator<Item = (K, V)>,
-) -> Result<Loaded, Diagnostics> {
+) -> Result<LoadedConfig, Diagnostics> {
     if path == Path::new(NO_FILE) {
         return parse("environment", &[], overrides, environment);
     }
     let file = path.display().to_string();
     let read = || -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        File::open(path)?.take(LARGEST_FILE + 1).read_to_end(&mut bytes)?;
+        File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
         Ok(bytes)
     };
     let bytes = read().map_err(|error| {
@@ -165,19 +165,19 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     bytes: &[u8],
     overrides: &Overrides,
     environment: impl IntoIterator<Item = (K, V)>,
-) -> Result<Loaded, Diagnostics> {
-    if bytes.len() as u64 > LARGEST_FILE {
-        let size = values::show_size(LARGEST_FILE);
+) -> Result<LoadedConfig, Diagnostics> {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        let size = values::format_size(MAX_FILE_BYTES);
         let message = format!("is longer than {size}; no raft.ini is");
         return Err(Diagnostics::unreadable(file, message, None));
     }
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         return Err(Diagnostics::unreadable(file, "is UTF-16; save it as UTF-8".to_owned(), None));
     }
-    let mut document = ini::read(bytes);
-    let mut report = Report::new(file, std::mem::take(&mut document.lines));
-    for mistake in std::mem::take(&mut document.mistakes) {
-        report.error_at(mistake.at, mistake.message);
+    let mut document = ini::parse(bytes);
+    let mut report = DiagnosticReport::new(file, std::mem::take(&mut document.lines));
+    for error in std::mem::take(&mut document.errors) {
+        report.error_at(error.position, error.message);
     }
     let mut sections: HashMap<&str, Vec<usize>> = HashMap::new();
     for (index, section) in document.sections.iter().enumerate() {
@@ -186,14 +186,14 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     let loader = Loader {
         document: &document,
         sections: &sections,
-        environment: Environment::new(environment),
-        flags: Flags::new(overrides, &mut report),
+        environment: EnvOverrides::new(environment),
+        flags: FlagOverrides::new(overrides, &mut report),
         report,
         origins: Origins::new(),
-        literals: Vec::new(),
+        suspicious_values: Vec::new(),
         http: BTreeMap::new(),
         priorities: BTreeMap::new(),
-        named: 0,
+        listed_count: 0,
     };
     loader.run(overrides)
 }
@@ -202,60 +202,66 @@ struct Loader<'a> {
     document: &'a Document,
     /// The indexes of the sections with each name in the document.
     sections: &'a HashMap<&'a str, Vec<usize>>,
-    environment: Environment,
-    flags: Flags,
-    report: Report<'a>,
+    environment: EnvOverrides,
+    flags: FlagOverrides,
+    report: DiagnosticReport<'a>,
     origins: Origins,
-    literals: Vec<Literal>,
+    suspicious_values: Vec<SuspiciousValue>,
     http: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
     /// The number of nodes that are listed, including those with mistakes.
-    named: usize,
+    listed_count: usize,
 }
 
 impl Loader<'_> {
-    fn run(mut self, overrides: &Overrides) -> Result<Loaded, Diagnostics> {
-        let mut cluster = ClusterDraft::default();
-        self.fill("Cluster", table::CLUSTER, &mut cluster);
-        let ClusterDraft { cluster, auto_join, form_cluster, max_feature_level, max_archive_age } =
+    fn run(mut self, overrides: &Overrides) -> Result<LoadedConfig, Diagnostics> {
+        let mut cluster = ClusterSection::default();
+        self.load_section("Cluster", schema::CLUSTER_KEYS, &mut cluster);
+        let ClusterSection { cluster, auto_join, form_cluster, max_feature_level, max_archive_age } =
             cluster;
-        let mut storage = StorageDraft::default();
+        let mut storage = StorageSection::default();
         let mut config = Config {
             cluster,
             storage: storage.log.clone(),
-            snapshot: Snapshot::default(),
-            client: Client::default(),
+            snapshot: SnapshotConfig::default(),
+            client: ClientConfig::default(),
             nodes: Vec::new(),
         };
-        self.fill("Storage", table::STORAGE, &mut storage);
-        let StorageDraft { log, max_memory } = storage;
+        self.load_section("Storage", schema::STORAGE_KEYS, &mut storage);
+        let StorageSection { log, max_memory } = storage;
         config.storage = log;
-        self.fill("Snapshot", table::SNAPSHOT, &mut config.snapshot);
-        let mut client = ClientDraft::default();
-        self.fill("Client", table::CLIENT, &mut client);
+        self.load_section("Snapshot", schema::SNAPSHOT_KEYS, &mut config.snapshot);
+        let mut client = ClientSection::default();
+        self.load_section("Client", schema::CLIENT_KEYS, &mut client);
         config.client = client.limits;
-        let mut tls = Tls::default();
-        self.fill("Tls", TLS, &mut tls);
-        let mut gate = Gate::default();
-        self.fill("Gate", GATE, &mut gate);
+        let mut tls = TlsConfig::default();
+        self.load_section("Tls", TLS_KEYS, &mut tls);
+        let mut gate = GateConfig::default();
+        self.load_section("Gate", GATE_KEYS, &mut gate);
         let labels = match self.environment.node_list.take() {
-            Some(list) => self.nodes_of_environment(&list, overrides, &mut config.nodes),
-            None => self.nodes_of_file(overrides, &mut config.nodes),
+            Some(list) => self.load_nodes_from_env(&list, overrides, &mut config.nodes),
+            None => self.load_nodes_from_file(overrides, &mut config.nodes),
         };
         let labels = labels.iter().map(String::as_str);
-        let labels: Vec<&str> = labels.take(check::MAX_NODES).collect();
-        unknown::sections(self.document, &labels, &mut self.report);
-        unknown::flags(&self.flags, &labels, &mut self.report);
-        unknown::variables(&self.environment, &labels, &mut self.report);
+        let labels: Vec<&str> = labels.take(validate::MAX_NODES).collect();
+        unknown_names::report_sections(self.document, &labels, &mut self.report);
+        unknown_names::report_flags(&self.flags, &labels, &mut self.report);
+        unknown_names::report_variables(&self.environment, &labels, &mut self.report);
         tls.names.hosts = config.nodes.iter().map(|node| (node.id, node.host.clone())).collect();
-        check::check(&config, &tls.names, self.named, &self.origins, &mut self.report);
+        validate::check_constraints(
+            &config,
+            &tls.names,
+            self.listed_count,
+            &self.origins,
+            &mut self.report,
+        );
         let file = self.report.file().to_owned();
         let warnings = self.report.finish()?;
-        let Loader { literals, origins, http, priorities, .. } = self;
-        Ok(Loaded {
+        let Loader { suspicious_values, origins, http, priorities, .. } = self;
+        Ok(LoadedConfig {
             config,
             warnings,
-            literals,
+            suspicious_values,
             auto_join,
             form_cluster,
             max_feature_level,
@@ -268,85 +274,88 @@ impl Loader<'_> {
             priorities,
             file,
             origins,
-            flag_variables: self.flags.as_variables(),
+            flag_variables: self.flags.to_variables(),
         })
     }
 
     /// Stores the values that the file, the environment and the flags have for the keys of a
     /// section. Each of the three overrides those before it.
-    fn fill<T: Clone>(&mut self, name: &str, keys: &[Key<T>], target: &mut T) {
-        self.fill_from_file(name, keys, target);
-        self.fill_from_overrides(name, keys, target);
+    fn load_section<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], target: &mut T) {
+        self.apply_file(name, keys, target);
+        self.apply_overrides(name, keys, target);
     }
 
-    fn fill_from_file<T: Clone>(&mut self, name: &str, keys: &[Key<T>], target: &mut T) {
+    fn apply_file<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], target: &mut T) {
         let document = self.document;
         for index in self.sections.get(name).into_iter().flatten() {
             let section = &document.sections[*index];
             match section.state {
-                SectionState::Good => self.fill_from_section(section, keys, target),
-                SectionState::Repeated => {
-                    self.fill_from_section(section, keys, &mut target.clone())
-                }
-                SectionState::Broken => {}
+                SectionState::Valid => self.apply_section(section, keys, target),
+                SectionState::Duplicate => self.apply_section(section, keys, &mut target.clone()),
+                SectionState::Invalid => {}
             }
         }
     }
 
-    fn fill_from_overrides<T: Clone>(&mut self, name: &str, keys: &[Key<T>], target: &mut T) {
+    fn apply_overrides<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], target: &mut T) {
         for key in keys {
-            let mut given: Vec<Given> = self.environment.take(name, key.name).into_iter().collect();
-            given.extend(self.flags.take(name, key.name));
-            for Given { origin, value } in given {
-                self.store(name, key, target, value.as_deref(), origin);
+            let mut overrides: Vec<OverrideValue> =
+                self.environment.take(name, key.name).into_iter().collect();
+            overrides.extend(self.flags.take(name, key.name));
+            for OverrideValue { origin, value } in overrides {
+                self.store_value(name, key, target, value.as_deref(), origin);
             }
         }
     }
 
-    fn fill_from_section<T: Clone>(&mut self, section: &Section, keys: &[Key<T>], target: &mut T) {
+    fn apply_section<T: Clone>(&mut self, section: &Section, keys: &[KeySpec<T>], target: &mut T) {
         for entry in &section.entries {
-            let known = keys.iter().find(|key| folded(key.name) == folded(&entry.key));
-            match known {
+            let spec = keys.iter().find(|key| normalize_key(key.name) == normalize_key(&entry.key));
+            match spec {
                 Some(key) => {
-                    let origin = Origin::File(entry.value_at);
-                    self.store(&section.name, key, target, entry.value.as_deref(), origin);
+                    let origin = Origin::File(entry.value_position);
+                    self.store_value(&section.name, key, target, entry.value.as_deref(), origin);
                 }
                 None => {
                     let names: Vec<&str> = keys.iter().map(|key| key.name).collect();
-                    let message = unknown::key(&entry.key, &section.name, &names);
-                    self.report.error_at(entry.key_at, message);
+                    let message =
+                        unknown_names::unknown_key_message(&entry.key, &section.name, &names);
+                    self.report.error_at(entry.key_position, message);
                 }
             }
         }
     }
 
-    fn store<T: Clone>(
+    fn store_value<T: Clone>(
         &mut self,
         section: &str,
-        key: &Key<T>,
+        key: &KeySpec<T>,
         target: &mut T,
         value: Option<&str>,
         origin: Origin,
     ) {
-        let stored = match value {
+        let result = match value {
             Some(text) => key.store(target, text).map_err(|reason| {
-                let shown = match text {
+                let setting = match text {
                     "" => format!("{} is empty", key.name),
-                    _ => format!("{} = {}", key.name, printable(text)),
+                    _ => format!("{} = {}", key.name, sanitize(text)),
                 };
-                Some(format!("{shown}: {reason}{}", literal::hint(text, &origin)))
+                Some(format!(
+                    "{setting}: {reason}{}",
+                    suspicious_values::hint_suffix(text, &origin)
+                ))
             }),
             // The reader of the file has reported this.
             None if matches!(origin, Origin::File(_)) => Err(None),
             None => Err(Some(format!("{}: the value isn't UTF-8", key.name))),
         };
-        match stored {
+        match result {
             Ok(()) => {
-                self.note_literal(section, key, value.unwrap_or_default(), &origin);
+                self.record_suspicious_value(section, key, value.unwrap_or_default(), &origin);
                 self.origins.insert((section.to_owned(), key.name), origin);
             }
             Err(message) => {
-                self.report.mark_broken(section, key.name);
+                self.report.mark_invalid(section, key.name);
                 if let Some(message) = message {
                     self.report.error(&origin, message);
                 }
@@ -356,17 +365,24 @@ impl Loader<'_> {
 
     /// Remembers a path or name that was probably not meant as it is written. A value that
     /// overrides one takes its place.
-    fn note_literal<T>(&mut self, section: &str, key: &Key<T>, text: &str, origin: &Origin) {
-        self.literals.retain(|known| (known.section.as_str(), known.key) != (section, key.name));
-        if let Kind::Text { .. } | Kind::Directory(_) | Kind::File(_) = key.kind
-            && let Some(remedy) = literal::remedy(text, origin)
+    fn record_suspicious_value<T>(
+        &mut self,
+        section: &str,
+        key: &KeySpec<T>,
+        text: &str,
+        origin: &Origin,
+    ) {
+        self.suspicious_values
+            .retain(|value| (value.section.as_str(), value.key) != (section, key.name));
+        if let ValueKind::Text { .. } | ValueKind::Directory(_) | ValueKind::File(_) = key.kind
+            && let Some(fix) = suspicious_values::suggest_fix(text, origin)
         {
-            self.literals.push(Literal {
+            self.suspicious_values.push(SuspiciousValue {
                 section: section.to_owned(),
                 key: key.name,
-                place: self.report.place(origin),
-                shown: format!("{} = {}", key.name, printable(text)),
-                remedy,
+                location: self.report.location(origin),
+                setting: format!("{} = {}", key.name, sanitize(text)),
+                fix,
             });
         }
     }

@@ -1,46 +1,48 @@
 //! Loads and validates raft.ini, with overrides from flags and the environment.
 
-mod check;
+mod certificate_names;
+#[doc(hidden)]
+pub mod compat;
 mod diagnostics;
-mod disk_need;
+mod disk_space;
 mod effective;
 mod gate;
 mod ini;
 mod keys;
-mod links;
-mod literal;
 mod load;
-mod names;
 mod node_list;
 mod overrides;
 mod reference;
 mod report;
+mod schema;
+mod service_links;
 mod settings;
 mod suggest;
-mod table;
+mod suspicious_values;
 mod tls;
-mod unknown;
+mod unknown_names;
+mod validate;
 mod values;
 
-pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
-pub use disk_need::disk_need;
-pub use gate::Gate;
-pub use ini::without_byte_order_mark;
+pub use certificate_names::CertificateNames;
+pub use diagnostics::{Diagnostic, Diagnostics, Location, Severity};
+pub use disk_space::describe_disk_requirement;
+pub use gate::GateConfig;
+pub use ini::strip_bom;
+pub use load::DEFAULT_PATHS;
 pub use load::NO_FILE;
-pub use load::USUAL_FILES;
-pub use load::{Loaded, load, parse, usual_file};
-pub use names::Names;
+pub use load::{LoadedConfig, find_default_file, load, parse};
 pub use overrides::NODES_VARIABLE;
 pub use overrides::Overrides;
 pub use reference::reference;
+pub use schema::MaxArchiveAge;
+pub use schema::default_max_script_time;
 pub use settings::AUTO_LOG_RATIO;
 pub use settings::{
-    Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
-    SyncPolicy,
+    Address, ClientConfig, ClusterConfig, Config, ListenAddress, NodeConfig, Role, SnapshotConfig,
+    StorageClass, StorageConfig, SyncPolicy,
 };
-pub use table::MaxArchiveAge;
-pub use table::default_max_script_time;
-pub use tls::{Tls, TlsMode};
+pub use tls::{TlsConfig, TlsMode};
 pub use values::{parse_duration, parse_size};
 
 #[cfg(test)]

@@ -4,11 +4,11 @@ use std::ffi::OsStr;
 
 use raft_model::NodeId;
 
-use super::check::MAX_NODES;
-use super::diagnostics::printable;
-use super::overrides::{NODES_VARIABLE, variable_part};
-use super::report::{Origin, Report};
+use super::diagnostics::sanitize;
+use super::overrides::{NODES_VARIABLE, to_env_case};
+use super::report::{DiagnosticReport, Origin};
 use super::settings::Address;
+use super::validate::MAX_NODES;
 use super::values;
 
 /// One entry of the list.
@@ -22,7 +22,7 @@ pub(super) struct ListedNode {
 pub(super) struct NodeList {
     pub(super) nodes: Vec<ListedNode>,
     /// The number of entries, including those with mistakes.
-    pub(super) named: usize,
+    pub(super) listed_count: usize,
 }
 
 pub(super) fn origin() -> Origin {
@@ -31,26 +31,30 @@ pub(super) fn origin() -> Origin {
 
 /// Parses `LABEL=HOST:PORT,...`, and reports its mistakes. A node's position is its number. An
 /// empty entry skips a number, so that removing a node doesn't renumber the following ones.
-pub(super) fn parse(list: &OsStr, report: &mut Report<'_>) -> NodeList {
+pub(super) fn parse(list: &OsStr, report: &mut DiagnosticReport<'_>) -> NodeList {
     let list = list.to_string_lossy();
     let numbered = (1..).zip(list.split(',').map(str::trim));
     let entries = numbered.filter(|(_, entry)| !entry.is_empty());
-    let named = entries.clone().count();
+    let listed_count = entries.clone().count();
     let mut nodes = Vec::new();
     // A later check reports a list that is too long.
     for (position, entry) in entries.take(MAX_NODES) {
         match parse_entry(position, entry, &nodes) {
             Ok(node) => nodes.push(node),
             Err(reason) => {
-                let message = format!("node {position}, \"{}\": {reason}", printable(entry));
+                let message = format!("node {position}, \"{}\": {reason}", sanitize(entry));
                 report.error(&origin(), message);
             }
         }
     }
-    NodeList { nodes, named }
+    NodeList { nodes, listed_count }
 }
 
-fn parse_entry(position: usize, entry: &str, earlier: &[ListedNode]) -> Result<ListedNode, String> {
+fn parse_entry(
+    position: usize,
+    entry: &str,
+    previous_nodes: &[ListedNode],
+) -> Result<ListedNode, String> {
     let id = values::parse_node_id(&position.to_string());
     let id = id.map_err(|reason| format!("the number {reason}"))?;
     let default_label = format!("node{id}");
@@ -59,8 +63,8 @@ fn parse_entry(position: usize, entry: &str, earlier: &[ListedNode]) -> Result<L
     let label = label.map_err(|reason| format!("wrong label: {reason}"))?;
     let address = address.trim().parse().map_err(|reason| format!("the address {reason}"))?;
     // Such labels would share their environment variables.
-    let is_alike = |other: &&ListedNode| variable_part(&other.label) == variable_part(&label);
-    if let Some(other) = earlier.iter().find(is_alike) {
+    let has_same_label = |other: &&ListedNode| to_env_case(&other.label) == to_env_case(&label);
+    if let Some(other) = previous_nodes.iter().find(has_same_label) {
         return Err(format!(
             "node {} has the label {}; labels must differ in more than case and punctuation",
             other.id, other.label

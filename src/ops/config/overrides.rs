@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
-use super::ini::folded;
-use super::links::{self, Service};
-use super::report::{Origin, Report};
+use super::ini::normalize_key;
+use super::report::{DiagnosticReport, Origin};
+use super::service_links::{self, ServiceLink};
 
 /// Flags that override the configuration.
 ///
@@ -18,7 +18,7 @@ pub struct Overrides {
     pub node: Option<String>,
     /// The value of `--host`: the node's `Host`.
     pub host: Option<String>,
-    /// The value of `--port`: the node's `Port`.
+    /// The value of `--port`: the node's `TestServer`.
     pub port: Option<String>,
     /// The value of `--data`: the node's own `DataDirectory`.
     pub data: Option<String>,
@@ -28,11 +28,11 @@ pub struct Overrides {
 pub const NODES_VARIABLE: &str = "RAFT_NODES";
 
 /// In `--set`, this section stands for that of the node to start.
-const OWN_SECTION: &str = "Node";
+const LOCAL_NODE_SECTION: &str = "Node";
 
 /// Prefixes of variables that may name keys. Other variables that begin with `RAFT_` are flags of
 /// programs.
-const PREFIXES: &[&str] = &[
+const KEY_PREFIXES: &[&str] = &[
     "RAFT_CLUSTER_",
     "RAFT_STORAGE_",
     "RAFT_SNAPSHOT_",
@@ -43,23 +43,23 @@ const PREFIXES: &[&str] = &[
 ];
 
 /// Flags of programs that look like keys, such as `--client-id`.
-const NOT_KEYS: &[&str] = &["RAFT_CLIENT_ID", "RAFT_NODE_NAMES"];
+const FLAG_VARIABLES: &[&str] = &["RAFT_CLIENT_ID", "RAFT_NODE_NAMES"];
 
 /// A value that overrides the file.
 #[derive(Clone, Debug)]
-pub(super) struct Given {
+pub(super) struct OverrideValue {
     pub(super) origin: Origin,
     /// `None` where the text isn't UTF-8.
     pub(super) value: Option<String>,
 }
 
 /// The name of the variable for a key, as in `RAFT_NODE_A_PORT`.
-pub(super) fn variable(section: &str, key: &str) -> String {
-    format!("RAFT_{}_{}", variable_part(section), variable_part(key))
+pub(super) fn variable_name(section: &str, key: &str) -> String {
+    format!("RAFT_{}_{}", to_env_case(section), to_env_case(key))
 }
 
 /// A name as it appears in a variable: in capitals, with `_` for anything but letters and digits.
-pub(super) fn variable_part(name: &str) -> String {
+pub(super) fn to_env_case(name: &str) -> String {
     name.chars()
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' })
         .collect()
@@ -67,43 +67,43 @@ pub(super) fn variable_part(name: &str) -> String {
 
 /// The variables that may name keys. It remembers which of them no key has used.
 #[derive(Default)]
-pub(super) struct Environment {
+pub(super) struct EnvOverrides {
     variables: BTreeMap<String, OsString>,
     unused: BTreeSet<String>,
-    services: Vec<Service>,
+    service_links: Vec<ServiceLink>,
     /// The value of `RAFT_NODES`, unless it is empty.
     pub(super) node_list: Option<OsString>,
 }
 
-impl Environment {
-    pub(super) fn new<K, V>(variables: impl IntoIterator<Item = (K, V)>) -> Environment
+impl EnvOverrides {
+    pub(super) fn new<K, V>(variables: impl IntoIterator<Item = (K, V)>) -> EnvOverrides
     where
         K: AsRef<OsStr>,
         V: AsRef<OsStr>,
     {
-        let mut ours = BTreeMap::new();
+        let mut key_variables = BTreeMap::new();
         let mut node_list = None;
         for (name, value) in variables {
             let Some(name) = name.as_ref().to_str() else { continue };
             if name == NODES_VARIABLE && !value.as_ref().is_empty() {
                 node_list = Some(value.as_ref().to_owned());
             }
-            let is_ours = PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-            if is_ours && !NOT_KEYS.contains(&name) {
-                ours.insert(name.to_owned(), value.as_ref().to_owned());
+            let has_key_prefix = KEY_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+            if has_key_prefix && !FLAG_VARIABLES.contains(&name) {
+                key_variables.insert(name.to_owned(), value.as_ref().to_owned());
             }
         }
-        let services = links::take_services(&mut ours);
-        let unused = ours.keys().cloned().collect();
-        Environment { variables: ours, unused, services, node_list }
+        let service_links = service_links::take_service_links(&mut key_variables);
+        let unused = key_variables.keys().cloned().collect();
+        EnvOverrides { variables: key_variables, unused, service_links, node_list }
     }
 
-    pub(super) fn take(&mut self, section: &str, key: &str) -> Option<Given> {
-        let name = variable(section, key);
+    pub(super) fn take(&mut self, section: &str, key: &str) -> Option<OverrideValue> {
+        let name = variable_name(section, key);
         let value = self.variables.get(&name)?;
         self.unused.remove(&name);
         let value = value.to_str().map(|value| value.trim().to_owned());
-        Some(Given { origin: Origin::Environment(name), value })
+        Some(OverrideValue { origin: Origin::Environment(name), value })
     }
 
     /// The variables that no key has used.
@@ -112,27 +112,27 @@ impl Environment {
     }
 
     /// The services whose variables are ignored.
-    pub(super) fn services(&self) -> &[Service] {
-        &self.services
+    pub(super) fn service_links(&self) -> &[ServiceLink] {
+        &self.service_links
     }
 }
 
 /// One flag that sets a key.
-struct Flag {
+struct FlagOverride {
     section: String,
     key: String,
-    given: Given,
+    setting: OverrideValue,
     used: bool,
 }
 
 /// The flags that set keys, in the order in which they were given: a later one wins.
 #[derive(Default)]
-pub(super) struct Flags(Vec<Flag>);
+pub(super) struct FlagOverrides(Vec<FlagOverride>);
 
-impl Flags {
+impl FlagOverrides {
     /// Splits the values of `--set`. Their names are checked later, once the sections are known.
-    pub(super) fn new(overrides: &Overrides, report: &mut Report<'_>) -> Flags {
-        let mut flags = Flags::default();
+    pub(super) fn new(overrides: &Overrides, report: &mut DiagnosticReport<'_>) -> FlagOverrides {
+        let mut flags = FlagOverrides::default();
         for text in &overrides.set {
             let origin = Origin::Flag(format!("--set {text}"));
             let parts = text.split_once('=').and_then(|(name, value)| {
@@ -151,43 +151,50 @@ impl Flags {
             }
         }
         for (flag, key, value) in node_flags(overrides) {
-            flags.push(OWN_SECTION, key, value, Origin::Flag(format!("{flag} {value}")));
+            flags.push(LOCAL_NODE_SECTION, key, value, Origin::Flag(format!("{flag} {value}")));
         }
         flags
     }
 
     /// Moves the flags that are about the node to start to the section of its `label`. If there is
     /// no such node, it drops them, and reports the reason once.
-    pub(super) fn assign_node(&mut self, label: Result<&str, String>, report: &mut Report<'_>) {
-        let mut own = self.0.iter_mut().filter(|flag| flag.section == OWN_SECTION);
+    pub(super) fn assign_node(
+        &mut self,
+        label: Result<&str, String>,
+        report: &mut DiagnosticReport<'_>,
+    ) {
+        let mut local_flags = self.0.iter_mut().filter(|flag| flag.section == LOCAL_NODE_SECTION);
         match label {
-            Ok(label) => own.for_each(|flag| flag.section = format!("Node.{label}")),
+            Ok(label) => local_flags.for_each(|flag| flag.section = format!("Node.{label}")),
             Err(reason) => {
-                if let Some(first) = own.next() {
-                    report.error(&first.given.origin, reason);
+                if let Some(first) = local_flags.next() {
+                    report.error(&first.setting.origin, reason);
                 }
-                self.0.retain(|flag| flag.section != OWN_SECTION);
+                self.0.retain(|flag| flag.section != LOCAL_NODE_SECTION);
             }
         }
     }
 
-    pub(super) fn take(&mut self, section: &str, key: &str) -> Vec<Given> {
-        let key = folded(key);
-        let matching =
-            self.0.iter_mut().filter(|flag| flag.section == section && folded(&flag.key) == key);
+    pub(super) fn take(&mut self, section: &str, key: &str) -> Vec<OverrideValue> {
+        let key = normalize_key(key);
+        let matching = self
+            .0
+            .iter_mut()
+            .filter(|flag| flag.section == section && normalize_key(&flag.key) == key);
         matching
             .map(|flag| {
                 flag.used = true;
-                flag.given.clone()
+                flag.setting.clone()
             })
             .collect()
     }
 
     /// The variables that would have the same effect as the flags.
-    pub(super) fn as_variables(&self) -> BTreeMap<String, String> {
-        let as_variable =
-            |flag: &Flag| Some((variable(&flag.section, &flag.key), flag.given.value.clone()?));
-        self.0.iter().filter_map(as_variable).collect()
+    pub(super) fn to_variables(&self) -> BTreeMap<String, String> {
+        let to_variable = |flag: &FlagOverride| {
+            Some((variable_name(&flag.section, &flag.key), flag.setting.value.clone()?))
+        };
+        self.0.iter().filter_map(to_variable).collect()
     }
 
     /// Section, key and origin of the flags that no key has used.
@@ -195,14 +202,14 @@ impl Flags {
         self.0
             .iter()
             .filter(|flag| !flag.used)
-            .map(|flag| (flag.section.as_str(), flag.key.as_str(), &flag.given.origin))
+            .map(|flag| (flag.section.as_str(), flag.key.as_str(), &flag.setting.origin))
     }
 
     fn push(&mut self, section: &str, key: &str, value: &str, origin: Origin) {
         // As in the file, spaces around a value don't belong to it.
-        let given = Given { origin, value: Some(value.trim().to_owned()) };
+        let setting = OverrideValue { origin, value: Some(value.trim().to_owned()) };
         let (section, key) = (section.to_owned(), key.to_owned());
-        self.0.push(Flag { section, key, given, used: false });
+        self.0.push(FlagOverride { section, key, setting, used: false });
     }
 }
 

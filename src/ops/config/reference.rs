@@ -2,52 +2,62 @@
 
 use std::fmt::Write;
 
-use super::gate::GATE;
-use super::keys::{Fallback, Key, Kind, shown};
-use super::table;
-use super::tls::TLS;
-use super::values::{show_duration, show_size};
+use super::gate::GATE_KEYS;
+use super::keys::{KeyDefault, KeySpec, ValueKind, format_range};
+use super::schema;
+use super::tls::TLS_KEYS;
+use super::values::{format_duration, format_size};
 
 /// The reference page of raft.ini in Markdown: the format, and every key with its range, default
 /// and meaning.
 #[must_use]
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
-    section(&mut page, "[Cluster]", "Give all nodes the same values.", table::CLUSTER);
-    section(&mut page, "[Storage]", "Disk space, syncing and memory.", table::STORAGE);
-    section(&mut page, "[Snapshot]", "When the log is compacted into a snapshot.", table::SNAPSHOT);
-    section(&mut page, "[Client]", "Limits for clients.", table::CLIENT);
+    write_section(&mut page, "[Cluster]", "Give all nodes the same values.", schema::CLUSTER_KEYS);
+    write_section(&mut page, "[Storage]", "Disk space, syncing and memory.", schema::STORAGE_KEYS);
+    write_section(
+        &mut page,
+        "[Snapshot]",
+        "When the log is compacted into a snapshot.",
+        schema::SNAPSHOT_KEYS,
+    );
+    write_section(&mut page, "[Client]", "Limits for clients.", schema::CLIENT_KEYS);
     let tls = "Encrypted connections ([security.md](security.md)).";
-    section(&mut page, "[Tls]", tls, TLS);
+    write_section(&mut page, "[Tls]", tls, TLS_KEYS);
     let gate = "Only `raft-gate` uses these keys.";
-    section(&mut page, "[Gate]", gate, GATE);
-    page.push_str(NODES);
-    section(&mut page, "[Node.X]", "One section for each label X in [Nodes].", table::NODE);
+    write_section(&mut page, "[Gate]", gate, GATE_KEYS);
+    page.push_str(NODES_SECTION);
+    write_section(
+        &mut page,
+        "[Node.X]",
+        "One section for each label X in [Nodes].",
+        schema::NODE_KEYS,
+    );
     page
 }
 
-fn section<T>(page: &mut String, name: &str, meaning: &str, keys: &[Key<T>]) {
-    let mut text = format!("\n## {name}\n\n{meaning}\n\n");
-    for Key { name, default, kind, doc } in keys {
+fn write_section<T>(page: &mut String, name: &str, description: &str, keys: &[KeySpec<T>]) {
+    let mut text = format!("\n## {name}\n\n{description}\n\n");
+    for KeySpec { name, default, kind, doc } in keys {
         let default = match default {
-            Fallback::Text(text) => format!("default `{text}`"),
-            Fallback::Absent(meaning) => format!("default: {meaning}"),
-            Fallback::Required => "required".to_owned(),
+            KeyDefault::Text(text) => format!("default `{text}`"),
+            KeyDefault::Absent(description) => format!("default: {description}"),
+            KeyDefault::Required => "required".to_owned(),
         };
-        writeln!(text, "- **`{name}`** ({}; {default}). {doc}", allowed(kind))
+        writeln!(text, "- **`{name}`** ({}; {default}). {doc}", describe_allowed_values(kind))
             .expect("a string takes any text");
     }
     page.push_str(&text);
 }
 
 /// What a key allows, in fewer words than in an error, since the page explains each kind once.
-fn allowed<T>(kind: &Kind<T>) -> String {
+fn describe_allowed_values<T>(kind: &ValueKind<T>) -> String {
     match kind {
-        Kind::Switch(_) => "switch".to_owned(),
-        Kind::Directory(_) => "directory".to_owned(),
-        Kind::File(_) => "file".to_owned(),
-        Kind::Duration(_, range) => shown(range, show_duration),
-        Kind::Size(_, range) => shown(range, show_size),
+        ValueKind::Bool(_) => "switch".to_owned(),
+        ValueKind::Directory(_) => "directory".to_owned(),
+        ValueKind::File(_) => "file".to_owned(),
+        ValueKind::Duration(_, range) => format_range(range, format_duration),
+        ValueKind::Size(_, range) => format_range(range, format_size),
         _ => kind.to_string(),
     }
 }
@@ -108,7 +118,7 @@ An existing file is still read, unless you pass `-c /dev/null`. The list replace
 `Host` and `Port`.
 ";
 
-const NODES: &str = "
+const NODES_SECTION: &str = "
 ## [Nodes]
 
 `NodeN = X` gives the node with label X the number N (1..65535; gaps are allowed). There are 1 to 64

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::diagnostics::{self, Diagnostic, Diagnostics, Place, Severity};
+use super::diagnostics::{self, Diagnostic, Diagnostics, Location, Severity};
 use super::ini::Position;
 
 /// Where a value comes from.
@@ -22,16 +22,16 @@ pub(super) enum Origin {
 pub(super) type Origins = BTreeMap<(String, &'static str), Origin>;
 
 /// The errors and warnings so far.
-pub(super) struct Report<'a> {
+pub(super) struct DiagnosticReport<'a> {
     file: &'a str,
     lines: Vec<String>,
-    findings: Vec<Diagnostic>,
-    broken: BTreeSet<(String, &'static str)>,
+    diagnostics: Vec<Diagnostic>,
+    invalid_keys: BTreeSet<(String, &'static str)>,
 }
 
-impl<'a> Report<'a> {
-    pub(super) fn new(file: &'a str, lines: Vec<String>) -> Report<'a> {
-        Report { file, lines, findings: Vec::new(), broken: BTreeSet::new() }
+impl<'a> DiagnosticReport<'a> {
+    pub(super) fn new(file: &'a str, lines: Vec<String>) -> DiagnosticReport<'a> {
+        DiagnosticReport { file, lines, diagnostics: Vec::new(), invalid_keys: BTreeSet::new() }
     }
 
     pub(super) fn file(&self) -> &str {
@@ -39,53 +39,53 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn error(&mut self, origin: &Origin, message: String) {
-        let place = self.place(origin);
-        self.findings.push(Diagnostic { severity: Severity::Error, place, message });
+        let place = self.location(origin);
+        self.diagnostics.push(Diagnostic { severity: Severity::Error, place, message });
     }
 
-    pub(super) fn error_at(&mut self, at: Position, message: String) {
-        self.error(&Origin::File(at), message);
+    pub(super) fn error_at(&mut self, position: Position, message: String) {
+        self.error(&Origin::File(position), message);
     }
 
     pub(super) fn warning(&mut self, origin: &Origin, message: String) {
-        let place = self.place(origin);
-        self.findings.push(Diagnostic { severity: Severity::Warning, place, message });
+        let place = self.location(origin);
+        self.diagnostics.push(Diagnostic { severity: Severity::Warning, place, message });
     }
 
     /// Remembers that the key's value is wrong, so that later checks skip it.
-    pub(super) fn mark_broken(&mut self, section: &str, key: &'static str) {
-        self.broken.insert((section.to_owned(), key));
+    pub(super) fn mark_invalid(&mut self, section: &str, key: &'static str) {
+        self.invalid_keys.insert((section.to_owned(), key));
     }
 
-    pub(super) fn is_broken(&self, section: &str, key: &'static str) -> bool {
-        self.broken.contains(&(section.to_owned(), key))
+    pub(super) fn is_invalid(&self, section: &str, key: &'static str) -> bool {
+        self.invalid_keys.contains(&(section.to_owned(), key))
     }
 
     /// Returns the warnings, or everything if there are errors.
     pub(super) fn finish(self) -> Result<Vec<Diagnostic>, Diagnostics> {
-        let mut findings = self.findings;
-        if findings.iter().any(|finding| finding.severity == Severity::Error) {
-            return Err(Diagnostics::new(findings));
+        let mut collected = self.diagnostics;
+        if collected.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {
+            return Err(Diagnostics::new(collected));
         }
-        diagnostics::sort(&mut findings);
-        Ok(findings)
+        diagnostics::sort_by_location(&mut collected);
+        Ok(collected)
     }
 
-    pub(super) fn place(&self, origin: &Origin) -> Place {
+    pub(super) fn location(&self, origin: &Origin) -> Location {
         match origin {
-            Origin::Default => Place::File { file: self.file.to_owned() },
-            Origin::File(at) => Place::Line {
+            Origin::Default => Location::File { file: self.file.to_owned() },
+            Origin::File(position) => Location::Line {
                 file: self.file.to_owned(),
-                line: at.line,
-                column: at.column,
-                text: self.line(at.line).to_owned(),
+                line: position.line,
+                column: position.column,
+                text: self.line_text(position.line).to_owned(),
             },
-            Origin::Environment(name) => Place::Environment { name: name.clone() },
-            Origin::Flag(text) => Place::Flag { text: text.clone() },
+            Origin::Environment(name) => Location::Environment { name: name.clone() },
+            Origin::Flag(text) => Location::Flag { text: text.clone() },
         }
     }
 
-    fn line(&self, number: u32) -> &str {
+    fn line_text(&self, number: u32) -> &str {
         let index = usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1);
         self.lines.get(index).map_or("", String::as_str)
     }

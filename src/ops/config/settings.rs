@@ -12,7 +12,7 @@ use raft_model::{ClusterId, NodeId};
 /// # mod raft_node { pub use raft_ops::config; }
 /// use raft_node::config::{self, Overrides};
 ///
-/// let file = "[Nodes]\nNode1 = A\n[Node.A]\nHost = 10.0.0.1\nPort = 3111\n";
+/// let file = "[Nodes]\nNode1 = A\n[NodeConfig.A]\nHost = 10.0.0.1\nPort = 3111\n";
 /// let environment: [(&str, &str); 0] = [];
 /// let loaded = config::parse("raft.ini", file.as_bytes(), &Overrides::default(), environment)?;
 /// let node = loaded.config.node("A").expect("node A is in the file");
@@ -22,28 +22,28 @@ use raft_model::{ClusterId, NodeId};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     /// `[Cluster]`: settings that all nodes share.
-    pub cluster: Cluster,
+    pub cluster: ClusterConfig,
     /// `[Storage]`: the log on disk.
-    pub storage: Storage,
+    pub storage: StorageConfig,
     /// `[Snapshot]`: when a snapshot replaces the beginning of the log.
-    pub snapshot: Snapshot,
+    pub snapshot: SnapshotConfig,
     /// `[Client]`: limits for clients.
-    pub client: Client,
+    pub client: ClientConfig,
     /// The nodes, ordered by id; at least one.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<NodeConfig>,
 }
 
 impl Config {
     /// Returns the node with this number or label.
     #[must_use]
-    pub fn node(&self, name: &str) -> Option<&Node> {
-        let number = name.parse().ok().and_then(NodeId::new);
-        self.nodes.iter().find(|node| Some(node.id) == number || node.label == name)
+    pub fn node(&self, name: &str) -> Option<&NodeConfig> {
+        let id = name.parse().ok().and_then(NodeId::new);
+        self.nodes.iter().find(|node| Some(node.id) == id || node.label == name)
     }
 
     /// Returns the node with this number.
     #[must_use]
-    pub fn node_by_id(&self, id: NodeId) -> Option<&Node> {
+    pub fn node_by_id(&self, id: NodeId) -> Option<&NodeConfig> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
@@ -51,9 +51,9 @@ impl Config {
     /// cluster's `DataDirectory` that is named by its number. A relative path is relative to the
     /// working directory.
     #[must_use]
-    pub fn data_directory(&self, node: &Node) -> PathBuf {
+    pub fn data_directory(&self, node: &NodeConfig) -> PathBuf {
         match &node.data_directory {
-            Some(own) => own.clone(),
+            Some(directory) => directory.clone(),
             None => self.cluster.data_directory.join(node.id.to_string()),
         }
     }
@@ -68,25 +68,25 @@ impl Config {
     /// It is the same in all versions.
     #[must_use]
     pub fn nodes_hash(&self) -> u64 {
-        let mut nodes: Vec<&Node> = self.nodes.iter().collect();
+        let mut nodes: Vec<&NodeConfig> = self.nodes.iter().collect();
         nodes.sort_by_key(|node| node.id);
-        let mut hash = Fnv::new();
-        hash.text(&self.cluster.name);
-        hash.length(nodes.len());
+        let mut hasher = FnvHasher::new();
+        hasher.write_str(&self.cluster.name);
+        hasher.write_len(nodes.len());
         for node in nodes {
-            hash.bytes(&node.id.number().to_le_bytes());
-            hash.text(&node.label);
-            hash.text(&node.host);
-            hash.bytes(&node.port.to_le_bytes());
-            hash.bytes(&[u8::from(node.role == Role::Voter)]);
+            hasher.write_bytes(&node.id.number().to_le_bytes());
+            hasher.write_str(&node.label);
+            hasher.write_str(&node.host);
+            hasher.write_bytes(&node.port.to_le_bytes());
+            hasher.write_bytes(&[u8::from(node.role == Role::Voter)]);
         }
-        hash.0
+        hasher.0
     }
 }
 
 /// `[Cluster]`: settings that all nodes share. The default has the default of each key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Cluster {
+pub struct ClusterConfig {
     /// Log at level debug.
     pub debug: bool,
     /// The cluster's name, 1 to 64 bytes. Nodes of a cluster with another name are refused.
@@ -135,7 +135,7 @@ pub enum StorageClass {
 
 /// `[Storage]`: the log on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Storage {
+pub struct StorageConfig {
     /// Bytes of one segment, a multiple of 4 KiB.
     pub segment_size: u64,
     /// Whether writes are synced before they are acknowledged.
@@ -153,12 +153,12 @@ pub enum SyncPolicy {
     None,
 }
 
-/// The value of [`Snapshot::log_ratio`] for `LogRatio = auto`.
+/// The value of [`SnapshotConfig::log_ratio`] for `LogRatio = auto`.
 pub const AUTO_LOG_RATIO: u64 = 0;
 
 /// `[Snapshot]`: when a snapshot replaces the beginning of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Snapshot {
+pub struct SnapshotConfig {
     /// While the log has fewer bytes, its size triggers no snapshot.
     pub min_log_size: u64,
     /// A snapshot is taken when the log is this many times as large as the last snapshot. 0 stands
@@ -174,7 +174,7 @@ pub struct Snapshot {
 
 /// `[Client]`: limits for clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Client {
+pub struct ClientConfig {
     /// The most clients that may be connected at a time.
     pub max_connections: u64,
     /// The most bytes of one value.
@@ -185,7 +185,7 @@ pub struct Client {
 
 /// `[Node.X]`: one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Node {
+pub struct NodeConfig {
     /// Its number: N of the line `NodeN = X`.
     pub id: NodeId,
     /// X.
@@ -199,10 +199,10 @@ pub struct Node {
     /// Its own data directory, if it has one; see [`Config::data_directory`].
     pub data_directory: Option<PathBuf>,
     /// The address that it binds, if that isn't `host` and `port`.
-    pub listen: Option<Listen>,
+    pub listen: Option<ListenAddress>,
 }
 
-impl Node {
+impl NodeConfig {
     /// Returns the address at which others reach it.
     #[must_use]
     pub fn address(&self) -> Address {
@@ -213,7 +213,7 @@ impl Node {
     #[must_use]
     pub fn listen_address(&self) -> Address {
         match &self.listen {
-            Some(Listen { host, port }) => {
+            Some(ListenAddress { host, port }) => {
                 Address { host: host.clone(), port: port.unwrap_or(self.port) }
             }
             None => self.address(),
@@ -232,14 +232,14 @@ pub enum Role {
 
 /// The address that a node binds.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listen {
+pub struct ListenAddress {
     /// A name or address of this host.
     pub host: String,
-    /// The port, if it isn't the node's `Port`.
+    /// The port, if it isn't the node's `TestServer`.
     pub port: Option<u16>,
 }
 
-impl fmt::Display for Listen {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.port {
             Some(port) => Address { host: self.host.clone(), port }.fmt(f),
@@ -274,26 +274,26 @@ impl fmt::Display for Address {
 }
 
 /// FNV-1a of 64 bits.
-struct Fnv(u64);
+struct FnvHasher(u64);
 
-impl Fnv {
-    const fn new() -> Fnv {
-        Fnv(0xcbf2_9ce4_8422_2325)
+impl FnvHasher {
+    const fn new() -> FnvHasher {
+        FnvHasher(0xcbf2_9ce4_8422_2325)
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
+    fn write_bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         }
     }
 
-    fn length(&mut self, length: usize) {
+    fn write_len(&mut self, length: usize) {
         let length = u32::try_from(length).expect("texts and node lists are bounded when read");
-        self.bytes(&length.to_le_bytes());
+        self.write_bytes(&length.to_le_bytes());
     }
 
-    fn text(&mut self, text: &str) {
-        self.length(text.len());
-        self.bytes(text.as_bytes());
+    fn write_str(&mut self, text: &str) {
+        self.write_len(text.len());
+        self.write_bytes(text.as_bytes());
     }
 }

@@ -3,39 +3,39 @@
 use strsim::damerau_levenshtein;
 
 /// A longer word isn't a typing mistake, and comparing it would take long.
-const MAX_WORD_BYTES: usize = 64;
+const MAX_WORD_CHARS: usize = 64;
 
 /// The candidate that is most like `word`, if at most a third of its letters differ. Case doesn't
 /// matter.
-pub(super) fn nearest<'a>(
+pub(super) fn closest_match<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    if word.chars().count() > MAX_WORD_BYTES {
+    if word.chars().count() > MAX_WORD_CHARS {
         return None;
     }
     let word = word.to_lowercase();
-    let allowed = |candidate: &str| (candidate.len() / 3).max(1);
+    let max_distance = |candidate: &str| (candidate.len() / 3).max(1);
     candidates
         .into_iter()
-        .filter(|candidate| candidate.len().abs_diff(word.len()) <= allowed(candidate))
+        .filter(|candidate| candidate.len().abs_diff(word.len()) <= max_distance(candidate))
         .map(|candidate| (damerau_levenshtein(&word, &candidate.to_lowercase()), candidate))
-        .filter(|(distance, candidate)| *distance <= allowed(candidate))
+        .filter(|(distance, candidate)| *distance <= max_distance(candidate))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::nearest;
+    use super::closest_match;
 
     #[test]
-    fn a_slip_finds_its_word_and_a_stranger_finds_none() {
+    fn typos_match_and_unrelated_words_do_not() {
         let known = ["ElectionTimeout", "HeartbeatInterval", "Name"];
-        assert_eq!(nearest("HeartBeatIntervall", known), Some("HeartbeatInterval"));
-        assert_eq!(nearest("electiontimeuot", known), Some("ElectionTimeout"));
-        assert_eq!(nearest("Nmae", known), Some("Name"));
-        assert_eq!(nearest("Colour", known), None);
-        assert_eq!(nearest(&"x".repeat(1 << 20), known), None);
+        assert_eq!(closest_match("HeartBeatIntervall", known), Some("HeartbeatInterval"));
+        assert_eq!(closest_match("electiontimeuot", known), Some("ElectionTimeout"));
+        assert_eq!(closest_match("Nmae", known), Some("Name"));
+        assert_eq!(closest_match("Colour", known), None);
+        assert_eq!(closest_match(&"x".repeat(1 << 20), known), None);
     }
 }

@@ -4,30 +4,30 @@ use std::path::PathBuf;
 
 use raft_model::NodeId;
 
-use super::keys::Fallback::{Absent, Text as Given};
-use super::keys::{Key, Kind};
-use super::names::Names;
-use super::table::with_defaults;
+use super::certificate_names::CertificateNames;
+use super::keys::KeyDefault::{Absent, Text as Given};
+use super::keys::{KeySpec, ValueKind};
+use super::schema::with_defaults;
 
 /// `[Tls]`: whether connections are encrypted, and the files that this takes. The default has the
 /// default of each key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Tls {
+pub struct TlsConfig {
     /// Which connections use TLS.
     pub mode: TlsMode,
     /// The directory of the files that have no key of their own.
     pub directory: PathBuf,
-    /// The certificates of the CAs, if they aren't in `directory`; see [`Tls::ca_file`].
+    /// The certificates of the CAs, if they aren't in `directory`; see [`TlsConfig::ca_file`].
     pub ca: Option<PathBuf>,
     /// The certificate of the node that is started, if it isn't in `directory`.
     pub certificate: Option<PathBuf>,
     /// The private key of the node that is started, if it isn't in `directory`.
     pub key: Option<PathBuf>,
-    /// The list of revoked certificates, if it isn't in `directory`; see [`Tls::revoked_file`].
+    /// The list of revoked certificates, if it isn't in `directory`; see [`TlsConfig::revoked_file`].
     pub revoked: Option<PathBuf>,
     /// Which name in a certificate is which node or user.
-    pub names: Names,
+    pub names: CertificateNames,
 }
 
 /// Which connections use TLS.
@@ -49,81 +49,81 @@ impl TlsMode {
     /// The word in raft.ini.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        MODES[self as usize]
+        MODE_NAMES[self as usize]
     }
 }
 
-const MODES: &[&str] = &["off", "allow", "prefer", "require"];
+const MODE_NAMES: &[&str] = &["off", "allow", "prefer", "require"];
 
-pub(super) const TLS: &[Key<Tls>] = &[
-    Key {
+pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
+    KeySpec {
         name: "Mode",
         default: Given("off"),
-        kind: Kind::Choice {
-            words: MODES,
-            store: |tls, word| tls.mode = TlsMode::ALL[word],
-            show: |tls| tls.mode as usize,
+        kind: ValueKind::Choice {
+            choices: MODE_NAMES,
+            store: |tls, index| tls.mode = TlsMode::ALL[index],
+            format: |tls| tls.mode as usize,
         },
         doc: "`allow` and `prefer` accept connections with and without TLS, so that a running \
               cluster can [switch](security.md#change-a-running-cluster). With `prefer`, the node \
               also connects with TLS where it can.",
     },
-    Key {
+    KeySpec {
         name: "Directory",
         default: Given("./tls"),
-        kind: Kind::Directory(|tls| &mut tls.directory),
+        kind: ValueKind::Directory(|tls| &mut tls.directory),
         doc: "Holds the files below by default, and `client.pem` and `client.key` for clients.",
     },
-    Key {
+    KeySpec {
         name: "Ca",
         default: Absent("`ca.pem`"),
-        kind: Kind::File(|tls| &mut tls.ca),
+        kind: ValueKind::File(|tls| &mut tls.ca),
         doc: "The certificates of the trusted CAs.",
     },
-    Key {
+    KeySpec {
         name: "Certificate",
         default: Absent("`node-N.pem`"),
-        kind: Kind::File(|tls| &mut tls.certificate),
+        kind: ValueKind::File(|tls| &mut tls.certificate),
         doc: "The node's certificate, followed by any intermediate CAs.",
     },
-    Key {
+    KeySpec {
         name: "Key",
         default: Absent("`node-N.key`"),
-        kind: Kind::File(|tls| &mut tls.key),
+        kind: ValueKind::File(|tls| &mut tls.key),
         doc: "Its private key, which only the owner may read. If root owns it, mode 640 is allowed \
               too.",
     },
-    Key {
+    KeySpec {
         name: "Revoked",
         default: Absent("`revoked.pem`, if it exists"),
-        kind: Kind::File(|tls| &mut tls.revoked),
+        kind: ValueKind::File(|tls| &mut tls.revoked),
         doc: "The CAs' revocation lists (CRLs).",
     },
-    Key {
+    KeySpec {
         name: "NodeNames",
         default: Absent("the names that `raft-ctl tls` writes"),
-        kind: Kind::Text {
+        kind: ValueKind::Text {
             allowed: "comma-separated names",
-            store: |tls, text| tls.names.set_nodes(text),
-            show: |tls| tls.names.show_nodes(),
+            store: |tls, text| tls.names.set_node_rules(text),
+            format: |tls| tls.names.format_node_rules(),
         },
         doc: "Maps names in certificates of [your company's CA](security.md#your-companys-ca) to \
               nodes, such as `DNS:raft-{node}.example.com`. Then only these names and `UserNames` \
               are accepted.",
     },
-    Key {
+    KeySpec {
         name: "UserNames",
         default: Absent("none"),
-        kind: Kind::Text {
+        kind: ValueKind::Text {
             allowed: "comma-separated names",
-            store: |tls, text| tls.names.set_users(text),
-            show: |tls| tls.names.show_users(),
+            store: |tls, text| tls.names.set_user_rules(text),
+            format: |tls| tls.names.format_user_rules(),
         },
         doc: "Maps names to users, such as `admin=email:ann@example.com`. Needs `NodeNames`.",
     },
 ];
 
-impl Tls {
+impl TlsConfig {
     /// The file with the certificates of the CAs.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
@@ -133,10 +133,10 @@ impl Tls {
     /// The certificate and the private key of node `id`, which is started on this host.
     #[must_use]
     pub fn node_files(&self, id: NodeId) -> (PathBuf, PathBuf) {
-        let own = |path: &Option<PathBuf>, ending: &str| {
-            path.clone().unwrap_or_else(|| self.directory.join(format!("node-{id}.{ending}")))
+        let path_or_default = |path: &Option<PathBuf>, extension: &str| {
+            path.clone().unwrap_or_else(|| self.directory.join(format!("node-{id}.{extension}")))
         };
-        (own(&self.certificate, "pem"), own(&self.key, "key"))
+        (path_or_default(&self.certificate, "pem"), path_or_default(&self.key, "key"))
     }
 
     /// The certificate and the private key with which clients of this host identify themselves.
@@ -152,17 +152,17 @@ impl Tls {
     }
 }
 
-impl Default for Tls {
-    fn default() -> Tls {
-        let blank = Tls {
+impl Default for TlsConfig {
+    fn default() -> TlsConfig {
+        let blank = TlsConfig {
             mode: TlsMode::Off,
             directory: PathBuf::new(),
             ca: None,
             certificate: None,
             key: None,
             revoked: None,
-            names: Names::default(),
+            names: CertificateNames::default(),
         };
-        with_defaults(blank, TLS)
+        with_defaults(blank, TLS_KEYS)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_model::{ClusterId, MAX_ADDRESS_BYTES, NodeId};
 
-use super::settings::{Address, Listen};
+use super::settings::{Address, ListenAddress};
 
 /// The units of durations, in milliseconds, the largest first.
 const DURATION_UNITS: &[(&str, u64)] =
@@ -35,7 +35,7 @@ const MAX_HOST_BYTES: usize = MAX_ADDRESS_BYTES as usize - ":65535".len();
 pub(super) const MAX_NAME_BYTES: usize = 64;
 
 /// Accepts the words of Python's `getboolean`, in any case.
-pub(super) fn parse_switch(text: &str) -> Option<bool> {
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Some(true),
         "false" | "no" | "off" | "0" => Some(false),
@@ -43,14 +43,14 @@ pub(super) fn parse_switch(text: &str) -> Option<bool> {
     }
 }
 
-pub(super) fn show_switch(value: bool) -> String {
+pub(super) fn format_bool(value: bool) -> String {
     (if value { "True" } else { "False" }).to_owned()
 }
 
 /// A whole number in plain digits.
 pub(super) fn parse_count(text: &str) -> Option<u64> {
-    let plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if plain { text.parse().ok() } else { None }
+    let all_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if all_digits { text.parse().ok() } else { None }
 }
 
 /// Parses a duration as in raft.ini: a whole number with `ms`, `s`, `m`, `h` or `d`, or without a
@@ -60,9 +60,9 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     parse_scaled(text, DURATION_UNITS).map(Duration::from_millis)
 }
 
-pub(super) fn show_duration(value: Duration) -> String {
+pub(super) fn format_duration(value: Duration) -> String {
     let milliseconds = u64::try_from(value.as_millis()).unwrap_or(u64::MAX);
-    show_scaled(milliseconds, DURATION_UNITS)
+    format_scaled(milliseconds, DURATION_UNITS)
 }
 
 /// Parses a size as in raft.ini: a whole number with `KiB`, `MiB`, `GiB`, `TiB`, `KB`, `MB`, `GB`,
@@ -72,8 +72,8 @@ pub fn parse_size(text: &str) -> Option<u64> {
     parse_scaled(text, SIZE_UNITS)
 }
 
-pub(super) fn show_size(bytes: u64) -> String {
-    show_scaled(bytes, &SIZE_UNITS[..5])
+pub(super) fn format_size(bytes: u64) -> String {
+    format_scaled(bytes, &SIZE_UNITS[..5])
 }
 
 fn parse_scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
@@ -96,10 +96,10 @@ pub(super) fn parse_max_memory(text: &str) -> Result<u64, String> {
 }
 
 /// Writes the number in the largest unit that gives a whole number.
-fn show_scaled(number: u64, units: &[(&str, u64)]) -> String {
-    let fits = |scale: u64| number >= scale && number.is_multiple_of(scale);
-    let found = units.iter().find(|(_, scale)| fits(*scale)).or(units.last());
-    match found {
+fn format_scaled(number: u64, units: &[(&str, u64)]) -> String {
+    let divides = |scale: u64| number >= scale && number.is_multiple_of(scale);
+    let best_unit = units.iter().find(|(_, scale)| divides(*scale)).or(units.last());
+    match best_unit {
         Some((unit, scale)) => format!("{}{unit}", number / scale),
         None => number.to_string(),
     }
@@ -108,20 +108,21 @@ fn show_scaled(number: u64, units: &[(&str, u64)]) -> String {
 /// Parses a host name or an IP address. An IPv6 address may have brackets. Addresses are returned
 /// in their canonical form.
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    if let Ok(address) = bare.parse::<IpAddr>() {
+    let unbracketed =
+        text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    if let Ok(address) = unbracketed.parse::<IpAddr>() {
         return Ok(address.to_string());
     }
     if text.matches(':').count() == 1 {
         return Err("must be a host alone; the port has a key of its own".to_owned());
     }
-    let letters = |part: &str| {
+    let is_dns_label = |part: &str| {
         !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
     };
-    let named = text.len() <= MAX_HOST_BYTES && text.split('.').all(letters);
+    let is_host_name = text.len() <= MAX_HOST_BYTES && text.split('.').all(is_dns_label);
     // A resolver would accept 127.1 or 10.0.0 as an address, but not as the intended one.
-    let numeric = text.split('.').next_back().is_some_and(|part| parse_count(part).is_some());
-    if named && !numeric {
+    let is_numeric = text.split('.').next_back().is_some_and(|part| parse_count(part).is_some());
+    if is_host_name && !is_numeric {
         Ok(text.to_owned())
     } else {
         Err("must be a host name or an IP address, such as 10.0.0.1 or ::1".to_owned())
@@ -137,18 +138,18 @@ pub(super) fn parse_port(text: &str) -> Result<u16, String> {
 }
 
 /// Parses a host with an optional port.
-pub(super) fn parse_listen(text: &str) -> Result<Listen, String> {
-    let wrong = || "must be HOST or HOST:PORT, such as 0.0.0.0 or [::]:3111".to_owned();
+pub(super) fn parse_listen(text: &str) -> Result<ListenAddress, String> {
+    let syntax_error = || "must be HOST or HOST:PORT, such as 0.0.0.0 or [::]:3111".to_owned();
     if let Ok(host) = parse_host(text) {
-        return Ok(Listen { host, port: None });
+        return Ok(ListenAddress { host, port: None });
     }
-    let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+    let (host, port) = text.rsplit_once(':').ok_or_else(syntax_error)?;
     if host.contains(':') && !host.starts_with('[') {
-        return Err(wrong());
+        return Err(syntax_error());
     }
-    let host = parse_host(host).map_err(|_| wrong())?;
+    let host = parse_host(host).map_err(|_| syntax_error())?;
     let port = parse_port(port).map_err(|reason| format!("the port {reason}"))?;
-    Ok(Listen { host, port: Some(port) })
+    Ok(ListenAddress { host, port: Some(port) })
 }
 
 impl FromStr for Address {
@@ -157,8 +158,10 @@ impl FromStr for Address {
     /// Parses `host:port`, with brackets around an IPv6 address.
     fn from_str(text: &str) -> Result<Address, String> {
         match parse_listen(text) {
-            Ok(Listen { host, port: Some(port) }) => Ok(Address { host, port }),
-            Ok(Listen { port: None, .. }) => Err("must be HOST:PORT; the port is missing".into()),
+            Ok(ListenAddress { host, port: Some(port) }) => Ok(Address { host, port }),
+            Ok(ListenAddress { port: None, .. }) => {
+                Err("must be HOST:PORT; the port is missing".into())
+            }
             Err(_) => Err("must be HOST:PORT, such as 10.0.0.1:3111 or [::1]:3111".into()),
         }
     }
@@ -166,8 +169,8 @@ impl FromStr for Address {
 
 /// Parses the label of a node. It can't be all digits, since `-n 3` means the number.
 pub(super) fn parse_label(text: &str) -> Result<String, String> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if text.is_empty() || text.len() > MAX_NAME_BYTES || !text.bytes().all(plain) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if text.is_empty() || text.len() > MAX_NAME_BYTES || !text.bytes().all(is_allowed) {
         return Err(format!("must be 1..{MAX_NAME_BYTES} letters, digits, \"-\", \"_\" or \".\""));
     }
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -193,9 +196,9 @@ pub(super) fn parse_node_id(text: &str) -> Result<NodeId, String> {
 /// Parses 32 hexadecimal digits; dashes are ignored.
 pub(super) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
     let digits: String = text.chars().filter(|character| *character != '-').collect();
-    let hexadecimal = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     match u128::from_str_radix(&digits, 16) {
-        Ok(number) if hexadecimal && number != 0 => Ok(ClusterId(number)),
+        Ok(number) if is_hex && number != 0 => Ok(ClusterId(number)),
         _ => Err("must be 32 hexadecimal digits, not all 0".to_owned()),
     }
 }
@@ -223,39 +226,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_duration_counts_milliseconds_and_a_unit_may_follow() {
+    fn duration_unit_defaults_to_milliseconds() {
         let milliseconds = |text: &str| parse_duration(text).map(|value| value.as_millis());
         assert_eq!(milliseconds("12000"), Some(12_000));
         assert_eq!(milliseconds("150ms"), Some(150));
         assert_eq!(milliseconds("2 s"), Some(2_000));
         assert_eq!(milliseconds("5m"), Some(300_000));
         assert_eq!(milliseconds("1H"), Some(3_600_000));
-        for wrong in ["", "ms", "1.5s", "-1", "+1", "1 2", "2y", "1s1", "99999999999999999999"] {
-            assert_eq!(milliseconds(wrong), None, "{wrong}");
+        for invalid in ["", "ms", "1.5s", "-1", "+1", "1 2", "2y", "1s1", "99999999999999999999"] {
+            assert_eq!(milliseconds(invalid), None, "{invalid}");
         }
         assert_eq!(milliseconds("18446744073709551615d"), None);
     }
 
     #[test]
-    fn sizes_know_binary_and_decimal_units() {
+    fn sizes_accept_binary_and_decimal_units() {
         assert_eq!(parse_size("4096"), Some(4096));
         assert_eq!(parse_size("64KiB"), Some(64 << 10));
         assert_eq!(parse_size("64 mib"), Some(64 << 20));
         assert_eq!(parse_size("1GiB"), Some(1 << 30));
         assert_eq!(parse_size("2MB"), Some(2_000_000));
-        for wrong in ["64M", "MiB", "1.5GiB", "0x10", "16777216TiB"] {
-            assert_eq!(parse_size(wrong), None, "{wrong}");
+        for invalid in ["64M", "MiB", "1.5GiB", "0x10", "16777216TiB"] {
+            assert_eq!(parse_size(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn durations_and_sizes_are_written_in_the_largest_whole_unit() {
-        assert_eq!(show_duration(Duration::from_millis(12_000)), "12s");
-        assert_eq!(show_duration(Duration::from_millis(1_500)), "1500ms");
-        assert_eq!(show_duration(Duration::from_millis(0)), "0ms");
-        assert_eq!(show_size(64 << 20), "64MiB");
-        assert_eq!(show_size(1_000_000), "1000000B");
-        assert_eq!(show_size(0), "0B");
+    fn durations_and_sizes_use_largest_exact_unit() {
+        assert_eq!(format_duration(Duration::from_millis(12_000)), "12s");
+        assert_eq!(format_duration(Duration::from_millis(1_500)), "1500ms");
+        assert_eq!(format_duration(Duration::from_millis(0)), "0ms");
+        assert_eq!(format_size(64 << 20), "64MiB");
+        assert_eq!(format_size(1_000_000), "1000000B");
+        assert_eq!(format_size(0), "0B");
     }
 
     #[test]
@@ -264,13 +267,13 @@ mod tests {
         assert_eq!(parse_host("[::1]").unwrap(), "::1");
         assert_eq!(parse_host("FE80:0::1").unwrap(), "fe80::1");
         assert_eq!(parse_host("db-3.example.org").unwrap(), "db-3.example.org");
-        for wrong in ["", "a b", "127.0.0", "10.0.0.256", "a..b", "a:1", "x/y", "[::1", ":::"] {
-            assert!(parse_host(wrong).is_err(), "{wrong}");
+        for invalid in ["", "a b", "127.0.0", "10.0.0.256", "a..b", "a:1", "x/y", "[::1", ":::"] {
+            assert!(parse_host(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn the_longest_host_and_port_fit_into_a_members_address() {
+    fn longest_host_and_port_fit_in_member_address() {
         let longest = format!("{}.example", "a.".repeat(120) + "b");
         assert_eq!(longest.len(), MAX_HOST_BYTES);
         let host = parse_host(&longest).unwrap();
@@ -280,35 +283,36 @@ mod tests {
     }
 
     #[test]
-    fn what_is_bound_may_name_a_port() {
-        let listen = |text: &str| parse_listen(text).ok().map(|l| (l.host, l.port));
+    fn listen_address_port_is_optional() {
+        let listen =
+            |text: &str| parse_listen(text).ok().map(|address| (address.host, address.port));
         assert_eq!(listen("0.0.0.0"), Some(("0.0.0.0".to_owned(), None)));
         assert_eq!(listen("0.0.0.0:99"), Some(("0.0.0.0".to_owned(), Some(99))));
         assert_eq!(listen("::"), Some(("::".to_owned(), None)));
         assert_eq!(listen("[::]:99"), Some(("::".to_owned(), Some(99))));
-        for wrong in ["", ":99", "a:0", "a:65536", "::1]:5", "a:b:c"] {
-            assert_eq!(listen(wrong), None, "{wrong}");
+        for invalid in ["", ":99", "a:0", "a:65536", "::1]:5", "a:b:c"] {
+            assert_eq!(listen(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn a_cluster_id_is_128_bits_in_hexadecimal() {
+    fn cluster_id_is_32_hex_digits() {
         let id = parse_cluster_id("00112233-4455-6677-8899-aabbccddeeff").unwrap();
         assert_eq!(id.0, 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
         assert_eq!(parse_cluster_id(&id.to_string()), Ok(id));
-        for wrong in ["", "0", "6f1d2c", &"0".repeat(32), "+0112233445566778899aabbccddeeff"] {
-            assert!(parse_cluster_id(wrong).is_err(), "{wrong}");
+        for invalid in ["", "0", "6f1d2c", &"0".repeat(32), "+0112233445566778899aabbccddeeff"] {
+            assert!(parse_cluster_id(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn words_of_python_switch() {
+    fn booleans_accept_python_spellings() {
         for text in ["True", "yes", "ON", "1"] {
-            assert_eq!(parse_switch(text), Some(true));
+            assert_eq!(parse_bool(text), Some(true));
         }
         for text in ["False", "no", "OFF", "0"] {
-            assert_eq!(parse_switch(text), Some(false));
+            assert_eq!(parse_bool(text), Some(false));
         }
-        assert_eq!(parse_switch("maybe"), None);
+        assert_eq!(parse_bool("maybe"), None);
     }
 }

@@ -15,16 +15,16 @@ pub const BUG: u8 = 134;
 
 /// The code of a program that a signal has stopped at once.
 #[must_use]
-pub fn stopped_by(signal: i32) -> u8 {
+pub fn from_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
 /// The list of exit codes for `--help`.
 #[must_use]
-pub fn listing(meanings: &[(u8, &str)]) -> String {
+pub fn format_help(descriptions: &[(u8, &str)]) -> String {
     let mut text = "Exit codes:".to_owned();
-    for (code, meaning) in meanings {
-        write!(text, "\n  {code:>3}  {meaning}").expect("a string takes any text");
+    for (code, description) in descriptions {
+        write!(text, "\n  {code:>3}  {description}").expect("a string takes any text");
     }
     text
 }

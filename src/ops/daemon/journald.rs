@@ -12,36 +12,37 @@ use rustix::fs::fstat;
 const STREAM_VARIABLE: &str = "JOURNAL_STREAM";
 
 /// Whether the journal reads what is written to `output`.
-pub(super) fn reads(output: &impl AsFd) -> bool {
-    env::var(STREAM_VARIABLE).is_ok_and(|stream| is_stream(output, &stream))
+pub(super) fn is_connected(output: &impl AsFd) -> bool {
+    env::var(STREAM_VARIABLE).is_ok_and(|stream| has_stream_id(output, &stream))
 }
 
 /// If the journal reads this process's log, makes a child that logs into `pipe` write priorities, too.
 pub fn pass_on(child: &mut Command, pipe: &impl AsFd) {
-    if reads(&stderr())
-        && let Some(stream) = stream_of(pipe)
+    if is_connected(&stderr())
+        && let Some(stream) = stream_id(pipe)
     {
         child.env(STREAM_VARIABLE, stream);
     }
 }
 
-fn is_stream(output: &impl AsFd, stream: &str) -> bool {
-    stream_of(output).is_some_and(|found| found == stream)
+fn has_stream_id(output: &impl AsFd, stream: &str) -> bool {
+    stream_id(output).is_some_and(|id| id == stream)
 }
 
 /// The device and inode of `output`: `8:131072`.
-fn stream_of(output: &impl AsFd) -> Option<String> {
-    fstat(output).ok().map(|found| format!("{}:{}", found.st_dev, found.st_ino))
+fn stream_id(output: &impl AsFd) -> Option<String> {
+    fstat(output).ok().map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
 /// Splits a line into its priority, which may be empty, and the rest.
 pub(super) fn split_priority(line: &[u8]) -> (&[u8], &[u8]) {
-    let found = Level::iter().map(priority).find(|priority| line.starts_with(priority.as_bytes()));
-    line.split_at(found.map_or(0, str::len))
+    let prefix =
+        Level::iter().map(priority_prefix).find(|priority| line.starts_with(priority.as_bytes()));
+    line.split_at(prefix.map_or(0, str::len))
 }
 
 /// The beginning of a line that has this level.
-pub(super) const fn priority(level: Level) -> &'static str {
+pub(super) const fn priority_prefix(level: Level) -> &'static str {
     match level {
         Level::Error => "<3>",
         Level::Warn => "<4>",
@@ -57,13 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_journal_is_known_by_device_and_inode() {
+    fn journal_stream_is_identified_by_device_and_inode() {
         let (reader, writer) = pipe().unwrap();
-        let found = fstat(&reader).unwrap();
-        let (device, inode) = (found.st_dev, found.st_ino);
-        assert!(is_stream(&writer, &format!("{device}:{inode}")));
-        assert!(!is_stream(&writer, &format!("{device}:{}", inode + 1)));
-        assert!(!is_stream(&writer, &format!("{}:{inode}", device + 1)));
-        assert!(!is_stream(&writer, ""));
+        let stat = fstat(&reader).unwrap();
+        let (device, inode) = (stat.st_dev, stat.st_ino);
+        assert!(has_stream_id(&writer, &format!("{device}:{inode}")));
+        assert!(!has_stream_id(&writer, &format!("{device}:{}", inode + 1)));
+        assert!(!has_stream_id(&writer, &format!("{}:{inode}", device + 1)));
+        assert!(!has_stream_id(&writer, ""));
     }
 }

@@ -5,81 +5,86 @@ use std::sync::{OnceLock, PoisonError, RwLock};
 use env_logger::Logger;
 use log::{LevelFilter, Log, Metadata, Record};
 
-use super::Filter;
+use super::LogFilter;
 
 /// The log of this process, once it has one.
-static RUNNING: OnceLock<Leveled> = OnceLock::new();
+static LOGGER: OnceLock<ReloadableLogger> = OnceLock::new();
 
 /// A log that takes only the events that its present levels allow.
-struct Leveled {
+struct ReloadableLogger {
     /// Formats and writes every event that it gets.
-    log: Logger,
+    output: Logger,
     /// Records events whatever the levels are.
-    recording: Option<Logger>,
+    recorder: Option<Logger>,
     /// The levels that the process was started with.
-    first: Filter,
-    present: RwLock<Levels>,
+    initial_filter: LogFilter,
+    current_filter: RwLock<CompiledFilter>,
 }
 
-struct Levels {
-    filter: Filter,
+struct CompiledFilter {
+    filter: LogFilter,
     rules: env_filter::Filter,
 }
 
-impl From<Filter> for Levels {
-    fn from(filter: Filter) -> Levels {
-        Levels { rules: filter.rules(), filter }
+impl From<LogFilter> for CompiledFilter {
+    fn from(filter: LogFilter) -> CompiledFilter {
+        CompiledFilter { rules: filter.to_env_filter(), filter }
     }
 }
 
-impl Leveled {
+impl ReloadableLogger {
     /// Passes on the events up to this level, and those that are recorded.
-    fn pass_on(&self, shown: LevelFilter) {
-        let recorded = self.recording.as_ref().map_or(LevelFilter::Off, Logger::filter);
-        log::set_max_level(shown.max(recorded));
+    fn update_max_level(&self, output_level: LevelFilter) {
+        let recorder_level = self.recorder.as_ref().map_or(LevelFilter::Off, Logger::filter);
+        log::set_max_level(output_level.max(recorder_level));
     }
 }
 
-/// Makes `log` the log of this process. `recording` gets the events whatever the levels are.
+/// Makes `output` the log of this process. `recorder` gets the events whatever the levels are.
 ///
 /// # Panics
 ///
 /// If this process has a log already.
-pub(super) fn start(log: Logger, recording: Option<Logger>, first: Filter) {
-    let present = Levels::from(first.clone());
-    let most = present.rules.filter();
-    let present = RwLock::new(present);
-    let running = RUNNING.get_or_init(|| Leveled { log, recording, first, present });
-    log::set_logger(running).expect("a process has one log");
-    running.pass_on(most);
+pub(super) fn install(output: Logger, recorder: Option<Logger>, initial_filter: LogFilter) {
+    let current_filter = CompiledFilter::from(initial_filter.clone());
+    let max_level = current_filter.rules.filter();
+    let current_filter = RwLock::new(current_filter);
+    let logger = LOGGER.get_or_init(|| ReloadableLogger {
+        output,
+        recorder,
+        initial_filter,
+        current_filter,
+    });
+    log::set_logger(logger).expect("a process has one log");
+    logger.update_max_level(max_level);
 }
 
-/// The levels of this process's log in the form of `--log`. With `new`, they are set first; an empty
+/// The levels of this process's log in the form of `--log`. With `new_filter`, they are set first; an empty
 /// text stands for those that the process was started with.
 ///
 /// # Errors
 ///
-/// If `new` has another form, or this process has no log. Then nothing changes.
-pub fn log_levels(new: Option<&str>) -> Result<String, String> {
-    let Some(running) = RUNNING.get() else { return Err("this process has no log".to_owned()) };
-    let filter = match new {
+/// If `new_filter` has another form, or this process has no log. Then nothing changes.
+pub fn log_levels(new_filter: Option<&str>) -> Result<String, String> {
+    let Some(logger) = LOGGER.get() else { return Err("this process has no log".to_owned()) };
+    let filter = match new_filter {
         None => {
-            let present = running.present.read().unwrap_or_else(PoisonError::into_inner);
-            return Ok(present.filter.to_string());
+            let current = logger.current_filter.read().unwrap_or_else(PoisonError::into_inner);
+            return Ok(current.filter.to_string());
         }
-        Some("") => running.first.clone(),
-        Some(text) => text.parse::<Filter>()?.or_level(running.first.level()),
+        Some("") => logger.initial_filter.clone(),
+        Some(text) => text.parse::<LogFilter>()?.or_default_level(logger.initial_filter.level()),
     };
-    let (text, levels) = (filter.to_string(), Levels::from(filter));
-    let mut present = running.present.write().unwrap_or_else(PoisonError::into_inner);
-    running.pass_on(levels.rules.filter());
-    *present = levels;
+    let (text, compiled) = (filter.to_string(), CompiledFilter::from(filter));
+    let mut current = logger.current_filter.write().unwrap_or_else(PoisonError::into_inner);
+    logger.update_max_level(compiled.rules.filter());
+    *current = compiled;
     Ok(text)
 }
 
-impl Log for Leveled {
+impl Log for ReloadableLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let present = self.present.read().unwrap_or_else(PoisonError::into_inner);
+        let present = self.current_filter.read().unwrap_or_else(PoisonError::into_inner);
         present.rules.enabled(metadata)
     }
 
@@ -88,14 +93,14 @@ impl Log for Leveled {
         if record.target().starts_with("rustls") {
             return;
         }
-        self.recording.iter().for_each(|recording| recording.log(record));
+        self.recorder.iter().for_each(|recorder| recorder.log(record));
         if self.enabled(record.metadata()) {
-            self.log.log(record);
+            self.output.log(record);
         }
     }
 
     fn flush(&self) {
-        self.log.flush();
+        self.output.flush();
     }
 }
 
@@ -106,17 +111,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_component_has_its_own_level_and_lines_for_the_terminal_are_always_shown() {
+    fn module_level_overrides_default_and_terminal_lines_always_pass() {
         let allows = |text: &str, level: Level, target: &str| {
-            let filter = text.parse::<Filter>().unwrap().or_level(LevelFilter::Warn);
+            let filter = text.parse::<LogFilter>().unwrap().or_default_level(LevelFilter::Warn);
             let metadata = Metadata::builder().level(level).target(target).build();
-            Levels::from(filter).rules.enabled(&metadata)
+            CompiledFilter::from(filter).rules.enabled(&metadata)
         };
         assert!(allows("wire=debug", Level::Debug, "raft_node::wire"));
         assert!(!allows("wire=debug", Level::Trace, "raft_node::wire"));
         assert!(!allows("wire=debug", Level::Info, "raft_node::raft"));
         assert!(allows("wire=debug", Level::Warn, "raft_node::raft"));
-        assert!(allows("off", Level::Info, super::super::TO_TERMINAL));
+        assert!(allows("off", Level::Info, super::super::TERMINAL_TARGET));
         assert!(!allows("off", Level::Error, "raft_node::raft"));
     }
 }

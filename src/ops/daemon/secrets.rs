@@ -4,7 +4,7 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 /// Lets the process leave no core file, and no other process of its user read its memory. Both
 /// could contain keys and tokens.
-pub fn keep_secrets() {
+pub fn disable_core_dumps() {
     // The call can't fail with this value. If it did, the process would work as before.
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
@@ -16,9 +16,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_keeps_secrets_leaves_no_core_file() {
+    fn process_becomes_non_dumpable() {
         let before = dumpable_behavior().unwrap();
-        keep_secrets();
+        disable_core_dumps();
         assert_eq!(dumpable_behavior().unwrap(), DumpableBehavior::NotDumpable);
         set_dumpable_behavior(before).unwrap();
     }

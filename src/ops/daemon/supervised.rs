@@ -19,30 +19,30 @@ pub const HISTORY_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
 
 /// The hash of that history, if the supervisor knows it.
 #[must_use]
-pub fn supervised_history() -> Option<u128> {
+pub fn supervisor_history_id() -> Option<u128> {
     env::var(HISTORY_VARIABLE).ok()?.parse().ok()
 }
 
-fn supervisor() -> Option<i32> {
+fn supervisor_pid() -> Option<i32> {
     env::var(SUPERVISOR_VARIABLE).ok()?.parse().ok()
 }
 
 /// A program that a child starts inherits the variable, but doesn't get the socket.
 pub fn is_supervised() -> bool {
-    let is_socket = |input: Stat| FileType::from_raw_mode(input.st_mode) == FileType::Socket;
-    supervisor().is_some() && fstat(stdin()).is_ok_and(is_socket)
+    let is_socket = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Socket;
+    supervisor_pid().is_some() && fstat(stdin()).is_ok_and(is_socket)
 }
 
 /// Makes the kernel send this process a signal to stop when the supervisor ends, however that
 /// happens. Returns whether the supervisor is still running.
-pub(super) fn end_with_supervisor() -> bool {
-    let tied = set_parent_process_death_signal(Some(Signal::TERM));
+pub(super) fn exit_with_supervisor() -> bool {
+    let result = set_parent_process_death_signal(Some(Signal::TERM));
     let parent = getppid().map(|parent| parent.as_raw_pid());
-    tied.is_ok() && parent == supervisor()
+    result.is_ok() && parent == supervisor_pid()
 }
 
 /// The socket that is connected to the supervisor.
-pub(super) fn socket() -> io::Result<UnixDatagram> {
+pub(super) fn notify_socket() -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::from(stdin().as_fd().try_clone_to_owned()?);
     socket.set_nonblocking(true)?;
     Ok(socket)

@@ -5,19 +5,20 @@ use std::io::{IsTerminal, stderr};
 
 /// Whether the log goes to a terminal.
 #[must_use]
-pub fn is_attached() -> bool {
+pub fn stderr_is_terminal() -> bool {
     stderr().is_terminal()
 }
 
 /// Whether the log may have colours: on a terminal that supports them, unless `NO_COLOR` is set.
 /// `CLICOLOR_FORCE` turns them on.
 #[must_use]
-pub fn has_colour() -> bool {
-    let set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
-    if set("NO_COLOR") {
+pub fn supports_color() -> bool {
+    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
+    if is_set("NO_COLOR") {
         return false;
     }
     let forced =
         env::var_os("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0");
-    forced || (is_attached() && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb"))
+    forced
+        || (stderr_is_terminal() && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb"))
 }

@@ -7,7 +7,7 @@ use super::{Labels, Metric};
 
 /// The upper bounds of the buckets, in nanoseconds. A sync of a fast disk and a round trip in a LAN
 /// take some tens of microseconds, and a write that takes longer than ten seconds has timed out.
-const BOUNDS: [u64; 18] = [
+const BUCKET_BOUNDS: [u64; 18] = [
     25_000,
     50_000,
     100_000,
@@ -32,17 +32,17 @@ const BOUNDS: [u64; 18] = [
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
     /// The durations up to each bound and above the one before; the last are above all bounds.
-    counts: [u64; BOUNDS.len() + 1],
+    counts: [u64; BUCKET_BOUNDS.len() + 1],
     sum: Duration,
 }
 
 impl Histogram {
     #[inline]
-    pub fn record(&mut self, took: Duration) {
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let place = BOUNDS.partition_point(|bound| *bound < nanos);
-        self.counts[place] += 1;
-        self.sum = self.sum.saturating_add(took);
+    pub fn record(&mut self, duration: Duration) {
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let bucket = BUCKET_BOUNDS.partition_point(|bound| *bound < nanos);
+        self.counts[bucket] += 1;
+        self.sum = self.sum.saturating_add(duration);
     }
 
     /// How many durations were counted.
@@ -58,34 +58,34 @@ impl Histogram {
     }
 
     /// Appends the description and the type of a metric that is a histogram.
-    pub fn describe(metric: Metric, page: &mut String) {
+    pub fn write_header(metric: Metric, output: &mut String) {
         let Metric { name, help } = metric;
-        write!(page, "# HELP {name} {help}\n# TYPE {name} histogram\n").expect(TAKES_TEXT);
+        write!(output, "# HELP {name} {help}\n# TYPE {name} histogram\n").expect(INFALLIBLE_WRITE);
     }
 
     /// Appends the samples.
-    pub fn write(&self, metric: Metric, labels: &Labels, page: &mut String) {
+    pub fn write_samples(&self, metric: Metric, labels: &Labels, output: &mut String) {
         let (name, labels) = (metric.name, labels.to_string());
         let comma = if labels.is_empty() { "" } else { "," };
-        let bounds = BOUNDS.iter().map(|bound| Duration::from_nanos(*bound).as_secs_f64());
-        let mut sum = 0;
+        let bounds = BUCKET_BOUNDS.iter().map(|bound| Duration::from_nanos(*bound).as_secs_f64());
+        let mut cumulative = 0;
         for (bound, count) in bounds.zip(self.counts) {
-            sum += count;
-            writeln!(page, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {sum}")
-                .expect(TAKES_TEXT);
+            cumulative += count;
+            writeln!(output, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {cumulative}")
+                .expect(INFALLIBLE_WRITE);
         }
         let (count, seconds) = (self.count(), self.sum.as_secs_f64());
-        let all = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
+        let braced_labels = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
         write!(
-            page,
-            "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n{name}_sum{all} {seconds}\n\
-             {name}_count{all} {count}\n"
+            output,
+            "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n{name}_sum{braced_labels} {seconds}\n\
+             {name}_count{braced_labels} {count}\n"
         )
-        .expect(TAKES_TEXT);
+        .expect(INFALLIBLE_WRITE);
     }
 }
 
-const TAKES_TEXT: &str = "a string takes any text";
+const INFALLIBLE_WRITE: &str = "a string takes any text";
 
 #[cfg(test)]
 mod tests {
@@ -97,11 +97,11 @@ mod tests {
         for micros in [0, 25, 26, 1_000, 60_000_000] {
             histogram.record(Duration::from_micros(micros));
         }
-        let mut page = String::new();
+        let mut output = String::new();
         let metric = Metric::new("x_seconds", "How long x takes.");
-        histogram.write(metric, &Labels::default().and("node", 1), &mut page);
-        let lines: Vec<&str> = page.lines().collect();
-        assert_eq!(lines.len(), BOUNDS.len() + 3);
+        histogram.write_samples(metric, &Labels::default().with("node", 1), &mut output);
+        let lines: Vec<&str> = output.lines().collect();
+        assert_eq!(lines.len(), BUCKET_BOUNDS.len() + 3);
         for line in [
             "x_seconds_bucket{node=\"1\",le=\"0.000025\"} 2",
             "x_seconds_bucket{node=\"1\",le=\"0.00005\"} 3",
@@ -112,15 +112,15 @@ mod tests {
             "x_seconds_sum{node=\"1\"} 60.001051",
             "x_seconds_count{node=\"1\"} 5",
         ] {
-            assert!(lines.contains(&line), "{line}\n{page}");
+            assert!(lines.contains(&line), "{line}\n{output}");
         }
     }
 
     #[test]
-    fn a_histogram_without_labels_has_none_but_the_bound() {
-        let mut page = String::new();
-        Histogram::default().write(Metric::new("x", "X."), &Labels::default(), &mut page);
-        assert!(page.starts_with("x_bucket{le=\"0.000025\"} 0\n"), "{page}");
-        assert!(page.ends_with("x_sum 0\nx_count 0\n"), "{page}");
+    fn unlabeled_histogram_has_only_le_label() {
+        let mut output = String::new();
+        Histogram::default().write_samples(Metric::new("x", "X."), &Labels::default(), &mut output);
+        assert!(output.starts_with("x_bucket{le=\"0.000025\"} 0\n"), "{output}");
+        assert!(output.ends_with("x_sum 0\nx_count 0\n"), "{output}");
     }
 }

@@ -31,7 +31,7 @@ impl Metric {
     }
 
     #[must_use]
-    pub const fn sample(self, labels: Labels, value: Value) -> Sample {
+    pub const fn sample(self, labels: Labels, value: MetricValue) -> Sample {
         Sample { name: self.name, labels, value }
     }
 }
@@ -47,13 +47,13 @@ impl fmt::Display for Metric {
 pub const UP: Metric = Metric::new("raft_up", "Whether the node answers.");
 
 /// When a node's certificate, or one of its CAs, ends.
-pub const CERTIFICATE_END: Metric = Metric::new(
+pub const CERTIFICATE_EXPIRY: Metric = Metric::new(
     "raft_certificate_end_timestamp_seconds",
     "When the node's certificate, or one of its CAs, ends, in seconds since 1970.",
 );
 
 /// The same for the certificate with which `raft-ctl` connects.
-pub const CLIENT_CERTIFICATE_END: Metric = Metric::new(
+pub const CLIENT_CERTIFICATE_EXPIRY: Metric = Metric::new(
     "raft_client_certificate_end_timestamp_seconds",
     "When the certificate of raft-ctl, or one of its CAs, ends, in seconds since 1970.",
 );
@@ -72,133 +72,150 @@ pub const PROBLEM: Metric =
     Metric::new("raft_problem", "What `raft-ctl health` reports, and for which node.");
 
 /// The samples of [`PROBLEM`], one for each problem and the node that it is about.
-pub fn problems(
-    found: impl Iterator<Item = (String, Option<NodeId>)>,
+pub fn problem_samples(
+    problems: impl Iterator<Item = (String, Option<NodeId>)>,
 ) -> impl Iterator<Item = Sample> {
     // A node may have the same problem twice, but a sample may not appear twice.
-    let found: BTreeSet<_> = found.collect();
-    found.into_iter().map(|(code, node)| {
+    let problems: BTreeSet<_> = problems.collect();
+    problems.into_iter().map(|(code, node)| {
         let node = node.map_or_else(String::new, |node| node.to_string());
-        PROBLEM.sample(Labels::default().and("code", code).and("node", node), Value::Whole(1))
+        PROBLEM.sample(
+            Labels::default().with("code", code).with("node", node),
+            MetricValue::Integer(1),
+        )
     })
 }
 
 /// A node's status, and what only a comparison with other nodes shows.
 #[derive(Clone, Copy, Debug)]
-pub struct Observed<'a> {
+pub struct NodeObservation<'a> {
     pub status: &'a StatusReply,
     /// How many committed entries the node lacks, and the log time that they span.
-    pub behind: (u64, Duration),
+    pub lag: (u64, Duration),
     /// The round trip from the leader to the node.
     pub round_trip: Option<Duration>,
 }
 
 /// A metric that follows from a node's status.
 #[derive(Clone, Copy, Debug)]
-pub struct Family {
+pub struct StatusMetric {
     /// Its name and meaning.
     pub metric: Metric,
     /// Its value. `None` if there is none yet.
-    pub value: fn(&Observed<'_>) -> Option<Value>,
+    pub value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
 }
 
-const fn family(
+const fn status_metric(
     name: &'static str,
     help: &'static str,
-    value: fn(&Observed<'_>) -> Option<Value>,
-) -> Family {
-    Family { metric: Metric::new(name, help), value }
+    value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
+) -> StatusMetric {
+    StatusMetric { metric: Metric::new(name, help), value }
 }
 
 /// The metrics of each node that answers.
-pub const OF_A_NODE: &[Family] = &[
-    family("raft_is_leader", "Whether the node leads.", |node| {
-        whole(node.status.role == StatusRole::Leader)
+pub const NODE_METRICS: &[StatusMetric] = &[
+    status_metric("raft_is_leader", "Whether the node leads.", |node| {
+        integer(node.status.role == StatusRole::Leader)
     }),
-    family("raft_is_voter", "Whether the node votes.", |node| whole(node.status.voter)),
-    family("raft_voters", "The number of voters that the node knows.", |node| {
-        whole(quorum::voters(node.status))
+    status_metric("raft_is_voter", "Whether the node votes.", |node| integer(node.status.voter)),
+    status_metric("raft_voters", "The number of voters that the node knows.", |node| {
+        integer(quorum::voter_count(node.status))
     }),
-    family(
+    status_metric(
         "raft_tolerated_failures",
         "How many more voters may fail before writes stop. Only on the leader.",
-        |node| quorum::tolerated_failures(node.status).map(Value::Whole),
+        |node| quorum::tolerated_failures(node.status).map(MetricValue::Integer),
     ),
-    family("raft_term", "The term the node is in.", |node| whole(node.status.term.0)),
-    family("raft_first_index", "The first entry of the log.", |node| whole(node.status.first.0)),
-    family("raft_last_index", "The last entry of the log.", |node| whole(node.status.last.0)),
-    family("raft_durable_index", "The last entry that is synced.", |node| {
-        whole(node.status.durable.0)
+    status_metric("raft_term", "The term the node is in.", |node| integer(node.status.term.0)),
+    status_metric("raft_first_index", "The first entry of the log.", |node| {
+        integer(node.status.first.0)
     }),
-    family("raft_commit_index", "The last entry that the node knows to be committed.", |node| {
-        whole(node.status.commit.0)
+    status_metric("raft_last_index", "The last entry of the log.", |node| {
+        integer(node.status.last.0)
     }),
-    family("raft_applied_index", "The last entry that is applied to the state.", |node| {
-        whole(node.status.applied.0)
+    status_metric("raft_durable_index", "The last entry that is synced.", |node| {
+        integer(node.status.durable.0)
     }),
-    family(
+    status_metric(
+        "raft_commit_index",
+        "The last entry that the node knows to be committed.",
+        |node| integer(node.status.commit.0),
+    ),
+    status_metric("raft_applied_index", "The last entry that is applied to the state.", |node| {
+        integer(node.status.applied.0)
+    }),
+    status_metric(
         "raft_snapshot_index",
         "The last entry of the newest snapshot, 0 without one.",
-        |node| whole(node.status.snapshot.0),
+        |node| integer(node.status.snapshot.0),
     ),
-    family("raft_behind_entries", "Committed entries that the node is missing.", |node| {
-        whole(node.behind.0)
+    status_metric("raft_behind_entries", "Committed entries that the node is missing.", |node| {
+        integer(node.lag.0)
     }),
-    family("raft_behind_seconds", "How far the state is behind the newest one.", |node| {
-        Some(Value::Time(node.behind.1))
+    status_metric("raft_behind_seconds", "How far the state is behind the newest one.", |node| {
+        Some(MetricValue::Duration(node.lag.1))
     }),
-    family("raft_round_trip_seconds", "The round trip from the leader to the node.", |node| {
-        node.round_trip.map(Value::Time)
+    status_metric(
+        "raft_round_trip_seconds",
+        "The round trip from the leader to the node.",
+        |node| node.round_trip.map(MetricValue::Duration),
+    ),
+    status_metric("raft_disk_ok", "Whether the disk responds and has space.", |node| {
+        integer(node.status.disk_ok)
     }),
-    family("raft_disk_ok", "Whether the disk responds and has space.", |node| {
-        whole(node.status.disk_ok)
-    }),
-    family(
+    status_metric(
         "raft_sync_p99_seconds",
         "The time that 1 of 100 syncs of the log takes or exceeds.",
-        |node| node.status.sync_p99.map(Value::Time),
+        |node| node.status.sync_p99.map(MetricValue::Duration),
     ),
-    family("raft_log_bytes", "The size of the log on the disk.", |node| {
-        whole(node.status.log_bytes)
+    status_metric("raft_log_bytes", "The size of the log on the disk.", |node| {
+        integer(node.status.log_bytes)
     }),
-    family("raft_log_segments", "The number of files of the log.", |node| {
-        whole(node.status.segments)
+    status_metric("raft_log_segments", "The number of files of the log.", |node| {
+        integer(node.status.segments)
     }),
-    family("raft_log_writes_total", "Writes of the log since the node was started.", |node| {
-        whole(node.status.writes)
+    status_metric(
+        "raft_log_writes_total",
+        "Writes of the log since the node was started.",
+        |node| integer(node.status.writes),
+    ),
+    status_metric("raft_keys", "The number of keys.", |node| integer(node.status.keys)),
+    status_metric("raft_state_bytes", "The size of all keys and values.", |node| {
+        integer(node.status.state_bytes)
     }),
-    family("raft_keys", "The number of keys.", |node| whole(node.status.keys)),
-    family("raft_state_bytes", "The size of all keys and values.", |node| {
-        whole(node.status.state_bytes)
+    status_metric("raft_clients", "The number of connected clients.", |node| {
+        integer(node.status.clients)
     }),
-    family("raft_clients", "The number of connected clients.", |node| whole(node.status.clients)),
-    family("raft_starts_total", "How often a node was started with this directory.", |node| {
-        whole(node.status.boot.0)
-    }),
-    family("raft_uptime_seconds", "How long the node has run.", |node| {
-        Some(Value::Time(node.status.uptime))
+    status_metric(
+        "raft_starts_total",
+        "How often a node was started with this directory.",
+        |node| integer(node.status.boot.0),
+    ),
+    status_metric("raft_uptime_seconds", "How long the node has run.", |node| {
+        Some(MetricValue::Duration(node.status.uptime))
     }),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Value {
+pub enum MetricValue {
     /// A number, or 1 for yes and 0 for no.
-    Whole(u64),
+    Integer(u64),
     /// A duration, which is shown in seconds.
-    Time(Duration),
+    Duration(Duration),
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for MetricValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Value::Whole(value) => value.fmt(f),
-            Value::Time(value) => value.as_secs_f64().fmt(f),
+            MetricValue::Integer(value) => value.fmt(f),
+            MetricValue::Duration(value) => value.as_secs_f64().fmt(f),
         }
     }
 }
 
-fn whole(value: impl Into<u64>) -> Option<Value> {
-    Some(Value::Whole(value.into()))
+fn integer(value: impl Into<u64>) -> Option<MetricValue> {
+    Some(MetricValue::Integer(value.into()))
 }
 
 /// The labels of a sample.
@@ -210,7 +227,7 @@ pub struct Labels(pub BTreeMap<&'static str, String>);
 impl Labels {
     /// These labels and another one.
     #[must_use]
-    pub fn and(&self, name: &'static str, value: impl ToString) -> Labels {
+    pub fn with(&self, name: &'static str, value: impl ToString) -> Labels {
         let mut labels = self.clone();
         labels.0.insert(name, value.to_string());
         labels
@@ -219,8 +236,8 @@ impl Labels {
 
 impl fmt::Display for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (label, value)) in self.0.iter().enumerate() {
-            let comma = if place == 0 { "" } else { "," };
+        for (index, (label, value)) in self.0.iter().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             write!(f, "{comma}{label}=\"{value}\"")?;
         }
@@ -236,7 +253,7 @@ pub struct Sample {
     pub name: &'static str,
     /// What the value is about.
     pub labels: Labels,
-    pub value: Value,
+    pub value: MetricValue,
 }
 
 impl fmt::Display for Sample {

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use raft_client::tls::Credentials;
 use raft_model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber};
-use raft_wire::{Filled, FrameReader, PeerState, Purpose};
+use raft_wire::{ConnectionKind, FillResult, FrameReader, PeerState};
 
-use super::handshake::Relation;
-use super::outbound::{Outbound, SLICES};
+use super::handshake::PeerRelation;
+use super::send_queue::{MAX_IO_SLICES, SendQueue};
 use super::transport::Transport;
-use crate::driver::{ClientId, Identity};
+use crate::driver::{ClientId, ClientIdentity};
 
 /// The number of a connection. Numbers are never reused, so a late event can't reach another
 /// connection.
@@ -19,19 +19,19 @@ pub struct ConnectionId(pub usize);
 
 /// A node that this node connects to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Callee {
+pub enum DialTarget {
     /// A node from raft.ini or a member of the cluster.
     Node(NodeId),
     /// The node at the address that `--join` gives. Its number isn't known yet.
-    Contact,
+    Seed,
 }
 
-impl Callee {
+impl DialTarget {
     #[must_use]
-    pub const fn node(self) -> Option<NodeId> {
+    pub const fn node_id(self) -> Option<NodeId> {
         match self {
-            Callee::Node(id) => Some(id),
-            Callee::Contact => None,
+            DialTarget::Node(id) => Some(id),
+            DialTarget::Seed => None,
         }
     }
 }
@@ -40,21 +40,21 @@ impl Callee {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ConnectionStage {
     /// This node is connecting to another one.
-    Connecting(Callee),
+    Connecting(DialTarget),
     /// This node has sent its hello and waits for the answer.
-    Calling(Callee),
+    HelloSent(DialTarget),
     /// A peer or client has connected and hasn't sent its hello yet.
     Accepted,
     /// The handshake with another node is complete.
-    Node {
+    Peer {
         member: Member,
         /// Whether this node has made the connection.
-        is_called: bool,
-        relation: Relation,
+        is_outbound: bool,
+        relation: PeerRelation,
         /// The cluster's epoch in its hello. 0 if it belongs to no cluster.
         epoch: Epoch,
         /// The last entry of its log, from its hello.
-        last: LogId,
+        last_log_id: LogId,
         start: StartNumber,
     },
     /// The handshake with a client is complete.
@@ -64,12 +64,12 @@ pub(crate) enum ConnectionStage {
 }
 
 impl ConnectionStage {
-    pub(crate) const fn is_node(&self) -> bool {
+    pub(crate) const fn is_peer(&self) -> bool {
         matches!(
             self,
             ConnectionStage::Connecting(_)
-                | ConnectionStage::Calling(_)
-                | ConnectionStage::Node { .. }
+                | ConnectionStage::HelloSent(_)
+                | ConnectionStage::Peer { .. }
         )
     }
 }
@@ -79,14 +79,14 @@ impl ConnectionStage {
 pub(crate) struct Connection<S> {
     pub(crate) stream: S,
     pub(crate) transport: Transport,
-    pub(crate) remote: SocketAddr,
+    pub(crate) remote_addr: SocketAddr,
     pub(crate) stage: ConnectionStage,
     pub(crate) reader: FrameReader,
-    pub(crate) out: Outbound,
+    pub(crate) send_queue: SendQueue,
     /// Whether the socket may have data to read.
     pub(crate) is_readable: bool,
     /// Whether the other side has closed the connection, or it is broken.
-    pub(crate) has_ended: bool,
+    pub(crate) is_read_closed: bool,
     /// Whether the socket may accept more data.
     pub(crate) is_writable: bool,
     /// Whether it is in the list of connections that may have data to read.
@@ -98,104 +98,112 @@ pub(crate) struct Connection<S> {
     /// Whether it is a client beyond the limit, which may only ask about the node.
     pub(crate) is_over_limit: bool,
     /// The highest feature level that the other side supports, from its hello or answer.
-    pub(crate) supports: u32,
+    pub(crate) max_feature_level: u32,
     /// The cluster that a client's hello has named.
     pub(crate) cluster: Option<ClusterId>,
     /// How a client has proved who it is.
-    pub(crate) identity: Identity,
+    pub(crate) identity: ClientIdentity,
     /// Whether this node was in no cluster when it sent its hello.
-    pub(crate) has_greeted_as_empty: bool,
+    pub(crate) sent_hello_without_cluster: bool,
     /// The latest state that the member at the other end has reported here.
     pub(crate) peer_state: Option<Box<PeerState>>,
     /// The start of a rival, on whose account the node at the other end was asked whether it still runs.
-    pub(crate) probed_for: Option<StartNumber>,
+    pub(crate) probe_rival: Option<StartNumber>,
     /// The latest such start after which it has answered.
-    pub(crate) outlived: Option<StartNumber>,
+    pub(crate) outlived_rival: Option<StartNumber>,
     /// While the connection is closing: how many more bytes are read and dropped.
-    pub(crate) droppable_bytes: usize,
+    pub(crate) drain_budget: usize,
     /// What has passed over it since it was opened.
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: TrafficStats,
 }
 
 /// What has passed over a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficStats {
     /// The requests of a client.
     pub(crate) requests: u64,
     /// The bytes that this node has read and written, without those of TLS.
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
     /// The load when it was last listed.
-    listed: u64,
+    reported_load: u64,
 }
 
-impl Traffic {
+impl TrafficStats {
     /// The load since it was last listed, in requests. The node has as much work with 4 KiB as with
     /// another small request.
     pub(crate) fn load(&self) -> u64 {
-        self.total() - self.listed
+        self.total_load() - self.reported_load
     }
 
     /// Notes that the load so far was listed.
-    pub(crate) fn list(&mut self) {
-        self.listed = self.total();
+    pub(crate) fn mark_reported(&mut self) {
+        self.reported_load = self.total_load();
     }
 
-    const fn total(&self) -> u64 {
+    const fn total_load(&self) -> u64 {
         self.requests + (self.bytes_in + self.bytes_out) / 4096
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Written {
+pub(crate) struct WriteProgress {
     pub(crate) bytes: usize,
     /// Whether more data waits, and the socket may accept it at once.
     pub(crate) has_more: bool,
 }
 
 impl<S: Read + Write> Connection<S> {
-    pub(crate) fn accepted(stream: S, remote: SocketAddr, transport: Transport) -> Connection<S> {
-        let reader = FrameReader::accepting();
+    pub(crate) fn inbound(
+        stream: S,
+        remote_addr: SocketAddr,
+        transport: Transport,
+    ) -> Connection<S> {
+        let reader = FrameReader::inbound();
         Connection {
             transport,
-            ..Connection::new(stream, remote, ConnectionStage::Accepted, reader)
+            ..Connection::new(stream, remote_addr, ConnectionStage::Accepted, reader)
         }
     }
 
-    pub(crate) fn called(stream: S, remote: SocketAddr, to: Callee) -> Connection<S> {
-        let reader = FrameReader::calling(Purpose::Peer);
-        Connection::new(stream, remote, ConnectionStage::Connecting(to), reader)
+    pub(crate) fn outbound(
+        stream: S,
+        remote_addr: SocketAddr,
+        target: DialTarget,
+    ) -> Connection<S> {
+        let reader = FrameReader::outbound(ConnectionKind::Peer);
+        Connection::new(stream, remote_addr, ConnectionStage::Connecting(target), reader)
     }
 
     fn new(
         stream: S,
-        remote: SocketAddr,
+        remote_addr: SocketAddr,
         stage: ConnectionStage,
         reader: FrameReader,
     ) -> Connection<S> {
         Connection {
             stream,
             transport: Transport::Plain,
-            remote,
+            remote_addr,
             stage,
             reader,
-            out: Outbound::default(),
+            send_queue: SendQueue::default(),
             is_readable: false,
-            has_ended: false,
+            is_read_closed: false,
             is_writable: false,
             is_ready: false,
             is_dirty: false,
             is_paused: false,
             is_over_limit: false,
-            supports: 0,
+            max_feature_level: 0,
             cluster: None,
-            identity: Identity::Unknown,
-            has_greeted_as_empty: false,
+            identity: ClientIdentity::Anonymous,
+            sent_hello_without_cluster: false,
             peer_state: None,
-            probed_for: None,
-            outlived: None,
-            droppable_bytes: 0,
-            traffic: Traffic::default(),
+            probe_rival: None,
+            outlived_rival: None,
+            drain_budget: 0,
+            traffic: TrafficStats::default(),
         }
     }
 
@@ -205,40 +213,40 @@ impl<S: Read + Write> Connection<S> {
         &mut self,
         budget: usize,
         credentials: Option<&Credentials>,
-    ) -> io::Result<Filled> {
-        let source = (&mut self.stream, self.has_ended);
-        let filled = self.transport.fill(source, credentials, &mut self.reader, budget)?;
-        self.traffic.bytes_in += filled.bytes as u64;
-        Ok(filled)
+    ) -> io::Result<FillResult> {
+        let source = (&mut self.stream, self.is_read_closed);
+        let result = self.transport.fill(source, credentials, &mut self.reader, budget)?;
+        self.traffic.bytes_in += result.bytes as u64;
+        Ok(result)
     }
 
     /// Whether everything was given to the socket.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.out.is_empty() && !self.transport.wants_write()
+        self.send_queue.is_empty() && !self.transport.wants_write()
     }
 
     /// Writes the waiting data with one system call, unless it is encrypted.
-    pub(crate) fn write(&mut self) -> io::Result<Written> {
-        let mut slices = [IoSlice::new(&[]); SLICES];
-        let count = self.out.slices(&mut slices);
-        let offered: usize = slices[..count].iter().map(|slice| slice.len()).sum();
-        if offered == 0 && !self.transport.wants_write() {
-            return Ok(Written { bytes: 0, has_more: false });
+    pub(crate) fn write(&mut self) -> io::Result<WriteProgress> {
+        let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
+        let count = self.send_queue.fill_slices(&mut slices);
+        let pending_bytes: usize = slices[..count].iter().map(|slice| slice.len()).sum();
+        if pending_bytes == 0 && !self.transport.wants_write() {
+            return Ok(WriteProgress { bytes: 0, has_more: false });
         }
         loop {
             match self.transport.write(&mut self.stream, &slices[..count]) {
                 Ok((bytes, is_writable)) => {
-                    self.out.advance(bytes);
+                    self.send_queue.advance(bytes);
                     self.traffic.bytes_out += bytes as u64;
                     self.is_writable = is_writable;
                     // During a TLS handshake nothing is taken. What completes it is a read.
-                    let has_more = is_writable && bytes > 0 && !self.out.is_empty();
-                    return Ok(Written { bytes, has_more });
+                    let has_more = is_writable && bytes > 0 && !self.send_queue.is_empty();
+                    return Ok(WriteProgress { bytes, has_more });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_writable = false;
-                    return Ok(Written { bytes: 0, has_more: false });
+                    return Ok(WriteProgress { bytes: 0, has_more: false });
                 }
                 Err(error) => return Err(error),
             }
@@ -246,10 +254,12 @@ impl<S: Read + Write> Connection<S> {
     }
 
     /// The node at the other end, if it is known.
-    pub(crate) const fn node(&self) -> Option<NodeId> {
+    pub(crate) const fn node_id(&self) -> Option<NodeId> {
         match self.stage {
-            ConnectionStage::Connecting(callee) | ConnectionStage::Calling(callee) => callee.node(),
-            ConnectionStage::Node { member, .. } => Some(member.id),
+            ConnectionStage::Connecting(target) | ConnectionStage::HelloSent(target) => {
+                target.node_id()
+            }
+            ConnectionStage::Peer { member, .. } => Some(member.id),
             _ => None,
         }
     }

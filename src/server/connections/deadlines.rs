@@ -17,31 +17,31 @@ impl<K: Ord + Copy> Deadlines<K> {
     }
 
     /// Sets the deadline of `key` and replaces the one before.
-    pub(crate) fn set(&mut self, key: K, at: Time) {
-        self.clear(key);
-        self.by_key.insert(key, at);
-        self.by_time.insert((at, key));
+    pub(crate) fn set(&mut self, key: K, deadline: Time) {
+        self.remove(key);
+        self.by_key.insert(key, deadline);
+        self.by_time.insert((deadline, key));
     }
 
-    pub(crate) fn is_set(&self, key: K) -> bool {
+    pub(crate) fn contains(&self, key: K) -> bool {
         self.by_key.contains_key(&key)
     }
 
-    pub(crate) fn clear(&mut self, key: K) {
-        if let Some(at) = self.by_key.remove(&key) {
-            self.by_time.remove(&(at, key));
+    pub(crate) fn remove(&mut self, key: K) {
+        if let Some(deadline) = self.by_key.remove(&key) {
+            self.by_time.remove(&(deadline, key));
         }
     }
 
     /// The earliest deadline.
-    pub(crate) fn next(&self) -> Option<Time> {
-        self.by_time.first().map(|(at, _)| *at)
+    pub(crate) fn earliest(&self) -> Option<Time> {
+        self.by_time.first().map(|(deadline, _)| *deadline)
     }
 
     /// Removes the earliest deadline if it has passed. Returns its key.
-    pub(crate) fn pop(&mut self, now: Time) -> Option<K> {
-        let (_, key) = *self.by_time.first().filter(|(at, _)| *at <= now)?;
-        self.clear(key);
+    pub(crate) fn pop_expired(&mut self, now: Time) -> Option<K> {
+        let (_, key) = *self.by_time.first().filter(|(deadline, _)| *deadline <= now)?;
+        self.remove(key);
         Some(key)
     }
 }
@@ -60,25 +60,25 @@ mod tests {
         for (key, time) in [("b", 20), ("a", 30), ("c", 10)] {
             deadlines.set(key, at(time));
         }
-        assert_eq!(deadlines.next(), Some(at(10)));
-        assert_eq!(deadlines.pop(at(9)), None);
-        assert_eq!(deadlines.pop(at(25)), Some("c"));
-        assert_eq!(deadlines.pop(at(25)), Some("b"));
-        assert_eq!(deadlines.pop(at(25)), None);
-        assert_eq!(deadlines.next(), Some(at(30)));
+        assert_eq!(deadlines.earliest(), Some(at(10)));
+        assert_eq!(deadlines.pop_expired(at(9)), None);
+        assert_eq!(deadlines.pop_expired(at(25)), Some("c"));
+        assert_eq!(deadlines.pop_expired(at(25)), Some("b"));
+        assert_eq!(deadlines.pop_expired(at(25)), None);
+        assert_eq!(deadlines.earliest(), Some(at(30)));
     }
 
     #[test]
-    fn a_changed_or_cleared_deadline_has_no_effect_at_its_old_time() {
+    fn changed_or_removed_deadline_does_not_fire_at_its_old_time() {
         let mut deadlines = Deadlines::new();
         deadlines.set("a", at(10));
         deadlines.set("a", at(30));
         deadlines.set("b", at(15));
-        deadlines.clear("b");
-        assert_eq!((deadlines.next(), deadlines.by_time.len()), (Some(at(30)), 1));
-        assert_eq!(deadlines.pop(at(20)), None);
+        deadlines.remove("b");
+        assert_eq!((deadlines.earliest(), deadlines.by_time.len()), (Some(at(30)), 1));
+        assert_eq!(deadlines.pop_expired(at(20)), None);
         deadlines.set("a", at(10));
-        assert_eq!(deadlines.pop(at(20)), Some("a"));
-        assert_eq!(deadlines.next(), None);
+        assert_eq!(deadlines.pop_expired(at(20)), Some("a"));
+        assert_eq!(deadlines.earliest(), None);
     }
 }

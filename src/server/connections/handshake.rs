@@ -5,8 +5,8 @@
 //! cluster, the wrong addressee, an earlier start, a copied directory that runs twice, a directory
 //! that was lost or restored from a copy.
 
-mod plan;
-mod witness;
+mod bootstrap_plan;
+mod rollback_detection;
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use raft_model::{
     Term, Time,
 };
 use raft_wire::{
-    Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, KnownMatch, PROTOCOL, Party,
-    Purpose, Verdict, VersionRange,
+    Authentication, ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult, KnownProgress,
+    PROTOCOL_VERSIONS, PeerInfo, Recipient, VersionRange,
 };
 
 use crate::bootstrap::may_be_undecided;
@@ -30,15 +30,15 @@ pub(crate) struct LocalNode {
     pub(crate) cluster_name: String,
     pub(crate) nodes_hash: u64,
     /// The snapshot that the new cluster is to restore, if this node was started with `--restore`.
-    pub(crate) restores: Option<SnapshotId>,
+    pub(crate) restore_snapshot: Option<SnapshotId>,
     /// The address at which others reach it, as `host:port`.
     pub(crate) address: String,
     /// Whether the cluster keeps nothing across a restart. Then a member that returns with another
     /// incarnation is admitted: its earlier votes no longer count, and the leader replaces it by
     /// the new incarnation.
-    pub(crate) keeps_nothing: bool,
+    pub(crate) is_in_memory: bool,
     /// Whether it was started with `--join`: it forms no cluster and waits until one adds it.
-    pub(crate) joins: bool,
+    pub(crate) join_only: bool,
     /// The highest feature level that it supports.
     pub(crate) feature_level: u32,
 }
@@ -51,11 +51,11 @@ pub(crate) struct LocalState<'a> {
     /// The current term, which is durable.
     pub(crate) term: Term,
     /// The last durable entry of its log.
-    pub(crate) last: LogId,
+    pub(crate) last_log_id: LogId,
     /// The latest configuration and its index, if the node is in a cluster.
-    pub(crate) members: Option<(Index, &'a Configuration)>,
+    pub(crate) latest_config: Option<(Index, &'a Configuration)>,
     /// The latest configuration that is known to be committed. It says who was removed.
-    pub(crate) settled: Option<(Index, &'a Configuration)>,
+    pub(crate) committed_config: Option<(Index, &'a Configuration)>,
     /// The cluster's feature level.
     pub(crate) feature_level: u32,
     /// Whether the node is shutting down.
@@ -66,18 +66,18 @@ pub(crate) struct LocalState<'a> {
 
 /// Why a connection is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Rejection {
-    pub(crate) code: HelloRefusal,
+pub(crate) struct HandshakeError {
+    pub(crate) code: HelloRejection,
     /// The index of the entry that is the reason, or 0.
     pub(crate) index: Index,
-    pub(crate) text: String,
+    pub(crate) message: String,
 }
 
 /// What two connected nodes are to each other, and so which messages they exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Relation {
+pub(crate) enum PeerRelation {
     /// Both belong to the same cluster.
-    Members,
+    SameCluster,
     /// At least one is in no cluster, or in another one to which nothing binds it yet. They
     /// exchange only bootstrap entries.
     Bootstrapping,
@@ -89,34 +89,34 @@ struct KnownStart {
     boot: Boot,
     start: StartNumber,
     /// The number of the hello in which it was heard last.
-    at: u64,
+    hello_seq: u64,
 }
 
 /// Checks hellos, and remembers what they and the leader say about other nodes.
 #[derive(Debug)]
-pub(crate) struct Handshake {
-    me: LocalNode,
+pub(crate) struct Handshaker {
+    local_node: LocalNode,
     /// The latest starts of the members, and of the other nodes that were heard last.
     starts: BTreeMap<Member, KnownStart>,
     /// What the members, and the other nodes that the leader reported last, have acknowledged.
-    matches: BTreeMap<Member, KnownMatch>,
+    matches: BTreeMap<Member, KnownProgress>,
     /// Starts that were refused as `outdated`, with what was known of the member at the first
     /// refusal, and the time of that refusal.
-    outdated: BTreeMap<Member, (StartNumber, KnownMatch, Time)>,
+    outdated_starts: BTreeMap<Member, (StartNumber, KnownProgress, Time)>,
     now: Time,
     /// How many hellos were accepted.
-    hellos: u64,
+    accepted_hellos: u64,
 }
 
-impl Handshake {
-    pub(crate) fn new(me: LocalNode) -> Handshake {
-        Handshake {
-            me,
+impl Handshaker {
+    pub(crate) fn new(local_node: LocalNode) -> Handshaker {
+        Handshaker {
+            local_node,
             starts: BTreeMap::new(),
             matches: BTreeMap::new(),
-            outdated: BTreeMap::new(),
+            outdated_starts: BTreeMap::new(),
             now: Time::ZERO,
-            hellos: 0,
+            accepted_hellos: 0,
         }
     }
 
@@ -124,329 +124,345 @@ impl Handshake {
         self.now = now;
     }
 
-    pub(crate) const fn me(&self) -> &LocalNode {
-        &self.me
+    pub(crate) const fn local_node(&self) -> &LocalNode {
+        &self.local_node
     }
 
     /// Returns the hello to node `id`, or to whichever node answers if `id` is `None`. It names no
     /// incarnation: this node may not know yet that the other one has a new one. The answer says.
-    pub(crate) fn hello(&self, id: Option<NodeId>, local: &LocalState<'_>) -> Hello {
+    pub(crate) fn build_hello(&self, id: Option<NodeId>, local: &LocalState<'_>) -> Hello {
         Hello {
-            party: self.party(local),
-            to: Addressed { id, incarnation: None },
-            purpose: Purpose::Peer,
+            party: self.local_info(local),
+            to: Recipient { id, incarnation: None },
+            purpose: ConnectionKind::Peer,
             authentication: Authentication::default(),
         }
     }
 
-    pub(crate) fn answer(
+    pub(crate) fn build_reply(
         &self,
         hello: &Hello,
         local: &LocalState<'_>,
-        refused: Option<&Rejection>,
-    ) -> HelloAnswer {
-        let verdict = match refused {
-            Some(Rejection { code, index, text }) => {
-                Verdict::Refused { code: *code, index: *index, text: text.clone() }
+        rejection: Option<&HandshakeError>,
+    ) -> HelloReply {
+        let verdict = match rejection {
+            Some(HandshakeError { code, index, message }) => {
+                HelloResult::Refused { code: *code, index: *index, text: message.clone() }
             }
-            None => Verdict::Accepted {
-                protocol: PROTOCOL.common(hello.party.protocol).unwrap_or(PROTOCOL.highest),
+            None => HelloResult::Accepted {
+                protocol: PROTOCOL_VERSIONS
+                    .highest_common(hello.party.protocol)
+                    .unwrap_or(PROTOCOL_VERSIONS.highest),
                 feature_level: match local.feature_level {
                     0 => {
-                        let own = self.features();
-                        own.common(hello.party.features).unwrap_or(own.highest)
+                        let supported = self.features();
+                        supported.highest_common(hello.party.features).unwrap_or(supported.highest)
                     }
-                    known => known,
+                    level => level,
                 },
             },
         };
         let member = hello.party.member;
-        let to = Addressed {
+        let to = Recipient {
             id: member.map(|member| member.id),
             incarnation: member.map(|member| member.incarnation),
         };
-        HelloAnswer { party: self.party(local), to, purpose: hello.purpose, verdict }
+        HelloReply { party: self.local_info(local), to, purpose: hello.purpose, verdict }
     }
 
     /// Checks a hello and says what its sender is to this node.
-    pub(crate) fn check(
+    pub(crate) fn check_hello(
         &mut self,
         hello: &Hello,
         local: &LocalState<'_>,
-    ) -> Result<Relation, Rejection> {
-        let party = &hello.party;
-        if party.member == Some(self.me.member) && party.start == self.me.start {
-            let text = format!(
+    ) -> Result<PeerRelation, HandshakeError> {
+        let peer = &hello.party;
+        if peer.member == Some(self.local_node.member) && peer.start == self.local_node.start {
+            let message = format!(
                 "the address leads to node {} itself: correct the addresses in its raft.ini",
-                self.me.member.id
+                self.local_node.member.id
             );
-            return Err(reject(HelloRefusal::SAME_NODE, text));
+            return Err(reject(HelloRejection::SAME_NODE, message));
         }
-        self.check_form(hello, local)?;
+        self.check_envelope(hello, local)?;
         match (hello.purpose, hello.party.member) {
-            (Purpose::Peer, Some(member)) => self.check_peer(member, &hello.party, local),
+            (ConnectionKind::Peer, Some(member)) => self.check_peer(member, &hello.party, local),
             _ => check_client(&hello.party, local),
         }
     }
 
     /// Checks the answer of a node that has accepted this node's hello. If `id` is given, that node
     /// must have answered.
-    pub(crate) fn check_answer(
+    pub(crate) fn check_reply(
         &mut self,
         id: Option<NodeId>,
-        answer: &HelloAnswer,
+        reply: &HelloReply,
         local: &LocalState<'_>,
-    ) -> Result<(Member, Relation), Rejection> {
-        let Some(member) = answer.party.member else {
-            return Err(reject(HelloRefusal::ROLE, "it doesn't say which node it is".to_owned()));
+    ) -> Result<(Member, PeerRelation), HandshakeError> {
+        let Some(member) = reply.party.member else {
+            return Err(reject(HelloRejection::ROLE, "it doesn't say which node it is".to_owned()));
         };
         if let Some(id) = id.filter(|id| member.id != *id) {
-            let text = format!("node {} answered instead of node {id}", member.id);
-            return Err(reject(HelloRefusal::WRONG_NODE, text));
+            let message = format!("node {} answered instead of node {id}", member.id);
+            return Err(reject(HelloRejection::WRONG_NODE, message));
         }
-        let relation = self.check_peer(member, &answer.party, local)?;
+        let relation = self.check_peer(member, &reply.party, local)?;
         Ok((member, relation))
     }
 
     /// Whether a refusal protects the data, so that this node may have to exit. That takes a node
     /// with the expected id in a cluster of the right name: a node without a cluster knows of
     /// nothing that this one could break.
-    pub(crate) fn is_guard_refusal(&self, id: Option<NodeId>, answer: &HelloAnswer) -> bool {
-        let Verdict::Refused { code, .. } = &answer.verdict else { return false };
-        let party = &answer.party;
+    pub(crate) fn is_safety_rejection(&self, id: Option<NodeId>, reply: &HelloReply) -> bool {
+        let HelloResult::Refused { code, .. } = &reply.verdict else { return false };
+        let peer = &reply.party;
         code.is_guard()
-            && party.cluster.is_some()
-            && party.cluster_name == self.me.cluster_name
-            && party.member.is_some_and(|member| id.is_none_or(|id| member.id == id))
+            && peer.cluster.is_some()
+            && peer.cluster_name == self.local_node.cluster_name
+            && peer.member.is_some_and(|member| id.is_none_or(|id| member.id == id))
     }
 
-    /// Whether `party` is a member that this node knows and already in a later epoch of the same
+    /// Whether `peer` is a member that this node knows and already in a later epoch of the same
     /// cluster. Then that epoch was begun without this node.
-    pub(crate) fn is_superseded_by(&self, party: &Party, local: &LocalState<'_>) -> bool {
+    pub(crate) fn is_superseded_by(&self, peer: &PeerInfo, local: &LocalState<'_>) -> bool {
         let Some((cluster, epoch)) = local.cluster else { return false };
-        let Some((_, configuration)) = local.members else { return false };
-        party.cluster == Some(cluster)
-            && party.epoch > epoch
-            && party.cluster_name == self.me.cluster_name
-            && party.member.is_some_and(|member| configuration.member(member).is_some())
+        let Some((_, configuration)) = local.latest_config else { return false };
+        peer.cluster == Some(cluster)
+            && peer.epoch > epoch
+            && peer.cluster_name == self.local_node.cluster_name
+            && peer.member.is_some_and(|member| configuration.member(member).is_some())
     }
 
     /// The feature levels that this node supports. A new cluster begins at 0.
     const fn features(&self) -> VersionRange {
-        VersionRange { lowest: 0, highest: self.me.feature_level }
+        VersionRange { lowest: 0, highest: self.local_node.feature_level }
     }
 
-    fn party(&self, local: &LocalState<'_>) -> Party {
+    fn local_info(&self, local: &LocalState<'_>) -> PeerInfo {
         let (cluster, epoch) = local.cluster.unzip();
-        Party {
-            protocol: PROTOCOL,
+        PeerInfo {
+            protocol: PROTOCOL_VERSIONS,
             features: self.features(),
             cluster,
             epoch: epoch.unwrap_or_default(),
-            member: Some(self.me.member),
-            boot: self.me.boot,
-            start: self.me.start,
+            member: Some(self.local_node.member),
+            boot: self.local_node.boot,
+            start: self.local_node.start,
             term: local.term,
-            last: local.last,
-            nodes_hash: self.me.nodes_hash,
-            cluster_name: self.me.cluster_name.clone(),
-            address: self.me.address.clone(),
-            restores: self.me.restores.filter(|_| cluster.is_none()),
+            last: local.last_log_id,
+            nodes_hash: self.local_node.nodes_hash,
+            cluster_name: self.local_node.cluster_name.clone(),
+            address: self.local_node.address.clone(),
+            restores: self.local_node.restore_snapshot.filter(|_| cluster.is_none()),
         }
     }
 
     /// Checks what doesn't depend on who the sender is.
-    fn check_form(&self, hello: &Hello, local: &LocalState<'_>) -> Result<(), Rejection> {
+    fn check_envelope(&self, hello: &Hello, local: &LocalState<'_>) -> Result<(), HandshakeError> {
         if local.is_stopping {
-            let text = format!("node {} is shutting down", self.me.member.id);
-            return Err(reject(HelloRefusal::STOPPING, text));
+            let message = format!("node {} is shutting down", self.local_node.member.id);
+            return Err(reject(HelloRejection::STOPPING, message));
         }
-        if PROTOCOL.common(hello.party.protocol).is_none() {
-            let text = format!(
+        if PROTOCOL_VERSIONS.highest_common(hello.party.protocol).is_none() {
+            let message = format!(
                 "node {} supports versions {} to {} of the protocol",
-                self.me.member.id, PROTOCOL.lowest, PROTOCOL.highest
+                self.local_node.member.id, PROTOCOL_VERSIONS.lowest, PROTOCOL_VERSIONS.highest
             );
-            return Err(reject(HelloRefusal::PROTOCOL, text));
+            return Err(reject(HelloRejection::PROTOCOL, message));
         }
-        if let Purpose::Unknown(role) = hello.purpose {
-            let text = format!("this version doesn't know the role {role}");
-            return Err(reject(HelloRefusal::ROLE, text));
+        if let ConnectionKind::Unknown(role) = hello.purpose {
+            let message = format!("this version doesn't know the role {role}");
+            return Err(reject(HelloRejection::ROLE, message));
         }
-        let is_known = match hello.purpose {
-            Purpose::Client => hello.authentication.claim().is_some(),
-            Purpose::Peer | Purpose::Unknown(_) => hello.authentication.method == 0,
+        let is_auth_supported = match hello.purpose {
+            ConnectionKind::Client => hello.authentication.claim().is_some(),
+            ConnectionKind::Peer | ConnectionKind::Unknown(_) => hello.authentication.method == 0,
         };
-        if !is_known {
+        if !is_auth_supported {
             let method = hello.authentication.method;
-            let text = format!("this version doesn't know authentication method {method}");
-            return Err(reject(HelloRefusal::AUTHENTICATION, text));
+            let message = format!("this version doesn't know authentication method {method}");
+            return Err(reject(HelloRejection::AUTHENTICATION, message));
         }
-        let (id, me) = (hello.to.id, self.me.member);
-        if let Some(id) = id.filter(|id| *id != me.id) {
-            let text = format!("this is node {}, not node {id}", me.id);
-            return Err(reject(HelloRefusal::WRONG_NODE, text));
+        let (id, local_member) = (hello.to.id, self.local_node.member);
+        if let Some(id) = id.filter(|id| *id != local_member.id) {
+            let message = format!("this is node {}, not node {id}", local_member.id);
+            return Err(reject(HelloRejection::WRONG_NODE, message));
         }
-        if hello.to.incarnation.is_some_and(|addressed| addressed != me.incarnation) {
-            let text = format!("node {} has another incarnation than the one addressed", me.id);
-            return Err(reject(HelloRefusal::WRONG_INCARNATION, text));
+        if hello.to.incarnation.is_some_and(|incarnation| incarnation != local_member.incarnation) {
+            let message =
+                format!("node {} has another incarnation than the one addressed", local_member.id);
+            return Err(reject(HelloRejection::WRONG_INCARNATION, message));
         }
         Ok(())
     }
 
-    /// Checks the node `member`, which describes itself as `party`.
+    /// Checks the node `member`, which describes itself as `peer`.
     fn check_peer(
         &mut self,
         member: Member,
-        party: &Party,
+        peer: &PeerInfo,
         local: &LocalState<'_>,
-    ) -> Result<Relation, Rejection> {
-        if party.cluster_name != self.me.cluster_name {
-            let text = format!(
+    ) -> Result<PeerRelation, HandshakeError> {
+        if peer.cluster_name != self.local_node.cluster_name {
+            let message = format!(
                 "the name of this cluster is {:?}, not {:?}",
-                self.me.cluster_name, party.cluster_name
+                self.local_node.cluster_name, peer.cluster_name
             );
-            return Err(reject(HelloRefusal::WRONG_NAME, text));
+            return Err(reject(HelloRejection::WRONG_NAME, message));
         }
         self.check_identity(member)?;
         // A node that hasn't applied the first entry yet doesn't know the feature level.
-        let is_known = local.feature_level > 0;
-        if is_known && !party.features.contains(local.feature_level) {
-            let text = format!(
+        let is_level_known = local.feature_level > 0;
+        if is_level_known && !peer.features.contains(local.feature_level) {
+            let message = format!(
                 "the cluster's feature level is {}, and the sender supports {} to {}",
-                local.feature_level, party.features.lowest, party.features.highest
+                local.feature_level, peer.features.lowest, peer.features.highest
             );
-            return Err(reject(HelloRefusal::FEATURE_LEVEL, text));
+            return Err(reject(HelloRejection::FEATURE_LEVEL, message));
         }
-        let relation = self.check_cluster(party, local)?;
-        self.check_membership(member, party, local)?;
-        if relation == Relation::Members && !local.is_peer_in_doubt {
-            self.check_durable_state(member, party)?;
+        let relation = self.check_cluster(peer, local)?;
+        self.check_membership(member, peer, local)?;
+        if relation == PeerRelation::SameCluster && !local.is_peer_in_doubt {
+            self.check_durable_state(member, peer)?;
         }
-        self.check_start(member, party, local)?;
+        self.check_start(member, peer, local)?;
         Ok(relation)
     }
 
     /// Refuses a process that uses this node's own number or directory.
-    fn check_identity(&self, member: Member) -> Result<(), Rejection> {
-        let me = self.me.member;
-        if member == me {
-            let text = format!(
+    fn check_identity(&self, member: Member) -> Result<(), HandshakeError> {
+        let local_member = self.local_node.member;
+        if member == local_member {
+            let message = format!(
                 "another process has the identity of node {}: one of the two runs on a copy of its \
                  directory. Stop the copy",
-                me.id
+                local_member.id
             );
-            return Err(reject(HelloRefusal::CLONE, text));
+            return Err(reject(HelloRejection::CLONE, message));
         }
-        if member.id == me.id {
-            let text = format!("both sides say that they are node {}", me.id);
-            return Err(reject(HelloRefusal::SAME_NODE, text));
+        if member.id == local_member.id {
+            let message = format!("both sides say that they are node {}", local_member.id);
+            return Err(reject(HelloRejection::SAME_NODE, message));
         }
         Ok(())
     }
 
-    fn check_cluster(&self, party: &Party, local: &LocalState<'_>) -> Result<Relation, Rejection> {
-        let (Some((cluster, epoch)), Some(theirs)) = (local.cluster, party.cluster) else {
-            if local.cluster.is_none() && party.cluster.is_none() {
-                self.check_plan(party)?;
+    fn check_cluster(
+        &self,
+        peer: &PeerInfo,
+        local: &LocalState<'_>,
+    ) -> Result<PeerRelation, HandshakeError> {
+        let (Some((cluster, epoch)), Some(peer_cluster)) = (local.cluster, peer.cluster) else {
+            if local.cluster.is_none() && peer.cluster.is_none() {
+                self.check_bootstrap_plan(peer)?;
             }
-            return Ok(Relation::Bootstrapping);
+            return Ok(PeerRelation::Bootstrapping);
         };
-        if cluster != theirs {
-            if may_be_undecided(local.last) || may_be_undecided(party.last) {
-                return Ok(Relation::Bootstrapping);
+        if cluster != peer_cluster {
+            if may_be_undecided(local.last_log_id) || may_be_undecided(peer.last) {
+                return Ok(PeerRelation::Bootstrapping);
             }
-            let text = format!("this is cluster {cluster}, not {theirs}");
-            return Err(reject(HelloRefusal::WRONG_CLUSTER, text));
+            let message = format!("this is cluster {cluster}, not {peer_cluster}");
+            return Err(reject(HelloRejection::WRONG_CLUSTER, message));
         }
-        if epoch != party.epoch {
-            return Err(reject(HelloRefusal::WRONG_EPOCH, epochs_differ(epoch, party)));
+        if epoch != peer.epoch {
+            return Err(reject(HelloRejection::WRONG_EPOCH, describe_epoch_mismatch(epoch, peer)));
         }
-        Ok(Relation::Members)
+        Ok(PeerRelation::SameCluster)
     }
 
     /// Checks whether the configuration lists `member`, or has a vacancy for it.
     fn check_membership(
         &self,
         member: Member,
-        party: &Party,
+        peer: &PeerInfo,
         local: &LocalState<'_>,
-    ) -> Result<(), Rejection> {
-        let Some((index, configuration)) = local.members else { return Ok(()) };
+    ) -> Result<(), HandshakeError> {
+        let Some((index, configuration)) = local.latest_config else { return Ok(()) };
         // A bootstrap entry binds no node until an entry after it is committed.
-        if party.cluster.is_some() && Some(party.cluster) != local.cluster.map(|(id, _)| Some(id)) {
+        if peer.cluster.is_some() && Some(peer.cluster) != local.cluster.map(|(id, _)| Some(id)) {
             return Ok(());
         }
-        if let Some((index, settled)) = local.settled
-            && settled.was_removed(member)
+        if let Some((index, committed)) = local.committed_config
+            && committed.was_removed(member)
         {
-            let text = format!(
+            let message = format!(
                 "node {} was removed from this cluster. To use it again, empty its data directory \
                  and add it as a new member",
                 member.id
             );
-            return Err(Rejection { code: HelloRefusal::REMOVED, index, text });
+            return Err(HandshakeError { code: HelloRejection::REMOVED, index, message });
         }
         let is_listed = configuration.members().iter().any(|info| info.id == member.id);
         // An uncommitted configuration may be replaced. Until then a leaving node is a member.
-        let is_settled = local.settled.is_some_and(|(_, settled)| {
-            if is_listed { settled.member(member).is_some() } else { settled.has_place_for(member) }
+        let is_committed_member = local.committed_config.is_some_and(|(_, committed)| {
+            if is_listed {
+                committed.member(member).is_some()
+            } else {
+                committed.has_slot_for(member)
+            }
         });
         // A node with more of the log than this one may be a member by a later configuration.
-        let is_ahead = party.cluster.is_some() && party.last > local.last;
-        let is_renewed = is_listed && self.me.keeps_nothing;
-        if configuration.has_place_for(member) || is_settled || is_ahead || is_renewed {
+        let is_ahead = peer.cluster.is_some() && peer.last > local.last_log_id;
+        let is_in_memory_restart = is_listed && self.local_node.is_in_memory;
+        if configuration.has_slot_for(member)
+            || is_committed_member
+            || is_ahead
+            || is_in_memory_restart
+        {
             return Ok(());
         }
         if is_listed {
-            let text = format!(
+            let message = format!(
                 "node {} is already a member, with a different data directory: the old one was \
                  lost or replaced, and a node that has forgotten its votes must not vote again. \
                  Put the old directory back and start the node again, or replace the member: run \
                  `raft-ctl members replace {}` while the node runs with --join",
                 member.id, member.id
             );
-            return Err(Rejection { code: HelloRefusal::WIPED, index, text });
+            return Err(HandshakeError { code: HelloRejection::WIPED, index, message });
         }
-        if party.cluster.is_none() {
-            let text = format!(
+        if peer.cluster.is_none() {
+            let message = format!(
                 "node {} isn't a member of this cluster. To add it, run `raft-ctl members add {}` \
                  while it runs with --join",
-                member.id, party.address
+                member.id, peer.address
             );
-            return Err(Rejection { code: HelloRefusal::REMOVED, index, text });
+            return Err(HandshakeError { code: HelloRejection::REMOVED, index, message });
         }
         Ok(())
     }
 }
 
-fn epochs_differ(epoch: Epoch, party: &Party) -> String {
-    let who = party.member.map_or("the sender".to_owned(), |member| format!("node {}", member.id));
-    let theirs = party.epoch;
-    if theirs > epoch {
+fn describe_epoch_mismatch(epoch: Epoch, peer: &PeerInfo) -> String {
+    let sender =
+        peer.member.map_or("the sender".to_owned(), |member| format!("node {}", member.id));
+    let peer_epoch = peer.epoch;
+    if peer_epoch > epoch {
         return format!(
-            "{who} is in epoch {theirs} of the cluster, and this node is in epoch {epoch}"
+            "{sender} is in epoch {peer_epoch} of the cluster, and this node is in epoch {epoch}"
         );
     }
     format!(
-        "epoch {epoch} of the cluster was begun without {who}, which is still in epoch {theirs}: \
-         its entries no longer count. If the plan for epoch {epoch} includes that node, run \
-         `raft-ctl recover apply` on its directory. Otherwise keep the directory aside, and add \
-         the node again with an empty one"
+        "epoch {epoch} of the cluster was begun without {sender}, which is still in epoch \
+         {peer_epoch}: its entries no longer count. If the plan for epoch {epoch} includes that \
+         node, run `raft-ctl recover apply` on its directory. Otherwise keep the directory aside, \
+         and add the node again with an empty one"
     )
 }
 
-fn check_client(party: &Party, local: &LocalState<'_>) -> Result<Relation, Rejection> {
-    if let (Some((cluster, _)), Some(theirs)) = (local.cluster, party.cluster)
-        && cluster != theirs
+fn check_client(client: &PeerInfo, local: &LocalState<'_>) -> Result<PeerRelation, HandshakeError> {
+    if let (Some((cluster, _)), Some(client_cluster)) = (local.cluster, client.cluster)
+        && cluster != client_cluster
     {
-        let text = format!("this is cluster {cluster}, not {theirs}");
-        return Err(reject(HelloRefusal::WRONG_CLUSTER, text));
+        let message = format!("this is cluster {cluster}, not {client_cluster}");
+        return Err(reject(HelloRejection::WRONG_CLUSTER, message));
     }
-    Ok(Relation::Members)
+    Ok(PeerRelation::SameCluster)
 }
 
-pub(crate) fn reject(code: HelloRefusal, text: String) -> Rejection {
-    Rejection { code, index: Index::ZERO, text }
+pub(crate) fn reject(code: HelloRejection, message: String) -> HandshakeError {
+    HandshakeError { code, index: Index::ZERO, message }
 }
 
 #[cfg(test)]

@@ -14,25 +14,25 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 const BACKLOG: i32 = 1024;
 
 /// How long a starting node tries to look up its own host, and the pause after a failure.
-pub(crate) const LOOK_UP_FOR: Duration = Duration::from_secs(30);
-const LOOK_UP_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How often a wait for a look-up checks for signals.
-const GLANCE: Duration = Duration::from_millis(50);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How much unsent data the kernel holds for a connection. A low limit keeps the rest in the node's
 /// own queues, where urgent frames can overtake.
-const UNSENT_BYTES: u32 = 64 << 10;
+const MAX_UNSENT_BYTES: u32 = 64 << 10;
 
 /// An idle connection is probed this many times within its `ack_timeout`.
 ///
 /// The count of lost probes that ends a connection, `TCP_KEEPCNT`, has no effect beside
 /// `TCP_USER_TIMEOUT`: the kernel ends an idle connection when a probe is due, the one before had no
 /// answer, and nothing was heard for the user timeout. So the probes must begin well before that.
-const PROBES: u32 = 3;
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// The shortest interval between probes: the kernel counts whole seconds.
-const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest timeout, which leaves time for a second probe where the first one is lost.
 const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -42,44 +42,44 @@ const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The first address that belongs to this machine must be free. The others are bound if possible: a
 /// name may have addresses of a family that is disabled here. Returns also the addresses that are
 /// in use.
-pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<(Vec<Socket>, Vec<Unbound>), Unbound> {
-    let (mut bound, mut taken, mut elsewhere) = (Vec::new(), Vec::new(), None);
+pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<(Vec<Socket>, Vec<BindError>), BindError> {
+    let (mut sockets, mut in_use, mut non_local_error) = (Vec::new(), Vec::new(), None);
     for &address in addresses {
         let error = match bind_one(address, addresses.len() > 1) {
             Ok(socket) => {
-                bound.push(socket);
+                sockets.push(socket);
                 continue;
             }
             Err(error) => error,
         };
-        let is_ours =
+        let is_local =
             matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied);
-        let unbound = Unbound { address, error };
-        match (is_ours, bound.is_empty()) {
-            (true, true) => return Err(unbound),
-            (true, false) => taken.push(unbound),
-            (false, _) => elsewhere = elsewhere.or(Some(unbound)),
+        let bind_error = BindError { address, error };
+        match (is_local, sockets.is_empty()) {
+            (true, true) => return Err(bind_error),
+            (true, false) => in_use.push(bind_error),
+            (false, _) => non_local_error = non_local_error.or(Some(bind_error)),
         }
     }
-    match elsewhere {
-        Some(unbound) if bound.is_empty() => Err(unbound),
-        _ => Ok((bound, taken)),
+    match non_local_error {
+        Some(bind_error) if sockets.is_empty() => Err(bind_error),
+        _ => Ok((sockets, in_use)),
     }
 }
 
 /// An address that couldn't be bound.
 #[derive(Debug)]
-pub(crate) struct Unbound {
+pub(crate) struct BindError {
     pub(crate) address: SocketAddr,
     pub(crate) error: io::Error,
 }
 
-fn bind_one(address: SocketAddr, is_one_of_many: bool) -> io::Result<Socket> {
+fn bind_one(address: SocketAddr, has_other_addresses: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // Allows a restart while connections of the previous process are still closing.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    if address.is_ipv6() && is_one_of_many {
+    if address.is_ipv6() && has_other_addresses {
         // Otherwise the IPv6 wildcard address would also take the IPv4 port.
         socket.set_only_v6(true)?;
     }
@@ -88,35 +88,35 @@ fn bind_one(address: SocketAddr, is_one_of_many: bool) -> io::Result<Socket> {
 }
 
 /// Starts to listen on the bound sockets.
-pub(crate) fn listen(bound: Vec<Socket>) -> Result<Vec<(TcpListener, SocketAddr)>, io::Error> {
+pub(crate) fn listen(sockets: Vec<Socket>) -> Result<Vec<(TcpListener, SocketAddr)>, io::Error> {
     let listen = |socket: Socket| {
         socket.listen(BACKLOG)?;
         let listener = TcpListener::from_std(socket.into());
         let address = listener.local_addr()?;
         Ok((listener, address))
     };
-    bound.into_iter().map(listen).collect()
+    sockets.into_iter().map(listen).collect()
 }
 
 /// Looks up the addresses of this node's own host. The network of a machine that is booting may not
-/// be up yet, so the first failure is reported to `tell`, and the look-up is repeated for
-/// [`LOOK_UP_FOR`]. Returns `None` if `is_stop_requested` ends the wait.
-pub(crate) fn look_up(
+/// be up yet, so the first failure is reported to `on_first_error`, and the look-up is repeated for
+/// [`RESOLVE_TIMEOUT`]. Returns `None` if `is_stop_requested` ends the wait.
+pub(crate) fn resolve_with_retry(
     address: &Address,
     mut is_stop_requested: impl FnMut() -> bool,
-    mut tell: impl FnMut(&io::Error),
+    mut on_first_error: impl FnMut(&io::Error),
 ) -> Result<Option<Vec<SocketAddr>>, io::Error> {
     if let Ok(ip) = address.host.parse::<IpAddr>() {
         return Ok(Some(vec![SocketAddr::new(ip, address.port)]));
     }
-    let (deadline, found) = (Instant::now() + LOOK_UP_FOR, spawn_lookup(address.clone())?);
+    let (deadline, receiver) = (Instant::now() + RESOLVE_TIMEOUT, spawn_resolver(address.clone())?);
     let mut last_error = None;
     loop {
-        match found.recv_timeout(GLANCE) {
+        match receiver.recv_timeout(SIGNAL_POLL_INTERVAL) {
             Ok(Ok(addresses)) => return Ok(Some(addresses)),
             Ok(Err(error)) => {
                 if last_error.is_none() {
-                    tell(&error);
+                    on_first_error(&error);
                 }
                 last_error = Some(error);
             }
@@ -133,26 +133,26 @@ pub(crate) fn look_up(
 
 /// Looks up a host on a thread of its own, since one look-up may block for long. Repeats it until
 /// it succeeds or the receiver is dropped.
-fn spawn_lookup(address: Address) -> io::Result<Receiver<io::Result<Vec<SocketAddr>>>> {
-    let (sender, found) = channel();
-    let look = move || loop {
+fn spawn_resolver(address: Address) -> io::Result<Receiver<io::Result<Vec<SocketAddr>>>> {
+    let (sender, receiver) = channel();
+    let resolve_loop = move || loop {
         let result = resolve(&address);
         let is_done = result.is_ok();
         if sender.send(result).is_err() || is_done {
             return;
         }
-        thread::sleep(LOOK_UP_PAUSE);
+        thread::sleep(RESOLVE_RETRY_DELAY);
     };
-    thread::Builder::new().name("raft-names".to_owned()).spawn(look)?;
-    Ok(found)
+    thread::Builder::new().name("raft-names".to_owned()).spawn(resolve_loop)?;
+    Ok(receiver)
 }
 
 /// Looks up all addresses of a host, without duplicates.
 fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
-    for found in (address.host.as_str(), address.port).to_socket_addrs()? {
-        if !addresses.contains(&found) {
-            addresses.push(found);
+    for socket_addr in (address.host.as_str(), address.port).to_socket_addrs()? {
+        if !addresses.contains(&socket_addr) {
+            addresses.push(socket_addr);
         }
     }
     match addresses.is_empty() {
@@ -164,21 +164,21 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 /// Starts to connect. The socket becomes writable when it is connected or has failed.
 pub(crate) fn connect(address: SocketAddr, ack_timeout: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
-    prepare(&stream, ack_timeout)?;
+    configure_stream(&stream, ack_timeout)?;
     Ok(stream)
 }
 
 /// Sets the options of a connection. It ends if sent data stays unacknowledged for `ack_timeout`. An idle
 /// connection whose other side answers no probe ends about as soon.
-pub(crate) fn prepare(stream: &TcpStream, ack_timeout: Duration) -> io::Result<()> {
+pub(crate) fn configure_stream(stream: &TcpStream, ack_timeout: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     let ack_timeout = ack_timeout.max(MIN_ACK_TIMEOUT);
-    let interval = (ack_timeout / PROBES).max(SHORTEST_INTERVAL);
+    let interval = (ack_timeout / KEEPALIVE_PROBES).max(MIN_KEEPALIVE_INTERVAL);
     let keepalive = TcpKeepalive::new().with_time(interval).with_interval(interval);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(Some(ack_timeout))?;
-    socket.set_tcp_notsent_lowat(UNSENT_BYTES)
+    socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)
 }
 
 #[cfg(test)]
@@ -188,13 +188,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_listens_on_all_addresses_of_its_host_that_this_machine_has() {
+    fn listens_on_all_local_addresses() {
         // The second address is from a block that is reserved for documentation.
         let addresses = ["127.0.0.1:0", "192.0.2.1:0", "127.0.0.2:0"];
         let addresses = addresses.map(|address| address.parse().expect("an address"));
-        let (bound, taken) = bind(&addresses).expect("two can be bound");
-        assert!(taken.is_empty(), "{taken:?}");
-        let listeners = listen(bound).expect("they are free");
+        let (sockets, in_use) = bind(&addresses).expect("two can be bound");
+        assert!(in_use.is_empty(), "{in_use:?}");
+        let listeners = listen(sockets).expect("they are free");
         assert_eq!(listeners.len(), 2);
         for (_, address) in &listeners {
             TcpStream::connect(address).expect("it listens");
@@ -202,47 +202,57 @@ mod tests {
     }
 
     #[test]
-    fn the_first_address_must_be_free_and_another_is_given_back() {
-        let taken = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let taken = taken.local_addr().map(|address| (taken, address)).expect("it is bound");
+    fn address_in_use_is_fatal_only_if_it_is_first() {
+        let in_use = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let in_use = in_use.local_addr().map(|address| (in_use, address)).expect("it is bound");
         let free = "127.0.0.2:0".parse().expect("an address");
-        let refused = bind(&[taken.1, free]).expect_err("the first is taken");
-        assert_eq!((refused.address, refused.error.kind()), (taken.1, io::ErrorKind::AddrInUse));
-        let (bound, unbound) = bind(&[free, taken.1]).expect("the first is free");
-        assert_eq!((bound.len(), unbound[0].address), (1, taken.1));
+        let bind_error = bind(&[in_use.1, free]).expect_err("the first is taken");
+        assert_eq!(
+            (bind_error.address, bind_error.error.kind()),
+            (in_use.1, io::ErrorKind::AddrInUse)
+        );
+        let (sockets, errors) = bind(&[free, in_use.1]).expect("the first is free");
+        assert_eq!((sockets.len(), errors[0].address), (1, in_use.1));
     }
 
     #[test]
-    fn a_host_that_cannot_be_looked_up_is_told_of_and_a_signal_ends_the_wait() {
+    fn resolve_failure_is_reported_and_stop_request_ends_retries() {
         let address = Address { host: "no-such-host.invalid".to_owned(), port: 3111 };
-        let told = std::cell::Cell::new(0);
-        let tell = |_: &io::Error| told.set(told.get() + 1);
-        let found = look_up(&address, || told.get() > 0, tell).expect("it was told to stop");
-        assert_eq!((found, told.get()), (None, 1));
+        let error_count = std::cell::Cell::new(0);
+        let on_first_error = |_: &io::Error| error_count.set(error_count.get() + 1);
+        let addresses = resolve_with_retry(&address, || error_count.get() > 0, on_first_error)
+            .expect("it was told to stop");
+        assert_eq!((addresses, error_count.get()), (None, 1));
     }
 
     /// How many probes in a row must be lost until the kernel ends an idle connection, and how long
     /// that takes: the rule of `tcp_keepalive_timer` in Linux where there is a user timeout.
-    fn until_given_up(socket: &SockRef<'_>) -> (u32, Duration) {
+    fn simulate_keepalive_timeout(socket: &SockRef<'_>) -> (u32, Duration) {
         let timeout = socket.tcp_user_timeout().unwrap().unwrap();
-        let (mut silence, mut lost) = (socket.tcp_keepalive_time().unwrap(), 0);
-        while lost == 0 || silence < timeout {
-            silence += socket.tcp_keepalive_interval().unwrap();
-            lost += 1;
+        let (mut idle_time, mut lost_probes) = (socket.tcp_keepalive_time().unwrap(), 0);
+        while lost_probes == 0 || idle_time < timeout {
+            idle_time += socket.tcp_keepalive_interval().unwrap();
+            lost_probes += 1;
         }
-        (lost, silence)
+        (lost_probes, idle_time)
     }
 
     #[test]
-    fn an_idle_connection_survives_a_lost_probe_and_a_dead_one_is_found_in_time() {
+    fn keepalive_tolerates_a_lost_probe_and_detects_a_dead_peer_in_time() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let stream = super::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         for seconds in [2, 3, 5, 10, 30] {
             let ack_timeout = Duration::from_secs(seconds);
-            prepare(&stream, ack_timeout).unwrap();
-            let (lost, silence) = until_given_up(&SockRef::from(&stream));
-            assert!(lost >= 2, "{lost} lost probes end it with a timeout of {seconds} s");
-            assert!(silence <= ack_timeout * 3 / 2, "{silence:?} with a timeout of {seconds} s");
+            configure_stream(&stream, ack_timeout).unwrap();
+            let (lost_probes, idle_time) = simulate_keepalive_timeout(&SockRef::from(&stream));
+            assert!(
+                lost_probes >= 2,
+                "{lost_probes} lost probes end it with a timeout of {seconds} s"
+            );
+            assert!(
+                idle_time <= ack_timeout * 3 / 2,
+                "{idle_time:?} with a timeout of {seconds} s"
+            );
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::io::{self, IoSlice, Read, Write};
 
-use raft_client::tls::{Credentials, Decrypted, FIRST_BYTE, Session};
-use raft_wire::{FillEnd, Filled, FrameReader, Polled};
+use raft_client::tls::{Credentials, DecryptingReader, FIRST_BYTE, TlsSession};
+use raft_wire::{FillResult, FillStopReason, FrameReader, PolledStream};
 
 /// Whether a connection uses TLS.
 #[derive(Debug)]
@@ -13,12 +13,12 @@ pub(crate) enum Transport {
     /// The first byte that the other side sends will tell.
     Undecided,
     /// It does.
-    Tls(Box<Session>),
+    Tls(Box<TlsSession>),
 }
 
 impl Transport {
     /// Whether a TLS handshake isn't complete, or may follow.
-    pub(crate) const fn is_in_handshake(&self) -> bool {
+    pub(crate) const fn is_handshaking(&self) -> bool {
         match self {
             Transport::Plain => false,
             Transport::Undecided => true,
@@ -27,7 +27,7 @@ impl Transport {
     }
 
     /// Whether the other side has identified itself with a certificate.
-    pub(crate) fn has_certificate(&self) -> bool {
+    pub(crate) fn has_peer_certificate(&self) -> bool {
         matches!(self, Transport::Tls(session) if session.peer().is_some())
     }
 
@@ -36,37 +36,39 @@ impl Transport {
         matches!(self, Transport::Tls(session) if session.wants_write())
     }
 
-    /// Reads from a non-blocking stream into `reader`; see [`FrameReader::fill`]. `has_ended` says
+    /// Reads from a non-blocking stream into `reader`; see [`FrameReader::fill`]. `is_read_closed` says
     /// whether the poll has reported the end of the stream, and `credentials` are those with which
     /// a TLS connection is accepted.
     pub(crate) fn fill(
         &mut self,
-        (stream, has_ended): (&mut impl Read, bool),
+        (stream, is_read_closed): (&mut impl Read, bool),
         credentials: Option<&Credentials>,
         reader: &mut FrameReader,
         budget: usize,
-    ) -> io::Result<Filled> {
-        let mut first = [0];
-        let mut known = &first[..0];
+    ) -> io::Result<FillResult> {
+        let mut first_byte = [0];
+        let mut prefix = &first_byte[..0];
         if let Transport::Undecided = self {
-            let end = match read_one(stream, &mut first) {
-                Ok(0) => FillEnd::Closed,
-                Ok(_) => FillEnd::Budget,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => FillEnd::Blocked,
+            let end = match read_byte(stream, &mut first_byte) {
+                Ok(0) => FillStopReason::Closed,
+                Ok(_) => FillStopReason::Budget,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => FillStopReason::Blocked,
                 Err(error) => return Err(error),
             };
-            if end != FillEnd::Budget {
-                return Ok(Filled { bytes: 0, end });
+            if end != FillStopReason::Budget {
+                return Ok(FillResult { bytes: 0, end });
             }
-            known = &first;
-            *self = match credentials.filter(|_| first[0] == FIRST_BYTE) {
+            prefix = &first_byte;
+            *self = match credentials.filter(|_| first_byte[0] == FIRST_BYTE) {
                 Some(credentials) => Transport::Tls(Box::new(credentials.accept())),
                 None => Transport::Plain,
             };
         }
-        let mut source = known.chain(Polled::new(stream, has_ended));
+        let mut source = prefix.chain(PolledStream::new(stream, is_read_closed));
         match self {
-            Transport::Tls(session) => reader.fill(&mut Decrypted { session, source }, budget),
+            Transport::Tls(session) => {
+                reader.fill(&mut DecryptingReader { session, source }, budget)
+            }
             _ => reader.fill(&mut source, budget),
         }
     }
@@ -91,9 +93,9 @@ impl Transport {
     }
 }
 
-fn read_one(stream: &mut impl Read, room: &mut [u8; 1]) -> io::Result<usize> {
+fn read_byte(stream: &mut impl Read, buf: &mut [u8; 1]) -> io::Result<usize> {
     loop {
-        match stream.read(room) {
+        match stream.read(buf) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             result => return result,
         }

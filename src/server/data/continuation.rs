@@ -13,14 +13,14 @@ const NANOS_PER_INDEX: u64 = 1000;
 
 /// How many indexes are skipped if the wall clock is plainly wrong. At 10,000 entries a second, they last
 /// for three years.
-const SKIPPED_WITHOUT_CLOCK: u64 = 1 << 40;
+const FALLBACK_INDEX_GAP: u64 = 1 << 40;
 
 /// The index that the state as of entry `last` gets at this wall time.
-pub(super) fn continued_index(last: Index, wall: LogTime) -> Index {
-    let by_clock = wall.0 / NANOS_PER_INDEX;
+pub(super) fn continuation_index(last: Index, wall_time: LogTime) -> Index {
+    let clock_index = wall_time.0 / NANOS_PER_INDEX;
     // A host without a clock begins in 1970.
-    let is_plausible = by_clock > last.0.max(SKIPPED_WITHOUT_CLOCK);
-    if is_plausible { Index(by_clock) } else { last + SKIPPED_WITHOUT_CLOCK }
+    let is_plausible = clock_index > last.0.max(FALLBACK_INDEX_GAP);
+    if is_plausible { Index(clock_index) } else { last + FALLBACK_INDEX_GAP }
 }
 
 #[cfg(test)]
@@ -32,20 +32,20 @@ mod tests {
     const TODAY: LogTime = LogTime(1_800_000_000_000_000_000);
 
     #[test]
-    fn each_restore_continues_above_the_last_one_whichever_backup_it_takes() {
-        let first = continued_index(Index(211), TODAY);
+    fn later_restore_continues_at_higher_index_regardless_of_backup() {
+        let first = continuation_index(Index(211), TODAY);
         assert_eq!(first, Index(1_800_000_000_000_000));
         for backup in [Index(211), first + 500] {
-            let second = continued_index(backup, TODAY + Duration::from_secs(10));
+            let second = continuation_index(backup, TODAY + Duration::from_secs(10));
             assert_eq!(second, first + 10_000_000);
         }
     }
 
     #[test]
-    fn a_clock_that_is_behind_still_leaves_room_for_the_lost_entries() {
+    fn fallback_gap_is_used_when_clock_is_behind() {
         let since_boot = LogTime(0) + Duration::from_secs(60);
-        assert_eq!(continued_index(Index(211), since_boot), Index(211 + (1 << 40)));
+        assert_eq!(continuation_index(Index(211), since_boot), Index(211 + (1 << 40)));
         let restored_tomorrow = Index(1_800_086_400_000_000);
-        assert_eq!(continued_index(restored_tomorrow, TODAY), restored_tomorrow + (1 << 40));
+        assert_eq!(continuation_index(restored_tomorrow, TODAY), restored_tomorrow + (1 << 40));
     }
 }

@@ -6,246 +6,270 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raft_consensus::Restored;
+use raft_consensus::InitialState;
 use raft_model::log_target;
 use raft_model::{
     Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     Provenance, SnapshotId,
 };
-use raft_ops::config::{Config, Node, StorageClass, SyncPolicy};
-use raft_state::machine::own::{describe as describe_machine, split_name};
+use raft_ops::config::{Config, NodeConfig, StorageClass, SyncPolicy};
+use raft_state::machine::custom::{describe_machine, split_name};
 use raft_storage::{
-    Directory, Disk, ErrorClass, Judgement, LoadedSnapshot, MemoryDisk, OpenOptions, Opened,
-    RealDisk, Recovered, RecoveryReport, SetAside, SettingAside, SnapshotSink, StorageError,
-    SyncMode, Unformed,
+    Disk, EmptyDirectory, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, OpenOutcome,
+    PendingQuarantine, Quarantine, QuarantineReason, RealDisk, RecoveredStorage, RecoveryReport,
+    SnapshotSink, StorageDirectory, StorageError, SyncMode,
 };
-use raft_wire::KeptSnapshot;
+use raft_wire::RetainedSnapshot;
 use rustix::process::geteuid;
 
-use super::own_machine::{self, Verdict};
-use super::restore::{Backup, Restores, beginning};
-use crate::advice::with_advice;
-use crate::driver::{Loading, MachineState, MachineType, check_end};
-use crate::exit::Exit;
-use crate::identity::remedy::describe_set_aside;
-use crate::outside::Workers;
+use super::custom_machine::{self, ResumeDecision};
+use super::restore::{BackupFile, RestoreInfo, initial_snapshot};
+use crate::advice::format_with_advice;
+use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applied};
+use crate::exit::ExitReason;
+use crate::identity::advice::describe_quarantine;
+use crate::io_trait::DiskWorkers;
 
 /// An open data directory.
-pub enum Store {
+pub enum DataDirectory {
     /// It has no log: the node is in no cluster yet.
-    Unformed(BlankStore),
+    Blank(BlankDirectory),
     /// It has a log.
-    Formed(Box<Formed>),
+    Bootstrapped(Box<BootstrappedDirectory>),
 }
 
-impl Store {
+impl DataDirectory {
     /// The node that the directory belongs to, with its incarnation.
     #[must_use]
     pub fn member(&self) -> Member {
         match self {
-            Store::Unformed(blank) => blank.member,
-            Store::Formed(formed) => formed.member,
+            DataDirectory::Blank(blank) => blank.member,
+            DataDirectory::Bootstrapped(bootstrapped) => bootstrapped.member,
         }
     }
 
     pub(crate) fn machine_type(&self) -> MachineType {
         match self {
-            Store::Unformed(blank) => blank.machine.clone(),
-            Store::Formed(formed) => formed.machine.0.machine_type(),
+            DataDirectory::Blank(blank) => blank.machine_type.clone(),
+            DataDirectory::Bootstrapped(bootstrapped) => bootstrapped.machine.0.machine_type(),
         }
     }
 }
 
 /// Stores the first entry of a log.
-type StoreBootstrap = dyn FnOnce(&BootstrapEntry, Epoch) -> Result<Formed, StorageError>;
+type StoreBootstrapFn =
+    dyn FnOnce(&BootstrapEntry, Epoch) -> Result<BootstrappedDirectory, StorageError>;
 
 /// A data directory without a log.
-pub struct BlankStore {
+pub struct BlankDirectory {
     pub(crate) member: Member,
     pub(crate) boot: Boot,
     /// The snapshot that the new cluster is to restore.
-    pub(crate) restores: Option<Restores>,
-    machine: MachineType,
-    store_bootstrap: Box<StoreBootstrap>,
+    pub(crate) restore_info: Option<RestoreInfo>,
+    machine_type: MachineType,
+    store_bootstrap: Box<StoreBootstrapFn>,
 }
 
-impl BlankStore {
+impl BlankDirectory {
     /// Makes `bootstrap` the durable first entry of the log, with the restored state if there is
     /// one. `epoch` is the cluster's present epoch.
     pub(crate) fn bootstrap(
         self,
         bootstrap: &BootstrapEntry,
         epoch: Epoch,
-    ) -> Result<Formed, StorageError> {
+    ) -> Result<BootstrappedDirectory, StorageError> {
         (self.store_bootstrap)(bootstrap, epoch)
     }
 }
 
 /// A data directory with a log, and the functions that work on it.
-pub struct Formed {
+pub struct BootstrappedDirectory {
     pub(crate) member: Member,
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
-    pub(crate) restored: Restored,
+    pub(crate) initial_state: InitialState,
     pub(crate) provenance: Provenance,
-    pub(crate) judgement: Option<Judgement>,
+    pub(crate) pending_quarantine: Option<QuarantineReason>,
     /// The state of the newest snapshot, or an empty one.
     pub(crate) machine: MachineState,
     /// No later entry of the log changes users and roles.
-    pub(crate) permissions: PermissionEntries,
+    pub(crate) permission_entries: PermissionEntries,
     /// The intact snapshots, the newest first.
-    pub(crate) snapshots: Vec<KeptSnapshot>,
+    pub(crate) snapshots: Vec<RetainedSnapshot>,
     pub(crate) log_bytes: u64,
-    pub(crate) segments: usize,
+    pub(crate) segment_count: usize,
     /// The cluster's first entry, for nodes that haven't got it yet.
     pub(crate) bootstrap: BootstrapEntry,
-    pub(crate) workers: Workers,
+    pub(crate) workers: DiskWorkers,
 }
 
 /// The result of opening a data directory.
-pub(crate) struct Opening {
-    pub(crate) store: Store,
-    pub(crate) directory: Option<PathBuf>,
-    pub(crate) recovery: Vec<String>,
-    pub(crate) took: Duration,
+pub(crate) struct OpenedDirectory {
+    pub(crate) data_dir: DataDirectory,
+    pub(crate) path: Option<PathBuf>,
+    pub(crate) recovery_notes: Vec<String>,
+    pub(crate) elapsed: Duration,
 }
 
 /// Why `--restore` can't be used with `InMemoryStorage`.
-const NOTHING_IS_KEPT: &str = "--restore doesn't work with InMemoryStorage, which keeps nothing \
-                               on disk; nothing was started: remove --restore or StorageClass, or \
-                               load the keys with `raft-ctl import`";
+const IN_MEMORY_RESTORE_ERROR: &str = "--restore doesn't work with InMemoryStorage, which keeps \
+                                       nothing on disk; nothing was started: remove --restore or \
+                                       StorageClass, or load the keys with `raft-ctl import`";
 
 /// Opens the data directory of `node`. `random` gives a new directory its incarnation and the
-/// salts. `restore` is the snapshot file that a new cluster is to begin with.
+/// salts. `restore_path` is the snapshot file that a new cluster is to begin with.
 pub(crate) fn open(
     config: &Config,
-    node: &Node,
+    node: &NodeConfig,
     machine: MachineType,
     random: (u128, u64),
-    restore: Option<&Path>,
-) -> Result<Opening, Exit> {
-    let begun = Instant::now();
-    let (opened, directory) = match config.cluster.storage_class {
+    restore_path: Option<&Path>,
+) -> Result<OpenedDirectory, ExitReason> {
+    let started_at = Instant::now();
+    let (result, path) = match config.cluster.storage_class {
         StorageClass::File => {
-            let directory = whole_directory(config, node);
-            let from = (directory.as_path(), restore);
-            let machine = (machine, Loading::sink_on_thread as Sink);
-            (open_into(RealDisk, config, node, random, from, machine), Some(directory))
+            let path = absolute_data_path(config, node);
+            let paths = (path.as_path(), restore_path);
+            let machine = (machine, SnapshotLoader::background_sink as SinkFactory);
+            (open_with_sink(RealDisk, config, node, random, paths, machine), Some(path))
         }
-        StorageClass::Memory if restore.is_some() => {
-            return Err(Exit::Configuration(NOTHING_IS_KEPT.to_owned()));
+        StorageClass::Memory if restore_path.is_some() => {
+            return Err(ExitReason::Configuration(IN_MEMORY_RESTORE_ERROR.to_owned()));
         }
         StorageClass::Memory => {
-            (open_on(MemoryDisk::default(), config, node, machine, random, None), None)
+            (open_on_disk(MemoryDisk::default(), config, node, machine, random, None), None)
         }
     };
-    let (store, report) = opened?;
-    let recovery = describe(&report, directory.is_none());
-    Ok(Opening { store, directory, recovery, took: begun.elapsed() })
+    let (data_dir, report) = result?;
+    let recovery_notes = describe_recovery(&report, path.is_none());
+    Ok(OpenedDirectory { data_dir, path, recovery_notes, elapsed: started_at.elapsed() })
 }
 
 /// Opens the data directory of `node` on this disk, without any thread. The file to restore is on
 /// the same disk.
-pub fn open_on<D: Disk>(
+pub fn open_on_disk<D: Disk>(
     disk: D,
     config: &Config,
-    node: &Node,
-    machine: MachineType,
+    node: &NodeConfig,
+    machine_type: MachineType,
     random: (u128, u64),
-    restore: Option<&Path>,
-) -> Result<(Store, RecoveryReport), Exit> {
+    restore_path: Option<&Path>,
+) -> Result<(DataDirectory, RecoveryReport), ExitReason> {
     let directory = config.data_directory(node);
-    open_into(disk, config, node, random, (&directory, restore), (machine, Loading::sink))
+    open_with_sink(
+        disk,
+        config,
+        node,
+        random,
+        (&directory, restore_path),
+        (machine_type, SnapshotLoader::sink),
+    )
 }
 
 /// The absolute path of the data directory of `node`, so that a reader of a message can find it.
-pub(crate) fn whole_directory(config: &Config, node: &Node) -> PathBuf {
+pub(crate) fn absolute_data_path(config: &Config, node: &NodeConfig) -> PathBuf {
     let directory = config.data_directory(node);
     // This fails only if there is no working directory.
     path::absolute(&directory).unwrap_or(directory)
 }
 
 /// Creates what a snapshot is loaded into.
-type Sink = fn(&MachineType) -> Box<dyn SnapshotSink>;
+type SinkFactory = fn(&MachineType) -> Box<dyn SnapshotSink>;
 
-fn open_into<D: Disk>(
+fn open_with_sink<D: Disk>(
     disk: D,
     config: &Config,
-    node: &Node,
+    node: &NodeConfig,
     random: (u128, u64),
-    (directory, restore): (&Path, Option<&Path>),
-    (machine, sink): (MachineType, Sink),
-) -> Result<(Store, RecoveryReport), Exit> {
-    let backup = restore.map(|path| Backup::open(&disk, path)).transpose()?;
-    let options = options(config, node, random);
-    set_aside(&disk, directory, &options, &machine)?;
+    (directory, restore_path): (&Path, Option<&Path>),
+    (machine_type, make_sink): (MachineType, SinkFactory),
+) -> Result<(DataDirectory, RecoveryReport), ExitReason> {
+    let backup = restore_path.map(|path| BackupFile::open(&disk, path)).transpose()?;
+    let options = open_options(config, node, random);
+    finish_pending_quarantine(&disk, directory, &options, &machine_type)?;
     // With a log in memory, each start is a new member.
-    let may_resume = config.cluster.storage_class == StorageClass::File;
-    let (opened, resumed) = open_or_resume(&disk, directory, &options, &machine, sink, may_resume)?;
-    if let Some(instance) = machine.instance() {
-        own_machine::prepare(instance, &opened, &disk, directory, may_resume)?;
+    let can_resume = config.cluster.storage_class == StorageClass::File;
+    let (outcome, resumed_state) =
+        open_or_resume(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
+    if let Some(instance) = machine_type.instance() {
+        custom_machine::prepare(instance, &outcome, &disk, directory, can_resume)?;
     }
-    let has_resumed = resumed.is_some();
-    let (store, report) = match opened {
-        Opened::Unformed(unformed) => {
-            let mut report = unformed.report().clone();
-            let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id, &machine));
-            let (restores, state) = match loaded.transpose()? {
-                Some((restores, state, about)) => {
-                    report.notes.push(about);
-                    (Some(restores), Some(state))
+    let has_resumed = resumed_state.is_some();
+    let (data_dir, report) = match outcome {
+        OpenOutcome::Empty(empty_dir) => {
+            let mut report = empty_dir.report().clone();
+            let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id, &machine_type));
+            let (restore_info, state) = match loaded.transpose()? {
+                Some((restore_info, state, note)) => {
+                    report.notes.push(note);
+                    (Some(restore_info), Some(state))
                 }
                 None => (None, None),
             };
-            (Store::Unformed(blank(unformed, machine, restores, state)), report)
+            (
+                DataDirectory::Blank(blank_directory(empty_dir, machine_type, restore_info, state)),
+                report,
+            )
         }
-        Opened::Formed(recovered) => {
+        OpenOutcome::Recovered(recovered) => {
             let mut report = recovered.report.clone();
             if let Some(backup) = backup {
-                backup.check_done(directory, &recovered.bootstrap)?;
-                report.notes.push(DONE.to_owned());
+                backup.check_already_restored(directory, &recovered.bootstrap)?;
+                report.notes.push(ALREADY_RESTORED_NOTE.to_owned());
             }
-            (Store::Formed(Box::new(formed(*recovered, &machine, resumed))), report)
+            (
+                DataDirectory::Bootstrapped(Box::new(bootstrapped_directory(
+                    *recovered,
+                    &machine_type,
+                    resumed_state,
+                ))),
+                report,
+            )
         }
     };
-    if let (Store::Formed(formed), Some(wanted)) = (&store, config.cluster.cluster_id)
-        && formed.cluster != wanted
+    if let (DataDirectory::Bootstrapped(bootstrapped), Some(expected)) =
+        (&data_dir, config.cluster.cluster_id)
+        && bootstrapped.cluster != expected
     {
-        return Err(Exit::Refused(format!(
-            "the data directory belongs to cluster {}, and raft.ini says ClusterId = {wanted}; \
+        return Err(ExitReason::Rejected(format!(
+            "the data directory belongs to cluster {}, and raft.ini says ClusterId = {expected}; \
              nothing was changed: give the node its own directory, or remove the line",
-            formed.cluster
+            bootstrapped.cluster
         )));
     }
-    if let Store::Formed(formed) = &store
+    if let DataDirectory::Bootstrapped(bootstrapped) = &data_dir
         && !has_resumed
-        && let Some(newest) = formed.snapshots.first()
+        && let Some(newest) = bootstrapped.snapshots.first()
     {
-        check_end(&formed.machine, newest.id.last, newest.log_time).map_err(Exit::Corrupt)?;
+        check_last_applied(&bootstrapped.machine, newest.id.last, newest.log_time)
+            .map_err(ExitReason::Corrupt)?;
     }
-    Ok((store, report))
+    Ok((data_dir, report))
 }
 
 /// Sets data aside if the last run has decided so.
-fn set_aside<D: Disk>(
+fn finish_pending_quarantine<D: Disk>(
     disk: &D,
     directory: &Path,
     options: &OpenOptions,
-    machine: &MachineType,
-) -> Result<(), Exit> {
-    let due = SettingAside::find(disk.clone(), directory, options).map_err(exit_of)?;
-    let Some(due) = due else { return Ok(()) };
-    if let Some(instance) = machine.instance() {
+    machine_type: &MachineType,
+) -> Result<(), ExitReason> {
+    let pending =
+        PendingQuarantine::find(disk.clone(), directory, options).map_err(storage_error_to_exit)?;
+    let Some(pending) = pending else { return Ok(()) };
+    if let Some(instance) = machine_type.instance() {
         // A machine on disk has applied those entries.
-        instance.revoke_bookmark().map_err(|failure| Exit::Panic(failure.to_string()))?;
+        instance.revoke_bookmark().map_err(|error| ExitReason::Panic(error.to_string()))?;
     }
-    let folder = due.finish().map_err(exit_of)?;
-    let detail = describe_set_aside(&folder);
-    match folder {
-        SetAside::Directory(_) => {
+    let quarantine = pending.execute().map_err(storage_error_to_exit)?;
+    let detail = describe_quarantine(&quarantine);
+    match quarantine {
+        Quarantine::Directory(_) => {
             log::warn!(target: log_target::NODE, detail; "directory_set_aside")
         }
-        SetAside::Entries(_) => log::error!(target: log_target::NODE, detail; "entries_set_aside"),
+        Quarantine::Entries(_) => {
+            log::error!(target: log_target::NODE, detail; "entries_set_aside")
+        }
     }
     Ok(())
 }
@@ -255,41 +279,42 @@ fn open_or_resume<D: Disk>(
     disk: &D,
     directory: &Path,
     options: &OpenOptions,
-    machine: &MachineType,
-    sink: Sink,
-    may_resume: bool,
-) -> Result<(Opened<D>, Option<MachineState>), Exit> {
-    let open = |sink: Sink| -> Result<Opened<D>, Exit> {
-        let opened =
-            Directory::open(disk.clone(), directory, options.clone(), &mut || sink(machine));
-        let opened = opened.map_err(exit_of)?;
-        if let Opened::Formed(recovered) = &opened {
-            check_machine(directory, &recovered.bootstrap, machine)?;
+    machine_type: &MachineType,
+    make_sink: SinkFactory,
+    can_resume: bool,
+) -> Result<(OpenOutcome<D>, Option<MachineState>), ExitReason> {
+    let open = |make_sink: SinkFactory| -> Result<OpenOutcome<D>, ExitReason> {
+        let outcome = StorageDirectory::open(disk.clone(), directory, options.clone(), &mut || {
+            make_sink(machine_type)
+        });
+        let outcome = outcome.map_err(storage_error_to_exit)?;
+        if let OpenOutcome::Recovered(recovered) = &outcome {
+            check_machine_type(directory, &recovered.bootstrap, machine_type)?;
         }
-        Ok(opened)
+        Ok(outcome)
     };
-    let instance = match machine.instance() {
-        Some(instance) if may_resume && own_machine::has_bookmark(&*instance)? => instance,
-        _ => return Ok((open(sink)?, None)),
+    let instance = match machine_type.instance() {
+        Some(instance) if can_resume && custom_machine::has_bookmark(&*instance)? => instance,
+        _ => return Ok((open(make_sink)?, None)),
     };
-    let opened = open(|_| Box::new(Loading::Skipped))?;
-    let verdict = own_machine::judge(instance, &opened, directory)?;
-    let Opened::Formed(mut recovered) = opened else { return Ok((opened, None)) };
-    match verdict {
-        Verdict::Resume(state) => {
+    let outcome = open(|_| Box::new(SnapshotLoader::Skipped))?;
+    let decision = custom_machine::evaluate_bookmark(instance, &outcome, directory)?;
+    let OpenOutcome::Recovered(mut recovered) = outcome else { return Ok((outcome, None)) };
+    match decision {
+        ResumeDecision::Resume(state) => {
             let applied = state.0.common().applied();
-            recovered.restored.applied = applied.index;
+            recovered.initial_state.applied = applied.index;
             recovered.report.snapshot = None;
             recovered.report.notes.push(format!("the state machine resumes after entry {applied}"));
-            Ok((Opened::Formed(recovered), Some(state)))
+            Ok((OpenOutcome::Recovered(recovered), Some(state)))
         }
-        Verdict::Rebuild { reason } => {
+        ResumeDecision::Rebuild { reason } => {
             let mut report = recovered.report.clone();
             report.notes.push(format!("the state machine is rebuilt, because {reason}"));
             // Only a start can fall back to an older snapshot, so the directory is closed and opened again.
             drop(recovered);
-            let mut reopened = open(sink)?;
-            if let Opened::Formed(recovered) = &mut reopened {
+            let mut reopened = open(make_sink)?;
+            if let OpenOutcome::Recovered(recovered) = &mut reopened {
                 report.notes.append(&mut recovered.report.notes);
                 report.snapshot = recovered.report.snapshot;
                 recovered.report = report;
@@ -300,25 +325,27 @@ fn open_or_resume<D: Disk>(
 }
 
 /// Refuses the directory of another state machine. If it has a snapshot, loading that has refused it.
-fn check_machine(
+fn check_machine_type(
     directory: &Path,
     bootstrap: &BootstrapEntry,
-    own: &MachineType,
-) -> Result<(), Exit> {
+    expected: &MachineType,
+) -> Result<(), ExitReason> {
     match split_name(&bootstrap.bootstrap().settings) {
-        Ok((found, _)) if found != own.name => Err(Exit::Configuration(format!(
-            "{}: this directory has the log of {}, and this program runs {}; nothing was changed: \
-             start the program that wrote it, or give this one its own DataDirectory",
-            directory.display(),
-            describe_machine(found),
-            describe_machine(own.name)
-        ))),
+        Ok((stored_name, _)) if stored_name != expected.name => {
+            Err(ExitReason::Configuration(format!(
+                "{}: this directory has the log of {}, and this program runs {}; nothing was \
+                 changed: start the program that wrote it, or give this one its own DataDirectory",
+                directory.display(),
+                describe_machine(stored_name),
+                describe_machine(expected.name)
+            )))
+        }
         _ => Ok(()),
     }
 }
 
 /// The options with which the data directory of `node` is opened.
-pub(crate) fn options(config: &Config, node: &Node, random: (u128, u64)) -> OpenOptions {
+pub(crate) fn open_options(config: &Config, node: &NodeConfig, random: (u128, u64)) -> OpenOptions {
     OpenOptions {
         node: node.id,
         incarnation: Incarnation(random.0.max(1)),
@@ -326,88 +353,109 @@ pub(crate) fn options(config: &Config, node: &Node, random: (u128, u64)) -> Open
         segment_bytes: config.storage.segment_size,
         sync: match config.storage.sync {
             SyncPolicy::Always => SyncMode::Always,
-            SyncPolicy::None => SyncMode::Rarely,
+            SyncPolicy::None => SyncMode::Deferred,
         },
         min_free_bytes: config.storage.min_free_space,
     }
 }
 
 /// The note of a start with `--restore` after the cluster was restored.
-const DONE: &str = "this cluster was already restored from the file of --restore: the flag has no \
-                    effect any more and can be removed";
+const ALREADY_RESTORED_NOTE: &str = "this cluster was already restored from the file of \
+                                     --restore: the flag has no effect any more and can be \
+                                     removed";
 
-fn blank<D: Disk>(
-    unformed: Box<Unformed<D>>,
+fn blank_directory<D: Disk>(
+    empty_dir: Box<EmptyDirectory<D>>,
     machine: MachineType,
-    restores: Option<Restores>,
+    restore_info: Option<RestoreInfo>,
     restored_state: Option<MachineState>,
-) -> BlankStore {
-    let identity = unformed.identity();
-    BlankStore {
+) -> BlankDirectory {
+    let identity = empty_dir.identity();
+    BlankDirectory {
         member: Member { id: identity.node, incarnation: identity.incarnation },
-        boot: unformed.boot(),
-        restores,
-        machine: machine.clone(),
+        boot: empty_dir.boot(),
+        restore_info,
+        machine_type: machine.clone(),
         store_bootstrap: Box::new(move |bootstrap, epoch| {
             // A node that joins in a later epoch gets the state from the leader.
             let is_first_epoch = epoch == bootstrap.bootstrap().epoch;
             let recovered = match restored_state.filter(|_| is_first_epoch) {
-                Some(state) => unformed.restore(beginning(state, bootstrap), bootstrap),
-                None => unformed.bootstrap_in(bootstrap, epoch),
+                Some(state) => empty_dir.restore(initial_snapshot(state, bootstrap), bootstrap),
+                None => empty_dir.bootstrap_in_epoch(bootstrap, epoch),
             };
-            recovered.map(|recovered| formed(recovered, &machine, None))
+            recovered.map(|recovered| bootstrapped_directory(recovered, &machine, None))
         }),
     }
 }
 
-fn formed<D: Disk>(
-    recovered: Recovered<D>,
+fn bootstrapped_directory<D: Disk>(
+    recovered: RecoveredStorage<D>,
     machine: &MachineType,
-    resumed: Option<MachineState>,
-) -> Formed {
-    let Recovered { identity, bootstrap, restored, mut writer, mut files, snapshot, .. } =
-        recovered;
-    let snapshots = kept_snapshots(snapshot.as_ref(), &restored.snapshots, recovered.older_time);
-    let machine = resumed.unwrap_or_else(|| loaded(machine, snapshot));
-    Formed {
+    resumed_state: Option<MachineState>,
+) -> BootstrappedDirectory {
+    let RecoveredStorage {
+        identity,
+        bootstrap,
+        initial_state,
+        mut writer,
+        mut file_worker,
+        snapshot,
+        ..
+    } = recovered;
+    let snapshots = retained_snapshots(
+        snapshot.as_ref(),
+        &initial_state.snapshots,
+        recovered.older_snapshot_time,
+    );
+    let machine = resumed_state.unwrap_or_else(|| snapshot_state_or_empty(machine, snapshot));
+    BootstrappedDirectory {
         bootstrap,
         member: Member { id: identity.node, incarnation: identity.incarnation },
         cluster: recovered.cluster,
         epoch: recovered.epoch,
-        restored,
+        initial_state,
         provenance: recovered.provenance,
-        judgement: recovered.judgement,
+        pending_quarantine: recovered.pending_quarantine,
         machine,
-        permissions: recovered.permissions,
+        permission_entries: recovered.permissions,
         snapshots,
         log_bytes: recovered.log_bytes,
-        segments: recovered.segments,
-        workers: Workers {
+        segment_count: recovered.segment_count,
+        workers: DiskWorkers {
             log: Box::new(move |work| writer.perform(work)),
-            files: Box::new(move |work| files.perform(work)),
+            files: Box::new(move |work| file_worker.perform(work)),
         },
     }
 }
 
 /// The state of the snapshot, or else the empty one.
-pub fn loaded(machine: &MachineType, snapshot: Option<LoadedSnapshot>) -> MachineState {
-    snapshot.map_or_else(|| machine.empty(), |snapshot| Loading::machine(snapshot.sink))
+pub fn snapshot_state_or_empty(
+    machine_type: &MachineType,
+    snapshot: Option<LoadedSnapshot>,
+) -> MachineState {
+    snapshot.map_or_else(
+        || machine_type.empty(),
+        |snapshot| SnapshotLoader::extract_state(snapshot.sink),
+    )
 }
 
 /// The snapshots as clients see them.
-pub fn kept_snapshots(
+pub fn retained_snapshots(
     newest: Option<&LoadedSnapshot>,
     snapshots: &[SnapshotId],
     older_time: Option<LogTime>,
-) -> Vec<KeptSnapshot> {
+) -> Vec<RetainedSnapshot> {
     let Some(LoadedSnapshot { id, head, .. }) = newest else { return Vec::new() };
     let older_time = older_time.unwrap_or(LogTime(0));
-    let time = |kept: &SnapshotId| if kept == id { head.time } else { older_time };
-    snapshots.iter().map(|kept| KeptSnapshot { id: *kept, log_time: time(kept) }).collect()
+    let log_time = |snapshot: &SnapshotId| if snapshot == id { head.time } else { older_time };
+    snapshots
+        .iter()
+        .map(|snapshot| RetainedSnapshot { id: *snapshot, log_time: log_time(snapshot) })
+        .collect()
 }
 
 /// Describes the recovery for the operator, in one line for each fact.
-fn describe(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
+fn describe_recovery(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if in_memory {
         lines.push(
@@ -416,27 +464,28 @@ fn describe(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
         );
         return lines;
     }
-    if let Some(loaded) = &report.snapshot {
-        lines.push(format!("snapshot at entry {} ({} bytes) loaded", loaded.last, loaded.bytes));
+    if let Some(snapshot) = &report.snapshot {
+        lines
+            .push(format!("snapshot at entry {} ({} bytes) loaded", snapshot.last, snapshot.bytes));
     }
     if report.segments_read > 0 {
         lines.push(format!(
             "{} in {}, {} bytes read; the last stop was {}",
-            counted(report.entries, "entry", "entries"),
-            counted(report.segments_read as u64, "segment", "segments"),
+            pluralize(report.entries, "entry", "entries"),
+            pluralize(report.segments_read as u64, "segment", "segments"),
             report.bytes_read,
-            if report.clean { "clean" } else { "a crash" }
+            if report.clean_shutdown { "clean" } else { "a crash" }
         ));
     }
-    if let Some(torn) = &report.torn {
-        let entries = match torn.entries {
+    if let Some(torn_tail) = &report.torn_tail {
+        let entries = match torn_tail.entries {
             Some((first, last)) => format!(" (entries {first}..{last})"),
             None => String::new(),
         };
         lines.push(format!(
             "{} bytes of an unfinished block were cut off {} at offset {:#x}{entries}; none of \
              them was ever acknowledged",
-            torn.bytes, torn.segment, torn.offset
+            torn_tail.bytes, torn_tail.segment, torn_tail.offset
         ));
     }
     lines.extend(report.notes.iter().cloned());
@@ -444,55 +493,56 @@ fn describe(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
 }
 
 /// Formats a number of things: `1 entry`, `2 entries`.
-pub(crate) fn counted(number: u64, one: &str, more: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { more })
+pub(crate) fn pluralize(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
 /// The remedy where a directory can't be made or read.
-const FILE_IN_THE_WAY: &str = "nothing was changed: a file has the name of a directory that the \
-                               node needs. Move that file, or give the node another DataDirectory";
+const NOT_A_DIRECTORY_ADVICE: &str = "nothing was changed: a file has the name of a directory \
+                                      that the node needs. Move that file, or give the node \
+                                      another DataDirectory";
 
-pub(crate) fn exit_of(error: StorageError) -> Exit {
+pub(crate) fn storage_error_to_exit(error: StorageError) -> ExitReason {
     if let StorageError::Disk { action, path, source } = &error {
         match source.kind() {
             io::ErrorKind::PermissionDenied => {
-                return Exit::Configuration(denied(action, path, source));
+                return ExitReason::Configuration(describe_permission_denied(action, path, source));
             }
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-                return Exit::Configuration(format!("{error}; {FILE_IN_THE_WAY}"));
+                return ExitReason::Configuration(format!("{error}; {NOT_A_DIRECTORY_ADVICE}"));
             }
             _ => {}
         }
     }
-    let text = with_advice(&error);
+    let message = format_with_advice(&error);
     match error.class() {
-        ErrorClass::Disk | ErrorClass::NoSpace => Exit::Disk(text),
-        ErrorClass::InUse => Exit::InUse(text),
-        ErrorClass::Corrupt => Exit::Corrupt(text),
-        ErrorClass::Identity => Exit::Refused(text),
+        ErrorClass::Disk | ErrorClass::NoSpace => ExitReason::Disk(message),
+        ErrorClass::InUse => ExitReason::DirectoryInUse(message),
+        ErrorClass::Corrupt => ExitReason::Corrupt(message),
+        ErrorClass::Identity => ExitReason::Rejected(message),
         ErrorClass::Memory => match error {
-            StorageError::SourceFailed(_) => Exit::Panic(text),
-            _ => Exit::Memory(text),
+            StorageError::SourceFailed(_) => ExitReason::Panic(message),
+            _ => ExitReason::MemoryCorrupt(message),
         },
         ErrorClass::Configuration => match error {
-            StorageError::Newer { .. } => Exit::Newer(text),
-            _ => Exit::Configuration(text),
+            StorageError::UnsupportedFormat { .. } => ExitReason::UpgradeRequired(message),
+            _ => ExitReason::Configuration(message),
         },
     }
 }
 
 /// Explains files that belong to another user. The disk is fine; typically raft-ctl was run as
 /// root.
-fn denied(action: &str, path: &Path, source: &io::Error) -> String {
+fn describe_permission_denied(action: &str, path: &Path, source: &io::Error) -> String {
     // A file that can't be examined is in a directory that can.
-    let found = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
-    let owner = found.map_or_else(String::new, |(path, found)| {
-        format!("{} belongs to user {}, and ", path.display(), found.uid())
+    let metadata = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
+    let owner = metadata.map_or_else(String::new, |(path, metadata)| {
+        format!("{} belongs to user {}, and ", path.display(), metadata.uid())
     });
     format!(
-        "can't {action} {}: {source}; {owner}this process runs as user {}. Nothing was lost: give all of \
-         the data directory to the user that the node runs as (`chown -R`), and run raft-ctl on it \
-         as that user",
+        "can't {action} {}: {source}; {owner}this process runs as user {}. Nothing was lost: give \
+         all of the data directory to the user that the node runs as (`chown -R`), and run \
+         raft-ctl on it as that user",
         path.display(),
         geteuid().as_raw()
     )
@@ -503,23 +553,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_another_user_are_no_failure_of_the_disk_and_their_owner_is_told() {
+    fn permission_denied_is_a_config_error_that_names_the_owner() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"));
         let source = io::ErrorKind::PermissionDenied.into();
         let missing = path.join("there is no such file");
-        let exit = exit_of(StorageError::Disk { action: "open", path: missing, source });
+        let exit =
+            storage_error_to_exit(StorageError::Disk { action: "open", path: missing, source });
         assert_eq!(exit.code(), 78);
         let owner = fs::metadata(path).unwrap().uid();
-        let told = format!("{} belongs to user {owner}, and", path.display());
-        assert!(exit.to_string().contains(&told), "{exit}");
+        let expected = format!("{} belongs to user {owner}, and", path.display());
+        assert!(exit.to_string().contains(&expected), "{exit}");
     }
 
     #[test]
-    fn a_file_in_the_place_of_a_directory_is_no_failure_of_the_disk() {
+    fn file_in_place_of_directory_is_a_config_error() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for path in [file.path().to_owned(), file.path().join("1")] {
             let source = RealDisk.create_directory(&path).unwrap_err();
-            let exit = exit_of(StorageError::Disk { action: "make the directory", path, source });
+            let exit = storage_error_to_exit(StorageError::Disk {
+                action: "make the directory",
+                path,
+                source,
+            });
             assert_eq!(exit.code(), 78, "{exit}");
             assert!(!exit.to_string().contains("disk failed"), "{exit}");
         }

@@ -2,8 +2,8 @@
 //! repairing damage.
 
 mod continuation;
+pub(super) mod custom_machine;
 pub mod directory;
 pub(super) mod new_epoch;
-pub(super) mod own_machine;
 pub(super) mod repair;
 pub(super) mod restore;

@@ -5,67 +5,78 @@
 //! [later index](super::continuation). The next start resets the log to that snapshot, and the other
 //! survivors receive it. A crash before the snapshot is complete loses nothing.
 
-use raft_model::{Index, LogId, LogTime, Restored};
-use raft_storage::{FileReport, FileWork, SnapshotHead, SnapshotSource};
+use raft_model::{Index, InitialState, LogId, LogTime};
+use raft_storage::{FileReport, FileWork, SnapshotHeader, SnapshotSource};
 
-use super::continuation::continued_index;
-use super::directory::{Formed, exit_of};
+use super::continuation::continuation_index;
+use super::directory::{BootstrappedDirectory, storage_error_to_exit};
 use crate::driver::MachineState;
-use crate::exit::Exit;
-use crate::outside::Workers;
+use crate::exit::ExitReason;
+use crate::io_trait::DiskWorkers;
 
 /// How much one step reads of the log, or writes of the snapshot.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// Whether the log ends with the first entry of an epoch, and no election has followed. No other node
 /// can then have that entry, nor be elected without it. So the whole log counts as committed.
-pub(crate) fn has_just_begun(restored: &Restored) -> bool {
+pub(crate) fn is_at_epoch_start(initial_state: &InitialState) -> bool {
     // A run is the entries of one term.
-    let Some(last_run) = restored.runs.last() else { return false };
-    let last_entry_begins_term =
-        last_run.first == restored.last && last_run.term > restored.base.term;
+    let Some(last_run) = initial_state.runs.last() else { return false };
+    let last_entry_starts_term =
+        last_run.first == initial_state.last && last_run.term > initial_state.base.term;
     // A leader begins its term with a no-op. Only `recover` begins one with a configuration.
     let is_configuration =
-        restored.configurations.last().is_some_and(|(index, _)| *index == last_run.first);
-    let has_seen_no_election = restored.hard_state.term == last_run.term;
-    last_entry_begins_term && is_configuration && has_seen_no_election
+        initial_state.configurations.last().is_some_and(|(index, _)| *index == last_run.first);
+    let has_seen_no_election = initial_state.hard_state.term == last_run.term;
+    last_entry_starts_term && is_configuration && has_seen_no_election
 }
 
 /// Writes the snapshot, and closes the directory. Returns a line for the operator.
-pub(crate) fn skip_lost_indexes(formed: Formed, wall: LogTime) -> Result<String, Exit> {
-    let Formed { cluster, epoch, mut restored, mut machine, bootstrap, mut workers, .. } = formed;
-    replay(&mut machine, restored.last, &mut workers)?;
-    let kept = machine.0.common().applied();
-    let last = LogId::new(kept.term, continued_index(kept.index, wall));
-    let MachineState(mut state) = machine.continue_at(last.index);
-    let hash = state.try_state_hash().map_err(|error| Exit::Panic(error.to_string()))?;
-    let head = SnapshotHead {
+pub(crate) fn skip_lost_indexes(
+    directory: BootstrappedDirectory,
+    wall_time: LogTime,
+) -> Result<String, ExitReason> {
+    let BootstrappedDirectory {
+        cluster,
+        epoch,
+        mut initial_state,
+        mut machine,
+        bootstrap,
+        mut workers,
+        ..
+    } = directory;
+    replay_log(&mut machine, initial_state.last, &mut workers)?;
+    let last_applied = machine.0.common().applied();
+    let last = LogId::new(last_applied.term, continuation_index(last_applied.index, wall_time));
+    let MachineState(mut state) = machine.advance_to(last.index);
+    let hash = state.try_state_hash().map_err(|error| ExitReason::Panic(error.to_string()))?;
+    let header = SnapshotHeader {
         cluster,
         epoch,
         last,
         time: state.common().log_time(),
-        configuration: restored.configurations.pop().expect("the epoch begins with one"),
+        configuration: initial_state.configurations.pop().expect("the epoch begins with one"),
         founding: bootstrap,
     };
-    write_snapshot(head, Box::new(state.image(hash)), &mut workers)?;
+    write_snapshot(header, Box::new(state.snapshot_image(hash)), &mut workers)?;
     Ok(format!(
-        "epoch {epoch} begins with the state at entry {kept}, and continues after index {}",
+        "epoch {epoch} begins with the state at entry {last_applied}, and continues after index {}",
         last.index
     ))
 }
 
 /// Applies the log up to its `last` entry.
-fn replay(
+fn replay_log(
     MachineState(state): &mut MachineState,
     last: Index,
-    workers: &mut Workers,
-) -> Result<(), Exit> {
+    workers: &mut DiskWorkers,
+) -> Result<(), ExitReason> {
     while state.common().applied().index < last {
         let first = state.common().applied().index.next();
-        let read = FileWork::Read { ticket: 0, first, last, max_bytes: STEP_BYTES };
-        let batch = match (workers.files)(read).map_err(exit_of)? {
+        let read = FileWork::ReadEntries { request_id: 0, first, last, max_bytes: STEP_BYTES };
+        let batch = match (workers.files)(read).map_err(storage_error_to_exit)? {
             FileReport::Entries { batch, .. } => batch,
-            FileReport::Unreadable { error, .. } => return Err(exit_of(error)),
+            FileReport::ReadFailed { error, .. } => return Err(storage_error_to_exit(error)),
             other => unreachable!("the log holds all entries after the snapshot, not {other:?}"),
         };
         state.replay(&batch)?;
@@ -75,16 +86,16 @@ fn replay(
 
 /// Drives the file worker until the snapshot is durable. No thread runs yet, so this calls it directly.
 fn write_snapshot(
-    head: SnapshotHead,
+    header: SnapshotHeader,
     source: Box<dyn SnapshotSource>,
-    workers: &mut Workers,
-) -> Result<(), Exit> {
-    let mut work = FileWork::BeginSnapshot { head, source };
+    workers: &mut DiskWorkers,
+) -> Result<(), ExitReason> {
+    let mut work = FileWork::StartSnapshot { header, source };
     loop {
-        work = match (workers.files)(work).map_err(exit_of)? {
-            FileReport::SnapshotWritten { .. } => FileWork::ContinueSnapshot { budget: STEP_BYTES },
+        work = match (workers.files)(work).map_err(storage_error_to_exit)? {
+            FileReport::SnapshotPending { .. } => FileWork::ContinueSnapshot { budget: STEP_BYTES },
             FileReport::SnapshotSaved { .. } => return Ok(()),
-            FileReport::NoRoomForSnapshot(error) => return Err(exit_of(error)),
+            FileReport::NoSpaceForSnapshot(error) => return Err(storage_error_to_exit(error)),
             other => unreachable!("{other:?} isn't about a snapshot that is written"),
         };
     }
@@ -97,9 +108,9 @@ mod tests {
     use super::*;
 
     /// A log of the entries 6 to 9, in which the last one begins term 4 with a configuration.
-    fn recovered() -> Restored {
+    fn state_after_recovery() -> InitialState {
         let run = |term, first| TermRun { term: Term(term), first: Index(first) };
-        Restored {
+        InitialState {
             hard_state: HardState { term: Term(4), ..HardState::default() },
             base: LogId::new(Term(2), Index(5)),
             runs: vec![run(2, 6), run(4, 9)],
@@ -114,20 +125,20 @@ mod tests {
     }
 
     #[test]
-    fn only_the_node_that_recover_has_given_the_entry_skips_indexes() {
-        assert!(has_just_begun(&recovered()));
+    fn only_node_that_got_epoch_entry_from_recover_skips_indexes() {
+        assert!(is_at_epoch_start(&state_after_recovery()));
 
-        let mut follower = recovered();
+        let mut follower = state_after_recovery();
         follower.hard_state.term = Term(5);
-        assert!(!has_just_begun(&follower), "a leader has sent it the entry");
+        assert!(!is_at_epoch_start(&follower), "a leader has sent it the entry");
 
-        let mut elected = recovered();
+        let mut elected = state_after_recovery();
         elected.configurations[0].0 = Index(7);
-        assert!(!has_just_begun(&elected), "the last entry is a no-op");
+        assert!(!is_at_epoch_start(&elected), "the last entry is a no-op");
 
-        let mut compacted = recovered();
+        let mut compacted = state_after_recovery();
         compacted.base = LogId::new(Term(4), Index(8));
         compacted.runs.remove(0);
-        assert!(!has_just_begun(&compacted), "the term has begun before the snapshot");
+        assert!(!is_at_epoch_start(&compacted), "the term has begun before the snapshot");
     }
 }

@@ -6,153 +6,162 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_client::{Access, Client, Endpoint, Failure, Options, Reason};
-use raft_ops::config::{Config, Node};
-use raft_storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
+use raft_client::{Client, ClientAuth, ClientError, Endpoint, Options, RejectionReason};
+use raft_ops::config::{Config, NodeConfig};
+use raft_storage::{
+    Diagnosis, LogRepair, OpenOptions, RealDisk, RepairNeed, RepairOutcome, RepairReport,
+};
 
-use super::directory::{counted, exit_of};
-use crate::driver::{Loading, MachineType};
-use crate::exit::Exit;
-use crate::identity::strangers::shares_members;
-use crate::monitoring::journal::Journal;
-use crate::repair::{RepairSource, reason};
+use super::directory::{pluralize, storage_error_to_exit};
+use crate::driver::{MachineType, SnapshotLoader};
+use crate::exit::ExitReason;
+use crate::identity::foreign_nodes::shares_members;
+use crate::monitoring::event_log::EventLogger;
+use crate::repair::{RepairClient, describe_client_error};
 
 /// How long connecting and a reply may take.
-const CONNECT: Duration = Duration::from_secs(2);
-const REPLY: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// How long the repair goes on while no other node answers.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result if a snapshot from another node was enough, and no segment had to be rewritten.
-const WHOLE: &str = "the data directory is complete again, with a snapshot from another node";
+const SNAPSHOT_FETCHED_MESSAGE: &str =
+    "the data directory is complete again, with a snapshot from another node";
 
 /// The result if the log must not be repaired.
-const FORKED: &str = "the damaged log has forked from the leader's, and was set aside";
+const FORKED_MESSAGE: &str = "the damaged log has forked from the leader's, and was set aside";
 
 /// A repair of one data directory.
-pub(crate) struct Repairing<'a> {
+pub(crate) struct StartupRepair<'a> {
     pub(crate) config: &'a Config,
     /// How this node connects to the others.
-    pub(crate) access: Access,
-    pub(crate) node: &'a Node,
-    pub(crate) machine: MachineType,
+    pub(crate) auth: ClientAuth,
+    pub(crate) node: &'a NodeConfig,
+    pub(crate) machine_type: MachineType,
     pub(crate) directory: PathBuf,
     pub(crate) options: OpenOptions,
     pub(crate) is_stop_requested: &'a mut dyn FnMut() -> bool,
 }
 
-impl Repairing<'_> {
-    /// Repairs the directory and returns a description of what was done. `refused` says why it
+impl StartupRepair<'_> {
+    /// Repairs the directory and returns a description of what was done. `open_error` says why it
     /// couldn't be opened.
-    pub(crate) fn repair(self, refused: &str) -> Result<String, Exit> {
-        let mut journal = Journal::new();
-        let mut repair = None;
-        let (mut heard_at, mut told) = (Instant::now(), String::new());
+    pub(crate) fn run(self, open_error: &str) -> Result<String, ExitReason> {
+        let mut logger = EventLogger::new();
+        let mut pending = None;
+        let (mut last_response_at, mut logged_reason) = (Instant::now(), String::new());
         loop {
-            let mut held = match repair.take() {
-                Some(held) => held,
-                None => match self.look()? {
-                    Looked::Damaged(held) => held,
+            let mut current = match pending.take() {
+                Some(current) => current,
+                None => match self.inspect()? {
+                    Diagnosis::Damaged(current) => current,
                     // Only the snapshot was missing, and an earlier attempt has fetched it.
-                    Looked::Whole if !told.is_empty() => {
-                        journal.info("log_repaired", WHOLE);
-                        return Ok(WHOLE.to_owned());
+                    Diagnosis::Whole if !logged_reason.is_empty() => {
+                        logger.info("log_repaired", SNAPSHOT_FETCHED_MESSAGE);
+                        return Ok(SNAPSHOT_FETCHED_MESSAGE.to_owned());
                     }
-                    Looked::Whole | Looked::BeyondRepair => {
-                        return Err(Exit::Corrupt(refused.to_owned()));
+                    Diagnosis::Whole | Diagnosis::BeyondRepair => {
+                        return Err(ExitReason::Corrupt(open_error.to_owned()));
                     }
                 },
             };
-            if told.is_empty() {
-                journal.repairs(held.term());
-                journal.error("log_damaged", &held.damage().to_string());
+            if logged_reason.is_empty() {
+                logger.set_repairing(current.term());
+                logger.error("log_damaged", &current.corruption().to_string());
             }
-            let others = self.others(&held);
-            if others.is_empty() && held.lack() != Lack::Nothing {
-                return Err(not_repaired(
-                    refused,
+            let peers = self.peer_addresses(&current);
+            if peers.is_empty() && current.next_need() != RepairNeed::Nothing {
+                return Err(repair_failed_exit(
+                    open_error,
                     "no other node is known that may have the lost entries",
                 ));
             }
-            let Contacted { mut sources, mut reasons, has_answer } =
-                contact(&others, &held, &self.access);
-            match held.attempt(&mut sources, &mut reasons).map_err(exit_of)? {
-                Attempt::Done(done) => {
-                    let text = describe(&done);
-                    journal.info("log_repaired", &text);
-                    return Ok(text);
+            let PeerConnections { mut sources, mut reasons, has_response } =
+                connect_to_peers(&peers, &current, &self.auth);
+            match current.attempt(&mut sources, &mut reasons).map_err(storage_error_to_exit)? {
+                RepairOutcome::Done(summary) => {
+                    let message = describe_repair(&summary);
+                    logger.info("log_repaired", &message);
+                    return Ok(message);
                 }
-                Attempt::Waits(left) => repair = left,
+                RepairOutcome::Waits(remaining) => pending = remaining,
             }
-            if let Some(held) = &repair
-                && held.yield_if_forked(&mut sources).map_err(exit_of)?
+            if let Some(current) = &pending
+                && current.quarantine_if_forked(&mut sources).map_err(storage_error_to_exit)?
             {
-                return Ok(FORKED.to_owned());
+                return Ok(FORKED_MESSAGE.to_owned());
             }
             let reason = reasons.join("; ");
-            if has_answer {
-                heard_at = Instant::now();
-            } else if heard_at.elapsed() >= GIVE_UP_AFTER {
-                return Err(not_repaired(refused, &reason));
+            if has_response {
+                last_response_at = Instant::now();
+            } else if last_response_at.elapsed() >= NO_RESPONSE_TIMEOUT {
+                return Err(repair_failed_exit(open_error, &reason));
             }
-            if reason != told {
-                journal.info("repair_waits", &reason);
-                told = reason;
+            if reason != logged_reason {
+                logger.info("repair_waits", &reason);
+                logged_reason = reason;
             }
             if (self.is_stop_requested)() {
-                return Err(Exit::Clean);
+                return Err(ExitReason::Clean);
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
-    fn look(&self) -> Result<Looked<RealDisk>, Exit> {
-        let machine = self.machine.clone();
+    fn inspect(&self) -> Result<Diagnosis<RealDisk>, ExitReason> {
+        let machine_type = self.machine_type.clone();
         // A load would clear a program's machine, which may resume after the repair.
-        let sink = move || match machine.instance() {
-            None => Loading::sink(&machine),
-            Some(_) => Loading::sink_without_memory(),
+        let make_sink = move || match machine_type.instance() {
+            None => SnapshotLoader::sink(&machine_type),
+            Some(_) => SnapshotLoader::verify_only_sink(),
         };
-        Repair::look(RealDisk, &self.directory, &self.options, sink).map_err(exit_of)
+        LogRepair::diagnose(RealDisk, &self.directory, &self.options, make_sink)
+            .map_err(storage_error_to_exit)
     }
 
     /// The addresses at which other members may be reached.
-    fn others(&self, repair: &Repair<RealDisk>) -> BTreeSet<String> {
-        let of_file = self.config.nodes.iter().filter(|node| node.id != self.node.id);
-        let mut others: BTreeSet<String> = of_file.map(|node| node.address().to_string()).collect();
+    fn peer_addresses(&self, repair: &LogRepair<RealDisk>) -> BTreeSet<String> {
+        let configured_peers = self.config.nodes.iter().filter(|node| node.id != self.node.id);
+        let mut addresses: BTreeSet<String> =
+            configured_peers.map(|node| node.address().to_string()).collect();
         let members =
             repair.configuration().map(|configuration| configuration.members()).unwrap_or_default();
         let members = members.iter().filter(|member| member.id != self.node.id);
-        others.extend(members.map(|member| member.address.clone()));
-        others
+        addresses.extend(members.map(|member| member.address.clone()));
+        addresses
     }
 }
 
 /// The result of connecting to the other nodes.
 #[derive(Default)]
-struct Contacted {
-    sources: Vec<RepairSource>,
+struct PeerConnections {
+    sources: Vec<RepairClient>,
     /// Why the remaining nodes can't help.
     reasons: Vec<String>,
     /// Whether any node has answered, even if it refused.
-    has_answer: bool,
+    has_response: bool,
 }
 
-fn contact(addresses: &BTreeSet<String>, repair: &Repair<RealDisk>, access: &Access) -> Contacted {
-    let mut contacted = Contacted::default();
+fn connect_to_peers(
+    addresses: &BTreeSet<String>,
+    repair: &LogRepair<RealDisk>,
+    auth: &ClientAuth,
+) -> PeerConnections {
+    let mut connections = PeerConnections::default();
     for address in addresses {
-        let connected = connect(address, repair, access);
-        contacted.has_answer |= connected.is_ok();
-        match connected.flatten() {
-            Ok(source) => contacted.sources.push(source),
-            Err(why) => contacted.reasons.push(format!("{address}: {why}")),
+        let result = connect(address, repair, auth);
+        connections.has_response |= result.is_ok();
+        match result.flatten() {
+            Ok(source) => connections.sources.push(source),
+            Err(error) => connections.reasons.push(format!("{address}: {error}")),
         }
     }
-    contacted
+    connections
 }
 
 /// Connects to the node at `address`, which must hold the same history, in the same epoch.
@@ -163,44 +172,47 @@ fn contact(addresses: &BTreeSet<String>, repair: &Repair<RealDisk>, access: &Acc
 /// refuses the connection.
 fn connect(
     address: &str,
-    repair: &Repair<RealDisk>,
-    access: &Access,
-) -> Result<Result<RepairSource, String>, String> {
+    repair: &LogRepair<RealDisk>,
+    auth: &ClientAuth,
+) -> Result<Result<RepairClient, String>, String> {
     let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
-    let client = |timeout| {
+    let new_client = |timeout| {
         let options = Options::new(vec![endpoint.clone()]);
         let options = Options { fixed: true, patient: false, timeout, ..options };
-        Client::with(options.with(access))
+        Client::from_setup(options.with_auth(auth))
     };
-    let status = match client(CONNECT).status() {
+    let status = match new_client(CONNECT_TIMEOUT).status() {
         Ok(status) => status,
-        Err(Failure::Refused(refused))
-            if matches!(refused.reason, Reason::Door { .. } | Reason::Node { .. }) =>
+        Err(ClientError::Refused(rejection))
+            if matches!(
+                rejection.reason,
+                RejectionReason::Door { .. } | RejectionReason::Node { .. }
+            ) =>
         {
-            return Ok(Err(refused.to_string()));
+            return Ok(Err(rejection.to_string()));
         }
-        Err(failure) => return Err(reason(failure)),
+        Err(client_error) => return Err(describe_client_error(client_error)),
     };
     let (cluster, epoch) = repair.cluster();
-    let known = repair.configuration().cloned().unwrap_or_default();
+    let local_config = repair.configuration().cloned().unwrap_or_default();
     if (status.cluster, status.epoch) != (Some(cluster), epoch)
-        || !shares_members(repair.member(), &known, &status.configuration)
+        || !shares_members(repair.member(), &local_config, &status.configuration)
     {
         return Err("it isn't in the same cluster and epoch".to_owned());
     }
-    Ok(Ok(RepairSource::new(address.to_owned(), client(REPLY))))
+    Ok(Ok(RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT))))
 }
 
-fn describe(done: &Repaired) -> String {
-    let Repaired { segment, kept, fetched } = done;
+fn describe_repair(summary: &RepairReport) -> String {
+    let RepairReport { segment, kept, fetched } = summary;
     let kept = match kept {
         Some(kept) => format!("; the damaged file is kept as log/{kept}"),
         None => String::new(),
     };
-    let fetched = counted(*fetched, "entry", "entries");
+    let fetched = pluralize(*fetched, "entry", "entries");
     format!("log/{segment} was rewritten, with {fetched} from other nodes{kept}")
 }
 
-fn not_repaired(refused: &str, why: &str) -> Exit {
-    Exit::Corrupt(format!("{refused}. It couldn't be repaired: {why}"))
+fn repair_failed_exit(open_error: &str, cause: &str) -> ExitReason {
+    ExitReason::Corrupt(format!("{open_error}. It couldn't be repaired: {cause}"))
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use raft_consensus::Input;
-use raft_model::{Boot, Incident, Member, Message, NodeId, Time};
+use raft_model::{AuditRecord, Boot, Member, Message, NodeId, Time};
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_storage::{FileReport, LogReport};
 use raft_wire::Request;
 
 use super::Driver;
-use super::clients::{Identity, Origin, RequestRefusal};
-use super::core::{ClientId, JobReport};
+use super::clients::{ClientIdentity, ClientOrigin, RequestError};
+use super::consensus::{ClientId, JobReport};
 
 /// Something that has happened.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub enum DriverInput {
         peer: Member,
         boot: Boot,
         address: String,
-        supports: u32,
+        max_feature_level: u32,
         max_memory: Option<u64>,
     },
     /// The last connection to a member has ended.
@@ -45,32 +45,32 @@ pub enum DriverInput {
     ClientConnected(ClientId),
     /// A client that has connected can read the answers up to this feature level. Without this
     /// input, it can read all.
-    ClientSupports { client: ClientId, level: u32 },
+    ClientFeatureLevel { client: ClientId, level: u32 },
     /// A client that has connected from this address has proved who it is.
-    ClientIs { client: ClientId, identity: Identity, address: String },
+    ClientAuthenticated { client: ClientId, identity: ClientIdentity, address: String },
     /// A caller wasn't admitted, because of its certificate or token.
-    LoginFailed(Incident),
+    LoginFailed(AuditRecord),
     /// Whether clients have taken all the places that there are for them.
     ClientsFull(bool),
     /// How many clients may connect, if the limit of open files allows fewer than `MaxConnections`.
-    FewDescriptors(Option<u64>),
+    DescriptorLimit(Option<u64>),
     /// What to say about the end of the node's certificate, if it is near.
-    CertificateEnds(Option<String>),
+    CertificateExpiring(Option<String>),
     /// Why the changed files of `[Tls]` can't be loaded, if they can't.
-    CertificatesNotLoaded(Option<String>),
+    CertificateReloadFailed(Option<String>),
     /// A client has sent a request.
     Request { client: ClientId, request: Request },
-    /// The answer to a [question](super::DriverOutput::Question), or why there is none.
-    Answer { client: ClientId, request: u64, answer: Result<Vec<u8>, String> },
+    /// The answer to a [question](super::DriverOutput::AdminRequest), or why there is none.
+    AdminResponse { client: ClientId, request_id: u64, response: Result<Vec<u8>, String> },
     /// A client's socket has taken this many bytes of replies.
-    ClientSent { client: ClientId, bytes: usize },
+    RepliesSent { client: ClientId, bytes: usize },
     /// A client has disconnected.
-    ClientGone(ClientId),
+    ClientDisconnected(ClientId),
     /// The log thread has finished its work, which took this long.
-    LogDone { report: LogReport, took: Duration },
+    LogDone { report: LogReport, elapsed: Duration },
     /// The disk has no space for the entries that the log thread was to write. Term and vote are
     /// durable. `text` is the error of the operating system, with the file.
-    LogFull { text: String },
+    LogFull { error: String },
     /// The file thread has finished its work.
     FileDone(FileReport),
     /// The executor thread has finished its job.
@@ -80,89 +80,103 @@ pub enum DriverInput {
     /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
     /// Shut down in good order, by this time at the latest.
-    Stop { by: Time },
+    Stop { deadline: Time },
 }
 
 impl Driver {
     /// Takes in something that has happened.
     pub fn handle(&mut self, now: Time, input: DriverInput) {
-        let Driver { core, clients, log, replica, access, members, snapshots, capacity, .. } = self;
-        core.advance_to(now);
+        let Driver {
+            consensus, clients, log, replica, access, members, snapshots, capacity, ..
+        } = self;
+        consensus.advance_to(now);
         match input {
             DriverInput::Tick => self.tick(),
-            DriverInput::Clock => core.handle(Input::Clock),
+            DriverInput::Clock => consensus.handle(Input::ClockUpdate),
             DriverInput::Message(message) => {
-                replica.note_message(core.now(), &message);
-                core.receive(message);
+                replica.observe_message(consensus.now(), &message);
+                consensus.handle_message(message);
             }
             DriverInput::CheckpointReport { from, report } => {
-                replica.receive_report(core, from, report);
+                replica.handle_checkpoint_report(consensus, from, report);
             }
-            DriverInput::PeerConnected { peer, boot, address, supports, max_memory } => {
-                capacity.note_limit(core, peer, max_memory);
-                core.connect(peer, address, supports);
-                log.peer_connected(peer);
-                members.peer_connected(core, peer);
-                snapshots.forget_chunk(peer);
-                core.handle(Input::Connected { peer, boot });
+            DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory } => {
+                capacity.set_peer_limit(consensus, peer, max_memory);
+                consensus.on_peer_connected(peer, address, max_feature_level);
+                log.on_peer_connected(peer);
+                members.on_peer_connected(consensus, peer);
+                snapshots.discard_chunk(peer);
+                consensus.handle(Input::Connected { peer, boot });
             }
-            DriverInput::PeerDisconnected(peer) => self.peer_disconnected(peer),
-            DriverInput::PortClosed(node) => core.handle(Input::PortClosed(node)),
-            DriverInput::Priority { node, priority } => members.note_priority(core, node, priority),
-            DriverInput::MaxFeatureLevel { node, level } => members.note_max_level(node, level),
+            DriverInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
+            DriverInput::PortClosed(node) => consensus.handle(Input::PortClosed(node)),
+            DriverInput::Priority { node, priority } => {
+                members.set_priority(consensus, node, priority)
+            }
+            DriverInput::MaxFeatureLevel { node, level } => members.set_max_level(node, level),
             DriverInput::ClientConnected(client) => clients.connect(client),
-            DriverInput::ClientSupports { client, level } => clients.set_level(client, level),
-            DriverInput::ClientIs { client, identity, address } => {
-                clients.identify(client, Origin { identity, address });
+            DriverInput::ClientFeatureLevel { client, level } => {
+                clients.set_feature_level(client, level)
             }
-            DriverInput::LoginFailed(incident) => access.note_incident(core.outbox(), incident),
+            DriverInput::ClientAuthenticated { client, identity, address } => {
+                clients.set_origin(client, ClientOrigin { identity, address });
+            }
+            DriverInput::LoginFailed(record) => access.record_rejection(consensus.outbox(), record),
             DriverInput::ClientsFull(is_full) => clients.set_full(is_full),
-            DriverInput::FewDescriptors(max_clients) => clients.limit_descriptors(max_clients),
-            DriverInput::CertificateEnds(text) => access.note_certificate_end(text),
-            DriverInput::CertificatesNotLoaded(text) => access.note_certificate_failure(text),
-            DriverInput::Request { client, request } => self.request(client, request),
-            DriverInput::Answer { client, request, answer } => match answer {
-                Ok(answer) => self.answer_about_node(client, request, &answer),
-                Err(text) => clients.refuse(client, request, &RequestRefusal::QuestionFailed(text)),
-            },
-            DriverInput::ClientSent { client, bytes } => {
-                let parked = clients.sent(client, bytes);
-                replica.resume(clients, client, parked);
+            DriverInput::DescriptorLimit(max_clients) => clients.set_descriptor_limit(max_clients),
+            DriverInput::CertificateExpiring(detail) => {
+                access.set_certificate_expiry_warning(detail)
             }
-            DriverInput::ClientGone(client) => self.client_disconnected(client),
-            DriverInput::LogDone { report, took } => self.log_done(report, took),
-            DriverInput::LogFull { text } => self.log_full(text),
-            DriverInput::FileDone(report) => self.file_done(report),
-            DriverInput::JobDone(report) => self.job_done(report),
-            DriverInput::SnapshotJobDone(report) => self.snapshot_job_done(report),
-            DriverInput::Campaign => core.handle(Input::Campaign),
-            DriverInput::Stop { by } => self.stop(by),
+            DriverInput::CertificateReloadFailed(detail) => {
+                access.set_certificate_reload_error(detail)
+            }
+            DriverInput::Request { client, request } => self.handle_request(client, request),
+            DriverInput::AdminResponse { client, request_id: request, response } => {
+                match response {
+                    Ok(response) => self.send_admin_response(client, request, &response),
+                    Err(detail) => {
+                        clients.reject(client, request, &RequestError::AdminRequestFailed(detail))
+                    }
+                }
+            }
+            DriverInput::RepliesSent { client, bytes } => {
+                let parked = clients.on_sent(client, bytes);
+                replica.resume_client(clients, client, parked);
+            }
+            DriverInput::ClientDisconnected(client) => self.on_client_disconnected(client),
+            DriverInput::LogDone { report, elapsed } => self.on_log_done(report, elapsed),
+            DriverInput::LogFull { error: detail } => self.on_log_full(detail),
+            DriverInput::FileDone(report) => self.on_file_done(report),
+            DriverInput::JobDone(report) => self.on_job_done(report),
+            DriverInput::SnapshotJobDone(report) => self.on_snapshot_job_done(report),
+            DriverInput::Campaign => consensus.handle(Input::Campaign),
+            DriverInput::Stop { deadline } => self.start_shutdown(deadline),
         }
     }
 
-    fn peer_disconnected(&mut self, peer: Member) {
-        self.core.disconnect(peer);
-        self.log.peer_disconnected(peer);
-        self.members.peer_disconnected(peer);
-        self.snapshots.forget_chunk(peer);
-        self.capacity.forget_excess(peer);
-        if self.members.follows() == Some(peer) {
-            self.replica.refuse_held_reads(&self.core, &mut self.clients);
+    fn on_peer_disconnected(&mut self, peer: Member) {
+        self.consensus.on_peer_disconnected(peer);
+        self.log.on_peer_disconnected(peer);
+        self.members.on_peer_disconnected(peer);
+        self.snapshots.discard_chunk(peer);
+        self.capacity.clear_over_limit(peer);
+        if self.members.followed_leader() == Some(peer) {
+            self.replica.reject_deferred_reads(&self.consensus, &mut self.clients);
         }
-        self.core.handle(Input::Disconnected(peer));
+        self.consensus.handle(Input::Disconnected(peer));
     }
 
-    fn client_disconnected(&mut self, client: ClientId) {
+    fn on_client_disconnected(&mut self, client: ClientId) {
         self.clients.remove(client);
-        self.execution.forget_long_answers(self.core.outbox(), client);
-        let (streams, mut host) = self.streams();
-        streams.forget(&mut host, client);
+        self.execution.drop_streaming_responses(self.consensus.outbox(), client);
+        let (streams, mut host) = self.streams_and_host();
+        streams.on_client_disconnected(&mut host, client);
     }
 
-    fn stop(&mut self, by: Time) {
-        if !self.core.is_stopping() {
-            self.core.begin_shutdown(by);
-            self.end_streams(&RequestRefusal::Stopping);
+    fn start_shutdown(&mut self, deadline: Time) {
+        if !self.consensus.is_stopping() {
+            self.consensus.start_shutdown(deadline);
+            self.close_streams(&RequestError::Stopping);
         }
     }
 }

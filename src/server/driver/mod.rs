@@ -12,13 +12,13 @@
 //!
 //! The state is in the *parts*, a folder each. A part's fields are private, and it uses only the parts above it in
 //! [`Driver`]. It gets those as arguments, so a signature shows all that a function may change. The files beside this
-//! one pass values between the parts; `turn.rs` is the one to read first. The folder `service` is no part: it has the
+//! one pass values between the parts; `iteration.rs` is the one to read first. The folder `service` is no part: it has the
 //! interface to state machines.
 
 mod access;
 mod capacity;
 mod clients;
-mod core;
+mod consensus;
 mod execution;
 mod log;
 mod members;
@@ -27,71 +27,72 @@ mod service;
 mod snapshots;
 
 mod apply;
-mod core_outputs;
+mod consensus_outputs;
 mod inputs;
+mod iteration;
 mod reads;
 mod requests;
-mod shell_calls;
+mod shell_api;
 mod status;
 mod threads;
-mod turn;
 mod writes;
 
 use raft_consensus::Raft;
 use raft_model::{BootstrapEntry, Time};
-use raft_wire::KeptSnapshot;
+use raft_wire::RetainedSnapshot;
 
-use self::access::Access;
+use self::access::AccessControl;
 pub use self::access::authorize;
-use self::capacity::Capacity;
-pub use self::clients::Identity;
-pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestRefusal, Requester};
-use self::core::Core;
-pub use self::core::{
-    About, AuditedChange, ChangeSubject, ClientId, Download, DriverOutput, Halt, Job, JobReport,
-    Limits, Notice, PeerFigures,
+use self::capacity::CapacityTracker;
+pub use self::clients::ClientIdentity;
+pub use self::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError, Requester};
+use self::consensus::RaftHandle;
+pub use self::consensus::{
+    AuditedChange, ChangeSubject, ClientId, DownloadKind, DriverOutput, FatalError, Job, JobReport,
+    NodeEvent, NodeLimits, NodeMetadata, PeerMetrics,
 };
-use self::execution::Execution;
+use self::execution::JobScheduler;
 pub use self::inputs::DriverInput;
-pub use self::log::ArchiveWatch;
+use self::iteration::IterationBudget;
+pub use self::log::ArchiveMonitor;
 use self::log::Log;
-use self::members::Members;
-pub(crate) use self::members::{Applicant, Loss};
+use self::members::MembershipManager;
+pub(crate) use self::members::{DataLoss, JoiningNode};
 use self::replica::Replica;
 pub(crate) use self::replica::entries_to_replay;
 pub use self::service::{
-    Allowance, AnswerParts, Answered, Executed, Executor, Growth, Host, Instance, Loading,
-    LongAnswer, Read, ReadReply, Served, Service, Streams, Submitted, Unread, Usage, Watch, Writes,
-    check_end, executor_job,
+    ClientWatch, ExecutionResult, Executor, ExecutorRead, ExecutorRequest, ExecutorWrites,
+    MachineInstance, MachineService, MemoryBudget, ReadOutput, ReadReply, ResponseParts,
+    SnapshotLoader, StateGrowth, StateUsage, StoreFactory, StreamContext, StreamService,
+    StreamingResponse, TryReadError, check_last_applied, executor_job,
 };
 pub use self::service::{MachineState, MachineType};
-pub use self::snapshots::SnapshotRules;
-use self::snapshots::Snapshots;
-pub use self::status::{Figures, Waiting};
-use self::turn::Budget;
+use self::snapshots::SnapshotManager;
+pub use self::snapshots::SnapshotPolicy;
+pub use self::status::{Metrics, PendingWork};
 
 /// The driver of one node that is part of a cluster.
 #[derive(Debug)]
 pub struct Driver {
-    core: Core,
+    consensus: RaftHandle,
     clients: Clients,
     log: Log,
     replica: Replica,
-    access: Access,
-    members: Members,
-    snapshots: Snapshots,
-    execution: Execution,
-    capacity: Capacity,
+    access: AccessControl,
+    members: MembershipManager,
+    snapshots: SnapshotManager,
+    execution: JobScheduler,
+    capacity: CapacityTracker,
     /// What is left for this turn.
-    budget: Budget,
+    budget: IterationBudget,
 }
 
 /// What a driver is made from.
 #[derive(Debug)]
-pub struct Setup {
-    pub about: About,
+pub struct DriverSetup {
+    pub node_info: NodeMetadata,
     /// What clients may ask.
-    pub limits: Limits,
+    pub limits: NodeLimits,
     /// The cluster's first entry.
     pub bootstrap: BootstrapEntry,
     /// The core, as restored from disk.
@@ -101,45 +102,55 @@ pub struct Setup {
     /// The most bytes of one block of the log.
     pub max_batch_bytes: u64,
     /// When snapshots are taken.
-    pub snapshot_rules: SnapshotRules,
+    pub snapshot_rules: SnapshotPolicy,
     /// The undamaged snapshots, the newest first.
-    pub snapshots: Vec<KeptSnapshot>,
+    pub snapshots: Vec<RetainedSnapshot>,
 }
 
 impl Driver {
     #[must_use]
-    pub fn new(setup: Setup, now: Time) -> Driver {
-        let mut core = Core::new(setup.raft, setup.about, setup.limits, setup.bootstrap, now);
-        let mut replica = Replica::new(&core, setup.machine);
-        replica.check_backlog(&mut core);
-        let mut log = Log::new(core.about(), setup.max_batch_bytes);
+    pub fn new(setup: DriverSetup, now: Time) -> Driver {
+        let mut consensus =
+            RaftHandle::new(setup.raft, setup.node_info, setup.limits, setup.bootstrap, now);
+        let mut replica = Replica::new(&consensus, setup.machine);
+        replica.check_backlog(&mut consensus);
+        let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes);
         if replica.is_machine_on_disk() {
-            log.files().want_outlines();
+            log.files().request_outlines();
         }
         Driver {
             clients: Clients::default(),
-            access: Access::default(),
-            members: Members::new(&core),
-            snapshots: Snapshots::new(&core, &replica, setup.snapshot_rules, setup.snapshots),
-            execution: Execution::default(),
-            capacity: Capacity::new(&core),
-            budget: Budget::default(),
-            core,
+            access: AccessControl::default(),
+            members: MembershipManager::new(&consensus),
+            snapshots: SnapshotManager::new(
+                &consensus,
+                &replica,
+                setup.snapshot_rules,
+                setup.snapshots,
+            ),
+            execution: JobScheduler::default(),
+            capacity: CapacityTracker::new(&consensus),
+            budget: IterationBudget::default(),
+            consensus,
             log,
             replica,
         }
     }
 
     /// Borrows the machine's scans and watches, together with what they need.
-    fn streams(&mut self) -> (&mut dyn Streams, Host<'_>) {
+    fn streams_and_host(&mut self) -> (&mut dyn StreamService, StreamContext<'_>) {
         let copied_bytes = self.replica.copied_bytes();
-        let host =
-            Host::new(&mut self.core, &mut self.clients, copied_bytes, self.access.is_ignored());
+        let host = StreamContext::new(
+            &mut self.consensus,
+            &mut self.clients,
+            copied_bytes,
+            self.access.is_bypassed(),
+        );
         (self.replica.streams(), host)
     }
 
-    fn end_streams(&mut self, refusal: &RequestRefusal) {
-        let (streams, mut host) = self.streams();
-        streams.end_all(&mut host, refusal);
+    fn close_streams(&mut self, error: &RequestError) {
+        let (streams, mut host) = self.streams_and_host();
+        streams.close_all(&mut host, error);
     }
 }

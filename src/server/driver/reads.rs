@@ -2,37 +2,37 @@
 
 use bytes::BytesMut;
 use raft_state::machine::Error;
-use raft_state::machine::state::Common;
+use raft_state::machine::state::CommonState;
 
 use super::Driver;
 use super::access::{audit_download, audit_read};
-use super::clients::{ClientRead, RequestRefusal};
-use super::core::Download;
-use super::execution::read_for_executor;
-use super::service::{Allowance, Watch};
+use super::clients::{ClientRead, RequestError};
+use super::consensus::DownloadKind;
+use super::execution::to_executor_read;
+use super::service::{ClientWatch, MemoryBudget};
 
 impl Driver {
     /// Answers a read from the present state, unless it has to wait again. Returns how much work that was, in bytes
     /// of a reply.
-    pub(super) fn answer_read(&mut self, read: ClientRead) -> usize {
-        let Driver { core, clients, replica, access, execution, .. } = self;
-        let Some(mut read) = access.admit_read(core, clients, replica, read) else { return 0 };
-        let log_time = *read.log_time.get_or_insert_with(|| core.raft().log_time());
+    pub(super) fn serve_read(&mut self, read: ClientRead) -> usize {
+        let Driver { consensus, clients, replica, access, execution, .. } = self;
+        let Some(mut read) = access.admit_read(consensus, clients, replica, read) else { return 0 };
+        let log_time = *read.log_time.get_or_insert_with(|| consensus.raft().log_time());
         if !read.is_scan && replica.is_executed_read(&read.query) {
             return self.execute_read(read);
         }
-        if replica.must_hold(&read, log_time) {
-            replica.hold_read(core, clients, read);
+        if replica.must_defer_read(&read, log_time) {
+            replica.defer_read(consensus, clients, read);
             return 0;
         }
-        audit_read(core.outbox(), clients, replica, &read);
+        audit_read(consensus.outbox(), clients, replica, &read);
         if read.is_scan {
-            let heard_ago = core.heard_ago();
-            let (streams, mut host) = self.streams();
-            return streams.scan(&mut host, &read, heard_ago);
+            let since_leader_contact = consensus.staleness();
+            let (streams, mut host) = self.streams_and_host();
+            return streams.start_scan(&mut host, &read, since_leader_contact);
         }
-        if replica.runs_own_machine() && !Common::answers(&read.query) {
-            execution.queue_read(core, clients, read);
+        if replica.has_custom_machine() && !CommonState::handles_query(&read.query) {
+            execution.queue_read(consensus, clients, read);
             return 0;
         }
         self.reply_to_query(&read, None)
@@ -42,37 +42,51 @@ impl Driver {
     pub(super) fn reply_to_query(
         &mut self,
         read: &ClientRead,
-        job_answer: Option<Result<BytesMut, Error>>,
+        job_response: Option<Result<BytesMut, Error>>,
     ) -> usize {
         let max_bytes = self.allowance_for(read).bytes;
-        self.replica.reply_to_query(&self.core, &mut self.clients, read, job_answer, max_bytes)
+        self.replica.reply_to_query(
+            &self.consensus,
+            &mut self.clients,
+            read,
+            job_response,
+            max_bytes,
+        )
     }
 
     fn execute_read(&mut self, read: ClientRead) -> usize {
         let allowance = self.allowance_for(&read);
-        let Driver { core, clients, replica, access, snapshots, execution, capacity, .. } = self;
-        let gauge = capacity.memory_gauge(core, replica, snapshots);
-        let request = read_for_executor(core, clients, replica, access, &read, allowance, gauge);
-        execution.execute_read(core, clients, replica, read, &request)
+        let Driver { consensus, clients, replica, access, snapshots, execution, capacity, .. } =
+            self;
+        let gauge = capacity.memory_gauge(consensus, replica, snapshots);
+        let request =
+            to_executor_read(consensus, clients, replica, access, &read, allowance, gauge);
+        execution.execute_read(consensus, clients, replica, read, &request)
     }
 
-    fn allowance_for(&self, read: &ClientRead) -> Allowance {
-        let Driver { core, clients, replica, execution, capacity, .. } = self;
-        let account = capacity.reply_account(core, clients, replica, execution);
-        account.allowance_on_event_loop(clients, read.client)
+    fn allowance_for(&self, read: &ClientRead) -> MemoryBudget {
+        let Driver { consensus, clients, replica, execution, capacity, .. } = self;
+        let budget = capacity.reply_budget(consensus, clients, replica, execution);
+        budget.allowance_on_event_loop(clients, read.client)
     }
 
-    pub(super) fn watch(&mut self, watch: Watch) -> Result<(), RequestRefusal> {
-        let Driver { core, clients, replica, .. } = self;
+    pub(super) fn start_watch(&mut self, watch: ClientWatch) -> Result<(), RequestError> {
+        let Driver { consensus, clients, replica, .. } = self;
         if replica.is_loading_in_place() {
-            return Err(RequestRefusal::LoadingSnapshot);
+            return Err(RequestError::LoadingSnapshot);
         }
-        let is_cut_off = core.is_cut_off();
-        if !is_cut_off && replica.machine().watches_all_keys(&watch.keys) {
-            audit_download(core.outbox(), clients, replica, watch.client, Download::Changes);
+        let is_isolated = consensus.is_isolated();
+        if !is_isolated && replica.machine().watches_all_keys(&watch.keys) {
+            audit_download(
+                consensus.outbox(),
+                clients,
+                replica,
+                watch.client,
+                DownloadKind::Changes,
+            );
         }
-        let (streams, mut host) = self.streams();
-        streams.watch(&mut host, watch, is_cut_off);
+        let (streams, mut host) = self.streams_and_host();
+        streams.start_watch(&mut host, watch, is_isolated);
         Ok(())
     }
 }

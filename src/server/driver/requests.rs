@@ -4,44 +4,45 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_consensus::Input;
-use raft_wire::{Consistency, NodeQuestion, ReplyBody, Request, RequestBody, open_answer};
+use raft_wire::{AdminRequest, Consistency, ReplyBody, Request, RequestBody, start_read_reply};
 
 use super::Driver;
-use super::access::audit_download_part;
-use super::clients::{ClientRead, RequestRefusal};
-use super::core::{ClientId, Download, DriverOutput, Waiter};
-use super::service::Watch;
+use super::access::audit_download_chunk;
+use super::clients::{ClientRead, RequestError};
+use super::consensus::{ClientId, DownloadKind, DriverOutput, Waiter};
+use super::service::ClientWatch;
 use super::writes::check_term;
 
 /// The longest timeout that a request can set.
-const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The most questions that are answered in one turn. A page of events is much longer than the request
 /// for it, and a list of clients takes a look at every connection.
-const TURN_QUESTIONS: usize = 16;
+const MAX_ADMIN_REQUESTS_PER_ITERATION: usize = 16;
 
 impl Driver {
-    pub(super) fn request(&mut self, client: ClientId, Request { id, timeout_ms, body }: Request) {
-        self.clients.count_request(client);
+    pub(super) fn handle_request(
+        &mut self,
+        client: ClientId,
+        Request { id, timeout_ms, body }: Request,
+    ) {
+        self.clients.record_request(client);
         let timeout = match timeout_ms {
-            0 => self.core.limits().request_timeout,
-            given => Duration::from_millis(u64::from(given)).min(MAX_TIMEOUT),
+            0 => self.consensus.limits().request_timeout,
+            millis => Duration::from_millis(u64::from(millis)).min(MAX_REQUEST_TIMEOUT),
         };
-        let since = self.core.now();
-        let waiter = Waiter { client, request: id, since, deadline: since + timeout };
-        if let Err(refusal) =
+        let received_at = self.consensus.now();
+        let waiter =
+            Waiter { client, request_id: id, received_at, deadline: received_at + timeout };
+        if let Err(error) =
             self.check_request(client, &body).and_then(|()| self.dispatch(waiter, body))
         {
-            self.clients.refuse(client, id, &refusal);
+            self.clients.reject(client, id, &error);
         }
     }
 
-    fn check_request(
-        &mut self,
-        client: ClientId,
-        body: &RequestBody,
-    ) -> Result<(), RequestRefusal> {
-        self.replica.check_addressee(body)?;
+    fn check_request(&mut self, client: ClientId, body: &RequestBody) -> Result<(), RequestError> {
+        self.replica.check_request_target(body)?;
         // A read is checked when it is answered, and a write when it is its turn.
         if matches!(
             body,
@@ -49,68 +50,96 @@ impl Driver {
         ) {
             return Ok(());
         }
-        self.access.permit(&self.core, &mut self.clients, &self.replica, client, body)?;
-        if self.core.is_stopping() && is_refused_during_shutdown(body) {
-            return Err(RequestRefusal::Stopping);
+        self.access.authorize_request(
+            &self.consensus,
+            &mut self.clients,
+            &self.replica,
+            client,
+            body,
+        )?;
+        if self.consensus.is_stopping() && is_rejected_during_shutdown(body) {
+            return Err(RequestError::Stopping);
         }
         Ok(())
     }
 
-    fn dispatch(&mut self, waiter: Waiter, body: RequestBody) -> Result<(), RequestRefusal> {
-        let Driver { core, clients, log, replica, access, members, snapshots, execution, .. } =
-            self;
-        let Waiter { client, request, .. } = waiter;
+    fn dispatch(&mut self, waiter: Waiter, body: RequestBody) -> Result<(), RequestError> {
+        let Driver {
+            consensus, clients, log, replica, access, members, snapshots, execution, ..
+        } = self;
+        let Waiter { client, request_id, .. } = waiter;
         match body {
             RequestBody::Write(command) => {
-                let command = check_term(core, command)?;
-                self.write(waiter, command)?;
+                let command = check_term(consensus, command)?;
+                self.handle_write(waiter, command)?;
             }
-            RequestBody::Read { query, .. } if NodeQuestion::is_kind_of(&query) => {
-                self.ask_about_node(client, request, query)?;
+            RequestBody::Read { query, .. } if AdminRequest::matches_tag(&query) => {
+                self.handle_admin_request(client, request_id, query)?;
             }
             RequestBody::Read { consistency, query } => {
-                replica.add_read(core, clients, ClientRead::new(waiter, consistency, query))?;
+                replica.add_read(
+                    consensus,
+                    clients,
+                    ClientRead::new(waiter, consistency, query),
+                )?;
             }
             RequestBody::Scan { consistency, query } => {
-                replica.machine().check_scan(&query)?;
+                replica.machine().validate_scan(&query)?;
                 let read = ClientRead::new(waiter, consistency, query);
-                replica.add_read(core, clients, ClientRead { is_scan: true, ..read })?;
+                replica.add_read(consensus, clients, ClientRead { is_scan: true, ..read })?;
             }
-            RequestBody::Watch { from, keys } => {
-                self.watch(Watch { client, request, from, keys })?
+            RequestBody::Watch { from: start_index, keys } => {
+                self.start_watch(ClientWatch { client, request_id, start_index, keys })?
             }
-            RequestBody::Ping => execution.pong(clients, replica, client, request),
+            RequestBody::Ping => execution.handle_ping(clients, replica, client, request_id),
             RequestBody::Status => {
                 let status = Box::new(self.status());
-                self.clients.reply_body(client, request, ReplyBody::Status(status));
+                self.clients.reply_body(client, request_id, ReplyBody::Status(status));
             }
-            RequestBody::Transfer(to) => members.transfer(core, waiter, to),
-            RequestBody::ChangeMembers { expected, members: wanted } => {
-                let wanted = wanted.members().to_vec();
-                let token = members.await_change(waiter);
-                access.note_membership_request(core, clients, replica, token, client, &wanted);
-                core.handle(Input::ChangeMembers { token, expected, members: wanted });
+            RequestBody::Transfer(to) => members.start_transfer(consensus, waiter, to),
+            RequestBody::ChangeMembers { expected: expected_index, members: new_members } => {
+                let new_members = new_members.members().to_vec();
+                let token = members.register_change(waiter);
+                access.track_membership_change(
+                    consensus,
+                    clients,
+                    replica,
+                    token,
+                    client,
+                    &new_members,
+                );
+                consensus.handle(Input::ChangeMembership {
+                    token,
+                    expected_index,
+                    members: new_members,
+                });
             }
-            RequestBody::TakeSnapshot => snapshots.take_for_client(core, log, waiter)?,
+            RequestBody::TakeSnapshot => snapshots.request_snapshot(consensus, log, waiter)?,
             RequestBody::Snapshots => {
-                let kept = snapshots.schedule().kept().to_vec();
-                clients.reply_body(client, request, ReplyBody::Snapshots(kept));
+                let retained = snapshots.schedule().retained().to_vec();
+                clients.reply_body(client, request_id, ReplyBody::Snapshots(retained));
             }
             RequestBody::SnapshotPiece { snapshot, offset } => {
                 snapshots.read_chunk_for_client(
-                    core,
+                    consensus,
                     log.files(),
                     replica,
                     waiter,
                     snapshot,
                     offset,
                 )?;
-                let download = Download::Snapshot(snapshot.last.index);
-                audit_download_part(core.outbox(), clients, replica, client, download);
+                let download = DownloadKind::Snapshot(snapshot.last.index);
+                audit_download_chunk(consensus.outbox(), clients, replica, client, download);
             }
-            RequestBody::Log(question) => {
-                if log.read_for_client(core, clients, client, request, &question)? {
-                    audit_download_part(core.outbox(), clients, replica, client, Download::Log);
+            RequestBody::Log(log_request) => {
+                if log.handle_fetch(consensus, clients, client, request_id, &log_request)? {
+                    audit_download_chunk(
+                        consensus.outbox(),
+                        clients,
+                        replica,
+                        client,
+                        DownloadKind::Log,
+                    );
                 }
             }
         }
@@ -118,56 +147,69 @@ impl Driver {
     }
 
     /// Answers a question about the node itself, or passes it on to the shell.
-    fn ask_about_node(
+    fn handle_admin_request(
         &mut self,
         client: ClientId,
-        request: u64,
+        request_id: u64,
         query: Bytes,
-    ) -> Result<(), RequestRefusal> {
-        let Driver { core, clients, log, replica, access, .. } = self;
-        let question = NodeQuestion::decode(&query);
+    ) -> Result<(), RequestError> {
+        let Driver { consensus, clients, log, replica, access, .. } = self;
+        let admin_request = AdminRequest::decode(&query);
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
-        access.permit(core, clients, replica, client, &body)?;
-        if core.outbox().open_questions() >= TURN_QUESTIONS {
-            return Err(RequestRefusal::TooManyQuestions);
+        access.authorize_request(consensus, clients, replica, client, &body)?;
+        if consensus.outbox().pending_admin_requests() >= MAX_ADMIN_REQUESTS_PER_ITERATION {
+            return Err(RequestError::TooManyAdminRequests);
         }
-        let malformed = |error| RequestRefusal::Malformed { what: "question", error };
-        let answer = match question.map_err(malformed)? {
-            NodeQuestion::Permits(intent) => {
-                access.denial_text(clients, replica, client, &intent)?
+        let malformed = |error| RequestError::Malformed { subject: "question", error };
+        let response = match admin_request.map_err(malformed)? {
+            AdminRequest::CheckPermission(intent) => {
+                access.denial_message(clients, replica, client, &intent)?
             }
-            NodeQuestion::Report(incidents) => {
-                access.note_report(core.outbox(), clients, replica, client, incidents);
+            AdminRequest::AuditReport(records) => {
+                access.record_gate_report(consensus.outbox(), clients, replica, client, records);
                 Vec::new()
             }
-            NodeQuestion::Archive { report } => log.note_archiver(core, report.map(Into::into)),
-            NodeQuestion::Archiver(status) => log.note_archiver(core, Some(status)),
-            NodeQuestion::Roster(announcement) => {
-                let (streams, mut host) = self.streams();
-                streams.roster(&mut host, client, announcement).encode()
+            AdminRequest::Archive { report } => {
+                log.handle_archive_request(consensus, report.map(Into::into))
             }
-            question => {
-                core.output(DriverOutput::Question { client, request, question });
+            AdminRequest::ArchiverReport(status) => {
+                log.handle_archive_request(consensus, Some(status))
+            }
+            AdminRequest::AnnounceGate(announcement) => {
+                let (streams, mut host) = self.streams_and_host();
+                streams.handle_gate_announcement(&mut host, client, announcement).encode()
+            }
+            admin_request => {
+                consensus.push_output(DriverOutput::AdminRequest {
+                    client,
+                    request_id,
+                    request: admin_request,
+                });
                 return Ok(());
             }
         };
-        self.answer_about_node(client, request, &answer);
+        self.send_admin_response(client, request_id, &response);
         Ok(())
     }
 
-    pub(super) fn answer_about_node(&mut self, client: ClientId, request: u64, answer: &[u8]) {
+    pub(super) fn send_admin_response(
+        &mut self,
+        client: ClientId,
+        request_id: u64,
+        response: &[u8],
+    ) {
         let applied = self.replica.state().applied().index;
-        let log_time = self.core.raft().log_time();
-        let heard_ago = self.core.heard_ago();
+        let log_time = self.consensus.raft().log_time();
+        let since_leader_contact = self.consensus.staleness();
         self.clients.reply(client, |out| {
-            let frame = open_answer(request, applied, log_time, heard_ago, out);
-            out.extend_from_slice(answer);
-            frame.seal(out);
+            let frame = start_read_reply(request_id, applied, log_time, since_leader_contact, out);
+            out.extend_from_slice(response);
+            frame.finish(out);
         });
     }
 }
 
-const fn is_refused_during_shutdown(request: &RequestBody) -> bool {
+const fn is_rejected_during_shutdown(request: &RequestBody) -> bool {
     matches!(
         request,
         RequestBody::Watch { .. }

@@ -6,50 +6,57 @@ use raft_model::Time;
 use raft_storage::{FileReport, LogReport};
 
 use super::Driver;
-use super::core::JobReport;
+use super::consensus::JobReport;
 use super::execution::MachineResult;
 use super::log::FileResult;
 
 /// The log thread, the file thread and the snapshot thread.
 impl Driver {
-    pub(super) fn log_done(&mut self, report: LogReport, took: Duration) {
-        self.snapshots.count_log_write(&report);
-        self.log.write_done(&mut self.core, report, took, self.replica.is_machine_on_disk());
+    pub(super) fn on_log_done(&mut self, report: LogReport, elapsed: Duration) {
+        self.snapshots.record_log_write(&report);
+        self.log.on_write_done(
+            &mut self.consensus,
+            report,
+            elapsed,
+            self.replica.is_machine_on_disk(),
+        );
     }
 
-    pub(super) fn log_full(&mut self, text: String) {
-        self.log.write_found_full(&mut self.core, text);
-        self.snapshots.refuse_for_full_log(&self.core, &mut self.clients);
+    pub(super) fn on_log_full(&mut self, error: String) {
+        self.log.on_disk_full(&mut self.consensus, error);
+        self.snapshots.reject_on_disk_full(&self.consensus, &mut self.clients);
     }
 
-    pub(super) fn file_done(&mut self, report: FileReport) {
-        let Driver { core, clients, log, replica, snapshots, capacity, .. } = self;
-        let Some(result) = log.file_done(core, clients, report) else { return };
+    pub(super) fn on_file_done(&mut self, report: FileReport) {
+        let Driver { consensus, clients, log, replica, snapshots, capacity, .. } = self;
+        let Some(result) = log.on_file_report(consensus, clients, report) else { return };
         match result {
-            FileResult::Entries(batch) => replica.entries_read(batch),
-            FileResult::EntriesMissing(first) => replica.entries_missing(core, first),
-            FileResult::Space(space) => capacity.note_space(space),
+            FileResult::Entries(batch) => replica.on_entries_read(batch),
+            FileResult::EntriesMissing(first) => replica.on_entries_missing(consensus, first),
+            FileResult::Space(space) => capacity.record_disk_space(space),
             FileResult::Snapshot(report) => {
-                if let Some(state) = snapshots.file_done(core, clients, log, report) {
-                    self.serve_snapshot(state);
+                if let Some(state) = snapshots.on_file_report(consensus, clients, log, report) {
+                    self.activate_snapshot(state);
                 }
             }
         }
     }
 
-    pub(super) fn snapshot_job_done(&mut self, report: JobReport) {
-        if let Some(state) = self.snapshots.job_done(self.core.outbox(), self.log.files(), report) {
-            self.serve_snapshot(state);
+    pub(super) fn on_snapshot_job_done(&mut self, report: JobReport) {
+        if let Some(state) =
+            self.snapshots.on_job_done(self.consensus.outbox(), self.log.files(), report)
+        {
+            self.activate_snapshot(state);
         }
     }
 
     /// The process was paused, and with it the other threads. The pause doesn't count as time that
     /// their work takes.
-    pub fn note_process_pause(&mut self, now: Time) {
-        self.log.restart_clocks(now);
-        if self.replica.runs_own_machine() {
-            self.execution.restart_clock(now);
-            self.snapshots.restart_clock(now);
+    pub fn on_process_pause(&mut self, now: Time) {
+        self.log.reset_timers(now);
+        if self.replica.has_custom_machine() {
+            self.execution.reset_timer(now);
+            self.snapshots.reset_timer(now);
         }
     }
 }
@@ -57,46 +64,59 @@ impl Driver {
 /// The executor.
 impl Driver {
     /// Returns whether it has made progress, which may also be a refusal.
-    pub(super) fn begin_job(&mut self) -> bool {
-        let Driver { core, clients, log, replica, access, snapshots, execution, capacity, .. } =
-            self;
-        if replica.runs_own_machine() {
-            let wants_image = snapshots.awaits_image();
-            return execution.begin_machine_job(core, clients, log, replica, access, wants_image);
+    pub(super) fn start_job(&mut self) -> bool {
+        let Driver {
+            consensus, clients, log, replica, access, snapshots, execution, capacity, ..
+        } = self;
+        if replica.has_custom_machine() {
+            let wants_image = snapshots.is_awaiting_image();
+            return execution.start_next_machine_job(
+                consensus,
+                clients,
+                log,
+                replica,
+                access,
+                wants_image,
+            );
         }
-        if !execution.may_begin_job(replica) {
+        if !execution.can_start_job(replica) {
             return false;
         }
-        let grant = capacity.grant(core, clients, replica, snapshots, execution);
-        execution.begin_job(core, clients, log, replica, access, grant)
+        let grant = capacity.job_grant(consensus, clients, replica, snapshots, execution);
+        execution.start_next_job(consensus, clients, log, replica, access, grant)
     }
 
-    pub(super) fn job_done(&mut self, report: JobReport) {
-        if self.replica.runs_own_machine() {
-            return self.machine_job_done(report);
+    pub(super) fn on_job_done(&mut self, report: JobReport) {
+        if self.replica.has_custom_machine() {
+            return self.on_machine_job_done(report);
         }
         self.capacity.measure_interpreter(&self.replica);
-        self.execution.job_done(&mut self.core, &mut self.clients, &mut self.replica, report);
-        while let Some((waiter, command)) = self.execution.pop_held_write() {
-            if let Err(refusal) = self.write(waiter, command) {
-                self.clients.refuse(waiter.client, waiter.request, &refusal);
+        self.execution.on_job_done(
+            &mut self.consensus,
+            &mut self.clients,
+            &mut self.replica,
+            report,
+        );
+        while let Some((waiter, command)) = self.execution.pop_deferred_write() {
+            if let Err(error) = self.handle_write(waiter, command) {
+                self.clients.reject(waiter.client, waiter.request_id, &error);
             }
         }
     }
 
-    fn machine_job_done(&mut self, report: JobReport) {
-        match self.execution.machine_job_done(self.core.outbox(), &self.replica, report) {
+    fn on_machine_job_done(&mut self, report: JobReport) {
+        match self.execution.on_machine_job_done(self.consensus.outbox(), &self.replica, report) {
             Ok(Some(MachineResult::Applied { state, batches, entries })) => {
-                self.adopt_applied(state, &batches, entries);
+                self.on_applied_by_job(state, &batches, entries);
             }
-            Ok(Some(MachineResult::Answered(answers))) => {
-                for (read, answer) in answers {
-                    self.reply_to_query(&read, Some(answer));
+            Ok(Some(MachineResult::Queried(responses))) => {
+                for (read, response) in responses {
+                    self.reply_to_query(&read, Some(response));
                 }
             }
-            Ok(Some(MachineResult::Image(image))) => self.snapshots.image_taken(*image),
+            Ok(Some(MachineResult::Image(image))) => self.snapshots.set_image(*image),
             Ok(None) => {}
-            Err(halt) => self.core.outbox().halt(halt),
+            Err(error) => self.consensus.outbox().halt(error),
         }
     }
 }

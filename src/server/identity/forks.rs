@@ -1,7 +1,7 @@
 //! Keeps the log's [`Lineage`] up to date, and keeps the messages of other branches away from the core.
 
 use raft_consensus::Raft;
-use raft_model::{Body, Index, Lineage, LogId, MAX_MEMBERS, Member, Message, StartNumber};
+use raft_model::{Index, Lineage, LogId, MAX_MEMBERS, Member, Message, MessageBody, StartNumber};
 use raft_wire::PeerState;
 
 use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
@@ -18,82 +18,93 @@ impl RollbackProtection {
         self.record_terms(raft);
         let (term, leader) = raft.term_and_leader();
         let sender = Some((message.term, start));
-        let would_follow =
-            matches!(message.body, Body::Heartbeat { .. } | Body::Append(_) | Body::Piece(_))
-                && (message.term > term
-                    || message.term == term && leader.is_none_or(|it| it == message.from));
+        let would_follow = matches!(
+            message.body,
+            MessageBody::Heartbeat { .. } | MessageBody::Append(_) | MessageBody::Piece(_)
+        ) && (message.term > term
+            || message.term == term
+                && leader.is_none_or(|known_leader| known_leader == message.from));
         let is_new_leader = would_follow && (self.leader != sender || !self.is_leader_checked);
-        let is_vote_request = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
+        let is_vote_request =
+            matches!(message.body, MessageBody::PreVote { .. } | MessageBody::Vote { .. });
         // A leader of an earlier release has reported nothing since its hello. The core protects what it has committed.
-        let is_unreported = would_follow
-            && state.is_of_earlier_release
-            && (is_new_leader || !raft.has_committed_in_term());
-        if !is_new_leader && !is_unreported && !is_vote_request && message.term <= term {
+        let is_state_stale =
+            would_follow && state.is_legacy && (is_new_leader || !raft.has_committed_in_term());
+        if !is_new_leader && !is_state_stale && !is_vote_request && message.term <= term {
             return PeerVerdict::Accept;
         }
         // This node may have committed more since the peer's state arrived.
-        let own = self.lineage(raft);
-        let by_message = is_unreported.then(|| fork_from_message(&own, message, start)).flatten();
-        if let Some(first) = own.fork_from(&state.lineage).or(by_message) {
-            self.record_fork(message.from, state, first);
-            return PeerVerdict::Fork(first);
+        let local_lineage = self.lineage(raft);
+        let message_fork =
+            is_state_stale.then(|| find_fork_in_message(&local_lineage, message, start)).flatten();
+        if let Some(fork_index) = local_lineage.find_fork(&state.lineage).or(message_fork) {
+            self.record_fork(message.from, state, fork_index);
+            return PeerVerdict::Fork(fork_index);
         }
         if is_new_leader {
-            if self.provenance.has_other_leader(&state.lineage) {
+            if self.provenance.has_conflicting_leader(&state.lineage) {
                 return PeerVerdict::Restart;
             }
-            self.must_store |= self.provenance.record_terms(&state.lineage);
+            self.needs_persist |= self.provenance.record_terms(&state.lineage);
             (self.leader, self.is_leader_checked) = (sender, true);
         }
         PeerVerdict::Accept
     }
 
     pub(crate) fn lineage(&mut self, raft: &Raft) -> Lineage {
-        self.follow_log(raft);
-        self.provenance.lineage(raft.last())
+        self.update_provenance(raft);
+        self.provenance.lineage(raft.last_log_id())
     }
 
     /// Fits the stored provenance to the log that a start has found.
     pub(super) fn restore_lineage(&mut self, raft: &Raft) {
         self.record_terms(raft);
-        self.provenance.retain_log(raft.last());
-        if let Some(id) = raft.id(raft.commit()).filter(|id| *id > self.provenance.committed) {
+        self.provenance.prune_to_log(raft.last_log_id());
+        if let Some(id) =
+            raft.log_id_at(raft.commit_index()).filter(|id| *id > self.provenance.committed)
+        {
             // The term in which the node learned of this commit may not have become durable.
-            (self.provenance.committed, self.provenance.committed_in) = (id, None);
+            (self.provenance.committed, self.provenance.commit_term) = (id, None);
         }
     }
 
-    pub(super) fn follow_log(&mut self, raft: &Raft) {
+    pub(super) fn update_provenance(&mut self, raft: &Raft) {
         self.record_terms(raft);
-        let commit = raft.commit().min(raft.durable());
+        let commit = raft.commit_index().min(raft.durable_index());
         // Until the term is durable, a deposed leader could replace the entry after a crash.
         if commit > self.provenance.committed.index
-            && raft.written().0 == raft.hard_state().term
-            && let Some(id) = raft.id(commit)
+            && raft.on_disk_position().0 == raft.hard_state().term
+            && let Some(id) = raft.log_id_at(commit)
         {
             self.provenance.committed = id;
-            self.provenance.committed_in = Some(raft.hard_state().term);
+            self.provenance.commit_term = Some(raft.hard_state().term);
         }
     }
 
     fn record_terms(&mut self, raft: &Raft) {
-        let last = raft.last();
+        let last = raft.last_log_id();
         if self.recorded_term.replace(last.term) == Some(last.term) {
             return;
         }
-        let firsts = raft.runs().map(|run| LogId::new(run.term, run.first));
-        let mut log = Lineage::of_log([raft.base()].into_iter().chain(firsts), last.index);
-        if let Some((term, start)) = raft.leads().map(|term| (term, self.start)).or(self.leader) {
-            log = log.led_by(term, start);
+        let term_starts = raft.term_runs().map(|run| LogId::new(run.term, run.first));
+        let mut log_lineage =
+            Lineage::from_log([raft.log_base()].into_iter().chain(term_starts), last.index);
+        if let Some((term, start)) =
+            raft.leadership_term().map(|term| (term, self.start_number)).or(self.leader)
+        {
+            log_lineage = log_lineage.with_leader(term, start);
         }
-        self.must_store |= self.provenance.record_terms(&log);
+        self.needs_persist |= self.provenance.record_terms(&log_lineage);
         // The new entries may be a snapshot that an earlier leader has sent.
         self.is_leader_checked = false;
     }
 
-    pub(super) fn record_fork(&mut self, peer: Member, state: &PeerState, first: Index) {
-        let serves = Some(state.serves).filter(|_| !state.is_of_earlier_release);
-        self.forks.insert(peer, ForkedPeer { first, serves, until: self.now + RECONNECT_WINDOW });
+    pub(super) fn record_fork(&mut self, peer: Member, state: &PeerState, fork_index: Index) {
+        let is_serving = Some(state.is_serving).filter(|_| !state.is_legacy);
+        self.forks.insert(
+            peer,
+            ForkedPeer { fork_index, is_serving, expires_at: self.now + RECONNECT_WINDOW },
+        );
         if self.forks.len() > MAX_MEMBERS as usize {
             self.forks.pop_last();
         }
@@ -101,13 +112,17 @@ impl RollbackProtection {
 }
 
 /// Where the message of the leader `start` contradicts the log with this lineage.
-fn fork_from_message(own: &Lineage, message: &Message, start: StartNumber) -> Option<Index> {
-    own.fork_from_leader(message.term, start).or_else(|| match &message.body {
-        Body::Append(append) => {
-            let ids = append.batch.iter().flat_map(|batch| batch.marks()).map(|mark| mark.id);
-            [append.prev].into_iter().chain(ids).find_map(|id| own.fork_from_entry(id))
+fn find_fork_in_message(
+    local_lineage: &Lineage,
+    message: &Message,
+    start: StartNumber,
+) -> Option<Index> {
+    local_lineage.find_fork_by_leader(message.term, start).or_else(|| match &message.body {
+        MessageBody::Append(append) => {
+            let ids = append.batch.iter().flat_map(|batch| batch.metadata()).map(|meta| meta.id);
+            [append.prev].into_iter().chain(ids).find_map(|id| local_lineage.find_fork_by_entry(id))
         }
-        Body::Piece(chunk) => own.fork_from_entry(chunk.snapshot.last),
+        MessageBody::Piece(chunk) => local_lineage.find_fork_by_entry(chunk.snapshot.last),
         _ => None,
     })
 }

@@ -1,17 +1,18 @@
 //! What `health` says about a doubt or a fork.
 
 use raft_consensus::Raft;
-use raft_model::Doubt;
+use raft_model::DoubtReason;
 use raft_wire::HealthReason;
 
 use super::protection::RollbackProtection;
 
-const IF_GONE: &str = "If that is impossible, see `raft-ctl recover`";
+const RECOVER_HINT: &str = "If that is impossible, see `raft-ctl recover`";
 
 impl RollbackProtection {
     pub(crate) fn health_reasons(&self, raft: &Raft) -> Vec<HealthReason> {
-        let reasons = [self.doubt_reason(raft), self.floor_reason(raft), self.fork_reason(raft)];
-        let node = Some(self.me.id);
+        let reasons =
+            [self.doubt_reason(raft), self.election_floor_reason(raft), self.fork_reason(raft)];
+        let node = Some(self.local_member.id);
         let reasons = reasons.into_iter().flatten();
         reasons
             .map(|(code, message)| HealthReason { code: code.to_owned(), node, message })
@@ -20,23 +21,25 @@ impl RollbackProtection {
 
     fn doubt_reason(&self, raft: &Raft) -> Option<(&str, String)> {
         let (code, cause) = match self.provenance.doubt? {
-            Doubt::Regressed => ("data_lost", "its directory is an older copy"),
-            Doubt::Suspended => ("suspended", "its directory may lack what it has acknowledged"),
+            DoubtReason::Regressed => ("data_lost", "its directory is an older copy"),
+            DoubtReason::Suspended => {
+                ("suspended", "its directory may lack what it has acknowledged")
+            }
         };
-        if !self.awaits_reports() {
+        if !self.is_awaiting_reports() {
             return Some((code, format!("{cause}. It is catching up")));
         }
-        let advice = self.advise_start(raft);
+        let advice = self.missing_voters_advice(raft);
         Some((
             code,
             format!("{cause}, so it has no vote until the other voters have answered. {advice}"),
         ))
     }
 
-    fn floor_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+    fn election_floor_reason(&self, raft: &Raft) -> Option<(&str, String)> {
         let floor = self.provenance.election_floor;
-        (floor > raft.last() && raft.term_and_leader().1.is_none()).then(|| {
-            let advice = self.advise_start(raft);
+        (floor > raft.last_log_id() && raft.term_and_leader().1.is_none()).then(|| {
+            let advice = self.missing_voters_advice(raft);
             let cause = format!("another member has reported entry {floor}");
             (
                 "entries_missing",
@@ -45,28 +48,31 @@ impl RollbackProtection {
         })
     }
 
-    fn advise_start(&self, raft: &Raft) -> String {
-        let unheard =
-            Vec::from_iter(self.unheard_voters(raft).iter().map(|id| format!("node {id}")));
-        if unheard.is_empty() {
-            return format!("Keep all members running. {IF_GONE}");
+    fn missing_voters_advice(&self, raft: &Raft) -> String {
+        let missing_voters =
+            Vec::from_iter(self.voters_without_report(raft).iter().map(|id| format!("node {id}")));
+        if missing_voters.is_empty() {
+            return format!("Keep all members running. {RECOVER_HINT}");
         }
-        format!("Start {}, with this release or a later one. {IF_GONE}", unheard.join(" and "))
+        format!(
+            "Start {}, with this release or a later one. {RECOVER_HINT}",
+            missing_voters.join(" and ")
+        )
     }
 
     fn fork_reason(&self, raft: &Raft) -> Option<(&str, String)> {
-        let (peer, fork) = self.forks.iter().max_by_key(|(_, fork)| fork.serves)?;
-        let advice = match (self.serves(raft), fork.serves) {
+        let (peer, fork) = self.forks.iter().max_by_key(|(_, fork)| fork.is_serving)?;
+        let advice = match (self.is_serving(raft), fork.is_serving) {
             (_, None) => {
                 "That node runs an earlier release. Upgrade all nodes; the side without a majority then yields"
             }
             (true, Some(true)) => {
-                "Both sides serve, so neither yields. Stop the nodes of the side that you give up, and \
-                 keep their directories"
+                "Both sides serve, so neither yields. Stop the nodes of the side that you give \
+                 up, and keep their directories"
             }
             (false, Some(false)) => {
-                "Neither side has a leader. Start all voters, with this release or a later one. If that \
-                 is impossible, run `raft-ctl recover` with the directories of one side"
+                "Neither side has a leader. Start all voters, with this release or a later one. \
+                 If that is impossible, run `raft-ctl recover` with the directories of one side"
             }
             _ => {
                 "The side without a majority sets its log aside once it reaches the other's leader"
@@ -76,7 +82,7 @@ impl RollbackProtection {
             "forked",
             format!(
                 "its log differs from that of node {}, from entry {} on. {advice}",
-                peer.id, fork.first
+                peer.id, fork.fork_index
             ),
         ))
     }

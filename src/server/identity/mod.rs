@@ -10,17 +10,17 @@
 //! - `claimants`: other processes that claim a member's number.
 //! - `remedy`: what an operator does about a member without its data.
 
-pub(crate) mod claimants;
+pub(crate) mod advice;
+pub(crate) mod conflicts;
+pub(crate) mod data_loss;
 mod doubt;
+pub(crate) mod foreign_nodes;
 mod forks;
 mod health;
-pub(crate) mod loss;
 mod protection;
 pub(crate) mod rejections;
-pub(crate) mod remedy;
-pub(crate) mod strangers;
 
-pub use loss::HAS_LOST_STATE;
-pub use protection::{Evidence, PeerVerdict, ProtectionUpdate, RollbackProtection};
-pub use remedy::{remedy_for_lost_member, unfinished_change};
-pub use strangers::shares_members;
+pub use advice::{lost_member_advice, unfinished_change_advice};
+pub use data_loss::HAS_LOST_STATE;
+pub use foreign_nodes::shares_members;
+pub use protection::{PeerEvidence, PeerVerdict, ProtectionUpdate, RollbackProtection};

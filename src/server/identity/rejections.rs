@@ -3,25 +3,25 @@
 use std::collections::BTreeMap;
 
 use raft_model::{NodeId, Time};
-use raft_wire::Seat;
+use raft_wire::MemberState;
 
 use super::protection::RECONNECT_WINDOW;
 
 /// What follows from a rejection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Consequence {
+pub(crate) enum RejectionAction {
     /// A leader, or further voters, will decide.
     Wait,
     /// Quarantine the directory, and apply with an empty one.
-    SetAside,
+    Quarantine,
     Exit,
 }
 
 /// A peer's rejection, and this node's circumstances.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RejectionContext<'a> {
-    pub(crate) by: NodeId,
-    pub(crate) seat: Option<Seat>,
+    pub(crate) rejected_by: NodeId,
+    pub(crate) member_state: Option<MemberState>,
     /// Whether this one rejection counts as much as those of a majority.
     pub(crate) is_decisive: bool,
     pub(crate) auto_join: bool,
@@ -30,30 +30,39 @@ pub(crate) struct RejectionContext<'a> {
 
 /// The peers that want this node to exit.
 #[derive(Debug, Default)]
-pub(crate) struct Rejections {
+pub(crate) struct RejectionTracker {
     /// Until when each has vouched that another process answers under this node's number.
     by_peer: BTreeMap<NodeId, Option<Time>>,
 }
 
-impl Rejections {
-    pub(crate) fn on_accepted(&mut self, by: NodeId) {
-        self.by_peer.remove(&by);
+impl RejectionTracker {
+    pub(crate) fn on_accepted(&mut self, peer: NodeId) {
+        self.by_peer.remove(&peer);
     }
 
-    pub(crate) fn on_rejected(&mut self, now: Time, context: RejectionContext<'_>) -> Consequence {
-        let RejectionContext { by, seat, is_decisive, auto_join, voters } = context;
-        self.by_peer.insert(by, (seat == Some(Seat::Taken)).then_some(now + RECONNECT_WINDOW));
-        let is_taken = self.by_peer.values().any(|until| Some(now) < *until);
-        let rejecting = voters.iter().filter(|voter| self.by_peer.contains_key(voter)).count();
-        match seat.filter(|_| !is_taken) {
-            Some(Seat::Free) if auto_join => Consequence::SetAside,
-            Some(Seat::Free) => Consequence::Exit,
+    pub(crate) fn on_rejected(
+        &mut self,
+        now: Time,
+        context: RejectionContext<'_>,
+    ) -> RejectionAction {
+        let RejectionContext { rejected_by, member_state, is_decisive, auto_join, voters } =
+            context;
+        self.by_peer.insert(
+            rejected_by,
+            (member_state == Some(MemberState::InUse)).then_some(now + RECONNECT_WINDOW),
+        );
+        let is_id_taken = self.by_peer.values().any(|expires_at| Some(now) < *expires_at);
+        let rejecting_voters =
+            voters.iter().filter(|voter| self.by_peer.contains_key(voter)).count();
+        match member_state.filter(|_| !is_id_taken) {
+            Some(MemberState::Replaceable) if auto_join => RejectionAction::Quarantine,
+            Some(MemberState::Replaceable) => RejectionAction::Exit,
             Some(_) if auto_join => {
-                self.by_peer.remove(&by);
-                Consequence::Wait
+                self.by_peer.remove(&rejected_by);
+                RejectionAction::Wait
             }
-            _ if is_decisive || rejecting > voters.len() / 2 => Consequence::Exit,
-            _ => Consequence::Wait,
+            _ if is_decisive || rejecting_voters > voters.len() / 2 => RejectionAction::Exit,
+            _ => RejectionAction::Wait,
         }
     }
 }
@@ -62,37 +71,56 @@ impl Rejections {
 mod tests {
     use super::*;
 
-    fn id(number: u16) -> NodeId {
-        NodeId::new(number).unwrap()
+    fn node_id(id: u16) -> NodeId {
+        NodeId::new(id).unwrap()
     }
 
-    impl Rejections {
-        fn reject(&mut self, by: u16, seat: Option<Seat>, auto_join: bool) -> Consequence {
-            let voters = &[1, 2, 3, 4].map(id);
-            let context =
-                RejectionContext { by: id(by), seat, is_decisive: false, auto_join, voters };
+    impl RejectionTracker {
+        fn reject(
+            &mut self,
+            peer: u16,
+            member_state: Option<MemberState>,
+            auto_join: bool,
+        ) -> RejectionAction {
+            let voters = &[1, 2, 3, 4].map(node_id);
+            let context = RejectionContext {
+                rejected_by: node_id(peer),
+                member_state,
+                is_decisive: false,
+                auto_join,
+                voters,
+            };
             self.on_rejected(Time::ZERO, context)
         }
     }
 
     #[test]
-    fn directory_is_quarantined_only_if_the_leader_can_spare_it_and_no_other_process_answers() {
-        let mut rejections = Rejections::default();
-        assert_eq!(rejections.reject(1, Some(Seat::Listed), true), Consequence::Wait);
-        assert_eq!(rejections.reject(1, Some(Seat::Free), true), Consequence::SetAside);
-        assert_eq!(rejections.reject(1, Some(Seat::Free), false), Consequence::Exit);
-        assert_eq!(rejections.reject(2, Some(Seat::Taken), true), Consequence::Wait);
-        assert_eq!(rejections.reject(1, Some(Seat::Free), true), Consequence::Wait);
+    fn quarantine_requires_leader_consent_and_no_duplicate_process() {
+        let mut rejections = RejectionTracker::default();
+        assert_eq!(rejections.reject(1, Some(MemberState::Reserved), true), RejectionAction::Wait);
+        assert_eq!(
+            rejections.reject(1, Some(MemberState::Replaceable), true),
+            RejectionAction::Quarantine
+        );
+        assert_eq!(
+            rejections.reject(1, Some(MemberState::Replaceable), false),
+            RejectionAction::Exit
+        );
+        assert_eq!(rejections.reject(2, Some(MemberState::InUse), true), RejectionAction::Wait);
+        assert_eq!(
+            rejections.reject(1, Some(MemberState::Replaceable), true),
+            RejectionAction::Wait
+        );
     }
 
     #[test]
-    fn node_exits_when_more_than_half_of_the_voters_reject_it() {
-        let mut rejections = Rejections::default();
-        for by in [1, 2, 9] {
-            assert_eq!(rejections.reject(by, None, false), Consequence::Wait);
+    fn node_exits_when_majority_of_voters_rejects_it() {
+        let mut rejections = RejectionTracker::default();
+        for peer in [1, 2, 9] {
+            assert_eq!(rejections.reject(peer, None, false), RejectionAction::Wait);
         }
-        rejections.on_accepted(id(2));
-        assert_eq!(rejections.reject(3, None, false), Consequence::Wait);
-        assert_eq!(rejections.reject(2, None, false), Consequence::Exit);
+        rejections.on_accepted(node_id(2));
+        assert_eq!(rejections.reject(3, None, false), RejectionAction::Wait);
+        assert_eq!(rejections.reject(2, None, false), RejectionAction::Exit);
     }
 }

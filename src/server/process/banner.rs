@@ -8,12 +8,12 @@ use std::time::Duration;
 use log::Level;
 use raft_model::{Boot, ClusterId, Incarnation};
 use raft_ops::config::{Config, StorageClass, SyncPolicy, TlsMode};
-use raft_ops::daemon::{Log, LogFormat, TO_RECORD};
+use raft_ops::daemon::{LogFormat, LogHandle, RECORDER_TARGET};
 
-use crate::data::directory::counted;
+use crate::data::directory::pluralize;
 
 /// Settings that make it possible to lose acknowledged writes.
-pub fn warnings(config: &Config) -> Vec<&'static str> {
+pub fn durability_warnings(config: &Config) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     if config.cluster.storage_class == StorageClass::Memory {
         warnings.push("StorageClass = InMemoryStorage: all data is lost at a restart");
@@ -26,7 +26,7 @@ pub fn warnings(config: &Config) -> Vec<&'static str> {
 
 /// Who may connect. Users and their permissions don't matter here: without TLS, an attacker can also
 /// pretend to be a node, and nodes need no permission.
-const fn security(mode: TlsMode) -> &'static str {
+const fn security_summary(mode: TlsMode) -> &'static str {
     match mode {
         TlsMode::Off => "no TLS: anyone who can reach this port can read and change all data",
         TlsMode::Allow | TlsMode::Prefer => {
@@ -37,7 +37,7 @@ const fn security(mode: TlsMode) -> &'static str {
 }
 
 /// What a node says about itself when it has started.
-pub struct Banner {
+pub struct StartupBanner {
     /// Its number and label.
     pub(super) node: String,
     pub(super) configuration: String,
@@ -49,75 +49,78 @@ pub struct Banner {
     /// `None` with `InMemoryStorage`.
     pub(super) directory: Option<PathBuf>,
     /// How much disk space the settings need; `None` with `InMemoryStorage`.
-    pub(super) disk_need: Option<String>,
+    pub(super) disk_requirement: Option<String>,
     /// The address on which the node listens, or the first of several.
-    pub listening: SocketAddr,
+    pub listen_address: SocketAddr,
     pub(super) tls: TlsMode,
     /// What recovery found, in one line for each fact, and how long it took.
-    pub(super) recovery: Vec<String>,
-    pub(super) took: Duration,
+    pub(super) recovery_notes: Vec<String>,
+    pub(super) recovery_time: Duration,
     /// How many entries of the log the node has yet to apply.
     pub(super) replay_entries: u64,
     pub(super) warnings: Vec<&'static str>,
 }
 
-impl Banner {
+impl StartupBanner {
     /// Writes the banner to the log. If it is text, the event is only recorded.
-    pub fn show(&self, log: &Log) {
+    pub fn print(&self, log: &LogHandle) {
         match log.format() {
             LogFormat::Text => {
-                log.say(&self.text());
-                let lines = log.lines();
+                log.print(&self.to_text());
+                let lines = log.queue();
                 for warning in &self.warnings {
-                    lines.report(Level::Warn, &format!("  WARNING        {warning}\n"));
+                    lines.print_with_level(Level::Warn, &format!("  WARNING        {warning}\n"));
                 }
-                self.log(TO_RECORD);
+                self.log(RECORDER_TARGET);
             }
             LogFormat::Json => self.log("raft_node"),
         }
     }
 
     /// Writes the banner in one line, for a node of `--all` whose events aren't shown.
-    pub fn show_briefly(&self, log: &Log) {
+    pub fn print_brief(&self, log: &LogHandle) {
         let data = match &self.directory {
             Some(directory) => format!("data in {}", directory.display()),
             None => "data in memory".to_owned(),
         };
-        log.say(&format!("listening on {}, {data}\n", self.listening));
-        self.log(TO_RECORD);
+        log.print(&format!("listening on {}, {data}\n", self.listen_address));
+        self.log(RECORDER_TARGET);
     }
 
     /// The banner as text for people, without the warnings.
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         let mut text = format!("raft {}  node {}\n", env!("CARGO_PKG_VERSION"), self.node);
-        let mut line = |name: &str, value: &str| {
+        let mut write_line = |name: &str, value: &str| {
             writeln!(text, "  {name:<14} {value}").expect("a string takes any text");
         };
-        line("configuration", &self.configuration);
+        write_line("configuration", &self.configuration);
         let id = self.cluster_id.map_or("not formed yet".to_owned(), |id| id.to_string());
-        line("cluster", &format!("{}  {id}", self.cluster));
+        write_line("cluster", &format!("{}  {id}", self.cluster));
         let directory = self.directory.as_ref().map(|path| path.display().to_string());
-        line("data", directory.as_deref().unwrap_or("in memory"));
-        if let Some(need) = &self.disk_need {
-            line("disk", need);
+        write_line("data", directory.as_deref().unwrap_or("in memory"));
+        if let Some(requirement) = &self.disk_requirement {
+            write_line("disk", requirement);
         }
-        line("listening on", &self.listening.to_string());
-        line("security", security(self.tls));
-        line("start", &format!("{} of incarnation {}", self.boot, self.incarnation));
-        line("recovery", &format!("{} ms", self.took.as_millis()));
-        for found in &self.recovery {
-            line("", found);
+        write_line("listening on", &self.listen_address.to_string());
+        write_line("security", security_summary(self.tls));
+        write_line("start", &format!("{} of incarnation {}", self.boot, self.incarnation));
+        write_line("recovery", &format!("{} ms", self.recovery_time.as_millis()));
+        for note in &self.recovery_notes {
+            write_line("", note);
         }
         if self.replay_entries > 0 {
-            let entries = counted(self.replay_entries, "entry", "entries");
-            line("replay", &format!("{entries} to apply; `caught_up` says when that is done"));
+            let entries = pluralize(self.replay_entries, "entry", "entries");
+            write_line(
+                "replay",
+                &format!("{entries} to apply; `caught_up` says when that is done"),
+            );
         }
         text
     }
 
     /// The banner as a log event for programs.
     pub fn log(&self, target: &str) {
-        let Banner { cluster, configuration, .. } = self;
+        let StartupBanner { cluster, configuration, .. } = self;
         let directory = self.directory.as_ref().map(|path| path.display().to_string());
         let level = if self.warnings.is_empty() { Level::Info } else { Level::Warn };
         log::log!(
@@ -127,13 +130,13 @@ impl Banner {
             cluster,
             cluster_id = self.cluster_id.map(|id| id.to_string()),
             data = directory,
-            disk = self.disk_need.as_deref(),
-            listening:% = self.listening,
+            disk = self.disk_requirement.as_deref(),
+            listening:% = self.listen_address,
             tls = self.tls.name(),
             boot = self.boot.0,
             incarnation:% = self.incarnation,
-            recovery_seconds = self.took.as_secs_f64(),
-            recovery = self.recovery.join("\n"),
+            recovery_seconds = self.recovery_time.as_secs_f64(),
+            recovery = self.recovery_notes.join("\n"),
             replay_entries = self.replay_entries,
             warnings = self.warnings.join("\n");
             "node_started"
@@ -149,8 +152,8 @@ mod tests {
 
     use super::*;
 
-    fn banner() -> Banner {
-        Banner {
+    fn sample_banner() -> StartupBanner {
+        StartupBanner {
             node: "1 (A)".to_owned(),
             configuration: "raft.ini".to_owned(),
             cluster: "example".to_owned(),
@@ -158,18 +161,21 @@ mod tests {
             incarnation: Incarnation(0xbeef),
             boot: Boot(4),
             directory: Some(PathBuf::from("/var/lib/raft/1")),
-            disk_need: Some("up to 5 times the data + 512 MiB".to_owned()),
-            listening: "10.0.0.1:3111".parse().expect("an address"),
+            disk_requirement: Some("up to 5 times the data + 512 MiB".to_owned()),
+            listen_address: "10.0.0.1:3111".parse().expect("an address"),
             tls: TlsMode::Off,
-            recovery: vec!["8412 entries in 3 segments".to_owned(), "51 bytes cut".to_owned()],
-            took: Duration::from_millis(12),
+            recovery_notes: vec![
+                "8412 entries in 3 segments".to_owned(),
+                "51 bytes cut".to_owned(),
+            ],
+            recovery_time: Duration::from_millis(12),
             replay_entries: 412,
             warnings: Vec::new(),
         }
     }
 
     #[test]
-    fn the_banner_says_what_runs_from_what_and_what_recovery_found() {
+    fn banner_shows_version_settings_and_recovery_notes() {
         let expected = format!(
             "raft {}  node 1 (A)\n\
              \x20 configuration  raft.ini\n\
@@ -185,40 +191,40 @@ mod tests {
              \x20 replay         412 entries to apply; `caught_up` says when that is done\n",
             env!("CARGO_PKG_VERSION")
         );
-        assert_eq!(banner().text(), expected);
+        assert_eq!(sample_banner().to_text(), expected);
     }
 
     #[test]
-    fn the_banner_says_who_may_connect() {
+    fn banner_describes_tls_mode() {
         for (tls, expected) in [
             (TlsMode::Off, "no TLS: anyone who can reach this port"),
             (TlsMode::Allow, "TLS is optional: anyone who can reach this port"),
             (TlsMode::Prefer, "TLS is optional: anyone who can reach this port"),
             (TlsMode::Require, "only TLS; clients need a certificate or a user's token"),
         ] {
-            let text = Banner { tls, ..banner() }.text();
+            let text = StartupBanner { tls, ..sample_banner() }.to_text();
             assert!(text.contains(&format!("  security       {expected}")), "{tls:?}: {text}");
         }
     }
 
     #[test]
-    fn what_voids_the_promise_of_durability_is_said_at_the_start() {
-        let warnings_of = |settings: &str| {
+    fn non_durable_settings_produce_warnings() {
+        let warnings_for = |settings: &str| {
             let node = "[Nodes]\nNode1 = A\n[Node.A]\nHost = 10.0.0.1\nPort = 3111";
             let file = format!("[Cluster]\nName = example\n{settings}\n{node}\n");
             let loaded =
                 config::parse("raft.ini", file.as_bytes(), &Overrides::default(), [("", ""); 0]);
-            warnings(&loaded.expect("a right configuration").config)
+            durability_warnings(&loaded.expect("a right configuration").config)
         };
-        let warnings = warnings_of("StorageClass = InMemoryStorage");
+        let warnings = warnings_for("StorageClass = InMemoryStorage");
         assert_eq!(warnings, ["StorageClass = InMemoryStorage: all data is lost at a restart"]);
-        let warnings = warnings_of("[Storage]\nSync = none");
+        let warnings = warnings_for("[Storage]\nSync = none");
         assert_eq!(warnings, ["Sync = none: a power cut may lose acknowledged writes"]);
     }
 
     #[test]
-    fn the_banner_says_that_a_node_has_no_cluster_yet() {
-        let text = Banner { cluster_id: None, directory: None, ..banner() }.text();
+    fn banner_shows_that_cluster_is_not_bootstrapped() {
+        let text = StartupBanner { cluster_id: None, directory: None, ..sample_banner() }.to_text();
         assert!(text.contains("not formed yet") && text.contains("in memory"), "{text}");
     }
 }

@@ -4,82 +4,100 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use raft_client::Access;
-use raft_client::tls::{CertificateName, Credentials, Files, Holder, Stamp};
+use raft_client::ClientAuth;
+use raft_client::tls::{
+    CertificateName, CertificateSubject, Credentials, FileTimestamps, TlsFiles,
+};
 use raft_model::{NodeId, Time};
 use raft_ops::config::{self, TlsMode};
-use raft_ops::daemon::keep_secrets;
+use raft_ops::daemon::disable_core_dumps;
 
-use crate::exit::Exit;
+use crate::exit::ExitReason;
 
 /// How often the node checks whether the files have changed.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Loads the files of node `me` of the cluster `name`. `None` if it doesn't use TLS.
+/// Loads the files of node `local_id` of the cluster `name`. `None` if it doesn't use TLS.
 ///
 /// # Errors
 ///
 /// Says which file is wrong, and what to do.
-pub(super) fn load(
-    settings: &config::Tls,
+pub(super) fn load_credentials(
+    settings: &config::TlsConfig,
     name: &str,
-    me: NodeId,
+    local_id: NodeId,
 ) -> Result<Option<Credentials>, String> {
     if settings.mode == TlsMode::Off {
         return Ok(None);
     }
-    keep_secrets();
-    let name = CertificateName::new(Holder::Node(me), name).map_err(|error| error.to_string())?;
-    let credentials = Credentials::load_as(&Files::of_node(settings, me), &settings.names, &name);
+    disable_core_dumps();
+    let name = CertificateName::new(CertificateSubject::Node(local_id), name)
+        .map_err(|error| error.to_string())?;
+    let credentials =
+        Credentials::load_as(&TlsFiles::for_node(settings, local_id), &settings.names, &name);
     credentials.map(Some).map_err(|error| error.to_string())
 }
 
-/// How node `me` connects to others as a client, before it can be a member.
+/// How node `local_id` connects to others as a client, before it can be a member.
 ///
 /// # Errors
 ///
 /// Says which file is wrong, and what to do.
-pub(super) fn access(settings: &config::Tls, me: NodeId) -> Result<Access, Exit> {
+pub(super) fn client_auth(
+    settings: &config::TlsConfig,
+    local_id: NodeId,
+) -> Result<ClientAuth, ExitReason> {
     match settings.mode {
-        TlsMode::Off | TlsMode::Allow => Ok(Access::new()),
-        TlsMode::Prefer | TlsMode::Require => Access::new()
-            .tls_files_with(Files::of_node(settings, me), settings.names.clone())
-            .map_err(|error| Exit::Configuration(error.to_string())),
+        TlsMode::Off | TlsMode::Allow => Ok(ClientAuth::new()),
+        TlsMode::Prefer | TlsMode::Require => ClientAuth::new()
+            .tls_files_with(TlsFiles::for_node(settings, local_id), settings.names.clone())
+            .map_err(|error| ExitReason::Configuration(error.to_string())),
     }
 }
 
 /// The credentials in the files, or why they can't be used.
-type Loaded = Result<Option<Credentials>, String>;
+type LoadResult = Result<Option<Credentials>, String>;
 
 /// What a look at the files has found, if that is new.
-pub(super) type FileCheck = Receiver<(Watched, Option<Loaded>)>;
+pub(super) type CertificateCheck = Receiver<(CertificateWatcher, Option<LoadResult>)>;
 
 /// Notices when the files change.
 #[derive(Clone, Debug)]
-pub(super) struct Watched {
-    pub(super) settings: config::Tls,
-    files: Files,
+pub(super) struct CertificateWatcher {
+    pub(super) settings: config::TlsConfig,
+    files: TlsFiles,
     /// The stamp of the files that were loaded last.
-    loaded: Stamp,
+    loaded_timestamps: FileTimestamps,
     /// The stamp at the latest look.
-    seen: Stamp,
+    latest_timestamps: FileTimestamps,
     /// Why the files with that stamp couldn't be loaded.
-    pub(super) problem: Option<String>,
+    pub(super) load_error: Option<String>,
     next_check: Time,
 }
 
-impl Watched {
+impl CertificateWatcher {
     /// Call this before the files are loaded, so that no later change is missed.
-    pub(super) fn new(settings: config::Tls, me: NodeId, now: Time) -> Watched {
-        let files = Files::of_node(&settings, me);
-        let stamp = files.stamp();
-        let (loaded, seen, problem, next_check) =
-            (stamp.clone(), stamp, None, now + CHECK_INTERVAL);
-        Watched { settings, files, loaded, seen, problem, next_check }
+    pub(super) fn new(
+        settings: config::TlsConfig,
+        local_id: NodeId,
+        now: Time,
+    ) -> CertificateWatcher {
+        let files = TlsFiles::for_node(&settings, local_id);
+        let timestamps = files.timestamps();
+        let (loaded_timestamps, latest_timestamps, load_error, next_check) =
+            (timestamps.clone(), timestamps, None, now + CHECK_INTERVAL);
+        CertificateWatcher {
+            settings,
+            files,
+            loaded_timestamps,
+            latest_timestamps,
+            load_error,
+            next_check,
+        }
     }
 
     /// Whether it is time for the next look.
-    pub(super) fn is_due(&mut self, now: Time) -> bool {
+    pub(super) fn poll_check_timer(&mut self, now: Time) -> bool {
         let is_due = self.settings.mode != TlsMode::Off && now >= self.next_check;
         if is_due {
             self.next_check = now + CHECK_INTERVAL;
@@ -89,43 +107,48 @@ impl Watched {
 
     /// Looks at the files on a thread of its own, and loads them if they have changed. If no thread
     /// can be started, the next look follows later.
-    pub(super) fn spawn_check(&self, name: String, me: NodeId) -> Option<FileCheck> {
-        let (sender, found) = channel();
-        let mut watched = self.clone();
+    pub(super) fn spawn_check(
+        &self,
+        cluster_name: String,
+        local_id: NodeId,
+    ) -> Option<CertificateCheck> {
+        let (sender, receiver) = channel();
+        let mut watcher = self.clone();
         let check = move || {
-            let is_changed = watched.has_changed();
-            let loaded = is_changed.then(|| {
-                load(&watched.settings, &name, me)
+            let has_changed = watcher.poll_changed();
+            let result = has_changed.then(|| {
+                load_credentials(&watcher.settings, &cluster_name, local_id)
                     .map_err(|error| format!("{error}. The node keeps using the previous files"))
             });
-            let news = loaded.filter(|loaded| watched.note(loaded));
+            let new_result = result.filter(|result| watcher.record_load_result(result));
             // After a reload, nobody waits for this any more.
-            let _ = sender.send((watched, news));
+            let _ = sender.send((watcher, new_result));
         };
         let thread = thread::Builder::new().name("certificates".to_owned()).spawn(check);
-        thread.is_ok().then_some(found)
+        thread.is_ok().then_some(receiver)
     }
 
     /// Whether the files must be loaded again. They may be replaced one after the other, so a change
     /// counts when nothing has changed since the look before.
-    fn has_changed(&mut self) -> bool {
-        let stamp = self.files.stamp();
-        let is_settled = std::mem::replace(&mut self.seen, stamp) == self.seen;
-        if !is_settled {
-            self.problem = None;
+    fn poll_changed(&mut self) -> bool {
+        let timestamps = self.files.timestamps();
+        let is_stable =
+            std::mem::replace(&mut self.latest_timestamps, timestamps) == self.latest_timestamps;
+        if !is_stable {
+            self.load_error = None;
         }
-        is_settled && self.seen != self.loaded
+        is_stable && self.latest_timestamps != self.loaded_timestamps
     }
 
     /// Notes the result of loading the files. Returns whether it is new. After a failure, the next
     /// look loads them again: the reason may pass without a change, as too many open files do.
-    fn note(&mut self, loaded: &Loaded) -> bool {
-        let problem = loaded.as_ref().err().cloned();
-        if problem.is_none() {
-            self.loaded = self.seen.clone();
+    fn record_load_result(&mut self, result: &LoadResult) -> bool {
+        let load_error = result.as_ref().err().cloned();
+        if load_error.is_none() {
+            self.loaded_timestamps = self.latest_timestamps.clone();
         }
-        let is_new = problem.is_none() || problem != self.problem;
-        self.problem = problem;
+        let is_new = load_error.is_none() || load_error != self.load_error;
+        self.load_error = load_error;
         is_new
     }
 }
@@ -139,34 +162,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_counts_once_and_only_when_it_is_complete() {
+    fn change_is_detected_once_after_files_are_stable() {
         let directory = TempDir::new().unwrap();
-        let mut settings = config::Tls::default();
+        let mut settings = config::TlsConfig::default();
         (settings.mode, settings.directory) = (TlsMode::Allow, directory.path().to_owned());
-        let mut watched = Watched::new(settings, NodeId::new(1).unwrap(), Time::ZERO);
-        assert!(!watched.is_due(Time::ZERO) && watched.is_due(Time::ZERO + CHECK_INTERVAL));
-        assert!(!watched.has_changed());
+        let mut watcher = CertificateWatcher::new(settings, NodeId::new(1).unwrap(), Time::ZERO);
+        assert!(
+            !watcher.poll_check_timer(Time::ZERO)
+                && watcher.poll_check_timer(Time::ZERO + CHECK_INTERVAL)
+        );
+        assert!(!watcher.poll_changed());
         fs::write(directory.path().join("node-1.pem"), "new").unwrap();
-        assert!(!watched.has_changed(), "the key may follow");
+        assert!(!watcher.poll_changed(), "the key may follow");
         fs::write(directory.path().join("node-1.key"), "new").unwrap();
-        assert!(!watched.has_changed());
-        assert!(watched.has_changed());
-        assert!(watched.note(&Ok(None)) && !watched.has_changed());
+        assert!(!watcher.poll_changed());
+        assert!(watcher.poll_changed());
+        assert!(watcher.record_load_result(&Ok(None)) && !watcher.poll_changed());
     }
 
     #[test]
-    fn files_that_cannot_be_loaded_are_tried_again_and_reported_once() {
+    fn failed_load_is_retried_and_reported_once() {
         let directory = TempDir::new().unwrap();
-        let mut settings = config::Tls::default();
+        let mut settings = config::TlsConfig::default();
         (settings.mode, settings.directory) = (TlsMode::Allow, directory.path().to_owned());
-        let mut watched = Watched::new(settings, NodeId::new(1).unwrap(), Time::ZERO);
+        let mut watcher = CertificateWatcher::new(settings, NodeId::new(1).unwrap(), Time::ZERO);
         fs::write(directory.path().join("revoked.pem"), "new").unwrap();
-        assert!(!watched.has_changed());
+        assert!(!watcher.poll_changed());
         for is_new in [true, false] {
-            assert!(watched.has_changed());
-            assert_eq!(watched.note(&Err("too many open files".to_owned())), is_new);
+            assert!(watcher.poll_changed());
+            assert_eq!(watcher.record_load_result(&Err("too many open files".to_owned())), is_new);
         }
-        assert!(watched.has_changed() && watched.note(&Ok(None)));
-        assert!(!watched.has_changed());
+        assert!(watcher.poll_changed() && watcher.record_load_result(&Ok(None)));
+        assert!(!watcher.poll_changed());
     }
 }

@@ -2,11 +2,11 @@
 
 pub(super) mod banner;
 pub(super) mod certificates;
-pub(super) mod descriptors;
-pub(super) mod directory_watch;
+pub(super) mod directory_watcher;
 pub(super) mod event_loop;
-pub(super) mod misplaced;
+pub(super) mod fd_limit;
+pub(super) mod misplaced_data;
 pub(super) mod signals;
-pub(super) mod start;
-pub(super) mod start_monitor;
+pub(super) mod startup;
+pub(super) mod startup_monitor;
 pub(super) mod threads;

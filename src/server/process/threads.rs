@@ -14,20 +14,20 @@ use mio::Waker;
 use raft_ops::config::Address;
 use raft_storage::{FileWork, LogWork};
 
-use crate::connections::connection::Callee;
+use crate::connections::connection::DialTarget;
 use crate::driver::{Job, JobReport};
-use crate::outside::{Report, Workers};
+use crate::io_trait::{DiskWorkers, WorkerReport};
 
 /// Sends reports to the event loop and wakes it up.
 #[derive(Clone)]
-pub(crate) struct Mailbox {
-    pub(crate) reports: Sender<Report>,
+pub(crate) struct ReportSender {
+    pub(crate) reports: Sender<WorkerReport>,
     pub(crate) waker: Arc<Waker>,
 }
 
-impl Mailbox {
+impl ReportSender {
     /// Returns whether the event loop still runs.
-    fn send(&self, report: Report) -> bool {
+    fn send(&self, report: WorkerReport) -> bool {
         // The waker fails only if the event loop has ended.
         self.reports.send(report).is_ok() && self.waker.wake().is_ok()
     }
@@ -35,50 +35,54 @@ impl Mailbox {
 
 /// The log, file, executor and snapshot threads. Each gets one piece of work at a time. Sending fails only if
 /// the event loop no longer reads the thread's reports.
-pub(crate) struct Threads {
-    pub(super) log: Sender<LogWork>,
-    pub(super) files: Sender<FileWork>,
-    pub(super) jobs: Sender<Job>,
-    pub(super) snapshot_jobs: Sender<Job>,
-    threads: [JoinHandle<()>; 4],
+pub(crate) struct WorkerThreads {
+    pub(super) log_tx: Sender<LogWork>,
+    pub(super) file_tx: Sender<FileWork>,
+    pub(super) executor_tx: Sender<Job>,
+    pub(super) snapshot_tx: Sender<Job>,
+    handles: [JoinHandle<()>; 4],
 }
 
-impl Threads {
+impl WorkerThreads {
     /// Starts the threads. They end when this value is dropped and their work is finished.
-    pub(crate) fn start(workers: Workers, mailbox: Mailbox) -> io::Result<Threads> {
-        let Workers { log: mut log_worker, files: mut file_worker } = workers;
-        let (log, log_works) = channel::<LogWork>();
-        let (files, file_works) = channel::<FileWork>();
-        let (jobs, executor) = start_for_jobs("raft-executor", Report::Executed, mailbox.clone())?;
-        let (snapshot_jobs, snapshot_thread) =
-            start_for_jobs("raft-snapshot", Report::SnapshotJob, mailbox.clone())?;
-        let file_mailbox = mailbox.clone();
-        let log_thread = start_thread("raft-log", move || {
-            for work in log_works {
-                let begun = Instant::now();
+    pub(crate) fn start(
+        workers: DiskWorkers,
+        report_sender: ReportSender,
+    ) -> io::Result<WorkerThreads> {
+        let DiskWorkers { log: mut log_worker, files: mut file_worker } = workers;
+        let (log_tx, log_rx) = channel::<LogWork>();
+        let (file_tx, file_rx) = channel::<FileWork>();
+        let (executor_tx, executor) =
+            spawn_job_thread("raft-executor", WorkerReport::Executed, report_sender.clone())?;
+        let (snapshot_tx, snapshot_thread) =
+            spawn_job_thread("raft-snapshot", WorkerReport::SnapshotJob, report_sender.clone())?;
+        let file_report_sender = report_sender.clone();
+        let log_thread = spawn_critical_thread("raft-log", move || {
+            for work in log_rx {
+                let started_at = Instant::now();
                 let result = log_worker(work);
-                if !mailbox.send(Report::Log(result, begun.elapsed())) {
+                if !report_sender.send(WorkerReport::Log(result, started_at.elapsed())) {
                     return;
                 }
             }
         })?;
-        let file_thread = start_thread("raft-files", move || {
-            for work in file_works {
+        let file_thread = spawn_critical_thread("raft-files", move || {
+            for work in file_rx {
                 let result = file_worker(work);
-                if !file_mailbox.send(Report::File(result)) {
+                if !file_report_sender.send(WorkerReport::File(result)) {
                     return;
                 }
             }
         })?;
-        let threads = [log_thread, file_thread, executor, snapshot_thread];
-        Ok(Threads { log, files, jobs, snapshot_jobs, threads })
+        let handles = [log_thread, file_thread, executor, snapshot_thread];
+        Ok(WorkerThreads { log_tx, file_tx, executor_tx, snapshot_tx, handles })
     }
 
     /// Waits until the threads have finished their work and closed their files.
     pub(crate) fn join(self) {
         // Each thread exits when its channel is closed.
-        drop((self.log, self.files, self.jobs, self.snapshot_jobs));
-        for thread in self.threads {
+        drop((self.log_tx, self.file_tx, self.executor_tx, self.snapshot_tx));
+        for thread in self.handles {
             // A panic on one of them has ended the process, so there is no error to handle.
             let _ = thread.join();
         }
@@ -86,29 +90,32 @@ impl Threads {
 }
 
 /// Starts a thread that runs the jobs that are sent to it.
-fn start_for_jobs(
+fn spawn_job_thread(
     name: &str,
-    to_report: fn(JobReport) -> Report,
-    mailbox: Mailbox,
+    to_report: fn(JobReport) -> WorkerReport,
+    report_sender: ReportSender,
 ) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
-    let (jobs, next_jobs) = channel::<Job>();
-    let thread = start_thread(name, move || {
-        for job in next_jobs {
-            let begun = Instant::now();
-            let result = job.run(&mut || begun.elapsed());
-            if !mailbox.send(to_report(result)) {
+    let (job_tx, job_rx) = channel::<Job>();
+    let thread = spawn_critical_thread(name, move || {
+        for job in job_rx {
+            let started_at = Instant::now();
+            let result = job.run(&mut || started_at.elapsed());
+            if !report_sender.send(to_report(result)) {
                 return;
             }
         }
     })?;
-    Ok((jobs, thread))
+    Ok((job_tx, thread))
 }
 
 /// Starts a thread that the node can't do without. A panic on it ends the process, even in builds
 /// where panics unwind. Otherwise the other threads would wait for it forever.
-fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    struct EndsProcess;
-    impl Drop for EndsProcess {
+fn spawn_critical_thread(
+    name: &str,
+    body: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    struct AbortOnPanic;
+    impl Drop for AbortOnPanic {
         fn drop(&mut self) {
             if thread::panicking() {
                 process::abort();
@@ -116,26 +123,30 @@ fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<
         }
     }
     let guarded = move || {
-        let _guard = EndsProcess;
+        let _guard = AbortOnPanic;
         body();
     };
     thread::Builder::new().name(name.to_owned()).spawn(guarded)
 }
 
 /// Resolves the address of a node to connect to. Returns an IP address at once. A host name is
-/// looked up on a thread, and the answer arrives as a [`Report::Addresses`].
-pub(crate) fn look_up(callee: Callee, address: &Address, mailbox: &Mailbox) -> Option<SocketAddr> {
+/// looked up on a thread, and the answer arrives as a [`WorkerReport::Resolved`].
+pub(crate) fn resolve_address(
+    target: DialTarget,
+    address: &Address,
+    report_sender: &ReportSender,
+) -> Option<SocketAddr> {
     if let Ok(host) = address.host.parse() {
         return Some(SocketAddr::new(host, address.port));
     }
     let (host, port) = (address.host.clone(), address.port);
-    let own = mailbox.clone();
+    let thread_sender = report_sender.clone();
     let spawned = thread::Builder::new().name("raft-names".to_owned()).spawn(move || {
-        let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
-        own.send(Report::Addresses(callee, found));
+        let addresses = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
+        thread_sender.send(WorkerReport::Resolved(target, addresses));
     });
     if let Err(error) = spawned {
-        mailbox.send(Report::Addresses(callee, Err(error)));
+        report_sender.send(WorkerReport::Resolved(target, Err(error)));
     }
     None
 }
@@ -150,19 +161,19 @@ mod tests {
     use super::*;
 
     /// Set in the process that panics.
-    const CHILD: &str = "RAFT_TEST_PANICS";
+    const CHILD_ENV_VAR: &str = "RAFT_TEST_PANICS";
 
     #[test]
-    fn a_panic_on_a_disk_thread_ends_the_process() {
+    fn panic_on_disk_thread_aborts_process() {
         raft_test_support::deadline::start();
-        if env::var_os(CHILD).is_some() {
-            start_thread("raft-log", || panic!("a broken rule")).unwrap();
+        if env::var_os(CHILD_ENV_VAR).is_some() {
+            spawn_critical_thread("raft-log", || panic!("a broken rule")).unwrap();
             thread::sleep(Duration::from_secs(60));
             return;
         }
         let name = "process::threads::tests::a_panic_on_a_disk_thread_ends_the_process";
         let mut child = Command::new(env::current_exe().unwrap());
-        let output = child.args(["--exact", name]).env(CHILD, "1").output().unwrap();
+        let output = child.args(["--exact", name]).env(CHILD_ENV_VAR, "1").output().unwrap();
         assert_eq!(output.status.signal(), Some(6), "{:?}", output.status);
     }
 }

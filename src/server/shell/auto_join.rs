@@ -4,26 +4,31 @@
 
 use raft_model::Member;
 use raft_ops::config::Address;
-use raft_wire::{Application, HelloRefusal, Party};
+use raft_wire::{HelloRejection, JoinRequest, PeerInfo};
 
 use super::Server;
-use super::parts::joining::OTHER_BACKUP;
-use super::parts::phase::Phase;
-use crate::connections::calls::Source;
-use crate::connections::connection::{Callee, ConnectionId};
-use crate::connections::handshake::{Rejection, reject};
-use crate::driver::{Applicant, Loss};
-use crate::outside::Outside;
+use super::parts::join_policy::BACKUP_MISMATCH_REASON;
+use super::parts::phase::NodePhase;
+use crate::connections::connection::{ConnectionId, DialTarget};
+use crate::connections::dialer::AddressSource;
+use crate::connections::handshake::{HandshakeError, reject};
+use crate::driver::{DataLoss, JoiningNode};
+use crate::io_trait::Io;
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// Applies to the leader that a member has named in its refusal.
-    pub(super) fn call_named_leader(&mut self, id: ConnectionId) {
+    pub(super) fn dial_leader_hint(&mut self, id: ConnectionId) {
         if let Some(connection) = self.connections.get(id)
             && let Some((leader, address)) = connection.reader.leader()
             && let Ok(address) = address.parse()
-            && *leader != self.me
+            && *leader != self.local_id
         {
-            self.calls.set(Callee::Node(*leader), Source::Follower, &address, self.now);
+            self.dialer.set_address(
+                DialTarget::Node(*leader),
+                AddressSource::Follower,
+                &address,
+                self.now,
+            );
         }
     }
 
@@ -32,65 +37,68 @@ impl<O: Outside> Server<O> {
     pub(super) fn check_addition_is_committed(
         &self,
         id: ConnectionId,
-        party: &Party,
-    ) -> Result<(), Rejection> {
+        peer_info: &PeerInfo,
+    ) -> Result<(), HandshakeError> {
         let Some(driver) = self.driver() else { return Ok(()) };
-        let Some(applicant) = self.connections.application_on(id).and(party.member) else {
+        let Some(applicant) = self.connections.join_request(id).and(peer_info.member) else {
             return Ok(());
         };
         let (_, latest) = driver.raft().configuration();
         let (_, committed) = driver.raft().committed_configuration();
-        if latest.member(applicant).is_some() && !committed.has_place_for(applicant) {
-            return Err(reject(HelloRefusal::OUTDATED, being_added(applicant)));
+        if latest.member(applicant).is_some() && !committed.has_slot_for(applicant) {
+            return Err(reject(HelloRejection::OUTDATED, join_in_progress_message(applicant)));
         }
         Ok(())
     }
 
     /// Acts on a refusal if it concerns an empty node that isn't a member. If that node applies, the text
     /// of the refusal says how its application stands.
-    pub(super) fn consider_empty_node(
+    pub(super) fn on_empty_node_rejected(
         &mut self,
         id: ConnectionId,
-        party: &Party,
-        rejection: &mut Rejection,
+        peer_info: &PeerInfo,
+        rejection: &mut HandshakeError,
     ) {
-        let wanted =
-            self.connections.application_on(id).and_then(|application| application.cluster);
-        let Phase::Serving(serving) = &mut self.phase else { return };
-        let Some(member) = party.member.filter(|_| party.cluster.is_none()) else { return };
+        let requested_cluster =
+            self.connections.join_request(id).and_then(|join_request| join_request.cluster);
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let Some(member) = peer_info.member.filter(|_| peer_info.cluster.is_none()) else { return };
         let (_, configuration) = serving.driver.raft().configuration();
         // The handshake gives these two reasons only to a node that has passed its other checks.
         match rejection.code {
             _ if configuration.was_removed(member) => return,
-            HelloRefusal::WIPED if wanted.is_some_and(|wanted| wanted != serving.cluster) => {}
-            HelloRefusal::WIPED => {
-                serving.driver.note_loss(member.id, &party.address, Loss::Emptied)
+            HelloRejection::WIPED
+                if requested_cluster
+                    .is_some_and(|requested_cluster| requested_cluster != serving.cluster) => {}
+            HelloRejection::WIPED => {
+                serving.driver.record_loss(member.id, &peer_info.address, DataLoss::EmptyDirectory)
             }
-            HelloRefusal::REMOVED => {}
+            HelloRejection::REMOVED => {}
             _ => return,
         }
         let has_other_backup =
-            party.restores.is_some() && party.restores != serving.history.restored;
-        let Some(application) = self.connections.application_on(id) else { return };
+            peer_info.restores.is_some() && peer_info.restores != serving.history.restored;
+        let Some(join_request) = self.connections.join_request(id) else { return };
         if has_other_backup {
-            return OTHER_BACKUP.clone_into(&mut rejection.text);
+            return BACKUP_MISMATCH_REASON.clone_into(&mut rejection.message);
         }
-        if !self.joining.auto_join() {
-            rejection.text += &format!(". AutoJoin is off at node {}", self.me);
+        if !self.join_policy.auto_join() {
+            rejection.message += &format!(". AutoJoin is off at node {}", self.local_id);
             return;
         }
-        let applicant = Applicant { member, address: &party.address, votes: application.votes };
-        rejection.text = match self.add_applicant(id, &applicant, application) {
-            Ok(()) => being_added(member),
-            Err(why) => format!("node {} is empty, and waits to be added: {why}", member.id),
+        let applicant =
+            JoiningNode { member, address: &peer_info.address, is_voter: join_request.is_voter };
+        rejection.message = match self.add_applicant(id, &applicant, join_request) {
+            Ok(()) => join_in_progress_message(member),
+            Err(reason) => format!("node {} is empty, and waits to be added: {reason}", member.id),
         };
     }
 
     fn add_applicant(
         &mut self,
         id: ConnectionId,
-        applicant: &Applicant<'_>,
-        application: Application,
+        applicant: &JoiningNode<'_>,
+        join_request: JoinRequest,
     ) -> Result<(), String> {
         // If there is a certificate, the handshake has checked that it is this node's.
         if self.tls.lacks_certificate(self.connections.get(id)) {
@@ -101,16 +109,19 @@ impl<O: Outside> Server<O> {
         if applicant.address.parse::<Address>().is_err() {
             return Err("its address is malformed".to_owned());
         }
-        let Phase::Serving(serving) = &mut self.phase else {
+        let NodePhase::Serving(serving) = &mut self.phase else {
             unreachable!("only a member refuses a node for not being one")
         };
-        if application.cluster.is_some_and(|wanted| wanted != serving.cluster) {
+        if join_request
+            .cluster
+            .is_some_and(|requested_cluster| requested_cluster != serving.cluster)
+        {
             return Err(format!("its ClusterId isn't that of this cluster, {}", serving.cluster));
         }
-        serving.driver.add_applicant(self.now, applicant).map_err(|refusal| refusal.to_string())
+        serving.driver.add_applicant(self.now, applicant).map_err(|error| error.to_string())
     }
 }
 
-fn being_added(applicant: Member) -> String {
+fn join_in_progress_message(applicant: Member) -> String {
     format!("node {} is being added to the cluster; it reconnects by itself", applicant.id)
 }

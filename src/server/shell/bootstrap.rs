@@ -3,37 +3,43 @@
 use std::mem;
 
 use log::Level;
-use raft_consensus::Restored;
+use raft_consensus::InitialState;
 use raft_model::{Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, Term, TermRun};
 use raft_storage::LogWork;
-use raft_wire::{BootstrapReply, Incoming, encode_bootstrap};
+use raft_wire::{BootstrapReply, DecodedFrame, encode_bootstrap};
 
 use super::Server;
-use super::parts::phase::{Phase, Rebootstrap, Rival, Serving};
-use crate::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
+use super::parts::phase::{CompetingBootstrap, NodePhase, RebootstrapState, ServingState};
+use crate::bootstrap::{absent_voters_warning, check_cluster_switch, may_be_undecided};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
-use crate::connections::handshake::Relation;
-use crate::data::directory::exit_of;
-use crate::exit::Exit;
-use crate::outside::Outside;
+use crate::connections::handshake::PeerRelation;
+use crate::data::directory::storage_error_to_exit;
+use crate::exit::ExitReason;
+use crate::io_trait::Io;
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// Bootstraps the cluster if it is this node's turn to do so. Otherwise logs which nodes it
     /// waits for.
-    pub(super) fn form(&mut self) -> Result<(), Exit> {
-        let Phase::Forming(node) = &self.phase else { return Ok(()) };
-        let (wall, random) = (self.outside.wall_time(), self.outside.random());
-        let Some(offer) = node.forming.found(self.now, wall, random) else {
-            self.journal.waits(self.now, node.forming.waits_for(), node.forming.waits_to_join());
+    pub(super) fn maybe_bootstrap(&mut self) -> Result<(), ExitReason> {
+        let NodePhase::Bootstrapping(state) = &self.phase else { return Ok(()) };
+        let (wall_time, random) = (self.io.wall_time(), self.io.random());
+        let Some(offer) = state.bootstrapper.try_bootstrap(self.now, wall_time, random) else {
+            self.logger.log_missing_nodes(
+                self.now,
+                state.bootstrapper.missing_nodes(),
+                state.bootstrapper.is_waiting_to_join(),
+            );
             return Ok(());
         };
         let text = format!("cluster {}", offer.bootstrap().cluster);
-        self.journal.info("founding", &text);
-        if let Some(warning) = absent_initial_members(&offer.bootstrap().configuration) {
-            self.journal.warn("founders_absent", &warning);
+        self.logger.info("founding", &text);
+        if let Some(warning) = absent_voters_warning(&offer.bootstrap().configuration) {
+            self.logger.warn("founders_absent", &warning);
         }
         self.store_bootstrap(&offer, offer.bootstrap().epoch, true)?;
-        for id in self.connections.in_stage(|stage| matches!(stage, ConnectionStage::Node { .. })) {
+        for id in
+            self.connections.ids_in_stage(|stage| matches!(stage, ConnectionStage::Peer { .. }))
+        {
             self.offer_bootstrap(id);
         }
         Ok(())
@@ -41,9 +47,9 @@ impl<O: Outside> Server<O> {
 
     /// Logs why no leader can be elected, if the reason is that initial members were absent.
     pub(super) fn log_missing_votes(&mut self) {
-        let Phase::Serving(serving) = &self.phase else { return };
-        let why = serving.driver.missing_votes();
-        self.journal.votes_missing(self.now, why.as_deref());
+        let NodePhase::Serving(serving) = &self.phase else { return };
+        let reason = serving.driver.missing_votes_reason();
+        self.logger.log_missing_votes(self.now, reason.as_deref());
     }
 
     /// Stores the bootstrap entry and begins to serve. `epoch` is the cluster's present epoch.
@@ -51,24 +57,26 @@ impl<O: Outside> Server<O> {
         &mut self,
         offer: &BootstrapEntry,
         epoch: Epoch,
-        is_founder: bool,
-    ) -> Result<(), Exit> {
+        is_bootstrapper: bool,
+    ) -> Result<(), ExitReason> {
         // Before the entry is stored, so that no crash can hide it.
-        if self.joining.is_applying(&self.phase) {
+        if self.join_policy.is_requesting_join(&self.phase) {
             let at = self.system_time();
-            self.joining.report_auto_join(&mut self.journal, offer.bootstrap(), at);
+            self.join_policy.report_auto_join(&mut self.logger, offer.bootstrap(), at);
         }
-        let Phase::Forming(node) = mem::replace(&mut self.phase, Phase::Between) else {
+        let NodePhase::Bootstrapping(state) =
+            mem::replace(&mut self.phase, NodePhase::Transitioning)
+        else {
             unreachable!("only a node without a log stores a bootstrap")
         };
-        let level = node.forming.level_of(&offer.bootstrap().configuration);
-        let formed = node.blank.bootstrap(offer, epoch).map_err(exit_of)?;
-        self.serve(formed, is_founder)?;
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.initial_members_support(level);
+        let level = state.bootstrapper.common_feature_level(&offer.bootstrap().configuration);
+        let store = state.store.bootstrap(offer, epoch).map_err(storage_error_to_exit)?;
+        self.start_serving(store, is_bootstrapper)?;
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving.driver.set_initial_members_level(level);
         }
         // A directory that has run before may be a copy from before the cluster formed.
-        if !is_founder && self.handshake.me().boot > Boot(1) {
+        if !is_bootstrapper && self.handshake.local_node().boot > Boot(1) {
             self.await_objections();
         }
         Ok(())
@@ -83,16 +91,16 @@ impl<O: Outside> Server<O> {
     }
 
     /// Handles an offered bootstrap entry, or the answer to this node's offer.
-    pub(super) fn take_bootstrap(
+    pub(super) fn handle_bootstrap_frame(
         &mut self,
         id: ConnectionId,
         from: Member,
-        incoming: Incoming,
-    ) -> Result<(), Exit> {
-        match incoming {
-            Incoming::Founding(offer) => {
-                let is_probe = self.connections.takes_probes(id);
-                let reply = self.answer_offer(id, offer)?;
+        frame: DecodedFrame,
+    ) -> Result<(), ExitReason> {
+        match frame {
+            DecodedFrame::Founding(offer) => {
+                let is_probe = self.connections.supports_probes(id);
+                let reply = self.handle_bootstrap_offer(id, offer)?;
                 self.send(id, |out| reply.encode(out));
                 if matches!(reply, BootstrapReply::Stored { .. }) && !is_probe {
                     // Both sides connect again, now as members.
@@ -100,59 +108,71 @@ impl<O: Outside> Server<O> {
                 }
                 Ok(())
             }
-            Incoming::FoundingReply(BootstrapReply::Prefers(offer)) => {
-                self.answer_offer(id, offer).map(|_| ())
+            DecodedFrame::FoundingReply(BootstrapReply::Prefers(offer)) => {
+                self.handle_bootstrap_offer(id, offer).map(|_| ())
             }
-            Incoming::FoundingReply(BootstrapReply::Stored { .. }) => {
-                if !self.take_probe_answer(id) {
-                    self.journal.info("founding_stored", &format!("by node {}", from.id));
+            DecodedFrame::FoundingReply(BootstrapReply::Stored { .. }) => {
+                if !self.handle_probe_reply(id) {
+                    self.logger.info("founding_stored", &format!("by node {}", from.id));
                 }
                 Ok(())
             }
-            Incoming::FoundingReply(BootstrapReply::Refused { text }) => {
+            DecodedFrame::FoundingReply(BootstrapReply::Refused { text }) => {
                 let reason = format!("the other node doesn't store the bootstrap entry: {text}");
-                let remote = self.connections.get(id).map(|one| one.remote);
-                self.journal.dropped(Level::Warn, self.now, remote, Some(from.id), &reason);
+                let remote = self.connections.get(id).map(|connection| connection.remote_addr);
+                self.logger.log_connection_dropped(
+                    Level::Warn,
+                    self.now,
+                    remote,
+                    Some(from.id),
+                    &reason,
+                );
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    fn answer_offer(
+    fn handle_bootstrap_offer(
         &mut self,
         id: ConnectionId,
         offer: BootstrapEntry,
-    ) -> Result<BootstrapReply, Exit> {
+    ) -> Result<BootstrapReply, ExitReason> {
         let stage = self.connections.get(id).map(|connection| connection.stage);
-        let Some(ConnectionStage::Node { member, epoch, last, .. }) = stage else {
+        let Some(ConnectionStage::Peer { member, epoch, last_log_id, .. }) = stage else {
             unreachable!("only a node with a complete handshake offers a bootstrap")
         };
         let cluster = offer.bootstrap().cluster;
         match &mut self.phase {
-            Phase::Forming(node) => {
-                node.forming.was_offered(member.id);
-                if let Err(text) = node.forming.accepts(offer.bootstrap()) {
-                    node.forming.is_missing(member.id, text.clone(), self.now);
+            NodePhase::Bootstrapping(state) => {
+                state.bootstrapper.on_offer(member.id);
+                if let Err(text) = state.bootstrapper.check_offer(offer.bootstrap()) {
+                    state.bootstrapper.mark_missing(member.id, text.clone(), self.now);
                     return Ok(BootstrapReply::Refused { text });
                 }
-                self.journal.info("founding_accepted", &format!("cluster {cluster}"));
+                self.logger.info("founding_accepted", &format!("cluster {cluster}"));
                 // The other node may have been in no cluster when it sent its hello.
                 let epoch = epoch.max(offer.bootstrap().epoch);
                 self.store_bootstrap(&offer, epoch, false)?;
                 self.reconnect_as_member(id);
                 Ok(BootstrapReply::Stored { cluster })
             }
-            Phase::Serving(serving) if serving.cluster == cluster => {
+            NodePhase::Serving(serving) if serving.cluster == cluster => {
                 Ok(BootstrapReply::Stored { cluster })
             }
-            Phase::Serving(serving) => {
-                let (me, is_decided) = (self.handshake.me().member, !may_be_undecided(last));
-                let may = may_change_to(me, self.joining.plan(), offer.bootstrap(), is_decided);
-                let rival = Rival { offer, last_term: last.term };
-                match (serving.gives_way_to(&rival), may) {
+            NodePhase::Serving(serving) => {
+                let (local_member, is_decided) =
+                    (self.handshake.local_node().member, !may_be_undecided(last_log_id));
+                let switch_check = check_cluster_switch(
+                    local_member,
+                    self.join_policy.plan(),
+                    offer.bootstrap(),
+                    is_decided,
+                );
+                let competing = CompetingBootstrap { offer, last_term: last_log_id.term };
+                match (serving.should_yield_to(&competing), switch_check) {
                     (true, Ok(())) => {
-                        serving.gives_way_to = Some(rival);
+                        serving.pending_rebootstrap = Some(competing);
                         let text = "this node gives up its own founding for another one; try again";
                         Ok(BootstrapReply::Refused { text: text.to_owned() })
                     }
@@ -160,63 +180,70 @@ impl<O: Outside> Server<O> {
                     (false, _) => Ok(BootstrapReply::Prefers(serving.driver.bootstrap().clone())),
                 }
             }
-            Phase::Rebootstrap(_) | Phase::Between => Ok(BootstrapReply::Refused {
-                text: "the node is changing its cluster; try again".to_owned(),
-            }),
+            NodePhase::Rebootstrapping(_) | NodePhase::Transitioning => {
+                Ok(BootstrapReply::Refused {
+                    text: "the node is changing its cluster; try again".to_owned(),
+                })
+            }
         }
     }
 
     /// After an election, closes the connections to nodes of other bootstrap entries. The new hello
     /// shows them the later term, for which they may give up their own.
     pub(super) fn announce_election(&mut self) {
-        let Phase::Serving(serving) = &mut self.phase else { return };
-        let (_, last) = serving.driver.raft().written();
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let (_, last) = serving.driver.raft().on_disk_position();
         if mem::replace(&mut serving.announced_term, last.term) == last.term {
             return;
         }
-        let is_rival = |stage| {
-            matches!(stage, ConnectionStage::Node { relation: Relation::Bootstrapping, .. })
+        let has_competing_bootstrap = |stage| {
+            matches!(stage, ConnectionStage::Peer { relation: PeerRelation::Bootstrapping, .. })
         };
-        for id in self.connections.in_stage(is_rival) {
+        for id in self.connections.ids_in_stage(has_competing_bootstrap) {
             self.close(id, "this node's log has a later term; it reconnects to say so");
         }
     }
 
     /// Gives up this node's bootstrap entry for another one, once the disk threads are idle.
-    pub(super) fn rebootstrap(&mut self) {
+    pub(super) fn maybe_rebootstrap(&mut self) {
         // Its log may be closed already. It meets the rival again after its next start.
         if self.is_stopping() {
             return;
         }
-        let Phase::Serving(serving) = &mut self.phase else { return };
-        let Some(rival) = serving.gives_way_to.take() else { return };
-        if !serving.gives_way_to(&rival) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let Some(competing) = serving.pending_rebootstrap.take() else { return };
+        if !serving.should_yield_to(&competing) {
             return;
         }
         if !serving.driver.is_idle() {
-            serving.gives_way_to = Some(rival);
+            serving.pending_rebootstrap = Some(competing);
             return;
         }
-        let Phase::Serving(serving) = mem::replace(&mut self.phase, Phase::Between) else {
+        let NodePhase::Serving(serving) = mem::replace(&mut self.phase, NodePhase::Transitioning)
+        else {
             unreachable!("the phase was checked above")
         };
-        let Serving { driver, .. } = *serving;
+        let ServingState { driver, .. } = *serving;
         let hard_state = driver.raft().hard_state();
-        let text = format!("cluster {}", rival.offer.bootstrap().cluster);
-        self.journal.info("founding_given_up_for", &text);
-        self.outside.log(LogWork::Rebootstrap { bootstrap: rival.offer.clone() });
-        self.phase = Phase::Rebootstrap(Box::new(Rebootstrap { hard_state, rival }));
-        for id in self.connections.in_stage(|_| true) {
-            self.close_at(Level::Debug, id, "this node changes to another cluster");
+        let text = format!("cluster {}", competing.offer.bootstrap().cluster);
+        self.logger.info("founding_given_up_for", &text);
+        self.io.submit_log_work(LogWork::Rebootstrap { bootstrap: competing.offer.clone() });
+        self.phase =
+            NodePhase::Rebootstrapping(Box::new(RebootstrapState { hard_state, competing }));
+        for id in self.connections.ids_in_stage(|_| true) {
+            self.close_with_level(Level::Debug, id, "this node changes to another cluster");
         }
     }
 
-    pub(super) fn rebootstrapped(&mut self) {
-        let Phase::Rebootstrap(rebootstrap) = mem::replace(&mut self.phase, Phase::Between) else {
+    pub(super) fn finish_rebootstrap(&mut self) {
+        let NodePhase::Rebootstrapping(rebootstrap) =
+            mem::replace(&mut self.phase, NodePhase::Transitioning)
+        else {
             unreachable!("only a node that changes its cluster gets this report")
         };
-        let Rebootstrap { hard_state, rival: Rival { offer, last_term } } = *rebootstrap;
-        let restored = Restored {
+        let RebootstrapState { hard_state, competing: CompetingBootstrap { offer, last_term } } =
+            *rebootstrap;
+        let initial_state = InitialState {
             hard_state,
             base: LogId::ORIGIN,
             runs: vec![TermRun { term: Term::ZERO, first: Index(1) }],
@@ -226,33 +253,41 @@ impl<O: Outside> Server<O> {
             applied: Index::ZERO,
             snapshots: Vec::new(),
             receiving: None,
-            boot: self.handshake.me().boot,
+            boot: self.handshake.local_node().boot,
         };
-        self.handshake.forget_matches();
+        self.handshake.clear_matches();
         let cluster = offer.bootstrap().cluster;
         let epoch = offer.bootstrap().epoch;
-        let about = self.settings.about(self.handshake.me(), cluster, epoch, restored.boot, (0, 1));
-        self.begin(
-            (restored, Provenance::default()),
-            (self.machine.empty(), Vec::new()),
-            about,
+        let node_info = self.settings.node_info(
+            self.handshake.local_node(),
+            cluster,
+            epoch,
+            initial_state.boot,
+            (0, 1),
+        );
+        self.start_driver(
+            (initial_state, Provenance::default()),
+            (self.machine_type.empty(), Vec::new()),
+            node_info,
             offer,
             false,
         );
-        if let Phase::Serving(serving) = &mut self.phase {
+        if let NodePhase::Serving(serving) = &mut self.phase {
             serving.adopted_term = last_term;
         }
     }
 
-    /// Closes the connections to all nodes, so that they get a hello of a member. `but` has an
+    /// Closes the connections to all nodes, so that they get a hello of a member. `except` has an
     /// answer to send first. Nodes that haven't answered yet are included: their answer would be
     /// meant for a node without a cluster.
-    fn reconnect_as_member(&mut self, but: ConnectionId) {
-        let is_greeted =
-            |stage| matches!(stage, ConnectionStage::Calling(_) | ConnectionStage::Node { .. });
-        for id in self.connections.in_stage(is_greeted).into_iter().filter(|id| *id != but) {
+    fn reconnect_as_member(&mut self, except: ConnectionId) {
+        let has_sent_hello =
+            |stage| matches!(stage, ConnectionStage::HelloSent(_) | ConnectionStage::Peer { .. });
+        for id in
+            self.connections.ids_in_stage(has_sent_hello).into_iter().filter(|id| *id != except)
+        {
             let reason = "this node is now a member; it reconnects to say so";
-            self.close_at(Level::Debug, id, reason);
+            self.close_with_level(Level::Debug, id, reason);
         }
     }
 }

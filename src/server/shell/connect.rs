@@ -8,29 +8,39 @@ use log::Level;
 use raft_model::{Member, NodeId};
 use raft_ops::config::Address;
 
-use super::parts::listener::ACCEPTS;
-use super::parts::phase::Phase;
-use super::parts::timers::Due;
-use super::{HELLO_TIMEOUT, Server};
-use crate::connections::calls::Source;
-use crate::connections::connection::{Callee, Connection, ConnectionId, ConnectionStage};
+use super::parts::listener::MAX_ACCEPTS_PER_ITERATION;
+use super::parts::phase::NodePhase;
+use super::parts::timers::TimerKind;
+use super::{HANDSHAKE_TIMEOUT, Server};
+use crate::connections::connection::{Connection, ConnectionId, ConnectionStage, DialTarget};
+use crate::connections::dialer::AddressSource;
 use crate::driver::DriverInput;
-use crate::outside::Outside;
+use crate::io_trait::Io;
 
 /// How long the node waits when it has run out of file descriptors or memory.
-const NO_DESCRIPTOR: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// Calls the nodes of raft.ini and the address given with `--join`. That is how a cluster
     /// forms, and how a new node finds an existing one.
-    pub(super) fn call_configured_nodes(&mut self) {
-        for other in self.settings.config().nodes.iter().filter(|other| other.id != self.me) {
-            self.calls.set(Callee::Node(other.id), Source::File, &other.address(), self.now);
+    pub(super) fn dial_configured_nodes(&mut self) {
+        for node in self.settings.config().nodes.iter().filter(|node| node.id != self.local_id) {
+            self.dialer.set_address(
+                DialTarget::Node(node.id),
+                AddressSource::Config,
+                &node.address(),
+                self.now,
+            );
         }
-        if let Some(contact) = self.joining.contact()
+        if let Some(seed_address) = self.join_policy.seed_address()
             && !self.phase.is_serving()
         {
-            self.calls.set(Callee::Contact, Source::File, contact, self.now);
+            self.dialer.set_address(
+                DialTarget::Seed,
+                AddressSource::Config,
+                seed_address,
+                self.now,
+            );
         }
     }
 
@@ -38,151 +48,183 @@ impl<O: Outside> Server<O> {
     ///
     /// The other nodes of raft.ini may have been added while this one was away. They are called too
     /// while they may not know its address: if it isn't a member, or is listed at another one.
-    pub(super) fn call_members(&mut self) {
-        let Phase::Serving(serving) = &self.phase else { return };
+    pub(super) fn dial_members(&mut self) {
+        let NodePhase::Serving(serving) = &self.phase else { return };
         let (index, configuration) = serving.driver.raft().configuration();
-        if !self.calls.follow_configuration(index) {
+        if !self.dialer.update_configuration(index) {
             return;
         }
-        let me = self.handshake.me();
+        let local_node = self.handshake.local_node();
         // The configuration of a node in doubt may be far out of date.
-        let can_be_found = serving.protection.provenance().doubt.is_none()
-            && configuration.member(me.member).is_some_and(|listed| listed.address == me.address);
+        let is_discoverable = serving.protection.provenance().doubt.is_none()
+            && configuration
+                .member(local_node.member)
+                .is_some_and(|listed| listed.address == local_node.address);
         let mut members = configuration.members().to_vec();
         // A replaced member is listed twice during the change. The address of the new one is used.
-        members.sort_by_key(|member| member.standing.goal().is_some());
-        self.call_configured_nodes();
-        for member in members.iter().filter(|member| member.id != self.me) {
+        members.sort_by_key(|member| member.standing.target_role().is_some());
+        self.dial_configured_nodes();
+        for member in members.iter().filter(|member| member.id != self.local_id) {
             if let Ok(address) = member.address.parse::<Address>() {
-                self.calls.set(Callee::Node(member.id), Source::Log, &address, self.now);
+                self.dialer.set_address(
+                    DialTarget::Node(member.id),
+                    AddressSource::Log,
+                    &address,
+                    self.now,
+                );
             }
         }
         let is_listed = |id: NodeId| members.iter().any(|member| member.id == id);
-        self.calls.retain(|callee| callee.node().is_some_and(|id| is_listed(id) || !can_be_found));
+        self.dialer
+            .retain(|target| target.node_id().is_some_and(|id| is_listed(id) || !is_discoverable));
     }
 
     /// Notes the address that member `id` gives in its hello.
-    pub(super) fn heard_address(&mut self, id: NodeId, address: &str) {
+    pub(super) fn record_advertised_address(&mut self, id: NodeId, address: &str) {
         if let Ok(address) = address.parse()
-            && self.calls.address(Callee::Node(id)).is_some()
+            && self.dialer.address(DialTarget::Node(id)).is_some()
         {
-            self.calls.set(Callee::Node(id), Source::Itself, &address, self.now);
+            self.dialer.set_address(DialTarget::Node(id), AddressSource::Hello, &address, self.now);
         }
     }
 
     /// Another node reports its leader. If there is no connection to that leader, this node calls
     /// it: it may be missing from this node's configuration and unable to call this node.
-    pub(super) fn heard_of_leader(&mut self, leader: Member, address: &str) {
+    pub(super) fn on_leader_hint(&mut self, leader: Member, address: &str) {
         if let Ok(address) = address.parse()
-            && leader.id != self.me
-            && self.links.to(leader).is_none()
+            && leader.id != self.local_id
+            && self.links.send_connection(leader).is_none()
         {
-            self.calls.set(Callee::Node(leader.id), Source::Follower, &address, self.now);
+            self.dialer.set_address(
+                DialTarget::Node(leader.id),
+                AddressSource::Follower,
+                &address,
+                self.now,
+            );
         }
     }
 
-    pub(super) fn call(&mut self, callee: Callee) {
-        let Some(address) = self.calls.address(callee).cloned() else { return };
-        let sighted = self.calls.take_sighted(callee, self.now);
-        let found = sighted.or_else(|| self.calls.next_address(callee));
-        let found = found.or_else(|| {
-            self.calls.looking_up(callee);
-            self.outside.look_up(callee, &address)
+    pub(super) fn dial(&mut self, target: DialTarget) {
+        let Some(address) = self.dialer.address(target).cloned() else { return };
+        let observed = self.dialer.take_observed_address(target, self.now);
+        let socket_addr = observed.or_else(|| self.dialer.pop_resolved_address(target));
+        let socket_addr = socket_addr.or_else(|| {
+            self.dialer.on_resolving(target);
+            self.io.resolve(target, &address)
         });
-        let Some(found) = found else { return };
-        let patience = self.settings.patience();
-        match self.outside.connect(found, patience) {
+        let Some(socket_addr) = socket_addr else { return };
+        let ack_timeout = self.settings.ack_timeout();
+        match self.io.connect(socket_addr, ack_timeout) {
             Ok(stream) => {
-                let connection = Connection::called(stream, found, callee);
-                if let Some(connection) = self.register(connection) {
-                    self.calls.called(callee, connection);
+                let connection = Connection::outbound(stream, socket_addr, target);
+                if let Some(connection) = self.register_connection(connection) {
+                    self.dialer.on_dialed(target, connection);
                 }
             }
             Err(error) => {
-                self.call_failed(callee, &error.to_string());
-                self.note_closed_port(callee, found, &error);
+                self.on_dial_failed(target, &error.to_string());
+                self.detect_closed_port(target, socket_addr, &error);
             }
         }
     }
 
     /// The last connection to a member has ended. If it is the leader, a call shows at once whether
     /// its port is closed.
-    pub(super) fn call_lost_leader(&mut self, member: Member) {
+    pub(super) fn redial_if_leader(&mut self, member: Member) {
         if self.driver().is_some_and(|driver| driver.raft().term_and_leader().1 == Some(member)) {
-            self.calls.call_urgently(Callee::Node(member.id), self.now);
+            self.dialer.dial_urgently(DialTarget::Node(member.id), self.now);
         }
     }
 
     /// Tells the driver if a call has failed because nothing listens where the node did before. A
     /// refusal at another address says nothing about its process.
-    pub(super) fn note_closed_port(&mut self, callee: Callee, at: SocketAddr, error: &io::Error) {
+    pub(super) fn detect_closed_port(
+        &mut self,
+        target: DialTarget,
+        remote: SocketAddr,
+        error: &io::Error,
+    ) {
         let is_closed = error.kind() == io::ErrorKind::ConnectionRefused;
-        let Some(node) = callee.node().filter(|_| is_closed) else { return };
+        let Some(node) = target.node_id().filter(|_| is_closed) else { return };
         // A name may still lead to where the node was before.
-        if self.calls.address(callee).is_some_and(|address| address.host.parse() == Ok(at.ip())) {
-            self.on_member_answer(node, None);
+        if self
+            .dialer
+            .address(target)
+            .is_some_and(|address| address.host.parse() == Ok(remote.ip()))
+        {
+            self.on_member_response(node, None);
         }
-        if self.calls.was_reached_at(callee, at) {
-            self.tell_driver(DriverInput::PortClosed(node));
+        if self.dialer.was_reached_at(target, remote) {
+            self.notify_driver(DriverInput::PortClosed(node));
         }
     }
 
-    /// Registers a new connection. Its handshake must be complete within [`HELLO_TIMEOUT`].
-    pub(super) fn register(
+    /// Registers a new connection. Its handshake must be complete within [`HANDSHAKE_TIMEOUT`].
+    pub(super) fn register_connection(
         &mut self,
         mut connection: Connection<O::Stream>,
     ) -> Option<ConnectionId> {
         let id = self.connections.allocate_id();
-        if let Err(error) = self.outside.register(&mut connection.stream, id) {
-            let (remote, node) = (connection.remote, connection.node());
-            self.journal.dropped(Level::Warn, self.now, Some(remote), node, &error.to_string());
-            if let ConnectionStage::Connecting(callee) = connection.stage {
-                self.call_failed(callee, &error.to_string());
+        if let Err(error) = self.io.register(&mut connection.stream, id) {
+            let (remote, node) = (connection.remote_addr, connection.node_id());
+            self.logger.log_connection_dropped(
+                Level::Warn,
+                self.now,
+                Some(remote),
+                node,
+                &error.to_string(),
+            );
+            if let ConnectionStage::Connecting(target) = connection.stage {
+                self.on_dial_failed(target, &error.to_string());
             }
             return None;
         }
         self.connections.insert(id, connection);
-        self.deadlines.set(Due::Hello(id), self.now + HELLO_TIMEOUT);
+        self.deadlines.set(TimerKind::Handshake(id), self.now + HANDSHAKE_TIMEOUT);
         Some(id)
     }
 
     /// Accepts connections until none is waiting or the turn has accepted enough.
-    pub(super) fn accept(&mut self) {
-        for _ in 0..ACCEPTS {
+    pub(super) fn accept_connections(&mut self) {
+        for _ in 0..MAX_ACCEPTS_PER_ITERATION {
             if !self.listener.is_ready() || self.tls.is_busy() {
                 return;
             }
-            match self.outside.accept() {
+            match self.io.accept() {
                 Ok((stream, remote)) => {
-                    let patience = self.settings.patience();
-                    if let Err(error) = self.outside.prepare(&stream, patience) {
+                    let ack_timeout = self.settings.ack_timeout();
+                    if let Err(error) = self.io.set_ack_timeout(&stream, ack_timeout) {
                         let (level, reason) = (Level::Warn, error.to_string());
-                        self.journal.rejected(level, self.now, Some(remote), None, &reason);
+                        self.logger.log_connection_rejected(
+                            level,
+                            self.now,
+                            Some(remote),
+                            None,
+                            &reason,
+                        );
                         continue;
                     }
-                    if let Some(id) =
-                        self.listener.evict(&self.connections, || self.outside.random())
-                    {
+                    if let Some(id) = self.listener.evict(&self.connections, || self.io.random()) {
                         self.close(id, "too many connections haven't sent a hello");
                     }
-                    let transport = self.tls.accepted();
-                    let connection = Connection::accepted(stream, remote, transport);
-                    if let Some(id) = self.register(connection) {
+                    let transport = self.tls.inbound_transport();
+                    let connection = Connection::inbound(stream, remote, transport);
+                    if let Some(id) = self.register_connection(connection) {
                         self.listener.on_accepted(id);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.listener.set_ready(false);
                 }
-                Err(error) if is_about_one_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     // The listener stays ready, and no event would say when descriptors or memory
                     // are available again. So the node tries again after a while.
                     self.listener.set_ready(false);
-                    self.deadlines.set(Due::Accepting, self.now + NO_DESCRIPTOR);
-                    self.journal.accept_failed(self.now, &error.to_string());
+                    self.deadlines.set(TimerKind::AcceptRetry, self.now + ACCEPT_BACKOFF);
+                    self.logger.log_accept_failed(self.now, &error.to_string());
                     let reason = format!("a connection couldn't be accepted: {error}");
-                    self.journal.dropped(Level::Warn, self.now, None, None, &reason);
+                    self.logger.log_connection_dropped(Level::Warn, self.now, None, None, &reason);
                 }
             }
         }
@@ -190,7 +232,7 @@ impl<O: Outside> Server<O> {
 }
 
 /// Whether accept has failed because of the new connection, not because of the listener.
-fn is_about_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted

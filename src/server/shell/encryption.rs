@@ -4,32 +4,32 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use log::Level;
-use raft_client::tls::{Credentials, Failure};
+use raft_client::tls::{Credentials, TlsError};
 use raft_ops::config::TlsMode;
 use raft_wire::encode_goodbye;
 
 use super::Server;
 use super::parts::authentication::Authenticator;
-use super::parts::timers::Due;
-use crate::connections::connection::{Callee, ConnectionId, ConnectionStage};
+use super::parts::timers::TimerKind;
+use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::transport::Transport;
-use crate::outside::Outside;
+use crate::io_trait::Io;
 
 /// The most certificates that one turn verifies again after the credentials have changed.
-const TURN_VERIFICATIONS: usize = 16;
+const MAX_VERIFICATIONS_PER_ITERATION: usize = 16;
 
 /// How long a node is called without TLS because it didn't speak it, until TLS is tried again.
-const RETRY: Duration = Duration::from_secs(10);
+const TLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-impl<O: Outside> Server<O> {
-    pub(super) fn authenticator(&self, id: ConnectionId) -> Authenticator<'_> {
+impl<O: Io> Server<O> {
+    pub(super) fn authenticator(&self, connection_id: ConnectionId) -> Authenticator<'_> {
         Authenticator {
             tls: &self.tls,
             phase: &self.phase,
-            me: self.handshake.me(),
+            local_node: self.handshake.local_node(),
             now: self.system_time(),
-            id,
-            transport: self.connections.get(id).map(|connection| &connection.transport),
+            connection_id,
+            transport: self.connections.get(connection_id).map(|connection| &connection.transport),
         }
     }
 
@@ -43,26 +43,26 @@ impl<O: Outside> Server<O> {
             return Ok(());
         }
         let connections = self.connections.values();
-        let plain: BTreeSet<String> = connections
+        let plaintext_peers: BTreeSet<String> = connections
             .filter(|connection| matches!(connection.transport, Transport::Plain))
             .filter_map(|connection| match connection.stage {
-                ConnectionStage::Node { member, is_called: true, .. } => {
+                ConnectionStage::Peer { member, is_outbound: true, .. } => {
                     Some(format!("this node has called node {} without TLS", member.id))
                 }
-                ConnectionStage::Node { member, .. } => {
+                ConnectionStage::Peer { member, .. } => {
                     Some(format!("node {} has called this one without TLS", member.id))
                 }
                 _ => None,
             })
             .collect();
-        if plain.is_empty() {
+        if plaintext_peers.is_empty() {
             return Ok(());
         }
-        let plain: Vec<String> = plain.into_iter().collect();
+        let plaintext_peers: Vec<String> = plaintext_peers.into_iter().collect();
         Err(format!(
-            "[Tls] Mode = require would separate this node from others: {}. Set Mode = prefer on all \
-             nodes and reload them, then try again. Nothing was changed",
-            plain.join("; ")
+            "[Tls] Mode = require would separate this node from others: {}. Set Mode = prefer on \
+             all nodes and reload them, then try again. Nothing was changed",
+            plaintext_peers.join("; ")
         ))
     }
 
@@ -72,29 +72,33 @@ impl<O: Outside> Server<O> {
     /// Connections that this node has made to others are replaced where the new mode wants another
     /// kind.
     pub fn set_tls(&mut self, mode: TlsMode, credentials: Option<Credentials>) {
-        self.tls.configure(mode, credentials, &self.connections, &mut self.journal);
-        let wants_tls = self.tls.calls_with_tls();
-        let (mut refused, mut begun) = (Vec::new(), Vec::new());
+        self.tls.configure(mode, credentials, &self.connections, &mut self.logger);
+        let wants_tls = self.tls.is_outbound_enabled();
+        let (mut rejected, mut handshaking) = (Vec::new(), Vec::new());
         for (id, connection) in self.connections.iter() {
-            let is_plain = matches!(connection.transport, Transport::Plain);
+            let is_plaintext = matches!(connection.transport, Transport::Plain);
             match connection.stage {
-                ConnectionStage::Node { member, is_called: true, .. } if is_plain == wants_tls => {
-                    self.calls.again(Callee::Node(member.id), self.now);
+                ConnectionStage::Peer { member, is_outbound: true, .. }
+                    if is_plaintext == wants_tls =>
+                {
+                    self.dialer.redial(DialTarget::Node(member.id), self.now);
                 }
-                ConnectionStage::Client(_) if self.tls.is_unverified(&self.phase, connection) => {
-                    refused.push(*id)
+                ConnectionStage::Client(_)
+                    if self.tls.is_unverified_client(&self.phase, connection) =>
+                {
+                    rejected.push(*id)
                 }
                 // The next call verifies the other node with the new credentials.
-                ConnectionStage::Calling(_) if connection.transport.is_in_handshake() => {
-                    begun.push(*id)
+                ConnectionStage::HelloSent(_) if connection.transport.is_handshaking() => {
+                    handshaking.push(*id)
                 }
                 _ => {}
             }
         }
-        for id in begun {
-            self.close_at(Level::Debug, id, "the certificates were loaded again");
+        for id in handshaking {
+            self.close_with_level(Level::Debug, id, "the certificates were loaded again");
         }
-        for id in refused {
+        for id in rejected {
             let text = "this node now accepts only TLS connections with a certificate or a token";
             self.send(id, |out| encode_goodbye(text, out));
             // Only few connections wait for their last frames.
@@ -103,59 +107,66 @@ impl<O: Outside> Server<O> {
             }
             self.close_after_sending(id);
         }
-        self.watch_certificate();
+        self.check_certificate_expiry();
     }
 
     /// Notes to try TLS again later, if this node has called another one without it although the
     /// mode prefers it.
-    pub(super) fn encrypt_later(&mut self, id: ConnectionId) {
+    pub(super) fn schedule_tls_upgrade(&mut self, id: ConnectionId) {
         if self.connections.get(id).is_some_and(|connection| self.tls.should_upgrade(connection)) {
-            self.deadlines.set(Due::Encrypting(id), self.now + RETRY);
+            self.deadlines.set(TimerKind::TlsUpgrade(id), self.now + TLS_RETRY_INTERVAL);
         }
     }
 
     /// Calls a node again that was called without TLS. The present connection stays in use until the
     /// new one is complete.
-    pub(super) fn call_with_tls(&mut self, id: ConnectionId) {
-        if let Some(ConnectionStage::Node { member, .. }) =
-            self.connections.get(id).map(|it| it.stage)
-            && self.tls.calls_with_tls()
+    pub(super) fn redial_with_tls(&mut self, id: ConnectionId) {
+        if let Some(ConnectionStage::Peer { member, .. }) =
+            self.connections.get(id).map(|connection| connection.stage)
+            && self.tls.is_outbound_enabled()
         {
-            self.calls.again(Callee::Node(member.id), self.now);
+            self.dialer.redial(DialTarget::Node(member.id), self.now);
         }
     }
 
     /// The node that this one calls with `id`, and the connection that an earlier call has made.
-    pub(super) fn earlier_call(&self, id: ConnectionId) -> Option<(Callee, ConnectionId)> {
+    pub(super) fn previous_outbound_connection(
+        &self,
+        id: ConnectionId,
+    ) -> Option<(DialTarget, ConnectionId)> {
         let connections = &self.connections;
-        let ConnectionStage::Calling(callee) = connections.get(id)?.stage else { return None };
-        let is_called = |stage| matches!(stage, ConnectionStage::Node { is_called: true, .. });
-        let (earlier, _) = connections.iter().find(|(other_id, other)| {
-            let is_same_node = is_called(other.stage) && other.node() == callee.node();
-            is_same_node && !self.calls.is_latest(**other_id)
+        let ConnectionStage::HelloSent(target) = connections.get(id)?.stage else { return None };
+        let is_outbound = |stage| matches!(stage, ConnectionStage::Peer { is_outbound: true, .. });
+        let (previous, _) = connections.iter().find(|(other_id, other)| {
+            let is_same_node = is_outbound(other.stage) && other.node_id() == target.node_id();
+            is_same_node && !self.dialer.is_latest_dial(**other_id)
         })?;
-        Some((callee, *earlier))
+        Some((target, *previous))
     }
 
     /// Closes a connection that has failed in TLS. The other side learns the reason.
-    pub(super) fn tls_failed(&mut self, id: ConnectionId, failure: &Failure) {
-        let reason = failure.to_string();
-        let may_be_plain = *failure == Failure::NoTls && self.tls.mode() == TlsMode::Prefer;
-        if may_be_plain && let Some((callee, earlier)) = self.earlier_call(id) {
-            self.calls.called(callee, earlier);
-            self.encrypt_later(earlier);
-            return self.close_at(Level::Debug, id, &reason);
+    pub(super) fn on_tls_error(&mut self, id: ConnectionId, error: &TlsError) {
+        let reason = error.to_string();
+        let can_fall_back = *error == TlsError::NoTls && self.tls.mode() == TlsMode::Prefer;
+        if can_fall_back && let Some((target, previous)) = self.previous_outbound_connection(id) {
+            self.dialer.on_dialed(target, previous);
+            self.schedule_tls_upgrade(previous);
+            return self.close_with_level(Level::Debug, id, &reason);
         }
         let Some(connection) = self.connections.get_mut(id) else { return };
-        let remote = connection.remote;
-        if may_be_plain {
-            self.tls.fall_back_to_plain(remote);
-            return self.close_at(Level::Info, id, &format!("{reason}; it is called without TLS"));
+        let remote = connection.remote_addr;
+        if can_fall_back {
+            self.tls.fall_back_to_plaintext(remote);
+            return self.close_with_level(
+                Level::Info,
+                id,
+                &format!("{reason}; it is called without TLS"),
+            );
         }
         if connection.stage == ConnectionStage::Accepted {
-            self.journal.rejected(Level::Warn, self.now, Some(remote), None, &reason);
-            if matches!(failure, Failure::Refused(_)) {
-                self.login_failed(remote, &reason);
+            self.logger.log_connection_rejected(Level::Warn, self.now, Some(remote), None, &reason);
+            if matches!(error, TlsError::Refused(_)) {
+                self.report_failed_login(remote, &reason);
             }
             return self.close_after_sending(id);
         }
@@ -167,55 +178,65 @@ impl<O: Outside> Server<O> {
     /// Disconnects the clients whose token couldn't be checked.
     /// Call this before the node gets any data: until it has applied the users,
     /// it would serve them.
-    pub(super) fn close_unverified(&mut self) {
+    pub(super) fn close_unverified_clients(&mut self) {
         let connections = self.connections.iter();
-        let unverified =
-            connections.filter(|(_, connection)| self.tls.is_unverified(&self.phase, connection));
+        let unverified = connections
+            .filter(|(_, connection)| self.tls.is_unverified_client(&self.phase, connection));
         for id in unverified.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.close_at(Level::Debug, id, "the node has joined, and checks tokens from now on");
+            self.close_with_level(
+                Level::Debug,
+                id,
+                "the node has joined, and checks tokens from now on",
+            );
         }
     }
 
     /// Verifies some certificates again after the credentials have changed, and closes the
     /// connections whose certificate was revoked, or has a CA or a name that is no longer trusted.
-    pub(super) fn verify_certificates(&mut self) {
-        for _ in 0..TURN_VERIFICATIONS {
-            let Some(id) = self.tls.next_unverified() else { return };
+    pub(super) fn reverify_certificates(&mut self) {
+        for _ in 0..MAX_VERIFICATIONS_PER_ITERATION {
+            let Some(id) = self.tls.next_to_reverify() else { return };
             if let Some(connection) = self.connections.get(id)
                 && let Transport::Tls(session) = &connection.transport
                 && let Some(credentials) = self.tls.credentials()
-                && let Err(failure) = credentials.verify_again(session)
+                && let Err(error) = credentials.reverify_peer(session)
             {
-                let (reason, remote) = (failure.to_string(), connection.remote);
+                let (reason, remote) = (error.to_string(), connection.remote_addr);
                 if let ConnectionStage::Client(_) = connection.stage {
                     // That a client is gone is otherwise no event of its own.
-                    self.journal.rejected(Level::Warn, self.now, Some(remote), None, &reason);
+                    self.logger.log_connection_rejected(
+                        Level::Warn,
+                        self.now,
+                        Some(remote),
+                        None,
+                        &reason,
+                    );
                 }
-                self.close_at(Level::Warn, id, &reason);
+                self.close_with_level(Level::Warn, id, &reason);
             }
         }
     }
 
     /// Warns if a certificate of the node or of a connected client ends soon. Call this now and then.
-    pub fn watch_certificate(&mut self) {
+    pub fn check_certificate_expiry(&mut self) {
         let now = self.system_time();
-        self.tls.watch_client_certificates(&self.connections, &mut self.journal, now);
-        if self.tls.watch_own_certificate(&mut self.journal, now) {
-            self.tell_certificate_warnings();
+        self.tls.check_client_certificates(&self.connections, &mut self.logger, now);
+        if self.tls.check_local_certificate(&mut self.logger, now) {
+            self.report_certificate_warnings();
         }
     }
 
     /// Notes why the changed files can't be loaded, or that nothing is wrong with them.
-    pub fn note_unloaded_certificates(&mut self, problem: Option<String>) {
-        if self.tls.set_load_problem(problem) {
-            self.tell_certificate_warnings();
+    pub fn set_certificate_load_error(&mut self, error: Option<String>) {
+        if self.tls.set_load_error(error) {
+            self.report_certificate_warnings();
         }
     }
 
     /// Gives the driver the warnings about certificates, which `health` shows.
-    pub(super) fn tell_certificate_warnings(&mut self) {
+    pub(super) fn report_certificate_warnings(&mut self) {
         for input in self.tls.health_inputs() {
-            self.tell_driver(input);
+            self.notify_driver(input);
         }
     }
 }

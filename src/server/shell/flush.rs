@@ -2,16 +2,16 @@
 
 use bytes::BytesMut;
 
-use super::parts::timers::Due;
+use super::parts::timers::TimerKind;
 use super::parts::trace::trace_sent;
-use super::{STALLED, Server};
+use super::{Server, WRITE_STALL_TIMEOUT};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::driver::DriverInput;
-use crate::outside::Outside;
+use crate::io_trait::Io;
 
 /// The data that waits to be written to a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Unsent {
+pub struct SendQueueStats {
     /// Whether the other side is a node, not a client or unknown.
     pub is_node: bool,
     /// Bytes that are sent before all entries.
@@ -20,13 +20,13 @@ pub struct Unsent {
     pub entry_bytes: usize,
 }
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// The waiting data of each connection.
-    pub fn unsent(&self) -> impl Iterator<Item = Unsent> {
-        self.connections.values().map(|connection| Unsent {
-            is_node: connection.stage.is_node(),
-            urgent_bytes: connection.out.urgent_bytes(),
-            entry_bytes: connection.out.bulk_bytes(),
+    pub fn send_queue_stats(&self) -> impl Iterator<Item = SendQueueStats> {
+        self.connections.values().map(|connection| SendQueueStats {
+            is_node: connection.stage.is_peer(),
+            urgent_bytes: connection.send_queue.urgent_bytes(),
+            entry_bytes: connection.send_queue.bulk_bytes(),
         })
     }
 
@@ -34,32 +34,32 @@ impl<O: Outside> Server<O> {
     pub(super) fn send(&mut self, id: ConnectionId, encode: impl FnOnce(&mut BytesMut)) {
         let frames = self.connections.encode(encode);
         let Some(connection) = self.connections.get_mut(id) else { return };
-        trace_sent(&self.journal, connection, self.machine.describe, &frames, &[]);
-        connection.out.push_urgent(frames);
+        trace_sent(&self.logger, connection, self.machine_type.describe, &frames, &[]);
+        connection.send_queue.push_urgent(frames);
         self.connections.mark_dirty(id);
     }
 
     /// Writes to all connections with waiting data.
-    pub(super) fn write_dirty(&mut self) {
-        self.write_where(|_| true);
+    pub(super) fn flush_all(&mut self) {
+        self.flush_matching(|_| true);
     }
 
-    pub(super) fn write_to_nodes(&mut self) {
-        self.write_where(ConnectionStage::is_node);
+    pub(super) fn flush_peers(&mut self) {
+        self.flush_matching(ConnectionStage::is_peer);
     }
 
-    fn write_where(&mut self, is_chosen: impl Fn(&ConnectionStage) -> bool) {
+    fn flush_matching(&mut self, predicate: impl Fn(&ConnectionStage) -> bool) {
         let mut dirty = self.connections.take_dirty();
         dirty.retain(|id| {
             let connection = self.connections.get(*id);
-            let is_due = connection.is_none_or(|connection| is_chosen(&connection.stage));
-            !is_due || self.write(*id)
+            let is_selected = connection.is_none_or(|connection| predicate(&connection.stage));
+            !is_selected || self.flush_connection(*id)
         });
         self.connections.requeue_dirty(dirty);
     }
 
     /// Writes once. Returns whether more can be written at once.
-    fn write(&mut self, id: ConnectionId) -> bool {
+    fn flush_connection(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
         connection.is_dirty = false;
         if !connection.is_writable || matches!(connection.stage, ConnectionStage::Connecting(_)) {
@@ -72,22 +72,23 @@ impl<O: Outside> Server<O> {
                 return false;
             }
         };
-        let is_empty = connection.is_flushed();
+        let is_flushed = connection.is_flushed();
         connection.is_dirty = written.has_more;
-        if is_empty && connection.stage == ConnectionStage::Closing {
+        if is_flushed && connection.stage == ConnectionStage::Closing {
             self.finish_sending(id);
             return false;
         }
-        let waits = !is_empty && !written.has_more;
-        if waits && (written.bytes > 0 || !self.deadlines.is_set(Due::Stalled(id))) {
-            self.deadlines.set(Due::Stalled(id), self.now + STALLED);
-        } else if is_empty {
-            self.deadlines.clear(Due::Stalled(id));
+        let is_blocked = !is_flushed && !written.has_more;
+        if is_blocked && (written.bytes > 0 || !self.deadlines.contains(TimerKind::WriteStall(id)))
+        {
+            self.deadlines.set(TimerKind::WriteStall(id), self.now + WRITE_STALL_TIMEOUT);
+        } else if is_flushed {
+            self.deadlines.remove(TimerKind::WriteStall(id));
         }
         if let ConnectionStage::Client(client) = connection.stage
             && written.bytes > 0
         {
-            self.tell_driver(DriverInput::ClientSent { client, bytes: written.bytes });
+            self.notify_driver(DriverInput::RepliesSent { client, bytes: written.bytes });
         }
         written.has_more
     }

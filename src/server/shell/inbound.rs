@@ -3,60 +3,60 @@
 use std::io;
 
 use log::Level;
-use raft_client::tls::Failure;
-use raft_model::{Body, Index, Member, Message, StartNumber};
+use raft_client::tls::TlsError;
+use raft_model::{Index, Member, Message, MessageBody, StartNumber};
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_wire::{
-    FillEnd, Foreign, Incoming, NodeQuestion, Request, RequestBody, Summary, WireError,
-    encode_goodbye,
+    AdminRequest, DecodedFrame, FillStopReason, ForeignProtocol, MessageSummary, Request,
+    RequestBody, WireError, encode_goodbye,
 };
 
 use super::Server;
-use super::parts::phase::Phase;
+use super::parts::phase::NodePhase;
 use super::parts::trace::{next_frame, trace_handshake};
 use crate::connections::connection::{Connection, ConnectionId, ConnectionStage};
-use crate::connections::handshake::Relation;
+use crate::connections::handshake::PeerRelation;
 use crate::connections::transport::Transport;
-use crate::driver::{ClientId, DriverInput, RequestRefusal};
-use crate::exit::Exit;
+use crate::driver::{ClientId, DriverInput, RequestError};
+use crate::exit::ExitReason;
 use crate::identity::PeerVerdict;
-use crate::outside::Outside;
+use crate::io_trait::Io;
 
 /// The most bytes that one turn reads from one connection.
-const READ_BYTES: usize = 256 << 10;
+const CONNECTION_READ_BUDGET: usize = 256 << 10;
 
 /// The most bytes that one turn reads from clients and new connections. The last read may exceed
 /// it.
-const TURN_BYTES: usize = 4 << 20;
+const ITERATION_READ_BUDGET: usize = 4 << 20;
 
 /// While the node is in no cluster: how many bytes of replies may wait for a client before no more
 /// of its requests are taken.
-const NOT_FORMED_BYTES: usize = 64 << 10;
+const MAX_PRE_BOOTSTRAP_REPLY_BYTES: usize = 64 << 10;
 
 /// The most clients beyond `MaxConnections`, so that an operator, or a node that repairs its log, still gets through.
 /// They may ask about the cluster, but not read or write its data.
-pub(super) const MAX_OVER_LIMIT: usize = 16;
+pub(super) const MAX_OVER_LIMIT_CLIENTS: usize = 16;
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// Reads from all ready connections. Other nodes come first, so that a flood of requests can't
     /// separate a leader from its followers. Clients that had no turn are first in the next one.
-    pub(super) fn read_ready(&mut self) -> Result<(), Exit> {
+    pub(super) fn read_ready_connections(&mut self) -> Result<(), ExitReason> {
         let mut ready = self.connections.take_ready();
         for id in &ready {
             if self.connections.is_node(*id) {
-                self.read(*id, READ_BYTES)?;
+                self.read_connection(*id, CONNECTION_READ_BUDGET)?;
             }
         }
-        self.budget.begin_turn();
-        let mut budget = TURN_BYTES;
+        self.budget.start_iteration();
+        let mut budget = ITERATION_READ_BUDGET;
         let mut next = 0;
         while budget > 0
             && !self.budget.is_exhausted()
             && let Some(id) = ready.get(next)
         {
-            if !self.connections.is_node(*id) && !self.postpones_handshake(*id) {
-                let read = self.read(*id, READ_BYTES.min(budget))?;
-                budget = budget.saturating_sub(read);
+            if !self.connections.is_node(*id) && !self.defer_handshake_if_busy(*id) {
+                let bytes_read = self.read_connection(*id, CONNECTION_READ_BUDGET.min(budget))?;
+                budget = budget.saturating_sub(bytes_read);
             }
             next += 1;
         }
@@ -67,73 +67,76 @@ impl<O: Outside> Server<O> {
 
     /// Leaves a new connection for the next turn if this one has taken enough steps of TLS
     /// handshakes.
-    fn postpones_handshake(&mut self, id: ConnectionId) -> bool {
+    fn defer_handshake_if_busy(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
-        let is_postponed = connection.transport.is_in_handshake() && self.tls.is_busy();
-        if is_postponed {
+        let is_deferred = connection.transport.is_handshaking() && self.tls.is_busy();
+        if is_deferred {
             connection.is_ready = false;
             self.connections.mark_ready(id);
         }
-        is_postponed
+        is_deferred
     }
 
     /// Reads from paused clients again if their replies were read.
-    pub(super) fn resume_paused(&mut self) {
+    pub(super) fn resume_paused_clients(&mut self) {
         self.connections.resume(|id, connection| match &self.phase {
-            Phase::Serving(serving) => !serving.driver.has_room(client_id(id)),
-            _ => connection.out.urgent_bytes() >= NOT_FORMED_BYTES,
+            NodePhase::Serving(serving) => !serving.driver.can_accept_requests(client_id(id)),
+            _ => connection.send_queue.urgent_bytes() >= MAX_PRE_BOOTSTRAP_REPLY_BYTES,
         });
     }
 
     /// Reads from a connection until it would block or the budget is used up. Returns the number of
     /// bytes.
-    fn read(&mut self, id: ConnectionId, most: usize) -> Result<usize, Exit> {
+    fn read_connection(&mut self, id: ConnectionId, max_bytes: usize) -> Result<usize, ExitReason> {
         let Some(connection) = self.connections.get_mut(id) else { return Ok(0) };
         connection.is_ready = false;
-        self.budget.begin_client();
-        let mut left = most;
+        self.budget.start_client();
+        let mut remaining = max_bytes;
         // First the frames that are still in the buffer.
-        while self.take(id)? {
+        while self.process_frames(id)? {
             let Some(connection) = self.connections.get_mut(id) else { break };
             if !connection.is_readable || matches!(connection.stage, ConnectionStage::Connecting(_))
             {
                 break;
             }
-            if left == 0 {
+            if remaining == 0 {
                 self.connections.mark_ready(id);
                 break;
             }
-            let was_in_handshake = connection.transport.is_in_handshake();
-            let filled = connection.fill(left, self.tls.credentials());
-            if filled.as_ref().is_ok_and(|filled| filled.end == FillEnd::Blocked) {
+            let was_in_handshake = connection.transport.is_handshaking();
+            let fill_result = connection.fill(remaining, self.tls.credentials());
+            if fill_result
+                .as_ref()
+                .is_ok_and(|fill_result| fill_result.end == FillStopReason::Blocked)
+            {
                 connection.is_readable = false;
             }
             if !matches!(connection.transport, Transport::Plain) {
                 if was_in_handshake {
-                    self.tls.took_step();
+                    self.tls.count_handshake_step();
                 }
                 // The other side may need an answer, or now take what has waited for the handshake.
                 if !connection.is_flushed() {
                     self.connections.mark_dirty(id);
                 }
             }
-            let filled = match filled {
-                Ok(filled) => filled,
+            let fill_result = match fill_result {
+                Ok(fill_result) => fill_result,
                 Err(error) => {
-                    self.read_failed(id, &error);
+                    self.on_read_error(id, &error);
                     break;
                 }
             };
-            left -= filled.bytes;
-            if let Phase::Serving(serving) = &mut self.phase {
-                serving.driver.note_arrival(self.outside.now());
+            remaining -= fill_result.bytes;
+            if let NodePhase::Serving(serving) = &mut self.phase {
+                serving.driver.record_arrival(self.io.now());
             }
-            match filled.end {
-                FillEnd::Budget | FillEnd::Blocked => {}
-                FillEnd::Closed => {
+            match fill_result.end {
+                FillStopReason::Budget | FillStopReason::Blocked => {}
+                FillStopReason::Closed => {
                     // If some frames must wait, the end of the stream is read again after them.
-                    if self.take(id)? {
-                        self.closed_by_the_other(id);
+                    if self.process_frames(id)? {
+                        self.on_eof(id);
                     }
                     break;
                 }
@@ -142,77 +145,82 @@ impl<O: Outside> Server<O> {
         let is_closing =
             |connection: &Connection<O::Stream>| connection.stage == ConnectionStage::Closing;
         if self.connections.get(id).is_some_and(is_closing) {
-            left -= self.discard_input(id, left).min(left);
+            remaining -= self.discard_input(id, remaining).min(remaining);
         }
-        Ok(most - left)
+        Ok(max_bytes - remaining)
     }
 
-    fn read_failed(&mut self, id: ConnectionId, error: &io::Error) {
-        match Failure::of(error) {
-            Some(failure) => self.tls_failed(id, failure),
+    fn on_read_error(&mut self, id: ConnectionId, error: &io::Error) {
+        match TlsError::from_io(error) {
+            Some(tls_error) => self.on_tls_error(id, tls_error),
             None => self.close(id, &error.to_string()),
         }
     }
 
-    fn closed_by_the_other(&mut self, id: ConnectionId) {
+    fn on_eof(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
-        match connection.reader.at_end() {
+        match connection.reader.check_eof() {
             Ok(()) => self.close(id, "the other side has closed the connection"),
-            Err(error) => self.close_for_violation(id, &error),
+            Err(error) => self.close_on_protocol_error(id, &error),
         }
     }
 
     /// Handles the frames in the buffer. Returns whether more may be read.
-    fn take(&mut self, id: ConnectionId) -> Result<bool, Exit> {
+    fn process_frames(&mut self, id: ConnectionId) -> Result<bool, ExitReason> {
         loop {
             let Some(connection) = self.connections.get_mut(id) else { return Ok(false) };
-            let closed: Closed = match connection.stage {
+            let close_reason: ConnectionClosedError = match connection.stage {
                 ConnectionStage::Connecting(_) => return Ok(true),
                 // Further data is discarded.
                 ConnectionStage::Closing => return Ok(false),
-                ConnectionStage::Calling(to) => match connection.reader.answer() {
-                    Ok(Some(answer)) => {
-                        trace_handshake(&self.journal, connection, || Summary::of_answer(&answer));
-                        self.answer_received(id, to, &answer)?;
+                ConnectionStage::HelloSent(target) => match connection.reader.read_hello_reply() {
+                    Ok(Some(reply)) => {
+                        trace_handshake(&self.logger, connection, || {
+                            MessageSummary::from_hello_reply(&reply)
+                        });
+                        self.handle_hello_reply(id, target, &reply)?;
                         continue;
                     }
                     Ok(None) => return Ok(true),
                     Err(error) => error.into(),
                 },
-                ConnectionStage::Accepted => match connection.reader.hello() {
+                ConnectionStage::Accepted => match connection.reader.read_hello() {
                     Ok(Some(hello)) => {
-                        trace_handshake(&self.journal, connection, || Summary::of_hello(&hello));
-                        self.hello_received(id, &hello)?;
+                        trace_handshake(&self.logger, connection, || {
+                            MessageSummary::from_hello(&hello)
+                        });
+                        self.handle_hello(id, &hello)?;
                         continue;
                     }
                     Ok(None) => return Ok(true),
                     Err(error) => error.into(),
                 },
-                ConnectionStage::Node { member, start, relation, .. } => {
-                    match self.take_from_node(id, member, start, relation) {
+                ConnectionStage::Peer { member, start, relation, .. } => {
+                    match self.process_peer_frames(id, member, start, relation) {
                         Ok(None) => return Ok(true),
-                        Ok(Some(Incoming::Follows { leader, address })) => {
-                            self.heard_of_leader(leader, &address);
+                        Ok(Some(DecodedFrame::Follows { leader, address })) => {
+                            self.on_leader_hint(leader, &address);
                             continue;
                         }
-                        Ok(Some(incoming)) => {
-                            self.take_bootstrap(id, member, incoming)?;
+                        Ok(Some(decoded)) => {
+                            self.handle_bootstrap_frame(id, member, decoded)?;
                             continue;
                         }
-                        Err(closed) => closed,
+                        Err(close_reason) => close_reason,
                     }
                 }
-                ConnectionStage::Client(client) => match self.take_from_client(id, client) {
-                    Ok(has_room) => return Ok(has_room),
-                    Err(closed) => closed,
+                ConnectionStage::Client(client) => match self.process_client_frames(id, client) {
+                    Ok(can_read_more) => return Ok(can_read_more),
+                    Err(close_reason) => close_reason,
                 },
             };
-            match closed {
+            match close_reason {
                 // Nodes that prefer TLS try it every ten seconds, if this one uses none.
-                Closed::Goodbye(_) | Closed::Wire(WireError::Foreign(Foreign::Tls(_))) => {
-                    self.close_at(Level::Info, id, &closed.to_string());
+                ConnectionClosedError::Goodbye(_)
+                | ConnectionClosedError::Wire(WireError::Foreign(ForeignProtocol::Tls(_))) => {
+                    self.close_with_level(Level::Info, id, &close_reason.to_string());
                 }
-                Closed::Wire(error) => self.close_for_violation(id, &error),
+                ConnectionClosedError::Wire(error) => self.close_on_protocol_error(id, &error),
             }
             return Ok(false);
         }
@@ -220,24 +228,24 @@ impl<O: Outside> Server<O> {
 
     /// Handles a node's frames, up to one about a bootstrap entry or another node's leader, which
     /// it returns.
-    fn take_from_node(
+    fn process_peer_frames(
         &mut self,
         id: ConnectionId,
         from: Member,
         start: StartNumber,
-        relation: Relation,
-    ) -> Result<Option<Incoming>, Closed> {
-        let to = self.handshake.me().member;
+        relation: PeerRelation,
+    ) -> Result<Option<DecodedFrame>, ConnectionClosedError> {
+        let to = self.handshake.local_node().member;
         while let Some(connection) = self.connections.get_mut(id)
-            && let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)?
+            && let Some(frame) = next_frame(connection, &self.logger, self.machine_type.describe)?
         {
-            let incoming = frame.decode()?;
+            let decoded = frame.decode()?;
             let serving = match (&mut self.phase, relation) {
-                (Phase::Serving(serving), Relation::Members) => Some(serving),
+                (NodePhase::Serving(serving), PeerRelation::SameCluster) => Some(serving),
                 _ => None,
             };
-            match (incoming, serving) {
-                (Incoming::Message { term, body }, Some(serving)) => {
+            match (decoded, serving) {
+                (DecodedFrame::Message { term, body }, Some(serving)) => {
                     let message = Message { from, to, term, body };
                     let raft = serving.driver.raft();
                     // A member reports its state first.
@@ -247,24 +255,30 @@ impl<O: Outside> Server<O> {
                         self.disconnect_unless_accepted(from, verdict);
                         continue;
                     }
-                    if let Body::Heartbeat { commit, levels, .. } = &message.body {
-                        self.handshake.learn((term, *commit), levels, raft.configuration().1);
+                    if let MessageBody::Heartbeat { commit, levels, .. } = &message.body {
+                        self.handshake.record_matches(
+                            (term, *commit),
+                            levels,
+                            raft.configuration().1,
+                        );
                     }
                     serving.driver.handle(self.now, DriverInput::Message(message));
                 }
-                (Incoming::PointReport { index: Index::ZERO, .. }, Some(_)) => {
+                (DecodedFrame::PointReport { index: Index::ZERO, .. }, Some(_)) => {
                     if let Some(state) = frame.peer_state() {
-                        self.take_peer_state(id, from, state);
+                        self.handle_peer_state(id, from, state);
                     }
                 }
-                (Incoming::PointReport { index, hash }, Some(serving)) => {
+                (DecodedFrame::PointReport { index, hash }, Some(serving)) => {
                     let report = CheckpointReport { index, hash };
                     serving.driver.handle(self.now, DriverInput::CheckpointReport { from, report });
                 }
-                (Incoming::Goodbye(text), _) => return Err(Closed::Goodbye(text)),
-                (incoming @ Incoming::Follows { .. }, Some(_)) => return Ok(Some(incoming)),
-                (incoming @ (Incoming::Founding(_) | Incoming::FoundingReply(_)), _) => {
-                    return Ok(Some(incoming));
+                (DecodedFrame::Goodbye(text), _) => {
+                    return Err(ConnectionClosedError::Goodbye(text));
+                }
+                (decoded @ DecodedFrame::Follows { .. }, Some(_)) => return Ok(Some(decoded)),
+                (decoded @ (DecodedFrame::Founding(_) | DecodedFrame::FoundingReply(_)), _) => {
+                    return Ok(Some(decoded));
                 }
                 // Other frames have no meaning between nodes that aren't members of one cluster.
                 _ => {}
@@ -275,33 +289,34 @@ impl<O: Outside> Server<O> {
 
     /// Handles a client's requests, as long as the client reads its replies and the turn's budget
     /// lasts. Returns whether both still hold.
-    pub(super) fn take_from_client(
+    pub(super) fn process_client_frames(
         &mut self,
         id: ConnectionId,
         client: ClientId,
-    ) -> Result<bool, Closed> {
+    ) -> Result<bool, ConnectionClosedError> {
         let Some(connection) = self.connections.get_mut(id) else { return Ok(false) };
-        let Phase::Serving(serving) = &mut self.phase else {
-            return self.take_before_forming(id);
+        let NodePhase::Serving(serving) = &mut self.phase else {
+            return self.process_frames_before_bootstrap(id);
         };
-        while serving.driver.has_room(client) {
+        while serving.driver.can_accept_requests(client) {
             if self.budget.is_exhausted_for_client() {
                 self.connections.mark_ready(id);
                 return Ok(false);
             }
-            let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? else {
+            let Some(frame) = next_frame(connection, &self.logger, self.machine_type.describe)?
+            else {
                 return Ok(true);
             };
             self.budget.count_request();
             connection.traffic.requests += 1;
             match frame.decode()? {
-                Incoming::Request(request) => {
-                    if connection.is_over_limit && is_about_data(&request.body) {
-                        return self.take_data_request(id, client, request);
+                DecodedFrame::Request(request) => {
+                    if connection.is_over_limit && is_data_request(&request.body) {
+                        return self.handle_over_limit_request(id, client, request);
                     }
                     serving.driver.handle(self.now, DriverInput::Request { client, request });
                 }
-                Incoming::Goodbye(text) => return Err(Closed::Goodbye(text)),
+                DecodedFrame::Goodbye(text) => return Err(ConnectionClosedError::Goodbye(text)),
                 _ => {}
             }
         }
@@ -310,10 +325,13 @@ impl<O: Outside> Server<O> {
     }
 
     /// Handles a client's requests while the node is in no cluster, within the same bounds.
-    fn take_before_forming(&mut self, id: ConnectionId) -> Result<bool, Closed> {
+    fn process_frames_before_bootstrap(
+        &mut self,
+        id: ConnectionId,
+    ) -> Result<bool, ConnectionClosedError> {
         loop {
             let Some(connection) = self.connections.get_mut(id) else { return Ok(false) };
-            if connection.out.urgent_bytes() >= NOT_FORMED_BYTES {
+            if connection.send_queue.urgent_bytes() >= MAX_PRE_BOOTSTRAP_REPLY_BYTES {
                 self.connections.pause(id);
                 return Ok(false);
             }
@@ -321,47 +339,47 @@ impl<O: Outside> Server<O> {
                 self.connections.mark_ready(id);
                 return Ok(false);
             }
-            let Some(frame) = next_frame(connection, &self.journal, self.machine.describe)? else {
+            let Some(frame) = next_frame(connection, &self.logger, self.machine_type.describe)?
+            else {
                 return Ok(true);
             };
             self.budget.count_request();
             match frame.decode()? {
-                Incoming::Request(request) => {
-                    let reply = self.not_formed_reply(id, &request);
+                DecodedFrame::Request(request) => {
+                    let reply = self.reply_before_bootstrap(id, &request);
                     self.send(id, |out| reply.encode(out));
                 }
-                Incoming::Goodbye(text) => return Err(Closed::Goodbye(text)),
+                DecodedFrame::Goodbye(text) => return Err(ConnectionClosedError::Goodbye(text)),
                 _ => {}
             }
         }
     }
 
     /// Whether the node has `MaxConnections` clients, without those beyond the limit.
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn is_at_client_limit(&self) -> bool {
         self.connections.count_clients(false) as u64
             >= self.settings.config().client.max_connections
     }
 
     /// Whether another client is admitted, within the limit or beyond it.
-    pub(super) fn takes_clients(&self) -> bool {
-        !self.is_full() || self.connections.count_clients(true) < MAX_OVER_LIMIT
+    pub(super) fn can_admit_client(&self) -> bool {
+        !self.is_at_client_limit() || self.connections.count_clients(true) < MAX_OVER_LIMIT_CLIENTS
     }
 
     /// A client beyond the limit wants to read or write. It may if another client has disconnected;
     /// otherwise it is refused and disconnected. Returns whether more may be read from it.
-    pub(super) fn take_data_request(
+    pub(super) fn handle_over_limit_request(
         &mut self,
         id: ConnectionId,
         client: ClientId,
         request: Request,
-    ) -> Result<bool, Closed> {
-        if self.is_full() {
-            self.journal.clients_full(self.now);
-            let refusal = RequestRefusal::TooManyClients {
-                max: self.settings.config().client.max_connections,
-            };
+    ) -> Result<bool, ConnectionClosedError> {
+        if self.is_at_client_limit() {
+            self.logger.log_clients_full(self.now);
+            let error =
+                RequestError::TooManyClients { max: self.settings.config().client.max_connections };
             self.send(id, |out| {
-                refusal.encode(request.id, out);
+                error.encode(request.id, out);
                 // Both are sent together. Otherwise the client might send another request into the
                 // closing connection, and not know its outcome.
                 encode_goodbye("it has too many clients", out);
@@ -372,8 +390,8 @@ impl<O: Outside> Server<O> {
         if let Some(connection) = self.connections.get_mut(id) {
             connection.is_over_limit = false;
         }
-        self.tell_driver(DriverInput::Request { client, request });
-        self.take_from_client(id, client)
+        self.notify_driver(DriverInput::Request { client, request });
+        self.process_client_frames(id, client)
     }
 }
 
@@ -384,7 +402,7 @@ pub(super) const fn client_id(id: ConnectionId) -> ClientId {
 
 /// Why a connection must be closed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Closed {
+pub(super) enum ConnectionClosedError {
     /// The other side has violated the protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
@@ -394,9 +412,9 @@ pub(super) enum Closed {
 }
 
 /// Whether a request reads or writes the cluster's data.
-pub(super) fn is_about_data(body: &RequestBody) -> bool {
+pub(super) fn is_data_request(body: &RequestBody) -> bool {
     match body {
-        RequestBody::Read { query, .. } => !NodeQuestion::is_kind_of(query),
+        RequestBody::Read { query, .. } => !AdminRequest::matches_tag(query),
         _ => matches!(
             body,
             RequestBody::Write(_) | RequestBody::Scan { .. } | RequestBody::Watch { .. }

@@ -1,12 +1,12 @@
 //! The server around a node's driver: it owns the connections, does the handshakes, forms the
 //! cluster, and carries out what the driver asks for.
 //!
-//! It reaches sockets, clocks and threads only through [`Outside`], so the simulator runs it too. A
+//! It reaches sockets, clocks and threads only through [`Io`], so the simulator runs it too. A
 //! turn is:
 //!
-//! 1. [`Server::begin_turn`];
-//! 2. [`Server::note`], [`Server::take_report`] and [`Server::may_accept`] for each event;
-//! 3. [`Server::end_turn`], which reads the streams, each within a budget, tells the driver the
+//! 1. [`Server::start_iteration`];
+//! 2. [`Server::on_readiness`], [`Server::handle_report`] and [`Server::on_listener_ready`] for each event;
+//! 3. [`Server::finish_iteration`], which reads the streams, each within a budget, tells the driver the
 //!    time, carries out its outputs, and writes to the streams.
 //!
 //! The state is in the [`parts`]. Only the files beside this one see the whole [`Server`].
@@ -15,17 +15,17 @@ mod parts;
 
 mod auto_join;
 mod bootstrap;
-mod claims;
 mod connect;
 mod encryption;
 mod flush;
-mod hellos;
+mod handshakes;
 mod inbound;
-mod member;
 mod monitoring;
+mod peer_identity;
 mod rejections;
 mod reload;
-mod rollbacks;
+mod rollback_protection;
+mod serving;
 mod shutdown;
 mod teardown;
 
@@ -34,145 +34,156 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use raft_model::{NodeId, StartNumber, Time};
 use raft_ops::config::{Config, StorageClass};
 
-pub use self::flush::Unsent;
-use self::hellos::MAX_NODES;
-use self::inbound::MAX_OVER_LIMIT;
+pub use self::flush::SendQueueStats;
+use self::handshakes::MAX_PEER_CONNECTIONS;
+use self::inbound::MAX_OVER_LIMIT_CLIENTS;
 use self::parts::budget::RequestBudget;
-use self::parts::clocks::Clocks;
-use self::parts::connection_table::{ConnectionTable, MAX_CLOSING};
-use self::parts::joining::JoinPolicy;
-use self::parts::listener::{Listener, MAX_BEFORE_HELLO};
-use self::parts::phase::{FormingNode, Phase};
-use self::parts::priority::Priority;
+use self::parts::clock_monitor::ClockMonitor;
+use self::parts::connection_table::{ConnectionTable, MAX_CLOSING_CONNECTIONS};
+use self::parts::join_policy::JoinPolicy;
+use self::parts::listener::{ListenerState, MAX_PENDING_HANDSHAKES};
+use self::parts::phase::{BootstrappingState, NodePhase};
+use self::parts::priority::LeaderPriority;
 use self::parts::settings::NodeSettings;
-use self::parts::timers::Due;
-use self::parts::tls::Tls;
-use crate::bootstrap::{Begin, Forming};
-use crate::connections::calls::Calls;
+use self::parts::timers::TimerKind;
+use self::parts::tls::TlsState;
+use crate::bootstrap::{BootstrapMode, Bootstrapper};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::deadlines::Deadlines;
-use crate::connections::handshake::{Handshake, LocalNode};
-use crate::connections::links::Links;
-use crate::data::directory::{Store, exit_of};
+use crate::connections::dialer::Dialer;
+use crate::connections::handshake::{Handshaker, LocalNode};
+use crate::connections::links::PeerLinks;
+use crate::data::directory::{DataDirectory, storage_error_to_exit};
 use crate::driver::{Driver, DriverInput, MachineType};
-use crate::exit::Exit;
-use crate::monitoring::journal::Journal;
-use crate::outside::{Outside, Readiness, Report};
+use crate::exit::ExitReason;
+use crate::io_trait::{Io, Readiness, WorkerReport};
+use crate::monitoring::event_log::EventLogger;
 
 /// The most connections that don't count towards `MaxConnections`, which limits only clients.
-pub(super) const MAX_OTHERS: usize = MAX_NODES + MAX_OVER_LIMIT + MAX_BEFORE_HELLO + MAX_CLOSING;
+pub(super) const MAX_EXTRA_CONNECTIONS: usize = MAX_PEER_CONNECTIONS
+    + MAX_OVER_LIMIT_CLIENTS
+    + MAX_PENDING_HANDSHAKES
+    + MAX_CLOSING_CONNECTIONS;
 
 /// How long a connection may take until the handshake is complete.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a connection with waiting data may go without accepting any of it.
-const STALLED: Duration = Duration::from_secs(30);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node without its operating system: everything around the driver.
-pub struct Server<O: Outside> {
-    pub(super) outside: O,
+pub struct Server<O: Io> {
+    pub(super) io: O,
     pub(super) now: Time,
-    pub(super) journal: Journal,
-    me: NodeId,
-    machine: MachineType,
-    phase: Phase,
+    pub(super) logger: EventLogger,
+    local_id: NodeId,
+    machine_type: MachineType,
+    phase: NodePhase,
     settings: NodeSettings,
-    joining: JoinPolicy,
-    priority: Priority,
-    clocks: Clocks,
-    deadlines: Deadlines<Due>,
+    join_policy: JoinPolicy,
+    priority: LeaderPriority,
+    clock_monitor: ClockMonitor,
+    deadlines: Deadlines<TimerKind>,
     connections: ConnectionTable<O::Stream>,
     budget: RequestBudget,
-    listener: Listener,
-    calls: Calls,
-    links: Links,
-    handshake: Handshake,
-    tls: Tls,
+    listener: ListenerState,
+    dialer: Dialer,
+    links: PeerLinks,
+    handshake: Handshaker,
+    tls: TlsState,
     /// When the node began to shut down.
     stopping_since: Option<Time>,
 }
 
-impl<O: Outside> Server<O> {
-    /// Creates the server of node `me`, whose data directory is open as `store`. `begin` says what
+impl<O: Io> Server<O> {
+    /// Creates the server of node `local_id`, whose data directory is open as `store`. `mode` says what
     /// it does if the directory is empty.
     pub fn new(
-        mut outside: O,
+        mut io: O,
         config: Config,
-        me: NodeId,
-        store: &Store,
-        begin: &Begin,
+        local_id: NodeId,
+        store: &DataDirectory,
+        mode: &BootstrapMode,
     ) -> Server<O> {
         let member = store.member();
-        let (boot, restores) = match store {
-            Store::Unformed(blank) => (blank.boot, blank.restores.as_ref()),
-            Store::Formed(formed) => (formed.restored.boot, None),
+        let (boot, backup) = match store {
+            DataDirectory::Blank(empty_store) => {
+                (empty_store.boot, empty_store.restore_info.as_ref())
+            }
+            DataDirectory::Bootstrapped(initialized) => (initialized.initial_state.boot, None),
         };
-        let own = config.node_by_id(me);
-        let machine = store.machine_type();
-        let joining = JoinPolicy::new(member, &config, begin, restores, &machine);
-        let handshake = Handshake::new(LocalNode {
+        let node_config = config.node_by_id(local_id);
+        let machine_type = store.machine_type();
+        let join_policy = JoinPolicy::new(member, &config, mode, backup, &machine_type);
+        let handshake = Handshaker::new(LocalNode {
             member,
             boot,
-            start: StartNumber(outside.random() as u64),
+            start: StartNumber(io.random() as u64),
             cluster_name: config.cluster.name.clone(),
             nodes_hash: config.nodes_hash(),
-            restores: restores.map(|restores| restores.id),
-            address: own.map(|node| node.address().to_string()).unwrap_or_default(),
-            joins: joining.plan().joins,
-            keeps_nothing: config.cluster.storage_class == StorageClass::Memory,
-            feature_level: outside.feature_level(),
+            restore_snapshot: backup.map(|backup| backup.id),
+            address: node_config.map(|node| node.address().to_string()).unwrap_or_default(),
+            join_only: join_policy.plan().join_only,
+            is_in_memory: config.cluster.storage_class == StorageClass::Memory,
+            feature_level: io.feature_level(),
         });
-        let calls = Calls::new(outside.random() as u64);
+        let dialer = Dialer::new(io.random() as u64);
         Server {
-            outside,
+            io,
             now: Time::ZERO,
-            journal: Journal::new(),
-            me,
-            machine,
-            phase: Phase::Between,
+            logger: EventLogger::new(),
+            local_id,
+            machine_type,
+            phase: NodePhase::Transitioning,
             settings: NodeSettings::new(config),
-            joining,
-            priority: Priority::default(),
-            clocks: Clocks::default(),
+            join_policy,
+            priority: LeaderPriority::default(),
+            clock_monitor: ClockMonitor::default(),
             deadlines: Deadlines::new(),
             connections: ConnectionTable::new(),
             budget: RequestBudget::default(),
-            listener: Listener::new(),
-            calls,
-            links: Links::default(),
+            listener: ListenerState::new(),
+            dialer,
+            links: PeerLinks::default(),
             handshake,
-            tls: Tls::off(),
+            tls: TlsState::disabled(),
             stopping_since: None,
         }
     }
 
     /// Starts to call the other nodes, and to serve if the directory holds a log.
-    pub fn start(&mut self, store: Store) -> Result<(), Exit> {
-        self.now = self.outside.now();
-        self.call_configured_nodes();
+    pub fn start(&mut self, store: DataDirectory) -> Result<(), ExitReason> {
+        self.now = self.io.now();
+        self.dial_configured_nodes();
         match store {
-            Store::Formed(formed) if formed.judgement.is_some() => {
-                Err(Exit::Restart("data is yet to be set aside".to_owned()))
+            DataDirectory::Bootstrapped(initialized)
+                if initialized.pending_quarantine.is_some() =>
+            {
+                Err(ExitReason::Restart("data is yet to be set aside".to_owned()))
             }
-            Store::Formed(formed) => {
-                self.serve(*formed, false)?;
+            DataDirectory::Bootstrapped(initialized) => {
+                self.start_serving(*initialized, false)?;
                 self.await_objections();
                 Ok(())
             }
-            Store::Unformed(blank) => {
-                let member = self.handshake.me().member;
-                let forming = Forming::new(member, self.joining.plan().clone(), self.now);
-                self.phase = Phase::Forming(Box::new(FormingNode { forming, blank }));
-                self.note_own_levels();
-                self.joining.apply_auto_join(&mut self.phase);
+            DataDirectory::Blank(empty_store) => {
+                let member = self.handshake.local_node().member;
+                let bootstrapper =
+                    Bootstrapper::new(member, self.join_policy.plan().clone(), self.now);
+                self.phase = NodePhase::Bootstrapping(Box::new(BootstrappingState {
+                    bootstrapper,
+                    store: empty_store,
+                }));
+                self.record_local_feature_levels();
+                self.join_policy.apply_auto_join(&mut self.phase);
                 Ok(())
             }
         }
     }
 
     /// The operating system, or what the simulator puts in its place.
-    pub const fn outside(&mut self) -> &mut O {
-        &mut self.outside
+    pub const fn io(&mut self) -> &mut O {
+        &mut self.io
     }
 
     /// The node's driver, once it is a member of a cluster.
@@ -186,7 +197,7 @@ impl<O: Outside> Server<O> {
     }
 
     pub(crate) const fn join_policy(&self) -> &JoinPolicy {
-        &self.joining
+        &self.join_policy
     }
 
     const fn is_stopping(&self) -> bool {
@@ -194,137 +205,143 @@ impl<O: Outside> Server<O> {
     }
 
     fn system_time(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_nanos(self.outside.wall_time().0)
+        UNIX_EPOCH + Duration::from_nanos(self.io.wall_time().0)
     }
 
     /// Gives the driver an input, if there is a driver.
-    fn tell_driver(&mut self, input: DriverInput) {
-        if let Phase::Serving(serving) = &mut self.phase {
+    fn notify_driver(&mut self, input: DriverInput) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.handle(self.now, input);
         }
     }
 
-    /// Begins a turn. `waited` is the last result of [`Server::timeout`].
-    pub fn begin_turn(&mut self, waited: Option<Duration>) {
-        let patience = self.settings.config().cluster.election_timeout / 2;
-        let Server { clocks, outside, phase, journal, .. } = self;
-        self.now = clocks.read(outside, phase, journal, (self.now, waited), patience);
+    /// Begins a turn. `poll_timeout` is the last result of [`Server::poll_timeout`].
+    pub fn start_iteration(&mut self, poll_timeout: Option<Duration>) {
+        let pause_threshold = self.settings.config().cluster.election_timeout / 2;
+        let Server { clock_monitor, io, phase, logger, .. } = self;
+        self.now = clock_monitor.read(io, phase, logger, (self.now, poll_timeout), pause_threshold);
         self.handshake.set_time(self.now);
     }
 
     /// Notes that a connection may be waiting to be accepted.
-    pub const fn may_accept(&mut self) {
+    pub const fn on_listener_ready(&mut self) {
         self.listener.set_ready(true);
     }
 
     /// Ends the turn, after all its events were noted: reads, handles timeouts, and writes.
-    pub fn end_turn(&mut self) -> Result<(), Exit> {
-        self.tls.begin_turn();
-        self.verify_certificates();
+    pub fn finish_iteration(&mut self) -> Result<(), ExitReason> {
+        self.tls.start_iteration();
+        self.reverify_certificates();
         // First the hellos: they free places for connections that haven't sent one.
-        self.read_ready()?;
-        self.accept();
+        self.read_ready_connections()?;
+        self.accept_connections();
         // After a suspension, timeouts wait until the next turn, so that the node first reads what
         // has arrived. Otherwise it would take its own absence for the silence of the others.
-        if !self.clocks.was_away() {
+        if !self.clock_monitor.was_paused() {
             self.handle_timeouts()?;
         }
         if self.settings.config().cluster.lease_reads
-            && let Phase::Serving(serving) = &mut self.phase
+            && let NodePhase::Serving(serving) = &mut self.phase
         {
-            serving.driver.handle(self.outside.now(), DriverInput::Clock);
+            serving.driver.handle(self.io.now(), DriverInput::Clock);
         }
-        self.carry_out()?;
-        self.write_dirty();
-        self.resume_paused();
-        self.exit_if_due()
+        self.process_driver_outputs()?;
+        self.flush_all();
+        self.resume_paused_clients();
+        self.check_pending_exit()
     }
 
     /// How long to wait for events. Zero if there is work left.
-    pub fn timeout(&mut self) -> Option<Duration> {
+    pub fn poll_timeout(&mut self) -> Option<Duration> {
         if self.connections.has_work() || self.tls.has_work() || self.listener.is_ready() {
             return Some(Duration::ZERO);
         }
-        let next = [
-            self.deadlines.next(),
+        let deadlines = [
+            self.deadlines.earliest(),
             self.phase.deadline(),
-            (!self.phase.is_changing()).then(|| self.calls.deadline()).flatten(),
-            self.phase.is_forming().then(|| self.journal.waits_deadline()).flatten(),
+            (!self.phase.is_rebootstrapping()).then(|| self.dialer.deadline()).flatten(),
+            self.phase.is_bootstrapping().then(|| self.logger.missing_nodes_deadline()).flatten(),
         ];
-        let next = next.into_iter().flatten().min()?;
-        Some(next.since(self.outside.now()))
+        let deadlines = deadlines.into_iter().flatten().min()?;
+        Some(deadlines.since(self.io.now()))
     }
 
     /// Notes what has happened to a stream.
-    pub fn note(&mut self, id: ConnectionId, readiness: Readiness) {
+    pub fn on_readiness(&mut self, id: ConnectionId, readiness: Readiness) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         connection.is_writable |= readiness.writable;
         let (stage, is_flushed) = (connection.stage, connection.is_flushed());
         if readiness.readable {
             connection.is_readable = true;
-            connection.has_ended |= readiness.ended;
+            connection.is_read_closed |= readiness.closed;
             self.connections.mark_ready(id);
         }
         if readiness.writable {
             if let ConnectionStage::Connecting(_) = stage {
-                self.connected(id);
+                self.finish_connect(id);
             } else if !is_flushed {
                 self.connections.mark_dirty(id);
             }
         }
     }
 
-    pub fn take_report(&mut self, report: Report) -> Result<(), Exit> {
+    pub fn handle_report(&mut self, report: WorkerReport) -> Result<(), ExitReason> {
         match report {
-            Report::Log(result, took) => self.log_reports(result, took)?,
-            Report::File(result) => {
-                self.tell_driver(DriverInput::FileDone(result.map_err(exit_of)?))
+            WorkerReport::Log(result, elapsed) => self.handle_log_report(result, elapsed)?,
+            WorkerReport::File(result) => {
+                self.notify_driver(DriverInput::FileDone(result.map_err(storage_error_to_exit)?))
             }
-            Report::Executed(report) => self.tell_driver(DriverInput::JobDone(report)),
-            Report::SnapshotJob(report) => self.tell_driver(DriverInput::SnapshotJobDone(report)),
-            Report::Addresses(callee, found) => match found {
+            WorkerReport::Executed(report) => self.notify_driver(DriverInput::JobDone(report)),
+            WorkerReport::SnapshotJob(report) => {
+                self.notify_driver(DriverInput::SnapshotJobDone(report))
+            }
+            WorkerReport::Resolved(target, resolved) => match resolved {
                 Ok(addresses) if !addresses.is_empty() => {
-                    self.calls.found(callee, addresses, self.now);
+                    self.dialer.on_resolved(target, addresses, self.now);
                 }
-                Ok(_) => self.call_failed(callee, "the host name has no address"),
-                Err(error) => self.call_failed(callee, &error.to_string()),
+                Ok(_) => self.on_dial_failed(target, "the host name has no address"),
+                Err(error) => self.on_dial_failed(target, &error.to_string()),
             },
         }
         Ok(())
     }
 
     /// Does what is due at this time.
-    fn handle_timeouts(&mut self) -> Result<(), Exit> {
-        while let Some(due) = self.deadlines.pop(self.now) {
-            match due {
-                Due::Hello(id) => {
+    fn handle_timeouts(&mut self) -> Result<(), ExitReason> {
+        while let Some(timer) = self.deadlines.pop_expired(self.now) {
+            match timer {
+                TimerKind::Handshake(id) => {
                     self.close(id, "the other side didn't send its hello or answer within 2 s");
                 }
-                Due::Closing(id) => self.close(id, "the other side didn't read the last frames"),
-                Due::Stalled(id) => self.close(id, "the other side has read nothing for 30 s"),
-                Due::Encrypting(id) => self.call_with_tls(id),
-                Due::Probe(id) => {
+                TimerKind::Closing(id) => {
+                    self.close(id, "the other side didn't read the last frames")
+                }
+                TimerKind::WriteStall(id) => {
+                    self.close(id, "the other side has read nothing for 30 s")
+                }
+                TimerKind::TlsUpgrade(id) => self.redial_with_tls(id),
+                TimerKind::Probe(id) => {
                     self.close(id, "the node is silent, and another process has its number")
                 }
-                Due::CommitWrite => self.write_commit(),
-                Due::CommitSync => self.sync_commit(),
-                Due::Accepting => self.listener.set_ready(true),
-                Due::PermissionsIgnored => self.warn_of_ignored_permissions(),
-                Due::Shutdown => return Err(Exit::Clean),
+                TimerKind::CommitWrite => self.write_commit_index(),
+                TimerKind::CommitSync => self.sync_commit_index(),
+                TimerKind::AcceptRetry => self.listener.set_ready(true),
+                TimerKind::PermissionsWarning => self.warn_of_ignored_permissions(),
+                TimerKind::Shutdown => return Err(ExitReason::Clean),
             }
         }
-        self.check_priority();
-        while !self.phase.is_changing()
-            && let Some(callee) = self.calls.due(self.now)
+        self.update_advertised_priority();
+        while !self.phase.is_rebootstrapping()
+            && let Some(target) = self.dialer.ready_target(self.now)
         {
-            self.call(callee);
+            self.dial(target);
         }
-        self.form()?;
+        self.maybe_bootstrap()?;
         self.announce_election();
         self.log_missing_votes();
-        self.rebootstrap();
-        self.call_members();
-        self.tell_driver(DriverInput::Tick);
+        self.maybe_rebootstrap();
+        self.dial_members();
+        self.notify_driver(DriverInput::Tick);
         Ok(())
     }
 }

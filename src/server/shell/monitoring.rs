@@ -8,86 +8,89 @@ use bytes::BytesMut;
 use raft_client::tls::Credentials;
 use raft_model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
 use raft_wire::{
-    NodeQuestion, Reply, ReplyBody, Request, RequestBody, Sighting, StatusReply, StatusRole,
+    AdminRequest, ObservedAddress, Reply, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
 };
 
 use super::Server;
-use super::parts::phase::Phase;
-use super::parts::sightings::sightings;
+use super::parts::observed_addresses::observed_addresses;
+use super::parts::phase::NodePhase;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
-use crate::driver::{ClientId, DriverInput, RequestRefusal};
-use crate::monitoring::http::View;
-use crate::outside::Outside;
+use crate::driver::{ClientId, DriverInput, RequestError};
+use crate::io_trait::Io;
+use crate::monitoring::http::MonitoringView;
 
 /// The most clients that an answer lists.
-const LISTED_CLIENTS: usize = 20;
+const MAX_LISTED_CLIENTS: usize = 20;
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// Why new clients should use another node for now, if there is a reason.
-    pub(crate) fn unready(&self) -> Option<String> {
-        self.tls.refused_certificate(self.system_time()).or_else(|| match &self.phase {
+    pub(crate) fn not_ready_reason(&self) -> Option<String> {
+        self.tls.certificate_not_ready_reason(self.system_time()).or_else(|| match &self.phase {
             _ if self.is_stopping() => Some("the node is shutting down".to_owned()),
-            Phase::Serving(serving) => serving.driver.unready(),
-            _ => Some(self.phase.missing_nodes()),
+            NodePhase::Serving(serving) => serving.driver.unready_reason(),
+            _ => Some(self.phase.describe_missing_nodes()),
         })
     }
 
     /// The node as monitoring shows it.
-    pub(crate) fn view(&self, program_metrics: String) -> View<'_> {
+    pub(crate) fn monitoring_view(&self, custom_metrics: String) -> MonitoringView<'_> {
         let driver = self.driver();
-        let own = self.tls.credentials().map(Credentials::validity);
-        View {
-            status: driver.map_or_else(|| self.not_formed_status(), |driver| driver.status()),
-            behind: driver.map_or((0, Duration::ZERO), |driver| driver.behind()),
-            needed_memory: driver.map(|driver| driver.needed_memory()),
+        let validity = self.tls.credentials().map(Credentials::validity);
+        MonitoringView {
+            status: driver.map_or_else(|| self.status_before_bootstrap(), |driver| driver.status()),
+            lag: driver.map_or((0, Duration::ZERO), |driver| driver.apply_lag()),
+            needed_memory: driver.map(|driver| driver.estimated_memory()),
             max_memory: self.settings.memory().limit,
-            pending_writes: driver.map_or(0, |driver| driver.waiting().proposals),
-            figures: driver.map(|driver| driver.figures()),
-            certificate_end: own.map(|own| own.end()),
-            auto_joined: self.joining.auto_joined(),
+            pending_writes: driver.map_or(0, |driver| driver.pending_work().proposals),
+            metrics: driver.map(|driver| driver.metrics()),
+            certificate_expiry: validity.map(|validity| validity.expires_at()),
+            auto_join_record: self.join_policy.auto_join_record(),
             archive_age: driver.and_then(|driver| driver.archive_age()),
-            set_aside: driver.map_or(&[], |driver| driver.set_aside()),
-            max_feature_level: self.settings.held_level(self.handshake.me(), &self.phase),
-            program_metrics,
+            quarantines: driver.map_or(&[], |driver| driver.quarantines()),
+            max_feature_level: self
+                .settings
+                .effective_feature_level_cap(self.handshake.local_node(), &self.phase),
+            custom_metrics,
         }
     }
 
-    pub(super) fn answer_question(
+    pub(super) fn handle_admin_request(
         &mut self,
         client: ClientId,
-        request: u64,
-        question: &NodeQuestion,
+        request_id: u64,
+        admin_request: &AdminRequest,
     ) {
-        let mut answer = match question {
-            NodeQuestion::Sightings => {
-                Ok(Sighting::encode_list(&sightings(&self.connections, &self.links)).into())
-            }
-            NodeQuestion::PeerState => Ok(self.encoded_state()),
-            _ => self.outside.tell(question),
+        let mut response = match admin_request {
+            AdminRequest::ObservedAddresses => Ok(ObservedAddress::encode_list(
+                &observed_addresses(&self.connections, &self.links),
+            )
+            .into()),
+            AdminRequest::PeerState => Ok(self.encode_peer_state()),
+            _ => self.io.handle_admin_request(admin_request),
         };
-        match (question, &mut answer) {
-            (NodeQuestion::Clients, Ok(lines)) => {
-                lines.extend(self.setup_lines().into_bytes());
-                lines.extend(self.busiest_clients(client).into_bytes());
+        match (admin_request, &mut response) {
+            (AdminRequest::Clients, Ok(lines)) => {
+                lines.extend(self.format_benchmark_settings().into_bytes());
+                lines.extend(self.format_client_stats(client).into_bytes());
             }
-            (NodeQuestion::LogLevels { set: Some(_) }, Ok(levels)) => {
-                self.journal.info("log_levels", &String::from_utf8_lossy(levels));
+            (AdminRequest::LogLevels { set: Some(_) }, Ok(levels)) => {
+                self.logger.info("log_levels", &String::from_utf8_lossy(levels));
             }
             _ => {}
         }
-        self.tell_driver(DriverInput::Answer { client, request, answer });
+        self.notify_driver(DriverInput::AdminResponse { client, request_id, response });
     }
 
-    fn encoded_state(&mut self) -> Vec<u8> {
+    fn encode_peer_state(&mut self) -> Vec<u8> {
         let mut bytes = BytesMut::new();
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.protection.state(serving.driver.raft()).encode(&mut bytes);
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving.protection.local_state(serving.driver.raft()).encode(&mut bytes);
         }
         bytes.into()
     }
 
     /// What a benchmark must know to describe its result.
-    fn setup_lines(&self) -> String {
+    fn format_benchmark_settings(&self) -> String {
         let debug_build = u8::from(cfg!(debug_assertions));
         let lease_reads = u8::from(self.settings.config().cluster.lease_reads);
         format!("debug_build={debug_build}\nlease_reads={lease_reads}\n")
@@ -95,36 +98,37 @@ impl<O: Outside> Server<O> {
 
     /// How many requests were answered, then the clients with the highest load since this was last
     /// called, except for the one that asks. docs/wire-protocol.md describes the lines.
-    fn busiest_clients(&mut self, asking: ClientId) -> String {
-        let Phase::Serving(serving) = &mut self.phase else { return String::new() };
-        let figures = serving.driver.figures();
-        let (reads, writes) = (figures.reads.count(), figures.writes.count());
-        let read = figures.reads.sum().as_secs_f64();
-        let write = figures.writes.sum().as_secs_f64();
-        let mut lines =
-            format!("reads={reads}\nwrites={writes}\nread_seconds={read}\nwrite_seconds={write}\n");
-        for (id, peer) in &figures.peers {
+    fn format_client_stats(&mut self, requester: ClientId) -> String {
+        let NodePhase::Serving(serving) = &mut self.phase else { return String::new() };
+        let metrics = serving.driver.metrics();
+        let (reads, writes) = (metrics.read_latency.count(), metrics.write_latency.count());
+        let read_seconds = metrics.read_latency.sum().as_secs_f64();
+        let write_seconds = metrics.write_latency.sum().as_secs_f64();
+        let mut lines = format!(
+            "reads={reads}\nwrites={writes}\nread_seconds={read_seconds}\nwrite_seconds={write_seconds}\n"
+        );
+        for (id, peer) in &metrics.peers {
             lines += &format!("heartbeats_{id}={}\n", peer.round_trips.count());
         }
         let mut clients: Vec<(u64, ConnectionId, ClientId)> = Vec::new();
         for (id, connection) in self.connections.iter_mut() {
             if let ConnectionStage::Client(client) = connection.stage
-                && client != asking
+                && client != requester
             {
                 clients.push((connection.traffic.load(), *id, client));
-                connection.traffic.list();
+                connection.traffic.mark_reported();
             }
         }
         clients.sort_unstable_by_key(|(load, id, _)| (Reverse(*load), *id));
-        for (_, id, client) in clients.into_iter().take(LISTED_CLIENTS) {
+        for (_, id, client) in clients.into_iter().take(MAX_LISTED_CLIENTS) {
             let Some(connection) = self.connections.get(id) else { continue };
             let traffic = connection.traffic;
-            let user = serving.driver.user_of(client);
+            let user = serving.driver.user_name(client);
             let user = user.map_or_else(String::new, |user| format!("user={user}\n"));
             write!(
                 lines,
                 "\naddress={}\n{user}requests={}\nbytes_in={}\nbytes_out={}\n",
-                connection.remote, traffic.requests, traffic.bytes_in, traffic.bytes_out
+                connection.remote_addr, traffic.requests, traffic.bytes_in, traffic.bytes_out
             )
             .expect("a string takes any text");
         }
@@ -133,47 +137,56 @@ impl<O: Outside> Server<O> {
 
     /// Answers a request while the node is in no cluster. Only `ping`, `status` and `events` succeed,
     /// and `events` not with a token that the node can't check.
-    pub(super) fn not_formed_reply(&mut self, id: ConnectionId, request: &Request) -> Reply {
+    pub(super) fn reply_before_bootstrap(&mut self, id: ConnectionId, request: &Request) -> Reply {
         let is_verified = self
             .connections
             .get(id)
-            .is_some_and(|connection| !self.tls.is_unverified(&self.phase, connection));
+            .is_some_and(|connection| !self.tls.is_unverified_client(&self.phase, connection));
         let body = match &request.body {
             RequestBody::Ping => Some(ReplyBody::Pong),
-            RequestBody::Status => Some(ReplyBody::Status(Box::new(self.not_formed_status()))),
-            RequestBody::Read { query, .. } if is_verified => self.events_asked_for(query),
+            RequestBody::Status => {
+                Some(ReplyBody::Status(Box::new(self.status_before_bootstrap())))
+            }
+            RequestBody::Read { query, .. } if is_verified => self.handle_events_query(query),
             _ => None,
         };
         let body = body.unwrap_or_else(|| {
-            let refusal = RequestRefusal::NotFormed(self.phase.missing_nodes());
-            ReplyBody::Refused { code: refusal.code(), leader: None, text: refusal.to_string() }
+            let error = RequestError::NotBootstrapped(self.phase.describe_missing_nodes());
+            ReplyBody::Refused { code: error.code(), leader: None, text: error.to_string() }
         });
         Reply { id: request.id, body }
     }
 
     /// The answer to a query for the node's events, and to no other one.
-    fn events_asked_for(&mut self, query: &[u8]) -> Option<ReplyBody> {
-        let question = NodeQuestion::decode(query).ok()?;
-        matches!(question, NodeQuestion::Events { .. }).then_some(())?;
-        let answer = self.outside.tell(&question).ok()?.into();
+    fn handle_events_query(&mut self, query: &[u8]) -> Option<ReplyBody> {
+        let admin_request = AdminRequest::decode(query).ok()?;
+        matches!(admin_request, AdminRequest::Events { .. }).then_some(())?;
+        let response = self.io.handle_admin_request(&admin_request).ok()?.into();
         let (read_index, log_time, heard_ago) = (Index::ZERO, LogTime(0), None);
-        Some(ReplyBody::Answer { read_index, log_time, heard_ago, answer })
+        Some(ReplyBody::Answer { read_index, log_time, heard_ago, answer: response })
     }
 
-    pub(super) fn not_formed_status(&self) -> StatusReply {
-        let me = self.handshake.me();
-        let about =
-            self.settings.about(self.handshake.me(), ClusterId(0), Epoch::ZERO, me.boot, (0, 0));
+    pub(super) fn status_before_bootstrap(&self) -> StatusReply {
+        let local_node = self.handshake.local_node();
+        let node_info = self.settings.node_info(
+            self.handshake.local_node(),
+            ClusterId(0),
+            Epoch::ZERO,
+            local_node.boot,
+            (0, 0),
+        );
         let clients = self.connections.values();
-        let clients = clients.filter(|one| matches!(one.stage, ConnectionStage::Client(_))).count();
+        let clients = clients
+            .filter(|connection| matches!(connection.stage, ConnectionStage::Client(_)))
+            .count();
         StatusReply {
-            node: about.me,
-            label: about.label,
-            address: about.address,
-            version: about.version,
-            boot: about.boot,
+            node: node_info.local_member,
+            label: node_info.label,
+            address: node_info.address,
+            version: node_info.version,
+            boot: node_info.boot,
             uptime: self.now.since(Time::ZERO),
-            cluster_name: about.cluster_name,
+            cluster_name: node_info.cluster_name,
             cluster: None,
             epoch: Epoch::ZERO,
             role: StatusRole::Forming,
@@ -194,7 +207,7 @@ impl<O: Outside> Server<O> {
             log_bytes: 0,
             segments: 0,
             writes: 0,
-            storage: about.storage,
+            storage: node_info.storage,
             disk_ok: true,
             sync_p99: None,
             feature_level: 0,
@@ -206,8 +219,8 @@ impl<O: Outside> Server<O> {
             configuration_index: Index::ZERO,
             configuration: Configuration::default(),
             peers: Vec::new(),
-            waits_for: self.phase.waits_for(),
-            reasons: self.phase.lost_data(self.me).into_iter().collect(),
+            waits_for: self.phase.missing_nodes(),
+            reasons: self.phase.data_loss_reason(self.local_id).into_iter().collect(),
         }
     }
 }

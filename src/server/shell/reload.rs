@@ -6,48 +6,49 @@ use raft_model::Member;
 use raft_ops::config::{Config, MaxArchiveAge};
 
 use super::Server;
-use super::parts::phase::Phase;
-use super::parts::timers::Due;
+use super::parts::phase::NodePhase;
+use super::parts::timers::TimerKind;
 use crate::driver::{Driver, DriverInput};
-use crate::outside::Outside;
+use crate::io_trait::Io;
 
 /// How often the log repeats that permissions are ignored: the option is easily forgotten.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// Sets how long Lua may compute for the scripts of a call.
-    pub(crate) fn set_max_script_time(&mut self, time: Duration) {
-        self.settings.set_max_script_time(time);
+    pub(crate) fn set_max_script_time(&mut self, limit: Duration) {
+        self.settings.set_max_script_time(limit);
         let limits = self.settings.limits();
-        if let Phase::Serving(serving) = &mut self.phase {
+        if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.set_limits(limits);
         }
     }
 
     pub(crate) fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
         self.settings.set_max_archive_age(max_age);
-        if let Phase::Serving(serving) = &mut self.phase {
+        if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.set_max_archive_age(max_age);
         }
     }
 
     /// Applies the changes of a configuration that was read again, as far as they need no restart.
-    /// `others_changed` says whether a setting has changed that needs one and isn't in [`Config`].
+    /// `other_needs_restart` says whether a setting has changed that needs one and isn't in [`Config`].
     /// Returns whether the configuration took effect.
-    pub fn reload(&mut self, new: Config, others_changed: bool) -> bool {
-        let Some(node) = new.node_by_id(self.me).cloned() else {
-            let text = format!("raft.ini has no node {} any more; nothing was changed", self.me);
-            self.journal.error("not_reloaded", &text);
+    pub fn reload(&mut self, new_config: Config, other_needs_restart: bool) -> bool {
+        let Some(node) = new_config.node_by_id(self.local_id).cloned() else {
+            let text =
+                format!("raft.ini has no node {} any more; nothing was changed", self.local_id);
+            self.logger.error("not_reloaded", &text);
             return false;
         };
-        let needs_restart = self.settings.reload(new, &node);
-        self.calls.forget_configuration();
+        let needs_restart = self.settings.reload(new_config, &node);
+        self.dialer.clear_configuration();
         match self.phase.is_serving() {
-            true => self.call_members(),
-            false => self.call_configured_nodes(),
+            true => self.dial_members(),
+            false => self.dial_configured_nodes(),
         }
-        let (limits, is_full) = (self.settings.limits(), self.is_full());
-        if let Phase::Serving(serving) = &mut self.phase {
+        let (limits, is_full) = (self.settings.limits(), self.is_at_client_limit());
+        if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.set_limits(limits);
             if !is_full {
                 serving.driver.handle(self.now, DriverInput::ClientsFull(false));
@@ -57,42 +58,42 @@ impl<O: Outside> Server<O> {
             "the new limits for clients, AutoJoin, MaxArchiveAge, MaxFeatureLevel, MaxMemory, \
              Priority, ShutdownTimeout and addresses are in force"
                 .to_owned();
-        if needs_restart || others_changed {
+        if needs_restart || other_needs_restart {
             detail += "; other changes need a restart";
         }
-        self.journal.info("reloaded", &detail);
+        self.logger.info("reloaded", &detail);
         true
     }
 
     /// Sets `AutoJoin`. Call it before [`Server::start`], and after each reload.
-    pub fn set_auto_join(&mut self, is_on: bool) {
-        self.joining.set_auto_join(&mut self.phase, is_on);
+    pub fn set_auto_join(&mut self, enabled: bool) {
+        self.join_policy.set_auto_join(&mut self.phase, enabled);
     }
 
     /// Sets `FormCluster`. Call it before [`Server::start`].
-    pub fn set_form_cluster(&mut self, is_on: bool) {
-        self.joining.set_form_cluster(is_on);
+    pub fn set_can_bootstrap(&mut self, enabled: bool) {
+        self.join_policy.set_can_bootstrap(enabled);
     }
 
     /// Sets the `Priority` of this node's section in raft.ini.
     pub fn set_priority(&mut self, priority: u16) {
         self.priority.configure(priority, !self.connections.is_empty());
-        self.tell_own_priority();
+        self.report_local_priority();
     }
 
     /// Passes the configured priority on to the driver.
-    pub(super) fn tell_own_priority(&mut self) {
-        self.tell_driver(DriverInput::Priority {
-            node: self.me,
+    pub(super) fn report_local_priority(&mut self) {
+        self.notify_driver(DriverInput::Priority {
+            node: self.local_id,
             priority: self.priority.configured(),
         });
     }
 
     /// Tells the other nodes if the priority has changed, or whether this node is fit to lead.
-    pub(super) fn check_priority(&mut self) {
-        let is_fit = self.driver().is_none_or(Driver::is_fit_to_lead);
-        if self.priority.update(self.now, is_fit) {
-            self.repeat_hellos("the priority has changed");
+    pub(super) fn update_advertised_priority(&mut self) {
+        let is_fit_to_lead = self.driver().is_none_or(Driver::is_eligible_leader);
+        if self.priority.update(self.now, is_fit_to_lead) {
+            self.redo_handshakes("the priority has changed");
         }
     }
 
@@ -101,23 +102,32 @@ impl<O: Outside> Server<O> {
         if !self.settings.set_max_feature_level(level) {
             return;
         }
-        self.note_own_levels();
-        self.repeat_hellos("MaxFeatureLevel has changed");
+        self.record_local_feature_levels();
+        self.redo_handshakes("MaxFeatureLevel has changed");
     }
 
     /// Call this whenever the node enters another phase.
-    pub(super) fn note_own_levels(&mut self) {
-        let me = self.handshake.me();
-        self.note_levels(me.member, me.feature_level, self.settings.max_feature_level());
+    pub(super) fn record_local_feature_levels(&mut self) {
+        let local_node = self.handshake.local_node();
+        self.record_feature_levels(
+            local_node.member,
+            local_node.feature_level,
+            self.settings.max_feature_level(),
+        );
     }
 
     /// Passes a node's levels on to whatever chooses the cluster's: the bootstrap or the driver.
-    pub(super) fn note_levels(&mut self, member: Member, supported: u32, held_at: Option<u32>) {
-        if let Phase::Forming(node) = &mut self.phase {
-            let allowed = held_at.unwrap_or(supported);
-            node.forming.supports(member, supported.min(allowed));
+    pub(super) fn record_feature_levels(
+        &mut self,
+        member: Member,
+        supported: u32,
+        max_level: Option<u32>,
+    ) {
+        if let NodePhase::Bootstrapping(state) = &mut self.phase {
+            let allowed = max_level.unwrap_or(supported);
+            state.bootstrapper.record_feature_level(member, supported.min(allowed));
         }
-        self.tell_driver(DriverInput::MaxFeatureLevel { node: member.id, level: held_at });
+        self.notify_driver(DriverInput::MaxFeatureLevel { node: member.id, level: max_level });
     }
 
     /// Lets all clients of this node do everything, whatever the cluster's permissions are. This is
@@ -128,50 +138,50 @@ impl<O: Outside> Server<O> {
     }
 
     pub(super) fn warn_of_ignored_permissions(&mut self) {
-        self.deadlines.set(Due::PermissionsIgnored, self.now + REMINDER_INTERVAL);
+        self.deadlines.set(TimerKind::PermissionsWarning, self.now + REMINDER_INTERVAL);
         let detail = "all clients of this node may do everything, because it was started with \
                       --ignore-permissions: restart it without";
-        self.journal.warn("permissions_ignored", detail);
+        self.logger.warn("permissions_ignored", detail);
     }
 
     /// Takes in whether the process may open too few files for `MaxConnections` clients. If so,
-    /// `detail` says how many may connect.
-    pub(crate) fn note_descriptors(&mut self, detail: Option<&str>) {
-        if let Some(detail) = detail {
-            self.journal.warn("few_descriptors", detail);
+    /// `warning` says how many may connect.
+    pub(crate) fn set_fd_limit_warning(&mut self, warning: Option<&str>) {
+        if let Some(warning) = warning {
+            self.logger.warn("few_descriptors", warning);
         }
-        self.settings.set_few_descriptors(detail.is_some());
-        self.tell_descriptors();
+        self.settings.set_fd_limited(warning.is_some());
+        self.report_fd_limit();
     }
 
     /// Tells the driver how many clients may connect, if the limit of open files decides that.
-    pub(super) fn tell_descriptors(&mut self) {
-        let most = self.settings.descriptor_limit();
-        self.tell_driver(DriverInput::FewDescriptors(most));
+    pub(super) fn report_fd_limit(&mut self) {
+        let max_clients = self.settings.fd_client_limit();
+        self.notify_driver(DriverInput::DescriptorLimit(max_clients));
     }
 
     /// Sets how many bytes of memory the node may take.
-    pub fn set_max_memory(&mut self, most: Option<u64>) {
-        if self.settings.set_max_memory(most) {
-            self.tell_memory();
+    pub fn set_max_memory(&mut self, limit: Option<u64>) {
+        if self.settings.set_max_memory(limit) {
+            self.announce_memory_limit();
         }
     }
 
     /// Takes in how many bytes of memory the process takes.
-    pub(crate) fn note_memory(&mut self, taken: u64) {
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.note_memory(taken);
+    pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving.driver.record_memory_usage(used_bytes);
         }
-        if self.settings.note_memory(taken) {
-            self.tell_memory();
+        if self.settings.record_memory_usage(used_bytes) {
+            self.announce_memory_limit();
         }
     }
 
     /// Tells the driver and the other nodes how much memory the node may take.
-    fn tell_memory(&mut self) {
-        self.repeat_hellos("the limit of the memory has changed");
+    fn announce_memory_limit(&mut self) {
+        self.redo_handshakes("the limit of the memory has changed");
         let limits = self.settings.limits();
-        if let Phase::Serving(serving) = &mut self.phase {
+        if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.set_limits(limits);
         }
     }

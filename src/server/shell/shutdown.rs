@@ -6,42 +6,42 @@ use std::time::Duration;
 use raft_wire::encode_goodbye;
 
 use super::Server;
-use super::parts::phase::Phase;
-use super::parts::timers::Due;
+use super::parts::phase::NodePhase;
+use super::parts::timers::TimerKind;
 use crate::connections::connection::ConnectionStage;
 use crate::driver::DriverInput;
-use crate::exit::Exit;
-use crate::outside::Outside;
+use crate::exit::ExitReason;
+use crate::io_trait::Io;
 
-impl<O: Outside> Server<O> {
+impl<O: Io> Server<O> {
     /// How long ago the node was told to stop, if it was.
     #[must_use]
-    pub fn leaves_for(&self) -> Option<Duration> {
+    pub fn shutdown_elapsed(&self) -> Option<Duration> {
         self.stopping_since.map(|since| self.now.since(since))
     }
 
     /// Begins to shut down in good order.
-    pub fn begin_to_leave(&mut self) -> Result<(), Exit> {
+    pub fn start_shutdown(&mut self) -> Result<(), ExitReason> {
         self.stopping_since = Some(self.now);
-        self.write_commit();
-        self.sync_commit();
-        let by = self.now + self.settings.config().cluster.shutdown_timeout;
-        let Phase::Serving(serving) = &mut self.phase else { return Err(Exit::Clean) };
-        self.journal.info("stopping", "the process got a signal to stop");
-        self.deadlines.set(Due::Shutdown, by);
-        serving.driver.handle(self.now, DriverInput::Stop { by });
+        self.write_commit_index();
+        self.sync_commit_index();
+        let deadline = self.now + self.settings.config().cluster.shutdown_timeout;
+        let NodePhase::Serving(serving) = &mut self.phase else { return Err(ExitReason::Clean) };
+        self.logger.info("stopping", "the process got a signal to stop");
+        self.deadlines.set(TimerKind::Shutdown, deadline);
+        serving.driver.handle(self.now, DriverInput::Stop { deadline });
         Ok(())
     }
 
     /// Tells all connected nodes and clients that the node stops, so that they needn't find out.
-    pub fn say_goodbye(&mut self, exit: &Exit) {
+    pub fn send_goodbyes(&mut self, exit: &ExitReason) {
         let text = match exit {
-            Exit::Clean => "the node has stopped",
+            ExitReason::Clean => "the node has stopped",
             _ => "the node is stopping",
         };
-        let takes_frames =
-            |stage| matches!(stage, ConnectionStage::Node { .. } | ConnectionStage::Client(_));
-        for id in self.connections.in_stage(takes_frames) {
+        let is_established =
+            |stage| matches!(stage, ConnectionStage::Peer { .. } | ConnectionStage::Client(_));
+        for id in self.connections.ids_in_stage(is_established) {
             self.send(id, |out| encode_goodbye(text, out));
         }
         for (_, connection) in self.connections.iter_mut() {
@@ -50,13 +50,13 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    pub(crate) const fn runs_own_machine(&self) -> bool {
-        self.machine.name.is_some()
+    pub(crate) const fn has_custom_machine(&self) -> bool {
+        self.machine_type.name.is_some()
     }
 
     /// Closes the connections. The process ends right after this, so the state isn't freed: that
     /// would take long with millions of keys.
-    pub fn end(self) {
+    pub fn close_and_leak_state(self) {
         mem::forget(self.phase);
     }
 }

@@ -21,17 +21,17 @@ crate::messages! {
         /// The time to live that each renewal grants.
         3 timeout_nanos: u64 [uint64],
         /// The time until it expires, counted from `log_time`.
-        4 left_nanos: u64 [uint64],
+        4 remaining_nanos: u64 [uint64],
         5 keys: Vec<Bytes> [bytes = "bytes", repeated],
         /// The longest lease that the cluster grants at its feature level.
-        6 max_seconds: i64 [int64],
+        6 max_ttl_seconds: i64 [int64],
     }
 }
 
 impl Request {
     /// Whether the request is a lease query.
     #[must_use]
-    pub const fn is_about_leases(&self) -> bool {
+    pub const fn is_lease_query(&self) -> bool {
         self.lease.is_some() || self.lists_leases
     }
 }

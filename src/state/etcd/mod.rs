@@ -2,16 +2,17 @@
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
-mod encoded;
+pub mod error;
 mod leases;
-mod limit;
 pub mod messages;
-pub mod problem;
+mod raw_protobuf;
 mod request;
+mod txn_limit;
 
 pub use leases::{Lease, LeaseQuery};
-pub use limit::TxnLimit;
 pub use request::{
-    ANSWER_TXN_TAG, Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, QUICK_REQUEST_BYTES,
-    RESPONSE_RANGE_TAG, RESPONSES_TAG, RangeStart, Request, Span, lease_of, range_of, session_name,
+    EtcdResponse, KeySpan, MAX_INLINE_REQUEST_BYTES, MAX_REQUEST_BYTES, MAX_SPANS, PollRequest,
+    PollResponse, RESPONSE_RANGE_TAG, RESPONSE_TXN_TAG, RESPONSES_TAG, RangeResponsePrefix,
+    Request, attached_lease_id, lease_session_name, to_key_range,
 };
+pub use txn_limit::TxnLimit;

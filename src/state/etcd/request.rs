@@ -1,8 +1,8 @@
 //! The protobuf messages between a gate and a node, for etcd's API.
 //!
-//! - A [`Request`] has a client's transaction, compaction or query about leases, and gets an [`Answer`]. The gate
+//! - A [`Request`] has a client's transaction, compaction or query about leases, and gets an [`EtcdResponse`]. The gate
 //!   wraps a plain `Range`, `Put` or `DeleteRange` in a transaction; such an operation is called *lone*.
-//! - A [`Poll`] asks for the events that the gate's watches need, and gets [`Changes`].
+//! - A [`PollRequest`] asks for the events that the gate's watches need, and gets [`PollResponse`].
 //!
 //! A revision is the index of a log entry. A lease is a session, whose name has the lease's id.
 
@@ -10,21 +10,21 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::TxnLimit;
-use super::encoded::{enter, field, fields};
+use super::error::EtcdError;
 use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
-use super::problem::Problem;
-use crate::kv::effect::EXECUTED_ANSWER;
-use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
+use super::raw_protobuf::{find_field, raw_fields, seek_to_field};
+use crate::kv::effect::EXECUTED_RESPONSE;
+use crate::kv::{Expiry, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
 
 /// The longest request of a client, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
 
 /// A request that is longer than this isn't decoded on the event loop, since it may have tens of thousands of
 /// operations.
-pub const QUICK_REQUEST_BYTES: usize = 32 << 10;
+pub const MAX_INLINE_REQUEST_BYTES: usize = 32 << 10;
 
 /// The field number of `txn` in a [`Request`].
 const TXN_TAG: u32 = 1;
@@ -32,24 +32,24 @@ const TXN_TAG: u32 = 1;
 /// The most fields of an encoded [`Request`]. It has six; the rest is room for those of later gates.
 const MAX_REQUEST_FIELDS: usize = 8;
 
-/// The most ranges of a [`Poll`].
+/// The most ranges of a [`PollRequest`].
 pub const MAX_SPANS: usize = 256;
 
-/// The longest encoded [`Poll`].
+/// The longest encoded [`PollRequest`].
 const MAX_POLL_BYTES: usize = 16 << 10;
 
-/// Each span is a field of a [`Poll`], and it has three others.
+/// Each span is a field of a [`PollRequest`], and it has three others.
 const MAX_POLL_FIELDS: usize = MAX_SPANS + 3;
 
-/// The numbers of `header` and `txn` in an [`Answer`], of `responses` in a [`TxnResponse`], and of `response_range` in
+/// The numbers of `header` and `txn` in an [`EtcdResponse`], of `responses` in a [`TxnResponse`], and of `response_range` in
 /// one of those.
-const ANSWER_HEADER_TAG: u32 = 1;
-pub const ANSWER_TXN_TAG: u32 = 4;
+const RESPONSE_HEADER_TAG: u32 = 1;
+pub const RESPONSE_TXN_TAG: u32 = 4;
 pub const RESPONSES_TAG: u32 = 3;
 pub const RESPONSE_RANGE_TAG: u32 = 1;
 
 /// A session's name has the id of its lease in so many hexadecimal digits.
-const LEASE_DIGITS: usize = 16;
+const LEASE_ID_DIGITS: usize = 16;
 
 crate::messages! {
     /// A transaction or a compaction. A lone range, put or deletion is a transaction of one operation.
@@ -58,7 +58,7 @@ crate::messages! {
         2 compaction: Option<CompactionRequest> [message, optional],
         /// Whether the client has sent a lone operation, and no transaction. A lone deletion that is too large for
         /// one entry deletes only its first keys.
-        3 is_lone: bool [bool],
+        3 is_standalone: bool [bool],
         /// A query about one lease, in place of a transaction or a compaction.
         10 lease: Option<LeaseQuery> [message, optional],
         /// A query for the ids of all leases, in place of a transaction or a compaction.
@@ -68,10 +68,10 @@ crate::messages! {
     }
 
     /// The answer to a [`Request`].
-    Answer {
+    EtcdResponse {
         /// The revision and the term of the entry, or of the state that was read.
         1 header: Option<ResponseHeader> [message, optional],
-        /// The code of a [`Problem`], or 0. After a problem nothing has changed.
+        /// The code of a [`EtcdError`], or 0. After a problem nothing has changed.
         2 code: u32 [uint32],
         /// The text of that problem.
         3 text: String [string],
@@ -87,26 +87,26 @@ crate::messages! {
 
     /// A request for the changes from the entry `from` on. The node answers as soon as it has applied that
     /// entry, whatever the entry has changed, or else after 200 ms.
-    Poll {
+    PollRequest {
         /// The first entry. 0 means as far back as the node knows the changes of these keys.
         1 from: u64 [uint64],
         /// The keys, of which the node leaves out those that the user may not read.
-        2 spans: Vec<Span> [message, repeated],
+        2 spans: Vec<KeySpan> [message, repeated],
         /// Whether each event is to have the previous value of its key.
         3 prev_kv: bool [bool],
         /// Whether the watches that the poll serves are up to date. Then the node ignores compactions, since
         /// one may have happened between two polls, and must not cancel such watches.
-        4 is_in_step: bool [bool],
+        4 is_synced: bool [bool],
     }
 
-    /// Keys, as [`range_of`] reads them.
-    Span {
+    /// Keys, as [`to_key_range`] reads them.
+    KeySpan {
         1 key: Bytes [bytes = "bytes"],
         2 range_end: Bytes [bytes = "bytes"],
     }
 
-    /// The answer to a [`Poll`].
-    Changes {
+    /// The answer to a [`PollRequest`].
+    PollResponse {
         /// The last entry that the node has applied.
         1 header: Option<ResponseHeader> [message, optional],
         /// All changes from `from` through `through`, in order.
@@ -119,21 +119,21 @@ crate::messages! {
         5 compact_revision: u64 [uint64],
         /// Users and roles have been the same since this entry. When this index rises, the gate
         /// checks the rights of its watches again.
-        6 rights: u64 [uint64],
+        6 permissions_index: u64 [uint64],
     }
 }
 
-impl Poll {
+impl PollRequest {
     /// Reads a poll from outside. `None` if it is malformed or beyond the limits.
     #[must_use]
-    pub fn read(encoded: Bytes) -> Option<Poll> {
-        if encoded.len() > MAX_POLL_BYTES || fields(&encoded).count() > MAX_POLL_FIELDS {
+    pub fn parse(encoded: Bytes) -> Option<PollRequest> {
+        if encoded.len() > MAX_POLL_BYTES || raw_fields(&encoded).count() > MAX_POLL_FIELDS {
             return None;
         }
-        let poll = Poll::decode(encoded).ok()?;
+        let poll = PollRequest::decode(encoded).ok()?;
         let max_key_bytes = MAX_KEY_BYTES as usize;
         // The end is exclusive, so a span that includes a longest key ends at that key plus a zero byte.
-        let is_valid = |span: &Span| {
+        let is_valid = |span: &KeySpan| {
             span.key.len() <= max_key_bytes && span.range_end.len() <= max_key_bytes + 1
         };
         poll.spans.iter().all(is_valid).then_some(poll)
@@ -143,15 +143,15 @@ impl Poll {
 impl Request {
     /// Reads a request from outside. `None` if it is malformed, or far beyond the limits.
     #[must_use]
-    pub fn read(encoded: Bytes) -> Option<Request> {
+    pub fn parse(encoded: Bytes) -> Option<Request> {
         // Check the size before decoding, because decoding can take a hundred times the encoded length.
-        for (place, (tag, field)) in fields(&encoded).enumerate() {
-            if place >= MAX_REQUEST_FIELDS {
+        for (position, (tag, field)) in raw_fields(&encoded).enumerate() {
+            if position >= MAX_REQUEST_FIELDS {
                 return None;
             }
             // Protobuf merges repeated occurrences of a message field, so several transactions could exceed the
             // limit together. Hence a transaction is accepted only as the first field.
-            if tag == TXN_TAG && (place > 0 || !TxnLimit::HIGHEST.admits(field)) {
+            if tag == TXN_TAG && (position > 0 || !TxnLimit::MAX.allows(field)) {
                 return None;
             }
         }
@@ -160,25 +160,26 @@ impl Request {
 
     /// The request for a lone operation.
     #[must_use]
-    pub fn of(operation: RequestOp) -> Request {
+    pub fn from_operation(operation: RequestOp) -> Request {
         let txn = TxnRequest { success: vec![operation], ..TxnRequest::default() };
-        Request { txn: Some(txn), is_lone: true, ..Request::default() }
+        Request { txn: Some(txn), is_standalone: true, ..Request::default() }
     }
 
-    /// Whether it is what [`Request::of`] makes of a range.
-    pub fn is_lone_range(&self) -> bool {
-        let Some(txn) = self.txn.as_ref().filter(|_| self.is_lone) else { return false };
-        txn.compare.is_empty() && matches!(&txn.success[..], [only] if only.request_range.is_some())
+    /// Whether it is what [`Request::from_operation`] makes of a range.
+    pub fn is_standalone_range(&self) -> bool {
+        let Some(txn) = self.txn.as_ref().filter(|_| self.is_standalone) else { return false };
+        txn.compare.is_empty()
+            && matches!(&txn.success[..], [operation] if operation.request_range.is_some())
     }
 
     /// Whether the request is read-only, whichever branches it takes.
     #[must_use]
-    pub fn is_read(&self) -> bool {
-        let reads = |operation: &RequestOp| {
+    pub fn is_read_only(&self) -> bool {
+        let is_read = |operation: &RequestOp| {
             operation.request_put.is_none() && operation.request_delete_range.is_none()
         };
-        let all = self.txn.iter().flat_map(TxnRequest::with_nested);
-        self.compaction.is_none() && all.flat_map(TxnRequest::operations).all(reads)
+        let transactions = self.txn.iter().flat_map(TxnRequest::self_and_nested);
+        self.compaction.is_none() && transactions.flat_map(TxnRequest::operations).all(is_read)
     }
 }
 
@@ -190,67 +191,68 @@ impl TxnRequest {
 
     /// This transaction and all within it.
     #[must_use]
-    pub fn with_nested(&self) -> Vec<&TxnRequest> {
+    pub fn self_and_nested(&self) -> Vec<&TxnRequest> {
         let nested = self.operations().filter_map(|operation| operation.request_txn.as_ref());
-        std::iter::once(self).chain(nested.flat_map(TxnRequest::with_nested)).collect()
+        std::iter::once(self).chain(nested.flat_map(TxnRequest::self_and_nested)).collect()
     }
 }
 
 /// The beginning of an encoded `RangeResponse`, without its header.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct RangeStart {
+pub struct RangeResponsePrefix {
     pub bytes: Bytes,
     /// How many more bytes the response has.
-    pub missing_bytes: usize,
+    pub remaining_bytes: usize,
 }
 
-impl Answer {
+impl EtcdResponse {
     /// Reads what a node has answered. `None` if it isn't such an answer.
     #[must_use]
-    pub fn read(answer: Bytes) -> Option<Answer> {
-        let encoded = answer.strip_prefix(&[EXECUTED_ANSWER])?;
-        Answer::decode(answer.slice_ref(encoded)).ok()
+    pub fn parse(response: Bytes) -> Option<EtcdResponse> {
+        let encoded = response.strip_prefix(&[EXECUTED_RESPONSE])?;
+        EtcdResponse::decode(response.slice_ref(encoded)).ok()
     }
 
-    /// Like [`Answer::read`], for the answer to a lone range, or its first parts. Returns the `RangeResponse`
+    /// Like [`EtcdResponse::parse`], for the answer to a lone range, or its first parts. Returns the `RangeResponse`
     /// separately, so that the gate can forward a long one without decoding it.
     #[must_use]
-    pub fn read_range(answer: Bytes) -> Option<(Answer, RangeStart)> {
-        let all = answer.strip_prefix(&[EXECUTED_ANSWER])?;
-        let mut unread = all;
-        if enter(&mut unread, ANSWER_TXN_TAG).is_none() {
+    pub fn parse_range(response: Bytes) -> Option<(EtcdResponse, RangeResponsePrefix)> {
+        let encoded = response.strip_prefix(&[EXECUTED_RESPONSE])?;
+        let mut unread = encoded;
+        if seek_to_field(&mut unread, RESPONSE_TXN_TAG).is_none() {
             // Only a problem has no range.
-            let problem = Answer::read(answer).filter(|answer| answer.code != 0)?;
-            return Some((problem, RangeStart::default()));
+            let error_response =
+                EtcdResponse::parse(response).filter(|response| response.code != 0)?;
+            return Some((error_response, RangeResponsePrefix::default()));
         }
-        enter(&mut unread, RESPONSES_TAG)?;
-        let range_bytes = enter(&mut unread, RESPONSE_RANGE_TAG)?;
+        seek_to_field(&mut unread, RESPONSES_TAG)?;
+        let range_bytes = seek_to_field(&mut unread, RESPONSE_RANGE_TAG)?;
         let range = unread.get(..range_bytes).unwrap_or(unread);
-        let missing_bytes = range_bytes - range.len();
+        let remaining_bytes = range_bytes - range.len();
         // Skip the response's header. It is the first field: one byte for the tag, then a length and the content.
         let mut rest = range.get(1..)?;
         ResponseHeader::decode_length_delimited(&mut rest).ok()?;
-        let header = ResponseHeader::decode(field(all, ANSWER_HEADER_TAG)?).ok();
-        let start = RangeStart { bytes: answer.slice_ref(rest), missing_bytes };
-        Some((Answer { header, ..Answer::default() }, start))
+        let header = ResponseHeader::decode(find_field(encoded, RESPONSE_HEADER_TAG)?).ok();
+        let prefix = RangeResponsePrefix { bytes: response.slice_ref(rest), remaining_bytes };
+        Some((EtcdResponse { header, ..EtcdResponse::default() }, prefix))
     }
 
     /// Turns an answer that reports a problem into an error.
-    pub fn checked(self) -> Result<Answer, Problem> {
-        if self.code == 0 { Ok(self) } else { Err(Problem::numbered(self.code, self.text)) }
+    pub fn into_result(self) -> Result<EtcdResponse, EtcdError> {
+        if self.code == 0 { Ok(self) } else { Err(EtcdError::from_raw_code(self.code, self.text)) }
     }
 }
 
-impl From<Problem> for Answer {
-    fn from(Problem { code, text }: Problem) -> Answer {
-        Answer { code: code as u32, text: text.into_owned(), ..Answer::default() }
+impl From<EtcdError> for EtcdResponse {
+    fn from(EtcdError { code, message }: EtcdError) -> EtcdResponse {
+        EtcdResponse { code: code as u32, text: message.into_owned(), ..EtcdResponse::default() }
     }
 }
 
 /// The keys that a request means by `key` and `range_end`.
 #[must_use]
-pub fn range_of(key: &[u8], range_end: &[u8]) -> KeyRange {
+pub fn to_key_range(key: &[u8], range_end: &[u8]) -> KeyRange {
     match range_end {
         // As in etcd, an empty end means the one key, and a zero byte means all keys from it on.
         [] => KeyRange::key(key),
@@ -261,18 +263,18 @@ pub fn range_of(key: &[u8], range_end: &[u8]) -> KeyRange {
 
 /// The name of the session that is this lease.
 #[must_use]
-pub fn session_name(lease: i64) -> Vec<u8> {
-    [LEASE_PREFIX, format!("{lease:0LEASE_DIGITS$x}").as_bytes()].concat()
+pub fn lease_session_name(lease: i64) -> Vec<u8> {
+    [LEASE_PREFIX, format!("{lease:0LEASE_ID_DIGITS$x}").as_bytes()].concat()
 }
 
 /// The id of the lease to which a key with this expiry is attached. As in etcd, 0 means no lease.
 #[must_use]
-pub fn lease_of(end: KeyEnd<'_>) -> i64 {
-    let KeyEnd::WithSession(name) = end else { return 0 };
+pub fn attached_lease_id(expiry: Expiry<'_>) -> i64 {
+    let Expiry::WithSession(name) = expiry else { return 0 };
     let Some(digits) = name.strip_prefix(LEASE_PREFIX) else { return 0 };
     // Only what `session_name` makes is a lease, so that no two sessions have the same id.
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    if digits.len() != LEASE_DIGITS || !digits.iter().all(is_digit) {
+    if digits.len() != LEASE_ID_DIGITS || !digits.iter().all(is_digit) {
         return 0;
     }
     let digits = str::from_utf8(digits).expect("they are ASCII");

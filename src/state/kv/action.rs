@@ -1,9 +1,9 @@
 //! Actions: what the two lists of a transaction consist of.
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
-use super::fields::{MAX_KEY_BYTES, VALUE_BOUND, read_key, read_session_name};
-use super::lifetime::Lifetime;
+use super::expiry::ExpiryPolicy;
+use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEY_BYTES, read_key, read_session_name};
 use super::operation::Operation;
 use super::transaction::Transaction;
 
@@ -41,7 +41,7 @@ pub enum Action<'a> {
     /// has opened it: the key is deleted when that session is closed, replaced or evicted.
     ///
     /// If no such session is open, the whole transaction is refused as
-    /// [`SessionForgotten`](super::CommandRefusal::SessionForgotten). So is a command whose own
+    /// [`SessionForgotten`](super::CommandRejection::SessionForgotten). So is a command whose own
     /// session has ended. To tell them apart, require with
     /// [`Comparand::SessionOpened`](super::Comparand::SessionOpened) that the session is open.
     PutWithSession {
@@ -85,7 +85,7 @@ impl<'a> Action<'a> {
 
     /// The key that it names, unless it has a range or other actions.
     #[doc(hidden)]
-    pub const fn only_key(&self) -> Option<&'a [u8]> {
+    pub const fn single_key(&self) -> Option<&'a [u8]> {
         match self {
             Action::Change(operation) | Action::Attempt(operation) => Some(operation.key()),
             Action::Get { key }
@@ -106,9 +106,9 @@ impl<'a> Action<'a> {
 
     /// The lifetime that the action sets for its key, if it sets one.
     #[doc(hidden)]
-    pub const fn lifetime(&self) -> Option<Lifetime> {
+    pub const fn expiry_policy(&self) -> Option<ExpiryPolicy> {
         match self {
-            Action::Change(operation) | Action::Attempt(operation) => operation.lifetime(),
+            Action::Change(operation) | Action::Attempt(operation) => operation.expiry_policy(),
             Action::Get { .. }
             | Action::Replace { .. }
             | Action::PutWithSession { .. }
@@ -124,7 +124,7 @@ impl<'a> Action<'a> {
                 out.put_long_bytes(key);
             }
             Action::Change(operation) => {
-                out.put_u8(operation.kind());
+                out.put_u8(operation.tag());
                 operation.encode(out);
             }
             Action::Replace { key, value } => {
@@ -138,15 +138,15 @@ impl<'a> Action<'a> {
                 out.put_short_bytes(session);
                 out.put_long_bytes(value);
             }
-            Action::DeleteRange { from, to, most } => {
+            Action::DeleteRange { from, to, most: limit } => {
                 out.put_u8(DELETE_RANGE);
                 out.put_long_bytes(from);
                 out.put_long_bytes(to);
-                out.put_u32_le(*most);
+                out.put_u32_le(*limit);
             }
             Action::Attempt(operation) => {
                 out.put_u8(ATTEMPT);
-                out.put_u8(operation.kind());
+                out.put_u8(operation.tag());
                 operation.encode(out);
             }
             Action::Nested(transaction) => {
@@ -158,16 +158,16 @@ impl<'a> Action<'a> {
 
     /// Reads an action. The lists of a nested transaction aren't checked yet.
     #[inline(always)]
-    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Action<'a>, Malformed> {
+    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Action<'a>, DecodeError> {
         Ok(match reader.u8("step")? {
             GET => Action::Get { key: read_key(reader)? },
             REPLACE => {
                 let key = read_key(reader)?;
-                Action::Replace { key, value: reader.long_bytes("value", VALUE_BOUND)? }
+                Action::Replace { key, value: reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)? }
             }
             PUT_WITH_SESSION => {
                 let (key, session) = (read_key(reader)?, read_session_name(reader)?);
-                let value = reader.long_bytes("value", VALUE_BOUND)?;
+                let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 Action::PutWithSession { key, value, session }
             }
             DELETE_RANGE => {
@@ -175,20 +175,20 @@ impl<'a> Action<'a> {
                 let to = reader.long_bytes("to", MAX_KEY_BYTES + 1)?;
                 Action::DeleteRange { from, to, most: reader.u32("keys")? }
             }
-            NESTED => Action::Nested(Transaction::read(reader)?),
+            NESTED => Action::Nested(Transaction::decode_unvalidated(reader)?),
             ATTEMPT => {
-                let kind = reader.u8("operation")?;
-                Action::Attempt(read_operation(kind, reader)?)
+                let tag = reader.u8("operation")?;
+                Action::Attempt(read_operation(tag, reader)?)
             }
-            kind => Action::Change(read_operation(kind, reader)?),
+            tag => Action::Change(read_operation(tag, reader)?),
         })
     }
 }
 
 #[inline(always)]
-fn read_operation<'a>(kind: u8, reader: &mut ByteReader<'a>) -> Result<Operation<'a>, Malformed> {
-    match Operation::is_kind(kind) {
-        true => Operation::decode(kind, reader),
-        false => Err(reader.invalid("step", 1, u64::from(kind))),
+fn read_operation<'a>(tag: u8, reader: &mut ByteReader<'a>) -> Result<Operation<'a>, DecodeError> {
+    match Operation::is_valid_tag(tag) {
+        true => Operation::decode(tag, reader),
+        false => Err(reader.invalid("step", 1, u64::from(tag))),
     }
 }

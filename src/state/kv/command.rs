@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::action::Action;
-use super::fields::MAX_COMMAND_BYTES;
+use super::limits::MAX_COMMAND_BYTES;
 use super::operation::Operation;
-use super::requirements::Requirements;
+use super::requirements::CommandRequirements;
 use super::store::Store;
 use super::transaction::Transaction;
-use crate::machine::Native;
-use crate::machine::command::{Envelope, Rejected, SessionId, SessionPart, bounded};
+use crate::machine::NativeMachine;
+use crate::machine::command::{
+    Envelope, InvalidCommandError, SessionHeader, SessionId, check_size,
+};
 
 const TRANSACTION: u8 = 8;
 
@@ -35,14 +37,14 @@ pub enum Command<'a> {
     /// Changes a key.
     Change {
         /// Makes the command take effect exactly once, however often it is sent.
-        session: Option<SessionPart<'a>>,
+        session: Option<SessionHeader<'a>>,
         /// What is changed.
         operation: Operation<'a>,
     },
     /// Changes several keys together.
     Transact {
         /// As for a change of one key.
-        session: Option<SessionPart<'a>>,
+        session: Option<SessionHeader<'a>>,
         /// What is compared and changed.
         transaction: Transaction<'a>,
     },
@@ -61,20 +63,23 @@ pub enum Command<'a> {
 }
 
 /// Checks whether `bytes` from a client may be proposed as a command. What passes is applied without
-/// an error by every replica that supports the command's [feature level](level_of_command).
+/// an error by every replica that supports the command's [feature level](required_feature_level).
 ///
 /// `max_value_size` is the most bytes that this node accepts in a new value.
-pub fn check_command(bytes: &[u8], max_value_size: u64) -> Result<(), Rejected> {
-    level_of_command(bytes, max_value_size).map(|_| ())
+pub fn check_command(bytes: &[u8], max_value_size: u64) -> Result<(), InvalidCommandError> {
+    required_feature_level(bytes, max_value_size).map(|_| ())
 }
 
 /// Checks a command as [`check_command`] does, and returns the feature level that the cluster needs
 /// before it may be proposed: a member that doesn't support this level can't read it.
-pub fn level_of_command(bytes: &[u8], max_value_size: u64) -> Result<u32, Rejected> {
-    bounded("the command", bytes.len(), MAX_COMMAND_BYTES as u64)?;
-    let (_, required) = Command::read(bytes)?;
-    bounded("the value", required.longest_value, max_value_size)?;
-    Ok(required.feature_level)
+pub fn required_feature_level(
+    bytes: &[u8],
+    max_value_size: u64,
+) -> Result<u32, InvalidCommandError> {
+    check_size("the command", bytes.len(), MAX_COMMAND_BYTES as u64)?;
+    let (_, requirements) = Command::decode_with_requirements(bytes)?;
+    check_size("the value", requirements.max_value_len, max_value_size)?;
+    Ok(requirements.feature_level)
 }
 
 /// Whether a command can set a value, and so make the state larger. Deletions, lifetimes and sessions
@@ -115,57 +120,59 @@ impl<'a> Command<'a> {
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Command::Change { session, operation } => {
-                out.put_u8(operation.kind());
-                SessionPart::encode(session.as_ref(), out);
+                out.put_u8(operation.tag());
+                SessionHeader::encode(session.as_ref(), out);
                 operation.encode(out);
             }
             Command::Transact { session, transaction } => {
                 out.put_u8(TRANSACTION);
-                SessionPart::encode(session.as_ref(), out);
+                SessionHeader::encode(session.as_ref(), out);
                 transaction.encode(out);
             }
-            Command::OpenSession { id, timeout } => id.encode_opening(*timeout, out),
-            Command::CloseSession(id) => id.encode_closing(out),
+            Command::OpenSession { id, timeout } => id.encode_open(*timeout, out),
+            Command::CloseSession(id) => id.encode_close(out),
         }
     }
 
     /// Reads what [`Command::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, Malformed> {
-        Command::read(bytes).map(|(command, _)| command)
+    pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
+        Command::decode_with_requirements(bytes).map(|(command, _)| command)
     }
 
     #[inline(always)]
-    pub(super) fn read(bytes: &'a [u8]) -> Result<(Command<'a>, Requirements), Malformed> {
-        let mut required = Requirements::default();
-        match Envelope::is_whole(bytes).then(|| Envelope::of(bytes)).transpose()? {
+    pub(super) fn decode_with_requirements(
+        bytes: &'a [u8],
+    ) -> Result<(Command<'a>, CommandRequirements), DecodeError> {
+        let mut requirements = CommandRequirements::default();
+        match Envelope::is_session_command(bytes).then(|| Envelope::decode(bytes)).transpose()? {
             Some(envelope @ Envelope::Open { id, timeout }) => {
-                required.feature_level = envelope.feature_level();
-                return Ok((Command::OpenSession { id, timeout }, required));
+                requirements.feature_level = envelope.feature_level();
+                return Ok((Command::OpenSession { id, timeout }, requirements));
             }
-            Some(Envelope::Close(id)) => return Ok((Command::CloseSession(id), required)),
+            Some(Envelope::Close(id)) => return Ok((Command::CloseSession(id), requirements)),
             _ => {}
         }
         let mut reader = ByteReader::new(bytes);
-        let kind = reader.u8("operation")?;
-        if !Operation::is_kind(kind) && kind != TRANSACTION {
-            return Err(reader.invalid("operation", 1, u64::from(kind)));
+        let tag = reader.u8("operation")?;
+        if !Operation::is_valid_tag(tag) && tag != TRANSACTION {
+            return Err(reader.invalid("operation", 1, u64::from(tag)));
         }
-        let session = SessionPart::decode(&mut reader)?;
-        let command = match kind {
+        let session = SessionHeader::decode(&mut reader)?;
+        let command = match tag {
             TRANSACTION => {
-                let transaction = Transaction::decode(&mut reader, &mut required)?;
+                let transaction = Transaction::decode(&mut reader, &mut requirements)?;
                 Command::Transact { session, transaction }
             }
             _ => {
-                let operation = Operation::decode(kind, &mut reader)?;
-                required.add(&Action::Change(operation));
+                let operation = Operation::decode(tag, &mut reader)?;
+                requirements.add_action(&Action::Change(operation));
                 Command::Change { session, operation }
             }
         };
-        if session.is_none() && required.is_in_session {
+        if session.is_none() && requirements.needs_session {
             return Err(reader.invalid("lifetime", 0, 0));
         }
         reader.finish()?;
-        Ok((command, required))
+        Ok((command, requirements))
     }
 }

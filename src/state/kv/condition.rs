@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use raft_model::{ByteReader, Index, LogTime, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 
-use super::fields::{MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES, VALUE_BOUND, read_key};
+use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES, read_key};
 
 const VALUE: u8 = 1;
 const VERSION: u8 = 2;
@@ -16,7 +16,7 @@ const SESSION_OPENED: u8 = 7;
 
 /// A condition of a [`Transaction`](super::Transaction).
 ///
-/// [`Sign::AtMost`] and [`Sign::AtLeast`] need feature level 2, and some [`Comparand`]s name the
+/// [`CompareOp::AtMost`] and [`CompareOp::AtLeast`] need feature level 2, and some [`Comparand`]s name the
 /// level that they need. A cluster refuses such a condition until all members support that level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Condition<'a> {
@@ -24,7 +24,7 @@ pub struct Condition<'a> {
     /// [`Comparand::SessionOpened`] the name of a session.
     pub key: &'a [u8],
     /// The relation that must hold between the key and the operand.
-    pub sign: Sign,
+    pub sign: CompareOp,
     /// What is compared, and with what.
     pub operand: Comparand<'a>,
 }
@@ -32,7 +32,7 @@ pub struct Condition<'a> {
 /// The relation between a key and the operand of a [`Condition`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Sign {
+pub enum CompareOp {
     /// They are equal.
     Equal = 0,
     /// They differ.
@@ -93,13 +93,13 @@ impl<'a> Condition<'a> {
     /// Requires that the key is absent.
     #[must_use]
     pub const fn absent(key: &'a [u8]) -> Condition<'a> {
-        Condition { key, sign: Sign::Equal, operand: Comparand::Version(0) }
+        Condition { key, sign: CompareOp::Equal, operand: Comparand::Version(0) }
     }
 
     /// Requires that the key exists.
     #[must_use]
     pub const fn present(key: &'a [u8]) -> Condition<'a> {
-        Condition { key, sign: Sign::NotEqual, operand: Comparand::Version(0) }
+        Condition { key, sign: CompareOp::NotEqual, operand: Comparand::Version(0) }
     }
 
     /// The feature level that the cluster needs, so that all nodes can read this condition.
@@ -108,7 +108,7 @@ impl<'a> Condition<'a> {
             Comparand::Range { .. } | Comparand::SessionOpened(_) => 5,
             Comparand::State { .. } => 3,
             Comparand::Number(_) => 2,
-            _ if matches!(self.sign, Sign::AtMost | Sign::AtLeast) => 2,
+            _ if matches!(self.sign, CompareOp::AtMost | CompareOp::AtLeast) => 2,
             _ => 0,
         }
     }
@@ -151,13 +151,13 @@ impl<'a> Condition<'a> {
         }
     }
 
-    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Condition<'a>, Malformed> {
+    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Condition<'a>, DecodeError> {
         let key = read_key(reader)?;
-        let number = reader.u8("relation")?;
-        let sign = Sign::ALL.get(usize::from(number)).copied();
-        let sign = sign.ok_or_else(|| reader.invalid("relation", 1, u64::from(number)))?;
+        let op_tag = reader.u8("relation")?;
+        let op = CompareOp::ALL.get(usize::from(op_tag)).copied();
+        let op = op.ok_or_else(|| reader.invalid("relation", 1, u64::from(op_tag)))?;
         let operand = match reader.u8("operand")? {
-            VALUE => Comparand::Value(reader.long_bytes("value", VALUE_BOUND)?),
+            VALUE => Comparand::Value(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
             VERSION => Comparand::Version(reader.u64("version")?),
             MOD_INDEX => Comparand::ModIndex(Index(reader.u64("modification index")?)),
             NUMBER => Comparand::Number(reader.u64("number")?.cast_signed()),
@@ -175,37 +175,43 @@ impl<'a> Condition<'a> {
             }
             other => return Err(reader.invalid("operand", 1, u64::from(other))),
         };
-        Ok(Condition { key, sign, operand })
+        Ok(Condition { key, sign: op, operand })
     }
 }
 
-impl Sign {
+impl CompareOp {
     /// All signs, in the order of their encodings.
-    pub const ALL: &[Sign] =
-        &[Sign::Equal, Sign::NotEqual, Sign::Less, Sign::Greater, Sign::AtMost, Sign::AtLeast];
+    pub const ALL: &[CompareOp] = &[
+        CompareOp::Equal,
+        CompareOp::NotEqual,
+        CompareOp::Less,
+        CompareOp::Greater,
+        CompareOp::AtMost,
+        CompareOp::AtLeast,
+    ];
 
     /// The sign as text: `=`, `!=`, `<`, `>`, `<=` or `>=`.
     #[must_use]
     pub const fn symbol(self) -> &'static str {
         match self {
-            Sign::Equal => "=",
-            Sign::NotEqual => "!=",
-            Sign::Less => "<",
-            Sign::Greater => ">",
-            Sign::AtMost => "<=",
-            Sign::AtLeast => ">=",
+            CompareOp::Equal => "=",
+            CompareOp::NotEqual => "!=",
+            CompareOp::Less => "<",
+            CompareOp::Greater => ">",
+            CompareOp::AtMost => "<=",
+            CompareOp::AtLeast => ">=",
         }
     }
 
     /// Whether the relation holds, given how the key's side compares with the operand.
-    pub(super) const fn holds(self, order: Ordering) -> bool {
+    pub(super) const fn is_satisfied_by(self, ordering: Ordering) -> bool {
         match self {
-            Sign::Equal => order.is_eq(),
-            Sign::NotEqual => order.is_ne(),
-            Sign::Less => order.is_lt(),
-            Sign::Greater => order.is_gt(),
-            Sign::AtMost => order.is_le(),
-            Sign::AtLeast => order.is_ge(),
+            CompareOp::Equal => ordering.is_eq(),
+            CompareOp::NotEqual => ordering.is_ne(),
+            CompareOp::Less => ordering.is_lt(),
+            CompareOp::Greater => ordering.is_gt(),
+            CompareOp::AtMost => ordering.is_le(),
+            CompareOp::AtLeast => ordering.is_ge(),
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use std::borrow::Cow;
 
-use raft_model::{ByteReader, EntryRef, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, EntryRef, Index, PutBytes};
 
 use super::KeyRange;
-use super::event::{Event, EventKind, each_event};
-use super::fields::{VALUE_BOUND, read_key};
-use super::lifetime::KeyEnd;
+use super::event::{Event, EventKind, for_each_event};
+use super::expiry::Expiry;
+use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
 /// The first byte of a write with its details. The others are as for [`Event`].
-const WRITTEN: u8 = 4;
+const DETAILED_PUT: u8 = 4;
 
 /// What follows instead of a key's end if the write has left it as it was.
-const UNCHANGED: u8 = 3;
+const EXPIRY_UNCHANGED: u8 = 3;
 
 /// Which changes a watch reports, and in which form.
 ///
@@ -41,17 +41,17 @@ pub struct DetailedEvent<'a> {
     /// The change itself.
     pub event: Event<'a>,
     /// The details of a [write](EventKind::Put); `None` if the key was deleted or has expired.
-    pub written: Option<Written<'a>>,
+    pub written: Option<WriteDetails<'a>>,
 }
 
 /// The details of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Written<'a> {
+pub struct WriteDetails<'a> {
     /// Which entry created the key, or [`UNKNOWN_CREATION`](super::UNKNOWN_CREATION).
     pub created: Index,
     /// When the key expires. `None` if the write has left that as it was: an increment or a
     /// [`Replace`](super::Action::Replace) of a key that existed.
-    pub end: Option<KeyEnd<'a>>,
+    pub end: Option<Expiry<'a>>,
 }
 
 impl WatchQuery {
@@ -68,10 +68,10 @@ impl WatchQuery {
     }
 
     /// Reads what [`WatchQuery::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &[u8]) -> Result<WatchQuery, Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<WatchQuery, DecodeError> {
         let mut reader = ByteReader::new(bytes);
-        let keys = KeyRange::read(&mut reader)?;
-        let is_detailed = reader.left() > 0;
+        let keys = KeyRange::decode_from(&mut reader)?;
+        let is_detailed = reader.remaining() > 0;
         if is_detailed && !reader.bool("details")? {
             return Err(reader.invalid("details", 1, 0));
         }
@@ -81,28 +81,28 @@ impl WatchQuery {
 }
 
 impl<'a> DetailedEvent<'a> {
-    /// Appends the changes that the command of an entry made, like [`Event::add`]. `rewritten` and
-    /// `swept` are what the machine said after the entry: see
-    /// [`Machine::rewritten`](super::Machine::rewritten) and [`Machine::swept`](super::Machine::swept).
-    pub fn add(
+    /// Appends the changes that the command of an entry made, like [`Event::collect_from_entry`]. `creation_indexes` and
+    /// `range_deleted_keys` are what the machine said after the entry: see
+    /// [`Machine::creation_indexes`](super::Machine::creation_indexes) and [`Machine::range_deleted_keys`](super::Machine::range_deleted_keys).
+    pub fn collect_from_entry(
         entry: EntryRef<'a>,
-        answer: &'a [u8],
-        rewritten: &mut impl Iterator<Item = Index>,
-        swept: &mut impl Iterator<Item = &'a [u8]>,
+        response: &'a [u8],
+        creation_indexes: &mut impl Iterator<Item = Index>,
+        range_deleted_keys: &mut impl Iterator<Item = &'a [u8]>,
         events: &mut Vec<DetailedEvent<'a>>,
     ) {
-        each_event(entry, answer, swept, &mut |event, end| {
-            let written = match event.kind {
+        for_each_event(entry, response, range_deleted_keys, &mut |event, expiry| {
+            let details = match event.kind {
                 EventKind::Put { version: 1, .. } => {
-                    Some(Written { created: event.index, end: end.or(Some(KeyEnd::Never)) })
+                    Some(WriteDetails { created: event.index, end: expiry.or(Some(Expiry::Never)) })
                 }
                 EventKind::Put { .. } => {
-                    let created = rewritten.next().expect("each such write has one");
-                    Some(Written { created, end })
+                    let created = creation_indexes.next().expect("each such write has one");
+                    Some(WriteDetails { created, end: expiry })
                 }
                 EventKind::Deleted | EventKind::Expired => None,
             };
-            events.push(DetailedEvent { event, written });
+            events.push(DetailedEvent { event, written: details });
         });
     }
 
@@ -112,41 +112,42 @@ impl<'a> DetailedEvent<'a> {
     ///
     /// If a field has 4 GiB or more: that has no encoding.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        let (EventKind::Put { version, value }, Some(written)) = (&self.event.kind, &self.written)
+        let (EventKind::Put { version, value }, Some(details)) = (&self.event.kind, &self.written)
         else {
             return self.event.encode(out);
         };
-        out.put_u8(WRITTEN);
+        out.put_u8(DETAILED_PUT);
         out.put_u64_le(self.event.index.0);
         out.put_long_bytes(self.event.key);
         out.put_u64_le(*version);
-        out.put_u64_le(written.created.0);
-        match written.end {
-            Some(end) => end.encode(out),
-            None => out.put_u8(UNCHANGED),
+        out.put_u64_le(details.created.0);
+        match details.end {
+            Some(expiry) => expiry.encode(out),
+            None => out.put_u8(EXPIRY_UNCHANGED),
         }
         out.put_long_bytes(value);
     }
 
     /// How long the encoding is.
     #[must_use]
-    pub fn encoded_bytes(&self) -> usize {
-        let details = self.written.map_or(0, |it| 8 + it.end.map_or(1, |end| end.encoded_bytes()));
-        self.event.encoded_bytes() + details
+    pub fn encoded_len(&self) -> usize {
+        let details_len =
+            self.written.map_or(0, |write| 8 + write.end.map_or(1, |expiry| expiry.encoded_len()));
+        self.event.encoded_len() + details_len
     }
 
     /// Reads events that were encoded one after the other.
-    pub fn decode_all(bytes: &'a [u8]) -> Result<Vec<DetailedEvent<'a>>, Malformed> {
+    pub fn decode_all(bytes: &'a [u8]) -> Result<Vec<DetailedEvent<'a>>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let mut events = Vec::new();
-        while reader.left() > 0 {
+        while reader.remaining() > 0 {
             events.push(DetailedEvent::decode(&mut reader)?);
         }
         Ok(events)
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<DetailedEvent<'a>, Malformed> {
-        if reader.clone().u8("event")? != WRITTEN {
+    fn decode(reader: &mut ByteReader<'a>) -> Result<DetailedEvent<'a>, DecodeError> {
+        if reader.clone().u8("event")? != DETAILED_PUT {
             let event = Event::decode(reader)?;
             return match event.kind {
                 EventKind::Put { .. } => Err(reader.invalid("event", 1, 1)),
@@ -158,15 +159,15 @@ impl<'a> DetailedEvent<'a> {
         let key = read_key(reader)?;
         let version = reader.u64("version")?;
         let created = Index(reader.u64("creation index")?);
-        let end = match reader.clone().u8("end of the key")? {
-            UNCHANGED => {
+        let expiry = match reader.clone().u8("end of the key")? {
+            EXPIRY_UNCHANGED => {
                 reader.u8("end of the key")?;
                 None
             }
-            _ => Some(KeyEnd::decode(reader)?),
+            _ => Some(Expiry::decode(reader)?),
         };
-        let value = Cow::Borrowed(reader.long_bytes("value", VALUE_BOUND)?);
+        let value = Cow::Borrowed(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?);
         let event = Event { index, key, kind: EventKind::Put { version, value } };
-        Ok(DetailedEvent { event, written: Some(Written { created, end }) })
+        Ok(DetailedEvent { event, written: Some(WriteDetails { created, end: expiry }) })
     }
 }

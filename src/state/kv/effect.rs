@@ -2,7 +2,7 @@
 //! doesn't have the request, but its *effects* on keys, and its answer.
 //!
 //! While the leader executes a request, it collects the effects in an [`EffectLog`]. That becomes the command of
-//! an entry, which every node decodes as an [`Executed`], and whose [`Effect`]s it applies:
+//! an entry, which every node decodes as an [`ExecutedCommand`], and whose [`Effect`]s it applies:
 //!
 //! ```text
 //! EXECUTED | session and number, if any | answer | KEY key | effect | effect | KEY key | effect ...
@@ -14,14 +14,14 @@
 use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
-use raft_model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, EntryRef, Index, LogTime, PutBytes};
 
-use super::fields::{MAX_COMMAND_BYTES, VALUE_BOUND, read_key};
-use super::lifetime::KeyEnd;
+use super::expiry::Expiry;
+use super::limits::{MAX_COMMAND_BYTES, MAX_ENCODED_VALUE_BYTES, read_key};
 use super::map::MapKind;
-use super::{CommandRefusal, SessionPart};
-use crate::machine::fields::reader_after;
-use crate::machine::users::command_of;
+use super::{CommandRejection, SessionHeader};
+use crate::machine::fields::reader_after_tag;
+use crate::machine::users::extract_command;
 
 /// The first byte of a request that a node is to execute: a write, or a query.
 pub const EXECUTE: u8 = 12;
@@ -29,17 +29,17 @@ pub const EXECUTE: u8 = 12;
 /// The same for a request of etcd's API. As the query of a scan, it begins a poll for changes.
 pub const EXECUTE_ETCD: u8 = 14;
 
-/// The first byte of an [`Executed`] command, and that of its answer.
+/// The first byte of an [`ExecutedCommand`] command, and that of its answer.
 const EXECUTED: u8 = 11;
 /// The first byte of the answer to an executed command.
-pub const EXECUTED_ANSWER: u8 = 20;
+pub const EXECUTED_RESPONSE: u8 = 20;
 
 // The tags of the encoded effects. `KEY` is no effect: it names the key of the effects that follow.
 const KEY: u8 = 1;
 const PUT: u8 = 2;
 const DELETE: u8 = 3;
 const EXPIRE: u8 = 4;
-const SET_END: u8 = 5;
+const SET_EXPIRY: u8 = 5;
 const SET_FIELD: u8 = 6;
 const REMOVE_FIELDS: u8 = 7;
 const COPY_MAP: u8 = 8;
@@ -65,7 +65,7 @@ pub enum Effect<'a> {
     /// Deletes the key, because its time to live has ended.
     Expire,
     /// Sets the key's expiry, if the key exists. `None` is never.
-    SetEnd(Option<LogTime>),
+    SetExpiry(Option<LogTime>),
     /// Sets a field of its map. A value of another kind is replaced.
     SetField {
         /// The kind of the map.
@@ -91,7 +91,7 @@ pub enum Effect<'a> {
         /// The value.
         value: &'a [u8],
         /// The expiry. If it names a session, the leader has checked that the session is open.
-        end: KeyEnd<'a>,
+        expiry: Expiry<'a>,
     },
     /// Deletes the key. Nodes keep the old version in their journal, for clients of etcd.
     JournaledDelete,
@@ -109,68 +109,73 @@ pub enum Effect<'a> {
 
 /// The command that a leader makes of what it has executed. No client can send one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Executed<'a> {
+pub struct ExecutedCommand<'a> {
     /// The session and number of the client's request.
-    pub session: Option<SessionPart<'a>>,
+    pub session: Option<SessionHeader<'a>>,
     /// The answer that a repeated request gets. Empty if there is no room to remember it.
-    pub answer: &'a [u8],
-    /// The encoded effects. [`Executed::decode`] has checked them, so reading them again can't fail.
+    pub response: &'a [u8],
+    /// The encoded effects. [`ExecutedCommand::decode`] has checked them, so reading them again can't fail.
     effects: &'a [u8],
     /// The number of these effects.
-    count: usize,
+    effect_count: usize,
 }
 
-impl<'a> Executed<'a> {
+impl<'a> ExecutedCommand<'a> {
     /// Whether an encoded command is of this kind.
     #[must_use]
-    pub fn is_kind_of(command: &[u8]) -> bool {
+    pub fn matches_tag(command: &[u8]) -> bool {
         command.first() == Some(&EXECUTED)
     }
 
     /// What the leader has executed for this entry, if it is such an entry.
     #[must_use]
-    pub fn of(entry: EntryRef<'a>) -> Option<Executed<'a>> {
-        let command = command_of(entry).filter(|command| Executed::is_kind_of(command))?;
-        Executed::decode(command).ok()
+    pub fn from_entry(entry: EntryRef<'a>) -> Option<ExecutedCommand<'a>> {
+        let command =
+            extract_command(entry).filter(|command| ExecutedCommand::matches_tag(command))?;
+        ExecutedCommand::decode(command).ok()
     }
 
     /// The encoding. docs/state-machine.md describes it byte by byte.
-    pub fn encode(session: Option<&SessionPart<'_>>, answer: &[u8], log: &EffectLog) -> Vec<u8> {
+    pub fn encode(
+        session: Option<&SessionHeader<'_>>,
+        response: &[u8],
+        log: &EffectLog,
+    ) -> Vec<u8> {
         // This is a guess for the tag, the session and the length of the answer.
-        const HEAD_BYTES: usize = 128;
-        let mut out = Vec::with_capacity(HEAD_BYTES + answer.len() + log.bytes.len());
+        const HEADER_BYTES: usize = 128;
+        let mut out = Vec::with_capacity(HEADER_BYTES + response.len() + log.bytes.len());
         out.put_u8(EXECUTED);
-        SessionPart::encode(session, &mut out);
-        out.put_long_bytes(answer);
+        SessionHeader::encode(session, &mut out);
+        out.put_long_bytes(response);
         out.put_slice(&log.bytes);
         out
     }
 
     /// Reads the command, and checks all its effects.
-    pub fn decode(bytes: &'a [u8]) -> Result<Executed<'a>, Malformed> {
-        let mut reader = reader_after(EXECUTED, "operation", bytes)?;
-        let session = SessionPart::decode(&mut reader)?;
-        let answer = reader.long_bytes("answer", VALUE_BOUND)?;
-        if answer.first().is_some_and(|first| *first != EXECUTED_ANSWER) {
-            return Err(reader.invalid("answer", answer.len(), answer[0].into()));
+    pub fn decode(bytes: &'a [u8]) -> Result<ExecutedCommand<'a>, DecodeError> {
+        let mut reader = reader_after_tag(EXECUTED, "operation", bytes)?;
+        let session = SessionHeader::decode(&mut reader)?;
+        let response = reader.long_bytes("answer", MAX_ENCODED_VALUE_BYTES)?;
+        if response.first().is_some_and(|first| *first != EXECUTED_RESPONSE) {
+            return Err(reader.invalid("answer", response.len(), response[0].into()));
         }
         let effects = &bytes[reader.offset()..];
         let mut key: &[u8] = &[];
-        let mut count = 0;
-        while reader.left() > 0 {
+        let mut effect_count = 0;
+        while reader.remaining() > 0 {
             read_effect(&mut reader, &mut key)?;
-            count += 1;
+            effect_count += 1;
         }
-        Ok(Executed { session, answer, effects, count })
+        Ok(ExecutedCommand { session, response, effects, effect_count })
     }
 
     /// The effects in order, each with its key.
     pub fn effects(&self) -> impl Iterator<Item = (&'a [u8], Effect<'a>)> + use<'a> {
-        effects(self.effects)
+        decode_effects(self.effects)
     }
 
     /// Whether it has effects of etcd. An entry never mixes those with effects of Redis.
-    pub fn is_of_etcd(&self) -> bool {
+    pub fn has_etcd_effects(&self) -> bool {
         // Both kinds may begin by deleting an expired key.
         let first =
             self.effects().map(|(_, effect)| effect).find(|effect| *effect != Effect::Expire);
@@ -182,28 +187,33 @@ impl<'a> Executed<'a> {
 
     /// How many effects there are.
     #[must_use]
-    pub const fn count(&self) -> usize {
-        self.count
+    pub const fn effect_count(&self) -> usize {
+        self.effect_count
     }
 }
 
 /// Appends what the state machine answers to an executed command with this session and answer.
-pub(crate) fn put_answer(session: Option<&SessionPart<'_>>, answer: &[u8], out: &mut BytesMut) {
+pub(crate) fn put_response(
+    session: Option<&SessionHeader<'_>>,
+    response: &[u8],
+    out: &mut BytesMut,
+) {
     match session {
         // The answer was too long to remember, so a retry learns only that its number is forgotten.
-        Some(part) if answer.is_empty() => {
-            CommandRefusal::NumberForgotten { lowest: part.number + 1 }.encode(out);
+        Some(part) if response.is_empty() => {
+            CommandRejection::NumberForgotten { lowest: part.number + 1 }.encode(out);
         }
-        _ => out.put_slice(answer),
+        _ => out.put_slice(response),
     }
 }
 
 /// Iterates over encoded effects that are known to be valid.
-fn effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+fn decode_effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
     let mut reader = ByteReader::new(bytes);
     let mut key = &[][..];
     std::iter::from_fn(move || {
-        (reader.left() > 0).then(|| read_effect(&mut reader, &mut key).expect("they were checked"))
+        (reader.remaining() > 0)
+            .then(|| read_effect(&mut reader, &mut key).expect("they were checked"))
     })
 }
 
@@ -213,7 +223,7 @@ fn effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
 fn read_effect<'a>(
     reader: &mut ByteReader<'a>,
     key: &mut &'a [u8],
-) -> Result<(&'a [u8], Effect<'a>), Malformed> {
+) -> Result<(&'a [u8], Effect<'a>), DecodeError> {
     let mut tag = reader.u8("effect")?;
     if tag == KEY {
         *key = read_key(reader)?;
@@ -221,19 +231,22 @@ fn read_effect<'a>(
     }
     let effect = match tag {
         PUBLISH => {
-            let channel = reader.long_bytes("channel", VALUE_BOUND)?;
-            return Ok((channel, Effect::Publish(reader.long_bytes("message", VALUE_BOUND)?)));
+            let channel = reader.long_bytes("channel", MAX_ENCODED_VALUE_BYTES)?;
+            return Ok((
+                channel,
+                Effect::Publish(reader.long_bytes("message", MAX_ENCODED_VALUE_BYTES)?),
+            ));
         }
         COMPACT => return Ok((b"", Effect::Compact(Index(reader.u64("revision")?)))),
         // All other effects need a key.
         _ if key.is_empty() => return Err(reader.invalid("effect", 1, tag.into())),
-        PUT => Effect::Put(reader.long_bytes("value", VALUE_BOUND)?),
+        PUT => Effect::Put(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
         DELETE => Effect::Delete,
         EXPIRE => Effect::Expire,
-        SET_END => Effect::SetEnd(match KeyEnd::decode(reader)? {
-            KeyEnd::Never => None,
-            KeyEnd::At(time) => Some(time),
-            KeyEnd::WithSession(_) => {
+        SET_EXPIRY => Effect::SetExpiry(match Expiry::decode(reader)? {
+            Expiry::Never => None,
+            Expiry::At(time) => Some(time),
+            Expiry::WithSession(_) => {
                 // Only `JournaledPut` can give a key to a session.
                 // The error reports the byte with which such an expiry is encoded.
                 let session_tag = 2;
@@ -242,27 +255,30 @@ fn read_effect<'a>(
         }),
         SET_FIELD => Effect::SetField {
             kind: MapKind::decode(reader)?,
-            field: reader.long_bytes("field", VALUE_BOUND)?,
-            value: reader.long_bytes("value", VALUE_BOUND)?,
+            field: reader.long_bytes("field", MAX_ENCODED_VALUE_BYTES)?,
+            value: reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?,
         },
         REMOVE_FIELDS => {
-            let first = reader.long_bytes("first field", VALUE_BOUND)?;
-            let last = reader.long_bytes("last field", VALUE_BOUND)?;
+            let first = reader.long_bytes("first field", MAX_ENCODED_VALUE_BYTES)?;
+            let last = reader.long_bytes("last field", MAX_ENCODED_VALUE_BYTES)?;
             // A range of one field is encoded with an empty last field.
             Effect::RemoveFields { first, last: if last.is_empty() { first } else { last } }
         }
         COPY_MAP => Effect::CopyMap(read_key(reader)?),
         JOURNALED_PUT => {
-            let end = KeyEnd::decode(reader)?;
-            Effect::JournaledPut { end, value: reader.long_bytes("value", VALUE_BOUND)? }
+            let expiry = Expiry::decode(reader)?;
+            Effect::JournaledPut {
+                expiry,
+                value: reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?,
+            }
         }
         PATCH => {
             let offset = reader.u32("offset")?;
             // The patch must end within the longest possible value.
-            let Some(room) = VALUE_BOUND.checked_sub(offset) else {
+            let Some(max_len) = MAX_ENCODED_VALUE_BYTES.checked_sub(offset) else {
                 return Err(reader.invalid("offset", 4, offset.into()));
             };
-            Effect::Patch { offset, bytes: reader.long_bytes("bytes", room)? }
+            Effect::Patch { offset, bytes: reader.long_bytes("bytes", max_len)? }
         }
         JOURNALED_DELETE => Effect::JournaledDelete,
         _ => return Err(reader.invalid("effect", 1, tag.into())),
@@ -276,7 +292,7 @@ pub struct EffectLog {
     /// The encoded effects so far.
     bytes: Vec<u8>,
     /// The key that was named last; empty if the next effect must name its own.
-    key: Vec<u8>,
+    current_key: Vec<u8>,
     /// Where in `bytes` the last change is, if it is a put that the next put of the same key may replace.
     last_put: Option<Range<usize>>,
 }
@@ -289,13 +305,13 @@ impl EffectLog {
     }
 
     /// How many effects it has.
-    pub fn count(&self) -> usize {
-        effects(&self.bytes).count()
+    pub fn effect_count(&self) -> usize {
+        decode_effects(&self.bytes).count()
     }
 
     /// Whether the last effect with a key had this one.
-    pub fn ends_with_key(&self, key: &[u8]) -> bool {
-        self.key == key
+    pub fn is_current_key(&self, key: &[u8]) -> bool {
+        self.current_key == key
     }
 
     /// Appends an effect. For [`Effect::Publish`], `key` is the channel.
@@ -304,8 +320,8 @@ impl EffectLog {
         // A message, such as the put's own notification, may lie between two puts that are merged.
         let last_put = self.last_put.take_if(|_| !matches!(effect, Effect::Publish(_)));
         let needs_key = !matches!(effect, Effect::Publish(_) | Effect::Compact(_));
-        if self.key != key && needs_key {
-            key.clone_into(&mut self.key);
+        if self.current_key != key && needs_key {
+            key.clone_into(&mut self.current_key);
             out.put_u8(KEY);
             out.put_long_bytes(key);
         } else if let (Effect::Put(_), Some(replaced)) = (effect, last_put) {
@@ -325,9 +341,9 @@ impl EffectLog {
             }
             Effect::Delete => (DELETE, &[]),
             Effect::Expire => (EXPIRE, &[]),
-            Effect::SetEnd(end) => {
-                out.put_u8(SET_END);
-                return end.map_or(KeyEnd::Never, KeyEnd::At).encode(out);
+            Effect::SetExpiry(expiry) => {
+                out.put_u8(SET_EXPIRY);
+                return expiry.map_or(Expiry::Never, Expiry::At).encode(out);
             }
             Effect::SetField { kind, field, value } => {
                 // The tag is written here, so that the kind can be the one byte before the strings.
@@ -340,9 +356,9 @@ impl EffectLog {
             }
             Effect::CopyMap(source) => (COPY_MAP, &[source]),
             Effect::Publish(message) => (PUBLISH, &[key, message]),
-            Effect::JournaledPut { value, end } => {
+            Effect::JournaledPut { value, expiry } => {
                 out.put_u8(JOURNALED_PUT);
-                end.encode(out);
+                expiry.encode(out);
                 return out.put_long_bytes(value);
             }
             Effect::Patch { offset, bytes } => {
@@ -360,25 +376,25 @@ impl EffectLog {
         parts.iter().for_each(|part| out.put_long_bytes(part));
     }
 
-    /// Returns the present position, to which [`EffectLog::cut`] can roll the log back.
-    pub fn mark(&mut self) -> usize {
+    /// Returns the present position, to which [`EffectLog::rollback_to`] can roll the log back.
+    pub fn savepoint(&mut self) -> usize {
         // A later put must not replace one before the mark.
         self.last_put = None;
         self.bytes.len()
     }
 
-    /// The effects after a [mark](EffectLog::mark).
-    pub fn since(&self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+    /// The effects after a [mark](EffectLog::savepoint).
+    pub fn effects_since(&self, savepoint: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
         // Decode from the start, because the key of the first effect may be named before the mark.
-        effects(&self.bytes).skip(effects(&self.bytes[..mark]).count())
+        decode_effects(&self.bytes).skip(decode_effects(&self.bytes[..savepoint]).count())
     }
 
-    /// Drops the effects after a [mark](EffectLog::mark), and returns those before it.
-    pub fn cut(&mut self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
-        self.bytes.truncate(mark);
+    /// Drops the effects after a [mark](EffectLog::savepoint), and returns those before it.
+    pub fn rollback_to(&mut self, savepoint: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+        self.bytes.truncate(savepoint);
         // The last key may have been named in the dropped part.
-        self.key.clear();
+        self.current_key.clear();
         self.last_put = None;
-        effects(&self.bytes)
+        decode_effects(&self.bytes)
     }
 }

@@ -1,20 +1,20 @@
 //! The changes of keys, as watching clients are told.
 //!
 //! A node makes them of its [record of changes](super::changes). A program that applies entries itself derives
-//! them from each entry and its answer, with [`Event::add`].
+//! them from each entry and its answer, with [`Event::collect_from_entry`].
 
 use std::borrow::Cow;
 
-use raft_model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, EntryRef, Index, LogTime, PutBytes};
 
 use super::action::Action;
-use super::answer::Answer;
 use super::command::Command;
-use super::fields::{VALUE_BOUND, read_key};
-use super::lifetime::{KeyEnd, Lifetime};
+use super::expiry::{Expiry, ExpiryPolicy};
+use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 use super::operation::Operation;
+use super::response::Response;
 use super::transaction::Transaction;
-use crate::machine::users::command_of;
+use crate::machine::users::extract_command;
 
 const PUT: u8 = 1;
 const DELETED: u8 = 2;
@@ -48,18 +48,18 @@ pub enum EventKind<'a> {
 }
 
 impl<'a> Event<'a> {
-    /// Appends the changes that the command of an entry made, in order. `answer` is what the
+    /// Appends the changes that the command of an entry made, in order. `response` is what the
     /// machine answered to this entry. Leave out retries, which get the answer to an earlier entry:
     /// they change nothing.
     ///
     /// The keys that [`DeleteRange`](super::Action::DeleteRange) deleted aren't among them, because the
-    /// answer doesn't name them: [`DetailedEvent::add`](super::DetailedEvent::add) has them.
+    /// answer doesn't name them: [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) has them.
     ///
     /// ```
     /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
     /// use std::borrow::Cow;
     /// use bytes::BytesMut;
-    /// use raft_node::kv::{Answer, Command, Event, EventKind, Operation};
+    /// use raft_node::kv::{Response, Command, Event, EventKind, Operation};
     /// use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
     ///
     /// let mut command = Vec::new();
@@ -69,16 +69,22 @@ impl<'a> Event<'a> {
     /// let mut entry = BytesMut::new();
     /// EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(0) }.encode(&command, &mut entry);
     /// let mut answer = Vec::new();
-    /// Answer::Put { version: 3 }.encode(&mut answer);
+    /// Response::Put { version: 3 }.encode(&mut answer);
     ///
     /// let mut events = Vec::new();
-    /// Event::add(EntryRef::read(&entry)?, &answer, &mut events);
+    /// Event::collect_from_entry(EntryRef::read(&entry)?, &answer, &mut events);
     /// let kind = EventKind::Put { version: 3, value: Cow::Borrowed(b"v") };
     /// assert_eq!(events, [Event { index: Index(5), key: b"k", kind }]);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn add(entry: EntryRef<'a>, answer: &'a [u8], events: &mut Vec<Event<'a>>) {
-        each_event(entry, answer, &mut std::iter::empty(), &mut |event, _| events.push(event));
+    pub fn collect_from_entry(
+        entry: EntryRef<'a>,
+        response: &'a [u8],
+        events: &mut Vec<Event<'a>>,
+    ) {
+        for_each_event(entry, response, &mut std::iter::empty(), &mut |event, _| {
+            events.push(event)
+        });
     }
 
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
@@ -102,25 +108,25 @@ impl<'a> Event<'a> {
 
     /// How long the encoding is.
     #[must_use]
-    pub fn encoded_bytes(&self) -> usize {
-        let put = match &self.kind {
+    pub fn encoded_len(&self) -> usize {
+        let put_len = match &self.kind {
             EventKind::Put { value, .. } => 8 + 4 + value.len(),
             EventKind::Deleted | EventKind::Expired => 0,
         };
-        1 + 8 + 4 + self.key.len() + put
+        1 + 8 + 4 + self.key.len() + put_len
     }
 
     /// Reads events that were encoded one after the other.
-    pub fn decode_all(bytes: &'a [u8]) -> Result<Vec<Event<'a>>, Malformed> {
+    pub fn decode_all(bytes: &'a [u8]) -> Result<Vec<Event<'a>>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let mut events = Vec::new();
-        while reader.left() > 0 {
+        while reader.remaining() > 0 {
             events.push(Event::decode(&mut reader)?);
         }
         Ok(events)
     }
 
-    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Event<'a>, Malformed> {
+    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Event<'a>, DecodeError> {
         let kind = reader.u8("event")?;
         if !(PUT..=EXPIRED).contains(&kind) {
             return Err(reader.invalid("event", 1, u64::from(kind)));
@@ -130,7 +136,7 @@ impl<'a> Event<'a> {
         let kind = match kind {
             PUT => EventKind::Put {
                 version: reader.u64("version")?,
-                value: Cow::Borrowed(reader.long_bytes("value", VALUE_BOUND)?),
+                value: Cow::Borrowed(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
             },
             DELETED => EventKind::Deleted,
             _ => EventKind::Expired,
@@ -139,34 +145,42 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Calls `each` for the changes that the command of an entry made, in order. With a write comes when
-/// the key expires; `None` if the write leaves that as it is. `swept` has the keys that were deleted
-/// with ranges, as [`Machine::swept`](super::Machine::swept) has them.
-pub(super) fn each_event<'a>(
+/// Calls `visit` for the changes that the command of an entry made, in order. With a write comes when
+/// the key expires; `None` if the write leaves that as it is. `range_deleted_keys` has the keys that were deleted
+/// with ranges, as [`Machine::range_deleted_keys`](super::Machine::range_deleted_keys) has them.
+pub(super) fn for_each_event<'a>(
     entry: EntryRef<'a>,
-    answer: &'a [u8],
-    swept: &mut impl Iterator<Item = &'a [u8]>,
-    each: &mut impl FnMut(Event<'a>, Option<KeyEnd<'a>>),
+    response: &'a [u8],
+    range_deleted_keys: &mut impl Iterator<Item = &'a [u8]>,
+    visit: &mut impl FnMut(Event<'a>, Option<Expiry<'a>>),
 ) {
-    let Some(command) = command_of(entry) else { return };
+    let Some(command) = extract_command(entry) else { return };
     let index = entry.id().index;
     // An applied entry can be decoded, and so can the answer, unless the session was another user's.
-    let (Ok(command), Ok(answer)) = (Command::decode(command), Answer::decode(answer)) else {
+    let (Ok(command), Ok(response)) = (Command::decode(command), Response::decode(response)) else {
         return;
     };
     let (Command::Change { session, .. } | Command::Transact { session, .. }) = command else {
         return;
     };
-    let source = Source { time: entry.time(), session: session.map(|part| part.id.name) };
-    let mut add = |operation: &Operation<'a>, end, answer: &Answer<'_>| {
-        if let Some(kind) = what_happened(operation, answer) {
-            each(Event { index, key: operation.key(), kind }, end);
+    let context = ExpiryContext { time: entry.time(), session: session.map(|part| part.id.name) };
+    let mut emit_event = |operation: &Operation<'a>, expiry, response: &Response<'_>| {
+        if let Some(kind) = event_kind(operation, response) {
+            visit(Event { index, key: operation.key(), kind }, expiry);
         }
     };
     match command {
-        Command::Change { operation, .. } => add(&operation, source.end(&operation), &answer),
+        Command::Change { operation, .. } => {
+            emit_event(&operation, context.new_expiry(&operation), &response)
+        }
         Command::Transact { transaction, .. } => {
-            each_change(&transaction, &answer, source, swept, &mut add);
+            for_each_operation(
+                &transaction,
+                &response,
+                context,
+                range_deleted_keys,
+                &mut emit_event,
+            );
         }
         Command::OpenSession { .. } | Command::CloseSession(_) => {}
     }
@@ -174,70 +188,71 @@ pub(super) fn each_event<'a>(
 
 /// What the lifetimes in a command refer to.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct ExpiryContext<'a> {
     time: LogTime,
     session: Option<&'a [u8]>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> ExpiryContext<'a> {
     /// When the key of an operation expires from then on; `None` if that stays as it was.
-    fn end(&self, operation: &Operation<'_>) -> Option<KeyEnd<'a>> {
+    fn new_expiry(&self, operation: &Operation<'_>) -> Option<Expiry<'a>> {
         match operation {
-            Operation::Put { .. } | Operation::CompareAndSwap { .. } => Some(KeyEnd::Never),
-            Operation::PutFor { lifetime, .. } | Operation::SetLifetime { lifetime, .. } => {
-                match lifetime {
-                    Lifetime::Permanent => Some(KeyEnd::Never),
-                    Lifetime::TimeToLive(time) => Some(KeyEnd::At(self.time + *time)),
-                    Lifetime::Session => self.session.map(KeyEnd::WithSession),
-                }
-            }
+            Operation::Put { .. } | Operation::CompareAndSwap { .. } => Some(Expiry::Never),
+            Operation::PutFor { lifetime: policy, .. }
+            | Operation::SetLifetime { lifetime: policy, .. } => match policy {
+                ExpiryPolicy::Permanent => Some(Expiry::Never),
+                ExpiryPolicy::TimeToLive(ttl) => Some(Expiry::At(self.time + *ttl)),
+                ExpiryPolicy::Session => self.session.map(Expiry::WithSession),
+            },
             Operation::Delete { .. } | Operation::Increment { .. } => None,
         }
     }
 }
 
-/// Calls `each` for the operations that a transaction carried out, with the ends of their keys and
+/// Calls `visit` for the operations that a transaction carried out, with the ends of their keys and
 /// their answers.
-fn each_change<'a>(
+fn for_each_operation<'a>(
     transaction: &Transaction<'a>,
-    answer: &Answer<'_>,
-    source: Source<'a>,
-    swept: &mut impl Iterator<Item = &'a [u8]>,
-    each: &mut impl FnMut(&Operation<'a>, Option<KeyEnd<'a>>, &Answer<'_>),
+    response: &Response<'_>,
+    context: ExpiryContext<'a>,
+    range_deleted_keys: &mut impl Iterator<Item = &'a [u8]>,
+    visit: &mut impl FnMut(&Operation<'a>, Option<Expiry<'a>>, &Response<'_>),
 ) {
-    let Answer::Transacted { matched, answers } = answer else { return };
-    for (action, answer) in transaction.actions(*matched).zip(answers) {
+    let Response::Transacted { matched, answers: responses } = response else { return };
+    for (action, response) in transaction.actions(*matched).zip(responses) {
         match action {
             Action::Get { .. } => {}
             Action::Change(operation) | Action::Attempt(operation) => {
-                each(&operation, source.end(&operation), answer);
+                visit(&operation, context.new_expiry(&operation), response);
             }
-            Action::Replace { key, value } => each(&Operation::Put { key, value }, None, answer),
+            Action::Replace { key, value } => visit(&Operation::Put { key, value }, None, response),
             Action::PutWithSession { key, value, session } => {
-                let end = Some(KeyEnd::WithSession(session));
-                each(&Operation::Put { key, value }, end, answer);
+                let expiry = Some(Expiry::WithSession(session));
+                visit(&Operation::Put { key, value }, expiry, response);
             }
             Action::DeleteRange { .. } => {
-                for key in swept.by_ref().take_while(|key| !key.is_empty()) {
-                    each(&Operation::Delete { key }, None, answer);
+                for key in range_deleted_keys.by_ref().take_while(|key| !key.is_empty()) {
+                    visit(&Operation::Delete { key }, None, response);
                 }
             }
-            Action::Nested(transaction) => each_change(&transaction, answer, source, swept, each),
+            Action::Nested(transaction) => {
+                for_each_operation(&transaction, response, context, range_deleted_keys, visit)
+            }
         }
     }
 }
 
 /// What an operation did to its key, if anything, according to its answer.
-fn what_happened<'a>(operation: &Operation<'a>, answer: &Answer<'_>) -> Option<EventKind<'a>> {
+fn event_kind<'a>(operation: &Operation<'a>, response: &Response<'_>) -> Option<EventKind<'a>> {
     let put = |version: &u64, value| Some(EventKind::Put { version: *version, value });
-    match answer {
-        Answer::Put { version } | Answer::Swapped { version } => {
+    match response {
+        Response::Put { version } | Response::Swapped { version } => {
             put(version, Cow::Borrowed(operation.value()?))
         }
-        Answer::Incremented { value, version } => {
+        Response::Incremented { value, version } => {
             put(version, Cow::Owned(value.to_string().into_bytes()))
         }
-        Answer::Deleted { existed: true } => Some(EventKind::Deleted),
+        Response::Deleted { existed: true } => Some(EventKind::Deleted),
         _ => None,
     }
 }

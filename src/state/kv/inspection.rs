@@ -3,21 +3,21 @@
 
 use std::time::Duration;
 
-use raft_model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, LogId, LogTime, PutBytes};
 
 use super::KeyRange;
-use super::fields::{
-    MAX_KEY_BYTES, MAX_KEYS, VALUE_BOUND, put_capped_timeout, put_id, put_timeout, read_id,
-    read_key, read_session_name, read_timeout, read_up_to, reader_after,
+use super::expiry::Expiry;
+use super::limits::{
+    MAX_ENCODED_VALUE_BYTES, MAX_KEY_BYTES, MAX_KEYS, put_capped_timeout, put_log_id, put_timeout,
+    read_bounded_u8, read_key, read_log_id, read_session_name, read_timeout, reader_after_tag,
 };
-use super::lifetime::KeyEnd;
 
 /// The first byte of the query, and that of each page of its answer.
 const INSPECTION: u8 = 9;
-const INSPECTED: u8 = 40;
+const RESPONSE_PAGE: u8 = 40;
 
 const KEYS_ONLY: u8 = 1;
-const COUNTED: u8 = 2;
+const COUNT_ALL: u8 = 2;
 
 /// The first byte of each part of the answer.
 const KEY: u8 = 1;
@@ -43,7 +43,7 @@ const SESSION: u8 = 6;
 /// assert!(Machine::new().inspect(&inspection, &mut position, 65_536, &mut page).is_last);
 /// let end = InspectedPart::RangeEnd { has_more: false, keys: 0 };
 /// assert_eq!(InspectedPage::decode(&page)?.parts, [end, InspectedPart::Session(None)]);
-/// # Ok::<(), raft_node::model::Malformed>(())
+/// # Ok::<(), raft_node::model::DecodeError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Inspection<'a> {
@@ -116,7 +116,7 @@ pub struct InspectedKey<'a> {
     /// Which entry wrote it last.
     pub mod_index: Index,
     /// When it expires.
-    pub end: KeyEnd<'a>,
+    pub end: Expiry<'a>,
     /// The length of its value.
     pub length: u32,
     /// Its value; `None` if only the keys were asked for.
@@ -151,28 +151,28 @@ impl<'a> RangeQuery<'a> {
 
     fn encode(&self, out: &mut impl PutBytes) {
         let keys_only = if self.keys_only { KEYS_ONLY } else { 0 };
-        out.put_u8(keys_only | if self.is_counted { COUNTED } else { 0 });
+        out.put_u8(keys_only | if self.is_counted { COUNT_ALL } else { 0 });
         out.put_long_bytes(self.from);
         out.put_long_bytes(self.to);
         out.put_u32_le(self.limit);
         out.put_u32_le(self.max_bytes);
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<RangeQuery<'a>, Malformed> {
-        let flags = read_up_to(KEYS_ONLY | COUNTED, "flags", reader)?;
+    fn decode(reader: &mut ByteReader<'a>) -> Result<RangeQuery<'a>, DecodeError> {
+        let flags = read_bounded_u8(KEYS_ONLY | COUNT_ALL, "flags", reader)?;
         Ok(RangeQuery {
             from: reader.long_bytes("from", MAX_KEY_BYTES)?,
             to: reader.long_bytes("to", MAX_KEY_BYTES + 1)?,
             limit: reader.u32("limit")?,
             max_bytes: reader.u32("bytes")?,
             keys_only: flags & KEYS_ONLY != 0,
-            is_counted: flags & COUNTED != 0,
+            is_counted: flags & COUNT_ALL != 0,
         })
     }
 }
 
 /// The encoded length of the shortest range.
-const RANGE_LEAST_BYTES: usize = 1 + 4 * 4;
+const MIN_RANGE_BYTES: usize = 1 + 4 * 4;
 
 impl<'a> Inspection<'a> {
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
@@ -194,9 +194,9 @@ impl<'a> Inspection<'a> {
     }
 
     /// Reads what [`Inspection::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &'a [u8]) -> Result<Inspection<'a>, Malformed> {
-        let mut reader = reader_after(INSPECTION, "query", bytes)?;
-        let count = reader.count("ranges", MAX_KEYS, RANGE_LEAST_BYTES)?;
+    pub fn decode(bytes: &'a [u8]) -> Result<Inspection<'a>, DecodeError> {
+        let mut reader = reader_after_tag(INSPECTION, "query", bytes)?;
+        let count = reader.count("ranges", MAX_KEYS, MIN_RANGE_BYTES)?;
         let ranges =
             (0..count).map(|_| RangeQuery::decode(&mut reader)).collect::<Result<_, _>>()?;
         let count = reader.count("sessions", MAX_KEYS, 2)?;
@@ -208,20 +208,20 @@ impl<'a> Inspection<'a> {
 
     /// Whether an encoded query is an inspection.
     #[must_use]
-    pub fn is_kind_of(query: &[u8]) -> bool {
+    pub fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&INSPECTION)
     }
 }
 
 impl<'a> InspectedPage<'a> {
     /// Reads what [`InspectedPage::encode`] wrote.
-    pub fn decode(bytes: &'a [u8]) -> Result<InspectedPage<'a>, Malformed> {
-        let mut reader = reader_after(INSPECTED, "answer", bytes)?;
-        let id = read_id(&mut reader)?;
+    pub fn decode(bytes: &'a [u8]) -> Result<InspectedPage<'a>, DecodeError> {
+        let mut reader = reader_after_tag(RESPONSE_PAGE, "answer", bytes)?;
+        let id = read_log_id(&mut reader)?;
         let log_time = LogTime(reader.u64("log time")?);
         let session_timeout = Duration::from_nanos(reader.u64("session timeout")?);
         let mut parts = Vec::new();
-        while reader.left() > 0 {
+        while reader.remaining() > 0 {
             parts.push(InspectedPart::decode(&mut reader)?);
         }
         Ok(InspectedPage { id, log_time, session_timeout, parts })
@@ -233,8 +233,8 @@ impl<'a> InspectedPage<'a> {
     ///
     /// If a value has 4 GiB or more: that has no encoding.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(INSPECTED);
-        put_id(self.id, out);
+        out.put_u8(RESPONSE_PAGE);
+        put_log_id(self.id, out);
         out.put_u64_le(self.log_time.0);
         put_timeout(Some(self.session_timeout), out);
         for part in &self.parts {
@@ -266,9 +266,9 @@ impl<'a> InspectedPart<'a> {
         }
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<InspectedPart<'a>, Malformed> {
+    fn decode(reader: &mut ByteReader<'a>) -> Result<InspectedPart<'a>, DecodeError> {
         Ok(match reader.u8("part")? {
-            kind @ (KEY | KEY_AND_VALUE) => InspectedPart::Key(InspectedKey::decode(kind, reader)?),
+            tag @ (KEY | KEY_AND_VALUE) => InspectedPart::Key(InspectedKey::decode(tag, reader)?),
             RANGE_END => {
                 let has_more = reader.bool("whether there are more")?;
                 InspectedPart::RangeEnd { has_more, keys: reader.u64("keys")? }
@@ -301,19 +301,19 @@ impl<'a> InspectedKey<'a> {
         }
     }
 
-    fn decode(kind: u8, reader: &mut ByteReader<'a>) -> Result<InspectedKey<'a>, Malformed> {
+    fn decode(tag: u8, reader: &mut ByteReader<'a>) -> Result<InspectedKey<'a>, DecodeError> {
         let key = read_key(reader)?;
         let version = reader.u64("version")?;
         let created = Index(reader.u64("creation index")?);
         let mod_index = Index(reader.u64("modification index")?);
-        let end = KeyEnd::decode(reader)?;
-        let (length, value) = match kind {
+        let expiry = Expiry::decode(reader)?;
+        let (length, value) = match tag {
             KEY_AND_VALUE => {
-                let value = reader.long_bytes("value", VALUE_BOUND)?;
+                let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 (value.len() as u32, Some(value))
             }
             _ => (reader.u32("length")?, None),
         };
-        Ok(InspectedKey { key, version, created, mod_index, end, length, value })
+        Ok(InspectedKey { key, version, created, mod_index, end: expiry, length, value })
     }
 }

@@ -1,22 +1,22 @@
 //! What a client is told about keys: values, pages, and what a command found.
 
-use raft_model::{ByteReader, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, MAX_ENTRY_BYTES, PutBytes};
 
-use super::fields::{MAX_KEYS, read_key};
+use super::limits::{MAX_KEYS, read_key};
 
-const FOUND_ABSENT: u8 = 0;
-const FOUND_WITH_VALUE: u8 = 1;
-const FOUND_LONGER: u8 = 2;
+const STATE_ABSENT: u8 = 0;
+const STATE_WITH_VALUE: u8 = 1;
+const STATE_VALUE_OMITTED: u8 = 2;
 
 /// How a command found a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Found<'a> {
+pub enum PreviousState<'a> {
     /// The key doesn't exist.
     Absent,
     /// It has this value.
     Value(Item<'a>),
     /// It has a value that was left out, because the answer would have become too long; see
-    /// [`TOLD_VALUE_BYTES`](super::TOLD_VALUE_BYTES).
+    /// [`MAX_RETURNED_VALUE_BYTES`](super::MAX_RETURNED_VALUE_BYTES).
     Longer {
         /// The length of the value.
         length: u32,
@@ -40,31 +40,31 @@ pub struct Item<'a> {
 
 /// The value of a key, and which entry created the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Stored<'a> {
+pub(super) struct StoredItem<'a> {
     pub(super) item: Item<'a>,
     /// [`UNKNOWN_CREATION`] if the state doesn't know it.
-    pub(super) created: Index,
+    pub(super) create_index: Index,
 }
 
 /// The feature level from which on the state remembers which entry created a key that was written
 /// more than once.
-pub(super) const CREATION_LEVEL: u32 = 5;
+pub(super) const CREATE_INDEX_LEVEL: u32 = 5;
 
 /// What is told as the creation index of a key that was written a second time before the cluster
 /// reached feature level 5. No key has been created by the first entry, which bootstraps the
 /// cluster.
 pub const UNKNOWN_CREATION: Index = Index(1);
 
-impl<'a> Stored<'a> {
+impl<'a> StoredItem<'a> {
     /// What is known of a key without its creation index: a version of 1 tells it.
-    pub(super) const fn of(item: Item<'a>) -> Stored<'a> {
-        let created = if item.version == 1 { item.mod_index } else { UNKNOWN_CREATION };
-        Stored { item, created }
+    pub(super) const fn from_item(item: Item<'a>) -> StoredItem<'a> {
+        let create_index = if item.version == 1 { item.mod_index } else { UNKNOWN_CREATION };
+        StoredItem { item, create_index }
     }
 
     /// The creation index, if it is known and doesn't follow from the others.
-    pub(super) fn explicit_creation(&self) -> Option<Index> {
-        (self.item.version > 1 && self.created > UNKNOWN_CREATION).then_some(self.created)
+    pub(super) fn explicit_create_index(&self) -> Option<Index> {
+        (self.item.version > 1 && self.create_index > UNKNOWN_CREATION).then_some(self.create_index)
     }
 }
 
@@ -82,7 +82,7 @@ pub struct PageItem<'a> {
 }
 
 /// The encoded length of one value of an answer with values.
-pub(super) fn value_bytes(item: Option<Item<'_>>) -> usize {
+pub(super) fn encoded_value_len(item: Option<Item<'_>>) -> usize {
     1 + item.map_or(0, |item| 8 + 8 + 4 + item.value.len())
 }
 
@@ -101,7 +101,7 @@ const PAGE_CURSOR: u8 = 3;
 const PAGE_LAST: u8 = 0;
 
 /// The encoded length of one key of a page.
-pub(super) fn page_item_bytes(item: PageItem<'_>) -> usize {
+pub(super) fn encoded_page_item_len(item: PageItem<'_>) -> usize {
     1 + 4 + item.key.len() + 8 + 8 + item.value.map_or(0, |value| 4 + value.len())
 }
 
@@ -126,11 +126,11 @@ pub(super) fn put_page_end(cursor: Option<&[u8]>, out: &mut impl PutBytes) {
 }
 
 /// The longest value that the encoding allows.
-const VALUE_BOUND: u32 = MAX_ENTRY_BYTES as u32;
+const MAX_ENCODED_VALUE_BYTES: u32 = MAX_ENTRY_BYTES as u32;
 
 pub(super) fn read_values<'a>(
     reader: &mut ByteReader<'a>,
-) -> Result<Vec<Option<Item<'a>>>, Malformed> {
+) -> Result<Vec<Option<Item<'a>>>, DecodeError> {
     let count = reader.count("values", MAX_KEYS, 1)?;
     let mut values = Vec::with_capacity(count);
     for _ in 0..count {
@@ -143,19 +143,19 @@ pub(super) fn read_values<'a>(
 /// The keys of a page, and where the next one begins.
 pub(super) fn read_page<'a>(
     reader: &mut ByteReader<'a>,
-) -> Result<(Vec<PageItem<'a>>, Option<&'a [u8]>), Malformed> {
+) -> Result<(Vec<PageItem<'a>>, Option<&'a [u8]>), DecodeError> {
     let mut items = Vec::new();
     loop {
-        let what = reader.u8("what follows")?;
-        match what {
+        let tag = reader.u8("what follows")?;
+        match tag {
             PAGE_LAST => return Ok((items, None)),
             PAGE_CURSOR => return Ok((items, Some(read_key(reader)?))),
             PAGE_KEY | PAGE_ITEM => {
                 let key = read_key(reader)?;
                 let version = reader.u64("version")?;
                 let mod_index = Index(reader.u64("modification index")?);
-                let value = match what {
-                    PAGE_ITEM => Some(reader.long_bytes("value", VALUE_BOUND)?),
+                let value = match tag {
+                    PAGE_ITEM => Some(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
                     _ => None,
                 };
                 items.push(PageItem { key, value, version, mod_index });
@@ -172,24 +172,24 @@ impl<'a> Item<'a> {
         out.put_long_bytes(self.value);
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<Item<'a>, Malformed> {
+    fn decode(reader: &mut ByteReader<'a>) -> Result<Item<'a>, DecodeError> {
         let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
-        let value = reader.long_bytes("value", VALUE_BOUND)?;
+        let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
         Ok(Item { value, version, mod_index })
     }
 }
 
-impl<'a> Found<'a> {
+impl<'a> PreviousState<'a> {
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            Found::Absent => out.put_u8(FOUND_ABSENT),
-            Found::Value(item) => {
-                out.put_u8(FOUND_WITH_VALUE);
+            PreviousState::Absent => out.put_u8(STATE_ABSENT),
+            PreviousState::Value(item) => {
+                out.put_u8(STATE_WITH_VALUE);
                 item.encode(out);
             }
-            Found::Longer { length, version, mod_index } => {
-                out.put_u8(FOUND_LONGER);
+            PreviousState::Longer { length, version, mod_index } => {
+                out.put_u8(STATE_VALUE_OMITTED);
                 out.put_u64_le(*version);
                 out.put_u64_le(mod_index.0);
                 out.put_u32_le(*length);
@@ -197,14 +197,14 @@ impl<'a> Found<'a> {
         }
     }
 
-    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Found<'a>, Malformed> {
+    pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<PreviousState<'a>, DecodeError> {
         Ok(match reader.u8("found")? {
-            FOUND_ABSENT => Found::Absent,
-            FOUND_WITH_VALUE => Found::Value(Item::decode(reader)?),
-            FOUND_LONGER => {
+            STATE_ABSENT => PreviousState::Absent,
+            STATE_WITH_VALUE => PreviousState::Value(Item::decode(reader)?),
+            STATE_VALUE_OMITTED => {
                 let version = reader.u64("version")?;
                 let mod_index = Index(reader.u64("modification index")?);
-                Found::Longer { version, mod_index, length: reader.u32("length")? }
+                PreviousState::Longer { version, mod_index, length: reader.u32("length")? }
             }
             other => return Err(reader.invalid("found", 1, u64::from(other))),
         })

@@ -1,14 +1,14 @@
 //! Lookups: a query for all that the state holds about some keys.
 
-use raft_model::{ByteReader, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
-use super::fields::{MAX_KEYS, VALUE_BOUND, reader_after};
-use super::lifetime::KeyEnd;
+use super::expiry::Expiry;
+use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEYS, reader_after_tag};
 use super::query::{put_keys, read_keys};
 
 /// The first byte of the query, and that of its answer.
 const LOOKUP: u8 = 7;
-const STATES: u8 = 38;
+const LOOKUP_RESPONSE: u8 = 38;
 
 /// One of these bytes begins what is told of a key.
 const ABSENT: u8 = 0;
@@ -18,7 +18,7 @@ const WITH_VALUE: u8 = 2;
 /// A query for the versions, sizes and lifetimes of keys, and for their values if wanted.
 ///
 /// The answer contains only the first of the keys, as many as fit into
-/// [`MAX_ANSWER_BYTES`](super::MAX_ANSWER_BYTES), and at least one. Ask again for the others.
+/// [`MAX_RESPONSE_BYTES`](super::MAX_RESPONSE_BYTES), and at least one. Ask again for the others.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
@@ -30,7 +30,7 @@ const WITH_VALUE: u8 = 2;
 /// let mut answer = BytesMut::new();
 /// Machine::new().query(&query, &mut answer)?;
 /// assert_eq!(KeyState::decode_all(&answer)?, [None, None]);
-/// # Ok::<(), raft_node::model::Malformed>(())
+/// # Ok::<(), raft_node::model::DecodeError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lookup<'a> {
@@ -48,7 +48,7 @@ pub struct KeyState<'a> {
     /// Which entry wrote it last.
     pub mod_index: Index,
     /// When it expires.
-    pub end: KeyEnd<'a>,
+    pub end: Expiry<'a>,
     /// The length of its value.
     pub length: u32,
     /// Its value, if the lookup asked for it.
@@ -68,8 +68,8 @@ impl<'a> Lookup<'a> {
     }
 
     /// Reads what [`Lookup::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &'a [u8]) -> Result<Lookup<'a>, Malformed> {
-        let mut reader = reader_after(LOOKUP, "query", bytes)?;
+    pub fn decode(bytes: &'a [u8]) -> Result<Lookup<'a>, DecodeError> {
+        let mut reader = reader_after_tag(LOOKUP, "query", bytes)?;
         let with_values = reader.bool("with values")?;
         let keys = read_keys(&mut reader)?;
         reader.finish()?;
@@ -77,7 +77,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Whether an encoded query is a lookup.
-    pub(super) fn is_kind_of(query: &[u8]) -> bool {
+    pub(super) fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&LOOKUP)
     }
 }
@@ -85,8 +85,8 @@ impl<'a> Lookup<'a> {
 impl<'a> KeyState<'a> {
     /// Reads the answer to a [`Lookup`]: for each of the first keys, in the order of the query,
     /// what there is, or `None` if the key doesn't exist.
-    pub fn decode_all(answer: &'a [u8]) -> Result<Vec<Option<KeyState<'a>>>, Malformed> {
-        let mut reader = reader_after(STATES, "answer", answer)?;
+    pub fn decode_all(response: &'a [u8]) -> Result<Vec<Option<KeyState<'a>>>, DecodeError> {
+        let mut reader = reader_after_tag(LOOKUP_RESPONSE, "answer", response)?;
         let count = reader.count("keys", MAX_KEYS, 1)?;
         let mut states = Vec::with_capacity(count);
         for _ in 0..count {
@@ -102,7 +102,7 @@ impl<'a> KeyState<'a> {
     ///
     /// If a value has 4 GiB or more: that has no encoding.
     pub fn encode_all(states: &[Option<KeyState<'_>>], out: &mut impl PutBytes) {
-        out.put_u8(STATES);
+        out.put_u8(LOOKUP_RESPONSE);
         out.put_u32_le(u32::try_from(states.len()).expect("there are less than 2^32 keys"));
         for state in states {
             match state {
@@ -113,9 +113,9 @@ impl<'a> KeyState<'a> {
     }
 
     /// The length of what is told of a key.
-    pub(super) fn encoded_bytes(state: Option<&KeyState<'_>>) -> usize {
+    pub(super) fn encoded_len(state: Option<&KeyState<'_>>) -> usize {
         1 + state.map_or(0, |state| {
-            8 + 8 + state.end.encoded_bytes() + 4 + state.value.map_or(0, <[u8]>::len)
+            8 + 8 + state.end.encoded_len() + 4 + state.value.map_or(0, <[u8]>::len)
         })
     }
 
@@ -130,24 +130,24 @@ impl<'a> KeyState<'a> {
         }
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<Option<KeyState<'a>>, Malformed> {
-        let told = reader.u8("key")?;
-        if told == ABSENT {
+    fn decode(reader: &mut ByteReader<'a>) -> Result<Option<KeyState<'a>>, DecodeError> {
+        let tag = reader.u8("key")?;
+        if tag == ABSENT {
             return Ok(None);
         }
-        if !matches!(told, WITHOUT_VALUE | WITH_VALUE) {
-            return Err(reader.invalid("key", 1, u64::from(told)));
+        if !matches!(tag, WITHOUT_VALUE | WITH_VALUE) {
+            return Err(reader.invalid("key", 1, u64::from(tag)));
         }
         let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
-        let end = KeyEnd::decode(reader)?;
-        let (length, value) = match told {
+        let expiry = Expiry::decode(reader)?;
+        let (length, value) = match tag {
             WITH_VALUE => {
-                let value = reader.long_bytes("value", VALUE_BOUND)?;
+                let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 (value.len() as u32, Some(value))
             }
             _ => (reader.u32("length")?, None),
         };
-        Ok(Some(KeyState { version, mod_index, end, length, value }))
+        Ok(Some(KeyState { version, mod_index, end: expiry, length, value }))
     }
 }

@@ -1,66 +1,66 @@
 //! The store as a state machine.
 
 use bytes::BytesMut;
-use raft_model::{LogTime, Malformed};
+use raft_model::{DecodeError, LogTime};
 
 use super::action::Action;
-use super::answer::Answer;
 use super::command::Command;
-use super::effect::{EXECUTED_ANSWER, Executed, put_answer};
-use super::item::CREATION_LEVEL;
+use super::effect::{EXECUTED_RESPONSE, ExecutedCommand, put_response};
+use super::item::CREATE_INDEX_LEVEL;
 use super::operation::Operation;
-use super::requirements::Requirements;
-use super::snapshot::{self, Part};
+use super::requirements::CommandRequirements;
+use super::response::Response;
+use super::snapshot::{self, StorePart};
 use super::store::Store;
 use super::transaction::Transaction;
-use crate::machine::fields::MAX_REMOVED;
+use crate::machine::fields::MAX_REMOVED_PER_ENTRY;
 use crate::machine::key::Key;
 use crate::machine::sessions::GATE_SESSION_PREFIX;
-use crate::machine::{Chunks, Context, Error, Native};
+use crate::machine::{Context, Error, NativeMachine, SnapshotChunks};
 
 /// A command of an entry.
 #[derive(Debug)]
-pub enum Decoded<'a> {
+pub enum StoreCommand<'a> {
     /// A command as the client has sent it. Each node carries it out.
-    Plain(Command<'a>, Requirements),
+    Plain(Command<'a>, CommandRequirements),
     /// The effects of a request that the leader has executed.
-    Executed(Executed<'a>),
+    Executed(ExecutedCommand<'a>),
 }
 
-impl Native for Store {
-    const OWN_NAME: Option<&'static str> = None;
-    type Command<'a> = Decoded<'a>;
+impl NativeMachine for Store {
+    const CUSTOM_NAME: Option<&'static str> = None;
+    type Command<'a> = StoreCommand<'a>;
 
     #[inline(always)]
     fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error> {
-        if Executed::is_kind_of(command) {
-            return Ok(Decoded::Executed(Executed::decode(command)?));
+        if ExecutedCommand::matches_tag(command) {
+            return Ok(StoreCommand::Executed(ExecutedCommand::decode(command)?));
         }
-        let (command, required) = Command::read(command)?;
-        Ok(Decoded::Plain(command, required))
+        let (command, requirements) = Command::decode_with_requirements(command)?;
+        Ok(StoreCommand::Plain(command, requirements))
     }
 
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, out: &mut BytesMut) {
-        self.keeps_creation = context.common.feature_level >= CREATION_LEVEL;
-        if let Decoded::Plain(command, _) = &command
-            && let Err(refusal) = self.expire_named(command, context)
+        self.keeps_create_index = context.common.feature_level >= CREATE_INDEX_LEVEL;
+        if let StoreCommand::Plain(command, _) = &command
+            && let Err(rejection) = self.expire_referenced_keys(command, context)
         {
-            return Answer::Refused(refusal).encode(out);
+            return Response::Refused(rejection).encode(out);
         }
         match &command {
-            Decoded::Plain(Command::Change { operation, .. }, _) => {
-                if is_put_of_etcd(operation, context) {
+            StoreCommand::Plain(Command::Change { operation, .. }, _) => {
+                if is_etcd_put(operation, context) {
                     self.journal.cover(operation.key());
                 }
-                self.change(operation, context, out);
+                self.apply_operation(operation, context, out);
             }
-            Decoded::Plain(Command::Transact { transaction, .. }, required) => {
-                self.transact(transaction, required, context, out);
+            StoreCommand::Plain(Command::Transact { transaction, .. }, requirements) => {
+                self.apply_transaction(transaction, requirements, context, out);
             }
-            Decoded::Executed(executed) => {
-                put_answer(executed.session.as_ref(), executed.answer, out);
+            StoreCommand::Executed(executed) => {
+                put_response(executed.session.as_ref(), executed.response, out);
                 // A prepared store already includes the effects, and also the `expire_after` below.
-                let has_adopted = self.adopt();
+                let has_adopted = self.adopt_prepared();
                 if has_adopted {
                     return;
                 }
@@ -68,7 +68,7 @@ impl Native for Store {
                 if std::mem::take(&mut self.is_preparing) {
                     self.prepared = self.prepare(|store| {
                         store.apply_effects(executed, context);
-                        store.expire_after(|| 1 + executed.count(), context);
+                        store.drain_backlog(|| 1 + executed.effect_count(), context);
                     });
                     return;
                 }
@@ -76,25 +76,25 @@ impl Native for Store {
             }
             other => unreachable!("{other:?} isn't for the machine"),
         }
-        self.expire_after(|| 1 + Self::steps(&command), context);
+        self.drain_backlog(|| 1 + Self::extra_steps(&command), context);
     }
 
     fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
-        Ok(self.living(context.common).answer(query, out)?)
+        Ok(self.live_view(context.common).handle_query(query, out)?)
     }
 
-    fn snapshot(&self) -> Chunks {
-        snapshot::chunks(self.clone())
+    fn snapshot(&self) -> SnapshotChunks {
+        snapshot::encode_chunks(self.clone())
     }
 
     fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
-        let restoring = self.restoring.get_or_insert_default();
-        let (part, _length) = Part::decode(part)?;
-        Ok(restoring.take(part, context.common)?)
+        let restorer = self.restorer.get_or_insert_default();
+        let (part, _length) = StorePart::decode(part)?;
+        Ok(restorer.add_part(part, context.common)?)
     }
 
     fn hash(&self) -> u128 {
-        self.sum()
+        self.hash_sum()
     }
 
     fn bytes(&self) -> u64 {
@@ -102,75 +102,84 @@ impl Native for Store {
     }
 
     fn grows(command: &Self::Command<'_>) -> bool {
-        matches!(command, Decoded::Plain(_, required) if required.sets_values)
+        matches!(command, StoreCommand::Plain(_, requirements) if requirements.sets_values)
     }
 
     fn deadline(&self) -> Option<LogTime> {
-        self.expirations.due()
+        self.expiry_index.next_expiry()
     }
 
     fn expire(&mut self, context: &Context<'_>) {
-        self.expire_before(context);
+        self.expire_before_command(context);
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
-        let removed = self.remove_with_session(name);
+        let removed = self.remove_session_keys(name);
         context.count_steps(removed);
     }
 
-    fn part_bytes(bytes: &[u8]) -> Result<usize, Malformed> {
-        Part::decode(bytes).map(|(_, length)| length)
+    fn part_len(bytes: &[u8]) -> Result<usize, DecodeError> {
+        StorePart::decode(bytes).map(|(_, length)| length)
     }
 
-    fn restored(&mut self) {
-        *self = self.restoring.take().unwrap_or_default().finish();
+    fn finish_restore(&mut self) {
+        *self = self.restorer.take().unwrap_or_default().finish();
     }
 
     fn clean_up(&mut self, context: &Context<'_>) {
-        self.expire_after(|| MAX_REMOVED, context);
+        self.drain_backlog(|| MAX_REMOVED_PER_ENTRY, context);
     }
 
-    fn keys(&self) -> u64 {
+    fn key_count(&self) -> u64 {
         self.len()
     }
 
-    fn steps(command: &Self::Command<'_>) -> usize {
+    fn extra_steps(command: &Self::Command<'_>) -> usize {
         match command {
-            Decoded::Plain(_, required) => {
-                required.comparisons + required.range_keys + required.steps + required.deleted_keys
+            StoreCommand::Plain(_, requirements) => {
+                requirements.condition_count
+                    + requirements.compared_range_keys
+                    + requirements.action_count
+                    + requirements.deleted_range_keys
             }
-            Decoded::Executed(executed) => executed.count(),
+            StoreCommand::Executed(executed) => executed.effect_count(),
         }
     }
 
-    fn remembers_long(answer: &[u8]) -> bool {
-        answer.first() == Some(&EXECUTED_ANSWER)
+    fn is_always_cached(response: &[u8]) -> bool {
+        response.first() == Some(&EXECUTED_RESPONSE)
     }
 
-    fn gives_to(command: &Self::Command<'_>, is_foreign: &dyn Fn(&[u8]) -> bool) -> bool {
-        matches!(command, Decoded::Plain(Command::Transact { transaction, .. }, required)
-            if required.puts_with_session && puts_with(transaction, is_foreign))
+    fn attaches_to_foreign_session(
+        command: &Self::Command<'_>,
+        is_foreign: &dyn Fn(&[u8]) -> bool,
+    ) -> bool {
+        matches!(command, StoreCommand::Plain(Command::Transact { transaction, .. }, requirements)
+            if requirements.puts_with_session && attaches_to_foreign_session(transaction, is_foreign))
     }
 
     fn take_changed_session(&mut self) -> Option<(Key, bool)> {
-        let name = self.expirations.take_changed()?;
-        let has_keys = self.expirations.count(name.bytes()) > 0;
+        let name = self.expiry_index.pop_changed_session()?;
+        let has_keys = self.expiry_index.session_key_count(name.as_bytes()) > 0;
         Some((name, has_keys))
     }
 }
 
 /// A gate sends the simplest puts of etcd as plain commands, so only the name of the session shows
 /// that a put comes from a client of etcd.
-fn is_put_of_etcd(operation: &Operation<'_>, context: &Context<'_>) -> bool {
-    let is_of_gate = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
-    matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_of_gate)
+fn is_etcd_put(operation: &Operation<'_>, context: &Context<'_>) -> bool {
+    let is_gate_session = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
+    matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_gate_session)
 }
 
 /// Whether an action in either branch attaches a key to a session for which `is_foreign` holds.
-fn puts_with(transaction: &Transaction<'_>, is_foreign: &dyn Fn(&[u8]) -> bool) -> bool {
+fn attaches_to_foreign_session(
+    transaction: &Transaction<'_>,
+    is_foreign: &dyn Fn(&[u8]) -> bool,
+) -> bool {
     transaction.actions(true).chain(transaction.actions(false)).any(|action| match action {
         Action::PutWithSession { session, .. } => is_foreign(session),
-        Action::Nested(nested) => puts_with(&nested, is_foreign),
+        Action::Nested(nested) => attaches_to_foreign_session(&nested, is_foreign),
         _ => false,
     })
 }

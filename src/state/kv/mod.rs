@@ -1,26 +1,25 @@
 //! The key-value store, with the encodings of its commands, queries and answers. docs/state-machine.md describes them.
 
 mod action;
-mod answer;
-mod backlog;
-mod change;
 mod changes;
 mod command;
-mod condition;
 #[doc(hidden)]
-mod deprecated;
+#[doc(hidden)]
+pub mod compat;
+mod condition;
 mod detailed_event;
 pub mod effect;
 mod event;
 pub mod execution;
-mod expirations;
-mod expired;
-mod fields;
+mod expiry;
+mod expiry_backlog;
+mod expiry_checks;
+mod expiry_index;
 mod inspection;
 mod inspection_pages;
 mod item;
-mod lifetime;
-pub mod living;
+mod limits;
+pub mod live_view;
 mod lookup;
 mod machine;
 mod map;
@@ -29,73 +28,73 @@ mod query;
 mod read;
 mod records;
 mod requirements;
+mod response;
 mod snapshot;
 mod state;
 mod store;
 mod transaction;
 mod value;
+mod write;
 
 pub use action::Action;
-pub use answer::has_executed_answer;
-pub use answer::{Answer, is_newer_answer};
 pub use changes::{BatchChanges, Change, ChangeBuffer, ChangeKind};
-pub use command::{Command, check_command, level_of_command, sets_values};
-pub use condition::{Comparand, Condition, Sign};
-#[doc(hidden)]
-pub use deprecated::*;
-pub use detailed_event::{DetailedEvent, WatchQuery, Written};
+pub use command::{Command, check_command, required_feature_level, sets_values};
+pub use condition::{Comparand, CompareOp, Condition};
+pub use detailed_event::{DetailedEvent, WatchQuery, WriteDetails};
 pub use event::{Event, EventKind};
-pub use fields::{MAX_RANGE_KEYS, MAX_STEPS, TOLD_VALUE_BYTES};
+pub use expiry::{Expiry, ExpiryPolicy, MAX_TIME_TO_LIVE};
 pub use inspection::{
     InspectedKey, InspectedPage, InspectedPart, InspectedSession, Inspection, RangeQuery,
 };
-pub use inspection_pages::{InspectionPage, InspectionPosition};
-pub use item::{Found, Item, PageItem, UNKNOWN_CREATION};
-pub use lifetime::{KeyEnd, Lifetime, MAX_TIME_TO_LIVE};
+pub use inspection_pages::{InspectionPosition, InspectionProgress};
+pub use item::{Item, PageItem, PreviousState, UNKNOWN_CREATION};
+pub use limits::{MAX_RANGE_KEYS, MAX_RETURNED_VALUE_BYTES, MAX_STEPS};
 pub use lookup::{KeyState, Lookup};
-pub use operation::{Expected, Operation};
-pub use query::{MAX_ANSWER_BYTES, Query, Scan};
-pub use read::EmptyPage;
+pub use operation::{ExpectedState, Operation};
+pub use query::{MAX_RESPONSE_BYTES, Query, Scan};
+pub use read::EmptyPagePolicy;
 pub use read::PageEnd;
+pub use response::has_executed_response;
+pub use response::{Response, has_nested_response};
 pub use snapshot::Loader;
 pub use state::{Machine, State};
-pub use store::KEY_BYTES;
-pub use store::{Prepared, Store};
+pub use store::KEY_OVERHEAD_BYTES;
+pub use store::{PreparedStore, Store};
 pub use transaction::{Transaction, TransactionBuilder};
 pub use value::Value;
-pub use {changes::KeyVersion, expirations::Expiration};
+pub use {changes::KeyVersion, expiry_index::OwnedExpiry};
 #[doc(hidden)]
 pub use {
-    effect::{Effect, Executed},
-    execution::Execution,
+    effect::{Effect, ExecutedCommand},
+    execution::ExecutionResult,
     map::{Fields, MAPS_LEVEL, Map, MapKind},
-    store::Typed,
+    store::TypedValue,
 };
 
-pub use crate::machine::apply::{Applied, ApplyError};
+pub use crate::machine::apply::{ApplyError, ApplyResult};
 pub use crate::machine::checkpoint::{
     Checkpoint, CheckpointReport, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel,
 };
-pub use crate::machine::command::{Rejected, SessionId, SessionPart};
+pub use crate::machine::command::{InvalidCommandError, SessionHeader, SessionId};
+pub use crate::machine::divergence::{CheckpointVerdict, DivergenceDetector, RETAINED_CHECKPOINTS};
 pub use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES,
 };
-pub use crate::machine::keeper::{CheckpointKeeper, CheckpointVerdict, KEPT_CHECKPOINTS};
 pub use crate::machine::sessions::{
-    ANSWER_OVERHEAD, CommandRefusal, CommandRefusal as Refusal, MAX_SESSION_KEYS, NumberOutcome,
-    SESSION_WINDOW, SessionState,
+    CACHED_RESPONSE_OVERHEAD, CommandRejection, MAX_SESSION_KEYS, SESSION_WINDOW, SequenceOutcome,
+    SessionState,
 };
 #[doc(hidden)]
 pub use crate::machine::sessions::{GATE_SESSION_PREFIX, LEASE_PREFIX};
 pub use crate::machine::settings::{Settings, check_settings};
-pub use crate::machine::snapshot::{Image, LAYOUT as IMAGE_LAYOUT, LoadError};
+pub use crate::machine::snapshot::{LAYOUT as IMAGE_LAYOUT, LoadError, SnapshotImage};
 #[doc(hidden)]
-pub use crate::machine::users::FOREIGN_SESSION_ANSWER;
+pub use crate::machine::users::FOREIGN_SESSION_RESPONSE;
 pub use crate::machine::users::{
-    KeyRange, KnownUsers, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,
-    MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
-    PermissionRefusal, Permissions, Privilege, Right, Role, TokenHash, User, UserCommand,
-    UserQuery, is_name,
+    AccessRight, KeyRange, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,
+    MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
+    PermissionRejection, Permissions, Privilege, Role, TokenHash, User, UserCommand, UserQuery,
+    UserQueryResponse, is_valid_name,
 };
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
 //! Changes of one key.
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
-use super::fields::{VALUE_BOUND, read_key};
-use super::lifetime::Lifetime;
+use super::expiry::ExpiryPolicy;
+use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const COMPARE_AND_SWAP: u8 = 3;
 const INCREMENT: u8 = 4;
-const PUT_FOR: u8 = 5;
-const SET_LIFETIME: u8 = 6;
+const PUT_WITH_EXPIRY: u8 = 5;
+const SET_EXPIRY: u8 = 6;
 
 const EXPECT_ABSENT: u8 = 0;
 const EXPECT_VALUE: u8 = 1;
@@ -36,7 +36,7 @@ pub enum Operation<'a> {
         /// The key.
         key: &'a [u8],
         /// How the key must be.
-        expected: Expected<'a>,
+        expected: ExpectedState<'a>,
         /// Its new value.
         value: &'a [u8],
     },
@@ -54,7 +54,7 @@ pub enum Operation<'a> {
         /// Its new value.
         value: &'a [u8],
         /// How long it lives.
-        lifetime: Lifetime,
+        lifetime: ExpiryPolicy,
     },
     /// Sets how long the key lives, if it exists. This isn't a write: value and version stay as
     /// they are.
@@ -62,13 +62,13 @@ pub enum Operation<'a> {
         /// The key.
         key: &'a [u8],
         /// How long it lives from now on.
-        lifetime: Lifetime,
+        lifetime: ExpiryPolicy,
     },
 }
 
 /// What compare-and-swap requires of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Expected<'a> {
+pub enum ExpectedState<'a> {
     /// There is no such key.
     Absent,
     /// It has this value.
@@ -106,27 +106,26 @@ impl<'a> Operation<'a> {
 
     /// The lifetime that the operation sets for the key, if it sets one.
     #[doc(hidden)]
-    pub const fn lifetime(&self) -> Option<Lifetime> {
+    pub const fn expiry_policy(&self) -> Option<ExpiryPolicy> {
         match self {
-            Operation::PutFor { lifetime, .. } | Operation::SetLifetime { lifetime, .. } => {
-                Some(*lifetime)
-            }
+            Operation::PutFor { lifetime: policy, .. }
+            | Operation::SetLifetime { lifetime: policy, .. } => Some(*policy),
             _ => None,
         }
     }
 
-    pub(super) const fn is_kind(kind: u8) -> bool {
-        matches!(kind, PUT..=SET_LIFETIME)
+    pub(super) const fn is_valid_tag(tag: u8) -> bool {
+        matches!(tag, PUT..=SET_EXPIRY)
     }
 
-    pub(super) const fn kind(&self) -> u8 {
+    pub(super) const fn tag(&self) -> u8 {
         match self {
             Operation::Put { .. } => PUT,
             Operation::Delete { .. } => DELETE,
             Operation::CompareAndSwap { .. } => COMPARE_AND_SWAP,
             Operation::Increment { .. } => INCREMENT,
-            Operation::PutFor { .. } => PUT_FOR,
-            Operation::SetLifetime { .. } => SET_LIFETIME,
+            Operation::PutFor { .. } => PUT_WITH_EXPIRY,
+            Operation::SetLifetime { .. } => SET_EXPIRY,
         }
     }
 
@@ -137,12 +136,12 @@ impl<'a> Operation<'a> {
             Operation::Delete { .. } => {}
             Operation::CompareAndSwap { expected, value, .. } => {
                 match expected {
-                    Expected::Absent => out.put_u8(EXPECT_ABSENT),
-                    Expected::Value(value) => {
+                    ExpectedState::Absent => out.put_u8(EXPECT_ABSENT),
+                    ExpectedState::Value(value) => {
                         out.put_u8(EXPECT_VALUE);
                         out.put_long_bytes(value);
                     }
-                    Expected::Version(version) => {
+                    ExpectedState::Version(version) => {
                         out.put_u8(EXPECT_VERSION);
                         out.put_u64_le(*version);
                     }
@@ -150,45 +149,49 @@ impl<'a> Operation<'a> {
                 out.put_long_bytes(value);
             }
             Operation::Increment { by, .. } => out.put_i64_le(*by),
-            Operation::PutFor { value, lifetime, .. } => {
-                lifetime.encode(out);
+            Operation::PutFor { value, lifetime: policy, .. } => {
+                policy.encode(out);
                 out.put_long_bytes(value);
             }
-            Operation::SetLifetime { lifetime, .. } => lifetime.encode(out),
+            Operation::SetLifetime { lifetime: policy, .. } => policy.encode(out),
         }
     }
 
     #[inline(always)]
     pub(super) fn decode(
-        kind: u8,
+        tag: u8,
         reader: &mut ByteReader<'a>,
-    ) -> Result<Operation<'a>, Malformed> {
+    ) -> Result<Operation<'a>, DecodeError> {
         let key = read_key(reader)?;
-        Ok(match kind {
-            PUT => Operation::Put { key, value: reader.long_bytes("value", VALUE_BOUND)? },
+        Ok(match tag {
+            PUT => {
+                Operation::Put { key, value: reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)? }
+            }
             DELETE => Operation::Delete { key },
             COMPARE_AND_SWAP => {
-                let expected = Expected::decode(reader)?;
-                let value = reader.long_bytes("value", VALUE_BOUND)?;
+                let expected = ExpectedState::decode(reader)?;
+                let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 Operation::CompareAndSwap { key, expected, value }
             }
-            PUT_FOR => {
-                let lifetime = Lifetime::decode(reader)?;
-                let value = reader.long_bytes("value", VALUE_BOUND)?;
-                Operation::PutFor { key, value, lifetime }
+            PUT_WITH_EXPIRY => {
+                let policy = ExpiryPolicy::decode(reader)?;
+                let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
+                Operation::PutFor { key, value, lifetime: policy }
             }
-            SET_LIFETIME => Operation::SetLifetime { key, lifetime: Lifetime::decode(reader)? },
+            SET_EXPIRY => Operation::SetLifetime { key, lifetime: ExpiryPolicy::decode(reader)? },
             _ => Operation::Increment { key, by: reader.u64("by")?.cast_signed() },
         })
     }
 }
 
-impl<'a> Expected<'a> {
-    fn decode(reader: &mut ByteReader<'a>) -> Result<Expected<'a>, Malformed> {
+impl<'a> ExpectedState<'a> {
+    fn decode(reader: &mut ByteReader<'a>) -> Result<ExpectedState<'a>, DecodeError> {
         Ok(match reader.u8("expected")? {
-            EXPECT_ABSENT => Expected::Absent,
-            EXPECT_VALUE => Expected::Value(reader.long_bytes("expected value", VALUE_BOUND)?),
-            EXPECT_VERSION => Expected::Version(reader.u64("expected version")?),
+            EXPECT_ABSENT => ExpectedState::Absent,
+            EXPECT_VALUE => {
+                ExpectedState::Value(reader.long_bytes("expected value", MAX_ENCODED_VALUE_BYTES)?)
+            }
+            EXPECT_VERSION => ExpectedState::Version(reader.u64("expected version")?),
             other => return Err(reader.invalid("expected", 1, u64::from(other))),
         })
     }

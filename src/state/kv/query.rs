@@ -1,17 +1,17 @@
 //! Queries: reads of the state. They change nothing and aren't in the log.
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::KeyRange;
-use super::fields::{MAX_KEY_BYTES, MAX_KEYS, read_key, read_up_to};
+use super::limits::{MAX_KEY_BYTES, MAX_KEYS, read_bounded_u8, read_key};
 use crate::machine::sessions::SessionQuery;
 
 /// The most bytes of the items of one answer, unless the first item alone is longer: 1 MiB.
-pub const MAX_ANSWER_BYTES: u32 = 1 << 20;
+pub const MAX_RESPONSE_BYTES: u32 = 1 << 20;
 
 const GET: u8 = 1;
 const SCAN: u8 = 2;
-const LIFETIME: u8 = 6;
+const EXPIRY: u8 = 6;
 
 const KEYS_ONLY: u8 = 1;
 const BACKWARD: u8 = 2;
@@ -30,7 +30,7 @@ const BACKWARD: u8 = 2;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query<'a> {
     /// The values of these keys, in this order. The answer contains only the first ones, as many as
-    /// fit into [`MAX_ANSWER_BYTES`], and at least one. Ask again for the others.
+    /// fit into [`MAX_RESPONSE_BYTES`], and at least one. Ask again for the others.
     Get {
         /// The keys, 1 to [`MAX_KEYS`].
         keys: Vec<&'a [u8]>,
@@ -75,7 +75,7 @@ pub struct Scan<'a> {
     /// The most keys, at least 1.
     pub limit: u32,
     /// The most bytes of the items, unless the first item alone is longer. An answer never has more
-    /// than [`MAX_ANSWER_BYTES`], with the same exception.
+    /// than [`MAX_RESPONSE_BYTES`], with the same exception.
     pub max_bytes: u32,
     /// Leave the values out.
     pub keys_only: bool,
@@ -90,7 +90,7 @@ impl Scan<'_> {
         from: &[],
         to: &[],
         limit: u32::MAX,
-        max_bytes: MAX_ANSWER_BYTES,
+        max_bytes: MAX_RESPONSE_BYTES,
         keys_only: false,
         backward: false,
     };
@@ -108,15 +108,15 @@ impl Scan<'_> {
     }
 
     /// The end, excluded, of the keys that are asked for. `None` if there is no end.
-    pub(super) fn end(&self) -> Option<Vec<u8>> {
-        let raised = self.prefix.iter().rposition(|&byte| byte < u8::MAX).map(|at| {
-            let mut end = self.prefix[..=at].to_vec();
-            end[at] += 1;
+    pub(super) fn upper_bound(&self) -> Option<Vec<u8>> {
+        let prefix_end = self.prefix.iter().rposition(|&byte| byte < u8::MAX).map(|position| {
+            let mut end = self.prefix[..=position].to_vec();
+            end[position] += 1;
             end
         });
-        match (raised, self.to) {
-            (raised, []) => raised,
-            (Some(raised), to) if &raised[..] < to => Some(raised),
+        match (prefix_end, self.to) {
+            (prefix_end, []) => prefix_end,
+            (Some(prefix_end), to) if &prefix_end[..] < to => Some(prefix_end),
             (_, to) => Some(to.to_vec()),
         }
     }
@@ -124,7 +124,7 @@ impl Scan<'_> {
     /// The keys that are asked for.
     #[must_use]
     pub fn range(&self) -> KeyRange {
-        KeyRange::between(self.prefix.max(self.from), &self.end().unwrap_or_default())
+        KeyRange::between(self.prefix.max(self.from), &self.upper_bound().unwrap_or_default())
     }
 
     const fn flags(&self) -> u8 {
@@ -135,7 +135,7 @@ impl Scan<'_> {
 impl<'a> Scan<'a> {
     /// The query for the next page, given the cursor of the last one.
     #[must_use]
-    pub const fn behind(self, cursor: &'a [u8]) -> Scan<'a> {
+    pub const fn next_page(self, cursor: &'a [u8]) -> Scan<'a> {
         match self.backward {
             true => Scan { to: cursor, ..self },
             false => Scan { from: cursor, ..self },
@@ -173,28 +173,30 @@ impl<'a> Query<'a> {
             }
             Query::Session { name } => SessionQuery::Session { name }.encode(out),
             Query::Sessions { behind } => SessionQuery::Sessions { after: behind }.encode(out),
-            &Query::Outcome { name, number } => SessionQuery::Outcome { name, number }.encode(out),
+            &Query::Outcome { name, number: seq } => {
+                SessionQuery::Outcome { name, seq }.encode(out)
+            }
             Query::Lifetime { key } => {
-                out.put_u8(LIFETIME);
+                out.put_u8(EXPIRY);
                 out.put_long_bytes(key);
             }
         }
     }
 
     /// Reads what [`Query::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &'a [u8]) -> Result<Query<'a>, Malformed> {
-        if SessionQuery::is_kind_of(bytes) {
+    pub fn decode(bytes: &'a [u8]) -> Result<Query<'a>, DecodeError> {
+        if SessionQuery::matches_tag(bytes) {
             return Ok(match SessionQuery::decode(bytes)? {
                 SessionQuery::Session { name } => Query::Session { name },
                 SessionQuery::Sessions { after } => Query::Sessions { behind: after },
-                SessionQuery::Outcome { name, number } => Query::Outcome { name, number },
+                SessionQuery::Outcome { name, seq } => Query::Outcome { name, number: seq },
             });
         }
         let mut reader = ByteReader::new(bytes);
         let query = match reader.u8("query")? {
             GET => Query::Get { keys: read_keys(&mut reader)? },
             SCAN => Query::Scan(Scan::decode(&mut reader)?),
-            LIFETIME => Query::Lifetime { key: read_key(&mut reader)? },
+            EXPIRY => Query::Lifetime { key: read_key(&mut reader)? },
             other => return Err(reader.invalid("query", 1, u64::from(other))),
         };
         reader.finish()?;
@@ -203,7 +205,7 @@ impl<'a> Query<'a> {
 }
 
 /// The encoded length of the shortest key.
-const KEY_LEAST_BYTES: usize = 4 + 1;
+const MIN_ENCODED_KEY_BYTES: usize = 4 + 1;
 
 pub(super) fn put_keys(keys: &[&[u8]], out: &mut impl PutBytes) {
     out.put_u32_le(u32::try_from(keys.len()).expect("there are less than 2^32 keys"));
@@ -212,8 +214,8 @@ pub(super) fn put_keys(keys: &[&[u8]], out: &mut impl PutBytes) {
     }
 }
 
-pub(super) fn read_keys<'a>(reader: &mut ByteReader<'a>) -> Result<Vec<&'a [u8]>, Malformed> {
-    let count = reader.count("keys", MAX_KEYS, KEY_LEAST_BYTES)?;
+pub(super) fn read_keys<'a>(reader: &mut ByteReader<'a>) -> Result<Vec<&'a [u8]>, DecodeError> {
+    let count = reader.count("keys", MAX_KEYS, MIN_ENCODED_KEY_BYTES)?;
     if count == 0 {
         return Err(reader.invalid("keys", 4, 0));
     }
@@ -225,8 +227,8 @@ pub(super) fn read_keys<'a>(reader: &mut ByteReader<'a>) -> Result<Vec<&'a [u8]>
 }
 
 impl<'a> Scan<'a> {
-    fn decode(reader: &mut ByteReader<'a>) -> Result<Scan<'a>, Malformed> {
-        let flags = read_up_to(KEYS_ONLY | BACKWARD, "flags", reader)?;
+    fn decode(reader: &mut ByteReader<'a>) -> Result<Scan<'a>, DecodeError> {
+        let flags = read_bounded_u8(KEYS_ONLY | BACKWARD, "flags", reader)?;
         let prefix = reader.long_bytes("prefix", MAX_KEY_BYTES)?;
         let from = reader.long_bytes("from", MAX_KEY_BYTES)?;
         let to = reader.long_bytes("to", MAX_KEY_BYTES)?;

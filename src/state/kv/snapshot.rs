@@ -1,10 +1,10 @@
-//! Writes and reads the store's share of a snapshot. That is a sequence of [*parts*](Part). For each key, in order:
+//! Writes and reads the store's share of a snapshot. That is a sequence of [*parts*](StorePart). For each key, in order:
 //!
 //! ```text
 //! Key (with its value) | KeyEnd, if the key expires | a Field for each field, if the key holds a map
 //! ```
 //!
-//! [`chunks`] writes them, a chunk at a time, and [`Restoring`] checks them and builds a store from them.
+//! [`encode_chunks`] writes them, a chunk at a time, and [`StoreRestorer`] checks them and builds a store from them.
 //! [`Loader`] is the public way to read a whole snapshot, including the parts that aren't the store's.
 //!
 //! The store's share of the state hash is a wrapping sum, with one *element* for each key, for each expiry, and
@@ -13,59 +13,59 @@
 use std::iter;
 use std::ops::Bound;
 
-use raft_model::{ByteReader, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
-use super::fields::{MAX_STEPS, VALUE_BOUND, read_key};
-use super::item::{CREATION_LEVEL, Item, Stored, UNKNOWN_CREATION};
-use super::lifetime::KeyEnd;
+use super::expiry::Expiry;
+use super::item::{CREATE_INDEX_LEVEL, Item, StoredItem, UNKNOWN_CREATION};
+use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_STEPS, read_key};
 use super::map::{MAPS_LEVEL, Map, MapKind, field_hash};
-use super::store::{self, Store, Typed};
-use super::{Machine, State, expirations};
-use crate::machine::snapshot::{self, BadPart, LoadError, require};
-use crate::machine::state::Common;
-use crate::machine::{Chunks, Error, own};
+use super::store::{self, Store, TypedValue};
+use super::{Machine, State, expiry_index};
+use crate::machine::snapshot::{self, LoadError, PartError, ensure_field};
+use crate::machine::state::CommonState;
+use crate::machine::{Error, SnapshotChunks, custom};
 
 // The first byte of each part.
 const KEY: u8 = 4;
-const KEY_END: u8 = 6;
+const EXPIRY: u8 = 6;
 /// A key that was written again after its creation, and whose part therefore also has its creation index.
-const REWRITTEN_KEY: u8 = 8;
+const KEY_WITH_CREATE_INDEX: u8 = 8;
 const FIELD: u8 = 10;
 
 /// A chunk ends with the key that makes it this long. That much stays in the processor's cache.
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// A part, borrowed from its encoding or from the store.
-pub(super) enum Part<'a> {
-    Key(&'a [u8], Stored<'a>),
+pub(super) enum StorePart<'a> {
+    Key(&'a [u8], StoredItem<'a>),
     /// When the key before it expires.
-    KeyEnd(KeyEnd<'a>),
+    Expiry(Expiry<'a>),
     /// The next field of the last key's map, and its value.
     Field(MapKind, &'a [u8], &'a [u8]),
 }
 
-impl<'a> Part<'a> {
+impl<'a> StorePart<'a> {
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
     fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            Part::Key(key, stored) => {
+            StorePart::Key(key, stored) => {
                 let item = stored.item;
                 // This is `None` if the creation index is unknown, or equals `mod_index` because the version is 1.
-                let creation = stored.explicit_creation();
-                out.put_u8(if creation.is_some() { REWRITTEN_KEY } else { KEY });
+                let explicit_index = stored.explicit_create_index();
+                out.put_u8(if explicit_index.is_some() { KEY_WITH_CREATE_INDEX } else { KEY });
                 out.put_u64_le(item.version);
                 out.put_u64_le(item.mod_index.0);
-                if let Some(created) = creation {
-                    out.put_u64_le(created.0);
+                if let Some(create_index) = explicit_index {
+                    out.put_u64_le(create_index.0);
                 }
                 out.put_long_bytes(key);
                 out.put_long_bytes(item.value);
             }
-            Part::KeyEnd(end) => {
-                out.put_u8(KEY_END);
-                end.encode(out);
+            StorePart::Expiry(expiry) => {
+                out.put_u8(EXPIRY);
+                expiry.encode(out);
             }
-            Part::Field(kind, field, value) => {
+            StorePart::Field(kind, field, value) => {
                 out.put_slice(&[FIELD, *kind as u8]);
                 out.put_long_bytes(field);
                 out.put_long_bytes(value);
@@ -75,29 +75,32 @@ impl<'a> Part<'a> {
 
     /// Reads the part at the beginning of `bytes`, and returns its length.
     #[inline]
-    pub(super) fn decode(bytes: &'a [u8]) -> Result<(Part<'a>, usize), Malformed> {
+    pub(super) fn decode(bytes: &'a [u8]) -> Result<(StorePart<'a>, usize), DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let part = match reader.u8("part")? {
             KEY => {
                 let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
                 let (key, value) = read_key_and_value(&mut reader)?;
-                Part::Key(key, Stored::of(Item { value, version, mod_index }))
+                StorePart::Key(key, StoredItem::from_item(Item { value, version, mod_index }))
             }
-            REWRITTEN_KEY => {
+            KEY_WITH_CREATE_INDEX => {
                 let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
-                let created = Index(reader.u64("creation index")?);
+                let create_index = Index(reader.u64("creation index")?);
                 // Such a key would have been written with the tag `KEY`.
-                if version < 2 || created <= UNKNOWN_CREATION {
-                    return Err(reader.invalid("creation index", 8, created.0));
+                if version < 2 || create_index <= UNKNOWN_CREATION {
+                    return Err(reader.invalid("creation index", 8, create_index.0));
                 }
                 let (key, value) = read_key_and_value(&mut reader)?;
-                Part::Key(key, Stored { item: Item { value, version, mod_index }, created })
+                StorePart::Key(
+                    key,
+                    StoredItem { item: Item { value, version, mod_index }, create_index },
+                )
             }
-            KEY_END => Part::KeyEnd(KeyEnd::decode(&mut reader)?),
-            FIELD => Part::Field(
+            EXPIRY => StorePart::Expiry(Expiry::decode(&mut reader)?),
+            FIELD => StorePart::Field(
                 MapKind::decode(&mut reader)?,
-                reader.long_bytes("field", VALUE_BOUND)?,
-                reader.long_bytes("value", VALUE_BOUND)?,
+                reader.long_bytes("field", MAX_ENCODED_VALUE_BYTES)?,
+                reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?,
             ),
             other => return Err(reader.invalid("part", 1, u64::from(other))),
         };
@@ -105,189 +108,213 @@ impl<'a> Part<'a> {
     }
 }
 
-fn read_version_and_mod_index(reader: &mut ByteReader<'_>) -> Result<(u64, Index), Malformed> {
+fn read_version_and_mod_index(reader: &mut ByteReader<'_>) -> Result<(u64, Index), DecodeError> {
     Ok((reader.u64("version")?, Index(reader.u64("modification index")?)))
 }
 
-fn read_key_and_value<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a [u8]), Malformed> {
-    Ok((read_key(reader)?, reader.long_bytes("value", VALUE_BOUND)?))
+fn read_key_and_value<'a>(
+    reader: &mut ByteReader<'a>,
+) -> Result<(&'a [u8], &'a [u8]), DecodeError> {
+    Ok((read_key(reader)?, reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?))
 }
 
 /// The parts of all keys, in chunks. `store` is a clone of the node's store. In the end, the hashes of the parts
 /// must add up to the sum that the store has updated with each change; otherwise the last chunk is an error.
-pub(super) fn chunks(mut store: Store) -> Chunks {
+pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
     // This becomes `None` with the last chunk, which is empty.
-    let mut position = Some(Position::default());
-    let mut sum = 0;
+    let mut cursor = Some(SnapshotCursor::default());
+    let mut hash_sum = 0;
     Box::new(iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
-        position = put_keys(&store, position.take()?, &mut chunk, &mut sum);
+        cursor = put_keys(&store, cursor.take()?, &mut chunk, &mut hash_sum);
         // Release the pages that are written. While this clone shares a page with the node's store, a write to
         // that page must copy it, and both copies take memory.
-        if let Some(position) = &mut position {
-            store.map.release_before(&position.key);
-            release_fields(&mut store, position);
+        if let Some(cursor) = &mut cursor {
+            store.records.release_before(&cursor.last_key);
+            release_fields(&mut store, cursor);
         }
-        let is_damaged = position.is_none() && sum != store.sum();
-        Some(if is_damaged { Err("the keys don't add up to their hash".into()) } else { Ok(chunk) })
+        let is_corrupt = cursor.is_none() && hash_sum != store.hash_sum();
+        Some(if is_corrupt { Err("the keys don't add up to their hash".into()) } else { Ok(chunk) })
     }))
 }
 
 /// Releases the written fields of a map that was written only in part. One map may be most of the data.
-fn release_fields(store: &mut Store, position: &mut Position) {
-    let Some(written) = position.next_field.filter(|rank| *rank > 0) else { return };
-    store.map.alter(&position.key, |mut slot| {
-        let without_value = slot.record().expect("the key was just written").with(());
-        let rest = slot.take_value().without_fields(0..written);
-        slot.set(without_value.with(rest.as_ref()));
+fn release_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
+    let Some(written_count) = cursor.next_field.filter(|rank| *rank > 0) else { return };
+    store.records.update(&cursor.last_key, |mut slot| {
+        let metadata = slot.record().expect("the key was just written").with_value(());
+        let remaining = slot.take_value().without_fields(0..written_count);
+        slot.set(metadata.with_value(remaining.as_ref()));
     });
-    position.next_field = Some(0);
+    cursor.next_field = Some(0);
 }
 
 /// Where the next chunk begins.
 #[derive(Default)]
-struct Position {
+struct SnapshotCursor {
     /// The last key that was written. At first it is empty, which is before all keys.
-    key: Vec<u8>,
+    last_key: Vec<u8>,
     /// If that key holds a map that was written only in part, the rank of the next field.
     next_field: Option<usize>,
 }
 
-/// Appends the next parts, and adds their hashes to `sum`. Returns where the next chunk begins, or `None` if
+/// Appends the next parts, and adds their hashes to `hash_sum`. Returns where the next chunk begins, or `None` if
 /// nothing was left to append.
 fn put_keys(
     store: &Store,
-    from: Position,
+    cursor: SnapshotCursor,
     chunk: &mut Vec<u8>,
-    sum: &mut u128,
-) -> Option<Position> {
-    if let (Some(rank), Some((Typed::Map(map), _))) = (from.next_field, store.typed(&from.key)) {
+    hash_sum: &mut u128,
+) -> Option<SnapshotCursor> {
+    if let (Some(rank), Some((TypedValue::Map(map), _))) =
+        (cursor.next_field, store.get_typed(&cursor.last_key))
+    {
         // The previous chunk has ended within this map.
-        let next_field = put_fields(map, rank, chunk, sum);
-        return Some(Position { next_field, ..from });
+        let next_field = put_fields(map, rank, chunk, hash_sum);
+        return Some(SnapshotCursor { next_field, ..cursor });
     }
-    let mut ends = store.expirations.from(&from.key).peekable();
+    let mut expiries = store.expiry_index.iter_from(&cursor.last_key).peekable();
     // The previous chunk has this one.
-    ends.next_if(|(key, _)| *key == from.key);
-    let mut last = None;
+    expiries.next_if(|(key, _)| *key == cursor.last_key);
+    let mut last_key = None;
     let mut count = 0;
     let mut next_field = None;
-    for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)) {
-        Part::Key(key, stored).encode(chunk);
-        if let Some((_, end)) = ends.next_if(|(expiring, _)| *expiring == key) {
-            *sum = sum.wrapping_add(expirations::element(key, end));
-            Part::KeyEnd(end).encode(chunk);
+    for (key, stored, map) in store.iter_with_maps(Bound::Excluded(&cursor.last_key)) {
+        StorePart::Key(key, stored).encode(chunk);
+        if let Some((_, expiry)) = expiries.next_if(|(expiring_key, _)| *expiring_key == key) {
+            *hash_sum = hash_sum.wrapping_add(expiry_index::expiry_hash(key, expiry));
+            StorePart::Expiry(expiry).encode(chunk);
         }
         if let Some(map) = map {
-            // The upper 64 bits of `sum` also check the map: subtract its stored sum here, and `put_fields` adds
+            // The upper 64 bits of `hash_sum` also check the map: subtract its stored sum here, and `put_fields` adds
             // the hash of each field. The two cancel out, unless a field is damaged.
-            *sum = sum.wrapping_sub(u128::from(map.sum()) << 64);
-            next_field = put_fields(map, 0, chunk, sum);
+            *hash_sum = hash_sum.wrapping_sub(u128::from(map.hash_sum()) << 64);
+            next_field = put_fields(map, 0, chunk, hash_sum);
         }
-        last = Some(key);
+        last_key = Some(key);
         count += 1;
         if chunk.len() >= CHUNK_BYTES {
             break;
         }
     }
     // A second pass hashes the same keys. Their values are in the processor's cache by now, which halves its time.
-    for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)).take(count) {
-        *sum = sum.wrapping_add(store::element_of(key, stored.item, map));
-        *sum = sum.wrapping_add(store::creation_element(key, stored));
+    for (key, stored, map) in store.iter_with_maps(Bound::Excluded(&cursor.last_key)).take(count) {
+        *hash_sum = hash_sum.wrapping_add(store::key_hash(key, stored.item, map));
+        *hash_sum = hash_sum.wrapping_add(store::create_index_hash(key, stored));
     }
-    last.map(|key| Position { key: key.to_vec(), next_field })
+    last_key.map(|key| SnapshotCursor { last_key: key.to_vec(), next_field })
 }
 
 /// Appends fields from this rank on. Returns the next rank if the chunk is full.
-fn put_fields(map: Map<'_>, from: usize, chunk: &mut Vec<u8>, sum: &mut u128) -> Option<usize> {
-    for (rank, (field, value)) in (from..).zip(map.range(from..usize::MAX)) {
+fn put_fields(
+    map: Map<'_>,
+    start_rank: usize,
+    chunk: &mut Vec<u8>,
+    hash_sum: &mut u128,
+) -> Option<usize> {
+    for (rank, (field, value)) in (start_rank..).zip(map.range(start_rank..usize::MAX)) {
         if chunk.len() >= CHUNK_BYTES {
             return Some(rank);
         }
-        *sum = sum.wrapping_add(u128::from(field_hash(field, value)) << 64);
-        Part::Field(map.kind(), field, value).encode(chunk);
+        *hash_sum = hash_sum.wrapping_add(u128::from(field_hash(field, value)) << 64);
+        StorePart::Field(map.kind(), field, value).encode(chunk);
     }
     None
 }
 
 /// A store while it is restored.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Restoring {
-    keys: store::Builder,
-    /// The key of the previous part, if that was a `Part::Key`, and otherwise empty. Only then may a
-    /// `Part::KeyEnd` follow.
-    key: Vec<u8>,
+pub(super) struct StoreRestorer {
+    builder: store::StoreBuilder,
+    /// The key of the previous part, if that was a `StorePart::Key`, and otherwise empty. Only then may a
+    /// `StorePart::Expiry` follow.
+    pending_key: Vec<u8>,
 }
 
-impl Restoring {
+impl StoreRestorer {
     /// Adds the next part, unless no store could have written it there. `common` has what the snapshot has before
     /// the keys: the last entry, the feature level and the sessions.
-    pub(super) fn take(&mut self, part: Part<'_>, common: &Common) -> Result<(), BadPart> {
+    pub(super) fn add_part(
+        &mut self,
+        part: StorePart<'_>,
+        common: &CommonState,
+    ) -> Result<(), PartError> {
         match part {
-            Part::Key(key, stored) => self.take_key(key, stored, common),
-            Part::KeyEnd(_) if self.key.is_empty() => Err(BadPart::Misplaced("part")),
-            Part::KeyEnd(end) => self.take_key_end(end, common),
-            Part::Field(kind, field, value) => {
+            StorePart::Key(key, stored) => self.add_key(key, stored, common),
+            StorePart::Expiry(_) if self.pending_key.is_empty() => {
+                Err(PartError::OutOfOrder("part"))
+            }
+            StorePart::Expiry(expiry) => self.add_expiry(expiry, common),
+            StorePart::Field(kind, field, value) => {
                 let level = common.feature_level;
-                require(level >= MAPS_LEVEL, "feature level", level.into())?;
-                self.key.clear();
-                let is_in_order = self.keys.push_field(kind, field, value);
-                if is_in_order { Ok(()) } else { Err(BadPart::Misplaced("field")) }
+                ensure_field(level >= MAPS_LEVEL, "feature level", level.into())?;
+                self.pending_key.clear();
+                let is_in_order = self.builder.push_field(kind, field, value);
+                if is_in_order { Ok(()) } else { Err(PartError::OutOfOrder("field")) }
             }
         }
     }
 
-    fn take_key(&mut self, key: &[u8], stored: Stored<'_>, common: &Common) -> Result<(), BadPart> {
+    fn add_key(
+        &mut self,
+        key: &[u8],
+        stored: StoredItem<'_>,
+        common: &CommonState,
+    ) -> Result<(), PartError> {
         let Item { version, mod_index, .. } = stored.item;
-        let created = stored.created;
+        let create_index = stored.create_index;
         let level = common.feature_level;
-        require(mod_index <= common.applied.index, "modification index", mod_index.0)?;
-        if stored.explicit_creation().is_some() {
-            require(level >= CREATION_LEVEL, "feature level", level.into())?;
-            require(created <= mod_index, "creation index", created.0)?;
+        ensure_field(mod_index <= common.applied.index, "modification index", mod_index.0)?;
+        if stored.explicit_create_index().is_some() {
+            ensure_field(level >= CREATE_INDEX_LEVEL, "feature level", level.into())?;
+            ensure_field(create_index <= mod_index, "creation index", create_index.0)?;
         }
-        // The version counts the writes since the key was created. Each entry from `created` through `mod_index`
+        // The version counts the writes since the key was created. Each entry from `create_index` through `mod_index`
         // can have written the key at most once in each step of a transaction.
-        let entries = mod_index.0.saturating_add(1).saturating_sub(created.0.max(1));
-        let most = entries.saturating_mul(MAX_STEPS as u64);
-        require((1..=most).contains(&version), "version", version)?;
-        let is_in_order = self.keys.push(key, stored);
+        let entry_count = mod_index.0.saturating_add(1).saturating_sub(create_index.0.max(1));
+        let max_version = entry_count.saturating_mul(MAX_STEPS as u64);
+        ensure_field((1..=max_version).contains(&version), "version", version)?;
+        let is_in_order = self.builder.push(key, stored);
         if !is_in_order {
-            return Err(BadPart::Misplaced("key"));
+            return Err(PartError::OutOfOrder("key"));
         }
-        self.key.clear();
-        self.key.extend_from_slice(key);
+        self.pending_key.clear();
+        self.pending_key.extend_from_slice(key);
         Ok(())
     }
 
-    fn take_key_end(&mut self, end: KeyEnd<'_>, common: &Common) -> Result<(), BadPart> {
-        if let KeyEnd::WithSession(name) = end {
+    fn add_expiry(&mut self, expiry: Expiry<'_>, common: &CommonState) -> Result<(), PartError> {
+        if let Expiry::WithSession(name) = expiry {
             let session = common.session(name);
             let is_open = session.is_some_and(|session| !session.is_closed());
-            let count = self.keys.count_of(name);
-            require(is_open && count < common.max_keys_of(name), "session of a key", count.into())?;
+            let count = self.builder.session_key_count(name);
+            ensure_field(
+                is_open && count < common.max_session_keys(name),
+                "session of a key",
+                count.into(),
+            )?;
         }
-        require(end != KeyEnd::Never, "end of the key", 0)?;
-        self.keys.set_expiration(&self.key, end);
-        self.key.clear();
+        ensure_field(expiry != Expiry::Never, "end of the key", 0)?;
+        self.builder.set_expiry(&self.pending_key, expiry);
+        self.pending_key.clear();
         Ok(())
     }
 
     pub(super) fn finish(self) -> Store {
-        self.keys.finish()
+        self.builder.finish()
     }
 }
 
-/// Builds a machine from the bytes of an [`Image`](super::Image), which may arrive in chunks of any
+/// Builds a machine from the bytes of an [`SnapshotImage`](super::SnapshotImage), which may arrive in chunks of any
 /// size. In addition to the state, the loader holds at most one part of the content: 8 MiB.
 ///
 /// The machine equals the one that the image was taken of, in every respect. Bytes that no image
 /// can contain are refused; see [`LoadError`].
 #[derive(Debug, Default)]
 pub struct Loader {
-    loader: snapshot::Loader<Store>,
+    inner: snapshot::ImageLoader<Store>,
     /// The first error, which every later call repeats.
-    failed: Option<LoadError>,
+    error: Option<LoadError>,
 }
 
 impl Loader {
@@ -303,11 +330,11 @@ impl Loader {
     ///
     /// The bytes so far can't be the content of a snapshot. Every later call returns the same
     /// error.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
-        if self.failed.is_none() {
-            self.failed = self.loader.take(bytes).err().map(load_error);
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
+        if self.error.is_none() {
+            self.error = self.inner.feed(bytes).err().map(into_load_error);
         }
-        match self.failed {
+        match self.error {
             Some(error) => Err(error),
             None => Ok(()),
         }
@@ -319,16 +346,16 @@ impl Loader {
     ///
     /// The content isn't complete, or an earlier call has returned an error.
     pub fn finish(self) -> Result<Machine, LoadError> {
-        if let Some(error) = self.failed {
+        if let Some(error) = self.error {
             return Err(error);
         }
-        let state = self.loader.finish()?;
-        Ok(Machine::of(State(state)))
+        let state = self.inner.finish()?;
+        Ok(Machine::from_state(State(state)))
     }
 }
 
 /// Converts an error of the generic loader. Each is a [`LoadError`] already, except the one which says that the
 /// snapshot belongs to another state machine.
-fn load_error(error: Error) -> LoadError {
-    error.downcast().map_or(LoadError::UnknownLayout { layout: own::OWN }, |error| *error)
+fn into_load_error(error: Error) -> LoadError {
+    error.downcast().map_or(LoadError::UnknownLayout { layout: custom::CUSTOM_TAG }, |error| *error)
 }

@@ -4,24 +4,24 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
-use raft_model::{EntryRef, Index, LogId, LogTime, Malformed};
+use raft_model::{DecodeError, EntryRef, Index, LogId, LogTime};
 
 use super::changes::ChangeKind;
+use super::expiry::Expiry;
 use super::item::Item;
-use super::lifetime::KeyEnd;
-use super::living::Living;
+use super::live_view::LiveView;
 use super::query::Scan;
-use super::read::{EmptyPage, PageEnd};
+use super::read::{EmptyPagePolicy, PageEnd};
 use super::store::Store;
-use super::{EventKind, Image, Permissions, SessionState, Settings};
-use crate::machine::apply::{Applied, ApplyError};
+use super::{EventKind, Permissions, SessionState, Settings, SnapshotImage};
+use crate::machine::apply::{ApplyError, ApplyResult};
 use crate::machine::key::Key;
 use crate::machine::prefetch::prefetch;
-use crate::machine::state::Replicated;
+use crate::machine::state::ReplicatedState;
 
 /// So much of an entry is prefetched, and so much of the next one, which follows it in memory.
 const MAX_PREFETCHED_BYTES: usize = 64 << 10;
-const NEXT_ENTRY_BYTES: usize = 384;
+const NEXT_ENTRY_PREFETCH_BYTES: usize = 384;
 
 /// The state after one entry.
 ///
@@ -29,13 +29,13 @@ const NEXT_ENTRY_BYTES: usize = 384;
 /// hasn't changed since. While a view lives, the machine copies what it changes, so drop a view
 /// when it is no longer needed.
 #[derive(Clone, Debug, Default)]
-pub struct State(#[doc(hidden)] pub Replicated<Store>);
+pub struct State(#[doc(hidden)] pub ReplicatedState<Store>);
 
 #[doc(hidden)]
 impl Deref for State {
-    type Target = Replicated<Store>;
+    type Target = ReplicatedState<Store>;
 
-    fn deref(&self) -> &Replicated<Store> {
+    fn deref(&self) -> &ReplicatedState<Store> {
         &self.0
     }
 }
@@ -73,14 +73,14 @@ impl State {
 
     /// How many sessions are remembered.
     #[must_use]
-    pub fn sessions(&self) -> u64 {
-        self.0.common.sessions()
+    pub fn session_count(&self) -> u64 {
+        self.0.common.session_count()
     }
 
     /// The bytes of all answers that sessions remember, with an overhead for each.
     #[must_use]
-    pub const fn answer_bytes(&self) -> u64 {
-        self.0.common.answer_bytes()
+    pub const fn cached_response_bytes(&self) -> u64 {
+        self.0.common.cached_response_bytes()
     }
 
     /// The hash of the state; docs/state-machine.md defines it.
@@ -91,13 +91,13 @@ impl State {
 
     /// The earliest log time at which a key or a session expires.
     #[must_use]
-    pub fn due(&self) -> Option<LogTime> {
-        self.0.due()
+    pub fn next_deadline(&self) -> Option<LogTime> {
+        self.0.next_deadline()
     }
 
     /// The content of a snapshot of this state.
     #[must_use]
-    pub fn image(&self) -> Image {
+    pub fn image(&self) -> SnapshotImage {
         self.0.image()
     }
 
@@ -113,21 +113,21 @@ impl State {
     /// # Errors
     ///
     /// Nothing is appended if the query is malformed.
-    pub fn query(&self, query: &[u8], out: &mut BytesMut) -> Result<(), Malformed> {
+    pub fn query(&self, query: &[u8], out: &mut BytesMut) -> Result<(), DecodeError> {
         self.query_as(None, query, out)
             .map_err(|error| *error.downcast().expect("it is the store's"))
     }
 
     /// Appends the answer to a scan to `out`, and returns where the page ends.
     pub fn scan(&self, scan: &Scan<'_>, out: &mut BytesMut) -> PageEnd<'_> {
-        self.living().scan(scan, EmptyPage::Forbidden, out)
+        self.live_view().scan(scan, EmptyPagePolicy::Forbidden, out)
     }
 
     /// The keys that queries show. [`State::get`] and the like also have those that have expired and
     /// aren't deleted yet.
     #[doc(hidden)]
-    pub const fn living(&self) -> Living<'_> {
-        self.0.machine.living(&self.0.common)
+    pub const fn live_view(&self) -> LiveView<'_> {
+        self.0.machine.live_view(&self.0.common)
     }
 
     /// The value of `key`.
@@ -138,31 +138,31 @@ impl State {
 
     /// When `key` expires; `None` if there is no such key.
     #[must_use]
-    pub fn key_end(&self, key: &[u8]) -> Option<KeyEnd<'_>> {
-        self.get(key).map(|_| self.machine.end_of(key))
+    pub fn expiry(&self, key: &[u8]) -> Option<Expiry<'_>> {
+        self.get(key).map(|_| self.machine.expiry(key))
     }
 
     /// All keys from `from` on, in order, with their values.
     pub fn range(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Item<'_>)> {
-        self.machine.from(from)
+        self.machine.iter_from(from)
     }
 
     /// Of the keys that are deleted when the session of this name ends, the first one that isn't
     /// below `from`.
     #[must_use]
-    pub fn key_of_session(&self, name: &[u8], from: &[u8]) -> Option<&[u8]> {
-        self.machine.expirations.keys_of(name, from).next().map(Key::bytes)
+    pub fn next_session_key(&self, name: &[u8], from: &[u8]) -> Option<&[u8]> {
+        self.machine.expiry_index.session_keys(name, from).next().map(Key::as_bytes)
     }
 
     /// The keys of the session of this name, in order.
     #[doc(hidden)]
     pub fn session_keys<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.machine.expirations.keys_of(name, b"").map(Key::bytes)
+        self.machine.expiry_index.session_keys(name, b"").map(Key::as_bytes)
     }
 
     /// How many keys there are.
     #[must_use]
-    pub fn keys(&self) -> u64 {
+    pub fn key_count(&self) -> u64 {
         self.machine.len()
     }
 
@@ -174,8 +174,8 @@ impl State {
 
     /// How many keys expire, by time or with their sessions.
     #[must_use]
-    pub fn expiring_keys(&self) -> u64 {
-        self.machine.expirations.len()
+    pub fn expiring_key_count(&self) -> u64 {
+        self.machine.expiry_index.len()
     }
 }
 
@@ -185,7 +185,7 @@ impl State {
 /// ```
 /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
 /// use bytes::BytesMut;
-/// use raft_node::kv::{Answer, Command, Machine, Operation};
+/// use raft_node::kv::{Response, Command, Machine, Operation};
 /// use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
 ///
 /// let mut command = Vec::new();
@@ -200,16 +200,16 @@ impl State {
 /// let before = machine.view();
 /// let mut answer = BytesMut::new();
 /// machine.apply(EntryRef::read(&entry)?, &mut answer)?;
-/// assert_eq!(Answer::decode(&answer)?, Answer::Put { version: 1 });
-/// assert_eq!((machine.keys(), before.keys()), (1, 0));
+/// assert_eq!(Response::decode(&answer)?, Response::Put { version: 1 });
+/// assert_eq!((machine.key_count(), before.key_count()), (1, 0));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug, Default)]
 pub struct Machine {
     #[doc(hidden)]
     pub state: State,
-    /// Made from the record of changes when [`Machine::rewritten`] is called, which a node never does.
-    rewritten: OnceLock<Vec<Index>>,
+    /// Made from the record of changes when [`Machine::creation_indexes`] is called, which a node never does.
+    creation_indexes: OnceLock<Vec<Index>>,
 }
 
 impl Machine {
@@ -221,8 +221,8 @@ impl Machine {
 
     /// The machine that continues from this state.
     #[doc(hidden)]
-    pub const fn of(state: State) -> Machine {
-        Machine { state, rewritten: OnceLock::new() }
+    pub const fn from_state(state: State) -> Machine {
+        Machine { state, creation_indexes: OnceLock::new() }
     }
 
     #[doc(hidden)]
@@ -244,13 +244,13 @@ impl Machine {
         &mut self,
         entry: EntryRef<'_>,
         out: &mut BytesMut,
-    ) -> Result<Applied, ApplyError> {
+    ) -> Result<ApplyResult, ApplyError> {
         // While the entry waited for its commit, it has left the processor's cache.
         let bytes = entry.bytes();
-        prefetch(bytes, bytes.len().min(MAX_PREFETCHED_BYTES) + NEXT_ENTRY_BYTES);
+        prefetch(bytes, bytes.len().min(MAX_PREFETCHED_BYTES) + NEXT_ENTRY_PREFETCH_BYTES);
         // Drop what was cached for the previous entry.
-        self.rewritten.take();
-        self.store_mut().begin_entry(entry.id().index, entry.payload());
+        self.creation_indexes.take();
+        self.store_mut().start_entry(entry.id().index, entry.payload());
         self.state
             .0
             .apply(entry, out)
@@ -263,7 +263,10 @@ impl Machine {
         &self,
     ) -> (impl Iterator<Item = &[u8]> + Clone, impl Iterator<Item = &[u8]> + Clone) {
         let changes = &self.machine.changes;
-        (changes.keys(ChangeKind::ExpiredBefore), changes.keys(ChangeKind::ExpiredAfter))
+        (
+            changes.keys_with_kind(ChangeKind::ExpiredBefore),
+            changes.keys_with_kind(ChangeKind::ExpiredAfter),
+        )
     }
 
     /// The keys that `entry`, which was applied last, has changed, and how. `None` means that only the
@@ -274,20 +277,20 @@ impl Machine {
         entry: EntryRef<'a>,
     ) -> impl Iterator<Item = (&'a [u8], Option<EventKind<'a>>)> {
         let changes = self.machine.changes.iter(entry.payload());
-        changes.map(|change| (change.key, change.event().map(|detailed| detailed.event.kind)))
+        changes.map(|change| (change.key, change.to_event().map(|detailed| detailed.event.kind)))
     }
 
     /// The creation indexes of the keys that the last entry has written and not created, in the order
-    /// of the writes. [`DetailedEvent::add`](super::DetailedEvent::add) needs them.
+    /// of the writes. [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) needs them.
     #[must_use]
-    pub fn rewritten(&self) -> &[Index] {
-        self.rewritten.get_or_init(|| self.machine.changes.creations().collect())
+    pub fn creation_indexes(&self) -> &[Index] {
+        self.creation_indexes.get_or_init(|| self.machine.changes.creation_indexes().collect())
     }
 
     /// The keys that the last entry has deleted with ranges, in order. An empty one follows those of
-    /// each step. [`DetailedEvent::add`](super::DetailedEvent::add) needs them.
-    pub fn swept(&self) -> impl Iterator<Item = &[u8]> + Clone {
-        self.machine.changes.ranges()
+    /// each step. [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) needs them.
+    pub fn range_deleted_keys(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.machine.changes.range_deleted_keys()
     }
 
     /// How much work the last entry was, for callers that limit how long they apply entries. An
@@ -300,14 +303,14 @@ impl Machine {
     }
 
     /// Defragments memory: copies the values of the keys after `after` to new allocations, until that has taken
-    /// about as long as copying `most` bytes. The allocator fills gaps with them, so sparsely used memory becomes
+    /// about as long as copying `max_bytes` bytes. The allocator fills gaps with them, so sparsely used memory becomes
     /// free. The state doesn't change. Returns the last key that was moved, or `None` if no more follow.
     ///
     /// Call it only while no view exists: a view would keep the old copies alive.
-    pub fn relocate_values(&mut self, after: &[u8], most: usize) -> Option<Vec<u8>> {
+    pub fn relocate_values(&mut self, after: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
         let store = self.store_mut();
-        store.relocations += 1;
-        store.map.relocate_some(after, most).map(|key| key.bytes().to_vec())
+        store.relocation_count += 1;
+        store.records.relocate_pages(after, max_bytes).map(|key| key.as_bytes().to_vec())
     }
 
     /// An immutable view of the state, made without copying it. It may be read and dropped on

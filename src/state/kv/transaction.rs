@@ -1,12 +1,12 @@
 //! Transactions: several operations that take effect together if some conditions hold, or others if
 //! they don't.
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::action::Action;
 use super::condition::Condition;
-use super::fields::{MAX_RANGE_KEYS, MAX_STEPS, VALUE_BOUND};
-use super::requirements::Requirements;
+use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_RANGE_KEYS, MAX_STEPS};
+use super::requirements::CommandRequirements;
 
 /// Compares keys, and then carries out the steps of one list or the other, all at one index. No
 /// other change comes between them, and no query sees a part of them.
@@ -32,7 +32,7 @@ pub struct Transaction<'a> {
 /// builder.otherwise_do(&Action::Get { key: b"lock" });
 /// let transaction = builder.transaction()?;
 /// assert_eq!(transaction.actions(true).count(), 1);
-/// # Ok::<(), raft_node::model::Malformed>(())
+/// # Ok::<(), raft_node::model::DecodeError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TransactionBuilder {
@@ -74,10 +74,10 @@ impl TransactionBuilder {
     /// each counted with those of nested transactions. Or if its conditions on ranges, or its
     /// deletions of ranges, have more than [`MAX_RANGE_KEYS`] keys. Or if one of them is invalid, for
     /// example because its key is empty or too long.
-    pub fn transaction(&self) -> Result<Transaction<'_>, Malformed> {
+    pub fn transaction(&self) -> Result<Transaction<'_>, DecodeError> {
         let TransactionBuilder { conditions, then, otherwise } = self;
         let transaction = Transaction { conditions, then, otherwise };
-        transaction.check(&mut Requirements::default(), false)?;
+        transaction.validate(&mut CommandRequirements::default(), false)?;
         Ok(transaction)
     }
 }
@@ -85,12 +85,12 @@ impl TransactionBuilder {
 impl<'a> Transaction<'a> {
     /// The conditions, in their order.
     pub fn conditions(&self) -> impl Iterator<Item = Condition<'a>> + Clone + use<'a> {
-        items(self.conditions, Condition::decode)
+        decode_list(self.conditions, Condition::decode)
     }
 
     /// The list of actions that was carried out. `matched` says whether all conditions held.
     pub fn actions(&self, matched: bool) -> impl Iterator<Item = Action<'a>> + Clone + use<'a> {
-        items(if matched { self.then } else { self.otherwise }, Action::decode)
+        decode_list(if matched { self.then } else { self.otherwise }, Action::decode)
     }
 
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
@@ -102,74 +102,87 @@ impl<'a> Transaction<'a> {
     /// Reads a transaction, and adds what it requires.
     pub(super) fn decode(
         reader: &mut ByteReader<'a>,
-        required: &mut Requirements,
-    ) -> Result<Transaction<'a>, Malformed> {
+        requirements: &mut CommandRequirements,
+    ) -> Result<Transaction<'a>, DecodeError> {
         let start = reader.offset();
-        let transaction = Transaction::read(reader)?;
-        transaction.check(required, false).map_err(|error| error.shifted(start))?;
+        let transaction = Transaction::decode_unvalidated(reader)?;
+        transaction.validate(requirements, false).map_err(|error| error.shifted(start))?;
         Ok(transaction)
     }
 
     /// Reads the three lists, but not yet their items.
-    pub(super) fn read(reader: &mut ByteReader<'a>) -> Result<Transaction<'a>, Malformed> {
-        let conditions = reader.long_bytes("comparisons", VALUE_BOUND)?;
-        let then = reader.long_bytes("steps", VALUE_BOUND)?;
-        let otherwise = reader.long_bytes("other steps", VALUE_BOUND)?;
+    pub(super) fn decode_unvalidated(
+        reader: &mut ByteReader<'a>,
+    ) -> Result<Transaction<'a>, DecodeError> {
+        let conditions = reader.long_bytes("comparisons", MAX_ENCODED_VALUE_BYTES)?;
+        let then = reader.long_bytes("steps", MAX_ENCODED_VALUE_BYTES)?;
+        let otherwise = reader.long_bytes("other steps", MAX_ENCODED_VALUE_BYTES)?;
         Ok(Transaction { conditions, then, otherwise })
     }
 
     /// Checks that all lists can be read and aren't too long, and adds what they require. Returns
     /// how many steps the longer one has, counted with those of nested transactions. The offset of
     /// an error counts from the first byte of the encoding.
-    fn check(&self, required: &mut Requirements, is_nested: bool) -> Result<usize, Malformed> {
-        let conditions_at = LIST_LENGTH_BYTES;
-        let then_at = conditions_at + self.conditions.len() + LIST_LENGTH_BYTES;
-        let otherwise_at = then_at + self.then.len() + LIST_LENGTH_BYTES;
-        let mut comparisons = required.comparisons;
-        check_items(self.conditions, "comparisons", &mut comparisons, |reader| {
+    fn validate(
+        &self,
+        requirements: &mut CommandRequirements,
+        is_nested: bool,
+    ) -> Result<usize, DecodeError> {
+        let conditions_offset = LIST_LENGTH_BYTES;
+        let then_offset = conditions_offset + self.conditions.len() + LIST_LENGTH_BYTES;
+        let otherwise_offset = then_offset + self.then.len() + LIST_LENGTH_BYTES;
+        let mut condition_count = requirements.condition_count;
+        validate_list(self.conditions, "comparisons", &mut condition_count, |reader| {
             let offset = reader.offset();
-            required.add_condition(&Condition::decode(reader)?);
-            check_count("keys of ranges", offset, required.range_keys, MAX_RANGE_KEYS)?;
+            requirements.add_condition(&Condition::decode(reader)?);
+            check_count(
+                "keys of ranges",
+                offset,
+                requirements.compared_range_keys,
+                MAX_RANGE_KEYS,
+            )?;
             Ok(1)
         })
-        .map_err(|error| error.shifted(conditions_at))?;
-        required.comparisons = comparisons;
-        let mut longer = 0;
-        for (list, at) in [(self.then, then_at), (self.otherwise, otherwise_at)] {
-            let mut steps = 0;
-            check_items(list, "steps", &mut steps, |reader| {
-                check_action(reader, required, is_nested)
+        .map_err(|error| error.shifted(conditions_offset))?;
+        requirements.condition_count = condition_count;
+        let mut max_branch_len = 0;
+        for (branch, branch_offset) in
+            [(self.then, then_offset), (self.otherwise, otherwise_offset)]
+        {
+            let mut branch_len = 0;
+            validate_list(branch, "steps", &mut branch_len, |reader| {
+                validate_action(reader, requirements, is_nested)
             })
-            .map_err(|error| error.shifted(at))?;
-            longer = longer.max(steps);
+            .map_err(|error| error.shifted(branch_offset))?;
+            max_branch_len = max_branch_len.max(branch_len);
         }
-        Ok(longer)
+        Ok(max_branch_len)
     }
 }
 
 /// Reads and checks an action of a list, and adds what it requires. Returns for how many steps it
 /// counts.
-fn check_action(
+fn validate_action(
     reader: &mut ByteReader<'_>,
-    required: &mut Requirements,
+    requirements: &mut CommandRequirements,
     is_nested: bool,
-) -> Result<usize, Malformed> {
-    let (start, found) = (reader.offset(), reader.clone().u8("step")?);
+) -> Result<usize, DecodeError> {
+    let (start, tag) = (reader.offset(), reader.clone().u8("step")?);
     let action = Action::decode(reader)?;
-    required.add(&action);
-    check_count("keys of ranges", start, required.deleted_keys, MAX_RANGE_KEYS)?;
+    requirements.add_action(&action);
+    check_count("keys of ranges", start, requirements.deleted_range_keys, MAX_RANGE_KEYS)?;
     match action {
         Action::Nested(_) if is_nested => {
-            let (field, found) = ("step of a nested transaction", u64::from(found));
-            Err(Malformed::Invalid { field, offset: start, found })
+            let (field, tag) = ("step of a nested transaction", u64::from(tag));
+            Err(DecodeError::Invalid { field, offset: start, found: tag })
         }
         Action::Nested(transaction) => {
-            let steps = transaction.check(required, true);
+            let branch_len = transaction.validate(requirements, true);
             // The lists follow the byte with the kind of the step.
-            steps.map(|steps| steps.max(1)).map_err(|error| error.shifted(start + 1))
+            branch_len.map(|branch_len| branch_len.max(1)).map_err(|error| error.shifted(start + 1))
         }
         _ => {
-            required.steps += 1;
+            requirements.action_count += 1;
             Ok(1)
         }
     }
@@ -178,18 +191,18 @@ fn check_action(
 /// Each list begins with its length, a number of 4 bytes.
 const LIST_LENGTH_BYTES: usize = 4;
 
-/// Checks that the items of a list can be read, and that there are at most [`MAX_STEPS`]. `check`
+/// Checks that the items of a list can be read, and that there are at most [`MAX_STEPS`]. `validate_item`
 /// returns how many an item counts for, and `count` is how many there are so far.
-fn check_items<'a>(
+fn validate_list<'a>(
     bytes: &'a [u8],
     field: &'static str,
     count: &mut usize,
-    mut check: impl FnMut(&mut ByteReader<'a>) -> Result<usize, Malformed>,
-) -> Result<(), Malformed> {
+    mut validate_item: impl FnMut(&mut ByteReader<'a>) -> Result<usize, DecodeError>,
+) -> Result<(), DecodeError> {
     let mut reader = ByteReader::new(bytes);
-    while reader.left() > 0 {
+    while reader.remaining() > 0 {
         let offset = reader.offset();
-        *count += check(&mut reader)?;
+        *count += validate_item(&mut reader)?;
         check_count(field, offset, *count, MAX_STEPS)?;
     }
     Ok(())
@@ -200,21 +213,22 @@ fn check_count(
     offset: usize,
     found: usize,
     bound: usize,
-) -> Result<(), Malformed> {
+) -> Result<(), DecodeError> {
     let (found, bound) = (found as u64, bound as u64);
     match found > bound {
-        true => Err(Malformed::TooLarge { field, offset, found, bound }),
+        true => Err(DecodeError::TooLarge { field, offset, found, bound }),
         false => Ok(()),
     }
 }
 
 /// The items of a list that was checked.
-fn items<'a, T>(
+fn decode_list<'a, T>(
     bytes: &'a [u8],
-    decode: impl Fn(&mut ByteReader<'a>) -> Result<T, Malformed> + Clone,
+    decode: impl Fn(&mut ByteReader<'a>) -> Result<T, DecodeError> + Clone,
 ) -> impl Iterator<Item = T> + Clone {
     let mut reader = ByteReader::new(bytes);
     std::iter::from_fn(move || {
-        (reader.left() > 0).then(|| decode(&mut reader).expect("the list was checked when it came"))
+        (reader.remaining() > 0)
+            .then(|| decode(&mut reader).expect("the list was checked when it came"))
     })
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
-use super::map::{Branch, Map, MapKind, Node, Packed};
+use super::map::{Branch, Map, MapKind, MapNode, PackedLeaf};
 use crate::machine::prefetch::prefetch_start;
 
 /// An owned value: plain bytes, or a map of fields. Clones share its bytes.
@@ -17,9 +17,9 @@ pub enum Value {
     Empty,
     /// Any other string.
     Plain(ThinArc<(), u8>),
-    // One variant `Map(MapKind, Node)` would be simpler, but would make a value larger than two words.
+    // One variant `Map(MapKind, MapNode)` would be simpler, but would make a value larger than two words.
     /// A collection that is packed into one allocation.
-    SmallMap(MapKind, Packed),
+    SmallMap(MapKind, PackedLeaf),
     /// A collection with a tree of its own.
     LargeMap(MapKind, Arc<Branch>),
 }
@@ -34,7 +34,7 @@ pub enum ValueRef<'a> {
 
 impl<'a> ValueRef<'a> {
     /// The bytes of a plain value, or the kind and the bytes of a small map.
-    pub(super) fn flat(self) -> Option<(Option<MapKind>, &'a [u8])> {
+    pub(super) fn as_contiguous(self) -> Option<(Option<MapKind>, &'a [u8])> {
         match self {
             ValueRef::Plain(bytes) => Some((None, bytes)),
             ValueRef::SmallMap(kind, packed) => Some((Some(kind), packed)),
@@ -47,52 +47,52 @@ impl<'a> ValueRef<'a> {
 
     /// The bytes of a plain value. A map has none, so readers that don't know maps see an empty value.
     pub fn bytes(self) -> &'a [u8] {
-        if let Some((None, bytes)) = self.flat() { bytes } else { &[] }
+        if let Some((None, bytes)) = self.as_contiguous() { bytes } else { &[] }
     }
 
-    /// Whether [`ValueRef::shared`] needs no copy.
-    pub const fn can_be_shared(self) -> bool {
+    /// Whether [`ValueRef::to_shared_bytes`] needs no copy.
+    pub const fn is_shareable(self) -> bool {
         matches!(self, ValueRef::Owned(Value::Plain(_)))
     }
 
     /// Like [`ValueRef::bytes`], but owned. A value with its own allocation is shared instead of copied.
-    pub fn shared(self) -> Bytes {
+    pub fn to_shared_bytes(self) -> Bytes {
         match self {
-            ValueRef::Owned(Value::Plain(bytes)) => Bytes::from_owner(Shared(bytes.clone())),
+            ValueRef::Owned(Value::Plain(bytes)) => Bytes::from_owner(BytesOwner(bytes.clone())),
             _ => Bytes::copy_from_slice(self.bytes()),
         }
     }
 
-    pub fn map(self) -> Option<Map<'a>> {
+    pub fn as_map(self) -> Option<Map<'a>> {
         if let ValueRef::Owned(Value::LargeMap(kind, branch)) = self {
-            return Some(Map::large(*kind, branch));
+            return Some(Map::from_branch(*kind, branch));
         }
-        let (kind, packed) = self.flat()?;
-        Some(Map::small(kind?, packed))
+        let (kind, packed) = self.as_contiguous()?;
+        Some(Map::from_leaf(kind?, packed))
     }
 
     /// What it counts for in the size of the store.
     pub(super) fn size(self) -> u64 {
-        self.map().map_or(self.bytes().len() as u64, Map::bytes)
+        self.as_map().map_or(self.bytes().len() as u64, Map::memory_usage)
     }
 
     pub fn to_owned(self) -> Value {
         match self {
             ValueRef::Plain(bytes) => Value::new(bytes),
-            ValueRef::SmallMap(kind, packed) => Value::SmallMap(kind, copy(packed)),
+            ValueRef::SmallMap(kind, packed) => Value::SmallMap(kind, copy_to_arc(packed)),
             ValueRef::Owned(value) => value.clone(),
         }
     }
 }
 
-fn copy(bytes: &[u8]) -> ThinArc<(), u8> {
+fn copy_to_arc(bytes: &[u8]) -> ThinArc<(), u8> {
     ThinArc::from_header_and_slice((), bytes)
 }
 
 /// Lets a [`Bytes`] keep a value's allocation alive.
-struct Shared(ThinArc<(), u8>);
+struct BytesOwner(ThinArc<(), u8>);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for BytesOwner {
     fn as_ref(&self) -> &[u8] {
         &self.0.slice
     }
@@ -100,7 +100,7 @@ impl AsRef<[u8]> for Shared {
 
 impl Value {
     pub(super) fn new(value: &[u8]) -> Value {
-        if value.is_empty() { Value::Empty } else { Value::Plain(copy(value)) }
+        if value.is_empty() { Value::Empty } else { Value::Plain(copy_to_arc(value)) }
     }
 
     /// Borrows the value.
@@ -111,37 +111,38 @@ impl Value {
     /// A copy of the value, overwritten with these bytes at this offset. A value that is too short is first padded
     /// with zero bytes. A map counts as an empty value.
     pub(super) fn patched(&self, offset: usize, bytes: &[u8]) -> Value {
-        let mut whole = self.as_ref().bytes().to_vec();
-        whole.resize(whole.len().max(offset + bytes.len()), 0);
-        whole[offset..][..bytes.len()].copy_from_slice(bytes);
-        Value::new(&whole)
+        let mut buffer = self.as_ref().bytes().to_vec();
+        buffer.resize(buffer.len().max(offset + bytes.len()), 0);
+        buffer[offset..][..bytes.len()].copy_from_slice(bytes);
+        Value::new(&buffer)
     }
 
     /// The map with this field. A value of another kind counts as a map without fields.
     pub(super) fn with_field(self, kind: MapKind, field: &[u8], value: &[u8]) -> Value {
-        let root = self.into_root().filter(|(own, _)| *own == kind);
-        let root = root.map_or_else(|| Node::new(field, value), |(_, root)| root.set(field, value));
-        Value::of_root(kind, root)
+        let root = self.into_root().filter(|(current_kind, _)| *current_kind == kind);
+        let root =
+            root.map_or_else(|| MapNode::new(field, value), |(_, root)| root.set(field, value));
+        Value::from_root(kind, root)
     }
 
     /// The map without the fields of these ranks, which are some of its fields but not all.
     pub(super) fn without_fields(self, ranks: Range<usize>) -> Value {
         let (kind, root) = self.into_root().expect("it is a map");
-        Value::of_root(kind, root.remove(ranks).expect("a field is left"))
+        Value::from_root(kind, root.remove(ranks).expect("a field is left"))
     }
 
-    fn into_root(self) -> Option<(MapKind, Node)> {
+    fn into_root(self) -> Option<(MapKind, MapNode)> {
         match self {
             Value::Empty | Value::Plain(_) => None,
-            Value::SmallMap(kind, packed) => Some((kind, Node::Leaf(packed))),
-            Value::LargeMap(kind, branch) => Some((kind, Node::Branch(branch))),
+            Value::SmallMap(kind, packed) => Some((kind, MapNode::Leaf(packed))),
+            Value::LargeMap(kind, branch) => Some((kind, MapNode::Branch(branch))),
         }
     }
 
-    pub(super) fn of_root(kind: MapKind, root: Node) -> Value {
+    pub(super) fn from_root(kind: MapKind, root: MapNode) -> Value {
         match root {
-            Node::Leaf(packed) => Value::SmallMap(kind, packed),
-            Node::Branch(branch) => Value::LargeMap(kind, branch),
+            MapNode::Leaf(packed) => Value::SmallMap(kind, packed),
+            MapNode::Branch(branch) => Value::LargeMap(kind, branch),
         }
     }
 
@@ -154,7 +155,7 @@ impl Value {
 
     /// Replaces the value, in place if a plain one keeps its length and no clone shares it.
     pub(super) fn set(&mut self, value: ValueRef<'_>) {
-        let is_set = match (&mut *self, value) {
+        let is_overwritten = match (&mut *self, value) {
             (Value::Plain(old), ValueRef::Plain(new)) if old.slice.len() == new.len() => old
                 .with_arc_mut(|old| {
                     let Some(unshared) = Arc::get_mut(old) else { return false };
@@ -163,7 +164,7 @@ impl Value {
                 }),
             _ => false,
         };
-        if !is_set {
+        if !is_overwritten {
             *self = value.to_owned();
         }
     }
@@ -172,13 +173,13 @@ impl Value {
     pub(super) fn relocated(&self) -> Value {
         match self {
             Value::Plain(bytes) => Value::new(&bytes.slice),
-            Value::SmallMap(kind, packed) => Value::SmallMap(*kind, copy(&packed.slice)),
+            Value::SmallMap(kind, packed) => Value::SmallMap(*kind, copy_to_arc(&packed.slice)),
             Value::Empty | Value::LargeMap(..) => self.clone(),
         }
     }
 
     /// Prefetches the reference count, if there is one.
-    pub(super) fn prefetch_count(&self) {
+    pub(super) fn prefetch_refcount(&self) {
         match self {
             Value::Empty => {}
             Value::Plain(bytes) | Value::SmallMap(_, bytes) => prefetch_start(&bytes.header),
@@ -189,7 +190,7 @@ impl Value {
 
 impl fmt::Debug for ValueRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.map() {
+        match self.as_map() {
             Some(map) => map.fmt(f),
             None => write!(f, "\"{}\"", self.bytes().escape_ascii()),
         }
@@ -207,12 +208,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_no_larger_than_two_words() {
+    fn value_fits_in_two_words() {
         assert_eq!(size_of::<Value>(), 16);
     }
 
     #[test]
-    fn a_value_that_is_set_leaves_its_clones_as_they_were() {
+    fn set_does_not_affect_clones() {
         let texts =
             ["", "0", "13 bytes long", "14 bytes, full", "15 bytes or more", "16 bytes as well"];
         for old in texts {

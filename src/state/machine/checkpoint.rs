@@ -1,9 +1,9 @@
 //! Checkpoints and the feature level: entries that the leader proposes for the state machine
 //! itself, not for a client.
 
-use raft_model::{ByteReader, ClockOffset, Index, Malformed, PutBytes};
+use raft_model::{ByteReader, ClockOffset, DecodeError, Index, PutBytes};
 
-use super::fields::read_up_to;
+use super::fields::read_bounded_u8;
 
 /// The highest feature level that this version supports. Level 2 added conditions on numbers and
 /// the relations "or equal", level 3 the steps of an [`Action`](crate::kv::Action) and the condition on
@@ -23,7 +23,7 @@ pub const FEATURE_LEVEL: u32 = 11;
 pub const FEATURE_LEVEL_SINCE: &str = "0.10.0";
 
 /// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
-pub const fn version_of_level(level: u32) -> &'static str {
+pub const fn min_version_for_level(level: u32) -> &'static str {
     const VERSIONS: [&str; FEATURE_LEVEL as usize] = [
         "0.1.0",
         "0.2.0",
@@ -59,10 +59,10 @@ impl Checkpoint {
     }
 
     /// Reads what [`Checkpoint::encode`] wrote. Only the leader's clock offset may follow it.
-    pub fn decode(payload: &[u8]) -> Result<Checkpoint, Malformed> {
+    pub fn decode(payload: &[u8]) -> Result<Checkpoint, DecodeError> {
         let mut reader = ByteReader::new(payload);
-        let flags = read_up_to(TAKE_SNAPSHOT, "flags", &mut reader)?;
-        ClockOffset::of_checkpoint(payload)?;
+        let flags = read_bounded_u8(TAKE_SNAPSHOT, "flags", &mut reader)?;
+        ClockOffset::from_checkpoint(payload)?;
         Ok(Checkpoint { snapshot: flags == TAKE_SNAPSHOT })
     }
 }
@@ -90,7 +90,7 @@ impl<'a> FeatureLevel<'a> {
 
     /// Reads the level and the version. If this version doesn't support the level, it ignores the
     /// bytes after them, which a newer version may need.
-    pub fn decode(payload: &'a [u8]) -> Result<FeatureLevel<'a>, Malformed> {
+    pub fn decode(payload: &'a [u8]) -> Result<FeatureLevel<'a>, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let level = reader.u32("feature level")?;
         let version = reader.short_text("version", MAX_VERSION_BYTES)?;

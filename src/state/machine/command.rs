@@ -13,11 +13,11 @@
 
 use std::time::Duration;
 
-use raft_model::{ByteReader, LogTime, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, LogTime, PutBytes};
 
-use super::fields::{put_timeout, read_number, read_session_name, read_timeout_up_to};
-use super::own::OWN;
-use super::sessions::{level_of_timeout, max_timeout_of};
+use super::custom::CUSTOM_TAG;
+use super::fields::{put_timeout, read_bounded_timeout, read_seq, read_session_name};
+use super::sessions::{level_for_timeout, max_session_timeout};
 use super::users::read_name;
 
 /// The two values of the flags, which follow a command's first byte.
@@ -32,7 +32,7 @@ pub(crate) const CLOSE_SESSION: u8 = 17;
 #[derive(Clone, Copy, Debug)]
 pub enum Envelope<'a> {
     /// A command for the machine, with or without a session. The machine's own bytes follow.
-    Command(Option<SessionPart<'a>>),
+    Command(Option<SessionHeader<'a>>),
     /// It opens a session, or keeps it alive.
     #[allow(missing_docs)]
     Open { id: SessionId<'a>, timeout: Option<Duration> },
@@ -52,7 +52,7 @@ pub struct SessionId<'a> {
 
 /// What makes a command take effect exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SessionPart<'a> {
+pub struct SessionHeader<'a> {
     /// The session.
     pub id: SessionId<'a>,
     /// The number of this command in its session, from 1 to 2^64 - 2; the same in every retry.
@@ -65,10 +65,10 @@ pub struct SessionPart<'a> {
 
 /// Why bytes from a client can't be proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Rejected {
+pub enum InvalidCommandError {
     /// They aren't a command, a query or settings that this version can read.
     #[error("{0}; nothing was changed")]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] DecodeError),
     /// A value or the whole command is too long.
     #[error("{what} has {found} bytes, {bound} are allowed; nothing was changed")]
     TooLarge {
@@ -81,58 +81,66 @@ pub enum Rejected {
     },
 }
 
-impl Rejected {
+impl InvalidCommandError {
     /// Whether the size is the only reason.
     #[must_use]
     pub const fn is_too_large(&self) -> bool {
-        matches!(self, Rejected::TooLarge { .. } | Rejected::Malformed(Malformed::TooLarge { .. }))
+        matches!(
+            self,
+            InvalidCommandError::TooLarge { .. }
+                | InvalidCommandError::Malformed(DecodeError::TooLarge { .. })
+        )
     }
 }
 
-/// Rejects something of `length` bytes if that exceeds `bound`. `what` names it in the error.
-pub fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(), Rejected> {
+/// Rejects something of `length` bytes if that exceeds `limit`. `subject` names it in the error.
+pub fn check_size(
+    subject: &'static str,
+    length: usize,
+    limit: u64,
+) -> Result<(), InvalidCommandError> {
     let found = length as u64;
-    if found > bound {
-        return Err(Rejected::TooLarge { what, found, bound });
+    if found > limit {
+        return Err(InvalidCommandError::TooLarge { what: subject, found, bound: limit });
     }
     Ok(())
 }
 
 impl<'a> Envelope<'a> {
     /// Whether an encoded command opens or closes a session. Then the envelope is all of it.
-    pub fn is_whole(command: &[u8]) -> bool {
+    pub fn is_session_command(command: &[u8]) -> bool {
         matches!(command.first(), Some(&(OPEN_SESSION | CLOSE_SESSION)))
     }
 
     /// Reads the envelope of an encoded command.
     #[inline(always)]
-    pub fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
+    pub fn decode(command: &'a [u8]) -> Result<Envelope<'a>, DecodeError> {
         match command {
             // A fast path for most commands: those of the store, whose first byte is below `OPEN_SESSION`,
             // without a session.
             [0..OPEN_SESSION, NO_FLAGS, ..] => Ok(Envelope::Command(None)),
-            _ => Envelope::read(command),
+            _ => Envelope::decode_slow(command),
         }
     }
 
-    fn read(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
+    fn decode_slow(command: &'a [u8]) -> Result<Envelope<'a>, DecodeError> {
         let mut reader = ByteReader::new(command);
-        let kind = reader.u8("operation")?;
-        if kind == OWN {
+        let tag = reader.u8("operation")?;
+        if tag == CUSTOM_TAG {
             // Skip the machine's name.
             read_name(&mut reader)?;
         }
-        if !Envelope::is_whole(command) {
-            return SessionPart::decode(&mut reader).map(Envelope::Command);
+        if !Envelope::is_session_command(command) {
+            return SessionHeader::decode(&mut reader).map(Envelope::Command);
         }
         let id = match reader.u8("flags")? {
             NO_FLAGS => SessionId::decode(&mut reader)?,
             flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
         };
-        let envelope = match kind {
+        let envelope = match tag {
             OPEN_SESSION => Envelope::Open {
                 id,
-                timeout: read_timeout_up_to(max_timeout_of(id.name), &mut reader)?,
+                timeout: read_bounded_timeout(max_session_timeout(id.name), &mut reader)?,
             },
             _ => Envelope::Close(id),
         };
@@ -143,7 +151,7 @@ impl<'a> Envelope<'a> {
     /// The feature level that the cluster needs, so that all nodes can read it.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Envelope::Open { timeout, .. } => level_of_timeout(*timeout),
+            Envelope::Open { timeout, .. } => level_for_timeout(*timeout),
             Envelope::Command(_) | Envelope::Close(_) => 0,
         }
     }
@@ -151,7 +159,7 @@ impl<'a> Envelope<'a> {
     /// The name of the session that the command belongs to, opens or closes.
     pub fn session_name(&self) -> Option<&'a [u8]> {
         match self {
-            Envelope::Command(session) => session.map(|part| part.id.name),
+            Envelope::Command(session) => session.map(|header| header.id.name),
             Envelope::Open { id, .. } | Envelope::Close(id) => Some(id.name),
         }
     }
@@ -159,14 +167,14 @@ impl<'a> Envelope<'a> {
 
 impl<'a> SessionId<'a> {
     /// Appends the command that opens this session.
-    pub(crate) fn encode_opening(&self, timeout: Option<Duration>, out: &mut impl PutBytes) {
+    pub(crate) fn encode_open(&self, timeout: Option<Duration>, out: &mut impl PutBytes) {
         out.put_slice(&[OPEN_SESSION, NO_FLAGS]);
         self.encode(out);
         put_timeout(timeout, out);
     }
 
     #[doc(hidden)]
-    pub fn encode_closing(&self, out: &mut impl PutBytes) {
+    pub fn encode_close(&self, out: &mut impl PutBytes) {
         out.put_slice(&[CLOSE_SESSION, NO_FLAGS]);
         self.encode(out);
     }
@@ -176,37 +184,37 @@ impl<'a> SessionId<'a> {
         out.put_u64_le(self.opened_at.0);
     }
 
-    fn decode(reader: &mut ByteReader<'a>) -> Result<SessionId<'a>, Malformed> {
+    fn decode(reader: &mut ByteReader<'a>) -> Result<SessionId<'a>, DecodeError> {
         let name = read_session_name(reader)?;
         Ok(SessionId { name, opened_at: LogTime(reader.u64("opening time")?) })
     }
 }
 
-impl<'a> SessionPart<'a> {
+impl<'a> SessionHeader<'a> {
     /// Appends the flags, and the session part if there is one.
     #[doc(hidden)]
-    pub fn encode(part: Option<&SessionPart<'_>>, out: &mut impl PutBytes) {
-        out.put_u8(if part.is_some() { IN_SESSION } else { NO_FLAGS });
-        if let Some(part) = part {
-            part.id.encode(out);
-            out.put_u64_le(part.number);
-            out.put_u64_le(part.lowest);
+    pub fn encode(header: Option<&SessionHeader<'_>>, out: &mut impl PutBytes) {
+        out.put_u8(if header.is_some() { IN_SESSION } else { NO_FLAGS });
+        if let Some(header) = header {
+            header.id.encode(out);
+            out.put_u64_le(header.number);
+            out.put_u64_le(header.lowest);
         }
     }
 
     #[inline(always)]
     #[doc(hidden)]
-    pub fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, Malformed> {
+    pub fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, DecodeError> {
         let id = match reader.u8("flags")? {
             NO_FLAGS => return Ok(None),
             IN_SESSION => SessionId::decode(reader)?,
             flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
         };
-        let number = read_number(reader)?;
-        let lowest = reader.u64("lowest number")?;
-        if lowest == 0 || lowest > number {
-            return Err(reader.invalid("lowest number", 8, lowest));
+        let seq = read_seq(reader)?;
+        let lowest_seq = reader.u64("lowest number")?;
+        if lowest_seq == 0 || lowest_seq > seq {
+            return Err(reader.invalid("lowest number", 8, lowest_seq));
         }
-        Ok(Some(SessionPart { id, number, lowest }))
+        Ok(Some(SessionHeader { id, number: seq, lowest: lowest_seq }))
     }
 }

@@ -5,14 +5,14 @@ use std::sync::LazyLock;
 
 use raft_model::{Index, LogTime};
 
-use super::state::Common;
+use super::state::CommonState;
 
 /// The entry that is being applied; for a query or a snapshot, the last one that was applied. In a
 /// command, all of it is the same on every node.
 #[derive(Debug)]
 pub struct Context<'a> {
     #[doc(hidden)]
-    pub common: &'a Common,
+    pub common: &'a CommonState,
     pub(super) index: Index,
     pub(super) time: LogTime,
     pub(super) session: Option<&'a [u8]>,
@@ -21,7 +21,7 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub(super) const fn new(common: &'a Common) -> Context<'a> {
+    pub(super) const fn new(common: &'a CommonState) -> Context<'a> {
         Context {
             common,
             index: common.applied.index,
@@ -35,7 +35,7 @@ impl<'a> Context<'a> {
     /// A context with which a unit test calls a machine without a node. It has no user and no session.
     #[must_use]
     pub fn for_test(index: Index, time: LogTime) -> Context<'a> {
-        static EMPTY: LazyLock<Common> = LazyLock::new(Common::default);
+        static EMPTY: LazyLock<CommonState> = LazyLock::new(CommonState::default);
         Context { index, time, ..Context::new(&EMPTY) }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_model::{ByteReader, Index, LogId, MAX_ENTRY_BYTES, Malformed, PutBytes, Term};
+use raft_model::{ByteReader, DecodeError, Index, LogId, MAX_ENTRY_BYTES, PutBytes, Term};
 
 use super::settings::{MAX_SESSION_TIMEOUT, MIN_SESSION_TIMEOUT};
 
@@ -22,48 +22,48 @@ pub const MAX_KEYS: u32 = 1024;
 /// The most that one entry removes for one reason: expired keys; expired sessions, with their
 /// answers and keys; or sessions beyond the maximum, with theirs. The next entries remove the
 /// others, so that no entry takes long to apply.
-pub(crate) const MAX_REMOVED: usize = 1024;
+pub(crate) const MAX_REMOVED_PER_ENTRY: usize = 1024;
 
 /// The longest answer that a session always remembers. A full window of such answers fits into the
 /// lowest limit that the settings can put on all answers.
-pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
+pub(crate) const MAX_CACHED_RESPONSE_BYTES: u64 = 7360;
 
-/// Checks that the first byte is `kind`, and returns a reader for the rest. `field` names that byte in an error.
-pub fn reader_after<'a>(
-    kind: u8,
+/// Checks that the first byte is `tag`, and returns a reader for the rest. `field` names that byte in an error.
+pub fn reader_after_tag<'a>(
+    tag: u8,
     field: &'static str,
     bytes: &'a [u8],
-) -> Result<ByteReader<'a>, Malformed> {
+) -> Result<ByteReader<'a>, DecodeError> {
     let mut reader = ByteReader::new(bytes);
     match reader.u8(field)? {
-        found if found == kind => Ok(reader),
+        byte if byte == tag => Ok(reader),
         other => Err(reader.invalid(field, 1, u64::from(other))),
     }
 }
 
-/// One byte that is at most `most`.
+/// One byte that is at most `max`.
 #[inline]
-pub fn read_up_to(
-    most: u8,
+pub fn read_bounded_u8(
+    max: u8,
     field: &'static str,
     reader: &mut ByteReader<'_>,
-) -> Result<u8, Malformed> {
+) -> Result<u8, DecodeError> {
     match reader.u8(field)? {
-        found if found <= most => Ok(found),
+        byte if byte <= max => Ok(byte),
         other => Err(reader.invalid(field, 1, u64::from(other))),
     }
 }
 
 /// The number of a command in its session, from 1 to 2^64 - 2. The highest value marks a closed session.
-pub(crate) fn read_number(reader: &mut ByteReader<'_>) -> Result<u64, Malformed> {
+pub(crate) fn read_seq(reader: &mut ByteReader<'_>) -> Result<u64, DecodeError> {
     match reader.u64("number")? {
-        number @ (0 | u64::MAX) => Err(reader.invalid("number", 8, number)),
-        number => Ok(number),
+        seq @ (0 | u64::MAX) => Err(reader.invalid("number", 8, seq)),
+        seq => Ok(seq),
     }
 }
 
 /// A session's name: 1 to [`MAX_SESSION_NAME_BYTES`] bytes after a one-byte length.
-pub(crate) fn read_session_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], Malformed> {
+pub(crate) fn read_session_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], DecodeError> {
     let name = reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?;
     if name.is_empty() {
         return Err(reader.invalid("session name", 1, 0));
@@ -83,14 +83,14 @@ pub fn put_capped_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);
 }
 
-pub(crate) fn read_timeout(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
-    read_timeout_up_to(MAX_SESSION_TIMEOUT, reader)
+pub(crate) fn read_timeout(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, DecodeError> {
+    read_bounded_timeout(MAX_SESSION_TIMEOUT, reader)
 }
 
-pub(crate) fn read_timeout_up_to(
+pub(crate) fn read_bounded_timeout(
     max: Duration,
     reader: &mut ByteReader<'_>,
-) -> Result<Option<Duration>, Malformed> {
+) -> Result<Option<Duration>, DecodeError> {
     let nanoseconds = reader.u64("session timeout")?;
     let timeout = Duration::from_nanos(nanoseconds);
     match nanoseconds {
@@ -100,12 +100,12 @@ pub(crate) fn read_timeout_up_to(
     }
 }
 
-pub(crate) fn put_id(id: LogId, out: &mut impl PutBytes) {
+pub(crate) fn put_log_id(id: LogId, out: &mut impl PutBytes) {
     out.put_u64_le(id.index.0);
     out.put_u64_le(id.term.0);
 }
 
-pub(crate) fn read_id(reader: &mut ByteReader<'_>) -> Result<LogId, Malformed> {
+pub(crate) fn read_log_id(reader: &mut ByteReader<'_>) -> Result<LogId, DecodeError> {
     let index = Index(reader.u64("index")?);
     let term = Term(reader.u64("term")?);
     Ok(LogId::new(term, index))

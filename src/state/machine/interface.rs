@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use raft_model::{Index, LogTime};
 
-use super::{Chunks, Context, Error, encoding};
+use super::{Context, Error, SnapshotChunks, default_hash};
 
 /// A state that a cluster replicates, in memory or on disk. The program makes the machine and gives it to its
 /// node, so it can hold a path, a channel or a metric. For a small state,
@@ -26,14 +26,14 @@ use super::{Chunks, Context, Error, encoding};
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::machine; }
-/// use std::sync::mpsc::Sender;
+/// use std::sync::mpsc::Replicator;
 ///
-/// use raft_node::machine::{BytesMut, Chunks, Context, Error, Machine};
+/// use raft_node::machine::{BytesMut, SnapshotChunks, Context, Error, Machine};
 ///
 /// /// A counter in memory that tells the program of each new value.
 /// struct Counter {
 ///     value: u64,
-///     changes: Sender<u64>,
+///     changes: Replicator<u64>,
 /// }
 ///
 /// impl Machine for Counter {
@@ -51,7 +51,7 @@ use super::{Chunks, Context, Error, encoding};
 ///         reply.extend_from_slice(&self.value.to_le_bytes());
 ///         Ok(())
 ///     }
-///     fn snapshot(&mut self) -> Result<Chunks, Error> {
+///     fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {
 ///         Ok(Box::new([Ok(self.value.to_le_bytes().to_vec())].into_iter()))
 ///     }
 ///     fn clear(&mut self) -> Result<(), Error> {
@@ -126,7 +126,7 @@ pub trait Machine: Send + 'static {
     /// With a `hash` of your own, the chunks of the same state may differ between nodes.
     ///
     /// A machine on disk should sync here. If a crash sets it back behind the snapshot, it is restored from that.
-    fn snapshot(&mut self) -> Result<Chunks, Error>;
+    fn snapshot(&mut self) -> Result<SnapshotChunks, Error>;
 
     /// Deletes the whole state, and the bookmark. The node calls this before a restore, and whenever it starts
     /// without a bookmark that it can use: **also at the very first start**.
@@ -146,7 +146,7 @@ pub trait Machine: Send + 'static {
     /// The default hashes a whole snapshot, so the same state must then give the same chunks. Commands and queries
     /// wait meanwhile. If snapshots are large or slow, update a hash of the data with each command instead.
     fn hash(&mut self) -> Result<u128, Error> {
-        encoding::hash_chunks(self.snapshot()?)
+        default_hash::hash_chunks(self.snapshot()?)
     }
 
     /// About how much memory the state takes, for the node's status and its `MaxMemory`.

@@ -4,14 +4,14 @@ pub mod apply;
 pub mod checkpoint;
 pub mod command;
 mod context;
-mod encoding;
+#[doc(hidden)]
+pub mod custom;
+mod default_hash;
+pub mod divergence;
 pub mod fields;
 mod interface;
-pub mod keeper;
 pub mod key;
 mod native;
-#[doc(hidden)]
-pub mod own;
 pub(crate) mod prefetch;
 #[cfg(feature = "serde")]
 mod serde_machine;
@@ -27,7 +27,7 @@ use raft_model::LogTime;
 
 pub use self::context::Context;
 pub use self::interface::{Bookmark, Commit, Machine};
-pub use self::native::Native;
+pub use self::native::NativeMachine;
 #[cfg(feature = "serde")]
 pub use self::serde_machine::SerdeMachine;
 
@@ -37,7 +37,7 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A snapshot, one chunk after the other. A thread of the node takes them while the machine goes on
 /// changing. An error stops the node, and its text becomes part of the reason.
-pub type Chunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
+pub type SnapshotChunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
 
 /// A [`Machine`] that lives in memory, begins as its [`Default`], and can't fail. The same rules hold for it.
 /// Every [`SerdeMachine`] is one. For anything else, prefer [`Machine`].
@@ -71,7 +71,7 @@ pub trait StateMachine: Default + Send + 'static {
 
     /// Begins a snapshot of the present state. The same state must give the same chunks on every node.
     /// Commands wait meanwhile, so only clone here, and encode in the iterator.
-    fn snapshot(&self) -> Chunks;
+    fn snapshot(&self) -> SnapshotChunks;
 
     /// Takes the next chunk of a snapshot, whole. The first one goes to the [`Default`].
     ///
@@ -83,7 +83,7 @@ pub trait StateMachine: Default + Send + 'static {
     /// A hash of the state, which the nodes compare after 1,024 commands or a quiet second. The default
     /// hashes a whole snapshot. For a large state, keep a sum of the hashes of its elements instead.
     fn hash(&self) -> u128 {
-        encoding::hash_or_leave_error(self.snapshot())
+        default_hash::hash_or_store_error(self.snapshot())
     }
 
     /// About how much memory the state takes, for the node's status and its `MaxMemory`.

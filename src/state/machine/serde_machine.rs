@@ -6,8 +6,8 @@ use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::own::{from_cbor, to_cbor};
-use super::{Chunks, Context, Error, StateMachine};
+use super::custom::{from_cbor, to_cbor};
+use super::{Context, Error, SnapshotChunks, StateMachine};
 
 /// A [`StateMachine`] whose state, commands and queries have serde's traits, and are encoded as CBOR.
 /// The node encodes the whole state for each [hash](StateMachine::hash), so this is for states of
@@ -18,9 +18,9 @@ use super::{Chunks, Context, Error, StateMachine};
 /// use raft_node::machine::{Context, SerdeMachine};
 ///
 /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-/// struct Names(Vec<String>);
+/// struct CertificateNames(Vec<String>);
 ///
-/// impl SerdeMachine for Names {
+/// impl SerdeMachine for CertificateNames {
 ///     const NAME: &'static str = "names";
 ///     type Command = String;
 ///     type Reply = usize;
@@ -75,12 +75,12 @@ impl<M: SerdeMachine> StateMachine for M {
         query: &[u8],
         reply: &mut BytesMut,
     ) -> Result<(), Error> {
-        let answer = SerdeMachine::query(self, context, from_cbor(query)?);
-        reply.extend_from_slice(&to_cbor(&answer)?);
+        let response = SerdeMachine::query(self, context, from_cbor(query)?);
+        reply.extend_from_slice(&to_cbor(&response)?);
         Ok(())
     }
 
-    fn snapshot(&self) -> Chunks {
+    fn snapshot(&self) -> SnapshotChunks {
         let state = self.clone();
         Box::new(iter::once_with(move || to_cbor(&state)))
     }

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use bytes::BufMut;
-use raft_model::Malformed;
+use raft_model::DecodeError;
 
-use super::command::Rejected;
-use super::fields::reader_after;
-use super::own::split_name;
+use super::command::InvalidCommandError;
+use super::custom::split_name;
+use super::fields::reader_after_tag;
 
 /// The layout of the settings that this version writes and reads.
-const LAYOUT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 const ENCODED_BYTES: usize = 21;
 
@@ -23,8 +23,8 @@ pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 const MAX_SESSIONS: u32 = 1 << 20;
 /// The answers of one session alone never exceed this: see the assertion in `sessions/table.rs`.
-pub(crate) const MIN_ANSWER_BYTES: u64 = 8 << 20;
-const MAX_ANSWER_BYTES: u64 = 16 << 30;
+pub(crate) const MIN_RESPONSE_CACHE_BYTES: u64 = 8 << 20;
+const MAX_RESPONSE_CACHE_BYTES: u64 = 16 << 30;
 
 /// Limits and timeouts that are part of the replicated state. The bootstrap entry sets them, and
 /// only a later entry changes them.
@@ -43,7 +43,7 @@ pub struct Settings {
     /// longest is evicted; sessions with keys come last.
     pub max_sessions: u32,
     /// The most bytes of remembered answers of all sessions, each counted with
-    /// [`ANSWER_OVERHEAD`](crate::kv::ANSWER_OVERHEAD) bytes more. Beyond it, a session that gets a new
+    /// [`CACHED_RESPONSE_OVERHEAD`](crate::kv::CACHED_RESPONSE_OVERHEAD) bytes more. Beyond it, a session that gets a new
     /// answer drops earlier ones.
     pub max_answer_bytes: u64,
 }
@@ -66,7 +66,7 @@ impl Settings {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENCODED_BYTES);
         let nanoseconds = u64::try_from(self.session_timeout.as_nanos()).unwrap_or(u64::MAX);
-        out.put_u8(LAYOUT);
+        out.put_u8(FORMAT_VERSION);
         out.put_u64_le(nanoseconds);
         out.put_u32_le(self.max_sessions);
         out.put_u64_le(self.max_answer_bytes);
@@ -75,8 +75,8 @@ impl Settings {
 
     /// Reads what [`Settings::encode`] wrote; nothing may follow it, and each value must be in
     /// its range.
-    pub fn decode(bytes: &[u8]) -> Result<Settings, Malformed> {
-        let mut reader = reader_after(LAYOUT, "layout", bytes)?;
+    pub fn decode(bytes: &[u8]) -> Result<Settings, DecodeError> {
+        let mut reader = reader_after_tag(FORMAT_VERSION, "layout", bytes)?;
         let nanoseconds = reader.u64("session timeout")?;
         let session_timeout = Duration::from_nanos(nanoseconds);
         if !(MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT).contains(&session_timeout) {
@@ -87,7 +87,7 @@ impl Settings {
             return Err(reader.invalid("sessions", 4, u64::from(max_sessions)));
         }
         let max_answer_bytes = reader.u64("answer bytes")?;
-        if !(MIN_ANSWER_BYTES..=MAX_ANSWER_BYTES).contains(&max_answer_bytes) {
+        if !(MIN_RESPONSE_CACHE_BYTES..=MAX_RESPONSE_CACHE_BYTES).contains(&max_answer_bytes) {
             return Err(reader.invalid("answer bytes", 8, max_answer_bytes));
         }
         reader.finish()?;
@@ -97,7 +97,7 @@ impl Settings {
     /// Appends the feature level that all initial members support to the encoded settings of a
     /// bootstrap entry, if all of them can read it there.
     #[doc(hidden)]
-    pub fn record_level(encoded: &mut Vec<u8>, level: u32) {
+    pub fn append_feature_level(encoded: &mut Vec<u8>, level: u32) {
         if level >= FIRST_RECORDED_LEVEL {
             encoded.put_u32_le(level);
         }
@@ -105,7 +105,7 @@ impl Settings {
 
     /// Reads the settings of a bootstrap entry, and the feature level that all initial members
     /// support if the entry records it. The name of an own state machine before them is skipped.
-    pub fn decode_first(bytes: &[u8]) -> Result<(Settings, Option<u32>), Malformed> {
+    pub fn decode_bootstrap(bytes: &[u8]) -> Result<(Settings, Option<u32>), DecodeError> {
         let (_, bytes) = split_name(bytes)?;
         match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_BYTES) {
             Some((settings, level)) => {
@@ -117,7 +117,7 @@ impl Settings {
 }
 
 /// Checks whether `bytes` may be proposed as settings.
-pub fn check_settings(bytes: &[u8]) -> Result<(), Rejected> {
+pub fn check_settings(bytes: &[u8]) -> Result<(), InvalidCommandError> {
     Settings::decode(bytes)?;
     Ok(())
 }

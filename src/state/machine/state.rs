@@ -4,25 +4,25 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use raft_model::{Hash128, LogId, LogTime, Malformed};
+use raft_model::{DecodeError, Hash128, LogId, LogTime};
 
-use super::sessions::{SessionQuery, SessionState, Sessions};
+use super::sessions::{SessionQuery, SessionState, SessionTable};
 use super::settings::Settings;
 use super::users::{Permissions, UserQuery};
-use super::{Context, Error, Native};
+use super::{Context, Error, NativeMachine};
 
 /// The tags of the elements that the state hash always contains: the settings, the latest opening
 /// time of an evicted session, and the feature level.
-const SETTINGS_ELEMENT: u8 = 4;
-const FORGOTTEN_ELEMENT: u8 = 5;
-const FEATURE_LEVEL_ELEMENT: u8 = 6;
+const SETTINGS_HASH_TAG: u8 = 4;
+const WATERMARK_HASH_TAG: u8 = 5;
+const FEATURE_LEVEL_HASH_TAG: u8 = 6;
 
 /// The part of the state that doesn't depend on the machine. Cloning it takes no time.
 #[derive(Clone, Debug, Default)]
-pub struct Common {
+pub struct CommonState {
     /// The open sessions, with their stored replies.
     #[doc(hidden)]
-    pub sessions: Sessions,
+    pub sessions: SessionTable,
     /// The replicated settings.
     #[doc(hidden)]
     pub settings: Settings,
@@ -42,10 +42,10 @@ pub struct Common {
 
 /// The whole state after one entry.
 #[derive(Clone, Debug, Default)]
-pub struct Replicated<M> {
+pub struct ReplicatedState<M> {
     /// What every state machine has.
     #[doc(hidden)]
-    pub common: Common,
+    pub common: CommonState,
     /// The state machine itself.
     #[doc(hidden)]
     pub machine: M,
@@ -55,39 +55,39 @@ pub struct Replicated<M> {
 }
 
 /// For reading, the common part is reached directly: `state.sessions`. A change needs `state.common`.
-impl<M> Deref for Replicated<M> {
-    type Target = Common;
+impl<M> Deref for ReplicatedState<M> {
+    type Target = CommonState;
 
-    fn deref(&self) -> &Common {
+    fn deref(&self) -> &CommonState {
         &self.common
     }
 }
 
-impl<M: Native> Replicated<M> {
+impl<M: NativeMachine> ReplicatedState<M> {
     /// The state before the first entry.
     #[doc(hidden)]
-    pub fn new(machine: M) -> Replicated<M> {
-        Replicated { common: Common::default(), machine, steps: 0 }
+    pub fn new(machine: M) -> ReplicatedState<M> {
+        ReplicatedState { common: CommonState::default(), machine, steps: 0 }
     }
 
     /// The hash of the state; docs/state-machine.md defines it.
     #[must_use]
     pub fn state_hash(&self) -> u128 {
-        self.machine.hash().wrapping_add(self.sum())
+        self.machine.hash().wrapping_add(self.hash_sum())
     }
 
-    /// The same, by [`Native::try_hash`].
+    /// The same, by [`NativeMachine::try_hash`].
     #[doc(hidden)]
     pub fn try_state_hash(&mut self) -> Result<u128, Error> {
-        Ok(self.machine.try_hash()?.wrapping_add(self.sum()))
+        Ok(self.machine.try_hash()?.wrapping_add(self.hash_sum()))
     }
 
     /// The earliest log time at which something expires. A checkpoint is worth proposing then,
     /// since only an entry removes it.
     #[must_use]
-    pub fn due(&self) -> Option<LogTime> {
-        let sessions = self.sessions.due(&self.settings, self.has_lease_limits());
-        sessions.into_iter().chain(self.machine.deadline()).min()
+    pub fn next_deadline(&self) -> Option<LogTime> {
+        let session_deadline = self.sessions.next_deadline(&self.settings, self.has_lease_limits());
+        session_deadline.into_iter().chain(self.machine.deadline()).min()
     }
 
     /// Appends the answer to a query of this user. After an error, `out` may have a part of it.
@@ -98,15 +98,15 @@ impl<M: Native> Replicated<M> {
         query: &[u8],
         out: &mut BytesMut,
     ) -> Result<(), Error> {
-        if Common::answers(query) {
-            return Ok(self.common.answer(user, query, out)?);
+        if CommonState::handles_query(query) {
+            return Ok(self.common.handle_query(user, query, out)?);
         }
         let user = user.filter(|_| self.permissions.is_enabled());
         self.machine.query(&Context { user, ..Context::new(&self.common) }, query, out)
     }
 }
 
-impl Common {
+impl CommonState {
     /// What is remembered of the session of this name.
     #[must_use]
     pub fn session(&self, name: &[u8]) -> Option<SessionState> {
@@ -153,52 +153,55 @@ impl Common {
 
     /// How many sessions are remembered.
     #[must_use]
-    pub fn sessions(&self) -> u64 {
+    pub fn session_count(&self) -> u64 {
         self.sessions.len()
     }
 
-    /// The bytes of all answers that sessions remember, with [`ANSWER_OVERHEAD`](crate::kv::ANSWER_OVERHEAD)
+    /// The bytes of all answers that sessions remember, with [`CACHED_RESPONSE_OVERHEAD`](crate::kv::CACHED_RESPONSE_OVERHEAD)
     /// for each.
     #[must_use]
-    pub const fn answer_bytes(&self) -> u64 {
-        self.sessions.answer_bytes()
+    pub const fn cached_response_bytes(&self) -> u64 {
+        self.sessions.cached_response_bytes()
     }
 
     /// The share in the state hash of the three elements that every state has. They are in the head of
     /// a snapshot. The state hash is the sum of the hashes of all elements.
-    pub(super) fn head_sum(&self) -> u128 {
-        let settings = Hash128::element(SETTINGS_ELEMENT).bytes(&self.settings.encode()).finish();
-        let forgotten =
-            Hash128::element(FORGOTTEN_ELEMENT).u64(self.sessions.forgotten().0).finish();
-        let level = Hash128::element(FEATURE_LEVEL_ELEMENT).u32(self.feature_level).finish();
-        settings.wrapping_add(forgotten).wrapping_add(level)
+    pub(super) fn header_hash_sum(&self) -> u128 {
+        let settings = Hash128::element(SETTINGS_HASH_TAG).bytes(&self.settings.encode()).finish();
+        let watermark =
+            Hash128::element(WATERMARK_HASH_TAG).u64(self.sessions.eviction_watermark().0).finish();
+        let level = Hash128::element(FEATURE_LEVEL_HASH_TAG).u32(self.feature_level).finish();
+        settings.wrapping_add(watermark).wrapping_add(level)
     }
 
     /// The share of the sessions, users and settings in the state hash.
-    pub(super) fn sum(&self) -> u128 {
-        self.sessions.sum().wrapping_add(self.permissions.sum()).wrapping_add(self.head_sum())
+    pub(super) fn hash_sum(&self) -> u128 {
+        self.sessions
+            .hash_sum()
+            .wrapping_add(self.permissions.hash_sum())
+            .wrapping_add(self.header_hash_sum())
     }
 
     /// Whether a query is about sessions or users, and so not for the machine.
     #[doc(hidden)]
-    pub fn answers(query: &[u8]) -> bool {
-        SessionQuery::is_kind_of(query)
+    pub fn handles_query(query: &[u8]) -> bool {
+        SessionQuery::matches_tag(query)
             || Permissions::is_query(query)
-            || UserQuery::is_kind_of(query)
+            || UserQuery::matches_tag(query)
     }
 
-    fn answer(
+    fn handle_query(
         &self,
         user: Option<&str>,
         query: &[u8],
         out: &mut BytesMut,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), DecodeError> {
         if Permissions::is_query(query) {
-            self.permissions.encode_answer(out);
-        } else if UserQuery::is_kind_of(query) {
-            UserQuery::decode(query)?.answer(user, &self.permissions, out);
+            self.permissions.encode_response(out);
+        } else if UserQuery::matches_tag(query) {
+            UserQuery::decode(query)?.execute(user, &self.permissions, out);
         } else {
-            SessionQuery::decode(query)?.answer(&self.sessions).encode(out);
+            SessionQuery::decode(query)?.execute(&self.sessions).encode(out);
         }
         Ok(())
     }

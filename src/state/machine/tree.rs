@@ -8,7 +8,7 @@
 //! keys does. Each node knows the weight below it, which gives lengths and `ranks`.
 
 mod builder;
-mod difference;
+mod diff;
 mod floor;
 mod ranks;
 
@@ -21,16 +21,16 @@ use arrayvec::ArrayVec;
 use triomphe::Arc;
 
 pub(crate) use self::builder::TreeBuilder;
-pub(crate) use self::difference::Versions;
-use self::ranks::{weight_of_children, weight_of_items};
+pub(crate) use self::diff::ValueDiff;
+use self::ranks::{sum_child_weights, sum_item_weights};
 use super::prefetch::{prefetch, prefetch_start};
 
 /// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits
 /// into the 640 bytes that the allocator has for it.
-const WIDTH: usize = 15;
+const NODE_CAPACITY: usize = 15;
 
 /// A node with fewer items is merged with its neighbour, or filled up from it.
-const MIN_LEN: usize = WIDTH / 3;
+const MIN_LEN: usize = NODE_CAPACITY / 3;
 
 /// A full node is split where the new item goes, but within these bounds. So keys that are inserted
 /// in order at many places at once fill their leaves more than half, and random keys fill them
@@ -44,7 +44,7 @@ pub struct Tree<K, V> {
     root: Option<Node<K, V>>,
 }
 
-/// The `u32` is the total [weight](Value::weight) of the items below the node. It fits beside the
+/// The `u32` is the total [weight](TreeValue::weight) of the items below the node. It fits beside the
 /// variant's tag, so it takes no memory.
 #[derive(Debug)]
 enum Node<K, V> {
@@ -52,11 +52,11 @@ enum Node<K, V> {
     Branch(u32, Arc<Branch<K, V>>),
 }
 
-type Leaf<K, V> = ArrayVec<(K, V), WIDTH>;
+type Leaf<K, V> = ArrayVec<(K, V), NODE_CAPACITY>;
 
 /// Children, each with the least key below it. A search never compares with the first child's
 /// key, so that one may be wrong.
-type Branch<K, V> = ArrayVec<Child<K, V>, WIDTH>;
+type Branch<K, V> = ArrayVec<Child<K, V>, NODE_CAPACITY>;
 
 /// An item that is to be inserted into a leaf.
 struct Insertion<K, V> {
@@ -66,15 +66,15 @@ struct Insertion<K, V> {
 
 /// Whether a node is the rightmost one of its level.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Edge {
+enum NodePosition {
     Rightmost,
     Inner,
 }
 
 /// What a node contains beside the keys: values or children.
-pub trait Value: Clone {
+pub trait TreeValue: Clone {
     /// Prefetches the reference count, if there is one.
-    fn prefetch_count(&self) {}
+    fn prefetch_refcount(&self) {}
 
     /// How many items it counts for in lengths and ranks.
     fn weight(&self) -> u32 {
@@ -82,8 +82,8 @@ pub trait Value: Clone {
     }
 }
 
-impl<K, V> Value for Node<K, V> {
-    fn prefetch_count(&self) {
+impl<K, V> TreeValue for Node<K, V> {
+    fn prefetch_refcount(&self) {
         match self {
             Node::Leaf(_, leaf) => prefetch_start(&**leaf),
             Node::Branch(_, branch) => prefetch_start(&**branch),
@@ -99,36 +99,38 @@ impl<K, V> Value for Node<K, V> {
 /// `Arc` is that of triomphe, which has no weak references. So a plain read tells that nobody shares the
 /// node. The standard one needs atomic writes for that, which wait until the memory has answered.
 #[inline(always)]
-fn make_mut<K: Clone, V: Value>(
-    node: &mut Arc<ArrayVec<(K, V), WIDTH>>,
-) -> &mut ArrayVec<(K, V), WIDTH> {
+fn make_mut<K: Clone, V: TreeValue>(
+    node: &mut Arc<ArrayVec<(K, V), NODE_CAPACITY>>,
+) -> &mut ArrayVec<(K, V), NODE_CAPACITY> {
     if !node.is_unique() {
-        *node = copy_of(node);
+        *node = clone_node(node);
     }
     Arc::get_mut(node).expect("no clone shares it")
 }
 
 #[inline(never)]
-fn copy_of<K: Clone, V: Value>(node: &ArrayVec<(K, V), WIDTH>) -> Arc<ArrayVec<(K, V), WIDTH>> {
-    node.iter().for_each(|(_, value)| value.prefetch_count());
+fn clone_node<K: Clone, V: TreeValue>(
+    node: &ArrayVec<(K, V), NODE_CAPACITY>,
+) -> Arc<ArrayVec<(K, V), NODE_CAPACITY>> {
+    node.iter().for_each(|(_, value)| value.prefetch_refcount());
     Arc::new(node.clone())
 }
 
 /// A type that can be used to look up keys of type `K`, such as a byte slice for an owned key.
-pub trait Seek<K> {
+pub trait KeyComparator<K> {
     /// How `key` compares with the one that is sought.
-    fn order(&self, key: &K) -> Ordering;
+    fn compare_key(&self, key: &K) -> Ordering;
 
     /// Whether the one that is sought is at least `key`. A search asks only this, until its last step.
     #[inline(always)]
     fn is_at_least(&self, key: &K) -> bool {
-        self.order(key).is_le()
+        self.compare_key(key).is_le()
     }
 }
 
-impl<K: Ord> Seek<K> for K {
+impl<K: Ord> KeyComparator<K> for K {
     #[inline(always)]
-    fn order(&self, key: &K) -> Ordering {
+    fn compare_key(&self, key: &K) -> Ordering {
         key.cmp(self)
     }
 }
@@ -146,8 +148,8 @@ impl<K, V> Node<K, V> {
     #[inline(always)]
     fn prefetch(&self) {
         match self {
-            Node::Leaf(_, leaf) => prefetch(leaf, WIDTH),
-            Node::Branch(_, branch) => prefetch(branch, WIDTH),
+            Node::Leaf(_, leaf) => prefetch(leaf, NODE_CAPACITY),
+            Node::Branch(_, branch) => prefetch(branch, NODE_CAPACITY),
         }
     }
 }
@@ -161,7 +163,7 @@ impl<K, V> Clone for Node<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Value> Tree<K, V> {
+impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
     /// The total weight of its items.
     #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub const fn len(&self) -> usize {
@@ -169,12 +171,12 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 
     /// Looks up the value of a key.
-    pub fn get<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
+    pub fn get<Q: KeyComparator<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
                 Node::Leaf(_, leaf) => {
-                    let (_, value) = &leaf[find(leaf, key).ok()?];
+                    let (_, value) = &leaf[search_leaf(leaf, key).ok()?];
                     return Some(value);
                 }
                 Node::Branch(_, branch) => node = child_for(branch, key),
@@ -183,13 +185,13 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 
     /// The caller must not change the value's weight.
-    pub(crate) fn get_mut<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
+    pub(crate) fn get_mut<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         let mut node = self.root.as_mut()?;
         loop {
             match node {
                 Node::Leaf(_, leaf) => {
                     let leaf = make_mut(leaf);
-                    let index = find(leaf, key).ok()?;
+                    let index = search_leaf(leaf, key).ok()?;
                     return Some(&mut leaf[index].1);
                 }
                 Node::Branch(_, branch) => {
@@ -206,12 +208,17 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         self.replace(&key.clone(), key, value);
     }
 
-    /// Like [`Tree::insert`], but returns the old item, whose key stays in the tree. `sought` is the same key.
-    pub(crate) fn replace(&mut self, sought: &impl Seek<K>, key: K, value: V) -> Option<(K, V)> {
+    /// Like [`Tree::insert`], but returns the old item, whose key stays in the tree. `search_key` is the same key.
+    pub(crate) fn replace(
+        &mut self,
+        search_key: &impl KeyComparator<K>,
+        key: K,
+        value: V,
+    ) -> Option<(K, V)> {
         let mut replaced = None;
-        self.alter_leaf(sought, |leaf_weight, leaf| {
+        self.update_leaf(search_key, |leaf_weight, leaf| {
             *leaf_weight += value.weight();
-            match find(leaf, sought) {
+            match search_leaf(leaf, search_key) {
                 Err(index) => Some(Insertion { index, item: (key, value) }),
                 Ok(index) => {
                     let old_value = std::mem::replace(&mut leaf[index].1, value);
@@ -224,31 +231,34 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         replaced
     }
 
-    /// Lets `alter` change the leaf that `key` belongs to. It may return an item to insert, for
+    /// Lets `update` change the leaf that `key` belongs to. It may return an item to insert, for
     /// which the leaf is split if it is full. It must update the leaf's weight, also for that item.
-    fn alter_leaf<Q: Seek<K> + ?Sized>(
+    fn update_leaf<Q: KeyComparator<K> + ?Sized>(
         &mut self,
         key: &Q,
-        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<Insertion<K, V>>,
+        update: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<Insertion<K, V>>,
     ) {
-        let root = self.root.get_or_insert_with(|| Node::leaf(Leaf::new()));
-        let Some((right_key, right)) = root.alter_leaf(key, Edge::Rightmost, alter) else { return };
+        let root = self.root.get_or_insert_with(|| Node::new_leaf(Leaf::new()));
+        let Some((right_key, right)) = root.update_leaf(key, NodePosition::Rightmost, update)
+        else {
+            return;
+        };
         // The root has split, so the tree grows by a level. No search uses the first child's key,
         // so any will do.
         let left = self.root.take().expect("it was just split");
         let children = [(right_key.clone(), left), (right_key, right)];
-        self.root = Some(Node::branch(Branch::from_iter(children)));
+        self.root = Some(Node::new_branch(Branch::from_iter(children)));
     }
 
     /// Removes a key, and returns its value.
-    pub fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+    pub fn remove<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         // If the key doesn't exist, no node may be copied.
         self.get(key)?;
-        self.remove_present(key)
+        self.remove_existing(key)
     }
 
     /// Like [`Tree::remove`] in half the time, for a key that is known to exist.
-    pub(crate) fn remove_present<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+    pub(crate) fn remove_existing<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
         // A root with a single child gives way to it, and an empty tree has no root.
@@ -272,20 +282,23 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     pub fn iter(&self) -> Iter<'_, K, V> {
         let mut iter = Iter { branches: Vec::new(), items: [].iter() };
         if let Some(root) = &self.root {
-            iter.enter(root);
+            iter.descend(root);
         }
         iter
     }
 
     /// The items from this bound on, in order.
-    pub(crate) fn from<Q: Seek<K> + ?Sized>(&self, bound: Bound<&Q>) -> Iter<'_, K, V> {
+    pub(crate) fn iter_from<Q: KeyComparator<K> + ?Sized>(
+        &self,
+        bound: Bound<&Q>,
+    ) -> Iter<'_, K, V> {
         let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return self.iter() };
         let mut iter = Iter { branches: Vec::new(), items: [].iter() };
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
                 Node::Leaf(_, leaf) => {
-                    let start = match (find(leaf, key), bound) {
+                    let start = match (search_leaf(leaf, key), bound) {
                         (Ok(index), Bound::Excluded(_)) => index + 1,
                         (Ok(index) | Err(index), _) => index,
                     };
@@ -303,13 +316,16 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 
     /// The items before this key, in descending order; all items if it is `None`.
-    pub(crate) fn before<Q: Seek<K> + ?Sized>(&self, key: Option<&Q>) -> ReverseIter<'_, K, V> {
+    pub(crate) fn iter_before<Q: KeyComparator<K> + ?Sized>(
+        &self,
+        key: Option<&Q>,
+    ) -> ReverseIter<'_, K, V> {
         let mut iter = Iter { branches: Vec::new(), items: [].iter() };
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
                 Node::Leaf(_, leaf) => {
-                    let end = match key.map(|key| find(leaf, key)) {
+                    let end = match key.map(|key| search_leaf(leaf, key)) {
                         Some(Ok(index) | Err(index)) => index,
                         None => leaf.len(),
                     };
@@ -327,7 +343,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Value> Node<K, V> {
+impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
     /// The number of its own items or children.
     fn len(&self) -> usize {
         match self {
@@ -343,45 +359,46 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
         }
     }
 
-    /// See [`Tree::alter_leaf`]. If the node is split, returns its new right neighbour.
-    fn alter_leaf<Q: Seek<K> + ?Sized>(
+    /// See [`Tree::update_leaf`]. If the node is split, returns its new right neighbour.
+    fn update_leaf<Q: KeyComparator<K> + ?Sized>(
         &mut self,
         key: &Q,
-        edge: Edge,
-        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<Insertion<K, V>>,
+        position: NodePosition,
+        update: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<Insertion<K, V>>,
     ) -> Option<Child<K, V>> {
         match self {
             Node::Leaf(weight, leaf) => {
                 let leaf = make_mut(leaf);
-                let Insertion { index, item } = alter(weight, leaf)?;
-                let split_off = insert(leaf, index, item, edge)?;
-                *weight = weight_of_items(leaf);
+                let Insertion { index, item } = update(weight, leaf)?;
+                let split_off = insert_or_split(leaf, index, item, position)?;
+                *weight = sum_item_weights(leaf);
                 Some(leaf_as_child(split_off))
             }
             Node::Branch(weight, branch) => {
                 let branch = make_mut(branch);
                 let index = child_index(branch, key);
                 // The child is rightmost if it is the last one of a rightmost branch.
-                let edge = if index + 1 == branch.len() { edge } else { Edge::Inner };
+                let position =
+                    if index + 1 == branch.len() { position } else { NodePosition::Inner };
                 let (_, child) = &mut branch[index];
                 child.prefetch();
                 *weight -= child.total_weight();
-                let new_child = child.alter_leaf(key, edge, alter);
+                let new_child = child.update_leaf(key, position, update);
                 *weight += child.total_weight();
 
                 let new_child = new_child?;
-                let split_off = insert(branch, index + 1, new_child, edge);
-                *weight = weight_of_children(branch);
+                let split_off = insert_or_split(branch, index + 1, new_child, position);
+                *weight = sum_child_weights(branch);
                 split_off.map(branch_as_child)
             }
         }
     }
 
-    fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+    fn remove<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         match self {
             Node::Leaf(weight, leaf) => {
                 let leaf = make_mut(leaf);
-                let index = find(leaf, key).ok()?;
+                let index = search_leaf(leaf, key).ok()?;
                 let (_, removed) = leaf.remove(index);
                 *weight -= removed.weight();
                 Some(removed)
@@ -389,19 +406,19 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
             Node::Branch(weight, branch) => {
                 let branch = make_mut(branch);
                 let index = child_index(branch, key);
-                let (least_key, child) = &mut branch[index];
+                let (min_key, child) = &mut branch[index];
                 child.prefetch();
                 let removed = child.remove(key)?;
                 let child_len = child.len();
                 // The search for a floor relies on each child's key being exactly its least one.
-                if child_len > 0 && key.order(least_key).is_eq() {
-                    *least_key = child.first().0.clone();
+                if child_len > 0 && key.compare_key(min_key).is_eq() {
+                    *min_key = child.first().0.clone();
                 }
                 if child_len == 0 {
                     branch.remove(index);
                 } else if child_len < MIN_LEN && branch.len() > 1 {
                     // The first child has no left neighbour, so it is paired with the second.
-                    refill(branch, index.max(1));
+                    rebalance_children(branch, index.max(1));
                 }
                 *weight -= removed.weight();
                 Some(removed)
@@ -411,19 +428,19 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
 
     /// Merges the right neighbour, whose least key is `right_key`, into this node. If not
     /// everything fits, returns what is left of the neighbour.
-    fn join(&mut self, right_key: K, right: Node<K, V>) -> Option<Child<K, V>> {
+    fn merge(&mut self, right_key: K, right: Node<K, V>) -> Option<Child<K, V>> {
         match (self, right) {
             (Node::Leaf(weight, left), Node::Leaf(_, right)) => {
-                let rest = balance(make_mut(left), Arc::unwrap_or_clone(right));
-                *weight = weight_of_items(left);
+                let rest = merge_or_redistribute(make_mut(left), Arc::unwrap_or_clone(right));
+                *weight = sum_item_weights(left);
                 rest.map(leaf_as_child)
             }
             (Node::Branch(weight, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
                 // Its first child may not stay the first, and then needs a real key.
                 right[0].0 = right_key;
-                let rest = balance(make_mut(left), right);
-                *weight = weight_of_children(left);
+                let rest = merge_or_redistribute(make_mut(left), right);
+                *weight = sum_child_weights(left);
                 rest.map(branch_as_child)
             }
             _ => unreachable!("all leaves are equally deep"),
@@ -431,31 +448,37 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
     }
 }
 
-fn leaf_as_child<K: Clone, V: Value>(items: Leaf<K, V>) -> Child<K, V> {
-    let (least_key, _) = &items[0];
-    (least_key.clone(), Node::leaf(items))
+fn leaf_as_child<K: Clone, V: TreeValue>(items: Leaf<K, V>) -> Child<K, V> {
+    let (min_key, _) = &items[0];
+    (min_key.clone(), Node::new_leaf(items))
 }
 
-fn branch_as_child<K: Clone, V: Value>(children: Branch<K, V>) -> Child<K, V> {
-    let (least_key, _) = &children[0];
-    (least_key.clone(), Node::branch(children))
+fn branch_as_child<K: Clone, V: TreeValue>(children: Branch<K, V>) -> Child<K, V> {
+    let (min_key, _) = &children[0];
+    (min_key.clone(), Node::new_branch(children))
 }
 
 /// The position of `key` in a leaf, or the one where it would be inserted.
-fn find<K, V, Q: Seek<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Result<usize, usize> {
-    let not_greater = partition_point(leaf, |(other, _)| key.is_at_least(other));
-    match leaf[..not_greater].last() {
-        Some((other, _)) if key.order(other).is_eq() => Ok(not_greater - 1),
-        _ => Err(not_greater),
+fn search_leaf<K, V, Q: KeyComparator<K> + ?Sized>(
+    leaf: &Leaf<K, V>,
+    key: &Q,
+) -> Result<usize, usize> {
+    let upper_bound = partition_point(leaf, |(item_key, _)| key.is_at_least(item_key));
+    match leaf[..upper_bound].last() {
+        Some((item_key, _)) if key.compare_key(item_key).is_eq() => Ok(upper_bound - 1),
+        _ => Err(upper_bound),
     }
 }
 
 /// The index of the child that `key` belongs to.
-fn child_index<K, V, Q: Seek<K> + ?Sized>(branch: &Branch<K, V>, key: &Q) -> usize {
-    partition_point(&branch[1..], |(least_key, _)| key.is_at_least(least_key))
+fn child_index<K, V, Q: KeyComparator<K> + ?Sized>(branch: &Branch<K, V>, key: &Q) -> usize {
+    partition_point(&branch[1..], |(min_key, _)| key.is_at_least(min_key))
 }
 
-fn child_for<'a, K, V, Q: Seek<K> + ?Sized>(branch: &'a Branch<K, V>, key: &Q) -> &'a Node<K, V> {
+fn child_for<'a, K, V, Q: KeyComparator<K> + ?Sized>(
+    branch: &'a Branch<K, V>,
+    key: &Q,
+) -> &'a Node<K, V> {
     let (_, child) = &branch[child_index(branch, key)];
     child.prefetch();
     child
@@ -468,67 +491,67 @@ fn child_for<'a, K, V, Q: Seek<K> + ?Sized>(branch: &'a Branch<K, V>, key: &Q) -
 fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
     let Some(last) = items.len().checked_sub(1) else { return 0 };
     let mut left = 0;
-    for bit in (0..=WIDTH.ilog2()).rev() {
-        let tried = left | 1 << bit;
-        left = select_unpredictable(is_left(&items[last.min(tried - 1)]), tried, left);
+    for bit in (0..=NODE_CAPACITY.ilog2()).rev() {
+        let probe = left | 1 << bit;
+        left = select_unpredictable(is_left(&items[last.min(probe - 1)]), probe, left);
     }
     left.min(items.len())
 }
 
 /// Inserts into a node. If there is no room, splits it and returns the items of its new right
 /// neighbour.
-fn insert<T>(
-    node: &mut ArrayVec<T, WIDTH>,
+fn insert_or_split<T>(
+    node: &mut ArrayVec<T, NODE_CAPACITY>,
     index: usize,
     item: T,
-    edge: Edge,
-) -> Option<ArrayVec<T, WIDTH>> {
+    position: NodePosition,
+) -> Option<ArrayVec<T, NODE_CAPACITY>> {
     if !node.is_full() {
         node.insert(index, item);
         return None;
     }
-    if edge == Edge::Rightmost && index == WIDTH {
+    if position == NodePosition::Rightmost && index == NODE_CAPACITY {
         // The keys seem to be inserted in order, so this node stays full.
         return Some(ArrayVec::from_iter([item]));
     }
-    let cut = index.clamp(MIN_SPLIT_INDEX, MAX_SPLIT_INDEX);
-    let mut right = ArrayVec::from_iter(node.drain(cut..));
-    if index <= cut {
+    let split_index = index.clamp(MIN_SPLIT_INDEX, MAX_SPLIT_INDEX);
+    let mut right = ArrayVec::from_iter(node.drain(split_index..));
+    if index <= split_index {
         node.insert(index, item);
     } else {
-        right.insert(index - cut, item);
+        right.insert(index - split_index, item);
     }
     Some(right)
 }
 
 /// Merges the child at `right`, which isn't the first, with the one before it. If they don't fit
 /// into one node, both get the same number of items.
-fn refill<K: Ord + Clone, V: Value>(branch: &mut Branch<K, V>, right: usize) {
+fn rebalance_children<K: Ord + Clone, V: TreeValue>(branch: &mut Branch<K, V>, right: usize) {
     let (right_key, right_node) = branch.remove(right);
     let (_, left_node) = &mut branch[right - 1];
-    if let Some(rest) = left_node.join(right_key, right_node) {
+    if let Some(rest) = left_node.merge(right_key, right_node) {
         branch.insert(right, rest);
     }
 }
 
 /// Moves all items to the left node. If there are too many, both get half of them.
-fn balance<T>(
-    left: &mut ArrayVec<T, WIDTH>,
-    mut right: ArrayVec<T, WIDTH>,
-) -> Option<ArrayVec<T, WIDTH>> {
-    let all = left.len() + right.len();
-    if all <= WIDTH {
+fn merge_or_redistribute<T>(
+    left: &mut ArrayVec<T, NODE_CAPACITY>,
+    mut right: ArrayVec<T, NODE_CAPACITY>,
+) -> Option<ArrayVec<T, NODE_CAPACITY>> {
+    let total = left.len() + right.len();
+    if total <= NODE_CAPACITY {
         left.extend(right);
         return None;
     }
-    let half = all / 2;
+    let half = total / 2;
     if left.len() < half {
         left.extend(right.drain(..half - left.len()));
         return Some(right);
     }
-    let mut moved = ArrayVec::from_iter(left.drain(half..));
-    moved.extend(right);
-    Some(moved)
+    let mut new_right = ArrayVec::from_iter(left.drain(half..));
+    new_right.extend(right);
+    Some(new_right)
 }
 
 pub(crate) type ReverseIter<'a, K, V> = Iter<'a, K, V, true>;
@@ -541,12 +564,12 @@ pub struct Iter<'a, K, V, const BACKWARD: bool = false> {
 }
 
 impl<'a, K, V, const BACKWARD: bool> Iter<'a, K, V, BACKWARD> {
-    fn step<T>(items: &mut slice::Iter<'a, T>) -> Option<&'a T> {
+    fn advance<T>(items: &mut slice::Iter<'a, T>) -> Option<&'a T> {
         if BACKWARD { items.next_back() } else { items.next() }
     }
 
     /// Visits the items below `node` next.
-    fn enter(&mut self, node: &'a Node<K, V>) {
+    fn descend(&mut self, node: &'a Node<K, V>) {
         match node {
             Node::Leaf(_, leaf) => self.items = leaf.iter(),
             Node::Branch(_, branch) => self.branches.push(branch.iter()),
@@ -559,11 +582,11 @@ impl<'a, K, V, const BACKWARD: bool> Iterator for Iter<'a, K, V, BACKWARD> {
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
         loop {
-            if let Some((key, value)) = Self::step(&mut self.items) {
+            if let Some((key, value)) = Self::advance(&mut self.items) {
                 return Some((key, value));
             }
-            match Self::step(self.branches.last_mut()?) {
-                Some((_, node)) => self.enter(node),
+            match Self::advance(self.branches.last_mut()?) {
+                Some((_, node)) => self.descend(node),
                 None => {
                     self.branches.pop();
                 }

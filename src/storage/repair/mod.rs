@@ -7,96 +7,98 @@
 //! How a repair knows which entries were lost: the block after a gap names the entry before it, and
 //! logs that hold the same entry are the same up to it. So any node that holds this entry has the
 //! lost ones. If nothing names the last lost entry, or no node holds it, the whole log is copied
-//! from a leader: see [`Anew`].
+//! from a leader: see [`Resync`].
 
-mod anew;
-mod branch;
-mod holes;
-mod kept;
+mod backup;
+mod fork;
 mod procedure;
-mod written;
+mod resync;
+mod salvage;
+mod segment_writer;
 
 use std::path::Path;
 
-pub use anew::Anew;
-pub use branch::PeerLineage;
-use holes::{Remains, SegmentPart};
-pub use procedure::{Attempt, HeldLog, Holder};
+pub use fork::PeerLineage;
+pub use procedure::{LogProvider, RemoteLog, RepairOutcome};
 use raft_model::{Batch, ClusterId, Configuration, Epoch, Index, LogId, Member, Term, TermRun};
-use written::Written;
+pub use resync::Resync;
+use salvage::{SalvagedSegment, SegmentPart};
+use segment_writer::SegmentWriter;
 
-use super::block::BlockHead;
-use super::hard_state::{self, RecordFound};
+use super::block::BlockHeader;
+use super::hard_state::{self, LoadedHardState};
 use super::identity;
-use super::layout::Layout;
-use super::log_map::{BlockPlace, LogMap};
-use super::recover::{LogFound, read_log};
-use super::segment::{SegmentHead, salt};
-use super::snapshot::{self, Newest};
-use super::start::{check_owner, check_reach, cluster_of, lock, make_durable};
-use super::{Access, Corruption, Disk, DiskFile, OpenOptions, SnapshotSink, StorageError};
+use super::layout::DirectoryLayout;
+use super::log_map::{BlockLocation, LogMap};
+use super::recover::{ScannedLog, read_log};
+use super::segment::{SegmentHeader, derive_salt};
+use super::snapshot::{self, SnapshotPreload};
+use super::startup::{
+    check_owner, check_snapshot_coverage, lock_directory, log_cluster, sync_all_files,
+};
+use super::{AccessMode, Corruption, Disk, DiskFile, OpenOptions, SnapshotSink, StorageError};
 
 /// How many entries a request names at most, after any of which the answer may begin.
-const PLACES: usize = 64;
+const MAX_PREV_CANDIDATES: usize = 64;
 
 /// A directory with a damaged log, locked for this process.
 #[derive(Debug)]
-pub struct Repair<D: Disk> {
+pub struct LogRepair<D: Disk> {
     disk: D,
-    layout: Layout,
+    layout: DirectoryLayout,
     _lock: D::Lock,
     seed: u64,
-    record: RecordFound,
-    damage: Corruption,
+    hard_state: LoadedHardState,
+    corruption: Corruption,
     /// The configurations before the damage.
     configurations: Vec<(Index, Configuration)>,
     /// The repaired log, as far as it is known yet.
     map: LogMap,
-    remains: Option<Remains>,
+    salvaged: Option<SalvagedSegment>,
     /// Blocks of the new segment that aren't written yet.
-    blocks: Vec<NewBlock>,
+    pending_blocks: Vec<PendingBlock>,
     /// The new segment, once entries were fetched for it.
-    new: Option<Written<D>>,
+    writer: Option<SegmentWriter<D>>,
     /// The number of entries that came from other nodes.
-    fetched: u64,
-    sinks: Sinks,
+    fetched_entries: u64,
+    sink_factory: SinkFactory,
 }
 
 /// Makes the sink for a snapshot, to check whether it can be loaded.
-struct Sinks(Box<dyn Fn() -> Box<dyn SnapshotSink>>);
+struct SinkFactory(Box<dyn Fn() -> Box<dyn SnapshotSink>>);
 
-impl std::fmt::Debug for Sinks {
+impl std::fmt::Debug for SinkFactory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Sinks")
     }
 }
 
-/// What [`Repair::look`] found in a directory that a start has refused as damaged.
+/// What [`LogRepair::diagnose`] found in a directory that a start has refused as damaged.
 #[derive(Debug)]
-pub enum Looked<D: Disk> {
+pub enum Diagnosis<D: Disk> {
     /// There is no damage, or it has been repaired.
     Whole,
     /// The damage can be repaired.
-    Damaged(Box<Repair<D>>),
+    Damaged(Box<LogRepair<D>>),
     /// There is damage that no other node can help with.
     BeyondRepair,
 }
 
 /// What a repair still needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Lack {
-    /// Nothing. Call [`Repair::finish`].
+pub enum RepairNeed {
+    /// Nothing. Call [`LogRepair::finish`].
     Nothing,
     /// Entries of another node.
-    Entries(Lost),
+    Entries(MissingEntries),
     /// The whole log of a leader, because the end of this one isn't known, or nothing is left that
-    /// it could continue from. See [`Repair::begin_anew`].
+    /// it could continue from. See [`LogRepair::start_resync`].
     Everything,
 }
 
 /// Lost entries. A node that holds `until` and one of `behind` has all entries between them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Lost {
+pub struct MissingEntries {
     /// Entries that are left and after which the lost ones may begin, the latest first.
     pub behind: Vec<LogId>,
     /// The last lost entry.
@@ -105,7 +107,7 @@ pub struct Lost {
 
 /// What a repair has changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Repaired {
+pub struct RepairReport {
     /// The file name of the new segment.
     pub segment: String,
     /// The file name under which the damaged segment is kept, if there was one.
@@ -116,94 +118,100 @@ pub struct Repaired {
 
 /// A block of the new segment that needs nothing from other nodes.
 #[derive(Debug)]
-enum NewBlock {
+enum PendingBlock {
     /// A whole block of the old segment.
-    Old(BlockHead),
+    Salvaged(BlockHeader),
     /// The entries after this one are removed. The block that replaced them is lost, and nothing of
     /// it is needed.
-    Cut(LogId),
+    Truncate(LogId),
 }
 
-impl<D: Disk> Repair<D> {
+impl<D: Disk> LogRepair<D> {
     /// Locks the directory at `path`, which a start has refused as damaged, and looks for what can
     /// be repaired. Changes nothing.
     ///
     /// The hard state holds what the node has promised. If it is lost, or older than the log, no
     /// other node can replace it.
-    pub fn look(
+    pub fn diagnose(
         disk: D,
         path: &Path,
         options: &OpenOptions,
-        sinks: impl Fn() -> Box<dyn SnapshotSink> + 'static,
-    ) -> Result<Looked<D>, StorageError> {
-        let layout = Layout::new(path);
+        make_sink: impl Fn() -> Box<dyn SnapshotSink> + 'static,
+    ) -> Result<Diagnosis<D>, StorageError> {
+        let layout = DirectoryLayout::new(path);
         // Without an identity, this may not be the directory of a node at all.
-        if identity::read(&disk, &layout, Access::Read)?.is_none() {
-            return Ok(Looked::BeyondRepair);
+        if identity::read(&disk, &layout, AccessMode::Read)?.is_none() {
+            return Ok(Diagnosis::BeyondRepair);
         }
-        let lock = lock(&disk, &layout)?;
-        make_durable(&disk, &layout)?;
-        let Some(found) = identity::read(&disk, &layout, Access::ReadDevice)? else {
-            return Ok(Looked::BeyondRepair);
+        let lock = lock_directory(&disk, &layout)?;
+        sync_all_files(&disk, &layout)?;
+        let Some(identity_file) = identity::read(&disk, &layout, AccessMode::ReadDirect)? else {
+            return Ok(Diagnosis::BeyondRepair);
         };
-        let record = hard_state::read(&disk, &layout, Access::ReadDevice)?;
-        check_owner(&layout, &found.identity, &record.record.identity)?;
-        let is_own = found.identity.node == options.node;
-        let cluster = record.record.identity.cluster;
-        if !is_own || cluster.is_none() || found.identity.cluster != cluster {
-            return Ok(Looked::BeyondRepair);
+        let hard_state = hard_state::read(&disk, &layout, AccessMode::ReadDirect)?;
+        check_owner(&layout, &identity_file.identity, &hard_state.record.identity)?;
+        let is_same_node = identity_file.identity.node == options.node;
+        let cluster = hard_state.record.identity.cluster;
+        if !is_same_node || cluster.is_none() || identity_file.identity.cluster != cluster {
+            return Ok(Diagnosis::BeyondRepair);
         }
-        let log = read_log(&disk, &layout, Access::ReadDevice, &record.record)?;
-        let (damage, remains) = match (log.damage.clone(), &log.hole) {
-            (Some(damage), Some(hole)) => {
-                let looked = holes::look(&disk, &layout, &record.record, &log.map, hole)?;
-                let Ok(remains) = looked else { return Ok(Looked::BeyondRepair) };
-                (damage, remains)
+        let log = read_log(&disk, &layout, AccessMode::ReadDirect, &hard_state.record)?;
+        let (corruption, salvaged) = match (log.corruption.clone(), &log.lost_segment) {
+            (Some(corruption), Some(lost_segment)) => {
+                let result = salvage::salvage_segment(
+                    &disk,
+                    &layout,
+                    &hard_state.record,
+                    &log.map,
+                    lost_segment,
+                )?;
+                let Ok(salvaged) = result else { return Ok(Diagnosis::BeyondRepair) };
+                (corruption, salvaged)
             }
-            (Some(_), None) => return Ok(Looked::BeyondRepair),
-            (None, _) => match state_is_lost(&disk, &layout, &log, &sinks)? {
-                Some(damage) => (damage, None),
-                None => return Ok(Looked::Whole),
+            (Some(_), None) => return Ok(Diagnosis::BeyondRepair),
+            (None, _) => match find_snapshot_loss(&disk, &layout, &log, &make_sink)? {
+                Some(corruption) => (corruption, None),
+                None => return Ok(Diagnosis::Whole),
             },
         };
-        Ok(Looked::Damaged(Box::new(Repair {
+        Ok(Diagnosis::Damaged(Box::new(LogRepair {
             disk,
             layout,
             _lock: lock,
             seed: options.seed,
-            record,
-            damage,
+            hard_state,
+            corruption,
             configurations: log.configurations,
             map: log.map,
-            remains,
-            blocks: Vec::new(),
-            new: None,
-            fetched: 0,
-            sinks: Sinks(Box::new(sinks)),
+            salvaged,
+            pending_blocks: Vec::new(),
+            writer: None,
+            fetched_entries: 0,
+            sink_factory: SinkFactory(Box::new(make_sink)),
         })))
     }
 
     #[must_use]
-    pub fn damage(&self) -> &Corruption {
-        &self.damage
+    pub fn corruption(&self) -> &Corruption {
+        &self.corruption
     }
 
     /// The node that the directory belongs to.
     #[must_use]
     pub fn member(&self) -> Member {
-        let identity = self.record.record.identity;
+        let identity = self.hard_state.record.identity;
         Member { id: identity.node, incarnation: identity.incarnation }
     }
 
     #[must_use]
     pub fn cluster(&self) -> (ClusterId, Epoch) {
-        self.record.record.identity.cluster.expect("only a node in a cluster is repaired")
+        self.hard_state.record.identity.cluster.expect("only a node in a cluster is repaired")
     }
 
     /// The node's term. All its promises are from this term or earlier ones.
     #[must_use]
     pub fn term(&self) -> Term {
-        self.record.record.hard_state.term
+        self.hard_state.record.hard_state.term
     }
 
     /// The latest configuration before the damage.
@@ -214,65 +222,73 @@ impl<D: Disk> Repair<D> {
 
     /// What the repair needs next.
     #[must_use]
-    pub fn lack(&mut self) -> Lack {
-        let Some(remains) = &mut self.remains else { return Lack::Everything };
-        while let Some(part) = remains.parts.front() {
+    pub fn next_need(&mut self) -> RepairNeed {
+        let Some(salvaged) = &mut self.salvaged else { return RepairNeed::Everything };
+        while let Some(part) = salvaged.parts.front() {
             match part {
-                SegmentPart::Block(place) => {
-                    if place.head.offset >= remains.known_until && !self.map.add_block(place) {
-                        return Lack::Everything;
+                SegmentPart::Block(location) => {
+                    if location.header.offset >= salvaged.indexed_end
+                        && !self.map.add_block(location)
+                    {
+                        return RepairNeed::Everything;
                     }
-                    self.blocks.push(NewBlock::Old(place.head));
+                    self.pending_blocks.push(PendingBlock::Salvaged(location.header));
                 }
-                SegmentPart::Until(id) if self.map.last() == *id => {}
-                SegmentPart::Until(id) if self.map.holds(*id) => {
+                SegmentPart::GapUntil(id) if self.map.last() == *id => {}
+                SegmentPart::GapUntil(id) if self.map.contains(*id) => {
                     let id = *id;
-                    self.blocks.push(NewBlock::Cut(id));
-                    assert!(self.map.add_block(&block_of(id, id, Vec::new())), "it holds {id}");
+                    self.pending_blocks.push(PendingBlock::Truncate(id));
+                    assert!(
+                        self.map.add_block(&placeholder_block(id, id, Vec::new())),
+                        "it holds {id}"
+                    );
                 }
-                SegmentPart::Until(id) => {
-                    return Lack::Entries(Lost { behind: places(&self.map, *id), until: *id });
+                SegmentPart::GapUntil(id) => {
+                    return RepairNeed::Entries(MissingEntries {
+                        behind: prev_candidates(&self.map, *id),
+                        until: *id,
+                    });
                 }
             }
-            remains.parts.pop_front();
+            salvaged.parts.pop_front();
         }
-        match remains.end_is_lost {
-            true => Lack::Everything,
-            false => Lack::Nothing,
+        match salvaged.is_tail_lost {
+            true => RepairNeed::Everything,
+            false => RepairNeed::Nothing,
         }
     }
 
-    /// Writes the next missing entries, which follow the entry `before`.
+    /// Writes the next missing entries, which follow the entry `prev`.
     ///
     /// # Errors
     ///
     /// The inner one if these aren't the missing entries. Then nothing has changed.
-    pub fn fill(
+    pub fn append_fetched(
         &mut self,
-        before: LogId,
+        prev: LogId,
         batch: &Batch,
     ) -> Result<Result<(), String>, StorageError> {
-        let runs = match self.check(before, batch) {
+        let runs = match self.check_fetched(prev, batch) {
             Ok(runs) => runs,
-            Err(why) => return Ok(Err(why)),
+            Err(reason) => return Ok(Err(reason)),
         };
-        let block = block_of(before, batch.last(), runs);
-        assert!(self.map.add_block(&block), "it holds {before}");
+        let block = placeholder_block(prev, batch.last(), runs);
+        assert!(self.map.add_block(&block), "it holds {prev}");
         let count = u32::try_from(batch.len()).expect("a batch has less than 4 GiB");
-        self.write()?.push(before, count, &batch.bytes())?;
-        self.fetched += u64::from(count);
+        self.flush_pending()?.append_block(prev, count, &batch.bytes())?;
+        self.fetched_entries += u64::from(count);
         Ok(Ok(()))
     }
 
-    /// Checks that these are missing entries after `before`. Returns their terms.
-    fn check(&mut self, before: LogId, batch: &Batch) -> Result<Vec<TermRun>, String> {
-        let Lack::Entries(lost) = self.lack() else {
+    /// Checks that these are missing entries after `prev`. Returns their terms.
+    fn check_fetched(&mut self, prev: LogId, batch: &Batch) -> Result<Vec<TermRun>, String> {
+        let RepairNeed::Entries(missing) = self.next_need() else {
             return Err("no entries are missing".to_owned());
         };
-        if !self.map.holds(before) {
-            return Err(format!("the log doesn't hold {before}"));
+        if !self.map.contains(prev) {
+            return Err(format!("the log doesn't hold {prev}"));
         }
-        let mut last = before;
+        let mut last = prev;
         let mut runs: Vec<TermRun> = Vec::new();
         for id in batch.iter().map(|entry| entry.id()) {
             if id.index != last.index + 1 || id.term < last.term {
@@ -283,37 +299,48 @@ impl<D: Disk> Repair<D> {
             }
             last = id;
         }
-        let until = lost.until;
-        if last != until && (last.index >= until.index || last.term > until.term) {
-            return Err(format!("they end with {last}, but the missing ones with {until}"));
+        let last_missing = missing.until;
+        if last != last_missing
+            && (last.index >= last_missing.index || last.term > last_missing.term)
+        {
+            return Err(format!("they end with {last}, but the missing ones with {last_missing}"));
         }
         Ok(runs)
     }
 
     /// Writes the known blocks, so that fetched entries can be written after them instead of
     /// waiting in memory.
-    fn write(&mut self) -> Result<&mut Written<D>, StorageError> {
-        let Repair { disk, layout, record, seed, remains, blocks, new, .. } = self;
-        let remains = remains.as_ref().expect("otherwise everything is missing");
-        let new = match new {
-            Some(new) => new,
+    fn flush_pending(&mut self) -> Result<&mut SegmentWriter<D>, StorageError> {
+        let LogRepair { disk, layout, hard_state, seed, salvaged, pending_blocks, writer, .. } =
+            self;
+        let salvaged = salvaged.as_ref().expect("otherwise everything is missing");
+        let writer = match writer {
+            Some(writer) => writer,
             None => {
-                let ordinal = remains.head.ordinal;
-                let salt = salt(*seed, record.record.boot.0, ordinal);
-                new.insert(Written::create(disk, layout, SegmentHead { salt, ..remains.head })?)
+                let ordinal = salvaged.header.ordinal;
+                let salt = derive_salt(*seed, hard_state.record.boot.0, ordinal);
+                writer.insert(SegmentWriter::create(
+                    disk,
+                    layout,
+                    SegmentHeader { salt, ..salvaged.header },
+                )?)
             }
         };
-        let old = remains.name.as_ref().map(|name| layout.log.join(name));
-        for block in blocks.drain(..) {
+        let old_path = salvaged.name.as_ref().map(|name| layout.log.join(name));
+        for block in pending_blocks.drain(..) {
             match block {
-                NewBlock::Old(block) => {
-                    let path = old.as_ref().expect("the old segment has these blocks");
-                    new.push(block.before, block.count, &read_entries(disk, path, &block)?)?;
+                PendingBlock::Salvaged(block) => {
+                    let path = old_path.as_ref().expect("the old segment has these blocks");
+                    writer.append_block(
+                        block.prev,
+                        block.entry_count,
+                        &read_entries(disk, path, &block)?,
+                    )?;
                 }
-                NewBlock::Cut(id) => new.push(id, 0, &[])?,
+                PendingBlock::Truncate(id) => writer.append_block(id, 0, &[])?,
             }
         }
-        Ok(new)
+        Ok(writer)
     }
 
     /// Durably replaces the damaged segment, of which a copy is kept.
@@ -321,38 +348,44 @@ impl<D: Disk> Repair<D> {
     /// # Panics
     ///
     /// If anything is missing.
-    pub fn finish(mut self) -> Result<Repaired, StorageError> {
-        assert_eq!(self.lack(), Lack::Nothing, "a repair is finished when nothing is missing");
-        self.write()?;
-        let Repair { disk, layout, record, map, remains, new, fetched, .. } = self;
-        let remains = remains.expect("otherwise everything is missing");
-        let mut new = new.expect("it was just written");
-        let (head, floor) = (remains.head, record.record.floor);
-        let floor = if floor.ordinal == head.ordinal { floor.offset } else { 0 };
-        new.fill_up(map.last(), floor)?;
-        let finished = new.finish(map.last())?;
-        let kept = remains.name.as_ref().map(|name| kept::keep(&disk, &layout, name));
+    pub fn finish(mut self) -> Result<RepairReport, StorageError> {
+        assert_eq!(
+            self.next_need(),
+            RepairNeed::Nothing,
+            "a repair is finished when nothing is missing"
+        );
+        self.flush_pending()?;
+        let LogRepair { disk, layout, hard_state, map, salvaged, writer, fetched_entries, .. } =
+            self;
+        let salvaged = salvaged.expect("otherwise everything is missing");
+        let mut writer = writer.expect("it was just written");
+        let (header, floor) = (salvaged.header, hard_state.record.floor);
+        let floor = if floor.ordinal == header.ordinal { floor.offset } else { 0 };
+        writer.pad_to(map.last(), floor)?;
+        let verified = writer.finish(map.last())?;
+        let kept = salvaged.name.as_ref().map(|name| backup::back_up_segment(&disk, &layout, name));
         let kept = kept.transpose()?;
-        finished.publish(&layout)?;
-        Ok(Repaired { segment: head.file_name(), kept, fetched })
+        verified.publish(&layout)?;
+        Ok(RepairReport { segment: header.file_name(), kept, fetched: fetched_entries })
     }
 }
 
 /// The damage to the snapshots, if the log is whole but no snapshot reaches its beginning.
-fn state_is_lost<D: Disk>(
+fn find_snapshot_loss<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    log: &LogFound,
-    mut sinks: &dyn Fn() -> Box<dyn SnapshotSink>,
+    layout: &DirectoryLayout,
+    log: &ScannedLog,
+    mut make_sink: &dyn Fn() -> Box<dyn SnapshotSink>,
 ) -> Result<Option<Corruption>, StorageError> {
-    let snapshots = snapshot::find(disk, layout, Access::ReadDevice)?;
-    let cluster = cluster_of(log);
-    let newest = Newest::begin(disk, layout, &snapshots, &mut sinks)?;
-    let chosen = snapshot::choose(disk, layout, &snapshots, newest, cluster, &log.map, &mut sinks);
-    let judged = chosen.and_then(|chosen| check_reach(layout, &chosen, log));
-    match judged {
+    let snapshots = snapshot::list(disk, layout, AccessMode::ReadDirect)?;
+    let cluster = log_cluster(log);
+    let newest = SnapshotPreload::start(disk, layout, &snapshots, &mut make_sink)?;
+    let selection =
+        snapshot::select(disk, layout, &snapshots, newest, cluster, &log.map, &mut make_sink);
+    let result = selection.and_then(|selection| check_snapshot_coverage(layout, &selection, log));
+    match result {
         Ok(()) => Ok(None),
-        Err(StorageError::Corrupt(damage)) => Ok(Some(*damage)),
+        Err(StorageError::Corrupt(corruption)) => Ok(Some(*corruption)),
         Err(error) => Err(error),
     }
 }
@@ -361,28 +394,31 @@ fn state_is_lost<D: Disk>(
 fn read_entries<D: Disk>(
     disk: &D,
     path: &Path,
-    block: &BlockHead,
+    block: &BlockHeader,
 ) -> Result<Vec<u8>, StorageError> {
-    let file = disk.open(path, Access::Read).map_err(StorageError::disk("open", path))?;
-    let mut entries = vec![0; block.length as usize];
-    file.read_at(block.entries_at(), &mut entries).map_err(StorageError::disk("read", path))?;
+    let file = disk.open(path, AccessMode::Read).map_err(StorageError::disk("open", path))?;
+    let mut entries = vec![0; block.entry_bytes as usize];
+    file.read_at(block.entries_offset(), &mut entries).map_err(StorageError::disk("read", path))?;
     Ok(entries)
 }
 
 /// A block for the map, which only needs its ids here.
-fn block_of(before: LogId, last: LogId, runs: Vec<TermRun>) -> BlockPlace {
-    let head = BlockHead { offset: 0, before, count: 0, length: 0, watermark: 0 };
-    BlockPlace { head, last, runs, extents: Vec::new() }
+fn placeholder_block(prev: LogId, last: LogId, runs: Vec<TermRun>) -> BlockLocation {
+    let header = BlockHeader { offset: 0, prev, entry_count: 0, entry_bytes: 0, watermark: 0 };
+    BlockLocation { header, last, runs, extents: Vec::new() }
 }
 
-/// The entries of the log after which those up to `until` may continue, the latest first: the last
-/// one, or the one just before `until`, and the last entries of the earlier terms.
-fn places(map: &LogMap, until: LogId) -> Vec<LogId> {
-    let latest = map.last().index.min(until.index.previous());
-    let ends = map.runs().iter().rev().map(|run| run.first.previous());
-    let ends = ends.filter(|index| *index < latest);
-    let indexes = std::iter::once(latest).chain(ends).take(PLACES).chain([map.base().index]);
-    let mut places: Vec<LogId> = indexes.filter_map(|index| map.id_at(index)).collect();
-    places.dedup();
-    places
+/// The entries of the log after which those up to `last_missing` may continue, the latest first: the last
+/// one, or the one just before `last_missing`, and the last entries of the earlier terms.
+fn prev_candidates(map: &LogMap, last_missing: LogId) -> Vec<LogId> {
+    let latest = map.last().index.min(last_missing.index.previous());
+    let term_ends = map.runs().iter().rev().map(|run| run.first.previous());
+    let term_ends = term_ends.filter(|index| *index < latest);
+    let indexes = std::iter::once(latest)
+        .chain(term_ends)
+        .take(MAX_PREV_CANDIDATES)
+        .chain([map.base().index]);
+    let mut candidates: Vec<LogId> = indexes.filter_map(|index| map.id_at(index)).collect();
+    candidates.dedup();
+    candidates
 }

@@ -3,26 +3,27 @@
 use bytes::Bytes;
 use raft_model::{Batch, Index, LogId, SnapshotId, Term};
 
-use super::{Anew, Lack, Lost, PeerLineage, Repair, Repaired};
-use crate::start::remove_unfinished_in;
+use super::{LogRepair, MissingEntries, PeerLineage, RepairNeed, RepairReport, Resync};
+use crate::startup::remove_temp_files_in;
 use crate::{Disk, StorageError};
 
 /// How often in a row a leader is asked for entries that aren't on its disk yet.
-const TRIES: u32 = 1000;
+const MAX_EMPTY_RESPONSES: u32 = 1000;
 
 /// Another node of the same cluster and epoch, which is asked after this one has stopped. Its
 /// errors are texts for the operator.
-pub trait Holder {
+pub trait LogProvider {
     /// The name of the node, for messages.
     fn name(&self) -> String;
 
-    /// What the node's log holds after the first of the entries in `behind` that it holds, and the
+    /// What the node's log holds after the first of the entries in `prev_candidates` that it holds, and the
     /// state of the node at the same moment. With `until`, the node returns entries only if it
     /// holds that one, and none after it.
-    fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String>;
+    fn log(&mut self, prev_candidates: &[LogId], until: Option<LogId>)
+    -> Result<RemoteLog, String>;
 
     /// The branch of the node's log. It is empty if the node can't tell.
-    fn branch(&mut self) -> Result<PeerLineage, String> {
+    fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         Ok(PeerLineage::default())
     }
 
@@ -37,7 +38,7 @@ pub trait Holder {
 
 /// The state of another node, and a part of its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HeldLog {
+pub struct RemoteLog {
     pub term: Term,
     /// Whether it leads in that term.
     pub leads: bool,
@@ -51,82 +52,82 @@ pub struct HeldLog {
 
 /// The outcome of one attempt at a repair.
 #[derive(Debug)]
-pub enum Attempt<D: Disk> {
+pub enum RepairOutcome<D: Disk> {
     /// This damage is repaired. Read the directory again, because there may be more.
-    Done(Repaired),
+    Done(RepairReport),
     /// No node could help now. `None`: what was begun is discarded, and the directory must be
     /// looked at again.
-    Waits(Option<Box<Repair<D>>>),
+    Waits(Option<Box<LogRepair<D>>>),
 }
 
-impl<D: Disk> Repair<D> {
+impl<D: Disk> LogRepair<D> {
     /// Tries to repair with the help of these nodes. The reasons of those that don't help are added
-    /// to `said`.
-    pub fn attempt<H: Holder>(
+    /// to `failures`.
+    pub fn attempt<H: LogProvider>(
         mut self,
-        holders: &mut [H],
-        said: &mut Vec<String>,
-    ) -> Result<Attempt<D>, StorageError> {
+        sources: &mut [H],
+        failures: &mut Vec<String>,
+    ) -> Result<RepairOutcome<D>, StorageError> {
         // These files are from an earlier attempt or from the damaged node. A partly fetched
         // snapshot may take as much space as is free.
-        remove_unfinished_in(&self.disk, &self.layout.snapshots)?;
-        if self.new.is_none() {
-            remove_unfinished_in(&self.disk, &self.layout.log)?;
+        remove_temp_files_in(&self.disk, &self.layout.snapshots)?;
+        if self.writer.is_none() {
+            remove_temp_files_in(&self.disk, &self.layout.log)?;
         }
         loop {
-            match self.lack() {
-                Lack::Nothing => return self.finish().map(Attempt::Done),
-                Lack::Entries(_) if self.borrow(holders, said)? => {}
-                Lack::Entries(_) | Lack::Everything => break,
+            match self.next_need() {
+                RepairNeed::Nothing => return self.finish().map(RepairOutcome::Done),
+                RepairNeed::Entries(_) if self.fetch_missing(sources, failures)? => {}
+                RepairNeed::Entries(_) | RepairNeed::Everything => break,
             }
         }
-        let Some(leader) = self.find_leader(holders, said) else {
-            return Ok(Attempt::Waits(Some(Box::new(self))));
+        let Some(leader) = self.find_leader(sources, failures) else {
+            return Ok(RepairOutcome::Waits(Some(Box::new(self))));
         };
         let name = leader.name();
-        match self.take_over(leader)? {
-            Ok(done) => Ok(Attempt::Done(done)),
-            Err(why) => {
-                said.push(format!("{name}: {why}"));
-                Ok(Attempt::Waits(None))
+        match self.resync_from(leader)? {
+            Ok(report) => Ok(RepairOutcome::Done(report)),
+            Err(reason) => {
+                failures.push(format!("{name}: {reason}"));
+                Ok(RepairOutcome::Waits(None))
             }
         }
     }
 
     /// Fetches the lost entries from any nodes that hold them. A node can continue where another
     /// one has stopped: all nodes that hold the last lost entry have the same entries before it.
-    fn borrow<H: Holder>(
+    fn fetch_missing<H: LogProvider>(
         &mut self,
-        holders: &mut [H],
-        said: &mut Vec<String>,
+        sources: &mut [H],
+        failures: &mut Vec<String>,
     ) -> Result<bool, StorageError> {
-        for holder in holders {
-            match self.borrow_from(holder)? {
+        for source in sources {
+            match self.fetch_missing_from(source)? {
                 Ok(()) => return Ok(true),
-                Err(why) => said.push(format!("{}: {why}", holder.name())),
+                Err(reason) => failures.push(format!("{}: {reason}", source.name())),
             }
         }
         Ok(false)
     }
 
-    fn borrow_from<H: Holder>(
+    fn fetch_missing_from<H: LogProvider>(
         &mut self,
-        holder: &mut H,
+        source: &mut H,
     ) -> Result<Result<(), String>, StorageError> {
-        let Lack::Entries(mut lost) = self.lack() else { return Ok(Ok(())) };
-        if let Err(why) = self.check_branch(holder) {
-            return Ok(Err(why));
+        let RepairNeed::Entries(mut missing) = self.next_need() else { return Ok(Ok(())) };
+        if let Err(reason) = self.check_lineage(source) {
+            return Ok(Err(reason));
         }
-        while self.map.last() != lost.until {
-            let filled = match next_part(holder, &lost) {
-                Ok((before, batch)) => {
-                    lost.behind = vec![batch.last()];
-                    self.fill(before, &batch)?
+        while self.map.last() != missing.until {
+            let result = match fetch_batch(source, &missing) {
+                Ok((prev, batch)) => {
+                    missing.behind = vec![batch.last()];
+                    self.append_fetched(prev, &batch)?
                 }
-                Err(why) => Err(why),
+                Err(reason) => Err(reason),
             };
-            if filled.is_err() {
-                return Ok(filled);
+            if result.is_err() {
+                return Ok(result);
             }
         }
         Ok(Ok(()))
@@ -138,120 +139,125 @@ impl<D: Disk> Repair<D> {
     /// # Errors
     ///
     /// The reason if it doesn't, or if that isn't known.
-    pub fn check_leader(&self, held: &HeldLog) -> Result<(), String> {
-        let (term, promised) = (held.term, self.term());
-        match held.leads {
+    pub fn check_leader(&self, remote: &RemoteLog) -> Result<(), String> {
+        let (term, local_term) = (remote.term, self.term());
+        match remote.leads {
             false => Err("doesn't lead".to_owned()),
-            true if term < promised => Err(format!(
+            true if term < local_term => Err(format!(
                 "leads in term {term}, and the damaged node has made promises up to term \
-                 {promised}: `raft-ctl transfer-leader` raises the term by one each time"
+                 {local_term}: `raft-ctl transfer-leader` raises the term by one each time"
             )),
             true => Ok(()),
         }
     }
 
     /// The node that leads in this node's term or a later one.
-    fn find_leader<'a, H: Holder>(
+    fn find_leader<'a, H: LogProvider>(
         &self,
-        holders: &'a mut [H],
-        said: &mut Vec<String>,
+        sources: &'a mut [H],
+        failures: &mut Vec<String>,
     ) -> Option<&'a mut H> {
-        for holder in holders {
-            let held = self.check_branch(holder).and_then(|_| holder.log(&[], None));
-            match held.and_then(|held| self.check_leader(&held)) {
-                Ok(()) => return Some(holder),
-                Err(why) => said.push(format!("{}: {why}", holder.name())),
+        for source in sources {
+            let remote = self.check_lineage(source).and_then(|_| source.log(&[], None));
+            match remote.and_then(|remote| self.check_leader(&remote)) {
+                Ok(()) => return Some(source),
+                Err(reason) => failures.push(format!("{}: {reason}", source.name())),
             }
         }
         None
     }
 
     /// Replaces the whole log with the leader's.
-    fn take_over<H: Holder>(
+    fn resync_from<H: LogProvider>(
         mut self,
         leader: &mut H,
-    ) -> Result<Result<Repaired, String>, StorageError> {
-        if self.new.take().is_some() {
-            remove_unfinished_in(&self.disk, &self.layout.log)?;
+    ) -> Result<Result<RepairReport, String>, StorageError> {
+        if self.writer.take().is_some() {
+            remove_temp_files_in(&self.disk, &self.layout.log)?;
         }
-        let mut places = self.snapshots()?;
-        places.push(LogId::ORIGIN);
-        let asked = leader.log(&places, None);
-        let held = match asked.and_then(|held| self.check_leader(&held).map(|()| held)) {
-            Ok(held) => held,
-            Err(why) => return Ok(Err(why)),
+        let mut candidates = self.valid_snapshots()?;
+        candidates.push(LogId::ORIGIN);
+        let response = leader.log(&candidates, None);
+        let remote = match response.and_then(|remote| self.check_leader(&remote).map(|()| remote)) {
+            Ok(remote) => remote,
+            Err(reason) => return Ok(Err(reason)),
         };
         // Asked after the log, so that it includes the leader's term.
-        match self.check_branch(leader) {
+        match self.check_lineage(leader) {
             Ok(lineage) => self.record_terms(&lineage)?,
-            Err(why) => return Ok(Err(why)),
+            Err(reason) => return Ok(Err(reason)),
         }
-        let base = match held.behind {
+        let base = match remote.behind {
             Some(base) => base,
             // The leader's log begins after everything that is left here.
             None => match leader.newest_snapshot() {
                 Ok(Some(id)) => {
-                    if let Err(why) = self.store_snapshot(id, &mut |at| leader.piece(id, at))? {
-                        return Ok(Err(why));
+                    if let Err(reason) =
+                        self.store_snapshot(id, &mut |offset| leader.piece(id, offset))?
+                    {
+                        return Ok(Err(reason));
                     }
                     id.last
                 }
                 Ok(None) => return Ok(Err("has no snapshot".to_owned())),
-                Err(why) => return Ok(Err(why)),
+                Err(reason) => return Ok(Err(reason)),
             },
         };
-        let mut anew = self.begin_anew(base, held.term)?;
-        match copy(&mut anew, leader, held.last.index)? {
-            Ok(()) => anew.finish().map(Ok),
-            Err(why) => Ok(Err(why)),
+        let mut resync = self.start_resync(base, remote.term)?;
+        match copy_log(&mut resync, leader, remote.last.index)? {
+            Ok(()) => resync.finish().map(Ok),
+            Err(reason) => Ok(Err(reason)),
         }
     }
 }
 
-/// The next lost entries, if `holder` has all of them, and the entry that they follow.
-fn next_part<H: Holder>(holder: &mut H, lost: &Lost) -> Result<(LogId, Batch), String> {
-    let held = holder.log(&lost.behind, Some(lost.until))?;
-    let before = held.behind.filter(|before| lost.behind.contains(before));
-    let before = before.ok_or_else(|| format!("doesn't hold entry {}", lost.until))?;
-    if held.entries.is_empty() {
+/// The next lost entries, if `source` has all of them, and the entry that they follow.
+fn fetch_batch<H: LogProvider>(
+    source: &mut H,
+    missing: &MissingEntries,
+) -> Result<(LogId, Batch), String> {
+    let remote = source.log(&missing.behind, Some(missing.until))?;
+    let prev = remote.behind.filter(|prev| missing.behind.contains(prev));
+    let prev = prev.ok_or_else(|| format!("doesn't hold entry {}", missing.until))?;
+    if remote.entries.is_empty() {
         return Err("doesn't return the entries that it holds".to_owned());
     }
-    let batch = Batch::parse(held.entries).map_err(|error| error.to_string())?;
-    Ok((before, batch))
+    let batch = Batch::parse(remote.entries).map_err(|error| error.to_string())?;
+    Ok((prev, batch))
 }
 
 /// Copies the log of a leader, at least up to `until`, where it ended when the leader was first
 /// asked. It must lead in the same term until the copy is complete.
-fn copy<D: Disk, H: Holder>(
-    anew: &mut Anew<D>,
+fn copy_log<D: Disk, H: LogProvider>(
+    resync: &mut Resync<D>,
     leader: &mut H,
     until: Index,
 ) -> Result<Result<(), String>, StorageError> {
-    let mut tries = 0;
-    while anew.last().index < until {
-        let held = match leader.log(&[anew.last()], None) {
-            Ok(held) if held.leads && held.term == anew.term() => held,
+    let mut empty_responses = 0;
+    while resync.last().index < until {
+        let remote = match leader.log(&[resync.last()], None) {
+            Ok(remote) if remote.leads && remote.term == resync.term() => remote,
             Ok(_) => return Ok(Err("no longer leads".to_owned())),
-            Err(why) => return Ok(Err(why)),
+            Err(reason) => return Ok(Err(reason)),
         };
-        if held.behind.is_none() {
-            return Ok(Err(format!("no longer has the entries after {}", anew.last())));
+        if remote.behind.is_none() {
+            return Ok(Err(format!("no longer has the entries after {}", resync.last())));
         }
-        if held.entries.is_empty() {
-            tries += 1;
-            if tries > TRIES {
+        if remote.entries.is_empty() {
+            empty_responses += 1;
+            if empty_responses > MAX_EMPTY_RESPONSES {
                 return Ok(Err("its disk makes no progress".to_owned()));
             }
             leader.wait();
             continue;
         }
-        tries = 0;
-        let pushed = match Batch::parse(held.entries) {
-            Ok(batch) => anew.push(&batch)?,
+        empty_responses = 0;
+        let result = match Batch::parse(remote.entries) {
+            Ok(batch) => resync.push(&batch)?,
             Err(error) => Err(error.to_string()),
         };
-        if let Err(why) = pushed {
-            return Ok(Err(why));
+        if let Err(reason) = result {
+            return Ok(Err(reason));
         }
     }
     Ok(Ok(()))

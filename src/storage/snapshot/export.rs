@@ -2,27 +2,27 @@
 
 use std::io::{self, Write};
 
-use super::encoder::{Encoder, SourceState};
-use super::{SnapshotHead, SnapshotSource};
+use super::encoder::{SnapshotEncoder, SourceState};
+use super::{SnapshotHeader, SnapshotSource};
 
 /// Writes the bytes that a node would store for this state.
 pub fn write_snapshot(
-    head: &SnapshotHead,
+    header: &SnapshotHeader,
     source: &mut dyn SnapshotSource,
     out: &mut impl Write,
 ) -> io::Result<()> {
-    let mut block = Vec::new();
-    let mut encoder = Encoder::begin(head, &mut block);
-    while encoder.put_chunks(source, &mut block) != SourceState::Ended {
-        out.write_all(&block)?;
-        block.clear();
+    let mut buffer = Vec::new();
+    let mut encoder = SnapshotEncoder::start(header, &mut buffer);
+    while encoder.encode_chunks(source, &mut buffer) != SourceState::Finished {
+        out.write_all(&buffer)?;
+        buffer.clear();
     }
     if let Some(failure) = source.failure() {
         return Err(io::Error::other(failure));
     }
-    if !source.is_sound() {
+    if !source.is_intact() {
         return Err(io::Error::other("the state was damaged in memory"));
     }
-    encoder.put_foot(&mut block);
-    out.write_all(&block)
+    encoder.encode_footer(&mut buffer);
+    out.write_all(&buffer)
 }

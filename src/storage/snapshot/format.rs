@@ -9,30 +9,30 @@ use raft_model::{
     MAX_CHUNK_BYTES, Term,
 };
 
-use crate::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, checksum, counter};
+use crate::page::{PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, checksum, read_counter};
 
 pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 
 /// The longest head that is read. It has space for any configuration, and for additions of newer
 /// formats.
-const MAX_HEAD_BYTES: usize = 65_536;
+const MAX_HEADER_BYTES: usize = 65_536;
 
 /// The length of a chunk in the file. Only the last one may be shorter. A snapshot transfer sends
 /// one chunk at a time, so each can be verified by itself.
 pub(crate) const CHUNK_BYTES: usize = MAX_CHUNK_BYTES;
 
 /// The length and the checksum before the payload of each chunk.
-pub(crate) const CHUNK_HEAD_BYTES: usize = 8;
+pub(crate) const CHUNK_HEADER_BYTES: usize = 8;
 
-pub(crate) const CHUNK_PAYLOAD: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
+pub(crate) const CHUNK_PAYLOAD_BYTES: usize = CHUNK_BYTES - CHUNK_HEADER_BYTES;
 
-pub(crate) const FOOT_BYTES: usize = 64;
+pub(crate) const FOOTER_BYTES: usize = 64;
 
-const FOOT_MAGIC: &[u8; 8] = b"RAFTFOOT";
+const FOOTER_MAGIC: &[u8; 8] = b"RAFTFOOT";
 
 /// The fields of a snapshot's head. They are the same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SnapshotHead {
+pub struct SnapshotHeader {
     pub cluster: ClusterId,
     pub epoch: Epoch,
     /// The last entry whose effects the snapshot contains.
@@ -47,16 +47,16 @@ pub struct SnapshotHead {
     pub founding: BootstrapEntry,
 }
 
-impl SnapshotHead {
+impl SnapshotHeader {
     /// Reads the head from the first bytes of a file. `None` if it is damaged or incomplete.
     #[must_use]
-    pub fn at_start_of(bytes: &[u8]) -> Option<SnapshotHead> {
-        SnapshotHead::decode(bytes.get(..head_length(bytes)?)?).ok()
+    pub fn from_prefix(bytes: &[u8]) -> Option<SnapshotHeader> {
+        SnapshotHeader::decode(bytes.get(..header_length(bytes)?)?).ok()
     }
 
     /// Whether the snapshot belongs to this cluster and was taken in this epoch or an earlier one.
     /// An epoch begins with the state that the previous ones have left.
-    pub(crate) fn is_of(&self, cluster: Option<(ClusterId, Epoch)>) -> bool {
+    pub(crate) fn belongs_to(&self, cluster: Option<(ClusterId, Epoch)>) -> bool {
         cluster.is_some_and(|(cluster, epoch)| cluster == self.cluster && self.epoch <= epoch)
     }
 
@@ -72,27 +72,27 @@ impl SnapshotHead {
         body.put_u64_le(self.configuration.0.0);
         self.configuration.1.encode(&mut body);
         body.put_slice(&self.founding.batch().bytes());
-        let length = (PAGE_BODY + body.len()).next_multiple_of(PAGE_BYTES);
+        let length = (PAGE_BODY_OFFSET + body.len()).next_multiple_of(PAGE_BYTES);
         LittleEndian::write_u32(&mut body[..4], length as u32);
-        PAGE.seal(0, &body)
+        PAGE.encode(0, &body)
     }
 
-    pub(crate) fn decode(head: &[u8]) -> Result<SnapshotHead, PageFault> {
-        let (_, body) = PAGE.open(head)?;
+    pub(crate) fn decode(header: &[u8]) -> Result<SnapshotHeader, PageError> {
+        let (_, body) = PAGE.decode(header)?;
         let mut reader = ByteReader::new(body);
         let length = reader.u32("length of the head")?;
-        if length as usize != head.len() {
+        if length as usize != header.len() {
             return Err(reader.invalid("length of the head", 4, u64::from(length)).into());
         }
         reader.take("reserved", 4)?;
         let cluster = ClusterId(reader.u128("cluster id")?);
         let epoch = Epoch(reader.u64("epoch")?);
-        let index = Index(counter(&mut reader, "last index")?);
-        let term = Term(counter(&mut reader, "last term")?);
+        let index = Index(read_counter(&mut reader, "last index")?);
+        let term = Term(read_counter(&mut reader, "last term")?);
         let time = LogTime(reader.u64("log time")?);
-        let since = Index(counter(&mut reader, "index of the configuration")?);
-        if since > index {
-            return Err(reader.invalid("index of the configuration", 8, since.0).into());
+        let config_index = Index(read_counter(&mut reader, "index of the configuration")?);
+        if config_index > index {
+            return Err(reader.invalid("index of the configuration", 8, config_index.0).into());
         }
         let configuration = Configuration::decode(&mut reader)?;
         let bootstrap = read_bootstrap(&mut reader)?;
@@ -101,12 +101,12 @@ impl SnapshotHead {
             return Err(reader.invalid("cluster id of the bootstrap entry", 0, found).into());
         }
         let last = LogId { term, index };
-        let configuration = (since, configuration);
-        Ok(SnapshotHead { cluster, epoch, last, time, configuration, founding: bootstrap })
+        let configuration = (config_index, configuration);
+        Ok(SnapshotHeader { cluster, epoch, last, time, configuration, founding: bootstrap })
     }
 }
 
-fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageFault> {
+fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageError> {
     const FIELD: &str = "bootstrap entry";
     // An entry begins with its own length.
     let length = reader.u32(FIELD)?;
@@ -117,120 +117,127 @@ fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageFau
 }
 
 /// The length of the head that begins with this page; `None` if this isn't the page of a head.
-pub(crate) fn head_length(first_page: &[u8]) -> Option<usize> {
-    let length = LittleEndian::read_u32(first_page.get(PAGE_BODY..PAGE_BODY + 4)?) as usize;
-    let is_one = (PAGE_BYTES..=MAX_HEAD_BYTES).contains(&length);
-    (is_one && length.is_multiple_of(PAGE_BYTES)).then_some(length)
+pub(crate) fn header_length(first_page: &[u8]) -> Option<usize> {
+    let length =
+        LittleEndian::read_u32(first_page.get(PAGE_BODY_OFFSET..PAGE_BODY_OFFSET + 4)?) as usize;
+    let is_in_range = (PAGE_BYTES..=MAX_HEADER_BYTES).contains(&length);
+    (is_in_range && length.is_multiple_of(PAGE_BYTES)).then_some(length)
 }
 
 /// A part of the file with its own checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Part {
-    Head,
+pub(crate) enum SnapshotSection {
+    Header,
     /// The chunk with this number, from 0.
     Chunk(u64),
-    Foot,
+    Footer,
 }
 
 /// The places of the parts in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Shape {
-    head_bytes: u64,
-    bytes: u64,
+pub(crate) struct SnapshotLayout {
+    header_bytes: u64,
+    file_bytes: u64,
 }
 
-impl Shape {
-    /// The shape of a file of `bytes` with such a head; `None` if no valid file has this length.
-    pub(crate) fn new(head_bytes: u64, bytes: u64) -> Option<Shape> {
-        let chunks = bytes.checked_sub(head_bytes + FOOT_BYTES as u64)?;
-        let rest = chunks % CHUNK_BYTES as u64;
-        (rest == 0 || rest > CHUNK_HEAD_BYTES as u64).then_some(Shape { head_bytes, bytes })
+impl SnapshotLayout {
+    /// The shape of a file of `file_bytes` with such a head; `None` if no valid file has this length.
+    pub(crate) fn new(header_bytes: u64, file_bytes: u64) -> Option<SnapshotLayout> {
+        let body_bytes = file_bytes.checked_sub(header_bytes + FOOTER_BYTES as u64)?;
+        let remainder = body_bytes % CHUNK_BYTES as u64;
+        (remainder == 0 || remainder > CHUNK_HEADER_BYTES as u64)
+            .then_some(SnapshotLayout { header_bytes, file_bytes })
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.file_bytes
     }
 
     /// Where the first chunk begins.
-    pub(crate) fn head_bytes(&self) -> u64 {
-        self.head_bytes
+    pub(crate) fn header_bytes(&self) -> u64 {
+        self.header_bytes
     }
 
-    pub(crate) fn foot_at(&self) -> u64 {
-        self.bytes - FOOT_BYTES as u64
+    pub(crate) fn footer_offset(&self) -> u64 {
+        self.file_bytes - FOOTER_BYTES as u64
     }
 
-    pub(crate) fn chunks(&self) -> u64 {
-        (self.foot_at() - self.head_bytes).div_ceil(CHUNK_BYTES as u64)
+    pub(crate) fn chunk_count(&self) -> u64 {
+        (self.footer_offset() - self.header_bytes).div_ceil(CHUNK_BYTES as u64)
     }
 
     pub(crate) fn payload_bytes(&self) -> u64 {
-        self.foot_at() - self.head_bytes - self.chunks() * CHUNK_HEAD_BYTES as u64
+        self.footer_offset() - self.header_bytes - self.chunk_count() * CHUNK_HEADER_BYTES as u64
     }
 
     /// The part that contains the byte at `offset`, and its place. The offset must be in the file.
-    pub(crate) fn part_at(&self, offset: u64) -> (Part, Range<u64>) {
-        if offset < self.head_bytes {
-            return (Part::Head, 0..self.head_bytes);
+    pub(crate) fn section_at(&self, offset: u64) -> (SnapshotSection, Range<u64>) {
+        if offset < self.header_bytes {
+            return (SnapshotSection::Header, 0..self.header_bytes);
         }
-        if offset >= self.foot_at() {
-            return (Part::Foot, self.foot_at()..self.bytes);
+        if offset >= self.footer_offset() {
+            return (SnapshotSection::Footer, self.footer_offset()..self.file_bytes);
         }
-        let number = (offset - self.head_bytes) / CHUNK_BYTES as u64;
-        let start = self.head_bytes + number * CHUNK_BYTES as u64;
-        (Part::Chunk(number), start..(start + CHUNK_BYTES as u64).min(self.foot_at()))
+        let number = (offset - self.header_bytes) / CHUNK_BYTES as u64;
+        let start = self.header_bytes + number * CHUNK_BYTES as u64;
+        (
+            SnapshotSection::Chunk(number),
+            start..(start + CHUNK_BYTES as u64).min(self.footer_offset()),
+        )
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Foot {
-    pub(crate) chunks: u64,
+pub(crate) struct SnapshotFooter {
+    pub(crate) chunk_count: u64,
     pub(crate) payload_bytes: u64,
     /// The hash of everything before the foot.
     pub(crate) hash: u128,
 }
 
-impl Foot {
-    pub(crate) fn encode(&self) -> [u8; FOOT_BYTES] {
-        let mut foot = [0; FOOT_BYTES];
-        foot[..8].copy_from_slice(FOOT_MAGIC);
-        LittleEndian::write_u64(&mut foot[16..24], self.chunks);
-        LittleEndian::write_u64(&mut foot[24..32], self.payload_bytes);
-        LittleEndian::write_u128(&mut foot[32..48], self.hash);
-        let checksum = checksum(&foot, 8);
-        LittleEndian::write_u32(&mut foot[8..12], checksum);
-        foot
+impl SnapshotFooter {
+    pub(crate) fn encode(&self) -> [u8; FOOTER_BYTES] {
+        let mut footer = [0; FOOTER_BYTES];
+        footer[..8].copy_from_slice(FOOTER_MAGIC);
+        LittleEndian::write_u64(&mut footer[16..24], self.chunk_count);
+        LittleEndian::write_u64(&mut footer[24..32], self.payload_bytes);
+        LittleEndian::write_u128(&mut footer[32..48], self.hash);
+        let checksum = checksum(&footer, 8);
+        LittleEndian::write_u32(&mut footer[8..12], checksum);
+        footer
     }
 
     /// Reads the foot of a file with this shape, or says what is wrong with it.
-    pub(crate) fn decode(foot: &[u8], shape: &Shape) -> Result<Foot, String> {
-        if foot.len() != FOOT_BYTES || &foot[..8] != FOOT_MAGIC {
+    pub(crate) fn decode(footer: &[u8], layout: &SnapshotLayout) -> Result<SnapshotFooter, String> {
+        if footer.len() != FOOTER_BYTES || &footer[..8] != FOOTER_MAGIC {
             return Err("the foot is missing: the file is cut off, or damaged".to_owned());
         }
-        let (found, computed) = (LittleEndian::read_u32(&foot[8..12]), checksum(foot, 8));
+        let (found, computed) = (LittleEndian::read_u32(&footer[8..12]), checksum(footer, 8));
         if found != computed {
             return Err(format!("the foot is bad: checksum {found:08x}, {computed:08x} computed"));
         }
-        let foot = Foot {
-            chunks: LittleEndian::read_u64(&foot[16..24]),
-            payload_bytes: LittleEndian::read_u64(&foot[24..32]),
-            hash: LittleEndian::read_u128(&foot[32..48]),
+        let footer = SnapshotFooter {
+            chunk_count: LittleEndian::read_u64(&footer[16..24]),
+            payload_bytes: LittleEndian::read_u64(&footer[24..32]),
+            hash: LittleEndian::read_u128(&footer[32..48]),
         };
-        if (foot.chunks, foot.payload_bytes) != (shape.chunks(), shape.payload_bytes()) {
+        if (footer.chunk_count, footer.payload_bytes)
+            != (layout.chunk_count(), layout.payload_bytes())
+        {
             return Err(format!(
                 "the foot counts {} chunks with {} bytes, but the file has {} with {}",
-                foot.chunks,
-                foot.payload_bytes,
-                shape.chunks(),
-                shape.payload_bytes()
+                footer.chunk_count,
+                footer.payload_bytes,
+                layout.chunk_count(),
+                layout.payload_bytes()
             ));
         }
-        Ok(foot)
+        Ok(footer)
     }
 }
 
 /// Appends the chunk with this number.
-pub(crate) fn put_chunk(out: &mut Vec<u8>, number: u64, payload: &[u8]) {
+pub(crate) fn encode_chunk(out: &mut Vec<u8>, number: u64, payload: &[u8]) {
     out.put_u32_le(payload.len() as u32);
     out.put_u32_le(chunk_checksum(number, payload));
     out.put_slice(payload);
@@ -238,13 +245,13 @@ pub(crate) fn put_chunk(out: &mut Vec<u8>, number: u64, payload: &[u8]) {
 
 /// Reads the chunk with this number, which takes all of `chunk`. Returns its payload, or what is
 /// wrong with it.
-pub(crate) fn read_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
-    let (head, payload) = chunk.split_at(CHUNK_HEAD_BYTES);
-    let length = LittleEndian::read_u32(&head[..4]);
+pub(crate) fn decode_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
+    let (header, payload) = chunk.split_at(CHUNK_HEADER_BYTES);
+    let length = LittleEndian::read_u32(&header[..4]);
     if length as usize != payload.len() {
         return Err(format!("chunk {number} says {length} bytes but has {}", payload.len()));
     }
-    let (found, computed) = (LittleEndian::read_u32(&head[4..]), chunk_checksum(number, payload));
+    let (found, computed) = (LittleEndian::read_u32(&header[4..]), chunk_checksum(number, payload));
     if found != computed {
         return Err(format!("chunk {number}: checksum {found:08x} found, {computed:08x} computed"));
     }

@@ -11,31 +11,33 @@
 //! - `selection`: chooses the snapshots that a start loads and keeps;
 //! - `aside`: renames snapshots that don't count any more.
 
-mod aside;
-mod build;
+mod builder;
 mod encoder;
-mod examine;
 mod export;
 mod format;
-mod kept;
-mod read;
-mod receipt;
+mod quarantine;
+mod reader;
+mod receiver;
 mod selection;
+mod verify;
+mod worker;
 
 use std::any::Any;
 use std::fmt::Debug;
 use std::path::Path;
 
-pub(super) use aside::set_aside;
-pub(super) use build::build;
+pub(super) use builder::build;
 pub use export::write_snapshot;
-pub use format::SnapshotHead;
-pub(super) use kept::SnapshotWorker;
+pub use format::SnapshotHeader;
+pub(super) use quarantine::quarantine_all;
 pub use raft_model::SnapshotSource;
-pub use read::SnapshotFile;
-pub(super) use receipt::ReceiptFound;
+pub use reader::SnapshotFile;
+pub(super) use receiver::PartialSnapshot;
 pub use selection::LoadedSnapshot;
-pub(super) use selection::{Chosen, Newest, SnapshotsFound, choose, find, open};
+pub(super) use selection::{
+    SnapshotListing, SnapshotPreload, SnapshotSelection, list, open, select,
+};
+pub(super) use worker::SnapshotWorker;
 
 use super::StorageError;
 
@@ -69,12 +71,12 @@ pub enum PayloadError {
     Malformed(String),
     /// The payload is intact, but this program's state machine can't use it.
     #[error("{0}")]
-    Unreadable(String),
+    Incompatible(String),
     /// It was written by a newer version of this program.
-    #[error("{what} has format {found}, and this program reads up to {supported}")]
-    Newer {
+    #[error("{component} has format {found}, and this program reads up to {supported}")]
+    UnsupportedFormat {
         /// The part of the payload with this format.
-        what: &'static str,
+        component: &'static str,
         /// The format of that part.
         found: u16,
         /// The newest format that this program reads.
@@ -84,7 +86,7 @@ pub enum PayloadError {
 
 /// Why a snapshot file can't be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum SnapshotFault {
+pub enum SnapshotFileError {
     /// Its bytes differ from those that were written.
     #[error("offset {offset:#x}: {what}")]
     Damaged {
@@ -97,27 +99,29 @@ pub enum SnapshotFault {
     Refused(#[from] PayloadError),
 }
 
-impl SnapshotFault {
+impl SnapshotFileError {
     /// Returns the fault if it is damage, which a repair can mend. If the file at `path` is intact and
     /// needs another program, returns the error that says so.
-    fn into_damage(self, path: &Path) -> Result<SnapshotFault, StorageError> {
+    fn into_corruption(self, path: &Path) -> Result<SnapshotFileError, StorageError> {
         let path = path.to_owned();
         match self {
-            SnapshotFault::Refused(PayloadError::Newer { what, found, supported }) => {
-                Err(StorageError::Newer { path, what, found, supported })
+            SnapshotFileError::Refused(PayloadError::UnsupportedFormat {
+                component,
+                found,
+                supported,
+            }) => Err(StorageError::UnsupportedFormat { path, component, found, supported }),
+            SnapshotFileError::Refused(PayloadError::Incompatible(reason)) => {
+                Err(StorageError::IncompatibleSnapshot { path, reason })
             }
-            SnapshotFault::Refused(PayloadError::Unreadable(why)) => {
-                Err(StorageError::Unreadable { path, why })
-            }
-            damage => Ok(damage),
+            corruption => Ok(corruption),
         }
     }
 
     /// Where the damage begins; 0 if that isn't known.
     fn offset(&self) -> u64 {
         match self {
-            SnapshotFault::Damaged { offset, .. } => *offset,
-            SnapshotFault::Refused(_) => 0,
+            SnapshotFileError::Damaged { offset, .. } => *offset,
+            SnapshotFileError::Refused(_) => 0,
         }
     }
 }

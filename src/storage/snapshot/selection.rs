@@ -3,230 +3,240 @@
 
 use raft_model::{ClusterId, Epoch, LogId, LogTime, SnapshotId};
 
-use super::aside::set_one_aside;
-use super::read::{Judged, READ_BYTES, SnapshotFile, SnapshotReader};
-use super::receipt::{self, ReceiptFound};
-use super::{SnapshotFault, SnapshotHead, SnapshotSink};
-use crate::disk::if_found;
+use super::quarantine::quarantine_snapshot;
+use super::reader::{READ_STEP_BYTES, SnapshotFile, SnapshotReader, SnapshotResult};
+use super::receiver::{self, PartialSnapshot};
+use super::{SnapshotFileError, SnapshotHeader, SnapshotSink};
+use crate::disk::ignore_not_found;
 use crate::layout::{
-    BAD, Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_snapshot_name, snapshot_name,
+    CORRUPT_SUFFIX, DirectoryLayout, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX, TEMP_SUFFIX,
+    parse_snapshot_name, snapshot_name,
 };
 use crate::log_map::LogMap;
-use crate::{Access, Corruption, Disk, StorageError};
+use crate::{AccessMode, Corruption, Disk, StorageError};
 
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotsFound {
+pub(crate) struct SnapshotListing {
     /// The complete ones, the newest first.
-    pub(crate) files: Vec<LogId>,
+    pub(crate) complete: Vec<LogId>,
     /// Those that an earlier start found damaged.
-    pub(crate) bad: Vec<String>,
-    pub(crate) receipt: Option<ReceiptFound>,
+    pub(crate) quarantined: Vec<String>,
+    pub(crate) partial: Option<PartialSnapshot>,
     /// The files of a snapshot that is being received, in the order in which they can be removed.
-    receiving: Vec<String>,
-    pub(super) unfinished: Vec<String>,
-    pub(crate) unknown: Vec<String>,
+    transfer_files: Vec<String>,
+    pub(super) temp_files: Vec<String>,
+    pub(crate) unknown_files: Vec<String>,
 }
 
 /// Lists the files, and reads the record of a snapshot that is being received.
-pub(crate) fn find<D: Disk>(
+pub(crate) fn list<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    access: Access,
-) -> Result<SnapshotsFound, StorageError> {
+    layout: &DirectoryLayout,
+    access: AccessMode,
+) -> Result<SnapshotListing, StorageError> {
     let directory = &layout.snapshots;
-    let names = if_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
-    let mut found = SnapshotsFound::default();
+    let names =
+        ignore_not_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
+    let mut listing = SnapshotListing::default();
     for name in names.unwrap_or_default() {
-        if let Some(last) = parse_snapshot_name(&name, SNAPSHOT) {
-            found.files.push(last);
-        } else if name == RECEIPT {
-            found.receiving.insert(0, name);
-        } else if parse_snapshot_name(&name, RECEIVED).is_some() {
-            found.receiving.push(name);
-        } else if name.ends_with(UNFINISHED) {
-            found.unfinished.push(name);
-        } else if parse_snapshot_name(&name, BAD).is_some() {
-            found.bad.push(name);
+        if let Some(last) = parse_snapshot_name(&name, SNAPSHOT_SUFFIX) {
+            listing.complete.push(last);
+        } else if name == PROGRESS_FILE {
+            listing.transfer_files.insert(0, name);
+        } else if parse_snapshot_name(&name, PARTIAL_SUFFIX).is_some() {
+            listing.transfer_files.push(name);
+        } else if name.ends_with(TEMP_SUFFIX) {
+            listing.temp_files.push(name);
+        } else if parse_snapshot_name(&name, CORRUPT_SUFFIX).is_some() {
+            listing.quarantined.push(name);
         } else {
-            found.unknown.push(name);
+            listing.unknown_files.push(name);
         }
     }
-    found.files.sort_by_key(|last| std::cmp::Reverse((last.index, last.term)));
-    found.receipt = receipt::find(disk, layout, access)?;
-    Ok(found)
+    listing.complete.sort_by_key(|last| std::cmp::Reverse((last.index, last.term)));
+    listing.partial = receiver::find_partial(disk, layout, access)?;
+    Ok(listing)
 }
 
 /// The snapshot from which recovery has loaded the state.
 #[derive(Debug)]
 pub struct LoadedSnapshot {
     pub id: SnapshotId,
-    pub head: SnapshotHead,
+    pub head: SnapshotHeader,
     pub sink: Box<dyn SnapshotSink>,
 }
 
 /// The decisions about the snapshots that were found.
 #[derive(Debug, Default)]
-pub(crate) struct Chosen {
+pub(crate) struct SnapshotSelection {
     /// The snapshot that was loaded. It was verified completely, if the sink wanted its payload.
     pub(crate) loaded: Option<LoadedSnapshot>,
     /// The loaded one, and an older one as a fallback.
-    pub(crate) kept: Vec<SnapshotId>,
+    pub(crate) retained: Vec<SnapshotId>,
     /// The log time of the last entry of the older one.
-    pub(crate) older_time: Option<LogTime>,
-    damaged: Vec<(LogId, SnapshotFault)>,
+    pub(crate) older_snapshot_time: Option<LogTime>,
+    corrupt: Vec<(LogId, SnapshotFileError)>,
     /// Those that aren't needed any more, the oldest first.
-    surplus: Vec<LogId>,
+    obsolete: Vec<LogId>,
 }
 
 /// Loads the newest snapshot. If that is damaged, an older one is enough if the log holds
 /// everything from there up to the damaged one at least. None is needed if the log begins at the
 /// origin and reaches at least to the damaged one.
-pub(crate) fn choose<D: Disk>(
+pub(crate) fn select<D: Disk>(
     disk: &D,
-    layout: &Layout,
-    found: &SnapshotsFound,
-    newest: Newest<D>,
+    layout: &DirectoryLayout,
+    listing: &SnapshotListing,
+    newest: SnapshotPreload<D>,
     cluster: Option<(ClusterId, Epoch)>,
     log: &LogMap,
-    sinks: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
-) -> Result<Chosen, StorageError> {
-    let mut begun = newest.0;
-    let mut chosen = Chosen::default();
-    let mut files = found.files.iter().copied();
-    let mut skips = false;
-    for last in files.by_ref() {
-        let reaches = match chosen.damaged.first() {
-            Some((newest, _)) => log.holds(last) && log.last().index >= newest.index,
+    make_sink: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
+) -> Result<SnapshotSelection, StorageError> {
+    let mut preload = newest.0;
+    let mut selection = SnapshotSelection::default();
+    let mut candidates = listing.complete.iter().copied();
+    let mut has_gap = false;
+    for last in candidates.by_ref() {
+        let is_usable = match selection.corrupt.first() {
+            Some((newest, _)) => log.contains(last) && log.last().index >= newest.index,
             None => true,
         };
-        if !reaches {
-            skips = true;
+        if !is_usable {
+            has_gap = true;
             break;
         }
-        let loading = match begun.take() {
+        let loader = match preload.take() {
             Some(newest) => newest,
-            None => Loading::begin(disk, layout, last, sinks)?,
+            None => SnapshotLoader::start(disk, layout, last, make_sink)?,
         };
-        let loaded = match loading {
-            Ok(loading) => loading.finish(layout, cluster)?,
-            Err(fault) => Err(fault),
+        let loaded = match loader {
+            Ok(loader) => loader.finish(layout, cluster)?,
+            Err(error) => Err(error),
         };
         match loaded {
             Ok(loaded) => {
-                chosen.kept.push(loaded.id);
-                chosen.loaded = Some(loaded);
+                selection.retained.push(loaded.id);
+                selection.loaded = Some(loaded);
                 break;
             }
-            Err(fault) => chosen.damaged.push((last, fault.into_damage(&layout.snapshot(last))?)),
-        }
-    }
-    if let (None, Some((newest, fault))) = (&chosen.loaded, chosen.damaged.first()) {
-        let is_whole = log.base() == LogId::ORIGIN && log.last().index >= newest.index;
-        if skips || !is_whole {
-            return Err(damage(layout, *newest, fault, log).into());
-        }
-    }
-    if let Some(loaded) = chosen.kept.first().map(|id| id.last) {
-        for last in files {
-            let serves = chosen.kept.len() == 1 && log.holds(loaded) && log.holds(last);
-            let file = serves.then(|| open(disk, layout, last, Access::ReadDevice));
-            match file.transpose()? {
-                Some(Ok(file)) => {
-                    chosen.kept.push(file.id());
-                    chosen.older_time = Some(file.head().time);
-                }
-                Some(Err(fault)) => chosen.damaged.push((last, fault)),
-                None => chosen.surplus.insert(0, last),
+            Err(error) => {
+                selection.corrupt.push((last, error.into_corruption(&layout.snapshot(last))?))
             }
         }
     }
-    Ok(chosen)
+    if let (None, Some((newest, error))) = (&selection.loaded, selection.corrupt.first()) {
+        let log_is_complete = log.base() == LogId::ORIGIN && log.last().index >= newest.index;
+        if has_gap || !log_is_complete {
+            return Err(no_fallback_error(layout, *newest, error, log).into());
+        }
+    }
+    if let Some(loaded) = selection.retained.first().map(|id| id.last) {
+        for last in candidates {
+            let is_fallback =
+                selection.retained.len() == 1 && log.contains(loaded) && log.contains(last);
+            let file = is_fallback.then(|| open(disk, layout, last, AccessMode::ReadDirect));
+            match file.transpose()? {
+                Some(Ok(file)) => {
+                    selection.retained.push(file.id());
+                    selection.older_snapshot_time = Some(file.header().time);
+                }
+                Some(Err(error)) => selection.corrupt.push((last, error)),
+                None => selection.obsolete.insert(0, last),
+            }
+        }
+    }
+    Ok(selection)
 }
 
-fn damage(layout: &Layout, newest: LogId, fault: &SnapshotFault, log: &LogMap) -> Corruption {
-    let what = format!(
-        "the newest snapshot is damaged ({fault}), and there is no good older one from which the \
+fn no_fallback_error(
+    layout: &DirectoryLayout,
+    newest: LogId,
+    error: &SnapshotFileError,
+    log: &LogMap,
+) -> Corruption {
+    let reason = format!(
+        "the newest snapshot is damaged ({error}), and there is no good older one from which the \
          log reaches as far (the log holds the entries after {}, up to {})",
         log.base(),
         log.last()
     );
-    layout.damage(&layout.snapshot(newest), fault.offset(), what)
+    layout.corruption(&layout.snapshot(newest), error.offset(), reason)
 }
 
 /// Opens the snapshot with this name. A file that contains another snapshot is damaged.
 pub(crate) fn open<D: Disk>(
     disk: &D,
-    layout: &Layout,
+    layout: &DirectoryLayout,
     last: LogId,
-    access: Access,
-) -> Judged<SnapshotFile<D>> {
+    access: AccessMode,
+) -> SnapshotResult<SnapshotFile<D>> {
     let file = SnapshotFile::open_with(disk, &layout.snapshot(last), access)?;
-    Ok(file.and_then(|file| match file.head().last {
-        found if found == last => Ok(file),
-        found => {
-            let what = format!("it is the snapshot up to {found}");
-            Err(SnapshotFault::Damaged { offset: 0, what })
+    Ok(file.and_then(|file| match file.header().last {
+        actual if actual == last => Ok(file),
+        actual => {
+            let what = format!("it is the snapshot up to {actual}");
+            Err(SnapshotFileError::Damaged { offset: 0, what })
         }
     }))
 }
 
 /// The newest snapshot, if there is one. It is loaded while the log is read, and used only if the
 /// log allows it.
-pub(crate) struct Newest<D: Disk>(Option<Result<Loading<D>, SnapshotFault>>);
+pub(crate) struct SnapshotPreload<D: Disk>(Option<Result<SnapshotLoader<D>, SnapshotFileError>>);
 
-impl<D: Disk> Newest<D> {
+impl<D: Disk> SnapshotPreload<D> {
     /// Reads the head and the foot.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         disk: &D,
-        layout: &Layout,
-        found: &SnapshotsFound,
-        sinks: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
-    ) -> Result<Newest<D>, StorageError> {
-        let last = found.files.first().copied();
-        let begun = last.map(|last| Loading::begin(disk, layout, last, sinks));
-        Ok(Newest(begun.transpose()?))
+        layout: &DirectoryLayout,
+        listing: &SnapshotListing,
+        make_sink: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
+    ) -> Result<SnapshotPreload<D>, StorageError> {
+        let last = listing.complete.first().copied();
+        let preload = last.map(|last| SnapshotLoader::start(disk, layout, last, make_sink));
+        Ok(SnapshotPreload(preload.transpose()?))
     }
 
     /// Reads another MiB or a little more, until the end.
     pub(crate) fn step(&mut self) -> Result<(), StorageError> {
         match &mut self.0 {
-            Some(Ok(loading)) => loading.step(),
+            Some(Ok(loader)) => loader.step(),
             _ => Ok(()),
         }
     }
 }
 
 /// A snapshot that is being loaded step by step.
-struct Loading<D: Disk> {
+struct SnapshotLoader<D: Disk> {
     reader: SnapshotReader<D>,
     sink: Box<dyn SnapshotSink>,
     /// The result, once reading has ended.
-    end: Option<Result<(), SnapshotFault>>,
+    outcome: Option<Result<(), SnapshotFileError>>,
 }
 
-impl<D: Disk> Loading<D> {
-    fn begin(
+impl<D: Disk> SnapshotLoader<D> {
+    fn start(
         disk: &D,
-        layout: &Layout,
+        layout: &DirectoryLayout,
         last: LogId,
-        sinks: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
-    ) -> Judged<Loading<D>> {
-        let file = open(disk, layout, last, Access::ReadDevice)?;
+        make_sink: &mut dyn FnMut() -> Box<dyn SnapshotSink>,
+    ) -> SnapshotResult<SnapshotLoader<D>> {
+        let file = open(disk, layout, last, AccessMode::ReadDirect)?;
         Ok(file.map(|file| {
-            let sink = sinks();
-            let end = (!sink.wants_payload()).then_some(Ok(()));
-            Loading { reader: file.reader(), sink, end }
+            let sink = make_sink();
+            let outcome = (!sink.wants_payload()).then_some(Ok(()));
+            SnapshotLoader { reader: file.into_reader(), sink, outcome }
         }))
     }
 
     fn step(&mut self) -> Result<(), StorageError> {
-        if self.end.is_none() {
+        if self.outcome.is_none() {
             let sink = &mut self.sink;
-            let read = self.reader.step(READ_BYTES, &mut |payload| sink.take(payload))?;
-            self.end = match read {
+            let result = self.reader.step(READ_STEP_BYTES, &mut |payload| sink.take(payload))?;
+            self.outcome = match result {
                 Ok(false) => None,
                 Ok(true) => Some(Ok(())),
-                Err(fault) => Some(Err(fault)),
+                Err(error) => Some(Err(error)),
             };
         }
         Ok(())
@@ -234,69 +244,78 @@ impl<D: Disk> Loading<D> {
 
     fn finish(
         mut self,
-        layout: &Layout,
+        layout: &DirectoryLayout,
         cluster: Option<(ClusterId, Epoch)>,
-    ) -> Judged<LoadedSnapshot> {
-        let (id, head) = (self.reader.snapshot().id(), self.reader.snapshot().head().clone());
-        if !head.is_of(cluster) {
-            let (cluster, epoch) = (head.cluster, head.epoch);
-            let what = format!("it is a snapshot of another cluster, {cluster} (epoch {epoch})");
-            return Err(layout.damage(&layout.snapshot(id.last), 0, what).into());
+    ) -> SnapshotResult<LoadedSnapshot> {
+        let (id, header) = (self.reader.snapshot().id(), self.reader.snapshot().header().clone());
+        if !header.belongs_to(cluster) {
+            let (cluster, epoch) = (header.cluster, header.epoch);
+            let reason = format!("it is a snapshot of another cluster, {cluster} (epoch {epoch})");
+            return Err(layout.corruption(&layout.snapshot(id.last), 0, reason).into());
         }
-        let read = loop {
-            match self.end.take() {
-                Some(read) => break read,
+        let result = loop {
+            match self.outcome.take() {
+                Some(result) => break result,
                 None => self.step()?,
             }
         };
         let mut sink = self.sink;
-        let finished = read.and_then(|()| Ok(sink.finish()?));
-        Ok(finished.map(|()| LoadedSnapshot { id, head, sink }))
+        let outcome = result.and_then(|()| Ok(sink.finish()?));
+        Ok(outcome.map(|()| LoadedSnapshot { id, head: header, sink }))
     }
 }
 
-impl Chosen {
+impl SnapshotSelection {
     /// What the operator should know, one sentence each.
     pub(crate) fn notes(&self) -> Vec<String> {
-        let instead = match &self.loaded {
+        let fallback = match &self.loaded {
             Some(loaded) => format!("the one up to {} was loaded", loaded.id.last),
             None => "the state was rebuilt from the log alone".to_owned(),
         };
-        let note = |(last, fault): &(LogId, SnapshotFault)| {
-            let bad = snapshot_name(*last, BAD);
+        let note = |(last, error): &(LogId, SnapshotFileError)| {
+            let quarantined_name = snapshot_name(*last, CORRUPT_SUFFIX);
             format!(
-                "the snapshot up to {last} is damaged ({fault}); it is now {bad}, and {instead}"
+                "the snapshot up to {last} is damaged ({error}); it is now {quarantined_name}, \
+                 and {fallback}"
             )
         };
-        self.damaged.iter().map(note).collect()
+        self.corrupt.iter().map(note).collect()
     }
 
     /// The unfinished transfer that the node can continue: that of a snapshot newer than its own.
-    pub(crate) fn resumable(&self, found: &SnapshotsFound) -> Option<ReceiptFound> {
-        let newest = self.kept.first().map(|id| id.last.index);
-        found.receipt.filter(|receipt| newest.is_none_or(|newest| receipt.id.last.index > newest))
+    pub(crate) fn resumable_transfer(&self, listing: &SnapshotListing) -> Option<PartialSnapshot> {
+        let newest = self.retained.first().map(|id| id.last.index);
+        listing.partial.filter(|partial| newest.is_none_or(|newest| partial.id.last.index > newest))
     }
 
     /// Sets damaged snapshots aside, and removes unfinished files that aren't needed.
     pub(crate) fn clean_up<D: Disk>(
         &self,
         disk: &D,
-        layout: &Layout,
-        found: &SnapshotsFound,
+        layout: &DirectoryLayout,
+        listing: &SnapshotListing,
     ) -> Result<(), StorageError> {
         let directory = &layout.snapshots;
         let sync = || disk.sync_directory(directory).map_err(StorageError::disk("sync", directory));
-        for (last, _) in &self.damaged {
-            set_one_aside(disk, layout, *last)?;
+        for (last, _) in &self.corrupt {
+            quarantine_snapshot(disk, layout, *last)?;
         }
-        let part = self.resumable(found).map(|going| snapshot_name(going.id.last, RECEIVED));
-        let stays =
-            |name: &str| part.is_some() && (name == RECEIPT || Some(name) == part.as_deref());
-        let over = found.unfinished.iter().chain(&found.receiving).filter(|name| !stays(name));
-        for path in over.map(|name| directory.join(name)) {
+        let partial_name = self
+            .resumable_transfer(listing)
+            .map(|partial| snapshot_name(partial.id.last, PARTIAL_SUFFIX));
+        let should_keep = |name: &str| {
+            partial_name.is_some()
+                && (name == PROGRESS_FILE || Some(name) == partial_name.as_deref())
+        };
+        let leftovers = listing
+            .temp_files
+            .iter()
+            .chain(&listing.transfer_files)
+            .filter(|name| !should_keep(name));
+        for path in leftovers.map(|name| directory.join(name)) {
             disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
             // The record must be gone durably before the file that it names.
-            if path == layout.receipt() {
+            if path == layout.transfer_progress() {
                 sync()?;
             }
         }
@@ -304,13 +323,13 @@ impl Chosen {
     }
 
     /// Removes the snapshots that aren't needed, the oldest first.
-    pub(crate) fn remove_surplus<D: Disk>(
+    pub(crate) fn remove_obsolete<D: Disk>(
         &self,
         disk: &D,
-        layout: &Layout,
+        layout: &DirectoryLayout,
     ) -> Result<(), StorageError> {
         let directory = &layout.snapshots;
-        for path in self.surplus.iter().map(|last| layout.snapshot(*last)) {
+        for path in self.obsolete.iter().map(|last| layout.snapshot(*last)) {
             disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
             disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
         }

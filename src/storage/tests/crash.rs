@@ -4,14 +4,14 @@ use super::*;
 
 /// The expected contents of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-struct Known {
+struct ExpectedState {
     hard_state: HardState,
     cluster: Option<ClusterId>,
     log: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ScriptStep {
     /// The process starts, for the first time or again.
     Start,
     /// The log is bootstrapped, for the first time or again.
@@ -19,25 +19,25 @@ enum Step {
     /// This many entries of a term, with payloads of this length, after a kept index.
     Write {
         term: u64,
-        keep: u64,
+        prev_index: u64,
         count: u64,
         bytes: usize,
     },
     /// A vote in a term for a node.
     Vote(u64, u16),
     Mark,
-    Spare,
+    CreateSpare,
     Stop,
 }
 
 /// A node that runs a script.
 #[derive(Debug)]
-struct Run {
-    disk: LosableDisk,
+struct ScriptRunner {
+    disk: FaultyDisk,
     /// Everything that was reported as done.
-    acknowledged: Known,
+    acknowledged: ExpectedState,
     /// The same, including the operation in progress.
-    under_way: Option<Known>,
+    in_flight: Option<ExpectedState>,
     boot: Boot,
     seq: u64,
     workers: Workers,
@@ -47,81 +47,92 @@ struct Run {
 enum Workers {
     #[default]
     None,
-    Unformed(Box<Unformed<LosableDisk>>),
-    Formed(Box<(LogWriter<LosableDisk>, FileWorker<LosableDisk>)>),
+    Empty(Box<EmptyDirectory<FaultyDisk>>),
+    Running(Box<(LogWriter<FaultyDisk>, FileWorker<FaultyDisk>)>),
 }
 
-impl Run {
-    fn new(disk: &LosableDisk) -> Run {
-        let (acknowledged, workers) = (Known::default(), Workers::None);
-        Run { disk: disk.clone(), acknowledged, under_way: None, boot: Boot(0), seq: 0, workers }
+impl ScriptRunner {
+    fn new(disk: &FaultyDisk) -> ScriptRunner {
+        let (acknowledged, workers) = (ExpectedState::default(), Workers::None);
+        ScriptRunner {
+            disk: disk.clone(),
+            acknowledged,
+            in_flight: None,
+            boot: Boot(0),
+            seq: 0,
+            workers,
+        }
     }
 
     /// The next process, which must find on `disk` what this one has reported.
-    fn next_on(&self, disk: &LosableDisk) -> Run {
-        let (acknowledged, under_way) = (self.acknowledged.clone(), self.under_way.clone());
-        Run { acknowledged, under_way, boot: self.boot, ..Run::new(disk) }
+    fn restart_on(&self, disk: &FaultyDisk) -> ScriptRunner {
+        let (acknowledged, in_flight) = (self.acknowledged.clone(), self.in_flight.clone());
+        ScriptRunner { acknowledged, in_flight, boot: self.boot, ..ScriptRunner::new(disk) }
     }
 
     /// Runs the script until it ends or an operation fails.
-    fn go(&mut self, script: &[Step]) -> Result<(), StorageError> {
+    fn run(&mut self, script: &[ScriptStep]) -> Result<(), StorageError> {
         for step in script {
-            self.step(step)?;
-            if let Some(done) = self.under_way.take() {
-                self.acknowledged = done;
+            self.run_step(step)?;
+            if let Some(completed) = self.in_flight.take() {
+                self.acknowledged = completed;
             }
         }
         Ok(())
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), StorageError> {
+    fn run_step(&mut self, step: &ScriptStep) -> Result<(), StorageError> {
         let work = match *step {
-            Step::Start => return self.start(),
-            Step::Bootstrap(cluster) => return self.bootstrap(cluster),
-            Step::Write { term, keep, count, bytes } => self.write(term, keep, count, bytes),
-            Step::Vote(term, who) => {
-                self.under_way =
-                    Some(Known { hard_state: vote(term, who), ..self.acknowledged.clone() });
-                self.seq += 1;
-                let keep = self.last();
-                let (seq, hard_state) = (WriteSeq(self.seq), Some(vote(term, who)));
-                LogWork::Write { seq, hard_state, keep, batches: Vec::new() }
+            ScriptStep::Start => return self.start(),
+            ScriptStep::Bootstrap(cluster) => return self.bootstrap(cluster),
+            ScriptStep::Write { term, prev_index, count, bytes } => {
+                self.prepare_write(term, prev_index, count, bytes)
             }
-            Step::Mark => LogWork::Mark,
-            Step::Stop => LogWork::Stop,
-            Step::Spare => {
-                let Workers::Formed(workers) = &mut self.workers else { panic!("no workers") };
-                return workers.1.perform(FileWork::MakeSpare).map(|_| ());
+            ScriptStep::Vote(term, candidate) => {
+                self.in_flight = Some(ExpectedState {
+                    hard_state: vote(term, candidate),
+                    ..self.acknowledged.clone()
+                });
+                self.seq += 1;
+                let prev_index = self.last();
+                let (seq, hard_state) = (WriteSeq(self.seq), Some(vote(term, candidate)));
+                LogWork::Write { seq, hard_state, prev: prev_index, batches: Vec::new() }
+            }
+            ScriptStep::Mark => LogWork::Mark,
+            ScriptStep::Stop => LogWork::Stop,
+            ScriptStep::CreateSpare => {
+                let Workers::Running(workers) = &mut self.workers else { panic!("no workers") };
+                return workers.1.perform(FileWork::CreateSpare).map(|_| ());
             }
         };
-        let Workers::Formed(workers) = &mut self.workers else { panic!("no workers") };
-        let done = workers.0.perform(work);
-        if done.is_err() {
-            let again = workers.0.perform(LogWork::Mark);
-            assert!(matches!(again, Err(StorageError::Poisoned)), "{again:?} after {done:?}");
+        let Workers::Running(workers) = &mut self.workers else { panic!("no workers") };
+        let result = workers.0.perform(work);
+        if result.is_err() {
+            let retry = workers.0.perform(LogWork::Mark);
+            assert!(matches!(retry, Err(StorageError::Poisoned)), "{retry:?} after {result:?}");
         }
-        done.map(|_| ())
+        result.map(|_| ())
     }
 
-    fn write(&mut self, term: u64, keep: u64, count: u64, bytes: usize) -> LogWork {
-        let batch = commands(term, keep + 1, count, bytes);
+    fn prepare_write(&mut self, term: u64, prev_index: u64, count: u64, bytes: usize) -> LogWork {
+        let batch = commands(term, prev_index + 1, count, bytes);
         let mut next = self.acknowledged.clone();
-        let keep_id = entry_id(&next.log[keep as usize - 1]);
-        next.log.truncate(keep as usize);
-        next.log.extend(entries_of(&batch));
+        let prev = entry_id(&next.log[prev_index as usize - 1]);
+        next.log.truncate(prev_index as usize);
+        next.log.extend(encoded_entries(&batch));
         let mut hard_state = None;
         if next.hard_state.term < Term(term) {
-            next.hard_state = in_term(term);
+            next.hard_state = hard_state_in_term(term);
             hard_state = Some(next.hard_state);
         }
-        self.under_way = Some(next);
+        self.in_flight = Some(next);
         self.seq += 1;
         // Several batches make one block.
-        let middle = Index(keep + 1 + count / 2);
+        let middle = Index(prev_index + 1 + count / 2);
         let parts =
             [batch.slice(Index(0), middle.previous()), batch.slice(middle, Index(u64::MAX))];
         let batches = parts.into_iter().flatten().collect();
-        LogWork::Write { seq: WriteSeq(self.seq), hard_state, keep: keep_id, batches }
+        LogWork::Write { seq: WriteSeq(self.seq), hard_state, prev, batches }
     }
 
     fn last(&self) -> LogId {
@@ -129,19 +140,20 @@ impl Run {
     }
 
     fn bootstrap(&mut self, cluster: u128) -> Result<(), StorageError> {
-        let bootstrap = bootstrap(cluster);
+        let bootstrap = bootstrap_entry(cluster);
         let mut next = self.acknowledged.clone();
         next.cluster = Some(ClusterId(cluster));
         next.log = vec![bootstrap.batch().bytes().to_vec()];
-        self.under_way = Some(next);
+        self.in_flight = Some(next);
         match std::mem::take(&mut self.workers) {
-            Workers::Unformed(unformed) => {
-                let recovered = unformed.bootstrap(&bootstrap)?;
-                self.workers = Workers::Formed(Box::new((recovered.writer, recovered.files)));
+            Workers::Empty(empty) => {
+                let recovered = empty.bootstrap(&bootstrap)?;
+                self.workers =
+                    Workers::Running(Box::new((recovered.writer, recovered.file_worker)));
             }
-            Workers::Formed(mut workers) => {
+            Workers::Running(mut workers) => {
                 workers.0.perform(LogWork::Rebootstrap { bootstrap })?;
-                self.workers = Workers::Formed(workers);
+                self.workers = Workers::Running(workers);
             }
             Workers::None => panic!("no workers"),
         }
@@ -152,162 +164,173 @@ impl Run {
     /// progress.
     fn start(&mut self) -> Result<(), StorageError> {
         self.workers = Workers::None;
-        let before = self.boot;
-        let found = match open(&self.disk, options())? {
-            Opened::Unformed(unformed) => {
-                self.boot = unformed.boot();
-                self.workers = Workers::Unformed(unformed);
-                Known::default()
+        let prev_boot = self.boot;
+        let actual = match open(&self.disk, options())? {
+            OpenOutcome::Empty(empty) => {
+                self.boot = empty.boot();
+                self.workers = Workers::Empty(empty);
+                ExpectedState::default()
             }
-            Opened::Formed(mut recovered) => {
-                self.boot = recovered.restored.boot;
-                let log = all_entries(&mut recovered.files, 1, recovered.restored.last);
+            OpenOutcome::Recovered(mut recovered) => {
+                self.boot = recovered.initial_state.boot;
+                let log = read_entries(&mut recovered.file_worker, 1, recovered.initial_state.last);
                 check_recovered(&recovered, &log);
-                let known = Known {
-                    hard_state: recovered.restored.hard_state,
+                let state = ExpectedState {
+                    hard_state: recovered.initial_state.hard_state,
                     cluster: Some(recovered.cluster),
                     log,
                 };
-                self.workers = Workers::Formed(Box::new((recovered.writer, recovered.files)));
-                known
+                self.workers =
+                    Workers::Running(Box::new((recovered.writer, recovered.file_worker)));
+                state
             }
         };
-        assert!(self.boot > before, "{:?} after {before:?}", self.boot);
-        self.check(found);
+        assert!(self.boot > prev_boot, "{:?} after {prev_boot:?}", self.boot);
+        self.assert_allowed(actual);
         Ok(())
     }
 
-    fn check(&mut self, found: Known) {
-        let under_way = self.under_way.take();
-        let mut lawful = vec![self.acknowledged.clone()];
-        if let Some(next) = under_way {
+    fn assert_allowed(&mut self, actual: ExpectedState) {
+        let in_flight = self.in_flight.take();
+        let mut allowed = vec![self.acknowledged.clone()];
+        if let Some(next) = in_flight {
             // The hard state of a write becomes durable before its entries.
             let hard_state = next.hard_state;
-            lawful.push(Known { hard_state, ..self.acknowledged.clone() });
-            lawful.push(next);
+            allowed.push(ExpectedState { hard_state, ..self.acknowledged.clone() });
+            allowed.push(next);
         }
-        let show = |known: &Known| {
-            let ids: Vec<LogId> = known.log.iter().map(|entry| entry_id(entry)).collect();
-            format!("{:?} {:?} {ids:?}", known.cluster, known.hard_state)
+        let describe = |state: &ExpectedState| {
+            let ids: Vec<LogId> = state.log.iter().map(|entry| entry_id(entry)).collect();
+            format!("{:?} {:?} {ids:?}", state.cluster, state.hard_state)
         };
         assert!(
-            lawful.contains(&found),
+            allowed.contains(&actual),
             "found {}\nlawful {:#?}",
-            show(&found),
-            lawful.iter().map(show).collect::<Vec<_>>()
+            describe(&actual),
+            allowed.iter().map(describe).collect::<Vec<_>>()
         );
-        self.acknowledged = found;
+        self.acknowledged = actual;
     }
 }
 
-fn check_recovered(recovered: &Recovered<LosableDisk>, log: &[Vec<u8>]) {
+fn check_recovered(recovered: &RecoveredStorage<FaultyDisk>, log: &[Vec<u8>]) {
     let entries: Vec<_> = log.iter().map(|bytes| EntryRef::read(bytes).unwrap()).collect();
     let mut runs: Vec<TermRun> = Vec::new();
     for entry in &entries {
         let (term, first) = (entry.id().term, entry.id().index);
-        if runs.last().is_none_or(|run| run.term != term) {
+        if runs.last().is_none_or(|runner| runner.term != term) {
             runs.push(TermRun { term, first });
         }
     }
-    assert_eq!(recovered.restored.runs, runs);
-    assert_eq!(recovered.restored.base, LogId::ORIGIN);
-    assert_eq!(recovered.restored.last_time, entries.last().unwrap().time());
-    assert_eq!(recovered.restored.configurations.len(), 1);
+    assert_eq!(recovered.initial_state.runs, runs);
+    assert_eq!(recovered.initial_state.base, LogId::ORIGIN);
+    assert_eq!(recovered.initial_state.last_time, entries.last().unwrap().time());
+    assert_eq!(recovered.initial_state.configurations.len(), 1);
     assert_eq!(recovered.identity.cluster, Some((recovered.cluster, recovered.epoch)));
 }
 
 /// Covers everything that changes a directory: formatting, a first and a second bootstrap, small
 /// and large blocks, votes, marks, rotation with and without a spare, suffixes replaced within a
 /// segment and across segments, clean stops, starts.
-fn whole_script() -> Vec<Step> {
-    let write = |term, keep, count, bytes| Step::Write { term, keep, count, bytes };
+fn full_script() -> Vec<ScriptStep> {
+    let write =
+        |term, prev_index, count, bytes| ScriptStep::Write { term, prev_index, count, bytes };
     vec![
-        Step::Start,
-        Step::Bootstrap(5),
-        Step::Bootstrap(3),
-        Step::Vote(1, 2),
+        ScriptStep::Start,
+        ScriptStep::Bootstrap(5),
+        ScriptStep::Bootstrap(3),
+        ScriptStep::Vote(1, 2),
         write(1, 1, 1, 10),
-        Step::Bootstrap(4),
+        ScriptStep::Bootstrap(4),
         write(1, 1, 1, 10),
         write(1, 2, 3, 700),
-        Step::Mark,
+        ScriptStep::Mark,
         write(2, 3, 2, 100),
-        Step::Spare,
+        ScriptStep::CreateSpare,
         write(2, 5, 4, 1900),
         write(2, 9, 3, 1800),
         write(3, 8, 1, 40),
-        Step::Stop,
-        Step::Start,
-        Step::Start,
+        ScriptStep::Stop,
+        ScriptStep::Start,
+        ScriptStep::Start,
         write(3, 9, 2, 3000),
         write(4, 7, 6, 1500),
-        Step::Mark,
-        Step::Vote(5, 3),
-        Step::Start,
+        ScriptStep::Mark,
+        ScriptStep::Vote(5, 3),
+        ScriptStep::Start,
         write(5, 13, 1, 20_000),
         write(6, 13, 1, 5),
     ]
 }
 
 /// Runs the script until the trouble ends it.
-fn run_into(trouble: Trouble) -> Run {
-    let mut run = Run::new(&LosableDisk::new().with_trouble(trouble));
-    assert!(run.go(&whole_script()).is_err(), "nobody noticed {trouble:?}");
-    run
+fn run_until_fault(fault: DiskFault) -> ScriptRunner {
+    let mut runner = ScriptRunner::new(&FaultyDisk::new().with_fault(fault));
+    assert!(runner.run(&full_script()).is_err(), "nobody noticed {fault:?}");
+    runner
 }
 
-fn operations_of(script: &[Step]) -> u64 {
-    let mut run = Run::new(&LosableDisk::new());
-    run.go(script).unwrap();
-    run.disk.operations()
+fn count_operations(script: &[ScriptStep]) -> u64 {
+    let mut runner = ScriptRunner::new(&FaultyDisk::new());
+    runner.run(script).unwrap();
+    runner.disk.operation_count()
 }
 
 /// Starts after a crash, and checks that the directory still works.
-fn recover(mut run: Run, what: &str) {
-    run.start().unwrap_or_else(|error| panic!("{what}: {error}"));
-    go_on(&mut run);
+fn recover(mut runner: ScriptRunner, context: &str) {
+    runner.start().unwrap_or_else(|error| panic!("{context}: {error}"));
+    assert_still_usable(&mut runner);
 }
 
-fn go_on(run: &mut Run) {
-    if run.acknowledged.cluster.is_none() {
-        run.go(&[Step::Bootstrap(9)]).unwrap();
+fn assert_still_usable(runner: &mut ScriptRunner) {
+    if runner.acknowledged.cluster.is_none() {
+        runner.run(&[ScriptStep::Bootstrap(9)]).unwrap();
     }
-    let last = run.acknowledged.log.len() as u64;
-    let term = run.acknowledged.hard_state.term.0.max(8);
-    run.go(&[Step::Write { term, keep: last, count: 2, bytes: 300 }, Step::Start, Step::Stop])
+    let last = runner.acknowledged.log.len() as u64;
+    let term = runner.acknowledged.hard_state.term.0.max(8);
+    runner
+        .run(&[
+            ScriptStep::Write { term, prev_index: last, count: 2, bytes: 300 },
+            ScriptStep::Start,
+            ScriptStep::Stop,
+        ])
         .unwrap();
-    run.go(&[Step::Start]).unwrap();
+    runner.run(&[ScriptStep::Start]).unwrap();
 }
 
 #[test]
-fn whatever_was_reported_survives_a_crash_at_every_operation() {
-    let operations = operations_of(&whole_script());
+fn acknowledged_writes_survive_crash_at_any_operation() {
+    let operations = count_operations(&full_script());
     assert!(operations > 150, "{operations}");
-    for number in 1..=operations {
-        let run = run_into(Trouble::PowerGoes(number));
-        for after in outcomes(&run.disk, 0..12) {
-            recover(run.next_on(&after), &format!("operation {number}"));
+    for fault_op in 1..=operations {
+        let runner = run_until_fault(DiskFault::PowerLoss(fault_op));
+        for crashed_disk in crash_outcomes(&runner.disk, 0..12) {
+            recover(runner.restart_on(&crashed_disk), &format!("operation {fault_op}"));
         }
     }
 }
 
 #[test]
-fn a_crash_at_every_operation_of_the_start_after_a_crash_loses_nothing() {
-    for number in (1..=operations_of(&whole_script())).step_by(4) {
-        let crashed = run_into(Trouble::PowerGoes(number));
-        for first in outcomes(&crashed.disk, number % 5..number % 5 + 2) {
-            for second in 1.. {
-                let mut run = crashed.next_on(&first.with_trouble(Trouble::PowerGoes(second)));
-                if run.start().is_ok() {
+fn crash_during_recovery_loses_nothing() {
+    for fault_op in (1..=count_operations(&full_script())).step_by(4) {
+        let crashed = run_until_fault(DiskFault::PowerLoss(fault_op));
+        for first_crash in crash_outcomes(&crashed.disk, fault_op % 5..fault_op % 5 + 2) {
+            for recovery_op in 1.. {
+                let mut runner =
+                    crashed.restart_on(&first_crash.with_fault(DiskFault::PowerLoss(recovery_op)));
+                if runner.start().is_ok() {
                     break;
                 }
-                for third in outcomes(&run.disk, second % 7..second % 7 + 2) {
+                for second_crash in
+                    crash_outcomes(&runner.disk, recovery_op % 7..recovery_op % 7 + 2)
+                {
                     // Another crash at another place, then a complete start.
-                    third.set_trouble(Trouble::PowerGoes(second / 2 + 1));
-                    let mut run = run.next_on(&third);
-                    let _ = run.start();
-                    let last = third.after_power_cut(&mut Bits::keeper(number + second));
-                    recover(run.next_on(&last), &format!("{number} {second}"));
+                    second_crash.inject_fault(DiskFault::PowerLoss(recovery_op / 2 + 1));
+                    let mut runner = runner.restart_on(&second_crash);
+                    let _ = runner.start();
+                    let third_crash = second_crash
+                        .after_power_loss(&mut TestRng::survival_picker(fault_op + recovery_op));
+                    recover(runner.restart_on(&third_crash), &format!("{fault_op} {recovery_op}"));
                 }
             }
         }
@@ -315,21 +338,22 @@ fn a_crash_at_every_operation_of_the_start_after_a_crash_loses_nothing() {
 }
 
 #[test]
-fn starts_on_a_full_disk_that_are_cut_short_anywhere_lose_nothing() {
-    let script = whole_script();
-    for number in (operations_of(&script[..6]) + 1..=operations_of(&script)).step_by(5) {
-        let crashed = run_into(Trouble::PowerGoes(number));
-        let first = crashed.disk.after_power_cut(&mut Bits::keeper(number));
-        first.leave_free(0);
-        for second in 1.. {
-            let mut run = crashed.next_on(&first.with_trouble(Trouble::PowerGoes(second)));
-            let started = run.start().is_ok();
-            for third in outcomes(&run.disk, second % 7..second % 7 + 2) {
-                let mut run = run.next_on(&third);
-                run.start().unwrap_or_else(|error| panic!("{number} {second}: {error}"));
-                run.go(&[Step::Vote(9, 2), Step::Start]).unwrap();
-                third.make_room();
-                go_on(&mut run);
+fn crash_during_recovery_on_full_disk_loses_nothing() {
+    let script = full_script();
+    for fault_op in (count_operations(&script[..6]) + 1..=count_operations(&script)).step_by(5) {
+        let crashed = run_until_fault(DiskFault::PowerLoss(fault_op));
+        let first_crash = crashed.disk.after_power_loss(&mut TestRng::survival_picker(fault_op));
+        first_crash.set_free_space(0);
+        for recovery_op in 1.. {
+            let mut runner =
+                crashed.restart_on(&first_crash.with_fault(DiskFault::PowerLoss(recovery_op)));
+            let started = runner.start().is_ok();
+            for second_crash in crash_outcomes(&runner.disk, recovery_op % 7..recovery_op % 7 + 2) {
+                let mut runner = runner.restart_on(&second_crash);
+                runner.start().unwrap_or_else(|error| panic!("{fault_op} {recovery_op}: {error}"));
+                runner.run(&[ScriptStep::Vote(9, 2), ScriptStep::Start]).unwrap();
+                second_crash.clear_space_limit();
+                assert_still_usable(&mut runner);
             }
             if started {
                 break;
@@ -339,132 +363,151 @@ fn starts_on_a_full_disk_that_are_cut_short_anywhere_lose_nothing() {
 }
 
 #[test]
-fn an_error_of_any_operation_is_reported_and_nothing_is_acknowledged_after_it() {
-    for number in 1..=operations_of(&whole_script()) {
-        let run = run_into(Trouble::Fails(number));
-        for after in outcomes(&run.disk, 0..4) {
-            recover(run.next_on(&after), &format!("operation {number}"));
+fn io_error_is_reported_and_poisons_writer() {
+    for fault_op in 1..=count_operations(&full_script()) {
+        let runner = run_until_fault(DiskFault::IoError(fault_op));
+        for crashed_disk in crash_outcomes(&runner.disk, 0..4) {
+            recover(runner.restart_on(&crashed_disk), &format!("operation {fault_op}"));
         }
     }
 }
 
 /// A directory with a block that replaces a part of the log and was stored but never synced.
-fn with_an_unsynced_block() -> (LosableDisk, Run) {
-    let disk = LosableDisk::new();
-    let mut run = Run::new(&disk);
-    run.go(&[
-        Step::Start,
-        Step::Bootstrap(5),
-        Step::Write { term: 1, keep: 1, count: 3, bytes: 200 },
-        Step::Vote(2, 1),
-    ])
-    .unwrap();
+fn with_unsynced_block() -> (FaultyDisk, ScriptRunner) {
+    let disk = FaultyDisk::new();
+    let mut runner = ScriptRunner::new(&disk);
+    runner
+        .run(&[
+            ScriptStep::Start,
+            ScriptStep::Bootstrap(5),
+            ScriptStep::Write { term: 1, prev_index: 1, count: 3, bytes: 200 },
+            ScriptStep::Vote(2, 1),
+        ])
+        .unwrap();
     // The power goes after the head of the block and its two batches were stored, before the sync.
-    disk.set_trouble(Trouble::PowerGoes(4));
-    run.go(&[Step::Write { term: 2, keep: 2, count: 4, bytes: 1000 }]).unwrap_err();
-    (disk, run)
+    disk.inject_fault(DiskFault::PowerLoss(4));
+    runner.run(&[ScriptStep::Write { term: 2, prev_index: 2, count: 4, bytes: 1000 }]).unwrap_err();
+    (disk, runner)
 }
 
 #[test]
-fn a_block_is_there_whole_or_not_at_all_for_every_subset_of_its_sectors() {
-    let (disk, crashed) = with_an_unsynced_block();
-    let sectors = disk.losable();
+fn block_is_atomic_for_any_subset_of_sectors() {
+    let (disk, crashed) = with_unsynced_block();
+    let sectors = disk.unsynced_count();
     assert!((9..=11).contains(&sectors), "{sectors}");
-    let mut whole = 0;
+    let mut complete_count = 0;
     for subset in 0..1_u32 << sectors {
-        let mut left = subset;
-        let after = disk.after_power_cut(&mut || {
-            let keep = left & 1 == 1;
-            left >>= 1;
+        let mut remaining_bits = subset;
+        let crashed_disk = disk.after_power_loss(&mut || {
+            let keep = remaining_bits & 1 == 1;
+            remaining_bits >>= 1;
             keep
         });
-        let mut run = crashed.next_on(&after);
-        run.start().unwrap();
-        whole += u32::from(run.acknowledged.log.len() == 6);
-        run.go(&[Step::Write { term: 2, keep: 2, count: 2, bytes: 9 }, Step::Start]).unwrap();
+        let mut runner = crashed.restart_on(&crashed_disk);
+        runner.start().unwrap();
+        complete_count += u32::from(runner.acknowledged.log.len() == 6);
+        runner
+            .run(&[
+                ScriptStep::Write { term: 2, prev_index: 2, count: 2, bytes: 9 },
+                ScriptStep::Start,
+            ])
+            .unwrap();
     }
-    assert_eq!(whole, 1, "only all sectors together make the block");
+    assert_eq!(complete_count, 1, "only all sectors together make the block");
 }
 
 #[test]
-fn a_block_is_there_whole_or_not_at_all_for_every_prefix_of_its_bytes() {
-    let (disk, crashed) = with_an_unsynced_block();
-    let path = disk.files_with("seg").pop().unwrap();
-    let (old, new) = (disk.bytes(&path), disk.seen_bytes(&path));
-    let differs: Vec<usize> = (0..old.len()).filter(|&at| old[at] != new[at]).collect();
-    let last = *differs.last().unwrap();
-    for length in differs[0]..=last + 1 {
-        let after = disk.after_power_cut(&mut || false);
-        after.damage(&path, |bytes| bytes[..length].copy_from_slice(&new[..length]));
-        let mut run = crashed.next_on(&after);
-        run.start().unwrap();
-        assert_eq!(run.acknowledged.log.len() == 6, length == last + 1, "{length} bytes");
+fn block_is_atomic_for_any_prefix_of_bytes() {
+    let (disk, crashed) = with_unsynced_block();
+    let path = disk.files_with_extension("seg").pop().unwrap();
+    let (old, new) = (disk.device_bytes(&path), disk.cached_bytes(&path));
+    let changed_offsets: Vec<usize> =
+        (0..old.len()).filter(|&offset| old[offset] != new[offset]).collect();
+    let last = *changed_offsets.last().unwrap();
+    for length in changed_offsets[0]..=last + 1 {
+        let crashed_disk = disk.after_power_loss(&mut || false);
+        crashed_disk.corrupt(&path, |bytes| bytes[..length].copy_from_slice(&new[..length]));
+        let mut runner = crashed.restart_on(&crashed_disk);
+        runner.start().unwrap();
+        assert_eq!(runner.acknowledged.log.len() == 6, length == last + 1, "{length} bytes");
     }
 }
 
 #[test]
-fn what_a_killed_process_left_in_the_cache_is_durable_before_it_counts() {
+fn recovery_syncs_data_left_in_page_cache() {
     for only_cached_reads in [false, true] {
-        let (disk, crashed) = with_an_unsynced_block();
-        let disk = disk.after_process_end();
+        let (disk, crashed) = with_unsynced_block();
+        let disk = disk.after_process_exit();
         if only_cached_reads {
-            disk.read_through_the_cache_only();
+            disk.disable_direct_reads();
         }
-        let mut run = crashed.next_on(&disk);
-        run.start().unwrap();
-        assert_eq!(run.acknowledged.log.len(), 6, "the cache has the whole block");
-        let mut run = run.next_on(&disk.after_power_cut(&mut || false));
-        run.start().unwrap();
-        assert_eq!(run.acknowledged.log.len(), 6);
+        let mut runner = crashed.restart_on(&disk);
+        runner.start().unwrap();
+        assert_eq!(runner.acknowledged.log.len(), 6, "the cache has the whole block");
+        let mut runner = runner.restart_on(&disk.after_power_loss(&mut || false));
+        runner.start().unwrap();
+        assert_eq!(runner.acknowledged.log.len(), 6);
     }
 }
 
 #[test]
-fn random_work_with_random_crashes_loses_nothing_that_was_reported() {
+fn random_workload_with_crashes_loses_no_acknowledged_write() {
     for seed in 0..150 {
-        let mut bits = Bits::new(seed);
-        let mut run = Run::new(&LosableDisk::new());
+        let mut rng = TestRng::new(seed);
+        let mut runner = ScriptRunner::new(&FaultyDisk::new());
         for _ in 0..6 {
-            run.disk.set_trouble(match bits.next() % 3 {
-                0 => Trouble::PowerGoes(1 + bits.next() % 120),
-                1 => Trouble::Fails(1 + bits.next() % 120),
-                _ => Trouble::PowerGoes(u64::MAX),
+            runner.disk.inject_fault(match rng.next_u64() % 3 {
+                0 => DiskFault::PowerLoss(1 + rng.next_u64() % 120),
+                1 => DiskFault::IoError(1 + rng.next_u64() % 120),
+                _ => DiskFault::PowerLoss(u64::MAX),
             });
-            let mut going = run.go(&[Step::Start]);
-            while going.is_ok() && !bits.next().is_multiple_of(25) {
-                going = run.go(&[random_step(&mut bits, &run.acknowledged)]);
+            let mut result = runner.run(&[ScriptStep::Start]);
+            while result.is_ok() && !rng.next_u64().is_multiple_of(25) {
+                result = runner.run(&[random_step(&mut rng, &runner.acknowledged)]);
             }
-            run = run.next_on(&match bits.next() % 3 {
-                0 => run.disk.after_process_end(),
-                _ => run.disk.after_power_cut(&mut Bits::keeper(2 + bits.next() % 1000)),
+            runner = runner.restart_on(&match rng.next_u64() % 3 {
+                0 => runner.disk.after_process_exit(),
+                _ => runner
+                    .disk
+                    .after_power_loss(&mut TestRng::survival_picker(2 + rng.next_u64() % 1000)),
             });
         }
-        recover(run, &format!("seed {seed}"));
+        recover(runner, &format!("seed {seed}"));
     }
 }
 
-fn random_step(bits: &mut Bits, known: &Known) -> Step {
-    if known.cluster.is_none() {
-        return Step::Bootstrap(u128::from(1 + bits.next() % 9));
+fn random_step(rng: &mut TestRng, state: &ExpectedState) -> ScriptStep {
+    if state.cluster.is_none() {
+        return ScriptStep::Bootstrap(u128::from(1 + rng.next_u64() % 9));
     }
-    let last = known.log.len() as u64;
-    let term = known.hard_state.term.0.max(1);
-    let terms: Vec<_> = known.log.iter().map(|entry| entry_id(entry).term).collect();
+    let last = state.log.len() as u64;
+    let term = state.hard_state.term.0.max(1);
+    let terms: Vec<_> = state.log.iter().map(|entry| entry_id(entry).term).collect();
     let only_elections = terms.windows(2).all(|pair| pair[0] < pair[1]);
-    match bits.next() % 12 {
-        0 => Step::Vote(term + 1, 1 + (bits.next() % 3) as u16),
-        1 => Step::Mark,
-        2 | 3 => Step::Spare,
-        4 => Step::Start,
-        5 if only_elections => Step::Bootstrap(u128::from(10 + bits.next() % 9)),
+    match rng.next_u64() % 12 {
+        0 => ScriptStep::Vote(term + 1, 1 + (rng.next_u64() % 3) as u16),
+        1 => ScriptStep::Mark,
+        2 | 3 => ScriptStep::CreateSpare,
+        4 => ScriptStep::Start,
+        5 if only_elections => ScriptStep::Bootstrap(u128::from(10 + rng.next_u64() % 9)),
         6 if last > 1 => {
-            let keep = 1 + bits.next() % (last - 1);
-            Step::Write { term: term + 1, keep, count: 1 + bits.next() % 4, bytes: 200 }
+            let prev_index = 1 + rng.next_u64() % (last - 1);
+            ScriptStep::Write {
+                term: term + 1,
+                prev_index,
+                count: 1 + rng.next_u64() % 4,
+                bytes: 200,
+            }
         }
-        7 => Step::Write { term, keep: last, count: 1, bytes: (bits.next() % 18_000) as usize },
+        7 => ScriptStep::Write {
+            term,
+            prev_index: last,
+            count: 1,
+            bytes: (rng.next_u64() % 18_000) as usize,
+        },
         _ => {
-            let (count, bytes) = (1 + bits.next() % 5, (bits.next() % 900) as usize);
-            Step::Write { term, keep: last, count, bytes }
+            let (count, bytes) = (1 + rng.next_u64() % 5, (rng.next_u64() % 900) as usize);
+            ScriptStep::Write { term, prev_index: last, count, bytes }
         }
     }
 }

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use super::*;
 
-const PAGE: &str = include_str!("../../../tests/data/file-vectors.md");
+const TEST_VECTORS: &str = include_str!("../../../tests/data/file-vectors.md");
 
 /// The bytes in the example with this name. Each line has an offset and bytes in hexadecimal. Lines
 /// of zeros are omitted.
-fn shown(heading: &str) -> Vec<(usize, Vec<u8>)> {
-    let start =
-        PAGE.find(&format!("<!-- golden: {heading} -->")).expect("the page has the example");
-    let block = PAGE[start..].split("```").nth(1).expect("the example is fenced");
+fn expected_lines(heading: &str) -> Vec<(usize, Vec<u8>)> {
+    let start = TEST_VECTORS
+        .find(&format!("<!-- golden: {heading} -->"))
+        .expect("the page has the example");
+    let block = TEST_VECTORS[start..].split("```").nth(1).expect("the example is fenced");
     block
         .lines()
         .filter_map(|line| {
@@ -25,60 +26,61 @@ fn shown(heading: &str) -> Vec<(usize, Vec<u8>)> {
 }
 
 /// The bytes in lines of 16, without lines of zeros.
-fn lines(bytes: &[u8], from: usize) -> Vec<(usize, Vec<u8>)> {
+fn nonzero_lines(bytes: &[u8], base_offset: usize) -> Vec<(usize, Vec<u8>)> {
     bytes
         .chunks(16)
         .enumerate()
         .filter(|(_, line)| line.iter().any(|&byte| byte != 0))
-        .map(|(at, line)| (from + at * 16, line.to_vec()))
+        .map(|(index, line)| (base_offset + index * 16, line.to_vec()))
         .collect()
 }
 
-fn print(lines: &[(usize, Vec<u8>)]) -> String {
+fn format_lines(lines: &[(usize, Vec<u8>)]) -> String {
     lines
         .iter()
-        .map(|(at, bytes)| {
+        .map(|(offset, bytes)| {
             let bytes: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("{at:05x}: {}\n", bytes.join(" "))
+            format!("{offset:05x}: {}\n", bytes.join(" "))
         })
         .collect()
 }
 
 /// The record of another node that has received this snapshot but hasn't loaded it yet.
-fn record_of_receipt(file: &[u8], snapshot: SnapshotId) -> Vec<u8> {
-    let (disk, mut node) = fresh();
-    store(&mut node.files, snapshot, 0, file);
-    disk.bytes(&root().join("snapshots/receipt"))
+fn progress_file_bytes(file: &[u8], snapshot: SnapshotId) -> Vec<u8> {
+    let (disk, mut node) = new_node();
+    store_chunk(&mut node.file_worker, snapshot, 0, file);
+    disk.device_bytes(&data_dir().join("snapshots/receipt"))
 }
 
 #[test]
-fn the_bytes_on_disk_are_those_that_the_page_shows() {
-    let (disk, mut node) = with_commands(2, 5);
+fn on_disk_bytes_match_test_vectors() {
+    let (disk, mut node) = node_with_commands(2, 5);
     let hard_state = HardState { pledge: Duration::from_millis(500), ..vote(7, 2) };
-    node.writer.perform(save(hard_state, id(1, 3))).unwrap();
+    node.writer.perform(hard_state_work(hard_state, log_id(1, 3))).unwrap();
     node.writer.perform(LogWork::Stop).unwrap();
-    let built = build(&mut node.files, id(1, 3), 20).unwrap();
+    let snapshot_id = build_snapshot(&mut node.file_worker, log_id(1, 3), 20).unwrap();
     drop(node);
-    let root = root();
+    let root = data_dir();
     let segment = root.join("log/0000000000000001-00000000000000000001.seg");
-    let mut wrong = String::new();
-    let mut expect = |heading: &str, path: &Path, range: Range<usize>| {
-        let found = lines(&disk.bytes(path)[range.clone()], range.start);
-        if shown(heading) != found {
-            wrong.push_str(&format!("[{heading}]\n{}", print(&found)));
+    let mut mismatches = String::new();
+    let mut compare = |heading: &str, path: &Path, range: Range<usize>| {
+        let actual = nonzero_lines(&disk.device_bytes(path)[range.clone()], range.start);
+        if expected_lines(heading) != actual {
+            mismatches.push_str(&format!("[{heading}]\n{}", format_lines(&actual)));
         }
     };
-    expect("identity", &root.join("identity"), 0..8192);
-    expect("hard state", &root.join("hardstate"), 0..65_536);
-    expect("segment head", &segment, 0..4096);
-    expect("block", &segment, 4608..5120);
-    expect("mark", &segment, 5120..16_384);
-    let snapshot = path(id(1, 3));
-    expect("snapshot head", &snapshot, 0..4096);
-    expect("snapshot chunk and foot", &snapshot, 4096..built.bytes as usize);
-    let record = lines(&record_of_receipt(&disk.bytes(&snapshot), built), 0);
-    if shown("receipt") != record {
-        wrong.push_str(&format!("[receipt]\n{}", print(&record)));
+    compare("identity", &root.join("identity"), 0..8192);
+    compare("hard state", &root.join("hardstate"), 0..65_536);
+    compare("segment head", &segment, 0..4096);
+    compare("block", &segment, 4608..5120);
+    compare("mark", &segment, 5120..16_384);
+    let snapshot_file = snapshot_path(log_id(1, 3));
+    compare("snapshot head", &snapshot_file, 0..4096);
+    compare("snapshot chunk and foot", &snapshot_file, 4096..snapshot_id.bytes as usize);
+    let record =
+        nonzero_lines(&progress_file_bytes(&disk.device_bytes(&snapshot_file), snapshot_id), 0);
+    if expected_lines("receipt") != record {
+        mismatches.push_str(&format!("[receipt]\n{}", format_lines(&record)));
     }
-    assert!(wrong.is_empty(), "the page shows other bytes than these:\n{wrong}");
+    assert!(mismatches.is_empty(), "the page shows other bytes than these:\n{mismatches}");
 }

@@ -2,17 +2,17 @@
 
 use super::*;
 
-pub(super) fn root() -> PathBuf {
+pub(super) fn data_dir() -> PathBuf {
     PathBuf::from("/data/1")
 }
 
-pub(super) fn node(number: u16) -> NodeId {
-    NodeId::new(number).unwrap()
+pub(super) fn node_id(id: u16) -> NodeId {
+    NodeId::new(id).unwrap()
 }
 
 pub(super) fn options() -> OpenOptions {
     OpenOptions {
-        node: node(1),
+        node: node_id(1),
         incarnation: Incarnation(0xabcd),
         seed: 77,
         segment_bytes: 16_384,
@@ -21,29 +21,29 @@ pub(super) fn options() -> OpenOptions {
     }
 }
 
-pub(super) fn id(term: u64, index: u64) -> LogId {
+pub(super) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), Index(index))
 }
 
 pub(super) fn configuration(address: &str) -> Configuration {
     Configuration::new(vec![MemberInfo {
-        id: node(1),
+        id: node_id(1),
         incarnation: Some(Incarnation(0xabcd)),
         standing: MemberRole::Voter,
         address: address.to_owned(),
     }])
 }
 
-pub(super) fn bootstrap(cluster: u128) -> BootstrapEntry {
-    bootstrap_that(cluster, None)
+pub(super) fn bootstrap_entry(cluster: u128) -> BootstrapEntry {
+    bootstrap_entry_with(cluster, None)
 }
 
 /// The bootstrap entry of a cluster that begins with the state of this snapshot.
-pub(super) fn bootstrap_that(cluster: u128, restored: Option<SnapshotId>) -> BootstrapEntry {
+pub(super) fn bootstrap_entry_with(cluster: u128, restored: Option<SnapshotId>) -> BootstrapEntry {
     let bootstrap = Bootstrap {
         cluster: ClusterId(cluster),
         epoch: Epoch(0),
-        founder: node(1),
+        founder: node_id(1),
         name: "test".to_owned(),
         configuration: configuration("127.0.0.1:3111"),
         settings: vec![9; 20],
@@ -57,15 +57,15 @@ pub(super) fn commands(term: u64, first: u64, count: u64, bytes: usize) -> Batch
     let mut builder = BatchBuilder::default();
     for index in first..first + count {
         let payload: Vec<u8> =
-            (0..bytes).map(|at| (at as u64 * 7 + index + term * 31) as u8).collect();
+            (0..bytes).map(|offset| (offset as u64 * 7 + index + term * 31) as u8).collect();
         let (kind, time) = (EntryKind::COMMAND, LogTime(1000 + index));
-        builder.push(EntryHeader { kind, id: id(term, index), time }, &payload);
+        builder.push(EntryHeader { kind, id: log_id(term, index), time }, &payload);
     }
     builder.take().unwrap()
 }
 
 /// An entry with the configuration of one node at this address.
-pub(super) fn configured(id: LogId, time: LogTime, address: &str) -> Batch {
+pub(super) fn configuration_entry(id: LogId, time: LogTime, address: &str) -> Batch {
     let mut payload = Vec::new();
     configuration(address).encode(&mut payload);
     let mut builder = BatchBuilder::default();
@@ -73,169 +73,181 @@ pub(super) fn configured(id: LogId, time: LogTime, address: &str) -> Batch {
     builder.take().unwrap()
 }
 
-pub(super) fn entries_of(batch: &Batch) -> Vec<Vec<u8>> {
+pub(super) fn encoded_entries(batch: &Batch) -> Vec<Vec<u8>> {
     batch.iter().map(|entry| entry.bytes().to_vec()).collect()
 }
 
 /// The hard state of a node that hasn't voted in this term.
-pub(super) fn in_term(term: u64) -> HardState {
+pub(super) fn hard_state_in_term(term: u64) -> HardState {
     HardState { term: Term(term), ..HardState::default() }
 }
 
-pub(super) fn vote(term: u64, who: u16) -> HardState {
-    let member = Member { id: node(who), incarnation: Incarnation(u128::from(who)) };
-    HardState { vote: Some(member), ..in_term(term) }
+pub(super) fn vote(term: u64, candidate: u16) -> HardState {
+    let member = Member { id: node_id(candidate), incarnation: Incarnation(u128::from(candidate)) };
+    HardState { vote: Some(member), ..hard_state_in_term(term) }
 }
 
-pub(super) fn open<D: Disk>(disk: &D, options: OpenOptions) -> Result<Opened<D>, StorageError> {
-    Directory::open(disk.clone(), &root(), options, &mut sink)
+pub(super) fn open<D: Disk>(
+    disk: &D,
+    options: OpenOptions,
+) -> Result<OpenOutcome<D>, StorageError> {
+    StorageDirectory::open(disk.clone(), &data_dir(), options, &mut new_sink)
 }
 
 /// Opens the directory of a node that is part of no cluster.
-pub(super) fn unformed<D: Disk>(
+pub(super) fn open_empty<D: Disk>(
     disk: &D,
     options: OpenOptions,
-) -> Result<Unformed<D>, StorageError> {
+) -> Result<EmptyDirectory<D>, StorageError> {
     match open(disk, options)? {
-        Opened::Unformed(unformed) => Ok(*unformed),
-        Opened::Formed(_) => panic!("the directory has a log"),
+        OpenOutcome::Empty(empty) => Ok(*empty),
+        OpenOutcome::Recovered(_) => panic!("the directory has a log"),
     }
 }
 
 /// Opens the directory of a node that is part of a cluster.
-pub(super) fn start<D: Disk>(disk: &D) -> Result<Recovered<D>, StorageError> {
+pub(super) fn start<D: Disk>(disk: &D) -> Result<RecoveredStorage<D>, StorageError> {
     start_with(disk, options())
 }
 
 pub(super) fn start_with<D: Disk>(
     disk: &D,
     options: OpenOptions,
-) -> Result<Recovered<D>, StorageError> {
+) -> Result<RecoveredStorage<D>, StorageError> {
     match open(disk, options)? {
-        Opened::Formed(recovered) => Ok(*recovered),
-        Opened::Unformed(_) => panic!("the directory has no log"),
+        OpenOutcome::Recovered(recovered) => Ok(*recovered),
+        OpenOutcome::Empty(_) => panic!("the directory has no log"),
     }
 }
 
 /// A new directory whose log has the bootstrap entry.
-pub(super) fn bootstrapped<D: Disk>(disk: &D, options: OpenOptions) -> Recovered<D> {
-    unformed(disk, options).unwrap().bootstrap(&bootstrap(5)).unwrap()
+pub(super) fn bootstrap_node<D: Disk>(disk: &D, options: OpenOptions) -> RecoveredStorage<D> {
+    open_empty(disk, options).unwrap().bootstrap(&bootstrap_entry(5)).unwrap()
 }
 
 /// The same on a new disk.
-pub(super) fn fresh() -> (LosableDisk, Recovered<LosableDisk>) {
-    let disk = LosableDisk::new();
-    let node = bootstrapped(&disk, options());
+pub(super) fn new_node() -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
+    let disk = FaultyDisk::new();
+    let node = bootstrap_node(&disk, options());
     (disk, node)
 }
 
 /// The same with this many commands of term 1 after the bootstrap entry, in one block.
-pub(super) fn with_commands(count: u64, bytes: usize) -> (LosableDisk, Recovered<LosableDisk>) {
-    let (disk, mut node) = fresh();
-    append(&mut node.writer, id(0, 1), commands(1, 2, count, bytes));
+pub(super) fn node_with_commands(
+    count: u64,
+    bytes: usize,
+) -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
+    let (disk, mut node) = new_node();
+    append(&mut node.writer, log_id(0, 1), commands(1, 2, count, bytes));
     (disk, node)
 }
 
 /// The same in several blocks of `count` commands each.
-pub(super) fn with_blocks(
+pub(super) fn node_with_blocks(
     blocks: u64,
     count: u64,
     bytes: usize,
-) -> (LosableDisk, Recovered<LosableDisk>) {
-    let (disk, mut node) = with_commands(count, bytes);
+) -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
+    let (disk, mut node) = node_with_commands(count, bytes);
     for last in (1..blocks).map(|block| 1 + block * count) {
-        append(&mut node.writer, id(1, last), commands(1, last + 1, count, bytes));
+        append(&mut node.writer, log_id(1, last), commands(1, last + 1, count, bytes));
     }
     (disk, node)
 }
 
 /// A log that begins after 11@1 and ends with 40@1, with snapshots up to 19@1 and 25@1. Also returns
 /// all 40 entries.
-pub(super) fn after_a_snapshot() -> (LosableDisk, Vec<Vec<u8>>) {
-    let (disk, mut node) = with_commands(10, 1000);
-    append(&mut node.writer, id(1, 11), commands(1, 12, 9, 1000));
-    append(&mut node.writer, id(1, 20), commands(1, 21, 10, 1000));
-    append(&mut node.writer, id(1, 30), commands(1, 31, 10, 1000));
-    let log = all_entries(&mut node.files, 1, Index(40));
-    for last in [id(1, 19), id(1, 25)] {
-        build(&mut node.files, last, 10).unwrap();
+pub(super) fn compacted_disk() -> (FaultyDisk, Vec<Vec<u8>>) {
+    let (disk, mut node) = node_with_commands(10, 1000);
+    append(&mut node.writer, log_id(1, 11), commands(1, 12, 9, 1000));
+    append(&mut node.writer, log_id(1, 20), commands(1, 21, 10, 1000));
+    append(&mut node.writer, log_id(1, 30), commands(1, 31, 10, 1000));
+    let log = read_entries(&mut node.file_worker, 1, Index(40));
+    for last in [log_id(1, 19), log_id(1, 25)] {
+        build_snapshot(&mut node.file_worker, last, 10).unwrap();
     }
-    let (through, wanted) = (Index(19), Index(19));
-    node.files.perform(FileWork::RemoveThrough { through, wanted, max_bytes: u64::MAX }).unwrap();
-    (disk.after_process_end(), log)
+    let (through, retain_after) = (Index(19), Index(19));
+    node.file_worker
+        .perform(FileWork::Compact { through, retain_after, max_bytes: u64::MAX })
+        .unwrap();
+    (disk.after_process_exit(), log)
 }
 
 /// The damage for which a start refuses the directory.
-pub(super) fn refusal(disk: &LosableDisk) -> Corruption {
+pub(super) fn expect_corruption(disk: &FaultyDisk) -> Corruption {
     match start(disk) {
-        Err(StorageError::Corrupt(damage)) => *damage,
+        Err(StorageError::Corrupt(corruption)) => *corruption,
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn inspect(disk: &LosableDisk) -> Inspection<LosableDisk> {
-    Inspection::open(disk.clone(), &root()).unwrap()
+pub(super) fn inspect(disk: &FaultyDisk) -> Inspector<FaultyDisk> {
+    Inspector::open(disk.clone(), &data_dir()).unwrap()
 }
 
-/// Puts the right checksum into a page or into the head of a block, which has it at `at`.
-pub(super) fn reseal(bytes: &mut [u8], at: usize) {
-    let crc = crc32fast::hash(&[&bytes[..at], &bytes[at + 4..]].concat());
-    bytes[at..at + 4].copy_from_slice(&crc.to_le_bytes());
+/// Puts the right checksum into a page or into the head of a block, which has it at `crc_offset`.
+pub(super) fn fix_checksum(bytes: &mut [u8], crc_offset: usize) {
+    let crc = crc32fast::hash(&[&bytes[..crc_offset], &bytes[crc_offset + 4..]].concat());
+    bytes[crc_offset..crc_offset + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-pub(super) fn write(hard_state: Option<HardState>, keep: LogId, batches: Vec<Batch>) -> LogWork {
-    LogWork::Write { seq: WriteSeq(1), hard_state, keep, batches }
+pub(super) fn write_work(
+    hard_state: Option<HardState>,
+    prev: LogId,
+    batches: Vec<Batch>,
+) -> LogWork {
+    LogWork::Write { seq: WriteSeq(1), hard_state, prev, batches }
 }
 
 /// Writes only the hard state. `last` is the last entry of the log.
-pub(super) fn save(hard_state: HardState, last: LogId) -> LogWork {
-    write(Some(hard_state), last, Vec::new())
+pub(super) fn hard_state_work(hard_state: HardState, last: LogId) -> LogWork {
+    write_work(Some(hard_state), last, Vec::new())
 }
 
 /// Removes the segments that contain only entries up to this one.
-pub(super) fn remove_through(through: u64) -> FileWork {
-    FileWork::RemoveThrough { through: Index(through), wanted: Index(u64::MAX), max_bytes: 0 }
+pub(super) fn compact_work(through: u64) -> FileWork {
+    FileWork::Compact { through: Index(through), retain_after: Index(u64::MAX), max_bytes: 0 }
 }
 
-pub(super) fn append<D: Disk>(writer: &mut LogWriter<D>, keep: LogId, batch: Batch) {
+pub(super) fn append<D: Disk>(writer: &mut LogWriter<D>, prev: LogId, batch: Batch) {
     let term = batch.last().term;
-    let hard_state = (term > keep.term).then_some(in_term(term.0));
-    let report = writer.perform(write(hard_state, keep, vec![batch])).unwrap();
-    assert!(matches!(report.done, LogDone::Written { .. }));
+    let hard_state = (term > prev.term).then_some(hard_state_in_term(term.0));
+    let report = writer.perform(write_work(hard_state, prev, vec![batch])).unwrap();
+    assert!(matches!(report.outcome, LogOutcome::Written { .. }));
 }
 
 /// Appends a batch with the term and the vote in the hard state.
-pub(super) fn append_in_term<D: Disk>(writer: &mut LogWriter<D>, keep: LogId, batch: Batch) {
-    let report = writer.perform(write(None, keep, vec![batch])).unwrap();
-    assert!(matches!(report.done, LogDone::Written { .. }));
+pub(super) fn append_in_term<D: Disk>(writer: &mut LogWriter<D>, prev: LogId, batch: Batch) {
+    let report = writer.perform(write_work(None, prev, vec![batch])).unwrap();
+    assert!(matches!(report.outcome, LogOutcome::Written { .. }));
 }
 
 /// The encodings of all entries of the log, in order, as the file thread reads them.
-pub(super) fn all_entries<D: Disk>(
-    files: &mut FileWorker<D>,
+pub(super) fn read_entries<D: Disk>(
+    file_worker: &mut FileWorker<D>,
     first: u64,
     last: Index,
 ) -> Vec<Vec<u8>> {
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     let mut next = Index(first);
     while next <= last {
-        let work = FileWork::Read { ticket: 4, first: next, last, max_bytes: 700 };
-        match files.perform(work).unwrap() {
-            FileReport::Entries { ticket: 4, batch } => {
+        let work = FileWork::ReadEntries { request_id: 4, first: next, last, max_bytes: 700 };
+        match file_worker.perform(work).unwrap() {
+            FileReport::Entries { request_id: 4, batch } => {
                 assert_eq!(batch.first().index, next);
-                found.extend(entries_of(&batch));
+                entries.extend(encoded_entries(&batch));
                 next = batch.last().index + 1;
             }
             other => panic!("{other:?} for {next} of {last}"),
         }
     }
-    found
+    entries
 }
 
 /// The same for the whole log that a start has found.
-pub(super) fn whole_log<D: Disk>(node: &mut Recovered<D>) -> Vec<Vec<u8>> {
-    let (base, last) = (node.restored.base.index, node.restored.last);
-    let entries = all_entries(&mut node.files, base.0 + 1, last);
+pub(super) fn read_log<D: Disk>(node: &mut RecoveredStorage<D>) -> Vec<Vec<u8>> {
+    let (base, last) = (node.initial_state.base.index, node.initial_state.last);
+    let entries = read_entries(&mut node.file_worker, base.0 + 1, last);
     assert_eq!(entries.len() as u64, last.0 - base.0);
     entries
 }

@@ -1,33 +1,33 @@
 //! Tests of the storage as a whole.
 
+mod compaction;
+mod corruption;
 mod crash;
-mod damage;
 mod epoch;
+mod faulty_disk;
 mod formats;
 mod harness;
-mod images;
 mod inspection;
-mod losable;
 mod outlines;
 mod real_disk;
+mod recovery;
 mod repair;
-mod reset;
 mod restore;
-mod rows;
+mod snapshot_corruption;
 mod snapshot_crash;
-mod snapshot_damage;
-mod snapshot_rows;
+mod snapshot_harness;
+mod snapshot_recovery;
 mod snapshots;
 mod space;
 mod view;
-mod work;
+mod workers;
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_model::*;
 
+use self::faulty_disk::{DiskFault, FaultyDisk, TestRng, crash_outcomes, failed_runs, fault_sweep};
 use self::harness::*;
-use self::images::*;
-use self::losable::{Bits, LosableDisk, Trouble, attempts, interrupted, outcomes};
+use self::snapshot_harness::*;
 use super::*;

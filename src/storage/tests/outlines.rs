@@ -3,14 +3,15 @@
 use super::*;
 
 /// Writes all outlines, and returns what a crash then leaves.
-fn outlined(disk: &LosableDisk, node: &mut Recovered<LosableDisk>) -> LosableDisk {
-    while let FileReport::Outlined { more: true } = node.files.perform(FileWork::Outline).unwrap() {
-    }
-    disk.after_process_end()
+fn write_outlines(disk: &FaultyDisk, node: &mut RecoveredStorage<FaultyDisk>) -> FaultyDisk {
+    while let FileReport::OutlineWritten { has_more: true } =
+        node.file_worker.perform(FileWork::WriteOutline).unwrap()
+    {}
+    disk.after_process_exit()
 }
 
-fn outlines(disk: &LosableDisk) -> Vec<PathBuf> {
-    let directory = root().join("outlines");
+fn outline_paths(disk: &FaultyDisk) -> Vec<PathBuf> {
+    let directory = data_dir().join("outlines");
     disk.list(&directory).unwrap().iter().map(|name| directory.join(name)).collect()
 }
 
@@ -18,50 +19,50 @@ proptest::proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(48))]
 
     #[test]
-    fn outlines_change_nothing_in_a_log_with_replaced_entries_and_configurations(
+    fn outlines_do_not_change_recovered_log(
         blocks in proptest::collection::vec((0..12_u8, 1..6_u64), 1..40),
     ) {
-        let (disk, mut node) = fresh();
-        let mut log = vec![id(0, 1)];
+        let (disk, mut node) = new_node();
+        let mut log = vec![log_id(0, 1)];
         let mut term = 1;
-        for (chance, count) in blocks {
-            term += u64::from(chance < 2);
-            if chance == 0 {
+        for (choice, count) in blocks {
+            term += u64::from(choice < 2);
+            if choice == 0 {
                 log.truncate(log.len().saturating_sub(4 * count as usize).max(1));
             }
-            let keep = log[log.len() - 1];
-            let batch = match chance {
-                2 => configured(id(term, keep.index.0 + 1), LogTime(5000), "127.0.0.1:1"),
-                _ => commands(term, keep.index.0 + 1, count, 1000),
+            let prev = log[log.len() - 1];
+            let batch = match choice {
+                2 => configuration_entry(log_id(term, prev.index.0 + 1), LogTime(5000), "127.0.0.1:1"),
+                _ => commands(term, prev.index.0 + 1, count, 1000),
             };
             log.extend(batch.iter().map(|entry| entry.id()));
-            append(&mut node.writer, keep, batch);
+            append(&mut node.writer, prev, batch);
         }
-        let mut expected = start(&disk.after_process_end()).unwrap();
-        let mut found = start(&outlined(&disk, &mut node)).unwrap();
-        assert_eq!(format!("{:?}", found.restored), format!("{:?}", expected.restored));
-        assert_eq!(found.log_bytes, expected.log_bytes);
-        assert_eq!(whole_log(&mut found), whole_log(&mut expected));
+        let mut expected = start(&disk.after_process_exit()).unwrap();
+        let mut actual = start(&write_outlines(&disk, &mut node)).unwrap();
+        assert_eq!(format!("{:?}", actual.initial_state), format!("{:?}", expected.initial_state));
+        assert_eq!(actual.log_bytes, expected.log_bytes);
+        assert_eq!(read_log(&mut actual), read_log(&mut expected));
     }
 }
 
 #[test]
-fn a_start_reads_only_the_segments_without_a_good_outline() {
-    let (disk, mut node) = with_blocks(12, 5, 1000);
-    let log = all_entries(&mut node.files, 1, Index(61));
-    let disk = outlined(&disk, &mut node);
-    let first_and_last = 2 * options().segment_bytes;
-    assert!(start(&disk.after_process_end()).unwrap().report.bytes_read <= first_and_last);
+fn startup_reads_only_segments_without_valid_outline() {
+    let (disk, mut node) = node_with_blocks(12, 5, 1000);
+    let log = read_entries(&mut node.file_worker, 1, Index(61));
+    let disk = write_outlines(&disk, &mut node);
+    let two_segments_bytes = 2 * options().segment_bytes;
+    assert!(start(&disk.after_process_exit()).unwrap().report.bytes_read <= two_segments_bytes);
 
-    let path = &outlines(&disk)[0];
-    for offset in 0..disk.open(path, Access::Read).unwrap().length().unwrap() {
-        let damaged = disk.after_process_end();
-        let file = damaged.open(path, Access::Write).unwrap();
+    let path = &outline_paths(&disk)[0];
+    for offset in 0..disk.open(path, AccessMode::Read).unwrap().length().unwrap() {
+        let corrupted = disk.after_process_exit();
+        let file = corrupted.open(path, AccessMode::Write).unwrap();
         let mut byte = [0];
         file.read_at(offset, &mut byte).unwrap();
         file.write_at(offset, &[!byte[0]]).unwrap();
-        let mut found = start(&damaged).unwrap();
-        assert!(found.report.bytes_read > first_and_last, "{offset}");
-        assert_eq!(whole_log(&mut found), log);
+        let mut actual = start(&corrupted).unwrap();
+        assert!(actual.report.bytes_read > two_segments_bytes, "{offset}");
+        assert_eq!(read_log(&mut actual), log);
     }
 }

@@ -1,69 +1,70 @@
 //! Repair of damaged logs with the help of other nodes.
 
-use super::damage::{Held, outcome, small, started_twice};
+use super::corruption::{PersistedState, recover_state, restarted_node, small_options};
 use super::*;
 
 /// Segments of three starts. A suffix of the log was replaced, and the last block is a mark.
-fn directory() -> (LosableDisk, Held) {
-    let (disk, mut node) = started_twice();
-    append(&mut node.writer, id(3, 9), commands(3, 10, 2, 2500));
-    append(&mut node.writer, id(3, 11), commands(3, 12, 3, 400));
+fn test_directory() -> (FaultyDisk, PersistedState) {
+    let (disk, mut node) = restarted_node();
+    append(&mut node.writer, log_id(3, 9), commands(3, 10, 2, 2500));
+    append(&mut node.writer, log_id(3, 11), commands(3, 12, 3, 400));
     node.writer.perform(LogWork::Mark).unwrap();
-    append(&mut node.writer, id(3, 14), commands(3, 15, 1, 100));
-    let log = all_entries(&mut node.files, 1, Index(15));
+    append(&mut node.writer, log_id(3, 14), commands(3, 15, 1, 100));
+    let log = read_entries(&mut node.file_worker, 1, Index(15));
     node.writer.perform(LogWork::Stop).unwrap();
-    (disk.after_process_end(), (vote(3, 2), log))
+    (disk.after_process_exit(), (vote(3, 2), log))
 }
 
 /// Checks that a start finds everything that the directory held before.
-fn assert_holds(disk: &LosableDisk, held: &Held, what: &str) {
-    let found = outcome(disk).unwrap_or_else(|class| panic!("{what}: refused as {class:?}"));
+fn assert_recovers(disk: &FaultyDisk, expected: &PersistedState, context: &str) {
+    let actual =
+        recover_state(disk).unwrap_or_else(|class| panic!("{context}: refused as {class:?}"));
     let ids = |log: &[Vec<u8>]| log.iter().map(|entry| entry_id(entry)).collect::<Vec<_>>();
-    assert_eq!((found.0, ids(&found.1)), (held.0, ids(&held.1)), "{what}");
-    assert!(found.1 == held.1, "{what}: the same ids, and other entries");
+    assert_eq!((actual.0, ids(&actual.1)), (expected.0, ids(&expected.1)), "{context}");
+    assert!(actual.1 == expected.1, "{context}: the same ids, and other entries");
 }
 
-fn holds(log: &[Vec<u8>], id: LogId) -> bool {
+fn contains(log: &[Vec<u8>], id: LogId) -> bool {
     match id.index.0.checked_sub(1) {
         None => id == LogId::ORIGIN,
-        Some(at) => log.get(at as usize).is_some_and(|entry| entry_id(entry) == id),
+        Some(position) => log.get(position as usize).is_some_and(|entry| entry_id(entry) == id),
     }
 }
 
-/// The entries after `behind` up to `until`, in small batches.
-fn entries(log: &[Vec<u8>], behind: LogId, until: LogId) -> Vec<Batch> {
-    let wanted = &log[behind.index.0 as usize..until.index.0 as usize];
-    wanted.chunks(2).map(|few| Batch::parse(Bytes::from(few.concat())).unwrap()).collect()
+/// The entries after `prev` up to `until`, in small batches.
+fn batches_between(log: &[Vec<u8>], prev: LogId, until: LogId) -> Vec<Batch> {
+    let range = &log[prev.index.0 as usize..until.index.0 as usize];
+    range.chunks(2).map(|chunk| Batch::parse(Bytes::from(chunk.concat())).unwrap()).collect()
 }
 
 /// Another node, which leads in a term. Its log begins after `base`, which is the last entry of its
 /// snapshot if it has one.
-struct Peer<'a> {
+struct FakeLeader<'a> {
     term: Term,
     log: &'a [Vec<u8>],
     base: LogId,
     snapshot: Option<(SnapshotId, Vec<u8>)>,
     /// How often it answers a question for its log before it is gone.
-    answers: u32,
+    remaining_responses: u32,
 }
 
-impl Holder for Peer<'_> {
+impl LogProvider for FakeLeader<'_> {
     fn name(&self) -> String {
         "peer".to_owned()
     }
 
-    fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String> {
-        self.answers = self.answers.checked_sub(1).ok_or("it is gone")?;
+    fn log(&mut self, prev: &[LogId], until: Option<LogId>) -> Result<RemoteLog, String> {
+        self.remaining_responses = self.remaining_responses.checked_sub(1).ok_or("it is gone")?;
         let last = entry_id(self.log.last().unwrap());
-        let is_held = until.is_none_or(|until| holds(self.log, until));
-        let is_there = |id: &LogId| id.index >= self.base.index && holds(self.log, *id);
-        let behind = behind.iter().copied().find(|id| is_held && is_there(id));
+        let has_until = until.is_none_or(|until| contains(self.log, until));
+        let is_available = |id: &LogId| id.index >= self.base.index && contains(self.log, *id);
+        let prev = prev.iter().copied().find(|id| has_until && is_available(id));
         // Only a few in each answer.
-        let given = behind.and_then(|behind| {
-            entries(self.log, behind, until.unwrap_or(last)).first().map(Batch::bytes)
+        let batch = prev.and_then(|prev| {
+            batches_between(self.log, prev, until.unwrap_or(last)).first().map(Batch::bytes)
         });
-        let entries = given.unwrap_or_default();
-        Ok(HeldLog { term: self.term, leads: true, last, behind, entries })
+        let entries = batch.unwrap_or_default();
+        Ok(RemoteLog { term: self.term, leads: true, last, behind: prev, entries })
     }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
@@ -71,8 +72,8 @@ impl Holder for Peer<'_> {
     }
 
     fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
-        let (known, bytes) = self.snapshot.as_ref().ok_or("there is none")?;
-        assert_eq!(*known, id);
+        let (stored_id, bytes) = self.snapshot.as_ref().ok_or("there is none")?;
+        assert_eq!(*stored_id, id);
         let from = offset as usize;
         Ok(Bytes::copy_from_slice(&bytes[from..bytes.len().min(from + 3000)]))
     }
@@ -82,184 +83,191 @@ impl Holder for Peer<'_> {
     }
 }
 
-fn whole(term: Term, log: &[Vec<u8>]) -> Peer<'_> {
-    Peer { term, log, base: LogId::ORIGIN, snapshot: None, answers: u32::MAX }
+fn full_leader(term: Term, log: &[Vec<u8>]) -> FakeLeader<'_> {
+    FakeLeader { term, log, base: LogId::ORIGIN, snapshot: None, remaining_responses: u32::MAX }
 }
 
 /// A leader whose log begins after `base`, with a snapshot of this many bytes up to there.
-fn compacted(term: Term, log: &[Vec<u8>], base: LogId, bytes: usize) -> Peer<'_> {
-    Peer { base, snapshot: Some(snapshot_of(base, bytes)), ..whole(term, log) }
+fn compacted_leader(term: Term, log: &[Vec<u8>], base: LogId, bytes: usize) -> FakeLeader<'_> {
+    FakeLeader { base, snapshot: Some(make_snapshot(base, bytes)), ..full_leader(term, log) }
 }
 
-fn look(disk: &LosableDisk) -> Result<Looked<LosableDisk>, StorageError> {
-    Repair::look(disk.clone(), &root(), &small(), sink)
+fn diagnose(disk: &FaultyDisk) -> Result<Diagnosis<FaultyDisk>, StorageError> {
+    LogRepair::diagnose(disk.clone(), &data_dir(), &small_options(), new_sink)
 }
 
 /// The directory, locked for a repair. Fails if there is nothing to repair.
 #[track_caller]
-fn damaged(disk: &LosableDisk) -> Repair<LosableDisk> {
-    match look(disk).unwrap() {
-        Looked::Damaged(repair) => *repair,
+fn start_repair(disk: &FaultyDisk) -> LogRepair<FaultyDisk> {
+    match diagnose(disk).unwrap() {
+        Diagnosis::Damaged(repair) => *repair,
         other => panic!("{other:?}"),
     }
 }
 
 /// Repairs the log from that of another node, which leads in the term of the hard state. Returns
 /// how many segments were replaced, and how often the whole log was. `None`: repair isn't possible.
-fn repair(disk: &LosableDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, StorageError> {
-    let mut made = [0, 0];
-    while let Looked::Damaged(mut repair) = look(disk)? {
+fn run_repair(disk: &FaultyDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, StorageError> {
+    let mut counts = [0, 0];
+    while let Diagnosis::Damaged(mut repair) = diagnose(disk)? {
         let term = repair.term();
-        let is_known = match repair.lack() {
-            Lack::Entries(lost) => holds(log, lost.until),
-            Lack::Nothing => true,
-            Lack::Everything => false,
+        let is_known = match repair.next_need() {
+            RepairNeed::Entries(missing) => contains(log, missing.until),
+            RepairNeed::Nothing => true,
+            RepairNeed::Everything => false,
         };
-        let mut said = Vec::new();
-        match repair.attempt(&mut [whole(term, log)], &mut said)? {
-            Attempt::Done(_) => made[usize::from(!is_known)] += 1,
-            Attempt::Waits(_) => panic!("{said:?}"),
+        let mut failures = Vec::new();
+        match repair.attempt(&mut [full_leader(term, log)], &mut failures)? {
+            RepairOutcome::Done(_) => counts[usize::from(!is_known)] += 1,
+            RepairOutcome::Waits(_) => panic!("{failures:?}"),
         }
-        assert!(made[0] + made[1] < 10, "it isn't repaired by being repaired");
+        assert!(counts[0] + counts[1] < 10, "it isn't repaired by being repaired");
     }
-    Ok((made != [0, 0]).then_some(made))
+    Ok((counts != [0, 0]).then_some(counts))
 }
 
 /// Damages a copy of a directory, repairs it and checks the result.
-fn damage_and_repair(
-    (disk, held): &(LosableDisk, Held),
-    what: &str,
-    damage: &dyn Fn(&LosableDisk),
+fn corrupt_and_repair(
+    (disk, expected): &(FaultyDisk, PersistedState),
+    context: &str,
+    corrupt: &dyn Fn(&FaultyDisk),
 ) -> Option<[u64; 2]> {
-    let damaged = disk.copy();
-    damage(&damaged);
-    let made = repair(&damaged, &held.1).unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert_holds(&damaged, held, what);
-    made
+    let corrupted = disk.deep_clone();
+    corrupt(&corrupted);
+    let counts =
+        run_repair(&corrupted, &expected.1).unwrap_or_else(|error| panic!("{context}: {error}"));
+    assert_recovers(&corrupted, expected, context);
+    counts
 }
 
 #[test]
-fn wherever_a_bit_of_a_segment_is_flipped_the_log_is_as_it_was_after_a_repair() {
-    let directory = directory();
-    assert_holds(&directory.0.copy(), &directory.1, "untouched");
-    let mut made = [0, 0];
-    for path in directory.0.files_with("seg") {
-        for at in (0..directory.0.bytes(&path).len()).step_by(3) {
-            let flip = |disk: &LosableDisk| disk.damage(&path, |bytes| bytes[at] ^= 1 << (at % 8));
-            let what = format!("{} byte {at}", path.display());
-            let times = damage_and_repair(&directory, &what, &flip).unwrap_or_default();
-            made = [made[0] + times[0], made[1] + times[1]];
+fn any_bit_flip_in_segment_is_repaired() {
+    let directory = test_directory();
+    assert_recovers(&directory.0.deep_clone(), &directory.1, "untouched");
+    let mut counts = [0, 0];
+    for path in directory.0.files_with_extension("seg") {
+        for offset in (0..directory.0.device_bytes(&path).len()).step_by(3) {
+            let flip =
+                |disk: &FaultyDisk| disk.corrupt(&path, |bytes| bytes[offset] ^= 1 << (offset % 8));
+            let context = format!("{} byte {offset}", path.display());
+            let new_counts = corrupt_and_repair(&directory, &context, &flip).unwrap_or_default();
+            counts = [counts[0] + new_counts[0], counts[1] + new_counts[1]];
         }
     }
     let entry_bytes: usize = directory.1.1.iter().map(Vec::len).sum();
-    assert!(made[0] > entry_bytes as u64 / 3, "{made:?}");
+    assert!(counts[0] > entry_bytes as u64 / 3, "{counts:?}");
 }
 
 #[test]
-fn a_segment_that_is_missing_is_made_anew() {
-    let directory = directory();
-    let segments = directory.0.files_with("seg");
+fn missing_segment_is_rebuilt() {
+    let directory = test_directory();
+    let segments = directory.0.files_with_extension("seg");
     assert!(segments.len() >= 4, "{segments:?}");
     for path in &segments {
-        let take = |disk: &LosableDisk| disk.take_away(path);
-        let made = damage_and_repair(&directory, &path.display().to_string(), &take);
+        let delete = |disk: &FaultyDisk| disk.delete_file(path);
+        let counts = corrupt_and_repair(&directory, &path.display().to_string(), &delete);
         let is_middle = *path != segments[0] && path != segments.last().unwrap();
-        assert_eq!(made, Some(if is_middle { [1, 0] } else { [0, 1] }), "{}", path.display());
+        assert_eq!(counts, Some(if is_middle { [1, 0] } else { [0, 1] }), "{}", path.display());
     }
     let middle = [&segments[1], &segments[2]];
-    let take = |disk: &LosableDisk| middle.iter().for_each(|path| disk.take_away(path));
-    assert_eq!(damage_and_repair(&directory, "two of them", &take), Some([2, 0]));
+    let delete = |disk: &FaultyDisk| middle.iter().for_each(|path| disk.delete_file(path));
+    assert_eq!(corrupt_and_repair(&directory, "two of them", &delete), Some([2, 0]));
 }
 
 #[test]
-fn neighbouring_segments_with_bad_heads_are_made_anew() {
-    let directory = directory();
-    let segments = directory.0.files_with("seg");
+fn adjacent_segments_with_corrupt_headers_are_rebuilt() {
+    let directory = test_directory();
+    let segments = directory.0.files_with_extension("seg");
     for count in 2..=segments.len() {
         for bad in segments.windows(count) {
             for missing in [None, bad.first(), bad.last()] {
-                let spoil = |disk: &LosableDisk| {
-                    bad.iter().for_each(|path| disk.damage(path, |bytes| bytes[20] ^= 1));
-                    missing.into_iter().for_each(|path| disk.take_away(path));
+                let corrupt = |disk: &FaultyDisk| {
+                    bad.iter().for_each(|path| disk.corrupt(path, |bytes| bytes[20] ^= 1));
+                    missing.into_iter().for_each(|path| disk.delete_file(path));
                 };
-                let what = format!("{count} from {} on, without {missing:?}", bad[0].display());
-                assert!(damage_and_repair(&directory, &what, &spoil).is_some(), "{what}");
+                let context = format!("{count} from {} on, without {missing:?}", bad[0].display());
+                assert!(corrupt_and_repair(&directory, &context, &corrupt).is_some(), "{context}");
             }
         }
     }
 }
 
 #[test]
-fn several_holes_in_one_segment_are_filled_at_once() {
-    let directory = directory();
-    let path = directory.0.files_with("seg").pop().unwrap();
-    let last = directory.0.bytes(&path);
-    let flip = |disk: &LosableDisk| {
-        disk.damage(&path, |bytes| {
-            (4096 + 80..last.len()).step_by(1100).for_each(|at| bytes[at] ^= 1)
+fn multiple_gaps_in_segment_are_repaired_at_once() {
+    let directory = test_directory();
+    let path = directory.0.files_with_extension("seg").pop().unwrap();
+    let contents = directory.0.device_bytes(&path);
+    let flip = |disk: &FaultyDisk| {
+        disk.corrupt(&path, |bytes| {
+            (4096 + 80..contents.len()).step_by(1100).for_each(|offset| bytes[offset] ^= 1)
         });
     };
-    let made = damage_and_repair(&directory, "many bytes", &flip).expect("there is damage");
-    assert!(made[0] + made[1] == 1, "{made:?}");
+    let counts = corrupt_and_repair(&directory, "many bytes", &flip).expect("there is damage");
+    assert!(counts[0] + counts[1] == 1, "{counts:?}");
 }
 
 #[test]
-fn a_range_of_zeros_anywhere_is_repaired() {
-    let directory = directory();
-    for path in directory.0.files_with("seg") {
-        let length = directory.0.bytes(&path).len();
+fn any_zeroed_range_is_repaired() {
+    let directory = test_directory();
+    for path in directory.0.files_with_extension("seg") {
+        let length = directory.0.device_bytes(&path).len();
         for from in (0..length).step_by(512) {
             for sectors in [1, 3, 8] {
-                let zero = |disk: &LosableDisk| {
+                let zero = |disk: &FaultyDisk| {
                     let to = (from + sectors * 512).min(length);
-                    disk.damage(&path, |bytes| bytes[from..to].fill(0));
+                    disk.corrupt(&path, |bytes| bytes[from..to].fill(0));
                 };
-                let what = format!("{} from {from} on {sectors} sectors", path.display());
-                damage_and_repair(&directory, &what, &zero);
+                let context = format!("{} from {from} on {sectors} sectors", path.display());
+                corrupt_and_repair(&directory, &context, &zero);
             }
         }
     }
 }
 
 #[test]
-fn the_damaged_segment_is_kept_and_so_is_one_of_that_name_from_before() {
-    let (disk, held) = directory();
-    let path = disk.files_with("seg").pop().unwrap();
-    for number in 1..=2 {
-        disk.damage(&path, |bytes| bytes[4096 + 70] ^= 1);
-        let damaged = disk.bytes(&path);
-        assert!(repair(&disk, &held.1).unwrap().is_some());
-        let kept = disk.files_with("bad");
-        assert_eq!(kept.len(), number);
-        assert!(kept.iter().any(|kept| disk.bytes(kept) == damaged), "{kept:?}");
-        assert_holds(&disk.copy(), &held, "after a repair");
+fn corrupt_segment_is_backed_up_without_overwriting_earlier_backup() {
+    let (disk, expected) = test_directory();
+    let path = disk.files_with_extension("seg").pop().unwrap();
+    for fault_op in 1..=2 {
+        disk.corrupt(&path, |bytes| bytes[4096 + 70] ^= 1);
+        let corrupted = disk.device_bytes(&path);
+        assert!(run_repair(&disk, &expected.1).unwrap().is_some());
+        let backups = disk.files_with_extension("bad");
+        assert_eq!(backups.len(), fault_op);
+        assert!(
+            backups.iter().any(|backups| disk.device_bytes(backups) == corrupted),
+            "{backups:?}"
+        );
+        assert_recovers(&disk.deep_clone(), &expected, "after a repair");
     }
 }
 
 #[test]
-fn a_crash_at_every_step_of_a_repair_leaves_what_can_be_repaired_or_is() {
-    let (disk, held) = directory();
-    let paths = disk.files_with("seg");
-    let flip = |path: &PathBuf, at: usize| {
-        let (path, damaged) = (path.clone(), disk.copy());
-        damaged.damage(&path, |bytes| bytes[at] ^= 1);
-        damaged
+fn repair_can_be_retried_after_crash_at_any_step() {
+    let (disk, expected) = test_directory();
+    let paths = disk.files_with_extension("seg");
+    let flip = |path: &PathBuf, offset: usize| {
+        let (path, corrupted) = (path.clone(), disk.deep_clone());
+        corrupted.corrupt(&path, |bytes| bytes[offset] ^= 1);
+        corrupted
     };
-    let missing = disk.copy();
-    missing.take_away(&paths[1]);
-    let end_is_lost = disk.copy();
-    end_is_lost.take_away(paths.last().unwrap());
-    let damaged = [flip(&paths[0], 4200), flip(paths.last().unwrap(), 4200), missing, end_is_lost];
+    let missing = disk.deep_clone();
+    missing.delete_file(&paths[1]);
+    let tail_lost = disk.deep_clone();
+    tail_lost.delete_file(paths.last().unwrap());
+    let corrupted = [flip(&paths[0], 4200), flip(paths.last().unwrap(), 4200), missing, tail_lost];
     let mut steps = 0;
-    for (case, damaged) in damaged.iter().enumerate() {
-        for (number, disk) in interrupted(damaged, Trouble::PowerGoes, |disk| repair(disk, &held.1))
+    for (case, corrupted) in corrupted.iter().enumerate() {
+        for (fault_op, disk) in
+            failed_runs(corrupted, DiskFault::PowerLoss, |disk| run_repair(disk, &expected.1))
         {
             steps += 1;
-            for after in outcomes(&disk, 0..8) {
-                let what = format!("case {case}, step {number}");
-                repair(&after, &held.1).unwrap_or_else(|error| panic!("{what}: {error}"));
-                assert_holds(&after, &held, &what);
-                assert_holds(&after.after_process_end(), &held, &what);
+            for crashed_disk in crash_outcomes(&disk, 0..8) {
+                let context = format!("case {case}, step {fault_op}");
+                run_repair(&crashed_disk, &expected.1)
+                    .unwrap_or_else(|error| panic!("{context}: {error}"));
+                assert_recovers(&crashed_disk, &expected, &context);
+                assert_recovers(&crashed_disk.after_process_exit(), &expected, &context);
             }
         }
     }
@@ -267,148 +275,164 @@ fn a_crash_at_every_step_of_a_repair_leaves_what_can_be_repaired_or_is() {
 }
 
 #[test]
-fn an_error_at_every_step_of_a_repair_is_reported_and_nothing_is_lost() {
-    let (disk, held) = directory();
-    let path = disk.files_with("seg")[0].clone();
-    disk.damage(&path, |bytes| bytes[4200] ^= 1);
-    for (number, disk, error) in attempts(&disk, Trouble::Fails, |disk| repair(disk, &held.1)) {
+fn io_error_during_repair_is_reported_and_loses_nothing() {
+    let (disk, expected) = test_directory();
+    let path = disk.files_with_extension("seg")[0].clone();
+    disk.corrupt(&path, |bytes| bytes[4200] ^= 1);
+    for (fault_op, disk, error) in
+        fault_sweep(&disk, DiskFault::IoError, |disk| run_repair(disk, &expected.1))
+    {
         let Some(error) = error else { break };
-        assert_eq!(error.class(), ErrorClass::Disk, "step {number}: {error}");
-        let disk = disk.after_process_end();
-        repair(&disk, &held.1).unwrap();
-        assert_holds(&disk, &held, &format!("step {number}"));
+        assert_eq!(error.class(), ErrorClass::Disk, "step {fault_op}: {error}");
+        let disk = disk.after_process_exit();
+        run_repair(&disk, &expected.1).unwrap();
+        assert_recovers(&disk, &expected, &format!("step {fault_op}"));
     }
 }
 
 #[test]
-fn what_others_give_is_taken_only_if_it_leads_from_what_is_left_to_what_follows() {
-    let (disk, (_, log)) = directory();
-    let path = disk.files_with("seg")[0].clone();
-    disk.damage(&path, |bytes| bytes[4200] ^= 1);
-    let Lack::Entries(lost) = damaged(&disk.copy()).lack() else { panic!("entries are lacking") };
-    let (behind, until) = (lost.behind[0], lost.until);
-    let count = until.index.0 - behind.index.0;
-    let wrong = [
-        (behind, commands(until.term.0, behind.index.0 + 2, 1, 10)),
-        (id(9, behind.index.0), entries(&log, behind, until).remove(0)),
-        (behind, commands(until.term.0 + 1, behind.index.0 + 1, 1, 10)),
-        (behind, commands(until.term.0 + 1, behind.index.0 + 1, count, 10)),
-        (behind, commands(until.term.0, behind.index.0 + 1, count + 1, 10)),
+fn fetched_entries_must_match_gap() {
+    let (disk, (_, log)) = test_directory();
+    let path = disk.files_with_extension("seg")[0].clone();
+    disk.corrupt(&path, |bytes| bytes[4200] ^= 1);
+    let RepairNeed::Entries(missing) = start_repair(&disk.deep_clone()).next_need() else {
+        panic!("entries are lacking")
+    };
+    let (prev, until) = (missing.behind[0], missing.until);
+    let count = until.index.0 - prev.index.0;
+    let invalid = [
+        (prev, commands(until.term.0, prev.index.0 + 2, 1, 10)),
+        (log_id(9, prev.index.0), batches_between(&log, prev, until).remove(0)),
+        (prev, commands(until.term.0 + 1, prev.index.0 + 1, 1, 10)),
+        (prev, commands(until.term.0 + 1, prev.index.0 + 1, count, 10)),
+        (prev, commands(until.term.0, prev.index.0 + 1, count + 1, 10)),
     ];
-    for (behind, batch) in wrong {
-        let mut repair = damaged(&disk.copy());
-        assert!(repair.fill(behind, &batch).unwrap().is_err(), "{behind}: {batch:?}");
-        assert_eq!(repair.lack(), Lack::Entries(lost.clone()), "nothing was changed");
+    for (prev, batch) in invalid {
+        let mut repair = start_repair(&disk.deep_clone());
+        assert!(repair.append_fetched(prev, &batch).unwrap().is_err(), "{prev}: {batch:?}");
+        assert_eq!(repair.next_need(), RepairNeed::Entries(missing.clone()), "nothing was changed");
     }
 }
 
 #[test]
-fn where_one_node_stops_to_give_entries_another_goes_on_at_once_or_later() {
-    let (disk, held) = directory();
-    disk.files_with("seg")[1..3].iter().for_each(|path| disk.take_away(path));
-    let fading = |answers| Peer { answers, ..whole(Term(0), &held.1) };
-    for later in [false, true] {
-        let disk = disk.copy();
-        let mut begun = damaged(&disk);
-        if later {
-            let attempt = begun.attempt(&mut [fading(1)], &mut Vec::new()).unwrap();
-            let Attempt::Waits(Some(left)) = attempt else { panic!("{attempt:?}") };
-            begun = *left;
+fn repair_continues_from_another_source() {
+    let (disk, expected) = test_directory();
+    disk.files_with_extension("seg")[1..3].iter().for_each(|path| disk.delete_file(path));
+    let failing_leader = |responses| FakeLeader {
+        remaining_responses: responses,
+        ..full_leader(Term(0), &expected.1)
+    };
+    for retry_later in [false, true] {
+        let disk = disk.deep_clone();
+        let mut repair = start_repair(&disk);
+        if retry_later {
+            let attempt = repair.attempt(&mut [failing_leader(1)], &mut Vec::new()).unwrap();
+            let RepairOutcome::Waits(Some(pending)) = attempt else { panic!("{attempt:?}") };
+            repair = *pending;
         }
-        let attempt = begun.attempt(&mut [fading(1), fading(100)], &mut Vec::new()).unwrap();
-        let Attempt::Done(done) = attempt else { panic!("{attempt:?}") };
-        assert!(done.fetched > 2, "{done:?}");
-        repair(&disk, &held.1).unwrap();
-        assert_holds(&disk, &held, "after a repair");
+        let attempt =
+            repair.attempt(&mut [failing_leader(1), failing_leader(100)], &mut Vec::new()).unwrap();
+        let RepairOutcome::Done(report) = attempt else { panic!("{attempt:?}") };
+        assert!(report.fetched > 2, "{report:?}");
+        run_repair(&disk, &expected.1).unwrap();
+        assert_recovers(&disk, &expected, "after a repair");
     }
 }
 
 #[test]
-fn a_log_that_says_more_than_its_hard_state_is_not_repaired() {
+fn log_ahead_of_hard_state_is_unrepairable() {
     // The hard state is older than the log. So the node has forgotten a term, and perhaps a vote.
-    let (disk, _) = directory();
-    let path = root().join("hardstate");
-    let bytes = fresh().0.bytes(&path);
-    disk.damage(&path, |now| now.copy_from_slice(&bytes));
-    assert_eq!(outcome(&disk.copy()).unwrap_err(), ErrorClass::Corrupt);
-    assert!(matches!(look(&disk).unwrap(), Looked::BeyondRepair));
+    let (disk, _) = test_directory();
+    let path = data_dir().join("hardstate");
+    let bytes = new_node().0.device_bytes(&path);
+    disk.corrupt(&path, |contents| contents.copy_from_slice(&bytes));
+    assert_eq!(recover_state(&disk.deep_clone()).unwrap_err(), ErrorClass::Corrupt);
+    assert!(matches!(diagnose(&disk).unwrap(), Diagnosis::BeyondRepair));
 }
 
 #[test]
-fn a_leader_of_an_earlier_term_is_not_believed() {
-    let (disk, (_, log)) = directory();
-    disk.take_away(disk.files_with("seg").last().unwrap());
-    let repair = damaged(&disk.copy());
-    let before = Term(repair.term().0 - 1);
-    let (mut said, mut peer) = (Vec::new(), [whole(before, &log)]);
-    let attempt = repair.attempt(&mut peer, &mut said).unwrap();
-    assert!(matches!(attempt, Attempt::Waits(Some(_))), "{attempt:?}");
-    assert!(said[0].contains("raft-ctl transfer-leader"), "{said:?}");
-    assert_eq!(outcome(&disk).unwrap_err(), ErrorClass::Corrupt);
+fn leader_of_earlier_term_is_rejected() {
+    let (disk, (_, log)) = test_directory();
+    disk.delete_file(disk.files_with_extension("seg").last().unwrap());
+    let repair = start_repair(&disk.deep_clone());
+    let earlier_term = Term(repair.term().0 - 1);
+    let (mut failures, mut peer) = (Vec::new(), [full_leader(earlier_term, &log)]);
+    let attempt = repair.attempt(&mut peer, &mut failures).unwrap();
+    assert!(matches!(attempt, RepairOutcome::Waits(Some(_))), "{attempt:?}");
+    assert!(failures[0].contains("raft-ctl transfer-leader"), "{failures:?}");
+    assert_eq!(recover_state(&disk).unwrap_err(), ErrorClass::Corrupt);
 }
 
 #[test]
-fn where_the_log_of_the_leader_begins_later_its_snapshot_is_taken_and_its_term() {
-    let (disk, (hard_state, log)) = directory();
-    disk.take_away(disk.files_with("seg").last().unwrap());
+fn resync_from_compacted_leader_adopts_its_snapshot_and_term() {
+    let (disk, (hard_state, log)) = test_directory();
+    disk.delete_file(disk.files_with_extension("seg").last().unwrap());
     let last = entry_id(&log[11]);
-    let (id, _) = snapshot_of(last, 100_000);
+    let (id, _) = make_snapshot(last, 100_000);
     let term = hard_state.term.0 + 4;
-    let peer = || [compacted(Term(term), &log, last, 100_000)];
-    let work = |disk: &LosableDisk| {
-        let Looked::Damaged(repair) = look(disk)? else { panic!("it is damaged") };
+    let peer = || [compacted_leader(Term(term), &log, last, 100_000)];
+    let work = |disk: &FaultyDisk| {
+        let Diagnosis::Damaged(repair) = diagnose(disk)? else { panic!("it is damaged") };
         repair.attempt(&mut peer(), &mut Vec::new())
     };
-    for (number, disk, _) in attempts(&disk, Trouble::PowerGoes, work) {
-        for after in outcomes(&disk, 0..4) {
-            if let Looked::Damaged(repair) = look(&after).unwrap() {
-                let again = repair.attempt(&mut peer(), &mut Vec::new()).unwrap();
-                assert!(matches!(again, Attempt::Done(_)), "step {number}: {again:?}");
+    for (fault_op, disk, _) in fault_sweep(&disk, DiskFault::PowerLoss, work) {
+        for crashed_disk in crash_outcomes(&disk, 0..4) {
+            if let Diagnosis::Damaged(repair) = diagnose(&crashed_disk).unwrap() {
+                let retry = repair.attempt(&mut peer(), &mut Vec::new()).unwrap();
+                assert!(matches!(retry, RepairOutcome::Done(_)), "step {fault_op}: {retry:?}");
             }
-            let mut node = start_with(&after, small()).unwrap();
+            let mut node = start_with(&crashed_disk, small_options()).unwrap();
             let loaded = node.snapshot.take().expect("there is one");
-            assert_eq!((loaded.id, node.restored.base, node.restored.last), (id, last, Index(15)));
-            assert_eq!(node.restored.hard_state, in_term(term));
-            assert!(contents(loaded.sink) == payload(last, 100_000));
-            assert!(all_entries(&mut node.files, 13, node.restored.last) == log[12..]);
+            assert_eq!(
+                (loaded.id, node.initial_state.base, node.initial_state.last),
+                (id, last, Index(15))
+            );
+            assert_eq!(node.initial_state.hard_state, hard_state_in_term(term));
+            assert!(sink_payload(loaded.sink) == payload(last, 100_000));
+            assert!(read_entries(&mut node.file_worker, 13, node.initial_state.last) == log[12..]);
         }
     }
 }
 
 #[test]
-fn whose_state_is_not_that_of_the_others_gets_it_from_them() {
-    let (disk, log) = after_a_snapshot();
-    assert_eq!(Directory::set_snapshots_aside(&disk, &root()).unwrap(), 2);
-    assert_eq!(disk.files_with("bad").len(), 2);
+fn diverged_node_fetches_state_from_leader() {
+    let (disk, log) = compacted_disk();
+    assert_eq!(StorageDirectory::quarantine_snapshots(&disk, &data_dir()).unwrap(), 2);
+    assert_eq!(disk.files_with_extension("bad").len(), 2);
     assert!(matches!(start(&disk), Err(StorageError::Corrupt(_))));
-    let mut repair = damaged(&disk);
-    assert_eq!(repair.lack(), Lack::Everything);
-    let mut peer = [compacted(repair.term(), &log, id(1, 30), 500)];
+    let mut repair = start_repair(&disk);
+    assert_eq!(repair.next_need(), RepairNeed::Everything);
+    let mut peer = [compacted_leader(repair.term(), &log, log_id(1, 30), 500)];
     let attempt = repair.attempt(&mut peer, &mut Vec::new()).unwrap();
-    assert!(matches!(attempt, Attempt::Done(_)), "{attempt:?}");
-    let Restored { base, last, snapshots, .. } = start(&disk).unwrap().restored;
-    assert_eq!((base, last, snapshots.len()), (id(1, 30), Index(40), 1));
+    assert!(matches!(attempt, RepairOutcome::Done(_)), "{attempt:?}");
+    let InitialState { base, last, snapshots, .. } = start(&disk).unwrap().initial_state;
+    assert_eq!((base, last, snapshots.len()), (log_id(1, 30), Index(40), 1));
 }
 
 #[test]
-fn where_only_the_state_was_lost_the_snapshot_of_a_leader_that_is_gone_then_is_enough() {
-    let (disk, log) = after_a_snapshot();
-    Directory::set_snapshots_aside(&disk, &root()).unwrap();
-    let repair = damaged(&disk);
-    let leader = Peer { answers: 2, ..compacted(repair.term(), &log, id(1, 30), 500) };
+fn fetched_snapshot_suffices_if_only_snapshots_were_lost() {
+    let (disk, log) = compacted_disk();
+    StorageDirectory::quarantine_snapshots(&disk, &data_dir()).unwrap();
+    let repair = start_repair(&disk);
+    let leader = FakeLeader {
+        remaining_responses: 2,
+        ..compacted_leader(repair.term(), &log, log_id(1, 30), 500)
+    };
     let attempt = repair.attempt(&mut [leader], &mut Vec::new()).unwrap();
-    assert!(matches!(attempt, Attempt::Waits(None)), "{attempt:?}");
-    assert!(matches!(look(&disk).unwrap(), Looked::Whole));
+    assert!(matches!(attempt, RepairOutcome::Waits(None)), "{attempt:?}");
+    assert!(matches!(diagnose(&disk).unwrap(), Diagnosis::Whole));
     let mut node = start(&disk).unwrap();
-    assert!(all_entries(&mut node.files, 31, Index(40)) == log[30..]);
+    assert!(read_entries(&mut node.file_worker, 31, Index(40)) == log[30..]);
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_loaded_is_damaged_whatever_its_checksums_say() {
-    let (disk, _) = after_a_snapshot();
-    let look = |sinks: fn() -> _| Repair::look(disk.clone(), &root(), &options(), sinks).unwrap();
-    assert!(matches!(look(sink), Looked::Whole));
-    let refusing = || Box::new(Loaded { refuses: true, ..Default::default() }) as _;
-    let Looked::Damaged(repair) = look(refusing) else { panic!("it is damaged") };
-    assert!(repair.snapshots().unwrap().is_empty());
+fn unloadable_snapshot_is_corrupt_despite_valid_checksums() {
+    let (disk, _) = compacted_disk();
+    let diagnose_with = |make_sink: fn() -> _| {
+        LogRepair::diagnose(disk.clone(), &data_dir(), &options(), make_sink).unwrap()
+    };
+    assert!(matches!(diagnose_with(new_sink), Diagnosis::Whole));
+    let rejecting_sink = || Box::new(TestSink { should_reject: true, ..Default::default() }) as _;
+    let Diagnosis::Damaged(repair) = diagnose_with(rejecting_sink) else { panic!("it is damaged") };
+    assert!(repair.valid_snapshots().unwrap().is_empty());
 }

@@ -2,29 +2,29 @@
 
 use super::*;
 
-const BYTES: usize = 100_000;
+const PAYLOAD_BYTES: usize = 100_000;
 
 /// The snapshots that count one after the other. The first exists from the beginning, the next two
 /// are built, and the last is received and goes beyond the log.
 fn stages() -> [LogId; 4] {
-    [id(1, 10), id(2, 20), id(2, 30), id(3, 500)]
+    [log_id(1, 10), log_id(2, 20), log_id(2, 30), log_id(3, 500)]
 }
 
 /// A directory with the first snapshot and a log of several segments up to 2@30.
-fn before() -> LosableDisk {
-    let (disk, mut node) = with_commands(12, 1000);
-    append(&mut node.writer, id(1, 13), commands(1, 14, 8, 1000));
-    append(&mut node.writer, id(1, 18), commands(2, 19, 3, 1000));
-    append(&mut node.writer, id(1, 18), commands(2, 19, 12, 1000));
+fn initial_disk() -> FaultyDisk {
+    let (disk, mut node) = node_with_commands(12, 1000);
+    append(&mut node.writer, log_id(1, 13), commands(1, 14, 8, 1000));
+    append(&mut node.writer, log_id(1, 18), commands(2, 19, 3, 1000));
+    append(&mut node.writer, log_id(1, 18), commands(2, 19, 12, 1000));
     node.writer.perform(LogWork::Mark).unwrap();
-    let disk = disk.after_process_end();
-    put(&disk, stages()[0], BYTES);
+    let disk = disk.after_process_exit();
+    put_snapshot(&disk, stages()[0], PAYLOAD_BYTES);
     disk
 }
 
 /// What was reported as done.
 #[derive(Clone, Copy, Debug)]
-struct Acknowledged {
+struct AckedState {
     /// The index of the newest complete snapshot in [`stages`].
     stage: usize,
     /// The last durable entry.
@@ -34,62 +34,70 @@ struct Acknowledged {
 }
 
 /// Goes from one stage to the next until an operation fails.
-fn go_through(node: Recovered<LosableDisk>, acked: &mut Acknowledged) -> Result<(), StorageError> {
-    let Recovered { mut writer, mut files, restored: Restored { mut snapshots, .. }, .. } = node;
+fn run_stages(
+    node: RecoveredStorage<FaultyDisk>,
+    acked: &mut AckedState,
+) -> Result<(), StorageError> {
+    let RecoveredStorage {
+        mut writer,
+        mut file_worker,
+        initial_state: InitialState { mut snapshots, .. },
+        ..
+    } = node;
     for stage in [1, 2] {
-        snapshots.insert(0, build(&mut files, stages()[stage], BYTES)?);
+        snapshots.insert(0, build_snapshot(&mut file_worker, stages()[stage], PAYLOAD_BYTES)?);
         acked.stage = stage;
         snapshots.truncate(2);
-        files.perform(FileWork::DropSnapshots { keep: snapshots.clone() })?;
-        compact(&mut files, snapshots[1].last.index)?;
+        file_worker.perform(FileWork::DropSnapshots { keep: snapshots.clone() })?;
+        compact(&mut file_worker, snapshots[1].last.index)?;
     }
     let base = stages()[3];
-    let snapshot = fetch(&mut files, base, 0)?;
+    let snapshot = receive_and_load(&mut file_worker, base, 0)?;
     acked.stage = 3;
-    writer.perform(save(in_term(3), acked.last))?;
+    writer.perform(hard_state_work(hard_state_in_term(3), acked.last))?;
     writer.perform(LogWork::Reset { seq: WriteSeq(1), hard_state: None, base })?;
     (acked.last, acked.is_reset) = (base, true);
-    files.perform(FileWork::DropSnapshots { keep: vec![snapshot] })?;
-    compact(&mut files, base.index)?;
-    writer.perform(write(None, base, vec![commands(3, 501, 3, 1000)]))?;
-    acked.last = id(3, 503);
+    file_worker.perform(FileWork::DropSnapshots { keep: vec![snapshot] })?;
+    compact(&mut file_worker, base.index)?;
+    writer.perform(write_work(None, base, vec![commands(3, 501, 3, 1000)]))?;
+    acked.last = log_id(3, 503);
     Ok(())
 }
 
-fn compact(files: &mut FileWorker<LosableDisk>, through: Index) -> Result<(), StorageError> {
+fn compact(file_worker: &mut FileWorker<FaultyDisk>, through: Index) -> Result<(), StorageError> {
     loop {
-        match files.perform(remove_through(through.0))? {
-            FileReport::Removed { more: true, .. } => {}
-            FileReport::Removed { .. } => return Ok(()),
+        match file_worker.perform(compact_work(through.0))? {
+            FileReport::Compacted { has_more: true, .. } => {}
+            FileReport::Compacted { .. } => return Ok(()),
             other => panic!("{other:?}"),
         }
     }
 }
 
-/// Receives and loads the snapshot up to `last`, beginning at the offset `from`.
-fn fetch(
-    files: &mut FileWorker<LosableDisk>,
+/// Receives and loads the snapshot up to `last`, beginning at the offset `offset`.
+fn receive_and_load(
+    file_worker: &mut FileWorker<FaultyDisk>,
     last: LogId,
-    from: u64,
+    offset: u64,
 ) -> Result<SnapshotId, StorageError> {
-    let (snapshot, file) = snapshot_of(last, BYTES);
-    receive(files, snapshot, &file, from, 40_000)?;
-    let report = load_into(files, snapshot, sink(), 70_000)?;
-    let FileReport::Received { sink, .. } = report else { panic!("{report:?}") };
-    assert!(contents(sink) == payload(last, BYTES));
+    let (snapshot, file) = make_snapshot(last, PAYLOAD_BYTES);
+    receive_snapshot(file_worker, snapshot, &file, offset, 40_000)?;
+    let report = load_into(file_worker, snapshot, new_sink(), 70_000)?;
+    let FileReport::ReceivedLoaded { sink, .. } = report else { panic!("{report:?}") };
+    assert!(sink_payload(sink) == payload(last, PAYLOAD_BYTES));
     Ok(snapshot)
 }
 
 /// Checks that a start finds what was reported, perhaps with the operation in progress. Returns the
 /// last entry of the log.
-fn check(node: &mut Recovered<LosableDisk>, acked: &Acknowledged) -> LogId {
+fn assert_recovered(node: &mut RecoveredStorage<FaultyDisk>, acked: &AckedState) -> LogId {
     let loaded = node.snapshot.take().expect("there was a snapshot all the time");
     let stage = stages().iter().position(|last| *last == loaded.id.last).unwrap();
     assert!((acked.stage..=acked.stage + 1).contains(&stage), "{stage} after {acked:?}");
-    assert_eq!(loaded.head, head(loaded.id.last));
-    assert!(contents(loaded.sink) == payload(loaded.id.last, BYTES));
-    let Restored { base, last, runs, configurations, snapshots, .. } = &node.restored;
-    assert_eq!(*configurations, [head(loaded.id.last).configuration]);
+    assert_eq!(loaded.head, snapshot_header(loaded.id.last));
+    assert!(sink_payload(loaded.sink) == payload(loaded.id.last, PAYLOAD_BYTES));
+    let InitialState { base, last, runs, configurations, snapshots, .. } = &node.initial_state;
+    assert_eq!(*configurations, [snapshot_header(loaded.id.last).configuration]);
     assert_eq!(snapshots[0], loaded.id);
     for older in snapshots {
         assert!(base.index <= older.last.index, "{base} {older}");
@@ -103,19 +111,26 @@ fn check(node: &mut Recovered<LosableDisk>, acked: &Acknowledged) -> LogId {
         assert!(base.index <= covered, "{base} {stage} {acked:?} {snapshots:?}");
         assert_eq!(last, acked.last);
     }
-    whole_log(node);
+    read_log(node);
     last
 }
 
 /// Checks that the directory still works: the transfer is completed, a snapshot is built, entries
 /// are appended, and the next start finds all of it.
-fn go_on(mut node: Recovered<LosableDisk>, acked: &Acknowledged, disk: &LosableDisk) {
-    let mut last = check(&mut node, acked);
-    let built = build(&mut node.files, last, BYTES).unwrap();
-    if let Some((snapshot, has)) = node.restored.receiving {
-        assert!(has <= snapshot.bytes && last.index < snapshot.last.index);
-        assert_eq!(fetch(&mut node.files, snapshot.last, has).unwrap(), snapshot);
-        node.writer.perform(save(in_term(3), last)).unwrap();
+fn assert_still_usable(
+    mut node: RecoveredStorage<FaultyDisk>,
+    acked: &AckedState,
+    disk: &FaultyDisk,
+) {
+    let mut last = assert_recovered(&mut node, acked);
+    let built = build_snapshot(&mut node.file_worker, last, PAYLOAD_BYTES).unwrap();
+    if let Some((snapshot, received)) = node.initial_state.receiving {
+        assert!(received <= snapshot.bytes && last.index < snapshot.last.index);
+        assert_eq!(
+            receive_and_load(&mut node.file_worker, snapshot.last, received).unwrap(),
+            snapshot
+        );
+        node.writer.perform(hard_state_work(hard_state_in_term(3), last)).unwrap();
         last = snapshot.last;
         let reset = LogWork::Reset { seq: WriteSeq(1), hard_state: None, base: last };
         node.writer.perform(reset).unwrap();
@@ -123,105 +138,116 @@ fn go_on(mut node: Recovered<LosableDisk>, acked: &Acknowledged, disk: &LosableD
     } else {
         append(&mut node.writer, last, commands(4, last.index.0 + 1, 2, 100));
     }
-    let mut node = start(&disk.after_power_cut(&mut || false)).unwrap();
-    assert_eq!(node.restored.last, last.index + 2);
-    assert_eq!(node.restored.receiving, None);
-    let newest = node.restored.snapshots[0];
+    let mut node = start(&disk.after_power_loss(&mut || false)).unwrap();
+    assert_eq!(node.initial_state.last, last.index + 2);
+    assert_eq!(node.initial_state.receiving, None);
+    let newest = node.initial_state.snapshots[0];
     assert!(newest == built || newest.last == stages()[3], "{newest} {built}");
-    whole_log(&mut node);
+    read_log(&mut node);
 }
 
-const AT_FIRST: Acknowledged =
-    Acknowledged { stage: 0, last: LogId::new(Term(2), Index(30)), is_reset: false };
+const INITIAL_STATE: AckedState =
+    AckedState { stage: 0, last: LogId::new(Term(2), Index(30)), is_reset: false };
 
 /// Goes through the stages until the trouble ends it. Returns the disk, and what was reported.
-fn run_into(disk: &LosableDisk, trouble: Trouble) -> (LosableDisk, Acknowledged) {
-    let (disk, mut acked) = (disk.with_trouble(trouble), AT_FIRST);
-    let done = start(&disk).and_then(|node| go_through(node, &mut acked));
-    assert!(done.is_err(), "nobody noticed {trouble:?}");
+fn run_until_fault(disk: &FaultyDisk, fault: DiskFault) -> (FaultyDisk, AckedState) {
+    let (disk, mut acked) = (disk.with_fault(fault), INITIAL_STATE);
+    let result = start(&disk).and_then(|node| run_stages(node, &mut acked));
+    assert!(result.is_err(), "nobody noticed {fault:?}");
     (disk, acked)
 }
 
 /// The number of operations from the start to the end.
-fn operations(disk: &LosableDisk) -> u64 {
-    let disk = disk.copy();
-    let first = disk.operations();
-    go_through(start(&disk).unwrap(), &mut AT_FIRST.clone()).unwrap();
-    disk.operations() - first
+fn count_operations(disk: &FaultyDisk) -> u64 {
+    let disk = disk.deep_clone();
+    let first = disk.operation_count();
+    run_stages(start(&disk).unwrap(), &mut INITIAL_STATE.clone()).unwrap();
+    disk.operation_count() - first
 }
 
-fn go_on_after_each(trouble: fn(u64) -> Trouble, power_cuts: u64) {
-    let before = before();
-    let count = operations(&before);
+fn assert_recovers_from_each_fault(fault: fn(u64) -> DiskFault, power_losses: u64) {
+    let initial = initial_disk();
+    let count = count_operations(&initial);
     assert!(count > 80, "{count}");
-    for number in 1..=count {
-        let (disk, acked) = run_into(&before, trouble(number));
-        for after in outcomes(&disk, 0..power_cuts) {
-            let node = start(&after).unwrap_or_else(|error| panic!("operation {number}: {error}"));
-            go_on(node, &acked, &after);
+    for fault_op in 1..=count {
+        let (disk, acked) = run_until_fault(&initial, fault(fault_op));
+        for crashed_disk in crash_outcomes(&disk, 0..power_losses) {
+            let node = start(&crashed_disk)
+                .unwrap_or_else(|error| panic!("operation {fault_op}: {error}"));
+            assert_still_usable(node, &acked, &crashed_disk);
         }
     }
 }
 
 #[test]
-fn what_counts_after_a_crash_at_every_operation_is_the_old_or_the_new() {
-    go_on_after_each(Trouble::PowerGoes, 6);
+fn snapshot_operations_are_atomic_under_crashes() {
+    assert_recovers_from_each_fault(DiskFault::PowerLoss, 6);
 }
 
 #[test]
-fn an_error_of_any_operation_is_reported_and_what_counts_is_the_old_or_the_new() {
-    go_on_after_each(Trouble::Fails, 3);
+fn snapshot_operations_are_atomic_under_io_errors() {
+    assert_recovers_from_each_fault(DiskFault::IoError, 3);
 }
 
 #[test]
-fn a_crash_at_every_operation_of_the_start_that_follows_changes_nothing() {
-    let before = before();
-    for number in (1..=operations(&before)).step_by(3) {
-        let (disk, acked) = run_into(&before, Trouble::PowerGoes(number));
-        for crashed in outcomes(&disk, number % 5..number % 5 + 1) {
-            for (second, disk) in interrupted(&crashed, Trouble::PowerGoes, start) {
-                let after = disk.after_power_cut(&mut Bits::keeper(number + second));
-                check(&mut start(&after).unwrap(), &acked);
+fn crash_during_recovery_loses_nothing() {
+    let initial = initial_disk();
+    for fault_op in (1..=count_operations(&initial)).step_by(3) {
+        let (disk, acked) = run_until_fault(&initial, DiskFault::PowerLoss(fault_op));
+        for crashed in crash_outcomes(&disk, fault_op % 5..fault_op % 5 + 1) {
+            for (recovery_op, disk) in failed_runs(&crashed, DiskFault::PowerLoss, start) {
+                let crashed_disk =
+                    disk.after_power_loss(&mut TestRng::survival_picker(fault_op + recovery_op));
+                assert_recovered(&mut start(&crashed_disk).unwrap(), &acked);
             }
         }
     }
 }
 
 #[test]
-fn a_crash_while_a_damaged_snapshot_is_set_aside_leaves_one_to_start_from() {
-    let before = before();
-    put(&before, stages()[1], BYTES);
-    before.damage(&path(stages()[1]), |bytes| bytes[5000] ^= 1);
-    for (_, disk, _) in attempts(&before, Trouble::PowerGoes, start) {
-        for after in outcomes(&disk, 0..6) {
-            let node = start(&after).unwrap();
-            assert_eq!(node.restored.snapshots.len(), 1);
-            go_on(node, &AT_FIRST, &after);
+fn crash_while_quarantining_snapshot_leaves_fallback() {
+    let initial = initial_disk();
+    put_snapshot(&initial, stages()[1], PAYLOAD_BYTES);
+    initial.corrupt(&snapshot_path(stages()[1]), |bytes| bytes[5000] ^= 1);
+    for (_, disk, _) in fault_sweep(&initial, DiskFault::PowerLoss, start) {
+        for crashed_disk in crash_outcomes(&disk, 0..6) {
+            let node = start(&crashed_disk).unwrap();
+            assert_eq!(node.initial_state.snapshots.len(), 1);
+            assert_still_usable(node, &INITIAL_STATE, &crashed_disk);
         }
     }
 }
 
 #[test]
-fn a_long_receipt_never_comes_back_with_bytes_that_it_did_not_get() {
-    let last = id(3, 500);
-    let (snapshot, file) = snapshot_of(last, 2_500_000);
-    let before = before();
-    for number in (20..110).step_by(3) {
-        let disk = before.with_trouble(Trouble::PowerGoes(number));
+fn recovered_transfer_contains_only_received_bytes() {
+    let last = log_id(3, 500);
+    let (snapshot, file) = make_snapshot(last, 2_500_000);
+    let initial = initial_disk();
+    for fault_op in (20..110).step_by(3) {
+        let disk = initial.with_fault(DiskFault::PowerLoss(fault_op));
         let Ok(mut node) = start(&disk) else { continue };
-        let mut has = 0;
+        let mut received = 0;
         for chunk in file.chunks(61_440) {
-            let Ok(now) = try_store(&mut node.files, snapshot, has, chunk) else { break };
-            has = now;
+            let Ok(next_offset) = try_store_chunk(&mut node.file_worker, snapshot, received, chunk)
+            else {
+                break;
+            };
+            received = next_offset;
         }
         drop(node);
-        for after in outcomes(&disk, number..number + 3) {
-            let node = start(&after).unwrap();
-            let Some((found, there)) = node.restored.receiving else { continue };
-            assert!(found == snapshot && there <= has + 61_440);
-            let part = path(last).with_extension("part");
-            let there = there as usize;
-            assert!(after.bytes(&part)[..there] == file[..there], "operation {number}");
+        for crashed_disk in crash_outcomes(&disk, fault_op..fault_op + 3) {
+            let node = start(&crashed_disk).unwrap();
+            let Some((recovered_id, recovered_bytes)) = node.initial_state.receiving else {
+                continue;
+            };
+            assert!(recovered_id == snapshot && recovered_bytes <= received + 61_440);
+            let partial_path = snapshot_path(last).with_extension("part");
+            let recovered_bytes = recovered_bytes as usize;
+            assert!(
+                crashed_disk.device_bytes(&partial_path)[..recovered_bytes]
+                    == file[..recovered_bytes],
+                "operation {fault_op}"
+            );
         }
     }
 }

@@ -4,19 +4,19 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index};
 
-use super::runs::Run;
-use super::{LogView, is_overtaken};
-use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::scan::Window;
-use crate::{Access, Disk, StorageError};
+use super::runs::EntryRun;
+use super::{LogView, is_race_with_node};
+use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use crate::scan::ReadWindow;
+use crate::{AccessMode, Disk, StorageError};
 
 /// What a reader of the log comes to next.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum LogItem<'a> {
-    Entry(PlacedEntry<'a>),
-    /// These entries can't be read. [`LogView::damage`] says why.
-    Damaged {
+    Entry(LocatedEntry<'a>),
+    /// These entries can't be read. [`LogView::corruptions`] says why.
+    Corrupt {
         first: Index,
         last: Index,
     },
@@ -30,7 +30,7 @@ pub enum LogItem<'a> {
 /// An entry and its place on disk.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct PlacedEntry<'a> {
+pub struct LocatedEntry<'a> {
     pub entry: EntryRef<'a>,
     pub segment: &'a str,
     pub offset: u64,
@@ -43,20 +43,20 @@ impl<D: Disk> LogView<D> {
     /// Passes the wanted part of the log to `visit`, in order, until that breaks.
     pub fn read(
         &self,
-        wanted: RangeInclusive<Index>,
+        range: RangeInclusive<Index>,
         visit: &mut Visitor<'_>,
     ) -> Result<(), StorageError> {
-        let mut next = self.base().index.next().max(*wanted.start());
-        let end = self.runs.last.min(*wanted.end());
+        let mut next = self.base().index.next().max(*range.start());
+        let end = self.runs.last.min(*range.end());
         while next <= end {
-            let (last, flow) = match self.runs.from(next).first() {
+            let (last, flow) = match self.runs.runs_from(next).first() {
                 Some(run) if run.first <= next => {
                     let last = run.last.min(end);
                     (last, self.read_unless_compacted(run, next..=last, visit)?)
                 }
-                later => {
-                    let last = later.map_or(end, |run| run.first.previous().min(end));
-                    (last, visit(LogItem::Damaged { first: next, last }))
+                next_run => {
+                    let last = next_run.map_or(end, |run| run.first.previous().min(end));
+                    (last, visit(LogItem::Corrupt { first: next, last }))
                 }
             };
             if flow.is_break() {
@@ -69,56 +69,60 @@ impl<D: Disk> LogView<D> {
 
     fn read_unless_compacted(
         &self,
-        run: &Run,
-        wanted: RangeInclusive<Index>,
+        run: &EntryRun,
+        range: RangeInclusive<Index>,
         visit: &mut Visitor<'_>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        match self.open(&self.segments[run.segment], Access::Read) {
-            Err(error) if is_overtaken(&error) => {
-                let (first, last) = wanted.into_inner();
+        match self.segment_file(&self.segments[run.segment], AccessMode::Read) {
+            Err(error) if is_race_with_node(&error) => {
+                let (first, last) = range.into_inner();
                 Ok(visit(LogItem::Compacted { first, last }))
             }
-            file => self.read_run(&*file?, run, wanted, visit),
+            file => self.read_run(&*file?, run, range, visit),
         }
     }
 
     fn read_run(
         &self,
         file: &D::File,
-        run: &Run,
-        wanted: RangeInclusive<Index>,
+        run: &EntryRun,
+        range: RangeInclusive<Index>,
         visit: &mut Visitor<'_>,
     ) -> Result<ControlFlow<()>, StorageError> {
         let segment = &self.segments[run.segment];
         let name = segment.summary.name.as_str();
         let path = self.layout.log.join(name);
-        let mut window = Window::new(file, path.clone())?.up_to(segment.summary.end);
-        let changed = |offset| {
-            let what = "the file has changed since it was verified".to_owned();
-            StorageError::from(self.layout.damage(&path, offset, what))
+        let mut window = ReadWindow::new(file, path.clone())?.with_limit(segment.summary.end);
+        let changed_error = |offset| {
+            let reason = "the file has changed since it was verified".to_owned();
+            StorageError::from(self.layout.corruption(&path, offset, reason))
         };
         let (mut offset, mut block_end) = (run.offset, run.block_end);
         loop {
             if offset == block_end {
-                let start = segment.head.aligned(offset);
-                let bytes = window.get(start, BLOCK_HEAD_BYTES)?;
-                let block = BlockHead::decode(bytes, segment.head.salt, start);
-                let block = block.ok_or_else(|| changed(start))?;
+                let start = segment.header.align_up(offset);
+                let bytes = window.get(start, BLOCK_HEADER_BYTES)?;
+                let block = BlockHeader::decode(bytes, segment.header.salt, start);
+                let block = block.ok_or_else(|| changed_error(start))?;
                 block_end = block.end();
-                let is_wanted = block.last_index() >= *wanted.start();
-                offset = if is_wanted { block.entries_at() } else { block_end };
+                let is_in_range = block.last_index() >= *range.start();
+                offset = if is_in_range { block.entries_offset() } else { block_end };
                 continue;
             }
-            let head = EntryRef::peek(window.get(offset, ENTRY_HEADER_BYTES)?);
-            let (length, index) = head.ok_or_else(|| changed(offset))?;
+            let header = EntryRef::peek(window.get(offset, ENTRY_HEADER_BYTES)?);
+            let (length, index) = header.ok_or_else(|| changed_error(offset))?;
             let end = offset + length as u64;
-            if index >= *wanted.start() {
-                let entry =
-                    EntryRef::read(window.get(offset, length)?).map_err(|_| changed(offset))?;
+            if index >= *range.start() {
+                let entry = EntryRef::read(window.get(offset, length)?)
+                    .map_err(|_| changed_error(offset))?;
                 let ends_block = end == block_end;
-                let flow =
-                    visit(LogItem::Entry(PlacedEntry { entry, segment: name, offset, ends_block }));
-                if flow.is_break() || index >= *wanted.end() {
+                let flow = visit(LogItem::Entry(LocatedEntry {
+                    entry,
+                    segment: name,
+                    offset,
+                    ends_block,
+                }));
+                if flow.is_break() || index >= *range.end() {
                     return Ok(flow);
                 }
             }

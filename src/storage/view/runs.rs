@@ -6,7 +6,7 @@ use raft_model::{Index, LogId, Term};
 
 /// Consecutive entries of one term that follow each other in one segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
+pub(super) struct EntryRun {
     pub(super) term: Term,
     pub(super) first: Index,
     pub(super) last: Index,
@@ -19,26 +19,26 @@ pub(super) struct Run {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Runs {
+pub(super) struct RunIndex {
     /// The entry after which the log begins.
     pub(super) base: LogId,
     /// The last entry that is known to exist. It may be damaged.
     pub(super) last: Index,
-    /// The entries up to here haven't been replaced since [`Runs::forget`].
-    pub(super) unchanged_to: Index,
-    runs: Vec<Run>,
+    /// The entries up to here haven't been replaced since [`RunIndex::clear`].
+    pub(super) last_unchanged: Index,
+    runs: Vec<EntryRun>,
     /// Whether the next entry in the file directly follows the last run.
     is_contiguous: bool,
 }
 
-impl Runs {
+impl RunIndex {
     /// An empty log that begins after `base`.
-    pub(super) fn after(base: LogId) -> Runs {
-        Runs { base, last: base.index, unchanged_to: base.index, ..Runs::default() }
+    pub(super) fn new(base: LogId) -> RunIndex {
+        RunIndex { base, last: base.index, last_unchanged: base.index, ..RunIndex::default() }
     }
 
     /// The runs with entries from `first` on.
-    pub(super) fn from(&self, first: Index) -> &[Run] {
+    pub(super) fn runs_from(&self, first: Index) -> &[EntryRun] {
         &self.runs[self.runs.partition_point(|run| run.last < first)..]
     }
 
@@ -47,11 +47,11 @@ impl Runs {
         if index == self.base.index {
             return Some(self.base.term);
         }
-        self.from(index).first().filter(|run| run.first <= index).map(|run| run.term)
+        self.runs_from(index).first().filter(|run| run.first <= index).map(|run| run.term)
     }
 
     /// Makes `last` the end of the log: drops later entries, or leaves a gap for those that are lacking.
-    pub(super) fn end_at(&mut self, last: Index) {
+    pub(super) fn set_last(&mut self, last: Index) {
         let last = last.max(self.base.index);
         if last == self.last {
             return;
@@ -61,18 +61,18 @@ impl Runs {
             run.last = run.last.min(last);
         }
         self.last = last;
-        self.unchanged_to = self.unchanged_to.min(last);
-        self.interrupt();
+        self.last_unchanged = self.last_unchanged.min(last);
+        self.break_run();
     }
 
     /// Notes that other bytes lie between the last run and the next entry.
-    pub(super) const fn interrupt(&mut self) {
+    pub(super) const fn break_run(&mut self) {
         self.is_contiguous = false;
     }
 
     /// Adds entries after the base. They replace those from `run.first` on.
-    pub(super) fn push(&mut self, run: Run) {
-        self.end_at(run.first.previous());
+    pub(super) fn push(&mut self, run: EntryRun) {
+        self.set_last(run.first.previous());
         match self.runs.last_mut() {
             Some(last)
                 if self.is_contiguous && (last.segment, last.term) == (run.segment, run.term) =>
@@ -86,8 +86,8 @@ impl Runs {
     }
 
     /// Forgets the entries so far. A follower of the log has seen them, and may run for months.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.runs.clear();
-        self.unchanged_to = self.last;
+        self.last_unchanged = self.last;
     }
 }

@@ -5,137 +5,151 @@ use std::ops::{Range, RangeInclusive};
 
 use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index};
 
-use super::blocks::{BlockReader, Ending};
-use super::runs::Run;
-use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
+use super::blocks::{BlockReader, SegmentEnd};
+use super::runs::EntryRun;
+use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
 use crate::scan::SegmentScan;
 use crate::{Disk, StorageError};
 
 /// The search in a damaged part ends after so many wrong checksums, each of which may cover megabytes.
-const MAX_WRONG_CHECKSUMS: usize = 256;
+const MAX_CHECKSUM_FAILURES: usize = 256;
 
 /// What was found at an offset.
-enum Probe {
+enum ProbeResult {
     /// An intact entry, which ends here.
     Intact {
         end: u64,
     },
     /// The head of an expected entry, whose checksum is wrong.
-    Damaged {
+    Corrupt {
         index: Index,
         end: u64,
     },
-    Nothing,
+    NoEntry,
 }
 
 impl<D: Disk> BlockReader<'_, D> {
     /// Reports the damage at the end of `scan`, and moves past it. Returns whether a block follows.
     pub(super) fn salvage(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
-        let start = self.head.aligned(scan.end);
-        let damaged = self.head_at(start)?;
-        let next = self.next_head(start..scan.written_to)?;
-        let ending = match self.ending {
-            Ending::At(last) => Some(last),
-            Ending::Unknown | Ending::Open => None,
+        let start = self.header.align_up(scan.end);
+        let corrupt_block = self.block_header_at(start)?;
+        let next = self.next_block_header(start..scan.written_end)?;
+        let expected_last = match self.expected_end {
+            SegmentEnd::At(last) => Some(last),
+            SegmentEnd::Unknown | SegmentEnd::Open => None,
         };
-        let until = next.map(|next| next.before).or(ending);
-        if let Some(damaged) = damaged {
-            self.view.runs.end_at(damaged.before.index);
+        let gap_end = next.map(|next| next.prev).or(expected_last);
+        if let Some(corrupt_block) = corrupt_block {
+            self.view.runs.set_last(corrupt_block.prev.index);
         }
-        let end = next.map_or(scan.written_to, |next| next.offset);
-        if damaged.is_none_or(|damaged| self.head.aligned(damaged.end()) < end) {
-            self.view.note_lost_blocks(until);
+        let end = next.map_or(scan.written_end, |next| next.offset);
+        if corrupt_block.is_none_or(|corrupt_block| self.header.align_up(corrupt_block.end()) < end)
+        {
+            self.view.record_lost_blocks(gap_end);
         }
-        let last_of_block = damaged.map(|damaged| damaged.last_index());
-        let last = until.map(|until| until.index).or(last_of_block);
-        self.report(scan, last);
+        let block_last = corrupt_block.map(|corrupt_block| corrupt_block.last_index());
+        let last = gap_end.map(|gap_end| gap_end.index).or(block_last);
+        self.report_corruption(scan, last);
 
         let limit = next.map_or(self.window.length(), |next| next.offset);
-        self.add_intact_entries(start + BLOCK_HEAD_BYTES as u64..end, limit, damaged)?;
-        self.view.runs.interrupt();
-        if let Some(last) = last_of_block.filter(|last| *last > self.view.runs.last) {
-            self.view.runs.end_at(last);
+        self.add_intact_entries(start + BLOCK_HEADER_BYTES as u64..end, limit, corrupt_block)?;
+        self.view.runs.break_run();
+        if let Some(last) = block_last.filter(|last| *last > self.view.runs.last) {
+            self.view.runs.set_last(last);
         }
-        let summary = self.summary();
+        let summary = self.summary_mut();
         summary.end = summary.end.max(end);
         Ok(next.is_some())
     }
 
-    fn report(&mut self, scan: &SegmentScan, last: Option<Index>) {
-        let (offset, what) = scan.describe_fault(&self.head);
+    fn report_corruption(&mut self, scan: &SegmentScan, last: Option<Index>) {
+        let (offset, reason) = scan.describe_error(&self.header);
         let first = self.view.runs.last.next();
-        self.add_damage(offset, what, (first, last.filter(|last| *last >= first)));
+        self.add_corruption(offset, reason, (first, last.filter(|last| *last >= first)));
     }
 
-    /// The first good head of a block after the start of `within`.
-    fn next_head(&mut self, within: Range<u64>) -> Result<Option<BlockHead>, StorageError> {
-        for offset in within.step_by(self.head.alignment as usize).skip(1) {
-            if let Some(head) = self.head_at(offset)? {
-                return Ok(Some(head));
+    /// The first good head of a block after the start of `range`.
+    fn next_block_header(
+        &mut self,
+        range: Range<u64>,
+    ) -> Result<Option<BlockHeader>, StorageError> {
+        for offset in range.step_by(self.header.alignment as usize).skip(1) {
+            if let Some(header) = self.block_header_at(offset)? {
+                return Ok(Some(header));
             }
         }
         Ok(None)
     }
 
-    /// Adds the intact entries that begin in `within`, and end by `limit`.
+    /// Adds the intact entries that begin in `range`, and end by `limit`.
     fn add_intact_entries(
         &mut self,
-        within: Range<u64>,
+        range: Range<u64>,
         limit: u64,
-        block: Option<BlockHead>,
+        block: Option<BlockHeader>,
     ) -> Result<(), StorageError> {
-        let mut offset = within.start;
-        let mut intact_to = offset;
-        let mut wrong_checksums = 0;
-        while offset < within.end && wrong_checksums < MAX_WRONG_CHECKSUMS {
+        let mut offset = range.start;
+        let mut intact_end = offset;
+        let mut checksum_failures = 0;
+        while offset < range.end && checksum_failures < MAX_CHECKSUM_FAILURES {
             let next = self.view.runs.last.next();
             // Only the first entry of a block can replace others.
-            let lowest = if offset == within.start { self.view.base().index.next() } else { next };
-            let most_skipped = (offset - intact_to) / ENTRY_HEADER_BYTES as u64;
-            match self.probe(offset..limit, lowest..=next + most_skipped)? {
-                Probe::Intact { end } => {
+            let min_index =
+                if offset == range.start { self.view.base().index.next() } else { next };
+            let max_skipped = (offset - intact_end) / ENTRY_HEADER_BYTES as u64;
+            match self.probe(offset..limit, min_index..=next + max_skipped)? {
+                ProbeResult::Intact { end } => {
                     offset = end;
-                    intact_to = end;
+                    intact_end = end;
                     continue;
                 }
-                Probe::Damaged { index, end } => {
-                    wrong_checksums += 1;
+                ProbeResult::Corrupt { index, end } => {
+                    checksum_failures += 1;
                     // A value may hold anything, even entries. So it is skipped if its length is right.
                     let ends_block =
-                        |block: BlockHead| (block.last_index(), block.end()) == (index, end);
-                    let is_length_right = block.is_some_and(ends_block)
-                        || self.peek(end)?.is_some_and(|(_, found)| found == index.next());
-                    offset = if is_length_right { end } else { offset + 1 };
+                        |block: BlockHeader| (block.last_index(), block.end()) == (index, end);
+                    let is_length_valid = block.is_some_and(ends_block)
+                        || self
+                            .peek(end)?
+                            .is_some_and(|(_, next_index)| next_index == index.next());
+                    offset = if is_length_valid { end } else { offset + 1 };
                 }
-                Probe::Nothing => offset += 1,
+                ProbeResult::NoEntry => offset += 1,
             }
-            self.view.runs.interrupt();
+            self.view.runs.break_run();
         }
         Ok(())
     }
 
-    /// Adds the entry at the start of `room`, if it is intact and has one of these indexes.
+    /// Adds the entry at the start of `range`, if it is intact and has one of these indexes.
     fn probe(
         &mut self,
-        room: Range<u64>,
+        range: Range<u64>,
         indexes: RangeInclusive<Index>,
-    ) -> Result<Probe, StorageError> {
-        let offset = room.start;
-        let Some((length, index)) = self.peek(offset)? else { return Ok(Probe::Nothing) };
+    ) -> Result<ProbeResult, StorageError> {
+        let offset = range.start;
+        let Some((length, index)) = self.peek(offset)? else { return Ok(ProbeResult::NoEntry) };
         let end = offset + length as u64;
-        if !indexes.contains(&index) || end > room.end {
-            return Ok(Probe::Nothing);
+        if !indexes.contains(&index) || end > range.end {
+            return Ok(ProbeResult::NoEntry);
         }
         let Ok(entry) = EntryRef::read(self.window.get(offset, length)?) else {
-            return Ok(Probe::Damaged { index, end });
+            return Ok(ProbeResult::Corrupt { index, end });
         };
-        self.view.dates.learn(&entry);
+        self.view.clock_offsets.observe(&entry);
         let term = entry.id().term;
         let segment = self.view.segments.len() - 1;
         // The run ends before the next head, so the end of its block doesn't matter.
-        self.add_run(Run { term, first: index, last: index, segment, offset, block_end: u64::MAX });
-        self.summary().end = end;
-        Ok(Probe::Intact { end })
+        self.add_run(EntryRun {
+            term,
+            first: index,
+            last: index,
+            segment,
+            offset,
+            block_end: u64::MAX,
+        });
+        self.summary_mut().end = end;
+        Ok(ProbeResult::Intact { end })
     }
 
     fn peek(&mut self, offset: u64) -> Result<Option<(usize, Index)>, StorageError> {

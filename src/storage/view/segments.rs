@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use raft_model::{Incarnation, Index, LogId, NodeId};
 
-use super::blocks::Ending;
-use super::runs::Runs;
-use super::{LogView, Segment, retry_if_overtaken};
-use crate::block::{BLOCK_HEAD_BYTES, BlockHead};
-use crate::listing::{Listing, SegmentFile};
-use crate::page::PageFault;
+use super::blocks::SegmentEnd;
+use super::runs::RunIndex;
+use super::{LogView, ViewSegment, retry_on_race};
+use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use crate::listing::{LogListing, SegmentFile};
+use crate::page::PageError;
 use crate::recover::describe_missing;
-use crate::scan::Window;
-use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK, SegmentHead};
-use crate::{Access, Corruption, Disk, Identity, SegmentSummary, StorageError};
+use crate::scan::ReadWindow;
+use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK_OFFSET, SegmentHeader};
+use crate::{AccessMode, Corruption, DirectoryIdentity, Disk, SegmentSummary, StorageError};
 
 /// The most files that a view keeps open. A process may usually have 1,024, and may compare two logs.
 const MAX_PINNED_FILES: usize = 400;
@@ -30,16 +30,16 @@ impl<D: Disk> LogView<D> {
         files: &[SegmentFile],
         is_live: bool,
     ) -> Result<(), StorageError> {
-        let pinned = if is_live { self.pin(files)? } else { Vec::new() };
+        let pinned = if is_live { self.pin_files(files)? } else { Vec::new() };
         for (position, file) in files.iter().enumerate() {
             let next = files.get(position + 1);
-            if let Some(head) = self.usable_head(file)? {
-                self.begin_segment(file, head, pinned.get(position).cloned());
-                self.add_blocks(Ending::of(file, next))?;
+            if let Some(header) = self.usable_header(file)? {
+                self.push_segment(file, header, pinned.get(position).cloned());
+                self.add_blocks(SegmentEnd::new(file, next))?;
             }
             if let Some(next) = next.filter(|next| !next.follows(file)) {
-                let until = next.head.ok().map(|head| head.before);
-                self.add_missing(file.ordinal.saturating_add(1)..next.ordinal, until);
+                let gap_end = next.header.ok().map(|header| header.prev);
+                self.add_missing_segments(file.ordinal.saturating_add(1)..next.ordinal, gap_end);
             }
         }
         Ok(())
@@ -47,84 +47,84 @@ impl<D: Disk> LogView<D> {
 
     /// Reads on from the end of the view. Returns false if its last segment is gone.
     pub(super) fn add_new_blocks(&mut self) -> Result<bool, StorageError> {
-        self.access = Access::Read;
-        self.is_following = true;
+        self.access = AccessMode::Read;
+        self.is_tailing = true;
         let mut listing =
-            retry_if_overtaken(|| Listing::read(&self.disk, &self.layout, self.access))?;
-        listing.take_void();
+            retry_on_race(|| LogListing::read(&self.disk, &self.layout, self.access))?;
+        listing.take_obsolete();
         let Some(last) = self.segments.last() else { return Ok(false) };
-        let is_last = |file: &SegmentFile| file.head.is_ok_and(|head| head == last.head);
+        let is_last = |file: &SegmentFile| file.header.is_ok_and(|header| header == last.header);
         let Some(position) = listing.segments.iter().position(is_last) else { return Ok(false) };
         let (current, later) = (&listing.segments[position], &listing.segments[position + 1..]);
         if later.first().is_some_and(|next| !next.follows(current)) {
             return Ok(false);
         }
-        let finished = self.segments.len() - 1;
-        self.segments.drain(..finished);
-        self.add_blocks(Ending::of(current, later.first()))?;
+        let sealed_count = self.segments.len() - 1;
+        self.segments.drain(..sealed_count);
+        self.add_blocks(SegmentEnd::new(current, later.first()))?;
         self.add_segments(later, true)?;
-        self.torn = None;
+        self.torn_tail = None;
         Ok(true)
     }
 
     /// Checks that the hard state knows of no segment after `last`.
     pub(super) fn check_last_segment(&mut self, last: Option<&SegmentFile>) {
-        let Some(record) = &self.record else { return };
+        let Some(record) = &self.hard_state_record else { return };
         let floor = record.floor.ordinal;
         match last {
             Some(last) if floor > last.ordinal => {
-                self.add_missing(last.ordinal + 1..floor + 1, None)
+                self.add_missing_segments(last.ordinal + 1..floor + 1, None)
             }
             None if floor > 0 || record.identity.cluster.is_some() => {
-                self.add_missing(floor..floor + 1, None);
+                self.add_missing_segments(floor..floor + 1, None);
             }
             _ => {}
         }
     }
 
     /// Opens the oldest segments, which a running node removes first.
-    fn pin(&self, files: &[SegmentFile]) -> Result<Vec<Arc<D::File>>, StorageError> {
+    fn pin_files(&self, files: &[SegmentFile]) -> Result<Vec<Arc<D::File>>, StorageError> {
         let free_bytes = self.disk.free_bytes(&self.layout.log).unwrap_or(0);
         let mut allowed_bytes = free_bytes / FREE_BYTES_PER_PINNED_BYTE;
         let mut pinned = Vec::new();
         for file in files.iter().take(MAX_PINNED_FILES) {
-            let file_bytes = file.head.map_or(0, |head| head.file_bytes);
-            let Some(left) = allowed_bytes.checked_sub(file_bytes) else { break };
-            allowed_bytes = left;
-            pinned.push(self.open_named(&file.name, Access::Read)?);
+            let file_bytes = file.header.map_or(0, |header| header.file_bytes);
+            let Some(remaining) = allowed_bytes.checked_sub(file_bytes) else { break };
+            allowed_bytes = remaining;
+            pinned.push(self.open_file(&file.name, AccessMode::Read)?);
         }
         Ok(pinned)
     }
 
     /// The head with which the blocks of a segment can be read, unless they are those of another log.
-    fn usable_head(&mut self, file: &SegmentFile) -> Result<Option<SegmentHead>, StorageError> {
-        let owner = self.record.as_ref().map(|record| &record.identity);
-        let heads = self.segments.iter().map(|segment| &segment.head);
-        let previous = heads.rev().find(|head| head.identity != unknown_identity());
-        let what = match file.checked_head(owner, previous) {
-            Ok(head) => return Ok(Some(head)),
-            Err(what) => what,
+    fn usable_header(&mut self, file: &SegmentFile) -> Result<Option<SegmentHeader>, StorageError> {
+        let owner = self.hard_state_record.as_ref().map(|record| &record.identity);
+        let headers = self.segments.iter().map(|segment| &segment.header);
+        let previous = headers.rev().find(|header| header.identity != unknown_identity());
+        let reason = match file.checked_header(owner, previous) {
+            Ok(header) => return Ok(Some(header)),
+            Err(reason) => reason,
         };
-        let first = if self.segments.is_empty() { file.first } else { self.runs.last.next() };
+        let first = if self.segments.is_empty() { file.first_index } else { self.runs.last.next() };
         let entries = (first > Index::ZERO).then_some((first, None));
-        self.add_damage(&file.name, 0, what, entries);
-        match file.head {
-            Ok(_) | Err(PageFault::OtherSegment { .. }) => Ok(None),
-            Err(_) => self.rebuild_head(file),
+        self.add_corruption(&file.name, 0, reason, entries);
+        match file.header {
+            Ok(_) | Err(PageError::WrongSegment { .. }) => Ok(None),
+            Err(_) => self.rebuild_header(file),
         }
     }
 
     /// Makes up for a damaged head with what the first block says.
-    fn rebuild_head(&self, file: &SegmentFile) -> Result<Option<SegmentHead>, StorageError> {
-        let opened = self.open_named(&file.name, self.access)?;
-        let mut window = Window::new(&*opened, self.layout.log.join(&file.name))?;
+    fn rebuild_header(&self, file: &SegmentFile) -> Result<Option<SegmentHeader>, StorageError> {
+        let handle = self.open_file(&file.name, self.access)?;
+        let mut window = ReadWindow::new(&*handle, self.layout.log.join(&file.name))?;
         let file_bytes = window.length();
-        let bytes = window.get(FIRST_BLOCK, BLOCK_HEAD_BYTES)?;
-        let Some(salt) = BlockHead::salt_in(bytes) else { return Ok(None) };
-        Ok(BlockHead::decode(bytes, salt, FIRST_BLOCK).map(|block| SegmentHead {
+        let bytes = window.get(FIRST_BLOCK_OFFSET, BLOCK_HEADER_BYTES)?;
+        let Some(salt) = BlockHeader::extract_salt(bytes) else { return Ok(None) };
+        Ok(BlockHeader::decode(bytes, salt, FIRST_BLOCK_OFFSET).map(|block| SegmentHeader {
             identity: unknown_identity(),
             ordinal: file.ordinal,
-            before: block.before,
+            prev: block.prev,
             salt,
             file_bytes,
             alignment: BLOCK_ALIGNMENT,
@@ -132,60 +132,60 @@ impl<D: Disk> LogView<D> {
         }))
     }
 
-    fn begin_segment(
+    fn push_segment(
         &mut self,
         file: &SegmentFile,
-        head: SegmentHead,
-        pinned: Option<Arc<D::File>>,
+        header: SegmentHeader,
+        pinned_file: Option<Arc<D::File>>,
     ) {
         if self.segments.is_empty() {
-            self.runs = Runs::after(head.before);
+            self.runs = RunIndex::new(header.prev);
         }
-        self.runs.end_at(head.before.index);
+        self.runs.set_last(header.prev.index);
         let summary = SegmentSummary {
             name: file.name.clone(),
-            ordinal: head.ordinal,
-            before: head.before,
-            reset: head.reset,
-            file_bytes: head.file_bytes,
-            end: FIRST_BLOCK,
+            ordinal: header.ordinal,
+            before: header.prev,
+            reset: header.reset,
+            file_bytes: header.file_bytes,
+            end: FIRST_BLOCK_OFFSET,
             blocks: 0,
             entries: None,
             entry_count: 0,
         };
-        self.segments.push(Segment { summary, head, pinned });
+        self.segments.push(ViewSegment { summary, header, pinned_file });
     }
 
-    fn add_missing(&mut self, ordinals: Range<u64>, until: Option<LogId>) {
-        self.note_lost_blocks(until);
+    fn add_missing_segments(&mut self, ordinals: Range<u64>, gap_end: Option<LogId>) {
+        self.record_lost_blocks(gap_end);
         let first = self.runs.last.next();
-        let entries = Some((first, until.map(|last| last.index).filter(|last| *last >= first)));
-        self.add_damage("", 0, describe_missing(&ordinals), entries);
+        let entries = Some((first, gap_end.map(|last| last.index).filter(|last| *last >= first)));
+        self.add_corruption("", 0, describe_missing(&ordinals), entries);
     }
 
-    /// Blocks are lost, after which the log ended with `until`. Only another leader replaces entries.
-    pub(super) fn note_lost_blocks(&mut self, until: Option<LogId>) {
-        let latest_term = self.record.as_ref().map(|record| record.hard_state.term);
-        let term_after = until.map(|last| last.term).or(latest_term);
+    /// Blocks are lost, after which the log ended with `gap_end`. Only another leader replaces entries.
+    pub(super) fn record_lost_blocks(&mut self, gap_end: Option<LogId>) {
+        let latest_term = self.hard_state_record.as_ref().map(|record| record.hard_state.term);
+        let term_after = gap_end.map(|last| last.term).or(latest_term);
         self.may_have_stale_entries |= term_after != self.runs.term_at(self.runs.last);
     }
 
     /// Notes damage in the file of this name. An empty name is the log's directory.
-    pub(super) fn add_damage(
+    pub(super) fn add_corruption(
         &mut self,
         name: &str,
         offset: u64,
-        what: String,
+        reason: String,
         entries: Option<(Index, Option<Index>)>,
     ) {
         let path = self.layout.log.join(name);
-        let damage = Corruption { entries, ..self.layout.damage(&path, offset, what) };
+        let corruption = Corruption { entries, ..self.layout.corruption(&path, offset, reason) };
         // Each advance finds damage at the very end again.
-        if self.damage.last() != Some(&damage) {
-            self.damage.push(damage);
+        if self.corruptions.last() != Some(&corruption) {
+            self.corruptions.push(corruption);
         }
-        self.runs.interrupt();
-        self.follows_damage = true;
+        self.runs.break_run();
+        self.follows_corruption = true;
     }
 }
 
@@ -196,7 +196,7 @@ impl SegmentFile {
 }
 
 /// Stands in for the identity in a damaged head.
-fn unknown_identity() -> Identity {
+fn unknown_identity() -> DirectoryIdentity {
     let node = NodeId::new(1).expect("it is the number of a node");
-    Identity { node, incarnation: Incarnation(0), cluster: None }
+    DirectoryIdentity { node, incarnation: Incarnation(0), cluster: None }
 }

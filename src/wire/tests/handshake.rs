@@ -5,15 +5,15 @@ use super::*;
 
 /// Gives a changed hello or answer the right length and checksum, as docs/wire-protocol.md defines
 /// them.
-fn seal_by_hand(bytes: &mut [u8]) {
+fn fix_length_and_checksum(bytes: &mut [u8]) {
     let length = (bytes.len() as u32).to_le_bytes();
     bytes[8..12].copy_from_slice(&length);
-    let summed = [&bytes[..12], &bytes[16..]].concat();
-    bytes[12..16].copy_from_slice(&crc32fast::hash(&summed).to_le_bytes());
+    let checksum_input = [&bytes[..12], &bytes[16..]].concat();
+    bytes[12..16].copy_from_slice(&crc32fast::hash(&checksum_input).to_le_bytes());
 }
 
 #[test]
-fn other_protocols_are_recognised_by_their_first_bytes() {
+fn foreign_protocols_are_detected_by_their_first_bytes() {
     let cases: [(&[u8], &str); 9] = [
         (b"GET / HTTP/1.1\r\n", "speaks HTTP (its first bytes are \"GET / HT\")"),
         (b"POST /v1/kv HTTP/1.1\r\n", "speaks HTTP"),
@@ -25,79 +25,87 @@ fn other_protocols_are_recognised_by_their_first_bytes() {
         (b"hello, are you there?\n", "sends text"),
         (&[0; 64], "sends bytes that aren't raft's"),
     ];
-    for (stream, what) in cases {
+    for (stream, expected_text) in cases {
         let error = read_hello(stream).unwrap_err();
         assert!(matches!(error, WireError::Foreign(_)), "{error:?}");
-        assert!(error.to_string().contains(what), "{error}");
-        assert!(matches!(read_answer(Purpose::Peer, stream), Err(WireError::Foreign(_))));
+        assert!(error.to_string().contains(expected_text), "{error}");
+        assert!(matches!(
+            read_hello_reply(ConnectionKind::Peer, stream),
+            Err(WireError::Foreign(_))
+        ));
     }
 }
 
 #[test]
-fn another_protocol_that_sends_little_is_recognised_at_its_end() {
-    for (stream, what) in [(&b"GE"[..], "sends text"), (b"\r\n", "sends text"), (b"\0", "bytes")] {
-        let mut reader = filled(FrameReader::accepting(), stream);
-        assert_eq!(reader.hello(), Ok(None));
-        let error = reader.at_end().unwrap_err().to_string();
-        assert!(error.contains(what), "{error}");
+fn short_foreign_input_is_detected_at_eof() {
+    for (stream, expected_text) in
+        [(&b"GE"[..], "sends text"), (b"\r\n", "sends text"), (b"\0", "bytes")]
+    {
+        let mut reader = fill_reader(FrameReader::inbound(), stream);
+        assert_eq!(reader.read_hello(), Ok(None));
+        let error = reader.check_eof().unwrap_err().to_string();
+        assert!(error.contains(expected_text), "{error}");
     }
-    FrameReader::accepting().at_end().unwrap();
+    FrameReader::inbound().check_eof().unwrap();
 }
 
 #[test]
-fn a_stream_that_was_treated_as_text_is_noticed_in_its_magic() {
-    let hello = encoded(|out| hellos()[0].1.encode(out));
-    let mut munged = hello.to_vec();
-    munged.remove(5);
-    let error = read_hello(&munged).unwrap_err();
-    assert!(matches!(error, WireError::Foreign(Foreign::Magic(_))), "{error}");
+fn newline_conversion_is_detected_in_the_magic_bytes() {
+    let hello = encode_to_bytes(|out| hellos()[0].1.encode(out));
+    let mut mangled = hello.to_vec();
+    mangled.remove(5);
+    let error = read_hello(&mangled).unwrap_err();
+    assert!(matches!(error, WireError::Foreign(ForeignProtocol::Magic(_))), "{error}");
 }
 
 #[test]
-fn two_sides_that_both_send_a_hello_or_an_answer_are_told_so() {
-    let hello = encoded(|out| hellos()[0].1.encode(out));
-    let answer = encoded(|out| answers()[0].1.encode(out));
+fn wrong_handshake_message_is_named_in_the_error() {
+    let hello = encode_to_bytes(|out| hellos()[0].1.encode(out));
+    let reply = encode_to_bytes(|out| hello_replies()[0].1.encode(out));
     assert_eq!(
-        read_answer(Purpose::Peer, &hello).unwrap_err().to_string(),
+        read_hello_reply(ConnectionKind::Peer, &hello).unwrap_err().to_string(),
         "received a hello instead of an answer to the hello"
     );
     assert_eq!(
-        read_hello(&answer).unwrap_err().to_string(),
+        read_hello(&reply).unwrap_err().to_string(),
         "received an answer to the hello instead of a hello"
     );
 }
 
 #[test]
-fn fields_that_a_newer_version_adds_at_the_end_are_skipped() {
+fn unknown_tagged_fields_are_skipped() {
     let (_, hello) = hellos().remove(0);
-    let mut bytes = encoded(|out| hello.encode(out)).to_vec();
+    let mut bytes = encode_to_bytes(|out| hello.encode(out)).to_vec();
     bytes.extend([70, 0, 3, 0, b'n', b'e', b'w', 90, 0, 0, 0]);
-    seal_by_hand(&mut bytes);
+    fix_length_and_checksum(&mut bytes);
     assert_eq!(read_hello(&bytes), Ok(Some(hello)));
 
-    let (_, answer) = answers().remove(1);
-    let mut bytes = encoded(|out| answer.encode(out)).to_vec();
+    let (_, reply) = hello_replies().remove(1);
+    let mut bytes = encode_to_bytes(|out| reply.encode(out)).to_vec();
     bytes.extend([0, 1, 1, 0, 0xff]);
-    seal_by_hand(&mut bytes);
-    assert_eq!(read_answer(Purpose::Peer, &bytes), Ok(Some(answer)));
+    fix_length_and_checksum(&mut bytes);
+    assert_eq!(read_hello_reply(ConnectionKind::Peer, &bytes), Ok(Some(reply)));
 }
 
 #[test]
-fn nodes_tell_each_other_how_much_memory_they_may_take() {
+fn handshake_carries_the_memory_limit() {
     let (_, hello) = hellos().remove(0);
-    let (_, answer) = answers().remove(1);
+    let (_, reply) = hello_replies().remove(1);
     for limit in [None, Some(5 << 30)] {
-        let bytes = encoded(|out| hello.encode_with(limit, out));
-        let mut reader = filled(FrameReader::accepting(), &bytes);
-        assert_eq!((reader.hello(), reader.max_memory()), (Ok(Some(hello.clone())), limit));
-        let bytes = encoded(|out| answer.encode_with(limit, out));
-        let mut reader = filled(FrameReader::calling(Purpose::Peer), &bytes);
-        assert_eq!((reader.answer(), reader.max_memory()), (Ok(Some(answer.clone())), limit));
+        let bytes = encode_to_bytes(|out| hello.encode_with_max_memory(limit, out));
+        let mut reader = fill_reader(FrameReader::inbound(), &bytes);
+        assert_eq!((reader.read_hello(), reader.max_memory()), (Ok(Some(hello.clone())), limit));
+        let bytes = encode_to_bytes(|out| reply.encode_with_max_memory(limit, out));
+        let mut reader = fill_reader(FrameReader::outbound(ConnectionKind::Peer), &bytes);
+        assert_eq!(
+            (reader.read_hello_reply(), reader.max_memory()),
+            (Ok(Some(reply.clone())), limit)
+        );
     }
 }
 
 #[test]
-fn tagged_fields_that_are_cut_or_out_of_order_are_refused() {
+fn truncated_or_unordered_tagged_fields_are_rejected() {
     for (tail, field) in [
         (&[1, 0, 3, 0, b'n'][..], "tagged field"),
         (&[1], "tag"),
@@ -106,48 +114,48 @@ fn tagged_fields_that_are_cut_or_out_of_order_are_refused() {
         (&[2, 0, 4, 0, 0, 0, 0, 1], "memory"),
         (&[1, 0, 3, 0, b'n', b'e', b'w'], "snapshot term"),
     ] {
-        let mut bytes = encoded(|out| hellos()[0].1.encode(out)).to_vec();
+        let mut bytes = encode_to_bytes(|out| hellos()[0].1.encode(out)).to_vec();
         bytes.extend(tail);
-        seal_by_hand(&mut bytes);
+        fix_length_and_checksum(&mut bytes);
         let error = read_hello(&bytes).unwrap_err().to_string();
         assert!(error.starts_with(&format!("hello: {field} at offset")), "{error}");
     }
 }
 
 #[test]
-fn a_purpose_and_a_refusal_of_a_newer_version_can_still_be_read() {
+fn unknown_connection_kind_and_rejection_code_are_decoded() {
     let (_, mut hello) = hellos().remove(0);
-    hello.purpose = Purpose::Unknown(77);
+    hello.purpose = ConnectionKind::Unknown(77);
     hello.party.protocol = VersionRange { lowest: 5, highest: 6 };
-    let bytes = encoded(|out| hello.encode(out));
-    let mut reader = filled(FrameReader::accepting(), &bytes);
-    assert_eq!(reader.hello(), Ok(Some(hello.clone())));
-    assert_eq!(reader.traffic(), Traffic::Nothing);
-    assert_eq!(PROTOCOL.common(hello.party.protocol), None);
+    let bytes = encode_to_bytes(|out| hello.encode(out));
+    let mut reader = fill_reader(FrameReader::inbound(), &bytes);
+    assert_eq!(reader.read_hello(), Ok(Some(hello.clone())));
+    assert_eq!(reader.traffic(), TrafficKind::Nothing);
+    assert_eq!(PROTOCOL_VERSIONS.highest_common(hello.party.protocol), None);
 
-    let (_, mut answer) = answers().remove(1);
-    let (code, text) = (HelloRefusal(999), "because".to_owned());
-    answer.verdict = HelloVerdict::Refused { code, index: Index(0), text };
-    let bytes = encoded(|out| answer.encode(out));
-    assert_eq!(read_answer(Purpose::Peer, &bytes), Ok(Some(answer)));
+    let (_, mut reply) = hello_replies().remove(1);
+    let (code, text) = (HelloRejection(999), "because".to_owned());
+    reply.verdict = HelloResult::Refused { code, index: Index(0), text };
+    let bytes = encode_to_bytes(|out| reply.encode(out));
+    assert_eq!(read_hello_reply(ConnectionKind::Peer, &bytes), Ok(Some(reply)));
     assert_eq!((code.name(), code.is_guard()), (None, false));
 }
 
 #[test]
-fn a_peer_without_a_name_and_an_incarnation_without_a_node_are_refused() {
+fn peer_or_incarnation_without_node_id_is_rejected() {
     let (_, mut hello) = hellos().remove(0);
     hello.party.member = None;
-    let error = read_hello(&encoded(|out| hello.encode(out))).unwrap_err().to_string();
+    let error = read_hello(&encode_to_bytes(|out| hello.encode(out))).unwrap_err().to_string();
     assert_eq!(error, "hello: sender at offset 56: 0 is not a value of this field");
 
     let (_, mut hello) = hellos().remove(0);
-    hello.to = Addressed { id: None, incarnation: Some(member(2).incarnation) };
-    let error = read_hello(&encoded(|out| hello.encode(out))).unwrap_err().to_string();
+    hello.to = Recipient { id: None, incarnation: Some(member(2).incarnation) };
+    let error = read_hello(&encode_to_bytes(|out| hello.encode(out))).unwrap_err().to_string();
     assert!(error.contains("addressed incarnation"), "{error}");
 }
 
 #[test]
-fn impossible_lengths_are_refused_before_the_rest_arrives() {
+fn invalid_length_is_rejected_before_the_body_arrives() {
     for length in [0, 15, 100, MAX_HELLO_BYTES as u32 + 1, u32::MAX] {
         let mut bytes = HELLO_MAGIC.to_vec();
         bytes.extend(length.to_le_bytes());
@@ -158,56 +166,62 @@ fn impossible_lengths_are_refused_before_the_rest_arrives() {
 }
 
 #[test]
-fn numbers_that_no_cluster_reaches_are_refused() {
+fn counters_above_the_limit_are_rejected() {
     let (_, hello) = hellos().remove(0);
-    for change in [
-        |party: &mut Party| party.boot = Boot(u64::MAX),
-        |party: &mut Party| party.epoch = Epoch(MAX_COUNTER + 1),
-        |party: &mut Party| party.last.index = Index(MAX_COUNTER + 1),
+    for mutate in [
+        |peer_info: &mut PeerInfo| peer_info.boot = Boot(u64::MAX),
+        |peer_info: &mut PeerInfo| peer_info.epoch = Epoch(MAX_COUNTER + 1),
+        |peer_info: &mut PeerInfo| peer_info.last.index = Index(MAX_COUNTER + 1),
     ] {
-        let mut changed = hello.clone();
-        change(&mut changed.party);
-        let error = read_hello(&encoded(|out| changed.encode(out))).unwrap_err().to_string();
+        let mut invalid_hello = hello.clone();
+        mutate(&mut invalid_hello.party);
+        let error =
+            read_hello(&encode_to_bytes(|out| invalid_hello.encode(out))).unwrap_err().to_string();
         assert!(error.contains("is above the bound of 4611686018427387904"), "{error}");
     }
 }
 
 #[test]
-fn the_longest_hello_fits_into_its_bound() {
+fn largest_handshake_messages_fit_the_size_limit() {
     let (_, mut hello) = hellos().remove(0);
     hello.party.cluster_name = "n".repeat(255);
     hello.party.address = "a".repeat(255);
     hello.authentication.proof = vec![1; 4096];
-    assert_eq!(read_hello(&encoded(|out| hello.encode(out))), Ok(Some(hello)));
+    assert_eq!(read_hello(&encode_to_bytes(|out| hello.encode(out))), Ok(Some(hello)));
 
-    let (_, mut answer) = answers().remove(1);
-    answer.party.cluster_name = "n".repeat(255);
-    answer.party.address = "a".repeat(255);
+    let (_, mut reply) = hello_replies().remove(1);
+    reply.party.cluster_name = "n".repeat(255);
+    reply.party.address = "a".repeat(255);
     let text = "t".repeat(MAX_TEXT_BYTES);
-    answer.verdict = HelloVerdict::Refused { code: HelloRefusal::WIPED, index: Index(1), text };
-    assert_eq!(read_answer(Purpose::Peer, &encoded(|out| answer.encode(out))), Ok(Some(answer)));
+    reply.verdict = HelloResult::Refused { code: HelloRejection::WIPED, index: Index(1), text };
+    assert_eq!(
+        read_hello_reply(ConnectionKind::Peer, &encode_to_bytes(|out| reply.encode(out))),
+        Ok(Some(reply))
+    );
 }
 
 #[test]
-fn a_text_that_is_too_long_is_cut_between_characters() {
-    let (_, mut answer) = answers().remove(1);
+fn overlong_text_is_truncated_at_a_char_boundary() {
+    let (_, mut reply) = hello_replies().remove(1);
     let text = format!("x{}", "\u{e4}".repeat(2_000));
-    let code = HelloRefusal::WIPED;
-    answer.verdict = HelloVerdict::Refused { code, index: Index(1), text: text.clone() };
-    let read = read_answer(Purpose::Peer, &encoded(|out| answer.encode(out))).unwrap().unwrap();
-    let HelloVerdict::Refused { text: read, .. } = read.verdict else { panic!("accepted") };
-    assert_eq!(read.len(), MAX_TEXT_BYTES - 1);
-    assert!(text.starts_with(&read));
+    let code = HelloRejection::WIPED;
+    reply.verdict = HelloResult::Refused { code, index: Index(1), text: text.clone() };
+    let decoded = read_hello_reply(ConnectionKind::Peer, &encode_to_bytes(|out| reply.encode(out)))
+        .unwrap()
+        .unwrap();
+    let HelloResult::Refused { text: decoded, .. } = decoded.verdict else { panic!("accepted") };
+    assert_eq!(decoded.len(), MAX_TEXT_BYTES - 1);
+    assert!(text.starts_with(&decoded));
 }
 
 #[test]
-fn the_highest_common_version_is_spoken() {
+fn highest_common_version_is_negotiated() {
     let range = |lowest, highest| VersionRange { lowest, highest };
-    assert_eq!(range(1, 3).common(range(2, 9)), Some(3));
-    assert_eq!(range(2, 9).common(range(1, 3)), Some(3));
-    assert_eq!(range(1, 1).common(range(1, 1)), Some(1));
-    assert_eq!(range(1, 2).common(range(3, 4)), None);
+    assert_eq!(range(1, 3).highest_common(range(2, 9)), Some(3));
+    assert_eq!(range(2, 9).highest_common(range(1, 3)), Some(3));
+    assert_eq!(range(1, 1).highest_common(range(1, 1)), Some(1));
+    assert_eq!(range(1, 2).highest_common(range(3, 4)), None);
     assert!(range(1, 2).contains(2) && !range(1, 2).contains(3));
-    assert!(PROTOCOL.contains(1));
-    assert_eq!(party().member.unwrap().id, node(1));
+    assert!(PROTOCOL_VERSIONS.contains(1));
+    assert_eq!(node_peer_info().member.unwrap().id, node(1));
 }

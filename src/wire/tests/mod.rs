@@ -1,13 +1,13 @@
 //! Tests of the protocol from outside. They compare encoders and reader with each other, with bytes
 //! made by hand, and with docs/wire-protocol.md.
 
-mod damage;
+mod corruption;
+mod frame_reader;
 mod handshake;
 mod messages;
-mod page;
 mod round_trip;
 pub(crate) mod samples;
-mod stream;
+mod spec;
 
 use std::time::Duration;
 

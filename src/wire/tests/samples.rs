@@ -2,19 +2,19 @@
 
 use super::*;
 
-pub(super) const CLUSTER: ClusterId = ClusterId(0x6f1d_2c00_0000_0000_0000_0000_0000_0001);
+pub(super) const CLUSTER_ID: ClusterId = ClusterId(0x6f1d_2c00_0000_0000_0000_0000_0000_0001);
 
-pub(super) fn node(number: u16) -> NodeId {
-    NodeId::new(number).unwrap()
+pub(super) fn node(id: u16) -> NodeId {
+    NodeId::new(id).unwrap()
 }
 
-pub(super) fn member(number: u16) -> Member {
-    Member { id: node(number), incarnation: Incarnation(0xa0 + u128::from(number)) }
+pub(super) fn member(id: u16) -> Member {
+    Member { id: node(id), incarnation: Incarnation(0xa0 + u128::from(id)) }
 }
 
-fn member_info(id: u16, standing: MemberRole) -> MemberInfo {
+fn member_info(id: u16, role: MemberRole) -> MemberInfo {
     let (incarnation, address) = (Some(member(id).incarnation), format!("10.0.0.{id}:3111"));
-    MemberInfo { id: node(id), incarnation, standing, address }
+    MemberInfo { id: node(id), incarnation, standing: role, address }
 }
 
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
@@ -33,7 +33,7 @@ pub(super) fn batch(ids: &[(u64, u64)]) -> Batch {
 
 pub(super) fn bootstrap_entry() -> BootstrapEntry {
     let bootstrap = Bootstrap {
-        cluster: CLUSTER,
+        cluster: CLUSTER_ID,
         epoch: Epoch(0),
         founder: node(1),
         name: "raft".to_owned(),
@@ -44,11 +44,11 @@ pub(super) fn bootstrap_entry() -> BootstrapEntry {
     BootstrapEntry::make(bootstrap, LogTime(1_000))
 }
 
-pub(super) fn party() -> Party {
-    Party {
+pub(super) fn node_peer_info() -> PeerInfo {
+    PeerInfo {
         protocol: VersionRange { lowest: 1, highest: 1 },
         features: VersionRange { lowest: 1, highest: 1 },
-        cluster: Some(CLUSTER),
+        cluster: Some(CLUSTER_ID),
         epoch: Epoch(0),
         member: Some(member(1)),
         boot: Boot(4),
@@ -62,8 +62,8 @@ pub(super) fn party() -> Party {
     }
 }
 
-pub(super) fn client() -> Party {
-    Party {
+pub(super) fn client_peer_info() -> PeerInfo {
+    PeerInfo {
         cluster: None,
         member: None,
         boot: Boot(0),
@@ -73,94 +73,123 @@ pub(super) fn client() -> Party {
         nodes_hash: 0,
         cluster_name: String::new(),
         address: String::new(),
-        ..party()
+        ..node_peer_info()
     }
 }
 
 pub(super) fn hellos() -> Vec<(&'static str, Hello)> {
-    let to = Addressed { id: Some(node(2)), incarnation: Some(member(2).incarnation) };
-    let proof = Authentication { method: 1, proof: b"secret".to_vec() };
+    let to = Recipient { id: Some(node(2)), incarnation: Some(member(2).incarnation) };
+    let credentials = Authentication { method: 1, proof: b"secret".to_vec() };
     vec![
         (
             "hello of a peer",
-            Hello { party: party(), to, purpose: Purpose::Peer, authentication: proof },
+            Hello {
+                party: node_peer_info(),
+                to,
+                purpose: ConnectionKind::Peer,
+                authentication: credentials,
+            },
         ),
         (
             "hello of a client",
             Hello {
-                party: client(),
-                to: Addressed::default(),
-                purpose: Purpose::Client,
+                party: client_peer_info(),
+                to: Recipient::default(),
+                purpose: ConnectionKind::Client,
                 authentication: Authentication::default(),
             },
         ),
     ]
 }
 
-pub(super) fn answers() -> Vec<(&'static str, HelloAnswer)> {
-    let answer = |to, purpose, verdict| HelloAnswer { party: party(), to, purpose, verdict };
-    let peer = Addressed { id: Some(node(3)), incarnation: Some(member(3).incarnation) };
-    let refused = HelloVerdict::Refused {
-        code: HelloRefusal::REMOVED,
+pub(super) fn hello_replies() -> Vec<(&'static str, HelloReply)> {
+    let reply = |to, purpose, verdict| HelloReply { party: node_peer_info(), to, purpose, verdict };
+    let peer = Recipient { id: Some(node(3)), incarnation: Some(member(3).incarnation) };
+    let rejected = HelloResult::Refused {
+        code: HelloRejection::REMOVED,
         index: Index(700),
         text: "node 3 was removed".to_owned(),
     };
-    let accepted = HelloVerdict::Accepted { protocol: 1, feature_level: 1 };
+    let accepted = HelloResult::Accepted { protocol: 1, feature_level: 1 };
     vec![
-        ("answer that accepts", answer(Addressed::default(), Purpose::Client, accepted)),
-        ("answer that refuses", answer(peer, Purpose::Peer, refused)),
+        ("answer that accepts", reply(Recipient::default(), ConnectionKind::Client, accepted)),
+        ("answer that refuses", reply(peer, ConnectionKind::Peer, rejected)),
     ]
 }
 
-fn snapshot() -> SnapshotId {
+fn snapshot_id() -> SnapshotId {
     SnapshotId { last: log_id(6, 700), bytes: 4_096, hash: 0xabcd }
 }
 
-pub(super) fn bodies() -> Vec<(&'static str, Body)> {
+pub(super) fn raft_messages() -> Vec<(&'static str, MessageBody)> {
     let (matched, durable) = (Index(812), Index(810));
-    let reply = Body::AppendReply;
-    let append = |prev, batch| Body::Append(Append { prev, commit: Index(811), batch });
+    let reply = MessageBody::AppendReply;
+    let append =
+        |prev, batch| MessageBody::Append(AppendEntries { prev, commit: Index(811), batch });
     let levels = vec![
         PeerMatch { member: member(1), matched: Index(812), boot: Boot(4) },
         PeerMatch { member: member(2), matched: Index(811), boot: Boot(2) },
     ];
     let log_time = LogTime(1_700_000_000_000_000_000);
-    let heartbeat = Body::Heartbeat { round: Round(31), commit: Index(811), log_time, levels };
+    let heartbeat =
+        MessageBody::Heartbeat { round: Round(31), commit: Index(811), log_time, levels };
     let pledge = Duration::from_millis(500);
-    let question = ReadQuestion { boot: Boot(4), number: 90 };
+    let question = ReadIndexId { boot: Boot(4), number: 90 };
     let confirmed = Some((Index(812), log_time));
-    let snapshot = snapshot();
+    let snapshot = snapshot_id();
     vec![
-        ("pre_vote", Body::PreVote { candidate_term: Term(8), last: log_id(7, 812) }),
-        ("pre_vote_reply", Body::PreVoteReply { candidate_term: Term(8), granted: true }),
-        ("vote", Body::Vote { last: log_id(7, 812), transfer: false }),
-        ("vote_reply", Body::VoteReply { granted: true }),
+        ("pre_vote", MessageBody::PreVote { candidate_term: Term(8), last: log_id(7, 812) }),
+        ("pre_vote_reply", MessageBody::PreVoteReply { candidate_term: Term(8), granted: true }),
+        ("vote", MessageBody::Vote { last: log_id(7, 812), transfer: false }),
+        ("vote_reply", MessageBody::VoteReply { granted: true }),
         ("append", append(log_id(6, 810), Some(batch(&[(6, 811), (7, 812)])))),
         ("append without entries", append(log_id(7, 812), None)),
-        ("append_reply accepted", reply(AppendReply::Accepted { matched, durable })),
+        ("append_reply accepted", reply(AppendEntriesReply::Accepted { matched, durable })),
         (
             "append_reply conflict",
-            reply(AppendReply::Conflict { rejected: Index(810), hint: log_id(5, 799) }),
+            reply(AppendEntriesReply::Conflict { rejected: Index(810), hint: log_id(5, 799) }),
         ),
-        ("append_reply busy", reply(AppendReply::Busy { matched, durable })),
+        ("append_reply busy", reply(AppendEntriesReply::Busy { matched, durable })),
         ("heartbeat", heartbeat),
-        ("heartbeat_reply", Body::HeartbeatReply { round: Round(31), matched, durable, pledge }),
-        ("timeout_now", Body::TimeoutNow),
-        ("piece", Body::Piece(Chunk { snapshot, offset: 90, bytes: Bytes::from_static(b"state") })),
-        ("piece_reply has", Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Has(95) })),
-        ("piece_reply done", Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Done })),
-        ("read_index", Body::ReadIndex(question)),
-        ("read_index_reply", Body::ReadIndexReply { question, confirmed }),
-        ("read_index_reply refused", Body::ReadIndexReply { question, confirmed: None }),
+        (
+            "heartbeat_reply",
+            MessageBody::HeartbeatReply { round: Round(31), matched, durable, pledge },
+        ),
+        ("timeout_now", MessageBody::TimeoutNow),
+        (
+            "piece",
+            MessageBody::Piece(InstallSnapshot {
+                snapshot,
+                offset: 90,
+                bytes: Bytes::from_static(b"state"),
+            }),
+        ),
+        (
+            "piece_reply has",
+            MessageBody::PieceReply(InstallSnapshotReply {
+                snapshot,
+                receipt: SnapshotProgress::Has(95),
+            }),
+        ),
+        (
+            "piece_reply done",
+            MessageBody::PieceReply(InstallSnapshotReply {
+                snapshot,
+                receipt: SnapshotProgress::Done,
+            }),
+        ),
+        ("read_index", MessageBody::ReadIndex(question)),
+        ("read_index_reply", MessageBody::ReadIndexReply { question, confirmed }),
+        ("read_index_reply refused", MessageBody::ReadIndexReply { question, confirmed: None }),
     ]
 }
 
 pub(super) fn bootstrap_replies() -> Vec<(&'static str, BootstrapReply)> {
-    let offer = bootstrap_entry();
+    let entry = bootstrap_entry();
     let text = "the log holds more than a founding entry".to_owned();
     vec![
-        ("founding_reply stored", BootstrapReply::Stored { cluster: CLUSTER }),
-        ("founding_reply prefers", BootstrapReply::Prefers(offer)),
+        ("founding_reply stored", BootstrapReply::Stored { cluster: CLUSTER_ID }),
+        ("founding_reply prefers", BootstrapReply::Prefers(entry)),
         ("founding_reply refused", BootstrapReply::Refused { text }),
     ]
 }
@@ -171,7 +200,7 @@ fn requests() -> Vec<(&'static str, RequestBody)> {
     let scan =
         Bytes::from_static(b"\x02\0\x05\0\0\0user:\0\0\0\0\0\0\0\0\xff\xff\xff\xff\0\0\x10\0");
     let keys = Bytes::from_static(b"\x05\0\0\0user:\x05\0\0\0user;");
-    let all = Bytes::from_static(b"\0\0\0\0\0\0\0\0");
+    let all_keys = Bytes::from_static(b"\0\0\0\0\0\0\0\0");
     vec![
         ("request write", RequestBody::Write(command)),
         ("request read", RequestBody::Read { consistency: Consistency::Linearizable, query }),
@@ -180,31 +209,34 @@ fn requests() -> Vec<(&'static str, RequestBody)> {
         ("request ping", RequestBody::Ping),
         ("request take_snapshot", RequestBody::TakeSnapshot),
         ("request snapshots", RequestBody::Snapshots),
-        ("request snapshot_piece", RequestBody::SnapshotPiece { snapshot: snapshot(), offset: 90 }),
+        (
+            "request snapshot_piece",
+            RequestBody::SnapshotPiece { snapshot: snapshot_id(), offset: 90 },
+        ),
         (
             "request change_members",
-            RequestBody::ChangeMembers { expected: Index(812), members: members() },
+            RequestBody::ChangeMembers { expected: Index(812), members: sample_configuration() },
         ),
         (
             "request log",
-            RequestBody::Log(LogQuestion {
+            RequestBody::Log(LogRequest {
                 behind: vec![log_id(7, 805), log_id(6, 700)],
                 until: Some(log_id(7, 811)),
             }),
         ),
         ("request scan", RequestBody::Scan { consistency: Consistency::Linearizable, query: scan }),
         ("request watch", RequestBody::Watch { from: Some(Index(901)), keys }),
-        ("request watch from now on", RequestBody::Watch { from: None, keys: all }),
+        ("request watch from now on", RequestBody::Watch { from: None, keys: all_keys }),
     ]
 }
 
 /// A configuration with a voter and a learner.
-pub(super) fn members() -> Configuration {
+pub(super) fn sample_configuration() -> Configuration {
     Configuration::new(vec![member_info(1, MemberRole::Voter), member_info(4, MemberRole::Learner)])
 }
 
 fn replies() -> Vec<(&'static str, ReplyBody)> {
-    let put = Bytes::from_static(b"\x01\x03\0\0\0\0\0\0\0");
+    let put_response = Bytes::from_static(b"\x01\x03\0\0\0\0\0\0\0");
     let answer = Bytes::from_static(b"\x20\x01\0\0\0\0");
     let page = Bytes::from_static(
         b"\x21\x01\x06\0\0\0user:1\x03\0\0\0\0\0\0\0\x2c\x03\0\0\0\0\0\0\x03\x06\0\0\0user:2",
@@ -216,22 +248,29 @@ fn replies() -> Vec<(&'static str, ReplyBody)> {
     let leader = LeaderHint { id: node(2), term: Term(7), address: "10.0.0.2:3111".to_owned() };
     let (read_index, log_time) = (Index(900), LogTime(1_700_000_000_000_000_000));
     let heard_ago = Some(Duration::from_millis(3));
-    let refused = |code, leader, text: &str| ReplyBody::Refused { code, leader, text: text.into() };
+    let rejection =
+        |code, leader, text: &str| ReplyBody::Refused { code, leader, text: text.into() };
     vec![
-        ("reply done", ReplyBody::Done { at: log_id(7, 812), answer: put }),
+        ("reply done", ReplyBody::Done { at: log_id(7, 812), answer: put_response }),
         ("reply answer", ReplyBody::Answer { read_index, log_time, heard_ago, answer }),
-        ("reply refused", refused(RefusalCode::NotLeader, Some(leader), "node 2 leads in term 7")),
-        ("reply refused without leader", refused(RefusalCode::Busy, None, "busy")),
+        (
+            "reply refused",
+            rejection(RejectionCode::NotLeader, Some(leader), "node 2 leads in term 7"),
+        ),
+        ("reply refused without leader", rejection(RejectionCode::Busy, None, "busy")),
         ("reply unknown", ReplyBody::Unknown { text: "leadership was lost".to_owned() }),
         ("reply status", ReplyBody::Status(Box::new(status()))),
         ("reply transferred", ReplyBody::Transferred { leader: node(3), term: Term(8) }),
         ("reply pong", ReplyBody::Pong),
-        ("reply snapshots", ReplyBody::Snapshots(vec![KeptSnapshot { id: snapshot(), log_time }])),
+        (
+            "reply snapshots",
+            ReplyBody::Snapshots(vec![RetainedSnapshot { id: snapshot_id(), log_time }]),
+        ),
         ("reply piece", ReplyBody::Piece(Bytes::from_static(b"state"))),
         ("reply members", ReplyBody::Members { index: Index(813) }),
         (
             "reply log",
-            ReplyBody::Log(LogPart {
+            ReplyBody::Log(LogPage {
                 term: Term(7),
                 leads: true,
                 base: log_id(6, 700),
@@ -247,7 +286,7 @@ fn replies() -> Vec<(&'static str, ReplyBody)> {
 }
 
 pub(crate) fn status() -> StatusReply {
-    let offer = bootstrap_entry();
+    let entry = bootstrap_entry();
     let peer = PeerReport {
         member: member(2),
         connected: true,
@@ -257,8 +296,11 @@ pub(crate) fn status() -> StatusReply {
         round_trip: Some(Duration::from_micros(180)),
         heard_ago: Some(Duration::from_millis(4)),
     };
-    let awaited =
-        Awaited { id: node(3), address: "10.0.0.3:3111".to_owned(), why: "no answer".to_owned() };
+    let missing_node = MissingNode {
+        id: node(3),
+        address: "10.0.0.3:3111".to_owned(),
+        why: "no answer".to_owned(),
+    };
     let reason = HealthReason {
         code: "peer_down".to_owned(),
         node: Some(node(3)),
@@ -272,7 +314,7 @@ pub(crate) fn status() -> StatusReply {
         boot: Boot(4),
         uptime: Duration::from_secs(86_400),
         cluster_name: "raft".to_owned(),
-        cluster: Some(CLUSTER),
+        cluster: Some(CLUSTER_ID),
         epoch: Epoch(0),
         role: StatusRole::Leader,
         role_for: Duration::from_secs(3_600),
@@ -302,107 +344,117 @@ pub(crate) fn status() -> StatusReply {
         state_bytes: 71_000_000,
         clients: 12,
         configuration_index: Index(1),
-        configuration: offer.bootstrap().configuration.clone(),
+        configuration: entry.bootstrap().configuration.clone(),
         peers: vec![peer],
-        waits_for: vec![awaited],
+        waits_for: vec![missing_node],
         reasons: vec![reason],
     }
 }
 
 /// A frame of each kind: name, frames that the receiver accepts, bytes, decoded content.
-pub(super) fn frames() -> Vec<(&'static str, Traffic, Bytes, Incoming)> {
+pub(super) fn frames() -> Vec<(&'static str, TrafficKind, Bytes, DecodedFrame)> {
     let mut frames = Vec::new();
-    let mut add =
-        |name, traffic, incoming| frames.push((name, traffic, encode_again(&incoming), incoming));
-    for (name, body) in bodies() {
-        add(name, Traffic::Peers, Incoming::Message { term: Term(7), body });
+    let mut add = |name, traffic, frame| frames.push((name, traffic, encode_frame(&frame), frame));
+    for (name, body) in raft_messages() {
+        add(name, TrafficKind::Peers, DecodedFrame::Message { term: Term(7), body });
     }
     let (index, hash) = (Index(800), 0x0123_4567_89ab_cdef);
-    add("point_report", Traffic::Peers, Incoming::PointReport { index, hash });
+    add("point_report", TrafficKind::Peers, DecodedFrame::PointReport { index, hash });
     let leader = Member { id: node(2), incarnation: Incarnation(0x0f0e_0d0c) };
     let address = "10.0.0.2:3111".to_owned();
-    add("follows", Traffic::Peers, Incoming::Follows { leader, address });
-    add("founding", Traffic::Peers, Incoming::Founding(bootstrap_entry()));
+    add("follows", TrafficKind::Peers, DecodedFrame::Follows { leader, address });
+    add("founding", TrafficKind::Peers, DecodedFrame::Founding(bootstrap_entry()));
     for (name, reply) in bootstrap_replies() {
-        add(name, Traffic::Peers, Incoming::FoundingReply(reply));
+        add(name, TrafficKind::Peers, DecodedFrame::FoundingReply(reply));
     }
     for (name, body) in requests() {
-        add(name, Traffic::Requests, Incoming::Request(Request { id: 1, timeout_ms: 5_000, body }));
+        add(
+            name,
+            TrafficKind::Requests,
+            DecodedFrame::Request(Request { id: 1, timeout_ms: 5_000, body }),
+        );
     }
     for (name, body) in replies() {
-        add(name, Traffic::Replies, Incoming::Reply(Reply { id: 1, body }));
+        add(name, TrafficKind::Replies, DecodedFrame::Reply(Reply { id: 1, body }));
     }
-    add("goodbye", Traffic::Peers, Incoming::Goodbye("frame at offset 312: ...".to_owned()));
+    add(
+        "goodbye",
+        TrafficKind::Peers,
+        DecodedFrame::Goodbye("frame at offset 312: ...".to_owned()),
+    );
     frames
 }
 
 /// The whole frame of a message, entries included.
-pub(super) fn message_bytes(term: Term, body: &Body) -> Bytes {
-    encoded(|out| {
+pub(super) fn message_bytes(term: Term, body: &MessageBody) -> Bytes {
+    encode_to_bytes(|out| {
         encode_message(term, body, out);
-        if let Body::Append(Append { batch: Some(batch), .. }) = body {
+        if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = body {
             out.extend_from_slice(&batch.bytes());
         }
     })
 }
 
-pub(super) fn encoded(write: impl FnOnce(&mut BytesMut)) -> Bytes {
+pub(super) fn encode_to_bytes(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
-    write(&mut out);
+    encode(&mut out);
     out.freeze()
 }
 
 /// Encodes a decoded frame again.
-pub(super) fn encode_again(incoming: &Incoming) -> Bytes {
-    match incoming {
-        Incoming::Message { term, body } => message_bytes(*term, body),
-        Incoming::PointReport { index, hash } => {
-            encoded(|out| encode_checkpoint_report(*index, *hash, out))
+pub(super) fn encode_frame(frame: &DecodedFrame) -> Bytes {
+    match frame {
+        DecodedFrame::Message { term, body } => message_bytes(*term, body),
+        DecodedFrame::PointReport { index, hash } => {
+            encode_to_bytes(|out| encode_checkpoint_report(*index, *hash, out))
         }
-        Incoming::Follows { leader, address } => {
-            encoded(|out| encode_follows(*leader, address, out))
+        DecodedFrame::Follows { leader, address } => {
+            encode_to_bytes(|out| encode_leader_hint(*leader, address, out))
         }
-        Incoming::Founding(offer) => encoded(|out| encode_bootstrap(offer, out)),
-        Incoming::FoundingReply(reply) => encoded(|out| reply.encode(out)),
-        Incoming::Request(request) => encoded(|out| request.encode(out)),
-        Incoming::Reply(reply) => encoded(|out| reply.encode(out)),
-        Incoming::Goodbye(text) => encoded(|out| encode_goodbye(text, out)),
+        DecodedFrame::Founding(entry) => encode_to_bytes(|out| encode_bootstrap(entry, out)),
+        DecodedFrame::FoundingReply(reply) => encode_to_bytes(|out| reply.encode(out)),
+        DecodedFrame::Request(request) => encode_to_bytes(|out| request.encode(out)),
+        DecodedFrame::Reply(reply) => encode_to_bytes(|out| reply.encode(out)),
+        DecodedFrame::Goodbye(text) => encode_to_bytes(|out| encode_goodbye(text, out)),
     }
 }
 
 /// A frame with this kind and body, made as docs/wire-protocol.md says and not by the code under
 /// test.
-pub(super) fn frame_by_hand(kind: u8, body: &[u8]) -> Vec<u8> {
+pub(super) fn build_raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut frame = (10 + body.len() as u32).to_le_bytes().to_vec();
-    let covered = if kind == 5 { body.len().min(32) } else { body.len() };
-    let mut summed = frame.clone();
-    summed.extend([kind, 0]);
-    summed.extend(&body[..covered]);
-    frame.extend(crc32fast::hash(&summed).to_le_bytes());
+    let checksummed_len = if kind == 5 { body.len().min(32) } else { body.len() };
+    let mut checksum_input = frame.clone();
+    checksum_input.extend([kind, 0]);
+    checksum_input.extend(&body[..checksummed_len]);
+    frame.extend(crc32fast::hash(&checksum_input).to_le_bytes());
     frame.extend([kind, 0]);
     frame.extend(body);
     frame
 }
 
 /// Reads the only frame of `stream` and decodes it. `Ok(None)`: the frame isn't complete.
-pub(super) fn read_one(traffic: Traffic, stream: &[u8]) -> Result<Option<Incoming>, WireError> {
-    let mut reader = filled(FrameReader::after_handshake(traffic), stream);
-    reader.frame()?.map(|frame| frame.decode()).transpose()
+pub(super) fn decode_frame(
+    traffic: TrafficKind,
+    stream: &[u8],
+) -> Result<Option<DecodedFrame>, WireError> {
+    let mut reader = fill_reader(FrameReader::after_handshake(traffic), stream);
+    reader.next_frame()?.map(|frame| frame.decode()).transpose()
 }
 
 pub(super) fn read_hello(stream: &[u8]) -> Result<Option<Hello>, WireError> {
-    filled(FrameReader::accepting(), stream).hello()
+    fill_reader(FrameReader::inbound(), stream).read_hello()
 }
 
-pub(super) fn read_answer(
-    purpose: Purpose,
+pub(super) fn read_hello_reply(
+    kind: ConnectionKind,
     stream: &[u8],
-) -> Result<Option<HelloAnswer>, WireError> {
-    filled(FrameReader::calling(purpose), stream).answer()
+) -> Result<Option<HelloReply>, WireError> {
+    fill_reader(FrameReader::outbound(kind), stream).read_hello_reply()
 }
 
 /// The reader after it has read all of `stream`.
-pub(super) fn filled(mut reader: FrameReader, mut stream: &[u8]) -> FrameReader {
+pub(super) fn fill_reader(mut reader: FrameReader, mut stream: &[u8]) -> FrameReader {
     reader.fill(&mut stream, usize::MAX).unwrap();
     reader
 }

@@ -4,48 +4,49 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_consensus::{Config, Raft};
-use raft_kv_server::STORE;
+use raft_kv_server::KV_STORE;
 use raft_model::{
     Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, LogTime, Member,
     MemberInfo, MemberRole, NodeId, Time,
 };
-use raft_server::driver::{About, Limits, Setup, SnapshotRules};
+use raft_server::driver::{DriverSetup, NodeLimits, NodeMetadata, SnapshotPolicy};
 use raft_state::kv::{FEATURE_LEVEL, Settings};
 use raft_storage::{
-    Directory, Disk, OpenOptions, Opened, Recovered, SnapshotSink, StorageError, SyncMode,
+    Disk, OpenOptions, OpenOutcome, RecoveredStorage, SnapshotSink, StorageDirectory, StorageError,
+    SyncMode,
 };
 use raft_wire::StorageKind;
 
 /// Snapshots are only taken on request.
-pub const ON_REQUEST: SnapshotRules = SnapshotRules {
+pub const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
     min_log_bytes: u64::MAX,
     log_ratio: 1,
     max_age: Duration::MAX,
     max_lag_bytes: 0,
 };
 
-pub fn id(number: u16) -> NodeId {
-    NodeId::new(number).expect("nodes are counted from 1")
+pub fn id(node_id: u16) -> NodeId {
+    NodeId::new(node_id).expect("nodes are counted from 1")
 }
 
-pub fn member(number: u16) -> Member {
-    Member { id: id(number), incarnation: Incarnation(1000 + u128::from(number)) }
+pub fn member(node_id: u16) -> Member {
+    Member { id: id(node_id), incarnation: Incarnation(1000 + u128::from(node_id)) }
 }
 
-pub fn voter(number: u16) -> MemberInfo {
+pub fn voter(node_id: u16) -> MemberInfo {
     MemberInfo {
-        id: id(number),
-        incarnation: Some(member(number).incarnation),
+        id: id(node_id),
+        incarnation: Some(member(node_id).incarnation),
         standing: MemberRole::Voter,
-        address: format!("host{number}:3111"),
+        address: format!("host{node_id}:3111"),
     }
 }
 
-pub fn options(number: u16, segment_bytes: u64) -> OpenOptions {
+pub fn open_options(node_id: u16, segment_bytes: u64) -> OpenOptions {
     OpenOptions {
-        node: id(number),
-        incarnation: member(number).incarnation,
-        seed: u64::from(number),
+        node: id(node_id),
+        incarnation: member(node_id).incarnation,
+        seed: u64::from(node_id),
         segment_bytes,
         sync: SyncMode::Always,
         min_free_bytes: 0,
@@ -53,68 +54,76 @@ pub fn options(number: u16, segment_bytes: u64) -> OpenOptions {
 }
 
 /// Opens the directory of a lone node that has no snapshot.
-pub fn open<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> Recovered<D> {
-    let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
-    formed(Directory::open(disk, path, options, &mut sinks), 1)
+pub fn open_storage<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> RecoveredStorage<D> {
+    let mut new_sink = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
+    ensure_bootstrapped(StorageDirectory::open(disk, path, options, &mut new_sink), 1)
 }
 
 /// Gives a new directory the first entry of a cluster with this many nodes.
-pub fn formed<D: Disk>(opened: Result<Opened<D>, StorageError>, nodes: u16) -> Recovered<D> {
-    let unformed = match opened.expect("the disk is good") {
-        Opened::Unformed(unformed) => unformed,
-        Opened::Formed(recovered) => return *recovered,
+pub fn ensure_bootstrapped<D: Disk>(
+    opened: Result<OpenOutcome<D>, StorageError>,
+    node_count: u16,
+) -> RecoveredStorage<D> {
+    let empty_dir = match opened.expect("the disk is good") {
+        OpenOutcome::Empty(empty_dir) => empty_dir,
+        OpenOutcome::Recovered(recovered) => return *recovered,
     };
     let bootstrap = Bootstrap {
         cluster: ClusterId(7),
         epoch: Epoch(1),
         founder: id(1),
         name: "raft".to_owned(),
-        configuration: Configuration::new((1..=nodes).map(voter).collect()),
+        configuration: Configuration::new((1..=node_count).map(voter).collect()),
         settings: Settings::default().encode(),
         restored: None,
     };
     let entry = BootstrapEntry::make(bootstrap, LogTime(1_000_000_000));
-    unformed.bootstrap(&entry).expect("the disk is good")
+    empty_dir.bootstrap(&entry).expect("the disk is good")
 }
 
-pub fn config(number: u16) -> Config {
-    Config::new(member(number))
+pub fn raft_config(node_id: u16) -> Config {
+    Config::new(member(node_id))
 }
 
 /// The setup of a node with an empty store.
-pub fn setup<D: Disk>(of: &Recovered<D>, config: Config, now: Time, seed: u64) -> Setup {
-    let number = config.me.id.number();
-    let about = About {
-        me: config.me,
-        label: number.to_string(),
-        address: voter(number).address,
+pub fn setup<D: Disk>(
+    storage: &RecoveredStorage<D>,
+    config: Config,
+    now: Time,
+    seed: u64,
+) -> DriverSetup {
+    let node_id = config.local_member.id.number();
+    let metadata = NodeMetadata {
+        local_member: config.local_member,
+        label: node_id.to_string(),
+        address: voter(node_id).address,
         version: "0".to_owned(),
         feature_level: FEATURE_LEVEL,
-        boot: of.restored.boot,
+        boot: storage.initial_state.boot,
         cluster_name: "raft".to_owned(),
-        cluster: of.cluster,
-        epoch: of.epoch,
+        cluster: storage.cluster,
+        epoch: storage.epoch,
         storage: StorageKind::Synced,
         election_timeout: config.election_timeout,
-        log_bytes: of.log_bytes,
+        log_bytes: storage.log_bytes,
         segments: 1,
     };
-    let limits = Limits {
+    let limits = NodeLimits {
         max_value_bytes: 64 << 10,
         max_script_time: Duration::from_secs(2),
         request_timeout: Duration::from_secs(10),
-        history_bytes: config.recent_bytes as usize,
+        history_bytes: config.max_cache_bytes as usize,
         max_memory: None,
         excess_memory: None,
     };
-    Setup {
-        about,
+    DriverSetup {
+        node_info: metadata,
         limits,
-        bootstrap: of.bootstrap.clone(),
-        raft: Raft::new(config, of.restored.clone(), now, seed),
-        machine: STORE.empty(),
+        bootstrap: storage.bootstrap.clone(),
+        raft: Raft::new(config, storage.initial_state.clone(), now, seed),
+        machine: KV_STORE.empty(),
         max_batch_bytes: 4 << 20,
-        snapshot_rules: ON_REQUEST,
+        snapshot_rules: MANUAL_SNAPSHOTS,
         snapshots: Vec::new(),
     }
 }

@@ -13,8 +13,8 @@ use raft_model::{
     StartNumber, Term,
 };
 use raft_wire::{
-    FrameReader, Hello, HelloAnswer, HelloRefusal, Incoming, PROTOCOL, Party, Reply, ReplyBody,
-    Request, StatusReply, StatusRole, StorageKind, Verdict, encode_goodbye,
+    DecodedFrame, FrameReader, Hello, HelloRejection, HelloReply, HelloResult, PROTOCOL_VERSIONS,
+    PeerInfo, Reply, ReplyBody, Request, StatusReply, StatusRole, StorageKind, encode_goodbye,
 };
 
 use crate::driver_setup::{member, voter};
@@ -26,31 +26,31 @@ pub enum Reaction {
     /// Replies to this request only after the next one's reply.
     ReplyLater(ReplyBody),
     /// Says goodbye after this reply, and closes the connection.
-    Last(ReplyBody),
+    ReplyThenGoodbye(ReplyBody),
     /// Never replies.
-    Silence,
+    Ignore,
     /// Closes the connection.
-    Cut,
+    Disconnect,
     /// Closes the connection after this reply, without a goodbye.
-    CutAfter(ReplyBody),
+    ReplyThenDisconnect(ReplyBody),
     /// Closes the connection in the middle of this reply.
-    CutIn(ReplyBody),
+    DisconnectMidReply(ReplyBody),
 }
 
 /// An accepted connection: its socket, or a TLS session over it.
-pub trait Stream: Read + Write {}
+pub trait AcceptedStream: Read + Write {}
 
-impl<S: Read + Write> Stream for S {}
+impl<S: Read + Write> AcceptedStream for S {}
 
 /// A node that does what a test says.
 pub struct FakeNode {
     port: u16,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
 }
 
 /// What the test and the node's threads share.
 #[derive(Default)]
-struct Shared {
+struct SharedState {
     hellos: Mutex<Vec<Hello>>,
     requests: Mutex<Vec<Request>>,
     stop: AtomicBool,
@@ -59,43 +59,43 @@ struct Shared {
 
 impl FakeNode {
     pub fn start(handler: impl FnMut(&Request) -> Reaction + Send + 'static) -> FakeNode {
-        FakeNode::start_at(0, None, handler)
+        FakeNode::start_on_port(0, None, handler)
     }
 
     /// A node that refuses every connection.
-    pub fn refusing(code: HelloRefusal) -> FakeNode {
-        FakeNode::start_at(0, Some(code), |_| Reaction::Silence)
+    pub fn rejecting(code: HelloRejection) -> FakeNode {
+        FakeNode::start_on_port(0, Some(code), |_| Reaction::Ignore)
     }
 
-    pub fn start_at(
+    pub fn start_on_port(
         port: u16,
-        refusal: Option<HelloRefusal>,
+        rejection: Option<HelloRejection>,
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
     ) -> FakeNode {
-        FakeNode::accepting(port, refusal, |socket| Box::new(socket), handler)
+        FakeNode::start_with_acceptor(port, rejection, |socket| Box::new(socket), handler)
     }
 
     /// A node with other streams than plain sockets.
-    pub fn accepting(
+    pub fn start_with_acceptor(
         port: u16,
-        refusal: Option<HelloRefusal>,
-        accept: impl Fn(TcpStream) -> Box<dyn Stream> + Send + Sync + 'static,
+        rejection: Option<HelloRejection>,
+        accept: impl Fn(TcpStream) -> Box<dyn AcceptedStream> + Send + Sync + 'static,
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
     ) -> FakeNode {
         raft_test_support::deadline::start();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         let node = FakeNode { port: listener.local_addr().unwrap().port(), shared: Arc::default() };
-        let parts = Arc::new((Arc::clone(&node.shared), accept, Mutex::new(handler)));
+        let context = Arc::new((Arc::clone(&node.shared), accept, Mutex::new(handler)));
         thread::spawn(move || {
             for socket in listener.incoming() {
-                let (socket, parts) = (socket.unwrap(), Arc::clone(&parts));
-                if parts.0.stop.load(Ordering::SeqCst) {
+                let (socket, context) = (socket.unwrap(), Arc::clone(&context));
+                if context.0.stop.load(Ordering::SeqCst) {
                     return;
                 }
-                parts.0.streams.lock().unwrap().push(socket.try_clone().unwrap());
+                context.0.streams.lock().unwrap().push(socket.try_clone().unwrap());
                 thread::spawn(move || {
-                    let (shared, accept, handler) = &*parts;
-                    let _ = serve(accept(socket.try_clone().unwrap()), refusal, shared, handler);
+                    let (shared, accept, handler) = &*context;
+                    let _ = serve(accept(socket.try_clone().unwrap()), rejection, shared, handler);
                     let _ = socket.shutdown(Shutdown::Both);
                 });
             }
@@ -108,7 +108,7 @@ impl FakeNode {
     }
 
     /// How many requests have arrived.
-    pub fn count(&self) -> usize {
+    pub fn request_count(&self) -> usize {
         self.shared.requests.lock().unwrap().len()
     }
 
@@ -126,11 +126,11 @@ impl FakeNode {
         self.shared.stop.store(true, Ordering::SeqCst);
         // The accepting thread checks the flag when it wakes up.
         drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
-        self.cut();
+        self.close_connections();
     }
 
     /// Stops like a node that shuts down.
-    pub fn leave(&self) {
+    pub fn shut_down(&self) {
         let mut goodbye = BytesMut::new();
         encode_goodbye("the node has stopped", &mut goodbye);
         for mut stream in self.shared.streams.lock().unwrap().iter() {
@@ -140,7 +140,7 @@ impl FakeNode {
     }
 
     /// Closes every connection.
-    pub fn cut(&self) {
+    pub fn close_connections(&self) {
         for stream in self.shared.streams.lock().unwrap().drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
@@ -155,49 +155,52 @@ impl Drop for FakeNode {
 
 /// Serves a connection until the node closes it or it is lost.
 fn serve(
-    stream: Box<dyn Stream>,
-    refusal: Option<HelloRefusal>,
-    shared: &Shared,
+    stream: Box<dyn AcceptedStream>,
+    rejection: Option<HelloRejection>,
+    shared: &SharedState,
     handler: &Mutex<impl FnMut(&Request) -> Reaction>,
 ) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(64 << 10, stream);
-    let (mut reader, mut later, mut greeted) = (FrameReader::accepting(), BytesMut::new(), false);
+    let (mut reader, mut deferred_replies, mut handshake_done) =
+        (FrameReader::inbound(), BytesMut::new(), false);
     // The reader takes only what has arrived, since a further read might wait for nothing.
-    while let arrived @ 1.. = stream.fill_buf()?.len() {
-        reader.fill(&mut stream, arrived)?;
-        if !greeted {
+    while let available @ 1.. = stream.fill_buf()?.len() {
+        reader.fill(&mut stream, available)?;
+        if !handshake_done {
             // Like a node, it closes a connection that begins with something else.
-            let Some(hello) = reader.hello().map_err(io::Error::other)? else { continue };
+            let Some(hello) = reader.read_hello().map_err(io::Error::other)? else { continue };
             let mut out = BytesMut::new();
-            answer(&hello, refusal).encode(&mut out);
+            hello_reply(&hello, rejection).encode(&mut out);
             shared.hellos.lock().unwrap().push(hello);
             stream.get_mut().write_all(&out)?;
-            greeted = true;
+            handshake_done = true;
         }
-        while let Some(frame) = reader.frame().unwrap() {
-            let Incoming::Request(request) = frame.decode().unwrap() else { panic!("no request") };
+        while let Some(frame) = reader.next_frame().unwrap() {
+            let DecodedFrame::Request(request) = frame.decode().unwrap() else {
+                panic!("no request")
+            };
             shared.requests.lock().unwrap().push(request.clone());
             let reaction = (handler.lock().unwrap())(&request);
             let (id, mut out) = (request.id, BytesMut::new());
             match reaction {
                 Reaction::Reply(body) => {
                     Reply { id, body }.encode(&mut out);
-                    out.unsplit(later.split());
+                    out.unsplit(deferred_replies.split());
                     stream.get_mut().write_all(&out)?;
                 }
-                Reaction::ReplyLater(body) => Reply { id, body }.encode(&mut later),
-                Reaction::Silence => {}
-                Reaction::Last(body) => {
+                Reaction::ReplyLater(body) => Reply { id, body }.encode(&mut deferred_replies),
+                Reaction::Ignore => {}
+                Reaction::ReplyThenGoodbye(body) => {
                     Reply { id, body }.encode(&mut out);
                     encode_goodbye("it has too many clients", &mut out);
                     return stream.get_mut().write_all(&out);
                 }
-                Reaction::Cut => return Ok(()),
-                Reaction::CutAfter(body) => {
+                Reaction::Disconnect => return Ok(()),
+                Reaction::ReplyThenDisconnect(body) => {
                     Reply { id, body }.encode(&mut out);
                     return stream.get_mut().write_all(&out);
                 }
-                Reaction::CutIn(body) => {
+                Reaction::DisconnectMidReply(body) => {
                     Reply { id, body }.encode(&mut out);
                     return stream.get_mut().write_all(&out[..out.len() / 2]);
                 }
@@ -207,11 +210,11 @@ fn serve(
     Ok(())
 }
 
-fn answer(hello: &Hello, refusal: Option<HelloRefusal>) -> HelloAnswer {
+fn hello_reply(hello: &Hello, rejection: Option<HelloRejection>) -> HelloReply {
     let member = Member { id: NodeId::new(1).unwrap(), incarnation: Incarnation(7) };
-    HelloAnswer {
-        party: Party {
-            protocol: PROTOCOL,
+    HelloReply {
+        party: PeerInfo {
+            protocol: PROTOCOL_VERSIONS,
             features: hello.party.features,
             cluster: Some(ClusterId(5)),
             epoch: Epoch(1),
@@ -227,17 +230,17 @@ fn answer(hello: &Hello, refusal: Option<HelloRefusal>) -> HelloAnswer {
         },
         to: hello.to,
         purpose: hello.purpose,
-        verdict: match refusal {
-            None => Verdict::Accepted { protocol: 1, feature_level: 1 },
+        verdict: match rejection {
+            None => HelloResult::Accepted { protocol: 1, feature_level: 1 },
             Some(code) => {
-                Verdict::Refused { code, index: Index(0), text: code.meaning().to_owned() }
+                HelloResult::Refused { code, index: Index(0), text: code.meaning().to_owned() }
             }
         },
     }
 }
 
 /// The status of node 1, which leads a new cluster of three.
-pub fn status() -> StatusReply {
+pub fn leader_status() -> StatusReply {
     StatusReply {
         node: member(1),
         label: "A".to_owned(),

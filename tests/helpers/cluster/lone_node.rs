@@ -5,11 +5,11 @@ use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_kv_server::STORE;
+use raft_kv_server::KV_STORE;
 use raft_model::NodeId;
 use raft_ops::config::{self, Overrides};
-pub use raft_server::Begin;
-use raft_server::{Exit, Start, run};
+pub use raft_server::BootstrapMode;
+use raft_server::{ExitReason, StartOptions, run};
 pub use raft_test_support::deadline;
 use socket2::{Domain, Socket, Type};
 
@@ -19,15 +19,15 @@ pub fn free_port() -> u16 {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be made");
     // Otherwise the node couldn't use the same port.
     socket.set_reuse_address(true).expect("it can be set");
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    socket.bind(&any.into()).expect("there is a free port");
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    socket.bind(&any_port.into()).expect("there is a free port");
     let address = socket.local_addr().expect("it is bound");
     std::mem::forget(socket);
     address.as_socket().expect("it has a port").port()
 }
 
 /// A raft.ini with one voter in memory at this port, and further lines in `[Nodes]` and after it.
-pub fn file(port: u16, nodes: &str, sections: &str) -> String {
+pub fn config_text(port: u16, nodes: &str, sections: &str) -> String {
     format!(
         "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
          HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
@@ -36,24 +36,33 @@ pub fn file(port: u16, nodes: &str, sections: &str) -> String {
 }
 
 /// Starts a cluster of one node, in memory, on a free port. It serves three clients at most.
-pub fn start() -> (SocketAddr, JoinHandle<Exit>) {
-    start_from(&file(free_port(), "", "[Client]\nMaxConnections = 3\n"), Begin::Together)
+pub fn start() -> (SocketAddr, JoinHandle<ExitReason>) {
+    start_with_config(
+        &config_text(free_port(), "", "[Client]\nMaxConnections = 3\n"),
+        BootstrapMode::AllNodes,
+    )
 }
 
 /// Starts node 1 of this raft.ini.
-pub fn start_from(file: &str, begin: Begin) -> (SocketAddr, JoinHandle<Exit>) {
+pub fn start_with_config(
+    config_text: &str,
+    start_mode: BootstrapMode,
+) -> (SocketAddr, JoinHandle<ExitReason>) {
     deadline::start();
     let environment: [(&str, &str); 0] = [];
-    let loaded = config::parse("raft.ini", file.as_bytes(), &Overrides::default(), environment)
-        .expect("it works");
-    let (started, listening) = channel();
-    let me = NodeId::new(1).expect("not 0");
+    let loaded =
+        config::parse("raft.ini", config_text.as_bytes(), &Overrides::default(), environment)
+            .expect("it works");
+    let (address_tx, address_rx) = channel();
+    let local_id = NodeId::new(1).expect("not 0");
     let node = thread::spawn(move || {
-        run(Start {
-            begin,
-            banner: Box::new(move |banner| started.send(banner.listening).expect("it works")),
-            ..Start::new(STORE, loaded, me, "raft.ini".into(), Overrides::default())
+        run(StartOptions {
+            bootstrap_mode: start_mode,
+            on_started: Box::new(move |banner| {
+                address_tx.send(banner.listen_address).expect("it works")
+            }),
+            ..StartOptions::new(KV_STORE, loaded, local_id, "raft.ini".into(), Overrides::default())
         })
     });
-    (listening.recv_timeout(Duration::from_secs(20)).expect("the node starts"), node)
+    (address_rx.recv_timeout(Duration::from_secs(20)).expect("the node starts"), node)
 }

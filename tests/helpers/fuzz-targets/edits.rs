@@ -1,12 +1,12 @@
 //! Turns an input into changes of files: a sequence of edits of a few bytes each.
 
-use super::directory::Files;
+use super::directory::FileMap;
 
 /// The bytes of an input, read from the front. After the end there are zeros.
-pub(crate) struct Script<'a>(pub(crate) &'a [u8]);
+pub(crate) struct InputReader<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Script<'a> {
-    pub(crate) fn is_over(&self) -> bool {
+impl<'a> InputReader<'a> {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -28,128 +28,134 @@ impl<'a> Script<'a> {
 }
 
 /// The offsets near which a file has its fields.
-pub(crate) type Places = fn(name: &str, contents: &[u8]) -> Vec<usize>;
+pub(crate) type FieldOffsetsFn = fn(name: &str, contents: &[u8]) -> Vec<usize>;
 
 /// The most edits of one input. With more, each input takes long and finds less.
 const MAX_EDITS: usize = 16;
 
 /// The most bytes that a file grows by in one edit.
-const MAX_GROWTH: usize = 4096;
+const MAX_GROWTH_BYTES: usize = 4096;
 
 /// Numbers at the limits of what fields may contain.
-const NUMBERS: &[u64] = &[0, 1, 2, 1 << 32, (1 << 62) - 1, 1 << 62, (1 << 62) + 1, u64::MAX];
+const BOUNDARY_VALUES: &[u64] =
+    &[0, 1, 2, 1 << 32, (1 << 62) - 1, 1 << 62, (1 << 62) + 1, u64::MAX];
 
 /// Carries out the edits of an input.
-pub(crate) fn edit(files: &mut Files, places: Places, script: &mut Script<'_>) {
+pub(crate) fn apply_edits(
+    files: &mut FileMap,
+    field_offsets: FieldOffsetsFn,
+    input: &mut InputReader<'_>,
+) {
     let names: Vec<String> = files.keys().cloned().collect();
     for _ in 0..MAX_EDITS {
-        if script.is_over() {
+        if input.is_empty() {
             return;
         }
-        let operation = script.u8();
-        let name = names[usize::from(script.u8()) % names.len()].clone();
+        let operation = input.u8();
+        let name = names[usize::from(input.u8()) % names.len()].clone();
         let Some(contents) = files.get_mut(&name) else { continue };
-        let at = place(places(&name, contents), contents.len(), script);
+        let offset = pick_offset(field_offsets(&name, contents), contents.len(), input);
         match operation % 11 {
             0 => {
-                let length = usize::from(script.u8());
-                store(contents, at, script.take(length));
+                let length = usize::from(input.u8());
+                overwrite(contents, offset, input.take(length));
             }
             1 => {
-                let bit = script.u8();
-                if let Some(byte) = contents.get_mut(at) {
+                let bit = input.u8();
+                if let Some(byte) = contents.get_mut(offset) {
                     *byte ^= 1 << (bit % 8);
                 }
             }
             2 => {
-                let length = usize::from(script.u16());
-                let end = at.saturating_add(length).min(contents.len());
-                contents[at..end].fill(0);
+                let length = usize::from(input.u16());
+                let end = offset.saturating_add(length).min(contents.len());
+                contents[offset..end].fill(0);
             }
-            3 => contents.truncate(at),
-            4 => copy(files, &names, &name, at, places, script),
+            3 => contents.truncate(offset),
+            4 => copy_bytes(files, &names, &name, offset, field_offsets, input),
             5 => drop(files.remove(&name)),
             6 => {
-                let length = usize::from(script.u16()) % MAX_GROWTH;
-                contents.splice(at..at, std::iter::repeat_n(0, length));
+                let length = usize::from(input.u16()) % MAX_GROWTH_BYTES;
+                contents.splice(offset..offset, std::iter::repeat_n(0, length));
             }
-            7 => rename(files, &names, &name, script),
+            7 => rename_file(files, &names, &name, input),
             8 => {
-                let number = NUMBERS[usize::from(script.u8()) % NUMBERS.len()];
-                let width = 1 << (script.u8() % 4);
-                store(contents, at, &number.to_le_bytes()[..width]);
+                let value = BOUNDARY_VALUES[usize::from(input.u8()) % BOUNDARY_VALUES.len()];
+                let width = 1 << (input.u8() % 4);
+                overwrite(contents, offset, &value.to_le_bytes()[..width]);
             }
-            9 => add(contents, at, script),
+            9 => add_to_integer(contents, offset, input),
             _ => {
-                let length = usize::from(script.u16());
-                let end = at.saturating_add(length).min(contents.len());
-                contents.drain(at..end);
+                let length = usize::from(input.u16());
+                let end = offset.saturating_add(length).min(contents.len());
+                contents.drain(offset..end);
             }
         }
     }
 }
 
 /// An offset: that of a field, or a random one.
-fn place(places: Vec<usize>, length: usize, script: &mut Script<'_>) -> usize {
-    let (which, delta) = (usize::from(script.u8()), usize::from(script.u8()));
-    let at = match which {
-        255 => delta << 8 | usize::from(script.u8()),
-        _ if places.is_empty() => delta,
-        _ => places[which % places.len()] + delta,
+fn pick_offset(field_offsets: Vec<usize>, length: usize, input: &mut InputReader<'_>) -> usize {
+    let (selector, delta) = (usize::from(input.u8()), usize::from(input.u8()));
+    let offset = match selector {
+        255 => delta << 8 | usize::from(input.u8()),
+        _ if field_offsets.is_empty() => delta,
+        _ => field_offsets[selector % field_offsets.len()] + delta,
     };
-    at.min(length)
+    offset.min(length)
 }
 
-fn store(contents: &mut [u8], at: usize, bytes: &[u8]) {
-    let length = bytes.len().min(contents.len() - at);
-    contents[at..at + length].copy_from_slice(&bytes[..length]);
+fn overwrite(contents: &mut [u8], offset: usize, bytes: &[u8]) {
+    let length = bytes.len().min(contents.len() - offset);
+    contents[offset..offset + length].copy_from_slice(&bytes[..length]);
 }
 
 /// Adds a small number to the number at this place.
-fn add(contents: &mut [u8], at: usize, script: &mut Script<'_>) {
-    let (by, width) = (script.u8().cast_signed(), 1 << (script.u8() % 4));
-    let Some(field) = contents.get_mut(at..at + width) else { return };
-    let mut number = [0; 8];
-    number[..width].copy_from_slice(field);
-    let number = u64::from_le_bytes(number).wrapping_add_signed(i64::from(by));
-    field.copy_from_slice(&number.to_le_bytes()[..width]);
+fn add_to_integer(contents: &mut [u8], offset: usize, input: &mut InputReader<'_>) {
+    let (delta, width) = (input.u8().cast_signed(), 1 << (input.u8() % 4));
+    let Some(field) = contents.get_mut(offset..offset + width) else { return };
+    let mut value = [0; 8];
+    value[..width].copy_from_slice(field);
+    let value = u64::from_le_bytes(value).wrapping_add_signed(i64::from(delta));
+    field.copy_from_slice(&value.to_le_bytes()[..width]);
 }
 
 /// Copies bytes of any file to this place.
-fn copy(
-    files: &mut Files,
+fn copy_bytes(
+    files: &mut FileMap,
     names: &[String],
     to: &str,
-    at: usize,
-    places: Places,
-    script: &mut Script<'_>,
+    offset: usize,
+    field_offsets: FieldOffsetsFn,
+    input: &mut InputReader<'_>,
 ) {
-    let from = &names[usize::from(script.u8()) % names.len()];
+    let from = &names[usize::from(input.u8()) % names.len()];
     let Some(source) = files.get(from) else { return };
-    let start = place(places(from, source), source.len(), script);
-    let end = (start + usize::from(script.u16())).min(source.len());
+    let start = pick_offset(field_offsets(from, source), source.len(), input);
+    let end = (start + usize::from(input.u16())).min(source.len());
     let bytes = source[start..end].to_vec();
     let contents = files.get_mut(to).expect("it was there");
-    let end = (at + bytes.len()).min(contents.len());
-    contents.splice(at..end, bytes);
+    let end = (offset + bytes.len()).min(contents.len());
+    contents.splice(offset..end, bytes);
 }
 
 /// Renames a file to the name of another one, or to one with a special meaning.
-fn rename(files: &mut Files, names: &[String], from: &str, script: &mut Script<'_>) {
-    let (stem, end) = from.rsplit_once('.').unwrap_or((from, ""));
-    let to = match script.u8() % 5 {
-        0 => names[usize::from(script.u8()) % names.len()].clone(),
+fn rename_file(files: &mut FileMap, names: &[String], from: &str, input: &mut InputReader<'_>) {
+    let (stem, extension) = from.rsplit_once('.').unwrap_or((from, ""));
+    let to = match input.u8() % 5 {
+        0 => names[usize::from(input.u8()) % names.len()].clone(),
         1 => format!("{stem}.tmp"),
         2 => format!("{stem}.bad"),
         3 => format!("{stem}.part"),
         _ => {
             // Changes one digit of the name.
-            let digits: Vec<usize> =
-                (0..stem.len()).filter(|at| stem.as_bytes()[*at].is_ascii_digit()).collect();
+            let digits: Vec<usize> = (0..stem.len())
+                .filter(|offset| stem.as_bytes()[*offset].is_ascii_digit())
+                .collect();
             let Some(last) = digits.len().checked_sub(1) else { return };
-            let at = digits[last - usize::from(script.u8()) % (last + 1)];
-            let digit = script.u8() % 10;
-            format!("{}{digit}{}.{end}", &stem[..at], &stem[at + 1..])
+            let offset = digits[last - usize::from(input.u8()) % (last + 1)];
+            let digit = input.u8() % 10;
+            format!("{}{digit}{}.{extension}", &stem[..offset], &stem[offset + 1..])
         }
     };
     if let Some(contents) = files.remove(from) {

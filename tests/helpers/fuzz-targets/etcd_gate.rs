@@ -1,6 +1,6 @@
 //! What clients of etcd send to the gate.
 
-use raft_gate::fuzzing::{EtcdProtocol, read_etcd};
+use raft_gate::fuzzing::{EtcdProtocol, parse_etcd_stream};
 use serde_json::{Deserializer, Map, Value};
 
 use super::assert_printable;
@@ -9,37 +9,38 @@ use super::assert_printable;
 ///
 /// The input: the type of the requests (1 byte), into how long pieces the body is cut (1 byte), and the body.
 pub fn etcd_grpc(input: &[u8]) {
-    read_body(EtcdProtocol::Grpc, input);
+    check_body(EtcdProtocol::Grpc, input);
 }
 
 /// Reads the body of a call in JSON. The input is that of [`etcd_grpc`].
 pub fn etcd_json(input: &[u8]) {
-    read_body(EtcdProtocol::Json, input);
+    check_body(EtcdProtocol::Json, input);
 }
 
-fn read_body(protocol: EtcdProtocol, input: &[u8]) {
-    let [request_type, length, body @ ..] = input else { return };
-    let read_whole =
-        |protocol, bytes: &[u8]| read_etcd(*request_type, protocol, bytes, bytes.len().max(1));
-    let whole = read_whole(protocol, body);
-    let in_pieces = read_etcd(*request_type, protocol, body, 1 + usize::from(*length));
-    assert_eq!(whole, in_pieces, "it depends on how it is cut");
-    let messages = match whole {
+fn check_body(protocol: EtcdProtocol, input: &[u8]) {
+    let [request_type, chunk_size, body @ ..] = input else { return };
+    let read_unchunked = |protocol, bytes: &[u8]| {
+        parse_etcd_stream(*request_type, protocol, bytes, bytes.len().max(1))
+    };
+    let unchunked = read_unchunked(protocol, body);
+    let chunked = parse_etcd_stream(*request_type, protocol, body, 1 + usize::from(*chunk_size));
+    assert_eq!(unchunked, chunked, "it depends on how it is cut");
+    let messages = match unchunked {
         Ok(messages) => messages,
-        Err(problem) => return assert_printable(&problem.text),
+        Err(error) => return assert_printable(&error.message),
     };
     if protocol == EtcdProtocol::Json
-        && let Some(objects) = count_objects(body)
+        && let Some(object_count) = count_objects(body)
     {
-        assert_eq!(messages.len(), objects, "the end of an object was missed");
+        assert_eq!(messages.len(), object_count, "the end of an object was missed");
     }
     for message in messages {
-        let same = Ok(vec![message.clone()]);
-        assert_eq!(read_whole(EtcdProtocol::Grpc, &message.grpc), same);
+        let expected = Ok(vec![message.clone()]);
+        assert_eq!(read_unchunked(EtcdProtocol::Grpc, &message.grpc), expected);
         // Protobuf admits unknown values of enumerations and deeper nesting, which JSON refuses.
-        let from_json = read_whole(EtcdProtocol::Json, &message.json);
+        let from_json = read_unchunked(EtcdProtocol::Json, &message.json);
         if protocol == EtcdProtocol::Json || from_json.is_ok() {
-            assert_eq!(from_json, same);
+            assert_eq!(from_json, expected);
         }
     }
 }

@@ -4,13 +4,13 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use raft_commands::etcd::messages::{KeyValue, PutRequest, RangeRequest, RequestOp};
 use raft_commands::etcd::{
-    self, Answer, Environment, MAX_SPANS, Poll, ReadLimits, ReadOutcome, Request,
+    self, EtcdResponse, MAX_SPANS, PollRequest, ReadLimits, ReadOutcome, Request, WriteLimits,
 };
-use raft_commands::redis::Local;
+use raft_commands::redis::LocalExecutor;
 use raft_model::{EntryKind, LogId};
 
 /// Small, so that short inputs reach the limits.
-const ENVIRONMENT: Environment = Environment {
+const ENVIRONMENT: WriteLimits = WriteLimits {
     max_value_bytes: 256,
     max_bytes: 4096,
     max_bytes_for_locks: 8192,
@@ -20,67 +20,69 @@ const ENVIRONMENT: Environment = Environment {
 /// Reads the input as each kind of message, and executes it if it is a request.
 pub fn etcd_node(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
-    if let Some(poll) = Poll::read(input.clone()) {
+    if let Some(poll) = PollRequest::parse(input.clone()) {
         // The limit counts all fields, and a poll may omit its three others.
         assert!(poll.spans.len() <= MAX_SPANS + 3);
     }
-    let _ = Answer::read(input.clone());
-    let _ = Answer::read_range(input.clone());
-    if let Some(request) = Request::read(input) {
-        assert_eq!(Request::read(request.encode_to_vec().into()).as_ref(), Some(&request));
-        run(&request);
+    let _ = EtcdResponse::parse(input.clone());
+    let _ = EtcdResponse::parse_range(input.clone());
+    if let Some(request) = Request::parse(input) {
+        assert_eq!(Request::parse(request.encode_to_vec().into()).as_ref(), Some(&request));
+        check_request(&request);
     }
 }
 
-fn run(request: &Request) {
-    let mut local = Local::new(Box::new(()));
+fn check_request(request: &Request) {
+    let mut executor = LocalExecutor::new(Box::new(()));
     // The second put of `a` gives reads at earlier revisions something to undo.
     for key in ["a", "b", "c", "a"] {
         let put = PutRequest { key: key.into(), value: "1".into(), ..PutRequest::default() };
         let put = RequestOp { request_put: Some(put), ..RequestOp::default() };
-        assert_eq!(execute(&mut local, &Request::of(put)).code, 0);
+        assert_eq!(execute(&mut executor, &Request::from_operation(put)).code, 0);
     }
-    let before = all_keys(&local);
-    if request.is_read() {
-        read(&local, request);
+    let keys_before = all_keys(&executor);
+    if request.is_read_only() {
+        read(&executor, request);
     }
-    let is_refused = execute(&mut local, request).checked().is_err();
-    if is_refused || request.is_read() {
-        assert_eq!(all_keys(&local), before, "{request:?} has changed keys");
+    let is_rejected = execute(&mut executor, request).into_result().is_err();
+    if is_rejected || request.is_read_only() {
+        assert_eq!(all_keys(&executor), keys_before, "{request:?} has changed keys");
     }
 }
 
 /// Executes a request as a leader does, and applies its entry as a follower does.
-fn execute(local: &mut Local, request: &Request) -> Answer {
-    let mut state = local.machine.view();
-    let applied = local.machine.applied();
-    let entry = (LogId::new(applied.term, applied.index.next()), local.log_time);
+fn execute(executor: &mut LocalExecutor, request: &Request) -> EtcdResponse {
+    let mut state = executor.machine.view();
+    let applied = executor.machine.applied();
+    let entry = (LogId::new(applied.term, applied.index.next()), executor.log_time);
     let execution = etcd::execute(&mut state, entry, (None, None), request, &ENVIRONMENT);
-    let (_, stored_answer) = local.apply(EntryKind::COMMAND, &execution.command);
-    assert_eq!(local.machine.state_hash(), state.state_hash(), "the effects aren't all");
-    let answer = execution.answer.map_or(stored_answer, Bytes::from);
-    Answer::read(answer).expect("the gate can read a node's answer")
+    let (_, stored_response) = executor.apply(EntryKind::COMMAND, &execution.command);
+    assert_eq!(executor.machine.state_hash(), state.state_hash(), "the effects aren't all");
+    let response = execution.response.map_or(stored_response, Bytes::from);
+    EtcdResponse::parse(response).expect("the gate can read a node's answer")
 }
 
-fn read(local: &Local, request: &Request) -> Answer {
+fn read(executor: &LocalExecutor, request: &Request) -> EtcdResponse {
     let limits = ReadLimits { is_on_event_loop: false, memory_bytes: usize::MAX };
-    let answer = match etcd::read(&local.machine.view(), request, limits) {
-        ReadOutcome::Whole(answer) => Bytes::from(answer),
-        ReadOutcome::InParts(mut parts) => {
-            let mut answer = BytesMut::new();
-            while parts.left_bytes() > 0 {
-                parts.put_next(&mut answer);
+    let response = match etcd::read(&executor.machine.view(), request, limits) {
+        ReadOutcome::Complete(response) => Bytes::from(response),
+        ReadOutcome::Chunked(mut parts) => {
+            let mut response = BytesMut::new();
+            while parts.remaining_bytes() > 0 {
+                parts.write_next_chunk(&mut response);
             }
-            answer.freeze()
+            response.freeze()
         }
         other => panic!("{other:?}"),
     };
-    Answer::read(answer).expect("the gate can read a node's answer")
+    EtcdResponse::parse(response).expect("the gate can read a node's answer")
 }
 
-fn all_keys(local: &Local) -> Vec<KeyValue> {
-    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
-    let all = RequestOp { request_range: Some(all), ..RequestOp::default() };
-    let mut txn = read(local, &Request::of(all)).txn.expect("the range is valid");
+fn all_keys(executor: &LocalExecutor) -> Vec<KeyValue> {
+    let full_range =
+        RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+    let full_range = RequestOp { request_range: Some(full_range), ..RequestOp::default() };
+    let mut txn =
+        read(executor, &Request::from_operation(full_range)).txn.expect("the range is valid");
     txn.responses.remove(0).response_range.expect("it was a range").kvs
 }

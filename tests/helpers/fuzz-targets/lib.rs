@@ -3,13 +3,13 @@
 //! libFuzzer calls these from the package in fuzz/. A bounded run in the tests calls them too. Each
 //! takes any bytes and panics if something doesn't hold.
 
+mod checksums;
 mod directory;
 mod edits;
 mod etcd_gate;
 mod etcd_node;
-mod images;
+mod fixtures;
 mod lua;
-mod mend;
 mod node_files;
 mod raft_ini;
 mod rdb;
@@ -34,10 +34,10 @@ pub use tls_session::tls_session;
 pub use wire::wire;
 
 /// The name of a target, which is also that of its corpus, and its function.
-pub type Target = (&'static str, fn(&[u8]));
+pub type FuzzTarget = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const TARGETS: &[Target] = &[
+pub const TARGETS: &[FuzzTarget] = &[
     ("etcd_grpc", etcd_grpc),
     ("etcd_json", etcd_json),
     ("etcd_node", etcd_node),

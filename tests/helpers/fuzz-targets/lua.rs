@@ -4,17 +4,17 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::lua::Interpreter;
-use raft_commands::redis::{Batch, Call, CallOutcome, Database, Local, Reply, Script};
+use raft_commands::lua::ThreadRunner;
+use raft_commands::redis::{Batch, Call, CallOutcome, Database, LocalExecutor, Reply, Script};
 use serde_json::Value;
 
 /// So long that a busy machine ends no script. libFuzzer has its own limit.
 const MAX_SCRIPT_TIME: Duration = Duration::from_secs(120);
 
 /// `cjson` writes 14 digits of a number.
-const RELATIVE_ERROR: f64 = 1e-13;
+const MAX_RELATIVE_ERROR: f64 = 1e-13;
 
-const RECODE_JSON: &str = "return cjson.encode(cjson.decode(ARGV[1]))";
+const ROUND_TRIP_JSON: &str = "return cjson.encode(cjson.decode(ARGV[1]))";
 
 const UNPACK_MSGPACK: &str = "cmsgpack.unpack(ARGV[1])";
 const CHECK_MSGPACK: &str = include_str!("lua/cmsgpack.lua");
@@ -27,22 +27,22 @@ const CHECK_STRUCT: &str = include_str!("lua/struct.lua");
 
 thread_local! {
     /// The start of an interpreter takes much longer than most inputs.
-    static STORE: RefCell<Local> = RefCell::new({
-        let mut local = Local::new(Box::new(Interpreter::new()));
-        local.environment.max_script_time = MAX_SCRIPT_TIME;
-        local
+    static STORE: RefCell<LocalExecutor> = RefCell::new({
+        let mut executor = LocalExecutor::new(Box::new(ThreadRunner::new()));
+        executor.env.max_script_time = MAX_SCRIPT_TIME;
+        executor
     });
 }
 
 /// Decodes the input as JSON, encodes the result, and compares that with what `serde_json` reads.
 pub fn lua_cjson(input: &[u8]) {
     let expected = serde_json::from_slice::<Value>(input);
-    match eval(RECODE_JSON, &[input]) {
+    match eval(ROUND_TRIP_JSON, &[input]) {
         Ok(Reply::Bulk(text)) => {
-            eval(RECODE_JSON, &[&text]).expect("cjson reads what it has written");
+            eval(ROUND_TRIP_JSON, &[&text]).expect("cjson reads what it has written");
             if let Ok(expected) = expected {
-                let found: Value = serde_json::from_slice(&text).expect("cjson writes JSON");
-                assert!(is_same_json(&expected, &found), "{expected} became {found}");
+                let actual: Value = serde_json::from_slice(&text).expect("cjson writes JSON");
+                assert!(is_same_json(&expected, &actual), "{expected} became {actual}");
             }
         }
         Ok(other) => panic!("cjson.encode has returned {other:?}"),
@@ -62,26 +62,26 @@ pub fn lua_cmsgpack(input: &[u8]) {
 ///
 /// The input: the length of the format (1 byte), the format, and the record.
 pub fn lua_struct(input: &[u8]) {
-    let [length, rest @ ..] = input else { return };
-    let (format, record) = rest.split_at(rest.len().min(usize::from(*length)));
+    let [format_len, rest @ ..] = input else { return };
+    let (format, record) = rest.split_at(rest.len().min(usize::from(*format_len)));
     if eval(UNPACK_STRUCT, &[format, record]).is_ok() {
         assert_eq!(eval(CHECK_STRUCT, &[format, record]), Ok(Reply::Null));
     }
 }
 
 /// Runs a script without keys. The error is that of the script.
-fn eval(script: &'static str, arguments: &[&[u8]]) -> Result<Reply, String> {
+fn eval(script: &'static str, script_args: &[&[u8]]) -> Result<Reply, String> {
     // A node doesn't check the digest.
     let digest = Bytes::from(format!("{:040x}", crc32fast::hash(script.as_bytes())));
-    let mut words = vec!["EVALSHA".into(), digest.clone(), "0".into()];
-    words.extend(arguments.iter().map(|argument| Bytes::copy_from_slice(argument)));
+    let mut args = vec!["EVALSHA".into(), digest.clone(), "0".into()];
+    args.extend(script_args.iter().map(|argument| Bytes::copy_from_slice(argument)));
     let batch = Batch {
         scripts: vec![Script { digest, text: script.into() }],
-        calls: vec![Call::one(Database::default(), words)],
+        calls: vec![Call::single(Database::default(), args)],
         ..Batch::default()
     };
-    let (_, answer) = STORE.with_borrow_mut(|local| local.execute(None, &batch));
-    match CallOutcome::decode_all(&answer).expect("the answer can be read").remove(0) {
+    let (_, response) = STORE.with_borrow_mut(|executor| executor.execute(None, &batch));
+    match CallOutcome::decode_all(&response).expect("the answer can be read").remove(0) {
         CallOutcome::Reply(Reply::Error(error)) => {
             assert!(!error.contains("interpreter"), "the interpreter has ended: {error}");
             Err(error.to_string())
@@ -91,25 +91,25 @@ fn eval(script: &'static str, arguments: &[&[u8]]) -> Result<Reply, String> {
     }
 }
 
-fn is_same_json(expected: &Value, found: &Value) -> bool {
-    match (expected, found) {
-        (Value::Number(expected), Value::Number(found)) => {
+fn is_same_json(expected: &Value, actual: &Value) -> bool {
+    match (expected, actual) {
+        (Value::Number(expected), Value::Number(actual)) => {
             let expected = expected.as_f64().expect("it is a number");
-            let found = found.as_f64().expect("it is a number");
-            (expected - found).abs() <= RELATIVE_ERROR * expected.abs() + f64::MIN_POSITIVE
+            let actual = actual.as_f64().expect("it is a number");
+            (expected - actual).abs() <= MAX_RELATIVE_ERROR * expected.abs() + f64::MIN_POSITIVE
         }
         // Lua has only one kind of empty table.
-        (Value::Array(expected), Value::Object(found)) => expected.is_empty() && found.is_empty(),
-        (Value::Array(expected), Value::Array(found)) => {
-            let is_same = |(expected, found)| is_same_json(expected, found);
-            expected.len() == found.len() && expected.iter().zip(found).all(is_same)
+        (Value::Array(expected), Value::Object(actual)) => expected.is_empty() && actual.is_empty(),
+        (Value::Array(expected), Value::Array(actual)) => {
+            let is_same = |(expected, actual)| is_same_json(expected, actual);
+            expected.len() == actual.len() && expected.iter().zip(actual).all(is_same)
         }
-        (Value::Object(expected), Value::Object(found)) => {
-            let is_found = |(name, expected): (&String, &Value)| {
-                found.get(name).is_some_and(|found| is_same_json(expected, found))
+        (Value::Object(expected), Value::Object(actual)) => {
+            let has_same_field = |(name, expected): (&String, &Value)| {
+                actual.get(name).is_some_and(|actual| is_same_json(expected, actual))
             };
-            expected.len() == found.len() && expected.iter().all(is_found)
+            expected.len() == actual.len() && expected.iter().all(has_same_field)
         }
-        _ => expected == found,
+        _ => expected == actual,
     }
 }

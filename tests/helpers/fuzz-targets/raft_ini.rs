@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raft_model::MAX_ADDRESS_BYTES;
 use raft_ops::config::{
-    self, Config, Diagnostic, Diagnostics, Loaded, Overrides, Place, Role, Severity,
+    self, Config, Diagnostic, Diagnostics, LoadedConfig, Location, Overrides, Role, Severity,
 };
 
 use super::assert_printable;
@@ -17,32 +17,34 @@ use super::assert_printable;
 pub fn raft_ini(input: &[u8]) {
     let mut parts = input.split(|byte| *byte == 0);
     let file = parts.next().unwrap_or_default();
-    let (overrides, environment) = above(parts);
-    let read = || config::parse("raft.ini", file, &overrides, environment.clone());
-    let text = match (read(), read()) {
-        (Ok(loaded), Ok(again)) => {
-            assert_eq!(loaded.config, again.config);
+    let (overrides, environment) = parse_overrides(parts);
+    let parse = || config::parse("raft.ini", file, &overrides, environment.clone());
+    let text = match (parse(), parse()) {
+        (Ok(loaded), Ok(reparsed)) => {
+            assert_eq!(loaded.config, reparsed.config);
             check_loaded(file, &loaded);
             loaded.effective()
         }
-        (Err(found), Err(again)) => {
-            check_mistakes(file, &found);
-            assert_eq!(found.to_string(), again.to_string());
+        (Err(diagnostics), Err(reparsed)) => {
+            check_errors(file, &diagnostics);
+            assert_eq!(diagnostics.to_string(), reparsed.to_string());
             return;
         }
         _ => panic!("the same file is right and wrong"),
     };
-    let nothing: [(&str, &str); 0] = [];
-    let again = config::parse("effective", text.as_bytes(), &Overrides::default(), nothing)
+    let empty_env: [(&str, &str); 0] = [];
+    let reparsed = config::parse("effective", text.as_bytes(), &Overrides::default(), empty_env)
         .unwrap_or_else(|error| panic!("what holds can't be read again:\n{error}\n{text}"));
-    let Ok(loaded) = read() else { unreachable!("it was right before") };
-    assert_eq!(again.config, loaded.config, "{text}");
-    assert_eq!(again.gate(), loaded.gate(), "{text}");
-    assert_eq!(again.config.nodes_hash(), loaded.config.nodes_hash());
+    let Ok(loaded) = parse() else { unreachable!("it was right before") };
+    assert_eq!(reparsed.config, loaded.config, "{text}");
+    assert_eq!(reparsed.gate(), loaded.gate(), "{text}");
+    assert_eq!(reparsed.config.nodes_hash(), loaded.config.nodes_hash());
 }
 
 /// The flags and the environment.
-fn above<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (Overrides, Vec<(String, String)>) {
+fn parse_overrides<'a>(
+    parts: impl Iterator<Item = &'a [u8]>,
+) -> (Overrides, Vec<(String, String)>) {
     let mut overrides = Overrides::default();
     let mut environment = Vec::new();
     for part in parts {
@@ -66,10 +68,10 @@ fn above<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (Overrides, Vec<(String, 
     (overrides, environment)
 }
 
-fn check_loaded(file: &[u8], loaded: &Loaded) {
+fn check_loaded(file: &[u8], loaded: &LoadedConfig) {
     for warning in &loaded.warnings {
         assert_eq!(warning.severity, Severity::Warning);
-        check_finding(file, warning);
+        check_diagnostic(file, warning);
     }
     assert_printable(&loaded.effective());
     check_config(&loaded.config);
@@ -79,7 +81,7 @@ fn check_loaded(file: &[u8], loaded: &Loaded) {
 fn check_config(config: &Config) {
     let nodes = &config.nodes;
     assert!(nodes.iter().any(|node| node.role == Role::Voter), "nobody votes");
-    assert!(nodes.is_sorted_by(|one, other| one.id < other.id), "nodes aren't in their order");
+    assert!(nodes.is_sorted_by(|a, b| a.id < b.id), "nodes aren't in their order");
     let addresses: BTreeSet<_> = nodes.iter().map(|node| node.address()).collect();
     assert_eq!(addresses.len(), nodes.len(), "two nodes have one address");
     for node in nodes {
@@ -87,9 +89,12 @@ fn check_config(config: &Config) {
         assert_eq!(config.node(&node.id.to_string()), Some(node));
         assert_eq!(config.node_by_id(node.id), Some(node));
         assert!(node.port > 0 && node.listen_address().port > 0);
-        let shown = node.address().to_string();
-        assert!(shown.len() <= usize::from(MAX_ADDRESS_BYTES), "{shown} fits nowhere");
-        assert_eq!(shown.parse().as_ref(), Ok(&node.address()), "{shown}");
+        let address_text = node.address().to_string();
+        assert!(
+            address_text.len() <= usize::from(MAX_ADDRESS_BYTES),
+            "{address_text} fits nowhere"
+        );
+        assert_eq!(address_text.parse().as_ref(), Ok(&node.address()), "{address_text}");
         assert_ne!(config.data_directory(node).as_os_str(), "");
     }
     let (cluster, storage) = (&config.cluster, &config.storage);
@@ -101,25 +106,28 @@ fn check_config(config: &Config) {
     assert!(cluster.node_count.is_none_or(|count| count == nodes.len() as u64));
 }
 
-fn check_mistakes(file: &[u8], mistakes: &Diagnostics) {
-    assert!(mistakes.error_count() > 0, "refused without a reason");
-    for finding in mistakes.findings() {
-        check_finding(file, finding);
+fn check_errors(file: &[u8], diagnostics: &Diagnostics) {
+    assert!(diagnostics.error_count() > 0, "refused without a reason");
+    for diagnostic in diagnostics.as_slice() {
+        check_diagnostic(file, diagnostic);
     }
-    assert_printable(&mistakes.to_string());
+    assert_printable(&diagnostics.to_string());
 }
 
 /// A finding must name an existing place in the file.
-fn check_finding(file: &[u8], finding: &Diagnostic) {
-    assert_printable(&finding.to_string());
-    assert!(!finding.message.contains('\n'), "a message over several lines: {finding}");
-    let Place::Line { line, column, text, .. } = &finding.place else { return };
-    let ends = file.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count();
-    assert!((1..=ends + 1).contains(&(*line as usize)), "{finding}: there is no such line");
-    let characters = text.chars().count();
-    assert!((1..=characters + 1).contains(&(*column as usize)), "{finding}: beside the line");
-    let shown = text.chars().filter(|character| *character != '\u{fffd}').collect::<String>();
-    let whole = String::from_utf8_lossy(file);
-    let is_there = shown.len() < text.len() || whole.contains(text);
-    assert!(is_there, "{finding}: isn't a line of the file");
+fn check_diagnostic(file: &[u8], diagnostic: &Diagnostic) {
+    assert_printable(&diagnostic.to_string());
+    assert!(!diagnostic.message.contains('\n'), "a message over several lines: {diagnostic}");
+    let Location::Line { line, column, text, .. } = &diagnostic.place else { return };
+    let line_breaks = file.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count();
+    assert!(
+        (1..=line_breaks + 1).contains(&(*line as usize)),
+        "{diagnostic}: there is no such line"
+    );
+    let char_count = text.chars().count();
+    assert!((1..=char_count + 1).contains(&(*column as usize)), "{diagnostic}: beside the line");
+    let valid_text = text.chars().filter(|character| *character != '\u{fffd}').collect::<String>();
+    let file_text = String::from_utf8_lossy(file);
+    let is_in_file = valid_text.len() < text.len() || file_text.contains(text);
+    assert!(is_in_file, "{diagnostic}: isn't a line of the file");
 }

@@ -21,25 +21,25 @@ pub fn rdb(input: &[u8]) {
     for text in content.warnings.iter().chain(&content.error) {
         assert_printable(text);
     }
-    let most_elements = MAX_ELEMENTS_PER_BYTE * input.len();
-    assert!(content.elements.len() <= most_elements, "counts alone must not make elements");
+    let max_elements = MAX_ELEMENTS_PER_BYTE * input.len();
+    assert!(content.elements.len() <= max_elements, "counts alone must not make elements");
     for (kind, element) in &content.elements {
-        assert!(has_form_of(*kind, element), "{kind:?}: {element:?}");
+        assert!(is_valid_element(*kind, element), "{kind:?}: {element:?}");
     }
 
-    let damaged = read_dump(&[input, &WRONG_CHECKSUM].concat());
-    assert!(damaged.error.is_some() && damaged.elements.is_empty(), "{damaged:?}");
+    let corrupt = read_dump(&[input, &WRONG_CHECKSUM].concat());
+    assert!(corrupt.error.is_some() && corrupt.elements.is_empty(), "{corrupt:?}");
 }
 
-fn has_form_of(kind: MapKind, element: &[Bytes]) -> bool {
+fn is_valid_element(kind: MapKind, element: &[Bytes]) -> bool {
     match (kind, element) {
         (MapKind::List | MapKind::Set, [_]) | (MapKind::Hash, [_, _]) => true,
         (MapKind::SortedSet, [_, score]) => {
             let score = String::from_utf8_lossy(score).parse::<f64>();
             score.is_ok_and(|score| !score.is_nan())
         }
-        (MapKind::Stream, [part, ..]) => {
-            matches!(&part[..], b"group" | b"pending" | b"consumer" | b"entry" | b"end")
+        (MapKind::Stream, [tag, ..]) => {
+            matches!(&tag[..], b"group" | b"pending" | b"consumer" | b"entry" | b"end")
         }
         _ => false,
     }

@@ -1,7 +1,9 @@
 //! Requests of Redis clients.
 
 use bytes::Bytes;
-use raft_gate::fuzzing::{MAX_REDIS_BYTES, MAX_REDIS_WORDS, RedisRequest, read_redis};
+use raft_gate::fuzzing::{
+    MAX_REDIS_ARGS, MAX_REDIS_REQUEST_BYTES, RedisRequest, parse_redis_stream,
+};
 
 use super::assert_printable;
 
@@ -9,34 +11,40 @@ use super::assert_printable;
 ///
 /// The input: into how long pieces the stream is cut (1 byte), and the stream.
 pub fn redis_requests(input: &[u8]) {
-    let [length, stream @ ..] = input else { return };
-    let requests = read(stream, stream.len().max(1));
-    assert_eq!(requests, read(stream, 1 + usize::from(*length)), "it depends on how it is cut");
+    let [chunk_size, stream @ ..] = input else { return };
+    let requests = parse(stream, stream.len().max(1));
+    assert_eq!(
+        requests,
+        parse(stream, 1 + usize::from(*chunk_size)),
+        "it depends on how it is cut"
+    );
     for request in &requests {
         match request {
-            RedisRequest::Words(words) => {
-                assert!(!words.is_empty() && words.len() <= MAX_REDIS_WORDS);
-                let array = as_array(words);
-                assert_eq!(read(&array, array.len()), std::slice::from_ref(request));
+            RedisRequest::Command(args) => {
+                assert!(!args.is_empty() && args.len() <= MAX_REDIS_ARGS);
+                let array = encode_array(args);
+                assert_eq!(parse(&array, array.len()), std::slice::from_ref(request));
             }
-            RedisRequest::TooLarge => assert!(stream.len() > MAX_REDIS_WORDS.min(MAX_REDIS_BYTES)),
+            RedisRequest::TooLarge => {
+                assert!(stream.len() > MAX_REDIS_ARGS.min(MAX_REDIS_REQUEST_BYTES))
+            }
             RedisRequest::Malformed(error) => assert_printable(error),
         }
     }
 }
 
-fn read(stream: &[u8], piece_bytes: usize) -> Vec<RedisRequest> {
-    let read = read_redis(stream, piece_bytes);
+fn parse(stream: &[u8], chunk_size: usize) -> Vec<RedisRequest> {
+    let parsed = parse_redis_stream(stream, chunk_size);
     // Each argument takes at least five bytes, and its place 16.
-    assert!(read.most_held_bytes <= 5 * stream.len(), "lengths alone must not take memory");
-    read.requests
+    assert!(parsed.peak_memory_bytes <= 5 * stream.len(), "lengths alone must not take memory");
+    parsed.requests
 }
 
-fn as_array(words: &[Bytes]) -> Vec<u8> {
-    let mut array = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        array.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        array.extend_from_slice(word);
+fn encode_array(args: &[Bytes]) -> Vec<u8> {
+    let mut array = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        array.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        array.extend_from_slice(arg);
         array.extend_from_slice(b"\r\n");
     }
     array

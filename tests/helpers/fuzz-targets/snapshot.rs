@@ -6,254 +6,263 @@ use bytes::{Bytes, BytesMut};
 use raft_model::{MAX_CHUNK_BYTES, SnapshotId};
 use raft_state::kv::{LoadError, Loader, Machine};
 use raft_storage::{
-    FileReport, FileWork, FileWorker, MemoryDisk, Opened, SnapshotFault, SnapshotFile,
-    SnapshotHead, StorageError,
+    FileReport, FileWork, FileWorker, MemoryDisk, OpenOutcome, SnapshotFile, SnapshotFileError,
+    SnapshotHeader, StorageError,
 };
 
-use super::directory::{Files, ROOT, Store, disk_of, open, put};
-use super::edits::{self, Script};
-use super::images::{images, snapshot};
-use super::{assert_printable, mend};
+use super::directory::{FileMap, MachineSink, ROOT, disk_with_files, open_storage, write_file};
+use super::edits::{self, InputReader};
+use super::fixtures::{fixtures, snapshot_fixture};
+use super::{assert_printable, checksums};
 
 /// Loads a snapshot.
 ///
 /// The input: what is loaded and whether checksums are corrected (1 byte), how it is cut (1 byte),
 /// and then either the content or edits of a snapshot file.
 pub fn snapshot_loader(input: &[u8]) {
-    let mut script = Script(input);
-    let (what, cut) = (script.u8(), script.u8());
-    let is_mended = what & 4 != 0;
-    if what % 4 == 0 {
-        return content(script.0, cut, is_mended);
+    let mut reader = InputReader(input);
+    let (mode, chunk_selector) = (reader.u8(), reader.u8());
+    let fix_checksums = mode & 4 != 0;
+    if mode % 4 == 0 {
+        return check_payload(reader.0, chunk_selector, fix_checksums);
     }
-    let (name, contents) = snapshot();
-    let mut files = Files::from([(name.clone(), contents.clone())]);
-    edits::edit(&mut files, places, &mut script);
+    let (name, contents) = snapshot_fixture();
+    let mut files = FileMap::from([(name.clone(), contents.clone())]);
+    edits::apply_edits(&mut files, field_offsets, &mut reader);
     let Some(mut contents) = files.remove(name) else { return };
-    if is_mended {
-        mend::file(name, &mut contents);
+    if fix_checksums {
+        checksums::fix_file(name, &mut contents);
     }
-    let is_whole = contents == snapshot().1;
-    if what % 4 == 1 {
-        file(&contents, is_whole || is_mended)
+    let is_intact = contents == snapshot_fixture().1;
+    if mode % 4 == 1 {
+        check_file(&contents, is_intact || fix_checksums)
     } else {
-        receive(contents, cut, is_mended)
+        check_transfer(contents, chunk_selector, fix_checksums)
     }
 }
 
 /// Loads a content. If it is accepted, the resulting state machine must produce the same content.
-fn content(content: &[u8], cut: u8, is_mended: bool) {
-    let mut content = content.to_vec();
-    let mut loaded = load(&content, content.len());
-    assert_eq!(said(&loaded), said(&load(&content, 1 + usize::from(cut))));
+fn check_payload(payload: &[u8], chunk_selector: u8, fix_checksums: bool) {
+    let mut payload = payload.to_vec();
+    let mut loaded = load(&payload, payload.len());
+    assert_eq!(
+        hash_or_error(&loaded),
+        hash_or_error(&load(&payload, 1 + usize::from(chunk_selector)))
+    );
     // The end contains counts and the state hash. A few attempts correct them.
-    for _ in 0..4 * usize::from(is_mended) {
+    for _ in 0..4 * usize::from(fix_checksums) {
         let Err(error) = &loaded else { break };
-        if !mend_end(&mut content, *error) {
+        if !fix_trailer(&mut payload, *error) {
             break;
         }
-        loaded = load(&content, content.len());
+        loaded = load(&payload, payload.len());
     }
     match loaded {
-        Ok(machine) => assert!(image(&machine) == content, "it has another content"),
+        Ok(machine) => assert!(serialize(&machine) == payload, "it has another content"),
         Err(error) => assert_printable(&error.to_string()),
     }
 }
 
-fn load(content: &[u8], step: usize) -> Result<Machine, LoadError> {
+fn load(payload: &[u8], chunk_size: usize) -> Result<Machine, LoadError> {
     let mut loader = Loader::new();
-    for chunk in content.chunks(step.max(1)) {
-        if let Err(error) = loader.take(chunk) {
-            assert_eq!(loader.take(b"x"), Err(error), "an error is forgotten");
+    for chunk in payload.chunks(chunk_size.max(1)) {
+        if let Err(error) = loader.feed(chunk) {
+            assert_eq!(loader.feed(b"x"), Err(error), "an error is forgotten");
             return Err(error);
         }
     }
     loader.finish()
 }
 
-fn said(loaded: &Result<Machine, LoadError>) -> Result<u128, LoadError> {
+fn hash_or_error(loaded: &Result<Machine, LoadError>) -> Result<u128, LoadError> {
     loaded.as_ref().map(|machine| machine.state_hash()).map_err(|error| *error)
 }
 
-fn image(machine: &Machine) -> Vec<u8> {
-    let (mut image, mut content) = (machine.image(), BytesMut::new());
-    while image.next(&mut content, 4096) {}
-    content.to_vec()
+fn serialize(machine: &Machine) -> Vec<u8> {
+    let (mut image, mut payload) = (machine.image(), BytesMut::new());
+    while image.next_chunk(&mut payload, 4096) {}
+    payload.to_vec()
 }
 
 /// The length of the content's last part without its first byte: three counts and the hash.
-const END_BYTES: usize = 3 * 8 + 16;
+const TRAILER_BYTES: usize = 3 * 8 + 16;
 
 /// Corrects what is wrong in the end of the content.
-fn mend_end(content: &mut [u8], error: LoadError) -> bool {
-    let Some(end) = content.len().checked_sub(END_BYTES) else { return false };
-    let end = &mut content[end..];
+fn fix_trailer(payload: &mut [u8], error: LoadError) -> bool {
+    let Some(trailer) = payload.len().checked_sub(TRAILER_BYTES) else { return false };
+    let trailer = &mut payload[trailer..];
     match error {
-        LoadError::WrongHash { found, .. } => end[24..].copy_from_slice(&found.to_le_bytes()),
+        LoadError::WrongHash { found, .. } => trailer[24..].copy_from_slice(&found.to_le_bytes()),
         LoadError::WrongCount { parts, found, .. } => {
-            let at = ["sessions", "answers", "keys"].iter().position(|name| *name == parts);
-            let Some(at) = at else { return false };
-            end[8 * at..8 * at + 8].copy_from_slice(&found.to_le_bytes());
+            let index = ["sessions", "answers", "keys"].iter().position(|name| *name == parts);
+            let Some(index) = index else { return false };
+            trailer[8 * index..8 * index + 8].copy_from_slice(&found.to_le_bytes());
         }
         _ => return false,
     }
     true
 }
 
-fn places(_: &str, contents: &[u8]) -> Vec<usize> {
-    let mut places = mend::parts(contents);
+fn field_offsets(_: &str, contents: &[u8]) -> Vec<usize> {
+    let mut offsets = checksums::snapshot_section_offsets(contents);
     // The first parts of the content follow the head of the first chunk.
-    places.extend([0, 16, 40, 80, 4096 + 8, 4096 + 64, 4096 + 128]);
-    places
+    offsets.extend([0, 16, 40, 80, 4096 + 8, 4096 + 64, 4096 + 128]);
+    offsets
 }
 
 /// Reads a file by itself, as tools do.
-fn file(contents: &[u8], may_be_good: bool) {
-    let disk = disk_of(&Files::new());
+fn check_file(contents: &[u8], may_be_valid: bool) {
+    let disk = disk_with_files(&FileMap::new());
     let path = Path::new(ROOT).join("file.snap");
-    put(&disk, &path, contents);
-    match read(&disk, &path) {
-        Ok(Ok((head, machine))) => {
-            assert!(may_be_good, "damage was passed over");
-            assert_eq!(head.founding.bootstrap().cluster, head.cluster);
-            assert!(head.configuration.0 <= head.last.index);
+    write_file(&disk, &path, contents);
+    match read_snapshot(&disk, &path) {
+        Ok(Ok((header, machine))) => {
+            assert!(may_be_valid, "damage was passed over");
+            assert_eq!(header.founding.bootstrap().cluster, header.cluster);
+            assert!(header.configuration.0 <= header.last.index);
             let Some(machine) = machine else { return };
-            let again = written(&machine, head.clone());
-            put(&disk, &path, &again);
-            let Ok(Ok((head_again, Some(machine_again)))) = read(&disk, &path) else {
+            let rewritten = write_snapshot(&machine, header.clone());
+            write_file(&disk, &path, &rewritten);
+            let Ok(Ok((reread_header, Some(reread_machine)))) = read_snapshot(&disk, &path) else {
                 panic!("what was written can't be read");
             };
-            assert_eq!(head_again, head);
-            assert_eq!(machine_again.state_hash(), machine.state_hash());
+            assert_eq!(reread_header, header);
+            assert_eq!(reread_machine.state_hash(), machine.state_hash());
         }
         Ok(Err(fault)) => check_fault(&fault, contents.len()),
-        Err(StorageError::Newer { found, supported, .. }) => assert!(found > supported),
+        Err(StorageError::UnsupportedFormat { found, supported, .. }) => assert!(found > supported),
         Err(error) => panic!("nothing of this disk failed: {error}"),
     }
 }
 
-type Read = Result<Result<(SnapshotHead, Option<Machine>), SnapshotFault>, StorageError>;
+type ReadResult =
+    Result<Result<(SnapshotHeader, Option<Machine>), SnapshotFileError>, StorageError>;
 
 /// Reads a file. The state machine is there if the content is valid, too.
-fn read(disk: &MemoryDisk, path: &Path) -> Read {
+fn read_snapshot(disk: &MemoryDisk, path: &Path) -> ReadResult {
     let file = match SnapshotFile::open(disk, path)? {
         Ok(file) => file,
         Err(fault) => return Ok(Err(fault)),
     };
-    let head = file.head().clone();
-    let (mut payload, told) = (Vec::new(), file.contents());
-    let read = file.read(&mut |bytes| {
+    let header = file.header().clone();
+    let (mut payload, declared) = (Vec::new(), file.chunk_stats());
+    let result = file.read(&mut |bytes| {
         payload.extend_from_slice(bytes);
         Ok(())
     })?;
-    if let Err(fault) = read {
+    if let Err(fault) = result {
         return Ok(Err(fault));
     }
-    assert_eq!(payload.len() as u64, told.1, "bytes of payload are missing");
-    Ok(Ok((head, load(&payload, payload.len()).ok())))
+    assert_eq!(payload.len() as u64, declared.1, "bytes of payload are missing");
+    Ok(Ok((header, load(&payload, payload.len()).ok())))
 }
 
 /// The file that a node writes for this state.
-fn written(machine: &Machine, head: SnapshotHead) -> Vec<u8> {
-    let disk = disk_of(&images()[1].files);
-    let mut files = worker(&disk);
+fn write_snapshot(machine: &Machine, header: SnapshotHeader) -> Vec<u8> {
+    let disk = disk_with_files(&fixtures()[1].files);
+    let mut worker = file_worker(&disk);
     let source = Box::new(machine.image());
-    let mut work = FileWork::BeginSnapshot { head, source };
+    let mut work = FileWork::StartSnapshot { header, source };
     let snapshot = loop {
-        match files.perform(work).expect("nothing of this disk fails") {
+        match worker.perform(work).expect("nothing of this disk fails") {
             FileReport::SnapshotSaved { snapshot } => break snapshot,
             _ => work = FileWork::ContinueSnapshot { budget: 1 << 20 },
         }
     };
     let name = format!("snapshots/{:020}-{}.snap", snapshot.last.index.0, snapshot.last.term.0);
-    super::directory::files_of(&disk).remove(&name).expect("it was saved")
+    super::directory::read_files(&disk).remove(&name).expect("it was saved")
 }
 
-fn worker(disk: &MemoryDisk) -> FileWorker<MemoryDisk> {
-    match open(disk).expect("the directory is good") {
-        Opened::Formed(recovered) => recovered.files,
-        Opened::Unformed(_) => panic!("the directory has a log"),
+fn file_worker(disk: &MemoryDisk) -> FileWorker<MemoryDisk> {
+    match open_storage(disk).expect("the directory is good") {
+        OpenOutcome::Recovered(recovered) => recovered.file_worker,
+        OpenOutcome::Empty(_) => panic!("the directory has a log"),
     }
 }
 
-fn check_fault(fault: &SnapshotFault, length: usize) {
+fn check_fault(fault: &SnapshotFileError, length: usize) {
     assert_printable(&fault.to_string());
-    if let SnapshotFault::Damaged { offset, .. } = fault {
+    if let SnapshotFileError::Damaged { offset, .. } = fault {
         assert!(*offset <= length as u64, "{fault}: it has {length} bytes");
     }
 }
 
 /// Receives a snapshot from a peer, which may send anything.
-fn receive(contents: Vec<u8>, cut: u8, is_mended: bool) {
-    let good = &snapshot().1;
-    let Some(snapshot) = id_of(&contents, is_mended) else { return };
-    let disk = disk_of(&images()[1].files);
-    let mut files = worker(&disk);
-    let step = if cut == 0 { MAX_CHUNK_BYTES } else { usize::from(cut) * 257 };
+fn check_transfer(contents: Vec<u8>, chunk_selector: u8, fix_checksums: bool) {
+    let original = &snapshot_fixture().1;
+    let Some(snapshot) = announced_id(&contents, fix_checksums) else { return };
+    let disk = disk_with_files(&fixtures()[1].files);
+    let mut worker = file_worker(&disk);
+    let chunk_size =
+        if chunk_selector == 0 { MAX_CHUNK_BYTES } else { usize::from(chunk_selector) * 257 };
     let bytes = Bytes::from(contents);
-    let mut has = 0;
-    for _ in 0..2 + bytes.len() / step {
-        let from = (has as usize).min(bytes.len());
-        let chunk = bytes.slice(from..(from + step).min(bytes.len()));
-        has = store(&mut files, snapshot, has, chunk);
+    let mut stored_bytes = 0;
+    for _ in 0..2 + bytes.len() / chunk_size {
+        let from = (stored_bytes as usize).min(bytes.len());
+        let chunk = bytes.slice(from..(from + chunk_size).min(bytes.len()));
+        stored_bytes = store_chunk(&mut worker, snapshot, stored_bytes, chunk);
     }
-    assert!(has <= snapshot.bytes, "there is more than was named");
-    let mut work = FileWork::LoadReceived { snapshot, sink: Store::sink() };
+    assert!(stored_bytes <= snapshot.bytes, "there is more than was named");
+    let mut work = FileWork::LoadReceived { snapshot, sink: MachineSink::boxed() };
     loop {
-        match files.perform(work).expect("a peer's bytes end nothing") {
+        match worker.perform(work).expect("a peer's bytes end nothing") {
             FileReport::Loading { .. } => work = FileWork::ContinueLoad { budget: 1 << 20 },
-            FileReport::Received { snapshot: found, head, sink } => {
-                assert_eq!(found, snapshot);
-                assert_eq!(head.last, snapshot.last);
-                assert!(is_mended || bytes == good, "damage was passed over");
-                return check_restart(&disk, files, snapshot, &Store::machine(sink));
+            FileReport::ReceivedLoaded { snapshot: received, header, sink } => {
+                assert_eq!(received, snapshot);
+                assert_eq!(header.last, snapshot.last);
+                assert!(fix_checksums || bytes == original, "damage was passed over");
+                return check_restart(&disk, worker, snapshot, &MachineSink::take_machine(sink));
             }
-            FileReport::ReceivedBad { reason, has, .. } => {
+            FileReport::ReceivedInvalid { reason, next_offset: stored_bytes, .. } => {
                 check_fault(&reason, snapshot.bytes as usize);
-                assert!(has < snapshot.bytes);
+                assert!(stored_bytes < snapshot.bytes);
                 break;
             }
             other => panic!("{other:?}"),
         }
     }
-    drop(files);
-    assert!(matches!(open(&disk), Ok(Opened::Formed(_))), "what came in ends the next start");
+    drop(worker);
+    assert!(
+        matches!(open_storage(&disk), Ok(OpenOutcome::Recovered(_))),
+        "what came in ends the next start"
+    );
 }
 
-fn store(
-    files: &mut FileWorker<MemoryDisk>,
+fn store_chunk(
+    worker: &mut FileWorker<MemoryDisk>,
     snapshot: SnapshotId,
     offset: u64,
     bytes: Bytes,
 ) -> u64 {
     let work = FileWork::StoreChunk { snapshot, offset, bytes };
-    match files.perform(work).expect("a peer's bytes end nothing") {
-        FileReport::ChunkStored { has, .. } => has,
+    match worker.perform(work).expect("a peer's bytes end nothing") {
+        FileReport::ChunkStored { next_offset: stored_bytes, .. } => stored_bytes,
         other => panic!("{other:?}"),
     }
 }
 
 /// The peer's name for the snapshot: correct for its own file, or that of the valid one.
-fn id_of(contents: &[u8], is_mended: bool) -> Option<SnapshotId> {
-    let good = &snapshot().1;
-    let source = if is_mended { contents } else { good };
-    let disk = disk_of(&Files::new());
+fn announced_id(contents: &[u8], fix_checksums: bool) -> Option<SnapshotId> {
+    let original = &snapshot_fixture().1;
+    let source = if fix_checksums { contents } else { original };
+    let disk = disk_with_files(&FileMap::new());
     let path = Path::new(ROOT).join("file.snap");
-    put(&disk, &path, source);
+    write_file(&disk, &path, source);
     SnapshotFile::open(&disk, &path).ok()?.ok().map(|file| file.id())
 }
 
 /// The next start must load what was received.
 fn check_restart(
     disk: &MemoryDisk,
-    files: FileWorker<MemoryDisk>,
+    worker: FileWorker<MemoryDisk>,
     snapshot: SnapshotId,
     machine: &Machine,
 ) {
-    drop(files);
-    let opened = open(disk).unwrap_or_else(|error| panic!("the next start refuses: {error}"));
-    let Opened::Formed(recovered) = opened else { panic!("the log is gone") };
+    drop(worker);
+    let opened =
+        open_storage(disk).unwrap_or_else(|error| panic!("the next start refuses: {error}"));
+    let OpenOutcome::Recovered(recovered) = opened else { panic!("the log is gone") };
     let loaded = recovered.snapshot.expect("there is a snapshot");
     assert_eq!(loaded.id, snapshot);
-    assert_eq!(Store::machine(loaded.sink).state_hash(), machine.state_hash());
+    assert_eq!(MachineSink::take_machine(loaded.sink).state_hash(), machine.state_hash());
 }

@@ -4,53 +4,64 @@ use std::io::{self, Read};
 
 use bytes::{Bytes, BytesMut};
 use raft_kv_server::describe;
-use raft_model::{Append, Body, Malformed};
+use raft_model::{AppendEntries, DecodeError, MessageBody};
 use raft_state::kv::{
-    Answer, Command, Event, InspectedPage, Inspection, KeyRange, KeyState, Lookup, Query,
+    Command, Event, InspectedPage, Inspection, KeyRange, KeyState, Lookup, Query, Response,
     check_command,
 };
 use raft_wire::{
-    Capture, FRAME_HEADER_BYTES, Field, FillEnd, Frame, FrameReader, Hello, HelloAnswer, Incoming,
-    Kind, Purpose, ReplyBody, RequestBody, Traffic, WireError, encode_bootstrap,
-    encode_checkpoint_report, encode_follows, encode_goodbye, encode_message,
+    CaptureReader, ConnectionKind, DecodedFrame, FRAME_HEADER_BYTES, FillStopReason, Frame,
+    FrameKind, FrameReader, Hello, HelloReply, ReplyBody, RequestBody, SummaryValue, TrafficKind,
+    WireError, encode_bootstrap, encode_checkpoint_report, encode_goodbye, encode_leader_hint,
+    encode_message,
 };
 
-use super::{assert_printable, mend};
+use super::{assert_printable, checksums};
 
 /// The checksums are corrected.
-const MENDED: u8 = 1;
+const FIX_CHECKSUMS: u8 = 1;
 /// The first frame gets the length of the stream.
-const STRETCHED: u8 = 2;
+const STRETCH_FIRST_FRAME: u8 = 2;
 
 /// Reads a stream as a node or a client does.
 ///
 /// The input: which side is read (1 byte), how the stream is changed and cut (1 byte), and the
 /// stream.
 pub fn wire(input: &[u8]) {
-    let [side, how, stream @ ..] = input else { return };
+    let [mode, flags, stream @ ..] = input else { return };
     let mut stream = stream.to_vec();
-    let side = Side::of(*side);
-    if how & MENDED != 0 {
-        let stretched = how & STRETCHED != 0;
-        let frames = if side.greets() { mend::greeting(&mut stream) } else { &mut stream[..] };
-        if stretched && frames.len() >= FRAME_HEADER_BYTES {
+    let mode = ReaderMode::from_byte(*mode);
+    if flags & FIX_CHECKSUMS != 0 {
+        let stretch = flags & STRETCH_FIRST_FRAME != 0;
+        let frames = if mode.has_handshake() {
+            checksums::fix_handshake(&mut stream)
+        } else {
+            &mut stream[..]
+        };
+        if stretch && frames.len() >= FRAME_HEADER_BYTES {
             let length = frames.len() as u32;
             frames[..4].copy_from_slice(&length.to_le_bytes());
         }
-        mend::frames(frames);
+        checksums::fix_frames(frames);
     }
-    let said = Said::by(side, &mut Socket { stream: &stream, most: usize::MAX, turn: 0 });
-    let most = 1 + usize::from(how >> 2);
-    let in_pieces = Said::by(side, &mut Socket { stream: &stream, most, turn: 0 });
-    assert_eq!(said, in_pieces, "it depends on how the stream is cut");
-    said.check(side, &stream);
-    let in_pieces = captured(io::BufReader::with_capacity(most, &stream[..]));
-    assert_eq!(captured(&stream[..]), in_pieces, "a capture depends on how it is cut");
+    let parsed = ParsedStream::parse(
+        mode,
+        &mut ChunkedReader { stream: &stream, max_chunk_len: usize::MAX, read_count: 0 },
+    );
+    let max_chunk_len = 1 + usize::from(flags >> 2);
+    let chunked = ParsedStream::parse(
+        mode,
+        &mut ChunkedReader { stream: &stream, max_chunk_len, read_count: 0 },
+    );
+    assert_eq!(parsed, chunked, "it depends on how the stream is cut");
+    parsed.check(mode, &stream);
+    let chunked = parse_capture(io::BufReader::with_capacity(max_chunk_len, &stream[..]));
+    assert_eq!(parse_capture(&stream[..]), chunked, "a capture depends on how it is cut");
 }
 
 /// Reads a stream as `raft-ctl log wire` does. Returns the offsets of its messages, and the error that ends it.
-fn captured(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
-    let mut capture = Capture::open(stream, describe).expect("the source gives no error");
+fn parse_capture(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
+    let mut capture = CaptureReader::open(stream, describe).expect("the source gives no error");
     let mut offsets = Vec::new();
     loop {
         let (offset, summary) = match capture.next_message() {
@@ -60,125 +71,134 @@ fn captured(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
         };
         offsets.push(offset);
         for (name, field) in summary.fields {
-            let is_harmful = matches!(&field, Field::Text(text) if text.contains(char::is_control));
-            assert!(!is_harmful, "{name} is {field:?}");
+            let has_control_chars =
+                matches!(&field, SummaryValue::Text(text) if text.contains(char::is_control));
+            assert!(!has_control_chars, "{name} is {field:?}");
         }
     }
 }
 
 /// The side of the connection that is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Side {
-    Accepting,
-    Calling(Purpose),
-    Greeted(Traffic),
+enum ReaderMode {
+    Inbound,
+    Outbound(ConnectionKind),
+    Established(TrafficKind),
 }
 
-impl Side {
-    fn of(number: u8) -> Side {
-        match number % 6 {
-            0 => Side::Accepting,
-            1 => Side::Calling(Purpose::Peer),
-            2 => Side::Calling(Purpose::Client),
-            3 => Side::Greeted(Traffic::Peers),
-            4 => Side::Greeted(Traffic::Requests),
-            _ => Side::Greeted(Traffic::Replies),
+impl ReaderMode {
+    fn from_byte(byte: u8) -> ReaderMode {
+        match byte % 6 {
+            0 => ReaderMode::Inbound,
+            1 => ReaderMode::Outbound(ConnectionKind::Peer),
+            2 => ReaderMode::Outbound(ConnectionKind::Client),
+            3 => ReaderMode::Established(TrafficKind::Peers),
+            4 => ReaderMode::Established(TrafficKind::Requests),
+            _ => ReaderMode::Established(TrafficKind::Replies),
         }
     }
 
-    fn greets(self) -> bool {
-        !matches!(self, Side::Greeted(_))
+    fn has_handshake(self) -> bool {
+        !matches!(self, ReaderMode::Established(_))
     }
 
     fn reader(self) -> FrameReader {
         match self {
-            Side::Accepting => FrameReader::accepting(),
-            Side::Calling(purpose) => FrameReader::calling(purpose),
-            Side::Greeted(traffic) => FrameReader::behind_greeting(traffic),
+            ReaderMode::Inbound => FrameReader::inbound(),
+            ReaderMode::Outbound(purpose) => FrameReader::outbound(purpose),
+            ReaderMode::Established(traffic) => FrameReader::behind_greeting(traffic),
         }
     }
 }
 
 /// Returns a stream in pieces of one to `most` bytes. Between them it would block.
-struct Socket<'a> {
+struct ChunkedReader<'a> {
     stream: &'a [u8],
-    most: usize,
-    turn: usize,
+    max_chunk_len: usize,
+    read_count: usize,
 }
 
-impl Read for Socket<'_> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        self.turn += 1;
-        if self.most != usize::MAX && self.turn.is_multiple_of(2) && !self.stream.is_empty() {
+impl Read for ChunkedReader<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.read_count += 1;
+        if self.max_chunk_len != usize::MAX
+            && self.read_count.is_multiple_of(2)
+            && !self.stream.is_empty()
+        {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let piece = 1 + (self.turn * 31) % self.most;
-        let count = if self.most == usize::MAX { self.stream.len() } else { piece };
-        let count = count.min(room.len()).min(self.stream.len());
-        let (given, rest) = self.stream.split_at(count);
-        room[..count].copy_from_slice(given);
+        let chunk_len = 1 + (self.read_count * 31) % self.max_chunk_len;
+        let count = if self.max_chunk_len == usize::MAX { self.stream.len() } else { chunk_len };
+        let count = count.min(buf.len()).min(self.stream.len());
+        let (chunk, rest) = self.stream.split_at(count);
+        buf[..count].copy_from_slice(chunk);
         self.stream = rest;
         Ok(count)
     }
 }
 
 #[derive(PartialEq, Debug)]
-enum Greeting {
+enum HandshakeMessage {
     Hello(Hello),
-    Answer(HelloAnswer),
+    Reply(HelloReply),
 }
 
 /// Everything that was read from a stream.
 #[derive(PartialEq, Debug)]
-struct Said {
-    greeting: Option<Greeting>,
-    traffic: Traffic,
+struct ParsedStream {
+    handshake: Option<HandshakeMessage>,
+    traffic: TrafficKind,
     frames: Vec<Frame>,
     /// The error that ended it, if there was one.
-    end: Result<(), WireError>,
+    result: Result<(), WireError>,
 }
 
-impl Said {
-    fn by(side: Side, socket: &mut Socket<'_>) -> Said {
-        let mut reader = side.reader();
-        let (greeting, frames) = (None, Vec::new());
-        let mut said = Said { greeting, traffic: reader.traffic(), frames, end: Ok(()) };
+impl ParsedStream {
+    fn parse(mode: ReaderMode, source: &mut ChunkedReader<'_>) -> ParsedStream {
+        let mut reader = mode.reader();
+        let (handshake, frames) = (None, Vec::new());
+        let mut parsed =
+            ParsedStream { handshake, traffic: reader.traffic(), frames, result: Ok(()) };
         loop {
-            let filled = reader.fill(socket, 1 << 20).expect("the source gives no error");
-            let taken = said.take(side, &mut reader);
-            said.traffic = reader.traffic();
-            if let Err(error) = taken {
-                said.end = Err(error);
-                return said;
+            let filled = reader.fill(source, 1 << 20).expect("the source gives no error");
+            let result = parsed.parse_buffered(mode, &mut reader);
+            parsed.traffic = reader.traffic();
+            if let Err(error) = result {
+                parsed.result = Err(error);
+                return parsed;
             }
-            if filled.end == FillEnd::Closed {
-                said.end = reader.at_end();
-                return said;
+            if filled.end == FillStopReason::Closed {
+                parsed.result = reader.check_eof();
+                return parsed;
             }
         }
     }
 
-    fn take(&mut self, side: Side, reader: &mut FrameReader) -> Result<(), WireError> {
-        if self.greeting.is_none() && side.greets() {
-            self.greeting = match side {
-                Side::Accepting => reader.hello()?.map(Greeting::Hello),
-                _ => reader.answer()?.map(Greeting::Answer),
+    fn parse_buffered(
+        &mut self,
+        mode: ReaderMode,
+        reader: &mut FrameReader,
+    ) -> Result<(), WireError> {
+        if self.handshake.is_none() && mode.has_handshake() {
+            self.handshake = match mode {
+                ReaderMode::Inbound => reader.read_hello()?.map(HandshakeMessage::Hello),
+                _ => reader.read_hello_reply()?.map(HandshakeMessage::Reply),
             };
-            if self.greeting.is_none() {
+            if self.handshake.is_none() {
                 return Ok(());
             }
         }
-        while let Some(frame) = reader.frame()? {
+        while let Some(frame) = reader.next_frame()? {
             self.frames.push(frame);
         }
         Ok(())
     }
 
-    fn check(&self, side: Side, stream: &[u8]) {
+    fn check(&self, mode: ReaderMode, stream: &[u8]) {
         let mut offset = 0;
-        if let Some(greeting) = &self.greeting {
-            offset = mend::u32_at(stream, 8);
-            check_greeting(side, greeting, &stream[..offset]);
+        if let Some(handshake) = &self.handshake {
+            offset = checksums::u32_at(stream, 8);
+            check_handshake(mode, handshake, &stream[..offset]);
         }
         for frame in &self.frames {
             assert_eq!(frame.offset(), offset as u64);
@@ -186,7 +206,7 @@ impl Said {
             check_frame(frame, self.traffic, &stream[offset..end]);
             offset = end;
         }
-        match &self.end {
+        match &self.result {
             Ok(()) => assert_eq!(offset, stream.len(), "bytes were passed over"),
             Err(error) => assert_printable(&error.to_string()),
         }
@@ -195,29 +215,32 @@ impl Said {
 
 /// An encoded value must equal the bytes it was read from, except for tagged fields of a newer
 /// version.
-fn check_greeting(side: Side, greeting: &Greeting, bytes: &[u8]) {
-    let mut again = BytesMut::new();
-    match greeting {
-        Greeting::Hello(hello) => hello.encode(&mut again),
-        Greeting::Answer(answer) => answer.encode(&mut again),
+fn check_handshake(mode: ReaderMode, handshake: &HandshakeMessage, bytes: &[u8]) {
+    let mut reencoded = BytesMut::new();
+    match handshake {
+        HandshakeMessage::Hello(hello) => hello.encode(&mut reencoded),
+        HandshakeMessage::Reply(reply) => reply.encode(&mut reencoded),
     }
-    let read_again = Said::by(side, &mut Socket { stream: &again, most: usize::MAX, turn: 0 });
-    assert_eq!(read_again.greeting.as_ref(), Some(greeting));
-    assert_eq!(read_again.end, Ok(()));
-    assert!(again.len() <= bytes.len(), "{greeting:?} has grown");
+    let reparsed = ParsedStream::parse(
+        mode,
+        &mut ChunkedReader { stream: &reencoded, max_chunk_len: usize::MAX, read_count: 0 },
+    );
+    assert_eq!(reparsed.handshake.as_ref(), Some(handshake));
+    assert_eq!(reparsed.result, Ok(()));
+    assert!(reencoded.len() <= bytes.len(), "{handshake:?} has grown");
 }
 
-fn check_frame(frame: &Frame, traffic: Traffic, bytes: &[u8]) {
+fn check_frame(frame: &Frame, traffic: TrafficKind, bytes: &[u8]) {
     let kind = frame.kind();
-    let (least, most) = kind.bounds();
-    assert!((least..=most).contains(&bytes.len()), "a {kind} of {} bytes", bytes.len());
+    let (min_len, max_len) = kind.bounds();
+    assert!((min_len..=max_len).contains(&bytes.len()), "a {kind} of {} bytes", bytes.len());
     assert!(traffic.allows(kind));
     assert_eq!(frame.body(), bytes[FRAME_HEADER_BYTES..]);
     match frame.decode() {
         Ok(incoming) => {
-            check_texts(&incoming);
+            check_printable(&incoming);
             check_payload(&incoming);
-            let again = frame.peer_state().map_or_else(
+            let reencoded = frame.peer_state().map_or_else(
                 || encode(&incoming),
                 |state| {
                     let mut out = BytesMut::new();
@@ -225,20 +248,20 @@ fn check_frame(frame: &Frame, traffic: Traffic, bytes: &[u8]) {
                     out.freeze()
                 },
             );
-            if kind == Kind::Reply && again.len() < bytes.len() {
+            if kind == FrameKind::Reply && reencoded.len() < bytes.len() {
                 // The status may have tagged fields of a newer version.
-                assert!(matches!(&incoming, Incoming::Reply(reply) if is_status(&reply.body)));
+                assert!(matches!(&incoming, DecodedFrame::Reply(reply) if is_status(&reply.body)));
             } else {
-                assert_eq!(again, bytes, "{incoming:?} has two encodings");
+                assert_eq!(reencoded, bytes, "{incoming:?} has two encodings");
             }
         }
         Err(error) => {
-            let named = match &error {
+            let location = match &error {
                 WireError::Body { offset, kind, .. } => (*offset, *kind),
                 WireError::Entries { offset, kind, .. } => (*offset, *kind),
                 other => panic!("{other} of a frame that was taken"),
             };
-            assert_eq!(named, (frame.offset(), kind));
+            assert_eq!(location, (frame.offset(), kind));
             assert_printable(&error.to_string());
         }
     }
@@ -248,34 +271,36 @@ fn is_status(body: &ReplyBody) -> bool {
     matches!(body, ReplyBody::Status(_))
 }
 
-fn encode(incoming: &Incoming) -> Bytes {
+fn encode(incoming: &DecodedFrame) -> Bytes {
     let mut out = BytesMut::new();
     match incoming {
-        Incoming::Message { term, body } => {
+        DecodedFrame::Message { term, body } => {
             encode_message(*term, body, &mut out);
-            if let Body::Append(Append { batch: Some(batch), .. }) = body {
+            if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = body {
                 out.extend_from_slice(&batch.bytes());
             }
         }
-        Incoming::PointReport { index, hash } => encode_checkpoint_report(*index, *hash, &mut out),
-        Incoming::Follows { leader, address } => encode_follows(*leader, address, &mut out),
-        Incoming::Founding(bootstrap) => encode_bootstrap(bootstrap, &mut out),
-        Incoming::FoundingReply(reply) => reply.encode(&mut out),
-        Incoming::Request(request) => request.encode(&mut out),
-        Incoming::Reply(reply) => reply.encode(&mut out),
-        Incoming::Goodbye(text) => encode_goodbye(text, &mut out),
+        DecodedFrame::PointReport { index, hash } => {
+            encode_checkpoint_report(*index, *hash, &mut out)
+        }
+        DecodedFrame::Follows { leader, address } => encode_leader_hint(*leader, address, &mut out),
+        DecodedFrame::Founding(bootstrap) => encode_bootstrap(bootstrap, &mut out),
+        DecodedFrame::FoundingReply(reply) => reply.encode(&mut out),
+        DecodedFrame::Request(request) => request.encode(&mut out),
+        DecodedFrame::Reply(reply) => reply.encode(&mut out),
+        DecodedFrame::Goodbye(text) => encode_goodbye(text, &mut out),
     }
     out.freeze()
 }
 
 /// Texts from other programs are written to the log and to terminals.
-fn check_texts(incoming: &Incoming) {
+fn check_printable(incoming: &DecodedFrame) {
     // Printing with `{:?}` would escape them.
     let mut texts: Vec<&str> = Vec::new();
     match incoming {
-        Incoming::Goodbye(text) => texts.push(text),
-        Incoming::Follows { address, .. } => texts.push(address),
-        Incoming::Reply(reply) => match &reply.body {
+        DecodedFrame::Goodbye(text) => texts.push(text),
+        DecodedFrame::Follows { address, .. } => texts.push(address),
+        DecodedFrame::Reply(reply) => match &reply.body {
             ReplyBody::Refused { text, leader, .. } => {
                 texts.push(text);
                 texts.extend(leader.as_ref().map(|leader| leader.address.as_str()));
@@ -288,12 +313,12 @@ fn check_texts(incoming: &Incoming) {
             }
             _ => {}
         },
-        Incoming::Request(request) => {
+        DecodedFrame::Request(request) => {
             if let RequestBody::ChangeMembers { members: configuration, .. } = &request.body {
                 texts.extend(configuration.members().iter().map(|member| &*member.address));
             }
         }
-        Incoming::Founding(entry) => {
+        DecodedFrame::Founding(entry) => {
             let bootstrap = entry.bootstrap();
             texts.push(&bootstrap.name);
             texts.extend(bootstrap.configuration.members().iter().map(|member| &*member.address));
@@ -306,68 +331,68 @@ fn check_texts(incoming: &Incoming) {
 }
 
 /// The content of requests and replies has only one encoding, too.
-fn check_payload(incoming: &Incoming) {
-    let mut again = Vec::new();
+fn check_payload(incoming: &DecodedFrame) {
+    let mut reencoded = Vec::new();
     match incoming {
-        Incoming::Request(request) => match &request.body {
+        DecodedFrame::Request(request) => match &request.body {
             RequestBody::Write(command) => {
                 let decoded = Command::decode(command);
-                let passes = check_command(command, u64::MAX);
+                let validation = check_command(command, u64::MAX);
                 assert_eq!(
-                    passes.is_ok(),
+                    validation.is_ok(),
                     decoded.is_ok(),
                     "the check on arrival and the state machine differ"
                 );
                 if let Ok(decoded) = decoded {
-                    decoded.encode(&mut again);
-                    assert_eq!(again, command[..]);
+                    decoded.encode(&mut reencoded);
+                    assert_eq!(reencoded, command[..]);
                 }
             }
             RequestBody::Read { query, .. } | RequestBody::Scan { query, .. } => {
                 if let Ok(decoded) = Query::decode(query) {
-                    decoded.encode(&mut again);
+                    decoded.encode(&mut reencoded);
                 } else if let Ok(decoded) = Lookup::decode(query) {
-                    decoded.encode(&mut again);
+                    decoded.encode(&mut reencoded);
                 } else if let Ok(decoded) = Inspection::decode(query) {
-                    decoded.encode(&mut again);
+                    decoded.encode(&mut reencoded);
                 } else {
                     return;
                 }
-                assert_eq!(again, query[..]);
+                assert_eq!(reencoded, query[..]);
             }
             RequestBody::Watch { keys, .. } => {
                 if let Ok(decoded) = KeyRange::decode(keys) {
-                    decoded.encode(&mut again);
-                    assert_eq!(again, keys[..]);
+                    decoded.encode(&mut reencoded);
+                    assert_eq!(reencoded, keys[..]);
                 }
             }
             _ => {}
         },
-        Incoming::Reply(reply) => match &reply.body {
+        DecodedFrame::Reply(reply) => match &reply.body {
             ReplyBody::Done { answer, .. }
             | ReplyBody::Answer { answer, .. }
-            | ReplyBody::Part { answer, .. } => match Answer::decode(answer) {
+            | ReplyBody::Part { answer, .. } => match Response::decode(answer) {
                 Ok(decoded) => {
-                    decoded.encode(&mut again);
-                    assert_eq!(again, answer[..]);
+                    decoded.encode(&mut reencoded);
+                    assert_eq!(reencoded, answer[..]);
                 }
                 Err(error) => {
-                    check_place(&error, answer.len());
+                    check_error_offset(&error, answer.len());
                     if let Ok(states) = KeyState::decode_all(answer) {
-                        KeyState::encode_all(&states, &mut again);
-                        assert_eq!(again, answer[..]);
+                        KeyState::encode_all(&states, &mut reencoded);
+                        assert_eq!(reencoded, answer[..]);
                     } else if let Ok(page) = InspectedPage::decode(answer) {
-                        page.encode(&mut again);
-                        assert_eq!(again, answer[..]);
+                        page.encode(&mut reencoded);
+                        assert_eq!(reencoded, answer[..]);
                     }
                 }
             },
             ReplyBody::Events { events, .. } => match Event::decode_all(events) {
                 Ok(decoded) => {
-                    decoded.iter().for_each(|event| event.encode(&mut again));
-                    assert_eq!(again, events[..]);
+                    decoded.iter().for_each(|event| event.encode(&mut reencoded));
+                    assert_eq!(reencoded, events[..]);
                 }
-                Err(error) => check_place(&error, events.len()),
+                Err(error) => check_error_offset(&error, events.len()),
             },
             _ => {}
         },
@@ -376,10 +401,10 @@ fn check_payload(incoming: &Incoming) {
 }
 
 /// An error must name an offset within the bytes.
-fn check_place(error: &Malformed, length: usize) {
-    let (Malformed::Short { offset, .. }
-    | Malformed::TooLarge { offset, .. }
-    | Malformed::Invalid { offset, .. }
-    | Malformed::Trailing { offset, .. }) = error;
+fn check_error_offset(error: &DecodeError, length: usize) {
+    let (DecodeError::Short { offset, .. }
+    | DecodeError::TooLarge { offset, .. }
+    | DecodeError::Invalid { offset, .. }
+    | DecodeError::Trailing { offset, .. }) = error;
     assert!(*offset <= length, "{error} in {length} bytes");
 }

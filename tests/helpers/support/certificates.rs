@@ -13,45 +13,45 @@ use rcgen::{
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-pub struct Authority {
+pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 /// A certificate with its key.
-pub struct Issued {
+pub struct CertifiedKeyPem {
     pub certificate: String,
     pub key: String,
 }
 
-impl Authority {
-    pub fn new(name: &str) -> Authority {
-        Authority::until(name, SystemTime::now() + 3650 * DAY, None)
+impl TestCa {
+    pub fn new(name: &str) -> TestCa {
+        TestCa::valid_until(name, SystemTime::now() + 3650 * DAY, None)
     }
 
-    /// A CA that is valid until `end`. With a `parent` it is an intermediate CA.
-    pub fn until(name: &str, end: SystemTime, parent: Option<&Authority>) -> Authority {
-        Authority::between(name, UNIX_EPOCH + 5 * 365 * DAY, end, parent)
+    /// A CA that is valid until `not_after`. With a `parent` it is an intermediate CA.
+    pub fn valid_until(name: &str, not_after: SystemTime, parent: Option<&TestCa>) -> TestCa {
+        TestCa::valid_between(name, UNIX_EPOCH + 5 * 365 * DAY, not_after, parent)
     }
 
-    /// The same from `begin` on.
-    pub fn between(
+    /// The same from `not_before` on.
+    pub fn valid_between(
         name: &str,
-        begin: SystemTime,
-        end: SystemTime,
-        parent: Option<&Authority>,
-    ) -> Authority {
+        not_before: SystemTime,
+        not_after: SystemTime,
+        parent: Option<&TestCa>,
+    ) -> TestCa {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = date_time_ymd(1970, 1, 1) + since_1970(begin);
-        params.not_after = date_time_ymd(1970, 1, 1) + since_1970(end);
+        params.not_before = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_before);
+        params.not_after = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_after);
         let key = KeyPair::generate().expect("there are random numbers");
         let issuer = match parent {
             Some(parent) => CertifiedIssuer::signed_by(params, key, &parent.issuer),
             None => CertifiedIssuer::self_signed(params, key),
         };
-        Authority { issuer: issuer.expect("the CA is complete") }
+        TestCa { issuer: issuer.expect("the CA is complete") }
     }
 
     /// Its certificate.
@@ -60,40 +60,40 @@ impl Authority {
     }
 
     /// Issues a certificate for this DNS name, which is valid for a year.
-    pub fn issue(&self, name: &str, serial: u64) -> Issued {
+    pub fn issue(&self, name: &str, serial: u64) -> CertifiedKeyPem {
         self.issue_until(name, serial, SystemTime::now() + 365 * DAY)
     }
 
-    /// Issues a certificate that is valid until `end`.
-    pub fn issue_until(&self, name: &str, serial: u64, end: SystemTime) -> Issued {
-        self.issue_between(name, serial, SystemTime::now() - 3650 * DAY, end)
+    /// Issues a certificate that is valid until `not_after`.
+    pub fn issue_until(&self, name: &str, serial: u64, not_after: SystemTime) -> CertifiedKeyPem {
+        self.issue_between(name, serial, SystemTime::now() - 3650 * DAY, not_after)
     }
 
-    /// Issues a certificate that is valid from `begin` until `end`.
+    /// Issues a certificate that is valid from `not_before` until `not_after`.
     pub fn issue_between(
         &self,
         name: &str,
         serial: u64,
-        begin: SystemTime,
-        end: SystemTime,
-    ) -> Issued {
-        let (mut params, key) = params(name, serial, end);
-        params.not_before = date_time_ymd(1970, 1, 1) + since_1970(begin);
+        not_before: SystemTime,
+        not_after: SystemTime,
+    ) -> CertifiedKeyPem {
+        let (mut params, key) = leaf_params(name, serial, not_after);
+        params.not_before = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_before);
         let certificate = params.signed_by(&key, &self.issuer).expect("it is complete").pem();
-        Issued { certificate, key: key.serialize_pem() }
+        CertifiedKeyPem { certificate, key: key.serialize_pem() }
     }
 
     /// Issues a certificate that isn't for servers, as a node needs it.
-    pub fn issue_for_clients(&self, name: &str, serial: u64) -> Issued {
-        let (mut params, key) = params(name, serial, SystemTime::now() + 365 * DAY);
+    pub fn issue_client_only(&self, name: &str, serial: u64) -> CertifiedKeyPem {
+        let (mut params, key) = leaf_params(name, serial, SystemTime::now() + 365 * DAY);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = params.signed_by(&key, &self.issuer).expect("it is complete").pem();
-        Issued { certificate, key: key.serialize_pem() }
+        CertifiedKeyPem { certificate, key: key.serialize_pem() }
     }
 
     /// A list of revoked certificates.
-    pub fn revoke(&self, serials: &[u64]) -> String {
-        let now = date_time_ymd(1970, 1, 1) + since_1970(SystemTime::now());
+    pub fn revocation_list(&self, serials: &[u64]) -> String {
+        let now = date_time_ymd(1970, 1, 1) + since_unix_epoch(SystemTime::now());
         let revoked = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
             revocation_time: now,
@@ -108,45 +108,45 @@ impl Authority {
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = params.signed_by(&self.issuer).expect("it is complete");
-        list.pem().expect("it can be encoded")
+        let crl = params.signed_by(&self.issuer).expect("it is complete");
+        crl.pem().expect("it can be encoded")
     }
 }
 
 /// A certificate that no CA has issued.
-pub fn self_signed(name: &str) -> Issued {
-    let (params, key) = params(name, 1, SystemTime::now() + 365 * DAY);
+pub fn self_signed(name: &str) -> CertifiedKeyPem {
+    let (params, key) = leaf_params(name, 1, SystemTime::now() + 365 * DAY);
     let certificate = params.self_signed(&key).expect("it is complete").pem();
-    Issued { certificate, key: key.serialize_pem() }
+    CertifiedKeyPem { certificate, key: key.serialize_pem() }
 }
 
-impl Issued {
+impl CertifiedKeyPem {
     /// Writes `NAME.pem` and `NAME.key`.
     pub fn write(&self, directory: &Path, name: &str) {
-        write(&directory.join(format!("{name}.pem")), &self.certificate);
-        write(&directory.join(format!("{name}.key")), &self.key);
+        write_private_file(&directory.join(format!("{name}.pem")), &self.certificate);
+        write_private_file(&directory.join(format!("{name}.key")), &self.key);
     }
 }
 
 /// Replaces a file at once, so that a node never reads half of it. Only its owner may read it.
-pub fn write(path: &Path, text: &str) {
-    let new = path.with_extension("new");
-    fs::write(&new, text).expect("the directory can be written");
-    fs::set_permissions(&new, Permissions::from_mode(0o600)).expect("the file is ours");
-    fs::rename(&new, path).expect("the directory can be written");
+pub fn write_private_file(path: &Path, text: &str) {
+    let temp_path = path.with_extension("new");
+    fs::write(&temp_path, text).expect("the directory can be written");
+    fs::set_permissions(&temp_path, Permissions::from_mode(0o600)).expect("the file is ours");
+    fs::rename(&temp_path, path).expect("the directory can be written");
 }
 
-fn params(name: &str, serial: u64, end: SystemTime) -> (CertificateParams, KeyPair) {
+fn leaf_params(name: &str, serial: u64, not_after: SystemTime) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::new(vec![name.to_owned()]).expect("it is a DNS name");
     params.serial_number = Some(SerialNumber::from(serial));
     params.distinguished_name.push(DnType::CommonName, name);
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.not_before = date_time_ymd(2020, 1, 1);
-    params.not_after = date_time_ymd(1970, 1, 1) + since_1970(end);
+    params.not_after = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_after);
     (params, KeyPair::generate().expect("there are random numbers"))
 }
 
-fn since_1970(time: SystemTime) -> Duration {
+fn since_unix_epoch(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).expect("it is later")
 }

@@ -15,45 +15,51 @@ const MAX_TEST_TIME: Duration = Duration::from_secs(20 * 60);
 
 thread_local! {
     /// Each test has a thread of its own. Its end drops the sender, which ends the watchdog.
-    static RUNNING: OnceCell<Sender<()>> = const { OnceCell::new() };
+    static WATCHDOG_GUARD: OnceCell<Sender<()>> = const { OnceCell::new() };
 }
 
 /// Starts the deadline of the calling test, unless it has one already.
 pub fn start() {
-    start_with(MAX_TEST_TIME);
+    start_with_timeout(MAX_TEST_TIME);
 }
 
 /// The same with another time. A blocked thread can't be made to panic, so after this time the
 /// whole test program fails.
-pub fn start_with(time: Duration) {
-    let watchdog = || {
-        let test = thread::current().name().unwrap_or("(a thread of a test)").to_owned();
-        let (running, ended) = channel();
+pub fn start_with_timeout(timeout: Duration) {
+    let spawn_watchdog = || {
+        let test_name = thread::current().name().unwrap_or("(a thread of a test)").to_owned();
+        let (guard, done_rx) = channel();
         thread::spawn(move || {
-            if ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout) {
+            if done_rx.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
                 // Unlike `eprintln!`, this isn't captured.
-                let _ = writeln!(io::stderr(), "test {test} FAILED: it still runs after {time:?}");
-                let left = descendants("self");
-                let _ = Command::new("sh").args(["-c", "kill -9 \"$@\"", "sh"]).args(left).output();
+                let _ = writeln!(
+                    io::stderr(),
+                    "test {test_name} FAILED: it still runs after {timeout:?}"
+                );
+                let child_pids = descendants("self");
+                let _ = Command::new("sh")
+                    .args(["-c", "kill -9 \"$@\"", "sh"])
+                    .args(child_pids)
+                    .output();
                 process::exit(101);
             }
         });
-        running
+        guard
     };
-    RUNNING.with(|running| {
-        running.get_or_init(watchdog);
+    WATCHDOG_GUARD.with(|guard| {
+        guard.get_or_init(spawn_watchdog);
     });
 }
 
 /// The ids of the processes that this one has started, and of those that they have started.
-fn descendants(process: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for thread in fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten() {
+fn descendants(pid: &str) -> Vec<String> {
+    let mut pids = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
         for child in children.split_whitespace() {
-            found.push(child.to_owned());
-            found.extend(descendants(child));
+            pids.push(child.to_owned());
+            pids.extend(descendants(child));
         }
     }
-    found
+    pids
 }

@@ -5,33 +5,33 @@ use std::time::{Duration, Instant};
 
 /// How long a test waits for something before it fails. This is far longer than anything takes on
 /// an idle machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns a value.
 #[track_caller]
-pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    wait_up_to(PATIENCE, what, condition)
+pub fn wait_for<T>(description: &str, condition: impl FnMut() -> Option<T>) -> T {
+    wait_up_to(WAIT_TIMEOUT, description, condition)
 }
 
-/// The same, for something that may take longer than [`PATIENCE`].
+/// The same, for something that may take longer than [`WAIT_TIMEOUT`].
 #[track_caller]
 pub fn wait_up_to<T>(
-    patience: Duration,
-    what: &str,
+    timeout: Duration,
+    description: &str,
     mut condition: impl FnMut() -> Option<T>,
 ) -> T {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(result) = condition() {
             return result;
         }
-        assert!(Instant::now() < deadline, "waited {patience:?} for {what}");
+        assert!(Instant::now() < deadline, "waited {timeout:?} for {description}");
         thread::sleep(Duration::from_millis(10)); // polls
     }
 }
 
 /// Waits until `condition` holds.
 #[track_caller]
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, || condition().then_some(()));
+pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(description, || condition().then_some(()));
 }

@@ -19,81 +19,84 @@ use raft_wire::{Request, RequestBody};
 const CLIENT: ClientId = ClientId(9);
 
 /// Writes before anything is counted.
-const WARM_UP: u64 = 20_000;
+const WARM_UP_WRITES: u64 = 20_000;
 
-const COUNTED: u64 = 20_000;
+const MEASURED_WRITES: u64 = 20_000;
 
 /// How many keys there are; each is written again and again.
-const KEYS: u64 = 500;
+const KEY_COUNT: u64 = 500;
 
 /// A cluster of one node.
-struct Node {
+struct TestNode {
     now: Time,
     driver: Driver,
     writer: LogWriter<MemoryDisk>,
-    files: FileWorker<MemoryDisk>,
-    log_works: Vec<LogWork>,
-    last_request: u64,
+    file_worker: FileWorker<MemoryDisk>,
+    log_queue: Vec<LogWork>,
+    last_request_id: u64,
     /// The allocations of the driver, and those of the log thread.
-    counts: [u64; 2],
+    allocation_counts: [u64; 2],
 }
 
-impl Node {
-    fn leading() -> Node {
-        let options = driver_setup::options(1, 16 << 20);
-        let recovered = driver_setup::open(MemoryDisk::default(), Path::new("/data"), options);
+impl TestNode {
+    fn new_leader() -> TestNode {
+        let options = driver_setup::open_options(1, 16 << 20);
+        let recovered =
+            driver_setup::open_storage(MemoryDisk::default(), Path::new("/data"), options);
         let config = Config {
             election_timeout: Duration::from_millis(100),
             heartbeat_interval: Duration::from_millis(10),
-            recent_bytes: 1 << 20,
-            ..driver_setup::config(1)
+            max_cache_bytes: 1 << 20,
+            ..driver_setup::raft_config(1)
         };
         let mut setup = driver_setup::setup(&recovered, config, Time::ZERO, 1);
         setup.limits.max_memory = Some(1 << 30);
-        let mut node = Node {
+        let mut node = TestNode {
             now: Time::ZERO,
             driver: Driver::new(setup, Time::ZERO),
             writer: recovered.writer,
-            files: recovered.files,
-            log_works: Vec::with_capacity(8),
-            last_request: 0,
-            counts: [0; 2],
+            file_worker: recovered.file_worker,
+            log_queue: Vec::with_capacity(8),
+            last_request_id: 0,
+            allocation_counts: [0; 2],
         };
         node.driver.handle(Time::ZERO, DriverInput::ClientConnected(CLIENT));
-        while node.driver.raft().leads().is_none() || node.driver.state().applied().index.0 < 3 {
-            node.turn(&mut Vec::new());
+        while node.driver.raft().leadership_term().is_none()
+            || node.driver.state().applied().index.0 < 3
+        {
+            node.run_iteration(&mut Vec::new());
         }
         node
     }
 
     /// The request that puts the next key.
-    fn put(&mut self) -> DriverInput {
-        self.last_request += 1;
-        let (key, value) = (format!("key-{:06}", self.last_request % KEYS), [b'v'; 100]);
+    fn next_put(&mut self) -> DriverInput {
+        self.last_request_id += 1;
+        let (key, value) = (format!("key-{:06}", self.last_request_id % KEY_COUNT), [b'v'; 100]);
         let mut command = BytesMut::new();
         let operation = Operation::Put { key: key.as_bytes(), value: &value };
         Command::Change { session: None, operation }.encode(&mut command);
         let body = RequestBody::Write(command.freeze());
-        let request = Request { id: self.last_request, timeout_ms: 0, body };
+        let request = Request { id: self.last_request_id, timeout_ms: 0, body };
         DriverInput::Request { client: CLIENT, request }
     }
 
     /// One turn of the event loop: the log thread finishes its work, then the driver handles
     /// `inputs` and everything that follows from them.
-    fn turn(&mut self, inputs: &mut Vec<DriverInput>) {
+    fn run_iteration(&mut self, inputs: &mut Vec<DriverInput>) {
         self.now = self.now + Duration::from_micros(100);
         let mut reports = Vec::with_capacity(8);
-        let written = measure(|| {
-            for work in self.log_works.drain(..) {
+        let log_allocations = measure(|| {
+            for work in self.log_queue.drain(..) {
                 reports.push(self.writer.perform(work).expect("the disk is good"));
             }
         });
         let mut replies: Vec<Bytes> = Vec::with_capacity(8);
-        let mut file_works = Vec::with_capacity(8);
-        let carried = measure(|| {
+        let mut file_queue = Vec::with_capacity(8);
+        let driver_allocations = measure(|| {
             for report in reports.drain(..) {
-                let took = Duration::ZERO;
-                self.driver.handle(self.now, DriverInput::LogDone { report, took });
+                let elapsed = Duration::ZERO;
+                self.driver.handle(self.now, DriverInput::LogDone { report, elapsed });
             }
             for input in inputs.drain(..) {
                 self.driver.handle(self.now, input);
@@ -101,64 +104,70 @@ impl Node {
             self.driver.handle(self.now, DriverInput::Tick);
             while let Some(output) = self.driver.poll() {
                 match output {
-                    DriverOutput::Log(work) => self.log_works.push(work),
-                    DriverOutput::File(work) => file_works.push(work),
-                    DriverOutput::ToClient { replies: chunk, .. } => replies.push(chunk),
+                    DriverOutput::Log(work) => self.log_queue.push(work),
+                    DriverOutput::File(work) => file_queue.push(work),
+                    DriverOutput::SendToClient { replies: chunk, .. } => replies.push(chunk),
                     _ => {}
                 }
             }
             for chunk in replies.drain(..) {
                 let (client, bytes) = (CLIENT, chunk.len());
                 drop(chunk);
-                self.driver.handle(self.now, DriverInput::ClientSent { client, bytes });
+                self.driver.handle(self.now, DriverInput::RepliesSent { client, bytes });
             }
         });
-        for work in file_works {
-            let report = self.files.perform(work).expect("the disk is good");
+        for work in file_queue {
+            let report = self.file_worker.perform(work).expect("the disk is good");
             self.driver.handle(self.now, DriverInput::FileDone(report));
         }
-        self.counts[0] += carried.count_total;
-        self.counts[1] += written.count_total;
+        self.allocation_counts[0] += driver_allocations.count_total;
+        self.allocation_counts[1] += log_allocations.count_total;
     }
 
     /// Sends batches of `depth` puts, one after the other, and returns the allocations for each
     /// put.
     fn allocations_per_put(&mut self, depth: u64) -> [f64; 2] {
-        for puts in [WARM_UP, COUNTED] {
-            self.counts = [0; 2];
+        for puts in [WARM_UP_WRITES, MEASURED_WRITES] {
+            self.allocation_counts = [0; 2];
             for _ in 0..puts / depth {
-                let mut inputs: Vec<DriverInput> = (0..depth).map(|_| self.put()).collect();
-                let last = self.driver.state().applied().index.0 + depth;
-                while self.driver.state().applied().index.0 < last {
-                    self.turn(&mut inputs);
+                let mut inputs: Vec<DriverInput> = (0..depth).map(|_| self.next_put()).collect();
+                let target_index = self.driver.state().applied().index.0 + depth;
+                while self.driver.state().applied().index.0 < target_index {
+                    self.run_iteration(&mut inputs);
                 }
             }
         }
-        self.counts.map(|count| count as f64 / COUNTED as f64)
+        self.allocation_counts.map(|count| count as f64 / MEASURED_WRITES as f64)
     }
 }
 
 #[test]
-fn a_put_costs_little_more_where_a_hundred_clients_watch_other_keys() {
-    let mut node = Node::leading();
-    for number in 0..100 {
-        let (client, mut keys) = (ClientId(100 + number), BytesMut::new());
-        KeyRange::prefix(format!("other-{number}/").as_bytes()).encode(&mut keys);
+fn watches_on_other_keys_add_few_allocations_per_put() {
+    let mut node = TestNode::new_leader();
+    for index in 0..100 {
+        let (client, mut keys) = (ClientId(100 + index), BytesMut::new());
+        KeyRange::prefix(format!("other-{index}/").as_bytes()).encode(&mut keys);
         let body = RequestBody::Watch { from: None, keys: keys.freeze() };
         let request = Request { id: 1, timeout_ms: 0, body };
         node.driver.handle(node.now, DriverInput::ClientConnected(client));
         node.driver.handle(node.now, DriverInput::Request { client, request });
     }
-    let [driver, _] = node.allocations_per_put(32);
-    println!("{driver:.2} of the driver");
-    assert!(driver <= 0.5, "{driver}");
+    let [driver_allocations, _] = node.allocations_per_put(32);
+    println!("{driver_allocations:.2} of the driver");
+    assert!(driver_allocations <= 0.5, "{driver_allocations}");
 }
 
 #[test]
-fn a_put_costs_few_allocations_once_a_node_has_warmed_up() {
-    for (depth, most) in [(1, [2.1, 0.01]), (32, [0.1, 0.01])] {
-        let found = Node::leading().allocations_per_put(depth);
-        println!("depth {depth}: {:.2} of the driver, {:.2} of the log thread", found[0], found[1]);
-        assert!(found[0] <= most[0] && found[1] <= most[1], "depth {depth}: {found:?} of {most:?}");
+fn put_needs_few_allocations_after_warm_up() {
+    for (depth, limits) in [(1, [2.1, 0.01]), (32, [0.1, 0.01])] {
+        let actual = TestNode::new_leader().allocations_per_put(depth);
+        println!(
+            "depth {depth}: {:.2} of the driver, {:.2} of the log thread",
+            actual[0], actual[1]
+        );
+        assert!(
+            actual[0] <= limits[0] && actual[1] <= limits[1],
+            "depth {depth}: {actual:?} of {limits:?}"
+        );
     }
 }

@@ -10,66 +10,67 @@ use raft_model::{Configuration, Index, LogTime};
 use raft_server::driver::ClientId;
 use raft_state::kv::effect::{EXECUTE, EffectLog};
 use raft_state::kv::{
-    Effect, Event, EventKind, Executed, KeyRange, MAPS_LEVEL, PermissionChange, Role, SessionId,
-    SessionPart,
+    Effect, Event, EventKind, ExecutedCommand, KeyRange, MAPS_LEVEL, PermissionChange, Role,
+    SessionHeader, SessionId,
 };
 use raft_wire::{Consistency, ReplyBody, RequestBody, StorageKind};
 
 use super::access::{self, ALICE, ROOT};
-use super::cluster::{CLIENT, Cluster, Shape, voter};
-use super::permissions::{changed, encoded, watch};
-use super::snapshots::{installs, often};
+use super::cluster::{CLIENT, Cluster, ClusterSpec, voter};
+use super::permissions::{encoded, permission_request, watch};
+use super::snapshots::{frequent_snapshots, install_count};
 
 /// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
-fn batch(text: &str) -> Vec<u8> {
-    let words = |command: &str| command.split(' ').map(|it| Bytes::from(it.to_owned())).collect();
+fn encode_batch(text: &str) -> Vec<u8> {
+    let split_args =
+        |command: &str| command.split(' ').map(|arg| Bytes::from(arg.to_owned())).collect();
     let call = |call: &str| Call {
         is_transaction: call.contains(", "),
-        commands: call.split(", ").map(words).collect(),
+        commands: call.split(", ").map(split_args).collect(),
         ..Call::default()
     };
     Batch { calls: text.split("; ").map(call).collect(), ..Batch::default() }.encode()
 }
 
-fn numbered(session: Option<(LogTime, u64)>, text: &str) -> RequestBody {
-    let part = session.map(|(opened_at, number)| SessionPart {
+fn sequenced_write(session: Option<(LogTime, u64)>, text: &str) -> RequestBody {
+    let session_part = session.map(|(opened_at, seq)| SessionHeader {
         id: SessionId { name: b"s", opened_at },
-        number,
+        number: seq,
         lowest: 1,
     });
     RequestBody::Write(encoded(|out| {
         out.put_u8(EXECUTE);
-        SessionPart::encode(part.as_ref(), out);
-        out.put_slice(&batch(text));
+        SessionHeader::encode(session_part.as_ref(), out);
+        out.put_slice(&encode_batch(text));
     }))
 }
 
-pub(super) fn write(text: &str) -> RequestBody {
-    numbered(None, text)
+pub(super) fn redis_write(text: &str) -> RequestBody {
+    sequenced_write(None, text)
 }
 
-pub(super) fn read(text: &str) -> RequestBody {
-    read_with(Consistency::Linearizable, text)
+pub(super) fn redis_read(text: &str) -> RequestBody {
+    redis_read_with(Consistency::Linearizable, text)
 }
 
-fn read_with(consistency: Consistency, text: &str) -> RequestBody {
-    RequestBody::Read { consistency, query: [&[EXECUTE][..], &batch(text)].concat().into() }
+fn redis_read_with(consistency: Consistency, text: &str) -> RequestBody {
+    RequestBody::Read { consistency, query: [&[EXECUTE][..], &encode_batch(text)].concat().into() }
 }
 
-pub(super) fn ready(shape: Shape) -> (Cluster, u16) {
-    let (mut cluster, leader) = Cluster::settled(shape);
-    cluster.until("maps are supported", |it| it.feature_level(leader) >= MAPS_LEVEL);
+pub(super) fn redis_cluster(spec: ClusterSpec) -> (Cluster, u16) {
+    let (mut cluster, leader) = Cluster::start_and_settle(spec);
+    cluster.run_until("maps are supported", |it| it.feature_level(leader) >= MAPS_LEVEL);
     (cluster, leader)
 }
 
 /// Waits for the replies to a batch.
 #[track_caller]
-pub(super) fn replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
-    cluster.reply(request);
-    let parts = cluster.streamed(request).into_iter().map(|reply| match reply.body {
-        ReplyBody::Part { answer, .. }
-        | ReplyBody::Done { answer, .. }
-        | ReplyBody::Answer { answer, .. } => answer,
+pub(super) fn wait_for_replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
+    cluster.wait_for_reply(request);
+    let parts = cluster.received_replies(request).into_iter().map(|reply| match reply.body {
+        ReplyBody::Part { answer: response, .. }
+        | ReplyBody::Done { answer: response, .. }
+        | ReplyBody::Answer { answer: response, .. } => response,
         other => panic!("{other:?}"),
     });
     let outcomes = CallOutcome::decode_all(&parts.collect::<Vec<_>>().concat().into());
@@ -79,176 +80,192 @@ pub(super) fn replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
 }
 
 #[track_caller]
-fn call_as(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBody) -> Vec<Reply> {
-    let request = cluster.ask_as(client, number, 0, body);
-    replies(cluster, request)
+fn call_as(cluster: &mut Cluster, client: ClientId, node_id: u16, body: RequestBody) -> Vec<Reply> {
+    let request = cluster.send_as(client, node_id, 0, body);
+    wait_for_replies(cluster, request)
 }
 
 #[track_caller]
-pub(super) fn call(cluster: &mut Cluster, number: u16, body: RequestBody) -> Reply {
-    call_as(cluster, CLIENT, number, body).pop().expect("a call was executed")
+pub(super) fn call(cluster: &mut Cluster, node_id: u16, body: RequestBody) -> Reply {
+    call_as(cluster, CLIENT, node_id, body).pop().expect("a call was executed")
 }
 
 /// Sends a request, and leaves its job unfinished.
-fn begin(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
-    cluster.executing.insert(leader);
-    let request = cluster.ask(leader, 0, body);
-    cluster.until("a job", |it| it.node(leader).job.is_some());
+fn start_stalled_job(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
+    cluster.stalled_executors.insert(leader);
+    let request = cluster.send(leader, 0, body);
+    cluster.run_until("a job", |it| it.node(leader).job.is_some());
     request
 }
 
 #[test]
-fn a_batch_sees_uncommitted_entries_and_nobody_sees_it_before_its_commit() {
-    let (mut cluster, leader) = ready(Shape::default());
-    cluster.still.extend(cluster.others(leader));
-    let put = cluster.put(leader, "k", "a");
-    let first = cluster.ask(leader, 0, write("APPEND k b"));
-    cluster.run(10);
-    let second = cluster.ask(leader, 0, write("GET k"));
-    assert_eq!(call(&mut cluster, leader, read("GET k")), Reply::Null);
-    cluster.run(10);
-    assert_eq!([put, first, second].map(|it| cluster.outcome(it)), [None, None, None]);
-    cluster.still.clear();
-    assert_eq!(replies(&mut cluster, second), [Reply::bulk("ab")]);
+fn batch_sees_uncommitted_entries_but_is_invisible_until_committed() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    cluster.stalled_log_threads.extend(cluster.peers(leader));
+    let put = cluster.send_put(leader, "k", "a");
+    let first = cluster.send(leader, 0, redis_write("APPEND k b"));
+    cluster.run_ms(10);
+    let second = cluster.send(leader, 0, redis_write("GET k"));
+    assert_eq!(call(&mut cluster, leader, redis_read("GET k")), Reply::Null);
+    cluster.run_ms(10);
+    assert_eq!([put, first, second].map(|request| cluster.outcome(request)), [None, None, None]);
+    cluster.stalled_log_threads.clear();
+    assert_eq!(wait_for_replies(&mut cluster, second), [Reply::bulk("ab")]);
 }
 
 #[test]
-fn other_writes_wait_for_a_job_and_the_leader_goes_on_leading() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn stalled_job_blocks_writes_but_keeps_leadership() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     assert_eq!(cluster.write(leader, "k", "a"), "done");
-    let append = begin(&mut cluster, leader, write("APPEND k b"));
-    let put = cluster.put(leader, "k", "c");
-    cluster.run(1500);
+    let append = start_stalled_job(&mut cluster, leader, redis_write("APPEND k b"));
+    let put = cluster.send_put(leader, "k", "c");
+    cluster.run_ms(1500);
     assert_eq!((cluster.leader(), cluster.outcome(put)), (Some(leader), None));
-    assert_eq!(call(&mut cluster, leader, read("GET k")), Reply::bulk("a"));
-    cluster.executing.clear();
-    assert_eq!(replies(&mut cluster, append), [Reply::Integer(2)]);
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(call(&mut cluster, leader, redis_read("GET k")), Reply::bulk("a"));
+    cluster.stalled_executors.clear();
+    assert_eq!(wait_for_replies(&mut cluster, append), [Reply::Integer(2)]);
+    assert_eq!(cluster.wait_for_outcome(put), "done");
     assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "c");
 }
 
 #[test]
-fn a_job_whose_log_has_changed_is_executed_again() {
-    let (mut cluster, leader) = ready(Shape::default());
-    cluster.executing.insert(leader);
-    let requests = ["APPEND k a", "APPEND k b"].map(|it| cluster.ask(leader, 0, write(it)));
-    cluster.until("a job", |it| it.node(leader).job.is_some());
+fn job_is_rerun_if_log_changed_meanwhile() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    cluster.stalled_executors.insert(leader);
+    let requests =
+        ["APPEND k a", "APPEND k b"].map(|request| cluster.send(leader, 0, redis_write(request)));
+    cluster.run_until("a job", |request| request.node(leader).job.is_some());
     let members = Configuration::new([leader, leader % 3 + 1].map(voter).into());
     cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
-    cluster.executing.clear();
+    cluster.stalled_executors.clear();
     assert_eq!(
-        requests.map(|it| replies(&mut cluster, it)),
-        [[1], [2]].map(|it| it.map(Reply::Integer))
+        requests.map(|request| wait_for_replies(&mut cluster, request)),
+        [[1], [2]].map(|request| request.map(Reply::Integer))
     );
     assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "ab");
 }
 
 #[test]
-fn a_job_of_an_earlier_leadership_has_no_effect() {
-    let (mut cluster, leader) = ready(Shape::default());
-    let append = begin(&mut cluster, leader, write("APPEND k old"));
+fn job_from_earlier_term_has_no_effect() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    let append = start_stalled_job(&mut cluster, leader, redis_write("APPEND k old"));
     cluster.call(leader, RequestBody::Transfer(None));
-    let next = cluster.elect();
-    assert_eq!(cluster.write(next, "k", "new"), "done");
-    cluster.executing.clear();
-    assert_eq!(cluster.wait_for(append), "not_leader");
-    assert_eq!(cluster.read(next, "k", Consistency::Linearizable), "new");
+    let new_leader = cluster.wait_for_leader();
+    assert_eq!(cluster.write(new_leader, "k", "new"), "done");
+    cluster.stalled_executors.clear();
+    assert_eq!(cluster.wait_for_outcome(append), "not_leader");
+    assert_eq!(cluster.read(new_leader, "k", Consistency::Linearizable), "new");
 }
 
 #[test]
-fn a_former_leader_adopts_nothing_that_it_has_prepared_for_replaced_entries() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn deposed_leader_discards_state_prepared_for_replaced_entries() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     cluster.isolate(leader);
     for _ in 0..5 {
-        cluster.ask(leader, 0, write("RPUSH jobs lost"));
+        cluster.send(leader, 0, redis_write("RPUSH jobs lost"));
     }
-    cluster.until("another leader", |it| it.leader().is_some_and(|next| next != leader));
-    let next = cluster.elect();
-    assert_eq!(call(&mut cluster, next, write("RPUSH jobs kept")), Reply::Integer(1));
+    cluster.run_until("another leader", |it| {
+        it.leader().is_some_and(|new_leader| new_leader != leader)
+    });
+    let new_leader = cluster.wait_for_leader();
+    assert_eq!(call(&mut cluster, new_leader, redis_write("RPUSH jobs kept")), Reply::Integer(1));
     cluster.heal();
     cluster.converge();
-    let jobs = call(&mut cluster, leader, read("LRANGE jobs 0 -1"));
+    let jobs = call(&mut cluster, leader, redis_read("LRANGE jobs 0 -1"));
     assert_eq!(jobs, Reply::Array(vec![Reply::bulk("kept")]));
 }
 
 #[test]
-fn a_repeated_request_gets_its_first_reply_also_a_long_one_from_a_leader_that_got_a_snapshot() {
-    let (mut cluster, leader) = ready(often());
-    let (away, long) = (leader % 3 + 1, "x".repeat(50_000));
-    cluster.isolate(away);
-    call(&mut cluster, leader, write(&format!("RPUSH jobs {long} second")));
-    let pop = numbered(Some((cluster.node(leader).driver.state().log_time(), 1)), "LPOP jobs");
-    let twice = [(); 2].map(|()| cluster.ask(leader, 0, pop.clone()));
+fn retry_gets_original_large_reply_from_leader_that_installed_a_snapshot() {
+    let (mut cluster, leader) = redis_cluster(frequent_snapshots());
+    let (lagging, large_value) = (leader % 3 + 1, "x".repeat(50_000));
+    cluster.isolate(lagging);
+    call(&mut cluster, leader, redis_write(&format!("RPUSH jobs {large_value} second")));
+    let pop =
+        sequenced_write(Some((cluster.node(leader).driver.state().log_time(), 1)), "LPOP jobs");
+    let duplicates = [(); 2].map(|()| cluster.send(leader, 0, pop.clone()));
     assert_eq!(
-        twice.map(|it| replies(&mut cluster, it)),
-        [(); 2].map(|()| [Reply::bulk(long.clone())])
+        duplicates.map(|request| wait_for_replies(&mut cluster, request)),
+        [(); 2].map(|()| [Reply::bulk(large_value.clone())])
     );
     for _ in 0..200 {
-        assert_eq!(cluster.write(leader, "filler", &long[..5000]), "done");
+        assert_eq!(cluster.write(leader, "filler", &large_value[..5000]), "done");
     }
     cluster.heal();
     cluster.converge();
-    assert_eq!(installs(&cluster, away), 1);
-    cluster.call(leader, RequestBody::Transfer(Some(super::cluster::id(away))));
-    assert_eq!(cluster.elect(), away);
-    assert_eq!(call(&mut cluster, away, pop), Reply::bulk(long));
-    assert_eq!(call(&mut cluster, away, read("LLEN jobs")), Reply::Integer(1));
+    assert_eq!(install_count(&cluster, lagging), 1);
+    cluster.call(leader, RequestBody::Transfer(Some(super::cluster::id(lagging))));
+    assert_eq!(cluster.wait_for_leader(), lagging);
+    assert_eq!(call(&mut cluster, lagging, pop), Reply::bulk(large_value));
+    assert_eq!(call(&mut cluster, lagging, redis_read("LLEN jobs")), Reply::Integer(1));
 }
 
 #[test]
-fn a_key_that_expires_during_a_job_keeps_its_fields_and_its_end() {
-    let (mut cluster, leader) = ready(Shape::default());
-    call(&mut cluster, leader, write("HSET h a 1; PEXPIRE h 100"));
-    let set = begin(&mut cluster, leader, write("HSET h b 2; HLEN h"));
-    cluster.run(200);
-    cluster.executing.clear();
-    assert_eq!(replies(&mut cluster, set), [1, 2].map(Reply::Integer));
-    assert_eq!(call(&mut cluster, leader, read("EXISTS h")), Reply::Integer(0));
+fn key_expiring_during_job_keeps_its_fields_and_expiry() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    call(&mut cluster, leader, redis_write("HSET h a 1; PEXPIRE h 100"));
+    let set = start_stalled_job(&mut cluster, leader, redis_write("HSET h b 2; HLEN h"));
+    cluster.run_ms(200);
+    cluster.stalled_executors.clear();
+    assert_eq!(wait_for_replies(&mut cluster, set), [1, 2].map(Reply::Integer));
+    assert_eq!(call(&mut cluster, leader, redis_read("EXISTS h")), Reply::Integer(0));
 }
 
 #[test]
-fn expired_keys_are_absent_also_if_they_are_too_many_for_one_entry() {
-    let (mut cluster, leader) = ready(Shape::default());
-    let sets: Vec<String> = (0..1500).map(|it| format!("SET k{it:04} v PX 100")).collect();
-    call(&mut cluster, leader, write(&sets.join(", ")));
-    cluster.run(100);
-    let replies =
-        call_as(&mut cluster, CLIENT, leader, write("APPEND k1499 new; TTL k1499; GET k1498"));
+fn expired_keys_are_absent_even_if_too_many_for_one_entry() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    let sets: Vec<String> = (0..1500).map(|index| format!("SET k{index:04} v PX 100")).collect();
+    call(&mut cluster, leader, redis_write(&sets.join(", ")));
+    cluster.run_ms(100);
+    let replies = call_as(
+        &mut cluster,
+        CLIENT,
+        leader,
+        redis_write("APPEND k1499 new; TTL k1499; GET k1498"),
+    );
     assert_eq!(replies, [Reply::Integer(3), Reply::Integer(-1), Reply::Null]);
-    assert_eq!(call(&mut cluster, leader, read("DBSIZE")), Reply::Integer(1));
+    assert_eq!(call(&mut cluster, leader, redis_read("DBSIZE")), Reply::Integer(1));
 }
 
 #[test]
-fn a_long_read_runs_beside_the_event_loop_and_its_answer_comes_in_parts() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn large_read_runs_on_executor_and_streams_its_response() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
-    let long = begin(&mut cluster, leader, read(&format!("MGET{}", " k".repeat(200))));
+    let large_read =
+        start_stalled_job(&mut cluster, leader, redis_read(&format!("MGET{}", " k".repeat(200))));
     assert_eq!(cluster.write(leader, "k", "other"), "done");
-    cluster.executing.clear();
+    cluster.stalled_executors.clear();
     assert!(
-        replies(&mut cluster, long) == [Reply::Array(vec![Reply::bulk("v".repeat(50_000)); 200])]
+        wait_for_replies(&mut cluster, large_read)
+            == [Reply::Array(vec![Reply::bulk("v".repeat(50_000)); 200])]
     );
     // The head, and 34 parts of up to six values.
-    assert_eq!(cluster.streamed(long).len(), 35);
+    assert_eq!(cluster.received_replies(large_read).len(), 35);
 }
 
 #[test]
-fn what_no_entry_can_hold_is_refused_and_the_calls_before_it_stay() {
-    let (mut cluster, leader) = ready(Shape::default());
-    let copies: Vec<String> = (0..140).map(|it| format!("COPY k big{it}")).collect();
+fn call_too_large_for_an_entry_is_rejected_and_earlier_calls_apply() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    let copies: Vec<String> = (0..140).map(|index| format!("COPY k big{index}")).collect();
     let calls = format!("SETRANGE k 60000 x; {}", copies.join(", "));
-    assert_eq!(call_as(&mut cluster, CLIENT, leader, write(&calls)), [Reply::Integer(60_001)]);
-    let refusal = "the command writes more than an entry of the log can hold; nothing was done";
-    assert_eq!(call(&mut cluster, leader, write(&copies.join(", "))), Reply::error(refusal));
-    assert_eq!(call(&mut cluster, leader, read("DBSIZE")), Reply::Integer(1));
+    assert_eq!(
+        call_as(&mut cluster, CLIENT, leader, redis_write(&calls)),
+        [Reply::Integer(60_001)]
+    );
+    let rejection = "the command writes more than an entry of the log can hold; nothing was done";
+    assert_eq!(
+        call(&mut cluster, leader, redis_write(&copies.join(", "))),
+        Reply::error(rejection)
+    );
+    assert_eq!(call(&mut cluster, leader, redis_read("DBSIZE")), Reply::Integer(1));
 }
 
 #[test]
 fn no_client_can_send_effects() {
-    let (mut cluster, leader) = ready(Shape::default());
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     let mut log = EffectLog::default();
     log.push(b"k", Effect::Put(b"v"));
-    let effects = RequestBody::Write(Executed::encode(None, b"", &log).into());
+    let effects = RequestBody::Write(ExecutedCommand::encode(None, b"", &log).into());
     assert_eq!(cluster.request(leader, effects), "bad_request");
     assert_eq!(
         cluster.request(leader, RequestBody::Write(vec![EXECUTE, 0, 1].into())),
@@ -257,50 +274,59 @@ fn no_client_can_send_effects() {
 }
 
 #[test]
-fn each_call_needs_its_rights_as_of_the_end_of_the_log() {
-    let (mut cluster, leader) = access::cluster(Shape::default());
+fn each_call_is_authorized_as_of_the_end_of_the_log() {
+    let (mut cluster, leader) = access::cluster_with_auth(ClusterSpec::default());
     let denied = Reply::Error(NOT_PERMITTED.into());
-    let calls = write("RPUSH a/b/q x; RPUSH a/b/q y, RPUSH a/q y; GET secret; LLEN a/b/q");
+    let calls = redis_write("RPUSH a/b/q x; RPUSH a/b/q y, RPUSH a/q y; GET secret; LLEN a/b/q");
     let expected = [Reply::Integer(1), denied.clone(), denied.clone(), Reply::Integer(1)];
     assert_eq!(call_as(&mut cluster, ALICE, leader, calls), expected);
     assert_eq!(
-        call_as(&mut cluster, ALICE, leader, read("GET a/k; GET k")),
+        call_as(&mut cluster, ALICE, leader, redis_read("GET a/k; GET k")),
         [Reply::Null, denied.clone()]
     );
-    assert_eq!(cluster.request(leader, read("GET a/k")), "unsupported", "it is no user");
+    assert_eq!(cluster.request(leader, redis_read("GET a/k")), "unsupported", "it is no user");
     // The request is admitted, and the change of the role gets its entry first.
-    let push = cluster.ask_as(ALICE, leader, 0, write("RPUSH a/b/q z"));
-    let change = changed(&PermissionChange::SetRole { name: "alice", role: Role::default() });
-    cluster.ask_as(ROOT, leader, 0, change);
-    assert_eq!(replies(&mut cluster, push), [denied]);
+    let push = cluster.send_as(ALICE, leader, 0, redis_write("RPUSH a/b/q z"));
+    let change =
+        permission_request(&PermissionChange::SetRole { name: "alice", role: Role::default() });
+    cluster.send_as(ROOT, leader, 0, change);
+    assert_eq!(wait_for_replies(&mut cluster, push), [denied]);
 }
 
 #[test]
-fn without_memory_only_calls_that_add_data_are_refused() {
+fn full_memory_rejects_only_calls_that_add_data() {
     let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
-    let (mut cluster, leader) =
-        ready(Shape { recent_bytes: 256 << 10, storage, max_memory, ..Shape::default() });
+    let (mut cluster, leader) = redis_cluster(ClusterSpec {
+        recent_bytes: 256 << 10,
+        storage,
+        max_memory,
+        ..ClusterSpec::default()
+    });
     let (push, full) =
-        (write(&format!("RPUSH q {}", "v".repeat(60_000))), Reply::Error(MEMORY_FULL.into()));
+        (redis_write(&format!("RPUSH q {}", "v".repeat(60_000))), Reply::Error(MEMORY_FULL.into()));
     let pushed = (0..100).take_while(|_| call(&mut cluster, leader, push.clone()) != full).count();
     assert!((40..60).contains(&pushed), "{pushed}");
-    assert_eq!(call(&mut cluster, leader, read("LLEN q")), Reply::count(pushed));
-    let lock = write("SET lock me NX PX 5000, GET lock");
+    assert_eq!(call(&mut cluster, leader, redis_read("LLEN q")), Reply::count(pushed));
+    let lock = redis_write("SET lock me NX PX 5000, GET lock");
     assert_eq!(call(&mut cluster, leader, lock), Reply::Array(vec![Reply::OK, Reply::bulk("me")]));
-    let shrinks = call(&mut cluster, leader, write("LTRIM q 5 -1, RPUSH done x"));
+    let shrinks = call(&mut cluster, leader, redis_write("LTRIM q 5 -1, RPUSH done x"));
     assert_eq!(shrinks, Reply::Array(vec![Reply::OK, Reply::Integer(1)]));
 }
 
 /// Repeats a command with a rising number and a value until it is refused, and then with ever shorter values.
 /// Returns the bytes that were accepted, and the refusal.
-fn flood(cluster: &mut Cluster, leader: u16, command: &str) -> (usize, Reply) {
+fn write_until_full(cluster: &mut Cluster, leader: u16, command: &str) -> (usize, Reply) {
     let mut length = 60_000;
-    let mut accepted = 0;
-    for number in 0..1000 {
-        match call(cluster, leader, write(&format!("{command} {number} {}", "v".repeat(length)))) {
-            refusal @ Reply::Error(_) if length == 1 => return (accepted, refusal),
+    let mut accepted_bytes = 0;
+    for index in 0..1000 {
+        match call(
+            cluster,
+            leader,
+            redis_write(&format!("{command} {index} {}", "v".repeat(length))),
+        ) {
+            rejection @ Reply::Error(_) if length == 1 => return (accepted_bytes, rejection),
             Reply::Error(_) => length /= 2,
-            _ => accepted += length,
+            _ => accepted_bytes += length,
         }
     }
     panic!("there is no limit");
@@ -308,164 +334,191 @@ fn flood(cluster: &mut Cluster, leader: u16, command: &str) -> (usize, Reply) {
 
 /// `used_memory` in percent of `maxmemory`.
 fn used_percent(cluster: &mut Cluster, leader: u16) -> i64 {
-    let Reply::Array(items) = call(cluster, leader, read("RAFT.KEYSPACE")) else { panic!() };
+    let Reply::Array(items) = call(cluster, leader, redis_read("RAFT.KEYSPACE")) else { panic!() };
     let Some(Reply::Array(memory)) = items.last() else { panic!("{items:?}") };
     let [Reply::Integer(used), Reply::Integer(max)] = memory[..] else { panic!("{memory:?}") };
     100 * used / max
 }
 
 #[test]
-fn pushes_leave_room_for_records_and_records_for_locks_in_memory_and_on_the_volume() {
+fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
     for (memory_mib, volume_mib, error) in [(28, 1024, MEMORY_FULL), (1024, 30, VOLUME_FULL)] {
         let (max_memory, storage) = (Some(memory_mib << 20), StorageKind::Synced);
-        let (mut cluster, leader) =
-            ready(Shape { recent_bytes: 256 << 10, storage, max_memory, ..Shape::lone() });
+        let (mut cluster, leader) = redis_cluster(ClusterSpec {
+            recent_bytes: 256 << 10,
+            storage,
+            max_memory,
+            ..ClusterSpec::single_node()
+        });
         cluster.usable_bytes.insert(leader, volume_mib << 20);
-        cluster.run(1100);
+        cluster.run_ms(1100);
         assert!(used_percent(&mut cluster, leader) < 90);
-        let (_, refusal) = flood(&mut cluster, leader, "RPUSH jobs");
-        assert_eq!(refusal, Reply::Error(error.into()));
+        let (_, rejection) = write_until_full(&mut cluster, leader, "RPUSH jobs");
+        assert_eq!(rejection, Reply::Error(error.into()));
         assert!((99..=101).contains(&used_percent(&mut cluster, leader)));
-        let (recorded, _) = flood(&mut cluster, leader, "HSET unacked");
-        assert!((3_000_000..3_500_000).contains(&recorded), "{recorded}");
-        assert_eq!(call(&mut cluster, leader, write("SET lock me NX PX 5000")), Reply::OK);
-        let moved = call(&mut cluster, leader, write("LMOVE jobs active LEFT LEFT"));
+        let (hash_bytes, _) = write_until_full(&mut cluster, leader, "HSET unacked");
+        assert!((3_000_000..3_500_000).contains(&hash_bytes), "{hash_bytes}");
+        assert_eq!(call(&mut cluster, leader, redis_write("SET lock me NX PX 5000")), Reply::OK);
+        let moved = call(&mut cluster, leader, redis_write("LMOVE jobs active LEFT LEFT"));
         assert_eq!(moved, Reply::bulk("0"));
 
         // What a deletion frees belongs to the reserve, also within its batch.
-        let freeing = write("DEL lock; HSET unacked more 1; HDEL unacked 0; RPUSH jobs more");
-        let request = cluster.ask(leader, 0, freeing);
-        let [one, full] = [Reply::Integer(1), refusal];
-        assert_eq!(replies(&mut cluster, request), [one.clone(), full.clone(), one, full]);
+        let freeing = redis_write("DEL lock; HSET unacked more 1; HDEL unacked 0; RPUSH jobs more");
+        let request = cluster.send(leader, 0, freeing);
+        let [success, oom_error] = [Reply::Integer(1), rejection];
+        assert_eq!(
+            wait_for_replies(&mut cluster, request),
+            [success.clone(), oom_error.clone(), success, oom_error]
+        );
 
         let mut after_restarts = 0;
-        for start in 0..3 {
+        for restart in 0..3 {
             cluster.kill(leader);
             cluster.start(leader);
-            cluster.elect();
-            cluster.run(1100);
-            after_restarts += flood(&mut cluster, leader, &format!("HSET unacked{start}")).0;
+            cluster.wait_for_leader();
+            cluster.run_ms(1100);
+            after_restarts +=
+                write_until_full(&mut cluster, leader, &format!("HSET unacked{restart}")).0;
         }
         assert!(after_restarts < 3_500_000, "each start grants a reserve: {after_restarts}");
-        assert_eq!(call(&mut cluster, leader, write("SET later me NX PX 5000")), Reply::OK);
+        assert_eq!(call(&mut cluster, leader, redis_write("SET later me NX PX 5000")), Reply::OK);
     }
 }
 
 #[test]
 fn recent_entries_do_not_use_up_the_reserves() {
     let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
-    let (mut cluster, leader) =
-        ready(Shape { recent_bytes: 8 << 20, storage, max_memory, ..Shape::lone() });
+    let (mut cluster, leader) = redis_cluster(ClusterSpec {
+        recent_bytes: 8 << 20,
+        storage,
+        max_memory,
+        ..ClusterSpec::single_node()
+    });
     let value = "v".repeat(60_000);
     for _ in 0..150 {
         assert_eq!(cluster.write(leader, "page", &value), "done");
     }
     assert!(used_percent(&mut cluster, leader) > 118, "the need is above all reserves");
-    assert_eq!(call(&mut cluster, leader, write("HSET unacked job 1")), Reply::Integer(1));
-    assert_eq!(call(&mut cluster, leader, write("SET lock me NX PX 5000")), Reply::OK);
+    assert_eq!(call(&mut cluster, leader, redis_write("HSET unacked job 1")), Reply::Integer(1));
+    assert_eq!(call(&mut cluster, leader, redis_write("SET lock me NX PX 5000")), Reply::OK);
 }
 
 #[test]
-fn a_watch_tells_what_an_executed_entry_leaves_of_each_key() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn watch_reports_net_effect_of_executed_entry_per_key() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     assert_eq!(cluster.write(leader, "old", "v"), "done");
-    let watch = cluster.ask(leader, 0, watch(&KeyRange::all()));
-    call(&mut cluster, leader, write("INCR n; INCR n; SET brief v; DEL brief old; HSET h f v"));
-    cluster.until("events", |it| it.streamed(watch).len() > 1);
-    let ReplyBody::Events { events, .. } = &cluster.streamed(watch)[1].body else { panic!() };
-    let events: Vec<_> =
-        Event::decode_all(events).unwrap().into_iter().map(|it| (it.key, it.kind)).collect();
+    let watch = cluster.send(leader, 0, watch(&KeyRange::all()));
+    call(
+        &mut cluster,
+        leader,
+        redis_write("INCR n; INCR n; SET brief v; DEL brief old; HSET h f v"),
+    );
+    cluster.run_until("events", |event| event.received_replies(watch).len() > 1);
+    let ReplyBody::Events { events, .. } = &cluster.received_replies(watch)[1].body else {
+        panic!()
+    };
+    let events: Vec<_> = Event::decode_all(events)
+        .unwrap()
+        .into_iter()
+        .map(|event| (event.key, event.kind))
+        .collect();
     let put = |value: &'static [u8]| EventKind::Put { version: 1, value: value.into() };
     assert_eq!(events, [(&b"h"[..], put(b"")), (b"n", put(b"2")), (b"old", EventKind::Deleted)]);
 }
 
 #[test]
-fn a_request_that_gets_no_job_in_time_is_refused() {
-    let (mut cluster, leader) = ready(Shape::default());
-    cluster.executing.insert(leader);
-    let long = read(&format!("MGET{}", " k".repeat(10_000)));
-    begin(&mut cluster, leader, long);
-    let (late, since) = (cluster.ask(leader, 50, write("APPEND k a")), cluster.now);
-    assert_eq!(cluster.wait_for(late), "timed_out");
-    assert!(cluster.now.since(since) <= Duration::from_millis(52));
+fn write_waiting_for_executor_times_out() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    cluster.stalled_executors.insert(leader);
+    let large_read = redis_read(&format!("MGET{}", " k".repeat(10_000)));
+    start_stalled_job(&mut cluster, leader, large_read);
+    let (late, sent_at) = (cluster.send(leader, 50, redis_write("APPEND k a")), cluster.now);
+    assert_eq!(cluster.wait_for_outcome(late), "timed_out");
+    assert!(cluster.now.since(sent_at) <= Duration::from_millis(52));
 }
 
 #[test]
-fn a_read_that_waits_for_the_executor_is_refused_in_time_with_the_reason() {
-    let (mut cluster, leader) = ready(Shape::default());
-    call(&mut cluster, leader, write("HSET h f v, PEXPIRE h 50"));
-    begin(&mut cluster, leader, write("APPEND k a"));
-    cluster.run(100);
+fn read_waiting_for_executor_times_out_with_reason() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    call(&mut cluster, leader, redis_write("HSET h f v, PEXPIRE h 50"));
+    start_stalled_job(&mut cluster, leader, redis_write("APPEND k a"));
+    cluster.run_ms(100);
     for text in [format!("MGET{}", " k".repeat(10_000)), "HGET h f".to_owned()] {
-        let request = cluster.ask(leader, 50, read(&text));
-        cluster.run(60);
+        let request = cluster.send(leader, 50, redis_read(&text));
+        cluster.run_ms(60);
         assert_eq!(cluster.outcome(request).as_deref(), Some("timed_out"));
-        let ReplyBody::Refused { text, .. } = cluster.reply(request) else { unreachable!() };
+        let ReplyBody::Refused { text, .. } = cluster.wait_for_reply(request) else {
+            unreachable!()
+        };
         assert!(text.contains("slow scripts or commands"), "{text}");
     }
 }
 
 #[test]
-fn no_job_begins_while_long_replies_wait_for_their_commit() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn no_job_starts_while_large_replies_await_commit() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
-    cluster.still.extend(cluster.others(leader));
-    let before = cluster.node(leader).driver.raft().last().index;
-    let requests =
-        [(); 3].map(|()| cluster.ask(leader, 0, write(&format!("MGET{}", " k".repeat(400)))));
-    cluster.run(20);
-    assert_eq!(cluster.node(leader).driver.raft().last().index, before.next());
-    cluster.still.clear();
-    assert_eq!(replies(&mut cluster, requests[0]).len(), 1);
+    cluster.stalled_log_threads.extend(cluster.peers(leader));
+    let before = cluster.node(leader).driver.raft().last_log_id().index;
+    let requests = [(); 3]
+        .map(|()| cluster.send(leader, 0, redis_write(&format!("MGET{}", " k".repeat(400)))));
+    cluster.run_ms(20);
+    assert_eq!(cluster.node(leader).driver.raft().last_log_id().index, before.next());
+    cluster.stalled_log_threads.clear();
+    assert_eq!(wait_for_replies(&mut cluster, requests[0]).len(), 1);
 }
 
 #[test]
-fn a_stale_read_does_not_wait_for_a_leader_to_delete_what_has_expired() {
-    let (mut cluster, leader) = ready(Shape::default());
-    call(&mut cluster, leader, write("HSET h f v, PEXPIRE h 50"));
+fn stale_read_does_not_wait_for_deletion_of_expired_key() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    call(&mut cluster, leader, redis_write("HSET h f v, PEXPIRE h 50"));
     cluster.isolate(leader);
-    cluster.run(100);
-    let stale = read_with(Consistency::Stale, "HGET h f");
+    cluster.run_ms(100);
+    let stale = redis_read_with(Consistency::Stale, "HGET h f");
     assert_eq!(call(&mut cluster, leader, stale), Reply::bulk("v"));
 }
 
 #[test]
-fn a_leader_that_shuts_down_answers_the_writes_that_wait_for_a_job() {
-    let (mut cluster, leader) = ready(Shape::default());
-    let append = begin(&mut cluster, leader, write("APPEND k b"));
-    let put = cluster.put(leader, "k", "c");
-    cluster.run(1);
+fn stopping_leader_rejects_writes_waiting_for_a_job() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
+    let append = start_stalled_job(&mut cluster, leader, redis_write("APPEND k b"));
+    let put = cluster.send_put(leader, "k", "c");
+    cluster.run_ms(1);
     cluster.stop(leader, Duration::from_secs(5));
-    cluster.run(50);
+    cluster.run_ms(50);
     assert_eq!(cluster.leader(), Some(leader));
-    cluster.executing.clear();
-    assert_eq!([append, put].map(|it| cluster.wait_for(it)), ["stopping"; 2]);
+    cluster.stalled_executors.clear();
+    assert_eq!([append, put].map(|request| cluster.wait_for_outcome(request)), ["stopping"; 2]);
 }
 
 #[test]
-fn a_reply_that_is_too_long_to_remember_does_not_share_its_entry() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn reply_too_large_to_cache_does_not_share_its_entry() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
     let session = Some((cluster.node(leader).driver.state().log_time(), 1));
-    let both = numbered(session, &format!("INCR n; INCR n, MGET{}", " k".repeat(200)));
+    let request = sequenced_write(session, &format!("INCR n; INCR n, MGET{}", " k".repeat(200)));
     for _ in 0..2 {
-        assert!(call_as(&mut cluster, CLIENT, leader, both.clone()) == [Reply::Integer(1)]);
+        assert!(call_as(&mut cluster, CLIENT, leader, request.clone()) == [Reply::Integer(1)]);
     }
-    assert_eq!(call(&mut cluster, leader, read("GET n")), Reply::bulk("1"));
+    assert_eq!(call(&mut cluster, leader, redis_read("GET n")), Reply::bulk("1"));
 }
 
 #[test]
-fn behind_a_long_job_writes_time_out_log_time_stands_still_and_health_says_so() {
-    let (mut cluster, leader) = ready(Shape::default());
+fn long_job_times_out_writes_pauses_log_time_and_shows_in_health() {
+    let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     let before = cluster.node(leader).driver.raft().log_time();
-    let append = begin(&mut cluster, leader, write("APPEND k b"));
-    let held = cluster.ask(leader, 500, write("APPEND k c"));
-    cluster.run(2100);
-    assert_eq!(cluster.wait_for(held), "timed_out");
-    let counted = Duration::from_nanos(cluster.node(leader).driver.raft().log_time().0 - before.0);
-    assert!(counted <= Duration::from_millis(220), "two election timeouts, not {counted:?}");
+    let append = start_stalled_job(&mut cluster, leader, redis_write("APPEND k b"));
+    let queued = cluster.send(leader, 500, redis_write("APPEND k c"));
+    cluster.run_ms(2100);
+    assert_eq!(cluster.wait_for_outcome(queued), "timed_out");
+    let log_time_elapsed =
+        Duration::from_nanos(cluster.node(leader).driver.raft().log_time().0 - before.0);
+    assert!(
+        log_time_elapsed <= Duration::from_millis(220),
+        "two election timeouts, not {log_time_elapsed:?}"
+    );
     let ReplyBody::Status(status) = cluster.call(leader, RequestBody::Status) else { panic!() };
     assert!(status.reasons.iter().any(|reason| reason.code == "writes_blocked"));
-    cluster.executing.clear();
-    assert_eq!(replies(&mut cluster, append), [Reply::Integer(1)]);
+    cluster.stalled_executors.clear();
+    assert_eq!(wait_for_replies(&mut cluster, append), [Reply::Integer(1)]);
 }

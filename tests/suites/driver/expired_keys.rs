@@ -3,35 +3,36 @@
 use std::time::Duration;
 
 use raft_model::LogTime;
-use raft_state::kv::{Answer, KeyEnd, Lifetime, Operation, Query, Scan};
+use raft_state::kv::{Expiry, ExpiryPolicy, Operation, Query, Response, Scan};
 use raft_wire::{Consistency, ReplyBody};
 
-use super::cluster::{Cluster, Shape};
+use super::cluster::{Cluster, ClusterSpec};
 use super::permissions::read;
 
-const FRESH: Consistency = Consistency::Linearizable;
+const LINEARIZABLE: Consistency = Consistency::Linearizable;
 
 /// A cluster with its leader and one of its followers.
-fn cluster(lease_reads: bool) -> (Cluster, u16, u16) {
-    let (mut cluster, leader) = Cluster::elected(Shape { lease_reads, ..Shape::default() });
-    cluster.run(30);
+fn start_cluster(lease_reads: bool) -> (Cluster, u16, u16) {
+    let (mut cluster, leader) =
+        Cluster::start_and_elect(ClusterSpec { lease_reads, ..ClusterSpec::default() });
+    cluster.run_ms(30);
     (cluster, leader, leader % 3 + 1)
 }
 
 /// Puts a key that lives for 50 ms. Returns the log time at which it expires.
-fn put_short(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime {
-    let lifetime = Lifetime::TimeToLive(Duration::from_millis(50));
-    let put =
-        cluster.change(leader, Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime });
-    assert_eq!(cluster.wait_for(put), "done");
-    match cluster.nodes[&leader].store().key_end(key.as_bytes()) {
-        Some(KeyEnd::At(end)) => end,
+fn put_with_short_ttl(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime {
+    let lifetime = ExpiryPolicy::TimeToLive(Duration::from_millis(50));
+    let put = cluster
+        .send_write(leader, Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime });
+    assert_eq!(cluster.wait_for_outcome(put), "done");
+    match cluster.nodes[&leader].store().expiry(key.as_bytes()) {
+        Some(Expiry::At(expiry)) => expiry,
         other => panic!("it has a time to live: {other:?}"),
     }
 }
 
 /// The log time of an answer, and whether it shows the key.
-fn shown(cluster: &Cluster, request: u64) -> (LogTime, bool) {
+fn read_result(cluster: &Cluster, request: u64) -> (LogTime, bool) {
     match &cluster.replies[&request].body {
         ReplyBody::Answer { log_time, .. } => {
             (*log_time, cluster.outcome(request).as_deref() == Some("v"))
@@ -41,120 +42,128 @@ fn shown(cluster: &Cluster, request: u64) -> (LogTime, bool) {
 }
 
 #[test]
-fn a_key_is_shown_before_its_time_has_come_and_never_from_then_on() {
+fn key_is_visible_until_its_expiry_and_never_after() {
     for lease_reads in [false, true] {
-        let (mut cluster, leader, follower) = cluster(lease_reads);
-        let end = put_short(&mut cluster, leader, "k");
-        let (mut at_leader, mut at_follower) = (Vec::new(), Vec::new());
-        let own = if lease_reads { Consistency::Lease } else { FRESH };
+        let (mut cluster, leader, follower) = start_cluster(lease_reads);
+        let expiry = put_with_short_ttl(&mut cluster, leader, "k");
+        let (mut leader_reads, mut follower_reads) = (Vec::new(), Vec::new());
+        let leader_consistency = if lease_reads { Consistency::Lease } else { LINEARIZABLE };
         for _ in 0..100 {
-            at_leader.push(cluster.get(leader, "k", own));
-            at_follower.push(cluster.get(follower, "k", FRESH));
+            leader_reads.push(cluster.send_get(leader, "k", leader_consistency));
+            follower_reads.push(cluster.send_get(follower, "k", LINEARIZABLE));
             cluster.step();
         }
-        cluster.run(20);
-        for reads in [at_leader, at_follower] {
-            let shown: Vec<_> = reads.iter().map(|read| shown(&cluster, *read)).collect();
-            for (log_time, is_shown) in &shown {
-                assert_eq!(*is_shown, *log_time < end, "at {log_time:?}, it expires at {end:?}");
+        cluster.run_ms(20);
+        for reads in [leader_reads, follower_reads] {
+            let results: Vec<_> = reads.iter().map(|read| read_result(&cluster, *read)).collect();
+            for (log_time, is_visible) in &results {
+                assert_eq!(
+                    *is_visible,
+                    *log_time < expiry,
+                    "at {log_time:?}, it expires at {expiry:?}"
+                );
             }
-            assert!(shown.is_sorted(), "log time went back");
-            assert!(shown[0].1 && !shown[99].1, "its time came in between");
+            assert!(results.is_sorted(), "log time went back");
+            assert!(results[0].1 && !results[99].1, "its time came in between");
         }
     }
 }
 
 #[test]
-fn a_read_finds_a_key_deleted_that_expired_while_nobody_read() {
-    let (mut cluster, leader, follower) = cluster(false);
-    for number in [leader, follower] {
-        let end = put_short(&mut cluster, leader, "k");
-        cluster.until("the follower knows that its time has come", |cluster| {
-            cluster.nodes[&follower].driver.raft().log_time() >= end
+fn read_triggers_deletion_of_key_that_expired_while_idle() {
+    let (mut cluster, leader, follower) = start_cluster(false);
+    for node_id in [leader, follower] {
+        let expiry = put_with_short_ttl(&mut cluster, leader, "k");
+        cluster.run_until("the follower knows that its time has come", |cluster| {
+            cluster.nodes[&follower].driver.raft().log_time() >= expiry
         });
-        assert_eq!(cluster.read(number, "k", Consistency::Stale), "v", "no entry has deleted it");
-        let before = cluster.applied(leader);
-        let get = cluster.get(number, "k", FRESH);
-        let lifetime = cluster.ask(number, 0, read(&Query::Lifetime { key: b"k" }));
-        cluster.run(20);
+        assert_eq!(cluster.read(node_id, "k", Consistency::Stale), "v", "no entry has deleted it");
+        let before = cluster.applied_index(leader);
+        let get = cluster.send_get(node_id, "k", LINEARIZABLE);
+        let ttl_query = cluster.send(node_id, 0, read(&Query::Lifetime { key: b"k" }));
+        cluster.run_ms(20);
         assert_eq!(cluster.outcome(get).as_deref(), Some("absent"));
-        let ReplyBody::Answer { answer, .. } = &cluster.replies[&lifetime].body else {
+        let ReplyBody::Answer { answer: response, .. } = &cluster.replies[&ttl_query].body else {
             panic!("not an answer")
         };
-        assert_eq!(Answer::decode(answer), Ok(Answer::KeyEnd(None)));
-        assert_eq!(cluster.applied(leader), before.next(), "it takes one entry");
+        assert_eq!(Response::decode(response), Ok(Response::KeyEnd(None)));
+        assert_eq!(cluster.applied_index(leader), before.next(), "it takes one entry");
     }
 }
 
 #[test]
-fn no_read_shows_a_key_while_many_are_deleted() {
-    let (mut cluster, leader, follower) = cluster(false);
-    let lifetime = Lifetime::TimeToLive(Duration::from_millis(500));
-    let key = |number: u32| format!("k{number:04}");
-    for number in 0..3000 {
-        let key = key(number);
-        cluster.change(leader, Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime });
-        if number % 100 == 99 {
+fn expired_keys_are_invisible_during_mass_deletion() {
+    let (mut cluster, leader, follower) = start_cluster(false);
+    let lifetime = ExpiryPolicy::TimeToLive(Duration::from_millis(500));
+    let key = |n: u32| format!("k{n:04}");
+    for n in 0..3000 {
+        let key = key(n);
+        cluster
+            .send_write(leader, Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime });
+        if n % 100 == 99 {
             cluster.step();
         }
     }
     cluster.converge();
-    cluster.run(600);
-    let before = cluster.applied(leader);
+    cluster.run_ms(600);
+    let before = cluster.applied_index(leader);
     let scan = Query::Scan(Scan::ALL);
-    for number in [leader, follower] {
-        let get = cluster.get(number, &key(2999), FRESH);
-        let scan = cluster.ask(number, 0, read(&scan));
-        assert_eq!(cluster.wait_for(get), "absent");
-        let ReplyBody::Answer { answer, .. } = &cluster.reply(scan) else { panic!("no page") };
-        let empty = Answer::Page { items: Vec::new(), cursor: None };
-        assert_eq!(Answer::decode(answer), Ok(empty));
+    for n in [leader, follower] {
+        let get = cluster.send_get(n, &key(2999), LINEARIZABLE);
+        let scan = cluster.send(n, 0, read(&scan));
+        assert_eq!(cluster.wait_for_outcome(get), "absent");
+        let ReplyBody::Answer { answer: response, .. } = &cluster.wait_for_reply(scan) else {
+            panic!("no page")
+        };
+        let empty = Response::Page { items: Vec::new(), cursor: None };
+        assert_eq!(Response::decode(response), Ok(empty));
     }
-    cluster.run(30);
-    assert_eq!(cluster.applied(leader).0, before.0 + 3, "an entry deletes 1,024 keys");
+    cluster.run_ms(30);
+    assert_eq!(cluster.applied_index(leader).0, before.0 + 3, "an entry deletes 1,024 keys");
 }
 
 /// A cluster whose log threads have stalled, so that nothing is committed, and in which the key `k`
 /// has expired since.
-fn stalled() -> (Cluster, u16, u16) {
-    let (mut cluster, leader, follower) = cluster(false);
+fn stalled_cluster() -> (Cluster, u16, u16) {
+    let (mut cluster, leader, follower) = start_cluster(false);
     assert_eq!(cluster.write(leader, "other", "v"), "done");
-    put_short(&mut cluster, leader, "k");
-    cluster.run(20);
-    cluster.still.extend([1, 2, 3]);
-    cluster.run(60);
+    put_with_short_ttl(&mut cluster, leader, "k");
+    cluster.run_ms(20);
+    cluster.stalled_log_threads.extend([1, 2, 3]);
+    cluster.run_ms(60);
     (cluster, leader, follower)
 }
 
 #[test]
-fn only_the_reads_of_an_expired_key_wait_and_no_longer_than_their_timeout() {
-    let (mut cluster, leader, follower) = stalled();
-    for number in [leader, follower] {
-        let held = cluster.ask(number, 30, read(&Query::Get { keys: vec![b"k"] }));
-        let other = cluster.get(number, "other", FRESH);
-        cluster.run(20);
+fn only_reads_of_expired_key_block_and_they_time_out() {
+    let (mut cluster, leader, follower) = stalled_cluster();
+    for node_id in [leader, follower] {
+        let blocked = cluster.send(node_id, 30, read(&Query::Get { keys: vec![b"k"] }));
+        let other = cluster.send_get(node_id, "other", LINEARIZABLE);
+        cluster.run_ms(20);
         assert_eq!(cluster.outcome(other).as_deref(), Some("v"));
-        assert_eq!(cluster.outcome(held), None);
-        cluster.run(10);
-        assert_eq!(cluster.outcome(held).as_deref(), Some("timed_out"));
+        assert_eq!(cluster.outcome(blocked), None);
+        cluster.run_ms(10);
+        assert_eq!(cluster.outcome(blocked).as_deref(), Some("timed_out"));
     }
-    let held = [leader, follower].map(|number| cluster.get(number, "k", FRESH));
-    cluster.run(20);
-    cluster.still.clear();
-    for held in held {
-        assert_eq!(cluster.wait_for(held), "absent");
+    let blocked = [leader, follower].map(|node_id| cluster.send_get(node_id, "k", LINEARIZABLE));
+    cluster.run_ms(20);
+    cluster.stalled_log_threads.clear();
+    for blocked in blocked {
+        assert_eq!(cluster.wait_for_outcome(blocked), "absent");
     }
 }
 
 #[test]
-fn a_node_that_loses_its_leader_refuses_the_reads_that_wait_for_a_deletion() {
-    let (mut cluster, leader, follower) = stalled();
-    let [own, held] = [leader, follower].map(|number| cluster.get(number, "k", FRESH));
-    cluster.run(20);
-    cluster.cut(follower, leader);
+fn losing_leader_rejects_reads_waiting_for_deletion() {
+    let (mut cluster, leader, follower) = stalled_cluster();
+    let [leader_read, follower_read] =
+        [leader, follower].map(|node_id| cluster.send_get(node_id, "k", LINEARIZABLE));
+    cluster.run_ms(20);
+    cluster.cut_link(follower, leader);
     cluster.step();
-    assert_eq!(cluster.outcome(held).as_deref(), Some("leadership_lost"));
-    assert_eq!(cluster.outcome(own), None);
+    assert_eq!(cluster.outcome(follower_read).as_deref(), Some("leadership_lost"));
+    assert_eq!(cluster.outcome(leader_read), None);
     cluster.isolate(leader);
-    assert_eq!(cluster.wait_for(own), "leadership_lost");
+    assert_eq!(cluster.wait_for_outcome(leader_read), "leadership_lost");
 }

@@ -3,59 +3,59 @@
 use raft_commands::redis::Reply;
 use raft_wire::{Consistency, RequestBody};
 
-use super::cluster::{Cluster, Shape};
-use super::execution::{call, read, ready, write};
+use super::cluster::{Cluster, ClusterSpec};
+use super::execution::{call, redis_cluster, redis_read, redis_write};
 
-const ELEMENTS: usize = 20_000;
+const ELEMENT_COUNT: usize = 20_000;
 
 /// A cluster whose leader has committed a long push. The followers' executor threads stand still.
-fn after_long_push(shape: Shape) -> (Cluster, u16) {
-    let (mut cluster, leader) = ready(shape);
-    cluster.executing.extend(cluster.others(leader));
-    let push = write(&format!("RPUSH list{}", " element".repeat(ELEMENTS)));
-    assert_eq!(call(&mut cluster, leader, push), Reply::count(ELEMENTS));
-    for follower in cluster.others(leader) {
-        cluster.until("a job", |cluster| cluster.node(follower).job.is_some());
+fn cluster_with_heavy_entry(spec: ClusterSpec) -> (Cluster, u16) {
+    let (mut cluster, leader) = redis_cluster(spec);
+    cluster.stalled_executors.extend(cluster.peers(leader));
+    let push = redis_write(&format!("RPUSH list{}", " element".repeat(ELEMENT_COUNT)));
+    assert_eq!(call(&mut cluster, leader, push), Reply::count(ELEMENT_COUNT));
+    for follower in cluster.peers(leader) {
+        cluster.run_until("a job", |cluster| cluster.node(follower).job.is_some());
     }
     (cluster, leader)
 }
 
 #[test]
-fn followers_keep_their_leader_and_store_entries_however_long_a_heavy_entry_takes() {
-    let (mut cluster, leader) = after_long_push(Shape::default());
+fn followers_keep_replicating_while_applying_heavy_entry() {
+    let (mut cluster, leader) = cluster_with_heavy_entry(ClusterSpec::default());
     let follower = leader % 3 + 1;
-    let term = cluster.node(leader).driver.raft().leads();
+    let term = cluster.node(leader).driver.raft().leadership_term();
     assert_eq!(cluster.write(leader, "later", "value"), "done");
-    cluster.run(2000);
-    assert_eq!(cluster.node(leader).driver.raft().leads(), term);
-    assert_eq!(cluster.node(follower).store().keys(), 0, "later entries wait, too");
+    cluster.run_ms(2000);
+    assert_eq!(cluster.node(leader).driver.raft().leadership_term(), term);
+    assert_eq!(cluster.node(follower).store().key_count(), 0, "later entries wait, too");
     let now = cluster.now;
     assert!(cluster.node(follower).driver.deadline() > Some(now), "the event loop sleeps");
 
-    cluster.executing.clear();
+    cluster.stalled_executors.clear();
     cluster.converge();
-    assert_eq!(call(&mut cluster, follower, read("LLEN list")), Reply::count(ELEMENTS));
+    assert_eq!(call(&mut cluster, follower, redis_read("LLEN list")), Reply::count(ELEMENT_COUNT));
 }
 
 #[test]
-fn a_heavy_entry_that_a_snapshot_has_overtaken_changes_nothing() {
+fn heavy_entry_superseded_by_snapshot_has_no_effect() {
     let (mut cluster, leader) =
-        after_long_push(Shape { segment_bytes: 64 << 10, ..Shape::default() });
+        cluster_with_heavy_entry(ClusterSpec { segment_bytes: 64 << 10, ..ClusterSpec::default() });
     let follower = leader % 3 + 1;
-    cluster.executing.retain(|node| *node == follower);
-    cluster.cut(leader, follower);
-    assert_eq!(call(&mut cluster, leader, write("DEL list")), Reply::count(1));
+    cluster.stalled_executors.retain(|node| *node == follower);
+    cluster.cut_link(leader, follower);
+    assert_eq!(call(&mut cluster, leader, redis_write("DEL list")), Reply::count(1));
     for _ in 0..8 {
         assert_eq!(cluster.write(leader, "later", &"v".repeat(60_000)), "done");
         cluster.call(leader, RequestBody::TakeSnapshot);
-        cluster.run(100);
+        cluster.run_ms(100);
     }
     cluster.heal();
     cluster.converge();
 
-    cluster.executing.clear();
+    cluster.stalled_executors.clear();
     assert_eq!(cluster.write(leader, "last", "value"), "done");
     cluster.converge();
     assert_eq!(cluster.read(follower, "last", Consistency::Stale), "value");
-    assert_eq!(call(&mut cluster, follower, read("LLEN list")), Reply::count(0));
+    assert_eq!(call(&mut cluster, follower, redis_read("LLEN list")), Reply::count(0));
 }

@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft_model::{EntryHeader, EntryKind, EntryRef, Incarnation, LogId, LogTime, Term};
-use raft_state::machine::apply::Applied;
-use raft_state::machine::command::{SessionId, SessionPart};
-use raft_state::machine::own::{self, FromDefault, Own, Shared};
-use raft_state::machine::sessions::CommandRefusal;
-use raft_state::machine::snapshot::{LoadError, Loader, Seal};
-use raft_state::machine::state::Replicated;
+use raft_state::machine::apply::ApplyResult;
+use raft_state::machine::command::{SessionHeader, SessionId};
+use raft_state::machine::custom::{self, CustomMachine, SharedMachine, StateMachineAdapter};
+use raft_state::machine::sessions::CommandRejection;
+use raft_state::machine::snapshot::{BookmarkManifest, ImageLoader, LoadError};
+use raft_state::machine::state::ReplicatedState;
 use raft_state::machine::users::{PERMISSIONS_LEVEL, PermissionChange, Role};
 use raft_state::machine::*;
 
 /// Keeps each command as a note and a chunk, and replies with it. Some words do more.
 #[derive(Default)]
-pub(crate) struct Notes(pub(crate) Vec<Vec<u8>>);
+pub(crate) struct NotesMachine(pub(crate) Vec<Vec<u8>>);
 
 thread_local! {
     /// What the word "random" notes next.
-    static RANDOM: Cell<u8> = const { Cell::new(0) };
+    static NEXT_RANDOM: Cell<u8> = const { Cell::new(0) };
     /// Runs when this thread next takes a snapshot.
     pub(crate) static BEFORE_SNAPSHOT: Cell<Option<Box<dyn FnOnce()>>> = const { Cell::new(None) };
 }
 
-impl StateMachine for Notes {
+impl StateMachine for NotesMachine {
     const NAME: &'static str = "notes";
     type Command<'a> = &'a [u8];
 
@@ -36,7 +36,7 @@ impl StateMachine for Notes {
     fn apply(&mut self, context: &Context<'_>, command: &[u8], reply: &mut BytesMut) {
         let note = match command {
             b"panic" => panic!("a bug"),
-            b"random" => vec![RANDOM.replace(RANDOM.get() + 1)],
+            b"random" => vec![NEXT_RANDOM.replace(NEXT_RANDOM.get() + 1)],
             b"who" => context.user().unwrap_or("nobody").into(),
             b"huge" => vec![0; 9 << 20],
             other => other.to_vec(),
@@ -50,7 +50,7 @@ impl StateMachine for Notes {
         if query.is_empty() { Ok(()) } else { Err("no such query".into()) }
     }
 
-    fn snapshot(&self) -> Chunks {
+    fn snapshot(&self) -> SnapshotChunks {
         if let Some(hook) = BEFORE_SNAPSHOT.take() {
             hook();
         }
@@ -79,87 +79,89 @@ impl StateMachine for Notes {
     }
 }
 
-pub(crate) type State = Replicated<Own<FromDefault<Notes>>>;
+pub(crate) type NotesState = ReplicatedState<CustomMachine<StateMachineAdapter<NotesMachine>>>;
 
-fn no_notes() -> Arc<Shared<FromDefault<Notes>>> {
-    Arc::new(Shared::new(FromDefault::default()))
+fn shared_machine() -> Arc<SharedMachine<StateMachineAdapter<NotesMachine>>> {
+    Arc::new(SharedMachine::new(StateMachineAdapter::default()))
 }
 
-pub(crate) fn empty() -> State {
-    Replicated::new(Own::new(no_notes()))
+pub(crate) fn empty_state() -> NotesState {
+    ReplicatedState::new(CustomMachine::new(shared_machine()))
 }
 
-fn notes_of(state: &State) -> Vec<Vec<u8>> {
-    state.machine.shared.call("show", |FromDefault(notes)| Ok(Vec::clone(&notes.0))).unwrap()
+fn stored_notes(state: &NotesState) -> Vec<Vec<u8>> {
+    state
+        .machine
+        .shared
+        .call("show", |StateMachineAdapter(notes)| Ok(Vec::clone(&notes.0)))
+        .unwrap()
 }
 
 const SESSION: SessionId<'static> = SessionId { name: b"s", opened_at: LogTime(1) };
 
 /// A command with this number in a session, or without one if it is 0.
-pub(crate) fn command(number: u64, note: &[u8]) -> Vec<u8> {
-    let part = SessionPart { id: SESSION, number, lowest: 1 };
+pub(crate) fn command(seq: u64, note: &[u8]) -> Vec<u8> {
+    let session = SessionHeader { id: SESSION, number: seq, lowest: 1 };
     let mut command = Vec::new();
-    own::encode_command((number > 0).then_some(&part), Notes::NAME, note, &mut command);
+    custom::encode_command((seq > 0).then_some(&session), NotesMachine::NAME, note, &mut command);
     command
 }
 
 /// Applies a command. Returns the index of the entry that carried it out, and the answer.
-pub(crate) fn apply(state: &mut State, command: &[u8]) -> Result<(u64, Vec<u8>), Error> {
+pub(crate) fn apply(state: &mut NotesState, command: &[u8]) -> Result<(u64, Vec<u8>), Error> {
     let id = LogId::new(Term(1), state.applied.index.next());
-    let (mut entry, mut answer) = (BytesMut::new(), BytesMut::new());
+    let (mut entry, mut response) = (BytesMut::new(), BytesMut::new());
     EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(5) }.encode(command, &mut entry);
-    match state.apply(EntryRef::read(&entry)?, &mut answer)? {
-        Applied::Answered { id } => Ok((id.index.0, answer.to_vec())),
+    match state.apply(EntryRef::read(&entry)?, &mut response)? {
+        ApplyResult::Answered { id } => Ok((id.index.0, response.to_vec())),
         other => panic!("{other:?}"),
     }
 }
 
-pub(crate) fn content(state: &State) -> Vec<u8> {
+pub(crate) fn snapshot_bytes(state: &NotesState) -> Vec<u8> {
     let (mut image, mut content) = (state.image(), BytesMut::new());
-    while image.next(&mut content, 1000) {}
-    assert!(image.is_sound());
+    while image.next_chunk(&mut content, 1000) {}
+    assert!(image.is_intact());
     content.to_vec()
 }
 
-fn load(content: &[u8], chunk_bytes: usize) -> Result<State, Error> {
-    let mut loader = Loader::new(Own::for_restore(no_notes()));
-    content.chunks(chunk_bytes).try_for_each(|chunk| loader.take(chunk))?;
+fn load_snapshot(content: &[u8], chunk_bytes: usize) -> Result<NotesState, Error> {
+    let mut loader = ImageLoader::new(CustomMachine::for_restore(shared_machine()));
+    content.chunks(chunk_bytes).try_for_each(|chunk| loader.feed(chunk))?;
     Ok(loader.finish()?)
 }
 
-fn noted(notes: &[&[u8]]) -> State {
-    let mut state = empty();
-    (1..)
-        .zip(notes)
-        .for_each(|(number, it)| drop(apply(&mut state, &command(number, it)).unwrap()));
+fn state_with_notes(notes: &[&[u8]]) -> NotesState {
+    let mut state = empty_state();
+    (1..).zip(notes).for_each(|(seq, note)| drop(apply(&mut state, &command(seq, note)).unwrap()));
     state
 }
 
 #[test]
-fn a_repeated_command_gets_its_first_reply_also_after_a_snapshot() {
-    let state = noted(&[b"one", b"", &vec![7; 3 << 20]]);
+fn retried_command_gets_original_reply_after_snapshot() {
+    let state = state_with_notes(&[b"one", b"", &vec![7; 3 << 20]]);
     for chunk_bytes in [1, 61_440] {
-        let mut loaded = load(&content(&state), chunk_bytes).unwrap();
+        let mut loaded = load_snapshot(&snapshot_bytes(&state), chunk_bytes).unwrap();
         assert_eq!(apply(&mut loaded, &command(1, b"one")).unwrap(), (1, b"\x30one".to_vec()));
-        let mut forgotten = Vec::new();
-        CommandRefusal::NumberForgotten { lowest: 4 }.encode(&mut forgotten);
-        assert_eq!(apply(&mut loaded, &command(3, b"again")).unwrap(), (3, forgotten), "too long");
-        assert!(notes_of(&loaded) == notes_of(&state), "the chunks stay whole");
+        let mut rejection = Vec::new();
+        CommandRejection::NumberForgotten { lowest: 4 }.encode(&mut rejection);
+        assert_eq!(apply(&mut loaded, &command(3, b"again")).unwrap(), (3, rejection), "too long");
+        assert!(stored_notes(&loaded) == stored_notes(&state), "the chunks stay whole");
     }
 }
 
 #[test]
-fn the_machine_hears_once_of_the_end_of_a_session() {
-    let (mut state, mut close) = (noted(&[b"one"]), Vec::new());
-    SESSION.encode_closing(&mut close);
+fn machine_is_notified_once_when_session_ends() {
+    let (mut state, mut close) = (state_with_notes(&[b"one"]), Vec::new());
+    SESSION.encode_close(&mut close);
     apply(&mut state, &close).unwrap();
     apply(&mut state, &close).unwrap();
-    assert_eq!(notes_of(&state), [&b"one"[..], b"s-ended"]);
+    assert_eq!(stored_notes(&state), [&b"one"[..], b"s-ended"]);
 }
 
 #[test]
-fn a_command_of_a_newer_version_changes_nothing_and_is_named() {
-    let mut state = noted(&[b"one"]);
+fn undecodable_command_changes_nothing_and_error_names_its_entry() {
+    let mut state = state_with_notes(&[b"one"]);
     let before = state.state_hash();
     let error = apply(&mut state, &command(2, b"newer")).unwrap_err().to_string();
     assert!(error.contains("entry 2@1: no such word"), "{error}");
@@ -167,25 +169,39 @@ fn a_command_of_a_newer_version_changes_nothing_and_is_named() {
 }
 
 #[test]
-fn a_snapshot_that_the_machine_can_t_use_is_not_taken_for_damaged() {
-    let own = |content: &[u8]| load(content, 100).err().unwrap();
-    let of_other = [&[own::OWN, 5][..], b"other"].concat();
+fn incompatible_snapshot_is_not_reported_as_corrupt() {
+    let load_error = |content: &[u8]| load_snapshot(content, 100).err().unwrap();
+    let foreign_snapshot = [&[custom::CUSTOM_TAG, 5][..], b"other"].concat();
     for (error, expected) in [
-        (own(&content(&noted(&[b"unreadable"]))), "\"notes\" can't read it: no such note"),
-        (own(&content(&noted(&[b"forgotten"]))), "another hash after `restore`"),
-        (own(&[1]), "by the key-value store, and this program runs the state machine \"notes\""),
-        (own(&of_other), "by the state machine \"other\", and this program runs"),
+        (
+            load_error(&snapshot_bytes(&state_with_notes(&[b"unreadable"]))),
+            "\"notes\" can't read it: no such note",
+        ),
+        (
+            load_error(&snapshot_bytes(&state_with_notes(&[b"forgotten"]))),
+            "another hash after `restore`",
+        ),
+        (
+            load_error(&[1]),
+            "by the key-value store, and this program runs the state machine \"notes\"",
+        ),
+        (load_error(&foreign_snapshot), "by the state machine \"other\", and this program runs"),
     ] {
         assert!(error.to_string().contains(expected) && !error.is::<LoadError>(), "{error}");
     }
-    let whole = content(&noted(&[b"one"]));
-    (0..whole.len()).for_each(|cut| assert!(own(&whole[..cut]).is::<LoadError>(), "{cut}"));
+    let snapshot = snapshot_bytes(&state_with_notes(&[b"one"]));
+    (0..snapshot.len())
+        .for_each(|len| assert!(load_error(&snapshot[..len]).is::<LoadError>(), "{len}"));
 }
 
 /// Updates a stored bookmark, and returns the number of changes.
-fn commit(state: &State, earlier: &State, stored: &mut BTreeMap<Vec<u8>, Vec<u8>>) -> usize {
-    let seal = Seal::new(Incarnation(1), state, state.state_hash(), None);
-    let changes = state.bookmark_changes(earlier, &seal);
+fn commit_bookmark(
+    state: &NotesState,
+    previous: &NotesState,
+    stored: &mut BTreeMap<Vec<u8>, Vec<u8>>,
+) -> usize {
+    let seal = BookmarkManifest::new(Incarnation(1), state, state.state_hash(), None);
+    let changes = state.bookmark_changes(previous, &seal);
     for (key, value) in changes.clone() {
         match value {
             Some(value) => stored.insert(key, value),
@@ -195,37 +211,41 @@ fn commit(state: &State, earlier: &State, stored: &mut BTreeMap<Vec<u8>, Vec<u8>
     changes.len()
 }
 
-fn resume(state: &State, bookmark: Bookmark) -> Option<State> {
-    let seal = Seal::of(&bookmark)?;
-    State::from_bookmark(state.machine.clone(), bookmark, &seal).ok()
+fn resume_from_bookmark(state: &NotesState, bookmark: Bookmark) -> Option<NotesState> {
+    let seal = BookmarkManifest::from_bookmark(&bookmark)?;
+    NotesState::from_bookmark(state.machine.clone(), bookmark, &seal).ok()
 }
 
 #[test]
-fn a_bookmark_follows_the_roles() {
-    let mut state = empty();
+fn bookmark_tracks_role_changes() {
+    let mut state = empty_state();
     state.common.feature_level = PERMISSIONS_LEVEL;
     let mut stored = BTreeMap::new();
     let added = PermissionChange::SetRole { name: "guest", role: Role::default() };
     for (change, is_empty) in
         [(added, false), (PermissionChange::RemoveRole { name: "guest" }, true)]
     {
-        let earlier = state.clone();
-        state.common.permissions = Arc::new(state.permissions.changed(&change).unwrap());
-        commit(&state, &earlier, &mut stored);
-        let resumed = resume(&state, Vec::from_iter(stored.clone())).unwrap();
+        let previous = state.clone();
+        state.common.permissions = Arc::new(state.permissions.with_change(&change).unwrap());
+        commit_bookmark(&state, &previous, &mut stored);
+        let resumed = resume_from_bookmark(&state, Vec::from_iter(stored.clone())).unwrap();
         assert_eq!(resumed.permissions.is_empty(), is_empty);
     }
 }
 
 #[test]
 fn a_commit_writes_only_what_has_changed() {
-    let mut state = noted(&[&b"note"[..]; 500]);
+    let mut state = state_with_notes(&[&b"note"[..]; 500]);
     let mut stored = BTreeMap::new();
-    commit(&state, &empty(), &mut stored);
+    commit_bookmark(&state, &empty_state(), &mut stored);
     assert_eq!(stored.len(), 503);
-    let earlier = state.clone();
+    let previous = state.clone();
     apply(&mut state, &command(501, b"note")).unwrap();
-    assert_eq!(commit(&state, &earlier, &mut stored), 4, "seal, head, session and answer");
+    assert_eq!(
+        commit_bookmark(&state, &previous, &mut stored),
+        4,
+        "seal, head, session and answer"
+    );
 }
 
 proptest::proptest! {
@@ -233,27 +253,27 @@ proptest::proptest! {
 
     /// Each name is the beginning of the next longer one, which tries the order of the keys.
     #[test]
-    fn a_bookmark_follows_sessions_that_come_and_go(
+    fn bookmark_tracks_opened_and_closed_sessions(
         steps in proptest::collection::vec((1..50_usize, 0..4_u64, 0..10), 1..300),
     ) {
-        let mut state = empty();
+        let mut state = empty_state();
         state.common.settings.max_sessions = 25;
-        let mut earlier = empty();
+        let mut previous = empty_state();
         let mut stored = BTreeMap::new();
-        for (name_length, number, roll) in steps {
+        for (name_length, seq, roll) in steps {
             let id = SessionId { name: &[0; 50][..name_length], ..SESSION };
-            let part = SessionPart { id, number, lowest: number.div_ceil(2) };
+            let session = SessionHeader { id, number: seq, lowest: seq.div_ceil(2) };
             let mut command = Vec::new();
-            match number {
-                0 => id.encode_closing(&mut command),
-                _ => own::encode_command(Some(&part), Notes::NAME, b"note", &mut command),
+            match seq {
+                0 => id.encode_close(&mut command),
+                _ => custom::encode_command(Some(&session), NotesMachine::NAME, b"note", &mut command),
             }
             apply(&mut state, &command).unwrap();
             if roll == 0 {
-                commit(&state, &earlier, &mut stored);
-                earlier = state.clone();
-                let resumed = resume(&state, Vec::from_iter(stored.clone())).unwrap();
-                assert_eq!(content(&resumed), content(&state));
+                commit_bookmark(&state, &previous, &mut stored);
+                previous = state.clone();
+                let resumed = resume_from_bookmark(&state, Vec::from_iter(stored.clone())).unwrap();
+                assert_eq!(snapshot_bytes(&resumed), snapshot_bytes(&state));
             }
         }
     }
@@ -261,28 +281,28 @@ proptest::proptest! {
 
 proptest::proptest! {
     #[test]
-    fn a_changed_bookmark_is_refused_or_gives_the_same_state(record: usize, at: usize, byte: u8) {
-        let state = noted(&[b"one", b"two"]);
+    fn corrupt_bookmark_is_rejected_or_yields_same_state(record: usize, at: usize, byte: u8) {
+        let state = state_with_notes(&[b"one", b"two"]);
         let mut stored = BTreeMap::new();
-        commit(&state, &empty(), &mut stored);
+        commit_bookmark(&state, &empty_state(), &mut stored);
         let records = stored.len();
         let mut bookmark = Vec::from_iter(stored);
         let (_, value) = &mut bookmark[record % records];
         let at = at % value.len();
         value[at] = byte;
-        if let Some(resumed) = resume(&state, bookmark) {
-            assert_eq!(content(&resumed), content(&state));
+        if let Some(resumed) = resume_from_bookmark(&state, bookmark) {
+            assert_eq!(snapshot_bytes(&resumed), snapshot_bytes(&state));
         }
     }
 
     #[test]
-    fn no_changed_byte_makes_a_command_or_a_snapshot_panic(at: usize, byte: u8) {
-        let mut state = noted(&[b"one"]);
-        let [mut content, mut command] = [content(&state), command(2, b"two")];
+    fn corrupt_command_or_snapshot_does_not_panic(at: usize, byte: u8) {
+        let mut state = state_with_notes(&[b"one"]);
+        let [mut content, mut command] = [snapshot_bytes(&state), command(2, b"two")];
         for bytes in [&mut content, &mut command] {
             let at = at % bytes.len();
             bytes[at] = byte;
         }
-        let _ = (load(&content, 7), apply(&mut state, &command));
+        let _ = (load_snapshot(&content, 7), apply(&mut state, &command));
     }
 }

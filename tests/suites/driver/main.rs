@@ -4,46 +4,46 @@
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 mod access;
-mod age;
-mod backlog;
-mod bad_reads;
-mod cases;
+mod apply_budget;
+mod basic;
 mod cluster;
-mod endings;
+mod custom_machine;
+mod disk_full;
+mod disk_stall;
 mod etcd;
 mod etcd_leases;
 mod execution;
 mod expired_keys;
-mod figures;
 mod heavy_entries;
+mod log_corruption;
+mod log_replay;
 mod log_time;
 mod machine_wrapper;
 mod mass_expiry;
-mod members;
+mod membership;
 mod memory;
-mod own_machine;
-mod owners;
+mod metrics;
 mod permissions;
-mod preference;
+mod preferred_leader;
 mod reads;
 mod reply_memory;
-mod room;
 mod scans;
+mod session_ownership;
 mod snapshots;
-mod still;
+mod staleness;
 mod volume;
 mod watches;
 
-use self::cluster::{Cluster, Shape};
+use self::cluster::{Cluster, ClusterSpec};
 
 /// A cluster of three nodes, one of which was cut off while the leader committed a hundred entries.
 /// Returns the leader and the node that lags.
-fn cluster_with_one_that_lags(shape: Shape) -> (Cluster, u16, u16) {
-    let (mut cluster, leader) = Cluster::elected(shape);
-    let away = if leader == 1 { 2 } else { 1 };
-    cluster.isolate(away);
+fn cluster_with_lagging_follower(spec: ClusterSpec) -> (Cluster, u16, u16) {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec);
+    let lagging = if leader == 1 { 2 } else { 1 };
+    cluster.isolate(lagging);
     for n in 0..100 {
         assert_eq!(cluster.write(leader, &format!("k{n}"), &"v".repeat(200)), "done");
     }
-    (cluster, leader, away)
+    (cluster, leader, lagging)
 }

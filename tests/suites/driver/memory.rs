@@ -3,53 +3,53 @@
 use std::time::Duration;
 
 use raft_model::LogTime;
-use raft_server::driver::{Limits, Notice, SnapshotRules};
+use raft_server::driver::{NodeEvent, NodeLimits, SnapshotPolicy};
 use raft_state::kv::{
-    Action, Command, Condition, Lifetime, Operation, SessionId, TransactionBuilder,
+    Action, Command, Condition, ExpiryPolicy, Operation, SessionId, TransactionBuilder,
 };
 use raft_wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
 
-use super::cluster::{Cluster, ON_REQUEST, Shape, id};
+use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, id};
 use super::permissions::{command, transaction};
 
 /// What a node without data needs, and room for some 50 values.
-const SMALL: u64 = 28 << 20;
+const SMALL_MEMORY_LIMIT: u64 = 28 << 20;
 
 /// The length of each value.
-const VALUE: usize = 60_000;
+const VALUE_LEN: usize = 60_000;
 
 /// Nodes that may take this much memory.
-fn with_memory(max_memory: u64) -> Shape {
+fn spec_with_memory(max_memory: u64) -> ClusterSpec {
     let (recent_bytes, storage) = (256 << 10, StorageKind::Synced);
-    Shape { recent_bytes, storage, max_memory: Some(max_memory), ..Shape::default() }
+    ClusterSpec { recent_bytes, storage, max_memory: Some(max_memory), ..ClusterSpec::default() }
 }
 
 /// Puts keys with long values until one is refused. Returns how many were written, and the refusal.
-fn fill(cluster: &mut Cluster, leader: u16) -> (u32, String) {
-    for number in 0..1000 {
-        let put = cluster.put(leader, &format!("k{number:03}"), &"v".repeat(VALUE));
-        if cluster.wait_for(put) != "done" {
+fn fill_memory(cluster: &mut Cluster, leader: u16) -> (u32, String) {
+    for index in 0..1000 {
+        let put = cluster.send_put(leader, &format!("k{index:03}"), &"v".repeat(VALUE_LEN));
+        if cluster.wait_for_outcome(put) != "done" {
             let ReplyBody::Refused { text, .. } = &cluster.replies[&put].body else {
                 panic!("{:?}", cluster.replies[&put])
             };
-            return (number, text.clone());
+            return (index, text.clone());
         }
     }
     panic!("there is no limit");
 }
 
-fn reasons(cluster: &mut Cluster, number: u16) -> Vec<String> {
-    let reasons = cluster.node(number).driver.status().reasons;
+fn health_codes(cluster: &mut Cluster, node_id: u16) -> Vec<String> {
+    let reasons = cluster.node(node_id).driver.status().reasons;
     reasons.into_iter().map(|reason| reason.code).collect()
 }
 
 fn delete(cluster: &mut Cluster, leader: u16, key: &str) {
-    let delete = cluster.change(leader, Operation::Delete { key: key.as_bytes() });
-    assert_eq!(cluster.wait_for(delete), "done");
+    let delete = cluster.send_write(leader, Operation::Delete { key: key.as_bytes() });
+    assert_eq!(cluster.wait_for_outcome(delete), "done");
 }
 
 /// Changes a key if the condition holds, with a transaction as gates send it. Returns how that ended.
-fn change_if(
+fn write_if(
     cluster: &mut Cluster,
     leader: u16,
     condition: &Condition<'_>,
@@ -63,58 +63,62 @@ fn change_if(
 }
 
 #[test]
-fn without_memory_data_is_refused_and_deletions_make_room_for_more() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
-    let (written, refusal) = fill(&mut cluster, leader);
+fn full_memory_rejects_writes_until_keys_are_deleted() {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
+    let (written, rejection) = fill_memory(&mut cluster, leader);
     assert!((45..60).contains(&written), "{written}");
-    assert!(refusal.starts_with(MEMORY_FULL), "{refusal}");
-    let put = cluster.put(leader, "long", &"v".repeat(VALUE));
-    assert_eq!(cluster.wait_for(put), "disk_full", "older clients know this code");
-    assert_eq!(cluster.read(leader, "k000", Consistency::Linearizable).len(), VALUE);
+    assert!(rejection.starts_with(MEMORY_FULL), "{rejection}");
+    let put = cluster.send_put(leader, "long", &"v".repeat(VALUE_LEN));
+    assert_eq!(cluster.wait_for_outcome(put), "disk_full", "older clients know this code");
+    assert_eq!(cluster.read(leader, "k000", Consistency::Linearizable).len(), VALUE_LEN);
     let follower = leader % 3 + 1;
     assert_eq!(cluster.write(follower, "k", "v"), "not_leader");
     cluster.converge();
-    for number in 1..=3 {
-        assert_eq!(reasons(&mut cluster, number), ["memory_full"], "node {number}");
+    for n in 1..=3 {
+        assert_eq!(health_codes(&mut cluster, n), ["memory_full"], "node {n}");
     }
     delete(&mut cluster, leader, "k000");
     assert_eq!(cluster.write(leader, "k000", "v"), "done");
-    cluster.run(10);
-    assert_eq!(reasons(&mut cluster, leader), ["memory_low"]);
-    for number in 1..40 {
-        delete(&mut cluster, leader, &format!("k{number:03}"));
+    cluster.run_ms(10);
+    assert_eq!(health_codes(&mut cluster, leader), ["memory_low"]);
+    for n in 1..40 {
+        delete(&mut cluster, leader, &format!("k{n:03}"));
     }
-    cluster.run(10);
-    assert_eq!(reasons(&mut cluster, leader), Vec::<String>::new());
-    let is_told = |it: &&Notice| matches!(it, Notice::MemoryFull(_) | Notice::MemoryHasRoom);
-    let told: Vec<&Notice> = cluster.notices_of(leader).filter(is_told).collect();
-    assert!(matches!(told[..], [Notice::MemoryFull(_), Notice::MemoryHasRoom]), "{told:?}");
+    cluster.run_ms(10);
+    assert_eq!(health_codes(&mut cluster, leader), Vec::<String>::new());
+    let is_memory_event =
+        |event: &&NodeEvent| matches!(event, NodeEvent::MemoryFull(_) | NodeEvent::MemoryAvailable);
+    let events: Vec<&NodeEvent> = cluster.node_events(leader).filter(is_memory_event).collect();
+    assert!(
+        matches!(events[..], [NodeEvent::MemoryFull(_), NodeEvent::MemoryAvailable]),
+        "{events:?}"
+    );
 }
 
 #[test]
-fn the_member_with_the_least_memory_counts_also_while_it_is_away() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(1 << 30));
-    let small = leader % 3 + 1;
-    cluster.isolate(small);
-    cluster.memory_of.insert(small, SMALL);
+fn lowest_member_limit_applies_even_while_that_member_is_disconnected() {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(1 << 30));
+    let small_node = leader % 3 + 1;
+    cluster.isolate(small_node);
+    cluster.advertised_memory.insert(small_node, SMALL_MEMORY_LIMIT);
     cluster.heal();
-    cluster.isolate(small);
-    let (written, refusal) = fill(&mut cluster, leader);
+    cluster.isolate(small_node);
+    let (written, rejection) = fill_memory(&mut cluster, leader);
     assert!((45..60).contains(&written), "{written}");
-    assert!(refusal.contains(&format!("node {small} may take 28 MiB")), "{refusal}");
-    assert_eq!(reasons(&mut cluster, leader), Vec::<String>::new(), "it has memory itself");
-    cluster.memory_of.insert(small, 1 << 30);
+    assert!(rejection.contains(&format!("node {small_node} may take 28 MiB")), "{rejection}");
+    assert_eq!(health_codes(&mut cluster, leader), Vec::<String>::new(), "it has memory itself");
+    cluster.advertised_memory.insert(small_node, 1 << 30);
     cluster.heal();
     assert_eq!(cluster.write(leader, "k", "v"), "done");
 }
 
 #[test]
-fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(1 << 30));
+fn writes_are_rejected_while_a_member_process_exceeds_its_limit() {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(1 << 30));
     for excess_memory in [Some(2 << 30), None] {
         let (max_value_bytes, request_timeout) = (64 << 10, Duration::from_secs(10));
         let (history_bytes, max_memory) = (256 << 10, Some(1 << 30));
-        cluster.node(leader).driver.set_limits(Limits {
+        cluster.node(leader).driver.set_limits(NodeLimits {
             max_value_bytes,
             max_script_time: Duration::from_secs(2),
             request_timeout,
@@ -122,50 +126,54 @@ fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less()
             max_memory,
             excess_memory,
         });
-        let put = cluster.put(leader, "k", "v");
+        let put = cluster.send_put(leader, "k", "v");
         let expected = if excess_memory.is_some() { "disk_full" } else { "done" };
-        assert_eq!(cluster.wait_for(put), expected);
-        let is_full = reasons(&mut cluster, leader) == ["memory_full"];
+        assert_eq!(cluster.wait_for_outcome(put), expected);
+        let is_full = health_codes(&mut cluster, leader) == ["memory_full"];
         assert_eq!(is_full, excess_memory.is_some());
     }
-    let other = leader % 3 + 1;
-    cluster.isolate(other);
-    cluster.memory_of.insert(other, 0);
+    let follower = leader % 3 + 1;
+    cluster.isolate(follower);
+    cluster.advertised_memory.insert(follower, 0);
     cluster.heal();
     assert_eq!(cluster.write(leader, "other", "v"), "disk_full", "the other one can't take it");
     assert_eq!(cluster.write(leader, "k", "w"), "done", "it takes the place of the value before");
-    cluster.isolate(other);
-    let put = cluster.put(leader, "other", "v");
-    assert_eq!(cluster.wait_for(put), "done", "its process may have ended, and takes nothing then");
+    cluster.isolate(follower);
+    let put = cluster.send_put(leader, "other", "v");
+    assert_eq!(
+        cluster.wait_for_outcome(put),
+        "done",
+        "its process may have ended, and takes nothing then"
+    );
 }
 
 #[test]
-fn without_memory_values_are_replaced_by_those_of_the_same_length() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
-    cluster.upgrade(leader);
-    fill(&mut cluster, leader);
-    let lengths = [(VALUE, "done"), (VALUE - 1, "disk_full"), (VALUE + 1, "disk_full")];
+fn full_memory_allows_overwrites_of_the_same_length() {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
+    cluster.wait_for_upgrade(leader);
+    fill_memory(&mut cluster, leader);
+    let lengths = [(VALUE_LEN, "done"), (VALUE_LEN - 1, "disk_full"), (VALUE_LEN + 1, "disk_full")];
     for (length, expected) in lengths {
         assert_eq!(cluster.write(leader, "k000", &"w".repeat(length)), expected, "{length}");
     }
-    let value = vec![b'w'; VALUE];
+    let value = vec![b'w'; VALUE_LEN];
     for (key, expected) in [("k001", "done"), ("none", "disk_full")] {
         let (key, value) = (key.as_bytes(), &value);
         let replace = Action::Replace { key, value };
-        let replaced = change_if(&mut cluster, leader, &Condition::present(key), &replace);
+        let replaced = write_if(&mut cluster, leader, &Condition::present(key), &replace);
         assert_eq!(replaced, expected);
     }
 }
 
 #[test]
 fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_up() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
-    cluster.upgrade(leader);
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
+    cluster.wait_for_upgrade(leader);
     let operation = Operation::Increment { key: b"counter", by: 9 };
     let increment = command(Command::Change { session: None, operation });
     assert_eq!(cluster.request(leader, increment.clone()), "done");
     assert_eq!(cluster.write(leader, "state", "a leads"), "done");
-    fill(&mut cluster, leader);
+    fill_memory(&mut cluster, leader);
     assert_eq!(cluster.request(leader, increment.clone()), "done", "the number becomes longer");
     for (key, value, expected) in [
         ("small", "v", "disk_full"),
@@ -182,259 +190,270 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     assert_eq!(cluster.request(leader, command(open)), "done");
     let (key, value) = (b"leased", b"v");
     let leased = Action::PutWithSession { key, value, session: id.name };
-    assert_eq!(change_if(&mut cluster, leader, &Condition::absent(key), &leased), "done");
+    assert_eq!(write_if(&mut cluster, leader, &Condition::absent(key), &leased), "done");
     assert!(cluster.node(leader).store().get(key).is_some());
 
     let mut lock = |key: &str, length: usize, seconds: u64| {
-        let lifetime = Lifetime::TimeToLive(Duration::from_secs(seconds));
+        let lifetime = ExpiryPolicy::TimeToLive(Duration::from_secs(seconds));
         let (key, value) = (key.as_bytes(), &*vec![b'v'; length]);
         let put = Action::Change(Operation::PutFor { key, value, lifetime });
-        change_if(&mut cluster, leader, &Condition::absent(key), &put)
+        write_if(&mut cluster, leader, &Condition::absent(key), &put)
     };
     assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "it would stay for a day");
     assert_eq!(lock("long", 5000, 10), "disk_full");
     assert_eq!(lock("lock", 10, 10), "done");
     // The reserve has (4 MiB + 28 MiB / 64) / 1.25.
-    let written = (0..1000).find(|number| lock(&format!("lock{number}"), 3900, 3600) != "done");
+    let written = (0..1000).find(|index| lock(&format!("lock{index}"), 3900, 3600) != "done");
     assert!(written.is_some_and(|written| (900..920).contains(&written)), "{written:?}");
     assert_eq!(lock("lock", 10, 10), "done", "it can be renewed");
 }
 
 #[test]
-fn leases_count_as_memory_and_are_renewed_while_it_is_full() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
-    cluster.upgrade(leader);
-    fill(&mut cluster, leader);
-    let mut open = |number: u32| {
-        let name = format!("etcd-lease-{number}");
+fn leases_use_memory_and_can_be_renewed_when_it_is_full() {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
+    cluster.wait_for_upgrade(leader);
+    fill_memory(&mut cluster, leader);
+    let mut open = |index: u32| {
+        let name = format!("etcd-lease-{index}");
         let id = SessionId { name: name.as_bytes(), opened_at: LogTime(1) };
         cluster.request(leader, command(Command::OpenSession { id, timeout: None }))
     };
-    let granted = (0..6000).find(|number| open(*number) != "done");
+    let granted = (0..6000).find(|index| open(*index) != "done");
     assert!(granted.is_some_and(|granted| granted > 4000), "they use the reserve: {granted:?}");
     assert_eq!([open(6000), open(0)], ["disk_full", "done"]);
 }
 
 #[test]
-fn values_move_together_if_the_process_takes_much_more_than_they_need() {
-    let (mut cluster, _) = Cluster::elected(Shape { nodes: 1, ..with_memory(SMALL) });
-    assert_eq!(cluster.write(1, "k", &"v".repeat(VALUE)), "done");
-    cluster.run(2000);
+fn values_are_defragmented_if_process_memory_far_exceeds_estimate() {
+    let (mut cluster, _) =
+        Cluster::start_and_elect(ClusterSpec { nodes: 1, ..spec_with_memory(SMALL_MEMORY_LIMIT) });
+    assert_eq!(cluster.write(1, "k", &"v".repeat(VALUE_LEN)), "done");
+    cluster.run_ms(2000);
     let now = cluster.now;
     let is_due = |cluster: &mut Cluster| cluster.node(1).driver.deadline() == Some(now);
     assert!(!is_due(&mut cluster));
-    cluster.node(1).driver.note_memory(SMALL);
+    cluster.node(1).driver.record_memory_usage(SMALL_MEMORY_LIMIT);
     assert!(is_due(&mut cluster), "it begins at once");
-    cluster.run(3);
+    cluster.run_ms(3);
     let now = cluster.now;
     assert!(cluster.node(1).driver.deadline() > Some(now), "it has ended");
-    assert_eq!(cluster.read(1, "k", Consistency::Linearizable).len(), VALUE);
+    assert_eq!(cluster.read(1, "k", Consistency::Linearizable).len(), VALUE_LEN);
     for (expected, reason) in [
         (true, "the process still takes as much"),
         (false, "it didn't help the last time either, so the pause is longer"),
         (true, "the pause is over"),
     ] {
-        cluster.run(5000);
-        cluster.node(1).driver.note_memory(SMALL);
-        assert_eq!(cluster.node(1).driver.relocates_values(), expected, "{reason}");
-        cluster.run(3);
+        cluster.run_ms(5000);
+        cluster.node(1).driver.record_memory_usage(SMALL_MEMORY_LIMIT);
+        assert_eq!(cluster.node(1).driver.is_defragmenting(), expected, "{reason}");
+        cluster.run_ms(3);
     }
 }
 
 /// Puts a key with a long value. Returns how that ended.
-fn put(cluster: &mut Cluster, leader: u16, number: u32) -> String {
-    cluster.write(leader, &format!("k{number}"), &"v".repeat(VALUE))
+fn put_large(cluster: &mut Cluster, leader: u16, index: u32) -> String {
+    cluster.write(leader, &format!("k{index}"), &"v".repeat(VALUE_LEN))
 }
 
 /// A cluster whose leader has 32 long values and has begun a snapshot, which its disk doesn't take yet.
 /// Returns the leader, and the request for the snapshot.
-fn with_slow_snapshot() -> (Cluster, u16, u64) {
-    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
-    for number in 0..32 {
-        assert_eq!(put(&mut cluster, leader, number), "done");
+fn cluster_with_stalled_snapshot() -> (Cluster, u16, u64) {
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
+    for index in 0..32 {
+        assert_eq!(put_large(&mut cluster, leader, index), "done");
     }
-    cluster.files_still.insert(leader);
-    let snapshot = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
-    cluster.run(20);
+    cluster.stalled_file_threads.insert(leader);
+    let snapshot = cluster.send(leader, 0, RequestBody::TakeSnapshot);
+    cluster.run_ms(20);
     (cluster, leader, snapshot)
 }
 
 #[test]
-fn while_a_snapshot_is_written_what_changes_counts_twice() {
-    let (mut cluster, leader, snapshot) = with_slow_snapshot();
-    let refused = (0..32).find(|number| put(&mut cluster, leader, *number) == "busy");
-    assert!(refused.is_some_and(|number| number > 10), "{refused:?}");
+fn values_overwritten_during_snapshot_count_twice() {
+    let (mut cluster, leader, snapshot) = cluster_with_stalled_snapshot();
+    let rejected = (0..32).find(|index| put_large(&mut cluster, leader, *index) == "busy");
+    assert!(rejected.is_some_and(|index| index > 10), "{rejected:?}");
     delete(&mut cluster, leader, "k0");
-    cluster.files_still.clear();
-    cluster.reply(snapshot);
-    assert_eq!(put(&mut cluster, leader, 1), "done");
+    cluster.stalled_file_threads.clear();
+    cluster.wait_for_reply(snapshot);
+    assert_eq!(put_large(&mut cluster, leader, 1), "done");
 }
 
 #[test]
-fn a_key_that_changes_again_and_again_while_a_snapshot_is_written_is_not_refused() {
-    let (mut cluster, leader, _) = with_slow_snapshot();
-    let taken = cluster.node(leader).driver.needed_memory();
+fn repeated_overwrites_of_one_key_during_snapshot_are_accepted() {
+    let (mut cluster, leader, _) = cluster_with_stalled_snapshot();
+    let used_bytes = cluster.node(leader).driver.estimated_memory();
     for _ in 0..30 {
-        cluster.node(leader).driver.note_memory(taken);
-        assert_eq!(put(&mut cluster, leader, 0), "done");
+        cluster.node(leader).driver.record_memory_usage(used_bytes);
+        assert_eq!(put_large(&mut cluster, leader, 0), "done");
     }
 }
 
 #[test]
 fn keys_that_expire_need_more_memory() {
-    let (mut cluster, _) = Cluster::elected(Shape { nodes: 1, ..with_memory(1 << 30) });
-    cluster.run(30);
-    let hour = Lifetime::TimeToLive(Duration::from_secs(3600));
-    let mut needed = vec![cluster.node(1).driver.needed_memory()];
-    for (name, lifetime) in [("a", Lifetime::Permanent), ("b", hour)] {
-        for number in 10..60 {
-            let key = format!("{name}{number}");
+    let (mut cluster, _) =
+        Cluster::start_and_elect(ClusterSpec { nodes: 1, ..spec_with_memory(1 << 30) });
+    cluster.run_ms(30);
+    let one_hour = ExpiryPolicy::TimeToLive(Duration::from_secs(3600));
+    let mut needed = vec![cluster.node(1).driver.estimated_memory()];
+    for (name, lifetime) in [("a", ExpiryPolicy::Permanent), ("b", one_hour)] {
+        for index in 10..60 {
+            let key = format!("{name}{index}");
             let put = Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime };
-            let put = cluster.change(1, put);
-            assert_eq!(cluster.wait_for(put), "done");
+            let put = cluster.send_write(1, put);
+            assert_eq!(cluster.wait_for_outcome(put), "done");
         }
-        needed.push(cluster.node(1).driver.needed_memory());
+        needed.push(cluster.node(1).driver.estimated_memory());
     }
     let (permanent, expiring) = (needed[1] - needed[0], needed[2] - needed[1]);
     assert!(expiring > permanent + 50 * 100, "{needed:?}");
 }
 
 #[test]
-fn a_leader_whose_log_was_cut_since_its_start_takes_data() {
-    let (mut cluster, first) = Cluster::elected(with_memory(SMALL));
-    for number in 0..36 {
-        assert_eq!(put(&mut cluster, first, number), "done");
+fn leader_whose_log_was_truncated_since_startup_accepts_writes() {
+    let (mut cluster, old_leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
+    for index in 0..36 {
+        assert_eq!(put_large(&mut cluster, old_leader, index), "done");
     }
     cluster.converge();
-    cluster.isolate(first);
-    for number in 0..200 {
-        cluster.put(first, &format!("lost{number}"), "v");
+    cluster.isolate(old_leader);
+    for index in 0..200 {
+        cluster.send_put(old_leader, &format!("lost{index}"), "v");
     }
-    cluster.run(10);
-    cluster.kill(first);
+    cluster.run_ms(10);
+    cluster.kill(old_leader);
     cluster.heal();
-    let second = cluster.elect();
-    cluster.start(first);
+    let new_leader = cluster.wait_for_leader();
+    cluster.start(old_leader);
     cluster.converge();
     // The next heartbeats tell the leader that the replay is over.
-    cluster.run(30);
-    let transfer = cluster.ask(second, 0, RequestBody::Transfer(Some(id(first))));
-    assert_eq!(cluster.wait_for(transfer), format!("leader {first}"));
-    assert_eq!(cluster.elect(), first);
+    cluster.run_ms(30);
+    let transfer = cluster.send(new_leader, 0, RequestBody::Transfer(Some(id(old_leader))));
+    assert_eq!(cluster.wait_for_outcome(transfer), format!("leader {old_leader}"));
+    assert_eq!(cluster.wait_for_leader(), old_leader);
     cluster.converge();
-    assert_eq!(cluster.write(first, "k", "v"), "done");
+    assert_eq!(cluster.write(old_leader, "k", "v"), "done");
 }
 
 #[test]
-fn a_node_without_memory_takes_no_snapshot_before_it_has_applied_its_log() {
-    let rules = SnapshotRules { min_log_bytes: 1_000_000, ..ON_REQUEST };
-    let (mut cluster, _) =
-        Cluster::elected(Shape { nodes: 1, snapshot_rules: rules, ..with_memory(SMALL) });
-    cluster.full_of_snapshots.insert(1);
-    let (written, _) = fill(&mut cluster, 1);
+fn node_with_full_memory_takes_no_snapshot_during_replay() {
+    let rules = SnapshotPolicy { min_log_bytes: 1_000_000, ..MANUAL_SNAPSHOTS };
+    let (mut cluster, _) = Cluster::start_and_elect(ClusterSpec {
+        nodes: 1,
+        snapshot_rules: rules,
+        ..spec_with_memory(SMALL_MEMORY_LIMIT)
+    });
+    cluster.no_space_for_snapshots.insert(1);
+    let (written, _) = fill_memory(&mut cluster, 1);
     cluster.kill(1);
-    cluster.full_of_snapshots.clear();
-    cluster.notices.clear();
+    cluster.no_space_for_snapshots.clear();
+    cluster.events.clear();
     cluster.start(1);
-    cluster.elect();
-    let is_saved = |notice: &Notice| matches!(notice, Notice::SnapshotSaved { .. });
-    cluster.until("a snapshot", |cluster| cluster.notices_of(1).any(is_saved));
-    let caught_up = cluster.notices_of(1).position(|it| matches!(it, Notice::CaughtUp { .. }));
-    assert!(caught_up < cluster.notices_of(1).position(is_saved), "{:?}", cluster.notices);
-    let get = cluster.get(1, &format!("k{:03}", written - 1), Consistency::Linearizable);
-    assert_eq!(cluster.wait_for(get).len(), VALUE);
+    cluster.wait_for_leader();
+    let is_saved = |event: &NodeEvent| matches!(event, NodeEvent::SnapshotSaved { .. });
+    cluster.run_until("a snapshot", |cluster| cluster.node_events(1).any(is_saved));
+    let caught_up = cluster
+        .node_events(1)
+        .position(|node_event| matches!(node_event, NodeEvent::ReplayFinished { .. }));
+    assert!(caught_up < cluster.node_events(1).position(is_saved), "{:?}", cluster.events);
+    let get = cluster.send_get(1, &format!("k{:03}", written - 1), Consistency::Linearizable);
+    assert_eq!(cluster.wait_for_outcome(get).len(), VALUE_LEN);
 }
 
 #[test]
 fn a_large_state_gets_its_snapshot_at_the_first_checkpoint_after_the_replay() {
-    let (mut cluster, leader) = Cluster::elected(with_memory(1 << 30));
+    let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(1 << 30));
     let follower = leader % 3 + 1;
-    cluster.full_of_snapshots.insert(follower);
+    cluster.no_space_for_snapshots.insert(follower);
     cluster.call(leader, RequestBody::TakeSnapshot);
-    assert_eq!(put(&mut cluster, leader, 0), "done");
+    assert_eq!(put_large(&mut cluster, leader, 0), "done");
     cluster.converge();
-    let replayed = cluster.applied(follower);
+    let replayed = cluster.applied_index(follower);
     cluster.kill(follower);
-    cluster.full_of_snapshots.clear();
+    cluster.no_space_for_snapshots.clear();
     cluster.start(follower);
-    cluster.node(follower).driver.treat_as_large();
-    let newest = |cluster: &mut Cluster| cluster.node(follower).driver.status().snapshot;
-    cluster.until("a snapshot", |cluster| newest(cluster).0 > 0);
-    assert!(newest(&mut cluster) > replayed);
+    cluster.node(follower).driver.treat_data_as_large();
+    let snapshot_index = |cluster: &mut Cluster| cluster.node(follower).driver.status().snapshot;
+    cluster.run_until("a snapshot", |cluster| snapshot_index(cluster).0 > 0);
+    assert!(snapshot_index(&mut cluster) > replayed);
 }
 
 /// A full cluster with a node that needs a snapshot, which doesn't fit beside its present state. Returns
 /// that node.
-fn with_one_far_behind(storage: StorageKind) -> (Cluster, u16) {
-    let shape = Shape { segment_bytes: 64 << 10, storage, ..with_memory(SMALL) };
-    let (mut cluster, leader) = Cluster::elected(shape);
-    let (written, _) = fill(&mut cluster, leader);
-    let take = |cluster: &mut Cluster| {
+fn cluster_needing_snapshot(storage: StorageKind) -> (Cluster, u16) {
+    let spec =
+        ClusterSpec { segment_bytes: 64 << 10, storage, ..spec_with_memory(SMALL_MEMORY_LIMIT) };
+    let (mut cluster, leader) = Cluster::start_and_elect(spec);
+    let (written, _) = fill_memory(&mut cluster, leader);
+    let take_snapshot = |cluster: &mut Cluster| {
         cluster.call(leader, RequestBody::TakeSnapshot);
-        cluster.run(100);
+        cluster.run_ms(100);
     };
-    take(&mut cluster);
-    let away = leader % 3 + 1;
-    cluster.kill(away);
-    for number in 0..written / 2 {
-        delete(&mut cluster, leader, &format!("k{number:03}"));
+    take_snapshot(&mut cluster);
+    let lagging = leader % 3 + 1;
+    cluster.kill(lagging);
+    for index in 0..written / 2 {
+        delete(&mut cluster, leader, &format!("k{index:03}"));
     }
-    fill(&mut cluster, leader);
-    take(&mut cluster);
-    take(&mut cluster);
-    cluster.start(away);
-    (cluster, away)
+    fill_memory(&mut cluster, leader);
+    take_snapshot(&mut cluster);
+    take_snapshot(&mut cluster);
+    cluster.start(lagging);
+    (cluster, lagging)
 }
 
-/// Like [`with_one_far_behind`], when that node has dropped its data. Its file thread stands still.
-fn with_one_loading_in_place(storage: StorageKind) -> (Cluster, u16) {
-    let (mut cluster, away) = with_one_far_behind(storage);
-    cluster
-        .until("it to drop its data", |cluster| cluster.nodes[&away].driver.is_loading_in_place());
-    cluster.files_still.insert(away);
-    (cluster, away)
+/// Like [`cluster_needing_snapshot`], when that node has dropped its data. Its file thread stands still.
+fn cluster_loading_in_place(storage: StorageKind) -> (Cluster, u16) {
+    let (mut cluster, lagging) = cluster_needing_snapshot(storage);
+    cluster.run_until("it to drop its data", |cluster| {
+        cluster.nodes[&lagging].driver.is_loading_in_place()
+    });
+    cluster.stalled_file_threads.insert(lagging);
+    (cluster, lagging)
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_beside_the_present_state_is_loaded_in_its_place() {
+fn snapshot_too_large_to_coexist_with_state_is_loaded_in_place() {
     for storage in [StorageKind::Synced, StorageKind::Memory] {
-        let (mut cluster, away) = with_one_loading_in_place(storage);
-        assert_eq!(cluster.node(away).store().keys(), 0);
-        assert_eq!(cluster.read(away, "k000", Consistency::Stale), "no_leader");
-        assert_eq!(cluster.read(away, "k000", Consistency::Linearizable), "no_leader");
-        let snapshots = cluster.request(away, RequestBody::Snapshots);
+        let (mut cluster, lagging) = cluster_loading_in_place(storage);
+        assert_eq!(cluster.node(lagging).store().key_count(), 0);
+        assert_eq!(cluster.read(lagging, "k000", Consistency::Stale), "no_leader");
+        assert_eq!(cluster.read(lagging, "k000", Consistency::Linearizable), "no_leader");
+        let snapshots = cluster.request(lagging, RequestBody::Snapshots);
         assert_eq!(snapshots, "no_leader", "the snapshot may have users that forbid it");
-        let status = cluster.node(away).driver.status();
+        let status = cluster.node(lagging).driver.status();
         assert!(status.applied < status.snapshot, "{status:?}");
-        let unready = cluster.node(away).driver.unready();
+        let unready = cluster.node(lagging).driver.unready_reason();
         assert_eq!(unready.as_deref(), Some("the node loads a snapshot in place of its data"));
 
-        cluster.files_still.clear();
+        cluster.stalled_file_threads.clear();
         cluster.converge();
-        assert_eq!(cluster.read(away, "k000", Consistency::Stale).len(), VALUE);
-        assert_eq!(cluster.halts, []);
+        assert_eq!(cluster.read(lagging, "k000", Consistency::Stale).len(), VALUE_LEN);
+        assert_eq!(cluster.fatal_errors, []);
     }
 }
 
 #[test]
-fn a_node_that_loads_in_place_counts_for_the_majority_and_applies_those_entries_later() {
-    let (mut cluster, away) = with_one_loading_in_place(StorageKind::Synced);
-    let other = away % 3 + 1;
-    let leader = other % 3 + 1;
-    cluster.kill(other);
+fn node_loading_in_place_counts_toward_quorum_and_applies_entries_later() {
+    let (mut cluster, lagging) = cluster_loading_in_place(StorageKind::Synced);
+    let follower = lagging % 3 + 1;
+    let leader = follower % 3 + 1;
+    cluster.kill(follower);
     delete(&mut cluster, leader, "k000");
-    assert!(cluster.node(away).driver.is_loading_in_place());
-    cluster.files_still.clear();
+    assert!(cluster.node(lagging).driver.is_loading_in_place());
+    cluster.stalled_file_threads.clear();
     cluster.converge();
 }
 
 #[test]
 fn a_node_that_crashes_while_it_loads_in_place_starts_with_that_snapshot() {
-    let (mut cluster, away) = with_one_loading_in_place(StorageKind::Synced);
-    cluster.kill(away);
-    cluster.files_still.clear();
-    cluster.notices.clear();
-    cluster.start(away);
+    let (mut cluster, lagging) = cluster_loading_in_place(StorageKind::Synced);
+    cluster.kill(lagging);
+    cluster.stalled_file_threads.clear();
+    cluster.events.clear();
+    cluster.start(lagging);
     cluster.converge();
-    assert!(!cluster.notices_of(away).any(|notice| matches!(notice, Notice::LoadingInPlace(_))));
+    assert!(
+        !cluster.node_events(lagging).any(|event| matches!(event, NodeEvent::LoadingInPlace(_)))
+    );
 }

@@ -4,15 +4,15 @@ use bytes::{Bytes, BytesMut};
 use raft_model::{
     Configuration, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, SnapshotId, Term,
 };
-use raft_server::driver::{AuthorizeError, Identity, Requester, Served};
+use raft_server::driver::{AuthorizeError, ClientIdentity, Requester, StoreFactory};
 use raft_state::kv::{
-    Action, Command, Condition, Inspection, KeyRange, Lifetime, Lookup, Machine, Operation,
-    PermissionChange, Permissions, Privilege, Query, RangeQuery, Right, Role, Scan, SessionId,
-    SessionPart, TokenHash, TransactionBuilder, UserQuery,
+    AccessRight, Action, Command, Condition, ExpiryPolicy, Inspection, KeyRange, Lookup, Machine,
+    Operation, PermissionChange, Permissions, Privilege, Query, RangeQuery, Role, Scan,
+    SessionHeader, SessionId, TokenHash, TransactionBuilder, UserQuery,
 };
-use raft_wire::{Consistency, Intent, LogQuestion, NodeQuestion, RequestBody};
+use raft_wire::{AdminRequest, Consistency, IntendedAction, LogRequest, RequestBody};
 
-const PAGE: &str = include_str!("../../../docs/permissions.md");
+const PERMISSIONS_DOC: &str = include_str!("../../../docs/permissions.md");
 
 pub(super) fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut bytes = BytesMut::new();
@@ -36,7 +36,7 @@ pub(super) fn put(key: &[u8]) -> RequestBody {
     write(Operation::Put { key, value: b"v" })
 }
 
-pub(super) fn changed(change: &PermissionChange<'_>) -> RequestBody {
+pub(super) fn permission_request(change: &PermissionChange<'_>) -> RequestBody {
     RequestBody::Write(encoded(|out| change.encode(out)))
 }
 
@@ -50,7 +50,7 @@ pub(super) fn watch(keys: &KeyRange) -> RequestBody {
 }
 
 /// A transaction with one part of each kind.
-fn transact(
+fn transaction_with(
     condition: Option<&Condition<'_>>,
     action: Option<&Action<'_>>,
     is_nested: bool,
@@ -69,61 +69,61 @@ fn transact(
 
 /// The changes that make these users: `root` may do everything, `alice` may read `a/` and write
 /// `a/b/`, and the others have roles of their own names.
-pub(super) fn users() -> Vec<PermissionChange<'static>> {
-    let role = |permitted: &[(&[u8], Right)]| {
+pub(super) fn user_setup_changes() -> Vec<PermissionChange<'static>> {
+    let role = |permitted: &[(&[u8], AccessRight)]| {
         let mut role = Role::default();
         for (prefix, right) in permitted {
             role.permit(prefix, *right);
         }
         role
     };
-    let (all_read, all_write) = ((&b""[..], Right::Read), (&b""[..], Right::Write));
+    let (all_read, all_write) = ((&b""[..], AccessRight::Read), (&b""[..], AccessRight::Write));
     let roles = [
         ("root", Role::admin()),
         ("watcher", Role::default().grant(Privilege::Monitor).clone()),
         ("saver", Role::default().grant(Privilege::Backup).clone()),
-        ("alice", role(&[(b"a/", Right::Read), (b"a/b/", Right::Write)])),
+        ("alice", role(&[(b"a/", AccessRight::Read), (b"a/b/", AccessRight::Write)])),
         ("nobody", Role::default()),
         ("reader", role(&[all_read])),
         ("writer", role(&[all_write])),
         ("both", role(&[all_read, all_write])),
     ];
-    let made = roles.into_iter().flat_map(|(name, role)| {
+    let changes = roles.into_iter().flat_map(|(name, role)| {
         [
             PermissionChange::SetRole { name, role },
             PermissionChange::SetUser { name, roles: [name].into() },
             PermissionChange::AddToken { user: name, token: token(name) },
         ]
     });
-    made.collect()
+    changes.collect()
 }
 
 pub(super) fn token(user: &str) -> TokenHash {
-    TokenHash::of(user.as_bytes())
+    TokenHash::from_token(user.as_bytes())
 }
 
 /// A state with these users, and a session `s` to which a key belongs.
-fn machine() -> Machine {
+fn machine_with_users() -> Machine {
     let mut machine = Machine::new();
-    for change in users() {
-        apply(&mut machine, &changed(&change));
+    for change in user_setup_changes() {
+        apply(&mut machine, &permission_request(&change));
     }
     apply(&mut machine, &put_in_session(1, b"k"));
     machine
 }
 
 /// Gives the session `s` a key.
-fn put_in_session(number: u64, key: &[u8]) -> RequestBody {
+fn put_in_session(seq: u64, key: &[u8]) -> RequestBody {
     let id = SessionId { name: b"s", opened_at: LogTime(5) };
-    let session = Some(SessionPart { id, number, lowest: 1 });
-    let operation = Operation::PutFor { key, value: b"v", lifetime: Lifetime::Session };
+    let session = Some(SessionHeader { id, number: seq, lowest: 1 });
+    let operation = Operation::PutFor { key, value: b"v", lifetime: ExpiryPolicy::Session };
     command(Command::Change { session, operation })
 }
 
 fn apply(machine: &mut Machine, request: &RequestBody) {
     let RequestBody::Write(command) = request else { panic!("only writes are applied") };
-    let is_change = PermissionChange::is_kind_of(command);
-    let kind = if is_change { EntryKind::PERMISSIONS } else { EntryKind::COMMAND };
+    let is_permission_change = PermissionChange::matches_tag(command);
+    let kind = if is_permission_change { EntryKind::PERMISSIONS } else { EntryKind::COMMAND };
     let id = LogId::new(Term(1), machine.applied().index.next());
     let header = EntryHeader { kind, id, time: LogTime(10) };
     let entry = encoded(|out| header.encode(command, out));
@@ -138,12 +138,16 @@ fn authorize(
     raft_server::driver::authorize(
         requester,
         request,
-        &*raft_kv_server::StoreService::serve(machine.view().0),
+        &*raft_kv_server::StoreService::new_service(machine.view().0),
     )
 }
 
-fn check(user: &str, request: &RequestBody, machine: &Machine) -> Result<(), AuthorizeError> {
-    let requester = Requester::new(&Identity::User(user.to_owned()), machine.permissions());
+fn authorize_user(
+    user: &str,
+    request: &RequestBody,
+    machine: &Machine,
+) -> Result<(), AuthorizeError> {
+    let requester = Requester::new(&ClientIdentity::User(user.to_owned()), machine.permissions());
     authorize(&requester, request, machine)
 }
 
@@ -157,9 +161,9 @@ fn denial_text(result: Result<(), AuthorizeError>) -> Option<String> {
 }
 
 /// What a request needs, found out with clients that have just that.
-fn needs(request: &RequestBody, machine: &Machine) -> &'static str {
-    let unknown = Requester::new(&Identity::Unknown, machine.permissions());
-    if authorize(&unknown, request, machine).is_ok() {
+fn required_permission(request: &RequestBody, machine: &Machine) -> &'static str {
+    let anonymous = Requester::new(&ClientIdentity::Anonymous, machine.permissions());
+    if authorize(&anonymous, request, machine).is_ok() {
         return "nothing";
     }
     let rows = [
@@ -171,18 +175,19 @@ fn needs(request: &RequestBody, machine: &Machine) -> &'static str {
         ("saver", "`backup`"),
         ("root", "`admin`"),
     ];
-    let found = rows.into_iter().find(|(user, _)| check(user, request, machine).is_ok());
-    found.unwrap_or_else(|| panic!("not even an admin may {request:?}")).1
+    let first_allowed =
+        rows.into_iter().find(|(user, _)| authorize_user(user, request, machine).is_ok());
+    first_allowed.unwrap_or_else(|| panic!("not even an admin may {request:?}")).1
 }
 
 /// The name of the request in docs/permissions.md. A new kind of request must get its
-/// own row, and an example in [`examples`].
+/// own row, and an example in [`example_requests`].
 #[deny(clippy::wildcard_enum_match_arm)]
-fn name(request: &RequestBody) -> &'static str {
+fn doc_name(request: &RequestBody) -> &'static str {
     match request {
         RequestBody::Ping => "ping",
         RequestBody::Status => "status",
-        RequestBody::Write(command) if PermissionChange::is_kind_of(command) => {
+        RequestBody::Write(command) if PermissionChange::matches_tag(command) => {
             match PermissionChange::decode(command).unwrap() {
                 PermissionChange::SetRole { .. } | PermissionChange::RemoveRole { .. } => "role",
                 PermissionChange::SetUser { .. }
@@ -195,19 +200,19 @@ fn name(request: &RequestBody) -> &'static str {
             }
         }
         RequestBody::Write(command) => match Command::decode(command).unwrap() {
-            Command::Change { operation, .. } => name_of_operation(&operation),
+            Command::Change { operation, .. } => operation_doc_name(&operation),
             Command::Transact { transaction, .. } => {
                 let mut actions = transaction.actions(true).chain(transaction.actions(false));
                 match actions.next() {
                     None => "a condition of `txn`",
                     Some(Action::Get { .. }) => "get",
                     Some(Action::Change(operation) | Action::Attempt(operation)) => {
-                        name_of_operation(&operation)
+                        operation_doc_name(&operation)
                     }
                     Some(Action::Replace { .. } | Action::PutWithSession { .. }) => "put",
                     Some(Action::DeleteRange { .. }) => "del",
                     Some(Action::Nested(nested)) => match nested.actions(false).next() {
-                        Some(Action::Change(operation)) => name_of_operation(&operation),
+                        Some(Action::Change(operation)) => operation_doc_name(&operation),
                         other => panic!("no example has {other:?}"),
                     },
                     other => panic!("{other:?} has no row"),
@@ -217,24 +222,24 @@ fn name(request: &RequestBody) -> &'static str {
             Command::CloseSession(_) => "session close",
         },
         RequestBody::Read { query, .. } if Permissions::is_query(query) => "user",
-        RequestBody::Read { query, .. } if UserQuery::is_kind_of(query) => "user whoami",
-        RequestBody::Read { query, .. } if NodeQuestion::is_kind_of(query) => {
-            match NodeQuestion::decode(query).unwrap() {
-                NodeQuestion::Events { .. } => "events",
-                NodeQuestion::LogLevels { set: None } => "log-level",
-                NodeQuestion::LogLevels { .. } => "log-level SPEC",
-                NodeQuestion::Permits(_) => "--dry-run",
-                NodeQuestion::Report(_) => "a gate's report of refusals",
-                NodeQuestion::Archive { report: None } => "health",
-                NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_) => "backup follow",
-                NodeQuestion::Clients => "top",
-                NodeQuestion::Sightings | NodeQuestion::PeerState => "status",
-                NodeQuestion::Roster(_) => "its announcement",
+        RequestBody::Read { query, .. } if UserQuery::matches_tag(query) => "user whoami",
+        RequestBody::Read { query, .. } if AdminRequest::matches_tag(query) => {
+            match AdminRequest::decode(query).unwrap() {
+                AdminRequest::Events { .. } => "events",
+                AdminRequest::LogLevels { set: None } => "log-level",
+                AdminRequest::LogLevels { .. } => "log-level SPEC",
+                AdminRequest::CheckPermission(_) => "--dry-run",
+                AdminRequest::AuditReport(_) => "a gate's report of refusals",
+                AdminRequest::Archive { report: None } => "health",
+                AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => "backup follow",
+                AdminRequest::Clients => "top",
+                AdminRequest::ObservedAddresses | AdminRequest::PeerState => "status",
+                AdminRequest::AnnounceGate(_) => "its announcement",
                 other => panic!("{other:?} has no row"),
             }
         }
         RequestBody::Read { query, .. } if Lookup::decode(query).is_ok() => "get",
-        RequestBody::Scan { query, .. } if Inspection::is_kind_of(query) => "inspection",
+        RequestBody::Scan { query, .. } if Inspection::matches_tag(query) => "inspection",
         RequestBody::Read { query, .. } | RequestBody::Scan { query, .. } => {
             match Query::decode(query).unwrap() {
                 Query::Get { .. } => "get",
@@ -254,7 +259,7 @@ fn name(request: &RequestBody) -> &'static str {
     }
 }
 
-fn name_of_operation(operation: &Operation<'_>) -> &'static str {
+fn operation_doc_name(operation: &Operation<'_>) -> &'static str {
     match operation {
         Operation::Put { .. } | Operation::PutFor { .. } => "put",
         Operation::Delete { .. } => "del",
@@ -265,9 +270,9 @@ fn name_of_operation(operation: &Operation<'_>) -> &'static str {
 }
 
 /// A request of each kind.
-fn examples() -> Vec<RequestBody> {
-    let (key, value, lifetime) = (&b"k"[..], &b"v"[..], Lifetime::Permanent);
-    let expected = raft_state::kv::Expected::Absent;
+fn example_requests() -> Vec<RequestBody> {
+    let (key, value, lifetime) = (&b"k"[..], &b"v"[..], ExpiryPolicy::Permanent);
+    let expected = raft_state::kv::ExpectedState::Absent;
     let operations = [
         Operation::Put { key, value },
         Operation::PutFor { key, value, lifetime },
@@ -279,7 +284,7 @@ fn examples() -> Vec<RequestBody> {
     let actions = operations.map(Action::Change);
     let with_session = Action::PutWithSession { key, value, session: b"s" };
     let range = Action::DeleteRange { from: key, to: b"l", most: 3 };
-    let others = [Action::Get { key }, Action::Replace { key, value }, with_session, range];
+    let other_actions = [Action::Get { key }, Action::Replace { key, value }, with_session, range];
     let id = SessionId { name: b"s", opened_at: LogTime(5) };
     let sessions = [Command::OpenSession { id, timeout: None }, Command::CloseSession(id)];
     let queries = [
@@ -296,69 +301,78 @@ fn examples() -> Vec<RequestBody> {
     let inspection = Inspection { ranges: vec![range], sessions: vec![b"s"] };
     let last = LogId::new(Term(1), Index(1));
     let snapshot = SnapshotId { last, bytes: 1 << 20, hash: 7 };
-    let mut all = vec![
+    let mut requests = vec![
         RequestBody::Ping,
         RequestBody::Status,
-        transact(Some(&Condition::absent(key)), None, false),
+        transaction_with(Some(&Condition::absent(key)), None, false),
         RequestBody::Read { consistency, query: encoded(|out| lookup.encode(out)) },
         RequestBody::Read { consistency, query: Permissions::query().into() },
         RequestBody::Read { consistency, query: encoded(|out| UserQuery::default().encode(out)) },
         RequestBody::Scan { consistency, query: encoded(|out| Query::Scan(Scan::ALL).encode(out)) },
         RequestBody::Scan { consistency, query: encoded(|out| inspection.encode(out)) },
         watch(&KeyRange::all()),
-        RequestBody::Log(LogQuestion { behind: vec![last], until: None }),
+        RequestBody::Log(LogRequest { behind: vec![last], until: None }),
         RequestBody::Transfer(None),
         RequestBody::TakeSnapshot,
         RequestBody::Snapshots,
         RequestBody::SnapshotPiece { snapshot, offset: 0 },
         RequestBody::ChangeMembers { expected: Index(1), members: Configuration::default() },
     ];
-    let levels = NodeQuestion::LogLevels { set: None };
-    let about_node = [
-        NodeQuestion::Events { from: 0 },
+    let levels = AdminRequest::LogLevels { set: None };
+    let admin_requests = [
+        AdminRequest::Events { from: 0 },
         levels,
-        NodeQuestion::Clients,
-        NodeQuestion::Sightings,
-        NodeQuestion::Roster(Default::default()),
-        NodeQuestion::LogLevels { set: Some(String::new()) },
-        NodeQuestion::Permits(Intent::Transfer),
-        NodeQuestion::Report(Vec::new()),
-        NodeQuestion::Archive { report: None },
-        NodeQuestion::Archive { report: Some(Default::default()) },
-        NodeQuestion::Archiver(Default::default()),
+        AdminRequest::Clients,
+        AdminRequest::ObservedAddresses,
+        AdminRequest::AnnounceGate(Default::default()),
+        AdminRequest::LogLevels { set: Some(String::new()) },
+        AdminRequest::CheckPermission(IntendedAction::Transfer),
+        AdminRequest::AuditReport(Vec::new()),
+        AdminRequest::Archive { report: None },
+        AdminRequest::Archive { report: Some(Default::default()) },
+        AdminRequest::ArchiverReport(Default::default()),
     ];
-    all.extend(about_node.map(|question| RequestBody::Read {
+    requests.extend(admin_requests.map(|admin_request| RequestBody::Read {
         consistency,
-        query: encoded(|out| question.encode(out)),
+        query: encoded(|out| admin_request.encode(out)),
     }));
-    all.extend(operations.map(write));
-    all.extend(actions.iter().chain(&others).map(|action| transact(None, Some(action), false)));
-    all.extend(actions.iter().map(|action| transact(None, Some(action), true)));
-    all.extend(sessions.map(command));
-    all.extend(queries.iter().map(read));
-    all.extend(users().iter().map(changed));
-    all.extend(
-        [PermissionChange::Enable { by: "root" }, PermissionChange::Disable]
-            .map(|one| changed(&one)),
+    requests.extend(operations.map(write));
+    requests.extend(
+        actions
+            .iter()
+            .chain(&other_actions)
+            .map(|action| transaction_with(None, Some(action), false)),
     );
-    all
+    requests.extend(actions.iter().map(|action| transaction_with(None, Some(action), true)));
+    requests.extend(sessions.map(command));
+    requests.extend(queries.iter().map(read));
+    requests.extend(user_setup_changes().iter().map(permission_request));
+    requests.extend(
+        [PermissionChange::Enable { by: "root" }, PermissionChange::Disable]
+            .map(|change| permission_request(&change)),
+    );
+    requests
 }
 
 #[test]
-fn each_request_needs_what_the_page_says() {
-    let machine = machine();
-    for request in examples() {
-        let (needs, name) = (needs(&request, &machine), name(&request));
-        let row = PAGE.lines().find(|line| line.starts_with(&format!("| {needs} | ")));
-        let row = row.unwrap_or_else(|| panic!("the page has no row for `{needs}`"));
-        let is_told = row.contains(name) || row.contains(&format!("`{name}`"));
-        assert!(is_told, "`{name}` needs {needs}, which the page doesn't say: {request:?}");
+fn required_permissions_match_the_documentation() {
+    let machine = machine_with_users();
+    for request in example_requests() {
+        let (required, name) = (required_permission(&request, &machine), doc_name(&request));
+        let row =
+            PERMISSIONS_DOC.lines().find(|line| line.starts_with(&format!("| {required} | ")));
+        let row = row.unwrap_or_else(|| panic!("the page has no row for `{required}`"));
+        let is_documented = row.contains(name) || row.contains(&format!("`{name}`"));
+        assert!(
+            is_documented,
+            "`{name}` needs {required}, which the page doesn't say: {request:?}"
+        );
     }
 }
 
 #[test]
 fn monitor_and_backup_permit_only_their_own_requests() {
-    let machine = machine();
+    let machine = machine_with_users();
     for (user, expected) in [
         ("watcher", &["snapshot ls", "events", "log-level", "top"][..]),
         (
@@ -373,22 +387,27 @@ fn monitor_and_backup_permit_only_their_own_requests() {
             ],
         ),
     ] {
-        let may = |user, request: &RequestBody| check(user, request, &machine).is_ok();
-        let gained = examples().into_iter().filter(|it| may(user, it) && !may("nobody", it));
-        assert_eq!(gained.map(|it| name(&it)).collect::<Vec<_>>(), expected);
+        let is_allowed =
+            |user, request: &RequestBody| authorize_user(user, request, &machine).is_ok();
+        let gained = example_requests()
+            .into_iter()
+            .filter(|example| is_allowed(user, example) && !is_allowed("nobody", example));
+        assert_eq!(gained.map(|example| doc_name(&example)).collect::<Vec<_>>(), expected);
     }
 }
 
 #[test]
-fn backup_alone_reaches_no_session_without_an_owner() {
-    let mut machine = machine();
+fn backup_privilege_alone_gives_no_access_to_unowned_sessions() {
+    let mut machine = machine_with_users();
     let roles = ["saver", "alice"].into();
-    apply(&mut machine, &changed(&PermissionChange::SetUser { name: "alice", roles }));
+    apply(&mut machine, &permission_request(&PermissionChange::SetUser { name: "alice", roles }));
     let id = |name: &'static str| SessionId { name: name.as_bytes(), opened_at: LogTime(5) };
     apply(&mut machine, &command(Command::OpenSession { id: id("old"), timeout: None }));
     let empty = TransactionBuilder::default();
-    for (name, may_saver) in [("old", false), ("gate-0123456789abcdef-1", false), ("new", true)] {
-        let session = Some(SessionPart { id: id(name), number: 1, lowest: 1 });
+    for (name, backup_user_allowed) in
+        [("old", false), ("gate-0123456789abcdef-1", false), ("new", true)]
+    {
+        let session = Some(SessionHeader { id: id(name), number: 1, lowest: 1 });
         for request in [
             Command::OpenSession { id: id(name), timeout: None },
             Command::Transact { session, transaction: empty.transaction().unwrap() },
@@ -396,29 +415,29 @@ fn backup_alone_reaches_no_session_without_an_owner() {
         ]
         .map(command)
         {
-            let may = |user| check(user, &request, &machine).is_ok();
+            let is_allowed = |user| authorize_user(user, &request, &machine).is_ok();
             assert_eq!(
-                ["saver", "reader", "alice", "root"].map(may),
-                [may_saver, true, true, true]
+                ["saver", "reader", "alice", "root"].map(is_allowed),
+                [backup_user_allowed, true, true, true]
             );
         }
     }
 }
 
 #[test]
-fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
-    let machine = machine();
+fn permission_covers_its_prefix_and_denial_names_the_key() {
+    let machine = machine_with_users();
     let put = |key| Operation::Put { key, value: b"v" };
     let get = |keys: &[&'static [u8]]| read(&Query::Get { keys: keys.to_vec() });
     let scan = |prefix, from, to| read(&Query::Scan(Scan { prefix, from, to, ..Scan::ALL }));
-    for (request, refused) in [
+    for (request, denied_action) in [
         (get(&[b"a/1", b"a/"]), None),
         (get(&[b"a/1", b"b"]), Some("read \"b\"")),
         (write(put(b"a/b/1")), None),
         (write(put(b"a/1")), Some("write \"a/1\"")),
         (write(Operation::Increment { key: b"a/b/1", by: 1 }), None),
-        (transact(None, Some(&Action::Change(put(b"a/1"))), true), Some("write \"a/1\"")),
-        (transact(Some(&Condition::absent(b"b")), None, true), Some("read \"b\"")),
+        (transaction_with(None, Some(&Action::Change(put(b"a/1"))), true), Some("write \"a/1\"")),
+        (transaction_with(Some(&Condition::absent(b"b")), None, true), Some("read \"b\"")),
         (scan(b"a/", b"", b""), None),
         (scan(b"a/", b"a/5", b"b"), None),
         (scan(b"", b"a/", b"a0"), None),
@@ -429,9 +448,10 @@ fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
         (watch(&KeyRange::prefix(b"a")), Some("read the keys from \"a\" to \"b\"")),
         (RequestBody::TakeSnapshot, Some("take snapshots, which needs `backup`")),
     ] {
-        let found = check("alice", &request, &machine);
-        let text = |what| format!("permission denied: user alice may not {what}; nothing was done");
-        assert_eq!(denial_text(found), refused.map(text), "{request:?}");
+        let result = authorize_user("alice", &request, &machine);
+        let text =
+            |action| format!("permission denied: user alice may not {action}; nothing was done");
+        assert_eq!(denial_text(result), denied_action.map(text), "{request:?}");
     }
 }
 
@@ -441,71 +461,80 @@ fn open_session(name: &[u8]) -> RequestBody {
 }
 
 /// A transaction that does nothing, as a command of this session.
-fn in_session(name: &[u8]) -> RequestBody {
+fn noop_in_session(name: &[u8]) -> RequestBody {
     let id = SessionId { name, opened_at: LogTime(5) };
-    let session = Some(SessionPart { id, number: 1 << 63, lowest: 1 << 63 });
+    let session = Some(SessionHeader { id, number: 1 << 63, lowest: 1 << 63 });
     let builder = TransactionBuilder::default();
     command(Command::Transact { session, transaction: builder.transaction().unwrap() })
 }
 
 #[test]
 fn only_users_can_use_sessions_and_only_if_they_may_write_the_keys() {
-    let machine = machine();
-    let unknown = Requester::new(&Identity::Unknown, machine.permissions());
-    for request in [transact(None, None, false), in_session(b"new"), open_session(b"new")] {
-        assert!(denial_text(authorize(&unknown, &request, &machine)).is_some());
-        assert_eq!(check("nobody", &request, &machine), Ok(()));
+    let machine = machine_with_users();
+    let anonymous = Requester::new(&ClientIdentity::Anonymous, machine.permissions());
+    for request in
+        [transaction_with(None, None, false), noop_in_session(b"new"), open_session(b"new")]
+    {
+        assert!(denial_text(authorize(&anonymous, &request, &machine)).is_some());
+        assert_eq!(authorize_user("nobody", &request, &machine), Ok(()));
     }
-    for request in [in_session(b"s"), open_session(b"s")] {
-        assert_eq!(check("writer", &request, &machine), Ok(()));
-        let text = "permission denied: user alice may not use this session, because some of its keys \
-                    need `write`; nothing was done";
-        assert_eq!(denial_text(check("alice", &request, &machine)).as_deref(), Some(text));
+    for request in [noop_in_session(b"s"), open_session(b"s")] {
+        assert_eq!(authorize_user("writer", &request, &machine), Ok(()));
+        let text = "permission denied: user alice may not use this session, because some of its \
+                    keys need `write`; nothing was done";
+        assert_eq!(denial_text(authorize_user("alice", &request, &machine)).as_deref(), Some(text));
     }
 }
 
 #[test]
 fn a_session_that_is_named_after_a_user_belongs_to_that_user() {
-    let machine = machine();
+    let machine = machine_with_users();
     let requests: [fn(&[u8]) -> RequestBody; 4] = [
-        in_session,
+        noop_in_session,
         open_session,
         |name| read(&Query::Outcome { name, number: 1 }),
         |name| read(&Query::Session { name }),
     ];
     for request in requests {
-        let own = request(b"alice/job");
-        check("alice", &own, &machine).unwrap();
-        check("root", &own, &machine).unwrap();
+        let alice_request = request(b"alice/job");
+        authorize_user("alice", &alice_request, &machine).unwrap();
+        authorize_user("root", &alice_request, &machine).unwrap();
         let text = "permission denied: user both may not use a session of user alice, which needs \
                     `admin`; nothing was done";
-        assert_eq!(denial_text(check("both", &own, &machine)).as_deref(), Some(text));
+        assert_eq!(
+            denial_text(authorize_user("both", &alice_request, &machine)).as_deref(),
+            Some(text)
+        );
         for name in [&b"alice"[..], b"alice-2/job", b"/alice/job", b"a user/job", b"\xff/job"] {
-            check("both", &request(name), &machine).unwrap();
+            authorize_user("both", &request(name), &machine).unwrap();
         }
     }
 }
 
 #[test]
-fn each_key_of_a_session_may_be_permitted_by_another_prefix() {
-    let mut machine = machine();
-    let mut both = Role::default();
-    both.permit(b"k", Right::Write).permit(b"m/", Right::Write);
-    apply(&mut machine, &changed(&PermissionChange::SetRole { name: "alice", role: both }));
+fn session_keys_may_be_covered_by_different_prefixes() {
+    let mut machine = machine_with_users();
+    let mut role = Role::default();
+    role.permit(b"k", AccessRight::Write).permit(b"m/", AccessRight::Write);
+    apply(&mut machine, &permission_request(&PermissionChange::SetRole { name: "alice", role }));
     let keys = [(&b"k2"[..], true), (b"m/1", true), (b"m/2", true), (b"l", false)];
-    for (number, (key, is_permitted)) in (2..).zip(keys) {
-        apply(&mut machine, &put_in_session(number, key));
-        assert_eq!(check("alice", &in_session(b"s"), &machine).is_ok(), is_permitted, "{key:?}");
+    for (seq, (key, is_permitted)) in (2..).zip(keys) {
+        apply(&mut machine, &put_in_session(seq, key));
+        assert_eq!(
+            authorize_user("alice", &noop_in_session(b"s"), &machine).is_ok(),
+            is_permitted,
+            "{key:?}"
+        );
     }
 }
 
 #[test]
-fn a_client_whose_token_or_certificate_names_no_user_is_told_so() {
-    let machine = machine();
+fn denial_explains_unknown_token_or_certificate() {
+    let machine = machine_with_users();
     for (identity, reason) in [
-        (Identity::Unknown, "connect with a user's token"),
-        (Identity::Token(token("guessed")), "no user has this token"),
-        (Identity::User("guessed".to_owned()), "no user with the name in the certificate"),
+        (ClientIdentity::Anonymous, "connect with a user's token"),
+        (ClientIdentity::Token(token("guessed")), "no user has this token"),
+        (ClientIdentity::User("guessed".to_owned()), "no user with the name in the certificate"),
     ] {
         let requester = Requester::new(&identity, machine.permissions());
         let text = denial_text(authorize(&requester, &put(b"k"), &machine)).unwrap();
@@ -514,8 +543,8 @@ fn a_client_whose_token_or_certificate_names_no_user_is_told_so() {
 }
 
 #[test]
-fn what_cannot_be_read_is_not_permitted_even_to_an_admin() {
-    let machine = machine();
+fn malformed_request_is_not_authorized_even_for_admin() {
+    let machine = machine_with_users();
     let bytes = || Bytes::from_static(b"\xff");
     let consistency = Consistency::Stale;
     for request in [
@@ -524,21 +553,26 @@ fn what_cannot_be_read_is_not_permitted_even_to_an_admin() {
         RequestBody::Scan { consistency, query: bytes() },
         RequestBody::Watch { from: None, keys: bytes() },
     ] {
-        let found = check("root", &request, &machine);
-        assert!(matches!(found, Err(AuthorizeError::Malformed(_))), "{request:?}: {found:?}");
+        let result = authorize_user("root", &request, &machine);
+        assert!(matches!(result, Err(AuthorizeError::Malformed(_))), "{request:?}: {result:?}");
     }
 }
 
 #[test]
-fn a_node_may_only_fetch_what_it_has_lost() {
-    let machine = machine();
-    let node = Requester::new(&Identity::Node, machine.permissions());
-    let permitted = examples().into_iter().filter(|one| authorize(&node, one, &machine).is_ok());
-    let mut names: Vec<&str> = permitted.map(|request| name(&request)).collect();
+fn node_identity_may_only_fetch_recovery_data() {
+    let machine = machine_with_users();
+    let node = Requester::new(&ClientIdentity::Node, machine.permissions());
+    let permitted = example_requests()
+        .into_iter()
+        .filter(|example| authorize(&node, example, &machine).is_ok());
+    let mut names: Vec<&str> = permitted.map(|request| doc_name(&request)).collect();
     names.dedup();
-    let (fetches, of_all) = (
+    let (recovery_requests, unrestricted) = (
         ["repair", "snapshot ls", "snapshot save"],
         ["status", "its announcement", "--dry-run", "a gate's report of refusals", "health"],
     );
-    assert_eq!(names, [&["ping", "status", "user whoami"][..], &fetches, &of_all].concat());
+    assert_eq!(
+        names,
+        [&["ping", "status", "user whoami"][..], &recovery_requests, &unrestricted].concat()
+    );
 }

@@ -5,172 +5,192 @@ use std::time::Duration;
 
 use raft_consensus::Event;
 use raft_model::{Hash128, Index, SnapshotId};
-use raft_server::driver::{DriverInput, Notice, SnapshotRules};
+use raft_server::driver::{DriverInput, NodeEvent, SnapshotPolicy};
 use raft_state::kv::CheckpointReport;
 use raft_storage::Disk;
-use raft_wire::{Consistency, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
+use raft_wire::{Consistency, RejectionCode, ReplyBody, RequestBody, RetainedSnapshot};
 
-use super::cluster::{Cluster, ON_REQUEST, Shape, member};
+use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, member};
 
 /// A cluster that takes snapshots often, with small segments and few entries in memory.
-pub(super) fn often() -> Shape {
-    let snapshot_rules = SnapshotRules { min_log_bytes: 10_000, ..ON_REQUEST };
-    Shape { recent_bytes: 4 << 10, segment_bytes: 16 << 10, snapshot_rules, ..Shape::default() }
+pub(super) fn frequent_snapshots() -> ClusterSpec {
+    let snapshot_rules = SnapshotPolicy { min_log_bytes: 10_000, ..MANUAL_SNAPSHOTS };
+    ClusterSpec {
+        recent_bytes: 4 << 10,
+        segment_bytes: 16 << 10,
+        snapshot_rules,
+        ..ClusterSpec::default()
+    }
 }
 
-fn kept(cluster: &mut Cluster, number: u16) -> Vec<KeptSnapshot> {
-    match cluster.call(number, RequestBody::Snapshots) {
-        ReplyBody::Snapshots(kept) => kept,
+fn retained_snapshots(cluster: &mut Cluster, node_id: u16) -> Vec<RetainedSnapshot> {
+    match cluster.call(node_id, RequestBody::Snapshots) {
+        ReplyBody::Snapshots(retained) => retained,
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn take(cluster: &mut Cluster, leader: u16) -> SnapshotId {
+pub(super) fn request_snapshot(cluster: &mut Cluster, leader: u16) -> SnapshotId {
     match cluster.call(leader, RequestBody::TakeSnapshot) {
-        ReplyBody::Snapshots(taken) => taken[0].id,
+        ReplyBody::Snapshots(snapshots) => snapshots[0].id,
         other => panic!("{other:?}"),
     }
 }
 
-fn put_many(cluster: &mut Cluster, leader: u16, keys: u32, bytes: usize) {
-    let value = "v".repeat(bytes);
-    for number in 0..keys {
-        assert_eq!(cluster.write(leader, &format!("key{number}"), &value), "done");
+fn put_many(cluster: &mut Cluster, leader: u16, key_count: u32, value_len: usize) {
+    let value = "v".repeat(value_len);
+    for index in 0..key_count {
+        assert_eq!(cluster.write(leader, &format!("key{index}"), &value), "done");
     }
 }
 
 /// Cuts off a follower and writes this many keys. Returns the leader and that follower.
-pub(super) fn cut_off(cluster: &mut Cluster, keys: u32, bytes: usize) -> (u16, u16) {
-    let leader = cluster.elect();
-    let away = leader % 3 + 1;
-    cluster.isolate(away);
-    put_many(cluster, leader, keys, bytes);
-    (leader, away)
+pub(super) fn isolate_follower_and_write(
+    cluster: &mut Cluster,
+    key_count: u32,
+    value_len: usize,
+) -> (u16, u16) {
+    let leader = cluster.wait_for_leader();
+    let lagging = leader % 3 + 1;
+    cluster.isolate(lagging);
+    put_many(cluster, leader, key_count, value_len);
+    (leader, lagging)
 }
 
-fn first(cluster: &mut Cluster, number: u16) -> Index {
-    cluster.node(number).driver.raft().status().base.index.next()
+fn first_index(cluster: &mut Cluster, node_id: u16) -> Index {
+    cluster.node(node_id).driver.raft().status().log_base.index.next()
 }
 
 /// The last checkpoint that a node has reached, and the hash of its state there.
-pub(super) fn state_hash(cluster: &mut Cluster, number: u16) -> (Index, u128) {
-    match cluster.call(number, RequestBody::Status) {
+pub(super) fn checkpoint_hash(cluster: &mut Cluster, node_id: u16) -> (Index, u128) {
+    match cluster.call(node_id, RequestBody::Status) {
         ReplyBody::Status(status) => (status.state_hash_index, status.state_hash),
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn installs(cluster: &Cluster, number: u16) -> usize {
-    let is_install = |notice: &&Notice| matches!(notice, Notice::Core(Event::Installed { .. }));
-    cluster.notices_of(number).filter(is_install).count()
+pub(super) fn install_count(cluster: &Cluster, node_id: u16) -> usize {
+    let is_install =
+        |event: &&NodeEvent| matches!(event, NodeEvent::Raft(Event::SnapshotInstalled { .. }));
+    cluster.node_events(node_id).filter(is_install).count()
 }
 
 #[test]
-fn all_nodes_take_a_requested_snapshot_at_the_same_entry_and_get_the_same_file() {
-    let (mut cluster, leader) = Cluster::elected(Shape::default());
+fn requested_snapshot_is_identical_on_all_nodes() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     put_many(&mut cluster, leader, 10, 100);
-    let taken = take(&mut cluster, leader);
+    let snapshot = request_snapshot(&mut cluster, leader);
     cluster.converge();
-    cluster.run(20);
-    for number in 1..=3 {
-        let kept = kept(&mut cluster, number);
-        assert_eq!(kept.iter().map(|kept| kept.id).collect::<Vec<_>>(), [taken], "node {number}");
+    cluster.run_ms(20);
+    for node_id in 1..=3 {
+        let retained = retained_snapshots(&mut cluster, node_id);
+        assert_eq!(
+            retained.iter().map(|retained| retained.id).collect::<Vec<_>>(),
+            [snapshot],
+            "node {node_id}"
+        );
     }
 }
 
 #[test]
 fn a_snapshot_that_is_due_is_taken_once() {
-    let rules = SnapshotRules { min_log_bytes: 15_000, ..ON_REQUEST };
+    let rules = SnapshotPolicy { min_log_bytes: 15_000, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
-        Cluster::elected(Shape { snapshot_rules: rules, ..Shape::default() });
+        Cluster::start_and_elect(ClusterSpec { snapshot_rules: rules, ..ClusterSpec::default() });
     put_many(&mut cluster, leader, 20, 400);
-    cluster.run(20);
-    assert_eq!(kept(&mut cluster, leader).len(), 1);
+    cluster.run_ms(20);
+    assert_eq!(retained_snapshots(&mut cluster, leader).len(), 1);
 }
 
 #[test]
-fn a_requested_snapshot_contains_writes_that_an_earlier_leader_acknowledged_after_its_checkpoint() {
-    let mut cluster = Cluster::new(Shape::default());
-    let (first, old) = (cluster.elect(), 3);
-    if first != old {
-        assert_eq!(cluster.request(first, RequestBody::Transfer(Some(member(old).id))), "leader 3");
-        assert_eq!(cluster.elect(), old);
+fn requested_snapshot_includes_writes_acknowledged_by_previous_leader() {
+    let mut cluster = Cluster::new(ClusterSpec::default());
+    let (initial_leader, old_leader) = (cluster.wait_for_leader(), 3);
+    if initial_leader != old_leader {
+        assert_eq!(
+            cluster.request(initial_leader, RequestBody::Transfer(Some(member(old_leader).id))),
+            "leader 3"
+        );
+        assert_eq!(cluster.wait_for_leader(), old_leader);
     }
     cluster.converge();
     // The checkpoint and the second write arrive while the followers store the first write. So they
     // store both at once, and the old leader can't tell them that these are committed.
-    cluster.still.extend([1, 2]);
-    cluster.put(old, "k", "u");
-    cluster.run(5);
-    cluster.ask(old, 0, RequestBody::TakeSnapshot);
-    cluster.run(5);
-    let put = cluster.put(old, "k", "v");
-    cluster.run(5);
-    cluster.still.clear();
-    assert_eq!(cluster.wait_for(put), "done");
+    cluster.stalled_log_threads.extend([1, 2]);
+    cluster.send_put(old_leader, "k", "u");
+    cluster.run_ms(5);
+    cluster.send(old_leader, 0, RequestBody::TakeSnapshot);
+    cluster.run_ms(5);
+    let put = cluster.send_put(old_leader, "k", "v");
+    cluster.run_ms(5);
+    cluster.stalled_log_threads.clear();
+    assert_eq!(cluster.wait_for_outcome(put), "done");
     let ReplyBody::Done { at, .. } = cluster.replies[&put].body else { panic!("it is done") };
-    cluster.kill(old);
-    cluster.until("another leader", |cluster| cluster.leader().is_some());
-    let new = cluster.leader().unwrap();
-    assert!(cluster.applied(new) < at.index, "it doesn't know yet what is committed");
-    assert!(take(&mut cluster, new).last.index > at.index);
+    cluster.kill(old_leader);
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some());
+    let new_leader = cluster.leader().unwrap();
+    assert!(cluster.applied_index(new_leader) < at.index, "it doesn't know yet what is committed");
+    assert!(request_snapshot(&mut cluster, new_leader).last.index > at.index);
 }
 
 #[test]
 fn a_snapshot_requested_during_a_failed_leadership_transfer_is_taken() {
-    let (mut cluster, leader) = Cluster::elected(Shape::default());
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.converge();
     // A node that is shutting down doesn't take over leadership.
-    let other = leader % 3 + 1;
-    cluster.stop(other, Duration::from_secs(5));
-    let to = Some(member(other).id);
-    let transfer = cluster.ask(leader, 0, RequestBody::Transfer(to));
-    let request = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
-    assert_eq!(cluster.wait_for(transfer), "transfer_failed");
-    assert!(matches!(cluster.reply(request), ReplyBody::Snapshots(_)));
+    let follower = leader % 3 + 1;
+    cluster.stop(follower, Duration::from_secs(5));
+    let target = Some(member(follower).id);
+    let transfer = cluster.send(leader, 0, RequestBody::Transfer(target));
+    let request = cluster.send(leader, 0, RequestBody::TakeSnapshot);
+    assert_eq!(cluster.wait_for_outcome(transfer), "transfer_failed");
+    assert!(matches!(cluster.wait_for_reply(request), ReplyBody::Snapshots(_)));
 }
 
 #[test]
-fn without_space_a_requested_snapshot_is_refused_and_taken_when_there_is_space() {
-    let (mut cluster, leader) = Cluster::elected(Shape::default());
-    let other = leader % 3 + 1;
-    cluster.full_of_snapshots.extend([leader, other]);
+fn snapshot_rejected_for_lack_of_space_is_taken_later() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    let follower = leader % 3 + 1;
+    cluster.no_space_for_snapshots.extend([leader, follower]);
     assert_eq!(cluster.request(leader, RequestBody::TakeSnapshot), "disk_full");
     for _ in 0..2 {
-        cluster.run(10_000);
-        assert_eq!((kept(&mut cluster, leader), kept(&mut cluster, other)), (vec![], vec![]));
+        cluster.run_ms(10_000);
+        assert_eq!(
+            (retained_snapshots(&mut cluster, leader), retained_snapshots(&mut cluster, follower)),
+            (vec![], vec![])
+        );
         // This causes another checkpoint.
         put_many(&mut cluster, leader, 1, 10);
-        cluster.run(2000);
-        cluster.full_of_snapshots.clear();
+        cluster.run_ms(2000);
+        cluster.no_space_for_snapshots.clear();
     }
-    for number in 1..=3 {
-        assert_eq!(kept(&mut cluster, number).len(), 1, "node {number}");
+    for node_id in 1..=3 {
+        assert_eq!(retained_snapshots(&mut cluster, node_id).len(), 1, "node {node_id}");
     }
 }
 
 #[test]
-fn small_writes_count_with_their_overhead_in_the_log() {
-    let rules = SnapshotRules { min_log_bytes: 15_000, ..ON_REQUEST };
+fn log_overhead_of_small_writes_counts_toward_snapshot_threshold() {
+    let rules = SnapshotPolicy { min_log_bytes: 15_000, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
-        Cluster::elected(Shape { snapshot_rules: rules, ..Shape::default() });
+        Cluster::start_and_elect(ClusterSpec { snapshot_rules: rules, ..ClusterSpec::default() });
     // Each write takes a sector of its own.
     put_many(&mut cluster, leader, 40, 1);
-    cluster.run(20);
-    assert_eq!(kept(&mut cluster, leader).len(), 1);
+    cluster.run_ms(20);
+    assert_eq!(retained_snapshots(&mut cluster, leader).len(), 1);
 }
 
 #[test]
 fn a_follower_does_not_take_snapshots_on_request() {
-    let (mut cluster, leader) = Cluster::elected(Shape::default());
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     assert_eq!(cluster.request(leader % 3 + 1, RequestBody::TakeSnapshot), "not_leader");
 }
 
 #[test]
-fn the_file_can_be_read_chunk_by_chunk_and_has_the_hash_of_its_name() {
-    let (mut cluster, leader) = Cluster::elected(Shape::default());
+fn snapshot_downloaded_in_chunks_matches_the_hash_in_its_id() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     put_many(&mut cluster, leader, 30, 10_000);
-    let snapshot = take(&mut cluster, leader);
+    let snapshot = request_snapshot(&mut cluster, leader);
     let mut file = Vec::new();
     while (file.len() as u64) < snapshot.bytes {
         let offset = file.len() as u64;
@@ -184,222 +204,239 @@ fn the_file_can_be_read_chunk_by_chunk_and_has_the_hash_of_its_name() {
     // The footer contains the hash and isn't hashed itself.
     let hashed = &file[..file.len() - 64];
     assert_eq!(Hash128::new().bytes(hashed).finish(), snapshot.hash);
-    let other = SnapshotId { hash: 0, ..snapshot };
-    let request = cluster.ask(leader, 0, RequestBody::SnapshotPiece { snapshot: other, offset: 0 });
-    assert_eq!(cluster.wait_for(request), "snapshot_gone");
+    let unknown_snapshot = SnapshotId { hash: 0, ..snapshot };
+    let request = cluster.send(
+        leader,
+        0,
+        RequestBody::SnapshotPiece { snapshot: unknown_snapshot, offset: 0 },
+    );
+    assert_eq!(cluster.wait_for_outcome(request), "snapshot_gone");
 }
 
 #[test]
-fn a_log_with_snapshots_stays_short_and_a_node_starts_from_them() {
-    let (mut cluster, leader) = Cluster::elected(often());
+fn snapshots_compact_the_log_and_nodes_restart_from_them() {
+    let (mut cluster, leader) = Cluster::start_and_elect(frequent_snapshots());
     put_many(&mut cluster, leader, 200, 400);
     cluster.converge();
-    cluster.run(100);
-    for number in 1..=3 {
-        assert!(first(&mut cluster, number) > Index(1), "node {number} keeps all of its log");
-        assert_eq!(kept(&mut cluster, number).len(), 2);
-        cluster.kill(number);
-        cluster.start(number);
-        cluster.elect();
+    cluster.run_ms(100);
+    for node_id in 1..=3 {
+        assert!(
+            first_index(&mut cluster, node_id) > Index(1),
+            "node {node_id} keeps all of its log"
+        );
+        assert_eq!(retained_snapshots(&mut cluster, node_id).len(), 2);
+        cluster.kill(node_id);
+        cluster.start(node_id);
+        cluster.wait_for_leader();
         cluster.converge();
-        assert_eq!(installs(&cluster, number), 0, "it has its own");
+        assert_eq!(install_count(&cluster, node_id), 0, "it has its own");
     }
-    let leader = cluster.elect();
+    let leader = cluster.wait_for_leader();
     assert_eq!(cluster.read(leader, "key199", Consistency::Linearizable), "v".repeat(400));
 }
 
 #[test]
 fn a_member_that_needs_removed_entries_gets_a_snapshot() {
-    let mut cluster = Cluster::new(often());
-    let (leader, away) = cut_off(&mut cluster, 300, 400);
-    cluster.run(50);
-    assert!(first(&mut cluster, leader) > Index(2));
+    let mut cluster = Cluster::new(frequent_snapshots());
+    let (leader, lagging) = isolate_follower_and_write(&mut cluster, 300, 400);
+    cluster.run_ms(50);
+    assert!(first_index(&mut cluster, leader) > Index(2));
     cluster.heal();
-    cluster.elect();
+    cluster.wait_for_leader();
     cluster.converge();
-    assert_eq!(installs(&cluster, away), 1);
-    let begins = first(&mut cluster, away);
-    cluster.until("what was before is off its disk", |cluster| {
-        let names = cluster.disks[&away].list(Path::new("/data/log")).unwrap();
+    assert_eq!(install_count(&cluster, lagging), 1);
+    let log_start = first_index(&mut cluster, lagging);
+    cluster.run_until("what was before is off its disk", |cluster| {
+        let names = cluster.disks[&lagging].list(Path::new("/data/log")).unwrap();
         // A segment's name contains the index of its first entry.
-        let first = |name: &String| name.get(17..37)?.parse().ok().map(Index);
-        names.iter().filter_map(first).all(|first| first >= begins)
+        let segment_start = |name: &String| name.get(17..37)?.parse().ok().map(Index);
+        names.iter().filter_map(segment_start).all(|segment_start| segment_start >= log_start)
     });
-    let (index, hash) = state_hash(&mut cluster, away);
+    let (index, hash) = checkpoint_hash(&mut cluster, lagging);
     assert!(index > Index::ZERO && hash != 0, "a snapshot ends with a checkpoint");
     // The node starts from the snapshot that it has installed.
-    cluster.kill(away);
-    cluster.start(away);
-    cluster.elect();
+    cluster.kill(lagging);
+    cluster.start(lagging);
+    cluster.wait_for_leader();
     cluster.converge();
-    assert_eq!(installs(&cluster, away), 1);
-    assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+    assert_eq!(install_count(&cluster, lagging), 1);
+    assert!(cluster.fatal_errors.is_empty(), "{:?}", cluster.fatal_errors);
 }
 
 #[test]
 fn a_member_that_lags_100_000_entries_in_hundreds_of_segments_gets_them_all() {
-    for (min_log_bytes, snapshots) in [(u64::MAX, 0), (100_000, 1)] {
-        let rules = SnapshotRules { min_log_bytes, ..ON_REQUEST };
-        let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..often() });
-        let (leader, away) = cut_off(&mut cluster, 1, 10);
+    for (min_log_bytes, expected_installs) in [(u64::MAX, 0), (100_000, 1)] {
+        let rules = SnapshotPolicy { min_log_bytes, ..MANUAL_SNAPSHOTS };
+        let mut cluster =
+            Cluster::new(ClusterSpec { snapshot_rules: rules, ..frequent_snapshots() });
+        let (leader, lagging) = isolate_follower_and_write(&mut cluster, 1, 10);
         for round in 0..500 {
             let puts: Vec<_> = (0..200)
-                .map(|number| cluster.put(leader, &format!("key{number}"), &round.to_string()))
+                .map(|index| cluster.send_put(leader, &format!("key{index}"), &round.to_string()))
                 .collect();
-            puts.into_iter().for_each(|put| assert_eq!(cluster.wait_for(put), "done"));
+            puts.into_iter().for_each(|put| assert_eq!(cluster.wait_for_outcome(put), "done"));
         }
         cluster.heal();
-        let leader = cluster.elect();
+        let leader = cluster.wait_for_leader();
         cluster.converge();
-        assert_eq!(installs(&cluster, away), snapshots);
-        let status = cluster.node(away).driver.raft().status();
-        assert!(status.commit > Index(100_000), "{}", status.commit);
-        assert_eq!(state_hash(&mut cluster, away), state_hash(&mut cluster, leader));
-        assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+        assert_eq!(install_count(&cluster, lagging), expected_installs);
+        let status = cluster.node(lagging).driver.raft().status();
+        assert!(status.commit_index > Index(100_000), "{}", status.commit_index);
+        assert_eq!(checkpoint_hash(&mut cluster, lagging), checkpoint_hash(&mut cluster, leader));
+        assert!(cluster.fatal_errors.is_empty(), "{:?}", cluster.fatal_errors);
     }
 }
 
 #[test]
 fn a_disputed_snapshot_is_not_sent_until_a_majority_has_its_state() {
-    let mut cluster = Cluster::new(often());
-    let (leader, away) = cut_off(&mut cluster, 300, 400);
-    let index = take(&mut cluster, leader).last.index;
-    cluster.run(50);
-    let (reported, hash) = state_hash(&mut cluster, leader);
+    let mut cluster = Cluster::new(frequent_snapshots());
+    let (leader, lagging) = isolate_follower_and_write(&mut cluster, 300, 400);
+    let index = request_snapshot(&mut cluster, leader).last.index;
+    cluster.run_ms(50);
+    let (reported, hash) = checkpoint_hash(&mut cluster, leader);
     assert_eq!(reported, index);
     let report = |cluster: &mut Cluster, hash| {
-        let (from, report) = (member(6 - leader - away), CheckpointReport { index, hash });
+        let (from, report) = (member(6 - leader - lagging), CheckpointReport { index, hash });
         cluster.handle(leader, DriverInput::CheckpointReport { from, report });
     };
     report(&mut cluster, hash ^ 1);
     cluster.heal();
-    cluster.run(1000);
-    assert_eq!((cluster.leader(), installs(&cluster, away)), (Some(leader), 0));
+    cluster.run_ms(1000);
+    assert_eq!((cluster.leader(), install_count(&cluster, lagging)), (Some(leader), 0));
     report(&mut cluster, hash);
     cluster.converge();
-    assert_eq!(installs(&cluster, away), 1);
+    assert_eq!(install_count(&cluster, lagging), 1);
 }
 
 #[test]
 fn a_client_gets_no_disputed_snapshot_until_a_majority_has_its_state() {
-    let mut cluster = Cluster::new(often());
-    let (leader, away) = cut_off(&mut cluster, 10, 400);
-    let snapshot = take(&mut cluster, leader);
-    cluster.run(50);
-    let (index, hash) = state_hash(&mut cluster, leader);
+    let mut cluster = Cluster::new(frequent_snapshots());
+    let (leader, lagging) = isolate_follower_and_write(&mut cluster, 10, 400);
+    let snapshot = request_snapshot(&mut cluster, leader);
+    cluster.run_ms(50);
+    let (index, hash) = checkpoint_hash(&mut cluster, leader);
     let read = |cluster: &mut Cluster, hash| {
-        let (from, report) = (member(6 - leader - away), CheckpointReport { index, hash });
+        let (from, report) = (member(6 - leader - lagging), CheckpointReport { index, hash });
         cluster.handle(leader, DriverInput::CheckpointReport { from, report });
         cluster.call(leader, RequestBody::SnapshotPiece { snapshot, offset: 0 })
     };
-    let refused = read(&mut cluster, hash ^ 1);
-    assert!(matches!(refused, ReplyBody::Refused { code: RefusalCode::NotYet, .. }), "{refused:?}");
+    let rejection = read(&mut cluster, hash ^ 1);
+    assert!(
+        matches!(rejection, ReplyBody::Refused { code: RejectionCode::NotYet, .. }),
+        "{rejection:?}"
+    );
     assert!(matches!(read(&mut cluster, hash), ReplyBody::Piece(_)));
 }
 
 #[test]
 fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
-    let rules = SnapshotRules { min_log_bytes: 400_000, ..ON_REQUEST };
-    let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..often() });
-    let (leader, away) = cut_off(&mut cluster, 100, 10_000);
-    take(&mut cluster, leader);
-    take(&mut cluster, leader);
-    cluster.run(50);
-    assert!(first(&mut cluster, leader) > Index(2));
-    let mut reached = 0;
+    let rules = SnapshotPolicy { min_log_bytes: 400_000, ..MANUAL_SNAPSHOTS };
+    let mut cluster = Cluster::new(ClusterSpec { snapshot_rules: rules, ..frequent_snapshots() });
+    let (leader, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
+    request_snapshot(&mut cluster, leader);
+    request_snapshot(&mut cluster, leader);
+    cluster.run_ms(50);
+    assert!(first_index(&mut cluster, leader) > Index(2));
+    let mut progress = 0;
     for _ in 0..10 {
         cluster.heal();
-        cluster.elect();
-        cluster.run(12);
-        let has = cluster.notices.iter().rev().find_map(|(number, notice)| match notice {
-            Notice::Core(Event::Receiving { has, .. }) if *number == away => Some(*has),
-            _ => None,
-        });
-        assert!(has.unwrap_or(0) >= reached, "it began again");
-        reached = has.unwrap_or(0);
-        if installs(&cluster, away) > 0 {
+        cluster.wait_for_leader();
+        cluster.run_ms(12);
+        let received_bytes =
+            cluster.events.iter().rev().find_map(|(node_id, event)| match event {
+                NodeEvent::Raft(Event::ReceivingSnapshot {
+                    stored_bytes: received_bytes, ..
+                }) if *node_id == lagging => Some(*received_bytes),
+                _ => None,
+            });
+        assert!(received_bytes.unwrap_or(0) >= progress, "it began again");
+        progress = received_bytes.unwrap_or(0);
+        if install_count(&cluster, lagging) > 0 {
             break;
         }
-        cluster.isolate(away);
-        cluster.run(5);
+        cluster.isolate(lagging);
+        cluster.run_ms(5);
     }
     cluster.heal();
-    cluster.elect();
+    cluster.wait_for_leader();
     cluster.converge();
-    assert_eq!(installs(&cluster, away), 1);
+    assert_eq!(install_count(&cluster, lagging), 1);
 }
 
 #[test]
 fn a_partly_received_snapshot_is_deleted_when_the_entries_arrive_first() {
-    let mut cluster = Cluster::new(Shape { snapshot_rules: ON_REQUEST, ..often() });
-    let (leader, away) = cut_off(&mut cluster, 100, 10_000);
+    let mut cluster =
+        Cluster::new(ClusterSpec { snapshot_rules: MANUAL_SNAPSHOTS, ..frequent_snapshots() });
+    let (leader, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
     // The third node takes no snapshots, so it keeps its whole log.
-    cluster.full_of_snapshots.insert(6 - leader - away);
-    take(&mut cluster, leader);
-    take(&mut cluster, leader);
-    cluster.until("a log that begins late", |cluster| first(cluster, leader) > Index(2));
+    cluster.no_space_for_snapshots.insert(6 - leader - lagging);
+    request_snapshot(&mut cluster, leader);
+    request_snapshot(&mut cluster, leader);
+    cluster.run_until("a log that begins late", |cluster| first_index(cluster, leader) > Index(2));
     cluster.heal();
-    let parts = |cluster: &Cluster| {
-        let names = cluster.disks[&away].list(Path::new("/data/snapshots")).unwrap_or_default();
+    let partial_file_count = |cluster: &Cluster| {
+        let names = cluster.disks[&lagging].list(Path::new("/data/snapshots")).unwrap_or_default();
         names.iter().filter(|name| name.ends_with(".part") || *name == "receipt").count()
     };
-    cluster.until("a part of it", |cluster| parts(cluster) == 2);
+    cluster.run_until("a part of it", |cluster| partial_file_count(cluster) == 2);
     cluster.kill(leader);
-    cluster.until("all entries", |cluster| {
-        cluster.leader().is_some_and(|leader| cluster.applied(away) == cluster.applied(leader))
+    cluster.run_until("all entries", |cluster| {
+        cluster
+            .leader()
+            .is_some_and(|leader| cluster.applied_index(lagging) == cluster.applied_index(leader))
     });
-    assert_eq!(installs(&cluster, away), 0);
-    cluster.until("nothing is left of it", |cluster| parts(cluster) == 0);
+    assert_eq!(install_count(&cluster, lagging), 0);
+    cluster.run_until("nothing is left of it", |cluster| partial_file_count(cluster) == 0);
 }
 
 #[test]
 fn a_new_leader_continues_the_snapshot_transfer_of_the_old_one() {
-    let mut cluster = Cluster::new(often());
-    let (leader, _) = cut_off(&mut cluster, 100, 10_000);
-    cluster.run(50);
+    let mut cluster = Cluster::new(frequent_snapshots());
+    let (leader, _) = isolate_follower_and_write(&mut cluster, 100, 10_000);
+    cluster.run_ms(50);
     cluster.heal();
-    cluster.run(4);
+    cluster.run_ms(4);
     cluster.kill(leader);
-    cluster.elect();
+    cluster.wait_for_leader();
     cluster.start(leader);
-    cluster.elect();
+    cluster.wait_for_leader();
     cluster.converge();
-    assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+    assert!(cluster.fatal_errors.is_empty(), "{:?}", cluster.fatal_errors);
 }
 
 #[test]
 fn a_snapshot_transfer_continues_when_the_disk_has_space_again() {
-    let mut cluster = Cluster::new(often());
-    let (leader, away) = cut_off(&mut cluster, 100, 10_000);
-    cluster.run(50);
-    assert!(first(&mut cluster, leader) > Index(2));
-    cluster.full_of_chunks.insert(away);
+    let mut cluster = Cluster::new(frequent_snapshots());
+    let (leader, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
+    cluster.run_ms(50);
+    assert!(first_index(&mut cluster, leader) > Index(2));
+    cluster.no_space_for_chunks.insert(lagging);
     cluster.heal();
-    cluster.elect();
-    cluster.until("no space for a chunk", |cluster| {
-        cluster.notices_of(away).any(|notice| matches!(notice, Notice::NoRoomForChunk(_)))
+    cluster.wait_for_leader();
+    cluster.run_until("no space for a chunk", |cluster| {
+        cluster.node_events(lagging).any(|event| matches!(event, NodeEvent::NoSpaceForChunk(_)))
     });
-    cluster.run(300);
-    cluster.full_of_chunks.clear();
+    cluster.run_ms(300);
+    cluster.no_space_for_chunks.clear();
     cluster.converge();
-    assert_eq!(installs(&cluster, away), 1);
+    assert_eq!(install_count(&cluster, lagging), 1);
 }
 
 #[test]
-fn a_member_that_receives_a_snapshot_refers_reads_to_the_leader() {
-    let mut cluster = Cluster::new(often());
-    let (_, away) = cut_off(&mut cluster, 100, 10_000);
-    cluster.run(50);
-    cluster.files_still.insert(away);
+fn member_receiving_snapshot_redirects_reads_to_leader() {
+    let mut cluster = Cluster::new(frequent_snapshots());
+    let (_, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
+    cluster.run_ms(50);
+    cluster.stalled_file_threads.insert(lagging);
     cluster.heal();
-    cluster.until("the transfer", |cluster| {
-        cluster.nodes[&away].driver.raft().is_receiving_snapshot()
+    cluster.run_until("the transfer", |cluster| {
+        cluster.nodes[&lagging].driver.raft().is_receiving_snapshot()
     });
-    let read = cluster.get(away, "key", Consistency::Linearizable);
-    let reply = cluster.reply(read);
-    let is_referred =
-        matches!(reply, ReplyBody::Refused { code: RefusalCode::NotLeader, leader: Some(_), .. });
-    assert!(is_referred, "{reply:?}");
-    let stale = cluster.get(away, "key", Consistency::Stale);
-    assert!(matches!(cluster.reply(stale), ReplyBody::Answer { .. }));
+    let read = cluster.send_get(lagging, "key", Consistency::Linearizable);
+    let reply = cluster.wait_for_reply(read);
+    let is_redirected =
+        matches!(reply, ReplyBody::Refused { code: RejectionCode::NotLeader, leader: Some(_), .. });
+    assert!(is_redirected, "{reply:?}");
+    let stale = cluster.send_get(lagging, "key", Consistency::Stale);
+    assert!(matches!(cluster.wait_for_reply(stale), ReplyBody::Answer { .. }));
 }

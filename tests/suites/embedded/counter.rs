@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, thread};
 
-use raft_node::machine::own::{from_cbor, to_cbor};
-use raft_node::machine::{Bookmark, BytesMut, Chunks, Commit, Context, Error, Machine};
+use raft_node::machine::{Bookmark, BytesMut, Commit, Context, Error, Machine, SnapshotChunks};
+use raft_state::machine::custom::{from_cbor, to_cbor};
 
 #[derive(Clone, Default)]
-pub(crate) struct Calls(Arc<Mutex<Vec<&'static str>>>);
+pub(crate) struct CallLog(Arc<Mutex<Vec<&'static str>>>);
 
-impl Calls {
-    fn note(&self, method: &'static str) {
+impl CallLog {
+    fn record(&self, method: &'static str) {
         self.0.lock().expect("no holder panics").push(method);
     }
 
-    pub(crate) fn of(&self, method: &str) -> usize {
+    pub(crate) fn count(&self, method: &str) -> usize {
         self.0.lock().expect("no holder panics").iter().filter(|call| **call == method).count()
     }
 }
@@ -26,7 +26,7 @@ pub(crate) struct Counter {
     path: PathBuf,
     pub(crate) value: u64,
     bookmark: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub(crate) calls: Calls,
+    pub(crate) calls: CallLog,
     /// A planted mistake: each command reaches the file before its bookmark.
     pub(crate) saves_early: bool,
     pub(crate) step: u64,
@@ -41,7 +41,7 @@ impl Counter {
             true => from_cbor(&fs::read(&path)?)?,
             false => Default::default(),
         };
-        let calls = Calls::default();
+        let calls = CallLog::default();
         Ok(Counter {
             path,
             value,
@@ -70,11 +70,11 @@ impl Machine for Counter {
     fn apply(
         &mut self,
         _: &Context<'_>,
-        work: Duration,
+        duration: Duration,
         reply: &mut BytesMut,
     ) -> Result<(), Error> {
-        self.calls.note("apply");
-        thread::sleep(work); // is the work of a slow machine
+        self.calls.record("apply");
+        thread::sleep(duration); // is the work of a slow machine
         self.value += self.step;
         if self.has_full_disk {
             return Err("no room".into());
@@ -87,7 +87,7 @@ impl Machine for Counter {
     }
 
     fn commit(&mut self, commit: &Commit) -> Result<(), Error> {
-        self.calls.note("commit");
+        self.calls.record("commit");
         for (key, value) in commit.bookmark_changes() {
             match value {
                 Some(value) => self.bookmark.insert(key.to_vec(), value.to_vec()),
@@ -102,14 +102,14 @@ impl Machine for Counter {
     }
 
     fn query(&mut self, _: &Context<'_>, query: &[u8], reply: &mut BytesMut) -> Result<(), Error> {
-        self.calls.note("query");
+        self.calls.record("query");
         assert_ne!(query, b"panic");
         thread::sleep(Counter::decode(query)?); // is the work of a slow machine
         reply.extend_from_slice(self.value.to_string().as_bytes());
         Ok(())
     }
 
-    fn snapshot(&mut self) -> Result<Chunks, Error> {
+    fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {
         Ok(Box::new([to_cbor(&self.value)].into_iter()))
     }
 
@@ -118,7 +118,7 @@ impl Machine for Counter {
     }
 
     fn clear(&mut self) -> Result<(), Error> {
-        self.calls.note("clear");
+        self.calls.record("clear");
         self.value = 0;
         self.bookmark.clear();
         self.save()

@@ -17,30 +17,31 @@ use rusqlite::{Connection, OpenFlags};
 use tempfile::TempDir;
 
 use self::machine::Sqlite;
-use crate::{Hosts, eventually};
+use crate::{TestHosts, eventually};
 
-const ENDLESS: &str = "WITH c(x) AS (SELECT 1 UNION ALL SELECT x FROM c) SELECT count(*) FROM c";
+const ENDLESS_QUERY: &str =
+    "WITH c(x) AS (SELECT 1 UNION ALL SELECT x FROM c) SELECT count(*) FROM c";
 
-fn encoded(statement: &str) -> Vec<u8> {
+fn encode_statement(statement: &str) -> Vec<u8> {
     serde_json::to_vec(&[statement]).expect("it is text")
 }
 
-fn workload(random: &mut Random) -> Request {
-    let from = random.below(8);
-    let to = random.below(8);
-    let statement = match random.below(10) {
+fn workload(rng: &mut Random) -> Request {
+    let from = rng.below(8);
+    let to = rng.below(8);
+    let statement = match rng.below(10) {
         0 => "CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance CHECK (balance >= 0))".into(),
         1 => format!("INSERT INTO accounts VALUES ({from}, 100)"),
-        2 | 3 => return Request::Query(encoded("SELECT * FROM accounts")),
+        2 | 3 => return Request::Query(encode_statement("SELECT * FROM accounts")),
         _ => format!(
             "UPDATE accounts SET balance = balance + iif(id = {to}, 30, -30) WHERE id IN ({from}, {to})
              AND (SELECT count(*) FROM accounts WHERE id IN ({from}, {to})) = 2 RETURNING balance"
         ),
     };
-    Request::Command(encoded(&statement))
+    Request::Command(encode_statement(&statement))
 }
 
-fn sum_holds(sqlite: &Sqlite) -> Result<(), String> {
+fn check_total_balance(sqlite: &Sqlite) -> Result<(), String> {
     match sqlite.db.query_row("SELECT total(balance - 100) FROM accounts", [], |row| row.get(0)) {
         Ok(0.0_f64) => Ok(()),
         Err(error) if error.to_string().contains("no such table") => Ok(()),
@@ -51,7 +52,7 @@ fn sum_holds(sqlite: &Sqlite) -> Result<(), String> {
 #[test]
 fn transfers_survive_crashes_that_lose_unsynced_writes() {
     let seeds = std::env::var("SQLITE_SEEDS").map_or(4, |count| count.parse().unwrap());
-    let run = |seed| simulate_with(seed, Sqlite::open, workload, sum_holds).unwrap();
+    let run = |seed| simulate_with(seed, Sqlite::open, workload, check_total_balance).unwrap();
     let runs: Vec<Summary> = (1..=seeds).map(run).collect();
     let total = |count: fn(&Summary) -> u64| runs.iter().map(count).sum::<u64>();
     assert!(total(|run| run.commands) > 300 && total(|run| run.queries) > 50, "{runs:?}");
@@ -60,12 +61,12 @@ fn transfers_survive_crashes_that_lose_unsynced_writes() {
 }
 
 #[test]
-fn statements_that_would_differ_or_end_the_batch_are_refused() {
+fn nondeterministic_or_batch_ending_statements_are_rejected() {
     let directory = TempDir::new().unwrap();
     let mut sqlite = Sqlite::open(directory.path()).unwrap();
     let context = Context::for_test(Index(1), LogTime(0));
     let mut succeeds = |statement| {
-        let Ok(command) = Sqlite::decode(&encoded(statement)) else { return false };
+        let Ok(command) = Sqlite::decode(&encode_statement(statement)) else { return false };
         let mut reply = BytesMut::new();
         sqlite.apply(&context, command, &mut reply).expect(statement);
         reply.starts_with(br#"{"Ok""#)
@@ -79,7 +80,7 @@ fn statements_that_would_differ_or_end_the_batch_are_refused() {
         "INSERT OR ROLLBACK INTO t VALUES (1, 2)",
         "CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT)",
         "CREATE VIRTUAL TABLE u USING fts5(a)",
-        ENDLESS,
+        ENDLESS_QUERY,
         "COMMIT",
         "VACUUM",
         "PRAGMA query_only = ON",
@@ -97,22 +98,23 @@ fn statements_that_would_differ_or_end_the_batch_are_refused() {
     }
     sqlite.commit(&Commit::default()).unwrap();
     let mut reply = BytesMut::new();
-    sqlite.query(&context, &encoded(ENDLESS), &mut reply).unwrap_err();
-    sqlite.query(&context, &encoded("DELETE FROM t"), &mut reply).unwrap_err();
-    sqlite.query(&context, &encoded("SELECT * FROM t"), &mut reply).unwrap();
+    sqlite.query(&context, &encode_statement(ENDLESS_QUERY), &mut reply).unwrap_err();
+    sqlite.query(&context, &encode_statement("DELETE FROM t"), &mut reply).unwrap_err();
+    sqlite.query(&context, &encode_statement("SELECT * FROM t"), &mut reply).unwrap();
     assert_eq!(reply, r#"{"Ok":[[1,2]]}"#);
 }
 
 #[test]
 fn a_database_survives_restarts_and_the_loss_of_its_files() {
-    let hosts = Hosts::new(1);
-    let directory = hosts.data(1).join("machine");
+    let hosts = TestHosts::new(1);
+    let directory = hosts.data_dir(1).join("machine");
     let start = || Node::start_with(hosts.options(1), Sqlite::open(&directory).unwrap()).unwrap();
     let mut node = start();
-    let mut client = crate::in_session(&node);
-    client.propose_bytes("sqlite", &encoded("CREATE TABLE t AS SELECT 0 AS n")).unwrap();
+    let mut client = crate::session_client(&node);
+    client.propose_bytes("sqlite", &encode_statement("CREATE TABLE t AS SELECT 0 AS n")).unwrap();
     for round in 1..=4 {
-        let reply = client.propose_bytes("sqlite", &encoded("UPDATE t SET n = n + 1 RETURNING n"));
+        let reply =
+            client.propose_bytes("sqlite", &encode_statement("UPDATE t SET n = n + 1 RETURNING n"));
         assert_eq!(reply.unwrap().answer, format!(r#"{{"Ok":[[{round}]]}}"#).as_bytes());
         if round == 2 {
             eventually(|| client.take_snapshot());
@@ -126,7 +128,7 @@ fn a_database_survives_restarts_and_the_loss_of_its_files() {
     node.shut_down().unwrap();
 }
 
-const ACCOUNTS: [&str; 2] = [
+const ACCOUNTS_SETUP: [&str; 2] = [
     "CREATE TABLE accounts (name UNIQUE, balance)",
     "INSERT INTO accounts VALUES ('annabel', 100)",
 ];
@@ -140,7 +142,7 @@ fn execute(sqlite: &mut Sqlite, statement: &str) -> bool {
     reply.starts_with(br#"{"Ok""#)
 }
 
-fn database(statements: &[&str]) -> (Sqlite, TempDir) {
+fn create_database(statements: &[&str]) -> (Sqlite, TempDir) {
     let directory = TempDir::new().expect("there is room");
     let mut sqlite = Sqlite::open(directory.path()).expect("it opens");
     for statement in statements {
@@ -150,7 +152,7 @@ fn database(statements: &[&str]) -> (Sqlite, TempDir) {
 }
 
 /// Another program's read transaction.
-fn reader(directory: &TempDir) -> Connection {
+fn open_reader(directory: &TempDir) -> Connection {
     let path = directory.path().join("db.sqlite");
     let reader =
         Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY).expect("it opens");
@@ -161,7 +163,8 @@ fn reader(directory: &TempDir) -> Connection {
 #[test]
 fn the_hash_depends_on_the_data_and_not_on_the_commands() {
     let hash = |statements: &[&str]| {
-        let (mut sqlite, _directory) = database(&[&["CREATE TABLE t (a)"], statements].concat());
+        let (mut sqlite, _directory) =
+            create_database(&[&["CREATE TABLE t (a)"], statements].concat());
         sqlite.hash().unwrap()
     };
     let expected = hash(&["INSERT INTO t VALUES (1), (2)"]);
@@ -171,12 +174,13 @@ fn the_hash_depends_on_the_data_and_not_on_the_commands() {
 }
 
 #[test]
-fn the_checksum_follows_every_kind_of_statement() {
-    let (mut sqlite, _directory) = database(&[]);
-    let columns = Vec::from_iter((0..1500).map(|number| format!("c{number}")));
-    let wide = format!("CREATE TABLE wide ({})", columns.join(", "));
-    for statement in
-        include_str!("statements.sql").lines().chain([&wide, "INSERT INTO wide (c1499) VALUES (1)"])
+fn checksum_tracks_every_kind_of_statement() {
+    let (mut sqlite, _directory) = create_database(&[]);
+    let columns = Vec::from_iter((0..1500).map(|index| format!("c{index}")));
+    let create_wide_table = format!("CREATE TABLE wide ({})", columns.join(", "));
+    for statement in include_str!("statements.sql")
+        .lines()
+        .chain([&create_wide_table, "INSERT INTO wide (c1499) VALUES (1)"])
     {
         assert_eq!(
             execute(&mut sqlite, statement),
@@ -188,22 +192,22 @@ fn the_checksum_follows_every_kind_of_statement() {
 }
 
 #[test]
-fn a_changed_row_gets_into_no_snapshot_and_changes_the_hash_of_a_write() {
-    let (mut good, _good_directory) = database(&ACCOUNTS);
-    let (mut damaged, directory) = database(&ACCOUNTS);
-    let other = Connection::open(directory.path().join("db.sqlite")).unwrap();
-    other.execute_batch("UPDATE accounts SET balance = 900").unwrap();
+fn tampered_row_fails_snapshots_and_changes_hash_after_write() {
+    let (mut intact, _intact_directory) = create_database(&ACCOUNTS_SETUP);
+    let (mut corrupt, directory) = create_database(&ACCOUNTS_SETUP);
+    let external = Connection::open(directory.path().join("db.sqlite")).unwrap();
+    external.execute_batch("UPDATE accounts SET balance = 900").unwrap();
     for statement in ["CREATE TABLE t (a)", "UPDATE accounts SET balance = balance + 1"] {
-        assert!(execute(&mut good, statement) && execute(&mut damaged, statement));
-        let error = damaged.snapshot().unwrap().next().unwrap().unwrap_err();
+        assert!(execute(&mut intact, statement) && execute(&mut corrupt, statement));
+        let error = corrupt.snapshot().unwrap().next().unwrap().unwrap_err();
         assert_eq!(error.to_string(), "the database's rows don't match their checksum");
     }
-    assert_ne!(damaged.hash().unwrap(), good.hash().unwrap());
+    assert_ne!(corrupt.hash().unwrap(), intact.hash().unwrap());
 }
 
 #[test]
-fn damage_to_the_header_the_schema_a_row_or_an_index_is_invalid_data() {
-    let (sqlite, directory) = database(&ACCOUNTS);
+fn corrupt_header_schema_row_or_index_is_invalid_data() {
+    let (sqlite, directory) = create_database(&ACCOUNTS_SETUP);
     drop(sqlite);
     let path = directory.path().join("db.sqlite");
     let intact = fs::read(&path).unwrap();
@@ -223,18 +227,18 @@ fn damage_to_the_header_the_schema_a_row_or_an_index_is_invalid_data() {
 }
 
 #[test]
-fn a_snapshot_has_its_moment_despite_readers_and_later_commands() {
-    let (mut source, source_directory) = database(&ACCOUNTS);
-    let _source_reader = reader(&source_directory);
+fn snapshot_is_point_in_time_despite_readers_and_later_commands() {
+    let (mut source, source_directory) = create_database(&ACCOUNTS_SETUP);
+    let _source_reader = open_reader(&source_directory);
     assert!(execute(&mut source, "INSERT INTO accounts VALUES ('bob', zeroblob(2500000))"));
     let hash = source.hash().unwrap();
     let chunks = source.snapshot().unwrap();
     assert!(execute(&mut source, "DELETE FROM accounts"));
 
-    let (mut target, target_directory) = database(&ACCOUNTS);
-    let _early_reader = reader(&target_directory);
+    let (mut target, target_directory) = create_database(&ACCOUNTS_SETUP);
+    let _early_reader = open_reader(&target_directory);
     target.clear().unwrap();
-    let _late_reader = reader(&target_directory);
+    let _late_reader = open_reader(&target_directory);
     for chunk in chunks {
         target.restore(&Context::for_test(Index(1), LogTime(0)), &chunk.unwrap()).unwrap();
     }

@@ -2,14 +2,14 @@
 //! changed ones that depend on a seed. `FUZZ_SEED` chooses another seed, `FUZZ_RUNS` the number of changed
 //! inputs, and `FUZZ_TARGET` a single target. docs/fuzzing.md says how to fuzz for longer.
 
-mod changes;
+mod mutator;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{env, fs, panic};
 
-use changes::Changes;
-use raft_fuzz_targets::{TARGETS, Target};
+use mutator::Mutator;
+use raft_fuzz_targets::{FuzzTarget, TARGETS};
 
 const DEFAULT_SEED: u64 = 1;
 
@@ -20,25 +20,25 @@ const DEFAULT_RUNS: u64 = 2_000;
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Reads a number from the environment.
-fn given(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
-fn chosen_targets() -> Vec<Target> {
-    let Ok(wanted) = env::var("FUZZ_TARGET") else { return TARGETS.to_vec() };
-    let target = TARGETS.iter().find(|(name, _)| *name == wanted);
+fn selected_targets() -> Vec<FuzzTarget> {
+    let Ok(selected) = env::var("FUZZ_TARGET") else { return TARGETS.to_vec() };
+    let target = TARGETS.iter().find(|(name, _)| *name == selected);
     vec![*target.expect("FUZZ_TARGET is the name of a target")]
 }
 
 /// The folder of the package for libFuzzer.
-fn fuzz_folder() -> PathBuf {
+fn fuzz_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz")
 }
 
 /// The stored inputs of a target, in the order of their names.
-fn corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = fuzz_folder().join("corpus").join(name);
-    let entries = fs::read_dir(&folder).expect("each target has a corpus");
+fn load_corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
+    let directory = fuzz_dir().join("corpus").join(name);
+    let entries = fs::read_dir(&directory).expect("each target has a corpus");
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("readable").path()).collect();
     paths.sort();
     let read = |path: PathBuf| {
@@ -49,51 +49,51 @@ fn corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Notices every panic, as libFuzzer does, also one that the product catches.
-fn watch_for_panics() {
-    let print = panic::take_hook();
+fn install_panic_hook() {
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         HAS_PANICKED.store(true, Ordering::SeqCst);
-        print(panic);
+        previous_hook(panic);
     }));
 }
 
 /// Runs one input. If something doesn't hold, prints which input it was.
-fn run((name, target): Target, input: &[u8], what: &str) {
-    let ended = panic::catch_unwind(|| target(input));
-    if ended.is_err() || HAS_PANICKED.load(Ordering::SeqCst) {
+fn run_input((name, target): FuzzTarget, input: &[u8], description: &str) {
+    let result = panic::catch_unwind(|| target(input));
+    if result.is_err() || HAS_PANICKED.load(Ordering::SeqCst) {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-input"));
         fs::write(&path, input).expect("the folder for tests takes a file");
-        panic!("{name}: {what} fails; it is kept as {}", path.display());
+        panic!("{name}: {description} fails; it is kept as {}", path.display());
     }
 }
 
-fn assert_each_target_has_its_program() {
-    let entries = fs::read_dir(fuzz_folder().join("fuzz_targets")).expect("there are programs");
-    let mut programs: Vec<String> = entries
+fn assert_each_target_has_a_binary() {
+    let entries = fs::read_dir(fuzz_dir().join("fuzz_targets")).expect("there are programs");
+    let mut binaries: Vec<String> = entries
         .map(|entry| entry.expect("readable").path().with_extension(""))
         .map(|path| path.file_name().expect("it has a name").display().to_string())
         .collect();
-    programs.sort();
-    assert_eq!(programs, TARGETS.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    binaries.sort();
+    assert_eq!(binaries, TARGETS.iter().map(|(name, _)| *name).collect::<Vec<_>>());
 }
 
 /// This is the only test, so that a panic on any thread belongs to the input that is running.
 #[test]
-fn every_target_takes_its_corpus_and_changes_of_it() {
-    assert_each_target_has_its_program();
-    watch_for_panics();
-    let seed = given("FUZZ_SEED").unwrap_or(DEFAULT_SEED);
-    for target in chosen_targets() {
+fn every_target_passes_its_corpus_and_mutations() {
+    assert_each_target_has_a_binary();
+    install_panic_hook();
+    let seed = env_number("FUZZ_SEED").unwrap_or(DEFAULT_SEED);
+    for target in selected_targets() {
         let (name, _) = target;
-        let corpus = corpus(name);
+        let corpus = load_corpus(name);
         assert!(!corpus.is_empty(), "{name} has no corpus");
         for (path, input) in &corpus {
-            run(target, input, &path.display().to_string());
+            run_input(target, input, &path.display().to_string());
         }
         let inputs: Vec<Vec<u8>> = corpus.into_iter().map(|(_, bytes)| bytes).collect();
-        let mut changes = Changes::new(seed, &inputs);
-        for number in 0..given("FUZZ_RUNS").unwrap_or(DEFAULT_RUNS) {
-            run(target, &changes.next(), &format!("input {number} of seed {seed}"));
+        let mut mutator = Mutator::new(seed, &inputs);
+        for index in 0..env_number("FUZZ_RUNS").unwrap_or(DEFAULT_RUNS) {
+            run_input(target, &mutator.next_input(), &format!("input {index} of seed {seed}"));
         }
     }
 }

@@ -1,7 +1,8 @@
 //! What programs could write against the library of each release still compiles. An error in one of the
 //! included files is a broken promise. tests/data/versions/README.md says how they are made.
 
-#![allow(unused, deprecated, clippy::all, reason = "the recorded code is only compiled")]
+#![deny(deprecated)]
+#![allow(unused, clippy::all, reason = "the recorded code is only compiled")]
 
 use std::fmt::Debug;
 use std::panic::{RefUnwindSafe, UnwindSafe};

@@ -6,7 +6,9 @@ use std::process::Stdio;
 
 use raft_commands::redis::{Batch, Call, Database};
 use raft_state::kv::FEATURE_LEVEL;
-use raft_test_cluster::harness::{Cluster, Ran, Shape, assert_contains, number_after, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, ProcessOutput, assert_contains, number_after, wait_until,
+};
 
 /// A key of each type as `export` prints it, without version and index. The stream has a pending entry that
 /// was deleted, and a consumer that was never active.
@@ -26,35 +28,37 @@ pub(crate) const ALL_TYPES: &str = concat!(
 );
 
 /// A single node that takes collections.
-pub(crate) fn start() -> Cluster {
-    let cluster = Cluster::elected(&Shape::LONE);
+pub(crate) fn start_single_node() -> Cluster {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     wait_until("the feature level", || cluster.wait_for_status(1).feature_level == FEATURE_LEVEL);
     cluster
 }
 
-pub(crate) fn import(cluster: &Cluster, lines: &str) -> Ran {
+pub(crate) fn import(cluster: &Cluster, lines: &str) -> ProcessOutput {
     fs::write(cluster.directory().join("lines"), lines).expect("a file can be written");
     cluster.try_ctl("import lines")
 }
 
 /// Exported lines without versions and indexes.
-fn bare(lines: &str) -> String {
-    let bare = |line: &str| line.rsplit_once(",\"version\":").map(|it| format!("{}}}\n", it.0));
-    lines.lines().map(|line| bare(line).unwrap_or_else(|| format!("{line}\n"))).collect()
+fn strip_versions(lines: &str) -> String {
+    let strip =
+        |line: &str| line.rsplit_once(",\"version\":").map(|parts| format!("{}}}\n", parts.0));
+    lines.lines().map(|line| strip(line).unwrap_or_else(|| format!("{line}\n"))).collect()
 }
 
 pub(crate) fn export(cluster: &Cluster) -> String {
-    bare(&cluster.ctl("export --timeout 50s"))
+    strip_versions(&cluster.ctl("export --timeout 50s"))
 }
 
 /// The lines of a list with so many thousands of numbers, each with at least `width` digits.
-fn list(key: &str, thousands: usize, width: usize) -> String {
+fn list_export(key: &str, thousands: usize, width: usize) -> String {
     let line = |line| {
         let (length, offset, more) = (thousands * 1000, line * 1000, line + 1 < thousands);
-        let all: Vec<_> = (offset..offset + 1000).map(|it| format!("{it:0width$}")).collect();
-        let all = all.join("\",\"");
+        let elements: Vec<_> =
+            (offset..offset + 1000).map(|number| format!("{number:0width$}")).collect();
+        let elements = elements.join("\",\"");
         format!(
-            "{{\"key\":\"{key}\",\"type\":\"list\",\"length\":{length},\"elements\":[\"{all}\"],\
+            "{{\"key\":\"{key}\",\"type\":\"list\",\"length\":{length},\"elements\":[\"{elements}\"],\
              \"offset\":{offset},\"more\":{more}}}\n"
         )
     };
@@ -62,22 +66,22 @@ fn list(key: &str, thousands: usize, width: usize) -> String {
 }
 
 #[test]
-fn all_types_come_out_as_they_went_in_however_often_they_are_imported() {
-    let cluster = start();
+fn all_types_round_trip_through_repeated_imports() {
+    let cluster = start_single_node();
     cluster.ctl("put list replaced");
-    let lines = list("a", 30, 0) + ALL_TYPES;
+    let lines = list_export("a", 30, 0) + ALL_TYPES;
     for _ in 0..2 {
-        import(&cluster, &lines).expect(0);
+        import(&cluster, &lines).expect_code(0);
         assert_eq!(export(&cluster), lines);
     }
-    let reversed = bare(&cluster.ctl("export --reverse"));
-    assert!(reversed.ends_with(&list("a", 30, 0)) && reversed.len() == lines.len());
+    let reversed = strip_versions(&cluster.ctl("export --reverse"));
+    assert!(reversed.ends_with(&list_export("a", 30, 0)) && reversed.len() == lines.len());
 }
 
 #[test]
-fn every_command_that_shows_keys_tells_their_types() {
-    let cluster = start();
-    import(&cluster, &(list("a", 2, 20) + ALL_TYPES)).expect(0);
+fn commands_that_print_keys_include_their_types() {
+    let cluster = start_single_node();
+    import(&cluster, &(list_export("a", 2, 20) + ALL_TYPES)).expect_code(0);
     assert_eq!(cluster.ctl("get list"), "(list, 3 elements)\n\"b\"\n\"\"\n\"\\u{1b}[2J\"\n");
     assert_eq!(cluster.ctl("get stream"), "(stream, 1 entry)\n\"7-0\" \"job\" \"mail\"\n");
     assert_eq!(cluster.ctl("get empty hash"), "\"empty\" = \"\"\n\"hash\" = (hash, 1 field)\n");
@@ -86,30 +90,30 @@ fn every_command_that_shows_keys_tells_their_types() {
     );
     let set = r#""value":null,"type":"set","length":1,"elements":["ann"],"version":1,"#;
     assert_contains(&cluster.ctl("get set --json"), &[set]);
-    assert_eq!(cluster.try_ctl("get set --raw").expect(2), "");
+    assert_eq!(cluster.try_ctl("get set --raw").expect_code(2), "");
 
-    let scanned = "\"set\" = (set, 1 member)\n\"stream\" = (stream, 1 entry)\n";
-    assert_eq!(cluster.ctl("scan s --limit 2"), scanned);
+    let expected_scan = "\"set\" = (set, 1 member)\n\"stream\" = (stream, 1 entry)\n";
+    assert_eq!(cluster.ctl("scan s --limit 2"), expected_scan);
     let zset = r#"{"key":"zset","type":"zset","length":3,"version":1,"#;
     assert_contains(&cluster.ctl("scan --from string --limit 2 --json"), &[zset, "\"keys\":2,"]);
-    let used = number_after(&cluster.ctl("du a --json"), "\"bytes\":");
-    assert!((40_000..80_000).contains(&used), "{used}");
+    let used_bytes = number_after(&cluster.ctl("du a --json"), "\"bytes\":");
+    assert!((40_000..80_000).contains(&used_bytes), "{used_bytes}");
 
-    let data = cluster.data_directory(1).display().to_string();
-    let log = cluster.ctl(&format!("log dump {data}"));
+    let data_dir = cluster.data_directory(1).display().to_string();
+    let log = cluster.ctl(&format!("log dump {data_dir}"));
     assert_contains(&log, &["exec  list put list b at 0; ", "list \"\\u{1b}[2J\" at 2"]);
-    let log = cluster.ctl(&format!("log dump {data} --json"));
+    let log = cluster.ctl(&format!("log dump {data_dir} --json"));
     let line = log.lines().find(|line| line.contains("\"key\":\"list\"")).expect("it was written");
     assert_contains(line, &["\"type\":\"exec\"", "\"type\":\"set_field\"", "\"replies\":[[0,3]]"]);
     let index = number_after(line, "\"index\":");
-    let shown = cluster.ctl(&format!("log show {data} {index}"));
-    assert!(shown.contains("\\u{1b}[2J") && !shown.contains('\x1b'), "{shown}");
-    assert_contains(&cluster.ctl(&format!("log stat {data}")), &["exec"]);
+    let entry = cluster.ctl(&format!("log show {data_dir} {index}"));
+    assert!(entry.contains("\\u{1b}[2J") && !entry.contains('\x1b'), "{entry}");
+    assert_contains(&cluster.ctl(&format!("log stat {data_dir}")), &["exec"]);
 
     // The sessions of the import are closed, so this needs one of its own.
     let mut pipeline = cluster.pipeline("job");
-    let words = ["LRANGE", "list", "0", "0"].map(Into::into).to_vec();
-    let calls = vec![Call::one(Database::default(), words)];
+    let args = ["LRANGE", "list", "0", "0"].map(Into::into).to_vec();
+    let calls = vec![Call::single(Database::default(), args)];
     pipeline.execute(&Batch { calls, ..Batch::default() }.encode());
     pipeline.receive_encoded().expect("the node answers");
     let outcome = cluster.ctl("outcome --client-id job --seq 1 --json");
@@ -120,10 +124,11 @@ fn every_command_that_shows_keys_tells_their_types() {
 }
 
 #[test]
-fn lines_that_would_give_another_collection_are_refused() {
-    let cluster = start();
-    let three = list("a", 3, 0);
-    let [first, second, third] = [0, 1, 2].map(|at| three.lines().nth(at).expect("it has three"));
+fn import_rejects_incomplete_or_malformed_collections() {
+    let cluster = start_single_node();
+    let exported = list_export("a", 3, 0);
+    let [first, second, third] =
+        [0, 1, 2].map(|index| exported.lines().nth(index).expect("it has three"));
     for (lines, reason) in [
         (&[second][..], "line 1: it continues a collection, but not the line before it"),
         (&[first, third], "line 2: it continues"),
@@ -140,20 +145,20 @@ fn lines_that_would_give_another_collection_are_refused() {
         ),
     ] {
         let ran = import(&cluster, &lines.join("\n"));
-        assert!(ran.code == 2 && ran.errors.contains(reason), "{reason}: {ran:?}");
+        assert!(ran.code == 2 && ran.stderr.contains(reason), "{reason}: {ran:?}");
     }
-    import(&cluster, r#"{"key":"a","type":"list","elements":[]}"#).expect(0);
+    import(&cluster, r#"{"key":"a","type":"list","elements":[]}"#).expect_code(0);
     assert_eq!(cluster.ctl("scan"), "\"b\" = \"\"\n");
 }
 
 #[test]
 #[ignore = "needs tools/test"]
-fn an_export_continues_a_collection_after_a_failure_unless_it_has_changed() {
-    let mut cluster = start();
+fn export_resumes_collection_after_failure_unless_it_changed() {
+    let mut cluster = start_single_node();
     // More than the buffers between the node and this test hold.
-    let long = list("a", 300, 60);
-    import(&cluster, &long).expect(0);
-    for replacement in [None, Some(list("a", 1, 0))] {
+    let large_list = list_export("a", 300, 60);
+    import(&cluster, &large_list).expect_code(0);
+    for replacement in [None, Some(list_export("a", 1, 0))] {
         let mut export = cluster.ctl_command("export --timeout 50s");
         let mut export = export.stdout(Stdio::piped()).spawn().expect("raft-ctl starts");
         let mut output = BufReader::new(export.stdout.take().expect("it is piped"));
@@ -161,16 +166,16 @@ fn an_export_continues_a_collection_after_a_failure_unless_it_has_changed() {
         output.read_line(&mut lines).expect("it prints");
         cluster.node(1).kill();
         cluster.start_node(1);
-        replacement.iter().for_each(|lines| drop(import(&cluster, lines).expect(0)));
+        replacement.iter().for_each(|lines| drop(import(&cluster, lines).expect_code(0)));
         output.read_to_string(&mut lines).expect("it prints");
         assert!(export.wait().expect("it ends").success());
-        let lines = bare(&lines);
+        let lines = strip_versions(&lines);
         let Some(replacement) = replacement else {
-            assert!(lines == long, "it isn't what was imported");
+            assert!(lines == large_list, "it isn't what was imported");
             continue;
         };
         assert!(lines.ends_with(&replacement), "it hasn't begun again");
-        import(&cluster, &lines).expect(0);
+        import(&cluster, &lines).expect_code(0);
         assert_eq!(self::export(&cluster), replacement);
     }
 }

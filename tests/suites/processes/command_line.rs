@@ -1,33 +1,35 @@
 //! How `raft` treats its command line.
 
-use raft_test_cluster::harness::{Cluster, Ran, Shape, assert_contains, raft, run};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, ProcessOutput, assert_contains, raft_command, run,
+};
 
 /// Runs `raft` in the directory of a cluster.
-fn run_in(cluster: &Cluster, line: &str) -> Ran {
-    run(raft().current_dir(cluster.directory()).args(line.split(' ')))
+fn run_in(cluster: &Cluster, line: &str) -> ProcessOutput {
+    run(raft_command().current_dir(cluster.directory()).args(line.split(' ')))
 }
 
 #[test]
-fn a_wrong_command_line_exits_with_2() {
+fn invalid_command_line_exits_with_2() {
     for flags in [&["--all", "-n", "1"][..], &["--no-such-flag"], &[], &["-n"]] {
-        let ran = run(raft().args(flags));
-        assert!(ran.code == 2 && ran.errors.contains("--help"), "{flags:?}: {ran:?}");
+        let ran = run(raft_command().args(flags));
+        assert!(ran.code == 2 && ran.stderr.contains("--help"), "{flags:?}: {ran:?}");
     }
 }
 
 #[test]
-fn the_runtime_flag_of_the_python_project_gets_advice() {
+fn python_projects_runtime_flag_is_rejected_with_hint() {
     for flags in ["-n 1 -r ThreadedRuntime", "-r AsyncRuntime", "--runtime=AsyncRuntime -n 1"] {
-        let ran = run(raft().args(flags.split(' ')));
-        assert_contains(&ran.errors, &["only one runtime, so leave the flag out"]);
-        ran.expect(2);
+        let ran = run(raft_command().args(flags.split(' ')));
+        assert_contains(&ran.stderr, &["only one runtime, so leave the flag out"]);
+        ran.expect_code(2);
     }
-    assert!(!run(raft().arg("-x")).errors.contains("runtime"));
+    assert!(!run(raft_command().arg("-x")).stderr.contains("runtime"));
 }
 
 #[test]
-fn the_help_explains_every_flag_of_its_usage_line() {
-    let help = run(raft().arg("--help")).expect(0);
+fn help_explains_every_flag_in_usage_line() {
+    let help = run(raft_command().arg("--help")).expect_code(0);
     let (usage, options) = help.split_once("Options:").unwrap();
     let flags = usage.split(['<', '|', '>', ' ']).filter(|word| word.starts_with("--"));
     let flags: Vec<&str> = flags.collect();
@@ -36,63 +38,63 @@ fn the_help_explains_every_flag_of_its_usage_line() {
 }
 
 #[test]
-fn the_effective_configuration_is_printed_and_reads_back_the_same() {
-    let cluster = Cluster::new(&Shape::default());
+fn printed_effective_configuration_round_trips() {
+    let cluster = Cluster::new(&ClusterSpec::default());
     let printed =
-        run_in(&cluster, "-c raft.ini --check-config --set Cluster.PreVote=False").expect(0);
+        run_in(&cluster, "-c raft.ini --check-config --set Cluster.PreVote=False").expect_code(0);
     let values = |text: &str| -> Vec<String> {
         text.lines().filter(|line| !line.starts_with(';')).map(str::to_owned).collect()
     };
     assert!(printed.contains("PreVote = False"), "{printed}");
     cluster.write_config(&printed);
-    assert_eq!(values(&printed), values(&run_in(&cluster, "-c raft.ini --check-config").out));
+    assert_eq!(values(&printed), values(&run_in(&cluster, "-c raft.ini --check-config").stdout));
 }
 
 #[test]
-fn the_environment_stands_above_the_file_and_below_the_flag() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut command = raft();
+fn environment_overrides_file_and_flag_overrides_environment() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut command = raft_command();
     command.arg("-c").arg(cluster.config_path()).arg("--check-config");
     command.env("RAFT_CLUSTER_ELECTIONTIMEOUT", "3s").env("RAFT_CLUSTER_NAME", "from outside");
     command.args(["--set", "Cluster.Name=from the flag"]);
-    assert_contains(&run(&mut command).out, &["ElectionTimeout = 3s", "Name = from the flag"]);
+    assert_contains(&run(&mut command).stdout, &["ElectionTimeout = 3s", "Name = from the flag"]);
 }
 
 #[test]
-fn all_mistakes_of_a_file_are_reported_in_one_run_and_nothing_is_started() {
-    let cluster = Cluster::new(&Shape::default());
-    let wrong = "[Cluster]\nHeartBeatIntervall = 5\n[Nodes]\nNode1 = A\nNode4 = D\n\
+fn all_config_errors_are_reported_at_once_and_nothing_starts() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let invalid_config = "[Cluster]\nHeartBeatIntervall = 5\n[Nodes]\nNode1 = A\nNode4 = D\n\
                  [Node.A]\nHost = 127.0.0.1\nPort = 99999\n";
-    cluster.write_config(wrong);
+    cluster.write_config(invalid_config);
     for flags in ["--check-config", "-n 1", "--all"] {
-        let Ran { code, errors, .. } = run_in(&cluster, &format!("-c raft.ini {flags}"));
+        let ProcessOutput { code, stderr, .. } = run_in(&cluster, &format!("-c raft.ini {flags}"));
         assert_eq!(code, 78, "{flags}");
-        assert!(errors.contains("raft.ini:8:8: error: Port = 99999"), "{errors}");
-        assert!(errors.contains("did you mean \"HeartbeatInterval\"?"), "{errors}");
-        assert!(errors.contains("Node4 = D, but there is no section [Node.D]"), "{errors}");
-        assert!(errors.ends_with("3 errors; nothing was started\n"), "{errors}");
+        assert!(stderr.contains("raft.ini:8:8: error: Port = 99999"), "{stderr}");
+        assert!(stderr.contains("did you mean \"HeartbeatInterval\"?"), "{stderr}");
+        assert!(stderr.contains("Node4 = D, but there is no section [Node.D]"), "{stderr}");
+        assert!(stderr.ends_with("3 errors; nothing was started\n"), "{stderr}");
     }
     assert!(!cluster.directory().join("data").exists());
 }
 
 #[test]
-fn a_node_that_the_file_does_not_have_is_refused_with_those_that_it_has() {
-    let cluster = Cluster::new(&Shape::default());
+fn unknown_node_error_lists_configured_nodes() {
+    let cluster = Cluster::new(&ClusterSpec::default());
     let ran = run_in(&cluster, "-c raft.ini -n Z");
     assert_eq!(ran.code, 78);
-    assert_contains(&ran.errors, &["there is no node \"Z\"; the nodes are 1 (A), 2 (B), 3 (C)"]);
+    assert_contains(&ran.stderr, &["there is no node \"Z\"; the nodes are 1 (A), 2 (B), 3 (C)"]);
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_named() {
-    let ran = run(raft().args(["-c", "/no/such/raft.ini", "--all"]));
+fn unreadable_config_error_includes_path() {
+    let ran = run(raft_command().args(["-c", "/no/such/raft.ini", "--all"]));
     assert_eq!(ran.code, 78);
-    assert_contains(&ran.errors, &["/no/such/raft.ini: error: can't be read: No such file"]);
+    assert_contains(&ran.stderr, &["/no/such/raft.ini: error: can't be read: No such file"]);
 }
 
 #[test]
-fn the_troubleshooting_page_lists_the_exit_codes_that_there_are() {
-    let help = run(raft().arg("--help")).out;
+fn troubleshooting_page_lists_all_exit_codes() {
+    let help = run(raft_command().arg("--help")).stdout;
     let (_, codes) = help.split_once("Exit codes:\n").expect("help lists them");
     let codes: Vec<(&str, &str)> =
         codes.lines().filter_map(|line| line.trim().split_once("  ")).collect();
@@ -110,8 +112,8 @@ fn the_troubleshooting_page_lists_the_exit_codes_that_there_are() {
 }
 
 #[test]
-fn a_room_of_the_log_can_have_a_level_of_its_own() {
-    let mut cluster = Cluster::new(&Shape::LONE);
+fn log_level_can_be_set_per_module() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     cluster.start_node_with(1, &["--log", "off,wire=debug"]);
     cluster.wait_for_leader();
     cluster.node(1).wait_for_output("client_gone");
@@ -120,9 +122,9 @@ fn a_room_of_the_log_can_have_a_level_of_its_own() {
 }
 
 #[test]
-fn the_manual_page_and_the_completions_are_made_from_the_help() {
+fn man_page_and_completions_are_generated_from_help() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    run(raft().arg("--pages").arg(directory.path())).expect(0);
+    run(raft_command().arg("--pages").arg(directory.path())).expect_code(0);
     let read = |name| std::fs::read_to_string(directory.path().join(name)).expect("it was written");
     assert!(read("raft.1").contains("\n  134  a bug\n"));
     for name in ["raft.bash", "raft.fish", "_raft"] {

@@ -1,110 +1,110 @@
 //! Disks that fill up or stall, and power failures.
 
-use raft_test_cluster::harness::{Cluster, Image, Shape, lead, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, TestVolume, make_leader, wait_until};
 use rustix::process::Signal;
 
 use crate::load::Load;
 
 /// How many power failures the test simulates. `RAFT_POWER_CUTS=50` asks for more.
-const POWER_CUTS: u32 = 3;
+const POWER_LOSSES: u32 = 3;
 
 /// Gives each node its own file system.
-fn on_images(cluster: &Cluster, mebibytes: u64) -> Vec<Image> {
-    cluster.ids().map(|id| Image::mount(&cluster.data_directory(id), mebibytes)).collect()
+fn mount_images(cluster: &Cluster, mebibytes: u64) -> Vec<TestVolume> {
+    cluster.ids().map(|id| TestVolume::mount(&cluster.data_directory(id), mebibytes)).collect()
 }
 
 #[test]
 #[ignore = "needs root"]
-fn the_power_goes_under_all_nodes_at_once_and_nothing_acknowledged_is_lost() {
-    let mut cluster = Cluster::new(&Shape::default());
-    let images = on_images(&cluster, 160);
-    let cuts = std::env::var("RAFT_POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok());
+fn acknowledged_writes_survive_power_loss_on_all_nodes() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    let images = mount_images(&cluster, 160);
+    let rounds = std::env::var("RAFT_POWER_CUTS").ok().and_then(|rounds| rounds.parse().ok());
     cluster.start_all();
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 4);
-    for cut in 0..cuts.unwrap_or(POWER_CUTS) {
-        load.wait_for_writes(40 + 17 * u64::from(cut % 7));
-        Image::cut_power(&images);
+    for round in 0..rounds.unwrap_or(POWER_LOSSES) {
+        load.wait_for_writes(40 + 17 * u64::from(round % 7));
+        TestVolume::simulate_power_loss(&images);
         for id in cluster.ids() {
             // A node that has nothing to write doesn't notice.
-            if cluster.runs(id) {
+            if cluster.is_running(id) {
                 cluster.node(id).kill();
             }
         }
-        images.iter().for_each(Image::remount);
+        images.iter().for_each(TestVolume::remount);
         cluster.start_all();
     }
     load.wait_for_writes(20);
     load.stop_and_check(&cluster);
-    cluster.wait_until_all_have_caught_up();
-    cluster.end_all(Signal::KILL);
+    cluster.wait_for_convergence();
+    cluster.stop_all(Signal::KILL);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_ext4_refuses_by_name_hands_over_and_goes_on_with_room() {
-    let (mut cluster, image) = Cluster::start_on(&Shape::USUAL, Image::mount);
+fn leader_on_full_ext4_transfers_leadership_and_resumes_with_free_space() {
+    let (mut cluster, image) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
     let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
-    cluster.fill(&image);
+    client.put_until_acked("greeting", "hello");
+    cluster.fill_volume(&image);
     for number in 0..10 {
-        client.put_until_done(&format!("key-{number}"), "small");
+        client.put_until_acked(&format!("key-{number}"), "small");
     }
-    assert!(cluster.runs(1), "it waits for room");
+    assert!(cluster.is_running(1), "it waits for room");
     // The node also starts without free space, repeatedly, and votes.
     for _ in 0..2 {
         cluster.node(1).kill();
         cluster.start_node(1);
         cluster.node(1).wait_for_output("the log takes no entries until there is room");
         wait_until("its vote", || {
-            lead(&cluster, 2);
-            lead(&cluster, 3);
+            make_leader(&cluster, 2);
+            make_leader(&cluster, 3);
             cluster.node(1).output().contains(" voted candidate=")
         });
     }
-    client.put_until_done("greeting", "hello to two");
-    image.make_room();
+    client.put_until_acked("greeting", "hello to two");
+    image.release_space();
     cluster.node(1).wait_for_output("disk_has_room");
-    cluster.wait_until_all_have_caught_up();
-    client.put_until_done("greeting", "hello again");
+    cluster.wait_for_convergence();
+    client.put_until_acked("greeting", "hello again");
     cluster.node(1).kill();
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_disk_that_stands_still_under_a_leader_costs_the_leadership_and_under_a_follower_nothing() {
-    let (mut cluster, image) = Cluster::start_on(&Shape::USUAL, Image::mount);
+fn disk_stall_deposes_leader_but_is_harmless_on_follower() {
+    let (mut cluster, image) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
     let load = Load::start(&cluster, 2);
-    for leads in [true, false] {
-        lead(&cluster, if leads { 1 } else { 2 });
+    for is_leader in [true, false] {
+        make_leader(&cluster, if is_leader { 1 } else { 2 });
         load.wait_for_writes(10);
         image.freeze();
-        if leads {
+        if is_leader {
             cluster.wait_for_successor(1);
         }
         load.wait_for_writes(20);
         image.thaw();
         load.wait_for_writes(10);
-        assert!(cluster.runs(1), "it goes on without a restart");
+        assert!(cluster.is_running(1), "it goes on without a restart");
     }
     load.stop_and_check(&cluster);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     cluster.node(1).kill();
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_disk_that_stands_still_for_too_long_ends_the_node_with_a_code_of_its_own() {
-    let (mut cluster, image) = Cluster::start_on(&Shape::USUAL, Image::mount);
-    lead(&cluster, 2);
-    let load = Load::running(&cluster);
+fn long_disk_stall_exits_with_dedicated_code() {
+    let (mut cluster, image) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
+    make_leader(&cluster, 2);
+    let load = Load::start_and_warm_up(&cluster);
     image.freeze();
     cluster.node(1).wait_for_output("the disk has not finished an operation");
     // The process can't end while a thread of it waits for the disk.
     image.thaw();
     assert_eq!(cluster.node(1).wait(), 76);
     cluster.start_node(1);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     load.stop_and_check(&cluster);
     cluster.node(1).kill();
 }

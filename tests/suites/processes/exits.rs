@@ -5,7 +5,8 @@ use std::io::Write;
 use std::os::fd::OwnedFd;
 
 use raft_test_cluster::harness::{
-    Cluster, Shape, assert_contains, files, flip, lead, offset_of, raft_under, wait_until,
+    Cluster, ClusterSpec, assert_contains, data_files, find_in_file, flip_file_bit, make_leader,
+    wait_until, wrapped_raft_command,
 };
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Signal;
@@ -13,21 +14,21 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Action, tcflow};
 
 #[test]
-fn a_node_whose_log_is_damaged_refuses_and_names_the_place() {
-    let mut cluster = Cluster::elected(&Shape::LONE);
+fn node_with_corrupt_log_exits_and_reports_file_and_offset() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mut client = cluster.client();
-    client.put_until_done("first", "what is damaged later");
+    client.put_until_acked("first", "what is damaged later");
     for number in 0..10 {
-        client.put_until_done("next", &number.to_string());
+        client.put_until_acked("next", &number.to_string());
     }
     cluster.node(1).shut_down();
-    let path = files(&cluster, 1, "log", "seg").remove(0);
-    flip(&path, offset_of(&path, "what is damaged later"));
+    let path = data_files(&cluster, 1, "log", "seg").remove(0);
+    flip_file_bit(&path, find_in_file(&path, "what is damaged later"));
 
     cluster.start_node(1);
     let name = path.file_name().expect("a file").to_string_lossy();
-    cluster.node(1).ends_with(65, &[&name, "offset"]);
-    assert_contains(&cluster.try_ctl("log verify data/1").expect(7), &["BAD", "offset 0x"]);
+    cluster.node(1).expect_exit(65, &[&name, "offset"]);
+    assert_contains(&cluster.try_ctl("log verify data/1").expect_code(7), &["BAD", "offset 0x"]);
 }
 
 /// A terminal of its own, on which a node can be started.
@@ -48,105 +49,108 @@ impl Terminal {
     }
 
     /// The shell command that runs another command with its standard error on this terminal.
-    fn command(&self) -> String {
+    fn wrapper_command(&self) -> String {
         format!("exec \"$0\" \"$@\" 2>{}", self.path)
     }
 
     /// Stops the output, as Ctrl-S does.
-    fn stop(&self) {
-        let end = File::options().read(true).write(true).open(&self.path).expect("it is open");
-        tcflow(&end, Action::OOff).expect("it can be stopped");
+    fn suspend_output(&self) {
+        let tty = File::options().read(true).write(true).open(&self.path).expect("it is open");
+        tcflow(&tty, Action::OOff).expect("it can be stopped");
     }
 }
 
 /// A cluster whose leader was started on this terminal.
-fn cluster_led_from(terminal: &Terminal) -> (Cluster, u16) {
-    let mut cluster = Cluster::start(&Shape::STEADY);
+fn start_with_leader_on(terminal: &Terminal) -> (Cluster, u16) {
+    let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     cluster.node(leader).shut_down();
-    cluster.start_node_under(leader, &["sh", "-c", &terminal.command()]);
-    cluster.wait_until_all_have_caught_up();
-    lead(&cluster, leader);
+    cluster.start_node_with_wrapper(leader, &["sh", "-c", &terminal.wrapper_command()]);
+    cluster.wait_for_convergence();
+    make_leader(&cluster, leader);
     (cluster, leader)
 }
 
 /// How often leadership was transferred to the other nodes.
-fn transfers(cluster: &mut Cluster, leader: u16) -> usize {
-    let others = cluster.ids().filter(|id| *id != leader);
-    others
+fn count_transfers(cluster: &mut Cluster, leader: u16) -> usize {
+    let followers = cluster.ids().filter(|id| *id != leader);
+    followers
         .map(|id| cluster.node(id).output().matches("the leader transfers leadership").count())
         .sum()
 }
 
 /// Tells the leader to stop, and checks that it transfers leadership before it exits.
-fn check_stops_in_good_order(cluster: &mut Cluster, leader: u16) {
-    let before = transfers(cluster, leader);
+fn assert_graceful_shutdown(cluster: &mut Cluster, leader: u16) {
+    let before = count_transfers(cluster, leader);
     cluster.node(leader).shut_down();
-    wait_until("another node to be handed leadership", || transfers(cluster, leader) > before);
+    wait_until("another node to be handed leadership", || {
+        count_transfers(cluster, leader) > before
+    });
 }
 
 #[test]
-fn a_leader_whose_terminal_is_gone_hands_over_and_stops_in_good_order() {
+fn leader_shuts_down_gracefully_with_closed_terminal() {
     let terminal = Terminal::open();
-    let (mut cluster, leader) = cluster_led_from(&terminal);
+    let (mut cluster, leader) = start_with_leader_on(&terminal);
     drop(terminal.master);
-    check_stops_in_good_order(&mut cluster, leader);
+    assert_graceful_shutdown(&mut cluster, leader);
 }
 
 #[test]
-fn a_leader_whose_terminal_takes_no_output_hands_over_and_stops_in_good_order() {
+fn leader_shuts_down_gracefully_with_suspended_terminal() {
     let terminal = Terminal::open();
-    let (mut cluster, leader) = cluster_led_from(&terminal);
-    terminal.stop();
-    check_stops_in_good_order(&mut cluster, leader);
+    let (mut cluster, leader) = start_with_leader_on(&terminal);
+    terminal.suspend_output();
+    assert_graceful_shutdown(&mut cluster, leader);
 }
 
 #[test]
-fn all_nodes_stop_in_good_order_where_the_terminal_is_gone() {
-    let (cluster, terminal) = (Cluster::new(&Shape::default()), Terminal::open());
-    let mut supervisor = cluster.supervise(raft_under(&["sh", "-c", &terminal.command()]), &[]);
+fn supervisor_shuts_down_gracefully_with_closed_terminal() {
+    let (cluster, terminal) = (Cluster::new(&ClusterSpec::default()), Terminal::open());
+    let mut supervisor =
+        cluster.supervise(wrapped_raft_command(&["sh", "-c", &terminal.wrapper_command()]), &[]);
     cluster.wait_for_leader();
     drop(terminal.master);
     supervisor.shut_down();
 }
 
 #[test]
-fn a_signal_that_comes_while_the_configuration_is_read_ends_nothing() {
-    let mut cluster = Cluster::new(&Shape::LONE);
-    let (path, kept) = (cluster.config_path(), cluster.directory().join("kept.ini"));
-    fs::rename(&path, &kept).expect("the file can be moved");
+fn sighup_while_reading_configuration_is_not_fatal() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let (path, saved_path) = (cluster.config_path(), cluster.directory().join("kept.ini"));
+    fs::rename(&path, &saved_path).expect("the file can be moved");
     mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("a pipe can be made");
     cluster.start_node(1);
     // This waits until the node reads it.
-    let mut configuration = File::options().write(true).open(&path).expect("the pipe is there");
+    let mut fifo = File::options().write(true).open(&path).expect("the pipe is there");
     cluster.node(1).signal(Signal::HUP);
     // The node has opened the pipe by now. When it reloads the configuration, it finds a file.
-    let text = fs::read(&kept).expect("the file is there");
-    fs::rename(&kept, &path).expect("the file can be put back");
-    configuration.write_all(&text).expect("the node reads it");
-    drop(configuration);
+    let text = fs::read(&saved_path).expect("the file is there");
+    fs::rename(&saved_path, &path).expect("the file can be put back");
+    fifo.write_all(&text).expect("the node reads it");
+    drop(fifo);
     cluster.wait_for_leader();
     cluster.node(1).wait_for_output(" reloaded ");
 }
 
 #[test]
-fn a_path_with_quotation_marks_is_refused_until_data_lies_there() {
-    let mut cluster = Cluster::new(&Shape::LONE);
-    let data = cluster.directory().join("data").display().to_string();
-    let usual = cluster.config();
-    cluster.reconfigure(&data, "\"data\"");
+fn quoted_data_path_is_rejected_unless_it_contains_data() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let data_dir = cluster.directory().join("data").display().to_string();
+    let original_config = cluster.config();
+    cluster.replace_in_config(&data_dir, "\"data\"");
     cluster.start_node(1);
-    let refused = "error: DataDirectory = \"data\": remove the quotation marks";
-    cluster.node(1).ends_with(78, &[refused]);
+    let error = "error: DataDirectory = \"data\": remove the quotation marks";
+    cluster.node(1).expect_exit(78, &[error]);
     assert!(!cluster.directory().join("\"data\"").exists());
     // An earlier version created this directory, before such paths were refused.
-    cluster.write_config(&usual.replace(&data, "data"));
+    cluster.write_config(&original_config.replace(&data_dir, "data"));
     cluster.start_node(1);
-    cluster.client().put_until_done("greeting", "hello");
+    cluster.client().put_until_acked("greeting", "hello");
     cluster.node(1).kill();
-    let [plain, literal] = ["data", "\"data\""].map(|name| cluster.directory().join(name));
-    fs::rename(plain, literal).expect("the node has ended");
-    cluster.write_config(&usual.replace(&data, "\"data\""));
+    let [plain, quoted] = ["data", "\"data\""].map(|name| cluster.directory().join(name));
+    fs::rename(plain, quoted).expect("the node has ended");
+    cluster.write_config(&original_config.replace(&data_dir, "\"data\""));
     cluster.start_node(1);
     assert_eq!(cluster.client().get("greeting").as_deref(), Some("hello"));
     let warning = "warning: DataDirectory = \"data\": all of this is the path";

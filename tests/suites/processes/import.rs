@@ -5,18 +5,18 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use raft_test_cluster::harness::{Cluster, Ran, Shape, run, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, ProcessOutput, run, wait_until};
 
 /// Records in the format that import reads, and their keys and values.
 struct Records {
     lines: Vec<String>,
-    meaning: BTreeMap<String, String>,
+    expected: BTreeMap<String, String>,
 }
 
 /// Records like those of a package index: names and stanzas of very different lengths, with all
 /// characters that JSON must escape.
-fn records(count: usize) -> Records {
-    let mut records = Records { lines: Vec::new(), meaning: BTreeMap::new() };
+fn generate_records(count: usize) -> Records {
+    let mut records = Records { lines: Vec::new(), expected: BTreeMap::new() };
     for number in 0..count {
         let key = format!("package-{:05}", number * 7919 % count);
         let description = "\u{fc}ber \"quoted\" \\ and\ttabbed \u{1f980}\n ".repeat(number % 40);
@@ -28,28 +28,28 @@ fn records(count: usize) -> Records {
             .replace('\t', "\\t")
             .replace('\u{1f980}', "\\ud83e\\udd80");
         records.lines.push(format!("{{\"key\": \"{key}\", \"value\": \"{escaped}\"}}\n"));
-        records.meaning.insert(key, value);
+        records.expected.insert(key, value);
     }
     records
 }
 
 #[test]
-fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
-    let mut cluster = Cluster::elected(&Shape::default());
-    let records = records(3000);
-    let output = cluster.directory().join("import");
+fn import_survives_two_leader_kills_and_round_trips() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
+    let records = generate_records(3000);
+    let output_path = cluster.directory().join("import");
     let mut import = cluster.ctl_command("import -");
-    let file = File::create(&output).expect("a file can be made");
+    let file = File::create(&output_path).expect("a file can be made");
     import.stdin(Stdio::piped()).stdout(file.try_clone().expect("a descriptor")).stderr(file);
     let mut import = import.spawn().expect("raft-ctl starts");
     let mut input = import.stdin.take().expect("it is piped");
-    for (part, lines) in records.lines.chunks(1000).enumerate() {
+    for (batch, lines) in records.lines.chunks(1000).enumerate() {
         for line in lines {
             input.write_all(line.as_bytes()).expect("the import reads on");
         }
-        if part < 2 {
+        if batch < 2 {
             // Some records of this batch have arrived, and the others are on their way.
-            let goal = part * 1000 + 100;
+            let goal = batch * 1000 + 100;
             let mut client = cluster.client();
             wait_until("records to arrive", || client.scan().len() >= goal);
             let leader = cluster.wait_for_leader();
@@ -59,47 +59,50 @@ fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
     }
     drop(input);
     let status = import.wait().expect("the import ends");
-    let said = std::fs::read_to_string(&output).expect("it can be read");
-    assert!(status.success(), "{status}: {said}");
-    assert!(cluster.client().scan() == records.meaning, "what is stored isn't what was imported");
+    let output = std::fs::read_to_string(&output_path).expect("it can be read");
+    assert!(status.success(), "{status}: {output}");
+    assert!(cluster.client().scan() == records.expected, "what is stored isn't what was imported");
 
-    let other = Cluster::elected(&Shape::LONE);
-    let file = other.directory().join("exported.jsonl");
+    let other_cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let file = other_cluster.directory().join("exported.jsonl");
     std::fs::write(file, cluster.ctl("export")).expect("a file can be written");
-    other.ctl("import exported.jsonl");
-    assert!(other.client().scan() == records.meaning, "what was exported isn't what was stored");
+    other_cluster.ctl("import exported.jsonl");
+    assert!(
+        other_cluster.client().scan() == records.expected,
+        "what was exported isn't what was stored"
+    );
 }
 
 #[test]
 #[ignore = "needs jq"]
-fn exports_of_consul_and_etcd_arrive_decoded_if_the_advice_is_followed() {
-    const ETCD: &str = r#"[{"key":"YXBwL2Ri","create_revision":2,"mod_revision":2,"version":1,"value":"cG9zdGdyZXM6Ly94"},{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1}]"#;
-    let cluster = Cluster::elected(&Shape::LONE);
+fn suggested_commands_convert_consul_and_etcd_exports() {
+    const ETCD_EXPORT: &str = r#"[{"key":"YXBwL2Ri","create_revision":2,"mod_revision":2,"version":1,"value":"cG9zdGdyZXM6Ly94"},{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1}]"#;
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let file = cluster.directory().join("keys.json");
     for export in [
         "[\n\t{\n\t\t\"key\": \"app/db\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"cG9zdGdyZXM6Ly94\"\n\t},\n\t\
          {\n\t\t\"key\": \"empty\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"\"\n\t}\n]",
         r#"[{"Key":"app/db","Flags":0,"Value":"cG9zdGdyZXM6Ly94"},{"Key":"empty","Flags":0,"Value":null}]"#,
-        &format!(r#"{{"header":{{"revision":3}},"kvs":{ETCD},"count":2}}"#),
-        ETCD,
+        &format!(r#"{{"header":{{"revision":3}},"kvs":{ETCD_EXPORT},"count":2}}"#),
+        ETCD_EXPORT,
     ] {
         std::fs::write(&file, export).expect("a file can be written");
         for attempt in 0.. {
-            let Ran { code, errors: said, .. } = cluster.try_ctl("import keys.json");
+            let ProcessOutput { code, stderr, .. } = cluster.try_ctl("import keys.json");
             if code == 0 {
                 break;
             }
-            assert!(attempt < 2 && code == 2, "{export}: {said}");
-            let advice = said.split('`').nth(1).expect("it advises a command");
+            assert!(attempt < 2 && code == 2, "{export}: {stderr}");
+            let advice = stderr.split('`').nth(1).expect("it advises a command");
             let mut shell = Command::new("sh");
             shell.args(["-c", advice]).stdin(File::open(&file).expect("it was written"));
-            std::fs::write(&file, run(&mut shell).expect(0)).expect("a file can be written");
+            std::fs::write(&file, run(&mut shell).expect_code(0)).expect("a file can be written");
         }
         let expected = [("app/db", "postgres://x"), ("empty", "")];
         let expected = BTreeMap::from(expected.map(|(key, value)| (key.into(), value.into())));
         assert_eq!(cluster.client().scan(), expected, "{export}");
         for key in expected.keys() {
-            cluster.patient_client().delete(key.as_bytes()).expect("the node answers");
+            cluster.retrying_client().delete(key.as_bytes()).expect("the node answers");
         }
     }
 }

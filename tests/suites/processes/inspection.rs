@@ -3,24 +3,23 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use raft_test_cluster::harness::{Cluster, Shape, number_after, wait_for, wait_until};
-use raft_wire::NodeQuestion;
+use raft_test_cluster::harness::{Cluster, ClusterSpec, number_after, wait_for, wait_until};
+use raft_wire::AdminRequest;
 
 #[test]
-fn a_log_is_followed_while_its_node_writes_it_and_after_it_was_killed() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn log_tail_follows_across_node_restart() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let leader = cluster.wait_for_leader();
-    let mut follower =
-        cluster.start_ctl(&format!("log tail --lines 1 --follow --json data/{leader}"));
-    follower.wait_for_output("\"index\":");
-    cluster.client().put_until_done("first", "1");
-    follower.wait_for_output("\"key\":\"first\",\"value\":\"1\"");
+    let mut tail = cluster.start_ctl(&format!("log tail --lines 1 --follow --json data/{leader}"));
+    tail.wait_for_output("\"index\":");
+    cluster.client().put_until_acked("first", "1");
+    tail.wait_for_output("\"key\":\"first\",\"value\":\"1\"");
     cluster.node(leader).kill();
     cluster.start_node(leader);
-    cluster.wait_until_all_answer();
-    cluster.client().put_until_done("second", "2");
-    follower.wait_for_output("\"key\":\"second\",\"value\":\"2\"");
-    let indexes: Vec<u64> = follower
+    cluster.wait_until_all_respond();
+    cluster.client().put_until_acked("second", "2");
+    tail.wait_for_output("\"key\":\"second\",\"value\":\"2\"");
+    let indexes: Vec<u64> = tail
         .output()
         .lines()
         .filter_map(|line| line.strip_prefix("{\"index\":")?.split(',').next()?.parse().ok())
@@ -30,8 +29,8 @@ fn a_log_is_followed_while_its_node_writes_it_and_after_it_was_killed() {
 }
 
 #[test]
-fn the_cluster_is_watched_through_the_loss_of_nodes_and_of_the_quorum() {
-    let mut cluster = Cluster::start(&Shape::STEADY);
+fn status_watch_survives_loss_of_nodes_and_quorum() {
+    let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let mut watch = cluster.start_ctl("status --watch=50ms");
     watch.wait_for_output("healthy");
@@ -39,56 +38,57 @@ fn the_cluster_is_watched_through_the_loss_of_nodes_and_of_the_quorum() {
     cluster.node(leader).kill();
     watch.wait_for_output("voters 2/3 up");
     watch.wait_for_output("DOWN");
-    let next = cluster.wait_for_leader();
+    let new_leader = cluster.wait_for_leader();
     // The present leader has never heard from the node that is down.
-    let status = cluster.try_ctl("status --json").out;
-    let down = status.split("\"up\":false").nth(1).expect("one is down");
-    let down = down.split("waits_for").next().expect("it has fields");
-    assert!(down.contains("\"matched\":null,\"round_trip_seconds\":null"), "{status}");
-    watch.wait_for_output(&format!("leader {next} \""));
-    cluster.node(next).kill();
+    let status = cluster.try_ctl("status --json").stdout;
+    let down_node = status.split("\"up\":false").nth(1).expect("one is down");
+    let down_node = down_node.split("waits_for").next().expect("it has fields");
+    assert!(down_node.contains("\"matched\":null,\"round_trip_seconds\":null"), "{status}");
+    watch.wait_for_output(&format!("leader {new_leader} \""));
+    cluster.node(new_leader).kill();
     watch.wait_for_output("voters 1/3 up");
     watch.wait_for_output("no leader");
-    let last = cluster.ids().find(|id| ![leader, next].contains(id)).expect("one is left");
-    cluster.node(last).kill();
+    let last_node =
+        cluster.ids().find(|id| ![leader, new_leader].contains(id)).expect("one is left");
+    cluster.node(last_node).kill();
     watch.wait_for_output("no node answers");
     cluster.start_all();
     cluster.wait_for_leader();
-    let before = watch.output().len();
-    wait_until("it to be well again", || watch.output()[before..].contains("voters 3/3 up"));
-    assert!(watch.runs(), "{}", watch.output());
+    let offset = watch.output().len();
+    wait_until("it to be well again", || watch.output()[offset..].contains("voters 3/3 up"));
+    assert!(watch.is_running(), "{}", watch.output());
 }
 
 #[test]
-fn what_a_node_logs_is_changed_while_it_runs() {
-    let mut cluster = Cluster::elected(&Shape::LONE);
-    let first = cluster.ctl("log-level --json");
-    assert!(!first.contains("wire=debug"), "{first}");
+fn log_level_can_be_changed_at_runtime() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let initial = cluster.ctl("log-level --json");
+    assert!(!initial.contains("wire=debug"), "{initial}");
     assert!(!cluster.node(1).output().contains(" client_gone "));
     let changed = cluster.ctl("log-level wire=debug --json");
     assert!(changed.contains(",wire=debug\""), "{changed}");
-    cluster.client().put_until_done("key", "value");
+    cluster.client().put_until_acked("key", "value");
     cluster.node(1).wait_for_output(" client_gone ");
     assert_eq!(cluster.ctl("log-level --json"), changed);
-    assert_eq!(cluster.ctl("log-level --reset --json"), first);
+    assert_eq!(cluster.ctl("log-level --reset --json"), initial);
 }
 
 #[test]
-fn a_node_lists_its_busiest_clients() {
-    let cluster = Cluster::elected(&Shape::LONE);
+fn node_lists_its_busiest_clients() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     // A new leader may refuse a write for a moment, which would count as a request.
-    cluster.patient_client().put(b"key", b"").expect("the node serves");
-    let mut busy = cluster.patient_client();
+    cluster.retrying_client().put(b"key", b"").expect("the node serves");
+    let mut busy = cluster.retrying_client();
     for _ in 0..50 {
         busy.put(b"key", &[b'v'; 1000]).expect("the node serves");
     }
-    let mut idle = cluster.patient_client();
+    let mut idle = cluster.retrying_client();
     idle.ping().expect("the node answers");
-    let mut asking = cluster.patient_client();
+    let mut admin = cluster.retrying_client();
     // The client that asks isn't listed. Earlier ones are until the node has seen that they left.
     let text = wait_for("two clients to be listed", || {
-        let answer = asking.ask_node(&NodeQuestion::Clients).expect("the node answers");
-        let text = String::from_utf8(answer.to_vec()).expect("it is text");
+        let response = admin.admin_request(&AdminRequest::Clients).expect("the node answers");
+        let text = String::from_utf8(response.to_vec()).expect("it is text");
         (text.matches("\n\n").count() == 2).then_some(text)
     });
     let groups: Vec<&str> = text.split("\n\n").collect();
@@ -101,21 +101,21 @@ fn a_node_lists_its_busiest_clients() {
 }
 
 #[test]
-fn a_shell_goes_on_at_the_next_leader() {
-    let mut cluster = Cluster::start(&Shape::STEADY);
+fn ctl_shell_survives_failover() {
+    let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let mut command = cluster.ctl_command("shell");
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut shell = command.spawn().expect("it starts");
     let mut input = shell.stdin.take().expect("it is piped");
     let mut output = BufReader::new(shell.stdout.take().expect("it is piped")).lines();
-    let mut answer = |line: &str| {
+    let mut execute = |line: &str| {
         writeln!(input, "{line}").expect("the shell reads it");
         output.next().expect("the shell answers").expect("the answer is text")
     };
-    assert!(answer("put key value").starts_with("version 1  "));
+    assert!(execute("put key value").starts_with("version 1  "));
     cluster.node(leader).kill();
-    assert_eq!(answer("get key"), "value");
+    assert_eq!(execute("get key"), "value");
     drop(input);
     assert!(shell.wait().expect("it ends").success());
 }

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Instant;
 
-use raft_ops::daemon::ONE_REQUEST;
-use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, wait_for};
+use raft_ops::daemon::SIGNAL_DEBOUNCE;
+use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, wait_for};
 use rustix::process::{Signal, kill_process};
 
 use crate::load::Load;
@@ -13,8 +13,8 @@ use crate::load::Load;
 const WRITES: u64 = 200;
 
 #[test]
-fn every_acknowledged_write_outlives_the_leaders_that_are_killed_under_load() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn acknowledged_writes_survive_leader_kills_under_load() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start(&cluster, 4);
     for _ in 0..3 {
         load.wait_for_writes(WRITES);
@@ -22,72 +22,73 @@ fn every_acknowledged_write_outlives_the_leaders_that_are_killed_under_load() {
         cluster.node(leader).kill();
         load.wait_for_writes(WRITES);
         cluster.start_node(leader);
-        cluster.wait_until_all_answer();
+        cluster.wait_until_all_respond();
     }
     load.stop_and_check(&cluster);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
 }
 
 #[test]
-fn every_acknowledged_write_outlives_a_kill_of_all_nodes_at_once() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn acknowledged_writes_survive_killing_all_nodes() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start(&cluster, 4);
     load.wait_for_writes(WRITES);
-    cluster.end_all(Signal::KILL);
+    cluster.stop_all(Signal::KILL);
     cluster.start_all();
     load.wait_for_writes(WRITES);
     load.stop_and_check(&cluster);
 }
 
 #[test]
-fn a_leader_that_stands_still_is_replaced_and_follows_when_it_goes_on() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn paused_leader_is_replaced_and_follows_after_resuming() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let mut client = cluster.client();
-    client.put_until_done("key", "before");
-    let stopped = cluster.wait_for_leader();
-    cluster.node(stopped).signal(Signal::STOP);
-    let mut others = cluster.client_of(cluster.ids().filter(|id| *id != stopped));
-    others.put_until_done("key", "while it stood still");
+    client.put_until_acked("key", "before");
+    let old_leader = cluster.wait_for_leader();
+    cluster.node(old_leader).signal(Signal::STOP);
+    let mut majority_client = cluster.client_for(cluster.ids().filter(|id| *id != old_leader));
+    majority_client.put_until_acked("key", "while it stood still");
     // The request waits in the socket of the old leader, which still believes that it leads.
-    let mut old = cluster.client_of([stopped]);
-    cluster.node(stopped).signal(Signal::CONT);
-    if let Ok(value) = old.try_get("key") {
+    let mut old_leader_client = cluster.client_for([old_leader]);
+    cluster.node(old_leader).signal(Signal::CONT);
+    if let Ok(value) = old_leader_client.try_get("key") {
         assert_eq!(value.as_deref(), Some("while it stood still"), "it answers from its past");
     }
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     let mut client = cluster.client();
     assert_eq!(client.get("key").as_deref(), Some("while it stood still"));
 }
 
 #[test]
-fn a_leader_that_is_told_to_stop_hands_over_and_exits_in_good_order() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn leader_transfers_leadership_on_graceful_shutdown() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start(&cluster, 2);
     load.wait_for_writes(WRITES);
-    stop_the_leader(&mut cluster, &[Signal::TERM]);
+    shut_down_leader(&mut cluster, &[Signal::TERM]);
     load.wait_for_writes(WRITES);
     load.stop_and_check(&cluster);
 }
 
 /// Sends the leader these signals. It must transfer leadership and shut down cleanly.
-fn stop_the_leader(cluster: &mut Cluster, signals: &[Signal]) {
+fn shut_down_leader(cluster: &mut Cluster, signals: &[Signal]) {
     wait_for("a node to be told to stop while it leads", || {
         let leader = cluster.wait_for_leader();
         let process = cluster.node(leader);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for signal in signals {
             let _ = kill_process(process.pid(), *signal);
         }
         // A busy machine may pause this thread between two signals.
-        let is_one_request = begun.elapsed() < ONE_REQUEST / 2;
+        let is_one_request = started_at.elapsed() < SIGNAL_DEBOUNCE / 2;
         let (code, output) = (process.wait(), process.output());
         if !is_one_request && code != 0 {
             cluster.start_node(leader);
             return None;
         }
         assert_eq!(code, 0, "{output}");
-        let told = output.lines().find(|line| line.contains(" stopping")).expect("it says so");
-        if !told.contains(" leader ") {
+        let stopping_line =
+            output.lines().find(|line| line.contains(" stopping")).expect("it says so");
+        if !stopping_line.contains(" leader ") {
             // It has just lost leadership: try again.
             cluster.start_node(leader);
             return None;
@@ -98,13 +99,13 @@ fn stop_the_leader(cluster: &mut Cluster, signals: &[Signal]) {
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_while_it_starts_does_so_in_good_order() {
-    let mut cluster = Cluster::new(&Shape::default());
+fn node_shuts_down_gracefully_during_startup() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
     cluster.start_node(1);
-    let data = cluster.data_directory(1);
-    let deadline = Instant::now() + PATIENCE;
+    let data_dir = cluster.data_directory(1);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     // A starting node creates its directory early, and takes a while to fill it.
-    while !data.exists() {
+    while !data_dir.exists() {
         assert!(Instant::now() < deadline, "the node makes its directory");
         thread::yield_now();
     }
@@ -112,46 +113,47 @@ fn a_node_that_is_told_to_stop_while_it_starts_does_so_in_good_order() {
 }
 
 #[test]
-fn two_signals_at_once_are_one_request_to_stop_in_good_order() {
+fn simultaneous_signals_count_as_one_shutdown_request() {
     // The program `timeout` does this: it signals the process and its group.
-    let in_a_row = [Signal::TERM, Signal::INT, Signal::TERM];
+    let consecutive = [Signal::TERM, Signal::INT, Signal::TERM];
     // Both wait until the process runs again.
-    let together = [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT];
-    for signals in [&in_a_row[..], &together] {
-        let mut cluster = Cluster::start(&Shape::default());
-        stop_the_leader(&mut cluster, signals);
+    let simultaneous = [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT];
+    for signals in [&consecutive[..], &simultaneous] {
+        let mut cluster = Cluster::start(&ClusterSpec::default());
+        shut_down_leader(&mut cluster, signals);
         cluster.wait_for_leader();
     }
 }
 
 #[test]
-fn a_second_signal_ends_a_node_at_once() {
+fn second_signal_exits_immediately() {
     // Without the others, the leader can neither transfer leadership nor answer open requests until
     // it steps down.
-    let (election_timeout, cluster) = ("10s", "ShutdownTimeout = 10m");
-    let mut cluster = Cluster::start(&Shape { election_timeout, cluster, ..Shape::default() });
-    let leader = cluster.wait_for_leader();
-    for id in cluster.ids().filter(|id| *id != leader) {
-        cluster.node(id).signal(Signal::STOP);
+    let (election_timeout, extra_settings) = ("10s", "ShutdownTimeout = 10m");
+    let mut extra_settings =
+        Cluster::start(&ClusterSpec { election_timeout, extra_settings, ..ClusterSpec::default() });
+    let leader = extra_settings.wait_for_leader();
+    for id in extra_settings.ids().filter(|id| *id != leader) {
+        extra_settings.node(id).signal(Signal::STOP);
     }
-    cluster.node(leader).signal(Signal::TERM);
-    cluster.node(leader).wait_for_output("stop");
-    cluster.node(leader).insist(Signal::TERM);
-    assert_eq!(cluster.node(leader).wait(), 143);
+    extra_settings.node(leader).signal(Signal::TERM);
+    extra_settings.node(leader).wait_for_output("stop");
+    extra_settings.node(leader).signal_until_exit(Signal::TERM);
+    assert_eq!(extra_settings.node(leader).wait(), 143);
 }
 
 #[test]
-fn a_page_that_the_disk_cannot_back_ends_a_node_as_a_disk_error_does() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn sigbus_exits_with_disk_error_code() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let leader = cluster.wait_for_leader();
     cluster.node(leader).signal(Signal::BUS);
     assert_eq!(cluster.node(leader).wait(), 74);
 }
 
 #[test]
-fn a_lone_leader_refuses_a_transfer_without_waiting_for_the_timeout() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    cluster.start_ctl("transfer-leader --timeout 1h --json").ends_with(4, &["no_target"]);
-    cluster.start_ctl("transfer-leader 2 --timeout 1h").ends_with(2, &["isn't a member"]);
+fn single_node_rejects_transfer_without_waiting_for_timeout() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    cluster.start_ctl("transfer-leader --timeout 1h --json").expect_exit(4, &["no_target"]);
+    cluster.start_ctl("transfer-leader 2 --timeout 1h").expect_exit(2, &["isn't a member"]);
     cluster.ctl("transfer-leader 1");
 }

@@ -10,39 +10,39 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_state::kv::Query;
-use raft_test_cluster::harness::{Cluster, Shape, raw, wait_for, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for, wait_until};
 use raft_wire::{Consistency, RequestBody};
 use rustix::process::Signal;
 
 /// Repeats something on its own thread until it is dropped.
 struct Flood {
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Flood {
-    fn start(mut round: impl FnMut() + Send + 'static) -> Flood {
-        let ends = Arc::new(AtomicBool::new(false));
-        let seen = Arc::clone(&ends);
+    fn start(mut action: impl FnMut() + Send + 'static) -> Flood {
+        let stop = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::clone(&stop);
         let thread = thread::spawn(move || {
-            while !seen.load(Ordering::Relaxed) {
-                round();
+            while !should_stop.load(Ordering::Relaxed) {
+                action();
             }
         });
-        Flood { ends, thread: Some(thread) }
+        Flood { stop, thread: Some(thread) }
     }
 }
 
 impl Drop for Flood {
     fn drop(&mut self) {
-        self.ends.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
 #[test]
-fn idle_connections_keep_neither_members_nor_clients_out() {
-    let mut cluster = Cluster::start(&Shape::STEADY);
+fn idle_connections_do_not_lock_out_members_or_clients() {
+    let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let address = cluster.address(leader);
     let mut idle: Vec<TcpStream> = Vec::new();
@@ -58,9 +58,9 @@ fn idle_connections_keep_neither_members_nor_clients_out() {
     let follower = if leader == 1 { 2 } else { 1 };
     cluster.node(follower).kill();
     let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    client.put_until_acked("greeting", "hello");
     cluster.start_node(follower);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
     assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
     cluster.node(leader).wait_for_output("too many connections haven't sent a hello");
@@ -68,21 +68,22 @@ fn idle_connections_keep_neither_members_nor_clients_out() {
 }
 
 #[test]
-fn clients_that_all_come_at_once_are_all_let_in() {
-    let mut cluster = Cluster::start(&Shape::STEADY);
+fn burst_of_clients_is_accepted() {
+    let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let node = if cluster.wait_for_leader() == 1 { 2 } else { 1 };
     cluster.node(node).signal(Signal::STOP);
-    let mut clients: Vec<TcpStream> = (0..150).map(|_| raw::greet(&cluster, node)).collect();
+    let mut clients: Vec<TcpStream> =
+        (0..150).map(|_| raw::connect_with_hello(&cluster, node)).collect();
     cluster.node(node).signal(Signal::CONT);
     for client in &mut clients {
-        raw::answer(client).expect("there is room for it");
+        raw::read_hello_reply(client).expect("there is room for it");
     }
 }
 
 #[test]
-fn a_node_takes_as_many_descriptors_as_it_may_have() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.start_node_under(1, &["sh", "-c", "ulimit -S -n 200; exec \"$@\"", "sh"]);
+fn node_raises_file_descriptor_limit_to_hard_limit() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    cluster.start_node_with_wrapper(1, &["sh", "-c", "ulimit -S -n 200; exec \"$@\"", "sh"]);
     cluster.wait_for_status(1);
     let limits = fs::read_to_string(format!("/proc/{}/limits", cluster.node(1).pid()));
     let limits = limits.expect("it runs");
@@ -92,43 +93,43 @@ fn a_node_takes_as_many_descriptors_as_it_may_have() {
 }
 
 #[test]
-fn health_tells_of_a_node_whose_places_for_clients_are_all_taken() {
-    let cluster = Cluster::start_with(&Shape::default(), "[Client]\nMaxConnections = 8");
+fn health_reports_node_at_connection_limit() {
+    let cluster = Cluster::start_with(&ClusterSpec::default(), "[Client]\nMaxConnections = 8");
     let leader = cluster.wait_for_leader();
-    let greet = |_| {
-        let mut stream = raw::greet(&cluster, leader);
-        raw::answer(&mut stream).expect("there is a place");
+    let connect = |_| {
+        let mut stream = raw::connect_with_hello(&cluster, leader);
+        raw::read_hello_reply(&mut stream).expect("there is a place");
         stream
     };
     let reason = format!("\"code\":\"clients_full\",\"node\":{leader},");
-    let finds_it = || {
+    let reports_full = || {
         let health = cluster.try_ctl("health --json");
-        let is_full = health.out.contains(&reason);
+        let is_full = health.stdout.contains(&reason);
         assert!(!is_full || health.code == 1, "{health:?}");
         is_full
     };
     // Connections from the start of the cluster may still be open.
-    wait_until("places to be free", || !finds_it());
-    let clients: Vec<TcpStream> = (0..8).map(greet).collect();
-    assert!(finds_it(), "every other client is refused");
+    wait_until("places to be free", || !reports_full());
+    let clients: Vec<TcpStream> = (0..8).map(connect).collect();
+    assert!(reports_full(), "every other client is refused");
     // The events help to find the reason.
     cluster.ctl(&format!("events --node {leader}"));
     drop(clients);
-    wait_until("places to be free again", || !finds_it());
+    wait_until("places to be free again", || !reports_full());
 }
 
 #[test]
-fn clients_beyond_their_number_are_told_so_and_members_still_come_in() {
-    let mut cluster = Cluster::start_with(&Shape::default(), "[Client]\nMaxConnections = 8");
+fn excess_clients_are_rejected_but_members_still_connect() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::default(), "[Client]\nMaxConnections = 8");
     let leader = cluster.wait_for_leader();
     let mut clients = Vec::new();
-    let refusal = wait_for("a client to be refused", || {
-        let mut stream = raw::greet(&cluster, leader);
-        let answer = raw::answer(&mut stream);
+    let rejection = wait_for("a client to be refused", || {
+        let mut stream = raw::connect_with_hello(&cluster, leader);
+        let reply = raw::read_hello_reply(&mut stream);
         clients.push(stream);
-        answer.err()
+        reply.err()
     });
-    assert!(refusal.contains("8 clients, as many as it may have"), "{refusal}");
+    assert!(rejection.contains("8 clients, as many as it may have"), "{rejection}");
     assert!(clients.len() <= 8 + 16 + 1, "{} were let in", clients.len());
     let follower = if leader == 1 { 2 } else { 1 };
     cluster.node(follower).kill();
@@ -137,17 +138,17 @@ fn clients_beyond_their_number_are_told_so_and_members_still_come_in() {
         cluster.status(follower).and_then(|status| status.leader)
     });
     clients.clear();
-    cluster.client().put_until_done("greeting", "hello");
+    cluster.client().put_until_acked("greeting", "hello");
 }
 
 #[test]
-fn clients_that_never_stop_talking_hold_up_neither_members_nor_others() {
-    let cluster = Cluster::start(&Shape::STEADY);
+fn flooding_clients_do_not_starve_members_or_other_clients() {
+    let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let term = cluster.wait_for_status(leader).term;
-    let pings = raw::requests(10_000, &RequestBody::Ping).freeze();
-    let talk = |_| {
-        let mut stream = raw::greet(&cluster, leader);
+    let pings = raw::repeat_request(10_000, &RequestBody::Ping).freeze();
+    let start_flood = |_| {
+        let mut stream = raw::connect_with_hello(&cluster, leader);
         stream.set_write_timeout(Some(Duration::from_millis(5))).expect("it can be set");
         stream.set_read_timeout(Some(Duration::from_millis(1))).expect("it can be set");
         let (pings, mut sent) = (pings.clone(), 0);
@@ -160,10 +161,10 @@ fn clients_that_never_stop_talking_hold_up_neither_members_nor_others() {
             let _ = stream.read(&mut replies);
         })
     };
-    let floods: Vec<Flood> = (0..8).map(talk).collect();
+    let floods: Vec<Flood> = (0..8).map(start_flood).collect();
     let mut client = cluster.client();
     for number in 0..100 {
-        client.put_until_done("key", &number.to_string());
+        client.put_until_acked("key", &number.to_string());
     }
     drop(floods);
     let status = cluster.wait_for_status(leader);
@@ -171,47 +172,47 @@ fn clients_that_never_stop_talking_hold_up_neither_members_nor_others() {
 }
 
 /// 1,000 requests for the same long value.
-fn gets() -> BytesMut {
+fn large_get_requests() -> BytesMut {
     let mut query = BytesMut::new();
     Query::Get { keys: vec![b"long".as_slice()] }.encode(&mut query);
     let consistency = Consistency::Linearizable;
-    raw::requests(1000, &RequestBody::Read { consistency, query: query.freeze() })
+    raw::repeat_request(1000, &RequestBody::Read { consistency, query: query.freeze() })
 }
 
 #[test]
 #[ignore = "needs tools/test"]
-fn a_client_that_reads_no_reply_for_half_a_minute_is_dropped_and_others_go_on() {
-    let cluster = Cluster::start(&Shape::STEADY);
+fn client_that_reads_no_replies_is_disconnected_after_30_seconds() {
+    let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let mut client = cluster.client();
-    client.put_until_done("long", &"v".repeat(500_000));
-    let mut stream = raw::greet(&cluster, leader);
-    let asked = Instant::now();
-    stream.write_all(&gets()).expect("the node reads");
+    client.put_until_acked("long", &"v".repeat(500_000));
+    let mut stream = raw::connect_with_hello(&cluster, leader);
+    let sent_at = Instant::now();
+    stream.write_all(&large_get_requests()).expect("the node reads");
     // The two clients, and the one that asks for the status.
-    let connected = || cluster.status(leader).map(|status| status.clients);
-    wait_for("all earlier ones to be gone", || connected().filter(|clients| *clients == 3));
+    let client_count = || cluster.status(leader).map(|status| status.clients);
+    wait_for("all earlier ones to be gone", || client_count().filter(|clients| *clients == 3));
     wait_for("the one that does not read to be dropped", || {
-        client.put_until_done("key", "value");
-        connected().filter(|clients| *clients == 2)
+        client.put_until_acked("key", "value");
+        client_count().filter(|clients| *clients == 2)
     });
-    assert!(asked.elapsed() >= Duration::from_secs(30), "after {:?}", asked.elapsed());
-    let mut rest = Vec::new();
-    if let Err(error) = stream.read_to_end(&mut rest) {
+    assert!(sent_at.elapsed() >= Duration::from_secs(30), "after {:?}", sent_at.elapsed());
+    let mut received = Vec::new();
+    if let Err(error) = stream.read_to_end(&mut received) {
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     }
-    assert!(rest.len() < 100 * 500_000, "{} bytes were made for it", rest.len());
+    assert!(received.len() < 100 * 500_000, "{} bytes were made for it", received.len());
     assert_eq!(client.get("key").as_deref(), Some("value"));
 }
 
 #[test]
 #[ignore = "needs tools/test"]
-fn a_client_that_reads_no_replies_is_not_read_either_before_there_is_a_cluster() {
-    let mut cluster = Cluster::new(&Shape::default());
+fn backpressure_applies_to_stalled_client_before_bootstrap() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
     cluster.start_node(1);
     cluster.node(1).wait_for_output("waiting_to_form");
-    let requests = raw::requests(20_000, &RequestBody::Status);
-    let mut stream = raw::greet(&cluster, 1);
+    let requests = raw::repeat_request(20_000, &RequestBody::Status);
+    let mut stream = raw::connect_with_hello(&cluster, 1);
     stream.set_write_timeout(Some(Duration::from_millis(20))).expect("it can be set");
     let mut sent = 0;
     wait_for("the one that does not read to be dropped", || {
@@ -225,12 +226,12 @@ fn a_client_that_reads_no_replies_is_not_read_either_before_there_is_a_cluster()
     // At most what fits into the socket buffers.
     assert!(sent < 10 << 20, "{sent} bytes were taken of it");
     // A client that reads its replies gets all of them.
-    let mut stream = raw::greet(&cluster, 1);
+    let mut stream = raw::connect_with_hello(&cluster, 1);
     stream.write_all(&requests).expect("it fits between the two");
     let mut replies = vec![0; 1 << 20];
-    let mut taken = 0;
+    let mut received = 0;
     wait_until("the replies", || {
-        taken += stream.read(&mut replies).expect("there are more");
-        taken > 20_000 * 100
+        received += stream.read(&mut replies).expect("there are more");
+        received > 20_000 * 100
     });
 }

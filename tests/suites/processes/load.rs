@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use raft_client::Client;
-use raft_state::kv::{Expected, Operation, Scan};
-use raft_test_cluster::harness::{Cluster, wait_for_more};
+use raft_state::kv::{ExpectedState, Operation, Scan};
+use raft_test_cluster::harness::{Cluster, wait_for_more_successes};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -15,11 +15,11 @@ use crate::recorder::Recorder;
 
 /// Clients on separate threads, which all use the same few keys.
 pub(crate) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     clients: Vec<JoinHandle<()>>,
 }
 
-struct Shared {
+struct SharedState {
     recorder: Recorder,
     /// How many changes were acknowledged.
     acknowledged: AtomicU64,
@@ -30,29 +30,29 @@ struct Shared {
 const PREFIX: &[u8] = b"load/";
 
 /// How many keys hold text, and how many numbers.
-const TEXTS: u32 = 6;
-const COUNTERS: u32 = 2;
+const TEXT_KEYS: u32 = 6;
+const COUNTER_KEYS: u32 = 2;
 
 impl Load {
     pub(crate) fn start(cluster: &Cluster, clients: u32) -> Load {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedState {
             recorder: Recorder::new(),
             acknowledged: AtomicU64::default(),
             stop: AtomicBool::default(),
         });
-        let begin = |number| {
+        let spawn_client = |id| {
             let shared = Arc::clone(&shared);
-            let (client, stale) =
-                (cluster.library_client(), cluster.stale_client_of(cluster.ids()));
-            thread::spawn(move || Asking { number, client, stale, shared }.run())
+            let (client, stale_client) =
+                (cluster.library_client(), cluster.stale_client_for(cluster.ids()));
+            thread::spawn(move || LoadClient { id, client, stale_client, shared }.run())
         };
-        let clients = (1..=clients).map(begin).collect();
+        let clients = (1..=clients).map(spawn_client).collect();
         Load { shared, clients }
     }
 
     /// Two clients whose first changes have been acknowledged.
     #[track_caller]
-    pub(crate) fn running(cluster: &Cluster) -> Load {
+    pub(crate) fn start_and_warm_up(cluster: &Cluster) -> Load {
         let load = Load::start(cluster, 2);
         load.wait_for_writes(100);
         load
@@ -61,7 +61,7 @@ impl Load {
     /// Waits until this many further changes have been acknowledged.
     #[track_caller]
     pub(crate) fn wait_for_writes(&self, count: u64) {
-        wait_for_more(&self.shared.acknowledged, count);
+        wait_for_more_successes(&self.shared.acknowledged, count);
     }
 
     /// Ends the load, reads what `cluster` contains, and checks that a correct store could have
@@ -73,8 +73,8 @@ impl Load {
             client.join().expect("a client doesn't fail");
         }
         let recorder = &self.shared.recorder;
-        let verdict = recorder.check(&mut cluster.library_client(), PREFIX);
-        assert!(verdict.is_legal(), "of {} calls:\n{verdict}", recorder.calls());
+        let report = recorder.check(&mut cluster.library_client(), PREFIX);
+        assert!(report.is_legal(), "of {} calls:\n{report}", recorder.call_count());
     }
 }
 
@@ -85,53 +85,53 @@ impl Drop for Load {
 }
 
 /// One of the clients.
-struct Asking {
-    number: u32,
+struct LoadClient {
+    id: u32,
     client: Client,
     /// For stale reads from any node.
-    stale: Client,
-    shared: Arc<Shared>,
+    stale_client: Client,
+    shared: Arc<SharedState>,
 }
 
-impl Asking {
+impl LoadClient {
     fn run(mut self) {
-        if self.number.is_multiple_of(2) {
-            let name = format!("load {}", self.number);
+        if self.id.is_multiple_of(2) {
+            let name = format!("load {}", self.id);
             // Without a session, its changes aren't retried. That is fine, too.
             let _ = self.client.open_session(name.as_bytes());
         }
-        let mut random = SmallRng::seed_from_u64(self.number.into());
+        let mut rng = SmallRng::seed_from_u64(self.id.into());
         let mut count = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
             count += 1;
-            self.ask(count, &mut random);
+            self.send_random_request(count, &mut rng);
         }
     }
 
-    fn ask(&mut self, count: u64, random: &mut SmallRng) {
-        let mut pick = |bound: u32| random.random_range(0..bound);
-        let text = [PREFIX, format!("text {}", pick(TEXTS)).as_bytes()].concat();
-        let counter = [PREFIX, format!("counter {}", pick(COUNTERS)).as_bytes()].concat();
-        let value = format!("{}/{count}", self.number);
-        let (key, value) = (text.as_slice(), value.as_bytes());
+    fn send_random_request(&mut self, count: u64, rng: &mut SmallRng) {
+        let mut pick = |bound: u32| rng.random_range(0..bound);
+        let text_key = [PREFIX, format!("text {}", pick(TEXT_KEYS)).as_bytes()].concat();
+        let counter_key = [PREFIX, format!("counter {}", pick(COUNTER_KEYS)).as_bytes()].concat();
+        let value = format!("{}/{count}", self.id);
+        let (key, value) = (text_key.as_slice(), value.as_bytes());
         let recorder = &self.shared.recorder;
         let operation = match pick(100) {
             0..25 => Operation::Put { key, value },
-            25..50 => Operation::Increment { key: &counter, by: i64::from(1 + pick(9)) },
+            25..50 => Operation::Increment { key: &counter_key, by: i64::from(1 + pick(9)) },
             50..55 => Operation::Delete { key },
-            55..60 => Operation::CompareAndSwap { key, expected: Expected::Absent, value },
+            55..60 => Operation::CompareAndSwap { key, expected: ExpectedState::Absent, value },
             60..65 => {
-                let expected = Expected::Version(u64::from(1 + pick(4)));
+                let expected = ExpectedState::Version(u64::from(1 + pick(4)));
                 Operation::CompareAndSwap { key, expected, value }
             }
-            65..90 => return recorder.get(&mut self.client, self.number, &[key, &counter]),
+            65..90 => return recorder.get(&mut self.client, self.id, &[key, &counter_key]),
             90..95 => {
                 let scan = Scan { prefix: PREFIX, limit: 3, ..Scan::ALL };
-                return recorder.scan(&mut self.client, self.number, scan);
+                return recorder.scan(&mut self.client, self.id, scan);
             }
-            _ => return recorder.get(&mut self.stale, self.number, &[key, &counter]),
+            _ => return recorder.get(&mut self.stale_client, self.id, &[key, &counter_key]),
         };
-        if recorder.change(&mut self.client, self.number, operation) {
+        if recorder.write(&mut self.client, self.id, operation) {
             self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
     }

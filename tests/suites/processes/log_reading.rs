@@ -7,21 +7,21 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use raft_test_cluster::harness::{
-    Cluster, NOTHING_STAYS, Shape, assert_contains, copy, files, flip, number_after, offset_of,
-    wait_until,
+    Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, copy_directory, data_files,
+    find_in_file, flip_file_bit, number_after, wait_until,
 };
 use serde_json::Value;
 
 use crate::archive::Archive;
-use crate::collections::start;
-use crate::gate::{Gate, ask};
+use crate::collections::start_single_node;
+use crate::gate::{Gate, redis_query};
 
-fn objects(lines: &str) -> Vec<Value> {
+fn parse_json_lines(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
 }
 
-fn indexes(lines: &str) -> Vec<u64> {
-    objects(lines).iter().filter_map(|object| object["index"].as_u64()).collect()
+fn parse_indexes(lines: &str) -> Vec<u64> {
+    parse_json_lines(lines).iter().filter_map(|object| object["index"].as_u64()).collect()
 }
 
 fn put(cluster: &Cluster, key_and_value: &str) -> u64 {
@@ -29,7 +29,7 @@ fn put(cluster: &Cluster, key_and_value: &str) -> u64 {
 }
 
 /// Type and data of each line of a listing, without the session.
-fn contents(listing: &str, skipped_columns: usize) -> Vec<String> {
+fn parse_listing(listing: &str, skipped_columns: usize) -> Vec<String> {
     let entries =
         listing.lines().filter(|line| line.starts_with(|first: char| first.is_ascii_digit()));
     let content = |line: &str| {
@@ -39,80 +39,83 @@ fn contents(listing: &str, skipped_columns: usize) -> Vec<String> {
     entries.map(content).collect()
 }
 
-fn listed(cluster: &Cluster, line: &str) -> Vec<String> {
-    contents(&cluster.ctl(&format!("-n 1 log {line}")), 6)
+fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
+    parse_listing(&cluster.ctl(&format!("-n 1 log {line}")), 6)
 }
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
 fn compact(cluster: &Cluster) {
-    let newest = files(cluster, 1, "log", "seg").pop().expect("there is a segment");
+    let newest = data_files(cluster, 1, "log", "seg").pop().expect("there is a segment");
     let value = "x".repeat(1 << 19);
     let mut client = cluster.client();
     wait_until("the compaction", || {
-        client.put_until_done("filler", &value);
+        client.put_until_acked("filler", &value);
         cluster.ctl("snapshot trigger");
         !newest.exists()
     });
 }
 
 #[test]
-fn every_command_names_damage_fails_and_reads_on() {
-    let mut cluster = start();
+fn log_commands_report_corruption_and_continue_reading() {
+    let mut cluster = start_single_node();
     let written: Vec<u64> =
         (0..20).map(|number| put(&cluster, &format!("k{number} value-{number}-"))).collect();
     cluster.node(1).shut_down();
-    copy(&cluster.data_directory(1), &cluster.directory().join("good"));
-    let mut intact = indexes(&cluster.ctl("log dump good --json"));
-    let segment = files(&cluster, 1, "log", "seg").remove(0);
-    flip(&segment, offset_of(&segment, "value-4-"));
+    copy_directory(&cluster.data_directory(1), &cluster.directory().join("good"));
+    let mut intact = parse_indexes(&cluster.ctl("log dump good --json"));
+    let segment = data_files(&cluster, 1, "log", "seg").remove(0);
+    flip_file_bit(&segment, find_in_file(&segment, "value-4-"));
     let (damaged, later) = (written[4], written[15]);
     intact.retain(|index| *index != damaged);
 
-    let data = cluster.data_directory(1).display().to_string();
+    let data_dir = cluster.data_directory(1).display().to_string();
     let run = |line: &str| {
-        let ran = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data)));
-        assert_contains(&ran.errors, &["is damaged", "checksum", &damaged.to_string()]);
-        ran.expect(7)
+        let ran = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data_dir)));
+        assert_contains(&ran.stderr, &["is damaged", "checksum", &damaged.to_string()]);
+        ran.expect_code(7)
     };
     assert!(!run("diff good DIR").contains("equal"));
-    assert_eq!(objects(&run("diff DIR good --json"))[0]["agree"], Value::Null);
-    assert_eq!(indexes(&run("dump DIR --json")), intact);
-    assert_eq!(indexes(&run(&format!("dump {} --json", segment.display()))), intact);
-    assert_eq!(indexes(&run("tail DIR --json")), intact[intact.len() - 10..]);
-    assert_eq!(indexes(&run(&format!("dump DIR --from {later} --to {later} --json"))), [later]);
+    assert_eq!(parse_json_lines(&run("diff DIR good --json"))[0]["agree"], Value::Null);
+    assert_eq!(parse_indexes(&run("dump DIR --json")), intact);
+    assert_eq!(parse_indexes(&run(&format!("dump {} --json", segment.display()))), intact);
+    assert_eq!(parse_indexes(&run("tail DIR --json")), intact[intact.len() - 10..]);
+    assert_eq!(
+        parse_indexes(&run(&format!("dump DIR --from {later} --to {later} --json"))),
+        [later]
+    );
     assert_contains(&run("dump DIR"), &[&format!("\n# entry {damaged}: damaged\n")]);
     assert_contains(&run(&format!("show DIR --full {later}")), &["value-15-"]);
     assert_eq!(run(&format!("show DIR {damaged}")), "");
     assert_eq!(
-        objects(&run("ls DIR --json"))[0]["segments"][0]["last"].as_u64(),
+        parse_json_lines(&run("ls DIR --json"))[0]["segments"][0]["last"].as_u64(),
         intact.last().copied()
     );
-    let [stat] = &objects(&run("stat DIR --json"))[..] else { panic!("it is one object") };
+    let [stat] = &parse_json_lines(&run("stat DIR --json"))[..] else { panic!("it is one object") };
     assert_eq!(stat["types"]["put"]["entries"], 19);
     assert_eq!(stat["error"]["code"], "corrupt");
 
-    let before = cluster.try_ctl(&format!("-n 1 log show {}", written[0]));
-    assert_contains(&before.errors, &["warning: ", "is damaged"]);
-    assert_contains(&before.expect(0), &["value-0-"]);
+    let earlier_entry = cluster.try_ctl(&format!("-n 1 log show {}", written[0]));
+    assert_contains(&earlier_entry.stderr, &["warning: ", "is damaged"]);
+    assert_contains(&earlier_entry.expect_code(0), &["value-0-"]);
 }
 
 #[test]
-fn a_snapshot_is_listed_and_its_damage_is_found_and_mended_as_advised() {
-    let mut cluster = start();
+fn corrupt_snapshot_is_detected_and_repaired_as_advised() {
+    let mut cluster = start_single_node();
     for pair in ["a:1 first", "a:2 second", "b third"] {
         put(&cluster, pair);
     }
     cluster.ctl("snapshot trigger");
     cluster.node(1).shut_down();
-    let snapshot = files(&cluster, 1, "snapshots", "snap").remove(0);
+    let snapshot = data_files(&cluster, 1, "snapshots", "snap").remove(0);
     let show = |options| format!("snapshot show {} {options}", snapshot.display());
     assert_eq!(cluster.ctl(&show("--keys")), "\"a:1\"\n\"a:2\"\n\"b\"\n");
     assert_eq!(cluster.ctl(&show("--prefix b --values")), "\"b\" = \"third\"\n");
 
-    flip(&snapshot, offset_of(&snapshot, "second"));
-    assert_eq!(cluster.try_ctl(&show("--keys")).expect(7), "");
-    let verified = cluster.try_ctl("-n 1 log verify").expect(7);
-    assert_contains(&verified, &["BAD  snapshots/", "snapshot trigger"]);
+    flip_file_bit(&snapshot, find_in_file(&snapshot, "second"));
+    assert_eq!(cluster.try_ctl(&show("--keys")).expect_code(7), "");
+    let report = cluster.try_ctl("-n 1 log verify").expect_code(7);
+    assert_contains(&report, &["BAD  snapshots/", "snapshot trigger"]);
     cluster.start_node(1);
     cluster.ctl("snapshot trigger");
     cluster.ctl("snapshot trigger");
@@ -120,25 +123,25 @@ fn a_snapshot_is_listed_and_its_damage_is_found_and_mended_as_advised() {
 }
 
 #[test]
-fn the_logs_of_two_clusters_are_said_to_be_that() {
-    let (one, other) = (start(), start());
-    let line = format!("-n 1 log diff {}", other.data_directory(1).display());
-    let printed = one.try_ctl(&line).expect(1);
-    assert!(printed.contains("different clusters: ") && !printed.contains("No crash"), "{printed}");
+fn log_diff_detects_different_clusters() {
+    let (first, second) = (start_single_node(), start_single_node());
+    let line = format!("-n 1 log diff {}", second.data_directory(1).display());
+    let output = first.try_ctl(&line).expect_code(1);
+    assert!(output.contains("different clusters: ") && !output.contains("No crash"), "{output}");
 }
 
 #[test]
-fn readers_of_a_running_node_outlast_its_compactions_and_restarts() {
-    let mut cluster = Cluster::start_with(&Shape::LONE, NOTHING_STAYS);
+fn log_readers_survive_compaction_and_restart() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
     let value = "x".repeat(1 << 19);
     let mut client = cluster.client();
     wait_until("several segments", || {
-        client.put_until_done("filler", &value);
-        files(&cluster, 1, "log", "seg").len() > 2
+        client.put_until_acked("filler", &value);
+        data_files(&cluster, 1, "log", "seg").len() > 2
     });
     let last = put(&cluster, "mark before");
-    let mut follower = cluster.start_ctl("-n 1 log tail -f --key mark");
-    follower.wait_for_output("before");
+    let mut tail = cluster.start_ctl("-n 1 log tail -f --key mark");
+    tail.wait_for_output("before");
 
     // As under a pager, it stands still once the pipe is full.
     let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last}"));
@@ -151,22 +154,22 @@ fn readers_of_a_running_node_outlast_its_compactions_and_restarts() {
     assert!(dump.wait().expect("it ends").success());
 
     put(&cluster, "mark between");
-    follower.wait_for_output("between");
+    tail.wait_for_output("between");
     cluster.node(1).kill();
     cluster.start_node(1);
     put(&cluster, "mark after");
-    follower.wait_for_output("after");
-    assert_eq!(contents(&follower.output(), 9), ["\"before\"", "\"between\"", "\"after\""]);
+    tail.wait_for_output("after");
+    assert_eq!(parse_listing(&tail.output(), 9), ["\"before\"", "\"between\"", "\"after\""]);
 }
 
 /// Writes a key, and returns when that began.
 #[track_caller]
-fn assert_gets_true_date(cluster: &Cluster, key: &str) -> SystemTime {
+fn put_and_check_date(cluster: &Cluster, key: &str) -> SystemTime {
     const TOLERANCE: Duration = Duration::from_millis(300);
     let before = SystemTime::now();
     let index = put(cluster, &format!("{key} v"));
     let after = SystemTime::now();
-    let entry = objects(&cluster.ctl(&format!("-n 1 log show {index} --json"))).remove(0);
+    let entry = parse_json_lines(&cluster.ctl(&format!("-n 1 log show {index} --json"))).remove(0);
     let [date, log_time] = ["date", "time"].map(|name| {
         humantime::parse_rfc3339(entry[name].as_str().expect("it has one")).expect("it is one")
     });
@@ -176,59 +179,66 @@ fn assert_gets_true_date(cluster: &Cluster, key: &str) -> SystemTime {
 }
 
 #[test]
-fn dates_are_true_after_an_outage_and_after_compaction() {
+fn dates_are_accurate_after_outage_and_compaction() {
     const OUTAGE: Duration = Duration::from_secs(2);
-    let mut cluster = Cluster::start_with(&Shape::LONE, NOTHING_STAYS);
+    let mut cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
     let archive = Archive::local();
-    let mut archiver = archive.follow(&cluster, "");
-    archive.wait_until_complete(&cluster);
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
     archiver.kill();
     put(&cluster, "early v");
-    wait_until("a checkpoint", || listed(&cluster, "tail --lines 1") == ["point hash here"]);
+    wait_until("a checkpoint", || list_entries(&cluster, "tail --lines 1") == ["point hash here"]);
     cluster.node(1).shut_down();
     thread::sleep(OUTAGE); // pauses a process
     cluster.start_node(1);
-    let restart = humantime::format_rfc3339_millis(assert_gets_true_date(&cluster, "late"));
+    let restart = humantime::format_rfc3339_millis(put_and_check_date(&cluster, "late"));
     assert_eq!(
-        listed(&cluster, &format!("dump --type put --from {restart}")),
+        list_entries(&cluster, &format!("dump --type put --from {restart}")),
         [r#"put "late" = "v""#]
     );
     assert_eq!(
-        listed(&cluster, &format!("dump --type put --to {restart}")),
+        list_entries(&cluster, &format!("dump --type put --to {restart}")),
         [r#"put "early" = "v""#]
     );
-    assert_eq!(listed(&cluster, "dump --type put --since 1h").len(), 2);
-    let mut archiver = archive.follow(&cluster, "");
-    archive.wait_until_complete(&cluster);
+    assert_eq!(list_entries(&cluster, "dump --type put --since 1h").len(), 2);
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
     archiver.kill();
-    let logged = objects(&cluster.ctl("-n 1 log dump --key early --json"));
-    let archived = objects(&archive.run(&cluster, "log --key early --json").expect(0));
+    let logged = parse_json_lines(&cluster.ctl("-n 1 log dump --key early --json"));
+    let archived =
+        parse_json_lines(&archive.run(&cluster, "log --key early --json").expect_code(0));
     assert_eq!(archived[0]["time"], logged[0]["date"]);
     compact(&cluster);
-    assert_gets_true_date(&cluster, "compacted");
+    put_and_check_date(&cluster, "compacted");
 }
 
 #[test]
-fn a_log_below_the_level_of_dates_says_that_it_has_none() {
-    let cluster = Cluster::elected(&Shape { cluster: "MaxFeatureLevel = 10", ..Shape::LONE });
+fn missing_dates_are_reported_at_old_feature_level() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec {
+        extra_settings: "MaxFeatureLevel = 10",
+        ..ClusterSpec::SINGLE_NODE
+    });
     put(&cluster, "k v");
     cluster.ctl("snapshot trigger");
-    assert_contains(&cluster.try_ctl("-n 1 log dump --key k").all(), &["Z~ ", "~ marks log time"]);
+    assert_contains(
+        &cluster.try_ctl("-n 1 log dump --key k").combined(),
+        &["Z~ ", "~ marks log time"],
+    );
     let ran = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
-    assert_contains(&ran.errors, &["some entries have no date"]);
-    let [entry] = &objects(&ran.out)[..] else { panic!("{ran:?}") };
+    assert_contains(&ran.stderr, &["some entries have no date"]);
+    let [entry] = &parse_json_lines(&ran.stdout)[..] else { panic!("{ran:?}") };
     assert_eq!(entry["date"], Value::Null);
 }
 
 #[test]
-fn writes_that_did_not_happen_and_expiries_can_be_seen_in_log_and_archive() {
-    let cluster = start();
+fn failed_writes_and_expiries_appear_in_log_and_archive() {
+    let cluster = start_single_node();
     let archive = Archive::local();
-    let _archiver = archive.follow(&cluster, "");
-    archive.wait_until_complete(&cluster);
+    let _archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
     put(&cluster, "k text");
-    cluster.try_ctl("cas k other new").expect(1);
-    cluster.try_ctl("incr k").expect(2);
+    cluster.try_ctl("cas k other new").expect_code(1);
+    cluster.try_ctl("incr k").expect_code(2);
     let first = put(&cluster, "k 1 --client-id job --seq 1");
     put(&cluster, "k 1 --client-id job --seq 1");
     cluster.ctl("snapshot trigger");
@@ -236,7 +246,7 @@ fn writes_that_did_not_happen_and_expiries_can_be_seen_in_log_and_archive() {
     put(&cluster, "other v");
     cluster.ctl("ttl k 10ms");
     wait_until("the expiry", || cluster.try_ctl("get k").code == 1);
-    archive.wait_until_complete(&cluster);
+    archive.wait_until_caught_up(&cluster);
 
     let repeated = format!(r#"put REPEATS {first}: "k" = "1""#);
     let as_logged = [
@@ -264,25 +274,25 @@ fn writes_that_did_not_happen_and_expiries_can_be_seen_in_log_and_archive() {
         (&format!("--key k --replay --from {last}"), &replayed[5..]),
         ("--type expired --replay", &replayed[7..]),
     ] {
-        assert_eq!(listed(&cluster, &format!("dump {options}")), expected);
+        assert_eq!(list_entries(&cluster, &format!("dump {options}")), expected);
         assert_eq!(
-            contents(&archive.run(&cluster, &format!("log {options}")).expect(0), 2),
+            parse_listing(&archive.run(&cluster, &format!("log {options}")).expect_code(0), 2),
             expected
         );
     }
-    assert_eq!(listed(&cluster, "tail --key k --lines 3"), as_logged[4..]);
-    let entries = objects(&cluster.ctl("-n 1 log dump --type incr --replay --json"));
+    assert_eq!(list_entries(&cluster, "tail --key k --lines 3"), as_logged[4..]);
+    let entries = parse_json_lines(&cluster.ctl("-n 1 log dump --type incr --replay --json"));
     assert_eq!([&entries[0]["result"], &entries[0]["reason"]], ["refused", "not_a_number"]);
     assert_eq!(entries[1]["changes"][0]["value"], "2");
 
     cluster.ctl("session close job");
-    cluster.try_ctl("put late v --client-id job --seq 2").expect(5);
-    assert_eq!(listed(&cluster, "dump --key late"), [r#"put? "late" = "v""#]);
+    cluster.try_ctl("put late v --client-id job --seq 2").expect_code(5);
+    assert_eq!(list_entries(&cluster, "dump --key late"), [r#"put? "late" = "v""#]);
 }
 
 #[test]
-fn users_and_prefixes_are_shown_filtered_and_summed_up() {
-    let cluster = start();
+fn log_displays_filters_and_aggregates_users_and_prefixes() {
+    let cluster = start_single_node();
     cluster.ctl("role set root --admin");
     for user in ["ann", "bob"] {
         cluster.ctl(&format!("user add {user} --role root"));
@@ -293,9 +303,12 @@ fn users_and_prefixes_are_shown_filtered_and_summed_up() {
     put(&cluster, "user:1 a --token-file ann");
     put(&cluster, "user:2 b --token-file bob");
     put(&cluster, "job/1 c --token-file bob");
-    assert_eq!(listed(&cluster, "dump --key user:1"), [r#"put ann: "user:1" = "a""#]);
-    assert_eq!(listed(&cluster, "dump --prefix user: --user bob"), [r#"put bob: "user:2" = "b""#]);
-    let stat = objects(&cluster.ctl("-n 1 log stat --type put --json")).remove(0);
+    assert_eq!(list_entries(&cluster, "dump --key user:1"), [r#"put ann: "user:1" = "a""#]);
+    assert_eq!(
+        list_entries(&cluster, "dump --prefix user: --user bob"),
+        [r#"put bob: "user:2" = "b""#]
+    );
+    let stat = parse_json_lines(&cluster.ctl("-n 1 log stat --type put --json")).remove(0);
     assert_eq!([&stat["users"]["ann"]["entries"], &stat["users"]["bob"]["entries"]], [1, 2]);
     let prefixes = serde_json::json!([
         { "prefix": "user:", "writes": 2, "bytes": 14 },
@@ -305,8 +318,8 @@ fn users_and_prefixes_are_shown_filtered_and_summed_up() {
 }
 
 #[test]
-fn commands_of_redis_read_in_its_own_words() {
-    let cluster = start();
+fn redis_writes_are_displayed_as_redis_commands() {
+    let cluster = start_single_node();
     let gate = Gate::start_with(&cluster, &["--allow-flush"]);
     let mut client = gate.connect();
     let commands = [
@@ -323,21 +336,23 @@ fn commands_of_redis_read_in_its_own_words() {
         ("XDEL c:x 5-1", "XDEL c:x 5-1"),
     ];
     for (command, _) in commands {
-        ask::<redis::Value>(&mut client, command).expect("it succeeds");
+        redis_query::<redis::Value>(&mut client, command).expect("it succeeds");
     }
     assert_eq!(
-        listed(&cluster, "dump --prefix c:"),
+        list_entries(&cluster, "dump --prefix c:"),
         commands.map(|(_, text)| format!("exec {text}"))
     );
 
     let pairs: Vec<String> = (0..9000).map(|number| format!("k{number:04} v")).collect();
-    ask::<()>(&mut client, &format!("MSET {}", pairs.join(" "))).expect("it succeeds");
-    ask::<()>(&mut client, "FLUSHALL").expect("it succeeds");
-    let [flush] = &listed(&cluster, "dump --type flush")[..] else { panic!("it is one line") };
+    redis_query::<()>(&mut client, &format!("MSET {}", pairs.join(" "))).expect("it succeeds");
+    redis_query::<()>(&mut client, "FLUSHALL").expect("it succeeds");
+    let [flush] = &list_entries(&cluster, "dump --type flush")[..] else {
+        panic!("it is one line")
+    };
     assert_contains(
         flush,
         &[r#"exec FLUSHALL/FLUSHDB 9,005 keys, "c:h" to "k8999", up to entry "#],
     );
     let history = [r#"exec put "k5000" "v""#, r#"exec FLUSHALL/FLUSHDB "k5000""#];
-    assert_eq!(listed(&cluster, "dump --key k5000"), history);
+    assert_eq!(list_entries(&cluster, "dump --key k5000"), history);
 }

@@ -3,34 +3,34 @@
 use std::fs;
 use std::process::Command;
 
-use raft_test_cluster::harness::{assert_contains, in_project, number_after, run, tool};
+use raft_test_cluster::harness::{assert_contains, binary_path, number_after, repo_path, run};
 
 /// The bounds that a run of seconds may miss: times, and growth before it has levelled off.
-const MAY_BE_MISSED: [&str; 3] = ["longest wait", "start until", "its growth"];
+const OPTIONAL_BOUNDS: [&str; 3] = ["longest wait", "start until", "its growth"];
 
 #[test]
 #[ignore = "needs python3"]
-fn the_long_run_restarts_each_node_three_times_and_plots_what_it_has_measured() {
-    let gate = tool("raft-gate");
+fn long_run_restarts_each_node_three_times_and_plots_results() {
+    let gate = binary_path("raft-gate");
     let directory = tempfile::tempdir().unwrap();
     let plot = directory.path().join("plot.svg");
     let mut command = Command::new("python3");
-    command.arg(in_project("tools/compare/long_run.py"));
+    command.arg(repo_path("tools/compare/long_run.py"));
     command.args(["--gib", "0.005", "--minutes", "0.1", "--no-limit"]);
     command.arg("--programs").arg(gate.parent().unwrap());
     command.arg("--directory").arg(directory.path());
     command.arg("--plot").arg(&plot);
     let ran = run(&mut command);
-    let output = ran.all();
+    let output = ran.combined();
 
     assert_contains(&output, &["start until ready"]);
     assert_eq!(number_after(&output, "failed requests"), 0, "{output}");
     let missed: Vec<&str> = output.lines().filter(|line| line.ends_with("MISSED")).collect();
     for line in &missed {
-        assert!(MAY_BE_MISSED.iter().any(|bound| line.starts_with(bound)), "{output}");
+        assert!(OPTIONAL_BOUNDS.iter().any(|bound| line.starts_with(bound)), "{output}");
     }
     assert_eq!(ran.code, i32::from(!missed.is_empty()), "{output}");
-    assert_eq!(ran.errors, "");
+    assert_eq!(ran.stderr, "");
     for node in 1..=3 {
         assert_eq!(output.matches(&format!("node {node} restarted")).count(), 3, "{output}");
     }

@@ -3,26 +3,26 @@
 use std::fs;
 use std::path::Path;
 
-use raft_test_cluster::harness::{Cluster, Shape, copy, files};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, data_files};
 
 /// Changes the data directory of a node that runs. The node must then stop, and name this file.
 #[track_caller]
-fn assert_stops(file: &str, change: impl FnOnce(&Cluster, &Path)) {
-    let mut cluster = Cluster::start(&Shape::LONE);
-    cluster.client().put_until_done("greeting", "hello");
+fn assert_exits_after(file: &str, modify: impl FnOnce(&Cluster, &Path)) {
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    cluster.client().put_until_acked("greeting", "hello");
     // The node learns of its first segment at its start, or else within a second.
     cluster.node(1).shut_down();
     cluster.start_node(1);
-    cluster.client().put_until_done("greeting", "hello again");
+    cluster.client().put_until_acked("greeting", "hello again");
     let directory = cluster.data_directory(1);
-    change(&cluster, &directory);
+    modify(&cluster, &directory);
     let reason = format!("{} was deleted, moved or replaced", directory.join(file).display());
-    cluster.node(1).ends_with(6, &[&reason]);
+    cluster.node(1).expect_exit(6, &[&reason]);
 }
 
 #[test]
-fn a_node_stops_when_its_directory_is_deleted() {
-    assert_stops("LOCK", |cluster, directory| {
+fn node_exits_when_its_directory_is_deleted() {
+    assert_exits_after("LOCK", |cluster, directory| {
         // In one step, so that the node can't see a part of the deletion.
         let trash = cluster.directory().join("trash");
         fs::rename(directory, &trash).expect("it can be moved");
@@ -31,19 +31,19 @@ fn a_node_stops_when_its_directory_is_deleted() {
 }
 
 #[test]
-fn a_node_stops_when_its_directory_is_replaced_by_a_copy() {
-    assert_stops("LOCK", |cluster, directory| {
+fn node_exits_when_its_directory_is_replaced_by_copy() {
+    assert_exits_after("LOCK", |cluster, directory| {
         let backup = cluster.directory().join("backup");
-        copy(directory, &backup);
+        copy_directory(directory, &backup);
         fs::rename(directory, cluster.directory().join("old")).expect("it can be moved");
         fs::rename(backup, directory).expect("it can be moved");
     });
 }
 
 #[test]
-fn a_node_stops_when_its_log_is_deleted() {
-    assert_stops("log", |cluster, _| {
-        for segment in files(cluster, 1, "log", "seg") {
+fn node_exits_when_its_log_is_deleted() {
+    assert_exits_after("log", |cluster, _| {
+        for segment in data_files(cluster, 1, "log", "seg") {
             fs::remove_file(segment).expect("it is there");
         }
     });

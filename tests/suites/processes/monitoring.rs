@@ -6,42 +6,42 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use raft_test_cluster::harness::{
-    Cluster, PATIENCE, Shape, in_project, label, wait_for, wait_until,
+    Cluster, ClusterSpec, WAIT_TIMEOUT, node_label, repo_path, wait_for, wait_until,
 };
 
-use crate::auto_join::{AUTOMATIC, lose_directory};
+use crate::auto_join::{AUTO_JOIN, kill_and_wipe};
 
 /// A cluster whose nodes answer HTTP.
-struct Monitored {
+struct MonitoredCluster {
     cluster: Cluster,
-    ports: Vec<u16>,
+    http_ports: Vec<u16>,
 }
 
-impl Monitored {
-    fn start(nodes: u16) -> Monitored {
+impl MonitoredCluster {
+    fn start(nodes: u16) -> MonitoredCluster {
         // What a node has counted is compared with what it did as the leader.
-        Monitored::start_shaped(&Shape { nodes, ..Shape::STEADY })
+        MonitoredCluster::start_with(&ClusterSpec { nodes, ..ClusterSpec::STABLE_LEADER })
     }
 
-    fn start_shaped(shape: &Shape) -> Monitored {
+    fn start_with(shape: &ClusterSpec) -> MonitoredCluster {
         let cluster = Cluster::new(shape);
-        let ports: Vec<u16> = cluster.ids().map(|_| cluster.another_port()).collect();
-        let mut monitored = Monitored { ports, cluster };
+        let http_ports: Vec<u16> = cluster.ids().map(|_| cluster.allocate_port()).collect();
+        let mut monitored = MonitoredCluster { http_ports, cluster };
         monitored.cluster.ids().for_each(|id| monitored.start_node(id));
         monitored
     }
 
     fn start_node(&mut self, id: u16) {
         let (host, _) = self.cluster.address(id);
-        let (label, port) = (label(id), self.ports[usize::from(id) - 1]);
+        let (label, port) = (node_label(id), self.http_ports[usize::from(id) - 1]);
         self.cluster.start_node_with(id, &["--set", &format!("Node.{label}.Http={host}:{port}")]);
     }
 
     /// The status code and the body. `None` if the node doesn't listen yet.
     fn get(&self, id: u16, target: &str) -> Option<(u16, String)> {
         let (host, _) = self.cluster.address(id);
-        let mut stream = TcpStream::connect((host, self.ports[usize::from(id) - 1])).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+        let mut stream = TcpStream::connect((host, self.http_ports[usize::from(id) - 1])).ok()?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");
         write!(stream, "GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n").expect("it is sent");
         let mut response = String::new();
         stream.read_to_string(&mut response).expect("the node answers");
@@ -51,7 +51,7 @@ impl Monitored {
     }
 
     #[track_caller]
-    fn page(&self, id: u16, target: &str) -> String {
+    fn get_ok(&self, id: u16, target: &str) -> String {
         let (status, body) = self.get(id, target).expect("the node listens");
         assert_eq!(status, 200, "{body}");
         body
@@ -67,14 +67,14 @@ impl Monitored {
 
 /// The value of a sample on a page of metrics.
 #[track_caller]
-fn value(page: &str, sample: &str) -> f64 {
+fn sample_value(page: &str, sample: &str) -> f64 {
     let found = page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '));
     found.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {sample}\n{page}"))
 }
 
 #[test]
-fn a_node_is_ready_only_with_a_leader_and_says_why_it_is_not() {
-    let mut monitored = Monitored::start(3);
+fn readiness_requires_leader_and_reports_reason() {
+    let mut monitored = MonitoredCluster::start(3);
     (1..=3).for_each(|id| monitored.wait_until_ready(id));
     let leader = monitored.cluster.wait_for_leader();
     for id in (1..=3).filter(|id| *id != leader) {
@@ -85,31 +85,31 @@ fn a_node_is_ready_only_with_a_leader_and_says_why_it_is_not() {
         (status == 503).then_some(reason)
     });
     assert_eq!(reason, "not ready: the node knows no leader\n");
-    monitored.page(leader, "/livez");
-    let page = monitored.page(leader, "/metrics?names=etcd");
-    assert_eq!(value(&page, "etcd_server_has_leader"), 0.0);
+    monitored.get_ok(leader, "/livez");
+    let page = monitored.get_ok(leader, "/metrics?names=etcd");
+    assert_eq!(sample_value(&page, "etcd_server_has_leader"), 0.0);
 }
 
 #[test]
-fn a_node_that_waits_for_others_is_alive_and_not_ready() {
-    let cluster = Cluster::new(&Shape::default());
-    let ports = vec![cluster.another_port()];
-    let mut monitored = Monitored { ports, cluster };
+fn node_waiting_for_bootstrap_is_live_but_not_ready() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let http_ports = vec![cluster.allocate_port()];
+    let mut monitored = MonitoredCluster { http_ports, cluster };
     monitored.start_node(1);
     let (status, reason) = wait_for("the node to have read its data", || {
         monitored.get(1, "/readyz").filter(|(_, reason)| !reason.contains("reads its data"))
     });
     assert_eq!(status, 503);
     assert!(reason.starts_with("not ready: the cluster waits for node 2 ("), "{reason}");
-    monitored.page(1, "/livez");
-    assert_eq!(value(&monitored.page(1, "/metrics"), "raft_up{node=\"1\"}"), 1.0);
+    monitored.get_ok(1, "/livez");
+    assert_eq!(sample_value(&monitored.get_ok(1, "/metrics"), "raft_up{node=\"1\"}"), 1.0);
 }
 
 #[test]
-fn a_restarted_node_shows_its_replay_until_it_is_ready() {
-    let mut monitored = Monitored::start(3);
-    monitored.cluster.client().put_until_done("key", "value");
-    monitored.cluster.wait_until_all_have_caught_up();
+fn restarted_node_reports_replay_progress_until_ready() {
+    let mut monitored = MonitoredCluster::start(3);
+    monitored.cluster.client().put_until_acked("key", "value");
+    monitored.cluster.wait_for_convergence();
     for id in 1..=3 {
         monitored.cluster.node(id).kill();
     }
@@ -123,51 +123,57 @@ fn a_restarted_node_shows_its_replay_until_it_is_ready() {
     });
     monitored.start_node(2);
     monitored.wait_until_ready(1);
-    assert_eq!(monitored.page(1, "/livez"), "the node works\n");
+    assert_eq!(monitored.get_ok(1, "/livez"), "the node works\n");
 }
 
 #[test]
-fn a_node_serves_clients_without_http_if_that_port_is_in_use() {
-    let cluster = Cluster::new(&Shape::LONE);
-    let ports = vec![cluster.another_port()];
-    let _other = TcpListener::bind((cluster.address(1).0, ports[0])).expect("the port is free");
-    let mut monitored = Monitored { ports, cluster };
+fn node_serves_clients_if_http_port_is_in_use() {
+    let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let http_ports = vec![cluster.allocate_port()];
+    let _listener =
+        TcpListener::bind((cluster.address(1).0, http_ports[0])).expect("the port is free");
+    let mut monitored = MonitoredCluster { http_ports, cluster };
     monitored.start_node(1);
     monitored.cluster.node(1).wait_for_output("http_off");
-    monitored.cluster.client().put_until_done("key", "value");
+    monitored.cluster.client().put_until_acked("key", "value");
 }
 
 #[test]
-fn a_node_has_the_metrics_of_raft_ctl_and_those_that_only_it_knows() {
-    let monitored = Monitored::start(3);
+fn http_metrics_are_superset_of_ctl_metrics() {
+    let monitored = MonitoredCluster::start(3);
     (1..=3).for_each(|id| monitored.wait_until_ready(id));
     let leader = monitored.cluster.wait_for_leader();
     let mut client = monitored.cluster.client();
-    (0..20).for_each(|n| client.put_until_done(&format!("key{n}"), "value"));
+    (0..20).for_each(|n| client.put_until_acked(&format!("key{n}"), "value"));
     // A sample may appear at any time, so the page comes second.
-    let told = monitored.cluster.ctl(&format!("-n {leader} metrics"));
-    let page = monitored.page(leader, "/metrics");
+    let ctl_metrics = monitored.cluster.ctl(&format!("-n {leader} metrics"));
+    let page = monitored.get_ok(leader, "/metrics");
     let mut compared = 0;
-    for line in told.lines().filter(|line| !line.starts_with("raft_problem")) {
+    for line in ctl_metrics.lines().filter(|line| !line.starts_with("raft_problem")) {
         let sample = line.rsplit_once(' ').expect("a value").0;
         assert!(page.lines().any(|other| other.starts_with(sample)), "{line}\n{page}");
         compared += usize::from(!line.starts_with('#'));
     }
-    assert!(compared > 20, "{told}");
-    assert_eq!(value(&page, &format!("raft_keys{{node=\"{leader}\"}}")), 20.0);
+    assert!(compared > 20, "{ctl_metrics}");
+    assert_eq!(sample_value(&page, &format!("raft_keys{{node=\"{leader}\"}}")), 20.0);
 
-    let own = format!("node=\"{leader}\"");
-    let writes = format!("raft_request_duration_seconds_count{{kind=\"write\",{own}}}");
-    assert!(value(&page, &writes) >= 20.0);
-    assert!(value(&page, &format!("raft_commit_duration_seconds_count{{{own}}}")) >= 20.0);
-    assert!(value(&page, &format!("raft_sync_duration_seconds_sum{{{own}}}")) > 0.0);
-    assert!(value(&page, &format!("process_resident_memory_bytes{{{own}}}")) > 1e6);
+    let node_label = format!("node=\"{leader}\"");
+    let writes = format!("raft_request_duration_seconds_count{{kind=\"write\",{node_label}}}");
+    assert!(sample_value(&page, &writes) >= 20.0);
+    assert!(
+        sample_value(&page, &format!("raft_commit_duration_seconds_count{{{node_label}}}")) >= 20.0
+    );
+    assert!(sample_value(&page, &format!("raft_sync_duration_seconds_sum{{{node_label}}}")) > 0.0);
+    assert!(sample_value(&page, &format!("process_resident_memory_bytes{{{node_label}}}")) > 1e6);
     let other = leader % 3 + 1;
-    let round_trips = format!("raft_heartbeat_round_trip_seconds_count{{{own},to=\"{other}\"}}");
+    let round_trips =
+        format!("raft_heartbeat_round_trip_seconds_count{{{node_label},to=\"{other}\"}}");
     // While clients write, a node may need no heartbeats.
-    wait_until("a heartbeat", || value(&monitored.page(leader, "/metrics"), &round_trips) > 0.0);
+    wait_until("a heartbeat", || {
+        sample_value(&monitored.get_ok(leader, "/metrics"), &round_trips) > 0.0
+    });
 
-    let page = monitored.page(leader, "/metrics?names=etcd");
+    let page = monitored.get_ok(leader, "/metrics?names=etcd");
     for name in [
         "etcd_server_has_leader",
         "etcd_server_leader_changes_seen_total",
@@ -176,18 +182,18 @@ fn a_node_has_the_metrics_of_raft_ctl_and_those_that_only_it_knows() {
         "etcd_disk_wal_fsync_duration_seconds_count",
         "process_resident_memory_bytes",
     ] {
-        value(&page, name);
+        sample_value(&page, name);
     }
     for name in
         ["etcd_network_peer_round_trip_time_seconds_count", "etcd_network_peer_sent_failures_total"]
     {
-        value(&page, &format!("{name}{{To=\"{other}\"}}"));
+        sample_value(&page, &format!("{name}{{To=\"{other}\"}}"));
     }
 }
 
 /// The metrics that a text names, without the suffixes of histograms.
-fn metrics_in(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+fn metric_names(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let metrics = words.filter(|word| word.starts_with("raft_") || word.starts_with("process_"));
     metrics
         .map(|word| {
@@ -198,54 +204,56 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn the_rules_and_the_dashboard_use_only_metrics_that_a_node_has() {
-    let monitored = Monitored::start(1);
+fn rules_and_dashboard_use_only_exported_metrics() {
+    let monitored = MonitoredCluster::start(1);
     monitored.wait_until_ready(1);
-    let page = monitored.page(1, "/metrics");
-    let described = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    let described: BTreeSet<&str> = described.collect();
-    let folder = in_project("tools/monitoring");
+    let page = monitored.get_ok(1, "/metrics");
+    let exported = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    let exported: BTreeSet<&str> = exported.collect();
+    let directory = repo_path("tools/monitoring");
     for file in ["raft.rules.yml", "dashboard.json"] {
-        let text = fs::read_to_string(folder.join(file)).expect("the file is there");
-        let used = metrics_in(&text);
+        let text = fs::read_to_string(directory.join(file)).expect("the file is there");
+        let used = metric_names(&text);
         assert!(used.len() > 5, "{file}: {used:?}");
         // gate/health.rs checks the one of gates.
-        let unknown = used.difference(&described).filter(|name| **name != "raft_gate_writable");
+        let unknown = used.difference(&exported).filter(|name| **name != "raft_gate_writable");
         let unknown: Vec<&&str> = unknown.collect();
         assert!(unknown.is_empty(), "{file}: {unknown:?}");
     }
 }
 
 #[test]
-fn a_node_that_has_joined_by_itself_says_so_and_is_ready_only_once_it_votes() {
+fn auto_joined_node_exports_metric_and_is_ready_only_as_voter() {
     const SAMPLE: &str = "raft_auto_join_timestamp_seconds{kind=";
-    let mut nodes = Monitored::start_shaped(&AUTOMATIC);
-    nodes.cluster.ids().for_each(|id| nodes.wait_until_ready(id));
-    assert!(nodes.page(3, "/metrics").contains(&format!("{SAMPLE}\"formed\"")));
+    let mut monitored = MonitoredCluster::start_with(&AUTO_JOIN);
+    monitored.cluster.ids().for_each(|id| monitored.wait_until_ready(id));
+    assert!(monitored.get_ok(3, "/metrics").contains(&format!("{SAMPLE}\"formed\"")));
 
-    lose_directory(&mut nodes.cluster, 3);
-    nodes.start_node(3);
-    nodes.wait_until_ready(3);
+    kill_and_wipe(&mut monitored.cluster, 3);
+    monitored.start_node(3);
+    monitored.wait_until_ready(3);
     // A rollout may now stop the next node.
-    nodes.cluster.node(1).kill();
-    nodes.cluster.client().put_until_done("with", "node 3");
-    assert!(nodes.page(3, "/metrics").contains(&format!("{SAMPLE}\"joined\"")));
+    monitored.cluster.node(1).kill();
+    monitored.cluster.client().put_until_acked("with", "node 3");
+    assert!(monitored.get_ok(3, "/metrics").contains(&format!("{SAMPLE}\"joined\"")));
 
-    nodes.cluster.node(3).kill();
-    nodes.start_node(3);
-    nodes.wait_until_ready(3);
-    assert!(!nodes.page(3, "/metrics").contains(SAMPLE));
+    monitored.cluster.node(3).kill();
+    monitored.start_node(3);
+    monitored.wait_until_ready(3);
+    assert!(!monitored.get_ok(3, "/metrics").contains(SAMPLE));
 }
 
 #[test]
-fn a_held_feature_level_and_folders_that_are_set_aside_have_metrics() {
-    let monitored =
-        Monitored::start_shaped(&Shape { cluster: "MaxFeatureLevel = 7", ..Shape::LONE });
+fn max_feature_level_and_quarantined_directories_have_metrics() {
+    let monitored = MonitoredCluster::start_with(&ClusterSpec {
+        extra_settings: "MaxFeatureLevel = 7",
+        ..ClusterSpec::SINGLE_NODE
+    });
     monitored.wait_until_ready(1);
-    let read = |sample| value(&monitored.page(1, "/metrics"), sample);
+    let read = |sample| sample_value(&monitored.get_ok(1, "/metrics"), sample);
     let entries = r#"raft_set_aside_folders{kind="entries",node="1"}"#;
     assert_eq!([read(r#"raft_max_feature_level{node="1"}"#), read(entries)], [7.0, 0.0]);
-    let folder = monitored.cluster.data_directory(1).join("set-aside/entries-from-5-boot-1");
-    std::fs::create_dir_all(folder).unwrap();
+    let directory = monitored.cluster.data_directory(1).join("set-aside/entries-from-5-boot-1");
+    std::fs::create_dir_all(directory).unwrap();
     wait_for("the folder to be counted", || (read(entries) == 1.0).then_some(()));
 }

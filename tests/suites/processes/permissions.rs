@@ -4,18 +4,18 @@ use std::fs;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_client::{Access, Client, Failure};
+use raft_client::{Client, ClientAuth, ClientError};
 use raft_state::kv;
 use raft_state::kv::{Action, Operation, PermissionChange, TransactionBuilder};
-use raft_test_cluster::harness::{Cluster, Shape, assert_contains, raw};
-use raft_wire::{Authentication, RefusalCode, ReplyBody, RequestBody, TOKEN};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, raw};
+use raft_wire::{AUTH_TOKEN, Authentication, RejectionCode, ReplyBody, RequestBody};
 
-use crate::gate::{Gate, ask};
+use crate::gate::{Gate, redis_query};
 
 /// A client that sends this token.
 fn connect(cluster: &Cluster, token: &str) -> raw::Client {
-    let authentication = Authentication { method: TOKEN, proof: token.into() };
-    let hello = raw::changed_hello(|hello| hello.authentication = authentication);
+    let authentication = Authentication { method: AUTH_TOKEN, proof: token.into() };
+    let hello = raw::client_hello_with(|hello| hello.authentication = authentication);
     raw::Client::connect(cluster, 1, &hello)
 }
 
@@ -23,7 +23,7 @@ fn write(client: &mut raw::Client, encode: impl FnOnce(&mut BytesMut)) -> ReplyB
     let mut command = BytesMut::new();
     encode(&mut command);
     client.send(RequestBody::Write(command.freeze()));
-    client.reply().body
+    client.read_reply().body
 }
 
 fn put(client: &mut raw::Client, key: &str) -> ReplyBody {
@@ -33,42 +33,42 @@ fn put(client: &mut raw::Client, key: &str) -> ReplyBody {
 
 /// Runs `raft-ctl`, which must be denied. Returns what it prints.
 #[track_caller]
-fn denied(cluster: &Cluster, line: &str) -> String {
+fn assert_denied(cluster: &Cluster, line: &str) -> String {
     let ran = cluster.try_ctl(line);
     assert_eq!(ran.code, 6, "{line}: {ran:?}");
-    ran.all()
+    ran.combined()
 }
 
 #[test]
-fn once_permissions_are_on_a_client_needs_a_token_and_a_role() {
-    let mut cluster = Cluster::start(&Shape::LONE);
+fn enabled_permissions_require_token_and_role() {
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     cluster.ctl("role set root --admin");
     cluster.ctl("role set billing --write billing/");
     cluster.ctl("user add ann --role root");
     cluster.ctl("user add bot --role billing");
-    let ann = cluster.ctl("user token ann").trim_end().to_owned();
+    let ann_token = cluster.ctl("user token ann").trim_end().to_owned();
     let bot = cluster.ctl("user token bot").trim_end().to_owned();
-    let refused = denied(&cluster, "user enable ann");
-    assert!(refused.contains("the client hasn't shown that it is user ann"), "{refused}");
+    let rejection = assert_denied(&cluster, "user enable ann");
+    assert!(rejection.contains("the client hasn't shown that it is user ann"), "{rejection}");
     cluster.ctl("put key by-everybody");
 
     let enable = PermissionChange::Enable { by: "ann" };
-    let enabled = write(&mut connect(&cluster, &ann), |out| enable.encode(out));
-    assert!(matches!(enabled, ReplyBody::Done { .. }), "{enabled:?}");
+    let reply = write(&mut connect(&cluster, &ann_token), |out| enable.encode(out));
+    assert!(matches!(reply, ReplyBody::Done { .. }), "{reply:?}");
 
-    let refused = denied(&cluster, "put key v --json");
-    assert!(refused.contains("\"code\":\"permission_denied\""), "{refused}");
-    denied(&cluster, "get key");
-    denied(&cluster, "user disable");
+    let rejection = assert_denied(&cluster, "put key v --json");
+    assert!(rejection.contains("\"code\":\"permission_denied\""), "{rejection}");
+    assert_denied(&cluster, "get key");
+    assert_denied(&cluster, "user disable");
     cluster.ctl("status");
-    let refused = format!("{:?}", put(&mut connect(&cluster, "guessed"), "billing/1"));
-    assert!(refused.contains("no user has this token"), "{refused}");
+    let rejection = format!("{:?}", put(&mut connect(&cluster, "guessed"), "billing/1"));
+    assert!(rejection.contains("no user has this token"), "{rejection}");
 
     let mut bot = connect(&cluster, &bot);
     assert!(matches!(put(&mut bot, "billing/1"), ReplyBody::Done { .. }));
-    let refused = put(&mut bot, "key");
-    let ReplyBody::Refused { code: RefusalCode::Unsupported, text, .. } = &refused else {
-        panic!("{refused:?}");
+    let rejection = put(&mut bot, "key");
+    let ReplyBody::Refused { code: RejectionCode::Unsupported, text, .. } = &rejection else {
+        panic!("{rejection:?}");
     };
     assert_eq!(
         text,
@@ -83,18 +83,20 @@ fn once_permissions_are_on_a_client_needs_a_token_and_a_role() {
     cluster.node(1).wait_for_output("permissions_ignored");
     cluster.ctl("user disable");
     let output = cluster.node(1).output();
-    assert!(!output.contains(&ann), "a token is in the log");
+    assert!(!output.contains(&ann_token), "a token is in the log");
     cluster.node(1).kill();
     cluster.start_node(1);
     cluster.ctl("put key v");
 }
 
 #[test]
-fn every_node_accepts_a_new_token_at_once() {
-    let mut cluster =
-        Cluster::secured(&Shape { election_timeout: "5s", ..Shape::USUAL }, "require");
+fn every_node_accepts_new_token_immediately() {
+    let mut cluster = Cluster::with_tls(
+        &ClusterSpec { election_timeout: "5s", ..ClusterSpec::DEFAULT },
+        "require",
+    );
     // Followers learn of a change with the next heartbeat.
-    cluster.reconfigure("HeartbeatInterval = 50ms", "HeartbeatInterval = 1s");
+    cluster.replace_in_config("HeartbeatInterval = 50ms", "HeartbeatInterval = 1s");
     cluster.start_all();
     cluster.ctl("role set root --admin");
     cluster.ctl("user add ann --role root");
@@ -106,59 +108,62 @@ fn every_node_accepts_a_new_token_at_once() {
 }
 
 #[test]
-fn with_tls_a_client_is_the_user_of_its_certificate_or_of_its_token() {
-    let mut cluster = Cluster::secured(&Shape::LONE, "require");
+fn tls_client_is_identified_by_certificate_or_token() {
+    let mut cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     cluster.ctl("tls issue user-bob");
     cluster.start_all();
     cluster.ctl("role set root --admin");
     cluster.ctl("role set billing --write billing/");
-    let nobody = cluster.try_ctl("user whoami");
+    let whoami = cluster.try_ctl("user whoami");
     assert!(
-        nobody.code == 0 && nobody.all().contains("your certificate names admin"),
-        "{nobody:?}"
+        whoami.code == 0 && whoami.combined().contains("your certificate names admin"),
+        "{whoami:?}"
     );
     cluster.ctl("user add admin --role root");
     // raft-ctl has the certificate of the user admin.
     cluster.ctl("user enable admin");
     cluster.ctl("put key v");
 
-    let refused = denied(&cluster, "--cert tls/user-bob.pem put billing/1 v");
-    assert_contains(&refused, &["a client that isn't a user"]);
+    let rejection = assert_denied(&cluster, "--cert tls/user-bob.pem put billing/1 v");
+    assert_contains(&rejection, &["a client that isn't a user"]);
     cluster.ctl("user add bob --role billing");
     let token = cluster.ctl("user token bob");
     fs::write(cluster.directory().join("token"), token).expect("a file can be written");
-    for by in ["--cert tls/user-bob.pem", "--token-file token"] {
-        cluster.ctl(&format!("{by} put billing/1 v"));
-        assert_contains(&denied(&cluster, &format!("{by} put key v")), &["user bob may not write"]);
+    for credentials in ["--cert tls/user-bob.pem", "--token-file token"] {
+        cluster.ctl(&format!("{credentials} put billing/1 v"));
+        assert_contains(
+            &assert_denied(&cluster, &format!("{credentials} put key v")),
+            &["user bob may not write"],
+        );
     }
 }
 
 /// Turns permissions on at a node. Returns the tokens of these users, each of whom may read and write
 /// the keys that begin with its name and a slash.
-fn enable<const N: usize>(cluster: &Cluster, names: [&str; N]) -> [String; N] {
+fn enable_permissions<const N: usize>(cluster: &Cluster, names: [&str; N]) -> [String; N] {
     let ctl = |line: String| cluster.ctl(&line).trim_end().to_owned();
-    let user = |name: &str, rights: &str| {
-        ctl(format!("role set {name} {rights}"));
+    let add_user = |name: &str, role_flags: &str| {
+        ctl(format!("role set {name} {role_flags}"));
         ctl(format!("user add {name} --role {name}"));
         ctl(format!("user token {name}"))
     };
-    let tokens = names.map(|name| user(name, &format!("--read {name}/ --write {name}/")));
+    let tokens = names.map(|name| add_user(name, &format!("--read {name}/ --write {name}/")));
     let file = cluster.directory().join("token");
-    fs::write(&file, user("root", "--admin")).expect("a file can be written");
+    fs::write(&file, add_user("root", "--admin")).expect("a file can be written");
     cluster.ctl("user enable root --token-file token");
     tokens
 }
 
 #[test]
-fn no_user_gets_the_answers_or_takes_the_numbers_of_another_through_the_gate() {
-    let cluster = Cluster::start(&Shape::LONE);
-    let tokens = enable(&cluster, ["billing", "guest"]);
+fn gate_user_cannot_use_session_of_another_user() {
+    let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    let tokens = enable_permissions(&cluster, ["billing", "guest"]);
     let gate = Gate::start(&cluster);
     let [mut billing, mut guest] = tokens.map(|token| {
         let mut connection = gate.connect();
         redis::cmd("AUTH").arg(token).exec(&mut connection).expect("it is a token");
-        move |words: &str| {
-            let reply = ask::<i64>(&mut connection, words);
+        move |command: &str| {
+            let reply = redis_query::<i64>(&mut connection, command);
             reply.map_err(|error| error.code().unwrap_or_default().to_owned())
         }
     });
@@ -180,28 +185,34 @@ fn no_user_gets_the_answers_or_takes_the_numbers_of_another_through_the_gate() {
 }
 
 #[test]
-fn no_user_blocks_keeps_or_ends_the_lease_of_another() {
-    let cluster = Cluster::start(&Shape::LONE);
-    let [mut billing, mut guest] = enable(&cluster, ["billing", "guest"]).map(|token| {
-        let access = Access::new().token(token.as_bytes()).expect("it is a token");
-        Client::with(cluster.patient().with(&access))
-    });
+fn user_cannot_use_renew_or_revoke_lease_of_another_user() {
+    let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    let [mut billing, mut guest] =
+        enable_permissions(&cluster, ["billing", "guest"]).map(|token| {
+            let auth = ClientAuth::new().token(token.as_bytes()).expect("it is a token");
+            Client::from_setup(cluster.retrying_options().with_auth(&auth))
+        });
     billing.create_session(b"lease", Duration::from_secs(600)).expect("the cluster serves");
     let mut put = TransactionBuilder::default();
     put.then_do(&Action::PutWithSession { key: b"guest/x", value: b"", session: b"lease" });
-    for (what, failure) in [
+    for (action, error) in [
         ("a key", guest.transact(&put.transaction().expect("it is short")).err()),
         ("a renewal", guest.renew_session(b"lease").err()),
         ("a replacement", guest.open_session(b"lease").err()),
         ("an end", guest.end_session(b"lease").err()),
     ] {
-        assert!(failure.as_ref().is_some_and(Failure::is_permission_denied), "{what}: {failure:?}");
+        assert!(
+            error.as_ref().is_some_and(ClientError::is_permission_denied),
+            "{action}: {error:?}"
+        );
     }
     assert!(billing.renew_session(b"lease").expect("it is its own").is_some());
     let log = cluster.ctl("log dump data/1 --json");
-    let is_opening = |line: &&str| line.contains(r#""type":"session_open""#);
+    let is_session_open = |line: &&str| line.contains(r#""type":"session_open""#);
     assert!(
-        log.lines().find(is_opening).is_some_and(|it| it.contains(r#""user":"billing""#)),
+        log.lines()
+            .find(is_session_open)
+            .is_some_and(|entry| entry.contains(r#""user":"billing""#)),
         "{log}"
     );
 }

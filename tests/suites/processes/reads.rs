@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use raft_state::kv::{Answer, Query};
-use raft_test_cluster::harness::{Cluster, Shape, raw, wait_for};
+use raft_state::kv::{Query, Response};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for};
 use raft_wire::{Consistency, Reply, ReplyBody, RequestBody, StatusRole};
 use rustix::process::Signal;
 
@@ -13,7 +13,7 @@ const CLUSTERS: usize = 5;
 const ROUNDS: usize = 100;
 
 /// Reads the key `round` in both ways, without waiting. Returns the number of the last request.
-fn ask(client: &mut raw::Client) -> u64 {
+fn send_reads(client: &mut raw::Client) -> u64 {
     let mut query = Vec::new();
     Query::Get { keys: vec![b"round"] }.encode(&mut query);
     let read = |consistency| RequestBody::Read { consistency, query: query.clone().into() };
@@ -22,54 +22,58 @@ fn ask(client: &mut raw::Client) -> u64 {
 }
 
 /// The leader of the latest term.
-fn leader(cluster: &Cluster) -> u16 {
+fn current_leader(cluster: &Cluster) -> u16 {
     wait_for("a leader", || {
-        let all = cluster.ids().filter_map(|id| cluster.status(id));
-        let latest = all.max_by_key(|status| (status.term, status.role == StatusRole::Leader))?;
+        let statuses = cluster.ids().filter_map(|id| cluster.status(id));
+        let latest =
+            statuses.max_by_key(|status| (status.term, status.role == StatusRole::Leader))?;
         (latest.role == StatusRole::Leader).then(|| latest.node.id.number())
     })
 }
 
 #[test]
 #[ignore = "needs tools/test"]
-fn no_leader_that_stood_still_ever_answers_from_its_past() {
+fn deposed_leader_never_serves_stale_read_after_pause() {
     thread::scope(|scope| {
         for _ in 0..CLUSTERS {
-            scope.spawn(stop_and_replace_leaders);
+            scope.spawn(pause_and_replace_leaders);
         }
     });
 }
 
-fn stop_and_replace_leaders() {
-    let shape = Shape { cluster: "LeaseReads = True", ..Shape::default() };
+fn pause_and_replace_leaders() {
+    let shape = ClusterSpec { extra_settings: "LeaseReads = True", ..ClusterSpec::default() };
     let mut cluster = Cluster::new(&shape);
-    let fast = ["--set", "Cluster.HeartbeatInterval=5ms", "--set", "Cluster.ElectionTimeout=25ms"];
+    let fast_timers =
+        ["--set", "Cluster.HeartbeatInterval=5ms", "--set", "Cluster.ElectionTimeout=25ms"];
     for id in cluster.ids() {
-        cluster.start_node_with(id, &fast);
+        cluster.start_node_with(id, &fast_timers);
     }
-    leader(&cluster);
+    current_leader(&cluster);
     let connect = |id| raw::Client::connect(&cluster, id, &raw::client_hello());
     let mut readers: Vec<_> = cluster.ids().map(connect).collect();
-    let but = |id| cluster.client_of(cluster.ids().filter(|other| *other != id));
-    let mut others: Vec<_> = cluster.ids().map(but).collect();
+    let client_without = |id| cluster.client_for(cluster.ids().filter(|other| *other != id));
+    let mut writers: Vec<_> = cluster.ids().map(client_without).collect();
     for round in 0..ROUNDS {
-        let old = leader(&cluster);
-        let (reader, others) =
-            (&mut readers[usize::from(old) - 1], &mut others[usize::from(old) - 1]);
+        let old_leader = current_leader(&cluster);
+        let (reader, writers) =
+            (&mut readers[usize::from(old_leader) - 1], &mut writers[usize::from(old_leader) - 1]);
         // Some reads are sent before the leader is paused, others when there is a new one.
-        let since = ask(reader);
-        cluster.node(old).signal(Signal::STOP);
-        others.put_until_done("round", &round.to_string());
-        ask(reader);
-        cluster.node(old).signal(Signal::CONT);
+        let last_early_id = send_reads(reader);
+        cluster.node(old_leader).signal(Signal::STOP);
+        writers.put_until_acked("round", &round.to_string());
+        send_reads(reader);
+        cluster.node(old_leader).signal(Signal::CONT);
         for _ in 0..4 {
-            let Reply { id, body } = reader.reply();
-            let ReplyBody::Answer { answer, .. } = body else { continue };
-            let Ok(Answer::Values(values)) = Answer::decode(&answer) else { panic!("no values") };
+            let Reply { id, body } = reader.read_reply();
+            let ReplyBody::Answer { answer: response, .. } = body else { continue };
+            let Ok(Response::Values(values)) = Response::decode(&response) else {
+                panic!("no values")
+            };
             let value = values[0].map_or(&b""[..], |item| item.value);
             assert!(
-                id <= since || value == round.to_string().as_bytes(),
-                "round {round}: node {old} has gone on and answers {:?}",
+                id <= last_early_id || value == round.to_string().as_bytes(),
+                "round {round}: node {old_leader} has gone on and answers {:?}",
                 String::from_utf8_lossy(value)
             );
         }

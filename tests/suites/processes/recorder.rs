@@ -4,47 +4,64 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use raft_client::{Client, Done, Failure, Page, Reason, Seen, Sum, Swap, Value};
-use raft_sim::check::{Call, CheckReport, Freshness, History, Request};
-use raft_state::kv::{Answer, Found, Item, Operation, PageItem, Refusal, Scan};
+use raft_client::{
+    Client, ClientError, IncrementResult, Page, ReadResponse, RejectionReason, SwapResult, Value,
+    WriteResponse,
+};
+use raft_sim::check::{CallId, CheckReport, Freshness, History, Request};
+use raft_state::kv::{CommandRejection, Item, Operation, PageItem, PreviousState, Response, Scan};
 use raft_test_support::wait::wait_for;
 use raft_wire::Consistency;
 
 /// Records the calls of clients on several threads and their results, with times of the machine's
 /// monotonic clock.
 pub(crate) struct Recorder {
-    begin: Instant,
+    started_at: Instant,
     history: Mutex<History>,
 }
 
 impl Recorder {
     pub(crate) fn new() -> Recorder {
-        Recorder { begin: Instant::now(), history: Mutex::default() }
+        Recorder { started_at: Instant::now(), history: Mutex::default() }
     }
 
     /// How many calls were made so far.
-    pub(crate) fn calls(&self) -> usize {
+    pub(crate) fn call_count(&self) -> usize {
         self.history().len()
     }
 
     /// Requests a change, and returns whether it was done.
-    pub(crate) fn change(&self, by: &mut Client, name: u32, operation: Operation<'_>) -> bool {
-        let call = self.call(name, Request::Change { operation, number: None });
+    pub(crate) fn write(
+        &self,
+        client: &mut Client,
+        client_id: u32,
+        operation: Operation<'_>,
+    ) -> bool {
+        let call = self.record_call(client_id, Request::Write { operation, seq: None });
         match operation {
             Operation::Put { key, value } => {
-                self.changed(call, by.put(key, value), |version| Answer::Put { version: *version })
-            }
-            Operation::Delete { key } => {
-                self.changed(call, by.delete(key), |existed| Answer::Deleted { existed: *existed })
-            }
-            Operation::CompareAndSwap { key, expected, value } => {
-                self.changed(call, by.compare_and_swap(key, expected, value), swap)
-            }
-            Operation::Increment { key, by: summand } => {
-                self.changed(call, by.increment(key, summand), |Sum { value, version }| {
-                    Answer::Incremented { value: *value, version: *version }
+                self.record_write_result(call, client.put(key, value), |version| Response::Put {
+                    version: *version,
                 })
             }
+            Operation::Delete { key } => {
+                self.record_write_result(call, client.delete(key), |existed| Response::Deleted {
+                    existed: *existed,
+                })
+            }
+            Operation::CompareAndSwap { key, expected, value } => self.record_write_result(
+                call,
+                client.compare_and_swap(key, expected, value),
+                swap_response,
+            ),
+            Operation::Increment { key, by: delta } => self.record_write_result(
+                call,
+                client.increment(key, delta),
+                |IncrementResult { value, version }| Response::Incremented {
+                    value: *value,
+                    version: *version,
+                },
+            ),
             Operation::PutFor { .. } | Operation::SetLifetime { .. } => {
                 unreachable!("what goes by itself isn't recorded")
             }
@@ -52,86 +69,89 @@ impl Recorder {
     }
 
     /// Reads these keys with the client's own consistency.
-    pub(crate) fn get(&self, by: &mut Client, name: u32, keys: &[&[u8]]) {
-        self.get_as(by, name, keys, freshness(by));
+    pub(crate) fn get(&self, client: &mut Client, client_id: u32, keys: &[&[u8]]) {
+        self.get_with_freshness(client, client_id, keys, freshness(client));
     }
 
     /// The same, but the check expects an answer of this freshness, whatever consistency the client
     /// used.
-    pub(crate) fn get_as(
+    pub(crate) fn get_with_freshness(
         &self,
-        by: &mut Client,
-        name: u32,
+        client: &mut Client,
+        client_id: u32,
         keys: &[&[u8]],
         freshness: Freshness,
     ) -> bool {
-        let call = self.call(name, Request::Get { keys, freshness });
-        self.seen(call, by.get(keys), |values: &Vec<Option<Value>>| {
-            Answer::Values(values.iter().map(|value| value.as_ref().map(item)).collect())
+        let call = self.record_call(client_id, Request::Get { keys, freshness });
+        self.record_read_result(call, client.get(keys), |values: &Vec<Option<Value>>| {
+            Response::Values(values.iter().map(|value| value.as_ref().map(to_item)).collect())
         })
     }
 
     /// Reads a page of keys.
-    pub(crate) fn scan(&self, by: &mut Client, name: u32, scan: Scan<'_>) {
-        let call = self.call(name, Request::Scan { scan, freshness: freshness(by) });
-        self.seen(call, by.scan(&scan), page);
+    pub(crate) fn scan(&self, client: &mut Client, client_id: u32, scan: Scan<'_>) {
+        let call =
+            self.record_call(client_id, Request::Scan { scan, freshness: freshness(client) });
+        self.record_read_result(call, client.scan(&scan), page_response);
     }
 
     /// Records everything that is stored under `prefix` once all clients are done, and checks the
     /// whole history.
-    pub(crate) fn check(&self, by: &mut Client, prefix: &[u8]) -> CheckReport {
-        let seen =
-            wait_for("a scan to be answered", || by.scan(&Scan { prefix, ..Scan::ALL }).ok());
-        assert!(seen.answer.cursor.is_none(), "one page holds all keys of a load");
-        let Answer::Page { items, .. } = page(&seen.answer) else { unreachable!("a page is one") };
+    pub(crate) fn check(&self, client: &mut Client, prefix: &[u8]) -> CheckReport {
+        let response =
+            wait_for("a scan to be answered", || client.scan(&Scan { prefix, ..Scan::ALL }).ok());
+        assert!(response.answer.cursor.is_none(), "one page holds all keys of a load");
+        let Response::Page { items, .. } = page_response(&response.answer) else {
+            unreachable!("a page is one")
+        };
         let items = items.iter().map(|item| {
             let value = item.value.expect("it was asked for");
             (item.key, Item { value, version: item.version, mod_index: item.mod_index })
         });
         let mut history = self.history();
-        history.contents(self.now_us(), seen.read_index, items);
+        history.record_final_state(self.now_us(), response.read_index, items);
         history.check()
     }
 
-    fn call(&self, name: u32, request: Request<'_>) -> Call {
+    fn record_call(&self, client_id: u32, request: Request<'_>) -> CallId {
         let mut history = self.history();
-        history.call(self.now_us(), name, request)
+        history.record_call(self.now_us(), client_id, request)
     }
 
-    fn changed<T>(
+    fn record_write_result<T>(
         &self,
-        call: Call,
-        result: Result<Done<T>, Failure>,
-        answer: impl FnOnce(&T) -> Answer<'_>,
+        call: CallId,
+        result: Result<WriteResponse<T>, ClientError>,
+        to_response: impl FnOnce(&T) -> Response<'_>,
     ) -> bool {
         let (mut history, now_us) = (self.history(), self.now_us());
         match result {
-            Ok(done) => {
-                history.done(call, now_us, done.id, &answer(&done.answer));
+            Ok(written) => {
+                history.record_write(call, now_us, written.id, &to_response(&written.answer));
                 return true;
             }
-            Err(Failure::Refused(refused)) => {
-                history.refused(call, now_us, by_store(&refused.reason));
+            Err(ClientError::Refused(rejection)) => {
+                history.record_rejection(call, now_us, store_rejection(&rejection.reason));
             }
-            Err(Failure::Unknown(_)) => history.unknown(call, now_us),
+            Err(ClientError::Unknown(_)) => history.record_unknown(call, now_us),
         }
         false
     }
 
-    fn seen<T>(
+    fn record_read_result<T>(
         &self,
-        call: Call,
-        result: Result<Seen<T>, Failure>,
-        answer: impl FnOnce(&T) -> Answer<'_>,
+        call: CallId,
+        result: Result<ReadResponse<T>, ClientError>,
+        to_response: impl FnOnce(&T) -> Response<'_>,
     ) -> bool {
         let (mut history, now_us) = (self.history(), self.now_us());
         match result {
-            Ok(Seen { read_index, answer: seen, .. }) => {
-                history.seen(call, now_us, read_index, &answer(&seen));
+            Ok(ReadResponse { read_index, answer: value, .. }) => {
+                history.record_read(call, now_us, read_index, &to_response(&value));
                 true
             }
             Err(_) => {
-                history.refused(call, now_us, None);
+                history.record_rejection(call, now_us, None);
                 false
             }
         }
@@ -142,7 +162,7 @@ impl Recorder {
     }
 
     fn now_us(&self) -> u64 {
-        u64::try_from(self.begin.elapsed().as_micros()).expect("a test doesn't take that long")
+        u64::try_from(self.started_at.elapsed().as_micros()).expect("a test doesn't take that long")
     }
 }
 
@@ -153,35 +173,35 @@ fn freshness(client: &Client) -> Freshness {
     }
 }
 
-fn by_store(reason: &Reason) -> Option<Refusal> {
+fn store_rejection(reason: &RejectionReason) -> Option<CommandRejection> {
     match reason {
-        Reason::Store(refusal) => Some(*refusal),
+        RejectionReason::Store(rejection) => Some(*rejection),
         _ => None,
     }
 }
 
-fn item(value: &Value) -> Item<'_> {
+fn to_item(value: &Value) -> Item<'_> {
     let Value { value, version, mod_index } = value;
     Item { value, version: *version, mod_index: *mod_index }
 }
 
-fn swap(swap: &Swap) -> Answer<'_> {
-    Answer::NotSwapped(match swap {
-        Swap::Swapped { version } => return Answer::Swapped { version: *version },
-        Swap::Absent => Found::Absent,
-        Swap::Other(value) => Found::Value(item(value)),
-        Swap::Longer { length, version, mod_index } => {
-            Found::Longer { length: *length, version: *version, mod_index: *mod_index }
+fn swap_response(swap: &SwapResult) -> Response<'_> {
+    Response::NotSwapped(match swap {
+        SwapResult::Swapped { version } => return Response::Swapped { version: *version },
+        SwapResult::Absent => PreviousState::Absent,
+        SwapResult::Other(value) => PreviousState::Value(to_item(value)),
+        SwapResult::Longer { length, version, mod_index } => {
+            PreviousState::Longer { length: *length, version: *version, mod_index: *mod_index }
         }
     })
 }
 
-fn page(page: &Page) -> Answer<'_> {
+fn page_response(page: &Page) -> Response<'_> {
     let items = page.records.iter().map(|record| PageItem {
         key: &record.key,
         value: record.value.as_deref(),
         version: record.version,
         mod_index: record.mod_index,
     });
-    Answer::Page { items: items.collect(), cursor: page.cursor.as_deref() }
+    Response::Page { items: items.collect(), cursor: page.cursor.as_deref() }
 }

@@ -1,56 +1,62 @@
 //! SIGHUP reloads the configuration.
 
-use raft_test_cluster::harness::{Cluster, Shape, WriteOutcome};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome};
 use rustix::process::Signal;
 
 #[test]
-fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {
-    let mut cluster = Cluster::start(&Shape::LONE);
+fn reload_applies_limits_and_reports_changes_that_need_restart() {
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     let mut client = cluster.client();
     let value = "v".repeat(2000);
-    client.put_until_done("key", &value);
-    cluster.configure("[Client]\nMaxValueSize = 1KiB");
+    client.put_until_acked("key", &value);
+    cluster.append_config("[Client]\nMaxValueSize = 1KiB");
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("reloaded detail=\"the new limits for clients");
     assert!(!cluster.node(1).output().contains("other changes need a restart"));
-    assert_eq!(client.put("key", &value), WriteOutcome::Refused);
-    client.put_until_done("key", "short");
+    assert_eq!(client.put("key", &value), WriteOutcome::Rejected);
+    client.put_until_acked("key", "short");
 
-    cluster.reconfigure("ElectionTimeout = 500ms", "ElectionTimeout = 900ms");
-    cluster.reconfigure("MaxValueSize = 1KiB", "MaxValueSize = 4KiB");
+    cluster.replace_in_config("ElectionTimeout = 500ms", "ElectionTimeout = 900ms");
+    cluster.replace_in_config("MaxValueSize = 1KiB", "MaxValueSize = 4KiB");
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("other changes need a restart");
-    client.put_until_done("key", &value);
+    client.put_until_acked("key", &value);
 }
 
 #[test]
-fn another_http_address_needs_a_restart() {
-    let mut cluster = Cluster::elected(&Shape::LONE);
+fn changing_http_address_needs_restart() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     // The file ends with the section of the node.
     let (host, _) = cluster.address(1);
-    cluster.configure(&format!("Http = {host}:{}", cluster.another_port()));
+    cluster.append_config(&format!("Http = {host}:{}", cluster.allocate_port()));
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("other changes need a restart");
 }
 
 #[test]
-fn a_wrong_file_is_reported_and_the_old_one_stays_in_force() {
-    let mut cluster = Cluster::start_with(&Shape::LONE, "[Client]\nMaxValueSize = 1KiB");
+fn invalid_config_is_reported_and_old_settings_are_kept() {
+    let mut cluster =
+        Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Client]\nMaxValueSize = 1KiB");
     let mut client = cluster.client();
-    client.put_until_done("key", "short");
+    client.put_until_acked("key", "short");
 
-    let good = cluster.config();
-    cluster.reconfigure("MaxValueSize = 1KiB", "MaxValueSize = 4KiB\nMaxConections = 1");
+    let valid_config = cluster.config();
+    cluster.replace_in_config("MaxValueSize = 1KiB", "MaxValueSize = 4KiB\nMaxConections = 1");
     cluster.node(1).signal(Signal::HUP);
-    let stays = "the previous settings stay in force";
-    cluster.node(1).wait_for_outputs(&["not_reloaded", "MaxConections", "MaxConnections", stays]);
+    let kept_message = "the previous settings stay in force";
+    cluster.node(1).wait_for_outputs(&[
+        "not_reloaded",
+        "MaxConections",
+        "MaxConnections",
+        kept_message,
+    ]);
     assert!(!cluster.node(1).output().contains("nothing was started"));
 
-    cluster.write_config(&good.replace("Node1 = A", "Node7 = A"));
+    cluster.write_config(&valid_config.replace("Node1 = A", "Node7 = A"));
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("raft.ini has no node 1 any more");
 
     let value = "v".repeat(2000);
-    assert_eq!(client.put("key", &value), WriteOutcome::Refused, "the old limit holds");
-    client.put_until_done("key", "short again");
+    assert_eq!(client.put("key", &value), WriteOutcome::Rejected, "the old limit holds");
+    client.put_until_acked("key", "short again");
 }

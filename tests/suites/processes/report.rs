@@ -5,25 +5,27 @@ use std::io::Write;
 use std::process::Command;
 
 use raft_storage::EVENT_FILES;
-use raft_test_cluster::harness::{Cluster, Shape, assert_contains, field, run, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, assert_contains, json_string_field, run, wait_until,
+};
 use rustix::process::Signal;
 
-use crate::gate::{Gate, ask};
+use crate::gate::{Gate, redis_query};
 
 /// Part of every key, value, script and wrong password of these tests.
-const PLANTED: &str = "planted";
+const CANARY: &str = "planted";
 
 const SLOW_SCRIPT: &str = "redis.log(redis.LOG_WARNING, 'planted', KEYS[1]) while true do end";
 
 /// Checks both formats of a report.
 #[track_caller]
-fn check_report(cluster: &Cluster, line: &str, wanted: &[&str], secrets: &[String]) {
+fn check_report(cluster: &Cluster, line: &str, expected: &[&str], secrets: &[String]) {
     for format in ["text", "json"] {
         let mut command = cluster.ctl_command(line);
         command.args(["--output", format]).env("RAFT_GATE_KEY", "planted-in-place-of-a-path");
-        let report = run(&mut command).expect(0);
-        assert_contains(&report, wanted);
-        for secret in secrets.iter().map(String::as_str).chain([PLANTED]) {
+        let report = run(&mut command).expect_code(0);
+        assert_contains(&report, expected);
+        for secret in secrets.iter().map(String::as_str).chain([CANARY]) {
             assert!(!report.contains(secret), "{secret} is in {report}");
         }
     }
@@ -38,7 +40,7 @@ fn private_keys(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn no_key_value_token_or_private_key_reaches_the_report() {
-    let mut cluster = Cluster::secured(&Shape::LONE, "require");
+    let mut cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     let mut secrets = private_keys(&cluster);
     cluster.start_all();
     cluster.ctl("put planted/key planted-value --client-id planted-session --seq 1");
@@ -49,12 +51,12 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     let token = cluster.ctl("user token bot").trim_end().to_owned();
     fs::write(cluster.directory().join("bot.token"), &token).unwrap();
     cluster.ctl("user enable admin");
-    cluster.try_ctl("put planted/denied planted-value --token-file bot.token").expect(6);
+    cluster.try_ctl("put planted/denied planted-value --token-file bot.token").expect_code(6);
     cluster.ctl("export");
 
     let gate = Gate::start(&cluster);
     for login in [format!("AUTH {token} bot"), "AUTH planted-name planted-password".to_owned()] {
-        ask::<()>(&mut gate.connect(), &login).expect_err("it is wrong");
+        redis_query::<()>(&mut gate.connect(), &login).expect_err("it is wrong");
     }
     let mut client = gate.connect();
     let digest: String =
@@ -62,22 +64,22 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     wait_until("`explain` to name the script", || {
         for _ in 0..3 {
             let call = format!("EVALSHA {digest} 1 planted/key planted-value");
-            ask::<()>(&mut client, &call).expect_err("it never returns");
+            redis_query::<()>(&mut client, &call).expect_err("it never returns");
         }
-        cluster.try_ctl("explain --all").out.contains(&digest)
+        cluster.try_ctl("explain --all").stdout.contains(&digest)
     });
 
     // A private key and a token were pasted into raft.ini.
     let config = cluster.config();
-    cluster.configure(&format!("{}\nToken = {token}", secrets[1]));
+    cluster.append_config(&format!("{}\nToken = {token}", secrets[1]));
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("not_reloaded");
     cluster.write_config(&config);
 
     wait_until("the gate to report the logins", || cluster.ctl("events").contains("login_failed"));
-    assert_contains(&cluster.ctl("events"), &[PLANTED, &token, &secrets[1], &digest]);
+    assert_contains(&cluster.ctl("events"), &[CANARY, &token, &secrets[1], &digest]);
     secrets.extend([token, digest]);
-    let wanted = [
+    let expected = [
         "permissions_changed",
         "request_denied",
         "login_failed",
@@ -86,92 +88,96 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
         "not_reloaded",
         "was running the script (withheld)",
     ];
-    check_report(&cluster, "report", &wanted, &secrets);
+    check_report(&cluster, "report", &expected, &secrets);
     check_report(&cluster, "report --token-file bot.token", &["the events of node 1: "], &secrets);
     cluster.node(1).shut_down();
-    check_report(&cluster, "report data/1", &wanted, &secrets);
+    check_report(&cluster, "report data/1", &expected, &secrets);
 }
 
 /// Runs a report that may fail. Returns all that it prints.
 #[track_caller]
-fn assert_no_part_of(secret: &str, command: &mut Command) -> String {
-    const PART: usize = 16;
-    let printed = run(command).all() + &run(command.arg("--json")).all();
-    for word in secret.split_whitespace().filter(|word| word.len() >= PART) {
-        assert!(!printed.contains(&word[..PART]), "{command:?} prints {printed}");
+fn assert_not_leaked(secret: &str, command: &mut Command) -> String {
+    const PREFIX_LEN: usize = 16;
+    let output = run(command).combined() + &run(command.arg("--json")).combined();
+    for word in secret.split_whitespace().filter(|word| word.len() >= PREFIX_LEN) {
+        assert!(!output.contains(&word[..PREFIX_LEN]), "{command:?} prints {output}");
     }
-    printed
+    output
 }
 
 #[test]
-fn a_secret_in_place_of_a_path_is_neither_in_the_report_nor_in_its_errors() {
+fn secret_given_as_path_appears_in_neither_report_nor_errors() {
     const VARIABLES: &str = "TLS_KEY TLS_CERTIFICATE TLS_CA TLS_REVOKED TLS_DIRECTORY GATE_KEY \
         GATE_CERTIFICATE GATE_CLIENTCA CLUSTER_DATADIRECTORY CA CERT CERT_KEY TOKEN_FILE TIMEOUT";
-    let cluster = Cluster::secured(&Shape::LONE, "require");
+    let cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     let pem = fs::read_to_string(cluster.directory().join("tls/node-1.key")).unwrap();
     let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     let token = "5e".repeat(32);
     let report = || cluster.ctl_command("report");
     for secret in [&pem, &pem.replace('\n', " "), &body, &token] {
         for variable in VARIABLES.split(' ') {
-            assert_no_part_of(secret, report().env(format!("RAFT_{variable}"), secret));
+            assert_not_leaked(secret, report().env(format!("RAFT_{variable}"), secret));
         }
-        assert_no_part_of(secret, report().args(["--cert-key", secret]));
-        assert_no_part_of(secret, report().arg(secret));
+        assert_not_leaked(secret, report().args(["--cert-key", secret]));
+        assert_not_leaked(secret, report().arg(secret));
     }
-    let printed = assert_no_part_of(&pem, report().env("RAFT_TLS_KEY", &pem));
-    assert_contains(&printed, &["environment RAFT_TLS_KEY: error", "--check-config"]);
-    cluster.configure(&format!("Key = {pem}"));
-    assert_no_part_of(&pem, &mut report());
+    let output = assert_not_leaked(&pem, report().env("RAFT_TLS_KEY", &pem));
+    assert_contains(&output, &["environment RAFT_TLS_KEY: error", "--check-config"]);
+    cluster.append_config(&format!("Key = {pem}"));
+    assert_not_leaked(&pem, &mut report());
 }
 
 #[test]
-fn a_secret_that_a_node_quotes_as_a_path_is_withheld() {
-    let mut cluster = Cluster::secured(&Shape::LONE, "require");
+fn secret_quoted_in_node_event_is_redacted() {
+    let mut cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     let secret = private_keys(&cluster).swap_remove(1);
     let data = cluster.directory().join(format!("key {secret}"));
     cluster.start_node_with(1, &["--data", data.to_str().unwrap()]);
-    wait_until("an event with the path", || cluster.try_ctl("events").out.contains(&secret[..16]));
-    assert_no_part_of(&secret, &mut cluster.ctl_command("report"));
+    wait_until("an event with the path", || {
+        cluster.try_ctl("events").stdout.contains(&secret[..16])
+    });
+    assert_not_leaked(&secret, &mut cluster.ctl_command("report"));
 }
 
 #[test]
-fn a_report_needs_neither_a_leader_nor_any_node() {
-    let mut cluster = Cluster::new(&Shape::USUAL);
+fn report_works_without_leader_or_nodes() {
+    let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
     let (host, port) = cluster.address(3);
-    cluster.configure(&format!("Http = {host}:{}", cluster.another_port()));
+    cluster.append_config(&format!("Http = {host}:{}", cluster.allocate_port()));
     cluster.start_all();
     cluster.ctl("put planted/key planted-value");
-    let always = ["ElectionTimeout = 500ms", "raft_up{", "\"cluster_name\":"];
-    let of_nodes = ["won the vote", "process_resident_memory_bytes"];
-    check_report(&cluster, "report", &[&always[..], &of_nodes].concat(), &[]);
+    let always_present = ["ElectionTimeout = 500ms", "raft_up{", "\"cluster_name\":"];
+    let from_nodes = ["won the vote", "process_resident_memory_bytes"];
+    check_report(&cluster, "report", &[&always_present[..], &from_nodes].concat(), &[]);
 
     cluster.node(1).kill();
     cluster.node(2).kill();
-    wait_until("the leader to be lost", || cluster.try_ctl("health").out.contains("no_leader"));
-    let wanted = ["no_leader", "the events of node 2: connection refused", "node_started"];
-    check_report(&cluster, &format!("report -e {host}:{port}"), &wanted, &[]);
+    wait_until("the leader to be lost", || cluster.try_ctl("health").stdout.contains("no_leader"));
+    let expected = ["no_leader", "the events of node 2: connection refused", "node_started"];
+    check_report(&cluster, &format!("report -e {host}:{port}"), &expected, &[]);
 
     cluster.node(3).freeze();
-    let wanted = [&always[..], &["the events of node 3: "]].concat();
-    check_report(&cluster, "report --timeout 500ms", &wanted, &[]);
+    let expected = [&always_present[..], &["the events of node 3: "]].concat();
+    check_report(&cluster, "report --timeout 500ms", &expected, &[]);
 }
 
 #[test]
-fn the_explanation_has_the_place_of_a_panic_but_not_its_message() {
-    let mut cluster = Cluster::elected(&Shape::LONE);
+fn report_includes_panic_location_but_not_message() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     cluster.ctl("put greeting hello");
-    let events = cluster.data_directory(1).join(EVENT_FILES[1]);
-    let stored = || fs::read_to_string(&events).unwrap_or_default();
-    wait_until("the events to be stored", || stored().contains("leader_ready"));
+    let events_path = cluster.data_directory(1).join(EVENT_FILES[1]);
+    let read_events = || fs::read_to_string(&events_path).unwrap_or_default();
+    wait_until("the events to be stored", || read_events().contains("leader_ready"));
     cluster.node(1).kill();
     // No request is known to cause a panic, so this adds the event that the node would record.
-    let lines = stored();
-    let time = lines.lines().rev().find_map(|line| field(line, "time")).expect("an event");
-    let frame = format!(r#""v":1,"time":"{time}","level":"error","node":1,"label":"A""#);
+    let lines = read_events();
+    let time =
+        lines.lines().rev().find_map(|line| json_string_field(line, "time")).expect("an event");
+    let common_fields = format!(r#""v":1,"time":"{time}","level":"error","node":1,"label":"A""#);
     let reason = r"thread 'main' panicked at src/state/kv/store.rs:7:9:\nno key planted/key";
-    let mut file = OpenOptions::new().append(true).open(&events).unwrap();
-    writeln!(file, r#"{{{frame},"event":"stopped","code":134,"reason":"{reason}"}}"#).unwrap();
+    let mut file = OpenOptions::new().append(true).open(&events_path).unwrap();
+    writeln!(file, r#"{{{common_fields},"event":"stopped","code":134,"reason":"{reason}"}}"#)
+        .unwrap();
     cluster.start_all();
     cluster.ctl("put greeting again");
 

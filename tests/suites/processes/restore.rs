@@ -6,51 +6,52 @@ use std::path::Path;
 use raft_model::Index;
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
-    Cluster, NOTHING_STAYS, Shape, assert_healthy, flip, number_after, raft, wait_for,
+    Cluster, ClusterSpec, NO_LOG_RETENTION, assert_healthy, flip_file_bit, number_after,
+    raft_command, wait_for,
 };
 use rustix::process::Signal;
 
-use crate::forming::{bootstrap_and_lose_third, wait_for_level};
+use crate::bootstrap::{bootstrap_and_lose_third, wait_for_feature_level};
 use crate::load::Load;
 use crate::snapshots::compact_logs;
 
 /// A cluster with a few keys, and the file name of its backup, which lies in its directory.
-fn saved() -> (Cluster, String) {
-    let cluster = Cluster::start(&Shape::default());
+fn cluster_with_backup() -> (Cluster, String) {
+    let cluster = Cluster::start(&ClusterSpec::default());
     let mut client = cluster.client();
     for number in 0..50 {
-        client.put_until_done(&format!("key-{}", number % 40), &format!("value-{number}"));
+        client.put_until_acked(&format!("key-{}", number % 40), &format!("value-{number}"));
     }
-    cluster.wait_until_all_have_caught_up();
-    let file = save(&cluster, "raft.snap");
+    cluster.wait_for_convergence();
+    let file = save_backup(&cluster, "raft.snap");
     (cluster, file)
 }
 
-pub(crate) fn save(cluster: &Cluster, name: &str) -> String {
+pub(crate) fn save_backup(cluster: &Cluster, name: &str) -> String {
     cluster.ctl(&format!("snapshot save --trigger {name}"));
     cluster.directory().join(name).display().to_string()
 }
 
 /// A new cluster. Each node is started with this backup.
-fn restored(file: &str) -> Cluster {
-    let mut cluster = Cluster::new(&Shape::default());
+fn start_from_backup(file: &str) -> Cluster {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
     for id in cluster.ids() {
         cluster.start_node_with(id, &["--restore", file]);
     }
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     cluster
 }
 
 #[test]
-fn a_backup_becomes_a_new_cluster_with_all_keys_while_the_old_nodes_are_kept_out() {
-    let (mut old, file) = saved();
+fn restored_cluster_has_all_keys_and_rejects_old_nodes() {
+    let (mut old, file) = cluster_with_backup();
     let exported = old.ctl("export");
     assert_eq!(exported.lines().count(), 40);
-    let before = wait_for("its snapshot", || old.status(1).filter(|it| it.snapshot.0 > 0));
-    assert_eq!(old.end_all(Signal::TERM), [0; 3]);
+    let before = wait_for("its snapshot", || old.status(1).filter(|status| status.snapshot.0 > 0));
+    assert_eq!(old.stop_all(Signal::TERM), [0; 3]);
 
     old.ctl("snapshot verify raft.snap");
-    let mut new = restored(&file);
+    let mut new = start_from_backup(&file);
     assert_eq!(new.ctl("export"), exported);
     let after = new.wait_for_status(1);
     assert_ne!(after.cluster, before.cluster);
@@ -59,75 +60,80 @@ fn a_backup_becomes_a_new_cluster_with_all_keys_while_the_old_nodes_are_kept_out
 
     // New changes get higher indexes than everything in the backup.
     let mut client = new.client();
-    client.put_until_done("key-1", "changed");
+    client.put_until_acked("key-1", "changed");
     let scanned = new.ctl("scan --json");
-    let index = |key: &str| -> u64 {
+    let mod_index = |key: &str| -> u64 {
         let line = scanned.lines().find(|line| line.contains(&format!("\"key\":\"{key}\"")));
         number_after(line.expect("it is there"), "\"mod_index\":")
     };
-    assert!(index("key-1") > before.snapshot.0 && index("key-2") < before.snapshot.0, "{scanned}");
+    assert!(
+        mod_index("key-1") > before.snapshot.0 && mod_index("key-2") < before.snapshot.0,
+        "{scanned}"
+    );
 
     // A node of the old cluster takes the place of one of the new cluster.
     new.node(3).shut_down();
-    let data = old.data_directory(3).display().to_string();
-    new.start_node_with(3, &["--data", &data]);
+    let data_dir = old.data_directory(3).display().to_string();
+    new.start_node_with(3, &["--data", &data_dir]);
     new.node(3).wait_for_output("refuses this one, wrong_cluster");
-    client.put_until_done("key-2", "changed");
+    client.put_until_acked("key-2", "changed");
     new.node(3).kill();
 
     // A service manager runs the same command line at every start, also after the restore.
     new.start_node_with(3, &["--restore", &file]);
     new.node(3).wait_for_output("has no effect any more");
-    new.wait_until_all_have_caught_up();
-    new.end_all(Signal::KILL);
+    new.wait_for_convergence();
+    new.stop_all(Signal::KILL);
     new.start_all();
     assert_eq!(new.client().get("key-1").as_deref(), Some("changed"));
-    new.wait_until_all_have_caught_up();
+    new.wait_for_convergence();
 }
 
 #[test]
-fn a_restored_cluster_goes_on_under_load_and_is_saved_and_restored_again() {
-    let (_old, file) = saved();
-    let new = restored(&file);
-    let load = Load::running(&new);
-    let again = save(&new, "again.snap");
+fn restored_cluster_can_be_backed_up_under_load_and_restored_again() {
+    let (_old, file) = cluster_with_backup();
+    let new = start_from_backup(&file);
+    let load = Load::start_and_warm_up(&new);
+    let second_backup = save_backup(&new, "again.snap");
     load.stop_and_check(&new);
-    let third = restored(&again);
+    let third = start_from_backup(&second_backup);
     assert_eq!(third.client().get("key-3").as_deref(), Some("value-43"));
 }
 
 #[test]
-fn a_bad_backup_is_refused_before_anything_is_restored() {
-    let (old, file) = saved();
+fn invalid_backup_is_rejected_before_anything_is_restored() {
+    let (old, file) = cluster_with_backup();
     let length = fs::metadata(&file).expect("it is there").len();
-    let mut new = Cluster::new(&Shape::default());
+    let mut new = Cluster::new(&ClusterSpec::default());
     for offset in [200, 4200, length - 60] {
-        flip(&file, offset);
+        flip_file_bit(&file, offset);
         new.start_node_with(1, &["--restore", &file]);
-        new.node(1).ends_with(65, &[&file, "offset 0x", "nothing was restored", "snapshot verify"]);
-        flip(&file, offset);
+        new.node(1)
+            .expect_exit(65, &[&file, "offset 0x", "nothing was restored", "snapshot verify"]);
+        flip_file_bit(&file, offset);
     }
-    let cut = new.directory().join("cut.snap").display().to_string();
-    fs::copy(&file, &cut).expect("it can be copied");
-    let opened = OpenOptions::new().write(true).open(&cut).expect("it can be opened");
-    opened.set_len(length - 10).expect("it can be cut");
-    for (bad, what) in [("raft.ini", "it isn't a snapshot"), (&cut, "the file is cut off")] {
-        new.start_node_with(1, &["--restore", bad]);
-        new.node(1).ends_with(65, &[bad, what, "nothing was restored"]);
+    let truncated = new.directory().join("cut.snap").display().to_string();
+    fs::copy(&file, &truncated).expect("it can be copied");
+    let handle = OpenOptions::new().write(true).open(&truncated).expect("it can be opened");
+    handle.set_len(length - 10).expect("it can be cut");
+    for (path, reason) in [("raft.ini", "it isn't a snapshot"), (&truncated, "the file is cut off")]
+    {
+        new.start_node_with(1, &["--restore", path]);
+        new.node(1).expect_exit(65, &[path, reason, "nothing was restored"]);
         // There is no data directory yet, and so no place for events.
         assert!(!new.node(1).output().contains("events_not_stored"));
     }
-    let nowhere = format!("{file}.gone");
-    new.start_node_with(1, &["--restore", &nowhere]);
-    new.node(1).ends_with(78, &[&nowhere, "nothing was restored"]);
+    let missing = format!("{file}.gone");
+    new.start_node_with(1, &["--restore", &missing]);
+    new.node(1).expect_exit(78, &[&missing, "nothing was restored"]);
     new.start_node_with(1, &["--restore", &file, "--form"]);
-    new.node(1).ends_with(2, &["cannot be used with"]);
+    new.node(1).expect_exit(2, &["cannot be used with"]);
     new.start_node_with(1, &["--restore", &file, "--set", "Cluster.StorageClass=InMemoryStorage"]);
-    new.node(1).ends_with(78, &["keeps nothing"]);
+    new.node(1).expect_exit(78, &["keeps nothing"]);
     let id = old.wait_for_status(1).cluster.expect("it has formed");
-    let same = format!("Cluster.ClusterId={id}");
-    new.start_node_with(1, &["--restore", &file, "--set", &same]);
-    new.node(1).ends_with(78, &["must have another id"]);
+    let same_id = format!("Cluster.ClusterId={id}");
+    new.start_node_with(1, &["--restore", &file, "--set", &same_id]);
+    new.node(1).expect_exit(78, &["must have another id"]);
     // None of these attempts prevents a correct one.
     for id in new.ids() {
         new.start_node_with(id, &["--restore", &file]);
@@ -136,13 +142,13 @@ fn a_bad_backup_is_refused_before_anything_is_restored() {
 }
 
 #[test]
-fn nodes_with_another_backup_or_with_none_are_told_so_and_form_nothing() {
-    let (old, file) = saved();
-    old.client().put_until_done("key-1", "later");
-    let later = save(&old, "later.snap");
-    let mut new = Cluster::new(&Shape::default());
+fn nodes_with_different_or_no_backup_do_not_bootstrap() {
+    let (old, file) = cluster_with_backup();
+    old.client().put_until_acked("key-1", "later");
+    let later_backup = save_backup(&old, "later.snap");
+    let mut new = Cluster::new(&ClusterSpec::default());
     new.start_node_with(1, &["--restore", &file]);
-    new.start_node_with(2, &["--restore", &later]);
+    new.start_node_with(2, &["--restore", &later_backup]);
     new.start_node(3);
     for id in new.ids() {
         new.node(id).wait_for_output("wrong_snapshot");
@@ -159,35 +165,35 @@ fn nodes_with_another_backup_or_with_none_are_told_so_and_form_nothing() {
 }
 
 #[test]
-fn a_directory_that_holds_a_cluster_is_never_restored_into() {
-    let (mut old, file) = saved();
+fn restore_into_existing_data_directory_is_rejected() {
+    let (mut old, file) = cluster_with_backup();
     old.node(2).kill();
     old.start_node_with(2, &["--restore", &file]);
-    old.node(2).ends_with(6, &["wasn't restored from", "nothing was changed"]);
+    old.node(2).expect_exit(6, &["wasn't restored from", "nothing was changed"]);
     old.start_node(2);
-    old.wait_until_all_have_caught_up();
+    old.wait_for_convergence();
 }
 
 #[test]
-fn an_empty_node_that_comes_to_a_cluster_which_was_not_restored_is_told_so() {
-    let (_old, file) = saved();
-    let mut new = Cluster::new(&Shape::default());
+fn restoring_node_cannot_join_cluster_that_was_not_restored() {
+    let (_old, file) = cluster_with_backup();
+    let mut new = Cluster::new(&ClusterSpec::default());
     new.start_node_with(1, &["--form"]);
     new.start_node_with(2, &["--form"]);
-    new.client().put_until_done("greeting", "hello");
+    new.client().put_until_acked("greeting", "hello");
     new.start_node_with(3, &["--restore", &file]);
     new.node(3).wait_for_output("wasn't restored from a snapshot");
     new.node(3).kill();
     new.start_node(3);
-    new.wait_until_all_have_caught_up();
+    new.wait_for_convergence();
 }
 
 #[test]
-fn all_nodes_of_a_host_are_restored_together() {
-    let (old, file) = saved();
+fn supervisor_restores_all_nodes_of_host() {
+    let (old, file) = cluster_with_backup();
     let exported = old.ctl("export");
-    let new = Cluster::new(&Shape::default());
-    let mut supervisor = new.supervise(raft(), &["--restore", &file]);
+    let new = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = new.supervise(raft_command(), &["--restore", &file]);
     new.wait_for_leader();
     assert_eq!(new.ctl("export"), exported);
     supervisor.signal(Signal::INT);
@@ -195,30 +201,30 @@ fn all_nodes_of_a_host_are_restored_together() {
 }
 
 #[test]
-fn an_initial_member_that_comes_when_the_log_has_let_the_beginning_go_gets_all_of_it() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.configure(NOTHING_STAYS);
+fn late_initial_member_gets_snapshot_after_compaction() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    cluster.append_config(NO_LOG_RETENTION);
     cluster.start_node_with(1, &["--form"]);
     cluster.start_node_with(2, &["--form"]);
     let mut client = cluster.client();
     for round in 0..2 {
         for number in 0..300 {
-            client.put_until_done(&format!("key-{number}"), &"v".repeat(60_000 + round));
+            client.put_until_acked(&format!("key-{number}"), &"v".repeat(60_000 + round));
         }
         cluster.ctl("snapshot trigger");
     }
     compact_logs(&cluster, &[1, 2], Index(1));
     cluster.start_node(3);
     cluster.node(3).wait_for_output("snapshot_installed");
-    cluster.wait_until_all_have_caught_up();
-    let part = Path::new("snapshots").join("receipt");
-    assert!(!cluster.data_directory(3).join(part).exists());
+    cluster.wait_for_convergence();
+    let receipt = Path::new("snapshots").join("receipt");
+    assert!(!cluster.data_directory(3).join(receipt).exists());
 }
 
 #[test]
-fn an_old_backup_gets_the_present_feature_level_although_an_initial_member_is_lost() {
+fn old_backup_reaches_current_feature_level_despite_lost_initial_member() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/data/versions/0.1/backup.snap");
-    let mut cluster = Cluster::new(&Shape::default());
+    let mut cluster = Cluster::new(&ClusterSpec::default());
     bootstrap_and_lose_third(&mut cluster, &["--restore", file]);
-    wait_for_level(&cluster, FEATURE_LEVEL);
+    wait_for_feature_level(&cluster, FEATURE_LEVEL);
 }

@@ -1,22 +1,23 @@
 //! After a restore or a recovery, no revision or fencing token of the lost cluster is used again.
 
 use raft_test_cluster::harness::{
-    Cluster, Earlier, Release, Shape, assert_contains, field, number_after, program,
+    Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, isolated_command,
+    json_string_field, number_after,
 };
 
 use crate::gate::Gate;
-use crate::gate::etcd::Client;
-use crate::recovery::lose;
-use crate::restore::save;
+use crate::gate::etcd::EtcdClient;
+use crate::recovery::destroy_nodes;
+use crate::restore::save_backup;
 use crate::upgrade::assert_same_state;
 
 /// "kept" in base64.
-const KEPT: &str = "a2VwdA==";
+const KEPT_KEY: &str = "a2VwdA==";
 
 /// Writes so often, and returns the last index.
 fn write(cluster: &Cluster, key: &str, count: usize) -> u64 {
     let mut client = cluster.client();
-    (0..count).for_each(|_| client.put_until_done(key, "value"));
+    (0..count).for_each(|_| client.put_until_acked(key, "value"));
     number_after(&cluster.ctl(&format!("get {key} --json")), "\"mod_index\":")
 }
 
@@ -28,14 +29,15 @@ fn assert_continues_above(cluster: &Cluster, kept_at: u64, lost_at: u64) -> u64 
     assert!(revision > lost_at, "{revision} after {lost_at}");
     assert!(revision < 1 << f64::MANTISSA_DIGITS);
     let gate = Gate::start(cluster);
-    let mut etcd = Client::connect(&gate);
-    let kept = etcd.ask("kv/range", &format!(r#"{{"key":"{KEPT}"}}"#));
-    assert_eq!(field(&kept, "mod_revision"), Some(&*kept_at.to_string()), "{kept}");
+    let mut etcd = EtcdClient::connect(&gate);
+    let kept = etcd.call("kv/range", &format!(r#"{{"key":"{KEPT_KEY}"}}"#));
+    assert_eq!(json_string_field(&kept, "mod_revision"), Some(&*kept_at.to_string()), "{kept}");
     for old in [kept_at, lost_at] {
-        let range = etcd.ask("kv/range", &format!(r#"{{"key":"{KEPT}","revision":{old}}}"#));
+        let range = etcd.call("kv/range", &format!(r#"{{"key":"{KEPT_KEY}","revision":{old}}}"#));
         assert_contains(&range, &["has been compacted"]);
-        let mut watch = Client::connect(&gate);
-        let request = format!(r#"{{"create_request":{{"key":"{KEPT}","start_revision":{old}}}}}"#);
+        let mut watch = EtcdClient::connect(&gate);
+        let request =
+            format!(r#"{{"create_request":{{"key":"{KEPT_KEY}","start_revision":{old}}}}}"#);
         watch.send("watch", &request);
         watch.wait_for("compact_revision");
     }
@@ -43,13 +45,13 @@ fn assert_continues_above(cluster: &Cluster, kept_at: u64, lost_at: u64) -> u64 
 }
 
 #[test]
-fn each_restore_of_a_backup_continues_above_all_clusters_before_it() {
-    let old = Cluster::start(&Shape::LONE);
+fn each_restore_continues_above_all_earlier_revisions() {
+    let old = Cluster::start(&ClusterSpec::SINGLE_NODE);
     let kept_at = write(&old, "kept", 1);
-    let file = save(&old, "raft.snap");
+    let file = save_backup(&old, "raft.snap");
     let mut lost_at = write(&old, "lost", 50);
     for _ in 0..2 {
-        let mut new = Cluster::new(&Shape::LONE);
+        let mut new = Cluster::new(&ClusterSpec::SINGLE_NODE);
         new.start_node_with(1, &["--restore", &file]);
         assert_continues_above(&new, kept_at, lost_at);
         lost_at = write(&new, "lost", 50);
@@ -57,20 +59,20 @@ fn each_restore_of_a_backup_continues_above_all_clusters_before_it() {
 }
 
 #[test]
-fn a_recovered_cluster_continues_above_what_the_lost_majority_has_acknowledged() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn recovered_cluster_continues_above_revisions_of_lost_majority() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     let kept_at = write(&cluster, "kept", 1);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     cluster.node(1).kill();
     let lost_at = write(&cluster, "lost", 50);
     // It runs through the recovery, since the cluster keeps its id.
     let gate = Gate::start(&cluster);
-    let mut watch = Client::connect(&gate);
-    watch.send("watch", &format!(r#"{{"create_request":{{"key":"{KEPT}"}}}}"#));
+    let mut watch = EtcdClient::connect(&gate);
+    watch.send("watch", &format!(r#"{{"create_request":{{"key":"{KEPT_KEY}"}}}}"#));
     watch.wait_for("created");
-    lose(&mut cluster, &[2, 3]);
+    destroy_nodes(&mut cluster, &[2, 3]);
     let plan = cluster.ctl("recover plan --json data/1");
-    let hash = field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("a plan has one");
     cluster.ctl(&format!("recover apply --plan {hash} data/1"));
     cluster.start_node(1);
     let revision = assert_continues_above(&cluster, kept_at, lost_at);
@@ -83,13 +85,13 @@ fn a_recovered_cluster_continues_above_what_the_lost_majority_has_acknowledged()
 
 #[test]
 #[ignore = "needs the git history and --full"]
-fn with_a_node_of_a_release_all_continue_right_after_the_backup() {
-    let programs = Earlier::built(Release::V0_8);
+fn restore_with_old_release_node_does_not_skip_indexes() {
+    let programs = ReleaseCheckout::built(Release::V0_8);
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/data/versions/0.8-released/backup.snap");
-    let mut cluster = Cluster::new(&Shape::default());
+    let mut cluster = Cluster::new(&ClusterSpec::default());
     cluster.start_node_with(1, &["--restore", file]);
     cluster.start_node_with(2, &["--restore", file]);
-    let mut old = program(&programs.raft());
+    let mut old = isolated_command(&programs.raft_binary());
     old.args(["-c", "raft.ini", "-n", "3", "--restore", file]);
     let _old = cluster.launch(old, "the old node");
     assert!(write(&cluster, "new", 1) < 100_000);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply, Script};
-use raft_test_cluster::harness::{Cluster, Shape, assert_contains, raw, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, raw, wait_until};
 use raft_wire::{ReplyBody, RequestBody};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
@@ -15,20 +15,20 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 const BACKTRACKING: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";
 
 /// A client of the leader, and the leader's process.
-struct Scripts {
+struct ScriptClient {
     client: raw::Client,
-    node: Pid,
+    node_pid: Pid,
 }
 
-impl Scripts {
-    fn of(cluster: &mut Cluster) -> Scripts {
+impl ScriptClient {
+    fn connect(cluster: &mut Cluster) -> ScriptClient {
         let leader = cluster.wait_for_leader();
-        cluster.client().put_until_done("a", "100");
+        cluster.client().put_until_acked("a", "100");
         let client = raw::Client::connect(cluster, leader, &raw::client_hello());
-        let mut scripts = Scripts { client, node: cluster.node(leader).pid() };
+        let mut scripts = ScriptClient { client, node_pid: cluster.node(leader).pid() };
         wait_until("the cluster has the feature level for scripts", || {
             scripts.send("");
-            matches!(scripts.client.reply().body, ReplyBody::Done { .. })
+            matches!(scripts.client.read_reply().body, ReplyBody::Done { .. })
         });
         scripts
     }
@@ -40,10 +40,11 @@ impl Scripts {
     /// Sends a batch that runs a script with each of these arguments.
     fn send_calls(&mut self, text: &str, arguments: &[&'static str]) {
         let scripts = vec![Script { digest: "x".into(), text: text.to_owned().into() }];
-        let words = |argument| ["EVALSHA", "x", "0", argument].map(Bytes::from).to_vec();
-        let calls = arguments.iter().map(|it| Call::one(Database::default(), words(it))).collect();
+        let call_args = |argument| ["EVALSHA", "x", "0", argument].map(Bytes::from).to_vec();
+        let calls =
+            arguments.iter().map(|arg| Call::single(Database::default(), call_args(arg))).collect();
         let batch = Batch { scripts, calls, ..Batch::default() }.encode();
-        // The command that `Ask::execute` makes without a session.
+        // The command that `ClientRequest::execute` makes without a session.
         self.client.send(RequestBody::Write([&[12, 0], &batch[..]].concat().into()));
     }
 
@@ -52,73 +53,76 @@ impl Scripts {
     }
 
     fn replies(&mut self) -> Vec<Reply> {
-        let body = self.client.reply().body;
-        let ReplyBody::Done { answer, .. } = &body else { panic!("{body:?}") };
+        let body = self.client.read_reply().body;
+        let ReplyBody::Done { answer: response, .. } = &body else { panic!("{body:?}") };
         let reply = |outcome| match outcome {
             CallOutcome::Reply(reply) => reply,
             CallOutcome::Wait(wait) => panic!("{wait:?}"),
         };
-        CallOutcome::decode_all(answer).expect("it is an answer").into_iter().map(reply).collect()
+        CallOutcome::decode_all(response).expect("it is an answer").into_iter().map(reply).collect()
     }
 
     /// A script works, and sees the key as it was at first. Returns the interpreter.
-    fn check(&mut self) -> Pid {
+    fn assert_healthy(&mut self) -> Pid {
         self.send("return redis.call('get', 'a')");
         assert_eq!(self.reply(), Reply::bulk("100"));
-        interpreter_of(self.node)
+        interpreter_pid(self.node_pid)
     }
 
     /// Starts a script that changes the key and never ends. Returns the interpreter once it computes.
-    fn hang(&mut self) -> Pid {
-        let child = self.check();
-        let ticks = || state(child)?.get(11)?.parse::<u64>().ok();
-        let before = ticks();
+    fn start_endless_script(&mut self) -> Pid {
+        let interpreter = self.assert_healthy();
+        let cpu_ticks = || stat_fields(interpreter)?.get(11)?.parse::<u64>().ok();
+        let before = cpu_ticks();
         self.send(&format!("redis.call('del', 'a') {BACKTRACKING}"));
         wait_until("the script computes", || {
-            ticks().is_none_or(|now| Some(now) > before.map(|it| it + 2))
+            cpu_ticks().is_none_or(|now| Some(now) > before.map(|start| start + 2))
         });
-        child
+        interpreter
     }
 
-    fn assert_failed(&mut self, part: &str) -> String {
+    fn assert_failed(&mut self, expected: &str) -> String {
         let reply = self.reply();
         let Reply::Error(text) = &reply else { panic!("{reply:?}") };
-        assert_contains(text, &[part, "nothing was done"]);
-        self.check();
+        assert_contains(text, &[expected, "nothing was done"]);
+        self.assert_healthy();
         text.to_string()
     }
 }
 
-pub(crate) fn interpreter_of(node: Pid) -> Pid {
+pub(crate) fn interpreter_pid(node: Pid) -> Pid {
     let threads = fs::read_dir(format!("/proc/{node}/task")).expect("the node runs");
-    let of_thread = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
-    let children: String = threads.flatten().flat_map(of_thread).collect();
-    let only = children.trim().parse().ok().and_then(Pid::from_raw);
-    only.unwrap_or_else(|| panic!("the node's children are {children:?}"))
+    let read_children = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
+    let children: String = threads.flatten().flat_map(read_children).collect();
+    let only_child = children.trim().parse().ok().and_then(Pid::from_raw);
+    only_child.unwrap_or_else(|| panic!("the node's children are {children:?}"))
 }
 
-fn about(process: Pid, file: &str) -> String {
-    fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
+fn read_proc_file(pid: Pid, file: &str) -> String {
+    fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
 }
 
-fn files(process: Pid) -> BTreeSet<PathBuf> {
-    let files = fs::read_dir(format!("/proc/{process}/fd")).expect("it runs");
+fn open_files(pid: Pid) -> BTreeSet<PathBuf> {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs");
     files.flatten().flat_map(|file| fs::read_link(file.path())).collect()
 }
 
 /// The fields of a process after its name; `None` once it has ended.
-fn state(process: Pid) -> Option<Vec<String>> {
-    let stat = about(process, "stat");
+fn stat_fields(pid: Pid) -> Option<Vec<String>> {
+    let stat = read_proc_file(pid, "stat");
     let fields = stat.rsplit_once(") ")?.1;
     (!fields.starts_with('Z')).then(|| fields.split(' ').map(str::to_owned).collect())
 }
 
 #[test]
-fn no_script_ends_a_node_or_causes_an_election() {
-    let hasty = Shape { cluster: "[Client]\nMaxScriptTime = 200ms", ..Shape::STEADY };
-    let mut cluster = Cluster::start(&hasty);
-    let mut scripts = Scripts::of(&mut cluster);
-    let term = cluster.wait_for_leading().term;
+fn no_script_crashes_node_or_causes_election() {
+    let shape = ClusterSpec {
+        extra_settings: "[Client]\nMaxScriptTime = 200ms",
+        ..ClusterSpec::STABLE_LEADER
+    };
+    let mut cluster = Cluster::start(&shape);
+    let mut scripts = ScriptClient::connect(&mut cluster);
+    let term = cluster.wait_for_leader_status().term;
     let cases = [
         (BACKTRACKING, "ended after 200ms"),
         ("while true do end", "ended after"),
@@ -135,61 +139,63 @@ fn no_script_ends_a_node_or_causes_an_election() {
         scripts.assert_failed("").contains("not enough memory")
     });
     // On a busy machine, the node may have ended it first.
-    let _ = kill_process(scripts.hang(), Signal::KILL);
+    let _ = kill_process(scripts.start_endless_script(), Signal::KILL);
     scripts.assert_failed("");
-    kill_process(scripts.check(), Signal::STOP).unwrap();
+    kill_process(scripts.assert_healthy(), Signal::STOP).unwrap();
     scripts.send("return 1");
     scripts.assert_failed("ended after 2s");
     // One that is killed between two scripts costs none.
-    let idle = scripts.check();
+    let idle = scripts.assert_healthy();
     kill_process(idle, Signal::KILL).unwrap();
-    wait_until("the interpreter has ended", || state(idle).is_none());
-    assert_ne!(scripts.check(), idle);
-    assert_eq!(cluster.wait_for_leading().term, term);
+    wait_until("the interpreter has ended", || stat_fields(idle).is_none());
+    assert_ne!(scripts.assert_healthy(), idle);
+    assert_eq!(cluster.wait_for_leader_status().term, term);
 }
 
 #[test]
-fn a_script_that_crashes_its_interpreter_fails_no_other_of_its_batch() {
-    let mut cluster = Cluster::start(&Shape::LONE);
-    let mut scripts = Scripts::of(&mut cluster);
+fn interpreter_crash_fails_only_one_script_of_batch() {
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    let mut scripts = ScriptClient::connect(&mut cluster);
     let text = "if ARGV[1] == 'crash' then string.find(('a'):rep(1e6), ('a?'):rep(1e6)) end
         return redis.call('incr', 'n')";
-    let (mut left, mut replies) = (&["", "", "", "crash", ""][..], Vec::new());
-    while !left.is_empty() {
-        scripts.send_calls(text, left);
-        let more = scripts.replies();
-        left = &left[more.len()..];
-        replies.extend(more);
+    let (mut remaining, mut replies) = (&["", "", "", "crash", ""][..], Vec::new());
+    while !remaining.is_empty() {
+        scripts.send_calls(text, remaining);
+        let batch_replies = scripts.replies();
+        remaining = &remaining[batch_replies.len()..];
+        replies.extend(batch_replies);
     }
     assert_contains(&format!("{:?}", replies.remove(3)), &["nothing was done"]);
     assert_eq!(replies, [1, 2, 3, 4].map(Reply::Integer));
 }
 
 #[test]
-fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
-    let mut cluster = Cluster::start(&Shape::LONE);
-    let mut scripts = Scripts::of(&mut cluster);
-    let child = scripts.check();
-    assert_eq!(about(child, "comm"), "raft-lua\n");
-    let limits = about(child, "limits").split_whitespace().collect::<Vec<_>>().join(" ");
+fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    let mut scripts = ScriptClient::connect(&mut cluster);
+    let interpreter = scripts.assert_healthy();
+    assert_eq!(read_proc_file(interpreter, "comm"), "raft-lua\n");
+    let limits =
+        read_proc_file(interpreter, "limits").split_whitespace().collect::<Vec<_>>().join(" ");
     assert_contains(
         &limits,
         &["data size 536870912 536870912", "core file size 0 0", "open files 0 0"],
     );
-    let none = "\t0000000000000000";
-    let [permitted, effective] = ["CapPrm", "CapEff"].map(|set| format!("{set}:{none}"));
+    let no_caps = "\t0000000000000000";
+    let [permitted, effective] = ["CapPrm", "CapEff"].map(|set| format!("{set}:{no_caps}"));
     assert_contains(
-        &about(child, "status"),
+        &read_proc_file(interpreter, "status"),
         &[&permitted, &effective, "NoNewPrivs:\t1", "Seccomp:\t2"],
     );
     // The node passes on what it has inherited itself, but nothing that it has opened.
-    let shared = &(&files(child) & &files(scripts.node)) - &files(getpid());
+    let shared =
+        &(&open_files(interpreter) & &open_files(scripts.node_pid)) - &open_files(getpid());
     let shared: Vec<_> = shared.iter().filter(|path| !path.ends_with("null")).collect();
     let is_pipe = |path: &&PathBuf| path.to_string_lossy().starts_with("pipe:");
     assert!(shared.len() == 2 && shared.iter().all(is_pipe), "{shared:?}");
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
-        kill_process(child, signal).unwrap();
-        assert_eq!(scripts.check(), child);
+        kill_process(interpreter, signal).unwrap();
+        assert_eq!(scripts.assert_healthy(), interpreter);
     }
     // The kernel's limit leaves room for all of Lua's memory, again and again.
     for _ in 0..20 {
@@ -201,38 +207,38 @@ fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
         );
     }
     // An interpreter that has grown so large isn't kept, since its memory would be missing for data.
-    assert_ne!(scripts.check(), child);
+    assert_ne!(scripts.assert_healthy(), interpreter);
 }
 
 #[test]
-fn after_a_script_the_executor_has_the_processors_of_the_process() {
-    let mut cluster = Cluster::start(&Shape::LONE);
-    let mut scripts = Scripts::of(&mut cluster);
-    let threads = fs::read_dir(format!("/proc/{}/task", scripts.node)).unwrap();
+fn executor_has_process_cpu_affinity_after_script() {
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    let mut scripts = ScriptClient::connect(&mut cluster);
+    let threads = fs::read_dir(format!("/proc/{}/task", scripts.node_pid)).unwrap();
     let ids = threads.flatten().filter_map(|thread| thread.file_name().to_str()?.parse().ok());
-    let is_executor = |thread: &Pid| about(*thread, "comm") == "raft-executor\n";
+    let is_executor = |thread: &Pid| read_proc_file(*thread, "comm") == "raft-executor\n";
     let executor = ids.filter_map(Pid::from_raw).find(is_executor).unwrap();
-    let mut one = CpuSet::new();
-    one.set(sched_getcpu());
-    for processors in [one, sched_getaffinity(None).unwrap()] {
-        sched_setaffinity(Some(scripts.node), &processors).unwrap();
-        scripts.check();
-        assert_eq!(sched_getaffinity(Some(executor)).unwrap(), processors);
+    let mut single_cpu = CpuSet::new();
+    single_cpu.set(sched_getcpu());
+    for cpus in [single_cpu, sched_getaffinity(None).unwrap()] {
+        sched_setaffinity(Some(scripts.node_pid), &cpus).unwrap();
+        scripts.assert_healthy();
+        assert_eq!(sched_getaffinity(Some(executor)).unwrap(), cpus);
     }
 }
 
 #[test]
-fn with_a_second_processor_commands_need_no_context_switch() {
+fn script_commands_need_no_context_switch_with_second_cpu() {
     const COMMANDS: i64 = 2000;
-    let mut cluster = Cluster::start(&Shape::LONE);
-    let mut scripts = Scripts::of(&mut cluster);
-    let child = scripts.check();
+    let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+    let mut scripts = ScriptClient::connect(&mut cluster);
+    let interpreter = scripts.assert_healthy();
     let switches = || -> i64 {
-        let status = about(child, "status");
+        let status = read_proc_file(interpreter, "status");
         let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:\t"));
         counts.map(|(_, count)| count.parse::<i64>().unwrap()).sum()
     };
-    let has_second_processor = std::thread::available_parallelism().unwrap().get() > 1;
+    let has_second_cpu = std::thread::available_parallelism().unwrap().get() > 1;
     let text = format!(
         "for i = 1, {COMMANDS} do redis.call('incr', 'n') end return 0 + redis.call('getdel', 'n')"
     );
@@ -242,16 +248,16 @@ fn with_a_second_processor_commands_need_no_context_switch() {
         assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
         // On the processor of the executor, each command needs one.
         let has_spun = switches() - before < COMMANDS;
-        has_spun == has_second_processor
+        has_spun == has_second_cpu
     });
 }
 
 #[test]
 fn no_interpreter_outlives_its_node() {
     for signal in [Signal::TERM, Signal::KILL] {
-        let mut cluster = Cluster::start(&Shape::LONE);
-        let child = Scripts::of(&mut cluster).hang();
+        let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+        let interpreter = ScriptClient::connect(&mut cluster).start_endless_script();
         cluster.node(1).signal(signal);
-        wait_until("the interpreter has ended", || state(child).is_none());
+        wait_until("the interpreter has ended", || stat_fields(interpreter).is_none());
     }
 }

@@ -8,13 +8,14 @@ use raft_client::Pipeline;
 use raft_model::Index;
 use raft_state::kv::Operation;
 use raft_test_cluster::harness::{
-    Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, flip, run, wait_for,
+    Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, data_files, flip_file_bit,
+    json_string_field, run, wait_for,
 };
 
 use crate::load::Load;
 
 /// How many keys the tests overwrite again and again: the log grows, the state doesn't.
-pub(crate) const KEYS: usize = 1000;
+pub(crate) const KEY_COUNT: usize = 1000;
 
 /// Puts `count` values of this many bytes, and waits until all are acknowledged.
 pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize) {
@@ -22,7 +23,7 @@ pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize
     for number in 0..count {
         let digits = number.to_string();
         value[..digits.len()].copy_from_slice(digits.as_bytes());
-        let key = format!("key-{}", number % KEYS);
+        let key = format!("key-{}", number % KEY_COUNT);
         let put = Operation::Put { key: key.as_bytes(), value: &value };
         while pipeline.submit(&put).is_none() {
             receive(pipeline).expect("it is full");
@@ -32,14 +33,14 @@ pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize
 }
 
 fn receive(pipeline: &mut Pipeline) -> Option<()> {
-    let received = wait_for("a change to be answered", || pipeline.receive().ok());
-    received.map(|(_, result)| {
+    let response = wait_for("a change to be answered", || pipeline.receive().ok());
+    response.map(|(_, result)| {
         result.expect("nothing stands in the way of a put");
     })
 }
 
 /// The name of a file, without its directory.
-fn name(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name().expect("it has a name").to_string_lossy().into_owned()
 }
 
@@ -51,22 +52,26 @@ pub(crate) fn take_snapshot(cluster: &Cluster) -> Index {
 
 /// The same while a node is away.
 #[track_caller]
-fn take_snapshot_without(cluster: &Cluster, away: Option<u16>) -> Index {
+fn take_snapshot_without(cluster: &Cluster, offline: Option<u16>) -> Index {
     cluster.ctl("snapshot trigger");
     wait_for("all nodes to have the same newest snapshot", || {
         let newest = |id| Some(cluster.status(id)?.snapshot);
-        let running = cluster.ids().filter(|id| Some(*id) != away);
-        let all: Option<Vec<Index>> = running.map(newest).collect();
-        let all = all?;
-        all.iter().all(|index| *index == all[0]).then_some(all[0])
+        let running = cluster.ids().filter(|id| Some(*id) != offline);
+        let indexes: Option<Vec<Index>> = running.map(newest).collect();
+        let indexes = indexes?;
+        indexes.iter().all(|index| *index == indexes[0]).then_some(indexes[0])
     })
 }
 
 /// Triggers snapshots until a condition holds. No fixed number will do: a trigger waits only for the leader,
 /// and a follower that still writes one snapshot leaves the next out.
 #[track_caller]
-pub(crate) fn take_snapshots_until(cluster: &Cluster, what: &str, is_done: impl Fn() -> bool) {
-    wait_for(what, || {
+pub(crate) fn take_snapshots_until(
+    cluster: &Cluster,
+    description: &str,
+    is_done: impl Fn() -> bool,
+) {
+    wait_for(description, || {
         if is_done() {
             return Some(());
         }
@@ -83,15 +88,15 @@ pub(crate) fn compact_logs(cluster: &Cluster, ids: &[u16], through: Index) {
 }
 
 /// Flips a bit in the middle of a file.
-fn damage(path: &Path) {
-    flip(path, fs::metadata(path).expect("it is there").len() / 2);
+fn flip_middle_bit(path: &Path) {
+    flip_file_bit(path, fs::metadata(path).expect("it is there").len() / 2);
 }
 
 /// Waits until the logs of all running nodes begin after this entry.
 #[track_caller]
 fn wait_until_compacted(cluster: &mut Cluster, through: Index) {
     for id in cluster.ids() {
-        if cluster.runs(id) {
+        if cluster.is_running(id) {
             wait_for("the log to be compacted", || {
                 (cluster.status(id)?.first > through).then_some(())
             });
@@ -100,143 +105,149 @@ fn wait_until_compacted(cluster: &mut Cluster, through: Index) {
 }
 
 #[test]
-fn snapshots_of_one_entry_are_the_same_byte_for_byte_on_all_nodes() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.client().put_until_done("greeting", "hello");
+fn snapshots_at_same_index_are_identical_on_all_nodes() {
+    let cluster = Cluster::start(&ClusterSpec::default());
+    cluster.client().put_until_acked("greeting", "hello");
     put_many(&mut cluster.pipeline("loader"), 3000, 100);
     let index = take_snapshot(&cluster);
-    let snapshots = cluster.ids().map(|id| files(&cluster, id, "snapshots", "snap"));
+    let snapshots = cluster.ids().map(|id| data_files(&cluster, id, "snapshots", "snap"));
     let snapshots: Vec<Vec<PathBuf>> = snapshots.collect();
     let first = &snapshots[0][0];
     let bytes = fs::read(first).expect("it can be read");
-    assert!(bytes.len() > 100 * KEYS, "{} bytes hold the state", bytes.len());
-    for of_node in &snapshots {
-        assert_eq!(of_node.len(), 1);
-        assert_eq!(name(&of_node[0]), name(first));
-        assert!(fs::read(&of_node[0]).expect("it can be read") == bytes, "they differ");
+    assert!(bytes.len() > 100 * KEY_COUNT, "{} bytes hold the state", bytes.len());
+    for node_snapshots in &snapshots {
+        assert_eq!(node_snapshots.len(), 1);
+        assert_eq!(file_name(&node_snapshots[0]), file_name(first));
+        assert!(fs::read(&node_snapshots[0]).expect("it can be read") == bytes, "they differ");
     }
-    let listed = cluster.ctl("snapshot ls --json");
-    assert!(listed.contains("\"agree\":true"), "{listed}");
-    assert_eq!(listed.matches(&format!("\"index\":{index},")).count(), 3, "{listed}");
+    let listing = cluster.ctl("snapshot ls --json");
+    assert!(listing.contains("\"agree\":true"), "{listing}");
+    assert_eq!(listing.matches(&format!("\"index\":{index},")).count(), 3, "{listing}");
 }
 
 #[test]
-fn who_was_away_for_longer_than_the_log_reaches_is_sent_the_state_and_starts_from_it() {
+fn lagging_follower_installs_snapshot_and_restarts_from_it() {
     let mut cluster = Cluster::start_with(
-        &Shape::default(),
-        &format!("{NOTHING_STAYS}\nMinLogSize = 1MiB\nLogRatio = 1"),
+        &ClusterSpec::default(),
+        &format!("{NO_LOG_RETENTION}\nMinLogSize = 1MiB\nLogRatio = 1"),
     );
     let mut pipeline = cluster.pipeline("loader");
-    put_many(&mut pipeline, KEYS, 200);
+    put_many(&mut pipeline, KEY_COUNT, 200);
     let leader = cluster.wait_for_leader();
-    let away = cluster.ids().find(|id| *id != leader).expect("others follow");
-    cluster.wait_until_all_have_caught_up();
-    let had = cluster.wait_for_status(away).last;
-    cluster.node(away).shut_down();
+    let offline = cluster.ids().find(|id| *id != leader).expect("others follow");
+    cluster.wait_for_convergence();
+    let last_index = cluster.wait_for_status(offline).last;
+    cluster.node(offline).shut_down();
     put_many(&mut pipeline, 100_000, 200);
-    for id in cluster.ids().filter(|id| *id != away) {
+    for id in cluster.ids().filter(|id| *id != offline) {
         wait_for("what the other one needs to be gone", || {
-            (cluster.status(id)?.first > had.next()).then_some(())
+            (cluster.status(id)?.first > last_index.next()).then_some(())
         });
     }
 
-    cluster.start_node(away);
-    cluster.node(away).wait_for_output("snapshot_installed");
-    cluster.wait_until_all_have_caught_up();
-    cluster.node(away).kill();
-    cluster.client().put_until_done("greeting", "hello");
-    cluster.start_node(away);
-    cluster.node(away).wait_for_output(" bytes) loaded");
-    cluster.wait_until_all_have_caught_up();
-    let output = cluster.node(away).output();
+    cluster.start_node(offline);
+    cluster.node(offline).wait_for_output("snapshot_installed");
+    cluster.wait_for_convergence();
+    cluster.node(offline).kill();
+    cluster.client().put_until_acked("greeting", "hello");
+    cluster.start_node(offline);
+    cluster.node(offline).wait_for_output(" bytes) loaded");
+    cluster.wait_for_convergence();
+    let output = cluster.node(offline).output();
     assert!(!output.contains("snapshot_installed"), "what it had was enough: {output}");
 }
 
 #[test]
-fn a_transfer_that_a_kill_of_the_receiver_cuts_goes_on_where_it_was() {
+fn snapshot_transfer_resumes_after_receiver_is_killed() {
     // Small chunks, so that it takes a while.
     let settings = "MaxInflightBytes = 64KiB";
-    let mut cluster =
-        Cluster::start_with(&Shape { cluster: settings, ..Shape::default() }, NOTHING_STAYS);
+    let mut cluster = Cluster::start_with(
+        &ClusterSpec { extra_settings: settings, ..ClusterSpec::default() },
+        NO_LOG_RETENTION,
+    );
     let leader = cluster.wait_for_leader();
-    let away = cluster.ids().find(|id| *id != leader).expect("others follow");
-    cluster.wait_until_all_have_caught_up();
-    cluster.node(away).kill();
+    let offline = cluster.ids().find(|id| *id != leader).expect("others follow");
+    cluster.wait_for_convergence();
+    cluster.node(offline).kill();
     let mut pipeline = cluster.pipeline("loader");
-    let part = wait_for("the node to be killed in the middle of the transfer", || {
-        let had = cluster.wait_for_status(leader).last;
+    let partial = wait_for("the node to be killed in the middle of the transfer", || {
+        let last_index = cluster.wait_for_status(leader).last;
         for _ in 0..2 {
-            put_many(&mut pipeline, KEYS, 40_000);
+            put_many(&mut pipeline, KEY_COUNT, 40_000);
             // A node that still writes the snapshot before leaves this one out.
-            take_snapshot_without(&cluster, Some(away));
+            take_snapshot_without(&cluster, Some(offline));
         }
-        wait_until_compacted(&mut cluster, had);
-        cluster.start_node(away);
+        wait_until_compacted(&mut cluster, last_index);
+        cluster.start_node(offline);
         // A transfer that is over before this thread runs again takes another round.
-        let part = wait_for("a part of the snapshot to be there", || {
-            let is_long = |part: &PathBuf| fs::metadata(part).is_ok_and(|it| it.len() > 2 << 20);
-            let part = files(&cluster, away, "snapshots", "part").pop().filter(is_long);
-            let is_over = cluster.node(away).output().contains("snapshot_installed");
-            (part.is_some() || is_over).then_some(part)
+        let partial = wait_for("a part of the snapshot to be there", || {
+            let is_large = |partial: &PathBuf| {
+                fs::metadata(partial).is_ok_and(|metadata| metadata.len() > 2 << 20)
+            };
+            let partial = data_files(&cluster, offline, "snapshots", "part").pop().filter(is_large);
+            let is_installed = cluster.node(offline).output().contains("snapshot_installed");
+            (partial.is_some() || is_installed).then_some(partial)
         });
-        cluster.node(away).kill();
-        part.filter(|part| part.exists())
+        cluster.node(offline).kill();
+        partial.filter(|partial| partial.exists())
     });
-    cluster.start_node(away);
-    cluster.node(away).wait_for_output("snapshot_installed");
-    cluster.wait_until_all_have_caught_up();
-    let output = cluster.node(away).output();
+    cluster.start_node(offline);
+    cluster.node(offline).wait_for_output("snapshot_installed");
+    cluster.wait_for_convergence();
+    let output = cluster.node(offline).output();
     assert!(output.contains("what=\"goes on\""), "{output}");
     assert!(!output.contains("what=begins"), "{output}");
-    assert!(!part.exists());
+    assert!(!partial.exists());
 }
 
 #[test]
-fn a_damaged_snapshot_is_never_served_an_older_one_does_where_the_log_goes_on_from_it() {
-    let mut cluster = Cluster::start_with(&Shape::default(), NOTHING_STAYS);
+fn node_falls_back_to_older_snapshot_if_newest_is_corrupt() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::default(), NO_LOG_RETENTION);
     let mut pipeline = cluster.pipeline("loader");
     for _ in 0..2 {
         put_many(&mut pipeline, 400, 60_000);
         take_snapshot(&cluster);
     }
     wait_until_compacted(&mut cluster, Index(1));
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     cluster.node(2).shut_down();
-    let kept = files(&cluster, 2, "snapshots", "snap");
-    let [older, newest] = &kept[..] else { panic!("two are kept, not {kept:?}") };
-    damage(newest);
-    damage(older);
-    let damaged = fs::read(newest).expect("it can be read");
+    let snapshots = data_files(&cluster, 2, "snapshots", "snap");
+    let [older, newest] = &snapshots[..] else { panic!("two are kept, not {snapshots:?}") };
+    flip_middle_bit(newest);
+    flip_middle_bit(older);
+    let corrupt_bytes = fs::read(newest).expect("it can be read");
 
     cluster.start_node_with(2, &["--no-repair"]);
     let verify = format!("`raft-ctl snapshot verify {}`", newest.display());
-    cluster.node(2).ends_with(65, &[&name(newest), "offset 0x", "Nothing was changed", &verify]);
-    assert!(fs::read(newest).expect("it can be read") == damaged, "the file was changed");
-    let found = run(cluster.ctl_command("snapshot verify --json").arg(newest)).expect(7);
-    assert!(found.contains("\"kind\":\"corrupt\""), "{found}");
-    cluster.client_of([1, 3]).put_until_done("greeting", "the others go on");
+    cluster
+        .node(2)
+        .expect_exit(65, &[&file_name(newest), "offset 0x", "Nothing was changed", &verify]);
+    assert!(fs::read(newest).expect("it can be read") == corrupt_bytes, "the file was changed");
+    let report = run(cluster.ctl_command("snapshot verify --json").arg(newest)).expect_code(7);
+    assert!(report.contains("\"kind\":\"corrupt\""), "{report}");
+    cluster.client_for([1, 3]).put_until_acked("greeting", "the others go on");
 
-    damage(older);
+    flip_middle_bit(older);
     cluster.start_node(2);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     cluster.node(2).wait_for_outputs(&["is damaged", "it is now", "was loaded"]);
     assert!(!newest.exists() && newest.with_extension("bad").exists());
 }
 
 #[test]
-fn a_backup_under_load_is_whole_and_one_flipped_byte_of_it_is_found() {
-    let cluster = Cluster::start(&Shape::default());
-    let load = Load::running(&cluster);
+fn backup_under_load_verifies_and_bit_flip_is_detected() {
+    let cluster = Cluster::start(&ClusterSpec::default());
+    let load = Load::start_and_warm_up(&cluster);
     let file = cluster.directory().join("backup.snap");
     let saved = cluster.ctl("snapshot save --trigger --json backup.snap");
     load.wait_for_writes(100);
     let verified = cluster.ctl("snapshot verify --json backup.snap");
     assert_contains(
         &verified,
-        &["\"verdict\":\"ok\"", field(&saved, "hash").expect("it tells it")],
+        &["\"verdict\":\"ok\"", json_string_field(&saved, "hash").expect("it tells it")],
     );
-    damage(&file);
-    let found = cluster.try_ctl("snapshot verify --json backup.snap").expect(7);
-    assert!(found.contains("\"offset\":"), "{found}");
+    flip_middle_bit(&file);
+    let report = cluster.try_ctl("snapshot verify --json backup.snap").expect_code(7);
+    assert!(report.contains("\"offset\":"), "{report}");
     load.stop_and_check(&cluster);
 }

@@ -4,22 +4,22 @@ use std::fs;
 use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, NOTHING_STAYS, Shape, assert_contains, field, files, in_project, program, run,
-    wait_for, wait_until,
+    Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, data_files, isolated_command,
+    json_string_field, repo_path, run, wait_for, wait_until,
 };
 use rusqlite::Connection;
 
 use crate::archive::{Archive, restore_cluster};
-use crate::coordination::example;
-use crate::damage::damage_first_segment;
-use crate::members::place;
-use crate::own_machine::{compact_short_logs, ctl};
+use crate::coordination::example_path;
+use crate::corruption::corrupt_first_segment;
+use crate::custom_machine::{compact_short_logs, retry_ctl};
+use crate::members::node_address;
 
-const RESUMES: &str = "the state machine resumes after entry";
+const RESUME_MESSAGE: &str = "the state machine resumes after entry";
 
-fn databases(shape: &Shape) -> Cluster {
+fn sqlite_cluster(shape: &ClusterSpec) -> Cluster {
     let mut cluster = Cluster::new(shape);
-    cluster.program = example("sqlite");
+    cluster.node_binary = example_path("sqlite");
     cluster
 }
 
@@ -27,7 +27,7 @@ fn databases(shape: &Shape) -> Cluster {
 #[track_caller]
 fn sql(cluster: &Cluster, verb: &str, statement: &str) -> String {
     wait_for(statement, || {
-        let mut client = program(&example("sqlite"));
+        let mut client = isolated_command(&example_path("sqlite"));
         client.current_dir(cluster.directory()).args([verb, statement]);
         let output = client.output().expect("it can be started");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -44,35 +44,35 @@ fn insert(cluster: &Cluster, number: u64) {
 fn assert_resumes_with(cluster: &mut Cluster, rows: &str) {
     cluster.node(1).kill();
     cluster.start_node(1);
-    cluster.node(1).wait_for_output(RESUMES);
+    cluster.node(1).wait_for_output(RESUME_MESSAGE);
     assert_eq!(sql(cluster, "query", "SELECT * FROM t"), rows);
 }
 
 #[test]
-fn a_database_outlives_a_damaged_log_a_new_member_and_a_lost_majority() {
-    let mut cluster = databases(&Shape { spares: 1, ..Shape::default() });
-    cluster.configure(NOTHING_STAYS);
+fn database_survives_corrupt_log_new_member_and_lost_majority() {
+    let mut cluster = sqlite_cluster(&ClusterSpec { spares: 1, ..ClusterSpec::default() });
+    cluster.append_config(NO_LOG_RETENTION);
     cluster.start_all();
     insert(&cluster, 1);
-    ctl(&cluster, "hash");
-    damage_first_segment(&mut cluster, 2);
+    retry_ctl(&cluster, "hash");
+    corrupt_first_segment(&mut cluster, 2);
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
 
     compact_short_logs(&mut cluster);
     cluster.start_node_with(4, &["--join"]);
-    ctl(&cluster, &format!("members add {}", place(&cluster, 4)));
+    retry_ctl(&cluster, &format!("members add {}", node_address(&cluster, 4)));
     cluster.node(4).wait_for_output("snapshot_installed");
     insert(&cluster, 2);
     for id in [1, 4] {
-        let mut client = cluster.stale_client_of([id]);
+        let mut client = cluster.stale_client_for([id]);
         let mut rows = || client.query_bytes("sqlite", br#"["SELECT * FROM t"]"#).ok();
         wait_for("both rows", || rows().filter(|rows| rows.answer == br#"{"Ok":[[1],[2]]}"#));
     }
 
     (1..=4).for_each(|id| cluster.node(id).kill());
     let plan = cluster.ctl("recover plan --json data/1 data/4");
-    let hash = field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("a plan has one");
     cluster.ctl(&format!("recover apply --plan {hash} data/1 data/4"));
     cluster.start_node(1);
     cluster.start_node(4);
@@ -83,45 +83,46 @@ fn a_database_outlives_a_damaged_log_a_new_member_and_a_lost_majority() {
 }
 
 #[test]
-fn a_database_is_restored_from_its_archive_and_resumes_there() {
-    let mut cluster = databases(&Shape::LONE);
+fn database_is_restored_from_archive_and_resumes() {
+    let mut cluster = sqlite_cluster(&ClusterSpec::SINGLE_NODE);
     cluster.start_all();
     let archive = Archive::local();
-    let archiver = archive.follow(&cluster, "");
+    let archiver = archive.start_archiver(&cluster, "");
     for number in [1, 2] {
         insert(&cluster, number);
-        ctl(&cluster, "snapshot trigger");
-        archive.wait_until_complete(&cluster);
+        retry_ctl(&cluster, "snapshot trigger");
+        archive.wait_until_caught_up(&cluster);
     }
     drop(archiver);
-    let program = format!("--program {}", example("sqlite").display());
-    archive.run(&cluster, &format!("verify {program}")).expect(0);
-    archive.run(&cluster, &format!("restore db.snap {program}")).expect(0);
+    let program = format!("--program {}", example_path("sqlite").display());
+    archive.run(&cluster, &format!("verify {program}")).expect_code(0);
+    archive.run(&cluster, &format!("restore db.snap {program}")).expect_code(0);
     restore_cluster(&mut cluster, "db.snap");
     insert(&cluster, 3);
     assert_resumes_with(&mut cluster, "[[1],[2],[3]]");
 }
 
 #[test]
-fn explain_names_a_slow_query() {
-    let mut cluster = databases(&Shape::LONE);
+fn explain_reports_slow_query() {
+    let mut cluster = sqlite_cluster(&ClusterSpec::SINGLE_NODE);
     cluster.start_all();
     let mut rows = 100_000_u64;
     wait_for("a query that is slow enough", || {
         rows = (2 * rows).min(5_000_000);
         let numbers = format!("SELECT 1 UNION ALL SELECT n + 1 FROM t LIMIT {rows}");
         sql(&cluster, "query", &format!("WITH t(n) AS ({numbers}) SELECT sum(n) FROM t"));
-        ctl(&cluster, "explain").contains("its state machine's `query`").then_some(())
+        retry_ctl(&cluster, "explain").contains("its state machine's `query`").then_some(())
     });
 }
 
 #[test]
-fn a_database_with_the_first_format_of_bookmarks_and_outlines_resumes() {
-    let mut cluster = databases(&Shape::LONE);
-    let packed = in_project("tests/data/versions/bookmark-1.tar.gz");
-    run(Command::new("tar").arg("-xf").arg(packed).current_dir(cluster.directory())).expect(0);
+fn database_with_first_bookmark_and_outline_format_resumes() {
+    let mut cluster = sqlite_cluster(&ClusterSpec::SINGLE_NODE);
+    let tarball = repo_path("tests/data/versions/bookmark-1.tar.gz");
+    run(Command::new("tar").arg("-xf").arg(tarball).current_dir(cluster.directory()))
+        .expect_code(0);
     cluster.start_node(1);
-    cluster.node(1).wait_for_output(RESUMES);
+    cluster.node(1).wait_for_output(RESUME_MESSAGE);
     insert(&cluster, 4);
     assert_resumes_with(&mut cluster, "[[1],[2],[3],[4]]");
 }
@@ -131,44 +132,44 @@ fn open_database(cluster: &Cluster, id: u16) -> Connection {
 }
 
 #[test]
-fn snapshots_with_other_bytes_agree_unless_the_states_are_disputed() {
-    let mut cluster = databases(&Shape { nodes: 2, ..Shape::STEADY });
+fn snapshots_with_different_bytes_agree_unless_states_diverge() {
+    let mut cluster = sqlite_cluster(&ClusterSpec { nodes: 2, ..ClusterSpec::STABLE_LEADER });
     cluster.start_all();
     insert(&cluster, 1);
     // It takes several steps to write this one.
     sql(&cluster, "execute", "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(2500000)");
     cluster.ctl("snapshot save --trigger first.snap");
     wait_until("both snapshots", || cluster.ctl("snapshot ls --json").contains(r#""agree":true"#));
-    let bytes_of = |id| fs::read(&files(&cluster, id, "snapshots", "snap")[0]).unwrap();
-    assert!(bytes_of(1) != bytes_of(2));
+    let read_snapshot = |id| fs::read(&data_files(&cluster, id, "snapshots", "snap")[0]).unwrap();
+    assert!(read_snapshot(1) != read_snapshot(2));
     assert!(!cluster.ctl("snapshot ls").contains("DIFFERENT"));
     cluster.ctl("snapshot save second.snap");
     let saved = fs::read(cluster.directory().join("second.snap")).unwrap();
-    assert!(saved == bytes_of(cluster.wait_for_leader()));
+    assert!(saved == read_snapshot(cluster.wait_for_leader()));
 
     open_database(&cluster, 2).execute_batch("UPDATE t SET n = 900").unwrap();
     sql(&cluster, "execute", "DELETE FROM t");
-    wait_until("a dispute", || cluster.try_ctl("snapshot ls").all().contains("DIFFERENT"));
-    assert_contains(&cluster.try_ctl("hash").expect(1), &["DIFFERENT"]);
-    cluster.try_ctl("snapshot save third.snap").expect(6);
+    wait_until("a dispute", || cluster.try_ctl("snapshot ls").combined().contains("DIFFERENT"));
+    assert_contains(&cluster.try_ctl("hash").expect_code(1), &["DIFFERENT"]);
+    cluster.try_ctl("snapshot save third.snap").expect_code(6);
 }
 
 #[test]
-fn a_database_is_closed_at_a_shutdown_and_refused_with_a_remedy_after_a_change() {
-    let mut cluster = databases(&Shape::LONE);
+fn database_is_closed_on_shutdown_and_rejected_if_modified_externally() {
+    let mut cluster = sqlite_cluster(&ClusterSpec::SINGLE_NODE);
     cluster.start_all();
     insert(&cluster, 100);
-    ctl(&cluster, "snapshot trigger");
+    retry_ctl(&cluster, "snapshot trigger");
     insert(&cluster, 200);
     cluster.node(1).shut_down();
-    let machine = cluster.data_directory(1).join("machine");
-    assert!(!machine.join("db.sqlite-wal").exists(), "the machine wasn't dropped");
+    let machine_dir = cluster.data_directory(1).join("machine");
+    assert!(!machine_dir.join("db.sqlite-wal").exists(), "the machine wasn't dropped");
 
     open_database(&cluster, 1).execute_batch("UPDATE t SET n = 900 WHERE n = 100").unwrap();
     cluster
         .spawn_node(1, &[])
-        .ends_with(65, &["don't match their checksum", "Move that directory"]);
-    fs::rename(machine, cluster.directory().join("damaged")).unwrap();
+        .expect_exit(65, &["don't match their checksum", "Move that directory"]);
+    fs::rename(machine_dir, cluster.directory().join("damaged")).unwrap();
     cluster.start_node(1);
     assert_eq!(sql(&cluster, "query", "SELECT * FROM t"), "[[100],[200]]");
 }

@@ -6,24 +6,25 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use raft_test_cluster::harness::{
-    Cluster, Process, Shape, label, number_after, raft, raft_under, wait_for, wait_until,
+    Cluster, ClusterSpec, Process, node_label, number_after, raft_command, wait_for, wait_until,
+    wrapped_raft_command,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Starts all nodes of the cluster under one supervisor and waits for a leader.
-fn start_all(cluster: &Cluster, flags: &[&str]) -> Process {
-    let supervisor = cluster.supervise(raft(), flags);
+fn start_supervisor(cluster: &Cluster, flags: &[&str]) -> Process {
+    let supervisor = cluster.supervise(raft_command(), flags);
     cluster.wait_for_leader();
     supervisor
 }
 
 /// The process id of a node, from the supervisor's output.
-pub(crate) fn process_of(supervisor: &Process, id: u16) -> Pid {
-    last_started(supervisor, &format!("started node={id} "))
+pub(crate) fn node_pid(supervisor: &Process, id: u16) -> Pid {
+    last_started_pid(supervisor, &format!("started node={id} "))
 }
 
 /// The process id in the last line of the supervisor's output that has this text.
-pub(crate) fn last_started(supervisor: &Process, event: &str) -> Pid {
+pub(crate) fn last_started_pid(supervisor: &Process, event: &str) -> Pid {
     let line = wait_for("the record of the start", || {
         let output = supervisor.output();
         let (_, rest) = output.rsplit_once(event)?;
@@ -33,14 +34,14 @@ pub(crate) fn last_started(supervisor: &Process, event: &str) -> Pid {
 }
 
 /// Whether the process has ended. A zombie counts as ended.
-fn is_gone(pid: Pid) -> bool {
+fn has_exited(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
     stat.map_or(true, |stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('Z')))
 }
 
 #[track_caller]
-pub(crate) fn wait_until_gone(processes: &[Pid]) {
-    wait_until("all nodes to be gone", || processes.iter().all(|pid| is_gone(*pid)));
+pub(crate) fn wait_until_exited(pids: &[Pid]) {
+    wait_until("all nodes to be gone", || pids.iter().all(|pid| has_exited(*pid)));
 }
 
 pub(crate) fn kill(pid: Pid, signal: Signal) {
@@ -49,12 +50,12 @@ pub(crate) fn kill(pid: Pid, signal: Signal) {
 
 #[test]
 fn all_nodes_start_together_and_one_signal_stops_all() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut supervisor = start_all(&cluster, &[]);
-    let processes: Vec<Pid> = cluster.ids().map(|id| process_of(&supervisor, id)).collect();
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = start_supervisor(&cluster, &[]);
+    let pids: Vec<Pid> = cluster.ids().map(|id| node_pid(&supervisor, id)).collect();
     supervisor.signal(Signal::INT);
     assert_eq!(supervisor.wait(), 0);
-    wait_until_gone(&processes);
+    wait_until_exited(&pids);
     let output = supervisor.output();
     for label in ["A | ", "B | ", "C | "] {
         assert!(output.lines().any(|line| line.starts_with(label)), "no line of {label}");
@@ -62,106 +63,110 @@ fn all_nodes_start_together_and_one_signal_stops_all() {
 }
 
 /// How much disk space a directory takes.
-fn disk_bytes(path: &Path) -> u64 {
-    let found = fs::symlink_metadata(path).expect("it is there");
-    let below = match found.is_dir() {
+fn disk_usage(path: &Path) -> u64 {
+    let metadata = fs::symlink_metadata(path).expect("it is there");
+    let entries = match metadata.is_dir() {
         true => fs::read_dir(path).expect("it can be read").map(|entry| entry.expect("an entry")),
-        false => return found.blocks() * 512,
+        false => return metadata.blocks() * 512,
     };
-    below.map(|entry| disk_bytes(&entry.path())).sum()
+    entries.map(|entry| disk_usage(&entry.path())).sum()
 }
 
 #[test]
-fn a_first_start_says_in_a_few_lines_when_the_cluster_serves_and_takes_little_room() {
-    let cluster = Cluster::new(&Shape { nodes: 5, ..Shape::STEADY });
+fn first_start_has_concise_output_and_uses_little_disk_space() {
+    let cluster = Cluster::new(&ClusterSpec { nodes: 5, ..ClusterSpec::STABLE_LEADER });
     // As in the raft.ini that comes with the project.
-    let mut supervisor = cluster.supervise(raft(), &["--set", "Storage.SegmentSize=64MiB"]);
+    let mut supervisor = cluster.supervise(raft_command(), &["--set", "Storage.SegmentSize=64MiB"]);
     supervisor.wait_for_output(" leads; try: raft-ctl put greeting hello\n");
     cluster.ctl("put greeting hello");
     let output = supervisor.output();
-    let is_by_load =
-        |line: &str| ["slow_sync", "disk_waits", "was_away"].iter().any(|it| line.contains(it));
-    let lines: Vec<&str> = output.lines().filter(|line| !is_by_load(line)).collect();
+    let is_load_warning = |line: &str| {
+        ["slow_sync", "disk_waits", "was_away"].iter().any(|event| line.contains(event))
+    };
+    let lines: Vec<&str> = output.lines().filter(|line| !is_load_warning(line)).collect();
     assert!(lines.len() <= 20, "{output}");
     assert!(lines.last().expect("lines").starts_with("5 nodes are up, "), "{output}");
     assert!(!output.contains("refused"), "{output}");
-    let data = cluster.data_directory(1).display().to_string();
-    assert!(data.starts_with('/') && output.contains(&data), "{output}");
-    let taken = disk_bytes(&cluster.directory().join("data"));
-    assert!(taken < 200_000_000, "{taken} bytes");
+    let data_dir = cluster.data_directory(1).display().to_string();
+    assert!(data_dir.starts_with('/') && output.contains(&data_dir), "{output}");
+    let used_bytes = disk_usage(&cluster.directory().join("data"));
+    assert!(used_bytes < 200_000_000, "{used_bytes} bytes");
 
     let leader = cluster.wait_for_leader();
-    kill(process_of(&supervisor, leader), Signal::KILL);
-    let next = label(cluster.wait_for_leader());
-    supervisor.wait_for_output(&format!("4 nodes are up, {next} leads; to start node {leader}"));
+    kill(node_pid(&supervisor, leader), Signal::KILL);
+    let new_leader = node_label(cluster.wait_for_leader());
+    supervisor
+        .wait_for_output(&format!("4 nodes are up, {new_leader} leads; to start node {leader}"));
     supervisor.shut_down();
 }
 
 #[test]
-fn a_new_cluster_whose_port_is_taken_leaves_nothing_behind() {
-    let cluster = Cluster::new(&Shape::default());
-    let _taken = TcpListener::bind(cluster.address(2)).expect("the port is free");
-    let texts = ["not_started node=2 label=B", "nothing was started or changed"];
-    cluster.supervise(raft(), &[]).ends_with(75, &texts);
+fn first_start_with_port_in_use_leaves_no_files() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let _listener = TcpListener::bind(cluster.address(2)).expect("the port is free");
+    let expected = ["not_started node=2 label=B", "nothing was started or changed"];
+    cluster.supervise(raft_command(), &[]).expect_exit(75, &expected);
     assert!(!cluster.directory().join("data").exists());
 }
 
 #[test]
-fn a_second_start_says_that_the_nodes_already_run_and_leaves_them_alone() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut first = start_all(&cluster, &[]);
-    let mut second = cluster.supervise(raft(), &[]);
-    let texts = ["not_started node=1 label=A", "Address already in use", "the nodes run already"];
-    second.ends_with(75, &texts);
+fn second_supervisor_reports_running_nodes_and_leaves_them_alone() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut first = start_supervisor(&cluster, &[]);
+    let mut second = cluster.supervise(raft_command(), &[]);
+    let expected =
+        ["not_started node=1 label=A", "Address already in use", "the nodes run already"];
+    second.expect_exit(75, &expected);
     let output = second.output();
     assert!(!output.contains(" up, ") && !output.contains("start node"), "{output}");
     first.shut_down();
 }
 
 #[test]
-fn a_node_that_dies_is_reported_and_the_others_go_on() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut supervisor = start_all(&cluster, &[]);
-    kill(process_of(&supervisor, 2), Signal::KILL);
+fn killed_node_is_reported_and_others_keep_running() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = start_supervisor(&cluster, &[]);
+    kill(node_pid(&supervisor, 2), Signal::KILL);
     supervisor.wait_for_output("ended node=2 label=B how=\"killed by signal 9\" left=2");
     cluster.wait_for_leader();
     supervisor.shut_down();
 }
 
 #[test]
-fn a_second_signal_stops_even_a_node_that_stands_still() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut supervisor = start_all(&cluster, &["--set", "Cluster.ShutdownTimeout=10m"]);
-    let processes: Vec<Pid> = cluster.ids().map(|id| process_of(&supervisor, id)).collect();
-    kill(process_of(&supervisor, 3), Signal::STOP);
+fn second_signal_kills_paused_node() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = start_supervisor(&cluster, &["--set", "Cluster.ShutdownTimeout=10m"]);
+    let pids: Vec<Pid> = cluster.ids().map(|id| node_pid(&supervisor, id)).collect();
+    kill(node_pid(&supervisor, 3), Signal::STOP);
     supervisor.signal(Signal::INT);
     supervisor.wait_for_output("left=1");
-    supervisor.insist(Signal::INT);
+    supervisor.signal_until_exit(Signal::INT);
     assert_eq!(supervisor.wait(), 128 + 9);
-    wait_until_gone(&processes);
+    wait_until_exited(&pids);
 }
 
 #[test]
-fn nodes_end_when_their_supervisor_does() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut supervisor = start_all(&cluster, &[]);
-    let processes: Vec<Pid> = cluster.ids().map(|id| process_of(&supervisor, id)).collect();
+fn nodes_exit_when_supervisor_is_killed() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = start_supervisor(&cluster, &[]);
+    let pids: Vec<Pid> = cluster.ids().map(|id| node_pid(&supervisor, id)).collect();
     supervisor.kill();
-    wait_until_gone(&processes);
+    wait_until_exited(&pids);
 }
 
 #[test]
-fn the_end_of_nodes_is_seen_where_the_caller_ignores_those_of_its_children() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut supervisor = cluster.supervise(raft_under(&["env", "--ignore-signal=CHLD"]), &[]);
+fn node_exits_are_detected_if_parent_ignores_sigchld() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor =
+        cluster.supervise(wrapped_raft_command(&["env", "--ignore-signal=CHLD"]), &[]);
     cluster.wait_for_leader();
     supervisor.shut_down();
 }
 
 #[test]
-fn every_line_is_json_where_programs_read_the_log() {
-    let cluster = Cluster::new(&Shape::default());
-    let mut supervisor = start_all(&cluster, &["--log-format", "json"]);
+fn json_log_format_applies_to_every_line() {
+    let cluster = Cluster::new(&ClusterSpec::default());
+    let mut supervisor = start_supervisor(&cluster, &["--log-format", "json"]);
     supervisor.shut_down();
     for line in supervisor.output().lines() {
         assert!(line.starts_with("{\"v\":1,") && line.ends_with('}'), "{line}");
@@ -170,10 +175,10 @@ fn every_line_is_json_where_programs_read_the_log() {
 
 #[test]
 fn nodes_of_other_hosts_are_not_started() {
-    let cluster = Cluster::new(&Shape::default());
+    let cluster = Cluster::new(&ClusterSpec::default());
     let (host, _) = cluster.address(2);
-    cluster.reconfigure(&format!("[Node.B]\nHost = {host}"), "[Node.B]\nHost = 192.0.2.7");
-    let mut supervisor = cluster.supervise(raft(), &[]);
+    cluster.replace_in_config(&format!("[Node.B]\nHost = {host}"), "[Node.B]\nHost = 192.0.2.7");
+    let mut supervisor = cluster.supervise(raft_command(), &[]);
     supervisor.wait_for_output("not_started node=2 label=B host=192.0.2.7");
     supervisor.wait_for_output("started node=3");
     supervisor.shut_down();

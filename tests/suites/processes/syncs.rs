@@ -2,68 +2,69 @@
 
 use std::fs;
 
-use raft_test_cluster::harness::{Cluster, Shape, WriteOutcome, wait_for};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, wait_for};
 use rustix::process::Signal;
 
 use crate::load::Load;
 
-/// Starts a node under `strace`, which injects `injected` into the syncs of each thread. The file
+/// Starts a node under `strace`, which injects `fault` into the syncs of each thread. The file
 /// `trace` gets the node's syncs, what it sends, and its exit.
-fn start_with(cluster: &mut Cluster, id: u16, injected: &str) {
-    let inject = format!("inject=fsync,fdatasync,msync:{injected}");
+fn start_with_sync_fault(cluster: &mut Cluster, id: u16, fault: &str) {
+    let inject = format!("inject=fsync,fdatasync,msync:{fault}");
     let strace =
         "strace -D -f -qq -ttt -s 999 -o trace -e trace=fsync,fdatasync,msync,writev,exit_group -e";
     let program: Vec<&str> = strace.split(' ').chain([&inject[..]]).collect();
-    cluster.start_node_under(id, &program);
+    cluster.start_node_with_wrapper(id, &program);
 }
 
 #[test]
 #[ignore = "needs strace"]
-fn whichever_sync_fails_the_node_ends_at_once_and_loses_nothing() {
-    let mut cluster = Cluster::start(&Shape::default());
+fn any_failed_sync_is_fatal_and_loses_no_data() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 2);
     load.wait_for_writes(20);
-    for k in (1..=12).chain([15, 20, 30, 45, 70]) {
-        if cluster.runs(2) {
+    for nth in (1..=12).chain([15, 20, 30, 45, 70]) {
+        if cluster.is_running(2) {
             cluster.node(2).signal(Signal::TERM);
             cluster.node(2).wait();
         }
         // Only this one sync fails. The kernel reports success for later ones.
-        start_with(&mut cluster, 2, &format!("error=EIO:when={k}"));
-        assert_eq!(cluster.node(2).wait(), 74, "sync {k}");
+        start_with_sync_fault(&mut cluster, 2, &format!("error=EIO:when={nth}"));
+        assert_eq!(cluster.node(2).wait(), 74, "sync {nth}");
         let output = cluster.node(2).output();
-        assert!(output.contains("the disk failed"), "sync {k}: {output}");
+        assert!(output.contains("the disk failed"), "sync {nth}: {output}");
         cluster.start_node(2);
         load.wait_for_writes(5);
     }
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     load.stop_and_check(&cluster);
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
 }
 
 /// Without the closing bracket: `strace` ends the line with `<unfinished ...>` instead if another thread's
 /// line comes before the call's result.
-const EXIT: &str = "exit_group(74";
+const EXIT_SYSCALL: &str = "exit_group(74";
 
 /// The seconds since 1970 at which a line of the trace was written.
-fn seconds(line: &str) -> f64 {
+fn parse_timestamp(line: &str) -> f64 {
     let time = line.split_whitespace().nth(1).expect("it stands behind the thread");
     time.parse().expect("a number")
 }
 
 #[test]
 #[ignore = "needs strace"]
-fn a_failed_sync_is_told_in_one_line_nothing_is_answered_behind_it_and_the_node_ends() {
+fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
     // Waiting for an election or for a clean shutdown would exceed the time that the test allows.
     let election_timeout = "10s";
-    let mut cluster = Cluster::new(&Shape { nodes: 1, election_timeout, ..Shape::default() });
-    start_with(&mut cluster, 1, "error=EIO:when=40");
+    let mut cluster =
+        Cluster::new(&ClusterSpec { nodes: 1, election_timeout, ..ClusterSpec::default() });
+    start_with_sync_fault(&mut cluster, 1, "error=EIO:when=40");
     cluster.wait_for_leader();
     let mut client = cluster.client();
-    let mut done = 0;
-    while client.put(&format!("key-{done}"), "value") == WriteOutcome::Done {
-        done += 1;
+    let mut acknowledged = 0;
+    while client.put(&format!("key-{acknowledged}"), "value") == WriteOutcome::Acknowledged {
+        acknowledged += 1;
     }
     assert_eq!(cluster.node(1).wait(), 74);
     let output = cluster.node(1).output();
@@ -75,30 +76,33 @@ fn a_failed_sync_is_told_in_one_line_nothing_is_answered_behind_it_and_the_node_
     }
     let trace = wait_for("all to be written down", || {
         let trace = fs::read_to_string(cluster.directory().join("trace")).ok()?;
-        trace.contains(EXIT).then_some(trace)
+        trace.contains(EXIT_SYSCALL).then_some(trace)
     });
-    let (_, behind) = trace.split_once("(INJECTED)").expect("a sync failed");
-    let answers = behind.lines().filter(|line| line.contains("writev("));
-    let is_answer = |line: &&str| !line.contains("the node is stopping");
-    assert_eq!(answers.filter(is_answer).collect::<Vec<_>>(), [""; 0]);
-    let failed = trace.lines().find(|line| line.contains("(INJECTED)")).expect("as found");
-    let ended = trace.lines().rfind(|line| line.contains(EXIT)).expect("it ended");
-    let took = seconds(ended) - seconds(failed);
-    assert!(took < 5.0, "it took {took} s, and takes milliseconds where nothing else runs");
+    let (_, after_fault) = trace.split_once("(INJECTED)").expect("a sync failed");
+    let sends = after_fault.lines().filter(|line| line.contains("writev("));
+    let is_reply = |line: &&str| !line.contains("the node is stopping");
+    assert_eq!(sends.filter(is_reply).collect::<Vec<_>>(), [""; 0]);
+    let fault_line = trace.lines().find(|line| line.contains("(INJECTED)")).expect("as found");
+    let exit_line = trace.lines().rfind(|line| line.contains(EXIT_SYSCALL)).expect("it ended");
+    let elapsed = parse_timestamp(exit_line) - parse_timestamp(fault_line);
+    assert!(elapsed < 5.0, "it took {elapsed} s, and takes milliseconds where nothing else runs");
 
     cluster.start_node(1);
     let stored = cluster.client().scan();
-    assert!((0..done).all(|number| stored.contains_key(&format!("key-{number}"))), "{stored:?}");
+    assert!(
+        (0..acknowledged).all(|number| stored.contains_key(&format!("key-{number}"))),
+        "{stored:?}"
+    );
 }
 
 #[test]
 #[ignore = "needs strace"]
-fn the_log_tells_how_long_a_slow_sync_took() {
-    let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    start_with(&mut cluster, 1, "delay_exit=300000:when=20+");
+fn slow_sync_is_logged_with_duration() {
+    let mut cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
+    start_with_sync_fault(&mut cluster, 1, "delay_exit=300000:when=20+");
     let mut client = cluster.client();
     wait_for("a line about a slow sync", || {
-        client.put_until_done("key", "value");
+        client.put_until_acked("key", "value");
         let output = cluster.node(1).output();
         let mut times =
             output.lines().filter_map(|line| line.split_once(" slow_sync took_seconds="));

@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use raft_consensus::{Input, Output, Raft, Restored, RoleKind};
+use raft_consensus::{InitialState, Input, Output, Raft, RoleKind};
 use raft_model::{
-    Append, Body, Boot, HardState, Index, LogId, LogTime, Member, Message, Round, Term, TermRun,
-    Time,
+    AppendEntries, Boot, HardState, Index, LogId, LogTime, Member, Message, MessageBody, Round,
+    Term, TermRun, Time,
 };
-use raft_sim::script::{Host, bootstrapped, config, member, voters};
+use raft_sim::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
 /// How many committed entries the node has.
-const COMMITTED: Index = Index(20);
+const COMMIT_INDEX: Index = Index(20);
 
 /// Node 2. Its leader, node 1, has just told it that its whole log is committed.
-struct Follower {
+struct BackloggedFollower {
     raft: Raft,
     now: Time,
 }
 
-impl Follower {
-    fn new() -> Follower {
-        let restored = Restored {
+impl BackloggedFollower {
+    fn new() -> BackloggedFollower {
+        let initial_state = InitialState {
             hard_state: HardState { term: Term(1), vote: None, ..HardState::default() },
             base: LogId::ORIGIN,
             runs: vec![
                 TermRun { term: Term(0), first: Index(1) },
                 TermRun { term: Term(1), first: Index(2) },
             ],
-            last: COMMITTED,
+            last: COMMIT_INDEX,
             last_time: LogTime(0),
             configurations: vec![(Index(1), voters(3))],
             applied: Index::ZERO,
@@ -35,21 +35,25 @@ impl Follower {
             receiving: None,
             boot: Boot(1),
         };
-        let mut raft = Raft::new(config(member(2)), restored, Time::ZERO, 1);
-        raft.note_backlog(true);
-        let mut follower = Follower { raft, now: Time::ZERO };
-        let prev = LogId::new(Term(1), COMMITTED);
-        follower.hear(Body::Append(Append { prev, commit: COMMITTED, batch: None }));
+        let mut raft = Raft::new(test_config(member(2)), initial_state, Time::ZERO, 1);
+        raft.set_apply_backlog(true);
+        let mut follower = BackloggedFollower { raft, now: Time::ZERO };
+        let prev = LogId::new(Term(1), COMMIT_INDEX);
+        follower.receive(MessageBody::Append(AppendEntries {
+            prev,
+            commit: COMMIT_INDEX,
+            batch: None,
+        }));
         follower
     }
 
-    fn hear(&mut self, body: Body) {
+    fn receive(&mut self, body: MessageBody) {
         let message = Message { from: member(1), to: member(2), term: Term(1), body };
         self.handle(Input::Message(message));
     }
 
     /// Time passes without a message, longer than any election timeout.
-    fn hear_nothing(&mut self) {
+    fn elapse_election_timeout(&mut self) {
         self.now = self.now + Duration::from_millis(200);
         self.handle(Input::Tick);
     }
@@ -65,80 +69,83 @@ impl Follower {
 }
 
 #[test]
-fn a_node_with_a_backlog_lets_the_others_stand_first() {
-    let mut follower = Follower::new();
-    follower.hear_nothing();
+fn backlogged_node_lets_others_campaign_first() {
+    let mut follower = BackloggedFollower::new();
+    follower.elapse_election_timeout();
     assert_eq!(follower.role(), RoleKind::Follower);
     assert_eq!(follower.raft.status().leader, None);
-    follower.hear_nothing();
+    follower.elapse_election_timeout();
     assert_eq!(follower.role(), RoleKind::PreCandidate, "nobody else has taken over");
 }
 
 #[test]
-fn a_node_with_a_backlog_refuses_leadership() {
-    let mut follower = Follower::new();
-    follower.hear(Body::TimeoutNow);
+fn backlogged_node_rejects_leadership_transfer() {
+    let mut follower = BackloggedFollower::new();
+    follower.receive(MessageBody::TimeoutNow);
     assert_eq!(follower.role(), RoleKind::Follower);
-    follower.raft.note_backlog(false);
-    follower.hear(Body::TimeoutNow);
+    follower.raft.set_apply_backlog(false);
+    follower.receive(MessageBody::TimeoutNow);
     assert_eq!(follower.role(), RoleKind::Candidate);
 }
 
 #[test]
-fn a_node_that_has_applied_everything_stands_at_once() {
-    let mut follower = Follower::new();
-    follower.raft.note_backlog(false);
-    follower.hear_nothing();
+fn node_without_backlog_campaigns_immediately() {
+    let mut follower = BackloggedFollower::new();
+    follower.raft.set_apply_backlog(false);
+    follower.elapse_election_timeout();
     assert_eq!(follower.role(), RoleKind::PreCandidate);
 }
 
 #[test]
-fn a_node_that_lets_the_others_stand_first_stands_when_its_backlog_ends() {
-    let mut follower = Follower::new();
-    follower.hear_nothing();
-    follower.raft.note_backlog(false);
+fn deferred_campaign_starts_when_backlog_clears() {
+    let mut follower = BackloggedFollower::new();
+    follower.elapse_election_timeout();
+    follower.raft.set_apply_backlog(false);
     follower.handle(Input::Tick);
     assert_eq!(follower.role(), RoleKind::PreCandidate);
 }
 
 #[test]
-fn a_node_with_a_backlog_gives_way_only_to_a_candidate_that_it_can_vote_for() {
-    for (last, role) in [(COMMITTED, RoleKind::Follower), (Index(19), RoleKind::PreCandidate)] {
-        let mut follower = Follower::new();
-        follower.hear_nothing();
-        follower.hear(Body::PreVote { candidate_term: Term(2), last: LogId::new(Term(1), last) });
+fn backlogged_node_defers_only_to_candidate_it_can_vote_for() {
+    for (last, role) in [(COMMIT_INDEX, RoleKind::Follower), (Index(19), RoleKind::PreCandidate)] {
+        let mut follower = BackloggedFollower::new();
+        follower.elapse_election_timeout();
+        follower.receive(MessageBody::PreVote {
+            candidate_term: Term(2),
+            last: LogId::new(Term(1), last),
+        });
         follower.handle(Input::Tick);
         assert_eq!(follower.role(), role);
     }
 }
 
 #[test]
-fn a_node_that_stops_holding_back_gives_way_to_a_better_candidate() {
-    let mut follower = Follower::new();
-    follower.hear_nothing();
-    follower.raft.note_backlog(false);
+fn deferred_campaign_yields_to_candidate_with_longer_log() {
+    let mut follower = BackloggedFollower::new();
+    follower.elapse_election_timeout();
+    follower.raft.set_apply_backlog(false);
     follower.handle(Input::Tick);
-    let last = LogId::new(Term(1), COMMITTED.next());
-    follower.hear(Body::PreVote { candidate_term: Term(2), last });
+    let last = LogId::new(Term(1), COMMIT_INDEX.next());
+    follower.receive(MessageBody::PreVote { candidate_term: Term(2), last });
     assert_eq!(follower.role(), RoleKind::Follower);
 }
 
 /// Node 1, elected with a backlog. The others have its log and don't decline, but never take over, like busy
 /// nodes of an earlier version.
-struct Leader {
-    host: Host,
+struct BackloggedLeader {
+    host: ScriptHost,
 }
 
-impl Leader {
-    fn new() -> Leader {
-        let mut host = Host::new(config(member(1)), bootstrapped(&voters(3)));
+impl BackloggedLeader {
+    fn new() -> BackloggedLeader {
+        let mut host = ScriptHost::new(test_config(member(1)), bootstrapped_disk(&voters(3)));
         host.start(1);
-        let mut leader = Leader { host };
-        leader.raft().note_backlog(true);
+        let mut leader = BackloggedLeader { host };
+        leader.raft().set_apply_backlog(true);
         leader.handle(Input::Campaign);
         let candidate_term = leader.raft().status().term.next();
-        leader.hear(2, Body::PreVoteReply { candidate_term, granted: true });
-        leader.hear(2, Body::VoteReply { granted: true });
+        leader.receive(2, MessageBody::PreVoteReply { candidate_term, granted: true });
+        leader.receive(2, MessageBody::VoteReply { granted: true });
         assert_eq!(leader.raft().status().role, RoleKind::Leader);
         leader
     }
@@ -158,41 +165,41 @@ impl Leader {
         }
     }
 
-    fn hear(&mut self, from: u16, body: Body) {
+    fn receive(&mut self, from: u16, body: MessageBody) {
         let term = self.raft().status().term;
         self.handle(Input::Message(Message { from: member(from), to: member(1), term, body }));
     }
 
     /// Lets a heartbeat interval pass, and returns the target of the transfer.
-    fn beat(&mut self) -> Option<Member> {
-        let last = self.raft().last().index;
+    fn tick_heartbeat(&mut self) -> Option<Member> {
+        let last = self.raft().last_log_id().index;
         for from in [2, 3] {
-            let reply = Body::HeartbeatReply {
+            let reply = MessageBody::HeartbeatReply {
                 round: Round(1),
                 matched: last,
                 durable: last,
                 pledge: Duration::ZERO,
             };
-            self.hear(from, reply);
+            self.receive(from, reply);
         }
         self.host.now = self.host.now + self.host.config.heartbeat_interval;
         self.handle(Input::Tick);
-        self.raft().status().transferring
+        self.raft().status().transfer_target
     }
 }
 
 #[test]
-fn a_leader_with_a_backlog_asks_the_voters_in_turn() {
-    let mut leader = Leader::new();
-    let mut targets: Vec<Member> = (0..100).filter_map(|_| leader.beat()).collect();
+fn backlogged_leader_offers_leadership_to_voters_round_robin() {
+    let mut leader = BackloggedLeader::new();
+    let mut targets: Vec<Member> = (0..100).filter_map(|_| leader.tick_heartbeat()).collect();
     targets.dedup();
     assert_eq!(targets[..3], [member(2), member(3), member(2)]);
 }
 
 #[test]
-fn a_leader_gives_up_its_transfer_when_its_backlog_ends() {
-    let mut leader = Leader::new();
-    assert_eq!(leader.beat(), Some(member(2)));
-    leader.raft().note_backlog(false);
-    assert_eq!(leader.beat(), None);
+fn leader_aborts_transfer_when_backlog_clears() {
+    let mut leader = BackloggedLeader::new();
+    assert_eq!(leader.tick_heartbeat(), Some(member(2)));
+    leader.raft().set_apply_backlog(false);
+    assert_eq!(leader.tick_heartbeat(), None);
 }

@@ -7,33 +7,33 @@
 //! keep them.
 
 mod backlog;
-mod facts;
 mod fuzz;
-mod hostile;
-mod links;
-mod transfers;
+mod hostile_messages;
+mod invariants;
+mod partitions;
+mod snapshot_transfers;
 
 use std::path::{Path, PathBuf};
 
 use raft_sim::script;
 
-fn scripts() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/scripts");
-    let read = |folder| std::fs::read_dir(folder).expect("the folder of scripts is there");
-    let mut found: Vec<PathBuf> = read(folder.join("planted"))
-        .chain(read(folder))
+fn script_paths() -> Vec<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/scripts");
+    let list_dir = |dir| std::fs::read_dir(dir).expect("the folder of scripts is there");
+    let mut paths: Vec<PathBuf> = list_dir(dir.join("planted"))
+        .chain(list_dir(dir))
         .map(|entry| entry.expect("it is readable").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .collect();
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 #[test]
-fn every_script_gives_its_golden_result() {
+fn every_script_matches_its_golden_output() {
     let rewrite = std::env::var_os("UPDATE_GOLDEN").is_some();
     let mut failures = Vec::new();
-    let scripts = scripts();
+    let scripts = script_paths();
     assert!(scripts.len() > 20, "the scripts weren't found");
     for path in scripts {
         let name = path.file_name().expect("a file").to_string_lossy().into_owned();
@@ -54,8 +54,8 @@ fn every_script_gives_its_golden_result() {
 fn first_difference(golden: &str, result: &str) -> String {
     let mut lines = golden.lines().zip(result.lines()).zip(1..);
     match lines.find(|((golden, result), _)| golden != result) {
-        Some(((golden, result), number)) => {
-            format!("line {number}\n  golden: {golden}\n  result: {result}")
+        Some(((golden, result), line_number)) => {
+            format!("line {line_number}\n  golden: {golden}\n  result: {result}")
         }
         None => "one is longer than the other".to_owned(),
     }

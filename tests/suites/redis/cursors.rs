@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use raft_commands::redis::{Cursors, Local, Reply};
-use raft_state::kv::{Right, Role};
+use raft_commands::redis::{CursorCache, LocalExecutor, Reply};
+use raft_state::kv::{AccessRight, Role};
 
-use crate::keys::{say, texts};
-use crate::scripts::{eval, local};
+use crate::keys::{bulk_strings, run_command};
+use crate::scripts::{eval, store_with_lua};
 
-const ELEMENTS: i64 = 300;
+const ELEMENT_COUNT: i64 = 300;
 
 /// A store in which a command has added each element, which it knows as `name`.
-fn filled(command: &str) -> Local {
-    let mut store = local();
+fn populated_store(call_args: &str) -> LocalExecutor {
+    let mut store = store_with_lua();
     let script = format!(
-        "for number = 1, {ELEMENTS} do
+        "for number = 1, {ELEMENT_COUNT} do
             local name = string.format('wp:options:%03d', number)
-            redis.call({command})
+            redis.call({call_args})
         end"
     );
     assert_eq!(eval(&mut store, &script), Reply::Null);
@@ -25,18 +25,19 @@ fn filled(command: &str) -> Local {
 }
 
 /// The short cursor after the first `count` keys.
-fn cursor_after(store: &mut Local, count: usize) -> String {
-    texts(&eval(store, &format!("return redis.call('scan', 0, 'count', {count})[1]"))).remove(0)
+fn cursor_after(store: &mut LocalExecutor, count: usize) -> String {
+    bulk_strings(&eval(store, &format!("return redis.call('scan', 0, 'count', {count})[1]")))
+        .remove(0)
 }
 
 /// The first key from a cursor on, for a script.
-fn first_key(store: &mut Local, cursor: &str, pattern: &str) -> String {
+fn first_key(store: &mut LocalExecutor, cursor: &str, pattern: &str) -> String {
     let script = format!("return redis.call('scan', '{cursor}', 'match', '{pattern}')[2][1]");
-    texts(&eval(store, &script)).remove(0)
+    bulk_strings(&eval(store, &script)).remove(0)
 }
 
 #[test]
-fn a_script_that_keeps_its_cursor_in_a_number_deletes_everything() {
+fn script_can_store_its_cursor_as_a_number() {
     let scans = [
         ("'set', name, 1", "'scan', cursor, 'match', 'wp:*'", "'del'"),
         ("'hset', 'k', name, 1", "'hscan', 'k', cursor, 'novalues'", "'hdel', 'k'"),
@@ -44,7 +45,7 @@ fn a_script_that_keeps_its_cursor_in_a_number_deletes_everything() {
         ("'zadd', 'k', 1, name", "'zscan', 'k', cursor, 'noscores'", "'zrem', 'k'"),
     ];
     for (add, scan, delete) in scans {
-        for kept in ["number", "tostring(number)", "cjson.encode(number)"] {
+        for cursor_expr in ["number", "tostring(number)", "cjson.encode(number)"] {
             let script = format!(
                 "local cursor, deleted = 0, 0
                 repeat
@@ -53,49 +54,59 @@ fn a_script_that_keeps_its_cursor_in_a_number_deletes_everything() {
                         deleted = deleted + redis.call({delete}, name)
                     end
                     local number = tonumber(page[1])
-                    cursor = {kept}
+                    cursor = {cursor_expr}
                 until number == 0
                 return deleted"
             );
-            assert_eq!(eval(&mut filled(add), &script), Reply::Integer(ELEMENTS), "{scan}, {kept}");
+            assert_eq!(
+                eval(&mut populated_store(add), &script),
+                Reply::Integer(ELEMENT_COUNT),
+                "{scan}, {cursor_expr}"
+            );
         }
     }
 }
 
 #[test]
-fn a_new_leader_continues_a_scan_or_begins_again_if_the_next_key_is_gone() {
-    let mut store = filled("'set', name, 1");
+fn new_leader_resumes_scan_or_restarts_it_if_next_key_is_gone() {
+    let mut store = populated_store("'set', name, 1");
     let cursor = cursor_after(&mut store, 100);
-    say(&mut store, "DEL wp:options:001");
-    store.environment.cursors = Cursors::default();
+    run_command(&mut store, "DEL wp:options:001");
+    store.env.cursors = CursorCache::default();
     assert_eq!(first_key(&mut store, &cursor, "*"), "wp:options:101");
-    assert_eq!(texts(&say(&mut store, &format!("SCAN {cursor}")))[1], "wp:options:101");
-    say(&mut store, "DEL wp:options:101");
+    assert_eq!(
+        bulk_strings(&run_command(&mut store, &format!("SCAN {cursor}")))[1],
+        "wp:options:101"
+    );
+    run_command(&mut store, "DEL wp:options:101");
     assert_eq!(first_key(&mut store, &cursor, "*"), "wp:options:002");
-    assert_eq!(texts(&say(&mut store, &format!("SCAN {cursor}")))[1], "wp:options:002");
+    assert_eq!(
+        bulk_strings(&run_command(&mut store, &format!("SCAN {cursor}")))[1],
+        "wp:options:002"
+    );
 }
 
 #[test]
 fn a_cursor_does_not_reveal_a_key_that_the_user_may_not_read() {
-    let mut store = filled("'set', name, 1");
+    let mut store = populated_store("'set', name, 1");
     let cursor = cursor_after(&mut store, 250);
     let mut role = Role::default();
-    role.permit(b"wp:options:1", Right::Read);
-    store.environment.roles = Some(vec![Arc::new(role)]);
+    role.permit(b"wp:options:1", AccessRight::Read);
+    store.env.roles = Some(vec![Arc::new(role)]);
     assert_eq!(first_key(&mut store, &cursor, "wp:options:1*"), "wp:options:100");
 }
 
-/// Scans to the end, which must come within `most_pages`. `after_page` gets the names of each page.
-fn scan_within(
-    store: &mut Local,
+/// Scans to the end, which must come within `max_pages`. `after_page` gets the names of each page.
+fn scan_with_page_limit(
+    store: &mut LocalExecutor,
     command: &str,
-    most_pages: usize,
-    mut after_page: impl FnMut(&mut Local, &[String]),
+    max_pages: usize,
+    mut after_page: impl FnMut(&mut LocalExecutor, &[String]),
 ) -> BTreeSet<String> {
     let mut cursor = "0".to_owned();
     let mut found = BTreeSet::new();
-    for _ in 0..most_pages {
-        let mut page = texts(&say(store, &command.replace("CURSOR", &cursor)));
+    for _ in 0..max_pages {
+        let mut page = bulk_strings(&run_command(store, &command.replace("CURSOR", &cursor)));
         cursor = page.remove(0);
         after_page(store, &page);
         found.extend(page);
@@ -103,49 +114,50 @@ fn scan_within(
             return found;
         }
     }
-    panic!("{command} hasn't ended after {most_pages} pages");
+    panic!("{command} hasn't ended after {max_pages} pages");
 }
 
 #[test]
-fn all_scans_end_while_rising_names_replace_the_oldest() {
+fn scans_terminate_while_ascending_names_replace_the_oldest() {
     for (add, remove, scan) in [
         ("SET @ 1", "DEL @", "SCAN CURSOR"),
         ("HSET k @ 1", "HDEL k @", "HSCAN k CURSOR NOVALUES"),
         ("SADD k @", "SREM k @", "SSCAN k CURSOR"),
         ("ZADD k 1 @", "ZREM k @", "ZSCAN k CURSOR NOSCORES"),
     ] {
-        let for_job = |command: &str, job: usize| command.replace('@', &format!("job:{job:06}"));
-        let mut store = local();
-        let lasting = ["aaa", "job:000500+", "job:001500+", "zzz"];
-        for name in lasting {
-            say(&mut store, &add.replace('@', name));
+        let job_command =
+            |command: &str, job: usize| command.replace('@', &format!("job:{job:06}"));
+        let mut store = store_with_lua();
+        let permanent_names = ["aaa", "job:000500+", "job:001500+", "zzz"];
+        for name in permanent_names {
+            run_command(&mut store, &add.replace('@', name));
         }
         for job in 0..1000 {
-            say(&mut store, &for_job(add, job));
+            run_command(&mut store, &job_command(add, job));
         }
         let mut oldest = 0..;
-        let found = scan_within(&mut store, scan, 120, |store, _| {
+        let found = scan_with_page_limit(&mut store, scan, 120, |store, _| {
             for job in oldest.by_ref().take(12) {
-                say(store, &for_job(add, job + 1000));
-                say(store, &for_job(remove, job));
+                run_command(store, &job_command(add, job + 1000));
+                run_command(store, &job_command(remove, job));
             }
         });
-        assert!(lasting.iter().all(|name| found.contains(*name)), "{scan}");
+        assert!(permanent_names.iter().all(|name| found.contains(*name)), "{scan}");
     }
 }
 
 #[test]
-fn a_scan_ends_although_it_renames_each_key_to_a_later_name() {
+fn scan_terminates_while_each_key_is_renamed_ahead_of_it() {
     // The larger number is more than an ordinary page can have.
-    for (keys, most_pages) in [(200, 21), (9000, 904)] {
-        let names: BTreeSet<String> = (0..keys).map(|number| format!("user:{number}")).collect();
-        let mut store = local();
+    for (key_count, max_pages) in [(200, 21), (9000, 904)] {
+        let names: BTreeSet<String> = (0..key_count).map(|i| format!("user:{i}")).collect();
+        let mut store = store_with_lua();
         for name in &names {
             store.call(&["SET", name, "1"]);
         }
-        let found = scan_within(&mut store, "SCAN CURSOR", most_pages, |store, page| {
+        let found = scan_with_page_limit(&mut store, "SCAN CURSOR", max_pages, |store, page| {
             for name in page {
-                assert_eq!(say(store, &format!("RENAME {name} v2:{name}")), Reply::OK);
+                assert_eq!(run_command(store, &format!("RENAME {name} v2:{name}")), Reply::OK);
             }
         });
         assert!(found.is_superset(&names));
@@ -153,45 +165,45 @@ fn a_scan_ends_although_it_renames_each_key_to_a_later_name() {
 }
 
 #[test]
-fn a_scan_ends_while_later_scans_share_its_cursors() {
-    let mut store = filled("'set', name, 1");
-    scan_within(&mut store, "SCAN CURSOR", 31, |store, page| {
+fn scan_terminates_while_later_scans_share_its_cursors() {
+    let mut store = populated_store("'set', name, 1");
+    scan_with_page_limit(&mut store, "SCAN CURSOR", 31, |store, page| {
         for name in page {
-            say(store, &format!("RENAME {name} x{name}"));
+            run_command(store, &format!("RENAME {name} x{name}"));
         }
-        let others = scan_within(store, "SCAN CURSOR", 30, |_, _| ());
-        assert_eq!(others.len(), ELEMENTS as usize);
+        let inner_scan = scan_with_page_limit(store, "SCAN CURSOR", 30, |_, _| ());
+        assert_eq!(inner_scan.len(), ELEMENT_COUNT as usize);
     });
 }
 
-fn for_jobs(store: &mut Local, command: &str, jobs: std::ops::Range<usize>) {
+fn run_for_each_job(store: &mut LocalExecutor, command: &str, jobs: std::ops::Range<usize>) {
     for job in jobs {
-        say(store, &command.replace('@', &format!("job:{job:06}")));
+        run_command(store, &command.replace('@', &format!("job:{job:06}")));
     }
 }
 
 #[test]
 fn an_abandoned_scan_of_more_keys_does_not_prolong_a_later_one() {
-    let mut store = local();
-    for_jobs(&mut store, "SET @ 1", 0..5000);
-    say(&mut store, "SCAN 0");
-    for_jobs(&mut store, "DEL @", 100..5000);
+    let mut store = store_with_lua();
+    run_for_each_job(&mut store, "SET @ 1", 0..5000);
+    run_command(&mut store, "SCAN 0");
+    run_for_each_job(&mut store, "DEL @", 100..5000);
     let mut next = 100;
-    scan_within(&mut store, "SCAN CURSOR", 11, |store, _| {
-        for_jobs(store, "SET @ 1", next..next + 12);
+    scan_with_page_limit(&mut store, "SCAN CURSOR", 11, |store, _| {
+        run_for_each_job(store, "SET @ 1", next..next + 12);
         next += 12;
     });
 }
 
 #[test]
-fn other_scans_with_the_same_cursors_do_not_enlarge_the_pages_of_unchanging_keys() {
-    let mut store = local();
-    for_jobs(&mut store, "SET @ 1", 0..1000);
-    say(&mut store, "SCAN 0 COUNT 990");
-    for_jobs(&mut store, "DEL @", 0..900);
-    for_jobs(&mut store, "SET @ 1", 1000..2000);
-    scan_within(&mut store, "SCAN CURSOR", 110, |store, page| {
+fn scans_sharing_cursors_do_not_enlarge_pages_of_stable_keys() {
+    let mut store = store_with_lua();
+    run_for_each_job(&mut store, "SET @ 1", 0..1000);
+    run_command(&mut store, "SCAN 0 COUNT 990");
+    run_for_each_job(&mut store, "DEL @", 0..900);
+    run_for_each_job(&mut store, "SET @ 1", 1000..2000);
+    scan_with_page_limit(&mut store, "SCAN CURSOR", 110, |store, page| {
         assert_eq!(page.len(), 10);
-        say(store, "SCAN 0 MATCH job:0015*");
+        run_command(store, "SCAN 0 MATCH job:0015*");
     });
 }

@@ -3,62 +3,65 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_commands::redis::typed_scan::{Detail, Resume, TypedScan};
-use raft_commands::redis::{Batch, Call, CallOutcome, Local, Reply, Request, Wait, execute};
+use raft_commands::redis::typed_scan::{ResumePosition, ScanDetail, TypedScan};
+use raft_commands::redis::{
+    Batch, BatchRequest, Call, CallOutcome, LocalExecutor, Reply, WaitCondition, execute,
+};
 use raft_model::{EntryKind, Index, LogId, LogTime, Term};
 use raft_state::kv::{
-    Effect, Executed, FeatureLevel, Machine, MapKind, Scan, SessionId, SessionPart,
+    Effect, ExecutedCommand, FeatureLevel, Machine, MapKind, Scan, SessionHeader, SessionId,
 };
 
-const PAGE: &str = include_str!("../../data/state-vectors.md");
+const STATE_VECTORS: &str = include_str!("../../data/state-vectors.md");
 
 fn hex(digits: &str) -> Bytes {
     let pairs = digits.split_whitespace().flat_map(|word| word.as_bytes().chunks(2));
-    let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    pairs.map(byte).collect::<Option<_>>().expect("they are hexadecimal")
+    let parse_byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+    pairs.map(parse_byte).collect::<Option<_>>().expect("they are hexadecimal")
 }
 
-fn example(name: &str) -> Bytes {
-    let block = PAGE.lines().skip_while(|line| line.strip_prefix("```hex ") != Some(name)).skip(1);
+fn vector(name: &str) -> Bytes {
+    let block =
+        STATE_VECTORS.lines().skip_while(|line| line.strip_prefix("```hex ") != Some(name)).skip(1);
     let lines = block.take_while(|line| *line != "```").filter_map(|line| line.split(' ').next());
     let bytes = hex(&lines.collect::<String>());
     assert!(!bytes.is_empty(), "the page has no example {name}");
     bytes
 }
 
-pub(crate) fn local_of_level_7() -> Local {
-    let (mut local, mut level) = (Local::new(Box::new(())), Vec::new());
-    local.machine = Machine::new();
+pub(crate) fn store_at_level_7() -> LocalExecutor {
+    let (mut store, mut level) = (LocalExecutor::new(Box::new(())), Vec::new());
+    store.machine = Machine::new();
     FeatureLevel { level: 7, version: "0.6.0" }.encode(&mut level);
-    local.apply(EntryKind::FEATURE_LEVEL, &level);
-    local
+    store.apply(EntryKind::FEATURE_LEVEL, &level);
+    store
 }
 
 #[test]
-fn the_examples_of_the_page_follow_from_each_other() {
-    let words = |line: &'static str| line.split(' ').map(Bytes::from).collect();
-    let commands = vec![words("HSET h f v"), words("PEXPIRE h 1000")];
+fn batch_entry_and_snapshot_match_their_vectors() {
+    let to_args = |line: &'static str| line.split(' ').map(Bytes::from).collect();
+    let commands = vec![to_args("HSET h f v"), to_args("PEXPIRE h 1000")];
     let calls = vec![Call { is_transaction: true, commands, ..Call::default() }];
-    let batch = Batch { wall: 1_700_000_000_000, seed: 7, calls, ..Batch::default() };
-    assert_eq!(batch.encode(), example("batch"));
+    let batch = Batch { wall_clock_ms: 1_700_000_000_000, seed: 7, calls, ..Batch::default() };
+    assert_eq!(batch.encode(), vector("batch"));
 
-    let mut local = local_of_level_7();
+    let mut store = store_at_level_7();
     let id = SessionId { name: b"c", opened_at: LogTime(1) };
-    let session = Some(SessionPart { id, number: 1, lowest: 1 });
-    let (request, at) =
-        (Request { session, sent: None, batch: &batch }, LogId::new(Term(1), Index(2)));
-    let done =
-        execute(&mut local.machine.view(), (at, LogTime(1)), &request, &local.environment, None);
-    assert_eq!(done.command, example("executed"));
+    let session = Some(SessionHeader { id, number: 1, lowest: 1 });
+    let (request, log_id) =
+        (BatchRequest { session, user: None, batch: &batch }, LogId::new(Term(1), Index(2)));
+    let execution =
+        execute(&mut store.machine.view(), (log_id, LogTime(1)), &request, &store.env, None);
+    assert_eq!(execution.command, vector("executed"));
 
-    local.apply(EntryKind::COMMAND, &done.command);
-    let (mut image, mut content) = (local.machine.image(), BytesMut::new());
-    while image.next(&mut content, 4096) {}
-    assert_eq!(content[content.len() - example("map").len()..], example("map"));
+    store.apply(EntryKind::COMMAND, &execution.command);
+    let (mut image, mut content) = (store.machine.image(), BytesMut::new());
+    while image.next_chunk(&mut content, 4096) {}
+    assert_eq!(content[content.len() - vector("map").len()..], vector("map"));
 }
 
 #[test]
-fn each_effect_keeps_its_bytes() {
+fn effect_encoding_is_stable() {
     let bytes =
         hex("0b00 00000000  01 010000006b  02 0100000076  03  04  0500  06 05 0100000066 00000000
          07 0100000061 00000000  07 0100000061 010000007a  08 0100000073  09 0100000063 010000006d
@@ -67,7 +70,7 @@ fn each_effect_keeps_its_bytes() {
         (b"k", Effect::Put(b"v")),
         (b"k", Effect::Delete),
         (b"k", Effect::Expire),
-        (b"k", Effect::SetEnd(None)),
+        (b"k", Effect::SetExpiry(None)),
         (b"k", Effect::SetField { kind: MapKind::Stream, field: b"f", value: b"" }),
         (b"k", Effect::RemoveFields { first: b"a", last: b"a" }),
         (b"k", Effect::RemoveFields { first: b"a", last: b"z" }),
@@ -75,18 +78,18 @@ fn each_effect_keeps_its_bytes() {
         (b"c", Effect::Publish(b"m")),
         (b"k", Effect::Patch { offset: 2, bytes: b"p" }),
     ];
-    assert_eq!(Executed::decode(&bytes).unwrap().effects().collect::<Vec<_>>(), expected);
+    assert_eq!(ExecutedCommand::decode(&bytes).unwrap().effects().collect::<Vec<_>>(), expected);
 }
 
 #[test]
-fn each_outcome_keeps_its_bytes() {
+fn outcome_encoding_is_stable() {
     let pair = || vec![(Reply::Boolean(true), Reply::Boolean(false))];
     for (reply, digits) in [
         (Reply::OK, "2b 020000004f4b"),
         (Reply::Error("E".into()), "2d 0100000045"),
         (Reply::bulk("a"), "24 0100000061"),
         (Reply::BigNumber("1".into()), "28 0100000031"),
-        (Reply::text("a"), "3d 0100000061 747874"),
+        (Reply::verbatim("a"), "3d 0100000061 747874"),
         (Reply::Integer(-2), "3a feffffffffffffff"),
         (Reply::Double(1.0), "2c 000000000000f03f"),
         (Reply::Array(vec![Reply::Null, Reply::NullArray]), "2a 02000000 5f 4e"),
@@ -96,31 +99,36 @@ fn each_outcome_keeps_its_bytes() {
         (Reply::Pairs(pair()), "50 01000000 74 66"),
         (Reply::Groups(pair()), "47 01000000 74 66"),
     ] {
-        let mut written = Vec::new();
-        reply.write(&mut written);
-        assert_eq!(written, hex(digits), "{reply:?}");
+        let mut encoded = Vec::new();
+        reply.write(&mut encoded);
+        assert_eq!(encoded, hex(digits), "{reply:?}");
         assert_eq!(
             CallOutcome::decode_all(&hex(&format!("14 {digits}"))),
             Ok(vec![CallOutcome::Reply(reply)])
         );
     }
     let timeout = Some(Duration::from_millis(5));
-    let wait = Wait { kind: MapKind::List, keys: vec!["k".into()], timeout, retry: Vec::new() };
+    let wait = WaitCondition {
+        kind: MapKind::List,
+        keys: vec!["k".into()],
+        timeout,
+        retry_command: Vec::new(),
+    };
     let bytes = hex("14 57 02 01000000 010000006b 0500000000000000 00000000");
     assert_eq!(CallOutcome::decode_all(&bytes), Ok(vec![CallOutcome::Wait(wait)]));
 }
 
 #[test]
-fn a_typed_scan_keeps_its_bytes_and_resumes_only_what_is_unchanged() {
-    let mut local = Local::new(Box::new(()));
-    local.call(&["RPUSH", "l", "a", "b"]);
-    local.call(&["SET", "s", "v"]);
+fn typed_scan_encoding_is_stable_and_only_unchanged_keys_resume() {
+    let mut store = LocalExecutor::new(Box::new(()));
+    store.call(&["RPUSH", "l", "a", "b"]);
+    store.call(&["SET", "s", "v"]);
     let page = |mod_index| {
-        let resume = Resume { key: b"l".to_vec(), mod_index: Index(mod_index), offset: 1 };
+        let resume = ResumePosition { key: b"l".to_vec(), mod_index: Index(mod_index), offset: 1 };
         let (scan, mut page) =
-            (TypedScan { scan: Scan::ALL, detail: Detail::All, resume }, BytesMut::new());
+            (TypedScan { scan: Scan::ALL, detail: ScanDetail::Full, resume }, BytesMut::new());
         let query = scan.encode();
-        assert_eq!(scan.put_page(&local.machine, 1000, &mut page), None);
+        assert_eq!(scan.put_page(&store.machine, 1000, &mut page), None);
         // The estimate of the memory may change.
         page[32..40].fill(0);
         (query, page)
@@ -132,6 +140,6 @@ fn a_typed_scan_keeps_its_bytes_and_resumes_only_what_is_unchanged() {
         "29 04 010000006c 0100000000000000 0200000000000000 02 0200000000000000 0000000000000000";
     let rest = "01000000 0100000062  02 0100000073 0100000000000000 0300000000000000 0100000076 00";
     assert_eq!(page(2).1, hex(&format!("{list} 0100000000000000 00 01000000 {rest}")));
-    let again = format!("{list} 0000000000000000 00 02000000 01000000 0100000061 {rest}");
-    assert_eq!(page(1).1, hex(&again));
+    let restarted = format!("{list} 0000000000000000 00 02000000 01000000 0100000061 {rest}");
+    assert_eq!(page(1).1, hex(&restarted));
 }

@@ -1,39 +1,39 @@
 //! The commands for HyperLogLogs.
 
-use raft_commands::redis::{Local, Reply};
+use raft_commands::redis::{LocalExecutor, Reply};
 use rand::RngExt;
 
-use crate::keys::{error, say};
-use crate::twin::{Dice, Resp, Twin, local};
+use crate::differential::{CommandGenerator, RedisHarness, RespValue, new_store};
+use crate::keys::{error_text, run_command};
 
-const PARTS: &[(&str, &str)] = &[
+const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|a|b|b|c|c|absent|hash|text"),
     ("element", "\"\"|x|y|7|eight-by|longer-than-two-words|\u{ff}"),
 ];
 
-const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
+const NOT_HLL_ERROR: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
+const CORRUPT_HLL_ERROR: &str = "INVALIDOBJ Corrupted HLL object detected";
 
 /// A `PFADD` of so many random elements.
-fn pfadd(key: &str, count: usize, dice: &mut Dice) -> Vec<String> {
-    let elements = (0..count).map(|_| dice.0.random::<u32>().to_string());
+fn random_pfadd(key: &str, count: usize, generator: &mut CommandGenerator) -> Vec<String> {
+    let elements = (0..count).map(|_| generator.0.random::<u32>().to_string());
     ["PFADD", key].map(String::from).into_iter().chain(elements).collect()
 }
 
 /// Compares the count of a copy, since Redis writes the count into the value.
-fn same_count(twin: &mut Twin, key: &str) {
-    twin.same(&["COPY", key, "copy"]);
-    twin.same(&["PFCOUNT", "copy"]);
-    twin.same(&["DEL", "copy"]);
+fn assert_same_count(harness: &mut RedisHarness, key: &str) {
+    harness.assert_same(&["COPY", key, "copy"]);
+    harness.assert_same(&["PFCOUNT", "copy"]);
+    harness.assert_same(&["DEL", "copy"]);
 }
 
-fn set(store: &mut Local, key: &str, value: &[u8]) {
+fn set(store: &mut LocalExecutor, key: &str, value: &[u8]) {
     assert_eq!(store.call(&[&b"SET"[..], key.as_bytes(), value]), Reply::OK);
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn random_commands_get_the_replies_and_bytes_of_redis() {
+fn random_commands_match_redis_in_replies_and_bytes() {
     let templates = [
         "HSET,hash,f,v|SET,text,7|SET,text,HYLL",
         "DEL|PERSIST $key",
@@ -42,93 +42,100 @@ fn random_commands_get_the_replies_and_bytes_of_redis() {
         "PFCOUNT $key $key |$key",
         "PFMERGE $key |$key |$key",
     ];
-    Twin::start().rounds(12, 80, |twin, dice| {
-        let template = dice.one(&templates);
-        twin.same(&dice.fill(template, PARTS));
-        let key = dice.one(&["a", "b", "c", "text"]);
-        let count = dice.one(&[1, 3, 30, 300]);
-        twin.same(&pfadd(key, count, dice));
-        twin.same(&["GET", key]);
-        same_count(twin, key);
+    RedisHarness::start().run_rounds(12, 80, |harness, generator| {
+        let template = generator.pick(&templates);
+        harness.assert_same(&generator.expand(template, PLACEHOLDERS));
+        let key = generator.pick(&["a", "b", "c", "text"]);
+        let count = generator.pick(&[1, 3, 30, 300]);
+        harness.assert_same(&random_pfadd(key, count, generator));
+        harness.assert_same(&["GET", key]);
+        assert_same_count(harness, key);
     });
 }
 
 #[test]
 #[ignore = "needs redis-server"]
 fn a_value_becomes_dense_at_the_same_element_as_in_redis() {
-    Twin::start().rounds(2, 2000, |twin, dice| {
-        twin.same(&pfadd("a", 1, dice));
-        twin.same(&["STRLEN", "a"]);
+    RedisHarness::start().run_rounds(2, 2000, |harness, generator| {
+        harness.assert_same(&random_pfadd("a", 1, generator));
+        harness.assert_same(&["STRLEN", "a"]);
     });
 }
 
-/// `Twin` exchanges only text, so these scripts move a value as one decimal number for each byte.
+/// `RedisHarness` exchanges only text, so these scripts move a value as one decimal number for each byte.
 const GET_BYTES: &str = "return (redis.call('GET', KEYS[1]):gsub('.', \
     function(byte) return byte:byte() .. ' ' end))";
 const SET_BYTES: &str = "return redis.call('SET', KEYS[1], (ARGV[1]:gsub('(%d+) ', string.char)))";
 
 #[test]
 #[ignore = "needs redis-server"]
-fn values_move_in_both_directions() {
-    Twin::start().rounds(4, 10, |twin, dice| {
-        let count = dice.one(&[1, 20, 100, 300, 5000]);
-        twin.theirs(&pfadd("a", count, dice));
+fn values_are_interchangeable_with_redis() {
+    RedisHarness::start().run_rounds(4, 10, |harness, generator| {
+        let count = generator.pick(&[1, 20, 100, 300, 5000]);
+        harness.call_redis(&random_pfadd("a", count, generator));
         // The value arrives with a cached count.
-        twin.theirs(&["PFCOUNT", "a"]);
-        let Resp::Leaf('$', text) = twin.theirs(&["EVAL", GET_BYTES, "1", "a"]) else { panic!() };
+        harness.call_redis(&["PFCOUNT", "a"]);
+        let RespValue::Scalar('$', text) = harness.call_redis(&["EVAL", GET_BYTES, "1", "a"])
+        else {
+            panic!()
+        };
         let value: Vec<u8> = text.split_whitespace().map(|byte| byte.parse().unwrap()).collect();
-        set(&mut twin.local, "a", &value);
-        twin.same(&["PFCOUNT", "a"]);
-        twin.same(&pfadd("a", 2, dice));
-        twin.same(&["GET", "a"]);
+        set(&mut harness.store, "a", &value);
+        harness.assert_same(&["PFCOUNT", "a"]);
+        harness.assert_same(&random_pfadd("a", 2, generator));
+        harness.assert_same(&["GET", "a"]);
 
-        twin.ours(&pfadd("a", count, dice));
-        let Reply::Bulk(value) = say(&mut twin.local, "GET a") else { panic!() };
+        harness.call_store(&random_pfadd("a", count, generator));
+        let Reply::Bulk(value) = run_command(&mut harness.store, "GET a") else { panic!() };
         let numbers: Vec<String> = value.iter().map(|byte| format!("{byte} ")).collect();
-        twin.theirs(&["EVAL", SET_BYTES, "1", "a", &numbers.concat()]);
-        twin.same(&["GET", "a"]);
-        twin.same(&["PFCOUNT", "a"]);
+        harness.call_redis(&["EVAL", SET_BYTES, "1", "a", &numbers.concat()]);
+        harness.assert_same(&["GET", "a"]);
+        harness.assert_same(&["PFCOUNT", "a"]);
     });
 }
 
 #[test]
-fn a_damaged_value_gives_an_error_and_stays_as_it_is() {
+fn corrupt_value_causes_error_and_is_not_modified() {
     let cases: [(&[u8], &str); 6] = [
-        (b"HYLL\x01", NOT_A_SKETCH),
-        (b"HYLX\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff", NOT_A_SKETCH),
-        (b"HYLL\x02\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff", NOT_A_SKETCH),
-        (b"HYLL\x00\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff", NOT_A_SKETCH),
-        (b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", CORRUPT),
-        (b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x83", CORRUPT),
+        (b"HYLL\x01", NOT_HLL_ERROR),
+        (b"HYLX\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff", NOT_HLL_ERROR),
+        (b"HYLL\x02\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff", NOT_HLL_ERROR),
+        (b"HYLL\x00\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff", NOT_HLL_ERROR),
+        (b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", CORRUPT_HLL_ERROR),
+        (b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x83", CORRUPT_HLL_ERROR),
     ];
-    let mut store = local();
-    for (value, text) in cases {
+    let mut store = new_store();
+    for (value, expected_error) in cases {
         set(&mut store, "a", value);
         for command in ["PFADD a x", "PFCOUNT a", "PFCOUNT b a", "PFMERGE a", "PFMERGE b a"] {
-            assert_eq!(error(&say(&mut store, command)), text, "{command} on {value:?}");
+            assert_eq!(
+                error_text(&run_command(&mut store, command)),
+                expected_error,
+                "{command} on {value:?}"
+            );
         }
-        assert_eq!(say(&mut store, "GET a"), Reply::bulk(value));
-        assert_eq!(say(&mut store, "GET b"), Reply::Null);
+        assert_eq!(run_command(&mut store, "GET a"), Reply::bulk(value));
+        assert_eq!(run_command(&mut store, "GET b"), Reply::Null);
     }
 }
 
 #[test]
 fn a_cached_count_is_used_until_the_value_changes() {
-    let mut store = local();
+    let mut store = new_store();
     set(&mut store, "a", b"HYLL\x01\0\0\0\x09\0\0\0\0\0\0\0\x7f\xff");
     let steps =
         [("PFADD a", 0), ("PFCOUNT a", 9), ("PFCOUNT a a", 0), ("PFADD a x", 1), ("PFCOUNT a", 1)];
     for (command, reply) in steps {
-        assert_eq!(say(&mut store, command), Reply::Integer(reply), "{command}");
+        assert_eq!(run_command(&mut store, command), Reply::Integer(reply), "{command}");
     }
 }
 
 #[test]
-fn a_change_keeps_the_time_to_live() {
-    let mut store = local();
+fn updates_preserve_ttl() {
+    let mut store = new_store();
     for command in ["PFADD a x", "PFADD b y", "EXPIRE a 5000", "PFADD a z", "PFMERGE a b"] {
-        say(&mut store, command);
+        run_command(&mut store, command);
     }
-    assert_eq!(say(&mut store, "PFCOUNT a"), Reply::Integer(3));
-    assert_eq!(say(&mut store, "TTL a"), Reply::Integer(5000));
+    assert_eq!(run_command(&mut store, "PFCOUNT a"), Reply::Integer(3));
+    assert_eq!(run_command(&mut store, "TTL a"), Reply::Integer(5000));
 }

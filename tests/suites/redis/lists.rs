@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use raft_commands::redis::{
-    Batch, Call, CallOutcome, Database, Local, Reply, Request, Wait, execute,
+    Batch, BatchRequest, Call, CallOutcome, Database, LocalExecutor, Reply, WaitCondition, execute,
 };
 use raft_model::{EntryKind, LogId};
-use raft_state::kv::{Effect, Executed, MapKind};
+use raft_state::kv::{Effect, ExecutedCommand, MapKind};
 use rand::RngExt;
 
-use crate::twin::{Resp, Twin, local};
+use crate::differential::{RedisHarness, RespValue, new_store};
 
-const PARTS: &[(&str, &str)] = &[
+const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|a|b|b|c|string"),
     ("it", "x|x|y|z|1|\"\""),
     ("n", "0|0|1|1|2|3|5|-1|-1|-2|-4|99|-99|x|9223372036854775807|-9223372036854775807"),
@@ -20,7 +20,7 @@ const PARTS: &[(&str, &str)] = &[
     ("option", "||RANK,$n|COUNT,$n|MAXLEN,$n|RANK,$n|COUNT"),
 ];
 
-const COMMANDS: &[&str] = &[
+const TEMPLATES: &[&str] = &[
     "LPUSH|RPUSH $key $it $it $it| $it|",
     "LPUSH|RPUSH|LPUSHX|RPUSHX $key $it $it|",
     "LPOP|RPOP $key ||$n|$n|1,1",
@@ -42,58 +42,59 @@ const COMMANDS: &[&str] = &[
     "BRPOPLPUSH full|string $key 0|1|-1|x",
 ];
 
-pub(crate) fn call(local: &mut Local, line: &str) -> Reply {
-    local.call(&line.split(' ').collect::<Vec<_>>())
+pub(crate) fn run_command(store: &mut LocalExecutor, line: &str) -> Reply {
+    store.call(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// A field that is set to a value, or the first of a range that is removed.
-pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
+pub(crate) type FieldChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// Runs a command, and returns the changes that its entry has.
-pub(crate) fn changes(local: &mut Local, line: &str) -> Vec<Change> {
-    let words = line.split(' ').map(|word| word.to_owned().into()).collect();
-    let calls = vec![Call::one(Database::default(), words)];
-    let batch = Batch { wall: local.wall, calls, ..Batch::default() };
-    let request = Request { session: None, sent: None, batch: &batch };
-    let applied = local.machine.applied();
-    let at = (LogId::new(applied.term, applied.index.next()), local.log_time);
-    let done = execute(&mut local.machine.view(), at, &request, &local.environment, None);
-    local.apply(EntryKind::COMMAND, &done.command);
-    let effects = Executed::decode(&done.command).expect("it was just encoded").effects();
-    let change = |(_, effect)| match effect {
+pub(crate) fn logged_changes(store: &mut LocalExecutor, line: &str) -> Vec<FieldChange> {
+    let args = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+    let calls = vec![Call::single(Database::default(), args)];
+    let batch = Batch { wall_clock_ms: store.wall_clock_ms, calls, ..Batch::default() };
+    let request = BatchRequest { session: None, user: None, batch: &batch };
+    let applied = store.machine.applied();
+    let position = (LogId::new(applied.term, applied.index.next()), store.log_time);
+    let execution = execute(&mut store.machine.view(), position, &request, &store.env, None);
+    store.apply(EntryKind::COMMAND, &execution.command);
+    let effects =
+        ExecutedCommand::decode(&execution.command).expect("it was just encoded").effects();
+    let to_change = |(_, effect)| match effect {
         Effect::SetField { field, value, .. } => (field.to_vec(), Some(value.to_vec())),
         Effect::RemoveFields { first, .. } => (first.to_vec(), None),
         other => panic!("{line} has the effect {other:?}"),
     };
-    effects.map(change).collect()
+    effects.map(to_change).collect()
 }
 
-pub(crate) fn set(field: &[u8], value: &[u8]) -> Change {
+pub(crate) fn set_field(field: &[u8], value: &[u8]) -> FieldChange {
     (field.to_vec(), Some(value.to_vec()))
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn random_commands_get_the_replies_of_redis() {
-    Twin::start().rounds(8, 500, |twin, dice| {
-        let template = dice.one(COMMANDS);
+fn random_commands_match_redis() {
+    RedisHarness::start().run_rounds(8, 500, |harness, generator| {
+        let template = generator.pick(TEMPLATES);
         if template.starts_with('B') {
-            twin.same(&["RPUSH", "full", "v", "w"]);
+            harness.assert_same(&["RPUSH", "full", "v", "w"]);
         }
-        twin.same(&["SETNX", "string", "text"]);
-        twin.same(&dice.fill(template, PARTS));
-        twin.same(&dice.fill("LRANGE a|b|c|full 0 -1", PARTS));
+        harness.assert_same(&["SETNX", "string", "text"]);
+        harness.assert_same(&generator.expand(template, PLACEHOLDERS));
+        harness.assert_same(&generator.expand("LRANGE a|b|c|full 0 -1", PLACEHOLDERS));
     });
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn long_lists_stay_as_those_of_redis() {
-    Twin::start().rounds(1, 1, |twin, dice| {
+fn long_lists_match_redis() {
+    RedisHarness::start().run_rounds(1, 1, |harness, generator| {
         for push in ["LPUSH", "RPUSH"] {
-            let mut words = vec![push.to_owned(), "a".to_owned()];
-            words.extend((0..1500).map(|number| (number % 700).to_string()));
-            twin.same(&words);
+            let mut args = vec![push.to_owned(), "a".to_owned()];
+            args.extend((0..1500).map(|number| (number % 700).to_string()));
+            harness.assert_same(&args);
         }
         let templates = [
             "LINSERT a BEFORE|AFTER $i $j",
@@ -106,66 +107,74 @@ fn long_lists_stay_as_those_of_redis() {
             "LMOVE a a LEFT|RIGHT LEFT|RIGHT",
         ];
         for _ in 0..400 {
-            let [i, j] = [(); 2].map(|()| dice.0.random_range(0..700).to_string());
-            let template = dice.one(&templates);
-            twin.same(&dice.fill(template, &[("i", &i), ("j", &j)]));
+            let [i, j] = [(); 2].map(|()| generator.0.random_range(0..700).to_string());
+            let template = generator.pick(&templates);
+            harness.assert_same(&generator.expand(template, &[("i", &i), ("j", &j)]));
         }
-        twin.same(&["LRANGE", "a", "0", "-1"]);
+        harness.assert_same(&["LRANGE", "a", "0", "-1"]);
         assert!(
-            matches!(twin.ours(&["LRANGE", "a", "0", "-1"]), Resp::List(_, it) if it.len() > 1000)
+            matches!(harness.call_store(&["LRANGE", "a", "0", "-1"]), RespValue::Aggregate(_, items) if items.len() > 1000)
         );
     });
 }
 
 #[test]
-fn elements_are_stored_by_position_and_others_stay_where_they_are() {
-    let mut local = local();
-    let pushed = [set(b"\x80", b"c"), set(b"\x81\x01", b"e"), set(b"\x81\x02", b"f")];
-    assert_eq!(changes(&mut local, "RPUSH a c e f"), pushed);
-    assert_eq!(changes(&mut local, "LPUSH a b"), [set(b"\x7f", b"b")]);
-    assert_eq!(changes(&mut local, "LINSERT a AFTER c e"), [set(b"\x80\x80", b"e")]);
-    assert_eq!(changes(&mut local, "LSET a 1 C"), [set(b"\x80", b"C")]);
-    assert_eq!(changes(&mut local, "LREM a 0 e"), [(b"\x80\x80".to_vec(), None)]);
+fn list_update_does_not_move_other_elements() {
+    let mut store = new_store();
+    let pushed =
+        [set_field(b"\x80", b"c"), set_field(b"\x81\x01", b"e"), set_field(b"\x81\x02", b"f")];
+    assert_eq!(logged_changes(&mut store, "RPUSH a c e f"), pushed);
+    assert_eq!(logged_changes(&mut store, "LPUSH a b"), [set_field(b"\x7f", b"b")]);
+    assert_eq!(logged_changes(&mut store, "LINSERT a AFTER c e"), [set_field(b"\x80\x80", b"e")]);
+    assert_eq!(logged_changes(&mut store, "LSET a 1 C"), [set_field(b"\x80", b"C")]);
+    assert_eq!(logged_changes(&mut store, "LREM a 0 e"), [(b"\x80\x80".to_vec(), None)]);
     for line in ["LSET a 1 C", "LTRIM a 0 -1", "LMOVE a a LEFT LEFT", "LPOP a 0", "LREM a 0 e"] {
-        assert_eq!(changes(&mut local, line), []);
+        assert_eq!(logged_changes(&mut store, line), []);
     }
 }
 
 #[test]
-fn insertions_between_the_latest_two_keep_positions_short() {
-    let (mut local, mut all) = (local(), Vec::new());
-    call(&mut local, "RPUSH a 0 1");
-    call(&mut local, "EXPIRE a 100");
+fn repeated_insertion_at_same_spot_keeps_positions_short() {
+    let (mut store, mut changes) = (new_store(), Vec::new());
+    run_command(&mut store, "RPUSH a 0 1");
+    run_command(&mut store, "EXPIRE a 100");
     for number in 2..3000 {
         let side = if number % 2 == 0 { "BEFORE" } else { "AFTER" };
-        all.extend(changes(&mut local, &format!("LINSERT a {side} {} {number}", number - 1)));
+        changes.extend(logged_changes(
+            &mut store,
+            &format!("LINSERT a {side} {} {number}", number - 1),
+        ));
         if number == 33 {
             // The next renumbering takes in the whole list.
-            call(&mut local, "LTRIM a 16 17");
+            run_command(&mut store, "LTRIM a 16 17");
         }
     }
     let expected = (32..3000).step_by(2).chain((33..3000).step_by(2).rev());
     let expected = expected.map(|number: i32| Reply::bulk(number.to_string())).collect();
-    assert_eq!(call(&mut local, "LRANGE a 0 -1"), Reply::Array(expected));
-    let longest = all.iter().map(|(position, _)| position.len()).max().unwrap();
-    assert!(longest <= 40 && all.len() < 20 * 3000, "{longest} bytes, {} changes", all.len());
-    assert_eq!(call(&mut local, "TTL a"), Reply::Integer(100));
+    assert_eq!(run_command(&mut store, "LRANGE a 0 -1"), Reply::Array(expected));
+    let longest = changes.iter().map(|(position, _)| position.len()).max().unwrap();
+    assert!(
+        longest <= 40 && changes.len() < 20 * 3000,
+        "{longest} bytes, {} changes",
+        changes.len()
+    );
+    assert_eq!(run_command(&mut store, "TTL a"), Reply::Integer(100));
 }
 
 #[test]
-fn a_list_that_is_moved_onto_itself_keeps_its_time_to_live() {
-    let mut local = local();
-    call(&mut local, "RPUSH a x");
-    call(&mut local, "EXPIRE a 100");
-    assert_eq!(call(&mut local, "LMOVE a a LEFT RIGHT"), Reply::bulk("x"));
-    assert_eq!(call(&mut local, "TTL a"), Reply::Integer(100));
-    local.pass(Duration::from_secs(100));
-    assert_eq!(call(&mut local, "RPUSH a y"), Reply::Integer(1));
-    assert_eq!(call(&mut local, "TTL a"), Reply::Integer(-1));
+fn lmove_onto_same_list_preserves_ttl() {
+    let mut store = new_store();
+    run_command(&mut store, "RPUSH a x");
+    run_command(&mut store, "EXPIRE a 100");
+    assert_eq!(run_command(&mut store, "LMOVE a a LEFT RIGHT"), Reply::bulk("x"));
+    assert_eq!(run_command(&mut store, "TTL a"), Reply::Integer(100));
+    store.advance_time(Duration::from_secs(100));
+    assert_eq!(run_command(&mut store, "RPUSH a y"), Reply::Integer(1));
+    assert_eq!(run_command(&mut store, "TTL a"), Reply::Integer(-1));
 }
 
 #[test]
-fn pops_wait_for_their_sources() {
+fn blocking_pops_wait_on_their_source_keys() {
     let cases: [(&str, MapKind, &[&'static str], Option<u64>); 8] = [
         ("BLPOP a b 0", MapKind::List, &["a", "b"], None),
         ("BRPOP a 0.25", MapKind::List, &["a"], Some(250)),
@@ -176,10 +185,13 @@ fn pops_wait_for_their_sources() {
         ("BZPOPMAX a 0", MapKind::SortedSet, &["a"], None),
         ("BZMPOP 0.001 1 a MAX", MapKind::SortedSet, &["a"], Some(1)),
     ];
-    for (line, kind, keys, milliseconds) in cases {
+    for (line, kind, keys, timeout_ms) in cases {
         let keys = keys.iter().map(|key| (*key).into()).collect();
-        let timeout = milliseconds.map(Duration::from_millis);
-        let wait = Wait { kind, keys, timeout, retry: Vec::new() };
-        assert_eq!(local().outcome(&line.split(' ').collect::<Vec<_>>()), CallOutcome::Wait(wait));
+        let timeout = timeout_ms.map(Duration::from_millis);
+        let wait = WaitCondition { kind, keys, timeout, retry_command: Vec::new() };
+        assert_eq!(
+            new_store().run_command(&line.split(' ').collect::<Vec<_>>()),
+            CallOutcome::Wait(wait)
+        );
     }
 }

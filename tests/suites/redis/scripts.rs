@@ -4,121 +4,128 @@ mod cases;
 mod limits;
 
 use bytes::{Bytes, BytesMut};
-use raft_commands::lua::Interpreter;
+use raft_commands::lua::ThreadRunner;
 use raft_commands::redis::{
-    Batch, Call, CallOutcome, Database, Local, Reply, Script, Unanswered, Version,
+    Batch, Call, CallOutcome, Database, LocalExecutor, ReadDeferredError, Reply, RespVersion,
+    Script,
 };
 
-use crate::twin::{Resp, Twin};
+use crate::differential::{RedisHarness, RespValue};
 
-pub(crate) fn local() -> Local {
+pub(crate) fn store_with_lua() -> LocalExecutor {
     raft_test_support::deadline::start();
-    Local::new(Box::new(Interpreter::new()))
+    LocalExecutor::new(Box::new(ThreadRunner::new()))
 }
 
 /// A batch with one call. The word after each `EVALSHA` and its kin is a text, and becomes its digest.
-fn batch(commands: &[&[&str]]) -> Batch {
+fn build_batch(commands: &[&[&str]]) -> Batch {
     let (mut scripts, mut call) = (Vec::new(), Call::default());
-    for words in commands {
-        let mut words: Vec<Bytes> = words.iter().map(|word| word.to_string().into()).collect();
-        if words[0].starts_with(b"EVALSHA") || words[0] == "RAFT.COMPILE" {
-            let digest = Bytes::from(sha1_smol::Sha1::from(&words[1]).digest().to_string());
-            scripts.push(Script { text: std::mem::replace(&mut words[1], digest.clone()), digest });
+    for args in commands {
+        let mut args: Vec<Bytes> = args.iter().map(|arg| arg.to_string().into()).collect();
+        if args[0].starts_with(b"EVALSHA") || args[0] == "RAFT.COMPILE" {
+            let digest = Bytes::from(sha1_smol::Sha1::from(&args[1]).digest().to_string());
+            scripts.push(Script { text: std::mem::replace(&mut args[1], digest.clone()), digest });
         }
-        call.commands.push(words);
+        call.commands.push(args);
     }
     call.is_transaction = commands.len() > 1;
     Batch { scripts, calls: vec![call], ..Batch::default() }
 }
 
-fn first_reply(answer: &Bytes) -> Reply {
-    match CallOutcome::decode_all(answer).expect("it is an answer").remove(0) {
+fn first_reply(response: &Bytes) -> Reply {
+    match CallOutcome::decode_all(response).expect("it is an answer").remove(0) {
         CallOutcome::Reply(reply) => reply,
         CallOutcome::Wait(wait) => panic!("{wait:?}"),
     }
 }
 
-fn execute(local: &mut Local, batch: &Batch) -> Reply {
-    first_reply(&local.execute(None, batch).1)
+fn execute(store: &mut LocalExecutor, batch: &Batch) -> Reply {
+    first_reply(&store.execute(None, batch).1)
 }
 
-pub(crate) fn eval(local: &mut Local, text: &str) -> Reply {
-    execute(local, &batch(&[&["EVALSHA", text, "0"]]))
+pub(crate) fn eval(store: &mut LocalExecutor, script: &str) -> Reply {
+    execute(store, &build_batch(&[&["EVALSHA", script, "0"]]))
 }
 
 #[track_caller]
-fn assert_error(reply: &Reply, part: &str) {
-    assert!(matches!(reply, Reply::Error(text) if text.contains(part)), "no {part:?} in {reply:?}");
+fn assert_error(reply: &Reply, expected: &str) {
+    assert!(
+        matches!(reply, Reply::Error(text) if text.contains(expected)),
+        "no {expected:?} in {reply:?}"
+    );
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn scripts_have_the_replies_of_redis() {
-    let (mut twin, mut differences) = (Twin::start(), Vec::new());
-    twin.local = local();
-    for version in [Version::Two, Version::Three] {
-        twin.version = version;
-        twin.theirs(&["HELLO", &(version as u8).to_string()]);
+fn script_replies_match_redis() {
+    let (mut harness, mut differences) = (RedisHarness::start(), Vec::new());
+    harness.store = store_with_lua();
+    for version in [RespVersion::Resp2, RespVersion::Resp3] {
+        harness.version = version;
+        harness.call_redis(&["HELLO", &(version as u8).to_string()]);
         for script in cases::SCRIPTS {
             let clear = ["DEL", "k", "n", "f", "h", "l", "s", "x", "z"];
-            twin.alike(&clear, |_| Resp::Leaf('+', String::new()));
-            twin.same(&["SET", "text", "some text"]);
-            let mut ours = BytesMut::new();
-            execute(&mut twin.local, &batch(&[&["EVALSHA", script, "1", "text", "one", "two"]]))
-                .encode(version, &mut ours);
-            let ours = Resp::read(&mut &ours[..]);
-            let theirs = twin.theirs(&["EVAL", script, "1", "text", "one", "two"]);
-            if ours != theirs {
-                differences.push(format!("{script}\n  ours   {ours:?}\n  theirs {theirs:?}"));
+            harness.assert_same_by(&clear, |_| RespValue::Scalar('+', String::new()));
+            harness.assert_same(&["SET", "text", "some text"]);
+            let mut actual = BytesMut::new();
+            execute(
+                &mut harness.store,
+                &build_batch(&[&["EVALSHA", script, "1", "text", "one", "two"]]),
+            )
+            .encode(version, &mut actual);
+            let actual = RespValue::read(&mut &actual[..]);
+            let expected = harness.call_redis(&["EVAL", script, "1", "text", "one", "two"]);
+            if actual != expected {
+                differences.push(format!("{script}\n  ours   {actual:?}\n  theirs {expected:?}"));
             }
             // What it has written is the same too.
-            twin.same(&["MGET", "text", "k", "n", "f"]);
+            harness.assert_same(&["MGET", "text", "k", "n", "f"]);
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
 #[test]
-fn a_digest_stands_for_the_text_that_comes_with_it() {
-    let mut local = local();
-    let mut named = |text: &'static str| {
+fn digest_refers_to_source_sent_in_same_batch() {
+    let mut store = store_with_lua();
+    let mut eval_under_same_digest = |text: &'static str| {
         let scripts = vec![Script { digest: "a".into(), text: text.into() }];
-        let words = ["EVALSHA", "A", "0"].map(Bytes::from).to_vec();
-        let calls = vec![Call::one(Database::default(), words)];
-        execute(&mut local, &Batch { scripts, calls, ..Batch::default() })
+        let args = ["EVALSHA", "A", "0"].map(Bytes::from).to_vec();
+        let calls = vec![Call::single(Database::default(), args)];
+        execute(&mut store, &Batch { scripts, calls, ..Batch::default() })
     };
-    assert_eq!(named("return 1"), Reply::Integer(1));
-    assert_eq!(named("return 2"), Reply::Integer(2));
+    assert_eq!(eval_under_same_digest("return 1"), Reply::Integer(1));
+    assert_eq!(eval_under_same_digest("return 2"), Reply::Integer(2));
     for _ in 0..2 {
-        assert_error(&named("return 3 +"), "Error compiling script");
+        assert_error(&eval_under_same_digest("return 3 +"), "Error compiling script");
     }
     // After it, Lua begins anew and has no script.
     let large = "local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)";
     for _ in 0..2 {
-        assert_eq!(named(large), Reply::Integer(20_000_000));
+        assert_eq!(eval_under_same_digest(large), Reply::Integer(20_000_000));
     }
-    assert_error(&local.call(&["EVALSHA", "a", "0"]), "NOSCRIPT No matching script");
+    assert_error(&store.call(&["EVALSHA", "a", "0"]), "NOSCRIPT No matching script");
 }
 
 #[test]
-fn a_text_whose_arguments_did_not_fit_still_replaces_the_earlier_one() {
-    let mut local = local();
-    local.environment.memory_bytes = 4 << 20;
-    let mut named = |text: &'static str, argument_bytes: usize| {
+fn new_source_replaces_cached_script_even_if_its_args_exceed_memory() {
+    let mut store = store_with_lua();
+    store.env.memory_bytes = 4 << 20;
+    let mut eval_under_same_digest = |text: &'static str, argument_bytes: usize| {
         let scripts = vec![Script { digest: "a".into(), text: text.into() }];
-        let mut words = ["EVALSHA", "a", "0"].map(Bytes::from).to_vec();
-        words.push(vec![0; argument_bytes].into());
-        let calls = vec![Call::one(Database::default(), words)];
-        execute(&mut local, &Batch { scripts, calls, ..Batch::default() })
+        let mut args = ["EVALSHA", "a", "0"].map(Bytes::from).to_vec();
+        args.push(vec![0; argument_bytes].into());
+        let calls = vec![Call::single(Database::default(), args)];
+        execute(&mut store, &Batch { scripts, calls, ..Batch::default() })
     };
-    assert_eq!(named("return 1", 0), Reply::Integer(1));
-    assert_error(&named("return 2", 3 << 19), "OOM");
-    assert_eq!(named("return 2", 0), Reply::Integer(2));
+    assert_eq!(eval_under_same_digest("return 1", 0), Reply::Integer(1));
+    assert_error(&eval_under_same_digest("return 2", 3 << 19), "OOM");
+    assert_eq!(eval_under_same_digest("return 2", 0), Reply::Integer(2));
 }
 
 #[test]
-fn the_scripts_of_a_batch_do_what_they_do_alone() {
-    let texts = [
+fn scripts_behave_the_same_batched_and_alone() {
+    let sources = [
         "return redis.call('incr', 'n') .. ARGV[1]",
         "return ARGV[1]",
         "redis.call('incr', 'n') return redis.call('get', 'n')",
@@ -130,85 +137,100 @@ fn the_scripts_of_a_batch_do_what_they_do_alone() {
         // After it, Lua begins anew and has no script.
         "redis.call('incr', 'n') local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)",
     ];
-    let (mut together, mut alone, mut all) = (local(), local(), Batch::default());
-    for pair in 0..texts.len().pow(2) {
-        for text in [texts[0], texts[pair / texts.len()], texts[pair % texts.len()]] {
-            let one = batch(&[&["EVALSHA", text, "0", &pair.to_string()]]);
-            all.scripts.extend(one.scripts);
-            all.calls.extend(one.calls);
+    let (mut batched_store, mut unbatched_store, mut combined) =
+        (store_with_lua(), store_with_lua(), Batch::default());
+    for pair in 0..sources.len().pow(2) {
+        for source in [sources[0], sources[pair / sources.len()], sources[pair % sources.len()]] {
+            let single = build_batch(&[&["EVALSHA", source, "0", &pair.to_string()]]);
+            combined.scripts.extend(single.scripts);
+            combined.calls.extend(single.calls);
         }
     }
-    while !all.calls.is_empty() {
-        for outcome in CallOutcome::decode_all(&together.execute(None, &all).1).unwrap() {
-            let one = Batch { calls: vec![all.calls.remove(0)], ..all.clone() };
-            assert!(outcome == CallOutcome::Reply(execute(&mut alone, &one)), "{:?}", one.calls);
+    while !combined.calls.is_empty() {
+        for outcome in CallOutcome::decode_all(&batched_store.execute(None, &combined).1).unwrap() {
+            let single = Batch { calls: vec![combined.calls.remove(0)], ..combined.clone() };
+            assert!(
+                outcome == CallOutcome::Reply(execute(&mut unbatched_store, &single)),
+                "{:?}",
+                single.calls
+            );
         }
     }
 }
 
 #[test]
-fn a_script_ends_at_a_command_that_fails_even_if_it_drops_the_reply() {
-    let mut local = local();
-    let text = "redis.call('set', 'n', 1)
+fn failed_command_stops_script_even_if_reply_is_unused() {
+    let mut store = store_with_lua();
+    let script = "redis.call('set', 'n', 1)
         redis.call('lpush', 'n', 1)
         redis.call('del', 'n')
         while true do end";
-    let reply = eval(&mut local, text);
+    let reply = eval(&mut store, script);
     assert_error(&reply, "WRONGTYPE");
     assert_error(&reply, "on @user_script:2.");
-    assert_eq!(local.call(&["GET", "n"]), Reply::bulk("1"));
+    assert_eq!(store.call(&["GET", "n"]), Reply::bulk("1"));
 }
 
 #[test]
-fn a_batch_gets_the_first_lines_of_the_log_if_it_asks() {
-    let mut local = local();
-    let plain =
-        batch(&[&["EVALSHA", "for i = 1, 99 do redis.log(redis.LOG_NOTICE, 'a', i) end", "0"]]);
-    let asking = Batch { wants_log: true, ..plain.clone() };
-    assert_eq!(Batch::decode(&asking.encode().into()).as_ref(), Ok(&asking));
-    let lines = |answer| CallOutcome::decode_to_pass_on(&answer).unwrap().1.script_log;
-    assert_eq!(lines(local.execute(None, &plain).1), [""; 0]);
+fn batch_returns_first_script_log_lines_on_request() {
+    let mut store = store_with_lua();
+    let without_log = build_batch(&[&[
+        "EVALSHA",
+        "for i = 1, 99 do redis.log(redis.LOG_NOTICE, 'a', i) end",
+        "0",
+    ]]);
+    let with_log = Batch { wants_log: true, ..without_log.clone() };
+    assert_eq!(Batch::decode(&with_log.encode().into()).as_ref(), Ok(&with_log));
+    let log_lines = |response| CallOutcome::decode_for_forwarding(&response).unwrap().1.script_log;
+    assert_eq!(log_lines(store.execute(None, &without_log).1), [""; 0]);
     let expected: Vec<_> = (1..=64).map(|number| format!("LOG_NOTICE a {number}")).collect();
-    assert_eq!(lines(local.execute(None, &asking).1), expected);
-    assert_eq!(lines(local.read(&asking)), expected);
+    assert_eq!(log_lines(store.execute(None, &with_log).1), expected);
+    assert_eq!(log_lines(store.read(&with_log)), expected);
 }
 
 #[test]
 fn compiling_runs_nothing_and_needs_the_executor() {
-    let mut local = local();
-    let good = batch(&[&["RAFT.COMPILE", "error()"]]);
-    let read =
-        raft_commands::redis::read(&local.machine, local.log_time, &good, &local.environment, None);
-    assert_eq!(read, Err(Unanswered::Slow));
-    assert_eq!(first_reply(&local.read(&good)), Reply::Bulk(good.scripts[0].digest.clone()));
-    let bad = first_reply(&local.read(&batch(&[&["RAFT.COMPILE", "#!lua\n\n1"]])));
+    let mut store = store_with_lua();
+    let valid_batch = build_batch(&[&["RAFT.COMPILE", "error()"]]);
+    let result =
+        raft_commands::redis::read(&store.machine, store.log_time, &valid_batch, &store.env, None);
+    assert_eq!(result, Err(ReadDeferredError::NeedsExecutor));
+    assert_eq!(
+        first_reply(&store.read(&valid_batch)),
+        Reply::Bulk(valid_batch.scripts[0].digest.clone())
+    );
+    let syntax_error = first_reply(&store.read(&build_batch(&[&["RAFT.COMPILE", "#!lua\n\n1"]])));
     let expected =
         "Error compiling script (new function): user_script:3: unexpected symbol near '1'";
-    assert_eq!(bad, Reply::error(expected));
+    assert_eq!(syntax_error, Reply::error(expected));
 }
 
 #[test]
-fn a_script_that_only_reads_is_refused_every_write() {
-    let mut local = local();
-    local.call(&["SET", "a", "1"]);
-    let mut read = |text| first_reply(&local.read(&batch(&[&["EVALSHA_RO", text, "1", "a"]])));
-    assert_eq!(read("return redis.call('get', KEYS[1])"), Reply::bulk("1"));
-    assert_eq!(read("#!lua flags=no-writes\nreturn 2"), Reply::Integer(2));
-    assert_error(&read("redis.call('del', 'none')"), "not allowed from read-only scripts");
-    assert_error(&read("#!lua\nreturn 2"), "with write flag using *_ro command");
+fn read_only_script_cannot_write() {
+    let mut store = store_with_lua();
+    store.call(&["SET", "a", "1"]);
+    let mut eval_ro =
+        |script| first_reply(&store.read(&build_batch(&[&["EVALSHA_RO", script, "1", "a"]])));
+    assert_eq!(eval_ro("return redis.call('get', KEYS[1])"), Reply::bulk("1"));
+    assert_eq!(eval_ro("#!lua flags=no-writes\nreturn 2"), Reply::Integer(2));
+    assert_error(&eval_ro("redis.call('del', 'none')"), "not allowed from read-only scripts");
+    assert_error(&eval_ro("#!lua\nreturn 2"), "with write flag using *_ro command");
 }
 
 #[test]
-fn the_count_of_keys_is_checked() {
+fn numkeys_is_validated() {
     for (count, expected) in [("-1", "negative"), ("2", "greater than"), ("x", "not an integer")] {
-        assert_error(&execute(&mut local(), &batch(&[&["EVALSHA", "", count, "a"]])), expected);
+        assert_error(
+            &execute(&mut store_with_lua(), &build_batch(&[&["EVALSHA", "", count, "a"]])),
+            expected,
+        );
     }
 }
 
 #[test]
-fn a_command_of_a_script_does_not_wait() {
+fn blocking_command_in_script_does_not_block() {
     assert_eq!(
-        eval(&mut local(), "return type(redis.call('blpop', 'l', 0))"),
+        eval(&mut store_with_lua(), "return type(redis.call('blpop', 'l', 0))"),
         Reply::bulk("boolean")
     );
 }
@@ -216,13 +238,14 @@ fn a_command_of_a_script_does_not_wait() {
 #[test]
 fn select_lasts_until_the_script_ends() {
     let script = "redis.call('select', 3) redis.call('set', 'a', 3) return redis.call('keys', '*')";
-    let reply = execute(&mut local(), &batch(&[&["EVALSHA", script, "0"], &["GET", "a"]]));
+    let reply =
+        execute(&mut store_with_lua(), &build_batch(&[&["EVALSHA", script, "0"], &["GET", "a"]]));
     assert_eq!(reply, Reply::Array(vec![Reply::Array(vec![Reply::bulk("a")]), Reply::Null]));
 }
 
 #[test]
-fn commands_of_the_gate_and_for_the_gate_are_not_allowed() {
-    let mut local = local();
+fn gate_commands_are_not_allowed_in_scripts() {
+    let mut store = store_with_lua();
     let commands = [
         "'CLIENT', 'id'",
         "'flushall'",
@@ -230,31 +253,31 @@ fn commands_of_the_gate_and_for_the_gate_are_not_allowed() {
         "'raft.flush', 'all', ''",
         "'raft.keyspace'",
     ];
-    for words in commands {
-        let reply = eval(&mut local, &format!("return redis.pcall({words})"));
+    for args in commands {
+        let reply = eval(&mut store, &format!("return redis.pcall({args})"));
         assert_eq!(reply, Reply::error("This Redis command is not allowed from script"));
     }
 }
 
 #[test]
-fn a_script_that_ends_at_a_refused_command_has_no_effect() {
-    let mut local = local();
-    let refused = "info; flushall; flushdb; wait 0 0; command count; slowlog len; config get x; \
+fn script_aborted_by_forbidden_command_has_no_effect() {
+    let mut store = store_with_lua();
+    let forbidden = "info; flushall; flushdb; wait 0 0; command count; slowlog len; config get x; \
         raft.metrics; memory stats; object encoding k";
-    for command in refused.split("; ") {
-        let words = command.replace(' ', "', '");
-        let script = |call: &str| format!("redis.call('incr', 'k') redis.{call}('{words}')");
-        assert_error(&eval(&mut local, &script("call")), "ERR");
-        assert_eq!(local.call(&["GET", "k"]), Reply::Null, "{command}");
-        assert_eq!(eval(&mut local, &script("pcall")), Reply::Null);
-        assert_eq!(local.call(&["GETDEL", "k"]), Reply::bulk("1"), "{command}");
+    for command in forbidden.split("; ") {
+        let args = command.replace(' ', "', '");
+        let script = |call: &str| format!("redis.call('incr', 'k') redis.{call}('{args}')");
+        assert_error(&eval(&mut store, &script("call")), "ERR");
+        assert_eq!(store.call(&["GET", "k"]), Reply::Null, "{command}");
+        assert_eq!(eval(&mut store, &script("pcall")), Reply::Null);
+        assert_eq!(store.call(&["GETDEL", "k"]), Reply::bulk("1"), "{command}");
     }
 }
 
 #[test]
-fn a_script_leaves_nothing_to_the_next_one() {
-    let mut local = local();
-    let changes = [
+fn script_state_does_not_leak_into_next_script() {
+    let mut store = store_with_lua();
+    let mutations = [
         "x = 1",
         "rawset(_G, 'x', 1)",
         "string.rep = nil table.x = 1 math.x = 1 coroutine.x = 1 os.clock = nil",
@@ -272,7 +295,7 @@ fn a_script_leaves_nothing_to_the_next_one() {
         "coroutine.wrap(function() x = 1 coroutine.yield() end)()",
         "local s = 'x' while true do s = s .. s end",
     ];
-    let look = "local found = {#KEYS, #ARGV, ('ab'):rep(2), redis.call('get', 'a'), tostring(math.random())}
+    let probe = "local found = {#KEYS, #ARGV, ('ab'):rep(2), redis.call('get', 'a'), tostring(math.random())}
         for _, library in ipairs({string, table, math, coroutine, os, redis, cjson, bit, cmsgpack, struct}) do
           local names = {type(library.x)}
           for name, value in pairs(library) do names[#names + 1] = name .. type(value) end
@@ -281,50 +304,50 @@ fn a_script_leaves_nothing_to_the_next_one() {
         end
         found[#found + 1] = tostring(pcall(function() return x end)) .. cjson.encode(0.75)
         return found";
-    let before = eval(&mut local, look);
+    let before = eval(&mut store, probe);
     assert!(matches!(&before, Reply::Array(items) if items.len() == 16), "{before:?}");
-    for text in changes {
-        eval(&mut local, text);
-        assert_eq!(eval(&mut local, look), before, "after {text}");
+    for script in mutations {
+        eval(&mut store, script);
+        assert_eq!(eval(&mut store, probe), before, "after {script}");
     }
 }
 
 #[test]
-fn scripts_reach_neither_the_system_nor_bytecode() {
-    let mut local = local();
+fn scripts_cannot_access_system_or_bytecode() {
+    let mut store = store_with_lua();
     for name in ["io", "debug", "require", "dofile", "loadfile", "print", "getfenv", "newproxy"] {
-        assert_error(&eval(&mut local, &format!("return {name}")), "nonexistent global variable");
+        assert_error(&eval(&mut store, &format!("return {name}")), "nonexistent global variable");
     }
     for name in ["os.execute", "os.getenv", "string.dump", "('').dump", "loadstring('\\27Lua')"] {
-        assert_eq!(eval(&mut local, &format!("return type(({name}))")), Reply::bulk("nil"));
+        assert_eq!(eval(&mut store, &format!("return type(({name}))")), Reply::bulk("nil"));
     }
     for range in ["0, 2^31 - 1", "-2^31, 2^31 - 1", "-2^31", "2^31, '0'", "2^32, -2^31 - 1"] {
-        let reply = eval(&mut local, &format!("return unpack({{1}}, {range})"));
+        let reply = eval(&mut store, &format!("return unpack({{1}}, {range})"));
         assert_error(&reply, "too many results to unpack");
     }
 }
 
 #[test]
-fn scripts_know_the_time_the_memory_and_the_version() {
-    let text = "local before = os.clock()
+fn scripts_can_read_clock_memory_usage_and_version() {
+    let script = "local before = os.clock()
         while os.clock() == before do end
         return collectgarbage('count') > 10
           and redis.REDIS_VERSION_NUM == 0x070204 and redis.REDIS_VERSION == '7.2.4'";
-    assert_eq!(eval(&mut local(), text), Reply::Integer(1));
+    assert_eq!(eval(&mut store_with_lua(), script), Reply::Integer(1));
 }
 
 #[test]
 fn random_numbers_depend_on_the_seed_of_the_batch() {
-    let (mut local, batch) =
-        (local(), batch(&[&["EVALSHA", "return tostring(math.random())", "0"]]));
-    let mut random = |seed| execute(&mut local, &Batch { seed, ..batch.clone() });
+    let (mut store, batch) =
+        (store_with_lua(), build_batch(&[&["EVALSHA", "return tostring(math.random())", "0"]]));
+    let mut random = |seed| execute(&mut store, &Batch { seed, ..batch.clone() });
     assert_eq!(random(7), random(7));
     assert_ne!(random(7), random(8));
 }
 
 #[test]
-fn cjson_marks_arrays_if_it_is_asked_to() {
+fn cjson_preserves_empty_arrays_with_array_metatable() {
     let script =
         "cjson.decode_array_with_array_mt(true) return cjson.encode(cjson.decode('[[], {}]'))";
-    assert_eq!(eval(&mut local(), script), Reply::bulk("[[],{}]"));
+    assert_eq!(eval(&mut store_with_lua(), script), Reply::bulk("[[],{}]"));
 }

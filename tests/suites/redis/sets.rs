@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use raft_commands::redis::Reply;
 
-use crate::keys::{error, say, texts};
-use crate::twin::{Dice, Twin, local};
+use crate::differential::{CommandGenerator, RedisHarness, new_store};
+use crate::keys::{bulk_strings, error_text, run_command};
 
-fn step(twin: &mut Twin, dice: &mut Dice) {
-    let parts = [("key", "a|a|b|b|c|absent|string"), ("member", "1|2|3|-7|x|y|\"\"")];
+fn compare_random_commands(harness: &mut RedisHarness, generator: &mut CommandGenerator) {
+    let placeholders = [("key", "a|a|b|b|c|absent|string"), ("member", "1|2|3|-7|x|y|\"\"")];
     let templates = [
         "SET string x",
         "SADD a|b|c|string $member $member $member",
@@ -22,52 +22,57 @@ fn step(twin: &mut Twin, dice: &mut Dice) {
         "SPOP|SRANDMEMBER $key 0|x|1,1",
         "SSCAN absent,0,x|$key,x",
     ];
-    let template = dice.one(&templates);
-    twin.same(&dice.fill(template, &parts));
+    let template = generator.pick(&templates);
+    harness.assert_same(&generator.expand(template, &placeholders));
     let unordered = "SMEMBERS,$key|SINTER,$key,$key|SUNION,$key,$key|SDIFF,$key,$key,$key|\
                      SRANDMEMBER,$key,9999|SPOP,c,9999";
-    twin.alike(&dice.fill(unordered, &parts), |reply| reply.sorted(1));
+    harness.assert_same_by(&generator.expand(unordered, &placeholders), |reply| reply.sorted(1));
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn random_commands_get_the_replies_of_redis() {
-    Twin::start().rounds(20, 150, step);
+fn random_commands_match_redis() {
+    RedisHarness::start().run_rounds(20, 150, compare_random_commands);
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn large_sets_get_the_replies_of_redis() {
-    Twin::start().rounds(2, 1, |twin, dice| {
+fn large_sets_match_redis() {
+    RedisHarness::start().run_rounds(2, 1, |harness, generator| {
         for (key, factor) in [("a", 2), ("b", 3)] {
-            let members = (0..2000).map(|number| (number * factor).to_string());
-            twin.same(&["SADD".into(), key.into()].into_iter().chain(members).collect::<Vec<_>>());
+            let members = (0..2000).map(|i| (i * factor).to_string());
+            harness.assert_same(
+                &["SADD".into(), key.into()].into_iter().chain(members).collect::<Vec<_>>(),
+            );
         }
-        (0..50).for_each(|_| step(twin, dice));
+        (0..50).for_each(|_| compare_random_commands(harness, generator));
     });
 }
 
 #[test]
-fn few_members_are_answered_in_order() {
-    let mut store = local();
-    say(&mut store, "SADD a 10 9 -1 200");
-    assert_eq!(texts(&say(&mut store, "SMEMBERS a")), ["-1", "9", "10", "200"]);
-    say(&mut store, "SADD b x");
-    assert_eq!(texts(&say(&mut store, "SUNION a b")), ["-1", "10", "200", "9", "x"]);
+fn small_set_is_returned_in_sorted_order() {
+    let mut store = new_store();
+    run_command(&mut store, "SADD a 10 9 -1 200");
+    assert_eq!(bulk_strings(&run_command(&mut store, "SMEMBERS a")), ["-1", "9", "10", "200"]);
+    run_command(&mut store, "SADD b x");
+    assert_eq!(bulk_strings(&run_command(&mut store, "SUNION a b")), ["-1", "10", "200", "9", "x"]);
 }
 
 #[test]
-fn random_choices_reach_every_member() {
-    let mut store = local();
-    say(&mut store, "SADD a 0 1 2 3 4 5 6 7 8 9");
-    let repeated = texts(&say(&mut store, "SRANDMEMBER a -500"));
+fn srandmember_and_spop_can_return_every_member() {
+    let mut store = new_store();
+    run_command(&mut store, "SADD a 0 1 2 3 4 5 6 7 8 9");
+    let repeated = bulk_strings(&run_command(&mut store, "SRANDMEMBER a -500"));
     assert_eq!((repeated.len(), BTreeSet::from_iter(repeated).len()), (500, 10));
-    assert_eq!(BTreeSet::from_iter(texts(&say(&mut store, "SRANDMEMBER a 9"))).len(), 9);
-    let too_many = say(&mut store, "SRANDMEMBER a -9223372036854775807");
-    assert_eq!(error(&too_many), "ERR the command takes too many steps; nothing was done");
+    assert_eq!(
+        BTreeSet::from_iter(bulk_strings(&run_command(&mut store, "SRANDMEMBER a 9"))).len(),
+        9
+    );
+    let too_many = run_command(&mut store, "SRANDMEMBER a -9223372036854775807");
+    assert_eq!(error_text(&too_many), "ERR the command takes too many steps; nothing was done");
     let pops = ["SPOP a 4", "SPOP a", "SPOP a 4", "SPOP a"];
-    let mut popped = pops.map(|command| texts(&say(&mut store, command))).concat();
+    let mut popped = pops.map(|command| bulk_strings(&run_command(&mut store, command))).concat();
     popped.sort();
     assert_eq!(popped.concat(), "0123456789");
-    assert_eq!(say(&mut store, "EXISTS a"), Reply::Integer(0));
+    assert_eq!(run_command(&mut store, "EXISTS a"), Reply::Integer(0));
 }

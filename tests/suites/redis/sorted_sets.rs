@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use raft_commands::redis::Reply;
 use rand::RngExt;
 
-use crate::lists::{call, changes, set};
-use crate::twin::{Resp, Twin, local};
+use crate::differential::{RedisHarness, RespValue, new_store};
+use crate::lists::{logged_changes, run_command, set_field};
 
-const PARTS: &[(&str, &str)] = &[
+const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|a|b|b|c|string|set"),
     ("to", "a|b|c|c"),
     ("it", "p|q|r|s|pp|\"\""),
@@ -24,7 +24,7 @@ const PARTS: &[(&str, &str)] = &[
     ("end", "MIN|MAX|max|LEFT"),
 ];
 
-const COMMANDS: &[&str] = &[
+const TEMPLATES: &[&str] = &[
     "ZADD $key $score $it $score $it $score $it",
     "ZADD $key $flag $flag $score $it |||$score,$it|1",
     "ZINCRBY $key $score $it",
@@ -54,38 +54,44 @@ const COMMANDS: &[&str] = &[
 
 /// Brings numbers into one form. Redis 7.0 writes more digits than later versions, and whether Redis
 /// answers -0 or 0 depends on its version and on the size of the set.
-fn level(reply: Resp) -> Resp {
+fn normalize_scores(reply: RespValue) -> RespValue {
     match reply {
-        Resp::List(kind, all) => Resp::List(kind, all.into_iter().map(level).collect()),
-        Resp::Leaf(kind, text) => {
-            Resp::Leaf(kind, text.parse::<f64>().map_or(text, |number| (number + 0.0).to_string()))
+        RespValue::Aggregate(kind, items) => {
+            RespValue::Aggregate(kind, items.into_iter().map(normalize_scores).collect())
         }
+        RespValue::Scalar(kind, text) => RespValue::Scalar(
+            kind,
+            text.parse::<f64>().map_or(text, |number| (number + 0.0).to_string()),
+        ),
     }
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn random_commands_get_the_replies_of_redis() {
-    Twin::start().rounds(8, 800, |twin, dice| {
-        let template = dice.one(COMMANDS);
+fn random_commands_match_redis() {
+    RedisHarness::start().run_rounds(8, 800, |harness, generator| {
+        let template = generator.pick(TEMPLATES);
         if template.starts_with('B') {
-            twin.same(&["ZADD", "full", "1", "v", "2", "w"]);
+            harness.assert_same(&["ZADD", "full", "1", "v", "2", "w"]);
         }
-        twin.same(&["SETNX", "string", "text"]);
-        twin.same(&["SADD", "set", "p", "r", "t"]);
-        twin.alike(&dice.fill(template, PARTS), level);
-        twin.alike(&dice.fill("ZRANGE a|b|c|names 0 -1 WITHSCORES", PARTS), level);
+        harness.assert_same(&["SETNX", "string", "text"]);
+        harness.assert_same(&["SADD", "set", "p", "r", "t"]);
+        harness.assert_same_by(&generator.expand(template, PLACEHOLDERS), normalize_scores);
+        harness.assert_same_by(
+            &generator.expand("ZRANGE a|b|c|names 0 -1 WITHSCORES", PLACEHOLDERS),
+            normalize_scores,
+        );
     });
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn large_sets_stay_as_those_of_redis() {
-    Twin::start().rounds(1, 1, |twin, dice| {
+fn large_sorted_sets_match_redis() {
+    RedisHarness::start().run_rounds(1, 1, |harness, generator| {
         for key in ["a", "b"] {
-            let mut words = vec!["ZADD".to_owned(), key.to_owned()];
-            words.extend((0..4000).map(|_| dice.0.random_range(-1500..1500).to_string()));
-            twin.same(&words);
+            let mut args = vec!["ZADD".to_owned(), key.to_owned()];
+            args.extend((0..4000).map(|_| generator.0.random_range(-1500..1500).to_string()));
+            harness.assert_same(&args);
         }
         let templates = [
             "ZADD a GT|LT|CH $i $j",
@@ -97,54 +103,63 @@ fn large_sets_stay_as_those_of_redis() {
             "ZPOPMIN|ZPOPMAX a 3",
         ];
         for _ in 0..600 {
-            let [i, j] = [(); 2].map(|()| dice.0.random_range(-1500..1500).to_string());
-            let template = dice.one(&templates);
-            twin.alike(&dice.fill(template, &[("i", &i), ("j", &j)]), level);
+            let [i, j] = [(); 2].map(|()| generator.0.random_range(-1500..1500).to_string());
+            let template = generator.pick(&templates);
+            harness.assert_same_by(
+                &generator.expand(template, &[("i", &i), ("j", &j)]),
+                normalize_scores,
+            );
         }
         for command in ["ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"] {
-            twin.same(&[command, "c", "2", "a", "b"]);
-            twin.alike(&["ZRANGE", "c", "0", "-1", "WITHSCORES"], level);
+            harness.assert_same(&[command, "c", "2", "a", "b"]);
+            harness.assert_same_by(&["ZRANGE", "c", "0", "-1", "WITHSCORES"], normalize_scores);
         }
     });
 }
 
 #[test]
 fn each_member_is_stored_by_its_name_and_by_its_score() {
-    let mut local = local();
+    let mut store = new_store();
     let (name, zero) = (b"m\x93\xb2\xf0p", b"\x80\0\0\0\0\0\0\0");
     let by_score = |score: &[u8]| [b"s", score, b"p"].concat();
-    assert_eq!(changes(&mut local, "ZADD a -0 p"), [set(name, zero), set(&by_score(zero), b"")]);
-    assert_eq!(changes(&mut local, "ZADD a 0 p"), []);
+    assert_eq!(
+        logged_changes(&mut store, "ZADD a -0 p"),
+        [set_field(name, zero), set_field(&by_score(zero), b"")]
+    );
+    assert_eq!(logged_changes(&mut store, "ZADD a 0 p"), []);
     let minus_two = b"\x3f\xff\xff\xff\xff\xff\xff\xff";
-    let moved = [(by_score(zero), None), set(name, minus_two), set(&by_score(minus_two), b"")];
-    assert_eq!(changes(&mut local, "ZADD a -2 p"), moved);
+    let moved =
+        [(by_score(zero), None), set_field(name, minus_two), set_field(&by_score(minus_two), b"")];
+    assert_eq!(logged_changes(&mut store, "ZADD a -2 p"), moved);
 }
 
 #[test]
 fn scores_keep_every_bit_and_both_zeros_are_equal() {
-    let mut local = local();
-    call(&mut local, "ZADD a 0 p -0 q 0 r 5e-324 s -5e-324 o 0.30000000000000004 t");
-    call(&mut local, "EXPIRE a 100");
+    let mut store = new_store();
+    run_command(&mut store, "ZADD a 0 p -0 q 0 r 5e-324 s -5e-324 o 0.30000000000000004 t");
+    run_command(&mut store, "EXPIRE a 100");
     let names = ["o", "p", "q", "r", "s", "t"].map(Reply::bulk).to_vec();
-    assert_eq!(call(&mut local, "ZRANGE a 0 -1"), Reply::Array(names));
-    assert_eq!(call(&mut local, "ZCOUNT a (-5e-324 -0"), Reply::Integer(3));
-    assert_eq!(call(&mut local, "ZLEXCOUNT a (p [s"), Reply::Integer(3));
+    assert_eq!(run_command(&mut store, "ZRANGE a 0 -1"), Reply::Array(names));
+    assert_eq!(run_command(&mut store, "ZCOUNT a (-5e-324 -0"), Reply::Integer(3));
+    assert_eq!(run_command(&mut store, "ZLEXCOUNT a (p [s"), Reply::Integer(3));
     let ranked = vec![Reply::Integer(5), Reply::Double(0.1 + 0.2)];
-    assert_eq!(call(&mut local, "ZRANK a t WITHSCORE"), Reply::Array(ranked));
-    assert_eq!(call(&mut local, "ZREVRANK a u WITHSCORE"), Reply::NullArray);
-    call(&mut local, "ZPOPMIN a 5");
-    call(&mut local, "ZADD a 9 t");
-    assert_eq!(call(&mut local, "TTL a"), Reply::Integer(100));
+    assert_eq!(run_command(&mut store, "ZRANK a t WITHSCORE"), Reply::Array(ranked));
+    assert_eq!(run_command(&mut store, "ZREVRANK a u WITHSCORE"), Reply::NullArray);
+    run_command(&mut store, "ZPOPMIN a 5");
+    run_command(&mut store, "ZADD a 9 t");
+    assert_eq!(run_command(&mut store, "TTL a"), Reply::Integer(100));
 }
 
 #[test]
-fn scans_and_random_choices_give_members_with_their_scores() {
-    let mut local = local();
+fn zscan_and_zrandmember_return_members_with_scores() {
+    let mut store = new_store();
     let pairs: String = (0..300).map(|number| format!(" {number} {number}")).collect();
-    call(&mut local, &format!("ZADD a{pairs}"));
+    run_command(&mut store, &format!("ZADD a{pairs}"));
     let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
     while seen.is_empty() || cursor != "0" {
-        let Reply::Array(page) = call(&mut local, &format!("ZSCAN a {cursor}")) else { panic!() };
+        let Reply::Array(page) = run_command(&mut store, &format!("ZSCAN a {cursor}")) else {
+            panic!()
+        };
         let [Reply::Bulk(next), Reply::Array(items)] = &page[..] else { panic!("{page:?}") };
         assert!(items.len() < 100 && items.chunks(2).all(|pair| pair[0] == pair[1]));
         seen.extend(items.iter().step_by(2).map(|member| format!("{member:?}")));
@@ -156,7 +171,7 @@ fn scans_and_random_choices_give_members_with_their_scores() {
         [(50, 50, 50..=50), (999, 300, 300..=300), (-400, 400, 99..=299)]
     {
         let line = format!("ZRANDMEMBER a {count} WITHSCORES");
-        let Reply::Pairs(pairs) = call(&mut local, &line) else { panic!("{line}") };
+        let Reply::Pairs(pairs) = run_command(&mut store, &line) else { panic!("{line}") };
         let mut names = BTreeSet::new();
         for (member, score) in &pairs {
             let Reply::Double(score) = score else { panic!("{score:?}") };
@@ -165,6 +180,6 @@ fn scans_and_random_choices_give_members_with_their_scores() {
         }
         assert!(pairs.len() == length && distinct.contains(&names.len()), "{line}");
     }
-    let refusal = Reply::error("the command takes too many steps; nothing was done");
-    assert_eq!(call(&mut local, "ZRANDMEMBER a -9999999999"), refusal);
+    let expected_error = Reply::error("the command takes too many steps; nothing was done");
+    assert_eq!(run_command(&mut store, "ZRANDMEMBER a -9999999999"), expected_error);
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_commands::redis::{CallOutcome, Local, Reply, Wait};
+use raft_commands::redis::{CallOutcome, LocalExecutor, Reply, WaitCondition};
 use raft_state::kv::MapKind;
 
-use crate::twin::{Resp, Twin, local};
+use crate::differential::{RedisHarness, RespValue, new_store};
 
-const PARTS: &[(&str, &str)] = &[
+const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "s|s|s|s|s|t|t|absent"),
     ("group", "g|g|g|g|gg|\"\""),
     ("consumer", "c|cc|\"\""),
@@ -28,7 +28,7 @@ const PARTS: &[(&str, &str)] = &[
 ];
 
 /// What Redis 7.0 and 7.2 answer alike, as long as consumers exist before they are used.
-const COMMON: &[&str] = &[
+const COMMON_TEMPLATES: &[&str] = &[
     "XADD s|t|string |NOMKSTREAM |||||$trim $id|5-*|0-* a,1|a,1,b,\"\"|a,1|a",
     "XADD s|t $plain f v",
     "XLEN $key|string",
@@ -52,7 +52,7 @@ const COMMON: &[&str] = &[
 ];
 
 /// What has changed between them.
-const RECENT: &[&str] = &[
+const REDIS_7_2_TEMPLATES: &[&str] = &[
     "XSETID $key $id |ENTRIESADDED,$number |MAXDELETEDID,$id $junk",
     "XREAD|XREADGROUP,GROUP,g,c STREAMS s t 0",
     "XINFO STREAM $key|string |FULL|FULL,$count $junk",
@@ -61,56 +61,65 @@ const RECENT: &[&str] = &[
 ];
 
 /// Takes out what depends on the clock or on Redis' memory.
-fn level(reply: Resp) -> Resp {
-    let is_masked = |name: &Resp| matches!(name, Resp::Leaf('$', name) if name.starts_with("radix-tree") || name.ends_with("idle"));
+fn mask_volatile_fields(reply: RespValue) -> RespValue {
+    let is_masked = |name: &RespValue| matches!(name, RespValue::Scalar('$', name) if name.starts_with("radix-tree") || name.ends_with("idle"));
     match reply {
-        Resp::Leaf(':', digits) if digits.len() > 12 => Resp::Leaf(':', "date".to_owned()),
-        Resp::List(kind, mut items) => {
-            for at in 1..items.len() {
-                let is_time = items[at - 1] == Resp::Leaf('$', "inactive".to_owned())
-                    && items[at] != Resp::Leaf(':', "-1".to_owned());
-                if is_time || is_masked(&items[at - 1]) {
-                    items[at] = Resp::Leaf(':', "masked".to_owned());
+        RespValue::Scalar(':', digits) if digits.len() > 12 => {
+            RespValue::Scalar(':', "date".to_owned())
+        }
+        RespValue::Aggregate(kind, mut items) => {
+            for i in 1..items.len() {
+                let is_time = items[i - 1] == RespValue::Scalar('$', "inactive".to_owned())
+                    && items[i] != RespValue::Scalar(':', "-1".to_owned());
+                if is_time || is_masked(&items[i - 1]) {
+                    items[i] = RespValue::Scalar(':', "masked".to_owned());
                 }
             }
             // A pending entry, with its idle time to the nearest 1,000 s.
-            if let [Resp::Leaf('$', _), Resp::Leaf('$', _), Resp::Leaf(':', time), _] =
-                &mut items[..]
+            if let [
+                RespValue::Scalar('$', _),
+                RespValue::Scalar('$', _),
+                RespValue::Scalar(':', time),
+                _,
+            ] = &mut items[..]
                 && time.len() <= 12
             {
                 *time = time.parse().map_or(0, |time: u64| time / 1_000_000).to_string();
             }
-            Resp::List(kind, items.into_iter().map(level).collect())
+            RespValue::Aggregate(kind, items.into_iter().map(mask_volatile_fields).collect())
         }
         other => other,
     }
 }
 
-fn words(line: &str) -> Vec<&str> {
+fn split_args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 /// A reply on one line.
-fn show(reply: &Reply) -> String {
+fn format_reply(reply: &Reply) -> String {
     let list = |items: Vec<String>| format!("[{}]", items.join(" "));
     match reply {
         Reply::Bulk(bytes) => bytes.escape_ascii().to_string(),
         Reply::Status(text) | Reply::Error(text) => text.to_string(),
         Reply::Integer(number) => number.to_string(),
-        Reply::Array(items) => list(items.iter().map(show).collect()),
-        Reply::Map(pairs) | Reply::Groups(pairs) => {
-            list(pairs.iter().map(|(name, value)| show(name) + ":" + &show(value)).collect())
-        }
+        Reply::Array(items) => list(items.iter().map(format_reply).collect()),
+        Reply::Map(pairs) | Reply::Groups(pairs) => list(
+            pairs
+                .iter()
+                .map(|(name, value)| format_reply(name) + ":" + &format_reply(value))
+                .collect(),
+        ),
         other => format!("{other:?}"),
     }
 }
 
-fn call(store: &mut Local, line: &str) -> String {
-    show(&store.call(&words(line)))
+fn run_and_format(store: &mut LocalExecutor, line: &str) -> String {
+    format_reply(&store.call(&split_args(line)))
 }
 
-fn waits(store: &mut Local, line: &str) -> Wait {
-    match store.outcome(&words(line)) {
+fn expect_blocked(store: &mut LocalExecutor, line: &str) -> WaitCondition {
+    match store.run_command(&split_args(line)) {
         CallOutcome::Wait(wait) => wait,
         CallOutcome::Reply(reply) => panic!("{line} got {reply:?}"),
     }
@@ -118,31 +127,34 @@ fn waits(store: &mut Local, line: &str) -> Wait {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn random_commands_get_the_replies_of_redis() {
-    let mut twin = Twin::start();
-    let is_old = format!("{:?}", twin.theirs(&["INFO", "server"])).contains("redis_version:7.0.");
-    let templates = [COMMON, if is_old { &[] } else { RECENT }].concat();
-    twin.rounds(40, 400, |twin, dice| {
-        if twin.theirs(&["EXISTS", "string"]) == Resp::Leaf(':', "0".to_owned()) {
-            twin.same(&["SET", "string", "text"]);
-            twin.same(&words("XGROUP CREATE s g 0 MKSTREAM"));
-            (1..dice.one(&[1, 5, 9])).for_each(|id| twin.same(&words(&format!("XADD s {id} f v"))));
+fn random_commands_match_redis() {
+    let mut harness = RedisHarness::start();
+    let is_redis_7_0 =
+        format!("{:?}", harness.call_redis(&["INFO", "server"])).contains("redis_version:7.0.");
+    let templates =
+        [COMMON_TEMPLATES, if is_redis_7_0 { &[] } else { REDIS_7_2_TEMPLATES }].concat();
+    harness.run_rounds(40, 400, |harness, generator| {
+        if harness.call_redis(&["EXISTS", "string"]) == RespValue::Scalar(':', "0".to_owned()) {
+            harness.assert_same(&["SET", "string", "text"]);
+            harness.assert_same(&split_args("XGROUP CREATE s g 0 MKSTREAM"));
+            (1..generator.pick(&[1, 5, 9]))
+                .for_each(|id| harness.assert_same(&split_args(&format!("XADD s {id} f v"))));
         }
-        let template = dice.one(&templates);
-        let command = dice.fill(template, PARTS);
-        let member = match &command[0][..] {
+        let template = generator.pick(&templates);
+        let command = generator.expand(template, PLACEHOLDERS);
+        let consumer = match &command[0][..] {
             "XCLAIM" | "XAUTOCLAIM" => Some((&command[1..2], &command[2..4])),
             "XREADGROUP" => Some((&command[4..], &command[2..4])),
             _ => None,
         };
-        if let Some((keys, member)) = member.filter(|_| is_old) {
+        if let Some((keys, consumer)) = consumer.filter(|_| is_redis_7_0) {
             for key in keys.iter().filter(|key| ["s", "t", "absent"].contains(&key.as_str())) {
-                twin.same(&["XGROUP", "CREATECONSUMER", key, &member[0], &member[1]]);
+                harness.assert_same(&["XGROUP", "CREATECONSUMER", key, &consumer[0], &consumer[1]]);
             }
         }
-        twin.alike(&command, level);
-        if !is_old {
-            twin.same(&["XINFO", "GROUPS", "s"]);
+        harness.assert_same_by(&command, mask_volatile_fields);
+        if !is_redis_7_0 {
+            harness.assert_same(&["XINFO", "GROUPS", "s"]);
         }
     });
 }
@@ -160,124 +172,131 @@ fn long_streams_are_trimmed_and_claimed_as_in_redis() {
         "XPENDING s g |-,+,200|1000,+,50,c",
         "XLEN s",
     ];
-    Twin::start().rounds(2, 1, |twin, dice| {
-        (1..=2550).for_each(|id| twin.same(&words(&format!("XADD s MAXLEN ~ 2400 {id} f {id}"))));
-        twin.same(&words("XGROUP CREATE s g 0"));
+    RedisHarness::start().run_rounds(2, 1, |harness, generator| {
+        (1..=2550).for_each(|id| {
+            harness.assert_same(&split_args(&format!("XADD s MAXLEN ~ 2400 {id} f {id}")))
+        });
+        harness.assert_same(&split_args("XGROUP CREATE s g 0"));
         // Before Redis 7.2, a claim of nothing doesn't create its consumer, so that event would come later.
-        twin.same(&words("XGROUP CREATECONSUMER s g c"));
-        twin.same(&words("XGROUP CREATECONSUMER s g d"));
+        harness.assert_same(&split_args("XGROUP CREATECONSUMER s g c"));
+        harness.assert_same(&split_args("XGROUP CREATECONSUMER s g d"));
         for _ in 0..80 {
-            let template = dice.one(&templates);
-            twin.alike(&dice.fill(template, &[]), level);
+            let template = generator.pick(&templates);
+            harness.assert_same_by(&generator.expand(template, &[]), mask_volatile_fields);
         }
         for line in ["XGROUP DELCONSUMER s g c", "XPENDING s g", "XTRIM s MAXLEN ~ 0", "XLEN s"] {
-            twin.same(&words(line));
+            harness.assert_same(&split_args(line));
         }
     });
 }
 
 #[test]
-fn ids_follow_the_clock_and_never_go_back() {
-    let mut store = local();
+fn ids_follow_the_clock_and_never_decrease() {
+    let mut store = new_store();
     for (wall, id) in [(0, "0-1"), (50, "50-0"), (50, "50-1"), (20, "50-2"), (51, "51-0")] {
-        store.wall = wall;
-        assert_eq!(call(&mut store, "XADD s MAXLEN 0 * f v"), id);
+        store.wall_clock_ms = wall;
+        assert_eq!(run_and_format(&mut store, "XADD s MAXLEN 0 * f v"), id);
     }
-    call(&mut store, &format!("XSETID s 60-{}", u64::MAX));
-    assert!(call(&mut store, "XADD s 60-* f v").contains("equal or smaller"));
-    assert_eq!(call(&mut store, "XADD s * f v"), "61-0");
-    call(&mut store, &format!("XSETID s {0}-{0} ENTRIESADDED {1}", u64::MAX, i64::MAX));
-    assert!(call(&mut store, "XADD s * f v").contains("exhausted the last possible ID"));
+    run_and_format(&mut store, &format!("XSETID s 60-{}", u64::MAX));
+    assert!(run_and_format(&mut store, "XADD s 60-* f v").contains("equal or smaller"));
+    assert_eq!(run_and_format(&mut store, "XADD s * f v"), "61-0");
+    run_and_format(&mut store, &format!("XSETID s {0}-{0} ENTRIESADDED {1}", u64::MAX, i64::MAX));
+    assert!(run_and_format(&mut store, "XADD s * f v").contains("exhausted the last possible ID"));
 }
 
 #[test]
-fn a_reader_waits_for_what_follows_the_last_id_that_it_saw() {
-    let mut store = local();
-    call(&mut store, "XADD s 5 f old");
-    assert_eq!(call(&mut store, "XREAD STREAMS s absent + +"), "[s:[[5-0 [f old]]]]");
-    let wait = waits(&mut store, "XREAD BLOCK 1500 STREAMS s t $ $");
+fn blocked_reader_waits_for_entries_after_last_seen_id() {
+    let mut store = new_store();
+    run_and_format(&mut store, "XADD s 5 f old");
+    assert_eq!(run_and_format(&mut store, "XREAD STREAMS s absent + +"), "[s:[[5-0 [f old]]]]");
+    let wait = expect_blocked(&mut store, "XREAD BLOCK 1500 STREAMS s t $ $");
     assert_eq!((wait.kind, wait.timeout), (MapKind::Stream, Some(Duration::from_millis(1500))));
     assert_eq!(wait.keys, ["s", "t"]);
-    call(&mut store, "SET t text");
-    assert!(matches!(store.outcome(&wait.retry), CallOutcome::Wait(it) if it.retry.is_empty()));
-    call(&mut store, "XADD s 6 f new");
-    assert_eq!(show(&store.call(&wait.retry)), "[s:[[6-0 [f new]]]]");
-    assert_eq!(waits(&mut store, "XREAD BLOCK 0 STREAMS s 6").timeout, None);
+    run_and_format(&mut store, "SET t text");
+    assert!(
+        matches!(store.run_command(&wait.retry_command), CallOutcome::Wait(next_wait) if next_wait.retry_command.is_empty())
+    );
+    run_and_format(&mut store, "XADD s 6 f new");
+    assert_eq!(format_reply(&store.call(&wait.retry_command)), "[s:[[6-0 [f new]]]]");
+    assert_eq!(expect_blocked(&mut store, "XREAD BLOCK 0 STREAMS s 6").timeout, None);
 }
 
 #[test]
 fn a_consumer_that_is_woken_spuriously_changes_nothing() {
-    let mut store = local();
-    let written = |store: &Local| store.machine.state_hash();
+    let mut store = new_store();
+    let state_hash = |store: &LocalExecutor| store.machine.state_hash();
     let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
-    call(&mut store, "XGROUP CREATE s g $ MKSTREAM");
-    let (retry, before) = (waits(&mut store, line).retry, written(&store));
-    store.pass(Duration::from_secs(9));
-    waits(&mut store, line);
-    store.pass(Duration::from_secs(60));
-    assert!(matches!(store.outcome(&retry), CallOutcome::Wait(_)));
-    assert_eq!(written(&store), before);
-    let consumers = |store: &mut Local| call(store, "XINFO CONSUMERS s g");
+    run_and_format(&mut store, "XGROUP CREATE s g $ MKSTREAM");
+    let (retry, before) = (expect_blocked(&mut store, line).retry_command, state_hash(&store));
+    store.advance_time(Duration::from_secs(9));
+    expect_blocked(&mut store, line);
+    store.advance_time(Duration::from_secs(60));
+    assert!(matches!(store.run_command(&retry), CallOutcome::Wait(_)));
+    assert_eq!(state_hash(&store), before);
+    let consumers = |store: &mut LocalExecutor| run_and_format(store, "XINFO CONSUMERS s g");
     assert_eq!(consumers(&mut store), "[[name:c pending:0 idle:69000 inactive:-1]]");
-    waits(&mut store, line);
+    expect_blocked(&mut store, line);
     assert_eq!(consumers(&mut store), "[[name:c pending:0 idle:0 inactive:-1]]");
 
-    call(&mut store, "XADD s 1 f v");
-    assert_eq!(show(&store.call(&retry)), "[s:[[1-0 [f v]]]]");
-    call(&mut store, "XGROUP DESTROY s g");
-    assert!(show(&store.call(&retry)).starts_with("NOGROUP No such key 's' or consumer group 'g'"));
+    run_and_format(&mut store, "XADD s 1 f v");
+    assert_eq!(format_reply(&store.call(&retry)), "[s:[[1-0 [f v]]]]");
+    run_and_format(&mut store, "XGROUP DESTROY s g");
+    assert!(
+        format_reply(&store.call(&retry))
+            .starts_with("NOGROUP No such key 's' or consumer group 'g'")
+    );
 }
 
 #[test]
 fn an_entry_is_claimed_once_it_has_been_idle_long_enough() {
-    let mut store = local();
+    let mut store = new_store();
     for line in ["XGROUP CREATE s g 0 MKSTREAM", "XADD s 1 f v", "XREADGROUP GROUP g c STREAMS s >"]
     {
-        call(&mut store, line);
+        run_and_format(&mut store, line);
     }
-    store.pass(Duration::from_millis(999));
-    assert_eq!(call(&mut store, "XCLAIM s g d 1000 1"), "[]");
-    store.pass(Duration::from_millis(1));
-    assert_eq!(call(&mut store, "XPENDING s g IDLE 1000 - + 9"), "[[1-0 c 1000 1]]");
-    assert_eq!(call(&mut store, "XAUTOCLAIM s g d 1000 -"), "[0-0 [[1-0 [f v]]] []]");
-    store.pass(Duration::from_millis(7));
+    store.advance_time(Duration::from_millis(999));
+    assert_eq!(run_and_format(&mut store, "XCLAIM s g d 1000 1"), "[]");
+    store.advance_time(Duration::from_millis(1));
+    assert_eq!(run_and_format(&mut store, "XPENDING s g IDLE 1000 - + 9"), "[[1-0 c 1000 1]]");
+    assert_eq!(run_and_format(&mut store, "XAUTOCLAIM s g d 1000 -"), "[0-0 [[1-0 [f v]]] []]");
+    store.advance_time(Duration::from_millis(7));
     assert_eq!(
-        call(&mut store, "XINFO CONSUMERS s g"),
+        run_and_format(&mut store, "XINFO CONSUMERS s g"),
         "[[name:c pending:0 idle:1007 inactive:1007] [name:d pending:1 idle:7 inactive:7]]"
     );
     // A gate whose clock is behind.
-    store.wall -= 500;
-    assert_eq!(call(&mut store, "XPENDING s g - + 9"), "[[1-0 d 0 2]]");
+    store.wall_clock_ms -= 500;
+    assert_eq!(run_and_format(&mut store, "XPENDING s g - + 9"), "[[1-0 d 0 2]]");
 }
 
 #[test]
-fn a_backlog_is_delivered_and_trimmed_in_parts() {
-    let mut store = local();
-    (0..10_250).for_each(|_| drop(call(&mut store, "XADD s * f v")));
-    call(&mut store, "XGROUP CREATE s g 0");
+fn backlog_is_delivered_and_trimmed_in_batches() {
+    let mut store = new_store();
+    (0..10_250).for_each(|_| drop(run_and_format(&mut store, "XADD s * f v")));
+    run_and_format(&mut store, "XGROUP CREATE s g 0");
     for (read, lag) in [(10_000, 250), (10_250, 0)] {
-        store.call(&words("XREADGROUP GROUP g c STREAMS s >"));
-        let groups = call(&mut store, "XINFO GROUPS s");
+        store.call(&split_args("XREADGROUP GROUP g c STREAMS s >"));
+        let groups = run_and_format(&mut store, "XINFO GROUPS s");
         assert!(groups.contains(&format!(" pending:{read} ")), "{groups}");
         assert!(groups.ends_with(&format!(" entries-read:{read} lag:{lag}]]")), "{groups}");
     }
     for trimmed in ["10000", "200", "0"] {
-        assert_eq!(call(&mut store, "XTRIM s MAXLEN ~ 1"), trimmed);
+        assert_eq!(run_and_format(&mut store, "XTRIM s MAXLEN ~ 1"), trimmed);
     }
 }
 
 #[test]
-fn an_entry_that_is_too_long_is_refused_and_creates_nothing() {
-    let mut store = local();
-    store.environment.max_value_bytes = 100;
-    let reply = call(&mut store, &format!("XADD s * a {0} b {0}", "v".repeat(50)));
+fn oversized_entry_is_rejected_and_creates_no_stream() {
+    let mut store = new_store();
+    store.env.max_value_bytes = 100;
+    let reply = run_and_format(&mut store, &format!("XADD s * a {0} b {0}", "v".repeat(50)));
     assert_eq!(reply, "ERR the value has 106 bytes; MaxValueSize allows 100");
-    assert_eq!(call(&mut store, "XINFO STREAM s"), "ERR no such key");
+    assert_eq!(run_and_format(&mut store, "XINFO STREAM s"), "ERR no such key");
 }
 
 #[test]
 fn help_lists_the_subcommands() {
-    let mut store = local();
-    assert!(call(&mut store, "XGROUP HELP").contains(" DESTROY <key> <group> "));
-    assert!(call(&mut store, "xinfo help").contains(" GROUPS <key> "));
+    let mut store = new_store();
+    assert!(run_and_format(&mut store, "XGROUP HELP").contains(" DESTROY <key> <group> "));
+    assert!(run_and_format(&mut store, "xinfo help").contains(" GROUPS <key> "));
 }

@@ -2,10 +2,10 @@
 
 use raft_commands::redis::Reply;
 
-use crate::keys::{error, say};
-use crate::twin::{Twin, local};
+use crate::differential::{RedisHarness, new_store};
+use crate::keys::{error_text, run_command};
 
-const PARTS: &[(&str, &str)] = &[
+const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|b|c|hash"),
     ("value", "\"\"|0|7|-3|007|9223372036854775807|hello|ohmytext|mynewtext|\u{ff}\u{7f}"),
     ("at", "0|1|2|5|9|23|-1|-2|-9|-100|100"),
@@ -17,18 +17,18 @@ const PARTS: &[(&str, &str)] = &[
     ("action", "GET,$field|SET,$field,$operand|INCRBY,$field,$operand|OVERFLOW,SAT|OVERFLOW,FAIL|"),
 ];
 
-fn compare(templates: &[&str]) {
-    Twin::start().rounds(30, 150, |twin, dice| {
-        let template = dice.one(templates);
-        twin.same(&dice.fill(template, PARTS));
-        twin.same(&dice.fill("GET a|b|c", PARTS));
+fn compare_with_redis(templates: &[&str]) {
+    RedisHarness::start().run_rounds(30, 150, |harness, generator| {
+        let template = generator.pick(templates);
+        harness.assert_same(&generator.expand(template, PLACEHOLDERS));
+        harness.assert_same(&generator.expand("GET a|b|c", PLACEHOLDERS));
     });
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn random_commands_get_the_replies_of_redis() {
-    compare(&[
+fn random_commands_match_redis() {
+    compare_with_redis(&[
         "HSET hash f v",
         "DEL|PERSIST|GET|GETDEL|STRLEN|INCR|DECR $key",
         "SET $key $value ||NX|XX|NX,XX |GET $expiry",
@@ -46,8 +46,8 @@ fn random_commands_get_the_replies_of_redis() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn bits_are_those_of_redis() {
-    compare(&[
+fn bit_commands_match_redis() {
+    compare_with_redis(&[
         "HSET hash f v",
         "DEL $key",
         "SET $key $value",
@@ -64,8 +64,8 @@ fn bits_are_those_of_redis() {
 /// Sums that `long double` holds exactly are the same on every processor.
 #[test]
 #[ignore = "needs redis-server"]
-fn decimal_sums_are_those_of_redis() {
-    compare(&[
+fn incrbyfloat_matches_redis() {
+    compare_with_redis(&[
         "HSET hash f v",
         "SET $key 3|1.5|x|1e3|\"\"|inf",
         "INCRBYFLOAT $key 1|-2.25|.5|+4.|-125e-3|2E10|x|inf|nan|-0",
@@ -73,7 +73,7 @@ fn decimal_sums_are_those_of_redis() {
 }
 
 #[test]
-fn decimal_sums_are_exact_to_17_places() {
+fn incrbyfloat_is_exact_to_17_decimal_places() {
     let cases = [
         ("0.1", "0.2", "0.3"),
         ("10.5", "0.1", "10.6"),
@@ -88,19 +88,19 @@ fn decimal_sums_are_exact_to_17_places() {
         ("1e21", "1e21", "2000000000000000000000"),
         ("0e99999", "1e22", "10000000000000000000000"),
     ];
-    let mut store = local();
-    for (old, by, sum) in cases {
-        store.call(&["SET", "a", old]);
-        assert_eq!(store.call(&["INCRBYFLOAT", "a", by]), Reply::bulk(sum));
+    let mut store = new_store();
+    for (initial, increment, sum) in cases {
+        store.call(&["SET", "a", initial]);
+        assert_eq!(store.call(&["INCRBYFLOAT", "a", increment]), Reply::bulk(sum));
     }
-    say(&mut store, "SET a 1e308");
-    let reply = say(&mut store, "INCRBYFLOAT a 1e308");
-    assert_eq!(error(&reply), "ERR increment would produce NaN or Infinity");
+    run_command(&mut store, "SET a 1e308");
+    let reply = run_command(&mut store, "INCRBYFLOAT a 1e308");
+    assert_eq!(error_text(&reply), "ERR increment would produce NaN or Infinity");
 }
 
 #[test]
-fn conditions_compare_the_value() {
-    let mut store = local();
+fn ifeq_and_ifne_compare_the_value() {
+    let mut store = new_store();
     let steps = [
         ("SET a 1 IFEQ 1", Reply::Null),
         ("SET a 1 IFNE 1", Reply::OK),
@@ -115,13 +115,13 @@ fn conditions_compare_the_value() {
         ("DELEX a", Reply::Integer(1)),
     ];
     for (command, reply) in steps {
-        assert_eq!(say(&mut store, command), reply, "{command}");
+        assert_eq!(run_command(&mut store, command), reply, "{command}");
     }
 }
 
 #[test]
-fn what_would_be_too_large_is_refused() {
-    let mut store = local();
+fn commands_exceeding_size_or_step_limits_are_rejected() {
+    let mut store = new_store();
     let cases = [
         ("SETRANGE a 9223372036854775807 x", "string exceeds maximum allowed size"),
         ("SETBIT a 4294967295 1", "string exceeds maximum allowed size"),
@@ -129,17 +129,20 @@ fn what_would_be_too_large_is_refused() {
         ("SETRANGE a 1048576 x", "MaxValueSize allows 1048576"),
         ("LCS long long", "takes too many steps"),
     ];
-    assert_eq!(say(&mut store, "SETRANGE long 70000 x"), Reply::Integer(70_001));
-    for (command, text) in cases {
-        assert!(error(&say(&mut store, command)).contains(text), "{command}");
+    assert_eq!(run_command(&mut store, "SETRANGE long 70000 x"), Reply::Integer(70_001));
+    for (command, expected_error) in cases {
+        assert!(
+            error_text(&run_command(&mut store, command)).contains(expected_error),
+            "{command}"
+        );
     }
-    assert_eq!(say(&mut store, "EXISTS a"), Reply::Integer(0));
+    assert_eq!(run_command(&mut store, "EXISTS a"), Reply::Integer(0));
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn patches_of_long_values_give_what_redis_gives() {
-    let parts = [("at", "0|3|299|300|700|5001"), ("bit", "0|9|2399|2400|9001|50003")];
+fn patches_of_long_values_match_redis() {
+    let placeholders = [("at", "0|3|299|300|700|5001"), ("bit", "0|9|2399|2400|9001|50003")];
     let templates = [
         "SETRANGE k $at a|bcd",
         "APPEND k e|fgh",
@@ -147,9 +150,9 @@ fn patches_of_long_values_give_what_redis_gives() {
         "BITFIELD k SET u13 $bit 0|5000 INCRBY i7 $bit 3",
         "DEL,k|PERSIST,k|EXPIRE,k,1000",
     ];
-    Twin::start().rounds(20, 30, |twin, dice| {
-        let template = dice.one(&templates);
-        twin.same(&dice.fill(template, &parts));
-        twin.same(&["GET", "k"]);
+    RedisHarness::start().run_rounds(20, 30, |harness, generator| {
+        let template = generator.pick(&templates);
+        harness.assert_same(&generator.expand(template, &placeholders));
+        harness.assert_same(&["GET", "k"]);
     });
 }

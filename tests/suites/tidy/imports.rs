@@ -17,18 +17,18 @@ const CRATE_PREFIX: &str = "raft_";
 /// The paths in the text of a file, whose name is relative to the root of the repository.
 ///
 /// A path that begins with another name is left out: it continues an import, which is listed itself.
-pub(crate) fn imports(file: &str, text: &str) -> Vec<Import> {
+pub(crate) fn find_imports(file: &str, text: &str) -> Vec<Import> {
     let tokens = text.parse().unwrap_or_else(|error| panic!("{file} isn't Rust: {error}"));
-    let mut finder = Finder { module: module_of(file), imports: Vec::new() };
-    finder.read_code(tokens);
-    finder.imports
+    let mut collector = ImportCollector { module: file_module_path(file), imports: Vec::new() };
+    collector.scan_tokens(tokens);
+    collector.imports
 }
 
 /// The path of the module that a file or a folder is, with the name of its crate.
-pub(crate) fn module_of(file: &str) -> Vec<String> {
+pub(crate) fn file_module_path(file: &str) -> Vec<String> {
     let parts: Vec<&str> = file.trim_end_matches(".rs").split_terminator('/').collect();
     let (package, modules) = match &parts[..] {
-        ["src", folder, modules @ ..] => (*folder, modules),
+        ["src", dir, modules @ ..] => (*dir, modules),
         ["tools", package, "src", modules @ ..] => (*package, modules),
         // An integration test, or a build script.
         _ => ("unnamed", &parts[..]),
@@ -43,79 +43,77 @@ pub(crate) fn module_of(file: &str) -> Vec<String> {
     path
 }
 
-struct Finder {
+struct ImportCollector {
     /// The module of the code that is being read.
     module: Vec<String>,
     imports: Vec<Import>,
 }
 
-impl Finder {
-    fn read_code(&mut self, tokens: TokenStream) {
+impl ImportCollector {
+    fn scan_tokens(&mut self, tokens: TokenStream) {
         use TokenTree::{Group, Ident};
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         let mut rest = &tokens[..];
         loop {
             rest = match rest {
                 [] => return,
-                [Ident(keyword), Ident(name), Group(body), after @ ..] if keyword == "mod" => {
+                [Ident(keyword), Ident(name), Group(body), tail @ ..] if keyword == "mod" => {
                     self.module.push(name.to_string());
-                    self.read_code(body.stream());
+                    self.scan_tokens(body.stream());
                     self.module.pop();
-                    after
+                    tail
                 }
                 // `pub(in crate::driver)` uses nothing of that module.
-                [Ident(keyword), Group(scope), after @ ..]
+                [Ident(keyword), Group(scope), tail @ ..]
                     if keyword == "pub" && scope.stream().to_string().starts_with("in ") =>
                 {
-                    after
+                    tail
                 }
-                [Ident(keyword), after @ ..] if keyword == "use" => self.read_path(after, &[]),
-                [Ident(_), after @ ..] if strip_colons(after).is_some() => {
-                    self.read_path(rest, &[])
+                [Ident(keyword), tail @ ..] if keyword == "use" => self.scan_path(tail, &[]),
+                [Ident(_), tail @ ..] if strip_colons(tail).is_some() => self.scan_path(rest, &[]),
+                [Group(group), tail @ ..] => {
+                    self.scan_tokens(group.stream());
+                    tail
                 }
-                [Group(group), after @ ..] => {
-                    self.read_code(group.stream());
-                    after
-                }
-                [_, after @ ..] => after,
+                [_, tail @ ..] => tail,
             };
         }
     }
 
     /// Reads the rest of a path that begins with `prefix`, and returns the tokens after it.
-    fn read_path<'a>(&mut self, tokens: &'a [TokenTree], prefix: &[String]) -> &'a [TokenTree] {
+    fn scan_path<'a>(&mut self, tokens: &'a [TokenTree], prefix: &[String]) -> &'a [TokenTree] {
         match tokens {
             [] => tokens,
-            [TokenTree::Ident(name), after @ ..] => {
+            [TokenTree::Ident(name), tail @ ..] => {
                 let path = [prefix, &[name.to_string()]].concat();
-                if let Some(after) = strip_colons(after) {
-                    return self.read_path(after, &path);
+                if let Some(tail) = strip_colons(tail) {
+                    return self.scan_path(tail, &path);
                 }
-                self.add(name.span().start().line, &path);
-                after
+                self.record_import(name.span().start().line, &path);
+                tail
             }
-            [TokenTree::Group(list), after @ ..] if list.delimiter() == Delimiter::Brace => {
+            [TokenTree::Group(list), tail @ ..] if list.delimiter() == Delimiter::Brace => {
                 let list: Vec<TokenTree> = list.stream().into_iter().collect();
                 for item in list.split(is_comma) {
-                    self.read_path(item, prefix);
+                    self.scan_path(item, prefix);
                 }
-                after
+                tail
             }
             // The `*` of a glob, or the `<` of type arguments.
             [end, ..] => {
-                self.add(end.span().start().line, prefix);
+                self.record_import(end.span().start().line, prefix);
                 tokens
             }
         }
     }
 
-    fn add(&mut self, line: usize, written: &[String]) {
-        let mut path = match written.first().map(String::as_str) {
+    fn record_import(&mut self, line: usize, segments: &[String]) {
+        let mut path = match segments.first().map(String::as_str) {
             Some("crate" | "self" | "super") => self.module.clone(),
             Some(name) if name.starts_with(CRATE_PREFIX) => Vec::new(),
             _ => return,
         };
-        for segment in written {
+        for segment in segments {
             match segment.as_str() {
                 "crate" => path.truncate(1),
                 "super" => path.truncate(path.len().saturating_sub(1)),
@@ -129,13 +127,13 @@ impl Finder {
 
 /// The tokens after `::`, if they begin with that.
 fn strip_colons(tokens: &[TokenTree]) -> Option<&[TokenTree]> {
-    let [TokenTree::Punct(first), TokenTree::Punct(second), after @ ..] = tokens else {
+    let [TokenTree::Punct(first), TokenTree::Punct(second), tail @ ..] = tokens else {
         return None;
     };
     let are_colons = first.as_char() == ':' && second.as_char() == ':';
-    (are_colons && first.spacing() == Spacing::Joint).then_some(after)
+    (are_colons && first.spacing() == Spacing::Joint).then_some(tail)
 }
 
 fn is_comma(token: &TokenTree) -> bool {
-    matches!(token, TokenTree::Punct(mark) if mark.as_char() == ',')
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == ',')
 }

@@ -2,13 +2,13 @@
 //! only in certain places.
 
 mod imports;
-mod of_tests;
+mod test_conventions;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use imports::{Import, imports, module_of};
+use imports::{Import, file_module_path, find_imports};
 
 /// The larger folders, and their parts. Each part may use only those before it.
 const LAYERS: &[(&str, &str)] = &[
@@ -20,7 +20,10 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/state/", "machine kv messages enumerations etcd lib"),
     ("src/commands/", "redis lua etcd lib"),
     ("src/ops/", "allocator config metrics daemon lib"),
-    (DRIVER, "core clients service log replica access members snapshots execution capacity mod"),
+    (
+        DRIVER_DIR,
+        "core clients service log replica access members snapshots execution capacity mod",
+    ),
     (
         "tools/raft-gate/src/",
         "exit restart keepalive metrics files audit cluster etcd redis server cli fuzzing lib main",
@@ -28,12 +31,12 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The files directly in this folder reach the whole driver, and together are its top layer.
-const DRIVER: &str = "src/server/driver/";
-const MAX_FILES_WITH_DRIVER: usize = 12;
+const DRIVER_DIR: &str = "src/server/driver/";
+const MAX_TOP_LEVEL_DRIVER_FILES: usize = 12;
 
 /// The most lines of a file before its tests, and of a function.
-const FILE_LINES: usize = 600;
-const FUNCTION_LINES: usize = 80;
+const MAX_FILE_LINES: usize = 600;
+const MAX_FUNCTION_LINES: usize = 80;
 
 /// What the consensus core may not use: clocks, randomness, input and output, threads, logging, and
 /// containers whose order depends on a random seed.
@@ -54,71 +57,72 @@ const BANNED_IN_CORE: &[&str] = &[
 
 /// The only files that may contain `unsafe`.
 const UNSAFE_FILES: [&str; 3] =
-    ["src/ops/allocator.rs", "src/commands/lua/shared.rs", "src/storage/mapping.rs"];
+    ["src/ops/allocator.rs", "src/commands/lua/shared_memory.rs", "src/storage/mapping.rs"];
 
-struct Source {
+struct SourceFile {
     path: String,
-    module: String,
+    crate_dir: String,
     text: String,
 }
 
-impl Source {
+impl SourceFile {
     /// `path` is relative to the root of the repository.
-    fn new(path: &str, text: &str) -> Source {
+    fn new(path: &str, text: &str) -> SourceFile {
         let parts: Vec<&str> = path.split('/').collect();
         let module = match parts[..] {
             ["src" | "tools", module, ..] => module.trim_end_matches(".rs"),
             _ => panic!("{path} is no source of the product"),
         };
-        Source { path: path.to_owned(), module: module.to_owned(), text: text.to_owned() }
+        SourceFile { path: path.to_owned(), crate_dir: module.to_owned(), text: text.to_owned() }
     }
 
     /// What it names outside of its tests.
     fn imports(&self) -> Vec<Import> {
-        let lines: BTreeSet<usize> = product(&self.text).map(|(number, _)| number).collect();
-        let mut imports = imports(&self.path, &self.text);
+        let lines: BTreeSet<usize> =
+            non_test_lines(&self.text).map(|(line_number, _)| line_number).collect();
+        let mut imports = find_imports(&self.path, &self.text);
         imports.retain(|import| lines.contains(&import.line));
         imports
     }
 }
 
-fn root() -> &'static Path {
+fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in the repository")
 }
 
-fn sources() -> Vec<Source> {
-    let root = root();
-    let mut found = Vec::new();
-    for folder in ["src", "tools"] {
-        collect(&root.join(folder), &mut found);
+fn load_sources() -> Vec<SourceFile> {
+    let root = repo_root();
+    let mut paths = Vec::new();
+    for dir in ["src", "tools"] {
+        collect_rust_files(&root.join(dir), &mut paths);
     }
-    found.sort();
-    assert!(found.len() > 10, "the sources weren't found");
-    found
+    paths.sort();
+    assert!(paths.len() > 10, "the sources weren't found");
+    paths
         .into_iter()
         .map(|path| {
             let name = path.strip_prefix(root).expect("below the root").display().to_string();
-            Source::new(&name, &fs::read_to_string(&path).expect("a source is readable UTF-8"))
+            SourceFile::new(&name, &fs::read_to_string(&path).expect("a source is readable UTF-8"))
         })
         .collect()
 }
 
-fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
+fn collect_rust_files(dir: &Path, paths: &mut Vec<PathBuf>) {
+    let Ok(entries) = fs::read_dir(dir) else { return };
     for entry in entries {
         let path = entry.expect("a folder of the sources is readable").path();
         if path.is_dir() {
-            collect(&path, found);
+            collect_rust_files(&path, paths);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.push(path);
+            paths.push(path);
         }
     }
 }
 
 /// The numbered lines of a file, without the items that are compiled only for tests.
-fn product(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn non_test_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_test = false;
-    text.lines().enumerate().filter_map(move |(number, line)| {
+    text.lines().enumerate().filter_map(move |(line_number, line)| {
         if line.starts_with("#[cfg(test)]") {
             is_test = true;
             return None;
@@ -127,57 +131,57 @@ fn product(text: &str) -> impl Iterator<Item = (usize, &str)> {
         // A top-level item ends with an unindented brace, or with a semicolon on its first line.
         let is_end = line == "}" || !line.starts_with([' ', '#', '/']) && line.ends_with(';');
         is_test &= !is_end;
-        (!was_test).then_some((number + 1, line))
+        (!was_test).then_some((line_number + 1, line))
     })
 }
 
 /// The numbered lines of a file, without tests and comments.
-fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    product(text).filter(|(_, line)| !line.trim_start().starts_with("//"))
+fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    non_test_lines(text).filter(|(_, line)| !line.trim_start().starts_with("//"))
 }
 
 #[test]
-fn only_the_items_of_tests_are_skipped() {
+fn code_lines_skips_only_test_items() {
     let text = "use a;\n#[cfg(test)]\nmod tests;\nfn b() {\n    c();\n}\n#[cfg(test)]\nmod more {\n    \
                 fn d() {}\n}\nfn e() {}\n";
-    let lines: Vec<usize> = code(text).map(|(number, _)| number).collect();
+    let lines: Vec<usize> = code_lines(text).map(|(line_number, _)| line_number).collect();
     assert_eq!(lines, [1, 4, 5, 6, 11]);
 }
 
-fn report(findings: &[String]) {
-    assert!(findings.is_empty(), "\n{}", findings.join("\n"));
+fn assert_no_violations(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }
 
 /// Where a source breaks [`LAYERS`].
-fn upward_imports(source: &Source) -> Vec<String> {
+fn upward_imports(source: &SourceFile) -> Vec<String> {
     let file = &source.path;
-    let mut findings = Vec::new();
-    for (folder, parts) in LAYERS {
-        let Some(within) = file.strip_prefix(folder) else { continue };
-        if *folder == DRIVER && !within.contains('/') {
+    let mut violations = Vec::new();
+    for (dir, layers) in LAYERS {
+        let Some(relative_path) = file.strip_prefix(dir) else { continue };
+        if *dir == DRIVER_DIR && !relative_path.contains('/') {
             continue;
         }
-        let own = within.split(['/', '.']).next().unwrap_or_default();
-        let parts: Vec<&str> = parts.split(' ').collect();
-        let own_place = parts.iter().position(|part| *part == own);
-        let own_place = own_place.unwrap_or_else(|| panic!("{own} of {folder} isn't in LAYERS"));
-        let is_top = ["mod", "lib", "main"].contains(&own);
+        let layer = relative_path.split(['/', '.']).next().unwrap_or_default();
+        let layers: Vec<&str> = layers.split(' ').collect();
+        let layer_index = layers.iter().position(|name| *name == layer);
+        let layer_index = layer_index.unwrap_or_else(|| panic!("{layer} of {dir} isn't in LAYERS"));
+        let is_root = ["mod", "lib", "main"].contains(&layer);
         for Import { line, path } in source.imports() {
-            let Some(path) = path.strip_prefix(&module_of(folder)[..]) else { continue };
-            let used = path.first().map_or("*", String::as_str);
+            let Some(path) = path.strip_prefix(&file_module_path(dir)[..]) else { continue };
+            let imported = path.first().map_or("*", String::as_str);
             // What isn't a part is an item of the folder's top file, which may pass on any part.
-            if !is_top && !parts[..=own_place].contains(&used) {
-                findings.push(format!("{file}:{line}: {own} may not use {used}"));
+            if !is_root && !layers[..=layer_index].contains(&imported) {
+                violations.push(format!("{file}:{line}: {layer} may not use {imported}"));
             }
         }
     }
-    findings
+    violations
 }
 
 /// The server depends on the store's crate for the state machine traits, so the compiler would allow more.
 #[test]
-fn the_server_runs_any_state_machine() {
-    for source in sources().iter().filter(|source| source.module == "server") {
+fn server_does_not_import_the_key_value_store() {
+    for source in load_sources().iter().filter(|source| source.crate_dir == "server") {
         for Import { line, path } in source.imports() {
             let uses_store =
                 path[0] == "raft_state" && path.get(1).is_none_or(|module| module != "machine");
@@ -189,9 +193,9 @@ fn the_server_runs_any_state_machine() {
 /// The default target is the module path, which `--log` and the event recorder don't know.
 #[test]
 fn log_records_of_the_library_have_a_stable_target() {
-    let mut findings = Vec::new();
-    for source in sources().iter().filter(|source| source.path.starts_with("src/")) {
-        let text: String = code(&source.text).map(|(_, line)| line.trim()).collect();
+    let mut violations = Vec::new();
+    for source in load_sources().iter().filter(|source| source.path.starts_with("src/")) {
+        let text: String = code_lines(&source.text).map(|(_, line)| line.trim()).collect();
         for call in [
             "error!(",
             "warn!(",
@@ -202,107 +206,113 @@ fn log_records_of_the_library_have_a_stable_target() {
             "log_enabled!(",
             "module_path!(",
         ] {
-            if text.split(call).skip(1).any(|arguments| !arguments.starts_with("target:")) {
-                findings.push(format!("{}: {call}) needs a target from `log_target`", source.path));
+            if text.split(call).skip(1).any(|args| !args.starts_with("target:")) {
+                violations
+                    .push(format!("{}: {call}) needs a target from `log_target`", source.path));
             }
         }
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn the_parts_of_the_node_and_of_the_gate_use_only_those_below_them() {
-    let mut sources = sources();
+fn modules_import_only_lower_layers() {
+    let mut sources = load_sources();
     sources.retain(|source| !source.path.contains("/tests"));
-    let findings: Vec<String> = sources.iter().flat_map(upward_imports).collect();
-    report(&findings);
+    let violations: Vec<String> = sources.iter().flat_map(upward_imports).collect();
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn no_part_of_the_shell_sees_the_whole_server() {
-    let folder = "src/server/shell/parts/";
+fn shell_parts_do_not_import_rest_of_shell() {
+    let dir = "src/server/shell/parts/";
     let parts =
-        Vec::from_iter(sources().into_iter().filter(|source| source.path.starts_with(folder)));
+        Vec::from_iter(load_sources().into_iter().filter(|source| source.path.starts_with(dir)));
     assert!(!parts.is_empty());
     for part in parts {
         for Import { line, path } in part.imports() {
-            let is_in_shell = path.starts_with(&module_of("src/server/shell/"));
-            assert!(!is_in_shell || path.starts_with(&module_of(folder)), "{}:{line}", part.path);
+            let is_in_shell = path.starts_with(&file_module_path("src/server/shell/"));
+            assert!(
+                !is_in_shell || path.starts_with(&file_module_path(dir)),
+                "{}:{line}",
+                part.path
+            );
         }
     }
 }
 
 #[test]
-fn few_files_reach_the_whole_driver() {
-    let mut files: Vec<String> = sources().into_iter().map(|source| source.path).collect();
-    files.retain(|file| file.strip_prefix(DRIVER).is_some_and(|name| !name.contains('/')));
-    assert!((1..=MAX_FILES_WITH_DRIVER).contains(&files.len()), "{files:?}");
+fn top_level_driver_files_are_limited() {
+    let mut files: Vec<String> = load_sources().into_iter().map(|source| source.path).collect();
+    files.retain(|file| file.strip_prefix(DRIVER_DIR).is_some_and(|name| !name.contains('/')));
+    assert!((1..=MAX_TOP_LEVEL_DRIVER_FILES).contains(&files.len()), "{files:?}");
 }
 
 #[test]
-fn an_import_of_a_higher_part_is_found_however_it_is_written() {
+fn upward_import_is_detected_in_any_syntax() {
     for (file, text, count) in [
-        ("src/server/driver/turn.rs", "use crate::shell;", 1),
-        ("src/server/driver/turn.rs", "use crate::{memory, shell::Server};", 1),
-        ("src/server/driver/turn.rs", "use super::super::shell::Server;", 1),
-        ("src/server/driver/turn.rs", "use crate::Server;", 1),
-        ("src/server/driver/turn.rs", "use crate::*;", 1),
+        ("src/server/driver/iteration.rs", "use crate::shell;", 1),
+        ("src/server/driver/iteration.rs", "use crate::{memory, shell::Server};", 1),
+        ("src/server/driver/iteration.rs", "use super::super::shell::Server;", 1),
+        ("src/server/driver/iteration.rs", "use crate::Server;", 1),
+        ("src/server/driver/iteration.rs", "use crate::*;", 1),
         ("src/server/driver/log/mod.rs", "use super::{core::Core, replica::Replica};", 1),
-        ("src/server/driver/log/recent.rs", "impl crate::driver::Driver {}", 1),
+        ("src/server/driver/log/entry_cache.rs", "impl crate::driver::Driver {}", 1),
         ("tools/raft-gate/src/audit.rs", "use super::{exit, redis};", 1),
-        ("src/server/driver/turn.rs", "use super::{super::memory, shell};", 0),
-        ("src/server/driver/turn.rs", "pub(in crate::shell) struct Log;", 0),
+        ("src/server/driver/iteration.rs", "use super::{super::memory, shell};", 0),
+        ("src/server/driver/iteration.rs", "pub(in crate::shell) struct Log;", 0),
         ("src/server/lib.rs", "pub use self::shell::Server;", 0),
     ] {
-        assert_eq!(upward_imports(&Source::new(file, text)).len(), count, "{text}");
+        assert_eq!(upward_imports(&SourceFile::new(file, text)).len(), count, "{text}");
     }
 }
 
 #[test]
 fn files_and_functions_are_not_too_long() {
-    let mut findings = Vec::new();
-    for source in sources() {
-        let count = product(&source.text).count();
-        if count > FILE_LINES {
-            findings.push(format!("{}: {count} lines before its tests", source.path));
+    let mut violations = Vec::new();
+    for source in load_sources() {
+        let count = non_test_lines(&source.text).count();
+        if count > MAX_FILE_LINES {
+            violations.push(format!("{}: {count} lines before its tests", source.path));
         }
         let mut start: Option<(usize, usize)> = None;
-        for (number, line) in code(&source.text) {
+        for (line_number, line) in code_lines(&source.text) {
             let indent = line.len() - line.trim_start().len();
-            let head = line.trim_start();
-            let begins = head.starts_with("fn ") || head.contains(" fn ");
-            if begins && (line.ends_with('{') || line.ends_with('(')) && start.is_none() {
-                start = Some((number, indent));
-            } else if let Some((first, depth)) = start
-                && indent == depth
-                && head.starts_with('}')
+            let trimmed = line.trim_start();
+            let starts_function = trimmed.starts_with("fn ") || trimmed.contains(" fn ");
+            if starts_function && (line.ends_with('{') || line.ends_with('(')) && start.is_none() {
+                start = Some((line_number, indent));
+            } else if let Some((first_line, start_indent)) = start
+                && indent == start_indent
+                && trimmed.starts_with('}')
             {
-                let length = number + 1 - first;
-                if length > FUNCTION_LINES {
-                    findings.push(format!("{}:{first}: a function of {length}", source.path));
+                let length = line_number + 1 - first_line;
+                if length > MAX_FUNCTION_LINES {
+                    violations
+                        .push(format!("{}:{first_line}: a function of {length}", source.path));
                 }
                 start = None;
             }
         }
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
 fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
-    let mut findings = Vec::new();
-    for source in sources().into_iter().filter(|source| source.module == "consensus") {
-        for (number, line) in code(&source.text) {
+    let mut violations = Vec::new();
+    for source in load_sources().into_iter().filter(|source| source.crate_dir == "consensus") {
+        for (line_number, line) in code_lines(&source.text) {
             for banned in BANNED_IN_CORE.iter().filter(|banned| line.contains(**banned)) {
-                findings.push(format!("{}:{number}: {banned} in the core", source.path));
+                violations.push(format!("{}:{line_number}: {banned} in the core", source.path));
             }
         }
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn the_rules_of_the_archive_reach_the_world_only_through_their_traits() {
+fn archive_crate_does_io_only_through_its_traits() {
     let banned = [
         "std::fs",
         "std::net",
@@ -314,49 +324,52 @@ fn the_rules_of_the_archive_reach_the_world_only_through_their_traits() {
         "HashSet",
         "rand::",
     ];
-    let mut findings = Vec::new();
-    for source in sources().iter().filter(|source| source.module == "archive") {
-        let lines =
-            code(&source.text).filter(|(_, line)| banned.iter().any(|word| line.contains(word)));
-        findings.extend(lines.map(|(number, line)| format!("{}:{number}: {line}", source.path)));
+    let mut violations = Vec::new();
+    for source in load_sources().iter().filter(|source| source.crate_dir == "archive") {
+        let lines = code_lines(&source.text)
+            .filter(|(_, line)| banned.iter().any(|word| line.contains(word)));
+        violations.extend(
+            lines.map(|(line_number, line)| format!("{}:{line_number}: {line}", source.path)),
+        );
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn unsafe_is_only_in_its_files() {
-    let mut findings = Vec::new();
-    for source in sources().into_iter().filter(|source| !UNSAFE_FILES.contains(&&*source.path)) {
-        for (number, line) in code(&source.text) {
+fn unsafe_appears_only_in_allowed_files() {
+    let mut violations = Vec::new();
+    for source in load_sources().into_iter().filter(|source| !UNSAFE_FILES.contains(&&*source.path))
+    {
+        for (line_number, line) in code_lines(&source.text) {
             if ["unsafe {", "unsafe fn", "unsafe impl"].iter().any(|word| line.contains(word)) {
-                findings.push(format!("{}:{number}: unsafe", source.path));
+                violations.push(format!("{}:{line_number}: unsafe", source.path));
             }
         }
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn nothing_is_left_unfinished_and_sources_are_ascii() {
-    let mut findings = Vec::new();
-    for source in sources() {
-        for (number, line) in source.text.lines().enumerate() {
-            for mark in ["todo!(", "unimplemented!(", "FIXME", "dbg!("] {
-                if line.contains(mark) {
-                    findings.push(format!("{}:{}: {mark}", source.path, number + 1));
+fn sources_are_ascii_and_have_no_todo_markers() {
+    let mut violations = Vec::new();
+    for source in load_sources() {
+        for (index, line) in source.text.lines().enumerate() {
+            for marker in ["todo!(", "unimplemented!(", "FIXME", "dbg!("] {
+                if line.contains(marker) {
+                    violations.push(format!("{}:{}: {marker}", source.path, index + 1));
                 }
             }
             if !line.is_ascii() {
-                findings.push(format!("{}:{}: not ASCII", source.path, number + 1));
+                violations.push(format!("{}:{}: not ASCII", source.path, index + 1));
             }
         }
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 /// The names in the first column of the table below this heading of docs/monitoring.md.
 fn documented_events(heading: &str) -> Vec<String> {
-    let root = root();
+    let root = repo_root();
     let page = fs::read_to_string(root.join("docs/monitoring.md")).expect("the page is there");
     let (_, section) = page.split_once(heading).expect("the page has the section");
     let (table, _) = section.split_once("\n##").expect("another section follows");
@@ -366,29 +379,30 @@ fn documented_events(heading: &str) -> Vec<String> {
 
 #[test]
 fn every_documented_event_is_logged_somewhere() {
-    let mut findings = Vec::new();
-    for (heading, modules, least) in [
+    let mut violations = Vec::new();
+    for (heading, crate_dirs, min_count) in [
         ("### Events\n", &["server", "cli", "ops", "commands"][..], 20),
         ("### Events of raft-gate\n", &["raft-gate", "ops"], 5),
     ] {
         let events = documented_events(heading);
-        assert!(events.len() > least, "{events:?}");
-        let writers: Vec<Source> = sources()
+        assert!(events.len() > min_count, "{events:?}");
+        let sources: Vec<SourceFile> = load_sources()
             .into_iter()
-            .filter(|source| modules.contains(&source.module.as_str()))
+            .filter(|source| crate_dirs.contains(&source.crate_dir.as_str()))
             .collect();
         for event in events {
-            if !writers.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {
-                findings.push(format!("docs/monitoring.md: nothing of {modules:?} logs {event}"));
+            if !sources.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {
+                violations
+                    .push(format!("docs/monitoring.md: nothing of {crate_dirs:?} logs {event}"));
             }
         }
     }
-    report(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn the_functions_that_the_architecture_links_are_in_those_files() {
-    let docs = root().join("docs");
+fn functions_linked_from_architecture_doc_exist() {
+    let docs = repo_root().join("docs");
     let page = fs::read_to_string(docs.join("architecture.md")).expect("the page is there");
     let mut checked = 0;
     for link in page.split("[`").skip(1) {

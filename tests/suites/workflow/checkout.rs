@@ -7,12 +7,12 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-pub(crate) struct Checkout(TempDir);
+pub(crate) struct MockCheckout(TempDir);
 
-impl Checkout {
-    pub(crate) fn with_scripts(scripts: &[&str]) -> Checkout {
+impl MockCheckout {
+    pub(crate) fn with_scripts(scripts: &[&str]) -> MockCheckout {
         raft_test_support::deadline::start();
-        let checkout = Checkout(tempfile::tempdir().unwrap());
+        let checkout = MockCheckout(tempfile::tempdir().unwrap());
         for script in scripts {
             let original = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(script);
             checkout.write(script, &fs::read_to_string(original).unwrap());
@@ -37,8 +37,11 @@ impl Checkout {
     }
 
     pub(crate) fn commit(&self) {
-        self.expect("git add --all", 0);
-        self.expect("git -c user.name=a -c user.email=a commit --allow-empty --message=a", 0);
+        self.run_expecting("git add --all", 0);
+        self.run_expecting(
+            "git -c user.name=a -c user.email=a commit --allow-empty --message=a",
+            0,
+        );
     }
 
     /// The words of this line as a command, which finds the mocks in `bin` first.
@@ -52,15 +55,15 @@ impl Checkout {
 
     /// Runs a command that must end with this code, and returns all that it has printed.
     #[track_caller]
-    pub(crate) fn expect(&self, line: &str, code: i32) -> String {
-        let ran = self.command(line).output().unwrap();
-        let text = String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap();
-        assert_eq!(ran.status.code(), Some(code), "{line}:\n{text}");
+    pub(crate) fn run_expecting(&self, line: &str, code: i32) -> String {
+        let output = self.command(line).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}:\n{text}");
         text
     }
 }
 
 #[track_caller]
-pub(crate) fn assert_contains(text: &str, part: &str) {
-    assert!(text.contains(part), "no {part:?} in:\n{text}");
+pub(crate) fn assert_contains(text: &str, expected: &str) {
+    assert!(text.contains(expected), "no {expected:?} in:\n{text}");
 }

@@ -1,17 +1,20 @@
 //! `.ci/steps`.
 
-use crate::checkout::{Checkout, assert_contains};
+use crate::checkout::{MockCheckout, assert_contains};
 
 #[test]
-fn ci_ends_with_the_time_of_each_step_and_names_the_one_that_has_failed() {
-    let checkout = Checkout::with_scripts(&[".ci/steps"]);
+fn ci_summary_lists_step_times_and_marks_failed_step() {
+    let checkout = MockCheckout::with_scripts(&[".ci/steps"]);
     // Once it is unset, this variable of bash is no clock any more.
-    let steps = "#!/usr/bin/env bash\nset -euo pipefail\nunset SECONDS\nSECONDS=0\nsource .ci/steps\n\
+    let script = "#!/usr/bin/env bash\nset -euo pipefail\nunset SECONDS\nSECONDS=0\nsource .ci/steps\n\
                  step lints\nSECONDS=75\nstep tests\nSECONDS=3680\n(exit $1)\n";
-    checkout.write("run", steps);
+    checkout.write("run", script);
     let table = "each step\n   1:15  lints\n  60:05  tests\n  61:20  in all\n";
-    let passed = checkout.expect("./run 0", 0);
-    assert!(passed.starts_with("\n== lints\n   1:15  lints\n\n== tests\n"), "{passed}");
-    assert!(passed.ends_with(table), "{passed}");
-    assert_contains(&checkout.expect("./run 3", 3), &table.replace("tests", "tests: FAILED"));
+    let output = checkout.run_expecting("./run 0", 0);
+    assert!(output.starts_with("\n== lints\n   1:15  lints\n\n== tests\n"), "{output}");
+    assert!(output.ends_with(table), "{output}");
+    assert_contains(
+        &checkout.run_expecting("./run 3", 3),
+        &table.replace("tests", "tests: FAILED"),
+    );
 }

@@ -5,10 +5,10 @@ use std::fs;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
-use crate::checkout::{Checkout, assert_contains};
+use crate::checkout::{MockCheckout, assert_contains};
 
 /// Stands for cargo, tools/test and raft-sim. It notes each call, and finds nothing unless `target/instead` acts first.
-const MOCK: &str = r#"#!/bin/sh
+const MOCK_SCRIPT: &str = r#"#!/bin/sh
 echo "$*" >>target/calls
 . target/instead
 case "$*" in
@@ -26,13 +26,13 @@ const PASSED: i32 = 0;
 const FAILED: i32 = 1;
 const INCOMPLETE: i32 = 2;
 
-fn checkout() -> Checkout {
+fn soak_checkout() -> MockCheckout {
     let checkout =
-        Checkout::with_scripts(&["tools/checks/soak", "tools/packaging/release", ".gitignore"]);
-    checkout.write("bin/cargo", MOCK);
-    checkout.write("target/sim/raft-sim", MOCK);
+        MockCheckout::with_scripts(&["tools/checks/soak", "tools/packaging/release", ".gitignore"]);
+    checkout.write("bin/cargo", MOCK_SCRIPT);
+    checkout.write("target/sim/raft-sim", MOCK_SCRIPT);
     checkout.write("bin/sudo", "#!/bin/sh\n");
-    checkout.write("tools/test", MOCK);
+    checkout.write("tools/test", MOCK_SCRIPT);
     checkout.write("tools/containers/test", "#!/bin/sh\nexec tools/test containers");
     checkout.write("target/instead", "");
     checkout.write("tools/setup/install-test-tools", "#!/bin/sh\n");
@@ -41,26 +41,26 @@ fn checkout() -> Checkout {
     checkout.write("tools/raft-sim/mutants/C1-vote.patch", "");
     checkout.write("tools/raft-sim/mutants/G1-retry.patch", "");
     checkout.write("fuzz/fuzz_targets/wire.rs", "");
-    checkout.expect("git init --quiet", 0);
+    checkout.run_expecting("git init --quiet", 0);
     checkout.commit();
     checkout
 }
 
 /// Has the mock do something else for calls that match a pattern of the shell.
-fn instead(checkout: &Checkout, pattern: &str, action: &str) {
+fn override_mock(checkout: &MockCheckout, pattern: &str, action: &str) {
     checkout.write("target/instead", &format!("case \"$*\" in {pattern}) {action} ;; esac"));
 }
 
 /// The calls since the last time that begin with this word.
-fn take_calls(checkout: &Checkout, word: &str) -> Vec<String> {
+fn take_calls(checkout: &MockCheckout, prefix: &str) -> Vec<String> {
     let path = checkout.path("target/calls");
     let calls = fs::read_to_string(&path).unwrap();
     fs::write(path, "").unwrap();
-    calls.lines().filter(|call| call.starts_with(word)).map(str::to_owned).collect()
+    calls.lines().filter(|call| call.starts_with(prefix)).map(str::to_owned).collect()
 }
 
 /// The seeds of some calls of `sweep`.
-fn seeds(sweeps: &[String]) -> Vec<u64> {
+fn swept_seeds(sweeps: &[String]) -> Vec<u64> {
     let range = |sweep: &String| {
         let (first, end) = sweep.split(' ').nth(2).unwrap().split_once("..").unwrap();
         first.parse::<u64>().unwrap()..end.parse().unwrap()
@@ -77,44 +77,44 @@ fn interrupt(mut soak: Child) {
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
-    let checkout = checkout();
-    let summary = checkout.expect("tools/checks/soak", PASSED);
+fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
+    let checkout = soak_checkout();
+    let summary = checkout.run_expecting("tools/checks/soak", PASSED);
     for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)] {
         assert_contains(&summary, &format!("\n{kind:7} {passed:7}       0        0 "));
     }
-    let first_seeds = BTreeSet::from_iter(seeds(&take_calls(&checkout, "sweep")));
+    let first_seeds = BTreeSet::from_iter(swept_seeds(&take_calls(&checkout, "sweep")));
     assert_eq!(first_seeds.len(), 5000);
 
-    checkout.expect("tools/checks/soak", PASSED);
+    checkout.run_expecting("tools/checks/soak", PASSED);
     assert_eq!(take_calls(&checkout, ""), [""; 0]);
 
     checkout.commit();
-    checkout.expect("tools/checks/soak seeds-0000", PASSED);
-    let next_seeds = seeds(&take_calls(&checkout, "sweep"));
+    checkout.run_expecting("tools/checks/soak seeds-0000", PASSED);
+    let next_seeds = swept_seeds(&take_calls(&checkout, "sweep"));
     assert!(!first_seeds.contains(&next_seeds[0]));
-    checkout.expect("tools/checks/soak --check", INCOMPLETE);
+    checkout.run_expecting("tools/checks/soak --check", INCOMPLETE);
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn an_interrupted_soak_ends_its_piece_and_the_next_one_repeats_only_that() {
-    let checkout = checkout();
-    let pieces = "tools/checks/soak --jobs=1 seeds-0000 seeds-0250 seeds-0500";
-    checkout.expect("tools/checks/soak seeds-0000", PASSED);
-    checkout.expect("mkfifo target/pipe", 0);
-    instead(&checkout, "sweep*", "exec cat target/pipe");
-    let soak = checkout.command(pieces).stdout(Stdio::null()).spawn().unwrap();
+fn interrupted_soak_kills_its_job_and_resumes_from_it() {
+    let checkout = soak_checkout();
+    let command = "tools/checks/soak --jobs=1 seeds-0000 seeds-0250 seeds-0500";
+    checkout.run_expecting("tools/checks/soak seeds-0000", PASSED);
+    checkout.run_expecting("mkfifo target/pipe", 0);
+    override_mock(&checkout, "sweep*", "exec cat target/pipe");
+    let soak = checkout.command(command).stdout(Stdio::null()).spawn().unwrap();
     // This returns once the piece is running.
     let mut pipe = fs::File::options().write(true).open(checkout.path("target/pipe")).unwrap();
-    assert_contains(&checkout.expect(pieces, INCOMPLETE), "another soak is running");
+    assert_contains(&checkout.run_expecting(command, INCOMPLETE), "another soak is running");
 
     interrupt(soak);
     assert!(pipe.write_all(b"?").is_err(), "the piece still runs");
     let before = take_calls(&checkout, "sweep");
 
     checkout.write("target/instead", "");
-    checkout.expect(pieces, PASSED);
+    checkout.run_expecting(command, PASSED);
     let after = take_calls(&checkout, "sweep");
     assert_eq!((before.len(), after.len()), (2, 2));
     assert_eq!(before[1], after[0]);
@@ -122,11 +122,11 @@ fn an_interrupted_soak_ends_its_piece_and_the_next_one_repeats_only_that() {
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn pieces_run_side_by_side_and_an_interruption_ends_them_all_without_a_result() {
-    let checkout = checkout();
-    checkout.expect("mkfifo target/raft_scripts target/fuzzing", 0);
+fn interrupt_kills_all_parallel_jobs_without_recording_results() {
+    let checkout = soak_checkout();
+    checkout.run_expecting("mkfifo target/raft_scripts target/fuzzing", 0);
     // The sixth argument is the name after `--test`.
-    instead(&checkout, "test*", "echo 'running 1 test'; exec cat target/$6");
+    override_mock(&checkout, "test*", "echo 'running 1 test'; exec cat target/$6");
     let mut soak = checkout.command("tools/checks/soak --jobs=2 tests-consensus tests-parsers");
     let soak = soak.stdout(Stdio::null()).spawn().unwrap();
     let open = |name| fs::File::options().write(true).open(checkout.path(name)).unwrap();
@@ -135,14 +135,14 @@ fn pieces_run_side_by_side_and_an_interruption_ends_them_all_without_a_result() 
     for mut pipe in pipes {
         assert!(pipe.write_all(b"?").is_err(), "a piece still runs");
     }
-    checkout.expect("tools/checks/soak --check", INCOMPLETE);
+    checkout.run_expecting("tools/checks/soak --check", INCOMPLETE);
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn a_miss_or_a_finding_fails_the_soak_for_good() {
-    let checkout = checkout();
-    for (piece, call, output, text) in [
+fn surviving_mutant_or_violation_fails_soak_permanently() {
+    let checkout = soak_checkout();
+    for (job, pattern, output, message) in [
         (
             "bug-G1-retry",
             "mutants*",
@@ -162,20 +162,23 @@ fn a_miss_or_a_finding_fails_the_soak_for_good() {
         ("tests-containers", "containers", "'Ran 9 tests in 1s\n\nFAILED' >&2", "9 tests, FAILED"),
         ("fuzz-wire", "fuzz*", "'Test unit written to crash-1' >&2", "the input is in crash-1"),
     ] {
-        instead(&checkout, call, &format!("echo {output}; exit 1"));
-        let failure = format!("FAILED {piece}: {text}\n");
-        assert_contains(&checkout.expect(&format!("tools/checks/soak {piece}"), FAILED), &failure);
+        override_mock(&checkout, pattern, &format!("echo {output}; exit 1"));
+        let failure = format!("FAILED {job}: {message}\n");
+        assert_contains(
+            &checkout.run_expecting(&format!("tools/checks/soak {job}"), FAILED),
+            &failure,
+        );
     }
     checkout.write("target/instead", "");
-    assert_eq!(checkout.expect("tools/checks/soak", FAILED).matches("\nFAILED ").count(), 8);
-    checkout.expect("tools/checks/soak --check", FAILED);
+    assert_eq!(checkout.run_expecting("tools/checks/soak", FAILED).matches("\nFAILED ").count(), 8);
+    checkout.run_expecting("tools/checks/soak --check", FAILED);
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
-    let checkout = checkout();
-    for (piece, call, action) in [
+fn job_that_could_not_run_has_no_result_and_is_retried() {
+    let checkout = soak_checkout();
+    for (job, pattern, action) in [
         ("bug-C1-vote", "mutants*", "exit 2"),
         ("tests-full", "--full*", "echo 'running 1 test'; exit 2"),
         ("seeds-0000", "sweep*", r#"echo '{"seeds":9,"findings":[]}'; exit 0"#),
@@ -183,32 +186,32 @@ fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
         ("tests-etcd", "test*", "echo 'test result: ok. 0 passed'; exit 0"),
         ("fuzz-wire", "fuzz*", "echo 'error: could not compile' >&2; exit 1"),
     ] {
-        let line = format!("tools/checks/soak {piece}");
-        instead(&checkout, call, action);
-        assert_contains(&checkout.expect(&line, INCOMPLETE), "NO RESULT");
+        let line = format!("tools/checks/soak {job}");
+        override_mock(&checkout, pattern, action);
+        assert_contains(&checkout.run_expecting(&line, INCOMPLETE), "NO RESULT");
         checkout.write("target/instead", "");
-        checkout.expect(&line, PASSED);
+        checkout.run_expecting(&line, PASSED);
     }
     assert_contains(
-        &checkout.expect("tools/checks/soak fuzz-wrie", INCOMPLETE),
+        &checkout.run_expecting("tools/checks/soak fuzz-wrie", INCOMPLETE),
         "no piece has a name",
     );
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn a_resumed_soak_keeps_its_time_for_fuzzing() {
-    let checkout = checkout();
-    checkout.expect("tools/checks/soak --fuzz-seconds=7 seeds-0000", PASSED);
-    checkout.expect("tools/checks/soak fuzz-wire", PASSED);
+fn resumed_soak_remembers_its_fuzzing_duration() {
+    let checkout = soak_checkout();
+    checkout.run_expecting("tools/checks/soak --fuzz-seconds=7 seeds-0000", PASSED);
+    checkout.run_expecting("tools/checks/soak fuzz-wire", PASSED);
     assert_contains(&take_calls(&checkout, "fuzz")[0], " -max_total_time=7 ");
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn no_variable_of_the_caller_narrows_a_piece() {
-    let checkout = checkout();
-    instead(&checkout, "test*", r#"[ -z "$FUZZ_TARGET" ] || exit 1"#);
+fn jobs_do_not_inherit_test_filter_variables() {
+    let checkout = soak_checkout();
+    override_mock(&checkout, "test*", r#"[ -z "$FUZZ_TARGET" ] || exit 1"#);
     let mut soak = checkout.command("tools/checks/soak tests-parsers");
     assert!(soak.env("FUZZ_TARGET", "rdb").output().unwrap().status.success());
 }
@@ -216,33 +219,37 @@ fn no_variable_of_the_caller_narrows_a_piece() {
 #[test]
 #[ignore = "needs python3 and git"]
 fn nothing_is_recorded_for_sources_that_differ_from_the_commit() {
-    let checkout = checkout();
-    instead(&checkout, "sweep*", "touch edit.rs");
-    assert_contains(&checkout.expect("tools/checks/soak seeds-0000", INCOMPLETE), "edit.rs");
+    let checkout = soak_checkout();
+    override_mock(&checkout, "sweep*", "touch edit.rs");
+    assert_contains(&checkout.run_expecting("tools/checks/soak seeds-0000", INCOMPLETE), "edit.rs");
     fs::remove_file(checkout.path("edit.rs")).unwrap();
-    checkout.expect("tools/checks/soak --check seeds-0000", INCOMPLETE);
+    checkout.run_expecting("tools/checks/soak --check seeds-0000", INCOMPLETE);
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
-fn a_release_is_built_only_after_a_whole_soak_of_its_commit() {
+fn release_requires_complete_soak_of_its_commit() {
     /// The exit code of the mock that builds the programs.
-    const BUILDS: i32 = 42;
-    let checkout = checkout();
-    let assert_refused = |line| assert_contains(&checkout.expect(line, 1), "soak hasn't passed");
-    assert_refused("tools/packaging/release");
-    assert_eq!(checkout.expect("tools/packaging/release debug", BUILDS), "builds debug\n");
+    const BUILD_STARTED: i32 = 42;
+    let checkout = soak_checkout();
+    let assert_blocked =
+        |line| assert_contains(&checkout.run_expecting(line, 1), "soak hasn't passed");
+    assert_blocked("tools/packaging/release");
     assert_eq!(
-        checkout.expect("tools/packaging/release --no-soak release", BUILDS),
+        checkout.run_expecting("tools/packaging/release debug", BUILD_STARTED),
+        "builds debug\n"
+    );
+    assert_eq!(
+        checkout.run_expecting("tools/packaging/release --no-soak release", BUILD_STARTED),
         "builds release\n"
     );
-    checkout.expect("tools/checks/soak bug-*", PASSED);
-    assert_refused("tools/packaging/release release");
+    checkout.run_expecting("tools/checks/soak bug-*", PASSED);
+    assert_blocked("tools/packaging/release release");
 
-    checkout.expect("tools/checks/soak", PASSED);
-    checkout.expect("tools/packaging/release", BUILDS);
+    checkout.run_expecting("tools/checks/soak", PASSED);
+    checkout.run_expecting("tools/packaging/release", BUILD_STARTED);
     checkout.write("edit.rs", "");
-    assert_refused("tools/packaging/release");
+    assert_blocked("tools/packaging/release");
     checkout.commit();
-    assert_refused("tools/packaging/release");
+    assert_blocked("tools/packaging/release");
 }

@@ -87,14 +87,14 @@ struct Args {
 
 /// What one request after the other has come to.
 #[derive(Default)]
-struct Seen {
+struct RunStats {
     /// In microseconds, of what was done while it was measured.
     latencies: Vec<u32>,
     errors: u64,
 }
 
 /// What all requests have in common.
-struct Plan {
+struct LoadPlan {
     args: Args,
     measured_from: Instant,
     end: Instant,
@@ -103,30 +103,30 @@ struct Plan {
     next: AtomicUsize,
 }
 
-impl Plan {
-    fn new(args: Args) -> Plan {
+impl LoadPlan {
+    fn new(args: Args) -> LoadPlan {
         let keys = if args.operation == Operation::Fill { args.keys } else { 0 };
-        let (mut order, random) = (Vec::from_iter(0..keys), RandomState::new());
-        order.sort_by_cached_key(|key| random.hash_one(key));
+        let (mut order, hasher) = (Vec::from_iter(0..keys), RandomState::new());
+        order.sort_by_cached_key(|key| hasher.hash_one(key));
         let measured_from = Instant::now() + Duration::from_secs_f64(args.warm_up);
         let end = measured_from + Duration::from_secs_f64(args.seconds);
-        Plan { args, measured_from, end, order, next: AtomicUsize::new(0) }
+        LoadPlan { args, measured_from, end, order, next: AtomicUsize::new(0) }
     }
 
     /// The next key, or `None` at the end.
-    fn key(&self, random: &mut u64) -> Option<u64> {
+    fn next_key(&self, rng_state: &mut u64) -> Option<u64> {
         if self.args.operation == Operation::Fill {
             return self.order.get(self.next.fetch_add(1, Ordering::Relaxed)).copied();
         }
         // Marsaglia: Xorshift RNGs, 2003.
-        *random ^= *random << 13;
-        *random ^= *random >> 7;
-        *random ^= *random << 17;
-        (Instant::now() < self.end).then(|| *random % self.args.keys)
+        *rng_state ^= *rng_state << 13;
+        *rng_state ^= *rng_state >> 7;
+        *rng_state ^= *rng_state << 17;
+        (Instant::now() < self.end).then(|| *rng_state % self.args.keys)
     }
 
     /// Whether what is done now is measured.
-    fn counts(&self, now: Instant) -> bool {
+    fn is_measured(&self, now: Instant) -> bool {
         self.args.operation == Operation::Fill || (self.measured_from..self.end).contains(&now)
     }
 }
@@ -144,20 +144,20 @@ async fn call<T: Message + 'static>(
 }
 
 /// One request after the other.
-async fn requests(channel: Channel, plan: Arc<Plan>, number: u64) -> Seen {
+async fn run_worker(channel: Channel, plan: Arc<LoadPlan>, worker_id: u64) -> RunStats {
     let mut channel = Grpc::new(channel);
-    let mut seen = Seen::default();
-    let mut random = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(number + 1);
+    let mut stats = RunStats::default();
+    let mut rng_state = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(worker_id + 1);
     let value: Bytes =
-        (0..plan.args.value_size).map(|at| (at as u64 * random >> 32) as u8).collect();
-    while let Some(key) = plan.key(&mut random) {
+        (0..plan.args.value_size).map(|i| (i as u64 * rng_state >> 32) as u8).collect();
+    while let Some(key) = plan.next_key(&mut rng_state) {
         let key = Bytes::from(format!("bench:{key:010}"));
         let start = Instant::now();
-        let is_done = match plan.args.operation {
+        let succeeded = match plan.args.operation {
             Operation::Get => {
-                let answer =
+                let response =
                     call(&mut channel, "/etcdserverpb.KV/Range", RangeRequest { key }).await;
-                answer.is_ok_and(|answer| answer.count == 1)
+                response.is_ok_and(|response| response.count == 1)
             }
             Operation::Put | Operation::Fill | Operation::Watch => {
                 let put = PutRequest { key, value: value.clone() };
@@ -165,30 +165,30 @@ async fn requests(channel: Channel, plan: Arc<Plan>, number: u64) -> Seen {
             }
         };
         let now = Instant::now();
-        if !is_done {
-            seen.errors += 1;
-        } else if plan.counts(now) {
-            seen.latencies.push((now - start).as_micros() as u32);
+        if !succeeded {
+            stats.errors += 1;
+        } else if plan.is_measured(now) {
+            stats.latencies.push((now - start).as_micros() as u32);
         }
     }
-    seen
+    stats
 }
 
 /// The requests of all clients.
-async fn load(connections: &[Channel], plan: &Arc<Plan>) -> Result<Seen, Error> {
+async fn run_workers(connections: &[Channel], plan: &Arc<LoadPlan>) -> Result<RunStats, Error> {
     let tasks: Vec<_> = (0..plan.args.clients * plan.args.depth)
-        .map(|number| {
-            let client = connections[number % connections.len()].clone();
-            tokio::spawn(requests(client, Arc::clone(plan), number as u64))
+        .map(|worker_id| {
+            let client = connections[worker_id % connections.len()].clone();
+            tokio::spawn(run_worker(client, Arc::clone(plan), worker_id as u64))
         })
         .collect();
-    let mut all = Seen::default();
+    let mut total = RunStats::default();
     for task in tasks {
-        let seen = task.await?;
-        all.latencies.extend(seen.latencies);
-        all.errors += seen.errors;
+        let stats = task.await?;
+        total.latencies.extend(stats.latencies);
+        total.errors += stats.errors;
     }
-    Ok(all)
+    Ok(total)
 }
 
 #[tokio::main]
@@ -203,25 +203,29 @@ async fn main() -> Result<(), Error> {
     if args.operation == Operation::Watch {
         watchers = Some(watch::open(&connections, args.clients, args.depth).await?);
     }
-    let plan = Arc::new(Plan::new(args));
+    let plan = Arc::new(LoadPlan::new(args));
     let start = Instant::now();
-    let mut all = match watchers {
-        Some(watchers) => watchers.puts(endpoint.connect().await?, &plan).await?,
-        None => load(&connections, &plan).await?,
+    let mut total = match watchers {
+        Some(watchers) => watchers.run_puts(endpoint.connect().await?, &plan).await?,
+        None => run_workers(&connections, &plan).await?,
     };
     let seconds = match plan.args.operation {
         Operation::Fill => start.elapsed().as_secs_f64(),
         Operation::Put | Operation::Get | Operation::Watch => plan.args.seconds,
     };
-    println!("{}", report(&plan.args, &mut all, seconds)?);
+    println!("{}", build_report(&plan.args, &mut total, seconds)?);
     Ok(())
 }
 
 /// With the names of `raft-ctl bench --json`.
-fn report(args: &Args, seen: &mut Seen, seconds: f64) -> Result<serde_json::Value, &'static str> {
-    seen.latencies.sort_unstable();
-    let last = seen.latencies.len().checked_sub(1).ok_or("not a single request was carried out")?;
-    let quantile = |share: f64| seen.latencies[(last as f64 * share).round() as usize];
+fn build_report(
+    args: &Args,
+    stats: &mut RunStats,
+    seconds: f64,
+) -> Result<serde_json::Value, &'static str> {
+    stats.latencies.sort_unstable();
+    let last = stats.latencies.len().checked_sub(1).ok_or("no request succeeded")?;
+    let quantile = |fraction: f64| stats.latencies[(last as f64 * fraction).round() as usize];
     Ok(serde_json::json!({
         "v": 1,
         "system": "etcd",
@@ -231,12 +235,12 @@ fn report(args: &Args, seen: &mut Seen, seconds: f64) -> Result<serde_json::Valu
         "value_size": args.value_size,
         "keys": args.keys,
         "seconds": seconds,
-        "ops_per_second": seen.latencies.len() as f64 / seconds,
+        "ops_per_second": stats.latencies.len() as f64 / seconds,
         "p50_us": quantile(0.5),
         "p90_us": quantile(0.9),
         "p99_us": quantile(0.99),
         "p999_us": quantile(0.999),
-        "max_us": seen.latencies[last],
-        "errors": seen.errors,
+        "max_us": stats.latencies[last],
+        "errors": stats.errors,
     }))
 }

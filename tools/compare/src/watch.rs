@@ -18,12 +18,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::{Error, PUT, Plan, PutRequest, RangeRequest, Seen, call};
+use crate::{Error, LoadPlan, PUT, PutRequest, RangeRequest, RunStats, call};
 
 const KEY: Bytes = Bytes::from_static(b"bench:watched");
 
 /// After this time, an event counts as lost.
-const PATIENCE: Duration = Duration::from_secs(30);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 // The messages of etcd's API, with only the fields that are needed here.
 
@@ -50,7 +50,7 @@ pub struct Watchers {
 }
 
 /// Counts the events of all watches.
-struct Tally {
+struct EventCounter {
     watches: usize,
     events: AtomicUsize,
     reached: UnboundedSender<Instant>,
@@ -63,8 +63,9 @@ pub async fn open(
     depth: usize,
 ) -> Result<Watchers, Error> {
     let (sender, reached) = unbounded_channel();
-    let tally = Tally { watches: clients * depth, events: AtomicUsize::new(0), reached: sender };
-    let tally = Arc::new(tally);
+    let counter =
+        EventCounter { watches: clients * depth, events: AtomicUsize::new(0), reached: sender };
+    let counter = Arc::new(counter);
     for connection in connections.iter().cycle().take(clients) {
         let create = WatchRequest { create_request: Some(RangeRequest { key: KEY }) };
         // The stream of requests stays open after the last one, as that of a real client does.
@@ -75,21 +76,21 @@ pub async fn open(
         let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
         let mut stream = client.streaming(Request::new(requests), path, codec).await?.into_inner();
         for _ in 0..depth {
-            let created = stream.message().await?.filter(|answer| !answer.canceled);
-            created.ok_or("a watch was refused")?;
+            let created = stream.message().await?.filter(|response| !response.canceled);
+            created.ok_or("a watch was rejected")?;
         }
-        tokio::spawn(count(stream, Arc::clone(&tally)));
+        tokio::spawn(count_events(stream, Arc::clone(&counter)));
     }
     Ok(Watchers { reached })
 }
 
 /// Adds the events of one stream to the tally, until the stream or the measurement ends.
-async fn count(mut stream: Streaming<WatchResponse>, tally: Arc<Tally>) {
+async fn count_events(mut stream: Streaming<WatchResponse>, counter: Arc<EventCounter>) {
     while let Ok(Some(message)) = stream.message().await {
         for _ in message.events {
-            let events = tally.events.fetch_add(1, Ordering::Relaxed) + 1;
-            let has_reached_all = events.is_multiple_of(tally.watches);
-            if has_reached_all && tally.reached.send(Instant::now()).is_err() {
+            let events = counter.events.fetch_add(1, Ordering::Relaxed) + 1;
+            let has_reached_all = events.is_multiple_of(counter.watches);
+            if has_reached_all && counter.reached.send(Instant::now()).is_err() {
                 return;
             }
         }
@@ -98,19 +99,23 @@ async fn count(mut stream: Streaming<WatchResponse>, tally: Arc<Tally>) {
 
 impl Watchers {
     /// Puts until the plan ends, each time after the last put has reached all watches. Returns the latencies.
-    pub async fn puts(mut self, connection: Channel, plan: &Plan) -> Result<Seen, Error> {
+    pub async fn run_puts(
+        mut self,
+        connection: Channel,
+        plan: &LoadPlan,
+    ) -> Result<RunStats, Error> {
         let mut client = Grpc::new(connection);
         let put = PutRequest { key: KEY, value: vec![b'v'; plan.args.value_size].into() };
-        let mut seen = Seen::default();
+        let mut stats = RunStats::default();
         while Instant::now() < plan.end {
             let start = Instant::now();
             call(&mut client, PUT, put.clone()).await?;
-            let reached = timeout(PATIENCE, self.reached.recv()).await.ok().flatten();
-            let reached = reached.ok_or("a put hasn't reached all watches")?;
-            if plan.counts(reached) {
-                seen.latencies.push((reached - start).as_micros() as u32);
+            let delivered_at = timeout(EVENT_TIMEOUT, self.reached.recv()).await.ok().flatten();
+            let delivered_at = delivered_at.ok_or("a put hasn't reached all watches")?;
+            if plan.is_measured(delivered_at) {
+                stats.latencies.push((delivered_at - start).as_micros() as u32);
             }
         }
-        Ok(seen)
+        Ok(stats)
     }
 }

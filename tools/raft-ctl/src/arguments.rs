@@ -10,45 +10,46 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use raft_ctl_args::{Cli, command};
 
-use crate::escaped;
+use crate::key_escapes;
 
 /// Two options that are valid only together.
-const PAIR: [&str; 2] = ["client_id", "seq"];
+const PAIRED_OPTIONS: [&str; 2] = ["client_id", "seq"];
 
 /// Parses the arguments, the first of which is the program's name.
-pub(crate) fn read(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
-    match read_as_given(&arguments) {
+pub(crate) fn parse(mut args: Vec<OsString>) -> Result<Cli, clap::Error> {
+    match parse_with_env(&args) {
         // `help` in place of a command means `--help` there.
-        Err(error) if is_help(&error) => {
-            if let Some(place) = arguments.iter().position(|argument| argument == "help") {
-                arguments.remove(place);
-                arguments.push("--help".into());
+        Err(error) if is_help_subcommand(&error) => {
+            if let Some(index) = args.iter().position(|arg| arg == "help") {
+                args.remove(index);
+                args.push("--help".into());
             }
-            read_as_given(&arguments)
+            parse_with_env(&args)
         }
-        read => read,
+        result => result,
     }
 }
 
 /// The options that hold for all commands as variables of the environment. Those that the command
 /// line excludes have no value.
-pub(crate) fn as_variables(arguments: &[OsString]) -> Vec<(OsString, Option<OsString>)> {
-    let mut alone = command().mut_args(without_variable);
-    let given = alone.try_get_matches_from_mut(arguments).expect("the program was started so");
-    let decided = decided(&alone, &given);
-    let all = command();
-    let global = all.get_arguments().filter(|option| decided.contains(option.get_id().as_str()));
-    let variables = global.filter_map(|option| {
-        let is_given =
-            given.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine);
-        let values = given.get_raw(option.get_id().as_str()).filter(|_| is_given);
+pub(crate) fn to_env_vars(args: &[OsString]) -> Vec<(OsString, Option<OsString>)> {
+    let mut cli_only = command().mut_args(without_env);
+    let cli_matches = cli_only.try_get_matches_from_mut(args).expect("the program was started so");
+    let overridden = overridden_options(&cli_only, &cli_matches);
+    let with_env = command();
+    let global_options =
+        with_env.get_arguments().filter(|option| overridden.contains(option.get_id().as_str()));
+    let env_vars = global_options.filter_map(|option| {
+        let is_on_command_line =
+            cli_matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine);
+        let values = cli_matches.get_raw(option.get_id().as_str()).filter(|_| is_on_command_line);
         let values = values.map(|values| values.collect::<Vec<_>>().join(OsStr::new(",")));
         Some((option.get_env()?.to_owned(), values))
     });
-    variables.collect()
+    env_vars.collect()
 }
 
-fn is_help(error: &clap::Error) -> bool {
+fn is_help_subcommand(error: &clap::Error) -> bool {
     error.kind() == ErrorKind::InvalidSubcommand
         && matches!(error.get(ContextKind::InvalidSubcommand),
             Some(ContextValue::String(name)) if name == "help")
@@ -57,86 +58,91 @@ fn is_help(error: &clap::Error) -> bool {
 /// clap treats an environment variable like an option that was given, so it would refuse one that
 /// excludes an option of the command line. Therefore the command line is parsed alone first, and
 /// then again with those variables that don't conflict with it.
-fn read_as_given(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut alone = command().mut_args(without_variable);
-    let given = alone.try_get_matches_from_mut(arguments)?;
-    let decided = decided(&alone, &given);
-    let mut both = command();
-    let open = both.get_arguments().filter(|option| {
-        let variable = option.get_env().and_then(env::var_os);
-        variable.is_some_and(|value| !value.is_empty())
-            && !decided.contains(option.get_id().as_str())
+fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut cli_only = command().mut_args(without_env);
+    let cli_matches = cli_only.try_get_matches_from_mut(args)?;
+    let overridden = overridden_options(&cli_only, &cli_matches);
+    let mut with_env = command();
+    let env_options = with_env.get_arguments().filter(|option| {
+        let env_var = option.get_env().and_then(env::var_os);
+        env_var.is_some_and(|value| !value.is_empty())
+            && !overridden.contains(option.get_id().as_str())
     });
-    let mut taken: BTreeSet<String> = open.map(|option| option.get_id().to_string()).collect();
-    if !PAIR.iter().all(|id| taken.contains(*id) || decided.contains(*id)) {
-        if PAIR.iter().any(|id| decided.contains(*id)) {
+    let mut env_option_ids: BTreeSet<String> =
+        env_options.map(|option| option.get_id().to_string()).collect();
+    if !PAIRED_OPTIONS.iter().all(|id| env_option_ids.contains(*id) || overridden.contains(*id)) {
+        if PAIRED_OPTIONS.iter().any(|id| overridden.contains(*id)) {
             let message = "--client-id and --seq must be given together";
-            return Err(both.error(ErrorKind::MissingRequiredArgument, message));
+            return Err(with_env.error(ErrorKind::MissingRequiredArgument, message));
         }
         let is_empty = |option: &Arg| {
-            PAIR.contains(&option.get_id().as_str())
+            PAIRED_OPTIONS.contains(&option.get_id().as_str())
                 && option.get_env().and_then(env::var_os).is_some_and(|value| value.is_empty())
         };
-        if PAIR.iter().any(|id| taken.contains(*id)) && both.get_arguments().any(is_empty) {
+        if PAIRED_OPTIONS.iter().any(|id| env_option_ids.contains(*id))
+            && with_env.get_arguments().any(is_empty)
+        {
             // A script has lost its number: without it a repeated change would take effect twice.
             let message = "of RAFT_CLIENT_ID and RAFT_SEQ, one is empty: set both, or unset it";
-            return Err(both.error(ErrorKind::MissingRequiredArgument, message));
+            return Err(with_env.error(ErrorKind::MissingRequiredArgument, message));
         }
         // The environment sets only one of the two, which is meant for other commands.
-        taken.retain(|id| !PAIR.contains(&id.as_str()));
+        env_option_ids.retain(|id| !PAIRED_OPTIONS.contains(&id.as_str()));
     }
-    both = both.mut_args(|option| match taken.contains(option.get_id().as_str()) {
-        true => option,
-        false => without_variable(option),
-    });
-    let mut matches = both.try_get_matches_from_mut(arguments).map_err(from_environment)?;
+    with_env =
+        with_env.mut_args(|option| match env_option_ids.contains(option.get_id().as_str()) {
+            true => option,
+            false => without_env(option),
+        });
+    let mut matches = with_env.try_get_matches_from_mut(args).map_err(add_env_var_hint)?;
     let mut cli =
-        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut both))?;
-    escaped::read_keys(&mut cli).map_err(|message| both.error(ErrorKind::InvalidValue, message))?;
+        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut with_env))?;
+    key_escapes::unescape_keys(&mut cli)
+        .map_err(|message| with_env.error(ErrorKind::InvalidValue, message))?;
     Ok(cli)
 }
 
 /// The command line alone is valid, so a variable must be wrong. Adds its name to the error.
-fn from_environment(mut error: clap::Error) -> clap::Error {
+fn add_env_var_hint(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg)
         && let Some(name) = option.split(' ').next()
     {
-        let variable = name.trim_start_matches('-').to_uppercase().replace('-', "_");
-        let tip = format!("this comes from the environment: see RAFT_{variable}");
+        let env_var = name.trim_start_matches('-').to_uppercase().replace('-', "_");
+        let tip = format!("this comes from the environment: see RAFT_{env_var}");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }
 
-fn without_variable(option: Arg) -> Arg {
+fn without_env(option: Arg) -> Arg {
     option.env(Resettable::<clap::builder::OsStr>::Reset)
 }
 
 /// The options that the command line settles: those that it gives, those that these exclude, and so
 /// on. For example, --raw excludes --json, and --json excludes --output.
-fn decided(mut command: &Command, mut given: &ArgMatches) -> BTreeSet<String> {
-    while let Some((name, below)) = given.subcommand() {
+fn overridden_options(mut command: &Command, mut cli_matches: &ArgMatches) -> BTreeSet<String> {
+    while let Some((name, sub_matches)) = cli_matches.subcommand() {
         command = command.find_subcommand(name).expect("clap has matched it");
-        given = below;
+        cli_matches = sub_matches;
     }
-    let is_given = |option: &&Arg| {
-        given.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
+    let is_on_command_line = |option: &&Arg| {
+        cli_matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
     };
-    let mut decided: Vec<&Arg> = command.get_arguments().filter(is_given).collect();
-    let excludes = |one: &Arg, other: &Arg| {
+    let mut overridden: Vec<&Arg> = command.get_arguments().filter(is_on_command_line).collect();
+    let excludes = |current: &Arg, other: &Arg| {
         command
-            .get_arg_conflicts_with(one)
+            .get_arg_conflicts_with(current)
             .iter()
             .any(|conflict| conflict.get_id() == other.get_id())
     };
-    let mut next = 0;
-    while let Some(one) = decided.get(next).copied() {
+    let mut index = 0;
+    while let Some(current) = overridden.get(index).copied() {
         let excluded = command.get_arguments().filter(|other| {
-            (excludes(one, other) || excludes(other, one)) && !decided.contains(other)
+            (excludes(current, other) || excludes(other, current)) && !overridden.contains(other)
         });
         let excluded: Vec<&Arg> = excluded.collect();
-        decided.extend(excluded);
-        next += 1;
+        overridden.extend(excluded);
+        index += 1;
     }
-    decided.into_iter().map(|option| option.get_id().to_string()).collect()
+    overridden.into_iter().map(|option| option.get_id().to_string()).collect()
 }

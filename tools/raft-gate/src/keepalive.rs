@@ -3,4 +3,4 @@
 use std::time::Duration;
 
 /// After this silence the system asks a client's host whether the connection still exists, as with Redis.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
+pub(crate) const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(300);

@@ -7,9 +7,9 @@
 mod audit;
 mod cli;
 mod cluster;
+mod credentials;
 mod etcd;
 mod exit;
-mod files;
 pub mod fuzzing;
 mod keepalive;
 mod metrics;
@@ -22,12 +22,12 @@ pub use cli::run;
 /// What the simulator runs of the gate.
 pub mod simulation {
     pub use crate::etcd::watch;
-    pub use crate::redis::simulated::{Dial, Output, RedisGate};
+    pub use crate::redis::simulated::{DialRequest, GateOutput, RedisGate};
 }
 
 /// For a property test with the same cases in every run.
 #[cfg(test)]
-fn repeatable(cases: u32) -> proptest::test_runner::Config {
+fn seeded_proptest_config(cases: u32) -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};
     Config { cases, rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..Config::default() }
 }

@@ -8,6 +8,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 raft_ops::limit_huge_pages_at_start!();
 
 fn main() -> ExitCode {
-    raft_ops::allocator::return_large_blocks(&ALLOCATOR);
+    raft_ops::allocator::limit_arena_block_size(&ALLOCATOR);
     raft_gate::run()
 }

@@ -18,32 +18,35 @@ use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 /// How long the next program may take to check the configuration, and how often the gate looks for its end.
-const CHECK_TIME: Duration = Duration::from_secs(30);
-const CHECK_PAUSE: Duration = Duration::from_millis(10);
+const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+const CONFIG_CHECK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a restart needs. Dropping it closes its copies of the sockets.
-pub(crate) struct Restart {
+pub(crate) struct RestartHandle {
     /// Copies of the listening sockets, with consecutive descriptors.
     sockets: Vec<OwnedFd>,
-    is_due: Arc<AtomicBool>,
+    is_requested: Arc<AtomicBool>,
     /// Whether a signal has said to stop. It may come after the event loop has ended.
     is_cancelled: Arc<AtomicBool>,
 }
 
-impl Restart {
+impl RestartHandle {
     /// Starts the thread that handles SIGUSR2, which would otherwise end the process.
-    pub(crate) fn on_signal() -> io::Result<Restart> {
-        let mut requests = Signals::new([SIGUSR2])?;
-        let restart =
-            Restart { sockets: Vec::new(), is_due: Arc::default(), is_cancelled: Arc::default() };
+    pub(crate) fn install() -> io::Result<RestartHandle> {
+        let mut signals = Signals::new([SIGUSR2])?;
+        let restart = RestartHandle {
+            sockets: Vec::new(),
+            is_requested: Arc::default(),
+            is_cancelled: Arc::default(),
+        };
         for signal in [SIGTERM, SIGINT] {
             signal_hook::flag::register(signal, Arc::clone(&restart.is_cancelled))?;
         }
-        let is_due = Arc::clone(&restart.is_due);
-        let watch = move || {
-            for _ in requests.forever() {
-                match check_next_program() {
-                    Ok(()) => return is_due.store(true, Ordering::Relaxed),
+        let is_requested = Arc::clone(&restart.is_requested);
+        let run = move || {
+            for _ in signals.forever() {
+                match run_config_check() {
+                    Ok(()) => return is_requested.store(true, Ordering::Relaxed),
                     Err(error) => {
                         let detail = "the gate keeps serving as before";
                         log::error!(reason:% = error, detail; "not_restarted");
@@ -51,65 +54,65 @@ impl Restart {
                 }
             }
         };
-        thread::Builder::new().name("restart".to_owned()).spawn(watch)?;
+        thread::Builder::new().name("restart".to_owned()).spawn(run)?;
         Ok(restart)
     }
 
     /// Copies the sockets that the next program gets.
-    pub(crate) fn keep(&mut self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let mut wanted = 0;
+    pub(crate) fn retain_sockets(&mut self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let mut next_fd = 0;
         while let Some(socket) = sockets.get(self.sockets.len()) {
-            let copy = fcntl_dupfd_cloexec(socket, wanted)?;
-            if copy.as_raw_fd() == wanted {
+            let copy = fcntl_dupfd_cloexec(socket, next_fd)?;
+            if copy.as_raw_fd() == next_fd {
                 self.sockets.push(copy);
-                wanted += 1;
+                next_fd += 1;
             } else {
                 // That descriptor is in use, so the series begins again at the next free one.
                 self.sockets.clear();
-                wanted = copy.as_raw_fd();
+                next_fd = copy.as_raw_fd();
             }
         }
         Ok(())
     }
 
     /// Whether a restart was asked for, and the next program accepts the configuration.
-    pub(crate) fn is_due(&self) -> bool {
-        self.is_due.load(Ordering::Relaxed)
+    pub(crate) fn is_requested(&self) -> bool {
+        self.is_requested.load(Ordering::Relaxed)
     }
 
     /// Replaces this program. It returns only if that fails, or was cancelled.
-    pub(crate) fn execute(self) -> io::Result<()> {
+    pub(crate) fn exec(self) -> io::Result<()> {
         for socket in &self.sockets {
             fcntl_setfd(socket, FdFlags::empty())?;
         }
-        let first = self.sockets.first().map_or(0, AsRawFd::as_raw_fd);
-        let mut command = own_command();
+        let first_fd = self.sockets.first().map_or(0, AsRawFd::as_raw_fd);
+        let mut command = current_command();
         command.env("LISTEN_PID", process::id().to_string());
         command.env("LISTEN_FDS", self.sockets.len().to_string());
-        command.env("LISTEN_FDS_FIRST_FD", first.to_string());
+        command.env("LISTEN_FDS_FIRST_FD", first_fd.to_string());
         if self.is_cancelled.load(Ordering::Relaxed) { Ok(()) } else { Err(command.exec()) }
     }
 }
 
 /// The command line of this process. Unlike `/proc/self/exe`, its first word leads to an upgraded program.
-fn own_command() -> Command {
-    let mut words = env::args_os();
-    let mut command = Command::new(words.next().unwrap_or_default());
-    command.args(words);
+fn current_command() -> Command {
+    let mut args = env::args_os();
+    let mut command = Command::new(args.next().unwrap_or_default());
+    command.args(args);
     command
 }
 
 /// Succeeds if the next program runs and accepts the configuration. It prints its errors into the gate's log.
-fn check_next_program() -> io::Result<()> {
-    let mut check = own_command().arg("--check-config").stdin(Stdio::null()).spawn()?;
-    let began = Instant::now();
-    while check.try_wait()?.is_none() {
-        if began.elapsed() >= CHECK_TIME {
-            check.kill()?;
+fn run_config_check() -> io::Result<()> {
+    let mut child = current_command().arg("--check-config").stdin(Stdio::null()).spawn()?;
+    let started_at = Instant::now();
+    while child.try_wait()?.is_none() {
+        if started_at.elapsed() >= CONFIG_CHECK_TIMEOUT {
+            child.kill()?;
         }
-        thread::sleep(CHECK_PAUSE);
+        thread::sleep(CONFIG_CHECK_POLL_INTERVAL);
     }
-    match check.wait()? {
+    match child.wait()? {
         status if status.success() => Ok(()),
         status => Err(io::Error::other(format!("--check-config has ended with {status}"))),
     }

@@ -2,8 +2,8 @@
 
 mod drain;
 mod listener;
-mod polls;
-mod stopping;
+mod poller;
+mod shutdown;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -13,553 +13,586 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mio::event::Event;
 use mio::{Events, Interest, Token, Waker};
-use raft_client::rules::Greeting;
-use raft_client::{Access, Options};
+use raft_client::rules::HandshakeOptions;
+use raft_client::{ClientAuth, Options};
 use raft_model::{StartNumber, Time};
 use raft_ops::daemon::ServiceManager;
 use raft_wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
 
-use self::listener::Arrival;
+use self::listener::AcceptedConnection;
 pub(crate) use self::listener::{BACKLOG, Listener};
-use self::polls::Polls;
-use self::stopping::SHUTDOWN_CHECK_INTERVAL;
-use crate::cluster::{ANNOUNCEMENT_PAUSE, Cluster, Presence, announce};
-use crate::etcd::Etcd;
-use crate::exit::Exit;
-use crate::redis::gate::{Client, Gate, Now, Settings};
-use crate::redis::resp::{Filled, Reader};
-use crate::redis::socket::Socket;
-use crate::redis::upstream::{Dialer, Ended, FIRST_LINK, Io, Links, Pool, UPSTREAMS, Upstream};
-use crate::restart::Restart;
+use self::poller::Poller;
+use self::shutdown::SHUTDOWN_CHECK_INTERVAL;
+use crate::cluster::{ANNOUNCE_INTERVAL, ClusterInfo, RosterUpdate, spawn_announcer};
+use crate::etcd::EtcdServer;
+use crate::exit::ExitReason;
+use crate::redis::gate::{Client, ClockReading, Gate, GateSettings};
+use crate::redis::resp::{ReadStatus, RequestReader};
+use crate::redis::socket::RedisSocket;
+use crate::redis::upstream::{
+    CompletedWork, Dialer, FIRST_LINK_TOKEN, IoContext, LinkManager, UPSTREAM_COUNT, Upstream,
+    UpstreamPool,
+};
+use crate::restart::RestartHandle;
 
 const SIGNALS: Token = Token(0);
 const WAKER: Token = Token(1);
 const LISTENER: Token = Token(2);
 /// The tokens of the upstream connections follow each other from here on, and then those of the clients.
-const FIRST_UPSTREAM: usize = 8;
-const CLIENTS: usize = FIRST_UPSTREAM + UPSTREAMS;
+const FIRST_UPSTREAM_TOKEN: usize = 8;
+const FIRST_CLIENT_TOKEN: usize = FIRST_UPSTREAM_TOKEN + UPSTREAM_COUNT;
 
 /// How much is read from a client in one turn.
-const READ_BYTES: usize = 64 << 10;
+const MAX_READ_BYTES: usize = 64 << 10;
 
 /// How long clients are served in one turn. Those that are left come first in the next turn.
 /// The last one can take longer.
-const TURN_TIME: Duration = Duration::from_millis(5);
+const CLIENT_TIME_BUDGET: Duration = Duration::from_millis(5);
 
 /// How many connections are accepted in one turn.
-const TURN_CONNECTIONS: usize = 64;
+const MAX_ACCEPTS_PER_ITERATION: usize = 64;
 
 /// How often all clients are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A client that reads no reply for `timeout * STUCK_TIMEOUTS` is disconnected.
-const STUCK_TIMEOUTS: u32 = 10;
+/// A client that reads no reply for `timeout * STUCK_TIMEOUT_FACTOR` is disconnected.
+const STUCK_TIMEOUT_FACTOR: u32 = 10;
 
 /// If neither a client nor the gate reads from the other for this long, the gate assumes a deadlock. It
 /// must end that before the client times out and retries, which takes 3 s or more.
-const DEADLOCK: Duration = Duration::from_secs(1);
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The same failure to accept connections is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-const TOO_HEAVY: &str = "all clients together take too much memory, and this one the most";
+const MEMORY_LIMIT_REASON: &str =
+    "all clients together take too much memory, and this one the most";
 
 pub(crate) struct Server {
-    polls: Polls,
+    poller: Poller,
     signals: Signals,
-    manager: ServiceManager,
+    service_manager: ServiceManager,
     listeners: Vec<Listener>,
     /// When all clients are checked next.
     next_check: Time,
     /// Whether there may be connections to accept.
-    has_arrivals: bool,
+    has_pending_accepts: bool,
     max_clients: usize,
     /// When it was last logged that a connection can't be accepted, and that a TLS handshake failed.
-    accept_failed: Option<Time>,
-    handshake_failed: Option<Time>,
+    accept_error_logged_at: Option<Time>,
+    handshake_error_logged_at: Option<Time>,
     options: Options,
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterInfo>,
     /// The gates that are present. `None` without a Sentinel port, and during shutdown.
-    rosters: Option<Receiver<Presence>>,
+    roster_rx: Option<Receiver<RosterUpdate>>,
     dialer: Dialer,
-    upstreams: Pool,
-    links: Links,
+    upstreams: UpstreamPool,
+    links: LinkManager,
     /// The sockets, at the places of their clients.
-    sockets: Vec<Option<Socket>>,
+    sockets: Vec<Option<RedisSocket>>,
     /// The places of clients that have something to read or to write.
-    busy: VecDeque<usize>,
+    ready_slots: VecDeque<usize>,
     /// The places of the clients that were served in this turn.
-    served: Vec<usize>,
+    served_slots: Vec<usize>,
     gate: Gate,
     /// The buffer for reading from sockets, shared by all clients.
     scratch: Vec<u8>,
     /// The side for etcd clients, if there is one.
-    etcd: Option<Etcd>,
+    etcd: Option<EtcdServer>,
     /// `None` once a signal has said to stop.
-    restart: Option<Restart>,
+    restart: Option<RestartHandle>,
     /// When that signal came.
-    signalled: Option<Time>,
+    signalled_at: Option<Time>,
     /// Since when new connections are left to the next program.
-    restarting: Option<Time>,
+    restarting_since: Option<Time>,
     /// Since when the gate ends its connections, for a shutdown or a restart.
-    stopping: Option<Time>,
+    stopping_since: Option<Time>,
     /// The connections that have ended during shutdown. [`drain`] closes them.
-    finished: Vec<socket2::Socket>,
+    draining_sockets: Vec<socket2::Socket>,
 }
 
 impl Server {
     pub(crate) fn new(
         listeners: Vec<Listener>,
-        etcd: Option<Etcd>,
-        (mut signals, restart): (Signals, Restart),
-        (options, access): (&Options, &Access),
-        settings: Settings,
+        etcd: Option<EtcdServer>,
+        (mut signals, restart): (Signals, RestartHandle),
+        (options, auth): (&Options, &ClientAuth),
+        settings: GateSettings,
         max_clients: usize,
-        cluster: Arc<Cluster>,
+        cluster: Arc<ClusterInfo>,
     ) -> io::Result<Server> {
-        let polls = Polls::new()?;
-        let registry = polls.main.registry();
+        let poller = Poller::new()?;
+        let registry = poller.main.registry();
         for listener in &listeners {
             listener.register(registry, LISTENER)?;
         }
         registry.register(&mut signals, SIGNALS, Interest::READABLE)?;
         let dialer = Dialer::new(Waker::new(registry, WAKER)?);
-        let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(rand::random()));
+        let handshake =
+            HandshakeOptions::new(options.cluster.as_deref(), StartNumber(rand::random()));
         let announcement = settings.sentinel.announcement.clone();
-        let rosters = announcement.map(|own| announce(own, options, access)).transpose()?;
+        let roster_rx =
+            announcement.map(|local| spawn_announcer(local, options, auth)).transpose()?;
         let now = now();
         Ok(Server {
-            polls,
+            poller,
             signals,
-            manager: ServiceManager::find(),
+            service_manager: ServiceManager::from_env(),
             listeners,
             next_check: now.time,
-            has_arrivals: false,
+            has_pending_accepts: false,
             max_clients,
-            accept_failed: None,
-            handshake_failed: None,
+            accept_error_logged_at: None,
+            handshake_error_logged_at: None,
             options: options.clone(),
             gate: Gate::new(settings, now).with_health(Arc::clone(&cluster.health)),
             cluster,
-            rosters,
+            roster_rx,
             dialer,
-            upstreams: Pool::new(options, &greeting, access, Token(FIRST_UPSTREAM)),
-            links: Links::new(options, &greeting),
+            upstreams: UpstreamPool::new(options, &handshake, auth, Token(FIRST_UPSTREAM_TOKEN)),
+            links: LinkManager::new(options, &handshake),
             sockets: Vec::new(),
-            busy: VecDeque::new(),
-            served: Vec::new(),
-            scratch: vec![0; READ_BYTES],
+            ready_slots: VecDeque::new(),
+            served_slots: Vec::new(),
+            scratch: vec![0; MAX_READ_BYTES],
             etcd,
             restart: Some(restart),
-            signalled: None,
-            restarting: None,
-            stopping: None,
-            finished: Vec::new(),
+            signalled_at: None,
+            restarting_since: None,
+            stopping_since: None,
+            draining_sockets: Vec::new(),
         })
     }
 
     /// Serves clients until a signal says to stop or to restart, and then answers what they have sent.
-    pub(crate) fn run(mut self) -> Result<Option<Restart>, Exit> {
+    pub(crate) fn run(mut self) -> Result<Option<RestartHandle>, ExitReason> {
         let mut events = [Events::with_capacity(1024), Events::with_capacity(1024)];
-        self.manager.ready();
+        self.service_manager.notify_ready();
         while !self.has_stopped() {
-            self.manager.feed();
+            self.service_manager.feed_watchdog();
             // The loop must wake up in time to feed the watchdog of systemd.
-            let timeout = self.manager.max_wait().into_iter().fold(self.timeout(), Duration::min);
-            let waited = self.polls.wait(&mut events, timeout, self.upstreams.carry_many());
-            waited.map_err(|error| Exit::System { what: "to wait for events", error })?;
+            let timeout = self
+                .service_manager
+                .max_wait()
+                .into_iter()
+                .fold(self.poll_timeout(), Duration::min);
+            let wait_result =
+                self.poller.wait(&mut events, timeout, self.upstreams.has_single_busy_batch());
+            wait_result
+                .map_err(|error| ExitReason::System { action: "to wait for events", error })?;
             let now = now();
             for event in events.iter().flatten() {
                 self.handle_event(event, now)?;
             }
             self.advance_restart(now);
-            self.take_roster();
-            self.accept();
+            self.poll_roster();
+            self.accept_connections();
             self.links.read(&mut self.gate, now.time);
-            self.let_time_pass(now);
+            self.handle_timeouts(now);
             self.read_clients(now);
-            self.give_work(now);
+            self.dispatch_work(now);
             self.write_clients(now);
-            let registry = self.polls.main.registry();
-            let io = Io { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
+            let registry = self.poller.main.registry();
+            let io =
+                IoContext { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
             self.links.write(&mut self.gate, &io);
         }
         self.finish()
     }
 
     /// How long to wait for events.
-    fn timeout(&self) -> Duration {
-        if self.has_arrivals || !self.busy.is_empty() || !self.gate.woken.is_empty() {
+    fn poll_timeout(&self) -> Duration {
+        if self.has_pending_accepts || !self.ready_slots.is_empty() || !self.gate.woken.is_empty() {
             return Duration::ZERO;
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
         let now = now().time;
-        let next_roster = self.rosters.as_ref().map(|_| now + ANNOUNCEMENT_PAUSE);
-        let others =
-            [self.gate.deadline(), self.links.deadline(&self.gate), self.stops_by(), next_roster]
-                .into_iter()
-                .flatten();
-        upstreams.chain(others).fold(self.next_check, Time::min).since(now)
+        let next_roster = self.roster_rx.as_ref().map(|_| now + ANNOUNCE_INTERVAL);
+        let other_deadlines = [
+            self.gate.next_deadline(),
+            self.links.deadline(&self.gate),
+            self.stop_deadline(),
+            next_roster,
+        ]
+        .into_iter()
+        .flatten();
+        upstreams.chain(other_deadlines).fold(self.next_check, Time::min).since(now)
     }
 
-    fn handle_event(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
+    fn handle_event(&mut self, event: &Event, now: ClockReading) -> Result<(), ExitReason> {
         match event.token() {
-            SIGNALS => self.take_signals(now)?,
-            LISTENER => self.has_arrivals = true,
+            SIGNALS => self.handle_signals(now)?,
+            LISTENER => self.has_pending_accepts = true,
             WAKER => {
-                while let Some(dialed) = self.dialer.take() {
-                    let upstream = dialed.upstream;
-                    if upstream >= FIRST_LINK {
-                        self.links.dialed(dialed, self.polls.main.registry());
+                while let Some(dial_result) = self.dialer.poll_result() {
+                    let upstream = dial_result.upstream;
+                    if upstream >= FIRST_LINK_TOKEN {
+                        self.links.on_dial_result(dial_result, self.poller.main.registry());
                     } else {
                         self.with_upstream(upstream, now, |upstream, io| {
-                            upstream.dialed(dialed, io)
+                            upstream.on_dial_result(dial_result, io)
                         });
                     }
                 }
             }
-            Token(token) if token >= FIRST_LINK => self.links.ready(token),
-            Token(token) if token < CLIENTS => {
-                self.with_upstream(token - FIRST_UPSTREAM, now, Upstream::ready)
+            Token(token) if token >= FIRST_LINK_TOKEN => self.links.on_ready(token),
+            Token(token) if token < FIRST_CLIENT_TOKEN => {
+                self.with_upstream(token - FIRST_UPSTREAM_TOKEN, now, Upstream::on_ready)
             }
             Token(token) => {
-                let place = token - CLIENTS;
-                if let Some(Some(socket)) = self.sockets.get_mut(place) {
-                    socket.has_ended |= event.is_read_closed();
-                    socket.is_readable |= event.is_readable() || socket.has_ended;
-                    if socket.has_ended {
-                        self.gate.hang_up(place);
+                let slot = token - FIRST_CLIENT_TOKEN;
+                if let Some(Some(socket)) = self.sockets.get_mut(slot) {
+                    socket.is_read_closed |= event.is_read_closed();
+                    socket.is_readable |= event.is_readable() || socket.is_read_closed;
+                    if socket.is_read_closed {
+                        self.gate.on_hangup(slot);
                     }
-                    self.mark_busy(place);
+                    self.schedule_client(slot);
                 }
             }
         }
         Ok(())
     }
 
-    /// Calls `act` on an upstream connection. If that ends the connection's work, gives the gate the result.
+    /// Calls `action` on an upstream connection. If that ends the connection's work, gives the gate the result.
     fn with_upstream(
         &mut self,
-        number: usize,
-        now: Now,
-        act: impl FnOnce(&mut Upstream, &Io<'_>) -> Option<Ended>,
+        index: usize,
+        now: ClockReading,
+        action: impl FnOnce(&mut Upstream, &IoContext<'_>) -> Option<CompletedWork>,
     ) {
-        let registry = self.polls.main.registry();
-        let io = Io { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
-        let upstream = self.upstreams.get_mut(number);
-        // `act` may send the batch again, and nothing must be popped for a client that has left meanwhile.
-        upstream.revise(|batch| self.gate.withdraw_unwanted(batch));
-        let ended = act(upstream, &io);
-        let answer_bytes = match &ended {
-            Some((_, Ok(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }))) => {
-                answer.len()
-            }
+        let registry = self.poller.main.registry();
+        let io =
+            IoContext { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
+        let upstream = self.upstreams.get_mut(index);
+        // `action` may send the batch again, and nothing must be popped for a client that has left meanwhile.
+        upstream.revise_batch(|batch| self.gate.withdraw_abandoned_attempts(batch));
+        let completed = action(upstream, &io);
+        let response_bytes = match &completed {
+            Some((
+                _,
+                Ok(
+                    ReplyBody::Done { answer: response, .. }
+                    | ReplyBody::Answer { answer: response, .. },
+                ),
+            )) => response.len(),
             _ => 0,
         };
         // The answer counts twice, because the replies are copied from it.
-        let bytes = 2 * answer_bytes + self.upstreams.partial_bytes();
-        while let Some(heaviest) = self.gate.heaviest(bytes) {
-            self.expel(heaviest, TOO_HEAVY);
+        let bytes = 2 * response_bytes + self.upstreams.partial_bytes();
+        while let Some(victim) = self.gate.client_to_evict(bytes) {
+            self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
-        let Some((work, result)) = ended else { return };
-        self.upstreams.ended(number, result.is_ok());
-        self.gate.answered(work, result.map_err(|failure| self.cluster.explain(failure)), now);
+        let Some((work, result)) = completed else { return };
+        self.upstreams.on_work_finished(index, result.is_ok());
+        self.gate.handle_response(
+            work,
+            result.map_err(|error| self.cluster.add_upgrade_hint(error)),
+            now,
+        );
         // Another answer may follow in this turn.
-        self.take_woken();
+        self.schedule_woken_clients();
     }
 
     /// Schedules the clients that the gate has woken.
-    fn take_woken(&mut self) {
+    fn schedule_woken_clients(&mut self) {
         while let Some(client) = self.gate.woken.pop() {
-            self.mark_busy(client.place);
+            self.schedule_client(client.slot);
             // Its new replies take memory now, while its turn may come much later.
-            self.weigh(client.place);
+            self.enforce_memory_limits(client.slot);
         }
     }
 
-    fn mark_busy(&mut self, place: usize) {
-        if let Some(Some(socket)) = self.sockets.get_mut(place)
-            && !socket.is_busy
+    fn schedule_client(&mut self, slot: usize) {
+        if let Some(Some(socket)) = self.sockets.get_mut(slot)
+            && !socket.is_scheduled
         {
-            socket.is_busy = true;
-            self.busy.push_back(place);
+            socket.is_scheduled = true;
+            self.ready_slots.push_back(slot);
         }
     }
 
-    fn take_roster(&mut self) {
-        if let Some(Ok(presence)) = self.rosters.as_ref().map(Receiver::try_recv) {
-            self.has_arrivals |= self.gate.awaits_roster();
-            match presence {
-                Some(gates) => self.gate.note_roster(&gates),
-                None => self.gate.lose_roster(),
+    fn poll_roster(&mut self) {
+        if let Some(Ok(update)) = self.roster_rx.as_ref().map(Receiver::try_recv) {
+            self.has_pending_accepts |= self.gate.is_awaiting_roster();
+            match update {
+                Some(gates) => self.gate.update_roster(&gates),
+                None => self.gate.on_roster_lost(),
             }
         }
     }
 
-    fn accept(&mut self) {
-        if std::mem::take(&mut self.has_arrivals) && self.restarting.is_none() {
-            (0..self.listeners.len()).for_each(|number| self.accept_at(number));
+    fn accept_connections(&mut self) {
+        if std::mem::take(&mut self.has_pending_accepts) && self.restarting_since.is_none() {
+            (0..self.listeners.len()).for_each(|index| self.accept_from(index));
         }
     }
 
-    fn accept_at(&mut self, listener: usize) {
-        let is_for_sentinel = self.listeners[listener].is_for_sentinel;
-        if is_for_sentinel && self.gate.awaits_roster() {
+    fn accept_from(&mut self, listener: usize) {
+        let is_sentinel = self.listeners[listener].is_sentinel;
+        if is_sentinel && self.gate.is_awaiting_roster() {
             return;
         }
-        for _ in 0..TURN_CONNECTIONS {
+        for _ in 0..MAX_ACCEPTS_PER_ITERATION {
             match self.listeners[listener].accept() {
-                Ok(arrival) => self.admit(arrival, is_for_sentinel),
+                Ok(accepted) => self.admit_client(accepted, is_sentinel),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // The next check tries again.
-                Err(error) => return self.cannot_accept(&error),
+                Err(error) => return self.log_accept_error(&error),
             }
         }
-        self.has_arrivals = true;
+        self.has_pending_accepts = true;
     }
 
-    fn cannot_accept(&mut self, error: &io::Error) {
+    fn log_accept_error(&mut self, error: &io::Error) {
         let now = now().time;
-        if self.accept_failed.is_none_or(|last| now.since(last) >= LOG_INTERVAL) {
-            self.accept_failed = Some(now);
+        if self.accept_error_logged_at.is_none_or(|last| now.since(last) >= LOG_INTERVAL) {
+            self.accept_error_logged_at = Some(now);
             log::warn!(reason:% = error; "accept_failed");
         }
     }
 
-    fn admit(&mut self, mut arrival: Arrival, is_for_sentinel: bool) {
+    fn admit_client(&mut self, mut accepted: AcceptedConnection, is_sentinel: bool) {
         if self.gate.clients.len() >= self.max_clients {
-            self.gate.counters.refused_connections += 1;
+            self.gate.counters.rejected_connections += 1;
             // After an error, Predis wouldn't try the next sentinel.
-            if arrival.tls.is_none() && !is_for_sentinel {
+            if accepted.tls.is_none() && !is_sentinel {
                 // If it can't be told, it still sees that the connection ends.
-                let _ = arrival.stream.write(b"-ERR max number of clients reached\r\n");
+                let _ = accepted.stream.write(b"-ERR max number of clients reached\r\n");
             }
             return;
         }
-        let client = match is_for_sentinel {
-            true => self.gate.connect_to_sentinel(arrival.address.clone(), self.max_clients),
-            false => Some(self.gate.connect(arrival.address.clone())),
+        let client = match is_sentinel {
+            true => self.gate.connect_sentinel_client(accepted.address.clone(), self.max_clients),
+            false => Some(self.gate.connect(accepted.address.clone())),
         };
         let Some(client) = client else { return };
-        let token = Token(CLIENTS + client.place);
-        if let Err(error) = arrival.register(self.polls.clients.registry(), token) {
-            self.gate.disconnect(client.place);
-            return self.cannot_accept(&error);
+        let token = Token(FIRST_CLIENT_TOKEN + client.slot);
+        if let Err(error) = accepted.register(self.poller.clients.registry(), token) {
+            self.gate.disconnect(client.slot);
+            return self.log_accept_error(&error);
         }
-        if self.sockets.len() <= client.place {
-            self.sockets.resize_with(client.place + 1, || None);
+        if self.sockets.len() <= client.slot {
+            self.sockets.resize_with(client.slot + 1, || None);
         }
-        self.gate.clients[client.place].local_address = arrival.local_address;
-        self.sockets[client.place] = Some(Socket::new(arrival.stream, arrival.tls, now().time));
+        self.gate.clients[client.slot].local_address = accepted.local_address;
+        self.sockets[client.slot] =
+            Some(RedisSocket::new(accepted.stream, accepted.tls, now().time));
     }
 
     /// Reads once from each client that has sent something, and begins what it asks for.
-    fn read_clients(&mut self, now: Now) {
-        self.take_woken();
-        let is_over = |since| now.time.since(since) >= self.gate.timeout();
+    fn read_clients(&mut self, now: ClockReading) {
+        self.schedule_woken_clients();
+        let has_timed_out = |since| now.time.since(since) >= self.gate.timeout();
         // See `stops_by`: a gate that shuts down reads requests for one more timeout.
-        let has_stopped_reading = self.stopping.is_some_and(is_over);
-        let began = Instant::now();
-        while began.elapsed() < TURN_TIME
-            && let Some(place) = self.busy.pop_front()
+        let has_stopped_reading = self.stopping_since.is_some_and(has_timed_out);
+        let started_at = Instant::now();
+        while started_at.elapsed() < CLIENT_TIME_BUDGET
+            && let Some(slot) = self.ready_slots.pop_front()
         {
-            let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
-            socket.is_busy = false;
-            if self.gate.clients[place].is_killed {
-                self.close(place, None);
+            let Some(Some(socket)) = self.sockets.get_mut(slot) else { continue };
+            socket.is_scheduled = false;
+            if self.gate.clients[slot].is_killed {
+                self.close_client(slot, None);
                 continue;
             }
             if has_stopped_reading {
-                let client = &mut self.gate.clients[place];
-                client.is_ending = true;
+                let client = &mut self.gate.clients[slot];
+                client.is_closing = true;
                 // No time is left for a long pipeline, and each command that is begun needs its reply.
-                if client.input.buffered() > READ_BYTES {
-                    client.input = Reader::default();
+                if client.input.buffered() > MAX_READ_BYTES {
+                    client.input = RequestReader::default();
                 }
             }
-            if let Err(error) = self.read(place, now) {
-                self.close(place, Some(&error));
+            if let Err(error) = self.read_client(slot, now) {
+                self.close_client(slot, Some(&error));
                 continue;
             }
-            self.served.push(place);
-            self.gate.serve(place, now);
-            self.weigh(place);
+            self.served_slots.push(slot);
+            self.gate.serve(slot, now);
+            self.enforce_memory_limits(slot);
         }
     }
 
     /// Reads once from a client, unless too many of its requests are buffered already.
-    fn read(&mut self, place: usize, now: Now) -> io::Result<()> {
-        let wants_input = self.gate.wants_input(place);
+    fn read_client(&mut self, slot: usize, now: ClockReading) -> io::Result<()> {
+        let wants_input = self.gate.wants_input(slot);
         let Some(socket) =
-            self.sockets[place].as_mut().filter(|socket| socket.is_readable && wants_input)
+            self.sockets[slot].as_mut().filter(|socket| socket.is_readable && wants_input)
         else {
             return Ok(());
         };
         let was_in_handshake = socket.is_in_handshake();
-        let filled = self.gate.receive(place, socket, &mut self.scratch, now);
+        let read_result = self.gate.receive(slot, socket, &mut self.scratch, now);
         if was_in_handshake {
-            self.gate.clients[place].server_name = socket.server_name().map(str::to_owned);
+            self.gate.clients[slot].server_name = socket.server_name().map(str::to_owned);
         }
-        match filled {
-            Ok(Filled::Some) => {}
+        match read_result {
+            Ok(ReadStatus::MaybeMore) => {}
             // No further event follows the end of a socket, so it must be read until it reports that end.
-            Ok(Filled::Blocked) => socket.is_readable = socket.has_ended,
+            Ok(ReadStatus::WouldBlock) => socket.is_readable = socket.is_read_closed,
             Err(error) if socket.is_in_handshake() => return Err(error),
             // What has arrived before is still carried out.
-            Ok(Filled::Closed) | Err(_) => {
-                self.gate.clients[place].is_ending = true;
-                self.gate.hang_up(place);
+            Ok(ReadStatus::Closed) | Err(_) => {
+                self.gate.clients[slot].is_closing = true;
+                self.gate.on_hangup(slot);
             }
         }
         Ok(())
     }
 
     /// Takes note of the memory that a client takes. If all take too much, the heaviest is disconnected.
-    fn weigh(&mut self, place: usize) {
-        while self.gate.clients.contains(place)
-            && let Some(heaviest) = self.gate.weigh(place)
+    fn enforce_memory_limits(&mut self, slot: usize) {
+        while self.gate.clients.contains(slot)
+            && let Some(victim) = self.gate.update_memory_usage(slot)
         {
-            self.expel(heaviest, TOO_HEAVY);
+            self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
-        if self.gate.clients.get(place).is_some_and(Client::overloads_sentinel_port) {
-            self.expel(place, "it takes more memory than a client of Sentinel needs");
+        if self.gate.clients.get(slot).is_some_and(Client::exceeds_sentinel_memory_limit) {
+            self.evict_client(slot, "it takes more memory than a client of Sentinel needs");
         }
     }
 
     /// Disconnects a client that would harm the others.
-    fn expel(&mut self, place: usize, reason: &str) {
-        let address = self.gate.clients[place].address.as_str();
+    fn evict_client(&mut self, slot: usize, reason: &str) {
+        let address = self.gate.clients[slot].address.as_str();
         log::warn!(client = address, reason; "client_expelled");
-        self.close(place, None);
+        self.close_client(slot, None);
     }
 
-    fn let_time_pass(&mut self, now: Now) {
-        self.gate.note_cluster(&self.cluster);
-        self.gate.expire(now);
+    fn handle_timeouts(&mut self, now: ClockReading) {
+        self.gate.update_cluster_info(&self.cluster);
+        self.gate.handle_timeouts(now);
         if self.next_check <= now.time {
             // No event tells that a client is silent, or that the threads for etcd clients are done.
             self.next_check =
-                now.time + self.stopping.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
-            self.has_arrivals = true;
+                now.time + self.stopping_since.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
+            self.has_pending_accepts = true;
             self.check_clients(now.time);
-            self.gate.dismiss_sentinel_clients();
+            self.gate.fail_over_sentinel_clients();
             self.upstreams.close_idle(now.time);
         }
-        for number in 0..UPSTREAMS {
-            let deadline = self.upstreams.get_mut(number).deadline();
+        for index in 0..UPSTREAM_COUNT {
+            let deadline = self.upstreams.get_mut(index).deadline();
             if deadline.is_some_and(|deadline| deadline <= now.time) {
-                self.with_upstream(number, now, Upstream::handle_timeout);
+                self.with_upstream(index, now, Upstream::handle_timeout);
             }
         }
     }
 
     fn check_clients(&mut self, now: Time) {
-        let stuck_after = self.gate.timeout() * STUCK_TIMEOUTS;
+        let stuck_after = self.gate.timeout() * STUCK_TIMEOUT_FACTOR;
         let is_stuck = |since| now.since(since) >= stuck_after;
-        for place in 0..self.sockets.len() {
-            let Some(socket) = &self.sockets[place] else { continue };
+        for slot in 0..self.sockets.len() {
+            let Some(socket) = &self.sockets[slot] else { continue };
             if socket.blocked_since.is_some_and(is_stuck) {
-                self.expel(place, "it doesn't read its replies");
-            } else if socket.is_in_handshake() && is_stuck(socket.since) {
-                self.expel(place, "it doesn't finish the TLS handshake");
-            } else if self.is_deadlocked(place, now) {
-                self.gate.drop_requests(place);
-                self.mark_busy(place);
-            } else if self.gate.has_next_turn(place)
+                self.evict_client(slot, "it doesn't read its replies");
+            } else if socket.is_in_handshake() && is_stuck(socket.connected_at) {
+                self.evict_client(slot, "it doesn't finish the TLS handshake");
+            } else if self.is_deadlocked(slot, now) {
+                self.gate.start_discarding(slot);
+                self.schedule_client(slot);
+            } else if self.gate.has_ready_requests(slot)
                 || socket.is_readable
-                || self.stopping.is_some()
+                || self.stopping_since.is_some()
             {
                 // It may have waited for memory that is free now, or have been silent for long enough.
-                self.mark_busy(place);
+                self.schedule_client(slot);
             }
         }
     }
 
     /// Whether a client can't send because the gate doesn't read, and the gate can't go on because the
     /// client doesn't read.
-    fn is_deadlocked(&self, place: usize, now: Time) -> bool {
-        self.sockets[place].as_ref().is_some_and(|socket| {
-            let is_blocked = socket.blocked_since.is_some_and(|since| now.since(since) >= DEADLOCK);
-            is_blocked && socket.is_readable && !socket.has_ended && self.gate.is_stalled(place)
+    fn is_deadlocked(&self, slot: usize, now: Time) -> bool {
+        self.sockets[slot].as_ref().is_some_and(|socket| {
+            let is_blocked =
+                socket.blocked_since.is_some_and(|since| now.since(since) >= DEADLOCK_TIMEOUT);
+            is_blocked && socket.is_readable && !socket.is_read_closed && self.gate.is_stalled(slot)
         })
     }
 
     /// Gives idle upstream connections the next pieces of work.
-    fn give_work(&mut self, now: Now) {
-        while let Some((number, work)) = self.upstreams.next_work(&mut self.gate) {
-            self.with_upstream(number, now, |upstream, io| upstream.begin(work, io));
+    fn dispatch_work(&mut self, now: ClockReading) {
+        while let Some((index, work)) = self.upstreams.next_work(&mut self.gate) {
+            self.with_upstream(index, now, |upstream, io| upstream.start_work(work, io));
         }
     }
 
     /// Sends the replies, and closes the connections that have ended.
-    fn write_clients(&mut self, now: Now) {
-        let mut served = std::mem::take(&mut self.served);
-        for place in served.drain(..) {
-            let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
+    fn write_clients(&mut self, now: ClockReading) {
+        let mut served = std::mem::take(&mut self.served_slots);
+        for slot in served.drain(..) {
+            let Some(Some(socket)) = self.sockets.get_mut(slot) else { continue };
             // A client repeats a pipeline that the shutdown cuts off. So its replies are held back: without
             // them it begins no other pipeline, and its silence shows where this one ends.
-            let is_held = self.stopping.is_some() && self.gate.may_be_in_pipeline(place, now.time);
-            let client = &mut self.gate.clients[place];
-            let written = if is_held { Ok(0) } else { socket.write(&mut client.output, now.time) };
+            let is_output_held =
+                self.stopping_since.is_some() && self.gate.may_be_in_pipeline(slot, now.time);
+            let client = &mut self.gate.clients[slot];
+            let written =
+                if is_output_held { Ok(0) } else { socket.write(&mut client.output, now.time) };
             let count = match written {
                 Ok(count) => count,
                 Err(error) => {
-                    self.close(place, Some(&error));
+                    self.close_client(slot, Some(&error));
                     continue;
                 }
             };
             self.gate.counters.output_bytes += count as u64;
-            let has_output = is_held || !client.output.is_empty() || socket.blocked_since.is_some();
-            client.socket_bytes = socket.held_bytes();
+            let has_output =
+                is_output_held || !client.output.is_empty() || socket.blocked_since.is_some();
+            client.socket_bytes = socket.memory_bytes();
             if !has_output && !socket.is_readable {
-                client.caught_up();
+                client.on_caught_up();
             }
             let has_sent_all =
                 !socket.is_readable && client.input.is_empty() && !socket.is_in_handshake();
-            let ends = client.is_ending || (self.stopping.is_some() && has_sent_all);
-            if ends && client.is_done() && !has_output {
-                self.close(place, None);
+            let should_close = client.is_closing || (self.stopping_since.is_some() && has_sent_all);
+            if should_close && client.is_drained() && !has_output {
+                self.close_client(slot, None);
                 continue;
             }
-            let can_write = has_output && !is_held && socket.blocked_since.is_none();
-            let can_read = socket.is_readable && self.gate.wants_input(place);
-            if can_write || can_read || self.gate.has_next_turn(place) {
-                self.mark_busy(place);
+            let can_write = has_output && !is_output_held && socket.blocked_since.is_none();
+            let can_read = socket.is_readable && self.gate.wants_input(slot);
+            if can_write || can_read || self.gate.has_ready_requests(slot) {
+                self.schedule_client(slot);
             }
-            self.weigh(place);
+            self.enforce_memory_limits(slot);
         }
-        self.served = served;
+        self.served_slots = served;
     }
 
     /// Ends the connection of a client. `error` is why it can't go on, if it can't.
-    fn close(&mut self, place: usize, error: Option<&io::Error>) {
-        if let Some(socket) = self.sockets[place].take() {
-            let refusal = error.and_then(|error| socket.refusal(error));
+    fn close_client(&mut self, slot: usize, error: Option<&io::Error>) {
+        if let Some(socket) = self.sockets[slot].take() {
+            let handshake_error = error.and_then(|error| socket.handshake_error(error));
             let now = now().time;
             let was_logged =
-                self.handshake_failed.is_some_and(|last| now.since(last) < LOG_INTERVAL);
-            if let Some(reason) = refusal.filter(|_| !was_logged) {
-                self.handshake_failed = Some(now);
-                let client = self.gate.clients[place].address.as_str();
+                self.handshake_error_logged_at.is_some_and(|last| now.since(last) < LOG_INTERVAL);
+            if let Some(reason) = handshake_error.filter(|_| !was_logged) {
+                self.handshake_error_logged_at = Some(now);
+                let client = self.gate.clients[slot].address.as_str();
                 log::warn!(client, reason; "handshake_failed");
             }
             match error {
-                None if self.stopping.is_some() => self.finished.push(socket.finish()),
+                None if self.stopping_since.is_some() => {
+                    self.draining_sockets.push(socket.shutdown_write())
+                }
                 _ => socket.close(error),
             }
         }
-        self.gate.disconnect(place);
+        self.gate.disconnect(slot);
     }
 }
 
 /// Reads the clocks. The one for deadlines also counts the time in which the machine was suspended,
 /// as the cluster does.
-fn now() -> Now {
+fn now() -> ClockReading {
     let boot = clock_gettime(ClockId::Boottime);
     let time = Time::ZERO + Duration::new(boot.tv_sec as u64, boot.tv_nsec as u32);
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Now { time, wall: wall.as_millis() as i64 }
+    ClockReading { time, unix_millis: wall.as_millis() as i64 }
 }

@@ -17,14 +17,20 @@ pub mod mutants;
 #[doc(hidden)]
 pub mod script;
 #[doc(hidden)]
-pub mod world;
+pub mod simulation;
 
 #[doc(inline)]
-pub use raft_state::machine::own::to_cbor;
+pub use raft_state::machine::custom::to_cbor;
 
 #[doc(inline)]
-pub use self::world::Finding;
+pub use self::simulation::Violation;
 #[doc(inline)]
-pub use self::world::own::{Failure, Request, Summary, simulate, simulate_with};
+pub use self::simulation::custom_machine::{
+    Request, SimulationError, Summary, simulate, simulate_with,
+};
 #[doc(inline)]
-pub use self::world::random::Random;
+pub use self::simulation::random::Random;
+
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use self::{SimulationError as Failure, Violation as Finding, simulation as world};

@@ -11,30 +11,30 @@ use raft_test_support::cargo;
 use raft_test_support::deadline;
 
 /// A world that ends soon.
-const SHORT: [&str; 6] = ["--time", "200ms", "--clients", "1", "--faults", "none"];
+const SHORT_RUN_ARGS: [&str; 6] = ["--time", "200ms", "--clients", "1", "--faults", "none"];
 
-fn program(arguments: &[&str]) -> Command {
+fn sim_command(args: &[&str]) -> Command {
     deadline::start();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-sim"));
-    command.args(arguments).stdin(Stdio::null());
+    command.args(args).stdin(Stdio::null());
     command
 }
 
-fn run(arguments: &[&str]) -> Output {
-    program(arguments).output().unwrap()
+fn run(args: &[&str]) -> Output {
+    sim_command(args).output().unwrap()
 }
 
-fn text(bytes: &[u8]) -> String {
+fn utf8(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-fn short(command: &[&'static str]) -> Vec<&'static str> {
-    [command, &SHORT].concat()
+fn with_short_run(command: &[&'static str]) -> Vec<&'static str> {
+    [command, &SHORT_RUN_ARGS].concat()
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_is_refused_and_says_why() {
-    refuses(&[
+fn invalid_arguments_are_rejected_with_explanation() {
+    assert_usage_errors(&[
         (&["run", "--seed", "x"], "a seed is a number from 0 to 18446744073709551615"),
         (&["run", "--seed", "17@"], "no tag after the @"),
         (&["run"], "--seed"),
@@ -54,8 +54,8 @@ fn a_command_line_that_makes_no_sense_is_refused_and_says_why() {
     not(debug_assertions),
     ignore = "an optimised build can't explore: it ends with a panic"
 )]
-fn a_scope_that_makes_no_sense_is_refused() {
-    refuses(&[
+fn invalid_scope_is_rejected() {
+    assert_usage_errors(&[
         (&["explore", "everything"], "there is no scope \"everything\""),
         (
             &["explore", "joint", "--elections", "5", "--transfers", "2"],
@@ -65,118 +65,121 @@ fn a_scope_that_makes_no_sense_is_refused() {
 }
 
 /// Checks that these arguments are refused with these explanations.
-fn refuses(wrong: &[(&[&str], &str)]) {
-    for &(arguments, why) in wrong {
-        let output = run(arguments);
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}");
-        assert!(text(&output.stderr).contains(why), "{arguments:?}: {}", text(&output.stderr));
-        assert!(output.stdout.is_empty(), "{arguments:?}");
+fn assert_usage_errors(cases: &[(&[&str], &str)]) {
+    for &(args, expected) in cases {
+        let output = run(args);
+        assert_eq!(output.status.code(), Some(2), "{args:?}");
+        assert!(utf8(&output.stderr).contains(expected), "{args:?}: {}", utf8(&output.stderr));
+        assert!(output.stdout.is_empty(), "{args:?}");
     }
 }
 
 #[test]
-fn a_world_in_which_nothing_is_found_ends_with_zero() {
-    let output = run(&short(&["run", "--seed", "1"]));
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
-    assert!(text(&output.stdout).ends_with("nothing was found\n"), "{}", text(&output.stdout));
-    let output = run(&short(&["run", "--seed", "1", "--json"]));
-    let told: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(told["finding"].is_null() && told["undecided"].as_array().unwrap().is_empty());
+fn run_without_violation_exits_with_zero() {
+    let output = run(&with_short_run(&["run", "--seed", "1"]));
+    assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stdout));
+    assert!(utf8(&output.stdout).ends_with("nothing was found\n"), "{}", utf8(&output.stdout));
+    let output = run(&with_short_run(&["run", "--seed", "1", "--json"]));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report["finding"].is_null() && report["undecided"].as_array().unwrap().is_empty());
 }
 
 #[test]
-fn a_seed_of_another_version_runs_with_a_warning() {
-    let output = run(&short(&["run", "--seed", "1@another"]));
+fn seed_from_another_version_runs_with_warning() {
+    let output = run(&with_short_run(&["run", "--seed", "1@another"]));
     assert_eq!(output.status.code(), Some(0));
-    assert!(text(&output.stderr).contains("was printed by version another"));
+    assert!(utf8(&output.stderr).contains("was printed by version another"));
 }
 
 #[test]
-fn a_replay_whose_reader_has_gone_ends_without_a_word() {
-    let mut command = program(&short(&["replay", "--seed", "1", "--verbose"]));
+fn replay_exits_silently_on_broken_pipe() {
+    let mut command = sim_command(&with_short_run(&["replay", "--seed", "1", "--verbose"]));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut first = String::new();
+    let mut first_line = String::new();
     let mut reader = BufReader::new(child.stdout.take().unwrap());
-    reader.read_line(&mut first).unwrap();
-    assert!(first.starts_with("seed 1@"), "{first}");
+    reader.read_line(&mut first_line).unwrap();
+    assert!(first_line.starts_with("seed 1@"), "{first_line}");
     drop(reader);
     let output = child.wait_with_output().unwrap();
-    assert_eq!((output.status.code(), text(&output.stderr)), (Some(0), String::new()));
+    assert_eq!((output.status.code(), utf8(&output.stderr)), (Some(0), String::new()));
 }
 
 #[test]
-fn a_sweep_tells_what_it_has_run_and_what_could_not_be_decided() {
-    let output = run(&short(&["sweep", "--seeds", "0..4", "--jobs", "2", "--json"]));
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
-    let told: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(told["seeds"], 4);
-    assert!(told["steps"].as_u64().unwrap() > 0);
-    for list in ["undecided", "findings"] {
-        assert!(told[list].as_array().unwrap().is_empty(), "{told}");
+fn sweep_reports_seed_count_and_undecided_checks() {
+    let output = run(&with_short_run(&["sweep", "--seeds", "0..4", "--jobs", "2", "--json"]));
+    assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stdout));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["seeds"], 4);
+    assert!(report["steps"].as_u64().unwrap() > 0);
+    for key in ["undecided", "findings"] {
+        assert!(report[key].as_array().unwrap().is_empty(), "{report}");
     }
 }
 
 #[test]
-fn a_seed_that_ends_its_process_is_a_finding_and_the_sweep_goes_on() {
-    let arguments =
-        ["sweep", "--seeds", "0..2", "--jobs", "1", "--all", "--time", "86400s", "--json"];
+fn sweep_reports_killed_worker_and_continues() {
+    let args = ["sweep", "--seeds", "0..2", "--jobs", "1", "--all", "--time", "86400s", "--json"];
     // Workers inherit the limit of one second of processor time.
-    let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -t 1 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_raft-sim")]);
+    let mut command = Command::new("sh");
+    command.args(["-c", "ulimit -t 1 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_raft-sim")]);
     deadline::start();
-    let output = limited.args(arguments).output().unwrap();
-    let ended = text(&output.stdout).matches("the process of the simulation ended").count();
-    assert_eq!((output.status.code(), ended), (Some(1), 2), "{}", text(&output.stdout));
-    assert_eq!(text(&output.stdout).matches("\"is_unfinished\":true").count(), 2);
+    let output = command.args(args).output().unwrap();
+    let killed_count = utf8(&output.stdout).matches("the process of the simulation ended").count();
+    assert_eq!((output.status.code(), killed_count), (Some(1), 2), "{}", utf8(&output.stdout));
+    assert_eq!(utf8(&output.stdout).matches("\"is_unfinished\":true").count(), 2);
 }
 
 #[test]
 #[ignore = "needs --full"]
-fn a_seed_leads_to_the_same_course_of_events_in_an_optimized_build() {
-    let trace_of = |output: Output| {
+fn seed_produces_same_trace_in_optimized_build() {
+    let parse_trace = |output: Output| {
         assert!(output.status.success(), "{output:?}");
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         report["trace"].as_str().unwrap().to_owned()
     };
     for seed in ["400", "401", "402", "403"] {
-        let arguments = ["run", "--seed", seed, "--time", "4s", "--json"];
+        let args = ["run", "--seed", seed, "--time", "4s", "--json"];
         let mut optimized = cargo::command();
         optimized.args(["run", "--quiet", "--profile=sim", "--package=raft-sim", "--"]);
-        optimized.args(arguments);
-        assert_eq!(trace_of(run(&arguments)), trace_of(optimized.output().unwrap()), "seed {seed}");
+        optimized.args(args);
+        assert_eq!(
+            parse_trace(run(&args)),
+            parse_trace(optimized.output().unwrap()),
+            "seed {seed}"
+        );
     }
 }
 
 /// Whether a process handles interruptions.
-fn waits_for_an_interruption(process: u32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
-    u64::from_str_radix(caught.trim(), 16).unwrap() & 0b10 != 0
+fn has_sigint_handler(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let caught_mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+    u64::from_str_radix(caught_mask.trim(), 16).unwrap() & 0b10 != 0
 }
 
 #[test]
-fn a_sweep_that_is_interrupted_tells_what_it_has_run() {
-    let arguments = short(&["sweep", "--seeds", "0..100000000", "--jobs", "1"]);
-    let child = program(&arguments).stdout(Stdio::piped()).spawn().unwrap();
-    while !waits_for_an_interruption(child.id()) {
+fn interrupted_sweep_prints_partial_report() {
+    let args = with_short_run(&["sweep", "--seeds", "0..100000000", "--jobs", "1"]);
+    let child = sim_command(&args).stdout(Stdio::piped()).spawn().unwrap();
+    while !has_sigint_handler(child.id()) {
         thread::yield_now();
     }
-    let interrupted =
+    let kill_status =
         Command::new("sh").args(["-c", &format!("kill -INT {}", child.id())]).status();
-    assert!(interrupted.unwrap().success());
+    assert!(kill_status.unwrap().success());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130));
-    assert!(text(&output.stdout).starts_with("interrupted before all seeds were run\n"));
+    assert!(utf8(&output.stdout).starts_with("interrupted before all seeds were run\n"));
 }
 
 #[test]
-fn a_world_in_which_nothing_is_found_is_not_made_smaller() {
-    let output = run(&short(&["shrink", "--seed", "1"]));
+fn shrink_does_nothing_without_violation() {
+    let output = run(&with_short_run(&["shrink", "--seed", "1"]));
     assert_eq!(output.status.code(), Some(0));
-    assert!(text(&output.stdout).ends_with("nothing was found\n"));
-    let output = run(&short(&["shrink", "--seed", "1", "--json"]));
-    let told: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(told["finding"].is_null() && told["seed"] == 1);
+    assert!(utf8(&output.stdout).ends_with("nothing was found\n"));
+    let output = run(&with_short_run(&["shrink", "--seed", "1", "--json"]));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report["finding"].is_null() && report["seed"] == 1);
 }
 
 #[test]
@@ -184,25 +187,25 @@ fn a_world_in_which_nothing_is_found_is_not_made_smaller() {
     not(debug_assertions),
     ignore = "an optimised build can't explore: it ends with a panic"
 )]
-fn a_scope_is_explored_as_far_as_asked() {
+fn explore_stops_at_state_limit() {
     let output = run(&["explore", "entries", "--states", "50", "--json"]);
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    let told: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let scope = &told["scopes"][0];
+    assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let scope = &report["scopes"][0];
     assert_eq!((&scope["scope"], &scope["visited"]), (&"entries".into(), &50.into()));
     assert_eq!(scope["is_complete"], false);
     assert!(scope["finding"].is_null());
     let output = run(&["explore", "--list"]);
-    assert!(text(&output.stdout).lines().any(|line| line.starts_with("entries  ")));
+    assert!(utf8(&output.stdout).lines().any(|line| line.starts_with("entries  ")));
 }
 
 #[test]
-fn a_script_is_run_and_printed_with_what_happens() {
+fn script_prints_each_command_with_its_output() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "cluster 1\n\nquietly campaign 1\n\nstatus 1\n").unwrap();
     let output = run(&["script", file.path().to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(0));
-    let printed = text(&output.stdout);
-    assert!(printed.starts_with("cluster 1\n----\nok\n\n"), "{printed}");
-    assert!(printed.contains("1: candidate t1 vote=1"), "{printed}");
+    let stdout = utf8(&output.stdout);
+    assert!(stdout.starts_with("cluster 1\n----\nok\n\n"), "{stdout}");
+    assert!(stdout.contains("1: candidate t1 vote=1"), "{stdout}");
 }

@@ -2,34 +2,37 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use raft_sim::explore::{Finding, Limits, Report, Scope, explore, named};
+use raft_sim::explore::{
+    Counterexample, ExploreOptions, ExploreReport, Scope, explore, predefined_scopes,
+};
 use raft_sim::script;
 
-const ALL: Limits<'_> = Limits { states: usize::MAX, progress: &|_| {} };
+const UNLIMITED: ExploreOptions<'_> =
+    ExploreOptions { max_states: usize::MAX, on_progress: &|_| {} };
 
 #[test]
-fn nothing_is_wrong_in_any_order_of_two_elections_and_an_entry() {
+fn two_elections_and_one_entry_are_safe_in_every_interleaving() {
     let scope = Scope { entries: 1, ..Scope::two_elections() };
-    let report = explore(&scope, &ALL).unwrap();
+    let report = explore(&scope, &UNLIMITED).unwrap();
     assert!(report.is_complete());
     // Fewer states would mean that something isn't tried any more.
     assert!(report.states > 100_000, "{report:?}");
 }
 
 #[test]
-fn nothing_is_wrong_near_the_beginning_of_any_scope() {
-    for it in named() {
-        let limits = Limits { states: 1_000, ..ALL };
-        let report = explore(&it.scope, &limits).unwrap_or_else(|finding| {
-            panic!("{}: {}\n{}", it.name, finding.text, finding.script);
+fn first_states_of_every_scope_have_no_violation() {
+    for preset in predefined_scopes() {
+        let limits = ExploreOptions { max_states: 1_000, ..UNLIMITED };
+        let report = explore(&preset.scope, &limits).unwrap_or_else(|violation| {
+            panic!("{}: {}\n{}", preset.name, violation.message, violation.script);
         });
-        assert!(report.visited == 1_000, "{}: {report:?}", it.name);
+        assert!(report.visited == 1_000, "{}: {report:?}", preset.name);
     }
 }
 
 /// Node 2 has acknowledged an entry and then lost its disk, which no cluster of three survives
 /// while node 3 lacks the entry too.
-const LOST: &[&str] = &[
+const LOST_DISK_SCRIPT: &[&str] = &[
     "cluster 3 election=40ms pre-vote=off",
     "quietly campaign 1",
     "quietly stabilize",
@@ -41,10 +44,10 @@ const LOST: &[&str] = &[
 ];
 
 #[test]
-fn a_finding_comes_with_the_shortest_script_that_leads_there() {
-    let scope = Scope { elections: 1, ..Scope::after(&LOST.join("\n\n")) };
-    let Finding { text, script } = explore(&scope, &ALL).unwrap_err();
-    assert_eq!(text, "node 3 leads term 2 without an entry that was committed before");
+fn violation_includes_shortest_reproducing_script() {
+    let scope = Scope { elections: 1, ..Scope::with_setup(&LOST_DISK_SCRIPT.join("\n\n")) };
+    let Counterexample { message, script } = explore(&scope, &UNLIMITED).unwrap_err();
+    assert_eq!(message, "node 3 leads term 2 without an entry that was committed before");
     assert_eq!(script::run(&script), script, "it can be kept as it is");
     let commands: Vec<&str> = script.split("\n\n").filter_map(|part| part.lines().next()).collect();
     let expected = [
@@ -55,13 +58,13 @@ fn a_finding_comes_with_the_shortest_script_that_leads_there() {
         "deliver 2->3 at=1 count=1",
     ];
     assert_eq!(commands[commands.len() - expected.len()..], expected, "{script}");
-    assert_eq!(commands.len(), LOST.len() + expected.len());
+    assert_eq!(commands.len(), LOST_DISK_SCRIPT.len() + expected.len());
 }
 
 #[test]
-fn a_scope_without_events_has_one_state() {
-    let scope = Scope::after("cluster 3");
-    let one = Report { states: 1, visited: 1, ..Report::default() };
-    let report = explore(&scope, &ALL).unwrap();
-    assert_eq!(Report { node_states: 0, core_runs: 0, ..report }, one);
+fn scope_without_events_has_one_state() {
+    let scope = Scope::with_setup("cluster 3");
+    let expected = ExploreReport { states: 1, visited: 1, ..ExploreReport::default() };
+    let report = explore(&scope, &UNLIMITED).unwrap();
+    assert_eq!(ExploreReport { node_states: 0, core_runs: 0, ..report }, expected);
 }

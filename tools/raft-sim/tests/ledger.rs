@@ -10,41 +10,41 @@ use raft_sim::{Random, Request, Summary, simulate, to_cbor};
 use raft_state::machine::{Context, SerdeMachine};
 use serde::{Deserialize, Serialize};
 
-fn workload(random: &mut Random) -> Request {
-    let (from, to) = (random.below(8).to_string(), random.below(8).to_string());
-    let command = match random.below(10) {
+fn random_request(rng: &mut Random) -> Request {
+    let (from, to) = (rng.below(8).to_string(), rng.below(8).to_string());
+    let command = match rng.below(10) {
         0 => Command::Open { account: from, balance: 100 },
         1 | 2 => return Request::Query(to_cbor(&()).expect("a query can be encoded")),
-        _ => Command::Transfer { from, to, amount: random.between(1, 60) },
+        _ => Command::Transfer { from, to, amount: rng.between(1, 60) },
     };
     Request::Command(to_cbor(&command).expect("a command can be encoded"))
 }
 
-fn sum_holds(ledger: &Ledger) -> Result<(), String> {
+fn check_total_balance(ledger: &Ledger) -> Result<(), String> {
     let sum: u64 = ledger.accounts.values().sum();
-    let paid_in = 100 * ledger.accounts.len() as u64;
-    if sum == paid_in { Ok(()) } else { Err(format!("the sum is {sum}, not {paid_in}")) }
+    let deposited = 100 * ledger.accounts.len() as u64;
+    if sum == deposited { Ok(()) } else { Err(format!("the sum is {sum}, not {deposited}")) }
 }
 
 #[test]
-fn the_sum_of_all_accounts_holds_through_crashes_partitions_and_snapshots() {
-    let runs = [2, 3, 4].map(|seed| simulate(seed, workload, sum_holds).unwrap());
+fn total_balance_is_preserved_across_crashes_partitions_and_snapshots() {
+    let runs = [2, 3, 4].map(|seed| simulate(seed, random_request, check_total_balance).unwrap());
     let total = |count: fn(&Summary) -> u64| runs.iter().map(count).sum::<u64>();
     assert!(total(|run| run.commands) > 300 && total(|run| run.queries) > 50, "{runs:?}");
     assert!(total(|run| run.crashes) > 2 && total(|run| run.partitions) > 2, "{runs:?}");
     assert!(total(|run| run.snapshots) > 2 && total(|run| run.installed_snapshots) > 2, "{runs:?}");
 }
 
-const MAKES_MONEY: u8 = 0;
+const CREATES_MONEY: u8 = 0;
 const SNAPSHOT_LOSES_FEES: u8 = 1;
-const NOT_DETERMINISTIC: u8 = 2;
+const NONDETERMINISTIC: u8 = 2;
 const PANICS: u8 = 3;
-const REPLIES_FROM_A_CACHE: u8 = 4;
-const ANSWERS_FROM_A_CACHE: u8 = 5;
+const REPLY_USES_VOLATILE_STATE: u8 = 4;
+const QUERY_USES_VOLATILE_STATE: u8 = 5;
 
 /// The ledger with a planted bug.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Buggy<const BUG: u8> {
+struct BuggyLedger<const BUG: u8> {
     ledger: Ledger,
     #[serde(skip)]
     fees: u64,
@@ -54,7 +54,7 @@ struct Buggy<const BUG: u8> {
     commands: u64,
 }
 
-impl<const BUG: u8> SerdeMachine for Buggy<BUG> {
+impl<const BUG: u8> SerdeMachine for BuggyLedger<BUG> {
     const NAME: &'static str = "buggy";
     type Command = Command;
     type Reply = Result<(), String>;
@@ -62,19 +62,19 @@ impl<const BUG: u8> SerdeMachine for Buggy<BUG> {
     type Answer = u64;
 
     fn apply(&mut self, context: &Context<'_>, command: Command) -> Result<(), String> {
-        static RECEIPTS: AtomicU64 = AtomicU64::new(0);
+        static NEXT_RECEIPT: AtomicU64 = AtomicU64::new(0);
         self.commands += 1;
         if let Command::Transfer { from, to, amount } = &command
             && from == to
-            && let Some(balance) = self.ledger.accounts.get_mut(to).filter(|it| **it > 0)
+            && let Some(balance) = self.ledger.accounts.get_mut(to).filter(|funds| **funds > 0)
         {
             match BUG {
-                MAKES_MONEY => *balance += amount,
+                CREATES_MONEY => *balance += amount,
                 SNAPSHOT_LOSES_FEES => (*balance, self.fees) = (*balance - 1, self.fees + 1),
-                NOT_DETERMINISTIC => self.receipt = RECEIPTS.fetch_add(1, Ordering::Relaxed),
+                NONDETERMINISTIC => self.receipt = NEXT_RECEIPT.fetch_add(1, Ordering::Relaxed),
                 PANICS => panic!("one account"),
                 // A shorter reply would be in its session, and so in the state hash.
-                REPLIES_FROM_A_CACHE => return Err(format!("{:8000}", self.commands)),
+                REPLY_USES_VOLATILE_STATE => return Err(format!("{:8000}", self.commands)),
                 _ => {}
             }
         }
@@ -82,62 +82,62 @@ impl<const BUG: u8> SerdeMachine for Buggy<BUG> {
     }
 
     fn query(&self, _: &Context<'_>, (): ()) -> u64 {
-        if BUG == ANSWERS_FROM_A_CACHE { self.commands } else { 0 }
+        if BUG == QUERY_USES_VOLATILE_STATE { self.commands } else { 0 }
     }
 }
 
 /// What the simulator says about a planted bug.
-fn finding<const BUG: u8>() -> String {
-    let invariant = |buggy: &Buggy<BUG>| {
-        let mut ledger = buggy.ledger.clone();
-        ledger.accounts.values_mut().take(1).for_each(|balance| *balance += buggy.fees);
-        sum_holds(&ledger)
+fn violation_message<const BUG: u8>() -> String {
+    let invariant = |machine: &BuggyLedger<BUG>| {
+        let mut ledger = machine.ledger.clone();
+        ledger.accounts.values_mut().take(1).for_each(|balance| *balance += machine.fees);
+        check_total_balance(&ledger)
     };
-    simulate(1, workload, invariant).expect_err("the bug is found").to_string()
+    simulate(1, random_request, invariant).expect_err("the bug is found").to_string()
 }
 
 #[test]
-fn a_transfer_that_makes_money_is_found_and_the_seed_repeats_it() {
-    let text = finding::<MAKES_MONEY>();
-    assert!(text.starts_with("seed 1, at ") && text.contains(": the sum is "), "{text}");
-    assert_eq!(finding::<MAKES_MONEY>(), text);
+fn money_creation_is_detected_reproducibly() {
+    let message = violation_message::<CREATES_MONEY>();
+    assert!(message.starts_with("seed 1, at ") && message.contains(": the sum is "), "{message}");
+    assert_eq!(violation_message::<CREATES_MONEY>(), message);
 }
 
 #[test]
-fn a_snapshot_that_loses_a_field_is_found() {
-    let text = finding::<SNAPSHOT_LOSES_FEES>();
-    assert!(text.contains("the invariant fails after entry"), "{text}");
+fn field_missing_from_snapshot_is_detected() {
+    let message = violation_message::<SNAPSHOT_LOSES_FEES>();
+    assert!(message.contains("the invariant fails after entry"), "{message}");
 }
 
 #[test]
-fn a_machine_that_is_not_deterministic_is_found() {
-    let text = finding::<NOT_DETERMINISTIC>();
-    assert!(text.contains("the states at entry"), "{text}");
+fn nondeterministic_state_machine_is_detected() {
+    let message = violation_message::<NONDETERMINISTIC>();
+    assert!(message.contains("the states at entry"), "{message}");
 }
 
 #[test]
-fn a_panic_in_the_machine_or_the_invariant_is_found() {
-    let text = finding::<PANICS>();
-    assert!(text.contains("one account"), "{text}");
-    let failure = simulate(1, workload, |_: &Ledger| panic!("no sum")).unwrap_err();
-    assert!(failure.finding.text.contains("no sum"), "{failure}");
+fn panic_in_state_machine_or_invariant_is_reported() {
+    let message = violation_message::<PANICS>();
+    assert!(message.contains("one account"), "{message}");
+    let error = simulate(1, random_request, |_: &Ledger| panic!("no sum")).unwrap_err();
+    assert!(error.finding.text.contains("no sum"), "{error}");
 }
 
 #[test]
-fn a_reply_or_an_answer_that_depends_on_what_no_snapshot_has_is_found() {
-    let text = finding::<REPLIES_FROM_A_CACHE>();
-    assert!(text.contains("the reply to the command in entry"), "{text}");
-    let text = finding::<ANSWERS_FROM_A_CACHE>();
-    assert!(text.contains("the answer to a query after entry"), "{text}");
+fn response_that_depends_on_volatile_state_is_detected() {
+    let message = violation_message::<REPLY_USES_VOLATILE_STATE>();
+    assert!(message.contains("the reply to the command in entry"), "{message}");
+    let message = violation_message::<QUERY_USES_VOLATILE_STATE>();
+    assert!(message.contains("the answer to a query after entry"), "{message}");
 }
 
 #[test]
-fn a_request_that_the_machine_cannot_decode_is_found() {
-    let bytes = || b"no CBOR".to_vec();
-    for (request, what) in
-        [(Request::Command(bytes()), "command"), (Request::Query(bytes()), "query")]
+fn undecodable_request_is_reported() {
+    let invalid_cbor = || b"no CBOR".to_vec();
+    for (request, kind) in
+        [(Request::Command(invalid_cbor()), "command"), (Request::Query(invalid_cbor()), "query")]
     {
-        let failure = simulate(1, move |_| request.clone(), sum_holds).unwrap_err();
-        assert!(failure.finding.text.contains(&format!("an invalid {what}")), "{failure}");
+        let error = simulate(1, move |_| request.clone(), check_total_balance).unwrap_err();
+        assert!(error.finding.text.contains(&format!("an invalid {kind}")), "{error}");
     }
 }

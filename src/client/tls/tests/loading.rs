@@ -4,138 +4,168 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::tls::files::{certificates, revocation_lists};
+use crate::tls::files::{read_certificates, read_revocation_lists};
 
-/// Loads the files after `spoil` has changed something, and returns the error.
-fn error(spoil: impl FnOnce(&Path, &Authority)) -> String {
-    let (directory, authority) = (TempDir::new().unwrap(), Authority::new("CA"));
-    let files = files(directory.path(), &authority, Some(&authority.issue(ONE, 1)));
-    spoil(directory.path(), &authority);
+/// Loads the files after `corrupt` has changed something, and returns the error.
+fn load_error(corrupt: impl FnOnce(&Path, &TestCa)) -> String {
+    let (directory, authority) = (TempDir::new().unwrap(), TestCa::new("CA"));
+    let files =
+        write_tls_files(directory.path(), &authority, Some(&authority.issue(NODE1_NAME, 1)));
+    corrupt(directory.path(), &authority);
     let error = Credentials::load(&files).unwrap_err().to_string();
-    let shown = directory.path().display().to_string();
-    assert!(error.starts_with(&shown), "{error}");
-    error.replace(&format!("{shown}/"), "")
+    let dir_prefix = directory.path().display().to_string();
+    assert!(error.starts_with(&dir_prefix), "{error}");
+    error.replace(&format!("{dir_prefix}/"), "")
 }
 
 #[test]
-fn an_error_names_the_file_and_says_what_to_do() {
-    let missing = error(|at, _| fs::remove_file(at.join("own.pem")).unwrap());
+fn load_error_names_the_file_and_the_fix() {
+    let missing = load_error(|dir, _| fs::remove_file(dir.join("own.pem")).unwrap());
     assert!(missing.starts_with("own.pem: can't be read: No such file"), "{missing}");
-    let empty = error(|at, _| write(&at.join("ca.pem"), ""));
+    let empty = load_error(|dir, _| write_private_file(&dir.join("ca.pem"), ""));
     assert_eq!(empty, "ca.pem: there is no certificate in it: it must be a PEM file");
-    let cut = error(|at, authority| write(&at.join("ca.pem"), &authority.pem()[..200]));
-    assert_eq!(cut, "ca.pem: isn't a PEM file: its end is missing");
-    let no_key = error(|at, authority| write(&at.join("own.key"), &authority.pem()));
+    let truncated = load_error(|dir, authority| {
+        write_private_file(&dir.join("ca.pem"), &authority.pem()[..200])
+    });
+    assert_eq!(truncated, "ca.pem: isn't a PEM file: its end is missing");
+    let no_key =
+        load_error(|dir, authority| write_private_file(&dir.join("own.key"), &authority.pem()));
     assert!(no_key.starts_with("own.key: there is no private key in it"), "{no_key}");
-    let other_key = error(|at, authority| write(&at.join("own.key"), &authority.issue(ONE, 2).key));
+    let other_key = load_error(|dir, authority| {
+        write_private_file(&dir.join("own.key"), &authority.issue(NODE1_NAME, 2).key)
+    });
     assert_eq!(other_key, "own.key: isn't the key of the certificate in own.pem");
-    let other_ca = error(|at, _| write(&at.join("ca.pem"), &Authority::new("CA").pem()));
+    let other_ca =
+        load_error(|dir, _| write_private_file(&dir.join("ca.pem"), &TestCa::new("CA").pem()));
     assert!(other_ca.starts_with("own.pem: its certificate comes from none"), "{other_ca}");
-    let revoked = error(|at, authority| write(&at.join("revoked.pem"), &authority.revoke(&[1])));
+    let revoked = load_error(|dir, authority| {
+        write_private_file(&dir.join("revoked.pem"), &authority.revocation_list(&[1]))
+    });
     assert_eq!(revoked, "own.pem: its certificate was revoked: issue another one");
-    let other_list = |at: &Path, lists: &[String]| write(&at.join("revoked.pem"), &lists.concat());
-    let foreign = error(|at, _| other_list(at, &[Authority::new("CA").revoke(&[7])]));
-    assert!(foreign.starts_with("revoked.pem: the revocation list isn't valid for"), "{foreign}");
-    let doubled =
-        error(|at, authority| other_list(at, &[authority.revoke(&[7]), authority.revoke(&[1])]));
+    let write_crls =
+        |dir: &Path, crls: &[String]| write_private_file(&dir.join("revoked.pem"), &crls.concat());
+    let foreign_crl =
+        load_error(|dir, _| write_crls(dir, &[TestCa::new("CA").revocation_list(&[7])]));
     assert!(
-        doubled.starts_with("revoked.pem: has two revocation lists of the same CA"),
-        "{doubled}"
+        foreign_crl.starts_with("revoked.pem: the revocation list isn't valid for"),
+        "{foreign_crl}"
     );
-    let no_ca = error(|at, authority| {
-        let node = authority.issue(ONE, 2).certificate;
-        write(&at.join("ca.pem"), &format!("{}{node}", authority.pem()));
+    let duplicate_crl = load_error(|dir, authority| {
+        write_crls(dir, &[authority.revocation_list(&[7]), authority.revocation_list(&[1])])
+    });
+    assert!(
+        duplicate_crl.starts_with("revoked.pem: has two revocation lists of the same CA"),
+        "{duplicate_crl}"
+    );
+    let no_ca = load_error(|dir, authority| {
+        let node = authority.issue(NODE1_NAME, 2).certificate;
+        write_private_file(&dir.join("ca.pem"), &format!("{}{node}", authority.pem()));
     });
     assert!(no_ca.starts_with("ca.pem: a certificate in it isn't a CA certificate"), "{no_ca}");
-    let for_clients = error(|at, authority| authority.issue_for_clients(ONE, 2).write(at, "own"));
-    assert!(for_clients.starts_with("own.pem: its certificate isn't for this"), "{for_clients}");
-    let no_list = error(|at, authority| write(&at.join("revoked.pem"), &authority.pem()));
-    assert!(no_list.starts_with("revoked.pem: there is no revocation list"), "{no_list}");
+    let client_only =
+        load_error(|dir, authority| authority.issue_client_only(NODE1_NAME, 2).write(dir, "own"));
+    assert!(client_only.starts_with("own.pem: its certificate isn't for this"), "{client_only}");
+    let no_crl =
+        load_error(|dir, authority| write_private_file(&dir.join("revoked.pem"), &authority.pem()));
+    assert!(no_crl.starts_with("revoked.pem: there is no revocation list"), "{no_crl}");
 }
 
 #[test]
-fn the_end_of_a_certificate_hides_no_other_mistake() {
-    let ended = std::time::SystemTime::now() - super::certificates::DAY;
-    let foreign =
-        error(|at, _| Authority::new("other").issue_until(ONE, 1, ended).write(at, "own"));
-    assert!(foreign.starts_with("own.pem: its certificate comes from none"), "{foreign}");
+fn expired_certificate_does_not_hide_other_errors() {
+    let expired_at = std::time::SystemTime::now() - super::certificates::DAY;
+    let message = load_error(|dir, _| {
+        TestCa::new("other").issue_until(NODE1_NAME, 1, expired_at).write(dir, "own")
+    });
+    assert!(message.starts_with("own.pem: its certificate comes from none"), "{message}");
 }
 
 #[test]
-fn files_may_begin_with_a_byte_order_mark() {
-    let (directory, authority) = (TempDir::new().unwrap(), Authority::new("CA"));
-    let files = files(directory.path(), &authority, Some(&authority.issue(ONE, 1)));
-    write(&directory.path().join("revoked.pem"), &authority.revoke(&[7]));
+fn files_may_start_with_a_byte_order_mark() {
+    let (directory, authority) = (TempDir::new().unwrap(), TestCa::new("CA"));
+    let files =
+        write_tls_files(directory.path(), &authority, Some(&authority.issue(NODE1_NAME, 1)));
+    write_private_file(&directory.path().join("revoked.pem"), &authority.revocation_list(&[7]));
     for name in ["ca.pem", "own.pem", "own.key", "revoked.pem"] {
         let path = directory.path().join(name);
-        write(&path, &format!("\u{feff}{}", fs::read_to_string(&path).unwrap()));
+        write_private_file(&path, &format!("\u{feff}{}", fs::read_to_string(&path).unwrap()));
     }
     Credentials::load(&files).unwrap();
 }
 
 #[test]
-fn nothing_of_joined_files_is_skipped() {
+fn concatenated_pem_files_are_read_completely() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("joined.pem");
-    let [first, second] = ["A", "B"].map(Authority::new);
-    for (mark, end) in [("", "\n"), ("\u{feff}", "\n"), ("", ""), ("\u{feff}", "")] {
+    let [first, second] = ["A", "B"].map(TestCa::new);
+    for (bom, line_ending) in [("", "\n"), ("\u{feff}", "\n"), ("", ""), ("\u{feff}", "")] {
         let join = |parts: [String; 2]| {
-            write(&path, &parts.map(|part| format!("{mark}{}{end}", part.trim_end())).concat());
+            write_private_file(
+                &path,
+                &parts.map(|part| format!("{bom}{}{line_ending}", part.trim_end())).concat(),
+            );
         };
         join([first.pem(), second.pem()]);
-        assert_eq!(certificates(&path).unwrap().len(), 2, "{mark:?} {end:?}");
-        join([first.revoke(&[7]), second.revoke(&[7])]);
-        assert_eq!(revocation_lists(&path).unwrap().unwrap().len(), 2, "{mark:?} {end:?}");
+        assert_eq!(read_certificates(&path).unwrap().len(), 2, "{bom:?} {line_ending:?}");
+        join([first.revocation_list(&[7]), second.revocation_list(&[7])]);
+        assert_eq!(
+            read_revocation_lists(&path).unwrap().unwrap().len(),
+            2,
+            "{bom:?} {line_ending:?}"
+        );
     }
 }
 
 #[test]
-fn a_key_that_others_may_read_is_refused() {
-    let open = |mode| {
-        error(|at, _| {
-            fs::set_permissions(at.join("own.key"), Permissions::from_mode(mode)).unwrap();
+fn key_readable_by_others_is_rejected() {
+    let error_for_mode = |mode| {
+        load_error(|dir, _| {
+            fs::set_permissions(dir.join("own.key"), Permissions::from_mode(mode)).unwrap();
         })
     };
     for mode in [0o604, 0o644, 0o660] {
-        let text = open(mode);
+        let text = error_for_mode(mode);
         assert!(text.contains("others may read this private key"), "{text}");
         assert!(text.contains("run `chmod 6"), "{text}");
     }
 }
 
 #[test]
-fn a_list_that_raft_ini_names_must_exist() {
-    let (directory, authority) = (TempDir::new().unwrap(), Authority::new("CA"));
-    let files = files(directory.path(), &authority, None);
+fn configured_revocation_list_must_exist() {
+    let (directory, authority) = (TempDir::new().unwrap(), TestCa::new("CA"));
+    let files = write_tls_files(directory.path(), &authority, None);
     Credentials::load(&files).unwrap();
-    let error = Credentials::load(&Files { revoked_may_be_missing: false, ..files }).unwrap_err();
+    let error =
+        Credentials::load(&TlsFiles { revoked_may_be_missing: false, ..files }).unwrap_err();
     assert!(error.to_string().ends_with("revoked.pem: doesn't exist"), "{error}");
 }
 
 #[test]
-fn a_change_of_any_file_changes_the_stamp() {
-    let (directory, authority) = (TempDir::new().unwrap(), Authority::new("CA"));
-    let files = files(directory.path(), &authority, Some(&authority.issue(ONE, 1)));
-    let mut before = files.stamp();
-    assert_eq!(files.stamp(), before);
+fn modifying_any_file_changes_the_timestamps() {
+    let (directory, authority) = (TempDir::new().unwrap(), TestCa::new("CA"));
+    let files =
+        write_tls_files(directory.path(), &authority, Some(&authority.issue(NODE1_NAME, 1)));
+    let mut before = files.timestamps();
+    assert_eq!(files.timestamps(), before);
     for name in ["ca.pem", "own.pem", "own.key", "revoked.pem"] {
-        write(&directory.path().join(name), "new");
-        let after = files.stamp();
+        write_private_file(&directory.path().join(name), "new");
+        let after = files.timestamps();
         assert_ne!(after, before, "{name}");
         before = after;
     }
     fs::set_permissions(directory.path().join("own.key"), Permissions::from_mode(0o400)).unwrap();
-    assert_ne!(files.stamp(), before, "a key that is no longer open to others can be loaded");
+    assert_ne!(files.timestamps(), before, "a key that is no longer open to others can be loaded");
 }
 
 #[test]
-fn nothing_shows_a_key() {
-    let authority = Authority::new("CA");
-    let issued = authority.issue(ONE, 1);
-    let shown = format!("{:?}", credentials(&authority, Some(&issued)));
-    assert!(shown.contains("Node(n1)"), "{shown}");
-    let key = issued.key.lines().nth(1).unwrap();
-    assert!(!shown.contains(&key[..20]) && !shown.to_lowercase().contains("private"), "{shown}");
-    let damaged = error(|at, _| write(&at.join("own.key"), &issued.key.replace("-----END", "")));
-    assert!(!damaged.contains(&key[..20]), "{damaged}");
+fn private_key_never_appears_in_output() {
+    let authority = TestCa::new("CA");
+    let cert = authority.issue(NODE1_NAME, 1);
+    let debug = format!("{:?}", load_credentials(&authority, Some(&cert)));
+    assert!(debug.contains("Node(n1)"), "{debug}");
+    let key = cert.key.lines().nth(1).unwrap();
+    assert!(!debug.contains(&key[..20]) && !debug.to_lowercase().contains("private"), "{debug}");
+    let message = load_error(|dir, _| {
+        write_private_file(&dir.join("own.key"), &cert.key.replace("-----END", ""))
+    });
+    assert!(!message.contains(&key[..20]), "{message}");
 }

@@ -1,6 +1,6 @@
-mod following;
 mod loading;
-mod refusals;
+mod rejections;
+mod reloading;
 mod sessions;
 mod validity;
 
@@ -12,67 +12,72 @@ use raft_model::NodeId;
 use raft_test_support::certificates;
 use tempfile::TempDir;
 
-use self::certificates::{Authority, Issued, write};
+use self::certificates::{CertifiedKeyPem, TestCa, write_private_file};
 use super::*;
 
-const ONE: &str = "node-1.raft.raft.internal";
-const TWO: &str = "node-2.raft.raft.internal";
+const NODE1_NAME: &str = "node-1.raft.raft.internal";
+const NODE2_NAME: &str = "node-2.raft.raft.internal";
 
-/// The credentials of a side that trusts `authority` and identifies itself with `issued`.
-fn credentials(authority: &Authority, issued: Option<&Issued>) -> Credentials {
+/// The credentials of a side that trusts `authority` and identifies itself with `cert`.
+fn load_credentials(authority: &TestCa, cert: Option<&CertifiedKeyPem>) -> Credentials {
     let directory = TempDir::new().unwrap();
-    Credentials::load(&files(directory.path(), authority, issued)).unwrap()
+    Credentials::load(&write_tls_files(directory.path(), authority, cert)).unwrap()
 }
 
 /// The credentials of nodes 1 and 2, whose certificates have these serial numbers, too.
-fn two_nodes(authority: &Authority) -> [Credentials; 2] {
-    [(ONE, 1), (TWO, 2)].map(|(name, id)| credentials(authority, Some(&authority.issue(name, id))))
+fn two_node_credentials(authority: &TestCa) -> [Credentials; 2] {
+    [(NODE1_NAME, 1), (NODE2_NAME, 2)]
+        .map(|(name, id)| load_credentials(authority, Some(&authority.issue(name, id))))
 }
 
-fn files(directory: &Path, authority: &Authority, issued: Option<&Issued>) -> Files {
-    write(&directory.join("ca.pem"), &authority.pem());
-    if let Some(issued) = issued {
-        issued.write(directory, "own");
+fn write_tls_files(
+    directory: &Path,
+    authority: &TestCa,
+    cert: Option<&CertifiedKeyPem>,
+) -> TlsFiles {
+    write_private_file(&directory.join("ca.pem"), &authority.pem());
+    if let Some(cert) = cert {
+        cert.write(directory, "own");
     }
-    Files {
+    TlsFiles {
         ca: directory.join("ca.pem"),
-        own: issued.map(|_| (directory.join("own.pem"), directory.join("own.key"))),
+        own: cert.map(|_| (directory.join("own.pem"), directory.join("own.key"))),
         revoked: Some(directory.join("revoked.pem")),
         revoked_may_be_missing: true,
     }
 }
 
-fn expected(node: u16) -> Expected {
-    Expected::new(Some("raft"), NodeId::new(node)).unwrap()
+fn expected_node(node: u16) -> ExpectedPeer {
+    ExpectedPeer::new(Some("raft"), NodeId::new(node)).unwrap()
 }
 
 /// One direction of a connection. Each read and write moves at most `most` bytes.
 struct Pipe {
     bytes: VecDeque<u8>,
-    most: usize,
+    max_chunk: usize,
     is_closed: bool,
     /// Whether the next write would block.
     is_full: bool,
 }
 
 impl Pipe {
-    fn new(most: usize) -> Pipe {
-        Pipe { bytes: VecDeque::new(), most, is_closed: false, is_full: false }
+    fn new(max_chunk: usize) -> Pipe {
+        Pipe { bytes: VecDeque::new(), max_chunk, is_closed: false, is_full: false }
     }
 
     /// A pipe that ends after these bytes.
-    fn closed(most: usize, bytes: &[u8]) -> Pipe {
-        Pipe { bytes: bytes.to_vec().into(), is_closed: true, ..Pipe::new(most) }
+    fn closed(max_chunk: usize, bytes: &[u8]) -> Pipe {
+        Pipe { bytes: bytes.to_vec().into(), is_closed: true, ..Pipe::new(max_chunk) }
     }
 }
 
 impl Read for Pipe {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.bytes.is_empty() && !self.is_closed {
             return Err(ErrorKind::WouldBlock.into());
         }
-        let most = room.len().min(self.most);
-        self.bytes.read(&mut room[..most])
+        let max_chunk = buf.len().min(self.max_chunk);
+        self.bytes.read(&mut buf[..max_chunk])
     }
 }
 
@@ -82,7 +87,7 @@ impl Write for Pipe {
         if !self.is_full {
             return Err(ErrorKind::WouldBlock.into());
         }
-        let count = bytes.len().min(self.most);
+        let count = bytes.len().min(self.max_chunk);
         self.bytes.write(&bytes[..count])
     }
 
@@ -92,28 +97,28 @@ impl Write for Pipe {
 }
 
 /// One side of a connection: it sends `to_send`, and keeps what it reads.
-struct Side {
-    session: Session,
+struct TestPeer {
+    session: TlsSession,
     to_send: Vec<u8>,
-    read: Vec<u8>,
-    has_ended: bool,
+    received: Vec<u8>,
+    is_eof: bool,
 }
 
-impl Side {
-    fn new(session: Session, to_send: &[u8]) -> Side {
-        Side { session, to_send: to_send.to_vec(), read: Vec::new(), has_ended: false }
+impl TestPeer {
+    fn new(session: TlsSession, to_send: &[u8]) -> TestPeer {
+        TestPeer { session, to_send: to_send.to_vec(), received: Vec::new(), is_eof: false }
     }
 
     /// Reads and writes once, as far as the pipes allow it.
     fn step(&mut self, incoming: &mut Pipe, outgoing: &mut Pipe) -> io::Result<()> {
-        let mut room = [0; 1000];
+        let mut buf = [0; 1000];
         let result = loop {
-            match self.session.read(incoming, &mut room) {
+            match self.session.read(incoming, &mut buf) {
                 Ok(0) => {
-                    self.has_ended = true;
+                    self.is_eof = true;
                     break Ok(());
                 }
-                Ok(count) => self.read.extend(&room[..count]),
+                Ok(count) => self.received.extend(&buf[..count]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break Ok(()),
                 Err(error) => break Err(error),
             }
@@ -130,26 +135,37 @@ impl Side {
 
 /// Runs both sides until neither has anything to do, or one fails. Returns the errors of the caller
 /// and of the called side.
-fn run(caller: &mut Side, called: &mut Side, most: usize) -> [Option<Failure>; 2] {
-    let (mut there, mut back) = (Pipe::new(most), Pipe::new(most));
+fn run_connection(
+    client: &mut TestPeer,
+    server: &mut TestPeer,
+    max_chunk: usize,
+) -> [Option<TlsError>; 2] {
+    let (mut to_server, mut to_client) = (Pipe::new(max_chunk), Pipe::new(max_chunk));
     let mut errors = [None, None];
-    let failure =
-        |error: &io::Error| Failure::of(error).cloned().unwrap_or_else(|| panic!("{error:?}"));
+    let to_tls_error = |error: &io::Error| {
+        TlsError::from_io(error).cloned().unwrap_or_else(|| panic!("{error:?}"))
+    };
     loop {
         if errors[0].is_none() {
-            errors[0] = caller.step(&mut back, &mut there).err().as_ref().map(failure);
+            errors[0] =
+                client.step(&mut to_client, &mut to_server).err().as_ref().map(to_tls_error);
         }
         if errors[1].is_none() {
-            errors[1] = called.step(&mut there, &mut back).err().as_ref().map(failure);
+            errors[1] =
+                server.step(&mut to_server, &mut to_client).err().as_ref().map(to_tls_error);
         }
-        let sides = [(&*caller, &errors[0]), (&*called, &errors[1])];
-        let is_done = sides.into_iter().all(|(side, error)| {
-            error.is_some() || side.to_send.is_empty() && !side.session.wants_write()
+        let peers = [(&*client, &errors[0]), (&*server, &errors[1])];
+        let is_done = peers.into_iter().all(|(peer, error)| {
+            error.is_some() || peer.to_send.is_empty() && !peer.session.wants_write()
         });
-        let is_refused = errors.iter().any(Option::is_some);
-        let is_empty =
-            |pipe: &Pipe, reader: &Option<Failure>| pipe.bytes.is_empty() || reader.is_some();
-        if is_empty(&there, &errors[1]) && is_empty(&back, &errors[0]) && (is_done || is_refused) {
+        let has_failed = errors.iter().any(Option::is_some);
+        let is_drained = |pipe: &Pipe, reader_error: &Option<TlsError>| {
+            pipe.bytes.is_empty() || reader_error.is_some()
+        };
+        if is_drained(&to_server, &errors[1])
+            && is_drained(&to_client, &errors[0])
+            && (is_done || has_failed)
+        {
             return errors;
         }
     }

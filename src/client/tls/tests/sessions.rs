@@ -8,137 +8,140 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn both_sides_learn_who_the_other_is_and_read_what_it_sends() {
-    let [one, two] = two_nodes(&Authority::new("CA"));
-    let (question, answer) = (vec![1; 100_000], vec![2; 300_000]);
-    for most in [1, 7, 1000, usize::MAX] {
-        let mut caller = Side::new(one.call(&expected(2)), &question);
-        let mut called = Side::new(two.accept(), &answer);
-        assert_eq!(run(&mut caller, &mut called, most), [None, None]);
-        assert!(called.read == question && caller.read == answer, "{most}");
-        let peer = |side: &Side| side.session.peer().unwrap().names()[0].holder().clone();
-        let nodes = [2, 1].map(|id| Holder::Node(NodeId::new(id).unwrap()));
-        assert_eq!([peer(&caller), peer(&called)], nodes);
+fn peers_authenticate_each_other_and_exchange_data() {
+    let [node1, node2] = two_node_credentials(&TestCa::new("CA"));
+    let (request, response) = (vec![1; 100_000], vec![2; 300_000]);
+    for max_chunk in [1, 7, 1000, usize::MAX] {
+        let mut client = TestPeer::new(node1.connect(&expected_node(2)), &request);
+        let mut server = TestPeer::new(node2.accept(), &response);
+        assert_eq!(run_connection(&mut client, &mut server, max_chunk), [None, None]);
+        assert!(server.received == request && client.received == response, "{max_chunk}");
+        let peer_subject =
+            |side: &TestPeer| side.session.peer().unwrap().names()[0].subject().clone();
+        let nodes = [2, 1].map(|id| CertificateSubject::Node(NodeId::new(id).unwrap()));
+        assert_eq!([peer_subject(&client), peer_subject(&server)], nodes);
         let cipher = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
-        assert_eq!(caller.session.cipher(), Some(cipher));
+        assert_eq!(client.session.cipher(), Some(cipher));
     }
 }
 
 #[test]
-fn a_stream_over_a_blocking_socket_works_alike() {
+fn stream_works_over_a_blocking_socket() {
     raft_test_support::deadline::start();
-    let [one, two] = two_nodes(&Authority::new("CA"));
+    let [node1, node2] = two_node_credentials(&TestCa::new("CA"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let server = thread::spawn(move || {
-        let mut stream = Stream::new(two.accept(), listener.accept().unwrap().0);
-        let mut question = [0; 8];
-        stream.read_exact(&mut question).unwrap();
-        stream.write_all(&vec![question[0]; 1 << 20]).unwrap();
+        let mut stream = TlsStream::new(node2.accept(), listener.accept().unwrap().0);
+        let mut request = [0; 8];
+        stream.read_exact(&mut request).unwrap();
+        stream.write_all(&vec![request[0]; 1 << 20]).unwrap();
         stream.flush().unwrap();
         stream.peer().unwrap().is_for_node("raft", NodeId::new(1).unwrap())
     });
     let socket = TcpStream::connect(address).unwrap();
-    let mut stream = Stream::new(one.call(&expected(2)), socket);
+    let mut stream = TlsStream::new(node1.connect(&expected_node(2)), socket);
     stream.write_all(&[7; 8]).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    assert!(answer == vec![7; 1 << 20]);
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    assert!(response == vec![7; 1 << 20]);
     assert!(server.join().unwrap());
 }
 
 #[test]
-fn a_client_may_have_no_certificate() {
-    let authority = Authority::new("CA");
-    let node = authority.issue(ONE, 1);
-    let (node, client) = (credentials(&authority, Some(&node)), credentials(&authority, None));
-    let any_node = Expected::new(None, None).unwrap();
-    let mut caller = Side::new(client.call(&any_node), b"hello");
-    let mut called = Side::new(node.accept(), b"");
-    assert_eq!(run(&mut caller, &mut called, 100), [None, None]);
-    assert_eq!((called.read.as_slice(), called.session.peer()), (&b"hello"[..], None));
+fn client_certificate_is_optional() {
+    let authority = TestCa::new("CA");
+    let node = authority.issue(NODE1_NAME, 1);
+    let (node, anonymous) =
+        (load_credentials(&authority, Some(&node)), load_credentials(&authority, None));
+    let any_node = ExpectedPeer::new(None, None).unwrap();
+    let mut client = TestPeer::new(anonymous.connect(&any_node), b"hello");
+    let mut server = TestPeer::new(node.accept(), b"");
+    assert_eq!(run_connection(&mut client, &mut server, 100), [None, None]);
+    assert_eq!((server.received.as_slice(), server.session.peer()), (&b"hello"[..], None));
 }
 
 #[test]
-fn a_plain_peer_is_recognised() {
-    let [one, two] = two_nodes(&Authority::new("CA"));
+fn plaintext_peer_is_detected() {
+    let [node1, node2] = two_node_credentials(&TestCa::new("CA"));
     // A node without TLS closes the connection, or sends a message of its own protocol.
     for bytes in [&b""[..], b"\xf7RAFTPA\n"] {
-        let mut session = one.call(&expected(2));
+        let mut session = node1.connect(&expected_node(2));
         let error = session.read(&mut Pipe::closed(100, bytes), &mut [0; 10]).unwrap_err();
-        assert_eq!(Failure::of(&error), Some(&Failure::NoTls));
+        assert_eq!(TlsError::from_io(&error), Some(&TlsError::NoTls));
     }
-    let error = two.accept().read(&mut Pipe::closed(100, b""), &mut [0; 10]).unwrap_err();
-    assert_eq!(Failure::of(&error), Some(&Failure::Closed));
+    let error = node2.accept().read(&mut Pipe::closed(100, b""), &mut [0; 10]).unwrap_err();
+    assert_eq!(TlsError::from_io(&error), Some(&TlsError::Closed));
 }
 
 #[test]
-fn a_session_is_resumed_and_the_other_side_is_still_known() {
-    let [one, two] = two_nodes(&Authority::new("CA"));
+fn resumed_session_keeps_the_peer_certificate() {
+    let [node1, node2] = two_node_credentials(&TestCa::new("CA"));
     for is_resumed in [false, true] {
-        let mut caller = Side::new(one.call(&expected(2)), b"question");
-        let mut called = Side::new(two.accept(), b"answer");
-        assert_eq!(run(&mut caller, &mut called, usize::MAX), [None, None]);
-        assert_eq!(called.session.is_resumed(), is_resumed);
-        assert!(called.session.peer().unwrap().is_for_node("raft", NodeId::new(1).unwrap()));
+        let mut client = TestPeer::new(node1.connect(&expected_node(2)), b"question");
+        let mut server = TestPeer::new(node2.accept(), b"answer");
+        assert_eq!(run_connection(&mut client, &mut server, usize::MAX), [None, None]);
+        assert_eq!(server.session.is_resumed(), is_resumed);
+        assert!(server.session.peer().unwrap().is_for_node("raft", NodeId::new(1).unwrap()));
     }
     // The ticket is only for the node from which it came.
-    let mut caller = Side::new(one.call(&expected(3)), b"question");
-    let [error, _] = run(&mut caller, &mut Side::new(two.accept(), b""), usize::MAX);
-    assert!(matches!(error, Some(Failure::Refused(_))), "{error:?}");
+    let mut client = TestPeer::new(node1.connect(&expected_node(3)), b"question");
+    let [error, _] =
+        run_connection(&mut client, &mut TestPeer::new(node2.accept(), b""), usize::MAX);
+    assert!(matches!(error, Some(TlsError::Refused(_))), "{error:?}");
 }
 
 /// The bytes of a whole connection in both directions, for damage.
-fn recorded(one: &Credentials, two: &Credentials) -> Vec<u8> {
-    let mut caller = one.call(&expected(2));
-    let mut called = two.accept();
-    let (mut there, mut back) = (Vec::new(), Vec::new());
-    caller.flush(&mut there).unwrap();
+fn record_client_hello(node1: &Credentials, node2: &Credentials) -> Vec<u8> {
+    let mut client = node1.connect(&expected_node(2));
+    let mut server = node2.accept();
+    let (mut to_server, mut to_client) = (Vec::new(), Vec::new());
+    client.flush(&mut to_server).unwrap();
     let mut source = Pipe::new(usize::MAX);
-    source.bytes.extend(&there);
-    let error = called.read(&mut source, &mut [0; 10]).unwrap_err();
+    source.bytes.extend(&to_server);
+    let error = server.read(&mut source, &mut [0; 10]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldBlock);
-    called.flush(&mut back).unwrap();
-    there
+    server.flush(&mut to_client).unwrap();
+    to_server
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn whatever_arrives_ends_in_an_error_and_takes_no_memory(
+    fn arbitrary_input_fails_the_session_permanently(
         bytes in prop::collection::vec(any::<u8>(), 0..600),
-        begins_like_tls in any::<bool>(),
-        cut in 0_usize..2000,
-        change in prop::option::of((any::<prop::sample::Index>(), 1..=255_u8)),
-        most in 1_usize..3000,
+        starts_with_hello in any::<bool>(),
+        truncate_at in 0_usize..2000,
+        mutation in prop::option::of((any::<prop::sample::Index>(), 1..=255_u8)),
+        max_chunk in 1_usize..3000,
     ) {
         static NODES: std::sync::OnceLock<([Credentials; 2], Vec<u8>)> = std::sync::OnceLock::new();
-        let ([_, two], hello) = NODES.get_or_init(|| {
-            let nodes = two_nodes(&Authority::new("CA"));
-            let hello = recorded(&nodes[0], &nodes[1]);
+        let ([_, node2], hello) = NODES.get_or_init(|| {
+            let nodes = two_node_credentials(&TestCa::new("CA"));
+            let hello = record_client_hello(&nodes[0], &nodes[1]);
             (nodes, hello)
         });
-        let mut stream = if begins_like_tls { hello.clone() } else { Vec::new() };
-        if let Some((at, by)) = change && !stream.is_empty() {
-            let at = at.index(stream.len());
-            stream[at] ^= by;
+        let mut stream = if starts_with_hello { hello.clone() } else { Vec::new() };
+        if let Some((offset, mask)) = mutation && !stream.is_empty() {
+            let offset = offset.index(stream.len());
+            stream[offset] ^= mask;
         }
-        stream.truncate(cut);
+        stream.truncate(truncate_at);
         stream.extend(&bytes);
-        let mut source = Pipe::closed(most, &stream);
-        let mut session = two.accept();
+        let mut source = Pipe::closed(max_chunk, &stream);
+        let mut session = node2.accept();
         let error = session.read(&mut source, &mut [0; 100]).unwrap_err();
-        prop_assert!(Failure::of(&error).is_some(), "{error}");
-        let again = session.read(&mut source, &mut [0; 100]);
-        prop_assert!(again.is_err());
+        prop_assert!(TlsError::from_io(&error).is_some(), "{error}");
+        let second_read = session.read(&mut source, &mut [0; 100]);
+        prop_assert!(second_read.is_err());
     }
 }
 
 #[test]
-fn a_peer_that_never_completes_the_handshake_costs_no_more_than_one_message() {
-    let [_, two] = two_nodes(&Authority::new("CA"));
-    let mut session = two.accept();
+fn endless_handshake_message_is_rejected() {
+    let [_, node2] = two_node_credentials(&TestCa::new("CA"));
+    let mut session = node2.accept();
     // The longest message of a handshake, and then records that only go on with it.
     let mut source = Pipe::new(usize::MAX);
     let mut record = vec![0x16, 3, 1, 0x40, 0];
@@ -152,43 +155,43 @@ fn a_peer_that_never_completes_the_handshake_costs_no_more_than_one_message() {
         }
         record[5..9].copy_from_slice(&[0; 4]);
     };
-    assert!(matches!(Failure::of(&error), Some(Failure::Broken(_))), "{error}");
+    assert!(matches!(TlsError::from_io(&error), Some(TlsError::Broken(_))), "{error}");
 }
 
 #[test]
-fn records_without_data_keep_no_reader_busy() {
-    let [one, two] = two_nodes(&Authority::new("CA"));
-    for (allowed, is_too_much) in [(50_000, false), (5000, true)] {
-        let mut caller = Side::new(one.call(&expected(2)), b"");
-        caller.session.allow_empty_bytes(allowed);
-        let mut called = Side::new(two.with_tickets(20).accept(), b"");
-        let [error, _] = run(&mut caller, &mut called, usize::MAX);
-        let is_about_data = |error| error == "the other side sends TLS records without data";
-        let is_refused = matches!(&error, Some(Failure::Broken(text)) if is_about_data(text));
-        assert_eq!(is_refused, is_too_much, "{error:?}");
+fn records_without_application_data_are_limited() {
+    let [node1, node2] = two_node_credentials(&TestCa::new("CA"));
+    for (budget, exceeds_budget) in [(50_000, false), (5000, true)] {
+        let mut client = TestPeer::new(node1.connect(&expected_node(2)), b"");
+        client.session.set_overhead_budget(budget);
+        let mut server = TestPeer::new(node2.with_tickets(20).accept(), b"");
+        let [error, _] = run_connection(&mut client, &mut server, usize::MAX);
+        let is_overhead_error = |error| error == "the other side sends TLS records without data";
+        let is_rejected = matches!(&error, Some(TlsError::Broken(text)) if is_overhead_error(text));
+        assert_eq!(is_rejected, exceeds_budget, "{error:?}");
     }
 }
 
 #[test]
-fn a_stream_reads_although_the_socket_takes_no_more() {
+fn stream_reads_while_writes_are_blocked() {
     raft_test_support::deadline::start();
-    let [one, two] = two_nodes(&Authority::new("CA"));
+    let [node1, node2] = two_node_credentials(&TestCa::new("CA"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let accepted = listener.accept().unwrap().0;
-    let mut caller = Stream::new(one.call(&expected(2)), socket);
-    let called = thread::spawn(move || {
-        let mut stream = Stream::new(two.accept(), accepted);
+    let server_socket = listener.accept().unwrap().0;
+    let mut client = TlsStream::new(node1.connect(&expected_node(2)), socket);
+    let server = thread::spawn(move || {
+        let mut stream = TlsStream::new(node2.accept(), server_socket);
         stream.write_all(b"answer").unwrap();
         stream
     });
-    caller.establish().unwrap();
+    client.complete_handshake().unwrap();
     // The other side reads nothing of this.
-    let mut called = called.join().unwrap();
-    caller.socket().set_nonblocking(true).unwrap();
-    while caller.write(&[0; 100_000]).is_ok() {}
-    let mut answer = [0; 6];
-    assert_eq!(caller.read(&mut answer).unwrap(), 6);
-    assert_eq!(&answer, b"answer");
-    called.flush().unwrap();
+    let mut server = server.join().unwrap();
+    client.socket().set_nonblocking(true).unwrap();
+    while client.write(&[0; 100_000]).is_ok() {}
+    let mut response = [0; 6];
+    assert_eq!(client.read(&mut response).unwrap(), 6);
+    assert_eq!(&response, b"answer");
+    server.flush().unwrap();
 }

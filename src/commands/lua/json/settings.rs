@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use mlua::{Error, IntoLua, Lua, MultiValue, Result, Table, Value};
 
-use crate::lua::limits::MAX_JSON_NESTING;
-use crate::redis::quoted;
+use crate::lua::limits::MAX_JSON_DEPTH;
+use crate::redis::quote_arg;
 
 /// The most digits of a number. Lua writes as many.
 pub(super) const MAX_PRECISION: usize = 14;
@@ -16,24 +16,24 @@ pub(super) const MAX_PRECISION: usize = 14;
 const MAX_INT: usize = i32::MAX as usize;
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::lua) struct Settings {
+pub(in crate::lua) struct JsonSettings {
     /// Whether an array with too many holes becomes an object, and not an error.
-    pub(super) converts_sparse: Switch,
+    pub(super) sparse_convert: Switch,
     /// An array is too sparse if its highest index exceeds this ratio times its number of values. 0 turns the
     /// check off, as in `cjson`.
     pub(super) sparse_ratio: usize,
     /// An array of at most this length is never too sparse.
     pub(super) sparse_safe: usize,
-    pub(super) encode_depth: usize,
-    pub(super) decode_depth: usize,
+    pub(super) encode_max_depth: usize,
+    pub(super) decode_max_depth: usize,
     pub(super) precision: usize,
     /// Scripts can set and read this for compatibility, but it has no effect.
-    keeps_buffer: Switch,
+    keep_buffer: Switch,
     /// Whether numbers that JSON doesn't have, such as NaN, are written.
-    pub(super) encodes_invalid: Switch,
-    pub(super) decodes_invalid: Switch,
+    pub(super) encode_invalid_numbers: Switch,
+    pub(super) decode_invalid_numbers: Switch,
     /// Whether arrays get a metatable by which an empty one is encoded as `[]` again.
-    pub(super) marks_arrays: Switch,
+    pub(super) mark_arrays: Switch,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,72 +44,88 @@ pub(super) enum Switch {
     Null,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
-            converts_sparse: Switch::Off,
+impl Default for JsonSettings {
+    fn default() -> JsonSettings {
+        JsonSettings {
+            sparse_convert: Switch::Off,
             sparse_ratio: 2,
             sparse_safe: 10,
-            encode_depth: MAX_JSON_NESTING,
-            decode_depth: MAX_JSON_NESTING,
+            encode_max_depth: MAX_JSON_DEPTH,
+            decode_max_depth: MAX_JSON_DEPTH,
             precision: MAX_PRECISION,
-            keeps_buffer: Switch::On,
-            encodes_invalid: Switch::Off,
-            decodes_invalid: Switch::On,
-            marks_arrays: Switch::Off,
+            keep_buffer: Switch::On,
+            encode_invalid_numbers: Switch::Off,
+            decode_invalid_numbers: Switch::On,
+            mark_arrays: Switch::Off,
         }
     }
 }
 
 /// What an argument of a function sets.
-enum Field {
-    Switch(fn(&mut Settings) -> &mut Switch),
-    SwitchOrNull(fn(&mut Settings) -> &mut Switch),
-    Number(fn(&mut Settings) -> &mut usize, RangeInclusive<usize>),
+enum SettingField {
+    Switch(fn(&mut JsonSettings) -> &mut Switch),
+    SwitchOrNull(fn(&mut JsonSettings) -> &mut Switch),
+    Number(fn(&mut JsonSettings) -> &mut usize, RangeInclusive<usize>),
 }
 
 /// The name of each function, and what its arguments set.
-const FUNCTIONS: [(&str, &[Field]); 8] = [
+const FUNCTIONS: [(&str, &[SettingField]); 8] = [
     (
         "encode_sparse_array",
         &[
-            Field::Switch(|settings| &mut settings.converts_sparse),
-            Field::Number(|settings| &mut settings.sparse_ratio, 0..=MAX_INT),
-            Field::Number(|settings| &mut settings.sparse_safe, 0..=MAX_INT),
+            SettingField::Switch(|settings| &mut settings.sparse_convert),
+            SettingField::Number(|settings| &mut settings.sparse_ratio, 0..=MAX_INT),
+            SettingField::Number(|settings| &mut settings.sparse_safe, 0..=MAX_INT),
         ],
     ),
-    ("encode_max_depth", &[Field::Number(|settings| &mut settings.encode_depth, 1..=MAX_INT)]),
-    ("decode_max_depth", &[Field::Number(|settings| &mut settings.decode_depth, 1..=MAX_INT)]),
+    (
+        "encode_max_depth",
+        &[SettingField::Number(|settings| &mut settings.encode_max_depth, 1..=MAX_INT)],
+    ),
+    (
+        "decode_max_depth",
+        &[SettingField::Number(|settings| &mut settings.decode_max_depth, 1..=MAX_INT)],
+    ),
     (
         "encode_number_precision",
-        &[Field::Number(|settings| &mut settings.precision, 1..=MAX_PRECISION)],
+        &[SettingField::Number(|settings| &mut settings.precision, 1..=MAX_PRECISION)],
     ),
-    ("encode_keep_buffer", &[Field::Switch(|settings| &mut settings.keeps_buffer)]),
-    ("encode_invalid_numbers", &[Field::SwitchOrNull(|settings| &mut settings.encodes_invalid)]),
-    ("decode_invalid_numbers", &[Field::Switch(|settings| &mut settings.decodes_invalid)]),
-    ("decode_array_with_array_mt", &[Field::Switch(|settings| &mut settings.marks_arrays)]),
+    ("encode_keep_buffer", &[SettingField::Switch(|settings| &mut settings.keep_buffer)]),
+    (
+        "encode_invalid_numbers",
+        &[SettingField::SwitchOrNull(|settings| &mut settings.encode_invalid_numbers)],
+    ),
+    (
+        "decode_invalid_numbers",
+        &[SettingField::Switch(|settings| &mut settings.decode_invalid_numbers)],
+    ),
+    ("decode_array_with_array_mt", &[SettingField::Switch(|settings| &mut settings.mark_arrays)]),
 ];
 
-pub(super) fn add_to(library: &Table, lua: &Lua, settings: &Rc<Cell<Settings>>) -> Result<()> {
+pub(super) fn register_functions(
+    library: &Table,
+    lua: &Lua,
+    settings: &Rc<Cell<JsonSettings>>,
+) -> Result<()> {
     for (name, fields) in FUNCTIONS {
-        let shared = Rc::clone(settings);
+        let shared_settings = Rc::clone(settings);
         let function = move |lua: &Lua, arguments: MultiValue| {
-            let bad = |at: usize, problem: &str| {
-                Error::runtime(format_args!("bad argument #{} to '{name}' ({problem})", at + 1))
+            let bad_argument = |index: usize, reason: &str| {
+                Error::runtime(format_args!("bad argument #{} to '{name}' ({reason})", index + 1))
             };
             if arguments.len() > fields.len() {
-                return Err(bad(fields.len(), "found too many arguments"));
+                return Err(bad_argument(fields.len(), "found too many arguments"));
             }
             // A bad argument leaves all settings as they were.
-            let mut settings = shared.get();
+            let mut settings = shared_settings.get();
             let mut results = MultiValue::new();
-            for (at, field) in fields.iter().enumerate() {
-                if let Some(value) = arguments.get(at).filter(|value| !value.is_nil()) {
-                    field.set(lua, &mut settings, value, |problem| bad(at, problem))?;
+            for (index, field) in fields.iter().enumerate() {
+                if let Some(value) = arguments.get(index).filter(|value| !value.is_nil()) {
+                    field.set(lua, &mut settings, value, |reason| bad_argument(index, reason))?;
                 }
                 results.push_back(field.get(lua, &mut settings)?);
             }
-            shared.set(settings);
+            shared_settings.set(settings);
             Ok(results)
         };
         library.set(name, lua.create_function(function)?)?;
@@ -117,46 +133,59 @@ pub(super) fn add_to(library: &Table, lua: &Lua, settings: &Rc<Cell<Settings>>) 
     Ok(())
 }
 
-impl Field {
-    fn get(&self, lua: &Lua, settings: &mut Settings) -> Result<Value> {
+impl SettingField {
+    fn get(&self, lua: &Lua, settings: &mut JsonSettings) -> Result<Value> {
         match self {
-            Field::Number(field, _) => field(settings).into_lua(lua),
-            Field::Switch(field) | Field::SwitchOrNull(field) => match *field(settings) {
-                Switch::Null => "null".into_lua(lua),
-                switch => Ok(Value::Boolean(switch == Switch::On)),
-            },
+            SettingField::Number(field, _) => field(settings).into_lua(lua),
+            SettingField::Switch(field) | SettingField::SwitchOrNull(field) => {
+                match *field(settings) {
+                    Switch::Null => "null".into_lua(lua),
+                    switch => Ok(Value::Boolean(switch == Switch::On)),
+                }
+            }
         }
     }
 
     fn set(
         &self,
         lua: &Lua,
-        settings: &mut Settings,
+        settings: &mut JsonSettings,
         value: &Value,
-        bad: impl Fn(&str) -> Error,
+        bad_argument: impl Fn(&str) -> Error,
     ) -> Result<()> {
-        let expected = |kind| bad(&format!("{kind} expected, got {}", value.type_name()));
+        let type_error =
+            |kind| bad_argument(&format!("{kind} expected, got {}", value.type_name()));
         match (self, value) {
-            (Field::Number(field, range), _) => {
-                let number = lua.coerce_number(value.clone())?.ok_or_else(|| expected("number"))?;
+            (SettingField::Number(field, range), _) => {
+                let number =
+                    lua.coerce_number(value.clone())?.ok_or_else(|| type_error("number"))?;
                 match usize::try_from(number as i64) {
                     Ok(number) if range.contains(&number) => *field(settings) = number,
                     _ => {
                         let between = format!("between {} and {}", range.start(), range.end());
-                        return Err(bad(&format!("expected integer {between}")));
+                        return Err(bad_argument(&format!("expected integer {between}")));
                     }
                 }
             }
-            (Field::Switch(field) | Field::SwitchOrNull(field), Value::Boolean(is_on)) => {
+            (
+                SettingField::Switch(field) | SettingField::SwitchOrNull(field),
+                Value::Boolean(is_on),
+            ) => {
                 *field(settings) = if *is_on { Switch::On } else { Switch::Off };
             }
-            (Field::Switch(field) | Field::SwitchOrNull(field), _) => {
-                let word = lua.coerce_string(value.clone())?.ok_or_else(|| expected("string"))?;
-                *field(settings) = match &word.as_bytes()[..] {
+            (SettingField::Switch(field) | SettingField::SwitchOrNull(field), _) => {
+                let option =
+                    lua.coerce_string(value.clone())?.ok_or_else(|| type_error("string"))?;
+                *field(settings) = match &option.as_bytes()[..] {
                     b"off" => Switch::Off,
                     b"on" => Switch::On,
-                    b"null" if matches!(self, Field::SwitchOrNull(_)) => Switch::Null,
-                    word => return Err(bad(&format!("invalid option '{}'", quoted(word)))),
+                    b"null" if matches!(self, SettingField::SwitchOrNull(_)) => Switch::Null,
+                    option => {
+                        return Err(bad_argument(&format!(
+                            "invalid option '{}'",
+                            quote_arg(option)
+                        )));
+                    }
                 };
             }
         }

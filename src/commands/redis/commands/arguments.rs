@@ -5,76 +5,76 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Words, integer};
+use crate::redis::error::{CommandError, Result};
+use crate::redis::{ArgError, Args, parse_integer};
 
 /// Redis keeps a timeout in an `i64` of milliseconds, so it must be below about 2^63.
-const MAX_TIMEOUT_MILLISECONDS: f64 = 9e18;
+const MAX_TIMEOUT_MS: f64 = 9e18;
 
 /// Consumes the next word if it is this option, and at least one word follows it.
-pub(super) fn takes_with_value(words: &mut Words<'_>, option: &str) -> bool {
-    takes_with_values(words, option, 1)
+pub(super) fn consume_option_with_value(args: &mut Args<'_>, option: &str) -> bool {
+    consume_option_with_values(args, option, 1)
 }
 
-/// Consumes the next word if it is this option, and at least `values` words follow it.
-pub(super) fn takes_with_values(words: &mut Words<'_>, option: &str, values: usize) -> bool {
-    words.len() > values && words.takes(option)
+/// Consumes the next word if it is this option, and at least `arity` words follow it.
+pub(super) fn consume_option_with_values(args: &mut Args<'_>, option: &str, arity: usize) -> bool {
+    args.len() > arity && args.consume_option(option)
 }
 
 /// Fails with a syntax error if any word is left.
-pub(super) fn expect_end(words: &Words<'_>) -> Result<()> {
-    if words.is_empty() { Ok(()) } else { Err(Mistake::Syntax.into()) }
+pub(super) fn expect_end(args: &Args<'_>) -> Result<()> {
+    if args.is_empty() { Ok(()) } else { Err(ArgError::Syntax.into()) }
 }
 
 /// Reads the next `count` words as keys.
-pub(super) fn read_keys(words: &mut Words<'_>, count: usize) -> Result<Vec<Bytes>> {
-    (0..count).map(|_| Ok(words.key()?)).collect()
+pub(super) fn read_keys(args: &mut Args<'_>, count: usize) -> Result<Vec<Bytes>> {
+    (0..count).map(|_| Ok(args.next_key()?)).collect()
 }
 
-/// Reads an integer. Any other word fails with the text `error`.
-pub(super) fn read_integer_or(words: &mut Words<'_>, error: &'static str) -> Result<i64> {
-    let word = words.next()?;
-    integer(&word).ok_or_else(|| Mistake::Other(error).into())
+/// Reads an integer. Any other word fails with the text `error_message`.
+pub(super) fn read_integer_or(args: &mut Args<'_>, error_message: &'static str) -> Result<i64> {
+    let arg = args.next()?;
+    parse_integer(&arg).ok_or_else(|| ArgError::Other(error_message).into())
 }
 
-/// Reads an integer that is at least `min`. Any other word fails with the text `error`.
-pub(super) fn read_at_least(
-    words: &mut Words<'_>,
+/// Reads an integer that is at least `min`. Any other word fails with the text `error_message`.
+pub(super) fn read_integer_at_least(
+    args: &mut Args<'_>,
     min: usize,
-    error: &'static str,
+    error_message: &'static str,
 ) -> Result<usize> {
-    let number = read_integer_or(words, error)?;
+    let number = read_integer_or(args, error_message)?;
     match usize::try_from(number) {
         Ok(number) if number >= min => Ok(number),
-        _ => Err(Mistake::Other(error).into()),
+        _ => Err(ArgError::Other(error_message).into()),
     }
 }
 
 /// Reads the optional count of `LPOP`, `SPOP`, `ZPOPMIN` and the like.
-pub(super) fn read_pop_count(words: &mut Words<'_>) -> Result<Option<usize>> {
-    if words.is_empty() {
+pub(super) fn read_pop_count(args: &mut Args<'_>) -> Result<Option<usize>> {
+    if args.is_empty() {
         return Ok(None);
     }
-    read_at_least(words, 0, "value is out of range, must be positive").map(Some)
+    read_integer_at_least(args, 0, "value is out of range, must be positive").map(Some)
 }
 
 /// Reads an integer whose sign is a flag, such as the count of `SRANDMEMBER`. Its magnitude must
 /// fit an `i64`.
-pub(super) fn read_signed_count(words: &mut Words<'_>) -> Result<i64> {
-    let count = words.integer()?;
+pub(super) fn read_signed_count(args: &mut Args<'_>) -> Result<i64> {
+    let count = args.next_integer()?;
     if count == i64::MIN {
         let max = i64::MAX;
-        let text = format_args!("value is out of range, value must between -{max} and {max}");
-        return Err(Stop::error(text));
+        let message = format_args!("value is out of range, value must between -{max} and {max}");
+        return Err(CommandError::generic(message));
     }
     Ok(count)
 }
 
 /// Reads the positive number after the `COUNT` of a scan.
-pub(super) fn read_scan_count(words: &mut Words<'_>) -> Result<usize> {
-    match usize::try_from(words.integer()?) {
+pub(super) fn read_scan_count(args: &mut Args<'_>) -> Result<usize> {
+    match usize::try_from(args.next_integer()?) {
         Ok(count) if count > 0 => Ok(count),
-        _ => Err(Mistake::Syntax.into()),
+        _ => Err(ArgError::Syntax.into()),
     }
 }
 
@@ -87,15 +87,15 @@ pub(super) const fn zero_as_unlimited(limit: usize) -> usize {
 /// negative index counts from the end: -1 is the last element.
 pub(super) fn index_range(first: i64, last: i64, len: usize) -> Range<usize> {
     let len = len as i64;
-    let from_front = |index: i64| if index < 0 { index + len } else { index };
-    let start = from_front(first).clamp(0, len);
-    let end = from_front(last).clamp(-1, len - 1) + 1;
+    let resolve_index = |index: i64| if index < 0 { index + len } else { index };
+    let start = resolve_index(first).clamp(0, len);
+    let end = resolve_index(last).clamp(-1, len - 1) + 1;
     start as usize..end.max(start) as usize
 }
 
 /// Parses a float as Redis does. It accepts `inf`, but neither NaN nor a number that overflows or
 /// underflows.
-pub(in crate::redis) fn double(text: &[u8]) -> Option<f64> {
+pub(in crate::redis) fn parse_double(text: &[u8]) -> Option<f64> {
     let text = str::from_utf8(text).ok()?;
     let number: f64 = text.parse().ok()?;
     // Rust rounds `1e999` to infinity and `1e-999` to 0, where C's `strtod` reports an error.
@@ -106,11 +106,12 @@ pub(in crate::redis) fn double(text: &[u8]) -> Option<f64> {
 }
 
 /// Parses the timeout of a blocking command, in seconds. 0 means for ever, and gives `None`.
-pub(super) fn parse_timeout(word: &[u8]) -> Result<Option<Duration>> {
-    let seconds = double(word).ok_or(Mistake::Other("timeout is not a float or out of range"))?;
+pub(super) fn parse_timeout(arg: &[u8]) -> Result<Option<Duration>> {
+    let seconds =
+        parse_double(arg).ok_or(ArgError::Other("timeout is not a float or out of range"))?;
     match (seconds * 1000.0).ceil() {
-        ..0.0 => Err(Stop::error("timeout is negative")),
-        MAX_TIMEOUT_MILLISECONDS.. => Err(Stop::error("timeout is out of range")),
+        ..0.0 => Err(CommandError::generic("timeout is negative")),
+        MAX_TIMEOUT_MS.. => Err(CommandError::generic("timeout is out of range")),
         0.0 => Ok(None),
         milliseconds => Ok(Some(Duration::from_millis(milliseconds as u64))),
     }

@@ -4,19 +4,19 @@
 
 use std::ops::Range;
 
-use super::arguments::{takes_with_value, takes_with_values};
-use super::bits::{get_bit, modify_bits, parse_offset, parse_scaled_offset, set_bit};
+use super::arguments::{consume_option_with_value, consume_option_with_values};
+use super::bitmaps::{get_bit, modify_bits, parse_offset, parse_scaled_offset, set_bit};
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words, integer};
+use crate::redis::{ArgError, Args, Reply, parse_integer};
 
 /// `BITFIELD key [GET type offset|SET type offset value|INCRBY type offset increment|OVERFLOW
 /// WRAP|SAT|FAIL ...]`
-pub(super) fn bitfield(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let operations = parse_operations(words)?;
-    let Some(bits) = written_bits(&operations) else {
-        return get_all(keyspace, &key, &operations);
+pub(super) fn bitfield(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let operations = parse_operations(args)?;
+    let Some(bits) = written_bit_range(&operations) else {
+        return execute_read_only(keyspace, &key, &operations);
     };
     modify_bits(keyspace, &key, bits, |value| {
         Reply::Array(operations.iter().map(|operation| operation.apply(value)).collect())
@@ -24,51 +24,51 @@ pub(super) fn bitfield(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Re
 }
 
 /// `BITFIELD_RO key [GET type offset ...]`
-pub(super) fn bitfield_ro(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let operations = parse_operations(words)?;
-    if operations.iter().any(Operation::writes) {
-        return Err(Stop::error("BITFIELD_RO only supports the GET subcommand"));
+pub(super) fn bitfield_ro(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let operations = parse_operations(args)?;
+    if operations.iter().any(BitFieldOp::is_write) {
+        return Err(CommandError::generic("BITFIELD_RO only supports the GET subcommand"));
     }
-    get_all(keyspace, &key, &operations)
+    execute_read_only(keyspace, &key, &operations)
 }
 
 /// Runs operations that are all `GET`.
-fn get_all(keyspace: &Keyspace<'_>, key: &[u8], operations: &[Operation]) -> Result {
-    let value = keyspace.string(key)?.unwrap_or_default();
-    let numbers = operations.iter().map(|operation| Reply::Integer(operation.field.get(value)));
-    Ok(Reply::Array(numbers.collect()))
+fn execute_read_only(keyspace: &Keyspace<'_>, key: &[u8], operations: &[BitFieldOp]) -> Result {
+    let value = keyspace.get_string(key)?.unwrap_or_default();
+    let replies = operations.iter().map(|operation| Reply::Integer(operation.field.get(value)));
+    Ok(Reply::Array(replies.collect()))
 }
 
 /// The smallest range that contains all bits that the operations write; `None` if they only read.
-fn written_bits(operations: &[Operation]) -> Option<Range<usize>> {
+fn written_bit_range(operations: &[BitFieldOp]) -> Option<Range<usize>> {
     operations
         .iter()
-        .filter(|operation| operation.writes())
+        .filter(|operation| operation.is_write())
         .map(|operation| operation.field.bits.clone())
-        .reduce(|hull, bits| hull.start.min(bits.start)..hull.end.max(bits.end))
+        .reduce(|covered, bits| covered.start.min(bits.start)..covered.end.max(bits.end))
 }
 
-fn parse_operations(words: &mut Words<'_>) -> Result<Vec<Operation>> {
+fn parse_operations(args: &mut Args<'_>) -> Result<Vec<BitFieldOp>> {
     let mut operations = Vec::new();
     // `OVERFLOW` applies to the operations that follow it.
-    let mut overflow = Overflow::Wrap;
-    while !words.is_empty() {
-        if takes_with_values(words, "GET", 2) {
-            let field = BitField::parse(words)?;
-            operations.push(Operation { field, action: Action::Get });
-        } else if takes_with_values(words, "SET", 3) {
-            let field = BitField::parse(words)?;
-            let action = Action::Set(words.integer()?, overflow);
-            operations.push(Operation { field, action });
-        } else if takes_with_values(words, "INCRBY", 3) {
-            let field = BitField::parse(words)?;
-            let action = Action::Increment(words.integer()?, overflow);
-            operations.push(Operation { field, action });
-        } else if takes_with_value(words, "OVERFLOW") {
-            overflow = Overflow::parse(words)?;
+    let mut overflow = OverflowPolicy::Wrap;
+    while !args.is_empty() {
+        if consume_option_with_values(args, "GET", 2) {
+            let field = BitField::parse(args)?;
+            operations.push(BitFieldOp { field, action: BitFieldAction::Get });
+        } else if consume_option_with_values(args, "SET", 3) {
+            let field = BitField::parse(args)?;
+            let action = BitFieldAction::Set(args.next_integer()?, overflow);
+            operations.push(BitFieldOp { field, action });
+        } else if consume_option_with_values(args, "INCRBY", 3) {
+            let field = BitField::parse(args)?;
+            let action = BitFieldAction::Increment(args.next_integer()?, overflow);
+            operations.push(BitFieldOp { field, action });
+        } else if consume_option_with_value(args, "OVERFLOW") {
+            overflow = OverflowPolicy::parse(args)?;
         } else {
-            return Err(Mistake::Syntax.into());
+            return Err(ArgError::Syntax.into());
         }
     }
     Ok(operations)
@@ -76,42 +76,42 @@ fn parse_operations(words: &mut Words<'_>) -> Result<Vec<Operation>> {
 
 /// What happens to a number that doesn't fit its field.
 #[derive(Clone, Copy)]
-enum Overflow {
+enum OverflowPolicy {
     Wrap,
     Saturate,
     /// The field stays as it is, and the operation's reply is null.
     Fail,
 }
 
-impl Overflow {
-    fn parse(words: &mut Words<'_>) -> Result<Overflow> {
-        if words.takes("WRAP") {
-            Ok(Overflow::Wrap)
-        } else if words.takes("SAT") {
-            Ok(Overflow::Saturate)
-        } else if words.takes("FAIL") {
-            Ok(Overflow::Fail)
+impl OverflowPolicy {
+    fn parse(args: &mut Args<'_>) -> Result<OverflowPolicy> {
+        if args.consume_option("WRAP") {
+            Ok(OverflowPolicy::Wrap)
+        } else if args.consume_option("SAT") {
+            Ok(OverflowPolicy::Saturate)
+        } else if args.consume_option("FAIL") {
+            Ok(OverflowPolicy::Fail)
         } else {
-            Err(Stop::error("Invalid OVERFLOW type specified"))
+            Err(CommandError::generic("Invalid OVERFLOW type specified"))
         }
     }
 }
 
 #[derive(Clone, Copy)]
-enum Action {
+enum BitFieldAction {
     Get,
-    Set(i64, Overflow),
-    Increment(i64, Overflow),
+    Set(i64, OverflowPolicy),
+    Increment(i64, OverflowPolicy),
 }
 
-struct Operation {
+struct BitFieldOp {
     field: BitField,
-    action: Action,
+    action: BitFieldAction,
 }
 
-impl Operation {
-    const fn writes(&self) -> bool {
-        !matches!(self.action, Action::Get)
+impl BitFieldOp {
+    const fn is_write(&self) -> bool {
+        !matches!(self.action, BitFieldAction::Get)
     }
 
     /// `GET` and `SET` reply with the old number, `INCRBY` with the new one.
@@ -119,14 +119,14 @@ impl Operation {
         let field = &self.field;
         let old = field.get(value);
         let number = match self.action {
-            Action::Get => Some(old),
-            Action::Set(new, overflow) => {
+            BitFieldAction::Get => Some(old),
+            BitFieldAction::Set(new, overflow) => {
                 // For an unsigned field, Redis reinterprets a negative number as a huge one.
                 let new = if field.is_signed() { new.into() } else { new.cast_unsigned().into() };
                 let stored = field.set(value, new, overflow);
                 stored.map(|_| old)
             }
-            Action::Increment(increment, overflow) => {
+            BitFieldAction::Increment(increment, overflow) => {
                 field.set(value, i128::from(old) + i128::from(increment), overflow)
             }
         };
@@ -145,20 +145,21 @@ struct BitField {
 impl BitField {
     /// Parses a type such as `i16` or `u8`, and an offset. The offset `#3` means 3 times the type's
     /// width.
-    fn parse(words: &mut Words<'_>) -> Result<BitField> {
-        let type_name = words.next()?;
-        let sign_and_width = type_name.split_first().map(|(sign, digits)| (*sign, integer(digits)));
+    fn parse(args: &mut Args<'_>) -> Result<BitField> {
+        let type_name = args.next()?;
+        let sign_and_width =
+            type_name.split_first().map(|(sign, digits)| (*sign, parse_integer(digits)));
         let (width, min) = match sign_and_width {
             Some((b'i', Some(width @ 1..=64))) => (width as usize, -(1 << (width - 1))),
             Some((b'u', Some(width @ 1..=63))) => (width as usize, 0),
             _ => {
-                return Err(Stop::error(
+                return Err(CommandError::generic(
                     "Invalid bitfield type. Use something like i16 u8. \
                      Note that u64 is not supported but i64 is.",
                 ));
             }
         };
-        let offset = words.next()?;
+        let offset = args.next()?;
         let start = match offset.strip_prefix(b"#") {
             Some(index) => parse_scaled_offset(index, width)?,
             None => parse_offset(&offset)?,
@@ -188,14 +189,14 @@ impl BitField {
         self.wrap(unsigned) as i64
     }
 
-    /// Stores a number, and returns what was stored; `None` if it was refused by [`Overflow::Fail`].
-    fn set(&self, value: &mut [u8], number: i128, overflow: Overflow) -> Option<i64> {
+    /// Stores a number, and returns what was stored; `None` if it was refused by [`OverflowPolicy::Fail`].
+    fn set(&self, value: &mut [u8], number: i128, overflow: OverflowPolicy) -> Option<i64> {
         let max = self.min + self.modulus() - 1;
         let number = match overflow {
-            Overflow::Wrap => self.wrap(number),
-            Overflow::Saturate => number.clamp(self.min, max),
-            Overflow::Fail if (self.min..=max).contains(&number) => number,
-            Overflow::Fail => return None,
+            OverflowPolicy::Wrap => self.wrap(number),
+            OverflowPolicy::Saturate => number.clamp(self.min, max),
+            OverflowPolicy::Fail if (self.min..=max).contains(&number) => number,
+            OverflowPolicy::Fail => return None,
         };
         for (shift, offset) in self.bits.clone().rev().enumerate() {
             let is_set = (number >> shift) & 1 == 1;

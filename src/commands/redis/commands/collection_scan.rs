@@ -8,60 +8,65 @@ use bytes::Bytes;
 use raft_state::kv::{Map, MapKind};
 
 use super::arguments::read_scan_count;
-use super::hashed_names::{HASH_BYTES, MAX_SMALL_LEN, sort_if_small, unhashed};
+use super::hashed_names::{HASH_BYTES, MAX_SMALL_COLLECTION_LEN, field_to_name, sort_if_small};
+use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::Result;
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::{ArgError, Args, Reply};
 
 /// How many names a page looks at without a `COUNT`.
 pub(super) const DEFAULT_SCAN_COUNT: usize = 10;
 
 /// A request for one page of a collection.
-pub(super) struct Scan<'a> {
+pub(super) struct CollectionScan<'a> {
     map: Map<'a>,
     cursor: u64,
     pattern: Option<Bytes>,
     count: usize,
     /// Whether the request has `NOVALUES` or `NOSCORES`.
-    pub(super) wants_only_names: bool,
+    pub(super) names_only: bool,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> CollectionScan<'a> {
     /// Parses the request, and looks its key up.
     pub(super) fn parse(
         keyspace: &'a Keyspace<'_>,
-        words: &mut Words<'_>,
+        args: &mut Args<'_>,
         kind: MapKind,
-    ) -> Result<Scan<'a>> {
-        let key = words.key()?;
-        let cursor = parse_cursor(&words.next()?).ok_or(Mistake::Other("invalid cursor"))?;
-        let map = keyspace.map(&key, kind)?;
-        let mut scan =
-            Scan { map, cursor, pattern: None, count: DEFAULT_SCAN_COUNT, wants_only_names: false };
+    ) -> Result<CollectionScan<'a>> {
+        let key = args.next_key()?;
+        let cursor = parse_cursor(&args.next()?).ok_or(ArgError::Other("invalid cursor"))?;
+        let map = keyspace.get_map(&key, kind)?;
+        let mut scan = CollectionScan {
+            map,
+            cursor,
+            pattern: None,
+            count: DEFAULT_SCAN_COUNT,
+            names_only: false,
+        };
         // Redis doesn't look at the options if the key is absent.
         if !map.is_empty() {
-            scan.parse_options(words)?;
+            scan.parse_options(args)?;
         }
         Ok(scan)
     }
 
-    fn parse_options(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let only_names_option = match self.map.kind() {
+    fn parse_options(&mut self, args: &mut Args<'_>) -> Result<()> {
+        let names_only_option = match self.map.kind() {
             MapKind::Hash => Some("NOVALUES"),
             MapKind::SortedSet => Some("NOSCORES"),
             _ => None,
         };
-        while !words.is_empty() {
-            if words.takes("MATCH") {
-                self.pattern = Some(words.next()?);
-            } else if words.takes("COUNT") {
-                self.count = read_scan_count(words)?;
-            } else if let Some(option) = only_names_option
-                && words.takes(option)
+        while !args.is_empty() {
+            if args.consume_option("MATCH") {
+                self.pattern = Some(args.next()?);
+            } else if args.consume_option("COUNT") {
+                self.count = read_scan_count(args)?;
+            } else if let Some(option) = names_only_option
+                && args.consume_option(option)
             {
-                self.wants_only_names = true;
+                self.names_only = true;
             } else {
-                return Err(Mistake::Syntax.into());
+                return Err(ArgError::Syntax.into());
             }
         }
         Ok(())
@@ -75,32 +80,33 @@ impl<'a> Scan<'a> {
         prefix: &[u8],
         append: impl Fn(&[u8], &[u8], &mut Vec<Reply>) -> Result<()>,
     ) -> Result {
-        let all_ranks = self.map.with_prefix(prefix);
-        let count = if all_ranks.len() <= MAX_SMALL_LEN { usize::MAX } else { self.count };
+        let all_ranks = self.map.prefix_ranks(prefix);
+        let count =
+            if all_ranks.len() <= MAX_SMALL_COLLECTION_LEN { usize::MAX } else { self.count };
         let start = self.start_rank(prefix).unwrap_or(all_ranks.end);
 
-        let mut found = Vec::new();
+        let mut matches = Vec::new();
         let mut next_cursor = 0;
         let mut previous_hash = 0;
         for (visited, (field, value)) in self.map.range(start..all_ranks.end).enumerate() {
-            let hash = hash_in(prefix, field);
+            let hash = extract_hash(prefix, field);
             // A cursor can't point between two names with the same hash, so they share a page.
             if visited >= count && hash != previous_hash {
                 next_cursor = hash;
                 break;
             }
             previous_hash = hash;
-            let name = unhashed(prefix, field);
+            let name = field_to_name(prefix, field);
             if self.matches(keyspace, name)? {
-                keyspace.spend(1)?;
+                keyspace.charge_steps(1)?;
                 keyspace.reserve_items(1)?;
-                found.push((name, value));
+                matches.push((name, value));
             }
         }
 
-        sort_if_small(&mut found);
+        sort_if_small(&mut matches);
         let mut items = Vec::new();
-        for (name, value) in found {
+        for (name, value) in matches {
             append(name, value, &mut items)?;
         }
         Ok(Reply::Array(vec![Reply::bulk(next_cursor.to_string()), Reply::Array(items)]))
@@ -111,24 +117,24 @@ impl<'a> Scan<'a> {
     fn start_rank(&self, prefix: &[u8]) -> Option<usize> {
         let cursor = self.cursor.to_be_bytes();
         let (high_bytes, hash) = cursor.split_at(cursor.len() - HASH_BYTES);
-        let is_hash = high_bytes.iter().all(|byte| *byte == 0);
-        is_hash.then(|| self.map.rank(&[prefix, hash].concat()))
+        let is_in_hash_range = high_bytes.iter().all(|byte| *byte == 0);
+        is_in_hash_range.then(|| self.map.rank(&[prefix, hash].concat()))
     }
 
     fn matches(&self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<bool> {
         match &self.pattern {
-            Some(pattern) => keyspace.matches(pattern, name),
+            Some(pattern) => keyspace.matches_glob(pattern, name),
             None => Ok(true),
         }
     }
 }
 
-fn parse_cursor(word: &[u8]) -> Option<u64> {
-    str::from_utf8(word).ok()?.parse().ok()
+fn parse_cursor(arg: &[u8]) -> Option<u64> {
+    str::from_utf8(arg).ok()?.parse().ok()
 }
 
 /// The hash in a field. It is read as a big-endian number, so cursors have the order of the fields.
-fn hash_in(prefix: &[u8], field: &[u8]) -> u64 {
+fn extract_hash(prefix: &[u8], field: &[u8]) -> u64 {
     let bytes = &field[prefix.len()..][..HASH_BYTES];
     bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }

@@ -4,21 +4,21 @@
 //! clients use, and a [`KeySpan`] is a range of such keys. A key is *living* unless it has expired.
 
 use bytes::Bytes;
-use raft_state::kv::{Right, Typed};
+use raft_state::kv::{AccessRight, TypedValue};
 
 use super::arguments::read_scan_count;
 use super::collection_scan::DEFAULT_SCAN_COUNT;
 use super::key_span::{ANY_USER, FIRST_NAME, KeySpan};
-use crate::redis::cursors::{self, Cursor};
-use crate::redis::expiry::Left;
+use crate::redis::cursors::{self, ScanCursor};
+use crate::redis::error::{AbortError, CommandError, Result};
+use crate::redis::expiry::Ttl;
+use crate::redis::key_list::KeyList;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::name_list::NameList;
-use crate::redis::notifications::{Notifications, SETTING_KEY};
+use crate::redis::notifications::{NotificationFlags, SETTING_KEY};
 use crate::redis::report::REPORTS_LEVEL;
-use crate::redis::scan_progress::{MAX_PAGE_KEYS, Progress};
-use crate::redis::stop::{Halt, Result, Stop};
-use crate::redis::table::{Entry, NO, read, write};
-use crate::redis::{DATABASES, Database, Mistake, Reply, Words};
+use crate::redis::scan_progress::{MAX_PAGE_KEYS, ScanProgress};
+use crate::redis::table::{CommandSpec, NO_KEYS, read, write};
+use crate::redis::{ArgError, Args, DATABASE_COUNT, Database, Reply};
 
 /// Matching a key compares at most (key length * pattern length) bytes. A page of `SCAN` ends when
 /// these products add up to more than this.
@@ -33,62 +33,62 @@ const VALUE_BYTES_PER_PAGE_BYTE: usize = 64;
 /// The cursor with which a scan or a flush ends.
 const FINAL_CURSOR: &str = "0";
 
-const INVALID_CURSOR: Mistake = Mistake::Other("invalid cursor");
+const INVALID_CURSOR: ArgError = ArgError::Other("invalid cursor");
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    read("keys", 2, NO, keys,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    read("keys", 2, NO_KEYS, keys,
         ("pattern", "Lists the keys that match a pattern.")),
-    read("randomkey", 1, NO, randomkey,
+    read("randomkey", 1, NO_KEYS, randomkey,
         ("", "Tells a random key.")),
-    read("scan", -2, NO, scan,
+    read("scan", -2, NO_KEYS, scan,
         ("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Lists the keys page by page.")),
 ];
 
 #[rustfmt::skip]
-pub(super) const SERVER_COMMANDS: &[Entry] = &[
-    read("dbsize", 1, NO, dbsize,
+pub(super) const SERVER_COMMANDS: &[CommandSpec] = &[
+    read("dbsize", 1, NO_KEYS, dbsize,
         ("", "Counts the keys.")),
-    write("flushall", -1, NO, flushall,
+    write("flushall", -1, NO_KEYS, flushall,
         ("[ASYNC|SYNC]", "Deletes all keys.")),
-    write("flushdb", -1, NO, flushdb,
+    write("flushdb", -1, NO_KEYS, flushdb,
         ("[ASYNC|SYNC]", "Deletes all keys of the database.")),
 ];
 
 /// Only gates send these.
 #[rustfmt::skip]
-pub(super) const INTERNAL_COMMANDS: &[Entry] = &[
-    read("raft.admin", 1, NO, raft_admin,
+pub(super) const INTERNAL_COMMANDS: &[CommandSpec] = &[
+    read("raft.admin", 1, NO_KEYS, raft_admin,
         ("", "Tells whether the user may do everything.")),
-    write("raft.flush", 3, NO, raft_flush,
+    write("raft.flush", 3, NO_KEYS, raft_flush,
         ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
-    read("raft.keyspace", 1, NO, raft_keyspace,
+    read("raft.keyspace", 1, NO_KEYS, raft_keyspace,
         ("", "Tells the size of the store, and counts the keys that expire and those of each database.")),
-    write("raft.notifications", -1, NO, raft_notifications,
+    write("raft.notifications", -1, NO_KEYS, raft_notifications,
         ("[letters]", "Tells or sets which keyspace notifications are on.")),
-    read("raft.watch", -2, NO, raft_watch,
+    read("raft.watch", -2, NO_KEYS, raft_watch,
         ("key [key ...]", "Tells the two numbers that WATCH compares of each key.")),
 ];
 
-fn read_cursor(words: &mut Words<'_>) -> Result<Cursor> {
-    Cursor::parse(&words.next()?).ok_or_else(|| INVALID_CURSOR.into())
+fn read_cursor(args: &mut Args<'_>) -> Result<ScanCursor> {
+    ScanCursor::parse(&args.next()?).ok_or_else(|| INVALID_CURSOR.into())
 }
 
 /// Whether the command is part of a transaction or script. Exactly those commands may not block.
-const fn is_nested(keyspace: &Keyspace<'_>) -> bool {
-    !keyspace.may_wait
+const fn is_in_transaction_or_script(keyspace: &Keyspace<'_>) -> bool {
+    !keyspace.may_block
 }
 
 /// `KEYS pattern`
-fn keys(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let pattern = words.next()?;
-    let span = KeySpan::of_pattern(words.database(), &pattern);
-    let mut names = NameList::default();
-    for key in span.living_from(keyspace, FIRST_NAME)? {
-        if span.is_living_match(keyspace, key, &pattern)? {
-            names.push(keyspace, span.name(key))?;
+fn keys(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let pattern = args.next()?;
+    let span = KeySpan::for_pattern(args.database(), &pattern);
+    let mut names = KeyList::default();
+    for key in span.live_keys_from(keyspace, FIRST_NAME)? {
+        if span.is_live_match(keyspace, key, &pattern)? {
+            names.push(keyspace, span.key_to_name(key))?;
         }
     }
     names.into_reply(keyspace)
@@ -102,137 +102,143 @@ struct ScanOptions {
 }
 
 impl ScanOptions {
-    fn parse(words: &mut Words<'_>) -> Result<ScanOptions> {
+    fn parse(args: &mut Args<'_>) -> Result<ScanOptions> {
         let mut options =
             ScanOptions { pattern: Bytes::from("*"), count: DEFAULT_SCAN_COUNT, type_name: None };
-        while !words.is_empty() {
-            if words.takes("MATCH") {
-                options.pattern = words.next()?;
-            } else if words.takes("TYPE") {
-                options.type_name = Some(words.next()?);
-            } else if words.takes("COUNT") {
-                options.count = read_scan_count(words)?;
+        while !args.is_empty() {
+            if args.consume_option("MATCH") {
+                options.pattern = args.next()?;
+            } else if args.consume_option("TYPE") {
+                options.type_name = Some(args.next()?);
+            } else if args.consume_option("COUNT") {
+                options.count = read_scan_count(args)?;
             } else {
-                return Err(Mistake::Syntax.into());
+                return Err(ArgError::Syntax.into());
             }
         }
         Ok(options)
     }
 
-    fn accepts_type(&self, value: Typed<'_>) -> bool {
-        let actual = value.name().as_bytes();
-        self.type_name.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(actual))
+    fn matches_type(&self, value: TypedValue<'_>) -> bool {
+        let actual = value.type_name().as_bytes();
+        self.type_name.as_ref().is_none_or(|expected| expected.eq_ignore_ascii_case(actual))
     }
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-fn scan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let cursor = read_cursor(words)?;
-    let options = ScanOptions::parse(words)?;
-    let span = KeySpan::of_pattern(words.database(), &options.pattern);
+fn scan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let cursor = read_cursor(args)?;
+    let options = ScanOptions::parse(args)?;
+    let span = KeySpan::for_pattern(args.database(), &options.pattern);
     let (start, progress) = span.resume_scan(keyspace, cursor)?;
-    let keys_ahead = span.ranks_from(keyspace, &start)?.len();
-    let progress = Progress::resume(progress, cursors::hash(span.range.from()), keys_ahead);
-    let page_keys = progress.page_keys(options.count, keys_ahead);
+    let remaining_keys = span.ranks_from(keyspace, &start)?.len();
+    let progress =
+        ScanProgress::resume(progress, cursors::hash_name(span.range.start()), remaining_keys);
+    let page_size = progress.page_size(options.count, remaining_keys);
 
-    let mut names = NameList::default();
+    let mut names = KeyList::default();
     let mut next_cursor = Reply::bulk(FINAL_CURSOR);
     let mut comparisons = 0;
-    for (visited, (key, value)) in span.stored_from(keyspace, &start)?.enumerate() {
-        if visited == page_keys
+    for (visited, (key, value)) in span.stored_entries_from(keyspace, &start)?.enumerate() {
+        if visited == page_size
             || comparisons > MAX_PAGE_COMPARISONS
-            || names.fills_memory(keyspace)
+            || names.is_near_memory_limit(keyspace)
         {
-            next_cursor = open_cursor(keyspace, span.name(key), progress.after_page(visited));
+            next_cursor =
+                open_cursor(keyspace, span.key_to_name(key), progress.after_page(visited));
             break;
         }
         comparisons += options.pattern.len().max(1) * key.len();
-        if span.is_living_match(keyspace, key, &options.pattern)? && options.accepts_type(value) {
-            names.push(keyspace, span.name(key))?;
+        if span.is_live_match(keyspace, key, &options.pattern)? && options.matches_type(value) {
+            names.push(keyspace, span.key_to_name(key))?;
         }
     }
     Ok(Reply::Array(vec![next_cursor, names.into_array(keyspace)?]))
 }
 
 /// The cursor for the page of `SCAN` that begins with this name. [`cursors`] describes its two forms.
-fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: Progress) -> Reply {
+fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: ScanProgress) -> Reply {
     // The node caches the name even if the gate shortens the cursor: the next page may come through
     // another gate.
-    let short = keyspace.environment.cursors.open(ANY_USER, name, progress);
+    let short_cursor = keyspace.env.cursors.issue(ANY_USER, name, progress);
     // The gate can't shorten a cursor inside the reply of a transaction or script.
-    let cursor = if is_nested(keyspace) { short } else { cursors::spell(name) };
+    let cursor = if is_in_transaction_or_script(keyspace) {
+        short_cursor
+    } else {
+        cursors::full_cursor(name)
+    };
     Reply::Bulk(cursor)
 }
 
 /// `RANDOMKEY`
-fn randomkey(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let span = KeySpan::of_database(words.database());
-    if span.count_living(keyspace)? == 0 {
+fn randomkey(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let span = KeySpan::for_database(args.database());
+    if span.count_live_keys(keyspace)? == 0 {
         return Ok(Reply::Null);
     }
     let ranks = span.ranks_from(keyspace, FIRST_NAME)?;
-    let drawn_rank = ranks.start + keyspace.random_below(ranks.len());
-    let drawn_key = keyspace.store().nth(drawn_rank).unwrap_or_default();
+    let random_rank = ranks.start + keyspace.random_below(ranks.len());
+    let random_key = keyspace.store().nth_key(random_rank).unwrap_or_default();
 
     // That key may have expired. So take the first living key from there on, and wrap around at the
     // end.
-    let from_drawn = span.living_from(keyspace, span.name(drawn_key))?;
-    let from_first = span.living_from(keyspace, FIRST_NAME)?;
-    for key in from_drawn.chain(from_first) {
+    let keys_from_random = span.live_keys_from(keyspace, span.key_to_name(random_key))?;
+    let keys_from_start = span.live_keys_from(keyspace, FIRST_NAME)?;
+    for key in keys_from_random.chain(keys_from_start) {
         if keyspace.peek(key)?.is_some() {
-            return keyspace.bulk(span.name(key));
+            return keyspace.bulk_reply(span.key_to_name(key));
         }
     }
     Ok(Reply::Null)
 }
 
 /// `DBSIZE`
-fn dbsize(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let count = KeySpan::of_database(words.database()).count_living(keyspace)?;
-    keyspace.await_expirations()?;
+fn dbsize(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let count = KeySpan::for_database(args.database()).count_live_keys(keyspace)?;
+    keyspace.check_pending_expirations()?;
     Ok(Reply::count(count))
 }
 
 /// `RAFT.WATCH key [key ...]`
 ///
 /// For each key, the reply has the index of its last write and the time at which it expires.
-fn raft_watch(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let mut numbers = Vec::new();
-    while !words.is_empty() {
-        let key = words.key()?;
-        let (written_at, expires_at) = keyspace.watch(&key)?;
-        numbers.push(Reply::Integer(written_at.0.cast_signed()));
-        numbers.push(Reply::Integer(expires_at.0.cast_signed()));
+fn raft_watch(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let mut items = Vec::new();
+    while !args.is_empty() {
+        let key = args.next_key()?;
+        let (write_index, expires_at) = keyspace.watched_state(&key)?;
+        items.push(Reply::Integer(write_index.0.cast_signed()));
+        items.push(Reply::Integer(expires_at.0.cast_signed()));
     }
-    Ok(Reply::Array(numbers))
+    Ok(Reply::Array(items))
 }
 
 /// `RAFT.ADMIN`
-fn raft_admin(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
+fn raft_admin(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     Ok(Reply::Integer(keyspace.is_admin().into()))
 }
 
-/// `RAFT.NOTIFICATIONS [letters]`
+/// `RAFT.NOTIFICATIONS [flags]`
 ///
 /// The reply is the value of `notify-keyspace-events`. An admin can set it.
-fn raft_notifications(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     // After the next election, an older node would drop notifications. So this answers as that node would.
     if keyspace.feature_level < REPORTS_LEVEL {
-        return Err(Stop::error("unknown command 'raft.notifications'"));
+        return Err(CommandError::generic("unknown command 'raft.notifications'"));
     }
-    if let Some(letters) = words.rest().first() {
-        let setting = Notifications::parse(letters).map_err(Stop::error)?;
+    if let Some(flags) = args.remaining().first() {
+        let setting = NotificationFlags::parse(flags).map_err(CommandError::generic)?;
         if !keyspace.is_admin() {
-            return Err(Halt::Denied.into());
+            return Err(AbortError::PermissionDenied.into());
         }
-        if setting.are_off() {
+        if setting.is_off() {
             keyspace.delete(SETTING_KEY)?;
         } else {
-            keyspace.put(SETTING_KEY, setting.to_string().as_bytes(), Left::Unlimited)?;
+            keyspace.put(SETTING_KEY, setting.to_string().as_bytes(), Ttl::Unlimited)?;
         }
         keyspace.notifications = setting;
     }
-    Ok(Reply::bulk(Notifications::of(keyspace.store()).to_string()))
+    Ok(Reply::bulk(NotificationFlags::from_store(keyspace.store()).to_string()))
 }
 
 /// `RAFT.KEYSPACE`
@@ -241,42 +247,42 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Res
 /// keys in each database. A database that the user may not read counts as empty.
 ///
 /// `used_memory` and `maxmemory` follow in an array, since older gates take any further number for a database.
-fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
+fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let store = keyspace.store();
-    let expiring_keys = store.expiring_keys() - keyspace.living().hidden() as u64;
-    let mut numbers = vec![
-        Reply::Integer(store.size().cast_signed()),
+    let expiring_keys = store.expiring_key_count() - keyspace.live_view().hidden_count() as u64;
+    let mut items = vec![
+        Reply::Integer(store.memory_usage().cast_signed()),
         Reply::Integer(expiring_keys.cast_signed()),
     ];
-    for number in 0..DATABASES {
-        let span = KeySpan::of_database(Database::new(number.into())?);
-        let may_read = keyspace.permit_range(Right::Read, &span.range).is_ok();
-        let count = if may_read { span.count_living(keyspace)? } else { 0 };
-        numbers.push(Reply::count(count));
+    for db_index in 0..DATABASE_COUNT {
+        let span = KeySpan::for_database(Database::new(db_index.into())?);
+        let can_read = keyspace.check_range_permission(AccessRight::Read, &span.range).is_ok();
+        let count = if can_read { span.count_live_keys(keyspace)? } else { 0 };
+        items.push(Reply::count(count));
     }
-    let environment = keyspace.environment;
+    let environment = keyspace.env;
     let memory = [environment.used_memory, environment.max_memory.unwrap_or(0)];
-    numbers.push(Reply::Array(memory.map(|bytes| Reply::Integer(bytes.cast_signed())).into()));
-    Ok(Reply::Array(numbers))
+    items.push(Reply::Array(memory.map(|bytes| Reply::Integer(bytes.cast_signed())).into()));
+    Ok(Reply::Array(items))
 }
 
 /// `FLUSHALL [ASYNC|SYNC]`
-fn flushall(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    flush(keyspace, words, &KeySpan::ALL)
+fn flushall(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    flush(keyspace, args, &KeySpan::ALL)
 }
 
 /// `FLUSHDB [ASYNC|SYNC]`
-fn flushdb(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let span = KeySpan::of_database(words.database());
-    flush(keyspace, words, &span)
+fn flushdb(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let span = KeySpan::for_database(args.database());
+    flush(keyspace, args, &span)
 }
 
-fn flush(keyspace: &mut Keyspace<'_>, words: &Words<'_>, span: &KeySpan) -> Result {
+fn flush(keyspace: &mut Keyspace<'_>, args: &Args<'_>, span: &KeySpan) -> Result {
     // Both modes delete the keys at once.
-    match words.rest() {
+    match args.remaining() {
         [] => {}
         [mode] if mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC") => {}
-        _ => return Err(Mistake::Syntax.into()),
+        _ => return Err(ArgError::Syntax.into()),
     }
     // Each page deletes its keys, so the next one begins at the first name again.
     loop {
@@ -291,23 +297,23 @@ fn flush(keyspace: &mut Keyspace<'_>, words: &Words<'_>, span: &KeySpan) -> Resu
 ///
 /// A gate flushes a large database with a series of these, so that each page gets its own entry of
 /// the log.
-fn raft_flush(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+fn raft_flush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     // The gate decides whether clients may flush, and it doesn't see what a script calls.
-    if is_nested(keyspace) {
-        return Err(Stop::error("unknown command 'raft.flush'"));
+    if is_in_transaction_or_script(keyspace) {
+        return Err(CommandError::generic("unknown command 'raft.flush'"));
     }
-    let span = if words.takes("ALL") {
+    let span = if args.consume_option("ALL") {
         KeySpan::ALL
-    } else if words.takes("DB") {
-        KeySpan::of_database(words.database())
+    } else if args.consume_option("DB") {
+        KeySpan::for_database(args.database())
     } else {
-        return Err(Mistake::Syntax.into());
+        return Err(ArgError::Syntax.into());
     };
-    let Cursor::Spelled(start) = read_cursor(words)? else {
+    let ScanCursor::Full(start) = read_cursor(args)? else {
         return Err(INVALID_CURSOR.into());
     };
     match delete_page(keyspace, &span, &start)? {
-        Some(next_key) => Ok(Reply::Bulk(cursors::spell(span.name(&next_key)))),
+        Some(next_key) => Ok(Reply::Bulk(cursors::full_cursor(span.key_to_name(&next_key)))),
         None => Ok(Reply::bulk(FINAL_CURSOR)),
     }
 }
@@ -322,13 +328,13 @@ fn delete_page(
     let mut page = Vec::new();
     let mut page_bytes = 0;
     let mut next_key = None;
-    for (key, value) in span.stored_from(keyspace, start)? {
+    for (key, value) in span.stored_entries_from(keyspace, start)? {
         if page.len() == MAX_PAGE_KEYS || page_bytes > MAX_FLUSH_PAGE_BYTES {
             next_key = Some(key.to_vec());
             break;
         }
         page_bytes += key.len();
-        if let Typed::String(value) = value {
+        if let TypedValue::String(value) = value {
             page_bytes += value.len() / VALUE_BYTES_PER_PAGE_BYTE;
         }
         page.push(key.to_vec());
@@ -337,7 +343,7 @@ fn delete_page(
         keyspace.delete(key)?;
     }
     // Otherwise a user who may only read could empty all caches, by flushing a database without keys.
-    if keyspace.permit_range(Right::Write, &span.range).is_ok() {
+    if keyspace.check_range_permission(AccessRight::Write, &span.range).is_ok() {
         keyspace.notify_flush()?;
     }
     Ok(next_key)

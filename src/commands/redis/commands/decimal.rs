@@ -4,8 +4,8 @@
 //! such type, so this module adds in fixed point with 17 places, which gives the same result on
 //! every processor. Numbers beyond about 10^21 don't fit that form, and are added as `f64`.
 
-use super::arguments::double;
-use crate::redis::Mistake;
+use super::arguments::parse_double;
+use crate::redis::ArgError;
 
 const DECIMAL_PLACES: u32 = 17;
 
@@ -23,12 +23,12 @@ pub(super) struct Decimal {
 }
 
 impl Decimal {
-    pub(super) fn parse(text: &[u8]) -> Result<Decimal, Mistake> {
-        const INVALID: Mistake = Mistake::Other("value is not a valid float");
+    pub(super) fn parse(text: &[u8]) -> Result<Decimal, ArgError> {
+        const INVALID_FLOAT: ArgError = ArgError::Other("value is not a valid float");
         if text.len() > MAX_TEXT_BYTES {
-            return Err(INVALID);
+            return Err(INVALID_FLOAT);
         }
-        let float = double(text).ok_or(INVALID)?;
+        let float = parse_double(text).ok_or(INVALID_FLOAT)?;
         let fixed = str::from_utf8(text).ok().and_then(parse_fixed);
         Ok(Decimal { float, fixed })
     }
@@ -38,7 +38,7 @@ impl Decimal {
     }
 
     /// The sum as text, without an exponent or trailing zeros.
-    pub(super) fn sum(self, other: Decimal) -> Result<String, Mistake> {
+    pub(super) fn format_sum(self, other: Decimal) -> Result<String, ArgError> {
         if let (Some(left), Some(right)) = (self.fixed, other.fixed)
             && let Some(sum) = left.checked_add(right)
         {
@@ -46,7 +46,7 @@ impl Decimal {
         }
         let sum = self.float + other.float;
         if !sum.is_finite() {
-            return Err(Mistake::Other("increment would produce NaN or Infinity"));
+            return Err(ArgError::Other("increment would produce NaN or Infinity"));
         }
         Ok(sum.to_string())
     }
@@ -55,8 +55,8 @@ impl Decimal {
 /// Converts a valid float, such as `-1.25e3`, to fixed point; `None` if it doesn't fit.
 fn parse_fixed(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits: i128 = [whole, fraction].concat().parse().ok()?;
+    let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits: i128 = [integer_part, fraction].concat().parse().ok()?;
     let exponent: i16 = exponent.parse().ok()?;
 
     // The result is digits * 10^shift.
@@ -76,8 +76,8 @@ fn parse_fixed(text: &str) -> Option<i128> {
 
 fn format_fixed(number: i128) -> String {
     let sign = if number < 0 { "-" } else { "" };
-    let whole = number.unsigned_abs() / FIXED_ONE;
+    let integer_part = number.unsigned_abs() / FIXED_ONE;
     let fraction = number.unsigned_abs() % FIXED_ONE;
-    let text = format!("{sign}{whole}.{fraction:0width$}", width = DECIMAL_PLACES as usize);
+    let text = format!("{sign}{integer_part}.{fraction:0width$}", width = DECIMAL_PLACES as usize);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

@@ -2,87 +2,87 @@
 
 use std::time::Duration;
 
-use raft_state::kv::Right;
+use raft_state::kv::AccessRight;
 
-use crate::redis::expiry::{Expiry, Left, Since, Unit};
+use crate::redis::error::{CommandError, Result};
+use crate::redis::expiry::{ExpiryArg, TimeBase, TimeUnit, Ttl};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words, integer, quoted};
+use crate::redis::{ArgError, Args, Reply, parse_integer, quote_arg};
 
 /// The replies of `TTL` and its variants if there is no time to show.
 const NO_SUCH_KEY: Reply = Reply::Integer(-2);
 const NEVER_EXPIRES: Reply = Reply::Integer(-1);
 
-const NANOSECONDS_PER_MILLISECOND: u128 = 1_000_000;
+const NANOS_PER_MILLI: u128 = 1_000_000;
 
 /// How a request or reply writes a time.
 #[derive(Clone, Copy)]
 struct TimeFormat {
-    unit: Unit,
-    since: Since,
+    unit: TimeUnit,
+    base: TimeBase,
 }
 
-const SECONDS: TimeFormat = TimeFormat { unit: Unit::Seconds, since: Since::Now };
-const MILLISECONDS: TimeFormat = TimeFormat { unit: Unit::Milliseconds, since: Since::Now };
-const UNIX_SECONDS: TimeFormat = TimeFormat { unit: Unit::Seconds, since: Since::UnixEpoch };
+const SECONDS: TimeFormat = TimeFormat { unit: TimeUnit::Seconds, base: TimeBase::Now };
+const MILLISECONDS: TimeFormat = TimeFormat { unit: TimeUnit::Milliseconds, base: TimeBase::Now };
+const UNIX_SECONDS: TimeFormat = TimeFormat { unit: TimeUnit::Seconds, base: TimeBase::UnixEpoch };
 const UNIX_MILLISECONDS: TimeFormat =
-    TimeFormat { unit: Unit::Milliseconds, since: Since::UnixEpoch };
+    TimeFormat { unit: TimeUnit::Milliseconds, base: TimeBase::UnixEpoch };
 
 /// `EXPIRE key seconds [NX|XX|GT|LT]`
-pub(super) fn expire(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_expiry(keyspace, words, SECONDS, "expire")
+pub(super) fn expire(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_expiry(keyspace, args, SECONDS, "expire")
 }
 
 /// `PEXPIRE key milliseconds [NX|XX|GT|LT]`
-pub(super) fn pexpire(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_expiry(keyspace, words, MILLISECONDS, "pexpire")
+pub(super) fn pexpire(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_expiry(keyspace, args, MILLISECONDS, "pexpire")
 }
 
 /// `EXPIREAT key unix-time [NX|XX|GT|LT]`
-pub(super) fn expireat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_expiry(keyspace, words, UNIX_SECONDS, "expireat")
+pub(super) fn expireat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_expiry(keyspace, args, UNIX_SECONDS, "expireat")
 }
 
 /// `PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT]`
-pub(super) fn pexpireat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_expiry(keyspace, words, UNIX_MILLISECONDS, "pexpireat")
+pub(super) fn pexpireat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_expiry(keyspace, args, UNIX_MILLISECONDS, "pexpireat")
 }
 
 /// `TTL key`
-pub(super) fn ttl(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    show_expiry(keyspace, words, SECONDS)
+pub(super) fn ttl(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    get_expiry(keyspace, args, SECONDS)
 }
 
 /// `PTTL key`
-pub(super) fn pttl(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    show_expiry(keyspace, words, MILLISECONDS)
+pub(super) fn pttl(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    get_expiry(keyspace, args, MILLISECONDS)
 }
 
 /// `EXPIRETIME key`
-pub(super) fn expiretime(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    show_expiry(keyspace, words, UNIX_SECONDS)
+pub(super) fn expiretime(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    get_expiry(keyspace, args, UNIX_SECONDS)
 }
 
 /// `PEXPIRETIME key`
-pub(super) fn pexpiretime(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    show_expiry(keyspace, words, UNIX_MILLISECONDS)
+pub(super) fn pexpiretime(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    get_expiry(keyspace, args, UNIX_MILLISECONDS)
 }
 
 /// `PERSIST key`
-pub(super) fn persist(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
+pub(super) fn persist(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
     let had_expiry = keyspace.get(&key)?.is_some() && keyspace.expires_at(&key).is_some();
     if had_expiry {
-        keyspace.expire_and_notify(&key, Left::Unlimited)?;
+        keyspace.expire_and_notify(&key, Ttl::Unlimited)?;
     }
     Ok(Reply::Integer(had_expiry.into()))
 }
 
 /// The options of `EXPIRE`. It changes the key only if all that are given hold.
 #[derive(Default)]
-struct Conditions {
+struct ExpireConditions {
     /// `NX`
-    if_permanent: bool,
+    if_persistent: bool,
     /// `XX`
     if_expiring: bool,
     /// `GT`
@@ -91,46 +91,48 @@ struct Conditions {
     if_earlier: bool,
 }
 
-impl Conditions {
-    fn parse(words: &mut Words<'_>) -> Result<Conditions> {
-        let mut conditions = Conditions::default();
-        while !words.is_empty() {
-            if words.takes("NX") {
-                conditions.if_permanent = true;
-            } else if words.takes("XX") {
+impl ExpireConditions {
+    fn parse(args: &mut Args<'_>) -> Result<ExpireConditions> {
+        let mut conditions = ExpireConditions::default();
+        while !args.is_empty() {
+            if args.consume_option("NX") {
+                conditions.if_persistent = true;
+            } else if args.consume_option("XX") {
                 conditions.if_expiring = true;
-            } else if words.takes("GT") {
+            } else if args.consume_option("GT") {
                 conditions.if_later = true;
-            } else if words.takes("LT") {
+            } else if args.consume_option("LT") {
                 conditions.if_earlier = true;
             } else {
-                return Err(Mistake::Option(quoted(&words.next()?)).into());
+                return Err(ArgError::UnsupportedOption(quote_arg(&args.next()?)).into());
             }
         }
-        let Conditions { if_permanent, if_expiring, if_later, if_earlier } = conditions;
-        if if_permanent && (if_expiring || if_later || if_earlier) {
-            return Err(Stop::error(
+        let ExpireConditions { if_persistent, if_expiring, if_later, if_earlier } = conditions;
+        if if_persistent && (if_expiring || if_later || if_earlier) {
+            return Err(CommandError::generic(
                 "NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
         if if_later && if_earlier {
-            return Err(Stop::error("GT and LT options at the same time are not compatible"));
+            return Err(CommandError::generic(
+                "GT and LT options at the same time are not compatible",
+            ));
         }
         Ok(conditions)
     }
 
-    /// Whether the time to live `new` may replace `old`.
-    fn allow(&self, old: Option<Duration>, new: Duration) -> bool {
-        let Some(old) = old else {
+    /// Whether the time to live `new_ttl` may replace `old_ttl`.
+    fn are_met(&self, old_ttl: Option<Duration>, new_ttl: Duration) -> bool {
+        let Some(old_ttl) = old_ttl else {
             // A permanent key counts as one that expires last, so no time is later.
             return !self.if_expiring && !self.if_later;
         };
         if self.if_later {
-            new > old
+            new_ttl > old_ttl
         } else if self.if_earlier {
-            new < old
+            new_ttl < old_ttl
         } else {
-            !self.if_permanent
+            !self.if_persistent
         }
     }
 }
@@ -139,49 +141,49 @@ impl Conditions {
 /// deletes it.
 fn set_expiry(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
+    args: &mut Args<'_>,
     format: TimeFormat,
     command: &'static str,
 ) -> Result {
-    let key = words.key()?;
-    let time = words.next()?;
-    let has_conditions = !words.is_empty();
-    let conditions = Conditions::parse(words)?;
-    let time = integer(&time).ok_or(Mistake::NotAnInteger)?;
-    let expiry = Expiry::read(time, format.unit, format.since, command)?;
-    let time_left = expiry.left(keyspace.batch.wall);
+    let key = args.next_key()?;
+    let time = args.next()?;
+    let has_conditions = !args.is_empty();
+    let conditions = ExpireConditions::parse(args)?;
+    let time = parse_integer(&time).ok_or(ArgError::NotAnInteger)?;
+    let expiry = ExpiryArg::from_number(time, format.unit, format.base, command)?;
+    let ttl = expiry.to_ttl(keyspace.batch.wall_clock_ms);
 
-    keyspace.permit(Right::Write, &key)?;
+    keyspace.check_permission(AccessRight::Write, &key)?;
     if has_conditions {
         // The reply reveals something about the key's time to live.
-        keyspace.permit(Right::Read, &key)?;
+        keyspace.check_permission(AccessRight::Read, &key)?;
     }
-    let old = keyspace.time_left(&key);
-    let new = if let Left::Time(time) = time_left { time } else { Duration::ZERO };
+    let old_ttl = keyspace.remaining_ttl(&key);
+    let new_ttl = if let Ttl::Remaining(time) = ttl { time } else { Duration::ZERO };
     let exists = keyspace.peek(&key)?.is_some();
-    let is_changed = exists && conditions.allow(old, new);
-    if is_changed {
-        keyspace.expire_and_notify(&key, time_left)?;
+    let should_update = exists && conditions.are_met(old_ttl, new_ttl);
+    if should_update {
+        keyspace.expire_and_notify(&key, ttl)?;
     }
-    Ok(Reply::Integer(is_changed.into()))
+    Ok(Reply::Integer(should_update.into()))
 }
 
 /// Parses `key`, and replies how long it still lives, or when it expires.
-fn show_expiry(keyspace: &Keyspace<'_>, words: &mut Words<'_>, format: TimeFormat) -> Result {
-    let key = words.key()?;
+fn get_expiry(keyspace: &Keyspace<'_>, args: &mut Args<'_>, format: TimeFormat) -> Result {
+    let key = args.next_key()?;
     if keyspace.get(&key)?.is_none() {
         return Ok(NO_SUCH_KEY);
     }
-    let Some(time_left) = keyspace.time_left(&key) else { return Ok(NEVER_EXPIRES) };
-    let milliseconds = if format.since == Since::UnixEpoch {
-        keyspace.batch.wall + time_left.as_millis() as i64
+    let Some(ttl) = keyspace.remaining_ttl(&key) else { return Ok(NEVER_EXPIRES) };
+    let milliseconds = if format.base == TimeBase::UnixEpoch {
+        keyspace.batch.wall_clock_ms + ttl.as_millis() as i64
     } else {
         // Round up, so that `PTTL` never shows 0 for a key that still exists.
-        time_left.as_nanos().div_ceil(NANOSECONDS_PER_MILLISECOND) as i64
+        ttl.as_nanos().div_ceil(NANOS_PER_MILLI) as i64
     };
     match format.unit {
-        Unit::Milliseconds => Ok(Reply::Integer(milliseconds)),
+        TimeUnit::Milliseconds => Ok(Reply::Integer(milliseconds)),
         // Redis rounds to the nearest second.
-        Unit::Seconds => Ok(Reply::Integer((milliseconds + 500) / 1000)),
+        TimeUnit::Seconds => Ok(Reply::Integer((milliseconds + 500) / 1000)),
     }
 }

@@ -5,11 +5,11 @@
 use bytes::Bytes;
 use raft_state::kv::{Effect, MapKind};
 
-use super::hashed_names::{NO_PREFIX, name_if_hashed};
-use super::lists::layout::position_text;
-use super::sorted_sets::layout::{BY_MEMBER, decode_score, is_score_field};
+use super::hashed_names::{NO_PREFIX, try_field_to_name};
+use super::lists::layout::format_position;
+use super::sorted_sets::layout::{MEMBER_INDEX_PREFIX, decode_score, is_score_field};
 use super::streams::field_change as stream;
-use crate::redis::digits;
+use crate::redis::format_double;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -23,58 +23,62 @@ pub enum FieldChange {
 impl FieldChange {
     /// `None` if the effect isn't about fields, or these have no known form.
     #[must_use]
-    pub fn of(effect: Effect<'_>) -> Option<FieldChange> {
+    pub fn from_effect(effect: Effect<'_>) -> Option<FieldChange> {
         match effect {
-            Effect::SetField { kind, field, value } => set(kind, field, value),
-            Effect::RemoveFields { first, last } => removed(first, last),
+            Effect::SetField { kind, field, value } => describe_set_field(kind, field, value),
+            Effect::RemoveFields { first, last } => describe_removal(first, last),
             _ => None,
         }
     }
 
-    pub(super) fn command(verb: &'static str, words: &[&[u8]]) -> FieldChange {
-        FieldChange::Command(verb, words.iter().copied().map(Bytes::copy_from_slice).collect())
+    pub(super) fn command(command_name: &'static str, args: &[&[u8]]) -> FieldChange {
+        FieldChange::Command(
+            command_name,
+            args.iter().copied().map(Bytes::copy_from_slice).collect(),
+        )
     }
 
     /// A command about everything from `first` to `last`, which may be the same.
-    pub(super) fn range(verb: &'static str, first: &[u8], last: &[u8]) -> FieldChange {
+    pub(super) fn range(command_name: &'static str, first: &[u8], last: &[u8]) -> FieldChange {
         match first == last {
-            true => FieldChange::command(verb, &[first]),
-            false => FieldChange::command(verb, &[first, b"to", last]),
+            true => FieldChange::command(command_name, &[first]),
+            false => FieldChange::command(command_name, &[first, b"to", last]),
         }
     }
 }
 
-fn set(kind: MapKind, field: &[u8], value: &[u8]) -> Option<FieldChange> {
+fn describe_set_field(kind: MapKind, field: &[u8], value: &[u8]) -> Option<FieldChange> {
     let command = FieldChange::command;
     Some(match kind {
-        MapKind::Hash => command("HSET", &[name_if_hashed(NO_PREFIX, field)?, value]),
-        MapKind::Set => command("SADD", &[name_if_hashed(NO_PREFIX, field)?]),
-        MapKind::List => command("list put", &[value, b"at", position_text(field)?.as_bytes()]),
+        MapKind::Hash => command("HSET", &[try_field_to_name(NO_PREFIX, field)?, value]),
+        MapKind::Set => command("SADD", &[try_field_to_name(NO_PREFIX, field)?]),
+        MapKind::List => command("list put", &[value, b"at", format_position(field)?.as_bytes()]),
         MapKind::SortedSet if is_score_field(field) => FieldChange::Bookkeeping,
         MapKind::SortedSet => {
-            let score = digits(decode_score(value));
-            command("ZADD", &[score.as_bytes(), name_if_hashed(BY_MEMBER, field)?])
+            let score = format_double(decode_score(value));
+            command("ZADD", &[score.as_bytes(), try_field_to_name(MEMBER_INDEX_PREFIX, field)?])
         }
-        MapKind::Stream => stream::set(field, value)?,
+        MapKind::Stream => stream::describe_set_field(field, value)?,
     })
 }
 
 /// A removal doesn't name the kind of its collection, but the form of the fields shows it. Only hashes
 /// and sets look alike.
-fn removed(first: &[u8], last: &[u8]) -> Option<FieldChange> {
-    for (verb, prefix) in [("HDEL/SREM", NO_PREFIX), ("ZREM", BY_MEMBER)] {
-        if let Some((first, last)) = name_if_hashed(prefix, first).zip(name_if_hashed(prefix, last))
+fn describe_removal(first: &[u8], last: &[u8]) -> Option<FieldChange> {
+    for (command_name, prefix) in [("HDEL/SREM", NO_PREFIX), ("ZREM", MEMBER_INDEX_PREFIX)] {
+        if let Some((first, last)) =
+            try_field_to_name(prefix, first).zip(try_field_to_name(prefix, last))
         {
-            return Some(FieldChange::range(verb, first, last));
+            return Some(FieldChange::range(command_name, first, last));
         }
     }
     if is_score_field(first) {
         return Some(FieldChange::Bookkeeping);
     }
-    if let Some((first, last)) = position_text(first).zip(position_text(last)) {
+    if let Some((first, last)) = format_position(first).zip(format_position(last)) {
         return Some(FieldChange::range("list remove", first.as_bytes(), last.as_bytes()));
     }
-    stream::removed(first, last)
+    stream::describe_removal(first, last)
 }
 
 #[cfg(test)]
@@ -91,10 +95,10 @@ mod tests {
             value in vec(any::<u8>(), 0..40),
         ) {
             use MapKind::*;
-            let sets = [Hash, Set, List, SortedSet, Stream].map(|kind| set(kind, &field, &value));
-            for change in sets.into_iter().chain([removed(&field, &value), removed(&field, &field)]) {
-                if let Some(FieldChange::Command(_, words)) = change {
-                    prop_assert!(!words.is_empty());
+            let set_changes = [Hash, Set, List, SortedSet, Stream].map(|kind| describe_set_field(kind, &field, &value));
+            for change in set_changes.into_iter().chain([describe_removal(&field, &value), describe_removal(&field, &field)]) {
+                if let Some(FieldChange::Command(_, args)) = change {
+                    prop_assert!(!args.is_empty());
                 }
             }
         }

@@ -4,56 +4,58 @@
 //! [`Map`], as [`hashed_names`](super::hashed_names) describes.
 
 use raft_state::kv::MapKind::Hash;
-use raft_state::kv::{Map, Right};
+use raft_state::kv::{AccessRight, Map};
 
 use super::arguments::{expect_end, read_signed_count};
-use super::collection_scan::Scan;
+use super::collection_scan::CollectionScan;
 use super::decimal::Decimal;
-use super::hashed_names::{NO_PREFIX, all_ranks, field_for, remove_names, show_name, unhashed};
-use super::sampling::{check_pair_count, random_names, sample_ranks};
+use super::hashed_names::{
+    NO_PREFIX, field_for_lookup, field_to_name, name_item, ranks_in_reply_order, remove_names,
+};
+use super::sampling::{check_pair_count, reply_with_random_names, sample_ranks};
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::listing::{Item, Listing};
-use crate::redis::notifications::Class;
-use crate::redis::reply::Shape;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{Entry, ONE, read, write};
-use crate::redis::{Mistake, Reply, Words, integer};
+use crate::redis::listing::{Listing, ReplyItem};
+use crate::redis::notifications::EventClass;
+use crate::redis::reply::ReplyShape;
+use crate::redis::table::{CommandSpec, ONE_KEY, read, write};
+use crate::redis::{ArgError, Args, Reply, parse_integer};
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("hdel", -3, ONE, hdel,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("hdel", -3, ONE_KEY, hdel,
         ("key field [field ...]", "Removes fields of a hash.")),
-    read("hexists", 3, ONE, hexists,
+    read("hexists", 3, ONE_KEY, hexists,
         ("key field", "Tells whether a hash has a field.")),
-    read("hget", 3, ONE, hget,
+    read("hget", 3, ONE_KEY, hget,
         ("key field", "Reads a field of a hash.")),
-    read("hgetall", 2, ONE, hgetall,
+    read("hgetall", 2, ONE_KEY, hgetall,
         ("key", "Reads all fields of a hash with their values.")),
-    write("hincrby", 4, ONE, hincrby,
+    write("hincrby", 4, ONE_KEY, hincrby,
         ("key field increment", "Adds to a number in a hash.")),
-    write("hincrbyfloat", 4, ONE, hincrbyfloat,
+    write("hincrbyfloat", 4, ONE_KEY, hincrbyfloat,
         ("key field increment", "Adds to a decimal number in a hash.")),
-    read("hkeys", 2, ONE, hkeys,
+    read("hkeys", 2, ONE_KEY, hkeys,
         ("key", "Lists the fields of a hash.")),
-    read("hlen", 2, ONE, hlen,
+    read("hlen", 2, ONE_KEY, hlen,
         ("key", "Counts the fields of a hash.")),
-    read("hmget", -3, ONE, hmget,
+    read("hmget", -3, ONE_KEY, hmget,
         ("key field [field ...]", "Reads several fields of a hash.")),
-    write("hmset", -4, ONE, hmset,
+    write("hmset", -4, ONE_KEY, hmset,
         ("key field value [field value ...]", "Sets fields of a hash.")),
-    read("hrandfield", -2, ONE, hrandfield,
+    read("hrandfield", -2, ONE_KEY, hrandfield,
         ("key [count [WITHVALUES]]", "Reads random fields of a hash.")),
-    read("hscan", -3, ONE, hscan,
+    read("hscan", -3, ONE_KEY, hscan,
         ("key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "Reads a hash page by page.")),
-    write("hset", -4, ONE, hset,
+    write("hset", -4, ONE_KEY, hset,
         ("key field value [field value ...]", "Sets fields of a hash, and counts the new ones.")),
-    write("hsetnx", 4, ONE, hsetnx,
+    write("hsetnx", 4, ONE_KEY, hsetnx,
         ("key field value", "Sets a field of a hash, if it doesn't exist.")),
-    read("hstrlen", 3, ONE, hstrlen,
+    read("hstrlen", 3, ONE_KEY, hstrlen,
         ("key field", "Tells the length of a value in a hash.")),
-    read("hvals", 2, ONE, hvals,
+    read("hvals", 2, ONE_KEY, hvals,
         ("key", "Lists the values of a hash.")),
 ];
 
@@ -62,58 +64,58 @@ pub(super) fn get_value<'a>(
     hash: Map<'a>,
     name: &[u8],
 ) -> Result<Option<&'a [u8]>> {
-    let field = field_for(keyspace, name)?;
+    let field = field_for_lookup(keyspace, name)?;
     Ok(hash.get(&field))
 }
 
 fn set_value(keyspace: &mut Keyspace<'_>, key: &[u8], name: &[u8], value: &[u8]) -> Result<()> {
-    let field = field_for(keyspace, name)?;
+    let field = field_for_lookup(keyspace, name)?;
     keyspace.set_field(key, Hash, &field, value)
 }
 
 /// Parses `key field`, and looks that value up.
-fn requested_value<'a>(
+fn get_requested_value<'a>(
     keyspace: &'a Keyspace<'_>,
-    words: &mut Words<'_>,
+    args: &mut Args<'_>,
 ) -> Result<Option<&'a [u8]>> {
-    let hash = keyspace.map(&words.key()?, Hash)?;
-    let name = words.next()?;
+    let hash = keyspace.get_map(&args.next_key()?, Hash)?;
+    let name = args.next()?;
     get_value(keyspace, hash, &name)
 }
 
-fn show_pair<'a>(field: &'a [u8], value: &'a [u8]) -> Item<'a> {
-    Item::Pair(unhashed(NO_PREFIX, field), value)
+fn pair_item<'a>(field: &'a [u8], value: &'a [u8]) -> ReplyItem<'a> {
+    ReplyItem::Pair(field_to_name(NO_PREFIX, field), value)
 }
 
 /// `HGET key field`
-fn hget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let value = requested_value(keyspace, words)?;
+fn hget(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let value = get_requested_value(keyspace, args)?;
     keyspace.bulk_or_null(value)
 }
 
 /// `HEXISTS key field`
-fn hexists(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let exists = requested_value(keyspace, words)?.is_some();
+fn hexists(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let exists = get_requested_value(keyspace, args)?.is_some();
     Ok(Reply::Integer(exists.into()))
 }
 
 /// `HSTRLEN key field`
-fn hstrlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let value = requested_value(keyspace, words)?.unwrap_or_default();
+fn hstrlen(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let value = get_requested_value(keyspace, args)?.unwrap_or_default();
     Ok(Reply::count(value.len()))
 }
 
 /// `HLEN key`
-fn hlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let hash = keyspace.map(&words.key()?, Hash)?;
+fn hlen(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let hash = keyspace.get_map(&args.next_key()?, Hash)?;
     Ok(Reply::count(hash.len()))
 }
 
 /// `HMGET key field [field ...]`
-fn hmget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let hash = keyspace.map(&words.key()?, Hash)?;
+fn hmget(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let hash = keyspace.get_map(&args.next_key()?, Hash)?;
     let mut values = Vec::new();
-    for name in words.rest() {
+    for name in args.remaining() {
         let value = get_value(keyspace, hash, name)?;
         values.push(keyspace.bulk_or_null(value)?);
     }
@@ -121,143 +123,153 @@ fn hmget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 /// `HGETALL key`
-fn hgetall(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let hash = keyspace.map(&key, Hash)?;
-    let listing = Listing { shape: Shape::Map, ranks: all_ranks(hash), show: show_pair };
-    keyspace.list(&key, hash, listing)
+fn hgetall(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let hash = keyspace.get_map(&key, Hash)?;
+    let listing =
+        Listing { shape: ReplyShape::Map, ranks: ranks_in_reply_order(hash), to_item: pair_item };
+    keyspace.listing_reply(&key, hash, listing)
 }
 
 /// `HKEYS key`
-fn hkeys(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let hash = keyspace.map(&key, Hash)?;
-    let listing = Listing { shape: Shape::Array, ranks: all_ranks(hash), show: show_name };
-    keyspace.list(&key, hash, listing)
+fn hkeys(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let hash = keyspace.get_map(&key, Hash)?;
+    let listing =
+        Listing { shape: ReplyShape::Array, ranks: ranks_in_reply_order(hash), to_item: name_item };
+    keyspace.listing_reply(&key, hash, listing)
 }
 
 /// `HVALS key`
-fn hvals(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let hash = keyspace.map(&key, Hash)?;
-    let listing =
-        Listing { shape: Shape::Array, ranks: all_ranks(hash), show: |_, value| Item::Bulk(value) };
-    keyspace.list(&key, hash, listing)
+fn hvals(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let hash = keyspace.get_map(&key, Hash)?;
+    let listing = Listing {
+        shape: ReplyShape::Array,
+        ranks: ranks_in_reply_order(hash),
+        to_item: |_, value| ReplyItem::Bulk(value),
+    };
+    keyspace.listing_reply(&key, hash, listing)
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-fn hrandfield(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let has_option = words.len() > 2;
+fn hrandfield(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let has_option = args.len() > 2;
     if !has_option {
-        return random_names(keyspace, words, Hash);
+        return reply_with_random_names(keyspace, args, Hash);
     }
-    let key = words.key()?;
-    let count = read_signed_count(words)?;
-    if !words.takes("WITHVALUES") {
-        return Err(Mistake::Syntax.into());
+    let key = args.next_key()?;
+    let count = read_signed_count(args)?;
+    if !args.consume_option("WITHVALUES") {
+        return Err(ArgError::Syntax.into());
     }
-    expect_end(words)?;
+    expect_end(args)?;
     check_pair_count(count)?;
-    let hash = keyspace.map(&key, Hash)?;
+    let hash = keyspace.get_map(&key, Hash)?;
     let ranks = sample_ranks(keyspace, hash, count)?;
-    keyspace.list(&key, hash, Listing { shape: Shape::Pairs, ranks, show: show_pair })
+    keyspace.listing_reply(
+        &key,
+        hash,
+        Listing { shape: ReplyShape::Pairs, ranks, to_item: pair_item },
+    )
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-fn hscan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let scan = Scan::parse(keyspace, words, Hash)?;
+fn hscan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let scan = CollectionScan::parse(keyspace, args, Hash)?;
     scan.reply_with_page(keyspace, NO_PREFIX, |name, value, page| {
-        page.push(keyspace.bulk(name)?);
-        if !scan.wants_only_names {
-            page.push(keyspace.bulk(value)?);
+        page.push(keyspace.bulk_reply(name)?);
+        if !scan.names_only {
+            page.push(keyspace.bulk_reply(value)?);
         }
         Ok(())
     })
 }
 
 /// `HSET key field value [field value ...]`
-fn hset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let added = set_pairs(keyspace, words, "hset")?;
+fn hset(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let added = set_pairs(keyspace, args, "hset")?;
     Ok(Reply::count(added))
 }
 
 /// `HMSET key field value [field value ...]`
-fn hmset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_pairs(keyspace, words, "hmset")?;
+fn hmset(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_pairs(keyspace, args, "hmset")?;
     Ok(Reply::OK)
 }
 
 /// Runs `HSET` or `HMSET`, and returns how many of the names are new.
 fn set_pairs(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
+    args: &mut Args<'_>,
     command: &'static str,
 ) -> Result<usize> {
     // The key and the pairs are an odd number of words.
-    if words.len().is_multiple_of(2) {
-        return Err(Mistake::Count(command).into());
+    if args.len().is_multiple_of(2) {
+        return Err(ArgError::WrongArity(command).into());
     }
-    let key = words.key()?;
-    let (pairs, _) = words.rest().as_chunks();
-    let len_before = keyspace.map(&key, Hash)?.len();
+    let key = args.next_key()?;
+    let (pairs, _) = args.remaining().as_chunks();
+    let len_before = keyspace.get_map(&key, Hash)?.len();
     // A value that stays the same is written, too: in Redis, `WATCH` counts that as a change.
     for [name, value] in pairs {
         set_value(keyspace, &key, name, value)?;
     }
-    keyspace.notify(Class::Hash, "hset", &key)?;
-    let len_after = keyspace.map(&key, Hash)?.len();
+    keyspace.notify(EventClass::Hash, "hset", &key)?;
+    let len_after = keyspace.get_map(&key, Hash)?.len();
     Ok(len_after - len_before)
 }
 
 /// `HSETNX key field value`
-fn hsetnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let name = words.next()?;
-    let value = words.next()?;
-    keyspace.permit(Right::Write, &key)?;
-    let hash = keyspace.map(&key, Hash)?;
+fn hsetnx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let name = args.next()?;
+    let value = args.next()?;
+    keyspace.check_permission(AccessRight::Write, &key)?;
+    let hash = keyspace.get_map(&key, Hash)?;
     let is_new = get_value(keyspace, hash, &name)?.is_none();
     if is_new {
         set_value(keyspace, &key, &name, &value)?;
-        keyspace.notify(Class::Hash, "hset", &key)?;
+        keyspace.notify(EventClass::Hash, "hset", &key)?;
     }
     Ok(Reply::Integer(is_new.into()))
 }
 
 /// `HDEL key field [field ...]`
-fn hdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    remove_names(keyspace, words, Hash)
+fn hdel(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    remove_names(keyspace, args, Hash)
 }
 
 /// `HINCRBY key field increment`
-fn hincrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let name = words.next()?;
-    let increment = words.integer()?;
-    let hash = keyspace.map(&key, Hash)?;
+fn hincrby(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let name = args.next()?;
+    let increment = args.next_integer()?;
+    let hash = keyspace.get_map(&key, Hash)?;
     let old = match get_value(keyspace, hash, &name)? {
-        Some(text) => integer(text).ok_or(Mistake::Other("hash value is not an integer"))?,
+        Some(text) => parse_integer(text).ok_or(ArgError::Other("hash value is not an integer"))?,
         None => 0,
     };
-    let new = old.checked_add(increment).ok_or(Mistake::Overflow)?;
+    let new = old.checked_add(increment).ok_or(ArgError::Overflow)?;
     set_value(keyspace, &key, &name, new.to_string().as_bytes())?;
-    keyspace.notify(Class::Hash, "hincrby", &key)?;
+    keyspace.notify(EventClass::Hash, "hincrby", &key)?;
     Ok(Reply::Integer(new))
 }
 
 /// `HINCRBYFLOAT key field increment`
-fn hincrbyfloat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let name = words.next()?;
-    let increment = Decimal::parse(&words.next()?)?;
+fn hincrbyfloat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let name = args.next()?;
+    let increment = Decimal::parse(&args.next()?)?;
     if !increment.is_finite() {
-        return Err(Stop::error("value is NaN or Infinity"));
+        return Err(CommandError::generic("value is NaN or Infinity"));
     }
-    let hash = keyspace.map(&key, Hash)?;
+    let hash = keyspace.get_map(&key, Hash)?;
     let old_text = get_value(keyspace, hash, &name)?.unwrap_or(b"0");
-    let old = Decimal::parse(old_text).map_err(|_| Stop::error("hash value is not a float"))?;
-    let new_text = old.sum(increment)?;
+    let old =
+        Decimal::parse(old_text).map_err(|_| CommandError::generic("hash value is not a float"))?;
+    let new_text = old.format_sum(increment)?;
     set_value(keyspace, &key, &name, new_text.as_bytes())?;
-    keyspace.notify(Class::Hash, "hincrbyfloat", &key)?;
+    keyspace.notify(EventClass::Hash, "hincrbyfloat", &key)?;
     Ok(Reply::bulk(new_text))
 }

@@ -9,12 +9,12 @@
 
 use std::ops::Range;
 
-use raft_state::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
+use raft_state::kv::{AccessRight, KeyRange, MAX_KEY_BYTES, TypedValue};
 
-use crate::redis::cursors::{self, Cursor};
+use crate::redis::cursors::{self, ScanCursor};
+use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::scan_progress::Progress;
-use crate::redis::stop::Result;
+use crate::redis::scan_progress::ScanProgress;
 use crate::redis::{Database, glob};
 
 /// The most keys that are searched for the name of a short cursor. Writes wait meanwhile.
@@ -41,24 +41,24 @@ impl KeySpan {
     /// The keys of all databases.
     pub(super) const ALL: KeySpan = KeySpan { range: KeyRange::all(), prefix: Vec::new() };
 
-    pub(super) fn of_database(database: Database) -> KeySpan {
-        KeySpan::of_pattern(database, b"")
+    pub(super) fn for_database(database: Database) -> KeySpan {
+        KeySpan::for_pattern(database, b"")
     }
 
     /// The keys of a database that can match a pattern: those that begin with its text before the
     /// first wildcard.
-    pub(super) fn of_pattern(database: Database, pattern: &[u8]) -> KeySpan {
+    pub(super) fn for_pattern(database: Database, pattern: &[u8]) -> KeySpan {
         let prefix = database.prefix();
         // More of the pattern couldn't narrow the span much, and would only be copied.
-        let head = pattern.get(..MAX_KEY_BYTES as usize).unwrap_or(pattern);
-        let start = [&prefix, glob::prefix(head)].concat();
+        let truncated_pattern = pattern.get(..MAX_KEY_BYTES as usize).unwrap_or(pattern);
+        let start = [&prefix, glob::literal_prefix(truncated_pattern)].concat();
         // Database 0 has no prefix. It has an end instead, at which the keys of the other databases
         // begin.
-        let end = database.end();
+        let end = database.upper_bound();
         // In database 0, an empty prefix would cover those keys, too. So would one that begins at or after `end`,
         // for which `between` gives an empty range.
-        let reaches_other_databases = !end.is_empty() && (start.is_empty() || start >= end);
-        let range = if reaches_other_databases {
+        let overlaps_other_databases = !end.is_empty() && (start.is_empty() || start >= end);
+        let range = if overlaps_other_databases {
             KeyRange::between(&start, &end)
         } else {
             KeyRange::prefix(&start)
@@ -67,78 +67,80 @@ impl KeySpan {
     }
 
     /// The name of one of its keys.
-    pub(super) fn name<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+    pub(super) fn key_to_name<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         &key[self.prefix.len()..]
     }
 
-    fn key(&self, name: &[u8]) -> Vec<u8> {
+    fn name_to_key(&self, name: &[u8]) -> Vec<u8> {
         [&self.prefix, name].concat()
     }
 
     /// The ranks of its keys from this name on. Fails unless the user may read the whole span.
     pub(super) fn ranks_from(&self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<Range<usize>> {
-        keyspace.permit_range(Right::Read, &self.range)?;
-        keyspace.spend(RANK_STEPS)?;
+        keyspace.check_range_permission(AccessRight::Read, &self.range)?;
+        keyspace.charge_steps(RANK_STEPS)?;
         let store = keyspace.store();
-        let end = match self.range.to() {
+        let end = match self.range.end() {
             Some(end_key) => store.rank(end_key),
             None => store.len() as usize,
         };
-        let key = self.key(name);
-        let start = store.rank(self.range.from().max(&key));
+        let key = self.name_to_key(name);
+        let start = store.rank(self.range.start().max(&key));
         Ok(start.min(end)..end)
     }
 
     /// Its keys from this name on, with their values. This includes keys that have expired.
-    pub(super) fn stored_from<'a>(
+    pub(super) fn stored_entries_from<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
         name: &[u8],
-    ) -> Result<impl Iterator<Item = (&'a [u8], Typed<'a>)> + use<'a>> {
+    ) -> Result<impl Iterator<Item = (&'a [u8], TypedValue<'a>)> + use<'a>> {
         let ranks = self.ranks_from(keyspace, name)?;
         let store = keyspace.store();
-        let first_key = store.nth(ranks.start).unwrap_or_default();
-        Ok(store.typed_from(first_key).take(ranks.len()))
+        let first_key = store.nth_key(ranks.start).unwrap_or_default();
+        Ok(store.iter_typed_from(first_key).take(ranks.len()))
     }
 
     /// Its keys from this name on, without those that have expired.
-    pub(super) fn living_from<'a>(
+    pub(super) fn live_keys_from<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
         name: &[u8],
     ) -> Result<impl Iterator<Item = &'a [u8]> + use<'a>> {
         let ranks = self.ranks_from(keyspace, name)?;
         // The walk must step over expired keys without yielding them, so that work is charged in advance.
-        keyspace.spend(keyspace.living().most_hidden(&self.range))?;
-        let first_key = keyspace.store().nth(ranks.start).unwrap_or_default();
+        keyspace.charge_steps(keyspace.live_view().max_hidden_in_range(&self.range))?;
+        let first_key = keyspace.store().nth_key(ranks.start).unwrap_or_default();
         let range = self.range.clone();
         let keys = keyspace
-            .living()
-            .from(first_key)
+            .live_view()
+            .iter_from(first_key)
             .take(ranks.len())
             // The walk may leap over expired keys, so the count alone wouldn't stop it at the end
             // of the span.
             .take_while(move |(key, _)| range.contains(key))
-            .filter(|(_, living_item)| living_item.is_some())
+            .filter(|(_, live_item)| live_item.is_some())
             .map(|(key, _)| key);
         Ok(keys)
     }
 
     /// How many of its keys haven't expired.
-    pub(super) fn count_living(&self, keyspace: &Keyspace<'_>) -> Result<usize> {
-        let stored = self.ranks_from(keyspace, FIRST_NAME)?.len();
-        let expired = keyspace.living().count_hidden(&self.range, |steps| keyspace.spend(steps))?;
-        Ok(stored - expired)
+    pub(super) fn count_live_keys(&self, keyspace: &Keyspace<'_>) -> Result<usize> {
+        let stored_count = self.ranks_from(keyspace, FIRST_NAME)?.len();
+        let expired_count = keyspace
+            .live_view()
+            .count_hidden_in_range(&self.range, |steps| keyspace.charge_steps(steps))?;
+        Ok(stored_count - expired_count)
     }
 
     /// Whether a key's name matches a pattern, and the key hasn't expired.
-    pub(super) fn is_living_match(
+    pub(super) fn is_live_match(
         &self,
         keyspace: &Keyspace<'_>,
         key: &[u8],
         pattern: &[u8],
     ) -> Result<bool> {
-        Ok(keyspace.matches(pattern, self.name(key))? && !keyspace.has_expired(key)?)
+        Ok(keyspace.matches_glob(pattern, self.key_to_name(key))? && !keyspace.has_expired(key)?)
     }
 
     /// The name at which a scan continues, and its progress if that is cached. [`cursors`] describes the two forms
@@ -146,19 +148,20 @@ impl KeySpan {
     pub(super) fn resume_scan(
         &self,
         keyspace: &Keyspace<'_>,
-        cursor: Cursor,
-    ) -> Result<(Vec<u8>, Option<Progress>)> {
-        let cached = |hash| {
-            let found = keyspace.environment.cursors.resume(ANY_USER, hash);
+        cursor: ScanCursor,
+    ) -> Result<(Vec<u8>, Option<ScanProgress>)> {
+        let lookup_cached = |hash| {
+            let cache_entry = keyspace.env.cursors.resume(ANY_USER, hash);
             // Without this check, a user could test guesses at the names of keys that it may not read.
-            found.filter(|(name, _)| self.range.contains(&self.key(name)))
+            cache_entry.filter(|(name, _)| self.range.contains(&self.name_to_key(name)))
         };
         match cursor {
-            Cursor::Spelled(name) => {
-                let progress = cached(cursors::hash(&name)).map(|(_, progress)| progress);
+            ScanCursor::Full(name) => {
+                let progress =
+                    lookup_cached(cursors::hash_name(&name)).map(|(_, progress)| progress);
                 Ok((name, progress))
             }
-            Cursor::Short(hash) => match cached(hash) {
+            ScanCursor::Short(hash) => match lookup_cached(hash) {
                 Some((name, progress)) => Ok((name, Some(progress))),
                 None => Ok((self.find_name_by_hash(keyspace, hash)?, None)),
             },
@@ -167,10 +170,10 @@ impl KeySpan {
 
     /// The name with this hash. If there is none, the first name lets the scan begin again.
     fn find_name_by_hash(&self, keyspace: &Keyspace<'_>, hash: u64) -> Result<Vec<u8>> {
-        for (key, _) in self.stored_from(keyspace, FIRST_NAME)?.take(MAX_SEARCHED_KEYS) {
-            keyspace.visit(key.len())?;
-            let name = self.name(key);
-            if cursors::hash(name) == hash {
+        for (key, _) in self.stored_entries_from(keyspace, FIRST_NAME)?.take(MAX_SEARCHED_KEYS) {
+            keyspace.charge_visit(key.len())?;
+            let name = self.key_to_name(key);
+            if cursors::hash_name(name) == hash {
                 return Ok(name.to_vec());
             }
         }

@@ -1,71 +1,71 @@
 //! The commands for single keys of any type. Those about a key's time to live are in [`expiration`].
 
-use raft_state::kv::{Right, Typed};
+use raft_state::kv::{AccessRight, TypedValue};
 
 use super::expiration;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{ALL, Entry, ONE, TWO, read, write};
-use crate::redis::{Database, Mistake, Reply, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::table::{ALL_KEYS, CommandSpec, ONE_KEY, TWO_KEYS, read, write};
+use crate::redis::{ArgError, Args, Database, Reply};
 
-const SAME_KEY: Mistake = Mistake::Other("source and destination objects are the same");
+const SAME_KEY_ERROR: ArgError = ArgError::Other("source and destination objects are the same");
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("copy", -3, TWO, copy,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("copy", -3, TWO_KEYS, copy,
         ("source destination [DB index] [REPLACE]", "Copies a key.")),
-    write("del", -2, ALL, del,
+    write("del", -2, ALL_KEYS, del,
         ("key [key ...]", "Deletes keys.")),
-    read("exists", -2, ALL, exists,
+    read("exists", -2, ALL_KEYS, exists,
         ("key [key ...]", "Counts how many of these keys exist.")),
-    write("expire", -3, ONE, expiration::expire,
+    write("expire", -3, ONE_KEY, expiration::expire,
         ("key seconds [NX|XX|GT|LT]", "Sets how long a key lives.")),
-    write("expireat", -3, ONE, expiration::expireat,
+    write("expireat", -3, ONE_KEY, expiration::expireat,
         ("key unix-time [NX|XX|GT|LT]", "Sets until when a key lives.")),
-    read("expiretime", 2, ONE, expiration::expiretime,
+    read("expiretime", 2, ONE_KEY, expiration::expiretime,
         ("key", "Tells until when a key lives.")),
-    write("move", 3, ONE, move_key,
+    write("move", 3, ONE_KEY, move_key,
         ("key index", "Moves a key to another database.")),
-    write("persist", 2, ONE, expiration::persist,
+    write("persist", 2, ONE_KEY, expiration::persist,
         ("key", "Lets a key live for ever.")),
-    write("pexpire", -3, ONE, expiration::pexpire,
+    write("pexpire", -3, ONE_KEY, expiration::pexpire,
         ("key milliseconds [NX|XX|GT|LT]", "Sets how long a key lives.")),
-    write("pexpireat", -3, ONE, expiration::pexpireat,
+    write("pexpireat", -3, ONE_KEY, expiration::pexpireat,
         ("key unix-time-milliseconds [NX|XX|GT|LT]", "Sets until when a key lives.")),
-    read("pexpiretime", 2, ONE, expiration::pexpiretime,
+    read("pexpiretime", 2, ONE_KEY, expiration::pexpiretime,
         ("key", "Tells until when a key lives, in milliseconds.")),
-    read("pttl", 2, ONE, expiration::pttl,
+    read("pttl", 2, ONE_KEY, expiration::pttl,
         ("key", "Tells how many milliseconds a key has left.")),
-    write("rename", 3, TWO, rename,
+    write("rename", 3, TWO_KEYS, rename,
         ("key newkey", "Gives a key another name.")),
-    write("renamenx", 3, TWO, renamenx,
+    write("renamenx", 3, TWO_KEYS, renamenx,
         ("key newkey", "Gives a key another name, if no key has that.")),
-    read("touch", -2, ALL, exists,
+    read("touch", -2, ALL_KEYS, exists,
         ("key [key ...]", "Counts how many of these keys exist.")),
-    read("ttl", 2, ONE, expiration::ttl,
+    read("ttl", 2, ONE_KEY, expiration::ttl,
         ("key", "Tells how many seconds a key has left.")),
-    read("type", 2, ONE, type_of,
+    read("type", 2, ONE_KEY, key_type,
         ("key", "Tells the type of a key.")),
-    write("unlink", -2, ALL, del,
+    write("unlink", -2, ALL_KEYS, del,
         ("key [key ...]", "Deletes keys.")),
 ];
 
 #[rustfmt::skip]
-pub(super) const RAFT_COMMANDS: &[Entry] = &[
-    read("raft.token", -2, ONE, raft_token,
+pub(super) const RAFT_COMMANDS: &[CommandSpec] = &[
+    read("raft.token", -2, ONE_KEY, raft_token,
         ("key [value]", "Tells the fencing token of a lock.")),
 ];
 
 /// `DEL key [key ...]`
 ///
 /// `UNLINK` is the same.
-fn del(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+fn del(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let mut deleted = 0;
-    while !words.is_empty() {
-        let existed = keyspace.delete_and_notify(&words.key()?)?;
+    while !args.is_empty() {
+        let existed = keyspace.delete_and_notify(&args.next_key()?)?;
         deleted += i64::from(existed);
     }
     Ok(Reply::Integer(deleted))
@@ -74,19 +74,19 @@ fn del(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 /// `EXISTS key [key ...]`
 ///
 /// `TOUCH` is the same, since the store doesn't record when a key was last used.
-fn exists(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let mut found = 0;
-    for key in words.keys()? {
+fn exists(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let mut count = 0;
+    for key in args.remaining_keys()? {
         let exists = keyspace.get(&key)?.is_some();
-        found += i64::from(exists);
+        count += i64::from(exists);
     }
-    Ok(Reply::Integer(found))
+    Ok(Reply::Integer(count))
 }
 
 /// `TYPE key`
-fn type_of(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let value = keyspace.get(&words.key()?)?;
-    let type_name = value.map_or("none", Typed::name);
+fn key_type(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let value = keyspace.get(&args.next_key()?)?;
+    let type_name = value.map_or("none", TypedValue::type_name);
     Ok(Reply::Status(type_name.into()))
 }
 
@@ -94,16 +94,16 @@ fn type_of(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 ///
 /// The fencing token of a lock is the index of the log entry that wrote its key. If the request has
 /// a value, the key must have that value, so that a client never gets the token of another holder.
-fn raft_token(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    keyspace.permit(Right::Read, &key)?;
-    let is_holder = match words.rest() {
+fn raft_token(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    keyspace.check_permission(AccessRight::Read, &key)?;
+    let is_holder = match args.remaining() {
         [] => true,
-        [value] => keyspace.string(&key)? == Some(value),
-        _ => return Err(Mistake::Syntax.into()),
+        [value] => keyspace.get_string(&key)? == Some(value),
+        _ => return Err(ArgError::Syntax.into()),
     };
     match keyspace.peek(&key)? {
-        Some((_, written_at)) if is_holder => Ok(Reply::Integer(written_at.0.cast_signed())),
+        Some((_, write_index)) if is_holder => Ok(Reply::Integer(write_index.0.cast_signed())),
         _ => Ok(Reply::Null),
     }
 }
@@ -116,81 +116,81 @@ enum IfExists {
 }
 
 /// `RENAME key newkey`
-fn rename(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    rename_key(keyspace, words, IfExists::Replace)?;
+fn rename(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    rename_key(keyspace, args, IfExists::Replace)?;
     Ok(Reply::OK)
 }
 
 /// `RENAMENX key newkey`
-fn renamenx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let is_renamed = rename_key(keyspace, words, IfExists::Skip)?;
-    Ok(Reply::Integer(is_renamed.into()))
+fn renamenx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let renamed = rename_key(keyspace, args, IfExists::Skip)?;
+    Ok(Reply::Integer(renamed.into()))
 }
 
 /// Parses `key newkey`, and returns whether the key was renamed.
 fn rename_key(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
+    args: &mut Args<'_>,
     if_exists: IfExists,
 ) -> Result<bool> {
-    let source = words.key()?;
-    let destination = words.key()?;
+    let source = args.next_key()?;
+    let destination = args.next_key()?;
     if keyspace.get(&source)?.is_none() {
-        return Err(Stop::error("no such key"));
+        return Err(CommandError::generic("no such key"));
     }
     if source == destination {
         return Ok(false);
     }
-    let is_renamed = try_move(keyspace, &source, &destination, if_exists)?;
-    if is_renamed {
-        keyspace.notify(Class::Generic, "rename_from", &source)?;
-        keyspace.notify(Class::Generic, "rename_to", &destination)?;
+    let renamed = try_move(keyspace, &source, &destination, if_exists)?;
+    if renamed {
+        keyspace.notify(EventClass::Generic, "rename_from", &source)?;
+        keyspace.notify(EventClass::Generic, "rename_to", &destination)?;
     }
-    Ok(is_renamed)
+    Ok(renamed)
 }
 
 /// `COPY source destination [DB index] [REPLACE]`
-fn copy(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let source_name = words.next()?;
-    let destination_name = words.next()?;
-    let mut database = words.database();
+fn copy(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let source_name = args.next()?;
+    let destination_name = args.next()?;
+    let mut database = args.database();
     let mut if_exists = IfExists::Skip;
-    while !words.is_empty() {
-        if words.takes("REPLACE") {
+    while !args.is_empty() {
+        if args.consume_option("REPLACE") {
             if_exists = IfExists::Replace;
-        } else if words.takes("DB") {
-            database = Database::new(words.integer()?)?;
+        } else if args.consume_option("DB") {
+            database = Database::new(args.next_integer()?)?;
         } else {
-            return Err(Mistake::Syntax.into());
+            return Err(ArgError::Syntax.into());
         }
     }
-    if database == words.database() && source_name == destination_name {
-        return Err(SAME_KEY.into());
+    if database == args.database() && source_name == destination_name {
+        return Err(SAME_KEY_ERROR.into());
     }
-    let source = words.database().lookup_key(&source_name);
+    let source = args.database().lookup_key(&source_name);
     let destination = database.lookup_key(&destination_name);
-    let is_copied = try_copy(keyspace, &source, &destination, if_exists)?;
-    if is_copied {
-        keyspace.notify(Class::Generic, "copy_to", &destination)?;
+    let copied = try_copy(keyspace, &source, &destination, if_exists)?;
+    if copied {
+        keyspace.notify(EventClass::Generic, "copy_to", &destination)?;
     }
-    Ok(Reply::Integer(is_copied.into()))
+    Ok(Reply::Integer(copied.into()))
 }
 
 /// `MOVE key database`
-fn move_key(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let name = words.next()?;
-    let source = words.database().lookup_key(&name);
-    let other_database = Database::new(words.integer()?)?;
-    if other_database == words.database() {
-        return Err(SAME_KEY.into());
+fn move_key(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let name = args.next()?;
+    let source = args.database().lookup_key(&name);
+    let destination_database = Database::new(args.next_integer()?)?;
+    if destination_database == args.database() {
+        return Err(SAME_KEY_ERROR.into());
     }
-    let destination = other_database.lookup_key(&name);
-    let is_moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
-    if is_moved {
-        keyspace.notify(Class::Generic, "move_from", &source)?;
-        keyspace.notify(Class::Generic, "move_to", &destination)?;
+    let destination = destination_database.lookup_key(&name);
+    let moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
+    if moved {
+        keyspace.notify(EventClass::Generic, "move_from", &source)?;
+        keyspace.notify(EventClass::Generic, "move_to", &destination)?;
     }
-    Ok(Reply::Integer(is_moved.into()))
+    Ok(Reply::Integer(moved.into()))
 }
 
 /// Copies a key with its time to live, and returns whether it did.
@@ -217,8 +217,8 @@ fn try_move(
     destination: &[u8],
     if_exists: IfExists,
 ) -> Result<bool> {
-    let is_copied = try_copy(keyspace, source, destination, if_exists)?;
-    if !is_copied {
+    let copied = try_copy(keyspace, source, destination, if_exists)?;
+    if !copied {
         return Ok(false);
     }
     keyspace.delete(source)

@@ -1,41 +1,41 @@
 //! `LCS`: the longest common subsequence of two strings.
 
-use raft_state::kv::Typed;
+use raft_state::kv::TypedValue;
 
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::{ArgError, Args, Reply};
 
 #[derive(Default)]
-struct Options {
+struct LcsOptions {
     /// `LEN`: reply only with the length of the subsequence.
-    wants_length: bool,
+    length_only: bool,
     /// `IDX`: reply with the places of its *runs*, the parts that are contiguous in both strings.
-    wants_runs: bool,
+    with_indexes: bool,
     /// `WITHMATCHLEN`
-    wants_run_lengths: bool,
+    with_run_lengths: bool,
     /// `MINMATCHLEN`
     min_run_length: i64,
 }
 
-impl Options {
-    fn parse(words: &mut Words<'_>) -> Result<Options> {
-        let mut options = Options::default();
-        while !words.is_empty() {
-            if words.takes("LEN") {
-                options.wants_length = true;
-            } else if words.takes("IDX") {
-                options.wants_runs = true;
-            } else if words.takes("WITHMATCHLEN") {
-                options.wants_run_lengths = true;
-            } else if words.takes("MINMATCHLEN") {
-                options.min_run_length = words.integer()?;
+impl LcsOptions {
+    fn parse(args: &mut Args<'_>) -> Result<LcsOptions> {
+        let mut options = LcsOptions::default();
+        while !args.is_empty() {
+            if args.consume_option("LEN") {
+                options.length_only = true;
+            } else if args.consume_option("IDX") {
+                options.with_indexes = true;
+            } else if args.consume_option("WITHMATCHLEN") {
+                options.with_run_lengths = true;
+            } else if args.consume_option("MINMATCHLEN") {
+                options.min_run_length = args.next_integer()?;
             } else {
-                return Err(Mistake::Syntax.into());
+                return Err(ArgError::Syntax.into());
             }
         }
-        if options.wants_length && options.wants_runs {
-            return Err(Stop::error(
+        if options.length_only && options.with_indexes {
+            return Err(CommandError::generic(
                 "If you want both the length and indexes, please just use IDX.",
             ));
         }
@@ -46,54 +46,58 @@ impl Options {
 /// Where a byte of the subsequence is in both strings.
 #[derive(Clone, Copy)]
 struct CommonByte {
-    in_first: usize,
-    in_second: usize,
+    first_offset: usize,
+    second_offset: usize,
 }
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
-pub(super) fn lcs(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let first = string_or_empty(keyspace, &words.key()?)?;
-    let second = string_or_empty(keyspace, &words.key()?)?;
-    let options = Options::parse(words)?;
-    let common = common_bytes_backwards(keyspace, first, second)?;
-    if options.wants_length {
-        return Ok(Reply::count(common.len()));
+pub(super) fn lcs(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let first = string_or_empty(keyspace, &args.next_key()?)?;
+    let second = string_or_empty(keyspace, &args.next_key()?)?;
+    let options = LcsOptions::parse(args)?;
+    let common_bytes = find_lcs_reversed(keyspace, first, second)?;
+    if options.length_only {
+        return Ok(Reply::count(common_bytes.len()));
     }
-    if options.wants_runs {
-        let runs = runs_reply(&common, &options);
-        return Ok(Reply::map([("matches", runs), ("len", Reply::count(common.len()))]));
+    if options.with_indexes {
+        let runs = runs_reply(&common_bytes, &options);
+        return Ok(Reply::map([("matches", runs), ("len", Reply::count(common_bytes.len()))]));
     }
-    let subsequence: Vec<u8> = common.iter().rev().map(|byte| first[byte.in_first]).collect();
-    keyspace.bulk(&subsequence)
+    let subsequence: Vec<u8> =
+        common_bytes.iter().rev().map(|byte| first[byte.first_offset]).collect();
+    keyspace.bulk_reply(&subsequence)
 }
 
 fn string_or_empty<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<&'a [u8]> {
     match keyspace.get(key)? {
         None => Ok(&[]),
-        Some(Typed::String(value)) => Ok(value),
-        Some(Typed::Map(_)) => Err(Stop::error("The specified keys must contain string values")),
+        Some(TypedValue::String(value)) => Ok(value),
+        Some(TypedValue::Map(_)) => {
+            Err(CommandError::generic("The specified keys must contain string values"))
+        }
     }
 }
 
 /// Lists the runs, the last one first. Each has its inclusive range in both strings, and perhaps
 /// its length.
-fn runs_reply(common_backwards: &[CommonByte], options: &Options) -> Reply {
+fn runs_reply(reversed_lcs: &[CommonByte], options: &LcsOptions) -> Reply {
     let are_adjacent = |later: &CommonByte, earlier: &CommonByte| {
-        later.in_first == earlier.in_first + 1 && later.in_second == earlier.in_second + 1
+        later.first_offset == earlier.first_offset + 1
+            && later.second_offset == earlier.second_offset + 1
     };
     let range_reply = |start, end| Reply::Array(vec![Reply::count(start), Reply::count(end)]);
     let mut runs = Vec::new();
-    for run in common_backwards.chunk_by(are_adjacent) {
+    for run in reversed_lcs.chunk_by(are_adjacent) {
         if (run.len() as i64) < options.min_run_length {
             continue;
         }
         let end = run[0];
         let start = run[run.len() - 1];
         let mut items = vec![
-            range_reply(start.in_first, end.in_first),
-            range_reply(start.in_second, end.in_second),
+            range_reply(start.first_offset, end.first_offset),
+            range_reply(start.second_offset, end.second_offset),
         ];
-        if options.wants_run_lengths {
+        if options.with_run_lengths {
             items.push(Reply::count(run.len()));
         }
         runs.push(Reply::Array(items));
@@ -102,7 +106,7 @@ fn runs_reply(common_backwards: &[CommonByte], options: &Options) -> Reply {
 }
 
 /// Finds the subsequence by dynamic programming, and returns its bytes from the last one to the first.
-fn common_bytes_backwards(
+fn find_lcs_reversed(
     keyspace: &Keyspace<'_>,
     first: &[u8],
     second: &[u8],
@@ -111,7 +115,7 @@ fn common_bytes_backwards(
     let cell_count = width.saturating_mul(first.len() + 1);
     // No budget has 2^32 steps. So the shorter string has fewer than 2^16 bytes, and each length
     // fits a `u16`.
-    keyspace.spend(cell_count)?;
+    keyspace.charge_steps(cell_count)?;
     keyspace.reserve(cell_count * size_of::<u16>())?;
 
     // `lengths[cell(i, j)]` is the length of the longest common subsequence of `first[..i]` and
@@ -129,19 +133,19 @@ fn common_bytes_backwards(
     }
 
     // Walk back from the ends of both strings, always toward the longer subsequence.
-    let mut common = Vec::new();
+    let mut common_bytes = Vec::new();
     let mut i = first.len();
     let mut j = second.len();
     while i > 0 && j > 0 {
         if first[i - 1] == second[j - 1] {
             i -= 1;
             j -= 1;
-            common.push(CommonByte { in_first: i, in_second: j });
+            common_bytes.push(CommonByte { first_offset: i, second_offset: j });
         } else if lengths[cell(i - 1, j)] > lengths[cell(i, j - 1)] {
             i -= 1;
         } else {
             j -= 1;
         }
     }
-    Ok(common)
+    Ok(common_bytes)
 }

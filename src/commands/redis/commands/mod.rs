@@ -9,7 +9,7 @@
 
 mod arguments;
 mod bitfield;
-mod bits;
+mod bitmaps;
 mod collection_scan;
 mod databases;
 mod decimal;
@@ -22,7 +22,7 @@ mod key_span;
 mod keys;
 mod lcs;
 mod lists;
-mod pops;
+mod pop;
 pub(super) mod pubsub;
 mod sampling;
 mod script_header;
@@ -34,18 +34,18 @@ mod sorted_sets;
 mod streams;
 mod strings;
 
-pub(super) use self::arguments::double;
+pub(super) use self::arguments::parse_double;
 pub use self::field_change::FieldChange;
-pub(super) use self::hashed_names::unhashed;
+pub(super) use self::hashed_names::field_to_name;
 pub use self::hyperloglog::hyperloglog_registers;
 pub(super) use self::sorted_sets::scored_members;
 pub(super) use self::streams::{stream_elements, stream_entries, stream_length};
-use super::table::Entry;
+use super::table::CommandSpec;
 
 /// All commands, with the groups that Redis has for them.
-pub(super) const TABLES: &[(&str, &[Entry])] = &[
+pub(super) const COMMAND_TABLES: &[(&str, &[CommandSpec])] = &[
     ("string", strings::COMMANDS),
-    ("bitmap", bits::COMMANDS),
+    ("bitmap", bitmaps::COMMANDS),
     ("hyperloglog", hyperloglog::COMMANDS),
     ("generic", keys::COMMANDS),
     ("generic", databases::COMMANDS),

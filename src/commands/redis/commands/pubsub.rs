@@ -1,23 +1,23 @@
 //! `PUBLISH` and `PUBSUB`. The gates handle the commands that subscribe, and report their
 //! subscribers to the leader.
 
-use raft_state::kv::Right;
+use raft_state::kv::AccessRight;
 
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::link::{Topic, TopicKind};
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{Entry, NO, ONE, read, write};
-use crate::redis::{Counts, Mistake, Reply, Words, quoted};
+use crate::redis::table::{CommandSpec, NO_KEYS, ONE_KEY, read, write};
+use crate::redis::{ArgError, Args, ClientCounts, Reply, quote_arg};
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("publish", 3, NO, publish,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("publish", 3, NO_KEYS, publish,
         ("channel message", "Sends a message to the subscribers of a channel.")),
-    write("spublish", 3, ONE, spublish,
+    write("spublish", 3, ONE_KEY, spublish,
         ("shardchannel message", "Sends a message to the subscribers of a shard channel.")),
-    read("pubsub", -2, NO, pubsub,
+    read("pubsub", -2, NO_KEYS, pubsub,
         ("subcommand [argument ...]", "Shows the channels and subscribers of all gates.")),
 ];
 
@@ -40,97 +40,100 @@ const HELP: &[&str] = &[
 /// How many clients of all gates subscribe to each channel, shard channel and pattern. Cloning it
 /// takes no time.
 #[derive(Clone, Debug, Default)]
-pub struct Subscriptions([Counts; TopicKind::ALL.len()]);
+pub struct Subscriptions([ClientCounts; TopicKind::ALL.len()]);
 
 impl Subscriptions {
-    /// Records that a gate had `before` subscribers of the topic, and has `after` now.
-    pub fn change(&mut self, topic: &Topic, before: u32, after: u32) {
-        self.0[topic.kind as usize].change(&topic.name, before, after);
+    /// Records that a gate had `old_count` subscribers of the topic, and has `new_count` now.
+    pub fn update(&mut self, topic: &Topic, old_count: u32, new_count: u32) {
+        self.0[topic.kind as usize].update(&topic.name, old_count, new_count);
     }
 
-    const fn counts(&self, kind: TopicKind) -> &Counts {
+    const fn counts(&self, kind: TopicKind) -> &ClientCounts {
         &self.0[kind as usize]
     }
 }
 
 /// `PUBLISH channel message`
-fn publish(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    publish_to(keyspace, words, TopicKind::Channel)
+fn publish(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    publish_to(keyspace, args, TopicKind::Channel)
 }
 
 /// `SPUBLISH shardchannel message`
-fn spublish(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    publish_to(keyspace, words, TopicKind::Shard)
+fn spublish(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    publish_to(keyspace, args, TopicKind::Shard)
 }
 
 /// Publishes a message, and replies with the number of its receivers.
-fn publish_to(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, kind: TopicKind) -> Result {
-    let channel = words.next()?;
-    let topic = Topic::new(kind, channel).map_err(|error| Stop::Refused(Reply::error(error)))?;
-    let subscriptions = &keyspace.environment.subscriptions;
+fn publish_to(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, kind: TopicKind) -> Result {
+    let channel = args.next()?;
+    let topic = Topic::new(kind, channel)
+        .map_err(|error| CommandError::Unsupported(Reply::error(error)))?;
+    let subscriptions = &keyspace.env.subscriptions;
     let mut receivers = subscriptions.counts(kind).get(&topic.name);
     // Patterns don't apply to shard channels.
     if kind == TopicKind::Channel {
         for (pattern, subscribers) in subscriptions.counts(TopicKind::Pattern).iter() {
-            if keyspace.matches(pattern, &topic.name)? {
+            if keyspace.matches_glob(pattern, &topic.name)? {
                 receivers += subscribers;
             }
         }
     }
-    let message = words.next()?;
+    let message = args.next()?;
     keyspace.publish(&topic, &message)?;
     Ok(Reply::Integer(receivers.cast_signed()))
 }
 
 /// `PUBSUB subcommand [argument ...]`
-fn pubsub(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let subcommand = words.next()?;
-    let argument_count = words.len();
+fn pubsub(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let subcommand = args.next()?;
+    let argument_count = args.len();
     match (&subcommand.to_ascii_lowercase()[..], argument_count) {
-        (b"channels", 0 | 1) => list_channels(keyspace, words, TopicKind::Channel),
-        (b"shardchannels", 0 | 1) => list_channels(keyspace, words, TopicKind::Shard),
-        (b"numsub", _) => count_subscribers(keyspace, words, TopicKind::Channel),
-        (b"shardnumsub", _) => count_subscribers(keyspace, words, TopicKind::Shard),
+        (b"channels", 0 | 1) => list_channels(keyspace, args, TopicKind::Channel),
+        (b"shardchannels", 0 | 1) => list_channels(keyspace, args, TopicKind::Shard),
+        (b"numsub", _) => count_subscribers(keyspace, args, TopicKind::Channel),
+        (b"shardnumsub", _) => count_subscribers(keyspace, args, TopicKind::Shard),
         (b"numpat", 0) => {
-            let patterns = keyspace.environment.subscriptions.counts(TopicKind::Pattern);
-            Ok(Reply::count(patterns.names()))
+            let patterns = keyspace.env.subscriptions.counts(TopicKind::Pattern);
+            Ok(Reply::count(patterns.name_count()))
         }
         (b"help", 0) => {
             let lines = HELP.iter().map(|&line| Reply::Status(line.into()));
             Ok(Reply::Array(lines.collect()))
         }
-        (b"numpat", _) => Err(Mistake::Count("pubsub|numpat").into()),
-        (b"help", _) => Err(Mistake::Count("pubsub|help").into()),
-        (b"channels" | b"shardchannels", _) => Err(Stop::error(format_args!(
+        (b"numpat", _) => Err(ArgError::WrongArity("pubsub|numpat").into()),
+        (b"help", _) => Err(ArgError::WrongArity("pubsub|help").into()),
+        (b"channels" | b"shardchannels", _) => Err(CommandError::generic(format_args!(
             "unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
-            quoted(&subcommand)
+            quote_arg(&subcommand)
         ))),
-        _ => Err(Mistake::Subcommand(quoted(&subcommand), "pubsub").into()),
+        _ => Err(ArgError::UnknownSubcommand(quote_arg(&subcommand), "pubsub").into()),
     }
 }
 
 /// `PUBSUB CHANNELS [pattern]`. It lists only the channels that the user may read.
-fn list_channels(keyspace: &Keyspace<'_>, words: &Words<'_>, kind: TopicKind) -> Result {
-    let pattern: &[u8] = match words.rest().first() {
+fn list_channels(keyspace: &Keyspace<'_>, args: &Args<'_>, kind: TopicKind) -> Result {
+    let pattern: &[u8] = match args.remaining().first() {
         Some(pattern) => pattern,
         None => b"*",
     };
     let mut channels = Vec::new();
-    for (channel, _) in keyspace.environment.subscriptions.counts(kind).iter() {
-        if keyspace.matches(pattern, channel)? && keyspace.permit(Right::Read, channel).is_ok() {
-            channels.push(keyspace.bulk(channel)?);
+    for (channel, _) in keyspace.env.subscriptions.counts(kind).iter() {
+        if keyspace.matches_glob(pattern, channel)?
+            && keyspace.check_permission(AccessRight::Read, channel).is_ok()
+        {
+            channels.push(keyspace.bulk_reply(channel)?);
         }
     }
     Ok(Reply::Array(channels))
 }
 
 /// `PUBSUB NUMSUB [channel ...]`. The reply has each channel followed by its count.
-fn count_subscribers(keyspace: &Keyspace<'_>, words: &Words<'_>, kind: TopicKind) -> Result {
+fn count_subscribers(keyspace: &Keyspace<'_>, args: &Args<'_>, kind: TopicKind) -> Result {
     let mut items = Vec::new();
-    for channel in words.rest() {
-        keyspace.permit(Right::Read, channel)?;
-        let subscribers = keyspace.environment.subscriptions.counts(kind).get(channel);
-        items.push(keyspace.bulk(channel)?);
+    for channel in args.remaining() {
+        keyspace.check_permission(AccessRight::Read, channel)?;
+        let subscribers = keyspace.env.subscriptions.counts(kind).get(channel);
+        items.push(keyspace.bulk_reply(channel)?);
         items.push(Reply::Integer(subscribers.cast_signed()));
     }
     Ok(Reply::Array(items))

@@ -1,13 +1,13 @@
 //! The optional first line of a script, such as `#!lua flags=no-writes,allow-oom`. Redis calls it
 //! the shebang.
 
-use crate::redis::stop::{Result, Stop};
+use crate::redis::error::{CommandError, Result};
 
 const MAX_HEADER_BYTES: usize = 1024;
 
 /// What the flags of a script say.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Header {
+pub(super) struct ScriptHeader {
     /// `no-writes`
     pub(super) is_read_only: bool,
     /// `allow-oom`: the script may write although the memory is full.
@@ -16,29 +16,34 @@ pub(super) struct Header {
 
 /// Splits a script into its header, if it has one, and its code. The code keeps the header's line
 /// break, so that errors name the lines as the client counts them.
-pub(super) fn split_header(text: &[u8]) -> Result<(Option<Header>, &[u8])> {
-    if !text.starts_with(b"#!") {
-        return Ok((None, text));
+pub(super) fn split_header(source: &[u8]) -> Result<(Option<ScriptHeader>, &[u8])> {
+    if !source.starts_with(b"#!") {
+        return Ok((None, source));
     }
-    let Some(line_end) = text.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n') else {
-        return Err(Stop::error("Invalid script shebang"));
+    let Some(line_end) = source.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n')
+    else {
+        return Err(CommandError::generic("Invalid script shebang"));
     };
-    let (line, code) = text.split_at(line_end);
+    let (line, code) = source.split_at(line_end);
     let header = parse_header(&String::from_utf8_lossy(line))?;
     Ok((Some(header), code))
 }
 
-fn parse_header(line: &str) -> Result<Header> {
-    let mut words = line.split_whitespace();
-    if let Some(engine) = words.next()
+fn parse_header(line: &str) -> Result<ScriptHeader> {
+    let mut tokens = line.split_whitespace();
+    if let Some(engine) = tokens.next()
         && engine != "#!lua"
     {
-        return Err(Stop::error(format_args!("Unexpected engine in script shebang: {engine}")));
+        return Err(CommandError::generic(format_args!(
+            "Unexpected engine in script shebang: {engine}"
+        )));
     }
-    let mut header = Header::default();
-    for option in words {
+    let mut header = ScriptHeader::default();
+    for option in tokens {
         let Some(flags) = option.strip_prefix("flags=") else {
-            return Err(Stop::error(format_args!("Unknown lua shebang option: {option}")));
+            return Err(CommandError::generic(format_args!(
+                "Unknown lua shebang option: {option}"
+            )));
         };
         for flag in flags.split(',') {
             match flag {
@@ -47,7 +52,7 @@ fn parse_header(line: &str) -> Result<Header> {
                 // These are about stale replicas and Redis Cluster, which don't exist here.
                 "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                 _ => {
-                    return Err(Stop::error(format_args!(
+                    return Err(CommandError::generic(format_args!(
                         "Unexpected flag in script shebang: {flag}"
                     )));
                 }

@@ -3,41 +3,43 @@
 //! Nodes don't store scripts. The gate does, and sends the text of each one with the batch that
 //! calls it.
 //!
-//! `EVALSHA` finds the text by its digest, reads the flags in its header, and hands it to [`Scripts::run`]. Each
+//! `EVALSHA` finds the text by its digest, reads the flags in its header, and hands it to [`ScriptEngine::run`]. Each
 //! `redis.call` of the script comes back to `run_command`, and runs on the same keyspace as any other command.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::script_header::{Header, split_header};
+use super::script_header::{ScriptHeader, split_header};
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{Entry, Keys, NO, find, read, write};
-use crate::redis::{Halt, Mistake, Reply, Script, Words, integer, quoted};
+use crate::redis::table::{CommandSpec, KeySpec, NO_KEYS, find_command, read, write};
+use crate::redis::{AbortError, ArgError, Args, Reply, Script, parse_integer, quote_arg};
 
-const USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
+const EVALSHA_USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("evalsha", -3, Keys::Counted(2), evalsha,
-        (USAGE, "Runs a script that was loaded.")),
-    read("evalsha_ro", -3, Keys::Counted(2), evalsha_ro,
-        (USAGE, "Runs a script that was loaded, and lets it only read.")),
-    read("raft.compile", 2, NO, raft_compile,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("evalsha", -3, KeySpec::Counted(2), evalsha,
+        (EVALSHA_USAGE, "Runs a script that was loaded.")),
+    read("evalsha_ro", -3, KeySpec::Counted(2), evalsha_ro,
+        (EVALSHA_USAGE, "Runs a script that was loaded, and lets it only read.")),
+    read("raft.compile", 2, NO_KEYS, raft_compile,
         ("sha1", "Checks the syntax of a script.")),
 ];
 
 /// What scripts can't use: the commands of a connection or a gate, and those that only a gate may send.
-const FORBIDDEN: &str = "acl auth client command config discard eval eval_ro evalsha evalsha_ro exec \
-    flushall flushdb hello info multi psubscribe punsubscribe quit raft.admin raft.compile raft.flush raft.keyspace \
-    raft.metrics raft.notifications raft.once raft.watch reset script slowlog ssubscribe subscribe sunsubscribe \
-    unsubscribe unwatch wait waitaof watch";
+const FORBIDDEN_COMMANDS: &str = "acl auth client command config discard eval eval_ro evalsha \
+                                  evalsha_ro exec flushall flushdb hello info multi psubscribe \
+                                  punsubscribe quit raft.admin raft.compile raft.flush \
+                                  raft.keyspace raft.metrics raft.notifications raft.once \
+                                  raft.watch reset script slowlog ssubscribe subscribe \
+                                  sunsubscribe unsubscribe unwatch wait waitaof watch";
 
 /// The length of a SHA-1 digest in hexadecimal.
-const DIGEST_BYTES: usize = 40;
+const DIGEST_HEX_LEN: usize = 40;
 
 /// Comparing this many digests is one step of the budget.
 const DIGESTS_PER_STEP: usize = 4;
@@ -48,34 +50,34 @@ const MEMORY_SHARES: usize = 3;
 
 /// A script with its keys and arguments.
 #[derive(Debug, Default)]
-pub struct Invocation<'a> {
+pub struct ScriptInvocation<'a> {
     /// The script's name. A client chooses it, so another text may come with the same one.
     pub digest: &'a [u8],
     /// Its Lua code.
-    pub text: &'a [u8],
+    pub source: &'a [u8],
     pub keys: &'a [Bytes],
-    pub arguments: &'a [Bytes],
+    pub args: &'a [Bytes],
     /// The seed of the script's random numbers.
     pub seed: u32,
     /// How long Lua may compute for all scripts of this command or transaction.
     pub max_time: Duration,
     /// The most memory for the values in Lua. The script's reply may take twice as much on its way to the client.
-    pub memory_bytes: usize,
+    pub max_memory_bytes: usize,
     /// Whether the script is only compiled, and not run. Then the reply is [`Reply::Null`], or the compiler's error.
-    pub only_compiles: bool,
+    pub compile_only: bool,
 }
 
 /// Runs Lua scripts for the executor. It also measures their time, since the executor has no clock. `()` is the
 /// implementation for a node that was built without Lua.
-pub trait Scripts: Send {
+pub trait ScriptEngine: Send {
     /// Ends a *turn*: the executor thread has finished a job, which may have had several batches.
-    fn end_turn(&mut self) {}
+    fn finish_job(&mut self) {}
 
     /// Ends an interpreter that keeps much memory after its scripts.
-    fn end_if_large(&mut self) {}
+    fn stop_if_oversized(&mut self) {}
 
     /// About how much memory the interpreter keeps between two turns.
-    fn kept_bytes(&self) -> usize {
+    fn retained_bytes(&self) -> usize {
         0
     }
 
@@ -90,53 +92,57 @@ pub trait Scripts: Send {
     }
 
     /// Whether scripts have run for so long in this turn that the executor should let other work in.
-    fn has_had_its_turn(&self) -> bool {
+    fn should_yield(&self) -> bool {
         false
     }
 
     /// A command or a transaction begins. Its scripts share the time that they may take.
-    fn begin_call(&mut self) {}
+    fn start_call(&mut self) {}
 
     /// Runs a script, whose own error is its reply. `call` carries out its commands.
     fn run(
         &mut self,
-        _: &Invocation<'_>,
-        _call: &mut dyn FnMut(&[Bytes]) -> std::result::Result<Reply, Halt>,
-    ) -> std::result::Result<Reply, Halt> {
-        Err(Halt::Limit(Reply::error("this node was built without scripts")))
+        _: &ScriptInvocation<'_>,
+        _execute: &mut dyn FnMut(&[Bytes]) -> std::result::Result<Reply, AbortError>,
+    ) -> std::result::Result<Reply, AbortError> {
+        Err(AbortError::LimitExceeded(Reply::error("this node was built without scripts")))
     }
 }
 
-impl Scripts for () {}
+impl ScriptEngine for () {}
 
 /// Whether a script may change keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
+enum ScriptAccess {
     ReadWrite,
     ReadOnly,
 }
 
 /// `EVALSHA sha1 numkeys [key ...] [arg ...]`
-fn evalsha(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    evaluate(keyspace, words, Access::ReadWrite)
+fn evalsha(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    evaluate(keyspace, args, ScriptAccess::ReadWrite)
 }
 
 /// `EVALSHA_RO sha1 numkeys [key ...] [arg ...]`
-fn evalsha_ro(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    evaluate(keyspace, words, Access::ReadOnly)
+fn evalsha_ro(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    evaluate(keyspace, args, ScriptAccess::ReadOnly)
 }
 
-fn evaluate(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, allowed: Access) -> Result {
+fn evaluate(
+    keyspace: &mut Keyspace<'_>,
+    args: &mut Args<'_>,
+    allowed_access: ScriptAccess,
+) -> Result {
     let seed = keyspace.random_below(u32::MAX as usize) as u32;
-    let (invocation, header) = parse_invocation(keyspace, words.rest(), seed)?;
+    let (invocation, header) = parse_invocation(keyspace, args.remaining(), seed)?;
     keyspace.footprint.allows_oom |= header.is_some_and(|header| header.allows_oom);
     // A script with a header counts as writing unless it says `no-writes`, so `EVALSHA_RO` refuses it at once.
     let access = match header {
-        None => allowed,
-        Some(header) if header.is_read_only => Access::ReadOnly,
-        Some(_) if allowed == Access::ReadWrite => Access::ReadWrite,
+        None => allowed_access,
+        Some(header) if header.is_read_only => ScriptAccess::ReadOnly,
+        Some(_) if allowed_access == ScriptAccess::ReadWrite => ScriptAccess::ReadWrite,
         Some(_) => {
-            return Err(Stop::error(
+            return Err(CommandError::generic(
                 "Can not execute a script with write flag using *_ro command.",
             ));
         }
@@ -147,50 +153,50 @@ fn evaluate(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, allowed: Access)
 /// Parses the words after `EVALSHA`. Also returns the script's header, if it has one.
 fn parse_invocation<'k: 'a, 'a>(
     keyspace: &Keyspace<'k>,
-    words: &'a [Bytes],
+    command_args: &'a [Bytes],
     seed: u32,
-) -> Result<(Invocation<'a>, Option<Header>)> {
-    let [digest, key_count, keys_and_arguments @ ..] = words else {
-        return Err(Mistake::Syntax.into());
+) -> Result<(ScriptInvocation<'a>, Option<ScriptHeader>)> {
+    let [digest, key_count, keys_and_args @ ..] = command_args else {
+        return Err(ArgError::Syntax.into());
     };
-    let key_count = integer(key_count).ok_or(Mistake::NotAnInteger)?;
+    let key_count = parse_integer(key_count).ok_or(ArgError::NotAnInteger)?;
     let Ok(key_count) = usize::try_from(key_count) else {
-        return Err(Stop::error("Number of keys can't be negative"));
+        return Err(CommandError::generic("Number of keys can't be negative"));
     };
-    let Some((keys, arguments)) = keys_and_arguments.split_at_checked(key_count) else {
-        return Err(Stop::error("Number of keys can't be greater than number of args"));
+    let Some((keys, args)) = keys_and_args.split_at_checked(key_count) else {
+        return Err(CommandError::generic("Number of keys can't be greater than number of args"));
     };
     let script = find_script(keyspace, digest)?;
     let (header, code) = split_header(&script.text)?;
     let invocation =
-        Invocation { keys, arguments, seed, ..bare_invocation(keyspace, &script.digest, code) };
+        ScriptInvocation { keys, args, seed, ..base_invocation(keyspace, &script.digest, code) };
     Ok((invocation, header))
 }
 
 /// An invocation without keys and arguments.
-fn bare_invocation<'a>(
+fn base_invocation<'a>(
     keyspace: &Keyspace<'_>,
     digest: &'a [u8],
-    text: &'a [u8],
-) -> Invocation<'a> {
-    Invocation {
+    source: &'a [u8],
+) -> ScriptInvocation<'a> {
+    ScriptInvocation {
         digest,
-        text,
-        max_time: keyspace.environment.max_script_time,
-        ..Invocation::default()
+        source,
+        max_time: keyspace.env.max_script_time,
+        ..ScriptInvocation::default()
     }
 }
 
 /// `RAFT.COMPILE sha1`
 ///
 /// A gate sends this for `SCRIPT LOAD`. The reply is the digest, or the error of the compiler.
-fn raft_compile(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let script = find_script(keyspace, &words.next()?)?;
+fn raft_compile(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let script = find_script(keyspace, &args.next()?)?;
     let (_, code) = split_header(&script.text)?;
     let invocation =
-        Invocation { only_compiles: true, ..bare_invocation(keyspace, &script.digest, code) };
-    match run_script(keyspace, &invocation, Access::ReadOnly)? {
-        Reply::Null => keyspace.bulk(&script.digest),
+        ScriptInvocation { compile_only: true, ..base_invocation(keyspace, &script.digest, code) };
+    match run_script(keyspace, &invocation, ScriptAccess::ReadOnly)? {
+        Reply::Null => keyspace.bulk_reply(&script.digest),
         error => Ok(error),
     }
 }
@@ -198,93 +204,103 @@ fn raft_compile(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 /// Finds a script among those that came with the batch.
 fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script> {
     // A longer word is no digest, and comparing it would take more than the steps that are charged.
-    let candidates = if digest.len() <= DIGEST_BYTES { &keyspace.batch.scripts[..] } else { &[] };
-    keyspace.spend(candidates.len() / DIGESTS_PER_STEP)?;
+    let candidates = if digest.len() <= DIGEST_HEX_LEN { &keyspace.batch.scripts[..] } else { &[] };
+    keyspace.charge_steps(candidates.len() / DIGESTS_PER_STEP)?;
     match candidates.iter().find(|script| script.digest.eq_ignore_ascii_case(digest)) {
         Some(script) => Ok(script),
         None => {
             let error = Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into());
-            Err(Halt::Limit(error).into())
+            Err(AbortError::LimitExceeded(error).into())
         }
     }
 }
 
 /// Shares out the free memory, and runs a script and the commands that it calls within it.
-fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
+fn run_script(
+    keyspace: &mut Keyspace<'_>,
+    invocation: &ScriptInvocation<'_>,
+    access: ScriptAccess,
+) -> Result {
     // The larger room lasts until the end of the call, whose reply must fit it, too.
-    keyspace.room.total = keyspace.room.total.max(keyspace.environment.least_script_bytes);
-    keyspace.visit(invocation.text.len())?;
+    keyspace.memory.limit = keyspace.memory.limit.max(keyspace.env.min_script_bytes);
+    keyspace.charge_visit(invocation.source.len())?;
     // The interpreter gets a copy of the words.
-    keyspace.reserve_words(invocation.keys)?;
-    keyspace.reserve_words(invocation.arguments)?;
-    let share = keyspace.free_memory() / MEMORY_SHARES;
-    keyspace.reserve((MEMORY_SHARES - 1) * share)?;
-    let invocation = &Invocation { memory_bytes: share, ..*invocation };
+    keyspace.reserve_args(invocation.keys)?;
+    keyspace.reserve_args(invocation.args)?;
+    let share_bytes = keyspace.free_memory() / MEMORY_SHARES;
+    keyspace.reserve((MEMORY_SHARES - 1) * share_bytes)?;
+    let invocation = &ScriptInvocation { max_memory_bytes: share_bytes, ..*invocation };
     // The interpreter is taken out, because the script's commands need the rest of the keyspace
-    // meanwhile. The event loop has none: there, `Exhausted` moves the read to the executor thread.
-    let interpreter = keyspace.scripts.take().ok_or(Halt::Exhausted("has a script"))?;
+    // meanwhile. The event loop has none: there, `BudgetExhausted` moves the read to the executor thread.
+    let interpreter = keyspace.scripts.take().ok_or(AbortError::BudgetExhausted("has a script"))?;
     // A script can't block, and its `SELECT` doesn't outlast it.
-    let outer_database = keyspace.database;
-    let outer_may_wait = keyspace.may_wait;
-    keyspace.may_wait = false;
+    let saved_database = keyspace.database;
+    let saved_may_block = keyspace.may_block;
+    keyspace.may_block = false;
 
     // Set if a command fails that Redis might have run, for example because its key is too long here.
-    let mut was_refused = false;
+    let mut was_rejected = false;
     let result =
-        interpreter.run(invocation, &mut |words| match run_command(keyspace, words, access) {
-            Ok(reply) | Err(Stop::Error(reply)) => Ok(reply),
-            Err(Stop::Refused(error)) => {
-                was_refused = true;
+        interpreter.run(invocation, &mut |args| match run_command(keyspace, args, access) {
+            Ok(reply) | Err(CommandError::Redis(reply)) => Ok(reply),
+            Err(CommandError::Unsupported(error)) => {
+                was_rejected = true;
                 Ok(error)
             }
-            Err(Stop::Wait(_)) => Ok(Reply::NullArray),
-            Err(Stop::Long(_)) => unreachable!("a script gets whole replies"),
-            Err(Stop::Halt(halt)) => Err(halt),
+            Err(CommandError::Blocked(_)) => Ok(Reply::NullArray),
+            Err(CommandError::ChunkedReply(_)) => unreachable!("a script gets whole replies"),
+            Err(CommandError::Abort(reason)) => Err(reason),
         });
 
     keyspace.scripts = Some(interpreter);
-    keyspace.database = outer_database;
-    keyspace.may_wait = outer_may_wait;
+    keyspace.database = saved_database;
+    keyspace.may_block = saved_may_block;
 
     let reply = result?;
-    if was_refused && matches!(reply, Reply::Error(_)) {
+    if was_rejected && matches!(reply, Reply::Error(_)) {
         // Redis might have run that command, so the script's author couldn't expect to end here.
         // Undo its changes.
-        return Err(Halt::Limit(reply).into());
+        return Err(AbortError::LimitExceeded(reply).into());
     }
-    keyspace.count_reply_bytes(reply.bytes())?;
+    keyspace.charge_reply_bytes(reply.payload_len())?;
     Ok(reply)
 }
 
 /// Runs a command that a script has called.
-fn run_command(keyspace: &mut Keyspace<'_>, words: &[Bytes], access: Access) -> Result {
-    let name = words.first().map_or(&[][..], |name| name);
-    let command = find(name);
-    if command.is_some_and(|command| !command.takes(words.len())) {
-        return Err(Stop::error("Wrong number of args calling Redis command from script"));
+fn run_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: ScriptAccess) -> Result {
+    let name = args.first().map_or(&[][..], |name| name);
+    let command = find_command(name);
+    if command.is_some_and(|command| !command.accepts_arg_count(args.len())) {
+        return Err(CommandError::generic(
+            "Wrong number of args calling Redis command from script",
+        ));
     }
     // No command with keys in fixed places is forbidden, so most calls skip the search of the list.
     let has_fixed_keys =
-        command.is_some_and(|command| matches!(command.keys, Keys::Range(1.., ..)));
+        command.is_some_and(|command| matches!(command.keys, KeySpec::Range(1.., ..)));
     if !has_fixed_keys && is_forbidden(name) {
-        return Err(Stop::Refused(Reply::error("This Redis command is not allowed from script")));
+        return Err(CommandError::Unsupported(Reply::error(
+            "This Redis command is not allowed from script",
+        )));
     }
     let Some(command) = command else {
-        let name = quoted(name);
+        let name = quote_arg(name);
         let error =
             Reply::error(format_args!("Unknown Redis command called from script: '{name}'"));
-        return Err(Stop::Refused(error));
+        return Err(CommandError::Unsupported(error));
     };
-    if command.writes() && access == Access::ReadOnly {
-        return Err(Stop::error("Write commands are not allowed from read-only scripts."));
+    if command.is_write() && access == ScriptAccess::ReadOnly {
+        return Err(CommandError::generic(
+            "Write commands are not allowed from read-only scripts.",
+        ));
     }
     // The reply goes to the interpreter, so the node needn't keep memory for it.
-    let held_before = keyspace.room.held.get();
-    let ran = keyspace.run(words);
-    keyspace.room.held.set(held_before);
-    ran
+    let reserved_before = keyspace.memory.reserved.get();
+    let result = keyspace.run_command(args);
+    keyspace.memory.reserved.set(reserved_before);
+    result
 }
 
 fn is_forbidden(name: &[u8]) -> bool {
-    FORBIDDEN.split(' ').any(|forbidden| name.eq_ignore_ascii_case(forbidden.as_bytes()))
+    FORBIDDEN_COMMANDS.split(' ').any(|forbidden| name.eq_ignore_ascii_case(forbidden.as_bytes()))
 }

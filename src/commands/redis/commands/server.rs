@@ -1,91 +1,93 @@
 //! The commands about the server and the connection that may be part of a transaction or script.
 
-use raft_state::kv::{KEY_BYTES, Typed};
+use raft_state::kv::{KEY_OVERHEAD_BYTES, TypedValue};
 
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{Entry, Keys, NO, read};
-use crate::redis::{Database, Mistake, Reply, Words, quoted};
+use crate::redis::table::{CommandSpec, KeySpec, NO_KEYS, read};
+use crate::redis::{ArgError, Args, Database, Reply, quote_arg};
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    read("memory", -2, Keys::Range(2, 2, 1), memory,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    read("memory", -2, KeySpec::Range(2, 2, 1), memory,
         ("USAGE key [SAMPLES count]", "Tells about how many bytes a key takes.")),
-    read("time", 1, NO, time,
+    read("time", 1, NO_KEYS, time,
         ("", "Tells the time of the gate.")),
 ];
 
 #[rustfmt::skip]
-pub(super) const CONNECTION_COMMANDS: &[Entry] = &[
-    read("echo", 2, NO, ping,
+pub(super) const CONNECTION_COMMANDS: &[CommandSpec] = &[
+    read("echo", 2, NO_KEYS, ping,
         ("message", "Answers the message.")),
-    read("ping", -1, NO, ping,
+    read("ping", -1, NO_KEYS, ping,
         ("[message]", "Answers PONG, or the message.")),
-    read("select", 2, NO, select,
+    read("select", 2, NO_KEYS, select,
         ("index", "Chooses a database.")),
 ];
 
 /// `UNWATCH` gets here only within a transaction. Its watched keys have been checked by then, so it
 /// does nothing.
-pub(super) const TRANSACTION_COMMANDS: &[Entry] =
-    &[read("unwatch", 1, NO, |_, _| Ok(Reply::OK), ("", "Stops watching all keys."))];
+pub(super) const TRANSACTION_COMMANDS: &[CommandSpec] =
+    &[read("unwatch", 1, NO_KEYS, |_, _| Ok(Reply::OK), ("", "Stops watching all keys."))];
 
 /// `PING [message]`
 ///
 /// `ECHO message` is the same.
-fn ping(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    match words.rest() {
+fn ping(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    match args.remaining() {
         [] => Ok(Reply::Status("PONG".into())),
-        [message] => keyspace.bulk(message),
-        _ => Err(Mistake::Count("ping").into()),
+        [message] => keyspace.bulk_reply(message),
+        _ => Err(ArgError::WrongArity("ping").into()),
     }
 }
 
 /// `SELECT index`
-fn select(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    keyspace.database = Database::new(words.integer()?)?;
+fn select(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    keyspace.database = Database::new(args.next_integer()?)?;
     Ok(Reply::OK)
 }
 
 /// `TIME`
 #[expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
-fn time(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
-    let unix_milliseconds = keyspace.batch.wall;
+fn time(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
+    let unix_milliseconds = keyspace.batch.wall_clock_ms;
     let seconds = unix_milliseconds / 1000;
     let microseconds = unix_milliseconds % 1000 * 1000;
     Ok(Reply::Array(vec![Reply::bulk(seconds.to_string()), Reply::bulk(microseconds.to_string())]))
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`
-fn memory(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    if words.len() == 1 && words.takes("HELP") {
+fn memory(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    if args.len() == 1 && args.consume_option("HELP") {
         return Ok(Reply::Array(vec![Reply::Status("MEMORY USAGE key [SAMPLES count]".into())]));
     }
-    if !words.takes("USAGE") {
+    if !args.consume_option("USAGE") {
         // Redis has more subcommands.
-        return Err(Stop::Refused(Mistake::Subcommand(quoted(&words.next()?), "memory").into()));
+        return Err(CommandError::Unsupported(
+            ArgError::UnknownSubcommand(quote_arg(&args.next()?), "memory").into(),
+        ));
     }
-    if words.is_empty() {
-        return Err(Mistake::Count("memory|usage").into());
+    if args.is_empty() {
+        return Err(ArgError::WrongArity("memory|usage").into());
     }
-    let key = words.key()?;
+    let key = args.next_key()?;
     // The store knows the size without sampling, so the option is only checked.
-    while !words.is_empty() {
-        if !words.takes("SAMPLES") {
-            return Err(Mistake::Syntax.into());
+    while !args.is_empty() {
+        if !args.consume_option("SAMPLES") {
+            return Err(ArgError::Syntax.into());
         }
-        let samples = words.integer()?;
+        let samples = args.next_integer()?;
         if samples < 0 {
-            return Err(Mistake::Syntax.into());
+            return Err(ArgError::Syntax.into());
         }
     }
     let value_bytes = match keyspace.get(&key)? {
         None => return Ok(Reply::Null),
-        Some(Typed::String(value)) => value.len() as u64,
-        Some(Typed::Map(map)) => map.bytes(),
+        Some(TypedValue::String(value)) => value.len() as u64,
+        Some(TypedValue::Map(map)) => map.memory_usage(),
     };
-    let total_bytes = KEY_BYTES + key.len() as u64 + value_bytes;
+    let total_bytes = KEY_OVERHEAD_BYTES + key.len() as u64 + value_bytes;
     Ok(Reply::Integer(total_bytes.cast_signed()))
 }

@@ -3,25 +3,25 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use raft_state::kv::{MapKind, Typed};
+use raft_state::kv::{MapKind, TypedValue};
 
-use super::arguments::{double, takes_with_values};
+use super::arguments::{consume_option_with_values, parse_double};
 use super::hashes;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{Entry, ONE, read, write};
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::table::{CommandSpec, ONE_KEY, read, write};
+use crate::redis::{ArgError, Args, Reply};
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("sort", -2, ONE, sort, (
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("sort", -2, ONE_KEY, sort, (
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]",
         "Sorts a list, set or sorted set, and answers or stores the result.",
     )),
-    read("sort_ro", -2, ONE, sort_ro, (
+    read("sort_ro", -2, ONE_KEY, sort_ro, (
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]",
         "Sorts a list, set or sorted set, and answers the result.",
     )),
@@ -39,21 +39,21 @@ const PATTERN_STEPS: usize = 4;
 const PATTERN_BYTES_PER_STEP: usize = 64;
 
 /// The steps for each member when a set is sorted by its bytes alone.
-const PLAIN_SORT_STEPS: usize = 8;
+const BYTEWISE_SORT_STEPS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Variant {
+enum SortCommand {
     Sort,
     /// `SORT_RO`, which has no `STORE`.
-    ReadOnly,
+    SortRo,
 }
 
 #[derive(Default)]
-struct Options {
+struct SortOptions {
     /// `BY`: the pattern for the weight of an element.
     weight_pattern: Option<Bytes>,
     /// A `BY` pattern without `*` turns sorting off.
-    skips_sorting: bool,
+    skip_sorting: bool,
     is_descending: bool,
     is_alphabetical: bool,
     /// `LIMIT`: how many elements are skipped, and how many are taken then.
@@ -65,30 +65,30 @@ struct Options {
     destination: Option<Bytes>,
 }
 
-impl Options {
-    fn parse(words: &mut Words<'_>, variant: Variant) -> Result<Options> {
-        let mut options = Options::default();
-        while !words.is_empty() {
-            if words.takes("ASC") {
+impl SortOptions {
+    fn parse(args: &mut Args<'_>, command: SortCommand) -> Result<SortOptions> {
+        let mut options = SortOptions::default();
+        while !args.is_empty() {
+            if args.consume_option("ASC") {
                 options.is_descending = false;
-            } else if words.takes("DESC") {
+            } else if args.consume_option("DESC") {
                 options.is_descending = true;
-            } else if words.takes("ALPHA") {
+            } else if args.consume_option("ALPHA") {
                 options.is_alphabetical = true;
-            } else if words.takes("GET") {
-                options.result_patterns.push(words.next()?);
-            } else if variant == Variant::Sort && words.takes("STORE") {
-                options.destination = Some(words.next()?);
-            } else if takes_with_values(words, "LIMIT", 2) {
+            } else if args.consume_option("GET") {
+                options.result_patterns.push(args.next()?);
+            } else if command == SortCommand::Sort && args.consume_option("STORE") {
+                options.destination = Some(args.next()?);
+            } else if consume_option_with_values(args, "LIMIT", 2) {
                 // A negative offset skips nothing, and a negative count takes all.
-                options.offset = usize::try_from(words.integer()?).unwrap_or(0);
-                options.count = usize::try_from(words.integer()?).ok();
-            } else if words.takes("BY") {
-                let pattern = words.next()?;
-                options.skips_sorting |= !pattern.contains(&b'*');
+                options.offset = usize::try_from(args.next_integer()?).unwrap_or(0);
+                options.count = usize::try_from(args.next_integer()?).ok();
+            } else if args.consume_option("BY") {
+                let pattern = args.next()?;
+                options.skip_sorting |= !pattern.contains(&b'*');
                 options.weight_pattern = Some(pattern);
             } else {
-                return Err(Mistake::Syntax.into());
+                return Err(ArgError::Syntax.into());
             }
         }
         if options.result_patterns.is_empty() {
@@ -108,24 +108,24 @@ impl Options {
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE
 /// destination]`
-fn sort(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    run(keyspace, words, Variant::Sort)
+fn sort(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    execute_sort(keyspace, args, SortCommand::Sort)
 }
 
 /// `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]`
-fn sort_ro(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    run(keyspace, words, Variant::ReadOnly)
+fn sort_ro(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    execute_sort(keyspace, args, SortCommand::SortRo)
 }
 
-fn run(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> Result {
-    let name = words.next()?;
-    let options = Options::parse(words, variant)?;
+fn execute_sort(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, command: SortCommand) -> Result {
+    let key_name = args.next()?;
+    let options = SortOptions::parse(args, command)?;
     let mut values = Vec::new();
-    for element in &select_elements(keyspace, name, &options)? {
+    for element in &select_elements(keyspace, key_name, &options)? {
         for pattern in &options.result_patterns {
-            let value = look_up_pattern(keyspace, pattern, element)?;
+            let value = lookup_pattern(keyspace, pattern, element)?;
             // This charges the value to the budget for replies, even if it is absent.
-            let copy = keyspace.copy(value.as_deref().unwrap_or_default())?;
+            let copy = keyspace.copy_bytes(value.as_deref().unwrap_or_default())?;
             values.push(value.is_some().then_some(copy));
         }
     }
@@ -134,12 +134,12 @@ fn run(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> 
         let replies = values.into_iter().map(|value| value.map_or(Reply::Null, Reply::Bulk));
         return Ok(Reply::Array(replies.collect()));
     };
-    let destination_key = words.database().lookup_key(&destination);
+    let destination_key = args.database().lookup_key(&destination);
     let count = values.len();
-    let mut rpush = vec!["rpush".into(), destination];
-    rpush.extend(values.into_iter().map(Option::unwrap_or_default));
-    keyspace.store_and_notify(Class::List, "sortstore", &destination_key, |keyspace| {
-        if count == 0 { Ok(()) } else { keyspace.run(&rpush).map(drop) }
+    let mut rpush_args = vec!["rpush".into(), destination];
+    rpush_args.extend(values.into_iter().map(Option::unwrap_or_default));
+    keyspace.store_and_notify(EventClass::List, "sortstore", &destination_key, |keyspace| {
+        if count == 0 { Ok(()) } else { keyspace.run_command(&rpush_args).map(drop) }
     })?;
     Ok(Reply::count(count))
 }
@@ -147,37 +147,37 @@ fn run(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> 
 /// The elements that `LIMIT` selects from the collection with this name, in the requested order.
 fn select_elements(
     keyspace: &mut Keyspace<'_>,
-    name: Bytes,
-    options: &Options,
+    key_name: Bytes,
+    options: &SortOptions,
 ) -> Result<Vec<Bytes>> {
-    let key = keyspace.database.lookup_key(&name);
+    let key = keyspace.database.lookup_key(&key_name);
     let (kind, len) = match keyspace.get(&key)? {
-        Some(Typed::Map(map)) => (map.kind(), map.elements()),
-        Some(Typed::String(_)) => return Err(Stop::WRONG_TYPE),
+        Some(TypedValue::Map(map)) => (map.kind(), map.element_count()),
+        Some(TypedValue::String(_)) => return Err(CommandError::WRONG_TYPE),
         None => (MapKind::List, 0),
     };
     let ranks = options.selected_ranks(len);
 
-    let mut selected = if options.skips_sorting && kind != MapKind::Set {
+    let mut selected = if options.skip_sorting && kind != MapKind::Set {
         // Lists and sorted sets have an order of their own, so only the selected elements are read.
         // The empty range 0..0 would end at index -1, which means the last element. So begin it
         // beyond the end.
         let first = if ranks.is_empty() { len } else { ranks.start };
         let last = ranks.end as i64 - 1;
-        run_for_elements(keyspace, &range_command(kind, name, first as i64, last))?
+        fetch_elements(keyspace, &range_command(kind, key_name, first as i64, last))?
     } else {
-        let mut all = match kind {
-            MapKind::Set => run_for_elements(keyspace, &["smembers".into(), name])?,
-            _ => run_for_elements(keyspace, &range_command(kind, name, 0, -1))?,
+        let mut elements = match kind {
+            MapKind::Set => fetch_elements(keyspace, &["smembers".into(), key_name])?,
+            _ => fetch_elements(keyspace, &range_command(kind, key_name, 0, -1))?,
         };
-        if options.skips_sorting {
+        if options.skip_sorting {
             // A set has no order of its own. Redis promises this one in scripts and for `STORE`.
-            keyspace.spend(len * PLAIN_SORT_STEPS)?;
-            all.sort_unstable();
+            keyspace.charge_steps(len * BYTEWISE_SORT_STEPS)?;
+            elements.sort_unstable();
         } else {
-            all = sort_by_weight(keyspace, all, options)?;
+            elements = sort_by_weight(keyspace, elements, options)?;
         }
-        all.drain(ranks).collect()
+        elements.drain(ranks).collect()
     };
     if options.is_descending {
         selected.reverse();
@@ -187,15 +187,15 @@ fn select_elements(
 
 /// The words of a `ZRANGE` or `LRANGE`. For a hash or stream, running the latter gives the error
 /// for a wrong type.
-fn range_command(kind: MapKind, name: Bytes, first: i64, last: i64) -> [Bytes; 4] {
+fn range_command(kind: MapKind, key_name: Bytes, first: i64, last: i64) -> [Bytes; 4] {
     let command = if kind == MapKind::SortedSet { "zrange" } else { "lrange" };
-    [command.into(), name, first.to_string().into(), last.to_string().into()]
+    [command.into(), key_name, first.to_string().into(), last.to_string().into()]
 }
 
 /// Runs a command that replies with elements, and returns them.
-fn run_for_elements(keyspace: &mut Keyspace<'_>, command: &[Bytes]) -> Result<Vec<Bytes>> {
-    let (Reply::Set(items) | Reply::Array(items)) = keyspace.run(command)? else {
-        return Err(Stop::WRONG_TYPE);
+fn fetch_elements(keyspace: &mut Keyspace<'_>, command: &[Bytes]) -> Result<Vec<Bytes>> {
+    let (Reply::Set(items) | Reply::Array(items)) = keyspace.run_command(command)? else {
+        return Err(CommandError::WRONG_TYPE);
     };
     let elements = items.into_iter().filter_map(|item| match item {
         Reply::Bulk(element) => Some(element),
@@ -206,34 +206,34 @@ fn run_for_elements(keyspace: &mut Keyspace<'_>, command: &[Bytes]) -> Result<Ve
 
 /// An element with its weight. The derived order compares the fields from top to bottom.
 #[derive(PartialEq, PartialOrd)]
-struct Weighted {
+struct WeightedElement {
     /// The weight in a numerical sort, otherwise 0.
-    number: f64,
+    numeric_weight: f64,
     /// The weight in an alphabetical sort.
-    text: Option<Bytes>,
+    alpha_weight: Option<Bytes>,
     element: Bytes,
 }
 
 fn sort_by_weight(
     keyspace: &Keyspace<'_>,
     elements: Vec<Bytes>,
-    options: &Options,
+    options: &SortOptions,
 ) -> Result<Vec<Bytes>> {
     // Sorting takes about n * log2(n) comparisons, and two of them are a step.
     let comparisons = elements.len() * (elements.len() + 1).ilog2() as usize;
-    keyspace.spend(comparisons / 2)?;
+    keyspace.charge_steps(comparisons / 2)?;
 
-    // Each element gets a `Weighted`, and then a place in the result.
+    // Each element gets a `WeightedElement`, and then a place in the result.
     keyspace.reserve_items(2 * elements.len())?;
     let pattern = options.weight_pattern.clone().unwrap_or(ELEMENT_PATTERN);
     let mut weighted = Vec::with_capacity(elements.len());
     for element in elements {
-        let weight = look_up_pattern(keyspace, &pattern, &element)?;
+        let weight = lookup_pattern(keyspace, &pattern, &element)?;
         if options.is_alphabetical {
-            weighted.push(Weighted { number: 0.0, text: weight, element });
+            weighted.push(WeightedElement { numeric_weight: 0.0, alpha_weight: weight, element });
         } else {
-            let number = parse_weight(&weight.unwrap_or_default())?;
-            weighted.push(Weighted { number, text: None, element });
+            let numeric_weight = parse_weight(&weight.unwrap_or_default())?;
+            weighted.push(WeightedElement { numeric_weight, alpha_weight: None, element });
         }
     }
     weighted.sort_unstable_by(|left, right| left.partial_cmp(right).expect("no weight is NaN"));
@@ -244,8 +244,8 @@ fn parse_weight(text: &[u8]) -> Result<f64> {
     if text.is_empty() {
         return Ok(0.0);
     }
-    let number = double(text.trim_ascii_start());
-    number.ok_or_else(|| Stop::error("One or more scores can't be converted into double"))
+    let number = parse_double(text.trim_ascii_start());
+    number.ok_or_else(|| CommandError::generic("One or more scores can't be converted into double"))
 }
 
 /// Looks up what a pattern of `BY` or `GET` names for an element. For the element `7`:
@@ -253,7 +253,7 @@ fn parse_weight(text: &[u8]) -> Result<f64> {
 /// - `#` is `7` itself.
 /// - `weight_*` is the string in the key `weight_7`.
 /// - `user_*->age` is the field `age` of the hash `user_7`.
-fn look_up_pattern(
+fn lookup_pattern(
     keyspace: &Keyspace<'_>,
     pattern: &[u8],
     element: &Bytes,
@@ -261,20 +261,21 @@ fn look_up_pattern(
     if pattern == ELEMENT_PATTERN {
         return Ok(Some(element.clone()));
     }
-    keyspace.spend(PATTERN_STEPS + (pattern.len() + element.len()) / PATTERN_BYTES_PER_STEP)?;
-    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
-    let (key_suffix, hash_field) = split_at_arrow(&pattern[star + 1..]);
-    let name = [&pattern[..star], element, key_suffix].concat();
-    let Ok(key) = keyspace.database.key(&name.into()) else { return Ok(None) };
+    keyspace
+        .charge_steps(PATTERN_STEPS + (pattern.len() + element.len()) / PATTERN_BYTES_PER_STEP)?;
+    let Some(star_index) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
+    let (key_suffix, hash_field) = split_at_arrow(&pattern[star_index + 1..]);
+    let key_name = [&pattern[..star_index], element, key_suffix].concat();
+    let Ok(key) = keyspace.database.store_key(&key_name.into()) else { return Ok(None) };
 
     let value = match (keyspace.get(&key)?, hash_field) {
-        (Some(Typed::String(value)), None) => Some(value),
-        (Some(Typed::Map(hash)), Some(field)) if hash.kind() == MapKind::Hash => {
+        (Some(TypedValue::String(value)), None) => Some(value),
+        (Some(TypedValue::Map(hash)), Some(field)) if hash.kind() == MapKind::Hash => {
             hashes::get_value(keyspace, hash, field)?
         }
         _ => None,
     };
-    value.map(|value| keyspace.copy(value)).transpose()
+    value.map(|value| keyspace.copy_bytes(value)).transpose()
 }
 
 /// Splits a text at its first arrow. An arrow at the very end names no field, and is ordinary text.

@@ -3,247 +3,251 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use raft_state::kv::Right;
+use raft_state::kv::AccessRight;
 
 use super::arguments::index_range;
 use super::decimal::Decimal;
 use super::lcs::lcs;
-use crate::redis::expiry::{Expiry, Left, Since, Unit};
+use crate::redis::error::{CommandError, Result};
+use crate::redis::expiry::{ExpiryArg, TimeBase, TimeUnit, Ttl};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
+use crate::redis::notifications::EventClass;
 use crate::redis::set_options::{
-    Condition, ExpiryOption, Set, SetAnswer, parse_set, positive_expiry,
+    ExpiryOption, SetCommand, SetCondition, SetReplyKind, parse_set, positive_expiry,
 };
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{ALL, Entry, Keys, ONE, TWO, read, write};
-use crate::redis::{Mistake, Reply, Words, integer};
+use crate::redis::table::{ALL_KEYS, CommandSpec, KeySpec, ONE_KEY, TWO_KEYS, read, write};
+use crate::redis::{ArgError, Args, Reply, parse_integer};
 
 /// The keys of `MSET`: every second word.
-const PAIRS: Keys = Keys::Range(1, -1, 2);
+const KEY_VALUE_PAIRS: KeySpec = KeySpec::Range(1, -1, 2);
 
 /// The longest value that a cluster can be configured to accept.
 const MAX_VALUE_BYTES: usize = 4 << 20;
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("append", 3, ONE, append,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("append", 3, ONE_KEY, append,
         ("key value", "Appends to a value, or sets it if there is none.")),
-    write("decr", 2, ONE, decr,
+    write("decr", 2, ONE_KEY, decr,
         ("key", "Subtracts 1 from a number.")),
-    write("decrby", 3, ONE, decrby,
+    write("decrby", 3, ONE_KEY, decrby,
         ("key decrement", "Subtracts from a number.")),
-    write("delex", -2, ONE, delex,
+    write("delex", -2, ONE_KEY, delex,
         ("key [IFEQ|IFNE value]", "Deletes a key, if it has or hasn't a value.")),
-    read("get", 2, ONE, get,
+    read("get", 2, ONE_KEY, get,
         ("key", "Reads a value.")),
-    write("getdel", 2, ONE, getdel,
+    write("getdel", 2, ONE_KEY, getdel,
         ("key", "Reads a value and deletes the key.")),
-    write("getex", -2, ONE, getex, (
+    write("getex", -2, ONE_KEY, getex, (
         "key [EX seconds|PX milliseconds|EXAT unix-time|PXAT unix-time-milliseconds|PERSIST]",
         "Reads a value and sets how long the key lives.",
     )),
-    read("getrange", 4, ONE, getrange,
+    read("getrange", 4, ONE_KEY, getrange,
         ("key start end", "Reads a part of a value.")),
-    write("getset", 3, ONE, getset,
+    write("getset", 3, ONE_KEY, getset,
         ("key value", "Sets a value and answers the old one.")),
-    write("incr", 2, ONE, incr,
+    write("incr", 2, ONE_KEY, incr,
         ("key", "Adds 1 to a number.")),
-    write("incrby", 3, ONE, incrby,
+    write("incrby", 3, ONE_KEY, incrby,
         ("key increment", "Adds to a number.")),
-    write("incrbyfloat", 3, ONE, incrbyfloat,
+    write("incrbyfloat", 3, ONE_KEY, incrbyfloat,
         ("key increment", "Adds to a decimal number.")),
-    read("lcs", -3, TWO, lcs, (
+    read("lcs", -3, TWO_KEYS, lcs, (
         "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
         "Finds the longest common subsequence of two values.",
     )),
-    read("mget", -2, ALL, mget,
+    read("mget", -2, ALL_KEYS, mget,
         ("key [key ...]", "Reads several values.")),
-    write("mset", -3, PAIRS, mset,
+    write("mset", -3, KEY_VALUE_PAIRS, mset,
         ("key value [key value ...]", "Sets several values.")),
-    write("msetnx", -3, PAIRS, msetnx,
+    write("msetnx", -3, KEY_VALUE_PAIRS, msetnx,
         ("key value [key value ...]", "Sets several values, if none of the keys exists.")),
-    write("psetex", 4, ONE, psetex,
+    write("psetex", 4, ONE_KEY, psetex,
         ("key milliseconds value", "Sets a value that lives for so long.")),
-    write("set", -3, ONE, set, (
+    write("set", -3, ONE_KEY, set, (
         "key value [NX|XX|IFEQ value|IFNE value] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time|PXAT unix-time-milliseconds|KEEPTTL]",
         "Sets a value.",
     )),
-    write("setex", 4, ONE, setex,
+    write("setex", 4, ONE_KEY, setex,
         ("key seconds value", "Sets a value that lives for so long.")),
-    write("setnx", 3, ONE, setnx,
+    write("setnx", 3, ONE_KEY, setnx,
         ("key value", "Sets a value, if the key doesn't exist.")),
-    write("setrange", 4, ONE, setrange,
+    write("setrange", 4, ONE_KEY, setrange,
         ("key offset value", "Writes over a part of a value.")),
-    read("strlen", 2, ONE, strlen,
+    read("strlen", 2, ONE_KEY, strlen,
         ("key", "Tells the length of a value.")),
-    read("substr", 4, ONE, getrange,
+    read("substr", 4, ONE_KEY, getrange,
         ("key start end", "Reads a part of a value.")),
 ];
 
 /// `GET key`
-fn get(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let value = keyspace.string(&words.key()?)?;
+fn get(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let value = keyspace.get_string(&args.next_key()?)?;
     keyspace.bulk_or_null(value)
 }
 
 /// `MGET key [key ...]`
-fn mget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    keyspace.list_strings(&words.keys()?)
+fn mget(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    keyspace.strings_reply(&args.remaining_keys()?)
 }
 
 /// `STRLEN key`
-fn strlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let value = keyspace.string(&words.key()?)?.unwrap_or_default();
+fn strlen(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let value = keyspace.get_string(&args.next_key()?)?.unwrap_or_default();
     Ok(Reply::count(value.len()))
 }
 
 /// `GETRANGE key start end`
 ///
 /// `SUBSTR` is the same.
-fn getrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let start = words.integer()?;
-    let end = words.integer()?;
-    let value = keyspace.string(&key)?.unwrap_or_default();
+fn getrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let start = args.next_integer()?;
+    let end = args.next_integer()?;
+    let value = keyspace.get_string(&key)?.unwrap_or_default();
     // Two negative indexes in the wrong order cover nothing, even if both would be clamped to the
     // first byte.
     if start < 0 && end < 0 && start > end {
-        return keyspace.bulk(b"");
+        return keyspace.bulk_reply(b"");
     }
-    keyspace.bulk(&value[substring_range(start, end, value.len())])
+    keyspace.bulk_reply(&value[substring_range(start, end, value.len())])
 }
 
 /// Like [`index_range`], but as Redis does it for strings: a `last` before the beginning means the
 /// first position.
 pub(super) fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
-    let lowest_index = -(len as i64);
-    index_range(first, last.max(lowest_index), len)
+    let min_index = -(len as i64);
+    index_range(first, last.max(min_index), len)
 }
 
 /// `SET key value [NX|XX|IFEQ value|IFNE value] [GET] [EX seconds|PX milliseconds|EXAT unix-time|PXAT
 /// unix-time-milliseconds|KEEPTTL]`
-fn set(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let request = parse_set(words)?;
-    run_set(keyspace, &request)
+fn set(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let request = parse_set(args)?;
+    execute_set(keyspace, &request)
 }
 
 /// `SETNX key value`
-fn setnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_without_expiry(keyspace, words, Condition::Absent, SetAnswer::Number)
+fn setnx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_without_expiry(keyspace, args, SetCondition::Absent, SetReplyKind::Integer)
 }
 
 /// `GETSET key value`
-fn getset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_without_expiry(keyspace, words, Condition::None, SetAnswer::Old)
+fn getset(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_without_expiry(keyspace, args, SetCondition::None, SetReplyKind::OldValue)
 }
 
 /// Parses `key value`, and runs it as a `SET`.
 fn set_without_expiry(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
-    condition: Condition,
-    answer: SetAnswer,
+    args: &mut Args<'_>,
+    condition: SetCondition,
+    reply_kind: SetReplyKind,
 ) -> Result {
-    let key = words.key()?;
-    let value = words.next()?;
-    run_set(keyspace, &Set { key, value, condition, expiry: Expiry::Never, answer })
+    let key = args.next_key()?;
+    let value = args.next()?;
+    execute_set(
+        keyspace,
+        &SetCommand { key, value, condition, expiry: ExpiryArg::Never, reply_kind },
+    )
 }
 
-fn run_set(keyspace: &mut Keyspace<'_>, request: &Set) -> Result {
-    let Set { key, value, condition, expiry, answer } = request;
-    keyspace.permit(Right::Write, key)?;
-    let old_value = if *answer == SetAnswer::Old { keyspace.string(key)? } else { None };
+fn execute_set(keyspace: &mut Keyspace<'_>, request: &SetCommand) -> Result {
+    let SetCommand { key, value, condition, expiry, reply_kind } = request;
+    keyspace.check_permission(AccessRight::Write, key)?;
+    let old_value =
+        if *reply_kind == SetReplyKind::OldValue { keyspace.get_string(key)? } else { None };
     let old_value = keyspace.bulk_or_null(old_value)?;
-    let is_set = condition_holds(keyspace, key, condition)?;
-    if is_set {
-        keyspace.put_and_notify(key, value, expiry.left(keyspace.batch.wall))?;
+    let should_set = is_condition_met(keyspace, key, condition)?;
+    if should_set {
+        keyspace.put_and_notify(key, value, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
     }
-    Ok(match answer {
-        SetAnswer::Done if is_set => Reply::OK,
-        SetAnswer::Done => Reply::Null,
-        SetAnswer::Number => Reply::Integer(is_set.into()),
-        SetAnswer::Old => old_value,
+    Ok(match reply_kind {
+        SetReplyKind::Status if should_set => Reply::OK,
+        SetReplyKind::Status => Reply::Null,
+        SetReplyKind::Integer => Reply::Integer(should_set.into()),
+        SetReplyKind::OldValue => old_value,
     })
 }
 
-fn condition_holds(keyspace: &Keyspace<'_>, key: &[u8], condition: &Condition) -> Result<bool> {
+fn is_condition_met(keyspace: &Keyspace<'_>, key: &[u8], condition: &SetCondition) -> Result<bool> {
     match condition {
-        Condition::None => Ok(true),
-        Condition::Absent => Ok(keyspace.get(key)?.is_none()),
-        Condition::Present => Ok(keyspace.get(key)?.is_some()),
-        Condition::Equal(value) => has_value(keyspace, key, value),
-        Condition::NotEqual(value) => Ok(!has_value(keyspace, key, value)?),
+        SetCondition::None => Ok(true),
+        SetCondition::Absent => Ok(keyspace.get(key)?.is_none()),
+        SetCondition::Present => Ok(keyspace.get(key)?.is_some()),
+        SetCondition::Equal(value) => has_value(keyspace, key, value),
+        SetCondition::NotEqual(value) => Ok(!has_value(keyspace, key, value)?),
     }
 }
 
 fn has_value(keyspace: &Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<bool> {
-    keyspace.visit(value.len())?;
-    Ok(keyspace.string(key)? == Some(value))
+    keyspace.charge_visit(value.len())?;
+    Ok(keyspace.get_string(key)? == Some(value))
 }
 
 /// `SETEX key seconds value`
-fn setex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_with_expiry(keyspace, words, Unit::Seconds, "setex")
+fn setex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_with_expiry(keyspace, args, TimeUnit::Seconds, "setex")
 }
 
 /// `PSETEX key milliseconds value`
-fn psetex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    set_with_expiry(keyspace, words, Unit::Milliseconds, "psetex")
+fn psetex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    set_with_expiry(keyspace, args, TimeUnit::Milliseconds, "psetex")
 }
 
 fn set_with_expiry(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
-    unit: Unit,
+    args: &mut Args<'_>,
+    unit: TimeUnit,
     command: &'static str,
 ) -> Result {
-    let key = words.key()?;
-    let time_to_live = words.integer()?;
-    let expiry = positive_expiry(time_to_live, unit, Since::Now, command)?;
-    let value = words.next()?;
-    keyspace.put_and_notify(&key, &value, expiry.left(keyspace.batch.wall))?;
+    let key = args.next_key()?;
+    let ttl = args.next_integer()?;
+    let expiry = positive_expiry(ttl, unit, TimeBase::Now, command)?;
+    let value = args.next()?;
+    keyspace.put_and_notify(&key, &value, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
     Ok(Reply::OK)
 }
 
 /// `GETDEL key`
-fn getdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let reply = keyspace.bulk_or_null(keyspace.string(&key)?)?;
+fn getdel(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let reply = keyspace.bulk_or_null(keyspace.get_string(&key)?)?;
     keyspace.delete_and_notify(&key)?;
     Ok(reply)
 }
 
 /// `GETEX key [EX seconds|PX milliseconds|EXAT unix-time|PXAT unix-time-milliseconds|PERSIST]`
-fn getex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
+fn getex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
     let mut expiry_option = ExpiryOption::default();
-    while !words.is_empty() {
-        expiry_option.take(words, "PERSIST")?;
+    while !args.is_empty() {
+        expiry_option.consume(args, "PERSIST")?;
     }
-    let Some(value) = keyspace.string(&key)? else { return Ok(Reply::Null) };
-    let reply = keyspace.bulk(value)?;
+    let Some(value) = keyspace.get_string(&key)? else { return Ok(Reply::Null) };
+    let reply = keyspace.bulk_reply(value)?;
     // Redis checks the time only if the key exists.
-    if let Some(expiry) = expiry_option.read("getex")? {
-        keyspace.expire_and_notify(&key, expiry.left(keyspace.batch.wall))?;
+    if let Some(expiry) = expiry_option.to_expiry("getex")? {
+        keyspace.expire_and_notify(&key, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
     }
     Ok(reply)
 }
 
 /// `DELEX key [IFEQ|IFNE value]`
-fn delex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let condition = match words.len() {
-        0 => Condition::None,
-        2 if words.takes("IFEQ") => Condition::Equal(words.next()?),
-        2 if words.takes("IFNE") => Condition::NotEqual(words.next()?),
-        2 => return Err(Stop::error("Invalid condition. Use IFEQ or IFNE")),
-        _ => return Err(Mistake::Count("delex").into()),
+fn delex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let condition = match args.len() {
+        0 => SetCondition::None,
+        2 if args.consume_option("IFEQ") => SetCondition::Equal(args.next()?),
+        2 if args.consume_option("IFNE") => SetCondition::NotEqual(args.next()?),
+        2 => return Err(CommandError::generic("Invalid condition. Use IFEQ or IFNE")),
+        _ => return Err(ArgError::WrongArity("delex").into()),
     };
-    keyspace.permit(Right::Write, &key)?;
-    if !condition_holds(keyspace, &key, &condition)? {
+    keyspace.check_permission(AccessRight::Write, &key)?;
+    if !is_condition_met(keyspace, &key, &condition)? {
         return Ok(Reply::Integer(0));
     }
     let existed = keyspace.delete_and_notify(&key)?;
@@ -251,36 +255,36 @@ fn delex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 /// `MSET key value [key value ...]`
-fn mset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let pairs = read_pairs(words, "mset")?;
+fn mset(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let pairs = read_pairs(args, "mset")?;
     put_pairs(keyspace, &pairs)?;
     Ok(Reply::OK)
 }
 
 /// `MSETNX key value [key value ...]`
-fn msetnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let pairs = read_pairs(words, "msetnx")?;
-    let mut are_all_new = true;
+fn msetnx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let pairs = read_pairs(args, "msetnx")?;
+    let mut all_absent = true;
     for (key, _) in &pairs {
-        keyspace.permit(Right::Write, key)?;
-        are_all_new &= keyspace.get(key)?.is_none();
+        keyspace.check_permission(AccessRight::Write, key)?;
+        all_absent &= keyspace.get(key)?.is_none();
     }
-    if are_all_new {
+    if all_absent {
         put_pairs(keyspace, &pairs)?;
     }
-    Ok(Reply::Integer(are_all_new.into()))
+    Ok(Reply::Integer(all_absent.into()))
 }
 
 /// Reads `key value [key value ...]`.
-fn read_pairs(words: &mut Words<'_>, command: &'static str) -> Result<Vec<(Bytes, Bytes)>> {
-    if !words.len().is_multiple_of(2) {
-        return Err(Mistake::Count(command).into());
+fn read_pairs(args: &mut Args<'_>, command: &'static str) -> Result<Vec<(Bytes, Bytes)>> {
+    if !args.len().is_multiple_of(2) {
+        return Err(ArgError::WrongArity(command).into());
     }
     let mut pairs = Vec::new();
-    while !words.is_empty() {
+    while !args.is_empty() {
         // All keys are checked before the first is written.
-        let key = words.database().key(&words.next()?)?;
-        let value = words.next()?;
+        let key = args.database().store_key(&args.next()?)?;
+        let value = args.next()?;
         pairs.push((key, value));
     }
     Ok(pairs)
@@ -288,31 +292,32 @@ fn read_pairs(words: &mut Words<'_>, command: &'static str) -> Result<Vec<(Bytes
 
 fn put_pairs(keyspace: &mut Keyspace<'_>, pairs: &[(Bytes, Bytes)]) -> Result<()> {
     for (key, value) in pairs {
-        keyspace.put_and_notify(key, value, Left::Unlimited)?;
+        keyspace.put_and_notify(key, value, Ttl::Unlimited)?;
     }
     Ok(())
 }
 
 /// `APPEND key value`
-fn append(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let old = keyspace.string(&key)?.unwrap_or_default();
-    let suffix = words.next()?;
+fn append(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let old = keyspace.get_string(&key)?.unwrap_or_default();
+    let suffix = args.next()?;
     keyspace.reserve(old.len() + suffix.len())?;
     let new = [old, &suffix].concat();
     let changed_bytes = old.len()..new.len();
     keyspace.patch(&key, &new, changed_bytes)?;
-    keyspace.notify(Class::String, "append", &key)?;
+    keyspace.notify(EventClass::String, "append", &key)?;
     Ok(Reply::count(new.len()))
 }
 
 /// `SETRANGE key offset value`
-fn setrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let offset = words.integer()?;
-    let replacement = words.next()?;
-    let offset = usize::try_from(offset).map_err(|_| Stop::error("offset is out of range"))?;
-    let old = keyspace.string(&key)?.unwrap_or_default();
+fn setrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let offset = args.next_integer()?;
+    let replacement = args.next()?;
+    let offset =
+        usize::try_from(offset).map_err(|_| CommandError::generic("offset is out of range"))?;
+    let old = keyspace.get_string(&key)?.unwrap_or_default();
     if replacement.is_empty() {
         return Ok(Reply::count(old.len()));
     }
@@ -320,7 +325,7 @@ fn setrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
     new[changed_bytes.clone()].copy_from_slice(&replacement);
     keyspace.patch(&key, &new, changed_bytes)?;
-    keyspace.notify(Class::String, "setrange", &key)?;
+    keyspace.notify(EventClass::String, "setrange", &key)?;
     Ok(Reply::count(new.len()))
 }
 
@@ -332,59 +337,59 @@ pub(super) fn padded_copy(
 ) -> Result<Vec<u8>> {
     // The client chooses the length, so it is checked before anything is allocated.
     if min_len > MAX_VALUE_BYTES {
-        let text = "string exceeds maximum allowed size (MaxValueSize)";
-        return Err(Stop::Refused(Reply::error(text)));
+        let message = "string exceeds maximum allowed size (MaxValueSize)";
+        return Err(CommandError::Unsupported(Reply::error(message)));
     }
     keyspace.reserve(value.len() + min_len)?;
     let mut copy = value.to_vec();
     copy.resize(min_len.max(value.len()), 0);
-    keyspace.visit(copy.len())?;
+    keyspace.charge_visit(copy.len())?;
     Ok(copy)
 }
 
 /// `INCR key`
-fn incr(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    add_to_integer(keyspace, &words.key()?, 1)
+fn incr(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    increment_by(keyspace, &args.next_key()?, 1)
 }
 
 /// `DECR key`
-fn decr(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    add_to_integer(keyspace, &words.key()?, -1)
+fn decr(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    increment_by(keyspace, &args.next_key()?, -1)
 }
 
 /// `INCRBY key increment`
-fn incrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let increment = words.integer()?;
-    add_to_integer(keyspace, &key, increment)
+fn incrby(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let increment = args.next_integer()?;
+    increment_by(keyspace, &key, increment)
 }
 
 /// `DECRBY key decrement`
-fn decrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let decrement = words.integer()?;
-    let increment = decrement.checked_neg().ok_or(Mistake::Other("decrement would overflow"))?;
-    add_to_integer(keyspace, &key, increment)
+fn decrby(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let decrement = args.next_integer()?;
+    let increment = decrement.checked_neg().ok_or(ArgError::Other("decrement would overflow"))?;
+    increment_by(keyspace, &key, increment)
 }
 
-fn add_to_integer(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Result {
-    let old = match keyspace.string(key)? {
-        Some(text) => integer(text).ok_or(Mistake::NotAnInteger)?,
+fn increment_by(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Result {
+    let old = match keyspace.get_string(key)? {
+        Some(text) => parse_integer(text).ok_or(ArgError::NotAnInteger)?,
         None => 0,
     };
-    let new = old.checked_add(increment).ok_or(Mistake::Overflow)?;
-    keyspace.put(key, itoa::Buffer::new().format(new).as_bytes(), Left::Kept)?;
-    keyspace.notify(Class::String, "incrby", key)?;
+    let new = old.checked_add(increment).ok_or(ArgError::Overflow)?;
+    keyspace.put(key, itoa::Buffer::new().format(new).as_bytes(), Ttl::Keep)?;
+    keyspace.notify(EventClass::String, "incrby", key)?;
     Ok(Reply::Integer(new))
 }
 
 /// `INCRBYFLOAT key increment`
-fn incrbyfloat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let old = Decimal::parse(keyspace.string(&key)?.unwrap_or(b"0"))?;
-    let increment = Decimal::parse(&words.next()?)?;
-    let new_text = old.sum(increment)?;
-    keyspace.put(&key, new_text.as_bytes(), Left::Kept)?;
-    keyspace.notify(Class::String, "incrbyfloat", &key)?;
+fn incrbyfloat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let old = Decimal::parse(keyspace.get_string(&key)?.unwrap_or(b"0"))?;
+    let increment = Decimal::parse(&args.next()?)?;
+    let new_text = old.format_sum(increment)?;
+    keyspace.put(&key, new_text.as_bytes(), Ttl::Keep)?;
+    keyspace.notify(EventClass::String, "incrbyfloat", &key)?;
     Ok(Reply::bulk(new_text))
 }

@@ -1,108 +1,116 @@
-//! Collects the [`Report`] of a batch while its calls run.
+//! Collects the [`BatchReport`] of a batch while its calls run.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::redis::report::{CallReport, Report};
-use crate::redis::table::{Entry, Mode, ONE};
+use crate::redis::report::{BatchReport, CallReport};
+use crate::redis::table::{CommandMode, CommandSpec, ONE_KEY};
 use crate::redis::{Batch, Call};
 
 /// The most memory for the keys that the tracked calls of a batch have read.
 const MAX_READ_KEY_BYTES: usize = 4 << 20;
 
-pub(in crate::redis) struct Reporter {
+pub(in crate::redis) struct ReportBuilder {
     /// It covers the calls that have their outcome. A deferred call is counted when it runs again.
-    pub(super) report: Report,
-    slow_after: Option<Duration>,
+    pub(super) report: BatchReport,
+    slow_threshold: Option<Duration>,
     clock: fn() -> Duration,
     /// When the present call began, if calls are timed.
-    call_began: Duration,
+    call_started_at: Duration,
     read_key_bytes: usize,
-    call: PresentCall,
+    current_call: CallStats,
 }
 
 /// What the present call has done so far. Look-ups have only `&self`, so they count in cells.
 #[derive(Default)]
-struct PresentCall {
+struct CallStats {
     hits: Cell<u32>,
     misses: Cell<u32>,
     /// So many further look-ups of the present command count as hits or misses.
-    counted_lookups: Cell<usize>,
+    lookups_to_count: Cell<usize>,
     /// See [`CallReport::read_keys`].
     read_keys: Option<Vec<Bytes>>,
 }
 
-impl Reporter {
-    pub(super) fn new(batch: &Batch, clock: fn() -> Duration) -> Reporter {
-        let slow_after = batch.report.and_then(|request| request.slow_after);
-        Reporter {
-            report: Report::default(),
-            slow_after,
+impl ReportBuilder {
+    pub(super) fn new(batch: &Batch, clock: fn() -> Duration) -> ReportBuilder {
+        let slow_threshold = batch.report.and_then(|request| request.slow_threshold);
+        ReportBuilder {
+            report: BatchReport::default(),
+            slow_threshold,
             clock,
-            call_began: if slow_after.is_some() { clock() } else { Duration::ZERO },
+            call_started_at: if slow_threshold.is_some() { clock() } else { Duration::ZERO },
             read_key_bytes: 0,
-            call: PresentCall::default(),
+            current_call: CallStats::default(),
         }
     }
 
-    pub(super) fn begin_call(&mut self, call: &Call) {
+    pub(super) fn start_call(&mut self, call: &Call) {
         let read_keys = call.is_tracked.then(Vec::new);
-        self.call = PresentCall { read_keys, ..PresentCall::default() };
+        self.current_call = CallStats { read_keys, ..CallStats::default() };
     }
 
     /// Notes a command of the call, which may come from a script.
-    pub(super) fn begin_command(&mut self, entry: &Entry, words: &[Bytes]) {
+    pub(super) fn start_command(&mut self, command: &CommandSpec, args: &[Bytes]) {
         // A script reads only through its commands. `XREAD` may wait, but changes nothing.
-        let only_reads = match entry.mode {
-            Mode::Read => entry.name != "evalsha_ro",
-            Mode::Wait => entry.name == "xread",
-            Mode::Write => false,
+        let is_read_only = match command.mode {
+            CommandMode::Read => command.name != "evalsha_ro",
+            CommandMode::Blocking => command.name == "xread",
+            CommandMode::Write => false,
         };
-        if !only_reads {
-            return self.call.counted_lookups.set(0);
+        if !is_read_only {
+            return self.current_call.lookups_to_count.set(0);
         }
         // Some commands look their one key up repeatedly.
-        self.call.counted_lookups.set(if entry.keys == ONE { 1 } else { usize::MAX });
+        self.current_call.lookups_to_count.set(if command.keys == ONE_KEY {
+            1
+        } else {
+            usize::MAX
+        });
 
-        let Some(read_keys) = &mut self.call.read_keys else { return };
-        for name in entry.keys_of(words) {
-            self.read_key_bytes += size_of::<Bytes>() + name.len();
+        let Some(read_keys) = &mut self.current_call.read_keys else { return };
+        for key_name in command.extract_keys(args) {
+            self.read_key_bytes += size_of::<Bytes>() + key_name.len();
             if self.read_key_bytes > MAX_READ_KEY_BYTES {
-                self.call.read_keys = None;
+                self.current_call.read_keys = None;
                 return;
             }
             // The word of a script would keep its whole command in memory.
-            read_keys.push(Bytes::copy_from_slice(&name));
+            read_keys.push(Bytes::copy_from_slice(&key_name));
         }
     }
 
-    pub(in crate::redis) fn count_lookup(&self, is_found: bool) {
-        let PresentCall { hits, misses, counted_lookups, .. } = &self.call;
-        let Some(left) = counted_lookups.get().checked_sub(1) else { return };
-        counted_lookups.set(left);
-        let counter = if is_found { hits } else { misses };
+    pub(in crate::redis) fn record_lookup(&self, is_hit: bool) {
+        let CallStats { hits, misses, lookups_to_count, .. } = &self.current_call;
+        let Some(remaining) = lookups_to_count.get().checked_sub(1) else { return };
+        lookups_to_count.set(remaining);
+        let counter = if is_hit { hits } else { misses };
         counter.set(counter.get() + 1);
     }
 
     /// Adds the call at this position to the report.
-    pub(super) fn end_call(&mut self, position: usize) {
-        self.report.hits += self.call.hits.get();
-        self.report.misses += self.call.misses.get();
-        let slow_time = self.slow_time();
-        let read_keys = self.call.read_keys.take();
-        if slow_time.is_some() || read_keys.is_some() {
-            self.report.calls.push(CallReport { position: position as u32, slow_time, read_keys });
+    pub(super) fn finish_call(&mut self, position: usize) {
+        self.report.hits += self.current_call.hits.get();
+        self.report.misses += self.current_call.misses.get();
+        let slow_duration = self.measure_slow_call();
+        let read_keys = self.current_call.read_keys.take();
+        if slow_duration.is_some() || read_keys.is_some() {
+            self.report.calls.push(CallReport {
+                position: position as u32,
+                slow_duration,
+                read_keys,
+            });
         }
     }
 
     /// The time of the call that ends now, if it was slow. The next call begins at the same moment.
-    fn slow_time(&mut self) -> Option<Duration> {
-        let slow_after = self.slow_after?;
+    fn measure_slow_call(&mut self) -> Option<Duration> {
+        let slow_threshold = self.slow_threshold?;
         let now = (self.clock)();
-        let time = now.saturating_sub(self.call_began);
-        self.call_began = now;
-        (time >= slow_after).then_some(time)
+        let elapsed = now.saturating_sub(self.call_started_at);
+        self.call_started_at = now;
+        (elapsed >= slow_threshold).then_some(elapsed)
     }
 }

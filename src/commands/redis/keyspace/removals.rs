@@ -6,7 +6,7 @@
 //! A *call* is a client's command, script or transaction, and a *removal* is an effect that removes fields of a
 //! map. The *log* here is the list of effects that becomes the entry. For a script that pops 200,000 elements:
 //!
-//! 1. Each pop logs a removal, which [`Removals`] counts.
+//! 1. Each pop logs a removal, which [`RemovalCounter`] counts.
 //! 2. At the end of the call, `count_removals` finds that they are more changes than an entry may have.
 //! 3. [`merge_removals`] rewrites the call's effects. No field is left between those elements, so one range remains.
 
@@ -14,24 +14,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
-use raft_state::kv::{Effect, Map, Store, Typed};
+use raft_state::kv::{Effect, Map, Store, TypedValue};
 
-use super::{Keyspace, RANGE_FIELDS_PER_CHANGE, TOO_MANY_BYTES, Target};
-use crate::redis::Halt;
+use super::{Keyspace, RANGE_FIELDS_PER_CHANGE, StoreAccess, TOO_MANY_BYTES};
+use crate::redis::AbortError;
 
 /// The most bytes of a call's removals before they are merged.
 const MAX_REMOVAL_BYTES: usize = 32 << 20;
 
 /// The effects of the present call that remove fields.
 #[derive(Debug, Default)]
-pub(in crate::redis) struct Removals {
+pub(in crate::redis) struct RemovalCounter {
     count: usize,
     bytes: usize,
 }
 
-impl Removals {
+impl RemovalCounter {
     /// Notes a removal that takes so many bytes of the log.
-    pub(super) const fn add(&mut self, bytes: usize) -> Result<(), Halt> {
+    pub(super) const fn record(&mut self, bytes: usize) -> Result<(), AbortError> {
         self.count += 1;
         self.bytes += bytes;
         if self.bytes <= MAX_REMOVAL_BYTES { Ok(()) } else { Err(TOO_MANY_BYTES) }
@@ -44,41 +44,48 @@ impl Removals {
 }
 
 /// A range of removed fields, from `first` to `last` inclusive.
-struct Gap<'a> {
+struct RemovedRange<'a> {
     first: &'a [u8],
     last: &'a [u8],
     /// How many effects were merged into this range.
-    effects: usize,
+    effect_count: usize,
 }
 
 impl Keyspace<'_> {
     /// Charges the removals of a finished call to the budget, after merging them if they don't fit. The
-    /// call's effects begin at the position `mark` of the log.
-    pub(in crate::redis) fn count_removals(&mut self, mark: usize) -> Result<(), Halt> {
+    /// call's effects begin at the position `call_start` of the log.
+    pub(in crate::redis) fn charge_removals(
+        &mut self,
+        call_start: usize,
+    ) -> Result<(), AbortError> {
         let mut changes = mem::take(&mut self.removals).count;
-        let Target::Write(store, log, _) = &mut self.target else { return Ok(()) };
+        let StoreAccess::Write(store, log, _) = &mut self.access else { return Ok(()) };
         let needs_merge = changes > self.budget.get().changes || log.len() > MAX_EFFECT_BYTES;
         if needs_merge {
-            changes = merge_removals(log, mark, store);
+            changes = merge_removals(log, call_start, store);
         }
-        self.fit_effects(MAX_EFFECT_BYTES)?;
-        self.count_changes(changes)
+        self.ensure_effects_fit(MAX_EFFECT_BYTES)?;
+        self.charge_changes(changes)
     }
 }
 
-/// Merges adjacent removals among the effects after `mark`, and returns how many changes the removals cost
+/// Merges adjacent removals among the effects after `call_start`, and returns how many changes the removals cost
 /// then. `store` is the state after all these effects.
-fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
+fn merge_removals(log: &mut EffectLog, call_start: usize, store: &Store) -> usize {
     let original = log.clone();
-    let order_matters = keys_whose_order_matters(&original, mark);
-    let mut removed: BTreeMap<&[u8], Vec<Gap<'_>>> = BTreeMap::new();
+    let order_sensitive = order_sensitive_keys(&original, call_start);
+    let mut ranges_by_key: BTreeMap<&[u8], Vec<RemovedRange<'_>>> = BTreeMap::new();
     let mut changes = 0;
     // The effects of the call are written again: first those that stay as they are, then the merged removals.
-    drop(log.cut(mark));
-    for (key, effect) in original.since(mark) {
+    drop(log.rollback_to(call_start));
+    for (key, effect) in original.effects_since(call_start) {
         match effect {
-            Effect::RemoveFields { first, last } if !order_matters.contains(key) => {
-                removed.entry(key).or_default().push(Gap { first, last, effects: 1 });
+            Effect::RemoveFields { first, last } if !order_sensitive.contains(key) => {
+                ranges_by_key.entry(key).or_default().push(RemovedRange {
+                    first,
+                    last,
+                    effect_count: 1,
+                });
             }
             _ => {
                 // A removal that can't be moved costs one change. Other effects were charged when they were logged.
@@ -87,14 +94,14 @@ fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
             }
         }
     }
-    for (key, mut gaps) in removed {
-        let remaining_fields = match store.typed(key) {
-            Some((Typed::Map(map), _)) => Some(map),
+    for (key, mut ranges) in ranges_by_key {
+        let remaining_fields = match store.get_typed(key) {
+            Some((TypedValue::Map(map), _)) => Some(map),
             _ => None,
         };
-        merge_gaps(&mut gaps, remaining_fields);
-        for Gap { first, last, effects } in gaps {
-            changes += 1 + effects / RANGE_FIELDS_PER_CHANGE;
+        merge_ranges(&mut ranges, remaining_fields);
+        for RemovedRange { first, last, effect_count } in ranges {
+            changes += 1 + effect_count / RANGE_FIELDS_PER_CHANGE;
             log.push(key, Effect::RemoveFields { first, last });
         }
     }
@@ -104,9 +111,9 @@ fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
 /// The keys whose removals must not be moved to the end of the call. If a call removes a field and then sets
 /// it again, a moved removal would delete the new value. Moving is safe for a key that only loses fields or
 /// is deleted, and isn't copied.
-fn keys_whose_order_matters(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
+fn order_sensitive_keys(log: &EffectLog, call_start: usize) -> BTreeSet<&[u8]> {
     let mut keys = BTreeSet::new();
-    for (key, effect) in log.since(mark) {
+    for (key, effect) in log.effects_since(call_start) {
         match effect {
             Effect::RemoveFields { .. } | Effect::Delete => {}
             Effect::CopyMap(source) => keys.extend([key, source]),
@@ -117,16 +124,16 @@ fn keys_whose_order_matters(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
 }
 
 /// Joins two gaps if no remaining field lies between them. `None` means that the whole key is gone.
-fn merge_gaps(gaps: &mut Vec<Gap<'_>>, remaining_fields: Option<Map<'_>>) {
-    gaps.sort_unstable_by_key(|gap| gap.first);
-    // If the closure returns true, `next` is dropped, so `gap` takes its fields over.
-    gaps.dedup_by(|next, gap| {
+fn merge_ranges(ranges: &mut Vec<RemovedRange<'_>>, remaining_fields: Option<Map<'_>>) {
+    ranges.sort_unstable_by_key(|range| range.first);
+    // If the closure returns true, `next` is dropped, so `range` takes its fields over.
+    ranges.dedup_by(|next, range| {
         // The rank of a name is the number of remaining fields before it.
         let is_adjacent =
-            remaining_fields.is_none_or(|map| map.rank(gap.first) == map.rank(next.first));
+            remaining_fields.is_none_or(|map| map.rank(range.first) == map.rank(next.first));
         if is_adjacent {
-            gap.last = gap.last.max(next.last);
-            gap.effects += next.effects;
+            range.last = range.last.max(next.last);
+            range.effect_count += next.effect_count;
         }
         is_adjacent
     });

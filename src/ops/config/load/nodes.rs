@@ -6,52 +6,52 @@ use std::ffi::OsStr;
 use raft_model::NodeId;
 
 use super::Loader;
-use crate::config::diagnostics::printable;
-use crate::config::ini::{Entry, Position, SectionState, folded};
-use crate::config::keys::Fallback;
+use crate::config::diagnostics::sanitize;
+use crate::config::ini::{Entry, Position, SectionState, normalize_key};
+use crate::config::keys::KeyDefault;
 use crate::config::node_list::{self, ListedNode};
-use crate::config::overrides::{NODES_VARIABLE, Overrides, variable_part};
+use crate::config::overrides::{NODES_VARIABLE, Overrides, to_env_case};
 use crate::config::report::Origin;
-use crate::config::settings::{Address, Node};
-use crate::config::suggest::nearest;
-use crate::config::table::{self, NodeDraft};
-use crate::config::{literal, values};
+use crate::config::schema::{self, NodeSection};
+use crate::config::settings::{Address, NodeConfig};
+use crate::config::suggest::closest_match;
+use crate::config::{suspicious_values, values};
 
 /// A line of `[Nodes]`.
-struct Listed {
+struct NodeDeclaration {
     id: NodeId,
     label: String,
-    at: Position,
+    position: Position,
 }
 
 impl Loader<'_> {
     /// Adds the nodes of `[Nodes]`. Returns all labels, also those of nodes with mistakes.
-    pub(super) fn nodes_of_file(
+    pub(super) fn load_nodes_from_file(
         &mut self,
         overrides: &Overrides,
-        nodes: &mut Vec<Node>,
+        nodes: &mut Vec<NodeConfig>,
     ) -> Vec<String> {
-        let listed = self.listed();
-        let names = listed.iter().map(|node| (node.id, node.label.as_str()));
+        let declarations = self.parse_declarations();
+        let names = declarations.iter().map(|node| (node.id, node.label.as_str()));
         self.assign_node_flags(overrides, "[Nodes]", names);
-        nodes.extend(listed.iter().filter_map(|entry| self.node(entry)));
-        self.unlisted_nodes(&listed);
-        listed.into_iter().map(|node| node.label).collect()
+        nodes.extend(declarations.iter().filter_map(|entry| self.load_declared_node(entry)));
+        self.report_unlisted_nodes(&declarations);
+        declarations.into_iter().map(|node| node.label).collect()
     }
 
     /// Adds the nodes of `RAFT_NODES`. Returns their labels.
-    pub(super) fn nodes_of_environment(
+    pub(super) fn load_nodes_from_env(
         &mut self,
         list: &OsStr,
         overrides: &Overrides,
-        nodes: &mut Vec<Node>,
+        nodes: &mut Vec<NodeConfig>,
     ) -> Vec<String> {
-        let replaced = self.listed();
+        let replaced = self.parse_declarations();
         let list = node_list::parse(list, &mut self.report);
-        self.named = list.named;
+        self.listed_count = list.listed_count;
         let names = list.nodes.iter().map(|node| (node.id, node.label.as_str()));
         self.assign_node_flags(overrides, NODES_VARIABLE, names);
-        nodes.extend(list.nodes.iter().filter_map(|entry| self.node_of_entry(entry)));
+        nodes.extend(list.nodes.iter().filter_map(|entry| self.load_env_node(entry)));
         // A section that neither list names is probably mistyped.
         for section in &self.document.sections {
             let Some(label) = section.name.strip_prefix("Node.") else { continue };
@@ -59,55 +59,56 @@ impl Loader<'_> {
             let is_replaced = replaced.iter().any(|node| node.label == label);
             if !is_listed && !is_replaced {
                 let message =
-                    format!("[Node.{}] isn't listed in {NODES_VARIABLE}", printable(label));
-                self.report.error_at(section.at, message);
+                    format!("[Node.{}] isn't listed in {NODES_VARIABLE}", sanitize(label));
+                self.report.error_at(section.position, message);
             }
         }
         list.nodes.into_iter().map(|node| node.label).collect()
     }
 
     /// The lines of `[Nodes]`, ordered by number.
-    fn listed(&mut self) -> Vec<Listed> {
-        let mut listed: Vec<Listed> = Vec::new();
+    fn parse_declarations(&mut self) -> Vec<NodeDeclaration> {
+        let mut declarations: Vec<NodeDeclaration> = Vec::new();
         for section in self.document.sections.iter().filter(|section| section.name == "Nodes") {
-            let entries: Vec<Listed> =
-                section.entries.iter().filter_map(|entry| self.listed_node(entry)).collect();
-            if section.state == SectionState::Good {
-                self.named = section.entries.len();
-                listed.extend(entries);
+            let entries: Vec<NodeDeclaration> =
+                section.entries.iter().filter_map(|entry| self.parse_declaration(entry)).collect();
+            if section.state == SectionState::Valid {
+                self.listed_count = section.entries.len();
+                declarations.extend(entries);
             }
         }
-        listed.sort_by_key(|entry| entry.id);
+        declarations.sort_by_key(|entry| entry.id);
         let mut seen: BTreeMap<String, (String, Position)> = BTreeMap::new();
-        listed.retain(|Listed { id, label, at }| {
+        declarations.retain(|NodeDeclaration { id, label, position }| {
             // Labels that differ only in case or punctuation would share their environment
             // variables.
-            let (first, first_at) =
-                seen.entry(variable_part(label)).or_insert((label.clone(), *at));
-            if first_at == at {
+            let (first_label, first_position) =
+                seen.entry(to_env_case(label)).or_insert((label.clone(), *position));
+            if first_position == position {
                 return true;
             }
-            let message = if first == label {
-                format!("Node{id} = {label}: line {} has this label already", first_at.line)
+            let message = if first_label == label {
+                format!("Node{id} = {label}: line {} has this label already", first_position.line)
             } else {
                 format!(
-                    "Node{id} = {label}: differs only in case or punctuation from {first} on \
+                    "Node{id} = {label}: differs only in case or punctuation from {first_label} on \
                      line {}",
-                    first_at.line
+                    first_position.line
                 )
             };
-            self.report.error_at(*at, message);
+            self.report.error_at(*position, message);
             false
         });
-        listed
+        declarations
     }
 
-    fn listed_node(&mut self, entry: &Entry) -> Option<Listed> {
-        let key = printable(&entry.key);
-        let digits = folded(&entry.key).strip_prefix("node").map(str::to_owned).unwrap_or_default();
+    fn parse_declaration(&mut self, entry: &Entry) -> Option<NodeDeclaration> {
+        let key = sanitize(&entry.key);
+        let digits =
+            normalize_key(&entry.key).strip_prefix("node").map(str::to_owned).unwrap_or_default();
         if digits.is_empty() || digits.starts_with('0') {
             let message = format!("unknown key \"{key}\" in [Nodes]; nodes are Node1, Node2, ...");
-            self.report.error_at(entry.key_at, message);
+            self.report.error_at(entry.key_position, message);
             return None;
         }
         let value = entry.value.as_deref()?;
@@ -115,80 +116,85 @@ impl Loader<'_> {
             Ok(id) => id,
             Err(reason) => {
                 let message = format!("\"{key}\" in [Nodes]: the number after Node {reason}");
-                self.report.error_at(entry.key_at, message);
+                self.report.error_at(entry.key_position, message);
                 return None;
             }
         };
         match values::parse_label(value) {
-            Ok(label) => Some(Listed { id, label, at: entry.key_at }),
+            Ok(label) => Some(NodeDeclaration { id, label, position: entry.key_position }),
             Err(reason) => {
-                let hint = literal::hint(value, &Origin::File(entry.value_at));
-                let message = format!("Node{id} = {}: {reason}{hint}", printable(value));
-                self.report.error_at(entry.value_at, message);
+                let hint =
+                    suspicious_values::hint_suffix(value, &Origin::File(entry.value_position));
+                let message = format!("Node{id} = {}: {reason}{hint}", sanitize(value));
+                self.report.error_at(entry.value_position, message);
                 None
             }
         }
     }
 
     /// The node of a line in `[Nodes]`, if it has all required keys.
-    fn node(&mut self, listed: &Listed) -> Option<Node> {
-        let Listed { id, label, at } = listed;
+    fn load_declared_node(&mut self, declaration: &NodeDeclaration) -> Option<NodeConfig> {
+        let NodeDeclaration { id, label, position } = declaration;
         let name = format!("Node.{label}");
         let document = self.document;
-        let Some(first) = self.sections.get(name.as_str()).and_then(|found| found.first()) else {
+        let Some(first_index) =
+            self.sections.get(name.as_str()).and_then(|indexes| indexes.first())
+        else {
             let message = format!("Node{id} = {label}, but there is no section [{name}]");
-            self.report.error_at(*at, message);
+            self.report.error_at(*position, message);
             // Flags and variables for this node aren't unknown names, so they are marked as used.
-            self.fill(&name, table::NODE, &mut NodeDraft::blank(label));
+            self.load_section(&name, schema::NODE_KEYS, &mut NodeSection::new(label));
             return None;
         };
-        let section = &document.sections[*first];
-        let mut draft = NodeDraft::blank(label);
-        self.fill(&name, table::NODE, &mut draft);
-        for key in table::NODE.iter().filter(|key| matches!(key.default, Fallback::Required)) {
-            if key.show(&draft).is_none() && !self.report.is_broken(&name, key.name) {
+        let section = &document.sections[*first_index];
+        let mut settings = NodeSection::new(label);
+        self.load_section(&name, schema::NODE_KEYS, &mut settings);
+        for key in
+            schema::NODE_KEYS.iter().filter(|key| matches!(key.default, KeyDefault::Required))
+        {
+            if key.format(&settings).is_none() && !self.report.is_invalid(&name, key.name) {
                 let message = format!("[{name}] has no {}", key.name);
-                self.report.error_at(section.at, message);
+                self.report.error_at(section.position, message);
             }
         }
-        self.finish_node(*id, draft)
+        self.finish_node(*id, settings)
     }
 
     /// The node of an entry in `RAFT_NODES`. The entry overrides the node's section, if there is one.
-    fn node_of_entry(&mut self, entry: &ListedNode) -> Option<Node> {
+    fn load_env_node(&mut self, entry: &ListedNode) -> Option<NodeConfig> {
         let name = format!("Node.{}", entry.label);
-        let mut draft = NodeDraft::blank(&entry.label);
-        self.fill_from_file(&name, table::NODE, &mut draft);
-        draft.host = Some(entry.address.host.clone());
-        draft.port = Some(entry.address.port);
+        let mut settings = NodeSection::new(&entry.label);
+        self.apply_file(&name, schema::NODE_KEYS, &mut settings);
+        settings.host = Some(entry.address.host.clone());
+        settings.port = Some(entry.address.port);
         for key in ["Host", "Port"] {
             self.origins.insert((name.clone(), key), node_list::origin());
         }
-        self.fill_from_overrides(&name, table::NODE, &mut draft);
-        self.finish_node(entry.id, draft)
+        self.apply_overrides(&name, schema::NODE_KEYS, &mut settings);
+        self.finish_node(entry.id, settings)
     }
 
     /// Checks the keys of a node against each other. Returns the node if it has an address.
-    fn finish_node(&mut self, id: NodeId, mut draft: NodeDraft) -> Option<Node> {
-        let label = draft.label;
+    fn finish_node(&mut self, id: NodeId, mut settings: NodeSection) -> Option<NodeConfig> {
+        let label = settings.label;
         let name = format!("Node.{label}");
-        if let Some(found) = draft.id
-            && found != id
+        if let Some(configured_id) = settings.id
+            && configured_id != id
         {
             let origin = self.origin(&name, "Id");
-            let message = format!("Id = {found}: must be {id}, as in Node{id} = {label}");
+            let message = format!("Id = {configured_id}: must be {id}, as in Node{id} = {label}");
             self.report.error(&origin, message);
         }
-        let http = draft.http.take();
-        self.priorities.insert(id, u16::try_from(draft.priority).expect("its range is checked"));
-        let node = Node {
+        let http = settings.http.take();
+        self.priorities.insert(id, u16::try_from(settings.priority).expect("its range is checked"));
+        let node = NodeConfig {
             id,
             label,
-            host: draft.host?,
-            port: draft.port?,
-            role: draft.role,
-            data_directory: draft.data_directory,
-            listen: draft.listen,
+            host: settings.host?,
+            port: settings.port?,
+            role: settings.role,
+            data_directory: settings.data_directory,
+            listen: settings.listen,
         };
         if let Some(http) = http {
             self.check_http(&name, &http, &node.listen_address());
@@ -198,10 +204,12 @@ impl Loader<'_> {
     }
 
     /// Reports a node whose HTTP address is also the one that it binds for nodes and clients.
-    fn check_http(&mut self, section: &str, http: &Address, bound: &Address) {
-        let is_any = |host: &str| ["0.0.0.0", "::"].contains(&host);
-        let is_same = http.host == bound.host || is_any(&http.host) || is_any(&bound.host);
-        if is_same && http.port == bound.port {
+    fn check_http(&mut self, section: &str, http: &Address, listen_address: &Address) {
+        let is_wildcard = |host: &str| ["0.0.0.0", "::"].contains(&host);
+        let hosts_overlap = http.host == listen_address.host
+            || is_wildcard(&http.host)
+            || is_wildcard(&listen_address.host);
+        if hosts_overlap && http.port == listen_address.port {
             let message = format!("Http = {http}: nodes and clients use this port; give another");
             self.report.error(&self.origin(section, "Http"), message);
         }
@@ -211,19 +219,19 @@ impl Loader<'_> {
         self.origins.get(&(section.to_owned(), key)).cloned().unwrap_or(Origin::Default)
     }
 
-    /// Finds the node to start in the list named `list`, and gives it the flags that are about it.
+    /// Finds the node to start in the list named `list_name`, and gives it the flags that are about it.
     fn assign_node_flags<'n>(
         &mut self,
         overrides: &Overrides,
-        list: &str,
+        list_name: &str,
         mut nodes: impl Iterator<Item = (NodeId, &'n str)>,
     ) {
         let label = match &overrides.node {
             Some(name) => {
-                let number = values::parse_node_id(name).ok();
-                let found = nodes.find(|(id, label)| Some(*id) == number || label == name);
-                let label = found.map(|(_, label)| label);
-                label.ok_or_else(|| format!("there is no node {} in {list}", printable(name)))
+                let wanted_id = values::parse_node_id(name).ok();
+                let node = nodes.find(|(id, label)| Some(*id) == wanted_id || label == name);
+                let label = node.map(|(_, label)| label);
+                label.ok_or_else(|| format!("there is no node {} in {list_name}", sanitize(name)))
             }
             None => Err("is about one node; name that node with -n".to_owned()),
         };
@@ -231,39 +239,43 @@ impl Loader<'_> {
     }
 
     /// Reports sections of nodes that `[Nodes]` doesn't list, and any mistakes in them.
-    fn unlisted_nodes(&mut self, listed: &[Listed]) {
+    fn report_unlisted_nodes(&mut self, declarations: &[NodeDeclaration]) {
         let document = self.document;
-        let next = listed.last().map_or(1, |node| node.id.number().saturating_add(1));
+        let next_id = declarations.last().map_or(1, |node| node.id.number().saturating_add(1));
         // A label that was mistyped in its section leaves a listed node without one.
         let has_no_section =
             |label: &&str| !self.sections.contains_key(format!("Node.{label}").as_str());
         let missing: Vec<&str> =
-            listed.iter().map(|node| node.label.as_str()).filter(has_no_section).collect();
+            declarations.iter().map(|node| node.label.as_str()).filter(has_no_section).collect();
         let mut unlisted: Vec<&str> = Vec::new();
         for section in &document.sections {
             let Some(label) = section.name.strip_prefix("Node.") else { continue };
-            let known = listed.iter().any(|node| node.label == label);
-            if known || section.state != SectionState::Good {
+            let is_listed = declarations.iter().any(|node| node.label == label);
+            if is_listed || section.state != SectionState::Valid {
                 continue;
             }
-            let shown = printable(label);
+            let sanitized = sanitize(label);
             let message = match values::parse_label(label) {
                 Ok(label) => {
-                    let hint = match nearest(&label, missing.iter().copied()) {
-                        Some(meant) => format!("did you mean [Node.{meant}]?"),
+                    let hint = match closest_match(&label, missing.iter().copied()) {
+                        Some(suggestion) => format!("did you mean [Node.{suggestion}]?"),
                         None => {
-                            format!("add \"Node{next} = {label}\" there, or remove the section")
+                            format!("add \"Node{next_id} = {label}\" there, or remove the section")
                         }
                     };
                     format!("[Node.{label}] isn't listed in [Nodes]; {hint}")
                 }
-                Err(reason) => format!("[Node.{shown}]: the label \"{shown}\" {reason}"),
+                Err(reason) => format!("[Node.{sanitized}]: the label \"{sanitized}\" {reason}"),
             };
-            self.report.error_at(section.at, message);
+            self.report.error_at(section.position, message);
             unlisted.push(label);
         }
         for label in unlisted {
-            self.fill(&format!("Node.{label}"), table::NODE, &mut NodeDraft::blank(label));
+            self.load_section(
+                &format!("Node.{label}"),
+                schema::NODE_KEYS,
+                &mut NodeSection::new(label),
+            );
         }
     }
 }

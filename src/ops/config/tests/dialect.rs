@@ -9,60 +9,65 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::config::ini::{self, Document, SectionState, folded};
+use crate::config::ini::{self, Document, SectionState, normalize_key};
 
 #[track_caller]
-fn mistake(text: &str, expected: &str) {
-    let document = ini::read(text.as_bytes());
-    let found: Vec<String> = document
-        .mistakes
+fn assert_syntax_error(text: &str, expected: &str) {
+    let document = ini::parse(text.as_bytes());
+    let errors: Vec<String> = document
+        .errors
         .iter()
-        .map(|mistake| format!("{}:{}: {}", mistake.at.line, mistake.at.column, mistake.message))
+        .map(|error| {
+            format!("{}:{}: {}", error.position.line, error.position.column, error.message)
+        })
         .collect();
-    assert_eq!(found, [expected], "{text:?}");
+    assert_eq!(errors, [expected], "{text:?}");
 }
 
 #[test]
-fn what_python_folds_together_silently_is_a_mistake() {
-    mistake(
+fn defaults_continuations_and_interpolation_are_errors() {
+    assert_syntax_error(
         "[DEFAULT]\na = 1",
         "1:1: [DEFAULT] isn't supported: write each key in its own section",
     );
-    let continued = "an indented line continues the value above it, which isn't supported; \
-                     remove the indentation";
-    mistake("[A]\na = 1\n  two", &format!("3:3: {continued}"));
-    mistake("[A]\na = 1\n\n b = 2", &format!("4:2: {continued}"));
-    mistake("[A]\na = 1\n [B]", &format!("3:2: {continued}"));
-    mistake("[A]\na = x%(b)s", "2:5: %(...)s isn't supported; write the value out");
+    let continuation_error = "an indented line continues the value above it, which isn't \
+                              supported; remove the indentation";
+    assert_syntax_error("[A]\na = 1\n  two", &format!("3:3: {continuation_error}"));
+    assert_syntax_error("[A]\na = 1\n\n b = 2", &format!("4:2: {continuation_error}"));
+    assert_syntax_error("[A]\na = 1\n [B]", &format!("3:2: {continuation_error}"));
+    assert_syntax_error("[A]\na = x%(b)s", "2:5: %(...)s isn't supported; write the value out");
 }
 
 #[test]
-fn lines_that_say_nothing_are_mistakes() {
-    mistake(
+fn malformed_lines_are_errors() {
+    assert_syntax_error(
         "[A]\nabc",
         "2:1: \"abc\" is neither a section, a key with \"=\" or \":\", nor a comment",
     );
-    mistake("[A]\n  = 1", "2:3: a key is missing before the value");
-    mistake("a = 1\nb = 2", "1:1: this is before the first section, such as [Cluster]");
-    mistake("[A", "1:1: the section header has no closing \"]\"");
-    mistake("[]", "1:1: a section needs a name");
-    mistake("[A] b = 1", "1:1: \"b = 1\" follows the section header");
-    mistake("[A]\na = 5%", "2:5: a single \"%\"; write \"%%\" for a percent sign");
-    mistake("[A]\nb=1\na = 1\nA : 2", "4:1: key \"A\" appears twice; the first is on line 3");
-    mistake("[A]\n\n[A]", "3:1: section [A] appears twice; the first is on line 1");
-    mistake("[A]\na = x\0y", "2:6: control character U+0000; a value is plain text");
+    assert_syntax_error("[A]\n  = 1", "2:3: a key is missing before the value");
+    assert_syntax_error("a = 1\nb = 2", "1:1: this is before the first section, such as [Cluster]");
+    assert_syntax_error("[A", "1:1: the section header has no closing \"]\"");
+    assert_syntax_error("[]", "1:1: a section needs a name");
+    assert_syntax_error("[A] b = 1", "1:1: \"b = 1\" follows the section header");
+    assert_syntax_error("[A]\na = 5%", "2:5: a single \"%\"; write \"%%\" for a percent sign");
+    assert_syntax_error(
+        "[A]\nb=1\na = 1\nA : 2",
+        "4:1: key \"A\" appears twice; the first is on line 3",
+    );
+    assert_syntax_error("[A]\n\n[A]", "3:1: section [A] appears twice; the first is on line 1");
+    assert_syntax_error("[A]\na = x\0y", "2:6: control character U+0000; a value is plain text");
 }
 
 #[test]
-fn columns_count_characters_and_lines_end_in_three_ways() {
+fn positions_count_characters_and_all_line_endings() {
     let text = "\u{feff}[A]\r\n  \u{e4}\u{f6} =\t 1\r# c\r\r b: \u{20ac} 2 \n";
-    let document = ini::read(text.as_bytes());
-    assert_eq!(document.mistakes, []);
+    let document = ini::parse(text.as_bytes());
+    assert_eq!(document.errors, []);
     let entries: Vec<String> = document.sections[0]
         .entries
         .iter()
         .map(|entry| {
-            let (key, value) = (entry.key_at, entry.value_at);
+            let (key, value) = (entry.key_position, entry.value_position);
             let text = entry.value.as_deref().unwrap();
             format!("{}:{} {}:{} {text}", key.line, key.column, value.line, value.column)
         })
@@ -72,26 +77,26 @@ fn columns_count_characters_and_lines_end_in_three_ways() {
 }
 
 /// What both readers agree on: sections, keys in the form in which they are compared, values.
-type Content = BTreeSet<(String, Option<(String, String)>)>;
+type IniContent = BTreeSet<(String, Option<(String, String)>)>;
 
-fn content(document: &Document) -> Option<Content> {
-    if !document.mistakes.is_empty() {
+fn extract_content(document: &Document) -> Option<IniContent> {
+    if !document.errors.is_empty() {
         return None;
     }
-    let mut content = Content::new();
+    let mut content = IniContent::new();
     for section in &document.sections {
-        assert_eq!(section.state, SectionState::Good);
+        assert_eq!(section.state, SectionState::Valid);
         content.insert((section.name.clone(), None));
         for entry in &section.entries {
             let value = entry.value.clone().expect("a document without mistakes has all values");
-            content.insert((section.name.clone(), Some((folded(&entry.key), value))));
+            content.insert((section.name.clone(), Some((normalize_key(&entry.key), value))));
         }
     }
     Some(content)
 }
 
 /// Reads each file and prints what it holds, all texts in hexadecimal.
-const PYTHON: &str = r#"
+const PYTHON_SCRIPT: &str = r#"
 import configparser, sys
 def h(text): return text.encode('utf-8').hex()
 for number in range(int(sys.argv[2])):
@@ -111,16 +116,16 @@ for number in range(int(sys.argv[2])):
         for row in rows: print(row)
 "#;
 
-fn plain(hexadecimal: &str) -> String {
-    let bytes = (0..hexadecimal.len())
+fn decode_hex(hex: &str) -> String {
+    let bytes = (0..hex.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&hexadecimal[at..at + 2], 16).unwrap())
+        .map(|offset| u8::from_str_radix(&hex[offset..offset + 2], 16).unwrap())
         .collect();
     String::from_utf8(bytes).unwrap()
 }
 
 /// What Python makes of each file; `None` where it refuses it.
-fn read_by_python(files: &[String]) -> Vec<Option<Content>> {
+fn parse_with_python(files: &[String]) -> Vec<Option<IniContent>> {
     raft_test_support::deadline::start();
     let directory = tempfile::tempdir().unwrap();
     for (number, text) in files.iter().enumerate() {
@@ -128,22 +133,22 @@ fn read_by_python(files: &[String]) -> Vec<Option<Content>> {
     }
     let count = files.len().to_string();
     let output = Command::new("python3")
-        .args(["-c", PYTHON, directory.path().to_str().unwrap(), &count])
+        .args(["-c", PYTHON_SCRIPT, directory.path().to_str().unwrap(), &count])
         .output()
         .expect("this test needs python3; tools/setup/install-test-tools installs it");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let mut contents: Vec<Option<Content>> = vec![None; files.len()];
+    let mut contents: Vec<Option<IniContent>> = vec![None; files.len()];
     for line in String::from_utf8(output.stdout).unwrap().lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        let content = &mut contents[words[0].parse::<usize>().unwrap()];
-        match words[1..] {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let content = &mut contents[fields[0].parse::<usize>().unwrap()];
+        match fields[1..] {
             ["refused"] => {}
-            ["read"] => *content = Some(Content::new()),
+            ["read"] => *content = Some(IniContent::new()),
             ["s", section] => {
-                content.as_mut().unwrap().insert((plain(section), None));
+                content.as_mut().unwrap().insert((decode_hex(section), None));
             }
             ["k", section, key, value] => {
-                let entry = (plain(section), Some((plain(key), plain(value))));
+                let entry = (decode_hex(section), Some((decode_hex(key), decode_hex(value))));
                 content.as_mut().unwrap().insert(entry);
             }
             _ => panic!("{line}"),
@@ -153,7 +158,7 @@ fn read_by_python(files: &[String]) -> Vec<Option<Content>> {
 }
 
 /// The mistakes that aren't any to Python.
-const ON_PURPOSE: &[&str] = &[
+const STRICTER_THAN_PYTHON: &[&str] = &[
     "[DEFAULT] isn't supported",
     "an indented line continues",
     "%(...)s isn't supported",
@@ -163,8 +168,8 @@ const ON_PURPOSE: &[&str] = &[
 ];
 
 /// A file put together from pieces that readers of ini files see differently.
-fn random_file(random: &mut StdRng) -> String {
-    const PIECES: &[&str] = &[
+fn random_file(rng: &mut StdRng) -> String {
+    const FRAGMENTS: &[&str] = &[
         "[A]",
         "[B]",
         "[a]",
@@ -205,27 +210,27 @@ fn random_file(random: &mut StdRng) -> String {
         "\r",
     ];
     let mut text = String::from("[Start]\n");
-    for line in 0..random.random_range(1..12) {
-        match random.random_range(0..10) {
+    for line in 0..rng.random_range(1..12) {
+        match rng.random_range(0..10) {
             0 => write!(text, "[S{line}]").unwrap(),
-            1..=6 => write!(text, "k{} = v{line}", random.random_range(0..40)).unwrap(),
+            1..=6 => write!(text, "k{} = v{line}", rng.random_range(0..40)).unwrap(),
             _ => {
-                for _ in 0..random.random_range(0..6) {
-                    text.push_str(PIECES[random.random_range(0..PIECES.len())]);
+                for _ in 0..rng.random_range(0..6) {
+                    text.push_str(FRAGMENTS[rng.random_range(0..FRAGMENTS.len())]);
                 }
             }
         }
-        text.push_str(["\n", "\n", "\n", "\r\n", "\r"][random.random_range(0..5)]);
+        text.push_str(["\n", "\n", "\n", "\r\n", "\r"][rng.random_range(0..5)]);
     }
     text
 }
 
 #[test]
 #[ignore = "needs python3"]
-fn whatever_is_accepted_means_the_same_to_python() {
+fn accepted_files_parse_the_same_in_python() {
     let mut files: Vec<String> = [
-        ORIGINAL,
-        SHIPPED,
+        ORIGINAL_INI,
+        SHIPPED_INI,
         "",
         "# only a comment",
         "[A]",
@@ -239,48 +244,50 @@ fn whatever_is_accepted_means_the_same_to_python() {
     ]
     .map(str::to_owned)
     .to_vec();
-    files.push(load(ORIGINAL).unwrap().effective());
-    let mut random = StdRng::seed_from_u64(3111);
-    files.extend((0..3000).map(|_| random_file(&mut random)));
-    let theirs = read_by_python(&files);
+    files.push(load(ORIGINAL_INI).unwrap().effective());
+    let mut rng = StdRng::seed_from_u64(3111);
+    files.extend((0..3000).map(|_| random_file(&mut rng)));
+    let python_content = parse_with_python(&files);
     let mut accepted = 0;
-    for (file, theirs) in files.iter().zip(theirs) {
-        let document = ini::read(file.as_bytes());
-        let Some(ours) = content(&document) else {
-            let expected = |message: &str| ON_PURPOSE.iter().any(|mark| message.contains(mark));
-            let explained = document.mistakes.iter().any(|mistake| expected(&mistake.message));
-            assert!(explained || theirs.is_none(), "{file:?}: {:?}", document.mistakes);
+    for (file, python_content) in files.iter().zip(python_content) {
+        let document = ini::parse(file.as_bytes());
+        let Some(rust_content) = extract_content(&document) else {
+            let is_stricter = |message: &str| {
+                STRICTER_THAN_PYTHON.iter().any(|fragment| message.contains(fragment))
+            };
+            let is_intentional = document.errors.iter().any(|error| is_stricter(&error.message));
+            assert!(is_intentional || python_content.is_none(), "{file:?}: {:?}", document.errors);
             continue;
         };
         accepted += 1;
-        assert_eq!(Some(ours), theirs, "{file:?}");
+        assert_eq!(Some(rust_content), python_content, "{file:?}");
     }
     assert!(accepted > 500, "only {accepted} files said something");
 }
 
 proptest! {
     #[test]
-    fn no_bytes_bring_the_reader_down(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
-        let _ = parse("raft.ini", &bytes, &Overrides::default(), NO_VARIABLES);
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+        let _ = parse("raft.ini", &bytes, &Overrides::default(), EMPTY_ENV);
     }
 
     #[test]
-    fn no_damage_to_a_good_file_brings_the_reader_down(
-        at in 0..ORIGINAL.len(),
+    fn corrupted_file_does_not_panic(
+        offset in 0..ORIGINAL_INI.len(),
         length in 0..40_usize,
         bytes in proptest::collection::vec(any::<u8>(), 0..20),
     ) {
-        let mut damaged = ORIGINAL.as_bytes().to_vec();
-        let end = (at + length).min(damaged.len());
-        damaged.splice(at..end, bytes);
-        if let Err(mistakes) = parse("raft.ini", &damaged, &Overrides::default(), NO_VARIABLES) {
-            prop_assert!(mistakes.error_count() > 0);
-            prop_assert!(!mistakes.to_string().is_empty());
+        let mut corrupted = ORIGINAL_INI.as_bytes().to_vec();
+        let end = (offset + length).min(corrupted.len());
+        corrupted.splice(offset..end, bytes);
+        if let Err(errors) = parse("raft.ini", &corrupted, &Overrides::default(), EMPTY_ENV) {
+            prop_assert!(errors.error_count() > 0);
+            prop_assert!(!errors.to_string().is_empty());
         }
     }
 
     #[test]
-    fn no_override_brings_the_loader_down(flag in ".*", name in "[A-Z_.]{0,20}", value in ".*") {
+    fn arbitrary_overrides_do_not_panic(flag in ".*", name in "[A-Z_.]{0,20}", value in ".*") {
         let overrides = Overrides {
             set: vec![flag, format!("Cluster.{name}={value}"), format!("Node.A.Host={value}")],
             node: Some(name.clone()),
@@ -290,16 +297,16 @@ proptest! {
         };
         let variables = [(format!("RAFT_CLUSTER_{name}"), value.clone())];
         let variables = variables.into_iter().chain([(format!("RAFT_NODE_{name}"), value)]);
-        let _ = parse("raft.ini", ORIGINAL.as_bytes(), &overrides, variables);
+        let _ = parse("raft.ini", ORIGINAL_INI.as_bytes(), &overrides, variables);
     }
 
     #[test]
-    fn every_text_that_a_value_may_have_is_printed_so_that_it_reads_the_same(name in "\\PC{1,20}") {
+    fn any_cluster_name_round_trips_through_effective_config(name in "\\PC{1,20}") {
         let overrides = Overrides {
             set: vec![format!("Cluster.Name={name}")],
             ..Overrides::default()
         };
-        if let Ok(first) = parse("raft.ini", ORIGINAL.as_bytes(), &overrides, NO_VARIABLES) {
+        if let Ok(first) = parse("raft.ini", ORIGINAL_INI.as_bytes(), &overrides, EMPTY_ENV) {
             let second = load(&first.effective()).unwrap();
             prop_assert_eq!(first.config, second.config);
         }

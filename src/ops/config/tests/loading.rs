@@ -5,16 +5,16 @@ use raft_model::{ClusterId, NodeId};
 use super::*;
 
 #[test]
-fn the_file_of_the_python_project_works_unchanged() {
-    let config = config(ORIGINAL);
-    let expected = Cluster {
+fn original_python_config_loads_unchanged() {
+    let config = load_config(ORIGINAL_INI);
+    let expected = ClusterConfig {
         debug: true,
         election_timeout: Duration::from_secs(12),
         heartbeat_interval: Duration::from_millis(5),
         storage_class: StorageClass::Memory,
         data_directory: PathBuf::from("./datasets/raft"),
         node_count: Some(5),
-        ..Cluster::default()
+        ..ClusterConfig::default()
     };
     assert_eq!(config.cluster, expected);
     assert_eq!(config.cluster.name, "raft");
@@ -36,23 +36,23 @@ fn the_file_of_the_python_project_works_unchanged() {
 }
 
 #[test]
-fn the_shipped_file_has_the_defaults_and_gives_no_warning() {
-    let loaded = load(SHIPPED).unwrap();
+fn shipped_config_has_defaults_and_no_warnings() {
+    let loaded = load(SHIPPED_INI).unwrap();
     assert_eq!(loaded.warnings, []);
-    let expected = Cluster { node_count: Some(5), ..Cluster::default() };
+    let expected = ClusterConfig { node_count: Some(5), ..ClusterConfig::default() };
     assert_eq!(loaded.config.cluster, expected);
-    let mut original = config(ORIGINAL);
+    let mut original = load_config(ORIGINAL_INI);
     original.cluster = expected;
     assert_eq!(loaded.config, original, "the same nodes at the same addresses");
 }
 
 #[test]
-fn the_shortest_file_is_one_node_and_everything_else_has_a_default() {
-    let config = config("[Nodes]\nNode1=A\n[Node.A]\nHost=h\nPort=1");
-    assert_eq!(config.cluster, Cluster::default());
-    assert_eq!(config.storage, Storage::default());
-    assert_eq!(config.snapshot, Snapshot::default());
-    assert_eq!(config.client, Client::default());
+fn minimal_config_uses_defaults() {
+    let config = load_config("[Nodes]\nNode1=A\n[Node.A]\nHost=h\nPort=1");
+    assert_eq!(config.cluster, ClusterConfig::default());
+    assert_eq!(config.storage, StorageConfig::default());
+    assert_eq!(config.snapshot, SnapshotConfig::default());
+    assert_eq!(config.client, ClientConfig::default());
     assert!(config.cluster.pre_vote && config.cluster.check_quorum);
     assert!(!config.cluster.lease_reads);
     assert_eq!(config.storage.sync, SyncPolicy::Always);
@@ -64,7 +64,7 @@ fn the_shortest_file_is_one_node_and_everything_else_has_a_default() {
 }
 
 /// Every key with a value that isn't its default.
-const EVERYTHING: &str = "\
+const ALL_KEYS_INI: &str = "\
 [Cluster]
 Debug = on
 Name = 100%% of it
@@ -140,8 +140,8 @@ Listen = 0.0.0.0
 ";
 
 #[test]
-fn every_key_reaches_its_field() {
-    let loaded = load(EVERYTHING).unwrap();
+fn every_key_sets_its_field() {
+    let loaded = load(ALL_KEYS_INI).unwrap();
     let (config, gate) = (&loaded.config, loaded.gate());
     let cluster = &config.cluster;
     assert!(cluster.debug && cluster.check_quorum && cluster.lease_reads && !cluster.pre_vote);
@@ -154,11 +154,14 @@ fn every_key_reaches_its_field() {
     assert_eq!(cluster.data_directory, Path::new("/var/lib/raft"));
     assert_eq!((cluster.max_inflight_bytes, cluster.max_batch_bytes), (1 << 20, 2 << 20));
     assert_eq!((cluster.max_unpersisted_bytes, cluster.recent_bytes), (32 << 20, 128 << 20));
-    let storage =
-        Storage { segment_size: 16 << 20, sync: SyncPolicy::None, min_free_space: 1_000_000_000 };
+    let storage = StorageConfig {
+        segment_size: 16 << 20,
+        sync: SyncPolicy::None,
+        min_free_space: 1_000_000_000,
+    };
     assert_eq!(config.storage, storage);
     assert_eq!(loaded.max_memory(), Some(3 << 30));
-    let snapshot = Snapshot {
+    let snapshot = SnapshotConfig {
         min_log_size: 1 << 30,
         log_ratio: 2,
         keep_entries: 7,
@@ -166,7 +169,7 @@ fn every_key_reaches_its_field() {
         max_age: Duration::from_secs(3600),
     };
     assert_eq!(config.snapshot, snapshot);
-    let client = Client {
+    let client = ClientConfig {
         max_connections: 64,
         max_value_size: 64 << 10,
         request_timeout: Duration::from_millis(250),
@@ -181,21 +184,21 @@ fn every_key_reaches_its_field() {
     let tls = loaded.tls();
     assert_eq!((tls.mode, tls.directory.as_path()), (TlsMode::Prefer, Path::new("/etc/raft/tls")));
     assert_eq!(tls.ca_file(), Path::new("/etc/ssl/our-ca.pem"));
-    let two = NodeId::new(2).unwrap();
-    assert_eq!(tls.node_files(two), (PathBuf::from("two.pem"), PathBuf::from("two.key")));
+    let node2 = NodeId::new(2).unwrap();
+    assert_eq!(tls.node_files(node2), (PathBuf::from("two.pem"), PathBuf::from("two.key")));
     assert_eq!(tls.revoked_file(), Path::new("/etc/ssl/our.crl"));
-    assert_eq!(tls.names.of_node(NodeId::new(10).unwrap()), ["DNS:ten.example.org"]);
+    assert_eq!(tls.names.names_for_node(NodeId::new(10).unwrap()), ["DNS:ten.example.org"]);
     let names = ["email:bob@example.org", "CN:Ann"].map(str::to_owned);
-    let users = [&tls.names, &gate.client_names].map(|rules| rules.user(&names).unwrap().0);
+    let users = [&tls.names, &gate.client_names].map(|rules| rules.match_user(&names).unwrap().0);
     assert_eq!(users, ["bob", "ann"]);
-    assert_eq!(loaded.http(two), Some(&"[::]:8111".parse().unwrap()));
+    assert_eq!(loaded.http(node2), Some(&"[::]:8111".parse().unwrap()));
     assert_eq!(loaded.http(NodeId::new(10).unwrap()), None, "off unless it is given");
-    assert_eq!([two, NodeId::new(10).unwrap()].map(|id| loaded.priority(id)), [1000, 0]);
+    assert_eq!([node2, NodeId::new(10).unwrap()].map(|id| loaded.priority(id)), [1000, 0]);
 }
 
 #[test]
-fn the_files_of_tls_are_in_one_directory_unless_they_are_named() {
-    let loaded = load(&three_nodes("[Tls]\nDirectory = keys")).unwrap();
+fn tls_files_default_to_tls_directory() {
+    let loaded = load(&three_node_ini("[Tls]\nDirectory = keys")).unwrap();
     let tls = loaded.tls();
     assert_eq!(tls.mode, TlsMode::Off);
     assert_eq!(tls.ca_file(), Path::new("keys/ca.pem"));
@@ -207,43 +210,43 @@ fn the_files_of_tls_are_in_one_directory_unless_they_are_named() {
 }
 
 #[test]
-fn nodes_are_ordered_by_number_and_found_by_number_or_label() {
-    let config = config(EVERYTHING);
+fn nodes_are_sorted_by_id_and_found_by_id_or_label() {
+    let config = load_config(ALL_KEYS_INI);
     let ids: Vec<u16> = config.nodes.iter().map(|node| node.id.number()).collect();
     assert_eq!(ids, [2, 10, 700]);
-    let two = config.node("two").unwrap();
-    assert_eq!(config.node("2"), Some(two));
-    assert_eq!(config.node_by_id(NodeId::new(2).unwrap()), Some(two));
+    let node2 = config.node("two").unwrap();
+    assert_eq!(config.node("2"), Some(node2));
+    assert_eq!(config.node_by_id(NodeId::new(2).unwrap()), Some(node2));
     assert_eq!(config.node("10").unwrap().role, Role::Learner);
-    for stranger in ["", "0", "3", "Two", "-1", "70000"] {
-        assert_eq!(config.node(stranger), None, "{stranger}");
+    for unknown in ["", "0", "3", "Two", "-1", "70000"] {
+        assert_eq!(config.node(unknown), None, "{unknown}");
     }
 }
 
 #[test]
-fn a_node_binds_its_address_unless_it_is_told_another() {
-    let config = config(EVERYTHING);
+fn listen_address_defaults_to_advertised_address() {
+    let config = load_config(ALL_KEYS_INI);
     let addresses = |name: &str| {
         let node = config.node(name).unwrap();
         (node.address().to_string(), node.listen_address().to_string())
     };
-    let pair = |address: &str, bound: &str| (address.to_owned(), bound.to_owned());
+    let pair = |address: &str, listen: &str| (address.to_owned(), listen.to_owned());
     assert_eq!(addresses("two"), pair("[2001:db8::2]:1", "[::]:4000"));
     assert_eq!(addresses("ten"), pair("ten.example.org:65535", "ten.example.org:65535"));
     assert_eq!(addresses("700"), pair("10.0.0.7:3111", "0.0.0.0:3111"));
 }
 
 #[test]
-fn a_node_has_a_directory_of_its_number_unless_it_names_its_own() {
-    let config = config(EVERYTHING);
+fn data_directory_defaults_to_node_id_subdirectory() {
+    let config = load_config(ALL_KEYS_INI);
     let directory = |name: &str| config.data_directory(config.node(name).unwrap());
     assert_eq!(directory("ten"), Path::new("/var/lib/raft/10"));
     assert_eq!(directory("two"), Path::new("/srv/two"));
 }
 
 #[test]
-fn what_is_printed_as_effective_reads_as_the_same_configuration() {
-    for text in [ORIGINAL, SHIPPED, EVERYTHING] {
+fn effective_config_round_trips() {
+    for text in [ORIGINAL_INI, SHIPPED_INI, ALL_KEYS_INI] {
         let first = load(text).unwrap();
         let second = load(&first.effective()).unwrap();
         assert_eq!(first.config, second.config);
@@ -251,36 +254,40 @@ fn what_is_printed_as_effective_reads_as_the_same_configuration() {
         assert_eq!(first.max_script_time(), second.max_script_time());
         assert_eq!(first.gate(), second.gate());
         assert_eq!(first.tls(), second.tls());
-        let http = |loaded: &Loaded| NodeId::new(2).and_then(|two| loaded.http(two).cloned());
+        let http =
+            |loaded: &LoadedConfig| NodeId::new(2).and_then(|node2| loaded.http(node2).cloned());
         assert_eq!(http(&first), http(&second));
     }
 }
 
 #[test]
-fn the_effective_configuration_says_how_much_disk_the_settings_need() {
-    let earlier =
+fn effective_config_reports_disk_requirement() {
+    let custom_settings =
         "[Snapshot]\nMinLogSize = 256MiB\nLogRatio = 4\nKeepEntries = 10000\nMaxLagSize = 1GiB";
-    for (settings, need) in [
+    for (settings, requirement) in [
         ("", "5 times the data + 512 MiB; 256 MiB more stay free."),
         (
-            earlier,
+            custom_settings,
             "11 times the data + 1792 MiB + what is written during a snapshot + 10000 entries of any size;",
         ),
     ] {
-        let effective = load(&three_nodes(settings)).unwrap().effective();
-        assert!(effective.contains(&format!("\n; Disk of each node: up to {need}")), "{effective}");
+        let effective = load(&three_node_ini(settings)).unwrap().effective();
+        assert!(
+            effective.contains(&format!("\n; Disk of each node: up to {requirement}")),
+            "{effective}"
+        );
     }
 }
 
 #[test]
-fn the_effective_configuration_tells_where_a_value_comes_from() {
+fn effective_config_reports_value_origins() {
     let overrides = Overrides {
         set: vec!["Client.RequestTimeout=250".to_owned()],
         node: Some("A".to_owned()),
         port: Some("4000".to_owned()),
         ..Overrides::default()
     };
-    let text = three_nodes("[Cluster]\nName = 5%%");
+    let text = three_node_ini("[Cluster]\nName = 5%%");
     let variables = [("RAFT_SNAPSHOT_LOGRATIO", "8")];
     let loaded = parse("etc/raft.ini", text.as_bytes(), &overrides, variables).unwrap();
     let effective = loaded.effective();
@@ -297,21 +304,21 @@ fn the_effective_configuration_tells_where_a_value_comes_from() {
 }
 
 #[test]
-fn the_hash_of_the_nodes_stays_the_same_between_versions() {
-    assert_eq!(config(SHIPPED).nodes_hash(), 0x7db3_dd7b_c7c6_e406);
-    assert_eq!(config(SHIPPED).nodes_hash(), config(ORIGINAL).nodes_hash());
+fn nodes_hash_is_stable_across_versions() {
+    assert_eq!(load_config(SHIPPED_INI).nodes_hash(), 0x7db3_dd7b_c7c6_e406);
+    assert_eq!(load_config(SHIPPED_INI).nodes_hash(), load_config(ORIGINAL_INI).nodes_hash());
 }
 
 #[test]
-fn the_hash_of_the_nodes_changes_with_what_peers_must_agree_on_and_nothing_else() {
+fn nodes_hash_covers_only_settings_that_peers_must_share() {
     let hash = |from: &str, to: &str| {
-        assert!(SHIPPED.contains(from), "{from}");
-        config(&SHIPPED.replacen(from, to, 1)).nodes_hash()
+        assert!(SHIPPED_INI.contains(from), "{from}");
+        load_config(&SHIPPED_INI.replacen(from, to, 1)).nodes_hash()
     };
-    let same = config(SHIPPED).nodes_hash();
-    assert_eq!(hash("ElectionTimeout = 500ms", "ElectionTimeout = 3s"), same);
-    assert_eq!(hash("Port = 3111\n", "Port = 3111\nListen = 0.0.0.0\n"), same);
-    let mut seen = vec![same];
+    let baseline = load_config(SHIPPED_INI).nodes_hash();
+    assert_eq!(hash("ElectionTimeout = 500ms", "ElectionTimeout = 3s"), baseline);
+    assert_eq!(hash("Port = 3111\n", "Port = 3111\nListen = 0.0.0.0\n"), baseline);
+    let mut seen = vec![baseline];
     for (from, to) in [
         ("Name = raft", "Name = craft"),
         ("Port = 3111\n", "Port = 3110\n"),
@@ -326,7 +333,7 @@ fn the_hash_of_the_nodes_changes_with_what_peers_must_agree_on_and_nothing_else(
 }
 
 #[test]
-fn the_reference_page_is_what_the_tables_say() {
+fn reference_page_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/raft-ini.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, reference()).unwrap();
@@ -336,18 +343,18 @@ fn the_reference_page_is_what_the_tables_say() {
 }
 
 #[test]
-fn a_file_is_read_from_disk() {
+fn config_loads_from_disk() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("raft.ini");
-    std::fs::write(&path, format!("\u{feff}{}", ORIGINAL.replace('\n', "\r\n"))).unwrap();
-    let loaded = crate::config::load(&path, &Overrides::default(), NO_VARIABLES).unwrap();
-    assert_eq!(loaded.config, config(ORIGINAL));
+    std::fs::write(&path, format!("\u{feff}{}", ORIGINAL_INI.replace('\n', "\r\n"))).unwrap();
+    let loaded = crate::config::load(&path, &Overrides::default(), EMPTY_ENV).unwrap();
+    assert_eq!(loaded.config, load_config(ORIGINAL_INI));
 }
 
 #[test]
-fn a_file_that_is_not_there_keeps_its_reason() {
+fn missing_file_error_keeps_its_source() {
     let path = Path::new("no/such/raft.ini");
-    let error = crate::config::load(path, &Overrides::default(), NO_VARIABLES).unwrap_err();
+    let error = crate::config::load(path, &Overrides::default(), EMPTY_ENV).unwrap_err();
     assert_eq!(
         error.to_string(),
         "no/such/raft.ini: error: can't be read: No such file or directory (os error 2); -c names \
@@ -357,29 +364,31 @@ fn a_file_that_is_not_there_keeps_its_reason() {
 }
 
 #[test]
-fn unusual_settings_are_warned_of() {
+fn unusual_settings_cause_warnings() {
     assert_eq!(
-        warnings(ORIGINAL),
+        load_warnings(ORIGINAL_INI),
         "raft.ini:6:19: warning: ElectionTimeout = 12s: when the leader fails, writes stop for \
          up to 24s or longer\n    6 | ElectionTimeout = 12000"
     );
-    let text = three_nodes("[Cluster]\nElectionTimeout = 40\nHeartbeatInterval = 10");
+    let text = three_node_ini("[Cluster]\nElectionTimeout = 40\nHeartbeatInterval = 10");
     assert_eq!(
-        warnings(&text),
+        load_warnings(&text),
         "raft.ini:2:19: warning: ElectionTimeout = 40ms with HeartbeatInterval = 10ms: two late \
          heartbeats start an election; 10 heartbeats are good\n    2 | ElectionTimeout = 40\n\
          raft.ini:2:19: warning: ElectionTimeout = 40ms: a slow sync or a busy host will start \
          elections\n    2 | ElectionTimeout = 40"
     );
-    let text = three_nodes("") + "Role = learner";
+    let text = three_node_ini("") + "Role = learner";
     assert_eq!(
-        warnings(&text),
+        load_warnings(&text),
         "raft.ini: warning: 2 voters tolerate no more failures than 1 do; an odd number is better"
     );
-    let text = three_nodes("").replacen("127.0.0.1", "0.0.0.0", 1);
-    assert!(warnings(&text).contains("raft.ini:7:8: warning: Host = 0.0.0.0: nobody can connect"));
-    let text = three_nodes("").replacen("127.0.0.1", "10.0.0.1", 1);
-    assert!(warnings(&text).contains(
+    let text = three_node_ini("").replacen("127.0.0.1", "0.0.0.0", 1);
+    assert!(
+        load_warnings(&text).contains("raft.ini:7:8: warning: Host = 0.0.0.0: nobody can connect")
+    );
+    let text = three_node_ini("").replacen("127.0.0.1", "10.0.0.1", 1);
+    assert!(load_warnings(&text).contains(
         "raft.ini:10:8: warning: Host = 127.0.0.1: the nodes on other hosts can't reach that"
     ));
 }

@@ -6,43 +6,47 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::refusals::thin;
+use super::quota::trim_to_quota;
 
 /// The most bytes of a file.
-const FILE_BYTES: u64 = 512 << 10;
+const MAX_FILE_BYTES: u64 = 512 << 10;
 
 /// A full file with twice as many bytes of refusals keeps only so many, and goes on.
-const KEPT_REFUSAL_BYTES: usize = 64 << 10;
+const TRIMMED_CLASS_BYTES: usize = 64 << 10;
 
 pub(super) struct EventFiles {
-    older: PathBuf,
-    newer: PathBuf,
+    older_path: PathBuf,
+    newer_path: PathBuf,
     file: File,
     /// The length of its whole lines.
     length: u64,
     /// Whether the names of the files may not be durable yet.
-    is_renamed: bool,
+    needs_dir_sync: bool,
 }
 
 impl EventFiles {
     /// Opens the files, and returns the lines that they have. A torn last line is cut off.
-    pub(super) fn open([older, newer]: [PathBuf; 2]) -> io::Result<(EventFiles, Vec<u8>)> {
-        let (mut lines, mut latest) = (read(&older)?, read(&newer)?);
-        latest.truncate(latest.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
-        let (file, length) = (append_to(&newer)?, latest.len() as u64);
+    pub(super) fn open(
+        [older_path, newer_path]: [PathBuf; 2],
+    ) -> io::Result<(EventFiles, Vec<u8>)> {
+        let (mut lines, mut newer_lines) =
+            (read_or_empty(&older_path)?, read_or_empty(&newer_path)?);
+        newer_lines
+            .truncate(newer_lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
+        let (file, length) = (open_for_append(&newer_path)?, newer_lines.len() as u64);
         file.set_len(length)?;
-        lines.append(&mut latest);
-        Ok((EventFiles { older, newer, file, length, is_renamed: true }, lines))
+        lines.append(&mut newer_lines);
+        Ok((EventFiles { older_path, newer_path, file, length, needs_dir_sync: true }, lines))
     }
 
     /// Writes whole lines. If that fails, none of them counts.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.length > 0 && self.length + lines.len() as u64 > FILE_BYTES {
-            let all = [&read(&self.newer)?, lines].concat();
-            let thinned = thin(&all, KEPT_REFUSAL_BYTES);
-            let is_flood = thinned.len() + KEPT_REFUSAL_BYTES <= all.len();
-            if is_flood && thinned.len() as u64 <= FILE_BYTES {
-                return self.replace_newer(&thinned);
+        if self.length > 0 && self.length + lines.len() as u64 > MAX_FILE_BYTES {
+            let combined = [&read_or_empty(&self.newer_path)?, lines].concat();
+            let trimmed = trim_to_quota(&combined, TRIMMED_CLASS_BYTES);
+            let is_flood = trimmed.len() + TRIMMED_CLASS_BYTES <= combined.len();
+            if is_flood && trimmed.len() as u64 <= MAX_FILE_BYTES {
+                return self.replace_newer(&trimmed);
             }
             self.rotate()?;
         }
@@ -58,49 +62,49 @@ impl EventFiles {
     /// Makes everything durable that was written.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
-        if let (true, Some(directory)) = (self.is_renamed, self.newer.parent()) {
+        if let (true, Some(directory)) = (self.needs_dir_sync, self.newer_path.parent()) {
             File::open(directory)?.sync_all()?;
-            self.is_renamed = false;
+            self.needs_dir_sync = false;
         }
         Ok(())
     }
 
     fn replace_newer(&mut self, lines: &[u8]) -> io::Result<()> {
-        let temporary = self.newer.with_extension("new");
-        let mut file = append_to(&temporary)?;
+        let temp_path = self.newer_path.with_extension("new");
+        let mut file = open_for_append(&temp_path)?;
         file.set_len(0)?;
         file.write_all(lines)?;
         file.sync_data()?;
-        fs::rename(&temporary, &self.newer)?;
+        fs::rename(&temp_path, &self.newer_path)?;
         self.file = file;
         self.length = lines.len() as u64;
-        self.is_renamed = true;
+        self.needs_dir_sync = true;
         Ok(())
     }
 
     fn rotate(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
-        match fs::rename(&self.newer, &self.older) {
+        match fs::rename(&self.newer_path, &self.older_path) {
             // An earlier attempt has got this far.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            renamed => renamed?,
+            result => result?,
         }
-        self.file = append_to(&self.newer)?;
-        (self.length, self.is_renamed) = (0, true);
+        self.file = open_for_append(&self.newer_path)?;
+        (self.length, self.needs_dir_sync) = (0, true);
         Ok(())
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
 /// The contents of a file, which may be missing. It is never longer than this, unless somebody else
 /// has written it.
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+fn read_or_empty(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     match File::open(path) {
-        Ok(file) => file.take(FILE_BYTES).read_to_end(&mut bytes).map(|_| bytes),
+        Ok(file) => file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).map(|_| bytes),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(bytes),
         Err(error) => Err(error),
     }
@@ -119,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_that_a_crash_has_torn_is_cut_off() {
+    fn torn_last_line_is_truncated() {
         let directory = TempDir::new().unwrap();
         fs::write(directory.path().join("new"), "whole\ntorn").unwrap();
         let (mut files, lines) = open(&directory);
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn two_files_take_turns_so_their_size_is_bounded() {
+    fn rotation_bounds_file_size() {
         let directory = TempDir::new().unwrap();
         let (mut files, _) = open(&directory);
         let line = |number: usize| format!("{number:>9999}\n");
@@ -139,19 +143,19 @@ mod tests {
         }
         for name in ["old", "new"] {
             let length = fs::metadata(directory.path().join(name)).unwrap().len();
-            assert!(length <= FILE_BYTES, "{name}: {length}");
+            assert!(length <= MAX_FILE_BYTES, "{name}: {length}");
         }
         let lines = open(&directory).1;
-        let kept = lines.lines().count();
-        assert!(kept as u64 > FILE_BYTES / 10_000, "{kept}");
-        assert_eq!(lines, (200 - kept..200).map(line).collect::<String>());
+        let line_count = lines.lines().count();
+        assert!(line_count as u64 > MAX_FILE_BYTES / 10_000, "{line_count}");
+        assert_eq!(lines, (200 - line_count..200).map(line).collect::<String>());
     }
 
     #[test]
-    fn a_rename_without_a_new_file_is_continued() {
+    fn interrupted_rotation_is_resumed() {
         let directory = TempDir::new().unwrap();
         let (mut files, _) = open(&directory);
-        files.append(&[b'x'; FILE_BYTES as usize]).unwrap();
+        files.append(&[b'x'; MAX_FILE_BYTES as usize]).unwrap();
         fs::rename(directory.path().join("new"), directory.path().join("old")).unwrap();
         files.append(b"\nnext\n").unwrap();
         assert!(open(&directory).1.ends_with("x\nnext\n"));

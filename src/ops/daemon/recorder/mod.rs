@@ -2,8 +2,8 @@
 //! crash.
 
 mod files;
-mod refusals;
-mod series;
+mod quota;
+mod repeats;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -18,133 +18,136 @@ use log::{Level, LevelFilter, Record};
 use raft_model::log_target;
 
 use self::files::EventFiles;
-use self::refusals::Share;
-use self::series::Ongoing;
-use super::TO_TERMINAL;
-use super::line::{self, Speaker};
+use self::quota::QuotaClass;
+use self::repeats::RepeatFilter;
+use super::TERMINAL_TARGET;
+use super::log_format::{self, EventSource};
 
 /// The most bytes of events that are kept in memory.
-const KEPT_BYTES: usize = 1 << 20;
+const MAX_BUFFER_BYTES: usize = 1 << 20;
 
-/// The most of them that belong to one [`Share`].
-const SHARE_BYTES: usize = KEPT_BYTES / 8;
+/// The most of them that belong to one [`QuotaClass`].
+const QUOTA_BYTES: usize = MAX_BUFFER_BYTES / 8;
 
 /// The most bytes of a page, and so of a single event.
-const PAGE_BYTES: usize = 256 << 10;
+const MAX_PAGE_BYTES: usize = 256 << 10;
 
 /// How long an event may wait for a sync.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after a failed write.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long the process waits at its end until its last events are in the files.
-const LAST_EVENTS_WAIT: Duration = Duration::from_secs(1);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Events of level debug that are recorded, too: they help to explain elections.
-const EXPLAINING: [&str; 4] = ["connected", "connection_dropped", "message_dropped", "slow_commit"];
+const RECORDED_DEBUG_EVENTS: [&str; 4] =
+    ["connected", "connection_dropped", "message_dropped", "slow_commit"];
 
 /// Whether an event is recorded. Connections of programs that aren't nodes are left out: the health
 /// checks of a load balancer alone would push out everything else within hours.
-fn is_recorded(record: &Record<'_>) -> bool {
+fn should_record(record: &Record<'_>) -> bool {
     let peer = record.key_values().get("peer".into()).and_then(|peer| peer.to_u64());
     if peer == Some(0) {
         return false;
     }
-    let explains = || EXPLAINING.contains(&record.args().to_string().as_str());
-    record.target() != TO_TERMINAL && (record.level() <= Level::Info || explains())
+    let is_recorded_debug_event =
+        || RECORDED_DEBUG_EVENTS.contains(&record.args().to_string().as_str());
+    record.target() != TERMINAL_TARGET
+        && (record.level() <= Level::Info || is_recorded_debug_event())
 }
 
 /// The latest events of a node. Each is a line of the log in its JSON format. Writing one never
 /// waits for a disk.
 #[derive(Clone, Default)]
-pub struct Recorder(Arc<Shared>);
+pub struct EventRecorder(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    state: Mutex<State>,
-    recorded: Condvar,
-    stored: Condvar,
+    state: Mutex<RecorderState>,
+    event_added: Condvar,
+    events_written: Condvar,
 }
 
 /// The events in memory. They are numbered. The first number of a process is the time of its start,
 /// in nanoseconds, so that it is higher than all numbers of the process before.
-struct State {
+struct RecorderState {
     /// In the order of their numbers. Refusals that were evicted leave gaps.
-    lines: VecDeque<Line>,
-    /// The length of all `lines`, and of those of each [`Share`].
-    bytes: usize,
-    share_bytes: [usize; Share::ALL.len()],
+    lines: VecDeque<EventLine>,
+    /// The length of all `lines`, and of those of each [`QuotaClass`].
+    total_bytes: usize,
+    class_bytes: [usize; QuotaClass::ALL.len()],
     /// The lowest number at which a page can begin.
-    first: u64,
+    first_seq: u64,
     /// The number of the first event that isn't in the files yet. `None` without files.
-    unstored: Option<u64>,
+    first_unwritten: Option<u64>,
     /// Whether the node has stopped, so that its thread for the files may end.
     is_finished: bool,
-    thread: Option<JoinHandle<()>>,
+    writer_thread: Option<JoinHandle<()>>,
 }
 
-struct Line {
-    number: u64,
+struct EventLine {
+    seq: u64,
     text: Box<[u8]>,
-    share: Option<Share>,
+    class: Option<QuotaClass>,
 }
 
-impl Default for State {
-    fn default() -> State {
-        let passed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let first = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX / 2);
-        State {
+impl Default for RecorderState {
+    fn default() -> RecorderState {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let first_seq = u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX / 2);
+        RecorderState {
             lines: VecDeque::new(),
-            bytes: 0,
-            share_bytes: Default::default(),
-            first,
-            unstored: None,
+            total_bytes: 0,
+            class_bytes: Default::default(),
+            first_seq,
+            first_unwritten: None,
             is_finished: false,
-            thread: None,
+            writer_thread: None,
         }
     }
 }
 
-impl Recorder {
+impl EventRecorder {
     /// Keeps the events in these two files, too, the older ones in the first. Those that are there
     /// already come before the events of this process. If that fails, it is logged and nothing else
     /// happens. A second call has no effect, and neither has one without the files' directory: a
     /// node that was refused before it made its directory has no place for events.
-    pub fn keep_in(&self, files: [PathBuf; 2]) {
-        let Recorder(shared) = self;
-        if shared.lock().unstored.is_some() {
+    pub fn persist_to(&self, files: [PathBuf; 2]) {
+        let EventRecorder(shared) = self;
+        if shared.lock().first_unwritten.is_some() {
             return;
         }
-        let started = EventFiles::open(files).and_then(|(files, earlier)| {
-            shared.lock().begin_with(&earlier);
+        let spawn_result = EventFiles::open(files).and_then(|(files, recovered)| {
+            shared.lock().prepend_recovered(&recovered);
             let shared = Arc::clone(shared);
             thread::Builder::new()
                 .name("raft-events".to_owned())
-                .spawn(move || shared.store_until_finished(files))
+                .spawn(move || shared.run_writer(files))
         });
-        match started {
-            Ok(thread) => shared.lock().thread = Some(thread),
+        match spawn_result {
+            Ok(thread) => shared.lock().writer_thread = Some(thread),
             Err(error) => {
-                shared.lock().unstored = None;
+                shared.lock().first_unwritten = None;
                 if error.kind() != io::ErrorKind::NotFound {
-                    report(&error);
+                    log_write_error(&error);
                 }
             }
         }
     }
 
     /// Takes the events of this node.
-    pub fn logger(&self, speaker: Speaker) -> Logger {
+    pub fn logger(&self, source: EventSource) -> Logger {
         let mut builder = Builder::new();
         builder.filter_level(LevelFilter::Debug).write_style(WriteStyle::Never);
         builder.target(Target::Pipe(Box::new(self.clone())));
-        let ongoing = Ongoing::default();
-        builder.format(move |out, record| match is_recorded(record) {
-            true if ongoing.continues(Instant::now(), record) => Ok(()),
+        let repeats = RepeatFilter::default();
+        builder.format(move |out, record| match should_record(record) {
+            true if repeats.is_repeat(Instant::now(), record) => Ok(()),
             true => {
-                let time = line::timestamp();
-                line::json(out, &time, &speaker, record)
+                let time = log_format::timestamp();
+                log_format::write_json(out, &time, &source, record)
             }
             false => Ok(()),
         });
@@ -155,25 +158,31 @@ impl Recorder {
     /// such event, the page begins with the oldest one.
     #[must_use]
     pub fn page(&self, from: u64) -> (Range<u64>, Vec<u8>) {
-        let Recorder(shared) = self;
+        let EventRecorder(shared) = self;
         shared.lock().page(from)
     }
 
     /// Waits until all events are in the files, but at most a second, since the node has stopped.
     /// Later events may not get there.
     pub fn finish(&self) {
-        let Recorder(shared) = self;
+        let EventRecorder(shared) = self;
         shared.lock().is_finished = true;
-        shared.recorded.notify_one();
-        let is_waiting = |state: &mut State| state.unstored.is_some_and(|next| next < state.next());
+        shared.event_added.notify_one();
+        let has_unwritten = |state: &mut RecorderState| {
+            state.first_unwritten.is_some_and(|next| next < state.next_seq())
+        };
         // The caller continues in either case: the events are stored, or the time is up.
-        drop(shared.stored.wait_timeout_while(shared.lock(), LAST_EVENTS_WAIT, is_waiting));
+        drop(shared.events_written.wait_timeout_while(
+            shared.lock(),
+            EXIT_FLUSH_TIMEOUT,
+            has_unwritten,
+        ));
     }
 
-    /// After [`Recorder::finish`], waits until the files are closed, however long the disk takes. Then
+    /// After [`EventRecorder::finish`], waits until the files are closed, however long the disk takes. Then
     /// another recorder may open them.
     pub fn join(&self) {
-        let thread = self.0.lock().thread.take();
+        let thread = self.0.lock().writer_thread.take();
         if let Some(thread) = thread {
             // If it has panicked, the panic hook has reported that.
             let _ = thread.join();
@@ -182,11 +191,11 @@ impl Recorder {
 }
 
 /// Takes one whole line at a time.
-impl Write for Recorder {
+impl Write for EventRecorder {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Recorder(shared) = self;
-        shared.lock().add(line);
-        shared.recorded.notify_one();
+        let EventRecorder(shared) = self;
+        shared.lock().push(line);
+        shared.event_added.notify_one();
         Ok(line.len())
     }
 
@@ -197,19 +206,20 @@ impl Write for Recorder {
 
 impl Shared {
     /// Writes all events to the files, at once, and syncs them a little later.
-    fn store_until_finished(&self, mut files: EventFiles) {
+    fn run_writer(&self, mut files: EventFiles) {
         let mut has_failed = false;
         // Since when there are events that no sync covers.
-        let mut unsynced: Option<Instant> = None;
+        let mut unsynced_since: Option<Instant> = None;
         loop {
-            let due = unsynced.map(|since| SYNC_INTERVAL.saturating_sub(since.elapsed()));
-            let result = if due == Some(Duration::ZERO) {
-                unsynced = None;
+            let until_sync =
+                unsynced_since.map(|since| SYNC_INTERVAL.saturating_sub(since.elapsed()));
+            let result = if until_sync == Some(Duration::ZERO) {
+                unsynced_since = None;
                 files.sync()
             } else {
-                let (numbers, lines) = self.unstored_within(due);
+                let (seqs, lines) = self.wait_for_unwritten(until_sync);
                 if lines.is_empty() {
-                    if self.lock().has_ended() {
+                    if self.lock().can_exit() {
                         // Nobody is left to hear of an error.
                         let _ = files.sync();
                         return;
@@ -217,9 +227,9 @@ impl Shared {
                     continue;
                 }
                 files.append(&lines).map(|()| {
-                    unsynced.get_or_insert_with(Instant::now);
-                    self.lock().unstored = Some(numbers.end);
-                    self.stored.notify_all();
+                    unsynced_since.get_or_insert_with(Instant::now);
+                    self.lock().first_unwritten = Some(seqs.end);
+                    self.events_written.notify_all();
                 })
             };
             if let Err(error) = result {
@@ -228,120 +238,121 @@ impl Shared {
                 }
                 // Once is enough: the report itself is an event, too.
                 if !std::mem::replace(&mut has_failed, true) {
-                    report(&error);
+                    log_write_error(&error);
                 }
-                thread::sleep(RETRY);
+                thread::sleep(RETRY_DELAY);
             }
         }
     }
 
-    /// The next events that aren't in the files yet. Waits for them, at most for `longest`.
-    fn unstored_within(&self, longest: Option<Duration>) -> (Range<u64>, Vec<u8>) {
-        let nothing = |state: &mut State| state.is_stored() && !state.is_finished;
+    /// The next events that aren't in the files yet. Waits for them, at most for `timeout`.
+    fn wait_for_unwritten(&self, timeout: Option<Duration>) -> (Range<u64>, Vec<u8>) {
+        let is_idle = |state: &mut RecorderState| state.is_flushed() && !state.is_finished;
         let state = self.lock();
-        let state = match longest {
+        let state = match timeout {
             None => {
-                self.recorded.wait_while(state, nothing).unwrap_or_else(PoisonError::into_inner)
+                self.event_added.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner)
             }
-            Some(longest) => {
-                let waited = self.recorded.wait_timeout_while(state, longest, nothing);
-                waited.unwrap_or_else(PoisonError::into_inner).0
+            Some(timeout) => {
+                let result = self.event_added.wait_timeout_while(state, timeout, is_idle);
+                result.unwrap_or_else(PoisonError::into_inner).0
             }
         };
-        state.page(state.unstored.unwrap_or(state.first))
+        state.page(state.first_unwritten.unwrap_or(state.first_seq))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RecorderState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn add(&mut self, line: &[u8]) {
-        if line.is_empty() || line.len() > PAGE_BYTES {
+impl RecorderState {
+    fn push(&mut self, line: &[u8]) {
+        if line.is_empty() || line.len() > MAX_PAGE_BYTES {
             return;
         }
-        let line = self.new_line(self.next(), line);
+        let line = self.new_line(self.next_seq(), line);
         self.lines.push_back(line);
         // A share that is too large loses its own oldest lines, before any other line has to go.
-        for share in Share::ALL {
-            while self.share_bytes[share as usize] > SHARE_BYTES {
-                let oldest = self.lines.iter().position(|line| line.share == Some(share));
+        for class in QuotaClass::ALL {
+            while self.class_bytes[class as usize] > QUOTA_BYTES {
+                let oldest = self.lines.iter().position(|line| line.class == Some(class));
                 self.evict(oldest.expect("there are bytes, so there is a line"));
             }
         }
-        while self.bytes > KEPT_BYTES {
-            let evicted_number = self.evict(0);
-            self.first = evicted_number + 1;
+        while self.total_bytes > MAX_BUFFER_BYTES {
+            let evicted_seq = self.evict(0);
+            self.first_seq = evicted_seq + 1;
         }
     }
 
     /// Makes a line that is to be kept, and counts its bytes.
-    fn new_line(&mut self, number: u64, text: &[u8]) -> Line {
-        let share = Share::of(text);
-        self.bytes += text.len();
-        if let Some(share) = share {
-            self.share_bytes[share as usize] += text.len();
+    fn new_line(&mut self, seq: u64, text: &[u8]) -> EventLine {
+        let class = QuotaClass::from_line(text);
+        self.total_bytes += text.len();
+        if let Some(class) = class {
+            self.class_bytes[class as usize] += text.len();
         }
-        Line { number, text: text.into(), share }
+        EventLine { seq, text: text.into(), class }
     }
 
     /// Removes the line at this position, and returns its number.
     fn evict(&mut self, position: usize) -> u64 {
         let line = self.lines.remove(position).expect("there are bytes, so there is a line");
-        self.bytes -= line.text.len();
-        if let Some(share) = line.share {
-            self.share_bytes[share as usize] -= line.text.len();
+        self.total_bytes -= line.text.len();
+        if let Some(class) = line.class {
+            self.class_bytes[class as usize] -= line.text.len();
         }
-        line.number
+        line.seq
     }
 
     /// Puts the lines that the files have before those of this process, as far as there is room.
     /// From now on, events are stored. A damaged line may be too long for any page.
-    fn begin_with(&mut self, earlier: &[u8]) {
-        self.unstored = Some(self.first);
-        let lines = earlier.split_inclusive(|byte| *byte == b'\n').rev();
-        for line in lines.filter(|line| line.len() <= PAGE_BYTES) {
-            if self.bytes + line.len() > KEPT_BYTES {
+    fn prepend_recovered(&mut self, recovered: &[u8]) {
+        self.first_unwritten = Some(self.first_seq);
+        let lines = recovered.split_inclusive(|byte| *byte == b'\n').rev();
+        for line in lines.filter(|line| line.len() <= MAX_PAGE_BYTES) {
+            if self.total_bytes + line.len() > MAX_BUFFER_BYTES {
                 return;
             }
-            self.first -= 1;
-            let line = self.new_line(self.first, line);
+            self.first_seq -= 1;
+            let line = self.new_line(self.first_seq, line);
             self.lines.push_front(line);
         }
     }
 
-    fn is_stored(&self) -> bool {
-        self.unstored == Some(self.next())
+    fn is_flushed(&self) -> bool {
+        self.first_unwritten == Some(self.next_seq())
     }
 
-    fn has_ended(&self) -> bool {
-        self.is_finished && self.is_stored()
+    fn can_exit(&self) -> bool {
+        self.is_finished && self.is_flushed()
     }
 
     /// The number of the next event.
-    fn next(&self) -> u64 {
-        self.lines.back().map_or(self.first, |line| line.number + 1)
+    fn next_seq(&self) -> u64 {
+        self.lines.back().map_or(self.first_seq, |line| line.seq + 1)
     }
 
-    /// See [`Recorder::page`].
+    /// See [`EventRecorder::page`].
     fn page(&self, from: u64) -> (Range<u64>, Vec<u8>) {
-        let first = if (self.first..=self.next()).contains(&from) { from } else { self.first };
-        let skipped = self.lines.partition_point(|line| line.number < first);
+        let first =
+            if (self.first_seq..=self.next_seq()).contains(&from) { from } else { self.first_seq };
+        let skipped = self.lines.partition_point(|line| line.seq < first);
         let mut lines = Vec::new();
         let mut next = first;
         for line in self.lines.range(skipped..) {
-            if lines.len() + line.text.len() > PAGE_BYTES {
+            if lines.len() + line.text.len() > MAX_PAGE_BYTES {
                 break;
             }
             lines.extend_from_slice(&line.text);
-            next = line.number + 1;
+            next = line.seq + 1;
         }
         (first..next, lines)
     }
 }
 
-fn report(error: &io::Error) {
+fn log_write_error(error: &io::Error) {
     let detail = "a crash loses the events that aren't in the files; the node's data is safe";
     log::warn!(target: log_target::DAEMON, reason:% = error, detail; "events_not_stored");
 }
@@ -354,50 +365,50 @@ mod tests {
     use raft_model::NodeId;
     use tempfile::TempDir;
 
-    use super::super::TO_RECORD;
+    use super::super::RECORDER_TARGET;
     use super::*;
 
-    fn write(recorder: &Recorder, lines: impl IntoIterator<Item = String>) {
+    fn record_lines(recorder: &EventRecorder, lines: impl IntoIterator<Item = String>) {
         lines.into_iter().for_each(|line| recorder.clone().write_all(line.as_bytes()).unwrap());
     }
 
-    fn numbered(numbers: Range<usize>) -> impl Iterator<Item = String> {
-        numbers.map(|number| format!("{{\"number\":{number}}}\n"))
+    fn numbered_events(range: Range<usize>) -> impl Iterator<Item = String> {
+        range.map(|number| format!("{{\"number\":{number}}}\n"))
     }
 
     /// All lines, page by page.
-    fn all(recorder: &Recorder) -> String {
+    fn read_all(recorder: &EventRecorder) -> String {
         let (mut text, mut from) = (Vec::new(), 0);
         loop {
-            let (numbers, lines) = recorder.page(from);
+            let (seqs, lines) = recorder.page(from);
             if lines.is_empty() {
                 return String::from_utf8(text).unwrap();
             }
-            assert!(lines.len() <= PAGE_BYTES && (from == 0 || numbers.start == from));
+            assert!(lines.len() <= MAX_PAGE_BYTES && (from == 0 || seqs.start == from));
             text.extend(lines);
-            from = numbers.end;
+            from = seqs.end;
         }
     }
 
-    fn files(directory: &TempDir) -> [PathBuf; 2] {
+    fn file_paths(directory: &TempDir) -> [PathBuf; 2] {
         ["old", "new"].map(|name| directory.path().join(name))
     }
 
     /// Starts to record in these files, as a new process does.
-    fn started(directory: &TempDir) -> Recorder {
-        let recorder = Recorder::default();
-        recorder.keep_in(files(directory));
+    fn start_recorder(directory: &TempDir) -> EventRecorder {
+        let recorder = EventRecorder::default();
+        recorder.persist_to(file_paths(directory));
         recorder
     }
 
     #[test]
-    fn what_the_log_tells_people_in_other_words_is_recorded_and_connections_of_strangers_are_not() {
-        let recorder = Recorder::default();
+    fn recorder_target_is_recorded_and_non_node_connections_are_not() {
+        let recorder = EventRecorder::default();
         let id = NodeId::new(3).unwrap();
-        let logger = recorder.logger(Speaker::Node { id, label: "C".to_owned() });
+        let logger = recorder.logger(EventSource::Node { id, label: "C".to_owned() });
         for (level, target, event, peer) in [
-            (Level::Error, TO_RECORD, "stopped", None),
-            (Level::Info, TO_TERMINAL, "SHUTTING DOWN", None),
+            (Level::Error, RECORDER_TARGET, "stopped", None),
+            (Level::Info, TERMINAL_TARGET, "SHUTTING DOWN", None),
             (Level::Debug, "raft_node::wire", "connected", Some(2)),
             (Level::Debug, "raft_node::wire", "client_gone", None),
             (Level::Warn, "raft_node::wire", "connection_dropped", Some(0)),
@@ -408,7 +419,7 @@ mod tests {
             let record = record.level(level).target(target).key_values(&pairs);
             logger.log(&record.args(format_args!("{event}")).build());
         }
-        let lines = all(&recorder);
+        let lines = read_all(&recorder);
         let events = lines.lines().map(|line| line.split_once("\"event\":").unwrap().1);
         let expected =
             ["\"stopped\"}", "\"connected\",\"peer\":2}", "\"connection_dropped\",\"peer\":1}"];
@@ -416,104 +427,122 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_events_are_kept_in_their_order_and_within_the_bound() {
-        let recorder = Recorder::default();
-        write(&recorder, numbered(0..100_000));
-        let kept = all(&recorder);
-        assert!((KEPT_BYTES - 100..=KEPT_BYTES).contains(&kept.len()), "{}", kept.len());
-        let first = 100_000 - kept.lines().count();
-        assert_eq!(kept, numbered(first..100_000).collect::<String>());
-        write(&recorder, ["x".repeat(PAGE_BYTES + 1)]);
-        assert_eq!(all(&recorder), kept);
+    fn latest_events_are_retained_in_order_within_size_limit() {
+        let recorder = EventRecorder::default();
+        record_lines(&recorder, numbered_events(0..100_000));
+        let retained = read_all(&recorder);
+        assert!(
+            (MAX_BUFFER_BYTES - 100..=MAX_BUFFER_BYTES).contains(&retained.len()),
+            "{}",
+            retained.len()
+        );
+        let first = 100_000 - retained.lines().count();
+        assert_eq!(retained, numbered_events(first..100_000).collect::<String>());
+        record_lines(&recorder, ["x".repeat(MAX_PAGE_BYTES + 1)]);
+        assert_eq!(read_all(&recorder), retained);
     }
 
     #[test]
-    fn a_flood_of_refusals_pushes_out_only_earlier_refusals_also_of_the_files() {
+    fn rejection_flood_evicts_only_rejections_in_memory_and_on_disk() {
         raft_test_support::deadline::start();
         let directory = TempDir::new().unwrap();
-        let recorder = started(&directory);
+        let recorder = start_recorder(&directory);
         let line = |rest: &str| format!("{{\"v\":1,\"event\":\"login_failed\",{rest}}}\n");
-        let refusal = |number| line(&format!("\"via\":\"-@a:1\",\"n\":{number:999}"));
-        let own = line("\"user\":\"eve\"");
-        write(&recorder, std::iter::once(own.clone()));
+        let rejection = |number| line(&format!("\"via\":\"-@a:1\",\"n\":{number:999}"));
+        let direct_rejection = line("\"user\":\"eve\"");
+        record_lines(&recorder, std::iter::once(direct_rejection.clone()));
         for round in 0..40 {
-            write(&recorder, numbered(round..round + 1));
-            write(&recorder, (0..100).map(|number| refusal(100 * round + number)));
+            record_lines(&recorder, numbered_events(round..round + 1));
+            record_lines(&recorder, (0..100).map(|number| rejection(100 * round + number)));
             let state = recorder.0.lock();
-            drop(recorder.0.stored.wait_while(state, |state| !state.is_stored()));
+            drop(recorder.0.events_written.wait_while(state, |state| !state.is_flushed()));
         }
         recorder.finish();
         recorder.join();
-        for kept in [all(&recorder), all(&started(&directory))] {
-            let others = kept.split_inclusive('\n').filter(|line| !line.contains("login_failed"));
-            assert_eq!(others.collect::<String>(), numbered(0..40).collect::<String>());
-            assert!(kept.ends_with(&refusal(3999)) && !kept.contains(&refusal(0)));
-            assert!(kept.starts_with(&own), "reports push out no refusal of the node itself");
+        for retained in [read_all(&recorder), read_all(&start_recorder(&directory))] {
+            let other_events =
+                retained.split_inclusive('\n').filter(|line| !line.contains("login_failed"));
+            assert_eq!(
+                other_events.collect::<String>(),
+                numbered_events(0..40).collect::<String>()
+            );
+            assert!(retained.ends_with(&rejection(3999)) && !retained.contains(&rejection(0)));
+            assert!(
+                retained.starts_with(&direct_rejection),
+                "reports push out no refusal of the node itself"
+            );
         }
     }
 
     #[test]
-    fn reads_of_all_data_push_out_no_other_event() {
-        let recorder = Recorder::default();
+    fn bulk_read_events_do_not_evict_other_events() {
+        let recorder = EventRecorder::default();
         let line = |event: &str| format!("{{\"v\":1,\"event\":\"{event}\",\"n\":{:999}}}\n", 1);
-        write(&recorder, [line("snapshot_read")]);
-        write(&recorder, std::iter::repeat_n(line("all_keys_read"), 2000));
-        assert!(all(&recorder).starts_with(&line("snapshot_read")));
-        write(&recorder, [line("permissions_changed")]);
-        write(&recorder, std::iter::repeat_n(line("log_read"), 2000));
-        assert!(all(&recorder).contains(&line("permissions_changed")));
+        record_lines(&recorder, [line("snapshot_read")]);
+        record_lines(&recorder, std::iter::repeat_n(line("all_keys_read"), 2000));
+        assert!(read_all(&recorder).starts_with(&line("snapshot_read")));
+        record_lines(&recorder, [line("permissions_changed")]);
+        record_lines(&recorder, std::iter::repeat_n(line("log_read"), 2000));
+        assert!(read_all(&recorder).contains(&line("permissions_changed")));
     }
 
     #[test]
-    fn a_page_that_no_longer_exists_begins_with_the_oldest_event() {
-        let recorder = Recorder::default();
-        write(&recorder, numbered(0..3));
-        let (numbers, lines) = recorder.page(0);
-        assert_eq!(recorder.page(numbers.end), (numbers.end..numbers.end, Vec::new()));
-        for other in [numbers.start - 1, numbers.end + 1, u64::MAX] {
-            assert_eq!(recorder.page(other), (numbers.clone(), lines.clone()), "{other}");
+    fn out_of_range_page_starts_at_oldest_event() {
+        let recorder = EventRecorder::default();
+        record_lines(&recorder, numbered_events(0..3));
+        let (seqs, lines) = recorder.page(0);
+        assert_eq!(recorder.page(seqs.end), (seqs.end..seqs.end, Vec::new()));
+        for out_of_range in [seqs.start - 1, seqs.end + 1, u64::MAX] {
+            assert_eq!(
+                recorder.page(out_of_range),
+                (seqs.clone(), lines.clone()),
+                "{out_of_range}"
+            );
         }
     }
 
     #[test]
-    fn the_next_process_has_the_events_of_the_one_before_and_higher_numbers() {
+    fn restart_recovers_events_with_higher_sequence_numbers() {
         raft_test_support::deadline::start();
         let directory = TempDir::new().unwrap();
-        let before = Recorder::default();
-        write(&before, numbered(0..2));
-        before.keep_in(files(&directory));
-        write(&before, numbered(2..4));
-        before.finish();
-        before.join();
-        assert_eq!(Arc::strong_count(&before.0), 1, "the thread for the files has ended");
-        let recorder = started(&directory);
-        write(&recorder, numbered(4..5));
-        assert_eq!(all(&recorder), numbered(0..5).collect::<String>());
-        let next = before.page(0).0.end;
+        let previous = EventRecorder::default();
+        record_lines(&previous, numbered_events(0..2));
+        previous.persist_to(file_paths(&directory));
+        record_lines(&previous, numbered_events(2..4));
+        previous.finish();
+        previous.join();
+        assert_eq!(Arc::strong_count(&previous.0), 1, "the thread for the files has ended");
+        let recorder = start_recorder(&directory);
+        record_lines(&recorder, numbered_events(4..5));
+        assert_eq!(read_all(&recorder), numbered_events(0..5).collect::<String>());
+        let next = previous.page(0).0.end;
         assert!(recorder.page(next).0.start > next);
     }
 
     #[test]
-    fn a_damaged_line_that_fits_into_no_page_hides_no_later_event() {
+    fn oversized_corrupt_line_does_not_hide_later_events() {
         let directory = TempDir::new().unwrap();
-        let damaged = "\0".repeat(PAGE_BYTES) + "\n";
+        let damaged = "\0".repeat(MAX_PAGE_BYTES) + "\n";
         fs::write(directory.path().join("new"), damaged + "{\"number\":0}\n").unwrap();
-        assert_eq!(all(&started(&directory)), numbered(0..1).collect::<String>());
+        assert_eq!(
+            read_all(&start_recorder(&directory)),
+            numbered_events(0..1).collect::<String>()
+        );
     }
 
     #[test]
-    fn a_disk_that_fails_loses_events_and_nothing_else() {
+    fn disk_failure_does_not_affect_events_in_memory() {
         let directory = TempDir::new().unwrap();
-        let recorder = started(&directory);
+        let recorder = start_recorder(&directory);
         // Files can't be renamed to a directory that has contents.
         fs::create_dir_all(directory.path().join("old/contents")).unwrap();
-        write(&recorder, numbered(0..60_000));
-        let kept = all(&recorder);
-        assert!(kept.ends_with("{\"number\":59999}\n"), "{}", kept.len());
-        let nowhere = Recorder::default();
-        nowhere.keep_in(["no/old", "no/new"].map(|name| directory.path().join(name)));
-        write(&nowhere, numbered(0..1));
-        nowhere.finish();
-        assert_eq!(all(&nowhere), numbered(0..1).collect::<String>());
+        record_lines(&recorder, numbered_events(0..60_000));
+        let retained = read_all(&recorder);
+        assert!(retained.ends_with("{\"number\":59999}\n"), "{}", retained.len());
+        let without_directory = EventRecorder::default();
+        without_directory.persist_to(["no/old", "no/new"].map(|name| directory.path().join(name)));
+        record_lines(&without_directory, numbered_events(0..1));
+        without_directory.finish();
+        assert_eq!(read_all(&without_directory), numbered_events(0..1).collect::<String>());
     }
 }

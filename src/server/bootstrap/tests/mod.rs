@@ -1,245 +1,252 @@
 //! Which node bootstraps, which one waits to be added, and which of two bootstrap entries gives
 //! way.
 
-mod orders;
+mod interleavings;
 
 use raft_model::Index;
 
 use super::*;
 
-fn id(number: u16) -> NodeId {
-    NodeId::new(number).unwrap()
+fn id(node_id: u16) -> NodeId {
+    NodeId::new(node_id).unwrap()
 }
 
-fn member(number: u16) -> Member {
-    Member { id: id(number), incarnation: Incarnation(100 + u128::from(number)) }
+fn member(node_id: u16) -> Member {
+    Member { id: id(node_id), incarnation: Incarnation(100 + u128::from(node_id)) }
 }
 
-fn plan(nodes: u16, quorum_is_enough: bool) -> Plan {
-    let initial = |number| InitialMember {
-        id: id(number),
-        address: format!("host{number}:3111"),
-        votes: true,
+fn plan(node_count: u16, quorum_suffices: bool) -> BootstrapPlan {
+    let initial_member = |node_id| InitialMember {
+        id: id(node_id),
+        address: format!("host{node_id}:3111"),
+        is_voter: true,
     };
-    Plan {
+    BootstrapPlan {
         cluster_name: "raft".to_owned(),
-        cluster: None,
-        initial_members: (1..=nodes).map(initial).collect(),
-        quorum_is_enough,
-        joins: false,
+        cluster_id: None,
+        initial_members: (1..=node_count).map(initial_member).collect(),
+        quorum_suffices,
+        join_only: false,
         settings: vec![7],
-        restores: None,
+        restore_snapshot: None,
     }
 }
 
-fn forming(me: u16, nodes: u16, quorum_is_enough: bool) -> Forming {
-    Forming::new(member(me), plan(nodes, quorum_is_enough), Time::ZERO)
+fn bootstrapper(local_id: u16, node_count: u16, quorum_suffices: bool) -> Bootstrapper {
+    Bootstrapper::new(member(local_id), plan(node_count, quorum_suffices), Time::ZERO)
 }
 
-fn bootstraps(forming: &Forming, milliseconds: u64) -> Option<Bootstrap> {
-    let now = Time::ZERO + Duration::from_millis(milliseconds);
-    forming.found(now, LogTime(5), 77).map(|offer| offer.bootstrap().clone())
+fn bootstrap_at(bootstrapper: &Bootstrapper, millis: u64) -> Option<Bootstrap> {
+    let now = Time::ZERO + Duration::from_millis(millis);
+    bootstrapper.try_bootstrap(now, LogTime(5), 77).map(|offer| offer.bootstrap().clone())
 }
 
 #[test]
-fn the_lowest_bootstraps_when_all_are_there() {
-    let mut forming = forming(1, 3, false);
-    forming.connected(member(2), false, Time::ZERO);
-    assert!(bootstraps(&forming, 60_000).is_none(), "node 3 isn't there");
-    forming.connected(member(3), false, Time::ZERO);
-    let bootstrap = bootstraps(&forming, 0).expect("all are there");
+fn lowest_voter_bootstraps_when_all_nodes_are_up() {
+    let mut bootstrapper = bootstrapper(1, 3, false);
+    bootstrapper.on_connected(member(2), false, Time::ZERO);
+    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "node 3 isn't there");
+    bootstrapper.on_connected(member(3), false, Time::ZERO);
+    let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all are there");
     assert_eq!((bootstrap.cluster, bootstrap.founder), (ClusterId(77), id(1)));
     let members = bootstrap.configuration.members();
     assert!(members.iter().all(|info| info.identity() == Some(member(info.id.number()))));
 }
 
 #[test]
-fn no_other_bootstraps() {
-    let mut forming = forming(2, 3, false);
-    forming.connected(member(1), false, Time::ZERO);
-    forming.connected(member(3), false, Time::ZERO);
-    assert!(bootstraps(&forming, 60_000).is_none());
+fn higher_voter_does_not_bootstrap() {
+    let mut bootstrapper = bootstrapper(2, 3, false);
+    bootstrapper.on_connected(member(1), false, Time::ZERO);
+    bootstrapper.on_connected(member(3), false, Time::ZERO);
+    assert!(bootstrap_at(&bootstrapper, 60_000).is_none());
 }
 
 #[test]
 fn no_node_bootstraps_while_a_member_of_a_cluster_is_connected() {
-    for quorum_is_enough in [false, true] {
-        let mut forming = forming(1, 3, quorum_is_enough);
-        forming.connected(member(2), true, Time::ZERO);
-        forming.connected(member(3), false, Time::ZERO);
-        assert!(bootstraps(&forming, 60_000).is_none());
+    for quorum_suffices in [false, true] {
+        let mut bootstrapper = bootstrapper(1, 3, quorum_suffices);
+        bootstrapper.on_connected(member(2), true, Time::ZERO);
+        bootstrapper.on_connected(member(3), false, Time::ZERO);
+        assert!(bootstrap_at(&bootstrapper, 60_000).is_none());
     }
 }
 
 #[test]
-fn a_quorum_is_enough_when_it_was_asked_for_and_leaves_vacancies_for_the_absent() {
-    let mut forming = forming(2, 3, true);
-    assert!(bootstraps(&forming, 60_000).is_none(), "one of three is no quorum");
-    forming.connected(member(3), false, Time::ZERO);
-    assert!(bootstraps(&forming, 999).is_none(), "others may be about to come");
-    assert_eq!(forming.deadline(), Some(Time::ZERO + SETTLING));
-    let bootstrap = bootstraps(&forming, 1000).expect("a quorum is there");
-    let lives: Vec<_> =
+fn quorum_bootstrap_leaves_vacancies_for_absent_nodes() {
+    let mut bootstrapper = bootstrapper(2, 3, true);
+    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "one of three is no quorum");
+    bootstrapper.on_connected(member(3), false, Time::ZERO);
+    assert!(bootstrap_at(&bootstrapper, 999).is_none(), "others may be about to come");
+    assert_eq!(bootstrapper.deadline(), Some(Time::ZERO + SETTLE_DELAY));
+    let bootstrap = bootstrap_at(&bootstrapper, 1000).expect("a quorum is there");
+    let identities: Vec<_> =
         bootstrap.configuration.members().iter().map(MemberInfo::identity).collect();
-    assert_eq!(lives, [None, Some(member(2)), Some(member(3))]);
+    assert_eq!(identities, [None, Some(member(2)), Some(member(3))]);
 }
 
 #[test]
-fn one_node_alone_forms_its_cluster_at_once() {
-    assert!(bootstraps(&forming(1, 1, false), 0).is_some());
+fn single_node_bootstraps_immediately() {
+    assert!(bootstrap_at(&bootstrapper(1, 1, false), 0).is_some());
 }
 
 #[test]
-fn a_node_says_for_whom_it_waits_and_why() {
-    let mut forming = forming(1, 3, false);
-    forming.connected(member(2), false, Time::ZERO);
-    forming.is_missing(id(2), "connection refused".to_owned(), Time::ZERO);
-    let waits: Vec<_> = forming.waits_for().into_iter().map(|node| (node.id, node.why)).collect();
+fn missing_nodes_are_reported_with_reasons() {
+    let mut bootstrapper = bootstrapper(1, 3, false);
+    bootstrapper.on_connected(member(2), false, Time::ZERO);
+    bootstrapper.mark_missing(id(2), "connection refused".to_owned(), Time::ZERO);
+    let missing: Vec<_> =
+        bootstrapper.missing_nodes().into_iter().map(|node| (node.id, node.why)).collect();
     let expected =
         [(id(2), "connection refused".to_owned()), (id(3), "not reached yet".to_owned())];
-    assert_eq!(waits, expected);
+    assert_eq!(missing, expected);
 }
 
 #[test]
-fn with_a_quorum_both_sides_say_which_node_needs_the_flag_to_found() {
-    let (mut lower, mut higher) = (forming(1, 3, false), forming(2, 3, true));
-    lower.connected(member(2), false, Time::ZERO);
-    higher.connected(member(1), false, Time::ZERO);
-    for waiting in [lower, higher] {
-        let waits = waiting.waits_for();
-        assert!(waits.iter().any(|node| node.id == id(1) && node.why.contains("--form")));
+fn both_nodes_of_a_quorum_report_which_needs_the_form_flag() {
+    let (mut lower, mut higher) = (bootstrapper(1, 3, false), bootstrapper(2, 3, true));
+    lower.on_connected(member(2), false, Time::ZERO);
+    higher.on_connected(member(1), false, Time::ZERO);
+    for waiting_node in [lower, higher] {
+        let missing = waiting_node.missing_nodes();
+        assert!(missing.iter().any(|node| node.id == id(1) && node.why.contains("--form")));
     }
 }
 
 #[test]
-fn an_offer_is_accepted_if_raft_ini_allows_that_cluster() {
-    let mut founder = forming(1, 3, true);
-    founder.connected(member(2), false, Time::ZERO);
-    let offer = bootstraps(&founder, 1000).unwrap();
-    assert_eq!(forming(2, 3, false).accepts(&offer), Ok(()));
-    assert_eq!(forming(3, 3, false).accepts(&offer), Ok(()), "the member is vacant");
-    let added = Forming::new(member(4), plan(4, false), Time::ZERO);
-    assert_eq!(added.accepts(&offer), Ok(()), "a member that came after the bootstrap");
-    let renamed = Plan { cluster_name: "other".to_owned(), ..plan(3, false) };
-    let renamed = Forming::new(member(2), renamed, Time::ZERO);
-    assert!(renamed.accepts(&offer).unwrap_err().contains("other"));
-    let pinned = Plan { cluster: Some(ClusterId(4)), ..plan(3, false) };
-    let pinned = Forming::new(member(2), pinned, Time::ZERO);
-    assert!(pinned.accepts(&offer).unwrap_err().contains("ClusterId"));
+fn offer_is_accepted_if_it_matches_the_config() {
+    let mut founder = bootstrapper(1, 3, true);
+    founder.on_connected(member(2), false, Time::ZERO);
+    let offer = bootstrap_at(&founder, 1000).unwrap();
+    assert_eq!(bootstrapper(2, 3, false).check_offer(&offer), Ok(()));
+    assert_eq!(bootstrapper(3, 3, false).check_offer(&offer), Ok(()), "the member is vacant");
+    let added = Bootstrapper::new(member(4), plan(4, false), Time::ZERO);
+    assert_eq!(added.check_offer(&offer), Ok(()), "a member that came after the bootstrap");
+    let renamed = BootstrapPlan { cluster_name: "other".to_owned(), ..plan(3, false) };
+    let renamed = Bootstrapper::new(member(2), renamed, Time::ZERO);
+    assert!(renamed.check_offer(&offer).unwrap_err().contains("other"));
+    let pinned = BootstrapPlan { cluster_id: Some(ClusterId(4)), ..plan(3, false) };
+    let pinned = Bootstrapper::new(member(2), pinned, Time::ZERO);
+    assert!(pinned.check_offer(&offer).unwrap_err().contains("ClusterId"));
 }
 
 #[test]
-fn a_bootstrap_is_given_up_only_by_its_initial_members_or_for_one_with_commits() {
-    let own = bootstrap(1, 50);
+fn cluster_switch_requires_initial_member_or_decided_cluster() {
+    let offer = bootstrap(1, 50);
     let wiped = Member { incarnation: Incarnation(9), ..member(2) };
-    let change = |me, nodes, is_decided| may_change_to(me, &plan(nodes, false), &own, is_decided);
-    assert_eq!(change(member(2), 3, false), Ok(()));
-    assert!(change(wiped, 3, false).unwrap_err().contains("different data directory"));
-    assert!(change(member(4), 4, false).unwrap_err().contains("isn't a member"));
-    assert_eq!(change(wiped, 3, true), Ok(()));
-    assert_eq!(change(member(4), 4, true), Ok(()));
-    let other = Plan { cluster_name: "other".to_owned(), ..plan(3, false) };
-    assert!(may_change_to(wiped, &other, &own, true).unwrap_err().contains("other"));
+    let check_switch = |local_member, node_count, is_decided| {
+        check_cluster_switch(local_member, &plan(node_count, false), &offer, is_decided)
+    };
+    assert_eq!(check_switch(member(2), 3, false), Ok(()));
+    assert!(check_switch(wiped, 3, false).unwrap_err().contains("different data directory"));
+    assert!(check_switch(member(4), 4, false).unwrap_err().contains("isn't a member"));
+    assert_eq!(check_switch(wiped, 3, true), Ok(()));
+    assert_eq!(check_switch(member(4), 4, true), Ok(()));
+    let other_plan = BootstrapPlan { cluster_name: "other".to_owned(), ..plan(3, false) };
+    assert!(check_cluster_switch(wiped, &other_plan, &offer, true).unwrap_err().contains("other"));
 }
 
 #[test]
-fn a_node_that_joins_never_bootstraps_and_says_which_nodes_refuse_it() {
-    for quorum_is_enough in [false, true] {
-        let plan = Plan { joins: true, ..plan(3, quorum_is_enough) };
-        let mut joining = Forming::new(member(1), plan, Time::ZERO);
-        joining.connected(member(2), false, Time::ZERO);
-        joining.is_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
-        assert!(bootstraps(&joining, 60_000).is_none());
-        joining.connected(member(3), false, Time::ZERO);
-        assert!(bootstraps(&joining, 60_000).is_none(), "not even when all are there and empty");
+fn joining_node_never_bootstraps_and_reports_rejections() {
+    for quorum_suffices in [false, true] {
+        let plan = BootstrapPlan { join_only: true, ..plan(3, quorum_suffices) };
+        let mut joining = Bootstrapper::new(member(1), plan, Time::ZERO);
+        joining.on_connected(member(2), false, Time::ZERO);
+        joining.mark_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
+        assert!(bootstrap_at(&joining, 60_000).is_none());
+        joining.on_connected(member(3), false, Time::ZERO);
+        assert!(bootstrap_at(&joining, 60_000).is_none(), "not even when all are there and empty");
         assert_eq!(joining.deadline(), None);
-        joining.is_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
-        let waits = joining.waits_for();
-        assert_eq!((waits.len(), waits[0].id), (1, id(3)));
+        joining.mark_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
+        let missing = joining.missing_nodes();
+        assert_eq!((missing.len(), missing[0].id), (1, id(3)));
     }
 }
 
 #[test]
-fn a_refusal_stays_the_reason_while_members_call_and_disconnect() {
-    let mut joining = Forming::new(member(3), Plan { joins: true, ..plan(3, false) }, Time::ZERO);
-    let why = |node: &Forming| node.waits_for().first().map(|node| node.why.clone());
-    joining.connected(member(2), false, Time::ZERO);
-    joining.is_missing(id(1), "the other node refuses this one".to_owned(), Time::ZERO);
+fn rejection_reason_survives_inbound_reconnects() {
+    let mut joining = Bootstrapper::new(
+        member(3),
+        BootstrapPlan { join_only: true, ..plan(3, false) },
+        Time::ZERO,
+    );
+    let reason = |node: &Bootstrapper| node.missing_nodes().first().map(|node| node.why.clone());
+    joining.on_connected(member(2), false, Time::ZERO);
+    joining.mark_missing(id(1), "the other node refuses this one".to_owned(), Time::ZERO);
     assert!(!joining.has_lost_data());
-    joining.refused(id(1), HelloRefusal::WIPED, "run `members replace`");
+    joining.on_rejected(id(1), HelloRejection::WIPED, "run `members replace`");
     assert!(joining.has_lost_data());
-    assert_eq!(why(&joining).unwrap(), "run `members replace`");
-    joining.connected(member(1), true, Time::ZERO);
-    assert_eq!(why(&joining).unwrap(), "run `members replace`");
-    joining.is_missing(id(1), "the other side has closed the connection".to_owned(), Time::ZERO);
-    assert_eq!(why(&joining).unwrap(), "run `members replace`");
-    joining.connected(member(1), true, Time::ZERO);
-    joining.was_offered(id(1));
-    joining.is_missing(id(1), "another ClusterId".to_owned(), Time::ZERO);
-    assert_eq!(why(&joining).unwrap(), "another ClusterId");
-    joining.refused(id(1), HelloRefusal::WIPED, "run `members replace`");
-    joining.is_missing(id(1), "connection refused".to_owned(), Time::ZERO);
-    assert_eq!(why(&joining).unwrap(), "connection refused");
+    assert_eq!(reason(&joining).unwrap(), "run `members replace`");
+    joining.on_connected(member(1), true, Time::ZERO);
+    assert_eq!(reason(&joining).unwrap(), "run `members replace`");
+    joining.mark_missing(id(1), "the other side has closed the connection".to_owned(), Time::ZERO);
+    assert_eq!(reason(&joining).unwrap(), "run `members replace`");
+    joining.on_connected(member(1), true, Time::ZERO);
+    joining.on_offer(id(1));
+    joining.mark_missing(id(1), "another ClusterId".to_owned(), Time::ZERO);
+    assert_eq!(reason(&joining).unwrap(), "another ClusterId");
+    joining.on_rejected(id(1), HelloRejection::WIPED, "run `members replace`");
+    joining.mark_missing(id(1), "connection refused".to_owned(), Time::ZERO);
+    assert_eq!(reason(&joining).unwrap(), "connection refused");
     assert!(!joining.has_lost_data());
 }
 
 #[test]
-fn if_the_founder_was_started_to_join_it_says_so_and_the_others_suspect_it() {
-    let joins = Plan { joins: true, ..plan(3, false) };
-    let mut lowest = Forming::new(member(1), joins, Time::ZERO);
-    let mut other = forming(2, 3, false);
-    let waits = |node: &Forming| -> Vec<_> {
-        node.waits_for().into_iter().map(|node| (node.id, node.why)).collect()
+fn all_nodes_hint_at_founder_started_with_join() {
+    let join_plan = BootstrapPlan { join_only: true, ..plan(3, false) };
+    let mut lowest = Bootstrapper::new(member(1), join_plan, Time::ZERO);
+    let mut other = bootstrapper(2, 3, false);
+    let missing = |node: &Bootstrapper| -> Vec<_> {
+        node.missing_nodes().into_iter().map(|node| (node.id, node.why)).collect()
     };
-    for (node, first) in [(&mut lowest, 2), (&mut other, 1)] {
-        node.connected(member(first), false, Time::ZERO);
-        assert_eq!(waits(node), [(id(3), "not reached yet".to_owned())]);
-        node.connected(member(3), false, Time::ZERO);
-        let waits = waits(node);
-        assert_eq!((waits.len(), waits[0].0), (1, id(1)));
-        assert!(waits[0].1.contains("started with --join"), "{waits:?}");
+    for (node, first_peer) in [(&mut lowest, 2), (&mut other, 1)] {
+        node.on_connected(member(first_peer), false, Time::ZERO);
+        assert_eq!(missing(node), [(id(3), "not reached yet".to_owned())]);
+        node.on_connected(member(3), false, Time::ZERO);
+        let missing = missing(node);
+        assert_eq!((missing.len(), missing[0].0), (1, id(1)));
+        assert!(missing[0].1.contains("started with --join"), "{missing:?}");
         // If one of them is in a cluster, it may add this node.
-        node.connected(member(3), true, Time::ZERO);
-        assert!(node.waits_for().is_empty());
+        node.on_connected(member(3), true, Time::ZERO);
+        assert!(node.missing_nodes().is_empty());
     }
 }
 
 #[test]
-fn an_initial_member_takes_part_only_with_the_restored_state() {
+fn initial_members_must_restore_the_same_snapshot() {
     let snapshot = |hash| SnapshotId { last: LogId::new(Term(3), Index(500)), bytes: 9, hash };
-    let restoring = |me, restores| {
-        let plan = Plan { restores, ..plan(2, false) };
-        Forming::new(member(me), plan, Time::ZERO)
+    let restoring_node = |local_id, restore_snapshot| {
+        let plan = BootstrapPlan { restore_snapshot, ..plan(2, false) };
+        Bootstrapper::new(member(local_id), plan, Time::ZERO)
     };
-    let mut founder = restoring(1, Some(snapshot(1)));
-    founder.connected(member(2), false, Time::ZERO);
-    let restored = bootstraps(&founder, 0).expect("all are there");
+    let mut founder = restoring_node(1, Some(snapshot(1)));
+    founder.on_connected(member(2), false, Time::ZERO);
+    let restored = bootstrap_at(&founder, 0).expect("all are there");
     assert_eq!(restored.restored, Some(snapshot(1)));
-    assert_eq!(restoring(2, Some(snapshot(1))).accepts(&restored), Ok(()));
-    let without = restoring(2, None).accepts(&restored).unwrap_err();
-    assert!(without.contains("start this node with --restore"), "{without}");
-    let other = restoring(2, Some(snapshot(2))).accepts(&restored).unwrap_err();
-    assert!(other.contains("start all nodes with the same file"), "{other}");
-    let mut founder = restoring(1, None);
-    founder.connected(member(2), false, Time::ZERO);
-    let empty = bootstraps(&founder, 0).expect("all are there");
-    let needless = restoring(2, Some(snapshot(1))).accepts(&empty).unwrap_err();
-    assert!(needless.contains("wasn't restored"), "{needless}");
+    assert_eq!(restoring_node(2, Some(snapshot(1))).check_offer(&restored), Ok(()));
+    let missing_error = restoring_node(2, None).check_offer(&restored).unwrap_err();
+    assert!(missing_error.contains("start this node with --restore"), "{missing_error}");
+    let mismatch_error = restoring_node(2, Some(snapshot(2))).check_offer(&restored).unwrap_err();
+    assert!(mismatch_error.contains("start all nodes with the same file"), "{mismatch_error}");
+    let mut founder = restoring_node(1, None);
+    founder.on_connected(member(2), false, Time::ZERO);
+    let empty = bootstrap_at(&founder, 0).expect("all are there");
+    let unexpected_error = restoring_node(2, Some(snapshot(1))).check_offer(&empty).unwrap_err();
+    assert!(unexpected_error.contains("wasn't restored"), "{unexpected_error}");
 }
 
 #[test]
-fn a_restored_bootstrap_neither_gives_way_nor_replaces_another() {
+fn restored_bootstrap_neither_yields_nor_wins() {
     let id = SnapshotId { last: LogId::new(Term(3), Index(500)), bytes: 9, hash: 1 };
-    let with_state =
+    let with_snapshot =
         |founder, cluster| Bootstrap { restored: Some(id), ..bootstrap(founder, cluster) };
-    let gives_way = |own: &Bootstrap, other: &Bootstrap| {
-        let own = Claim { bootstrap: own, last_term: Term(0) };
-        own.gives_way_to(&Claim { bootstrap: other, last_term: Term(5) })
+    let yields = |local: &Bootstrap, other: &Bootstrap| {
+        let local = BootstrapClaim { bootstrap: local, last_term: Term(0) };
+        local.yields_to(&BootstrapClaim { bootstrap: other, last_term: Term(5) })
     };
-    assert!(gives_way(&bootstrap(2, 50), &bootstrap(1, 40)));
-    assert!(!gives_way(&with_state(2, 50), &bootstrap(1, 40)));
-    assert!(!gives_way(&bootstrap(2, 50), &with_state(1, 40)));
-    assert!(!gives_way(&with_state(2, 50), &with_state(1, 40)));
+    assert!(yields(&bootstrap(2, 50), &bootstrap(1, 40)));
+    assert!(!yields(&with_snapshot(2, 50), &bootstrap(1, 40)));
+    assert!(!yields(&bootstrap(2, 50), &with_snapshot(1, 40)));
+    assert!(!yields(&with_snapshot(2, 50), &with_snapshot(1, 40)));
 }
 
 fn bootstrap(founder: u16, cluster: u128) -> Bootstrap {
@@ -261,73 +268,73 @@ fn bootstrap(founder: u16, cluster: u128) -> Bootstrap {
 }
 
 #[test]
-fn a_bootstrap_gives_way_to_a_later_leader_then_to_the_lower_founder_then_to_the_lower_id() {
-    let own = bootstrap(2, 50);
-    let gives_way = |own_term, other: &Bootstrap, other_term| {
-        let own = Claim { bootstrap: &own, last_term: Term(own_term) };
-        own.gives_way_to(&Claim { bootstrap: other, last_term: Term(other_term) })
+fn bootstrap_yields_to_higher_term_then_lower_founder_then_lower_cluster_id() {
+    let local = bootstrap(2, 50);
+    let yields = |local_term, other: &Bootstrap, other_term| {
+        let local = BootstrapClaim { bootstrap: &local, last_term: Term(local_term) };
+        local.yields_to(&BootstrapClaim { bootstrap: other, last_term: Term(other_term) })
     };
-    assert!(gives_way(0, &bootstrap(3, 90), 1));
-    assert!(gives_way(1, &bootstrap(3, 90), 2));
-    assert!(!gives_way(2, &bootstrap(1, 10), 1));
-    assert!(!gives_way(0, &bootstrap(3, 10), 0));
-    assert!(gives_way(0, &bootstrap(1, 90), 0));
-    assert!(gives_way(0, &bootstrap(2, 40), 0));
-    assert!(!gives_way(0, &bootstrap(2, 60), 0));
-    assert!(!gives_way(0, &own, 1), "the same bootstrap");
-    let mut of_two = bootstrap(1, 10);
-    of_two.configuration = Configuration::new(of_two.configuration.members()[..2].to_vec());
-    assert!(!gives_way(0, &of_two, 9), "the voters differ");
+    assert!(yields(0, &bootstrap(3, 90), 1));
+    assert!(yields(1, &bootstrap(3, 90), 2));
+    assert!(!yields(2, &bootstrap(1, 10), 1));
+    assert!(!yields(0, &bootstrap(3, 10), 0));
+    assert!(yields(0, &bootstrap(1, 90), 0));
+    assert!(yields(0, &bootstrap(2, 40), 0));
+    assert!(!yields(0, &bootstrap(2, 60), 0));
+    assert!(!yields(0, &local, 1), "the same bootstrap");
+    let mut two_voters = bootstrap(1, 10);
+    two_voters.configuration = Configuration::new(two_voters.configuration.members()[..2].to_vec());
+    assert!(!yields(0, &two_voters, 9), "the voters differ");
 }
 
 #[test]
-fn only_a_log_with_one_entry_of_each_term_may_be_undecided() {
-    let may_be = |term, index| may_be_undecided(LogId::new(Term(term), Index(index)));
-    assert!(may_be(0, 1) && may_be(1, 2) && may_be(7, 2) && may_be(7, 8));
-    assert!(!may_be(1, 3) && !may_be(7, 9));
-    assert!(may_be(u64::MAX, 2));
+fn only_log_with_at_most_one_entry_per_term_may_be_undecided() {
+    let undecided = |term, index| may_be_undecided(LogId::new(Term(term), Index(index)));
+    assert!(undecided(0, 1) && undecided(1, 2) && undecided(7, 2) && undecided(7, 8));
+    assert!(!undecided(1, 3) && !undecided(7, 9));
+    assert!(undecided(u64::MAX, 2));
 }
 
 #[test]
-fn a_learner_neither_bootstraps_nor_keeps_the_lowest_voter_from_it() {
-    let with_learner = |me| {
+fn learner_neither_bootstraps_nor_blocks_the_lowest_voter() {
+    let with_learner = |local_id| {
         let mut plan = plan(4, true);
-        plan.initial_members[0].votes = false;
-        Forming::new(member(me), plan, Time::ZERO)
+        plan.initial_members[0].is_voter = false;
+        Bootstrapper::new(member(local_id), plan, Time::ZERO)
     };
     let (mut learner, mut voter) = (with_learner(1), with_learner(2));
-    for other in 2..=4 {
-        learner.connected(member(other), false, Time::ZERO);
+    for peer in 2..=4 {
+        learner.on_connected(member(peer), false, Time::ZERO);
     }
-    assert!(bootstraps(&learner, 60_000).is_none());
-    voter.connected(member(1), false, Time::ZERO);
-    assert!(bootstraps(&voter, 60_000).is_none(), "the learner doesn't count");
-    voter.connected(member(3), false, Time::ZERO);
-    let bootstrap = bootstraps(&voter, 1000).expect("two of three voters are there");
+    assert!(bootstrap_at(&learner, 60_000).is_none());
+    voter.on_connected(member(1), false, Time::ZERO);
+    assert!(bootstrap_at(&voter, 60_000).is_none(), "the learner doesn't count");
+    voter.on_connected(member(3), false, Time::ZERO);
+    let bootstrap = bootstrap_at(&voter, 1000).expect("two of three voters are there");
     assert_eq!(bootstrap.founder, id(2));
 }
 
-/// The members of a cluster that nodes 1 to `present` form without the others of five.
-fn formed_by(present: u16) -> Configuration {
-    let mut forming = forming(1, 5, true);
-    for other in 2..=present {
-        forming.connected(member(other), false, Time::ZERO);
+/// The members of a cluster that nodes 1 to `nodes_up` form without the others of five.
+fn bootstrapped_by(nodes_up: u16) -> Configuration {
+    let mut bootstrapper = bootstrapper(1, 5, true);
+    for peer in 2..=nodes_up {
+        bootstrapper.on_connected(member(peer), false, Time::ZERO);
     }
-    bootstraps(&forming, 1000).expect("a quorum is there").configuration
+    bootstrap_at(&bootstrapper, 1000).expect("a quorum is there").configuration
 }
 
 #[test]
-fn an_initial_member_warns_how_many_failures_the_cluster_can_bear_without_the_absent() {
-    assert_eq!(absent_initial_members(&formed_by(5)), None);
+fn absent_voters_warning_states_remaining_fault_tolerance() {
+    assert_eq!(absent_voters_warning(&bootstrapped_by(5)), None);
     assert_eq!(
-        absent_initial_members(&formed_by(4)).as_deref(),
+        absent_voters_warning(&bootstrapped_by(4)).as_deref(),
         Some(
             "the cluster forms without node 5: until all have joined, if more than 1 of the other \
              voters go down, the cluster stops"
         )
     );
     assert_eq!(
-        absent_initial_members(&formed_by(3)).as_deref(),
+        absent_voters_warning(&bootstrapped_by(3)).as_deref(),
         Some(
             "the cluster forms without nodes 4 and 5: until all have joined, if any other voter \
              goes down, the cluster stops"
@@ -336,32 +343,32 @@ fn an_initial_member_warns_how_many_failures_the_cluster_can_bear_without_the_ab
 }
 
 #[test]
-fn votes_are_missing_if_the_absent_are_up_and_too_few_initial_members_are() {
-    let missing = |present, up: &[u16]| {
+fn missing_votes_are_reported_when_vacancies_prevent_an_election() {
+    let describe = |initial_count, up: &[u16]| {
         let is_up = |node: Member| up.contains(&node.id.number());
-        missing_votes(&formed_by(present), is_up)
+        describe_missing_votes(&bootstrapped_by(initial_count), is_up)
     };
-    assert_eq!(missing(5, &[1, 2]), None, "that is an ordinary loss of the majority");
-    assert_eq!(missing(3, &[1, 2, 3]), None);
-    let text = missing(3, &[1, 2, 4, 5]).expect("3 of 5 votes are needed");
+    assert_eq!(describe(5, &[1, 2]), None, "that is an ordinary loss of the majority");
+    assert_eq!(describe(3, &[1, 2, 3]), None);
+    let text = describe(3, &[1, 2, 4, 5]).expect("3 of 5 votes are needed");
     assert!(text.contains("that takes 3 of 5 votes, and"), "{text}");
     assert!(text.contains("(nodes 4 and 5). To continue, start node 3. If"), "{text}");
-    let text = missing(4, &[1, 2, 5]).expect("3 of 5 votes are needed");
+    let text = describe(4, &[1, 2, 5]).expect("3 of 5 votes are needed");
     assert!(text.contains("To continue, start 1 of nodes 3 and 4. If"), "{text}");
 }
 
 #[test]
-fn the_bootstrap_records_the_level_of_the_initial_members_only_if_all_can_read_it() {
-    for (third, recorded) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
-        let mut forming = forming(1, 3, false);
-        for (number, level) in [(1, 7), (2, 7), (3, third)] {
-            forming.supports(member(number), level);
+fn bootstrap_records_feature_level_only_if_all_members_can_read_it() {
+    for (third_level, expected_settings) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
+        let mut bootstrapper = bootstrapper(1, 3, false);
+        for (node_id, level) in [(1, 7), (2, 7), (3, third_level)] {
+            bootstrapper.record_feature_level(member(node_id), level);
         }
-        forming.connected(member(2), false, Time::ZERO);
-        forming.connected(member(3), false, Time::ZERO);
-        let bootstrap = bootstraps(&forming, 0).expect("all are there");
-        assert_eq!(bootstrap.settings, recorded);
-        forming.is_missing(id(3), "lost".to_owned(), Time::ZERO);
-        assert_eq!(forming.level_of(&bootstrap.configuration), third);
+        bootstrapper.on_connected(member(2), false, Time::ZERO);
+        bootstrapper.on_connected(member(3), false, Time::ZERO);
+        let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all are there");
+        assert_eq!(bootstrap.settings, expected_settings);
+        bootstrapper.mark_missing(id(3), "lost".to_owned(), Time::ZERO);
+        assert_eq!(bootstrapper.common_feature_level(&bootstrap.configuration), third_level);
     }
 }

@@ -1,60 +1,60 @@
 //! The audit trail: refused requests, failed logins, changes of users, roles and members, and reads
 //! of all data.
 //!
-//! This module finds out which client has done what, and turns it into a [`Notice`] for the log.
+//! This module finds out which client has done what, and turns it into a [`NodeEvent`] for the log.
 //! Any user with the privilege `monitor` can read those events, so none of them names a key of the
 //! store.
 
-use raft_consensus::{Output, Token};
-use raft_model::{Actor, Incident, IncidentKind, MemberInfo, Time};
-use raft_ops::daemon::Throttle;
+use raft_consensus::{Output, RequestToken};
+use raft_model::{AuditActor, AuditKind, AuditRecord, MemberInfo, Time};
+use raft_ops::daemon::AuditThrottle;
 use raft_state::machine::users::PermissionChange;
 
-use super::Access;
-use crate::driver::clients::{ClientRead, Clients, Identity, Origin, Requester};
-use crate::driver::core::{
-    AuditedChange, ChangeSubject, ClientId, Core, Download, Notice, Outbox, earliest,
+use super::AccessControl;
+use crate::driver::clients::{ClientIdentity, ClientOrigin, ClientRead, Clients, Requester};
+use crate::driver::consensus::{
+    AuditedChange, ChangeSubject, ClientId, DownloadKind, NodeEvent, Outbox, RaftHandle, earliest,
 };
 use crate::driver::replica::Replica;
 
 /// How many requests and logins were refused.
 #[derive(Clone, Debug, Default)]
-pub struct RefusalCounts {
+pub struct RejectionCounts {
     pub requests: u64,
     pub logins: u64,
 }
 
-impl RefusalCounts {
-    fn add(&mut self, incident: &Incident) {
-        let total = match incident.kind {
-            IncidentKind::Request => &mut self.requests,
-            IncidentKind::Login => &mut self.logins,
+impl RejectionCounts {
+    fn record(&mut self, record: &AuditRecord) {
+        let total = match record.kind {
+            AuditKind::Request => &mut self.requests,
+            AuditKind::Login => &mut self.logins,
         };
-        *total = total.saturating_add(incident.count.into());
+        *total = total.saturating_add(record.count.into());
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Audit {
+pub(super) struct AuditState {
     /// Limits the rate of events about this node's own refusals.
-    own: Throttle,
+    local_throttle: AuditThrottle,
     /// Does the same for those that gates report, so that they can't hide the node's own.
-    reported: Throttle,
+    gate_throttle: AuditThrottle,
     /// The changes that the core was asked for, until it makes them entries or refuses them.
-    requested: Vec<(Token, AuditedChange)>,
-    figures: AuditFigures,
+    pending_changes: Vec<(RequestToken, AuditedChange)>,
+    metrics: AuditMetrics,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct AuditFigures {
-    pub(crate) own_refusals: RefusalCounts,
-    pub(crate) reported_refusals: RefusalCounts,
+pub(crate) struct AuditMetrics {
+    pub(crate) local_rejections: RejectionCounts,
+    pub(crate) gate_rejections: RejectionCounts,
     pub(crate) permission_changes: u64,
-    pub(crate) member_changes: u64,
+    pub(crate) membership_changes: u64,
 }
 
 /// The user that a client's token or certificate names.
-struct NamedUser {
+struct ClaimedUser {
     /// Empty if it names none.
     name: String,
     /// Whether the cluster has that user.
@@ -62,25 +62,25 @@ struct NamedUser {
 }
 
 /// Refusals.
-impl Access {
-    pub(crate) const fn figures(&self) -> &AuditFigures {
-        &self.audit.figures
+impl AccessControl {
+    pub(crate) const fn metrics(&self) -> &AuditMetrics {
+        &self.audit.metrics
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        earliest([self.audit.own.deadline(), self.audit.reported.deadline()])
+        earliest([self.audit.local_throttle.deadline(), self.audit.gate_throttle.deadline()])
     }
 
     /// Counts and logs a refusal of this node.
-    pub(crate) fn note_incident(&mut self, outbox: &mut Outbox, incident: Incident) {
-        self.audit.figures.own_refusals.add(&incident);
-        if let Some(incident) = self.audit.own.admit(outbox.now(), incident) {
-            outbox.notice(Notice::Refused(incident));
+    pub(crate) fn record_rejection(&mut self, outbox: &mut Outbox, record: AuditRecord) {
+        self.audit.metrics.local_rejections.record(&record);
+        if let Some(record) = self.audit.local_throttle.admit(outbox.now(), record) {
+            outbox.emit_event(NodeEvent::ClientRejected(record));
         }
     }
 
     /// Notes the requests that were refused for lack of a permission. Returns whether there were any.
-    pub(crate) fn note_denials(
+    pub(crate) fn record_denials(
         &mut self,
         outbox: &mut Outbox,
         clients: &mut Clients,
@@ -89,62 +89,64 @@ impl Access {
         let denials = clients.take_denials();
         for (origin, denial) in &denials {
             // Credentials that belong to no user are a failed login.
-            let has_credentials = !matches!(origin.identity, Identity::Unknown | Identity::Node);
-            let is_failed_login = has_credentials && !named_user(replica, &origin.identity).exists;
-            let kind = if is_failed_login { IncidentKind::Login } else { IncidentKind::Request };
+            let has_credentials =
+                !matches!(origin.identity, ClientIdentity::Anonymous | ClientIdentity::Node);
+            let is_failed_login =
+                has_credentials && !claimed_user(replica, &origin.identity).exists;
+            let kind = if is_failed_login { AuditKind::Login } else { AuditKind::Request };
             let reason = denial.audit_reason();
-            self.note_incident(
+            self.record_rejection(
                 outbox,
-                Incident { kind, actor: actor(replica, origin), reason, count: 1 },
+                AuditRecord { kind, actor: resolve_actor(replica, origin), reason, count: 1 },
             );
         }
         !denials.is_empty()
     }
 
     /// Notes what a gate says that it has refused its clients.
-    pub(crate) fn note_report(
+    pub(crate) fn record_gate_report(
         &mut self,
         outbox: &mut Outbox,
         clients: &Clients,
         replica: &Replica,
         gate: ClientId,
-        incidents: Vec<Incident>,
+        records: Vec<AuditRecord>,
     ) {
-        let Origin { identity, address } = clients.origin(gate);
-        let via = user_at_address(&named_user(replica, &identity).name, &address);
-        for mut incident in incidents {
-            incident.actor.via.clone_from(&via);
-            self.audit.figures.reported_refusals.add(&incident);
-            if let Some(incident) = self.audit.reported.admit(outbox.now(), incident) {
-                outbox.notice(Notice::Refused(incident));
+        let ClientOrigin { identity, address } = clients.origin(gate);
+        let via = user_at_address(&claimed_user(replica, &identity).name, &address);
+        for mut record in records {
+            record.actor.via.clone_from(&via);
+            self.audit.metrics.gate_rejections.record(&record);
+            if let Some(record) = self.audit.gate_throttle.admit(outbox.now(), record) {
+                outbox.emit_event(NodeEvent::ClientRejected(record));
             }
         }
     }
 
     /// Logs the sums of the refusals that were held back, if their period has ended or the node is
     /// shutting down.
-    pub(crate) fn log_throttled_refusals(&mut self, core: &mut Core) {
-        let mut sums = Vec::new();
-        for throttle in [&mut self.audit.own, &mut self.audit.reported] {
+    pub(crate) fn flush_throttled_rejections(&mut self, consensus: &mut RaftHandle) {
+        let mut summaries = Vec::new();
+        for throttle in [&mut self.audit.local_throttle, &mut self.audit.gate_throttle] {
             let Some(period_end) = throttle.deadline() else { continue };
-            if period_end <= core.now() || core.is_stopping() {
-                sums.extend(throttle.take_sums());
+            if period_end <= consensus.now() || consensus.is_stopping() {
+                summaries.extend(throttle.take_summaries());
             }
         }
-        for incident in sums {
-            core.notice(Notice::Refused(incident));
+        for record in summaries {
+            consensus.emit_event(NodeEvent::ClientRejected(record));
         }
     }
 }
 
 /// Changes of users, roles and members.
-impl Access {
+impl AccessControl {
     /// Remembers a client's change of users or roles, which goes to the core with this token.
-    pub(super) fn note_permission_request(
+    pub(super) fn track_permission_change(
         &mut self,
         clients: &Clients,
         replica: &Replica,
-        token: Token,
+        token: RequestToken,
         client: ClientId,
         command: &[u8],
     ) {
@@ -152,79 +154,81 @@ impl Access {
         // A change that the state machine will refuse isn't logged. The leader can tell that,
         // because it has applied all earlier changes, unless it ignores permissions.
         let may_take_effect =
-            self.is_ignored || replica.state().permissions().changed(&change).is_ok();
+            self.is_bypassed || replica.state().permissions().with_change(&change).is_ok();
         if may_take_effect {
-            self.remember_request(
+            self.track_change(
                 clients,
                 replica,
                 token,
                 client,
                 ChangeSubject::Permissions,
-                describe_permissions(&change),
+                describe_permission_change(&change),
             );
         }
     }
 
     /// Remembers a client's request for these members, which goes to the core with this token.
-    pub(crate) fn note_membership_request(
+    pub(crate) fn track_membership_change(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &Clients,
         replica: &Replica,
-        token: Token,
+        token: RequestToken,
         client: ClientId,
-        wanted: &[MemberInfo],
+        new_members: &[MemberInfo],
     ) {
-        let (_, configuration) = core.raft().configuration();
-        let text = describe_membership(&configuration.goal(), wanted);
-        self.remember_request(clients, replica, token, client, ChangeSubject::Members, text);
+        let (_, configuration) = consensus.raft().configuration();
+        let text = describe_membership_change(&configuration.target_members(), new_members);
+        self.track_change(clients, replica, token, client, ChangeSubject::Members, text);
     }
 
-    fn remember_request(
+    fn track_change(
         &mut self,
         clients: &Clients,
         replica: &Replica,
-        token: Token,
+        token: RequestToken,
         client: ClientId,
         subject: ChangeSubject,
-        text: String,
+        description: String,
     ) {
-        let actor = actor(replica, &clients.origin(client));
-        self.audit.requested.push((token, AuditedChange { subject, actor, text }));
+        let actor = resolve_actor(replica, &clients.origin(client));
+        self.audit.pending_changes.push((token, AuditedChange { subject, actor, description }));
     }
 
     /// Logs a requested change as soon as the core has made it an entry. At its commit, this node
     /// may be gone, and no other one knows the client.
-    pub(crate) fn note_change(&mut self, outbox: &mut Outbox, output: &Output) {
+    pub(crate) fn audit_consensus_output(&mut self, outbox: &mut Outbox, output: &Output) {
         let (token, entry_index) = match output {
             Output::Proposed { token: Some(token), header, .. } => (token, Some(header.id.index)),
-            Output::Refused { token, .. } | Output::Unchanged { token, .. } => (token, None),
+            Output::Rejected { token, .. } | Output::MembershipUnchanged { token, .. } => {
+                (token, None)
+            }
             _ => return,
         };
         let Some(position) =
-            self.audit.requested.iter().position(|(requested, _)| requested == token)
+            self.audit.pending_changes.iter().position(|(pending_token, _)| pending_token == token)
         else {
             return;
         };
-        let (_, change) = self.audit.requested.remove(position);
+        let (_, change) = self.audit.pending_changes.remove(position);
         let Some(index) = entry_index else { return };
         match change.subject {
-            ChangeSubject::Members => self.audit.figures.member_changes += 1,
-            ChangeSubject::Permissions => self.audit.figures.permission_changes += 1,
+            ChangeSubject::Members => self.audit.metrics.membership_changes += 1,
+            ChangeSubject::Permissions => self.audit.metrics.permission_changes += 1,
         }
-        outbox.notice(Notice::Changed(index, change));
+        outbox.emit_event(NodeEvent::AdminChange(index, change));
     }
 }
 
 /// Notes that a client is sent a part of a snapshot or of the log.
-pub(crate) fn audit_download_part(
+pub(crate) fn audit_download_chunk(
     outbox: &mut Outbox,
     clients: &mut Clients,
     replica: &Replica,
     client: ClientId,
-    download: Download,
+    download: DownloadKind,
 ) {
-    if clients.begin_download(outbox.now(), client, download) {
+    if clients.record_download(outbox.now(), client, download) {
         audit_download(outbox, clients, replica, client, download);
     }
 }
@@ -237,7 +241,7 @@ pub(crate) fn audit_read(
     read: &ClientRead,
 ) {
     if replica.machine().reads_all_keys(&read.query) {
-        audit_download(outbox, clients, replica, read.client, Download::Keys);
+        audit_download(outbox, clients, replica, read.client, DownloadKind::Keys);
     }
 }
 
@@ -246,31 +250,33 @@ pub(crate) fn audit_download(
     clients: &Clients,
     replica: &Replica,
     client: ClientId,
-    download: Download,
+    download: DownloadKind,
 ) {
-    let actor = actor(replica, &clients.origin(client));
-    outbox.notice(Notice::Downloaded(actor, download));
+    let actor = resolve_actor(replica, &clients.origin(client));
+    outbox.emit_event(NodeEvent::Downloaded(actor, download));
 }
 
-fn actor(replica: &Replica, origin: &Origin) -> Actor {
-    let own_name = named_user(replica, &origin.identity).name;
+fn resolve_actor(replica: &Replica, origin: &ClientOrigin) -> AuditActor {
+    let connection_user = claimed_user(replica, &origin.identity).name;
     let address = origin.address.clone();
     match &origin.identity {
         // A gate or an admin acts for another user.
-        Identity::OnBehalf { user, .. } => {
-            Actor { user: user.clone(), via: user_at_address(&own_name, &address), address }
-        }
-        _ => Actor { user: own_name, address, via: String::new() },
+        ClientIdentity::OnBehalfOf { user, .. } => AuditActor {
+            user: user.clone(),
+            via: user_at_address(&connection_user, &address),
+            address,
+        },
+        _ => AuditActor { user: connection_user, address, via: String::new() },
     }
 }
 
 /// The user of the connection itself, even if it acts for another.
-fn named_user(replica: &Replica, identity: &Identity) -> NamedUser {
-    let proved = identity.proved();
-    match (Requester::new(proved, replica.state().permissions()).user(), proved) {
-        (Some(user), _) => NamedUser { name: user.to_owned(), exists: true },
-        (None, Identity::User(name)) => NamedUser { name: name.clone(), exists: false },
-        (None, _) => NamedUser { name: String::new(), exists: false },
+fn claimed_user(replica: &Replica, identity: &ClientIdentity) -> ClaimedUser {
+    let authenticated = identity.authenticated();
+    match (Requester::new(authenticated, replica.state().permissions()).user(), authenticated) {
+        (Some(user), _) => ClaimedUser { name: user.to_owned(), exists: true },
+        (None, ClientIdentity::User(name)) => ClaimedUser { name: name.clone(), exists: false },
+        (None, _) => ClaimedUser { name: String::new(), exists: false },
     }
 }
 
@@ -280,7 +286,7 @@ fn user_at_address(user: &str, address: &str) -> String {
 }
 
 /// For example `user_add ann: root, billing`.
-fn describe_permissions(change: &PermissionChange<'_>) -> String {
+fn describe_permission_change(change: &PermissionChange<'_>) -> String {
     let mut text = change.name().to_owned();
     if let Some(subject) = change.subject() {
         text += &format!(" {subject}");
@@ -298,16 +304,16 @@ fn describe_permissions(change: &PermissionChange<'_>) -> String {
 }
 
 /// For example `remove 2; add 4 voter host:port`.
-fn describe_membership(before: &[MemberInfo], after: &[MemberInfo]) -> String {
-    let is_among = |member: &MemberInfo, members: &[MemberInfo]| {
+fn describe_membership_change(before: &[MemberInfo], after: &[MemberInfo]) -> String {
+    let is_listed = |member: &MemberInfo, members: &[MemberInfo]| {
         members.iter().any(|other| other.id == member.id && other.incarnation == member.incarnation)
     };
     let mut steps = Vec::new();
-    for old in before.iter().filter(|old| !is_among(old, after)) {
+    for old in before.iter().filter(|old| !is_listed(old, after)) {
         steps.push(format!("remove {}", old.id));
     }
     for new in after.iter().filter(|new| !before.contains(new)) {
-        let verb = if is_among(new, before) { "set" } else { "add" };
+        let verb = if is_listed(new, before) { "set" } else { "add" };
         let role = format!("{:?}", new.standing).to_lowercase();
         steps.push(format!("{verb} {} {role} {}", new.id, new.address));
     }

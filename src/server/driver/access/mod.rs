@@ -13,106 +13,106 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_model::{Batch, EntryHeader, EntryKind, Index, PermissionEntries};
-use raft_state::machine::users::{OWNERS_LEVEL, PermissionChange, Permissions};
-use raft_wire::{Consistency, Intent, RequestBody};
+use raft_state::machine::users::{PermissionChange, Permissions, SESSION_OWNERS_LEVEL};
+use raft_wire::{Consistency, IntendedAction, RequestBody};
 
-use self::audit::Audit;
-pub(crate) use self::audit::{RefusalCounts, audit_download, audit_download_part, audit_read};
+use self::audit::AuditState;
+pub(crate) use self::audit::{RejectionCounts, audit_download, audit_download_chunk, audit_read};
 pub use self::rules::authorize;
 use self::rules::authorize_intent;
-use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestRefusal};
-use super::core::{ClientId, Core, Problem};
+use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError};
+use super::consensus::{ClientId, HealthProblem, RaftHandle};
 use super::replica::Replica;
 
 /// The users and roles, as far as the driver has to remember anything about them.
 #[derive(Debug, Default)]
-pub(crate) struct Access {
+pub(crate) struct AccessControl {
     /// Whether this node lets everybody do everything, whatever the permissions are.
-    is_ignored: bool,
+    is_bypassed: bool,
     /// Where the log changes them.
     entries: PermissionEntries,
     /// How many changes were proposed and have no entry yet.
-    proposed: usize,
+    pending_changes: usize,
     /// Those by which watches and scans were checked last.
-    checked: Arc<Permissions>,
-    audit: Audit,
+    checked_permissions: Arc<Permissions>,
+    audit: AuditState,
     /// What to say about the end of the node's certificate, if it is near.
-    certificate_ends: Option<String>,
+    certificate_expiry_warning: Option<String>,
     /// Why the changed files of `[Tls]` can't be loaded, if they can't.
-    certificates_not_loaded: Option<String>,
+    certificate_reload_error: Option<String>,
 }
 
 /// Following the log.
-impl Access {
+impl AccessControl {
     /// The log that the node has started with changes users and roles in these entries.
-    pub(crate) fn start_with(&mut self, core: &Core, entries: PermissionEntries) {
+    pub(crate) fn init_from_log(&mut self, consensus: &RaftHandle, entries: PermissionEntries) {
         self.entries = entries;
         // A snapshot may have replaced the end of the log.
-        self.truncate(core.raft().last().index);
+        self.truncate(consensus.raft().last_log_id().index);
     }
 
     /// The entries after `keep` were replaced by these.
     pub(crate) fn truncate_and_append(&mut self, keep: Index, entries: &Batch) {
         self.truncate(keep);
-        let changes = entries.marks().iter().filter(|mark| mark.kind == EntryKind::PERMISSIONS);
-        for entry in changes.filter_map(|mark| entries.entry(mark.id.index)) {
+        let changes = entries.metadata().iter().filter(|meta| meta.kind == EntryKind::PERMISSIONS);
+        for entry in changes.filter_map(|meta| entries.entry(meta.id.index)) {
             self.entries.add(entry.id().index, entry.payload());
         }
     }
 
     /// The log no longer has the entries after `keep`.
     pub(crate) fn truncate(&mut self, keep: Index) {
-        self.entries.cut(keep);
+        self.entries.truncate(keep);
     }
 
     /// This leader has made an entry.
     pub(crate) fn append(&mut self, header: EntryHeader, payload: &[u8]) {
         self.truncate(header.id.index.previous());
         if header.kind == EntryKind::PERMISSIONS {
-            self.proposed -= 1;
+            self.pending_changes -= 1;
             self.entries.add(header.id.index, payload);
         }
     }
 
     /// The core has refused a client's command.
-    pub(crate) fn refused(&mut self, command: &[u8]) {
-        if PermissionChange::is_kind_of(command) {
-            self.proposed -= 1;
+    pub(crate) fn on_proposal_rejected(&mut self, command: &[u8]) {
+        if PermissionChange::matches_tag(command) {
+            self.pending_changes -= 1;
         }
     }
 
     /// Whether there may be a change that the state machine hasn't applied. `applied` is the last
     /// entry that it has.
-    fn is_ahead_of(&self, applied: Index) -> bool {
-        self.proposed > 0 || applied < self.entries.last
+    fn has_unapplied_changes(&self, applied: Index) -> bool {
+        self.pending_changes > 0 || applied < self.entries.last
     }
 }
 
 /// Deciding.
-impl Access {
+impl AccessControl {
     /// Decides whether the client may make this request now.
-    pub(crate) fn permit(
+    pub(crate) fn authorize_request(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         client: ClientId,
         request: &RequestBody,
-    ) -> Result<(), RequestRefusal> {
+    ) -> Result<(), RequestError> {
         let state = replica.state();
-        let leads = core.raft().leads().or(core.leading_term()).is_some();
+        let is_leader = consensus.raft().leadership_term().or(consensus.leader_term()).is_some();
         // The users are still those of before the snapshot. They can't judge what is newer than that.
-        let is_about_newer = reads_files(request) || (leads && is_for_leader(request));
-        if is_about_newer && replica.is_loading_in_place() {
-            return Err(RequestRefusal::LoadingSnapshot);
+        let needs_newer_state = reads_files(request) || (is_leader && is_leader_only(request));
+        if needs_newer_state && replica.is_loading_in_place() {
+            return Err(RequestError::LoadingSnapshot);
         }
-        if self.is_ignored || (!leads && is_for_leader(request)) {
+        if self.is_bypassed || (!is_leader && is_leader_only(request)) {
             return Ok(());
         }
         let applied = state.applied().index;
-        let may_change = self.is_ahead_of(applied) && depends_on_log(request);
-        if may_change && is_for_leader(request) {
-            return Err(RequestRefusal::PermissionsChanging);
+        let may_change = self.has_unapplied_changes(applied) && can_see_stale_permissions(request);
+        if may_change && is_leader_only(request) {
+            return Err(RequestError::PermissionsChanging);
         }
         let may_be_enabled = may_change && applied < self.entries.last_enabling;
         if !state.permissions().is_enabled() && !may_be_enabled {
@@ -121,175 +121,189 @@ impl Access {
         let requester = clients.requester(client, state.permissions());
         authorize(&requester, request, replica.machine()).map_err(|error| match error {
             AuthorizeError::Malformed(error) => {
-                RequestRefusal::Malformed { what: "request", error }
+                RequestError::Malformed { subject: "request", error }
             }
-            AuthorizeError::Denied(_) if may_change => RequestRefusal::PermissionsChanging,
-            AuthorizeError::Denied(denial) => RequestRefusal::Denied(denial),
+            AuthorizeError::Denied(_) if may_change => RequestError::PermissionsChanging,
+            AuthorizeError::Denied(denial) => RequestError::Denied(denial),
         })
     }
 
     /// The entry for a command that was permitted. While permissions are in force, it names the user.
-    pub(crate) fn entry_for(
+    pub(crate) fn prepare_entry(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         client: ClientId,
         command: Bytes,
-    ) -> Result<(EntryKind, Bytes), RequestRefusal> {
+    ) -> Result<(EntryKind, Bytes), RequestError> {
         let state = replica.state();
-        let is_checked = state.permissions().is_enabled() && !self.is_ignored;
-        let Some(term) = core.raft().leads().filter(|_| is_checked) else {
+        let is_enforced = state.permissions().is_enabled() && !self.is_bypassed;
+        let Some(term) = consensus.raft().leadership_term().filter(|_| is_enforced) else {
             return Ok((EntryKind::COMMAND, command));
         };
-        if state.feature_level() < OWNERS_LEVEL {
+        if state.feature_level() < SESSION_OWNERS_LEVEL {
             // Entries of earlier leaders may still raise the level, and open sessions with owners.
-            let is_known = state.applied().term == term;
-            return if is_known {
+            let is_level_known = state.applied().term == term;
+            return if is_level_known {
                 Ok((EntryKind::COMMAND, command))
             } else {
-                Err(RequestRefusal::PermissionsChanging)
+                Err(RequestError::PermissionsChanging)
             };
         }
         let requester = clients.requester(client, state.permissions());
-        Ok(match requester.sign(&command) {
-            Some(signed) => (EntryKind::USER_COMMAND, signed.encode().into()),
+        Ok(match requester.attach_user(&command) {
+            Some(user_command) => (EntryKind::USER_COMMAND, user_command.encode().into()),
             None => (EntryKind::COMMAND, command),
         })
     }
 
     /// Notes a change of users and roles that the caller proposes next, unless it is refused.
-    pub(crate) fn admit_change(
+    pub(crate) fn admit_permission_change(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         client: ClientId,
         command: &[u8],
-    ) -> Result<(), RequestRefusal> {
-        permit_enabling(core, clients, replica, client, command)?;
-        self.proposed += 1;
-        self.note_permission_request(clients, replica, core.next_proposal_token(), client, command);
+    ) -> Result<(), RequestError> {
+        authorize_enabling(consensus, clients, replica, client, command)?;
+        self.pending_changes += 1;
+        self.track_permission_change(
+            clients,
+            replica,
+            consensus.next_proposal_token(),
+            client,
+            command,
+        );
         Ok(())
     }
 
     /// Returns the read, unless it is refused, or has to wait until its client has taken earlier replies.
     pub(crate) fn admit_read(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         read: ClientRead,
     ) -> Option<ClientRead> {
-        let read = clients.admit(read)?;
-        if let Err(refusal) = self.permit_read(core, clients, replica, &read) {
-            clients.refuse_read(&read, &refusal);
+        let read = clients.admit_read(read)?;
+        if let Err(error) = self.authorize_read(consensus, clients, replica, &read) {
+            clients.reject_read(&read, &error);
             return None;
         }
         Some(read)
     }
 
     /// Decides whether a read may be answered from the present state.
-    fn permit_read(
+    fn authorize_read(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         read: &ClientRead,
-    ) -> Result<(), RequestRefusal> {
+    ) -> Result<(), RequestError> {
         if replica.is_loading_in_place() {
-            return Err(RequestRefusal::LoadingSnapshot);
+            return Err(RequestError::LoadingSnapshot);
         }
-        let is_open = !replica.state().permissions().is_enabled()
-            && !self.is_ahead_of(replica.state().applied().index);
-        if is_open || self.is_ignored {
+        let is_unrestricted = !replica.state().permissions().is_enabled()
+            && !self.has_unapplied_changes(replica.state().applied().index);
+        if is_unrestricted || self.is_bypassed {
             return Ok(());
         }
         let (consistency, query) = (read.consistency, read.query.clone());
-        self.permit(core, clients, replica, read.client, &RequestBody::Read { consistency, query })
+        self.authorize_request(
+            consensus,
+            clients,
+            replica,
+            read.client,
+            &RequestBody::Read { consistency, query },
+        )
     }
 
     /// The text with which the client would be refused this; empty if it may do it.
-    pub(crate) fn denial_text(
+    pub(crate) fn denial_message(
         &self,
         clients: &mut Clients,
         replica: &Replica,
         client: ClientId,
-        intent: &Intent,
-    ) -> Result<Vec<u8>, RequestRefusal> {
+        intent: &IntendedAction,
+    ) -> Result<Vec<u8>, RequestError> {
         let machine = replica.machine();
         let permissions = machine.common().permissions();
-        if self.is_ignored || !permissions.is_enabled() {
+        if self.is_bypassed || !permissions.is_enabled() {
             return Ok(Vec::new());
         }
         match authorize_intent(&clients.requester(client, permissions), intent, machine) {
             Ok(()) => Ok(Vec::new()),
             Err(AuthorizeError::Denied(denial)) => Ok(denial.to_string().into_bytes()),
             Err(AuthorizeError::Malformed(error)) => {
-                Err(RequestRefusal::Malformed { what: "command", error })
+                Err(RequestError::Malformed { subject: "command", error })
             }
         }
     }
 
     /// Notices a change of users and roles. Returns whether watches and scans must be checked again.
-    pub(crate) fn review(&mut self, clients: &mut Clients, replica: &Replica) -> bool {
+    pub(crate) fn refresh_permissions(&mut self, clients: &mut Clients, replica: &Replica) -> bool {
         let permissions = replica.state().permissions();
-        if Arc::ptr_eq(&self.checked, permissions) {
+        if Arc::ptr_eq(&self.checked_permissions, permissions) {
             return false;
         }
-        self.checked = Arc::clone(permissions);
-        clients.forget_requesters();
-        !self.is_ignored && permissions.is_enabled()
+        self.checked_permissions = Arc::clone(permissions);
+        clients.clear_requester_cache();
+        !self.is_bypassed && permissions.is_enabled()
     }
 }
 
 /// What the operator has set up.
-impl Access {
+impl AccessControl {
     pub(crate) const fn ignore_permissions(&mut self) {
-        self.is_ignored = true;
+        self.is_bypassed = true;
     }
 
-    pub(crate) const fn is_ignored(&self) -> bool {
-        self.is_ignored
+    pub(crate) const fn is_bypassed(&self) -> bool {
+        self.is_bypassed
     }
 
-    pub(crate) fn note_certificate_end(&mut self, text: Option<String>) {
-        self.certificate_ends = text;
+    pub(crate) fn set_certificate_expiry_warning(&mut self, message: Option<String>) {
+        self.certificate_expiry_warning = message;
     }
 
-    pub(crate) fn note_certificate_failure(&mut self, text: Option<String>) {
-        self.certificates_not_loaded = text;
+    pub(crate) fn set_certificate_reload_error(&mut self, message: Option<String>) {
+        self.certificate_reload_error = message;
     }
 
-    pub(crate) fn problems(&self) -> [Option<Problem>; 3] {
-        let ignored = "all its clients may do everything, because it was started with \
+    pub(crate) fn health_problems(&self) -> [Option<HealthProblem>; 3] {
+        let warning = "all its clients may do everything, because it was started with \
                        --ignore-permissions: restart it without";
         [
-            self.is_ignored.then(|| ("permissions_ignored", ignored.to_owned())),
-            self.certificate_ends.clone().map(|text| ("certificate_ends", text)),
-            self.certificates_not_loaded.clone().map(|text| ("certificates_not_loaded", text)),
+            self.is_bypassed.then(|| ("permissions_ignored", warning.to_owned())),
+            self.certificate_expiry_warning.clone().map(|message| ("certificate_ends", message)),
+            self.certificate_reload_error
+                .clone()
+                .map(|message| ("certificates_not_loaded", message)),
         ]
     }
 }
 
 /// Decides whether the client may send this change of users and roles. Permissions can only be
 /// turned on by a user that has just proved that its token or certificate works.
-fn permit_enabling(
-    core: &Core,
+fn authorize_enabling(
+    consensus: &RaftHandle,
     clients: &mut Clients,
     replica: &Replica,
     client: ClientId,
     command: &[u8],
-) -> Result<(), RequestRefusal> {
-    let Ok(PermissionChange::Enable { by }) = PermissionChange::decode(command) else {
+) -> Result<(), RequestError> {
+    let Ok(PermissionChange::Enable { by: user }) = PermissionChange::decode(command) else {
         return Ok(());
     };
     let requester = clients.requester(client, replica.state().permissions());
     // A follower may not know the user yet. The core sends the client to the leader.
-    if requester.user() == Some(by) || core.raft().leads().is_none() {
+    if requester.user() == Some(user) || consensus.raft().leadership_term().is_none() {
         return Ok(());
     }
-    Err(RequestRefusal::Denied(Denial::UnprovenUser { user: by.to_owned() }))
+    Err(RequestError::Denied(Denial::UnverifiedUser { user: user.to_owned() }))
 }
 
 const fn reads_files(request: &RequestBody) -> bool {
@@ -301,7 +315,7 @@ const fn reads_files(request: &RequestBody) -> bool {
 
 /// Whether only a leader carries out the request. Every other node refuses it and names the leader,
 /// which may know of a permission that the node hasn't heard of yet.
-const fn is_for_leader(request: &RequestBody) -> bool {
+const fn is_leader_only(request: &RequestBody) -> bool {
     match request {
         RequestBody::Write(_)
         | RequestBody::Transfer(_)
@@ -320,7 +334,7 @@ const fn is_for_leader(request: &RequestBody) -> bool {
 
 /// Whether the request is decided by a state that may lag behind this node's log. `Ping` and
 /// `Status` are open to all, and a confirmed read has waited for everything that was acknowledged.
-const fn depends_on_log(request: &RequestBody) -> bool {
+const fn can_see_stale_permissions(request: &RequestBody) -> bool {
     match request {
         RequestBody::Ping | RequestBody::Status => false,
         RequestBody::Read { consistency, .. } | RequestBody::Scan { consistency, .. } => {

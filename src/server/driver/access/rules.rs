@@ -1,53 +1,57 @@
-//! Decides whether a client may make a request. The machine's [`Service`] says which rights its own
+//! Decides whether a client may make a request. The machine's [`MachineService`] says which rights its own
 //! requests need. A write to another user's session is refused when it is applied (`machine/apply.rs`).
 //!
 //! docs/permissions.md lists what each request needs.
 
 use raft_state::machine::command::Envelope;
 use raft_state::machine::sessions::SessionQuery;
-use raft_state::machine::state::Common;
+use raft_state::machine::state::CommonState;
 use raft_state::machine::users::{PermissionChange, Permissions, Privilege, UserQuery};
-use raft_wire::{Intent, NodeQuestion, RequestBody};
+use raft_wire::{AdminRequest, IntendedAction, RequestBody};
 
 use crate::driver::clients::{AuthorizeError, Denial, Requester};
-use crate::driver::service::Service;
+use crate::driver::service::MachineService;
 
 /// Decides whether a client may make this request, by the users, roles and sessions of `machine`. The
 /// permissions must be in force.
 pub fn authorize(
     requester: &Requester,
     request: &RequestBody,
-    machine: &dyn Service,
+    machine: &dyn MachineService,
 ) -> Result<(), AuthorizeError> {
     match request {
         RequestBody::Ping | RequestBody::Status => Ok(()),
-        RequestBody::Write(command) if PermissionChange::is_kind_of(command) => {
-            requester.admin("change users and roles")
+        RequestBody::Write(command) if PermissionChange::matches_tag(command) => {
+            requester.require_admin("change users and roles")
         }
         RequestBody::Read { query, .. }
-            if Common::answers(query) || NodeQuestion::is_kind_of(query) =>
+            if CommonState::handles_query(query) || AdminRequest::matches_tag(query) =>
         {
             authorize_query(requester, query, machine)
         }
         RequestBody::Write(command) => {
             machine.authorize(requester, request)?;
-            requester.unowned_session(command, machine.common())
+            requester.check_unowned_session(command, machine.common())
         }
         RequestBody::Read { .. } | RequestBody::Scan { .. } | RequestBody::Watch { .. } => {
             machine.authorize(requester, request)
         }
-        RequestBody::Snapshots if requester.is_node() || requester.has(Privilege::Monitor) => {
+        RequestBody::Snapshots
+            if requester.is_node() || requester.has_privilege(Privilege::Monitor) =>
+        {
             Ok(())
         }
         RequestBody::SnapshotPiece { .. } if requester.is_node() => Ok(()),
         RequestBody::Snapshots | RequestBody::SnapshotPiece { .. } => {
-            requester.privileged(Privilege::Backup, "read snapshots")
+            requester.require_privilege(Privilege::Backup, "read snapshots")
         }
-        RequestBody::Log(_) => authorize_intent(requester, &Intent::ReadLog, machine),
-        RequestBody::Transfer(_) => authorize_intent(requester, &Intent::Transfer, machine),
-        RequestBody::TakeSnapshot => authorize_intent(requester, &Intent::TakeSnapshot, machine),
+        RequestBody::Log(_) => authorize_intent(requester, &IntendedAction::ReadLog, machine),
+        RequestBody::Transfer(_) => authorize_intent(requester, &IntendedAction::Transfer, machine),
+        RequestBody::TakeSnapshot => {
+            authorize_intent(requester, &IntendedAction::TakeSnapshot, machine)
+        }
         RequestBody::ChangeMembers { .. } => {
-            authorize_intent(requester, &Intent::ChangeMembers, machine)
+            authorize_intent(requester, &IntendedAction::ChangeMembers, machine)
         }
     }
 }
@@ -55,15 +59,16 @@ pub fn authorize(
 /// Decides whether a client may do this, as [`authorize`] does for a request.
 pub(super) fn authorize_intent(
     requester: &Requester,
-    intent: &Intent,
-    machine: &dyn Service,
+    intent: &IntendedAction,
+    machine: &dyn MachineService,
 ) -> Result<(), AuthorizeError> {
     match intent {
-        Intent::Write(command) => {
+        IntendedAction::Write(command) => {
             authorize(requester, &RequestBody::Write(command.clone()), machine)?;
             // The state machine decides this about a real write.
-            let session =
-                requester.sign(command).and_then(|_| Envelope::of(command).ok()?.session_name());
+            let session = requester
+                .attach_user(command)
+                .and_then(|_| Envelope::decode(command).ok()?.session_name());
             match session.and_then(|name| machine.common().session_owner(name)) {
                 Some(owner) if requester.user() != Some(owner) => {
                     Err(AuthorizeError::Denied(Denial::ForeignSession))
@@ -71,12 +76,14 @@ pub(super) fn authorize_intent(
                 _ => Ok(()),
             }
         }
-        Intent::Transfer => requester.admin("transfer leadership"),
-        Intent::TakeSnapshot => requester.privileged(Privilege::Backup, "take snapshots"),
-        Intent::ChangeMembers => requester.admin("change the members"),
-        Intent::ReadLog if requester.is_node() => Ok(()),
-        Intent::ReadLog => requester.privileged(Privilege::Backup, "read logs"),
-        Intent::SetLogLevels => requester.admin("change what nodes log"),
+        IntendedAction::Transfer => requester.require_admin("transfer leadership"),
+        IntendedAction::TakeSnapshot => {
+            requester.require_privilege(Privilege::Backup, "take snapshots")
+        }
+        IntendedAction::ChangeMembers => requester.require_admin("change the members"),
+        IntendedAction::ReadLog if requester.is_node() => Ok(()),
+        IntendedAction::ReadLog => requester.require_privilege(Privilege::Backup, "read logs"),
+        IntendedAction::SetLogLevels => requester.require_admin("change what nodes log"),
     }
 }
 
@@ -84,40 +91,40 @@ pub(super) fn authorize_intent(
 fn authorize_query(
     requester: &Requester,
     query: &[u8],
-    machine: &dyn Service,
+    machine: &dyn MachineService,
 ) -> Result<(), AuthorizeError> {
     let state = machine.common();
-    if NodeQuestion::is_kind_of(query) {
-        let monitor = |what| requester.privileged(Privilege::Monitor, what);
-        return match NodeQuestion::decode(query)? {
-            NodeQuestion::Events { .. } => monitor("read the events of nodes"),
-            NodeQuestion::Clients => monitor("list the clients of nodes"),
-            NodeQuestion::LogLevels { set: None } => monitor("see what nodes log"),
-            NodeQuestion::LogLevels { .. } => {
-                authorize_intent(requester, &Intent::SetLogLevels, machine)
+    if AdminRequest::matches_tag(query) {
+        let require_monitor = |action| requester.require_privilege(Privilege::Monitor, action);
+        return match AdminRequest::decode(query)? {
+            AdminRequest::Events { .. } => require_monitor("read the events of nodes"),
+            AdminRequest::Clients => require_monitor("list the clients of nodes"),
+            AdminRequest::LogLevels { set: None } => require_monitor("see what nodes log"),
+            AdminRequest::LogLevels { .. } => {
+                authorize_intent(requester, &IntendedAction::SetLogLevels, machine)
             }
-            NodeQuestion::Archive { report: None }
-            | NodeQuestion::Sightings
-            | NodeQuestion::PeerState => Ok(()),
-            NodeQuestion::Archive { .. } | NodeQuestion::Archiver(_) => {
-                requester.privileged(Privilege::Backup, "report a backup")
+            AdminRequest::Archive { report: None }
+            | AdminRequest::ObservedAddresses
+            | AdminRequest::PeerState => Ok(()),
+            AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => {
+                requester.require_privilege(Privilege::Backup, "report a backup")
             }
             // A gate whose clients must log in needn't be a user. The events name the reporter.
-            NodeQuestion::Permits(_) | NodeQuestion::Report(_) => Ok(()),
+            AdminRequest::CheckPermission(_) | AdminRequest::AuditReport(_) => Ok(()),
             // Each user has rosters of its own.
-            NodeQuestion::Roster(_) => Ok(()),
-            _ => requester.admin("ask this question"),
+            AdminRequest::AnnounceGate(_) => Ok(()),
+            _ => requester.require_admin("ask this question"),
         };
     }
     if Permissions::is_query(query) {
-        return requester.admin("list users and roles");
+        return requester.require_admin("list users and roles");
     }
-    if UserQuery::is_kind_of(query) {
+    if UserQuery::matches_tag(query) {
         return Ok(());
     }
     match SessionQuery::decode(query)? {
-        SessionQuery::Session { name } => requester.session_name(name, state),
-        SessionQuery::Outcome { name, .. } => requester.session_answers(name, state),
-        SessionQuery::Sessions { .. } => requester.admin("list sessions"),
+        SessionQuery::Session { name } => requester.check_session_name(name, state),
+        SessionQuery::Outcome { name, .. } => requester.check_session_responses(name, state),
+        SessionQuery::Sessions { .. } => requester.require_admin("list sessions"),
     }
 }

@@ -11,69 +11,69 @@ use std::time::Duration;
 
 use raft_model::{Member, NodeId, Time};
 
-use super::Capacity;
-use super::reply_memory::reserve_for_replies;
-use super::reserves::{Baseline, headroom};
-use crate::driver::clients::RequestRefusal;
-use crate::driver::core::{Core, Notice, Problem};
-use crate::driver::execution::Execution;
+use super::CapacityTracker;
+use super::reply_memory::reply_reserve_bytes;
+use super::reserves::{ReserveBaseline, headroom};
+use crate::driver::clients::RequestError;
+use crate::driver::consensus::{HealthProblem, NodeEvent, RaftHandle};
+use crate::driver::execution::JobScheduler;
 use crate::driver::log::Log;
 use crate::driver::replica::Replica;
-use crate::driver::service::SpareBytes;
-use crate::driver::snapshots::Snapshots;
+use crate::driver::service::WriteHeadroom;
+use crate::driver::snapshots::SnapshotManager;
 
 /// What a node needs without any data, mostly for buffers.
-const EMPTY_BYTES: u64 = 24 << 20;
+const BASE_USAGE_BYTES: u64 = 24 << 20;
 
 /// Stands in for an unknown limit, and still allows sums. It is far above the highest `MaxMemory`.
 const UNLIMITED_BYTES: u64 = 1 << 60;
 
 /// The part of the limit that must be free again before a notice says so, so that a node at its limit
 /// doesn't say it again and again. Scans can always take as much, too.
-const FREE_PART: u64 = 16;
+const MARGIN_DIVISOR: u64 = 16;
 
 /// Each [reserve](super::reserves) exceeds the one before by this part of the limit.
-const RESERVED_PART: u64 = 64;
+const RESERVE_STEP_DIVISOR: u64 = 64;
 
 /// The first one has room for three jobs of the default `MaxValueSize`, however small the limit is.
-const LEAST_RESERVE_BYTES: u64 = 4 << 20;
+const MIN_RESERVE_BYTES: u64 = 4 << 20;
 
 /// While a snapshot is written, writes slow down if the process exceeds the estimate by this part of the data,
 /// and by so many bytes.
-const FREE_COPIES_PART: u64 = 8;
-const LEAST_FREE_COPY_BYTES: u64 = 64 << 20;
+const COPY_ALLOWANCE_DIVISOR: u64 = 8;
+const MIN_COPY_ALLOWANCE_BYTES: u64 = 64 << 20;
 
 /// The copies may exceed the limit by this part of the data. In between, writes are slow instead of refused.
-const TOLERATED_COPIES_PART: u64 = 16;
+const COPY_TOLERANCE_DIVISOR: u64 = 16;
 
 /// A process is near its limit if less than this part of it is left.
-const NEAR_PART: u64 = 8;
+const NEAR_LIMIT_DIVISOR: u64 = 8;
 
 /// How many bytes of values one turn gives another place. That takes a few milliseconds.
-const RELOCATED_BYTES: usize = 8 << 20;
+const DEFRAG_STEP_BYTES: usize = 8 << 20;
 
 /// How long the allocator has to return memory before values are given other places again. If it
 /// doesn't, something else takes the memory, and each further pause is twice as long, up to ten minutes.
-const RELOCATE_AGAIN: Duration = Duration::from_secs(5);
-const MAX_DOUBLINGS: u32 = 7;
+const DEFRAG_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF_DOUBLINGS: u32 = 7;
 
 /// The other members' limits, and whether this node has reached its own.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
-    others: BTreeMap<Member, MemberMemory>,
-    /// The lowest [room](MemberMemory::room) among these, even if its node is no member.
-    least_of_others: Option<u64>,
+pub(super) struct MemoryState {
+    peers: BTreeMap<Member, MemberMemory>,
+    /// The lowest [room](MemberMemory::effective_limit) among these, even if its node is no member.
+    min_peer_limit: Option<u64>,
     /// Whether a notice says that this node has no memory for more data.
     pub(super) reported_full: bool,
-    baseline: Baseline,
+    baseline: ReserveBaseline,
     /// The last key whose value was given another place, while that goes on.
-    relocated: Option<Vec<u8>>,
+    defrag_cursor: Option<Vec<u8>>,
     /// When it goes on again at the earliest.
-    relocate_at: Time,
+    next_defrag_at: Time,
     /// How often all values were given other places without a lasting effect.
-    relocations: u32,
+    defrag_passes: u32,
     /// How much the process took when the node last looked.
-    taken: Option<u64>,
+    process_usage: Option<u64>,
     /// What the process for scripts took at the end of the last job.
     interpreter_bytes: u64,
 }
@@ -85,56 +85,65 @@ struct MemberMemory {
     /// data when it returns.
     limit: Option<u64>,
     /// Whether its process takes more than that.
-    has_excess: bool,
+    is_over_limit: bool,
 }
 
 impl MemberMemory {
-    fn own(core: &Core) -> MemberMemory {
-        let limit = core.limits().max_memory;
-        MemberMemory { limit, has_excess: limit.is_some() && core.limits().excess_memory.is_some() }
+    fn local(consensus: &RaftHandle) -> MemberMemory {
+        let limit = consensus.limits().max_memory;
+        MemberMemory {
+            limit,
+            is_over_limit: limit.is_some() && consensus.limits().excess_memory.is_some(),
+        }
     }
 
     /// The limit, or 0 while the process takes too much.
-    const fn room(self) -> Option<u64> {
-        if self.has_excess { Some(0) } else { self.limit }
+    const fn effective_limit(self) -> Option<u64> {
+        if self.is_over_limit { Some(0) } else { self.limit }
     }
 }
 
-impl Memory {
-    fn update_least(&mut self) {
-        self.least_of_others = self.others.values().filter_map(|memory| memory.room()).min();
+impl MemoryState {
+    fn update_min_peer_limit(&mut self) {
+        self.min_peer_limit =
+            self.peers.values().filter_map(|memory| memory.effective_limit()).min();
     }
 
     /// Whether every known node has room for so many bytes. That is quicker to tell than who is a member.
-    fn fits_everywhere(&self, core: &Core, bytes: u64) -> bool {
-        let fits = |room: Option<u64>| room.is_none_or(|room| bytes < room);
-        fits(self.least_of_others) && fits(MemberMemory::own(core).room())
+    fn fits_on_all_nodes(&self, consensus: &RaftHandle, bytes: u64) -> bool {
+        let fits = |limit: Option<u64>| limit.is_none_or(|limit| bytes < limit);
+        fits(self.min_peer_limit) && fits(MemberMemory::local(consensus).effective_limit())
     }
 }
 
-impl Capacity {
+impl CapacityTracker {
     /// Notes how much memory another member may take; 0 if its process takes more than it may.
-    pub(crate) fn note_limit(&mut self, core: &Core, member: Member, max_memory: Option<u64>) {
-        let (_, configuration) = core.raft().configuration();
+    pub(crate) fn set_peer_limit(
+        &mut self,
+        consensus: &RaftHandle,
+        member: Member,
+        max_memory: Option<u64>,
+    ) {
+        let (_, configuration) = consensus.raft().configuration();
         // A connected node may be about to become a member.
         let is_needed =
-            |other| configuration.member(other).is_some() || core.peers().is_connected(other);
-        self.memory.others.retain(|other, _| is_needed(*other));
-        let told = self.memory.others.entry(member).or_default();
-        told.has_excess = max_memory == Some(0);
-        if !told.has_excess {
-            told.limit = max_memory.map(|limit| limit.min(UNLIMITED_BYTES));
+            |other| configuration.member(other).is_some() || consensus.peers().is_connected(other);
+        self.memory.peers.retain(|other, _| is_needed(*other));
+        let peer = self.memory.peers.entry(member).or_default();
+        peer.is_over_limit = max_memory == Some(0);
+        if !peer.is_over_limit {
+            peer.limit = max_memory.map(|limit| limit.min(UNLIMITED_BYTES));
         }
-        self.memory.update_least();
+        self.memory.update_min_peer_limit();
     }
 
     /// Another member has gone, perhaps because the system has killed its process for lack of memory. The
     /// next one begins with what the data needs.
-    pub(crate) fn forget_excess(&mut self, member: Member) {
-        if let Some(told) = self.memory.others.get_mut(&member) {
-            told.has_excess = false;
+    pub(crate) fn clear_over_limit(&mut self, member: Member) {
+        if let Some(peer) = self.memory.peers.get_mut(&member) {
+            peer.is_over_limit = false;
         }
-        self.memory.update_least();
+        self.memory.update_min_peer_limit();
     }
 
     /// Measures the process for scripts, which is possible only between two jobs.
@@ -144,11 +153,11 @@ impl Capacity {
     }
 
     /// About how much memory this node needs for its data, the recent entries and the process for scripts.
-    pub(crate) fn needed_memory(&self, core: &Core, replica: &Replica) -> u64 {
+    pub(crate) fn estimated_memory(&self, consensus: &RaftHandle, replica: &Replica) -> u64 {
         let usage = replica.machine().usage();
         // The end of the log and the history are mostly the same entries.
-        let entries = core.raft().taken_memory().max(usage.history_bytes);
-        memory_for(data_size(replica) + replica.state().answer_bytes() + entries)
+        let entry_bytes = consensus.raft().estimated_cache_bytes().max(usage.history_bytes);
+        estimate_for(data_size(replica) + replica.state().cached_response_bytes() + entry_bytes)
             + self.memory.interpreter_bytes
     }
 
@@ -156,170 +165,186 @@ impl Capacity {
     ///
     /// If it is near the limit and much more than the
     /// data needs, freed memory lies between values that are still used. Then the values move together.
-    pub(crate) fn note_memory(
+    pub(crate) fn record_memory_usage(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &Replica,
-        snapshots: &mut Snapshots,
-        taken: u64,
+        snapshots: &mut SnapshotManager,
+        usage: u64,
     ) {
-        self.memory.taken = Some(taken);
-        let Some(limit) = core.limits().max_memory else { return };
-        self.pace_copies(core, replica, snapshots, taken, limit);
-        let is_near_limit = taken > limit - limit / NEAR_PART;
-        let is_scattered =
-            is_near_limit && taken > self.needed_memory(core, replica) + limit / FREE_PART;
-        if !is_scattered {
-            self.memory.relocations = 0;
-        } else if self.memory.relocate_at <= core.now() {
-            self.memory.relocated.get_or_insert_default();
+        self.memory.process_usage = Some(usage);
+        let Some(limit) = consensus.limits().max_memory else { return };
+        self.throttle_copies(consensus, replica, snapshots, usage, limit);
+        let is_near_limit = usage > limit - limit / NEAR_LIMIT_DIVISOR;
+        let is_fragmented = is_near_limit
+            && usage > self.estimated_memory(consensus, replica) + limit / MARGIN_DIVISOR;
+        if !is_fragmented {
+            self.memory.defrag_passes = 0;
+        } else if self.memory.next_defrag_at <= consensus.now() {
+            self.memory.defrag_cursor.get_or_insert_default();
         }
     }
 
     /// Limits what writes copy during a snapshot, for as long as the process takes too much.
-    fn pace_copies(
+    fn throttle_copies(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &Replica,
-        snapshots: &mut Snapshots,
-        taken: u64,
+        snapshots: &mut SnapshotManager,
+        usage: u64,
         limit: u64,
     ) {
-        let free_copies = (data_size(replica) / FREE_COPIES_PART).max(LEAST_FREE_COPY_BYTES);
-        let takes_too_much = taken > limit.min(self.needed_memory(core, replica) + free_copies);
-        snapshots.limit_copies(takes_too_much.then(|| limit.saturating_sub(taken)));
+        let copy_allowance =
+            (data_size(replica) / COPY_ALLOWANCE_DIVISOR).max(MIN_COPY_ALLOWANCE_BYTES);
+        let should_throttle =
+            usage > limit.min(self.estimated_memory(consensus, replica) + copy_allowance);
+        snapshots.limit_copies(should_throttle.then(|| limit.saturating_sub(usage)));
     }
 
     /// Whether values are to move. While a snapshot, a scan, a long answer or the job of a heavy entry reads them,
     /// they stay, since it would keep the old ones.
-    pub(crate) fn relocates_values(
+    pub(crate) fn is_defragmenting(
         &self,
         replica: &Replica,
-        snapshots: &Snapshots,
-        execution: &Execution,
+        snapshots: &SnapshotManager,
+        execution: &JobScheduler,
     ) -> bool {
-        self.memory.relocated.is_some()
-            && !snapshots.schedule().is_taking()
-            && !replica.has_clones()
-            && !execution.has_long_answers()
+        self.memory.defrag_cursor.is_some()
+            && !snapshots.schedule().is_in_progress()
+            && !replica.has_state_clones()
+            && !execution.has_streaming_responses()
     }
 
-    pub(crate) fn relocate_some(
+    pub(crate) fn defragment_step(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &mut Replica,
-        snapshots: &Snapshots,
-        execution: &Execution,
+        snapshots: &SnapshotManager,
+        execution: &JobScheduler,
     ) {
-        if !self.relocates_values(replica, snapshots, execution) {
+        if !self.is_defragmenting(replica, snapshots, execution) {
             return;
         }
-        let after = self.memory.relocated.take().unwrap_or_default();
-        self.memory.relocated = replica.relocate(&after, RELOCATED_BYTES);
-        if self.memory.relocated.is_none() {
-            let doublings = self.memory.relocations.min(MAX_DOUBLINGS);
-            self.memory.relocate_at = core.now() + RELOCATE_AGAIN * (1 << doublings);
-            self.memory.relocations += 1;
+        let cursor = self.memory.defrag_cursor.take().unwrap_or_default();
+        self.memory.defrag_cursor = replica.defragment(&cursor, DEFRAG_STEP_BYTES);
+        if self.memory.defrag_cursor.is_none() {
+            let doublings = self.memory.defrag_passes.min(MAX_BACKOFF_DOUBLINGS);
+            self.memory.next_defrag_at = consensus.now() + DEFRAG_BACKOFF * (1 << doublings);
+            self.memory.defrag_passes += 1;
         }
     }
 
     /// How much memory scans may take for the states that they read.
     pub(crate) fn memory_for_scans(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &Replica,
         reply_bytes: usize,
     ) -> u64 {
-        core.limits().max_memory.map_or(u64::MAX, |limit| {
-            let taken = self.needed_memory(core, replica) + reply_bytes as u64;
-            limit.saturating_sub(taken).max(limit / FREE_PART)
+        consensus.limits().max_memory.map_or(u64::MAX, |limit| {
+            let usage = self.estimated_memory(consensus, replica) + reply_bytes as u64;
+            limit.saturating_sub(usage).max(limit / MARGIN_DIVISOR)
         })
     }
 
     /// Whether there is no memory for what a snapshot may take in addition: while it is written, all
     /// that changes is there twice.
-    pub(crate) fn lacks_memory_for_snapshot(&self, core: &Core, replica: &Replica) -> bool {
-        let most = self.needed_memory(core, replica) + replica.machine().usage().bytes;
-        core.limits().max_memory.is_some_and(|limit| most > limit)
+    pub(crate) fn lacks_memory_for_snapshot(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+    ) -> bool {
+        let peak = self.estimated_memory(consensus, replica) + replica.machine().usage().bytes;
+        consensus.limits().max_memory.is_some_and(|limit| peak > limit)
     }
 
     /// Whether a snapshot of so many bytes can be loaded while the present state exists. The reserve
     /// that the limit leaves may be used for that.
-    pub(crate) fn has_memory_to_load(&self, core: &Core, replica: &Replica, bytes: u64) -> bool {
+    pub(crate) fn has_memory_to_load(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+        bytes: u64,
+    ) -> bool {
         // The file doesn't say how many keys it has, so assume as many as there are now.
-        let loaded = bytes + replica.machine().usage().overhead_bytes;
-        let most = self.needed_memory(core, replica) + loaded + loaded / 4;
-        !replica.treats_as_large()
-            && core.limits().max_memory.is_none_or(|limit| most <= limit + limit / FREE_PART)
+        let loaded_bytes = bytes + replica.machine().usage().overhead_bytes;
+        let peak = self.estimated_memory(consensus, replica) + loaded_bytes + loaded_bytes / 4;
+        !replica.treats_data_as_large()
+            && consensus
+                .limits()
+                .max_memory
+                .is_none_or(|limit| peak <= limit + limit / MARGIN_DIVISOR)
     }
 
     /// Why this leader refuses a command, if a member has no memory for what it may add.
-    pub(super) fn memory_refusal(
+    pub(super) fn memory_rejection(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         log: &Log,
         replica: &Replica,
-        snapshots: &Snapshots,
+        snapshots: &SnapshotManager,
         reply_bytes: usize,
         command: &[u8],
-    ) -> Option<RequestRefusal> {
-        let needed = self.needed_memory(core, replica);
+    ) -> Option<RequestError> {
+        let estimate = self.estimated_memory(consensus, replica);
         // Replies that take more than their reserve have borrowed memory that was free for data.
-        let borrowed = (reply_bytes as u64).saturating_sub(reserve_for_replies(core));
-        let awaited = self.awaited_memory(core, log, replica, snapshots) + borrowed;
-        if self.memory.fits_everywhere(core, needed + awaited) {
+        let borrowed = (reply_bytes as u64).saturating_sub(reply_reserve_bytes(consensus));
+        let transient = self.transient_memory(consensus, log, replica, snapshots) + borrowed;
+        if self.memory.fits_on_all_nodes(consensus, estimate + transient) {
             return None;
         }
-        let (node, limit) = self.least_memory(core)?;
-        let growth = (needed + awaited >= limit).then(|| replica.machine().growth(command))??;
+        let (node, limit) = self.min_effective_limit(consensus)?;
+        let growth =
+            (estimate + transient >= limit).then(|| replica.machine().growth(command))??;
         // While a snapshot is written, the values that are replaced are there twice.
-        if awaited <= needed / RESERVED_PART && growth.replaces {
+        if transient <= estimate / RESERVE_STEP_DIVISOR && growth.is_same_size {
             return None;
         }
-        let free = match growth.is_for_locks {
-            true => {
-                with_allocator(self.spare_memory(core, replica).for_locks.max(0).cast_unsigned())
-            }
-            false => limit.saturating_sub(needed),
+        let free = match growth.uses_lock_reserve {
+            true => with_allocator_overhead(
+                self.spare_memory(consensus, replica).for_locks.max(0).cast_unsigned(),
+            ),
+            false => limit.saturating_sub(estimate),
         };
-        if awaited < free {
+        if transient < free {
             return None;
         }
         if free > 0 {
-            return Some(RequestRefusal::MemoryFullForNow);
+            return Some(RequestError::MemoryTemporarilyFull);
         }
         let shortage = match limit {
             0 => format!("the process of node {node} takes more than it may"),
             _ => {
-                let (needed, limit) = (mebibytes(needed), mebibytes(limit));
-                format!("a node needs {needed}, and node {node} may take {limit}")
+                let (estimate, limit) = (format_mib(estimate), format_mib(limit));
+                format!("a node needs {estimate}, and node {node} may take {limit}")
             }
         };
-        Some(RequestRefusal::MemoryFull { shortage })
+        Some(RequestError::MemoryFull { shortage })
     }
 
-    pub(super) fn spare_memory(&self, core: &Core, replica: &Replica) -> SpareBytes {
+    pub(super) fn spare_memory(&self, consensus: &RaftHandle, replica: &Replica) -> WriteHeadroom {
         let data_bytes = data_size(replica);
-        let limit = self.lowest_max_memory(core).unwrap_or(UNLIMITED_BYTES);
-        let room = without_allocator(self.free_memory(core, replica));
+        let limit = self.min_configured_limit(consensus).unwrap_or(UNLIMITED_BYTES);
+        let free = without_allocator_overhead(self.free_memory(consensus, replica));
         // Only the data counts here. Recent entries, answers and Lua grow while a queue is emptied, and would take
         // the whole reserve.
-        let below_ceiling =
-            |reserve: u64| without_allocator(headroom(limit + reserve, memory_for(data_bytes)));
+        let below_ceiling = |reserve: u64| {
+            without_allocator_overhead(headroom(limit + reserve, estimate_for(data_bytes)))
+        };
         // Each leader has a baseline of its own, so only the ceiling holds through elections.
         let above_baseline = |reserve: u64| {
-            let reserved_data = without_allocator(reserve.cast_signed());
-            let left = self.memory.baseline.left_of(reserved_data, data_bytes);
-            (room.max(0) + left).min(below_ceiling(reserve))
+            let reserved_data = without_allocator_overhead(reserve.cast_signed());
+            let remaining = self.memory.baseline.remaining_reserve(reserved_data, data_bytes);
+            (free.max(0) + remaining).min(below_ceiling(reserve))
         };
-        let step = limit / RESERVED_PART;
-        let records_reserve = step.max(LEAST_RESERVE_BYTES);
-        SpareBytes {
-            for_all: room,
+        let step = limit / RESERVE_STEP_DIVISOR;
+        let records_reserve = step.max(MIN_RESERVE_BYTES);
+        WriteHeadroom {
+            for_all: free,
             for_records: above_baseline(records_reserve),
             for_locks: above_baseline(records_reserve + step),
             for_consumers: below_ceiling(records_reserve + 2 * step),
-            is_of_volume: false,
+            is_volume_limited: false,
         }
     }
 
@@ -327,102 +352,118 @@ impl Capacity {
     /// their ratio also covers a small volume, and a process that takes too much.
     pub(crate) fn memory_gauge(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &Replica,
-        snapshots: &Snapshots,
+        snapshots: &SnapshotManager,
     ) -> (u64, Option<u64>) {
-        let needed = self.needed_memory(core, replica);
-        let of_memory = self.lowest_max_memory(core);
-        let of_volume = self.at_full_volume(snapshots, needed);
-        let of_excess = (self.free_memory(core, replica) <= 0).then_some(needed);
-        (needed, [of_memory, of_volume, of_excess].into_iter().flatten().min())
+        let estimate = self.estimated_memory(consensus, replica);
+        let memory_limit = self.min_configured_limit(consensus);
+        let volume_limit = self.scale_to_full_volume(snapshots, estimate);
+        let exhausted_limit = (self.free_memory(consensus, replica) <= 0).then_some(estimate);
+        (estimate, [memory_limit, volume_limit, exhausted_limit].into_iter().flatten().min())
     }
 
     /// What the member with the least memory has left.
-    fn free_memory(&self, core: &Core, replica: &Replica) -> i64 {
-        let limit = self.least_memory(core).map_or(UNLIMITED_BYTES, |(_, limit)| limit);
-        headroom(limit, self.needed_memory(core, replica))
+    fn free_memory(&self, consensus: &RaftHandle, replica: &Replica) -> i64 {
+        let limit = self.min_effective_limit(consensus).map_or(UNLIMITED_BYTES, |(_, limit)| limit);
+        headroom(limit, self.estimated_memory(consensus, replica))
     }
 
-    fn lowest_max_memory(&self, core: &Core) -> Option<u64> {
-        self.memories(core).filter_map(|(_, memory)| memory.limit).min()
+    fn min_configured_limit(&self, consensus: &RaftHandle) -> Option<u64> {
+        self.member_limits(consensus).filter_map(|(_, memory)| memory.limit).min()
     }
 
     /// The lowest limit of all members, and whose it is. That of a process that takes too much is 0.
-    fn least_memory(&self, core: &Core) -> Option<(NodeId, u64)> {
-        let limits = self.memories(core).filter_map(|(node, memory)| Some((node, memory.room()?)));
+    fn min_effective_limit(&self, consensus: &RaftHandle) -> Option<(NodeId, u64)> {
+        let limits = self
+            .member_limits(consensus)
+            .filter_map(|(node, memory)| Some((node, memory.effective_limit()?)));
         limits.min_by_key(|(_, limit)| *limit)
     }
 
     /// What this node knows of the memory of each member.
-    fn memories(&self, core: &Core) -> impl Iterator<Item = (NodeId, MemberMemory)> {
-        let (_, configuration) = core.raft().configuration();
-        let own = (core.me().id, MemberMemory::own(core));
-        let others = self.memory.others.iter();
-        let members = others.filter(|(member, _)| configuration.member(**member).is_some());
-        iter::once(own).chain(members.map(|(member, memory)| (member.id, *memory)))
+    fn member_limits(
+        &self,
+        consensus: &RaftHandle,
+    ) -> impl Iterator<Item = (NodeId, MemberMemory)> {
+        let (_, configuration) = consensus.raft().configuration();
+        let local = (consensus.local_member().id, MemberMemory::local(consensus));
+        let peers = self.memory.peers.iter();
+        let members = peers.filter(|(member, _)| configuration.member(**member).is_some());
+        iter::once(local).chain(members.map(|(member, memory)| (member.id, *memory)))
     }
 
     /// The most memory that may be needed in addition for a while: for what has changed since the
     /// present snapshot was begun, and for the log of before the start.
-    fn awaited_memory(
+    fn transient_memory(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         log: &Log,
         replica: &Replica,
-        snapshots: &Snapshots,
+        snapshots: &SnapshotManager,
     ) -> u64 {
         let copied = match snapshots.copied_bytes(replica) {
             Some(copied) => {
                 // Keys that change again and again are copied only once. The process shows that.
-                let taken = self.memory.taken.unwrap_or(u64::MAX);
-                let copied = copied.min(taken.saturating_sub(self.needed_memory(core, replica)));
+                let usage = self.memory.process_usage.unwrap_or(u64::MAX);
+                let copied =
+                    copied.min(usage.saturating_sub(self.estimated_memory(consensus, replica)));
                 let bytes = replica.machine().usage().bytes;
-                copied.min(bytes).saturating_sub(bytes / TOLERATED_COPIES_PART)
+                copied.min(bytes).saturating_sub(bytes / COPY_TOLERANCE_DIVISOR)
             }
             None => 0,
         };
         // The log may have become shorter since the start. A leader that has applied an entry of its own
         // term has applied all before it.
-        let applied = replica.state().applied().term;
-        let is_behind = core.leading_term().is_some_and(|term| applied < term);
+        let applied_term = replica.state().applied().term;
+        let is_behind = consensus.leader_term().is_some_and(|term| applied_term < term);
         if is_behind && replica.is_replaying() { copied + log.disk_bytes() } else { copied }
     }
 
-    pub(crate) fn check_memory(&mut self, core: &mut Core, replica: &Replica) {
-        let refuses_data = core.is_leader() && self.free_memory(core, replica) <= 0;
-        self.memory.baseline = match refuses_data {
-            true => self.memory.baseline.settled(core, replica, data_size(replica)),
-            false => Baseline::Unneeded,
+    pub(crate) fn check_memory(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+        let is_rejecting_data = consensus.is_leader() && self.free_memory(consensus, replica) <= 0;
+        self.memory.baseline = match is_rejecting_data {
+            true => self.memory.baseline.advance(consensus, replica, data_size(replica)),
+            false => ReserveBaseline::Inactive,
         };
-        self.report_memory(core, replica);
+        self.report_memory(consensus, replica);
     }
 
     /// Reports when the node comes to its limit, and when it has memory again.
-    fn report_memory(&mut self, core: &mut Core, replica: &Replica) {
-        let Some(limit) = core.limits().max_memory else { return };
-        let (needed, excess) = (self.needed_memory(core, replica), core.limits().excess_memory);
-        if (needed >= limit || excess.is_some()) && !self.memory.reported_full {
+    fn report_memory(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+        let Some(limit) = consensus.limits().max_memory else { return };
+        let (estimate, excessive_usage) =
+            (self.estimated_memory(consensus, replica), consensus.limits().excess_memory);
+        if (estimate >= limit || excessive_usage.is_some()) && !self.memory.reported_full {
             self.memory.reported_full = true;
-            core.notice(Notice::MemoryFull(describe(needed, excess, limit)));
-        } else if needed <= limit - limit / FREE_PART
-            && excess.is_none()
+            consensus.emit_event(NodeEvent::MemoryFull(describe_usage(
+                estimate,
+                excessive_usage,
+                limit,
+            )));
+        } else if estimate <= limit - limit / MARGIN_DIVISOR
+            && excessive_usage.is_none()
             && self.memory.reported_full
         {
             self.memory.reported_full = false;
-            core.notice(Notice::MemoryHasRoom);
+            consensus.emit_event(NodeEvent::MemoryAvailable);
         }
     }
 
     /// The health problem of a node that has no memory for more data, or soon has none.
-    pub(crate) fn memory_problem(&self, core: &Core, replica: &Replica) -> Option<Problem> {
-        let (needed, limit) = (self.needed_memory(core, replica), core.limits().max_memory?);
-        let excess = core.limits().excess_memory;
-        let text = describe(needed, excess, limit);
-        match needed {
-            _ if needed >= limit || excess.is_some() => Some(("memory_full", text)),
-            _ if needed >= limit - limit / 10 => {
-                Some(("memory_low", format!("{text}: soon the leader refuses more data")))
+    pub(crate) fn memory_problem(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+    ) -> Option<HealthProblem> {
+        let (estimate, limit) =
+            (self.estimated_memory(consensus, replica), consensus.limits().max_memory?);
+        let excessive_usage = consensus.limits().excess_memory;
+        let message = describe_usage(estimate, excessive_usage, limit);
+        match estimate {
+            _ if estimate >= limit || excessive_usage.is_some() => Some(("memory_full", message)),
+            _ if estimate >= limit - limit / 10 => {
+                Some(("memory_low", format!("{message}: soon the leader refuses more data")))
             }
             _ => None,
         }
@@ -436,32 +477,32 @@ fn data_size(replica: &Replica) -> u64 {
 }
 
 /// What a node needs to hold so many bytes.
-const fn memory_for(bytes: u64) -> u64 {
-    EMPTY_BYTES + with_allocator(bytes)
+const fn estimate_for(bytes: u64) -> u64 {
+    BASE_USAGE_BYTES + with_allocator_overhead(bytes)
 }
 
 /// The allocator rounds each size up, by a quarter at most.
-const fn with_allocator(bytes: u64) -> u64 {
+const fn with_allocator_overhead(bytes: u64) -> u64 {
     bytes + bytes / 4
 }
 
-const fn without_allocator(bytes: i64) -> i64 {
+const fn without_allocator_overhead(bytes: i64) -> i64 {
     bytes / 5 * 4
 }
 
-fn describe(needed: u64, excess: Option<u64>, limit: u64) -> String {
-    let (needed, limit) = (mebibytes(needed), mebibytes(limit));
-    let text =
-        format!("the data needs {needed} of memory, and the node may take {limit} (MaxMemory)");
-    match excess.map(mebibytes) {
-        Some(taken) => format!(
-            "{text}; the process takes {taken}: the node moves its values together, in case freed memory \
-             is scattered between them; if that doesn't help, clients take the rest"
+fn describe_usage(estimate: u64, excessive_usage: Option<u64>, limit: u64) -> String {
+    let (estimate, limit) = (format_mib(estimate), format_mib(limit));
+    let message =
+        format!("the data needs {estimate} of memory, and the node may take {limit} (MaxMemory)");
+    match excessive_usage.map(format_mib) {
+        Some(usage) => format!(
+            "{message}; the process takes {usage}: the node moves its values together, in case \
+             freed memory is scattered between them; if that doesn't help, clients take the rest"
         ),
-        None => text,
+        None => message,
     }
 }
 
-fn mebibytes(bytes: u64) -> String {
+fn format_mib(bytes: u64) -> String {
     format!("{} MiB", bytes >> 20)
 }

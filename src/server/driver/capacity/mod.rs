@@ -8,71 +8,74 @@ mod reply_memory;
 mod reserves;
 mod volume;
 
-use self::memory::Memory;
-pub(crate) use self::reply_memory::{held_by_replies, reserve_for_replies};
-use self::volume::Volume;
-use super::clients::{Clients, RequestRefusal};
-use super::core::Core;
-use super::execution::{Execution, Grant};
+use self::memory::MemoryState;
+pub(crate) use self::reply_memory::{held_reply_bytes, reply_reserve_bytes};
+use self::volume::VolumeState;
+use super::clients::{Clients, RequestError};
+use super::consensus::RaftHandle;
+use super::execution::{JobBudget, JobScheduler};
 use super::log::Log;
 use super::replica::Replica;
-use super::service::SpareBytes;
-use super::snapshots::Snapshots;
+use super::service::WriteHeadroom;
+use super::snapshots::SnapshotManager;
 
 #[derive(Debug)]
-pub(crate) struct Capacity {
-    memory: Memory,
-    volume: Volume,
+pub(crate) struct CapacityTracker {
+    memory: MemoryState,
+    volume: VolumeState,
 }
 
-impl Capacity {
-    pub(crate) fn new(core: &Core) -> Capacity {
-        Capacity { memory: Memory::default(), volume: Volume::new(core.raft().log_limits()) }
+impl CapacityTracker {
+    pub(crate) fn new(consensus: &RaftHandle) -> CapacityTracker {
+        CapacityTracker {
+            memory: MemoryState::default(),
+            volume: VolumeState::new(consensus.raft().log_limits()),
+        }
     }
 
     /// Why this leader refuses a command, if it has no room for it. Unread replies hold `reply_bytes`.
-    pub(crate) fn refusal(
+    pub(crate) fn write_rejection(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         log: &Log,
         replica: &Replica,
-        snapshots: &Snapshots,
+        snapshots: &SnapshotManager,
         reply_bytes: usize,
         command: &[u8],
-    ) -> Option<RequestRefusal> {
-        if log.writes().is_full() {
-            return Some(RequestRefusal::DiskFull);
+    ) -> Option<RequestError> {
+        if log.writes().is_disk_full() {
+            return Some(RequestError::DiskFull);
         }
         // Only its execution shows whether such a command adds data.
-        let is_executed = || replica.is_executed(command);
-        if self.volume_is_full(snapshots)
-            && !is_executed()
-            && let Some(refusal) = self.volume_refusal(replica, snapshots, command)
+        let needs_executor = || replica.needs_execution(command);
+        if self.is_volume_full(snapshots)
+            && !needs_executor()
+            && let Some(error) = self.volume_rejection(replica, snapshots, command)
         {
-            return Some(refusal);
+            return Some(error);
         }
-        match self.memory_refusal(core, log, replica, snapshots, reply_bytes, command)? {
-            RequestRefusal::MemoryFull { .. } if is_executed() => None,
-            refusal => Some(refusal),
+        match self.memory_rejection(consensus, log, replica, snapshots, reply_bytes, command)? {
+            RequestError::MemoryFull { .. } if needs_executor() => None,
+            error => Some(error),
         }
     }
 
     /// What the next job of the executor may take.
-    pub(crate) fn grant(
+    pub(crate) fn job_grant(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &Clients,
         replica: &Replica,
-        snapshots: &Snapshots,
-        execution: &Execution,
-    ) -> Grant {
-        let account = self.reply_account(core, clients, replica, execution);
-        Grant {
-            allowance: account.allowance_for_job(),
-            spare_bytes: self.spare_bytes(core, replica, snapshots),
-            memory_gauge: self.memory_gauge(core, replica, snapshots),
-            awaits_commit: account
-                .awaits_commit(execution.uncommitted_bytes(replica.state().applied())),
+        snapshots: &SnapshotManager,
+        execution: &JobScheduler,
+    ) -> JobBudget {
+        let budget = self.reply_budget(consensus, clients, replica, execution);
+        JobBudget {
+            memory_budget: budget.allowance_for_job(),
+            headroom: self.spare_bytes(consensus, replica, snapshots),
+            memory_gauge: self.memory_gauge(consensus, replica, snapshots),
+            wait_for_commit: budget
+                .should_wait_for_commit(execution.uncommitted_bytes(replica.state().applied())),
         }
     }
 
@@ -82,15 +85,20 @@ impl Capacity {
     }
 
     /// What both memory and volume allow.
-    fn spare_bytes(&self, core: &Core, replica: &Replica, snapshots: &Snapshots) -> SpareBytes {
-        let memory = self.spare_memory(core, replica);
+    fn spare_bytes(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+        snapshots: &SnapshotManager,
+    ) -> WriteHeadroom {
+        let memory = self.spare_memory(consensus, replica);
         let Some(volume) = self.spare_volume(snapshots) else { return memory };
-        SpareBytes {
+        WriteHeadroom {
             for_all: memory.for_all.min(volume.for_all),
             for_records: memory.for_records.min(volume.for_records),
             for_locks: memory.for_locks.min(volume.for_locks),
             for_consumers: memory.for_consumers.min(volume.for_consumers),
-            is_of_volume: volume.for_all < memory.for_all,
+            is_volume_limited: volume.for_all < memory.for_all,
         }
     }
 }

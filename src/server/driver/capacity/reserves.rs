@@ -6,39 +6,48 @@
 
 use raft_model::Index;
 
-use crate::driver::core::Core;
+use crate::driver::consensus::RaftHandle;
 use crate::driver::replica::Replica;
 
 /// From which size of the data the reserves count. The limit won't do: writes that were on their way overshoot it,
 /// and it falls when other programs write, or when recent entries and Lua take more memory.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Baseline {
+pub(super) enum ReserveBaseline {
     /// This node refuses no data.
     #[default]
-    Unneeded,
+    Inactive,
     /// The entries up to this index were accepted before the refusals began.
-    After(Index),
+    Pending(Index),
     /// The size of the data when these had been applied.
-    Bytes(u64),
+    Measured(u64),
 }
 
-impl Baseline {
+impl ReserveBaseline {
     /// The next state of a baseline, while this leader refuses data.
-    pub(super) fn settled(self, core: &Core, replica: &Replica, data_bytes: u64) -> Baseline {
+    pub(super) fn advance(
+        self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+        data_bytes: u64,
+    ) -> ReserveBaseline {
         let last_accepted = match self {
-            Baseline::Unneeded => core.raft().last().index,
-            Baseline::After(index) => index,
-            Baseline::Bytes(_) => return self,
+            ReserveBaseline::Inactive => consensus.raft().last_log_id().index,
+            ReserveBaseline::Pending(index) => index,
+            ReserveBaseline::Measured(_) => return self,
         };
         let is_applied = replica.state().applied().index >= last_accepted;
-        if is_applied { Baseline::Bytes(data_bytes) } else { Baseline::After(last_accepted) }
+        if is_applied {
+            ReserveBaseline::Measured(data_bytes)
+        } else {
+            ReserveBaseline::Pending(last_accepted)
+        }
     }
 
     /// What data of this size leaves of a reserve.
-    pub(super) const fn left_of(self, reserve_bytes: i64, data_bytes: u64) -> i64 {
+    pub(super) const fn remaining_reserve(self, reserve_bytes: i64, data_bytes: u64) -> i64 {
         match self {
-            Baseline::Unneeded | Baseline::After(_) => reserve_bytes,
-            Baseline::Bytes(bytes) => reserve_bytes + headroom(bytes, data_bytes),
+            ReserveBaseline::Inactive | ReserveBaseline::Pending(_) => reserve_bytes,
+            ReserveBaseline::Measured(bytes) => reserve_bytes + headroom(bytes, data_bytes),
         }
     }
 }

@@ -6,63 +6,63 @@
 
 use std::fmt;
 
-use raft_state::machine::users::Right;
-use raft_wire::{FOREIGN_SESSION, NOT_A_USER, PERMISSION_DENIED};
+use raft_state::machine::users::AccessRight;
+use raft_wire::{FOREIGN_SESSION, PERMISSION_DENIED, UNKNOWN_USER};
 
 /// The longest part of a key in a denial, in bytes.
-const SHOWN_BYTES: usize = 64;
+const MAX_DISPLAYED_KEY_BYTES: usize = 64;
 
 /// What the audit trail shows in the place of keys.
-const HIDDEN: &str = "(hidden)";
+const REDACTED_KEY: &str = "(hidden)";
 
 /// Why a client may not make a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Denial {
     /// No role of the client's user permits it.
-    MissingPermission { user: String, what: Forbidden },
+    MissingPermission { user: String, action: DeniedAction },
     /// The client isn't a user. `advice` says what it can do about that.
-    UnknownUser { what: Forbidden, advice: &'static str },
+    UnknownUser { action: DeniedAction, advice: &'static str },
     /// The request names a session that another user has opened.
     ForeignSession,
     /// The client wants to turn permissions on as this user, but isn't connected as that one.
-    UnprovenUser { user: String },
+    UnverifiedUser { user: String },
     /// An executor has denied a part of the request, and has told the client so within its answer.
-    WithinAnswer { reason: &'static str },
+    Partial { reason: &'static str },
 }
 
 /// What a client may not do. Its text continues "user ann may not".
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Forbidden {
-    Key(Right, ShownKey),
+pub enum DeniedAction {
+    Key(AccessRight, DisplayKey),
     /// The range from this key to the end.
-    KeysFrom(Right, ShownKey),
-    KeysBetween(Right, ShownKey, ShownKey),
+    KeysFrom(AccessRight, DisplayKey),
+    KeysBetween(AccessRight, DisplayKey, DisplayKey),
     /// Anything else, in words that name no key.
     Other(String),
 }
 
 /// A key as a text shows it: escaped, in quotation marks, and cut if it is long.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ShownKey(String);
+pub struct DisplayKey(String);
 
 impl Denial {
     /// The reason for the audit trail.
     pub(crate) fn audit_reason(&self) -> String {
         match self {
-            Denial::MissingPermission { user, what } => {
-                format!("user {user} may not {}", what.without_keys())
+            Denial::MissingPermission { user, action } => {
+                format!("user {user} may not {}", action.redacted())
             }
-            Denial::UnknownUser { what, advice } => {
-                format!("a client that isn't a user may not {}: {advice}", what.without_keys())
+            Denial::UnknownUser { action, advice } => {
+                format!("a client that isn't a user may not {}: {advice}", action.redacted())
             }
             Denial::ForeignSession => {
                 "the session belongs to another user: use a session of another name".to_owned()
             }
-            Denial::UnprovenUser { user } => format!(
+            Denial::UnverifiedUser { user } => format!(
                 "the client hasn't shown that it is user {user}; nothing was changed: connect with \
                  the token or certificate of this user, which proves that it works"
             ),
-            Denial::WithinAnswer { reason } => (*reason).to_owned(),
+            Denial::Partial { reason } => (*reason).to_owned(),
         }
     }
 }
@@ -71,58 +71,62 @@ impl Denial {
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Denial::MissingPermission { user, what } => {
-                write!(f, "{PERMISSION_DENIED}user {user} may not {what}; nothing was done")
+            Denial::MissingPermission { user, action } => {
+                write!(f, "{PERMISSION_DENIED}user {user} may not {action}; nothing was done")
             }
-            Denial::UnknownUser { what, advice } => {
-                write!(f, "{NOT_A_USER} may not {what}; nothing was done: {advice}")
+            Denial::UnknownUser { action, advice } => {
+                write!(f, "{UNKNOWN_USER} may not {action}; nothing was done: {advice}")
             }
             Denial::ForeignSession => f.write_str(FOREIGN_SESSION),
-            Denial::UnprovenUser { .. } | Denial::WithinAnswer { .. } => {
+            Denial::UnverifiedUser { .. } | Denial::Partial { .. } => {
                 write!(f, "{PERMISSION_DENIED}{}", self.audit_reason())
             }
         }
     }
 }
 
-impl Forbidden {
-    fn without_keys(&self) -> String {
+impl DeniedAction {
+    fn redacted(&self) -> String {
         match self {
-            Forbidden::Key(right, _) => format!("{} {HIDDEN}", verb(*right)),
-            Forbidden::KeysFrom(right, _) => format!("{} the keys from {HIDDEN} on", verb(*right)),
-            Forbidden::KeysBetween(right, ..) => format!("{} the keys from {HIDDEN}", verb(*right)),
-            Forbidden::Other(words) => words.clone(),
+            DeniedAction::Key(right, _) => format!("{} {REDACTED_KEY}", right_verb(*right)),
+            DeniedAction::KeysFrom(right, _) => {
+                format!("{} the keys from {REDACTED_KEY} on", right_verb(*right))
+            }
+            DeniedAction::KeysBetween(right, ..) => {
+                format!("{} the keys from {REDACTED_KEY}", right_verb(*right))
+            }
+            DeniedAction::Other(description) => description.clone(),
         }
     }
 }
 
-impl fmt::Display for Forbidden {
+impl fmt::Display for DeniedAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Forbidden::Key(right, ShownKey(key)) => write!(f, "{} {key}", verb(*right)),
-            Forbidden::KeysFrom(right, ShownKey(from)) => {
-                write!(f, "{} the keys from {from} on", verb(*right))
+            DeniedAction::Key(right, DisplayKey(key)) => write!(f, "{} {key}", right_verb(*right)),
+            DeniedAction::KeysFrom(right, DisplayKey(from)) => {
+                write!(f, "{} the keys from {from} on", right_verb(*right))
             }
-            Forbidden::KeysBetween(right, ShownKey(from), ShownKey(to)) => {
-                write!(f, "{} the keys from {from} to {to}", verb(*right))
+            DeniedAction::KeysBetween(right, DisplayKey(from), DisplayKey(to)) => {
+                write!(f, "{} the keys from {from} to {to}", right_verb(*right))
             }
-            Forbidden::Other(words) => f.write_str(words),
+            DeniedAction::Other(description) => f.write_str(description),
         }
     }
 }
 
-impl ShownKey {
-    pub(super) fn of(key: &[u8]) -> ShownKey {
-        let shown = &key[..key.len().min(SHOWN_BYTES)];
-        let more = if shown.len() < key.len() { "..." } else { "" };
-        ShownKey(format!("\"{}{more}\"", shown.escape_ascii()))
+impl DisplayKey {
+    pub(super) fn new(key: &[u8]) -> DisplayKey {
+        let prefix = &key[..key.len().min(MAX_DISPLAYED_KEY_BYTES)];
+        let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
+        DisplayKey(format!("\"{}{ellipsis}\"", prefix.escape_ascii()))
     }
 }
 
-pub(super) const fn verb(right: Right) -> &'static str {
+pub(super) const fn right_verb(right: AccessRight) -> &'static str {
     match right {
-        Right::Read => "read",
-        Right::Write => "write",
+        AccessRight::Read => "read",
+        AccessRight::Write => "write",
     }
 }
 
@@ -131,25 +135,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_client_is_told_the_keys_and_the_audit_trail_is_not() {
-        let key = || ShownKey::of(b"a\"b");
-        for (what, told, audited) in [
-            (Forbidden::Key(Right::Write, key()), r#"write "a\"b""#, "write (hidden)"),
+    fn keys_appear_in_client_message_but_not_in_audit_reason() {
+        let key = || DisplayKey::new(b"a\"b");
+        for (action, client_text, audit_text) in [
+            (DeniedAction::Key(AccessRight::Write, key()), r#"write "a\"b""#, "write (hidden)"),
             (
-                Forbidden::KeysFrom(Right::Read, key()),
+                DeniedAction::KeysFrom(AccessRight::Read, key()),
                 r#"read the keys from "a\"b" on"#,
                 "read the keys from (hidden) on",
             ),
             (
-                Forbidden::KeysBetween(Right::Read, key(), ShownKey::of(b"c")),
+                DeniedAction::KeysBetween(AccessRight::Read, key(), DisplayKey::new(b"c")),
                 r#"read the keys from "a\"b" to "c""#,
                 "read the keys from (hidden)",
             ),
         ] {
-            let denial = Denial::MissingPermission { user: "ann".to_owned(), what };
-            let text = format!("permission denied: user ann may not {told}; nothing was done");
+            let denial = Denial::MissingPermission { user: "ann".to_owned(), action };
+            let text =
+                format!("permission denied: user ann may not {client_text}; nothing was done");
             assert_eq!(denial.to_string(), text);
-            assert_eq!(denial.audit_reason(), format!("user ann may not {audited}"));
+            assert_eq!(denial.audit_reason(), format!("user ann may not {audit_text}"));
         }
     }
 }

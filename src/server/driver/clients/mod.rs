@@ -5,7 +5,7 @@
 
 mod denial;
 mod outcomes;
-mod refusal;
+mod request_error;
 mod requester;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,40 +19,40 @@ use raft_state::machine::users::Permissions;
 use raft_wire::{Consistency, Reply, ReplyBody};
 
 pub use self::denial::Denial;
-use self::outcomes::RequestFigures;
-pub use self::refusal::RequestRefusal;
-pub use self::requester::Identity;
+use self::outcomes::RequestMetrics;
+pub use self::request_error::RequestError;
+pub use self::requester::ClientIdentity;
 pub use self::requester::{AuthorizeError, Requester};
-use super::core::{ClientId, Download, DriverOutput, Outbox, Problem, Waiter};
+use super::consensus::{ClientId, DownloadKind, DriverOutput, HealthProblem, Outbox, Waiter};
 
 /// A node has few file descriptors left if less than one in so many is free for clients.
-const FREE_PART: u64 = 10;
+const LOW_DESCRIPTORS_DIVISOR: u64 = 10;
 
 /// The most unanswered requests of one connection. Beyond that, no more is read from it.
-const MAX_UNANSWERED: usize = 4096;
+const MAX_PENDING_REQUESTS: usize = 4096;
 
 /// If more bytes of replies wait for a connection, no more is read from it and its reads wait.
-const UNSENT_BYTES: usize = 1 << 20;
+const MAX_UNSENT_BYTES: usize = 1 << 20;
 
 /// If more bytes of replies wait for a connection, its scans and watches produce none. That leaves
 /// room for the answers to its other requests.
-const STREAM_BYTES: usize = UNSENT_BYTES / 4;
+const MAX_UNSENT_STREAM_BYTES: usize = MAX_UNSENT_BYTES / 4;
 
 /// A buffer that held more replies than this isn't reused.
-const KEPT_BUFFER_BYTES: usize = 64 << 10;
+const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
 
 /// A snapshot or the log is fetched with many requests. Those of one connection within this time are one
 /// event.
-const DOWNLOAD_PERIOD: Duration = Duration::from_secs(60);
+const DOWNLOAD_AUDIT_PERIOD: Duration = Duration::from_secs(60);
 
 /// A read that a client asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientRead {
     pub client: ClientId,
     /// The client's number for the request.
-    pub request: u64,
+    pub request_id: u64,
     /// When the request arrived.
-    pub(crate) since: Time,
+    pub(crate) received_at: Time,
     pub(crate) deadline: Time,
     pub(crate) consistency: Consistency,
     pub query: Bytes,
@@ -65,11 +65,11 @@ pub struct ClientRead {
 
 impl ClientRead {
     pub(crate) const fn new(waiter: Waiter, consistency: Consistency, query: Bytes) -> ClientRead {
-        let Waiter { client, request, since, deadline } = waiter;
+        let Waiter { client, request_id, received_at, deadline } = waiter;
         ClientRead {
             client,
-            request,
-            since,
+            request_id,
+            received_at,
             deadline,
             consistency,
             query,
@@ -81,9 +81,9 @@ impl ClientRead {
 
 /// Where a client's requests come from.
 #[derive(Clone, Debug, Default)]
-pub struct Origin {
+pub struct ClientOrigin {
     /// How the client has proved who it is.
-    pub(crate) identity: Identity,
+    pub(crate) identity: ClientIdentity,
     pub address: String,
 }
 
@@ -93,23 +93,23 @@ pub struct Clients {
     /// Whether they have taken all places, so that others are refused.
     is_full: bool,
     /// For how many clients the file descriptors suffice, if these are fewer than `MaxConnections`.
-    descriptors_for: Option<u64>,
-    by_id: BTreeMap<ClientId, Client>,
+    descriptor_limit: Option<u64>,
+    by_id: BTreeMap<ClientId, ClientState>,
     /// The clients with replies to send.
     dirty: Vec<ClientId>,
     /// The clients with replies of scans and watches only. They are served after the others.
     dirty_by_streams: Vec<ClientId>,
     /// The length of all parked queries.
     parked_bytes: usize,
-    /// The sum of all [`Client::held_bytes`].
+    /// The sum of all [`ClientState::held_bytes`].
     held_bytes: usize,
     /// The requests that were denied in this turn, for the audit trail.
-    denials: Vec<(Origin, Denial)>,
-    figures: RequestFigures,
+    denials: Vec<(ClientOrigin, Denial)>,
+    metrics: RequestMetrics,
 }
 
 #[derive(Debug, Default)]
-struct Client {
+struct ClientState {
     /// This turn's replies.
     replies: BytesMut,
     /// Those of them that come first, if one was too long to be copied into that buffer.
@@ -117,56 +117,56 @@ struct Client {
     /// Whether the client is in one of the lists of clients with replies to send.
     is_dirty: bool,
     /// How many requests aren't answered yet.
-    unanswered: usize,
+    pending_requests: usize,
     /// How many bytes of replies the socket hasn't taken yet.
-    unsent: usize,
+    unsent_bytes: usize,
     /// How many bytes of its long answers aren't encoded yet. Reads wait for these, too.
-    unencoded: usize,
+    unencoded_bytes: usize,
     /// The lengths of the *pieces* that [`Clients::take_replies`] has given out, and that the socket hasn't taken
     /// entirely. It has taken `sent_of_piece` bytes of the first.
-    pieces: VecDeque<usize>,
-    sent_of_piece: usize,
+    chunk_lens: VecDeque<usize>,
+    chunk_offset: usize,
     /// The memory of its replies. A piece is freed only with its last byte.
     held_bytes: usize,
     /// Whether it wants to hear which of its requests the executor has long been busy with.
-    listens: bool,
+    wants_slow_reports: bool,
     /// Reads that wait until the replies before them are sent.
     parked: VecDeque<ClientRead>,
     /// The highest feature level whose answers the client can read; `None` if it can read all.
-    supports: Option<u32>,
-    origin: Origin,
+    max_feature_level: Option<u32>,
+    origin: ClientOrigin,
     /// What follows from that, once a request has needed it.
     requester: Option<Arc<Requester>>,
     /// The snapshot or log that it was last reported to fetch, and when.
-    last_download: Option<(Download, Time)>,
+    last_download: Option<(DownloadKind, Time)>,
 }
 
 impl Clients {
     pub fn connect(&mut self, client: ClientId) {
-        self.by_id.insert(client, Client::default());
+        self.by_id.insert(client, ClientState::default());
     }
 
     /// The client can read answers up to this feature level.
-    pub(crate) fn set_level(&mut self, client: ClientId, level: u32) {
+    pub(crate) fn set_feature_level(&mut self, client: ClientId, level: u32) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.supports = Some(level);
+            state.max_feature_level = Some(level);
         }
     }
 
     /// The highest feature level whose answers the client can read, if it can't read all. Few clients are
     /// that old, so the answers to the others needn't be looked at.
-    pub(crate) fn level_if_older(&self, client: ClientId) -> Option<u32> {
-        self.by_id.get(&client)?.supports.filter(|level| *level < FEATURE_LEVEL)
+    pub(crate) fn legacy_feature_level(&self, client: ClientId) -> Option<u32> {
+        self.by_id.get(&client)?.max_feature_level.filter(|level| *level < FEATURE_LEVEL)
     }
 
-    pub(crate) fn listen(&mut self, client: ClientId) {
+    pub(crate) fn enable_slow_reports(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.listens = true;
+            state.wants_slow_reports = true;
         }
     }
 
-    pub(crate) fn listens(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_some_and(|state| state.listens)
+    pub(crate) fn wants_slow_reports(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.wants_slow_reports)
     }
 
     pub fn is_connected(&self, client: ClientId) -> bool {
@@ -174,31 +174,33 @@ impl Clients {
     }
 
     /// The client has proved who it is.
-    pub(crate) fn identify(&mut self, client: ClientId, origin: Origin) {
+    pub(crate) fn set_origin(&mut self, client: ClientId, origin: ClientOrigin) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.origin = origin;
             state.requester = None;
         }
     }
 
-    pub fn identity(&self, client: ClientId) -> Identity {
+    pub fn identity(&self, client: ClientId) -> ClientIdentity {
         self.by_id.get(&client).map(|state| state.origin.identity.clone()).unwrap_or_default()
     }
 
-    pub fn origin(&self, client: ClientId) -> Origin {
+    pub fn origin(&self, client: ClientId) -> ClientOrigin {
         self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
     }
 
     /// Notes that the client gets a part of a download. Returns whether that begins a new one for the audit trail.
-    pub(crate) fn begin_download(
+    pub(crate) fn record_download(
         &mut self,
         now: Time,
         client: ClientId,
-        download: Download,
+        download: DownloadKind,
     ) -> bool {
         let Some(state) = self.by_id.get_mut(&client) else { return false };
-        let continues = |(what, began)| what == download && now < began + DOWNLOAD_PERIOD;
-        if state.last_download.is_some_and(continues) {
+        let is_same_download = |(previous, started_at)| {
+            previous == download && now < started_at + DOWNLOAD_AUDIT_PERIOD
+        };
+        if state.last_download.is_some_and(is_same_download) {
             return false;
         }
         state.last_download = Some((download, now));
@@ -206,28 +208,28 @@ impl Clients {
     }
 
     /// Notes that a request of this client, or a part of it, was denied.
-    pub(crate) fn note_denial(&mut self, client: ClientId, denial: Denial) {
+    pub(crate) fn record_denial(&mut self, client: ClientId, denial: Denial) {
         if let Some(state) = self.by_id.get(&client) {
             self.denials.push((state.origin.clone(), denial));
         }
     }
 
-    pub(crate) fn take_denials(&mut self) -> Vec<(Origin, Denial)> {
+    pub(crate) fn take_denials(&mut self) -> Vec<(ClientOrigin, Denial)> {
         std::mem::take(&mut self.denials)
     }
 
     /// The client as a user with roles. `permissions` are the same as in all calls since the last
-    /// `Clients::forget_requesters`.
+    /// `Clients::clear_requester_cache`.
     pub fn requester(&mut self, client: ClientId, permissions: &Permissions) -> Arc<Requester> {
         let Some(state) = self.by_id.get_mut(&client) else {
-            return Arc::new(Requester::new(&Identity::Unknown, permissions));
+            return Arc::new(Requester::new(&ClientIdentity::Anonymous, permissions));
         };
-        let made = || Arc::new(Requester::new(&state.origin.identity, permissions));
-        Arc::clone(state.requester.get_or_insert_with(made))
+        let new_requester = || Arc::new(Requester::new(&state.origin.identity, permissions));
+        Arc::clone(state.requester.get_or_insert_with(new_requester))
     }
 
     /// The users and roles have changed.
-    pub(crate) fn forget_requesters(&mut self) {
+    pub(crate) fn clear_requester_cache(&mut self) {
         self.by_id.values_mut().for_each(|state| state.requester = None);
     }
 
@@ -243,36 +245,38 @@ impl Clients {
         self.is_full = is_full;
     }
 
-    pub(crate) const fn limit_descriptors(&mut self, max_clients: Option<u64>) {
-        self.descriptors_for = max_clients;
+    pub(crate) const fn set_descriptor_limit(&mut self, max_clients: Option<u64>) {
+        self.descriptor_limit = max_clients;
     }
 
-    pub(crate) fn problem(&self) -> Option<Problem> {
+    pub(crate) fn health_problem(&self) -> Option<HealthProblem> {
         if self.is_full {
-            let text = "clients have taken all places (MaxConnections, or the file descriptors that \
-                        the process may have): others can neither read nor write here";
-            return Some(("clients_full", text.to_owned()));
+            let message = "clients have taken all places (MaxConnections, or the file descriptors \
+                           that the process may have): others can neither read nor write here";
+            return Some(("clients_full", message.to_owned()));
         }
         let count = u64::from(self.count());
-        let most = self.descriptors_for.filter(|most| count >= most - most / FREE_PART)?;
-        let text = format!(
-            "{count} of the {most} clients are connected for which the process has file \
+        let limit = self
+            .descriptor_limit
+            .filter(|limit| count >= limit - limit / LOW_DESCRIPTORS_DIVISOR)?;
+        let message = format!(
+            "{count} of the {limit} clients are connected for which the process has file \
              descriptors: raise its limit (LimitNOFILE, `ulimit -Hn`)"
         );
-        Some(("few_descriptors", text))
+        Some(("few_descriptors", message))
     }
 
     /// A client has sent a request.
-    pub(crate) fn count_request(&mut self, client: ClientId) {
+    pub(crate) fn record_request(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.unanswered += 1;
+            state.pending_requests += 1;
         }
     }
 
     /// The client has disconnected. Everything that waits for it is dropped.
     pub(crate) fn remove(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.remove(&client) {
-            self.parked_bytes -= bytes_of(&state.parked);
+            self.parked_bytes -= total_query_bytes(&state.parked);
             self.held_bytes -= state.held_bytes;
         }
     }
@@ -281,20 +285,20 @@ impl Clients {
     /// client has disconnected.
     pub fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
         let Some(state) = self.by_id.get_mut(&client) else { return };
-        self.held_bytes += state.write(encode);
-        state.unanswered = state.unanswered.saturating_sub(1);
+        self.held_bytes += state.append_reply(encode);
+        state.pending_requests = state.pending_requests.saturating_sub(1);
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty.push(client);
         }
     }
 
-    pub(crate) fn reply_body(&mut self, client: ClientId, request: u64, body: ReplyBody) {
-        self.reply(client, |out| Reply { id: request, body }.encode(out));
+    pub(crate) fn reply_body(&mut self, client: ClientId, request_id: u64, body: ReplyBody) {
+        self.reply(client, |out| Reply { id: request_id, body }.encode(out));
     }
 
     /// Answers a request with frames that were made elsewhere. They may be too long to copy here.
-    pub fn reply_with(&mut self, client: ClientId, frames: BytesMut) {
-        if frames.len() <= KEPT_BUFFER_BYTES {
+    pub fn reply_with_frames(&mut self, client: ClientId, frames: BytesMut) {
+        if frames.len() <= MAX_REUSED_BUFFER_BYTES {
             return self.reply(client, |out| out.unsplit(frames));
         }
         let Some(state) = self.by_id.get_mut(&client) else { return };
@@ -302,7 +306,7 @@ impl Clients {
             let earlier = state.take_buffer();
             state.sealed.push_back(earlier);
         }
-        state.count_in(frames.len());
+        state.record_queued(frames.len());
         self.held_bytes += frames.len();
         state.sealed.push_back(frames.freeze());
         // This only notes that the request is answered.
@@ -310,29 +314,33 @@ impl Clients {
     }
 
     /// Answers a request with a refusal. A denial is also noted for the audit trail.
-    pub fn refuse(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
-        self.note_if_denial(client, refusal);
-        self.reply(client, |out| refusal.encode(request, out));
+    pub fn reject(&mut self, client: ClientId, request_id: u64, error: &RequestError) {
+        self.record_if_denial(client, error);
+        self.reply(client, |out| error.encode(request_id, out));
     }
 
     /// Ends a watch or a gate's link with a refusal. Its request was answered when it began, and
-    /// [`Clients::refuse`] would count it as answered a second time. A denial is noted as there.
-    pub fn end_stream(&mut self, client: ClientId, request: u64, refusal: &RequestRefusal) {
-        self.note_if_denial(client, refusal);
-        self.tell(client, |out| refusal.encode(request, out));
+    /// [`Clients::reject`] would count it as answered a second time. A denial is noted as there.
+    pub fn close_stream(&mut self, client: ClientId, request_id: u64, error: &RequestError) {
+        self.record_if_denial(client, error);
+        self.send_stream_reply(client, |out| error.encode(request_id, out));
     }
 
-    fn note_if_denial(&mut self, client: ClientId, refusal: &RequestRefusal) {
-        if let RequestRefusal::Denied(denial) = refusal {
-            self.note_denial(client, denial.clone());
+    fn record_if_denial(&mut self, client: ClientId, error: &RequestError) {
+        if let RequestError::Denied(denial) = error {
+            self.record_denial(client, denial.clone());
         }
     }
 
     /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this
     /// one.
-    pub fn tell(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) -> usize {
+    pub fn send_stream_reply(
+        &mut self,
+        client: ClientId,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> usize {
         let Some(state) = self.by_id.get_mut(&client) else { return 0 };
-        let length = state.write(encode);
+        let length = state.append_reply(encode);
         self.held_bytes += length;
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty_by_streams.push(client);
@@ -341,50 +349,51 @@ impl Clients {
     }
 
     /// A request with many replies has got its last one.
-    pub fn answered(&mut self, client: ClientId) {
+    pub fn complete_request(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.unanswered = state.unanswered.saturating_sub(1);
+            state.pending_requests = state.pending_requests.saturating_sub(1);
         }
     }
 
     /// A long answer of so many bytes begins.
     pub(crate) fn add_unencoded(&mut self, client: ClientId, bytes: usize) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.unencoded += bytes;
+            state.unencoded_bytes += bytes;
         }
     }
 
     /// So many bytes of a long answer were encoded or dropped.
     pub(crate) fn remove_unencoded(&mut self, client: ClientId, bytes: usize) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.unencoded -= bytes;
+            state.unencoded_bytes -= bytes;
         }
     }
 
     /// Whether a scan or watch may produce another reply for the client.
-    pub fn takes_more(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_some_and(|state| state.unsent < STREAM_BYTES)
+    pub fn can_stream(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.unsent_bytes < MAX_UNSENT_STREAM_BYTES)
     }
 
     /// Whether so many replies wait for the client that it should get no long one.
-    pub fn has_unread(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_some_and(|state| state.unsent >= UNSENT_BYTES)
+    pub fn has_reply_backlog(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.unsent_bytes >= MAX_UNSENT_BYTES)
     }
 
     /// Whether to read more requests from the client.
-    pub fn has_room(&self, client: ClientId) -> bool {
+    pub fn can_accept_requests(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_none_or(|state| {
-            state.unanswered < MAX_UNANSWERED
-                && state.unsent < UNSENT_BYTES
+            state.pending_requests < MAX_PENDING_REQUESTS
+                && state.unsent_bytes < MAX_UNSENT_BYTES
                 && state.parked.is_empty()
         })
     }
 
     /// Returns the read if it may be answered now. If too many replies wait for the client, the
     /// read is parked until they are sent. If the client has disconnected, the read is dropped.
-    pub(crate) fn admit(&mut self, read: ClientRead) -> Option<ClientRead> {
+    pub(crate) fn admit_read(&mut self, read: ClientRead) -> Option<ClientRead> {
         let state = self.by_id.get_mut(&read.client)?;
-        if state.unsent + state.unencoded < UNSENT_BYTES && state.parked.is_empty() {
+        if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES && state.parked.is_empty()
+        {
             return Some(read);
         }
         self.parked_bytes += read.query.len();
@@ -394,12 +403,12 @@ impl Clients {
 
     /// The socket has taken this many bytes of the client's replies. Returns the parked reads that
     /// may be answered now.
-    pub fn sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
+    pub fn on_sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
         let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
-        self.held_bytes -= state.count_out(bytes);
-        if state.unsent + state.unencoded < UNSENT_BYTES / 2 {
+        self.held_bytes -= state.record_sent(bytes);
+        if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES / 2 {
             let parked = std::mem::take(&mut state.parked);
-            self.parked_bytes -= bytes_of(&parked);
+            self.parked_bytes -= total_query_bytes(&parked);
             return parked;
         }
         VecDeque::new()
@@ -415,13 +424,13 @@ impl Clients {
     }
 
     pub(crate) fn unsent_bytes(&self, client: ClientId) -> usize {
-        self.by_id.get(&client).map_or(0, |state| state.unsent)
+        self.by_id.get(&client).map_or(0, |state| state.unsent_bytes)
     }
 
     /// Gives the shell the replies for the next client. Returns whether there were any.
     pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
         let Some((client, replies)) = self.take_replies() else { return false };
-        outbox.output(DriverOutput::ToClient { client, replies });
+        outbox.push_output(DriverOutput::SendToClient { client, replies });
         true
     }
 
@@ -430,7 +439,7 @@ impl Clients {
         while let Some(client) = self.dirty.pop().or_else(|| self.dirty_by_streams.pop()) {
             if let Some(state) = self.by_id.get_mut(&client) {
                 let replies = state.sealed.pop_front().unwrap_or_else(|| state.take_buffer());
-                state.pieces.push_back(replies.len());
+                state.chunk_lens.push_back(replies.len());
                 state.is_dirty = !state.sealed.is_empty() || !state.replies.is_empty();
                 if state.is_dirty {
                     self.dirty.push(client);
@@ -442,51 +451,51 @@ impl Clients {
     }
 }
 
-impl Client {
+impl ClientState {
     /// Appends a reply to the buffer, and returns its length.
-    fn write(&mut self, encode: impl FnOnce(&mut BytesMut)) -> usize {
-        let before = self.replies.len();
+    fn append_reply(&mut self, encode: impl FnOnce(&mut BytesMut)) -> usize {
+        let old_len = self.replies.len();
         encode(&mut self.replies);
-        let length = self.replies.len() - before;
-        self.count_in(length);
+        let length = self.replies.len() - old_len;
+        self.record_queued(length);
         length
     }
 
-    const fn count_in(&mut self, bytes: usize) {
-        self.unsent += bytes;
+    const fn record_queued(&mut self, bytes: usize) {
+        self.unsent_bytes += bytes;
         self.held_bytes += bytes;
     }
 
     fn take_buffer(&mut self) -> Bytes {
         // A large buffer is given away with its replies. Otherwise a client that once read much would
         // hold that memory for as long as it is connected.
-        if self.replies.len() > KEPT_BUFFER_BYTES {
+        if self.replies.len() > MAX_REUSED_BUFFER_BYTES {
             return std::mem::take(&mut self.replies).freeze();
         }
         self.replies.split().freeze()
     }
 
     /// The socket has taken this many bytes. Returns the length of the pieces that are freed by that.
-    fn count_out(&mut self, bytes: usize) -> usize {
-        self.unsent = self.unsent.saturating_sub(bytes);
-        self.sent_of_piece += bytes;
+    fn record_sent(&mut self, bytes: usize) -> usize {
+        self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
+        self.chunk_offset += bytes;
         let mut freed = 0;
-        while let Some(&length) = self.pieces.front()
-            && length <= self.sent_of_piece
+        while let Some(&length) = self.chunk_lens.front()
+            && length <= self.chunk_offset
         {
-            self.pieces.pop_front();
-            self.sent_of_piece -= length;
+            self.chunk_lens.pop_front();
+            self.chunk_offset -= length;
             freed += length;
         }
         // The socket also takes what isn't from the driver, such as the answer to the hello.
-        if self.pieces.is_empty() {
-            self.sent_of_piece = 0;
+        if self.chunk_lens.is_empty() {
+            self.chunk_offset = 0;
         }
         self.held_bytes -= freed;
         freed
     }
 }
 
-fn bytes_of(parked: &VecDeque<ClientRead>) -> usize {
+fn total_query_bytes(parked: &VecDeque<ClientRead>) -> usize {
     parked.iter().map(|read| read.query.len()).sum()
 }

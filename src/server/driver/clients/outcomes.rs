@@ -4,74 +4,83 @@ use bytes::BytesMut;
 use raft_model::{LogId, Time};
 use raft_ops::metrics::Histogram;
 use raft_state::machine::fields::MAX_COMMAND_BYTES;
-use raft_state::machine::users::FOREIGN_SESSION_ANSWER;
-use raft_wire::{ReplyBody, encode_done};
+use raft_state::machine::users::FOREIGN_SESSION_RESPONSE;
+use raft_wire::{ReplyBody, encode_write_reply};
 
 use super::denial::Denial;
-use super::refusal::RequestRefusal;
+use super::request_error::RequestError;
 use super::{ClientRead, Clients};
-use crate::driver::core::Waiter;
+use crate::driver::consensus::Waiter;
 
 #[derive(Debug, Default)]
-pub(crate) struct RequestFigures {
-    pub(crate) reads: Histogram,
-    pub(crate) writes: Histogram,
+pub(crate) struct RequestMetrics {
+    pub(crate) read_latency: Histogram,
+    pub(crate) write_latency: Histogram,
     pub(crate) failed_writes: u64,
 }
 
 impl Clients {
-    pub(crate) const fn figures(&self) -> &RequestFigures {
-        &self.figures
+    pub(crate) const fn metrics(&self) -> &RequestMetrics {
+        &self.metrics
     }
 
-    /// Answers a write that the entry `at` has carried out.
-    pub(crate) fn write_done(&mut self, now: Time, waiter: Waiter, at: LogId, answer: &[u8]) {
-        if answer == FOREIGN_SESSION_ANSWER {
-            let refusal = RequestRefusal::Denied(Denial::ForeignSession);
-            return self.refuse(waiter.client, waiter.request, &refusal);
+    /// Answers a write that the entry `entry_id` has carried out.
+    pub(crate) fn complete_write(
+        &mut self,
+        now: Time,
+        waiter: Waiter,
+        entry_id: LogId,
+        response: &[u8],
+    ) {
+        if response == FOREIGN_SESSION_RESPONSE {
+            let error = RequestError::Denied(Denial::ForeignSession);
+            return self.reject(waiter.client, waiter.request_id, &error);
         }
-        if answer.len() > MAX_COMMAND_BYTES {
-            let text = format!("the command was applied, but its reply has {} bytes", answer.len());
-            return self.write_unknown(waiter, &text);
+        if response.len() > MAX_COMMAND_BYTES {
+            let message =
+                format!("the command was applied, but its reply has {} bytes", response.len());
+            return self.reply_unknown_outcome(waiter, &message);
         }
-        self.figures.writes.record(now.since(waiter.since));
-        self.reply(waiter.client, |out| encode_done(waiter.request, at, answer, out));
+        self.metrics.write_latency.record(now.since(waiter.received_at));
+        self.reply(waiter.client, |out| {
+            encode_write_reply(waiter.request_id, entry_id, response, out)
+        });
     }
 
     /// The same with the reply that the executor has made.
-    pub(crate) fn write_executed(&mut self, now: Time, waiter: Waiter, frames: BytesMut) {
-        self.figures.writes.record(now.since(waiter.since));
-        self.reply_with(waiter.client, frames);
+    pub(crate) fn complete_executed_write(&mut self, now: Time, waiter: Waiter, frames: BytesMut) {
+        self.metrics.write_latency.record(now.since(waiter.received_at));
+        self.reply_with_frames(waiter.client, frames);
     }
 
     /// Another entry was applied at the index of this write.
-    pub(crate) fn write_replaced(&mut self, waiter: Waiter) {
-        self.figures.failed_writes += 1;
-        self.refuse(waiter.client, waiter.request, &RequestRefusal::Replaced);
+    pub(crate) fn reject_replaced_write(&mut self, waiter: Waiter) {
+        self.metrics.failed_writes += 1;
+        self.reject(waiter.client, waiter.request_id, &RequestError::Replaced);
     }
 
     /// Answers a write whose outcome is unknown: it may still be carried out.
-    pub(crate) fn write_unknown(&mut self, waiter: Waiter, text: &str) {
-        self.figures.failed_writes += 1;
-        let body = ReplyBody::Unknown { text: text.to_owned() };
-        self.reply_body(waiter.client, waiter.request, body);
+    pub(crate) fn reply_unknown_outcome(&mut self, waiter: Waiter, message: &str) {
+        self.metrics.failed_writes += 1;
+        let body = ReplyBody::Unknown { text: message.to_owned() };
+        self.reply_body(waiter.client, waiter.request_id, body);
     }
 
-    pub(crate) fn count_answered_read(&mut self, now: Time, read: &ClientRead) {
-        self.figures.reads.record(now.since(read.since));
+    pub(crate) fn record_read_latency(&mut self, now: Time, read: &ClientRead) {
+        self.metrics.read_latency.record(now.since(read.received_at));
     }
 
-    pub(crate) fn refuse_read(&mut self, read: &ClientRead, refusal: &RequestRefusal) {
-        self.refuse(read.client, read.request, refusal);
+    pub(crate) fn reject_read(&mut self, read: &ClientRead, error: &RequestError) {
+        self.reject(read.client, read.request_id, error);
     }
 
-    pub(crate) fn refuse_all(
+    pub(crate) fn reject_all(
         &mut self,
         waiters: impl IntoIterator<Item = Waiter>,
-        refusal: &RequestRefusal,
+        error: &RequestError,
     ) {
         for waiter in waiters {
-            self.refuse(waiter.client, waiter.request, refusal);
+            self.reject(waiter.client, waiter.request_id, error);
         }
     }
 }

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use raft_model::Malformed;
+use raft_model::DecodeError;
 use raft_state::machine::command::Envelope;
 use raft_state::machine::sessions::GATE_SESSION_PREFIX;
-use raft_state::machine::state::Common;
+use raft_state::machine::state::CommonState;
 use raft_state::machine::users::{
-    KeyRange, Permissions, Privilege, Right, Role, TokenHash, UserCommand,
+    AccessRight, KeyRange, Permissions, Privilege, Role, TokenHash, UserCommand,
 };
 
-use super::denial::{Denial, Forbidden, ShownKey, verb};
+use super::denial::{Denial, DeniedAction, DisplayKey, right_verb};
 
 /// How a client has proved who it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Identity {
+pub enum ClientIdentity {
     /// It has proved nothing.
     #[default]
-    Unknown,
+    Anonymous,
     /// It has sent a token.
     Token(TokenHash),
     /// Its certificate names this user.
@@ -25,9 +25,9 @@ pub enum Identity {
     /// It has the certificate of a node, which fetches what it has lost.
     Node,
     /// It wants to act as another user, which it does while it is an admin. Otherwise it is nobody.
-    OnBehalf {
+    OnBehalfOf {
         /// Who it is itself.
-        proved: Box<Identity>,
+        authenticated: Box<ClientIdentity>,
         /// The name of the other user, who may not exist.
         user: String,
     },
@@ -48,41 +48,50 @@ pub struct Requester {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuthorizeError {
     /// It can't be read, so nobody knows what it needs.
-    Malformed(Malformed),
+    Malformed(DecodeError),
     /// The client lacks a permission.
     Denied(Denial),
 }
 
-impl Identity {
+impl ClientIdentity {
     /// Who the client is itself.
-    pub(crate) fn proved(&self) -> &Identity {
-        if let Identity::OnBehalf { proved, .. } = self { proved } else { self }
+    pub(crate) fn authenticated(&self) -> &ClientIdentity {
+        if let ClientIdentity::OnBehalfOf { authenticated, .. } = self {
+            authenticated
+        } else {
+            self
+        }
     }
 }
 
 impl Requester {
-    pub fn new(identity: &Identity, permissions: &Permissions) -> Requester {
+    pub fn new(identity: &ClientIdentity, permissions: &Permissions) -> Requester {
         let user = match identity {
-            Identity::Unknown | Identity::Node => None,
-            Identity::Token(token) => permissions.owner(token),
-            Identity::User(name) => Some(name.as_str()),
-            Identity::OnBehalf { proved, user } => {
-                Requester::new(proved, permissions).is_admin().then_some(user.as_str())
+            ClientIdentity::Anonymous | ClientIdentity::Node => None,
+            ClientIdentity::Token(token) => permissions.owner(token),
+            ClientIdentity::User(name) => Some(name.as_str()),
+            ClientIdentity::OnBehalfOf { authenticated, user } => {
+                Requester::new(authenticated, permissions).is_admin().then_some(user.as_str())
             }
         };
-        let is_named = user.is_some();
-        let found = user.and_then(|user| Some((user.to_owned(), permissions.roles_of(user)?)));
-        let (user, roles) = found.unzip();
-        let is_node = *identity == Identity::Node;
+        let has_user_name = user.is_some();
+        let user_and_roles =
+            user.and_then(|user| Some((user.to_owned(), permissions.user_roles(user)?)));
+        let (user, roles) = user_and_roles.unzip();
+        let is_node = *identity == ClientIdentity::Node;
         let advice = match identity {
-            Identity::Unknown | Identity::Node => "connect with a user's token or certificate",
-            Identity::Token(_) => {
-                "no user has this token, which was removed or is of another cluster; `raft-ctl user \
-                 token` creates a new one"
+            ClientIdentity::Anonymous | ClientIdentity::Node => {
+                "connect with a user's token or certificate"
             }
-            Identity::User(_) => "the cluster has no user with the name in the certificate",
-            Identity::OnBehalf { .. } if is_named => "it acts as a user that doesn't exist",
-            Identity::OnBehalf { .. } => "only an admin may act as another user",
+            ClientIdentity::Token(_) => {
+                "no user has this token, which was removed or is of another cluster; `raft-ctl \
+                 user token` creates a new one"
+            }
+            ClientIdentity::User(_) => "the cluster has no user with the name in the certificate",
+            ClientIdentity::OnBehalfOf { .. } if has_user_name => {
+                "it acts as a user that doesn't exist"
+            }
+            ClientIdentity::OnBehalfOf { .. } => "only an admin may act as another user",
         };
         Requester { user, roles: roles.unwrap_or_default(), is_node, advice }
     }
@@ -100,38 +109,40 @@ impl Requester {
         self.roles
     }
 
-    /// Like [`Requester::key`], for a caller that needs no reason.
-    pub fn permits_key(&self, right: Right, key: &[u8]) -> bool {
+    /// Like [`Requester::check_key`], for a caller that needs no reason.
+    pub fn permits_key(&self, right: AccessRight, key: &[u8]) -> bool {
         self.roles.iter().any(|role| role.permits_key(right, key))
     }
 
-    pub fn key(&self, right: Right, key: &[u8]) -> Result<(), AuthorizeError> {
+    pub fn check_key(&self, right: AccessRight, key: &[u8]) -> Result<(), AuthorizeError> {
         match self.permits_key(right, key) {
             true => Ok(()),
-            false => Err(self.denied(Forbidden::Key(right, ShownKey::of(key)))),
+            false => Err(self.denial_error(DeniedAction::Key(right, DisplayKey::new(key)))),
         }
     }
 
-    pub fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), AuthorizeError> {
+    pub fn check_range(&self, right: AccessRight, keys: &KeyRange) -> Result<(), AuthorizeError> {
         if self.roles.iter().any(|role| role.permits_range(right, keys)) {
             return Ok(());
         }
-        let from = ShownKey::of(keys.from());
-        let what = match keys.to() {
-            None if keys.from().is_empty() => Forbidden::Other(format!("{} all keys", verb(right))),
-            None => Forbidden::KeysFrom(right, from),
-            Some(to) => Forbidden::KeysBetween(right, from, ShownKey::of(to)),
+        let from = DisplayKey::new(keys.start());
+        let action = match keys.end() {
+            None if keys.start().is_empty() => {
+                DeniedAction::Other(format!("{} all keys", right_verb(right)))
+            }
+            None => DeniedAction::KeysFrom(right, from),
+            Some(to) => DeniedAction::KeysBetween(right, from, DisplayKey::new(to)),
         };
-        Err(self.denied(what))
+        Err(self.denial_error(action))
     }
 
     /// The command with this user's name, by which the state machine keeps users out of each other's
     /// sessions. `None` for an admin's closing of a session, which may be anybody's.
-    pub fn sign<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
+    pub fn attach_user<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
         let user = self.user()?;
-        let decoded = Envelope::of(command).ok()?;
-        let opens_shared = decoded.session_name().is_some_and(is_of_gate);
-        let is_exempt = self.is_admin() && matches!(decoded, Envelope::Close(_));
+        let envelope = Envelope::decode(command).ok()?;
+        let opens_shared = envelope.session_name().is_some_and(is_gate_session);
+        let is_exempt = self.is_admin() && matches!(envelope, Envelope::Close(_));
         (!is_exempt).then_some(UserCommand::new(user, command, opens_shared))
     }
 
@@ -139,43 +150,46 @@ impl Requester {
         self.roles.iter().any(|role| role.is_admin())
     }
 
-    pub(crate) fn admin(&self, what: &str) -> Result<(), AuthorizeError> {
+    pub(crate) fn require_admin(&self, action: &str) -> Result<(), AuthorizeError> {
         match self.is_admin() {
             true => Ok(()),
-            false => Err(self.denied(Forbidden::Other(format!("{what}, which needs `admin`")))),
+            false => {
+                Err(self
+                    .denial_error(DeniedAction::Other(format!("{action}, which needs `admin`"))))
+            }
         }
     }
 
-    pub(crate) fn has(&self, privilege: Privilege) -> bool {
-        self.roles.iter().any(|role| role.is_admin() || role.has(privilege))
+    pub(crate) fn has_privilege(&self, privilege: Privilege) -> bool {
+        self.roles.iter().any(|role| role.is_admin() || role.has_privilege(privilege))
     }
 
-    pub(crate) fn privileged(
+    pub(crate) fn require_privilege(
         &self,
         privilege: Privilege,
-        what: &str,
+        action: &str,
     ) -> Result<(), AuthorizeError> {
-        if self.has(privilege) {
+        if self.has_privilege(privilege) {
             return Ok(());
         }
-        let what = format!("{what}, which needs `{}`", privilege.name());
-        Err(self.denied(Forbidden::Other(what)))
+        let action = format!("{action}, which needs `{}`", privilege.name());
+        Err(self.denial_error(DeniedAction::Other(action)))
     }
 
-    pub fn any_user(&self, what: &str) -> Result<(), AuthorizeError> {
+    pub fn require_user(&self, action: &str) -> Result<(), AuthorizeError> {
         match self.user {
             Some(_) => Ok(()),
-            None => Err(self.denied(Forbidden::Other(what.to_owned()))),
+            None => Err(self.denial_error(DeniedAction::Other(action.to_owned()))),
         }
     }
 
     /// Only the owner of a session and admins learn the answers to its requests.
-    pub(crate) fn session_answers(
+    pub(crate) fn check_session_responses(
         &self,
         name: &[u8],
-        state: &Common,
+        state: &CommonState,
     ) -> Result<(), AuthorizeError> {
-        self.session_name(name, state)?;
+        self.check_session_name(name, state)?;
         match state.session_owner(name) {
             Some(owner) if self.user() != Some(owner) && !self.is_admin() => {
                 Err(AuthorizeError::Denied(Denial::ForeignSession))
@@ -186,8 +200,12 @@ impl Requester {
 
     /// A name that begins with a user's name and `/` is reserved for that user. Of other sessions,
     /// every user may learn whether they are open: the clients of a lock need that.
-    pub fn session_name(&self, name: &[u8], state: &Common) -> Result<(), AuthorizeError> {
-        self.any_user("use sessions")?;
+    pub fn check_session_name(
+        &self,
+        name: &[u8],
+        state: &CommonState,
+    ) -> Result<(), AuthorizeError> {
+        self.require_user("use sessions")?;
         // The user after whom it is named may have been added later.
         if state.session_owner(name) == self.user() {
             return Ok(());
@@ -197,7 +215,7 @@ impl Requester {
             Some(owner)
                 if self.user() != Some(owner) && state.permissions().user(owner).is_some() =>
             {
-                self.admin(&format!("use a session of user {owner}"))
+                self.require_admin(&format!("use a session of user {owner}"))
             }
             _ => Ok(()),
         }
@@ -205,40 +223,46 @@ impl Requester {
 
     /// Only its name protects a session without an owner, and snapshots have that name. So `backup` alone
     /// must not reach it. Other users who write no key need it for their scripts at a gate.
-    pub(crate) fn unowned_session(
+    pub(crate) fn check_unowned_session(
         &self,
         command: &[u8],
-        state: &Common,
+        state: &CommonState,
     ) -> Result<(), AuthorizeError> {
-        let writes =
-            |role: &Arc<Role>| role.is_admin() || role.prefixes(Right::Write).next().is_some();
-        if !self.has(Privilege::Backup) || self.roles.iter().any(writes) {
+        let can_write = |role: &Arc<Role>| {
+            role.is_admin() || role.prefixes(AccessRight::Write).next().is_some()
+        };
+        if !self.has_privilege(Privilege::Backup) || self.roles.iter().any(can_write) {
             return Ok(());
         }
         let is_unowned = |name: &[u8]| {
-            is_of_gate(name)
+            is_gate_session(name)
                 || (state.session(name).is_some() && state.session_owner(name).is_none())
         };
-        if Envelope::of(command)?.session_name().is_some_and(is_unowned) {
-            let what = "use a session without an owner, having `backup` and no right to write";
-            return Err(self.denied(Forbidden::Other(what.to_owned())));
+        if Envelope::decode(command)?.session_name().is_some_and(is_unowned) {
+            let action = "use a session without an owner, having `backup` and no right to write";
+            return Err(self.denial_error(DeniedAction::Other(action.to_owned())));
         }
         Ok(())
     }
 
     /// Decides about a key of a session. Returns a range around it that is permitted, too.
-    pub fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, AuthorizeError> {
-        self.roles.iter().find_map(|role| role.permitted_around(right, key)).ok_or_else(|| {
+    pub fn check_session_key(
+        &self,
+        right: AccessRight,
+        key: &[u8],
+    ) -> Result<KeyRange, AuthorizeError> {
+        self.roles.iter().find_map(|role| role.permitted_range(right, key)).ok_or_else(|| {
             // The user may not know the key, so the text doesn't name it.
-            let what = format!("use this session, because some of its keys need `{}`", verb(right));
-            self.denied(Forbidden::Other(what))
+            let action =
+                format!("use this session, because some of its keys need `{}`", right_verb(right));
+            self.denial_error(DeniedAction::Other(action))
         })
     }
 
-    fn denied(&self, what: Forbidden) -> AuthorizeError {
+    fn denial_error(&self, action: DeniedAction) -> AuthorizeError {
         AuthorizeError::Denied(match &self.user {
-            Some(user) => Denial::MissingPermission { user: user.clone(), what },
-            None => Denial::UnknownUser { what, advice: self.advice },
+            Some(user) => Denial::MissingPermission { user: user.clone(), action },
+            None => Denial::UnknownUser { action, advice: self.advice },
         })
     }
 }
@@ -246,18 +270,18 @@ impl Requester {
 /// Whether this is a session in which `raft-gate` numbers its own requests. It sends those of one user
 /// after another in it, so it can't have an owner. Its name has 64 random bits that only admins and
 /// the readers of snapshots learn.
-fn is_of_gate(name: &[u8]) -> bool {
+fn is_gate_session(name: &[u8]) -> bool {
     const RANDOM_HEX_DIGITS: usize = 16;
     let rest =
         name.strip_prefix(GATE_SESSION_PREFIX.as_bytes()).or_else(|| name.strip_prefix(b"gate-"));
-    let random = rest.and_then(|rest| rest.split(|byte| *byte == b'-').next());
-    random.is_some_and(|digits| {
+    let random_part = rest.and_then(|rest| rest.split(|byte| *byte == b'-').next());
+    random_part.is_some_and(|digits| {
         digits.len() == RANDOM_HEX_DIGITS && digits.iter().all(u8::is_ascii_hexdigit)
     })
 }
 
-impl From<Malformed> for AuthorizeError {
-    fn from(error: Malformed) -> AuthorizeError {
+impl From<DecodeError> for AuthorizeError {
+    fn from(error: DecodeError) -> AuthorizeError {
         AuthorizeError::Malformed(error)
     }
 }

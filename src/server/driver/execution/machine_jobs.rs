@@ -1,4 +1,4 @@
-//! What the executor thread does with a program's own machine. Each job gets a [handle](OwnMachine::handle), and
+//! What the executor thread does with a program's own machine. Each job gets a [handle](CustomMachineService::clone_handle), and
 //! ends after a [`TIME_SLICE`], so that commands and queries take turns and replies don't wait long.
 
 use std::time::Duration;
@@ -6,18 +6,18 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_model::Batch;
 use raft_state::machine::Error;
-use raft_state::machine::apply::Applied;
-use raft_state::machine::snapshot::Image;
+use raft_state::machine::apply::ApplyResult;
+use raft_state::machine::snapshot::SnapshotImage;
 
-use super::slow_jobs::LONG_JOB;
-use crate::driver::core::{Halt, Job, Stopwatch};
-use crate::driver::service::{MachineState, OwnMachine};
+use super::slow_jobs::LONG_JOB_THRESHOLD;
+use crate::driver::consensus::{FatalError, Job, Stopwatch};
+use crate::driver::service::{CustomMachineService, MachineState};
 
 /// A job that uses up its time counts as long.
-const TIME_SLICE: Duration = LONG_JOB;
+const TIME_SLICE: Duration = LONG_JOB_THRESHOLD;
 
 /// A job also ends when its answers have this many bytes.
-const MAX_ANSWER_BYTES: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) enum MachineReport {
@@ -27,37 +27,37 @@ pub(crate) enum MachineReport {
         entries: Vec<AppliedEntry>,
     },
     /// The answers to the first queries of the job.
-    Answered(Vec<Result<BytesMut, Error>>),
-    Image(Box<Image>),
+    Queried(Vec<Result<BytesMut, Error>>),
+    Image(Box<SnapshotImage>),
 }
 
 #[derive(Debug)]
 pub(crate) struct AppliedEntry {
-    pub(crate) applied: Applied,
+    pub(crate) result: ApplyResult,
     pub(crate) steps: usize,
-    pub(crate) answer: Vec<u8>,
+    pub(crate) response: Vec<u8>,
 }
 
-pub(super) struct Query {
+pub(super) struct MachineQuery {
     pub(super) user: Option<String>,
     pub(super) bytes: Bytes,
 }
 
 /// Applies entries as one batch.
-pub(super) fn apply(mut machine: Box<dyn OwnMachine>, batches: Vec<Batch>) -> Job {
-    job(move |elapsed| {
+pub(super) fn apply_job(mut machine: Box<dyn CustomMachineService>, batches: Vec<Batch>) -> Job {
+    new_job(move |elapsed| {
         // A restore is a batch of its own.
         machine.commit()?;
         let mut entries = Vec::new();
-        let mut answer_bytes = 0;
+        let mut response_bytes = 0;
         for entry in batches.iter().flat_map(Batch::iter) {
-            let (applied, steps) = machine.apply(entry)?;
-            let answer = machine.answer().to_vec();
-            answer_bytes += answer.len();
-            entries.push(AppliedEntry { applied, steps, answer });
+            let (result, steps) = machine.apply(entry)?;
+            let response = machine.last_response().to_vec();
+            response_bytes += response.len();
+            entries.push(AppliedEntry { result, steps, response });
             // The driver may want a snapshot of the state at a checkpoint.
-            let is_checkpoint = matches!(applied, Applied::Point { .. });
-            if is_checkpoint || is_used_up(elapsed(), answer_bytes) {
+            let is_checkpoint = matches!(result, ApplyResult::Point { .. });
+            if is_checkpoint || is_budget_exhausted(elapsed(), response_bytes) {
                 break;
             }
         }
@@ -66,37 +66,39 @@ pub(super) fn apply(mut machine: Box<dyn OwnMachine>, batches: Vec<Batch>) -> Jo
     })
 }
 
-pub(super) fn answer(machine: Box<dyn OwnMachine>, queries: Vec<Query>) -> Job {
-    job(move |elapsed| {
-        let mut answers = Vec::new();
-        let mut answer_bytes = 0;
-        for Query { user, bytes } in queries {
-            let mut answer = BytesMut::new();
-            let answered = machine.query(user.as_deref(), &bytes, &mut answer);
+pub(super) fn query_job(machine: Box<dyn CustomMachineService>, queries: Vec<MachineQuery>) -> Job {
+    new_job(move |elapsed| {
+        let mut responses = Vec::new();
+        let mut response_bytes = 0;
+        for MachineQuery { user, bytes } in queries {
+            let mut response = BytesMut::new();
+            let result = machine.query(user.as_deref(), &bytes, &mut response);
             machine.check_failure()?;
-            answer_bytes += answer.len();
-            answers.push(answered.map(|()| answer));
-            if is_used_up(elapsed(), answer_bytes) {
+            response_bytes += response.len();
+            responses.push(result.map(|()| response));
+            if is_budget_exhausted(elapsed(), response_bytes) {
                 break;
             }
         }
-        Ok(MachineReport::Answered(answers))
+        Ok(MachineReport::Queried(responses))
     })
 }
 
 /// Begins a snapshot at the checkpoint that was applied last.
-pub(super) fn take_image(machine: Box<dyn OwnMachine>) -> Job {
-    job(move |_| {
-        let image = machine.image(machine.state_hash());
+pub(super) fn snapshot_job(machine: Box<dyn CustomMachineService>) -> Job {
+    new_job(move |_| {
+        let image = machine.snapshot_image(machine.state_hash());
         machine.check_failure()?;
         Ok(MachineReport::Image(Box::new(image)))
     })
 }
 
-fn job(work: impl FnOnce(Stopwatch<'_>) -> Result<MachineReport, Halt> + Send + 'static) -> Job {
+fn new_job(
+    work: impl FnOnce(Stopwatch<'_>) -> Result<MachineReport, FatalError> + Send + 'static,
+) -> Job {
     Job::new(work)
 }
 
-fn is_used_up(elapsed: Duration, answer_bytes: usize) -> bool {
-    elapsed >= TIME_SLICE || answer_bytes >= MAX_ANSWER_BYTES
+fn is_budget_exhausted(elapsed: Duration, response_bytes: usize) -> bool {
+    elapsed >= TIME_SLICE || response_bytes >= MAX_RESPONSE_BYTES
 }

@@ -1,6 +1,6 @@
 //! Schedules the *jobs* of the executor thread, one at a time: writes that the leader executes
 //! before they become entries, and reads that are too long for a turn of the event loop.
-//! [`Executor`] has the interface. [`own_machine`] has the jobs of a program's own machine.
+//! [`Executor`] has the interface. [`custom_machine`] has the jobs of a program's own machine.
 //!
 //! It guards that executed writes are serializable.
 //! A job of writes runs on a clone of the applied state with the uncommitted entries on top. Its
@@ -10,19 +10,19 @@
 //!
 //! The life of a write that needs execution:
 //!
-//! 1. [`Execution::queue_write`] puts it into `writes`.
-//! 2. [`Execution::begin_job`] moves it into a job. While that runs, it *holds the log*: all writes that
+//! 1. [`JobScheduler::queue_write`] puts it into `writes`.
+//! 2. [`JobScheduler::start_next_job`] moves it into a job. While that runs, it *holds the log*: all writes that
 //!    arrive wait in `held_writes`.
-//! 3. [`Execution::job_done`] proposes its entry, and keeps its reply in `replies`. Then the held writes
+//! 3. [`JobScheduler::on_job_done`] proposes its entry, and keeps its reply in `replies`. Then the held writes
 //!    are handled as if they had just arrived.
-//! 4. When the entry is applied, [`Execution::take_reply`] gives the reply to the client.
+//! 4. When the entry is applied, [`JobScheduler::take_reply`] gives the reply to the client.
 
-mod held_replies;
-mod long_answers;
+mod custom_machine;
 mod machine_jobs;
-mod own_machine;
+mod pending_replies;
 mod reads;
 mod slow_jobs;
+mod streaming_responses;
 mod suspects;
 mod timeouts;
 mod writes;
@@ -35,31 +35,31 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_model::{Index, LogId, LogTime, Time};
 
-use self::held_replies::HeldReplies;
-use self::long_answers::LongAnswers;
+use self::custom_machine::MachineJob;
+pub(crate) use self::custom_machine::{MachineResult, is_machine_overloaded};
 pub(crate) use self::machine_jobs::AppliedEntry;
-use self::own_machine::MachineJob;
-pub(crate) use self::own_machine::{MachineResult, is_machine_overloaded};
-pub(crate) use self::reads::read_for_executor;
-use self::slow_jobs::SlowJobs;
-use self::suspects::Suspects;
-use super::access::Access;
-use super::clients::{ClientRead, Clients, RequestRefusal};
-use super::core::{
-    ClientId, Core, DriverOutput, Job, JobReport, Outbox, Problem, Waiter, earliest,
+use self::pending_replies::PendingReplies;
+pub(crate) use self::reads::to_executor_read;
+use self::slow_jobs::SlowJobDetector;
+use self::streaming_responses::StreamingResponses;
+use self::suspects::SuspectTracker;
+use super::access::AccessControl;
+use super::clients::{ClientRead, Clients, RequestError};
+use super::consensus::{
+    ClientId, DriverOutput, HealthProblem, Job, JobReport, Outbox, RaftHandle, Waiter, earliest,
 };
-use super::log::{Log, STALLED_COMMIT};
+use super::log::{COMMIT_STALL_TIMEOUT, Log};
 use super::replica::Replica;
-use super::service::{Allowance, Executor, SpareBytes, Submitted};
+use super::service::{Executor, ExecutorRequest, MemoryBudget, WriteHeadroom};
 
 /// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
-const MAX_WAITING_BYTES: usize = 64 << 20;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 
 /// What a waiting request takes beside its own bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
-pub(crate) struct Execution {
+pub(crate) struct JobScheduler {
     /// The job that the executor thread is working on.
     running: Option<RunningJob>,
     /// The memory that this job may take; 0 without one.
@@ -70,9 +70,9 @@ pub(crate) struct Execution {
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
     /// Writes of any kind that have arrived during a job of writes, and wait for its end.
-    held_writes: VecDeque<ClientWrite>,
+    deferred_writes: VecDeque<ClientWrite>,
     /// The memory of these three queues. It is 0 exactly if all are empty.
-    waiting_bytes: usize,
+    queued_bytes: usize,
     /// No waiting request has an earlier deadline. The request that had this one may be gone.
     earliest_deadline: Option<Time>,
     /// Reads and writes take turns.
@@ -80,10 +80,10 @@ pub(crate) struct Execution {
     /// The last entry of each job that isn't applied yet.
     uncommitted_job_ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
-    replies: HeldReplies,
-    long_answers: LongAnswers,
-    suspects: Suspects,
-    slow_jobs: SlowJobs,
+    replies: PendingReplies,
+    streaming_responses: StreamingResponses,
+    suspects: SuspectTracker,
+    slow_jobs: SlowJobDetector,
     /// A program's stalled machine isn't reported again before this.
     next_stall_report: Time,
     /// Whether the last tick has found the running job in that machine's `hash`.
@@ -92,13 +92,13 @@ pub(crate) struct Execution {
 
 /// What the next job may take.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Grant {
-    pub(crate) allowance: Allowance,
-    pub(crate) spare_bytes: SpareBytes,
+pub(crate) struct JobBudget {
+    pub(crate) memory_budget: MemoryBudget,
+    pub(crate) headroom: WriteHeadroom,
     /// The used and the available bytes of memory, as monitors are told them.
     pub(crate) memory_gauge: (u64, Option<u64>),
     /// Whether writes should wait for the memory that the commit of earlier ones will free.
-    pub(crate) awaits_commit: bool,
+    pub(crate) wait_for_commit: bool,
 }
 
 #[derive(Debug)]
@@ -118,28 +118,28 @@ enum RunningJob {
 #[derive(Debug)]
 struct WriteJob {
     /// The last entry that the job has seen. Its own must follow that one.
-    follows: LogId,
+    prev_entry: LogId,
     log_time: LogTime,
-    began: Time,
+    started_at: Time,
     writes: Vec<ClientWrite>,
 }
 
-impl Execution {
+impl JobScheduler {
     /// Whether a job relies on the end of the log, so that no other write may be proposed.
-    pub(crate) const fn holds_log(&self) -> bool {
+    pub(crate) const fn blocks_proposals(&self) -> bool {
         matches!(self.running, Some(RunningJob::Writes(_)))
     }
 
     /// For how long the present job has kept all other writes waiting.
-    pub(crate) const fn holds_log_for(&self, now: Time) -> Duration {
+    pub(crate) const fn proposals_blocked_for(&self, now: Time) -> Duration {
         match &self.running {
-            Some(RunningJob::Writes(job)) => now.since(job.began),
+            Some(RunningJob::Writes(job)) => now.since(job.started_at),
             _ => Duration::ZERO,
         }
     }
 
     pub(crate) const fn is_idle(&self) -> bool {
-        self.running.is_none() && self.waiting_bytes == 0
+        self.running.is_none() && self.queued_bytes == 0
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
@@ -157,26 +157,27 @@ impl Execution {
     }
 
     /// The same, with the long answers that aren't encoded yet.
-    pub(crate) fn held_bytes(&self, applied: LogId) -> usize {
-        self.long_answers.held_bytes() + self.uncommitted_bytes(applied)
+    pub(crate) fn retained_bytes(&self, applied: LogId) -> usize {
+        self.streaming_responses.retained_bytes() + self.uncommitted_bytes(applied)
     }
 
     /// What has kept this leader's executor from all writes for long, if anything has.
-    pub(crate) fn problem(&self, core: &Core) -> Option<Problem> {
-        let blocked = self.holds_log_for(core.now());
-        if blocked >= STALLED_COMMIT {
-            let text = format!("a script or command has blocked all writes for {blocked:.1?}");
-            return Some(("writes_blocked", text));
+    pub(crate) fn health_problem(&self, consensus: &RaftHandle) -> Option<HealthProblem> {
+        let blocked_for = self.proposals_blocked_for(consensus.now());
+        if blocked_for >= COMMIT_STALL_TIMEOUT {
+            let message =
+                format!("a script or command has blocked all writes for {blocked_for:.1?}");
+            return Some(("writes_blocked", message));
         }
-        core.raft().leads()?;
-        let (method, busy) = self.machine_stall(core, STALLED_COMMIT)?;
-        let text = format!("the state machine has been busy with `{method}` for {busy:.1?}");
-        Some(("writes_blocked", text))
+        consensus.raft().leadership_term()?;
+        let (method, busy_for) = self.machine_stall(consensus, COMMIT_STALL_TIMEOUT)?;
+        let message = format!("the state machine has been busy with `{method}` for {busy_for:.1?}");
+        Some(("writes_blocked", message))
     }
 
     /// Counts the time of the running job from now.
-    pub(crate) const fn restart_clock(&mut self, now: Time) {
-        self.slow_jobs.begin(now);
+    pub(crate) const fn reset_timer(&mut self, now: Time) {
+        self.slow_jobs.start_job(now);
     }
 
     pub(crate) const fn job_bytes(&self) -> usize {
@@ -186,43 +187,48 @@ impl Execution {
     /// The request that is being executed, with its client.
     fn running_request(&self) -> Option<(ClientId, u64)> {
         match self.running.as_ref()? {
-            RunningJob::Read(read) => Some((read.client, read.request)),
+            RunningJob::Read(read) => Some((read.client, read.request_id)),
             RunningJob::Writes(job) => {
                 let write = job.writes.get(self.position_in_job.load(Ordering::Relaxed))?;
-                Some((write.waiter.client, write.waiter.request))
+                Some((write.waiter.client, write.waiter.request_id))
             }
             RunningJob::HeavyEntry(_) | RunningJob::Machine(_) => None,
         }
     }
 
     /// Accounts for a new request, unless too many wait.
-    fn admit(&mut self, core: &Core, request: &[u8], deadline: Time) -> Result<(), RequestRefusal> {
-        if self.waiting_bytes > 0 && self.waiting_bytes + request.len() > MAX_WAITING_BYTES {
-            return Err(RequestRefusal::busy(core));
+    fn admit(
+        &mut self,
+        consensus: &RaftHandle,
+        request: &[u8],
+        deadline: Time,
+    ) -> Result<(), RequestError> {
+        if self.queued_bytes > 0 && self.queued_bytes + request.len() > MAX_QUEUED_BYTES {
+            return Err(RequestError::busy(consensus));
         }
-        self.count_in(request, deadline);
+        self.track_request(request, deadline);
         Ok(())
     }
 
     /// Accounts for a request that joins one of the queues.
-    fn count_in(&mut self, request: &[u8], deadline: Time) {
-        self.waiting_bytes += request.len() + REQUEST_OVERHEAD_BYTES;
-        self.note_deadline(deadline);
+    fn track_request(&mut self, request: &[u8], deadline: Time) {
+        self.queued_bytes += request.len() + REQUEST_OVERHEAD_BYTES;
+        self.track_deadline(deadline);
     }
 
     /// Accounts for a request that leaves its queue.
-    const fn count_out(&mut self, request: &[u8]) {
-        self.waiting_bytes -= request.len() + REQUEST_OVERHEAD_BYTES;
+    const fn untrack_request(&mut self, request: &[u8]) {
+        self.queued_bytes -= request.len() + REQUEST_OVERHEAD_BYTES;
     }
 
-    fn note_deadline(&mut self, deadline: Time) {
+    fn track_deadline(&mut self, deadline: Time) {
         let earliest = self.earliest_deadline.map_or(deadline, |earliest| earliest.min(deadline));
         self.earliest_deadline = Some(earliest);
     }
 
     fn pop_write(&mut self) -> Option<ClientWrite> {
         let write = self.writes.pop_front()?;
-        self.count_out(&write.command);
+        self.untrack_request(&write.command);
         if self.writes.is_empty() && self.reads.is_empty() {
             // Writes are taken only between two jobs, so none is held either.
             self.earliest_deadline = None;
@@ -232,74 +238,80 @@ impl Execution {
 }
 
 /// The jobs of the store.
-impl Execution {
+impl JobScheduler {
     /// Whether the executor thread is idle, and work waits for it.
-    pub(crate) fn may_begin_job(&self, replica: &Replica) -> bool {
-        self.running.is_none() && (self.waiting_bytes > 0 || replica.unprepared_entry().is_some())
+    pub(crate) fn can_start_job(&self, replica: &Replica) -> bool {
+        self.running.is_none() && (self.queued_bytes > 0 || replica.unprepared_entry().is_some())
     }
 
     /// Gives the idle executor thread its next job. Returns whether it has made progress, which may also be a refusal.
-    pub(crate) fn begin_job(
+    pub(crate) fn start_next_job(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         log: &Log,
         replica: &mut Replica,
-        access: &Access,
-        grant: Grant,
+        access: &AccessControl,
+        budget: JobBudget,
     ) -> bool {
-        self.slow_jobs.begin(core.now());
+        self.slow_jobs.start_job(consensus.now());
         if let Some(entry) = replica.unprepared_entry() {
-            let job = executor(replica).entry_job(entry.clone());
-            self.start_job(
-                core.outbox(),
+            let job = executor(replica).heavy_entry_job(entry.clone());
+            self.submit_job(
+                consensus.outbox(),
                 job,
                 RunningJob::HeavyEntry(entry.first()),
-                grant.allowance,
+                budget.memory_budget,
             );
             return true;
         }
         // Reads and writes take turns.
         if self.last_job_was_read {
-            return self.begin_writes(core, clients, log, replica, access, grant)
-                || self.begin_read(core, clients, replica, access, grant);
+            return self.start_write_job(consensus, clients, log, replica, access, budget)
+                || self.start_read_job(consensus, clients, replica, access, budget);
         }
-        self.begin_read(core, clients, replica, access, grant)
-            || self.begin_writes(core, clients, log, replica, access, grant)
+        self.start_read_job(consensus, clients, replica, access, budget)
+            || self.start_write_job(consensus, clients, log, replica, access, budget)
     }
 
-    fn start_job(
+    fn submit_job(
         &mut self,
         outbox: &mut Outbox,
         job: Job,
         running: RunningJob,
-        allowance: Allowance,
+        memory_budget: MemoryBudget,
     ) {
-        outbox.output(DriverOutput::Execute(job));
+        outbox.push_output(DriverOutput::Execute(job));
         self.last_job_was_read = matches!(running, RunningJob::Read(_));
         self.running = Some(running);
-        self.job_bytes = allowance.bytes;
+        self.job_bytes = memory_budget.bytes;
         self.position_in_job.store(0, Ordering::Relaxed);
-        self.suspects.begin_job(outbox.now());
+        self.suspects.start_job(outbox.now());
     }
 
     /// Takes the results of the running job from the executor thread.
-    pub(crate) fn job_done(
+    pub(crate) fn on_job_done(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &mut Replica,
         report: JobReport,
     ) {
         // The report needs the job, so it comes before the job is taken.
-        self.report_slow_job(core.outbox(), replica);
-        self.clear_suspects(clients, replica);
+        self.report_slow_job(consensus.outbox(), replica);
+        self.clear_suspect(clients, replica);
         self.job_bytes = 0;
-        let results = report.into_result();
+        let results = report.downcast();
         match self.running.take().expect("a job was given") {
-            RunningJob::Writes(job) => self.propose_executed(core, clients, replica, job, results),
-            RunningJob::Read(read) => self.read_done(core, clients, replica, &read, results),
-            RunningJob::HeavyEntry(id) => replica.entry_prepared(core.outbox(), id, results),
+            RunningJob::Writes(job) => {
+                self.propose_job_results(consensus, clients, replica, job, results)
+            }
+            RunningJob::Read(read) => {
+                self.on_read_job_done(consensus, clients, replica, &read, results)
+            }
+            RunningJob::HeavyEntry(id) => {
+                replica.on_entry_prepared(consensus.outbox(), id, results)
+            }
             RunningJob::Machine(job) => unreachable!("{job:?} isn't a job of the store"),
         }
     }
@@ -307,16 +319,16 @@ impl Execution {
     /// Tells the operator if the job that has just ended has kept writes waiting.
     fn report_slow_job(&mut self, outbox: &mut Outbox, replica: &Replica) {
         let script = executor(replica).take_slowest_script();
-        let Execution { running, writes, held_writes, slow_jobs, .. } = self;
-        let first_of_job = match running {
+        let JobScheduler { running, writes, deferred_writes, slow_jobs, .. } = self;
+        let first_in_job = match running {
             Some(RunningJob::Writes(job)) => job.writes.first(),
             _ => None,
         };
         let first_writes =
-            [first_of_job, writes.front(), held_writes.front()].into_iter().flatten();
-        let oldest_write = first_writes.map(|write| write.waiter.since).min();
-        if let Some(report) = slow_jobs.end(outbox.now(), script, oldest_write) {
-            outbox.notice(report);
+            [first_in_job, writes.front(), deferred_writes.front()].into_iter().flatten();
+        let oldest_write_at = first_writes.map(|write| write.waiter.received_at).min();
+        if let Some(event) = slow_jobs.finish_store_job(outbox.now(), script, oldest_write_at) {
+            outbox.emit_event(event);
         }
     }
 }
@@ -325,13 +337,13 @@ fn executor(replica: &Replica) -> &dyn Executor {
     replica.machine().executor().expect("only a machine with an executor has such requests")
 }
 
-fn submitted(
+fn executor_request(
     clients: &Clients,
-    access: &Access,
+    access: &AccessControl,
     client: ClientId,
     id: u64,
     bytes: &Bytes,
-) -> Submitted {
-    let identity = (!access.is_ignored()).then(|| clients.identity(client));
-    Submitted { id, bytes: bytes.clone(), identity }
+) -> ExecutorRequest {
+    let identity = (!access.is_bypassed()).then(|| clients.identity(client));
+    ExecutorRequest { id, bytes: bytes.clone(), identity }
 }

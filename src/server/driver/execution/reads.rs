@@ -3,148 +3,162 @@
 use raft_model::LogTime;
 use raft_wire::Consistency;
 
-use super::{Execution, Grant, RunningJob, executor, submitted};
-use crate::driver::access::{Access, audit_read};
-use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::driver::core::Core;
+use super::{JobBudget, JobScheduler, RunningJob, executor, executor_request};
+use crate::driver::access::{AccessControl, audit_read};
+use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::consensus::RaftHandle;
 use crate::driver::replica::Replica;
-use crate::driver::service::{Allowance, Answered, Executed, Read, ReadReply, Unread};
+use crate::driver::service::{
+    ExecutionResult, ExecutorRead, MemoryBudget, ReadOutput, ReadReply, TryReadError,
+};
 
 /// The event loop counts its work on reads in bytes of replies. An attempt that ends without an
 /// answer may have done the most work that is allowed there, which counts as this much. An answered
 /// read counts as a quarter, plus its reply.
-const UNANSWERED_READ_BYTES: usize = 256 << 10;
-const ANSWERED_READ_BYTES: usize = UNANSWERED_READ_BYTES / 4;
+const DEFERRED_READ_COST_BYTES: usize = 256 << 10;
+const COMPLETED_READ_COST_BYTES: usize = DEFERRED_READ_COST_BYTES / 4;
 
-impl Execution {
+impl JobScheduler {
     /// Answers an executed read from the present state, unless it has to wait. Returns how much work that
     /// was, in bytes of a reply.
     pub(crate) fn execute_read(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &mut Replica,
         read: ClientRead,
-        request: &Read,
+        request: &ExecutorRead,
     ) -> usize {
-        match executor(replica).read(request) {
-            Ok(answered) => {
-                return ANSWERED_READ_BYTES
-                    + self.answer_read(core, clients, replica, &read, answered);
+        match executor(replica).try_read(request) {
+            Ok(output) => {
+                return COMPLETED_READ_COST_BYTES
+                    + self.send_read_reply(consensus, clients, replica, &read, output);
             }
-            Err(Unread::Expired) => replica.hold_read(core, clients, read),
-            Err(Unread::Slow) => self.queue_read(core, clients, read),
+            Err(TryReadError::ExpiredKey) => replica.defer_read(consensus, clients, read),
+            Err(TryReadError::TooSlow) => self.queue_read(consensus, clients, read),
         }
-        UNANSWERED_READ_BYTES
+        DEFERRED_READ_COST_BYTES
     }
 
     /// Lets a read wait for a job that answers it.
-    pub(crate) fn queue_read(&mut self, core: &Core, clients: &mut Clients, read: ClientRead) {
-        match self.admit(core, &read.query, read.deadline) {
+    pub(crate) fn queue_read(
+        &mut self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        read: ClientRead,
+    ) {
+        match self.admit(consensus, &read.query, read.deadline) {
             Ok(()) => self.reads.push_back(read),
-            Err(refusal) => clients.refuse_read(&read, &refusal),
+            Err(error) => clients.reject_read(&read, &error),
         }
     }
 
-    pub(super) fn begin_read(
+    pub(super) fn start_read_job(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &mut Replica,
-        access: &Access,
-        grant: Grant,
+        access: &AccessControl,
+        budget: JobBudget,
     ) -> bool {
         let Some(read) = self.reads.pop_front() else { return false };
-        self.count_out(&read.query);
+        self.untrack_request(&read.query);
         // The read has waited. Meanwhile its client may have fallen behind with its replies, and
         // keys may have expired.
-        let Some(read) = clients.admit(read) else { return true };
+        let Some(read) = clients.admit_read(read) else { return true };
         if replica.is_loading_in_place() {
-            clients.refuse_read(&read, &RequestRefusal::LoadingSnapshot);
+            clients.reject_read(&read, &RequestError::LoadingSnapshot);
             return true;
         }
-        let Grant { allowance, memory_gauge, .. } = grant;
-        let request =
-            read_for_executor(core, clients, replica, access, &read, allowance, memory_gauge);
-        if replica.machine().next_expiry().is_some_and(|expiry| expiry <= request.log_time) {
-            replica.hold_read(core, clients, read);
+        let JobBudget { memory_budget, memory_gauge, .. } = budget;
+        let request = to_executor_read(
+            consensus,
+            clients,
+            replica,
+            access,
+            &read,
+            memory_budget,
+            memory_gauge,
+        );
+        if replica.machine().next_key_expiry().is_some_and(|expiry| expiry <= request.log_time) {
+            replica.defer_read(consensus, clients, read);
             return true;
         }
         let job = executor(replica).read_job(request);
-        self.start_job(core.outbox(), job, RunningJob::Read(read), allowance);
+        self.submit_job(consensus.outbox(), job, RunningJob::Read(read), memory_budget);
         true
     }
 
-    pub(super) fn read_done(
+    pub(super) fn on_read_job_done(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         read: &ClientRead,
-        results: Vec<Executed>,
+        results: Vec<ExecutionResult>,
     ) {
         // The data was dropped during the job. A long answer would keep it in memory during the load.
         if replica.is_loading_in_place() {
-            core.outbox().free(Box::new(results));
-            return clients.refuse_read(read, &RequestRefusal::LoadingSnapshot);
+            consensus.outbox().defer_drop(Box::new(results));
+            return clients.reject_read(read, &RequestError::LoadingSnapshot);
         }
-        let Some(Executed::Answered(answered)) = results.into_iter().next() else {
+        let Some(ExecutionResult::Read(output)) = results.into_iter().next() else {
             unreachable!("the job of a read answers it")
         };
-        self.answer_read(core, clients, replica, read, answered);
+        self.send_read_reply(consensus, clients, replica, read, output);
     }
 
     /// Returns how many bytes of the reply are encoded so far.
-    fn answer_read(
+    fn send_read_reply(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
         read: &ClientRead,
-        Answered { reply, denial }: Answered,
+        ReadOutput { reply, denial }: ReadOutput,
     ) -> usize {
         match denial {
-            Some(denial) => clients.note_denial(read.client, denial),
-            None => audit_read(core.outbox(), clients, replica, read),
+            Some(denial) => clients.record_denial(read.client, denial),
+            None => audit_read(consensus.outbox(), clients, replica, read),
         }
-        clients.count_answered_read(core.now(), read);
+        clients.record_read_latency(consensus.now(), read);
         match reply {
             ReadReply::Frames(frames) => {
-                let length = frames.len();
-                clients.reply_with(read.client, frames);
-                length
+                let len = frames.len();
+                clients.reply_with_frames(read.client, frames);
+                len
             }
-            ReadReply::InParts(answer) => {
-                self.begin_long_answer(core.outbox(), clients, replica, read, answer);
+            ReadReply::Streaming(response) => {
+                self.start_streaming_response(consensus.outbox(), clients, replica, read, response);
                 0
             }
         }
     }
 }
 
-pub(crate) fn read_for_executor(
-    core: &Core,
+pub(crate) fn to_executor_read(
+    consensus: &RaftHandle,
     clients: &Clients,
     replica: &Replica,
-    access: &Access,
+    access: &AccessControl,
     read: &ClientRead,
-    allowance: Allowance,
+    memory_budget: MemoryBudget,
     memory_gauge: (u64, Option<u64>),
-) -> Read {
+) -> ExecutorRead {
     let mut log_time = read.log_time.expect("the read is being answered");
     // A stale read doesn't wait for an entry that deletes expired keys. It reads as of just
     // before the first expiry.
     if read.consistency == Consistency::Stale
-        && let Some(expiry) = replica.machine().next_expiry()
+        && let Some(expiry) = replica.machine().next_key_expiry()
     {
         log_time = log_time.min(LogTime(expiry.0.saturating_sub(1)));
     }
-    Read {
-        request: submitted(clients, access, read.client, read.request, &read.query),
+    ExecutorRead {
+        request: executor_request(clients, access, read.client, read.request_id, &read.query),
         log_time,
-        heard_ago: core.heard_ago(),
-        max_script_time: core.limits().max_script_time,
-        allowance,
+        staleness: consensus.staleness(),
+        max_script_time: consensus.limits().max_script_time,
+        memory_budget,
         memory_gauge,
     }
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use raft_model::Time;
 
-use crate::driver::core::Notice;
+use crate::driver::consensus::NodeEvent;
 
 /// A shorter job is ordinary work. Under full load, such jobs follow each other without a pause.
-pub(super) const LONG_JOB: Duration = Duration::from_millis(20);
+pub(super) const LONG_JOB_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// Long jobs are reported once they add up to this.
 const REPORT_THRESHOLD: Duration = Duration::from_millis(250);
@@ -17,60 +17,60 @@ const BLAMED_SCRIPT_DIVISOR: u32 = 4;
 
 /// Adds up the time of a *series*: long jobs that have followed each other closely.
 #[derive(Debug, Default)]
-pub(super) struct SlowJobs {
+pub(super) struct SlowJobDetector {
     /// When the running job began.
-    began: Time,
+    started_at: Time,
     /// When the last long job ended.
-    ended: Time,
+    last_finished_at: Time,
     /// The time of the long jobs that aren't reported yet.
-    busy: Duration,
+    unreported_time: Duration,
 }
 
-impl SlowJobs {
-    pub(super) const fn begin(&mut self, now: Time) {
-        self.began = now;
+impl SlowJobDetector {
+    pub(super) const fn start_job(&mut self, now: Time) {
+        self.started_at = now;
     }
 
     pub(super) const fn running_for(&self, now: Time) -> Duration {
-        now.since(self.began)
+        now.since(self.started_at)
     }
 
     /// Records the end of a job. Returns the time of its series, once that is worth a report.
-    pub(super) fn end_series(&mut self, now: Time) -> Option<Duration> {
-        let took = self.running_for(now);
-        if took < LONG_JOB {
+    pub(super) fn finish_job(&mut self, now: Time) -> Option<Duration> {
+        let elapsed = self.running_for(now);
+        if elapsed < LONG_JOB_THRESHOLD {
             return None;
         }
         // A pause that is longer than this job ends the series.
-        if self.began.since(self.ended) > took {
-            self.busy = Duration::ZERO;
+        if self.started_at.since(self.last_finished_at) > elapsed {
+            self.unreported_time = Duration::ZERO;
         }
-        self.busy += took;
-        self.ended = now;
-        if self.busy < REPORT_THRESHOLD {
+        self.unreported_time += elapsed;
+        self.last_finished_at = now;
+        if self.unreported_time < REPORT_THRESHOLD {
             return None;
         }
-        Some(std::mem::take(&mut self.busy))
+        Some(std::mem::take(&mut self.unreported_time))
     }
 
     /// Records the end of a job of the store, and returns a report if one is due.
     ///
-    /// `script` is the digest of the job's slowest script, and how long that ran. `oldest_write` is
+    /// `script` is the digest of the job's slowest script, and how long that ran. `oldest_write_at` is
     /// when the longest waiting write arrived.
-    pub(super) fn end(
+    pub(super) fn finish_store_job(
         &mut self,
         now: Time,
         script: Option<(String, Duration)>,
-        oldest_write: Option<Time>,
-    ) -> Option<Notice> {
-        let took = self.running_for(now);
-        let busy = self.end_series(now)?;
-        let script = script.filter(|(_, ran)| *ran >= took / BLAMED_SCRIPT_DIVISOR);
+        oldest_write_at: Option<Time>,
+    ) -> Option<NodeEvent> {
+        let elapsed = self.running_for(now);
+        let busy_for = self.finish_job(now)?;
+        let script = script.filter(|(_, run_time)| *run_time >= elapsed / BLAMED_SCRIPT_DIVISOR);
         // If no write waits, the jobs have done no harm, and there is no report.
-        let longest_wait = now.since(oldest_write?);
+        let longest_wait = now.since(oldest_write_at?);
         // Behind a slow script, most writes wait in their gate, where the node doesn't see them.
-        let has_waited = longest_wait >= REPORT_THRESHOLD || script.is_some();
-        has_waited.then_some(Notice::SlowExecution { busy, script })
+        let delayed_writes = longest_wait >= REPORT_THRESHOLD || script.is_some();
+        delayed_writes.then_some(NodeEvent::SlowExecution { busy_for, script })
     }
 }
 
@@ -80,25 +80,30 @@ mod tests {
 
     /// Ten equal jobs. All times are in milliseconds.
     #[derive(Default)]
-    struct Jobs {
-        each: u64,
-        pause: u64,
-        script: Option<u64>,
-        longest_wait: u64,
+    struct JobSeries {
+        job_ms: u64,
+        gap_ms: u64,
+        script_ms: Option<u64>,
+        longest_wait_ms: u64,
     }
 
-    impl Jobs {
+    impl JobSeries {
         /// The time in each report.
-        fn reports(&self) -> Vec<u128> {
+        fn reported_durations(&self) -> Vec<u128> {
             let at = |milliseconds| Time::ZERO + Duration::from_millis(milliseconds);
-            let mut jobs = SlowJobs::default();
-            let run = |number: u64| {
-                let began = 10_000 + number * (self.each + self.pause);
-                let ended = began + self.each;
-                let script = self.script.map(|ran| (String::new(), Duration::from_millis(ran)));
-                jobs.begin(at(began));
-                match jobs.end(at(ended), script, Some(at(ended - self.longest_wait)))? {
-                    Notice::SlowExecution { busy, .. } => Some(busy.as_millis()),
+            let mut detector = SlowJobDetector::default();
+            let run = |i: u64| {
+                let start_ms = 10_000 + i * (self.job_ms + self.gap_ms);
+                let end_ms = start_ms + self.job_ms;
+                let script =
+                    self.script_ms.map(|run_time| (String::new(), Duration::from_millis(run_time)));
+                detector.start_job(at(start_ms));
+                match detector.finish_store_job(
+                    at(end_ms),
+                    script,
+                    Some(at(end_ms - self.longest_wait_ms)),
+                )? {
+                    NodeEvent::SlowExecution { busy_for, .. } => Some(busy_for.as_millis()),
                     other => panic!("{other:?}"),
                 }
             };
@@ -107,18 +112,32 @@ mod tests {
     }
 
     #[test]
-    fn one_long_job_is_reported_and_so_is_a_queue_of_shorter_ones() {
-        let long = Jobs { each: 300, pause: 5000, longest_wait: 300, ..Jobs::default() };
-        assert_eq!(long.reports(), [300; 10]);
-        assert_eq!(Jobs { each: 60, longest_wait: 900, ..Jobs::default() }.reports(), [300; 2]);
-        assert_eq!(Jobs { each: 60, script: Some(55), ..Jobs::default() }.reports(), [300; 2]);
+    fn long_job_or_series_of_shorter_jobs_is_reported() {
+        let long_jobs =
+            JobSeries { job_ms: 300, gap_ms: 5000, longest_wait_ms: 300, ..JobSeries::default() };
+        assert_eq!(long_jobs.reported_durations(), [300; 10]);
+        assert_eq!(
+            JobSeries { job_ms: 60, longest_wait_ms: 900, ..JobSeries::default() }
+                .reported_durations(),
+            [300; 2]
+        );
+        assert_eq!(
+            JobSeries { job_ms: 60, script_ms: Some(55), ..JobSeries::default() }
+                .reported_durations(),
+            [300; 2]
+        );
     }
 
     #[test]
-    fn jobs_that_keep_no_write_waiting_are_not_reported() {
-        let without_queue = Jobs { each: 100, script: Some(16), longest_wait: 100, pause: 1 };
-        assert!(without_queue.reports().is_empty());
-        let far_apart = Jobs { each: 60, pause: 500, longest_wait: 900, ..Jobs::default() };
-        assert!(far_apart.reports().is_empty(), "the writes have waited for something else");
+    fn jobs_that_delay_no_write_are_not_reported() {
+        let without_queue =
+            JobSeries { job_ms: 100, script_ms: Some(16), longest_wait_ms: 100, gap_ms: 1 };
+        assert!(without_queue.reported_durations().is_empty());
+        let far_apart =
+            JobSeries { job_ms: 60, gap_ms: 500, longest_wait_ms: 900, ..JobSeries::default() };
+        assert!(
+            far_apart.reported_durations().is_empty(),
+            "the writes have waited for something else"
+        );
     }
 }

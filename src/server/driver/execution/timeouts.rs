@@ -3,46 +3,46 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use super::{ClientWrite, Execution};
-use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::Core;
+use super::{ClientWrite, JobScheduler};
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::RaftHandle;
 use crate::driver::replica::Replica;
 
-impl Execution {
+impl JobScheduler {
     /// Refuses the requests whose deadline has passed before their job, and drops the replies that
     /// nobody has taken.
     pub(crate) fn expire_requests(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
     ) {
         let applied = replica.state().applied();
-        self.replies.drop_outdated(applied);
-        if self.earliest_deadline.is_none_or(|deadline| core.now() < deadline) {
+        self.replies.remove_stale(applied);
+        if self.earliest_deadline.is_none_or(|deadline| consensus.now() < deadline) {
             return;
         }
         // The requests that stay set it again.
         self.earliest_deadline = None;
-        self.expire_reads(core, clients, replica);
+        self.expire_reads(consensus, clients, replica);
         let writes = mem::take(&mut self.writes);
-        self.writes = self.expire_writes(core, clients, writes);
-        let held_writes = mem::take(&mut self.held_writes);
-        self.held_writes = self.expire_writes(core, clients, held_writes);
+        self.writes = self.expire_writes(consensus, clients, writes);
+        let deferred_writes = mem::take(&mut self.deferred_writes);
+        self.deferred_writes = self.expire_writes(consensus, clients, deferred_writes);
     }
 
-    fn expire_reads(&mut self, core: &Core, clients: &mut Clients, replica: &Replica) {
-        let refusal = match replica.runs_own_machine() {
-            true => RequestRefusal::MachineBusy,
-            false => RequestRefusal::ExecutorBusy,
+    fn expire_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients, replica: &Replica) {
+        let error = match replica.has_custom_machine() {
+            true => RequestError::MachineBusy,
+            false => RequestError::ExecutorBusy,
         };
         for read in mem::take(&mut self.reads) {
-            if core.now() < read.deadline {
-                self.note_deadline(read.deadline);
+            if consensus.now() < read.deadline {
+                self.track_deadline(read.deadline);
                 self.reads.push_back(read);
             } else {
-                self.count_out(&read.query);
-                clients.refuse_read(&read, &refusal);
+                self.untrack_request(&read.query);
+                clients.reject_read(&read, &error);
             }
         }
     }
@@ -50,19 +50,19 @@ impl Execution {
     /// Refuses the writes whose deadline has passed, and returns the others.
     fn expire_writes(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         mut writes: VecDeque<ClientWrite>,
     ) -> VecDeque<ClientWrite> {
         writes.retain(|ClientWrite { waiter, command }| {
-            let has_time = core.now() < waiter.deadline;
-            if has_time {
-                self.note_deadline(waiter.deadline);
+            let is_live = consensus.now() < waiter.deadline;
+            if is_live {
+                self.track_deadline(waiter.deadline);
             } else {
-                self.count_out(command);
-                clients.refuse(waiter.client, waiter.request, &RequestRefusal::WriteNotExecuted);
+                self.untrack_request(command);
+                clients.reject(waiter.client, waiter.request_id, &RequestError::WriteNotExecuted);
             }
-            has_time
+            is_live
         });
         writes
     }

@@ -9,79 +9,82 @@ use raft_ops::config::MaxArchiveAge;
 use raft_wire::{ArchiveState, ArchiverStatus, HealthReason};
 
 use super::Log;
-use crate::driver::core::Core;
+use crate::driver::consensus::RaftHandle;
 
 /// The limit if an archiver reports, and raft.ini has none. The audit may always be this old.
 const DEFAULT_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// An archiver that hasn't repeated a statement for so long is overruled by another.
-const MAX_SILENCE: Duration = Duration::from_secs(10);
+const REPORT_TTL: Duration = Duration::from_secs(10);
 
-const LOOK_AT_ARCHIVER: &str = "look at `raft-ctl backup follow`";
+const CHECK_ARCHIVER_HINT: &str = "look at `raft-ctl backup follow`";
 
 /// What the archivers have reported. Each of the three reports may be from another one.
 #[derive(Debug, Default)]
-pub struct ArchiveWatch {
+pub struct ArchiveMonitor {
     max_age: MaxArchiveAge,
     /// The report that keeps the archive within its limits for the longest time.
-    best: Option<Heard>,
+    freshest: Option<ReceivedReport>,
     /// The one with the highest index.
-    furthest: Option<Heard>,
+    furthest: Option<ReceivedReport>,
     /// The last one of a problem, until that is solved.
-    alarm: Option<Heard>,
+    alarm: Option<ReceivedReport>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Heard {
-    at: Time,
+struct ReceivedReport {
+    received_at: Time,
     status: ArchiverStatus,
 }
 
-impl Heard {
+impl ReceivedReport {
     fn age(&self, now: Time) -> Duration {
-        self.status.age.unwrap_or_default() + now.since(self.at)
+        self.status.age.unwrap_or_default() + now.since(self.received_at)
     }
 
     fn audit_age(&self, now: Time) -> Duration {
-        self.status.audit_age + now.since(self.at)
+        self.status.audit_age + now.since(self.received_at)
     }
 
     /// Whether a later report replaces this one, whatever it says.
-    fn yields_to(&self, later: &Heard) -> bool {
+    fn is_superseded_by(&self, later: &ReceivedReport) -> bool {
         let archiver = self.status.archiver;
-        let is_same = archiver != 0 && archiver == later.status.archiver;
-        is_same || later.at.since(self.at) > MAX_SILENCE
+        let is_same_archiver = archiver != 0 && archiver == later.status.archiver;
+        is_same_archiver || later.received_at.since(self.received_at) > REPORT_TTL
     }
 }
 
-impl ArchiveWatch {
-    pub fn new(max_age: MaxArchiveAge) -> ArchiveWatch {
-        ArchiveWatch { max_age, ..ArchiveWatch::default() }
+impl ArchiveMonitor {
+    pub fn new(max_age: MaxArchiveAge) -> ArchiveMonitor {
+        ArchiveMonitor { max_age, ..ArchiveMonitor::default() }
     }
 
-    pub fn note(&mut self, now: Time, status: ArchiverStatus) {
-        let heard = Heard { at: now, status };
-        let is_further = |known: Heard| known.yields_to(&heard) || status.last >= known.status.last;
+    pub fn record_report(&mut self, now: Time, status: ArchiverStatus) {
+        let incoming = ReceivedReport { received_at: now, status };
+        let is_further = |current: ReceivedReport| {
+            current.is_superseded_by(&incoming) || status.last >= current.status.last
+        };
         if self.furthest.is_none_or(is_further) {
-            self.furthest = Some(heard);
+            self.furthest = Some(incoming);
         }
         if status.age.is_some() {
-            let time_left = |report| self.time_left(report, now);
-            let is_better =
-                |known: Heard| known.yields_to(&heard) || time_left(heard) >= time_left(known);
-            if self.best.is_none_or(is_better) {
-                self.best = Some(heard);
+            let validity = |report| self.remaining_validity(report, now);
+            let is_fresher = |current: ReceivedReport| {
+                current.is_superseded_by(&incoming) || validity(incoming) >= validity(current)
+            };
+            if self.freshest.is_none_or(is_fresher) {
+                self.freshest = Some(incoming);
             }
-            self.alarm.take_if(|alarm| alarm.yields_to(&heard));
+            self.alarm.take_if(|alarm| alarm.is_superseded_by(&incoming));
         }
         if status.is_broken || status.is_base_overdue {
-            self.alarm = Some(heard);
+            self.alarm = Some(incoming);
         }
     }
 
     /// The archiver may still want the entries after this one.
-    pub fn wanted_after(&self) -> Option<Index> {
-        let reported = self.furthest.map(|heard| heard.status.last);
+    pub fn retain_after(&self) -> Option<Index> {
+        let reported = self.furthest.map(|report| report.status.last);
         match self.max_age {
             MaxArchiveAge::Off => None,
             MaxArchiveAge::Unset => reported,
@@ -90,68 +93,71 @@ impl ArchiveWatch {
     }
 
     /// `compacted` is the last entry that this node has discarded.
-    pub fn reasons(&self, now: Time, compacted: Index) -> Vec<HealthReason> {
+    pub fn health_reasons(&self, now: Time, compacted: Index) -> Vec<HealthReason> {
         if self.max_age == MaxArchiveAge::Off {
             return Vec::new();
         }
         let mut reasons = Vec::new();
-        let mut tell = |code: &str, what: &str, advice: &str| {
-            let message = format!("the continuous backup {what}: {advice}");
+        let mut add_reason = |code: &str, problem: &str, advice: &str| {
+            let message = format!("the continuous backup {problem}: {advice}");
             reasons.push(HealthReason { code: code.to_owned(), node: None, message });
         };
-        let alarm = self.alarm.map(|heard| heard.status).unwrap_or_default();
+        let alarm = self.alarm.map(|report| report.status).unwrap_or_default();
         if alarm.is_broken {
-            tell("archive_broken", "can't restore the present", LOOK_AT_ARCHIVER);
+            add_reason("archive_broken", "can't restore the present", CHECK_ARCHIVER_HINT);
         }
         if alarm.is_base_overdue {
-            tell("archive_base_overdue", "fails to store a base", LOOK_AT_ARCHIVER);
+            add_reason("archive_base_overdue", "fails to store a base", CHECK_ARCHIVER_HINT);
         }
-        if let Some(mut what) = self.staleness(now) {
-            if self.furthest.is_some_and(|heard| heard.status.last < compacted) {
-                what.push_str(", and will have a gap, since the log has outgrown MaxLagSize");
+        if let Some(mut problem) = self.staleness_message(now) {
+            if self.furthest.is_some_and(|report| report.status.last < compacted) {
+                problem.push_str(", and will have a gap, since the log has outgrown MaxLagSize");
             }
             let advice =
-                format!("{LOOK_AT_ARCHIVER}. If it was ended for good, set MaxArchiveAge = off");
-            tell("archive_old", &what, &advice);
+                format!("{CHECK_ARCHIVER_HINT}. If it was ended for good, set MaxArchiveAge = off");
+            add_reason("archive_old", &problem, &advice);
         }
         reasons
     }
 
-    fn staleness(&self, now: Time) -> Option<String> {
-        let Some(best) = self.best else {
-            let what = "hasn't been up to date since this node started";
-            return self.is_expected().then(|| what.to_owned());
+    fn staleness_message(&self, now: Time) -> Option<String> {
+        let Some(freshest) = self.freshest else {
+            let problem = "hasn't been up to date since this node started";
+            return self.is_archive_expected().then(|| problem.to_owned());
         };
-        if !self.time_left(best, now).is_zero() {
+        if !self.remaining_validity(freshest, now).is_zero() {
             return None;
         }
-        Some(match best.age(now) >= self.limit() {
-            true => format!("hasn't been up to date for {} s or longer", best.age(now).as_secs()),
-            false => format!("hasn't listed its files for {} s", best.audit_age(now).as_secs()),
+        Some(match freshest.age(now) >= self.age_limit() {
+            true => {
+                format!("hasn't been up to date for {} s or longer", freshest.age(now).as_secs())
+            }
+            false => format!("hasn't listed its files for {} s", freshest.audit_age(now).as_secs()),
         })
     }
 
     /// For how long a report still vouches for the archive.
-    fn time_left(&self, heard: Heard, now: Time) -> Duration {
-        let of_entries = self.limit().saturating_sub(heard.age(now));
-        let of_audit = self.limit().max(DEFAULT_MAX_AGE).saturating_sub(heard.audit_age(now));
-        of_entries.min(of_audit)
+    fn remaining_validity(&self, report: ReceivedReport, now: Time) -> Duration {
+        let entries_validity = self.age_limit().saturating_sub(report.age(now));
+        let audit_validity =
+            self.age_limit().max(DEFAULT_MAX_AGE).saturating_sub(report.audit_age(now));
+        entries_validity.min(audit_validity)
     }
 
-    const fn limit(&self) -> Duration {
+    const fn age_limit(&self) -> Duration {
         match self.max_age {
             MaxArchiveAge::Limit(limit) => limit,
             MaxArchiveAge::Unset | MaxArchiveAge::Off => DEFAULT_MAX_AGE,
         }
     }
 
-    const fn is_expected(&self) -> bool {
+    const fn is_archive_expected(&self) -> bool {
         matches!(self.max_age, MaxArchiveAge::Limit(_))
     }
 
     fn state(&self, now: Time) -> ArchiveState {
-        let best = self.best.filter(|_| self.max_age != MaxArchiveAge::Off);
-        let age = best.map(|heard| heard.age(now));
+        let freshest = self.freshest.filter(|_| self.max_age != MaxArchiveAge::Off);
+        let age = freshest.map(|report| report.age(now));
         ArchiveState { is_configured: self.max_age != MaxArchiveAge::Unset, age }
     }
 }
@@ -162,32 +168,38 @@ impl Log {
     }
 
     /// Returns the answer to a question about the archive, which may bring a report.
-    pub(crate) fn note_archiver(&mut self, core: &Core, status: Option<ArchiverStatus>) -> Vec<u8> {
+    pub(crate) fn handle_archive_request(
+        &mut self,
+        consensus: &RaftHandle,
+        status: Option<ArchiverStatus>,
+    ) -> Vec<u8> {
         if let Some(status) = status {
-            self.archive.note(core.now(), status);
+            self.archive.record_report(consensus.now(), status);
         }
-        self.archive.state(core.now()).encode()
+        self.archive.state(consensus.now()).encode()
     }
 
     /// Only a leader has any. The archiver needn't reach other nodes, such as a standby in another region.
-    pub(crate) fn archive_reasons(&self, core: &Core) -> Vec<HealthReason> {
-        match core.leading_term() {
-            Some(_) => self.archive.reasons(core.now(), core.raft().base().index),
+    pub(crate) fn archive_health_reasons(&self, consensus: &RaftHandle) -> Vec<HealthReason> {
+        match consensus.leader_term() {
+            Some(_) => {
+                self.archive.health_reasons(consensus.now(), consensus.raft().log_base().index)
+            }
             None => Vec::new(),
         }
     }
 
     /// The least age that the archive has; `None` if there is none. Alerts need a value also before the
     /// first report, so that is the node's uptime.
-    pub(crate) fn archive_age(&self, core: &Core) -> Option<Duration> {
-        let uptime = self.archive.is_expected().then(|| core.now().since(Time::ZERO));
-        self.archive.state(core.now()).age.or(uptime)
+    pub(crate) fn archive_age(&self, consensus: &RaftHandle) -> Option<Duration> {
+        let uptime = self.archive.is_archive_expected().then(|| consensus.now().since(Time::ZERO));
+        self.archive.state(consensus.now()).age.or(uptime)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_wire::ArchiveReport;
+    use raft_wire::LegacyArchiveReport;
 
     use super::*;
 
@@ -196,50 +208,57 @@ mod tests {
     }
 
     fn status(archiver: u32, age_seconds: u64, last: u64) -> ArchiverStatus {
-        let report = ArchiveReport { age: Duration::from_secs(age_seconds), last: Index(last) };
+        let report =
+            LegacyArchiveReport { age: Duration::from_secs(age_seconds), last: Index(last) };
         ArchiverStatus { archiver, ..report.into() }
     }
 
-    fn codes(watch: &ArchiveWatch, seconds: u64) -> String {
-        watch.reasons(at(seconds), Index::ZERO).into_iter().map(|reason| reason.code).collect()
+    fn health_codes(monitor: &ArchiveMonitor, seconds: u64) -> String {
+        monitor
+            .health_reasons(at(seconds), Index::ZERO)
+            .into_iter()
+            .map(|reason| reason.code)
+            .collect()
     }
 
     #[test]
-    fn an_archiver_is_missed_once_it_has_reported() {
-        let mut watch = ArchiveWatch::default();
-        assert_eq!(codes(&watch, 1000), "");
-        watch.note(at(1000), status(0, 1, 70));
-        watch.note(at(1001), status(0, 500, 20));
-        assert_eq!(watch.wanted_after(), Some(Index(70)));
-        assert_eq!(codes(&watch, 1058), "", "the second archiver doesn't count");
-        assert_eq!(codes(&watch, 1060), "archive_old");
-        assert!(watch.reasons(at(1060), Index(71))[0].message.contains("will have a gap"));
-        watch.max_age = MaxArchiveAge::Off;
-        assert_eq!(codes(&watch, 1060), "");
+    fn archive_age_is_checked_after_first_report() {
+        let mut monitor = ArchiveMonitor::default();
+        assert_eq!(health_codes(&monitor, 1000), "");
+        monitor.record_report(at(1000), status(0, 1, 70));
+        monitor.record_report(at(1001), status(0, 500, 20));
+        assert_eq!(monitor.retain_after(), Some(Index(70)));
+        assert_eq!(health_codes(&monitor, 1058), "", "the second archiver doesn't count");
+        assert_eq!(health_codes(&monitor, 1060), "archive_old");
+        assert!(monitor.health_reasons(at(1060), Index(71))[0].message.contains("will have a gap"));
+        monitor.max_age = MaxArchiveAge::Off;
+        assert_eq!(health_codes(&monitor, 1060), "");
     }
 
     #[test]
-    fn a_restarted_node_assumes_the_worst_of_an_archive_that_it_expects() {
-        let watch = ArchiveWatch::new(MaxArchiveAge::Limit(DEFAULT_MAX_AGE));
-        assert_eq!(codes(&watch, 1), "archive_old");
-        assert_eq!(watch.wanted_after(), Some(Index::ZERO));
-        assert_eq!(watch.state(at(1)).age, None);
+    fn expected_archive_is_stale_until_first_report() {
+        let monitor = ArchiveMonitor::new(MaxArchiveAge::Limit(DEFAULT_MAX_AGE));
+        assert_eq!(health_codes(&monitor, 1), "archive_old");
+        assert_eq!(monitor.retain_after(), Some(Index::ZERO));
+        assert_eq!(monitor.state(at(1)).age, None);
     }
 
     #[test]
-    fn an_alarm_outlasts_its_archiver_until_another_finds_the_archive_whole() {
-        let mut watch = ArchiveWatch::default();
-        watch.note(at(0), ArchiverStatus { age: None, is_broken: true, ..status(1, 0, 9) });
-        watch.note(at(1), status(2, 0, 9));
-        assert_eq!(codes(&watch, 30), "archive_broken");
-        watch.note(at(30), status(2, 0, 9));
-        assert_eq!(codes(&watch, 30), "");
+    fn alarm_persists_until_another_archiver_reports_intact_archive() {
+        let mut monitor = ArchiveMonitor::default();
+        monitor
+            .record_report(at(0), ArchiverStatus { age: None, is_broken: true, ..status(1, 0, 9) });
+        monitor.record_report(at(1), status(2, 0, 9));
+        assert_eq!(health_codes(&monitor, 30), "archive_broken");
+        monitor.record_report(at(30), status(2, 0, 9));
+        assert_eq!(health_codes(&monitor, 30), "");
     }
 
     #[test]
-    fn an_archiver_that_writes_but_cannot_list_does_not_keep_the_archive_young() {
-        let mut watch = ArchiveWatch::default();
-        watch.note(at(0), ArchiverStatus { audit_age: DEFAULT_MAX_AGE, ..status(1, 0, 9) });
-        assert_eq!(codes(&watch, 0), "archive_old");
+    fn archive_is_stale_if_archiver_cannot_list_files() {
+        let mut monitor = ArchiveMonitor::default();
+        monitor
+            .record_report(at(0), ArchiverStatus { audit_age: DEFAULT_MAX_AGE, ..status(1, 0, 9) });
+        assert_eq!(health_codes(&monitor, 0), "archive_old");
     }
 }

@@ -13,7 +13,7 @@ pub(super) struct LogWrite {
     /// This is durable before any of the entries is written.
     pub(crate) hard_state: Option<HardState>,
     /// The last entry of earlier writes that remains in the log.
-    pub(crate) keep: LogId,
+    pub(crate) prev: LogId,
     /// Whether the log restarts after `keep`, an entry that it doesn't hold.
     pub(crate) is_reset: bool,
     /// The entries after `keep`. There are none in a reset, or if only the hard state is written.
@@ -33,9 +33,9 @@ impl GroupCommit {
     /// Adds a write after those that wait.
     pub(super) fn push(&mut self, write: LogWrite) {
         if write.is_reset {
-            self.discard();
+            self.discard_for_reset();
         } else if !write.batches.is_empty() {
-            self.truncate(write.keep);
+            self.truncate(write.prev);
         }
         self.writes.push_back(write);
     }
@@ -45,7 +45,7 @@ impl GroupCommit {
     }
 
     /// The numbers of the first and the last write that wait.
-    pub(super) fn first_and_last(&self) -> Option<(WriteSeq, WriteSeq)> {
+    pub(super) fn seq_range(&self) -> Option<(WriteSeq, WriteSeq)> {
         Some((self.writes.front()?.seq, self.writes.back()?.seq))
     }
 
@@ -58,37 +58,37 @@ impl GroupCommit {
         self.writes.iter().all(|write| write.hard_state.is_none() && !write.is_reset)
     }
 
-    /// The write before these was dropped, so the first one follows `keep` instead, unless it is a
+    /// The write before these was dropped, so the first one follows `prev` instead, unless it is a
     /// reset.
-    pub(super) fn follow(&mut self, keep: LogId) {
+    pub(super) fn set_prev(&mut self, prev: LogId) {
         if let Some(first) = self.writes.front_mut().filter(|first| !first.is_reset) {
-            first.keep = keep;
+            first.prev = prev;
         }
     }
 
     /// Merges the first writes into one block of up to `max_bytes` and takes it. A single write may
     /// be longer. A reset is never merged.
-    pub(super) fn take(&mut self, max_bytes: u64) -> Option<LogWrite> {
-        let mut taken = self.writes.pop_front()?;
-        let mut bytes = bytes_of(&taken.batches);
+    pub(super) fn pop_merged(&mut self, max_bytes: u64) -> Option<LogWrite> {
+        let mut merged = self.writes.pop_front()?;
+        let mut bytes = total_bytes(&merged.batches);
         while let Some(next) = self.writes.front_mut() {
-            if taken.is_reset || next.is_reset {
+            if merged.is_reset || next.is_reset {
                 break;
             }
-            let more = bytes_of(&next.batches);
-            if bytes > 0 && more > 0 && bytes + more > max_bytes {
+            let next_bytes = total_bytes(&next.batches);
+            if bytes > 0 && next_bytes > 0 && bytes + next_bytes > max_bytes {
                 break;
             }
-            bytes += more;
-            if taken.batches.is_empty() {
-                taken.keep = next.keep;
+            bytes += next_bytes;
+            if merged.batches.is_empty() {
+                merged.prev = next.prev;
             }
-            taken.batches.append(&mut mem::take(&mut next.batches));
-            taken.seq = next.seq;
-            taken.hard_state = next.hard_state.or(taken.hard_state);
+            merged.batches.append(&mut mem::take(&mut next.batches));
+            merged.seq = next.seq;
+            merged.hard_state = next.hard_state.or(merged.hard_state);
             self.writes.pop_front();
         }
-        Some(taken)
+        Some(merged)
     }
 
     /// Takes the latest hard state that waits, with the number of its write. The writes remain,
@@ -99,9 +99,9 @@ impl GroupCommit {
     }
 
     /// Drops the writes that a reset makes useless. Only the latest hard state remains.
-    fn discard(&mut self) {
-        let Some(LogWrite { keep, is_reset, .. }) = self.writes.front() else { return };
-        let (keep, is_reset) = (*keep, *is_reset);
+    fn discard_for_reset(&mut self) {
+        let Some(LogWrite { prev, is_reset, .. }) = self.writes.front() else { return };
+        let (prev, is_reset) = (*prev, *is_reset);
         let latest = self.take_hard_state();
         // The hard state needs an entry to follow. The log already holds the one that the first
         // write follows. If that write is a reset, it has to remain, because it puts the entry
@@ -109,15 +109,15 @@ impl GroupCommit {
         self.writes.truncate(usize::from(is_reset));
         if let Some((seq, hard_state)) = latest {
             let (hard_state, batches) = (Some(hard_state), Vec::new());
-            self.writes.push_back(LogWrite { seq, hard_state, keep, is_reset: false, batches });
+            self.writes.push_back(LogWrite { seq, hard_state, prev, is_reset: false, batches });
         }
     }
 
-    /// Drops the entries above `keep`, because a new write replaces them.
-    fn truncate(&mut self, keep: LogId) {
+    /// Drops the entries above `prev`, because a new write replaces them.
+    fn truncate(&mut self, prev: LogId) {
         for write in self.writes.iter_mut().rev() {
             while let Some(last) = write.batches.pop() {
-                if let Some(kept) = last.slice(last.first().index, keep.index) {
+                if let Some(kept) = last.slice(last.first().index, prev.index) {
                     write.batches.push(kept);
                     break;
                 }
@@ -129,7 +129,7 @@ impl GroupCommit {
     }
 }
 
-fn bytes_of(batches: &[Batch]) -> u64 {
+fn total_bytes(batches: &[Batch]) -> u64 {
     batches.iter().map(|batch| batch.bytes_len() as u64).sum()
 }
 
@@ -143,105 +143,106 @@ mod tests {
         LogId::new(Term(term), Index(index))
     }
 
-    fn write(seq: u64, keep: LogId, term: u64, last: u64) -> LogWrite {
+    fn entries_write(seq: u64, prev: LogId, term: u64, last: u64) -> LogWrite {
         let mut builder = BatchBuilder::default();
-        for index in keep.index.0 + 1..=last {
+        for index in prev.index.0 + 1..=last {
             let id = LogId::new(Term(term), Index(index));
             builder.push(EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(0) }, b"x");
         }
         let batches = builder.take().into_iter().collect();
-        LogWrite { seq: WriteSeq(seq), hard_state: None, keep, is_reset: false, batches }
+        LogWrite { seq: WriteSeq(seq), hard_state: None, prev, is_reset: false, batches }
     }
 
-    fn hard_state(seq: u64, keep: LogId, term: u64) -> LogWrite {
+    fn hard_state_write(seq: u64, prev: LogId, term: u64) -> LogWrite {
         let state = HardState { term: Term(term), vote: None, ..HardState::default() };
         let (seq, hard_state) = (WriteSeq(seq), Some(state));
-        LogWrite { seq, hard_state, keep, is_reset: false, batches: Vec::new() }
+        LogWrite { seq, hard_state, prev, is_reset: false, batches: Vec::new() }
     }
 
     /// The entry that a write follows, and the ids of its entries.
-    fn shape(write: &LogWrite) -> (LogId, Vec<LogId>) {
-        let ids = write.batches.iter().flat_map(|batch| batch.marks().iter().map(|mark| mark.id));
-        (write.keep, ids.collect())
+    fn entry_ids(write: &LogWrite) -> (LogId, Vec<LogId>) {
+        let ids =
+            write.batches.iter().flat_map(|batch| batch.metadata().iter().map(|mark| mark.id));
+        (write.prev, ids.collect())
     }
 
     #[test]
-    fn queued_writes_are_merged_with_the_last_number_and_hard_state() {
+    fn merged_write_has_latest_seq_and_hard_state() {
         let mut group = GroupCommit::default();
-        group.push(write(5, id(1, 3), 1, 4));
-        group.push(hard_state(6, id(1, 4), 2));
-        group.push(write(7, id(1, 4), 2, 6));
-        let taken = group.take(1 << 20).unwrap();
-        assert_eq!(taken.seq, WriteSeq(7));
-        assert_eq!(taken.hard_state.unwrap().term, Term(2));
-        assert_eq!(shape(&taken), (id(1, 3), vec![id(1, 4), id(2, 5), id(2, 6)]));
-        assert!(group.take(1 << 20).is_none());
+        group.push(entries_write(5, id(1, 3), 1, 4));
+        group.push(hard_state_write(6, id(1, 4), 2));
+        group.push(entries_write(7, id(1, 4), 2, 6));
+        let merged = group.pop_merged(1 << 20).unwrap();
+        assert_eq!(merged.seq, WriteSeq(7));
+        assert_eq!(merged.hard_state.unwrap().term, Term(2));
+        assert_eq!(entry_ids(&merged), (id(1, 3), vec![id(1, 4), id(2, 5), id(2, 6)]));
+        assert!(group.pop_merged(1 << 20).is_none());
     }
 
     #[test]
     fn entries_that_a_later_write_replaces_are_never_written() {
         let mut group = GroupCommit::default();
-        group.push(write(1, id(1, 3), 1, 6));
-        group.push(write(2, id(1, 6), 1, 7));
-        group.push(write(3, id(1, 4), 2, 5));
-        let taken = group.take(1 << 20).unwrap();
-        assert_eq!(shape(&taken), (id(1, 3), vec![id(1, 4), id(2, 5)]));
-        assert_eq!(taken.seq, WriteSeq(3));
+        group.push(entries_write(1, id(1, 3), 1, 6));
+        group.push(entries_write(2, id(1, 6), 1, 7));
+        group.push(entries_write(3, id(1, 4), 2, 5));
+        let merged = group.pop_merged(1 << 20).unwrap();
+        assert_eq!(entry_ids(&merged), (id(1, 3), vec![id(1, 4), id(2, 5)]));
+        assert_eq!(merged.seq, WriteSeq(3));
     }
 
     #[test]
     fn a_write_may_replace_entries_that_were_written_before() {
         let mut group = GroupCommit::default();
-        group.push(write(1, id(1, 9), 1, 12));
-        group.push(write(2, id(1, 5), 3, 6));
-        let taken = group.take(1 << 20).unwrap();
-        assert_eq!(shape(&taken), (id(1, 5), vec![id(3, 6)]));
+        group.push(entries_write(1, id(1, 9), 1, 12));
+        group.push(entries_write(2, id(1, 5), 3, 6));
+        let merged = group.pop_merged(1 << 20).unwrap();
+        assert_eq!(entry_ids(&merged), (id(1, 5), vec![id(3, 6)]));
     }
 
     #[test]
     fn a_reset_discards_the_entries_before_it_and_is_not_merged() {
         let mut group = GroupCommit::default();
-        group.push(write(1, id(1, 3), 1, 6));
-        group.push(hard_state(2, id(1, 6), 4));
-        let (seq, keep) = (WriteSeq(3), id(3, 90));
-        let reset = LogWrite { seq, hard_state: None, keep, is_reset: true, batches: Vec::new() };
+        group.push(entries_write(1, id(1, 3), 1, 6));
+        group.push(hard_state_write(2, id(1, 6), 4));
+        let (seq, prev) = (WriteSeq(3), id(3, 90));
+        let reset = LogWrite { seq, hard_state: None, prev, is_reset: true, batches: Vec::new() };
         group.push(reset.clone());
-        group.push(write(4, id(3, 90), 4, 91));
-        let first = group.take(1 << 20).unwrap();
+        group.push(entries_write(4, id(3, 90), 4, 91));
+        let first = group.pop_merged(1 << 20).unwrap();
         assert_eq!((first.seq, first.hard_state.unwrap().term), (WriteSeq(2), Term(4)));
-        assert_eq!(shape(&first).1, []);
-        assert_eq!(group.take(1 << 20), Some(reset));
-        assert_eq!(shape(&group.take(1 << 20).unwrap()), (id(3, 90), vec![id(4, 91)]));
+        assert_eq!(entry_ids(&first).1, []);
+        assert_eq!(group.pop_merged(1 << 20), Some(reset));
+        assert_eq!(entry_ids(&group.pop_merged(1 << 20).unwrap()), (id(3, 90), vec![id(4, 91)]));
     }
 
     #[test]
-    fn a_term_between_two_resets_follows_the_first_one() {
+    fn hard_state_between_two_resets_follows_first_reset() {
         let mut group = GroupCommit::default();
-        let reset = |seq, keep| {
+        let reset = |seq, prev| {
             let (seq, batches) = (WriteSeq(seq), Vec::new());
-            LogWrite { seq, hard_state: None, keep, is_reset: true, batches }
+            LogWrite { seq, hard_state: None, prev, is_reset: true, batches }
         };
         group.push(reset(1, id(3, 90)));
-        group.push(write(2, id(3, 90), 3, 91));
-        group.push(hard_state(3, id(3, 91), 4));
+        group.push(entries_write(2, id(3, 90), 3, 91));
+        group.push(hard_state_write(3, id(3, 91), 4));
         group.push(reset(4, id(4, 200)));
-        assert_eq!(group.take(1 << 20), Some(reset(1, id(3, 90))));
-        let term = group.take(1 << 20).unwrap();
-        assert_eq!((term.keep, term.hard_state.unwrap().term), (id(3, 90), Term(4)));
-        assert_eq!(group.take(1 << 20), Some(reset(4, id(4, 200))));
+        assert_eq!(group.pop_merged(1 << 20), Some(reset(1, id(3, 90))));
+        let term_write = group.pop_merged(1 << 20).unwrap();
+        assert_eq!((term_write.prev, term_write.hard_state.unwrap().term), (id(3, 90), Term(4)));
+        assert_eq!(group.pop_merged(1 << 20), Some(reset(4, id(4, 200))));
     }
 
     #[test]
-    fn a_block_has_no_more_than_its_bytes_but_at_least_one_write() {
+    fn merge_respects_size_limit_but_takes_at_least_one_write() {
         let mut group = GroupCommit::default();
-        group.push(write(1, id(1, 0), 1, 4));
-        group.push(write(2, id(1, 4), 1, 5));
-        group.push(hard_state(3, id(1, 5), 2));
-        let first = group.take(1).unwrap();
+        group.push(entries_write(1, id(1, 0), 1, 4));
+        group.push(entries_write(2, id(1, 4), 1, 5));
+        group.push(hard_state_write(3, id(1, 5), 2));
+        let first = group.pop_merged(1).unwrap();
         assert_eq!((first.seq, first.hard_state), (WriteSeq(1), None));
-        assert_eq!(shape(&first).1.len(), 4);
-        let second = group.take(1).unwrap();
-        assert_eq!((second.seq, second.keep), (WriteSeq(3), id(1, 4)));
+        assert_eq!(entry_ids(&first).1.len(), 4);
+        let second = group.pop_merged(1).unwrap();
+        assert_eq!((second.seq, second.prev), (WriteSeq(3), id(1, 4)));
         assert!(group.is_empty());
     }
 }

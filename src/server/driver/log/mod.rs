@@ -4,84 +4,84 @@
 //! has one piece of work at a time, and a stalled disk ends the node.
 
 mod archive;
+mod entry_cache;
+mod fetch;
 mod file_queue;
 mod group_commit;
 mod log_queue;
 mod monitor;
 mod read_queue;
-mod recent;
-mod repair_source;
 mod replication;
 mod reports;
 mod wall_clock;
 
 use std::mem;
 
-use raft_consensus::Write;
+use raft_consensus::WriteRequest;
 use raft_model::{Batch, EntryHeader, Index, LogTime, Time};
 use raft_ops::metrics::Histogram;
-use raft_storage::Memo;
+use raft_storage::MetadataUpdate;
 
-pub use self::archive::ArchiveWatch;
-use self::file_queue::Removal;
-pub(crate) use self::file_queue::{FileQueue, Held, STEP_BYTES};
+pub use self::archive::ArchiveMonitor;
+pub(crate) use self::entry_cache::EntryCache;
+use self::file_queue::CompactionRequest;
+pub(crate) use self::file_queue::{FileQueue, SNAPSHOT_STEP_BYTES, SnapshotOperation};
 use self::group_commit::LogWrite;
 use self::log_queue::LogQueue;
-pub(crate) use self::log_queue::{STALLED, WritePacing};
+pub(crate) use self::log_queue::{STALL_TIMEOUT, WritePacing};
 use self::monitor::DiskMonitor;
-pub(crate) use self::monitor::{STALLED_COMMIT, sync_problem};
-pub(crate) use self::read_queue::{DiskRead, Reader, Source};
-pub(crate) use self::recent::Recent;
-pub(crate) use self::replication::EntriesFor;
-use self::replication::Replication;
+pub(crate) use self::monitor::{COMMIT_STALL_TIMEOUT, sync_problem};
+pub(crate) use self::read_queue::{DiskRead, ReadRequester, ReadSource};
+pub(crate) use self::replication::ReplicateRequest;
+use self::replication::ReplicationBuffers;
 pub(crate) use self::reports::FileResult;
-use self::wall_clock::WallClock;
-use super::core::{About, Core, DriverOutput, Outbox, earliest};
+use self::wall_clock::ClockOffsetTracker;
+use super::consensus::{DriverOutput, NodeMetadata, Outbox, RaftHandle, earliest};
 
 #[derive(Debug)]
 pub(crate) struct Log {
-    recent: Recent,
+    cache: EntryCache,
     writes: LogQueue,
     files: FileQueue,
     monitor: DiskMonitor,
-    replication: Replication,
-    wall_clock: WallClock,
-    archive: ArchiveWatch,
-    figures: LogFigures,
+    replication: ReplicationBuffers,
+    wall_clock: ClockOffsetTracker,
+    archive: ArchiveMonitor,
+    metrics: LogMetrics,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct LogFigures {
+pub(crate) struct LogMetrics {
     disk_bytes: u64,
     pub(crate) segments: u32,
     pub(crate) writes: u64,
-    pub(crate) syncs: Histogram,
+    pub(crate) sync_times: Histogram,
 }
 
 impl Log {
-    pub(crate) fn new(about: &About, max_batch_bytes: u64) -> Log {
+    pub(crate) fn new(metadata: &NodeMetadata, max_batch_bytes: u64) -> Log {
         Log {
-            recent: Recent::default(),
+            cache: EntryCache::default(),
             writes: LogQueue::new(max_batch_bytes),
             files: FileQueue::default(),
-            monitor: DiskMonitor::new(about.election_timeout),
-            replication: Replication::default(),
-            wall_clock: WallClock::default(),
-            archive: ArchiveWatch::default(),
-            figures: LogFigures {
-                disk_bytes: about.log_bytes,
-                segments: about.segments,
-                ..LogFigures::default()
+            monitor: DiskMonitor::new(metadata.election_timeout),
+            replication: ReplicationBuffers::default(),
+            wall_clock: ClockOffsetTracker::default(),
+            archive: ArchiveMonitor::default(),
+            metrics: LogMetrics {
+                disk_bytes: metadata.log_bytes,
+                segments: metadata.segments,
+                ..LogMetrics::default()
             },
         }
     }
 
-    pub(crate) const fn figures(&self) -> &LogFigures {
-        &self.figures
+    pub(crate) const fn metrics(&self) -> &LogMetrics {
+        &self.metrics
     }
 
     pub(crate) const fn disk_bytes(&self) -> u64 {
-        self.figures.disk_bytes
+        self.metrics.disk_bytes
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -95,8 +95,8 @@ impl Log {
 
 /// The entries in memory.
 impl Log {
-    pub(crate) const fn recent(&self) -> &Recent {
-        &self.recent
+    pub(crate) const fn cache(&self) -> &EntryCache {
+        &self.cache
     }
 
     /// Encodes an entry of this leader. One that was executed keeps the log time of its execution.
@@ -109,29 +109,29 @@ impl Log {
     ) {
         self.wall_clock.observe(header, now);
         let time = executed_at.unwrap_or(header.time);
-        self.recent.append(EntryHeader { time, ..header }, payload);
+        self.cache.append(EntryHeader { time, ..header }, payload);
     }
 
-    /// See [`Recent::seal`].
+    /// See [`EntryCache::seal`].
     pub(crate) fn seal(&mut self) {
-        self.recent.seal();
+        self.cache.seal();
     }
 
     /// Replaces the entries after `keep` by those of the leader.
     pub(crate) fn truncate_and_append(&mut self, keep: Index, batch: &Batch) {
         // The entries lie in a buffer for reading, among heartbeats and free space. They may stay in
         // memory for days, where only their own length is counted.
-        self.recent.truncate_and_append(keep, batch.copied());
+        self.cache.truncate_and_append(keep, batch.deep_copy());
     }
 
     /// Drops the entries up to `index` from memory.
     pub(crate) fn release(&mut self, index: Index) {
-        self.recent.release(index);
+        self.cache.release(index);
     }
 
     /// Drops all entries from memory, since the log restarts after a snapshot.
     pub(crate) fn release_all(&mut self, outbox: &mut Outbox) {
-        outbox.free(Box::new(mem::take(&mut self.recent)));
+        outbox.defer_drop(Box::new(mem::take(&mut self.cache)));
     }
 }
 
@@ -142,27 +142,27 @@ impl Log {
     }
 
     /// Adds a write to the next group commit.
-    pub(crate) fn queue_write(&mut self, write: Write) {
-        let Write { seq, hard_state, keep, span, reset } = write;
-        let batches = span.map_or_else(Vec::new, |span| self.recent.slices(span).collect());
+    pub(crate) fn queue_write(&mut self, write: WriteRequest) {
+        let WriteRequest { seq, hard_state, last_kept, range, reset } = write;
+        let batches = range.map_or_else(Vec::new, |range| self.cache.slices(range).collect());
         let is_reset = reset.is_some();
-        self.writes.push(LogWrite { seq, hard_state, keep, is_reset, batches });
+        self.writes.push(LogWrite { seq, hard_state, prev: last_kept, is_reset, batches });
     }
 
     /// Has the log thread store this for the next start.
-    pub(crate) fn remember(&mut self, memo: Memo) {
-        self.writes.remember(memo);
+    pub(crate) fn queue_memo(&mut self, memo: MetadataUpdate) {
+        self.writes.queue_memo(memo);
     }
 
     /// Gives the log thread its next work, if it is idle. Returns whether it has got any.
-    pub(crate) fn begin_write(&mut self, core: &mut Core, pacing: WritePacing) -> bool {
-        if core.is_closing() {
+    pub(crate) fn start_write(&mut self, consensus: &mut RaftHandle, pacing: WritePacing) -> bool {
+        if consensus.is_closing_log() {
             self.writes.stop();
         }
         self.writes.pacing = pacing;
-        let Some(work) = self.writes.next_work(core.now()) else { return false };
-        self.monitor.log_begun(core.now());
-        core.output(DriverOutput::Log(work));
+        let Some(work) = self.writes.next_work(consensus.now()) else { return false };
+        self.monitor.on_log_work_started(consensus.now());
+        consensus.push_output(DriverOutput::Log(work));
         true
     }
 }
@@ -174,20 +174,21 @@ impl Log {
         &mut self.files
     }
 
-    /// Removes the segments up to `through`. Those after `wanted` stay for members that lag, up to `max_bytes`.
-    pub(crate) fn compact(&mut self, through: Index, wanted: Index, max_bytes: u64) {
+    /// Removes the segments up to `through`. Those after `retain_after` stay for members that lag, up to `max_bytes`.
+    pub(crate) fn compact(&mut self, through: Index, retain_after: Index, max_bytes: u64) {
         // The archiver counts as a member that lags. Followers keep its entries, too, since they may soon lead.
-        let wanted = self.archive.wanted_after().map_or(wanted, |last| wanted.min(last));
-        self.files.remove(Removal { through, wanted, max_bytes });
+        let retain_after =
+            self.archive.retain_after().map_or(retain_after, |last| retain_after.min(last));
+        self.files.compact(CompactionRequest { through, retain_after, max_bytes });
     }
 
     /// Gives the file thread its next work, if it is idle. Returns whether it has got any.
-    pub(crate) fn begin_file_work(&mut self, outbox: &mut Outbox) -> bool {
+    pub(crate) fn start_file_work(&mut self, outbox: &mut Outbox) -> bool {
         while let Some(value) = outbox.pop_garbage() {
-            self.files.free(value);
+            self.files.defer_drop(value);
         }
         let Some(work) = self.files.next_work(outbox.now()) else { return false };
-        outbox.output(DriverOutput::File(work));
+        outbox.push_output(DriverOutput::File(work));
         true
     }
 }

@@ -9,33 +9,35 @@ use raft_storage::StorageError;
 use raft_wire::StorageKind;
 
 use super::Log;
-use super::log_queue::{SLOW_SYNC, STALLED};
-use crate::driver::core::{Core, Halt, Notice, Outbox, Problem, earliest};
+use super::log_queue::{SLOW_SYNC_THRESHOLD, STALL_TIMEOUT};
+use crate::driver::consensus::{
+    FatalError, HealthProblem, NodeEvent, Outbox, RaftHandle, earliest,
+};
 
 /// A leader's commits are stalled after this time without one, or after an election timeout if that is longer.
-pub(crate) const STALLED_COMMIT: Duration = Duration::from_secs(2);
+pub(crate) const COMMIT_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An operation that has taken this long is reported once, while it still runs. One of the log
 /// thread is reported after an election timeout, if that is shorter: a leader then gives up.
-const WAITS: Duration = Duration::from_secs(1);
+const SLOW_DISK_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// When the disk is checked next, and which of its problems were reported.
 #[derive(Debug, Default)]
 pub(super) struct DiskMonitor {
     /// How often the core is told that the log thread is busy.
-    interval: Duration,
+    check_interval: Duration,
     /// After what time a notice says that the log thread is busy.
-    log_waits: Duration,
+    slow_log_threshold: Duration,
     /// When the log thread is checked next.
-    check_at: Option<Time>,
+    next_check_at: Option<Time>,
     /// Whether a notice says that the log thread has been busy for long.
-    reported_log: bool,
+    reported_slow_log: bool,
     /// Whether a notice says that the disk is full.
     reported_full: bool,
     /// Whether a notice says that the file thread has been busy for long.
-    reported_files: bool,
+    reported_slow_files: bool,
     /// Whether the node couldn't read entries or a snapshot for a client or another node.
-    has_damage: bool,
+    has_read_error: bool,
     /// Since when durable entries have waited without any commit.
     uncommitted_since: Option<Time>,
 }
@@ -43,42 +45,42 @@ pub(super) struct DiskMonitor {
 impl DiskMonitor {
     pub(super) fn new(election_timeout: Duration) -> DiskMonitor {
         DiskMonitor {
-            interval: (election_timeout / 4).min(SLOW_SYNC),
-            log_waits: election_timeout.min(WAITS),
+            check_interval: (election_timeout / 4).min(SLOW_SYNC_THRESHOLD),
+            slow_log_threshold: election_timeout.min(SLOW_DISK_THRESHOLD),
             ..DiskMonitor::default()
         }
     }
 
     /// The log thread has new work.
-    pub(super) fn log_begun(&mut self, now: Time) {
-        self.check_at = Some(now + self.interval);
+    pub(super) fn on_log_work_started(&mut self, now: Time) {
+        self.next_check_at = Some(now + self.check_interval);
     }
 
-    pub(super) const fn log_ended(&mut self) {
-        self.reported_log = false;
-        self.check_at = None;
+    pub(super) const fn on_log_work_finished(&mut self) {
+        self.reported_slow_log = false;
+        self.next_check_at = None;
     }
 
-    pub(super) const fn file_work_ended(&mut self) {
-        self.reported_files = false;
+    pub(super) const fn on_file_work_finished(&mut self) {
+        self.reported_slow_files = false;
     }
 
     /// A write is durable, and the core knows that.
-    pub(super) fn synced(&mut self, core: &mut Core, took: Duration) {
-        if took >= SLOW_SYNC {
-            core.notice(Notice::SlowSync(took));
+    pub(super) fn on_synced(&mut self, consensus: &mut RaftHandle, elapsed: Duration) {
+        if elapsed >= SLOW_SYNC_THRESHOLD {
+            consensus.emit_event(NodeEvent::SlowSync(elapsed));
         }
         if mem::take(&mut self.reported_full) {
-            core.notice(Notice::DiskHasRoom);
+            consensus.emit_event(NodeEvent::DiskSpaceAvailable);
         }
-        if core.raft().durable() > core.raft().commit() {
-            self.uncommitted_since.get_or_insert(core.now());
+        if consensus.raft().durable_index() > consensus.raft().commit_index() {
+            self.uncommitted_since.get_or_insert(consensus.now());
         }
     }
 
-    pub(super) fn found_full(&mut self, outbox: &mut Outbox, text: String) {
+    pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, message: String) {
         if !mem::replace(&mut self.reported_full, true) {
-            outbox.notice(Notice::DiskFull(text));
+            outbox.emit_event(NodeEvent::DiskFull(message));
         }
     }
 
@@ -88,101 +90,119 @@ impl DiskMonitor {
     /// A leader transfers leadership, because other nodes get what they need from the leader. It
     /// does so only once: the others may be damaged too, and a node that rebuilds its log needs a
     /// leader that stays.
-    pub(super) fn bad_read_for_client(&mut self, core: &mut Core, error: &StorageError) {
-        let is_first = !mem::replace(&mut self.has_damage, true);
-        core.notice(Notice::BadRead(error.to_string()));
-        if is_first && core.is_active_leader() {
-            core.transfer_away("the node can't read all of its data");
+    pub(super) fn on_client_read_error(
+        &mut self,
+        consensus: &mut RaftHandle,
+        error: &StorageError,
+    ) {
+        let is_first = !mem::replace(&mut self.has_read_error, true);
+        consensus.emit_event(NodeEvent::ReadFailed(error.to_string()));
+        if is_first && consensus.is_active_leader() {
+            consensus.transfer_leadership("the node can't read all of its data");
         }
     }
 }
 
 impl Log {
-    pub(crate) fn check_threads(&mut self, core: &mut Core) {
-        self.check_log_thread(core);
-        self.check_file_thread(core.outbox());
+    pub(crate) fn check_threads(&mut self, consensus: &mut RaftHandle) {
+        self.check_log_thread(consensus);
+        self.check_file_thread(consensus.outbox());
     }
 
     /// Tells the core how long the log thread has been busy, and ends the node if its disk is
     /// stalled.
-    fn check_log_thread(&mut self, core: &mut Core) {
-        let Some(age) = self.writes.stuck_for(core.now()) else { return };
-        if self.monitor.check_at.is_some_and(|at| at > core.now()) {
+    fn check_log_thread(&mut self, consensus: &mut RaftHandle) {
+        let Some(elapsed) = self.writes.stalled_for(consensus.now()) else { return };
+        if self.monitor.next_check_at.is_some_and(|at| at > consensus.now()) {
             return;
         }
-        self.monitor.check_at = Some(core.now() + self.monitor.interval);
-        core.handle(Input::DiskWaiting(age));
-        let Some(age) = self.writes.busy_for(core.now()) else { return };
-        if age >= STALLED {
-            core.outbox().halt(Halt::DiskStill(age));
-        } else if age >= self.monitor.log_waits
-            && !mem::replace(&mut self.monitor.reported_log, true)
+        self.monitor.next_check_at = Some(consensus.now() + self.monitor.check_interval);
+        consensus.handle(Input::DiskWaiting(elapsed));
+        let Some(elapsed) = self.writes.busy_for(consensus.now()) else { return };
+        if elapsed >= STALL_TIMEOUT {
+            consensus.outbox().halt(FatalError::DiskStalled(elapsed));
+        } else if elapsed >= self.monitor.slow_log_threshold
+            && !mem::replace(&mut self.monitor.reported_slow_log, true)
         {
-            core.notice(Notice::DiskWaits(age));
+            consensus.emit_event(NodeEvent::SlowDisk(elapsed));
         }
     }
 
     /// Ends the node if the file thread is stalled while its result is needed. Its work may take
     /// long, but a disk that can't be read is no better than one that can't be written.
     fn check_file_thread(&mut self, outbox: &mut Outbox) {
-        let Some(age) = self.files.busy_for(outbox.now()) else { return };
-        if age >= STALLED && self.files.is_waited_for() {
-            outbox.halt(Halt::DiskStill(age));
-        } else if age >= WAITS && !mem::replace(&mut self.monitor.reported_files, true) {
-            outbox.notice(Notice::DiskWaits(age));
+        let Some(elapsed) = self.files.busy_for(outbox.now()) else { return };
+        if elapsed >= STALL_TIMEOUT && self.files.is_blocking_progress() {
+            outbox.halt(FatalError::DiskStalled(elapsed));
+        } else if elapsed >= SLOW_DISK_THRESHOLD
+            && !mem::replace(&mut self.monitor.reported_slow_files, true)
+        {
+            outbox.emit_event(NodeEvent::SlowDisk(elapsed));
         }
     }
 
     pub(super) fn next_check(&self) -> Option<Time> {
-        let of_file_thread = match self.monitor.reported_files {
-            false => self.files.busy_until(WAITS),
-            true => self.files.busy_until(STALLED).filter(|_| self.files.is_waited_for()),
+        let file_check_at = match self.monitor.reported_slow_files {
+            false => self.files.busy_deadline(SLOW_DISK_THRESHOLD),
+            true => self
+                .files
+                .busy_deadline(STALL_TIMEOUT)
+                .filter(|_| self.files.is_blocking_progress()),
         };
-        earliest([self.monitor.check_at, of_file_thread])
+        earliest([self.monitor.next_check_at, file_check_at])
     }
 
     /// Counts the time of the threads' present work from now.
-    pub(crate) fn restart_clocks(&mut self, now: Time) {
-        self.writes.restart_clock(now);
-        self.files.restart_clock(now);
+    pub(crate) fn reset_timers(&mut self, now: Time) {
+        self.writes.reset_timer(now);
+        self.files.reset_timer(now);
     }
 
-    pub(crate) fn note_commit(&mut self, core: &Core, commit: Index) {
-        self.monitor.uncommitted_since = (core.raft().durable() > commit).then_some(core.now());
+    pub(crate) fn on_commit(&mut self, consensus: &RaftHandle, commit: Index) {
+        self.monitor.uncommitted_since =
+            (consensus.raft().durable_index() > commit).then_some(consensus.now());
     }
 
-    pub(crate) const fn is_full_or_damaged(&self) -> bool {
-        self.writes.is_full() || self.monitor.has_damage
+    pub(crate) const fn is_full_or_corrupt(&self) -> bool {
+        self.writes.is_disk_full() || self.monitor.has_read_error
     }
 
-    pub(crate) fn disk_problem(&self, core: &Core) -> Option<Problem> {
-        if self.writes.is_full() {
+    pub(crate) fn disk_problem(&self, consensus: &RaftHandle) -> Option<HealthProblem> {
+        if self.writes.is_disk_full() {
             return Some(("disk_full", "the disk is full, so the log can't grow".to_owned()));
         }
-        let patience = core.election_timeout().max(WAITS);
-        let age = self.writes.busy_for(core.now()).filter(|age| *age >= patience)?;
-        Some(("disk_still", format!("the disk has been busy with one write for {age:.1?}")))
+        let threshold = consensus.election_timeout().max(SLOW_DISK_THRESHOLD);
+        let elapsed =
+            self.writes.busy_for(consensus.now()).filter(|elapsed| *elapsed >= threshold)?;
+        Some(("disk_still", format!("the disk has been busy with one write for {elapsed:.1?}")))
     }
 
     /// This leader has committed none of its durable entries for too long. Followers with full
     /// or stuck disks still answer heartbeats, so it keeps leading.
-    pub(crate) fn commit_problem(&self, core: &Core, leads_since: Time) -> Option<Problem> {
-        core.raft().leads()?;
-        let age = core.now().since(self.monitor.uncommitted_since?.max(leads_since));
-        let is_waiting = core.raft().durable() > core.raft().commit();
-        let is_stalled = is_waiting && age >= STALLED_COMMIT.max(core.election_timeout());
-        is_stalled
-            .then(|| ("commit_stalled", format!("no majority has stored a write for {age:.1?}")))
+    pub(crate) fn commit_problem(
+        &self,
+        consensus: &RaftHandle,
+        leader_since: Time,
+    ) -> Option<HealthProblem> {
+        consensus.raft().leadership_term()?;
+        let elapsed = consensus.now().since(self.monitor.uncommitted_since?.max(leader_since));
+        let has_uncommitted = consensus.raft().durable_index() > consensus.raft().commit_index();
+        let is_stalled =
+            has_uncommitted && elapsed >= COMMIT_STALL_TIMEOUT.max(consensus.election_timeout());
+        is_stalled.then(|| {
+            ("commit_stalled", format!("no majority has stored a write for {elapsed:.1?}"))
+        })
     }
 
-    pub(crate) fn damage_problem(&self) -> Option<Problem> {
-        let text = "the node couldn't read data that another node asked for: restart it while \
+    pub(crate) fn read_error_problem(&self) -> Option<HealthProblem> {
+        let message = "the node couldn't read data that another node asked for: restart it while \
                     the others run, and it repairs itself";
-        self.monitor.has_damage.then(|| ("bad_read", text.to_owned()))
+        self.monitor.has_read_error.then(|| ("bad_read", message.to_owned()))
     }
 }
 
-pub(crate) fn sync_problem(core: &Core) -> Option<Problem> {
-    let text = "writes aren't synced: a power cut may lose some";
-    (core.about().storage == StorageKind::Unsynced).then(|| ("sync_none", text.to_owned()))
+pub(crate) fn sync_problem(consensus: &RaftHandle) -> Option<HealthProblem> {
+    let message = "writes aren't synced: a power cut may lose some";
+    (consensus.metadata().storage == StorageKind::Unsynced)
+        .then(|| ("sync_none", message.to_owned()))
 }

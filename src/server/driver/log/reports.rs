@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use raft_consensus::Input;
 use raft_model::{Batch, Index, LogId};
-use raft_storage::{ErrorClass, FileReport, LogDone, LogReport, Rotated, Space, StorageError};
+use raft_storage::{
+    DiskSpace, ErrorClass, FileReport, LogOutcome, LogReport, SegmentRotation, StorageError,
+};
 
 use super::Log;
-use super::log_queue::Finished;
-use super::read_queue::{Reader, Source};
-use super::repair_source::{send_fetched, send_no_entries};
-use crate::advice::with_advice;
-use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, Halt, Notice};
+use super::fetch::{send_fetched_entries, send_no_entries};
+use super::log_queue::LogCompletion;
+use super::read_queue::{ReadRequester, ReadSource};
+use crate::advice::format_with_advice;
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::{FatalError, NodeEvent, RaftHandle};
 
 /// A result of the file thread that another part waits for.
 #[derive(Debug)]
@@ -21,85 +23,90 @@ pub(crate) enum FileResult {
     Entries(Batch),
     /// The log doesn't hold the state machine's entries from this one on.
     EntriesMissing(Index),
-    Space(Space),
+    Space(DiskSpace),
     Snapshot(FileReport),
 }
 
 impl Log {
     /// Tells the core which writes are durable. A machine on disk resumes without the finished segments, so it
     /// `needs_outlines` of them.
-    pub(crate) fn write_done(
+    pub(crate) fn on_write_done(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         report: LogReport,
-        took: Duration,
+        elapsed: Duration,
         needs_outlines: bool,
     ) {
-        self.files.want_spares(report.spares_wanted);
-        self.figures.disk_bytes += report.overhead;
-        if let LogDone::Written { bytes, rotated, .. } = report.done {
-            self.figures.disk_bytes += bytes;
-            self.figures.writes += 1;
-            self.figures.segments += u32::from(rotated != Rotated::No);
-            if rotated != Rotated::No && needs_outlines {
-                self.files.want_outlines();
+        self.files.set_spares_needed(report.spares_needed);
+        self.metrics.disk_bytes += report.overhead_bytes;
+        if let LogOutcome::Written { bytes, rotation, .. } = report.outcome {
+            self.metrics.disk_bytes += bytes;
+            self.metrics.writes += 1;
+            self.metrics.segments += u32::from(rotation != SegmentRotation::None);
+            if rotation != SegmentRotation::None && needs_outlines {
+                self.files.request_outlines();
             }
         }
         // Without the time in which the process was paused.
-        let took = self.writes.busy_for(core.now()).map_or(took, |age| age.min(took));
-        let finished = self.writes.finished(core.now(), report, took);
-        if let Finished::Reset(_) = finished {
-            self.files.remove_void();
+        let elapsed =
+            self.writes.busy_for(consensus.now()).map_or(elapsed, |busy_for| busy_for.min(elapsed));
+        let completion = self.writes.finish_work(consensus.now(), report, elapsed);
+        if let LogCompletion::Reset(_) = completion {
+            self.files.remove_obsolete_segments();
         }
-        if let Finished::Written(seq) | Finished::Reset(seq) = finished {
-            core.handle(Input::Persisted(seq));
-            self.figures.syncs.record(took);
-            self.monitor.synced(core, took);
+        if let LogCompletion::Written(seq) | LogCompletion::Reset(seq) = completion {
+            consensus.handle(Input::Persisted(seq));
+            self.metrics.sync_times.record(elapsed);
+            self.monitor.on_synced(consensus, elapsed);
         }
-        self.monitor.log_ended();
+        self.monitor.on_log_work_finished();
     }
 
     /// The disk had no space for the entries. Term and vote are durable.
-    pub(crate) fn write_found_full(&mut self, core: &mut Core, text: String) {
-        if let Some(seq) = self.writes.found_full(core.now()) {
-            core.handle(Input::VotePersisted(seq));
+    pub(crate) fn on_disk_full(&mut self, consensus: &mut RaftHandle, message: String) {
+        if let Some(seq) = self.writes.on_disk_full(consensus.now()) {
+            consensus.handle(Input::HardStatePersisted(seq));
         }
-        self.monitor.log_ended();
-        self.monitor.found_full(core.outbox(), text);
+        self.monitor.on_log_work_finished();
+        self.monitor.on_disk_full(consensus.outbox(), message);
     }
 
-    pub(crate) fn file_done(
+    pub(crate) fn on_file_report(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         report: FileReport,
     ) -> Option<FileResult> {
-        self.monitor.file_work_ended();
+        self.monitor.on_file_work_finished();
         match report {
-            FileReport::SpareReady => self.files.spare_done(core.now(), true),
-            FileReport::SpareBegun => self.files.continue_spare(core.now()),
-            FileReport::NoRoomForSpare(error) => {
-                self.files.spare_done(core.now(), false);
-                core.notice(Notice::NoSpare(error.to_string()));
+            FileReport::SpareReady => self.files.finish_spare(consensus.now(), true),
+            FileReport::SparePending => self.files.continue_spare(consensus.now()),
+            FileReport::NoSpaceForSpare(error) => {
+                self.files.finish_spare(consensus.now(), false);
+                consensus.emit_event(NodeEvent::NoSpaceForSpare(error.to_string()));
             }
-            FileReport::Outlined { more: true } => {
-                self.files.other_done();
-                self.files.want_outlines();
+            FileReport::OutlineWritten { has_more: true } => {
+                self.files.finish_task();
+                self.files.request_outlines();
             }
-            FileReport::Outlined { more: false } | FileReport::Freed => self.files.other_done(),
-            FileReport::Removed { segments, more, base, log_bytes } => {
-                self.files.removed(more);
-                self.compacted(core, segments, base, log_bytes);
+            FileReport::OutlineWritten { has_more: false } | FileReport::Freed => {
+                self.files.finish_task()
             }
-            FileReport::Unreadable { ticket, error } => {
-                self.read_failed(core, clients, ticket, &error)
+            FileReport::Compacted { segments, has_more, base, log_bytes } => {
+                self.files.finish_compaction(has_more);
+                self.on_compacted(consensus, segments, base, log_bytes);
             }
-            FileReport::Entries { ticket, batch } => {
-                return self.entries_read(core, clients, ticket, batch);
+            FileReport::ReadFailed { request_id, error } => {
+                self.on_read_failed(consensus, clients, request_id, &error)
             }
-            FileReport::NotHeld { ticket } => return self.entries_not_held(core, clients, ticket),
+            FileReport::Entries { request_id, batch } => {
+                return self.on_entries_read(consensus, clients, request_id, batch);
+            }
+            FileReport::EntriesUnavailable { request_id } => {
+                return self.on_entries_missing(consensus, clients, request_id);
+            }
             FileReport::Space(space) => {
-                self.files.other_done();
+                self.files.finish_task();
                 return space.map(FileResult::Space);
             }
             report => return Some(FileResult::Snapshot(report)),
@@ -107,71 +114,85 @@ impl Log {
         None
     }
 
-    fn compacted(&mut self, core: &mut Core, segments: usize, base: LogId, log_bytes: u64) {
-        self.figures.segments = self.figures.segments.saturating_sub(segments as u32);
-        self.figures.disk_bytes = log_bytes;
+    fn on_compacted(
+        &mut self,
+        consensus: &mut RaftHandle,
+        segments: usize,
+        base: LogId,
+        log_bytes: u64,
+    ) {
+        self.metrics.segments = self.metrics.segments.saturating_sub(segments as u32);
+        self.metrics.disk_bytes = log_bytes;
         if segments > 0 {
-            core.notice(Notice::Compacted { segments, base, log_bytes });
-            core.handle(Input::Compacted { base });
+            consensus.emit_event(NodeEvent::Compacted { segments, base, log_bytes });
+            consensus.handle(Input::Compacted { base });
         }
     }
 
-    fn entries_read(
+    fn on_entries_read(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         ticket: u64,
         batch: Batch,
     ) -> Option<FileResult> {
-        match self.files.read_done(ticket).reader {
-            Reader::Machine => return Some(FileResult::Entries(batch)),
-            Reader::Peer { peer, ticket } => self.read_for_peer_done(core, peer, ticket, batch),
-            Reader::LogFetch(fetch) => send_fetched(core, clients, fetch, Some(&batch)),
-            Reader::Client { .. } => unreachable!("clients read only snapshots"),
+        match self.files.finish_read(ticket).requester {
+            ReadRequester::StateMachine => return Some(FileResult::Entries(batch)),
+            ReadRequester::Peer { peer, ticket } => {
+                self.on_peer_read_done(consensus, peer, ticket, batch)
+            }
+            ReadRequester::LogFetch(fetch) => {
+                send_fetched_entries(consensus, clients, fetch, Some(&batch))
+            }
+            ReadRequester::Client { .. } => unreachable!("clients read only snapshots"),
         }
         None
     }
 
     /// The log doesn't hold the entries that were to be read.
-    fn entries_not_held(
+    fn on_entries_missing(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         ticket: u64,
     ) -> Option<FileResult> {
-        let read = self.files.read_done(ticket);
-        match (read.reader, read.source) {
-            (Reader::LogFetch(fetch), _) => send_fetched(core, clients, fetch, None),
-            (Reader::Machine, Source::Entries { first, .. }) => {
+        let read = self.files.finish_read(ticket);
+        match (read.requester, read.source) {
+            (ReadRequester::LogFetch(fetch), _) => {
+                send_fetched_entries(consensus, clients, fetch, None)
+            }
+            (ReadRequester::StateMachine, ReadSource::Entries { first, .. }) => {
                 return Some(FileResult::EntriesMissing(first));
             }
             // The log was compacted or replaced meanwhile. Until the core hears that, it asks for no other
             // entries for this member.
-            (Reader::Peer { peer, ticket }, Source::Entries { first, .. }) => {
-                core.handle(Input::LogRead { peer, ticket, first, bytes: Vec::new() });
+            (ReadRequester::Peer { peer, ticket }, ReadSource::Entries { first, .. }) => {
+                consensus.handle(Input::LogRead { peer, ticket, first, entry_sizes: Vec::new() });
             }
             _ => {}
         }
         None
     }
 
-    fn read_failed(
+    fn on_read_failed(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         ticket: u64,
         error: &StorageError,
     ) {
-        match self.files.read_done(ticket).reader {
-            Reader::LogFetch(fetch) => {
-                self.monitor.bad_read_for_client(core, error);
-                send_no_entries(core, clients, fetch);
+        match self.files.finish_read(ticket).requester {
+            ReadRequester::LogFetch(fetch) => {
+                self.monitor.on_client_read_error(consensus, error);
+                send_no_entries(consensus, clients, fetch);
             }
-            Reader::Client { client, request } => {
-                self.monitor.bad_read_for_client(core, error);
-                clients.refuse(client, request, &RequestRefusal::SnapshotGone);
+            ReadRequester::Client { client, request_id } => {
+                self.monitor.on_client_read_error(consensus, error);
+                clients.reject(client, request_id, &RequestError::SnapshotGone);
             }
-            Reader::Machine | Reader::Peer { .. } => bad_read(core, error),
+            ReadRequester::StateMachine | ReadRequester::Peer { .. } => {
+                fail_on_read_error(consensus, error)
+            }
         }
     }
 }
@@ -179,13 +200,13 @@ impl Log {
 /// The node can't read data that its cluster needs, or the data is damaged. Nothing of it is
 /// used. The node ends and repairs itself at its next start. A leader first transfers
 /// leadership, which needs none of that data.
-fn bad_read(core: &mut Core, error: &StorageError) {
-    if core.is_active_leader() {
-        core.notice(Notice::BadRead(error.to_string()));
+fn fail_on_read_error(consensus: &mut RaftHandle, error: &StorageError) {
+    if consensus.is_active_leader() {
+        consensus.emit_event(NodeEvent::ReadFailed(error.to_string()));
     }
-    let text = with_advice(error);
-    core.fail(match error.class() {
-        ErrorClass::Corrupt => Halt::Corrupt(text),
-        _ => Halt::Disk(text),
+    let message = format_with_advice(error);
+    consensus.fail(match error.class() {
+        ErrorClass::Corrupt => FatalError::Corrupt(message),
+        _ => FatalError::Disk(message),
     });
 }

@@ -11,20 +11,20 @@ use bytes::BytesMut;
 use raft_model::{ClockOffset, EntryHeader, EntryKind, LogTime, Term, Time};
 
 use super::Log;
-use crate::driver::core::Core;
-use crate::driver::service::Service;
+use crate::driver::consensus::RaftHandle;
+use crate::driver::service::MachineService;
 
 /// The feature level from which the log may have clock offsets.
-const DATES_LEVEL: u32 = 11;
+const CLOCK_OFFSET_LEVEL: u32 = 11;
 
 /// A date may be wrong by this much before another offset is recorded.
-const TOLERANCE: Duration = Duration::from_millis(250);
+const MAX_DRIFT: Duration = Duration::from_millis(250);
 
 /// Offsets wait while the feature level is too low, which may be for good. Only the latest are kept.
 const MAX_UNRECORDED: usize = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct WallClock {
+pub(super) struct ClockOffsetTracker {
     /// The monotonic clock and the wall clock at one moment.
     reading: Option<(Time, LogTime)>,
     /// The last term in which this node has made an entry. The offsets belong to it.
@@ -33,18 +33,21 @@ pub(super) struct WallClock {
     unrecorded: VecDeque<ClockOffset>,
 }
 
-impl WallClock {
+impl ClockOffsetTracker {
     /// This node makes an entry now. If the latest offset would give it a wrong date, a new one begins.
     pub(super) fn observe(&mut self, entry: EntryHeader, now: Time) {
-        let Some((read_at, wall)) = self.reading else { return };
+        let Some((read_at, wall_time)) = self.reading else { return };
         if entry.id.term != self.term {
-            *self =
-                WallClock { reading: self.reading, term: entry.id.term, ..WallClock::default() };
+            *self = ClockOffsetTracker {
+                reading: self.reading,
+                term: entry.id.term,
+                ..ClockOffsetTracker::default()
+            };
         }
-        let date = wall + now.since(read_at);
-        let offset = ClockOffset::new(entry.id.index, entry.time, date.0);
-        let error = |latest: ClockOffset| Duration::from_nanos(latest.nanos.abs_diff(offset.nanos));
-        if self.latest.is_some_and(|latest| error(latest) <= TOLERANCE) {
+        let wall_now = wall_time + now.since(read_at);
+        let offset = ClockOffset::new(entry.id.index, entry.time, wall_now.0);
+        let drift = |latest: ClockOffset| Duration::from_nanos(latest.nanos.abs_diff(offset.nanos));
+        if self.latest.is_some_and(|latest| drift(latest) <= MAX_DRIFT) {
             return;
         }
         if self.unrecorded.len() == MAX_UNRECORDED {
@@ -57,19 +60,23 @@ impl WallClock {
 
 impl Log {
     /// Takes in what the wall clock shows at `now`. Without that, entries get no dates.
-    pub(crate) const fn set_wall_clock(&mut self, now: Time, wall: LogTime) {
-        self.wall_clock.reading = Some((now, wall));
+    pub(crate) const fn set_wall_clock(&mut self, now: Time, wall_time: LogTime) {
+        self.wall_clock.reading = Some((now, wall_time));
     }
 
     /// Proposes the next offset that the log lacks. No job may hold the log. Returns whether there was one.
-    pub(crate) fn record_clock_offset(&mut self, core: &mut Core, machine: &dyn Service) -> bool {
+    pub(crate) fn propose_clock_offset(
+        &mut self,
+        consensus: &mut RaftHandle,
+        machine: &dyn MachineService,
+    ) -> bool {
         let Some(offset) = self.wall_clock.unrecorded.front() else { return false };
-        if !self.may_record_offsets(core, machine) || core.is_stopping() {
+        if !self.can_record_offsets(consensus, machine) || consensus.is_stopping() {
             return false;
         }
         let mut payload = BytesMut::new();
         offset.encode(&mut payload);
-        if core.try_propose_own(EntryKind::CLOCK, payload).is_none() {
+        if consensus.try_propose_internal(EntryKind::CLOCK, payload).is_none() {
             return false;
         }
         self.wall_clock.unrecorded.pop_front();
@@ -79,15 +86,15 @@ impl Log {
     /// Each checkpoint repeats the latest offset, because compaction removes the entry that had it.
     pub(crate) fn offset_for_checkpoint(
         &self,
-        core: &Core,
-        machine: &dyn Service,
+        consensus: &RaftHandle,
+        machine: &dyn MachineService,
     ) -> Option<ClockOffset> {
-        self.wall_clock.latest.filter(|_| self.may_record_offsets(core, machine))
+        self.wall_clock.latest.filter(|_| self.can_record_offsets(consensus, machine))
     }
 
-    fn may_record_offsets(&self, core: &Core, machine: &dyn Service) -> bool {
-        core.raft().leads() == Some(self.wall_clock.term)
-            && machine.common().feature_level() >= DATES_LEVEL
+    fn can_record_offsets(&self, consensus: &RaftHandle, machine: &dyn MachineService) -> bool {
+        consensus.raft().leadership_term() == Some(self.wall_clock.term)
+            && machine.common().feature_level() >= CLOCK_OFFSET_LEVEL
     }
 }
 
@@ -101,19 +108,19 @@ mod tests {
 
     /// The offsets, in milliseconds, for entries with these terms, log times and wall times.
     fn offsets(entries: &[(u64, u64, u64)]) -> Vec<(u64, i64)> {
-        let mut clock = WallClock::default();
+        let mut tracker = ClockOffsetTracker::default();
         for (index, &(term, log_ms, wall_ms)) in (1..).zip(entries) {
-            clock.reading = Some((Time::ZERO, LogTime(wall_ms * MILLISECOND)));
+            tracker.reading = Some((Time::ZERO, LogTime(wall_ms * MILLISECOND)));
             let id = LogId::new(Term(term), Index(index));
             let time = LogTime(log_ms * MILLISECOND);
-            clock.observe(EntryHeader { kind: EntryKind::NOOP, id, time }, Time::ZERO);
+            tracker.observe(EntryHeader { kind: EntryKind::NOOP, id, time }, Time::ZERO);
         }
-        let offsets = clock.unrecorded.iter();
-        offsets.map(|offset| (offset.since.0, offset.nanos / MILLISECOND as i64)).collect()
+        let offsets = tracker.unrecorded.iter();
+        offsets.map(|offset| (offset.first_index.0, offset.nanos / MILLISECOND as i64)).collect()
     }
 
     #[test]
-    fn an_offset_holds_until_the_clocks_have_drifted_apart_or_one_jumps() {
+    fn new_offset_is_recorded_after_clock_drift_or_jump() {
         let drifting = [(1, 0, 5000), (1, 1000, 6200), (1, 2000, 7400), (1, 3000, 8400)];
         assert_eq!(offsets(&drifting), [(1, 5000), (3, 5400)]);
         let set_back = [(1, 9000, 9000), (1, 9001, 2001)];
@@ -121,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn each_term_has_offsets_of_its_own() {
+    fn offsets_are_reset_in_each_term() {
         assert_eq!(offsets(&[(1, 0, 5000), (3, 10, 5010)]), [(2, 5000)]);
     }
 }

@@ -8,148 +8,157 @@ use std::time::Duration;
 use raft_consensus::{Input, Status};
 use raft_model::{Member, MemberInfo, MemberRole, NodeId};
 
-use super::Members;
-use super::changes::goal_with_present_addresses;
-use crate::driver::core::{Core, Notice, OWN, TokenKind};
-use crate::identity::remedy::{other_change, unfinished_change};
+use super::MembershipManager;
+use super::changes::target_with_current_addresses;
+use crate::driver::consensus::{INTERNAL_REQUEST_ID, NodeEvent, RaftHandle, TokenKind};
+use crate::identity::advice::{other_changing_member, unfinished_change_advice};
 
 /// How long a member must have been silent before another directory may take its place. A running node
 /// calls the leader at least every 2 s.
-const MIN_SILENCE: Duration = Duration::from_secs(3);
+const MIN_DOWNTIME: Duration = Duration::from_secs(3);
 
 /// A node with an empty directory that asks to become a member.
 #[derive(Debug)]
-pub(crate) struct Applicant<'a> {
+pub(crate) struct JoiningNode<'a> {
     pub(crate) member: Member,
     pub(crate) address: &'a str,
     /// Whether its raft.ini makes it a voter. A node that replaces a member gets that member's role instead.
-    pub(crate) votes: bool,
+    pub(crate) is_voter: bool,
 }
 
 /// Why an applicant isn't added now. It asks again with its next hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum JoinRefusal {
+pub(crate) enum JoinError {
     #[error("the leader decides that, and this node doesn't lead")]
     NotLeader,
-    #[error("nodes join one at a time, and {}", unfinished_change(*.0))]
-    OtherChange(NodeId),
+    #[error("nodes join one at a time, and {}", unfinished_change_advice(*.0))]
+    ChangeInProgress(NodeId),
     #[error("only {live} of the {voters} other voters are up, and a majority is needed")]
     NoMajority { live: usize, voters: usize },
     #[error("the member with its number may still be running")]
-    MemberMayRun,
+    MemberMayBeRunning,
     #[error("node {0} has the same address")]
-    AddressTaken(NodeId),
+    AddressInUse(NodeId),
     #[error("the leader can't change the members at the moment")]
-    NotNow,
+    ChangeRejected,
 }
 
-impl Members {
+impl MembershipManager {
     /// Begins the change that makes the applicant a member, in place of the one with its number.
-    pub(crate) fn add_applicant(
+    pub(crate) fn start_auto_join(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
 
-        applicant: &Applicant<'_>,
-    ) -> Result<(), JoinRefusal> {
-        if core.raft().leads().is_none() {
-            return Err(JoinRefusal::NotLeader);
+        joiner: &JoiningNode<'_>,
+    ) -> Result<(), JoinError> {
+        if consensus.raft().leadership_term().is_none() {
+            return Err(JoinError::NotLeader);
         }
         // The core measures silences up to the time of its last input.
-        core.handle(Input::Clock);
-        let status = core.raft().status();
-        let node = applicant.member.id;
+        consensus.handle(Input::ClockUpdate);
+        let status = consensus.raft().status();
+        let node = joiner.member.id;
         // A change that concerns `node` itself can't end any more: the node has lost its directory again.
-        if let Some(other) = other_change(&status.configuration.1, node) {
-            return Err(JoinRefusal::OtherChange(other));
+        if let Some(other) = other_changing_member(&status.configuration.1, node) {
+            return Err(JoinError::ChangeInProgress(other));
         }
-        check_majority_without(core, &status, node)?;
-        self.check_silence_of(core, &status, node)?;
+        check_majority_without(consensus, &status, node)?;
+        self.check_member_down(consensus, &status, node)?;
 
-        let (expected, configuration) = status.configuration;
-        let members = goal_with(core, applicant)?;
-        let token = TokenKind::Change(OWN).token();
-        core.handle(Input::ChangeMembers { token, expected, members });
-        let (index, _) = core.raft().configuration();
-        if index == expected {
-            return Err(JoinRefusal::NotNow);
+        let (expected_index, configuration) = status.configuration;
+        let members = target_members_with(consensus, joiner)?;
+        let token = TokenKind::MembershipChange(INTERNAL_REQUEST_ID).to_token();
+        consensus.handle(Input::ChangeMembership { token, expected_index, members });
+        let (index, _) = consensus.raft().configuration();
+        if index == expected_index {
+            return Err(JoinError::ChangeRejected);
         }
-        self.applicant_added_at = core.now();
-        let address = applicant.address.to_owned();
-        let replaces = configuration.members().iter().any(|info| info.id == node);
-        core.notice(Notice::ApplicantAdded { node, address, replaces });
+        self.last_auto_join_at = consensus.now();
+        let address = joiner.address.to_owned();
+        let is_replacement = configuration.members().iter().any(|info| info.id == node);
+        consensus.emit_event(NodeEvent::AutoJoinStarted { node, address, is_replacement });
         Ok(())
     }
 
     /// Whether this node leads, has long heard nobody with the number `node`, and commits without that member.
-    pub(crate) fn can_spare_member(&self, core: &mut Core, node: NodeId) -> bool {
-        core.handle(Input::Clock);
-        core.raft().has_quorum_without(node)
-            && self.check_silence_of(core, &core.raft().status(), node).is_ok()
+    pub(crate) fn is_member_expendable(&self, consensus: &mut RaftHandle, node: NodeId) -> bool {
+        consensus.handle(Input::ClockUpdate);
+        consensus.raft().has_quorum_without(node)
+            && self.check_member_down(consensus, &consensus.raft().status(), node).is_ok()
     }
 
     /// Checks that no member with the number `node` is running, as far as this leader can tell.
-    fn check_silence_of(
+    fn check_member_down(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         status: &Status,
         node: NodeId,
-    ) -> Result<(), JoinRefusal> {
+    ) -> Result<(), JoinError> {
         // A member can't have been heard before this node led, or before it was added.
-        let listening_since = self.role_since().max(self.applicant_added_at);
-        let may_run = |member: Member| {
-            let silence = heard_ago(status, member).unwrap_or(core.now().since(listening_since));
-            core.peers().is_connected(member) || silence < MIN_SILENCE
+        let observed_since = self.role_since().max(self.last_auto_join_at);
+        let may_be_running = |member: Member| {
+            let downtime =
+                time_since_contact(status, member).unwrap_or(consensus.now().since(observed_since));
+            consensus.peers().is_connected(member) || downtime < MIN_DOWNTIME
         };
         let (_, configuration) = &status.configuration;
-        let with_number = configuration.members().iter().filter(|info| info.id == node);
-        if with_number.filter_map(MemberInfo::identity).any(may_run) {
-            return Err(JoinRefusal::MemberMayRun);
+        let with_same_id = configuration.members().iter().filter(|info| info.id == node);
+        if with_same_id.filter_map(MemberInfo::identity).any(may_be_running) {
+            return Err(JoinError::MemberMayBeRunning);
         }
         Ok(())
     }
 }
 
 /// Checks that a majority of the voters other than `node` is up.
-fn check_majority_without(core: &Core, status: &Status, node: NodeId) -> Result<(), JoinRefusal> {
+fn check_majority_without(
+    consensus: &RaftHandle,
+    status: &Status,
+    node: NodeId,
+) -> Result<(), JoinError> {
     let is_live = |member: Member| {
-        let is_recent = |ago| ago < core.election_timeout();
-        let is_heard = heard_ago(status, member).is_some_and(is_recent);
-        member == core.me() || is_heard && core.peers().is_connected(member)
+        let is_recent = |elapsed| elapsed < consensus.election_timeout();
+        let has_recent_contact = time_since_contact(status, member).is_some_and(is_recent);
+        member == consensus.local_member()
+            || has_recent_contact && consensus.peers().is_connected(member)
     };
     let (_, configuration) = &status.configuration;
     let members = configuration.members().iter();
-    let others = members.filter(|info| info.id != node && info.standing.votes());
-    let voters = others.clone().count();
-    let live = others.filter(|info| info.identity().is_some_and(is_live)).count();
+    let other_voters = members.filter(|info| info.id != node && info.standing.votes());
+    let voters = other_voters.clone().count();
+    let live = other_voters.filter(|info| info.identity().is_some_and(is_live)).count();
     if live <= voters / 2 {
-        return Err(JoinRefusal::NoMajority { live, voters });
+        return Err(JoinError::NoMajority { live, voters });
     }
     Ok(())
 }
 
 /// The members once the applicant is one of them.
-fn goal_with(core: &Core, applicant: &Applicant<'_>) -> Result<Vec<MemberInfo>, JoinRefusal> {
-    let Member { id, incarnation } = applicant.member;
+fn target_members_with(
+    consensus: &RaftHandle,
+    joiner: &JoiningNode<'_>,
+) -> Result<Vec<MemberInfo>, JoinError> {
+    let Member { id, incarnation } = joiner.member;
     // The applicant may have the former address of a member that has moved.
-    let all = goal_with_present_addresses(core).into_iter();
-    let (replaced, mut members): (Vec<_>, Vec<_>) = all.partition(|info| info.id == id);
-    if let Some(other) = members.iter().find(|info| info.address == applicant.address) {
-        return Err(JoinRefusal::AddressTaken(other.id));
+    let target = target_with_current_addresses(consensus).into_iter();
+    let (replaced, mut members): (Vec<_>, Vec<_>) = target.partition(|info| info.id == id);
+    if let Some(other) = members.iter().find(|info| info.address == joiner.address) {
+        return Err(JoinError::AddressInUse(other.id));
     }
-    let votes = match replaced.is_empty() {
-        true => applicant.votes,
+    let is_voter = match replaced.is_empty() {
+        true => joiner.is_voter,
         false => replaced.iter().any(|info| info.standing.votes()),
     };
     members.push(MemberInfo {
         id,
         incarnation: Some(incarnation),
-        standing: if votes { MemberRole::Voter } else { MemberRole::Learner },
-        address: applicant.address.to_owned(),
+        standing: if is_voter { MemberRole::Voter } else { MemberRole::Learner },
+        address: joiner.address.to_owned(),
     });
     Ok(members)
 }
 
 /// How long ago the leader has heard a member, if it has in its term.
-fn heard_ago(status: &Status, member: Member) -> Option<Duration> {
-    status.peers.iter().find(|peer| peer.member == member)?.heard_ago
+fn time_since_contact(status: &Status, member: Member) -> Option<Duration> {
+    status.peers.iter().find(|peer| peer.member == member)?.since_last_contact
 }

@@ -2,52 +2,54 @@
 
 use std::mem;
 
-use raft_consensus::{Input, Refusal, RoleKind};
+use raft_consensus::{Input, RaftError, RoleKind};
 use raft_model::{Member, NodeId, Term, Time};
 use raft_wire::ReplyBody;
 
-use super::{Members, Waiters};
-use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, OWN, PREFERRED, TokenKind, Waiter};
+use super::{MembershipManager, WaiterMap};
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::{
+    INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, RaftHandle, TokenKind, Waiter,
+};
 
 /// The leader, as the driver last saw it, and the transfers that clients wait for.
 #[derive(Debug)]
-pub(super) struct Leadership {
+pub(super) struct LeadershipState {
     role: RoleKind,
     role_since: Time,
     /// The leader that this node follows. Its peers were told.
-    follows: Option<Member>,
+    followed_leader: Option<Member>,
     /// The last leader that this node knew, and how often that has changed.
     last_leader: Option<(Term, Member)>,
     leader_changes: u64,
-    transfers: Waiters,
+    pending_transfers: WaiterMap,
     /// The clients whose transfers are complete. They are answered as soon as the new leader is known,
     /// or at their deadline.
-    completed: Vec<Waiter>,
+    completed_transfers: Vec<Waiter>,
 }
 
-impl Leadership {
-    pub(super) fn new(now: Time) -> Leadership {
-        Leadership {
+impl LeadershipState {
+    pub(super) fn new(now: Time) -> LeadershipState {
+        LeadershipState {
             role: RoleKind::Follower,
             role_since: now,
-            follows: None,
+            followed_leader: None,
             last_leader: None,
             leader_changes: 0,
-            transfers: Waiters::default(),
-            completed: Vec::new(),
+            pending_transfers: WaiterMap::default(),
+            completed_transfers: Vec::new(),
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.completed.iter().map(|waiter| waiter.deadline).min()
+        self.completed_transfers.iter().map(|waiter| waiter.deadline).min()
     }
 }
 
-impl Members {
+impl MembershipManager {
     /// The leader, if that is another node.
-    pub(crate) const fn follows(&self) -> Option<Member> {
-        self.leadership.follows
+    pub(crate) const fn followed_leader(&self) -> Option<Member> {
+        self.leadership.followed_leader
     }
 
     pub(crate) const fn leader_changes(&self) -> u64 {
@@ -58,7 +60,7 @@ impl Members {
         self.leadership.role_since
     }
 
-    pub(crate) fn note_role(&mut self, now: Time, role: RoleKind) {
+    pub(crate) fn update_role(&mut self, now: Time, role: RoleKind) {
         if mem::replace(&mut self.leadership.role, role) != role {
             self.leadership.role_since = now;
         }
@@ -66,17 +68,17 @@ impl Members {
 
     /// Returns whether this node now follows another leader, or none. It tells all peers, since a node that was away
     /// may not know that leader yet.
-    pub(crate) fn update_leader(&mut self, core: &mut Core) -> bool {
-        let (term, leader) = core.raft().term_and_leader();
-        let found = leader.map(|leader| (term, leader));
-        if found.is_some() && found != self.leadership.last_leader {
-            self.leadership.last_leader = found;
+    pub(crate) fn update_leader(&mut self, consensus: &mut RaftHandle) -> bool {
+        let (term, leader) = consensus.raft().term_and_leader();
+        let current = leader.map(|leader| (term, leader));
+        if current.is_some() && current != self.leadership.last_leader {
+            self.leadership.last_leader = current;
             self.leadership.leader_changes += 1;
         }
-        let follows = leader.filter(|leader| *leader != core.me());
-        let has_changed = mem::replace(&mut self.leadership.follows, follows) != follows;
+        let followed = leader.filter(|leader| *leader != consensus.local_member());
+        let has_changed = mem::replace(&mut self.leadership.followed_leader, followed) != followed;
         if has_changed {
-            self.announce_leader(core, None);
+            self.announce_leader(consensus, None);
         }
         has_changed
     }
@@ -84,65 +86,75 @@ impl Members {
     /// Tells `peer`, or all peers, which leader this node follows. A member that was away while
     /// others joined finds the leader this way if the leader can't connect to it, because the
     /// member has moved or accepts no connections.
-    pub(super) fn announce_leader(&self, core: &mut Core, peer: Option<Member>) {
-        if let Some(leader) = self.leadership.follows {
-            core.tell_leader(leader, peer);
+    pub(super) fn announce_leader(&self, consensus: &mut RaftHandle, peer: Option<Member>) {
+        if let Some(leader) = self.leadership.followed_leader {
+            consensus.announce_leader(leader, peer);
         }
     }
 
     /// Transfers leadership for a client.
-    pub(crate) fn transfer(&mut self, core: &mut Core, waiter: Waiter, to: Option<NodeId>) {
-        let token = TokenKind::Transfer(self.leadership.transfers.ask(waiter)).token();
-        core.handle(Input::Transfer { token, to, reason: "a client asked for it" });
+    pub(crate) fn start_transfer(
+        &mut self,
+        consensus: &mut RaftHandle,
+        waiter: Waiter,
+        to: Option<NodeId>,
+    ) {
+        let token =
+            TokenKind::Transfer(self.leadership.pending_transfers.insert(waiter)).to_token();
+        consensus.handle(Input::TransferLeadership { token, to, reason: "a client asked for it" });
     }
 
     /// The core has completed a transfer.
-    pub(crate) fn transferred(&mut self, core: &mut Core, number: u64) {
-        if number == OWN {
-            return core.own_transfer_ended(None);
+    pub(crate) fn on_transfer_completed(&mut self, consensus: &mut RaftHandle, id: u64) {
+        if id == INTERNAL_REQUEST_ID {
+            return consensus.on_internal_transfer_finished(None);
         }
-        if let Some(waiter) = self.leadership.transfers.answered(number) {
-            let deadline = core.now() + core.election_timeout();
-            self.leadership.completed.push(Waiter { deadline, ..waiter });
+        if let Some(waiter) = self.leadership.pending_transfers.remove(id) {
+            let deadline = consensus.now() + consensus.election_timeout();
+            self.leadership.completed_transfers.push(Waiter { deadline, ..waiter });
         }
     }
 
-    pub(crate) fn transfer_refused(
+    pub(crate) fn on_transfer_rejected(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
-        number: u64,
-        reason: Refusal,
+        id: u64,
+        reason: RaftError,
     ) {
-        if number == OWN {
-            return core.own_transfer_ended(Some(reason));
+        if id == INTERNAL_REQUEST_ID {
+            return consensus.on_internal_transfer_finished(Some(reason));
         }
-        if number == PREFERRED {
-            return self.preferred_transfer_failed(core);
+        if id == PREFERRED_TRANSFER_ID {
+            return self.on_preferred_transfer_failed(consensus);
         }
-        if let Some(waiter) = self.leadership.transfers.answered(number) {
-            clients.refuse(waiter.client, waiter.request, &RequestRefusal::of_core(reason, core));
+        if let Some(waiter) = self.leadership.pending_transfers.remove(id) {
+            clients.reject(
+                waiter.client,
+                waiter.request_id,
+                &RequestError::from_raft_error(reason, consensus),
+            );
         }
     }
 
     /// Answers the clients of completed transfers once the new leader is known.
-    pub(crate) fn answer_transfers(&mut self, core: &Core, clients: &mut Clients) {
-        if self.leadership.completed.is_empty() {
+    pub(crate) fn respond_to_transfers(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        if self.leadership.completed_transfers.is_empty() {
             return;
         }
-        let (term, leader) = core.raft().term_and_leader();
-        let now = core.now();
-        let is_due = |waiter: &mut Waiter| leader.is_some() || waiter.deadline <= now;
-        let due: Vec<_> = self.leadership.completed.extract_if(.., is_due).collect();
-        for Waiter { client, request, .. } in due {
+        let (term, leader) = consensus.raft().term_and_leader();
+        let now = consensus.now();
+        let is_ready = |waiter: &mut Waiter| leader.is_some() || waiter.deadline <= now;
+        let ready: Vec<_> = self.leadership.completed_transfers.extract_if(.., is_ready).collect();
+        for Waiter { client, request_id, .. } in ready {
             let body = match leader {
                 Some(leader) => ReplyBody::Transferred { leader: leader.id, term },
                 None => {
-                    let text = "the node gave up leadership, and the new leader isn't known yet";
-                    ReplyBody::Unknown { text: text.to_owned() }
+                    let message = "the node gave up leadership, and the new leader isn't known yet";
+                    ReplyBody::Unknown { text: message.to_owned() }
                 }
             };
-            clients.reply_body(client, request, body);
+            clients.reply_body(client, request_id, body);
         }
     }
 }

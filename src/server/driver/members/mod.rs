@@ -5,82 +5,82 @@
 
 mod auto_join;
 mod changes;
+mod feature_level;
 mod identity;
 mod leadership;
-mod levels;
-mod preference;
+mod preferred_leader;
 
 use std::collections::BTreeMap;
 
 use raft_model::{Member, Time};
 
-pub(crate) use self::auto_join::{Applicant, JoinRefusal};
-use self::identity::IdentityFindings;
-pub(crate) use self::identity::{Loss, is_still_joining};
-use self::leadership::Leadership;
-use self::levels::Levels;
-use self::preference::Preference;
-use super::core::{Core, Waiter, earliest};
+pub(crate) use self::auto_join::{JoinError, JoiningNode};
+use self::feature_level::FeatureLevels;
+use self::identity::IdentityProblems;
+pub(crate) use self::identity::{DataLoss, is_still_joining};
+use self::leadership::LeadershipState;
+use self::preferred_leader::LeaderPreference;
+use super::consensus::{RaftHandle, Waiter, earliest};
 
 #[derive(Debug)]
-pub(crate) struct Members {
-    leadership: Leadership,
-    preference: Preference,
-    levels: Levels,
-    identity: IdentityFindings,
+pub(crate) struct MembershipManager {
+    leadership: LeadershipState,
+    preference: LeaderPreference,
+    levels: FeatureLevels,
+    identity: IdentityProblems,
     /// The clients whose membership changes the core hasn't answered yet.
-    changes: Waiters,
+    pending_changes: WaiterMap,
     /// When to check whether members have arrived for which the configuration must change.
-    check_arrivals_at: Option<Time>,
+    next_reconcile_at: Option<Time>,
     /// When this node has last added a node by `AutoJoin`.
-    applicant_added_at: Time,
+    last_auto_join_at: Time,
 }
 
-impl Members {
-    pub(crate) fn new(core: &Core) -> Members {
-        Members {
-            leadership: Leadership::new(core.now()),
-            preference: Preference::default(),
-            levels: Levels::new(core.bootstrap()),
-            identity: IdentityFindings::default(),
-            changes: Waiters::default(),
-            check_arrivals_at: None,
-            applicant_added_at: Time::ZERO,
+impl MembershipManager {
+    pub(crate) fn new(consensus: &RaftHandle) -> MembershipManager {
+        MembershipManager {
+            leadership: LeadershipState::new(consensus.now()),
+            preference: LeaderPreference::default(),
+            levels: FeatureLevels::new(consensus.bootstrap_entry()),
+            identity: IdentityProblems::default(),
+            pending_changes: WaiterMap::default(),
+            next_reconcile_at: None,
+            last_auto_join_at: Time::ZERO,
         }
     }
 
-    pub(crate) fn peer_connected(&mut self, core: &mut Core, peer: Member) {
-        self.forget_loss(peer);
-        self.announce_leader(core, Some(peer));
-        self.schedule_arrivals_check();
+    pub(crate) fn on_peer_connected(&mut self, consensus: &mut RaftHandle, peer: Member) {
+        self.clear_data_loss(peer);
+        self.announce_leader(consensus, Some(peer));
+        self.schedule_reconcile();
     }
 
-    pub(crate) fn peer_disconnected(&mut self, peer: Member) {
-        self.note_unsteady(peer);
-        self.schedule_arrivals_check();
+    pub(crate) fn on_peer_disconnected(&mut self, peer: Member) {
+        self.mark_unstable(peer);
+        self.schedule_reconcile();
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        earliest([self.leadership.deadline(), self.check_arrivals_at])
+        earliest([self.leadership.deadline(), self.next_reconcile_at])
     }
 }
 
 /// The clients whose transfers, or whose membership changes, the core hasn't answered yet.
 #[derive(Debug, Default)]
-struct Waiters {
-    by_number: BTreeMap<u64, Waiter>,
-    last: u64,
+struct WaiterMap {
+    by_id: BTreeMap<u64, Waiter>,
+    last_id: u64,
 }
 
-impl Waiters {
+impl WaiterMap {
     /// Returns the number for the client's request, which is never that of the node's own.
-    fn ask(&mut self, waiter: Waiter) -> u64 {
-        self.last += 1;
-        self.by_number.insert(self.last, waiter);
-        self.last
+    fn insert(&mut self, waiter: Waiter) -> u64 {
+        self.last_id += 1;
+        self.by_id.insert(self.last_id, waiter);
+        self.last_id
     }
 
-    fn answered(&mut self, number: u64) -> Option<Waiter> {
-        self.by_number.remove(&number)
+    fn remove(&mut self, id: u64) -> Option<Waiter> {
+        self.by_id.remove(&id)
     }
 }

@@ -7,17 +7,17 @@
 use raft_model::{Batch, EntryRef, LogId};
 
 use super::Replica;
-use crate::driver::core::Outbox;
-use crate::driver::service::Executed;
+use crate::driver::consensus::Outbox;
+use crate::driver::service::ExecutionResult;
 
 /// So many effects take 10 to 50 ms. Fewer aren't worth the pages that a clone must copy.
-const HEAVY_EFFECTS: usize = 16_384;
+const HEAVY_EFFECTS_THRESHOLD: usize = 16_384;
 
-/// The same for a node that [treats all data as large](Replica::treat_as_large).
-const FEW_EFFECTS: usize = 3;
+/// The same for a node that [treats all data as large](Replica::treat_data_as_large).
+const LOW_EFFECTS_THRESHOLD: usize = 3;
 
 /// Hardly any effect is shorter. So the length of most entries shows that they aren't heavy.
-const LEAST_EFFECT_BYTES: usize = 8;
+const MIN_EFFECT_BYTES: usize = 8;
 
 /// The next entry to apply, if it is heavy.
 #[derive(Debug)]
@@ -31,49 +31,53 @@ pub(super) struct HeavyEntry {
 impl Replica {
     /// Lets the next entry wait for a job if it is heavy, and returns whether it does. It is one of `entries`.
     #[inline]
-    pub(crate) fn set_aside_if_heavy(&mut self, entry: EntryRef<'_>, entries: &Batch) -> bool {
-        let effects = if self.treats_as_large() { FEW_EFFECTS } else { HEAVY_EFFECTS };
-        if entry.bytes().len() < effects * LEAST_EFFECT_BYTES {
+    pub(crate) fn defer_if_heavy(&mut self, entry: EntryRef<'_>, entries: &Batch) -> bool {
+        let min_effects = if self.treats_data_as_large() {
+            LOW_EFFECTS_THRESHOLD
+        } else {
+            HEAVY_EFFECTS_THRESHOLD
+        };
+        if entry.bytes().len() < min_effects * MIN_EFFECT_BYTES {
             return false;
         }
         let id = entry.id();
-        let had_job = self.heavy.as_ref().is_some_and(|heavy| heavy.batch.first() == id);
+        let had_job = self.heavy_entry.as_ref().is_some_and(|heavy| heavy.batch.first() == id);
         let executor = self.machine.executor();
-        if had_job || !executor.is_some_and(|executor| executor.is_heavy(entry, effects)) {
+        if had_job || !executor.is_some_and(|executor| executor.is_heavy(entry, min_effects)) {
             return false;
         }
         let batch = entries.slice(id.index, id.index).expect("the entry is one of them");
-        self.heavy = Some(HeavyEntry { batch, is_prepared: false });
+        self.heavy_entry = Some(HeavyEntry { batch, is_prepared: false });
         true
     }
 
     /// The entry whose job hasn't ended yet. Nothing is applied meanwhile.
     pub(crate) fn unprepared_entry(&self) -> Option<&Batch> {
-        self.heavy.as_ref().filter(|heavy| !heavy.is_prepared).map(|heavy| &heavy.batch)
+        self.heavy_entry.as_ref().filter(|heavy| !heavy.is_prepared).map(|heavy| &heavy.batch)
     }
 
     /// The job for this entry has ended. Without a result, the event loop applies the effects itself.
-    pub(crate) fn entry_prepared(
+    pub(crate) fn on_entry_prepared(
         &mut self,
         outbox: &mut Outbox,
         id: LogId,
-        mut results: Vec<Executed>,
+        mut results: Vec<ExecutionResult>,
     ) {
-        match self.heavy.as_mut().filter(|heavy| heavy.batch.first() == id) {
+        match self.heavy_entry.as_mut().filter(|heavy| heavy.batch.first() == id) {
             Some(heavy) => {
                 heavy.is_prepared = true;
-                if let Some(Executed::Prepared(prepared)) = results.pop() {
-                    self.machine.prepare(id, prepared);
+                if let Some(ExecutionResult::Prepared(prepared)) = results.pop() {
+                    self.machine.set_prepared(id, prepared);
                 }
             }
             // A snapshot was installed meanwhile.
-            None => outbox.free(Box::new(results)),
+            None => outbox.defer_drop(Box::new(results)),
         }
     }
 
     /// Lets go of the heavy entry once it is applied, or a snapshot covers it.
-    pub(super) fn forget_applied_heavy_entry(&mut self) {
-        let applied = self.applied();
-        self.heavy.take_if(|heavy| heavy.batch.first().index <= applied);
+    pub(super) fn clear_applied_heavy_entry(&mut self) {
+        let applied = self.applied_index();
+        self.heavy_entry.take_if(|heavy| heavy.batch.first().index <= applied);
     }
 }

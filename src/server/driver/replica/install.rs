@@ -5,7 +5,7 @@ use raft_state::machine::checkpoint::CheckpointReport;
 
 use super::Replica;
 use crate::driver::clients::Clients;
-use crate::driver::core::{Core, Notice, Outbox};
+use crate::driver::consensus::{NodeEvent, Outbox, RaftHandle};
 use crate::driver::log::FileQueue;
 use crate::driver::service::MachineState;
 
@@ -13,21 +13,21 @@ impl Replica {
     /// The entries up to `index` won't be applied, since a snapshot covers them.
     pub(crate) fn skip_to(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         files: &mut FileQueue,
         index: Index,
     ) {
-        if files.cancel_read_for_machine() {
-            self.applying.not_fetched();
+        if files.cancel_apply_read() {
+            self.apply_queue.on_fetch_aborted();
         }
-        self.applying.jump_to(index);
-        self.forget_applied_heavy_entry();
-        self.checkpoints.installed(core.me());
-        for waiter in self.writes.passed_over(index) {
-            let text = "this node has installed a snapshot from another node; the write may have \
-                        been carried out";
-            clients.write_unknown(waiter, text);
+        self.apply_queue.skip_to(index);
+        self.clear_applied_heavy_entry();
+        self.checkpoints.on_snapshot_installed(consensus.local_member());
+        for waiter in self.writes.take_through(index) {
+            let message = "this node has installed a snapshot from another node; the write may \
+                           have been carried out";
+            clients.reply_unknown_outcome(waiter, message);
         }
     }
 
@@ -38,24 +38,24 @@ impl Replica {
         self.replace_state(outbox, without_data);
         self.is_loading_in_place = true;
         // The event blames a lack of memory.
-        if !self.runs_own_machine() {
-            outbox.notice(Notice::LoadingInPlace(snapshot));
+        if !self.has_custom_machine() {
+            outbox.emit_event(NodeEvent::LoadingInPlace(snapshot));
         }
     }
 
     /// Serves the state of the snapshot from now on.
-    pub(crate) fn install(&mut self, core: &mut Core, loaded: MachineState) {
-        self.replace_state(core.outbox(), loaded);
+    pub(crate) fn install_snapshot(&mut self, consensus: &mut RaftHandle, loaded: MachineState) {
+        self.replace_state(consensus.outbox(), loaded);
         self.is_loading_in_place = false;
         // The last entry of a snapshot is a checkpoint.
         let index = self.state().applied().index;
         let hash = self.machine.state_hash();
-        self.reached_checkpoint(core, CheckpointReport { index, hash });
+        self.on_checkpoint_applied(consensus, CheckpointReport { index, hash });
         self.release_reads(index);
     }
 
     fn replace_state(&mut self, outbox: &mut Outbox, MachineState(mut swapped): MachineState) {
         self.machine.install(&mut *swapped);
-        outbox.free(swapped);
+        outbox.defer_drop(swapped);
     }
 }

@@ -2,10 +2,10 @@
 //! meanwhile, but clients back off during an outage, and may need more time to return than was left.
 
 use raft_model::{EntryKind, Index, Time};
-use raft_state::machine::sessions::Due;
+use raft_state::machine::sessions::SessionDeadline;
 
 use super::Replica;
-use crate::driver::core::Core;
+use crate::driver::consensus::RaftHandle;
 
 /// How many sessions are looked at before the leader waits until their renewals are applied.
 const SESSIONS_PER_ROUND: usize = 1024;
@@ -18,97 +18,108 @@ pub(super) enum LeaseRenewal {
     /// This node has known no working leader since its start. If it becomes leader, it renews the
     /// leases.
     #[default]
-    Wanted,
+    Pending,
     /// Another leader may be renewing the leases until then. If it fails earlier, its successor
     /// must do so.
-    Watching { until: Time },
+    AwaitingLeader { until: Time },
     /// This node renews them, in rounds.
-    Running(Progress),
+    Running(RenewalProgress),
     /// The leases are renewed, or the cluster has run without this node.
     Done,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+pub(super) struct RenewalProgress {
     /// A lease that was active after this entry needs no renewal.
-    began_after: Index,
+    start_index: Index,
     /// The last session that was looked at. Sessions are visited in the order in which they expire.
-    last_seen: Due,
+    cursor: SessionDeadline,
     /// The last renewal of the previous round. The next round begins when it is applied.
-    awaited: Index,
+    last_proposed: Index,
 }
 
 impl Replica {
     /// Proposes the next renewals, if any are due. Returns whether it has made progress.
     pub(crate) fn renew_leases(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         follows_leader: bool,
-        may_propose: bool,
+        can_propose: bool,
     ) -> bool {
         if matches!(self.lease_renewal, LeaseRenewal::Done) {
             return false;
         }
         if follows_leader {
-            self.leave_renewal_to_leader(core);
+            self.await_leader_renewal(consensus);
             return false;
         }
         let applied = self.state().applied();
         // Only an applied entry of its own term shows a leader that it knows all leases.
-        if core.leading_term() != Some(applied.term) || !may_propose {
+        if consensus.leader_term() != Some(applied.term) || !can_propose {
             return false;
         }
         let progress = match self.lease_renewal {
             LeaseRenewal::Done => return false,
-            LeaseRenewal::Running(progress) if applied.index < progress.awaited => return false,
+            LeaseRenewal::Running(progress) if applied.index < progress.last_proposed => {
+                return false;
+            }
             LeaseRenewal::Running(progress) => progress,
-            LeaseRenewal::Wanted | LeaseRenewal::Watching { .. } => Progress {
-                began_after: applied.index,
-                last_seen: Due::default(),
-                awaited: applied.index,
+            LeaseRenewal::Pending | LeaseRenewal::AwaitingLeader { .. } => RenewalProgress {
+                start_index: applied.index,
+                cursor: SessionDeadline::default(),
+                last_proposed: applied.index,
             },
         };
-        self.renew_next_leases(core, progress)
+        self.renew_next_leases(consensus, progress)
     }
 
     /// On a follower: gives the leader some time for the renewals, and then takes them as done.
-    fn leave_renewal_to_leader(&mut self, core: &Core) {
+    fn await_leader_renewal(&mut self, consensus: &RaftHandle) {
         // The leader can't begin before an entry of its term is committed.
-        let (term, _) = core.raft().term_and_leader();
+        let (term, _) = consensus.raft().term_and_leader();
         if self.state().applied().term != term {
             return;
         }
         self.lease_renewal = match self.lease_renewal {
-            LeaseRenewal::Watching { until } if until <= core.now() => LeaseRenewal::Done,
-            watching @ LeaseRenewal::Watching { .. } => watching,
+            LeaseRenewal::AwaitingLeader { until } if until <= consensus.now() => {
+                LeaseRenewal::Done
+            }
+            awaiting @ LeaseRenewal::AwaitingLeader { .. } => awaiting,
             _ => {
-                let until = core.now() + core.election_timeout() * RENEWAL_TIMEOUTS;
-                LeaseRenewal::Watching { until }
+                let until = consensus.now() + consensus.election_timeout() * RENEWAL_TIMEOUTS;
+                LeaseRenewal::AwaitingLeader { until }
             }
         };
     }
 
     /// Runs one round, and returns whether it has made progress.
-    fn renew_next_leases(&mut self, core: &mut Core, mut progress: Progress) -> bool {
+    fn renew_next_leases(
+        &mut self,
+        consensus: &mut RaftHandle,
+        mut progress: RenewalProgress,
+    ) -> bool {
         let state = self.machine.common();
-        let mut sessions = state.sessions.due_after(progress.last_seen).peekable();
+        let mut sessions = state.sessions.expiring_after(progress.cursor).peekable();
         if sessions.peek().is_none() {
             self.lease_renewal = LeaseRenewal::Done;
             return false;
         }
-        let mut has_progressed = false;
-        for (due, name) in sessions.take(SESSIONS_PER_ROUND) {
-            let (_, last_active) = due;
-            if last_active <= progress.began_after
-                && let Some(command) = state.lease_renewal(name)
+        let mut made_progress = false;
+        for (expiry, name) in sessions.take(SESSIONS_PER_ROUND) {
+            let (_, last_active) = expiry;
+            if last_active <= progress.start_index
+                && let Some(command) = state.lease_renewal_command(name)
             {
-                let Some(index) = core.try_propose_own(EntryKind::COMMAND, command) else { break };
-                progress.awaited = index;
+                let Some(index) = consensus.try_propose_internal(EntryKind::COMMAND, command)
+                else {
+                    break;
+                };
+                progress.last_proposed = index;
             }
-            progress.last_seen = due;
-            has_progressed = true;
+            progress.cursor = expiry;
+            made_progress = true;
         }
         self.lease_renewal = LeaseRenewal::Running(progress);
-        has_progressed
+        made_progress
     }
 }

@@ -3,9 +3,8 @@
 //! It guards linearizability: committed entries are applied once and in order, a write is done only if its own entry
 //! was applied, and a read waits for its read index. No other part can change the data.
 
-mod addressee;
 mod apply;
-mod applying;
+mod apply_queue;
 mod backlog;
 mod checkpoints;
 mod heavy_entries;
@@ -15,6 +14,7 @@ mod pending_reads;
 mod pending_writes;
 mod queries;
 mod reads;
+mod request_target;
 mod writes;
 
 use std::any::Any;
@@ -22,88 +22,92 @@ use std::time::Duration;
 
 use raft_model::{LogId, Time};
 use raft_ops::metrics::Histogram;
-use raft_state::machine::state::Common;
+use raft_state::machine::state::CommonState;
 
 use self::apply::CopyEstimate;
-use self::applying::Applying;
-use self::backlog::Backlog;
+use self::apply_queue::ApplyQueue;
+use self::backlog::BacklogTracker;
 pub(crate) use self::backlog::{ReplayProgress, entries_to_replay};
-use self::checkpoints::Checkpoints;
-pub(crate) use self::checkpoints::is_change;
+use self::checkpoints::CheckpointTracker;
+pub(crate) use self::checkpoints::is_state_change;
 use self::heavy_entries::HeavyEntry;
 use self::lease_renewal::LeaseRenewal;
 use self::pending_reads::PendingReads;
 pub(crate) use self::pending_writes::DecidedWrite;
 use self::pending_writes::PendingWrites;
 use super::clients::Clients;
-use super::core::{Core, Notice, earliest};
+use super::consensus::{NodeEvent, RaftHandle, earliest};
 use super::log::Log;
-use super::service::{MachineState, Service, Streams};
+use super::service::{MachineService, MachineState, StreamService};
 
 #[derive(Debug)]
 pub(crate) struct Replica {
-    machine: Box<dyn Service>,
+    machine: Box<dyn MachineService>,
     /// `None` for the key-value store.
     machine_name: Option<&'static str>,
     is_loading_in_place: bool,
-    treats_as_large: bool,
-    applying: Applying,
-    heavy: Option<HeavyEntry>,
-    copies: CopyEstimate,
+    treats_data_as_large: bool,
+    apply_queue: ApplyQueue,
+    heavy_entry: Option<HeavyEntry>,
+    copy_estimate: CopyEstimate,
     writes: PendingWrites,
     reads: PendingReads,
     commit_times: Histogram,
-    checkpoints: Checkpoints,
-    backlog: Backlog,
+    checkpoints: CheckpointTracker,
+    backlog: BacklogTracker,
     lease_renewal: LeaseRenewal,
 }
 
 impl Replica {
-    pub(crate) fn new(core: &Core, MachineState(machine): MachineState) -> Replica {
+    pub(crate) fn new(consensus: &RaftHandle, MachineState(machine): MachineState) -> Replica {
         let applied = machine.common().applied().index;
         Replica {
             machine_name: machine.machine_type().name,
             is_loading_in_place: false,
-            treats_as_large: false,
-            applying: Applying::new(applied, core.raft().last().index),
-            heavy: None,
-            copies: CopyEstimate::default(),
+            treats_data_as_large: false,
+            apply_queue: ApplyQueue::new(applied, consensus.raft().last_log_id().index),
+            heavy_entry: None,
+            copy_estimate: CopyEstimate::default(),
             writes: PendingWrites::default(),
             reads: PendingReads::default(),
             commit_times: Histogram::default(),
-            checkpoints: Checkpoints::new(core.me(), &*machine, core.now()),
-            backlog: Backlog::new(applied, core.now()),
+            checkpoints: CheckpointTracker::new(
+                consensus.local_member(),
+                &*machine,
+                consensus.now(),
+            ),
+            backlog: BacklogTracker::new(applied, consensus.now()),
             lease_renewal: LeaseRenewal::default(),
             machine,
         }
     }
 
-    pub(crate) fn machine(&self) -> &dyn Service {
+    pub(crate) fn machine(&self) -> &dyn MachineService {
         &*self.machine
     }
 
     /// The part of the replicated state that every machine has.
-    pub(crate) fn state(&self) -> &Common {
+    pub(crate) fn state(&self) -> &CommonState {
         self.machine.common()
     }
 
     /// The machine's scans and watches, which can't change its state.
-    pub(crate) fn streams(&mut self) -> &mut dyn Streams {
+    pub(crate) fn streams(&mut self) -> &mut dyn StreamService {
         &mut *self.machine
     }
 
-    pub(crate) const fn runs_own_machine(&self) -> bool {
+    pub(crate) const fn has_custom_machine(&self) -> bool {
         self.machine_name.is_some()
     }
 
     pub(crate) fn is_machine_on_disk(&self) -> bool {
-        self.machine.as_own().is_some_and(|machine| machine.is_on_disk())
+        self.machine.as_custom().is_some_and(|machine| machine.is_on_disk())
     }
 
-    /// The event for a program's own machine that has been `busy` in a method.
-    pub(crate) fn slow_machine(&self, method: &'static str, busy: Duration) -> Notice {
+    /// The event for a program's own machine that has been `busy_for` in a method.
+    pub(crate) fn slow_machine_event(&self, method: &'static str, busy_for: Duration) -> NodeEvent {
         let machine = self.machine_name.expect("only a program's own machine has methods");
-        Notice::SlowMachine { machine, busy, method }
+        NodeEvent::SlowStateMachine { machine, busy_for, method }
     }
 
     /// Whether the node has dropped its data to load a snapshot. Its sessions, users and applied index
@@ -113,39 +117,39 @@ impl Replica {
     }
 
     /// Makes the node handle small snapshots and entries as it does large ones.
-    pub(crate) const fn treat_as_large(&mut self) {
-        self.treats_as_large = true;
+    pub(crate) const fn treat_data_as_large(&mut self) {
+        self.treats_data_as_large = true;
     }
 
-    pub(crate) const fn treats_as_large(&self) -> bool {
-        self.treats_as_large
+    pub(crate) const fn treats_data_as_large(&self) -> bool {
+        self.treats_data_as_large
     }
 
-    /// See [`Service::prepare`].
-    pub(crate) fn prepare(&mut self, entry: LogId, prepared: Box<dyn Any + Send>) {
-        self.machine.prepare(entry, prepared);
+    /// See [`MachineService::set_prepared`].
+    pub(crate) fn set_prepared(&mut self, entry: LogId, prepared: Box<dyn Any + Send>) {
+        self.machine.set_prepared(entry, prepared);
     }
 
-    /// See [`Service::relocate`].
-    pub(crate) fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
-        self.machine.relocate(after, bytes)
+    /// See [`MachineService::defragment`].
+    pub(crate) fn defragment(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
+        self.machine.defragment(after, bytes)
     }
 
     /// Whether a scan or the job of a heavy entry reads a clone of the state.
-    pub(crate) fn has_clones(&self) -> bool {
-        self.machine.usage().has_views || self.heavy.is_some()
+    pub(crate) fn has_state_clones(&self) -> bool {
+        self.machine.usage().has_views || self.heavy_entry.is_some()
     }
 
     /// Whether entries or reads are left that exceeded this turn's budgets.
-    pub(crate) fn has_work_left(&self, log: &Log) -> bool {
-        (self.applying.has_entries(log.recent()) && self.may_apply()) || self.reads.has_answerable()
+    pub(crate) fn has_pending_work(&self, log: &Log) -> bool {
+        (self.apply_queue.has_entries(log.cache()) && self.can_apply()) || self.reads.has_ready()
     }
 
-    pub(crate) fn deadline(&self, core: &Core, clients: &Clients) -> Option<Time> {
+    pub(crate) fn deadline(&self, consensus: &RaftHandle, clients: &Clients) -> Option<Time> {
         earliest([
             self.writes.deadline(),
             self.reads.deadline(),
-            self.machine.deadline(clients, core.now()),
+            self.machine.deadline(clients, consensus.now()),
         ])
     }
 }

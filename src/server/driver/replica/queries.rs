@@ -1,90 +1,90 @@
 //! Answers a query from the present state.
 
 use bytes::BytesMut;
-use raft_model::Malformed;
+use raft_model::DecodeError;
 use raft_state::machine::Error;
 use raft_state::machine::users::{PRIVILEGES_LEVEL, Permissions, UserQuery};
-use raft_wire::open_answer;
+use raft_wire::start_read_reply;
 
 use super::Replica;
-use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::driver::core::Core;
+use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::consensus::RaftHandle;
 
 impl Replica {
     /// Whether the executor answers a query.
     pub(crate) fn is_executed_read(&self, query: &[u8]) -> bool {
         self.machine
             .executor()
-            .is_some_and(|executor| executor.executes(query) || executor.is_slow(query))
+            .is_some_and(|executor| executor.needs_execution(query) || executor.is_slow(query))
     }
 
     /// Sends the answer of a job, or else asks the state machine. Returns the length of the reply.
     pub(crate) fn reply_to_query(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &mut Clients,
         read: &ClientRead,
-        job_answer: Option<Result<BytesMut, Error>>,
+        job_response: Option<Result<BytesMut, Error>>,
         max_bytes: usize,
     ) -> usize {
         let log_time = read.log_time.expect("the read is being answered");
-        let supports = clients.level_if_older(read.client);
+        let client_level = clients.legacy_feature_level(read.client);
         let machine = self.machine();
         // The state machine may have applied more than the index that the read waited for.
         let read_index = machine.common().applied().index;
         let permissions = machine.common().permissions();
-        let asker = (permissions.is_enabled() || UserQuery::is_kind_of(&read.query))
+        let requester = (permissions.is_enabled() || UserQuery::matches_tag(&read.query))
             .then(|| clients.requester(read.client, permissions));
-        let user = asker.as_ref().and_then(|asker| asker.user());
-        let heard_ago = core.heard_ago();
-        let mut length = 0;
-        let mut is_answered = false;
+        let user = requester.as_ref().and_then(|requester| requester.user());
+        let staleness = consensus.staleness();
+        let mut len = 0;
+        let mut succeeded = false;
         clients.reply(read.client, |out| {
-            let start = out.len();
-            let frame = open_answer(read.request, read_index, log_time, heard_ago, out);
-            let begin = out.len();
-            let is_older = supports.is_some_and(|level| level < PRIVILEGES_LEVEL);
-            let answered = if let Some(answer) = job_answer {
-                answer.map(|answer| out.extend_from_slice(&answer))
-            } else if is_older && Permissions::is_query(&read.query) {
-                permissions.unprivileged().encode_answer(out);
+            let frame_start = out.len();
+            let frame = start_read_reply(read.request_id, read_index, log_time, staleness, out);
+            let body_start = out.len();
+            let is_old_client = client_level.is_some_and(|level| level < PRIVILEGES_LEVEL);
+            let result = if let Some(response) = job_response {
+                response.map(|response| out.extend_from_slice(&response))
+            } else if is_old_client && Permissions::is_query(&read.query) {
+                permissions.without_privileges().encode_response(out);
                 Ok(())
             } else {
                 machine.query(user, &read.query, out)
             };
-            let is_too_new = |level| level < machine.level_of_answer(&out[begin..]);
-            match answered {
-                Ok(()) if supports.is_some_and(is_too_new) => {
-                    out.truncate(start);
-                    RequestRefusal::AnswerTooNew.encode(read.request, out);
+            let is_too_new = |level| level < machine.response_feature_level(&out[body_start..]);
+            match result {
+                Ok(()) if client_level.is_some_and(is_too_new) => {
+                    out.truncate(frame_start);
+                    RequestError::ResponseTooNew.encode(read.request_id, out);
                 }
                 // These answers are short enough to be made first. The buffer must not keep their memory.
-                Ok(()) if out.len() - begin > max_bytes => {
-                    *out = BytesMut::from(&out[..start]);
-                    RequestRefusal::NoMemoryForNow.encode(read.request, out);
+                Ok(()) if out.len() - body_start > max_bytes => {
+                    *out = BytesMut::from(&out[..frame_start]);
+                    RequestError::ReplyMemoryExhausted.encode(read.request_id, out);
                 }
                 Ok(()) => {
-                    frame.seal(out);
-                    is_answered = true;
+                    frame.finish(out);
+                    succeeded = true;
                 }
                 Err(error) => {
-                    out.truncate(start);
-                    refusal_of_query(error).encode(read.request, out);
+                    out.truncate(frame_start);
+                    map_query_error(error).encode(read.request_id, out);
                 }
             }
-            length = out.len() - start;
+            len = out.len() - frame_start;
         });
-        if is_answered {
-            clients.count_answered_read(core.now(), read);
+        if succeeded {
+            clients.record_read_latency(consensus.now(), read);
         }
-        length
+        len
     }
 }
 
 /// The refusal of a query for which the state machine has returned this error.
-fn refusal_of_query(error: Error) -> RequestRefusal {
-    match error.downcast::<Malformed>() {
-        Ok(error) => RequestRefusal::Malformed { what: "query", error: *error },
-        Err(error) => RequestRefusal::QueryFailed(error.to_string()),
+fn map_query_error(error: Error) -> RequestError {
+    match error.downcast::<DecodeError>() {
+        Ok(error) => RequestError::Malformed { subject: "query", error: *error },
+        Err(error) => RequestError::QueryFailed(error.to_string()),
     }
 }

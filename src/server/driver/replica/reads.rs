@@ -11,142 +11,154 @@ use raft_model::{Index, LogTime};
 use raft_wire::Consistency;
 
 use super::Replica;
-use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::driver::core::{ClientId, Core, TokenKind};
+use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::consensus::{ClientId, RaftHandle, TokenKind};
 
 /// The most bytes of unanswered queries. A single query may be longer.
-const QUERY_BYTES: usize = 64 << 20;
+const MAX_PENDING_QUERY_BYTES: usize = 64 << 20;
 
 impl Replica {
     pub(crate) fn add_read(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         clients: &Clients,
         read: ClientRead,
-    ) -> Result<(), RequestRefusal> {
-        let waiting = self.query_bytes(clients);
-        if waiting > 0 && waiting + read.query.len() > QUERY_BYTES {
-            return Err(RequestRefusal::busy(core));
+    ) -> Result<(), RequestError> {
+        let pending_bytes = self.query_bytes(clients);
+        if pending_bytes > 0 && pending_bytes + read.query.len() > MAX_PENDING_QUERY_BYTES {
+            return Err(RequestError::busy(consensus));
         }
         match read.consistency {
             // Another node can answer sooner.
-            _ if self.is_loading_in_place => Err(RequestRefusal::LoadingSnapshot),
+            _ if self.is_loading_in_place => Err(RequestError::LoadingSnapshot),
             Consistency::Stale => {
-                self.reads.push_answerable(read);
+                self.reads.push_ready(read);
                 Ok(())
             }
-            _ if core.is_stopping() => Err(RequestRefusal::Stopping),
-            Consistency::Linearizable if self.is_far_from_leader(core) => Err(catching_up(core)),
+            _ if consensus.is_stopping() => Err(RequestError::Stopping),
+            Consistency::Linearizable if self.is_far_behind_leader(consensus) => {
+                Err(catching_up_error(consensus))
+            }
             Consistency::Linearizable | Consistency::Lease => {
-                self.checkpoints.read(core.now());
-                self.reads.add(read).map_err(|_| RequestRefusal::busy(core))
+                self.checkpoints.on_read(consensus.now());
+                self.reads.add(read).map_err(|_| RequestError::busy(consensus))
             }
         }
     }
 
     /// Asks the core for one read index for the reads of this turn. Returns whether there were any.
-    pub(crate) fn request_read_index(&mut self, core: &mut Core) -> bool {
-        let Some((number, by_lease)) = self.reads.close_group() else { return false };
-        core.handle(Input::Read { token: TokenKind::Read(number).token(), by_lease });
+    pub(crate) fn request_read_index(&mut self, consensus: &mut RaftHandle) -> bool {
+        let Some((group_id, allow_lease)) = self.reads.close_group() else { return false };
+        consensus.handle(Input::Read { token: TokenKind::Read(group_id).to_token(), allow_lease });
         true
     }
 
-    pub(crate) fn confirm_reads(&mut self, group: u64, read_index: Index) {
-        self.reads.confirm(group, read_index);
-        self.reads.applied(self.applied());
+    pub(crate) fn confirm_reads(&mut self, group_id: u64, read_index: Index) {
+        self.reads.confirm(group_id, read_index);
+        self.reads.on_applied(self.applied_index());
     }
 
     /// The state has got up to `applied`.
     pub(super) fn release_reads(&mut self, applied: Index) {
-        self.reads.applied(applied);
-        self.reads.release(self.machine.next_expiry());
+        self.reads.on_applied(applied);
+        self.reads.release_deferred(self.machine.next_key_expiry());
     }
 
-    pub(crate) fn pop_answerable_read(&mut self) -> Option<ClientRead> {
-        self.reads.pop_answerable()
+    pub(crate) fn pop_ready_read(&mut self) -> Option<ClientRead> {
+        self.reads.pop_ready()
     }
 
     /// A client has read some of its replies, so its streams and these parked reads can go on.
-    pub(crate) fn resume(
+    pub(crate) fn resume_client(
         &mut self,
         clients: &Clients,
         client: ClientId,
         parked: VecDeque<ClientRead>,
     ) {
         for read in parked {
-            self.reads.push_answerable(read);
+            self.reads.push_ready(read);
         }
-        self.machine.resume(client, clients);
+        self.machine.resume_client(client, clients);
     }
 
     /// Whether the answer might show a key that had expired by `log_time`, and must not.
-    pub(crate) fn must_hold(&self, read: &ClientRead, log_time: LogTime) -> bool {
+    pub(crate) fn must_defer_read(&self, read: &ClientRead, log_time: LogTime) -> bool {
         read.consistency != Consistency::Stale
-            && self.machine.might_show_expired(&read.query, log_time)
+            && self.machine.might_read_expired(&read.query, log_time)
     }
 
     /// Holds a read whose answer would show an expired key, until an entry has deleted or hidden it.
-    pub(crate) fn hold_read(&mut self, core: &Core, clients: &mut Clients, read: ClientRead) {
-        self.checkpoints.read(core.now());
-        if let Err(read) = self.reads.hold(read) {
-            clients.refuse_read(&read, &RequestRefusal::busy(core));
+    pub(crate) fn defer_read(
+        &mut self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        read: ClientRead,
+    ) {
+        self.checkpoints.on_read(consensus.now());
+        if let Err(read) = self.reads.defer(read) {
+            clients.reject_read(&read, &RequestError::busy(consensus));
         }
     }
 
     pub(crate) fn pending_reads(&self) -> usize {
-        self.reads.unanswered()
+        self.reads.pending_count()
     }
 
     /// The length of all unanswered queries, also of the parked ones.
     pub(crate) const fn query_bytes(&self, clients: &Clients) -> usize {
-        self.reads.bytes() + clients.parked_bytes()
+        self.reads.query_bytes() + clients.parked_bytes()
     }
 }
 
 /// Reads that get no answer.
 impl Replica {
-    pub(crate) fn refuse_reads(
+    pub(crate) fn reject_reads(
         &mut self,
         clients: &mut Clients,
-        group: u64,
-        refusal: &RequestRefusal,
+        group_id: u64,
+        error: &RequestError,
     ) {
-        for read in self.reads.refuse(group) {
-            clients.refuse_read(&read, refusal);
+        for read in self.reads.reject(group_id) {
+            clients.reject_read(&read, error);
         }
     }
 
     /// Refuses the held reads, because the leader is lost that was to delete the keys. Clients can
     /// repeat them at another node.
-    pub(crate) fn refuse_held_reads(&mut self, core: &Core, clients: &mut Clients) {
-        for read in self.reads.take_held() {
-            clients.refuse_read(&read, &RequestRefusal::leadership_lost(core));
+    pub(crate) fn reject_deferred_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        for read in self.reads.take_deferred() {
+            clients.reject_read(&read, &RequestError::leadership_lost(consensus));
         }
     }
 
     /// Sends the waiting reads to the leader once this node is far from it.
-    pub(crate) fn refer_waiting_reads(&mut self, core: &Core, clients: &mut Clients) {
-        if self.is_far_from_leader(core) {
+    pub(crate) fn redirect_waiting_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        if self.is_far_behind_leader(consensus) {
             for read in self.reads.take_waiting() {
-                clients.refuse_read(&read, &catching_up(core));
+                clients.reject_read(&read, &catching_up_error(consensus));
             }
         }
     }
 
-    pub(crate) fn expire_reads(&mut self, core: &Core, clients: &mut Clients, job_holds_log: bool) {
-        for read in self.reads.expired(core.now()) {
-            let refusal = match read.log_time {
-                None => RequestRefusal::ReadNotConfirmed,
+    pub(crate) fn expire_reads(
+        &mut self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        proposals_blocked: bool,
+    ) {
+        for read in self.reads.take_expired(consensus.now()) {
+            let error = match read.log_time {
+                None => RequestError::ReadNotConfirmed,
                 // The entry that would delete the expired key waits for the job.
-                Some(_) if job_holds_log => RequestRefusal::ExecutorBusy,
-                Some(_) => RequestRefusal::ExpiredKeyNotDeleted,
+                Some(_) if proposals_blocked => RequestError::ExecutorBusy,
+                Some(_) => RequestError::ExpiredKeyNotDeleted,
             };
-            clients.refuse_read(&read, &refusal);
+            clients.reject_read(&read, &error);
         }
     }
 }
 
 /// Refuses a read that the leader can answer much sooner.
-fn catching_up(core: &Core) -> RequestRefusal {
-    RequestRefusal::CatchingUp.with_leader(core.leader_hint())
+fn catching_up_error(consensus: &RaftHandle) -> RequestError {
+    RequestError::CatchingUp.with_leader(consensus.leader_hint())
 }

@@ -2,45 +2,46 @@
 
 use std::time::Duration;
 
-use raft_model::{EntryKind, LogId, Span};
+use raft_model::{EntryKind, IndexRange, LogId};
 use raft_ops::metrics::Histogram;
-use raft_state::machine::command::Rejected;
+use raft_state::machine::command::InvalidCommandError;
 use raft_state::machine::users::PermissionChange;
 
 use super::Replica;
-use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, Notice, Outbox, Waiter};
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::{NodeEvent, Outbox, RaftHandle, Waiter};
 
 /// A write that isn't committed sooner is reported.
-const SLOW_COMMIT: Duration = Duration::from_millis(250);
+const SLOW_COMMIT_THRESHOLD: Duration = Duration::from_millis(250);
 
 impl Replica {
     /// The kind of entry for a client's command, and the feature level that the cluster needs for it.
-    pub(crate) fn kind_and_level(
+    pub(crate) fn classify_command(
         &self,
-        core: &Core,
+        consensus: &RaftHandle,
         command: &[u8],
-    ) -> Result<(EntryKind, u32), RequestRefusal> {
-        if PermissionChange::is_kind_of(command) {
-            let change = PermissionChange::decode(command).map_err(Rejected::Malformed)?;
+    ) -> Result<(EntryKind, u32), RequestError> {
+        if PermissionChange::matches_tag(command) {
+            let change =
+                PermissionChange::decode(command).map_err(InvalidCommandError::Malformed)?;
             return Ok((EntryKind::PERMISSIONS, change.feature_level()));
         }
-        Ok((EntryKind::COMMAND, self.machine.check(command, core.limits())?))
+        Ok((EntryKind::COMMAND, self.machine.validate_command(command, consensus.limits())?))
     }
 
     /// Whether the machine executes this command or query, instead of applying or answering it directly.
-    pub(crate) fn is_executed(&self, request: &[u8]) -> bool {
-        self.machine.executor().is_some_and(|executor| executor.executes(request))
+    pub(crate) fn needs_execution(&self, request: &[u8]) -> bool {
+        self.machine.executor().is_some_and(|executor| executor.needs_execution(request))
     }
 
     /// The client's write has become the entry `id`.
     #[inline]
-    pub(crate) fn await_entry(&mut self, id: LogId, waiter: Waiter) {
-        self.writes.appended(id, waiter);
+    pub(crate) fn register_waiter(&mut self, id: LogId, waiter: Waiter) {
+        self.writes.push(id, waiter);
     }
 
     pub(crate) fn pending_writes(&self) -> usize {
-        self.writes.pending()
+        self.writes.pending_count()
     }
 
     /// How long it took from a client's write until its entry was committed.
@@ -48,30 +49,32 @@ impl Replica {
         &self.commit_times
     }
 
-    pub(super) fn record_commit_times(&mut self, outbox: &mut Outbox, span: Span) {
-        let mut longest = Duration::ZERO;
-        for since in self.writes.waiting_in(span) {
-            let waited = outbox.now().since(since);
-            self.commit_times.record(waited);
-            longest = longest.max(waited);
+    pub(super) fn record_commit_times(&mut self, outbox: &mut Outbox, range: IndexRange) {
+        let mut max_latency = Duration::ZERO;
+        for received_at in self.writes.arrival_times(range) {
+            let latency = outbox.now().since(received_at);
+            self.commit_times.record(latency);
+            max_latency = max_latency.max(latency);
         }
-        if longest >= SLOW_COMMIT {
-            outbox.notice(Notice::SlowCommit(longest));
+        if max_latency >= SLOW_COMMIT_THRESHOLD {
+            outbox.emit_event(NodeEvent::SlowCommit(max_latency));
         }
     }
 
-    pub(crate) fn expire_writes(&mut self, core: &Core, clients: &mut Clients) {
-        for waiter in self.writes.expired(core.now()) {
-            clients.write_unknown(waiter, "timed out; the write may still be committed");
+    pub(crate) fn expire_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        for waiter in self.writes.take_expired(consensus.now()) {
+            clients.reply_unknown_outcome(waiter, "timed out; the write may still be committed");
         }
     }
 
     /// Answers the uncommitted writes of terms that this node no longer leads. Another leader may still commit them.
-    pub(crate) fn abandon_writes(&mut self, core: &Core, clients: &mut Clients) {
-        while let Some(waiter) = self.writes.undecided(self.committed(), core.leading_term()) {
-            let text = "the node stopped leading before the write was committed; it may or may not \
-                        be carried out";
-            clients.write_unknown(waiter, text);
+    pub(crate) fn abandon_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        while let Some(waiter) =
+            self.writes.pop_undecided(self.commit_index(), consensus.leader_term())
+        {
+            let message = "the node stopped leading before the write was committed; it may or may \
+                           not be carried out";
+            clients.reply_unknown_outcome(waiter, message);
         }
     }
 }

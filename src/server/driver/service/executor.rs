@@ -10,33 +10,33 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_model::{Batch, EntryKind, EntryRef, Index, LogId, LogTime};
 
-use super::allowance::{Allowance, SpareBytes};
-use crate::driver::clients::{Denial, Identity, RequestRefusal};
-use crate::driver::core::{Job, Stopwatch};
+use super::budget::{MemoryBudget, WriteHeadroom};
+use crate::driver::clients::{ClientIdentity, Denial, RequestError};
+use crate::driver::consensus::{Job, Stopwatch};
 
 /// A state machine that executes some requests. The leader runs such a write once, and only its
 /// effects become an entry.
 pub trait Executor {
     /// Whether a command or query is one that it executes.
-    fn executes(&self, request: &[u8]) -> bool;
+    fn needs_execution(&self, request: &[u8]) -> bool;
 
     /// Whether a query of another kind is too much work for the event loop at present.
     fn is_slow(&self, query: &[u8]) -> bool;
 
     /// Answers a read on the event loop, if that is little work.
-    fn read(&self, read: &Read) -> Result<Answered, Unread>;
+    fn try_read(&self, read: &ExecutorRead) -> Result<ReadOutput, TryReadError>;
 
     /// The job that answers a long read from the present state, in which no key has expired.
-    fn read_job(&self, read: Read) -> Job;
+    fn read_job(&self, read: ExecutorRead) -> Job;
 
     /// The job that executes these writes, on the present state with the uncommitted entries on top.
-    fn write_job(&self, writes: Writes) -> Job;
+    fn write_job(&self, writes: ExecutorWrites) -> Job;
 
     /// Whether the next entry has at least so many effects, and a job could spare the event loop that work.
-    fn is_heavy(&self, entry: EntryRef<'_>, effects: usize) -> bool;
+    fn is_heavy(&self, entry: EntryRef<'_>, min_effects: usize) -> bool;
 
     /// The job that applies the next entry to a clone of the state. The batch has only that entry.
-    fn entry_job(&self, entry: Batch) -> Job;
+    fn heavy_entry_job(&self, entry: Batch) -> Job;
 
     /// The digest of the script with the longest run since the last call, and the time of that run.
     /// It is called only while no job is running.
@@ -49,21 +49,21 @@ pub trait Executor {
 }
 
 /// A read that may be answered from the present state.
-pub struct Read {
-    pub request: Submitted,
+pub struct ExecutorRead {
+    pub request: ExecutorRequest,
     /// The time by which keys count as expired.
     pub log_time: LogTime,
     /// How long ago this node heard a leader. The reply tells that.
-    pub heard_ago: Option<Duration>,
+    pub staleness: Option<Duration>,
     pub max_script_time: Duration,
-    pub allowance: Allowance,
+    pub memory_budget: MemoryBudget,
     /// The used and the available bytes of memory, as monitors are told them.
     pub memory_gauge: (u64, Option<u64>),
 }
 
 /// The reply to a read.
 #[derive(Debug)]
-pub struct Answered {
+pub struct ReadOutput {
     pub reply: ReadReply,
     /// Why the read or a part of it was denied, if it was.
     pub denial: Option<Denial>,
@@ -73,73 +73,73 @@ pub struct Answered {
 pub enum ReadReply {
     Frames(BytesMut),
     /// An answer that is encoded while its client reads it.
-    InParts(LongAnswer),
+    Streaming(StreamingResponse),
 }
 
 /// An answer, with what each of its frames tells of the read.
 #[derive(Debug)]
-pub struct LongAnswer {
+pub struct StreamingResponse {
     pub read_index: Index,
     pub log_time: LogTime,
-    pub heard_ago: Option<Duration>,
-    pub parts: Box<dyn AnswerParts>,
+    pub staleness: Option<Duration>,
+    pub parts: Box<dyn ResponseParts>,
 }
 
 /// What is left of an answer.
-pub trait AnswerParts: Debug + Send {
+pub trait ResponseParts: Debug + Send {
     /// Appends the next part. It fits into a frame. Returns how many elements it had to find in the store.
-    fn put_next(&mut self, out: &mut BytesMut) -> usize;
+    fn encode_next(&mut self, out: &mut BytesMut) -> usize;
 
     /// The length of the parts that are still to come.
-    fn left_bytes(&self) -> usize;
+    fn remaining_bytes(&self) -> usize;
 
     /// The memory that it takes beside the values that it shares with the store. It stays the same to the end.
-    fn own_bytes(&self) -> usize;
+    fn owned_bytes(&self) -> usize;
 
     /// How much of the store it keeps alive, even if the store replaces or deletes that.
     fn shared_bytes(&self) -> usize {
-        self.left_bytes()
+        self.remaining_bytes()
     }
 }
 
 /// Why a read has no answer yet.
-pub enum Unread {
+pub enum TryReadError {
     /// It has met an expired key, and must wait for the entry that deletes it.
-    Expired,
+    ExpiredKey,
     /// It is too much work for the event loop, and needs a job.
-    Slow,
+    TooSlow,
 }
 
 /// A client's request.
-pub struct Submitted {
+pub struct ExecutorRequest {
     /// The client's number for it.
     pub id: u64,
     pub bytes: Bytes,
     /// `None` if the node ignores permissions.
-    pub identity: Option<Identity>,
+    pub identity: Option<ClientIdentity>,
 }
 
 /// Requests that are to become the entries from `first` on.
-pub struct Writes {
+pub struct ExecutorWrites {
     /// The entries between the present state and `first`.
     pub uncommitted: Vec<Batch>,
-    pub first: LogId,
+    pub first_entry: LogId,
     /// The log time that the new entries get.
-    pub time: LogTime,
-    pub requests: Vec<Submitted>,
+    pub log_time: LogTime,
+    pub requests: Vec<ExecutorRequest>,
     pub max_value_bytes: u64,
     pub max_script_time: Duration,
     /// How much more memory the data may take.
-    pub spare_bytes: SpareBytes,
+    pub headroom: WriteHeadroom,
     /// How much memory the job may take, for all requests together.
-    pub allowance: Allowance,
+    pub memory_budget: MemoryBudget,
     /// The job keeps here which of the requests it is executing.
     pub position: Arc<AtomicUsize>,
 }
 
 /// The result of one request.
 #[derive(Debug)]
-pub enum Executed {
+pub enum ExecutionResult {
     /// The next entry. Once it is applied, the client gets `reply`, or else the state machine's answer.
     Entry {
         kind: EntryKind,
@@ -153,14 +153,16 @@ pub enum Executed {
         copied_bytes: usize,
     },
     /// The reply to a read.
-    Answered(Answered),
+    Read(ReadOutput),
     /// The state after a heavy entry.
     Prepared(Box<dyn Any + Send>),
     /// A write that gets no entry.
-    Refused(RequestRefusal),
+    Rejected(RequestError),
 }
 
 /// A job with the results of its first requests. It may leave the others to the next job.
-pub fn executor_job(work: impl FnOnce(Stopwatch<'_>) -> Vec<Executed> + Send + 'static) -> Job {
+pub fn executor_job(
+    work: impl FnOnce(Stopwatch<'_>) -> Vec<ExecutionResult> + Send + 'static,
+) -> Job {
     Job::new(work)
 }

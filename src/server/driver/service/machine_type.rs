@@ -5,15 +5,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use raft_model::Incarnation;
-use raft_state::machine::own::{FromDefault, MachineFailure, Own, Shared};
-use raft_state::machine::snapshot::{Loader, Seal};
-use raft_state::machine::state::{Common, Replicated};
-use raft_state::machine::users::is_name;
-use raft_state::machine::{self, Bookmark, Commit, Error, Native, StateMachine};
-use raft_wire::Describe;
+use raft_state::machine::custom::{
+    CustomMachine, MachineError, SharedMachine, StateMachineAdapter,
+};
+use raft_state::machine::snapshot::{BookmarkManifest, ImageLoader};
+use raft_state::machine::state::{CommonState, ReplicatedState};
+use raft_state::machine::users::is_valid_name;
+use raft_state::machine::{self, Bookmark, Commit, Error, NativeMachine, StateMachine};
+use raft_wire::DescribeFn;
 
-use super::own_machine::OwnService;
-use super::{Load, MachineState, Served, StoreLoader};
+use super::custom_machine::MachineAdapter;
+use super::{DynLoader, MachineState, StoreFactory, StoreLoader};
 
 /// Which state machine a node runs. For a program's own one, this holds the machine itself.
 #[derive(Clone)]
@@ -21,25 +23,28 @@ pub struct MachineType {
     /// `None` for the key-value store.
     pub name: Option<&'static str>,
     /// What the trace shows of its commands and queries.
-    pub(crate) describe: Describe,
-    source: Source,
+    pub(crate) describe: DescribeFn,
+    source: MachineSource,
 }
 
 #[derive(Clone)]
-enum Source {
+enum MachineSource {
     /// The node makes as many stores as it needs.
-    Store { without_data: fn(Common) -> MachineState, loader: fn() -> Box<dyn Load> },
+    Store { without_data: fn(CommonState) -> MachineState, loader: fn() -> Box<dyn DynLoader> },
     /// The program has given it one machine.
-    Own(Arc<dyn Instance>),
+    Custom(Arc<dyn MachineInstance>),
 }
 
 impl MachineType {
-    pub const fn store<S: Served>(describe: Describe) -> MachineType {
-        let source = Source::Store {
+    pub const fn store<S: StoreFactory>(describe: DescribeFn) -> MachineType {
+        let source = MachineSource::Store {
             without_data: |common| {
-                MachineState(S::serve(Replicated { common, ..Replicated::default() }))
+                MachineState(S::new_service(ReplicatedState {
+                    common,
+                    ..ReplicatedState::default()
+                }))
             },
-            loader: || Box::new(StoreLoader::<S>(Loader::default())),
+            loader: || Box::new(StoreLoader::<S>(ImageLoader::default())),
         };
         MachineType { name: None, describe, source }
     }
@@ -50,61 +55,62 @@ impl MachineType {
     ///
     /// If it has a name that no machine can have.
     #[must_use]
-    pub fn own<M: machine::Machine>(machine: M) -> MachineType {
+    pub fn custom<M: machine::Machine>(machine: M) -> MachineType {
         let name = M::NAME;
-        assert!(is_name(name), "a machine's NAME has 1 to 58 of a-z, 0-9, - and _: {name:?}");
-        MachineType::shared(Arc::new(Shared::new(machine)))
+        assert!(is_valid_name(name), "a machine's NAME has 1 to 58 of a-z, 0-9, - and _: {name:?}");
+        MachineType::from_shared(Arc::new(SharedMachine::new(machine)))
     }
 
     /// The same for a machine that `Default` makes.
     #[must_use]
     pub fn of<M: StateMachine>() -> MachineType {
-        MachineType::own(FromDefault::<M>::default())
+        MachineType::custom(StateMachineAdapter::<M>::default())
     }
 
-    pub(super) fn shared<M: machine::Machine>(shared: Arc<Shared<M>>) -> MachineType {
+    pub(super) fn from_shared<M: machine::Machine>(shared: Arc<SharedMachine<M>>) -> MachineType {
         MachineType {
             name: Some(M::NAME),
             describe: |summary, _| summary,
-            source: Source::Own(shared),
+            source: MachineSource::Custom(shared),
         }
     }
 
     /// The state before the first entry. A program's own machine must be empty already.
     #[must_use]
     pub fn empty(&self) -> MachineState {
-        self.without_data(Common::default())
+        self.without_data(CommonState::default())
     }
 
     /// A state with only these sessions, users and settings. It doesn't call a program's own machine.
-    pub(crate) fn without_data(&self, common: Common) -> MachineState {
+    pub(crate) fn without_data(&self, common: CommonState) -> MachineState {
         match &self.source {
-            Source::Store { without_data, .. } => without_data(common),
-            Source::Own(instance) => Arc::clone(instance).without_data(common),
+            MachineSource::Store { without_data, .. } => without_data(common),
+            MachineSource::Custom(instance) => Arc::clone(instance).without_data(common),
         }
     }
 
     /// Loads a snapshot: into a new store, or in place of the state of a program's own machine.
-    pub(super) fn loader(&self) -> Box<dyn Load> {
+    pub(super) fn loader(&self) -> Box<dyn DynLoader> {
         match &self.source {
-            Source::Store { loader, .. } => loader(),
-            Source::Own(instance) => Arc::clone(instance).loader(),
+            MachineSource::Store { loader, .. } => loader(),
+            MachineSource::Custom(instance) => Arc::clone(instance).loader(),
         }
     }
 
     /// `None` for the key-value store.
-    pub(crate) fn instance(&self) -> Option<Arc<dyn Instance>> {
+    pub(crate) fn instance(&self) -> Option<Arc<dyn MachineInstance>> {
         match &self.source {
-            Source::Store { .. } => None,
-            Source::Own(instance) => Some(Arc::clone(instance)),
+            MachineSource::Store { .. } => None,
+            MachineSource::Custom(instance) => Some(Arc::clone(instance)),
         }
     }
 
     /// Shows a program's own machine to a test, while no job works on it.
-    pub fn inspect<M: machine::Machine, T>(&self, look: impl FnOnce(&M) -> T) -> Result<T, Error> {
+    pub fn inspect<M: machine::Machine, T>(&self, f: impl FnOnce(&M) -> T) -> Result<T, Error> {
         let instance: Arc<dyn Any> = self.instance().ok_or("the node runs the store")?;
-        let shared: &Shared<M> = instance.downcast_ref().ok_or("the node runs another machine")?;
-        Ok(shared.call("be inspected", |machine| Ok(look(machine)))?)
+        let shared: &SharedMachine<M> =
+            instance.downcast_ref().ok_or("the node runs another machine")?;
+        Ok(shared.call("be inspected", |machine| Ok(f(machine)))?)
     }
 }
 
@@ -115,81 +121,90 @@ impl fmt::Debug for MachineType {
 }
 
 /// A program's own machine, without its type.
-pub trait Instance: Any + Send + Sync {
-    fn without_data(self: Arc<Self>, common: Common) -> MachineState;
-    fn loader(self: Arc<Self>) -> Box<dyn Load>;
+pub trait MachineInstance: Any + Send + Sync {
+    fn without_data(self: Arc<Self>, common: CommonState) -> MachineState;
+    fn loader(self: Arc<Self>) -> Box<dyn DynLoader>;
     /// Empties the machine, and returns its hash.
     fn clear(self: Arc<Self>) -> Result<u128, Error>;
     /// `None` for a machine in memory.
-    fn bookmark(&self) -> Result<Option<Bookmark>, MachineFailure>;
+    fn bookmark(&self) -> Result<Option<Bookmark>, MachineError>;
     /// From now on, each commit updates a bookmark for this data directory.
-    fn keep_bookmark(&self, owner: Incarnation);
+    fn enable_bookmark(&self, owner: Incarnation);
     /// The state that the machine has on disk.
-    fn resume(self: Arc<Self>, bookmark: Bookmark, seal: &Seal) -> Result<MachineState, Error>;
+    fn resume(
+        self: Arc<Self>,
+        bookmark: Bookmark,
+        seal: &BookmarkManifest,
+    ) -> Result<MachineState, Error>;
     /// Makes the next start rebuild the machine. It can't be used any more.
-    fn revoke_bookmark(&self) -> Result<(), MachineFailure>;
+    fn revoke_bookmark(&self) -> Result<(), MachineError>;
 }
 
-const CLEAR: &str = "delete its state";
+const CLEAR_ACTION: &str = "delete its state";
 
-impl<M: machine::Machine> Instance for Shared<M> {
-    fn without_data(self: Arc<Self>, common: Common) -> MachineState {
-        let state = Replicated { common, ..Replicated::new(Own::new(self)) };
-        MachineState(Box::new(OwnService::new(state)))
+impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
+    fn without_data(self: Arc<Self>, common: CommonState) -> MachineState {
+        let state = ReplicatedState { common, ..ReplicatedState::new(CustomMachine::new(self)) };
+        MachineState(Box::new(MachineAdapter::new(state)))
     }
 
-    fn loader(self: Arc<Self>) -> Box<dyn Load> {
-        let loader = Loader::new(Own::for_restore(Arc::clone(&self)));
-        Box::new(LoadInPlace { to_clear: Some(self), loader })
+    fn loader(self: Arc<Self>) -> Box<dyn DynLoader> {
+        let loader = ImageLoader::new(CustomMachine::for_restore(Arc::clone(&self)));
+        Box::new(InPlaceLoader { pending_clear: Some(self), loader })
     }
 
     fn clear(self: Arc<Self>) -> Result<u128, Error> {
-        self.call(CLEAR, M::clear)?;
-        Own::new(self).try_hash()
+        self.call(CLEAR_ACTION, M::clear)?;
+        CustomMachine::new(self).try_hash()
     }
 
-    fn bookmark(&self) -> Result<Option<Bookmark>, MachineFailure> {
+    fn bookmark(&self) -> Result<Option<Bookmark>, MachineError> {
         self.call("read its bookmark", |machine| machine.bookmark())
     }
 
-    fn keep_bookmark(&self, owner: Incarnation) {
-        self.owner.get_or_init(|| owner);
+    fn enable_bookmark(&self, owner: Incarnation) {
+        self.incarnation.get_or_init(|| owner);
     }
 
-    fn resume(self: Arc<Self>, bookmark: Bookmark, seal: &Seal) -> Result<MachineState, Error> {
-        let state = Replicated::from_bookmark(Own::new(self), bookmark, seal)?;
-        Ok(MachineState(Box::new(OwnService::resumed(state, seal.checkpoint)?)))
+    fn resume(
+        self: Arc<Self>,
+        bookmark: Bookmark,
+        seal: &BookmarkManifest,
+    ) -> Result<MachineState, Error> {
+        let state = ReplicatedState::from_bookmark(CustomMachine::new(self), bookmark, seal)?;
+        Ok(MachineState(Box::new(MachineAdapter::from_bookmark(state, seal.checkpoint)?)))
     }
 
-    fn revoke_bookmark(&self) -> Result<(), MachineFailure> {
-        if self.owner.get().is_none() {
+    fn revoke_bookmark(&self) -> Result<(), MachineError> {
+        if self.incarnation.get().is_none() {
             return Ok(());
         }
         self.call("commit", |machine| {
             // A job may still be running. Its commit would write a new seal.
             self.retire();
-            machine.commit(&Commit { changes: Seal::removal(), ..Commit::default() })
+            machine
+                .commit(&Commit { changes: BookmarkManifest::invalidation(), ..Commit::default() })
         })
     }
 }
 
 /// Loads a snapshot into a program's own machine.
-struct LoadInPlace<M> {
+struct InPlaceLoader<M> {
     /// The machine, until the first bytes arrive. The event loop makes the loader, and must not wait for `clear`.
-    to_clear: Option<Arc<Shared<M>>>,
-    loader: Loader<Own<M>>,
+    pending_clear: Option<Arc<SharedMachine<M>>>,
+    loader: ImageLoader<CustomMachine<M>>,
 }
 
-impl<M: machine::Machine> Load for LoadInPlace<M> {
-    fn take(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if let Some(shared) = self.to_clear.take() {
-            shared.call(CLEAR, M::clear)?;
+impl<M: machine::Machine> DynLoader for InPlaceLoader<M> {
+    fn load_chunk(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if let Some(shared) = self.pending_clear.take() {
+            shared.call(CLEAR_ACTION, M::clear)?;
         }
-        self.loader.take(bytes)
+        self.loader.feed(bytes)
     }
 
     fn finish(self: Box<Self>) -> Result<MachineState, Error> {
         let state = self.loader.finish()?;
-        Ok(MachineState(Box::new(OwnService::restored(state)?)))
+        Ok(MachineState(Box::new(MachineAdapter::from_snapshot(state)?)))
     }
 }

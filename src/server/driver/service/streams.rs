@@ -5,24 +5,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Batch, Index, Time};
-use raft_wire::{Announcement, Roster};
+use raft_wire::{GateAnnouncement, GateRoster};
 
-use crate::driver::clients::{ClientRead, Clients, RequestRefusal};
-use crate::driver::core::{ClientId, Core};
+use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::consensus::{ClientId, RaftHandle};
 
 /// Scans and watches: the requests with many replies. The defaults are for a machine that has none,
 /// and so never gets such a request.
-pub trait Streams {
+pub trait StreamService {
     /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
-    fn watch(&mut self, _: &mut Host<'_>, _: Watch, _is_cut_off: bool) {}
+    fn start_watch(&mut self, _: &mut StreamContext<'_>, _: ClientWatch, _is_isolated: bool) {}
 
     /// Checks the query of a scan.
-    fn check_scan(&self, _query: &[u8]) -> Result<(), RequestRefusal> {
+    fn validate_scan(&self, _query: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
     /// Answers a confirmed scan with its first page. Returns how much work that was, in bytes of a reply.
-    fn scan(&mut self, _: &mut Host<'_>, _: &ClientRead, _heard_ago: Option<Duration>) -> usize {
+    fn start_scan(
+        &mut self,
+        _: &mut StreamContext<'_>,
+        _: &ClientRead,
+        _staleness: Option<Duration>,
+    ) -> usize {
         0
     }
 
@@ -37,16 +42,16 @@ pub trait Streams {
     }
 
     /// Tells the watches about entries that were just applied.
-    fn applied(&mut self, _: &mut Host<'_>, _: &Batch) {}
+    fn on_applied(&mut self, _: &mut StreamContext<'_>, _: &Batch) {}
 
     /// Ends the streams that the present users and roles don't permit.
-    fn review(&mut self, _: &mut Host<'_>) {}
+    fn recheck_permissions(&mut self, _: &mut StreamContext<'_>) {}
 
     /// A turn begins. Scans may take `spare_memory` for the states that they read.
-    fn tick(&mut self, _: &mut Host<'_>, _is_cut_off: bool, _spare_memory: u64) {}
+    fn tick(&mut self, _: &mut StreamContext<'_>, _is_isolated: bool, _spare_memory: u64) {}
 
     /// Produces replies, as far as this turn allows. Returns whether there were any.
-    fn work(&mut self, _: &mut Host<'_>) -> bool {
+    fn produce_replies(&mut self, _: &mut StreamContext<'_>) -> bool {
         false
     }
 
@@ -56,73 +61,82 @@ pub trait Streams {
     }
 
     /// A client has read some of its replies.
-    fn resume(&mut self, _: ClientId, _: &Clients) {}
+    fn resume_client(&mut self, _: ClientId, _: &Clients) {}
 
     /// Takes the announcement of a gate, and returns the gates of its group.
-    fn roster(&mut self, host: &mut Host<'_>, _: ClientId, _: Announcement) -> Roster {
-        Roster { is_complete: host.leads, gates: Vec::new() }
+    fn handle_gate_announcement(
+        &mut self,
+        context: &mut StreamContext<'_>,
+        _: ClientId,
+        _: GateAnnouncement,
+    ) -> GateRoster {
+        GateRoster { is_complete: context.is_active_leader, gates: Vec::new() }
     }
 
     /// A client has disconnected.
-    fn forget(&mut self, _: &mut Host<'_>, _: ClientId) {}
+    fn on_client_disconnected(&mut self, _: &mut StreamContext<'_>, _: ClientId) {}
 
     /// Ends all streams for this reason.
-    fn end_all(&mut self, _: &mut Host<'_>, _: &RequestRefusal) {}
+    fn close_all(&mut self, _: &mut StreamContext<'_>, _: &RequestError) {}
 }
 
 /// A client's request to watch keys.
-pub struct Watch {
+pub struct ClientWatch {
     pub client: ClientId,
-    pub request: u64,
+    pub request_id: u64,
     /// The first entry whose changes it wants; `None` for the next one.
-    pub from: Option<Index>,
+    pub start_index: Option<Index>,
     pub keys: Bytes,
 }
 
 /// What streams use of the driver.
-pub struct Host<'a> {
+pub struct StreamContext<'a> {
     pub now: Time,
     pub clients: &'a mut Clients,
     /// How many bytes of applied entries are kept for watches.
     pub history_bytes: usize,
     /// How much memory changes have copied so far, if an earlier state was always kept.
-    pub copied: u64,
+    pub copied_bytes: u64,
     /// Whether this node leads, and isn't shutting down.
-    pub leads: bool,
+    pub is_active_leader: bool,
     /// Whether this node lets everybody do everything, whatever the permissions are.
     pub ignores_permissions: bool,
     pub election_timeout: Duration,
-    core: &'a mut Core,
+    consensus: &'a mut RaftHandle,
 }
 
-impl<'a> Host<'a> {
+impl<'a> StreamContext<'a> {
     pub(crate) fn new(
-        core: &'a mut Core,
+        consensus: &'a mut RaftHandle,
         clients: &'a mut Clients,
-        copied: u64,
+        copied_bytes: u64,
         ignores_permissions: bool,
-    ) -> Host<'a> {
-        Host {
-            now: core.now(),
+    ) -> StreamContext<'a> {
+        StreamContext {
+            now: consensus.now(),
             clients,
-            history_bytes: core.limits().history_bytes,
-            copied,
-            leads: core.is_active_leader(),
+            history_bytes: consensus.limits().history_bytes,
+            copied_bytes,
+            is_active_leader: consensus.is_active_leader(),
             ignores_permissions,
-            election_timeout: core.election_timeout(),
-            core,
+            election_timeout: consensus.election_timeout(),
+            consensus,
         }
     }
 
     /// This node's address in the configuration, if it leads. It is empty for a leader that was removed.
     pub fn address_if_leader(&self) -> Option<&str> {
-        self.core.raft().leads()?;
-        let (_, configuration) = self.core.raft().configuration();
-        Some(configuration.member(self.core.me()).map_or("", |me| me.address.as_str()))
+        self.consensus.raft().leadership_term()?;
+        let (_, configuration) = self.consensus.raft().configuration();
+        Some(
+            configuration
+                .member(self.consensus.local_member())
+                .map_or("", |member| member.address.as_str()),
+        )
     }
 
     /// Lets the file thread drop something large.
-    pub fn free(&mut self, value: impl Any + Send) {
-        self.core.outbox().free(Box::new(value));
+    pub fn defer_drop(&mut self, value: impl Any + Send) {
+        self.consensus.outbox().defer_drop(Box::new(value));
     }
 }

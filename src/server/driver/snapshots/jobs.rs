@@ -6,125 +6,128 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::BytesMut;
-use raft_state::machine::snapshot::Image;
-use raft_storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
+use raft_state::machine::snapshot::SnapshotImage;
+use raft_storage::{PayloadError, SnapshotHeader, SnapshotSink, SnapshotSource};
 
-use crate::driver::core::Job;
-use crate::driver::log::STEP_BYTES;
-use crate::driver::service::{Loading, MachineType};
+use crate::driver::consensus::Job;
+use crate::driver::log::SNAPSHOT_STEP_BYTES;
+use crate::driver::service::{MachineType, SnapshotLoader};
 
 #[derive(Debug)]
 pub(crate) enum SnapshotReport {
     /// The file thread can write another step. The dump comes back unless that is its last one.
-    Dumped(Option<Dump>),
+    DumpProgress(Option<SnapshotDump>),
     /// The machine has taken all that the file thread has read so far.
-    Fed(Restore),
+    RestoreProgress(SnapshotRestore),
     Restored {
-        head: Box<SnapshotHead>,
+        header: Box<SnapshotHeader>,
         sink: Box<dyn SnapshotSink>,
     },
-    Refused(Refusal),
+    RestoreFailed(PayloadError),
 }
 
 /// An image on its way to the file thread.
 #[derive(Debug)]
-pub(crate) struct Dump {
-    image: Box<Image>,
-    steps: Sender<DumpStep>,
+pub(crate) struct SnapshotDump {
+    image: Box<SnapshotImage>,
+    step_tx: Sender<DumpStep>,
 }
 
 #[derive(Debug)]
 struct DumpStep {
     payload: BytesMut,
-    end: Option<DumpEnd>,
+    outcome: Option<DumpOutcome>,
 }
 
 /// What an image says of itself after its last byte.
 #[derive(Debug)]
-struct DumpEnd {
-    is_sound: bool,
-    failure: Option<String>,
+struct DumpOutcome {
+    is_valid: bool,
+    error: Option<String>,
 }
 
-impl Dump {
+impl SnapshotDump {
     /// Also returns the file thread's end of the channel.
-    pub(super) fn begin(image: Image) -> (Dump, Box<dyn SnapshotSource>) {
+    pub(super) fn start(image: SnapshotImage) -> (SnapshotDump, Box<dyn SnapshotSource>) {
         let (sender, receiver) = channel();
-        let dump = Dump { image: Box::new(image), steps: sender };
-        (dump, Box::new(DumpSource { steps: receiver, end: None }))
+        let dump = SnapshotDump { image: Box::new(image), step_tx: sender };
+        (dump, Box::new(DumpSource { step_rx: receiver, outcome: None }))
     }
 
-    pub(super) fn step(mut self) -> Job {
-        job(move || {
+    pub(super) fn into_step_job(mut self) -> Job {
+        new_job(move || {
             let mut payload = BytesMut::new();
-            let has_more = self.image.next(&mut payload, STEP_BYTES as usize);
-            let end = (!has_more).then(|| DumpEnd {
-                is_sound: self.image.is_sound(),
-                failure: self.image.failure.take(),
+            let has_more = self.image.next_chunk(&mut payload, SNAPSHOT_STEP_BYTES as usize);
+            let outcome = (!has_more).then(|| DumpOutcome {
+                is_valid: self.image.is_intact(),
+                error: self.image.failure.take(),
             });
             // The file thread is gone only if the node has stopped.
-            let _ = self.steps.send(DumpStep { payload, end });
-            Ok(SnapshotReport::Dumped(has_more.then_some(self)))
+            let _ = self.step_tx.send(DumpStep { payload, outcome });
+            Ok(SnapshotReport::DumpProgress(has_more.then_some(self)))
         })
     }
 }
 
 #[derive(Debug)]
 struct DumpSource {
-    steps: Receiver<DumpStep>,
-    end: Option<DumpEnd>,
+    step_rx: Receiver<DumpStep>,
+    outcome: Option<DumpOutcome>,
 }
 
 impl SnapshotSource for DumpSource {
-    fn next(&mut self, out: &mut BytesMut, _max_bytes: usize) -> bool {
-        if let Ok(step) = self.steps.try_recv() {
+    fn next_chunk(&mut self, out: &mut BytesMut, _max_bytes: usize) -> bool {
+        if let Ok(step) = self.step_rx.try_recv() {
             out.unsplit(step.payload);
-            self.end = step.end;
+            self.outcome = step.outcome;
         }
-        self.end.is_none()
+        self.outcome.is_none()
     }
 
-    fn is_sound(&self) -> bool {
-        self.end.as_ref().is_some_and(|end| end.is_sound)
+    fn is_intact(&self) -> bool {
+        self.outcome.as_ref().is_some_and(|outcome| outcome.is_valid)
     }
 
     fn failure(&self) -> Option<&str> {
-        self.end.as_ref()?.failure.as_deref()
+        self.outcome.as_ref()?.error.as_deref()
     }
 }
 
 /// A snapshot on its way from the file thread into the machine.
 #[derive(Debug)]
-pub(crate) struct Restore {
-    payloads: Receiver<Vec<u8>>,
+pub(crate) struct SnapshotRestore {
+    payload_rx: Receiver<Vec<u8>>,
     sink: Box<dyn SnapshotSink>,
 }
 
-impl Restore {
+impl SnapshotRestore {
     /// Also returns the file thread's end of the channel.
-    pub(super) fn begin(machine: &MachineType) -> (Restore, Box<dyn SnapshotSink>) {
-        let (sender, payloads) = channel();
-        (Restore { payloads, sink: Loading::sink(machine) }, Box::new(RestoreSink(sender)))
+    pub(super) fn start(machine_type: &MachineType) -> (SnapshotRestore, Box<dyn SnapshotSink>) {
+        let (sender, payload_rx) = channel();
+        (
+            SnapshotRestore { payload_rx, sink: SnapshotLoader::sink(machine_type) },
+            Box::new(RestoreSink(sender)),
+        )
     }
 
-    pub(super) fn step(mut self) -> Job {
-        job(move || {
-            self.feed()?;
-            Ok(SnapshotReport::Fed(self))
+    pub(super) fn into_step_job(mut self) -> Job {
+        new_job(move || {
+            self.feed_sink()?;
+            Ok(SnapshotReport::RestoreProgress(self))
         })
     }
 
     /// For when the file thread has read and verified the whole file.
-    pub(super) fn last_step(mut self, head: SnapshotHead) -> Job {
-        job(move || {
-            self.feed()?;
+    pub(super) fn into_final_job(mut self, header: SnapshotHeader) -> Job {
+        new_job(move || {
+            self.feed_sink()?;
             self.sink.finish()?;
-            Ok(SnapshotReport::Restored { head: Box::new(head), sink: self.sink })
+            Ok(SnapshotReport::Restored { header: Box::new(header), sink: self.sink })
         })
     }
 
-    fn feed(&mut self) -> Result<(), Refusal> {
-        self.payloads.try_iter().try_for_each(|payload| self.sink.take(&payload))
+    fn feed_sink(&mut self) -> Result<(), PayloadError> {
+        self.payload_rx.try_iter().try_for_each(|payload| self.sink.take(&payload))
     }
 }
 
@@ -132,17 +135,17 @@ impl Restore {
 struct RestoreSink(Sender<Vec<u8>>);
 
 impl SnapshotSink for RestoreSink {
-    fn take(&mut self, payload: &[u8]) -> Result<(), Refusal> {
+    fn take(&mut self, payload: &[u8]) -> Result<(), PayloadError> {
         // The other end is gone only if the node has stopped.
         let _ = self.0.send(payload.to_vec());
         Ok(())
     }
 
-    fn finish(&mut self) -> Result<(), Refusal> {
+    fn finish(&mut self) -> Result<(), PayloadError> {
         Ok(())
     }
 }
 
-fn job(work: impl FnOnce() -> Result<SnapshotReport, Refusal> + Send + 'static) -> Job {
-    Job::new(move |_| work().unwrap_or_else(SnapshotReport::Refused))
+fn new_job(work: impl FnOnce() -> Result<SnapshotReport, PayloadError> + Send + 'static) -> Job {
+    Job::new(move |_| work().unwrap_or_else(SnapshotReport::RestoreFailed))
 }

@@ -3,14 +3,14 @@
 use raft_model::MAX_ENTRY_BYTES;
 
 /// Two snapshots are kept while a third one is written. Each is followed by an interval of the log.
-pub(crate) const SNAPSHOTS: u64 = 3;
+pub(crate) const SNAPSHOTS_ON_DISK: u64 = 3;
 
 /// Snapshots follow each other no more closely, however small the volume is.
 const MIN_INTERVAL_BYTES: u64 = 2 << 20;
 
 /// Entries that aren't durable or committed yet may take this part of the log's space, but always
 /// enough for the longest entry and a checkpoint behind it.
-const UNPERSISTED_PART: u64 = 8;
+const UNPERSISTED_DIVISOR: u64 = 8;
 const MIN_UNPERSISTED_BYTES: u64 = MAX_ENTRY_BYTES as u64 + (1 << 20);
 
 /// How the space that the snapshots leave is divided.
@@ -29,12 +29,14 @@ impl LogBudget {
         snapshot_bytes: u64,
         max_unpersisted_bytes: u64,
     ) -> LogBudget {
-        let log_bytes = usable_bytes.saturating_sub(snapshot_bytes.saturating_mul(SNAPSHOTS));
+        let log_bytes =
+            usable_bytes.saturating_sub(snapshot_bytes.saturating_mul(SNAPSHOTS_ON_DISK));
         let unpersisted_bytes =
-            (log_bytes / UNPERSISTED_PART).max(MIN_UNPERSISTED_BYTES).min(max_unpersisted_bytes);
+            (log_bytes / UNPERSISTED_DIVISOR).max(MIN_UNPERSISTED_BYTES).min(max_unpersisted_bytes);
         // One more share of them is the margin for the errors of estimates.
-        let intervals_bytes = log_bytes.saturating_sub((SNAPSHOTS + 1) * unpersisted_bytes);
-        let interval_bytes = (intervals_bytes / SNAPSHOTS).max(MIN_INTERVAL_BYTES);
+        let total_interval_bytes =
+            log_bytes.saturating_sub((SNAPSHOTS_ON_DISK + 1) * unpersisted_bytes);
+        let interval_bytes = (total_interval_bytes / SNAPSHOTS_ON_DISK).max(MIN_INTERVAL_BYTES);
         LogBudget { interval_bytes, unpersisted_bytes }
     }
 }

@@ -5,66 +5,67 @@
 
 mod jobs;
 mod log_budget;
-mod pace;
+mod pacer;
 mod receiver;
 mod requests;
 mod schedule;
+mod sender;
 mod thread;
-mod transfers;
 mod writer;
 
 use std::collections::BTreeMap;
 
 use raft_consensus::Input;
-use raft_model::{Chunk, EntryRef, Index, LogTime, Member, SnapshotId, Time};
+use raft_model::{EntryRef, Index, InstallSnapshot, LogTime, Member, SnapshotId, Time};
 use raft_storage::{FileReport, LogReport};
-use raft_wire::KeptSnapshot;
+use raft_wire::RetainedSnapshot;
 
-pub(crate) use self::log_budget::{LogBudget, SNAPSHOTS};
-use self::receiver::{LoadInPlace, ReceivedSnapshot};
+pub(crate) use self::log_budget::{LogBudget, SNAPSHOTS_ON_DISK};
+use self::receiver::{InPlaceLoad, ReceivedSnapshot};
 use self::requests::PinnedSnapshot;
-pub use self::schedule::SnapshotRules;
+pub use self::schedule::SnapshotPolicy;
 use self::schedule::SnapshotSchedule;
+use self::sender::on_chunk_lost;
 use self::thread::SnapshotThread;
-use self::transfers::chunk_lost;
 use self::writer::PendingSnapshot;
 use super::clients::Clients;
-use super::core::{Core, Notice, earliest};
+use super::consensus::{NodeEvent, RaftHandle, earliest};
 use super::log::{DiskRead, FileQueue, Log};
-use super::replica::{Replica, is_change};
+use super::replica::{Replica, is_state_change};
 use super::service::MachineState;
 
 #[derive(Debug, Default)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotManager {
     schedule: SnapshotSchedule,
     /// A snapshot that isn't written before the log is durable up to its last entry.
     pending: Option<PendingSnapshot>,
     /// The value of [`Replica::copied_bytes`] when the last one was begun.
-    copied_before: u64,
+    copied_bytes_at_start: u64,
     /// A received snapshot that the core may install.
     received: Option<ReceivedSnapshot>,
-    in_place: Option<LoadInPlace>,
+    in_place_load: Option<InPlaceLoad>,
     thread: SnapshotThread,
     /// The reads for members that wait until a dispute about the snapshot's state has ended.
-    held_back: BTreeMap<Member, (SnapshotId, DiskRead)>,
+    deferred_reads: BTreeMap<Member, (SnapshotId, DiskRead)>,
     /// The chunk that was last read for each member, during its present connection.
-    chunks: BTreeMap<Member, Chunk>,
+    chunks: BTreeMap<Member, InstallSnapshot>,
     pinned: Option<PinnedSnapshot>,
     /// Until when a member that was sent a chunk counts as catching up.
     catch_up_until: Time,
 }
 
-impl Snapshots {
-    /// `kept` are the undamaged snapshots, the newest first.
+impl SnapshotManager {
+    /// `retained` are the undamaged snapshots, the newest first.
     pub(crate) fn new(
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &Replica,
-        rules: SnapshotRules,
-        kept: Vec<KeptSnapshot>,
-    ) -> Snapshots {
-        let schedule = SnapshotSchedule::new(rules, kept).with_data(replica.machine().usage());
-        let mut snapshots = Snapshots { schedule, ..Snapshots::default() };
-        snapshots.count_resumed_log(core, replica);
+        policy: SnapshotPolicy,
+        retained: Vec<RetainedSnapshot>,
+    ) -> SnapshotManager {
+        let schedule =
+            SnapshotSchedule::new(policy, retained).with_usage(replica.machine().usage());
+        let mut snapshots = SnapshotManager { schedule, ..SnapshotManager::default() };
+        snapshots.record_resumed_log(consensus, replica);
         snapshots
     }
 
@@ -74,67 +75,76 @@ impl Snapshots {
 
     /// The last index and the log time of the newest snapshot.
     pub(crate) fn newest(&self) -> (Index, LogTime) {
-        let newest = self.schedule.kept().first();
-        newest.map_or((Index::ZERO, LogTime(0)), |kept| (kept.id.last.index, kept.log_time))
+        let newest = self.schedule.retained().first();
+        newest.map_or((Index::ZERO, LogTime(0)), |retained| {
+            (retained.id.last.index, retained.log_time)
+        })
     }
 
     /// Lets go of the log and the snapshot that were kept for a transfer that has ended.
-    pub(crate) fn release_unneeded(&mut self, core: &mut Core, files: &mut FileQueue) {
-        self.check_catch_up(core);
-        self.check_download(core, files);
+    pub(crate) fn release_unneeded(&mut self, consensus: &mut RaftHandle, files: &mut FileQueue) {
+        self.expire_catch_up(consensus);
+        self.unpin_if_needed(consensus, files);
     }
 
-    pub(crate) fn deadline(&self, core: &Core) -> Option<Time> {
-        let pinned_until = self.pinned.map(|pinned| pinned.until);
-        earliest([self.schedule.deadline(), pinned_until, self.log_waits_until(core)])
+    pub(crate) fn deadline(&self, consensus: &RaftHandle) -> Option<Time> {
+        let pinned_until = self.pinned.map(|pinned| pinned.expires_at);
+        earliest([self.schedule.deadline(), pinned_until, self.log_delayed_until(consensus)])
     }
 
     /// Takes a report of the file thread. Returns the state, if a load in place has ended.
-    pub(crate) fn file_done(
+    pub(crate) fn on_file_report(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         log: &mut Log,
         report: FileReport,
     ) -> Option<MachineState> {
-        let is_log_in_use = log.writes().is_in_use();
+        let is_log_active = log.writes().is_active();
         let files = log.files();
         match report {
-            FileReport::SnapshotWritten { used, .. } => {
-                self.continue_writing(core.outbox(), files, used, is_log_in_use)
+            FileReport::SnapshotPending { drained_source, .. } => {
+                self.continue_writing(consensus.outbox(), files, drained_source, is_log_active)
             }
-            FileReport::SnapshotSaved { snapshot } => self.saved(core, clients, files, snapshot),
-            FileReport::NoRoomForSnapshot(error) => {
-                self.found_no_space(core.outbox(), clients, files, &error)
+            FileReport::SnapshotSaved { snapshot } => {
+                self.on_saved(consensus, clients, files, snapshot)
             }
-            FileReport::Chunk { ticket, bytes } => {
-                self.chunk_read(core, clients, files, ticket, bytes)
+            FileReport::NoSpaceForSnapshot(error) => {
+                self.on_disk_full(consensus.outbox(), clients, files, &error)
             }
-            FileReport::ChunkLost { ticket } => chunk_lost(core, clients, files, ticket),
-            FileReport::ChunkStored { snapshot, has } => {
-                files.other_done();
-                core.handle(Input::ChunkStored { snapshot, has });
+            FileReport::Chunk { request_id, bytes } => {
+                self.on_chunk_read(consensus, clients, files, request_id, bytes)
             }
-            FileReport::NoRoomForChunk { snapshot, has, error } => {
+            FileReport::ChunkUnavailable { request_id } => {
+                on_chunk_lost(consensus, clients, files, request_id)
+            }
+            FileReport::ChunkStored { snapshot, next_offset } => {
+                files.finish_task();
+                consensus.handle(Input::ChunkStored { snapshot, stored_bytes: next_offset });
+            }
+            FileReport::NoSpaceForChunk { snapshot, next_offset, error } => {
                 // The leader sends the chunk again after a while.
-                files.other_done();
-                core.notice(Notice::NoRoomForChunk(error.to_string()));
-                core.handle(Input::ChunkStored { snapshot, has });
+                files.finish_task();
+                consensus.emit_event(NodeEvent::NoSpaceForChunk(error.to_string()));
+                consensus.handle(Input::ChunkStored { snapshot, stored_bytes: next_offset });
             }
-            FileReport::Loading { .. } => self.continue_loading(core.outbox(), files),
-            FileReport::Received { snapshot, head, sink } => {
-                self.received(core, files, snapshot, head, sink)
+            FileReport::Loading { .. } => self.continue_loading(consensus.outbox(), files),
+            FileReport::ReceivedLoaded { snapshot, header, sink } => {
+                self.on_received(consensus, files, snapshot, header, sink)
             }
-            FileReport::KeptLoaded { head, sink } => {
-                return self.kept_snapshot_read(core.outbox(), files, head, sink);
+            FileReport::RetainedLoaded { header, sink } => {
+                return self.on_retained_snapshot_read(consensus.outbox(), files, header, sink);
             }
-            FileReport::ReceivedBad { snapshot, reason, has } => {
-                files.other_done();
-                core.notice(Notice::SnapshotBad { id: snapshot, text: reason.to_string() });
-                core.handle(Input::SnapshotRefused { snapshot, has });
+            FileReport::ReceivedInvalid { snapshot, reason, next_offset } => {
+                files.finish_task();
+                consensus.emit_event(NodeEvent::SnapshotCorrupt {
+                    id: snapshot,
+                    error: reason.to_string(),
+                });
+                consensus.handle(Input::SnapshotLoadFailed { snapshot, stored_bytes: next_offset });
             }
             FileReport::SnapshotsDropped { .. } | FileReport::ReceivedDiscarded => {
-                files.other_done()
+                files.finish_task()
             }
 
             other => unreachable!("{other:?} isn't about snapshots"),
@@ -144,43 +154,44 @@ impl Snapshots {
 }
 
 /// What counts towards the next snapshot.
-impl Snapshots {
+impl SnapshotManager {
     #[inline]
-    pub(crate) fn count_entry(&mut self, entry: EntryRef<'_>, steps: usize, log_time: LogTime) {
-        self.schedule.count_steps(steps);
-        self.schedule.applied(entry.bytes().len(), is_change(entry.kind()), log_time);
+    pub(crate) fn record_entry(&mut self, entry: EntryRef<'_>, steps: usize, log_time: LogTime) {
+        self.schedule.record_steps(steps);
+        self.schedule.record_entry(entry.bytes().len(), is_state_change(entry.kind()), log_time);
     }
 
-    pub(crate) fn count_log_write(&mut self, report: &LogReport) {
-        self.schedule.log_done(report);
+    pub(crate) fn record_log_write(&mut self, report: &LogReport) {
+        self.schedule.record_log_write(report);
     }
 
     /// The core has found that a kept snapshot is gone.
-    pub(crate) const fn note_loss(&mut self) {
-        self.schedule.lost();
+    pub(crate) const fn on_snapshot_lost(&mut self) {
+        self.schedule.on_snapshot_lost();
     }
 
     pub(crate) const fn set_log_budget(&mut self, budget: LogBudget) {
         self.schedule.budget = Some(budget);
     }
 
-    pub(crate) fn note_data_size(&mut self, replica: &Replica) {
+    pub(crate) fn update_data_size(&mut self, replica: &Replica) {
         if !replica.is_loading_in_place() {
-            self.schedule.note_data(replica.machine().usage());
+            self.schedule.update_usage(replica.machine().usage());
         }
     }
 
     /// Counts the entries that a machine on disk has applied between the newest snapshot and this start. Otherwise
     /// frequent restarts would put the next snapshot off for ever.
-    fn count_resumed_log(&mut self, core: &Core, replica: &Replica) {
-        let (snapshot, _) = self.newest();
-        let resumed = replica.state().applied().index.0.saturating_sub(snapshot.0);
-        if !replica.runs_own_machine() || resumed == 0 {
+    fn record_resumed_log(&mut self, consensus: &RaftHandle, replica: &Replica) {
+        let (snapshot_index, _) = self.newest();
+        let resumed_entries = replica.state().applied().index.0.saturating_sub(snapshot_index.0);
+        if !replica.has_custom_machine() || resumed_entries == 0 {
             return;
         }
-        let entries = core.raft().last().index.0 - core.raft().status().base.index.0;
-        let bytes = core.about().log_bytes / entries * resumed;
+        let log_entries =
+            consensus.raft().last_log_id().index.0 - consensus.raft().status().log_base.index.0;
+        let bytes = consensus.metadata().log_bytes / log_entries * resumed_entries;
         let log_time = replica.state().log_time();
-        self.schedule.resumed(bytes, log_time);
+        self.schedule.record_resumed_log(bytes, log_time);
     }
 }

@@ -10,15 +10,15 @@
 
 use raft_consensus::Input;
 use raft_model::SnapshotId;
-use raft_storage::{SnapshotHead, SnapshotSink};
-use raft_wire::KeptSnapshot;
+use raft_storage::{SnapshotHeader, SnapshotSink};
+use raft_wire::RetainedSnapshot;
 
-use super::Snapshots;
+use super::SnapshotManager;
 use crate::driver::clients::Clients;
-use crate::driver::core::{Core, Halt, Outbox};
+use crate::driver::consensus::{FatalError, Outbox, RaftHandle};
 use crate::driver::log::{FileQueue, Log};
 use crate::driver::replica::Replica;
-use crate::driver::service::{Loading, MachineState, check_end};
+use crate::driver::service::{MachineState, SnapshotLoader, check_last_applied};
 
 /// A received snapshot that is verified and durable.
 #[derive(Debug)]
@@ -30,69 +30,69 @@ pub(super) struct ReceivedSnapshot {
 
 /// An installed snapshot whose state isn't in memory yet.
 #[derive(Debug)]
-pub(super) struct LoadInPlace {
+pub(super) struct InPlaceLoad {
     id: SnapshotId,
-    has_begun: bool,
+    has_started: bool,
     /// A newer snapshot that has arrived meanwhile. The file thread reads one at a time.
     next: Option<SnapshotId>,
 }
 
-impl Snapshots {
+impl SnapshotManager {
     /// Verifies a snapshot that was received completely.
     pub(crate) fn load_received(
         &mut self,
         files: &mut FileQueue,
         replica: &Replica,
         snapshot: SnapshotId,
-        fits_beside: bool,
+        fits_in_memory: bool,
     ) {
-        if let Some(load) = &mut self.in_place {
+        if let Some(load) = &mut self.in_place_load {
             load.next = Some(snapshot);
             return;
         }
-        let sink = if !replica.runs_own_machine() && fits_beside {
-            Loading::sink(&replica.machine().machine_type())
+        let sink = if !replica.has_custom_machine() && fits_in_memory {
+            SnapshotLoader::sink(&replica.machine().machine_type())
         } else {
-            Loading::sink_without_memory()
+            SnapshotLoader::verify_only_sink()
         };
-        files.load(snapshot, sink);
+        files.load_received(snapshot, sink);
     }
 
     /// A received snapshot is verified. The core decides whether to install it.
-    pub(super) fn received(
+    pub(super) fn on_received(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         files: &mut FileQueue,
         id: SnapshotId,
-        head: SnapshotHead,
+        header: SnapshotHeader,
         sink: Box<dyn SnapshotSink>,
     ) {
-        files.snapshot_done(id);
-        let SnapshotHead { time: log_time, configuration, .. } = head;
-        let is_loaded = !Loading::is_without_memory(&*sink);
-        let machine = is_loaded.then(|| Loading::machine(sink));
+        files.finish_snapshot(id);
+        let SnapshotHeader { time: log_time, configuration, .. } = header;
+        let is_loaded = !SnapshotLoader::is_verify_only(&*sink);
+        let machine = is_loaded.then(|| SnapshotLoader::extract_state(sink));
         if let Some(machine) = &machine
-            && let Err(text) = check_end(machine, id.last, log_time)
+            && let Err(message) = check_last_applied(machine, id.last, log_time)
         {
-            return core.outbox().halt(Halt::Corrupt(text));
+            return consensus.outbox().halt(FatalError::Corrupt(message));
         }
-        self.schedule.keep(KeptSnapshot { id, log_time });
+        self.schedule.add_retained(RetainedSnapshot { id, log_time });
         self.received = Some(ReceivedSnapshot { id, machine });
-        core.handle(Input::SnapshotReceived { snapshot: id, configuration, log_time });
+        consensus.handle(Input::SnapshotLoaded { snapshot: id, configuration, log_time });
     }
 
     /// The core installs the received snapshot. Returns its state, unless that has yet to be loaded in place.
     pub(crate) fn install(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         id: SnapshotId,
     ) -> Option<MachineState> {
         let received = self.received.take().filter(|received| received.id == id);
         let received = received.expect("the core installs the snapshot that was just received");
-        self.drop_pending(core, clients);
+        self.drop_pending(consensus, clients);
         if received.machine.is_none() {
-            self.in_place = Some(LoadInPlace { id, has_begun: false, next: None });
+            self.in_place_load = Some(InPlaceLoad { id, has_started: false, next: None });
         }
         received.machine
     }
@@ -100,47 +100,53 @@ impl Snapshots {
     /// The core has decided by now. If it hasn't installed the received snapshot, it never will.
     pub(crate) fn drop_uninstalled(&mut self, outbox: &mut Outbox) {
         if let Some(received) = self.received.take() {
-            outbox.free(Box::new(received));
+            outbox.defer_drop(Box::new(received));
         }
     }
 
     /// Begins to load once the old data and log are freed, since the file thread won't do that during the load.
     /// A snapshot that is being written still holds the data. So would a job, so the executor must be idle.
     /// The log goes when its reset is durable.
-    pub(crate) fn begin_load_in_place(&mut self, core: &Core, log: &mut Log, replica: &Replica) {
-        if let Some(load) = &mut self.in_place
-            && !load.has_begun
-            && !self.schedule.is_taking()
-            && !core.has_garbage()
-            && !log.files().has_space_to_free()
-            && (core.raft().durable() >= load.id.last.index || log.writes().is_full())
+    pub(crate) fn start_in_place_load(
+        &mut self,
+        consensus: &RaftHandle,
+        log: &mut Log,
+        replica: &Replica,
+    ) {
+        if let Some(load) = &mut self.in_place_load
+            && !load.has_started
+            && !self.schedule.is_in_progress()
+            && !consensus.has_garbage()
+            && !log.files().has_pending_cleanup()
+            && (consensus.raft().durable_index() >= load.id.last.index
+                || log.writes().is_disk_full())
         {
-            load.has_begun = true;
+            load.has_started = true;
             let id = load.id;
-            let sink = match replica.runs_own_machine() {
-                true => self.begin_restore(replica),
-                false => Loading::sink(&replica.machine().machine_type()),
+            let sink = match replica.has_custom_machine() {
+                true => self.start_restore(replica),
+                false => SnapshotLoader::sink(&replica.machine().machine_type()),
             };
-            log.files().load_kept(id, sink);
+            log.files().load_retained(id, sink);
         }
     }
 
     /// The replica has the snapshot's state. Returns a newer snapshot that has arrived during the load.
-    pub(crate) fn installed(&mut self, replica: &Replica) -> Option<SnapshotId> {
-        self.schedule.installed(replica.state().log_time(), replica.machine().usage());
-        self.in_place.take()?.next
+    pub(crate) fn on_installed(&mut self, replica: &Replica) -> Option<SnapshotId> {
+        self.schedule.on_installed(replica.state().log_time(), replica.machine().usage());
+        self.in_place_load.take()?.next
     }
 }
 
-/// The state that was loaded in place. If it isn't the one that `head` promises, the node ends.
-pub(super) fn loaded_state(
+/// The state that was loaded in place. If it isn't the one that `header` promises, the node ends.
+pub(super) fn validate_loaded_state(
     outbox: &mut Outbox,
-    head: &SnapshotHead,
+    header: &SnapshotHeader,
     sink: Box<dyn SnapshotSink>,
 ) -> Option<MachineState> {
-    let machine = Loading::machine(sink);
-    if let Err(text) = check_end(&machine, head.last, head.time) {
-        outbox.halt(Halt::Corrupt(text));
+    let machine = SnapshotLoader::extract_state(sink);
+    if let Err(message) = check_last_applied(&machine, header.last, header.time) {
+        outbox.halt(FatalError::Corrupt(message));
         return None;
     }
     Some(machine)

@@ -4,98 +4,106 @@ use std::time::Duration;
 
 use raft_model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
 
-use super::Snapshots;
-use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, Waiter};
-use crate::driver::log::{DiskRead, FileQueue, Log, Reader, Source};
+use super::SnapshotManager;
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::{RaftHandle, Waiter};
+use crate::driver::log::{DiskRead, FileQueue, Log, ReadRequester, ReadSource};
 use crate::driver::replica::Replica;
 
 /// The most reads of snapshots that may wait for clients.
-const MAX_READS: usize = 64;
+const MAX_QUEUED_READS: usize = 64;
 
 /// A client that hasn't read a chunk for this long has given up its download.
-const DOWNLOAD_PATIENCE: Duration = Duration::from_secs(30);
+const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot that a client downloads. Its file stays even if newer snapshots replace it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PinnedSnapshot {
     pub(super) id: SnapshotId,
-    pub(super) until: Time,
+    pub(super) expires_at: Time,
 }
 
-impl Snapshots {
-    pub(crate) fn take_for_client(
+impl SnapshotManager {
+    pub(crate) fn request_snapshot(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         log: &Log,
         waiter: Waiter,
-    ) -> Result<(), RequestRefusal> {
-        if !core.is_leader() {
-            return Err(RequestRefusal::not_leader(core));
+    ) -> Result<(), RequestError> {
+        if !consensus.is_leader() {
+            return Err(RequestError::not_leader(consensus));
         }
-        if log.writes().is_full() {
-            return Err(RequestRefusal::DiskFullBeforeSnapshot);
+        if log.writes().is_disk_full() {
+            return Err(RequestError::DiskFullBeforeSnapshot);
         }
-        self.schedule.wait(waiter, core.raft().last().index);
+        self.schedule.add_waiter(waiter, consensus.raft().last_log_id().index);
         Ok(())
     }
 
     /// Refuses the clients whose snapshots wait for the log, because the disk has no space for it.
-    pub(crate) fn refuse_for_full_log(&mut self, core: &Core, clients: &mut Clients) {
-        let waiters = self.schedule.take_unserved(core.raft().durable());
-        clients.refuse_all(waiters, &RequestRefusal::DiskFullBeforeSnapshot);
+    pub(crate) fn reject_on_disk_full(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        let waiters = self.schedule.take_unserved(consensus.raft().durable_index());
+        clients.reject_all(waiters, &RequestError::DiskFullBeforeSnapshot);
     }
 
     /// Refuses the clients that wait for another checkpoint, because this node no longer leads.
-    pub(crate) fn refuse_for_lost_leadership(&mut self, core: &Core, clients: &mut Clients) {
+    pub(crate) fn reject_on_leadership_loss(
+        &mut self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+    ) {
         let waiters = self.schedule.take_unserved(Index(u64::MAX));
-        clients.refuse_all(waiters, &RequestRefusal::leadership_lost(core));
+        clients.reject_all(waiters, &RequestError::leadership_lost(consensus));
     }
 
-    pub(crate) fn expire_requests(&mut self, core: &Core, clients: &mut Clients) {
-        clients.refuse_all(self.schedule.expired(core.now()), &RequestRefusal::SnapshotNotFinished);
+    pub(crate) fn expire_requests(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
+        clients.reject_all(
+            self.schedule.take_expired(consensus.now()),
+            &RequestError::SnapshotNotFinished,
+        );
     }
 
     pub(crate) fn read_chunk_for_client(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         files: &mut FileQueue,
         replica: &Replica,
-        Waiter { client, request, .. }: Waiter,
+        Waiter { client, request_id, .. }: Waiter,
         snapshot: SnapshotId,
         offset: u64,
-    ) -> Result<(), RequestRefusal> {
+    ) -> Result<(), RequestError> {
         let is_pinned = self.pinned.is_some_and(|pinned| pinned.id == snapshot);
-        if !is_pinned && !self.schedule.keeps(snapshot) {
-            return Err(RequestRefusal::SnapshotGone);
+        if !is_pinned && !self.schedule.is_retained(snapshot) {
+            return Err(RequestError::SnapshotGone);
         }
         if replica.is_disputed(snapshot) {
-            return Err(RequestRefusal::SnapshotDisputed);
+            return Err(RequestError::SnapshotDisputed);
         }
-        if files.reads().of_snapshots_for_clients() >= MAX_READS {
-            return Err(RequestRefusal::busy(core));
+        if files.reads().client_snapshot_reads() >= MAX_QUEUED_READS {
+            return Err(RequestError::busy(consensus));
         }
         // Only one is pinned, so that downloads take a bounded space.
         if is_pinned || self.pinned.is_none() {
-            let until = core.now() + DOWNLOAD_PATIENCE;
-            self.pinned = Some(PinnedSnapshot { id: snapshot, until });
+            let expires_at = consensus.now() + DOWNLOAD_IDLE_TIMEOUT;
+            self.pinned = Some(PinnedSnapshot { id: snapshot, expires_at });
         }
-        let reader = Reader::Client { client, request };
-        let source = Source::Snapshot { id: snapshot, offset };
-        files.read(DiskRead { reader, source, max_bytes: MAX_CHUNK_BYTES as u64 });
+        let requester = ReadRequester::Client { client, request_id };
+        let source = ReadSource::Snapshot { id: snapshot, offset };
+        files.queue_read(DiskRead { requester, source, max_bytes: MAX_CHUNK_BYTES as u64 });
         Ok(())
     }
 
     /// Releases the pinned snapshot if its download has ended, or if the volume needs its space.
-    pub(super) fn check_download(&mut self, core: &Core, files: &mut FileQueue) {
-        let Some(PinnedSnapshot { id, until }) = self.pinned else { return };
+    pub(super) fn unpin_if_needed(&mut self, consensus: &RaftHandle, files: &mut FileQueue) {
+        let Some(PinnedSnapshot { id, expires_at }) = self.pinned else { return };
         let schedule = &self.schedule;
-        if core.now() < until && schedule.has_room_for_another(id.bytes) {
+        if consensus.now() < expires_at && schedule.has_space_for_snapshot(id.bytes) {
             return;
         }
         self.pinned = None;
-        if !schedule.keeps(id) {
-            files.keep_only(schedule.kept().iter().map(|kept| kept.id).collect());
+        if !schedule.is_retained(id) {
+            files
+                .retain_snapshots(schedule.retained().iter().map(|retained| retained.id).collect());
         }
     }
 }

@@ -6,61 +6,65 @@
 use std::time::Duration;
 
 use raft_model::Time;
-use raft_state::machine::own::SNAPSHOT_CHUNKS;
-use raft_state::machine::snapshot::Image;
-use raft_storage::{Refusal, SnapshotHead, SnapshotSink, SnapshotSource};
+use raft_state::machine::custom::SNAPSHOT_CHUNKS_METHOD;
+use raft_state::machine::snapshot::SnapshotImage;
+use raft_storage::{PayloadError, SnapshotHeader, SnapshotSink, SnapshotSource};
 
-use super::Snapshots;
-use super::jobs::{Dump, Restore, SnapshotReport};
-use super::receiver::loaded_state;
-use crate::driver::core::{DriverOutput, Halt, Job, JobReport, Outbox};
-use crate::driver::log::{FileQueue, Held, STALLED};
+use super::SnapshotManager;
+use super::jobs::{SnapshotDump, SnapshotReport, SnapshotRestore};
+use super::receiver::validate_loaded_state;
+use crate::driver::consensus::{DriverOutput, FatalError, Job, JobReport, Outbox};
+use crate::driver::log::{FileQueue, STALL_TIMEOUT, SnapshotOperation};
 use crate::driver::replica::Replica;
 use crate::driver::service::MachineState;
 
-/// A job is reported when it has run this long, and again after each [`STALLED`].
-const SLOW_JOB: Duration = Duration::from_secs(1);
+/// A job is reported when it has run this long, and again after each [`STALL_TIMEOUT`].
+const SLOW_JOB_THRESHOLD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct SnapshotThread {
     /// What waits for a step of the file thread. A running job has taken it along.
-    dump: Option<Dump>,
-    restore: Option<Restore>,
+    dump: Option<SnapshotDump>,
+    restore: Option<SnapshotRestore>,
     /// When the last job began.
-    began: Time,
-    report_at: Time,
+    job_started_at: Time,
+    next_report_at: Time,
 }
 
 /// Writing a snapshot. The store's image needs no jobs.
-impl Snapshots {
+impl SnapshotManager {
     /// What the file thread writes this image from.
-    pub(super) fn source_of(&mut self, replica: &Replica, image: Image) -> Box<dyn SnapshotSource> {
-        if !replica.runs_own_machine() {
+    pub(super) fn create_source(
+        &mut self,
+        replica: &Replica,
+        image: SnapshotImage,
+    ) -> Box<dyn SnapshotSource> {
+        if !replica.has_custom_machine() {
             return Box::new(image);
         }
-        let (dump, source) = Dump::begin(image);
+        let (dump, source) = SnapshotDump::start(image);
         self.thread.dump = Some(dump);
         source
     }
 
     pub(super) fn continue_dump(&mut self, outbox: &mut Outbox, files: &mut FileQueue) {
         if let Some(dump) = self.thread.dump.take() {
-            self.start_job(outbox, files, dump.step(), Held::Writing);
+            self.submit_job(outbox, files, dump.into_step_job(), SnapshotOperation::Writing);
         }
     }
 
     pub(super) fn abandon_dump(&mut self, outbox: &mut Outbox) {
         if let Some(dump) = self.thread.dump.take() {
-            outbox.free(Box::new(dump));
+            outbox.defer_drop(Box::new(dump));
         }
     }
 }
 
 /// Loading a snapshot. The store needs no jobs for that either.
-impl Snapshots {
+impl SnapshotManager {
     /// Returns what the file thread reads the snapshot into.
-    pub(super) fn begin_restore(&mut self, replica: &Replica) -> Box<dyn SnapshotSink> {
-        let (restore, sink) = Restore::begin(&replica.machine().machine_type());
+    pub(super) fn start_restore(&mut self, replica: &Replica) -> Box<dyn SnapshotSink> {
+        let (restore, sink) = SnapshotRestore::start(&replica.machine().machine_type());
         self.thread.restore = Some(restore);
         sink
     }
@@ -68,90 +72,99 @@ impl Snapshots {
     pub(super) fn continue_loading(&mut self, outbox: &mut Outbox, files: &mut FileQueue) {
         files.continue_loading();
         if let Some(restore) = self.thread.restore.take() {
-            self.start_job(outbox, files, restore.step(), Held::Loading);
+            self.submit_job(outbox, files, restore.into_step_job(), SnapshotOperation::Loading);
         }
     }
 
     /// Returns the state, unless a last job has to complete it.
-    pub(super) fn kept_snapshot_read(
+    pub(super) fn on_retained_snapshot_read(
         &mut self,
         outbox: &mut Outbox,
         files: &mut FileQueue,
-        head: SnapshotHead,
+        header: SnapshotHeader,
         sink: Box<dyn SnapshotSink>,
     ) -> Option<MachineState> {
-        files.other_done();
+        files.finish_task();
         let Some(restore) = self.thread.restore.take() else {
-            return loaded_state(outbox, &head, sink);
+            return validate_loaded_state(outbox, &header, sink);
         };
-        self.start_job(outbox, files, restore.last_step(head), Held::Loading);
+        self.submit_job(outbox, files, restore.into_final_job(header), SnapshotOperation::Loading);
         None
     }
 
-    fn restore_refused(&self, outbox: &mut Outbox, refusal: &Refusal) {
+    fn on_restore_failed(&self, outbox: &mut Outbox, error: &PayloadError) {
         let (index, _) = self.newest();
-        let text = format!("the snapshot of entry {index} is kept, but can't be loaded: {refusal}");
-        outbox.halt(match refusal {
-            Refusal::Malformed(_) => {
-                Halt::Corrupt(format!("{text}; start the node again, and it repairs itself"))
-            }
-            Refusal::Unreadable(_) | Refusal::Newer { .. } => {
-                Halt::Newer(format!("{text}; start the program that wrote it"))
+        let message =
+            format!("the snapshot of entry {index} is kept, but can't be loaded: {error}");
+        outbox.halt(match error {
+            PayloadError::Malformed(_) => FatalError::Corrupt(format!(
+                "{message}; start the node again, and it repairs itself"
+            )),
+            PayloadError::Incompatible(_) | PayloadError::UnsupportedFormat { .. } => {
+                FatalError::UpgradeRequired(format!("{message}; start the program that wrote it"))
             }
         });
     }
 }
 
-impl Snapshots {
-    fn start_job(&mut self, outbox: &mut Outbox, files: &mut FileQueue, job: Job, held: Held) {
-        assert!(files.held().is_none(), "the snapshot thread has one job at a time");
-        files.set_held(Some(held));
-        self.restart_clock(outbox.now());
-        outbox.output(DriverOutput::SnapshotJob(job));
+impl SnapshotManager {
+    fn submit_job(
+        &mut self,
+        outbox: &mut Outbox,
+        files: &mut FileQueue,
+        job: Job,
+        operation: SnapshotOperation,
+    ) {
+        assert!(files.blocked_operation().is_none(), "the snapshot thread has one job at a time");
+        files.set_blocked_operation(Some(operation));
+        self.reset_timer(outbox.now());
+        outbox.push_output(DriverOutput::SnapshotJob(job));
     }
 
     /// Counts the time of the running job from now.
-    pub(crate) fn restart_clock(&mut self, now: Time) {
-        self.thread.began = now;
-        self.thread.report_at = now + SLOW_JOB;
+    pub(crate) fn reset_timer(&mut self, now: Time) {
+        self.thread.job_started_at = now;
+        self.thread.next_report_at = now + SLOW_JOB_THRESHOLD;
     }
 
     /// Returns the state, if a load in place has ended.
-    pub(crate) fn job_done(
+    pub(crate) fn on_job_done(
         &mut self,
         outbox: &mut Outbox,
         files: &mut FileQueue,
         report: JobReport,
     ) -> Option<MachineState> {
-        let report = report.into_result();
+        let report = report.downcast();
         // After a refusal, the file thread must not read on.
-        if !matches!(report, SnapshotReport::Refused(_)) {
-            files.set_held(None);
+        if !matches!(report, SnapshotReport::RestoreFailed(_)) {
+            files.set_blocked_operation(None);
         }
         match report {
-            SnapshotReport::Dumped(dump) => self.thread.dump = dump,
-            SnapshotReport::Fed(restore) => self.thread.restore = Some(restore),
-            SnapshotReport::Restored { head, sink } => return loaded_state(outbox, &head, sink),
-            SnapshotReport::Refused(refusal) => self.restore_refused(outbox, &refusal),
+            SnapshotReport::DumpProgress(dump) => self.thread.dump = dump,
+            SnapshotReport::RestoreProgress(restore) => self.thread.restore = Some(restore),
+            SnapshotReport::Restored { header, sink } => {
+                return validate_loaded_state(outbox, &header, sink);
+            }
+            SnapshotReport::RestoreFailed(error) => self.on_restore_failed(outbox, &error),
         }
         None
     }
 
-    pub(crate) fn check_thread(
+    pub(crate) fn check_slow_job(
         &mut self,
         outbox: &mut Outbox,
         files: &FileQueue,
         replica: &Replica,
     ) {
-        let method = match files.held() {
-            Some(Held::Writing) => SNAPSHOT_CHUNKS,
-            Some(Held::Loading) => "restore",
+        let method = match files.blocked_operation() {
+            Some(SnapshotOperation::Writing) => SNAPSHOT_CHUNKS_METHOD,
+            Some(SnapshotOperation::Loading) => "restore",
             None => return,
         };
-        if self.thread.report_at <= outbox.now() {
-            self.thread.report_at = outbox.now() + STALLED;
-            let busy = outbox.now().since(self.thread.began);
-            outbox.notice(replica.slow_machine(method, busy));
+        if self.thread.next_report_at <= outbox.now() {
+            self.thread.next_report_at = outbox.now() + STALL_TIMEOUT;
+            let busy_for = outbox.now().since(self.thread.job_started_at);
+            outbox.emit_event(replica.slow_machine_event(method, busy_for));
         }
     }
 }

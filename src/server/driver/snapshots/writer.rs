@@ -2,14 +2,14 @@
 
 use raft_consensus::Input;
 use raft_model::{LogId, SnapshotId, Time};
-use raft_state::machine::snapshot::Image;
-use raft_storage::{SnapshotHead, SnapshotSource, StorageError};
+use raft_state::machine::snapshot::SnapshotImage;
+use raft_storage::{SnapshotHeader, SnapshotSource, StorageError};
 use raft_wire::ReplyBody;
 
-use super::Snapshots;
-use super::schedule::Taking;
-use crate::driver::clients::{Clients, RequestRefusal};
-use crate::driver::core::{Core, Notice, Outbox};
+use super::SnapshotManager;
+use super::schedule::ActiveSnapshot;
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::{NodeEvent, Outbox, RaftHandle};
 use crate::driver::log::FileQueue;
 use crate::driver::replica::Replica;
 
@@ -21,164 +21,173 @@ const LARGE_STATE_BYTES: u64 = 32 << 20;
 /// log.
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
-    head: SnapshotHead,
+    header: SnapshotHeader,
     /// `None` until a job has taken it from a program's own machine.
-    image: Option<Image>,
+    image: Option<SnapshotImage>,
 }
 
-impl Snapshots {
+impl SnapshotManager {
     /// Whether this node needs a snapshot at a checkpoint where the leader wants none.
-    pub(crate) fn is_needed(&self, now: Time) -> bool {
+    pub(crate) fn needs_local_snapshot(&self, now: Time) -> bool {
         self.schedule.is_retry_due(now) || self.schedule.is_overdue()
     }
 
     /// Begins a snapshot at a checkpoint that was just applied.
-    pub(crate) fn begin(
+    pub(crate) fn start_snapshot(
         &mut self,
-        core: &Core,
+        consensus: &RaftHandle,
         replica: &Replica,
         last: LogId,
         hash: u128,
-        lacks_memory: bool,
+        is_memory_low: bool,
     ) {
         let time = replica.state().log_time();
-        self.note_data_size(replica);
+        self.update_data_size(replica);
         // A replay can't be slowed down like clients. It would copy most pages of the image, which costs
         // memory and time.
-        let is_large = replica.treats_as_large() || self.schedule.data_bytes() >= LARGE_STATE_BYTES;
-        if replica.is_replaying() && (is_large || lacks_memory) {
-            return self.schedule.postpone(core.now());
+        let is_large =
+            replica.treats_data_as_large() || self.schedule.data_bytes() >= LARGE_STATE_BYTES;
+        if replica.is_replaying() && (is_large || is_memory_low) {
+            return self.schedule.postpone(consensus.now());
         }
-        if !self.schedule.begin(last.index, time, core.now()) {
+        if !self.schedule.try_start(last.index, time, consensus.now()) {
             return;
         }
-        self.copied_before = replica.copied_bytes();
-        let configuration = core.raft().configuration_as_of(last.index);
+        self.copied_bytes_at_start = replica.copied_bytes();
+        let configuration = consensus.raft().configuration_as_of(last.index);
         let (index, configuration) =
             configuration.expect("the core keeps the configuration as of every applied entry");
-        let head = SnapshotHead {
-            cluster: core.about().cluster,
-            epoch: core.about().epoch,
+        let header = SnapshotHeader {
+            cluster: consensus.metadata().cluster,
+            epoch: consensus.metadata().epoch,
             last,
             time,
             configuration: (index, configuration.clone()),
-            founding: core.bootstrap().clone(),
+            founding: consensus.bootstrap_entry().clone(),
         };
-        let image = (!replica.runs_own_machine()).then(|| replica.machine().image(hash));
-        self.pending = Some(PendingSnapshot { head, image });
+        let image = (!replica.has_custom_machine()).then(|| replica.machine().snapshot_image(hash));
+        self.pending = Some(PendingSnapshot { header, image });
     }
 
     /// Whether a job has yet to take the image. No entry may be applied before that.
-    pub(crate) fn awaits_image(&self) -> bool {
+    pub(crate) fn is_awaiting_image(&self) -> bool {
         self.pending.as_ref().is_some_and(|pending| pending.image.is_none())
     }
 
-    pub(crate) fn image_taken(&mut self, image: Image) {
+    pub(crate) fn set_image(&mut self, image: SnapshotImage) {
         let pending = self.pending.as_mut().expect("only an install drops it");
         pending.image = Some(image);
     }
 
     /// Writes the pending snapshot if the log is durable up to its last entry.
-    pub(crate) fn write_pending(&mut self, core: &Core, files: &mut FileQueue, replica: &Replica) {
-        let durable = core.raft().durable();
-        if !self.awaits_image()
-            && let Some(PendingSnapshot { head, image: Some(image) }) =
-                self.pending.take_if(|pending| pending.head.last.index <= durable)
+    pub(crate) fn write_pending(
+        &mut self,
+        consensus: &RaftHandle,
+        files: &mut FileQueue,
+        replica: &Replica,
+    ) {
+        let durable = consensus.raft().durable_index();
+        if !self.is_awaiting_image()
+            && let Some(PendingSnapshot { header, image: Some(image) }) =
+                self.pending.take_if(|pending| pending.header.last.index <= durable)
         {
-            let source = self.source_of(replica, image);
-            files.write_snapshot(head, source, core.now());
+            let source = self.create_source(replica, image);
+            files.write_snapshot(header, source, consensus.now());
         }
     }
 
-    /// A part of the snapshot is written. With the last one, the image comes back as `used`.
+    /// A part of the snapshot is written. With the last one, the image comes back as `finished_source`.
     pub(super) fn continue_writing(
         &mut self,
         outbox: &mut Outbox,
         files: &mut FileQueue,
-        used: Option<Box<dyn SnapshotSource>>,
-        is_log_in_use: bool,
+        finished_source: Option<Box<dyn SnapshotSource>>,
+        is_log_active: bool,
     ) {
         // While clients write, the log thread gets most of the disk, unless the log grows too fast,
         // or a load waits for the end of this snapshot.
-        let mut is_paced = is_log_in_use && self.in_place.is_none();
-        if let Some(pace) = &mut self.schedule.pace {
-            pace.stepped(outbox.now());
-            if used.is_some() {
-                pace.end_copies();
+        let mut is_throttled = is_log_active && self.in_place_load.is_none();
+        if let Some(pacer) = &mut self.schedule.pacer {
+            pacer.on_step(outbox.now());
+            if finished_source.is_some() {
+                pacer.on_state_released();
             }
-            is_paced &= pace.snapshot_may_pause();
+            is_throttled &= pacer.can_pause_snapshot();
         }
-        if let Some(used) = used {
-            outbox.free(Box::new(used));
+        if let Some(finished_source) = finished_source {
+            outbox.defer_drop(Box::new(finished_source));
         }
-        files.continue_writing(outbox.now(), is_paced);
+        files.continue_writing(outbox.now(), is_throttled);
         self.continue_dump(outbox, files);
     }
 
-    pub(super) fn saved(
+    pub(super) fn on_saved(
         &mut self,
-        core: &mut Core,
+        consensus: &mut RaftHandle,
         clients: &mut Clients,
         files: &mut FileQueue,
         id: SnapshotId,
     ) {
-        files.snapshot_done(id);
-        let (Taking { begun, .. }, kept, waiters) = self.schedule.saved(id);
-        core.notice(Notice::SnapshotSaved { id, took: core.now().since(begun) });
+        files.finish_snapshot(id);
+        let (ActiveSnapshot { started_at, .. }, retained, waiters) = self.schedule.on_saved(id);
+        consensus.emit_event(NodeEvent::SnapshotSaved {
+            id,
+            elapsed: consensus.now().since(started_at),
+        });
         for waiter in waiters {
-            let body = ReplyBody::Snapshots(vec![kept]);
-            clients.reply_body(waiter.client, waiter.request, body);
+            let body = ReplyBody::Snapshots(vec![retained]);
+            clients.reply_body(waiter.client, waiter.request_id, body);
         }
-        core.handle(Input::SnapshotSaved(id));
+        consensus.handle(Input::SnapshotSaved(id));
     }
 
-    pub(super) fn found_no_space(
+    pub(super) fn on_disk_full(
         &mut self,
         outbox: &mut Outbox,
         clients: &mut Clients,
         files: &mut FileQueue,
         error: &StorageError,
     ) {
-        files.other_done();
+        files.finish_task();
         self.abandon_dump(outbox);
-        let (Taking { index, .. }, waiters) = self.schedule.found_no_space(outbox.now());
-        outbox.notice(Notice::NoRoomForSnapshot { index, text: error.to_string() });
-        clients.refuse_all(waiters, &RequestRefusal::NoSpaceForSnapshot);
+        let (ActiveSnapshot { index, .. }, waiters) = self.schedule.on_disk_full(outbox.now());
+        outbox.emit_event(NodeEvent::NoSpaceForSnapshot { index, error: error.to_string() });
+        clients.reject_all(waiters, &RequestError::NoSpaceForSnapshot);
     }
 
     /// Drops the pending snapshot, because a newer state was installed.
-    pub(super) fn drop_pending(&mut self, core: &mut Core, clients: &mut Clients) {
+    pub(super) fn drop_pending(&mut self, consensus: &mut RaftHandle, clients: &mut Clients) {
         let Some(pending) = self.pending.take() else { return };
-        core.outbox().free(Box::new(pending));
-        let waiters = self.schedule.given_up();
-        clients.refuse_all(waiters, &RequestRefusal::leadership_lost(core));
+        consensus.outbox().defer_drop(Box::new(pending));
+        let waiters = self.schedule.cancel();
+        clients.reject_all(waiters, &RequestError::leadership_lost(consensus));
     }
 }
 
-/// The [pace](super::pace) of writes meanwhile.
-impl Snapshots {
+/// The [pace](super::pacer) of writes meanwhile.
+impl SnapshotManager {
     /// Until when the log waits for the next step of the snapshot, if it does.
-    pub(crate) fn log_waits_until(&self, core: &Core) -> Option<Time> {
-        self.schedule.pace?.log_waits_until(core.now())
+    pub(crate) fn log_delayed_until(&self, consensus: &RaftHandle) -> Option<Time> {
+        self.schedule.pacer?.log_delayed_until(consensus.now())
     }
 
     /// What writes may have copied of the state that is being written, if one is.
     pub(crate) fn copied_bytes(&self, replica: &Replica) -> Option<u64> {
-        self.schedule.is_taking().then(|| replica.copied_bytes() - self.copied_before)
+        self.schedule.is_in_progress().then(|| replica.copied_bytes() - self.copied_bytes_at_start)
     }
 
-    pub(crate) fn count_copies(&mut self, bytes: u64) {
-        if let Some(pace) = &mut self.schedule.pace {
-            pace.writes_copied(bytes);
+    pub(crate) fn record_copies(&mut self, bytes: u64) {
+        if let Some(pacer) = &mut self.schedule.pacer {
+            pacer.record_copies(bytes);
         }
     }
 
     /// Limits the copies to the memory that is free. `None` lifts the limit.
     pub(crate) fn limit_copies(&mut self, free_bytes: Option<u64>) {
-        let Some(pace) = &mut self.schedule.pace else { return };
+        let Some(pacer) = &mut self.schedule.pacer else { return };
         match free_bytes {
-            Some(free_bytes) => pace.limit_copies(free_bytes),
-            None => pace.allow_copies(),
+            Some(free_bytes) => pacer.limit_copies(free_bytes),
+            None => pacer.lift_copy_limit(),
         }
     }
 }

@@ -4,37 +4,42 @@ use std::fs;
 use std::time::Duration;
 
 use raft_ops::daemon::resident_bytes;
-use raft_ops::metrics::{Metric, Value};
+use raft_ops::metrics::{Metric, MetricValue};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-const MEMORY: Metric =
+const RESIDENT_MEMORY: Metric =
     Metric::new("process_resident_memory_bytes", "Resident memory size in bytes.");
-const CPU: Metric =
+const CPU_SECONDS: Metric =
     Metric::new("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.");
 const OPEN_FILES: Metric = Metric::new("process_open_fds", "Number of open file descriptors.");
 const MAX_FILES: Metric =
     Metric::new("process_max_fds", "Maximum number of open file descriptors.");
 
 /// The metrics of this process, without a value where the system doesn't say it.
-pub(super) fn metrics() -> [(Metric, Option<Value>); 4] {
+pub(super) fn metrics() -> [(Metric, Option<MetricValue>); 4] {
     [
-        (MEMORY, resident_bytes().map(Value::Whole)),
-        (CPU, Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).ok().map(Value::Time)),
-        (OPEN_FILES, open_files().map(Value::Whole)),
-        (MAX_FILES, getrlimit(Resource::Nofile).current.map(Value::Whole)),
+        (RESIDENT_MEMORY, resident_bytes().map(MetricValue::Integer)),
+        (
+            CPU_SECONDS,
+            Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))
+                .ok()
+                .map(MetricValue::Duration),
+        ),
+        (OPEN_FILES, open_file_count().map(MetricValue::Integer)),
+        (MAX_FILES, getrlimit(Resource::Nofile).current.map(MetricValue::Integer)),
     ]
 }
 
 /// The same metrics as lines `NAME=VALUE`.
-pub(crate) fn lines() -> String {
-    let known = metrics().into_iter().filter_map(|(metric, value)| Some((metric.name, value?)));
-    known.map(|(name, value)| format!("{name}={value}\n")).collect()
+pub(crate) fn process_lines() -> String {
+    let available = metrics().into_iter().filter_map(|(metric, value)| Some((metric.name, value?)));
+    available.map(|(name, value)| format!("{name}={value}\n")).collect()
 }
 
 /// The number of open files. Linux has it as the size of this directory since version 6.2; counting
 /// the entries would take long with many clients.
-fn open_files() -> Option<u64> {
+fn open_file_count() -> Option<u64> {
     let size = fs::metadata("/proc/self/fd").ok()?.len();
     (size > 0).then_some(size)
 }
@@ -44,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells_the_size_of_the_process() {
+    fn resident_memory_size_is_plausible() {
         let resident = resident_bytes().expect("Linux has it");
         assert!((1 << 20..1 << 40).contains(&resident), "{resident}");
     }

@@ -10,22 +10,22 @@ use super::request::StatusCode;
 use super::*;
 
 /// How long anything here may take.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Port {
+struct TestServer {
     poll: Poll,
-    http: Http,
+    http: HttpServer,
     address: SocketAddr,
     now: Time,
-    answers: usize,
+    response_count: usize,
 }
 
-impl Port {
-    fn open() -> Port {
+impl TestServer {
+    fn start() -> TestServer {
         let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let (poll, address) = (Poll::new().unwrap(), listener.local_addr().unwrap());
-        let http = Http::new(poll.registry().try_clone().unwrap(), vec![listener]).unwrap();
-        Port { poll, http, address, now: Time::ZERO, answers: 0 }
+        let http = HttpServer::new(poll.registry().try_clone().unwrap(), vec![listener]).unwrap();
+        TestServer { poll, http, address, now: Time::ZERO, response_count: 0 }
     }
 
     fn connect(&self) -> TcpStream {
@@ -34,32 +34,36 @@ impl Port {
         client
     }
 
-    fn ask(&self, request: &str) -> TcpStream {
+    fn send_request(&self, request: &str) -> TcpStream {
         let mut client = self.connect();
         client.write_all(request.as_bytes()).unwrap();
         client
     }
 
     /// A turn of the event loop. Takes what events there are.
-    fn turn(&mut self) {
+    fn run_iteration(&mut self) {
         let mut events = Events::with_capacity(64);
         self.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
         for event in &events {
-            assert!(self.http.note(event));
+            assert!(self.http.handle_event(event));
         }
-        self.http.turn(self.now, |_| {
-            self.answers += 1;
-            Response::line(StatusCode::Ok, "the answer")
+        self.http.run_round(self.now, |_| {
+            self.response_count += 1;
+            HttpResponse::plain_text(StatusCode::Ok, "the answer")
         });
     }
 
     /// Lets time pass until the node has closed the connection, and returns what it has sent.
-    fn response(&mut self, client: &mut TcpStream) -> String {
-        let (mut received, begun) = (Vec::new(), Instant::now());
+    fn read_response(&mut self, client: &mut TcpStream) -> String {
+        let (mut received, started_at) = (Vec::new(), Instant::now());
         loop {
-            assert!(begun.elapsed() < EXCHANGE_TIMEOUT, "{:?}", String::from_utf8_lossy(&received));
-            self.turn();
-            self.now = self.now + PAUSE;
+            assert!(
+                started_at.elapsed() < TEST_TIMEOUT,
+                "{:?}",
+                String::from_utf8_lossy(&received)
+            );
+            self.run_iteration();
+            self.now = self.now + ROUND_INTERVAL;
             match client.read_to_end(&mut received) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => {
@@ -74,104 +78,110 @@ impl Port {
 const REQUEST: &str = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
 
 #[test]
-fn the_port_keeps_its_connections_when_it_moves_to_another_event_loop() {
-    let mut port = Port::open();
-    let mut early = port.connect();
+fn connections_survive_move_to_another_event_loop() {
+    let mut server = TestServer::start();
+    let mut early_client = server.connect();
     // Connections are accepted in order, so the early one is by the time of this response.
-    port.response(&mut port.ask(REQUEST));
+    server.read_response(&mut server.send_request(REQUEST));
     let poll = Poll::new().unwrap();
-    let http = port.http.move_to(poll.registry().try_clone().unwrap()).unwrap();
-    let mut port = Port { poll, http, address: port.address, now: Time::ZERO, answers: 0 };
-    early.write_all(REQUEST.as_bytes()).unwrap();
-    assert!(port.response(&mut early).ends_with("the answer\n"));
-    assert!(port.response(&mut port.ask(REQUEST)).ends_with("the answer\n"));
+    let http = server.http.move_to(poll.registry().try_clone().unwrap()).unwrap();
+    let mut server =
+        TestServer { poll, http, address: server.address, now: Time::ZERO, response_count: 0 };
+    early_client.write_all(REQUEST.as_bytes()).unwrap();
+    assert!(server.read_response(&mut early_client).ends_with("the answer\n"));
+    assert!(server.read_response(&mut server.send_request(REQUEST)).ends_with("the answer\n"));
 }
 
 #[test]
-fn a_request_that_arrives_in_pieces_is_answered_once() {
-    let mut port = Port::open();
-    let mut client = port.ask(&REQUEST[..10]);
-    (0..3).for_each(|_| port.turn());
+fn fragmented_request_gets_one_response() {
+    let mut server = TestServer::start();
+    let mut client = server.send_request(&REQUEST[..10]);
+    (0..3).for_each(|_| server.run_iteration());
     client.write_all(&REQUEST.as_bytes()[10..]).unwrap();
-    let response = port.response(&mut client);
+    let response = server.read_response(&mut client);
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
-    let end = "\r\nContent-Length: 11\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n";
-    assert!(response.ends_with(&format!("{end}the answer\n")), "{response}");
-    assert_eq!(port.answers, 1);
-    let response = port.response(&mut port.ask("HEAD /livez HTTP/1.1\r\n\r\n"));
+    let last_headers =
+        "\r\nContent-Length: 11\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n";
+    assert!(response.ends_with(&format!("{last_headers}the answer\n")), "{response}");
+    assert_eq!(server.response_count, 1);
+    let response = server.read_response(&mut server.send_request("HEAD /livez HTTP/1.1\r\n\r\n"));
     assert!(response.ends_with("\r\nConnection: close\r\n\r\n"), "{response}");
 }
 
 #[test]
-fn connections_that_say_nothing_keep_nobody_out_and_end() {
-    let mut port = Port::open();
-    let mut silent: Vec<TcpStream> = (0..2 * MAX_CONNECTIONS).map(|_| port.connect()).collect();
-    assert!(port.response(&mut port.ask(REQUEST)).contains("the answer"));
-    let second = Time::ZERO + Duration::from_secs(1);
-    assert!(port.now < second, "it had to wait until {:?}", port.now);
-    for client in &mut silent {
-        assert_eq!(port.response(client), "");
+fn idle_connections_do_not_block_others_and_time_out() {
+    let mut server = TestServer::start();
+    let mut idle_clients: Vec<TcpStream> =
+        (0..2 * MAX_CONNECTIONS).map(|_| server.connect()).collect();
+    assert!(server.read_response(&mut server.send_request(REQUEST)).contains("the answer"));
+    let one_second = Time::ZERO + Duration::from_secs(1);
+    assert!(server.now < one_second, "it had to wait until {:?}", server.now);
+    for client in &mut idle_clients {
+        assert_eq!(server.read_response(client), "");
     }
-    assert!(port.http.connections.iter().all(Option::is_none));
-    assert_eq!(port.http.timeout(port.now), None, "nothing is left to wait for");
+    assert!(server.http.connections.iter().all(Option::is_none));
+    assert_eq!(server.http.timeout(server.now), None, "nothing is left to wait for");
 }
 
 #[test]
-fn requests_take_turns_however_many_there_are() {
-    let mut port = Port::open();
-    let mut clients: Vec<TcpStream> = (0..4).map(|_| port.ask(REQUEST)).collect();
-    let begun = Instant::now();
-    while port.answers == 0 {
-        assert!(begun.elapsed() < EXCHANGE_TIMEOUT);
-        port.turn();
-        port.now = port.now + PAUSE;
+fn each_round_serves_one_request() {
+    let mut server = TestServer::start();
+    let mut clients: Vec<TcpStream> = (0..4).map(|_| server.send_request(REQUEST)).collect();
+    let started_at = Instant::now();
+    while server.response_count == 0 {
+        assert!(started_at.elapsed() < TEST_TIMEOUT);
+        server.run_iteration();
+        server.now = server.now + ROUND_INTERVAL;
     }
-    let before = port.answers;
-    port.now = port.http.next_round;
-    port.turn();
-    let after = port.answers;
+    let before = server.response_count;
+    server.now = server.http.next_round;
+    server.run_iteration();
+    let after = server.response_count;
     assert_eq!((before, after), (1, 2), "one in each round");
     // No time passes, so no round follows.
-    (0..10).for_each(|_| port.turn());
-    assert_eq!(port.answers, after);
+    (0..10).for_each(|_| server.run_iteration());
+    assert_eq!(server.response_count, after);
     for client in &mut clients {
-        assert!(port.response(client).contains("the answer"));
+        assert!(server.read_response(client).contains("the answer"));
     }
 }
 
 #[test]
-fn a_request_that_has_no_end_is_refused() {
-    let mut port = Port::open();
-    let response =
-        port.response(&mut port.ask(&format!("GET /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000))));
+fn oversized_request_head_is_rejected() {
+    let mut server = TestServer::start();
+    let response = server.read_response(
+        &mut server.send_request(&format!("GET /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000))),
+    );
     assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
-    assert_eq!(port.answers, 0);
+    assert_eq!(server.response_count, 0);
 }
 
 #[test]
-fn a_refusal_of_head_has_no_body() {
-    let mut port = Port::open();
+fn error_response_to_head_request_has_no_body() {
+    let mut server = TestServer::start();
     for (request, status) in [
         ("HEAD /nope HTTP/1.1\r\n\r\n", "404"),
         ("\r\nHEAD /metrics?names=x HTTP/1.1\r\n\r\n", "400"),
         ("HEAD /livez HTTP/1.1\r\nno header\r\n\r\n", "400"),
         (&format!("HEAD /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000)), "431"),
     ] {
-        let response = port.response(&mut port.ask(request));
+        let response = server.read_response(&mut server.send_request(request));
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
         assert!(response.ends_with("\r\nConnection: close\r\n\r\n"), "{response}");
     }
 }
 
 #[test]
-fn every_client_gets_one_response_and_is_told_that_the_connection_ends() {
-    let mut port = Port::open();
-    for rest in [
+fn every_client_gets_one_response_with_connection_close() {
+    let mut server = TestServer::start();
+    for version_and_header in [
         "HTTP/1.1\r\nConnection: TE, close",
         "HTTP/1.0\r\nConnection: keep-alive",
         "HTTP/1.0\r\nExpect: 100-continue",
     ] {
-        let response = port.response(&mut port.ask(&format!("GET /livez {rest}\r\n\r\n")));
+        let response = server.read_response(
+            &mut server.send_request(&format!("GET /livez {version_and_header}\r\n\r\n")),
+        );
         assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
         assert!(response.ends_with("\r\nConnection: close\r\n\r\nthe answer\n"), "{response}");
     }

@@ -2,26 +2,26 @@
 
 use std::time::SystemTime;
 
-use raft_client::tls::{Certificate, Holder, cluster_label};
+use raft_client::tls::{Certificate, CertificateSubject, cluster_label};
 use raft_model::Member;
 use raft_ops::config::TlsMode;
 use raft_state::machine::users::TokenHash;
-use raft_wire::{Hello, HelloRefusal, Purpose};
+use raft_wire::{ConnectionKind, Hello, HelloRejection};
 
-use super::phase::Phase;
-use super::tls::Tls;
+use super::phase::NodePhase;
+use super::tls::TlsState;
 use crate::connections::connection::ConnectionId;
-use crate::connections::handshake::{LocalNode, Rejection, reject};
+use crate::connections::handshake::{HandshakeError, LocalNode, reject};
 use crate::connections::transport::Transport;
-use crate::driver::Identity;
+use crate::driver::ClientIdentity;
 
 /// What is needed to authenticate the other side of one connection.
 pub(crate) struct Authenticator<'a> {
-    pub(crate) tls: &'a Tls,
-    pub(crate) phase: &'a Phase,
-    pub(crate) me: &'a LocalNode,
+    pub(crate) tls: &'a TlsState,
+    pub(crate) phase: &'a NodePhase,
+    pub(crate) local_node: &'a LocalNode,
     pub(crate) now: SystemTime,
-    pub(crate) id: ConnectionId,
+    pub(crate) connection_id: ConnectionId,
     /// `None` if the connection is closed.
     pub(crate) transport: Option<&'a Transport>,
 }
@@ -29,48 +29,53 @@ pub(crate) struct Authenticator<'a> {
 impl Authenticator<'_> {
     /// Checks that the sender of a hello may be what it says. Whether it may act as another user is
     /// decided for each request.
-    pub(crate) fn identify(&self, hello: &Hello) -> Result<Identity, Rejection> {
-        let proved = self.proved_identity(hello)?;
+    pub(crate) fn authenticate_inbound(
+        &self,
+        hello: &Hello,
+    ) -> Result<ClientIdentity, HandshakeError> {
+        let authenticated = self.authenticated_identity(hello)?;
         Ok(match hello.authentication.claim().and_then(|claim| claim.on_behalf_of) {
-            Some(user) => Identity::OnBehalf { proved: Box::new(proved), user: user.to_owned() },
-            None => proved,
+            Some(user) => ClientIdentity::OnBehalfOf {
+                authenticated: Box::new(authenticated),
+                user: user.to_owned(),
+            },
+            None => authenticated,
         })
     }
 
     /// How a client has proved who it is: with a token, or else with its certificate.
-    fn proved_identity(&self, hello: &Hello) -> Result<Identity, Rejection> {
-        let by_token = self.token_of(hello);
+    fn authenticated_identity(&self, hello: &Hello) -> Result<ClientIdentity, HandshakeError> {
+        let client_token = self.client_token(hello);
         let Some(transport) = self.transport else {
-            return Ok(Identity::Unknown);
+            return Ok(ClientIdentity::Anonymous);
         };
-        let is_required = self.tls.mode() == TlsMode::Require;
-        let refused = |text| Err(reject(HelloRefusal::AUTHENTICATION, text));
+        let is_tls_required = self.tls.mode() == TlsMode::Require;
+        let auth_error = |text| Err(reject(HelloRejection::AUTHENTICATION, text));
         let Transport::Tls(session) = transport else {
-            return match is_required {
-                true => refused(format!(
+            return match is_tls_required {
+                true => auth_error(format!(
                     "node {} accepts only TLS connections: use TLS, with a certificate of this cluster",
-                    self.me.member.id
+                    self.local_node.member.id
                 )),
-                false => {
-                    Ok(by_token.map_or(Identity::Unknown, |(token, _)| Identity::Token(token)))
-                }
+                false => Ok(client_token
+                    .map_or(ClientIdentity::Anonymous, |(token, _)| ClientIdentity::Token(token))),
             };
         };
         // The handshake may have begun with earlier credentials.
-        if self.tls.is_outdated(self.id, session) {
+        if self.tls.is_no_longer_trusted(self.connection_id, session) {
             let text =
                 "the caller's certificate was revoked, or its CA or its name is no longer trusted";
-            return refused(text.to_owned());
+            return auth_error(text.to_owned());
         }
-        if session.peer().is_some_and(|peer| peer.has_ended(self.now)) {
-            return refused("the caller's certificate has expired: renew it".to_owned());
+        if session.peer().is_some_and(|peer| peer.is_expired(self.now)) {
+            return auth_error("the caller's certificate has expired: renew it".to_owned());
         }
-        let cluster = &self.me.cluster_name;
-        let is_enough = |(_, is_known)| is_known || self.phase.waits_to_be_added();
-        let needs_certificate = is_required && !by_token.is_some_and(is_enough);
-        match (identify(cluster, hello, session.peer(), needs_certificate), by_token) {
-            (Err(text), _) => refused(text),
-            (Ok(_), Some((token, _))) => Ok(Identity::Token(token)),
+        let cluster = &self.local_node.cluster_name;
+        let is_token_sufficient = |(_, is_known)| is_known || self.phase.is_waiting_to_join();
+        let needs_certificate = is_tls_required && !client_token.is_some_and(is_token_sufficient);
+        match (check_certificate(cluster, hello, session.peer(), needs_certificate), client_token) {
+            (Err(text), _) => auth_error(text),
+            (Ok(_), Some((token, _))) => Ok(ClientIdentity::Token(token)),
             (Ok(identity), None) => Ok(identity),
         }
     }
@@ -78,27 +83,31 @@ impl Authenticator<'_> {
     /// The token in a client's hello, and whether this node knows a user with it. A node that lags
     /// may not know a new one yet, so an unknown token is no reason to refuse the client: each of its
     /// requests is decided when it is carried out.
-    fn token_of(&self, hello: &Hello) -> Option<(TokenHash, bool)> {
-        let claim = hello.authentication.claim().filter(|_| hello.purpose == Purpose::Client)?;
-        let token = TokenHash::of(claim.token?);
-        Some((token, self.phase.knows_token(&token)))
+    fn client_token(&self, hello: &Hello) -> Option<(TokenHash, bool)> {
+        let claim =
+            hello.authentication.claim().filter(|_| hello.purpose == ConnectionKind::Client)?;
+        let token = TokenHash::from_token(claim.token?);
+        Some((token, self.phase.is_known_token(&token)))
     }
 
     /// Checks that the node that answers this one may be `member`, as far as TLS tells.
-    pub(crate) fn identify_called(&self, member: Option<Member>) -> Result<(), Rejection> {
+    pub(crate) fn authenticate_outbound(
+        &self,
+        member: Option<Member>,
+    ) -> Result<(), HandshakeError> {
         let Some(transport) = self.transport else { return Ok(()) };
-        let refused = |text| Err(reject(HelloRefusal::AUTHENTICATION, text));
+        let auth_error = |text| Err(reject(HelloRejection::AUTHENTICATION, text));
         let Transport::Tls(session) = transport else {
             // The mode may have changed since the call.
             return match self.tls.mode() {
-                TlsMode::Require => refused("it was called without TLS".to_owned()),
+                TlsMode::Require => auth_error("it was called without TLS".to_owned()),
                 _ => Ok(()),
             };
         };
-        let cluster = cluster_label(&self.me.cluster_name).unwrap_or_default();
+        let cluster = cluster_label(&self.local_node.cluster_name).unwrap_or_default();
         match (session.peer(), member) {
             (Some(certificate), Some(member)) if !certificate.is_for_node(&cluster, member.id) => {
-                refused(format!(
+                auth_error(format!(
                     "it says that it is node {}, but its certificate names {certificate}",
                     member.id
                 ))
@@ -110,27 +119,27 @@ impl Authenticator<'_> {
 
 /// Compares a hello with the certificate of its sender, which was verified. Returns what the
 /// certificate of a client says.
-fn identify(
+fn check_certificate(
     cluster: &str,
     hello: &Hello,
     certificate: Option<&Certificate>,
-    is_required: bool,
-) -> Result<Identity, String> {
+    needs_certificate: bool,
+) -> Result<ClientIdentity, String> {
     let label = cluster_label(cluster).map_err(|error| error.to_string())?;
-    let node = hello.party.member.filter(|_| hello.purpose == Purpose::Peer);
+    let node = hello.party.member.filter(|_| hello.purpose == ConnectionKind::Peer);
     let Some(certificate) = certificate else {
         return match node {
             Some(_) => Err("a node needs a certificate to connect with TLS".to_owned()),
-            None if is_required => Err(format!(
-                "a client needs a certificate for a user of the cluster {cluster}, or a token of a user \
-                 that this node knows: if the token is new, try again in a moment"
+            None if needs_certificate => Err(format!(
+                "a client needs a certificate for a user of the cluster {cluster}, or a token of \
+                 a user that this node knows: if the token is new, try again in a moment"
             )),
-            None => Ok(Identity::Unknown),
+            None => Ok(ClientIdentity::Anonymous),
         };
     };
     if let Some(node) = node {
         return match certificate.is_for_node(&label, node.id) {
-            true => Ok(Identity::Unknown),
+            true => Ok(ClientIdentity::Anonymous),
             false => Err(format!(
                 "the sender says that it is node {} of the cluster {cluster}, but its certificate \
                  names {certificate}: use the certificate of that node there, or see NodeNames in [Tls]",
@@ -138,10 +147,10 @@ fn identify(
             )),
         };
     }
-    match certificate.holders(Some(&label)).next() {
-        Some(Holder::User(user)) => Ok(Identity::User(user.clone())),
+    match certificate.subjects(Some(&label)).next() {
+        Some(CertificateSubject::User(user)) => Ok(ClientIdentity::User(user.clone())),
         // A node that repairs its log connects as a client of the others.
-        Some(Holder::Node(_)) => Ok(Identity::Node),
+        Some(CertificateSubject::Node(_)) => Ok(ClientIdentity::Node),
         None => Err(format!(
             "the certificate names {certificate}, but this is the cluster {cluster}: use a \
              certificate of this cluster, or add its name to UserNames in [Tls] of the nodes"

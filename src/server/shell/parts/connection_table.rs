@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use bytes::{Bytes, BytesMut};
-use raft_wire::{Application, IdentityTags, PeerState};
+use raft_wire::{IdentityTags, JoinRequest, PeerState};
 
 use crate::connections::connection::{Connection, ConnectionId, ConnectionStage};
-use crate::connections::handshake::Relation;
+use crate::connections::handshake::PeerRelation;
 
 /// The first connection id. The event loop uses the lower numbers.
-const FIRST_CONNECTION: usize = 3;
+const FIRST_CONNECTION_ID: usize = 3;
 
 /// The most connections that are closing.
-pub(crate) const MAX_CLOSING: usize = 64;
+pub(crate) const MAX_CLOSING_CONNECTIONS: usize = 64;
 
 /// A connection is at most once in each queue. Queues may have the ids of closed connections.
 pub(crate) struct ConnectionTable<S> {
@@ -35,7 +35,7 @@ impl<S> ConnectionTable<S> {
     pub(crate) fn new() -> ConnectionTable<S> {
         ConnectionTable {
             by_id: BTreeMap::new(),
-            next_id: FIRST_CONNECTION,
+            next_id: FIRST_CONNECTION_ID,
             ready: Vec::new(),
             dirty: Vec::new(),
             paused: Vec::new(),
@@ -87,52 +87,57 @@ impl<S> ConnectionTable<S> {
     }
 
     /// The connections that are in one of these stages.
-    pub(crate) fn in_stage(
+    pub(crate) fn ids_in_stage(
         &self,
-        is_chosen: impl Fn(ConnectionStage) -> bool,
+        predicate: impl Fn(ConnectionStage) -> bool,
     ) -> Vec<ConnectionId> {
-        let chosen = self.by_id.iter().filter(|(_, one)| is_chosen(one.stage));
-        chosen.map(|(id, _)| *id).collect()
+        let matching = self.by_id.iter().filter(|(_, connection)| predicate(connection.stage));
+        matching.map(|(id, _)| *id).collect()
     }
 
     pub(crate) fn is_node(&self, id: ConnectionId) -> bool {
-        self.by_id.get(&id).is_some_and(|connection| connection.stage.is_node())
+        self.by_id.get(&id).is_some_and(|connection| connection.stage.is_peer())
     }
 
     pub(crate) fn count_nodes(&self) -> usize {
         let connections = self.by_id.values();
-        connections.filter(|one| matches!(one.stage, ConnectionStage::Node { .. })).count()
+        connections
+            .filter(|connection| matches!(connection.stage, ConnectionStage::Peer { .. }))
+            .count()
     }
 
     pub(crate) fn count_clients(&self, over_limit: bool) -> usize {
         let clients = self.by_id.values();
         clients
-            .filter(|one| {
-                matches!(one.stage, ConnectionStage::Client(_)) && one.is_over_limit == over_limit
+            .filter(|connection| {
+                matches!(connection.stage, ConnectionStage::Client(_))
+                    && connection.is_over_limit == over_limit
             })
             .count()
     }
 
     /// What the other side of a connection asks for.
-    pub(crate) fn application_on(&self, id: ConnectionId) -> Option<Application> {
-        self.by_id.get(&id)?.reader.application()
+    pub(crate) fn join_request(&self, id: ConnectionId) -> Option<JoinRequest> {
+        self.by_id.get(&id)?.reader.join_request()
     }
 
     /// What the other side of a connection has said about its identity and this node's.
-    pub(crate) fn identity_on(&self, id: ConnectionId) -> Option<&IdentityTags> {
+    pub(crate) fn identity_tags(&self, id: ConnectionId) -> Option<&IdentityTags> {
         Some(self.by_id.get(&id)?.reader.identity())
     }
 
-    pub(crate) fn state_in_handshake(&self, id: ConnectionId) -> Option<&PeerState> {
-        self.identity_on(id)?.state.as_ref()
+    pub(crate) fn handshake_peer_state(&self, id: ConnectionId) -> Option<&PeerState> {
+        self.identity_tags(id)?.state.as_ref()
     }
 
     /// Whether a connection leads to a member that knows probes. Earlier versions disconnect after their answer.
-    pub(crate) fn takes_probes(&self, id: ConnectionId) -> bool {
+    pub(crate) fn supports_probes(&self, id: ConnectionId) -> bool {
         self.by_id.get(&id).is_some_and(|connection| {
-            matches!(connection.stage, ConnectionStage::Node { relation: Relation::Members, .. })
-                && connection.reader.identity().history.is_some()
-                && !connection.has_greeted_as_empty
+            matches!(
+                connection.stage,
+                ConnectionStage::Peer { relation: PeerRelation::SameCluster, .. }
+            ) && connection.reader.identity().history.is_some()
+                && !connection.sent_hello_without_cluster
         })
     }
 }
@@ -189,7 +194,7 @@ impl<S> ConnectionTable<S> {
 
     /// Puts back the clients that weren't read, ahead of the connections that have become ready meanwhile.
     pub(crate) fn requeue_ready(&mut self, mut unread: Vec<ConnectionId>) {
-        unread.retain(|id| self.get(*id).is_some_and(|connection| !connection.stage.is_node()));
+        unread.retain(|id| self.get(*id).is_some_and(|connection| !connection.stage.is_peer()));
         unread.append(&mut self.ready);
         self.ready = unread;
     }
@@ -215,9 +220,9 @@ impl<S> ConnectionTable<S> {
         self.mark_ready(id);
         self.mark_dirty(id);
         self.closing.push_back(id);
-        if self.closing.len() > MAX_CLOSING {
+        if self.closing.len() > MAX_CLOSING_CONNECTIONS {
             self.closing.retain(|id| self.by_id.contains_key(id));
         }
-        if self.closing.len() > MAX_CLOSING { self.closing.pop_front() } else { None }
+        if self.closing.len() > MAX_CLOSING_CONNECTIONS { self.closing.pop_front() } else { None }
     }
 }

@@ -4,21 +4,21 @@ use super::connection_table::ConnectionTable;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 
 /// The most connections that one turn accepts.
-pub(crate) const ACCEPTS: usize = 64;
+pub(crate) const MAX_ACCEPTS_PER_ITERATION: usize = 64;
 
 /// The most connections without a hello. A hello may arrive some turns after its connection.
-pub(crate) const MAX_BEFORE_HELLO: usize = 4 * ACCEPTS;
+pub(crate) const MAX_PENDING_HANDSHAKES: usize = 4 * MAX_ACCEPTS_PER_ITERATION;
 
-pub(crate) struct Listener {
+pub(crate) struct ListenerState {
     /// Whether a connection may be waiting to be accepted.
     is_ready: bool,
     /// Connections that hadn't sent a hello when the list was last pruned, and newer ones.
-    before_hello: Vec<ConnectionId>,
+    pending_handshakes: Vec<ConnectionId>,
 }
 
-impl Listener {
-    pub(crate) const fn new() -> Listener {
-        Listener { is_ready: true, before_hello: Vec::new() }
+impl ListenerState {
+    pub(crate) const fn new() -> ListenerState {
+        ListenerState { is_ready: true, pending_handshakes: Vec::new() }
     }
 
     pub(crate) const fn is_ready(&self) -> bool {
@@ -30,7 +30,7 @@ impl Listener {
     }
 
     pub(crate) fn on_accepted(&mut self, id: ConnectionId) {
-        self.before_hello.push(id);
+        self.pending_handshakes.push(id);
     }
 
     /// Picks a connection to close if too many have sent no hello, so that they can't keep others out.
@@ -42,16 +42,16 @@ impl Listener {
         connections: &ConnectionTable<S>,
         random: impl FnOnce() -> u128,
     ) -> Option<ConnectionId> {
-        if self.before_hello.len() < MAX_BEFORE_HELLO {
+        if self.pending_handshakes.len() < MAX_PENDING_HANDSHAKES {
             return None;
         }
-        self.before_hello.retain(|id| {
+        self.pending_handshakes.retain(|id| {
             connections
                 .get(*id)
                 .is_some_and(|connection| connection.stage == ConnectionStage::Accepted)
         });
-        let count = self.before_hello.len();
-        (count >= MAX_BEFORE_HELLO)
-            .then(|| self.before_hello.swap_remove((random() % count as u128) as usize))
+        let count = self.pending_handshakes.len();
+        (count >= MAX_PENDING_HANDSHAKES)
+            .then(|| self.pending_handshakes.swap_remove((random() % count as u128) as usize))
     }
 }

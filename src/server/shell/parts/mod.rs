@@ -3,14 +3,14 @@
 
 pub(super) mod authentication;
 pub(super) mod budget;
-pub(super) mod clocks;
+pub(super) mod clock_monitor;
 pub(super) mod connection_table;
-pub(super) mod joining;
+pub(super) mod join_policy;
 pub(super) mod listener;
+pub(super) mod observed_addresses;
 pub(super) mod phase;
 pub(super) mod priority;
 pub(super) mod settings;
-pub(super) mod sightings;
 pub(super) mod timers;
 pub(super) mod tls;
 pub(super) mod trace;

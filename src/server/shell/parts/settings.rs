@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use raft_model::{Boot, ClusterId, Epoch, Member};
 use raft_ops::config::{
-    Config, MaxArchiveAge, Node, StorageClass, SyncPolicy, default_max_script_time,
+    Config, MaxArchiveAge, NodeConfig, StorageClass, SyncPolicy, default_max_script_time,
 };
 use raft_wire::{MAX_BULK_FRAME_BYTES, StorageKind};
 
-use super::phase::Phase;
+use super::phase::NodePhase;
 use crate::connections::handshake::LocalNode;
-use crate::driver::{About, Driver, Limits, SnapshotRules};
+use crate::driver::{Driver, NodeLimits, NodeMetadata, SnapshotPolicy};
 use crate::memory::MemoryLimit;
 
 /// The most unanswered messages with entries to one member.
-const INFLIGHT_MESSAGES: usize = 4096;
+const MAX_INFLIGHT_MESSAGES: usize = 4096;
 
 /// An upper bound for what a frame contains besides its entries.
 const FRAME_OVERHEAD: u64 = 128;
 
 /// The most reads that wait for a confirmation round. Each may contain any number of queries.
-const WAITING_READS: usize = 4096;
+const MAX_PENDING_READS: usize = 4096;
 
 /// Recent entries take at most one of so many parts of `MaxMemory`.
-const RECENT_PART: u64 = 8;
+const RECENT_MEMORY_DIVISOR: u64 = 8;
 
 pub(crate) struct NodeSettings {
     config: Config,
@@ -33,7 +33,7 @@ pub(crate) struct NodeSettings {
     /// Whether all clients may do everything, whatever the cluster's permissions are.
     ignores_permissions: bool,
     /// Whether the limit of open files allows fewer clients than `MaxConnections`.
-    has_few_descriptors: bool,
+    is_fd_limited: bool,
     memory: MemoryLimit,
     max_script_time: Duration,
     max_archive_age: MaxArchiveAge,
@@ -46,20 +46,20 @@ impl NodeSettings {
             config,
             max_feature_level: None,
             ignores_permissions: false,
-            has_few_descriptors: false,
+            is_fd_limited: false,
             memory: MemoryLimit::default(),
             max_script_time: default_max_script_time(),
             max_archive_age: MaxArchiveAge::Unset,
         }
     }
 
-    /// Adopts the changes that need no restart, and returns whether there are others. `node` is this node in `new`.
-    pub(crate) fn reload(&mut self, new: Config, node: &Node) -> bool {
+    /// Adopts the changes that need no restart, and returns whether there are others. `node` is this node in `new_config`.
+    pub(crate) fn reload(&mut self, new_config: Config, node: &NodeConfig) -> bool {
         let has_node_changed = self.config.node_by_id(node.id) != Some(node);
-        self.config.cluster.shutdown_timeout = new.cluster.shutdown_timeout;
-        self.config.client.clone_from(&new.client);
-        self.config.nodes.clone_from(&new.nodes);
-        has_node_changed || self.config != new
+        self.config.cluster.shutdown_timeout = new_config.cluster.shutdown_timeout;
+        self.config.client.clone_from(&new_config.client);
+        self.config.nodes.clone_from(&new_config.nodes);
+        has_node_changed || self.config != new_config
     }
 
     /// Returns whether the level has changed.
@@ -73,20 +73,20 @@ impl NodeSettings {
     }
 
     /// Takes the size of the process. Returns whether the driver and the peers must be told.
-    pub(crate) fn note_memory(&mut self, taken: u64) -> bool {
-        self.memory.note(taken)
+    pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) -> bool {
+        self.memory.record_usage(used_bytes)
     }
 
-    pub(crate) const fn set_max_script_time(&mut self, time: Duration) {
-        self.max_script_time = time;
+    pub(crate) const fn set_max_script_time(&mut self, limit: Duration) {
+        self.max_script_time = limit;
     }
 
     pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
         self.max_archive_age = max_age;
     }
 
-    pub(crate) const fn set_few_descriptors(&mut self, has_few: bool) {
-        self.has_few_descriptors = has_few;
+    pub(crate) const fn set_fd_limited(&mut self, is_limited: bool) {
+        self.is_fd_limited = is_limited;
     }
 
     pub(crate) const fn ignore_permissions(&mut self) {
@@ -109,12 +109,12 @@ impl NodeSettings {
     }
 
     /// How many clients may connect, if the limit of open files decides that.
-    pub(crate) fn descriptor_limit(&self) -> Option<u64> {
-        self.has_few_descriptors.then_some(self.config.client.max_connections)
+    pub(crate) fn fd_client_limit(&self) -> Option<u64> {
+        self.is_fd_limited.then_some(self.config.client.max_connections)
     }
 
     /// Passes on the settings that a new driver doesn't get with its setup.
-    pub(crate) fn configure(&self, driver: &mut Driver) {
+    pub(crate) fn configure_driver(&self, driver: &mut Driver) {
         driver.set_max_archive_age(self.max_archive_age);
         if self.ignores_permissions {
             driver.ignore_permissions();
@@ -122,59 +122,59 @@ impl NodeSettings {
     }
 
     /// The limits for clients.
-    pub(crate) fn limits(&self) -> Limits {
-        Limits {
+    pub(crate) fn limits(&self) -> NodeLimits {
+        NodeLimits {
             max_value_bytes: self.config.client.max_value_size,
             max_script_time: self.max_script_time,
             request_timeout: self.config.client.request_timeout,
             history_bytes: usize::try_from(self.recent_bytes()).unwrap_or(usize::MAX),
             max_memory: self.memory.limit,
-            excess_memory: self.memory.excess,
+            excess_memory: self.memory.excessive_usage,
         }
     }
 
     /// How many bytes of recent entries are kept. With little memory, the data needs it more.
     fn recent_bytes(&self) -> u64 {
-        let most = self.memory.limit.map_or(u64::MAX, |limit| limit / RECENT_PART);
-        self.config.cluster.recent_bytes.min(most)
+        let max_bytes = self.memory.limit.map_or(u64::MAX, |limit| limit / RECENT_MEMORY_DIVISOR);
+        self.config.cluster.recent_bytes.min(max_bytes)
     }
 
-    pub(crate) fn core_config(&self, me: Member) -> raft_consensus::Config {
+    pub(crate) fn raft_config(&self, local_member: Member) -> raft_consensus::Config {
         let cluster = &self.config.cluster;
         raft_consensus::Config {
-            me,
+            local_member,
             election_timeout: cluster.election_timeout,
             heartbeat_interval: cluster.heartbeat_interval,
             pre_vote: cluster.pre_vote,
             check_quorum: cluster.check_quorum,
             lease_reads: cluster.lease_reads,
             max_inflight_bytes: cluster.max_inflight_bytes,
-            max_inflight_messages: INFLIGHT_MESSAGES,
+            max_inflight_messages: MAX_INFLIGHT_MESSAGES,
             max_batch_bytes: MAX_BULK_FRAME_BYTES as u64 - FRAME_OVERHEAD,
             max_unpersisted_bytes: cluster.max_unpersisted_bytes,
-            recent_bytes: self.recent_bytes(),
-            max_waiting_reads: WAITING_READS,
+            max_cache_bytes: self.recent_bytes(),
+            max_pending_reads: MAX_PENDING_READS,
             keep_entries: self.config.snapshot.keep_entries,
         }
     }
 
-    pub(crate) fn about(
+    pub(crate) fn node_info(
         &self,
-        me: &LocalNode,
+        local_node: &LocalNode,
         cluster: ClusterId,
         epoch: Epoch,
         boot: Boot,
         (log_bytes, segments): (u64, usize),
-    ) -> About {
-        let node = self.config.node_by_id(me.member.id);
-        About {
-            me: me.member,
+    ) -> NodeMetadata {
+        let node = self.config.node_by_id(local_node.member.id);
+        NodeMetadata {
+            local_member: local_node.member,
             label: node.map(|node| node.label.clone()).unwrap_or_default(),
-            address: me.address.clone(),
+            address: local_node.address.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            feature_level: me.feature_level,
+            feature_level: local_node.feature_level,
             boot,
-            cluster_name: me.cluster_name.clone(),
+            cluster_name: local_node.cluster_name.clone(),
             cluster,
             epoch,
             storage: storage_kind(&self.config),
@@ -186,27 +186,31 @@ impl NodeSettings {
 
     /// The most bytes of entries that may wait for a connection. The core limits what is in flight to
     /// a member, but its count starts again at 0 after each probe, so they have a limit of their own.
-    pub(crate) fn most_bulk_bytes(&self) -> usize {
+    pub(crate) fn max_bulk_bytes(&self) -> usize {
         let window = usize::try_from(self.config.cluster.max_inflight_bytes).unwrap_or(usize::MAX);
         window.saturating_mul(2).saturating_add(MAX_BULK_FRAME_BYTES)
     }
 
     /// How long sent data may stay unacknowledged before the connection is dropped.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn ack_timeout(&self) -> Duration {
         (2 * self.config.cluster.election_timeout)
             .clamp(Duration::from_secs(2), Duration::from_secs(30))
     }
 
     /// `MaxFeatureLevel`, if it keeps the cluster from something that this version can do.
-    pub(crate) fn held_level(&self, me: &LocalNode, phase: &Phase) -> Option<u32> {
-        let supported = me.feature_level;
-        let present = phase.driver().map_or(0, |driver| driver.state().feature_level());
-        self.max_feature_level.filter(|level| present.max(*level) < supported)
+    pub(crate) fn effective_feature_level_cap(
+        &self,
+        local_node: &LocalNode,
+        phase: &NodePhase,
+    ) -> Option<u32> {
+        let supported = local_node.feature_level;
+        let current = phase.driver().map_or(0, |driver| driver.state().feature_level());
+        self.max_feature_level.filter(|level| current.max(*level) < supported)
     }
 
-    pub(crate) fn snapshot_rules(&self) -> SnapshotRules {
+    pub(crate) fn snapshot_rules(&self) -> SnapshotPolicy {
         let snapshot = &self.config.snapshot;
-        SnapshotRules {
+        SnapshotPolicy {
             min_log_bytes: snapshot.min_log_size,
             log_ratio: snapshot.log_ratio,
             max_age: snapshot.max_age,

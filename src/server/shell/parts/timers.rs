@@ -4,15 +4,15 @@ use crate::connections::connection::ConnectionId;
 
 /// What a deadline is for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Due {
+pub(crate) enum TimerKind {
     /// The handshake must be complete.
-    Hello(ConnectionId),
+    Handshake(ConnectionId),
     /// The last frames must be sent and read.
     Closing(ConnectionId),
     /// The connection must have accepted some data.
-    Stalled(ConnectionId),
+    WriteStall(ConnectionId),
     /// The node that was called without TLS is called again with it.
-    Encrypting(ConnectionId),
+    TlsUpgrade(ConnectionId),
     /// The member must have shown that it still runs.
     Probe(ConnectionId),
     /// The commit index is written.
@@ -20,9 +20,9 @@ pub(crate) enum Due {
     /// The commit index is synced.
     CommitSync,
     /// The node tries to accept connections again.
-    Accepting,
+    AcceptRetry,
     /// The log says again that the node ignores permissions.
-    PermissionsIgnored,
+    PermissionsWarning,
     /// The node stops, whatever is left to do.
     Shutdown,
 }

@@ -8,16 +8,16 @@ use std::io::{Read, Write};
 use log::kv::Value;
 use log::{Level, Record, log_enabled};
 use raft_model::log_target::WIRE;
-use raft_wire::{Capture, Describe, Field, Frame, Summary, WireError};
+use raft_wire::{CaptureReader, DescribeFn, Frame, MessageSummary, SummaryValue, WireError};
 
 use crate::connections::connection::Connection;
-use crate::monitoring::journal::Journal;
+use crate::monitoring::event_log::EventLogger;
 
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
 
 #[inline]
-fn is_on() -> bool {
+fn is_enabled() -> bool {
     log_enabled!(target: WIRE, Level::Trace)
 }
 
@@ -25,66 +25,66 @@ fn is_on() -> bool {
 #[inline(always)]
 pub(crate) fn next_frame<S: Read + Write>(
     connection: &mut Connection<S>,
-    journal: &Journal,
-    describe: Describe,
+    logger: &EventLogger,
+    describe: DescribeFn,
 ) -> Result<Option<Frame>, WireError> {
-    let frame = connection.reader.frame()?;
+    let frame = connection.reader.next_frame()?;
     if let Some(frame) = &frame
-        && is_on()
+        && is_enabled()
     {
-        write(journal, RECEIVED, connection, &Summary::of_frame(frame, describe)?);
+        log_message(logger, RECEIVED, connection, &MessageSummary::from_frame(frame, describe)?);
     }
     Ok(frame)
 }
 
 /// Traces the hello or answer that has arrived.
 pub(crate) fn trace_handshake<S: Read + Write>(
-    journal: &Journal,
+    logger: &EventLogger,
     connection: &Connection<S>,
-    summary: impl FnOnce() -> Summary,
+    summary: impl FnOnce() -> MessageSummary,
 ) {
-    if is_on() {
-        write(journal, RECEIVED, connection, &summary());
+    if is_enabled() {
+        log_message(logger, RECEIVED, connection, &summary());
     }
 }
 
 /// Traces messages that are about to be queued. If there are `entries`, they complete the last one.
 #[inline]
 pub(crate) fn trace_sent<S: Read + Write>(
-    journal: &Journal,
+    logger: &EventLogger,
     connection: &Connection<S>,
-    describe: Describe,
+    describe: DescribeFn,
     messages: &[u8],
     entries: &[u8],
 ) {
-    if is_on()
-        && let Ok(mut capture) = Capture::open(messages.chain(entries), describe)
+    if is_enabled()
+        && let Ok(mut capture) = CaptureReader::open(messages.chain(entries), describe)
     {
         while let Ok(Some((_, summary))) = capture.next_message() {
-            write(journal, SENT, connection, &summary);
+            log_message(logger, SENT, connection, &summary);
         }
     }
 }
 
 #[cold]
-fn write<S: Read + Write>(
-    journal: &Journal,
+fn log_message<S: Read + Write>(
+    logger: &EventLogger,
     event: &str,
     connection: &Connection<S>,
-    summary: &Summary,
+    summary: &MessageSummary,
 ) {
-    let (role, term) = journal.role_and_term();
-    let other_side = match connection.node() {
+    let (role, term) = logger.role_and_term();
+    let remote_field = match connection.node_id() {
         Some(node) => ("peer", Value::from(node.number())),
-        None => ("address", Value::from_display(&connection.remote)),
+        None => ("address", Value::from_display(&connection.remote_addr)),
     };
     let mut pairs = vec![
         ("term", term.0.into()),
         ("role", role.into()),
-        other_side,
+        remote_field,
         ("kind", summary.kind.into()),
     ];
-    pairs.extend(summary.fields.iter().map(|(name, field)| (*name, value_of(field))));
+    pairs.extend(summary.fields.iter().map(|(name, field)| (*name, to_log_value(field))));
     // The macros of `log` take only a fixed list of pairs.
     log::logger().log(
         &Record::builder()
@@ -96,10 +96,10 @@ fn write<S: Read + Write>(
     );
 }
 
-fn value_of(field: &Field) -> Value<'_> {
+fn to_log_value(field: &SummaryValue) -> Value<'_> {
     match field {
-        Field::Number(number) => Value::from(*number),
-        Field::Flag(flag) => Value::from(*flag),
-        Field::Text(text) => Value::from(text.as_str()),
+        SummaryValue::Number(number) => Value::from(*number),
+        SummaryValue::Flag(flag) => Value::from(*flag),
+        SummaryValue::Text(text) => Value::from(text.as_str()),
     }
 }

@@ -1,7 +1,7 @@
 //! The changes of recent entries, as a node's history keeps them for watches and polls.
 //!
 //! After the store has applied an entry, [`ChangeBuffer::append`] moves that entry's changes out of it. After a
-//! *batch* of consecutive entries, [`ChangeBuffer::take`] cuts them off as one [`BatchChanges`].
+//! *batch* of consecutive entries, [`ChangeBuffer::take_batch`] cuts them off as one [`BatchChanges`].
 //!
 //! They are bytes, so that many batches can share one buffer, and a batch allocates nothing. The sizes are in
 //! bytes, and the numbers little-endian:
@@ -11,40 +11,40 @@
 //! change:  tag (1) | key (8) | value (8) | version (8) | creation index (8) | expiry (8)
 //! ```
 //!
-//! The key and the value are [`Span`]s, which point into the entry's payload or into its copied bytes. The expiry
+//! The key and the value are [`ByteSpan`]s, which point into the entry's payload or into its copied bytes. The expiry
 //! is a log time, or the span of a session's name, as the tag says.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_model::{EntryRef, Index, LogTime};
 
-use super::packed::{EntryChanges, Packed, PackedEnd, Source, Span, narrow};
+use super::packed::{ByteSpan, EntryChanges, PackedChange, PackedExpiry, SpanResolver, to_u32};
 use super::{Change, ChangeId, ChangeKind};
 
 /// The least size of a buffer.
-const BUFFER_BYTES: usize = 64 << 10;
+const MIN_BUFFER_BYTES: usize = 64 << 10;
 
 /// The two numbers with which an entry begins.
-const HEAD_BYTES: usize = 2 * size_of::<u32>();
+const HEADER_BYTES: usize = 2 * size_of::<u32>();
 
 /// A change is a tag and five words. A write uses all words, and other changes only the first, for the key.
-const WORDS: usize = 5;
-const CHANGE_BYTES: usize = 1 + WORDS * size_of::<u64>();
+const WORDS_PER_CHANGE: usize = 5;
+const CHANGE_BYTES: usize = 1 + WORDS_PER_CHANGE * size_of::<u64>();
 
 /// The tags of writes, by what they do to the expiry.
-const WRITE_UNCHANGED: u8 = 0;
-const WRITE_NEVER: u8 = 1;
-const WRITE_AT: u8 = 2;
+const WRITE_KEEP_EXPIRY: u8 = 0;
+const WRITE_PERMANENT: u8 = 1;
+const WRITE_WITH_TTL: u8 = 2;
 const WRITE_WITH_SESSION: u8 = 3;
 
 /// The bit that the tag of an increment has in addition.
-const INCREMENT: u8 = 0x80;
+const INCREMENT_FLAG: u8 = 0x80;
 
 /// The tag of the marker that follows the keys of a deleted range. It is no change, and readers skip it.
 const END_OF_RANGE: u8 = 4;
 
-/// The tag of any other change is this plus its place in [`OTHER_KINDS`].
-const FIRST_OTHER: u8 = 5;
-const OTHER_KINDS: [ChangeKind; 5] = [
+/// The tag of any other change is this plus its place in [`NON_WRITE_KINDS`].
+const FIRST_NON_WRITE_TAG: u8 = 5;
+const NON_WRITE_KINDS: [ChangeKind; 5] = [
     ChangeKind::Deleted,
     ChangeKind::DeletedWithRange,
     ChangeKind::ExpiredBefore,
@@ -58,15 +58,15 @@ pub struct ChangeBuffer {
     buffer: BytesMut,
     /// If the present batch has outgrown the buffer that it shared with earlier ones: the rest of that buffer,
     /// which stays in memory with them.
-    abandoned_bytes: Option<usize>,
+    wasted_bytes: Option<usize>,
 }
 
 /// The changes of consecutive entries. Reading them needs those entries.
 #[derive(Debug)]
 pub struct BatchChanges {
     encoded: Bytes,
-    /// See [`ChangeBuffer::abandoned_bytes`].
-    abandoned_bytes: usize,
+    /// See [`ChangeBuffer::wasted_bytes`].
+    wasted_bytes: usize,
 }
 
 impl ChangeBuffer {
@@ -74,13 +74,13 @@ impl ChangeBuffer {
     /// [`Machine::expired`](crate::kv::Machine::expired) and similar methods return no keys for that entry.
     #[inline]
     pub fn append(&mut self, entry: &mut EntryChanges) {
-        let needed = HEAD_BYTES + entry.packed.len() * CHANGE_BYTES + entry.copied.len();
-        if self.buffer.capacity() - self.buffer.len() < needed {
-            self.grow(needed);
+        let additional = HEADER_BYTES + entry.packed.len() * CHANGE_BYTES + entry.copied.len();
+        if self.buffer.capacity() - self.buffer.len() < additional {
+            self.grow(additional);
         }
         let buffer = &mut self.buffer;
-        buffer.put_u32_le(narrow(entry.packed.len()));
-        buffer.put_u32_le(narrow(entry.copied.len()));
+        buffer.put_u32_le(to_u32(entry.packed.len()));
+        buffer.put_u32_le(to_u32(entry.copied.len()));
         for packed in &entry.packed {
             buffer.extend_from_slice(&encode(packed));
         }
@@ -92,30 +92,30 @@ impl ChangeBuffer {
 
     /// Moves the changes of the present batch to a buffer with room for so many more bytes.
     #[cold]
-    fn grow(&mut self, needed: usize) {
+    fn grow(&mut self, additional: usize) {
         // A batch that grows several times has the later buffers to itself, so those are freed.
-        self.abandoned_bytes.get_or_insert(self.buffer.capacity());
-        let capacity = (2 * self.buffer.len() + needed).max(BUFFER_BYTES);
-        let mut larger = BytesMut::with_capacity(capacity);
-        larger.extend_from_slice(&self.buffer);
-        self.buffer = larger;
+        self.wasted_bytes.get_or_insert(self.buffer.capacity());
+        let capacity = (2 * self.buffer.len() + additional).max(MIN_BUFFER_BYTES);
+        let mut new_buffer = BytesMut::with_capacity(capacity);
+        new_buffer.extend_from_slice(&self.buffer);
+        self.buffer = new_buffer;
     }
 
     /// Takes out all changes, so that the next batch can begin.
-    pub fn take(&mut self) -> BatchChanges {
-        let abandoned_bytes = self.abandoned_bytes.take().unwrap_or(0);
-        BatchChanges { encoded: self.buffer.split().freeze(), abandoned_bytes }
+    pub fn take_batch(&mut self) -> BatchChanges {
+        let wasted_bytes = self.wasted_bytes.take().unwrap_or(0);
+        BatchChanges { encoded: self.buffer.split().freeze(), wasted_bytes }
     }
 }
 
 impl BatchChanges {
     /// What they take in memory.
-    pub const fn bytes(&self) -> usize {
-        self.encoded.len() + self.abandoned_bytes
+    pub const fn memory_usage(&self) -> usize {
+        self.encoded.len() + self.wasted_bytes
     }
 
     /// Pairs each entry with its changes. `entries` must be those whose changes were appended, in order.
-    pub fn by_entry<'a>(
+    pub fn iter_by_entry<'a>(
         &'a self,
         entries: impl Iterator<Item = EntryRef<'a>>,
     ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>> + Clone)> {
@@ -125,10 +125,10 @@ impl BatchChanges {
             let copied_bytes = unread.get_u32_le() as usize;
             let encoded = unread.split_off(..count * CHANGE_BYTES).expect("they were counted");
             let copied = unread.split_off(..copied_bytes).expect("so were these");
-            let source = Source { payload: entry.payload(), copied };
-            let numbered = encoded.chunks_exact(CHANGE_BYTES).zip(0..);
-            let changes = numbered.filter_map(move |(encoded, position)| {
-                source.unpack(decode(encoded), ChangeId { index: entry.id().index, position })
+            let resolver = SpanResolver { payload: entry.payload(), copied };
+            let with_positions = encoded.chunks_exact(CHANGE_BYTES).zip(0..);
+            let changes = with_positions.filter_map(move |(encoded, position)| {
+                resolver.unpack(decode(encoded), ChangeId { index: entry.id().index, position })
             });
             (entry, changes)
         })
@@ -136,23 +136,26 @@ impl BatchChanges {
 }
 
 #[inline]
-fn encode(packed: &Packed) -> [u8; CHANGE_BYTES] {
-    let (tag, words): (u8, [u64; WORDS]) = match *packed {
-        Packed::Write { key, value, version, created, end, is_increment } => {
-            let (tag, end) = match end {
-                PackedEnd::Unchanged => (WRITE_UNCHANGED, 0),
-                PackedEnd::Never => (WRITE_NEVER, 0),
-                PackedEnd::At(time) => (WRITE_AT, time.0),
-                PackedEnd::WithSession(name) => (WRITE_WITH_SESSION, word_of(name)),
+fn encode(packed: &PackedChange) -> [u8; CHANGE_BYTES] {
+    let (tag, words): (u8, [u64; WORDS_PER_CHANGE]) = match *packed {
+        PackedChange::Write { key, value, version, create_index, expiry, is_increment } => {
+            let (tag, expiry) = match expiry {
+                PackedExpiry::Unchanged => (WRITE_KEEP_EXPIRY, 0),
+                PackedExpiry::Never => (WRITE_PERMANENT, 0),
+                PackedExpiry::At(time) => (WRITE_WITH_TTL, time.0),
+                PackedExpiry::WithSession(name) => (WRITE_WITH_SESSION, pack_span(name)),
             };
-            let tag = if is_increment { tag | INCREMENT } else { tag };
-            (tag, [word_of(key), word_of(value), version, created.0, end])
+            let tag = if is_increment { tag | INCREMENT_FLAG } else { tag };
+            (tag, [pack_span(key), pack_span(value), version, create_index.0, expiry])
         }
-        Packed::Other { key, kind } => {
-            let place = OTHER_KINDS.iter().position(|other| *other == kind);
-            (FIRST_OTHER + place.expect("it is no write") as u8, [word_of(key), 0, 0, 0, 0])
+        PackedChange::NonWrite { key, kind } => {
+            let position = NON_WRITE_KINDS.iter().position(|other| *other == kind);
+            (
+                FIRST_NON_WRITE_TAG + position.expect("it is no write") as u8,
+                [pack_span(key), 0, 0, 0, 0],
+            )
         }
-        Packed::EndOfRange => (END_OF_RANGE, [0; WORDS]),
+        PackedChange::EndOfRange => (END_OF_RANGE, [0; WORDS_PER_CHANGE]),
     };
     // The words overwrite all but the first byte.
     let mut encoded = [tag; CHANGE_BYTES];
@@ -160,36 +163,41 @@ fn encode(packed: &Packed) -> [u8; CHANGE_BYTES] {
     encoded
 }
 
-fn decode(mut encoded: &[u8]) -> Packed {
+fn decode(mut encoded: &[u8]) -> PackedChange {
     let tag = encoded.get_u8();
-    let [key, value, version, created, end] = std::array::from_fn(|_| encoded.get_u64_le());
-    let key = span_of(key);
-    let is_increment = tag & INCREMENT != 0;
-    let end = match tag & !INCREMENT {
-        WRITE_UNCHANGED => PackedEnd::Unchanged,
-        WRITE_NEVER => PackedEnd::Never,
-        WRITE_AT => PackedEnd::At(LogTime(end)),
-        WRITE_WITH_SESSION => PackedEnd::WithSession(span_of(end)),
-        END_OF_RANGE => return Packed::EndOfRange,
-        _ => return Packed::Other { key, kind: OTHER_KINDS[usize::from(tag - FIRST_OTHER)] },
+    let [key, value, version, create_index, expiry] = std::array::from_fn(|_| encoded.get_u64_le());
+    let key = unpack_span(key);
+    let is_increment = tag & INCREMENT_FLAG != 0;
+    let expiry = match tag & !INCREMENT_FLAG {
+        WRITE_KEEP_EXPIRY => PackedExpiry::Unchanged,
+        WRITE_PERMANENT => PackedExpiry::Never,
+        WRITE_WITH_TTL => PackedExpiry::At(LogTime(expiry)),
+        WRITE_WITH_SESSION => PackedExpiry::WithSession(unpack_span(expiry)),
+        END_OF_RANGE => return PackedChange::EndOfRange,
+        _ => {
+            return PackedChange::NonWrite {
+                key,
+                kind: NON_WRITE_KINDS[usize::from(tag - FIRST_NON_WRITE_TAG)],
+            };
+        }
     };
-    Packed::Write {
+    PackedChange::Write {
         key,
-        value: span_of(value),
+        value: unpack_span(value),
         version,
-        created: Index(created),
-        end,
+        create_index: Index(create_index),
+        expiry,
         is_increment,
     }
 }
 
 /// A span as one word: its start is the lower half, and its length the upper half.
-fn word_of(span: Span) -> u64 {
-    u64::from(span.start) | u64::from(span.length) << u32::BITS
+fn pack_span(span: ByteSpan) -> u64 {
+    u64::from(span.start) | u64::from(span.len) << u32::BITS
 }
 
-const fn span_of(word: u64) -> Span {
-    Span { start: word as u32, length: (word >> u32::BITS) as u32 }
+const fn unpack_span(word: u64) -> ByteSpan {
+    ByteSpan { start: word as u32, len: (word >> u32::BITS) as u32 }
 }
 
 #[cfg(test)]
@@ -197,16 +205,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_batches_count_every_byte_of_their_buffers() {
+    fn batches_account_for_all_buffer_memory() {
         let mut buffer = ChangeBuffer::default();
-        let mut counted = 0;
+        let mut accounted_bytes = 0;
         for _ in 0..10 {
             let mut entry = EntryChanges::default();
-            entry.copied.resize(BUFFER_BYTES / 2, 0);
+            entry.copied.resize(MIN_BUFFER_BYTES / 2, 0);
             buffer.append(&mut entry);
-            counted += buffer.take().bytes();
+            accounted_bytes += buffer.take_batch().memory_usage();
         }
         // No buffer has room for two of them.
-        assert_eq!(counted + buffer.buffer.capacity(), 10 * BUFFER_BYTES);
+        assert_eq!(accounted_bytes + buffer.buffer.capacity(), 10 * MIN_BUFFER_BYTES);
     }
 }

@@ -16,7 +16,7 @@ use raft_model::Index;
 pub use self::batch::{BatchChanges, ChangeBuffer};
 pub(crate) use self::packed::EntryChanges;
 use super::value::ValueRef;
-use super::{DetailedEvent, Event, EventKind, KeyEnd, Written};
+use super::{DetailedEvent, Event, EventKind, Expiry, WriteDetails};
 
 /// One change of one key.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub struct Change<'a> {
     /// What happened to the key.
     pub kind: ChangeKind,
     /// The key after the change, if the change [is a write](ChangeKind::is_write).
-    pub written: Option<KeyVersion<'a>>,
+    pub new_version: Option<KeyVersion<'a>>,
     /// Whether the write has added to a number. The journal doesn't keep this.
     pub is_increment: bool,
 }
@@ -48,7 +48,7 @@ pub enum ChangeKind {
     /// It got a value and an expiry.
     Put,
     /// It got another value and kept its expiry. The record doesn't know that expiry, which would cost each
-    /// increment a look-up, and shows [`KeyEnd::Never`].
+    /// increment a look-up, and shows [`Expiry::Never`].
     Replaced,
     /// It got another expiry and kept its value. Watches don't report that.
     ExpiryChanged,
@@ -74,14 +74,14 @@ pub struct KeyVersion<'a> {
     /// The entry that wrote it last.
     pub mod_index: Index,
     /// The entry that created it.
-    pub created: Index,
+    pub create_index: Index,
     /// When it expires.
-    pub end: KeyEnd<'a>,
+    pub expiry: Expiry<'a>,
 }
 
 impl ChangeId {
     /// The lowest id that a change of this entry can have.
-    pub(crate) const fn first_of(index: Index) -> ChangeId {
+    pub(crate) const fn first_in_entry(index: Index) -> ChangeId {
         ChangeId { index, position: 0 }
     }
 }
@@ -105,10 +105,10 @@ impl ChangeKind {
 
 impl<'a> Change<'a> {
     /// What a watch reports of it, if anything.
-    pub fn event(&self) -> Option<DetailedEvent<'a>> {
+    pub fn to_event(&self) -> Option<DetailedEvent<'a>> {
         let kind = match self.kind {
             ChangeKind::Put | ChangeKind::Replaced => {
-                let written = self.written.expect("a write tells the new version");
+                let written = self.new_version.expect("a write tells the new version");
                 let value = Cow::Borrowed(written.value.bytes());
                 EventKind::Put { version: written.version, value }
             }
@@ -116,10 +116,10 @@ impl<'a> Change<'a> {
             ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter => EventKind::Expired,
             ChangeKind::ExpiryChanged => return None,
         };
-        let written = self.written.map(|written| Written {
-            created: written.created,
+        let written = self.new_version.map(|written| WriteDetails {
+            created: written.create_index,
             // The record of a `Replaced` doesn't know the expiry.
-            end: (self.kind == ChangeKind::Put).then_some(written.end),
+            end: (self.kind == ChangeKind::Put).then_some(written.expiry),
         });
         let event = Event { index: self.id.index, key: self.key, kind };
         Some(DetailedEvent { event, written })

@@ -1,38 +1,39 @@
 //! Builds a map from fields that arrive in order, as in a snapshot. It packs each leaf once, where setting
 //! one field after the other would search the tree and copy a leaf for each.
 
-use super::leaf::{LeafBuilder, Packed};
-use super::{MapKind, Node};
+use super::leaf::{LeafBuilder, PackedLeaf};
+use super::{MapKind, MapNode};
 
 #[derive(Clone, Default)]
 pub(in crate::kv) struct MapBuilder {
     /// `None` before the first field.
     kind: Option<MapKind>,
     last_field: Vec<u8>,
-    full_leaves: Vec<Packed>,
-    next_leaf: LeafBuilder,
+    full_leaves: Vec<PackedLeaf>,
+    current_leaf: LeafBuilder,
 }
 
 impl MapBuilder {
     /// Adds a field. Returns false if it is of another kind than the earlier ones, or doesn't come after them.
     pub(in crate::kv) fn push(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
-        if self.kind.is_some_and(|earlier| earlier != kind || *field <= *self.last_field) {
+        if self.kind.is_some_and(|current_kind| current_kind != kind || *field <= *self.last_field)
+        {
             return false;
         }
         self.kind = Some(kind);
         field.clone_into(&mut self.last_field);
-        if !self.next_leaf.has_room_for(field, value) {
-            self.full_leaves.push(self.next_leaf.take());
+        if !self.current_leaf.has_capacity_for(field, value) {
+            self.full_leaves.push(self.current_leaf.finish());
         }
-        self.next_leaf.push(field, value);
+        self.current_leaf.push(field, value);
         true
     }
 
     /// The kind and the root of the map, if it has a field. The builder is then ready for the next map.
-    pub(in crate::kv) fn take(&mut self) -> Option<(MapKind, Node)> {
+    pub(in crate::kv) fn finish(&mut self) -> Option<(MapKind, MapNode)> {
         let kind = self.kind.take()?;
-        self.full_leaves.push(self.next_leaf.take());
-        let root = Node::above(&self.full_leaves);
+        self.full_leaves.push(self.current_leaf.finish());
+        let root = MapNode::from_leaves(&self.full_leaves);
         self.full_leaves.clear();
         Some((kind, root))
     }

@@ -24,29 +24,29 @@ use arrayvec::ArrayVec;
 use triomphe::{Arc, ThinArc};
 
 use super::field_hash;
-use crate::machine::key::search;
+use crate::machine::key::binary_search;
 
 /// The most bytes and items of a leaf. A single item may be longer. Leaves are small, because a
 /// change of an item's length copies the whole leaf.
-pub(super) const MAX_BYTES: usize = 1000;
-const MAX_ITEMS: usize = 100;
+pub(super) const MAX_LEAF_BYTES: usize = 1000;
+const MAX_LEAF_ITEMS: usize = 100;
 
 const HASH_SUM_BYTES: usize = size_of::<u64>();
-const HEAD_BYTES: usize = HASH_SUM_BYTES + 1;
+const HEADER_BYTES: usize = HASH_SUM_BYTES + 1;
 const OFFSET_BYTES: usize = size_of::<u16>();
 
 /// In the place of a field's length, it says that the length follows in 4 bytes.
-const LONG_FIELD: u8 = u8::MAX;
+const LONG_FIELD_MARKER: u8 = u8::MAX;
 
 /// The bytes of a leaf. Clones share them.
-pub(crate) type Packed = ThinArc<(), u8>;
+pub(crate) type PackedLeaf = ThinArc<(), u8>;
 
 /// A view of those bytes.
 #[derive(Clone, Copy)]
-pub(super) struct Leaf<'a>(pub(super) &'a [u8]);
+pub(super) struct LeafRef<'a>(pub(super) &'a [u8]);
 
-impl<'a> Leaf<'a> {
-    pub(super) const EMPTY: Leaf<'static> = Leaf(&[0; HEAD_BYTES]);
+impl<'a> LeafRef<'a> {
+    pub(super) const EMPTY: LeafRef<'static> = LeafRef(&[0; HEADER_BYTES]);
 
     /// The number of its items.
     pub(super) fn len(self) -> usize {
@@ -61,10 +61,10 @@ impl<'a> Leaf<'a> {
     #[inline]
     fn item_bytes(self) -> &'a [u8] {
         let offset_count = self.len().saturating_sub(1);
-        &self.0[HEAD_BYTES + OFFSET_BYTES * offset_count..]
+        &self.0[HEADER_BYTES + OFFSET_BYTES * offset_count..]
     }
 
-    /// Where the item at a position begins in [`Leaf::item_bytes`]. The position after the last
+    /// Where the item at a position begins in [`LeafRef::item_bytes`]. The position after the last
     /// item gives the end.
     #[inline(always)]
     fn offset(self, position: usize) -> usize {
@@ -74,15 +74,15 @@ impl<'a> Leaf<'a> {
         if position == self.len() {
             return self.item_bytes().len();
         }
-        let stored_at = HEAD_BYTES + OFFSET_BYTES * (position - 1);
-        u16::from_le_bytes([self.0[stored_at], self.0[stored_at + 1]]).into()
+        let table_offset = HEADER_BYTES + OFFSET_BYTES * (position - 1);
+        u16::from_le_bytes([self.0[table_offset], self.0[table_offset + 1]]).into()
     }
 
     /// The field and the value at a position.
     #[inline(always)]
     pub(super) fn item(self, position: usize) -> (&'a [u8], &'a [u8]) {
         match &self.item_bytes()[self.offset(position)..self.offset(position + 1)] {
-            [LONG_FIELD, b0, b1, b2, b3, field_and_value @ ..] => {
+            [LONG_FIELD_MARKER, b0, b1, b2, b3, field_and_value @ ..] => {
                 let field_len = u32::from_le_bytes([*b0, *b1, *b2, *b3]);
                 field_and_value.split_at(field_len as usize)
             }
@@ -95,63 +95,67 @@ impl<'a> Leaf<'a> {
 
     /// The position of a field, or as the error, the position where it would be inserted.
     pub(super) fn find(self, field: &[u8]) -> Result<usize, usize> {
-        search(self.len(), field, |position| self.item(position).0)
+        binary_search(self.len(), field, |position| self.item(position).0)
     }
 
     /// The sum of the hashes of the items at these positions.
-    fn hash_sum_of(self, positions: Range<usize>) -> u64 {
-        let hash_all = |positions: Range<usize>| {
+    fn range_hash_sum(self, positions: Range<usize>) -> u64 {
+        let hash_range = |positions: Range<usize>| {
             let items = positions.map(|position| self.item(position));
             items.map(|(field, value)| field_hash(field, value)).fold(0, u64::wrapping_add)
         };
         if 2 * positions.len() <= self.len() {
-            return hash_all(positions);
+            return hash_range(positions);
         }
         // The other items are fewer, so hash those and subtract.
-        let before = hash_all(0..positions.start);
-        let after = hash_all(positions.end..self.len());
+        let before = hash_range(0..positions.start);
+        let after = hash_range(positions.end..self.len());
         self.hash_sum().wrapping_sub(before).wrapping_sub(after)
     }
 
     /// A leaf with one item.
-    pub(super) fn single(field: &[u8], value: &[u8]) -> Packed {
+    pub(super) fn pack_single(field: &[u8], value: &[u8]) -> PackedLeaf {
         pack(&[Segment::New(field, value)], field_hash(field, value))
     }
 
     /// A copy of this leaf without the items at these positions.
-    pub(super) fn without(self, positions: Range<usize>) -> Packed {
-        let kept =
-            [Segment::Old(self, 0..positions.start), Segment::Old(self, positions.end..self.len())];
-        pack(&kept, self.hash_sum().wrapping_sub(self.hash_sum_of(positions)))
+    pub(super) fn without_items(self, positions: Range<usize>) -> PackedLeaf {
+        let kept = [
+            Segment::Existing(self, 0..positions.start),
+            Segment::Existing(self, positions.end..self.len()),
+        ];
+        pack(&kept, self.hash_sum().wrapping_sub(self.range_hash_sum(positions)))
     }
 
     /// One leaf with the items of both, if they fit.
-    pub(super) fn merged(self, right: Leaf<'a>) -> Option<Packed> {
-        let both = [Segment::Old(self, 0..self.len()), Segment::Old(right, 0..right.len())];
-        fits_one_leaf(&both).then(|| pack(&both, self.hash_sum().wrapping_add(right.hash_sum())))
+    pub(super) fn try_merge(self, right: LeafRef<'a>) -> Option<PackedLeaf> {
+        let segments =
+            [Segment::Existing(self, 0..self.len()), Segment::Existing(right, 0..right.len())];
+        fits_one_leaf(&segments)
+            .then(|| pack(&segments, self.hash_sum().wrapping_add(right.hash_sum())))
     }
 }
 
-/// The one to three leaves that replace a leaf when a field is set. `place` is the result of
-/// [`Leaf::find`].
-pub(super) fn with_item(
-    packed: &Packed,
-    place: Result<usize, usize>,
+/// The one to three leaves that replace a leaf when a field is set. `search_result` is the result of
+/// [`LeafRef::find`].
+pub(super) fn set_item(
+    packed: &PackedLeaf,
+    search_result: Result<usize, usize>,
     field: &[u8],
     value: &[u8],
-) -> ArrayVec<Packed, 3> {
-    let leaf = Leaf(&packed.slice);
-    let replaced = match place {
+) -> ArrayVec<PackedLeaf, 3> {
+    let leaf = LeafRef(&packed.slice);
+    let replaced = match search_result {
         Ok(position) => position..position + 1,
         Err(position) => position..position,
     };
     let segments = [
-        Segment::Old(leaf, 0..replaced.start),
+        Segment::Existing(leaf, 0..replaced.start),
         Segment::New(field, value),
-        Segment::Old(leaf, replaced.end..leaf.len()),
+        Segment::Existing(leaf, replaced.end..leaf.len()),
     ];
     if fits_one_leaf(&segments) {
-        let kept_sum = leaf.hash_sum().wrapping_sub(leaf.hash_sum_of(replaced));
+        let kept_sum = leaf.hash_sum().wrapping_sub(leaf.range_hash_sum(replaced));
         let new_leaf = pack(&segments, kept_sum.wrapping_add(field_hash(field, value)));
         return ArrayVec::from_iter([new_leaf]);
     }
@@ -167,9 +171,9 @@ pub(super) fn with_item(
         &[&segments[..1], &segments[1..2], &segments[2..]]
     };
     let leaves = groups.iter().filter_map(|group| match group {
-        [Segment::Old(_, positions)] if positions.is_empty() => None,
+        [Segment::Existing(_, positions)] if positions.is_empty() => None,
         // The old leaf is unchanged. It may hold a long value, so share it instead of copying it.
-        [Segment::Old(_, positions)] if positions.len() == leaf.len() => Some(packed.clone()),
+        [Segment::Existing(_, positions)] if positions.len() == leaf.len() => Some(packed.clone()),
         _ => {
             let hash_sum = group.iter().map(Segment::hash_sum).fold(0, u64::wrapping_add);
             Some(pack(group, hash_sum))
@@ -180,8 +184,8 @@ pub(super) fn with_item(
 
 /// Replaces the value at a position in place, and returns whether that was possible: the value must
 /// keep its length. If a clone shares the leaf, it is copied first.
-pub(super) fn try_overwrite(packed: &mut Packed, position: usize, value: &[u8]) -> bool {
-    let leaf = Leaf(&packed.slice);
+pub(super) fn try_overwrite(packed: &mut PackedLeaf, position: usize, value: &[u8]) -> bool {
+    let leaf = LeafRef(&packed.slice);
     let (field, old_value) = leaf.item(position);
     if old_value.len() != value.len() {
         return false;
@@ -190,7 +194,7 @@ pub(super) fn try_overwrite(packed: &mut Packed, position: usize, value: &[u8]) 
     let hash_sum = kept_sum.wrapping_add(field_hash(field, value));
     let items_start = leaf.0.len() - leaf.item_bytes().len();
     let value_end = items_start + leaf.offset(position + 1);
-    if Packed::strong_count(packed) > 1 {
+    if PackedLeaf::strong_count(packed) > 1 {
         *packed = ThinArc::from_header_and_slice((), &packed.slice);
     }
     packed.with_arc_mut(|packed| {
@@ -204,32 +208,32 @@ pub(super) fn try_overwrite(packed: &mut Packed, position: usize, value: &[u8]) 
 /// Collects the items of a new leaf, in order.
 #[derive(Clone, Default)]
 pub(super) struct LeafBuilder {
-    items: usize,
+    item_count: usize,
     hash_sum: u64,
     offsets: Vec<u8>,
     item_bytes: Vec<u8>,
 }
 
 impl LeafBuilder {
-    pub(super) fn has_room_for(&self, field: &[u8], value: &[u8]) -> bool {
+    pub(super) fn has_capacity_for(&self, field: &[u8], value: &[u8]) -> bool {
         let item_bytes = self.item_bytes.len() + Segment::New(field, value).size().item_bytes;
-        Size { items: self.items + 1, item_bytes }.fits_one_leaf()
+        SegmentSize { item_count: self.item_count + 1, item_bytes }.fits_one_leaf()
     }
 
     pub(super) fn push(&mut self, field: &[u8], value: &[u8]) {
-        if self.items > 0 {
+        if self.item_count > 0 {
             self.offsets.extend((self.item_bytes.len() as u16).to_le_bytes());
         }
         Segment::New(field, value).put_items(&mut self.item_bytes);
-        self.items += 1;
+        self.item_count += 1;
         self.hash_sum = self.hash_sum.wrapping_add(field_hash(field, value));
     }
 
     /// The leaf. The builder is empty afterwards.
-    pub(super) fn take(&mut self) -> Packed {
+    pub(super) fn finish(&mut self) -> PackedLeaf {
         let hash_sum = mem::take(&mut self.hash_sum).to_le_bytes();
-        let items = [mem::take(&mut self.items) as u8];
-        let bytes = [&hash_sum[..], &items, &self.offsets, &self.item_bytes].concat();
+        let item_count = [mem::take(&mut self.item_count) as u8];
+        let bytes = [&hash_sum[..], &item_count, &self.offsets, &self.item_bytes].concat();
         self.offsets.clear();
         self.item_bytes.clear();
         ThinArc::from_header_and_slice((), &bytes)
@@ -239,72 +243,73 @@ impl LeafBuilder {
 /// Consecutive items that go into a new leaf.
 enum Segment<'a> {
     /// The items at these positions of an existing leaf.
-    Old(Leaf<'a>, Range<usize>),
+    Existing(LeafRef<'a>, Range<usize>),
     /// One field with its value.
     New(&'a [u8], &'a [u8]),
 }
 
 /// The size of some segments.
 #[derive(Clone, Copy, Default)]
-struct Size {
-    items: usize,
+struct SegmentSize {
+    item_count: usize,
     /// Without the leaf's head and offsets.
     item_bytes: usize,
 }
 
-impl Size {
-    fn of_all(segments: &[Segment<'_>]) -> Size {
-        segments.iter().map(Segment::size).fold(Size::default(), |total, size| Size {
-            items: total.items + size.items,
+impl SegmentSize {
+    fn total(segments: &[Segment<'_>]) -> SegmentSize {
+        segments.iter().map(Segment::size).fold(SegmentSize::default(), |total, size| SegmentSize {
+            item_count: total.item_count + size.item_count,
             item_bytes: total.item_bytes + size.item_bytes,
         })
     }
 
     /// A single item always fits, however long it is.
     const fn fits_one_leaf(self) -> bool {
-        self.items <= 1 || (self.items <= MAX_ITEMS && self.leaf_bytes() <= MAX_BYTES)
+        self.item_count <= 1
+            || (self.item_count <= MAX_LEAF_ITEMS && self.leaf_bytes() <= MAX_LEAF_BYTES)
     }
 
     /// An upper bound for the length of a leaf with these items.
     const fn leaf_bytes(self) -> usize {
-        HEAD_BYTES + OFFSET_BYTES * self.items + self.item_bytes
+        HEADER_BYTES + OFFSET_BYTES * self.item_count + self.item_bytes
     }
 }
 
-const fn is_long(field: &[u8]) -> bool {
-    field.len() >= LONG_FIELD as usize
+const fn is_long_field(field: &[u8]) -> bool {
+    field.len() >= LONG_FIELD_MARKER as usize
 }
 
 impl Segment<'_> {
-    fn size(&self) -> Size {
+    fn size(&self) -> SegmentSize {
         match self {
-            Segment::Old(leaf, positions) => {
+            Segment::Existing(leaf, positions) => {
                 let item_bytes = leaf.offset(positions.end) - leaf.offset(positions.start);
-                Size { items: positions.len(), item_bytes }
+                SegmentSize { item_count: positions.len(), item_bytes }
             }
             Segment::New(field, value) => {
-                let length_bytes = if is_long(field) { 1 + size_of::<u32>() } else { 1 };
-                Size { items: 1, item_bytes: length_bytes + field.len() + value.len() }
+                let length_bytes = if is_long_field(field) { 1 + size_of::<u32>() } else { 1 };
+                SegmentSize { item_count: 1, item_bytes: length_bytes + field.len() + value.len() }
             }
         }
     }
 
     fn hash_sum(&self) -> u64 {
         match self {
-            Segment::Old(leaf, positions) => leaf.hash_sum_of(positions.clone()),
+            Segment::Existing(leaf, positions) => leaf.range_hash_sum(positions.clone()),
             Segment::New(field, value) => field_hash(field, value),
         }
     }
 
     fn put_items(&self, out: &mut Vec<u8>) {
         match self {
-            Segment::Old(leaf, positions) => {
+            Segment::Existing(leaf, positions) => {
                 let bytes = leaf.offset(positions.start)..leaf.offset(positions.end);
                 out.extend_from_slice(&leaf.item_bytes()[bytes]);
             }
             Segment::New(field, value) => {
-                if is_long(field) {
-                    out.push(LONG_FIELD);
+                if is_long_field(field) {
+                    out.push(LONG_FIELD_MARKER);
                     out.extend((field.len() as u32).to_le_bytes());
                 } else {
                     out.push(field.len() as u8);
@@ -317,15 +322,15 @@ impl Segment<'_> {
 }
 
 fn fits_one_leaf(segments: &[Segment<'_>]) -> bool {
-    Size::of_all(segments).fits_one_leaf()
+    SegmentSize::total(segments).fits_one_leaf()
 }
 
 /// Builds a leaf from segments that fit into one.
-fn pack(segments: &[Segment<'_>], hash_sum: u64) -> Packed {
-    let size = Size::of_all(segments);
+fn pack(segments: &[Segment<'_>], hash_sum: u64) -> PackedLeaf {
+    let size = SegmentSize::total(segments);
     let mut out = Vec::with_capacity(size.leaf_bytes());
     out.extend(hash_sum.to_le_bytes());
-    out.push(size.items as u8);
+    out.push(size.item_count as u8);
     put_offsets(segments, &mut out);
     for segment in segments {
         segment.put_items(&mut out);
@@ -339,19 +344,19 @@ fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
     let mut segment_offset = 0;
     for segment in segments {
         let size = segment.size();
-        if size.items > 0 && segment_offset > 0 {
+        if size.item_count > 0 && segment_offset > 0 {
             out.extend((segment_offset as u16).to_le_bytes());
         }
         // The offsets of the segment's further items are copied, and shifted by the distance that
         // it has moved.
-        if let Segment::Old(leaf, positions) = segment
-            && size.items > 1
+        if let Segment::Existing(leaf, positions) = segment
+            && size.item_count > 1
         {
             let shift = (segment_offset as u16).wrapping_sub(leaf.offset(positions.start) as u16);
             // The first item has no stored offset, so this begins with that of the segment's second item.
-            let old_offsets = &leaf.0[HEAD_BYTES + OFFSET_BYTES * positions.start..];
+            let old_offsets = &leaf.0[HEADER_BYTES + OFFSET_BYTES * positions.start..];
             let copy_start = out.len();
-            out.extend_from_slice(&old_offsets[..OFFSET_BYTES * (size.items - 1)]);
+            out.extend_from_slice(&old_offsets[..OFFSET_BYTES * (size.item_count - 1)]);
             let (copied_offsets, _) = out[copy_start..].as_chunks_mut();
             for offset in copied_offsets {
                 *offset = u16::from_le_bytes(*offset).wrapping_add(shift).to_le_bytes();

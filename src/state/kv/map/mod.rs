@@ -2,7 +2,7 @@
 //! Redis is stored as one.
 //!
 //! A small map is a single [leaf], and a large one a [tree](node) of leaves. [`Map`] is a view for
-//! reading either. Changes go through [`Node`].
+//! reading either. Changes go through [`MapNode`].
 
 mod builder;
 mod leaf;
@@ -11,13 +11,13 @@ mod node;
 use std::fmt;
 use std::ops::Range;
 
-use raft_model::{ByteReader, Hash128, Malformed};
+use raft_model::{ByteReader, DecodeError, Hash128};
 
 pub(super) use self::builder::MapBuilder;
-use self::leaf::Leaf;
-pub(super) use self::leaf::Packed;
-pub(super) use self::node::{Branch, Node};
-use self::node::{NodeRef, RankedLeaf};
+use self::leaf::LeafRef;
+pub(super) use self::leaf::PackedLeaf;
+pub(super) use self::node::{Branch, MapNode};
+use self::node::{MapNodeRef, RankedLeaf};
 
 /// The feature level from which values can be maps, and leaders execute commands.
 pub const MAPS_LEVEL: u32 = 7;
@@ -55,7 +55,7 @@ impl MapKind {
     }
 
     /// Reads the byte that names a kind.
-    pub fn decode(reader: &mut ByteReader<'_>) -> Result<MapKind, Malformed> {
+    pub fn decode(reader: &mut ByteReader<'_>) -> Result<MapKind, DecodeError> {
         let tag = reader.u8("kind of map")?;
         let kind = MapKind::ALL.into_iter().find(|kind| *kind as u8 == tag);
         kind.ok_or_else(|| reader.invalid("kind of map", 1, tag.into()))
@@ -66,23 +66,23 @@ impl MapKind {
 #[derive(Clone, Copy)]
 pub struct Map<'a> {
     kind: MapKind,
-    root: NodeRef<'a>,
+    root: MapNodeRef<'a>,
 }
 
 impl<'a> Map<'a> {
     /// A map without fields. The store holds none: a key is deleted with its last field.
     pub const fn empty(kind: MapKind) -> Map<'a> {
-        Map { kind, root: NodeRef::Leaf(Leaf::EMPTY) }
+        Map { kind, root: MapNodeRef::Leaf(LeafRef::EMPTY) }
     }
 
     /// A map that is one leaf with these bytes.
-    pub(super) fn small(kind: MapKind, packed: &'a [u8]) -> Map<'a> {
-        Map { kind, root: NodeRef::Leaf(Leaf(packed)) }
+    pub(super) fn from_leaf(kind: MapKind, packed: &'a [u8]) -> Map<'a> {
+        Map { kind, root: MapNodeRef::Leaf(LeafRef(packed)) }
     }
 
     /// A map that is a tree with this root.
-    pub(super) const fn large(kind: MapKind, branch: &'a Branch) -> Map<'a> {
-        Map { kind, root: NodeRef::Branch(branch) }
+    pub(super) const fn from_branch(kind: MapKind, branch: &'a Branch) -> Map<'a> {
+        Map { kind, root: MapNodeRef::Branch(branch) }
     }
 
     /// What its fields stand for.
@@ -99,7 +99,7 @@ impl<'a> Map<'a> {
 
     /// How many elements a client of Redis sees in it. A member of a sorted set has two fields. The result has no
     /// meaning for a stream.
-    pub fn elements(self) -> usize {
+    pub fn element_count(self) -> usize {
         if self.kind == MapKind::SortedSet { self.len() / 2 } else { self.len() }
     }
 
@@ -111,12 +111,12 @@ impl<'a> Map<'a> {
 
     /// About how much memory it takes. That depends on the order of its changes, so nodes may differ.
     #[must_use]
-    pub fn bytes(self) -> u64 {
+    pub fn memory_usage(self) -> u64 {
         self.root.summary().bytes
     }
 
     /// The wrapping sum of [`field_hash`] over its fields, which stands for them in the state hash.
-    pub(super) fn sum(self) -> u64 {
+    pub(super) fn hash_sum(self) -> u64 {
         self.root.summary().hash_sum
     }
 
@@ -155,7 +155,7 @@ impl<'a> Map<'a> {
     }
 
     /// The ranks of the fields from `first` to `last`, both included.
-    pub(super) fn ranks(self, first: &[u8], last: &[u8]) -> Range<usize> {
+    pub(super) fn rank_range(self, first: &[u8], last: &[u8]) -> Range<usize> {
         match self.find(first) {
             // A single field needs no second search.
             Ok(rank) if first == last => rank..rank + 1,
@@ -165,10 +165,10 @@ impl<'a> Map<'a> {
 
     /// The ranks of the fields that begin with these bytes.
     #[must_use]
-    pub fn with_prefix(self, prefix: &[u8]) -> Range<usize> {
+    pub fn prefix_ranks(self, prefix: &[u8]) -> Range<usize> {
         let range = super::KeyRange::prefix(prefix);
         let start = self.rank(prefix);
-        let end = range.to().map_or(self.len(), |end| self.rank(end));
+        let end = range.end().map_or(self.len(), |end| self.rank(end));
         start..end
     }
 
@@ -182,7 +182,11 @@ impl<'a> Map<'a> {
     #[must_use]
     pub fn range(self, ranks: Range<usize>) -> Fields<'a> {
         let ranks = ranks.start..ranks.end.min(self.len());
-        Fields { root: self.root, ranks, current: RankedLeaf { leaf: Leaf::EMPTY, first_rank: 0 } }
+        Fields {
+            root: self.root,
+            ranks,
+            current: RankedLeaf { leaf: LeafRef::EMPTY, first_rank: 0 },
+        }
     }
 
     /// All fields with their values.
@@ -201,7 +205,7 @@ impl fmt::Debug for Map<'_> {
 /// Fields of a map with their values, from either end.
 #[derive(Clone)]
 pub struct Fields<'a> {
-    root: NodeRef<'a>,
+    root: MapNodeRef<'a>,
     /// The ranks of the fields that are left.
     ranks: Range<usize>,
     /// The leaf that was read last. Most steps stay within it, and need no search.

@@ -1,7 +1,7 @@
 //! The B+ tree above a map's [leaves](super::leaf). A map is an ordered set of *fields* with values,
 //! and the *rank* of a field is the number of fields before it.
 //!
-//! Each branch has a [`Summary`] of the fields below it. So finding the field of a rank, and
+//! Each branch has a [`SubtreeSummary`] of the fields below it. So finding the field of a rank, and
 //! removing any range of fields, take logarithmic time. Nodes are reference-counted: a change
 //! copies those on its path that a clone of the map shares.
 
@@ -9,11 +9,11 @@ use std::ops::Range;
 
 use triomphe::Arc;
 
-use super::leaf::{self, Leaf, MAX_BYTES, Packed};
+use super::leaf::{self, LeafRef, MAX_LEAF_BYTES, PackedLeaf};
 use crate::kv::records::shortest_separator;
-use crate::machine::key::{Key, Sought};
+use crate::machine::key::{Key, SearchKey};
 use crate::machine::prefetch::{prefetch, prefetch_start};
-use crate::machine::tree::Seek;
+use crate::machine::tree::KeyComparator;
 
 /// The most children of a branch.
 const MAX_CHILDREN: usize = 24;
@@ -26,15 +26,15 @@ const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN * 2 / 3;
 const LEAF_OVERHEAD_BYTES: u64 = 16 + 64;
 
 #[derive(Clone)]
-pub(crate) enum Node {
-    Leaf(Packed),
+pub(crate) enum MapNode {
+    Leaf(PackedLeaf),
     Branch(Arc<Branch>),
 }
 
-/// A borrowed [`Node`].
+/// A borrowed [`MapNode`].
 #[derive(Clone, Copy)]
-pub(super) enum NodeRef<'a> {
-    Leaf(Leaf<'a>),
+pub(super) enum MapNodeRef<'a> {
+    Leaf(LeafRef<'a>),
     Branch(&'a Branch),
 }
 
@@ -43,7 +43,7 @@ pub struct Branch {
     /// In the order of their fields. There is at least one, and none is empty.
     children: Vec<Child>,
     /// The total of the children's summaries.
-    summary: Summary,
+    summary: SubtreeSummary,
 }
 
 #[derive(Clone)]
@@ -51,14 +51,14 @@ struct Child {
     /// All fields below this child are at least this, and all below its left neighbour are less.
     /// That of a branch's first child is never read.
     lower_bound: Key,
-    node: Node,
+    node: MapNode,
     /// A copy of the node's summary, so that a search needn't read the children that it passes.
-    summary: Summary,
+    summary: SubtreeSummary,
 }
 
 /// Totals of the fields below a node.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Summary {
+pub(super) struct SubtreeSummary {
     /// The number of fields.
     pub(super) len: usize,
     /// About how much memory their leaves take.
@@ -70,17 +70,19 @@ pub(super) struct Summary {
 /// A leaf, and the rank that its first field has in the map.
 #[derive(Clone, Copy)]
 pub(super) struct RankedLeaf<'a> {
-    pub(super) leaf: Leaf<'a>,
+    pub(super) leaf: LeafRef<'a>,
     pub(super) first_rank: usize,
 }
 
-impl<'a> NodeRef<'a> {
-    pub(super) fn summary(self) -> Summary {
+impl<'a> MapNodeRef<'a> {
+    pub(super) fn summary(self) -> SubtreeSummary {
         match self {
-            NodeRef::Leaf(leaf) => {
-                Summary { len: leaf.len(), bytes: leaf.0.len() as u64, hash_sum: leaf.hash_sum() }
-            }
-            NodeRef::Branch(branch) => branch.summary,
+            MapNodeRef::Leaf(leaf) => SubtreeSummary {
+                len: leaf.len(),
+                bytes: leaf.0.len() as u64,
+                hash_sum: leaf.hash_sum(),
+            },
+            MapNodeRef::Branch(branch) => branch.summary,
         }
     }
 
@@ -89,8 +91,8 @@ impl<'a> NodeRef<'a> {
     /// It is inlined, so that a caller that needs no rank doesn't pay for it.
     #[inline(always)]
     pub(super) fn leaf_for_field(self, field: &[u8]) -> RankedLeaf<'a> {
-        let sought = Sought::new(field);
-        self.descend(|branch, _| branch.child_for_field(&sought))
+        let search_key = SearchKey::new(field);
+        self.descend(|branch, _| branch.child_for_field(&search_key))
     }
 
     /// The leaf with the field of this rank, which must exist.
@@ -108,33 +110,33 @@ impl<'a> NodeRef<'a> {
         let mut first_rank = 0;
         loop {
             let branch = match self {
-                NodeRef::Leaf(leaf) => return RankedLeaf { leaf, first_rank },
-                NodeRef::Branch(branch) => branch,
+                MapNodeRef::Leaf(leaf) => return RankedLeaf { leaf, first_rank },
+                MapNodeRef::Branch(branch) => branch,
             };
             let index = choose_child(branch, first_rank);
-            let passed = &branch.children[..index];
-            first_rank += passed.iter().map(|child| child.summary.len).sum::<usize>();
+            let preceding = &branch.children[..index];
+            first_rank += preceding.iter().map(|child| child.summary.len).sum::<usize>();
             self = branch.children[index].node.as_ref();
         }
     }
 }
 
-impl Node {
-    pub(super) fn as_ref(&self) -> NodeRef<'_> {
+impl MapNode {
+    pub(super) fn as_ref(&self) -> MapNodeRef<'_> {
         match self {
-            Node::Leaf(packed) => NodeRef::Leaf(Leaf(&packed.slice)),
-            Node::Branch(branch) => NodeRef::Branch(branch),
+            MapNode::Leaf(packed) => MapNodeRef::Leaf(LeafRef(&packed.slice)),
+            MapNode::Branch(branch) => MapNodeRef::Branch(branch),
         }
     }
 
     /// The root of a map with one field.
-    pub(crate) fn new(field: &[u8], value: &[u8]) -> Node {
-        Node::Leaf(Leaf::single(field, value))
+    pub(crate) fn new(field: &[u8], value: &[u8]) -> MapNode {
+        MapNode::Leaf(LeafRef::pack_single(field, value))
     }
 
     /// The root of a map with these leaves. There is at least one, and they are in order.
-    pub(super) fn above(leaves: &[Packed]) -> Node {
-        let first = Node::Leaf(leaves[0].clone());
+    pub(super) fn from_leaves(leaves: &[PackedLeaf]) -> MapNode {
+        let first = MapNode::Leaf(leaves[0].clone());
         if leaves.len() == 1 {
             return first;
         }
@@ -143,31 +145,31 @@ impl Node {
         while level.len() > MAX_CHILDREN {
             // Like merged branches, these keep room for more children.
             let groups = level.chunks(MAX_MERGED_CHILDREN);
-            level = groups.map(|children| Child::above(children.to_vec())).collect();
+            level = groups.map(|children| Child::from_children(children.to_vec())).collect();
         }
-        Node::branch(level)
+        MapNode::new_branch(level)
     }
 
     /// Sets a field below this root, and returns the new root.
-    pub(crate) fn set(mut self, field: &[u8], value: &[u8]) -> Node {
-        let split_off = self.set_below(&Sought::new(field), field, value);
-        if split_off.is_empty() {
+    pub(crate) fn set(mut self, field: &[u8], value: &[u8]) -> MapNode {
+        let right_siblings = self.set_in_subtree(&SearchKey::new(field), field, value);
+        if right_siblings.is_empty() {
             return self;
         }
         // The root has split, so the tree grows by a level.
         let old_root = Child::new(Key::new(b""), self);
-        Node::branch([old_root].into_iter().chain(split_off).collect())
+        MapNode::new_branch([old_root].into_iter().chain(right_siblings).collect())
     }
 
     /// Removes the fields of these ranks, which must exist. Returns the new root, or `None` if no
     /// field is left.
-    pub(crate) fn remove(mut self, ranks: Range<usize>) -> Option<Node> {
+    pub(crate) fn remove(mut self, ranks: Range<usize>) -> Option<MapNode> {
         if ranks.len() == self.as_ref().summary().len {
             return None;
         }
-        self.remove_below(ranks);
+        self.remove_from_subtree(ranks);
         // A root with a single child is needless, so the tree shrinks by a level.
-        while let Node::Branch(branch) = &self
+        while let MapNode::Branch(branch) = &self
             && let [only_child] = &branch.children[..]
         {
             self = only_child.node.clone();
@@ -175,61 +177,66 @@ impl Node {
         Some(self)
     }
 
-    fn branch(children: Vec<Child>) -> Node {
-        let mut branch = Branch { children, summary: Summary::default() };
+    fn new_branch(children: Vec<Child>) -> MapNode {
+        let mut branch = Branch { children, summary: SubtreeSummary::default() };
         branch.recompute_summary();
-        Node::Branch(Arc::new(branch))
+        MapNode::Branch(Arc::new(branch))
     }
 
-    /// Sets a field. If the node had to split, returns its new right neighbours. `sought` is the same
+    /// Sets a field. If the node had to split, returns its new right neighbours. `search_key` is the same
     /// field, prepared for fast comparisons.
-    fn set_below(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
+    fn set_in_subtree(
+        &mut self,
+        search_key: &SearchKey<'_>,
+        field: &[u8],
+        value: &[u8],
+    ) -> Vec<Child> {
         match self {
-            Node::Leaf(packed) => set_in_leaf(packed, field, value),
-            Node::Branch(branch) => make_mut(branch).set(sought, field, value),
+            MapNode::Leaf(packed) => set_in_leaf(packed, field, value),
+            MapNode::Branch(branch) => make_mut(branch).set(search_key, field, value),
         }
     }
 
     /// Removes some of the node's fields, but not all. The ranks count from its first field.
-    fn remove_below(&mut self, ranks: Range<usize>) {
+    fn remove_from_subtree(&mut self, ranks: Range<usize>) {
         match self {
-            Node::Leaf(packed) => *packed = Leaf(&packed.slice).without(ranks),
-            Node::Branch(branch) => make_mut(branch).remove(ranks),
+            MapNode::Leaf(packed) => *packed = LeafRef(&packed.slice).without_items(ranks),
+            MapNode::Branch(branch) => make_mut(branch).remove(ranks),
         }
     }
 }
 
 /// Sets a field. If the leaf had to split, it keeps the first part, and its new right neighbours are
 /// returned.
-fn set_in_leaf(packed: &mut Packed, field: &[u8], value: &[u8]) -> Vec<Child> {
-    let place = Leaf(&packed.slice).find(field);
-    if let Ok(position) = place
+fn set_in_leaf(packed: &mut PackedLeaf, field: &[u8], value: &[u8]) -> Vec<Child> {
+    let search_result = LeafRef(&packed.slice).find(field);
+    if let Ok(position) = search_result
         && leaf::try_overwrite(packed, position, value)
     {
         return Vec::new();
     }
-    let mut leaves = leaf::with_item(packed, place, field, value);
-    let right_neighbours = children_after_first(&leaves).collect();
+    let mut leaves = leaf::set_item(packed, search_result, field, value);
+    let right_siblings = children_after_first(&leaves).collect();
     *packed = leaves.swap_remove(0);
-    right_neighbours
+    right_siblings
 }
 
 /// Makes children of these neighbouring leaves, but not of the first one, whose lower bound isn't known.
-fn children_after_first(leaves: &[Packed]) -> impl Iterator<Item = Child> {
+fn children_after_first(leaves: &[PackedLeaf]) -> impl Iterator<Item = Child> {
     leaves.windows(2).map(|pair| {
         let lower_bound = separator(&pair[0], &pair[1]);
-        Child::new(lower_bound, Node::Leaf(pair[1].clone()))
+        Child::new(lower_bound, MapNode::Leaf(pair[1].clone()))
     })
 }
 
 impl Branch {
     /// The index of the child that has this field, or would get it.
-    fn child_for_field(&self, field: &Sought<'_>) -> usize {
+    fn child_for_field(&self, field: &SearchKey<'_>) -> usize {
         self.prefetch_children();
         let index =
             self.children[1..].partition_point(|child| field.is_at_least(&child.lower_bound));
-        if let Child { node: Node::Leaf(packed), summary, .. } = &self.children[index] {
-            prefetch(&packed.slice, MAX_BYTES.min(summary.bytes as usize));
+        if let Child { node: MapNode::Leaf(packed), summary, .. } = &self.children[index] {
+            prefetch(&packed.slice, MAX_LEAF_BYTES.min(summary.bytes as usize));
         }
         index
     }
@@ -239,12 +246,12 @@ impl Branch {
     }
 
     /// Copying or dropping a branch changes the reference count of each child, which may be anywhere in memory.
-    fn prefetch_counts(&self) {
+    fn prefetch_refcounts(&self) {
         self.prefetch_children();
         for child in &self.children {
             match &child.node {
-                Node::Leaf(packed) => prefetch_start(&packed.header),
-                Node::Branch(branch) => prefetch_start(&**branch),
+                MapNode::Leaf(packed) => prefetch_start(&packed.header),
+                MapNode::Branch(branch) => prefetch_start(&**branch),
             }
         }
     }
@@ -262,9 +269,10 @@ impl Branch {
     }
 
     /// Sets a field. If the branch had to split, returns its new right neighbour.
-    fn set(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
-        let index = self.child_for_field(sought);
-        let new_children = self.change_child(index, |node| node.set_below(sought, field, value));
+    fn set(&mut self, search_key: &SearchKey<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
+        let index = self.child_for_field(search_key);
+        let new_children =
+            self.update_child(index, |node| node.set_in_subtree(search_key, field, value));
         if new_children.is_empty() {
             return Vec::new();
         }
@@ -279,7 +287,7 @@ impl Branch {
         // its children.
         self.children.shrink_to_fit();
         self.recompute_summary();
-        Vec::from_iter(right_half.map(Child::above))
+        Vec::from_iter(right_half.map(Child::from_children))
     }
 
     /// Removes some of the branch's fields, but not all. The ranks count from its first field.
@@ -293,7 +301,7 @@ impl Branch {
             self.remove_across_children(&ranks);
             return;
         }
-        self.change_child(index, |node| node.remove_below(ranks_in_child));
+        self.update_child(index, |node| node.remove_from_subtree(ranks_in_child));
         let has_merged = self.merge_around(index..index + 1);
         if has_merged {
             self.recompute_summary();
@@ -317,7 +325,7 @@ impl Branch {
             }
             let is_kept = removed.len() < len;
             if is_kept && !removed.is_empty() {
-                child.change(|node| node.remove_below(removed));
+                child.update(|node| node.remove_from_subtree(removed));
             }
             is_kept
         });
@@ -327,13 +335,13 @@ impl Branch {
     }
 
     /// Changes a child, and updates the branch's summary without reading the other children.
-    fn change_child<T>(&mut self, index: usize, change: impl FnOnce(&mut Node) -> T) -> T {
+    fn update_child<T>(&mut self, index: usize, update: impl FnOnce(&mut MapNode) -> T) -> T {
         let child = &mut self.children[index];
         let old = child.summary;
-        let result = child.change(change);
+        let result = child.update(update);
         let new = child.summary;
         let total = self.summary;
-        self.summary = Summary {
+        self.summary = SubtreeSummary {
             len: total.len - old.len + new.len,
             bytes: total.bytes - old.bytes + new.bytes,
             hash_sum: total.hash_sum.wrapping_sub(old.hash_sum).wrapping_add(new.hash_sum),
@@ -342,11 +350,12 @@ impl Branch {
     }
 
     fn recompute_summary(&mut self) {
-        self.summary = self.children.iter().fold(Summary::default(), |total, child| Summary {
-            len: total.len + child.summary.len,
-            bytes: total.bytes + child.summary.bytes,
-            hash_sum: total.hash_sum.wrapping_add(child.summary.hash_sum),
-        });
+        self.summary =
+            self.children.iter().fold(SubtreeSummary::default(), |total, child| SubtreeSummary {
+                len: total.len + child.summary.len,
+                bytes: total.bytes + child.summary.bytes,
+                hash_sum: total.hash_sum.wrapping_add(child.summary.hash_sum),
+            });
     }
 
     /// Merges the children at these indexes with their neighbours wherever two fit into one.
@@ -357,9 +366,9 @@ impl Branch {
         let pairs = changed.start.max(1)..=changed.end.min(count_before - 1);
         for right in pairs.rev() {
             let left = right - 1;
-            if let Some(merged) = self.children[left].merged(&self.children[right]) {
+            if let Some(merged) = self.children[left].try_merge(&self.children[right]) {
                 self.children.remove(right);
-                self.children[left].change(|node| *node = merged);
+                self.children[left].update(|node| *node = merged);
             }
         }
         self.children.len() < count_before
@@ -368,42 +377,42 @@ impl Branch {
 
 impl Drop for Branch {
     fn drop(&mut self) {
-        self.prefetch_counts();
+        self.prefetch_refcounts();
     }
 }
 
 impl Child {
-    fn new(lower_bound: Key, node: Node) -> Child {
+    fn new(lower_bound: Key, node: MapNode) -> Child {
         let summary = summary_as_child(&node);
         Child { lower_bound, node, summary }
     }
 
     /// A branch with these children.
-    fn above(children: Vec<Child>) -> Child {
-        Child::new(children[0].lower_bound.clone(), Node::branch(children))
+    fn from_children(children: Vec<Child>) -> Child {
+        Child::new(children[0].lower_bound.clone(), MapNode::new_branch(children))
     }
 
     /// Changes the node, and keeps the summary up to date.
-    fn change<T>(&mut self, change: impl FnOnce(&mut Node) -> T) -> T {
-        let result = change(&mut self.node);
+    fn update<T>(&mut self, update: impl FnOnce(&mut MapNode) -> T) -> T {
+        let result = update(&mut self.node);
         self.summary = summary_as_child(&self.node);
         result
     }
 
     /// One node with the fields of this child and its right neighbour, if they fit.
-    fn merged(&self, right: &Child) -> Option<Node> {
+    fn try_merge(&self, right: &Child) -> Option<MapNode> {
         // Most pairs of leaves are too long. The summaries tell that without loading the leaves
         // from memory.
         let bytes = self.summary.bytes + right.summary.bytes;
-        let max_leaf_bytes = MAX_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES;
-        if matches!(self.node, Node::Leaf(_)) && bytes > max_leaf_bytes {
+        let max_leaf_bytes = MAX_LEAF_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES;
+        if matches!(self.node, MapNode::Leaf(_)) && bytes > max_leaf_bytes {
             return None;
         }
         match (self.node.as_ref(), right.node.as_ref()) {
-            (NodeRef::Leaf(left_leaf), NodeRef::Leaf(right_leaf)) => {
-                left_leaf.merged(right_leaf).map(Node::Leaf)
+            (MapNodeRef::Leaf(left_leaf), MapNodeRef::Leaf(right_leaf)) => {
+                left_leaf.try_merge(right_leaf).map(MapNode::Leaf)
             }
-            (NodeRef::Branch(left_branch), NodeRef::Branch(right_branch)) => {
+            (MapNodeRef::Branch(left_branch), MapNodeRef::Branch(right_branch)) => {
                 let left_count = left_branch.children.len();
                 if left_count + right_branch.children.len() > MAX_MERGED_CHILDREN {
                     return None;
@@ -411,7 +420,7 @@ impl Child {
                 let mut children = [&left_branch.children[..], &right_branch.children].concat();
                 // This child was the first of its branch, so its own bound has no meaning.
                 children[left_count].lower_bound = right.lower_bound.clone();
-                Some(Node::branch(children))
+                Some(MapNode::new_branch(children))
             }
             _ => unreachable!("all leaves are equally deep"),
         }
@@ -419,9 +428,9 @@ impl Child {
 }
 
 /// The summary of a node, with the memory that a leaf costs its parent.
-fn summary_as_child(node: &Node) -> Summary {
+fn summary_as_child(node: &MapNode) -> SubtreeSummary {
     let mut summary = node.as_ref().summary();
-    if let Node::Leaf(_) = node {
+    if let MapNode::Leaf(_) = node {
         summary.bytes += LEAF_OVERHEAD_BYTES;
     }
     summary
@@ -430,16 +439,16 @@ fn summary_as_child(node: &Node) -> Summary {
 /// Makes a branch changeable. If a clone shares it, it is copied first.
 fn make_mut(branch: &mut Arc<Branch>) -> &mut Branch {
     if !branch.is_unique() {
-        branch.prefetch_counts();
+        branch.prefetch_refcounts();
     }
     Arc::make_mut(branch)
 }
 
 /// The shortest prefix of the right leaf's first field that is greater than all fields of the left
 /// leaf.
-fn separator(left: &Packed, right: &Packed) -> Key {
-    let left = Leaf(&left.slice);
-    let (last_of_left, _) = left.item(left.len() - 1);
-    let (first_of_right, _) = Leaf(&right.slice).item(0);
-    shortest_separator(last_of_left, first_of_right)
+fn separator(left: &PackedLeaf, right: &PackedLeaf) -> Key {
+    let left = LeafRef(&left.slice);
+    let (left_last, _) = left.item(left.len() - 1);
+    let (right_first, _) = LeafRef(&right.slice).item(0);
+    shortest_separator(left_last, right_first)
 }

@@ -12,30 +12,30 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The lengths of fields and values. The later ones need a long header, or a leaf of their own.
 const LENGTHS: [usize; 6] = [0, 3, 40, 255, 300, 1200];
 
-fn map(root: Option<&Node>) -> Map<'_> {
+fn as_map(root: Option<&MapNode>) -> Map<'_> {
     match root {
         Some(root) => Map { kind: MapKind::Hash, root: root.as_ref() },
         None => Map::empty(MapKind::Hash),
     }
 }
 
-fn set(root: &mut Option<Node>, field: &[u8], value: &[u8]) {
+fn set_field(root: &mut Option<MapNode>, field: &[u8], value: &[u8]) {
     *root = Some(match root.take() {
         Some(root) => root.set(field, value),
-        None => Node::new(field, value),
+        None => MapNode::new(field, value),
     });
 }
 
 /// A map and its model, which get the same changes.
 #[derive(Clone, Default)]
-struct Twins {
-    root: Option<Node>,
+struct MapWithModel {
+    root: Option<MapNode>,
     model: Model,
 }
 
-impl Twins {
+impl MapWithModel {
     fn set(&mut self, field: Vec<u8>, value: Vec<u8>) {
-        set(&mut self.root, &field, &value);
+        set_field(&mut self.root, &field, &value);
         self.model.insert(field, value);
     }
 
@@ -54,16 +54,16 @@ impl Twins {
         for (field, value) in &self.model {
             assert!(builder.push(MapKind::Hash, field, value));
         }
-        self.root = builder.take().map(|(_, root)| root);
+        self.root = builder.finish().map(|(_, root)| root);
     }
 
-    fn assert_same(&self) {
-        let map = map(self.root.as_ref());
+    fn assert_matches_model(&self) {
+        let map = as_map(self.root.as_ref());
         let expected = || self.model.iter().map(|(field, value)| (&field[..], &value[..]));
         assert!(map.iter().eq(expected()));
         assert!(map.iter().rev().eq(expected().rev()));
         let hashes = expected().map(|(field, value)| field_hash(field, value));
-        assert_eq!(map.sum(), hashes.fold(0, u64::wrapping_add));
+        assert_eq!(map.hash_sum(), hashes.fold(0, u64::wrapping_add));
         for (rank, (field, value)) in expected().enumerate().step_by(7) {
             assert_eq!(map.find(field), Ok(rank));
             assert_eq!(map.get(field), Some(value));
@@ -74,67 +74,70 @@ impl Twins {
 }
 
 #[test]
-fn random_changes_give_what_a_sorted_map_gives_and_leave_clones_alone() {
+fn random_operations_match_model_and_preserve_clones() {
     // Each round adds one more length.
     for round in 0..LENGTHS.len() {
-        let mut random = StdRng::seed_from_u64(round as u64);
-        let mut twins = Twins::default();
-        let mut earlier = Twins::default();
+        let mut rng = StdRng::seed_from_u64(round as u64);
+        let mut current = MapWithModel::default();
+        let mut earlier_clone = MapWithModel::default();
         for step in 0..8000 {
-            let len = twins.model.len();
-            if random.random_ratio(1, 5) && len > 0 {
-                let start = random.random_range(0..len);
-                let max_removed = if random.random_ratio(1, 300) { len } else { 2 };
-                let end = len.min(start + random.random_range(1..=max_removed));
-                twins.remove(start..end);
+            let len = current.model.len();
+            if rng.random_ratio(1, 5) && len > 0 {
+                let start = rng.random_range(0..len);
+                let max_removed = if rng.random_ratio(1, 300) { len } else { 2 };
+                let end = len.min(start + rng.random_range(1..=max_removed));
+                current.remove(start..end);
             } else {
-                let mut field = vec![7; LENGTHS[random.random_range(0..=round)]];
+                let mut field = vec![7; LENGTHS[rng.random_range(0..=round)]];
                 // Now and then the random suffix is shorter, so that a field is a prefix of others.
-                field.extend(random.random::<u16>().to_be_bytes().iter().take(step % 50));
-                let value = vec![step as u8; LENGTHS[random.random_range(0..=round)]];
-                twins.set(field, value);
+                field.extend(rng.random::<u16>().to_be_bytes().iter().take(step % 50));
+                let value = vec![step as u8; LENGTHS[rng.random_range(0..=round)]];
+                current.set(field, value);
             }
             if step % 500 == 0 {
-                twins.assert_same();
-                earlier.assert_same();
-                earlier = twins.clone();
+                current.assert_matches_model();
+                earlier_clone.assert_matches_model();
+                earlier_clone = current.clone();
             }
             if step % 1500 == 0 {
-                twins.rebuild();
-                twins.assert_same();
+                current.rebuild();
+                current.assert_matches_model();
             }
         }
     }
 }
 
 #[test]
-fn fields_that_come_in_order_fill_their_leaves_wherever_they_go() {
-    const FIELDS: u32 = 10_000;
+fn sequential_inserts_fill_leaves_in_both_directions() {
+    const FIELD_COUNT: u32 = 10_000;
     // A field and its value have 21 bytes.
     const MAX_BYTES_PER_FIELD: u64 = 28;
     for is_descending in [false, true] {
         let mut root = None;
         for field in [b"a", b"z"] {
-            set(&mut root, field, &[0; 900]);
+            set_field(&mut root, field, &[0; 900]);
         }
-        for number in 0..FIELDS {
+        for number in 0..FIELD_COUNT {
             let number = if is_descending { u32::MAX - number } else { number };
             let field = [&b"m"[..], &number.to_be_bytes()].concat();
-            set(&mut root, &field, &[0; 16]);
+            set_field(&mut root, &field, &[0; 16]);
         }
-        let bytes = map(root.as_ref()).bytes();
-        assert!(bytes < u64::from(FIELDS) * MAX_BYTES_PER_FIELD, "descending: {is_descending}");
+        let bytes = as_map(root.as_ref()).memory_usage();
+        assert!(
+            bytes < u64::from(FIELD_COUNT) * MAX_BYTES_PER_FIELD,
+            "descending: {is_descending}"
+        );
     }
 }
 
 #[test]
-fn a_builder_takes_only_ascending_fields_of_one_kind() {
+fn builder_rejects_unordered_fields_and_mixed_kinds() {
     let mut builder = MapBuilder::default();
     assert!(builder.push(MapKind::Set, b"b", b""));
     assert!(!builder.push(MapKind::Set, b"b", b""));
     assert!(!builder.push(MapKind::Set, b"a", b""));
     assert!(!builder.push(MapKind::Hash, b"c", b""));
-    assert!(builder.take().is_some());
-    assert!(builder.take().is_none());
+    assert!(builder.finish().is_some());
+    assert!(builder.finish().is_none());
     assert!(builder.push(MapKind::Hash, b"", b""), "the next map begins anew");
 }

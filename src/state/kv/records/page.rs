@@ -23,84 +23,84 @@ pub(super) use self::builder::PageBuilder;
 use super::RecordRef;
 use super::record::{self, EncodedRecord};
 use crate::kv::value::{Value, ValueRef};
-use crate::machine::key::search;
+use crate::machine::key::binary_search;
 use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree;
 
 /// A page with more bytes or keys is split. Pages are small, because a change of a record's length
 /// moves the later ones, and any change copies a page that a clone shares.
-const MAX_BYTES: usize = 2000;
-const MAX_KEYS: usize = 32;
+const MAX_PAGE_BYTES: usize = 2000;
+const MAX_PAGE_KEYS: usize = 32;
 
 /// A page with values outside has fewer keys. Copying it increments the reference count of each
 /// such value, which may be anywhere in memory.
-const MAX_KEYS_WITH_OUTSIDE: usize = 16;
+const MAX_KEYS_WITH_EXTERNAL: usize = 16;
 
 /// A page below both of these is merged into its left neighbour.
-const SPARSE_KEYS: usize = MAX_KEYS / 8;
-const SPARSE_BYTES: usize = MAX_BYTES / 4;
+const SPARSE_KEYS: usize = MAX_PAGE_KEYS / 8;
+const SPARSE_BYTES: usize = MAX_PAGE_BYTES / 4;
 
 const COUNT_BYTES: usize = 1;
-const END_BYTES: usize = size_of::<u16>();
+const OFFSET_BYTES: usize = size_of::<u16>();
 
 /// What a key takes in the table: the end of its own cell, and that of its record.
-const TABLE_BYTES_PER_KEY: usize = 2 * END_BYTES;
+const TABLE_BYTES_PER_KEY: usize = 2 * OFFSET_BYTES;
 
 /// What an allocation has before the page's bytes: the reference count, the list of values outside, and the length.
-const ALLOCATION_HEAD_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<Value>>();
+const ALLOCATION_HEADER_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<Value>>();
 
 /// mimalloc, the allocator of `raft`, has so many sizes of blocks from one power of two to the next.
-const SIZES_PER_DOUBLING: usize = 4;
+const SIZE_CLASSES_PER_DOUBLING: usize = 4;
 
 /// It takes the next size for most requests that would fill a block exactly.
-const SPARE_BYTES: usize = size_of::<usize>();
+const SLACK_BYTES: usize = size_of::<usize>();
 
 /// How many bytes fit into the block that mimalloc has for a page of this length anyway.
 fn capacity_for(byte_len: usize) -> usize {
-    let needed = ALLOCATION_HEAD_BYTES + byte_len + SPARE_BYTES;
-    let step = (1 << needed.ilog2()) / SIZES_PER_DOUBLING;
-    needed.next_multiple_of(step) - ALLOCATION_HEAD_BYTES - SPARE_BYTES
+    let needed = ALLOCATION_HEADER_BYTES + byte_len + SLACK_BYTES;
+    let step = (1 << needed.ilog2()) / SIZE_CLASSES_PER_DOUBLING;
+    needed.next_multiple_of(step) - ALLOCATION_HEADER_BYTES - SLACK_BYTES
 }
 
 /// Where the first cell of a page with so many keys begins.
-const fn head_bytes(keys: usize) -> usize {
-    COUNT_BYTES + TABLE_BYTES_PER_KEY * keys
+const fn header_len(key_count: usize) -> usize {
+    COUNT_BYTES + TABLE_BYTES_PER_KEY * key_count
 }
 
-const fn fits_one_page(keys: usize, bytes: usize, has_outside: bool) -> bool {
-    let max_keys = if has_outside { MAX_KEYS_WITH_OUTSIDE } else { MAX_KEYS };
-    keys <= 1 || (keys <= max_keys && bytes <= MAX_BYTES)
+const fn fits_one_page(key_count: usize, bytes: usize, has_external: bool) -> bool {
+    let max_keys = if has_external { MAX_KEYS_WITH_EXTERNAL } else { MAX_PAGE_KEYS };
+    key_count <= 1 || (key_count <= max_keys && bytes <= MAX_PAGE_BYTES)
 }
 
 /// A view of the bytes of a page.
 #[derive(Clone, Copy)]
-struct Cells<'a>(&'a [u8]);
+struct PageCells<'a>(&'a [u8]);
 
-impl<'a> Cells<'a> {
+impl<'a> PageCells<'a> {
     fn key_count(self) -> usize {
         self.0[0].into()
     }
 
     /// Where a cell begins, which is where the one before it ends.
     #[inline(always)]
-    fn start(self, cell: usize) -> usize {
+    fn start_offset(self, cell: usize) -> usize {
         if cell == 0 {
-            return head_bytes(self.key_count());
+            return header_len(self.key_count());
         }
         let (ends, _) = self.0[COUNT_BYTES..].as_chunks();
         u16::from_le_bytes(ends[cell - 1]).into()
     }
 
     /// The part of the table with the ends of these cells.
-    fn ends(self, cells: &Range<usize>) -> &'a [[u8; END_BYTES]] {
+    fn end_offsets(self, cells: &Range<usize>) -> &'a [[u8; OFFSET_BYTES]] {
         let table = &self.0[COUNT_BYTES..];
-        let (ends, _) = table[END_BYTES * cells.start..END_BYTES * cells.end].as_chunks();
+        let (ends, _) = table[OFFSET_BYTES * cells.start..OFFSET_BYTES * cells.end].as_chunks();
         ends
     }
 
     #[inline(always)]
     fn bytes(self, cells: Range<usize>) -> &'a [u8] {
-        &self.0[self.start(cells.start)..self.start(cells.end)]
+        &self.0[self.start_offset(cells.start)..self.start_offset(cells.end)]
     }
 
     #[inline(always)]
@@ -110,7 +110,7 @@ impl<'a> Cells<'a> {
 }
 
 /// The keys at these positions of a page, with their records. [`Page::pack`] builds a page from a list of these.
-type Segment<'a> = (Cells<'a>, Range<usize>);
+type Segment<'a> = (PageCells<'a>, Range<usize>);
 
 /// A page that owns its bytes. Clones share them. The *position* of a key is its number in the page, from 0.
 #[derive(Clone)]
@@ -132,8 +132,8 @@ impl Page {
         self.len as usize
     }
 
-    fn cells(&self) -> Cells<'_> {
-        Cells(&self.packed.slice)
+    fn cells(&self) -> PageCells<'_> {
+        PageCells(&self.packed.slice)
     }
 
     fn byte_len(&self) -> usize {
@@ -142,8 +142,8 @@ impl Page {
 
     /// Prefetches what a write at this place touches: one record, or for a new key all of them.
     #[inline]
-    pub(super) fn prefetch_place(&self, place: Result<usize, usize>) {
-        let bytes = match place {
+    pub(super) fn prefetch_for_write(&self, search_result: Result<usize, usize>) {
+        let bytes = match search_result {
             Ok(position) => self.cells().cell(self.record_cell(position)),
             Err(_) => &self.packed.slice[self.keys_end.into()..],
         };
@@ -154,7 +154,7 @@ impl Page {
         prefetch(&self.packed.slice, self.byte_len());
     }
 
-    fn outside(&self) -> &[Value] {
+    fn external_values(&self) -> &[Value] {
         &self.packed.header.header
     }
 
@@ -178,14 +178,14 @@ impl Page {
     #[inline(always)]
     pub(super) fn record(&self, position: usize) -> RecordRef<'_> {
         let bytes = self.cells().cell(self.record_cell(position));
-        record::decode(bytes, || &self.outside()[position])
+        record::decode(bytes, || &self.external_values()[position])
     }
 
     /// The position of a key, or as the error, the position where it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         prefetch(&self.packed.slice, self.keys_end.into());
         let cells = self.cells();
-        search(self.len(), key, |position| cells.cell(position))
+        binary_search(self.len(), key, |position| cells.cell(position))
     }
 
     /// How many of its keys are less than this one.
@@ -206,42 +206,51 @@ impl Page {
         Page::pack(&[], Vec::new())
     }
 
-    /// Replaces a record, or inserts one with its key. `place` is the result of [`Page::find`].
-    pub(super) fn set(&mut self, place: Result<usize, usize>, key: &[u8], record: RecordRef<'_>) {
+    /// Replaces a record, or inserts one with its key. `search_result` is the result of [`Page::find`].
+    pub(super) fn set(
+        &mut self,
+        search_result: Result<usize, usize>,
+        key: &[u8],
+        record: RecordRef<'_>,
+    ) {
         let encoded = EncodedRecord::new(record);
-        let kept_bytes = match place {
+        let kept_bytes = match search_result {
             Ok(position) => self.byte_len() - self.cells().cell(self.record_cell(position)).len(),
             Err(_) => self.byte_len() + TABLE_BYTES_PER_KEY + key.len(),
         };
         let old_len = self.len();
-        self.rewrite(kept_bytes + encoded.len(), |bytes, outside| {
-            let cell = match place {
+        self.resize_and_update(kept_bytes + encoded.len(), |bytes, external| {
+            let cell = match search_result {
                 Ok(position) => splice::resize_record(bytes, position, encoded.len()),
                 Err(position) => splice::insert(bytes, position, key, encoded.len()),
             };
             encoded.write_to(&mut bytes[cell]);
-            if encoded.outside.is_some() || !outside.is_empty() {
-                set_outside(outside, old_len, place, encoded.outside);
+            if encoded.external.is_some() || !external.is_empty() {
+                set_external_value(external, old_len, search_result, encoded.external);
             }
         });
-        if place.is_err() {
+        if search_result.is_err() {
             self.len += 1;
-            self.keys_end = self.cells().start(self.len()) as u16;
+            self.keys_end = self.cells().start_offset(self.len()) as u16;
         }
     }
 
-    /// Lets `change` give the page this length, in place. The page is moved only if a clone shares it, or if it
+    /// Lets `update` give the page this length, in place. The page is moved only if a clone shares it, or if it
     /// needs a block of another size.
-    fn rewrite(&mut self, byte_len: usize, change: impl FnOnce(&mut [u8], &mut Vec<Value>)) {
+    fn resize_and_update(
+        &mut self,
+        byte_len: usize,
+        update: impl FnOnce(&mut [u8], &mut Vec<Value>),
+    ) {
         let has_shrunk = byte_len < self.byte_len();
         if byte_len > self.packed.slice.len() || ThinArc::strong_count(&self.packed) > 1 {
             self.reallocate(byte_len.max(self.byte_len()));
         }
         self.packed.with_arc_mut(|packed| {
             let unshared = Arc::get_mut(packed).expect("no clone shares it");
-            let mut outside = mem::take(unshared.header_mut());
-            change(unshared.slice_mut(), &mut outside);
-            *unshared.header_mut() = outside;
+            let mut external = mem::take(unshared.header_mut());
+            update(unshared.slice_mut(), &mut external);
+            *unshared.header_mut() = external;
         });
         self.byte_len = u16::try_from(byte_len).expect("a page is split in time");
         if has_shrunk && capacity_for(byte_len) < self.packed.slice.len() {
@@ -253,7 +262,7 @@ impl Page {
     #[inline(never)]
     fn reallocate(&mut self, byte_len: usize) {
         let capacity = capacity_for(byte_len);
-        let outside = self.take_outside();
+        let external = self.take_external_values();
         let mut padded = Vec::new();
         let bytes = self.packed.slice.get(..capacity).unwrap_or_else(|| {
             padded.reserve_exact(capacity);
@@ -261,7 +270,7 @@ impl Page {
             padded.resize(capacity, 0);
             &padded
         });
-        self.packed = ThinArc::from_header_and_slice(outside, bytes);
+        self.packed = ThinArc::from_header_and_slice(external, bytes);
     }
 
     /// Takes the value at a position. The caller must set or remove that record next.
@@ -269,10 +278,10 @@ impl Page {
     /// A value outside is moved, not cloned, if no clone shares the page. So the caller can change
     /// a large map in place.
     pub(super) fn take_value(&mut self, position: usize) -> Value {
-        let is_outside = matches!(self.record(position).value, ValueRef::Owned(_));
-        if is_outside
+        let is_external = matches!(self.record(position).value, ValueRef::Owned(_));
+        if is_external
             && let Some(value) =
-                self.change_outside_if_unshared(|outside| mem::take(&mut outside[position]))
+                self.update_external_if_unshared(|external| mem::take(&mut external[position]))
         {
             return value;
         }
@@ -281,55 +290,55 @@ impl Page {
 
     /// The values outside, for the page that replaces this one. They are moved if possible, and
     /// otherwise cloned.
-    fn take_outside(&mut self) -> Vec<Value> {
-        if let Some(outside) = self.change_outside_if_unshared(mem::take) {
-            return outside;
+    fn take_external_values(&mut self) -> Vec<Value> {
+        if let Some(external) = self.update_external_if_unshared(mem::take) {
+            return external;
         }
-        self.outside().iter().for_each(Value::prefetch_count);
-        self.outside().to_vec()
+        self.external_values().iter().for_each(Value::prefetch_refcount);
+        self.external_values().to_vec()
     }
 
-    /// Lets `change` change the values outside in place. Returns `None`, without calling it, if a clone
+    /// Lets `update` change the values outside in place. Returns `None`, without calling it, if a clone
     /// shares the page.
-    fn change_outside_if_unshared<T>(
+    fn update_external_if_unshared<T>(
         &mut self,
-        change: impl FnOnce(&mut Vec<Value>) -> T,
+        update: impl FnOnce(&mut Vec<Value>) -> T,
     ) -> Option<T> {
         self.packed.with_arc_mut(|packed| {
             let unshared = Arc::get_mut(packed)?;
-            Some(change(unshared.header_mut()))
+            Some(update(unshared.header_mut()))
         })
     }
 
     pub(super) fn remove(&mut self, position: usize) {
-        let mut outside = self.take_outside();
-        if !outside.is_empty() {
-            outside.remove(position);
+        let mut external = self.take_external_values();
+        if !external.is_empty() {
+            external.remove(position);
         }
         *self = Page::pack(
             &[self.segment(0..position), self.segment(position + 1..self.len())],
-            outside,
+            external,
         );
     }
 
     /// Adds the keys of its right neighbour.
     pub(super) fn append(&mut self, mut right: Page) {
-        let mut outside = self.take_outside();
-        if !outside.is_empty() || !right.outside().is_empty() {
+        let mut external = self.take_external_values();
+        if !external.is_empty() || !right.external_values().is_empty() {
             // Either list may be empty, but together they need a value for each position.
-            outside.resize(self.len(), Value::Empty);
-            outside.append(&mut right.take_outside());
-            outside.resize(self.len() + right.len(), Value::Empty);
+            external.resize(self.len(), Value::Empty);
+            external.append(&mut right.take_external_values());
+            external.resize(self.len() + right.len(), Value::Empty);
         }
-        *self = Page::pack(&[self.segment(0..self.len()), right.segment(0..right.len())], outside);
+        *self = Page::pack(&[self.segment(0..self.len()), right.segment(0..right.len())], external);
     }
 
     /// Splits the right half of the keys off, if the page has grown too large. A half with long
     /// keys may still be too large, but only by a few of them, since each change halves it again.
     #[inline]
     pub(super) fn split_if_too_large(&mut self) -> Option<Page> {
-        let has_outside = !self.outside().is_empty();
-        if fits_one_page(self.len(), self.byte_len(), has_outside) {
+        let has_external = !self.external_values().is_empty();
+        if fits_one_page(self.len(), self.byte_len(), has_external) {
             return None;
         }
         Some(self.split())
@@ -337,27 +346,27 @@ impl Page {
 
     #[inline(never)]
     fn split(&mut self) -> Page {
-        let has_outside = !self.outside().is_empty();
+        let has_external = !self.external_values().is_empty();
         let half = self.len() / 2;
-        let mut left_outside = self.take_outside();
-        let right_outside = if has_outside { left_outside.split_off(half) } else { Vec::new() };
-        let right = Page::pack(&[self.segment(half..self.len())], right_outside);
-        *self = Page::pack(&[self.segment(0..half)], left_outside);
+        let mut left_external = self.take_external_values();
+        let right_external = if has_external { left_external.split_off(half) } else { Vec::new() };
+        let right = Page::pack(&[self.segment(half..self.len())], right_external);
+        *self = Page::pack(&[self.segment(0..half)], left_external);
         right
     }
 
     /// Copies the page and its values to new allocations, to defragment memory. Returns about how
     /// many bytes that copied.
     pub(super) fn relocate(&mut self) -> usize {
-        let outside: Vec<Value> = self.outside().iter().map(Value::relocated).collect();
-        let outside_bytes: usize = outside.iter().map(|value| value.as_ref().bytes().len()).sum();
-        *self = Page::pack(&[self.segment(0..self.len())], outside);
-        outside_bytes + self.byte_len()
+        let external: Vec<Value> = self.external_values().iter().map(Value::relocated).collect();
+        let external_bytes: usize = external.iter().map(|value| value.as_ref().bytes().len()).sum();
+        *self = Page::pack(&[self.segment(0..self.len())], external);
+        external_bytes + self.byte_len()
     }
 
-    /// Builds a page from segments of other pages. `outside` has a value for each of their keys, or
+    /// Builds a page from segments of other pages. `external` has a value for each of their keys, or
     /// is empty.
-    fn pack(segments: &[Segment<'_>], outside: Vec<Value>) -> Page {
+    fn pack(segments: &[Segment<'_>], external: Vec<Value>) -> Page {
         let len: usize = segments.iter().map(|(_, positions)| positions.len()).sum();
         // A key's position is also the number of its cell. The records' cells follow those of all keys.
         let key_cells = segments.iter().cloned();
@@ -366,64 +375,64 @@ impl Page {
             (*source, first_record + positions.start..first_record + positions.end)
         });
 
-        let mut out = Vec::with_capacity(2 * MAX_BYTES);
-        out.resize(head_bytes(len), 0);
+        let mut out = Vec::with_capacity(2 * MAX_PAGE_BYTES);
+        out.resize(header_len(len), 0);
         out[0] = u8::try_from(len).expect("a page is split in time");
         let mut table_offset = COUNT_BYTES;
         for (source, cells) in key_cells.chain(record_cells) {
             // The cells are copied as one block, so all their ends shift by the same distance.
-            let shift = (out.len() as u16).wrapping_sub(source.start(cells.start) as u16);
+            let shift = (out.len() as u16).wrapping_sub(source.start_offset(cells.start) as u16);
             let (new_ends, _) = out[table_offset..].as_chunks_mut();
-            for (new_end, old_end) in new_ends.iter_mut().zip(source.ends(&cells)) {
+            for (new_end, old_end) in new_ends.iter_mut().zip(source.end_offsets(&cells)) {
                 *new_end = u16::from_le_bytes(*old_end).wrapping_add(shift).to_le_bytes();
             }
-            table_offset += END_BYTES * cells.len();
+            table_offset += OFFSET_BYTES * cells.len();
             out.extend_from_slice(source.bytes(cells));
         }
-        Page::of_bytes(&mut out, outside)
+        Page::from_bytes(&mut out, external)
     }
 
-    /// Makes a page of a copy of `out`, which this pads with the room.
-    fn of_bytes(out: &mut Vec<u8>, mut outside: Vec<Value>) -> Page {
-        let len = out[0];
-        let keys_end = Cells(out).start(len.into()) as u16;
-        let byte_len = u16::try_from(out.len()).expect("a page is split in time");
-        out.resize(capacity_for(out.len()), 0);
-        trim_outside(&mut outside);
-        Page { len, keys_end, byte_len, packed: ThinArc::from_header_and_slice(outside, out) }
+    /// Makes a page of a copy of `buffer`, which this pads with the room.
+    fn from_bytes(buffer: &mut Vec<u8>, mut external: Vec<Value>) -> Page {
+        let len = buffer[0];
+        let keys_end = PageCells(buffer).start_offset(len.into()) as u16;
+        let byte_len = u16::try_from(buffer.len()).expect("a page is split in time");
+        buffer.resize(capacity_for(buffer.len()), 0);
+        trim_external_values(&mut external);
+        Page { len, keys_end, byte_len, packed: ThinArc::from_header_and_slice(external, buffer) }
     }
 }
 
 /// Sets or inserts a value in the list of a page that had `len` keys. `None` stands for an inline value.
-fn set_outside(
-    outside: &mut Vec<Value>,
+fn set_external_value(
+    external: &mut Vec<Value>,
     len: usize,
-    place: Result<usize, usize>,
+    search_result: Result<usize, usize>,
     value: Option<ValueRef<'_>>,
 ) {
-    let (Ok(position) | Err(position)) = place;
-    outside.reserve_exact(len + usize::from(place.is_err()) - outside.len());
-    outside.resize(len, Value::Empty);
-    if place.is_err() {
-        outside.insert(position, Value::Empty);
+    let (Ok(position) | Err(position)) = search_result;
+    external.reserve_exact(len + usize::from(search_result.is_err()) - external.len());
+    external.resize(len, Value::Empty);
+    if search_result.is_err() {
+        external.insert(position, Value::Empty);
     }
     if let Some(value) = value {
-        return outside[position].set(value);
+        return external[position].set(value);
     }
-    outside[position] = Value::Empty;
-    trim_outside(outside);
+    external[position] = Value::Empty;
+    trim_external_values(external);
 }
 
 /// A page without values outside has an empty list.
-fn trim_outside(outside: &mut Vec<Value>) {
-    if outside.iter().all(|value| matches!(value, Value::Empty)) {
-        outside.clear();
+fn trim_external_values(external: &mut Vec<Value>) {
+    if external.iter().all(|value| matches!(value, Value::Empty)) {
+        external.clear();
     }
-    outside.shrink_to_fit();
+    external.shrink_to_fit();
 }
 
-impl tree::Value for Page {
-    fn prefetch_count(&self) {
+impl tree::TreeValue for Page {
+    fn prefetch_refcount(&self) {
         prefetch_start(&self.packed.header);
     }
 
@@ -448,14 +457,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_of_a_page_never_takes_a_larger_block_than_its_bytes_alone() {
-        let block_of = |bytes: usize| block_bytes(ALLOCATION_HEAD_BYTES + bytes);
+    fn spare_capacity_never_increases_size_class() {
+        let block_size = |bytes: usize| block_bytes(ALLOCATION_HEADER_BYTES + bytes);
         // A page that would fill its block exactly may get the next size.
         let word_bytes = size_of::<usize>();
-        for byte_len in COUNT_BYTES..=2 * MAX_BYTES {
-            let with_room = block_of(capacity_for(byte_len));
-            let without_room = block_of(byte_len + word_bytes);
-            assert!(with_room <= without_room, "{byte_len} bytes take a block of {with_room}");
+        for byte_len in COUNT_BYTES..=2 * MAX_PAGE_BYTES {
+            let padded_size = block_size(capacity_for(byte_len));
+            let unpadded_size = block_size(byte_len + word_bytes);
+            assert!(padded_size <= unpadded_size, "{byte_len} bytes take a block of {padded_size}");
         }
     }
 }

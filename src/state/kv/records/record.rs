@@ -13,7 +13,7 @@
 //! | a [`MapKind`] | a map of one leaf, inline |
 //! | `OUTSIDE` | anything longer; it has its own allocation, and the record has no bytes of it |
 
-use raft_model::{Index, little_endian};
+use raft_model::{Index, read_uint_le};
 
 use super::{Record, RecordRef};
 use crate::kv::map::MapKind;
@@ -23,91 +23,92 @@ use crate::kv::value::{Value, ValueRef};
 const MAX_INLINE_BYTES: usize = 400;
 
 const PLAIN: u8 = 0;
-const OUTSIDE: u8 = 0x7f;
-const WIDE: u8 = 0x80;
+const EXTERNAL: u8 = 0x7f;
+const WIDE_FLAG: u8 = 0x80;
 
 // The *head* of a record is its tag and its three numbers.
 const TAG_BYTES: usize = 1;
-const NUMBERS: usize = 3;
+const METADATA_FIELDS: usize = 3;
 const NARROW_BYTES: usize = 5;
 const WIDE_BYTES: usize = 8;
-const MAX_HEAD_BYTES: usize = TAG_BYTES + NUMBERS * WIDE_BYTES;
+const MAX_HEADER_BYTES: usize = TAG_BYTES + METADATA_FIELDS * WIDE_BYTES;
 
-/// Reads a record. `outside_value` is called if its value isn't inline.
+/// Reads a record. `external_value` is called if its value isn't inline.
 #[inline(always)]
 pub(super) fn decode<'a>(
     bytes: &'a [u8],
-    outside_value: impl FnOnce() -> &'a Value,
+    external_value: impl FnOnce() -> &'a Value,
 ) -> RecordRef<'a> {
     let (tag, after_tag) = bytes.split_first().expect("every record has a tag");
-    let ([version, mod_index, created], inline) = match tag & WIDE {
-        0 => read_numbers::<NARROW_BYTES>(after_tag),
-        _ => read_numbers::<WIDE_BYTES>(after_tag),
+    let ([version, mod_index, created], inline) = match tag & WIDE_FLAG {
+        0 => read_metadata::<NARROW_BYTES>(after_tag),
+        _ => read_metadata::<WIDE_BYTES>(after_tag),
     };
-    let value = match tag & !WIDE {
+    let value = match tag & !WIDE_FLAG {
         PLAIN => ValueRef::Plain(inline),
-        OUTSIDE => ValueRef::Owned(outside_value()),
+        EXTERNAL => ValueRef::Owned(external_value()),
         // The kinds are numbered from 1.
         kind => ValueRef::SmallMap(MapKind::ALL[usize::from(kind) - 1], inline),
     };
-    Record { value, version, mod_index: Index(mod_index), created: Index(created) }
+    Record { value, version, mod_index: Index(mod_index), create_index: Index(created) }
 }
 
 /// Reads the three numbers, of `WIDTH` bytes each. Also returns the bytes after them.
 #[inline(always)]
-fn read_numbers<const WIDTH: usize>(bytes: &[u8]) -> ([u64; NUMBERS], &[u8]) {
-    let (numbers, rest) = bytes.split_at(NUMBERS * WIDTH);
-    let number = |index: usize| little_endian(&numbers[index * WIDTH..][..WIDTH]) as u64;
-    ([number(0), number(1), number(2)], rest)
+fn read_metadata<const WIDTH: usize>(bytes: &[u8]) -> ([u64; METADATA_FIELDS], &[u8]) {
+    let (metadata, rest) = bytes.split_at(METADATA_FIELDS * WIDTH);
+    let read_field = |index: usize| read_uint_le(&metadata[index * WIDTH..][..WIDTH]) as u64;
+    ([read_field(0), read_field(1), read_field(2)], rest)
 }
 
 /// A record that is ready to be written into a page. Its bytes are the head followed by `inline`.
 pub(super) struct EncodedRecord<'a> {
     /// The tag and the numbers are its first `head_len` bytes.
-    head: [u8; MAX_HEAD_BYTES],
-    head_len: usize,
+    header: [u8; MAX_HEADER_BYTES],
+    header_len: usize,
     /// Empty if the value is outside.
     pub(super) inline: &'a [u8],
     /// The value, if it isn't inline. The page keeps it beside its bytes.
-    pub(super) outside: Option<ValueRef<'a>>,
+    pub(super) external: Option<ValueRef<'a>>,
 }
 
 impl<'a> EncodedRecord<'a> {
     #[inline]
     pub(super) fn new(record: RecordRef<'a>) -> EncodedRecord<'a> {
-        let Record { value, version, mod_index, created } = record;
-        let (value_tag, inline, outside) = match value.flat() {
+        let Record { value, version, mod_index, create_index } = record;
+        let (value_tag, inline, external) = match value.as_contiguous() {
             Some((map_kind, bytes)) if bytes.len() <= MAX_INLINE_BYTES => {
                 (map_kind.map_or(PLAIN, |kind| kind as u8), bytes, None)
             }
-            _ => (OUTSIDE, &[][..], Some(value)),
+            _ => (EXTERNAL, &[][..], Some(value)),
         };
-        let all_bits = version | mod_index.0 | created.0;
+        let all_bits = version | mod_index.0 | create_index.0;
         let is_narrow = all_bits >> (8 * NARROW_BYTES) == 0;
         let width = if is_narrow { NARROW_BYTES } else { WIDE_BYTES };
 
-        let mut head = [0; MAX_HEAD_BYTES];
-        head[0] = if is_narrow { value_tag } else { value_tag | WIDE };
-        for (index, number) in [version, mod_index.0, created.0].into_iter().enumerate() {
+        let mut header = [0; MAX_HEADER_BYTES];
+        header[0] = if is_narrow { value_tag } else { value_tag | WIDE_FLAG };
+        for (index, number) in [version, mod_index.0, create_index.0].into_iter().enumerate() {
             // A fixed length is the fastest to copy. The next number overwrites the high zeros of a
             // narrow one.
-            head[TAG_BYTES + index * width..][..WIDE_BYTES].copy_from_slice(&number.to_le_bytes());
+            header[TAG_BYTES + index * width..][..WIDE_BYTES]
+                .copy_from_slice(&number.to_le_bytes());
         }
-        EncodedRecord { head, head_len: TAG_BYTES + NUMBERS * width, inline, outside }
+        EncodedRecord { header, header_len: TAG_BYTES + METADATA_FIELDS * width, inline, external }
     }
 
-    pub(super) fn head(&self) -> &[u8] {
-        &self.head[..self.head_len]
+    pub(super) fn header(&self) -> &[u8] {
+        &self.header[..self.header_len]
     }
 
     /// Fills a cell of its length.
     pub(super) fn write_to(&self, cell: &mut [u8]) {
-        let (head, inline) = cell.split_at_mut(self.head_len);
-        head.copy_from_slice(self.head());
+        let (header, inline) = cell.split_at_mut(self.header_len);
+        header.copy_from_slice(self.header());
         inline.copy_from_slice(self.inline);
     }
 
     pub(super) const fn len(&self) -> usize {
-        self.head_len + self.inline.len()
+        self.header_len + self.inline.len()
     }
 }

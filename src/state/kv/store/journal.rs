@@ -1,5 +1,5 @@
 //! The journal is an undo log: it has the old value of each recent [change](crate::kv::changes). Undoing
-//! changes gives [earlier revisions](super::past), which clients of etcd can read.
+//! changes gives [earlier revisions](super::revisions), which clients of etcd can read.
 //!
 //! Keeping an old value costs more than the write itself, so the journal doesn't do it for all keys. The keys
 //! with the same first byte form a *section*. Once a client of etcd writes a key, its section is *covered*:
@@ -16,117 +16,117 @@ use std::sync::Arc;
 use raft_model::Index;
 
 use crate::kv::changes::{ChangeId, ChangeKind, KeyVersion};
-use crate::kv::expirations::Expiration;
+use crate::kv::expiry_index::OwnedExpiry;
 use crate::kv::records::Record;
 use crate::kv::value::Value;
-use crate::kv::{KeyEnd, KeyRange};
+use crate::kv::{Expiry, KeyRange};
 use crate::machine::key::Key;
 use crate::machine::tree::{self, Tree};
 
 /// What a change takes in memory beside its key and its old value.
-const CHANGE_BYTES: usize = 384;
+const CHANGE_OVERHEAD_BYTES: usize = 384;
 
 /// One for each first byte of a key.
-const SECTIONS: usize = 256;
+const SECTION_COUNT: usize = 256;
 
 /// An index that no log reaches. It is below the maximum, so that [`Index::next`] doesn't overflow.
-const NEVER_REACHED: Index = Index(u64::MAX - 1);
+const UNREACHABLE_INDEX: Index = Index(u64::MAX - 1);
 
 /// The recent changes of the covered keys. A clone shares the trees, so cloning takes constant time.
 #[derive(Clone, Debug)]
-pub struct Journal {
+pub struct ChangeJournal {
     /// The changes in the order in which they were made.
-    by_id: Tree<ChangeId, Arc<Undo>>,
+    by_id: Tree<ChangeId, Arc<UndoRecord>>,
     /// The same changes, so that those of one key are found without passing all others.
-    by_key: Tree<(Key, ChangeId), Arc<Undo>>,
+    by_key: Tree<(Key, ChangeId), Arc<UndoRecord>>,
     /// The ids of the same changes by section, to find the oldest change of a section.
     by_section: Tree<(u8, ChangeId), ()>,
     /// How many changes were ever added. Comparing two readings tells whether any was added in between.
-    pub(super) added: u64,
+    pub(super) total_added: u64,
     /// The estimated memory of all changes.
     bytes: usize,
     /// Above this limit, old changes are evicted.
     pub max_bytes: usize,
     /// The first entry that was applied after the journal was created.
-    first: Index,
+    first_index: Index,
     /// The revision of the last compaction that a client has asked for.
-    pub compacted: Index,
+    pub compact_revision: Index,
     /// The size of each section, and what it has lost. Clones share this array, since only the writes of covered
     /// keys change it.
-    sections: Arc<[Section; SECTIONS]>,
+    sections: Arc<[SectionStats; SECTION_COUNT]>,
     /// For each section, whether it is covered. A covered section stays covered.
-    is_covered: [bool; SECTIONS],
+    is_covered: [bool; SECTION_COUNT],
     /// For each section, the last entry that changed it before it was covered.
-    pub(super) last_uncovered: [Index; SECTIONS],
+    pub(super) last_uncovered: [Index; SECTION_COUNT],
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Section {
+struct SectionStats {
     /// The estimated memory of its changes.
     bytes: usize,
     /// The entry that made the most recently evicted change. The journal may still have other changes of that
     /// entry, but no longer all.
-    last_dropped: Index,
+    last_evicted: Index,
 }
 
 /// What it takes to undo a change. The new value isn't here: it is the old value of the key's next change, or
 /// else still in the store.
 #[derive(Debug)]
-pub struct Undo {
+pub struct UndoRecord {
     key: Key,
     pub(super) kind: ChangeKind,
     /// The key before the change. `None` if it was absent.
-    old: Option<OldVersion>,
+    old: Option<OwnedKeyVersion>,
 }
 
-/// A key as it was before a change, for [`Journal::add`].
+/// A key as it was before a change, for [`ChangeJournal::add`].
 #[derive(Clone, Debug)]
-pub(in crate::kv) enum Before {
+pub(in crate::kv) enum PreviousVersion {
     /// The journal doesn't cover the key, so the old value wasn't looked up.
     Uncovered,
     Absent,
-    Present(Box<OldVersion>),
+    Present(Box<OwnedKeyVersion>),
 }
 
 /// A copy of a key's value, version and expiry.
 #[derive(Clone, Debug)]
-pub(in crate::kv) struct OldVersion {
+pub(in crate::kv) struct OwnedKeyVersion {
     record: Record<Value>,
-    expiration: Option<Expiration>,
+    expiry: Option<OwnedExpiry>,
 }
 
-impl tree::Value for Arc<Undo> {}
+impl tree::TreeValue for Arc<UndoRecord> {}
 
-impl Default for Journal {
+impl Default for ChangeJournal {
     /// A disabled journal, for a store outside a node. It has no room for changes, and it begins so late that
     /// every read of an earlier revision fails.
-    fn default() -> Journal {
-        Journal::after(NEVER_REACHED)
+    fn default() -> ChangeJournal {
+        ChangeJournal::starting_after(UNREACHABLE_INDEX)
     }
 }
 
-impl Journal {
+impl ChangeJournal {
     /// An empty journal that begins after this entry. It keeps nothing until the caller sets
-    /// [`Journal::max_bytes`].
-    pub(super) fn after(index: Index) -> Journal {
-        Journal {
+    /// [`ChangeJournal::max_bytes`].
+    pub(super) fn starting_after(index: Index) -> ChangeJournal {
+        ChangeJournal {
             by_id: Tree::default(),
             by_key: Tree::default(),
             by_section: Tree::default(),
-            added: 0,
+            total_added: 0,
             bytes: 0,
             max_bytes: 0,
-            first: index.next(),
-            compacted: Index::ZERO,
-            sections: Arc::new([Section::default(); SECTIONS]),
-            is_covered: [false; SECTIONS],
-            last_uncovered: [Index::ZERO; SECTIONS],
+            first_index: index.next(),
+            compact_revision: Index::ZERO,
+            sections: Arc::new([SectionStats::default(); SECTION_COUNT]),
+            is_covered: [false; SECTION_COUNT],
+            last_uncovered: [Index::ZERO; SECTION_COUNT],
         }
     }
 
     /// Takes over the memory limit and the covered sections, but no changes, from the journal that this one
     /// replaces when the node installs a snapshot.
-    pub fn inherit_from(&mut self, replaced: &Journal) {
+    pub fn inherit_from(&mut self, replaced: &ChangeJournal) {
         self.max_bytes = replaced.max_bytes;
         for (is_covered, was_covered) in self.is_covered.iter_mut().zip(replaced.is_covered) {
             *is_covered |= was_covered;
@@ -135,55 +135,63 @@ impl Journal {
 
     /// Covers the section of this key from now on.
     pub(in crate::kv) fn cover(&mut self, key: &[u8]) {
-        self.is_covered[first_byte(key)] = true;
+        self.is_covered[section_index(key)] = true;
     }
 
     pub(super) fn covers(&self, key: &[u8]) -> bool {
-        self.is_covered[first_byte(key)]
+        self.is_covered[section_index(key)]
     }
 
     /// The store calls this for every change. Of a change to an uncovered key, only the index is kept.
     #[inline]
-    pub(super) fn add(&mut self, id: ChangeId, key: &[u8], kind: ChangeKind, before: Before) {
-        match before {
-            Before::Uncovered => self.last_uncovered[first_byte(key)] = id.index,
-            Before::Absent => self.insert(id, Undo { key: Key::new(key), kind, old: None }),
-            Before::Present(old) => {
-                self.insert(id, Undo { key: Key::new(key), kind, old: Some(*old) });
+    pub(super) fn add(
+        &mut self,
+        id: ChangeId,
+        key: &[u8],
+        kind: ChangeKind,
+        previous: PreviousVersion,
+    ) {
+        match previous {
+            PreviousVersion::Uncovered => self.last_uncovered[section_index(key)] = id.index,
+            PreviousVersion::Absent => {
+                self.insert(id, UndoRecord { key: Key::new(key), kind, old: None })
+            }
+            PreviousVersion::Present(old) => {
+                self.insert(id, UndoRecord { key: Key::new(key), kind, old: Some(*old) });
             }
         }
     }
 
     /// Adds a change, and evicts changes until the journal is within its limit. That may evict the new one, too.
-    fn insert(&mut self, id: ChangeId, undo: Undo) {
-        let section = first_byte(undo.key());
-        self.added += 1;
-        self.bytes += undo.bytes();
-        Arc::make_mut(&mut self.sections)[section].bytes += undo.bytes();
+    fn insert(&mut self, id: ChangeId, undo: UndoRecord) {
+        let section = section_index(undo.key());
+        self.total_added += 1;
+        self.bytes += undo.memory_usage();
+        Arc::make_mut(&mut self.sections)[section].bytes += undo.memory_usage();
         let undo = Arc::new(undo);
         self.by_section.insert((section as u8, id), ());
         self.by_key.insert((undo.key.clone(), id), Arc::clone(&undo));
         self.by_id.insert(id, undo);
         while self.bytes > self.max_bytes {
-            let oldest = self.oldest_of_largest_section();
+            let oldest = self.next_to_evict();
             self.remove(oldest);
         }
     }
 
-    fn oldest_of_largest_section(&self) -> ChangeId {
+    fn next_to_evict(&self) -> ChangeId {
         let largest =
             (0..=u8::MAX).max_by_key(|section| self.sections[usize::from(*section)].bytes);
-        let start = (largest.expect("there are sections"), ChangeId::first_of(Index::ZERO));
-        let mut changes = self.by_section.from(Bound::Included(&start));
+        let start = (largest.expect("there are sections"), ChangeId::first_in_entry(Index::ZERO));
+        let mut changes = self.by_section.iter_from(Bound::Included(&start));
         let ((_, oldest), ()) = changes.next().expect("its bytes are counted");
         *oldest
     }
 
-    /// Drops up to `most` of the changes before the last compaction. The bound spreads that work over many calls.
-    pub fn trim(&mut self, most: usize) {
-        for _ in 0..most {
+    /// Drops up to `limit` of the changes before the last compaction. The bound spreads that work over many calls.
+    pub fn trim(&mut self, limit: usize) {
+        for _ in 0..limit {
             match self.by_id.first() {
-                Some((&oldest, _)) if oldest.index < self.compacted => self.remove(oldest),
+                Some((&oldest, _)) if oldest.index < self.compact_revision => self.remove(oldest),
                 _ => break,
             }
         }
@@ -191,105 +199,114 @@ impl Journal {
 
     /// Drops a change that is the oldest of its section.
     fn remove(&mut self, id: ChangeId) {
-        let undo = self.by_id.remove_present(&id).expect("the three trees have the same changes");
-        let section = first_byte(undo.key());
-        self.by_key.remove_present(&(undo.key.clone(), id));
-        self.by_section.remove_present(&(section as u8, id));
-        self.bytes -= undo.bytes();
+        let undo = self.by_id.remove_existing(&id).expect("the three trees have the same changes");
+        let section = section_index(undo.key());
+        self.by_key.remove_existing(&(undo.key.clone(), id));
+        self.by_section.remove_existing(&(section as u8, id));
+        self.bytes -= undo.memory_usage();
         let section = &mut Arc::make_mut(&mut self.sections)[section];
-        section.bytes -= undo.bytes();
-        section.last_dropped = id.index;
+        section.bytes -= undo.memory_usage();
+        section.last_evicted = id.index;
     }
 
-    pub const fn bytes(&self) -> usize {
+    pub const fn memory_usage(&self) -> usize {
         self.bytes
     }
 
     /// The lowest index from which no change in this range was evicted. Changes in uncovered sections may be
-    /// missing all the same: see [`Journal::complete_from`].
+    /// missing all the same: see [`ChangeJournal::complete_from`].
     pub fn retained_from(&self, range: &KeyRange) -> Index {
-        let last_dropped = sections_of(range).map(|section| self.sections[section].last_dropped);
-        last_dropped.map(Index::next).fold(self.first, Index::max)
+        let last_evicted =
+            overlapping_sections(range).map(|section| self.sections[section].last_evicted);
+        last_evicted.map(Index::next).fold(self.first_index, Index::max)
     }
 
     /// The lowest index from which the journal has every change in this range: none was evicted, and none was
     /// made in an uncovered section.
     pub fn complete_from(&self, range: &KeyRange) -> Index {
-        let last_missed = sections_of(range).map(|section| self.last_uncovered[section]);
+        let last_missed = overlapping_sections(range).map(|section| self.last_uncovered[section]);
         last_missed.map(Index::next).fold(self.retained_from(range), Index::max)
     }
 
     /// The change with this id; `None` if it was evicted, or its key wasn't covered.
-    pub fn get(&self, id: ChangeId) -> Option<&Undo> {
+    pub fn get(&self, id: ChangeId) -> Option<&UndoRecord> {
         self.by_id.get(&id).map(Arc::as_ref)
     }
 
     /// The changes with this id or a later one, in order.
-    pub(super) fn from(&self, start: ChangeId) -> impl Iterator<Item = (ChangeId, &Undo)> {
-        self.by_id.from(Bound::Included(&start)).map(|(id, undo)| (*id, undo.as_ref()))
+    pub(super) fn iter_from(
+        &self,
+        start: ChangeId,
+    ) -> impl Iterator<Item = (ChangeId, &UndoRecord)> {
+        self.by_id.iter_from(Bound::Included(&start)).map(|(id, undo)| (*id, undo.as_ref()))
     }
 
     /// The changes of one key with this id or a later one, in order.
-    pub(super) fn of_key_from<'a>(
+    pub(super) fn iter_key_from<'a>(
         &'a self,
         key: &'a [u8],
         start: ChangeId,
-    ) -> impl Iterator<Item = (ChangeId, &'a Undo)> {
-        let later = self.by_key.from(Bound::Included(&(Key::new(key), start)));
-        let of_key = later.take_while(move |((other, _), _)| other.bytes() == key);
-        of_key.map(|((_, id), undo)| (*id, undo.as_ref()))
+    ) -> impl Iterator<Item = (ChangeId, &'a UndoRecord)> {
+        let changes = self.by_key.iter_from(Bound::Included(&(Key::new(key), start)));
+        let key_changes =
+            changes.take_while(move |((other_key, _), _)| other_key.as_bytes() == key);
+        key_changes.map(|((_, id), undo)| (*id, undo.as_ref()))
     }
 
     /// How many changes the journal has after the entry `index`.
     pub fn count_after(&self, index: Index) -> usize {
-        self.by_id.len() - self.by_id.rank(&ChangeId::first_of(index.next()))
+        self.by_id.len() - self.by_id.rank(&ChangeId::first_in_entry(index.next()))
     }
 }
 
 /// The number of a key's section. The empty start of a range belongs to section 0.
-fn first_byte(key: &[u8]) -> usize {
+fn section_index(key: &[u8]) -> usize {
     key.first().copied().unwrap_or(0).into()
 }
 
 /// The sections that may have keys of this range.
-fn sections_of(range: &KeyRange) -> RangeInclusive<usize> {
-    let last = match range.to() {
+fn overlapping_sections(range: &KeyRange) -> RangeInclusive<usize> {
+    let last = match range.end() {
         None => u8::MAX,
         // The end is exclusive. A range that ends at "b" has no key that begins with "b", whereas one that ends
         // at "ba" may have.
         Some(&[byte]) => byte.saturating_sub(1),
         Some(to) => to[0],
     };
-    first_byte(range.from())..=usize::from(last)
+    section_index(range.start())..=usize::from(last)
 }
 
-impl Undo {
+impl UndoRecord {
     pub(super) fn key(&self) -> &[u8] {
-        self.key.bytes()
+        self.key.as_bytes()
     }
 
     /// The key before the change; `None` if it was absent.
-    pub fn before(&self) -> Option<KeyVersion<'_>> {
+    pub fn previous(&self) -> Option<KeyVersion<'_>> {
         let old = self.old.as_ref()?;
-        let end = old.expiration.as_ref().map_or(KeyEnd::Never, Expiration::key_end);
-        Some(old.record.as_ref().version_of(self.key(), end))
+        let expiry = old.expiry.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
+        Some(old.record.as_ref().to_key_version(self.key(), expiry))
     }
 
-    fn bytes(&self) -> usize {
-        let value_bytes = self.before().map_or(0, |old| old.value.bytes().len());
-        CHANGE_BYTES + self.key().len() + value_bytes
+    fn memory_usage(&self) -> usize {
+        let value_bytes = self.previous().map_or(0, |old| old.value.bytes().len());
+        CHANGE_OVERHEAD_BYTES + self.key().len() + value_bytes
     }
 }
 
-impl Before {
+impl PreviousVersion {
     /// Copies the present version of a covered key, which is about to change.
-    pub(super) fn of(present: Option<KeyVersion<'_>>) -> Before {
-        let Some(KeyVersion { value, version, mod_index, created, end, .. }) = present else {
-            return Before::Absent;
+    pub(super) fn capture(current: Option<KeyVersion<'_>>) -> PreviousVersion {
+        let Some(KeyVersion { value, version, mod_index, create_index, expiry, .. }) = current
+        else {
+            return PreviousVersion::Absent;
         };
         // Clients of etcd see a map as an empty value.
-        let value = if value.map().is_some() { Value::Empty } else { value.to_owned() };
-        let record = Record { value, version, mod_index, created };
-        Before::Present(Box::new(OldVersion { record, expiration: Expiration::of(end) }))
+        let value = if value.as_map().is_some() { Value::Empty } else { value.to_owned() };
+        let record = Record { value, version, mod_index, create_index };
+        PreviousVersion::Present(Box::new(OwnedKeyVersion {
+            record,
+            expiry: OwnedExpiry::from_expiry(expiry),
+        }))
     }
 }

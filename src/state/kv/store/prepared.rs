@@ -2,8 +2,8 @@
 //! adopts that clone, instead of applying them again:
 //!
 //! 1. On the executor thread, `Store::prepare` keeps the store as it is after the entry.
-//! 2. Just before the node applies that very entry, it puts this [`Prepared`] into `Store::prepared`.
-//! 3. [`Store::adopt`] takes it from there, and replaces the node's store with it.
+//! 2. Just before the node applies that very entry, it puts this [`PreparedStore`] into `Store::prepared`.
+//! 3. [`Store::adopt_prepared`] takes it from there, and replaces the node's store with it.
 //!
 //! Any node does the same with an entry that has very many effects, to keep that work off its event loop.
 //!
@@ -16,17 +16,17 @@ use bytes::BytesMut;
 use raft_model::EntryRef;
 
 use super::Store;
-use crate::kv::{Executed, Machine};
+use crate::kv::{ExecutedCommand, Machine};
 
 /// The store as it is after the effects of one entry. It is valid only if the log up to that entry is still the
 /// one on which the leader executed the commands.
 #[derive(Clone, Debug)]
-pub struct Prepared(Arc<Store>);
+pub struct PreparedStore(Arc<Store>);
 
 impl Machine {
     /// Applies an entry with effects to this clone, and returns the store that the original can adopt for it.
     #[doc(hidden)]
-    pub fn apply_for_adoption(&mut self, entry: EntryRef<'_>) -> Option<Prepared> {
+    pub fn apply_for_adoption(&mut self, entry: EntryRef<'_>) -> Option<PreparedStore> {
         self.store_mut().prepared = None;
         self.store_mut().is_preparing = true;
         // The original meets the same error, and reports it.
@@ -37,36 +37,36 @@ impl Machine {
 
 impl Store {
     /// Whether `Store::prepare` is worth a try. Effects that begin with a key of the journal add to that.
-    pub fn may_prepare(&self, executed: &Executed<'_>) -> bool {
+    pub fn should_prepare(&self, executed: &ExecutedCommand<'_>) -> bool {
         executed.effects().next().is_some_and(|(key, _)| !self.journal.covers(key))
     }
 
     /// Calls `run`, which executes the commands of an entry, and returns a clone of the resulting store.
     ///
-    /// Returns `None` if the commands have added to the journal: [`Store::adopt`] keeps the node's own journal,
+    /// Returns `None` if the commands have added to the journal: [`Store::adopt_prepared`] keeps the node's own journal,
     /// which would lack those changes.
-    pub(in crate::kv) fn prepare(&mut self, run: impl FnOnce(&mut Store)) -> Option<Prepared> {
-        let added_before = self.journal.added;
+    pub(in crate::kv) fn prepare(&mut self, run: impl FnOnce(&mut Store)) -> Option<PreparedStore> {
+        let added_before = self.journal.total_added;
         run(self);
-        if self.journal.added != added_before {
+        if self.journal.total_added != added_before {
             return None;
         }
-        Some(Prepared(Arc::new(self.clone())))
+        Some(PreparedStore(Arc::new(self.clone())))
     }
 
     /// Replaces this store with the one that was prepared for the present entry, including its record of changes.
     /// Returns false if there is no usable one; then the caller must apply the entry's effects.
-    pub(in crate::kv) fn adopt(&mut self) -> bool {
-        let Some(Prepared(prepared)) = self.prepared.take() else { return false };
+    pub(in crate::kv) fn adopt_prepared(&mut self) -> bool {
+        let Some(PreparedStore(prepared)) = self.prepared.take() else { return false };
         // The node has defragmented its memory since the clone was made. Adopting the clone would undo that.
-        if prepared.relocations != self.relocations {
+        if prepared.relocation_count != self.relocation_count {
             return false;
         }
         let mut prepared = Arc::unwrap_or_clone(prepared);
         // Keep this store's journal, because the node may have trimmed it since the clone was made. The entry has
         // added no change to the journal, so only these two fields can be newer in the clone.
         self.journal.last_uncovered = prepared.journal.last_uncovered;
-        self.journal.compacted = prepared.journal.compacted;
+        self.journal.compact_revision = prepared.journal.compact_revision;
         // The node's journal moves into the clone, which then becomes the node's store.
         mem::swap(&mut self.journal, &mut prepared.journal);
         *self = prepared;

@@ -2,9 +2,9 @@
 //! which keeps the old values of the keys that it *covers*. There are two ways:
 //!
 //! - A plain command, an effect of etcd and an expiry are recorded at once. The caller saves the old version
-//!   ([`Store::before_change`]), changes the key, and passes that version to [`Store::record_write`] or
-//!   [`Store::record`].
-//! - The effects of Redis commands are collected in [`Unrecorded`]. The caller calls [`Store::remember_before`],
+//!   ([`Store::capture_previous`]), changes the key, and passes that version to [`Store::record_write`] or
+//!   [`Store::record_change`].
+//! - The effects of Redis commands are collected in [`PendingChanges`]. The caller calls [`Store::save_previous`],
 //!   changes the key, and calls [`Store::touch`]. After the entry's last effect, [`Store::record_effects`] records
 //!   the result for each key.
 
@@ -14,8 +14,8 @@ use std::mem;
 use raft_model::Index;
 
 use super::Store;
-use super::journal::{Before, Journal};
-use crate::kv::KeyEnd;
+use super::journal::{ChangeJournal, PreviousVersion};
+use crate::kv::Expiry;
 use crate::kv::changes::ChangeKind;
 use crate::kv::records::Record;
 use crate::machine::key::Key;
@@ -24,16 +24,16 @@ use crate::machine::sessions::LEASE_PREFIX;
 /// The keys that the effects of Redis commands have changed in the present entry. A script may write a key a
 /// thousand times, and nobody sees the values in between. So they are recorded when the effects end.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unrecorded {
+pub(super) struct PendingChanges {
     /// What each effect has done, in their order. Between two entries this and `before` are empty.
-    touches: Vec<(Key, Touch)>,
+    touches: Vec<(Key, TouchKind)>,
     /// For each changed key that the journal covers, its version before its first change in this entry.
-    before: BTreeMap<Key, Before>,
+    previous: BTreeMap<Key, PreviousVersion>,
 }
 
 /// What an effect has done to a key. A key's changes are recorded in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Touch {
+pub(super) enum TouchKind {
     Deleted,
     Written,
     ExpiryChanged,
@@ -42,113 +42,124 @@ pub(super) enum Touch {
 impl Store {
     /// Clears the record of the previous entry, and begins that of the entry `index`. `payload` is empty while
     /// a leader executes a request, because the entry isn't encoded yet.
-    pub(crate) fn begin_entry(&mut self, index: Index, payload: &[u8]) {
-        self.changes.begin(index, payload);
-        self.has_begun_work = false;
+    pub(crate) fn start_entry(&mut self, index: Index, payload: &[u8]) {
+        self.changes.reset(index, payload);
+        self.has_started_command = false;
         self.garbage.clear();
     }
 
     /// Begins an empty journal after this entry, as a node does with the state that it has loaded.
-    pub fn begin_journal(&mut self, applied: Index) {
-        self.journal = Journal::after(applied);
+    pub fn start_journal(&mut self, applied: Index) {
+        self.journal = ChangeJournal::starting_after(applied);
         // A snapshot doesn't say where the clients of etcd have written, but their leases do.
-        for key in self.expirations.of_sessions_with_prefix(LEASE_PREFIX) {
+        for key in self.expiry_index.keys_by_session_prefix(LEASE_PREFIX) {
             self.journal.cover(key);
         }
     }
 
     /// What the journal needs of a key that is about to change.
     #[inline]
-    pub(super) fn before_change(&self, key: &[u8]) -> Before {
-        if self.journal.covers(key) { Before::of(self.version_of(key)) } else { Before::Uncovered }
+    pub(super) fn capture_previous(&self, key: &[u8]) -> PreviousVersion {
+        if self.journal.covers(key) {
+            PreviousVersion::capture(self.key_version(key))
+        } else {
+            PreviousVersion::Uncovered
+        }
     }
 
-    /// Records that a key got a value. `end` is `None` if the write has not set an expiry.
+    /// Records that a key got a value. `expiry` is `None` if the write has not set an expiry.
     #[inline]
     pub(super) fn record_write(
         &mut self,
         key: &[u8],
-        written: Record<&[u8]>,
-        end: Option<KeyEnd<'_>>,
-        before: Before,
+        new_record: Record<&[u8]>,
+        expiry: Option<Expiry<'_>>,
+        previous: PreviousVersion,
     ) {
         // A new key has no expiry to keep.
-        let end = end.or((written.version == 1).then_some(KeyEnd::Never));
-        let kind = if end.is_some() { ChangeKind::Put } else { ChangeKind::Replaced };
-        let id = self.changes.push_write(key, written, end);
-        self.journal.add(id, key, kind, before);
+        let expiry = expiry.or((new_record.version == 1).then_some(Expiry::Never));
+        let kind = if expiry.is_some() { ChangeKind::Put } else { ChangeKind::Replaced };
+        let id = self.changes.push_write(key, new_record, expiry);
+        self.journal.add(id, key, kind, previous);
     }
 
     /// Records a removal, or a change of the expiry alone.
-    pub(super) fn record(&mut self, key: &[u8], kind: ChangeKind, before: Before) {
-        self.expired_keys += u64::from(kind.is_expiry());
-        let id = self.changes.push_other(key, kind);
-        self.journal.add(id, key, kind, before);
+    pub(super) fn record_change(
+        &mut self,
+        key: &[u8],
+        kind: ChangeKind,
+        previous: PreviousVersion,
+    ) {
+        self.expired_key_count += u64::from(kind.is_expiry());
+        let id = self.changes.push_non_write(key, kind);
+        self.journal.add(id, key, kind, previous);
     }
 
     /// Saves the version of a covered key before an effect changes it for the first time in this entry.
     /// [`Store::record_effects`] later gives that version to the journal.
     #[inline]
-    pub(super) fn remember_before(&mut self, key: &[u8]) {
-        if self.journal.covers(key) && !self.unrecorded.before.contains_key(&Key::new(key)) {
-            self.unrecorded.before.insert(Key::new(key), self.before_change(key));
+    pub(super) fn save_previous(&mut self, key: &[u8]) {
+        if self.journal.covers(key) && !self.pending_changes.previous.contains_key(&Key::new(key)) {
+            self.pending_changes.previous.insert(Key::new(key), self.capture_previous(key));
         }
     }
 
     /// Notes that an effect has changed this key, for [`Store::record_effects`].
     #[inline]
-    pub(super) fn touch(&mut self, key: &[u8], touch: Touch) {
-        self.unrecorded.touches.push((Key::new(key), touch));
+    pub(super) fn touch(&mut self, key: &[u8], touch: TouchKind) {
+        self.pending_changes.touches.push((Key::new(key), touch));
     }
 
-    /// Takes the [saved](Store::remember_before) version of a key, for the change that is recorded next.
+    /// Takes the [saved](Store::save_previous) version of a key, for the change that is recorded next.
     ///
-    /// Leaves [`Before::Absent`] in its place: an entry records two changes of a key only if the first one is
+    /// Leaves [`PreviousVersion::Absent`] in its place: an entry records two changes of a key only if the first one is
     /// a removal.
-    pub(super) fn take_before(&mut self, key: &[u8]) -> Before {
+    pub(super) fn take_previous(&mut self, key: &[u8]) -> PreviousVersion {
         if !self.journal.covers(key) {
-            return Before::Uncovered;
+            return PreviousVersion::Uncovered;
         }
-        let remembered = self.unrecorded.before.get_mut(&Key::new(key));
+        let saved = self.pending_changes.previous.get_mut(&Key::new(key));
         // It is missing only if the journal has begun to cover the key after the effect.
-        remembered.map_or(Before::Uncovered, |before| mem::replace(before, Before::Absent))
+        saved.map_or(PreviousVersion::Uncovered, |previous| {
+            mem::replace(previous, PreviousVersion::Absent)
+        })
     }
 
     /// Records what the effects of this entry have done, in the order of the keys: for each one its deletion,
     /// or the value that it ends with, or both.
     pub(in crate::kv) fn record_effects(&mut self) {
         self.changes.is_executed = true;
-        let mut touches = mem::take(&mut self.unrecorded.touches);
-        // This orders them by key, and those of one key as `Touch` is ordered, whichever came first.
+        let mut touches = mem::take(&mut self.pending_changes.touches);
+        // This orders them by key, and those of one key as `TouchKind` is ordered, whichever came first.
         touches.sort_unstable();
         // For each key, keep at most one deletion, followed by either one write or one change of the expiry.
         touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {
             // The record of a write has the expiry, too.
-            let is_implied = touch == earlier_touch || *earlier_touch == Touch::Written;
+            let is_implied = touch == earlier_touch || *earlier_touch == TouchKind::Written;
             key == earlier_key && is_implied
         });
         for (key, touch) in touches.drain(..) {
-            self.record_touch(key.bytes(), touch);
+            self.record_touch(key.as_bytes(), touch);
         }
         // The empty vector goes back, so that the next entry reuses its allocation.
-        self.unrecorded.touches = touches;
-        self.unrecorded.before.clear();
+        self.pending_changes.touches = touches;
+        self.pending_changes.previous.clear();
     }
 
     /// Records one change of a key. A write is recorded with the value that the key has now.
-    fn record_touch(&mut self, key: &[u8], touch: Touch) {
-        let before = self.take_before(key);
-        if touch == Touch::Deleted {
-            return self.record(key, ChangeKind::Deleted, before);
+    fn record_touch(&mut self, key: &[u8], touch: TouchKind) {
+        let previous = self.take_previous(key);
+        if touch == TouchKind::Deleted {
+            return self.record_change(key, ChangeKind::Deleted, previous);
         }
         // A later effect may have removed the key. Then this write or expiry was never visible.
-        let Some(present) = self.map.get(key) else { return };
-        if touch == Touch::ExpiryChanged {
-            return self.record(key, ChangeKind::ExpiryChanged, before);
+        let Some(current) = self.records.get(key) else { return };
+        if touch == TouchKind::ExpiryChanged {
+            return self.record_change(key, ChangeKind::ExpiryChanged, previous);
         }
         // A map shows as an empty value.
-        let written = present.with(present.value.bytes());
-        let id = self.changes.push_write(key, written, Some(self.expirations.get(key)));
-        self.journal.add(id, key, ChangeKind::Put, before);
+        let new_record = current.with_value(current.value.bytes());
+        let id = self.changes.push_write(key, new_record, Some(self.expiry_index.get(key)));
+        self.journal.add(id, key, ChangeKind::Put, previous);
     }
 }

@@ -5,56 +5,63 @@ use raft_model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, Nod
 use super::*;
 
 #[test]
-fn the_hash_of_a_known_state_is_this_number() {
-    let hash = |fed: &Fed| format!("{:032x}", fed.machine.state_hash());
-    assert_eq!(hash(&Fed::default()), "9adfb06f94a810282642d6efb827e4e2");
-    assert_eq!(hash(&Fed::example()), "85231b843d74862312cb12421ba98405");
+fn state_hash_matches_golden_values() {
+    let hash = |replica: &TestReplica| format!("{:032x}", replica.machine.state_hash());
+    assert_eq!(hash(&TestReplica::default()), "9adfb06f94a810282642d6efb827e4e2");
+    assert_eq!(hash(&TestReplica::example()), "85231b843d74862312cb12421ba98405");
 }
 
 #[test]
-fn the_hash_tells_the_state_not_the_way_to_it() {
-    let mut straight = Fed::default();
-    straight.put(b"a", b"other");
-    straight.put(b"b", b"");
-    straight.put(b"c", b"");
-    straight.change(Operation::Delete { key: b"b" }, &Answer::Deleted { existed: true });
-    straight.change(Operation::Delete { key: b"c" }, &Answer::Deleted { existed: true });
-    straight.put(b"a", b"one");
-    let mut winding = Fed::default();
-    winding.put(b"a", b"");
+fn state_hash_is_independent_of_history() {
+    let mut first = TestReplica::default();
+    first.put(b"a", b"other");
+    first.put(b"b", b"");
+    first.put(b"c", b"");
+    first.assert_response(Operation::Delete { key: b"b" }, &Response::Deleted { existed: true });
+    first.assert_response(Operation::Delete { key: b"c" }, &Response::Deleted { existed: true });
+    first.put(b"a", b"one");
+    let mut second = TestReplica::default();
+    second.put(b"a", b"");
     for _ in 0..4 {
-        winding.change(Operation::Delete { key: b"b" }, &Answer::Deleted { existed: false });
+        second.assert_response(
+            Operation::Delete { key: b"b" },
+            &Response::Deleted { existed: false },
+        );
     }
-    winding.put(b"a", b"one");
-    assert_eq!(straight.machine.state_hash(), winding.machine.state_hash());
-    winding.put(b"a", b"one");
-    straight.entry(EntryKind::NOOP, b"").unwrap();
-    assert_ne!(straight.machine.state_hash(), winding.machine.state_hash(), "a version differs");
+    second.put(b"a", b"one");
+    assert_eq!(first.machine.state_hash(), second.machine.state_hash());
+    second.put(b"a", b"one");
+    first.apply_entry(EntryKind::NOOP, b"").unwrap();
+    assert_ne!(first.machine.state_hash(), second.machine.state_hash(), "a version differs");
 }
 
 #[test]
-fn everything_that_is_state_is_in_the_hash() {
+fn state_hash_covers_sessions_settings_and_feature_level() {
     let id = session("s", 5);
-    let part = |number, lowest| SessionPart { id, number, lowest };
+    let header = |number, lowest| SessionHeader { id, number, lowest };
     let operation = Operation::Delete { key: b"none" };
-    let mut fed = Fed::at(10 * SECOND);
-    let mut hashes = vec![fed.machine.state_hash()];
-    let changes: [&dyn Fn(&mut Fed); 8] = [
-        &|fed| drop(fed.command(&Command::OpenSession { id, timeout: None })),
-        &|fed| drop(fed.command(&Command::OpenSession { id, timeout: None })),
-        &|fed| drop(fed.command(&Command::Change { session: Some(part(2, 1)), operation })),
-        &|fed| drop(fed.command(&Command::Change { session: Some(part(2, 2)), operation })),
-        &|fed| drop(fed.command(&Command::CloseSession(id))),
-        &|fed| fed.set(Settings { max_sessions: 7, ..Settings::default() }),
-        &|fed| _ = fed.raise(1),
-        &|fed| {
-            fed.time += 3600 * SECOND;
-            fed.entry(EntryKind::NOOP, b"").unwrap();
+    let mut replica = TestReplica::at_time(10 * SECOND);
+    let mut hashes = vec![replica.machine.state_hash()];
+    let changes: [&dyn Fn(&mut TestReplica); 8] = [
+        &|replica| drop(replica.apply_command(&Command::OpenSession { id, timeout: None })),
+        &|replica| drop(replica.apply_command(&Command::OpenSession { id, timeout: None })),
+        &|replica| {
+            drop(replica.apply_command(&Command::Change { session: Some(header(2, 1)), operation }))
+        },
+        &|replica| {
+            drop(replica.apply_command(&Command::Change { session: Some(header(2, 2)), operation }))
+        },
+        &|replica| drop(replica.apply_command(&Command::CloseSession(id))),
+        &|replica| replica.apply_settings(Settings { max_sessions: 7, ..Settings::default() }),
+        &|replica| _ = replica.raise_level(1),
+        &|replica| {
+            replica.time += 3600 * SECOND;
+            replica.apply_entry(EntryKind::NOOP, b"").unwrap();
         },
     ];
     for change in changes {
-        change(&mut fed);
-        hashes.push(fed.machine.state_hash());
+        change(&mut replica);
+        hashes.push(replica.machine.state_hash());
     }
     hashes.sort_unstable();
     hashes.dedup();
@@ -64,30 +71,33 @@ fn everything_that_is_state_is_in_the_hash() {
 /// A node that doesn't support the level names the version that does. If that version also had the
 /// level before, the message would name the version of the node itself.
 #[test]
-fn the_newest_feature_level_has_a_version_of_its_own() {
-    const PAGE: &str = include_str!("../../../../docs/compatibility.md");
-    let before = crate::machine::checkpoint::version_of_level(FEATURE_LEVEL - 1);
-    assert_ne!(before, FEATURE_LEVEL_SINCE);
+fn newest_feature_level_has_a_distinct_version() {
+    const COMPATIBILITY_DOC: &str = include_str!("../../../../docs/compatibility.md");
+    let previous_version = crate::machine::checkpoint::min_version_for_level(FEATURE_LEVEL - 1);
+    assert_ne!(previous_version, FEATURE_LEVEL_SINCE);
 
     // Until that version is released, the page calls it "next".
     let row = format!("| {FEATURE_LEVEL} | ");
-    let release = PAGE.lines().find_map(|line| line.strip_prefix(&row)?.split(' ').next());
+    let release =
+        COMPATIBILITY_DOC.lines().find_map(|line| line.strip_prefix(&row)?.split(' ').next());
     let newest = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
-    let is_released = PAGE.contains(&format!("| {newest} (commit "));
+    let is_released = COMPATIBILITY_DOC.contains(&format!("| {newest} (commit "));
     assert_eq!(release, Some(if is_released { newest } else { "next" }));
 }
 
 #[test]
-fn a_checkpoint_reports_the_hash_and_says_whether_a_snapshot_is_due() {
-    let mut fed = Fed::default();
-    fed.put(b"k", b"v");
+fn checkpoint_reports_hash_and_snapshot_flag() {
+    let mut replica = TestReplica::default();
+    replica.put(b"k", b"v");
     for snapshot in [false, true] {
-        let payload = written(|out| Checkpoint { snapshot }.encode(out));
-        let (applied, answer) = fed.entry(EntryKind::CHECKPOINT, &payload).unwrap();
-        let report =
-            CheckpointReport { index: fed.machine.applied().index, hash: fed.machine.state_hash() };
-        assert_eq!(applied, Applied::Point { report, snapshot });
-        assert!(answer.is_empty());
+        let payload = encode_to_vec(|out| Checkpoint { snapshot }.encode(out));
+        let (applied, response) = replica.apply_entry(EntryKind::CHECKPOINT, &payload).unwrap();
+        let report = CheckpointReport {
+            index: replica.machine.applied().index,
+            hash: replica.machine.state_hash(),
+        };
+        assert_eq!(applied, ApplyResult::Point { report, snapshot });
+        assert!(response.is_empty());
     }
 }
 
@@ -96,10 +106,10 @@ fn member(id: u16) -> Member {
 }
 
 fn configuration(roles: &[MemberRole]) -> Configuration {
-    let members = (1..).zip(roles).map(|(id, &standing)| MemberInfo {
+    let members = (1..).zip(roles).map(|(id, &role)| MemberInfo {
         id: member(id).id,
         incarnation: Some(member(id).incarnation),
-        standing,
+        standing: role,
         address: String::new(),
     });
     Configuration::new(members.collect())
@@ -107,34 +117,34 @@ fn configuration(roles: &[MemberRole]) -> Configuration {
 
 /// What the members, numbered from 1, report at index 10, and the verdict on each.
 fn verdicts(roles: &[MemberRole], reports: &[Option<u128>]) -> Vec<CheckpointVerdict> {
-    let mut keeper = CheckpointKeeper::default();
+    let mut detector = DivergenceDetector::default();
     for (id, report) in (1..).zip(reports) {
         if let Some(hash) = *report {
-            keeper.hear(member(id), CheckpointReport { index: Index(10), hash });
+            detector.record_report(member(id), CheckpointReport { index: Index(10), hash });
         }
     }
     let configuration = configuration(roles);
     (1..=roles.len() as u16)
-        .map(|id| keeper.verdict(member(id), Index(10), &configuration))
+        .map(|id| detector.verdict(member(id), Index(10), &configuration))
         .collect()
 }
 
 #[test]
-fn who_differs_from_a_majority_is_told_so() {
+fn member_that_differs_from_majority_is_detected() {
     use CheckpointVerdict::{Agrees, Disputed, Undecided};
     use MemberRole::{Incoming, Learner, Outgoing, Voter};
     let differs = CheckpointVerdict::Differs { majority: 7 };
-    let three = [Voter; 3];
-    assert_eq!(verdicts(&three, &[Some(7), None, None]), [Undecided; 3]);
-    assert_eq!(verdicts(&three, &[Some(7), Some(7), None]), [Agrees, Agrees, Undecided]);
-    assert_eq!(verdicts(&three, &[Some(7), Some(8), None]), [Disputed, Disputed, Undecided]);
-    assert_eq!(verdicts(&three, &[Some(7), Some(8), Some(7)]), [Agrees, differs, Agrees]);
-    assert_eq!(verdicts(&three, &[Some(7), Some(8), Some(9)]), [Disputed; 3]);
+    let three_voters = [Voter; 3];
+    assert_eq!(verdicts(&three_voters, &[Some(7), None, None]), [Undecided; 3]);
+    assert_eq!(verdicts(&three_voters, &[Some(7), Some(7), None]), [Agrees, Agrees, Undecided]);
+    assert_eq!(verdicts(&three_voters, &[Some(7), Some(8), None]), [Disputed, Disputed, Undecided]);
+    assert_eq!(verdicts(&three_voters, &[Some(7), Some(8), Some(7)]), [Agrees, differs, Agrees]);
+    assert_eq!(verdicts(&three_voters, &[Some(7), Some(8), Some(9)]), [Disputed; 3]);
     let reports = [Some(7), Some(7), Some(8), Some(8)];
     assert_eq!(verdicts(&[Voter; 4], &reports), [Disputed; 4], "half is no majority");
-    let learner = [Voter, Voter, Learner, Learner];
+    let with_learners = [Voter, Voter, Learner, Learner];
     let reports = [Some(7), Some(7), Some(8), Some(8)];
-    assert_eq!(verdicts(&learner, &reports), [Agrees, Agrees, differs, differs]);
+    assert_eq!(verdicts(&with_learners, &reports), [Agrees, Agrees, differs, differs]);
     let joint = [Outgoing, Outgoing, Voter, Incoming, Incoming];
     let reports = [Some(7), Some(7), Some(7), Some(8), Some(8)];
     assert_eq!(verdicts(&joint, &reports), [Disputed; 5], "no majority of the incoming set");
@@ -143,16 +153,20 @@ fn who_differs_from_a_majority_is_told_so() {
 }
 
 #[test]
-fn the_keeper_holds_the_last_64_checkpoints_of_each_member() {
-    let mut keeper = CheckpointKeeper::default();
+fn detector_retains_last_64_reports_per_member() {
+    let mut detector = DivergenceDetector::default();
     for index in 1..=100 {
         let report = CheckpointReport { index: Index(index), hash: u128::from(index) };
-        keeper.hear(member(1), report);
+        detector.record_report(member(1), report);
     }
-    assert_eq!(keeper.report(member(1), Index(36)), None);
-    assert_eq!(keeper.report(member(1), Index(37)), Some(37));
-    keeper.hear(member(1), CheckpointReport { index: Index(50), hash: 0 });
-    assert_eq!(keeper.report(member(1), Index(50)), Some(50), "an old report changes nothing");
-    keeper.forget(member(1));
-    assert_eq!(keeper.report(member(1), Index(100)), None);
+    assert_eq!(detector.reported_hash(member(1), Index(36)), None);
+    assert_eq!(detector.reported_hash(member(1), Index(37)), Some(37));
+    detector.record_report(member(1), CheckpointReport { index: Index(50), hash: 0 });
+    assert_eq!(
+        detector.reported_hash(member(1), Index(50)),
+        Some(50),
+        "an old report changes nothing"
+    );
+    detector.remove_member(member(1));
+    assert_eq!(detector.reported_hash(member(1), Index(100)), None);
 }

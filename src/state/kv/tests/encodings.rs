@@ -8,74 +8,75 @@ use super::*;
 
 fn sample_commands() -> Vec<Command<'static>> {
     let id = SessionId { name: b"ann", opened_at: LogTime(0x0102) };
-    let session = Some(SessionPart { id, number: 7, lowest: 5 });
-    let alone = |operation| Command::Change { session: None, operation };
+    let session = Some(SessionHeader { id, number: 7, lowest: 5 });
+    let sessionless = |operation| Command::Change { session: None, operation };
     let put_for = |lifetime| Operation::PutFor { key: b"k", value: b"v", lifetime };
     let swap = |expected| Operation::CompareAndSwap { key: b"k", expected, value: b"new" };
     vec![
-        alone(Operation::Put { key: b"k", value: b"v" }),
+        sessionless(Operation::Put { key: b"k", value: b"v" }),
         Command::Change { session, operation: Operation::Delete { key: b"k" } },
-        alone(swap(Expected::Absent)),
-        alone(swap(Expected::Value(b"old"))),
-        alone(swap(Expected::Version(9))),
+        sessionless(swap(ExpectedState::Absent)),
+        sessionless(swap(ExpectedState::Value(b"old"))),
+        sessionless(swap(ExpectedState::Version(9))),
         Command::Change { session, operation: Operation::Increment { key: b"k", by: -2 } },
         Command::OpenSession { id, timeout: None },
         Command::OpenSession { id, timeout: Some(Duration::from_secs(10)) },
         Command::CloseSession(id),
-        alone(put_for(Lifetime::TimeToLive(Duration::from_nanos(0x0304)))),
-        Command::Change { session, operation: put_for(Lifetime::Session) },
-        alone(Operation::SetLifetime { key: b"k", lifetime: Lifetime::Permanent }),
-        Command::Transact { session: None, transaction: plain() },
-        Command::Transact { session: None, transaction: with_numbers() },
-        Command::Transact { session: None, transaction: with_actions() },
-        Command::Transact { session: None, transaction: with_ranges_and_sessions() },
+        sessionless(put_for(ExpiryPolicy::TimeToLive(Duration::from_nanos(0x0304)))),
+        Command::Change { session, operation: put_for(ExpiryPolicy::Session) },
+        sessionless(Operation::SetLifetime { key: b"k", lifetime: ExpiryPolicy::Permanent }),
+        Command::Transact { session: None, transaction: basic_txn() },
+        Command::Transact { session: None, transaction: numeric_txn() },
+        Command::Transact { session: None, transaction: nested_txn() },
+        Command::Transact { session: None, transaction: range_and_session_txn() },
     ]
 }
 
 /// What needs feature level 5.
-fn with_ranges_and_sessions() -> Transaction<'static> {
+fn range_and_session_txn() -> Transaction<'static> {
     let range = Comparand::Range { to: b"l", keys: 3, newest: Index(9) };
     let opened = Comparand::SessionOpened(LogTime(0x0304));
-    transaction(|it| {
-        it.require(&Condition { key: b"k", sign: Sign::Equal, operand: range });
-        it.require(&Condition { key: b"ann", sign: Sign::NotEqual, operand: opened });
-        it.then_do(&Action::PutWithSession { key: b"k", value: b"v", session: b"ann" });
-        it.otherwise_do(&Action::DeleteRange { from: b"k", to: b"l", most: 3 });
+    transaction(|txn| {
+        txn.require(&Condition { key: b"k", sign: CompareOp::Equal, operand: range });
+        txn.require(&Condition { key: b"ann", sign: CompareOp::NotEqual, operand: opened });
+        txn.then_do(&Action::PutWithSession { key: b"k", value: b"v", session: b"ann" });
+        txn.otherwise_do(&Action::DeleteRange { from: b"k", to: b"l", most: 3 });
     })
 }
 
 /// What needs feature level 3.
-fn with_actions() -> Transaction<'static> {
-    let nested = transaction(|it| {
-        it.require(&Condition::present(b"k")).then_do(&Action::Get { key: b"l" });
-        it.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
+fn nested_txn() -> Transaction<'static> {
+    let nested = transaction(|txn| {
+        txn.require(&Condition::present(b"k")).then_do(&Action::Get { key: b"l" });
+        txn.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
     });
     let operand = Comparand::State { mod_index: Index(9), expires_at: LogTime(0x0304) };
-    transaction(|it| {
-        it.require(&Condition { key: b"k", sign: Sign::Equal, operand });
-        it.then_do(&Action::Replace { key: b"k", value: b"w" });
-        it.then_do(&Action::Attempt(Operation::Increment { key: b"k", by: -2 }));
-        it.then_do(&Action::Nested(nested));
+    transaction(|txn| {
+        txn.require(&Condition { key: b"k", sign: CompareOp::Equal, operand });
+        txn.then_do(&Action::Replace { key: b"k", value: b"w" });
+        txn.then_do(&Action::Attempt(Operation::Increment { key: b"k", by: -2 }));
+        txn.then_do(&Action::Nested(nested));
     })
 }
 
 /// Conditions that need feature level 2.
-fn with_numbers() -> Transaction<'static> {
-    let number = Condition { key: b"k", sign: Sign::Less, operand: Comparand::Number(-2) };
-    let at_most = Condition { key: b"k", sign: Sign::AtMost, operand: Comparand::Value(b"v") };
-    let at_least = Condition { key: b"k", sign: Sign::AtLeast, operand: Comparand::Version(9) };
-    transaction(|it| _ = it.require(&number).require(&at_most).require(&at_least))
+fn numeric_txn() -> Transaction<'static> {
+    let number = Condition { key: b"k", sign: CompareOp::Less, operand: Comparand::Number(-2) };
+    let at_most = Condition { key: b"k", sign: CompareOp::AtMost, operand: Comparand::Value(b"v") };
+    let at_least =
+        Condition { key: b"k", sign: CompareOp::AtLeast, operand: Comparand::Version(9) };
+    transaction(|txn| _ = txn.require(&number).require(&at_most).require(&at_least))
 }
 
-fn plain() -> Transaction<'static> {
-    let value = Condition { key: b"k", sign: Sign::Less, operand: Comparand::Value(b"v") };
+fn basic_txn() -> Transaction<'static> {
+    let value = Condition { key: b"k", sign: CompareOp::Less, operand: Comparand::Value(b"v") };
     let index =
-        Condition { key: b"k", sign: Sign::Greater, operand: Comparand::ModIndex(Index(9)) };
-    transaction(|it| {
-        it.require(&Condition::present(b"k")).require(&value).require(&index);
-        it.then_do(&Action::Change(Operation::Put { key: b"k", value: b"w" }));
-        it.then_do(&Action::Get { key: b"l" });
-        it.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
+        Condition { key: b"k", sign: CompareOp::Greater, operand: Comparand::ModIndex(Index(9)) };
+    transaction(|txn| {
+        txn.require(&Condition::present(b"k")).require(&value).require(&index);
+        txn.then_do(&Action::Change(Operation::Put { key: b"k", value: b"w" }));
+        txn.then_do(&Action::Get { key: b"l" });
+        txn.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
     })
 }
 
@@ -106,12 +107,12 @@ fn sample_lookup() -> Lookup<'static> {
 
 fn sample_states() -> Vec<Option<KeyState<'static>>> {
     let state =
-        KeyState { version: 2, mod_index: Index(3), end: KeyEnd::Never, length: 5, value: None };
+        KeyState { version: 2, mod_index: Index(3), end: Expiry::Never, length: 5, value: None };
     vec![
         None,
         Some(state),
-        Some(KeyState { end: KeyEnd::At(LogTime(9)), length: 1, value: Some(b"v"), ..state }),
-        Some(KeyState { end: KeyEnd::WithSession(b"ann"), length: 0, value: Some(b""), ..state }),
+        Some(KeyState { end: Expiry::At(LogTime(9)), length: 1, value: Some(b"v"), ..state }),
+        Some(KeyState { end: Expiry::WithSession(b"ann"), length: 0, value: Some(b""), ..state }),
     ]
 }
 
@@ -128,7 +129,7 @@ fn sample_page() -> InspectedPage<'static> {
         version: 2,
         created: Index(3),
         mod_index: Index(4),
-        end: KeyEnd::WithSession(b"ann"),
+        end: Expiry::WithSession(b"ann"),
         length: 5,
         value: None,
     };
@@ -152,7 +153,7 @@ fn sample_page() -> InspectedPage<'static> {
     }
 }
 
-fn sample_answers() -> Vec<Answer<'static>> {
+fn sample_responses() -> Vec<Response<'static>> {
     let item = Item { value: b"v", version: 2, mod_index: Index(3) };
     let page_item = PageItem { key: b"k", value: Some(b"v"), version: 2, mod_index: Index(3) };
     let state = SessionState {
@@ -162,64 +163,71 @@ fn sample_answers() -> Vec<Answer<'static>> {
         answers: 4,
         timeout: Some(Duration::from_secs(10)),
     };
-    let mut answers = vec![
-        Answer::Put { version: 2 },
-        Answer::Deleted { existed: true },
-        Answer::Swapped { version: 2 },
-        Answer::NotSwapped(Found::Absent),
-        Answer::NotSwapped(Found::Value(item)),
-        Answer::NotSwapped(Found::Longer { length: 5000, version: 2, mod_index: Index(3) }),
-        Answer::Incremented { value: -2, version: 2 },
-        Answer::SessionOpened,
-        Answer::SessionClosed,
-        Answer::Values(vec![None, Some(item)]),
-        Answer::Page { items: vec![], cursor: None },
-        Answer::Page { items: vec![page_item], cursor: Some(b"next") },
-        Answer::Page {
+    let mut responses = vec![
+        Response::Put { version: 2 },
+        Response::Deleted { existed: true },
+        Response::Swapped { version: 2 },
+        Response::NotSwapped(PreviousState::Absent),
+        Response::NotSwapped(PreviousState::Value(item)),
+        Response::NotSwapped(PreviousState::Longer {
+            length: 5000,
+            version: 2,
+            mod_index: Index(3),
+        }),
+        Response::Incremented { value: -2, version: 2 },
+        Response::SessionOpened,
+        Response::SessionClosed,
+        Response::Values(vec![None, Some(item)]),
+        Response::Page { items: vec![], cursor: None },
+        Response::Page { items: vec![page_item], cursor: Some(b"next") },
+        Response::Page {
             items: vec![PageItem { value: None, ..page_item }, page_item],
             cursor: None,
         },
-        Answer::Session(None),
-        Answer::Session(Some(state)),
-        Answer::LifetimeSet { existed: true },
-        Answer::Found(Found::Value(item)),
-        Answer::Transacted {
+        Response::Session(None),
+        Response::Session(Some(state)),
+        Response::LifetimeSet { existed: true },
+        Response::Found(PreviousState::Value(item)),
+        Response::Transacted {
             matched: true,
-            answers: vec![Answer::Put { version: 2 }, Answer::Found(Found::Absent)],
+            answers: vec![Response::Put { version: 2 }, Response::Found(PreviousState::Absent)],
         },
-        Answer::Transacted {
+        Response::Transacted {
             matched: true,
             answers: vec![
-                Answer::Refused(CommandRefusal::Overflow),
-                Answer::Transacted {
+                Response::Refused(CommandRejection::Overflow),
+                Response::Transacted {
                     matched: false,
-                    answers: vec![Answer::Deleted { existed: true }],
+                    answers: vec![Response::Deleted { existed: true }],
                 },
             ],
         },
-        Answer::Sessions(vec![(b"ann", state)]),
-        Answer::Outcome(NumberOutcome::Forgotten),
-        Answer::Outcome(NumberOutcome::NotDone),
-        Answer::Outcome(NumberOutcome::Done { id: LogId::new(Term(3), Index(9)), answer: &[2, 1] }),
-        Answer::KeyEnd(None),
-        Answer::KeyEnd(Some(KeyEnd::Never)),
-        Answer::KeyEnd(Some(KeyEnd::At(LogTime(9)))),
-        Answer::KeyEnd(Some(KeyEnd::WithSession(b"ann"))),
+        Response::Sessions(vec![(b"ann", state)]),
+        Response::Outcome(SequenceOutcome::Forgotten),
+        Response::Outcome(SequenceOutcome::NotDone),
+        Response::Outcome(SequenceOutcome::Done {
+            id: LogId::new(Term(3), Index(9)),
+            answer: &[2, 1],
+        }),
+        Response::KeyEnd(None),
+        Response::KeyEnd(Some(Expiry::Never)),
+        Response::KeyEnd(Some(Expiry::At(LogTime(9)))),
+        Response::KeyEnd(Some(Expiry::WithSession(b"ann"))),
     ];
-    answers.extend(refusals().map(Answer::Refused));
-    answers
+    responses.extend(all_rejections().map(Response::Refused));
+    responses
 }
 
-fn refusals() -> [CommandRefusal; 8] {
+fn all_rejections() -> [CommandRejection; 8] {
     [
-        CommandRefusal::NotANumber,
-        CommandRefusal::Overflow,
-        CommandRefusal::SessionForgotten,
-        CommandRefusal::NumberForgotten { lowest: 9 },
-        CommandRefusal::AboveWindow { lowest: 9 },
-        CommandRefusal::SessionInUse { opened_at: LogTime(9) },
-        CommandRefusal::OpeningAhead { now: LogTime(9) },
-        CommandRefusal::TooManyKeys,
+        CommandRejection::NotANumber,
+        CommandRejection::Overflow,
+        CommandRejection::SessionForgotten,
+        CommandRejection::NumberForgotten { lowest: 9 },
+        CommandRejection::AboveWindow { lowest: 9 },
+        CommandRejection::SessionInUse { opened_at: LogTime(9) },
+        CommandRejection::OpeningAhead { now: LogTime(9) },
+        CommandRejection::TooManyKeys,
     ]
 }
 
@@ -232,16 +240,20 @@ fn hex(bytes: &[u8]) -> String {
 fn assert_golden<T: Debug>(values: &[T], encode: impl Fn(&T, &mut Vec<u8>), golden: &[&str]) {
     assert_eq!(values.len(), golden.len());
     for (value, golden) in values.iter().zip(golden) {
-        assert_eq!(hex(&written(|out| encode(value, out))), golden.replace(' ', ""), "{value:?}");
+        assert_eq!(
+            hex(&encode_to_vec(|out| encode(value, out))),
+            golden.replace(' ', ""),
+            "{value:?}"
+        );
     }
 }
 
-fn with_bytes<T>(values: Vec<T>, encode: impl Fn(&T, &mut Vec<u8>)) -> Vec<Vec<u8>> {
-    values.iter().map(|value| written(|out| encode(value, out))).collect()
+fn encode_each<T>(values: Vec<T>, encode: impl Fn(&T, &mut Vec<u8>)) -> Vec<Vec<u8>> {
+    values.iter().map(|value| encode_to_vec(|out| encode(value, out))).collect()
 }
 
 #[test]
-fn commands_are_these_bytes() {
+fn commands_match_golden_bytes() {
     let golden = [
         "01 00 01000000 6b 01000000 76",
         "02 01 03 616e6e 0201000000000000 0700000000000000 0500000000000000 01000000 6b",
@@ -290,7 +302,7 @@ fn commands_are_these_bytes() {
 }
 
 #[test]
-fn queries_are_these_bytes() {
+fn queries_match_golden_bytes() {
     let golden = [
         "01 02000000 01000000 61 02000000 6263",
         "02 03 01000000 70 02000000 7071 02000000 707a 03000000 00100000",
@@ -304,7 +316,7 @@ fn queries_are_these_bytes() {
 }
 
 #[test]
-fn a_lookup_and_its_answer_are_these_bytes() {
+fn lookup_and_response_match_golden_bytes() {
     let golden = ["07 01 02000000 01000000 61 02000000 6263"];
     assert_golden(&[sample_lookup()], |lookup, out| lookup.encode(out), &golden);
     let golden = ["26 04000000 00 \
@@ -315,12 +327,12 @@ fn a_lookup_and_its_answer_are_these_bytes() {
 }
 
 #[test]
-fn an_inspection_and_its_answer_are_these_bytes() {
+fn inspection_and_response_match_golden_bytes() {
     let golden = ["09 02000000 \
          00 01000000 6b 01000000 6c ffffffff ffffffff \
          03 00000000 00000000 03000000 ffffffff \
          01000000 03 616e6e"];
-    assert_golden(&[sample_inspection()], |it, out| it.encode(out), &golden);
+    assert_golden(&[sample_inspection()], |value, out| value.encode(out), &golden);
     let golden = ["28 0900000000000000 0300000000000000 0500000000000000 00e40b5402000000 \
          01 01000000 6b 0200000000000000 0300000000000000 0400000000000000 02 03 616e6e 05000000 \
          02 01000000 6b 0200000000000000 0300000000000000 0400000000000000 02 03 616e6e \
@@ -329,11 +341,11 @@ fn an_inspection_and_its_answer_are_these_bytes() {
          04 01000000 6b \
          06 0600000000000000 0700000000000000 00e40b5402000000 \
          05"];
-    assert_golden(&[sample_page()], |it, out| it.encode(out), &golden);
+    assert_golden(&[sample_page()], |value, out| value.encode(out), &golden);
 }
 
 #[test]
-fn answers_are_these_bytes() {
+fn responses_match_golden_bytes() {
     let golden = [
         "01 0200000000000000",
         "02 01",
@@ -373,11 +385,11 @@ fn answers_are_these_bytes() {
         "00 07 0900000000000000",
         "00 08 0000000000000000",
     ];
-    assert_golden(&sample_answers(), |answer, out| answer.encode(out), &golden);
+    assert_golden(&sample_responses(), |response, out| response.encode(out), &golden);
 }
 
 #[test]
-fn settings_checkpoints_and_levels_are_these_bytes() {
+fn settings_checkpoint_and_feature_level_match_golden_bytes() {
     let settings = hex(&Settings::default().encode());
     assert_eq!(settings, "01 00a0b83046030000 00400000 0000000400000000".replace(' ', ""));
     let mut bytes = Vec::new();
@@ -387,117 +399,127 @@ fn settings_checkpoints_and_levels_are_these_bytes() {
 }
 
 #[test]
-fn everything_reads_back_and_no_cut_or_longer_form_of_it_does() {
+fn encodings_round_trip_and_reject_truncated_or_trailing_bytes() {
     for command in sample_commands() {
-        let bytes = written(|out| command.encode(out));
+        let bytes = encode_to_vec(|out| command.encode(out));
         assert_eq!(Command::decode(&bytes), Ok(command));
-        assert_no_other(&bytes, |bytes| Command::decode(bytes).is_ok());
+        assert_rejects_wrong_lengths(&bytes, |bytes| Command::decode(bytes).is_ok());
     }
     for query in sample_queries() {
-        let bytes = written(|out| query.encode(out));
+        let bytes = encode_to_vec(|out| query.encode(out));
         assert_eq!(Query::decode(&bytes), Ok(query));
-        assert_no_other(&bytes, |bytes| Query::decode(bytes).is_ok());
+        assert_rejects_wrong_lengths(&bytes, |bytes| Query::decode(bytes).is_ok());
     }
-    for answer in sample_answers() {
-        let bytes = written(|out| answer.encode(out));
-        assert_eq!(Answer::decode(&bytes), Ok(answer));
-        assert_no_other(&bytes, |bytes| Answer::decode(bytes).is_ok());
+    for response in sample_responses() {
+        let bytes = encode_to_vec(|out| response.encode(out));
+        assert_eq!(Response::decode(&bytes), Ok(response));
+        assert_rejects_wrong_lengths(&bytes, |bytes| Response::decode(bytes).is_ok());
     }
-    let lookup = written(|out| sample_lookup().encode(out));
-    let states = written(|out| KeyState::encode_all(&sample_states(), out));
+    let lookup = encode_to_vec(|out| sample_lookup().encode(out));
+    let states = encode_to_vec(|out| KeyState::encode_all(&sample_states(), out));
     assert_eq!(Lookup::decode(&lookup), Ok(sample_lookup()));
     assert_eq!(KeyState::decode_all(&states), Ok(sample_states()));
-    assert_no_other(&lookup, |bytes| Lookup::decode(bytes).is_ok());
-    assert_no_other(&states, |bytes| KeyState::decode_all(bytes).is_ok());
-    let inspection = written(|out| sample_inspection().encode(out));
-    let page = written(|out| sample_page().encode(out));
+    assert_rejects_wrong_lengths(&lookup, |bytes| Lookup::decode(bytes).is_ok());
+    assert_rejects_wrong_lengths(&states, |bytes| KeyState::decode_all(bytes).is_ok());
+    let inspection = encode_to_vec(|out| sample_inspection().encode(out));
+    let page = encode_to_vec(|out| sample_page().encode(out));
     assert_eq!(Inspection::decode(&inspection), Ok(sample_inspection()));
     assert_eq!(InspectedPage::decode(&page), Ok(sample_page()));
-    assert_no_other(&inspection, |bytes| Inspection::decode(bytes).is_ok());
+    assert_rejects_wrong_lengths(&inspection, |bytes| Inspection::decode(bytes).is_ok());
     let settings = Settings::default().encode();
-    assert_no_other(&settings, |bytes| Settings::decode(bytes).is_ok());
-    assert_no_other(&[1], |bytes| Checkpoint::decode(bytes).is_ok());
+    assert_rejects_wrong_lengths(&settings, |bytes| Settings::decode(bytes).is_ok());
+    assert_rejects_wrong_lengths(&[1], |bytes| Checkpoint::decode(bytes).is_ok());
 }
 
-fn assert_no_other(bytes: &[u8], reads: impl Fn(&[u8]) -> bool) {
+fn assert_rejects_wrong_lengths(bytes: &[u8], decodes: impl Fn(&[u8]) -> bool) {
     for length in 0..bytes.len() {
-        assert!(!reads(&bytes[..length]), "{} cut at {length}", hex(bytes));
+        assert!(!decodes(&bytes[..length]), "{} cut at {length}", hex(bytes));
     }
-    assert!(!reads(&[bytes, &[0]].concat()), "{} and a byte", hex(bytes));
+    assert!(!decodes(&[bytes, &[0]].concat()), "{} and a byte", hex(bytes));
 }
 
 #[test]
-fn every_refusal_has_a_name_of_its_own() {
-    let mut names: Vec<&str> = refusals().iter().map(CommandRefusal::name).collect();
+fn rejection_names_are_unique() {
+    let mut names: Vec<&str> = all_rejections().iter().map(CommandRejection::name).collect();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), 8);
-    let decided: Vec<bool> = refusals().iter().map(CommandRefusal::is_decided).collect();
+    let decided: Vec<bool> = all_rejections().iter().map(CommandRejection::is_final).collect();
     assert_eq!(decided, [true, true, false, false, false, false, false, true]);
 }
 
 /// Reads the bytes as one type, and encodes what was read again.
-type Again = fn(&[u8]) -> Option<Vec<u8>>;
+type RoundTripFn = fn(&[u8]) -> Option<Vec<u8>>;
 
-fn again<T>(read: Result<T, Malformed>, encode: impl Fn(&T, &mut Vec<u8>)) -> Option<Vec<u8>> {
-    read.ok().map(|value| written(|out| encode(&value, out)))
+fn reencode<T>(
+    decoded: Result<T, DecodeError>,
+    encode: impl Fn(&T, &mut Vec<u8>),
+) -> Option<Vec<u8>> {
+    decoded.ok().map(|value| encode_to_vec(|out| encode(&value, out)))
 }
 
-const COMMAND: Again = |bytes| again(Command::decode(bytes), |it, out| it.encode(out));
-const QUERY: Again = |bytes| again(Query::decode(bytes), |it, out| it.encode(out));
-const LOOKUP: Again = |bytes| again(Lookup::decode(bytes), |it, out| it.encode(out));
-const ANSWER: Again = |bytes| again(Answer::decode(bytes), |it, out| it.encode(out));
-const STATES: Again =
-    |bytes| again(KeyState::decode_all(bytes), |it, out| KeyState::encode_all(it, out));
-const INSPECTION: Again = |bytes| again(Inspection::decode(bytes), |it, out| it.encode(out));
-const INSPECTED: Again = |bytes| again(InspectedPage::decode(bytes), |it, out| it.encode(out));
+const COMMAND: RoundTripFn =
+    |bytes| reencode(Command::decode(bytes), |value, out| value.encode(out));
+const QUERY: RoundTripFn = |bytes| reencode(Query::decode(bytes), |value, out| value.encode(out));
+const LOOKUP: RoundTripFn = |bytes| reencode(Lookup::decode(bytes), |txn, out| txn.encode(out));
+const RESPONSE: RoundTripFn = |bytes| reencode(Response::decode(bytes), |txn, out| txn.encode(out));
+const KEY_STATES: RoundTripFn =
+    |bytes| reencode(KeyState::decode_all(bytes), |txn, out| KeyState::encode_all(txn, out));
+const INSPECTION: RoundTripFn =
+    |bytes| reencode(Inspection::decode(bytes), |txn, out| txn.encode(out));
+const INSPECTED_PAGE: RoundTripFn =
+    |bytes| reencode(InspectedPage::decode(bytes), |txn, out| txn.encode(out));
 
 /// Encodings, each with what reads it.
-fn samples() -> Vec<(Vec<u8>, Again)> {
-    let all = [
-        (with_bytes(sample_commands(), |it, out| it.encode(out)), COMMAND),
-        (with_bytes(sample_queries(), |it, out| it.encode(out)), QUERY),
-        (with_bytes(vec![sample_lookup()], |it, out| it.encode(out)), LOOKUP),
-        (with_bytes(sample_answers(), |it, out| it.encode(out)), ANSWER),
-        (with_bytes(vec![sample_states()], |it, out| KeyState::encode_all(it, out)), STATES),
-        (with_bytes(vec![sample_inspection()], |it, out| it.encode(out)), INSPECTION),
-        (with_bytes(vec![sample_page()], |it, out| it.encode(out)), INSPECTED),
+fn samples() -> Vec<(Vec<u8>, RoundTripFn)> {
+    let groups = [
+        (encode_each(sample_commands(), |value, out| value.encode(out)), COMMAND),
+        (encode_each(sample_queries(), |value, out| value.encode(out)), QUERY),
+        (encode_each(vec![sample_lookup()], |value, out| value.encode(out)), LOOKUP),
+        (encode_each(sample_responses(), |value, out| value.encode(out)), RESPONSE),
+        (
+            encode_each(vec![sample_states()], |value, out| KeyState::encode_all(value, out)),
+            KEY_STATES,
+        ),
+        (encode_each(vec![sample_inspection()], |value, out| value.encode(out)), INSPECTION),
+        (encode_each(vec![sample_page()], |value, out| value.encode(out)), INSPECTED_PAGE),
     ];
-    all.into_iter()
-        .flat_map(|(samples, read)| samples.into_iter().map(move |bytes| (bytes, read)))
+    groups
+        .into_iter()
+        .flat_map(|(samples, round_trip)| samples.into_iter().map(move |bytes| (bytes, round_trip)))
         .collect()
 }
 
 proptest! {
     #[test]
-    fn what_reads_at_all_is_the_one_encoding_of_what_was_read(
+    fn decodable_bytes_are_canonical(
         mut bytes in prop::collection::vec(any::<u8>(), 0..200),
-        first in 0..41_u8,
+        tag in 0..41_u8,
     ) {
         if let Some(byte) = bytes.first_mut() {
-            *byte = first;
+            *byte = tag;
         }
-        for read in [COMMAND, QUERY, LOOKUP, ANSWER, STATES, INSPECTION, INSPECTED] {
-            if let Some(again) = read(&bytes) {
-                prop_assert_eq!(&again, &bytes);
+        for round_trip in [COMMAND, QUERY, LOOKUP, RESPONSE, KEY_STATES, INSPECTION, INSPECTED_PAGE] {
+            if let Some(reencoded) = round_trip(&bytes) {
+                prop_assert_eq!(&reencoded, &bytes);
             }
         }
         let _ = (Settings::decode(&bytes), Checkpoint::decode(&bytes), FeatureLevel::decode(&bytes));
     }
 
     #[test]
-    fn a_damaged_encoding_is_read_as_itself_or_not_at_all(
+    fn corrupted_encoding_is_rejected_or_canonical(
         sample in any::<prop::sample::Index>(),
-        damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..3),
+        corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..3),
     ) {
-        let mut all = samples();
-        let (mut bytes, read) = all.swap_remove(sample.index(all.len()));
-        for (at, byte) in damage {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
+        let mut encodings = samples();
+        let (mut bytes, round_trip) = encodings.swap_remove(sample.index(encodings.len()));
+        for (offset, byte) in corruptions {
+            let offset = offset.index(bytes.len());
+            bytes[offset] = byte;
         }
-        if let Some(again) = read(&bytes) {
-            prop_assert_eq!(again, bytes);
+        if let Some(reencoded) = round_trip(&bytes) {
+            prop_assert_eq!(reencoded, bytes);
         }
     }
 }

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 use proptest::prelude::*;
 
-use super::inspections::created;
-use super::properties::{Seen, contents, run, steps};
+use super::inspections::create_indexes;
+use super::properties::{AppliedStep, arb_steps, contents, run_steps};
 use super::*;
 
 type Contents = BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>;
 
 /// The state that a client reconstructs from the events of all keys.
-fn follow(map: &mut Contents, events: &[Event<'_>]) {
+fn replay_events(map: &mut Contents, events: &[Event<'_>]) {
     for Event { index, key, kind } in events {
         match kind {
             EventKind::Put { version, value } => {
@@ -25,28 +25,49 @@ fn follow(map: &mut Contents, events: &[Event<'_>]) {
 }
 
 /// The last entry again: a command that was applied.
-fn entry_of(fed: &Fed, command: &Command<'_>) -> BytesMut {
-    entry(EntryKind::COMMAND, fed.machine.applied(), fed.machine.log_time(), &encoded(command))
+fn last_entry(replica: &TestReplica, command: &Command<'_>) -> BytesMut {
+    encode_entry(
+        EntryKind::COMMAND,
+        replica.machine.applied(),
+        replica.machine.log_time(),
+        &encode_command(command),
+    )
 }
 
 /// What the last entry has changed.
-fn details<'a>(fed: &'a Fed, entry: &'a [u8], answer: &'a [u8]) -> Vec<DetailedEvent<'a>> {
-    let (mut rewritten, mut swept) = (fed.machine.rewritten().iter().copied(), fed.machine.swept());
+fn detailed_events<'a>(
+    replica: &'a TestReplica,
+    entry: &'a [u8],
+    response: &'a [u8],
+) -> Vec<DetailedEvent<'a>> {
+    let (mut creation_indexes, mut deleted_keys) =
+        (replica.machine.creation_indexes().iter().copied(), replica.machine.range_deleted_keys());
     let (entry, mut events) = (EntryRef::read(entry).unwrap(), Vec::new());
-    DetailedEvent::add(entry, answer, &mut rewritten, &mut swept, &mut events);
-    assert_eq!((rewritten.next(), swept.next()), (None, None), "each belongs to a change");
+    DetailedEvent::collect_from_entry(
+        entry,
+        response,
+        &mut creation_indexes,
+        &mut deleted_keys,
+        &mut events,
+    );
+    assert_eq!(
+        (creation_indexes.next(), deleted_keys.next()),
+        (None, None),
+        "each belongs to a change"
+    );
     events
 }
 
 /// Whether a command only writes keys, and leaves when they expire to these writes.
-fn only_writes(command: &Command<'_>) -> bool {
-    let sets = |operation: &Operation<'_>| matches!(operation, Operation::SetLifetime { .. });
+fn has_only_plain_writes(command: &Command<'_>) -> bool {
+    let sets_expiry =
+        |operation: &Operation<'_>| matches!(operation, Operation::SetLifetime { .. });
     match command {
-        Command::Change { operation, .. } => !sets(operation),
+        Command::Change { operation, .. } => !sets_expiry(operation),
         Command::Transact { transaction, .. } => {
             let mut actions = transaction.actions(true).chain(transaction.actions(false));
             actions.all(|action| match action {
-                Action::Change(operation) | Action::Attempt(operation) => !sets(&operation),
+                Action::Change(operation) | Action::Attempt(operation) => !sets_expiry(&operation),
                 action => !matches!(action, Action::Nested(_)),
             })
         }
@@ -58,41 +79,41 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn who_follows_the_events_has_the_same_keys_after_every_entry(steps in steps()) {
+    fn replaying_events_reproduces_keys_after_every_entry(steps in arb_steps()) {
         let mut map = Contents::new();
-        run(&steps, |fed, seen| {
-            let (expired, expired_after) = fed.machine.expired();
+        run_steps(&steps, |replica, applied| {
+            let (expired, expired_after) = replica.machine.expired();
             expired.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} went twice"));
-            if let Seen::Command(command, answered_by, answer) = seen
-                && answered_by == fed.machine.applied().index
+            if let AppliedStep::Command(command, executed_at, response) = applied
+                && executed_at == replica.machine.applied().index
             {
-                let entry = entry_of(fed, command);
-                let events = details(fed, &entry, &answer).into_iter().map(|it| it.event);
-                follow(&mut map, &events.collect::<Vec<_>>());
+                let entry = last_entry(replica, command);
+                let events = detailed_events(replica, &entry, &response).into_iter().map(|detailed| detailed.event);
+                replay_events(&mut map, &events.collect::<Vec<_>>());
             }
             expired_after.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} went twice"));
-            assert_eq!(map, contents(&fed.machine.view()));
+            assert_eq!(map, contents(&replica.machine.view()));
         });
     }
 
     #[test]
-    fn the_details_of_an_event_are_those_of_the_key(steps in steps()) {
-        run(&steps, |fed, seen| {
-            let Seen::Command(command, answered_by, answer) = seen else { return };
-            if answered_by != fed.machine.applied().index {
+    fn event_details_match_key_metadata(steps in arb_steps()) {
+        run_steps(&steps, |replica, applied| {
+            let AppliedStep::Command(command, executed_at, response) = applied else { return };
+            if executed_at != replica.machine.applied().index {
                 return;
             }
-            let entry = entry_of(fed, command);
-            let events = details(fed, &entry, &answer);
-            let (created, only_writes) = (created(&fed.machine), only_writes(command));
-            let last: BTreeMap<&[u8], Option<Written<'_>>> =
-                events.iter().map(|it| (it.event.key, it.written)).collect();
-            for (key, written) in last {
+            let entry = last_entry(replica, command);
+            let events = detailed_events(replica, &entry, &response);
+            let (created, only_writes) = (create_indexes(&replica.machine), has_only_plain_writes(command));
+            let last_writes: BTreeMap<&[u8], Option<WriteDetails<'_>>> =
+                events.iter().map(|detailed| (detailed.event.key, detailed.written)).collect();
+            for (key, details) in last_writes {
                 // A session that ended with this entry has taken its keys with it.
-                let (Some(written), Some(created)) = (written, created.get(key)) else { continue };
-                assert_eq!(written.created.0, *created, "{key:?}");
-                if let (true, Some(end)) = (only_writes, written.end) {
-                    assert_eq!(fed.machine.key_end(key), Some(end), "{key:?}");
+                let (Some(details), Some(created)) = (details, created.get(key)) else { continue };
+                assert_eq!(details.created.0, *created, "{key:?}");
+                if let (true, Some(expiry)) = (only_writes, details.end) {
+                    assert_eq!(replica.machine.expiry(key), Some(expiry), "{key:?}");
                 }
             }
         });
@@ -100,53 +121,56 @@ proptest! {
 }
 
 /// Checks that the events have these lengths, and that no bytes are read that end within one.
-fn assert_whole_events_only(
+fn assert_decodes_only_at_boundaries(
     bytes: &[u8],
     lengths: impl Iterator<Item = usize>,
-    reads: fn(&[u8]) -> bool,
+    decodes: fn(&[u8]) -> bool,
 ) {
-    let ends: Vec<usize> = (0..=bytes.len()).filter(|end| reads(&bytes[..*end])).collect();
+    let ends: Vec<usize> = (0..=bytes.len()).filter(|end| decodes(&bytes[..*end])).collect();
     assert_eq!(ends[0], 0);
     assert!(ends.windows(2).map(|pair| pair[1] - pair[0]).eq(lengths), "{ends:?}");
 }
 
 #[test]
-fn details_read_back_as_they_were_written() {
+fn detailed_events_round_trip() {
     let put = EventKind::Put { version: 9, value: Cow::Borrowed(&b"value"[..]) };
-    let ends = [Some(KeyEnd::WithSession(b"ann")), Some(KeyEnd::At(LogTime(9))), None];
-    let mut events: Vec<DetailedEvent<'_>> = ends
-        .map(|end| DetailedEvent {
+    let expiries = [Some(Expiry::WithSession(b"ann")), Some(Expiry::At(LogTime(9))), None];
+    let mut events: Vec<DetailedEvent<'_>> = expiries
+        .map(|expiry| DetailedEvent {
             event: Event { index: Index(7), key: b"a", kind: put.clone() },
-            written: Some(Written { created: Index(3), end }),
+            written: Some(WriteDetails { created: Index(3), end: expiry }),
         })
         .into();
     let event = Event { index: Index(8), key: b"a", kind: EventKind::Deleted };
     events.push(DetailedEvent { event, written: None });
-    let bytes = written(|out| events.iter().for_each(|event| event.encode(out)));
+    let bytes = encode_to_vec(|out| events.iter().for_each(|event| event.encode(out)));
     assert_eq!(DetailedEvent::decode_all(&bytes).as_deref(), Ok(&events[..]));
-    let lengths = events.iter().map(DetailedEvent::encoded_bytes);
-    assert_whole_events_only(&bytes, lengths, |cut| DetailedEvent::decode_all(cut).is_ok());
-    let plain = written(|out| Event { index: Index(7), key: b"a", kind: put }.encode(out));
+    let lengths = events.iter().map(DetailedEvent::encoded_len);
+    assert_decodes_only_at_boundaries(&bytes, lengths, |prefix| {
+        DetailedEvent::decode_all(prefix).is_ok()
+    });
+    let plain = encode_to_vec(|out| Event { index: Index(7), key: b"a", kind: put }.encode(out));
     assert!(DetailedEvent::decode_all(&plain).is_err());
 }
 
 #[test]
-fn the_events_of_nested_transactions_come_in_the_order_of_their_steps() {
-    let mut fed = Fed::default();
-    fed.put(b"text", b"not a number");
+fn nested_transaction_events_are_in_action_order() {
+    let mut replica = TestReplica::default();
+    replica.put(b"text", b"not a number");
     let delete = Action::Change(Operation::Delete { key: b"a" });
-    let other = transaction(|it| _ = it.require(&Condition::absent(b"a")).otherwise_do(&delete));
-    let transaction = transaction(|it| {
-        it.then_do(&put(b"a", b"v"));
-        it.then_do(&nested(&[put(b"refused", b"v"), increment(b"text")]));
-        it.then_do(&Action::Nested(other));
-        it.then_do(&Action::Replace { key: b"b", value: b"w" });
+    let conditional_delete =
+        transaction(|txn| _ = txn.require(&Condition::absent(b"a")).otherwise_do(&delete));
+    let transaction = transaction(|txn| {
+        txn.then_do(&put(b"a", b"v"));
+        txn.then_do(&nested(&[put(b"refused", b"v"), increment(b"text")]));
+        txn.then_do(&Action::Nested(conditional_delete));
+        txn.then_do(&Action::Replace { key: b"b", value: b"w" });
     });
     let command = Command::Transact { session: None, transaction };
-    let answer = fed.command(&command).1;
-    let entry = entry_of(&fed, &command);
+    let response = replica.apply_command(&command).1;
+    let entry = last_entry(&replica, &command);
     let mut events = Vec::new();
-    Event::add(EntryRef::read(&entry).unwrap(), &answer, &mut events);
+    Event::collect_from_entry(EntryRef::read(&entry).unwrap(), &response, &mut events);
     let event = |key, kind| Event { index: Index(2), key, kind };
     let put = |value| EventKind::Put { version: 1, value: Cow::Borrowed(value) };
     let expected =
@@ -155,7 +179,7 @@ fn the_events_of_nested_transactions_come_in_the_order_of_their_steps() {
 }
 
 #[test]
-fn events_read_back_as_they_were_written() {
+fn events_round_trip() {
     let put = |value| EventKind::Put { version: 9, value: Cow::Borrowed(value) };
     let events = [
         Event { index: Index(7), key: b"a", kind: put(b"value") },
@@ -163,9 +187,9 @@ fn events_read_back_as_they_were_written() {
         Event { index: Index(8), key: b"a", kind: EventKind::Deleted },
         Event { index: Index(10), key: b"b", kind: EventKind::Expired },
     ];
-    let bytes = written(|out| events.iter().for_each(|event| event.encode(out)));
+    let bytes = encode_to_vec(|out| events.iter().for_each(|event| event.encode(out)));
     assert_eq!(Event::decode_all(&bytes).as_deref(), Ok(&events[..]));
-    let lengths = events.iter().map(Event::encoded_bytes);
-    assert_whole_events_only(&bytes, lengths, |cut| Event::decode_all(cut).is_ok());
+    let lengths = events.iter().map(Event::encoded_len);
+    assert_decodes_only_at_boundaries(&bytes, lengths, |prefix| Event::decode_all(prefix).is_ok());
     assert!(Event::decode_all(&[9; 40]).is_err());
 }

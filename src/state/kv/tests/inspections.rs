@@ -12,15 +12,19 @@ fn inspect(
     let (mut position, mut parts) = (InspectionPosition::default(), Vec::new());
     for pages in 1.. {
         let mut page = BytesMut::from(&b"before"[..]);
-        let done = state.inspect(inspection, &mut position, max_bytes, &mut page);
+        let progress = state.inspect(inspection, &mut position, max_bytes, &mut page);
         let page = InspectedPage::decode(page[6..].to_vec().leak()).unwrap();
         assert_eq!(page.id, state.applied());
         assert_eq!(page.session_timeout, state.settings().session_timeout);
-        let is_alone = page.parts.len() == 1;
-        let again = written(|out| page.encode(out));
-        assert!(is_alone || again.len() <= max_bytes.max(100), "a page of {} bytes", again.len());
+        let is_single_part = page.parts.len() == 1;
+        let reencoded = encode_to_vec(|out| page.encode(out));
+        assert!(
+            is_single_part || reencoded.len() <= max_bytes.max(100),
+            "a page of {} bytes",
+            reencoded.len()
+        );
         parts.extend(page.parts);
-        if done.is_last {
+        if progress.is_last {
             return (parts, pages);
         }
     }
@@ -39,36 +43,37 @@ pub(super) fn all_keys(state: &State) -> Vec<InspectedKey<'static>> {
 }
 
 /// The creation indexes of all keys.
-pub(super) fn created(state: &State) -> BTreeMap<Vec<u8>, u64> {
+pub(super) fn create_indexes(state: &State) -> BTreeMap<Vec<u8>, u64> {
     all_keys(state).iter().map(|key| (key.key.to_vec(), key.created.0)).collect()
 }
 
 const LEASE: SessionId<'_> = session("lease", 1);
 
 /// Keys from `a` to `j`, of which `d` and `e` belong to a session and `f` expires.
-fn example() -> Fed {
-    let mut fed = Fed::at(SECOND);
-    fed.command(&Command::OpenSession { id: LEASE, timeout: Some(Duration::from_secs(10)) });
+fn example_replica() -> TestReplica {
+    let mut replica = TestReplica::at_time(SECOND);
+    replica
+        .apply_command(&Command::OpenSession { id: LEASE, timeout: Some(Duration::from_secs(10)) });
     for key in b'a'..=b'j' {
-        fed.put(&[key], &[key; 5]);
+        replica.put(&[key], &[key; 5]);
     }
-    fed.transact(|it| {
+    replica.transact(|txn| {
         for key in [b"d", b"e"] {
-            it.then_do(&Action::PutWithSession { key, value: b"", session: b"lease" });
+            txn.then_do(&Action::PutWithSession { key, value: b"", session: b"lease" });
         }
     });
-    let expires = Operation::SetLifetime { key: b"f", lifetime: seconds(5) };
-    fed.change(expires, &Answer::LifetimeSet { existed: true });
-    fed
+    let set_ttl = Operation::SetLifetime { key: b"f", lifetime: ttl_secs(5) };
+    replica.assert_response(set_ttl, &Response::LifetimeSet { existed: true });
+    replica
 }
 
-fn end(has_more: bool, keys: u64) -> InspectedPart<'static> {
+fn range_end(has_more: bool, keys: u64) -> InspectedPart<'static> {
     InspectedPart::RangeEnd { has_more, keys }
 }
 
 #[test]
-fn everything_is_told_about_each_key_and_session() {
-    let fed = example();
+fn inspection_returns_all_key_and_session_metadata() {
+    let replica = example_replica();
     let ranges = vec![
         RangeQuery::new(b"e", b"g"),
         RangeQuery { keys_only: true, ..RangeQuery::new(b"d", b"d\0") },
@@ -79,7 +84,7 @@ fn everything_is_told_about_each_key_and_session() {
         version: 2,
         created: Index(1),
         mod_index: Index(12),
-        end: KeyEnd::WithSession(b"lease"),
+        end: Expiry::WithSession(b"lease"),
         length: 0,
         value: Some(b""),
     };
@@ -90,13 +95,13 @@ fn everything_is_told_about_each_key_and_session() {
             version: 1,
             created: Index(7),
             mod_index: Index(7),
-            end: KeyEnd::At(LogTime(6 * SECOND)),
+            end: Expiry::At(LogTime(6 * SECOND)),
             length: 5,
             value: Some(b"fffff"),
         }),
-        end(false, 2),
+        range_end(false, 2),
         InspectedPart::Key(InspectedKey { key: b"d", value: None, ..key }),
-        end(false, 1),
+        range_end(false, 1),
         InspectedPart::SessionKey(b"d"),
         InspectedPart::SessionKey(b"e"),
         InspectedPart::Session(Some(InspectedSession {
@@ -107,45 +112,57 @@ fn everything_is_told_about_each_key_and_session() {
         InspectedPart::Session(None),
     ];
     for max_bytes in [1, 60, 100, 200, 1000] {
-        let (parts, pages) = inspect(&fed.machine, &inspection, max_bytes);
+        let (parts, pages) = inspect(&replica.machine, &inspection, max_bytes);
         assert_eq!(parts, expected, "in pages of {max_bytes} bytes");
         assert_eq!(pages == 1, max_bytes == 1000);
     }
 }
 
 #[test]
-fn a_range_is_told_up_to_its_limits_and_counted_to_its_end() {
-    let fed = example();
-    let all = RangeQuery::new(b"b", b"");
-    let told = |query| {
+fn range_is_returned_up_to_its_limits_and_counted_in_full() {
+    let replica = example_replica();
+    let unbounded = RangeQuery::new(b"b", b"");
+    let inspect_range = |query| {
         let inspection = Inspection { ranges: vec![query], sessions: Vec::new() };
-        let (mut parts, _) = inspect(&fed.machine, &inspection, 70);
+        let (mut parts, _) = inspect(&replica.machine, &inspection, 70);
         (parts.pop().unwrap(), parts.len())
     };
-    assert_eq!(told(all), (end(false, 9), 9));
-    assert_eq!(told(RangeQuery { limit: 9, ..all }), (end(false, 9), 9));
-    assert_eq!(told(RangeQuery { limit: 8, ..all }), (end(true, 8), 8));
-    assert_eq!(told(RangeQuery { limit: 0, ..all }), (end(true, 0), 0));
-    assert_eq!(told(RangeQuery { limit: 3, is_counted: true, ..all }), (end(true, 9), 3));
-    assert_eq!(told(RangeQuery { limit: 0, is_counted: true, ..all }), (end(true, 9), 0));
+    assert_eq!(inspect_range(unbounded), (range_end(false, 9), 9));
+    assert_eq!(inspect_range(RangeQuery { limit: 9, ..unbounded }), (range_end(false, 9), 9));
+    assert_eq!(inspect_range(RangeQuery { limit: 8, ..unbounded }), (range_end(true, 8), 8));
+    assert_eq!(inspect_range(RangeQuery { limit: 0, ..unbounded }), (range_end(true, 0), 0));
+    assert_eq!(
+        inspect_range(RangeQuery { limit: 3, is_counted: true, ..unbounded }),
+        (range_end(true, 9), 3)
+    );
+    assert_eq!(
+        inspect_range(RangeQuery { limit: 0, is_counted: true, ..unbounded }),
+        (range_end(true, 9), 0)
+    );
     // The first two keys have 6 bytes each with their values, `d` and `e` have 1.
-    assert_eq!(told(RangeQuery { max_bytes: 14, ..all }), (end(true, 4), 4));
-    assert_eq!(told(RangeQuery { max_bytes: 13, is_counted: true, ..all }), (end(true, 9), 3));
-    assert_eq!(told(RangeQuery { max_bytes: 0, ..all }), (end(true, 1), 1));
-    assert_eq!(told(RangeQuery { max_bytes: 3, keys_only: true, ..all }), (end(true, 3), 3));
-    assert_eq!(told(RangeQuery::new(b"k", b"")), (end(false, 0), 0));
-    assert_eq!(told(RangeQuery::new(b"c", b"b")), (end(false, 0), 0));
+    assert_eq!(inspect_range(RangeQuery { max_bytes: 14, ..unbounded }), (range_end(true, 4), 4));
+    assert_eq!(
+        inspect_range(RangeQuery { max_bytes: 13, is_counted: true, ..unbounded }),
+        (range_end(true, 9), 3)
+    );
+    assert_eq!(inspect_range(RangeQuery { max_bytes: 0, ..unbounded }), (range_end(true, 1), 1));
+    assert_eq!(
+        inspect_range(RangeQuery { max_bytes: 3, keys_only: true, ..unbounded }),
+        (range_end(true, 3), 3)
+    );
+    assert_eq!(inspect_range(RangeQuery::new(b"k", b"")), (range_end(false, 0), 0));
+    assert_eq!(inspect_range(RangeQuery::new(b"c", b"b")), (range_end(false, 0), 0));
 }
 
 #[test]
-fn a_page_counts_only_so_many_keys() {
-    let mut fed = Fed::default();
+fn keys_counted_per_page_are_limited() {
+    let mut replica = TestReplica::default();
     for number in 0..40_000_u32 {
-        fed.put(&number.to_be_bytes(), b"");
+        replica.put(&number.to_be_bytes(), b"");
     }
-    let all = RangeQuery { limit: 0, is_counted: true, ..RangeQuery::new(b"", b"") };
-    let inspection = Inspection { ranges: vec![all, all], sessions: Vec::new() };
-    let (parts, pages) = inspect(&fed.machine, &inspection, 1000);
-    assert_eq!(parts, [end(true, 40_000), end(true, 40_000)]);
+    let unbounded = RangeQuery { limit: 0, is_counted: true, ..RangeQuery::new(b"", b"") };
+    let inspection = Inspection { ranges: vec![unbounded, unbounded], sessions: Vec::new() };
+    let (parts, pages) = inspect(&replica.machine, &inspection, 1000);
+    assert_eq!(parts, [range_end(true, 40_000), range_end(true, 40_000)]);
     assert_eq!(pages, 5, "of 16,384 keys each");
 }

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::inspections::created;
-use super::twin::Twin;
+use super::inspections::create_indexes;
+use super::reference_model::ReferenceModel;
 use super::*;
 
 /// A step of log time: the shortest session timeout is a few of them.
@@ -11,64 +11,64 @@ pub(super) const TICK: u64 = SECOND / 3;
 
 const KEYS: [&[u8]; 4] = [b"a", b"ab", b"counter", b"a key that is longer than one node holds"];
 /// Where ranges of keys end.
-const ENDS: [&[u8]; 4] = [b"", b"ab", b"b", b"d"];
+const RANGE_ENDS: [&[u8]; 4] = [b"", b"ab", b"b", b"d"];
 const VALUES: [&[u8]; 5] = [b"", b"7", b"-12", b"9223372036854775806", b"text"];
-const NAMES: [&[u8]; 4] =
+const SESSION_NAMES: [&[u8]; 4] =
     [b"s", b"etcd-lease-t", b"etcd-lease-u", b"a session with quite a long name"];
 
 /// A command that owns its fields, so that it can be sent again.
 #[derive(Clone, Debug)]
-pub(super) enum Turn {
+pub(super) enum TestStep {
     Command(Vec<u8>),
     /// Repeats the command that was sent this many steps ago.
-    Again(usize),
+    Retry(usize),
     Settings(Settings),
     /// Raises the feature level.
-    Level(u32),
-    Wait(u64),
+    RaiseLevel(u32),
+    AdvanceTime(u64),
 }
 
-fn operations() -> impl Strategy<Value = Operation<'static>> {
+fn arb_operation() -> impl Strategy<Value = Operation<'static>> {
     let key = prop::sample::select(&KEYS[..]);
     let value = prop::sample::select(&VALUES[..]);
     let expected = prop_oneof![
-        Just(Expected::Absent),
-        prop::sample::select(&VALUES[..]).prop_map(Expected::Value),
-        (0..4_u64).prop_map(Expected::Version),
+        Just(ExpectedState::Absent),
+        prop::sample::select(&VALUES[..]).prop_map(ExpectedState::Value),
+        (0..4_u64).prop_map(ExpectedState::Version),
     ];
     let by = prop_oneof![1..4_i64, Just(-1), Just(i64::MAX), Just(i64::MIN)];
-    (key, value, expected, by, 0..10).prop_map(|(key, value, expected, by, which)| match which {
+    (key, value, expected, by, 0..10).prop_map(|(key, value, expected, by, kind)| match kind {
         0 | 1 => Operation::Put { key, value },
         2 => Operation::Delete { key },
         3 | 4 => Operation::CompareAndSwap { key, expected, value },
-        5 => Operation::PutFor { key, value, lifetime: lifetime(by) },
-        6 => Operation::SetLifetime { key, lifetime: lifetime(by) },
+        5 => Operation::PutFor { key, value, lifetime: expiry_from_seed(by) },
+        6 => Operation::SetLifetime { key, lifetime: expiry_from_seed(by) },
         _ => Operation::Increment { key, by },
     })
 }
 
 /// An operation that needs no session, chosen by a random number.
-fn lifetime(by: i64) -> Lifetime {
-    match by {
-        1..4 => Lifetime::TimeToLive(Duration::from_nanos(by as u64 * TICK)),
-        _ => Lifetime::Permanent,
+fn expiry_from_seed(seed: i64) -> ExpiryPolicy {
+    match seed {
+        1..4 => ExpiryPolicy::TimeToLive(Duration::from_nanos(seed as u64 * TICK)),
+        _ => ExpiryPolicy::Permanent,
     }
 }
 
 /// An operation that may make its key belong to the session.
-fn operations_in_a_session() -> impl Strategy<Value = Operation<'static>> {
-    (operations(), any::<bool>()).prop_map(|(operation, with_session)| match operation {
+fn arb_session_operation() -> impl Strategy<Value = Operation<'static>> {
+    (arb_operation(), any::<bool>()).prop_map(|(operation, with_session)| match operation {
         Operation::PutFor { key, value, .. } if with_session => {
-            Operation::PutFor { key, value, lifetime: Lifetime::Session }
+            Operation::PutFor { key, value, lifetime: ExpiryPolicy::Session }
         }
         Operation::SetLifetime { key, .. } if with_session => {
-            Operation::SetLifetime { key, lifetime: Lifetime::Session }
+            Operation::SetLifetime { key, lifetime: ExpiryPolicy::Session }
         }
         other => other,
     })
 }
 
-fn conditions() -> impl Strategy<Value = Condition<'static>> {
+fn arb_condition() -> impl Strategy<Value = Condition<'static>> {
     let operand = prop_oneof![
         prop::sample::select(&VALUES[..]).prop_map(Comparand::Value),
         prop::sample::select(&[-12, 0, 7, i64::MAX][..]).prop_map(Comparand::Number),
@@ -78,15 +78,15 @@ fn conditions() -> impl Strategy<Value = Condition<'static>> {
             let expires_at = LogTime(if tick > 12 { u64::MAX } else { tick * TICK });
             Comparand::State { mod_index: Index(index), expires_at }
         }),
-        (prop::sample::select(&ENDS[..]), 0..4_u32, 0..60_u64).prop_map(|(to, keys, newest)| {
-            Comparand::Range { to, keys, newest: Index(newest) }
-        }),
+        (prop::sample::select(&RANGE_ENDS[..]), 0..4_u32, 0..60_u64).prop_map(
+            |(to, keys, newest)| { Comparand::Range { to, keys, newest: Index(newest) } }
+        ),
     ];
     let opened = (0..12_u64).prop_map(|tick| Comparand::SessionOpened(LogTime(tick * TICK)));
-    let of_keys = (prop::sample::select(&KEYS[..]), operand);
-    let of_sessions = (prop::sample::select(&NAMES[..]), opened);
-    let subject = prop_oneof![6 => of_keys, 1 => of_sessions];
-    (subject, prop::sample::select(Sign::ALL)).prop_map(|((key, operand), sign)| Condition {
+    let key_subject = (prop::sample::select(&KEYS[..]), operand);
+    let session_subject = (prop::sample::select(&SESSION_NAMES[..]), opened);
+    let subject = prop_oneof![6 => key_subject, 1 => session_subject];
+    (subject, prop::sample::select(CompareOp::ALL)).prop_map(|((key, operand), sign)| Condition {
         key,
         sign,
         operand,
@@ -94,15 +94,16 @@ fn conditions() -> impl Strategy<Value = Condition<'static>> {
 }
 
 /// Transactions with these actions and with nested transactions of them.
-fn transactions(
+fn arb_transaction(
     operations: impl Strategy<Value = Operation<'static>> + Clone + 'static,
 ) -> impl Strategy<Value = Transaction<'static>> {
     let key = || prop::sample::select(&KEYS[..]);
     let replace = (key(), prop::sample::select(&VALUES[..]))
         .prop_map(|(key, value)| Action::Replace { key, value });
-    let with_session = (key(), prop::sample::select(&VALUES[..]), prop::sample::select(&NAMES[..]))
-        .prop_map(|(key, value, session)| Action::PutWithSession { key, value, session });
-    let range = (key(), prop::sample::select(&ENDS[..]), 0..4_u32)
+    let with_session =
+        (key(), prop::sample::select(&VALUES[..]), prop::sample::select(&SESSION_NAMES[..]))
+            .prop_map(|(key, value, session)| Action::PutWithSession { key, value, session });
+    let range = (key(), prop::sample::select(&RANGE_ENDS[..]), 0..4_u32)
         .prop_map(|(from, to, most)| Action::DeleteRange { from, to, most });
     let plain = prop_oneof![
         1 => range,
@@ -112,59 +113,59 @@ fn transactions(
         4 => operations.clone().prop_map(Action::Change),
         1 => operations.prop_map(Action::Attempt),
     ];
-    let nested = lists(plain.clone().boxed()).prop_map(Action::Nested);
-    lists(prop_oneof![3 => plain, 1 => nested].boxed())
+    let nested = arb_transaction_with(plain.clone().boxed()).prop_map(Action::Nested);
+    arb_transaction_with(prop_oneof![3 => plain, 1 => nested].boxed())
 }
 
-fn lists(
+fn arb_transaction_with(
     action: impl Strategy<Value = Action<'static>> + Clone,
 ) -> impl Strategy<Value = Transaction<'static>> {
     let actions = prop::collection::vec(action, 0..5);
-    (prop::collection::vec(conditions(), 0..3), actions.clone(), actions).prop_map(
+    (prop::collection::vec(arb_condition(), 0..3), actions.clone(), actions).prop_map(
         |(conditions, then, otherwise)| {
-            transaction(|it| {
-                conditions.iter().for_each(|condition| _ = it.require(condition));
-                then.iter().for_each(|action| _ = it.then_do(action));
-                otherwise.iter().for_each(|action| _ = it.otherwise_do(action));
+            transaction(|txn| {
+                conditions.iter().for_each(|condition| _ = txn.require(condition));
+                then.iter().for_each(|action| _ = txn.then_do(action));
+                otherwise.iter().for_each(|action| _ = txn.otherwise_do(action));
             })
         },
     )
 }
 
-fn transact(session: Option<SessionPart<'_>>, transaction: Transaction<'_>) -> Vec<u8> {
-    encoded(&Command::Transact { session, transaction })
+fn encode_transaction(session: Option<SessionHeader<'_>>, transaction: Transaction<'_>) -> Vec<u8> {
+    encode_command(&Command::Transact { session, transaction })
 }
 
-fn ids() -> impl Strategy<Value = SessionId<'static>> {
-    (prop::sample::select(&NAMES[..]), 0..12_u64)
+fn arb_session_id() -> impl Strategy<Value = SessionId<'static>> {
+    (prop::sample::select(&SESSION_NAMES[..]), 0..12_u64)
         .prop_map(|(name, tick)| SessionId { name, opened_at: LogTime(tick * TICK) })
 }
 
-fn parts() -> impl Strategy<Value = SessionPart<'static>> {
-    let number = prop_oneof![4 => 1..6_u64, 1 => 1022..1030_u64];
-    (ids(), number, 0..6_u64).prop_map(|(id, number, back)| {
-        let lowest = number.saturating_sub(back).max(1);
-        SessionPart { id, number, lowest }
+fn arb_session_header() -> impl Strategy<Value = SessionHeader<'static>> {
+    let seq = prop_oneof![4 => 1..6_u64, 1 => 1022..1030_u64];
+    (arb_session_id(), seq, 0..6_u64).prop_map(|(id, seq, lag)| {
+        let lowest = seq.saturating_sub(lag).max(1);
+        SessionHeader { id, number: seq, lowest }
     })
 }
 
-fn commands() -> impl Strategy<Value = Vec<u8>> {
+fn arb_command() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
-        3 => operations().prop_map(|operation| encoded(&Command::Change { session: None, operation })),
-        9 => (parts(), operations_in_a_session()).prop_map(|(part, operation)| {
-            encoded(&Command::Change { session: Some(part), operation })
+        3 => arb_operation().prop_map(|operation| encode_command(&Command::Change { session: None, operation })),
+        9 => (arb_session_header(), arb_session_operation()).prop_map(|(header, operation)| {
+            encode_command(&Command::Change { session: Some(header), operation })
         }),
-        1 => transactions(operations().boxed()).prop_map(|it| transact(None, it)),
-        2 => (parts(), transactions(operations_in_a_session().boxed()))
-            .prop_map(|(part, it)| transact(Some(part), it)),
-        2 => (ids(), prop::option::of(1..6_u64)).prop_map(|(id, seconds)| {
-            encoded(&Command::OpenSession { id, timeout: seconds.map(Duration::from_secs) })
+        1 => arb_transaction(arb_operation().boxed()).prop_map(|txn| encode_transaction(None, txn)),
+        2 => (arb_session_header(), arb_transaction(arb_session_operation().boxed()))
+            .prop_map(|(header, txn)| encode_transaction(Some(header), txn)),
+        2 => (arb_session_id(), prop::option::of(1..6_u64)).prop_map(|(id, seconds)| {
+            encode_command(&Command::OpenSession { id, timeout: seconds.map(Duration::from_secs) })
         }),
-        1 => ids().prop_map(|id| encoded(&Command::CloseSession(id))),
+        1 => arb_session_id().prop_map(|id| encode_command(&Command::CloseSession(id))),
     ]
 }
 
-fn settings() -> impl Strategy<Value = Settings> {
+fn arb_settings() -> impl Strategy<Value = Settings> {
     (1..4_u64, 1..5_u32).prop_map(|(seconds, max_sessions)| Settings {
         session_timeout: Duration::from_secs(seconds),
         max_sessions,
@@ -172,72 +173,75 @@ fn settings() -> impl Strategy<Value = Settings> {
     })
 }
 
-pub(super) fn steps() -> impl Strategy<Value = Vec<Turn>> {
+pub(super) fn arb_steps() -> impl Strategy<Value = Vec<TestStep>> {
     let step = prop_oneof![
-        12 => commands().prop_map(Turn::Command),
-        8 => (1..12_usize).prop_map(Turn::Again),
-        1 => settings().prop_map(Turn::Settings),
-        1 => (4..9_u32).prop_map(Turn::Level),
-        4 => (0..3_u64).prop_map(Turn::Wait),
+        12 => arb_command().prop_map(TestStep::Command),
+        8 => (1..12_usize).prop_map(TestStep::Retry),
+        1 => arb_settings().prop_map(TestStep::Settings),
+        1 => (4..9_u32).prop_map(TestStep::RaiseLevel),
+        4 => (0..3_u64).prop_map(TestStep::AdvanceTime),
     ];
     prop::collection::vec(step, 1..120)
 }
 
 /// An applied entry and its result.
-pub(super) enum Seen<'a> {
+pub(super) enum AppliedStep<'a> {
     Command(&'a Command<'a>, Index, Vec<u8>),
     Settings(Settings),
-    Level(u32),
+    RaiseLevel(u32),
 }
 
-/// Runs the steps on a new machine, and calls `each` after every entry.
-pub(super) fn run(steps: &[Turn], each: impl FnMut(&Fed, Seen<'_>)) -> Fed {
-    let mut fed = Fed::at(TICK);
-    go_on(&mut fed, &mut Vec::new(), steps, each);
-    fed
+/// Runs the steps on a new machine, and calls `on_applied` after every entry.
+pub(super) fn run_steps(
+    steps: &[TestStep],
+    on_applied: impl FnMut(&TestReplica, AppliedStep<'_>),
+) -> TestReplica {
+    let mut replica = TestReplica::at_time(TICK);
+    apply_steps(&mut replica, &mut Vec::new(), steps, on_applied);
+    replica
 }
 
 /// Runs the steps on a machine that has got the commands `sent` before.
-pub(super) fn go_on<'a>(
-    fed: &mut Fed,
+pub(super) fn apply_steps<'a>(
+    replica: &mut TestReplica,
     sent: &mut Vec<&'a [u8]>,
-    steps: &'a [Turn],
-    mut each: impl FnMut(&Fed, Seen<'_>),
+    steps: &'a [TestStep],
+    mut on_applied: impl FnMut(&TestReplica, AppliedStep<'_>),
 ) {
     for step in steps {
         let bytes = match step {
-            Turn::Wait(ticks) => {
-                fed.time += ticks * TICK;
+            TestStep::AdvanceTime(ticks) => {
+                replica.time += ticks * TICK;
                 continue;
             }
-            Turn::Settings(settings) => {
-                fed.set(*settings);
-                each(fed, Seen::Settings(*settings));
+            TestStep::Settings(settings) => {
+                replica.apply_settings(*settings);
+                on_applied(replica, AppliedStep::Settings(*settings));
                 continue;
             }
-            Turn::Level(level) => {
-                fed.raise(*level);
-                each(fed, Seen::Level(*level));
+            TestStep::RaiseLevel(level) => {
+                replica.raise_level(*level);
+                on_applied(replica, AppliedStep::RaiseLevel(*level));
                 continue;
             }
-            Turn::Command(bytes) => bytes,
-            Turn::Again(back) => match sent.iter().nth_back(back - 1) {
+            TestStep::Command(bytes) => bytes,
+            TestStep::Retry(steps_ago) => match sent.iter().nth_back(steps_ago - 1) {
                 Some(&bytes) => bytes,
                 None => continue,
             },
         };
         let command = Command::decode(bytes).unwrap();
-        let (index, answer) =
-            fed.command_of(sender(fed, fed.machine.applied().index.next()), &command);
-        each(fed, Seen::Command(&command, index, answer));
+        let (index, response) = replica
+            .apply_command_as(sender(replica, replica.machine.applied().index.next()), &command);
+        on_applied(replica, AppliedStep::Command(&command, index, response));
         sent.push(bytes);
     }
 }
 
 /// The user who sends the command at this index, if the entry names one.
-fn sender(fed: &Fed, index: Index) -> Option<&'static str> {
+fn sender(replica: &TestReplica, index: Index) -> Option<&'static str> {
     let user = [None, Some("ann"), Some("ann"), Some("bob")][index.0 as usize % 4];
-    user.filter(|_| fed.machine.feature_level() >= OWNERS_LEVEL)
+    user.filter(|_| replica.machine.feature_level() >= SESSION_OWNERS_LEVEL)
 }
 
 /// Each key with its value, version and modification index.
@@ -251,76 +255,76 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_machine_does_what_its_plain_twin_does(steps in steps()) {
-        let mut twin = Twin::default();
-        let fed = run(&steps, |fed, seen| {
-            match seen {
-                Seen::Settings(settings) => twin.set(fed.time, settings),
-                Seen::Level(level) => twin.raise(fed.time, level),
-                Seen::Command(command, index, answer) => {
-                    twin.user = sender(fed, fed.machine.applied().index);
-                    assert_eq!((index, answer), twin.command(fed.time, command), "{command:?}");
+    fn state_machine_matches_reference_model(steps in arb_steps()) {
+        let mut model = ReferenceModel::default();
+        let replica = run_steps(&steps, |replica, applied| {
+            match applied {
+                AppliedStep::Settings(settings) => model.apply_settings(replica.time, settings),
+                AppliedStep::RaiseLevel(level) => model.raise_level(replica.time, level),
+                AppliedStep::Command(command, index, response) => {
+                    model.user = sender(replica, replica.machine.applied().index);
+                    assert_eq!((index, response), model.apply_command(replica.time, command), "{command:?}");
                 }
             }
-            assert_eq!(fed.machine.state_hash(), twin.hash());
+            assert_eq!(replica.machine.state_hash(), model.state_hash());
         });
-        let bytes: usize = twin.map.iter().map(|(key, (value, ..))| key.len() + value.len()).sum();
-        prop_assert_eq!(fed.machine.bytes(), bytes as u64);
-        prop_assert_eq!(contents(&fed.machine.view()), twin.map);
-        prop_assert_eq!(created(&fed.machine), twin.created);
+        let bytes: usize = model.map.iter().map(|(key, (value, ..))| key.len() + value.len()).sum();
+        prop_assert_eq!(replica.machine.bytes(), bytes as u64);
+        prop_assert_eq!(contents(&replica.machine.view()), model.map);
+        prop_assert_eq!(create_indexes(&replica.machine), model.create_indexes);
     }
 
     #[test]
-    fn a_number_of_a_session_changes_the_state_at_most_once(steps in steps()) {
-        let mut first_answers = BTreeMap::new();
+    fn each_sequence_number_takes_effect_at_most_once(steps in arb_steps()) {
+        let mut first_responses = BTreeMap::new();
         let mut before: BTreeMap<Vec<u8>, _> = BTreeMap::new();
-        run(&steps, |fed, seen| {
-            let after = contents(&fed.machine.view());
-            let (expired, expired_behind) = fed.machine.expired();
-            for key in expired.chain(expired_behind) {
+        run_steps(&steps, |replica, applied| {
+            let after = contents(&replica.machine.view());
+            let (expired, expired_after) = replica.machine.expired();
+            for key in expired.chain(expired_after) {
                 before.remove(key);
             }
             let changed = after != before;
             before = after;
-            let Seen::Command(command, index, answer) = seen else { return };
-            let (Command::Change { session: Some(part), .. }
-            | Command::Transact { session: Some(part), .. }) = command
+            let AppliedStep::Command(command, index, response) = applied else { return };
+            let (Command::Change { session: Some(header), .. }
+            | Command::Transact { session: Some(header), .. }) = command
             else {
                 return;
             };
-            let carried_out = answer != FOREIGN_SESSION_ANSWER && match Answer::decode(&answer).unwrap() {
-                Answer::Refused(refusal) => refusal.is_decided(),
+            let was_executed = response != FOREIGN_SESSION_RESPONSE && match Response::decode(&response).unwrap() {
+                Response::Refused(rejection) => rejection.is_final(),
                 _ => true,
             };
-            assert!(carried_out || !changed, "a refusal changed something: {command:?}");
-            if carried_out {
-                let number = (part.id.name.to_vec(), part.id.opened_at.0, part.number);
-                let first = first_answers.entry(number).or_insert((index, answer.clone()));
-                assert_eq!((index, answer), *first, "not answered as before: {command:?}");
-                let here = index == fed.machine.applied().index;
-                assert!(here || !changed, "carried out again: {command:?}");
+            assert!(was_executed || !changed, "a refusal changed something: {command:?}");
+            if was_executed {
+                let request_id = (header.id.name.to_vec(), header.id.opened_at.0, header.number);
+                let first = first_responses.entry(request_id).or_insert((index, response.clone()));
+                assert_eq!((index, response), *first, "not answered as before: {command:?}");
+                let is_first_attempt = index == replica.machine.applied().index;
+                assert!(is_first_attempt || !changed, "carried out again: {command:?}");
             }
         });
     }
 
     #[test]
-    fn the_same_entries_make_the_same_state_and_views_stay_as_they_were(steps in steps()) {
-        let mut told = Vec::new();
-        run(&steps, |fed, seen| {
-            if let Seen::Command(_, index, answer) = seen {
-                told.push((index, answer, fed.machine.state_hash(), contents(&fed.machine.view())));
+    fn replay_is_deterministic_and_views_are_immutable(steps in arb_steps()) {
+        let mut transcript = Vec::new();
+        run_steps(&steps, |replica, applied| {
+            if let AppliedStep::Command(_, index, response) = applied {
+                transcript.push((index, response, replica.machine.state_hash(), contents(&replica.machine.view())));
             }
         });
         let mut views = Vec::new();
-        run(&steps, |fed, seen| {
-            if let Seen::Command(_, index, answer) = seen {
-                let (first_index, first_answer, hash, _) = &told[views.len()];
-                assert_eq!((&index, &answer), (first_index, first_answer));
-                assert_eq!(fed.machine.state_hash(), *hash);
-                views.push(fed.machine.view());
+        run_steps(&steps, |replica, applied| {
+            if let AppliedStep::Command(_, index, response) = applied {
+                let (first_index, first_response, hash, _) = &transcript[views.len()];
+                assert_eq!((&index, &response), (first_index, first_response));
+                assert_eq!(replica.machine.state_hash(), *hash);
+                views.push(replica.machine.view());
             }
         });
-        for (view, (_, _, hash, state)) in views.iter().zip(&told) {
+        for (view, (_, _, hash, state)) in views.iter().zip(&transcript) {
             assert_eq!((view.state_hash(), &contents(view)), (*hash, state));
         }
     }

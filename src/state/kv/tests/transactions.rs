@@ -3,115 +3,123 @@
 use super::*;
 
 #[test]
-fn one_list_or_the_other_is_carried_out_at_one_index() {
-    let mut fed = Fed::default();
-    fed.put(b"balance:ann", b"70");
-    let pay = |fed: &mut Fed| {
-        fed.transact(|it| {
+fn exactly_one_branch_executes_at_one_index() {
+    let mut replica = TestReplica::default();
+    replica.put(b"balance:ann", b"70");
+    let pay = |replica: &mut TestReplica| {
+        replica.transact(|txn| {
             let operand = Comparand::Value(b"70");
-            it.require(&Condition { key: b"balance:ann", sign: Sign::Equal, operand });
-            it.then_do(&Action::Change(Operation::Increment { key: b"balance:ann", by: -50 }));
-            it.then_do(&Action::Change(Operation::Increment { key: b"balance:bob", by: 50 }));
-            it.otherwise_do(&Action::Get { key: b"balance:ann" });
+            txn.require(&Condition { key: b"balance:ann", sign: CompareOp::Equal, operand });
+            txn.then_do(&Action::Change(Operation::Increment { key: b"balance:ann", by: -50 }));
+            txn.then_do(&Action::Change(Operation::Increment { key: b"balance:bob", by: 50 }));
+            txn.otherwise_do(&Action::Get { key: b"balance:ann" });
         })
     };
-    let answer = pay(&mut fed);
-    let summed = |value, version| Answer::Incremented { value, version };
-    let answers = vec![summed(20, 2), summed(50, 1)];
-    assert_eq!(answer, Answer::Transacted { matched: true, answers });
-    let view = fed.machine.view();
+    let response = pay(&mut replica);
+    let incremented = |value, version| Response::Incremented { value, version };
+    let responses = vec![incremented(20, 2), incremented(50, 1)];
+    assert_eq!(response, Response::Transacted { matched: true, answers: responses });
+    let view = replica.machine.view();
     let written_at = |key: &[u8]| view.get(key).unwrap().mod_index;
     assert_eq!(written_at(b"balance:ann"), written_at(b"balance:bob"));
-    let answer = pay(&mut fed);
-    let found = Found::Value(Item { value: b"20", version: 2, mod_index: Index(2) });
-    let answers = vec![Answer::Found(found)];
-    assert_eq!(answer, Answer::Transacted { matched: false, answers });
+    let response = pay(&mut replica);
+    let found = PreviousState::Value(Item { value: b"20", version: 2, mod_index: Index(2) });
+    let responses = vec![Response::Found(found)];
+    assert_eq!(response, Response::Transacted { matched: false, answers: responses });
 }
 
 #[test]
-fn a_step_that_is_refused_undoes_those_before_it() {
-    let mut fed = Fed::default();
-    fed.put(b"text", b"not a number");
-    fed.put(b"a", b"old");
-    let before = fed.machine.state_hash();
-    let answer = fed.transact(|it| {
-        it.then_do(&put(b"a", b"new")).then_do(&put(b"b", b"new"));
-        it.then_do(&increment(b"text"));
+fn rejected_action_rolls_back_earlier_actions() {
+    let mut replica = TestReplica::default();
+    replica.put(b"text", b"not a number");
+    replica.put(b"a", b"old");
+    let before = replica.machine.state_hash();
+    let response = replica.transact(|txn| {
+        txn.then_do(&put(b"a", b"new")).then_do(&put(b"b", b"new"));
+        txn.then_do(&increment(b"text"));
     });
-    assert_eq!(answer, Answer::Refused(CommandRefusal::NotANumber));
-    assert_eq!(fed.machine.state_hash(), before);
+    assert_eq!(response, Response::Refused(CommandRejection::NotANumber));
+    assert_eq!(replica.machine.state_hash(), before);
 }
 
 #[test]
-fn later_steps_see_what_earlier_ones_did() {
-    let mut fed = Fed::default();
-    let answer = fed.transact(|it| {
-        it.then_do(&put(b"k", b"1"));
-        it.then_do(&increment(b"k"));
-        it.then_do(&Action::Get { key: b"k" });
-        it.then_do(&Action::Change(Operation::Delete { key: b"k" }));
-        it.then_do(&Action::Get { key: b"k" });
+fn later_actions_see_earlier_writes() {
+    let mut replica = TestReplica::default();
+    let response = replica.transact(|txn| {
+        txn.then_do(&put(b"k", b"1"));
+        txn.then_do(&increment(b"k"));
+        txn.then_do(&Action::Get { key: b"k" });
+        txn.then_do(&Action::Change(Operation::Delete { key: b"k" }));
+        txn.then_do(&Action::Get { key: b"k" });
     });
-    let answers = vec![
-        Answer::Put { version: 1 },
-        Answer::Incremented { value: 2, version: 2 },
-        Answer::Found(Found::Value(Item { value: b"2", version: 2, mod_index: Index(1) })),
-        Answer::Deleted { existed: true },
-        Answer::Found(Found::Absent),
+    let responses = vec![
+        Response::Put { version: 1 },
+        Response::Incremented { value: 2, version: 2 },
+        Response::Found(PreviousState::Value(Item {
+            value: b"2",
+            version: 2,
+            mod_index: Index(1),
+        })),
+        Response::Deleted { existed: true },
+        Response::Found(PreviousState::Absent),
     ];
-    assert_eq!(answer, Answer::Transacted { matched: true, answers });
+    assert_eq!(response, Response::Transacted { matched: true, answers: responses });
 }
 
 #[test]
-fn the_values_that_one_answer_tells_are_bounded_together() {
-    let mut fed = Fed::default();
-    fed.put(b"half", &[b'x'; 2048]);
-    fed.put(b"more", &[b'x'; 2049]);
-    fed.put(b"little", b"x");
-    let answer = fed.transact(|it| {
+fn returned_values_share_one_size_limit() {
+    let mut replica = TestReplica::default();
+    replica.put(b"half", &[b'x'; 2048]);
+    replica.put(b"more", &[b'x'; 2049]);
+    replica.put(b"little", b"x");
+    let response = replica.transact(|txn| {
         for key in [&b"half"[..], b"more", b"half", b"little"] {
-            it.then_do(&Action::Get { key });
+            txn.then_do(&Action::Get { key });
         }
     });
-    let Answer::Transacted { answers, .. } = answer else { panic!() };
-    let told: Vec<bool> =
-        answers.iter().map(|answer| matches!(answer, Answer::Found(Found::Value(_)))).collect();
-    assert_eq!(told, [true, false, true, false]);
+    let Response::Transacted { answers: responses, .. } = response else { panic!() };
+    let has_value: Vec<bool> = responses
+        .iter()
+        .map(|response| matches!(response, Response::Found(PreviousState::Value(_))))
+        .collect();
+    assert_eq!(has_value, [true, false, true, false]);
 }
 
 #[test]
-fn the_longest_answer_of_a_transaction_can_be_remembered() {
-    let mut fed = Fed::at(SECOND);
-    fed.put(b"long", &[b'x'; 5000]);
-    fed.put(b"told", &[b'x'; TOLD_VALUE_BYTES as usize]);
+fn longest_transaction_response_can_be_cached() {
+    let mut replica = TestReplica::at_time(SECOND);
+    replica.put(b"long", &[b'x'; 5000]);
+    replica.put(b"told", &[b'x'; MAX_RETURNED_VALUE_BYTES as usize]);
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Get { key: b"told" });
-    let swap = Operation::CompareAndSwap { key: b"long", expected: Expected::Absent, value: b"" };
+    let swap =
+        Operation::CompareAndSwap { key: b"long", expected: ExpectedState::Absent, value: b"" };
     for _ in 1..MAX_STEPS {
         builder.then_do(&Action::Change(swap));
     }
-    let session = Some(SessionPart { id: session("s", 1), number: 1, lowest: 1 });
+    let session = Some(SessionHeader { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
-    let first = fed.command(&command);
-    assert_eq!(fed.command(&command), first, "it is remembered");
+    let first = replica.apply_command(&command);
+    assert_eq!(replica.apply_command(&command), first, "it is remembered");
     builder.then_do(&Action::Get { key: b"told" });
-    assert!(matches!(builder.transaction(), Err(Malformed::TooLarge { field: "steps", .. })));
+    assert!(matches!(builder.transaction(), Err(DecodeError::TooLarge { field: "steps", .. })));
 }
 
 #[test]
-fn conditions_hold_as_they_say() {
-    let mut fed = Fed::default();
-    fed.put(b"other", b"");
-    fed.put(b"k", b"9");
-    fed.put(b"k", b"9");
-    let mut holds = |key: &[u8], sign, operand| fed.holds(&Condition { key, sign, operand });
+fn conditions_evaluate_correctly_for_all_operators() {
+    let mut replica = TestReplica::default();
+    replica.put(b"other", b"");
+    replica.put(b"k", b"9");
+    replica.put(b"k", b"9");
+    let mut holds =
+        |key: &[u8], sign, operand| replica.condition_holds(&Condition { key, sign, operand });
     for (sign, below, same, above) in [
-        (Sign::Equal, false, true, false),
-        (Sign::NotEqual, true, false, true),
-        (Sign::Less, false, false, true),
-        (Sign::Greater, true, false, false),
-        (Sign::AtMost, false, true, true),
-        (Sign::AtLeast, true, true, false),
+        (CompareOp::Equal, false, true, false),
+        (CompareOp::NotEqual, true, false, true),
+        (CompareOp::Less, false, false, true),
+        (CompareOp::Greater, true, false, false),
+        (CompareOp::AtMost, false, true, true),
+        (CompareOp::AtLeast, true, true, false),
     ] {
         let cases = [
             (Comparand::Value(b"10"), below),
@@ -138,51 +146,56 @@ fn conditions_hold_as_they_say() {
 }
 
 #[test]
-fn a_number_that_is_none_is_refused_unless_an_earlier_condition_rules_it_out() {
-    let mut fed = Fed::default();
-    fed.put(b"text", b"9 apples");
-    let number = Condition { key: b"text", sign: Sign::Less, operand: Comparand::Number(10) };
-    let answer = fed.transact(|it| {
-        it.require(&number).then_do(&put(b"a", b"")).otherwise_do(&put(b"b", b""));
+fn numeric_condition_on_text_is_rejected_unless_short_circuited() {
+    let mut replica = TestReplica::default();
+    replica.put(b"text", b"9 apples");
+    let numeric_condition =
+        Condition { key: b"text", sign: CompareOp::Less, operand: Comparand::Number(10) };
+    let response = replica.transact(|txn| {
+        txn.require(&numeric_condition).then_do(&put(b"a", b"")).otherwise_do(&put(b"b", b""));
     });
-    assert_eq!(answer, Answer::Refused(CommandRefusal::NotANumber));
-    assert_eq!((fed.value(b"a"), fed.value(b"b")), (None, None));
-    let answer = fed.transact(|it| {
-        it.require(&Condition::absent(b"text")).require(&number);
+    assert_eq!(response, Response::Refused(CommandRejection::NotANumber));
+    assert_eq!((replica.value(b"a"), replica.value(b"b")), (None, None));
+    let response = replica.transact(|txn| {
+        txn.require(&Condition::absent(b"text")).require(&numeric_condition);
     });
-    assert_eq!(answer, Answer::Transacted { matched: false, answers: vec![] });
+    assert_eq!(response, Response::Transacted { matched: false, answers: vec![] });
 }
 
 #[test]
-fn what_older_members_could_not_read_names_its_feature_level() {
+fn newer_conditions_require_higher_feature_level() {
     let level = |condition: Condition<'_>| {
         let present = Condition::present(b"k");
-        let transaction = transaction(|it| _ = it.require(&present).require(&condition));
-        level_of_command(&encoded(&Command::Transact { session: None, transaction }), 100).unwrap()
+        let transaction = transaction(|txn| _ = txn.require(&present).require(&condition));
+        required_feature_level(
+            &encode_command(&Command::Transact { session: None, transaction }),
+            100,
+        )
+        .unwrap()
     };
     let condition = |sign, operand| Condition { key: b"k", sign, operand };
-    assert_eq!(level(condition(Sign::Greater, Comparand::Value(b"9"))), 0);
-    assert_eq!(level(condition(Sign::AtLeast, Comparand::Value(b"9"))), 2);
-    assert_eq!(level(condition(Sign::Equal, Comparand::Number(9))), 2);
+    assert_eq!(level(condition(CompareOp::Greater, Comparand::Value(b"9"))), 0);
+    assert_eq!(level(condition(CompareOp::AtLeast, Comparand::Value(b"9"))), 2);
+    assert_eq!(level(condition(CompareOp::Equal, Comparand::Number(9))), 2);
 }
 
 #[test]
-fn the_machine_tells_how_much_an_entry_did() {
-    let mut fed = Fed::at(SECOND);
-    fed.put(b"k", b"v");
-    assert_eq!(fed.machine.steps(), 1);
-    fed.transact(|it| {
-        it.require(&Condition::present(b"k"));
-        it.then_do(&put(b"a", b"")).then_do(&put(b"b", b"")).otherwise_do(&put(b"c", b""));
+fn step_count_reflects_work_of_entry() {
+    let mut replica = TestReplica::at_time(SECOND);
+    replica.put(b"k", b"v");
+    assert_eq!(replica.machine.steps(), 1);
+    replica.transact(|txn| {
+        txn.require(&Condition::present(b"k"));
+        txn.then_do(&put(b"a", b"")).then_do(&put(b"b", b"")).otherwise_do(&put(b"c", b""));
     });
-    assert_eq!(fed.machine.steps(), 5);
+    assert_eq!(replica.machine.steps(), 5);
     let id = session("s", 1);
     for (number, key) in [(1, b"x"), (2, b"y"), (3, b"z")] {
-        let session = Some(SessionPart { id, number, lowest: number });
-        let operation = Operation::PutFor { key, value: b"", lifetime: Lifetime::Session };
-        fed.command(&Command::Change { session, operation });
-        assert_eq!(fed.machine.steps(), 1);
+        let session = Some(SessionHeader { id, number, lowest: number });
+        let operation = Operation::PutFor { key, value: b"", lifetime: ExpiryPolicy::Session };
+        replica.apply_command(&Command::Change { session, operation });
+        assert_eq!(replica.machine.steps(), 1);
     }
-    fed.command(&Command::CloseSession(id));
-    assert_eq!(fed.machine.steps(), 4, "three keys go");
+    replica.apply_command(&Command::CloseSession(id));
+    assert_eq!(replica.machine.steps(), 4, "three keys go");
 }

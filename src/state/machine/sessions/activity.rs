@@ -9,57 +9,58 @@ use raft_model::{Index, LogTime};
 use super::lease::is_lease;
 use crate::machine::key::Key;
 use crate::machine::snapshot::SessionRecord;
-use crate::machine::tree::{Tree, Value};
+use crate::machine::tree::{Tree, TreeValue};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Activity {
+pub(crate) struct ActivityIndex {
     /// Sessions that own keys are kept apart, because they are evicted last.
-    without_keys: Queues,
-    with_keys: Queues,
+    without_keys: ClassQueues,
+    with_keys: ClassQueues,
 }
 
-/// A queue for each [`Class`].
-type Queues = [Queue; Class::ALL.len()];
+/// A queue for each [`SessionClass`].
+type ClassQueues = [LruQueue; SessionClass::ALL.len()];
 
 /// Sessions by the index of their last activity, so the longest inactive one is first.
-type Queue = Tree<Index, LastActive>;
+type LruQueue = Tree<Index, LastActivity>;
 
 #[derive(Clone, Debug)]
-struct LastActive {
+struct LastActivity {
     time: LogTime,
     name: Key,
 }
 
-impl Value for LastActive {}
+impl TreeValue for LastActivity {}
 
 /// Different rules of expiry and eviction apply to these.
 #[derive(Clone, Copy)]
-enum Class {
+enum SessionClass {
     /// A session that is no [lease](super::lease).
     Ordinary,
     LeaseWithoutTimeout,
     LeaseWithTimeout,
 }
 
-impl Class {
-    const ALL: [Class; 3] = [Class::Ordinary, Class::LeaseWithoutTimeout, Class::LeaseWithTimeout];
+impl SessionClass {
+    const ALL: [SessionClass; 3] =
+        [SessionClass::Ordinary, SessionClass::LeaseWithoutTimeout, SessionClass::LeaseWithTimeout];
 
-    fn of(session: &SessionRecord<'_>) -> Class {
-        if !is_lease(session.name, session.lowest) {
-            Class::Ordinary
+    fn from_record(session: &SessionRecord<'_>) -> SessionClass {
+        if !is_lease(session.name, session.lowest_seq) {
+            SessionClass::Ordinary
         } else if session.timeout.is_none() {
-            Class::LeaseWithoutTimeout
+            SessionClass::LeaseWithoutTimeout
         } else {
-            Class::LeaseWithTimeout
+            SessionClass::LeaseWithTimeout
         }
     }
 }
 
-impl Activity {
+impl ActivityIndex {
     /// Adds a session.
     pub(crate) fn insert(&mut self, has_keys: bool, session: &SessionRecord<'_>, name: Key) {
-        let queue = &mut self.queues_mut(has_keys)[Class::of(session) as usize];
-        queue.insert(session.active_index, LastActive { time: session.active_at, name });
+        let queue = &mut self.queues_mut(has_keys)[SessionClass::from_record(session) as usize];
+        queue.insert(session.active_index, LastActivity { time: session.active_at, name });
     }
 
     /// Removes the session that was last active at this entry, and returns its name. Its class may have
@@ -74,46 +75,48 @@ impl Activity {
     }
 
     /// Whether a session was last active at this entry.
-    pub(crate) fn has(&self, index: Index) -> bool {
-        self.queues(&Class::ALL).any(|queue| queue.get(&index).is_some())
+    pub(crate) fn contains(&self, index: Index) -> bool {
+        self.queues(&SessionClass::ALL).any(|queue| queue.get(&index).is_some())
     }
 
     /// How many of the sessions are leases.
-    pub(crate) fn leases(&self) -> u64 {
-        let queues = self.queues(&[Class::LeaseWithoutTimeout, Class::LeaseWithTimeout]);
+    pub(crate) fn lease_count(&self) -> u64 {
+        let queues =
+            self.queues(&[SessionClass::LeaseWithoutTimeout, SessionClass::LeaseWithTimeout]);
         queues.map(|queue| queue.len() as u64).sum()
     }
 
     /// The longest inactive session to which the timeout of the settings applies: the time of its
     /// last activity, and its name. Once leases have limits of their own, that timeout no longer
     /// applies to a lease that has its own.
-    pub(crate) fn first(&self, has_lease_limits: bool) -> Option<(LogTime, &Key)> {
-        let classes: &[Class] = if has_lease_limits {
-            &[Class::Ordinary, Class::LeaseWithoutTimeout]
+    pub(crate) fn least_recently_active(&self, has_lease_limits: bool) -> Option<(LogTime, &Key)> {
+        let classes: &[SessionClass] = if has_lease_limits {
+            &[SessionClass::Ordinary, SessionClass::LeaseWithoutTimeout]
         } else {
-            &Class::ALL
+            &SessionClass::ALL
         };
         let heads = self.queues(classes).filter_map(Tree::first);
         let (_, session) = heads.min_by_key(|(index, _)| **index)?;
         Some((session.time, &session.name))
     }
 
-    /// The session to evict next when there are too many. It is never the one that the entry `now`
-    /// belongs to, nor a lease if `keeps_leases`. Sessions without keys go first, and among them the
+    /// The session to evict next when there are too many. It is never the one that the entry `current_index`
+    /// belongs to, nor a lease if `exempt_leases`. Sessions without keys go first, and among them the
     /// longest inactive one.
-    pub(crate) fn next_to_evict(&self, now: Index, keeps_leases: bool) -> Option<&Key> {
-        let classes: &[Class] = if keeps_leases { &[Class::Ordinary] } else { &Class::ALL };
+    pub(crate) fn next_to_evict(&self, current_index: Index, exempt_leases: bool) -> Option<&Key> {
+        let classes: &[SessionClass] =
+            if exempt_leases { &[SessionClass::Ordinary] } else { &SessionClass::ALL };
         [&self.without_keys, &self.with_keys].into_iter().find_map(|queues| {
             let heads = classes.iter().filter_map(|class| queues[*class as usize].first());
-            let candidates = heads.filter(|(index, _)| **index != now);
+            let candidates = heads.filter(|(index, _)| **index != current_index);
             let (_, session) = candidates.min_by_key(|(index, _)| **index)?;
             Some(&session.name)
         })
     }
 
     /// Whether the times rise with their entries, as they must in a valid snapshot.
-    pub(crate) fn is_in_order(&self) -> bool {
-        let sessions = self.queues(&Class::ALL).flat_map(Tree::iter);
+    pub(crate) fn has_monotonic_times(&self) -> bool {
+        let sessions = self.queues(&SessionClass::ALL).flat_map(Tree::iter);
         let mut times: Vec<(Index, LogTime)> =
             sessions.map(|(index, session)| (*index, session.time)).collect();
         times.sort_unstable();
@@ -121,13 +124,13 @@ impl Activity {
     }
 
     /// The queues of these classes, with and without keys.
-    fn queues<'a>(&'a self, classes: &'a [Class]) -> impl Iterator<Item = &'a Queue> {
+    fn queues<'a>(&'a self, classes: &'a [SessionClass]) -> impl Iterator<Item = &'a LruQueue> {
         classes.iter().flat_map(|class| {
             [&self.without_keys[*class as usize], &self.with_keys[*class as usize]]
         })
     }
 
-    fn queues_mut(&mut self, has_keys: bool) -> &mut Queues {
+    fn queues_mut(&mut self, has_keys: bool) -> &mut ClassQueues {
         if has_keys { &mut self.with_keys } else { &mut self.without_keys }
     }
 }

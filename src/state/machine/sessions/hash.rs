@@ -6,15 +6,15 @@
 
 use raft_model::Hash128;
 
-use crate::machine::snapshot::{AnswerRecord, SessionRecord};
+use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 
 /// The tags that tell the kinds of elements apart.
 const SESSION_TAG: u8 = 2;
-const ANSWER_TAG: u8 = 3;
+const RESPONSE_TAG: u8 = 3;
 const OWNED_SESSION_TAG: u8 = 11;
 
 /// The hash of a session, without its answers.
-pub(crate) fn element(session: &SessionRecord<'_>) -> u128 {
+pub(crate) fn session_hash(session: &SessionRecord<'_>) -> u128 {
     let hash = match session.owner {
         None => Hash128::element(SESSION_TAG),
         Some(owner) => {
@@ -23,7 +23,7 @@ pub(crate) fn element(session: &SessionRecord<'_>) -> u128 {
     };
     let timeout_nanoseconds = session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64);
     hash.u64(session.opened_at.0)
-        .u64(session.lowest)
+        .u64(session.lowest_seq)
         .u64(session.active_index.0)
         .u64(session.active_at.0)
         .u64(timeout_nanoseconds)
@@ -32,13 +32,13 @@ pub(crate) fn element(session: &SessionRecord<'_>) -> u128 {
 }
 
 /// The hash of an answer that a session remembers.
-pub(crate) fn answer_element(session_name: &[u8], answer: &AnswerRecord<'_>) -> u128 {
-    Hash128::element(ANSWER_TAG)
+pub(crate) fn response_hash(session_name: &[u8], response: &ResponseRecord<'_>) -> u128 {
+    Hash128::element(RESPONSE_TAG)
         .bytes(&[session_name.len() as u8])
         .bytes(session_name)
-        .u64(answer.number)
-        .u64(answer.id.index.0)
-        .u64(answer.id.term.0)
-        .bytes(answer.answer)
+        .u64(response.seq)
+        .u64(response.id.index.0)
+        .u64(response.id.term.0)
+        .bytes(response.response)
         .finish()
 }

@@ -3,22 +3,22 @@
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
-use super::state::{NumberOutcome, SessionState};
-use super::table::Sessions;
-use crate::machine::fields::{MAX_KEYS, MAX_SESSION_NAME_BYTES, read_number, read_session_name};
+use super::state::{SequenceOutcome, SessionState};
+use super::table::SessionTable;
+use crate::machine::fields::{MAX_KEYS, MAX_SESSION_NAME_BYTES, read_seq, read_session_name};
 
 const SESSION: u8 = 3;
 const SESSIONS: u8 = 4;
 const OUTCOME: u8 = 5;
 
-const SESSION_ANSWER: u8 = 34;
-const SESSIONS_ANSWER: u8 = 35;
-const OUTCOME_ANSWER: u8 = 36;
+const SESSION_RESPONSE: u8 = 34;
+const SESSIONS_RESPONSE: u8 = 35;
+const OUTCOME_RESPONSE: u8 = 36;
 
 /// A listed session has at least the length of its name and one byte of it.
-const MIN_LISTED_BYTES: usize = 2;
+const MIN_LIST_ITEM_BYTES: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub enum SessionQuery<'a> {
@@ -27,19 +27,19 @@ pub enum SessionQuery<'a> {
     /// A page of the sessions whose names follow this one.
     Sessions { after: &'a [u8] },
     /// What has become of a session's command with this number.
-    Outcome { name: &'a [u8], number: u64 },
+    Outcome { name: &'a [u8], seq: u64 },
 }
 
 /// The answer to the query of the same name.
-pub enum SessionAnswer<'a> {
+pub enum SessionResponse<'a> {
     Session(Option<SessionState>),
     Sessions(Vec<(&'a [u8], SessionState)>),
-    Outcome(NumberOutcome<'a>),
+    Outcome(SequenceOutcome<'a>),
 }
 
 impl<'a> SessionQuery<'a> {
     /// Whether an encoded query is about sessions.
-    pub(crate) fn is_kind_of(query: &[u8]) -> bool {
+    pub(crate) fn matches_tag(query: &[u8]) -> bool {
         matches!(query.first(), Some(&(SESSION | SESSIONS | OUTCOME)))
     }
 
@@ -53,15 +53,15 @@ impl<'a> SessionQuery<'a> {
                 out.put_u8(SESSIONS);
                 out.put_short_bytes(after);
             }
-            SessionQuery::Outcome { name, number } => {
+            SessionQuery::Outcome { name, seq } => {
                 out.put_u8(OUTCOME);
                 out.put_short_bytes(name);
-                out.put_u64_le(number);
+                out.put_u64_le(seq);
             }
         }
     }
 
-    pub fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, Malformed> {
+    pub fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let query = match reader.u8("query")? {
             SESSION => SessionQuery::Session { name: read_session_name(&mut reader)? },
@@ -70,7 +70,7 @@ impl<'a> SessionQuery<'a> {
             },
             OUTCOME => {
                 let name = read_session_name(&mut reader)?;
-                SessionQuery::Outcome { name, number: read_number(&mut reader)? }
+                SessionQuery::Outcome { name, seq: read_seq(&mut reader)? }
             }
             other => return Err(reader.invalid("query", 1, u64::from(other))),
         };
@@ -78,70 +78,70 @@ impl<'a> SessionQuery<'a> {
         Ok(query)
     }
 
-    pub(crate) fn answer(self, sessions: &Sessions) -> SessionAnswer<'_> {
+    pub(crate) fn execute(self, sessions: &SessionTable) -> SessionResponse<'_> {
         match self {
-            SessionQuery::Session { name } => SessionAnswer::Session(sessions.state(name)),
+            SessionQuery::Session { name } => SessionResponse::Session(sessions.state(name)),
             SessionQuery::Sessions { after } => {
                 let page = sessions.states_after(after).take(MAX_KEYS as usize);
-                SessionAnswer::Sessions(page.collect())
+                SessionResponse::Sessions(page.collect())
             }
-            SessionQuery::Outcome { name, number } => {
-                SessionAnswer::Outcome(sessions.outcome(name, number))
+            SessionQuery::Outcome { name, seq } => {
+                SessionResponse::Outcome(sessions.outcome(name, seq))
             }
         }
     }
 }
 
-impl<'a> SessionAnswer<'a> {
+impl<'a> SessionResponse<'a> {
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            SessionAnswer::Session(state) => {
-                out.put_u8(SESSION_ANSWER);
+            SessionResponse::Session(state) => {
+                out.put_u8(SESSION_RESPONSE);
                 out.put_bool(state.is_some());
                 if let Some(state) = state {
                     state.encode(out);
                 }
             }
-            SessionAnswer::Sessions(sessions) => {
-                out.put_u8(SESSIONS_ANSWER);
+            SessionResponse::Sessions(sessions) => {
+                out.put_u8(SESSIONS_RESPONSE);
                 out.put_u32_le(u32::try_from(sessions.len()).expect("less than 2^32 sessions"));
                 for (name, state) in sessions {
                     out.put_short_bytes(name);
                     state.encode(out);
                 }
             }
-            SessionAnswer::Outcome(outcome) => {
-                out.put_u8(OUTCOME_ANSWER);
+            SessionResponse::Outcome(outcome) => {
+                out.put_u8(OUTCOME_RESPONSE);
                 outcome.encode(out);
             }
         }
     }
 
-    /// Reads the answer whose first byte, `kind`, was just read.
-    pub(crate) fn read(kind: u8, reader: &mut ByteReader<'a>) -> Result<Self, Malformed> {
-        Ok(match kind {
-            SESSION_ANSWER => {
+    /// Reads the answer whose first byte, `tag`, was just read.
+    pub(crate) fn decode_body(tag: u8, reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
+        Ok(match tag {
+            SESSION_RESPONSE => {
                 let is_present = reader.bool("present")?;
                 let state = if is_present { Some(SessionState::decode(reader)?) } else { None };
-                SessionAnswer::Session(state)
+                SessionResponse::Session(state)
             }
-            SESSIONS_ANSWER => {
-                let count = reader.count("sessions", MAX_KEYS, MIN_LISTED_BYTES)?;
+            SESSIONS_RESPONSE => {
+                let count = reader.count("sessions", MAX_KEYS, MIN_LIST_ITEM_BYTES)?;
                 let mut sessions = Vec::new();
                 for _ in 0..count {
                     let name = read_session_name(reader)?;
                     let state = SessionState::decode(reader)?;
                     sessions.push((name, state));
                 }
-                SessionAnswer::Sessions(sessions)
+                SessionResponse::Sessions(sessions)
             }
-            OUTCOME_ANSWER => SessionAnswer::Outcome(NumberOutcome::decode(reader)?),
+            OUTCOME_RESPONSE => SessionResponse::Outcome(SequenceOutcome::decode(reader)?),
             other => return Err(reader.invalid("answer", 1, u64::from(other))),
         })
     }
 
     /// Whether an encoded answer tells the outcome of a command.
-    pub(crate) fn is_outcome(answer: &[u8]) -> bool {
-        answer.first() == Some(&OUTCOME_ANSWER)
+    pub(crate) fn is_outcome(response: &[u8]) -> bool {
+        response.first() == Some(&OUTCOME_RESPONSE)
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft_model::{ByteReader, LogId, LogTime, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, LogId, LogTime, PutBytes};
 
-use super::table::CLOSED;
+use super::table::CLOSED_SEQ;
 use crate::machine::fields::{
-    MAX_COMMAND_BYTES, put_capped_timeout, put_id, read_id, read_timeout,
+    MAX_COMMAND_BYTES, put_capped_timeout, put_log_id, read_log_id, read_timeout,
 };
 
 /// What is remembered of a session.
@@ -28,7 +28,7 @@ pub struct SessionState {
 
 /// What became of one command of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NumberOutcome<'a> {
+pub enum SequenceOutcome<'a> {
     /// It isn't known: the session isn't remembered, or the client has said that it no longer waits
     /// for this number.
     Forgotten,
@@ -43,27 +43,27 @@ pub enum NumberOutcome<'a> {
     },
 }
 
-impl<'a> NumberOutcome<'a> {
+impl<'a> SequenceOutcome<'a> {
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            NumberOutcome::Forgotten => out.put_u8(0),
-            NumberOutcome::NotDone => out.put_u8(1),
-            NumberOutcome::Done { id, answer } => {
+            SequenceOutcome::Forgotten => out.put_u8(0),
+            SequenceOutcome::NotDone => out.put_u8(1),
+            SequenceOutcome::Done { id, answer: response } => {
                 out.put_u8(2);
-                put_id(*id, out);
-                out.put_long_bytes(answer);
+                put_log_id(*id, out);
+                out.put_long_bytes(response);
             }
         }
     }
 
-    pub(crate) fn decode(reader: &mut ByteReader<'a>) -> Result<NumberOutcome<'a>, Malformed> {
+    pub(crate) fn decode(reader: &mut ByteReader<'a>) -> Result<SequenceOutcome<'a>, DecodeError> {
         Ok(match reader.u8("outcome")? {
-            0 => NumberOutcome::Forgotten,
-            1 => NumberOutcome::NotDone,
+            0 => SequenceOutcome::Forgotten,
+            1 => SequenceOutcome::NotDone,
             2 => {
-                let id = read_id(reader)?;
-                let answer = reader.long_bytes("answer", MAX_COMMAND_BYTES as u32)?;
-                NumberOutcome::Done { id, answer }
+                let id = read_log_id(reader)?;
+                let response = reader.long_bytes("answer", MAX_COMMAND_BYTES as u32)?;
+                SequenceOutcome::Done { id, answer: response }
             }
             other => return Err(reader.invalid("outcome", 1, u64::from(other))),
         })
@@ -74,7 +74,7 @@ impl SessionState {
     /// Whether the session was closed: none of its commands takes effect any more.
     #[must_use]
     pub const fn is_closed(&self) -> bool {
-        self.lowest == CLOSED
+        self.lowest == CLOSED_SEQ
     }
 
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
@@ -85,7 +85,7 @@ impl SessionState {
         put_capped_timeout(self.timeout, out);
     }
 
-    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<SessionState, Malformed> {
+    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<SessionState, DecodeError> {
         Ok(SessionState {
             opened_at: LogTime(reader.u64("opening time")?),
             active_at: LogTime(reader.u64("active time")?),

@@ -1,11 +1,11 @@
 //! The bookmark of a machine on disk. This is a stored format.
 //!
-//! It holds the [parts](Part) of a snapshot that aren't the machine's, each under a key of its own. So a commit
-//! writes only what has changed, and the [`Loader`] checks a bookmark as it does a snapshot.
+//! It holds the [parts](SnapshotPart) of a snapshot that aren't the machine's, each under a key of its own. So a commit
+//! writes only what has changed, and the [`ImageLoader`] checks a bookmark as it does a snapshot.
 //!
 //! ```text
 //! key                              value
-//! SEAL                             a `Seal`
+//! SEAL                             a `BookmarkManifest`
 //! HEAD                             the machine's name, and the head
 //! PERMISSIONS                      the users and roles, if there are any
 //! SESSION  name  0 (8)             a session
@@ -15,104 +15,113 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
-use raft_model::{ByteReader, Incarnation, Index, Malformed};
+use raft_model::{ByteReader, DecodeError, Incarnation, Index};
 
-use super::Loader;
-use super::part::{End, Part};
+use super::ImageLoader;
+use super::part::{ImageTrailer, SnapshotPart};
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::interface::BookmarkChanges;
 use crate::machine::sessions::SessionChange;
-use crate::machine::state::{Common, Replicated};
-use crate::machine::{Bookmark, Error, Native};
+use crate::machine::state::{CommonState, ReplicatedState};
+use crate::machine::{Bookmark, Error, NativeMachine};
 
 /// The first byte of each key.
-const SEAL: u8 = 0;
-const HEAD: u8 = 1;
+const MANIFEST: u8 = 0;
+const HEADER: u8 = 1;
 const PERMISSIONS: u8 = 2;
 const SESSION: u8 = 3;
 
 /// No answer has this number, so it stands for the session itself.
-const NO_NUMBER: u64 = 0;
+const SESSION_RECORD_SEQ: u64 = 0;
 
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// Ties a bookmark to its data directory, and to the machine's state.
 #[derive(Clone, Copy, Debug)]
-pub struct Seal {
+pub struct BookmarkManifest {
     /// The data directory that the bookmark belongs to.
-    pub owner: Incarnation,
+    pub incarnation: Incarnation,
     state_hash: u128,
     /// The checksum of the head. The state hash covers neither the last entry nor its time.
-    head_crc: u32,
+    header_crc: u32,
     /// What the node has reported at its last checkpoint.
     pub checkpoint: Option<CheckpointReport>,
 }
 
-impl Seal {
+impl BookmarkManifest {
     /// Seals the given state.
     pub fn new(
-        owner: Incarnation,
-        state: &Common,
+        incarnation: Incarnation,
+        state: &CommonState,
         state_hash: u128,
         checkpoint: Option<CheckpointReport>,
-    ) -> Seal {
-        Seal { owner, state_hash, head_crc: head_crc(state), checkpoint }
+    ) -> BookmarkManifest {
+        BookmarkManifest { incarnation, state_hash, header_crc: header_crc(state), checkpoint }
     }
 
     /// `None` if the bookmark has no seal that this version can read.
-    pub fn of(bookmark: &Bookmark) -> Option<Seal> {
-        let (_, value) = bookmark.iter().find(|(key, _)| key == &[SEAL])?;
-        Seal::decode(value.strip_prefix(&[FORMAT])?).ok()
+    pub fn from_bookmark(bookmark: &Bookmark) -> Option<BookmarkManifest> {
+        let (_, value) = bookmark.iter().find(|(key, _)| key == &[MANIFEST])?;
+        BookmarkManifest::decode(value.strip_prefix(&[FORMAT_VERSION])?).ok()
     }
 
     /// The change after which a bookmark can't be used.
-    pub fn removal() -> BookmarkChanges {
-        vec![(vec![SEAL], None)]
+    pub fn invalidation() -> BookmarkChanges {
+        vec![(vec![MANIFEST], None)]
     }
 
     fn encode(&self) -> Vec<u8> {
         let checkpoint =
             self.checkpoint.unwrap_or(CheckpointReport { index: Index::ZERO, hash: 0 });
-        let mut out = vec![FORMAT];
-        out.put_u128_le(self.owner.0);
+        let mut out = vec![FORMAT_VERSION];
+        out.put_u128_le(self.incarnation.0);
         out.put_u128_le(self.state_hash);
-        out.put_u32_le(self.head_crc);
+        out.put_u32_le(self.header_crc);
         out.put_u64_le(checkpoint.index.0);
         out.put_u128_le(checkpoint.hash);
         out
     }
 
-    fn decode(bytes: &[u8]) -> Result<Seal, Malformed> {
+    fn decode(bytes: &[u8]) -> Result<BookmarkManifest, DecodeError> {
         let mut reader = ByteReader::new(bytes);
-        let owner = Incarnation(reader.u128("incarnation")?);
+        let incarnation = Incarnation(reader.u128("incarnation")?);
         let state_hash = reader.u128("state hash")?;
-        let head_crc = reader.u32("checksum")?;
+        let header_crc = reader.u32("checksum")?;
         let index = Index(reader.u64("index")?);
         let hash = reader.u128("hash")?;
         reader.finish()?;
         let checkpoint = (index > Index::ZERO).then_some(CheckpointReport { index, hash });
-        Ok(Seal { owner, state_hash, head_crc, checkpoint })
+        Ok(BookmarkManifest { incarnation, state_hash, header_crc, checkpoint })
     }
 }
 
-impl<M: Native> Replicated<M> {
+impl<M: NativeMachine> ReplicatedState<M> {
     /// What turns the bookmark of the state `stored` into that of this one.
-    pub fn bookmark_changes(&self, stored: &Common, seal: &Seal) -> BookmarkChanges {
-        let mut head = Vec::new();
-        self.common.put_head(M::OWN_NAME, &mut head);
-        let mut changes = vec![(vec![SEAL], Some(seal.encode())), (vec![HEAD], Some(head))];
+    pub fn bookmark_changes(
+        &self,
+        stored: &CommonState,
+        manifest: &BookmarkManifest,
+    ) -> BookmarkChanges {
+        let mut header = Vec::new();
+        self.common.put_header(M::CUSTOM_NAME, &mut header);
+        let mut changes =
+            vec![(vec![MANIFEST], Some(manifest.encode())), (vec![HEADER], Some(header))];
         if !Arc::ptr_eq(&self.permissions, &stored.permissions) {
             let permissions = self.encoded_permissions();
-            let part = permissions.as_deref().map(Part::Permissions);
-            changes.push((vec![PERMISSIONS], part.map(encoded)));
+            let part = permissions.as_deref().map(SnapshotPart::Permissions);
+            changes.push((vec![PERMISSIONS], part.map(encode_part)));
         }
         self.sessions.visit_changes(&stored.sessions, |name, change| {
-            let (number, part) = match change {
-                SessionChange::Session(session) => (NO_NUMBER, session.map(Part::Session)),
-                SessionChange::Answer(number, answer) => (number, answer.map(Part::Answer)),
+            let (seq, part) = match change {
+                SessionChange::Session(session) => {
+                    (SESSION_RECORD_SEQ, session.map(SnapshotPart::Session))
+                }
+                SessionChange::Response(seq, response) => {
+                    (seq, response.map(SnapshotPart::Response))
+                }
             };
-            let key = [&[SESSION], name, &number.to_be_bytes()].concat();
-            changes.push((key, part.map(encoded)));
+            let key = [&[SESSION], name, &seq.to_be_bytes()].concat();
+            changes.push((key, part.map(encode_part)));
         });
         changes
     }
@@ -122,45 +131,45 @@ impl<M: Native> Replicated<M> {
     pub fn from_bookmark(
         machine: M,
         mut bookmark: Bookmark,
-        seal: &Seal,
-    ) -> Result<Replicated<M>, Error> {
+        manifest: &BookmarkManifest,
+    ) -> Result<ReplicatedState<M>, Error> {
         // This is the order of a snapshot.
-        bookmark.sort_by(|(one, _), (other, _)| split_number(one).cmp(&split_number(other)));
-        let mut loader = Loader::new(machine);
-        let mut end = End { hash: seal.state_hash, ..End::default() };
+        bookmark.sort_by(|(left, _), (right, _)| split_seq(left).cmp(&split_seq(right)));
+        let mut loader = ImageLoader::new(machine);
+        let mut trailer = ImageTrailer { hash: manifest.state_hash, ..ImageTrailer::default() };
         for (key, part) in &bookmark {
-            match split_number(key) {
-                ([SEAL], _) => continue,
-                (_, Some(NO_NUMBER)) => end.sessions += 1,
-                (_, Some(_)) => end.answers += 1,
+            match split_seq(key) {
+                ([MANIFEST], _) => continue,
+                (_, Some(SESSION_RECORD_SEQ)) => trailer.sessions += 1,
+                (_, Some(_)) => trailer.responses += 1,
                 (_, None) => {}
             }
-            loader.take(part)?;
+            loader.feed(part)?;
         }
-        loader.take(&encoded(Part::End(end)))?;
+        loader.feed(&encode_part(SnapshotPart::Trailer(trailer)))?;
         let state = loader.finish()?;
-        if head_crc(&state) != seal.head_crc {
+        if header_crc(&state) != manifest.header_crc {
             return Err("the head belongs to another seal".into());
         }
         Ok(state)
     }
 }
 
-fn head_crc(state: &Common) -> u32 {
-    let mut head = Vec::new();
-    state.put_head(None, &mut head);
-    crc32fast::hash(&head)
+fn header_crc(state: &CommonState) -> u32 {
+    let mut header = Vec::new();
+    state.put_header(None, &mut header);
+    crc32fast::hash(&header)
 }
 
 /// Splits the number off a key. Only the keys of sessions are long enough for one.
-fn split_number(key: &[u8]) -> (&[u8], Option<u64>) {
+fn split_seq(key: &[u8]) -> (&[u8], Option<u64>) {
     match key.split_last_chunk() {
-        Some((rest, number)) => (rest, Some(u64::from_be_bytes(*number))),
+        Some((rest, seq)) => (rest, Some(u64::from_be_bytes(*seq))),
         None => (key, None),
     }
 }
 
-fn encoded(part: Part<'_>) -> Vec<u8> {
+fn encode_part(part: SnapshotPart<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     part.encode(&mut out);
     out

@@ -1,20 +1,24 @@
 //! Why the content of a snapshot can't be loaded.
 
-use raft_model::Malformed;
+use raft_model::DecodeError;
 
 /// Why a part can't be in a snapshot. The loader adds where it is.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("{self:?}")]
-pub(crate) enum BadPart {
+pub(crate) enum PartError {
     /// This field can't have this value.
-    Impossible(&'static str, u64),
+    InvalidField(&'static str, u64),
     /// This can't follow what comes before it.
-    Misplaced(&'static str),
+    OutOfOrder(&'static str),
 }
 
-/// Fails unless a condition about a field `holds`. `found` is the field's value.
-pub(crate) const fn require(holds: bool, field: &'static str, found: u64) -> Result<(), BadPart> {
-    if holds { Ok(()) } else { Err(BadPart::Impossible(field, found)) }
+/// Fails unless a condition about a field `is_valid`. `value` is the field's value.
+pub(crate) const fn ensure_field(
+    is_valid: bool,
+    field: &'static str,
+    value: u64,
+) -> Result<(), PartError> {
+    if is_valid { Ok(()) } else { Err(PartError::InvalidField(field, value)) }
 }
 
 /// Why bytes aren't the content of a snapshot. Offsets count from the first byte of the content.
@@ -48,7 +52,7 @@ pub enum LoadError {
     Malformed {
         /// What is wrong with it. The offset in it counts from the beginning of the part, or of
         /// the settings.
-        error: Malformed,
+        error: DecodeError,
         /// Where the part begins.
         offset: u64,
     },

@@ -1,36 +1,36 @@
-//! Reads the content of a snapshot, and checks that a real state could have written it. [`Part`]
+//! Reads the content of a snapshot, and checks that a real state could have written it. [`SnapshotPart`]
 //! describes the content.
 //!
 //! The content is a sequence of *parts*, and arrives in *chunks* that may end in the middle of a part.
-//! [`Loader::take`] loads each part as soon as it is complete, and keeps the beginning of an incomplete
+//! [`ImageLoader::feed`] loads each part as soon as it is complete, and keeps the beginning of an incomplete
 //! one. The last part has the counts and the state hash, against which the whole result is checked.
 //!
 //! The functions that load a part return boxed errors, since the machine's own can be of any type.
-//! [`Loader::try_part`] sorts them: the part is only incomplete, the content is damaged, or the machine
+//! [`ImageLoader::try_load_part`] sorts them: the part is only incomplete, the content is damaged, or the machine
 //! can't read it.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use raft_model::Malformed;
+use raft_model::DecodeError;
 
-use super::error::{BadPart, LoadError, require};
-use super::part::{AnswerRecord, End, Head, LAYOUT, Part, SessionRecord};
+use super::error::{LoadError, PartError, ensure_field};
+use super::part::{ImageHeader, ImageTrailer, LAYOUT, ResponseRecord, SessionRecord, SnapshotPart};
 use crate::machine::checkpoint::FEATURE_LEVEL;
-use crate::machine::own::{describe, split_name};
+use crate::machine::custom::{describe_machine, split_name};
 use crate::machine::sessions::{
-    CLOSED, SESSION_WINDOW, Sessions, level_of_timeout, max_timeout_of,
+    CLOSED_SEQ, SESSION_WINDOW, SessionTable, level_for_timeout, max_session_timeout,
 };
 use crate::machine::settings::Settings;
-use crate::machine::state::{Common, Replicated};
-use crate::machine::users::{OWNERS_LEVEL, PERMISSIONS_LEVEL, Permissions};
-use crate::machine::{Context, Error, Native};
+use crate::machine::state::{CommonState, ReplicatedState};
+use crate::machine::users::{PERMISSIONS_LEVEL, Permissions, SESSION_OWNERS_LEVEL};
+use crate::machine::{Context, Error, NativeMachine};
 
-/// Builds a state from the bytes of an [`Image`](super::Image), which may arrive in chunks of any
+/// Builds a state from the bytes of an [`SnapshotImage`](super::SnapshotImage), which may arrive in chunks of any
 /// size. An error that is no [`LoadError`] means that the content is intact, but not for this machine.
 #[derive(Debug, Default)]
-pub struct Loader<M> {
-    state: Replicated<M>,
+pub struct ImageLoader<M> {
+    state: ReplicatedState<M>,
     expected: ExpectedPart,
     /// The beginning of a part whose rest hasn't arrived yet.
     partial: Vec<u8>,
@@ -39,9 +39,9 @@ pub struct Loader<M> {
     /// The name of the last session, to which the next answers belong.
     session_name: Vec<u8>,
     /// The numbers that its next answer may have.
-    answer_numbers: Range<u64>,
+    valid_seqs: Range<u64>,
     /// How many sessions and answers were read.
-    found: End,
+    counts: ImageTrailer,
 }
 
 /// Which parts may come next.
@@ -50,7 +50,7 @@ enum ExpectedPart {
     /// The machine's name. The key-value store has none, and begins with the head.
     #[default]
     Name,
-    Head,
+    Header,
     /// The permissions, the sessions with their answers, or any part that follows those.
     Sessions,
     /// Further parts of the machine, or the end.
@@ -60,21 +60,21 @@ enum ExpectedPart {
 }
 
 /// The result of an attempt to read one part.
-enum Attempt {
+enum PartStatus {
     Loaded { length: usize },
     Incomplete { min_length: usize },
 }
 
-/// Carries [`Attempt::Incomplete`] through `?`: a part has at least this many bytes, and fewer have
+/// Carries [`PartStatus::Incomplete`] through `?`: a part has at least this many bytes, and fewer have
 /// arrived.
 #[derive(Debug, thiserror::Error)]
 #[error("{self:?}")]
-struct Incomplete(usize);
+struct IncompletePartError(usize);
 
 /// Bytes that end too early are no damage here, since more may follow.
-fn short_as_incomplete(error: Malformed) -> Error {
+fn short_as_incomplete(error: DecodeError) -> Error {
     match error {
-        Malformed::Short { offset, needed, .. } => Incomplete(offset + needed).into(),
+        DecodeError::Short { offset, needed, .. } => IncompletePartError(offset + needed).into(),
         other => other.into(),
     }
 }
@@ -83,53 +83,53 @@ fn short_as_incomplete(error: Malformed) -> Error {
 /// machine's own stays.
 fn with_offset(error: Error, offset: u64) -> Error {
     match error.downcast_ref() {
-        Some(&BadPart::Impossible(field, found)) => {
+        Some(&PartError::InvalidField(field, found)) => {
             LoadError::Impossible { field, found, offset }.into()
         }
-        Some(&BadPart::Misplaced(part)) => LoadError::OutOfOrder { part, offset }.into(),
-        None => match error.downcast::<Malformed>() {
+        Some(&PartError::OutOfOrder(part)) => LoadError::OutOfOrder { part, offset }.into(),
+        None => match error.downcast::<DecodeError>() {
             Ok(error) => LoadError::Malformed { error: *error, offset }.into(),
             Err(other) => other,
         },
     }
 }
 
-impl<M: Native> Loader<M> {
+impl<M: NativeMachine> ImageLoader<M> {
     #[doc(hidden)]
-    pub fn new(machine: M) -> Loader<M> {
-        Loader {
-            state: Replicated::new(machine),
+    pub fn new(machine: M) -> ImageLoader<M> {
+        ImageLoader {
+            state: ReplicatedState::new(machine),
             expected: ExpectedPart::Name,
             partial: Vec::new(),
             offset: 0,
             session_name: Vec::new(),
-            answer_numbers: 0..0,
-            found: End::default(),
+            valid_seqs: 0..0,
+            counts: ImageTrailer::default(),
         }
     }
 
     /// Reads the next bytes. After an error, the loader is of no further use.
-    pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+    pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         // First complete the part that the last chunk has begun. Only the bytes that it needs are
         // copied.
         let mut partial = std::mem::take(&mut self.partial);
         while !partial.is_empty() {
-            match self.try_part(&partial)? {
-                Attempt::Loaded { .. } => partial.clear(),
-                Attempt::Incomplete { .. } if bytes.is_empty() => break,
-                Attempt::Incomplete { min_length } => {
+            match self.try_load_part(&partial)? {
+                PartStatus::Loaded { .. } => partial.clear(),
+                PartStatus::Incomplete { .. } if bytes.is_empty() => break,
+                PartStatus::Incomplete { min_length } => {
                     let missing = min_length - partial.len();
-                    let (more, rest) = bytes.split_at(missing.min(bytes.len()));
-                    partial.extend_from_slice(more);
+                    let (needed, rest) = bytes.split_at(missing.min(bytes.len()));
+                    partial.extend_from_slice(needed);
                     bytes = rest;
                 }
             }
         }
         // Then read whole parts in place, and keep the beginning of the last one.
         while !bytes.is_empty() {
-            match self.try_part(bytes)? {
-                Attempt::Loaded { length } => bytes = &bytes[length..],
-                Attempt::Incomplete { .. } => break,
+            match self.try_load_part(bytes)? {
+                PartStatus::Loaded { length } => bytes = &bytes[length..],
+                PartStatus::Incomplete { .. } => break,
             }
         }
         partial.extend_from_slice(bytes);
@@ -139,7 +139,7 @@ impl<M: Native> Loader<M> {
 
     /// The state, once all bytes have been read.
     #[doc(hidden)]
-    pub fn finish(self) -> Result<Replicated<M>, LoadError> {
+    pub fn finish(self) -> Result<ReplicatedState<M>, LoadError> {
         match self.expected {
             ExpectedPart::Finished => Ok(self.state),
             _ => Err(LoadError::Cut { offset: self.offset + self.partial.len() as u64 }),
@@ -147,14 +147,14 @@ impl<M: Native> Loader<M> {
     }
 
     /// Loads the part at the beginning of `bytes`, if it is complete.
-    fn try_part(&mut self, bytes: &[u8]) -> Result<Attempt, Error> {
+    fn try_load_part(&mut self, bytes: &[u8]) -> Result<PartStatus, Error> {
         match self.load_part(bytes) {
             Ok(length) => {
                 self.offset += length as u64;
-                Ok(Attempt::Loaded { length })
+                Ok(PartStatus::Loaded { length })
             }
             Err(error) => match error.downcast_ref() {
-                Some(&Incomplete(min_length)) => Ok(Attempt::Incomplete { min_length }),
+                Some(&IncompletePartError(min_length)) => Ok(PartStatus::Incomplete { min_length }),
                 None => Err(with_offset(error, self.offset)),
             },
         }
@@ -164,53 +164,61 @@ impl<M: Native> Loader<M> {
     fn load_part(&mut self, bytes: &[u8]) -> Result<usize, Error> {
         if self.expected == ExpectedPart::Name {
             let name_length = check_machine_name::<M>(bytes)?;
-            self.expected = ExpectedPart::Head;
+            self.expected = ExpectedPart::Header;
             if let Some(length) = name_length {
                 return Ok(length);
             }
         }
-        if self.expected == ExpectedPart::Head && bytes[0] != LAYOUT {
+        if self.expected == ExpectedPart::Header && bytes[0] != LAYOUT {
             return Err(LoadError::UnknownLayout { layout: bytes[0] }.into());
         }
         if self.expected == ExpectedPart::Finished {
-            return Err(BadPart::Misplaced("byte").into());
+            return Err(PartError::OutOfOrder("byte").into());
         }
-        let Some((part, length)) = Part::decode(bytes).map_err(short_as_incomplete)? else {
+        let Some((part, length)) = SnapshotPart::decode(bytes).map_err(short_as_incomplete)? else {
             return self.load_machine_part(bytes);
         };
         match (part, self.expected) {
-            (Part::Head(head), ExpectedPart::Head) => self.load_head(&head)?,
-            (Part::Permissions(encoded), ExpectedPart::Sessions) => {
+            (SnapshotPart::Header(header), ExpectedPart::Header) => self.load_header(&header)?,
+            (SnapshotPart::Permissions(encoded), ExpectedPart::Sessions) => {
                 self.load_permissions(encoded)?
             }
-            (Part::Session(session), ExpectedPart::Sessions) => self.load_session(&session)?,
-            (Part::Answer(answer), ExpectedPart::Sessions) => self.load_answer(&answer)?,
-            (Part::End(end), _) => self.load_end(&end)?,
-            _ => return Err(BadPart::Misplaced("part").into()),
+            (SnapshotPart::Session(session), ExpectedPart::Sessions) => {
+                self.load_session(&session)?
+            }
+            (SnapshotPart::Response(response), ExpectedPart::Sessions) => {
+                self.load_response(&response)?
+            }
+            (SnapshotPart::Trailer(trailer), _) => self.load_trailer(&trailer)?,
+            _ => return Err(PartError::OutOfOrder("part").into()),
         }
         Ok(length)
     }
 
     fn load_machine_part(&mut self, bytes: &[u8]) -> Result<usize, Error> {
-        let length = M::part_bytes(bytes).map_err(short_as_incomplete)?;
+        let length = M::part_len(bytes).map_err(short_as_incomplete)?;
         self.expected = ExpectedPart::Machine;
         self.state.machine.restore(&Context::new(&self.state.common), &bytes[..length])?;
         Ok(length)
     }
 
-    fn load_head(&mut self, head: &Head<'_>) -> Result<(), Error> {
-        if head.feature_level > FEATURE_LEVEL {
-            return Err(LoadError::NewerLevel { level: head.feature_level }.into());
+    fn load_header(&mut self, header: &ImageHeader<'_>) -> Result<(), Error> {
+        if header.feature_level > FEATURE_LEVEL {
+            return Err(LoadError::NewerLevel { level: header.feature_level }.into());
         }
-        let settings = Settings::decode(head.settings)?;
-        require(head.forgotten <= head.log_time, "forgotten", head.forgotten.0)?;
-        self.state.common = Common {
-            sessions: Sessions::with_forgotten(head.forgotten),
+        let settings = Settings::decode(header.settings)?;
+        ensure_field(
+            header.eviction_watermark <= header.log_time,
+            "forgotten",
+            header.eviction_watermark.0,
+        )?;
+        self.state.common = CommonState {
+            sessions: SessionTable::with_eviction_watermark(header.eviction_watermark),
             settings,
-            feature_level: head.feature_level,
-            applied: head.applied,
-            log_time: head.log_time,
-            ..Common::default()
+            feature_level: header.feature_level,
+            applied: header.applied,
+            log_time: header.log_time,
+            ..CommonState::default()
         };
         self.expected = ExpectedPart::Sessions;
         Ok(())
@@ -218,13 +226,13 @@ impl<M: Native> Loader<M> {
 
     /// Loads the users and roles. They come once, and before all sessions.
     fn load_permissions(&mut self, encoded: &[u8]) -> Result<(), Error> {
-        if !self.state.permissions.is_empty() || self.found.sessions > 0 {
-            return Err(BadPart::Misplaced("part with permissions").into());
+        if !self.state.permissions.is_empty() || self.counts.sessions > 0 {
+            return Err(PartError::OutOfOrder("part with permissions").into());
         }
         let level = self.state.feature_level;
-        require(level >= PERMISSIONS_LEVEL, "feature level", level.into())?;
+        ensure_field(level >= PERMISSIONS_LEVEL, "feature level", level.into())?;
         let permissions = Permissions::decode(encoded)?;
-        require(!permissions.is_empty(), "number of users and roles", 0)?;
+        ensure_field(!permissions.is_empty(), "number of users and roles", 0)?;
         self.state.common.permissions = Arc::new(permissions);
         Ok(())
     }
@@ -233,107 +241,111 @@ impl<M: Native> Loader<M> {
         self.check_session(session)?;
         // Sessions come in the order of their names.
         if session.name <= &self.session_name[..] {
-            return Err(BadPart::Misplaced("session").into());
+            return Err(PartError::OutOfOrder("session").into());
         }
         let is_restored = self.state.common.sessions.restore(session);
         if !is_restored {
-            return Err(BadPart::Misplaced("session").into());
+            return Err(PartError::OutOfOrder("session").into());
         }
         self.session_name.clear();
         self.session_name.extend_from_slice(session.name);
-        self.answer_numbers = match session.lowest {
+        self.valid_seqs = match session.lowest_seq {
             // A closed session has no answers.
-            CLOSED => CLOSED..CLOSED,
-            lowest => lowest..lowest.saturating_add(SESSION_WINDOW),
+            CLOSED_SEQ => CLOSED_SEQ..CLOSED_SEQ,
+            lowest_seq => lowest_seq..lowest_seq.saturating_add(SESSION_WINDOW),
         };
-        self.found.sessions += 1;
+        self.counts.sessions += 1;
         Ok(())
     }
 
     /// Checks a session's fields against each other and against the head.
-    fn check_session(&self, session: &SessionRecord<'_>) -> Result<(), BadPart> {
+    fn check_session(&self, session: &SessionRecord<'_>) -> Result<(), PartError> {
         let SessionRecord { opened_at, active_index, active_at, .. } = *session;
-        require(active_at <= self.state.log_time, "time of the last activity", active_at.0)?;
-        require(opened_at <= active_at, "opening time", opened_at.0)?;
-        require(
+        ensure_field(active_at <= self.state.log_time, "time of the last activity", active_at.0)?;
+        ensure_field(opened_at <= active_at, "opening time", opened_at.0)?;
+        ensure_field(
             active_index <= self.state.applied.index,
             "index of the last activity",
             active_index.0,
         )?;
-        require(session.lowest > 0, "lowest number", session.lowest)?;
+        ensure_field(session.lowest_seq > 0, "lowest number", session.lowest_seq)?;
 
         let timeout = session.timeout.unwrap_or_default();
-        require(timeout <= max_timeout_of(session.name), "session timeout", timeout.as_secs())?;
+        ensure_field(
+            timeout <= max_session_timeout(session.name),
+            "session timeout",
+            timeout.as_secs(),
+        )?;
         let level = self.state.feature_level;
-        require(level >= level_of_timeout(session.timeout), "feature level", level.into())?;
+        ensure_field(level >= level_for_timeout(session.timeout), "feature level", level.into())?;
         if session.owner.is_some() {
-            require(level >= OWNERS_LEVEL, "feature level", level.into())?;
-            require(session.lowest != CLOSED, "lowest number", session.lowest)?;
+            ensure_field(level >= SESSION_OWNERS_LEVEL, "feature level", level.into())?;
+            ensure_field(session.lowest_seq != CLOSED_SEQ, "lowest number", session.lowest_seq)?;
         }
         Ok(())
     }
 
-    fn load_answer(&mut self, answer: &AnswerRecord<'_>) -> Result<(), Error> {
-        if !self.answer_numbers.contains(&answer.number) {
-            return Err(BadPart::Misplaced("answer").into());
+    fn load_response(&mut self, response: &ResponseRecord<'_>) -> Result<(), Error> {
+        if !self.valid_seqs.contains(&response.seq) {
+            return Err(PartError::OutOfOrder("answer").into());
         }
         let applied = self.state.applied;
-        require(answer.id.index <= applied.index, "index", answer.id.index.0)?;
-        require(answer.id.term <= applied.term, "term", answer.id.term.0)?;
+        ensure_field(response.id.index <= applied.index, "index", response.id.index.0)?;
+        ensure_field(response.id.term <= applied.term, "term", response.id.term.0)?;
         // Answers come in the order of their numbers.
-        self.answer_numbers.start = answer.number + 1;
-        self.state.common.sessions.restore_answer(&self.session_name, answer);
-        self.found.answers += 1;
+        self.valid_seqs.start = response.seq + 1;
+        self.state.common.sessions.restore_response(&self.session_name, response);
+        self.counts.responses += 1;
         Ok(())
     }
 
     /// Completes the state, and compares it with what the last part says about it.
-    fn load_end(&mut self, end: &End) -> Result<(), Error> {
-        if !self.state.sessions.is_in_order() {
-            return Err(BadPart::Misplaced("activity of a session").into());
+    fn load_trailer(&mut self, trailer: &ImageTrailer) -> Result<(), Error> {
+        if !self.state.sessions.has_monotonic_times() {
+            return Err(PartError::OutOfOrder("activity of a session").into());
         }
-        self.state.machine.restored();
+        self.state.machine.finish_restore();
         self.state.update_session_keys();
-        for (parts, told, found) in [
-            ("sessions", end.sessions, self.found.sessions),
-            ("answers", end.answers, self.found.answers),
-            ("keys", end.keys, self.state.machine.keys()),
+        for (parts, expected, found) in [
+            ("sessions", trailer.sessions, self.counts.sessions),
+            ("answers", trailer.responses, self.counts.responses),
+            ("keys", trailer.keys, self.state.machine.key_count()),
         ] {
-            if told != found {
-                return Err(LoadError::WrongCount { parts, told, found }.into());
+            if expected != found {
+                return Err(LoadError::WrongCount { parts, told: expected, found }.into());
             }
         }
         self.expected = ExpectedPart::Finished;
 
         let hash = self.state.try_state_hash()?;
-        if hash == end.hash {
+        if hash == trailer.hash {
             return Ok(());
         }
-        if M::OWN_NAME.is_none() {
-            return Err(LoadError::WrongHash { told: end.hash, found: hash }.into());
+        if M::CUSTOM_NAME.is_none() {
+            return Err(LoadError::WrongHash { told: trailer.hash, found: hash }.into());
         }
         // The file has passed its checksums, so a program's own machine is the likelier cause.
-        let text = format!(
+        let message = format!(
             "{} has another hash after `restore` than it had at the `snapshot`: it restores \
              something else, or this version encodes or hashes the same state differently",
-            describe(M::OWN_NAME)
+            describe_machine(M::CUSTOM_NAME)
         );
-        Err(text.into())
+        Err(message.into())
     }
 }
 
 /// Checks that the machine `M` has written the content that begins with these bytes. Returns the
 /// length of the part with its name; `None` for the key-value store, whose content has no such
 /// part.
-fn check_machine_name<M: Native>(bytes: &[u8]) -> Result<Option<usize>, Error> {
+fn check_machine_name<M: NativeMachine>(bytes: &[u8]) -> Result<Option<usize>, Error> {
     let (name, rest) = split_name(bytes).map_err(short_as_incomplete)?;
     // Content that begins with neither a name nor a head isn't the store's. It gets the error about
     // its layout.
     let is_unknown_layout = name.is_none() && bytes[0] != LAYOUT;
-    if name != M::OWN_NAME && !is_unknown_layout {
-        let writer = describe(name);
-        let own = describe(M::OWN_NAME);
-        return Err(format!("it was written by {writer}, and this program runs {own}").into());
+    if name != M::CUSTOM_NAME && !is_unknown_layout {
+        let writer = describe_machine(name);
+        let local = describe_machine(M::CUSTOM_NAME);
+        return Err(format!("it was written by {writer}, and this program runs {local}").into());
     }
     Ok(name.map(|_| bytes.len() - rest.len()))
 }

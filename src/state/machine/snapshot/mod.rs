@@ -6,10 +6,10 @@ mod image;
 mod loader;
 mod part;
 
-pub use bookmark::Seal;
+pub use bookmark::BookmarkManifest;
 pub use error::LoadError;
-pub(crate) use error::{BadPart, require};
-pub use image::Image;
-pub use loader::Loader;
+pub(crate) use error::{PartError, ensure_field};
+pub use image::SnapshotImage;
+pub use loader::ImageLoader;
 pub use part::LAYOUT;
-pub(super) use part::{AnswerRecord, SessionRecord};
+pub(super) use part::{ResponseRecord, SessionRecord};

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::{Branch, Child, Leaf, Tree, Value, branch_as_child, leaf_as_child};
+use super::{Branch, Child, Leaf, Tree, TreeValue, branch_as_child, leaf_as_child};
 
 #[derive(Clone, Debug)]
 pub(crate) struct TreeBuilder<K, V> {
@@ -17,7 +17,7 @@ impl<K, V> Default for TreeBuilder<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Value> TreeBuilder<K, V> {
+impl<K: Ord + Clone, V: TreeValue> TreeBuilder<K, V> {
     pub(crate) const fn is_empty(&self) -> bool {
         self.leaf.is_empty()
     }

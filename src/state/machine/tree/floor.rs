@@ -5,10 +5,10 @@
 //! always in the leaf that a search for the key reaches, since a branch has exactly the least key
 //! below each child.
 
-use super::{Insertion, Leaf, Node, Seek, Tree, Value, child_for, partition_point};
+use super::{Insertion, KeyComparator, Leaf, Node, Tree, TreeValue, child_for, partition_point};
 
-impl<K: Ord + Clone, V: Value> Tree<K, V> {
-    pub(crate) fn floor<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<(&K, &V)> {
+impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
+    pub(crate) fn floor<Q: KeyComparator<K> + ?Sized>(&self, key: &Q) -> Option<(&K, &V)> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
@@ -21,18 +21,18 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         }
     }
 
-    /// Lets `alter` change the floor of a key, which must have one. If it returns an item, that is
+    /// Lets `update` change the floor of a key, which must have one. If it returns an item, that is
     /// inserted after the floor.
-    pub(crate) fn alter_floor<Q: Seek<K> + ?Sized>(
+    pub(crate) fn update_floor<Q: KeyComparator<K> + ?Sized>(
         &mut self,
         key: &Q,
-        alter: impl FnOnce(&K, &mut V) -> Option<(K, V)>,
+        update: impl FnOnce(&K, &mut V) -> Option<(K, V)>,
     ) {
-        self.alter_leaf(key, |leaf_weight, leaf| {
+        self.update_leaf(key, |leaf_weight, leaf| {
             let index = floor_index(leaf, key).expect("the key has a floor");
             let (floor_key, value) = &mut leaf[index];
             *leaf_weight -= value.weight();
-            let new_item = alter(floor_key, value);
+            let new_item = update(floor_key, value);
             *leaf_weight += value.weight();
 
             let (new_key, new_value) = new_item?;
@@ -42,7 +42,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 }
 
-fn floor_index<K, V, Q: Seek<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Option<usize> {
-    let not_greater = partition_point(leaf, |(item_key, _)| key.is_at_least(item_key));
-    not_greater.checked_sub(1)
+fn floor_index<K, V, Q: KeyComparator<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Option<usize> {
+    let upper_bound = partition_point(leaf, |(item_key, _)| key.is_at_least(item_key));
+    upper_bound.checked_sub(1)
 }

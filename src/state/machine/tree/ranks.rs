@@ -1,24 +1,24 @@
-//! Positions in a tree. Each node knows the [weight](Value::weight) of all items below it, so
+//! Positions in a tree. Each node knows the [weight](TreeValue::weight) of all items below it, so
 //! finding the *rank* of a key, which is the weight of the items before it, takes logarithmic time.
 
 use triomphe::Arc;
 
-use super::{Branch, Child, Leaf, Node, Seek, Tree, Value, child_index, find};
+use super::{Branch, Child, KeyComparator, Leaf, Node, Tree, TreeValue, child_index, search_leaf};
 
-impl<K: Ord + Clone, V: Value> Tree<K, V> {
+impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
     /// The weight of the items before this key.
-    pub(crate) fn rank<Q: Seek<K> + ?Sized>(&self, key: &Q) -> usize {
+    pub(crate) fn rank<Q: KeyComparator<K> + ?Sized>(&self, key: &Q) -> usize {
         let Some(mut node) = self.root.as_ref() else { return 0 };
         let mut rank = 0;
         loop {
             match node {
                 Node::Leaf(_, leaf) => {
-                    let (Ok(index) | Err(index)) = find(leaf, key);
-                    return rank + weight_of_items(&leaf[..index]) as usize;
+                    let (Ok(index) | Err(index)) = search_leaf(leaf, key);
+                    return rank + sum_item_weights(&leaf[..index]) as usize;
                 }
                 Node::Branch(_, branch) => {
                     let index = child_index(branch, key);
-                    rank += weight_of_children(&branch[..index]) as usize;
+                    rank += sum_child_weights(&branch[..index]) as usize;
                     node = &branch[index].1;
                 }
             }
@@ -30,9 +30,10 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
-                Node::Leaf(_, leaf) => return locate(leaf, rank, V::weight),
+                Node::Leaf(_, leaf) => return locate_rank(leaf, rank, V::weight),
                 Node::Branch(_, branch) => {
-                    let ((_, child), rank_in_child) = locate(branch, rank, Node::total_weight)?;
+                    let ((_, child), rank_in_child) =
+                        locate_rank(branch, rank, Node::total_weight)?;
                     node = child;
                     rank = rank_in_child;
                 }
@@ -42,13 +43,13 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
 }
 
 /// The item or child of a node that this rank falls into, and the rank within it.
-fn locate<K, T>(
+fn locate_rank<K, T>(
     pairs: &[(K, T)],
     mut rank: usize,
-    weight_of: impl Fn(&T) -> u32,
+    weight_fn: impl Fn(&T) -> u32,
 ) -> Option<(&(K, T), usize)> {
-    for pair @ (_, content) in pairs {
-        let weight = weight_of(content) as usize;
+    for pair @ (_, value) in pairs {
+        let weight = weight_fn(value) as usize;
         if rank < weight {
             return Some((pair, rank));
         }
@@ -57,13 +58,13 @@ fn locate<K, T>(
     None
 }
 
-impl<K, V: Value> Node<K, V> {
-    pub(super) fn leaf(items: Leaf<K, V>) -> Node<K, V> {
-        Node::Leaf(weight_of_items(&items), Arc::new(items))
+impl<K, V: TreeValue> Node<K, V> {
+    pub(super) fn new_leaf(items: Leaf<K, V>) -> Node<K, V> {
+        Node::Leaf(sum_item_weights(&items), Arc::new(items))
     }
 
-    pub(super) fn branch(children: Branch<K, V>) -> Node<K, V> {
-        Node::Branch(weight_of_children(&children), Arc::new(children))
+    pub(super) fn new_branch(children: Branch<K, V>) -> Node<K, V> {
+        Node::Branch(sum_child_weights(&children), Arc::new(children))
     }
 
     /// The weight of all items below it.
@@ -73,10 +74,10 @@ impl<K, V: Value> Node<K, V> {
     }
 }
 
-pub(super) fn weight_of_items<K, V: Value>(items: &[(K, V)]) -> u32 {
+pub(super) fn sum_item_weights<K, V: TreeValue>(items: &[(K, V)]) -> u32 {
     items.iter().map(|(_, value)| value.weight()).sum()
 }
 
-pub(super) fn weight_of_children<K, V: Value>(children: &[Child<K, V>]) -> u32 {
+pub(super) fn sum_child_weights<K, V: TreeValue>(children: &[Child<K, V>]) -> u32 {
     children.iter().map(|(_, child)| child.total_weight()).sum()
 }

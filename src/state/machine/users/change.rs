@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use raft_model::names::{MAX_NAME_BYTES, is_name};
-use raft_model::{ByteReader, Malformed, PermissionEntries, PutBytes};
+use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
+use raft_model::{ByteReader, DecodeError, PermissionEntries, PutBytes};
 
 use super::PRIVILEGES_LEVEL;
 use super::role::Role;
 use super::token::TokenHash;
-use crate::machine::fields::{read_up_to, reader_after};
+use crate::machine::fields::{read_bounded_u8, reader_after_tag};
 
 /// The most users of a cluster.
 pub const MAX_USERS: u16 = 1024;
@@ -17,7 +17,7 @@ pub const MAX_USERS: u16 = 1024;
 pub const MAX_ROLES: u16 = 256;
 
 /// The most roles of one user.
-pub const MAX_ROLES_OF_USER: u8 = 16;
+pub const MAX_ROLES_PER_USER: u8 = 16;
 
 /// The most tokens of one user.
 pub const MAX_TOKENS: u8 = 8;
@@ -26,8 +26,8 @@ pub const MAX_TOKENS: u8 = 8;
 pub const PERMISSIONS_LEVEL: u32 = 4;
 
 /// The first byte of the command, and that of its answer.
-const COMMAND: u8 = 9;
-const ANSWER: u8 = 18;
+const COMMAND_TAG: u8 = 9;
+const RESPONSE_TAG: u8 = 18;
 
 const SET_ROLE: u8 = 1;
 const REMOVE_ROLE: u8 = 2;
@@ -39,7 +39,8 @@ const ENABLE: u8 = 7;
 const DISABLE: u8 = 8;
 
 const _: () = assert!(
-    PermissionEntries::ENABLING[0] == COMMAND && PermissionEntries::ENABLING[1] == ENABLE,
+    PermissionEntries::ENABLE_PREFIX[0] == COMMAND_TAG
+        && PermissionEntries::ENABLE_PREFIX[1] == ENABLE,
     "a log must know the entries that turn permissions on"
 );
 
@@ -105,7 +106,7 @@ pub enum PermissionChange<'a> {
 /// Why the users and roles weren't changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum PermissionRefusal {
+pub enum PermissionRejection {
     /// There is no user of this name.
     #[error("there is no such user; nothing was changed")]
     NoSuchUser,
@@ -135,29 +136,29 @@ pub enum PermissionRefusal {
     LastAdmin,
 }
 
-impl PermissionRefusal {
+impl PermissionRejection {
     /// All refusals. The first has the number 1 in the encoding of an answer.
-    const ALL: &[PermissionRefusal] = &[
-        PermissionRefusal::NoSuchUser,
-        PermissionRefusal::NoSuchRole,
-        PermissionRefusal::RoleInUse,
-        PermissionRefusal::TooMany,
-        PermissionRefusal::TokenInUse,
-        PermissionRefusal::NotAdmin,
-        PermissionRefusal::LastAdmin,
+    const ALL: &[PermissionRejection] = &[
+        PermissionRejection::NoSuchUser,
+        PermissionRejection::NoSuchRole,
+        PermissionRejection::RoleInUse,
+        PermissionRejection::TooMany,
+        PermissionRejection::TokenInUse,
+        PermissionRejection::NotAdmin,
+        PermissionRejection::LastAdmin,
     ];
 
     /// The refusal's name in JSON.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
-            PermissionRefusal::NoSuchUser => "no_such_user",
-            PermissionRefusal::NoSuchRole => "no_such_role",
-            PermissionRefusal::RoleInUse => "role_in_use",
-            PermissionRefusal::TooMany => "too_many",
-            PermissionRefusal::TokenInUse => "token_in_use",
-            PermissionRefusal::NotAdmin => "not_admin",
-            PermissionRefusal::LastAdmin => "last_admin",
+            PermissionRejection::NoSuchUser => "no_such_user",
+            PermissionRejection::NoSuchRole => "no_such_role",
+            PermissionRejection::RoleInUse => "role_in_use",
+            PermissionRejection::TooMany => "too_many",
+            PermissionRejection::TokenInUse => "token_in_use",
+            PermissionRejection::NotAdmin => "not_admin",
+            PermissionRejection::LastAdmin => "last_admin",
         }
     }
 }
@@ -165,8 +166,8 @@ impl PermissionRefusal {
 impl<'a> PermissionChange<'a> {
     /// Whether an encoded command changes users or roles.
     #[must_use]
-    pub fn is_kind_of(command: &[u8]) -> bool {
-        command.first() == Some(&COMMAND)
+    pub fn matches_tag(command: &[u8]) -> bool {
+        command.first() == Some(&COMMAND_TAG)
     }
 
     /// The feature level that a cluster needs for the change.
@@ -174,7 +175,7 @@ impl<'a> PermissionChange<'a> {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         match self {
-            PermissionChange::SetRole { role, .. } if *role != role.unprivileged() => {
+            PermissionChange::SetRole { role, .. } if *role != role.without_privileges() => {
                 PRIVILEGES_LEVEL
             }
             _ => PERMISSIONS_LEVEL,
@@ -220,7 +221,7 @@ impl<'a> PermissionChange<'a> {
     /// If a name or prefix has more than 255 bytes, or a list more than 255 items: that has no
     /// encoding.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(COMMAND);
+        out.put_u8(COMMAND_TAG);
         out.put_u8(match self {
             PermissionChange::SetRole { .. } => SET_ROLE,
             PermissionChange::RemoveRole { .. } => REMOVE_ROLE,
@@ -247,8 +248,8 @@ impl<'a> PermissionChange<'a> {
     }
 
     /// Reads what [`PermissionChange::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &'a [u8]) -> Result<PermissionChange<'a>, Malformed> {
-        let mut reader = reader_after(COMMAND, "operation", bytes)?;
+    pub fn decode(bytes: &'a [u8]) -> Result<PermissionChange<'a>, DecodeError> {
+        let mut reader = reader_after_tag(COMMAND_TAG, "operation", bytes)?;
         let kind = reader.u8("change")?;
         if kind == DISABLE {
             reader.finish()?;
@@ -274,38 +275,44 @@ impl<'a> PermissionChange<'a> {
     }
 
     /// Reads the answer to a change.
-    pub fn decode_answer(answer: &[u8]) -> Result<Result<(), PermissionRefusal>, Malformed> {
-        let mut reader = reader_after(ANSWER, "answer", answer)?;
-        let refusal = match reader.u8("refusal")? {
+    pub fn decode_response(
+        response: &[u8],
+    ) -> Result<Result<(), PermissionRejection>, DecodeError> {
+        let mut reader = reader_after_tag(RESPONSE_TAG, "answer", response)?;
+        let rejection = match reader.u8("refusal")? {
             0 => Ok(()),
-            number => match PermissionRefusal::ALL.get(usize::from(number) - 1) {
-                Some(refusal) => Err(*refusal),
-                None => return Err(reader.invalid("refusal", 1, u64::from(number))),
+            code => match PermissionRejection::ALL.get(usize::from(code) - 1) {
+                Some(rejection) => Err(*rejection),
+                None => return Err(reader.invalid("refusal", 1, u64::from(code))),
             },
         };
         reader.finish()?;
-        Ok(refusal)
+        Ok(rejection)
     }
 
-    pub(crate) fn encode_answer(changed: Result<(), PermissionRefusal>, out: &mut impl PutBytes) {
-        out.put_u8(ANSWER);
-        let number = changed.err().map_or(0, |refusal| {
-            let at = PermissionRefusal::ALL.iter().position(|one| *one == refusal);
-            1 + at.expect("the list has all of them")
+    pub(crate) fn encode_response(
+        result: Result<(), PermissionRejection>,
+        out: &mut impl PutBytes,
+    ) {
+        out.put_u8(RESPONSE_TAG);
+        let code = result.err().map_or(0, |rejection| {
+            let index =
+                PermissionRejection::ALL.iter().position(|candidate| *candidate == rejection);
+            1 + index.expect("the list has all of them")
         });
-        out.put_u8(number as u8);
+        out.put_u8(code as u8);
     }
 }
 
-pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, Malformed> {
+pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, DecodeError> {
     let name = reader.short_text("name", MAX_NAME_BYTES)?;
-    match is_name(name) {
+    match is_valid_name(name) {
         true => Ok(name),
         false => Err(reader.invalid("name", name.len(), 0)),
     }
 }
 
-pub(crate) fn read_token(reader: &mut ByteReader<'_>) -> Result<TokenHash, Malformed> {
+pub(crate) fn read_token(reader: &mut ByteReader<'_>) -> Result<TokenHash, DecodeError> {
     let mut hash = [0; TokenHash::BYTES];
     hash.copy_from_slice(reader.take("token", TokenHash::BYTES)?);
     Ok(TokenHash(hash))
@@ -320,8 +327,10 @@ pub(crate) fn put_names<'a>(
 }
 
 /// The names of a user's roles, which come in order.
-pub(crate) fn read_names<'a>(reader: &mut ByteReader<'a>) -> Result<BTreeSet<&'a str>, Malformed> {
-    let count = read_up_to(MAX_ROLES_OF_USER, "roles", reader)?;
+pub(crate) fn read_names<'a>(
+    reader: &mut ByteReader<'a>,
+) -> Result<BTreeSet<&'a str>, DecodeError> {
+    let count = read_bounded_u8(MAX_ROLES_PER_USER, "roles", reader)?;
     let mut names = BTreeSet::new();
     for _ in 0..count {
         let name = read_name(reader)?;

@@ -3,16 +3,16 @@
 //! The state machine decides that, and not the leader: when a command arrives, another user's opening
 //! of the same name may be in the log and not applied yet.
 
-use raft_model::{ByteReader, EntryKind, EntryRef, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, EntryKind, EntryRef, PutBytes};
 
 use super::change::read_name;
 
 /// The feature level from which sessions have owners.
-pub const OWNERS_LEVEL: u32 = 6;
+pub const SESSION_OWNERS_LEVEL: u32 = 6;
 
 /// The whole answer to a command that uses another user's session. No client gets it: the node
 /// refuses the request instead.
-pub const FOREIGN_SESSION_ANSWER: &[u8] = &[19];
+pub const FOREIGN_SESSION_RESPONSE: &[u8] = &[19];
 
 /// The payload of an entry of the kind [`EntryKind::USER_COMMAND`]. Only a leader makes one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +44,7 @@ impl<'a> UserCommand<'a> {
     }
 
     /// Reads the payload of an entry, except for the command itself.
-    pub fn decode(payload: &'a [u8]) -> Result<UserCommand<'a>, Malformed> {
+    pub fn decode(payload: &'a [u8]) -> Result<UserCommand<'a>, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let opens_shared = reader.bool("opens a shared session")?;
         let user = read_name(&mut reader)?;
@@ -52,13 +52,13 @@ impl<'a> UserCommand<'a> {
     }
 
     /// The owner of a session that the command opens.
-    pub(crate) fn owner(&self) -> Option<&'a str> {
+    pub(crate) fn session_owner(&self) -> Option<&'a str> {
         (!self.opens_shared).then_some(self.user)
     }
 }
 
 /// The encoded command of an entry, if it has one.
-pub fn command_of(entry: EntryRef<'_>) -> Option<&[u8]> {
+pub fn extract_command(entry: EntryRef<'_>) -> Option<&[u8]> {
     match entry.kind() {
         EntryKind::COMMAND => Some(entry.payload()),
         EntryKind::USER_COMMAND => Some(UserCommand::decode(entry.payload()).ok()?.command),

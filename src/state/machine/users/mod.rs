@@ -10,17 +10,17 @@ mod token;
 
 pub(super) use change::read_name;
 pub use change::{
-    MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
-    PermissionRefusal,
+    MAX_ROLES, MAX_ROLES_PER_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
+    PermissionRejection,
 };
-pub use command::FOREIGN_SESSION_ANSWER;
+pub use command::FOREIGN_SESSION_RESPONSE;
 pub use command::UserCommand;
-pub use command::{OWNERS_LEVEL, command_of};
-pub(super) use permissions::element;
+pub use command::{SESSION_OWNERS_LEVEL, extract_command};
+pub(super) use permissions::permissions_hash;
 pub use permissions::{Permissions, User};
-pub use query::{KnownUsers, UserQuery};
-pub use raft_model::names::{MAX_NAME_BYTES, is_name};
+pub use query::{UserQuery, UserQueryResponse};
+pub use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 pub use range::KeyRange;
 pub use role::PRIVILEGES_LEVEL;
-pub use role::{MAX_PREFIX_BYTES, MAX_PREFIXES, Privilege, Right, Role};
+pub use role::{AccessRight, MAX_PREFIX_BYTES, MAX_PREFIXES, Privilege, Role};
 pub use token::TokenHash;

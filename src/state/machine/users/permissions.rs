@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft_model::{ByteReader, Hash128, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, Hash128, PutBytes};
 
 use super::change::{
-    MAX_ROLES, MAX_TOKENS, MAX_USERS, PermissionChange, PermissionRefusal, put_names, read_name,
+    MAX_ROLES, MAX_TOKENS, MAX_USERS, PermissionChange, PermissionRejection, put_names, read_name,
     read_names, read_token,
 };
 use super::role::Role;
 use super::token::TokenHash;
-use crate::machine::fields::read_up_to;
+use crate::machine::fields::read_bounded_u8;
 
 /// The tag of their element in the state hash.
-const ELEMENT: u8 = 9;
+const HASH_TAG: u8 = 9;
 
 /// The first byte of the query for them, and that of its answer.
-const QUERY: u8 = 8;
-const ANSWER: u8 = 39;
+const QUERY_TAG: u8 = 8;
+const RESPONSE_TAG: u8 = 39;
 
 /// The users and roles of a cluster, and whether they are in force.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -27,7 +27,7 @@ pub struct Permissions {
     roles: BTreeMap<String, Arc<Role>>,
     users: BTreeMap<String, User>,
     /// The user of each token.
-    owners: BTreeMap<TokenHash, String>,
+    token_owners: BTreeMap<TokenHash, String>,
 }
 
 /// A user of a cluster.
@@ -41,17 +41,17 @@ pub struct User {
 }
 
 impl Permissions {
-    /// The query for the users and roles. It is answered with what [`Permissions::decode_answer`]
+    /// The query for the users and roles. It is answered with what [`Permissions::decode_response`]
     /// reads.
     #[must_use]
     pub fn query() -> Vec<u8> {
-        vec![QUERY]
+        vec![QUERY_TAG]
     }
 
     /// Whether an encoded query is [`Permissions::query`].
     #[must_use]
     pub fn is_query(query: &[u8]) -> bool {
-        query == [QUERY]
+        query == [QUERY_TAG]
     }
 
     /// Whether users may only do what their roles permit. Otherwise everybody may do everything.
@@ -79,102 +79,107 @@ impl Permissions {
     /// The name of the user to whom this token belongs.
     #[must_use]
     pub fn owner(&self, token: &TokenHash) -> Option<&str> {
-        self.owners.get(token).map(String::as_str)
+        self.token_owners.get(token).map(String::as_str)
     }
 
     /// The roles of a user. `None` if there is no such user.
     #[must_use]
-    pub fn roles_of(&self, user: &str) -> Option<Vec<Arc<Role>>> {
+    pub fn user_roles(&self, user: &str) -> Option<Vec<Arc<Role>>> {
         let user = self.users.get(user)?;
         Some(user.roles.iter().filter_map(|name| self.roles.get(name)).cloned().collect())
     }
 
     /// The users and roles after a change.
     #[doc(hidden)]
-    pub fn changed(&self, change: &PermissionChange<'_>) -> Result<Permissions, PermissionRefusal> {
-        let mut changed = self.clone();
-        changed.carry_out(change)?;
-        let (before, after) = (self.admins(), changed.admins());
-        if changed.is_enabled && (!after.exist || (before.have_token && !after.have_token)) {
-            return Err(PermissionRefusal::LastAdmin);
+    pub fn with_change(
+        &self,
+        change: &PermissionChange<'_>,
+    ) -> Result<Permissions, PermissionRejection> {
+        let mut updated = self.clone();
+        updated.apply_change(change)?;
+        let (before, after) = (self.admin_status(), updated.admin_status());
+        if updated.is_enabled
+            && (!after.has_admin || (before.has_admin_token && !after.has_admin_token))
+        {
+            return Err(PermissionRejection::LastAdmin);
         }
-        Ok(changed)
+        Ok(updated)
     }
 
     /// A copy without privileges, which clients before version 0.8 can't read.
     #[doc(hidden)]
-    pub fn unprivileged(&self) -> Permissions {
-        let mut plain = self.clone();
-        for role in plain.roles.values_mut() {
-            *role = Arc::new(role.unprivileged());
+    pub fn without_privileges(&self) -> Permissions {
+        let mut stripped = self.clone();
+        for role in stripped.roles.values_mut() {
+            *role = Arc::new(role.without_privileges());
         }
-        plain
+        stripped
     }
 
     /// How many users, roles and tokens there are. Each change copies them.
-    pub(crate) fn size(&self) -> usize {
-        self.users.len() + self.roles.len() + self.owners.len()
+    pub(crate) fn item_count(&self) -> usize {
+        self.users.len() + self.roles.len() + self.token_owners.len()
     }
 
-    fn carry_out(&mut self, change: &PermissionChange<'_>) -> Result<(), PermissionRefusal> {
+    fn apply_change(&mut self, change: &PermissionChange<'_>) -> Result<(), PermissionRejection> {
         match change {
             PermissionChange::SetRole { name, role } => {
                 self.roles.insert((*name).to_owned(), Arc::new(role.clone()));
             }
             PermissionChange::RemoveRole { name } => {
                 if self.users.values().any(|user| user.roles.contains(*name)) {
-                    return Err(PermissionRefusal::RoleInUse);
+                    return Err(PermissionRejection::RoleInUse);
                 }
-                self.roles.remove(*name).ok_or(PermissionRefusal::NoSuchRole)?;
+                self.roles.remove(*name).ok_or(PermissionRejection::NoSuchRole)?;
             }
             PermissionChange::SetUser { name, roles } => {
                 if !roles.iter().all(|role| self.roles.contains_key(*role)) {
-                    return Err(PermissionRefusal::NoSuchRole);
+                    return Err(PermissionRejection::NoSuchRole);
                 }
                 let user = self.users.entry((*name).to_owned()).or_default();
                 user.roles = roles.iter().map(|role| (*role).to_owned()).collect();
             }
             PermissionChange::RemoveUser { name } => {
-                self.users.remove(*name).ok_or(PermissionRefusal::NoSuchUser)?;
-                self.owners.retain(|_, owner| owner != name);
+                self.users.remove(*name).ok_or(PermissionRejection::NoSuchUser)?;
+                self.token_owners.retain(|_, owner| owner != name);
             }
             PermissionChange::AddToken { user, token } => {
-                let found = self.users.get_mut(*user).ok_or(PermissionRefusal::NoSuchUser)?;
-                if self.owners.get(token).is_some_and(|owner| owner != user) {
-                    return Err(PermissionRefusal::TokenInUse);
+                let account = self.users.get_mut(*user).ok_or(PermissionRejection::NoSuchUser)?;
+                if self.token_owners.get(token).is_some_and(|owner| owner != user) {
+                    return Err(PermissionRejection::TokenInUse);
                 }
-                found.tokens.insert(*token);
-                self.owners.insert(*token, (*user).to_owned());
-                if found.tokens.len() > usize::from(MAX_TOKENS) {
-                    return Err(PermissionRefusal::TooMany);
+                account.tokens.insert(*token);
+                self.token_owners.insert(*token, (*user).to_owned());
+                if account.tokens.len() > usize::from(MAX_TOKENS) {
+                    return Err(PermissionRejection::TooMany);
                 }
             }
             PermissionChange::RemoveToken { user, token } => {
-                let found = self.users.get_mut(*user).ok_or(PermissionRefusal::NoSuchUser)?;
-                if found.tokens.remove(token) {
-                    self.owners.remove(token);
+                let account = self.users.get_mut(*user).ok_or(PermissionRejection::NoSuchUser)?;
+                if account.tokens.remove(token) {
+                    self.token_owners.remove(token);
                 }
             }
             PermissionChange::Enable { by } => {
-                let roles = self.roles_of(by).ok_or(PermissionRefusal::NoSuchUser)?;
+                let roles = self.user_roles(by).ok_or(PermissionRejection::NoSuchUser)?;
                 if !roles.iter().any(|role| role.is_admin()) {
-                    return Err(PermissionRefusal::NotAdmin);
+                    return Err(PermissionRejection::NotAdmin);
                 }
                 self.is_enabled = true;
             }
             PermissionChange::Disable => self.is_enabled = false,
         }
-        let is_full =
+        let exceeds_limit =
             self.users.len() > usize::from(MAX_USERS) || self.roles.len() > usize::from(MAX_ROLES);
-        if is_full { Err(PermissionRefusal::TooMany) } else { Ok(()) }
+        if exceeds_limit { Err(PermissionRejection::TooMany) } else { Ok(()) }
     }
 
-    fn admins(&self) -> Admins {
+    fn admin_status(&self) -> AdminStatus {
         let is_admin = |role: &String| self.roles.get(role).is_some_and(|role| role.is_admin());
         let admins = self.users.values().filter(|user| user.roles.iter().any(is_admin));
-        admins.fold(Admins::default(), |found, user| Admins {
-            exist: true,
-            have_token: found.have_token || !user.tokens.is_empty(),
+        admins.fold(AdminStatus::default(), |status, user| AdminStatus {
+            has_admin: true,
+            has_admin_token: status.has_admin_token || !user.tokens.is_empty(),
         })
     }
 
@@ -186,13 +191,13 @@ impl Permissions {
 
     /// Their part of the state hash. 0 if there are none, so a cluster that doesn't use them has the
     /// hash that it had in earlier versions.
-    pub(crate) fn sum(&self) -> u128 {
+    pub(crate) fn hash_sum(&self) -> u128 {
         if self.is_empty() {
             return 0;
         }
         let mut encoded = Vec::new();
         self.encode(&mut encoded);
-        element(&encoded)
+        permissions_hash(&encoded)
     }
 
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
@@ -214,31 +219,32 @@ impl Permissions {
 
     /// Reads what [`Permissions::encode`] wrote; nothing may follow it. Only what changes can lead to
     /// is accepted.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Permissions, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Permissions, DecodeError> {
         let mut reader = ByteReader::new(bytes);
-        let mut read = Permissions { is_enabled: reader.bool("enabled")?, ..Default::default() };
+        let mut permissions =
+            Permissions { is_enabled: reader.bool("enabled")?, ..Default::default() };
         for _ in 0..read_count(&mut reader, "roles", MAX_ROLES)? {
             let name = read_name(&mut reader)?;
-            if read.roles.last_key_value().is_some_and(|(last, _)| last.as_str() >= name) {
+            if permissions.roles.last_key_value().is_some_and(|(last, _)| last.as_str() >= name) {
                 return Err(reader.invalid("role", name.len(), 0));
             }
-            read.roles.insert(name.to_owned(), Arc::new(Role::decode(&mut reader)?));
+            permissions.roles.insert(name.to_owned(), Arc::new(Role::decode(&mut reader)?));
         }
         for _ in 0..read_count(&mut reader, "users", MAX_USERS)? {
             let name = read_name(&mut reader)?;
-            if read.users.last_key_value().is_some_and(|(last, _)| last.as_str() >= name) {
+            if permissions.users.last_key_value().is_some_and(|(last, _)| last.as_str() >= name) {
                 return Err(reader.invalid("user", name.len(), 0));
             }
             let roles = read_names(&mut reader)?;
-            if !roles.iter().all(|role| read.roles.contains_key(*role)) {
+            if !roles.iter().all(|role| permissions.roles.contains_key(*role)) {
                 return Err(reader.invalid("role of a user", 0, 0));
             }
             let roles = roles.into_iter().map(str::to_owned).collect();
-            let tokens = read.read_tokens(name, &mut reader)?;
-            read.users.insert(name.to_owned(), User { roles, tokens });
+            let tokens = permissions.read_tokens(name, &mut reader)?;
+            permissions.users.insert(name.to_owned(), User { roles, tokens });
         }
         reader.finish()?;
-        Ok(read)
+        Ok(permissions)
     }
 
     /// Reads the tokens of a user, which come in order and belong to nobody else.
@@ -246,13 +252,13 @@ impl Permissions {
         &mut self,
         user: &str,
         reader: &mut ByteReader<'_>,
-    ) -> Result<BTreeSet<TokenHash>, Malformed> {
-        let count = read_up_to(MAX_TOKENS, "tokens", reader)?;
+    ) -> Result<BTreeSet<TokenHash>, DecodeError> {
+        let count = read_bounded_u8(MAX_TOKENS, "tokens", reader)?;
         let mut tokens = BTreeSet::new();
         for _ in 0..count {
             let token = read_token(reader)?;
             let is_in_order = tokens.last().is_none_or(|last| *last < token);
-            if !is_in_order || self.owners.insert(token, user.to_owned()).is_some() {
+            if !is_in_order || self.token_owners.insert(token, user.to_owned()).is_some() {
                 return Err(reader.invalid("token", TokenHash::BYTES, 0));
             }
             tokens.insert(token);
@@ -262,20 +268,20 @@ impl Permissions {
 
     /// Appends the answer to [`Permissions::query`].
     #[doc(hidden)]
-    pub fn encode_answer(&self, out: &mut impl PutBytes) {
-        out.put_u8(ANSWER);
+    pub fn encode_response(&self, out: &mut impl PutBytes) {
+        out.put_u8(RESPONSE_TAG);
         self.encode(out);
     }
 
     /// Reads the answer to [`Permissions::query`].
-    pub fn decode_answer(answer: &[u8]) -> Result<Permissions, Malformed> {
-        match answer.split_first() {
-            Some((&ANSWER, encoded)) => {
+    pub fn decode_response(response: &[u8]) -> Result<Permissions, DecodeError> {
+        match response.split_first() {
+            Some((&RESPONSE_TAG, encoded)) => {
                 Permissions::decode(encoded).map_err(|error| error.shifted(1))
             }
             other => {
                 let found = other.map_or(0, |(kind, _)| u64::from(*kind));
-                Err(Malformed::Invalid { field: "answer", offset: 0, found })
+                Err(DecodeError::Invalid { field: "answer", offset: 0, found })
             }
         }
     }
@@ -283,28 +289,28 @@ impl Permissions {
 
 /// Whether anybody can change users and roles while they are in force.
 #[derive(Clone, Copy, Debug, Default)]
-struct Admins {
-    exist: bool,
-    have_token: bool,
+struct AdminStatus {
+    has_admin: bool,
+    has_admin_token: bool,
 }
 
 /// The hash of the element with these encoded users and roles.
-pub(crate) fn element(encoded: &[u8]) -> u128 {
-    Hash128::element(ELEMENT).bytes(encoded).finish()
+pub(crate) fn permissions_hash(encoded: &[u8]) -> u128 {
+    Hash128::element(HASH_TAG).bytes(encoded).finish()
 }
 
 fn read_count(
     reader: &mut ByteReader<'_>,
     field: &'static str,
-    bound: u16,
-) -> Result<u16, Malformed> {
+    max: u16,
+) -> Result<u16, DecodeError> {
     match reader.u16(field)? {
-        count if count <= bound => Ok(count),
-        found => Err(Malformed::TooLarge {
+        count if count <= max => Ok(count),
+        found => Err(DecodeError::TooLarge {
             field,
             offset: reader.offset() - 2,
             found: found.into(),
-            bound: bound.into(),
+            bound: max.into(),
         }),
     }
 }

@@ -1,16 +1,16 @@
 //! The query for who is who: the user that a client is, and the users to whom tokens belong.
 
-use raft_model::names::{MAX_NAME_BYTES, is_name};
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::change::read_token;
 use super::permissions::Permissions;
 use super::token::TokenHash;
-use crate::machine::fields::{MAX_KEYS, reader_after};
+use crate::machine::fields::{MAX_KEYS, reader_after_tag};
 
 /// The first byte of the query, and that of its answer.
-const QUERY: u8 = 15;
-const ANSWER: u8 = 47;
+const QUERY_TAG: u8 = 15;
+const RESPONSE_TAG: u8 = 47;
 
 /// Asks which user the client itself is, and to whom some tokens belong. Any client may ask that, since
 /// only those who have a token know its hash.
@@ -23,7 +23,7 @@ pub struct UserQuery {
 /// The answer to a [`UserQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-pub struct KnownUsers {
+pub struct UserQueryResponse {
     /// Whether permissions are on. Otherwise everybody may do everything.
     pub is_enabled: bool,
     /// The user that the client is, if it has shown that it is one.
@@ -35,14 +35,14 @@ pub struct KnownUsers {
 impl UserQuery {
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(QUERY);
+        out.put_u8(QUERY_TAG);
         out.put_u32_le(self.tokens.len() as u32);
         self.tokens.iter().for_each(|token| out.put_slice(&token.0));
     }
 
     /// Reads what [`UserQuery::encode`] wrote; nothing may follow it.
-    pub fn decode(bytes: &[u8]) -> Result<UserQuery, Malformed> {
-        let mut reader = reader_after(QUERY, "query", bytes)?;
+    pub fn decode(bytes: &[u8]) -> Result<UserQuery, DecodeError> {
+        let mut reader = reader_after_tag(QUERY_TAG, "query", bytes)?;
         let count = reader.count("tokens", MAX_KEYS, TokenHash::BYTES)?;
         let mut tokens = Vec::with_capacity(count);
         for _ in 0..count {
@@ -54,24 +54,29 @@ impl UserQuery {
 
     /// Whether an encoded query is one for users.
     #[must_use]
-    pub fn is_kind_of(query: &[u8]) -> bool {
-        query.first() == Some(&QUERY)
+    pub fn matches_tag(query: &[u8]) -> bool {
+        query.first() == Some(&QUERY_TAG)
     }
 
     /// Appends the answer to `out`. `client` is the user that asks.
-    pub fn answer(&self, client: Option<&str>, users: &Permissions, out: &mut impl PutBytes) {
-        out.put_u8(ANSWER);
-        out.put_bool(users.is_enabled());
+    pub fn execute(
+        &self,
+        client: Option<&str>,
+        permissions: &Permissions,
+        out: &mut impl PutBytes,
+    ) {
+        out.put_u8(RESPONSE_TAG);
+        out.put_bool(permissions.is_enabled());
         put_user(client, out);
         out.put_u32_le(self.tokens.len() as u32);
-        self.tokens.iter().for_each(|token| put_user(users.owner(token), out));
+        self.tokens.iter().for_each(|token| put_user(permissions.owner(token), out));
     }
 }
 
-impl KnownUsers {
+impl UserQueryResponse {
     /// Reads the answer to a [`UserQuery`].
-    pub fn decode_answer(answer: &[u8]) -> Result<KnownUsers, Malformed> {
-        let mut reader = reader_after(ANSWER, "answer", answer)?;
+    pub fn decode(response: &[u8]) -> Result<UserQueryResponse, DecodeError> {
+        let mut reader = reader_after_tag(RESPONSE_TAG, "answer", response)?;
         let is_enabled = reader.bool("enabled")?;
         let client = read_user(&mut reader)?;
         let count = reader.count("users", MAX_KEYS, 1)?;
@@ -80,7 +85,7 @@ impl KnownUsers {
             owners.push(read_user(&mut reader)?);
         }
         reader.finish()?;
-        Ok(KnownUsers { is_enabled, client, owners })
+        Ok(UserQueryResponse { is_enabled, client, owners })
     }
 }
 
@@ -89,10 +94,10 @@ fn put_user(user: Option<&str>, out: &mut impl PutBytes) {
     out.put_short_bytes(user.unwrap_or_default().as_bytes());
 }
 
-fn read_user(reader: &mut ByteReader<'_>) -> Result<Option<String>, Malformed> {
+fn read_user(reader: &mut ByteReader<'_>) -> Result<Option<String>, DecodeError> {
     match reader.short_text("user", MAX_NAME_BYTES)? {
         "" => Ok(None),
-        name if is_name(name) => Ok(Some(name.to_owned())),
+        name if is_valid_name(name) => Ok(Some(name.to_owned())),
         name => Err(reader.invalid("user", name.len(), 0)),
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use raft_model::{ByteReader, Malformed, PutBytes};
+use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::range::KeyRange;
-use crate::machine::fields::read_up_to;
+use crate::machine::fields::read_bounded_u8;
 
 /// The longest prefix of keys in a role, in bytes.
 pub const MAX_PREFIX_BYTES: u8 = u8::MAX;
@@ -15,7 +15,7 @@ pub const MAX_PREFIXES: u8 = 32;
 
 /// What can be permitted for keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Right {
+pub enum AccessRight {
     /// See keys, values and changes.
     Read = 1,
     /// Create, change and delete keys.
@@ -26,7 +26,7 @@ pub enum Right {
 pub const PRIVILEGES_LEVEL: u32 = 9;
 
 /// The bit of `admin` in the first byte of a role. The others are those of [`Privilege`].
-const ADMIN: u8 = 1;
+const ADMIN_FLAG: u8 = 1;
 
 /// What can be permitted beside keys, short of everything.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -56,12 +56,12 @@ impl Privilege {
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; }
-/// use raft_node::kv::{Right, Role};
+/// use raft_node::kv::{AccessRight, Role};
 ///
 /// let mut billing = Role::default();
-/// billing.permit(b"config/", Right::Read).permit(b"billing/", Right::Write);
-/// assert!(billing.permits_key(Right::Write, b"billing/7"));
-/// assert!(!billing.permits_key(Right::Read, b"billing/7"));
+/// billing.permit(b"config/", AccessRight::Read).permit(b"billing/", AccessRight::Write);
+/// assert!(billing.permits_key(AccessRight::Write, b"billing/7"));
+/// assert!(!billing.permits_key(AccessRight::Read, b"billing/7"));
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Role {
@@ -81,7 +81,7 @@ impl Role {
     }
 
     /// Also permits this for all keys with this prefix. The empty prefix stands for all keys.
-    pub fn permit(&mut self, prefix: &[u8], right: Right) -> &mut Role {
+    pub fn permit(&mut self, prefix: &[u8], right: AccessRight) -> &mut Role {
         *self.prefixes.entry(prefix.to_vec()).or_default() |= right as u8;
         self
     }
@@ -94,12 +94,12 @@ impl Role {
 
     /// Whether this was granted to the role. An admin needs no grant.
     #[must_use]
-    pub const fn has(&self, privilege: Privilege) -> bool {
+    pub const fn has_privilege(&self, privilege: Privilege) -> bool {
         self.privileges & privilege as u8 != 0
     }
 
     /// The role without its privileges.
-    pub(super) fn unprivileged(&self) -> Role {
+    pub(super) fn without_privileges(&self) -> Role {
         Role { privileges: 0, ..self.clone() }
     }
 
@@ -111,10 +111,10 @@ impl Role {
         if self.is_admin {
             parts.push("admin".to_owned());
         }
-        for privilege in Privilege::ALL.iter().filter(|privilege| self.has(**privilege)) {
+        for privilege in Privilege::ALL.iter().filter(|privilege| self.has_privilege(**privilege)) {
             parts.push(privilege.name().to_owned());
         }
-        for (verb, right) in [("read", Right::Read), ("write", Right::Write)] {
+        for (verb, right) in [("read", AccessRight::Read), ("write", AccessRight::Write)] {
             parts.push(match self.prefixes(right).count() {
                 0 => continue,
                 _ if self.prefixes(right).any(<[u8]>::is_empty) => format!("{verb} all keys"),
@@ -132,20 +132,20 @@ impl Role {
     }
 
     /// The prefixes for which the role permits this, in order.
-    pub fn prefixes(&self, right: Right) -> impl Iterator<Item = &[u8]> {
+    pub fn prefixes(&self, right: AccessRight) -> impl Iterator<Item = &[u8]> {
         let permitted = self.prefixes.iter().filter(move |(_, rights)| **rights & right as u8 != 0);
         permitted.map(|(prefix, _)| prefix.as_slice())
     }
 
     /// Whether the role permits this for `key`.
     #[must_use]
-    pub fn permits_key(&self, right: Right, key: &[u8]) -> bool {
+    pub fn permits_key(&self, right: AccessRight, key: &[u8]) -> bool {
         self.is_admin || self.prefixes(right).any(|prefix| key.starts_with(prefix))
     }
 
     /// If the role permits this for `key`, a range around it for which it does, too.
     #[must_use]
-    pub fn permitted_around(&self, right: Right, key: &[u8]) -> Option<KeyRange> {
+    pub fn permitted_range(&self, right: AccessRight, key: &[u8]) -> Option<KeyRange> {
         if self.is_admin {
             return Some(KeyRange::all());
         }
@@ -154,7 +154,7 @@ impl Role {
 
     /// Whether the role permits this for all keys of a range. One prefix must cover all of them.
     #[must_use]
-    pub fn permits_range(&self, right: Right, keys: &KeyRange) -> bool {
+    pub fn permits_range(&self, right: AccessRight, keys: &KeyRange) -> bool {
         self.is_admin || self.prefixes(right).any(|prefix| KeyRange::prefix(prefix).covers(keys))
     }
 
@@ -172,23 +172,23 @@ impl Role {
         }
     }
 
-    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, Malformed> {
+    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, DecodeError> {
         let flags = reader.u8("admin")?;
         // The privileges are further bits of the byte that once was only a boolean.
-        let is_admin = flags & ADMIN != 0;
-        let privileges = flags & !ADMIN;
+        let is_admin = flags & ADMIN_FLAG != 0;
+        let privileges = flags & !ADMIN_FLAG;
         if privileges & !(Privilege::Monitor as u8 | Privilege::Backup as u8) != 0 {
             return Err(reader.invalid("admin", 1, u64::from(flags)));
         }
         let mut role = Role { is_admin, privileges, prefixes: BTreeMap::new() };
-        let count = read_up_to(MAX_PREFIXES, "prefixes", reader)?;
+        let count = read_bounded_u8(MAX_PREFIXES, "prefixes", reader)?;
         for _ in 0..count {
             let prefix = reader.short_bytes("prefix", MAX_PREFIX_BYTES)?;
             if role.prefixes.last_key_value().is_some_and(|(last, _)| &last[..] >= prefix) {
                 return Err(reader.invalid("prefix", prefix.len(), 0));
             }
             let rights = reader.u8("rights")?;
-            if !(1..=Right::Read as u8 | Right::Write as u8).contains(&rights) {
+            if !(1..=AccessRight::Read as u8 | AccessRight::Write as u8).contains(&rights) {
                 return Err(reader.invalid("rights", 1, u64::from(rights)));
             }
             role.prefixes.insert(prefix.to_vec(), rights);
@@ -204,27 +204,29 @@ mod tests {
     #[test]
     fn one_prefix_must_cover_all_keys_of_a_range() {
         let mut role = Role::default();
-        role.permit(b"a/", Right::Read).permit(b"b/", Right::Read).permit(b"b/", Right::Write);
+        role.permit(b"a/", AccessRight::Read)
+            .permit(b"b/", AccessRight::Read)
+            .permit(b"b/", AccessRight::Write);
         let permits = |right, keys: KeyRange| role.permits_range(right, &keys);
-        assert!(permits(Right::Read, KeyRange::prefix(b"a/")));
-        assert!(permits(Right::Read, KeyRange::between(b"a/3", b"a0")));
-        assert!(permits(Right::Write, KeyRange::key(b"b/")));
-        assert!(!permits(Right::Write, KeyRange::key(b"a/")));
-        assert!(!permits(Right::Read, KeyRange::between(b"a/3", b"a00")));
-        assert!(!permits(Right::Read, KeyRange::between(b"a/", b"b/1")));
-        assert!(!permits(Right::Read, KeyRange::between(b"a/", b"")));
-        assert!(!permits(Right::Read, KeyRange::all()));
-        assert!(Role::admin().permits_range(Right::Write, &KeyRange::all()));
+        assert!(permits(AccessRight::Read, KeyRange::prefix(b"a/")));
+        assert!(permits(AccessRight::Read, KeyRange::between(b"a/3", b"a0")));
+        assert!(permits(AccessRight::Write, KeyRange::key(b"b/")));
+        assert!(!permits(AccessRight::Write, KeyRange::key(b"a/")));
+        assert!(!permits(AccessRight::Read, KeyRange::between(b"a/3", b"a00")));
+        assert!(!permits(AccessRight::Read, KeyRange::between(b"a/", b"b/1")));
+        assert!(!permits(AccessRight::Read, KeyRange::between(b"a/", b"")));
+        assert!(!permits(AccessRight::Read, KeyRange::all()));
+        assert!(Role::admin().permits_range(AccessRight::Write, &KeyRange::all()));
     }
 
     #[test]
-    fn privileges_share_the_byte_of_admin() {
-        let granted = |privilege| Role::default().grant(privilege).clone();
+    fn privileges_share_a_byte_with_admin_flag() {
+        let role_with = |privilege| Role::default().grant(privilege).clone();
         for (role, flags) in [
             (Role::default(), 0),
             (Role::admin(), 1),
-            (granted(Privilege::Monitor), 2),
-            (granted(Privilege::Backup), 4),
+            (role_with(Privilege::Monitor), 2),
+            (role_with(Privilege::Backup), 4),
         ] {
             let mut bytes = Vec::new();
             role.encode(&mut bytes);
@@ -235,10 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn the_empty_prefix_is_all_keys() {
+    fn empty_prefix_matches_all_keys() {
         let mut role = Role::default();
-        role.permit(b"", Right::Read);
-        assert!(role.permits_range(Right::Read, &KeyRange::all()));
-        assert!(role.permits_key(Right::Read, b"\xff") && !role.permits_key(Right::Write, b"k"));
+        role.permit(b"", AccessRight::Read);
+        assert!(role.permits_range(AccessRight::Read, &KeyRange::all()));
+        assert!(
+            role.permits_key(AccessRight::Read, b"\xff")
+                && !role.permits_key(AccessRight::Write, b"k")
+        );
     }
 }

@@ -17,10 +17,10 @@ impl TokenHash {
     /// ```
     /// # mod raft_node { pub use raft_state::kv; }
     /// use raft_node::kv::TokenHash;
-    /// assert_eq!(TokenHash::of(b"abc").id(), "ba7816bf");
+    /// assert_eq!(TokenHash::from_token(b"abc").id(), "ba7816bf");
     /// ```
     #[must_use]
-    pub fn of(token: &[u8]) -> TokenHash {
+    pub fn from_token(token: &[u8]) -> TokenHash {
         TokenHash(Sha256::digest(token).into())
     }
 

@@ -3,35 +3,35 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_client::{Endpoint, Failure, Options, Pipeline};
+use raft_client::{ClientError, Endpoint, Options, Pipeline};
 use raft_model::NodeId;
 use raft_ops::config::Address;
 use raft_state::kv::Scan;
 use raft_wire::{Consistency, StatusReply, StatusRole};
 
-use super::{Cluster, PATIENCE, wait_for, wait_until};
+use super::{Cluster, WAIT_TIMEOUT, wait_for, wait_until};
 
 /// How a change ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteOutcome {
-    Done,
-    Refused,
+    Acknowledged,
+    Rejected,
     Unknown,
 }
 
 /// A client whose keys and values are text.
-pub struct Client(raft_client::Client);
+pub struct TextClient(raft_client::Client);
 
-impl Client {
+impl TextClient {
     /// Puts a value, and returns how that ended.
     pub fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
-        outcome(self.0.put(key.as_bytes(), value.as_bytes()))
+        write_outcome(self.0.put(key.as_bytes(), value.as_bytes()))
     }
 
     /// Repeats a put until it is acknowledged. Putting the same value again is harmless.
     #[track_caller]
-    pub fn put_until_done(&mut self, key: &str, value: &str) {
-        wait_until("a put to be done", || self.put(key, value) == WriteOutcome::Done);
+    pub fn put_until_acked(&mut self, key: &str, value: &str) {
+        wait_until("a put to be done", || self.put(key, value) == WriteOutcome::Acknowledged);
     }
 
     /// The present value of `key`. Retries until there is an answer.
@@ -41,81 +41,84 @@ impl Client {
     }
 
     /// The present value of `key`, without retries.
-    pub fn try_get(&mut self, key: &str) -> Result<Option<String>, Failure> {
-        let seen = self.0.get(&[key.as_bytes()])?;
-        Ok(seen.answer.into_iter().next().flatten().map(|value| text(value.value)))
+    pub fn try_get(&mut self, key: &str) -> Result<Option<String>, ClientError> {
+        let response = self.0.get(&[key.as_bytes()])?;
+        Ok(response.answer.into_iter().next().flatten().map(|value| into_string(value.value)))
     }
 
     /// All keys and values. This is the present state only if nothing changes meanwhile.
     #[track_caller]
     pub fn scan(&mut self) -> BTreeMap<String, String> {
-        let mut stored = BTreeMap::new();
-        let mut next = Some(Vec::new());
-        while let Some(from) = next {
+        let mut pairs = BTreeMap::new();
+        let mut cursor = Some(Vec::new());
+        while let Some(from) = cursor {
             let scan = Scan { from: &from, ..Scan::ALL };
             let page = wait_for("a scan to be answered", || self.0.scan(&scan).ok()).answer;
             for record in page.records {
-                stored.insert(text(record.key), text(record.value.expect("it was asked for")));
+                pairs.insert(
+                    into_string(record.key),
+                    into_string(record.value.expect("it was asked for")),
+                );
             }
-            next = page.cursor;
+            cursor = page.cursor;
         }
-        stored
+        pairs
     }
 }
 
-fn outcome<T>(result: Result<T, Failure>) -> WriteOutcome {
+fn write_outcome<T>(result: Result<T, ClientError>) -> WriteOutcome {
     match result {
-        Ok(_) => WriteOutcome::Done,
-        Err(Failure::Refused(_)) => WriteOutcome::Refused,
-        Err(Failure::Unknown(_)) => WriteOutcome::Unknown,
+        Ok(_) => WriteOutcome::Acknowledged,
+        Err(ClientError::Refused(_)) => WriteOutcome::Rejected,
+        Err(ClientError::Unknown(_)) => WriteOutcome::Unknown,
     }
 }
 
-fn text(bytes: Vec<u8>) -> String {
+fn into_string(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("tests write UTF-8")
 }
 
 impl Cluster {
     /// A client that knows all nodes.
-    pub fn client(&self) -> Client {
-        Client(self.library_client())
+    pub fn client(&self) -> TextClient {
+        TextClient(self.library_client())
     }
 
     /// The same, but the library's own type.
     pub fn library_client(&self) -> raft_client::Client {
-        raft_client::Client::new(self.options(self.ids()))
+        raft_client::Client::new(self.client_options(self.ids()))
     }
 
     /// The options of a client that retries until the result of a call is known.
-    pub fn patient(&self) -> Options {
-        Options { timeout: PATIENCE, ..self.options(self.ids()) }
+    pub fn retrying_options(&self) -> Options {
+        Options { timeout: WAIT_TIMEOUT, ..self.client_options(self.ids()) }
     }
 
-    pub fn patient_client(&self) -> raft_client::Client {
-        raft_client::Client::new(self.patient())
+    pub fn retrying_client(&self) -> raft_client::Client {
+        raft_client::Client::new(self.retrying_options())
     }
 
     /// A client that allows stale reads from these nodes.
-    pub fn stale_client_of(&self, ids: impl IntoIterator<Item = u16>) -> raft_client::Client {
+    pub fn stale_client_for(&self, ids: impl IntoIterator<Item = u16>) -> raft_client::Client {
         let (fixed, consistency) = (true, Consistency::Stale);
-        raft_client::Client::new(Options { fixed, consistency, ..self.options(ids) })
+        raft_client::Client::new(Options { fixed, consistency, ..self.client_options(ids) })
     }
 
     /// A client that connects only to these nodes.
-    pub fn client_of(&self, ids: impl IntoIterator<Item = u16>) -> Client {
-        Client(raft_client::Client::new(Options { fixed: true, ..self.options(ids) }))
+    pub fn client_for(&self, ids: impl IntoIterator<Item = u16>) -> TextClient {
+        TextClient(raft_client::Client::new(Options { fixed: true, ..self.client_options(ids) }))
     }
 
     /// A client that pipelines many changes, in a session of this name.
     #[track_caller]
     pub fn pipeline(&self, name: &str) -> Pipeline {
         wait_for("a session to be opened", || {
-            Pipeline::open(self.options(self.ids()), name.as_bytes()).ok()
+            Pipeline::open(self.client_options(self.ids()), name.as_bytes()).ok()
         })
     }
 
     /// The options of a client of these nodes.
-    pub fn options(&self, ids: impl IntoIterator<Item = u16>) -> Options {
+    pub fn client_options(&self, ids: impl IntoIterator<Item = u16>) -> Options {
         let endpoint = |id| {
             let (host, port) = self.address(id);
             let address = Address { host: host.to_string(), port };
@@ -127,7 +130,7 @@ impl Cluster {
     /// The status of a node, if it answers.
     pub fn status(&self, id: u16) -> Option<StatusReply> {
         let timeout = Duration::from_secs(2);
-        let options = Options { fixed: true, patient: false, timeout, ..self.options([id]) };
+        let options = Options { fixed: true, patient: false, timeout, ..self.client_options([id]) };
         raft_client::Client::new(options).status().ok().map(|status| *status)
     }
 
@@ -140,17 +143,17 @@ impl Cluster {
     /// Waits until there is a leader that has applied all committed entries. Returns its number.
     #[track_caller]
     pub fn wait_for_leader(&self) -> u16 {
-        self.wait_for_leading().node.id.number()
+        self.wait_for_leader_status().node.id.number()
     }
 
     /// The same, but returns the leader's status.
     #[track_caller]
-    pub fn wait_for_leading(&self) -> StatusReply {
+    pub fn wait_for_leader_status(&self) -> StatusReply {
         wait_for("a leader", || {
-            let leads = |status: &StatusReply| {
+            let is_ready_leader = |status: &StatusReply| {
                 status.role == StatusRole::Leader && status.commit == status.applied
             };
-            let leaders = self.ids().filter_map(|id| self.status(id)).filter(leads);
+            let leaders = self.ids().filter_map(|id| self.status(id)).filter(is_ready_leader);
             leaders.max_by_key(|status| status.term)
         })
     }
@@ -164,16 +167,17 @@ impl Cluster {
 
     /// Waits until every node answers.
     #[track_caller]
-    pub fn wait_until_all_answer(&self) {
+    pub fn wait_until_all_respond(&self) {
         wait_until("all nodes to answer", || self.ids().all(|id| self.status(id).is_some()));
     }
 
-    /// Waits until another node than `old` leads. Returns its status. `old` isn't asked, since it may
+    /// Waits until another node than `old_leader` leads. Returns its status. `old_leader` isn't asked, since it may
     /// be paused.
     #[track_caller]
-    pub fn wait_for_successor(&self, old: u16) -> StatusReply {
+    pub fn wait_for_successor(&self, old_leader: u16) -> StatusReply {
         wait_for("another leader", || {
-            let mut others = self.ids().filter(|id| *id != old).filter_map(|id| self.status(id));
+            let mut others =
+                self.ids().filter(|id| *id != old_leader).filter_map(|id| self.status(id));
             others.find(|status| status.role == StatusRole::Leader)
         })
     }
@@ -181,15 +185,16 @@ impl Cluster {
     /// Waits until all nodes know a leader and have applied the same entries, and checks that they have
     /// the same state. Nodes that were restored from a backup have the same entries before there is a leader.
     #[track_caller]
-    pub fn wait_until_all_have_caught_up(&self) {
+    pub fn wait_for_convergence(&self) {
         let hashes = wait_for("all nodes to have the same entries", || {
-            let all: Option<Vec<StatusReply>> = self.ids().map(|id| self.status(id)).collect();
-            let all = all?;
+            let statuses: Option<Vec<StatusReply>> = self.ids().map(|id| self.status(id)).collect();
+            let statuses = statuses?;
             let progress = |status: &StatusReply| (status.applied, status.state_hash_index);
-            let first = progress(&all[0]);
-            let is_settled =
-                all.iter().all(|status| status.leader.is_some() && progress(status) == first);
-            is_settled.then(|| all.iter().map(|status| status.state_hash).collect::<Vec<_>>())
+            let first = progress(&statuses[0]);
+            let has_converged =
+                statuses.iter().all(|status| status.leader.is_some() && progress(status) == first);
+            has_converged
+                .then(|| statuses.iter().map(|status| status.state_hash).collect::<Vec<_>>())
         });
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the states differ: {hashes:x?}");
     }

@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Process, program, raft, raft_under};
+use super::{Process, isolated_command, raft_command, wrapped_raft_command};
 
 /// The name of the configuration that the cluster is formed with.
-const USUAL: &str = "raft.ini";
+const DEFAULT_CONFIG_FILE: &str = "raft.ini";
 
 /// The name of the configuration that contains the spare nodes, too.
-pub const GROWN: &str = "grown.ini";
+pub const EXPANDED_CONFIG_FILE: &str = "grown.ini";
 
 /// No entries before a snapshot stay in the log, not even for followers that lag.
-pub const NOTHING_STAYS: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";
+pub const NO_LOG_RETENTION: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";
 
 /// How a cluster differs from the usual one.
 #[derive(Clone)]
-pub struct Shape {
+pub struct ClusterSpec {
     /// How many nodes it has.
     pub nodes: u16,
     /// How many further nodes may join it. They have the next numbers, and a separate configuration
@@ -34,20 +34,26 @@ pub struct Shape {
     /// one. Tests that need the same leader from beginning to end set a longer one.
     pub election_timeout: &'static str,
     /// Further lines of `[Cluster]`.
-    pub cluster: &'static str,
+    pub extra_settings: &'static str,
 }
 
-impl Shape {
-    pub const USUAL: Shape =
-        Shape { nodes: 3, spares: 0, name: "test", election_timeout: "500ms", cluster: "" };
-    pub const LONE: Shape = Shape { nodes: 1, ..Shape::USUAL };
+impl ClusterSpec {
+    pub const DEFAULT: ClusterSpec = ClusterSpec {
+        nodes: 3,
+        spares: 0,
+        name: "test",
+        election_timeout: "500ms",
+        extra_settings: "",
+    };
+    pub const SINGLE_NODE: ClusterSpec = ClusterSpec { nodes: 1, ..ClusterSpec::DEFAULT };
     /// No election happens only because the machine is busy.
-    pub const STEADY: Shape = Shape { election_timeout: "3s", ..Shape::USUAL };
+    pub const STABLE_LEADER: ClusterSpec =
+        ClusterSpec { election_timeout: "3s", ..ClusterSpec::DEFAULT };
 }
 
-impl Default for Shape {
-    fn default() -> Shape {
-        Shape::USUAL
+impl Default for ClusterSpec {
+    fn default() -> ClusterSpec {
+        ClusterSpec::DEFAULT
     }
 }
 
@@ -62,20 +68,20 @@ pub struct Cluster {
     /// The search for free ports goes on here.
     next_port: AtomicU16,
     host: IpAddr,
-    starts: AtomicU32,
+    start_count: AtomicU32,
     /// What its nodes run, at first `raft`.
-    pub program: PathBuf,
+    pub node_binary: PathBuf,
 }
 
 impl Cluster {
     /// A cluster whose nodes haven't been started yet.
-    pub fn new(shape: &Shape) -> Cluster {
-        let Shape { name, election_timeout, cluster, .. } = shape;
+    pub fn new(spec: &ClusterSpec) -> Cluster {
+        let ClusterSpec { name, election_timeout, extra_settings, .. } = spec;
         let settings = format!(
             "Name = {name}\nElectionTimeout = {election_timeout}\nHeartbeatInterval = 50ms\n\
-             {cluster}\n[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n"
+             {extra_settings}\n[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n"
         );
-        Cluster::with_settings(shape.nodes, shape.spares, &settings)
+        Cluster::with_settings(spec.nodes, spec.spares, &settings)
     }
 
     /// The same without the settings of the tests, as benchmarks need it. `settings`
@@ -83,77 +89,92 @@ impl Cluster {
     pub fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
         let directory = tempfile::Builder::new()
             .prefix("raft-")
-            .tempdir_in(super::ctl::target().join("tmp"))
+            .tempdir_in(super::binaries::target_dir().join("tmp"))
             .expect("a directory can be made");
-        let host = own_address();
+        let host = unique_loopback_address();
         let next_port = AtomicU16::new(FIRST_PORT);
         let ports = (0..initial_members + spares).map(|_| free_port(host, &next_port));
         let ports: Vec<u16> = ports.collect();
-        let data = directory.path().join("data");
+        let data_dir = directory.path().join("data");
         let initial_ports = &ports[..usize::from(initial_members)];
-        for (file, ports) in [(USUAL, initial_ports), (GROWN, &ports)] {
-            let text = configuration(settings, host, ports, &data);
-            fs::write(directory.path().join(file), text).expect("a file can be written");
+        for (config_file, ports) in
+            [(DEFAULT_CONFIG_FILE, initial_ports), (EXPANDED_CONFIG_FILE, &ports)]
+        {
+            let text = render_config(settings, host, ports, &data_dir);
+            fs::write(directory.path().join(config_file), text).expect("a file can be written");
         }
         let nodes = ports.iter().map(|_| None).collect();
-        let (starts, program) = (0.into(), raft().get_program().into());
-        Cluster { nodes, initial_members, directory, ports, next_port, host, starts, program }
+        let (start_count, node_binary) = (0.into(), raft_command().get_program().into());
+        Cluster {
+            nodes,
+            initial_members,
+            directory,
+            ports,
+            next_port,
+            host,
+            start_count,
+            node_binary,
+        }
     }
 
     /// Adds lines to the configuration. A running node reads them only when it is told to.
-    pub fn configure(&self, lines: &str) {
+    pub fn append_config(&self, lines: &str) {
         self.write_config(&format!("{}\n{lines}\n", self.config()));
     }
 
     /// Replaces a text in the configuration.
     #[track_caller]
-    pub fn reconfigure(&self, from: &str, to: &str) {
+    pub fn replace_in_config(&self, from: &str, to: &str) {
         assert!(self.config().contains(from), "{from}");
         self.write_config(&self.config().replace(from, to));
     }
 
     /// Gives each node another port, also in the configuration.
-    pub fn move_all(&mut self) {
-        for at in 0..self.ports.len() {
-            let port = self.another_port();
-            self.reconfigure(&format!("Port = {}\n", self.ports[at]), &format!("Port = {port}\n"));
-            self.ports[at] = port;
+    pub fn reassign_ports(&mut self) {
+        for index in 0..self.ports.len() {
+            let port = self.allocate_port();
+            self.replace_in_config(
+                &format!("Port = {}\n", self.ports[index]),
+                &format!("Port = {port}\n"),
+            );
+            self.ports[index] = port;
         }
     }
 
     /// A cluster with this mode of TLS and the files of `raft-ctl tls init`. No node runs yet.
-    pub fn secured(shape: &Shape, mode: &str) -> Cluster {
-        let cluster = Cluster::new(shape);
+    pub fn with_tls(spec: &ClusterSpec, mode: &str) -> Cluster {
+        let cluster = Cluster::new(spec);
         let directory = cluster.directory().join("tls");
-        cluster.configure(&format!("[Tls]\nMode = {mode}\nDirectory = {}", directory.display()));
+        cluster
+            .append_config(&format!("[Tls]\nMode = {mode}\nDirectory = {}", directory.display()));
         cluster.ctl("tls init");
         cluster
     }
 
     /// A cluster whose nodes have all been started.
-    pub fn start(shape: &Shape) -> Cluster {
-        Cluster::start_with(shape, "")
+    pub fn start(spec: &ClusterSpec) -> Cluster {
+        Cluster::start_with(spec, "")
     }
 
     /// The same with further lines in the configuration.
-    pub fn start_with(shape: &Shape, lines: &str) -> Cluster {
-        let mut cluster = Cluster::new(shape);
-        cluster.configure(lines);
+    pub fn start_with(spec: &ClusterSpec, lines: &str) -> Cluster {
+        let mut cluster = Cluster::new(spec);
+        cluster.append_config(lines);
         cluster.start_all();
         cluster
     }
 
     /// A cluster that has a leader.
     #[track_caller]
-    pub fn elected(shape: &Shape) -> Cluster {
-        let cluster = Cluster::start(shape);
+    pub fn start_and_elect(spec: &ClusterSpec) -> Cluster {
+        let cluster = Cluster::start(spec);
         cluster.wait_for_leader();
         cluster
     }
 
     /// Sends all nodes a signal at once. Returns their exit codes.
     #[track_caller]
-    pub fn end_all(&mut self, signal: Signal) -> Vec<i32> {
+    pub fn stop_all(&mut self, signal: Signal) -> Vec<i32> {
         self.ids().for_each(|id| self.node(id).signal(signal));
         self.ids().map(|id| self.node(id).wait()).collect()
     }
@@ -161,7 +182,7 @@ impl Cluster {
     /// Starts all nodes that aren't running, except the spare ones.
     pub fn start_all(&mut self) {
         for id in 1..=self.initial_members {
-            if !self.runs(id) {
+            if !self.is_running(id) {
                 self.start_node(id);
             }
         }
@@ -173,68 +194,75 @@ impl Cluster {
 
     /// Starts a node with further flags.
     pub fn start_node_with(&mut self, id: u16, flags: &[&str]) {
-        let file = if id > self.initial_members { GROWN } else { USUAL };
-        self.start_node_from(id, file, flags);
+        let config_file =
+            if id > self.initial_members { EXPANDED_CONFIG_FILE } else { DEFAULT_CONFIG_FILE };
+        self.start_node_with_config(id, config_file, flags);
     }
 
     /// Starts a node with another configuration.
-    pub fn start_node_from(&mut self, id: u16, file: &str, flags: &[&str]) {
-        self.start_as(program(&self.program), id, file, flags);
+    pub fn start_node_with_config(&mut self, id: u16, config_file: &str, flags: &[&str]) {
+        self.start_node_with_command(isolated_command(&self.node_binary), id, config_file, flags);
     }
 
     /// Starts a node of another version, whose program is at this path.
-    pub fn start_node_of(&mut self, id: u16, path: &Path) {
-        self.start_as(program(path), id, USUAL, &[]);
+    pub fn start_node_with_binary(&mut self, id: u16, path: &Path) {
+        self.start_node_with_command(isolated_command(path), id, DEFAULT_CONFIG_FILE, &[]);
     }
 
     /// Starts a node through another program, which gets the node's command line as its last
     /// arguments. The program must replace itself with the node, so that ending this process ends
     /// the node.
-    pub fn start_node_under(&mut self, id: u16, program: &[&str]) {
-        self.start_as(raft_under(program), id, USUAL, &[]);
+    pub fn start_node_with_wrapper(&mut self, id: u16, wrapper: &[&str]) {
+        self.start_node_with_command(wrapped_raft_command(wrapper), id, DEFAULT_CONFIG_FILE, &[]);
     }
 
-    fn start_as(&mut self, command: Command, id: u16, file: &str, flags: &[&str]) {
-        assert!(!self.runs(id), "node {id} runs already");
-        self.nodes[usize::from(id) - 1] = Some(self.spawn(command, id, file, flags));
+    fn start_node_with_command(
+        &mut self,
+        command: Command,
+        id: u16,
+        config_file: &str,
+        flags: &[&str],
+    ) {
+        assert!(!self.is_running(id), "node {id} runs already");
+        self.nodes[usize::from(id) - 1] = Some(self.spawn(command, id, config_file, flags));
     }
 
     /// Writes a configuration that contains only this node.
-    pub fn only_in_a_file_of_its_own(&self, id: u16) -> String {
+    pub fn write_single_node_config(&self, id: u16) -> String {
         let (host, port) = self.address(id);
         let lines = self.config();
-        let (head, _) = lines.split_once("[Nodes]").expect("it has nodes");
+        let (preamble, _) = lines.split_once("[Nodes]").expect("it has nodes");
         let text = format!(
-            "{head}[Nodes]\nNode{id} = {0}\n\n[Node.{0}]\nHost = {host}\nPort = {port}\n",
-            label(id)
+            "{preamble}[Nodes]\nNode{id} = {0}\n\n[Node.{0}]\nHost = {host}\nPort = {port}\n",
+            node_label(id)
         );
-        let file = format!("only-{id}.ini");
-        fs::write(self.directory.path().join(&file), text).expect("a file can be written");
-        file
+        let config_file = format!("only-{id}.ini");
+        fs::write(self.directory.path().join(&config_file), text).expect("a file can be written");
+        config_file
     }
 
     /// A process that is started as node `id`, in addition to the cluster's own node `id`.
     pub fn spawn_node(&mut self, id: u16, flags: &[&str]) -> Process {
-        self.spawn(program(&self.program), id, USUAL, flags)
+        self.spawn(isolated_command(&self.node_binary), id, DEFAULT_CONFIG_FILE, flags)
     }
 
-    fn spawn(&self, mut command: Command, id: u16, file: &str, flags: &[&str]) -> Process {
-        command.args(["-c", file, "-n", &id.to_string()]).args(flags);
+    fn spawn(&self, mut command: Command, id: u16, config_file: &str, flags: &[&str]) -> Process {
+        command.args(["-c", config_file, "-n", &id.to_string()]).args(flags);
         self.launch(command, &format!("node {id}"))
     }
 
     /// Starts all nodes under one supervisor, which this command runs.
     pub fn supervise(&self, mut command: Command, flags: &[&str]) -> Process {
-        command.args(["-c", USUAL, "--all"]).args(flags);
+        command.args(["-c", DEFAULT_CONFIG_FILE, "--all"]).args(flags);
         self.launch(command, "all nodes")
     }
 
     /// Starts any program in the cluster's directory.
     pub fn launch(&self, mut command: Command, name: &str) -> Process {
-        let start = self.starts.fetch_add(1, Ordering::Relaxed) + 1;
+        let start_number = self.start_count.fetch_add(1, Ordering::Relaxed) + 1;
         command.current_dir(self.directory());
-        let output = self.directory().join(format!("output-{start}"));
-        Process::start(command, &format!("{name}, start {start}"), output)
+        let output = self.directory().join(format!("output-{start_number}"));
+        Process::start(command, &format!("{name}, start {start_number}"), output)
     }
 
     /// The process of a node that has been started.
@@ -244,8 +272,8 @@ impl Cluster {
         node.as_mut().expect("the node has been started")
     }
 
-    pub fn runs(&mut self, id: u16) -> bool {
-        self.nodes[usize::from(id) - 1].as_mut().is_some_and(Process::runs)
+    pub fn is_running(&mut self, id: u16) -> bool {
+        self.nodes[usize::from(id) - 1].as_mut().is_some_and(Process::is_running)
     }
 
     pub fn ids(&self) -> impl Iterator<Item = u16> + use<> {
@@ -266,9 +294,9 @@ impl Cluster {
 
     /// Replaces raft.ini at once, so that a node that is starting doesn't read half of it.
     pub fn write_config(&self, text: &str) {
-        let new = self.directory.path().join("raft.ini.new");
-        fs::write(&new, text).expect("it can be written");
-        fs::rename(new, self.config_path()).expect("it can be renamed");
+        let temp_path = self.directory.path().join("raft.ini.new");
+        fs::write(&temp_path, text).expect("it can be written");
+        fs::rename(temp_path, self.config_path()).expect("it can be renamed");
     }
 
     pub fn data_directory(&self, id: u16) -> PathBuf {
@@ -281,17 +309,18 @@ impl Cluster {
     }
 
     /// A port at the nodes' address that nothing else in this test uses.
-    pub fn another_port(&self) -> u16 {
+    pub fn allocate_port(&self) -> u16 {
         free_port(self.host, &self.next_port)
     }
 }
 
 /// An address of the loopback network that no other test on this machine uses, so that ports never
 /// collide, outgoing ones included.
-fn own_address() -> IpAddr {
-    static CLUSTERS: AtomicU32 = AtomicU32::new(0);
-    let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
-    let [_, high, middle, low] = process::id().wrapping_mul(251).wrapping_add(number).to_be_bytes();
+fn unique_loopback_address() -> IpAddr {
+    static CLUSTER_COUNT: AtomicU32 = AtomicU32::new(0);
+    let cluster_index = CLUSTER_COUNT.fetch_add(1, Ordering::Relaxed);
+    let [_, high, middle, low] =
+        process::id().wrapping_mul(251).wrapping_add(cluster_index).to_be_bytes();
     IpAddr::V4(Ipv4Addr::new(127, high, middle, low))
 }
 
@@ -309,18 +338,19 @@ fn free_port(host: IpAddr, next: &AtomicU16) -> u16 {
     }
 }
 
-fn configuration(settings: &str, host: IpAddr, ports: &[u16], data: &Path) -> String {
-    let mut text = format!("[Cluster]\nDataDirectory = {}\n{settings}\n[Nodes]\n", data.display());
+fn render_config(settings: &str, host: IpAddr, ports: &[u16], data_dir: &Path) -> String {
+    let mut text =
+        format!("[Cluster]\nDataDirectory = {}\n{settings}\n[Nodes]\n", data_dir.display());
     for (id, _) in (1..).zip(ports) {
-        text += &format!("Node{id} = {}\n", label(id));
+        text += &format!("Node{id} = {}\n", node_label(id));
     }
     for (id, port) in (1..).zip(ports) {
-        text += &format!("\n[Node.{}]\nHost = {host}\nPort = {port}\n", label(id));
+        text += &format!("\n[Node.{}]\nHost = {host}\nPort = {port}\n", node_label(id));
     }
     text
 }
 
 /// Node 1 is A, as in the raft.ini that comes with the project.
-pub fn label(id: u16) -> char {
+pub fn node_label(id: u16) -> char {
     char::from(b'A' + id as u8 - 1)
 }

@@ -8,24 +8,24 @@ use std::process::Command;
 use super::{Cluster, run};
 
 /// The files with this extension in a folder of a node's directory, the oldest first.
-pub fn files(cluster: &Cluster, id: u16, folder: &str, end: &str) -> Vec<PathBuf> {
-    let names = fs::read_dir(cluster.data_directory(id).join(folder)).expect("it is there");
-    let paths = names.flatten().map(|name| name.path());
+pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(cluster.data_directory(id).join(subdirectory)).expect("it is there");
+    let paths = entries.flatten().map(|entry| entry.path());
     let mut found: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|found| found == end)).collect();
+        paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect();
     found.sort();
     found
 }
 
 /// Where a file contains this text first.
-pub fn offset_of(path: &Path, text: &str) -> u64 {
+pub fn find_in_file(path: &Path, text: &str) -> u64 {
     let bytes = fs::read(path).expect("it can be read");
-    let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
-    found.expect("it is in this file") as u64
+    let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+    offset.expect("it is in this file") as u64
 }
 
 /// Flips a bit of a file. A second call repairs it.
-pub fn flip(path: impl AsRef<Path>, offset: u64) {
+pub fn flip_file_bit(path: impl AsRef<Path>, offset: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path).expect("it can be opened");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("it can be read");
@@ -33,6 +33,6 @@ pub fn flip(path: impl AsRef<Path>, offset: u64) {
 }
 
 /// Copies a directory to a path that doesn't exist yet.
-pub fn copy(from: &Path, to: &Path) {
-    run(Command::new("cp").arg("-a").args([from, to])).expect(0);
+pub fn copy_directory(from: &Path, to: &Path) {
+    run(Command::new("cp").arg("-a").args([from, to])).expect_code(0);
 }

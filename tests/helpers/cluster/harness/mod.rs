@@ -1,37 +1,39 @@
 //! The harness of the tests and benchmarks with real processes.
 
+mod binaries;
 mod client;
 mod cluster;
-mod ctl;
-mod earlier;
+mod fake_peer;
+mod fault_proxy;
 mod files;
-mod image;
-mod pretender;
 pub mod raw;
-mod tap;
+mod releases;
+mod volume;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub use binaries::{
+    ProcessOutput, assert_healthy, binary_path, build_release_binaries, make_leader, raft_ctl, run,
+};
 pub use client::WriteOutcome;
-pub use cluster::{Cluster, GROWN, NOTHING_STAYS, Shape, label};
-pub use ctl::{Ran, assert_healthy, lead, raft_ctl, release_programs, run, tool};
-pub use earlier::{Earlier, Release};
-pub use files::{copy, files, flip, offset_of};
-pub use image::Image;
-pub use pretender::Pretender;
+pub use cluster::{Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, NO_LOG_RETENTION, node_label};
+pub use fake_peer::FakePeer;
+pub use fault_proxy::{DropRule, FaultInjector, FaultProxy};
+pub use files::{copy_directory, data_files, find_in_file, flip_file_bit};
 use raft_test_support::cargo;
 pub use raft_test_support::deadline;
 pub use raft_test_support::process::Process;
-pub use raft_test_support::wait::{PATIENCE, wait_for, wait_until, wait_up_to};
-pub use tap::{Tap, Taps, Withheld};
+pub use raft_test_support::wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_up_to};
+pub use releases::{Release, ReleaseCheckout};
+pub use volume::TestVolume;
 
 /// Waits until other threads have counted so many more successes.
 #[track_caller]
-pub fn wait_for_more(successes: &AtomicU64, count: u64) {
-    let goal = successes.load(Ordering::Relaxed) + count;
-    wait_until("more successes", || successes.load(Ordering::Relaxed) >= goal);
+pub fn wait_for_more_successes(successes: &AtomicU64, count: u64) {
+    let target = successes.load(Ordering::Relaxed) + count;
+    wait_until("more successes", || successes.load(Ordering::Relaxed) >= target);
 }
 
 #[track_caller]
@@ -42,7 +44,7 @@ pub fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 /// The first field of this name in JSON that is a string.
-pub fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
+pub fn json_string_field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = json.split_once(&format!("\"{name}\":\""))?;
     rest.split('"').next()
 }
@@ -56,25 +58,25 @@ pub fn number_after(text: &str, name: &str) -> u64 {
 }
 
 /// The path of a file of this repository.
-pub fn in_project(path: &str) -> PathBuf {
-    let helpers = Path::new(env!("CARGO_MANIFEST_DIR"));
-    helpers.ancestors().nth(3).expect("the helpers are in the repository").join(path)
+pub fn repo_path(path: &str) -> PathBuf {
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.ancestors().nth(3).expect("the helpers are in the repository").join(path)
 }
 
 /// The binary under test, started by a program that gets it as its last argument.
-pub fn raft_under(starter: &[&str]) -> Command {
-    let mut command = program(Path::new(starter[0]));
-    command.args(&starter[1..]).arg(raft().get_program());
+pub fn wrapped_raft_command(wrapper: &[&str]) -> Command {
+    let mut command = isolated_command(Path::new(wrapper[0]));
+    command.args(&wrapper[1..]).arg(raft_command().get_program());
     command
 }
 
 /// The binary under test.
-pub fn raft() -> Command {
-    program(&tool("raft"))
+pub fn raft_command() -> Command {
+    isolated_command(&binary_path("raft"))
 }
 
 /// A program of this project, without the environment variables that choose a configuration.
-pub fn program(path: &Path) -> Command {
+pub fn isolated_command(path: &Path) -> Command {
     deadline::start();
     let mut command = Command::new(path);
     for (name, _) in std::env::vars_os() {

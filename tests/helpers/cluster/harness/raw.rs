@@ -5,27 +5,28 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_client::rules::{Channel, Greeting};
+use raft_client::rules::{Channel, HandshakeOptions};
 use raft_model::StartNumber;
 use raft_wire::{
-    FrameReader, Hello, HelloAnswer, Incoming, Purpose, Reply, Request, RequestBody, Verdict,
+    ConnectionKind, DecodedFrame, FrameReader, Hello, HelloReply, HelloResult, Reply, Request,
+    RequestBody,
 };
 
-use super::{Cluster, PATIENCE, wait_for};
+use super::{Cluster, WAIT_TIMEOUT, wait_for};
 
 /// The hello of a client.
 pub fn client_hello() -> BytesMut {
-    changed_hello(|_| {})
+    client_hello_with(|_| {})
 }
 
 /// The hello of a client after a change.
-pub fn changed_hello(change: impl FnOnce(&mut Hello)) -> BytesMut {
-    let (mut bytes, mut reader) = (Vec::new(), FrameReader::accepting());
-    let mut channel = Channel::new(&Greeting::new(None, StartNumber(1)), None);
+pub fn client_hello_with(modify: impl FnOnce(&mut Hello)) -> BytesMut {
+    let (mut bytes, mut reader) = (Vec::new(), FrameReader::inbound());
+    let mut channel = Channel::new(&HandshakeOptions::new(None, StartNumber(1)), None);
     channel.write_to(&mut bytes).expect("memory takes it");
     reader.fill(&mut &bytes[..], usize::MAX).expect("memory can be read");
-    let mut hello = reader.hello().expect("it is right").expect("it is complete");
-    change(&mut hello);
+    let mut hello = reader.read_hello().expect("it is right").expect("it is complete");
+    modify(&mut hello);
     let mut bytes = BytesMut::new();
     hello.encode(&mut bytes);
     bytes
@@ -34,19 +35,19 @@ pub fn changed_hello(change: impl FnOnce(&mut Hello)) -> BytesMut {
 /// A connection to node `id` on which nothing has been sent.
 pub fn connect(cluster: &Cluster, id: u16) -> TcpStream {
     let stream = TcpStream::connect(cluster.address(id)).expect("the node listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     stream
 }
 
 /// A connection to node `id` on which a client has sent its hello.
-pub fn greet(cluster: &Cluster, id: u16) -> TcpStream {
+pub fn connect_with_hello(cluster: &Cluster, id: u16) -> TcpStream {
     let mut stream = connect(cluster, id);
     stream.write_all(&client_hello()).expect("the kernel takes it");
     stream
 }
 
 /// The same request many times.
-pub fn requests(count: u64, body: &RequestBody) -> BytesMut {
+pub fn repeat_request(count: u64, body: &RequestBody) -> BytesMut {
     let mut bytes = BytesMut::new();
     (0..count).for_each(|id| Request { id, timeout_ms: 0, body: body.clone() }.encode(&mut bytes));
     bytes
@@ -54,12 +55,12 @@ pub fn requests(count: u64, body: &RequestBody) -> BytesMut {
 
 /// Waits for some bytes of a blocking socket. Returns false once the other side has closed it.
 #[track_caller]
-pub(super) fn fill(reader: &mut FrameReader, mut stream: &TcpStream) -> bool {
+pub(super) fn fill_reader(reader: &mut FrameReader, mut stream: &TcpStream) -> bool {
     match stream.peek(&mut [0; 64 << 10]) {
         Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
-        ready => {
-            reader.fill(&mut stream, ready.expect("it is in time")).is_ok_and(|it| it.bytes > 0)
-        }
+        available => reader
+            .fill(&mut stream, available.expect("it is in time"))
+            .is_ok_and(|result| result.bytes > 0),
     }
 }
 
@@ -74,32 +75,37 @@ impl Client {
     /// Connects to node `id`, which must accept this hello.
     pub fn connect(cluster: &Cluster, id: u16, hello: &[u8]) -> Client {
         let (mut stream, mut reader) =
-            (connect(cluster, id), FrameReader::calling(Purpose::Client));
+            (connect(cluster, id), FrameReader::outbound(ConnectionKind::Client));
         stream.set_nodelay(true).expect("it can be set");
         stream.write_all(hello).expect("the kernel takes it");
-        let answer = wait_for("the answer to a hello", || {
-            assert!(fill(&mut reader, &stream), "the node has closed the connection");
-            reader.answer().expect("it is an answer")
+        let hello_reply = wait_for("the answer to a hello", || {
+            assert!(fill_reader(&mut reader, &stream), "the node has closed the connection");
+            reader.read_hello_reply().expect("it is an answer")
         });
-        assert!(matches!(answer.verdict, Verdict::Accepted { .. }), "{answer:?}");
+        assert!(matches!(hello_reply.verdict, HelloResult::Accepted { .. }), "{hello_reply:?}");
         Client { stream, reader, last_id: 0 }
     }
 
     /// Sends a request, and returns its number.
     pub fn send(&mut self, body: RequestBody) -> u64 {
         self.last_id += 1;
-        let (mut bytes, timeout_ms) = (BytesMut::new(), PATIENCE.as_millis() as u32);
+        let (mut bytes, timeout_ms) = (BytesMut::new(), WAIT_TIMEOUT.as_millis() as u32);
         Request { id: self.last_id, timeout_ms, body }.encode(&mut bytes);
         self.stream.write_all(&bytes).expect("the kernel takes it");
         self.last_id
     }
 
-    pub fn reply(&mut self) -> Reply {
+    pub fn read_reply(&mut self) -> Reply {
         loop {
-            match self.reader.frame().expect("nodes send good frames").map(|it| it.decode()) {
-                Some(Ok(Incoming::Reply(reply))) => return reply,
+            match self
+                .reader
+                .next_frame()
+                .expect("nodes send good frames")
+                .map(|frame| frame.decode())
+            {
+                Some(Ok(DecodedFrame::Reply(reply))) => return reply,
                 Some(other) => panic!("not a reply: {other:?}"),
-                None => assert!(fill(&mut self.reader, &self.stream), "it was closed"),
+                None => assert!(fill_reader(&mut self.reader, &self.stream), "it was closed"),
             }
         }
     }
@@ -107,15 +113,15 @@ impl Client {
 
 /// Waits for the answer to the hello. A refusal is an error with its text.
 #[track_caller]
-pub fn answer(stream: &mut TcpStream) -> Result<(), String> {
+pub fn read_hello_reply(stream: &mut TcpStream) -> Result<(), String> {
     stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
-    let mut reader = FrameReader::calling(Purpose::Client);
-    let answer: HelloAnswer = wait_for("the answer to a hello", || {
+    let mut reader = FrameReader::outbound(ConnectionKind::Client);
+    let hello_reply: HelloReply = wait_for("the answer to a hello", || {
         reader.fill(stream, 64 << 10).expect("the answer can be read");
-        reader.answer().expect("it is an answer")
+        reader.read_hello_reply().expect("it is an answer")
     });
-    match answer.verdict {
-        Verdict::Refused { text, .. } => Err(text),
+    match hello_reply.verdict {
+        HelloResult::Refused { text, .. } => Err(text),
         _ => Ok(()),
     }
 }

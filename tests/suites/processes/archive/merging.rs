@@ -1,18 +1,20 @@
 //! Small log files become one.
 
-use raft_test_cluster::harness::{Cluster, Shape, flip, offset_of, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, find_in_file, flip_file_bit, wait_until};
 
-use super::damage::unpack_archive;
+use super::corruption::unpack_archive;
 use super::s3::mock::{Fault, MockS3, Operation};
-use super::{Archive, RECIPIENT, files_in, log_with, number};
+use super::{AGE_RECIPIENT, Archive, find_files, json_u64, log_file_containing};
 use crate::load::Load;
 
 /// The start of the tag in the name of a merged file.
-const MERGED: &str = "-a23";
+const MERGED_TAG_PREFIX: &str = "-a23";
 
 pub(super) fn is_merged(path: &str) -> bool {
     let file = path.rsplit('/').next().unwrap_or_default();
-    file.match_indices('-').nth(5).is_some_and(|(tag, _)| file[tag..].starts_with(MERGED))
+    file.match_indices('-')
+        .nth(5)
+        .is_some_and(|(tag, _)| file[tag..].starts_with(MERGED_TAG_PREFIX))
 }
 
 fn log_files(mock: &MockS3) -> Vec<String> {
@@ -20,90 +22,90 @@ fn log_files(mock: &MockS3) -> Vec<String> {
 }
 
 /// Archives twelve keys, each in a file of its own, and a checkpoint.
-fn fill(cluster: &Cluster, archive: &Archive) {
-    let _archiver = archive.follow(cluster, "--merge 0");
-    archive.wait_until_complete(cluster);
+fn populate(cluster: &Cluster, archive: &Archive) {
+    let _archiver = archive.start_archiver(cluster, "--merge 0");
+    archive.wait_until_caught_up(cluster);
     cluster.ctl("snapshot trigger");
     (0..12).for_each(|key| archive.put(cluster, &format!("key-{key}")));
 }
 
-fn filled_and_encrypted(cluster: &Cluster) -> (MockS3, Archive) {
+fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
     unpack_archive(cluster);
     let mock = MockS3::start();
     let archive = mock
         .archive()
-        .quick()
-        .with_variable("RAFT_ARCHIVE_RECIPIENT", RECIPIENT)
-        .with_variable("RAFT_ARCHIVE_IDENTITY", "identity.txt");
-    fill(cluster, &archive);
+        .with_short_interval()
+        .with_env("RAFT_ARCHIVE_RECIPIENT", AGE_RECIPIENT)
+        .with_env("RAFT_ARCHIVE_IDENTITY", "identity.txt");
+    populate(cluster, &archive);
     (mock, archive)
 }
 
 #[test]
 fn merged_files_keep_dates_checkpoints_and_encryption() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let (mock, archive) = filled_and_encrypted(&cluster);
-    let last = number(&archive.periods(&cluster)[0], "last_index");
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let (mock, archive) = populated_encrypted_archive(&cluster);
+    let last = json_u64(&archive.periods(&cluster)[0], "last_index");
     // A restore tells the last checkpoint that it has matched.
-    let facts = || {
+    let describe_archive = || {
         ["log", "restore any.snap --dry-run"].map(|command| {
-            archive.run(&cluster, &format!("{command} --until {last} --json")).expect(0)
+            archive.run(&cluster, &format!("{command} --until {last} --json")).expect_code(0)
         })
     };
-    let before = facts();
+    let before = describe_archive();
     let files = log_files(&mock).len();
 
-    let _archiver = archive.follow(&cluster, "--merge 4");
+    let _archiver = archive.start_archiver(&cluster, "--merge 4");
     wait_until("the files to be merged", || log_files(&mock).len() <= files - 5);
-    assert_eq!(facts(), before);
-    archive.assert_all_offers_restore(&cluster);
-    let is_plain = |content: &[u8]| String::from_utf8_lossy(content).contains("key-1");
-    assert!(!mock.with_files(|files| files.values().any(|content| is_plain(content))));
+    assert_eq!(describe_archive(), before);
+    archive.assert_all_periods_restore(&cluster);
+    let is_plaintext = |content: &[u8]| String::from_utf8_lossy(content).contains("key-1");
+    assert!(!mock.with_files(|files| files.values().any(|content| is_plaintext(content))));
 }
 
 #[test]
-fn a_good_copy_stands_in_for_a_damaged_original_within_a_merged_file() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let (mock, archive) = filled_and_encrypted(&cluster);
+fn intact_copy_replaces_corrupt_original_inside_merged_file() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let (mock, archive) = populated_encrypted_archive(&cluster);
     let path = log_files(&mock).remove(6);
-    let good = mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
-    let mut archiver = archive.follow(&cluster, "--merge 10");
+    let intact = mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
+    let mut archiver = archive.start_archiver(&cluster, "--merge 10");
     wait_until("the file to be merged", || !log_files(&mock).contains(&path));
     archiver.kill();
-    archive.run(&cluster, "export").expect(7);
-    mock.with_files(|files| files.insert(path, good));
+    archive.run(&cluster, "export").expect_code(7);
+    mock.with_files(|files| files.insert(path, intact));
     assert_eq!(archive.keys(&cluster, "").len(), 12);
 }
 
 #[test]
 fn originals_stay_unless_the_merged_file_can_be_read_back() {
-    let cluster = Cluster::elected(&Shape::LONE);
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mock = MockS3::start();
-    let archive = mock.archive().quick();
-    fill(&cluster, &archive);
-    mock.script(|request| {
+    let archive = mock.archive().with_short_interval();
+    populate(&cluster, &archive);
+    mock.inject_faults(|request| {
         let is_read_back = request.operation == Operation::Get && is_merged(&request.path);
-        is_read_back.then_some(Fault::Refuse(404, "NoSuchKey"))
+        is_read_back.then_some(Fault::Reject(404, "NoSuchKey"))
     });
-    archive.follow(&cluster, "--merge 4").wait_for_output("doesn't return a merged file");
-    mock.script(|_| None);
+    archive.start_archiver(&cluster, "--merge 4").wait_for_output("doesn't return a merged file");
+    mock.inject_faults(|_| None);
 
     mock.set_write_only(true);
-    let mut archiver = archive.follow(&cluster, "--merge 4");
+    let mut archiver = archive.start_archiver(&cluster, "--merge 4");
     archiver.wait_for_output("files aren't merged");
     archive.put(&cluster, "still-archived");
-    assert_eq!(mock.count(Operation::Delete), 0);
+    assert_eq!(mock.request_count(Operation::Delete), 0);
 }
 
 #[test]
-fn a_damaged_file_is_not_merged_and_gets_a_base_after_it() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let archive = Archive::local().quick();
-    fill(&cluster, &archive);
-    let file = log_with(&cluster, "key-5");
-    flip(&file, offset_of(&file, "key-5"));
+fn corrupt_file_is_not_merged_and_triggers_full_backup() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    populate(&cluster, &archive);
+    let file = log_file_containing(&cluster, "key-5");
+    flip_file_bit(&file, find_in_file(&file, "key-5"));
     archive
-        .follow(&cluster, "--merge 10")
+        .start_archiver(&cluster, "--merge 10")
         .wait_for_outputs(&["checksum is wrong", "stored a base"]);
     assert_eq!(archive.keys(&cluster, "").len(), 12);
     assert!(file.exists());
@@ -111,20 +113,20 @@ fn a_damaged_file_is_not_merged_and_gets_a_base_after_it() {
 
 #[test]
 fn restores_succeed_while_two_archivers_merge_and_one_keeps_crashing() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let archive = Archive::local().quick();
-    let load = Load::running(&cluster);
-    let steady = archive.follow(&cluster, "--merge 5");
-    archive.wait_until_complete(&cluster);
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let load = Load::start_and_warm_up(&cluster);
+    let stable_archiver = archive.start_archiver(&cluster, "--merge 5");
+    archive.wait_until_caught_up(&cluster);
     wait_until("many merged files", || {
-        let _crashing = archive.follow(&cluster, "--merge 3");
-        archive.run(&cluster, "verify").expect(0);
-        archive.run(&cluster, "restore any.snap --dry-run").expect(0);
-        let files = files_in(&cluster.directory().join("archive"), ".log");
+        let _crashing_archiver = archive.start_archiver(&cluster, "--merge 3");
+        archive.run(&cluster, "verify").expect_code(0);
+        archive.run(&cluster, "restore any.snap --dry-run").expect_code(0);
+        let files = find_files(&cluster.directory().join("archive"), ".log");
         files.iter().filter(|path| is_merged(&path.to_string_lossy())).count() >= 20
     });
     load.stop_and_check(&cluster);
-    archive.wait_until_complete(&cluster);
+    archive.wait_until_caught_up(&cluster);
     assert_eq!(archive.keys(&cluster, ""), Vec::from_iter(cluster.client().scan().into_keys()));
-    assert_eq!(archive.periods(&cluster).len(), 1, "{}", steady.output());
+    assert_eq!(archive.periods(&cluster).len(), 1, "{}", stable_archiver.output());
 }

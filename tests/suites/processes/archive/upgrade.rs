@@ -1,15 +1,15 @@
 //! The archiver beside the programs of a release.
 
 use raft_test_cluster::harness::{
-    Cluster, Earlier, Process, Release, Shape, assert_contains, run, wait_until,
+    Cluster, ClusterSpec, Process, Release, ReleaseCheckout, assert_contains, run, wait_until,
 };
 
 use super::merging::is_merged;
-use super::rollbacks::{assert_both_restore, roll_back};
-use super::{Archive, HAS_REPORTED, files_in};
-use crate::upgrade::interfaces::{PATIENT, assert_kept, fields};
+use super::rollbacks::{assert_both_timelines_restore, roll_back};
+use super::{Archive, FIRST_REPORT_MESSAGE, find_files};
+use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
 
-fn old_archiver(programs: &Earlier, cluster: &Cluster) -> Process {
+fn start_old_archiver(programs: &ReleaseCheckout, cluster: &Cluster) -> Process {
     let mut command = programs.raft_ctl(cluster);
     command.args(["backup", "follow", "archive"]);
     cluster.launch(command, "the old archiver")
@@ -17,60 +17,61 @@ fn old_archiver(programs: &Earlier, cluster: &Cluster) -> Process {
 
 #[test]
 #[ignore = "needs the git history"]
-fn an_old_archive_is_continued_and_merged_beside_old_nodes_and_an_old_archiver() {
-    for programs in Earlier::built_since(Release::V0_9) {
-        let mut cluster = Cluster::new(&Shape::LONE);
-        cluster.start_node_of(1, &programs.raft());
-        let archive = Archive::local().quick();
-        let mut old = old_archiver(programs, &cluster);
+fn old_archive_is_continued_and_merged_with_old_nodes_and_archiver() {
+    for programs in ReleaseCheckout::built_since(Release::V0_9) {
+        let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+        cluster.start_node_with_binary(1, &programs.raft_binary());
+        let archive = Archive::local().with_short_interval();
+        let mut old_archiver = start_old_archiver(programs, &cluster);
         (0..4).for_each(|key| archive.put(&cluster, &format!("old-{key}")));
-        old.kill();
+        old_archiver.kill();
         cluster.node(1).shut_down();
-        cluster.start_node_of(1, &programs.raft());
+        cluster.start_node_with_binary(1, &programs.raft_binary());
 
-        let mut new = archive.follow(&cluster, "--merge 3");
-        new.wait_for_output(HAS_REPORTED);
+        let mut new_archiver = archive.start_archiver(&cluster, "--merge 3");
+        new_archiver.wait_for_output(FIRST_REPORT_MESSAGE);
         wait_until("a merged file", || {
             archive.put(&cluster, "new");
-            let files = files_in(&cluster.directory().join("archive"), ".log");
+            let files = find_files(&cluster.directory().join("archive"), ".log");
             files.iter().any(|path| is_merged(&path.to_string_lossy()))
         });
-        let mut old = old_archiver(programs, &cluster);
-        old.wait_for_output("continuing after");
+        let mut old_archiver = start_old_archiver(programs, &cluster);
+        old_archiver.wait_for_output("continuing after");
         (0..4).for_each(|key| archive.put(&cluster, &format!("both-{key}")));
-        new.kill();
+        new_archiver.kill();
         cluster.ctl("snapshot trigger");
         archive.put(&cluster, "old-again");
-        assert_eq!(archive.periods(&cluster).len(), 1, "{}", old.output());
+        assert_eq!(archive.periods(&cluster).len(), 1, "{}", old_archiver.output());
         assert_eq!(archive.keys(&cluster, "").len(), 10);
-        archive.assert_all_offers_restore(&cluster);
+        archive.assert_all_periods_restore(&cluster);
 
-        let verified =
+        let report =
             run(programs.raft_ctl(&cluster).args(["backup", "verify", "archive", "--json"]));
         if programs.release >= Release::V0_10 {
-            verified.expect(0);
-            let mut base = programs.raft_ctl(&cluster);
-            let before =
-                run(base.args(["backup", "base", "archive", "--json"]).args(PATIENT)).expect(0);
-            let now = archive.run(&cluster, "base --json").expect(0);
-            assert_kept("backup base", &fields(&before), &fields(&now));
+            report.expect_code(0);
+            let mut old_ctl = programs.raft_ctl(&cluster);
+            let old_output =
+                run(old_ctl.args(["backup", "base", "archive", "--json"]).args(LONG_TIMEOUT_ARGS))
+                    .expect_code(0);
+            let new_output = archive.run(&cluster, "base --json").expect_code(0);
+            assert_none_removed("backup base", &json_keys(&old_output), &json_keys(&new_output));
         } else {
             // Release 0.9 can't read merged files.
-            assert_contains(&verified.expect(2), &["version 2"]);
+            assert_contains(&report.expect_code(2), &["version 2"]);
         }
     }
 }
 
 #[test]
 #[ignore = "needs the git history"]
-fn a_rollback_after_the_last_file_of_an_old_archiver_is_noticed() {
-    for programs in Earlier::built_since(Release::V0_9) {
-        let mut cluster = Cluster::elected(&Shape::LONE);
-        let archive = Archive::local().quick();
-        let mut old = old_archiver(programs, &cluster);
-        roll_back(&mut cluster, &archive, &mut old, 40);
-        old.kill();
-        let _new = archive.follow(&cluster, "");
-        assert_both_restore(&cluster, &archive, 40);
+fn rollback_after_last_file_of_old_archiver_is_detected() {
+    for programs in ReleaseCheckout::built_since(Release::V0_9) {
+        let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+        let archive = Archive::local().with_short_interval();
+        let mut old_archiver = start_old_archiver(programs, &cluster);
+        roll_back(&mut cluster, &archive, &mut old_archiver, 40);
+        old_archiver.kill();
+        let _new_archiver = archive.start_archiver(&cluster, "");
+        assert_both_timelines_restore(&cluster, &archive, 40);
     }
 }

@@ -2,15 +2,15 @@
 
 use std::process::Command;
 
-use raft_client::{Access, Client, Failure};
+use raft_client::{Client, ClientAuth, ClientError};
 use raft_test_cluster::harness::{
-    Cluster, Earlier, Ran, Release, Shape, assert_contains, run, wait_until,
+    Cluster, ClusterSpec, ProcessOutput, Release, ReleaseCheckout, assert_contains, run, wait_until,
 };
 
 use super::Gate;
 
 /// Makes the CA of the clients, another CA, and certificates. `$1` is the gate's address.
-const CERTIFICATES: &str = r#"
+const CERTIFICATE_SCRIPT: &str = r#"
 set -e; umask 077
 key() { openssl ecparam -genkey -name prime256v1 -out "$1.key"; }
 root() { key "$1"; openssl req -x509 -new -key "$1.key" -subj "/CN=$1" -out "$1.pem"; }
@@ -39,17 +39,17 @@ fn add_users(cluster: &Cluster) -> [String; 4] {
         let token = cluster.ctl(&format!("user token {name}")).trim_end().to_owned();
         let mut save = Command::new("sh");
         save.args(["-c", r#"umask 077; echo "$1" > "$0.token""#, name, &token]);
-        run(save.current_dir(cluster.directory())).expect(0);
+        run(save.current_dir(cluster.directory())).expect_code(0);
         token
     })
 }
 
-fn as_root(cluster: &Cluster, line: &str) {
+fn ctl_as_root(cluster: &Cluster, line: &str) {
     cluster.ctl(&format!("{line} --token-file root.token"));
 }
 
 /// Runs etcdctl with the certificate of this name, or with none.
-fn etcdctl((cluster, gate): (&Cluster, &Gate), certificate: &str, line: &str) -> Ran {
+fn etcdctl((cluster, gate): (&Cluster, &Gate), certificate: &str, line: &str) -> ProcessOutput {
     let mut command = Command::new("etcdctl");
     command.current_dir(cluster.directory()).env("ETCDCTL_API", "3");
     command.arg(format!("--endpoints=https://{}:{}", gate.host, gate.etcd_port));
@@ -62,127 +62,139 @@ fn etcdctl((cluster, gate): (&Cluster, &Gate), certificate: &str, line: &str) ->
 
 #[test]
 #[ignore = "needs etcdctl and openssl"]
-fn a_certificate_names_the_user_of_etcdctl() {
-    let cluster = Cluster::elected(&Shape::LONE);
+fn client_certificate_identifies_etcdctl_user() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mut shell = Command::new("sh");
-    shell.args(["-c", CERTIFICATES, "sh", &cluster.address(1).0.to_string()]);
-    run(shell.current_dir(cluster.directory())).expect(0);
-    let [.., cat] = add_users(&cluster);
-    cluster.configure("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem\nRequireLogin = True");
+    shell.args(["-c", CERTIFICATE_SCRIPT, "sh", &cluster.address(1).0.to_string()]);
+    run(shell.current_dir(cluster.directory())).expect_code(0);
+    let [.., cat_token] = add_users(&cluster);
+    cluster.append_config("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem\nRequireLogin = True");
     let mut gate = Gate::start_with(&cluster, &["--token-file", "gate.token"]);
     gate.process.wait_for_output("cluster_serves");
     let ctl = |certificate, line: &str| etcdctl((&cluster, &gate), certificate, line);
-    let refused = |certificate, line: &str, text| {
+    let assert_rejected = |certificate, line: &str, expected| {
         let ran = ctl(certificate, line);
-        assert!(ran.code != 0 && ran.errors.contains(text), "{certificate} {line}: {ran:?}");
+        assert!(ran.code != 0 && ran.stderr.contains(expected), "{certificate} {line}: {ran:?}");
     };
 
     // Without permissions, each certificate of the CA is enough.
-    assert_eq!(ctl("stranger", "put cat/1 secret").expect(0), "OK\n");
-    assert_eq!(ctl("nameless", "get cat/1").expect(0), "cat/1\nsecret\n");
-    refused("", "get cat/1", "etcdserver: user name is empty");
+    assert_eq!(ctl("stranger", "put cat/1 secret").expect_code(0), "OK\n");
+    assert_eq!(ctl("nameless", "get cat/1").expect_code(0), "cat/1\nsecret\n");
+    assert_rejected("", "get cat/1", "etcdserver: user name is empty");
     assert_ne!(ctl("foreign", "get cat/1 --command-timeout=2s").code, 0);
 
-    as_root(&cluster, "user enable root");
-    assert_eq!(ctl("bot", "put bot/1 v").expect(0), "OK\n");
+    ctl_as_root(&cluster, "user enable root");
+    assert_eq!(ctl("bot", "put bot/1 v").expect_code(0), "OK\n");
     for certificate in ["bot", "stranger", "nameless"] {
-        refused(certificate, "get cat/1", DENIED);
-        refused(certificate, "put cat/1 v", DENIED);
+        assert_rejected(certificate, "get cat/1", DENIED);
+        assert_rejected(certificate, "put cat/1 v", DENIED);
     }
     assert_contains(&gate.output(), &["certificate_denied", "a user that doesn't exist"]);
-    assert_eq!(ctl("bot", &format!("get cat/1 --user=cat:{cat}")).expect(0), "cat/1\nsecret\n");
-    refused("bot", &format!("get bot/1 --user=cat:{cat}"), DENIED);
+    assert_eq!(
+        ctl("bot", &format!("get cat/1 --user=cat:{cat_token}")).expect_code(0),
+        "cat/1\nsecret\n"
+    );
+    assert_rejected("bot", &format!("get bot/1 --user=cat:{cat_token}"), DENIED);
 
-    let granted = ctl("cat", "lease grant 600").expect(0);
+    let granted = ctl("cat", "lease grant 600").expect_code(0);
     let lease = granted.split(' ').nth(1).expect("it names the lease");
-    refused("bot", &format!("put bot/2 v --lease={lease}"), DENIED);
-    refused("bot", &format!("lease revoke {lease}"), DENIED);
-    refused("stranger", "lease grant 600", DENIED);
-    ctl("", &format!("put cat/2 v --lease={lease} --user=cat:{cat}")).expect(0);
+    assert_rejected("bot", &format!("put bot/2 v --lease={lease}"), DENIED);
+    assert_rejected("bot", &format!("lease revoke {lease}"), DENIED);
+    assert_rejected("stranger", "lease grant 600", DENIED);
+    ctl("", &format!("put cat/2 v --lease={lease} --user=cat:{cat_token}")).expect_code(0);
 
-    as_root(&cluster, "user add gate --role bot");
-    refused("bot", "get bot/1", DENIED);
-    as_root(&cluster, "user add gate --role root");
-    assert_eq!(ctl("bot", "get bot/1").expect(0), "bot/1\nv\n");
-    as_root(&cluster, "user rm bot");
-    refused("bot", "put bot/1 v", DENIED);
+    ctl_as_root(&cluster, "user add gate --role bot");
+    assert_rejected("bot", "get bot/1", DENIED);
+    ctl_as_root(&cluster, "user add gate --role root");
+    assert_eq!(ctl("bot", "get bot/1").expect_code(0), "bot/1\nv\n");
+    ctl_as_root(&cluster, "user rm bot");
+    assert_rejected("bot", "put bot/1 v", DENIED);
 }
 
 #[test]
 #[ignore = "needs etcdctl and openssl"]
-fn with_client_names_only_the_listed_certificates_are_users() {
-    let cluster = Cluster::elected(&Shape::LONE);
+fn client_names_restricts_accepted_certificates() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mut shell = Command::new("sh");
-    shell.args(["-c", CERTIFICATES, "sh", &cluster.address(1).0.to_string()]);
-    run(shell.current_dir(cluster.directory())).expect(0);
+    shell.args(["-c", CERTIFICATE_SCRIPT, "sh", &cluster.address(1).0.to_string()]);
+    run(shell.current_dir(cluster.directory())).expect_code(0);
     add_users(&cluster);
-    cluster.configure("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem");
+    cluster.append_config("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem");
     let flags = ["--token-file", "gate.token", "--client-names", "bot=CN:No Such User"];
     let mut gate = Gate::start_with(&cluster, &flags);
     gate.process.wait_for_output("cluster_serves");
     assert_ne!(etcdctl((&cluster, &gate), "cat", "put cat/1 v --command-timeout=1s").code, 0);
     gate.process.wait_for_output("has CN:cat, which ClientNames in [Gate] doesn't list");
-    as_root(&cluster, "user enable root");
-    assert_eq!(etcdctl((&cluster, &gate), "stranger", "put bot/1 v").expect(0), "OK\n");
-    assert_contains(&etcdctl((&cluster, &gate), "stranger", "get cat/1").errors, &[DENIED]);
+    ctl_as_root(&cluster, "user enable root");
+    assert_eq!(etcdctl((&cluster, &gate), "stranger", "put bot/1 v").expect_code(0), "OK\n");
+    assert_contains(&etcdctl((&cluster, &gate), "stranger", "get cat/1").stderr, &[DENIED]);
 }
 
-fn on_behalf(cluster: &Cluster, token: Option<&str>, user: &str) -> Client {
-    let access = token.map_or(Ok(Access::new()), |token| Access::new().token(token.as_bytes()));
-    let access = access.and_then(|access| access.on_behalf_of(user)).expect("both are short");
-    Client::with(cluster.patient().with(&access))
+fn client_on_behalf_of(cluster: &Cluster, token: Option<&str>, user: &str) -> Client {
+    let auth =
+        token.map_or(Ok(ClientAuth::new()), |token| ClientAuth::new().token(token.as_bytes()));
+    let auth = auth.and_then(|auth| auth.on_behalf_of(user)).expect("both are short");
+    Client::from_setup(cluster.retrying_options().with_auth(&auth))
 }
 
 #[test]
-fn only_an_admin_acts_as_another_user_and_only_while_it_is_one() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let [_, gate, bot, _] = add_users(&cluster);
-    as_root(&cluster, "user enable root");
-    let is_nobody = |client: &mut Client| {
+fn only_current_admin_can_act_on_behalf_of_another_user() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let [_, gate_token, bot_token, _] = add_users(&cluster);
+    ctl_as_root(&cluster, "user enable root");
+    let is_anonymous = |client: &mut Client| {
         let user = client.known_users(&[]).expect("anybody may ask").answer.client;
-        user.is_none() && client.put(b"bot/1", b"v").is_err_and(|it| it.is_by_unknown_user())
+        user.is_none() && client.put(b"bot/1", b"v").is_err_and(|err| err.is_unknown_user())
     };
-    for (token, user) in [(None, "bot"), (Some(&bot), "root"), (Some(&gate), "")] {
-        assert!(is_nobody(&mut on_behalf(&cluster, token.map(String::as_str), user)), "{user}");
+    for (token, user) in [(None, "bot"), (Some(&bot_token), "root"), (Some(&gate_token), "")] {
+        assert!(
+            is_anonymous(&mut client_on_behalf_of(&cluster, token.map(String::as_str), user)),
+            "{user}"
+        );
     }
 
-    let mut client = on_behalf(&cluster, Some(&gate), "bot");
+    let mut client = client_on_behalf_of(&cluster, Some(&gate_token), "bot");
     client.open_session(b"job").expect("bot is a user");
     client.put(b"bot/1", b"v").expect("it is a key of bot");
-    let is_denied = |failure: Failure| failure.is_permission_denied();
+    let is_denied = |error: ClientError| error.is_permission_denied();
     assert!(client.get_one(b"cat/1").is_err_and(is_denied));
     assert!(client.permissions().is_err_and(is_denied));
-    assert!(on_behalf(&cluster, Some(&gate), "cat").outcome(b"job", 1).is_err_and(is_denied));
+    assert!(
+        client_on_behalf_of(&cluster, Some(&gate_token), "cat")
+            .outcome(b"job", 1)
+            .is_err_and(is_denied)
+    );
     cluster.ctl("session close job --token-file bot.token");
 
-    let mut client = on_behalf(&cluster, Some(&gate), "bot");
-    assert!(!is_nobody(&mut client));
-    as_root(&cluster, "user add gate --role bot");
-    assert!(is_nobody(&mut client), "its connection has stayed open");
+    let mut client = client_on_behalf_of(&cluster, Some(&gate_token), "bot");
+    assert!(!is_anonymous(&mut client));
+    ctl_as_root(&cluster, "user add gate --role bot");
+    assert!(is_anonymous(&mut client), "its connection has stayed open");
 }
 
 #[test]
 #[ignore = "needs the git history and --full"]
-fn nodes_of_a_release_refuse_to_act_for_another_user_and_the_calls_of_etcd() {
-    let programs = Earlier::built(Release::V0_4);
-    let mut cluster = Cluster::new(&Shape::LONE);
-    cluster.start_node_of(1, &programs.raft());
-    cluster.client().put_until_done("a", "b");
-    let access = Access::new().on_behalf_of("bot").expect("it is short");
-    let options = raft_client::Options { patient: false, ..cluster.patient() };
-    let refused = Client::with(options.with(&access)).get_one(b"a").expect_err("it is too old");
-    assert_contains(&refused.to_string(), &["doesn't know authentication method 2"]);
+fn old_nodes_reject_impersonation_and_etcd_calls() {
+    let programs = ReleaseCheckout::built(Release::V0_4);
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    cluster.start_node_with_binary(1, &programs.raft_binary());
+    cluster.client().put_until_acked("a", "b");
+    let auth = ClientAuth::new().on_behalf_of("bot").expect("it is short");
+    let options = raft_client::Options { patient: false, ..cluster.retrying_options() };
+    let error =
+        Client::from_setup(options.with_auth(&auth)).get_one(b"a").expect_err("it is too old");
+    assert_contains(&error.to_string(), &["doesn't know authentication method 2"]);
 
     let mut gate = Gate::start(&cluster);
     gate.process.wait_for_outputs(&["cluster_outdated", "needed=8"]);
-    let mut client = super::etcd::Client::connect(&gate);
+    let mut client = super::etcd::EtcdClient::connect(&gate);
     for path in ["kv/range", "kv/put"] {
-        let refused = client.ask(path, r#"{"key":"YQ=="}"#);
-        assert_contains(&refused, &["the cluster must be upgraded", "\"code\":14"]);
+        let error = client.call(path, r#"{"key":"YQ=="}"#);
+        assert_contains(&error, &["the cluster must be upgraded", "\"code\":14"]);
     }
-    client.request("GET /health", "", "");
-    assert!(!client.answer().contains("true"));
+    client.send_request("GET /health", "", "");
+    assert!(!client.read_response().contains("true"));
     cluster.node(1).shut_down();
     cluster.start_node(1);
-    wait_until("the new level", || client.ask("kv/put", r#"{"key":"YQ=="}"#).contains("revision"));
+    wait_until("the new level", || client.call("kv/put", r#"{"key":"YQ=="}"#).contains("revision"));
 }

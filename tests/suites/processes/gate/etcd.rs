@@ -8,35 +8,36 @@ use std::thread;
 use std::time::Duration;
 
 use raft_test_cluster::harness::{
-    Cluster, Shape, assert_contains, field, lead, wait_for, wait_for_more, wait_until,
+    Cluster, ClusterSpec, assert_contains, json_string_field, make_leader, wait_for,
+    wait_for_more_successes, wait_until,
 };
 
-use super::{Gate, ask, kill_leaders, start};
+use super::{Gate, kill_leaders, redis_query, start_with_gate_flags};
 
 /// "counter" and "leader" in base64.
-const COUNTER: &str = "Y291bnRlcg==";
-const LEADER: &str = "bGVhZGVy";
+const COUNTER_KEY: &str = "Y291bnRlcg==";
+const LEADER_KEY: &str = "bGVhZGVy";
 
 /// A connection that stays open between requests.
-pub(crate) struct Client(BufReader<TcpStream>);
+pub(crate) struct EtcdClient(BufReader<TcpStream>);
 
-impl Client {
-    pub(crate) fn connect(gate: &Gate) -> Client {
+impl EtcdClient {
+    pub(crate) fn connect(gate: &Gate) -> EtcdClient {
         let stream = TcpStream::connect((gate.host, gate.etcd_port)).expect("the gate accepts it");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("the time isn't zero");
-        Client(BufReader::new(stream))
+        EtcdClient(BufReader::new(stream))
     }
 
     pub(crate) fn send(&mut self, path: &str, body: &str) {
-        self.send_with("", path, body);
+        self.send_with_headers("", path, body);
     }
 
-    pub(crate) fn send_with(&mut self, headers: &str, path: &str, body: &str) {
-        self.request(&format!("POST /v3/{path}"), headers, body);
+    pub(crate) fn send_with_headers(&mut self, headers: &str, path: &str, body: &str) {
+        self.send_request(&format!("POST /v3/{path}"), headers, body);
     }
 
     /// Sends a request to a route such as `GET /health`.
-    pub(crate) fn request(&mut self, route: &str, headers: &str, body: &str) {
+    pub(crate) fn send_request(&mut self, route: &str, headers: &str, body: &str) {
         let (length, host) = (body.len(), self.0.get_ref().peer_addr().expect("it is connected"));
         let head = format!(
             "{route} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
@@ -44,7 +45,7 @@ impl Client {
         self.0.get_mut().write_all((head + body).as_bytes()).expect("the gate reads it");
     }
 
-    fn line(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("the gate goes on");
         assert!(!line.is_empty(), "the gate has closed the connection");
@@ -52,20 +53,23 @@ impl Client {
     }
 
     /// The answer to a request.
-    pub(crate) fn ask(&mut self, path: &str, body: &str) -> String {
+    pub(crate) fn call(&mut self, path: &str, body: &str) -> String {
         self.send(path, body);
-        self.answer()
+        self.read_response()
     }
 
     /// The first answer that has this field. Until then the cluster may lack a leader.
-    pub(crate) fn ask_for(&mut self, name: &str, path: &str, body: &str) -> String {
-        wait_for(name, || Some(self.ask(path, body)).filter(|it| field(it, name).is_some()))
+    pub(crate) fn call_until_field(&mut self, name: &str, path: &str, body: &str) -> String {
+        wait_for(name, || {
+            Some(self.call(path, body))
+                .filter(|response| json_string_field(response, name).is_some())
+        })
     }
 
-    pub(crate) fn answer(&mut self) -> String {
+    pub(crate) fn read_response(&mut self) -> String {
         let mut length = 0;
         loop {
-            let line = self.line();
+            let line = self.read_line();
             if let Some(number) = line.strip_prefix("Content-Length: ") {
                 length = number.trim().parse().expect("a number");
             }
@@ -73,15 +77,15 @@ impl Client {
                 break;
             }
         }
-        let mut answer = vec![0; length];
-        self.0.read_exact(&mut answer).expect("the whole answer comes");
-        String::from_utf8(answer).expect("it is JSON")
+        let mut response = vec![0; length];
+        self.0.read_exact(&mut response).expect("the whole answer comes");
+        String::from_utf8(response).expect("it is JSON")
     }
 
     /// The next message of a watch that contains this text.
     pub(crate) fn wait_for(&mut self, text: &str) -> String {
         loop {
-            let line = self.line();
+            let line = self.read_line();
             if line.contains(text) {
                 return line;
             }
@@ -89,119 +93,131 @@ impl Client {
     }
 }
 
-pub(super) fn revision(answer: &str) -> u64 {
-    let revision = field(answer, "revision").and_then(|revision| revision.parse().ok());
-    revision.unwrap_or_else(|| panic!("no revision: {answer}"))
+pub(super) fn parse_revision(response: &str) -> u64 {
+    let revision =
+        json_string_field(response, "revision").and_then(|revision| revision.parse().ok());
+    revision.unwrap_or_else(|| panic!("no revision: {response}"))
 }
 
 /// What came of the changes of one client.
 #[derive(Debug, Default)]
-struct Counts {
+struct WriteOutcomes {
     /// The versions that the client has written.
-    written: Vec<u64>,
+    versions: Vec<u64>,
     unknown: u64,
 }
 
 /// Writes the key as often as possible, each time on the condition that nobody else has.
-fn count_up(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> Counts {
-    let mut client = Client::connect(gate);
-    let mut counts = Counts::default();
+fn run_cas_loop(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> WriteOutcomes {
+    let mut client = EtcdClient::connect(gate);
+    let mut outcomes = WriteOutcomes::default();
     let mut version = 0;
     while !stop.load(Ordering::Relaxed) {
-        let compare = format!(r#"{{"key":"{COUNTER}","target":"VERSION","version":"{version}"}}"#);
-        let put = format!(r#"{{"request_put":{{"key":"{COUNTER}","value":"YQ=="}}}}"#);
-        let read = format!(r#"{{"request_range":{{"key":"{COUNTER}"}}}}"#);
+        let compare =
+            format!(r#"{{"key":"{COUNTER_KEY}","target":"VERSION","version":"{version}"}}"#);
+        let put = format!(r#"{{"request_put":{{"key":"{COUNTER_KEY}","value":"YQ=="}}}}"#);
+        let read = format!(r#"{{"request_range":{{"key":"{COUNTER_KEY}"}}}}"#);
         let txn = format!(r#"{{"compare":[{compare}],"success":[{put}],"failure":[{read}]}}"#);
-        let answer = client.ask("kv/txn", &txn);
-        if answer.contains("\"succeeded\":true") {
+        let response = client.call("kv/txn", &txn);
+        if response.contains("\"succeeded\":true") {
             version += 1;
-            counts.written.push(version);
+            outcomes.versions.push(version);
             written.fetch_add(1, Ordering::Relaxed);
-        } else if answer.contains("\"code\"") {
+        } else if response.contains("\"code\"") {
             assert!(
-                answer.contains("\"code\":14"),
-                "it hides what happens to the cluster: {answer}"
+                response.contains("\"code\":14"),
+                "it hides what happens to the cluster: {response}"
             );
-            counts.unknown += u64::from(answer.contains("timed out"));
+            outcomes.unknown += u64::from(response.contains("timed out"));
         } else {
-            version = field(&answer, "version").map_or(0, |it| it.parse().expect("a number"));
+            version = json_string_field(&response, "version")
+                .map_or(0, |digits| digits.parse().expect("a number"));
         }
     }
-    counts
+    outcomes
 }
 
 #[test]
-fn transactions_of_etcd_clients_take_effect_once_while_leaders_are_killed() {
-    let (mut cluster, gate) = start(&[]);
+fn etcd_transactions_apply_once_across_leader_kills() {
+    let (mut cluster, gate) = start_with_gate_flags(&[]);
     let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let counts = thread::scope(|scope| {
-        let count = || scope.spawn(|| count_up(&gate, &written, &stop));
-        let clients = [count(), count(), count()];
-        kill_leaders(&mut cluster, 3, || wait_for_more(&written, 100));
+    let outcomes = thread::scope(|scope| {
+        let spawn_client = || scope.spawn(|| run_cas_loop(&gate, &written, &stop));
+        let clients = [spawn_client(), spawn_client(), spawn_client()];
+        kill_leaders(&mut cluster, 3, || wait_for_more_successes(&written, 100));
         stop.store(true, Ordering::Relaxed);
         clients.map(|client| client.join().expect("every answer was one that the gate may give"))
     });
-    let all: Vec<u64> = counts.iter().flat_map(|counts| counts.written.iter().copied()).collect();
-    let unknown: u64 = counts.iter().map(|counts| counts.unknown).sum();
-    let distinct: HashSet<&u64> = all.iter().collect();
-    assert_eq!(distinct.len(), all.len(), "two clients have written the same version");
-    let range = format!(r#"{{"key":"{COUNTER}"}}"#);
-    let found = Client::connect(&gate).ask_for("version", "kv/range", &range);
-    let found: u64 = field(&found, "version").expect("it was written").parse().expect("a number");
-    let least = all.len() as u64;
-    assert!((least..=least + unknown).contains(&found), "{found}, {least} and {unknown} unknown");
+    let versions: Vec<u64> =
+        outcomes.iter().flat_map(|outcomes| outcomes.versions.iter().copied()).collect();
+    let unknown: u64 = outcomes.iter().map(|outcomes| outcomes.unknown).sum();
+    let distinct: HashSet<&u64> = versions.iter().collect();
+    assert_eq!(distinct.len(), versions.len(), "two clients have written the same version");
+    let range = format!(r#"{{"key":"{COUNTER_KEY}"}}"#);
+    let actual = EtcdClient::connect(&gate).call_until_field("version", "kv/range", &range);
+    let actual: u64 =
+        json_string_field(&actual, "version").expect("it was written").parse().expect("a number");
+    let min = versions.len() as u64;
+    assert!((min..=min + unknown).contains(&actual), "{actual}, {min} and {unknown} unknown");
 }
 
 #[test]
-fn leases_and_watches_of_etcd_clients_survive_the_leader() {
-    let (mut cluster, gate) = start(&[]);
-    let mut client = Client::connect(&gate);
-    let granted = client.ask("lease/grant", r#"{"TTL":"60"}"#);
-    let lease = field(&granted, "ID").expect("it was granted").to_owned();
-    let taken = client.ask(
+fn etcd_leases_and_watches_survive_failover() {
+    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let mut client = EtcdClient::connect(&gate);
+    let granted = client.call("lease/grant", r#"{"TTL":"60"}"#);
+    let lease = json_string_field(&granted, "ID").expect("it was granted").to_owned();
+    let acquired = client.call(
         "kv/txn",
         &format!(
-            r#"{{"compare":[{{"key":"{LEADER}","target":"CREATE","create_revision":"0"}}],
-            "success":[{{"request_put":{{"key":"{LEADER}","value":"YQ==","lease":"{lease}"}}}}]}}"#
+            r#"{{"compare":[{{"key":"{LEADER_KEY}","target":"CREATE","create_revision":"0"}}],
+            "success":[{{"request_put":{{"key":"{LEADER_KEY}","value":"YQ==","lease":"{lease}"}}}}]}}"#
         ),
     );
-    assert!(taken.contains("\"succeeded\":true"), "{taken}");
-    let mut watch = Client::connect(&gate);
-    let from = revision(&taken);
-    watch.send("watch", &watch_of(LEADER, from));
+    assert!(acquired.contains("\"succeeded\":true"), "{acquired}");
+    let mut watch = EtcdClient::connect(&gate);
+    let from = parse_revision(&acquired);
+    watch.send("watch", &watch_request(LEADER_KEY, from));
     let event = watch.wait_for("\"events\"");
-    assert_eq!(field(&event, "mod_revision"), Some(from.to_string().as_str()), "{event}");
-    assert_eq!(field(&event, "lease"), Some(lease.as_str()), "{event}");
+    assert_eq!(
+        json_string_field(&event, "mod_revision"),
+        Some(from.to_string().as_str()),
+        "{event}"
+    );
+    assert_eq!(json_string_field(&event, "lease"), Some(lease.as_str()), "{event}");
 
     // A client knows such a revision if the cluster was restored from a backup since.
-    let (later, mut ahead) = (from + 1_000_000, Client::connect(&gate));
-    ahead.send("watch", &watch_of(LEADER, later));
-    let end = ahead.wait_for("\"canceled\":true");
-    assert!(field(&end, "compact_revision").is_some(), "it must read the state again: {end}");
+    let (future_revision, mut future_watch) = (from + 1_000_000, EtcdClient::connect(&gate));
+    future_watch.send("watch", &watch_request(LEADER_KEY, future_revision));
+    let cancellation = future_watch.wait_for("\"canceled\":true");
+    assert!(
+        json_string_field(&cancellation, "compact_revision").is_some(),
+        "it must read the state again: {cancellation}"
+    );
 
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
-    let kept = wait_for("the next leader", || {
-        let kept = client.ask("lease/keepalive", &format!(r#"{{"ID":"{lease}"}}"#));
-        (!kept.contains("\"code\":14")).then_some(kept)
+    let keep_alive = wait_for("the next leader", || {
+        let keep_alive = client.call("lease/keepalive", &format!(r#"{{"ID":"{lease}"}}"#));
+        (!keep_alive.contains("\"code\":14")).then_some(keep_alive)
     });
-    assert_eq!(field(&kept, "TTL"), Some("60"), "{kept}");
-    let found = client.ask("kv/range", &format!(r#"{{"key":"{LEADER}"}}"#));
-    assert_eq!(field(&found, "lease"), Some(lease.as_str()), "{found}");
-    let revoked = client.ask("lease/revoke", &format!(r#"{{"ID":"{lease}"}}"#));
-    assert!(revision(&revoked) > from, "{revoked}");
+    assert_eq!(json_string_field(&keep_alive, "TTL"), Some("60"), "{keep_alive}");
+    let range = client.call("kv/range", &format!(r#"{{"key":"{LEADER_KEY}"}}"#));
+    assert_eq!(json_string_field(&range, "lease"), Some(lease.as_str()), "{range}");
+    let revoked = client.call("lease/revoke", &format!(r#"{{"ID":"{lease}"}}"#));
+    assert!(parse_revision(&revoked) > from, "{revoked}");
     let event = watch.wait_for("\"events\"");
     assert!(event.contains("\"type\":\"DELETE\""), "{event}");
-    let kept = client.ask("lease/keepalive", &format!(r#"{{"ID":"{lease}"}}"#));
-    assert_eq!(field(&kept, "TTL"), None, "the lease has ended: {kept}");
+    let keep_alive = client.call("lease/keepalive", &format!(r#"{{"ID":"{lease}"}}"#));
+    assert_eq!(json_string_field(&keep_alive, "TTL"), None, "the lease has ended: {keep_alive}");
 }
 
 #[test]
-fn a_gate_goes_on_when_the_cluster_has_forgotten_its_sessions() {
-    let (cluster, gate) = start(&[]);
-    let mut client = Client::connect(&gate);
+fn gate_recovers_when_its_sessions_are_removed() {
+    let (cluster, gate) = start_with_gate_flags(&[]);
+    let mut client = EtcdClient::connect(&gate);
     put_counter(&mut client);
-    let mut admin = cluster.patient_client();
+    let mut admin = cluster.retrying_client();
     let sessions = admin.sessions(b"gate-etcd-").expect("the cluster answers").answer;
     assert!(sessions[0].0.starts_with(b"gate-etcd-"), "the gate has a session");
     for (name, _) in &sessions {
@@ -210,80 +226,87 @@ fn a_gate_goes_on_when_the_cluster_has_forgotten_its_sessions() {
     put_counter(&mut client);
 }
 
-fn term(answer: &str) -> Option<u64> {
-    field(answer, "raft_term").map(|term| term.parse().expect("a number"))
+fn parse_term(response: &str) -> Option<u64> {
+    json_string_field(response, "raft_term").map(|term| term.parse().expect("a number"))
 }
 
 /// A request to watch a key; 0 is from now on.
-fn watch_of(key: &str, from: u64) -> String {
+fn watch_request(key: &str, from: u64) -> String {
     format!(r#"{{"create_request":{{"key":"{key}","start_revision":"{from}"}}}}"#)
 }
 
 /// Writes the counter, and returns the answer.
-fn put_counter(client: &mut Client) -> String {
-    client.ask_for("revision", "kv/put", &format!(r#"{{"key":"{COUNTER}","value":"YQ=="}}"#))
+fn put_counter(client: &mut EtcdClient) -> String {
+    client.call_until_field(
+        "revision",
+        "kv/put",
+        &format!(r#"{{"key":"{COUNTER_KEY}","value":"YQ=="}}"#),
+    )
 }
 
 #[test]
-fn no_gate_tells_a_lower_term_than_another_one_has_told() {
-    let mut cluster = Cluster::elected(&Shape::default());
-    let [busy, idle, watching] = [(); 3].map(|()| Gate::start_with(&cluster, &[]));
-    let [mut busy, mut idle, mut watch] = [&busy, &idle, &watching].map(Client::connect);
-    let before = term(&put_counter(&mut idle));
-    watch.send("watch", &watch_of(COUNTER, 0));
+fn reported_term_never_decreases_across_gates() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
+    let [busy, idle, watch_gate] = [(); 3].map(|()| Gate::start_with(&cluster, &[]));
+    let [mut busy, mut idle, mut watch] = [&busy, &idle, &watch_gate].map(EtcdClient::connect);
+    let old_term = parse_term(&put_counter(&mut idle));
+    watch.send("watch", &watch_request(COUNTER_KEY, 0));
     watch.wait_for("\"created\"");
 
-    lead(&cluster, cluster.wait_for_leader() % 3 + 1);
-    let told = term(&put_counter(&mut busy));
-    assert!(told > before, "{told:?} after {before:?}");
-    let members = idle.ask_for("raft_term", "cluster/member/list", "{}");
-    assert!(term(&members) >= told, "{members} after {told:?}");
+    make_leader(&cluster, cluster.wait_for_leader() % 3 + 1);
+    let new_term = parse_term(&put_counter(&mut busy));
+    assert!(new_term > old_term, "{new_term:?} after {old_term:?}");
+    let members = idle.call_until_field("raft_term", "cluster/member/list", "{}");
+    assert!(parse_term(&members) >= new_term, "{members} after {new_term:?}");
     // An overloaded machine may not confirm the term in time.
     wait_for("an event with a term", || {
         let event = watch.wait_for("\"events\"");
-        assert!(term(&event).is_none() || term(&event) >= told, "{event} after {told:?}");
+        assert!(
+            parse_term(&event).is_none() || parse_term(&event) >= new_term,
+            "{event} after {new_term:?}"
+        );
         put_counter(&mut busy);
-        term(&event)
+        parse_term(&event)
     });
 
     // A gate that reaches no majority can't know what the others have told.
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
-    let members = idle.ask("cluster/member/list", "{}");
-    assert!(members.contains("clientURLs") && term(&members).is_none(), "{members}");
+    let members = idle.call("cluster/member/list", "{}");
+    assert!(members.contains("clientURLs") && parse_term(&members).is_none(), "{members}");
 }
 
 #[test]
-fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
+fn watch_survives_leaderless_period_unless_it_requires_leader() {
     const HAS_LEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
     const NO_LEADER: &str = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
-    let (mut cluster, gate) = start(&[]);
+    let (mut cluster, gate) = start_with_gate_flags(&[]);
     let [mut client, mut early, mut late, mut from_now, mut strict] =
-        [&gate; 5].map(Client::connect);
-    let first = revision(&put_counter(&mut client));
-    early.send("watch", &watch_of(COUNTER, 0));
+        [&gate; 5].map(EtcdClient::connect);
+    let first = parse_revision(&put_counter(&mut client));
+    early.send("watch", &watch_request(COUNTER_KEY, 0));
     early.wait_for("\"created\"");
-    strict.send_with(HAS_LEADER, "watch", &watch_of(COUNTER, 0));
+    strict.send_with_headers(HAS_LEADER, "watch", &watch_request(COUNTER_KEY, 0));
     strict.wait_for("\"created\"");
 
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     assert_eq!(strict.wait_for("{").trim_end(), NO_LEADER);
-    assert_eq!(strict.line(), "0\r\n", "the answer ends");
-    from_now.send("watch", &watch_of(COUNTER, 0));
-    late.send("watch", &watch_of(COUNTER, first + 1));
-    assert_eq!(late.line(), "HTTP/1.1 200 OK\r\n");
+    assert_eq!(strict.read_line(), "0\r\n", "the answer ends");
+    from_now.send("watch", &watch_request(COUNTER_KEY, 0));
+    late.send("watch", &watch_request(COUNTER_KEY, first + 1));
+    assert_eq!(late.read_line(), "HTTP/1.1 200 OK\r\n");
     // This takes another timeout, after which the first watch has certainly lost its node.
-    let mut strict = Client::connect(&gate);
-    strict.send_with(HAS_LEADER, "watch", &watch_of(COUNTER, 0));
-    assert_eq!(strict.answer(), NO_LEADER);
-    client.send_with(HAS_LEADER, "cluster/member/list", "{}");
-    assert_eq!(field(&client.answer(), "error"), Some("etcdserver: no leader"));
+    let mut strict = EtcdClient::connect(&gate);
+    strict.send_with_headers(HAS_LEADER, "watch", &watch_request(COUNTER_KEY, 0));
+    assert_eq!(strict.read_response(), NO_LEADER);
+    client.send_with_headers(HAS_LEADER, "cluster/member/list", "{}");
+    assert_eq!(json_string_field(&client.read_response(), "error"), Some("etcdserver: no leader"));
 
     [1, 2].into_iter().for_each(|id| cluster.start_node(id));
     let missed = put_counter(&mut client);
     assert!(late.wait_for("{").contains("\"created\""));
     for watch in [&mut early, &mut late] {
         // A put that has timed out may have taken effect, too.
-        let expected = format!("\"mod_revision\":\"{}\"", revision(&missed));
+        let expected = format!("\"mod_revision\":\"{}\"", parse_revision(&missed));
         wait_until("the event", || {
             let message = watch.wait_for("{");
             assert!(message.contains("\"events\""), "{message}");
@@ -291,46 +314,63 @@ fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
         });
     }
     assert!(from_now.wait_for("{").contains("\"created\""));
-    let last = revision(&put_counter(&mut client));
+    let last = parse_revision(&put_counter(&mut client));
     from_now.wait_for(&format!("\"mod_revision\":\"{last}\""));
 }
 
 #[test]
-fn the_leader_and_the_gate_that_answers_are_members() {
-    let (cluster, alone) = start(&[]);
-    let mut client = Client::connect(&alone);
-    let status = client.ask_for("leader", "maintenance/status", "{}");
-    let members = client.ask("cluster/member/list", "{}");
-    assert_eq!(field(&status, "leader"), field(&members, "ID"), "{status}{members}");
-    assert_eq!(field(&status, "member_id"), field(&members, "ID"), "{status}{members}");
-    assert_eq!(field(&status, "raftTerm"), field(&status, "raft_term"), "{status}");
+fn member_list_includes_leader_and_responding_gate() {
+    let (cluster, default_gate) = start_with_gate_flags(&[]);
+    let mut client = EtcdClient::connect(&default_gate);
+    let status = client.call_until_field("leader", "maintenance/status", "{}");
+    let members = client.call("cluster/member/list", "{}");
+    assert_eq!(
+        json_string_field(&status, "leader"),
+        json_string_field(&members, "ID"),
+        "{status}{members}"
+    );
+    assert_eq!(
+        json_string_field(&status, "member_id"),
+        json_string_field(&members, "ID"),
+        "{status}{members}"
+    );
+    assert_eq!(
+        json_string_field(&status, "raftTerm"),
+        json_string_field(&status, "raft_term"),
+        "{status}"
+    );
 
     // Nothing connects to these. The second one is on the leader's host.
     let host = cluster.address(cluster.wait_for_leader()).0;
     let urls = format!("http://gate.invalid:1,http://{host}:1");
-    let listed = Gate::start_with(&cluster, &["--etcd-urls", &urls]);
-    let mut client = Client::connect(&listed);
-    let status = client.ask_for("leader", "maintenance/status", "{}");
-    let members = client.ask("cluster/member/list", "{}");
+    let gate_with_urls = Gate::start_with(&cluster, &["--etcd-urls", &urls]);
+    let mut client = EtcdClient::connect(&gate_with_urls);
+    let status = client.call_until_field("leader", "maintenance/status", "{}");
+    let members = client.call("cluster/member/list", "{}");
     let (_, second) = members.split_once("clientURLs").expect("there are two");
-    assert_eq!(field(&status, "leader"), field(second, "ID"), "{status}{members}");
+    assert_eq!(
+        json_string_field(&status, "leader"),
+        json_string_field(second, "ID"),
+        "{status}{members}"
+    );
 }
 
 #[test]
-fn changes_by_redis_clients_and_operators_have_history_among_the_keys_of_etcd() {
+fn redis_and_ctl_writes_keep_history_in_etcd_key_range() {
     // "/a" and "one" in base64; the range has all keys that begin with "/".
     const KEY: &str = r#""key":"L2E=""#;
     const VALUE: &str = r#""value":"b25l""#;
     const RANGE: &str = r#""key":"Lw==","range_end":"MA==""#;
-    let (cluster, gate) = start(&[]);
-    let mut etcd = Client::connect(&gate);
-    let written = revision(&etcd.ask_for("revision", "kv/put", &format!("{{{KEY},{VALUE}}}")));
-    ask::<()>(&mut gate.connect(), "SET /redis value").unwrap();
-    ask::<u64>(&mut gate.connect(), "HSET /hash field value").unwrap();
+    let (cluster, gate) = start_with_gate_flags(&[]);
+    let mut etcd = EtcdClient::connect(&gate);
+    let written =
+        parse_revision(&etcd.call_until_field("revision", "kv/put", &format!("{{{KEY},{VALUE}}}")));
+    redis_query::<()>(&mut gate.connect(), "SET /redis value").unwrap();
+    redis_query::<u64>(&mut gate.connect(), "HSET /hash field value").unwrap();
     cluster.ctl("put /x value");
     cluster.ctl("del /a");
 
-    let earlier = etcd.ask("kv/range", &format!(r#"{{{RANGE},"revision":{written}}}"#));
+    let earlier = etcd.call("kv/range", &format!(r#"{{{RANGE},"revision":{written}}}"#));
     assert_contains(&earlier, &[KEY, VALUE, r#""count":"1""#]);
     let from = written + 1;
     let create =

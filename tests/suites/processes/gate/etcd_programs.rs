@@ -3,30 +3,31 @@
 use std::fs;
 use std::path::Path;
 
-use raft_test_cluster::harness::{program, run, tool};
+use raft_test_cluster::harness::{binary_path, isolated_command, run};
 
-use super::in_project;
+use super::repo_path;
 
 const LOG_LINES: usize = 60;
 
 /// Runs a scenario of `etcd_programs.py`, which has the checks. Returns its summary.
 fn run_scenario(name: &str) -> String {
-    let gate = tool("raft-gate");
-    let temporary = tempfile::tempdir().expect("a directory can be made");
-    let mut script = program(Path::new("python3"));
-    script.arg(in_project("tools/raft-gate/checks/etcd_programs.py")).args([name, "--rounds=1"]);
+    let gate = binary_path("raft-gate");
+    let temp_dir = tempfile::tempdir().expect("a directory can be made");
+    let mut script = isolated_command(Path::new("python3"));
+    script.arg(repo_path("tools/raft-gate/checks/etcd_programs.py")).args([name, "--rounds=1"]);
     script.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
-    let ran = run(script.env("TMPDIR", temporary.path()));
+    let ran = run(script.env("TMPDIR", temp_dir.path()));
     // A scenario that fails leaves its directory.
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
-    let files = entries(temporary.path()).flat_map(|it| entries(&it.path())).map(|it| it.path());
-    for path in files.filter(|path| path.extension().is_some_and(|it| it == "log")) {
+    let files =
+        entries(temp_dir.path()).flat_map(|item| entries(&item.path())).map(|item| item.path());
+    for path in files.filter(|path| path.extension().is_some_and(|item| item == "log")) {
         let log = fs::read_to_string(&path).unwrap_or_default();
         let skipped = log.lines().count().saturating_sub(LOG_LINES);
         println!("== {}", path.display());
         log.lines().skip(skipped).for_each(|line| println!("{line}"));
     }
-    ran.expect(0)
+    ran.expect_code(0)
 }
 
 #[test]
@@ -38,7 +39,7 @@ fn etcdctl_watches_locks_elects_and_mirrors_through_kills() {
 
 #[test]
 #[ignore = "needs kube-apiserver, etcdctl, openssl and python3"]
-fn the_lists_and_watches_of_kube_apiserver_agree_with_its_writes_through_kills() {
+fn kube_apiserver_lists_and_watches_match_writes_through_kills() {
     let summary = run_scenario("apiserver");
     assert!(summary.starts_with("apiserver: ok"), "{summary}");
 }

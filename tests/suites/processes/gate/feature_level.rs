@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_test_cluster::harness::{Cluster, Shape, assert_contains};
-use raft_wire::{FrameReader, Incoming, Purpose, ReplyBody};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains};
+use raft_wire::{ConnectionKind, DecodedFrame, FrameReader, ReplyBody};
 use redis::Value;
 
-use super::{Gate, ask};
+use super::{Gate, redis_query};
 
 /// How many statuses show a new leader that has yet to set the level.
 const EARLY_STATUSES: usize = 20;
@@ -20,17 +20,17 @@ const EARLY_STATUSES: usize = 20;
 /// Starts a proxy for node 1 that prolongs the moment before a new cluster has its level.
 fn start_proxy(cluster: &Cluster) -> SocketAddr {
     let node = cluster.address(1);
-    let address = SocketAddr::new(node.0, cluster.another_port());
+    let address = SocketAddr::new(node.0, cluster.allocate_port());
     let listener = TcpListener::bind(address).expect("the port is free");
-    let statuses = Arc::new(AtomicUsize::new(0));
+    let status_count = Arc::new(AtomicUsize::new(0));
     thread::spawn(move || {
         for gate in listener.incoming().flatten() {
             let Ok(node) = TcpStream::connect(node) else { return };
             let mut from = gate.try_clone().expect("a connection");
             let mut to = node.try_clone().expect("a connection");
             thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
-            let statuses = Arc::clone(&statuses);
-            thread::spawn(move || forward_replies(node, gate, &statuses));
+            let status_count = Arc::clone(&status_count);
+            thread::spawn(move || forward_replies(node, gate, &status_count));
         }
     });
     address
@@ -39,22 +39,24 @@ fn start_proxy(cluster: &Cluster) -> SocketAddr {
 fn forward_replies(
     mut node: TcpStream,
     mut gate: TcpStream,
-    statuses: &AtomicUsize,
+    status_count: &AtomicUsize,
 ) -> io::Result<()> {
-    let mut reader = FrameReader::calling(Purpose::Client);
+    let mut reader = FrameReader::outbound(ConnectionKind::Client);
     let mut is_accepted = false;
     let mut buffer = [0; 4096];
     while let length @ 1.. = node.read(&mut buffer)? {
         reader.fill(&mut &buffer[..length], length)?;
         let mut out = BytesMut::new();
-        if !is_accepted && let Some(answer) = reader.answer().expect("it is well-formed") {
-            answer.encode(&mut out);
+        if !is_accepted
+            && let Some(hello_reply) = reader.read_hello_reply().expect("it is well-formed")
+        {
+            hello_reply.encode(&mut out);
             is_accepted = true;
         }
-        while is_accepted && let Some(frame) = reader.frame().expect("it is well-formed") {
-            let Ok(Incoming::Reply(mut reply)) = frame.decode() else { return Ok(()) };
+        while is_accepted && let Some(frame) = reader.next_frame().expect("it is well-formed") {
+            let Ok(DecodedFrame::Reply(mut reply)) = frame.decode() else { return Ok(()) };
             if let ReplyBody::Status(status) = &mut reply.body
-                && statuses.fetch_add(1, Ordering::Relaxed) < EARLY_STATUSES
+                && status_count.fetch_add(1, Ordering::Relaxed) < EARLY_STATUSES
             {
                 status.feature_level = 0;
                 status.role_for = Duration::ZERO;
@@ -67,23 +69,23 @@ fn forward_replies(
 }
 
 fn info(gate: &Gate, section: &str) -> String {
-    ask(&mut gate.connect(), &format!("INFO {section}")).expect("it succeeds")
+    redis_query(&mut gate.connect(), &format!("INFO {section}")).expect("it succeeds")
 }
 
 #[test]
-fn a_command_waits_for_the_level_that_the_leader_is_about_to_apply() {
-    let cluster = Cluster::elected(&Shape::LONE);
+fn command_waits_for_feature_level_of_new_leader() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let proxy = start_proxy(&cluster).to_string();
     let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy]);
-    assert_eq!(ask(&mut gate.connect(), "GET missing"), Ok(None::<String>));
+    assert_eq!(redis_query(&mut gate.connect(), "GET missing"), Ok(None::<String>));
     assert_contains(&info(&gate, "stats"), &["keyspace_misses:1"]);
     gate.process.wait_for_output("cluster_serves");
     assert!(!gate.output().contains("cluster_outdated"));
 }
 
 #[test]
-fn commands_that_have_waited_for_the_cluster_get_its_level() {
-    let mut cluster = Cluster::new(&Shape::LONE);
+fn commands_queued_before_cluster_start_use_its_feature_level() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     // The commands must outlast the start of the node.
     let gate = Gate::start_with(&cluster, &["--timeout", "60s"]);
     let clients = ["GET missing\r\n", "CLIENT TRACKING ON\r\n"].map(|line| {
@@ -92,7 +94,7 @@ fn commands_that_have_waited_for_the_cluster_get_its_level() {
         client
     });
     // The gate reads those commands before it answers a later client.
-    assert_eq!(ask(&mut gate.connect(), "PING"), Ok(()));
+    assert_eq!(redis_query(&mut gate.connect(), "PING"), Ok(()));
     cluster.start_node(1);
     let replies = clients.map(|mut client| client.recv_response());
     assert_eq!(replies, [Ok(Value::Nil), Ok(Value::Okay)]);

@@ -1,15 +1,17 @@
 //! Redis clients of a cluster that has no memory for more data.
 
-use raft_test_cluster::harness::{Cluster, Shape, assert_contains, number_after, program, run};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, assert_contains, isolated_command, number_after, run,
+};
 use redis::{Commands, Connection};
 
-use super::{Gate, ask, in_project, python};
+use super::{Gate, python_path, redis_query, repo_path};
 
 const MAX_MEMORY: u64 = 64 << 20;
 
-fn small_cluster(shape: &Shape) -> (Cluster, Gate) {
+fn small_cluster(shape: &ClusterSpec) -> (Cluster, Gate) {
     let mut cluster = Cluster::new(shape);
-    cluster.reconfigure("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
+    cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
     cluster.start_all();
     cluster.wait_for_leader();
     let gate = Gate::start(&cluster);
@@ -17,20 +19,20 @@ fn small_cluster(shape: &Shape) -> (Cluster, Gate) {
 }
 
 /// The number that follows `name` in the reply to a command.
-fn figure(client: &mut Connection, command: &str, name: &str) -> u64 {
-    number_after(&ask::<String>(client, command).expect("the gate answers"), name)
+fn read_stat(client: &mut Connection, command: &str, name: &str) -> u64 {
+    number_after(&redis_query::<String>(client, command).expect("the gate answers"), name)
 }
 
 #[test]
-fn info_shows_a_full_store_and_refused_writes_take_no_more_requests_than_others() {
+fn info_reports_full_store_and_rejected_writes_need_no_extra_requests() {
     const WRITES: usize = 300;
-    let (_cluster, gate) = small_cluster(&Shape::STEADY);
+    let (_cluster, gate) = small_cluster(&ClusterSpec::STABLE_LEADER);
     let mut client = gate.connect();
     let value = "v".repeat(200_000);
-    let refused = (0..1000).find_map(|key| client.set::<_, _, ()>(key, &value).err());
-    assert_eq!(refused.expect("there is a limit").code(), Some("OOM"));
-    assert_eq!(figure(&mut client, "INFO memory", "\nmaxmemory:"), MAX_MEMORY);
-    let used = figure(&mut client, "INFO memory", "\nused_memory:");
+    let rejection = (0..1000).find_map(|key| client.set::<_, _, ()>(key, &value).err());
+    assert_eq!(rejection.expect("there is a limit").code(), Some("OOM"));
+    assert_eq!(read_stat(&mut client, "INFO memory", "\nmaxmemory:"), MAX_MEMORY);
+    let used = read_stat(&mut client, "INFO memory", "\nused_memory:");
     assert!(used.abs_diff(MAX_MEMORY) < MAX_MEMORY / 100, "{used}");
 
     // Recent entries may shrink, and make a little room. This takes that from the reserve for records.
@@ -40,8 +42,8 @@ fn info_shows_a_full_store_and_refused_writes_take_no_more_requests_than_others(
         pipeline.set(format!("new-{key}"), 1);
     }
     pipeline.set_ex("lock", "me", 60).del("lock").ignore_errors();
-    let mut requests = || figure(&mut client, "RAFT.METRICS", "\nraft_gate_changes_total ");
-    let requests_before = requests();
+    let mut request_count = || read_stat(&mut client, "RAFT.METRICS", "\nraft_gate_changes_total ");
+    let requests_before = request_count();
     let replies: Vec<redis::RedisResult<String>> = pipeline.query(&mut gate.connect()).unwrap();
     let outcomes = replies.iter().map(|reply| match reply {
         Ok(text) => text,
@@ -49,22 +51,24 @@ fn info_shows_a_full_store_and_refused_writes_take_no_more_requests_than_others(
     });
     assert_eq!(Vec::from_iter(outcomes), [vec!["OOM"; WRITES], vec!["OK", "1"]].concat());
     // Accepted writes would take three transactions, and two requests for the lock.
-    assert!(requests() - requests_before <= 5);
+    assert!(request_count() - requests_before <= 5);
 }
 
-fn run_jobs_of(library: &str) {
-    let (_cluster, gate) = small_cluster(&Shape::LONE);
-    let folder = tempfile::tempdir().expect("a directory can be made");
-    let mut script = program(&python());
-    script.current_dir(folder.path()).arg(in_project("tests/suites/processes/gate/full_store.py"));
+fn run_jobs_with(library: &str) {
+    let (_cluster, gate) = small_cluster(&ClusterSpec::SINGLE_NODE);
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let mut script = isolated_command(&python_path());
+    script
+        .current_dir(directory.path())
+        .arg(repo_path("tests/suites/processes/gate/full_store.py"));
     script.arg(library).arg(format!("redis://{}:{}", gate.host, gate.port));
     let ran = run(&mut script);
-    assert!(!ran.all().contains("maxmemory"), "the worker was refused: {}", ran.all());
-    assert_contains(&ran.expect(0), &["jobs ran"]);
+    assert!(!ran.combined().contains("maxmemory"), "the worker was refused: {}", ran.combined());
+    assert_contains(&ran.expect_code(0), &["jobs ran"]);
 }
 
 #[test]
 #[ignore = "needs Celery, Dramatiq, RQ and redis-py"]
 fn new_workers_run_each_accepted_job_while_a_producer_keeps_the_store_full() {
-    ["celery", "dramatiq", "rq"].into_iter().for_each(run_jobs_of);
+    ["celery", "dramatiq", "rq"].into_iter().for_each(run_jobs_with);
 }

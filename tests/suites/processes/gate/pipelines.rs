@@ -5,22 +5,24 @@ use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::sync::atomic::Ordering;
 
-use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, WAIT_TIMEOUT, number_after, wait_for, wait_until,
+};
 use redis::Commands;
 use rustix::process::{Pid, Signal};
 
-use super::{Gate, Python, cluster_with_gate, start};
+use super::{Gate, PythonWorker, cluster_with_gate, start_with_gate_flags};
 
 impl Gate {
     /// Sends requests on a new connection.
-    fn send(&self, requests: &str) -> TcpStream {
+    fn send_raw(&self, requests: &str) -> TcpStream {
         let mut stream = TcpStream::connect((self.host, self.port)).expect("the gate accepts it");
         stream.write_all(requests.as_bytes()).expect("the gate reads it");
         stream
     }
 
     /// The number that follows `name` in the sections of `INFO` that need no cluster.
-    fn info(&self, name: &str) -> u64 {
+    fn info_stat(&self, name: &str) -> u64 {
         let info: String = redis::cmd("INFO")
             .arg(&["clients", "stats"])
             .query(&mut self.connect())
@@ -31,59 +33,59 @@ impl Gate {
 
 #[test]
 #[ignore = "needs redis-py"]
-fn pipelines_that_redis_py_repeats_take_effect_once() {
-    let (mut cluster, gate) = start(&[]);
-    let mut python = Python::start(&gate, "pipelines.py", &["without_leader"]);
+fn pipelines_retried_by_redis_py_apply_once() {
+    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let mut python = PythonWorker::start(&gate, "pipelines.py", &["without_leader"]);
     wait_until("connections", || python.successes.load(Ordering::Relaxed) > 0);
     let followers = cluster.wait_for_followers();
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::STOP));
-    let errors = gate.info("total_error_replies:");
+    let errors = gate.info_stat("total_error_replies:");
     drop(python.child.stdin.take());
     // The cluster comes back while the commands after the first ones would still be waiting.
-    wait_until("errors", || gate.info("total_error_replies:") > errors);
+    wait_until("errors", || gate.info_stat("total_error_replies:") > errors);
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::CONT));
     python.stop();
 }
 
 #[test]
 #[ignore = "needs redis-py"]
-fn a_pipeline_with_100_mb_of_replies_is_carried_out_once() {
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
-    Python::start(&gate, "pipelines.py", &["long"]).stop();
+fn pipeline_with_100_mb_of_replies_executes_once() {
+    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    PythonWorker::start(&gate, "pipelines.py", &["long"]).stop();
 }
 
 #[test]
 #[ignore = "needs redis-py"]
-fn the_end_of_a_pipeline_that_is_too_long_is_refused_and_nothing_is_repeated() {
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
-    Python::start(&gate, "pipelines.py", &["too_long"]).stop();
+fn tail_of_oversized_pipeline_is_rejected_and_nothing_is_repeated() {
+    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    PythonWorker::start(&gate, "pipelines.py", &["too_long"]).stop();
 }
 
 #[test]
-fn all_commands_of_a_client_that_closes_without_reading_are_carried_out() {
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
+fn all_commands_execute_if_client_closes_without_reading() {
+    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut connection = gate.connect();
-    drop(gate.send(&"GET f\r\nINCR f\r\n".repeat(20)));
-    wait_for("the first command", || connection.exists("f").ok().filter(|is: &bool| *is));
+    drop(gate.send_raw(&"GET f\r\nINCR f\r\n".repeat(20)));
+    wait_for("the first command", || connection.exists("f").ok().filter(|exists: &bool| *exists));
     // This connection, and the one that asks.
-    wait_until("the connection to end", || gate.info("connected_clients:") == 2);
+    wait_until("the connection to end", || gate.info_stat("connected_clients:") == 2);
     assert_eq!(connection.get("f").ok(), Some(20));
 }
 
 #[test]
 #[ignore = "needs tools/test"]
-fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit() {
+fn unread_large_replies_stay_within_gate_memory_limit() {
     const CLIENTS: u64 = 40;
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
+    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut connection = gate.connect();
     let () = connection.set("k", vec![b'v'; 1_000_000]).expect("it is set");
     let request = format!("MGET{}\r\n", " k".repeat(60));
-    let clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send(&request)).collect();
+    let clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send_raw(&request)).collect();
     // On a slow machine, the last ones get an error in place of their 60 MB.
     for client in &clients {
-        client.set_read_timeout(Some(PATIENCE)).expect("it is open");
-        let waited = client.peek(&mut [0]).map_err(|error| error.kind());
-        assert_ne!(waited, Err(ErrorKind::WouldBlock), "each is answered or disconnected");
+        client.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is open");
+        let peeked = client.peek(&mut [0]).map_err(|error| error.kind());
+        assert_ne!(peeked, Err(ErrorKind::WouldBlock), "each is answered or disconnected");
     }
     // Eight replies fit.
     wait_until("clients to be disconnected", || gate.output().contains("client_expelled"));
@@ -95,21 +97,21 @@ fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit
 }
 
 /// How much less memory a process has than at its peak.
-fn returned_mib(process: Pid) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
+fn released_mib(pid: Pid) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     number_after(&status, "VmHWM:").saturating_sub(number_after(&status, "VmRSS:")) >> 10
 }
 
 #[test]
-fn node_and_gate_return_the_memory_of_a_long_reply_to_the_system() {
+fn node_and_gate_release_memory_of_large_reply() {
     const REPLY_MIB: usize = 60;
     // What mimalloc keeps, it now keeps for ever. Its limit is the default, whatever it was compiled with.
-    const KEEPING: [&str; 3] =
+    const NO_PURGE_ENV: [&str; 3] =
         ["env", "MIMALLOC_PURGE_DELAY=-1", "MIMALLOC_ARENA_MAX_OBJECT_SIZE=2GiB"];
-    let mut cluster = Cluster::new(&Shape::LONE);
-    cluster.start_node_under(1, &KEEPING);
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    cluster.start_node_with_wrapper(1, &NO_PURGE_ENV);
     cluster.wait_for_leader();
-    let gate = Gate::start_under(&cluster, &KEEPING);
+    let gate = Gate::start_under(&cluster, &NO_PURGE_ENV);
     let mut connection = gate.connect();
     wait_until("the value is set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 
@@ -117,8 +119,8 @@ fn node_and_gate_return_the_memory_of_a_long_reply_to_the_system() {
     let reply = redis::pipe().atomic().cmd("MGET").arg(&["k"; REPLY_MIB]).query(&mut connection);
     let (values,): (Vec<Vec<u8>>,) = reply.expect("it is read");
     assert_eq!(values.len(), REPLY_MIB);
-    for (name, process) in [("node", cluster.node(1).pid()), ("gate", gate.process.pid())] {
-        let what = format!("the {name} to return its memory");
-        wait_until(&what, || returned_mib(process) > REPLY_MIB as u64 / 2);
+    for (name, pid) in [("node", cluster.node(1).pid()), ("gate", gate.process.pid())] {
+        let description = format!("the {name} to return its memory");
+        wait_until(&description, || released_mib(pid) > REPLY_MIB as u64 / 2);
     }
 }

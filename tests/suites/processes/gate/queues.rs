@@ -6,93 +6,95 @@ use std::path::Path;
 use std::sync::RwLock;
 
 use raft_test_cluster::harness::{
-    Cluster, Shape, program, release_programs, run, tool, wait_until,
+    Cluster, ClusterSpec, binary_path, build_release_binaries, isolated_command, run, wait_until,
 };
 use rustix::process::Signal;
 
-use super::{Gate, ask, cluster_with_gate, in_project, python};
+use super::{Gate, cluster_with_gate, python_path, redis_query, repo_path};
 
 const LOG_LINES: usize = 300;
 
-const BACKLOG: usize = 100_000;
+const BACKLOG_JOBS: usize = 100_000;
 
 /// The demonstrations share this lock, and each test of a backlog takes it alone. On two cores, the workers would
 /// leave its node so little time that a long transaction exceeds the gate's timeout.
 ///
 /// The result of locking holds the guard even if a failed test has poisoned the lock.
-static PROCESSORS: RwLock<()> = RwLock::new(());
+static CPU_LOCK: RwLock<()> = RwLock::new(());
 
 /// Sends 200 jobs through a library, with one kill and one pause. Returns the row of the table.
-fn demonstrate(library: &str, store: &str) -> String {
-    let gate = tool("raft-gate");
-    let _shared = PROCESSORS.read();
-    let temporary = tempfile::tempdir().expect("a directory can be made");
-    let mut demo = program(&python());
-    demo.arg(in_project("examples/queues/demo.py"));
+fn run_demo(library: &str, store: &str) -> String {
+    let gate = binary_path("raft-gate");
+    let _guard = CPU_LOCK.read();
+    let temp_dir = tempfile::tempdir().expect("a directory can be made");
+    let mut demo = isolated_command(&python_path());
+    demo.arg(repo_path("examples/queues/demo.py"));
     demo.args(["--jobs=200", "--faults=2", "--linger=0", "--keep"]);
     demo.args(["--libraries", library, "--stores", store]);
     demo.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
-    let ran = run(demo.env("TMPDIR", temporary.path()));
-    for kept in fs::read_dir(temporary.path()).expect("it is there").flatten() {
-        let log = fs::read_to_string(kept.path().join("log")).unwrap_or_default();
+    let ran = run(demo.env("TMPDIR", temp_dir.path()));
+    for run_dir in fs::read_dir(temp_dir.path()).expect("it is there").flatten() {
+        let log = fs::read_to_string(run_dir.path().join("log")).unwrap_or_default();
         let skipped = log.lines().count().saturating_sub(LOG_LINES);
         log.lines().skip(skipped).for_each(|line| println!("{line}"));
     }
-    let table = ran.expect(0);
+    let table = ran.expect_code(0);
     table.lines().skip(1).flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 #[ignore = "needs RQ"]
-fn each_job_of_rq_runs_once() {
-    assert_eq!(demonstrate("rq", "raft"), "rq raft 1 1 200 0 0 0 0 0 0");
+fn rq_runs_each_job_once() {
+    assert_eq!(run_demo("rq", "raft"), "rq raft 1 1 200 0 0 0 0 0 0");
 }
 
 #[test]
 #[ignore = "needs Celery"]
-fn each_job_of_celery_runs_once_and_its_result_arrives() {
-    assert_eq!(demonstrate("celery", "raft"), "celery raft 1 1 200 0 0 0 0 0 0");
+fn celery_runs_each_job_once_and_delivers_results() {
+    assert_eq!(run_demo("celery", "raft"), "celery raft 1 1 200 0 0 0 0 0 0");
 }
 
 #[test]
 #[ignore = "needs BullMQ and redis-py"]
-fn each_job_of_bullmq_runs_once() {
-    assert_eq!(demonstrate("bullmq", "raft"), "bullmq raft 1 1 200 0 0 0 0 0 0");
+fn bullmq_runs_each_job_once() {
+    assert_eq!(run_demo("bullmq", "raft"), "bullmq raft 1 1 200 0 0 0 0 0 0");
 }
 
 #[test]
 #[ignore = "needs BullMQ, redis-py and redis-server"]
-fn jobs_also_flow_through_the_two_fail_overs_of_redis() {
+fn demo_also_runs_through_two_failovers_of_real_redis() {
     // What Redis loses or repeats is a matter of chance.
-    let row = demonstrate("bullmq", "redis");
+    let row = run_demo("bullmq", "redis");
     assert!(row.starts_with("bullmq redis 1 1 200 "), "{row}");
 }
 
 #[test]
 #[ignore = "needs tools/test"]
-fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
-    const CHANGES: usize = 150_000;
-    let _alone = PROCESSORS.write();
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
+fn transaction_can_make_max_number_of_changes() {
+    const MAX_CHANGES: usize = 150_000;
+    let _guard = CPU_LOCK.write();
+    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut connection = gate.connect();
     let mut transaction = redis::pipe();
-    for job in 0..CHANGES {
+    for job in 0..MAX_CHANGES {
         transaction.hset("jobs", job, "waiting").ignore();
     }
     transaction.atomic().exec(&mut connection).unwrap();
-    assert_eq!(ask(&mut connection, "HLEN jobs"), Ok(CHANGES));
+    assert_eq!(redis_query(&mut connection, "HLEN jobs"), Ok(MAX_CHANGES));
 }
 
 /// A node whose scripts aren't ended only because the machine is busy.
-const UNHURRIED: Shape = Shape { cluster: "[Client]\nMaxScriptTime = 1m", ..Shape::LONE };
+const LONG_SCRIPT_TIME: ClusterSpec =
+    ClusterSpec { extra_settings: "[Client]\nMaxScriptTime = 1m", ..ClusterSpec::SINGLE_NODE };
 
 /// Stores a backlog with the commands that `add` has for each id, since a library would take minutes for that.
-fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &str)) {
-    const PART: usize = 10_000;
-    for first in (0..BACKLOG).step_by(PART) {
+fn store_backlog(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &str)) {
+    const BATCH_SIZE: usize = 10_000;
+    for first in (0..BACKLOG_JOBS).step_by(BATCH_SIZE) {
         let mut transaction = redis::pipe();
         // The ids are as long as UUIDs.
-        (first..first + PART).for_each(|job| add(&mut transaction, &format!("job-{job:032}")));
+        (first..first + BATCH_SIZE)
+            .for_each(|job| add(&mut transaction, &format!("job-{job:032}")));
         transaction.atomic().exec(connection).expect("the jobs are stored");
     }
 }
@@ -100,89 +102,96 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 #[test]
 #[ignore = "needs BullMQ and --full"]
 fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
-    let programs = release_programs();
-    let _alone = PROCESSORS.write();
-    let mut cluster = Cluster::new(&Shape::USUAL);
-    cluster.program = programs.join("raft");
+    let programs = build_release_binaries();
+    let _guard = CPU_LOCK.write();
+    let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
+    cluster.node_binary = programs.join("raft");
     cluster.start_all();
-    drain_without_an_election(
+    assert_drains_without_election(
         &cluster,
-        &Gate::start_of(&cluster, &programs.join("raft-gate"), &[]),
+        &Gate::start_binary(&cluster, &programs.join("raft-gate"), &[]),
     );
 }
 
 /// A debug build needs about as long as a script may take by default.
 #[test]
 #[ignore = "needs BullMQ"]
-fn bullmq_drains_a_backlog_within_the_default_limits_of_size() {
-    let _alone = PROCESSORS.write();
-    let (cluster, gate) = cluster_with_gate(&Shape { cluster: UNHURRIED.cluster, ..Shape::STEADY });
-    drain_without_an_election(&cluster, &gate);
+fn bullmq_drains_a_backlog_within_default_size_limits() {
+    let _guard = CPU_LOCK.write();
+    let (cluster, gate) = cluster_with_gate(&ClusterSpec {
+        extra_settings: LONG_SCRIPT_TIME.extra_settings,
+        ..ClusterSpec::STABLE_LEADER
+    });
+    assert_drains_without_election(&cluster, &gate);
 }
 
-fn drain_without_an_election(cluster: &Cluster, gate: &Gate) {
-    let term = cluster.wait_for_leading().term;
+fn assert_drains_without_election(cluster: &Cluster, gate: &Gate) {
+    let term = cluster.wait_for_leader_status().term;
     let mut connection = gate.connect();
-    fill(&mut connection, |transaction, id| {
+    store_backlog(&mut connection, |transaction, id| {
         transaction.hset(format!("bull:jobs:{id}"), "data", "{}").zadd("bull:jobs:delayed", id, 1);
     });
     let drain = "const { Queue } = require('bullmq');
         const queue = new Queue('jobs', { connection: { url: process.argv[1] } });
         queue.drain(true).then(() => queue.close());";
-    let mut node = program(Path::new("node"));
-    node.current_dir(in_project("examples/queues"));
+    let mut node = isolated_command(Path::new("node"));
+    node.current_dir(repo_path("examples/queues"));
     node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)]);
-    run(&mut node).expect(0);
-    assert_eq!(ask(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
-    cluster.wait_until_all_have_caught_up();
-    assert_eq!(cluster.wait_for_leading().term, term);
+    run(&mut node).expect_code(0);
+    assert_eq!(redis_query(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
+    cluster.wait_for_convergence();
+    assert_eq!(cluster.wait_for_leader_status().term, term);
 }
 
 #[test]
 #[ignore = "needs RQ and redis-py"]
 fn rq_empties_a_backlog() {
-    let _alone = PROCESSORS.write();
-    let (_cluster, gate) = cluster_with_gate(&UNHURRIED);
+    let _guard = CPU_LOCK.write();
+    let (_cluster, gate) = cluster_with_gate(&LONG_SCRIPT_TIME);
     let mut connection = gate.connect();
-    fill(&mut connection, |transaction, id| {
+    store_backlog(&mut connection, |transaction, id| {
         transaction.hset(format!("rq:job:{id}"), "data", "").rpush("rq:queue:default", id);
     });
     // On a busy machine, the script may take longer than redis-py waits by default.
-    let empty = "import sys, redis, rq
+    let script = "import sys, redis, rq
 print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=None)).empty())";
     let url = format!("redis://{}:{}", gate.host, gate.port);
-    let removed = run(program(&python()).args(["-c", empty, &url])).expect(0);
-    assert_eq!(removed.trim(), BACKLOG.to_string());
-    assert_eq!(ask(&mut connection, "DBSIZE"), Ok(0));
+    let removed = run(isolated_command(&python_path()).args(["-c", script, &url])).expect_code(0);
+    assert_eq!(removed.trim(), BACKLOG_JOBS.to_string());
+    assert_eq!(redis_query(&mut connection, "DBSIZE"), Ok(0));
 }
 
 #[test]
-fn by_default_a_script_may_compute_for_a_second() {
-    let (_cluster, gate) = cluster_with_gate(&Shape::LONE);
+fn script_may_run_for_a_second_by_default() {
+    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut eval = redis::cmd("EVAL");
     eval.arg("while os.clock() < 1 do end return redis.call('incr', 'runs')").arg(0);
     assert_eq!(eval.query(&mut gate.connect()), Ok(1));
 }
 
 #[test]
-fn a_reload_gives_scripts_more_time_than_the_timeout_of_the_gate() {
-    let hasty = Shape { cluster: "[Client]\nMaxScriptTime = 50ms", ..Shape::LONE };
-    let mut cluster = Cluster::elected(&hasty);
+fn reload_can_raise_script_time_above_gate_timeout() {
+    let shape = ClusterSpec {
+        extra_settings: "[Client]\nMaxScriptTime = 50ms",
+        ..ClusterSpec::SINGLE_NODE
+    };
+    let mut cluster = Cluster::start_and_elect(&shape);
     let gate = Gate::start_with(&cluster, &["--timeout", "500ms"]);
     let mut connection = gate.connect();
-    let mut computes = |command: &str| {
+    let mut run_script = |command: &str| {
         let script = "while os.clock() < 1 do end return 1";
         redis::cmd(command).arg(script).arg(0).query::<u8>(&mut connection)
     };
     // On a busy machine, the node may be silent for the whole timeout.
     for command in ["EVAL", "EVAL_RO"] {
         wait_until("the script to be ended", || {
-            computes(command).is_err_and(|error| error.to_string().contains("50ms (MaxScriptTime)"))
+            run_script(command)
+                .is_err_and(|error| error.to_string().contains("50ms (MaxScriptTime)"))
         });
     }
-    cluster.reconfigure("MaxScriptTime = 50ms", "MaxScriptTime = 10s");
+    cluster.replace_in_config("MaxScriptTime = 50ms", "MaxScriptTime = 10s");
     cluster.node(1).signal(Signal::HUP);
     for command in ["EVAL", "EVAL_RO"] {
-        wait_until("the script to be answered", || computes(command) == Ok(1));
+        wait_until("the script to be answered", || run_script(command) == Ok(1));
     }
 }

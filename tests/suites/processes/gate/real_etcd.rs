@@ -2,30 +2,30 @@
 
 use std::process::Command;
 
-use raft_test_cluster::harness::{assert_contains, run, tool};
+use raft_test_cluster::harness::{assert_contains, binary_path, run};
 
-use super::{in_project, python};
+use super::{python_path, repo_path};
 
 /// Runs a comparison, which must find no difference, and returns what it prints.
 fn compare(script: &str) -> String {
     run(Command::new("etcd").arg("--version"));
-    let gate = tool("raft-gate");
-    let mut command = Command::new(python());
-    command.arg(in_project("tools/raft-gate/checks").join(script));
+    let gate = binary_path("raft-gate");
+    let mut command = Command::new(python_path());
+    command.arg(repo_path("tools/raft-gate/checks").join(script));
     command.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
-    run(&mut command).expect(0)
+    run(&mut command).expect_code(0)
 }
 
 #[test]
 #[ignore = "needs etcd and redis-py"]
-fn the_gate_answers_json_as_a_real_etcd_does() {
+fn json_responses_match_real_etcd() {
     compare("compare_etcd.py");
 }
 
 /// `FUZZ_SEED` and `FUZZ_RUNS` choose other sequences, and more of them.
 #[test]
 #[ignore = "needs etcd and aetcd"]
-fn random_requests_over_grpc_get_the_answers_and_events_of_a_real_etcd() {
+fn random_grpc_requests_match_responses_and_events_of_real_etcd() {
     let compared = ["events", "later pages", "compacted watches", "fragmented watches", "progress"];
     assert_contains(&compare("compare_random.py"), &compared);
 }

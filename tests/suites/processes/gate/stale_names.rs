@@ -6,22 +6,24 @@ use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_test_cluster::harness::{Cluster, Shape, in_project, label, run, tool, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, binary_path, node_label, repo_path, run, wait_until,
+};
 
-use super::{Gate, ask};
+use super::{Gate, redis_query};
 
-struct Pods {
+struct PodCluster {
     cluster: Cluster,
     /// Nothing answers at the address of a deleted pod, and nothing refuses either.
-    deleted: Vec<TcpListener>,
+    black_holes: Vec<TcpListener>,
 }
 
-impl Pods {
-    fn start(cluster: Cluster) -> Pods {
+impl PodCluster {
+    fn start(cluster: Cluster) -> PodCluster {
         let mut compile = Command::new("cc");
         compile.args(["-shared", "-fPIC", "-o"]).arg(cluster.directory().join("pod.so"));
-        run(compile.arg(in_project("tests/suites/processes/gate/stale_names.c"))).expect(0);
-        let mut pods = Pods { cluster, deleted: Vec::new() };
+        run(compile.arg(repo_path("tests/suites/processes/gate/stale_names.c"))).expect_code(0);
+        let mut pods = PodCluster { cluster, black_holes: Vec::new() };
         for id in pods.cluster.ids() {
             pods.start_node(id, pods.cached_ip());
         }
@@ -33,34 +35,35 @@ impl Pods {
     }
 
     /// The command that runs a program in a pod with this address. Only pods know the nodes by name.
-    fn starter(&self, ip: IpAddr) -> Vec<String> {
-        let mut words = vec![
+    fn wrapper_command(&self, ip: IpAddr) -> Vec<String> {
+        let mut args = vec![
             "env".to_owned(),
             format!("LD_PRELOAD={}", self.cluster.directory().join("pod.so").display()),
             format!("CACHED_IP={}", self.cached_ip()),
             format!("POD_IP={ip}"),
         ];
-        let name = |id| format!("RAFT_NODE_{}_HOST=node-{id}.pods.test", label(id));
-        words.extend(self.cluster.ids().map(name));
-        words
+        let host_variable = |id| format!("RAFT_NODE_{}_HOST=node-{id}.pods.test", node_label(id));
+        args.extend(self.cluster.ids().map(host_variable));
+        args
     }
 
     fn start_node(&mut self, id: u16, ip: IpAddr) {
-        let mut starter = self.starter(ip);
-        starter.push(format!("RAFT_NODE_{}_LISTEN={ip}", label(id)));
-        self.cluster.start_node_under(id, &Vec::from_iter(starter.iter().map(String::as_str)));
+        let mut wrapper = self.wrapper_command(ip);
+        wrapper.push(format!("RAFT_NODE_{}_LISTEN={ip}", node_label(id)));
+        self.cluster
+            .start_node_with_wrapper(id, &Vec::from_iter(wrapper.iter().map(String::as_str)));
     }
 
     fn start_gate(&self) -> Gate {
-        let mut starter = self.starter(self.cached_ip());
-        starter.push("RAFT_LOG=debug".to_owned());
-        Gate::start_under(&self.cluster, &Vec::from_iter(starter.iter().map(String::as_str)))
+        let mut wrapper = self.wrapper_command(self.cached_ip());
+        wrapper.push("RAFT_LOG=debug".to_owned());
+        Gate::start_under(&self.cluster, &Vec::from_iter(wrapper.iter().map(String::as_str)))
     }
 
     fn transfer_leadership(&self, to: u16) {
-        let starter = self.starter(self.cached_ip());
-        let mut command = Command::new(&starter[0]);
-        command.args(&starter[1..]).arg(tool("raft-ctl"));
+        let wrapper = self.wrapper_command(self.cached_ip());
+        let mut command = Command::new(&wrapper[0]);
+        command.args(&wrapper[1..]).arg(binary_path("raft-ctl"));
         command.args(["-c", "raft.ini", "transfer-leader", &to.to_string()]);
         command.current_dir(self.cluster.directory());
         wait_until("the transfer", || command.output().is_ok_and(|ran| ran.status.success()));
@@ -68,14 +71,15 @@ impl Pods {
 
     fn delete(&mut self, id: u16) {
         self.cluster.node(id).shut_down();
-        self.deleted.push(TcpListener::bind(self.cluster.address(id)).expect("the port is free"));
+        self.black_holes
+            .push(TcpListener::bind(self.cluster.address(id)).expect("the port is free"));
     }
 
     /// Restarts a node at a new address, which it returns once the node knows a leader.
     fn replace(&mut self, id: u16) -> IpAddr {
         self.delete(id);
         // Each cluster has an address that no other test uses.
-        let (ip, _) = Cluster::new(&Shape::LONE).address(1);
+        let (ip, _) = Cluster::new(&ClusterSpec::SINGLE_NODE).address(1);
         self.start_node(id, ip);
         self.cluster.node(id).wait_for_output("leader leader=");
         ip
@@ -85,27 +89,27 @@ impl Pods {
 /// Writes before, during and after `work`, and fails if a write does.
 fn write_during(mut client: redis::Connection, work: impl FnOnce()) {
     let mut write = move || {
-        let began = Instant::now();
-        ask::<u64>(&mut client, "INCR writes").expect("no write fails");
-        began.elapsed()
+        let started_at = Instant::now();
+        redis_query::<u64>(&mut client, "INCR writes").expect("no write fails");
+        started_at.elapsed()
     };
     write();
-    let (working, progress) = mpsc::channel::<()>();
+    let (stop_tx, stop_rx) = mpsc::channel::<()>();
     let writer = thread::spawn(move || {
         let mut longest = Duration::ZERO;
-        while progress.try_recv() == Err(TryRecvError::Empty) {
+        while stop_rx.try_recv() == Err(TryRecvError::Empty) {
             longest = longest.max(write());
         }
         longest.max(write())
     });
     work();
-    drop(working);
+    drop(stop_tx);
     println!("the longest write took {:?}", writer.join().expect("all writes succeed"));
 }
 
 /// Updates the nodes from the last to the first, as Kubernetes does.
-fn update_all(cluster: Cluster, leader: u16) {
-    let mut pods = Pods::start(cluster);
+fn run_rolling_update(cluster: Cluster, leader: u16) {
+    let mut pods = PodCluster::start(cluster);
     for id in pods.cluster.ids() {
         pods.cluster.node(id).wait_for_output("feature_level");
     }
@@ -125,19 +129,19 @@ fn update_all(cluster: Cluster, leader: u16) {
 
 #[test]
 fn no_write_fails_if_the_leader_moves_last() {
-    update_all(Cluster::new(&Shape::USUAL), 1);
+    run_rolling_update(Cluster::new(&ClusterSpec::DEFAULT), 1);
 }
 
 #[test]
 fn no_write_fails_with_tls_if_the_leader_moves_first() {
-    update_all(Cluster::secured(&Shape::USUAL, "require"), 3);
+    run_rolling_update(Cluster::with_tls(&ClusterSpec::DEFAULT, "require"), 3);
 }
 
 #[test]
-fn a_new_gate_finds_a_leader_that_has_moved() {
-    let mut pods = Pods::start(Cluster::new(&Shape::USUAL));
-    pods.cluster.wait_until_all_have_caught_up();
+fn new_gate_finds_moved_leader() {
+    let mut pods = PodCluster::start(Cluster::new(&ClusterSpec::DEFAULT));
+    pods.cluster.wait_for_convergence();
     pods.replace(3);
     pods.transfer_leadership(3);
-    assert_eq!(ask(&mut pods.start_gate().connect(), "INCR writes"), Ok(1));
+    assert_eq!(redis_query(&mut pods.start_gate().connect(), "INCR writes"), Ok(1));
 }

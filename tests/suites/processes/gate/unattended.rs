@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{
-    Cluster, Earlier, GROWN, Process, Release, Shape, in_project, program, tool, wait_until,
-    wait_up_to,
+    Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, Process, Release, ReleaseCheckout, binary_path,
+    isolated_command, repo_path, wait_until, wait_up_to,
 };
 use rustix::process::Signal;
 
-use crate::auto_join::{lose_directory, wait_for_role};
+use crate::auto_join::{kill_and_wipe, wait_for_role};
 use crate::members::voters;
 
-const NEW_KEYS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
+const NEW_SETTINGS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
 
 /// How many further jobs must have run after each step.
 const JOBS_PER_STEP: usize = 5;
@@ -26,40 +26,44 @@ const JOBS_PER_STEP: usize = 5;
 /// It skips a check while the key of the last one lives, and keys expire late after an outage.
 const STALLED_JOB_TIME: Duration = Duration::from_secs(150);
 
-struct Site {
+struct Deployment {
     /// The producer and the worker. They are never restarted.
-    programs: Vec<Process>,
+    clients: Vec<Process>,
     gates: Vec<Process>,
     gate_addresses: Vec<String>,
     cluster: Cluster,
 }
 
-impl Site {
-    fn start(release: &Path) -> Site {
-        let mut cluster =
-            Cluster::new(&Shape { spares: 2, election_timeout: "1s", ..Shape::USUAL });
-        (1..=3).for_each(|id| cluster.start_node_of(id, release));
-        let address = |_| format!("{}:{}", cluster.address(1).0, cluster.another_port());
+impl Deployment {
+    fn start(release: &Path) -> Deployment {
+        let mut cluster = Cluster::new(&ClusterSpec {
+            spares: 2,
+            election_timeout: "1s",
+            ..ClusterSpec::DEFAULT
+        });
+        (1..=3).for_each(|id| cluster.start_node_with_binary(id, release));
+        let address = |_| format!("{}:{}", cluster.address(1).0, cluster.allocate_port());
         let gate_addresses: Vec<String> = (0..3).map(address).collect();
-        let mut site = Site { programs: Vec::new(), gates: Vec::new(), gate_addresses, cluster };
-        site.gates = (0..3).map(|number| site.start_gate(number)).collect();
+        let mut deployment =
+            Deployment { clients: Vec::new(), gates: Vec::new(), gate_addresses, cluster };
+        deployment.gates = (0..3).map(|index| deployment.start_gate(index)).collect();
         let urls: Vec<String> =
-            site.gate_addresses.iter().map(|at| format!("sentinel://{at}")).collect();
+            deployment.gate_addresses.iter().map(|addr| format!("sentinel://{addr}")).collect();
         for role in ["work", "produce"] {
             // The producer gets ten jobs a second.
             let line = r#"exec node "$@" < <(while echo $((job += 1)); do sleep 0.1; done)"#;
             let mut bash = Command::new("bash");
-            bash.args(["-c", line, "bash"]).arg(in_project("examples/queues/with_bullmq.js"));
+            bash.args(["-c", line, "bash"]).arg(repo_path("examples/queues/with_bullmq.js"));
             bash.args([role, &urls.join(";")]).env("PROGRAM", role);
-            site.programs.push(site.cluster.launch(bash, role));
+            deployment.clients.push(deployment.cluster.launch(bash, role));
         }
-        site.wait_for_jobs();
-        site
+        deployment.wait_for_jobs();
+        deployment
     }
 
-    fn start_gate(&self, number: usize) -> Process {
-        let mut gate = program(&tool("raft-gate"));
-        gate.args(["--etcd", "off", "--redis", &self.gate_addresses[number]]);
+    fn start_gate(&self, index: usize) -> Process {
+        let mut gate = isolated_command(&binary_path("raft-gate"));
+        gate.args(["--etcd", "off", "--redis", &self.gate_addresses[index]]);
         self.cluster.launch(gate, "a gate")
     }
 
@@ -74,15 +78,15 @@ impl Site {
     #[track_caller]
     fn wait_for_jobs(&self) {
         for event in ["acknowledged", "ran"] {
-            let wanted = self.jobs(event).len() + JOBS_PER_STEP;
-            wait_until("further jobs", || self.jobs(event).len() >= wanted);
+            let target = self.jobs(event).len() + JOBS_PER_STEP;
+            wait_until("further jobs", || self.jobs(event).len() >= target);
         }
     }
 
     /// Starts a node with the one command line that it ever has, and waits until it votes and jobs run.
     #[track_caller]
     fn start_node(&mut self, id: u16, raft: &Path) {
-        self.cluster.start_node_of(id, raft);
+        self.cluster.start_node_with_binary(id, raft);
         wait_for_role(&self.cluster, id, MemberRole::Voter);
         self.wait_for_jobs();
     }
@@ -90,57 +94,58 @@ impl Site {
 
 #[test]
 #[ignore = "needs BullMQ, the git history and --full"]
-fn no_acknowledged_job_is_lost_and_nobody_types_a_command() {
-    let release = Earlier::built(Release::V0_8);
-    let mut site = Site::start(&release.raft());
-    let present = site.cluster.program.clone();
+fn unattended_maintenance_loses_no_acknowledged_job() {
+    let release = ReleaseCheckout::built(Release::V0_8);
+    let mut deployment = Deployment::start(&release.raft_binary());
+    let current = deployment.cluster.node_binary.clone();
 
     // Upgrade.
-    site.cluster.reconfigure("[Cluster]\n", NEW_KEYS);
+    deployment.cluster.replace_in_config("[Cluster]\n", NEW_SETTINGS);
     for id in 1..=3 {
-        site.cluster.node(id).shut_down();
-        site.start_node(id, &present);
+        deployment.cluster.node(id).shut_down();
+        deployment.start_node(id, &current);
     }
 
     // Kill each gate.
-    for number in 0..3 {
-        site.gates[number].kill();
-        site.wait_for_jobs();
-        site.gates[number] = site.start_gate(number);
+    for index in 0..3 {
+        deployment.gates[index].kill();
+        deployment.wait_for_jobs();
+        deployment.gates[index] = deployment.start_gate(index);
     }
 
     // Empty each node.
     for id in 1..=3 {
-        lose_directory(&mut site.cluster, id);
-        site.start_node(id, &present);
+        kill_and_wipe(&mut deployment.cluster, id);
+        deployment.start_node(id, &current);
     }
 
     // Grow from three to five.
-    let grown = fs::read_to_string(site.cluster.directory().join(GROWN)).unwrap();
-    site.cluster.write_config(&grown.replace("[Cluster]\n", NEW_KEYS));
-    site.cluster.start_node_of(4, &present);
-    site.start_node(5, &present);
-    wait_for_role(&site.cluster, 4, MemberRole::Voter);
+    let grown =
+        fs::read_to_string(deployment.cluster.directory().join(EXPANDED_CONFIG_FILE)).unwrap();
+    deployment.cluster.write_config(&grown.replace("[Cluster]\n", NEW_SETTINGS));
+    deployment.cluster.start_node_with_binary(4, &current);
+    deployment.start_node(5, &current);
+    wait_for_role(&deployment.cluster, 4, MemberRole::Voter);
 
     // Restart everything, and all nodes at new addresses.
-    site.cluster.end_all(Signal::KILL);
-    site.gates.clear();
-    site.cluster.move_all();
-    (1..=5).for_each(|id| site.cluster.start_node_of(id, &present));
-    site.gates = (0..3).map(|number| site.start_gate(number)).collect();
-    site.wait_for_jobs();
+    deployment.cluster.stop_all(Signal::KILL);
+    deployment.gates.clear();
+    deployment.cluster.reassign_ports();
+    (1..=5).for_each(|id| deployment.cluster.start_node_with_binary(id, &current));
+    deployment.gates = (0..3).map(|index| deployment.start_gate(index)).collect();
+    deployment.wait_for_jobs();
 
     // Go back.
-    site.cluster.reconfigure(NEW_KEYS, "[Cluster]\n");
+    deployment.cluster.replace_in_config(NEW_SETTINGS, "[Cluster]\n");
     for id in 1..=5 {
-        site.cluster.node(id).shut_down();
-        site.start_node(id, &release.raft());
+        deployment.cluster.node(id).shut_down();
+        deployment.start_node(id, &release.raft_binary());
     }
 
-    assert_eq!(voters(&site.cluster), [1, 2, 3, 4, 5]);
-    let acknowledged = site.jobs("acknowledged");
+    assert_eq!(voters(&deployment.cluster), [1, 2, 3, 4, 5]);
+    let acknowledged = deployment.jobs("acknowledged");
     wait_up_to(STALLED_JOB_TIME, "each acknowledged job to have run", || {
-        acknowledged.is_subset(&site.jobs("ran")).then_some(())
+        acknowledged.is_subset(&deployment.jobs("ran")).then_some(())
     });
-    assert!(site.programs.iter_mut().all(Process::runs));
+    assert!(deployment.clients.iter_mut().all(Process::is_running));
 }

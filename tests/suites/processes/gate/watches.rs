@@ -3,10 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use raft_test_cluster::harness::{assert_contains, field, tool, wait_for_more};
+use raft_test_cluster::harness::{
+    assert_contains, binary_path, json_string_field, wait_for_more_successes,
+};
 
-use super::etcd::Client;
-use super::{Gate, ask, kill_leaders, start, users};
+use super::etcd::EtcdClient;
+use super::{Gate, kill_leaders, redis_query, start_with_gate_flags, users};
 
 /// The key "a", and the keys that begin with it.
 const KEY: &str = r#""key":"YQ==""#;
@@ -14,126 +16,137 @@ const PREFIX: &str = r#""key":"YQ==","range_end":"Yg==""#;
 
 const WATCHES: usize = 20;
 
-fn create(fields: &str) -> String {
+fn create_request(fields: &str) -> String {
     format!(r#"{{"create_request":{{{fields}}}}}"#)
 }
 
-fn id_of(message: &str) -> usize {
-    field(message, "watch_id").map_or(0, |id| id.parse().expect("a watch's id"))
+fn watch_id(message: &str) -> usize {
+    json_string_field(message, "watch_id").map_or(0, |id| id.parse().expect("a watch's id"))
 }
 
 /// Opens a stream whose watches all have the key "a", from this revision on.
-fn open(gate: &Gate, from: &str) -> Client {
-    let of = |id| create(&format!(r#"{},"start_revision":"{from}""#, [KEY, PREFIX][id % 2]));
-    let mut stream = Client::connect(gate);
-    stream.send("watch", &(0..WATCHES).map(of).collect::<String>());
+fn open_stream(gate: &Gate, from: &str) -> EtcdClient {
+    let request =
+        |id| create_request(&format!(r#"{},"start_revision":"{from}""#, [KEY, PREFIX][id % 2]));
+    let mut stream = EtcdClient::connect(gate);
+    stream.send("watch", &(0..WATCHES).map(request).collect::<String>());
     stream
 }
 
 /// Checks that each watch gets each version of the key once and in order, up to this one.
-fn expect_versions(stream: &mut Client, last: u64) {
-    let mut seen = Vec::new();
-    while seen != [last; WATCHES] {
+fn assert_all_versions(stream: &mut EtcdClient, last: u64) {
+    let mut versions = Vec::new();
+    while versions != [last; WATCHES] {
         let message = stream.wait_for("{");
         if message.contains("\"created\"") {
-            assert_eq!(id_of(&message), seen.len(), "{message}");
-            seen.push(0);
+            assert_eq!(watch_id(&message), versions.len(), "{message}");
+            versions.push(0);
             continue;
         }
         assert_contains(&message, &["\"events\""]);
         for event in message.split("\"kv\"").skip(1) {
-            seen[id_of(&message)] += 1;
-            let expected = seen[id_of(&message)].to_string();
-            assert_eq!(field(event, "version"), Some(&expected[..]), "{message}");
+            versions[watch_id(&message)] += 1;
+            let expected = versions[watch_id(&message)].to_string();
+            assert_eq!(json_string_field(event, "version"), Some(&expected[..]), "{message}");
         }
     }
 }
 
 #[test]
 fn all_watches_of_a_stream_get_each_change_once_while_leaders_are_killed() {
-    let (mut cluster, gate) = start(&[]);
-    let other = Gate::start_with(&cluster, &[]);
-    let (mut writer, put) = (Client::connect(&gate), format!("{{{KEY}}}"));
-    let first = writer.ask_for("revision", "kv/put", &put);
-    let first = field(&first, "revision").expect("it was written");
-    let mut streams = [open(&gate, first), open(&other, first)];
+    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let other_gate = Gate::start_with(&cluster, &[]);
+    let (mut writer, put) = (EtcdClient::connect(&gate), format!("{{{KEY}}}"));
+    let first = writer.call_until_field("revision", "kv/put", &put);
+    let first = json_string_field(&first, "revision").expect("it was written");
+    let mut streams = [open_stream(&gate, first), open_stream(&other_gate, first)];
     let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
-                let is_done = writer.ask("kv/put", &put).contains("\"revision\"");
+                let is_done = writer.call("kv/put", &put).contains("\"revision\"");
                 written.fetch_add(is_done.into(), Ordering::Relaxed);
             }
         });
-        kill_leaders(&mut cluster, 2, || wait_for_more(&written, 30));
+        kill_leaders(&mut cluster, 2, || wait_for_more_successes(&written, 30));
         stop.store(true, Ordering::Relaxed);
     });
-    let found = writer.ask_for("version", "kv/range", &put);
-    let last = field(&found, "version").expect("it exists").parse().expect("a number");
-    streams.iter_mut().for_each(|stream| expect_versions(stream, last));
-    expect_versions(&mut open(&other, first), last);
+    let range = writer.call_until_field("version", "kv/range", &put);
+    let last = json_string_field(&range, "version").expect("it exists").parse().expect("a number");
+    streams.iter_mut().for_each(|stream| assert_all_versions(stream, last));
+    assert_all_versions(&mut open_stream(&other_gate, first), last);
 }
 
 #[test]
-fn a_change_of_a_redis_client_is_reported_with_the_previous_value_where_etcd_has_written() {
-    let (_cluster, gate) = start(&[]);
-    let [mut client, mut stream] = [&gate; 2].map(Client::connect);
-    client.ask_for("revision", "kv/put", &format!(r#"{{{KEY},"value":"MQ=="}}"#));
-    let watch = create(&format!(r#"{KEY},"prev_kv":true"#));
+fn redis_write_to_etcd_key_is_reported_with_previous_value() {
+    let (_cluster, gate) = start_with_gate_flags(&[]);
+    let [mut client, mut stream] = [&gate; 2].map(EtcdClient::connect);
+    client.call_until_field("revision", "kv/put", &format!(r#"{{{KEY},"value":"MQ=="}}"#));
+    let watch = create_request(&format!(r#"{KEY},"prev_kv":true"#));
     stream.send("watch", &(watch + r#"{"progress_request":{}}"#));
     stream.wait_for("\"created\"");
-    assert_eq!(field(&stream.wait_for("{"), "watch_id"), Some("-1"));
+    assert_eq!(json_string_field(&stream.wait_for("{"), "watch_id"), Some("-1"));
 
-    client.ask("kv/put", &format!(r#"{{{KEY},"value":"Mg=="}}"#));
+    client.call("kv/put", &format!(r#"{{{KEY},"value":"Mg=="}}"#));
     let event = stream.wait_for("{");
     let (_, before) = event.split_once("prev_kv").expect("it has the previous value");
-    assert_eq!(field(before, "value"), Some("MQ=="));
-    assert_eq!(ask(&mut gate.connect(), "SET a 3"), Ok("OK".to_owned()));
+    assert_eq!(json_string_field(before, "value"), Some("MQ=="));
+    assert_eq!(redis_query(&mut gate.connect(), "SET a 3"), Ok("OK".to_owned()));
     let event = stream.wait_for("{");
     let (after, before) = event.split_once("prev_kv").expect("it has the previous value");
     assert_eq!(
-        [after, before].map(|version| field(version, "value")),
+        [after, before].map(|version| json_string_field(version, "value")),
         [Some("Mw=="), Some("Mg==")]
     );
 }
 
 #[test]
-fn a_watch_of_the_longest_key_catches_up_together_with_another() {
-    let (_cluster, gate) = start(&[]);
-    let [mut client, mut stream] = [&gate; 2].map(Client::connect);
+fn watch_of_longest_key_catches_up_together_with_another() {
+    let (_cluster, gate) = start_with_gate_flags(&[]);
+    let [mut client, mut stream] = [&gate; 2].map(EtcdClient::connect);
     let longest = format!(r#""key":"{}YQ==""#, "YWFh".repeat(1365));
-    let put = client.ask_for("revision", "kv/put", &format!("{{{longest}}}"));
-    let from = field(&put, "revision").expect("it was written");
+    let put = client.call_until_field("revision", "kv/put", &format!("{{{longest}}}"));
+    let from = json_string_field(&put, "revision").expect("it was written");
     // The first watch may get a poll of its own.
-    let watches =
-        [KEY, KEY, &longest].map(|key| create(&format!(r#"{key},"start_revision":{from}"#)));
+    let watches = [KEY, KEY, &longest]
+        .map(|key| create_request(&format!(r#"{key},"start_revision":{from}"#)));
     stream.send("watch", &watches.concat());
     let messages = [(); 4].map(|()| stream.wait_for("{"));
     assert_contains(&messages[3], &[&longest]);
 }
 
 #[test]
-fn a_watch_ends_when_its_user_may_no_longer_read_its_keys_and_others_go_on() {
-    let (cluster, gate, [bot, _]) = users::start(&tool("raft-gate"));
+fn only_watch_that_loses_read_permission_is_cancelled() {
+    let (cluster, gate, [bot, _]) = users::start_with_users(&binary_path("raft-gate"));
     let login = format!("Authorization: {bot}\r\n");
     // "bot/1", "bot/2" and "cat/1".
     let keys = ["Ym90LzE=", "Ym90LzI=", "Y2F0LzE="].map(|key| format!(r#""key":"{key}""#));
-    let [mut stream, mut refused] = [&gate; 2].map(Client::connect);
-    stream.send_with(&login, "watch", &keys.each_ref().map(|key| create(key)).concat());
-    let answers = [(); 3].map(|()| stream.wait_for("\"created\""));
+    let [mut stream, mut denied_stream] = [&gate; 2].map(EtcdClient::connect);
+    stream.send_with_headers(
+        &login,
+        "watch",
+        &keys.each_ref().map(|key| create_request(key)).concat(),
+    );
+    let responses = [(); 3].map(|()| stream.wait_for("\"created\""));
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-    assert!(!answers[1].contains("canceled") && answers[2].contains(denied), "{answers:?}");
-    refused.send_with(&login, "watch", &create(&keys[2]));
-    assert_contains(&refused.answer(), &["\"code\":7"]);
+    assert!(!responses[1].contains("canceled") && responses[2].contains(denied), "{responses:?}");
+    denied_stream.send_with_headers(&login, "watch", &create_request(&keys[2]));
+    assert_contains(&denied_stream.read_response(), &["\"code\":7"]);
 
     cluster.ctl("role set bot --read bot/1");
     cluster.ctl("put bot/2 hidden");
     cluster.ctl("put bot/1 seen");
-    let end = stream.wait_for("{");
-    assert!(id_of(&end) == 1 && end.contains("etcdserver: permission denied"), "{end}");
-    assert_eq!(field(&stream.wait_for("{"), "value"), Some("c2Vlbg=="));
+    let cancellation = stream.wait_for("{");
+    assert!(
+        watch_id(&cancellation) == 1 && cancellation.contains("etcdserver: permission denied"),
+        "{cancellation}"
+    );
+    assert_eq!(json_string_field(&stream.wait_for("{"), "value"), Some("c2Vlbg=="));
 
     cluster.ctl("user rm bot");
-    let end = stream.wait_for("{");
-    assert!(id_of(&end) == 0 && end.contains("\"canceled\":true"), "{end}");
+    let cancellation = stream.wait_for("{");
+    assert!(
+        watch_id(&cancellation) == 0 && cancellation.contains("\"canceled\":true"),
+        "{cancellation}"
+    );
 }

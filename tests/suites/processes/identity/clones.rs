@@ -1,24 +1,24 @@
 //! A copy of node 3 runs beside it, while nobody writes.
 
-use raft_test_cluster::harness::{Process, Shape, lead};
+use raft_test_cluster::harness::{ClusterSpec, Process, make_leader};
 use rustix::process::Signal;
 
 use super::*;
-use crate::auto_join::{AUTOMATIC, formed};
+use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
-fn idle_cluster_with_image(shape: &Shape) -> (Cluster, PathBuf) {
-    let mut cluster = formed(shape);
-    lead(&cluster, 1);
+fn idle_cluster_with_image(shape: &ClusterSpec) -> (Cluster, PathBuf) {
+    let mut cluster = bootstrap_cluster(shape);
+    make_leader(&cluster, 1);
     write_keys(&cluster, "kept");
     wait_until("the checkpoint after the last write", || {
-        let leader = cluster.wait_for_leading();
+        let leader = cluster.wait_for_leader_status();
         leader.state_hash_index == leader.last
     });
     let image = take_image(&mut cluster, 3);
     (cluster, image)
 }
 
-fn boot_clone(cluster: &mut Cluster, image: &Path, port: u16) -> Process {
+fn start_clone(cluster: &mut Cluster, image: &Path, port: u16) -> Process {
     cluster.spawn_node(
         3,
         &["--data", image.to_str().expect("the path is UTF-8"), "--port", &port.to_string()],
@@ -26,49 +26,51 @@ fn boot_clone(cluster: &mut Cluster, image: &Path, port: u16) -> Process {
 }
 
 #[test]
-fn the_original_stays_however_often_its_clone_is_started() {
-    let (mut cluster, image) =
-        idle_cluster_with_image(&Shape { cluster: AUTOMATIC.cluster, ..Shape::STEADY });
+fn clone_never_displaces_running_original() {
+    let (mut cluster, image) = idle_cluster_with_image(&ClusterSpec {
+        extra_settings: AUTO_JOIN.extra_settings,
+        ..ClusterSpec::STABLE_LEADER
+    });
     let original = cluster.wait_for_status(3);
-    let port = cluster.another_port();
+    let port = cluster.allocate_port();
     for _ in 0..3 {
-        boot_clone(&mut cluster, &image, port).ends_with(6, &["still answers"]);
+        start_clone(&mut cluster, &image, port).expect_exit(6, &["still answers"]);
     }
     wait_for_health(&cluster, &[r#""code":"second_claimant","node":3"#, &format!(":{port} ")]);
     assert!(!image.join("set-aside").exists());
-    lead(&cluster, 3);
+    make_leader(&cluster, 3);
     assert_eq!(cluster.wait_for_status(3).boot, original.boot);
-    assert_eq!(count_keys(&cluster, "kept"), WRITES);
+    assert_eq!(count_keys(&cluster, "kept"), KEY_COUNT);
 }
 
 #[test]
-fn a_silent_original_yields_to_its_clone() {
-    let (mut cluster, image) = idle_cluster_with_image(&AUTOMATIC);
+fn clone_replaces_unresponsive_original() {
+    let (mut cluster, image) = idle_cluster_with_image(&AUTO_JOIN);
     cluster.node(3).freeze();
-    let port = cluster.another_port();
-    let mut clone = boot_clone(&mut cluster, &image, port);
+    let port = cluster.allocate_port();
+    let mut clone = start_clone(&mut cluster, &image, port);
     cluster.node(1).wait_for_output("the node is silent");
     cluster.node(2).kill();
     write_keys(&cluster, "later");
     cluster.node(3).signal(Signal::CONT);
-    cluster.node(3).ends_with(6, &["still answers"]);
-    assert!(clone.runs() && !cluster.data_directory(3).join("set-aside").exists());
-    assert_eq!(count_keys(&cluster, ""), 2 * WRITES);
+    cluster.node(3).expect_exit(6, &["still answers"]);
+    assert!(clone.is_running() && !cluster.data_directory(3).join("set-aside").exists());
+    assert_eq!(count_keys(&cluster, ""), 2 * KEY_COUNT);
 }
 
 #[test]
-fn a_lower_boot_alone_suspends_a_node_until_a_leader_has_checked_it() {
-    let (mut cluster, image) = idle_cluster_with_image(&Shape::STEADY);
-    let member = identity(&cluster, 3);
+fn lower_boot_count_suspends_node_until_leader_checks_it() {
+    let (mut cluster, image) = idle_cluster_with_image(&ClusterSpec::STABLE_LEADER);
+    let member = node_identity(&cluster, 3);
     for _ in 0..2 {
         cluster.node(3).kill();
         cluster.start_node(3);
-        cluster.wait_until_all_have_caught_up();
+        cluster.wait_for_convergence();
     }
-    put_back(&mut cluster, 3, &image);
+    restore_image(&mut cluster, 3, &image);
     cluster.start_node(3);
     cluster.node(3).wait_for_outputs(&["suspended", "vote_restored"]);
-    lead(&cluster, 3);
-    assert_eq!(identity(&cluster, 3), member);
-    assert_eq!(count_keys(&cluster, "kept"), WRITES);
+    make_leader(&cluster, 3);
+    assert_eq!(node_identity(&cluster, 3), member);
+    assert_eq!(count_keys(&cluster, "kept"), KEY_COUNT);
 }

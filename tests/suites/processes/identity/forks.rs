@@ -1,129 +1,135 @@
 //! An old image helps to elect a leader while every node that knows better is down.
 
 use raft_test_cluster::harness::{
-    Image, NOTHING_STAYS, Shape, assert_contains, files, flip, lead, offset_of,
+    ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, data_files, find_in_file,
+    flip_file_bit, make_leader,
 };
 
 use super::rollbacks::{roll_back, roll_back_after};
 use super::*;
-use crate::auto_join::{AUTOMATIC, formed};
+use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
 /// Nodes 2 and 3 go on while node 1 is down. Returns the folder in which that node keeps what they lack.
-fn fork(cluster: &mut Cluster, meanwhile: impl FnOnce(&mut Cluster)) -> PathBuf {
-    let member = identity(cluster, 1);
+fn fork_and_rejoin(cluster: &mut Cluster, before_rejoin: impl FnOnce(&mut Cluster)) -> PathBuf {
+    let member = node_identity(cluster, 1);
     cluster.node(1).shut_down();
     cluster.start_node(2);
     cluster.start_node(3);
     write_keys(cluster, "other");
-    meanwhile(cluster);
+    before_rejoin(cluster);
     cluster.start_node(1);
     let health = wait_for_health(cluster, &[r#""code":"entries_set_aside","node":1"#]);
-    let folder = set_aside(cluster, 1);
-    assert_contains(&health, &[&format!("`raft-ctl log dump {}`", folder.display())]);
-    lead(cluster, 1);
-    assert_eq!(identity(cluster, 1), member);
-    assert_eq!([count_keys(cluster, "late"), count_keys(cluster, "other")], [0, WRITES]);
-    folder
+    let quarantined = quarantine_dir(cluster, 1);
+    assert_contains(&health, &[&format!("`raft-ctl log dump {}`", quarantined.display())]);
+    make_leader(cluster, 1);
+    assert_eq!(node_identity(cluster, 1), member);
+    assert_eq!([count_keys(cluster, "late"), count_keys(cluster, "other")], [0, KEY_COUNT]);
+    quarantined
 }
 
-fn assert_shows_the_lost_writes(cluster: &Cluster, folder: &Path) {
-    let dump = cluster.try_ctl(&format!("log dump {}", folder.display())).out;
-    let shown = (0..WRITES).filter(|number| dump.contains(&format!("\"late-{number}\"")));
-    assert_eq!(shown.count(), WRITES, "{dump}");
+fn assert_holds_lost_writes(cluster: &Cluster, dir: &Path) {
+    let dump = cluster.try_ctl(&format!("log dump {}", dir.display())).stdout;
+    let found = (0..KEY_COUNT).filter(|i| dump.contains(&format!("\"late-{i}\"")));
+    assert_eq!(found.count(), KEY_COUNT, "{dump}");
 }
 
 /// Two snapshots, after which the log no longer has the entries before them.
-fn compact(cluster: &Cluster) {
+fn compact_log(cluster: &Cluster) {
     for _ in 0..2 {
-        cluster.client().put_until_done("padding", "value");
+        cluster.client().put_until_acked("padding", "value");
         cluster.try_ctl("snapshot trigger");
     }
 }
 
 #[test]
-fn lost_writes_are_set_aside_and_reported_until_a_person_clears_them() {
-    let mut cluster = formed(&Shape::USUAL);
+fn lost_writes_are_quarantined_and_reported_until_operator_removes_them() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
-    let folder = fork(&mut cluster, |_| ());
-    assert_shows_the_lost_writes(&cluster, &folder);
+    let dir = fork_and_rejoin(&mut cluster, |_| ());
+    assert_holds_lost_writes(&cluster, &dir);
     assert_contains(&cluster.ctl("explain"), &["lost acknowledged writes"]);
     cluster.node(1).kill();
     cluster.start_node(1);
     wait_for_health(&cluster, &["entries_set_aside"]);
     assert_contains(&cluster.ctl("metrics"), &[r#"code="entries_set_aside""#]);
-    fs::remove_dir_all(folder).unwrap();
+    fs::remove_dir_all(dir).unwrap();
     assert_healthy(&cluster);
 }
 
 #[test]
-fn lost_writes_stay_in_the_log_while_they_cannot_be_set_aside() {
-    let mut cluster = formed(&Shape::USUAL);
+fn lost_writes_stay_in_log_while_quarantine_is_full() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
-    let directory = cluster.data_directory(1);
-    let folder = fork(&mut cluster, |cluster| {
-        let earlier = (1..=4).map(|number| format!("set-aside/superseded-{number}"));
-        earlier.for_each(|folder| fs::create_dir_all(directory.join(folder)).unwrap());
+    let data_dir = cluster.data_directory(1);
+    let dir = fork_and_rejoin(&mut cluster, |cluster| {
+        let existing_dirs = (1..=4).map(|i| format!("set-aside/superseded-{i}"));
+        existing_dirs.for_each(|dir| fs::create_dir_all(data_dir.join(dir)).unwrap());
         cluster.start_node(1);
-        cluster.node(1).ends_with(6, &["has 4 such folders"]);
-        assert_shows_the_lost_writes(cluster, &directory);
-        fs::remove_dir_all(directory.join("set-aside")).unwrap();
+        cluster.node(1).expect_exit(6, &["has 4 such folders"]);
+        assert_holds_lost_writes(cluster, &data_dir);
+        fs::remove_dir_all(data_dir.join("set-aside")).unwrap();
     });
-    assert_shows_the_lost_writes(&cluster, &folder);
+    assert_holds_lost_writes(&cluster, &dir);
 }
 
 #[test]
-fn two_leaders_of_one_term_are_told_apart_after_a_power_cut() {
-    let mut cluster = formed(&Shape::USUAL);
-    lead(&cluster, 2);
-    let synced = take_image(&mut cluster, 1).join("lineage");
+fn two_leaders_of_one_term_are_distinguished_after_power_loss() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    make_leader(&cluster, 2);
+    let old_lineage_file = take_image(&mut cluster, 1).join("lineage");
     roll_back(&mut cluster, 2);
-    let folder = fork(&mut cluster, |cluster| {
+    let dir = fork_and_rejoin(&mut cluster, |cluster| {
         // This file is never synced, so a power cut may take all that was written to it since.
-        fs::write(cluster.data_directory(1).join("lineage"), fs::read(synced).unwrap_or_default())
-            .unwrap();
+        fs::write(
+            cluster.data_directory(1).join("lineage"),
+            fs::read(old_lineage_file).unwrap_or_default(),
+        )
+        .unwrap();
     });
-    assert_shows_the_lost_writes(&cluster, &folder);
+    assert_holds_lost_writes(&cluster, &dir);
 }
 
 #[test]
 fn returning_node_yields_to_the_majority_despite_its_higher_term() {
-    let mut cluster = formed(&Shape::USUAL);
-    lead(&cluster, 1);
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    make_leader(&cluster, 1);
     let image = take_image(&mut cluster, 3);
     cluster.node(2).kill();
-    [3, 1, 3, 1].into_iter().for_each(|id| lead(&cluster, id));
+    [3, 1, 3, 1].into_iter().for_each(|id| make_leader(&cluster, id));
     write_keys(&cluster, "late");
-    put_back(&mut cluster, 3, &image);
-    let folder = fork(&mut cluster, |_| ());
-    assert_shows_the_lost_writes(&cluster, &folder);
+    restore_image(&mut cluster, 3, &image);
+    let dir = fork_and_rejoin(&mut cluster, |_| ());
+    assert_holds_lost_writes(&cluster, &dir);
     assert!([2, 3].iter().all(|id| !cluster.data_directory(*id).join("set-aside").exists()));
 }
 
 #[test]
 fn repair_keeps_the_lost_writes_of_a_damaged_log() {
-    let mut cluster = formed(&Shape::USUAL);
-    roll_back_after(&mut cluster, 1, |cluster| cluster.client().put_until_done("damaged", "value"));
-    let folder = fork(&mut cluster, |cluster| {
-        let segment = &files(cluster, 1, "log", "seg")[0];
-        flip(segment, offset_of(segment, "damaged"));
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    roll_back_after(&mut cluster, 1, |cluster| {
+        cluster.client().put_until_acked("damaged", "value")
     });
-    assert_shows_the_lost_writes(&cluster, &folder);
+    let dir = fork_and_rejoin(&mut cluster, |cluster| {
+        let segment = &data_files(cluster, 1, "log", "seg")[0];
+        flip_file_bit(segment, find_in_file(segment, "damaged"));
+    });
+    assert_holds_lost_writes(&cluster, &dir);
 }
 
 #[test]
 fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
-    let mut cluster = formed(&Shape { nodes: 5, ..Shape::USUAL });
-    lead(&cluster, 1);
+    let mut cluster = bootstrap_cluster(&ClusterSpec { nodes: 5, ..ClusterSpec::DEFAULT });
+    make_leader(&cluster, 1);
     let image = take_image(&mut cluster, 3);
     [4, 5].into_iter().for_each(|id| cluster.node(id).kill());
     write_keys(&cluster, "late");
     // Node 2 isn't restarted, so it remembers what node 1 has acknowledged.
     cluster.node(2).freeze();
-    put_back(&mut cluster, 3, &image);
+    restore_image(&mut cluster, 3, &image);
     cluster.node(1).shut_down();
     (3..=5).for_each(|id| cluster.start_node(id));
     cluster.wait_for_successor(2);
-    cluster.client_of(3..=5).put_until_done("other", "value");
+    cluster.client_for(3..=5).put_until_acked("other", "value");
     cluster.start_node_with(1, &["--log", "info,wire=debug"]);
     cluster.node(1).wait_for_output("entries_set_aside");
     // Node 1 meets node 2 without the others.
@@ -133,8 +139,8 @@ fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
     (3..=5).for_each(|id| cluster.start_node(id));
     cluster.node(2).wait_for_output("entries_set_aside");
     for id in [1, 2] {
-        lead(&cluster, id);
-        assert_shows_the_lost_writes(&cluster, &set_aside(&cluster, id));
+        make_leader(&cluster, id);
+        assert_holds_lost_writes(&cluster, &quarantine_dir(&cluster, id));
         assert!(!cluster.node(id).output().contains(" regressed detail"));
     }
     assert_eq!([count_keys(&cluster, "late"), count_keys(&cluster, "other")], [0, 1]);
@@ -142,7 +148,7 @@ fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
 
 #[test]
 fn recover_continues_one_side_when_neither_has_a_majority() {
-    let mut cluster = formed(&Shape::USUAL);
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
     [2, 3].into_iter().for_each(|id| cluster.start_node(id));
@@ -156,65 +162,65 @@ fn recover_continues_one_side_when_neither_has_a_majority() {
     );
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     assert_contains(
-        &cluster.try_ctl("recover plan data/1 data/2").all(),
+        &cluster.try_ctl("recover plan data/1 data/2").combined(),
         &["have forked", "one side"],
     );
     recover_from(&mut cluster, &[2]);
-    assert_eq!(count_keys(&cluster, "other"), WRITES);
-    assert_shows_the_lost_writes(&cluster, &cluster.data_directory(1));
+    assert_eq!(count_keys(&cluster, "other"), KEY_COUNT);
+    assert_holds_lost_writes(&cluster, &cluster.data_directory(1));
 }
 
 #[test]
 #[ignore = "needs root"]
-fn log_on_its_own_ext4_volume_is_set_aside() {
-    let mut cluster = Cluster::new(&Shape::USUAL);
-    let _volume = Image::mount(&cluster.data_directory(1).join("log"), 96);
+fn log_on_separate_ext4_volume_can_be_quarantined() {
+    let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
+    let _volume = TestVolume::mount(&cluster.data_directory(1).join("log"), 96);
     fs::rename(cluster.data_directory(1).join("log.ext4"), cluster.directory().join("log.ext4"))
         .unwrap();
     cluster.start_all();
     roll_back(&mut cluster, 1);
-    let folder = fork(&mut cluster, |_| ());
-    assert_shows_the_lost_writes(&cluster, &folder);
+    let dir = fork_and_rejoin(&mut cluster, |_| ());
+    assert_holds_lost_writes(&cluster, &dir);
 }
 
 #[test]
-fn lost_writes_are_set_aside_also_if_snapshots_cover_the_fork_on_both_sides() {
-    let mut cluster = Cluster::start_with(&Shape::USUAL, NOTHING_STAYS);
-    lead(&cluster, 1);
+fn lost_writes_are_quarantined_when_both_sides_compacted_past_the_fork() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::DEFAULT, NO_LOG_RETENTION);
+    make_leader(&cluster, 1);
     let image = take_image(&mut cluster, 3);
     cluster.node(2).kill();
     write_keys(&cluster, "late");
     // A start begins a segment, so that the earlier ones can go.
     cluster.node(1).shut_down();
     cluster.start_node(1);
-    compact(&cluster);
-    wait_until("the log to be compacted", || cluster.wait_for_status(1).first.0 > WRITES as u64);
-    put_back(&mut cluster, 3, &image);
-    let folder = fork(&mut cluster, |cluster| compact(cluster));
+    compact_log(&cluster);
+    wait_until("the log to be compacted", || cluster.wait_for_status(1).first.0 > KEY_COUNT as u64);
+    restore_image(&mut cluster, 3, &image);
+    let dir = fork_and_rejoin(&mut cluster, |cluster| compact_log(cluster));
 
     // The folder is a whole directory, from which a cluster can continue.
-    let kept = cluster.directory().join("kept");
-    fs::rename(folder, &kept).unwrap();
-    put_back(&mut cluster, 1, &kept);
+    let saved_dir = cluster.directory().join("kept");
+    fs::rename(dir, &saved_dir).unwrap();
+    restore_image(&mut cluster, 1, &saved_dir);
     recover_from(&mut cluster, &[1]);
-    assert_eq!(count_keys(&cluster, "late"), WRITES);
+    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }
 
 #[test]
-fn lost_writes_are_reported_also_if_their_node_was_replaced_meanwhile() {
-    let mut cluster = formed(&AUTOMATIC);
-    let old = identity(&cluster, 1);
+fn lost_writes_are_reported_even_if_their_node_was_replaced() {
+    let mut cluster = bootstrap_cluster(&AUTO_JOIN);
+    let old_member = node_identity(&cluster, 1);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
     let volume = cluster.directory().join("volume");
     fs::rename(cluster.data_directory(1), &volume).unwrap();
-    let foreign = ["notes", "log/lost+found", "snapshots/lost+found"];
-    foreign.iter().for_each(|name| fs::create_dir(volume.join(name)).unwrap());
+    let unrelated_dirs = ["notes", "log/lost+found", "snapshots/lost+found"];
+    unrelated_dirs.iter().for_each(|name| fs::create_dir(volume.join(name)).unwrap());
     cluster.start_all();
-    wait_for_successor_of(&cluster, old);
-    put_back(&mut cluster, 1, &volume);
+    wait_for_new_incarnation(&cluster, old_member);
+    restore_image(&mut cluster, 1, &volume);
     cluster.start_node(1);
     cluster.node(1).wait_for_outputs(&["entries_set_aside", "directory_set_aside", "has joined"]);
     wait_for_health(&cluster, &["entries_set_aside"]);
-    assert!(foreign.iter().all(|name| cluster.data_directory(1).join(name).exists()));
+    assert!(unrelated_dirs.iter().all(|name| cluster.data_directory(1).join(name).exists()));
 }

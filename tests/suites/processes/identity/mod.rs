@@ -3,25 +3,25 @@
 mod clones;
 mod forks;
 mod other_clusters;
-mod rehearsals;
 mod rejoining;
+mod restore_drills;
 mod rollbacks;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use raft_model::{Member, MemberRole};
-use raft_test_cluster::harness::{Cluster, assert_healthy, copy, wait_for, wait_until};
+use raft_test_cluster::harness::{Cluster, assert_healthy, copy_directory, wait_for, wait_until};
 
 use crate::auto_join::wait_for_role;
-use crate::members::identity;
+use crate::members::node_identity;
 
 /// How many keys are at stake.
-const WRITES: usize = 100;
+const KEY_COUNT: usize = 100;
 
 fn write_keys(cluster: &Cluster, prefix: &str) {
     let mut client = cluster.client();
-    (0..WRITES).for_each(|number| client.put_until_done(&format!("{prefix}-{number}"), "value"));
+    (0..KEY_COUNT).for_each(|i| client.put_until_acked(&format!("{prefix}-{i}"), "value"));
 }
 
 fn count_keys(cluster: &Cluster, prefix: &str) -> usize {
@@ -30,55 +30,54 @@ fn count_keys(cluster: &Cluster, prefix: &str) -> usize {
 
 /// Copies the directory of a running node, as a snapshot of its virtual disk would.
 pub(crate) fn take_image(cluster: &mut Cluster, id: u16) -> PathBuf {
-    cluster.wait_until_all_have_caught_up();
+    cluster.wait_for_convergence();
     let image = cluster.directory().join(format!("image-{id}"));
     cluster.node(id).freeze();
-    copy(&cluster.data_directory(id), &image);
+    copy_directory(&cluster.data_directory(id), &image);
     cluster.node(id).signal(rustix::process::Signal::CONT);
     image
 }
 
 /// Kills a node, and gives it a copy of this directory.
-pub(crate) fn put_back(cluster: &mut Cluster, id: u16, image: &Path) {
+pub(crate) fn restore_image(cluster: &mut Cluster, id: u16, image: &Path) {
     cluster.node(id).kill();
     fs::remove_dir_all(cluster.data_directory(id)).expect("it can be removed");
-    copy(image, &cluster.data_directory(id));
+    copy_directory(image, &cluster.data_directory(id));
 }
 
 /// Waits until `health` says all of this, and returns its output.
 #[track_caller]
 pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
     wait_for(&format!("health to say {texts:?}"), || {
-        let health = cluster.try_ctl("health --json").out;
+        let health = cluster.try_ctl("health --json").stdout;
         texts.iter().all(|text| health.contains(text)).then_some(health)
     })
 }
 
 /// Waits until another incarnation votes in place of `old`, and all is well.
 #[track_caller]
-fn wait_for_successor_of(cluster: &Cluster, old: Member) {
+fn wait_for_new_incarnation(cluster: &Cluster, old: Member) {
     let id = old.id.number();
-    wait_until("a new incarnation", || identity(cluster, id) != old);
+    wait_until("a new incarnation", || node_identity(cluster, id) != old);
     wait_for_role(cluster, id, MemberRole::Voter);
     assert_healthy(cluster);
 }
 
 /// The only folder that a node has set aside.
 #[track_caller]
-fn set_aside(cluster: &Cluster, id: u16) -> PathBuf {
-    let folders =
+fn quarantine_dir(cluster: &Cluster, id: u16) -> PathBuf {
+    let dirs =
         fs::read_dir(cluster.data_directory(id).join("set-aside")).expect("something is set aside");
-    let folders: Vec<PathBuf> =
-        folders.map(|folder| folder.expect("it can be listed").path()).collect();
-    let [folder] = folders.try_into().expect("there is one folder");
-    folder
+    let dirs: Vec<PathBuf> = dirs.map(|dir| dir.expect("it can be listed").path()).collect();
+    let [dir] = dirs.try_into().expect("there is one folder");
+    dir
 }
 
 /// Continues the cluster from the directories of these nodes, as docs/lost-majority.md says.
 fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
-    for other in cluster.ids() {
-        if cluster.runs(other) {
-            cluster.node(other).kill();
+    for node_id in cluster.ids() {
+        if cluster.is_running(node_id) {
+            cluster.node(node_id).kill();
         }
     }
     let directories = Vec::from_iter(ids.iter().map(|id| format!("data/{id}"))).join(" ");

@@ -3,12 +3,13 @@
 use std::net::TcpStream;
 
 use raft_test_cluster::harness::{
-    Earlier, Release, Shape, Taps, Withheld, assert_contains, label, lead,
+    ClusterSpec, DropRule, FaultInjector, Release, ReleaseCheckout, assert_contains, make_leader,
+    node_label,
 };
 use raft_wire::StatusRole;
 
 use super::*;
-use crate::auto_join::{AUTOMATIC, formed};
+use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
 /// Leaves only node 1 running. If node 2 leads at first, the writes get a term that the others will use again.
 pub(super) fn roll_back(cluster: &mut Cluster, leader: u16) {
@@ -17,14 +18,14 @@ pub(super) fn roll_back(cluster: &mut Cluster, leader: u16) {
 
 /// The same, with further writes before the usual ones.
 pub(super) fn roll_back_after(cluster: &mut Cluster, leader: u16, write: impl FnOnce(&Cluster)) {
-    lead(cluster, leader);
+    make_leader(cluster, leader);
     let image = take_image(cluster, 3);
     cluster.node(2).kill();
     write(cluster);
     write_keys(cluster, "late");
-    let commit = cluster.wait_for_leading().commit;
+    let commit = cluster.wait_for_leader_status().commit;
     wait_until("node 1 to hear of the commit", || cluster.wait_for_status(1).commit >= commit);
-    put_back(cluster, 3, &image);
+    restore_image(cluster, 3, &image);
 }
 
 /// Waits until node 2 has stood for election twice, in vain.
@@ -38,8 +39,8 @@ fn assert_no_leader_is_elected(cluster: &Cluster) {
 
 #[test]
 fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
-    let mut cluster = formed(&AUTOMATIC);
-    let old = identity(&cluster, 3);
+    let mut cluster = bootstrap_cluster(&AUTO_JOIN);
+    let old_member = node_identity(&cluster, 3);
     roll_back(&mut cluster, 1);
     cluster.start_node(3);
     wait_for_health(&cluster, &[r#""code":"data_lost","node":3"#, "older copy", "Start node 2"]);
@@ -52,38 +53,38 @@ fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
     assert!(!cluster.data_directory(3).join("set-aside").exists());
 
     cluster.start_node(1);
-    lead(&cluster, 3);
+    make_leader(&cluster, 3);
     assert_healthy(&cluster);
-    assert_eq!(identity(&cluster, 3), old);
-    assert_eq!(count_keys(&cluster, "late"), WRITES);
+    assert_eq!(node_identity(&cluster, 3), old_member);
+    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }
 
 #[test]
 fn old_image_recovers_without_auto_join() {
-    let mut cluster = formed(&Shape::USUAL);
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 2);
     cluster.start_all();
     cluster.node(3).wait_for_outputs(&["regressed", "vote_restored"]);
     cluster.node(1).kill();
-    assert_eq!(count_keys(&cluster, "late"), WRITES);
+    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }
 
 #[test]
 fn sole_voter_on_an_old_image_gets_its_writes_back_from_a_learner() {
-    let mut cluster = Cluster::new(&Shape { nodes: 2, ..Shape::USUAL });
-    cluster.reconfigure("[Node.B]", "[Node.B]\nRole = learner");
+    let mut cluster = Cluster::new(&ClusterSpec { nodes: 2, ..ClusterSpec::DEFAULT });
+    cluster.replace_in_config("[Node.B]", "[Node.B]\nRole = learner");
     cluster.start_all();
     let image = take_image(&mut cluster, 1);
     write_keys(&cluster, "late");
-    cluster.wait_until_all_have_caught_up();
-    put_back(&mut cluster, 1, &image);
+    cluster.wait_for_convergence();
+    restore_image(&mut cluster, 1, &image);
     cluster.start_node(1);
-    assert_eq!(count_keys(&cluster, "late"), WRITES);
+    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }
 
 #[test]
 fn recover_works_when_the_surviving_majority_includes_a_regressed_node() {
-    let mut cluster = formed(&Shape::USUAL);
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     write_keys(&cluster, "early");
     roll_back(&mut cluster, 1);
     cluster.start_node(3);
@@ -94,25 +95,27 @@ fn recover_works_when_the_surviving_majority_includes_a_regressed_node() {
         cluster.wait_for_status(2).role == StatusRole::PreCandidate
     });
     recover_from(&mut cluster, &[2, 3]);
-    lead(&cluster, 3);
-    assert_eq!(count_keys(&cluster, "early"), WRITES);
+    make_leader(&cluster, 3);
+    assert_eq!(count_keys(&cluster, "early"), KEY_COUNT);
 }
 
 /// Node 1 knows only what is committed. It tells node 3, is elected, and fails before node 3 has any entry.
-fn lose_the_witness_after_its_election(then: impl FnOnce(&mut Cluster)) {
-    let mut cluster = formed(&Shape::USUAL);
+fn kill_witness_after_its_election(check: impl FnOnce(&mut Cluster)) {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
-    let taps = Taps::default();
-    taps.withhold(Some(Withheld::EntriesFor(3)));
+    let taps = FaultInjector::default();
+    taps.set_drop_rule(Some(DropRule::EntriesFor(3)));
     let listeners = [1, 3].map(|id| {
-        let (host, port) = (cluster.address(id).0, cluster.another_port());
-        let tap = taps.tap(cluster.address(id), (host, port));
-        cluster
-            .start_node_with(id, &["--set", &format!("Node.{}.Listen={host}:{port}", label(id))]);
+        let (host, port) = (cluster.address(id).0, cluster.allocate_port());
+        let tap = taps.start_proxy(cluster.address(id), (host, port));
+        cluster.start_node_with(
+            id,
+            &["--set", &format!("Node.{}.Listen={host}:{port}", node_label(id))],
+        );
         tap
     });
-    wait_until("node 1 to send entries", || taps.withheld_from() == Some(1));
+    wait_until("node 1 to send entries", || taps.dropped_sender() == Some(1));
     cluster.node(1).kill();
     cluster.node(3).kill();
     drop(listeners);
@@ -122,61 +125,63 @@ fn lose_the_witness_after_its_election(then: impl FnOnce(&mut Cluster)) {
     [2, 3].into_iter().for_each(|id| cluster.start_node(id));
     assert_no_leader_is_elected(&cluster);
     wait_for_health(&cluster, &["entries_missing", "Start node 1", "`raft-ctl recover`"]);
-    then(&mut cluster);
+    check(&mut cluster);
 }
 
 #[test]
 fn old_image_remembers_a_reported_commit_across_heartbeats_and_restarts() {
-    lose_the_witness_after_its_election(|cluster| {
+    kill_witness_after_its_election(|cluster| {
         cluster.start_node(1);
-        assert_eq!(count_keys(cluster, "late"), WRITES);
+        assert_eq!(count_keys(cluster, "late"), KEY_COUNT);
     });
 }
 
 #[test]
 fn recover_works_when_the_surviving_majority_lacks_a_reported_commit() {
-    lose_the_witness_after_its_election(|cluster| {
+    kill_witness_after_its_election(|cluster| {
         recover_from(cluster, &[2, 3]);
-        cluster.client().put_until_done("next", "value");
+        cluster.client().put_until_acked("next", "value");
     });
 }
 
 #[test]
 #[ignore = "needs the git history"]
-fn node_that_release_0_10_has_marked_as_regressed_recovers_in_a_rolling_upgrade() {
-    let earlier = Earlier::built_since(Release::V0_10).find(|it| it.release == Release::V0_10);
-    let earlier = earlier.expect("after a newer release, this test needs --full").raft();
+fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
+    let old_program =
+        ReleaseCheckout::built_since(Release::V0_10).find(|build| build.release == Release::V0_10);
+    let old_program =
+        old_program.expect("after a newer release, this test needs --full").raft_binary();
     for order in [[3, 1, 2], [1, 2, 3]] {
-        let mut cluster = Cluster::new(&Shape::USUAL);
-        let present = std::mem::replace(&mut cluster.program, earlier.clone());
+        let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
+        let current_program = std::mem::replace(&mut cluster.node_binary, old_program.clone());
         cluster.start_all();
         roll_back(&mut cluster, 1);
         cluster.start_all();
-        cluster.node(3).ends_with(6, &["regressed"]);
-        cluster.program = present;
+        cluster.node(3).expect_exit(6, &["regressed"]);
+        cluster.node_binary = current_program;
         for id in order {
-            if cluster.runs(id) {
+            if cluster.is_running(id) {
                 cluster.node(id).shut_down();
             }
             cluster.start_node(id);
             cluster.wait_for_status(id);
-            cluster.client().put_until_done("upgraded", "value");
+            cluster.client().put_until_acked("upgraded", "value");
         }
         cluster.node(3).wait_for_outputs(&["regressed", "vote_restored"]);
-        lead(&cluster, 3);
+        make_leader(&cluster, 3);
         assert_healthy(&cluster);
-        assert_eq!(count_keys(&cluster, "late"), WRITES);
+        assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
     }
 }
 
 #[test]
-fn a_member_that_was_restarted_still_keeps_the_others_from_electing_each_other() {
-    let mut cluster = formed(&Shape::USUAL);
+fn restarted_member_still_blocks_election_of_stale_nodes() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
     // The others stand long before it does.
     cluster.start_node_with(1, &["--set", "Cluster.ElectionTimeout=10s"]);
     cluster.wait_for_status(1);
     cluster.start_all();
-    assert_eq!(count_keys(&cluster, "late"), WRITES);
+    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }

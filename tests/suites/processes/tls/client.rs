@@ -6,25 +6,26 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::rules::{
-    Ask, Call, Channel, ChannelEvent, Event, Finder, Greeting, Lost, Next, Unopened, dial,
+    Call, CallAction, CallEvent, Channel, ChannelEvent, ClientRequest, ConnectError,
+    ConnectionLostError, HandshakeOptions, LeaderFinder, dial,
 };
-use raft_client::tls::{self, Credentials, Expected};
-use raft_client::{Endpoint, Failure, Options};
+use raft_client::tls::{self, Credentials, ExpectedPeer};
+use raft_client::{ClientError, Endpoint, Options};
 use raft_model::{StartNumber, Time};
 use raft_state::kv::{Command, Operation};
-use raft_wire::{FillEnd, HelloAnswer, ReplyBody, RequestBody, StatusReply, Verdict};
+use raft_wire::{FillStopReason, HelloReply, HelloResult, ReplyBody, RequestBody, StatusReply};
 
-pub(crate) struct Client {
+pub(crate) struct FallbackClient {
     options: Options,
-    finder: Finder,
+    finder: LeaderFinder,
     credentials: Credentials,
-    open: Option<Open>,
-    last_id: u64,
+    connection: Option<NodeConnection>,
+    last_request_id: u64,
     start: Instant,
 }
 
 /// A connection to a node.
-pub(crate) struct Open {
+pub(crate) struct NodeConnection {
     endpoint: Endpoint,
     channel: Channel,
     socket: Box<dyn Socket>,
@@ -35,20 +36,27 @@ trait Socket: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Socket for S {}
 
-impl Client {
-    pub(crate) fn new(options: Options, credentials: Credentials) -> Client {
-        let finder = Finder::new(options.endpoints.clone(), options.fixed, 7);
-        Client { options, finder, credentials, open: None, last_id: 0, start: Instant::now() }
+impl FallbackClient {
+    pub(crate) fn new(options: Options, credentials: Credentials) -> FallbackClient {
+        let finder = LeaderFinder::new(options.endpoints.clone(), options.fixed, 7);
+        FallbackClient {
+            options,
+            finder,
+            credentials,
+            connection: None,
+            last_request_id: 0,
+            start: Instant::now(),
+        }
     }
 
-    pub(crate) fn put(&mut self, key: &str, value: &str) -> Result<(), Failure> {
+    pub(crate) fn put(&mut self, key: &str, value: &str) -> Result<(), ClientError> {
         let operation = Operation::Put { key: key.as_bytes(), value: value.as_bytes() };
-        let ask = Ask::command(&Command::Change { session: None, operation })?;
-        self.run(ask).map(drop)
+        let request = ClientRequest::command(&Command::Change { session: None, operation })?;
+        self.run(request).map(drop)
     }
 
-    pub(crate) fn status(&mut self) -> Result<StatusReply, Failure> {
-        match self.run(Ask::status())? {
+    pub(crate) fn status(&mut self) -> Result<StatusReply, ClientError> {
+        match self.run(ClientRequest::status())? {
             ReplyBody::Status(status) => Ok(*status),
             other => panic!("not a status: {other:?}"),
         }
@@ -56,106 +64,113 @@ impl Client {
 
     /// Has the next request open another connection.
     pub(crate) fn disconnect(&mut self) {
-        self.open = None;
+        self.connection = None;
     }
 
     /// Whether the latest request was sent with TLS.
     pub(crate) fn uses_tls(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| open.is_encrypted)
+        self.connection.as_ref().is_some_and(|connection| connection.is_encrypted)
     }
 
     fn now(&self) -> Time {
         Time::ZERO + self.start.elapsed()
     }
 
-    fn run(&mut self, ask: Ask) -> Result<ReplyBody, Failure> {
+    fn run(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         let now = self.now();
-        let (mut call, mut next) = Call::begin(ask, &self.options, &mut self.finder, now);
+        let (mut call, mut action) = Call::begin(request, &self.options, &mut self.finder, now);
         loop {
-            let event = match next {
-                Next::Connect { endpoint, until } => {
-                    self.connect(&endpoint, self.start + until.since(Time::ZERO))
+            let event = match action {
+                CallAction::Connect { endpoint, until: deadline } => {
+                    self.connect(&endpoint, self.start + deadline.since(Time::ZERO))
                 }
-                Next::Send { .. } => self.exchange(&call),
-                Next::Pause { until } => {
-                    thread::sleep(until.since(self.now())); // polls
-                    Event::TimePassed
+                CallAction::Send { .. } => self.exchange(&call),
+                CallAction::Pause { until: deadline } => {
+                    thread::sleep(deadline.since(self.now())); // polls
+                    CallEvent::TimePassed
                 }
-                Next::End(result) => return result,
+                CallAction::End(result) => return result,
             };
             let now = self.now();
-            next = call.handle(&mut self.finder, now, event);
+            action = call.handle(&mut self.finder, now, event);
         }
     }
 
-    fn connect(&mut self, endpoint: &Endpoint, until: Instant) -> Event {
-        if self.open.as_ref().is_some_and(|open| open.endpoint.address == endpoint.address) {
-            return Event::Connected;
+    fn connect(&mut self, endpoint: &Endpoint, deadline: Instant) -> CallEvent {
+        if self
+            .connection
+            .as_ref()
+            .is_some_and(|connection| connection.endpoint.address == endpoint.address)
+        {
+            return CallEvent::Connected;
         }
-        match Open::new(endpoint, &self.credentials, until) {
-            Ok((open, answer)) => match answer.verdict {
-                Verdict::Accepted { .. } => {
-                    self.open = Some(open);
-                    Event::Connected
+        match NodeConnection::new(endpoint, &self.credentials, deadline) {
+            Ok((connection, hello_reply)) => match hello_reply.verdict {
+                HelloResult::Accepted { .. } => {
+                    self.connection = Some(connection);
+                    CallEvent::Connected
                 }
-                Verdict::Refused { code, text, .. } => {
-                    Event::Unopened(Unopened::Refused { code, text })
+                HelloResult::Refused { code, text, .. } => {
+                    CallEvent::Unopened(ConnectError::Refused { code, text })
                 }
             },
-            Err(error) => Event::Unopened(Unopened::Unreachable(error)),
+            Err(error) => CallEvent::Unopened(ConnectError::Unreachable(error)),
         }
     }
 
-    fn exchange(&mut self, call: &Call) -> Event {
-        let mut open = self.open.take().expect("it is connected");
-        self.last_id += 1;
-        call.write_request(&mut open.channel, self.last_id);
+    fn exchange(&mut self, call: &Call) -> CallEvent {
+        let mut connection = self.connection.take().expect("it is connected");
+        self.last_request_id += 1;
+        call.write_request(&mut connection.channel, self.last_request_id);
         loop {
-            match open.next_event() {
-                Ok(ChannelEvent::Reply(reply)) if reply.id == self.last_id => {
-                    self.open = Some(open);
-                    return Event::Replied(reply.body);
+            match connection.next_event() {
+                Ok(ChannelEvent::Reply(reply)) if reply.id == self.last_request_id => {
+                    self.connection = Some(connection);
+                    return CallEvent::Replied(reply.body);
                 }
-                Ok(ChannelEvent::Goodbye(text)) => return Event::Lost(Lost::Goodbye(text)),
+                Ok(ChannelEvent::Goodbye(text)) => {
+                    return CallEvent::Lost(ConnectionLostError::Goodbye(text));
+                }
                 Ok(_) => {}
-                Err(_) => return Event::Lost(Lost::Cut),
+                Err(_) => return CallEvent::Lost(ConnectionLostError::Cut),
             }
         }
     }
 }
 
-impl Open {
+impl NodeConnection {
     /// Connects, with TLS if the node speaks it.
     pub(crate) fn new(
         endpoint: &Endpoint,
         credentials: &Credentials,
-        until: Instant,
-    ) -> io::Result<(Open, HelloAnswer)> {
+        deadline: Instant,
+    ) -> io::Result<(NodeConnection, HelloReply)> {
         let connect = || -> io::Result<TcpStream> {
-            let socket = dial(&endpoint.address, until)?;
+            let socket = dial(&endpoint.address, deadline)?;
             socket.set_read_timeout(Some(Duration::from_secs(20)))?;
             Ok(socket)
         };
-        let expected = Expected::new(Some("test"), endpoint.node).expect("it is a DNS name");
-        let mut stream = tls::Stream::new(credentials.call(&expected), connect()?);
-        let (socket, is_encrypted): (Box<dyn Socket>, _) = match stream.establish() {
+        let expected = ExpectedPeer::new(Some("test"), endpoint.node).expect("it is a DNS name");
+        let mut stream = tls::TlsStream::new(credentials.connect(&expected), connect()?);
+        let (socket, is_encrypted): (Box<dyn Socket>, _) = match stream.complete_handshake() {
             Ok(()) => (Box::new(stream), true),
-            Err(error) if tls::Failure::of(&error) == Some(&tls::Failure::NoTls) => {
+            Err(error) if tls::TlsError::from_io(&error) == Some(&tls::TlsError::NoTls) => {
                 (Box::new(connect()?), false)
             }
             Err(error) => return Err(error),
         };
-        let channel = Channel::new(&Greeting::new(None, StartNumber(7)), endpoint.node);
-        let mut open = Open { endpoint: endpoint.clone(), channel, socket, is_encrypted };
-        match open.next_event()? {
-            ChannelEvent::Greeted(answer) => Ok((open, *answer)),
+        let channel = Channel::new(&HandshakeOptions::new(None, StartNumber(7)), endpoint.node);
+        let mut connection =
+            NodeConnection { endpoint: endpoint.clone(), channel, socket, is_encrypted };
+        match connection.next_event()? {
+            ChannelEvent::Greeted(hello_reply) => Ok((connection, *hello_reply)),
             other => panic!("the answer to the hello comes first, not {other:?}"),
         }
     }
 
     /// Sends a small request and waits for the answer.
     pub(crate) fn ping(&mut self) -> io::Result<()> {
-        self.channel.request(1, Duration::from_secs(5), RequestBody::Ping);
+        self.channel.queue_request(1, Duration::from_secs(5), RequestBody::Ping);
         self.next_event().map(drop)
     }
 
@@ -167,7 +182,7 @@ impl Open {
                 return Ok(event);
             }
             // One byte at a time, since the socket blocks if it has no more.
-            if self.channel.read_from(&mut self.socket, 1)? == FillEnd::Closed {
+            if self.channel.read_from(&mut self.socket, 1)? == FillStopReason::Closed {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }

@@ -1,13 +1,13 @@
 //! Encrypted connections between real nodes, and with their clients.
 
-mod checking;
 mod client;
-mod company;
-mod ending;
-mod falling_back;
+mod connection_storm;
+mod expiry;
+mod external_ca;
+mod file_validation;
 mod gate;
-mod refusals;
-mod storm;
+mod plaintext_fallback;
+mod rejections;
 mod users;
 
 use std::fs;
@@ -19,54 +19,56 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_client::Options;
-use raft_client::tls::{Credentials, Files};
-use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, field, wait_for, wait_until};
+use raft_client::tls::{Credentials, TlsFiles};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, WAIT_TIMEOUT, json_string_field, wait_for, wait_until,
+};
 use raft_test_support::certificates;
 use rustix::process::Signal;
 
-use self::certificates::{Authority, write};
-use self::client::Client;
+use self::certificates::{TestCa, write_private_file};
+use self::client::FallbackClient;
 
-const SHAPE: Shape = Shape::STEADY;
+const SHAPE: ClusterSpec = ClusterSpec::STABLE_LEADER;
 
 /// Writes the certificates of the nodes, and of the user alice.
-fn certify(cluster: &Cluster, authority: &Authority) {
+fn write_certificates(cluster: &Cluster, authority: &TestCa) {
     let directory = cluster.directory().join("tls");
     fs::create_dir_all(&directory).expect("a directory can be made");
-    write(&directory.join("ca.pem"), &authority.pem());
+    write_private_file(&directory.join("ca.pem"), &authority.pem());
     for id in cluster.ids() {
-        let issued = authority.issue(&format!("node-{id}.test.raft.internal"), id.into());
-        issued.write(&directory, &format!("node-{id}"));
+        let cert = authority.issue(&format!("node-{id}.test.raft.internal"), id.into());
+        cert.write(&directory, &format!("node-{id}"));
     }
-    authority.issue_for_clients("user-alice.test.raft.internal", 100).write(&directory, "client");
+    authority.issue_client_only("user-alice.test.raft.internal", 100).write(&directory, "client");
 }
 
 /// A cluster in this mode with the certificates of this CA. No node runs yet.
-fn certified(shape: &Shape, authority: &Authority, mode: &str) -> Cluster {
+fn tls_cluster(shape: &ClusterSpec, authority: &TestCa, mode: &str) -> Cluster {
     let cluster = Cluster::new(shape);
-    certify(&cluster, authority);
+    write_certificates(&cluster, authority);
     set_mode(&cluster, mode);
     cluster
 }
 
 /// The credentials of the client whose files are `NAME.pem` and `NAME.key`.
-fn credentials(cluster: &Cluster, name: &str) -> Credentials {
+fn load_credentials(cluster: &Cluster, name: &str) -> Credentials {
     let directory = cluster.directory().join("tls");
-    let file = |ending: &str| directory.join(format!("{name}.{ending}"));
-    let files = Files { own: Some((file("pem"), file("key"))), ..ca_only(cluster) };
+    let file = |extension: &str| directory.join(format!("{name}.{extension}"));
+    let files = TlsFiles { own: Some((file("pem"), file("key"))), ..ca_only_files(cluster) };
     Credentials::load(&files).expect("the files are right")
 }
 
 /// The files of a client without a certificate.
-fn ca_only(cluster: &Cluster) -> Files {
+fn ca_only_files(cluster: &Cluster) -> TlsFiles {
     let ca = cluster.directory().join("tls/ca.pem");
-    Files { ca, own: None, revoked: None, revoked_may_be_missing: true }
+    TlsFiles { ca, own: None, revoked: None, revoked_may_be_missing: true }
 }
 
-fn client(cluster: &Cluster) -> Client {
+fn tls_client(cluster: &Cluster) -> FallbackClient {
     // Enough for a busy machine, and a client that is starved still fails.
-    let options = Options { timeout: Duration::from_secs(15), ..cluster.patient() };
-    Client::new(options, credentials(cluster, "client"))
+    let options = Options { timeout: Duration::from_secs(15), ..cluster.retrying_options() };
+    FallbackClient::new(options, load_credentials(cluster, "client"))
 }
 
 /// Sets the mode in raft.ini.
@@ -78,20 +80,20 @@ fn set_mode(cluster: &Cluster, mode: &str) {
 }
 
 /// Runs `raft-ctl` in the cluster's directory. Returns its exit code, and all that it prints.
-fn try_ctl(cluster: &Cluster, arguments: &str) -> (i32, String) {
-    let ran = cluster.try_ctl(arguments);
-    (ran.code, ran.all())
+fn try_ctl(cluster: &Cluster, args: &str) -> (i32, String) {
+    let output = cluster.try_ctl(args);
+    (output.code, output.combined())
 }
 
 #[track_caller]
-fn ctl(cluster: &Cluster, arguments: &str) -> String {
-    let (code, text) = try_ctl(cluster, arguments);
-    assert_eq!(code, 0, "{arguments}: {text}");
+fn ctl(cluster: &Cluster, args: &str) -> String {
+    let (code, text) = try_ctl(cluster, args);
+    assert_eq!(code, 0, "{args}: {text}");
     text
 }
 
 /// A cluster that is set up as the docs say, with TLS and permissions. `client.pem` is an admin's.
-fn with_permissions(shape: &Shape) -> Cluster {
+fn cluster_with_permissions(shape: &ClusterSpec) -> Cluster {
     let mut cluster = Cluster::new(shape);
     set_mode(&cluster, "require");
     ctl(&cluster, "tls init");
@@ -103,9 +105,10 @@ fn with_permissions(shape: &Shape) -> Cluster {
 }
 
 /// Writes a new token of this user to the file `token`. Returns its id.
-fn new_token(cluster: &Cluster, user: &str) -> String {
-    let printed = ctl(cluster, &format!("user token {user} --json"));
-    let [token, id] = ["token", "id"].map(|name| field(&printed, name).expect("it has this key"));
+fn issue_token(cluster: &Cluster, user: &str) -> String {
+    let output = ctl(cluster, &format!("user token {user} --json"));
+    let [token, id] =
+        ["token", "id"].map(|name| json_string_field(&output, name).expect("it has this key"));
     fs::write(cluster.directory().join("token"), format!("{token}\n")).expect("it is written");
     id.to_owned()
 }
@@ -113,15 +116,15 @@ fn new_token(cluster: &Cluster, user: &str) -> String {
 /// Sends an HTTP request, such as `GET /readyz`. `None` if nothing listens there yet.
 fn send_http(address: (IpAddr, u16), request: &str, body: &str) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
-    let head = format!("Host: test\r\nConnection: close\r\nContent-Length: {}", body.len());
-    let request = format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");
+    let headers = format!("Host: test\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let request = format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).expect("it is sent");
     Some(stream)
 }
 
 /// The whole response to an HTTP request.
-fn http(address: (IpAddr, u16), request: &str, body: &str) -> String {
+fn http_request(address: (IpAddr, u16), request: &str, body: &str) -> String {
     let mut stream = wait_for("the HTTP port", || send_http(address, request, body));
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("it is answered");
@@ -145,10 +148,10 @@ fn reload(cluster: &mut Cluster, id: u16) -> bool {
 
 /// Changes the mode of all nodes, one after the other.
 fn change_mode(cluster: &mut Cluster, mode: &str) {
-    change_mode_of(cluster, cluster.ids(), mode);
+    change_mode_on(cluster, cluster.ids(), mode);
 }
 
-fn change_mode_of(cluster: &mut Cluster, ids: impl IntoIterator<Item = u16>, mode: &str) {
+fn change_mode_on(cluster: &mut Cluster, ids: impl IntoIterator<Item = u16>, mode: &str) {
     set_mode(cluster, mode);
     for id in ids {
         // Connections that don't fit the new mode may not have been replaced yet.
@@ -157,39 +160,40 @@ fn change_mode_of(cluster: &mut Cluster, ids: impl IntoIterator<Item = u16>, mod
 }
 
 /// Writes without a pause. No write may fail.
-struct Load {
+struct WriteLoad {
     stop: Arc<AtomicBool>,
-    written: Arc<AtomicU32>,
+    write_count: Arc<AtomicU32>,
     reconnect: Arc<AtomicBool>,
     writer: JoinHandle<bool>,
 }
 
-impl Load {
-    fn start(mut client: Client) -> Load {
+impl WriteLoad {
+    fn start(mut client: FallbackClient) -> WriteLoad {
         let (stop, reconnect) =
             (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        let written = Arc::new(AtomicU32::new(0));
-        let (stopped, reconnects, count) = (stop.clone(), reconnect.clone(), written.clone());
+        let write_count = Arc::new(AtomicU32::new(0));
+        let (should_stop, should_reconnect, count) =
+            (stop.clone(), reconnect.clone(), write_count.clone());
         let writer = thread::spawn(move || {
-            while !stopped.load(Ordering::Relaxed) {
-                if reconnects.swap(false, Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
+                if should_reconnect.swap(false, Ordering::Relaxed) {
                     client.disconnect();
                 }
-                let number = count.load(Ordering::Relaxed).to_string();
-                client.put("key", &number).expect("no request fails");
+                let value = count.load(Ordering::Relaxed).to_string();
+                client.put("key", &value).expect("no request fails");
                 count.fetch_add(1, Ordering::Relaxed);
             }
             client.uses_tls()
         });
-        Load { stop, written, reconnect, writer }
+        WriteLoad { stop, write_count, reconnect, writer }
     }
 
     /// Waits until some more writes have succeeded.
     fn wait_for_writes(&self) {
-        let goal = self.written.load(Ordering::Relaxed) + 20;
+        let target = self.write_count.load(Ordering::Relaxed) + 20;
         wait_until("writes", || {
             assert!(!self.writer.is_finished(), "a write has failed");
-            self.written.load(Ordering::Relaxed) >= goal
+            self.write_count.load(Ordering::Relaxed) >= target
         });
     }
 
@@ -207,11 +211,11 @@ impl Load {
 }
 
 #[test]
-fn a_running_cluster_changes_to_tls_and_back_without_a_failed_request() {
+fn running_cluster_enables_and_disables_tls_without_failed_requests() {
     let mut cluster = Cluster::start(&SHAPE);
-    certify(&cluster, &Authority::new("CA"));
-    let leading = cluster.wait_for_leading();
-    let load = Load::start(client(&cluster));
+    write_certificates(&cluster, &TestCa::new("CA"));
+    let leader_status = cluster.wait_for_leader_status();
+    let load = WriteLoad::start(tls_client(&cluster));
     load.wait_for_writes();
 
     change_mode(&mut cluster, "allow");
@@ -224,41 +228,45 @@ fn a_running_cluster_changes_to_tls_and_back_without_a_failed_request() {
     load.reconnect();
     change_mode(&mut cluster, "require");
     load.wait_for_writes();
-    let plain = Options { patient: false, ..cluster.options([1]) };
-    let refused = raft_client::Client::new(plain).status().expect_err("it has no TLS");
-    assert!(refused.to_string().contains("accepts only TLS connections"), "{refused}");
-    let status = client(&cluster).status().expect("it has TLS");
-    assert_eq!((status.leader, status.term), (Some(leading.node.id), leading.term));
+    let plaintext_options = Options { patient: false, ..cluster.client_options([1]) };
+    let error = raft_client::Client::new(plaintext_options).status().expect_err("it has no TLS");
+    assert!(error.to_string().contains("accepts only TLS connections"), "{error}");
+    let status = tls_client(&cluster).status().expect("it has TLS");
+    assert_eq!((status.leader, status.term), (Some(leader_status.node.id), leader_status.term));
 
     change_mode(&mut cluster, "prefer");
     change_mode(&mut cluster, "allow");
     change_mode(&mut cluster, "off");
     load.reconnect();
     assert!(!load.stop());
-    let status = cluster.wait_for_leading();
-    assert_eq!((status.node, status.term), (leading.node, leading.term), "nobody was elected");
-    cluster.wait_until_all_have_caught_up();
+    let status = cluster.wait_for_leader_status();
+    assert_eq!(
+        (status.node, status.term),
+        (leader_status.node, leader_status.term),
+        "nobody was elected"
+    );
+    cluster.wait_for_convergence();
 }
 
 #[test]
-fn nodes_change_to_tls_while_they_wait_for_another_one() {
-    let mut cluster = certified(&SHAPE, &Authority::new("CA"), "allow");
+fn nodes_enable_tls_while_waiting_to_bootstrap() {
+    let mut cluster = tls_cluster(&SHAPE, &TestCa::new("CA"), "allow");
     (1..=2).for_each(|id| cluster.start_node(id));
     // Then they are connected with each other.
     (1..=2).for_each(|id| cluster.node(id).wait_for_output("waiting_to_form detail=\"node 3 at "));
-    change_mode_of(&mut cluster, 1..=2, "prefer");
-    change_mode_of(&mut cluster, 1..=2, "require");
+    change_mode_on(&mut cluster, 1..=2, "prefer");
+    change_mode_on(&mut cluster, 1..=2, "require");
     cluster.start_node(3);
-    let mut client = client(&cluster);
+    let mut client = tls_client(&cluster);
     wait_for("a write", || client.put("key", "value").ok());
 }
 
 #[test]
-fn a_cluster_forms_with_tls_and_survives_its_leader() {
-    let mut cluster = certified(&Shape::default(), &Authority::new("CA"), "require");
+fn tls_cluster_bootstraps_and_survives_leader_crash() {
+    let mut cluster = tls_cluster(&ClusterSpec::default(), &TestCa::new("CA"), "require");
     cluster.start_all();
-    let mut client = client(&cluster);
-    let put = |client: &mut Client, value: &str| {
+    let mut client = tls_client(&cluster);
+    let put = |client: &mut FallbackClient, value: &str| {
         wait_for("a write", || client.put("key", value).ok());
     };
     put(&mut client, "one");
@@ -268,7 +276,8 @@ fn a_cluster_forms_with_tls_and_survives_its_leader() {
     cluster.node(leader).kill();
     put(&mut client, "two");
     cluster.start_node(leader);
-    let mut restarted = Client::new(cluster.options([leader]), credentials(&cluster, "client"));
+    let mut restarted =
+        FallbackClient::new(cluster.client_options([leader]), load_credentials(&cluster, "client"));
     wait_for("the restarted node to catch up", || {
         let (behind, ahead) = (restarted.status().ok()?, client.status().ok()?);
         (behind.applied >= ahead.commit && behind.leader.is_some()).then_some(())

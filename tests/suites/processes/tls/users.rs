@@ -1,25 +1,25 @@
 //! What admins do in a cluster with TLS and permissions.
 
-use raft_client::{Access, Client as Library};
+use raft_client::{Client as Library, ClientAuth};
 
 use super::*;
-use crate::members::place;
+use crate::members::node_address;
 
-const JOIN: [&str; 5] = ["--join", "--set", "Tls.Mode=require", "--set", "Tls.Directory=tls"];
+const JOIN_ARGS: [&str; 5] = ["--join", "--set", "Tls.Mode=require", "--set", "Tls.Directory=tls"];
 
 #[test]
 fn an_admin_with_a_token_adds_and_replaces_members() {
-    let mut cluster = with_permissions(&Shape { spares: 1, ..SHAPE });
+    let mut cluster = cluster_with_permissions(&ClusterSpec { spares: 1, ..SHAPE });
     ctl(&cluster, "tls issue node-4");
-    new_token(&cluster, "admin");
-    cluster.start_node_with(4, &JOIN);
-    let add = format!("--token-file token members add {}", place(&cluster, 4));
-    ctl(&cluster, &add);
-    ctl(&cluster, &add);
+    issue_token(&cluster, "admin");
+    cluster.start_node_with(4, &JOIN_ARGS);
+    let add_command = format!("--token-file token members add {}", node_address(&cluster, 4));
+    ctl(&cluster, &add_command);
+    ctl(&cluster, &add_command);
 
     cluster.node(3).kill();
     fs::remove_dir_all(cluster.data_directory(3)).expect("it is ours");
-    cluster.start_node_with(3, &JOIN);
+    cluster.start_node_with(3, &JOIN_ARGS);
     ctl(&cluster, "--token-file token members replace 3 -y");
     wait_for("four voters", || {
         try_ctl(&cluster, "status --json").1.matches("\"voter\":true").nth(3).map(drop)
@@ -27,34 +27,38 @@ fn an_admin_with_a_token_adds_and_replaces_members() {
 }
 
 #[test]
-fn a_token_that_a_waiting_node_cannot_check_gets_only_its_status_and_nothing_once_it_has_joined() {
-    let mut cluster = with_permissions(&Shape { nodes: 1, spares: 1, ..SHAPE });
+fn unverified_token_gets_only_status_until_node_joins() {
+    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
     ctl(&cluster, "tls issue node-2");
     ctl(&cluster, "put key secret");
-    cluster.start_node_with(2, &JOIN);
-    let nobody = Access::new().tls_files(ca_only(&cluster)).expect("the file is right");
-    let guess = nobody.clone().token(b"a guess").expect("it has the right length");
-    let options = Options { patient: false, fixed: true, ..cluster.options([2]) };
-    let mut stranger = Library::with(options.clone().with(&guess));
-    wait_for("the node to answer", || stranger.status().ok());
-    stranger.events(0).expect_err("they are for users");
-    Library::with(options.with(&nobody)).status().expect_err("it has no token at all");
-    stranger.status().expect("it is connected");
+    cluster.start_node_with(2, &JOIN_ARGS);
+    let anonymous =
+        ClientAuth::new().tls_files(ca_only_files(&cluster)).expect("the file is right");
+    let wrong_token = anonymous.clone().token(b"a guess").expect("it has the right length");
+    let options = Options { patient: false, fixed: true, ..cluster.client_options([2]) };
+    let mut client = Library::from_setup(options.clone().with_auth(&wrong_token));
+    wait_for("the node to answer", || client.status().ok());
+    client.events(0).expect_err("they are for users");
+    Library::from_setup(options.with_auth(&anonymous))
+        .status()
+        .expect_err("it has no token at all");
+    client.status().expect("it is connected");
 
-    ctl(&cluster, &format!("members add {}", place(&cluster, 2)));
-    let refused = stranger.status().expect_err("its connection was closed");
-    assert!(refused.to_string().contains("a client needs a certificate"), "{refused}");
+    ctl(&cluster, &format!("members add {}", node_address(&cluster, 2)));
+    let error = client.status().expect_err("its connection was closed");
+    assert!(error.to_string().contains("a client needs a certificate"), "{error}");
 }
 
 #[test]
-fn a_new_node_that_refuses_the_admin_is_not_taken_for_one_that_is_down() {
-    let mut cluster = with_permissions(&Shape { nodes: 1, spares: 1, ..SHAPE });
-    let (other, directory) = (Authority::new("other"), cluster.directory().join("other"));
+fn new_node_that_rejects_admin_is_not_reported_as_down() {
+    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
+    let (other_ca, directory) = (TestCa::new("other"), cluster.directory().join("other"));
     fs::create_dir(&directory).expect("it is made");
-    write(&directory.join("ca.pem"), &other.pem());
-    other.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
-    cluster.start_node_with(2, &[&JOIN[..4], &["Tls.Directory=other"]].concat());
-    let (code, text) = try_ctl(&cluster, &format!("--json members add {}", place(&cluster, 2)));
+    write_private_file(&directory.join("ca.pem"), &other_ca.pem());
+    other_ca.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
+    cluster.start_node_with(2, &[&JOIN_ARGS[..4], &["Tls.Directory=other"]].concat());
+    let (code, text) =
+        try_ctl(&cluster, &format!("--json members add {}", node_address(&cluster, 2)));
     assert!(code != 0 && text.contains("the new node runs"), "{text}");
     assert!(text.contains("compare [Tls]") && !text.contains("start it"), "{text}");
 }
@@ -63,29 +67,29 @@ fn a_new_node_that_refuses_the_admin_is_not_taken_for_one_that_is_down() {
 /// which has the same effect and lasts.
 #[test]
 fn adding_a_node_can_be_repeated_while_only_the_leader_can_reach_it() {
-    let mut cluster = with_permissions(&Shape { nodes: 1, spares: 1, ..SHAPE });
-    let (other, directory) = (Authority::new("other"), cluster.directory().join("tls"));
-    let first = fs::read_to_string(directory.join("ca.pem")).expect("it is there");
-    write(&directory.join("first-ca"), &first);
-    write(&directory.join("ca.pem"), &(first + &other.pem()));
+    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
+    let (other_ca, directory) = (TestCa::new("other"), cluster.directory().join("tls"));
+    let first_ca = fs::read_to_string(directory.join("ca.pem")).expect("it is there");
+    write_private_file(&directory.join("first-ca"), &first_ca);
+    write_private_file(&directory.join("ca.pem"), &(first_ca + &other_ca.pem()));
     assert!(reload(&mut cluster, 1));
-    other.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
-    cluster.start_node_with(2, &JOIN);
-    let add = format!("members add {}", place(&cluster, 2));
-    ctl(&cluster, &add);
-    ctl(&cluster, &format!("--ca tls/first-ca {add}"));
+    other_ca.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
+    cluster.start_node_with(2, &JOIN_ARGS);
+    let add_command = format!("members add {}", node_address(&cluster, 2));
+    ctl(&cluster, &add_command);
+    ctl(&cluster, &format!("--ca tls/first-ca {add_command}"));
 }
 
 #[test]
-fn a_node_that_ignores_permissions_is_named_until_it_is_restarted() {
-    let mut cluster = with_permissions(&Shape { nodes: 1, ..SHAPE });
-    for (flags, ignoring) in [(&["--ignore-permissions"][..], "[1]"), (&[], "[]")] {
+fn node_that_ignores_permissions_is_reported_until_restart() {
+    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, ..SHAPE });
+    for (flags, ignored_by) in [(&["--ignore-permissions"][..], "[1]"), (&[], "[]")] {
         cluster.node(1).kill();
         cluster.start_node_with(1, flags);
         let is_ignored = !flags.is_empty();
         assert_eq!(ctl(&cluster, "user ls").contains("node 1 runs with --ignore"), is_ignored);
-        let listed = ctl(&cluster, "user ls --json");
-        assert!(listed.contains(&format!("\"ignored_by\":{ignoring}")), "{listed}");
+        let users_json = ctl(&cluster, "user ls --json");
+        assert!(users_json.contains(&format!("\"ignored_by\":{ignored_by}")), "{users_json}");
         let (code, health) = try_ctl(&cluster, "health --json");
         assert_eq!(health.contains("\"permissions_ignored\",\"node\":1"), is_ignored, "{health}");
         assert!(code == 1 || !is_ignored, "{health}");

@@ -6,31 +6,36 @@ use std::fs;
 use std::path::Path;
 
 use raft_test_cluster::harness::{
-    Cluster, Earlier, Release, Shape, program, run, tool, wait_until,
+    Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path, isolated_command, run, wait_until,
 };
 
-use crate::archive::damage::unpack_archive;
+use crate::archive::corruption::unpack_archive;
 
 /// With these flags, `raft-ctl` doesn't give up only because the machine is busy.
-pub(crate) const PATIENT: [&str; 2] = ["--timeout", "50s"];
+pub(crate) const LONG_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "50s"];
 
 /// Checks that everything of a release is still there, and that there was something.
 #[track_caller]
-pub(crate) fn assert_kept(what: &str, before: &BTreeSet<&str>, now: &BTreeSet<&str>) {
-    assert!(!before.is_empty(), "{what}: nothing to compare");
-    let gone: Vec<_> = before.difference(now).collect();
-    assert!(gone.is_empty(), "{what}: {gone:?} are gone");
+pub(crate) fn assert_none_removed(
+    label: &str,
+    released: &BTreeSet<&str>,
+    current: &BTreeSet<&str>,
+) {
+    assert!(!released.is_empty(), "{label}: nothing to compare");
+    let removed: Vec<_> = released.difference(current).collect();
+    assert!(removed.is_empty(), "{label}: {removed:?} are gone");
 }
 
 #[test]
 #[ignore = "needs the git history and --full"]
-fn programs_that_were_written_for_a_release_compile() {
-    Earlier::find_since(Release::V0_1).for_each(Earlier::check_programs);
+fn programs_written_for_past_releases_still_compile() {
+    ReleaseCheckout::unpacked_since(Release::V0_1)
+        .for_each(ReleaseCheckout::check_api_compatibility);
 }
 
 /// The examples of messages on these pages, by name: their bytes as hexadecimal digits.
-fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
-    let blocks = pages.split("```hex ").skip(1).filter_map(|block| block.split("\n```").next());
+fn parse_wire_vectors(markdown: &str) -> BTreeMap<&str, Vec<&str>> {
+    let blocks = markdown.split("```hex ").skip(1).filter_map(|block| block.split("\n```").next());
     let parts = blocks.filter_map(|block| block.split_once('\n'));
     parts
         .map(|(name, lines)| {
@@ -43,23 +48,23 @@ fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
 
 #[test]
 #[ignore = "needs the git history"]
-fn every_message_has_the_bytes_that_it_had_in_a_release() {
-    let now = messages(include_str!("../../../data/wire-vectors.md"));
-    for earlier in Earlier::find_since(Release::V0_1) {
-        let mut before = earlier.read("docs/wire-protocol.md");
-        if earlier.release > Release::V0_1 {
-            before += &earlier.read("tests/wire-vectors.md");
+fn wire_vectors_match_past_releases() {
+    let current = parse_wire_vectors(include_str!("../../../data/wire-vectors.md"));
+    for old_build in ReleaseCheckout::unpacked_since(Release::V0_1) {
+        let mut released = old_build.read_source("docs/wire-protocol.md");
+        if old_build.release > Release::V0_1 {
+            released += &old_build.read_source("tests/wire-vectors.md");
         }
-        let before = messages(&before);
-        assert!(before.len() > 50, "{:?}", before.keys());
-        for (name, bytes) in before {
-            assert_eq!(now.get(name), Some(&bytes), "{name}");
+        let released = parse_wire_vectors(&released);
+        assert!(released.len() > 50, "{:?}", released.keys());
+        for (name, bytes) in released {
+            assert_eq!(current.get(name), Some(&bytes), "{name}");
         }
     }
 }
 
 /// The names in the first column of the table after this heading.
-fn documented<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
+fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
     let (_, section) =
         page.split_once(&format!("# {heading}\n")).expect("the page has the section");
     let lines = section.lines().take_while(|line| !line.starts_with('#'));
@@ -71,17 +76,21 @@ fn documented<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
 #[test]
 #[ignore = "needs the git history"]
 fn the_events_of_nodes_and_gates_keep_their_names() {
-    let now = include_str!("../../../../docs/monitoring.md");
-    for earlier in Earlier::find_since(Release::V0_4) {
-        let before = earlier.read("docs/monitoring.md");
+    let current = include_str!("../../../../docs/monitoring.md");
+    for old_build in ReleaseCheckout::unpacked_since(Release::V0_4) {
+        let released = old_build.read_source("docs/monitoring.md");
         for heading in ["Events", "Events of raft-gate"] {
-            assert_kept(heading, &documented(&before, heading), &documented(now, heading));
+            assert_none_removed(
+                heading,
+                &documented_names(&released, heading),
+                &documented_names(current, heading),
+            );
         }
     }
 }
 
 /// The options and environment variables that a help text describes.
-fn options(help: &str) -> BTreeSet<&str> {
+fn parse_options(help: &str) -> BTreeSet<&str> {
     let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
     let words = lines.flat_map(|line| line.split([' ', ',']).take(3));
     let variables = help.split("[env: ").skip(1).filter_map(|rest| rest.split('=').next());
@@ -89,7 +98,7 @@ fn options(help: &str) -> BTreeSet<&str> {
 }
 
 /// The subcommands that a help text lists.
-fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+fn parse_subcommands(help: &str) -> impl Iterator<Item = &str> {
     let lines = help.lines().skip_while(|line| !line.starts_with("Usage:"));
     let lines = lines.take_while(|line| !line.starts_with("Options"));
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
@@ -98,33 +107,34 @@ fn subcommands(help: &str) -> impl Iterator<Item = &str> {
 
 /// Compares the options of a command and of all its subcommands. Returns how many commands that were.
 fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
-    let [before, now] = programs.map(|path| run(program(path).args(command).arg("--help")).out);
-    assert_kept(
+    let [released, current] =
+        programs.map(|path| run(isolated_command(path).args(command).arg("--help")).stdout);
+    assert_none_removed(
         &format!("{} {command:?}", programs[1].display()),
-        &options(&before),
-        &options(&now),
+        &parse_options(&released),
+        &parse_options(&current),
     );
-    let below =
-        subcommands(&before).map(|name| compare_options(programs, &[command, &[name]].concat()));
-    1 + below.sum::<usize>()
+    let subcommand_counts = parse_subcommands(&released)
+        .map(|name| compare_options(programs, &[command, &[name]].concat()));
+    1 + subcommand_counts.sum::<usize>()
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn the_programs_keep_their_commands_and_options() {
-    for earlier in Earlier::built_since(Release::V0_1) {
-        compare_options([&earlier.raft(), &tool("raft")], &[]);
-        let ctl = earlier.raft().with_file_name("raft-ctl");
-        let commands = compare_options([&ctl, &tool("raft-ctl")], &[]);
+    for old_build in ReleaseCheckout::built_since(Release::V0_1) {
+        compare_options([&old_build.raft_binary(), &binary_path("raft")], &[]);
+        let ctl = old_build.raft_binary().with_file_name("raft-ctl");
+        let commands = compare_options([&ctl, &binary_path("raft-ctl")], &[]);
         assert!(commands > 50, "only {commands} commands were found");
-        if earlier.release > Release::V0_1 {
-            compare_options([&earlier.raft_gate(), &tool("raft-gate")], &[]);
+        if old_build.release > Release::V0_1 {
+            compare_options([&old_build.gate_binary(), &binary_path("raft-gate")], &[]);
         }
     }
 }
 
 /// Commands that change nothing, so that two programs can run them one after the other.
-const QUESTIONS: &[&str] = &[
+const QUERIES: &[&str] = &[
     "get greeting nothing",
     "get",
     "put greeting hello --dry-run",
@@ -163,14 +173,14 @@ const QUESTIONS: &[&str] = &[
 ];
 
 /// More of them, which version 0.1 doesn't have.
-const LATER_QUESTIONS: &[&str] =
+const QUERIES_AFTER_0_1: &[&str] =
     &["du", "events --level info", "explain", "log-level", "user ls", "user whoami", "role ls"];
 
 /// Those that version 0.8 has added.
-const QUESTIONS_OF_0_8: &[&str] = &["history greeting", "get greeting --at 1"];
+const QUERIES_SINCE_0_8: &[&str] = &["history greeting", "get greeting --at 1"];
 
 /// Those that version 0.9 has added.
-const QUESTIONS_OF_0_9: &[&str] = &[
+const QUERIES_SINCE_0_9: &[&str] = &[
     "report",
     "get --escaped greeting",
     "backup ls archive",
@@ -181,7 +191,7 @@ const QUESTIONS_OF_0_9: &[&str] = &[
 ];
 
 /// The commands and output formats that version 0.10 has added. `archive/upgrade.rs` compares `backup base`.
-const QUESTIONS_OF_0_10: &[&str] = &[
+const QUERIES_SINCE_0_10: &[&str] = &[
     "backup log archive --replay",
     "backup export archive --timeline 1 --all-databases --expired ever",
     "backup verify archive --since @0",
@@ -202,73 +212,84 @@ fn write_captures(cluster: &Cluster) {
         let hex: String = recording.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
         let bytes: Vec<u8> = (0..hex.len())
             .step_by(2)
-            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("the digits are hexadecimal"))
+            .map(|offset| {
+                u8::from_str_radix(&hex[offset..offset + 2], 16)
+                    .expect("the digits are hexadecimal")
+            })
             .collect();
         fs::write(cluster.directory().join(file), bytes).expect("the capture can be written");
     }
 }
 
 /// The questions whose answers may change with a slow sync between two runs.
-const TELL_OF_SLOW_SYNCS: [&str; 6] =
+const SLOW_SYNC_SENSITIVE_QUERIES: [&str; 6] =
     ["status", "health", "metrics", "events", "explain", "report"];
 
 /// Releases before 0.9 retry this on a lone node until their timeout, so they get a short one. On a busy machine,
 /// that may end before any answer.
-const USES_WHOLE_TIMEOUT: &str = "transfer-leader";
+const QUERY_RETRIED_UNTIL_TIMEOUT: &str = "transfer-leader";
 
 /// The names of all fields in lines of JSON.
-pub(crate) fn fields(json: &str) -> BTreeSet<&str> {
-    json.match_indices("\":").filter_map(|(at, _)| json[..at].rsplit('"').next()).collect()
+pub(crate) fn json_keys(json: &str) -> BTreeSet<&str> {
+    json.match_indices("\":").filter_map(|(offset, _)| json[..offset].rsplit('"').next()).collect()
 }
 
 /// The same without what a release prints in place of the entries of later feature levels.
-fn known_fields(json: &str) -> BTreeSet<&str> {
+fn known_json_keys(json: &str) -> BTreeSet<&str> {
     let known = json.lines().filter(|line| !line.contains("\"known\":false"));
-    known.flat_map(fields).filter(|name| !name.starts_with("kind ")).collect()
+    known.flat_map(json_keys).filter(|name| !name.starts_with("kind ")).collect()
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
-    for programs in Earlier::built_since(Release::V0_1) {
-        let cluster = Cluster::start(&Shape::LONE);
-        cluster.client().put_until_done("greeting", "hello");
-        let mut changes = vec!["--client-id job --seq 1 incr counted"];
-        let mut questions = QUESTIONS.to_vec();
-        if programs.release > Release::V0_1 {
-            changes.extend(["role set all --admin", "user add ann --role all", "user token ann"]);
-            questions.extend(LATER_QUESTIONS);
+    for old_build in ReleaseCheckout::built_since(Release::V0_1) {
+        let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+        cluster.client().put_until_acked("greeting", "hello");
+        let mut setup_commands = vec!["--client-id job --seq 1 incr counted"];
+        let mut queries = QUERIES.to_vec();
+        if old_build.release > Release::V0_1 {
+            setup_commands.extend([
+                "role set all --admin",
+                "user add ann --role all",
+                "user token ann",
+            ]);
+            queries.extend(QUERIES_AFTER_0_1);
         }
-        if programs.release >= Release::V0_8 {
-            changes.push("role set operator --monitor --backup");
-            questions.extend(QUESTIONS_OF_0_8);
+        if old_build.release >= Release::V0_8 {
+            setup_commands.push("role set operator --monitor --backup");
+            queries.extend(QUERIES_SINCE_0_8);
         }
-        if programs.release >= Release::V0_9 {
+        if old_build.release >= Release::V0_9 {
             unpack_archive(&cluster);
-            questions.extend(QUESTIONS_OF_0_9);
+            queries.extend(QUERIES_SINCE_0_9);
         }
-        if programs.release >= Release::V0_10 {
+        if old_build.release >= Release::V0_10 {
             write_captures(&cluster);
-            questions.extend(QUESTIONS_OF_0_10);
+            queries.extend(QUERIES_SINCE_0_10);
         }
-        let old = |line: &str| {
-            let timeout =
-                if line.starts_with(USES_WHOLE_TIMEOUT) { ["--timeout", "1s"] } else { PATIENT };
-            run(programs.raft_ctl(&cluster).args(line.split(' ')).args(timeout))
+        let run_old_ctl = |line: &str| {
+            let timeout = if line.starts_with(QUERY_RETRIED_UNTIL_TIMEOUT) {
+                ["--timeout", "1s"]
+            } else {
+                LONG_TIMEOUT_ARGS
+            };
+            run(old_build.raft_ctl(&cluster).args(line.split(' ')).args(timeout))
         };
-        for change in changes {
-            old(change).expect(0);
+        for command in setup_commands {
+            run_old_ctl(command).expect_code(0);
         }
-        for question in questions {
-            let line = format!("{question} --json");
-            wait_until(&format!("the same code and keys for {question}"), || {
-                let (before, now) = (old(&line), cluster.try_ctl(&line));
-                println!("{before:?}\n{now:?}");
-                let is_kept = before.code == now.code
-                    && known_fields(&before.out).is_subset(&fields(&now.out));
-                let may_vary = TELL_OF_SLOW_SYNCS.iter().any(|name| question.starts_with(name));
-                assert!(is_kept || may_vary || question == USES_WHOLE_TIMEOUT);
-                is_kept
+        for query in queries {
+            let line = format!("{query} --json");
+            wait_until(&format!("the same code and keys for {query}"), || {
+                let (released, current) = (run_old_ctl(&line), cluster.try_ctl(&line));
+                println!("{released:?}\n{current:?}");
+                let is_compatible = released.code == current.code
+                    && known_json_keys(&released.stdout).is_subset(&json_keys(&current.stdout));
+                let may_vary =
+                    SLOW_SYNC_SENSITIVE_QUERIES.iter().any(|name| query.starts_with(name));
+                assert!(is_compatible || may_vary || query == QUERY_RETRIED_UNTIL_TIMEOUT);
+                is_compatible
             });
         }
     }

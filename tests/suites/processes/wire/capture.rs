@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::{env, fs};
 
 use raft_commands::redis::{Batch, Call};
-use raft_test_cluster::harness::{assert_contains, in_project, program, tool};
+use raft_test_cluster::harness::{assert_contains, binary_path, isolated_command, repo_path};
 
-use super::{decode, ping, request};
+use super::{decode_capture, ping_frame, request_frame};
 
 /// The messages of tests/data/wire-vectors.md, with their names.
 fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
@@ -29,17 +29,18 @@ fn vector(wanted: &str) -> Vec<u8> {
 }
 
 #[test]
-fn every_message_has_its_line() {
-    let lines: String = vectors().map(|(_, bytes)| decode(&bytes, &[]).expect(0)).collect();
-    let path = in_project("tests/suites/processes/wire/vectors.txt");
+fn every_vector_decodes_to_its_golden_line() {
+    let lines: String =
+        vectors().map(|(_, bytes)| decode_capture(&bytes, &[]).expect_code(0)).collect();
+    let path = repo_path("tests/suites/processes/wire/vectors.txt");
     if env::var_os("UPDATE_GOLDEN").is_some() {
         fs::write(&path, &lines).unwrap();
     }
     assert_eq!(lines, fs::read_to_string(path).unwrap());
 
-    let around = "v time level node label term role event peer address offset kind";
+    let reserved_names = "v time level node label term role event peer address offset kind";
     for line in lines.lines() {
-        let mut names: BTreeSet<&str> = around.split(' ').collect();
+        let mut names: BTreeSet<&str> = reserved_names.split(' ').collect();
         for (name, _) in line.split(' ').filter_map(|word| word.split_once('=')) {
             assert!(names.insert(name), "{name} is taken: {line}");
         }
@@ -57,7 +58,7 @@ fn both_directions_of_clients_and_peers_are_recognised() {
     ] {
         let [handshake, frame] = [handshake, frame].map(vector);
         let capture = [handshake, frame.repeat(5_000)].concat();
-        let lines = decode(&capture, &["--json"]).expect(0);
+        let lines = decode_capture(&capture, &["--json"]).expect_code(0);
         assert_eq!(lines.lines().count(), 5_001);
         let last: serde_json::Value = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
         assert_eq!(last["kind"], kind);
@@ -66,59 +67,63 @@ fn both_directions_of_clients_and_peers_are_recognised() {
     }
 }
 
-fn delete(key: &[u8]) -> Vec<u8> {
+fn delete_command(key: &[u8]) -> Vec<u8> {
     [&[2, 0][..], &(key.len() as u32).to_le_bytes(), key].concat()
 }
 
-fn redis(line: &'static str) -> Vec<u8> {
-    let words = line.split(' ').map(Into::into).collect();
-    let call = Call { commands: vec![words], ..Call::default() };
+fn redis_command(line: &'static str) -> Vec<u8> {
+    let args = line.split(' ').map(Into::into).collect();
+    let call = Call { commands: vec![args], ..Call::default() };
     [vec![12, 0], Batch { calls: vec![call], ..Batch::default() }.encode()].concat()
 }
 
 #[test]
-fn a_command_shows_only_its_name_and_its_first_key_which_is_cut_and_escaped() {
+fn command_shows_only_name_and_truncated_escaped_first_key() {
     let etcd_put = b"\x0e\0\x0a\x0a\x12\x08\x12\x06\x0a\x01k\x12\x01v\x18\x01";
-    for (command, shown) in [
-        (delete("größe".as_bytes()), "del key=größe"),
-        (delete(b"a\n\x1b[2J\xff\xe2\x80\xae"), r"del key=a\n\u{1b}[2J\xff\u{202e}"),
-        (delete(b"a b=\"c"), r#"del key="a b=\"c""#),
-        (delete(&[b'k'; 65]), &format!("del key={}...", "k".repeat(64))),
-        (redis("EVALSHA secret 1 k secret"), "redis calls=1 call=evalsha key=k"),
-        (redis("secret secret"), "redis calls=1"),
-        (redis("ZUNIONSTORE"), "redis calls=1"),
+    for (command, expected) in [
+        (delete_command("größe".as_bytes()), "del key=größe"),
+        (delete_command(b"a\n\x1b[2J\xff\xe2\x80\xae"), r"del key=a\n\u{1b}[2J\xff\u{202e}"),
+        (delete_command(b"a b=\"c"), r#"del key="a b=\"c""#),
+        (delete_command(&[b'k'; 65]), &format!("del key={}...", "k".repeat(64))),
+        (redis_command("EVALSHA secret 1 k secret"), "redis calls=1 call=evalsha key=k"),
+        (redis_command("secret secret"), "redis calls=1"),
+        (redis_command("ZUNIONSTORE"), "redis calls=1"),
         (etcd_put.to_vec(), "etcd call=put key=k"),
     ] {
-        let frame = request(&[vec![1], command].concat());
-        let line = decode(&frame, &[]).expect(0);
-        assert_contains(&line, &[&format!("operation=write command={shown} bytes=")]);
+        let frame = request_frame(&[vec![1], command].concat());
+        let line = decode_capture(&frame, &[]).expect_code(0);
+        assert_contains(&line, &[&format!("operation=write command={expected} bytes=")]);
     }
 }
 
 #[test]
 fn invalid_bytes_are_explained_after_the_valid_messages() {
-    for (bytes, valid, problem) in [
-        ([ping(), request(&[99]), ping()].concat(), 1, "frame at offset 23: request: operation"),
-        (ping().repeat(3)[..50].to_vec(), 2, "ended 4 bytes into a frame at offset 46"),
-        (ping()[1..].to_vec(), 0, "must begin with a hello"),
+    for (bytes, valid_count, expected_error) in [
+        (
+            [ping_frame(), request_frame(&[99]), ping_frame()].concat(),
+            1,
+            "frame at offset 23: request: operation",
+        ),
+        (ping_frame().repeat(3)[..50].to_vec(), 2, "ended 4 bytes into a frame at offset 46"),
+        (ping_frame()[1..].to_vec(), 0, "must begin with a hello"),
         (b"GET /key HTTP/1.1\r\n".to_vec(), 0, "speaks HTTP"),
         (b"\x16\x03\x01\x02\0\x01\0\x01\xfc".to_vec(), 0, "encrypted with TLS"),
         (b"\xd4\xc3\xb2\xa1\x02\0\x04\0".to_vec(), 0, "tcpflow -r"),
     ] {
-        let ran = decode(&bytes, &[]);
-        assert_contains(&ran.errors, &[problem]);
-        assert_eq!(ran.expect(7).lines().count(), valid, "{problem}");
+        let output = decode_capture(&bytes, &[]);
+        assert_contains(&output.stderr, &[expected_error]);
+        assert_eq!(output.expect_code(7).lines().count(), valid_count, "{expected_error}");
     }
 }
 
 #[test]
 fn a_message_from_a_pipe_is_printed_before_the_next_one_arrives() {
-    let mut command = program(&tool("raft-ctl"));
+    let mut command = isolated_command(&binary_path("raft-ctl"));
     command.args(["log", "wire", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     for _ in 0..2 {
-        child.stdin.as_mut().unwrap().write_all(&ping()).unwrap();
+        child.stdin.as_mut().unwrap().write_all(&ping_frame()).unwrap();
         assert_contains(&lines.next().unwrap().unwrap(), &["operation=ping"]);
     }
     assert!(child.wait().unwrap().success());

@@ -3,57 +3,60 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 
-use raft_test_cluster::harness::{Cluster, PATIENCE, Shape, assert_contains, raw};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, assert_contains, raw};
 
-use super::{decode, ping, request};
+use super::{decode_capture, ping_frame, request_frame};
 
 /// Sends a hello and all these bytes before it reads. Returns the node's last message.
 fn last_message(cluster: &Cluster, bytes: &[u8]) -> String {
-    let mut stream = raw::greet(cluster, 1);
-    stream.set_write_timeout(Some(PATIENCE)).expect("a timeout can be set");
+    let mut stream = raw::connect_with_hello(cluster, 1);
+    stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     stream.write_all(bytes).expect("the node goes on reading");
     stream.shutdown(Shutdown::Write).expect("it is still connected");
     let mut received = Vec::new();
     stream.read_to_end(&mut received).expect("the node closes without a reset");
-    let messages = decode(&received, &[]).expect(0);
+    let messages = decode_capture(&received, &[]).expect_code(0);
     messages.lines().last().expect("the hello is answered").to_owned()
 }
 
-fn ping_with(offset: usize, byte: u8) -> Vec<u8> {
-    let mut frame = ping();
+fn corrupt_ping(offset: usize, byte: u8) -> Vec<u8> {
+    let mut frame = ping_frame();
     frame[offset] = byte;
     frame
 }
 
 #[test]
-fn the_goodbye_names_the_mistake_before_and_after_the_cluster_forms() {
-    let formed = Cluster::elected(&Shape::LONE);
-    let mut forming = Cluster::new(&Shape::default());
-    forming.start_node(1);
-    forming.wait_for_status(1);
-    let place = format!("frame at offset {}", raw::client_hello().len());
-    for (frame, mistake) in [
-        (ping_with(10, 2), "request: checksum"),
-        (request(&[99]), "operation at offset 22: 99 is not a value"),
-        (request(&[2, 7, 8]), "consistency at offset 23: 7 is not a value"),
-        (request(&[5, 0]), "1 unexpected bytes after the last field"),
-        (ping_with(8, 0x7f), "unknown kind 0x7f"),
-        (ping_with(8, 0x07), "unexpected heartbeat"),
-        (ping_with(9, 1), "unknown flags 0x01"),
-        (ping_with(0, 13), "length 13 isn't"),
-        (ping_with(0, 24), "the stream ended 23 bytes into"),
+fn goodbye_describes_error_before_and_after_bootstrap() {
+    let bootstrapped = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut bootstrapping = Cluster::new(&ClusterSpec::default());
+    bootstrapping.start_node(1);
+    bootstrapping.wait_for_status(1);
+    let location = format!("frame at offset {}", raw::client_hello().len());
+    for (frame, expected_error) in [
+        (corrupt_ping(10, 2), "request: checksum"),
+        (request_frame(&[99]), "operation at offset 22: 99 is not a value"),
+        (request_frame(&[2, 7, 8]), "consistency at offset 23: 7 is not a value"),
+        (request_frame(&[5, 0]), "1 unexpected bytes after the last field"),
+        (corrupt_ping(8, 0x7f), "unknown kind 0x7f"),
+        (corrupt_ping(8, 0x07), "unexpected heartbeat"),
+        (corrupt_ping(9, 1), "unknown flags 0x01"),
+        (corrupt_ping(0, 13), "length 13 isn't"),
+        (corrupt_ping(0, 24), "the stream ended 23 bytes into"),
     ] {
-        for cluster in [&formed, &forming] {
-            assert_contains(&last_message(cluster, &frame), &["goodbye", &place, mistake]);
+        for cluster in [&bootstrapped, &bootstrapping] {
+            assert_contains(
+                &last_message(cluster, &frame),
+                &["goodbye", &location, expected_error],
+            );
         }
     }
 }
 
 #[test]
-fn the_goodbye_reaches_a_client_whose_pipeline_exceeds_the_buffers_of_the_sockets() {
-    let cluster = Cluster::elected(&Shape::LONE);
-    let put = request(b"\x01\x01\0\x01\0\0\0k\x01\0\0\0v");
-    let pipeline = [ping().repeat(2_000), request(&[99]), put.repeat(500_000)].concat();
+fn goodbye_reaches_client_whose_pipeline_exceeds_socket_buffers() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let put = request_frame(b"\x01\x01\0\x01\0\0\0k\x01\0\0\0v");
+    let pipeline = [ping_frame().repeat(2_000), request_frame(&[99]), put.repeat(500_000)].concat();
     assert_contains(&last_message(&cluster, &pipeline), &["goodbye", "operation at offset 22"]);
     assert_eq!(cluster.client().get("k"), None, "nothing after the mistake is carried out");
 }

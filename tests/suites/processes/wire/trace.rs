@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use raft_test_cluster::harness::{Cluster, Shape, lead, wait_until};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, make_leader, wait_until};
 
-use crate::gate::{Gate, ask};
+use crate::gate::{Gate, redis_query};
 
 /// Waits until node `id` has logged a line with all these parts.
 #[track_caller]
@@ -15,13 +15,13 @@ fn wait_for_line(cluster: &mut Cluster, id: u16, parts: &[&str]) {
 }
 
 #[test]
-fn the_trace_shows_the_messages_of_peers_and_clients_without_tokens_and_values() {
-    let mut cluster = Cluster::new(&Shape::STEADY);
+fn trace_logs_peer_and_client_messages_without_tokens_or_values() {
+    let mut cluster = Cluster::new(&ClusterSpec::STABLE_LEADER);
     cluster.start_node_with(1, &["--log", "trace"]);
     cluster.start_node_with(2, &["--log", "wire=trace", "--log-format", "json"]);
     cluster.start_node_with(3, &["--log", "debug"]);
     cluster.wait_for_leader();
-    lead(&cluster, 1);
+    make_leader(&cluster, 1);
     cluster.ctl("role set root --admin");
     cluster.ctl("user add ann --role root");
     let token = cluster.ctl("user token ann");
@@ -30,7 +30,7 @@ fn the_trace_shows_the_messages_of_peers_and_clients_without_tokens_and_values()
     cluster.ctl("get user:1");
     cluster.try_ctl("incr user:1");
     let gate = Gate::start(&cluster);
-    ask::<u64>(&mut gate.connect(), "HSET user:2 name secret-value").unwrap();
+    redis_query::<u64>(&mut gate.connect(), "HSET user:2 name secret-value").unwrap();
     cluster.node(1).shut_down();
 
     for parts in [

@@ -1,7 +1,7 @@
 //! A node of hiqlite's cache with its log on disk, for library.py.
 //!
 //! `hiqlite-node ID SYNC PORT...` takes two ports for each node. It prints `ready`, and then answers each
-//! [`Plan`] on its input with one figure. The writes start in the leader's process, which is hiqlite's
+//! [`LoadPlan`] on its input with one figure. The writes start in the leader's process, which is hiqlite's
 //! fastest way.
 
 #[path = "../../write_load.rs"]
@@ -13,13 +13,13 @@ use std::{env, io};
 use hiqlite::{CacheVariants, Client, LogSync, Node, NodeConfig};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-use write_load::{Plan, Result, next_key, open_loop, per_second};
+use write_load::{LoadPlan, Result, next_key, open_loop, writes_per_second};
 
 const HOST: &str = "127.0.0.1";
 const SECRET: &str = "only-for-a-benchmark";
 /// About raft's 64 MiB of log with values of 256 bytes. hiqlite's default of 10,000 would slow it down.
 const ENTRIES_PER_SNAPSHOT: u64 = 250_000;
-const MAX_START_TIME: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
@@ -36,16 +36,16 @@ impl CacheVariants for Cache {
 }
 
 fn main() -> Result<()> {
-    let config = config_from_arguments()?;
+    let config = config_from_args()?;
     let runtime = Runtime::new()?;
-    let started = async { tokio::time::timeout(MAX_START_TIME, start(config)).await };
-    let client = runtime.block_on(started)??;
+    let startup = async { tokio::time::timeout(START_TIMEOUT, start(config)).await };
+    let client = runtime.block_on(startup)??;
     println!("ready");
     for line in io::stdin().lines() {
-        let plan = Plan::parse(&line?)?;
+        let plan = LoadPlan::parse(&line?)?;
         let metrics = runtime.block_on(client.metrics_cache())?;
         if !metrics.state.is_leader() {
-            return Err("this node doesn't lead".into());
+            return Err("this node is not the leader".into());
         }
         if let Some(rate) = plan.rate {
             let clients = vec![client.clone(); plan.in_flight];
@@ -58,9 +58,9 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn config_from_arguments() -> Result<NodeConfig> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [id, sync, ports @ ..] = &words[..] else {
+fn config_from_args() -> Result<NodeConfig> {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [id, sync, ports @ ..] = &args[..] else {
         return Err("expected ID SYNC PORT...".into());
     };
     let nodes = (1..).zip(ports.chunks_exact(2)).map(|(id, ports)| Node {
@@ -84,27 +84,27 @@ fn config_from_arguments() -> Result<NodeConfig> {
 
 /// Returns when all nodes vote. Node 1 begins alone, and would commit without the others.
 async fn start(config: NodeConfig) -> Result<Client> {
-    let nodes = config.nodes.len();
+    let node_count = config.nodes.len();
     let client = hiqlite::start_node_with_cache::<Cache>(config).await?;
-    while client.metrics_cache().await?.membership_config.voter_ids().count() < nodes {
+    while client.metrics_cache().await?.membership_config.voter_ids().count() < node_count {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(client)
 }
 
-async fn put(client: &Client, plan: Plan) -> Result<()> {
+async fn put(client: &Client, plan: LoadPlan) -> Result<()> {
     Ok(client.put_bytes(Cache, next_key(), plan.value(), None).await?)
 }
 
 /// Returns the writes per second.
-async fn closed_loop(client: &Client, plan: Plan) -> Result<f64> {
+async fn closed_loop(client: &Client, plan: LoadPlan) -> Result<f64> {
     let start = Instant::now();
-    let writers = (0..plan.in_flight).map(|_| keep_writing(client.clone(), plan, start));
+    let writers = (0..plan.in_flight).map(|_| run_writer(client.clone(), plan, start));
     let writes = JoinSet::from_iter(writers).join_all().await;
-    Ok(per_second(writes.into_iter().sum::<Result<_>>()?, start))
+    Ok(writes_per_second(writes.into_iter().sum::<Result<_>>()?, start))
 }
 
-async fn keep_writing(client: Client, plan: Plan, start: Instant) -> Result<u32> {
+async fn run_writer(client: Client, plan: LoadPlan, start: Instant) -> Result<u32> {
     let mut writes = 0;
     while start.elapsed() < plan.duration {
         put(&client, plan).await?;

@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::Result;
-use crate::plan::Plan;
+use crate::plan::LoadPlan;
 use crate::protocol::{Protocol, Request};
 
 /// The load fails if the server is silent for this long.
@@ -19,7 +19,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// The latencies of the requests that were answered in a period.
 #[derive(Default)]
-pub struct Seen {
+pub struct RunStats {
     pub reads: Vec<Duration>,
     pub writes: Vec<Duration>,
     pub elapsed: Duration,
@@ -32,70 +32,70 @@ struct Connection {
     in_flight: VecDeque<(Request, Instant)>,
 }
 
-pub struct Clients<'a, P> {
-    plan: &'a Plan,
+pub struct ClientPool<'a, P> {
+    plan: &'a LoadPlan,
     protocol: P,
     poll: Poll,
     connections: Vec<Connection>,
     depth: usize,
     sent: u64,
-    answered: u64,
+    completed: u64,
     read_buffer: Vec<u8>,
     write_buffer: Vec<u8>,
 }
 
-impl<'a, P: Protocol> Clients<'a, P> {
-    pub fn connect(plan: &'a Plan, protocol: P) -> Result<Self> {
+impl<'a, P: Protocol> ClientPool<'a, P> {
+    pub fn connect(plan: &'a LoadPlan, protocol: P) -> Result<Self> {
         let poll = Poll::new()?;
         let mut connections = Vec::new();
-        for number in 0..plan.clients {
+        for index in 0..plan.clients {
             let mut stream = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, plan.port))?;
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(TIMEOUT))?;
             protocol.handshake(&mut stream)?;
             stream.set_nonblocking(true)?;
             let mut stream = TcpStream::from_std(stream);
-            poll.registry().register(&mut stream, Token(number), Interest::READABLE)?;
+            poll.registry().register(&mut stream, Token(index), Interest::READABLE)?;
             connections.push(Connection { stream, input: Vec::new(), in_flight: VecDeque::new() });
         }
-        Ok(Clients {
+        Ok(ClientPool {
             plan,
             protocol,
             poll,
             connections,
             depth: plan.depth,
             sent: 0,
-            answered: 0,
+            completed: 0,
             read_buffer: vec![0; READ_BYTES],
             write_buffer: Vec::new(),
         })
     }
 
     /// Runs for this long, or until the plan has no more requests.
-    pub fn run(&mut self, duration: Duration) -> Result<Seen> {
-        let mut seen = Seen::default();
+    pub fn run(&mut self, duration: Duration) -> Result<RunStats> {
+        let mut stats = RunStats::default();
         let mut events = Events::with_capacity(self.connections.len());
         let start = Instant::now();
-        for number in 0..self.connections.len() {
-            self.send(number)?;
+        for index in 0..self.connections.len() {
+            self.send(index)?;
         }
-        while seen.elapsed < duration && self.answered < self.sent {
+        while stats.elapsed < duration && self.completed < self.sent {
             self.poll.poll(&mut events, Some(TIMEOUT))?;
             if events.is_empty() {
                 return Err(format!("no reply for {TIMEOUT:?}").into());
             }
             for event in &events {
-                let Token(number) = event.token();
-                self.read(number)?;
-                self.check_replies(number, &mut seen)?;
-                self.send(number)?;
+                let Token(index) = event.token();
+                self.read(index)?;
+                self.check_replies(index, &mut stats)?;
+                self.send(index)?;
             }
             // A period has at least one reply, so that it has a latency.
-            if !seen.reads.is_empty() || !seen.writes.is_empty() {
-                seen.elapsed = start.elapsed();
+            if !stats.reads.is_empty() || !stats.writes.is_empty() {
+                stats.elapsed = start.elapsed();
             }
         }
-        Ok(seen)
+        Ok(stats)
     }
 
     /// Waits for the requests in flight, so that a lost one is noticed.
@@ -104,8 +104,8 @@ impl<'a, P: Protocol> Clients<'a, P> {
         self.run(Duration::MAX).map(drop)
     }
 
-    fn read(&mut self, number: usize) -> Result<()> {
-        let connection = &mut self.connections[number];
+    fn read(&mut self, index: usize) -> Result<()> {
+        let connection = &mut self.connections[index];
         loop {
             let length = match connection.stream.read(&mut self.read_buffer) {
                 Ok(0) => return Err("the server has closed a connection".into()),
@@ -120,30 +120,30 @@ impl<'a, P: Protocol> Clients<'a, P> {
         }
     }
 
-    fn check_replies(&mut self, number: usize, seen: &mut Seen) -> Result<()> {
-        let Connection { input, in_flight, .. } = &mut self.connections[number];
+    fn check_replies(&mut self, index: usize, stats: &mut RunStats) -> Result<()> {
+        let Connection { input, in_flight, .. } = &mut self.connections[index];
         let now = Instant::now();
         let mut checked_bytes = 0;
         while let Some(&(request, sent_at)) = in_flight.front() {
             let mut rest = &input[checked_bytes..];
-            let Some(is_right) = self.protocol.check(request, &mut rest) else { break };
+            let Some(is_valid) = self.protocol.check_reply(request, &mut rest) else { break };
             let end = input.len() - rest.len();
-            if !is_right {
+            if !is_valid {
                 let reply = input[checked_bytes..end].escape_ascii();
                 return Err(format!("wrong reply to {request:?}: {reply}").into());
             }
             checked_bytes = end;
             in_flight.pop_front();
-            self.answered += 1;
-            let latencies = if request.is_read() { &mut seen.reads } else { &mut seen.writes };
+            self.completed += 1;
+            let latencies = if request.is_read() { &mut stats.reads } else { &mut stats.writes };
             latencies.push(now - sent_at);
         }
         input.drain(..checked_bytes);
         Ok(())
     }
 
-    fn send(&mut self, number: usize) -> Result<()> {
-        let connection = &mut self.connections[number];
+    fn send(&mut self, index: usize) -> Result<()> {
+        let connection = &mut self.connections[index];
         let now = Instant::now();
         self.write_buffer.clear();
         while connection.in_flight.len() < self.depth

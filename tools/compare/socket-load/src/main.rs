@@ -13,8 +13,8 @@ mod zookeeper;
 use std::io;
 use std::time::Duration;
 
-use clients::{Clients, Seen};
-use plan::{Plan, Server};
+use clients::{ClientPool, RunStats};
+use plan::{LoadPlan, ServerKind};
 use protocol::Protocol;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -22,30 +22,30 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const WARM_UP: Duration = Duration::from_millis(200);
 
 fn main() -> Result<()> {
-    let plan = Plan::from_arguments()?;
+    let plan = LoadPlan::from_args()?;
     prompts::start(&plan.prompted_ports)?;
     match plan.server {
-        Server::Redis => measure(&plan, resp::Resp::new(&plan, resp::Durability::Reply)?),
-        Server::Valkey => measure(&plan, resp::Resp::new(&plan, resp::Durability::WaitAof)?),
-        Server::ZooKeeper => measure(&plan, zookeeper::ZooKeeper),
+        ServerKind::Redis => measure(&plan, resp::Resp::new(&plan, resp::Durability::Reply)?),
+        ServerKind::Valkey => measure(&plan, resp::Resp::new(&plan, resp::Durability::WaitAof)?),
+        ServerKind::ZooKeeper => measure(&plan, zookeeper::ZooKeeper),
     }
 }
 
-fn measure(plan: &Plan, protocol: impl Protocol) -> Result<()> {
-    let mut clients = Clients::connect(plan, protocol)?;
+fn measure(plan: &LoadPlan, protocol: impl Protocol) -> Result<()> {
+    let mut clients = ClientPool::connect(plan, protocol)?;
     if !plan.is_fill() {
         clients.run(WARM_UP)?;
     }
     println!("measuring");
-    let seen = clients.run(plan.duration)?;
-    println!("{}", report(seen));
+    let stats = clients.run(plan.duration)?;
+    println!("{}", format_report(stats));
     clients.finish()?;
     io::copy(&mut io::stdin(), &mut io::sink())?;
     Ok(())
 }
 
 /// The figures as JSON. The latencies are those of the reads, if there were any.
-fn report(Seen { reads, writes, elapsed }: Seen) -> String {
+fn format_report(RunStats { reads, writes, elapsed }: RunStats) -> String {
     let ops = reads.len() + writes.len();
     let rate = ops as f64 / elapsed.as_secs_f64();
     let mut latencies = if reads.is_empty() { writes } else { reads };

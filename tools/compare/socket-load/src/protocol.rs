@@ -31,7 +31,7 @@ impl Request {
     }
 
     /// The key as text, which is also a path of ZooKeeper.
-    pub fn name(self) -> [u8; KEY_BYTES] {
+    pub fn key_name(self) -> [u8; KEY_BYTES] {
         let mut name = [b'/'; KEY_BYTES];
         let mut rest = self.key;
         for digit in name[1..].iter_mut().rev() {
@@ -44,7 +44,7 @@ impl Request {
     /// The value begins with its key, so that a read of another key is noticed.
     pub fn value(self) -> [u8; VALUE_BYTES] {
         let mut value = [b'v'; VALUE_BYTES];
-        value[..KEY_BYTES].copy_from_slice(&self.name());
+        value[..KEY_BYTES].copy_from_slice(&self.key_name());
         value
     }
 }
@@ -59,5 +59,5 @@ pub trait Protocol {
 
     /// Takes the replies to a request from `input`, and tells whether they are right. `None` if
     /// they are incomplete.
-    fn check(&self, request: Request, input: &mut &[u8]) -> Option<bool>;
+    fn check_reply(&self, request: Request, input: &mut &[u8]) -> Option<bool>;
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
 
 use crate::Result;
-use crate::plan::Plan;
+use crate::plan::LoadPlan;
 use crate::protocol::{Operation, Protocol, Request};
 
 const SCRIPT: &[u8] = b"return redis.call('incr', KEYS[1])";
@@ -25,28 +25,28 @@ pub struct Resp {
 
 impl Resp {
     /// Loads the script into the server.
-    pub fn new(plan: &Plan, durability: Durability) -> Result<Resp> {
+    pub fn new(plan: &LoadPlan, durability: Durability) -> Result<Resp> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, plan.port))?;
         let mut command = Vec::new();
         put_command(&[b"SCRIPT", b"LOAD", SCRIPT], &mut command)?;
         stream.write_all(&command)?;
         let mut lines = BufReader::new(stream).lines();
-        let head = lines.next().ok_or("SCRIPT LOAD got no reply")??;
-        if !head.starts_with('$') {
-            return Err(format!("SCRIPT LOAD got {head}").into());
+        let header = lines.next().ok_or("SCRIPT LOAD got no reply")??;
+        if !header.starts_with('$') {
+            return Err(format!("SCRIPT LOAD got {header}").into());
         }
         let script_digest = lines.next().ok_or("SCRIPT LOAD got no digest")??;
         Ok(Resp { durability, script_digest })
     }
 
-    fn waits_after(&self, request: Request) -> bool {
+    fn needs_waitaof(&self, request: Request) -> bool {
         self.durability == Durability::WaitAof && !request.is_read()
     }
 }
 
 impl Protocol for Resp {
     fn encode(&self, request: Request, out: &mut Vec<u8>) -> Result<()> {
-        let key = request.name();
+        let key = request.key_name();
         let value = request.value();
         match request.operation {
             Operation::Create | Operation::Put => put_command(&[b"SET", &key, &value], out)?,
@@ -61,15 +61,15 @@ impl Protocol for Resp {
             }
             Operation::SyncGet => return Err("only ZooKeeper has sync-get".into()),
         }
-        if self.waits_after(request) {
+        if self.needs_waitaof(request) {
             put_command(&[b"WAITAOF", b"1", b"1", b"0"], out)?;
         }
         Ok(())
     }
 
-    fn check(&self, request: Request, input: &mut &[u8]) -> Option<bool> {
+    fn check_reply(&self, request: Request, input: &mut &[u8]) -> Option<bool> {
         let line = take_line(input)?;
-        let is_right = match request.operation {
+        let is_valid = match request.operation {
             Operation::Create | Operation::Put => line == b"+OK",
             Operation::Get | Operation::SyncGet => {
                 is_positive(b'$', line) && take_line(input)? == request.value()
@@ -77,12 +77,16 @@ impl Protocol for Resp {
             Operation::Push | Operation::Script => is_positive(b':', line),
             Operation::SetField => line == b":0" || line == b":1",
         };
-        if is_right && self.waits_after(request) { check_wait(input) } else { Some(is_right) }
+        if is_valid && self.needs_waitaof(request) {
+            check_waitaof_reply(input)
+        } else {
+            Some(is_valid)
+        }
     }
 }
 
 /// Whether the primary and at least one replica have synced.
-fn check_wait(input: &mut &[u8]) -> Option<bool> {
+fn check_waitaof_reply(input: &mut &[u8]) -> Option<bool> {
     if take_line(input)? != b"*2" {
         return Some(false);
     }
@@ -103,11 +107,11 @@ fn take_line<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(line)
 }
 
-fn put_command(words: &[&[u8]], out: &mut Vec<u8>) -> Result<()> {
-    write!(out, "*{}\r\n", words.len())?;
-    for word in words {
-        write!(out, "${}\r\n", word.len())?;
-        out.extend_from_slice(word);
+fn put_command(args: &[&[u8]], out: &mut Vec<u8>) -> Result<()> {
+    write!(out, "*{}\r\n", args.len())?;
+    for arg in args {
+        write!(out, "${}\r\n", arg.len())?;
+        out.extend_from_slice(arg);
         out.extend_from_slice(LINE_END);
     }
     Ok(())

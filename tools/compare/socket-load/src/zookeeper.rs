@@ -51,11 +51,11 @@ impl Protocol for ZooKeeper {
 
     fn encode(&self, request: Request, out: &mut Vec<u8>) -> Result<()> {
         if request.operation == Operation::SyncGet {
-            put_frame(out, |out| put_head(SYNC, request, out));
+            put_frame(out, |out| put_header(SYNC, request, out));
         }
         match request.operation {
             Operation::Create => put_frame(out, |out| {
-                put_head(CREATE, request, out);
+                put_header(CREATE, request, out);
                 put_string(&request.value(), out);
                 out.extend(ACL_ENTRIES.to_be_bytes());
                 out.extend(ALL_PERMISSIONS.to_be_bytes());
@@ -64,12 +64,12 @@ impl Protocol for ZooKeeper {
                 out.extend(PERSISTENT.to_be_bytes());
             }),
             Operation::Put => put_frame(out, |out| {
-                put_head(SET_DATA, request, out);
+                put_header(SET_DATA, request, out);
                 put_string(&request.value(), out);
                 out.extend(ANY_VERSION.to_be_bytes());
             }),
             Operation::Get | Operation::SyncGet => put_frame(out, |out| {
-                put_head(GET_DATA, request, out);
+                put_header(GET_DATA, request, out);
                 out.push(NO_WATCH);
             }),
             other => return Err(format!("ZooKeeper has no {other:?}").into()),
@@ -77,51 +77,51 @@ impl Protocol for ZooKeeper {
         Ok(())
     }
 
-    fn check(&self, request: Request, input: &mut &[u8]) -> Option<bool> {
+    fn check_reply(&self, request: Request, input: &mut &[u8]) -> Option<bool> {
         if request.operation == Operation::SyncGet {
             let frame = take_string(input)?;
-            if body_of(frame, SYNC, request).is_none() {
+            if reply_body(frame, SYNC, request).is_none() {
                 return Some(false);
             }
         }
         let frame = take_string(input)?;
         Some(match request.operation {
-            Operation::Create => body_of(frame, CREATE, request).is_some(),
-            Operation::Put => body_of(frame, SET_DATA, request).is_some(),
-            _ => body_of(frame, GET_DATA, request)
+            Operation::Create => reply_body(frame, CREATE, request).is_some(),
+            Operation::Put => reply_body(frame, SET_DATA, request).is_some(),
+            _ => reply_body(frame, GET_DATA, request)
                 .is_some_and(|mut body| take_string(&mut body) == Some(&request.value())),
         })
     }
 }
 
 /// The number that the server repeats in its reply.
-fn xid(code: i32, request: Request) -> i32 {
-    request.key as i32 + code
+fn xid(opcode: i32, request: Request) -> i32 {
+    request.key as i32 + opcode
 }
 
 /// What follows the header of a reply. `None` for an error, or the reply to another request.
-fn body_of(mut frame: &[u8], code: i32, request: Request) -> Option<&[u8]> {
-    let answered = take_number(&mut frame)?;
+fn reply_body(mut frame: &[u8], opcode: i32, request: Request) -> Option<&[u8]> {
+    let reply_xid = take_i32(&mut frame)?;
     frame = frame.get(ZXID_BYTES..)?;
-    let error = take_number(&mut frame)?;
-    (answered == xid(code, request) && error == NO_ERROR).then_some(frame)
+    let error = take_i32(&mut frame)?;
+    (answered == xid(opcode, request) && error == NO_ERROR).then_some(frame)
 }
 
-fn take_number(input: &mut &[u8]) -> Option<i32> {
+fn take_i32(input: &mut &[u8]) -> Option<i32> {
     let (bytes, rest) = input.split_first_chunk()?;
     *input = rest;
     Some(i32::from_be_bytes(*bytes))
 }
 
 fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = take_number(input)?;
+    let length = take_i32(input)?;
     input.split_off(..length as usize)
 }
 
-fn put_head(code: i32, request: Request, out: &mut Vec<u8>) {
-    out.extend(xid(code, request).to_be_bytes());
-    out.extend(code.to_be_bytes());
-    put_string(&request.name(), out);
+fn put_header(opcode: i32, request: Request, out: &mut Vec<u8>) {
+    out.extend(xid(opcode, request).to_be_bytes());
+    out.extend(opcode.to_be_bytes());
+    put_string(&request.key_name(), out);
 }
 
 fn put_string(bytes: &[u8], out: &mut Vec<u8>) {

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use raft_state::kv::Lifetime;
+use raft_state::kv::ExpiryPolicy;
 
-use super::entries::{ListingArgs, Point, point};
-use super::{KeysArgs, moment, parse};
+use super::entries::{ListingArgs, RestorePoint, parse_restore_point};
+use super::{KeyRangeArgs, datetime, parse};
 
 /// Keep a continuous backup, and restore any moment from it.
 #[derive(Subcommand, Debug)]
@@ -23,14 +23,14 @@ pub enum BackupCommand {
     /// Store a snapshot now, so that a restore of the present needs no earlier file
     ///
     /// The archiver may run meanwhile. Pass the same --recipient.
-    Base(WriteArgs),
+    Base(ArchiveWriteArgs),
     /// List the moments that can be restored
     #[command(alias = "list")]
     Ls(TargetArgs),
     /// Print archived entries with their times, one per line
     ///
     /// To undo an entry, restore until the index before it.
-    Log(ArchivedLogArgs),
+    Log(BackupLogArgs),
     /// Write the state of a moment to a file for raft --restore
     ///
     /// Takes as much memory as the data does on a node, and room for a snapshot in TMPDIR.
@@ -40,11 +40,11 @@ pub enum BackupCommand {
     /// Keys keep their deadlines and their leases of etcd. Standard error counts what is left out:
     /// keys that have expired since, locks and other keys of sessions, and keys with the PREFIX in
     /// other databases of Redis.
-    Export(ArchivedKeysArgs),
+    Export(BackupExportArgs),
     /// Replay the archive, and compare its state hashes
     ///
     /// Exit code 0 if all files are intact and give the states that the cluster had, 7 if not.
-    Verify(VerifyArchiveArgs),
+    Verify(BackupVerifyArgs),
 }
 
 const HELP: &str = "\
@@ -53,7 +53,8 @@ and AWS_REGION or AWS_ENDPOINT_URL in the environment. Only follow and base need
 
 const MINUTES_PER_MONTH: u32 = 31 * 24 * 60;
 
-const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(600);
+const INTERVAL_RANGE: RangeInclusive<Duration> =
+    Duration::from_millis(10)..=Duration::from_secs(600);
 
 const MAX_MERGED_FILES: i64 = 10_000;
 
@@ -64,7 +65,7 @@ pub struct TargetArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct ReadArgs {
+pub struct ArchiveReadArgs {
     #[command(flatten)]
     pub place: TargetArgs,
     /// Decrypt with the private keys in this file of age-keygen
@@ -78,8 +79,8 @@ pub struct ReadArgs {
 #[derive(Args, Debug)]
 pub struct UntilArgs {
     /// End with this entry, or at this time, such as 2026-12-28T14:05:00Z [default: the newest]
-    #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
-    pub until: Option<Point>,
+    #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
+    pub until: Option<RestorePoint>,
 }
 
 #[derive(Args, Debug)]
@@ -90,7 +91,7 @@ pub struct ProgramArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct WriteArgs {
+pub struct ArchiveWriteArgs {
     #[command(flatten)]
     pub place: TargetArgs,
     /// Encrypt for this public key of age; can be repeated
@@ -103,8 +104,8 @@ pub struct WriteArgs {
 
 /// How far back an archive reaches.
 #[derive(Clone, Copy, Debug)]
-pub struct Keep {
-    pub time: Duration,
+pub struct Retention {
+    pub duration: Duration,
     /// Whether its unit has two readings. Then `time` is the longer.
     pub is_ambiguous: bool,
 }
@@ -113,17 +114,17 @@ pub struct Keep {
 #[derive(Args, Debug)]
 pub struct FollowArgs {
     #[command(flatten)]
-    pub archive: WriteArgs,
+    pub archive: ArchiveWriteArgs,
     /// Keep what a restore to any moment within this time needs, and delete the rest
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = keep)]
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_retention)]
     #[arg(env = "RAFT_ARCHIVE_KEEP")]
-    pub keep: Keep,
+    pub keep: Retention,
     /// Store a snapshot after this time, if anything has changed
-    #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::long_duration)]
     #[arg(env = "RAFT_ARCHIVE_BASE_INTERVAL")]
     pub base_interval: Duration,
     /// Store the new entries after this time; it bounds the loss, and the number of requests
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_interval)]
     #[arg(env = "RAFT_ARCHIVE_INTERVAL")]
     pub interval: Duration,
     /// Merge so many small files into one; 0: never
@@ -134,12 +135,12 @@ pub struct FollowArgs {
 
 /// `backup log`
 #[derive(Args, Debug)]
-pub struct ArchivedLogArgs {
+pub struct BackupLogArgs {
     #[command(flatten)]
-    pub archive: ReadArgs,
+    pub archive: ArchiveReadArgs,
     /// Begin with this entry, or at this time [default: the oldest]
-    #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
-    pub from: Option<Point>,
+    #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
+    pub from: Option<RestorePoint>,
     #[command(flatten)]
     pub end: UntilArgs,
     #[command(flatten)]
@@ -150,7 +151,7 @@ pub struct ArchivedLogArgs {
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
     #[command(flatten)]
-    pub archive: ReadArgs,
+    pub archive: ArchiveReadArgs,
     /// File to write
     pub file: PathBuf,
     #[command(flatten)]
@@ -164,16 +165,16 @@ pub struct RestoreArgs {
 
 /// `backup export`
 #[derive(Args, Debug)]
-pub struct ArchivedKeysArgs {
+pub struct BackupExportArgs {
     #[command(flatten)]
-    pub archive: ReadArgs,
+    pub archive: ArchiveReadArgs,
     #[command(flatten)]
-    pub keys: KeysArgs,
+    pub keys: KeyRangeArgs,
     #[command(flatten)]
     pub end: UntilArgs,
     /// Also print keys that have expired since, with this time to live from now; ever: no limit
-    #[arg(long, value_name = "TIME", value_parser = parse::key_time)]
-    pub expired: Option<Lifetime>,
+    #[arg(long, value_name = "TIME", value_parser = parse::expiry_policy)]
+    pub expired: Option<ExpiryPolicy>,
     /// Look for PREFIX in all databases of Redis, not only in database 0
     #[arg(long, conflicts_with_all = ["from", "to", "reverse"])]
     pub all_databases: bool,
@@ -181,27 +182,33 @@ pub struct ArchivedKeysArgs {
 
 /// `backup verify`
 #[derive(Args, Debug)]
-pub struct VerifyArchiveArgs {
+pub struct BackupVerifyArgs {
     #[command(flatten)]
-    pub archive: ReadArgs,
+    pub archive: ArchiveReadArgs,
     #[command(flatten)]
     pub machine: ProgramArgs,
     /// Check only what restores since then need, such as 2d or 2026-12-28T14:05Z
-    #[arg(long, value_name = "TIME", value_parser = moment::since, env = "RAFT_ARCHIVE_VERIFY_SINCE")]
+    #[arg(long, value_name = "TIME", value_parser = datetime::parse_since, env = "RAFT_ARCHIVE_VERIFY_SINCE")]
     pub since: Option<SystemTime>,
 }
 
 /// Units ignore case, but to systemd and rclone `1M` is a month.
-fn keep(text: &str) -> Result<Keep, String> {
+fn parse_retention(text: &str) -> Result<Retention, String> {
     if let Ok(number) = text.parse::<u64>() {
         return Err(format!("give a unit, as in {number}d or {number}h"));
     }
-    let time = parse::lifetime(text)?;
+    let time = parse::long_duration(text)?;
     let is_ambiguous = text.trim_end().ends_with('M');
-    Ok(Keep { time: if is_ambiguous { time * MINUTES_PER_MONTH } else { time }, is_ambiguous })
+    Ok(Retention {
+        duration: if is_ambiguous { time * MINUTES_PER_MONTH } else { time },
+        is_ambiguous,
+    })
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
-    let time = parse::time(text)?;
-    INTERVALS.contains(&time).then_some(time).ok_or_else(|| "must be from 10ms to 10m".to_owned())
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse::duration_with_unit(text)?;
+    INTERVAL_RANGE
+        .contains(&interval)
+        .then_some(interval)
+        .ok_or_else(|| "must be from 10ms to 10m".to_owned())
 }

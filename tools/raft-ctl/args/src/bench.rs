@@ -11,7 +11,7 @@ use super::parse;
 
 /// Which requests the benchmark sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Operation {
+pub enum Workload {
     /// Write only
     Put,
     /// Read only; the keys are written first
@@ -28,16 +28,16 @@ pub enum Operation {
     Clean,
 }
 
-impl Operation {
+impl Workload {
     pub const fn name(self) -> &'static str {
         match self {
-            Operation::Put => "put",
-            Operation::Get => "get",
-            Operation::Mixed => "mixed",
-            Operation::Txn => "txn",
-            Operation::Scan => "scan",
-            Operation::Watch => "watch",
-            Operation::Clean => "clean",
+            Workload::Put => "put",
+            Workload::Get => "get",
+            Workload::Mixed => "mixed",
+            Workload::Txn => "txn",
+            Workload::Scan => "scan",
+            Workload::Watch => "watch",
+            Workload::Clean => "clean",
         }
     }
 }
@@ -47,7 +47,7 @@ impl Operation {
 pub struct BenchArgs {
     /// What to measure
     #[arg(value_enum)]
-    pub operation: Operation,
+    pub operation: Workload,
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 64,
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
@@ -103,7 +103,7 @@ pub struct BenchArgs {
           value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub watchers: u16,
     /// Share of reads in mixed, from 0 to 1
-    #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = parse::share)]
+    #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = parse::fraction)]
     pub read_ratio: f64,
     /// Number of threads that generate load
     #[arg(long, value_name = "N", default_value_t = 1,

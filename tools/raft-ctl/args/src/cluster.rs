@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use raft_ops::daemon::Filter;
+use raft_ops::daemon::LogFilter;
 
 use super::parse;
 
@@ -71,7 +71,7 @@ pub struct LogLevelArgs {
     /// New levels, for example info,wire=debug
     #[arg(long_help = "New levels: off, error, warn, info, debug or trace, also for single \
                        components (node, raft, storage, wire), as in info,wire=debug")]
-    pub spec: Option<Filter>,
+    pub spec: Option<LogFilter>,
     /// Log again what the nodes were started with
     #[arg(long, conflicts_with = "spec")]
     pub reset: bool,

@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use clap::Args;
-pub use raft_archive::Point;
+pub use raft_archive::RestorePoint;
 use raft_archive::WallTime;
 use raft_model::Index;
 
-use super::moment;
+use super::datetime;
 
 /// From 2020 to 2100.
 const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
@@ -17,7 +17,7 @@ const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
 const MS_PER_SECOND: u64 = 1000;
 
 /// The types that this version gives entries, and two that only filters know: `flush` and `expired`.
-const TYPES: [&str; 27] = [
+const ENTRY_TYPES: [&str; 27] = [
     "put",
     "del",
     "cas",
@@ -60,11 +60,11 @@ pub struct FilterArgs {
     #[arg(long = "user", value_name = "NAME")]
     pub users: Vec<String>,
     /// Only entries of these types, such as put,txn,flush
-    #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = TYPES)]
+    #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = ENTRY_TYPES)]
     #[arg(hide_possible_values = true)]
     pub types: Vec<String>,
     /// Only entries since then, such as 10m, 2d or 2026-12-28T14:05Z
-    #[arg(long, value_name = "TIME", value_parser = moment::since)]
+    #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
 }
 
@@ -88,40 +88,41 @@ impl FilterArgs {
     }
 }
 
-pub(super) fn point(text: &str) -> Result<Point, String> {
+pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
     if let Ok(index) = text.parse() {
-        return Ok(Point::Entry(Index(index)));
+        return Ok(RestorePoint::Entry(Index(index)));
     }
-    let time = moment::date(text);
-    time.map(Point::Time).ok_or_else(|| format!("expected an index, or {}", moment::EXPECTED))
+    let time = datetime::parse_timestamp(text);
+    time.map(RestorePoint::Time)
+        .ok_or_else(|| format!("expected an index, or {}", datetime::EXPECTED_FORMATS))
 }
 
 /// Warns of indexes that a log with the entries after `base` hasn't reached, or that may be meant as times.
-pub fn warn_of_absent(points: [Option<Point>; 2], base: Index, last: Index) {
+pub fn warn_if_out_of_range(points: [Option<RestorePoint>; 2], base: Index, last: Index) {
     let warning = |point| match point {
         // After a restore, all indexes exceed the Unix time in seconds.
-        Point::Entry(index) if index <= base => unix_time_hint(point),
-        _ => beyond_end(point, last),
+        RestorePoint::Entry(index) if index <= base => unix_time_hint(point),
+        _ => beyond_end_warning(point, last),
     };
     for text in points.into_iter().flatten().filter_map(warning) {
         log::warn!("{text}");
     }
 }
 
-fn beyond_end(point: Point, last: Index) -> Option<String> {
-    if !matches!(point, Point::Entry(index) if index > last) {
+fn beyond_end_warning(point: RestorePoint, last: Index) -> Option<String> {
+    if !matches!(point, RestorePoint::Entry(index) if index > last) {
         return None;
     }
-    let problem = format!("{point} is beyond the end, which is entry {last}");
+    let warning = format!("{point} is beyond the end, which is entry {last}");
     Some(match unix_time_hint(point) {
-        Some(hint) => format!("{problem}; {hint}"),
-        None => problem,
+        Some(hint) => format!("{warning}; {hint}"),
+        None => warning,
     })
 }
 
 /// How to write this index as a time, if it looks like Unix seconds or milliseconds.
-pub fn unix_time_hint(point: Point) -> Option<String> {
-    let Point::Entry(Index(number)) = point else { return None };
+pub fn unix_time_hint(point: RestorePoint) -> Option<String> {
+    let RestorePoint::Entry(Index(number)) = point else { return None };
     let (time, seconds) = if LIKELY_UNIX_SECONDS.contains(&number) {
         (WallTime(number * MS_PER_SECOND), number.to_string())
     } else if LIKELY_UNIX_SECONDS.contains(&(number / MS_PER_SECOND)) {
@@ -137,23 +138,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_index_that_looks_like_a_time_is_offered_as_one() {
-        let told = |text| beyond_end(point(text).unwrap(), Index(20));
-        assert_eq!(told("20"), None);
-        assert_eq!(told("@1798576012"), None);
-        assert_eq!(told("21").unwrap(), "entry 21 is beyond the end, which is entry 20");
-        assert!(told("1798576012").unwrap().ends_with("20:26:52.000Z, write @1798576012"));
-        assert!(told("1798576012034").unwrap().ends_with("20:26:52.034Z, write @1798576012.034"));
+    fn unix_time_hint_is_given_only_for_plausible_timestamps() {
+        let warning = |text| beyond_end_warning(parse_restore_point(text).unwrap(), Index(20));
+        assert_eq!(warning("20"), None);
+        assert_eq!(warning("@1798576012"), None);
+        assert_eq!(warning("21").unwrap(), "entry 21 is beyond the end, which is entry 20");
+        assert!(warning("1798576012").unwrap().ends_with("20:26:52.000Z, write @1798576012"));
+        assert!(
+            warning("1798576012034").unwrap().ends_with("20:26:52.034Z, write @1798576012.034")
+        );
     }
 
     #[test]
-    fn a_point_is_an_index_or_a_time_with_its_zone() {
-        assert_eq!(point("1798329600"), Ok(Point::Entry(Index(1_798_329_600))));
+    fn restore_point_is_an_index_or_a_zoned_time() {
+        assert_eq!(
+            parse_restore_point("1798329600"),
+            Ok(RestorePoint::Entry(Index(1_798_329_600)))
+        );
         for text in ["2026-12-27T00:00:00.000Z", "2026-12-27 01:00+01:00"] {
-            assert_eq!(point(text), Ok(Point::Time(WallTime(1_798_329_600_000))));
+            assert_eq!(
+                parse_restore_point(text),
+                Ok(RestorePoint::Time(WallTime(1_798_329_600_000)))
+            );
         }
         for text in ["2026-12-27T00:00:00", "1969-01-01T00:00:00Z", "-1", "yesterday"] {
-            assert!(point(text).is_err(), "{text}");
+            assert!(parse_restore_point(text).is_err(), "{text}");
         }
     }
 }

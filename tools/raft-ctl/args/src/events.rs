@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use clap::Args;
 use log::Level;
 
-use super::{moment, parse};
+use super::{datetime, parse};
 
 /// `events`
 #[derive(Args, Debug)]
@@ -15,7 +15,7 @@ pub struct EventsArgs {
     #[arg(value_name = "DIR")]
     pub directories: Vec<PathBuf>,
     /// Only events since then, such as 10m, 2d or 2026-12-28T14:05Z
-    #[arg(long, value_name = "TIME", value_parser = moment::since)]
+    #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
     /// Only events of this level and more serious ones: error, warn, info or debug
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse::level)]

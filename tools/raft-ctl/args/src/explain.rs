@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use clap::Args;
 
-use super::{moment, parse};
+use super::{datetime, parse};
 
 /// `explain`
 #[derive(Args, Debug)]
@@ -17,7 +17,7 @@ pub struct ExplainArgs {
     #[arg(long, value_name = "TERM", value_parser = parse::index)]
     pub term: Option<u64>,
     /// Explain all changes since then, such as 10m, 2d or 2026-12-28T14:05Z
-    #[arg(long, value_name = "TIME", value_parser = moment::since)]
+    #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
     /// List every incident, the oldest first, instead of ranking and grouping them
     #[arg(long)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
-use raft_client::AccessFiles;
+use raft_client::ClientAuthFiles;
 
 use super::parse;
 
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// For people
     #[default]
     Text,
@@ -35,7 +35,7 @@ pub enum Consistency {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 #[command(mut_args(|option| option.global(true).hide_env(true)))]
-pub struct Global {
+pub struct GlobalArgs {
     /// Configuration that names the nodes (default: raft.ini)
     #[arg(
         short,
@@ -65,7 +65,7 @@ pub struct Global {
 
     /// Output format: text or json
     #[arg(short, long, value_name = "FORMAT", hide_possible_values = true, env = "RAFT_OUTPUT")]
-    pub output: Option<Format>,
+    pub output: Option<OutputFormat>,
 
     /// Short for --output json
     #[arg(
@@ -118,8 +118,8 @@ pub struct Global {
         long,
         value_name = "NAMES",
         env = "RAFT_NODE_NAMES",
-        long_help = "Say which name in a certificate is which node, as NodeNames in [Tls] does, for \
-                     example DNS:raft-{node}.example.com."
+        long_help = "Say which name in a certificate is which node, as NodeNames in [Tls] does, \
+                     for example DNS:raft-{node}.example.com."
     )]
     pub node_names: Option<String>,
 
@@ -191,10 +191,10 @@ pub struct Global {
     pub dry_run: bool,
 }
 
-impl Global {
+impl GlobalArgs {
     /// The files that say who the client is.
-    pub fn access_files(&self) -> AccessFiles {
-        AccessFiles {
+    pub fn auth_files(&self) -> ClientAuthFiles {
+        ClientAuthFiles {
             ca: self.ca.clone(),
             certificate: self.cert.clone(),
             key: self.cert_key.clone(),
@@ -203,7 +203,7 @@ impl Global {
     }
 
     /// The output format that these options choose.
-    pub fn format(&self) -> Format {
-        if self.json { Format::Json } else { self.output.unwrap_or_default() }
+    pub fn format(&self) -> OutputFormat {
+        if self.json { OutputFormat::Json } else { self.output.unwrap_or_default() }
     }
 }

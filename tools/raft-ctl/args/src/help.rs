@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &str)] = &[
 ];
 
 /// Lists the commands in groups, since clap itself supports only one heading for all of them.
-pub(super) fn grouped(command: Command) -> Command {
+pub(super) fn group_subcommands(command: Command) -> Command {
     let styles = command.get_styles();
     let header = *styles.get_header();
     let literal = *styles.get_literal();
@@ -24,10 +24,10 @@ pub(super) fn grouped(command: Command) -> Command {
     for (group, names) in GROUPS {
         list += &format!("{header}{group}:{header:#}\n");
         for name in names.split(' ') {
-            let listed = command.find_subcommand(name).expect("the groups name commands");
-            let about = listed.get_about().map(ToString::to_string).unwrap_or_default();
+            let subcommand = command.find_subcommand(name).expect("the groups name commands");
+            let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
             list += &format!("  {literal}{name:<15}{literal:#}  {about}");
-            for alias in listed.get_visible_aliases() {
+            for alias in subcommand.get_visible_aliases() {
                 list += &format!(" [alias: {alias}]");
             }
             list.push('\n');
@@ -53,19 +53,20 @@ mod tests {
     fn each_command_is_in_one_group() {
         let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
         let command = Cli::command();
-        let all: BTreeSet<&str> = command.get_subcommands().map(Command::get_name).collect();
-        assert_eq!(grouped.iter().copied().collect::<BTreeSet<_>>(), all);
-        assert_eq!(grouped.len(), all.len(), "one is listed twice");
+        let subcommands: BTreeSet<&str> =
+            command.get_subcommands().map(Command::get_name).collect();
+        assert_eq!(grouped.iter().copied().collect::<BTreeSet<_>>(), subcommands);
+        assert_eq!(grouped.len(), subcommands.len(), "one is listed twice");
     }
 
     #[test]
-    fn everyday_commands_come_first() {
+    fn common_commands_come_first() {
         let help = super::super::command().render_help().to_string();
-        let place = |text: &str| help.find(text).unwrap_or_else(|| panic!("{text:?} in {help}"));
-        assert!(place("\nKeys:\n  get  ") < place("\n  put  "), "{help}");
-        assert!(place("\n  put  ") < place("\nCluster:\n  status  "), "{help}");
-        assert!(place("\nCluster:\n") < place("\nBackup:\n  snapshot  "), "{help}");
-        assert!(place("\nBackup:\n") < place("\nRepair:\n"), "{help}");
-        assert!(place("\nRepair:\n") < place("--endpoints"), "{help}");
+        let position = |text: &str| help.find(text).unwrap_or_else(|| panic!("{text:?} in {help}"));
+        assert!(position("\nKeys:\n  get  ") < position("\n  put  "), "{help}");
+        assert!(position("\n  put  ") < position("\nCluster:\n  status  "), "{help}");
+        assert!(position("\nCluster:\n") < position("\nBackup:\n  snapshot  "), "{help}");
+        assert!(position("\nBackup:\n") < position("\nRepair:\n"), "{help}");
+        assert!(position("\nRepair:\n") < position("--endpoints"), "{help}");
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use raft_state::kv::Lifetime;
+use raft_state::kv::ExpiryPolicy;
 
 use super::parse;
 
@@ -20,7 +20,7 @@ pub struct GetArgs {
     #[arg(long)]
     pub full: bool,
     /// Print the values as they were after this log entry; exit code 1 if that is no longer known
-    #[arg(long, value_name = "INDEX", value_parser = parse::entry)]
+    #[arg(long, value_name = "INDEX", value_parser = parse::entry_index)]
     pub at: Option<u64>,
 }
 
@@ -52,7 +52,7 @@ pub struct PutArgs {
     #[arg(long)]
     pub literal: bool,
     /// Delete the key automatically after this time, for example 30s or 12h
-    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
+    #[arg(long, value_name = "TIME", value_parser = parse::long_duration)]
     pub ttl: Option<Duration>,
 }
 
@@ -104,8 +104,8 @@ pub struct TtlArgs {
     /// The key
     pub key: OsString,
     /// New time to live, for example 30s or 12h, counted from now; ever: no limit
-    #[arg(value_name = "TIME", value_parser = parse::key_time)]
-    pub time: Option<Lifetime>,
+    #[arg(value_name = "TIME", value_parser = parse::expiry_policy)]
+    pub time: Option<ExpiryPolicy>,
 }
 
 #[derive(Args, Debug)]
@@ -148,13 +148,13 @@ pub struct IncrementArgs {
     /// The key
     pub key: OsString,
     /// Number to add; may be negative
-    #[arg(default_value = "1", allow_negative_numbers = true, value_parser = parse::summand)]
+    #[arg(default_value = "1", allow_negative_numbers = true, value_parser = parse::delta)]
     pub by: i64,
 }
 
 /// Selects keys, and their order.
 #[derive(Args, Debug)]
-pub struct KeysArgs {
+pub struct KeyRangeArgs {
     /// Only keys that begin with this
     #[arg(default_value = "", hide_default_value = true)]
     pub prefix: OsString,
@@ -172,7 +172,7 @@ pub struct KeysArgs {
 #[derive(Args, Debug)]
 pub struct ScanArgs {
     #[command(flatten)]
-    pub keys: KeysArgs,
+    pub keys: KeyRangeArgs,
     /// Print at most this many keys
     #[arg(long, value_name = "N", value_parser = parse::count)]
     pub limit: Option<u64>,

@@ -6,66 +6,66 @@ mod backup;
 mod bench;
 mod check;
 mod cluster;
+mod datetime;
+mod du;
 mod entries;
 mod events;
 mod explain;
 mod global;
 mod help;
+mod import_export;
 mod key_value;
 mod lock;
 mod members;
-mod moment;
-mod moving;
 mod offline;
-mod pages;
 mod parse;
 mod permissions;
 mod recover;
 mod repair;
 mod report;
 mod session;
+mod shell;
 mod snapshot;
 mod tls;
 mod ui;
-mod usage;
 mod watch;
 mod wire;
 
 pub use backup::{
-    ArchivedKeysArgs, ArchivedLogArgs, BackupCommand, FollowArgs, ReadArgs, RestoreArgs,
-    TargetArgs, VerifyArchiveArgs, WriteArgs,
+    ArchiveReadArgs, ArchiveWriteArgs, BackupCommand, BackupExportArgs, BackupLogArgs,
+    BackupVerifyArgs, FollowArgs, RestoreArgs, TargetArgs,
 };
-pub use bench::{BenchArgs, Operation};
+pub use bench::{BenchArgs, Workload};
 pub use check::CheckCommand;
 use clap::{CommandFactory, Parser, Subcommand};
 pub use cluster::{
     HashArgs, HealthArgs, LogLevelArgs, PingArgs, StatusArgs, TopArgs, TransferArgs, WaitArgs,
 };
-pub use entries::{FilterArgs, ListingArgs, Point, unix_time_hint, warn_of_absent};
+pub use du::{DuArgs, GroupingArgs};
+pub use entries::{FilterArgs, ListingArgs, RestorePoint, unix_time_hint, warn_if_out_of_range};
 pub use events::EventsArgs;
 pub use explain::ExplainArgs;
-pub use global::{Consistency, Format, Global};
+pub use global::{Consistency, GlobalArgs, OutputFormat};
+pub use import_export::{ExportArgs, ExportFormat, ImportArgs};
 pub use key_value::{
-    CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeysArgs, PutArgs, ScanArgs, TtlArgs,
-    TxnArgs,
+    CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeyRangeArgs, PutArgs, ScanArgs,
+    TtlArgs, TxnArgs,
 };
-pub use lock::{ElectArgs, Holding, LockArgs};
-pub use members::{ChangeOptions, MembersCommand};
-pub use moving::{ExportArgs, ExportFormat, ImportArgs};
+pub use lock::{ElectArgs, LockArgs, LockOptions};
+pub use members::{MembersCommand, MembershipChangeOptions};
 pub use offline::{
-    DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, StatArgs, TailArgs,
+    DataDirArgs, DiffArgs, DumpArgs, LogCommand, LogShowArgs, MetaCommand, StatArgs, TailArgs,
 };
-pub use pages::{CompletionsArgs, ManArgs, ShellArgs};
-pub use parse::time;
+pub use parse::duration_with_unit;
 pub use permissions::{RoleCommand, RoleSetArgs, UserCommand};
-pub use recover::{ApplyArgs, PlanArgs, RecoverCommand};
+pub use recover::{RecoverApplyArgs, RecoverCommand, RecoverPlanArgs};
 pub use repair::RepairCommand;
 pub use report::ReportArgs;
 pub use session::SessionCommand;
-pub use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs, SnapshotShowArgs};
+pub use shell::{CompletionsArgs, ManArgs, ShellArgs};
+pub use snapshot::{SnapshotCommand, SnapshotFileArgs, SnapshotSaveArgs, SnapshotShowArgs};
 pub use tls::TlsCommand;
 pub use ui::UiArgs;
-pub use usage::{DuArgs, GroupingArgs};
 pub use watch::WatchArgs;
 pub use wire::WireArgs;
 
@@ -86,14 +86,14 @@ pub use wire::WireArgs;
 )]
 pub struct Cli {
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArgs,
     #[command(subcommand)]
     pub command: Command,
 }
 
 /// Describes the command line, for `--help`, the manual and shell completion.
 pub fn command() -> clap::Command {
-    help::grouped(Cli::command())
+    help::group_subcommands(Cli::command())
 }
 
 const AFTER_HELP: &str = "\
@@ -353,47 +353,50 @@ pub enum Command {
 mod tests {
     use super::*;
 
-    fn check(command: &mut clap::Command, path: &str) {
+    fn assert_help_fits(command: &mut clap::Command, path: &str) {
         for help in [command.render_help(), command.render_long_help()] {
             for line in help.to_string().lines() {
                 assert!(line.chars().count() <= 80, "{path}: {line}");
             }
         }
-        for below in command.get_subcommands_mut() {
-            let path = format!("{path} {}", below.get_name());
-            check(below, &path);
+        for subcommand in command.get_subcommands_mut() {
+            let path = format!("{path} {}", subcommand.get_name());
+            assert_help_fits(subcommand, &path);
         }
     }
 
     #[test]
-    fn every_help_fits_eighty_columns() {
+    fn all_help_texts_fit_in_80_columns() {
         let mut command = command();
         command.build();
-        check(&mut command, "raft-ctl");
+        assert_help_fits(&mut command, "raft-ctl");
     }
 
     #[test]
-    fn no_argument_takes_the_place_of_a_global_option() {
-        fn check(command: &clap::Command, global: &[String]) {
+    fn no_argument_shadows_a_global_option() {
+        fn assert_help_fits(command: &clap::Command, global_ids: &[String]) {
             for argument in command.get_arguments().filter(|argument| !argument.is_global_set()) {
                 let id = argument.get_id().as_str();
                 assert!(
-                    !global.iter().any(|global_id| global_id == id),
+                    !global_ids.iter().any(|global_id| global_id == id),
                     "{} {id}",
                     command.get_name()
                 );
             }
-            command.get_subcommands().for_each(|below| check(below, global));
+            command
+                .get_subcommands()
+                .for_each(|subcommand| assert_help_fits(subcommand, global_ids));
         }
         let command = command();
-        let global = command.get_arguments().filter(|argument| argument.is_global_set());
-        let global: Vec<String> = global.map(|argument| argument.get_id().to_string()).collect();
-        assert!(global.iter().any(|id| id == "node"), "{global:?}");
-        check(&command, &global);
+        let global_ids = command.get_arguments().filter(|argument| argument.is_global_set());
+        let global_ids: Vec<String> =
+            global_ids.map(|argument| argument.get_id().to_string()).collect();
+        assert!(global_ids.iter().any(|id| id == "node"), "{global_ids:?}");
+        assert_help_fits(&command, &global_ids);
     }
 
     #[test]
-    fn every_global_option_has_its_variable() {
+    fn every_global_option_has_an_env_var() {
         let mut command = command();
         command.build();
         for argument in command.get_arguments().filter(|argument| argument.is_global_set()) {

@@ -16,7 +16,7 @@ pub struct LockArgs {
     /// Name of the lock; the keys NAME/lock-NUMBER are its queue
     pub name: OsString,
     #[command(flatten)]
-    pub holding: Holding,
+    pub holding: LockOptions,
 }
 
 #[derive(Args, Debug)]
@@ -32,12 +32,12 @@ pub struct ElectArgs {
     /// Text that others see once this candidate is elected
     pub candidate: Option<OsString>,
     #[command(flatten)]
-    pub holding: Holding,
+    pub holding: LockOptions,
 }
 
 /// Options for waiting for a lock and for using it.
 #[derive(Args, Debug)]
-pub struct Holding {
+pub struct LockOptions {
     /// Release the lock when the client has been gone for this time, at most 1h
     #[arg(
         long,
@@ -47,7 +47,7 @@ pub struct Holding {
     )]
     pub ttl: Duration,
     /// Give up after waiting for this time, for example 30s; 0s doesn't wait [default: never]
-    #[arg(long, value_name = "TIME", value_parser = parse::time)]
+    #[arg(long, value_name = "TIME", value_parser = parse::duration_with_unit)]
     pub wait: Option<Duration>,
     /// Run this command while the lock is held
     #[arg(last = true, value_name = "COMMAND")]

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::entries::{FilterArgs, ListingArgs, Point, point};
+use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_restore_point};
 use super::{GroupingArgs, parse};
 
 /// Read a log on disk, also while its node runs. Changes nothing.
@@ -13,18 +13,18 @@ use super::{GroupingArgs, parse};
 pub enum LogCommand {
     /// List the segments
     #[command(alias = "list")]
-    Ls(DirArgs),
+    Ls(DataDirArgs),
     /// Print entries, one per line
     ///
     /// On a terminal, long values are cut to its width, and their length is shown.
     Dump(DumpArgs),
     /// Print everything about one entry
-    Show(ShowArgs),
+    Show(LogShowArgs),
     /// Check every byte, and tell damage from the torn end that a crash leaves
     ///
     /// Checks the snapshots too. Exit code 0 if all is intact or the log has a torn end, 7 if
     /// data that was durable is damaged.
-    Verify(DirArgs),
+    Verify(DataDirArgs),
     /// Count entries by type, prefix and user
     Stat(StatArgs),
     /// Compare the logs of two nodes
@@ -46,28 +46,28 @@ with 7.";
 
 /// `log ls`, `log verify`
 #[derive(Args, Debug)]
-pub struct DirArgs {
+pub struct DataDirArgs {
     /// Data directory of the node, or a segment [default: that of --node]
     pub dir: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
-pub struct RangeArgs {
+pub struct EntryRangeArgs {
     /// Begin with this entry, or at this time, such as 2026-12-28T14:05:00Z
-    #[arg(long, value_name = "TIME|INDEX", value_parser = point)]
-    pub from: Option<Point>,
+    #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
+    pub from: Option<RestorePoint>,
     /// End with this entry, or at this time
-    #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = point)]
-    pub to: Option<Point>,
+    #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = parse_restore_point)]
+    pub to: Option<RestorePoint>,
 }
 
 /// `log dump`
 #[derive(Args, Debug)]
 pub struct DumpArgs {
     #[command(flatten)]
-    pub source: DirArgs,
+    pub source: DataDirArgs,
     #[command(flatten)]
-    pub range: RangeArgs,
+    pub range: EntryRangeArgs,
     #[command(flatten)]
     pub listing: ListingArgs,
 }
@@ -76,9 +76,9 @@ pub struct DumpArgs {
 #[derive(Args, Debug)]
 pub struct StatArgs {
     #[command(flatten)]
-    pub source: DirArgs,
+    pub source: DataDirArgs,
     #[command(flatten)]
-    pub range: RangeArgs,
+    pub range: EntryRangeArgs,
     #[command(flatten)]
     pub filter: FilterArgs,
     #[command(flatten)]
@@ -88,7 +88,7 @@ pub struct StatArgs {
 /// `log show`
 #[derive(Args, Debug)]
 #[command(override_usage = "raft-ctl log show [OPTIONS] [DIR] <INDEX>")]
-pub struct ShowArgs {
+pub struct LogShowArgs {
     /// Data directory of the node, or a segment [default: that of --node]
     dir: Option<PathBuf>,
     /// Index of the entry
@@ -99,7 +99,7 @@ pub struct ShowArgs {
     pub full: bool,
 }
 
-impl ShowArgs {
+impl LogShowArgs {
     /// A single argument is the index. clap's own way to omit the first one fails if an option stands
     /// between the two.
     pub fn dir_and_index(&self) -> Option<(Option<&Path>, u64)> {
@@ -124,7 +124,7 @@ pub struct DiffArgs {
 #[derive(Args, Debug)]
 pub struct TailArgs {
     #[command(flatten)]
-    pub source: DirArgs,
+    pub source: DataDirArgs,
     /// Print this many entries
     #[arg(long, value_name = "N", default_value = "10", value_parser = parse::index)]
     pub lines: u64,

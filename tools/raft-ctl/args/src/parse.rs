@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use log::Level;
 use raft_ops::config;
-use raft_state::kv::{Lifetime, MAX_TIME_TO_LIVE};
+use raft_state::kv::{ExpiryPolicy, MAX_TIME_TO_LIVE};
 
 /// A time with its unit, as in raft.ini. A bare number is refused: raft.ini takes it as
 /// milliseconds, but most people who type one here mean seconds.
-pub fn time(text: &str) -> Result<Duration, String> {
+pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) && !text.is_empty() {
         return Err(format!("give a unit, as in {text}s or {text}ms"));
     }
@@ -19,7 +19,7 @@ pub fn time(text: &str) -> Result<Duration, String> {
 
 /// A time from 1 ms to 1 day.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    match time(text)? {
+    match duration_with_unit(text)? {
         duration if duration.is_zero() => Err("must be more than 0".to_owned()),
         duration if duration > MAX_DURATION => Err("must be at most 1 day".to_owned()),
         duration => Ok(duration),
@@ -41,25 +41,25 @@ pub(super) fn level(text: &str) -> Result<Level, String> {
 }
 
 /// A time to live.
-pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
-    match time(text)? {
-        lifetime if lifetime.is_zero() => Err("must be more than 0".to_owned()),
-        lifetime if lifetime > MAX_TIME_TO_LIVE => Err("must be at most 100 years".to_owned()),
-        lifetime => Ok(lifetime),
+pub(super) fn long_duration(text: &str) -> Result<Duration, String> {
+    match duration_with_unit(text)? {
+        duration if duration.is_zero() => Err("must be more than 0".to_owned()),
+        duration if duration > MAX_TIME_TO_LIVE => Err("must be at most 100 years".to_owned()),
+        duration => Ok(duration),
     }
 }
 
 /// A time to live, or `ever`.
-pub(super) fn key_time(text: &str) -> Result<Lifetime, String> {
+pub(super) fn expiry_policy(text: &str) -> Result<ExpiryPolicy, String> {
     match text {
-        "ever" => Ok(Lifetime::Permanent),
-        _ => lifetime(text).map(Lifetime::TimeToLive),
+        "ever" => Ok(ExpiryPolicy::Permanent),
+        _ => long_duration(text).map(ExpiryPolicy::TimeToLive),
     }
 }
 
 /// The time after which an unused session expires.
 pub(super) fn session_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = lifetime(text)?;
+    let timeout = long_duration(text)?;
     match timeout < Duration::from_secs(1) || timeout > Duration::from_secs(366 * 24 * 3600) {
         true => Err("must be from 1 second to 366 days".to_owned()),
         false => Ok(timeout),
@@ -77,7 +77,7 @@ pub(super) fn count(text: &str) -> Result<u64, String> {
     number
         .and_then(|number| number.checked_mul(scale))
         .ok_or_else(|| "expected a count, for example 100000, 100k or 2M".to_owned())
-        .and_then(positive)
+        .and_then(require_nonzero)
 }
 
 /// An index, or another number of entries.
@@ -86,12 +86,12 @@ pub(super) fn index(text: &str) -> Result<u64, String> {
 }
 
 /// The index of an entry.
-pub(super) fn entry(text: &str) -> Result<u64, String> {
-    index(text).and_then(positive)
+pub(super) fn entry_index(text: &str) -> Result<u64, String> {
+    index(text).and_then(require_nonzero)
 }
 
 /// A number for `incr` to add.
-pub(super) fn summand(text: &str) -> Result<i64, String> {
+pub(super) fn delta(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| {
         format!("expected a whole number from {} to {}, for example -20", i64::MIN, i64::MAX)
     })
@@ -110,9 +110,9 @@ pub(super) fn rate(text: &str) -> Result<f64, String> {
 }
 
 /// A share, 0 to 1.
-pub(super) fn share(text: &str) -> Result<f64, String> {
+pub(super) fn fraction(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
-        Ok(share) if (0.0..=1.0).contains(&share) => Ok(share),
+        Ok(value) if (0.0..=1.0).contains(&value) => Ok(value),
         _ => Err("expected a share from 0 to 1, for example 0.5".to_owned()),
     }
 }
@@ -125,7 +125,7 @@ pub(super) fn exponent(text: &str) -> Result<f64, String> {
     }
 }
 
-fn positive(count: u64) -> Result<u64, String> {
+fn require_nonzero(count: u64) -> Result<u64, String> {
     if count == 0 { Err("must be at least 1".to_owned()) } else { Ok(count) }
 }
 
@@ -134,35 +134,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_has_a_unit_and_is_not_nothing() {
+    fn duration_must_be_nonzero_and_have_a_unit() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(lifetime("5M"), Ok(Duration::from_secs(300)), "minutes, as in raft.ini");
+        assert_eq!(long_duration("5M"), Ok(Duration::from_secs(300)), "minutes, as in raft.ini");
         assert_eq!(duration("5").unwrap_err(), "give a unit, as in 5s or 5ms");
-        for wrong in ["", "s", "-1s", "0s", "25h", "1 fortnight", "1m30s"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
+        for invalid in ["", "s", "-1s", "0s", "25h", "1 fortnight", "1m30s"] {
+            assert!(duration(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn counts_and_sizes_take_their_units() {
+    fn counts_and_sizes_accept_unit_suffixes() {
         assert_eq!(count("100k"), Ok(100_000));
         assert_eq!(count("2M"), Ok(2_000_000));
         assert_eq!(size("4KiB"), Ok(4096));
         assert_eq!(size("0"), Ok(0));
-        for wrong in ["", "k", "1.5k", "0", "-1", "99999999999999999999", "18446744073709551615k"] {
-            assert!(count(wrong).is_err(), "{wrong}");
+        for invalid in ["", "k", "1.5k", "0", "-1", "99999999999999999999", "18446744073709551615k"]
+        {
+            assert!(count(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_share_is_between_none_and_all() {
-        assert_eq!(share("0.25"), Ok(0.25));
-        for wrong in ["", "1.1", "-0.1", "NaN", "half"] {
-            assert!(share(wrong).is_err(), "{wrong}");
+    fn fraction_and_exponent_must_be_in_range() {
+        assert_eq!(fraction("0.25"), Ok(0.25));
+        for invalid in ["", "1.1", "-0.1", "NaN", "half"] {
+            assert!(fraction(invalid).is_err(), "{invalid}");
         }
         assert_eq!(exponent("0.99"), Ok(0.99));
-        for wrong in ["", "-1", "11", "NaN", "steep"] {
-            assert!(exponent(wrong).is_err(), "{wrong}");
+        for invalid in ["", "-1", "11", "NaN", "steep"] {
+            assert!(exponent(invalid).is_err(), "{invalid}");
         }
     }
 }

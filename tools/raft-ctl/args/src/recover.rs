@@ -23,12 +23,12 @@ pub enum RecoverCommand {
     ///
     /// Changes nothing. Prints the hash of the plan, which `recover apply` requires. The same
     /// directories always give the same plan.
-    Plan(PlanArgs),
+    Plan(RecoverPlanArgs),
     /// Begin the new epoch in the directories of the surviving nodes
     ///
     /// If it is interrupted, each directory is either in the old epoch or in the new one, and
     /// the same command finishes the rest. Nodes of different epochs refuse each other.
-    Apply(ApplyArgs),
+    Apply(RecoverApplyArgs),
 }
 
 const HELP: &str = "\
@@ -46,7 +46,7 @@ With one host for each node:
   raft-ctl recover apply --plan HASH --from PLAN DIR  on each";
 
 #[derive(Args, Debug)]
-pub struct PlanArgs {
+pub struct RecoverPlanArgs {
     /// Data directories of the surviving nodes, or files of `recover survey`
     #[arg(required = true, value_name = "DIR|FILE")]
     pub survivors: Vec<PathBuf>,
@@ -62,7 +62,7 @@ pub struct PlanArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct ApplyArgs {
+pub struct RecoverApplyArgs {
     /// Hash that `recover plan` has printed
     #[arg(long, value_name = "HASH")]
     pub plan: String,

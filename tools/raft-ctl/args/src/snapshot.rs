@@ -34,7 +34,7 @@ pub enum SnapshotCommand {
     ///
     /// FILE appears only when every byte is on the disk and verified. Until then the data is in
     /// FILE.NUMBER.tmp, which can be removed if raft-ctl was killed.
-    Save(SaveArgs),
+    Save(SnapshotSaveArgs),
     /// Print the cluster, entry and members of a snapshot file, or its keys
     ///
     /// FILE is a saved snapshot, or one in the data directory of a node, such as
@@ -54,7 +54,7 @@ nodes that take one after the same entry write the same bytes.";
 
 /// `snapshot save`
 #[derive(Args, Debug)]
-pub struct SaveArgs {
+pub struct SnapshotSaveArgs {
     /// File to write
     pub file: PathBuf,
     /// Take a new snapshot first, and save that one

@@ -16,10 +16,10 @@ pub enum TlsCommand {
     /// What exists already stays as it is, so you can repeat this after adding nodes to raft.ini.
     Init {
         /// How long certificates are valid
-        #[arg(long, value_name = "TIME", value_parser = parse::lifetime, default_value = "365d")]
+        #[arg(long, value_name = "TIME", value_parser = parse::long_duration, default_value = "365d")]
         valid: Duration,
         /// How long the CA is valid
-        #[arg(long, value_name = "TIME", value_parser = parse::lifetime, default_value = "3650d")]
+        #[arg(long, value_name = "TIME", value_parser = parse::long_duration, default_value = "3650d")]
         ca_valid: Duration,
     },
     /// Make certificates for further nodes or users, or for gates
@@ -28,7 +28,7 @@ pub enum TlsCommand {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         /// How long the certificates are valid
-        #[arg(long, value_name = "TIME", value_parser = parse::lifetime, default_value = "365d")]
+        #[arg(long, value_name = "TIME", value_parser = parse::long_duration, default_value = "365d")]
         valid: Duration,
     },
     /// Replace certificates before they end
@@ -43,7 +43,7 @@ pub enum TlsCommand {
         #[arg(long)]
         new_key: bool,
         /// How long the new certificates are valid [default: 365d, for ca 3650d]
-        #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
+        #[arg(long, value_name = "TIME", value_parser = parse::long_duration)]
         valid: Option<Duration>,
     },
     /// Withdraw certificates, for example if a key was stolen

@@ -25,7 +25,7 @@ pub struct WatchArgs {
     #[arg(long, value_name = "KEY")]
     pub to: Option<OsString>,
     /// Begin with the changes made by this log entry [default: new changes only]
-    #[arg(long, value_name = "INDEX", value_parser = parse::entry)]
+    #[arg(long, value_name = "INDEX", value_parser = parse::entry_index)]
     pub since: Option<u64>,
     /// Print whole values, even if the terminal is too narrow
     #[arg(long)]

@@ -38,7 +38,7 @@ macro_rules! codes {
             /// The value of `"retry_safe"`: the same command can be repeated without harm, and may
             /// succeed.
             pub const fn retry_safe(self) -> bool {
-                matches!(self.exit(), Exit::NotDone | Exit::CannotConnect)
+                matches!(self.exit(), Exit::TemporaryFailure | Exit::CannotConnect)
             }
         }
     };
@@ -51,15 +51,15 @@ codes! {
         "raft.ini is missing or wrong; nothing was sent."
     BadInput "bad_input" Usage "error"
         "The input of an import is wrong; the message says what was imported."
-    NotFound "not_found" Negative "error"
+    NotFound "not_found" NegativeResult "error"
         "The log doesn't hold the entry that was asked for."
-    Differs "differs" Negative "error"
+    Differs "differs" NegativeResult "error"
         "Keys of the cluster differ from those of the import's source."
-    NoSnapshot "no_snapshot" Negative "error"
+    NoSnapshot "no_snapshot" NegativeResult "error"
         "No node that answers keeps a snapshot, or the requested one; nothing was written."
-    NotArchived "not_archived" Negative "error"
+    NotArchived "not_archived" NegativeResult "error"
         "The archive doesn't have this moment, or none at all; nothing was written."
-    ChangesGone "changes_gone" Negative "error"
+    ChangesGone "changes_gone" NegativeResult "error"
         "No node remembers the changes from there on; none was printed."
     BadRequest "bad_request" Usage "refused"
         "The node can't understand the request; nothing was changed."
@@ -85,73 +85,73 @@ codes! {
         "The directory or bucket of an archive can't be read or written."
     Incompatible "incompatible" CannotConnect "refused"
         "The nodes speak another version of the protocol; nothing was written."
-    NoLeader "no_leader" NotDone "refused"
+    NoLeader "no_leader" TemporaryFailure "refused"
         "There is no leader, or it can't be reached from here; nothing was written."
-    NotLeader "not_leader" NotDone "refused"
+    NotLeader "not_leader" TemporaryFailure "refused"
         "The node that --node names doesn't lead; nothing was written."
-    NotFormed "not_formed" NotDone "refused"
+    NotFormed "not_formed" TemporaryFailure "refused"
         "The cluster hasn't formed yet; nothing was written."
-    Busy "busy" NotDone "refused"
+    Busy "busy" TemporaryFailure "refused"
         "The leader has reached its limit of unfinished work; nothing was written."
-    DiskFull "disk_full" NotDone "refused"
+    DiskFull "disk_full" TemporaryFailure "refused"
         "The leader's disk is full; nothing was written."
-    MemoryFull "memory_full" NotDone "refused"
+    MemoryFull "memory_full" TemporaryFailure "refused"
         "The nodes have no memory for more data; nothing was written."
-    Transferring "transferring" NotDone "refused"
+    Transferring "transferring" TemporaryFailure "refused"
         "The leader is transferring leadership; nothing was written."
-    LeadershipLost "leadership_lost" NotDone "refused"
+    LeadershipLost "leadership_lost" TemporaryFailure "refused"
         "The leader was lost before it confirmed a read."
-    Stopping "stopping" NotDone "refused"
+    Stopping "stopping" TemporaryFailure "refused"
         "The node is shutting down; nothing was written."
-    TimedOut "timed_out" NotDone "refused"
+    TimedOut "timed_out" TemporaryFailure "refused"
         "A read or a wait didn't finish within --timeout; nothing was written."
-    NoTarget "no_target" NotDone "refused"
+    NoTarget "no_target" TemporaryFailure "refused"
         "No other voter can take over, or the named one still has too much to apply; the leader keeps leading."
-    TransferFailed "transfer_failed" NotDone "refused"
+    TransferFailed "transfer_failed" TemporaryFailure "refused"
         "The other node didn't take over in time; the leader keeps leading."
-    SnapshotGone "snapshot_gone" NotDone "refused"
+    SnapshotGone "snapshot_gone" TemporaryFailure "refused"
         "No node keeps this snapshot any longer; nothing was written."
-    NotYet "not_yet" NotDone "refused"
+    NotYet "not_yet" TemporaryFailure "refused"
         "An earlier change or a disputed state isn't settled yet; nothing was changed."
-    ChangeUnderWay "change_under_way" NotDone "refused"
+    ChangeUnderWay "change_under_way" TemporaryFailure "refused"
         "Another change of members is in progress; nothing was changed."
-    SessionInUse "session_in_use" NotDone "refused"
+    SessionInUse "session_in_use" TemporaryFailure "refused"
         "Another client has just opened a session of this name; nothing was changed."
-    LockHeld "lock_held" NotDone "refused"
+    LockHeld "lock_held" TemporaryFailure "refused"
         "Another client holds the lock; the command wasn't run."
-    Unknown "unknown" Unknown "unknown"
+    Unknown "unknown" UnknownOutcome "unknown"
         "The request was sent and no answer came: it may be done, now or later."
-    SessionForgotten "session_forgotten" Unknown "unknown"
+    SessionForgotten "session_forgotten" UnknownOutcome "unknown"
         "The session or its number isn't remembered: this attempt changed nothing, an earlier one may have."
-    LockLost "lock_lost" Unknown "unknown"
+    LockLost "lock_lost" UnknownOutcome "unknown"
         "The lock was lost while the command ran: others may have held it meanwhile."
-    FileExists "file_exists" Guard "error"
+    FileExists "file_exists" SafetyCheck "error"
         "The output file exists already; it is unchanged."
-    ArchiveEncrypted "archive_encrypted" Guard "error"
+    ArchiveEncrypted "archive_encrypted" SafetyCheck "error"
         "The archiver has no public key for an encrypted archive; nothing was written."
-    NotImportable "not_importable" Guard "error"
+    NotImportable "not_importable" SafetyCheck "error"
         "An import would leave something out, or mix with other keys; nothing was written."
-    SnapshotsDiffer "snapshots_differ" Guard "error"
+    SnapshotsDiffer "snapshots_differ" SafetyCheck "error"
         "Nodes keep different snapshots of one entry; nothing was written."
-    MembersChanged "members_changed" Guard "refused"
+    MembersChanged "members_changed" SafetyCheck "refused"
         "The members have changed since the command read them; nothing was changed."
-    NoLiveQuorum "no_live_quorum" Guard "refused"
+    NoLiveQuorum "no_live_quorum" SafetyCheck "refused"
         "Too few of the new voters are up; nothing was changed."
-    UsedBefore "used_before" Guard "refused"
+    UsedBefore "used_before" SafetyCheck "refused"
         "The node was a member before and was removed; nothing was changed."
-    WrongCluster "wrong_cluster" Guard "refused"
+    WrongCluster "wrong_cluster" SafetyCheck "refused"
         "A node of another cluster, or another node, answers at the address; nothing was written."
-    Authentication "authentication" Guard "refused"
+    Authentication "authentication" SafetyCheck "refused"
         "The node needs a certificate or token, or doesn't accept this one; nothing was written."
-    PermissionDenied "permission_denied" Guard "refused"
+    PermissionDenied "permission_denied" SafetyCheck "refused"
         "The user may not do this; nothing was done."
-    InUse "in_use" Guard "error"
+    InUse "in_use" SafetyCheck "error"
         "A node is using the data directory; nothing was changed."
-    NotLost "not_lost" Guard "error"
+    NotLost "not_lost" SafetyCheck "error"
         "A majority is left, or a node that was thought lost answers; nothing was changed."
-    NoPlan "no_plan" Guard "error"
+    NoPlan "no_plan" SafetyCheck "error"
         "The data directories don't fit together as they are; nothing was changed."
-    PlanChanged "plan_changed" Guard "error"
+    PlanChanged "plan_changed" SafetyCheck "error"
         "The plan doesn't have this hash, or a directory has changed since it was made."
     Corrupt "corrupt" Corrupt "error"
         "A file is damaged, or an answer can't be read."
@@ -175,21 +175,21 @@ mod tests {
     }
 
     #[test]
-    fn the_page_lists_exactly_these() {
+    fn documented_error_codes_match() {
         let page = include_str!("../../../../docs/output-formats.md");
         let (_, rest) = page.split_once("## Error codes\n").expect("the page has the section");
         let (section, _) = rest.split_once("\n#").expect("another section follows");
-        let mut listed = BTreeSet::new();
+        let mut documented = BTreeSet::new();
         for item in section.split("\n- **").skip(1) {
             let (group, names) = item.split_once(":**").expect("an item begins with its group");
             for name in names.split('`').skip(1).step_by(2) {
-                assert!(listed.insert(format!("{group}: {name}")), "{name} is listed twice");
+                assert!(documented.insert(format!("{group}: {name}")), "{name} is listed twice");
             }
         }
         let codes: BTreeSet<String> = Code::ALL
             .iter()
-            .map(|code| format!("{}, {}: {}", code.exit().number(), code.outcome(), code.name()))
+            .map(|code| format!("{}, {}: {}", code.exit().code(), code.outcome(), code.name()))
             .collect();
-        assert_eq!(listed, codes, "docs/output-formats.md lists other codes");
+        assert_eq!(documented, codes, "docs/output-formats.md lists other codes");
     }
 }

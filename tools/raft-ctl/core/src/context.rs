@@ -3,88 +3,98 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use raft_client::{Access, Client, Endpoint, Failure, Options, Setup};
-use raft_ctl_args::{Consistency, Global};
-use raft_ops::config::{self, Config, Loaded, Overrides, USUAL_FILES};
+use raft_client::{Client, ClientAuth, ClientError, ClientSetup, Endpoint, Options};
+use raft_ctl_args::{Consistency, GlobalArgs};
+use raft_ops::config::{self, Config, DEFAULT_PATHS, LoadedConfig, Overrides};
 
+use crate::client_cache::{ClientCache, ClientGuard};
 use crate::codes::Code;
+use crate::diagnose;
 use crate::error::CliError;
-use crate::explain;
-use crate::kept::{Kept, Lent};
 
 /// How long a command tries without --timeout.
-const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The global options, evaluated.
 #[derive(Clone)]
 pub struct Context {
-    pub global: Global,
+    pub global: GlobalArgs,
     /// The nodes to connect to, at least one.
     pub endpoints: Vec<Endpoint>,
     /// Whether only these nodes may be used, even if they name others.
-    pub fixed: bool,
+    pub fixed_endpoints: bool,
     /// The configuration, if one was read.
     pub config: Option<Config>,
     /// How the command proves who it is, and how it recognises the nodes.
-    pub access: Access,
+    pub auth: ClientAuth,
     /// The name that the configuration gives the cluster, if any.
-    cluster: Option<String>,
+    cluster_name: Option<String>,
     /// Where the client of an earlier command may be.
-    pub(crate) kept: Kept,
+    pub(crate) client_cache: ClientCache,
 }
 
 impl Context {
     /// Evaluates the options. Reads the configuration if the nodes come from it.
-    pub fn new(global: Global) -> Result<Context, CliError> {
-        let given = endpoints(&global.endpoints)?;
+    pub fn new(global: GlobalArgs) -> Result<Context, CliError> {
+        let explicit = parse_endpoints(&global.endpoints)?;
         // With --endpoints, no configuration is needed.
-        let reads_file = global.config.is_some() || given.is_empty();
-        let loaded = reads_file.then(|| configuration(&global)).transpose()?;
-        let names_it = |loaded: &&Loaded| loaded.is_given("Cluster", "Name");
-        let cluster =
-            loaded.as_ref().filter(names_it).map(|loaded| loaded.config.cluster.name.clone());
-        let tls = loaded.as_ref().map(Loaded::tls);
-        let names = config::Names::of_program(tls, global.node_names.as_deref());
-        let access = global.access_files().load_with(tls, names.map_err(CliError::usage)?);
-        let access = access.map_err(|error| {
+        let needs_config = global.config.is_some() || explicit.is_empty();
+        let loaded = needs_config.then(|| load_config(&global)).transpose()?;
+        let has_cluster_name = |loaded: &&LoadedConfig| loaded.is_set("Cluster", "Name");
+        let cluster_name = loaded
+            .as_ref()
+            .filter(has_cluster_name)
+            .map(|loaded| loaded.config.cluster.name.clone());
+        let tls = loaded.as_ref().map(LoadedConfig::tls);
+        let names =
+            config::CertificateNames::from_config_and_flag(tls, global.node_names.as_deref());
+        let auth = global.auth_files().load_with(tls, names.map_err(CliError::usage)?);
+        let auth = auth.map_err(|error| {
             CliError::new(Code::Configuration, error.to_string())
                 .hint("see --ca, --cert and --token-file, and [Tls] in raft.ini; nothing was sent")
         })?;
         if let Some(warning) =
-            access.validity().and_then(|validity| validity.warning(SystemTime::now()))
+            auth.validity().and_then(|validity| validity.warning(SystemTime::now()))
         {
             log::warn!("{warning}");
         }
         let config = loaded.map(|loaded| loaded.config);
-        let access =
-            access.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
-        let known =
+        let auth = auth.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
+        let configured =
             config.as_ref().map_or(Vec::new(), |config| Options::from_config(config).endpoints);
         // The configuration has the numbers and labels of the given endpoints.
-        let named = |given: Endpoint| {
-            known.iter().find(|known| known.address == given.address).cloned().unwrap_or(given)
+        let with_node_info = |explicit: Endpoint| {
+            configured
+                .iter()
+                .find(|configured| configured.address == explicit.address)
+                .cloned()
+                .unwrap_or(explicit)
         };
-        let all = if given.is_empty() { known } else { given.into_iter().map(named).collect() };
-        let (endpoints, fixed) = match &global.node {
-            Some(node) => (vec![select(node, &all, config.as_ref())?], true),
-            None => (all, false),
+        let candidates = if explicit.is_empty() {
+            configured
+        } else {
+            explicit.into_iter().map(with_node_info).collect()
         };
-        let kept = Kept::default();
-        Ok(Context { global, endpoints, fixed, config, access, cluster, kept })
+        let (endpoints, fixed_endpoints) = match &global.node {
+            Some(node) => (vec![select_endpoint(node, &candidates, config.as_ref())?], true),
+            None => (candidates, false),
+        };
+        let client_cache = ClientCache::default();
+        Ok(Context { global, endpoints, fixed_endpoints, config, auth, cluster_name, client_cache })
     }
 
     /// Like [`Context::new`], for a command that can do without nodes: `None` if there are neither
     /// options nor a configuration that name them.
-    pub fn find(global: Global) -> Result<Option<Context>, CliError> {
-        let is_named = global.config.is_some() || !global.endpoints.is_empty();
-        let is_known = is_named || config::usual_file().is_some();
-        is_known.then(|| Context::new(global)).transpose()
+    pub fn new_if_configured(global: GlobalArgs) -> Result<Option<Context>, CliError> {
+        let is_explicit = global.config.is_some() || !global.endpoints.is_empty();
+        let is_configured = is_explicit || config::find_default_file().is_some();
+        is_configured.then(|| Context::new(global)).transpose()
     }
 
     pub fn options(&self) -> Options {
         Options {
-            fixed: self.fixed,
-            cluster: self.cluster.clone(),
+            fixed: self.fixed_endpoints,
+            cluster: self.cluster_name.clone(),
             timeout: self.timeout(),
             consistency: self.consistency(),
             ..Options::new(self.endpoints.clone())
@@ -98,26 +108,28 @@ impl Context {
 
     /// A client of one node, with [`Context::direct_options`].
     pub(crate) fn direct_client(&self, endpoint: &Endpoint, timeout: Duration) -> Client {
-        Client::with(self.direct_options(vec![endpoint.clone()], timeout).with(&self.access))
+        Client::from_setup(
+            self.direct_options(vec![endpoint.clone()], timeout).with_auth(&self.auth),
+        )
     }
 
     /// All that a new connection needs: the options and the credentials.
-    pub fn setup(&self) -> Setup {
-        self.options().with(&self.access)
+    pub fn client_setup(&self) -> ClientSetup {
+        self.options().with_auth(&self.auth)
     }
 
     /// A client with these options.
-    pub fn client(&self) -> Lent {
-        self.kept.lend(self)
+    pub fn client(&self) -> ClientGuard {
+        self.client_cache.checkout(self)
     }
 
     /// Sends requests with [`Context::client`], and explains a failure.
     pub fn request<T>(
         &self,
-        send: impl FnOnce(&mut Client) -> Result<T, Failure>,
+        send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
         let result = send(&mut self.client());
-        result.map_err(|failure| explain::failed(&failure, self))
+        result.map_err(|error| diagnose::to_cli_error(&error, self))
     }
 
     /// How fresh reads must be.
@@ -131,19 +143,19 @@ impl Context {
 
     /// How long the command tries.
     pub fn timeout(&self) -> Duration {
-        self.timeout_or(USUAL_TIMEOUT)
+        self.timeout_or(DEFAULT_TIMEOUT)
     }
 
-    /// How long the command tries; `usual` applies without --timeout.
-    pub fn timeout_or(&self, usual: Duration) -> Duration {
-        self.global.timeout.unwrap_or(usual)
+    /// How long the command tries; `default` applies without --timeout.
+    pub fn timeout_or(&self, default: Duration) -> Duration {
+        self.global.timeout.unwrap_or(default)
     }
 }
 
-fn endpoints(texts: &[String]) -> Result<Vec<Endpoint>, CliError> {
-    let mut endpoints: Vec<Endpoint> = Vec::with_capacity(texts.len());
-    for text in texts {
-        let endpoint = Endpoint::parse(text)
+fn parse_endpoints(addresses: &[String]) -> Result<Vec<Endpoint>, CliError> {
+    let mut endpoints: Vec<Endpoint> = Vec::with_capacity(addresses.len());
+    for address in addresses {
+        let endpoint = Endpoint::parse(address)
             .map_err(|error| CliError::usage(format!("--endpoints: {error}")))?;
         if endpoints.iter().all(|other| other.address != endpoint.address) {
             endpoints.push(endpoint);
@@ -153,34 +165,38 @@ fn endpoints(texts: &[String]) -> Result<Vec<Endpoint>, CliError> {
 }
 
 /// Reads the configuration, for a command that needs it and no nodes.
-pub fn configuration(global: &Global) -> Result<Loaded, CliError> {
-    let file = global.config.clone().or_else(config::usual_file).ok_or_else(|| {
-        let [here, there] = USUAL_FILES;
-        let text = format!("no configuration found: neither {here} nor {there} exists");
-        CliError::new(Code::Configuration, text)
+pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
+    let file = global.config.clone().or_else(config::find_default_file).ok_or_else(|| {
+        let [local_path, system_path] = DEFAULT_PATHS;
+        let message =
+            format!("no configuration found: neither {local_path} nor {system_path} exists");
+        CliError::new(Code::Configuration, message)
             .hint("name one with --config FILE, or the nodes with --endpoints HOST:PORT,...")
     })?;
-    config::load(&file, &Overrides::default(), std::env::vars_os()).map_err(|mistakes| {
+    config::load(&file, &Overrides::default(), std::env::vars_os()).map_err(|errors| {
         CliError::new(Code::Configuration, format!("{} can't be used", file.display()))
-            .details(mistakes.listing().lines().map(str::to_owned))
+            .details(errors.format_list().lines().map(str::to_owned))
             .hint("nothing was sent; `raft --check-config` shows the whole configuration")
     })
 }
 
 /// The given data directory, or else that of `--node` in the configuration.
-pub(crate) fn data_directory(given: Option<&Path>, global: &Global) -> Result<PathBuf, CliError> {
-    match (given, &global.node) {
-        (Some(given), _) => Ok(given.to_owned()),
+pub(crate) fn data_directory(
+    path: Option<&Path>,
+    global: &GlobalArgs,
+) -> Result<PathBuf, CliError> {
+    match (path, &global.node) {
+        (Some(path), _) => Ok(path.to_owned()),
         (None, Some(name)) => {
-            let config = configuration(global)?.config;
-            Ok(config.data_directory(node_named(name, &config)?))
+            let config = load_config(global)?.config;
+            Ok(config.data_directory(find_node(name, &config)?))
         }
         (None, None) => Err(CliError::usage("the data directory <DIR> is missing")
             .hint("give one, such as datasets/raft/3, or name a node of the configuration: -n 3")),
     }
 }
 
-fn node_named<'a>(name: &str, config: &'a Config) -> Result<&'a config::Node, CliError> {
+fn find_node<'a>(name: &str, config: &'a Config) -> Result<&'a config::NodeConfig, CliError> {
     config.node(name).ok_or_else(|| {
         let nodes: Vec<String> =
             config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
@@ -189,14 +205,18 @@ fn node_named<'a>(name: &str, config: &'a Config) -> Result<&'a config::Node, Cl
     })
 }
 
-fn select(name: &str, all: &[Endpoint], config: Option<&Config>) -> Result<Endpoint, CliError> {
+fn select_endpoint(
+    name: &str,
+    endpoints: &[Endpoint],
+    config: Option<&Config>,
+) -> Result<Endpoint, CliError> {
     if let Some(config) = config {
-        let node = node_named(name, config)?;
-        if let Some(endpoint) = all.iter().find(|endpoint| endpoint.node == Some(node.id)) {
+        let node = find_node(name, config)?;
+        if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.node == Some(node.id)) {
             return Ok(endpoint.clone());
         }
     }
-    match all {
+    match endpoints {
         // With a single endpoint, there is no doubt which one is meant.
         [single] => Ok(single.clone()),
         _ => Err(CliError::usage(format!("--node {name}: none of the --endpoints has this name"))
@@ -211,12 +231,12 @@ mod tests {
 
     use super::*;
 
-    fn context(arguments: &[&str]) -> Result<Context, CliError> {
+    fn context_from_args(arguments: &[&str]) -> Result<Context, CliError> {
         let arguments = ["raft-ctl", "health"].iter().chain(arguments);
         Context::new(Cli::try_parse_from(arguments).unwrap().global)
     }
 
-    fn file() -> tempfile::NamedTempFile {
+    fn config_file() -> tempfile::NamedTempFile {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "[Nodes]\nNode1 = A\nNode2 = B\n[Node.A]\nHost = 10.0.0.1\nPort = 1\n\
                     [Node.B]\nHost = 10.0.0.2\nPort = 2\n";
@@ -225,42 +245,44 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_come_from_the_configuration() {
-        let file = file();
+    fn endpoints_are_read_from_config() {
+        let file = config_file();
         let path = file.path().to_str().unwrap();
-        let all = context(&["-c", path]).unwrap();
-        assert_eq!(all.endpoints.len(), 2);
-        assert_eq!(all.endpoints[1].to_string(), "node 2 10.0.0.2:2");
-        assert!(!all.fixed);
+        let all_nodes = context_from_args(&["-c", path]).unwrap();
+        assert_eq!(all_nodes.endpoints.len(), 2);
+        assert_eq!(all_nodes.endpoints[1].to_string(), "node 2 10.0.0.2:2");
+        assert!(!all_nodes.fixed_endpoints);
         for name in ["2", "B"] {
-            let one = context(&["-c", path, "-n", name]).unwrap();
-            assert_eq!(one.endpoints.len(), 1);
-            assert_eq!(one.endpoints[0].label.as_deref(), Some("B"));
-            assert!(one.fixed);
+            let single_node = context_from_args(&["-c", path, "-n", name]).unwrap();
+            assert_eq!(single_node.endpoints.len(), 1);
+            assert_eq!(single_node.endpoints[0].label.as_deref(), Some("B"));
+            assert!(single_node.fixed_endpoints);
         }
-        let error = context(&["-c", path, "-n", "C"]).err().unwrap();
+        let error = context_from_args(&["-c", path, "-n", "C"]).err().unwrap();
         assert_eq!(error.code(), Code::Usage);
-        assert!(error.json().contains("1 (A), 2 (B)"), "{}", error.json());
+        assert!(error.to_json().contains("1 (A), 2 (B)"), "{}", error.to_json());
     }
 
     #[test]
-    fn given_endpoints_need_no_configuration_and_take_their_numbers_from_one() {
-        let alone = context(&["-e", "10.0.0.2:2,10.0.0.9:9", "-e", "10.0.0.2:2"]).unwrap();
-        assert_eq!(alone.endpoints.len(), 2);
-        assert!(alone.endpoints.iter().all(|endpoint| endpoint.node.is_none()));
-        let file = file();
-        let with = context(&["-c", file.path().to_str().unwrap(), "-e", "10.0.0.2:2"]).unwrap();
-        assert_eq!(with.endpoints[0].node.unwrap().number(), 2);
-        let error = context(&["-e", "nowhere"]).err().unwrap();
-        assert!(error.json().contains("no port"), "{}", error.json());
+    fn explicit_endpoints_get_node_ids_from_optional_config() {
+        let without_config =
+            context_from_args(&["-e", "10.0.0.2:2,10.0.0.9:9", "-e", "10.0.0.2:2"]).unwrap();
+        assert_eq!(without_config.endpoints.len(), 2);
+        assert!(without_config.endpoints.iter().all(|endpoint| endpoint.node.is_none()));
+        let file = config_file();
+        let with_config =
+            context_from_args(&["-c", file.path().to_str().unwrap(), "-e", "10.0.0.2:2"]).unwrap();
+        assert_eq!(with_config.endpoints[0].node.unwrap().number(), 2);
+        let error = context_from_args(&["-e", "nowhere"]).err().unwrap();
+        assert!(error.to_json().contains("no port"), "{}", error.to_json());
     }
 
     #[test]
-    fn a_wrong_configuration_shows_its_mistakes() {
+    fn invalid_config_reports_its_errors() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "[Nodes]\nNode1 = A\n[Node.A]\nPort = 99999\n").unwrap();
-        let error = context(&["-c", file.path().to_str().unwrap()]).err().unwrap();
+        let error = context_from_args(&["-c", file.path().to_str().unwrap()]).err().unwrap();
         assert_eq!(error.code(), Code::Configuration);
-        assert!(error.json().contains("99999"), "{}", error.json());
+        assert!(error.to_json().contains("99999"), "{}", error.to_json());
     }
 }

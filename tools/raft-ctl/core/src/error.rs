@@ -9,7 +9,9 @@ use serde::Serialize;
 
 use crate::codes::Code;
 use crate::exit::Exit;
-use crate::output::{BAD, BOLD, VERSION, error_width, note, printable_json, styled, wrapped};
+use crate::output::{
+    BAD, BOLD, VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
+};
 
 /// A failed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,7 +27,7 @@ pub struct CliError {
 
 /// The object that `--json` prints for a failed command.
 #[derive(Serialize)]
-struct Failure<'a> {
+struct ErrorEnvelope<'a> {
     v: u32,
     outcome: &'static str,
     exit: u8,
@@ -53,38 +55,39 @@ impl CliError {
     }
 
     /// The command line is wrong, as the parser describes it.
-    pub fn command_line(error: &clap::Error) -> CliError {
+    pub fn from_clap(error: &clap::Error) -> CliError {
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             return CliError::usage("a command is missing").hint("--help lists the commands");
         }
         let text = error.render().to_string();
         // clap lists the arguments that it means on lines of their own, up to an empty line.
         let mut lines = text.lines().map(str::trim).take_while(|line| !line.is_empty());
-        let first = lines.next().unwrap_or_default();
-        let more = lines.collect::<Vec<_>>().join(", ");
-        let message = format!("{} {more}", first.strip_prefix("error: ").unwrap_or(first));
-        let made = CliError::usage(message.trim_end());
+        let first_line = lines.next().unwrap_or_default();
+        let arguments = lines.collect::<Vec<_>>().join(", ");
+        let message =
+            format!("{} {arguments}", first_line.strip_prefix("error: ").unwrap_or(first_line));
+        let usage_error = CliError::usage(message.trim_end());
         match text.lines().find_map(|line| line.trim().strip_prefix("tip: ")) {
-            Some(tip) => made.hint(tip),
-            None => made,
+            Some(tip) => usage_error.hint(tip),
+            None => usage_error,
         }
     }
 
     /// Something on this machine has failed.
-    pub fn local(what: impl Display, error: impl Display) -> CliError {
-        CliError::new(Code::LocalIo, format!("{what}: {error}"))
+    pub fn local_io(context: impl Display, error: impl Display) -> CliError {
+        CliError::new(Code::LocalIo, format!("{context}: {error}"))
     }
 
     /// A file on this machine can't be read or written.
-    pub fn file(path: &Path, doing: &str, error: &io::Error) -> CliError {
-        CliError::local(format!("{} can't be {doing}", path.display()), error)
+    pub fn file_io(path: &Path, action: &str, error: &io::Error) -> CliError {
+        CliError::local_io(format!("{} can't be {action}", path.display()), error)
     }
 
     /// Standard output can't be written. If its reader has closed it, as `head` does, that is no
     /// failure.
-    pub fn output(error: io::Error) -> CliError {
+    pub fn stdout_io(error: io::Error) -> CliError {
         let silent = error.kind() == io::ErrorKind::BrokenPipe;
-        CliError { silent, ..CliError::local("standard output can't be written", error) }
+        CliError { silent, ..CliError::local_io("standard output can't be written", error) }
             .hint("the command itself was carried out; only its answer is lost")
     }
 
@@ -105,15 +108,15 @@ impl CliError {
         self
     }
 
-    /// Passes the message and the hint through `text`, and each detail through `detail`, which may drop it.
-    pub fn rewritten(
+    /// Passes the message and the hint through `map_message`, and each detail through `map_detail`, which may drop it.
+    pub fn map_text(
         mut self,
-        text: impl Fn(&str) -> String,
-        detail: impl Fn(&str) -> Option<String>,
+        map_message: impl Fn(&str) -> String,
+        map_detail: impl Fn(&str) -> Option<String>,
     ) -> CliError {
-        self.message = text(&self.message);
-        self.hint = self.hint.as_deref().map(text);
-        self.details = self.details.iter().map(String::as_str).filter_map(detail).collect();
+        self.message = map_message(&self.message);
+        self.hint = self.hint.as_deref().map(map_message);
+        self.details = self.details.iter().map(String::as_str).filter_map(map_detail).collect();
         self
     }
 
@@ -121,8 +124,8 @@ impl CliError {
         self.code
     }
 
-    pub fn exit(&self) -> Exit {
-        if self.silent { Exit::Done } else { self.code.exit() }
+    pub fn exit_code(&self) -> Exit {
+        if self.silent { Exit::Success } else { self.code.exit() }
     }
 
     pub fn message(&self) -> &str {
@@ -148,22 +151,22 @@ impl CliError {
         if let Some(hint) = &self.hint {
             lines.push(format!("  {} {hint}", styled(BOLD, "hint:")));
         }
-        if let Some(width) = error_width() {
-            lines.iter_mut().for_each(|line| *line = wrapped(line, 4, width));
+        if let Some(width) = stderr_width() {
+            lines.iter_mut().for_each(|line| *line = wrap_text(line, 4, width));
         }
-        note(&lines.join("\n"));
+        print_note(&lines.join("\n"));
         if json {
             // If this can't be printed, the exit code still shows the failure.
-            let _ = writeln!(io::stdout(), "{}", self.json());
+            let _ = writeln!(io::stdout(), "{}", self.to_json());
         }
     }
 
     /// The object that `--json` prints.
-    pub fn json(&self) -> String {
-        let object = Failure {
+    pub fn to_json(&self) -> String {
+        let object = ErrorEnvelope {
             v: VERSION,
             outcome: self.code.outcome(),
-            exit: self.exit().number(),
+            exit: self.exit_code().code(),
             error: ErrorObject {
                 code: self.code.name(),
                 message: &self.message,
@@ -173,7 +176,7 @@ impl CliError {
             },
         };
         let json = serde_json::to_string(&object).expect("texts and numbers have a JSON form");
-        printable_json(&json).into_owned()
+        sanitize_json(&json).into_owned()
     }
 }
 
@@ -182,11 +185,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_has_the_documented_object() {
+    fn error_json_has_documented_format() {
         let error = CliError::new(Code::NoLeader, "no leader: 1 of 3 voters answered")
             .hint("start raft on nodes 2 or 3");
         assert_eq!(
-            error.json(),
+            error.to_json(),
             "{\"v\":1,\"outcome\":\"refused\",\"exit\":4,\"error\":{\"code\":\"no_leader\",\
              \"message\":\"no leader: 1 of 3 voters answered\",\
              \"hint\":\"start raft on nodes 2 or 3\",\"retry_safe\":true}}"
@@ -194,18 +197,18 @@ mod tests {
     }
 
     #[test]
-    fn help_that_stands_in_for_an_error_is_no_message() {
+    fn missing_command_is_reported_without_help_text() {
         let command = clap::Command::new("raft-ctl").about("Use it").arg_required_else_help(true);
         let error = command.try_get_matches_from(["raft-ctl"]).unwrap_err();
-        assert_eq!(CliError::command_line(&error).message, "a command is missing");
+        assert_eq!(CliError::from_clap(&error).message, "a command is missing");
     }
 
     #[test]
-    fn a_reader_that_has_gone_is_no_failure() {
-        let gone = CliError::output(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert!(gone.silent);
-        assert_eq!(gone.exit(), Exit::Done);
-        let full = CliError::output(io::Error::from(io::ErrorKind::StorageFull));
-        assert_eq!(full.exit(), Exit::LocalIo);
+    fn broken_pipe_is_not_a_failure() {
+        let broken_pipe = CliError::stdout_io(io::Error::from(io::ErrorKind::BrokenPipe));
+        assert!(broken_pipe.silent);
+        assert_eq!(broken_pipe.exit_code(), Exit::Success);
+        let disk_full = CliError::stdout_io(io::Error::from(io::ErrorKind::StorageFull));
+        assert_eq!(disk_full.exit_code(), Exit::LocalIo);
     }
 }

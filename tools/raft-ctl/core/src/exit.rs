@@ -6,46 +6,46 @@ use std::process::ExitCode;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
     /// Done.
-    Done,
+    Success,
     /// A negative answer: no such key, not swapped, unhealthy, states differ.
-    Negative,
+    NegativeResult,
     /// The command line or the configuration is wrong.
     Usage,
     /// No node could be reached.
     CannotConnect,
     /// Not done, nothing written; try again.
-    NotDone,
+    TemporaryFailure,
     /// Unknown whether it was done.
-    Unknown,
+    UnknownOutcome,
     /// Refused by a guard that protects the data.
-    Guard,
+    SafetyCheck,
     /// Data is corrupt.
     Corrupt,
     /// Reading or writing on this machine failed.
     LocalIo,
     /// The exit code of the command that was run.
-    Of(u8),
+    Custom(u8),
 }
 
 impl Exit {
-    pub const fn number(self) -> u8 {
+    pub const fn code(self) -> u8 {
         match self {
-            Exit::Done => 0,
-            Exit::Negative => 1,
+            Exit::Success => 0,
+            Exit::NegativeResult => 1,
             Exit::Usage => 2,
             Exit::CannotConnect => 3,
-            Exit::NotDone => 4,
-            Exit::Unknown => 5,
-            Exit::Guard => 6,
+            Exit::TemporaryFailure => 4,
+            Exit::UnknownOutcome => 5,
+            Exit::SafetyCheck => 6,
             Exit::Corrupt => 7,
             Exit::LocalIo => 8,
-            Exit::Of(code) => code,
+            Exit::Custom(code) => code,
         }
     }
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
-        ExitCode::from(exit.number())
+        ExitCode::from(exit.code())
     }
 }

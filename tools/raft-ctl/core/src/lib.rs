@@ -4,24 +4,24 @@
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
-pub mod age;
 pub(crate) mod archive;
 pub mod bench;
+pub mod client_cache;
 pub mod codes;
 pub mod commands;
 pub mod context;
+pub mod diagnose;
 pub mod dry_run;
+pub mod encoding;
 pub mod error;
 pub mod exit;
-pub mod explain;
 pub mod import;
 pub mod input;
-pub mod kept;
 pub mod log_time;
-pub mod notices;
+pub mod logger;
 pub mod output;
 pub mod parallel;
 pub mod progress;
 pub mod signals;
-pub mod text;
+pub mod staleness;
 pub mod transaction;

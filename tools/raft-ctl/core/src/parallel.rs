@@ -3,7 +3,7 @@
 use std::thread;
 
 /// Calls `job` for all inputs at once, each on a thread. The results are in their order.
-pub fn in_parallel<I: Send, O: Send>(
+pub fn parallel_map<I: Send, O: Send>(
     inputs: impl IntoIterator<Item = I>,
     job: impl Fn(I) -> O + Sync,
 ) -> Vec<O> {

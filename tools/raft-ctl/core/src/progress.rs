@@ -21,8 +21,8 @@ impl Progress {
     }
 
     /// Counts things whose total is unknown.
-    pub(crate) fn counting(what: &str) -> Progress {
-        let template = format!("{{spinner}} {{human_pos}} {what}  {{per_sec}}  {{msg}}");
+    pub(crate) fn counter(unit: &str) -> Progress {
+        let template = format!("{{spinner}} {{human_pos}} {unit}  {{per_sec}}  {{msg}}");
         Progress::new(ProgressBar::no_length(), &template)
     }
 
@@ -42,16 +42,16 @@ impl Progress {
     }
 
     /// Shows how long a task has taken whose progress is unknown.
-    pub(crate) fn waiting(what: &str) -> Progress {
-        Progress::ticking(&format!("{{spinner}} {what}  {{elapsed}}"))
+    pub(crate) fn spinner(label: &str) -> Progress {
+        Progress::with_steady_tick(&format!("{{spinner}} {label}  {{elapsed}}"))
     }
 
     /// Shows what a command waits for, and for how long.
-    pub fn waiting_for() -> Progress {
-        Progress::ticking("{spinner} {msg}  {elapsed}")
+    pub fn message_spinner() -> Progress {
+        Progress::with_steady_tick("{spinner} {msg}  {elapsed}")
     }
 
-    fn ticking(template: &str) -> Progress {
+    fn with_steady_tick(template: &str) -> Progress {
         let progress = Progress::new(ProgressBar::no_length(), template);
         if !progress.bar.is_hidden() {
             progress.bar.enable_steady_tick(Duration::from_secs(1) / u32::from(DRAWS_PER_SECOND));
@@ -60,21 +60,21 @@ impl Progress {
     }
 
     /// Shows how many of the keys are written.
-    pub(crate) fn filling(total: u64) -> Progress {
+    pub(crate) fn preload(total: u64) -> Progress {
         let template = "{wide_bar} {human_pos}/{human_len} keys written before they are read";
         Progress::new(ProgressBar::new(total), template)
     }
 
     /// Shows progress in percent.
-    pub(crate) fn percent(doing: &str) -> Progress {
-        let template = format!("{doing} {{wide_bar}} {{percent}}%  {{elapsed}}");
+    pub(crate) fn percent(label: &str) -> Progress {
+        let template = format!("{label} {{wide_bar}} {{percent}}%  {{elapsed}}");
         Progress::new(ProgressBar::no_length(), &template)
     }
 
     /// Shows progress through a known number of keys.
-    pub(crate) fn keys(doing: &str, total: u64) -> Progress {
+    pub(crate) fn keys(label: &str, total: u64) -> Progress {
         let template =
-            format!("{doing} {{wide_bar}} {{human_pos}}/{{human_len}} keys  {{eta}} left");
+            format!("{label} {{wide_bar}} {{human_pos}}/{{human_len}} keys  {{eta}} left");
         Progress::new(ProgressBar::new(total), &template)
     }
 
@@ -89,19 +89,19 @@ impl Progress {
         Progress { bar }
     }
 
-    pub(crate) fn set(&mut self, position: u64) {
+    pub(crate) fn set_position(&mut self, position: u64) {
         self.bar.set_position(position);
     }
 
     /// Sets the position, and the total that it is a part of.
-    pub(crate) fn set_part(&mut self, position: u64, total: u64) {
+    pub(crate) fn set_position_and_total(&mut self, position: u64, total: u64) {
         if self.bar.length() != Some(total) {
             self.bar.set_length(total);
         }
-        self.set(position);
+        self.set_position(position);
     }
 
-    pub(crate) fn is_shown(&self) -> bool {
+    pub(crate) fn is_visible(&self) -> bool {
         !self.bar.is_hidden()
     }
 
@@ -111,13 +111,13 @@ impl Progress {
     }
 
     /// Prints a note above the line.
-    pub(crate) fn note(&self, text: &str) {
-        self.suspend(|| crate::output::note(text));
+    pub(crate) fn print_note(&self, text: &str) {
+        self.suspend(|| crate::output::print_note(text));
     }
 
     /// Sets the message in the line.
-    pub fn say(&mut self, message: String) {
-        self.bar.set_message(crate::output::printable(&message));
+    pub fn set_message(&mut self, message: String) {
+        self.bar.set_message(crate::output::sanitize(&message));
     }
 
     /// Removes the line, for example before an error.
@@ -127,10 +127,10 @@ impl Progress {
 
     /// Removes the line, and prints the result if standard error is a terminal.
     pub(crate) fn finish(&mut self, message: &str) {
-        let shown = self.is_shown();
+        let was_visible = self.is_visible();
         self.clear();
-        if shown {
-            crate::output::note(message);
+        if was_visible {
+            crate::output::print_note(message);
         }
     }
 }

@@ -6,105 +6,109 @@
 //! else get config
 //! ```
 
-mod show;
+mod display;
 
-use raft_ctl_args::time;
+use raft_ctl_args::duration_with_unit;
 use raft_model::Index;
 use raft_state::kv::{
-    Action, Comparand, Condition, KeyRange, Lifetime, MAX_TIME_TO_LIVE, Operation, Sign,
+    Action, Comparand, CompareOp, Condition, ExpiryPolicy, KeyRange, MAX_TIME_TO_LIVE, Operation,
     TransactionBuilder,
 };
 
-pub use self::show::{show, show_action, show_condition, show_lifetime};
+pub use self::display::{
+    format_action, format_condition, format_expiry_policy, format_transaction,
+};
 use crate::error::CliError;
 use crate::input;
 use crate::output;
 
 #[derive(Debug, Default)]
-pub struct Parsed {
+pub struct ParsedTransaction {
     pub builder: TransactionBuilder,
     /// Warnings: parts that probably don't mean what was intended.
     pub warnings: Vec<String>,
 }
 
 /// Parses a transaction. An error names the line, and what was expected there.
-pub fn parse(text: &str) -> Result<Parsed, CliError> {
-    let mut reader = Reader { text, at: 0, parsed: Parsed::default() };
-    let Err(expected) = reader.transaction() else { return Ok(reader.parsed) };
-    let before = &text[..reader.at];
-    let line = LINE_ENDS.map(|end| before.matches(end).count()).into_iter().max().unwrap_or(0) + 1;
-    let rest = text[reader.at..].lines().next().unwrap_or_default().trim();
+pub fn parse(text: &str) -> Result<ParsedTransaction, CliError> {
+    let mut parser = Parser { text, pos: 0, parsed: ParsedTransaction::default() };
+    let Err(expected) = parser.parse_transaction() else { return Ok(parser.parsed) };
+    let consumed = &text[..parser.pos];
+    let line =
+        LINE_TERMINATORS.map(|end| consumed.matches(end).count()).into_iter().max().unwrap_or(0)
+            + 1;
+    let rest = text[parser.pos..].lines().next().unwrap_or_default().trim();
     let found = match rest {
         "" => "the end".to_owned(),
-        rest => output::quoted_within(rest.as_bytes(), 40),
+        rest => output::quote_truncated(rest.as_bytes(), 40),
     };
     Err(CliError::usage(format!("line {line}: expected {expected}, found {found}"))
-        .details(reader.parsed.warnings)
+        .details(parser.parsed.warnings)
         .hint("`raft-ctl txn --help` shows the form; nothing was sent"))
 }
 
 /// The part of a transaction that is being parsed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
+enum Clause {
     /// Before `if`, `then` or `else`: steps without a condition.
-    Beginning,
+    Start,
     If,
     Then,
     Else,
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     text: &'a str,
-    at: usize,
-    parsed: Parsed,
+    pos: usize,
+    parsed: ParsedTransaction,
 }
 
-type Read<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, &'static str>;
 
 /// The highest number in a condition on how many keys there are, a little below the cluster's limit.
-const MAX_COUNT: u32 = 1000;
+const MAX_KEY_COUNT: u32 = 1000;
 
-impl<'a> Reader<'a> {
-    fn transaction(&mut self) -> Read<()> {
-        let mut part = Part::Beginning;
+impl<'a> Parser<'a> {
+    fn parse_transaction(&mut self) -> ParseResult<()> {
+        let mut clause = Clause::Start;
         loop {
-            self.skip(|letter| letter.is_whitespace() || letter == ';');
+            self.skip_while(|ch| ch.is_whitespace() || ch == ';');
             if self.rest().is_empty() {
                 return Ok(());
             }
-            let next = [("if", Part::If), ("then", Part::Then), ("else", Part::Else)]
+            let next = [("if", Clause::If), ("then", Clause::Then), ("else", Clause::Else)]
                 .into_iter()
-                .find(|(word, _)| self.begins_with_word(word));
+                .find(|(word, _)| self.is_at_keyword(word));
             match next {
-                Some((word, next)) if next > part => {
-                    part = next;
-                    self.at += word.len();
+                Some((word, next)) if next > clause => {
+                    clause = next;
+                    self.pos += word.len();
                     continue;
                 }
                 Some(_) => return Err("`if`, `then` and `else` once each, in this order"),
                 None => {}
             }
-            match part {
-                Part::If => self.condition()?,
-                Part::Else => self.step(|builder, step| _ = builder.otherwise_do(step))?,
-                Part::Beginning | Part::Then => {
-                    part = Part::Then;
-                    self.step(|builder, step| _ = builder.then_do(step))?;
+            match clause {
+                Clause::If => self.parse_condition()?,
+                Clause::Else => self.parse_step(|builder, step| _ = builder.otherwise_do(step))?,
+                Clause::Start | Clause::Then => {
+                    clause = Clause::Then;
+                    self.parse_step(|builder, step| _ = builder.then_do(step))?;
                 }
             }
-            self.end_of_statement(part)?;
+            self.expect_end_of_statement(clause)?;
         }
     }
 
-    fn condition(&mut self) -> Read<()> {
-        let subject = self.keyword(
+    fn parse_condition(&mut self) -> ParseResult<()> {
+        let subject = self.parse_keyword(
             &["value", "number", "version", "modified", "exists", "absent", "keys"],
             "value(KEY), number(KEY), version(KEY), modified(KEY), exists(KEY), absent(KEY) or \
              keys(PREFIX)",
         )?;
-        self.mark('(', "( and a key")?;
-        let key = &self.key()?[..];
-        self.mark(')', ")")?;
+        self.expect_char('(', "( and a key")?;
+        let key = &self.parse_key()?[..];
+        self.expect_char(')', ")")?;
         if matches!(subject, "exists" | "absent") {
             self.parsed.builder.require(&match subject {
                 "exists" => Condition::present(key),
@@ -112,32 +116,34 @@ impl<'a> Reader<'a> {
             });
             return Ok(());
         }
-        let before_sign = self.at;
-        let sign = self.sign()?;
+        let operator_pos = self.pos;
+        let sign = self.parse_operator()?;
         if subject == "keys" {
-            let count = self.expect("a whole number from 0 to 1000", |reader| {
-                reader.plain_word().parse().ok().filter(|count| *count <= MAX_COUNT)
+            let count = self.expect("a whole number from 0 to 1000", |parser| {
+                parser.parse_bare_word().parse().ok().filter(|count| *count <= MAX_KEY_COUNT)
             })?;
-            return self.count(key, sign, count).inspect_err(|_| self.at = before_sign);
+            return self
+                .require_key_count(key, sign, count)
+                .inspect_err(|_| self.pos = operator_pos);
         }
         let value;
         let operand = match subject {
             "value" => {
-                value = self.word().ok_or("a value")?;
+                value = self.parse_string().ok_or("a value")?;
                 Comparand::Value(&value)
             }
-            "number" => Comparand::Number(self.number("a whole number")?),
-            "version" => Comparand::Version(self.number("a version")?),
-            _ => Comparand::ModIndex(Index(self.number("an index")?)),
+            "number" => Comparand::Number(self.parse_number("a whole number")?),
+            "version" => Comparand::Version(self.parse_number("a version")?),
+            _ => Comparand::ModIndex(Index(self.parse_number("an index")?)),
         };
         self.parsed.builder.require(&Condition { key, sign, operand });
         Ok(())
     }
 
     /// Requires that this many keys begin with `prefix`.
-    fn count(&mut self, prefix: &[u8], sign: Sign, count: u32) -> Read<()> {
+    fn require_key_count(&mut self, prefix: &[u8], sign: CompareOp, count: u32) -> ParseResult<()> {
         let range = KeyRange::prefix(prefix);
-        let to = range.to().unwrap_or_default();
+        let to = range.end().unwrap_or_default();
         let mut require = |sign, keys| {
             let operand = Comparand::Range { to, keys, newest: Index::ZERO };
             self.parsed.builder.require(&Condition { key: prefix, sign, operand });
@@ -146,23 +152,26 @@ impl<'a> Reader<'a> {
         // are no keys. So only these signs depend on the count alone.
         let next = count + 1;
         match sign {
-            Sign::Less | Sign::AtLeast => require(sign, count),
-            Sign::AtMost => require(Sign::Less, next),
-            Sign::Greater => require(Sign::AtLeast, next),
-            Sign::Equal if count > 0 => {
-                require(Sign::AtLeast, count);
-                require(Sign::Less, next);
+            CompareOp::Less | CompareOp::AtLeast => require(sign, count),
+            CompareOp::AtMost => require(CompareOp::Less, next),
+            CompareOp::Greater => require(CompareOp::AtLeast, next),
+            CompareOp::Equal if count > 0 => {
+                require(CompareOp::AtLeast, count);
+                require(CompareOp::Less, next);
             }
-            Sign::Equal => require(Sign::Equal, 0),
+            CompareOp::Equal => require(CompareOp::Equal, 0),
             _ => return Err("=, <, <=, > or >= after keys(PREFIX)"),
         }
         Ok(())
     }
 
-    fn step(&mut self, add: impl FnOnce(&mut TransactionBuilder, &Action<'_>)) -> Read<()> {
+    fn parse_step(
+        &mut self,
+        add: impl FnOnce(&mut TransactionBuilder, &Action<'_>),
+    ) -> ParseResult<()> {
         let expected = "get KEY, put KEY VALUE, del KEY, incr KEY or ttl KEY TIME";
-        let verb = self.keyword(&["get", "put", "del", "incr", "ttl"], expected)?;
-        let key = &self.key()?[..];
+        let verb = self.parse_keyword(&["get", "put", "del", "incr", "ttl"], expected)?;
+        let key = &self.parse_key()?[..];
         let value;
         let operation = match verb {
             "get" => {
@@ -173,16 +182,18 @@ impl<'a> Reader<'a> {
             "incr" => {
                 let by = match self.is_at_end_of_statement() {
                     true => 1,
-                    false => self.number("a whole number")?,
+                    false => self.parse_number("a whole number")?,
                 };
                 Operation::Increment { key, by }
             }
-            "ttl" => Operation::SetLifetime { key, lifetime: self.lifetime()? },
+            "ttl" => Operation::SetLifetime { key, lifetime: self.parse_expiry()? },
             _ => {
-                value = self.word().ok_or("a value")?;
-                match self.take_word("for") {
+                value = self.parse_string().ok_or("a value")?;
+                match self.eat_keyword("for") {
                     false => Operation::Put { key, value: &value },
-                    true => Operation::PutFor { key, value: &value, lifetime: self.lifetime()? },
+                    true => {
+                        Operation::PutFor { key, value: &value, lifetime: self.parse_expiry()? }
+                    }
                 }
             }
         };
@@ -190,140 +201,148 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn lifetime(&mut self) -> Read<Lifetime> {
-        self.expect("a time as 30s, `ever` or `session`", |reader| match reader.plain_word() {
-            word if word.eq_ignore_ascii_case("ever") => Some(Lifetime::Permanent),
-            word if word.eq_ignore_ascii_case("session") => Some(Lifetime::Session),
+    fn parse_expiry(&mut self) -> ParseResult<ExpiryPolicy> {
+        self.expect("a time as 30s, `ever` or `session`", |parser| match parser.parse_bare_word() {
+            word if word.eq_ignore_ascii_case("ever") => Some(ExpiryPolicy::Permanent),
+            word if word.eq_ignore_ascii_case("session") => Some(ExpiryPolicy::Session),
             word => {
                 // A time from the log may need several units, or finer ones.
-                let time = time(word).or_else(|_| humantime::parse_duration(word)).ok()?;
-                (!time.is_zero() && time <= MAX_TIME_TO_LIVE).then_some(Lifetime::TimeToLive(time))
+                let ttl =
+                    duration_with_unit(word).or_else(|_| humantime::parse_duration(word)).ok()?;
+                (!ttl.is_zero() && ttl <= MAX_TIME_TO_LIVE).then_some(ExpiryPolicy::TimeToLive(ttl))
             }
         })
     }
 
-    fn sign(&mut self) -> Read<Sign> {
-        self.skip(is_space);
+    fn parse_operator(&mut self) -> ParseResult<CompareOp> {
+        self.skip_while(is_inline_whitespace);
         // Reads the whole sign, so that `=>` isn't taken for `=` and a value that begins with `>`.
         let rest = self.rest();
-        let first = usize::from(rest.starts_with(['=', '!', '<', '>']));
-        let more = rest[first..].find(|letter| !matches!(letter, '=' | '<' | '>' | '~'));
-        let sign = &rest[..first + more.unwrap_or(rest.len() - first)];
-        let ours = if sign == "==" { "=" } else { sign };
-        let found = Sign::ALL.iter().find(|known| known.symbol() == ours);
-        let found = found.ok_or(
+        let head_len = usize::from(rest.starts_with(['=', '!', '<', '>']));
+        let tail_len = rest[head_len..].find(|ch| !matches!(ch, '=' | '<' | '>' | '~'));
+        let symbol = &rest[..head_len + tail_len.unwrap_or(rest.len() - head_len)];
+        let normalized = if symbol == "==" { "=" } else { symbol };
+        let operator = CompareOp::ALL.iter().find(|candidate| candidate.symbol() == normalized);
+        let operator = operator.ok_or(
             "=, !=, <, <=, > or >= (put a value that begins with one of these in quotation marks)",
         )?;
-        self.at += sign.len();
-        Ok(*found)
+        self.pos += symbol.len();
+        Ok(*operator)
     }
 
-    fn number<T: std::str::FromStr>(&mut self, expected: &'static str) -> Read<T> {
-        self.expect(expected, |reader| reader.plain_word().parse().ok())
+    fn parse_number<T: std::str::FromStr>(&mut self, expected: &'static str) -> ParseResult<T> {
+        self.expect(expected, |parser| parser.parse_bare_word().parse().ok())
     }
 
-    fn key(&mut self) -> Read<Vec<u8>> {
-        let is_key = |word: &Vec<u8>| input::check_key(word).is_ok();
-        self.expect("a key of 1 to 4096 bytes", |reader| reader.word().filter(is_key))
+    fn parse_key(&mut self) -> ParseResult<Vec<u8>> {
+        let is_key = |word: &Vec<u8>| input::validate_key(word).is_ok();
+        self.expect("a key of 1 to 4096 bytes", |parser| parser.parse_string().filter(is_key))
     }
 
     /// One of these words, in any letter case.
-    fn keyword(&mut self, known: &[&'static str], expected: &'static str) -> Read<&'static str> {
-        self.expect(expected, |reader| {
-            let word = reader.plain_word();
+    fn parse_keyword(
+        &mut self,
+        known: &[&'static str],
+        expected: &'static str,
+    ) -> ParseResult<&'static str> {
+        self.expect(expected, |parser| {
+            let word = parser.parse_bare_word();
             known.iter().copied().find(|known| known.eq_ignore_ascii_case(word))
         })
     }
 
-    /// Goes back if `read` fails, so that the error shows what was found instead.
-    fn expect<T>(&mut self, what: &'static str, read: impl Fn(&mut Self) -> Option<T>) -> Read<T> {
-        self.skip(is_space);
-        let start = self.at;
-        read(self).ok_or(what).inspect_err(|_| self.at = start)
+    /// Goes back if `parse` fails, so that the error shows what was found instead.
+    fn expect<T>(
+        &mut self,
+        expected: &'static str,
+        parse: impl Fn(&mut Self) -> Option<T>,
+    ) -> ParseResult<T> {
+        self.skip_while(is_inline_whitespace);
+        let start = self.pos;
+        parse(self).ok_or(expected).inspect_err(|_| self.pos = start)
     }
 
     /// A word, or the text between quotation marks.
-    fn word(&mut self) -> Option<Vec<u8>> {
-        self.skip(is_space);
+    fn parse_string(&mut self) -> Option<Vec<u8>> {
+        self.skip_while(is_inline_whitespace);
         if !self.rest().starts_with('"') {
-            let word = self.plain_word();
-            if word.starts_with(OTHER_QUOTES) {
+            let word = self.parse_bare_word();
+            if word.starts_with(UNSUPPORTED_QUOTES) {
                 self.parsed.warnings.push(format!(
                     "the quotation marks in {} become part of the text: only \"these\" are removed",
-                    output::quoted(word.as_bytes())
+                    output::quote(word.as_bytes())
                 ));
             }
             return (!word.is_empty()).then(|| word.into());
         }
-        let (bytes, length) = output::unquoted(self.rest())?;
-        self.at += length;
+        let (bytes, length) = output::unquote(self.rest())?;
+        self.pos += length;
         Some(bytes)
     }
 
-    fn plain_word(&mut self) -> &'a str {
-        let start = self.at;
-        self.skip(|letter| !letter.is_whitespace() && !matches!(letter, '(' | ')' | ';' | '"'));
-        &self.text[start..self.at]
+    fn parse_bare_word(&mut self) -> &'a str {
+        let start = self.pos;
+        self.skip_while(|ch| !ch.is_whitespace() && !matches!(ch, '(' | ')' | ';' | '"'));
+        &self.text[start..self.pos]
     }
 
-    fn mark(&mut self, mark: char, expected: &'static str) -> Read<()> {
-        self.skip(is_space);
-        if !self.rest().starts_with(mark) {
+    fn expect_char(&mut self, ch: char, expected: &'static str) -> ParseResult<()> {
+        self.skip_while(is_inline_whitespace);
+        if !self.rest().starts_with(ch) {
             return Err(expected);
         }
-        self.at += mark.len_utf8();
+        self.pos += ch.len_utf8();
         Ok(())
     }
 
-    fn end_of_statement(&mut self, part: Part) -> Read<()> {
+    fn expect_end_of_statement(&mut self, clause: Clause) -> ParseResult<()> {
         if self.is_at_end_of_statement() {
             return Ok(());
         }
-        match part {
-            Part::If if self.take_word("and") => Ok(()),
-            Part::If => Err("`and`, ; or a new line"),
+        match clause {
+            Clause::If if self.eat_keyword("and") => Ok(()),
+            Clause::If => Err("`and`, ; or a new line"),
             _ => Err("; or a new line"),
         }
     }
 
     fn is_at_end_of_statement(&mut self) -> bool {
-        self.skip(is_space);
+        self.skip_while(is_inline_whitespace);
         self.rest().is_empty() || self.rest().starts_with([';', '\n', '\r'])
     }
 
     /// Skips this keyword if it comes next.
-    fn take_word(&mut self, word: &str) -> bool {
-        self.skip(is_space);
-        let is_next = self.begins_with_word(word);
-        self.at += if is_next { word.len() } else { 0 };
+    fn eat_keyword(&mut self, word: &str) -> bool {
+        self.skip_while(is_inline_whitespace);
+        let is_next = self.is_at_keyword(word);
+        self.pos += if is_next { word.len() } else { 0 };
         is_next
     }
 
     /// Whether this keyword comes next, in any letter case.
-    fn begins_with_word(&self, word: &str) -> bool {
-        let Some((found, behind)) = self.rest().split_at_checked(word.len()) else { return false };
-        found.eq_ignore_ascii_case(word)
-            && behind.chars().next().is_none_or(|letter| letter.is_whitespace())
+    fn is_at_keyword(&self, word: &str) -> bool {
+        let Some((head, tail)) = self.rest().split_at_checked(word.len()) else { return false };
+        head.eq_ignore_ascii_case(word) && tail.chars().next().is_none_or(|ch| ch.is_whitespace())
     }
 
-    fn skip(&mut self, skips: impl Fn(char) -> bool) {
+    fn skip_while(&mut self, predicate: impl Fn(char) -> bool) {
         let rest = self.rest();
-        self.at += rest.find(|letter| !skips(letter)).unwrap_or(rest.len());
+        self.pos += rest.find(|ch| !predicate(ch)).unwrap_or(rest.len());
     }
 
     fn rest(&self) -> &str {
-        &self.text[self.at..]
+        &self.text[self.pos..]
     }
 }
 
 /// Quotation marks that word processors and other languages use.
-const OTHER_QUOTES: [char; 9] =
+const UNSUPPORTED_QUOTES: [char; 9] =
     ['\'', '`', '\u{2018}', '\u{201a}', '\u{201c}', '\u{201d}', '\u{201e}', '\u{ab}', '\u{bb}'];
 
-const LINE_ENDS: [char; 2] = ['\n', '\r'];
+const LINE_TERMINATORS: [char; 2] = ['\n', '\r'];
 
-fn is_space(letter: char) -> bool {
-    letter.is_whitespace() && !LINE_ENDS.contains(&letter)
+fn is_inline_whitespace(ch: char) -> bool {
+    ch.is_whitespace() && !LINE_TERMINATORS.contains(&ch)
 }
 
 #[cfg(test)]
@@ -332,13 +351,13 @@ mod tests {
 
     use super::*;
 
-    fn again(text: &str) -> String {
-        show(&parse(text).unwrap().builder.transaction().unwrap())
+    fn round_trip(text: &str) -> String {
+        format_transaction(&parse(text).unwrap().builder.transaction().unwrap())
     }
 
     #[test]
-    fn what_is_shown_is_read_as_the_same() {
-        for (text, shown) in [
+    fn formatted_transactions_round_trip() {
+        for (text, formatted) in [
             ("put a b", r#"then put "a" "b""#),
             ("put a b; get a", r#"then put "a" "b"; get "a""#),
             (
@@ -380,63 +399,62 @@ mod tests {
             ("put a b\rget a\r", r#"then put "a" "b"; get "a""#),
             ("if value(k) =!x; then get k", r#"if value("k") = "!x"; then get "k""#),
         ] {
-            assert_eq!(again(text), shown);
-            assert_eq!(again(shown), shown);
+            assert_eq!(round_trip(text), formatted);
+            assert_eq!(round_trip(formatted), formatted);
         }
     }
 
     #[test]
-    fn what_only_other_clients_send_is_shown_too() {
+    fn constructs_without_text_syntax_are_formatted() {
         let mut nested = TransactionBuilder::default();
         let mod_index = Index(7);
         let expires_at = LogTime(9);
         let operand = Comparand::State { mod_index, expires_at };
-        nested.require(&Condition { key: b"k", sign: Sign::Equal, operand });
+        nested.require(&Condition { key: b"k", sign: CompareOp::Equal, operand });
         nested.then_do(&Action::Replace { key: b"k", value: b"v w" });
         let mut builder = TransactionBuilder::default();
         builder.then_do(&Action::Nested(nested.transaction().unwrap()));
         builder.otherwise_do(&Action::Get { key: b"k" });
         assert_eq!(
-            show(&builder.transaction().unwrap()),
+            format_transaction(&builder.transaction().unwrap()),
             r#"then (if state("k") = modified 7 expires 9; then replace "k" "v w"); else get "k""#
         );
     }
 
     #[test]
-    fn a_mistake_names_its_line_and_what_was_expected() {
-        let mistake = |text: &str| parse(text).unwrap_err().json().replace("\\\"", "'");
-        assert!(mistake("put a b\nput c").contains("line 2: expected a value, found the end"));
-        assert!(mistake("if version(k) = x").contains("expected a version, found 'x'"));
-        assert!(mistake("if k = 3").contains("expected value(KEY)"));
-        assert!(mistake("then get a; if absent(b)").contains("in this order"));
-        assert!(mistake("get a b").contains("expected ; or a new line, found 'b'"));
-        assert!(mistake("put k v for 3").contains("expected a time"));
-        assert!(mistake("put \"k v").contains("expected a key"));
-        assert!(mistake("if keys(k) != 1").contains("expected =, <, <=, > or >= after keys"));
+    fn syntax_error_reports_line_and_expected_input() {
+        let error = |text: &str| parse(text).unwrap_err().to_json().replace("\\\"", "'");
+        assert!(error("put a b\nput c").contains("line 2: expected a value, found the end"));
+        assert!(error("if version(k) = x").contains("expected a version, found 'x'"));
+        assert!(error("if k = 3").contains("expected value(KEY)"));
+        assert!(error("then get a; if absent(b)").contains("in this order"));
+        assert!(error("get a b").contains("expected ; or a new line, found 'b'"));
+        assert!(error("put k v for 3").contains("expected a time"));
+        assert!(error("put \"k v").contains("expected a key"));
+        assert!(error("if keys(k) != 1").contains("expected =, <, <=, > or >= after keys"));
         assert!(
-            mistake("if keys(k) < -1")
-                .contains("expected a whole number from 0 to 1000, found '-1'")
+            error("if keys(k) < -1").contains("expected a whole number from 0 to 1000, found '-1'")
         );
-        assert!(mistake("if keys(k) = 1001").contains("to 1000, found '1001'"));
-        assert!(mistake("if number(k) < ten").contains("expected a whole number, found 'ten'"));
-        for sign in ["=~", "=<", "=>", "<>", "===", "!==", "!", "\u{2264}", "eq"] {
-            let text = mistake(&format!("if value(k) {sign} 5"));
+        assert!(error("if keys(k) = 1001").contains("to 1000, found '1001'"));
+        assert!(error("if number(k) < ten").contains("expected a whole number, found 'ten'"));
+        for operator in ["=~", "=<", "=>", "<>", "===", "!==", "!", "\u{2264}", "eq"] {
+            let text = error(&format!("if value(k) {operator} 5"));
             assert!(text.contains("line 1: expected =, !=, <, <=, > or >="), "{text}");
-            assert!(text.contains(&format!("found '{sign} 5'")), "{text}");
+            assert!(text.contains(&format!("found '{operator} 5'")), "{text}");
         }
     }
 
     #[test]
-    fn quotation_marks_that_mean_nothing_are_taken_as_they_are_and_warned_of() {
+    fn unsupported_quotes_are_literal_and_cause_a_warning() {
         let parsed = parse("put k 'hello'; put l \u{201c}hello\u{201d}; put m don't").unwrap();
         assert_eq!(parsed.warnings.len(), 2, "{:?}", parsed.warnings);
         assert!(parsed.warnings[0].starts_with("the quotation marks in \"'hello'\" become part"));
-        let shown = show(&parsed.builder.transaction().unwrap());
+        let formatted = format_transaction(&parsed.builder.transaction().unwrap());
         assert!(
-            shown.starts_with("then put \"k\" \"'hello'\"; put \"l\" \"\u{201c}hello"),
-            "{shown}"
+            formatted.starts_with("then put \"k\" \"'hello'\"; put \"l\" \"\u{201c}hello"),
+            "{formatted}"
         );
-        let error = parse("put k 'new value'").unwrap_err().json();
+        let error = parse("put k 'new value'").unwrap_err().to_json();
         assert!(error.contains("the quotation marks in \\\"'new\\\" become part"), "{error}");
     }
 }

@@ -16,76 +16,81 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 
 /// The time in which the kernel normally kills everything that it can.
-const KILL_TIME: Duration = Duration::from_millis(500);
+const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 
-struct Process {
+struct ProcessStat {
     pid: Pid,
     parent: Option<Pid>,
     /// `None` if it belongs to another container.
     session: Option<Pid>,
 }
 
-impl Process {
+impl ProcessStat {
     /// Parses a line of `/proc/PID/stat`. Returns `None` for a process that has exited, too.
-    fn read(line: &str) -> Option<Process> {
-        let pid = |field: &str| field.parse().ok().and_then(Pid::from_raw);
-        let (own, rest) = line.split_once(' ')?;
+    fn parse(line: &str) -> Option<ProcessStat> {
+        let parse_pid = |field: &str| field.parse().ok().and_then(Pid::from_raw);
+        let (pid, rest) = line.split_once(' ')?;
         // The name, in parentheses, can hold anything.
         let mut fields = rest.rsplit_once(") ")?.1.split(' ');
         let state = fields.next()?;
         let parent = fields.next()?;
         let _group = fields.next()?;
         let session = fields.next()?;
-        let own = pid(own)?;
-        let runs = !["Z", "X"].contains(&state);
-        runs.then(|| Process { pid: own, parent: pid(parent), session: pid(session) })
+        let pid = parse_pid(pid)?;
+        let is_running = !["Z", "X"].contains(&state);
+        is_running.then(|| ProcessStat {
+            pid,
+            parent: parse_pid(parent),
+            session: parse_pid(session),
+        })
     }
 }
 
 /// The descendants of this process, parents before their children. Those that have left its
 /// session, as daemons do, aren't included: they are meant to continue.
-pub(super) fn running() -> Vec<Pid> {
-    let files = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let lines = files.filter_map(|file| fs::read(file.path().join("stat")).ok());
-    let all: Vec<Process> =
-        lines.filter_map(|line| Process::read(&String::from_utf8_lossy(&line))).collect();
-    let own = all.iter().find(|process| process.pid == getpid());
-    let session = own.and_then(|own| own.session);
-    let mut found = vec![getpid()];
-    let mut next = 0;
-    while let Some(parent) = found.get(next).copied() {
+pub(super) fn list_running() -> Vec<Pid> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let lines = entries.filter_map(|file| fs::read(file.path().join("stat")).ok());
+    let processes: Vec<ProcessStat> =
+        lines.filter_map(|line| ProcessStat::parse(&String::from_utf8_lossy(&line))).collect();
+    let this_process = processes.iter().find(|process| process.pid == getpid());
+    let session = this_process.and_then(|this_process| this_process.session);
+    let mut descendants = vec![getpid()];
+    let mut index = 0;
+    while let Some(parent) = descendants.get(index).copied() {
         let is_child =
-            |process: &&Process| process.parent == Some(parent) && process.session == session;
-        found.extend(all.iter().filter(is_child).map(|process| process.pid));
-        next += 1;
+            |process: &&ProcessStat| process.parent == Some(parent) && process.session == session;
+        descendants.extend(processes.iter().filter(is_child).map(|process| process.pid));
+        index += 1;
     }
-    found.split_off(1)
+    descendants.split_off(1)
 }
 
 /// Sends SIGTERM to each descendant once.
-pub(super) fn terminate() {
+pub(super) fn terminate_all() {
     // All are stopped first. Otherwise one could start another process before it gets its signal,
     // and the processes that it starts to clean up would get SIGTERM, too.
-    let mut found: Vec<Pid> = Vec::new();
+    let mut stopped_pids: Vec<Pid> = Vec::new();
     let mut is_denied = false;
     loop {
-        let new: Vec<Pid> = running().into_iter().filter(|pid| !found.contains(pid)).collect();
-        if new.is_empty() {
+        let new_pids: Vec<Pid> =
+            list_running().into_iter().filter(|pid| !stopped_pids.contains(pid)).collect();
+        if new_pids.is_empty() {
             break;
         }
-        for pid in new {
+        for pid in new_pids {
             is_denied |= kill_process(pid, Signal::STOP) == Err(Errno::PERM);
-            found.push(pid);
+            stopped_pids.push(pid);
         }
     }
     // Parents come last, so that they don't see their children stopped. A process that has exited
     // needs no signal.
-    for pid in found.into_iter().rev() {
+    for pid in stopped_pids.into_iter().rev() {
         let _ = kill_process(pid, Signal::TERM);
         let _ = kill_process(pid, Signal::CONT);
     }
     if is_denied {
-        output::note(
+        output::print_note(
             "the command runs as another user and can't be terminated: waiting until it ends",
         );
     }
@@ -93,20 +98,20 @@ pub(super) fn terminate() {
 
 /// Kills all descendants, and waits until they have exited. Gives up if all that are left belong to
 /// another user.
-pub(super) fn kill() {
-    let deadline = Instant::now() + KILL_TIME;
+pub(super) fn kill_all() {
+    let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
         reap(|_, _| {});
-        let left = running();
-        if left.is_empty() {
+        let remaining = list_running();
+        if remaining.is_empty() {
             return;
         }
         // This process becomes the parent of a killed process's children, so the next round finds
         // them.
         let denied = |pid: &Pid| kill_process(*pid, Signal::KILL) == Err(Errno::PERM);
-        let denied = left.iter().filter(|pid| denied(pid)).count();
-        if denied == left.len() && Instant::now() >= deadline {
-            output::note(
+        let denied = remaining.iter().filter(|pid| denied(pid)).count();
+        if denied == remaining.len() && Instant::now() >= deadline {
+            output::print_note(
                 "the command runs as another user and can't be killed: it is still running",
             );
             return;
@@ -116,10 +121,10 @@ pub(super) fn kill() {
 }
 
 /// Collects the exit status of each child that has exited.
-pub(super) fn reap(mut ended: impl FnMut(Pid, ExitStatus)) {
+pub(super) fn reap(mut on_exit: impl FnMut(Pid, ExitStatus)) {
     loop {
         match wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) => ended(pid, ExitStatus::from_raw(status.as_raw())),
+            Ok(Some((pid, status))) => on_exit(pid, ExitStatus::from_raw(status.as_raw())),
             Err(Errno::INTR) => {}
             // None has exited, or there are none.
             Ok(None) | Err(_) => return,
@@ -132,11 +137,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_process_can_hold_anything() {
-        let process = Process::read("812 (a) S 1 (b)) T 77 812 5 0 -1 4194560").unwrap();
-        let pid = |number| Pid::from_raw(number);
-        let found = (Some(process.pid), process.parent, process.session);
-        assert_eq!(found, (pid(812), pid(77), pid(5)));
-        assert!(Process::read("812 (sh) Z 77 812 5 0 -1 4194560").is_none(), "it has ended");
+    fn process_name_may_contain_spaces_and_parentheses() {
+        let process = ProcessStat::parse("812 (a) S 1 (b)) T 77 812 5 0 -1 4194560").unwrap();
+        let pid = |raw| Pid::from_raw(raw);
+        let actual = (Some(process.pid), process.parent, process.session);
+        assert_eq!(actual, (pid(812), pid(77), pid(5)));
+        assert!(ProcessStat::parse("812 (sh) Z 77 812 5 0 -1 4194560").is_none(), "it has ended");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -12,19 +12,19 @@ use raft_ctl_core::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, style
 use serde::Serialize;
 
 /// The interval between questions, until all nodes report the hash of the same entry.
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
-struct Comparison {
+struct HashComparison {
     v: u32,
     /// Null if the nodes that answered reported no entry in common.
     agree: Option<bool>,
     index: Option<u64>,
-    nodes: Vec<NodeObject>,
+    nodes: Vec<NodeJson>,
 }
 
 #[derive(Serialize)]
-struct NodeObject {
+struct NodeJson {
     id: Option<u16>,
     up: bool,
     state_hash: Option<String>,
@@ -32,61 +32,69 @@ struct NodeObject {
 }
 
 /// The state hashes that each node has reported, by entry.
-type Reported = BTreeMap<u16, BTreeMap<u64, u128>>;
+type HashesByNode = BTreeMap<u16, BTreeMap<u64, u128>>;
 
 pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let deadline = Instant::now() + context.timeout();
-    let mut reported = Reported::new();
+    let mut hashes_by_node = HashesByNode::new();
     let comparison = loop {
-        let nodes = Nodes::answering(context)?;
-        for status in nodes.up() {
-            let of_node = reported.entry(status.node.id.number()).or_default();
-            of_node.insert(status.state_hash_index.0, status.state_hash);
+        let nodes = ClusterStatus::query_reachable(context)?;
+        for status in nodes.live_statuses() {
+            let node_hashes = hashes_by_node.entry(status.node.id.number()).or_default();
+            node_hashes.insert(status.state_hash_index.0, status.state_hash);
         }
-        let comparison = compare(&nodes, &reported);
-        if comparison.index.is_some() || Instant::now() + INTERVAL >= deadline {
+        let comparison = compare_hashes(&nodes, &hashes_by_node);
+        if comparison.index.is_some() || Instant::now() + POLL_INTERVAL >= deadline {
             break comparison;
         }
-        thread::sleep(INTERVAL);
+        thread::sleep(POLL_INTERVAL);
     };
-    if out.is_json() { out.json(&comparison) } else { text(&comparison, out) }?;
-    Ok(if comparison.agree == Some(false) { Exit::Negative } else { Exit::Done })
+    if out.is_json() { out.print_json(&comparison) } else { print_text(&comparison, out) }?;
+    Ok(if comparison.agree == Some(false) { Exit::NegativeResult } else { Exit::Success })
 }
 
 /// Compares the hashes of the latest entry that all nodes have reported.
-fn compare(nodes: &Nodes, reported: &Reported) -> Comparison {
-    let is_common = |index: &u64| reported.values().all(|of| of.contains_key(index));
-    let index = reported.values().next().and_then(|of| of.keys().copied().rfind(is_common));
-    let hashes = |index| reported.values().map(|of| of[&index]).collect::<BTreeSet<_>>();
-    let agree = index.map(|index| hashes(index).len() == 1);
-    let object = |node: &Node| {
-        let shown = node.number().and_then(|id| reported.get(&id)).and_then(|of| match index {
-            Some(index) => of.get_key_value(&index),
-            None => of.last_key_value(),
-        });
-        NodeObject {
-            id: node.number(),
+fn compare_hashes(nodes: &ClusterStatus, hashes_by_node: &HashesByNode) -> HashComparison {
+    let is_common =
+        |index: &u64| hashes_by_node.values().all(|node_hashes| node_hashes.contains_key(index));
+    let index = hashes_by_node
+        .values()
+        .next()
+        .and_then(|node_hashes| node_hashes.keys().copied().rfind(is_common));
+    let distinct_hashes = |index| {
+        hashes_by_node.values().map(|node_hashes| node_hashes[&index]).collect::<BTreeSet<_>>()
+    };
+    let agree = index.map(|index| distinct_hashes(index).len() == 1);
+    let node_json = |node: &QueriedNode| {
+        let selected = node.raw_id().and_then(|id| hashes_by_node.get(&id)).and_then(
+            |node_hashes| match index {
+                Some(index) => node_hashes.get_key_value(&index),
+                None => node_hashes.last_key_value(),
+            },
+        );
+        NodeJson {
+            id: node.raw_id(),
             up: node.status().is_some(),
-            state_hash: shown.map(|(_, hash)| format!("{hash:032x}")),
-            state_hash_index: shown.map(|(index, _)| *index),
+            state_hash: selected.map(|(_, hash)| format!("{hash:032x}")),
+            state_hash_index: selected.map(|(index, _)| *index),
         }
     };
-    Comparison { v: VERSION, agree, index, nodes: nodes.nodes.iter().map(object).collect() }
+    HashComparison { v: VERSION, agree, index, nodes: nodes.nodes.iter().map(node_json).collect() }
 }
 
-fn text(comparison: &Comparison, out: &mut Output) -> Result<(), CliError> {
+fn print_text(comparison: &HashComparison, out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(&["NODE", ">ENTRY", "STATE HASH"]);
     for node in &comparison.nodes {
-        let entry = output::or_dash(node.state_hash_index, output::count);
+        let entry = output::or_dash(node.state_hash_index, output::format_count);
         let hash = if node.up { node.state_hash.as_deref().unwrap_or("-") } else { "down" };
         let cells = vec![output::node_cell(node.id), entry, hash.to_owned()];
-        table.row(cells, (!node.up).then_some(BAD));
+        table.add_row(cells, (!node.up).then_some(BAD));
     }
-    out.table(&table)?;
-    let index = comparison.index.map_or_else(String::new, output::count);
-    let reported = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
-    out.line(match comparison.agree {
-        Some(true) if reported == 1 => {
+    out.print_table(&table)?;
+    let index = comparison.index.map_or_else(String::new, output::format_count);
+    let reporting_nodes = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
+    out.print_line(match comparison.agree {
+        Some(true) if reporting_nodes == 1 => {
             format!("{}: only one node answers", styled(WARN, "not compared"))
         }
         Some(true) => format!("{} at entry {index}", styled(GOOD, "equal")),

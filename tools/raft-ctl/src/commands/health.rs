@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use raft_ctl_args::HealthArgs;
 use raft_ctl_core::commands::backup::archive_age;
-use raft_ctl_core::commands::identities::Exclusion;
-use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
+use raft_ctl_core::commands::exclusion::ExclusionReason;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -18,39 +18,39 @@ use raft_wire::StatusRole;
 use serde::Serialize;
 
 /// Slower syncs delay every write, and come close to an election timeout.
-const SLOW_SYNC: Duration = Duration::from_millis(250);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// A node that exceeds both limits isn't only a moment late.
-const LAGGING_ENTRIES: u64 = 1000;
-const LAGGING_TIME: Duration = Duration::from_secs(5);
+const MAX_LAG_ENTRIES: u64 = 1000;
+const MAX_LAG_TIME: Duration = Duration::from_secs(5);
 
 /// Backups are made every night. One may fail.
-const OLD_BACKUP: Duration = Duration::from_secs(2 * 24 * 3600);
+const MAX_BACKUP_AGE: Duration = Duration::from_secs(2 * 24 * 3600);
 
 /// A line has the code of a reason in so many columns. With the indent and a space, its message begins at
 /// the second of these.
-const CODE_COLUMNS: usize = 14;
-const MESSAGE_COLUMN: usize = CODE_COLUMNS + 3;
+const CODE_WIDTH: usize = 14;
+const MESSAGE_INDENT: usize = CODE_WIDTH + 3;
 
 /// Something that needs attention.
 #[derive(Serialize)]
-pub(super) struct Reason {
+pub(super) struct HealthIssue {
     pub(super) code: String,
     pub(super) node: Option<u16>,
     pub(super) message: String,
 }
 
-impl Reason {
-    fn new(code: &str, node: Option<u16>, message: String) -> Reason {
-        Reason { code: code.to_owned(), node, message }
+impl HealthIssue {
+    fn new(code: &str, node: Option<u16>, message: String) -> HealthIssue {
+        HealthIssue { code: code.to_owned(), node, message }
     }
 }
 
 #[derive(Serialize)]
-struct HealthObject<'a> {
+struct HealthJson<'a> {
     v: u32,
     healthy: bool,
-    reasons: &'a [Reason],
+    reasons: &'a [HealthIssue],
     tls: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_feature_level: Option<u32>,
@@ -60,151 +60,160 @@ struct HealthObject<'a> {
 
 /// What people should know about nodes that accept connections without TLS. It is no reason for an
 /// alarm, because that may be intended.
-const NO_TLS: &str = "no TLS: anyone who can reach the nodes can read and change all data";
+const NO_TLS_NOTICE: &str = "no TLS: anyone who can reach the nodes can read and change all data";
 
 pub(crate) fn run(
     args: &HealthArgs,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let nodes = Nodes::answering(context)?;
-    let mut reasons = all_reasons(&nodes, context);
-    reasons.extend(args.backups.as_deref().and_then(missing_backup));
-    let healthy = reasons.is_empty();
+    let nodes = ClusterStatus::query_reachable(context)?;
+    let mut issues = all_issues(&nodes, context);
+    issues.extend(args.backups.as_deref().and_then(check_backups));
+    let healthy = issues.is_empty();
     let archive_age = archive_age(&nodes, context);
     if out.is_json() {
         let archive_age_seconds = archive_age.map(Seconds);
         let tls = uses_tls(&nodes);
-        out.json(&HealthObject {
+        out.print_json(&HealthJson {
             v: VERSION,
             healthy,
-            reasons: &reasons,
+            reasons: &issues,
             tls,
-            max_feature_level: held_level(&nodes),
+            max_feature_level: feature_level_cap(&nodes),
             archive_age_seconds,
         })?;
     } else if healthy {
         let (voters, _up) = nodes.voters();
         let voters = voters.len();
-        out.line(format!("{}  {voters} voters up, all of them follow", styled(GOOD, "healthy")))?;
+        out.print_line(format!(
+            "{}  {voters} voters up, all of them follow",
+            styled(GOOD, "healthy")
+        ))?;
     } else {
-        out.line(styled(BAD, "unhealthy"))?;
-        for reason in &reasons {
-            out.words(&format!("  {}", line(reason)), MESSAGE_COLUMN)?;
+        out.print_line(styled(BAD, "unhealthy"))?;
+        for issue in &issues {
+            out.print_wrapped(&format!("  {}", format_issue(issue)), MESSAGE_INDENT)?;
         }
     }
     if let Some(age) = archive_age.filter(|_| !out.is_json()) {
-        out.line(format!("age of the continuous backup: {}", output::duration(age)))?;
+        out.print_line(format!("age of the continuous backup: {}", output::format_duration(age)))?;
     }
-    show_remarks(&nodes, out)?;
-    Ok(if healthy { Exit::Done } else { Exit::Negative })
+    print_notices(&nodes, out)?;
+    Ok(if healthy { Exit::Success } else { Exit::NegativeResult })
 }
 
 /// Whether all nodes that answered did so over TLS. One that didn't accepts everybody.
-pub(super) fn uses_tls(nodes: &Nodes) -> bool {
+pub(super) fn uses_tls(nodes: &ClusterStatus) -> bool {
     nodes.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
 }
 
 /// Tells people what may be intended, and so is no reason for an alarm, but is easily forgotten.
-pub(super) fn show_remarks(nodes: &Nodes, out: &mut Output) -> Result<(), CliError> {
+pub(super) fn print_notices(nodes: &ClusterStatus, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
         return Ok(());
     }
-    if let Some(level) = held_level(nodes) {
-        let holders = nodes.nodes.iter().filter(|node| node.facts.held_level.is_some());
-        let holders = holders.map(Node::name).collect::<Vec<_>>().join(", ");
-        let remark = format!(
-            "MaxFeatureLevel = {level} keeps newer features off: remove it at {holders} once you \
-             won't go back to the earlier release"
+    if let Some(level) = feature_level_cap(nodes) {
+        let capped_nodes = nodes.nodes.iter().filter(|node| node.info.held_level.is_some());
+        let capped_nodes = capped_nodes.map(QueriedNode::name).collect::<Vec<_>>().join(", ");
+        let notice = format!(
+            "MaxFeatureLevel = {level} keeps newer features off: remove it at {capped_nodes} once \
+             you won't go back to the earlier release"
         );
-        out.words(&styled(WARN, remark), 0)?;
+        out.print_wrapped(&styled(WARN, notice), 0)?;
     }
     if !uses_tls(nodes) {
-        out.words(&styled(DIM, NO_TLS), 0)?;
+        out.print_wrapped(&styled(DIM, NO_TLS_NOTICE), 0)?;
     }
     Ok(())
 }
 
 /// The lowest `MaxFeatureLevel` that holds the cluster back.
-pub(super) fn held_level(nodes: &Nodes) -> Option<u32> {
-    nodes.nodes.iter().filter_map(|node| node.facts.held_level).min()
+pub(super) fn feature_level_cap(nodes: &ClusterStatus) -> Option<u32> {
+    nodes.nodes.iter().filter_map(|node| node.info.held_level).min()
 }
 
 /// A reason as a line of text.
-pub(super) fn line(reason: &Reason) -> String {
-    format!("{:<CODE_COLUMNS$} {}", reason.code, reason.message)
+pub(super) fn format_issue(issue: &HealthIssue) -> String {
+    format!("{:<CODE_WIDTH$} {}", issue.code, issue.message)
 }
 
 /// What needs attention in the cluster, and then on this machine: other programs here may use the same
 /// certificate as this command.
-pub(super) fn all_reasons(nodes: &Nodes, context: &Context) -> Vec<Reason> {
-    let mut found = reasons(nodes);
-    let validity = context.access.validity();
+pub(super) fn all_issues(nodes: &ClusterStatus, context: &Context) -> Vec<HealthIssue> {
+    let mut issues = cluster_issues(nodes);
+    let validity = context.auth.validity();
     if let Some(message) = validity.and_then(|validity| validity.warning(SystemTime::now())) {
-        found.push(Reason::new("client_certificate_ends", None, message));
+        issues.push(HealthIssue::new("client_certificate_ends", None, message));
     }
-    found
+    issues
 }
 
 /// Everything in the cluster that needs attention, the most serious first.
-pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
-    let mut found = Vec::new();
-    add_cluster_reasons(nodes, &mut found);
-    add_differing_states(nodes, &mut found);
+pub(super) fn cluster_issues(nodes: &ClusterStatus) -> Vec<HealthIssue> {
+    let mut issues = Vec::new();
+    check_quorum_and_members(nodes, &mut issues);
+    check_state_hashes(nodes, &mut issues);
     for node in &nodes.nodes {
-        let mut add = |code, message| found.push(Reason::new(code, node.number(), message));
+        let mut add = |code, message| issues.push(HealthIssue::new(code, node.raw_id(), message));
         let name = node.name();
         let Some(status) = node.status() else {
             // The file may still name a node that was removed.
             if nodes.may_be_member(node.id()) {
-                let why = node.reason().unwrap_or_default();
+                let error = node.down_reason().unwrap_or_default();
                 let code = match node.exclusion {
                     None => "node_down",
-                    Some(Exclusion::LostData(_)) => "data_lost",
-                    Some(Exclusion::OtherCluster) => continue,
+                    Some(ExclusionReason::LostData(_)) => "data_lost",
+                    Some(ExclusionReason::OtherCluster) => continue,
                 };
-                add(code, format!("{name} {}: {why}", node.endpoint.address));
+                add(code, format!("{name} {}: {error}", node.endpoint.address));
             }
             continue;
         };
         if !status.disk_ok {
             add("disk_bad", format!("{name}: its disk is full or doesn't respond"));
         }
-        if let Some(sync) = status.sync_p99.filter(|sync| *sync > SLOW_SYNC) {
-            let sync = output::duration(sync);
-            add("slow_sync", format!("{name}: 1 of 100 syncs takes {sync} or longer"));
+        if let Some(sync_p99) = status.sync_p99.filter(|sync_p99| *sync_p99 > SLOW_SYNC_THRESHOLD) {
+            let sync_p99 = output::format_duration(sync_p99);
+            add("slow_sync", format!("{name}: 1 of 100 syncs takes {sync_p99} or longer"));
         }
-        let (entries, time) = nodes.behind(status);
-        if entries > LAGGING_ENTRIES && time > LAGGING_TIME {
-            let entries = output::count(entries);
-            let time = output::duration(time);
-            add("lagging", format!("{name} is {entries} entries and {time} behind"));
+        let (lag_entries, lag_time) = nodes.lag(status);
+        if lag_entries > MAX_LAG_ENTRIES && lag_time > MAX_LAG_TIME {
+            let lag_entries = output::format_count(lag_entries);
+            let lag_time = output::format_duration(lag_time);
+            add("lagging", format!("{name} is {lag_entries} entries and {lag_time} behind"));
         }
     }
-    add_reported_by_nodes(nodes, &mut found);
-    found
+    add_node_reported_issues(nodes, &mut issues);
+    issues
 }
 
-fn add_cluster_reasons(nodes: &Nodes, found: &mut Vec<Reason>) {
-    let mut add = |code, message| found.push(Reason::new(code, None, message));
-    if let Some(message) = nodes.several_clusters() {
+fn check_quorum_and_members(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
+    let mut add = |code, message| issues.push(HealthIssue::new(code, None, message));
+    if let Some(message) = nodes.describe_cluster_conflict() {
         add("other_cluster", message);
     }
-    if nodes.up().next().is_some() && nodes.up().all(|status| status.role == StatusRole::Forming) {
-        let awaited = nodes.up().flat_map(|status| &status.waits_for);
-        let waits: BTreeSet<_> =
-            awaited.map(|member| format!("node {} ({})", member.id, member.why)).collect();
-        let waits = Vec::from_iter(waits).join(", ");
-        return add("not_formed", format!("the cluster hasn't formed yet; it waits for {waits}"));
+    if nodes.live_statuses().next().is_some()
+        && nodes.live_statuses().all(|status| status.role == StatusRole::Forming)
+    {
+        let missing_nodes = nodes.live_statuses().flat_map(|status| &status.waits_for);
+        let missing_list: BTreeSet<_> =
+            missing_nodes.map(|member| format!("node {} ({})", member.id, member.why)).collect();
+        let missing_list = Vec::from_iter(missing_list).join(", ");
+        return add(
+            "not_formed",
+            format!("the cluster hasn't formed yet; it waits for {missing_list}"),
+        );
     }
-    let (voters, up) = nodes.voters();
+    let (voters, voters_up) = nodes.voters();
     match nodes.leader().map(|leader| leader.node.id) {
         None => {
-            let up = up.len();
+            let voters_up = voters_up.len();
             let voters = voters.len();
             let unreachable = nodes.unreachable_leader().map(|leader| leader.message());
-            let absent = || format!("there is no leader; {up} of {voters} voters answer");
-            add("no_leader", unreachable.unwrap_or_else(absent));
+            let no_leader_message =
+                || format!("there is no leader; {voters_up} of {voters} voters answer");
+            add("no_leader", unreachable.unwrap_or_else(no_leader_message));
         }
         Some(id) if !nodes.has_quorum() => {
             add("no_quorum", format!("node {id} leads, but no majority of the voters follows it"));
@@ -220,27 +229,27 @@ fn add_cluster_reasons(nodes: &Nodes, found: &mut Vec<Reason>) {
     }
     let has_joined =
         |id| members.iter().any(|member| member.id == id && member.incarnation.is_some());
-    let is_up = |id| nodes.up().any(|status| status.node.id == id);
+    let is_up = |id| nodes.live_statuses().any(|status| status.node.id == id);
     // A node that answers under a voter's number, but doesn't count as that voter, is its successor.
-    for id in voters.difference(&up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
+    for id in voters.difference(&voters_up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");
-        found.push(Reason::new("data_lost", Some(id.number()), message));
+        issues.push(HealthIssue::new("data_lost", Some(id.number()), message));
     }
 }
 
 /// Reports a directory without a backup of the last two days.
-fn missing_backup(directory: &Path) -> Option<Reason> {
-    let message = match newest_backup(directory) {
-        Ok(Some(age)) if age < OLD_BACKUP => return None,
-        Ok(Some(age)) => format!("the newest backup is {} old", output::duration(age)),
+fn check_backups(directory: &Path) -> Option<HealthIssue> {
+    let message = match newest_backup_age(directory) {
+        Ok(Some(age)) if age < MAX_BACKUP_AGE => return None,
+        Ok(Some(age)) => format!("the newest backup is {} old", output::format_duration(age)),
         Ok(None) => "there is no backup".to_owned(),
         Err(error) => format!("the backups can't be listed: {error}"),
     };
-    Some(Reason::new("backup_old", None, format!("{}: {message}", directory.display())))
+    Some(HealthIssue::new("backup_old", None, format!("{}: {message}", directory.display())))
 }
 
 /// The age of the newest backup.
-fn newest_backup(directory: &Path) -> io::Result<Option<Duration>> {
+fn newest_backup_age(directory: &Path) -> io::Result<Option<Duration>> {
     let mut ages = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -254,33 +263,37 @@ fn newest_backup(directory: &Path) -> io::Result<Option<Duration>> {
 }
 
 /// Finds nodes with different states at the same entry.
-fn add_differing_states(nodes: &Nodes, found: &mut Vec<Reason>) {
+fn check_state_hashes(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     let mut hashes: BTreeMap<u64, Vec<(u16, u128)>> = BTreeMap::new();
-    for status in nodes.up().filter(|status| status.state_hash_index.0 > 0) {
-        let at = hashes.entry(status.state_hash_index.0).or_default();
-        at.push((status.node.id.number(), status.state_hash));
+    for status in nodes.live_statuses().filter(|status| status.state_hash_index.0 > 0) {
+        let hashes_at_index = hashes.entry(status.state_hash_index.0).or_default();
+        hashes_at_index.push((status.node.id.number(), status.state_hash));
     }
     for (index, states) in hashes {
         if states.iter().any(|(_, hash)| *hash != states[0].1) {
             let ids: Vec<String> = states.iter().map(|(id, _)| id.to_string()).collect();
             let message =
                 format!("nodes {} have different states at entry {index}", ids.join(", "));
-            found.push(Reason::new("state_differs", None, message));
+            issues.push(HealthIssue::new("state_differs", None, message));
         }
     }
 }
 
 /// Adds what the nodes report about themselves, unless it is in the list already.
-fn add_reported_by_nodes(nodes: &Nodes, found: &mut Vec<Reason>) {
-    for reported in nodes.up().flat_map(|status| &status.reasons) {
+fn add_node_reported_issues(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
+    for reported in nodes.live_statuses().flat_map(|status| &status.reasons) {
         let node = reported.node.map(|node| node.number());
         // A reason about the whole cluster covers the same one about a node.
-        let covers_it = |reason: &Reason| {
-            reason.code == reported.code && (reason.node == node || reason.node.is_none())
+        let is_duplicate = |issue: &HealthIssue| {
+            issue.code == reported.code && (issue.node == node || issue.node.is_none())
         };
-        if !found.iter().any(covers_it) {
+        if !issues.iter().any(is_duplicate) {
             let prefix = node.map_or(String::new(), |node| format!("node {node}: "));
-            found.push(Reason::new(&reported.code, node, format!("{prefix}{}", reported.message)));
+            issues.push(HealthIssue::new(
+                &reported.code,
+                node,
+                format!("{prefix}{}", reported.message),
+            ));
         }
     }
 }

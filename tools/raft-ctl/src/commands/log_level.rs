@@ -1,24 +1,24 @@
 //! `log-level`: show or set what running nodes log.
 
 use raft_ctl_args::LogLevelArgs;
-use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose::{self, short_reason};
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::explain::{self, one_reason};
 use raft_ctl_core::output::{BAD, Output, Table, VERSION, node_cell};
-use raft_wire::{Intent, NodeQuestion};
+use raft_wire::{AdminRequest, IntendedAction};
 use serde::Serialize;
 
 #[derive(Serialize)]
-struct LogLevelObject {
+struct LogLevelJson {
     v: u32,
-    nodes: Vec<NodeObject>,
+    nodes: Vec<NodeJson>,
 }
 
 #[derive(Serialize)]
-struct NodeObject {
+struct NodeJson {
     id: Option<u16>,
     up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,41 +31,41 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let nodes = Nodes::answering(context)?;
-    let new = args.spec.as_ref().map(ToString::to_string);
-    let set = new.or(args.reset.then(String::new));
-    if let Some(levels) = set.as_ref().filter(|_| context.global.dry_run) {
-        dry_run::permit(Intent::SetLogLevels, context)?;
-        return dry_run::print("log_level", levels, out);
+    let nodes = ClusterStatus::query_reachable(context)?;
+    let spec = args.spec.as_ref().map(ToString::to_string);
+    let new_levels = spec.or(args.reset.then(String::new));
+    if let Some(levels) = new_levels.as_ref().filter(|_| context.global.dry_run) {
+        dry_run::check_permission(IntendedAction::SetLogLevels, context)?;
+        return dry_run::print_would_send("log_level", levels, out);
     }
-    let question = NodeQuestion::LogLevels { set };
-    let answers = nodes.ask_further(context, |client| client.ask_node(&question));
+    let request = AdminRequest::LogLevels { set: new_levels };
+    let responses = nodes.request_each(context, |client| client.admin_request(&request));
     // If none of them does it, the reason is most likely the same for all.
-    if let Some(Err(failure)) = answers.iter().flatten().next()
-        && answers.iter().flatten().all(Result::is_err)
+    if let Some(Err(first_error)) = responses.iter().flatten().next()
+        && responses.iter().flatten().all(Result::is_err)
     {
-        return Err(explain::failed(failure, context));
+        return Err(diagnose::to_cli_error(first_error, context));
     }
-    let is_done = answers.iter().flatten().all(Result::is_ok);
-    let objects = nodes.nodes.iter().zip(answers).map(|(node, answer)| {
-        let failed = answer.as_ref().and_then(|answer| answer.as_ref().err());
-        NodeObject {
-            id: node.number(),
+    let all_succeeded = responses.iter().flatten().all(Result::is_ok);
+    let rows = nodes.nodes.iter().zip(responses).map(|(node, response)| {
+        let request_error = response.as_ref().and_then(|response| response.as_ref().err());
+        NodeJson {
+            id: node.raw_id(),
             up: node.status().is_some(),
-            error: node.reason().or(failed.map(one_reason)),
-            levels: answer.and_then(Result::ok).map(|text| String::from_utf8_lossy(&text).into()),
+            error: node.down_reason().or(request_error.map(short_reason)),
+            levels: response.and_then(Result::ok).map(|text| String::from_utf8_lossy(&text).into()),
         }
     });
     if out.is_json() {
-        out.json(&LogLevelObject { v: VERSION, nodes: objects.collect() })?;
+        out.print_json(&LogLevelJson { v: VERSION, nodes: rows.collect() })?;
     } else {
         let mut table = Table::new(&["NODE", "LOG"]);
-        for object in objects {
-            let id = node_cell(object.id);
-            let style = object.error.is_some().then_some(BAD);
-            table.row(vec![id, object.levels.or(object.error).unwrap_or_default()], style);
+        for row in rows {
+            let id = node_cell(row.id);
+            let style = row.error.is_some().then_some(BAD);
+            table.add_row(vec![id, row.levels.or(row.error).unwrap_or_default()], style);
         }
-        out.table(&table)?;
+        out.print_table(&table)?;
     }
-    Ok(if is_done { Exit::Done } else { Exit::Negative })
+    Ok(if all_succeeded { Exit::Success } else { Exit::NegativeResult })
 }

@@ -1,9 +1,9 @@
 //! The commands.
 
-mod change;
 mod descendants;
 mod events;
 mod explain;
+mod generate;
 mod get;
 mod hash;
 mod health;
@@ -12,7 +12,6 @@ mod lock;
 mod log_level;
 mod members;
 mod metrics;
-mod pages;
 mod permissions;
 mod ping;
 pub(crate) mod report;
@@ -27,42 +26,47 @@ mod txn;
 mod ui;
 mod wait;
 mod watchdog;
+mod write;
 
 use raft_ctl_args::{Cli, Command, SnapshotCommand};
 use raft_ctl_core::bench;
+use raft_ctl_core::client_cache::ClientCache;
 use raft_ctl_core::commands::{
     backup, check, du, export, import, log, meta, recover, repair, scan, snapshot, watch,
 };
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::kept::Kept;
 use raft_ctl_core::output::Output;
 pub(crate) use watchdog::run as run_as_watchdog;
 
 /// Runs the command that the command line names. Its requests use the client that is kept, if they
 /// can.
-pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliError> {
+pub(crate) fn run(
+    cli: Cli,
+    client_cache: &ClientCache,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     // Only commands that use the nodes need a configuration.
-    let context = || Context::new(cli.global.clone()).map(|context| kept.share_with(context));
+    let context = || Context::new(cli.global.clone()).map(|context| client_cache.attach(context));
     match &cli.command {
         Command::Get(args) => get::run(args, &context()?, out),
         Command::History(args) => history::run(args, &context()?, out),
-        Command::Put(args) => change::put(args, &context()?, out),
-        Command::Delete(args) => change::delete(args, &context()?, out),
-        Command::Cas(args) => change::cas(args, &context()?, out),
-        Command::Increment(args) => change::increment(args, &context()?, out),
+        Command::Put(args) => write::put(args, &context()?, out),
+        Command::Delete(args) => write::delete(args, &context()?, out),
+        Command::Cas(args) => write::cas(args, &context()?, out),
+        Command::Increment(args) => write::increment(args, &context()?, out),
         Command::Txn(args) => txn::run(args, &context()?, out),
         Command::Ttl(args) => ttl::run(args, &context()?, out),
         Command::Lock(args) => lock::lock(args, &context()?, out),
         Command::Elect(args) => lock::elect(args, &context()?, out),
-        Command::Scan(args) => scan::scan(args, &context()?, out),
+        Command::Scan(args) => scan::run(args, &context()?, out),
         Command::Du(args) => du::run(args, &context()?, out),
         Command::Import(args) => import::run(args, &context()?, out),
         Command::Watch(args) => watch::run(args, &context()?, out),
         Command::Export(args) => export::run(args, &context()?, out),
         Command::Session(command) => session::run(command, &context()?, out),
-        Command::Outcome => session::outcome(&context()?, out),
+        Command::Outcome => session::run_outcome(&context()?, out),
         Command::Status(args) => status::run(args, &context()?, out),
         Command::Health(args) => health::run(args, &context()?, out),
         Command::Top(args) => top::run(args, &context()?, out),
@@ -72,8 +76,8 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Ping(args) => ping::run(args, &context()?, out),
         Command::LogLevel(args) => log_level::run(args, &context()?, out),
         Command::Members(command) => members::run(command, &context()?, out),
-        Command::User(command) => permissions::user(command, &context()?, out),
-        Command::Role(command) => permissions::role(command, &context()?, out),
+        Command::User(command) => permissions::run_user(command, &context()?, out),
+        Command::Role(command) => permissions::run_role(command, &context()?, out),
         Command::TransferLeader(args) => transfer::run(args, &context()?, out),
         Command::Hash(_) => hash::run(&context()?, out),
         Command::Repair(command) => repair::run(command, &context()?, out),
@@ -91,7 +95,7 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Report(args) => report::run(args, cli.global, out),
         Command::Tls(command) => tls::run(command, &cli.global, out),
         Command::Shell(args) => shell::run(args, &cli.global),
-        Command::Completions(args) => pages::completions(args, out),
-        Command::Man(args) => pages::man(args, out),
+        Command::Completions(args) => generate::completions(args, out),
+        Command::Man(args) => generate::man(args, out),
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft_client::{Done, NumberOutcome, Outcome};
+use raft_client::{CommandResult, SequenceOutcome, WriteResponse};
 use raft_ctl_args::SessionCommand;
 use raft_ctl_core::codes::Code;
-use raft_ctl_core::commands::answers;
-use raft_ctl_core::commands::replies;
+use raft_ctl_core::commands::kv_format;
+use raft_ctl_core::commands::redis_replies;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
@@ -25,110 +25,115 @@ pub(crate) fn run(
 ) -> Result<Exit, CliError> {
     match command {
         SessionCommand::Open { name, .. } if context.global.dry_run => {
-            let name = input::session(name)?;
-            dry_run::permit(dry_run::write(&dry_run::opening(name)), context)?;
-            dry_run::print("session_open", &output::quoted(name), out)?;
+            let name = input::parse_session_name(name)?;
+            dry_run::check_permission(
+                dry_run::write_intent(&dry_run::open_session_command(name)),
+                context,
+            )?;
+            dry_run::print_would_send("session_open", &output::quote(name), out)?;
         }
         SessionCommand::Close { name } if context.global.dry_run => {
-            let id = dry_run::session(input::session(name)?);
-            dry_run::permit(dry_run::write(&Command::CloseSession(id)), context)?;
-            dry_run::print("session_close", &output::quoted(id.name), out)?;
+            let id = dry_run::placeholder_session(input::parse_session_name(name)?);
+            dry_run::check_permission(dry_run::write_intent(&Command::CloseSession(id)), context)?;
+            dry_run::print_would_send("session_close", &output::quote(id.name), out)?;
         }
         SessionCommand::Open { name, session_timeout } => {
-            open(input::session(name)?, *session_timeout, context, out)?;
+            open_session(input::parse_session_name(name)?, *session_timeout, context, out)?;
         }
-        SessionCommand::Ls => ls(context, out)?,
-        SessionCommand::Close { name } => close(input::session(name)?, context, out)?,
+        SessionCommand::Ls => list_sessions(context, out)?,
+        SessionCommand::Close { name } => {
+            close_session(input::parse_session_name(name)?, context, out)?
+        }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn open(
+fn open_session(
     name: &[u8],
     ttl: Option<Duration>,
     context: &Context,
     out: &mut Output,
 ) -> Result<(), CliError> {
     // Every cluster has this setting, and it applies to all sessions.
-    let longest = Settings::default().session_timeout;
-    let asked = ttl.map(|asked| asked.min(longest));
-    let was_open = context.request(|client| client.ensure_session(name, asked))?;
-    let granted = asked.unwrap_or(longest);
+    let max_ttl = Settings::default().session_timeout;
+    let requested_ttl = ttl.map(|requested_ttl| requested_ttl.min(max_ttl));
+    let was_open = context.request(|client| client.ensure_session(name, requested_ttl))?;
+    let granted_ttl = requested_ttl.unwrap_or(max_ttl);
     if out.is_json() {
-        return out.json(&json!({
+        return out.print_json(&json!({
             "v": VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
-            "timeout_seconds": granted.as_secs_f64(),
+            "timeout_seconds": granted_ttl.as_secs_f64(),
         }));
     }
-    let name = output::shell_quoted(name);
-    let granted = output::seconds(granted);
-    out.line(match was_open {
+    let name = output::shell_quote(name);
+    let granted_ttl = output::format_exact_duration(granted_ttl);
+    out.print_line(match was_open {
         true => "it was open already, and stays open".to_owned(),
         // Number 1 would open another session if this one had expired.
         false => format!("open; use it with --client-id {name} and --seq 2, 3, ..."),
     })?;
-    out.line(format!("it expires after {granted} without a change"))
+    out.print_line(format!("it expires after {granted_ttl} without a change"))
 }
 
-fn close(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliError> {
+fn close_session(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliError> {
     let was_open = context.request(|client| client.end_session(name))?;
     if out.is_json() {
-        return out.json(&json!({
+        return out.print_json(&json!({
             "v": VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
         }));
     }
-    out.line(if was_open { "closed" } else { "there is no such session" })
+    out.print_line(if was_open { "closed" } else { "there is no such session" })
 }
 
-fn ls(context: &Context, out: &mut Output) -> Result<(), CliError> {
+fn list_sessions(context: &Context, out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(&["NAME", "OPENED", ">ACTIVE", ">TIMEOUT", ">LOWEST", ">ANSWERS"]);
     // Each request returns a page of the sessions after this name.
     let mut last_name = Vec::new();
-    let present = loop {
-        let seen = context.request(|client| client.sessions(&last_name))?;
-        let sessions = seen.answer;
-        let now = seen.log_time;
+    let last_log_time = loop {
+        let response = context.request(|client| client.sessions(&last_name))?;
+        let sessions = response.answer;
+        let now = response.log_time;
         for (name, state) in &sessions {
             match out.is_json() {
-                true => out.json(&object(name, state, now))?,
-                false => table.row(row(name, state, now), None),
+                true => out.print_json(&session_json(name, state, now))?,
+                false => table.add_row(session_row(name, state, now), None),
             }
         }
-        let end_of_full_page = sessions.into_iter().nth(MAX_KEYS as usize - 1);
-        match end_of_full_page {
+        let last_of_full_page = sessions.into_iter().nth(MAX_KEYS as usize - 1);
+        match last_of_full_page {
             Some((name, _)) => last_name = name,
             None => break now,
         }
     };
     if !out.is_json() {
-        out.table(&table)?;
+        out.print_table(&table)?;
         out.flush()?;
-        log_time::compare_present(present.0);
+        log_time::report_current_skew(last_log_time.0);
     }
     Ok(())
 }
 
-fn idle(state: &SessionState, now: LogTime) -> Duration {
+fn idle_time(state: &SessionState, now: LogTime) -> Duration {
     Duration::from_nanos(now.0.saturating_sub(state.active_at.0))
 }
 
-fn row(name: &[u8], state: &SessionState, now: LogTime) -> Vec<String> {
-    const NAME_COLUMNS: usize = 30;
+fn session_row(name: &[u8], state: &SessionState, now: LogTime) -> Vec<String> {
+    const MAX_NAME_WIDTH: usize = 30;
     vec![
-        output::quoted_within(name, NAME_COLUMNS),
-        output::wall_time(state.opened_at.0),
-        output::ago(idle(state, now)),
-        state.timeout.map_or("-".to_owned(), output::duration),
-        if state.is_closed() { "closed".to_owned() } else { output::count(state.lowest) },
-        output::count(u64::from(state.answers)),
+        output::quote_truncated(name, MAX_NAME_WIDTH),
+        output::format_wall_time(state.opened_at.0),
+        output::format_ago(idle_time(state, now)),
+        state.timeout.map_or("-".to_owned(), output::format_duration),
+        if state.is_closed() { "closed".to_owned() } else { output::format_count(state.lowest) },
+        output::format_count(u64::from(state.answers)),
     ]
 }
 
-fn object(name: &[u8], state: &SessionState, now: LogTime) -> serde_json::Value {
+fn session_json(name: &[u8], state: &SessionState, now: LogTime) -> serde_json::Value {
     json!({
         "session": Blob(name),
         "opened_at": state.opened_at.0,
-        "idle_seconds": idle(state, now).as_secs_f64(),
+        "idle_seconds": idle_time(state, now).as_secs_f64(),
         "timeout_seconds": state.timeout.map(|timeout| timeout.as_secs_f64()),
         "closed": state.is_closed(),
         "lowest": (!state.is_closed()).then_some(state.lowest),
@@ -137,52 +142,59 @@ fn object(name: &[u8], state: &SessionState, now: LogTime) -> serde_json::Value 
 }
 
 /// `outcome`: show the outcome of a numbered request.
-pub(crate) fn outcome(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let (Some(name), Some(number)) = (&context.global.client_id, context.global.seq) else {
+pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+    let (Some(name), Some(seq)) = (&context.global.client_id, context.global.seq) else {
         return Err(CliError::usage("outcome needs --client-id and --seq: those of the request"));
     };
     // The client can't decode the answer to a batch of Redis commands, so that case is tried first.
-    let encoded = context.request(|client| client.encoded_outcome(name.as_bytes(), number))?;
-    if let Some(Done { id, answer }) = encoded.answer
-        && let Some((replies, text)) = replies::decode(&answer)
+    let encoded = context.request(|client| client.encoded_outcome(name.as_bytes(), seq))?;
+    if let Some(WriteResponse { id, answer: result }) = encoded.answer
+        && let Some((replies, text)) = redis_replies::format_batch_response(&result)
     {
         match out.is_json() {
-            true => out.json(&json!({
+            true => out.print_json(&json!({
                 "v": VERSION, "outcome": "ok", "read_index": encoded.read_index.0, "state": "done",
                 "index": id.index.0, "term": id.term.0, "answer": { "replies": replies },
             }))?,
-            false => out.line(format!("done: {text}  {}", answers::entry(id)))?,
+            false => out.print_line(format!("done: {text}  {}", kv_format::format_log_id(id)))?,
         }
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let seen = context.request(|client| client.outcome(name.as_bytes(), number))?;
-    let mut fields = json!({ "v": VERSION, "outcome": "ok", "read_index": seen.read_index.0 });
-    let (state, text, exit) = match &seen.answer {
-        NumberOutcome::Done(done) => {
-            let (answer, text) = match &done.answer {
-                Outcome::Changed(changed) => (answers::json(changed), answers::text(changed)),
-                Outcome::Transacted(transacted) => {
-                    let answers: Vec<_> = transacted.answers.iter().map(answers::json).collect();
-                    let list = transacted.answers.iter().map(answers::text);
-                    let text = list.collect::<Vec<_>>().join("; ");
-                    (json!({ "matched": transacted.matched, "answers": answers }), text)
+    let response = context.request(|client| client.outcome(name.as_bytes(), seq))?;
+    let mut fields = json!({ "v": VERSION, "outcome": "ok", "read_index": response.read_index.0 });
+    let (state, text, exit) = match &response.answer {
+        SequenceOutcome::Done(completed_write) => {
+            let (result, text) = match &completed_write.answer {
+                CommandResult::Changed(write_result) => {
+                    (kv_format::result_json(write_result), kv_format::result_text(write_result))
+                }
+                CommandResult::Transacted(txn_result) => {
+                    let step_results: Vec<_> =
+                        txn_result.answers.iter().map(kv_format::result_json).collect();
+                    let step_texts = txn_result.answers.iter().map(kv_format::result_text);
+                    let text = step_texts.collect::<Vec<_>>().join("; ");
+                    (json!({ "matched": txn_result.matched, "answers": step_results }), text)
                 }
             };
-            fields["index"] = json!(done.id.index.0);
-            fields["term"] = json!(done.id.term.0);
-            fields["answer"] = answer;
-            ("done", format!("done: {text}  {}", answers::entry(done.id)), Exit::Done)
+            fields["index"] = json!(completed_write.id.index.0);
+            fields["term"] = json!(completed_write.id.term.0);
+            fields["answer"] = result;
+            (
+                "done",
+                format!("done: {text}  {}", kv_format::format_log_id(completed_write.id)),
+                Exit::Success,
+            )
         }
-        NumberOutcome::Refused(refusal) => {
-            fields["refusal"] = json!(refusal.name());
-            ("refused", format!("refused for good: {refusal}"), Exit::Negative)
+        SequenceOutcome::Refused(rejection) => {
+            fields["refusal"] = json!(rejection.name());
+            ("refused", format!("refused for good: {rejection}"), Exit::NegativeResult)
         }
-        NumberOutcome::NotDone => {
+        SequenceOutcome::NotDone => {
             let text = "not done; a request that is still on its way may be. To make sure, run the \
                         same command again with the same number";
-            ("not_done", text.to_owned(), Exit::Negative)
+            ("not_done", text.to_owned(), Exit::NegativeResult)
         }
-        NumberOutcome::Forgotten => {
+        SequenceOutcome::Forgotten => {
             let text = "the cluster doesn't remember the request, or never received it";
             return Err(CliError::new(Code::SessionForgotten, text)
                 .hint("`raft-ctl get` shows the present value"));
@@ -190,8 +202,8 @@ pub(crate) fn outcome(context: &Context, out: &mut Output) -> Result<Exit, CliEr
     };
     fields["state"] = json!(state);
     match out.is_json() {
-        true => out.json(&fields)?,
-        false => out.line(text)?,
+        true => out.print_json(&fields)?,
+        false => out.print_line(text)?,
     }
     Ok(exit)
 }

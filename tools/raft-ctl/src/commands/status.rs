@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use raft_client::{Client, Options};
 use raft_ctl_args::StatusArgs;
-use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -16,16 +16,16 @@ use raft_ctl_core::signals;
 use raft_model::Epoch;
 use raft_wire::StorageKind;
 use serde::Serialize;
-use table::{matched, round_trip, table};
+use table::{build_table, match_index, round_trip_time};
 
 use super::health;
 
 /// The time over which the rate of commits is measured, and how long the leader may take to answer.
-const RATE_TIME: Duration = Duration::from_millis(100);
+const RATE_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
-pub(super) struct StatusObject {
+pub(super) struct StatusJson {
     v: u32,
     cluster: Option<String>,
     cluster_name: Option<String>,
@@ -34,7 +34,7 @@ pub(super) struct StatusObject {
     term: Option<u64>,
     commit: Option<u64>,
     healthy: bool,
-    nodes: Vec<NodeObject>,
+    nodes: Vec<NodeJson>,
     tls: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_feature_level: Option<u32>,
@@ -42,7 +42,7 @@ pub(super) struct StatusObject {
 
 /// A node. If it is down, all fields after `up` are null except for `error`.
 #[derive(Default, Serialize)]
-struct NodeObject {
+struct NodeJson {
     id: Option<u16>,
     label: Option<String>,
     address: String,
@@ -88,75 +88,76 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let Some(interval) = args.watch else {
-        show(&Nodes::answering(context)?, None, context, out)?;
-        return Ok(Exit::Done);
+        print_status(&ClusterStatus::query_reachable(context)?, None, context, out)?;
+        return Ok(Exit::Success);
     };
-    signals::end_is_success()?;
-    let mut before: Option<(Instant, u64)> = None;
-    let mut asked_before = false;
+    signals::exit_successfully_on_signal()?;
+    let mut previous_sample: Option<(Instant, u64)> = None;
+    let mut has_printed = false;
     loop {
         let start = Instant::now();
-        let nodes = Nodes::ask(context);
+        let nodes = ClusterStatus::query(context);
         if out.is_terminal() {
             out.clear_screen()?;
-        } else if asked_before && !out.is_json() {
-            out.line("")?;
+        } else if has_printed && !out.is_json() {
+            out.print_line("")?;
         }
-        asked_before = true;
-        let commit = nodes.commit().map(|commit| commit.0);
-        let rate = before
-            .zip(commit)
-            .map(|((at, old), new)| new.saturating_sub(old) as f64 / at.elapsed().as_secs_f64());
-        show(&nodes, rate, context, out)?;
-        before = commit.map(|commit| (start, commit));
-        out.pause(interval.saturating_sub(start.elapsed()))?;
+        has_printed = true;
+        let commit = nodes.commit_index().map(|commit| commit.0);
+        let commit_rate =
+            previous_sample.zip(commit).map(|((sampled_at, old_commit), new_commit)| {
+                new_commit.saturating_sub(old_commit) as f64 / sampled_at.elapsed().as_secs_f64()
+            });
+        print_status(&nodes, commit_rate, context, out)?;
+        previous_sample = commit.map(|commit| (start, commit));
+        out.sleep(interval.saturating_sub(start.elapsed()))?;
     }
 }
 
-fn show(
-    nodes: &Nodes,
-    rate: Option<f64>,
+fn print_status(
+    nodes: &ClusterStatus,
+    commit_rate: Option<f64>,
     context: &Context,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let reasons = health::all_reasons(nodes, context);
+    let issues = health::all_issues(nodes, context);
     if out.is_json() {
-        return out.json(&object(nodes, reasons.is_empty()));
+        return out.print_json(&status_json(nodes, issues.is_empty()));
     }
-    let rate = rate.or_else(|| measured_rate(nodes, context));
-    for line in overview(nodes, rate, reasons.is_empty(), out.width()) {
-        out.line(line)?;
+    let commit_rate = commit_rate.or_else(|| measure_commit_rate(nodes, context));
+    for line in overview_lines(nodes, commit_rate, issues.is_empty(), out.width()) {
+        out.print_line(line)?;
     }
-    for reason in &reasons {
-        out.words(&format!("{} {}", styled(WARN, "!"), health::line(reason)), 17)?;
+    for issue in &issues {
+        out.print_wrapped(&format!("{} {}", styled(WARN, "!"), health::format_issue(issue)), 17)?;
     }
-    health::show_remarks(nodes, out)
+    health::print_notices(nodes, out)
 }
 
 /// The lines of the heading and of the table of nodes.
-pub(super) fn overview(
-    nodes: &Nodes,
-    rate: Option<f64>,
+pub(super) fn overview_lines(
+    nodes: &ClusterStatus,
+    commit_rate: Option<f64>,
     healthy: bool,
     width: usize,
 ) -> Vec<String> {
-    let (table, version) = table(nodes, width);
-    let mut lines = heading(nodes, rate, version, healthy, width);
+    let (table, version) = build_table(nodes, width);
+    let mut lines = heading_lines(nodes, commit_rate, version, healthy, width);
     lines.extend(table.lines());
     lines
 }
 
 /// The present number of commits per second.
-fn measured_rate(nodes: &Nodes, context: &Context) -> Option<f64> {
+fn measure_commit_rate(nodes: &ClusterStatus, context: &Context) -> Option<f64> {
     let leader = nodes.leader()?;
     let node = nodes.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
     let endpoints = vec![node.endpoint.clone()];
     let timeout = context.timeout().min(RATE_TIMEOUT);
     let options = Options { endpoints, timeout, fixed: true, ..context.options() };
-    let mut client = Client::with(options.with(&context.access));
+    let mut client = Client::from_setup(options.with_auth(&context.auth));
     let first = client.status().ok()?;
     let start = Instant::now();
-    thread::sleep(RATE_TIME);
+    thread::sleep(RATE_SAMPLE_INTERVAL);
     let second = client.status().ok()?;
     let entries = second.commit.0.saturating_sub(first.commit.0);
     Some(entries as f64 / start.elapsed().as_secs_f64())
@@ -164,17 +165,19 @@ fn measured_rate(nodes: &Nodes, context: &Context) -> Option<f64> {
 
 /// `cluster 6f1d2c  leader 2 "B" since 3d 4h (term 7)  voters 3/3 up  commit 883,410 (2,114/s)`, in
 /// as many lines as the width requires.
-pub(super) fn heading(
-    nodes: &Nodes,
-    rate: Option<f64>,
+pub(super) fn heading_lines(
+    nodes: &ClusterStatus,
+    commit_rate: Option<f64>,
     version: Option<&str>,
     healthy: bool,
     width: usize,
 ) -> Vec<String> {
     let mut parts = Vec::new();
-    let best = nodes.best();
+    let best_status = nodes.most_up_to_date();
     parts.push(
-        match best.map(|status| (status.cluster.map(|cluster| cluster.to_string()), status.epoch)) {
+        match best_status
+            .map(|status| (status.cluster.map(|cluster| cluster.to_string()), status.epoch))
+        {
             // The beginning of an id is enough for people.
             Some((Some(cluster), Epoch(0 | 1))) => format!("cluster {cluster:.6}"),
             // It was recovered after the loss of a majority.
@@ -188,7 +191,7 @@ pub(super) fn heading(
             "leader {} \"{}\" since {} (term {})",
             styled(BOLD, leader.node.id),
             leader.label.escape_debug(),
-            output::since(leader.role_for),
+            output::format_elapsed(leader.role_for),
             leader.term
         )),
         None => parts.push(match nodes.unreachable_leader() {
@@ -199,59 +202,59 @@ pub(super) fn heading(
     let (voters, up) = nodes.voters();
     let up_text = format!("voters {}/{} up", up.len(), voters.len());
     parts.push(if up.len() == voters.len() { up_text } else { styled(WARN, up_text) });
-    if let Some(commit) = nodes.commit() {
-        let rate = rate.map_or_else(String::new, |rate| {
-            format!(" ({}/s)", output::count(rate.round() as u64))
+    if let Some(commit) = nodes.commit_index() {
+        let commit_rate = commit_rate.map_or_else(String::new, |commit_rate| {
+            format!(" ({}/s)", output::format_count(commit_rate.round() as u64))
         });
-        parts.push(format!("commit {}{rate}", output::count(commit.0)));
+        parts.push(format!("commit {}{commit_rate}", output::format_count(commit.0)));
     }
     let storage =
-        best.map(|status| status.storage).filter(|storage| *storage != StorageKind::Synced);
+        best_status.map(|status| status.storage).filter(|storage| *storage != StorageKind::Synced);
     parts.extend(storage.map(|storage| styled(WARN, storage.name())));
     parts.extend(version.map(|version| format!("version {version}")));
     parts.push(if healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });
     // If one line is too short for everything, the second one begins with the voters.
-    let lines = output::flowed(&parts, width);
-    let two = [parts[..2].join("  "), parts[2..].join("  ")];
-    match lines.len() > 1 && two.iter().all(|line| output::columns(line) <= width) {
-        true => two.to_vec(),
+    let lines = output::wrap_parts(&parts, width);
+    let two_lines = [parts[..2].join("  "), parts[2..].join("  ")];
+    match lines.len() > 1 && two_lines.iter().all(|line| output::display_width(line) <= width) {
+        true => two_lines.to_vec(),
         false => lines,
     }
 }
 
-pub(super) fn object(nodes: &Nodes, healthy: bool) -> StatusObject {
-    let best = nodes.best();
-    let formed = best.filter(|status| status.cluster.is_some());
-    StatusObject {
+pub(super) fn status_json(nodes: &ClusterStatus, healthy: bool) -> StatusJson {
+    let best_status = nodes.most_up_to_date();
+    let bootstrapped = best_status.filter(|status| status.cluster.is_some());
+    StatusJson {
         v: VERSION,
-        cluster: best.and_then(|status| status.cluster).map(|cluster| cluster.to_string()),
-        cluster_name: best.map(|status| status.cluster_name.clone()),
-        epoch: formed.map(|status| status.epoch.0),
+        cluster: best_status.and_then(|status| status.cluster).map(|cluster| cluster.to_string()),
+        cluster_name: best_status.map(|status| status.cluster_name.clone()),
+        epoch: bootstrapped.map(|status| status.epoch.0),
         leader: nodes.leader().map(|leader| leader.node.id.number()),
-        term: nodes.up().map(|status| status.term.0).max(),
-        commit: nodes.commit().map(|commit| commit.0),
+        term: nodes.live_statuses().map(|status| status.term.0).max(),
+        commit: nodes.commit_index().map(|commit| commit.0),
         healthy,
-        nodes: nodes.nodes.iter().map(|node| node_object(nodes, node)).collect(),
+        nodes: nodes.nodes.iter().map(|node| node_json(nodes, node)).collect(),
         tls: health::uses_tls(nodes),
-        max_feature_level: health::held_level(nodes),
+        max_feature_level: health::feature_level_cap(nodes),
     }
 }
 
-fn node_object(nodes: &Nodes, node: &Node) -> NodeObject {
-    let known = NodeObject {
-        id: node.number(),
+fn node_json(nodes: &ClusterStatus, node: &QueriedNode) -> NodeJson {
+    let base = NodeJson {
+        id: node.raw_id(),
         label: node.label().map(str::to_owned),
         address: node.endpoint.address.to_string(),
         up: node.status().is_some(),
-        error: node.reason(),
-        matched: matched(nodes, node).map(|matched| matched.0),
-        round_trip_seconds: round_trip(nodes, node).map(Seconds),
-        ..NodeObject::default()
+        error: node.down_reason(),
+        matched: match_index(nodes, node).map(|matched| matched.0),
+        round_trip_seconds: round_trip_time(nodes, node).map(Seconds),
+        ..NodeJson::default()
     };
     // One that has lost its data counts as down, but it answers.
-    let Ok(status) = &node.answer else { return known };
-    let (behind, behind_time) = nodes.behind(status);
-    NodeObject {
+    let Ok(status) = &node.response else { return base };
+    let (behind, behind_time) = nodes.lag(status);
+    NodeJson {
         role: Some(status.role.name()),
         term: Some(status.term.0),
         commit: Some(status.commit.0),
@@ -279,7 +282,7 @@ fn node_object(nodes: &Nodes, node: &Node) -> NodeObject {
         clients: Some(status.clients),
         segments: Some(status.segments),
         writes: Some(status.writes),
-        waits_for: status.waits_for.iter().map(|awaited| awaited.id.number()).collect(),
-        ..known
+        waits_for: status.waits_for.iter().map(|missing_node| missing_node.id.number()).collect(),
+        ..base
     }
 }

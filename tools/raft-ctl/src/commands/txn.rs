@@ -1,64 +1,64 @@
 //! `txn`: make several changes at one entry, if conditions hold.
 
-use raft_client::{Done, Transacted};
+use raft_client::{TransactionResult, WriteResponse};
 use raft_ctl_args::TxnArgs;
 use raft_ctl_core::codes::Code;
-use raft_ctl_core::commands::answers;
+use raft_ctl_core::commands::kv_format;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
 use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
-use raft_ctl_core::transaction::{self, Parsed};
+use raft_ctl_core::transaction::{self, ParsedTransaction};
 use raft_state::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
 
-use super::change;
+use super::write;
 
 pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let Parsed { builder, warnings } =
-        transaction::parse(&input::transaction(args.text.as_ref())?)?;
+    let ParsedTransaction { builder, warnings } =
+        transaction::parse(&input::read_transaction(args.text.as_ref())?)?;
     for warning in &warnings {
-        output::note(&format!("{} {warning}", styled(WARN, "warning:")));
+        output::print_note(&format!("{} {warning}", styled(WARN, "warning:")));
     }
-    let asked = builder.transaction().map_err(|error| {
+    let txn = builder.transaction().map_err(|error| {
         CliError::new(Code::TooLarge, format!("the transaction is too large: {error}"))
             .hint("nothing was sent")
     })?;
     if builder == TransactionBuilder::default() {
-        output::note("the transaction is empty: it reads and changes nothing");
+        output::print_note("the transaction is empty: it reads and changes nothing");
     }
     if context.global.dry_run {
-        dry_run::permit_commands(
-            &[Command::Transact { session: None, transaction: asked }],
+        dry_run::check_command_permissions(
+            &[Command::Transact { session: None, transaction: txn }],
             context,
         )?;
-        let shown = transaction::show(&asked);
+        let formatted = transaction::format_transaction(&txn);
         match out.is_json() {
-            true => out.json(&json!({
-                "v": VERSION, "outcome": "ok", "dry_run": true, "op": "txn", "text": shown,
+            true => out.print_json(&json!({
+                "v": VERSION, "outcome": "ok", "dry_run": true, "op": "txn", "text": formatted,
             }))?,
-            false => out.line(format!("{} txn {shown}", styled(GOOD, "would send")))?,
+            false => out.print_line(format!("{} txn {formatted}", styled(GOOD, "would send")))?,
         }
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let done = change::request(context, |client| client.transact(&asked))?;
-    print(&asked, &done, out)?;
-    Ok(if done.answer.matched { Exit::Done } else { Exit::Negative })
+    let response = write::send_write(context, |client| client.transact(&txn))?;
+    print_result(&txn, &response, out)?;
+    Ok(if response.answer.matched { Exit::Success } else { Exit::NegativeResult })
 }
 
-fn print(
-    asked: &Transaction<'_>,
-    done: &Done<Transacted>,
+fn print_result(
+    txn: &Transaction<'_>,
+    response: &WriteResponse<TransactionResult>,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let matched = done.answer.matched;
-    let steps = asked.actions(matched).zip(&done.answer.answers);
+    let matched = response.answer.matched;
+    let steps = txn.actions(matched).zip(&response.answer.answers);
     if out.is_json() {
-        let answers: Vec<Value> = steps
-            .map(|(step, answer)| {
-                let mut fields = answers::json(answer);
+        let results: Vec<Value> = steps
+            .map(|(step, result)| {
+                let mut fields = kv_format::result_json(result);
                 fields["key"] = match step {
                     Action::Get { key } => json!(Blob(key)),
                     Action::Change(operation) => json!(Blob(operation.key())),
@@ -67,23 +67,27 @@ fn print(
                 fields
             })
             .collect();
-        return out.json(&json!({
+        return out.print_json(&json!({
             "v": VERSION,
             "outcome": "ok",
-            "index": done.id.index.0,
-            "term": done.id.term.0,
+            "index": response.id.index.0,
+            "term": response.id.term.0,
             "matched": matched,
-            "answers": answers,
+            "answers": results,
         }));
     }
-    let conditions = match (matched, asked.conditions().next()) {
+    let summary = match (matched, txn.conditions().next()) {
         (true, None) => "done".to_owned(),
         (true, Some(_)) => "the conditions hold".to_owned(),
         (false, _) => styled(WARN, "the conditions don't hold"),
     };
-    out.line(format!("{conditions}  {}", answers::entry(done.id)))?;
-    for (step, answer) in steps {
-        out.line(format!("  {}: {}", transaction::show_action(&step), answers::text(answer)))?;
+    out.print_line(format!("{summary}  {}", kv_format::format_log_id(response.id)))?;
+    for (step, result) in steps {
+        out.print_line(format!(
+            "  {}: {}",
+            transaction::format_action(&step),
+            kv_format::result_text(result)
+        ))?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use raft_ctl_args::WaitArgs;
 use raft_ctl_core::codes::Code;
-use raft_ctl_core::commands::nodes::Nodes;
+use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -11,7 +11,7 @@ use raft_wire::StatusReply;
 use serde::Serialize;
 
 #[derive(Serialize)]
-struct WaitObject {
+struct WaitJson {
     v: u32,
     outcome: &'static str,
     leader: Option<u16>,
@@ -21,22 +21,25 @@ struct WaitObject {
 }
 
 pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let is_done = |nodes: &Nodes| match args.applied {
-        Some(index) => applied_everywhere(nodes).is_some_and(|applied| applied >= index),
+    let is_done = |nodes: &ClusterStatus| match args.applied {
+        Some(index) => min_applied_index(nodes).is_some_and(|applied| applied >= index),
         // A single node can only say which leader it follows.
-        None if context.fixed => nodes.up().any(|status| status.leader.is_some()),
+        None if context.fixed_endpoints => {
+            nodes.live_statuses().any(|status| status.leader.is_some())
+        }
         None => nodes.has_quorum(),
     };
-    let nodes = Nodes::ask_until(context, is_done);
+    let nodes = ClusterStatus::poll_until(context, is_done);
     if !is_done(&nodes) {
-        nodes.require_any()?;
-        return Err(too_long(&nodes, args, context));
+        nodes.require_reachable()?;
+        return Err(timeout_error(&nodes, args, context));
     }
-    let applied = applied_everywhere(&nodes);
-    let told = nodes.up().find_map(|status| Some((status.leader?, status.term)));
-    let leader = nodes.leader().map(|leader| (leader.node.id, leader.term)).or(told);
+    let applied = min_applied_index(&nodes);
+    let reported_leader =
+        nodes.live_statuses().find_map(|status| Some((status.leader?, status.term)));
+    let leader = nodes.leader().map(|leader| (leader.node.id, leader.term)).or(reported_leader);
     if out.is_json() {
-        out.json(&WaitObject {
+        out.print_json(&WaitJson {
             v: VERSION,
             outcome: "ok",
             leader: leader.map(|(id, _)| id.number()),
@@ -46,33 +49,33 @@ pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Resul
     } else if args.leader
         && let Some((id, term)) = leader
     {
-        out.line(format!("leader {id}  term {term}"))?;
+        out.print_line(format!("leader {id}  term {term}"))?;
     } else if let Some(applied) = applied {
-        out.line(format!("applied {}", output::count(applied)))?;
+        out.print_line(format!("applied {}", output::format_count(applied)))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The lowest applied index of all nodes, or `None` if a node doesn't answer. A removed node, which
 /// the file may still name, doesn't count: it applies nothing any more.
-fn applied_everywhere(nodes: &Nodes) -> Option<u64> {
+fn min_applied_index(nodes: &ClusterStatus) -> Option<u64> {
     let members = nodes.nodes.iter().filter(|node| nodes.may_be_member(node.id()));
     let applied = members.map(|node| Some(node.status()?.applied.0));
     applied.collect::<Option<Vec<u64>>>()?.into_iter().min()
 }
 
-fn too_long(nodes: &Nodes, args: &WaitArgs, context: &Context) -> CliError {
-    let within = output::seconds(context.timeout());
+fn timeout_error(nodes: &ClusterStatus, args: &WaitArgs, context: &Context) -> CliError {
+    let timeout = output::format_exact_duration(context.timeout());
     let lines = nodes.nodes.iter().map(|node| match node.status() {
         Some(StatusReply { role, term, applied, .. }) => {
             format!("{}  {}, term {term}, applied {applied}", node.name(), role.name())
         }
-        None => format!("{}  {}", node.name(), node.reason().unwrap_or_default()),
+        None => format!("{}  {}", node.name(), node.down_reason().unwrap_or_default()),
     });
     let message = match (args.applied, nodes.unreachable_leader()) {
-        (Some(index), _) => format!("entry {index} isn't applied everywhere within {within}"),
+        (Some(index), _) => format!("entry {index} isn't applied everywhere within {timeout}"),
         (None, Some(leader)) => leader.message(),
-        (None, None) => format!("no leader within {within}"),
+        (None, None) => format!("no leader within {timeout}"),
     };
     CliError::new(Code::TimedOut, message)
         .details(lines)

@@ -22,10 +22,12 @@ use std::process::{self, Child, Command, ExitCode};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_ctl_core::commands::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run, exit_of};
+use raft_ctl_core::commands::child::{
+    self, CURRENT_EXE, POLL_INTERVAL, exit_from_status, spawn_error,
+};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::signals::unless_nohup;
+use raft_ctl_core::signals::filter_for_nohup;
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, set_child_subreaper,
     set_parent_process_death_signal,
@@ -36,41 +38,42 @@ use signal_hook::iterator::Signals;
 use super::descendants;
 
 /// The name by which the program recognises that it runs as a watchdog.
-const NAME: &str = "lock-watchdog";
+const WATCHDOG_NAME: &str = "lock-watchdog";
 
 /// The command gets SIGTERM this long before its lock expires, and is killed when the lock expires.
 /// If the lock is lost earlier, the command still gets this time between the two signals.
-pub(super) const NOTICE: Duration = Duration::from_millis(500);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// The signals that would end the watchdog before the command. Signals of a terminal reach the
 /// command directly, and have their usual effect there.
-const CAUGHT: &[i32] = &[SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+const CAUGHT_SIGNALS: &[i32] =
+    &[SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
 /// A running command, with its watchdog.
-pub(super) struct Guarded {
+pub(super) struct SupervisedCommand {
     watchdog: Child,
 }
 
-impl Guarded {
+impl SupervisedCommand {
     /// Starts the command. If it can't be run, the watchdog prints why, and exits with the code for
     /// that.
-    pub(super) fn start(
+    pub(super) fn spawn(
         program: &OsStr,
-        arguments: &[OsString],
+        args: &[OsString],
         token: u64,
         is_json: bool,
-    ) -> Result<Guarded, CliError> {
+    ) -> Result<SupervisedCommand, CliError> {
         // If the watchdog is killed, its children become children of this process.
-        set_child_subreaper(Some(getpid())).map_err(cannot_run)?;
-        let mut command = Command::new(THIS_PROGRAM);
-        command.arg0(NAME).arg(process::id().to_string());
+        set_child_subreaper(Some(getpid())).map_err(spawn_error)?;
+        let mut command = Command::new(CURRENT_EXE);
+        command.arg0(WATCHDOG_NAME).arg(process::id().to_string());
         command.arg(if is_json { "json" } else { "text" });
-        command.arg(program).args(arguments).env("RAFT_LOCK_TOKEN", token.to_string());
+        command.arg(program).args(args).env("RAFT_LOCK_TOKEN", token.to_string());
         if !has_terminal() {
             // A signal to the group of raft-ctl doesn't reach the watchdog then.
             command.process_group(0);
         }
-        Ok(Guarded { watchdog: child::spawn(&mut command)? })
+        Ok(SupervisedCommand { watchdog: child::spawn(&mut command)? })
     }
 
     /// Terminates the command, and everything that it has started.
@@ -83,12 +86,12 @@ impl Guarded {
 
     /// The exit code of the command, once it has exited. After [`Self::terminate`], everything that
     /// it has started has exited, too.
-    pub(super) fn ended(&mut self) -> Option<Exit> {
+    pub(super) fn try_wait(&mut self) -> Option<Exit> {
         let status = self.watchdog.try_wait().ok()??;
         if status.signal().is_some() {
-            descendants::kill();
+            descendants::kill_all();
         }
-        Some(exit_of(status))
+        Some(exit_from_status(status))
     }
 
     /// Kills the command, and everything that it has started.
@@ -96,77 +99,77 @@ impl Guarded {
         // It may have exited meanwhile.
         let _ = self.watchdog.kill();
         let _ = self.watchdog.wait();
-        descendants::kill();
+        descendants::kill_all();
     }
 }
 
 /// Runs as a watchdog, if this process was started as one.
 pub(crate) fn run() -> Option<ExitCode> {
-    let mut arguments = env::args_os();
-    if arguments.next()? != NAME {
+    let mut args = env::args_os();
+    if args.next()? != WATCHDOG_NAME {
         return None;
     }
-    let parent = arguments.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
-    let is_json = arguments.next()? == "json";
-    let program = arguments.next()?;
-    let arguments: Vec<OsString> = arguments.collect();
-    let exit = guard(parent, &program, &arguments).unwrap_or_else(|error| {
+    let parent = args.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
+    let is_json = args.next()? == "json";
+    let program = args.next()?;
+    let args: Vec<OsString> = args.collect();
+    let exit = supervise(parent, &program, &args).unwrap_or_else(|error| {
         error.report(is_json);
-        error.exit()
+        error.exit_code()
     });
     Some(exit.into())
 }
 
 /// Runs the command, and ends it if `parent` asks for that or has exited.
-fn guard(parent: Pid, program: &OsStr, arguments: &[OsString]) -> Result<Exit, CliError> {
+fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, CliError> {
     // Sets the name that `killall` and `ps` see. If that fails, they see `exe`, the last part of
     // the path by which this process was started.
-    let _ = fs::write("/proc/self/comm", NAME);
+    let _ = fs::write("/proc/self/comm", WATCHDOG_NAME);
     // A signal that `nohup` ignores isn't caught, so that the command ignores it, too.
-    let mut signals = Signals::new(unless_nohup(CAUGHT)).map_err(cannot_run)?;
-    set_parent_process_death_signal(Some(Signal::TERM)).map_err(cannot_run)?;
-    set_child_subreaper(Some(getpid())).map_err(cannot_run)?;
-    let is_alone = || getppid() != Some(parent);
-    if is_alone() {
+    let mut signals = Signals::new(filter_for_nohup(CAUGHT_SIGNALS)).map_err(spawn_error)?;
+    set_parent_process_death_signal(Some(Signal::TERM)).map_err(spawn_error)?;
+    set_child_subreaper(Some(getpid())).map_err(spawn_error)?;
+    let is_orphaned = || getppid() != Some(parent);
+    if is_orphaned() {
         // raft-ctl was killed before this process asked for a signal.
-        return Ok(Exit::Unknown);
+        return Ok(Exit::UnknownOutcome);
     }
     let mut command = Command::new(program);
-    command.args(arguments);
+    command.args(args);
     if !has_terminal() {
         command.process_group(0);
     }
     let command = Pid::from_child(&child::spawn(&mut command)?);
     let mut exit = None;
-    let mut is_ending = false;
+    let mut is_terminating = false;
     loop {
         let mut reap = || {
             descendants::reap(|pid, status| {
                 if pid == command {
-                    exit = Some(exit_of(status));
+                    exit = Some(exit_from_status(status));
                 }
             });
             exit
         };
         if let Some(exit) = reap()
-            && (!is_ending || descendants::running().is_empty())
+            && (!is_terminating || descendants::list_running().is_empty())
         {
             return Ok(exit);
         }
-        let is_asked = signals.wait().any(|signal| signal == SIGTERM);
-        if (is_asked || is_alone()) && !is_ending {
-            is_ending = true;
-            descendants::terminate();
+        let got_sigterm = signals.wait().any(|signal| signal == SIGTERM);
+        if (got_sigterm || is_orphaned()) && !is_terminating {
+            is_terminating = true;
+            descendants::terminate_all();
         }
-        if is_alone() {
+        if is_orphaned() {
             // Nothing keeps the lock alive any more.
-            let deadline = Instant::now() + NOTICE;
-            while !descendants::running().is_empty() && Instant::now() < deadline {
+            let deadline = Instant::now() + GRACE_PERIOD;
+            while !descendants::list_running().is_empty() && Instant::now() < deadline {
                 reap();
                 thread::sleep(POLL_INTERVAL);
             }
-            descendants::kill();
-            return Ok(reap().unwrap_or(Exit::Unknown));
+            descendants::kill_all();
+            return Ok(reap().unwrap_or(Exit::UnknownOutcome));
         }
     }
 }

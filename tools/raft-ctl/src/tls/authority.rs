@@ -2,46 +2,50 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_client::tls::Holder;
+use raft_client::tls::CertificateSubject;
 use raft_ctl_core::error::CliError;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 
-use super::certificate::{Certificate, Serial};
+use super::certificate::{Certificate, CertificateSerial};
 use super::subject::Subject;
 
 /// How far the clock of another host may be behind this one: certificates are valid from this much
 /// earlier on. Short-lived ones begin later, since the time of warnings follows from their lifetime.
-const CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// A CA with its private key.
-pub(crate) struct Authority {
+pub(crate) struct CertificateAuthority {
     pub(crate) certificate: Certificate,
     pub(super) issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Makes the CA of a cluster. Its name has a random part, so that the next CA of the same cluster
     /// has another name.
     pub(crate) fn create(
         cluster: &str,
         key: KeyPair,
-        lifetime: Duration,
-    ) -> Result<Authority, CliError> {
+        validity: Duration,
+    ) -> Result<CertificateAuthority, CliError> {
         let name = format!("raft {cluster} CA {:08x}", rand::random::<u32>());
-        let mut params = params(&name, Serial::first(), SystemTime::now() + lifetime);
+        let mut params =
+            base_params(&name, CertificateSerial::generate(), SystemTime::now() + validity);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let made = params.self_signed(&key).map_err(failed)?;
-        Authority::of(read(made.der()), key)
+        let certificate = params.self_signed(&key).map_err(generation_error)?;
+        CertificateAuthority::from_parts(parse_generated(certificate.der()), key)
     }
 
     /// The CA with this certificate and the key that belongs to it.
-    pub(crate) fn of(certificate: Certificate, key: KeyPair) -> Result<Authority, CliError> {
+    pub(crate) fn from_parts(
+        certificate: Certificate,
+        key: KeyPair,
+    ) -> Result<CertificateAuthority, CliError> {
         let issuer = Issuer::from_ca_cert_der(&certificate.der[..].into(), key);
-        Ok(Authority { certificate, issuer: issuer.map_err(failed)? })
+        Ok(CertificateAuthority { certificate, issuer: issuer.map_err(generation_error)? })
     }
 
     /// Signs a certificate for the holder of `key`. It ends when the CA does, if
@@ -49,34 +53,34 @@ impl Authority {
     pub(crate) fn issue(
         &self,
         subject: &Subject,
-        serial: Serial,
+        serial: CertificateSerial,
         key: &KeyPair,
-        lifetime: Duration,
+        validity: Duration,
     ) -> Result<Certificate, CliError> {
-        let ends = (SystemTime::now() + lifetime).min(self.certificate.ends);
+        let not_after = (SystemTime::now() + validity).min(self.certificate.not_after);
         let host = match subject {
             Subject::Member(name) => name.to_string(),
             Subject::Gate(host) => host.clone(),
         };
-        let mut params = params(&host, serial, ends);
+        let mut params = base_params(&host, serial, not_after);
         params.subject_alt_names = vec![match host.parse() {
             Ok(address) => SanType::IpAddress(address),
-            Err(_) => SanType::DnsName(host.try_into().map_err(failed)?),
+            Err(_) => SanType::DnsName(host.try_into().map_err(generation_error)?),
         }];
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let server = ExtendedKeyUsagePurpose::ServerAuth;
         let client = ExtendedKeyUsagePurpose::ClientAuth;
         params.extended_key_usages = match subject {
-            Subject::Member(name) => match name.holder() {
+            Subject::Member(name) => match name.subject() {
                 // Nodes also connect to each other.
-                Holder::Node(_) => vec![server, client],
-                Holder::User(_) => vec![client],
+                CertificateSubject::Node(_) => vec![server, client],
+                CertificateSubject::User(_) => vec![client],
             },
             Subject::Gate(_) => vec![server],
         };
-        let made = params.signed_by(key, &self.issuer).map_err(failed)?;
-        Ok(read(made.der()))
+        let certificate = params.signed_by(key, &self.issuer).map_err(generation_error)?;
+        Ok(parse_generated(certificate.der()))
     }
 
     pub(crate) fn key(&self) -> &KeyPair {
@@ -85,11 +89,15 @@ impl Authority {
 }
 
 /// Makes a private key.
-pub(crate) fn new_key() -> Result<KeyPair, CliError> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
+pub(crate) fn generate_key() -> Result<KeyPair, CliError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(generation_error)
 }
 
-fn params(common_name: &str, serial: Serial, ends: SystemTime) -> CertificateParams {
+fn base_params(
+    common_name: &str,
+    serial: CertificateSerial,
+    not_after: SystemTime,
+) -> CertificateParams {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     let mut params = CertificateParams::default();
@@ -97,16 +105,16 @@ fn params(common_name: &str, serial: Serial, ends: SystemTime) -> CertificatePar
     params.serial_number = Some(serial.0.into());
     let now = SystemTime::now();
     params.not_before =
-        (now - CLOCK_DIFFERENCE.min(ends.duration_since(now).unwrap_or_default())).into();
-    params.not_after = ends.into();
+        (now - MAX_CLOCK_SKEW.min(not_after.duration_since(now).unwrap_or_default())).into();
+    params.not_after = not_after.into();
     params
 }
 
-fn read(der: &[u8]) -> Certificate {
-    Certificate::read(der).expect("a certificate that was just made can be read")
+fn parse_generated(der: &[u8]) -> Certificate {
+    Certificate::from_der(der).expect("a certificate that was just made can be read")
 }
 
-pub(super) fn failed(error: rcgen::Error) -> CliError {
-    CliError::local("a key or certificate can't be made", error)
+pub(super) fn generation_error(error: rcgen::Error) -> CliError {
+    CliError::local_io("a key or certificate can't be made", error)
         .hint("what was written before is complete; run the command again")
 }

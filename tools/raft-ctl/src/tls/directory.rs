@@ -8,28 +8,28 @@ use std::time::SystemTime;
 
 use raft_ctl_core::codes::Code;
 use raft_ctl_core::error::CliError;
-use raft_ops::config::{Names, Tls};
+use raft_ops::config::{CertificateNames, TlsConfig};
 use rcgen::KeyPair;
 use tempfile::NamedTempFile;
 
-use super::authority::{Authority, new_key};
+use super::authority::{CertificateAuthority, generate_key};
 use super::certificate::Certificate;
 use super::key;
-use super::revocations::Revocations;
+use super::revocations::RevocationLists;
 
 /// The files of the CA, without their endings.
-pub(crate) const AUTHORITY: &str = "ca";
+pub(crate) const CA_STEM: &str = "ca";
 
 /// The files of the user that programs on this machine are, without their endings.
-pub(crate) const CLIENT: &str = "client";
+pub(crate) const CLIENT_STEM: &str = "client";
 
 /// The file with the lists of revoked certificates, without its ending.
-pub(crate) const REVOKED: &str = "revoked";
+pub(crate) const REVOKED_STEM: &str = "revoked";
 
 /// The file modes of a certificate, which everybody may read, and of a private key.
 const PUBLIC_MODE: u32 = 0o644;
 const PRIVATE_MODE: u32 = 0o600;
-const GROUP_MAY_READ: u32 = 0o040;
+const GROUP_READ_BIT: u32 = 0o040;
 
 /// What a write does if its file exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,32 +40,32 @@ pub(crate) enum IfExists {
 
 /// The directory with the certificates and keys of a cluster. A certificate `NAME.pem` belongs to the
 /// key `NAME.key`. raft.ini may say that `ca.pem` and `revoked.pem` are other files.
-pub(crate) struct Directory {
+pub(crate) struct TlsDirectory {
     pub(crate) path: PathBuf,
-    ca: PathBuf,
-    revoked: PathBuf,
+    ca_path: PathBuf,
+    revoked_path: PathBuf,
     /// Which name in a certificate is which node or user.
-    pub(crate) certificate_names: Names,
+    pub(crate) certificate_names: CertificateNames,
     /// Whether nothing is to be written.
-    pub(crate) is_dry: bool,
+    pub(crate) dry_run: bool,
 }
 
-impl Directory {
-    pub(crate) fn new(settings: &Tls, is_dry: bool) -> Directory {
-        Directory {
+impl TlsDirectory {
+    pub(crate) fn new(settings: &TlsConfig, dry_run: bool) -> TlsDirectory {
+        TlsDirectory {
             path: settings.directory.clone(),
-            ca: settings.ca_file(),
-            revoked: settings.revoked_file(),
+            ca_path: settings.ca_file(),
+            revoked_path: settings.revoked_file(),
             certificate_names: settings.names.clone(),
-            is_dry,
+            dry_run,
         }
     }
 
     /// Where `NAME.pem` is.
     pub(crate) fn pem_path(&self, name: &str) -> PathBuf {
         match name {
-            AUTHORITY => self.ca.clone(),
-            REVOKED => self.revoked.clone(),
+            CA_STEM => self.ca_path.clone(),
+            REVOKED_STEM => self.revoked_path.clone(),
             _ => self.path.join(format!("{name}.pem")),
         }
     }
@@ -75,80 +75,83 @@ impl Directory {
     }
 
     /// The name of a file in the directory, or the path of one that is elsewhere.
-    pub(crate) fn named(&self, path: &Path) -> String {
+    pub(crate) fn display_path(&self, path: &Path) -> String {
         path.strip_prefix(&self.path).unwrap_or(path).display().to_string()
     }
 
     /// Waits until no other command writes to the directory. Others then wait for the result to be
     /// dropped.
     pub(crate) fn lock(&self) -> Result<File, CliError> {
-        let locked =
+        let result =
             File::open(&self.path).and_then(|directory| directory.lock().map(|()| directory));
-        locked.map_err(|error| CliError::file(&self.path, "locked", &error))
+        result.map_err(|error| CliError::file_io(&self.path, "locked", &error))
     }
 
     /// Makes the directory unless it exists. Only its owner may enter it.
     pub(crate) fn create(&self) -> Result<(), CliError> {
-        if self.is_dry {
+        if self.dry_run {
             return Ok(());
         }
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
-        made.map_err(|error| CliError::file(&self.path, "made", &error))
+        let result = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
+        result.map_err(|error| CliError::file_io(&self.path, "made", &error))
     }
 
     /// The names of all certificates in the directory, without their endings.
-    pub(crate) fn names(&self) -> Result<Vec<String>, CliError> {
-        let unreadable = |error| CliError::file(&self.path, "read", &error);
-        let mut names = Vec::new();
-        if self.ca.exists() {
-            names.push(AUTHORITY.to_owned());
+    pub(crate) fn list_stems(&self) -> Result<Vec<String>, CliError> {
+        let read_error = |error| CliError::file_io(&self.path, "read", &error);
+        let mut stems = Vec::new();
+        if self.ca_path.exists() {
+            stems.push(CA_STEM.to_owned());
         }
         let entries = match fs::read_dir(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
-            entries => entries.map_err(unreadable)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(stems),
+            entries => entries.map_err(read_error)?,
         };
         // raft.ini may give these two files any name.
-        let special_paths: Vec<PathBuf> = [&self.ca, &self.revoked]
+        let special_paths: Vec<PathBuf> = [&self.ca_path, &self.revoked_path]
             .iter()
             .filter_map(|path| fs::canonicalize(path).ok())
             .collect();
         for entry in entries {
-            let entry = entry.map_err(unreadable)?;
-            let file = entry.file_name();
-            let name = file.to_str().and_then(|file| file.strip_suffix(".pem"));
-            let Some(name) = name.filter(|name| !name.starts_with('.')) else { continue };
-            let has_special_name = name == AUTHORITY || name == REVOKED;
+            let entry = entry.map_err(read_error)?;
+            let file_name = entry.file_name();
+            let stem = file_name.to_str().and_then(|file_name| file_name.strip_suffix(".pem"));
+            let Some(stem) = stem.filter(|stem| !stem.starts_with('.')) else { continue };
+            let has_special_name = stem == CA_STEM || stem == REVOKED_STEM;
             let has_special_path =
                 fs::canonicalize(entry.path()).is_ok_and(|path| special_paths.contains(&path));
             if !has_special_name && !has_special_path {
-                names.push(name.to_owned());
+                stems.push(stem.to_owned());
             }
         }
         // The CA first, and node 10 after node 9.
-        names.sort_by_key(|name| (name != AUTHORITY, name.len(), name.clone()));
-        Ok(names)
+        stems.sort_by_key(|stem| (stem != CA_STEM, stem.len(), stem.clone()));
+        Ok(stems)
     }
 
     /// The certificates in `NAME.pem`, if the file exists: at least one.
-    pub(crate) fn certificates(&self, name: &str) -> Result<Option<Vec<Certificate>>, CliError> {
-        read(&self.pem_path(name), Certificate::read_all)
+    pub(crate) fn read_certificates(
+        &self,
+        name: &str,
+    ) -> Result<Option<Vec<Certificate>>, CliError> {
+        parse_file(&self.pem_path(name), Certificate::parse_pem)
     }
 
     /// The key in `NAME.key`, if the file exists.
-    pub(crate) fn key(&self, name: &str) -> Result<Option<KeyPair>, CliError> {
-        read(&self.key_path(name), key::read)
+    pub(crate) fn read_key(&self, name: &str) -> Result<Option<KeyPair>, CliError> {
+        parse_file(&self.key_path(name), key::parse_pem)
     }
 
     /// Makes a new key, and writes it to `NAME.key`. An existing key is never used instead: it may have
     /// been stolen, and its certificate removed for that reason.
     pub(crate) fn create_key(&self, name: &str, if_exists: IfExists) -> Result<KeyPair, CliError> {
-        let key = new_key()?;
-        self.write(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, if_exists)?;
+        let key = generate_key()?;
+        self.write_file(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, if_exists)?;
         Ok(key)
     }
 
     pub(crate) fn replace_key(&self, name: &str, key: &KeyPair) -> Result<(), CliError> {
-        self.write(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, IfExists::Replace)
+        self.write_file(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, IfExists::Replace)
     }
 
     /// Writes `NAME.pem`.
@@ -158,26 +161,29 @@ impl Directory {
         certificates: &[Certificate],
         if_exists: IfExists,
     ) -> Result<(), CliError> {
-        let text: String = certificates.iter().map(Certificate::pem).collect();
-        self.write(&self.pem_path(name), &text, PUBLIC_MODE, if_exists)
+        let text: String = certificates.iter().map(Certificate::to_pem).collect();
+        self.write_file(&self.pem_path(name), &text, PUBLIC_MODE, if_exists)
     }
 
     /// The lists of revoked certificates, if the file exists.
-    pub(crate) fn revocations(&self) -> Result<Option<Revocations>, CliError> {
-        read(&self.revoked, Revocations::read)
+    pub(crate) fn read_revocations(&self) -> Result<Option<RevocationLists>, CliError> {
+        parse_file(&self.revoked_path, RevocationLists::from_pem)
     }
 
     /// The lists of revoked certificates, to which `authority` may add others. Fails if the file is
     /// missing: a new one would accept again what was revoked earlier.
-    pub(crate) fn all_revocations(&self, authority: &Authority) -> Result<Revocations, CliError> {
-        match self.revocations()? {
-            Some(revocations) if revocations.is_empty() => self.begin_revocations(authority),
+    pub(crate) fn require_revocations(
+        &self,
+        authority: &CertificateAuthority,
+    ) -> Result<RevocationLists, CliError> {
+        match self.read_revocations()? {
+            Some(revocations) if revocations.is_empty() => self.init_revocations(authority),
             Some(revocations) => Ok(revocations),
             None => Err(CliError::new(
                 Code::Configuration,
                 format!(
                     "{} is missing, so revoked certificates aren't known",
-                    self.revoked.display()
+                    self.revoked_path.display()
                 ),
             )
             .hint(
@@ -188,30 +194,34 @@ impl Directory {
     }
 
     /// Adds the list of an authority that hasn't revoked anything yet.
-    pub(crate) fn begin_revocations(&self, authority: &Authority) -> Result<Revocations, CliError> {
-        let mut revocations = self.revocations()?.unwrap_or_default();
-        revocations.add(authority, &[])?;
+    pub(crate) fn init_revocations(
+        &self,
+        authority: &CertificateAuthority,
+    ) -> Result<RevocationLists, CliError> {
+        let mut revocations = self.read_revocations()?.unwrap_or_default();
+        revocations.revoke(authority, &[])?;
         self.write_revocations(&revocations)?;
         Ok(revocations)
     }
 
-    pub(crate) fn write_revocations(&self, revocations: &Revocations) -> Result<(), CliError> {
-        self.write(&self.revoked, &revocations.pem(), PUBLIC_MODE, IfExists::Replace)
+    pub(crate) fn write_revocations(&self, revocations: &RevocationLists) -> Result<(), CliError> {
+        self.write_file(&self.revoked_path, &revocations.to_pem(), PUBLIC_MODE, IfExists::Replace)
     }
 
     /// The CA with its private key.
-    pub(crate) fn authority(&self) -> Result<Authority, CliError> {
-        let missing = |path: &Path| {
+    pub(crate) fn load_authority(&self) -> Result<CertificateAuthority, CliError> {
+        let missing_error = |path: &Path| {
             CliError::new(Code::Configuration, format!("{} is missing", path.display())).hint(
                 "run this where `raft-ctl tls init` made the cluster's certificates, or bring back \
                  ca.pem, ca.key and revoked.pem from where you keep them; nothing was written",
             )
         };
-        let key_path = self.key_path(AUTHORITY);
-        let certificates = self.certificates(AUTHORITY)?.ok_or_else(|| missing(&self.ca))?;
-        let key = self.key(AUTHORITY)?.ok_or_else(|| missing(&key_path))?;
-        match certificates.into_iter().find(|certificate| certificate.belongs_to(&key)) {
-            Some(certificate) => Authority::of(certificate, key),
+        let key_path = self.key_path(CA_STEM);
+        let certificates =
+            self.read_certificates(CA_STEM)?.ok_or_else(|| missing_error(&self.ca_path))?;
+        let key = self.read_key(CA_STEM)?.ok_or_else(|| missing_error(&key_path))?;
+        match certificates.into_iter().find(|certificate| certificate.matches_key(&key)) {
+            Some(certificate) => CertificateAuthority::from_parts(certificate, key),
             None => Err(CliError::new(
                 Code::Configuration,
                 format!("{} doesn't belong to ca.pem", key_path.display()),
@@ -221,9 +231,9 @@ impl Directory {
     }
 
     /// The CA with its private key, for new certificates. Fails if it has expired.
-    pub(crate) fn signer(&self) -> Result<Authority, CliError> {
-        let authority = self.authority()?;
-        match authority.certificate.ends > SystemTime::now() {
+    pub(crate) fn load_unexpired_authority(&self) -> Result<CertificateAuthority, CliError> {
+        let authority = self.load_authority()?;
+        match authority.certificate.not_after > SystemTime::now() {
             true => Ok(authority),
             false => Err(CliError::usage("the CA has expired")
                 .hint("run `raft-ctl tls renew ca` first; nothing was written")),
@@ -231,41 +241,44 @@ impl Directory {
     }
 
     /// Writes a file that appears as a whole and durably, or not at all.
-    fn write(
+    fn write_file(
         &self,
         path: &Path,
         text: &str,
         mode: u32,
         if_exists: IfExists,
     ) -> Result<(), CliError> {
-        if self.is_dry {
+        if self.dry_run {
             return Ok(());
         }
-        write(path, text, mode, if_exists).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => exists(path),
-            _ => CliError::file(path, "written", &error),
+        write_atomically(path, text, mode, if_exists).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => file_exists_error(path),
+            _ => CliError::file_io(path, "written", &error),
         })
     }
 }
 
 /// The error for a file that isn't to be replaced.
-pub(crate) fn exists(path: &Path) -> CliError {
+pub(crate) fn file_exists_error(path: &Path) -> CliError {
     CliError::new(Code::FileExists, format!("{} exists already", path.display())).hint(
         "it is unchanged: `raft-ctl tls renew` replaces certificates; remove a key that has none",
     )
 }
 
-fn read<T>(path: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<Option<T>, CliError> {
+fn parse_file<T>(
+    path: &Path,
+    parse: fn(&[u8]) -> Result<T, String>,
+) -> Result<Option<T>, CliError> {
     match fs::read(path) {
         Ok(text) => parse(&text).map(Some).map_err(|reason| {
             CliError::new(Code::Corrupt, format!("{} can't be used: {reason}", path.display()))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(CliError::file(path, "read", &error)),
+        Err(error) => Err(CliError::file_io(path, "read", &error)),
     }
 }
 
-fn write(path: &Path, text: &str, mut mode: u32, if_exists: IfExists) -> io::Result<()> {
+fn write_atomically(path: &Path, text: &str, mut mode: u32, if_exists: IfExists) -> io::Result<()> {
     // The parent of a name alone is empty.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
@@ -274,10 +287,10 @@ fn write(path: &Path, text: &str, mut mode: u32, if_exists: IfExists) -> io::Res
     file.write_all(text.as_bytes())?;
     // A service that could read the earlier file can read the new one.
     if if_exists == IfExists::Replace
-        && let Ok(earlier) = fs::metadata(path)
+        && let Ok(old_metadata) = fs::metadata(path)
     {
-        fchown(file.as_file(), Some(earlier.uid()), Some(earlier.gid()))?;
-        mode |= earlier.mode() & GROUP_MAY_READ;
+        fchown(file.as_file(), Some(old_metadata.uid()), Some(old_metadata.gid()))?;
+        mode |= old_metadata.mode() & GROUP_READ_BIT;
     }
     file.as_file().set_permissions(Permissions::from_mode(mode))?;
     file.as_file().sync_all()?;

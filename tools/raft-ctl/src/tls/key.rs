@@ -22,33 +22,33 @@ const P_256: &[u8] =
 const P_384: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x05\x2b\x81\x04\x00\x22";
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
 
-const UNUSABLE: &str =
+const UNUSABLE_KEY_MESSAGE: &str =
     "the private key is damaged, has a password, or is of a kind that isn't supported";
 
 /// Reads the first private key of a PEM file. The error never quotes the file.
-pub(super) fn read(text: &[u8]) -> Result<KeyPair, String> {
+pub(super) fn parse_pem(text: &[u8]) -> Result<KeyPair, String> {
     let sections = pem::parse_many(text).map_err(|_| "not a PEM file")?;
     let section = sections.iter().find(|section| section.tag().ends_with("PRIVATE KEY"));
     let section = section.ok_or("there is no private key in it")?;
     let key = section.contents();
     let candidates = match section.tag() {
         // The tag doesn't name the curve, so both are tried.
-        "EC PRIVATE KEY" => vec![as_pkcs8(P_256, key), as_pkcs8(P_384, key)],
-        "RSA PRIVATE KEY" => vec![as_pkcs8(RSA, key)],
+        "EC PRIVATE KEY" => vec![wrap_in_pkcs8(P_256, key), wrap_in_pkcs8(P_384, key)],
+        "RSA PRIVATE KEY" => vec![wrap_in_pkcs8(RSA, key)],
         _ => vec![key.to_vec()],
     };
     let key_pair = candidates.into_iter().find_map(|pkcs8| KeyPair::try_from(pkcs8).ok());
-    key_pair.ok_or_else(|| UNUSABLE.to_owned())
+    key_pair.ok_or_else(|| UNUSABLE_KEY_MESSAGE.to_owned())
 }
 
-fn as_pkcs8(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
-    let algorithm = der(SEQUENCE, algorithm);
-    let key = der(OCTET_STRING, key);
-    der(SEQUENCE, &[VERSION_0, &algorithm, &key].concat())
+fn wrap_in_pkcs8(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
+    let algorithm = encode_der(SEQUENCE, algorithm);
+    let key = encode_der(OCTET_STRING, key);
+    encode_der(SEQUENCE, &[VERSION_0, &algorithm, &key].concat())
 }
 
 /// Encodes a value of DER: its tag, its length, and its content.
-fn der(tag: u8, content: &[u8]) -> Vec<u8> {
+fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
     /// A shorter length is a single byte. For a longer one, that byte has this bit, and says how many
     /// bytes of the length follow.
     const LONG_FORM: u8 = 0x80;

@@ -7,7 +7,9 @@ mod key;
 mod revocations;
 mod subject;
 
-pub(crate) use authority::{Authority, new_key};
-pub(crate) use certificate::{Certificate, Serial};
-pub(crate) use directory::{AUTHORITY, CLIENT, Directory, IfExists, REVOKED, exists};
+pub(crate) use authority::{CertificateAuthority, generate_key};
+pub(crate) use certificate::{Certificate, CertificateSerial};
+pub(crate) use directory::{
+    CA_STEM, CLIENT_STEM, IfExists, REVOKED_STEM, TlsDirectory, file_exists_error,
+};
 pub(crate) use subject::Subject;

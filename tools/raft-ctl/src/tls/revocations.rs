@@ -9,36 +9,36 @@ use time::OffsetDateTime;
 use x509_parser::asn1_rs::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use super::authority::{Authority, failed};
-use super::certificate::{Certificate, Serial, pem_parts};
+use super::authority::{CertificateAuthority, generation_error};
+use super::certificate::{Certificate, CertificateSerial, parse_pem_sections};
 
-const TAG: &str = "X509 CRL";
+const PEM_TAG: &str = "X509 CRL";
 
 /// The revocation lists of a cluster, one for each CA.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Revocations(Vec<List>);
+pub(crate) struct RevocationLists(Vec<Crl>);
 
 #[derive(Clone, Debug)]
-struct List {
+struct Crl {
     der: Vec<u8>,
     /// The name of the CA that has signed the list.
     issuer: Vec<u8>,
     /// The revoked certificates, and since when.
-    revoked: BTreeMap<Serial, OffsetDateTime>,
+    revoked: BTreeMap<CertificateSerial, OffsetDateTime>,
 }
 
-impl Revocations {
-    pub(crate) fn read(text: &[u8]) -> Result<Revocations, String> {
-        let parts = pem_parts(text, TAG)?;
-        if parts.is_empty() && !text.trim_ascii().is_empty() {
+impl RevocationLists {
+    pub(crate) fn from_pem(text: &[u8]) -> Result<RevocationLists, String> {
+        let sections = parse_pem_sections(text, PEM_TAG)?;
+        if sections.is_empty() && !text.trim_ascii().is_empty() {
             return Err("there is no revocation list in it".to_owned());
         }
-        let lists = parts.iter().map(|part| List::read(part.contents()));
-        lists.collect::<Result<_, _>>().map(Revocations)
+        let lists = sections.iter().map(|section| Crl::from_der(section.contents()));
+        lists.collect::<Result<_, _>>().map(RevocationLists)
     }
 
-    pub(crate) fn pem(&self) -> String {
-        self.0.iter().map(|list| pem::encode(&Pem::new(TAG, &list.der[..]))).collect()
+    pub(crate) fn to_pem(&self) -> String {
+        self.0.iter().map(|list| pem::encode(&Pem::new(PEM_TAG, &list.der[..]))).collect()
     }
 
     /// Whether there is no list at all.
@@ -51,56 +51,65 @@ impl Revocations {
     }
 
     /// How many certificates are revoked.
-    pub(crate) fn count(&self) -> u64 {
+    pub(crate) fn revoked_count(&self) -> u64 {
         self.0.iter().map(|list| list.revoked.len() as u64).sum()
     }
 
     /// Revokes certificates that `authority` has signed, and all that they have renewed.
-    pub(crate) fn add(
+    pub(crate) fn revoke(
         &mut self,
-        authority: &Authority,
+        authority: &CertificateAuthority,
         certificates: &[Certificate],
     ) -> Result<(), CliError> {
         let issuer = &authority.certificate.subject;
-        let place = self.0.iter().position(|list| list.issuer == *issuer);
-        let mut revoked = place.map(|place| self.0.remove(place).revoked).unwrap_or_default();
+        let position = self.0.iter().position(|list| list.issuer == *issuer);
+        let mut revoked =
+            position.map(|position| self.0.remove(position).revoked).unwrap_or_default();
         let now = OffsetDateTime::now_utc();
-        for serial in certificates.iter().flat_map(|certificate| certificate.serial.with_earlier())
+        for serial in
+            certificates.iter().flat_map(|certificate| certificate.serial.with_predecessors())
         {
             revoked.entry(serial).or_insert(now);
         }
-        let made = CertificateRevocationListParams {
+        let crl = CertificateRevocationListParams {
             this_update: now,
             // No list is published at fixed times, so this one is good for as long as its signer.
-            next_update: authority.certificate.ends.into(),
+            next_update: authority.certificate.not_after.into(),
             crl_number: SerialNumber::from(u64::try_from(now.unix_timestamp()).unwrap_or(0)),
             issuing_distribution_point: None,
-            revoked_certs: revoked.iter().map(|(serial, since)| entry(serial, *since)).collect(),
+            revoked_certs: revoked
+                .iter()
+                .map(|(serial, revoked_at)| crl_entry(serial, *revoked_at))
+                .collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let made = made.signed_by(&authority.issuer).map_err(failed)?;
-        self.0.insert(0, List { der: made.der().to_vec(), issuer: issuer.clone(), revoked });
+        let crl = crl.signed_by(&authority.issuer).map_err(generation_error)?;
+        self.0.insert(0, Crl { der: crl.der().to_vec(), issuer: issuer.clone(), revoked });
         Ok(())
     }
 }
 
-impl List {
-    fn read(der: &[u8]) -> Result<List, String> {
+impl Crl {
+    fn from_der(der: &[u8]) -> Result<Crl, String> {
         let (_, list) = CertificateRevocationList::from_der(der)
             .map_err(|error| format!("not a revocation list: {error}"))?;
         let revoked = list.iter_revoked_certificates().map(|revoked| {
-            let since = OffsetDateTime::from_unix_timestamp(revoked.revocation_date.timestamp());
-            (Serial(revoked.raw_serial().to_vec()), since.unwrap_or(OffsetDateTime::UNIX_EPOCH))
+            let revoked_at =
+                OffsetDateTime::from_unix_timestamp(revoked.revocation_date.timestamp());
+            (
+                CertificateSerial(revoked.raw_serial().to_vec()),
+                revoked_at.unwrap_or(OffsetDateTime::UNIX_EPOCH),
+            )
         });
         let issuer = list.issuer().as_raw().to_vec();
-        Ok(List { der: der.to_vec(), issuer, revoked: revoked.collect() })
+        Ok(Crl { der: der.to_vec(), issuer, revoked: revoked.collect() })
     }
 }
 
-fn entry(serial: &Serial, since: OffsetDateTime) -> RevokedCertParams {
+fn crl_entry(serial: &CertificateSerial, revoked_at: OffsetDateTime) -> RevokedCertParams {
     RevokedCertParams {
         serial_number: serial.0.clone().into(),
-        revocation_time: since,
+        revocation_time: revoked_at,
         reason_code: None,
         invalidity_date: None,
     }

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use raft_client::tls::{CertificateName, Holder};
+use raft_client::tls::{CertificateName, CertificateSubject};
 
 /// How the names of the files of gates begin.
-const GATE: &str = "gate-";
+const GATE_FILE_PREFIX: &str = "gate-";
 
 /// For whom a certificate is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,30 +18,30 @@ pub(crate) enum Subject {
 
 impl Subject {
     /// The name of its files, without their endings.
-    pub(crate) fn file_name(&self) -> String {
+    pub(crate) fn file_stem(&self) -> String {
         match self {
-            Subject::Member(name) => match name.holder() {
-                Holder::Node(id) => format!("node-{id}"),
-                Holder::User(name) => format!("user-{name}"),
+            Subject::Member(name) => match name.subject() {
+                CertificateSubject::Node(id) => format!("node-{id}"),
+                CertificateSubject::User(name) => format!("user-{name}"),
             },
-            Subject::Gate(host) => format!("{GATE}{host}"),
+            Subject::Gate(host) => format!("{GATE_FILE_PREFIX}{host}"),
         }
     }
 
     /// The host of a gate, if its files have this name.
-    pub(crate) fn gate_of(file_name: &str) -> Option<&str> {
-        let host = file_name.strip_prefix(GATE)?;
+    pub(crate) fn parse_gate_host(stem: &str) -> Option<&str> {
+        let host = stem.strip_prefix(GATE_FILE_PREFIX)?;
         // With the name of a node, whoever has the key could pretend to be that node.
         let is_member = host.parse::<CertificateName>().is_ok();
-        (is_host(host) && !is_member).then_some(host)
+        (is_valid_host(host) && !is_member).then_some(host)
     }
 }
 
 /// Whether this can be a host name or an IP address.
-fn is_host(text: &str) -> bool {
+fn is_valid_host(text: &str) -> bool {
     let is_label = |label: &str| {
-        let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        (1..=63).contains(&label.len()) && label.bytes().all(is_part)
+        let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        (1..=63).contains(&label.len()) && label.bytes().all(is_label_byte)
     };
     text.parse::<IpAddr>().is_ok() || text.len() <= 253 && text.split('.').all(is_label)
 }
@@ -51,12 +51,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_gates_files_tells_its_host() {
+    fn gate_host_is_parsed_from_file_stem() {
         for host in ["redis.example.com", "localhost", "10.0.0.7", "::1"] {
-            let file = Subject::Gate(host.to_owned()).file_name();
-            assert_eq!(Subject::gate_of(&file), Some(host));
+            let stem = Subject::Gate(host.to_owned()).file_stem();
+            assert_eq!(Subject::parse_gate_host(&stem), Some(host));
         }
-        for file in [
+        for stem in [
             "gate",
             "gate-",
             "gate-a..b",
@@ -65,7 +65,7 @@ mod tests {
             "user-gate",
             "gate-node-3.billing.raft.internal",
         ] {
-            assert_eq!(Subject::gate_of(file), None, "{file}");
+            assert_eq!(Subject::parse_gate_host(stem), None, "{stem}");
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::support::{FakeCluster, Mood, program, raft_ctl};
+use crate::support::{FakeCluster, NodeBehavior, raft_ctl, raft_ctl_command};
 
 /// The variables of all options.
-const VARIABLES: &[(&str, &str)] = &[
+const ENV_VARS: &[(&str, &str)] = &[
     ("RAFT_CONFIG", ""),
     ("RAFT_NODE", "1"),
     ("RAFT_OUTPUT", "text"),
@@ -22,8 +22,8 @@ const VARIABLES: &[(&str, &str)] = &[
 ];
 
 /// The exit code and the answer.
-fn run(cluster: &FakeCluster, variables: &[(&str, &str)], arguments: &[&str]) -> (i32, String) {
-    let mut command = program(arguments);
+fn run_with_env(cluster: &FakeCluster, variables: &[(&str, &str)], args: &[&str]) -> (i32, String) {
+    let mut command = raft_ctl_command(args);
     command.env("RAFT_ENDPOINTS", cluster.endpoint());
     command.envs(variables.iter().copied());
     let output = command.output().unwrap();
@@ -31,55 +31,56 @@ fn run(cluster: &FakeCluster, variables: &[(&str, &str)], arguments: &[&str]) ->
 }
 
 #[test]
-fn no_variable_of_the_environment_is_in_the_way_of_the_command_line() {
-    let cluster = FakeCluster::start(Mood::Good);
-    cluster.out("put k v");
-    for variable in VARIABLES {
-        let run = |arguments: &[&str]| run(&cluster, &[*variable], arguments);
+fn env_vars_never_conflict_with_arguments() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    cluster.run_ok("put k v");
+    for variable in ENV_VARS {
+        let run = |args: &[&str]| run_with_env(&cluster, &[*variable], args);
         assert_eq!(run(&["get", "k", "--raw"]), (0, "v".to_owned()), "{variable:?}");
         assert_eq!(run(&["get", "k", "-o", "text"]), (0, "v\n".to_owned()), "{variable:?}");
-        for json in [&["--json", "get", "k"][..], &["get", "k", "--json"]] {
-            let (code, answer) = run(json);
-            assert!(code == 0 && answer.starts_with("{\"v\":1"), "{variable:?}: {answer}");
+        for json_args in [&["--json", "get", "k"][..], &["get", "k", "--json"]] {
+            let (code, stdout) = run(json_args);
+            assert!(code == 0 && stdout.starts_with("{\"v\":1"), "{variable:?}: {stdout}");
         }
-        let numbered = ["put", "n", "v", "--client-id", "a", "--seq", "1"];
-        assert_eq!(run(&numbered).0, 0, "{variable:?}");
+        let sequenced_put = ["put", "n", "v", "--client-id", "a", "--seq", "1"];
+        assert_eq!(run(&sequenced_put).0, 0, "{variable:?}");
     }
 }
 
 #[test]
-fn the_environment_completes_the_command_line() {
-    let cluster = FakeCluster::start(Mood::Good);
+fn env_vars_supply_missing_options() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let session = [("RAFT_CLIENT_ID", "job")];
     for _ in 0..2 {
         // The request takes effect once, and each repetition gets the same answer.
-        let (code, answer) = run(&cluster, &session, &["incr", "n", "--seq", "1"]);
-        assert_eq!((code, answer.as_str()), (0, "1\n"));
+        let (code, stdout) = run_with_env(&cluster, &session, &["incr", "n", "--seq", "1"]);
+        assert_eq!((code, stdout.as_str()), (0, "1\n"));
     }
     // A script that has lost the number must not change anything without it.
-    let lost = [("RAFT_CLIENT_ID", "job"), ("RAFT_SEQ", "")];
-    assert_eq!(run(&cluster, &lost, &["incr", "n"]).0, 2);
-    assert_eq!(run(&cluster, &session, &["get", "n"]), (0, "1\n".to_owned()));
-    let (code, answer) = run(&cluster, &[("RAFT_JSON", "1")], &["get", "n"]);
-    assert!(code == 0 && answer.starts_with("{\"v\":1"), "{answer}");
-    let (code, answer) = run(&cluster, &[("RAFT_TIMEOUT", "5")], &["get", "n", "--json"]);
+    let missing_seq = [("RAFT_CLIENT_ID", "job"), ("RAFT_SEQ", "")];
+    assert_eq!(run_with_env(&cluster, &missing_seq, &["incr", "n"]).0, 2);
+    assert_eq!(run_with_env(&cluster, &session, &["get", "n"]), (0, "1\n".to_owned()));
+    let (code, stdout) = run_with_env(&cluster, &[("RAFT_JSON", "1")], &["get", "n"]);
+    assert!(code == 0 && stdout.starts_with("{\"v\":1"), "{stdout}");
+    let (code, stdout) = run_with_env(&cluster, &[("RAFT_TIMEOUT", "5")], &["get", "n", "--json"]);
     assert_eq!(code, 2);
-    assert!(answer.contains("this comes from the environment: see RAFT_TIMEOUT"), "{answer}");
-    for half in [["--client-id", "a"], ["--seq", "1"]] {
-        let (code, answer) = run(&cluster, &[], &["get", "n", half[0], half[1], "--json"]);
-        assert_eq!(code, 2, "{half:?}");
-        assert!(answer.contains("--client-id and --seq must be given together"), "{answer}");
+    assert!(stdout.contains("this comes from the environment: see RAFT_TIMEOUT"), "{stdout}");
+    for lone_option in [["--client-id", "a"], ["--seq", "1"]] {
+        let (code, stdout) =
+            run_with_env(&cluster, &[], &["get", "n", lone_option[0], lone_option[1], "--json"]);
+        assert_eq!(code, 2, "{lone_option:?}");
+        assert!(stdout.contains("--client-id and --seq must be given together"), "{stdout}");
     }
 }
 
 #[test]
-fn names_from_other_tools_lead_to_the_command() {
-    let cluster = FakeCluster::start(Mood::Good);
-    cluster.out("set k v");
+fn aliases_resolve_to_their_commands() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    cluster.run_ok("set k v");
     for name in ["ls", "list"] {
-        assert_eq!(cluster.run(&[name]).out, cluster.ctl("scan").out);
+        assert_eq!(cluster.run(&[name]).stdout, cluster.run_line("scan").stdout);
     }
-    for (asked, meant) in [
+    for (alias, canonical) in [
         (&["help"][..], &["--help"][..]),
         (&["help", "members", "add"], &["members", "add", "--help"]),
         (&["members", "help", "add"], &["members", "add", "--help"]),
@@ -88,15 +89,15 @@ fn names_from_other_tools_lead_to_the_command() {
         (&["session", "list", "--help"], &["session", "ls", "--help"]),
         (&["log", "list", "--help"], &["log", "ls", "--help"]),
     ] {
-        let (asked, meant) = (raft_ctl(asked, b""), raft_ctl(meant, b""));
-        assert_eq!((asked.code, asked.out), (0, meant.out));
+        let (alias, canonical) = (raft_ctl(alias, b""), raft_ctl(canonical, b""));
+        assert_eq!((alias.code, alias.stdout), (0, canonical.stdout));
     }
-    assert_eq!(cluster.ctl("get help").code, 1, "it is a key there");
+    assert_eq!(cluster.run_line("get help").code, 1, "it is a key there");
 }
 
 /// The completions that bash proposes for the last of these words.
-fn completed(words: &[&str]) -> Vec<String> {
-    let script = raft_ctl(&["completions", "bash"], b"").out;
+fn bash_completions(words: &[&str]) -> Vec<String> {
+    let script = raft_ctl(&["completions", "bash"], b"").stdout;
     let mut bash = Command::new("bash")
         .args(["--norc", "-s", "--"])
         .args(words)
@@ -106,21 +107,21 @@ fn completed(words: &[&str]) -> Vec<String> {
         .unwrap();
     // bash calls the function that `complete` names with the program, the word, and the word before
     // it.
-    let ask = "COMP_WORDS=(\"$@\"); COMP_CWORD=$(($# - 1))
+    let invocation = "COMP_WORDS=(\"$@\"); COMP_CWORD=$(($# - 1))
         function=$(complete -p raft-ctl | sed 's/.*-F \\([^ ]*\\).*/\\1/')
         $function \"$1\" \"${COMP_WORDS[COMP_CWORD]}\" \"${COMP_WORDS[COMP_CWORD - 1]}\"
         printf '%s\\n' \"${COMPREPLY[@]}\"\n";
-    bash.stdin.take().unwrap().write_all(format!("{script}\n{ask}").as_bytes()).unwrap();
+    bash.stdin.take().unwrap().write_all(format!("{script}\n{invocation}").as_bytes()).unwrap();
     let output = bash.wait_with_output().unwrap();
     String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }
 
 #[test]
 fn bash_completes_commands_and_options_at_every_depth() {
-    assert_eq!(completed(&["raft-ctl", "transf"]), ["transfer-leader"]);
-    assert_eq!(completed(&["raft-ctl", "put", "--tt"]), ["--ttl"]);
-    assert_eq!(completed(&["raft-ctl", "transfer-leader", "--time"]), ["--timeout"]);
-    assert_eq!(completed(&["raft-ctl", "members", "pro"]), ["promote"]);
-    assert_eq!(completed(&["raft-ctl", "members", "add", "--lea"]), ["--learner-only"]);
-    assert_eq!(completed(&["raft-ctl", "get", "--output", "j"]), ["json"]);
+    assert_eq!(bash_completions(&["raft-ctl", "transf"]), ["transfer-leader"]);
+    assert_eq!(bash_completions(&["raft-ctl", "put", "--tt"]), ["--ttl"]);
+    assert_eq!(bash_completions(&["raft-ctl", "transfer-leader", "--time"]), ["--timeout"]);
+    assert_eq!(bash_completions(&["raft-ctl", "members", "pro"]), ["promote"]);
+    assert_eq!(bash_completions(&["raft-ctl", "members", "add", "--lea"]), ["--learner-only"]);
+    assert_eq!(bash_completions(&["raft-ctl", "get", "--output", "j"]), ["json"]);
 }

@@ -10,103 +10,106 @@ use raft_test_support::deadline;
 
 use crate::support::raft_ctl;
 
-fn packaged(name: &str) -> PathBuf {
+fn packaging_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../debian").join(name)
 }
 
 /// The values of a key in a unit of this package.
-fn values(unit: &str, key: &str) -> Vec<String> {
-    let text = fs::read_to_string(packaged("raft-ctl").join(unit)).unwrap();
+fn unit_values(unit: &str, key: &str) -> Vec<String> {
+    let text = fs::read_to_string(packaging_path("raft-ctl").join(unit)).unwrap();
     let lines = text.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     lines.flat_map(str::split_whitespace).map(str::to_owned).collect()
 }
 
 #[test]
-fn a_singleton_mounts_the_directory_that_the_other_service_updates() {
+fn singleton_unit_mounts_directory_updated_by_client_tls_unit() {
     let (singleton, copier) = ("raft-singleton@.service", "raft-client-tls.service");
-    let copy = format!("/run/{}", values(copier, "RuntimeDirectory")[0]);
-    assert_eq!(values(singleton, "BindReadOnlyPaths"), [format!("{copy}:/etc/raft/tls")]);
-    let command = ["/usr/libexec/raft-client-tls", "/etc/raft/tls", &copy];
-    assert_eq!(values(copier, "ExecStartPre"), command);
-    assert!(values(copier, "ExecStart").join(" ").contains(&command.join(" ")));
+    let copy_dir = format!("/run/{}", unit_values(copier, "RuntimeDirectory")[0]);
+    assert_eq!(unit_values(singleton, "BindReadOnlyPaths"), [format!("{copy_dir}:/etc/raft/tls")]);
+    let command = ["/usr/libexec/raft-client-tls", "/etc/raft/tls", &copy_dir];
+    assert_eq!(unit_values(copier, "ExecStartPre"), command);
+    assert!(unit_values(copier, "ExecStart").join(" ").contains(&command.join(" ")));
     for key in ["Wants", "After"] {
-        assert!(values(singleton, key).contains(&copier.to_owned()), "{key}");
+        assert!(unit_values(singleton, key).contains(&copier.to_owned()), "{key}");
     }
 }
 
 #[test]
-fn the_copy_for_singletons_follows_the_files_of_clients_and_has_no_others() {
+fn client_tls_script_mirrors_only_client_files() {
     let host = tempfile::tempdir().unwrap();
-    let [config, from, to] = ["raft.ini", "tls", "copy"].map(|name| host.path().join(name));
+    let [config, source_dir, copy_dir] =
+        ["raft.ini", "tls", "copy"].map(|name| host.path().join(name));
     let nodes = "[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 3111\n";
-    fs::write(&config, format!("[Tls]\nDirectory = {}\n{nodes}", from.display())).unwrap();
-    fs::create_dir(&to).unwrap();
-    let tls = |words: &[&str]| {
-        let ran = raft_ctl(&[&["-c", config.to_str().unwrap(), "tls"], words].concat(), b"");
-        assert_eq!(ran.code, 0, "{ran:?}");
+    fs::write(&config, format!("[Tls]\nDirectory = {}\n{nodes}", source_dir.display())).unwrap();
+    fs::create_dir(&copy_dir).unwrap();
+    let run_tls = |args: &[&str]| {
+        let output = raft_ctl(&[&["-c", config.to_str().unwrap(), "tls"], args].concat(), b"");
+        assert_eq!(output.code, 0, "{output:?}");
     };
-    let update = |names: &[&str]| {
-        let mut script = Command::new(packaged("raft-ctl/raft-client-tls"));
-        assert!(script.args([&from, &to]).status().unwrap().success());
-        assert_eq!(fs::read_dir(&to).unwrap().count(), names.len());
+    let sync_and_check = |names: &[&str]| {
+        let mut script = Command::new(packaging_path("raft-ctl/raft-client-tls"));
+        assert!(script.args([&source_dir, &copy_dir]).status().unwrap().success());
+        assert_eq!(fs::read_dir(&copy_dir).unwrap().count(), names.len());
         for name in names {
             let read = |file: PathBuf| (fs::read(&file).unwrap(), file.metadata().unwrap().mode());
-            assert_eq!(read(to.join(name)), read(from.join(name)), "{name}");
+            assert_eq!(read(copy_dir.join(name)), read(source_dir.join(name)), "{name}");
         }
     };
-    let all = ["ca.pem", "client.pem", "client.key", "revoked.pem"];
-    update(&[]);
-    tls(&["init"]);
-    update(&all);
-    tls(&["renew", "--new-key"]);
-    update(&all);
-    fs::set_permissions(from.join("client.key"), Permissions::from_mode(0o640)).unwrap();
-    update(&all);
+    let client_files = ["ca.pem", "client.pem", "client.key", "revoked.pem"];
+    sync_and_check(&[]);
+    run_tls(&["init"]);
+    sync_and_check(&client_files);
+    run_tls(&["renew", "--new-key"]);
+    sync_and_check(&client_files);
+    fs::set_permissions(source_dir.join("client.key"), Permissions::from_mode(0o640)).unwrap();
+    sync_and_check(&client_files);
 
     // Clients load a file again whenever it is another one.
-    let inode = || to.join("client.pem").metadata().unwrap().ino();
-    let before = inode();
-    fs::remove_file(from.join("revoked.pem")).unwrap();
-    update(&all[..3]);
-    assert_eq!(inode(), before);
+    let inode = || copy_dir.join("client.pem").metadata().unwrap().ino();
+    let original_inode = inode();
+    fs::remove_file(source_dir.join("revoked.pem")).unwrap();
+    sync_and_check(&client_files[..3]);
+    assert_eq!(inode(), original_inode);
 }
 
 #[test]
-fn the_copy_for_the_gate_has_all_files_but_the_keys_of_nodes_and_the_ca() {
+fn gate_tls_script_copies_all_but_node_and_ca_keys() {
     deadline::start();
     let host = tempfile::tempdir().unwrap();
-    let [config, from, to] = ["raft.ini", "tls", "copy"].map(|name| host.path().join(name));
-    let hidden = ["node-1.key", "node-1.key.old", "ca.key", "company/host.key"];
-    let shown = ["ca.pem", "client.key", "gate-node-1.key", "company/any name"];
-    fs::create_dir_all(from.join("company")).unwrap();
-    for name in hidden.iter().chain(&shown) {
-        fs::write(from.join(name), name).unwrap();
+    let [config, source_dir, copy_dir] =
+        ["raft.ini", "tls", "copy"].map(|name| host.path().join(name));
+    let excluded = ["node-1.key", "node-1.key.old", "ca.key", "company/host.key"];
+    let included = ["ca.pem", "client.key", "gate-node-1.key", "company/any name"];
+    fs::create_dir_all(source_dir.join("company")).unwrap();
+    for name in excluded.iter().chain(&included) {
+        fs::write(source_dir.join(name), name).unwrap();
     }
-    symlink("company", from.join("live")).unwrap();
-    let update = |settings: &str| {
-        fs::write(&config, settings.replace("FROM", from.to_str().unwrap())).unwrap();
-        let mut script = Command::new(packaged("raft-gate/raft-gate-tls"));
-        assert!(script.args([&from, &to, &config]).status().unwrap().success());
+    symlink("company", source_dir.join("live")).unwrap();
+    let sync = |settings: &str| {
+        fs::write(&config, settings.replace("FROM", source_dir.to_str().unwrap())).unwrap();
+        let mut script = Command::new(packaging_path("raft-gate/raft-gate-tls"));
+        assert!(script.args([&source_dir, &copy_dir, &config]).status().unwrap().success());
     };
-    let is_copied = |name: &str| fs::read(to.join(name)).ok() == fs::read(from.join(name)).ok();
-    let inode = || to.join("client.key").metadata().unwrap().ino();
+    let is_copied =
+        |name: &str| fs::read(copy_dir.join(name)).ok() == fs::read(source_dir.join(name)).ok();
+    let inode = || copy_dir.join("client.key").metadata().unwrap().ino();
 
-    update("[Gate]\nCertificate = FROM/node-1.pem\n");
+    sync("[Gate]\nCertificate = FROM/node-1.pem\n");
     assert!(is_copied("node-1.key"), "the gate was given this key");
-    let before = inode();
-    fs::write(from.join("ca.pem"), "renewed").unwrap();
-    fs::remove_file(from.join("gate-node-1.key")).unwrap();
-    update("[Tls]\nkey: FROM/live/host.key\n[Gate]\n");
-    assert_eq!(hidden.map(|name| to.join(name).exists()), [false; 4]);
-    assert_eq!(shown.map(is_copied), [true; 4]);
+    let original_inode = inode();
+    fs::write(source_dir.join("ca.pem"), "renewed").unwrap();
+    fs::remove_file(source_dir.join("gate-node-1.key")).unwrap();
+    sync("[Tls]\nkey: FROM/live/host.key\n[Gate]\n");
+    assert_eq!(excluded.map(|name| copy_dir.join(name).exists()), [false; 4]);
+    assert_eq!(included.map(is_copied), [true; 4]);
     assert!(is_copied("live/any name"));
-    assert_eq!(inode(), before);
+    assert_eq!(inode(), original_inode);
 }
 
 /// What a package's `prerm` tells systemd.
-fn before_removal(package: &str, action: &str) -> String {
+fn run_prerm(package: &str, action: &str) -> String {
     deadline::start();
-    let script = fs::read_to_string(packaged(package).join("prerm")).unwrap();
+    let script = fs::read_to_string(packaging_path(package).join("prerm")).unwrap();
     // As if systemd ran here.
     let script = script.replace("/run/systemd/system", "/");
     let script = format!("systemctl() {{ echo \"$@\"; }}\n{script}");
@@ -116,14 +119,14 @@ fn before_removal(package: &str, action: &str) -> String {
 }
 
 #[test]
-fn the_instances_of_a_service_stop_when_their_package_is_removed_but_not_upgraded() {
+fn services_stop_on_package_removal_but_not_on_upgrade() {
     for (package, template) in [("raft-ctl", "raft-singleton@"), ("raft-node", "raft@")] {
-        assert_eq!(before_removal(package, "remove"), format!("stop {template}*.service\n"));
-        assert_eq!(before_removal(package, "upgrade"), "");
+        assert_eq!(run_prerm(package, "remove"), format!("stop {template}*.service\n"));
+        assert_eq!(run_prerm(package, "upgrade"), "");
     }
 }
 
 #[test]
-fn a_node_outlives_its_interpreter_if_the_kernel_kills_that_for_memory() {
-    assert_eq!(values("../raft-node/raft@.service", "OOMPolicy"), ["continue"]);
+fn node_survives_oom_kill_of_its_interpreter() {
+    assert_eq!(unit_values("../raft-node/raft@.service", "OOMPolicy"), ["continue"]);
 }

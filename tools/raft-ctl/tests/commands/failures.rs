@@ -4,27 +4,35 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_wire::{HelloRefusal, RefusalCode};
+use raft_wire::{HelloRejection, RejectionCode};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{FakeCluster, Mood, PROGRAM, Ran, interruptible, raft_ctl, voter, words};
+use crate::support::{
+    FakeCluster, NodeBehavior, ProcessOutput, RAFT_CTL_BIN, command_with_default_signals, raft_ctl,
+    split_args, voter,
+};
 
 /// Checks that the command fails with this exit code and error code, in both forms.
 #[track_caller]
-fn check(ran: Ran, exit: i32, code: &str, outcome: &str) -> Ran {
-    assert_eq!(ran.code, exit, "{ran:?}");
-    let head = format!(
-        "{{\"v\":1,\"outcome\":\"{outcome}\",\"exit\":{exit},\"error\":{{\"code\":\"{code}\","
+fn assert_error(
+    output: ProcessOutput,
+    exit_code: i32,
+    error_code: &str,
+    outcome: &str,
+) -> ProcessOutput {
+    assert_eq!(output.code, exit_code, "{output:?}");
+    let prefix = format!(
+        "{{\"v\":1,\"outcome\":\"{outcome}\",\"exit\":{exit_code},\"error\":{{\"code\":\"{error_code}\","
     );
-    assert!(ran.out.starts_with(&head), "{}", ran.out);
-    assert_eq!(ran.out.lines().count(), 1, "one object: {}", ran.out);
-    assert!(ran.err.starts_with("error: "), "{}", ran.err);
-    ran
+    assert!(output.stdout.starts_with(&prefix), "{}", output.stdout);
+    assert_eq!(output.stdout.lines().count(), 1, "one object: {}", output.stdout);
+    assert!(output.stderr.starts_with("error: "), "{}", output.stderr);
+    output
 }
 
 #[test]
-fn the_command_line_is_wrong() {
-    for arguments in [
+fn invalid_arguments_are_usage_errors() {
+    for args in [
         &["put", "--json"][..],
         &["get", "--json"],
         &["put", "k", "v", "--nope", "--json"],
@@ -38,248 +46,294 @@ fn the_command_line_is_wrong() {
         &["-e", "127.0.0.1:1", "put", "k", "v", "--client-id", "", "--seq", "1", "--json"],
         &["-e", "127.0.0.1:1", "bench", "put", "--key-size", "7", "--json"],
     ] {
-        check(raft_ctl(arguments, b""), 2, "usage", "error");
+        assert_error(raft_ctl(args, b""), 2, "usage", "error");
     }
 }
 
 #[test]
-fn an_object_names_the_arguments_that_are_wrong() {
-    let said = |line| {
-        let ran = check(raft_ctl(&words(line), b""), 2, "usage", "error");
-        let (_, rest) = ran.out.split_once("\"message\":\"").unwrap();
+fn json_error_names_invalid_arguments() {
+    let error_message = |line| {
+        let output = assert_error(raft_ctl(&split_args(line), b""), 2, "usage", "error");
+        let (_, rest) = output.stdout.split_once("\"message\":\"").unwrap();
         rest.split_once('"').unwrap().0.to_owned()
     };
     let missing = "the following required arguments were not provided:";
-    assert_eq!(said("get --json"), format!("{missing} <KEY>..."));
-    assert_eq!(said("backup restore --json"), format!("{missing} <TARGET>, <FILE>"));
-    assert_eq!(said("log show --json"), "<INDEX> is missing");
+    assert_eq!(error_message("get --json"), format!("{missing} <KEY>..."));
+    assert_eq!(error_message("backup restore --json"), format!("{missing} <TARGET>, <FILE>"));
+    assert_eq!(error_message("log show --json"), "<INDEX> is missing");
     assert_eq!(
-        said("watch --key k --from a --to b --json"),
+        error_message("watch --key k --from a --to b --json"),
         "the argument '--key <KEY>' cannot be used with: --from <KEY>, --to <KEY>"
     );
     assert_eq!(
-        said("get k --json --consistency weak"),
+        error_message("get k --json --consistency weak"),
         "invalid value 'weak' for '--consistency <HOW>' [possible values: linearizable, lease, stale]"
     );
-    assert_eq!(said("get k --json --nope"), "unexpected argument '--nope' found");
+    assert_eq!(error_message("get k --json --nope"), "unexpected argument '--nope' found");
     assert_eq!(
-        said("session --json"),
+        error_message("session --json"),
         "'raft-ctl session' requires a subcommand but one was not provided [subcommands: open, ls, list, close]"
     );
 }
 
 #[test]
-fn a_configuration_is_missing_or_wrong() {
-    let ran = raft_ctl(&["get", "k", "--json"], b"");
-    check(ran, 2, "configuration", "error").says("hint: name one with --config FILE");
-    let ran = raft_ctl(&["-c", "/nowhere.ini", "get", "k", "--json"], b"");
-    check(ran, 2, "configuration", "error");
+fn missing_configuration_is_reported() {
+    let output = raft_ctl(&["get", "k", "--json"], b"");
+    assert_error(output, 2, "configuration", "error")
+        .expect_stderr("hint: name one with --config FILE");
+    let output = raft_ctl(&["-c", "/nowhere.ini", "get", "k", "--json"], b"");
+    assert_error(output, 2, "configuration", "error");
 }
 
 #[test]
-fn nobody_listens() {
-    let ran = raft_ctl(&words("-e 127.0.0.1:1,127.0.0.1:2 -t 1s put k v"), b"").exits(3);
+fn unreachable_nodes_are_listed() {
+    let output =
+        raft_ctl(&split_args("-e 127.0.0.1:1,127.0.0.1:2 -t 1s put k v"), b"").expect_code(3);
     assert_eq!(
-        ran.err,
+        output.stderr,
         "error: none of 2 nodes can be reached\n\
          \x20 127.0.0.1:1  connection refused\n\
          \x20 127.0.0.1:2  connection refused\n\
          \x20 hint: start raft on them, or see --config and --endpoints; nothing was written\n"
     );
     for command in ["status", "health", "ping", "hash"] {
-        let ran = raft_ctl(&["-e", "127.0.0.1:1", "-t", "1s", command, "--json"], b"");
-        assert_eq!(ran.code, 3, "{command}: {ran:?}");
+        let output = raft_ctl(&["-e", "127.0.0.1:1", "-t", "1s", command, "--json"], b"");
+        assert_eq!(output.code, 3, "{command}: {output:?}");
     }
 }
 
 #[test]
-fn a_node_that_refuses_the_client_is_up() {
-    let cluster = FakeCluster::start(Mood::Unwelcoming(HelloRefusal::AUTHENTICATION));
+fn rejected_handshake_hints_at_credentials() {
+    let cluster = FakeCluster::start(NodeBehavior::RejectHello(HelloRejection::AUTHENTICATION));
     for command in ["status", "ping"] {
-        let ran = cluster.run(&["-t", "1s", command]);
-        assert_eq!(ran.code, 3, "{command}: {ran:?}");
-        assert!(ran.err.contains("hint: see --ca, --cert and --token-file"), "{}", ran.err);
+        let output = cluster.run(&["-t", "1s", command]);
+        assert_eq!(output.code, 3, "{command}: {output:?}");
+        assert!(
+            output.stderr.contains("hint: see --ca, --cert and --token-file"),
+            "{}",
+            output.stderr
+        );
     }
 }
 
 #[test]
-fn nobody_leads() {
-    let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoLeader));
-    let ran = check(cluster.ctl("-t 1s put k v --json"), 4, "no_leader", "refused");
-    let head =
+fn missing_leader_is_reported() {
+    let cluster = FakeCluster::start(NodeBehavior::RejectRequests(RejectionCode::NoLeader));
+    let output = assert_error(cluster.run_line("-t 1s put k v --json"), 4, "no_leader", "refused");
+    let prefix =
         "error: no leader: 1 of 1 voters answered (node 1, candidate, term 7); 1 are needed\n";
-    assert!(ran.err.starts_with(head), "{}", ran.err);
-    assert!(ran.out.contains("\"retry_safe\":true"), "{}", ran.out);
-    check(cluster.ctl("-t 1s wait --leader --json"), 4, "timed_out", "refused");
+    assert!(output.stderr.starts_with(prefix), "{}", output.stderr);
+    assert!(output.stdout.contains("\"retry_safe\":true"), "{}", output.stdout);
+    assert_error(cluster.run_line("-t 1s wait --leader --json"), 4, "timed_out", "refused");
 }
 
 #[test]
-fn a_leader_whose_name_does_not_resolve_is_no_election() {
+fn unresolvable_leader_is_not_reported_as_election() {
     // No DNS label is that long, so the look-up fails without asking a server.
     let address = format!("{}.invalid:3111", "x".repeat(64));
     let leader = raft_model::MemberInfo { address: address.clone(), ..voter(9, 9, 1) };
-    let cluster = FakeCluster::among(Mood::Following, &[leader]);
+    let cluster = FakeCluster::with_peers(NodeBehavior::Follower, &[leader]);
     let expected =
         format!("node 9 leads, but can't be reached from here at {address}: failed to look");
     for line in ["put k v", "snapshot trigger", "wait --leader"] {
-        let ran = cluster.ctl(&format!("-t 2s {line}")).exits(4);
-        assert!(ran.err.contains(&expected) && !ran.err.contains("election"), "{}", ran.err);
+        let output = cluster.run_line(&format!("-t 2s {line}")).expect_code(4);
+        assert!(
+            output.stderr.contains(&expected) && !output.stderr.contains("election"),
+            "{}",
+            output.stderr
+        );
     }
-    let status = cluster.ctl("status").out;
+    let status = cluster.run_line("status").stdout;
     assert!(status.contains("node 9 leads, unreachable"), "{status}");
 }
 
 #[test]
-fn a_node_without_data_is_no_voter_that_answers() {
-    let waiting = FakeCluster::joining(0, 2);
-    let mood = Mood::Refusing(RefusalCode::NoLeader);
-    let cluster = FakeCluster::among(mood, &[voter(2, 99, waiting.port), voter(3, 3, 1)]);
-    let all = format!("127.0.0.1:{},127.0.0.1:{},127.0.0.1:1", cluster.port, waiting.port);
-    let ran = raft_ctl(&["-e", &all, "-t", "1s", "put", "k", "v"], b"").exits(4);
-    let (head, rest) = ran.err.split_once('\n').unwrap();
+fn node_without_data_does_not_count_as_responding_voter() {
+    let empty_node = FakeCluster::joining(0, 2);
+    let behavior = NodeBehavior::RejectRequests(RejectionCode::NoLeader);
+    let cluster =
+        FakeCluster::with_peers(behavior, &[voter(2, 99, empty_node.port), voter(3, 3, 1)]);
+    let endpoints = format!("127.0.0.1:{},127.0.0.1:{},127.0.0.1:1", cluster.port, empty_node.port);
+    let output = raft_ctl(&["-e", &endpoints, "-t", "1s", "put", "k", "v"], b"").expect_code(4);
+    let (first_line, rest) = output.stderr.split_once('\n').unwrap();
     assert_eq!(
-        head,
+        first_line,
         "error: no leader: 1 of 3 voters answered (node 1, candidate, term 7); 2 are needed"
     );
     let line =
-        format!("127.0.0.1:{}  has lost its data or is new, so it has no vote", waiting.port);
+        format!("127.0.0.1:{}  has lost its data or is new, so it has no vote", empty_node.port);
     assert!(rest.contains(&line), "{rest}");
     assert!(rest.contains("hint: start raft on"), "{rest}");
 }
 
 #[test]
-fn each_refusal_has_its_code_and_its_hint() {
-    let (put, nothing) = ("-t 1s put k v", "nothing was written");
+fn each_rejection_has_its_code_and_hint() {
+    let (put, nothing_written) = ("-t 1s put k v", "nothing was written");
     let bench = "bench put --clients 1 --seconds 1 --warm-up 0 --no-limits";
-    let large = format!("{bench} --depth 1 --value-size 2MiB");
-    for (mood, line, exit, code, said) in [
+    let oversized_bench = format!("{bench} --depth 1 --value-size 2MiB");
+    for (behavior, line, exit_code, error_code, expected) in [
         // The last attempt is shorter than the node takes, but the node isn't said to be down.
-        (Mood::SlowlyLeaderless, "-t 1s snapshot trigger", 4, "no_leader", ""),
-        (Mood::Forming, put, 4, "not_formed", nothing),
-        (Mood::Refusing(RefusalCode::Busy), put, 4, "busy", nothing),
-        (Mood::Refusing(RefusalCode::DiskFull), put, 4, "disk_full", nothing),
-        (Mood::WithoutMemory, "put k v", 4, "memory_full", "hint: delete keys, which still works"),
-        (Mood::OtherMachine, "get k", 2, "unsupported", "hint: use the client of the program"),
-        (Mood::Unwelcoming(HelloRefusal::WRONG_NAME), put, 6, "wrong_cluster", nothing),
-        (Mood::Unwelcoming(HelloRefusal::PROTOCOL), put, 3, "incompatible", nothing),
-        (Mood::WithoutMemory, bench, 4, "memory_full", ""),
-        (Mood::Filling(0), bench, 4, "disk_full", ""),
-        (Mood::Good, &large, 2, "too_large", "--value-size"),
+        (NodeBehavior::SlowLeaderless, "-t 1s snapshot trigger", 4, "no_leader", ""),
+        (NodeBehavior::Bootstrapping, put, 4, "not_formed", nothing_written),
+        (NodeBehavior::RejectRequests(RejectionCode::Busy), put, 4, "busy", nothing_written),
+        (
+            NodeBehavior::RejectRequests(RejectionCode::DiskFull),
+            put,
+            4,
+            "disk_full",
+            nothing_written,
+        ),
+        (
+            NodeBehavior::MemoryFull,
+            "put k v",
+            4,
+            "memory_full",
+            "hint: delete keys, which still works",
+        ),
+        (
+            NodeBehavior::CustomMachine,
+            "get k",
+            2,
+            "unsupported",
+            "hint: use the client of the program",
+        ),
+        (
+            NodeBehavior::RejectHello(HelloRejection::WRONG_NAME),
+            put,
+            6,
+            "wrong_cluster",
+            nothing_written,
+        ),
+        (
+            NodeBehavior::RejectHello(HelloRejection::PROTOCOL),
+            put,
+            3,
+            "incompatible",
+            nothing_written,
+        ),
+        (NodeBehavior::MemoryFull, bench, 4, "memory_full", ""),
+        (NodeBehavior::DiskFullAfter(0), bench, 4, "disk_full", ""),
+        (NodeBehavior::Healthy, &oversized_bench, 2, "too_large", "--value-size"),
     ] {
-        let ran = FakeCluster::start(mood).ctl(&format!("{line} --json"));
-        check(ran, exit, code, "refused").says(said);
+        let output = FakeCluster::start(behavior).run_line(&format!("{line} --json"));
+        assert_error(output, exit_code, error_code, "refused").expect_stderr(expected);
     }
 }
 
 #[test]
-fn the_outcome_is_not_known() {
-    let cluster = FakeCluster::start(Mood::Cutting);
-    check(cluster.ctl("put k v --json"), 5, "unknown", "unknown").prints("\"retry_safe\":false");
-    let numbered = ["put", "k", "v", "--client-id", "job 1", "--seq", "1", "-t", "1s"];
-    cluster.run(&numbered).exits(5).says("--client-id 'job 1' --seq 1: it takes effect only once");
+fn disconnect_during_write_has_unknown_outcome() {
+    let cluster = FakeCluster::start(NodeBehavior::DisconnectOnWrite);
+    assert_error(cluster.run_line("put k v --json"), 5, "unknown", "unknown")
+        .expect_stdout("\"retry_safe\":false");
+    let sequenced_put = ["put", "k", "v", "--client-id", "job 1", "--seq", "1", "-t", "1s"];
+    cluster
+        .run(&sequenced_put)
+        .expect_code(5)
+        .expect_stderr("--client-id 'job 1' --seq 1: it takes effect only once");
 }
 
 #[test]
-fn the_request_can_never_be_done() {
-    let cluster = FakeCluster::start(Mood::Good);
-    let large = vec![b'x'; 2 << 20];
-    let ran = cluster.run_with_input(&["put", "k", "-", "--json"], &large);
-    check(ran, 2, "too_large", "refused");
-    let long = "k".repeat(5000);
-    check(cluster.run(&["put", &long, "v", "--json"]), 2, "too_large", "refused");
-    cluster.out("put word five");
-    check(cluster.ctl("incr word --json"), 2, "not_a_number", "refused");
-    cluster.out("put n 9223372036854775807");
-    check(cluster.ctl("incr n --json"), 2, "overflow", "refused");
+fn invalid_requests_are_rejected() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let large_value = vec![b'x'; 2 << 20];
+    let output = cluster.run_with_input(&["put", "k", "-", "--json"], &large_value);
+    assert_error(output, 2, "too_large", "refused");
+    let long_key = "k".repeat(5000);
+    assert_error(cluster.run(&["put", &long_key, "v", "--json"]), 2, "too_large", "refused");
+    cluster.run_ok("put word five");
+    assert_error(cluster.run_line("incr word --json"), 2, "not_a_number", "refused");
+    cluster.run_ok("put n 9223372036854775807");
+    assert_error(cluster.run_line("incr n --json"), 2, "overflow", "refused");
 }
 
 #[test]
-fn a_file_cannot_be_read() {
-    let cluster = FakeCluster::start(Mood::Good);
-    check(cluster.ctl("put k @/nowhere/at/all --json"), 8, "local_io", "error")
-        .says("/nowhere/at/all can't be read");
-    check(cluster.ctl("import /nowhere --json"), 8, "local_io", "error");
+fn unreadable_file_is_local_io_error() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    assert_error(cluster.run_line("put k @/nowhere/at/all --json"), 8, "local_io", "error")
+        .expect_stderr("/nowhere/at/all can't be read");
+    assert_error(cluster.run_line("import /nowhere --json"), 8, "local_io", "error");
 }
 
 #[test]
-fn a_benchmark_whose_cluster_goes_away_has_no_result() {
-    let cluster = FakeCluster::start(Mood::Dying(5000));
-    let ran = cluster.ctl("bench put --clients 2 --depth 4 --no-limits --seconds 600 -t 1s --json");
-    check(ran, 4, "timed_out", "refused")
-        .says("the cluster stopped answering")
-        .says("requests were answered until then");
+fn bench_fails_if_cluster_stops_responding() {
+    let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(5000));
+    let output =
+        cluster.run_line("bench put --clients 2 --depth 4 --no-limits --seconds 600 -t 1s --json");
+    assert_error(output, 4, "timed_out", "refused")
+        .expect_stderr("the cluster stopped answering")
+        .expect_stderr("requests were answered until then");
 }
 
 #[test]
-fn a_node_outside_the_cluster_cannot_be_given_leadership() {
-    let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoTarget));
-    check(cluster.ctl("-t 1s transfer-leader 9 --json"), 2, "usage", "error")
-        .says("node 9 isn't a member");
-    check(cluster.ctl("-t 1s transfer-leader --json"), 4, "no_target", "refused");
+fn transfer_leader_fails_without_valid_target() {
+    let cluster = FakeCluster::start(NodeBehavior::RejectRequests(RejectionCode::NoTarget));
+    assert_error(cluster.run_line("-t 1s transfer-leader 9 --json"), 2, "usage", "error")
+        .expect_stderr("node 9 isn't a member");
+    assert_error(cluster.run_line("-t 1s transfer-leader --json"), 4, "no_target", "refused");
 }
 
 #[test]
-fn numbers_that_are_none_are_named() {
+fn non_numeric_arguments_are_named_in_error() {
     let endpoint = ["-e", "127.0.0.1:1"];
-    for (arguments, said) in [
+    for (args, expected) in [
         (&["incr", "k", "many"][..], "'[BY]': expected a whole number from -9223372036854775808"),
         (&["wait", "--applied", "x"], "'--applied <INDEX>': expected a whole number"),
         (&["log", "show", "/nowhere", "x"], "'[INDEX]': expected a whole number"),
     ] {
-        raft_ctl(&[&endpoint, arguments].concat(), b"").exits(2).says(said);
+        raft_ctl(&[&endpoint, args].concat(), b"").expect_code(2).expect_stderr(expected);
     }
 }
 
 #[test]
-fn an_import_that_stops_says_from_where_it_goes_on() {
+fn failed_import_reports_where_to_resume() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("it's all.jsonl");
     let lines = "{\"key\":\"k\",\"value\":\"v\"}\n".repeat(3);
     std::fs::write(&file, &lines).unwrap();
     let file = file.display().to_string();
-    let cluster = FakeCluster::start(Mood::Dying(3));
-    let ran = cluster.run(&["-t", "1s", "import", "--clients", "1", &file, "--json"]);
-    assert!([4, 5].contains(&ran.code), "{ran:?}");
+    let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(3));
+    let output = cluster.run(&["-t", "1s", "import", "--clients", "1", &file, "--json"]);
+    assert!([4, 5].contains(&output.code), "{output:?}");
     let quoted = format!("'{}' | raft-ctl import -", file.replace('\'', "'\\''"));
-    assert!(ran.err.contains(&quoted), "{}", ran.err);
-    assert!(ran.err.contains("lines are done, all before line "), "{}", ran.err);
-    let cluster = FakeCluster::start(Mood::Dying(3));
-    let arguments = ["-t", "1s", "import", "--clients", "1", "-"];
-    let ran = cluster.run_with_input(&arguments, lines.as_bytes());
-    ran.says("run it again from the start, or from line ");
+    assert!(output.stderr.contains(&quoted), "{}", output.stderr);
+    assert!(output.stderr.contains("lines are done, all before line "), "{}", output.stderr);
+    let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(3));
+    let args = ["-t", "1s", "import", "--clients", "1", "-"];
+    let output = cluster.run_with_input(&args, lines.as_bytes());
+    output.expect_stderr("run it again from the start, or from line ");
 }
 
 #[test]
-fn an_import_into_a_disk_that_becomes_full_leaves_no_doubt() {
+fn import_into_full_disk_reports_exact_progress() {
     let lines: String =
         (0..50).map(|key| format!("{{\"key\":\"k{key}\",\"value\":\"v\"}}\n")).collect();
-    let cluster = FakeCluster::start(Mood::Filling(12));
-    let arguments = ["-t", "2s", "import", "--clients", "1", "-", "--json"];
-    let ran = cluster.run_with_input(&arguments, lines.as_bytes());
-    let ran = check(ran, 4, "disk_full", "refused").says("10 lines are done");
-    assert!(!ran.err.contains("may be done"), "{}", ran.err);
+    let cluster = FakeCluster::start(NodeBehavior::DiskFullAfter(12));
+    let args = ["-t", "2s", "import", "--clients", "1", "-", "--json"];
+    let output = cluster.run_with_input(&args, lines.as_bytes());
+    let output = assert_error(output, 4, "disk_full", "refused").expect_stderr("10 lines are done");
+    assert!(!output.stderr.contains("may be done"), "{}", output.stderr);
 }
 
 #[test]
-fn signals_do_not_lengthen_the_time_that_a_node_is_waited_for() {
-    let cluster = FakeCluster::start(Mood::Silent);
+fn signals_do_not_extend_timeout() {
+    let cluster = FakeCluster::start(NodeBehavior::Unresponsive);
     let endpoint = cluster.endpoint();
-    let mut waiting = interruptible(PROGRAM)
+    let mut child = command_with_default_signals(RAFT_CTL_BIN)
         .args(["-e", &endpoint, "-t", "1s", "lock", "l", "--", "true"])
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let status = loop {
-        if let Some(status) = waiting.try_wait().unwrap() {
+        if let Some(status) = child.try_wait().unwrap() {
             break status;
         }
         // The program may not handle signals before it has sent its request.
-        if cluster.count() > 0 {
-            kill_process(Pid::from_child(&waiting), Signal::HUP).unwrap();
+        if cluster.request_count() > 0 {
+            kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
         }
-        assert!(begun.elapsed() < Duration::from_secs(30), "it waits for ever");
+        assert!(started_at.elapsed() < Duration::from_secs(30), "it waits for ever");
         thread::sleep(Duration::from_millis(20));
     };
     assert_eq!(status.code(), Some(4));

@@ -3,7 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic, too")]
 
-mod backup;
 mod command_line;
 mod console;
 mod coordination;
@@ -19,6 +18,7 @@ mod recover;
 mod repair;
 mod requests;
 mod snapshot_files;
+mod snapshot_save;
 mod snapshots;
 mod support;
 mod terminal;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn every_package_can_be_made_and_carries_its_readme_and_its_licences() {
+fn crates_can_be_packaged_with_readme_and_licences() {
     raft_test_support::deadline::start();
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let target = tempfile::tempdir().unwrap();
@@ -17,12 +17,12 @@ fn every_package_can_be_made_and_carries_its_readme_and_its_licences() {
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     for name in ["raft-node", "raft-ctl"] {
-        let folder = format!("{name}-{}", env!("CARGO_PKG_VERSION"));
-        let package = target.path().join("package").join(format!("{folder}.crate"));
-        let listed = Command::new("tar").arg("tzf").arg(package).output().unwrap();
-        let files = String::from_utf8(listed.stdout).unwrap();
+        let root_dir = format!("{name}-{}", env!("CARGO_PKG_VERSION"));
+        let package = target.path().join("package").join(format!("{root_dir}.crate"));
+        let listing = Command::new("tar").arg("tzf").arg(package).output().unwrap();
+        let files = String::from_utf8(listing.stdout).unwrap();
         for file in ["README.md", "LICENSE-MIT", "LICENSE-APACHE"] {
-            let file = format!("{folder}/{file}");
+            let file = format!("{root_dir}/{file}");
             assert!(files.lines().any(|line| line == file), "{file} is missing:\n{files}");
         }
     }

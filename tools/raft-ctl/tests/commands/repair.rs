@@ -3,29 +3,31 @@
 use std::fs;
 
 use raft_model::{BootstrapEntry, LogTime};
-use raft_storage::Opened;
+use raft_storage::OpenOutcome;
 
-use crate::offline::{bootstrap, directory, open};
+use crate::offline::{create_data_dir, open_data_dir, sample_bootstrap};
 use crate::support::raft_ctl;
 
 #[test]
-fn damage_that_cannot_be_repaired_is_told_and_not_taken_for_none() {
-    let (parent, path) = directory();
+fn unrepairable_corruption_is_reported() {
+    let (parent, path) = create_data_dir();
     // The node no longer knows its term, and perhaps not its vote.
-    let older = parent.path().join("older");
-    let Opened::Unformed(unformed) = open(&older) else { panic!("the directory is new") };
-    drop(unformed.bootstrap(&BootstrapEntry::make(bootstrap(), LogTime(1))).unwrap());
-    fs::copy(older.join("hardstate"), path.join("hardstate")).unwrap();
+    let older_dir = parent.path().join("older");
+    let OpenOutcome::Empty(empty_dir) = open_data_dir(&older_dir) else {
+        panic!("the directory is new")
+    };
+    drop(empty_dir.bootstrap(&BootstrapEntry::make(sample_bootstrap(), LogTime(1))).unwrap());
+    fs::copy(older_dir.join("hardstate"), path.join("hardstate")).unwrap();
 
     let path = path.display().to_string();
-    let run = |arguments: &[&str]| {
-        let nobody = ["--endpoints", "127.0.0.1:1", "--json", "repair"];
-        raft_ctl(&[&nobody, arguments, &[path.as_str()]].concat(), b"")
+    let run = |args: &[&str]| {
+        let base_args = ["--endpoints", "127.0.0.1:1", "--json", "repair"];
+        raft_ctl(&[&base_args, args, &[path.as_str()]].concat(), b"")
     };
-    let planned = run(&["plan"]).exits(7);
-    let (_, hash) = planned.out.split_once("\"hash\":\"").expect("the plan has one");
+    let plan_output = run(&["plan"]).expect_code(7);
+    let (_, hash) = plan_output.stdout.split_once("\"hash\":\"").expect("the plan has one");
     let hash = &hash[..16];
-    for arguments in [&["apply", "--plan", hash][..], &["apply", "--dry-run", "--plan", hash]] {
-        run(arguments).exits(7).prints("can't be repaired");
+    for args in [&["apply", "--plan", hash][..], &["apply", "--dry-run", "--plan", hash]] {
+        run(args).expect_code(7).expect_stdout("can't be repaired");
     }
 }

@@ -5,56 +5,56 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use raft_model::{BootstrapEntry, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
-use raft_state::kv::{Command, Image, Machine, Operation};
-use raft_storage::{FileReport, FileWork, Opened, SnapshotHead, SnapshotSource};
-use raft_wire::KeptSnapshot;
+use raft_state::kv::{Command, Machine, Operation, SnapshotImage};
+use raft_storage::{FileReport, FileWork, OpenOutcome, SnapshotHeader, SnapshotSource};
+use raft_wire::RetainedSnapshot;
 
-use crate::offline::{bootstrap, directory, open};
-use crate::support::run_on;
+use crate::offline::{create_data_dir, open_data_dir, sample_bootstrap};
+use crate::support::run_with_path;
 
 /// A snapshot in a node's directory.
-pub(crate) struct Stored {
+pub(crate) struct SnapshotFixture {
     _parent: tempfile::TempDir,
     pub(crate) path: PathBuf,
-    pub(crate) kept: KeptSnapshot,
+    pub(crate) metadata: RetainedSnapshot,
 }
 
-impl Stored {
-    pub(crate) fn bytes(&self) -> Bytes {
+impl SnapshotFixture {
+    pub(crate) fn read_bytes(&self) -> Bytes {
         fs::read(&self.path).unwrap().into()
     }
 }
 
 #[derive(Debug)]
-struct Content(Image);
+struct ImageSource(SnapshotImage);
 
-impl SnapshotSource for Content {
-    fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
-        self.0.next(out, max_bytes)
+impl SnapshotSource for ImageSource {
+    fn next_chunk(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
+        self.0.next_chunk(out, max_bytes)
     }
 
-    fn is_sound(&self) -> bool {
-        self.0.is_sound()
+    fn is_intact(&self) -> bool {
+        self.0.is_intact()
     }
 }
 
 /// Content that no state machine writes.
 #[derive(Debug)]
-struct Nonsense;
+struct GarbageSource;
 
-impl SnapshotSource for Nonsense {
-    fn next(&mut self, out: &mut BytesMut, _: usize) -> bool {
+impl SnapshotSource for GarbageSource {
+    fn next_chunk(&mut self, out: &mut BytesMut, _: usize) -> bool {
         out.extend_from_slice(b"\x01nonsense");
         false
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_intact(&self) -> bool {
         true
     }
 }
 
 /// A state machine after this many entries, each of which has put a key with such a value.
-fn machine(entries: u64, value: &[u8]) -> Machine {
+fn populated_machine(entries: u64, value: &[u8]) -> Machine {
     let mut machine = Machine::new();
     for index in 1..=entries {
         let key = format!("key {index:06}");
@@ -62,7 +62,7 @@ fn machine(entries: u64, value: &[u8]) -> Machine {
         let operation = Operation::Put { key: key.as_bytes(), value };
         Command::Change { session: None, operation }.encode(&mut payload);
         let id = LogId::new(Term(4), Index(index));
-        let header = EntryHeader { kind: EntryKind::COMMAND, id, time: time(index) };
+        let header = EntryHeader { kind: EntryKind::COMMAND, id, time: log_time_at(index) };
         let mut entry = BytesMut::new();
         header.encode(&payload, &mut entry);
         machine.apply(EntryRef::read(&entry).unwrap(), &mut BytesMut::new()).unwrap();
@@ -70,47 +70,47 @@ fn machine(entries: u64, value: &[u8]) -> Machine {
     machine
 }
 
-fn time(index: u64) -> LogTime {
+fn log_time_at(index: u64) -> LogTime {
     LogTime((1_795_431_917 + index) * 1_000_000_000)
 }
 
 /// A snapshot after this many entries, each of which has put a key with such a value.
-pub(crate) fn stored(entries: u64, value: &[u8]) -> Stored {
-    let image = machine(entries, value).image();
-    written(entries, Box::new(Content(image)))
+pub(crate) fn create_snapshot(entries: u64, value: &[u8]) -> SnapshotFixture {
+    let image = populated_machine(entries, value).image();
+    write_snapshot(entries, Box::new(ImageSource(image)))
 }
 
-fn written(index: u64, source: Box<dyn SnapshotSource>) -> Stored {
-    let (parent, path) = directory();
-    let Opened::Formed(mut recovered) = open(&path) else { panic!("it has a log") };
-    let head = SnapshotHead {
-        cluster: bootstrap().cluster,
-        epoch: bootstrap().epoch,
+fn write_snapshot(index: u64, source: Box<dyn SnapshotSource>) -> SnapshotFixture {
+    let (parent, path) = create_data_dir();
+    let OpenOutcome::Recovered(mut storage) = open_data_dir(&path) else { panic!("it has a log") };
+    let header = SnapshotHeader {
+        cluster: sample_bootstrap().cluster,
+        epoch: sample_bootstrap().epoch,
         last: LogId::new(Term(4), Index(index)),
-        time: time(index),
-        configuration: (Index(1), bootstrap().configuration),
-        founding: BootstrapEntry::make(bootstrap(), time(1)),
+        time: log_time_at(index),
+        configuration: (Index(1), sample_bootstrap().configuration),
+        founding: BootstrapEntry::make(sample_bootstrap(), log_time_at(1)),
     };
-    let mut work = FileWork::BeginSnapshot { head, source };
+    let mut work = FileWork::StartSnapshot { header, source };
     let id = loop {
-        match recovered.files.perform(work).unwrap() {
+        match storage.file_worker.perform(work).unwrap() {
             FileReport::SnapshotSaved { snapshot } => break snapshot,
-            FileReport::SnapshotWritten { .. } => {
+            FileReport::SnapshotPending { .. } => {
                 work = FileWork::ContinueSnapshot { budget: 1 << 20 };
             }
             other => panic!("{other:?}"),
         }
     };
     let path = fs::read_dir(path.join("snapshots")).unwrap().next().unwrap().unwrap().path();
-    let kept = KeptSnapshot { id, log_time: time(index) };
-    Stored { _parent: parent, path, kept }
+    let metadata = RetainedSnapshot { id, log_time: log_time_at(index) };
+    SnapshotFixture { _parent: parent, path, metadata }
 }
 
 #[test]
-fn a_file_says_what_it_is() {
-    let stored = stored(200, &[b'v'; 1000]);
-    let ran = run_on(&["snapshot", "show"], &stored.path);
-    assert_eq!(ran.code, 0, "{ran:?}");
+fn show_prints_snapshot_metadata() {
+    let snapshot = create_snapshot(200, &[b'v'; 1000]);
+    let output = run_with_path(&["snapshot", "show"], &snapshot.path);
+    assert_eq!(output.code, 0, "{output:?}");
     let expected = format!(
         "snapshot 200@4\n\
          \x20 cluster  6f1d2c00000000000000000000000000 epoch 1\n\
@@ -121,149 +121,171 @@ fn a_file_says_what_it_is() {
          \x20   1      10.0.0.1:3111  voter\n\
          \x20   2      10.0.0.2:3111  voter\n\
          \x20   3      10.0.0.3:3111  voter\n",
-        stored.kept.id.hash
+        snapshot.metadata.id.hash
     );
-    assert_eq!(ran.out, expected);
-    assert!(ran.out.lines().all(|line| line.len() <= 80), "{}", ran.out);
-    let ran = run_on(&["snapshot", "show", "--json"], &stored.path);
+    assert_eq!(output.stdout, expected);
+    assert!(output.stdout.lines().all(|line| line.len() <= 80), "{}", output.stdout);
+    let output = run_with_path(&["snapshot", "show", "--json"], &snapshot.path);
     let expected = format!(
         "{{\"v\":1,\"file\":\"{}\",\"cluster\":\"6f1d2c00000000000000000000000000\",\"epoch\":1,\
          \"index\":200,\"term\":4,\"time\":\"2026-11-23T11:08:37.000Z\",\
          \"time_nanoseconds\":1795432117000000000,\"bytes\":{},\"hash\":\"{:032x}\",\"chunks\":4,\
          \"content_bytes\":",
-        stored.path.display(),
-        stored.kept.id.bytes,
-        stored.kept.id.hash
+        snapshot.path.display(),
+        snapshot.metadata.id.bytes,
+        snapshot.metadata.id.hash
     );
-    assert!(ran.out.starts_with(&expected), "{}", ran.out);
+    assert!(output.stdout.starts_with(&expected), "{}", output.stdout);
     let member = "\"configuration_index\":1,\"seats\":[{\"address\":\"10.0.0.1:3111\",\"id\":1,";
-    assert!(ran.out.contains(member), "{}", ran.out);
+    assert!(output.stdout.contains(member), "{}", output.stdout);
 }
 
 #[test]
-fn a_whole_file_is_verified_with_what_it_holds() {
-    let stored = stored(200, &[b'v'; 1000]);
-    let state_hash = machine(200, &[b'v'; 1000]).state_hash();
-    let ran = run_on(&["snapshot", "verify"], &stored.path);
-    assert_eq!(ran.code, 0, "{ran:?}");
+fn verify_accepts_intact_file_and_summarizes_content() {
+    let snapshot = create_snapshot(200, &[b'v'; 1000]);
+    let state_hash = populated_machine(200, &[b'v'; 1000]).state_hash();
+    let output = run_with_path(&["snapshot", "verify"], &snapshot.path);
+    assert_eq!(output.code, 0, "{output:?}");
     let expected = format!(
         "snapshot 200@4  206.3 KiB  ok\n\
          ok: 200 keys and 0 sessions are intact, state hash {state_hash:032x}\n"
     );
-    assert_eq!(ran.out, expected);
-    let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
-    let tail = format!(
+    assert_eq!(output.stdout, expected);
+    let output = run_with_path(&["snapshot", "verify", "--json"], &snapshot.path);
+    let suffix = format!(
         "\"hash\":\"{:032x}\",\"keys\":200,\"sessions\":0,\"state_hash\":\"{state_hash:032x}\",\
          \"findings\":[]}}\n",
-        stored.kept.id.hash
+        snapshot.metadata.id.hash
     );
-    assert!(ran.out.starts_with("{\"v\":1,\"verdict\":\"ok\",\"file\":\""), "{}", ran.out);
-    assert!(ran.out.ends_with(&tail), "{}", ran.out);
+    assert!(
+        output.stdout.starts_with("{\"v\":1,\"verdict\":\"ok\",\"file\":\""),
+        "{}",
+        output.stdout
+    );
+    assert!(output.stdout.ends_with(&suffix), "{}", output.stdout);
 }
 
 #[test]
-fn every_damage_of_a_file_is_found() {
-    let stored = stored(200, &[b'v'; 1000]);
-    let whole = stored.bytes();
-    let last = whole.len() - 1;
+fn verify_detects_bit_flips_and_truncation() {
+    let snapshot = create_snapshot(200, &[b'v'; 1000]);
+    let original = snapshot.read_bytes();
+    let last = original.len() - 1;
     // Offsets in the head, in the first and the last chunk, and in the foot.
-    for (offset, part) in [(20, 0), (5000, 4096), (last - 100, 0x2e000), (last, 0)] {
-        let mut bytes = whole.to_vec();
+    for (offset, chunk_offset) in [(20, 0), (5000, 4096), (last - 100, 0x2e000), (last, 0)] {
+        let mut bytes = original.to_vec();
         bytes[offset] ^= 0x10;
-        fs::write(&stored.path, &bytes).unwrap();
-        let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
-        assert_eq!(ran.code, 7, "{offset}: {ran:?}");
-        assert!(ran.out.starts_with("{\"v\":1,\"verdict\":\"corrupt\","), "{}", ran.out);
-        let finding = "\"findings\":[{\"kind\":\"corrupt\",\"file\":\"";
-        assert!(ran.out.contains(finding), "{}", ran.out);
-        let ran = run_on(&["snapshot", "verify"], &stored.path);
-        assert_eq!(ran.code, 7, "{offset}: {ran:?}");
-        let place = format!("  offset {part:#x}  ");
-        assert!(ran.out.contains("BAD  ") && ran.out.contains("\ndamaged: "), "{}", ran.out);
-        assert!(part == 0 || ran.out.contains(&place), "{place}: {}", ran.out);
+        fs::write(&snapshot.path, &bytes).unwrap();
+        let output = run_with_path(&["snapshot", "verify", "--json"], &snapshot.path);
+        assert_eq!(output.code, 7, "{offset}: {output:?}");
+        assert!(
+            output.stdout.starts_with("{\"v\":1,\"verdict\":\"corrupt\","),
+            "{}",
+            output.stdout
+        );
+        let issue_json = "\"findings\":[{\"kind\":\"corrupt\",\"file\":\"";
+        assert!(output.stdout.contains(issue_json), "{}", output.stdout);
+        let output = run_with_path(&["snapshot", "verify"], &snapshot.path);
+        assert_eq!(output.code, 7, "{offset}: {output:?}");
+        let location = format!("  offset {chunk_offset:#x}  ");
+        assert!(
+            output.stdout.contains("BAD  ") && output.stdout.contains("\ndamaged: "),
+            "{}",
+            output.stdout
+        );
+        assert!(
+            chunk_offset == 0 || output.stdout.contains(&location),
+            "{location}: {}",
+            output.stdout
+        );
     }
-    for length in [0, 100, 4096, whole.len() - 1] {
-        fs::write(&stored.path, &whole[..length]).unwrap();
-        let ran = run_on(&["snapshot", "verify"], &stored.path);
-        assert_eq!(ran.code, 7, "{length}: {ran:?}");
-        let ran = run_on(&["snapshot", "show", "--json"], &stored.path);
-        assert_eq!(ran.code, 7, "{length}: {ran:?}");
-        assert!(ran.out.contains("\"code\":\"corrupt\""), "{}", ran.out);
+    for length in [0, 100, 4096, original.len() - 1] {
+        fs::write(&snapshot.path, &original[..length]).unwrap();
+        let output = run_with_path(&["snapshot", "verify"], &snapshot.path);
+        assert_eq!(output.code, 7, "{length}: {output:?}");
+        let output = run_with_path(&["snapshot", "show", "--json"], &snapshot.path);
+        assert_eq!(output.code, 7, "{length}: {output:?}");
+        assert!(output.stdout.contains("\"code\":\"corrupt\""), "{}", output.stdout);
     }
 }
 
 #[test]
-fn all_damage_of_a_file_is_told_by_its_place() {
-    let stored = stored(200, &[b'v'; 1000]);
-    let whole = stored.bytes();
-    let last = whole.len() - 1;
-    let damaged = |offsets: &[usize]| {
-        let mut bytes = whole.to_vec();
+fn verify_reports_offset_of_each_corruption() {
+    let snapshot = create_snapshot(200, &[b'v'; 1000]);
+    let original = snapshot.read_bytes();
+    let last = original.len() - 1;
+    let corrupt_and_verify = |offsets: &[usize]| {
+        let mut bytes = original.to_vec();
         offsets.iter().for_each(|offset| bytes[*offset] ^= 0x10);
-        fs::write(&stored.path, &bytes).unwrap();
-        run_on(&["snapshot", "verify"], &stored.path)
+        fs::write(&snapshot.path, &bytes).unwrap();
+        run_with_path(&["snapshot", "verify"], &snapshot.path)
     };
     // The first chunk, the last one, and the foot.
-    let ran = damaged(&[5000, last - 100, last]);
-    assert_eq!(ran.code, 7, "{ran:?}");
-    let places: Vec<&str> = ran
-        .out
+    let output = corrupt_and_verify(&[5000, last - 100, last]);
+    assert_eq!(output.code, 7, "{output:?}");
+    let reported_offsets: Vec<&str> = output
+        .stdout
         .lines()
         .filter_map(|line| line.split("  offset ").nth(1)?.split(' ').next())
         .collect();
-    let foot = format!("{:#x}", last + 1 - 64);
-    assert_eq!(places, ["0x1000", "0x2e000", &foot], "{}", ran.out);
-    assert_eq!(ran.out.matches("\ndamaged: ").count(), 1, "{}", ran.out);
-    let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
-    assert_eq!(ran.out.matches("\"kind\":\"corrupt\"").count(), 3, "{}", ran.out);
+    let footer_offset = format!("{:#x}", last + 1 - 64);
+    assert_eq!(reported_offsets, ["0x1000", "0x2e000", &footer_offset], "{}", output.stdout);
+    assert_eq!(output.stdout.matches("\ndamaged: ").count(), 1, "{}", output.stdout);
+    let output = run_with_path(&["snapshot", "verify", "--json"], &snapshot.path);
+    assert_eq!(output.stdout.matches("\"kind\":\"corrupt\"").count(), 3, "{}", output.stdout);
     // If the head is bad, nothing says where the rest is.
-    let ran = damaged(&[20, 5000]);
-    assert_eq!((ran.code, ran.out.matches("BAD  ").count()), (7, 1), "{ran:?}");
+    let output = corrupt_and_verify(&[20, 5000]);
+    assert_eq!((output.code, output.stdout.matches("BAD  ").count()), (7, 1), "{output:?}");
 }
 
 #[test]
-fn good_bytes_that_mean_nothing_are_no_snapshot() {
-    let stored = written(200, Box::new(Nonsense));
-    let ran = run_on(&["snapshot", "verify", "--json"], &stored.path);
-    assert_eq!(ran.code, 7, "{ran:?}");
-    assert!(ran.out.contains("\"index\":200,"), "{}", ran.out);
-    assert!(ran.out.contains("\"keys\":null,\"sessions\":null,"), "{}", ran.out);
+fn verify_rejects_invalid_content_with_valid_checksums() {
+    let snapshot = write_snapshot(200, Box::new(GarbageSource));
+    let output = run_with_path(&["snapshot", "verify", "--json"], &snapshot.path);
+    assert_eq!(output.code, 7, "{output:?}");
+    assert!(output.stdout.contains("\"index\":200,"), "{}", output.stdout);
+    assert!(output.stdout.contains("\"keys\":null,\"sessions\":null,"), "{}", output.stdout);
     assert!(
-        ran.out.contains("\"offset\":null,\"message\":\"the snapshot's content"),
+        output.stdout.contains("\"offset\":null,\"message\":\"the snapshot's content"),
         "{}",
-        ran.out
+        output.stdout
     );
     // The content is of another entry than the head says.
-    let image = machine(3, b"v").image();
-    let stored = written(200, Box::new(Content(image)));
-    let ran = run_on(&["snapshot", "verify"], &stored.path);
-    assert_eq!(ran.code, 7, "{ran:?}");
-    assert!(ran.out.contains("the head names entry "), "{}", ran.out);
+    let image = populated_machine(3, b"v").image();
+    let snapshot = write_snapshot(200, Box::new(ImageSource(image)));
+    let output = run_with_path(&["snapshot", "verify"], &snapshot.path);
+    assert_eq!(output.code, 7, "{output:?}");
+    assert!(output.stdout.contains("the head names entry "), "{}", output.stdout);
 }
 
 #[test]
-fn a_file_that_is_not_there_cannot_be_read() {
+fn missing_file_is_local_io_error() {
     for command in ["show", "verify"] {
-        let ran = run_on(&["snapshot", command, "--json"], Path::new("/nowhere/at/all.snap"));
-        assert_eq!(ran.code, 8, "{ran:?}");
-        assert!(ran.out.contains("\"code\":\"local_io\""), "{}", ran.out);
-        let said = "error: can't open /nowhere/at/all.snap: No such file or directory";
-        assert!(ran.err.starts_with(said), "{}", ran.err);
-        assert!(ran.err.contains("hint: check the name"), "{}", ran.err);
-        assert!(!ran.err.contains("disk"), "{}", ran.err);
+        let output =
+            run_with_path(&["snapshot", command, "--json"], Path::new("/nowhere/at/all.snap"));
+        assert_eq!(output.code, 8, "{output:?}");
+        assert!(output.stdout.contains("\"code\":\"local_io\""), "{}", output.stdout);
+        let expected = "error: can't open /nowhere/at/all.snap: No such file or directory";
+        assert!(output.stderr.starts_with(expected), "{}", output.stderr);
+        assert!(output.stderr.contains("hint: check the name"), "{}", output.stderr);
+        assert!(!output.stderr.contains("disk"), "{}", output.stderr);
     }
 }
 
 #[test]
-fn a_directory_names_its_snapshots() {
-    let stored = stored(200, b"v");
-    let node = stored.path.parent().unwrap().parent().unwrap();
-    let ran = run_on(&["log", "dump"], node);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let head = "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4  snapshot 200@4\n";
-    assert!(ran.out.starts_with(head), "{}", ran.out);
-    let ran = run_on(&["meta", "show"], node);
-    assert!(ran.out.contains("\n  snapshots    200@4\n"), "{}", ran.out);
-    let ran = run_on(&["meta", "show", "--json"], node);
-    assert!(ran.out.ends_with("\"snapshots\":[{\"index\":200,\"term\":4}]}\n"), "{}", ran.out);
+fn log_dump_and_meta_show_list_snapshots() {
+    let snapshot = create_snapshot(200, b"v");
+    let data_dir = snapshot.path.parent().unwrap().parent().unwrap();
+    let output = run_with_path(&["log", "dump"], data_dir);
+    assert_eq!(output.code, 0, "{output:?}");
+    let heading =
+        "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4  snapshot 200@4\n";
+    assert!(output.stdout.starts_with(heading), "{}", output.stdout);
+    let output = run_with_path(&["meta", "show"], data_dir);
+    assert!(output.stdout.contains("\n  snapshots    200@4\n"), "{}", output.stdout);
+    let output = run_with_path(&["meta", "show", "--json"], data_dir);
+    assert!(
+        output.stdout.ends_with("\"snapshots\":[{\"index\":200,\"term\":4}]}\n"),
+        "{}",
+        output.stdout
+    );
 }

@@ -6,20 +6,21 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_client::tls::{Credentials, Stream};
+use raft_client::tls::{Credentials, TlsStream};
 use raft_commands::redis::typed_scan::TypedScan;
 use raft_model::{
     ClusterId, Configuration, EntryHeader, EntryKind, EntryRef, Incarnation, Index, LogId, LogTime,
     MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
 };
 use raft_state::kv::{
-    Applied, Event, Inspection, InspectionPosition, Machine, PermissionChange, check_command,
+    ApplyResult, Event, Inspection, InspectionPosition, Machine, PermissionChange, check_command,
 };
 use raft_test_cluster::fake;
-use raft_wire::RefusalCode::Unsupported;
+use raft_wire::RejectionCode::Unsupported;
 use raft_wire::{
-    Consistency, HelloRefusal, KeptSnapshot, MEMORY_FULL, NodeQuestion, OTHER_MACHINE,
-    PERMISSION_DENIED, RefusalCode, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
+    AdminRequest, Consistency, HelloRejection, MEMORY_FULL, PERMISSION_DENIED, RejectionCode,
+    ReplyBody, Request, RequestBody, RetainedSnapshot, StatusReply, StatusRole,
+    WRONG_STATE_MACHINE,
 };
 mod process;
 use fake::{FakeNode, Reaction};
@@ -29,57 +30,57 @@ pub(crate) use wait::wait_until;
 
 /// How a node misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mood {
-    Good,
+pub(crate) enum NodeBehavior {
+    Healthy,
     /// Refuses every connection.
-    Unwelcoming(HelloRefusal),
+    RejectHello(HelloRejection),
     /// Refuses every request except for its status.
-    Refusing(RefusalCode),
+    RejectRequests(RejectionCode),
     /// Closes the connection at every change.
-    Cutting,
+    DisconnectOnWrite,
     /// Answers this many requests, then closes every connection.
-    Dying(u64),
+    DisconnectAfter(u64),
     /// Answers this many requests, then has no space for changes.
-    Filling(u64),
+    DiskFullAfter(u64),
     /// Waits for others to form a cluster.
-    Forming,
+    Bootstrapping,
     /// Has no memory for more data.
-    WithoutMemory,
+    MemoryFull,
     /// Refuses every request except for its status, because the user isn't an admin.
-    Forbidding,
+    PermissionDenied,
     /// Refuses every request except for its status, because it isn't a key-value store.
-    OtherMachine,
+    CustomMachine,
     /// Knows no leader.
     Leaderless,
     /// Knows no leader, and takes 100 ms for each answer, as over a slow network.
-    SlowlyLeaderless,
+    SlowLeaderless,
     /// Follows node 9.
-    Following,
+    Follower,
     /// Answers requests for its status and nothing else.
-    Silent,
+    Unresponsive,
 }
 
 /// How a node sends the bytes of its snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Giving {
-    Whole,
+pub(crate) enum TransferFault {
+    None,
     /// Closes the connection once when this byte is requested.
-    CutAt(u64),
+    DisconnectOnceAt(u64),
     /// Closes the connection whenever this byte or a later one is requested.
-    DeadFrom(u64),
+    DisconnectFrom(u64),
     /// Doesn't answer when this byte or a later one is requested.
-    SilentFrom(u64),
+    StallFrom(u64),
     /// Has deleted the snapshot when this byte is requested.
-    GoneFrom(u64),
+    DeletedFrom(u64),
     /// Lists the snapshot only from the second request on.
-    Late,
+    ListedLate,
     /// Sends a different byte in place of this one.
-    WrongAt(u64),
+    CorruptAt(u64),
     /// Sends more bytes than the snapshot has.
-    TooMuch,
+    ExtraBytes,
 }
 
-type Handler = Box<dyn FnMut(&Request) -> Reaction + Send>;
+type RequestHandler = Box<dyn FnMut(&Request) -> Reaction + Send>;
 
 /// A cluster of one node.
 pub(crate) struct FakeCluster {
@@ -87,15 +88,15 @@ pub(crate) struct FakeCluster {
     node: FakeNode,
 }
 
-struct State {
+struct NodeState {
     id: u16,
-    mood: Mood,
-    others: Vec<MemberInfo>,
+    behavior: NodeBehavior,
+    peers: Vec<MemberInfo>,
     /// The snapshots of the node, the newest first.
-    kept: Vec<KeptSnapshot>,
+    snapshots: Vec<RetainedSnapshot>,
     /// The bytes of each snapshot.
-    files: Vec<Bytes>,
-    giving: Giving,
+    snapshot_files: Vec<Bytes>,
+    transfer_fault: TransferFault,
     /// The address, known once the node listens.
     port: Arc<OnceLock<u16>>,
     machine: Machine,
@@ -103,61 +104,71 @@ struct State {
     /// The changes by the entries. Those of the first entry are no longer remembered.
     events: Vec<u8>,
     /// What the node was told to log.
-    levels: String,
+    log_levels: String,
 }
 
 impl FakeCluster {
-    pub(crate) fn start(mood: Mood) -> FakeCluster {
-        FakeCluster::keeping(1, mood, Vec::new())
+    pub(crate) fn start(behavior: NodeBehavior) -> FakeCluster {
+        FakeCluster::with_snapshots(1, behavior, Vec::new())
     }
 
     /// A node that sends the snapshots that it keeps.
-    pub(crate) fn giving(
+    pub(crate) fn with_snapshot_files(
         id: u16,
-        mood: Mood,
-        files: &[(KeptSnapshot, Bytes)],
-        giving: Giving,
+        behavior: NodeBehavior,
+        snapshot_files: &[(RetainedSnapshot, Bytes)],
+        transfer_fault: TransferFault,
     ) -> FakeCluster {
-        let (kept, files) = files.iter().cloned().unzip();
-        FakeCluster::at(0, State { kept, files, giving, ..State::new(id, mood) })
+        let (snapshots, snapshot_files) = snapshot_files.iter().cloned().unzip();
+        FakeCluster::start_on_port(
+            0,
+            NodeState { snapshots, snapshot_files, transfer_fault, ..NodeState::new(id, behavior) },
+        )
     }
 
     /// A new node on this port, which waits until a cluster adds it.
     pub(crate) fn joining(port: u16, id: u16) -> FakeCluster {
-        FakeCluster::at(port, State::new(id, Mood::Forming))
+        FakeCluster::start_on_port(port, NodeState::new(id, NodeBehavior::Bootstrapping))
     }
 
     /// The node with this number, which keeps these snapshots, the newest first.
-    pub(crate) fn keeping(id: u16, mood: Mood, kept: Vec<KeptSnapshot>) -> FakeCluster {
-        FakeCluster::at(0, State { kept, ..State::new(id, mood) })
+    pub(crate) fn with_snapshots(
+        id: u16,
+        behavior: NodeBehavior,
+        snapshots: Vec<RetainedSnapshot>,
+    ) -> FakeCluster {
+        FakeCluster::start_on_port(0, NodeState { snapshots, ..NodeState::new(id, behavior) })
     }
 
     /// Node 1 of a cluster that has other members, too.
-    pub(crate) fn among(mood: Mood, others: &[MemberInfo]) -> FakeCluster {
-        FakeCluster::at(0, State { others: others.to_vec(), ..State::new(1, mood) })
+    pub(crate) fn with_peers(behavior: NodeBehavior, peers: &[MemberInfo]) -> FakeCluster {
+        FakeCluster::start_on_port(
+            0,
+            NodeState { peers: peers.to_vec(), ..NodeState::new(1, behavior) },
+        )
     }
 
     /// A node that accepts only connections with TLS.
-    pub(crate) fn encrypted(credentials: Credentials) -> FakeCluster {
-        let accept = move |socket| -> Box<dyn fake::Stream> {
-            Box::new(Stream::new(credentials.accept(), socket))
+    pub(crate) fn with_tls(credentials: Credentials) -> FakeCluster {
+        let accept = move |socket| -> Box<dyn fake::AcceptedStream> {
+            Box::new(TlsStream::new(credentials.accept(), socket))
         };
-        FakeCluster::serve(State::new(1, Mood::Good), |handler| {
-            FakeNode::accepting(0, None, accept, handler)
+        FakeCluster::serve(NodeState::new(1, NodeBehavior::Healthy), |handler| {
+            FakeNode::start_with_acceptor(0, None, accept, handler)
         })
     }
 
-    fn at(port: u16, state: State) -> FakeCluster {
-        let mood = state.mood;
-        FakeCluster::serve(state, |handler| match mood {
-            Mood::Unwelcoming(code) => FakeNode::refusing(code),
-            _ => FakeNode::start_at(port, None, handler),
+    fn start_on_port(port: u16, state: NodeState) -> FakeCluster {
+        let behavior = state.behavior;
+        FakeCluster::serve(state, |handler| match behavior {
+            NodeBehavior::RejectHello(code) => FakeNode::rejecting(code),
+            _ => FakeNode::start_on_port(port, None, handler),
         })
     }
 
-    fn serve(mut state: State, start: impl FnOnce(Handler) -> FakeNode) -> FakeCluster {
+    fn serve(mut state: NodeState, start: impl FnOnce(RequestHandler) -> FakeNode) -> FakeCluster {
         let port = Arc::clone(&state.port);
-        let node = start(Box::new(move |request| state.answer(request)));
+        let node = start(Box::new(move |request| state.handle_request(request)));
         FakeCluster { port: *port.get_or_init(|| node.port()), node }
     }
 
@@ -166,17 +177,17 @@ impl FakeCluster {
     }
 
     /// How many requests have arrived.
-    pub(crate) fn count(&self) -> usize {
-        self.node.count()
+    pub(crate) fn request_count(&self) -> usize {
+        self.node.request_count()
     }
 
     /// How many connections were opened.
-    pub(crate) fn connections(&self) -> usize {
+    pub(crate) fn connection_count(&self) -> usize {
         self.node.hellos().len()
     }
 
     /// The offsets at which bytes of snapshots were requested, in this order.
-    pub(crate) fn offsets(&self) -> Vec<u64> {
+    pub(crate) fn requested_offsets(&self) -> Vec<u64> {
         let offset = |request: &Request| match request.body {
             RequestBody::SnapshotPiece { offset, .. } => Some(offset),
             _ => None,
@@ -185,28 +196,28 @@ impl FakeCluster {
     }
 
     /// Runs the program against this cluster.
-    pub(crate) fn run(&self, arguments: &[&str]) -> Ran {
-        self.run_with_input(arguments, b"")
+    pub(crate) fn run(&self, args: &[&str]) -> ProcessOutput {
+        self.run_with_input(args, b"")
     }
 
     /// The same for arguments that are separated by spaces.
-    pub(crate) fn ctl(&self, line: &str) -> Ran {
-        self.run(&words(line))
+    pub(crate) fn run_line(&self, line: &str) -> ProcessOutput {
+        self.run(&split_args(line))
     }
 
     /// The output of a command that must succeed.
     #[track_caller]
-    pub(crate) fn out(&self, line: &str) -> String {
-        self.ctl(line).exits(0).out
+    pub(crate) fn run_ok(&self, line: &str) -> String {
+        self.run_line(line).expect_code(0).stdout
     }
 
-    pub(crate) fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> Ran {
-        let mut ran = raft_ctl(&[&["-e", &self.endpoint()], arguments].concat(), input);
+    pub(crate) fn run_with_input(&self, args: &[&str], input: &[u8]) -> ProcessOutput {
+        let mut output = raft_ctl(&[&["-e", &self.endpoint()], args].concat(), input);
         // Removes what differs from run to run.
         let port = self.port.to_string();
-        ran.out = ran.out.replace(&port, "PORT");
-        ran.err = ran.err.replace(&port, "PORT");
-        ran
+        output.stdout = output.stdout.replace(&port, "PORT");
+        output.stderr = output.stderr.replace(&port, "PORT");
+        output
     }
 }
 
@@ -225,9 +236,9 @@ pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> MemberInfo {
 }
 
 /// A snapshot after an entry of term 4, two hours before the first entry of the node.
-pub(crate) fn kept(index: u64, bytes: u64, hash: u128) -> KeptSnapshot {
+pub(crate) fn retained_snapshot(index: u64, bytes: u64, hash: u128) -> RetainedSnapshot {
     let id = SnapshotId { last: LogId::new(Term(4), Index(index)), bytes, hash };
-    KeptSnapshot { id, log_time: LogTime(time(0).0 - 7_200_000_000_000) }
+    RetainedSnapshot { id, log_time: LogTime(log_time_at(0).0 - 7_200_000_000_000) }
 }
 
 /// The value of `--endpoints` for these nodes.
@@ -237,71 +248,83 @@ pub(crate) fn endpoints(nodes: &[&FakeCluster]) -> String {
 }
 
 /// The log time of an entry: they are a second apart, beginning on a Monday.
-pub(crate) fn time(index: u64) -> LogTime {
+pub(crate) fn log_time_at(index: u64) -> LogTime {
     LogTime((1_795_439_117 + index) * 1_000_000_000)
 }
 
-impl State {
-    fn new(id: u16, mood: Mood) -> State {
-        State {
+impl NodeState {
+    fn new(id: u16, behavior: NodeBehavior) -> NodeState {
+        NodeState {
             id,
-            mood,
-            others: Vec::new(),
-            kept: Vec::new(),
-            files: Vec::new(),
-            giving: Giving::Whole,
+            behavior,
+            peers: Vec::new(),
+            snapshots: Vec::new(),
+            snapshot_files: Vec::new(),
+            transfer_fault: TransferFault::None,
             port: Arc::default(),
             machine: Machine::new(),
             index: 0,
             events: Vec::new(),
-            levels: "info".to_owned(),
+            log_levels: "info".to_owned(),
         }
     }
 
     /// Counts a request, if the node answers only so many.
     fn count_down(&mut self, request: &Request) {
-        if let Mood::Dying(left @ 1..) | Mood::Filling(left @ 1..) = &mut self.mood
+        if let NodeBehavior::DisconnectAfter(remaining @ 1..)
+        | NodeBehavior::DiskFullAfter(remaining @ 1..) = &mut self.behavior
             && request.body != RequestBody::Status
         {
-            *left -= 1;
+            *remaining -= 1;
         }
     }
 
-    fn answer(&mut self, request: &Request) -> Reaction {
-        let mood = self.mood;
-        if mood == Mood::SlowlyLeaderless {
+    fn handle_request(&mut self, request: &Request) -> Reaction {
+        let behavior = self.behavior;
+        if behavior == NodeBehavior::SlowLeaderless {
             thread::sleep(Duration::from_millis(100));
         }
         self.count_down(request);
-        Reaction::Reply(match (mood, &request.body) {
+        Reaction::Reply(match (behavior, &request.body) {
             (_, RequestBody::Status) => ReplyBody::Status(Box::new(self.status())),
-            (Mood::Dying(0), _) => return Reaction::Cut,
-            (Mood::Silent, _) => return Reaction::Silence,
-            (Mood::Refusing(code), _) => refusal(code),
-            (Mood::Following, RequestBody::Write(_)) => self.referral(),
-            (Mood::Forbidding, _) => {
-                refused(Unsupported, format!("{PERMISSION_DENIED}this needs the permission admin"))
+            (NodeBehavior::DisconnectAfter(0), _) => return Reaction::Disconnect,
+            (NodeBehavior::Unresponsive, _) => return Reaction::Ignore,
+            (NodeBehavior::RejectRequests(code), _) => rejection(code),
+            (NodeBehavior::Follower, RequestBody::Write(_)) => self.not_leader_reply(),
+            (NodeBehavior::PermissionDenied, _) => rejection_with_text(
+                Unsupported,
+                format!("{PERMISSION_DENIED}this needs the permission admin"),
+            ),
+            (NodeBehavior::CustomMachine, _) => {
+                rejection_with_text(Unsupported, format!("{WRONG_STATE_MACHINE}ledger"))
             }
-            (Mood::OtherMachine, _) => refused(Unsupported, format!("{OTHER_MACHINE}ledger")),
-            (Mood::Forming, _) => refusal(RefusalCode::NotFormed),
-            (Mood::WithoutMemory, RequestBody::Write(_)) => {
-                refused(RefusalCode::DiskFull, format!("{MEMORY_FULL}nothing was written"))
+            (NodeBehavior::Bootstrapping, _) => rejection(RejectionCode::NotFormed),
+            (NodeBehavior::MemoryFull, RequestBody::Write(_)) => rejection_with_text(
+                RejectionCode::DiskFull,
+                format!("{MEMORY_FULL}nothing was written"),
+            ),
+            (NodeBehavior::DisconnectOnWrite, RequestBody::Write(_)) => {
+                return Reaction::Disconnect;
             }
-            (Mood::Cutting, RequestBody::Write(_)) => return Reaction::Cut,
-            (Mood::Filling(0), RequestBody::Write(_)) => refusal(RefusalCode::DiskFull),
-            (_, RequestBody::Write(command)) => self.write(command),
+            (NodeBehavior::DiskFullAfter(0), RequestBody::Write(_)) => {
+                rejection(RejectionCode::DiskFull)
+            }
+            (_, RequestBody::Write(command)) => self.handle_write(command),
             (
                 _,
                 RequestBody::Read { query, consistency } | RequestBody::Scan { query, consistency },
             ) => {
                 let is_stale = *consistency == Consistency::Stale;
                 let mut out = BytesMut::new();
-                if TypedScan::is_kind_of(query) {
+                if TypedScan::matches_tag(query) {
                     // Like a node before version 0.6. The tests with real nodes have collections.
-                    return Reaction::Reply(refusal(RefusalCode::BadRequest));
-                } else if NodeQuestion::is_kind_of(query) {
-                    out.extend(self.tell(&NodeQuestion::decode(query).unwrap()).into_bytes());
-                } else if Inspection::is_kind_of(query) {
+                    return Reaction::Reply(rejection(RejectionCode::BadRequest));
+                } else if AdminRequest::matches_tag(query) {
+                    out.extend(
+                        self.handle_admin_request(&AdminRequest::decode(query).unwrap())
+                            .into_bytes(),
+                    );
+                } else if Inspection::matches_tag(query) {
                     let inspection = Inspection::decode(query).unwrap();
                     let mut position = InspectionPosition::default();
                     let page =
@@ -312,7 +335,7 @@ impl State {
                 }
                 ReplyBody::Answer {
                     read_index: Index(self.index),
-                    log_time: time(self.index + 1),
+                    log_time: log_time_at(self.index + 1),
                     heard_ago: Some(Duration::from_millis(if is_stale { 1500 } else { 0 })),
                     answer: out.freeze(),
                 }
@@ -332,153 +355,166 @@ impl State {
                 ReplyBody::Members { index: expected.next() }
             }
             (_, RequestBody::Ping) => ReplyBody::Pong,
-            (_, RequestBody::TakeSnapshot) => ReplyBody::Snapshots(self.kept[..1].to_vec()),
-            (_, RequestBody::Snapshots) if self.giving == Giving::Late => {
-                self.giving = Giving::Whole;
+            (_, RequestBody::TakeSnapshot) => ReplyBody::Snapshots(self.snapshots[..1].to_vec()),
+            (_, RequestBody::Snapshots) if self.transfer_fault == TransferFault::ListedLate => {
+                self.transfer_fault = TransferFault::None;
                 ReplyBody::Snapshots(Vec::new())
             }
-            (_, RequestBody::Snapshots) => ReplyBody::Snapshots(self.kept.clone()),
+            (_, RequestBody::Snapshots) => ReplyBody::Snapshots(self.snapshots.clone()),
             (_, RequestBody::Log(_)) => unreachable!("raft-ctl asks for no entries"),
             (_, RequestBody::SnapshotPiece { snapshot, offset }) => {
-                return self.give(*snapshot, *offset);
+                return self.handle_chunk_request(*snapshot, *offset);
             }
         })
     }
 
     /// What the node tells about itself.
-    fn tell(&mut self, question: &NodeQuestion) -> String {
-        match question {
-            NodeQuestion::LogLevels { set } => {
+    fn handle_admin_request(&mut self, request: &AdminRequest) -> String {
+        match request {
+            AdminRequest::LogLevels { set } => {
                 if let Some(levels) = set {
-                    self.levels = if levels.is_empty() { "info" } else { levels }.to_owned();
+                    self.log_levels = if levels.is_empty() { "info" } else { levels }.to_owned();
                 }
-                self.levels.clone()
+                self.log_levels.clone()
             }
-            NodeQuestion::Clients => {
+            AdminRequest::Clients => {
                 "reads=7\nwrites=2\nprocess_resident_memory_bytes=10485760\n\n\
                                       address=10.0.0.9:4711\nuser=ann\nrequests=1234\n\
                                       bytes_in=5000\nbytes_out=6000\n"
                     .to_owned()
             }
             // It knows of no archive. The tests with real nodes have one.
-            NodeQuestion::Archive { .. } => String::new(),
+            AdminRequest::Archive { .. } => String::new(),
             other => panic!("nothing asks {other:?}"),
         }
     }
 
-    fn give(&mut self, snapshot: SnapshotId, offset: u64) -> Reaction {
-        let gone = || Reaction::Reply(refusal(RefusalCode::SnapshotGone));
-        let Some(place) = self.kept.iter().position(|kept| kept.id == snapshot) else {
-            return gone();
+    fn handle_chunk_request(&mut self, snapshot: SnapshotId, offset: u64) -> Reaction {
+        let snapshot_gone = || Reaction::Reply(rejection(RejectionCode::SnapshotGone));
+        let Some(position) = self.snapshots.iter().position(|kept| kept.id == snapshot) else {
+            return snapshot_gone();
         };
-        let file = &self.files[place];
+        let file = &self.snapshot_files[position];
         let end = file.len().min(offset as usize + MAX_CHUNK_BYTES);
         let mut chunk = file[offset as usize..end].to_vec();
-        match self.giving {
-            Giving::CutAt(at) if at < end as u64 => {
-                self.giving = Giving::Whole;
+        match self.transfer_fault {
+            TransferFault::DisconnectOnceAt(fault_offset) if fault_offset < end as u64 => {
+                self.transfer_fault = TransferFault::None;
                 let body = ReplyBody::Piece(chunk.into());
-                return Reaction::CutIn(body);
+                return Reaction::DisconnectMidReply(body);
             }
-            Giving::DeadFrom(at) if at < end as u64 => return Reaction::Cut,
-            Giving::SilentFrom(at) if at < end as u64 => return Reaction::Silence,
-            Giving::GoneFrom(at) if at < end as u64 => return gone(),
-            Giving::WrongAt(at) if (offset..end as u64).contains(&at) => {
-                chunk[(at - offset) as usize] ^= 1;
+            TransferFault::DisconnectFrom(fault_offset) if fault_offset < end as u64 => {
+                return Reaction::Disconnect;
             }
-            Giving::TooMuch => chunk.resize(MAX_CHUNK_BYTES, 0),
+            TransferFault::StallFrom(fault_offset) if fault_offset < end as u64 => {
+                return Reaction::Ignore;
+            }
+            TransferFault::DeletedFrom(fault_offset) if fault_offset < end as u64 => {
+                return snapshot_gone();
+            }
+            TransferFault::CorruptAt(fault_offset)
+                if (offset..end as u64).contains(&fault_offset) =>
+            {
+                chunk[(fault_offset - offset) as usize] ^= 1;
+            }
+            TransferFault::ExtraBytes => chunk.resize(MAX_CHUNK_BYTES, 0),
             _ => {}
         }
         Reaction::Reply(ReplyBody::Piece(chunk.into()))
     }
 
-    fn write(&mut self, command: &Bytes) -> ReplyBody {
-        let kind = match PermissionChange::is_kind_of(command) {
+    fn handle_write(&mut self, command: &Bytes) -> ReplyBody {
+        let kind = match PermissionChange::matches_tag(command) {
             true => EntryKind::PERMISSIONS,
             false => EntryKind::COMMAND,
         };
         if kind == EntryKind::COMMAND
-            && let Err(rejected) = check_command(command, 1 << 20)
+            && let Err(error) = check_command(command, 1 << 20)
         {
-            let code = match rejected.is_too_large() {
-                true => RefusalCode::TooLarge,
-                false => RefusalCode::BadRequest,
+            let code = match error.is_too_large() {
+                true => RejectionCode::TooLarge,
+                false => RejectionCode::BadRequest,
             };
-            return refused(code, rejected.to_string());
+            return rejection_with_text(code, error.to_string());
         }
         self.index += 1;
         let id = LogId::new(Term(7), Index(self.index));
-        let header = EntryHeader { kind, id, time: time(self.index) };
+        let header = EntryHeader { kind, id, time: log_time_at(self.index) };
         let mut entry = BytesMut::new();
         header.encode(command, &mut entry);
-        let mut answer = BytesMut::new();
-        let applied = self.machine.apply(EntryRef::read(&entry).unwrap(), &mut answer).unwrap();
-        let Applied::Answered { id } = applied else { panic!("a command is answered") };
+        let mut response = BytesMut::new();
+        let result = self.machine.apply(EntryRef::read(&entry).unwrap(), &mut response).unwrap();
+        let ApplyResult::Answered { id } = result else { panic!("a command is answered") };
         let mut events = Vec::new();
-        Event::add(EntryRef::read(&entry).unwrap(), &answer, &mut events);
+        Event::collect_from_entry(EntryRef::read(&entry).unwrap(), &response, &mut events);
         events.iter().for_each(|event| event.encode(&mut self.events));
-        ReplyBody::Done { at: id, answer: answer.freeze() }
+        ReplyBody::Done { at: id, answer: response.freeze() }
     }
 
     /// The refusal of a follower. It names the last of the other members as the leader.
-    fn referral(&self) -> ReplyBody {
+    fn not_leader_reply(&self) -> ReplyBody {
         let hint = |leader: &MemberInfo| raft_wire::LeaderHint {
             id: leader.id,
             term: Term(7),
             address: leader.address.clone(),
         };
-        let leader = self.others.last().map(hint);
-        ReplyBody::Refused { code: RefusalCode::NotLeader, leader, text: "node 9 leads".to_owned() }
+        let leader = self.peers.last().map(hint);
+        ReplyBody::Refused {
+            code: RejectionCode::NotLeader,
+            leader,
+            text: "node 9 leads".to_owned(),
+        }
     }
 
     fn status(&self) -> StatusReply {
-        let own = voter(self.id, self.id.into(), *self.port.get().unwrap());
-        let address = own.address.clone();
-        let forming = self.mood == Mood::Forming;
-        let leads = !matches!(
-            self.mood,
-            Mood::Refusing(_)
-                | Mood::Forming
-                | Mood::Leaderless
-                | Mood::SlowlyLeaderless
-                | Mood::Following
+        let local_member = voter(self.id, self.id.into(), *self.port.get().unwrap());
+        let address = local_member.address.clone();
+        let is_bootstrapping = self.behavior == NodeBehavior::Bootstrapping;
+        let is_leader = !matches!(
+            self.behavior,
+            NodeBehavior::RejectRequests(_)
+                | NodeBehavior::Bootstrapping
+                | NodeBehavior::Leaderless
+                | NodeBehavior::SlowLeaderless
+                | NodeBehavior::Follower
         );
         let index = Index(self.index);
         let node = member(self.id);
-        let infos = if forming { Vec::new() } else { [&[own], &self.others[..]].concat() };
+        let members =
+            if is_bootstrapping { Vec::new() } else { [&[local_member], &self.peers[..]].concat() };
         StatusReply {
             node,
             label: char::from(b'@' + self.id as u8).to_string(),
             address,
-            cluster: (!forming).then_some(ClusterId(0x6f1d_2c00 << 96)),
-            role: match (forming, leads) {
+            cluster: (!is_bootstrapping).then_some(ClusterId(0x6f1d_2c00 << 96)),
+            role: match (is_bootstrapping, is_leader) {
                 (true, _) => StatusRole::Forming,
                 (false, true) => StatusRole::Leader,
                 (false, false) => StatusRole::Candidate,
             },
-            leader: match self.mood {
-                Mood::Following => NodeId::new(9),
-                _ => leads.then_some(node.id),
+            leader: match self.behavior {
+                NodeBehavior::Follower => NodeId::new(9),
+                _ => is_leader.then_some(node.id),
             },
             last: index,
             durable: index,
             commit: index,
             applied: index,
-            applied_time: time(self.index),
-            log_time: time(self.index),
+            applied_time: log_time_at(self.index),
+            log_time: log_time_at(self.index),
             state_hash_index: index,
-            keys: self.machine.keys(),
-            configuration_index: Index(u64::from(!forming)),
-            configuration: Configuration::new(infos),
-            ..fake::status()
+            keys: self.machine.key_count(),
+            configuration_index: Index(u64::from(!is_bootstrapping)),
+            configuration: Configuration::new(members),
+            ..fake::leader_status()
         }
     }
 }
 
-fn refusal(code: RefusalCode) -> ReplyBody {
-    refused(code, code.meaning().to_owned())
+fn rejection(code: RejectionCode) -> ReplyBody {
+    rejection_with_text(code, code.meaning().to_owned())
 }
 
-fn refused(code: RefusalCode, text: String) -> ReplyBody {
+fn rejection_with_text(code: RejectionCode, text: String) -> ReplyBody {
     ReplyBody::Refused { code, leader: None, text }
 }

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use clap::builder::BoolishValueParser;
-use raft_client::{AccessFiles, Endpoint};
-use raft_ops::config::Gate;
-use raft_ops::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, listing};
-use raft_ops::daemon::{Filter, LogFormat};
+use raft_client::{ClientAuthFiles, Endpoint};
+use raft_ops::config::GateConfig;
+use raft_ops::daemon::exit::{BUG, CLEAN, CONFIGURATION, UNAVAILABLE, USAGE, format_help};
+use raft_ops::daemon::{LogFilter, LogFormat};
 
 /// Every exit code with its meaning.
-pub const MEANINGS: [(u8, &str); 7] = [
+pub const EXIT_CODES: [(u8, &str); 7] = [
     (CLEAN, "shut down cleanly"),
     (USAGE, "the command line is wrong"),
     (UNAVAILABLE, "the port is in use, or the system refuses a resource"),
@@ -25,7 +25,7 @@ pub const MEANINGS: [(u8, &str); 7] = [
 /// Serve programs written for Redis or etcd from a cluster of raft nodes
 #[derive(Parser, Clone, Debug)]
 #[command(name = "raft-gate", version, max_term_width = 80, after_help = after_help())]
-pub struct Arguments {
+pub struct GateArgs {
     /// Read the nodes and the settings from this file [default: ./raft.ini, else
     /// /etc/raft/raft.ini]
     #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
@@ -69,20 +69,20 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "ADDRESS:PORT",
-        value_parser = value_of("Redis"),
+        value_parser = setting_parser("Redis"),
         env = "RAFT_GATE_REDIS"
     )]
     redis: Option<String>,
 
     /// Also listen for Redis clients at a Unix socket with this path
-    #[arg(long, value_name = "FILE", value_parser = value_of("RedisSocket"), env = "RAFT_GATE_REDISSOCKET")]
+    #[arg(long, value_name = "FILE", value_parser = setting_parser("RedisSocket"), env = "RAFT_GATE_REDISSOCKET")]
     redis_socket: Option<String>,
 
     /// Listen for clients of Redis Sentinel at this address [default: off]
     #[arg(
         long,
         value_name = "ADDRESS:PORT",
-        value_parser = value_of("Sentinel"),
+        value_parser = setting_parser("Sentinel"),
         env = "RAFT_GATE_SENTINEL"
     )]
     sentinel: Option<String>,
@@ -91,7 +91,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "NAME,...",
-        value_parser = value_of("SentinelNames"),
+        value_parser = setting_parser("SentinelNames"),
         env = "RAFT_GATE_SENTINELNAMES"
     )]
     sentinel_names: Option<String>,
@@ -100,7 +100,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "HOST:PORT",
-        value_parser = value_of("SentinelAddress"),
+        value_parser = setting_parser("SentinelAddress"),
         env = "RAFT_GATE_SENTINELADDRESS"
     )]
     sentinel_address: Option<String>,
@@ -109,7 +109,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "HOST:PORT",
-        value_parser = value_of("SentinelAnnounce"),
+        value_parser = setting_parser("SentinelAnnounce"),
         env = "RAFT_GATE_SENTINELANNOUNCE"
     )]
     sentinel_announce: Option<String>,
@@ -118,7 +118,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "FILE",
-        value_parser = value_of("SentinelPasswordFile"),
+        value_parser = setting_parser("SentinelPasswordFile"),
         env = "RAFT_GATE_SENTINELPASSWORDFILE"
     )]
     sentinel_password_file: Option<String>,
@@ -127,7 +127,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "SWITCH",
-        value_parser = value_of("SentinelOnRedisPort"),
+        value_parser = setting_parser("SentinelOnRedisPort"),
         env = "RAFT_GATE_SENTINELONREDISPORT"
     )]
     sentinel_on_redis_port: Option<String>,
@@ -137,7 +137,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "ADDRESS:PORT",
-        value_parser = value_of("Etcd"),
+        value_parser = setting_parser("Etcd"),
         env = "RAFT_GATE_ETCD"
     )]
     pub etcd: Option<String>,
@@ -146,7 +146,7 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "URL,...",
-        value_parser = value_of("EtcdUrls"),
+        value_parser = setting_parser("EtcdUrls"),
         env = "RAFT_GATE_ETCDURLS"
     )]
     etcd_urls: Option<String>,
@@ -155,43 +155,43 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "FILE",
-        value_parser = value_of("Certificate"),
+        value_parser = setting_parser("Certificate"),
         env = "RAFT_GATE_CERTIFICATE"
     )]
     server_cert: Option<String>,
 
     /// The private key of that certificate [default: the same name with the ending .key]
-    #[arg(long, value_name = "FILE", value_parser = value_of("Key"), env = "RAFT_GATE_KEY")]
+    #[arg(long, value_name = "FILE", value_parser = setting_parser("Key"), env = "RAFT_GATE_KEY")]
     server_cert_key: Option<String>,
 
     /// Let etcd clients log in with certificates of these CAs, whose Common Name is the user
-    #[arg(long, value_name = "FILE", value_parser = value_of("ClientCa"), env = "RAFT_GATE_CLIENTCA")]
+    #[arg(long, value_name = "FILE", value_parser = setting_parser("ClientCa"), env = "RAFT_GATE_CLIENTCA")]
     client_ca: Option<String>,
 
     /// Say which name in these certificates is which user, and refuse all others
     #[arg(
         long,
         value_name = "NAMES",
-        value_parser = value_of("ClientNames"),
+        value_parser = setting_parser("ClientNames"),
         env = "RAFT_GATE_CLIENTNAMES"
     )]
     client_names: Option<String>,
 
     /// Answer each command within this time [default: 2800ms]
-    #[arg(long, value_name = "TIME", value_parser = value_of("Timeout"), env = "RAFT_GATE_TIMEOUT")]
+    #[arg(long, value_name = "TIME", value_parser = setting_parser("Timeout"), env = "RAFT_GATE_TIMEOUT")]
     timeout: Option<String>,
 
     /// Serve at most this many clients at a time [default: 10000]
     #[arg(
         long,
         value_name = "N",
-        value_parser = value_of("MaxClients"),
+        value_parser = setting_parser("MaxClients"),
         env = "RAFT_GATE_MAXCLIENTS"
     )]
     max_clients: Option<String>,
 
     /// Allow this many operations in a transaction of an etcd client [default: 128]
-    #[arg(long, value_name = "N", value_parser = value_of("MaxTxnOps"), env = "RAFT_GATE_MAXTXNOPS")]
+    #[arg(long, value_name = "N", value_parser = setting_parser("MaxTxnOps"), env = "RAFT_GATE_MAXTXNOPS")]
     max_txn_ops: Option<String>,
 
     /// Allow FLUSHDB and FLUSHALL, which delete all keys
@@ -204,7 +204,7 @@ pub struct Arguments {
 
     /// Log events from this level on (off, error, warn, info, debug, trace) [default: info]
     #[arg(long, value_name = "LEVEL", env = "RAFT_LOG")]
-    pub log: Option<Filter>,
+    pub log: Option<LogFilter>,
 
     /// Log a line of text or a JSON object for each event
     #[arg(long, value_name = "FORMAT", env = "RAFT_LOG_FORMAT", default_value = "text")]
@@ -220,26 +220,26 @@ pub struct Arguments {
 }
 
 fn after_help() -> String {
-    format!("{SETTINGS}\n\n{}", listing(&MEANINGS))
+    format!("{SETTINGS_HELP}\n\n{}", format_help(&EXIT_CODES))
 }
 
-const SETTINGS: &str = "\
+const SETTINGS_HELP: &str = "\
 The section [Gate] of the file has the same settings. Options override the environment, which \
 overrides the file.
 
 SIGUSR2 restarts or upgrades the gate without refusing a connection.";
 
 /// Checks the value of an option that is also a key of `[Gate]`.
-fn value_of(
+fn setting_parser(
     key: &'static str,
 ) -> impl Fn(&str) -> Result<String, String> + Clone + Send + Sync + 'static {
-    move |text| Gate::default().set(key, text).map(|()| text.to_owned())
+    move |text| GateConfig::default().set(key, text).map(|()| text.to_owned())
 }
 
-impl Arguments {
+impl GateArgs {
     /// The files that say who the gate is.
-    pub fn access_files(&self) -> AccessFiles {
-        AccessFiles {
+    pub fn auth_files(&self) -> ClientAuthFiles {
+        ClientAuthFiles {
             ca: self.ca.clone(),
             certificate: self.cert.clone(),
             key: self.cert_key.clone(),
@@ -248,7 +248,7 @@ impl Arguments {
     }
 
     /// Changes the settings of the file to those of the command line.
-    pub fn override_settings(&self, gate: &mut Gate) {
+    pub fn apply_overrides(&self, gate_config: &mut GateConfig) {
         let options = [
             ("Redis", &self.redis),
             ("RedisSocket", &self.redis_socket),
@@ -270,15 +270,15 @@ impl Arguments {
         ];
         // The key of the file belongs to its own certificate.
         if self.server_cert.is_some() {
-            gate.key = None;
+            gate_config.key = None;
         }
         for (key, value) in options {
             if let Some(value) = value {
-                gate.set(key, value).expect("it was checked when it was parsed");
+                gate_config.set(key, value).expect("it was checked when it was parsed");
             }
         }
-        gate.allow_flush |= self.allow_flush;
-        gate.require_login |= self.require_login;
+        gate_config.allow_flush |= self.allow_flush;
+        gate_config.require_login |= self.require_login;
     }
 }
 
@@ -290,14 +290,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_help_has_the_defaults_of_the_file() {
+    fn help_shows_config_file_defaults() {
         let file = b"[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 3111\n";
         let environment: [(&str, &str); 0] = [];
         let loaded = config::parse("raft.ini", file, &Overrides::default(), environment).unwrap();
         let effective = loaded.effective();
         let (_, section) = effective.split_once("[Gate]\n").unwrap();
         let (section, _) = section.split_once("\n\n").unwrap();
-        let help = Arguments::command().render_help().to_string();
+        let help = GateArgs::command().render_help().to_string();
         let help = help.split_whitespace().collect::<Vec<&str>>().join(" ");
         let values = section.lines().filter_map(|line| Some(line.split_once(" = ")?.1));
         let values: Vec<&str> = values.filter(|value| *value != "False").collect();
@@ -308,16 +308,16 @@ mod tests {
     }
 
     #[test]
-    fn options_override_the_file() {
-        let mut gate = Gate::default();
-        gate.set("MaxClients", "7").unwrap();
-        gate.set("AllowFlush", "True").unwrap();
+    fn options_override_config_file() {
+        let mut gate_config = GateConfig::default();
+        gate_config.set("MaxClients", "7").unwrap();
+        gate_config.set("AllowFlush", "True").unwrap();
         let flags = ["--redis", "off", "--timeout", "1s", "--etcd", "[::1]:7", "--require-login"];
         let flags = ["raft-gate"].into_iter().chain(flags);
-        Arguments::try_parse_from(flags).unwrap().override_settings(&mut gate);
-        assert_eq!((gate.redis, gate.max_clients), (None, 7));
-        assert!(gate.allow_flush && gate.require_login);
-        assert_eq!(gate.timeout.as_secs(), 1);
-        assert_eq!(gate.etcd, Some("[::1]:7".parse().unwrap()));
+        GateArgs::try_parse_from(flags).unwrap().apply_overrides(&mut gate_config);
+        assert_eq!((gate_config.redis, gate_config.max_clients), (None, 7));
+        assert!(gate_config.allow_flush && gate_config.require_login);
+        assert_eq!(gate_config.timeout.as_secs(), 1);
+        assert_eq!(gate_config.etcd, Some("[::1]:7".parse().unwrap()));
     }
 }

@@ -7,43 +7,44 @@ use std::path::Path;
 
 use listenfd::ListenFd;
 use log::info;
-use raft_ops::config::Gate;
+use raft_ops::config::GateConfig;
 use socket2::SockRef;
 
-use crate::exit::Exit;
+use crate::exit::ExitReason;
 use crate::server::{BACKLOG, Listener};
 
 /// The sockets that the previous program of this process has left open.
 #[derive(Default)]
-pub(super) struct Inherited {
+pub(super) struct InheritedSockets {
     tcp: Vec<TcpListener>,
     unix: Vec<UnixListener>,
 }
 
-impl Inherited {
+impl InheritedSockets {
     /// This changes the environment, so it must be called before any thread starts.
-    pub(super) fn from_environment() -> Inherited {
-        let mut passed = ListenFd::from_env();
-        let mut inherited = Inherited::default();
-        for index in 0..passed.len() {
+    pub(super) fn from_env() -> InheritedSockets {
+        let mut listen_fds = ListenFd::from_env();
+        let mut inherited = InheritedSockets::default();
+        for index in 0..listen_fds.len() {
             // The call for the wrong kind of socket fails, and takes nothing.
-            inherited.tcp.extend(passed.take_tcp_listener(index).unwrap_or_default());
-            inherited.unix.extend(passed.take_unix_listener(index).unwrap_or_default());
+            inherited.tcp.extend(listen_fds.take_tcp_listener(index).unwrap_or_default());
+            inherited.unix.extend(listen_fds.take_unix_listener(index).unwrap_or_default());
         }
         inherited
     }
 
     /// Takes the first socket with this address. Port 0 stands for any port.
-    fn take_tcp(&mut self, wanted: SocketAddr) -> Option<TcpListener> {
-        let fits = |bound: SocketAddr| bound == wanted || SocketAddr::new(bound.ip(), 0) == wanted;
-        let index = self.tcp.iter().position(|socket| socket.local_addr().is_ok_and(fits))?;
+    fn take_tcp(&mut self, address: SocketAddr) -> Option<TcpListener> {
+        let is_match =
+            |bound: SocketAddr| bound == address || SocketAddr::new(bound.ip(), 0) == address;
+        let index = self.tcp.iter().position(|socket| socket.local_addr().is_ok_and(is_match))?;
         Some(self.tcp.remove(index))
     }
 
     fn take_unix(&mut self, path: &Path) -> Option<Listener> {
         let socket = self.unix.pop()?;
         let bound = socket.local_addr().ok()?;
-        (bound.as_pathname() == Some(path)).then(|| Listener::inherited(socket, path))
+        (bound.as_pathname() == Some(path)).then(|| Listener::from_inherited(socket, path))
     }
 }
 
@@ -55,66 +56,70 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// `wants_etcd` says whether the operator has chosen the address for etcd clients.
+    /// `is_etcd_requested` says whether the operator has chosen the address for etcd clients.
     pub(super) fn open(
-        gate: &Gate,
-        wants_etcd: bool,
-        mut inherited: Inherited,
-    ) -> Result<Listeners, Exit> {
-        let path = gate.redis_socket.as_deref();
-        let mut redis = gate.redis.and_then(|address| inherited.take_tcp(address));
-        let mut etcd = gate.etcd.and_then(|address| inherited.take_tcp(address));
-        let mut sentinel = gate.sentinel.and_then(|address| inherited.take_tcp(address));
+        config: &GateConfig,
+        is_etcd_requested: bool,
+        mut inherited: InheritedSockets,
+    ) -> Result<Listeners, ExitReason> {
+        let path = config.redis_socket.as_deref();
+        let mut redis = config.redis.and_then(|address| inherited.take_tcp(address));
+        let mut etcd = config.etcd.and_then(|address| inherited.take_tcp(address));
+        let mut sentinel = config.sentinel.and_then(|address| inherited.take_tcp(address));
         let mut unix = path.and_then(|path| inherited.take_unix(path));
         // A changed address may need the port of a socket that is left over.
         drop(inherited);
         if redis.is_none() {
-            redis = gate.redis.map(|address| listen(address, "--redis")).transpose()?;
+            redis = config.redis.map(|address| listen_tcp(address, "--redis")).transpose()?;
         }
         if etcd.is_none() {
-            etcd = listen_for_etcd(gate, wants_etcd)?;
+            etcd = listen_for_etcd(config, is_etcd_requested)?;
         }
         if sentinel.is_none() {
-            sentinel = gate.sentinel.map(|address| listen(address, "--sentinel")).transpose()?;
+            sentinel =
+                config.sentinel.map(|address| listen_tcp(address, "--sentinel")).transpose()?;
         }
         if unix.is_none() {
-            unix = path.map(listen_at_socket).transpose()?;
+            unix = path.map(listen_unix).transpose()?;
         }
         Ok(Listeners { redis, etcd, sentinel, unix })
     }
 
     /// All sockets, in the order in which [`Listeners::open`] takes them.
-    pub(super) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
+    pub(super) fn fds(&self) -> Vec<BorrowedFd<'_>> {
         let tcp = self.redis.iter().chain(&self.etcd).chain(&self.sentinel).map(AsFd::as_fd);
         tcp.chain(self.unix.iter().map(AsFd::as_fd)).collect()
     }
 }
 
 /// Listens for clients. `option` is the one that changes the address.
-fn listen(address: SocketAddr, option: &'static str) -> Result<TcpListener, Exit> {
-    let listen = || {
+fn listen_tcp(address: SocketAddr, option: &'static str) -> Result<TcpListener, ExitReason> {
+    let bind = || {
         let listener = TcpListener::bind(address)?;
         SockRef::from(&listener).listen(BACKLOG)?;
         Ok(listener)
     };
-    listen().map_err(|error| Exit::Listen { address, error, option })
+    bind().map_err(|error| ExitReason::Listen { address, error, option })
 }
 
-fn listen_at_socket(path: &Path) -> Result<Listener, Exit> {
-    Listener::unix(path).map_err(|error| Exit::ListenAtSocket { path: path.to_owned(), error })
+fn listen_unix(path: &Path) -> Result<Listener, ExitReason> {
+    Listener::unix(path).map_err(|error| ExitReason::ListenUnix { path: path.to_owned(), error })
 }
 
 /// Listens for etcd clients. Somebody who wants to serve only Redis clients, and hasn't thought of
 /// etcd, may have an etcd server on the same machine.
-fn listen_for_etcd(gate: &Gate, is_wanted: bool) -> Result<Option<TcpListener>, Exit> {
-    let serves_redis = gate.redis.is_some() || gate.redis_socket.is_some();
-    let Some(address) = gate.etcd else {
-        let text = "there is nothing to serve: Redis and Etcd are off. Give an address with --redis \
-                    or --etcd";
-        return if serves_redis { Ok(None) } else { Err(Exit::Configuration(text.into())) };
+fn listen_for_etcd(
+    config: &GateConfig,
+    is_requested: bool,
+) -> Result<Option<TcpListener>, ExitReason> {
+    let serves_redis = config.redis.is_some() || config.redis_socket.is_some();
+    let Some(address) = config.etcd else {
+        let text = "there is nothing to serve: Redis and Etcd are off. Give an address with \
+                    --redis or --etcd";
+        return if serves_redis { Ok(None) } else { Err(ExitReason::InvalidConfig(text.into())) };
     };
-    match listen(address, "--etcd") {
-        Err(Exit::Listen { error, .. }) if serves_redis && !is_wanted => {
+    match listen_tcp(address, "--etcd") {
+        Err(ExitReason::Listen { error, .. }) if serves_redis && !is_requested => {
             let detail = "etcd clients aren't served; --etcd chooses another address, or off";
             info!(etcd:% = address, reason:% = error, detail; "etcd_off");
             Ok(None)
@@ -129,15 +134,15 @@ mod tests {
 
     /// Whoever starts the gate for Redis clients may have an etcd server, too.
     #[test]
-    fn a_port_in_use_is_a_mistake_only_if_etcd_clients_are_wanted() {
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut gate = Gate::default();
-        gate.etcd = taken.local_addr().ok();
-        assert!(matches!(listen_for_etcd(&gate, false), Ok(None)));
-        assert!(matches!(listen_for_etcd(&gate, true), Err(Exit::Listen { .. })));
-        gate.redis = None;
-        assert!(matches!(listen_for_etcd(&gate, false), Err(Exit::Listen { .. })));
-        gate.etcd = None;
-        assert!(matches!(listen_for_etcd(&gate, false), Err(Exit::Configuration(_))));
+    fn etcd_port_in_use_is_an_error_only_if_etcd_is_needed() {
+        let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut config = GateConfig::default();
+        config.etcd = occupied.local_addr().ok();
+        assert!(matches!(listen_for_etcd(&config, false), Ok(None)));
+        assert!(matches!(listen_for_etcd(&config, true), Err(ExitReason::Listen { .. })));
+        config.redis = None;
+        assert!(matches!(listen_for_etcd(&config, false), Err(ExitReason::Listen { .. })));
+        config.etcd = None;
+        assert!(matches!(listen_for_etcd(&config, false), Err(ExitReason::InvalidConfig(_))));
     }
 }

@@ -10,182 +10,192 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
-use listeners::{Inherited, Listeners};
+use listeners::{InheritedSockets, Listeners};
 use log::{Level, LevelFilter, info, warn};
 use raft_client::tls::ServerCertificate;
-use raft_client::{Access, Options};
-use raft_gate_args::Arguments;
-use raft_ops::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
+use raft_client::{ClientAuth, Options};
+use raft_gate_args::GateArgs;
+use raft_ops::config::{self, DEFAULT_PATHS, GateConfig, LoadedConfig, Location, Overrides};
 use raft_ops::daemon::exit::{CLEAN, CONFIGURATION};
-use raft_ops::daemon::{self, Lines, Log, LogOptions, Speaker};
+use raft_ops::daemon::{self, EventSource, LineQueue, LogHandle, LogOptions};
 use rustix::process::{Resource, getrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
 
-use crate::cluster::{self, Cluster};
-use crate::etcd::{self, Etcd};
-use crate::exit::Exit;
-use crate::files::{ConfigFile, Files, Hangups};
-use crate::redis::gate::Settings;
-use crate::restart::Restart;
+use crate::cluster::{self, ClusterInfo};
+use crate::credentials::{ConfigFile, GateCredentials, SighupReceiver};
+use crate::etcd::{self, EtcdServer};
+use crate::exit::ExitReason;
+use crate::redis::gate::GateSettings;
+use crate::restart::RestartHandle;
 use crate::server::{Listener, Server};
 
 /// The descriptors that the gate needs besides those of its clients: for its connections to the
 /// cluster, for polling and for name look-ups. A generous number.
-const OWN_DESCRIPTORS: u64 = 64;
+const RESERVED_FDS: u64 = 64;
 
 /// The most memory that the requests and replies of all clients take together.
-const MAX_HELD_BYTES: usize = 512 << 20;
+const MAX_CLIENT_MEMORY_BYTES: usize = 512 << 20;
 
 pub fn run() -> ExitCode {
-    let arguments = Arguments::parse();
-    let inherited = Inherited::from_environment();
+    let args = GateArgs::parse();
+    let inherited = InheritedSockets::from_env();
     let mut restart = None;
-    let code =
-        daemon::run(arguments.log_format, |lines| match carry_out(&arguments, inherited, lines) {
-            Ok(due) => {
-                restart = Some(due);
-                CLEAN
-            }
-            Err(code) => code,
-        });
+    let code = daemon::run(args.log_format, |output| match run_gate(&args, inherited, output) {
+        Ok(handle) => {
+            restart = Some(handle);
+            CLEAN
+        }
+        Err(code) => code,
+    });
     // Only now is the whole log written.
-    match restart.map(Restart::execute) {
+    match restart.map(RestartHandle::exec) {
         Some(Err(error)) => {
-            daemon::run(arguments.log_format, |lines| report(&Exit::Restart(error), lines))
+            daemon::run(args.log_format, |output| report_error(&ExitReason::Restart(error), output))
         }
         _ => code,
     }
 }
 
 /// Prints an error while the log isn't running, and returns its exit code.
-fn report(why: &Exit, lines: &Lines) -> u8 {
-    lines.report(Level::Error, &format!("error: {why}\n"));
-    why.code()
+fn report_error(reason: &ExitReason, output: &LineQueue) -> u8 {
+    output.print_with_level(Level::Error, &format!("error: {reason}\n"));
+    reason.code()
 }
 
 /// Returns the restart that is due, or else the exit code.
-fn carry_out(arguments: &Arguments, inherited: Inherited, lines: &Lines) -> Result<Restart, u8> {
-    if let Some(directory) = &arguments.pages {
-        return Err(daemon::write_pages(Arguments::command(), directory, lines));
+fn run_gate(
+    args: &GateArgs,
+    inherited: InheritedSockets,
+    output: &LineQueue,
+) -> Result<RestartHandle, u8> {
+    if let Some(directory) = &args.pages {
+        return Err(daemon::write_man_and_completions(GateArgs::command(), directory, output));
     }
-    let refuse = |why: Exit| report(&why, lines);
+    let fail = |reason: ExitReason| report_error(&reason, output);
     // This comes first, since a signal would end a process without a handler.
-    let signals = Signals::new([SIGTERM, SIGINT])
-        .and_then(|stops| Ok((stops, Hangups::catch()?, Restart::on_signal()?)));
-    let signals = signals.map_err(|error| refuse(Exit::System { what: "signals", error }))?;
-    let path = match (&arguments.config, arguments.endpoints.is_empty()) {
+    let signals = Signals::new([SIGTERM, SIGINT]).and_then(|stop_signals| {
+        Ok((stop_signals, SighupReceiver::install()?, RestartHandle::install()?))
+    });
+    let signals = signals.map_err(|error| fail(ExitReason::System { action: "signals", error }))?;
+    let path = match (&args.config, args.endpoints.is_empty()) {
         // The nodes are given, so no file is needed.
         (None, false) => None,
         (Some(path), _) => Some(path.clone()),
-        (None, true) => Some(config::usual_file().ok_or_else(|| refuse(no_configuration()))?),
+        (None, true) => {
+            Some(config::find_default_file().ok_or_else(|| fail(missing_config_error()))?)
+        }
     };
-    let loaded = path.as_deref().map(|path| load(path, lines)).transpose()?;
-    if arguments.check_config {
-        return Err(check_files(arguments, loaded.as_ref()).map_or_else(refuse, |()| CLEAN));
+    let loaded = path.as_deref().map(|path| load_config(path, output)).transpose()?;
+    if args.check_config {
+        return Err(check_files(args, loaded.as_ref()).map_or_else(fail, |()| CLEAN));
     }
     // SIGHUP reads the configuration again, but only from a regular file: a pipe can't be read twice.
     let file = path.filter(|path| path.is_file()).zip(loaded.clone());
-    let node_names = arguments.node_names.clone();
+    let node_names = args.node_names.clone();
     let file = file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
-    let log = Log::start(
-        lines,
+    let log = LogHandle::start(
+        output,
         LogOptions {
-            speaker: Speaker::Process,
-            format: arguments.log_format,
-            filter: arguments.log.as_ref(),
-            level: LevelFilter::Info,
+            source: EventSource::Process,
+            format: args.log_format,
+            filter: args.log.as_ref(),
+            default_level: LevelFilter::Info,
             is_terse: false,
         },
     );
-    let why = match serve(arguments, (loaded.as_ref(), file), inherited, signals) {
+    let reason = match serve(args, (loaded.as_ref(), file), inherited, signals) {
         Ok(Some(restart)) => return Ok(restart),
-        Ok(None) => Exit::Clean,
-        Err(why) => why,
+        Ok(None) => ExitReason::Clean,
+        Err(reason) => reason,
     };
-    log.end(why.code(), &why);
-    Err(why.code())
+    log.log_exit(reason.code(), &reason);
+    Err(reason.code())
 }
 
-fn no_configuration() -> Exit {
-    let [first, second] = USUAL_FILES;
-    Exit::Configuration(format!(
+fn missing_config_error() -> ExitReason {
+    let [first, second] = DEFAULT_PATHS;
+    ExitReason::InvalidConfig(format!(
         "no configuration found: neither {first} nor {second} exists. Name one with --config FILE, \
          or the nodes with --endpoints HOST:PORT,..."
     ))
 }
 
 /// Reads the configuration, and prints its mistakes.
-fn load(path: &Path, lines: &Lines) -> Result<Loaded, u8> {
+fn load_config(path: &Path, output: &LineQueue) -> Result<LoadedConfig, u8> {
     let loaded = config::load(path, &Overrides::default(), env::vars_os());
-    let loaded = loaded.map_err(|mistakes| {
-        lines.report(Level::Error, &format!("{mistakes}\n"));
+    let loaded = loaded.map_err(|errors| {
+        output.print_with_level(Level::Error, &format!("{errors}\n"));
         CONFIGURATION
     })?;
     // The other warnings are about the nodes, which print them.
-    let is_ours = |place: &Place| matches!(place, Place::Environment { .. });
-    for warning in loaded.warnings.iter().filter(|warning| is_ours(&warning.place)) {
-        lines.report(Level::Warn, &format!("{warning}\n"));
+    let is_relevant = |location: &Location| matches!(location, Location::Environment { .. });
+    for warning in loaded.warnings.iter().filter(|warning| is_relevant(&warning.place)) {
+        output.print_with_level(Level::Warn, &format!("{warning}\n"));
     }
     Ok(loaded)
 }
 
 /// How to reach the cluster: by the endpoints of the command line, or else by those of the file.
-fn options(arguments: &Arguments, loaded: Option<&Loaded>, gate: &Gate) -> Options {
+fn client_options(
+    args: &GateArgs,
+    loaded: Option<&LoadedConfig>,
+    gate_config: &GateConfig,
+) -> Options {
     let mut options = match loaded {
         Some(loaded) => Options::from_config(&loaded.config),
         None => Options::new(Vec::new()),
     };
-    if !arguments.endpoints.is_empty() {
-        options.endpoints.clone_from(&arguments.endpoints);
+    if !args.endpoints.is_empty() {
+        options.endpoints.clone_from(&args.endpoints);
     }
     // The nodes' cluster name is checked only if the file sets one, not against the default.
-    let is_named = loaded.is_some_and(|loaded| loaded.is_given("Cluster", "Name"));
-    options.cluster = options.cluster.filter(|_| is_named);
-    Options { timeout: gate.timeout, ..options }
+    let has_cluster_name = loaded.is_some_and(|loaded| loaded.is_set("Cluster", "Name"));
+    options.cluster = options.cluster.filter(|_| has_cluster_name);
+    Options { timeout: gate_config.timeout, ..options }
 }
 
 /// `[Gate]`, with the options that override it.
-fn settings(arguments: &Arguments, loaded: Option<&Loaded>) -> Gate {
-    let mut gate = loaded.map(Loaded::gate).cloned().unwrap_or_default();
-    arguments.override_settings(&mut gate);
-    gate
+fn effective_gate_config(args: &GateArgs, loaded: Option<&LoadedConfig>) -> GateConfig {
+    let mut gate_config = loaded.map(LoadedConfig::gate).cloned().unwrap_or_default();
+    args.apply_overrides(&mut gate_config);
+    gate_config
 }
 
 /// Loads the credentials with which the gate connects to the nodes.
-fn access(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<Access, Exit> {
-    let tls = loaded.map(Loaded::tls);
-    let names = config::Names::of_program(tls, arguments.node_names.as_deref());
-    let access = arguments.access_files().load_with(tls, names.map_err(Exit::Configuration)?);
-    let access = access.map_err(|error| Exit::Configuration(error.to_string()))?;
+fn load_auth(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<ClientAuth, ExitReason> {
+    let tls = loaded.map(LoadedConfig::tls);
+    let names = config::CertificateNames::from_config_and_flag(tls, args.node_names.as_deref());
+    let auth = args.auth_files().load_with(tls, names.map_err(ExitReason::InvalidConfig)?);
+    let auth = auth.map_err(|error| ExitReason::InvalidConfig(error.to_string()))?;
     let cluster = loaded.and_then(|loaded| loaded.config.cluster.cluster_id);
-    Ok(access.cluster_id(cluster).history(daemon::supervised_history()))
+    Ok(auth.cluster_id(cluster).history(daemon::supervisor_history_id()))
 }
 
 /// Loads the files that the configuration names.
-fn check_files(arguments: &Arguments, loaded: Option<&Loaded>) -> Result<(), Exit> {
-    let gate = settings(arguments, loaded);
-    certificate(&gate)?;
-    sentinel::settings(&gate, gate.redis, gate.sentinel)?;
-    access(arguments, loaded).map(drop)
+fn check_files(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<(), ExitReason> {
+    let gate_config = effective_gate_config(args, loaded);
+    load_server_certificate(&gate_config)?;
+    sentinel::build_settings(&gate_config, gate_config.redis, gate_config.sentinel)?;
+    load_auth(args, loaded).map(drop)
 }
 
 /// Serves clients until a signal says to stop or to restart.
 fn serve(
-    arguments: &Arguments,
-    (loaded, file): (Option<&Loaded>, Option<ConfigFile>),
-    inherited: Inherited,
-    (signals, hangups, mut restart): (Signals, Hangups, Restart),
-) -> Result<Option<Restart>, Exit> {
-    let mut gate = settings(arguments, loaded);
+    args: &GateArgs,
+    (loaded, file): (Option<&LoadedConfig>, Option<ConfigFile>),
+    inherited: InheritedSockets,
+    (signals, sighup, mut restart): (Signals, SighupReceiver, RestartHandle),
+) -> Result<Option<RestartHandle>, ExitReason> {
+    let mut gate_config = effective_gate_config(args, loaded);
     daemon::raise_file_limit();
-    let certificate = certificate(&gate)?;
-    let wants_etcd =
-        arguments.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_given("Gate", "Etcd"));
-    let opened = Listeners::open(&gate, wants_etcd, inherited)?;
-    let kept = restart.keep(&opened.descriptors());
-    kept.map_err(|error| Exit::System { what: "a file descriptor", error })?;
-    let Listeners { redis, etcd, sentinel, unix } = opened;
+    let certificate = load_server_certificate(&gate_config)?;
+    let is_etcd_requested =
+        args.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_set("Gate", "Etcd"));
+    let sockets = Listeners::open(&gate_config, is_etcd_requested, inherited)?;
+    let retain_result = restart.retain_sockets(&sockets.fds());
+    retain_result.map_err(|error| ExitReason::System { action: "a file descriptor", error })?;
+    let Listeners { redis, etcd, sentinel, unix } = sockets;
     let redis_address = bound_address(redis.as_ref());
     let etcd_address = bound_address(etcd.as_ref());
     let sentinel_address = bound_address(sentinel.as_ref());
@@ -193,46 +203,61 @@ fn serve(
         Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.clone())));
     listeners.extend(sentinel.map(|sentinel| Listener::sentinel(sentinel, certificate.clone())));
     listeners.extend(unix);
-    let own_descriptors = OWN_DESCRIPTORS + etcd.as_ref().map_or(0, |_| etcd::DESCRIPTORS);
-    let few_descriptors =
-        daemon::bound_clients("MaxClients", &mut gate.max_clients, own_descriptors);
-    let options = options(arguments, loaded, &gate);
-    let access = access(arguments, loaded)?;
-    if access != Access::new() || certificate.is_some() {
-        daemon::keep_secrets();
+    let reserved_fds = RESERVED_FDS + etcd.as_ref().map_or(0, |_| etcd::REQUIRED_FDS);
+    let fd_warning =
+        daemon::cap_max_clients("MaxClients", &mut gate_config.max_clients, reserved_fds);
+    let options = client_options(args, loaded, &gate_config);
+    let auth = load_auth(args, loaded)?;
+    if auth != ClientAuth::new() || certificate.is_some() {
+        daemon::disable_core_dumps();
     }
-    Files { access: access.clone(), certificate: certificate.clone() }.watch(hangups, file)?;
+    GateCredentials { auth: auth.clone(), certificate: certificate.clone() }
+        .spawn_watcher(sighup, file)?;
     let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
-    let cluster = Arc::new(Cluster::new(level));
-    let reach = (&options, &access);
+    let cluster = Arc::new(ClusterInfo::new(level));
+    let client_setup = (&options, &auth);
     // Clients of etcd get the descriptors that neither the gate nor its Redis clients need.
-    let taken = own_descriptors + if listeners.is_empty() { 0 } else { gate.max_clients };
-    let spare = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(taken);
-    let start = |listener| {
-        Etcd::start((listener, certificate.clone()), reach, (&gate, spare), Arc::clone(&cluster))
+    let used_fds = reserved_fds + if listeners.is_empty() { 0 } else { gate_config.max_clients };
+    let spare_fds =
+        getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(used_fds);
+    let start_etcd = |listener| {
+        EtcdServer::start(
+            (listener, certificate.clone()),
+            client_setup,
+            (&gate_config, spare_fds),
+            Arc::clone(&cluster),
+        )
     };
-    let etcd = etcd.map(start).transpose()?;
-    let settings = Settings {
-        timeout: gate.timeout,
+    let etcd = etcd.map(start_etcd).transpose()?;
+    let settings = GateSettings {
+        timeout: gate_config.timeout,
         max_value_bytes: loaded.map(|loaded| loaded.config.client.max_value_size),
-        max_held_bytes: MAX_HELD_BYTES,
-        allows_flush: gate.allow_flush,
-        requires_login: gate.require_login,
-        access: access.clone(),
+        max_client_memory: MAX_CLIENT_MEMORY_BYTES,
+        allows_flush: gate_config.allow_flush,
+        requires_login: gate_config.require_login,
+        auth: auth.clone(),
         port: redis_address.map_or(0, |address| address.port()),
-        sentinel: sentinel::settings(&gate, redis_address, sentinel_address)?,
-        etcd: etcd.as_ref().map(Etcd::metrics),
+        sentinel: sentinel::build_settings(&gate_config, redis_address, sentinel_address)?,
+        etcd_metrics: etcd.as_ref().map(EtcdServer::metrics),
     };
-    let max_clients = usize::try_from(gate.max_clients).unwrap_or(usize::MAX);
+    let max_clients = usize::try_from(gate_config.max_clients).unwrap_or(usize::MAX);
     let signals = (signals, restart);
+    let server = Server::new(
+        listeners,
+        etcd,
+        signals,
+        client_setup,
+        settings,
+        max_clients,
+        Arc::clone(&cluster),
+    );
     let server =
-        Server::new(listeners, etcd, signals, reach, settings, max_clients, Arc::clone(&cluster));
-    let server = server.map_err(|error| Exit::System { what: "to wait for events", error })?;
-    log_start(&options, [redis_address, etcd_address, sentinel_address], &gate);
-    if let Some(detail) = few_descriptors {
+        server.map_err(|error| ExitReason::System { action: "to wait for events", error })?;
+    log_start(&options, [redis_address, etcd_address, sentinel_address], &gate_config);
+    if let Some(detail) = fd_warning {
         warn!(detail; "few_descriptors");
     }
-    cluster::spawn_prober(cluster, options, access, gate.require_login)?;
+    cluster::spawn_prober(cluster, options, auth, gate_config.require_login)?;
     let result = server.run();
     crate::audit::log_summary();
     result
@@ -243,40 +268,48 @@ fn bound_address(listener: Option<&TcpListener>) -> Option<SocketAddr> {
 }
 
 /// The certificate that clients are shown, if they must use TLS.
-fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
-    let Some((certificate, key)) = gate.certificate_files() else {
-        let text = match (&gate.key, &gate.client_ca) {
+fn load_server_certificate(
+    gate_config: &GateConfig,
+) -> Result<Option<ServerCertificate>, ExitReason> {
+    let Some((certificate, key)) = gate_config.certificate_files() else {
+        let text = match (&gate_config.key, &gate_config.client_ca) {
             (None, None) => return Ok(None),
             (Some(_), _) => "there is a Key in [Gate], but no Certificate that it belongs to",
             (None, Some(_)) => "there is a ClientCa in [Gate], but no Certificate, which TLS needs",
         };
-        return Err(Exit::Configuration(text.to_owned()));
+        return Err(ExitReason::InvalidConfig(text.to_owned()));
     };
-    if !gate.etcd_urls.is_empty() && gate.etcd_urls.iter().all(|url| url.starts_with("http:")) {
+    if !gate_config.etcd_urls.is_empty()
+        && gate_config.etcd_urls.iter().all(|url| url.starts_with("http:"))
+    {
         let text = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
-        return Err(Exit::Configuration(text.to_owned()));
+        return Err(ExitReason::InvalidConfig(text.to_owned()));
     }
-    let ca = gate.client_ca.clone();
-    let names = gate.client_names.clone();
+    let ca = gate_config.client_ca.clone();
+    let names = gate_config.client_names.clone();
     let loaded = ServerCertificate::load_with(certificate, key, ca, names);
-    loaded.map(Some).map_err(|error| Exit::Configuration(error.to_string()))
+    loaded.map(Some).map_err(|error| ExitReason::InvalidConfig(error.to_string()))
 }
 
 /// Logs where the gate serves whom, and warns if others can reach it.
-fn log_start(options: &Options, [redis, etcd, sentinel]: [Option<SocketAddr>; 3], gate: &Gate) {
+fn log_start(
+    options: &Options,
+    [redis, etcd, sentinel]: [Option<SocketAddr>; 3],
+    gate_config: &GateConfig,
+) {
     let nodes: Vec<String> =
         options.endpoints.iter().map(|node| node.address.to_string()).collect();
     let cluster = options.cluster.as_deref().unwrap_or("-");
-    let shown = |address: Option<SocketAddr>| {
+    let format_address = |address: Option<SocketAddr>| {
         address.map_or_else(|| "off".to_owned(), |address| address.to_string())
     };
-    let redis_at = shown(redis);
-    let etcd_at = shown(etcd);
+    let redis_label = format_address(redis);
+    let etcd_label = format_address(etcd);
     if let Some(sentinel) = sentinel {
         info!(sentinel:%; "sentinel_listens");
     }
-    info!(redis = redis_at, etcd = etcd_at, cluster, nodes = nodes.join(","); "serving");
-    let detail = match (gate.require_login, gate.certificate.is_some()) {
+    info!(redis = redis_label, etcd = etcd_label, cluster, nodes = nodes.join(","); "serving");
+    let detail = match (gate_config.require_login, gate_config.certificate.is_some()) {
         (true, true) => return,
         (true, false) => {
             "clients send their tokens to this address without encryption. Use it only on a \
@@ -288,18 +321,19 @@ fn log_start(options: &Options, [redis, etcd, sentinel]: [Option<SocketAddr>; 3]
              --require-login"
         }
     };
-    let is_exposed =
-        |address: Option<SocketAddr>| address.is_some_and(|address| is_open(address.ip()));
+    let is_exposed = |address: Option<SocketAddr>| {
+        address.is_some_and(|address| is_externally_reachable(address.ip()))
+    };
     if is_exposed(redis) {
-        warn!(redis = redis_at, detail; "open_to_others");
+        warn!(redis = redis_label, detail; "open_to_others");
     }
     if is_exposed(etcd) {
-        warn!(etcd = etcd_at, detail; "open_to_others");
+        warn!(etcd = etcd_label, detail; "open_to_others");
     }
 }
 
 /// Whether other machines may be able to reach this address.
-fn is_open(address: IpAddr) -> bool {
+fn is_externally_reachable(address: IpAddr) -> bool {
     !address.to_canonical().is_loopback()
 }
 
@@ -308,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_loopback_address_is_closed_to_others() {
+    fn only_loopback_addresses_are_not_externally_reachable() {
         for (address, expected) in [
             ("127.0.0.1", false),
             ("127.8.0.1", false),
@@ -318,7 +352,7 @@ mod tests {
             ("::", true),
             ("10.0.0.1", true),
         ] {
-            assert_eq!(is_open(address.parse().unwrap()), expected, "{address}");
+            assert_eq!(is_externally_reachable(address.parse().unwrap()), expected, "{address}");
         }
     }
 }

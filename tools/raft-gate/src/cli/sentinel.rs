@@ -5,84 +5,96 @@ use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use raft_ops::config::{Address, Gate};
+use raft_ops::config::{Address, GateConfig};
 use raft_state::kv::TokenHash;
-use raft_wire::{Announcement, GatePort, ListedGate};
+use raft_wire::{GateAnnouncement, GateEndpoint, GateInfo};
 use sha2::{Digest, Sha256};
 
-use crate::exit::Exit;
+use crate::exit::ExitReason;
 use crate::redis::gate::SentinelSettings;
 
 const MAX_PASSWORD_FILE_BYTES: usize = 1024;
 
 /// `redis` and `sentinel` are the addresses at which the gate listens.
-pub(super) fn settings(
-    gate: &Gate,
+pub(super) fn build_settings(
+    config: &GateConfig,
     redis: Option<SocketAddr>,
     sentinel: Option<SocketAddr>,
-) -> Result<SentinelSettings, Exit> {
+) -> Result<SentinelSettings, ExitReason> {
     if sentinel.is_some() && redis.is_none() {
         let text = "Sentinel in [Gate] sends clients to the Redis port, which is off";
-        return Err(Exit::Configuration(text.to_owned()));
+        return Err(ExitReason::InvalidConfig(text.to_owned()));
     }
     let is_public = |address: SocketAddr| !address.ip().is_loopback();
-    if sentinel.is_some_and(is_public) && redis.is_some_and(|redis| is_local(gate, redis)) {
+    if sentinel.is_some_and(is_public) && redis.is_some_and(|redis| is_loopback_only(config, redis))
+    {
         let text = "Sentinel in [Gate] would send clients of other hosts to a loopback address: change Redis, or set SentinelAddress";
-        return Err(Exit::Configuration(text.to_owned()));
+        return Err(ExitReason::InvalidConfig(text.to_owned()));
     }
     Ok(SentinelSettings {
-        names: gate.sentinel_names.clone(),
-        address: gate.sentinel_address.clone(),
-        is_off_on_data_port: !gate.sentinel_on_redis_port,
-        password: gate.sentinel_password_file.as_deref().map(read_password).transpose()?,
+        master_names: config.sentinel_names.clone(),
+        address: config.sentinel_address.clone(),
+        is_disabled_on_data_port: !config.sentinel_on_redis_port,
+        password: config.sentinel_password_file.as_deref().map(read_password).transpose()?,
         announcement: redis
             .zip(sentinel)
-            .map(|(redis, sentinel)| announcement(gate, redis, sentinel)),
+            .map(|(redis, sentinel)| build_announcement(config, redis, sentinel)),
     })
 }
 
-fn announcement(gate: &Gate, redis: SocketAddr, sentinel: SocketAddr) -> Announcement {
-    let public_data = gate.sentinel_address.clone();
-    let on_same_host = public_data.clone().map(|data| Address { port: sentinel.port(), ..data });
-    let listed = ListedGate {
+fn build_announcement(
+    config: &GateConfig,
+    redis: SocketAddr,
+    sentinel: SocketAddr,
+) -> GateAnnouncement {
+    let data_address = config.sentinel_address.clone();
+    let default_sentinel_address =
+        data_address.clone().map(|data| Address { port: sentinel.port(), ..data });
+    let local_gate = GateInfo {
         id: rand::random(),
-        data: announced_port(public_data, redis),
-        sentinel: announced_port(gate.sentinel_announce.clone().or(on_same_host), sentinel),
+        data: announced_port(data_address, redis),
+        sentinel: announced_port(
+            config.sentinel_announce.clone().or(default_sentinel_address),
+            sentinel,
+        ),
     };
-    let mut name = gate.sentinel_names[0].clone();
-    if is_local(gate, redis) {
+    let mut name = config.sentinel_names[0].clone();
+    if is_loopback_only(config, redis) {
         // As the master of other hosts' gates, it would send their clients to whatever listens there.
         name += "@";
         name += &fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     }
     let hash = Sha256::digest(name);
     let group = u64::from_le_bytes(*hash.first_chunk().expect("the hash is longer"));
-    Announcement { group, rank: Announcement::NEWCOMER, gate: listed }
+    GateAnnouncement { group, rank: GateAnnouncement::UNRANKED, gate: local_gate }
 }
 
 /// Whether only clients on the gate's own host can reach its Redis port.
-const fn is_local(gate: &Gate, redis: SocketAddr) -> bool {
-    redis.ip().is_loopback() && gate.sentinel_address.is_none()
+const fn is_loopback_only(config: &GateConfig, redis: SocketAddr) -> bool {
+    redis.ip().is_loopback() && config.sentinel_address.is_none()
 }
 
-fn announced_port(public: Option<Address>, bound: SocketAddr) -> GatePort {
+fn announced_port(public: Option<Address>, bound: SocketAddr) -> GateEndpoint {
     match public {
-        Some(Address { host, port }) => GatePort { host, port },
-        None if bound.ip().is_unspecified() => GatePort { host: String::new(), port: bound.port() },
-        None => GatePort { host: bound.ip().to_string(), port: bound.port() },
+        Some(Address { host, port }) => GateEndpoint { host, port },
+        None if bound.ip().is_unspecified() => {
+            GateEndpoint { host: String::new(), port: bound.port() }
+        }
+        None => GateEndpoint { host: bound.ip().to_string(), port: bound.port() },
     }
 }
 
-fn read_password(path: &Path) -> Result<TokenHash, Exit> {
-    let mistake =
-        |what| Exit::Configuration(format!("SentinelPasswordFile {} {what}", path.display()));
+fn read_password(path: &Path) -> Result<TokenHash, ExitReason> {
+    let config_error = |reason| {
+        ExitReason::InvalidConfig(format!("SentinelPasswordFile {} {reason}", path.display()))
+    };
     let mut text = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_PASSWORD_FILE_BYTES as u64 + 1).read_to_end(&mut text))
-        .map_err(|error| mistake(format!("can't be read: {error}")))?;
+        .map_err(|error| config_error(format!("can't be read: {error}")))?;
     let password = text.trim_ascii();
     if password.is_empty() || text.len() > MAX_PASSWORD_FILE_BYTES {
-        return Err(mistake(format!("must have 1 to {MAX_PASSWORD_FILE_BYTES} bytes")));
+        return Err(config_error(format!("must have 1 to {MAX_PASSWORD_FILE_BYTES} bytes")));
     }
-    Ok(TokenHash::of(password))
+    Ok(TokenHash::from_token(password))
 }

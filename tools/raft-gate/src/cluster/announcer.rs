@@ -4,119 +4,125 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use raft_client::{Access, Client, Failure, Options, Reason};
-use raft_wire::{Announcement, Consistency, ListedGate, NodeQuestion, Roster};
+use raft_client::{Client, ClientAuth, ClientError, Options, RejectionReason};
+use raft_wire::{AdminRequest, Consistency, GateAnnouncement, GateInfo, GateRoster};
 
 /// The pause between two announcements.
-pub(crate) const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
-const OLD_LEADER: &str = "the leader is too old to list gates: upgrade the nodes";
-const ANONYMOUS: &str =
+const OLD_LEADER_REASON: &str = "the leader is too old to list gates: upgrade the nodes";
+const UNAUTHENTICATED_REASON: &str =
     "permissions are on, and the gate has neither a certificate nor a valid token";
 
 /// The gates that are present, the master first. `None` if no leader has answered within the timeout.
-pub(crate) type Presence = Option<Vec<ListedGate>>;
+pub(crate) type RosterUpdate = Option<Vec<GateInfo>>;
 
 /// Starts the thread.
 ///
 /// It announces the gate only while its results are received. So a gate whose event loop hangs, or has
 /// dropped the receiver, ceases to be the master.
-pub(crate) fn announce(
-    own: Announcement,
+pub(crate) fn spawn_announcer(
+    announcement: GateAnnouncement,
     options: &Options,
-    access: &Access,
-) -> io::Result<Receiver<Presence>> {
+    auth: &ClientAuth,
+) -> io::Result<Receiver<RosterUpdate>> {
     let options = Options { patient: false, consistency: Consistency::Lease, ..options.clone() };
     let timeout = options.timeout;
-    let setup = options.with(access);
+    let setup = options.with_auth(auth);
     let (sender, receiver) = sync_channel(1);
-    let announcer = Announcer { own, known: Vec::new(), is_alone: false };
-    let run = move || announcer.run(Client::with(setup), timeout, &sender);
+    let announcer = Announcer { announcement, known_gates: Vec::new(), is_standalone: false };
+    let run = move || announcer.run(Client::from_setup(setup), timeout, &sender);
     thread::Builder::new().name("announcer".to_owned()).spawn(run)?;
     Ok(receiver)
 }
 
 struct Announcer {
-    own: Announcement,
+    announcement: GateAnnouncement,
     /// Empty until a leader has answered.
-    known: Vec<ListedGate>,
+    known_gates: Vec<GateInfo>,
     /// Whether the leader doesn't list this gate.
-    is_alone: bool,
+    is_standalone: bool,
 }
 
 impl Announcer {
-    fn run(mut self, mut client: Client, timeout: Duration, sender: &SyncSender<Presence>) {
+    fn run(mut self, mut client: Client, timeout: Duration, sender: &SyncSender<RosterUpdate>) {
         let mut failing_since = None;
         loop {
-            let began = failing_since.take().unwrap_or_else(Instant::now);
-            match self.ask(&mut client) {
-                Ok(roster) => self.adopt(roster),
-                Err(failure) if is_final(&failure) => self.stand_alone(OLD_LEADER),
-                Err(_) => failing_since = Some(began),
+            let started_at = failing_since.take().unwrap_or_else(Instant::now);
+            match self.fetch_roster(&mut client) {
+                Ok(roster) => self.apply_roster(roster),
+                Err(error) if is_permanent_error(&error) => {
+                    self.become_standalone(OLD_LEADER_REASON)
+                }
+                Err(_) => failing_since = Some(started_at),
             }
             let is_current = failing_since.is_none_or(|since| since.elapsed() < timeout);
-            if sender.send(is_current.then(|| self.known.clone())).is_err() {
+            if sender.send(is_current.then(|| self.known_gates.clone())).is_err() {
                 return;
             }
-            thread::sleep(ANNOUNCEMENT_PAUSE);
+            thread::sleep(ANNOUNCE_INTERVAL);
         }
     }
 
-    fn ask(&self, client: &mut Client) -> Result<Roster, Failure> {
+    fn fetch_roster(&self, client: &mut Client) -> Result<GateRoster, ClientError> {
         // Any node takes a question, but this read brings the client to the leader.
         client.known_users(&[])?;
-        let answer = client.ask_node(&NodeQuestion::Roster(self.own.clone()))?;
-        Ok(Roster::decode(&answer).unwrap_or_default())
+        let response =
+            client.admin_request(&AdminRequest::AnnounceGate(self.announcement.clone()))?;
+        Ok(GateRoster::decode(&response).unwrap_or_default())
     }
 
-    fn adopt(&mut self, Roster { is_complete, gates }: Roster) {
+    fn apply_roster(&mut self, GateRoster { is_complete, gates }: GateRoster) {
         if is_complete && gates.is_empty() {
-            return self.stand_alone(ANONYMOUS);
+            return self.become_standalone(UNAUTHENTICATED_REASON);
         }
-        let index_of = |wanted: &ListedGate| gates.iter().position(|gate| gate.id == wanted.id);
+        let position = |target: &GateInfo| gates.iter().position(|gate| gate.id == target.id);
         // A gate that a new leader lacks may still be on its way there.
-        if !is_complete && self.known.iter().any(|gate| index_of(gate).is_none()) {
+        if !is_complete && self.known_gates.iter().any(|gate| position(gate).is_none()) {
             return;
         }
-        self.own.rank =
-            index_of(&self.own.gate).map_or(Announcement::NEWCOMER, |index| index as u8);
-        self.known = gates;
-        self.is_alone = false;
+        self.announcement.rank = position(&self.announcement.gate)
+            .map_or(GateAnnouncement::UNRANKED, |index| index as u8);
+        self.known_gates = gates;
+        self.is_standalone = false;
     }
 
-    fn stand_alone(&mut self, reason: &str) {
-        if !self.is_alone {
+    fn become_standalone(&mut self, reason: &str) {
+        if !self.is_standalone {
             log::warn!(reason; "sentinel_alone");
         }
-        self.known = vec![self.own.gate.clone()];
-        self.is_alone = true;
+        self.known_gates = vec![self.announcement.gate.clone()];
+        self.is_standalone = true;
     }
 }
 
-fn is_final(failure: &Failure) -> bool {
-    let Failure::Refused(refused) = failure else { return false };
-    matches!(refused.reason, Reason::Node { code, .. } if !code.retry_safe())
+fn is_permanent_error(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    matches!(rejection.reason, RejectionReason::Node { code, .. } if !code.retry_safe())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn gates(ids: &[u64]) -> Vec<ListedGate> {
-        ids.iter().map(|&id| ListedGate { id, ..ListedGate::default() }).collect()
+    fn gates(ids: &[u64]) -> Vec<GateInfo> {
+        ids.iter().map(|&id| GateInfo { id, ..GateInfo::default() }).collect()
     }
 
     #[test]
-    fn a_gate_is_missed_only_when_the_roster_is_complete() {
-        let mut announcer =
-            Announcer { own: Announcement::default(), known: Vec::new(), is_alone: false };
-        let mut adopt = |is_complete, ids: &[u64]| {
-            announcer.adopt(Roster { is_complete, gates: gates(ids) });
-            (announcer.known.clone(), announcer.own.rank)
+    fn gate_is_removed_only_when_roster_is_complete() {
+        let mut announcer = Announcer {
+            announcement: GateAnnouncement::default(),
+            known_gates: Vec::new(),
+            is_standalone: false,
         };
-        assert_eq!(adopt(false, &[5, 0]), (gates(&[5, 0]), 1));
-        assert_eq!(adopt(false, &[0, 6]), (gates(&[5, 0]), 1));
-        assert_eq!(adopt(true, &[0, 6]), (gates(&[0, 6]), 0));
-        assert_eq!(adopt(true, &[]), (gates(&[0]), 0));
+        let mut apply = |is_complete, ids: &[u64]| {
+            announcer.apply_roster(GateRoster { is_complete, gates: gates(ids) });
+            (announcer.known_gates.clone(), announcer.announcement.rank)
+        };
+        assert_eq!(apply(false, &[5, 0]), (gates(&[5, 0]), 1));
+        assert_eq!(apply(false, &[0, 6]), (gates(&[5, 0]), 1));
+        assert_eq!(apply(true, &[0, 6]), (gates(&[0, 6]), 0));
+        assert_eq!(apply(true, &[]), (gates(&[0]), 0));
     }
 }

@@ -1,72 +1,74 @@
 //! The feature levels that the gate needs, and what its clients are told if the cluster lacks them.
 
-use raft_client::{Failure, Reason};
-use raft_wire::{RefusalCause, RefusalCode};
+use raft_client::{ClientError, RejectionReason};
+use raft_wire::{RejectionCause, RejectionCode};
 
-use super::Cluster;
+use super::ClusterInfo;
 
 /// The lowest feature levels at which nodes understand everything that the gate sends for Redis clients,
 /// and for etcd clients.
 pub(crate) const REDIS_LEVEL: u32 = raft_state::kv::MAPS_LEVEL;
-pub(crate) const ETCD_LEVEL: u32 = raft_commands::etcd::LEVEL;
+pub(crate) const ETCD_LEVEL: u32 = raft_commands::etcd::MIN_FEATURE_LEVEL;
 
-pub(crate) const MUST_BE_UPGRADED: &str = concat!(
+pub(crate) const UPGRADE_HINT: &str = concat!(
     "the cluster must be upgraded: run raft ",
     env!("CARGO_PKG_VERSION"),
     " or later on every node, have all of them up, and remove MaxFeatureLevel if it is set; \
      `raft-ctl status` shows which of these is missing"
 );
 
-impl Cluster {
+impl ClusterInfo {
     fn is_outdated(&self) -> bool {
-        self.knows_level() && !self.has_level(self.needed_level)
+        self.is_level_known() && !self.has_level(self.required_level)
     }
 
     /// What to do if the cluster is too old.
-    pub(crate) fn advice(&self) -> Option<&'static str> {
-        self.is_outdated().then_some(MUST_BE_UPGRADED)
+    pub(crate) fn upgrade_hint(&self) -> Option<&'static str> {
+        self.is_outdated().then_some(UPGRADE_HINT)
     }
 
     /// If an outdated cluster has refused a request that it doesn't know, replaces the refusal's text by
     /// the advice to upgrade. Other failures are returned as they are.
-    pub(crate) fn explain(&self, mut failure: Failure) -> Failure {
-        if let Failure::Refused(refused) = &mut failure
-            && let Reason::Node { code, text } = &mut refused.reason
-            && [RefusalCode::BadRequest, RefusalCode::Unsupported, RefusalCode::NotYet]
+    pub(crate) fn add_upgrade_hint(&self, mut error: ClientError) -> ClientError {
+        if let ClientError::Refused(rejection) = &mut error
+            && let RejectionReason::Node { code, text } = &mut rejection.reason
+            && [RejectionCode::BadRequest, RejectionCode::Unsupported, RejectionCode::NotYet]
                 .contains(code)
-            && !RefusalCause::of(*code, text).is_some_and(RefusalCause::is_denial)
-            && let Some(advice) = self.advice()
+            && !RejectionCause::from_rejection(*code, text)
+                .is_some_and(RejectionCause::is_permission_denied)
+            && let Some(hint) = self.upgrade_hint()
         {
             // Trying again doesn't help.
-            *code = RefusalCode::Unsupported;
-            *text = advice.to_owned();
+            *code = RejectionCode::Unsupported;
+            *text = hint.to_owned();
         }
-        failure
+        error
     }
 }
 
-pub(crate) fn is_unsupported(failure: &Failure) -> bool {
-    let Failure::Refused(refused) = failure else { return false };
-    matches!(refused.reason, Reason::Node { code: RefusalCode::Unsupported, .. })
+pub(crate) fn is_unsupported(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::Unsupported, .. })
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_client::Refused;
+    use raft_client::RejectedError;
     use raft_wire::PERMISSION_DENIED;
 
     use super::*;
 
     #[test]
-    fn an_old_cluster_is_not_the_reason_why_a_user_lacks_a_permission() {
-        let cluster = Cluster::at_level(ETCD_LEVEL, 1);
-        let explained = |text: &str| {
-            let reason = Reason::Node { code: RefusalCode::Unsupported, text: text.to_owned() };
-            let refused = Refused { reason, tried: Vec::new() };
-            cluster.explain(Failure::Refused(Box::new(refused))).to_string()
+    fn upgrade_hint_does_not_replace_permission_error() {
+        let cluster = ClusterInfo::with_known_level(ETCD_LEVEL, 1);
+        let error_message = |text: &str| {
+            let reason =
+                RejectionReason::Node { code: RejectionCode::Unsupported, text: text.to_owned() };
+            let rejection = RejectedError { reason, tried: Vec::new() };
+            cluster.add_upgrade_hint(ClientError::Refused(Box::new(rejection))).to_string()
         };
-        let denied = format!("{PERMISSION_DENIED}user bot may not read \"cat/1\"");
-        assert!(explained(&denied).contains(&denied));
-        assert!(explained("the command needs feature level 5").contains(MUST_BE_UPGRADED));
+        let denial = format!("{PERMISSION_DENIED}user bot may not read \"cat/1\"");
+        assert!(error_message(&denial).contains(&denial));
+        assert!(error_message("the command needs feature level 5").contains(UPGRADE_HINT));
     }
 }

@@ -1,33 +1,33 @@
 //! Whether a client can write through this gate now, and whether it should look for another.
 //!
-//! A thread probes the leader regularly, and notes each success or [`Obstacle`] in [`Health`]. The threads that
+//! A thread probes the leader regularly, and notes each success or [`HealthError`] in [`ClusterHealth`]. The threads that
 //! serve clients read one of three verdicts:
 //!
 //! | Verdict | For | Ignores |
 //! |---|---|---|
-//! | [`Health::check`] | monitoring | |
-//! | [`Health::check_ready`] | load balancers | a passing stall of the leader |
-//! | [`Health::check_contact`] | Sentinel | all that the leader itself reports |
+//! | [`ClusterHealth::check_writable`] | monitoring | |
+//! | [`ClusterHealth::check_ready`] | load balancers | a passing stall of the leader |
+//! | [`ClusterHealth::check_leader_contact`] | Sentinel | all that the leader itself reports |
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_client::{Client, Failure, Reason};
+use raft_client::{Client, ClientError, RejectionReason};
 use raft_wire::{HealthReason, StatusReply};
 
 use crate::metrics::Metric;
 
 /// How long a node may take to name its leader, after a request to the leader has failed.
-const DIAGNOSIS_TIME: Duration = Duration::from_millis(500);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a stall of the leader counts as passing. A script gets as much time beyond the timeout.
-const PASSING_STALL: Duration = Duration::from_secs(60);
+const STALL_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Why writes through this gate fail.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Obstacle {
+pub(crate) enum HealthError {
     #[error("the gate can't reach any node")]
-    CutOff,
+    NodesUnreachable,
     #[error("the gate finds no leader that a majority follows")]
     NoLeader,
     #[error("the gate reaches a follower, but not its leader at {0}")]
@@ -41,46 +41,46 @@ pub(crate) enum Obstacle {
     Other(String),
 }
 
-impl Obstacle {
+impl HealthError {
     /// Whether the leader itself has reported it, so that no other gate can write either.
     const fn affects_all_gates(&self) -> bool {
-        matches!(self, Obstacle::DiskFull | Obstacle::LeaderStalled(_))
+        matches!(self, HealthError::DiskFull | HealthError::LeaderStalled(_))
     }
 
     /// Finds out why a request to the leader has failed.
-    pub(super) fn of_failure(failure: &Failure, client: &mut Client) -> Obstacle {
-        let Failure::Refused(refused) = failure else {
-            return Obstacle::Other(failure.to_string());
+    pub(super) fn diagnose(error: &ClientError, client: &mut Client) -> HealthError {
+        let ClientError::Refused(rejection) = error else {
+            return HealthError::Other(error.to_string());
         };
-        match refused.reason {
-            Reason::CannotConnect => Obstacle::CutOff,
-            Reason::NoLeader => {
+        match rejection.reason {
+            RejectionReason::CannotConnect => HealthError::NodesUnreachable,
+            RejectionReason::NoLeader => {
                 // If a node still names a leader, the fault lies between the gate and that leader.
-                let status = client.within(DIAGNOSIS_TIME, Client::status).ok();
-                let leader = status.and_then(|status| followed_address(&status));
-                leader.map_or(Obstacle::NoLeader, Obstacle::LeaderUnreachable)
+                let status = client.with_time_limit(DIAGNOSIS_TIMEOUT, Client::status).ok();
+                let leader = status.and_then(|status| leader_address(&status));
+                leader.map_or(HealthError::NoLeader, HealthError::LeaderUnreachable)
             }
-            _ => Obstacle::Other(failure.to_string()),
+            _ => HealthError::Other(error.to_string()),
         }
     }
 
     /// Why a leader that answers reads can't commit writes, if it can't.
     ///
     /// Full memory is no obstacle: clients must still reach the gate, to delete keys and to drain queues.
-    pub(super) fn of_leader(leader: &StatusReply) -> Option<Obstacle> {
-        let obstacle = |reason: &HealthReason| match reason.code.as_str() {
-            "disk_full" => Some(Obstacle::DiskFull),
+    pub(super) fn from_leader_status(leader: &StatusReply) -> Option<HealthError> {
+        let to_error = |reason: &HealthReason| match reason.code.as_str() {
+            "disk_full" => Some(HealthError::DiskFull),
             "disk_still" | "commit_stalled" | "writes_blocked" => {
-                Some(Obstacle::LeaderStalled(reason.message.clone()))
+                Some(HealthError::LeaderStalled(reason.message.clone()))
             }
             _ => None,
         };
-        leader.reasons.iter().find_map(obstacle)
+        leader.reasons.iter().find_map(to_error)
     }
 }
 
 /// The address of the leader that this node follows.
-fn followed_address(status: &StatusReply) -> Option<String> {
+fn leader_address(status: &StatusReply) -> Option<String> {
     let leader = status.leader.filter(|leader| *leader != status.node.id)?;
     let member = status.configuration.members().iter().find(|member| member.id == leader)?;
     Some(member.address.clone())
@@ -88,10 +88,10 @@ fn followed_address(status: &StatusReply) -> Option<String> {
 
 /// The result of the gate's regular probes of the leader.
 #[derive(Debug, Default)]
-pub(crate) struct Health(Mutex<Probes>);
+pub(crate) struct ClusterHealth(Mutex<ProbeState>);
 
 #[derive(Debug, Default)]
-struct Probes {
+struct ProbeState {
     has_succeeded: bool,
     /// `None` unless the last probe has failed.
     outage: Option<Outage>,
@@ -101,69 +101,70 @@ struct Probes {
 #[derive(Debug)]
 struct Outage {
     /// Why the last one has failed.
-    obstacle: Obstacle,
+    error: HealthError,
     /// Health checks fail from this time on. The first failed probe sets it.
-    report_at: Instant,
+    unhealthy_at: Instant,
     /// The same, but set by the first probe since the leader last answered.
-    lost_at: Option<Instant>,
+    contact_lost_at: Option<Instant>,
 }
 
-impl Health {
+impl ClusterHealth {
     /// Succeeds if a client can write through this gate now.
-    pub(crate) fn check(&self) -> Result<(), Obstacle> {
-        self.verdict(|outage| Some(outage.report_at))
+    pub(crate) fn check_writable(&self) -> Result<(), HealthError> {
+        self.evaluate(|outage| Some(outage.unhealthy_at))
     }
 
     /// Succeeds if a load balancer should keep this gate. One that drops all gates during a long script closes
     /// every connection, and the script's client sends it again.
-    pub(crate) fn check_ready(&self) -> Result<(), Obstacle> {
-        self.check_contact()?;
-        self.verdict(|outage| match outage.obstacle {
-            Obstacle::DiskFull => Some(outage.report_at),
-            _ => Some(outage.report_at + PASSING_STALL),
+    pub(crate) fn check_ready(&self) -> Result<(), HealthError> {
+        self.check_leader_contact()?;
+        self.evaluate(|outage| match outage.error {
+            HealthError::DiskFull => Some(outage.unhealthy_at),
+            _ => Some(outage.unhealthy_at + STALL_GRACE_PERIOD),
         })
     }
 
     /// Succeeds if the gate reaches the leader, so that no other gate would serve a client better.
-    pub(crate) fn check_contact(&self) -> Result<(), Obstacle> {
-        self.verdict(|outage| outage.lost_at)
+    pub(crate) fn check_leader_contact(&self) -> Result<(), HealthError> {
+        self.evaluate(|outage| outage.contact_lost_at)
     }
 
-    fn verdict(&self, fails_at: impl Fn(&Outage) -> Option<Instant>) -> Result<(), Obstacle> {
+    fn evaluate(&self, fails_at: impl Fn(&Outage) -> Option<Instant>) -> Result<(), HealthError> {
         let is_due = |outage: &Outage| fails_at(outage).is_some_and(|time| time <= Instant::now());
-        match &self.probes().outage {
-            Some(outage) if is_due(outage) => Err(outage.obstacle.clone()),
+        match &self.lock_state().outage {
+            Some(outage) if is_due(outage) => Err(outage.error.clone()),
             _ => Ok(()),
         }
     }
 
     /// Whether the gate has found a working leader since its start.
     pub(crate) fn has_succeeded(&self) -> bool {
-        self.probes().has_succeeded
+        self.lock_state().has_succeeded
     }
 
     pub(crate) fn metric(&self) -> Metric {
-        let is_writable = self.check().is_ok();
+        let is_writable = self.check_writable().is_ok();
         ("writable", "Whether a client can write through the gate.", u64::from(is_writable))
     }
 
-    pub(super) fn note_success(&self) {
-        *self.probes() = Probes { has_succeeded: true, outage: None };
+    pub(super) fn record_success(&self) {
+        *self.lock_state() = ProbeState { has_succeeded: true, outage: None };
     }
 
     /// Notes a failed probe. `deadline` is when a command that began together with the probe times out.
     ///
     /// Commands wait for a leader until they time out. So health checks fail only after the deadline of the
     /// first failed probe, and an ordinary election never makes the gate look unhealthy.
-    pub(super) fn note_failure(&self, obstacle: Obstacle, deadline: Instant) {
-        let mut probes = self.probes();
-        let report_at = probes.outage.as_ref().map_or(deadline, |outage| outage.report_at);
-        let lost_at = probes.outage.as_ref().and_then(|outage| outage.lost_at).unwrap_or(deadline);
-        let lost_at = (!obstacle.affects_all_gates()).then_some(lost_at);
-        probes.outage = Some(Outage { obstacle, report_at, lost_at });
+    pub(super) fn record_failure(&self, error: HealthError, deadline: Instant) {
+        let mut state = self.lock_state();
+        let unhealthy_at = state.outage.as_ref().map_or(deadline, |outage| outage.unhealthy_at);
+        let contact_lost_at =
+            state.outage.as_ref().and_then(|outage| outage.contact_lost_at).unwrap_or(deadline);
+        let contact_lost_at = (!error.affects_all_gates()).then_some(contact_lost_at);
+        state.outage = Some(Outage { error, unhealthy_at, contact_lost_at });
     }
 
-    fn probes(&self) -> MutexGuard<'_, Probes> {
+    fn lock_state(&self) -> MutexGuard<'_, ProbeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -173,38 +174,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_monitoring_sees_a_passing_stall_even_if_it_ends_in_an_election() {
-        let health = Health::default();
-        let verdicts = || {
-            [health.check(), health.check_ready(), health.check_contact()]
-                .map(|verdict| verdict.is_ok())
+    fn transient_stall_fails_only_writable_check_even_after_election() {
+        let health = ClusterHealth::default();
+        let run_checks = || {
+            [health.check_writable(), health.check_ready(), health.check_leader_contact()]
+                .map(|result| result.is_ok())
         };
-        let stall = || Obstacle::LeaderStalled(String::new());
-        health.note_failure(stall(), Instant::now());
-        assert_eq!(verdicts(), [false, true, true]);
-        health.note_failure(Obstacle::NoLeader, Instant::now() + PASSING_STALL);
-        assert_eq!(verdicts(), [false, true, true]);
+        let stall = || HealthError::LeaderStalled(String::new());
+        health.record_failure(stall(), Instant::now());
+        assert_eq!(run_checks(), [false, true, true]);
+        health.record_failure(HealthError::NoLeader, Instant::now() + STALL_GRACE_PERIOD);
+        assert_eq!(run_checks(), [false, true, true]);
 
-        health.note_success();
-        health.note_failure(Obstacle::CutOff, Instant::now() - PASSING_STALL);
-        assert_eq!(verdicts(), [false, false, false]);
-        health.note_failure(stall(), Instant::now());
-        assert_eq!(verdicts(), [false, false, true]);
+        health.record_success();
+        health.record_failure(HealthError::NodesUnreachable, Instant::now() - STALL_GRACE_PERIOD);
+        assert_eq!(run_checks(), [false, false, false]);
+        health.record_failure(stall(), Instant::now());
+        assert_eq!(run_checks(), [false, false, true]);
     }
 
     #[test]
-    fn an_obstacle_counts_from_the_deadline_of_the_first_failed_probe_until_one_succeeds() {
-        let health = Health::default();
-        let far_ahead = Instant::now() + Duration::from_secs(3600);
-        health.note_failure(Obstacle::NoLeader, far_ahead);
-        assert_eq!(health.check(), Ok(()));
+    fn check_fails_from_first_probe_deadline_until_next_success() {
+        let health = ClusterHealth::default();
+        let far_future = Instant::now() + Duration::from_secs(3600);
+        health.record_failure(HealthError::NoLeader, far_future);
+        assert_eq!(health.check_writable(), Ok(()));
 
-        health.note_success();
-        health.note_failure(Obstacle::NoLeader, Instant::now());
-        health.note_failure(Obstacle::CutOff, far_ahead);
-        assert_eq!(health.check(), Err(Obstacle::CutOff));
+        health.record_success();
+        health.record_failure(HealthError::NoLeader, Instant::now());
+        health.record_failure(HealthError::NodesUnreachable, far_future);
+        assert_eq!(health.check_writable(), Err(HealthError::NodesUnreachable));
 
-        health.note_success();
-        assert_eq!(health.check(), Ok(()));
+        health.record_success();
+        assert_eq!(health.check_writable(), Ok(()));
     }
 }

@@ -1,7 +1,7 @@
 //! The thread that probes the leader, and logs when the cluster becomes available or unavailable.
 //!
 //! A *probe* is a linearizable read followed by a request for the leader's status. Its results go into
-//! [`Cluster`]. The gate's [`audit`] events travel over the same connection.
+//! [`ClusterInfo`]. The gate's [`audit`] events travel over the same connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,45 +9,45 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
-use raft_client::{Access, Client, Failure, Options};
+use raft_client::{Client, ClientAuth, ClientError, Options};
 use raft_model::Configuration;
 use raft_state::kv::FEATURE_LEVEL;
 use raft_wire::{Consistency, StatusReply};
 
-use super::anonymous::AdminCheck;
-use super::continuity::Continuity;
-use super::{Cluster, MUST_BE_UPGRADED, Obstacle, is_unsupported};
+use super::anonymous_admin::AdminCheck;
+use super::data_loss::DataLossDetector;
+use super::{ClusterInfo, HealthError, UPGRADE_HINT, is_unsupported};
 use crate::audit;
-use crate::exit::Exit;
+use crate::exit::ExitReason;
 
 /// The pause between two probes of the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shorter pause after a failed probe, while the feature level can still rise, and while a member is
 /// away. So the gate soon notices a new leader, level or address.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the thread, which runs until the process ends.
 pub(crate) fn spawn_prober(
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterInfo>,
     options: Options,
-    access: Access,
+    auth: ClientAuth,
     requires_login: bool,
-) -> Result<(), Exit> {
-    let run = move || Prober::new(cluster, options, &access, requires_login).run();
+) -> Result<(), ExitReason> {
+    let run = move || Prober::new(cluster, options, &auth, requires_login).run();
     let spawned = thread::Builder::new().name("cluster".to_owned()).spawn(run);
-    spawned.map(drop).map_err(|error| Exit::System { what: "a thread", error })
+    spawned.map(drop).map_err(|error| ExitReason::System { action: "a thread", error })
 }
 
 struct Prober {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterInfo>,
     client: Client,
     timeout: Duration,
     /// The cluster's name in raft.ini.
     expected_name: Option<String>,
     /// What was logged last. Only changes are logged.
-    logged: Option<Availability>,
-    continuity: Continuity,
+    last_logged: Option<Availability>,
+    data_loss_detector: DataLossDetector,
     /// `None` if all clients must log in.
     admin_check: Option<AdminCheck>,
 }
@@ -62,9 +62,9 @@ enum Availability {
 
 impl Prober {
     fn new(
-        cluster: Arc<Cluster>,
+        cluster: Arc<ClusterInfo>,
         options: Options,
-        access: &Access,
+        auth: &ClientAuth,
         requires_login: bool,
     ) -> Prober {
         // Like a write, a read with this consistency needs the leader itself.
@@ -73,9 +73,9 @@ impl Prober {
             cluster,
             timeout: options.timeout,
             expected_name: options.cluster.clone(),
-            client: Client::with(options.with(access)),
-            logged: None,
-            continuity: Continuity::default(),
+            client: Client::from_setup(options.with_auth(auth)),
+            last_logged: None,
+            data_loss_detector: DataLossDetector::default(),
             admin_check: (!requires_login).then(AdminCheck::default),
         }
     }
@@ -87,81 +87,82 @@ impl Prober {
             match self.probe() {
                 Ok(leader) => {
                     self.handle_success(&leader);
-                    thread::sleep(self.pause_after(&leader));
+                    thread::sleep(self.next_probe_delay(&leader));
                 }
-                Err(obstacle) => {
-                    self.handle_failure(obstacle, deadline);
-                    thread::sleep(RETRY_PAUSE);
+                Err(error) => {
+                    self.handle_failure(error, deadline);
+                    thread::sleep(FAST_PROBE_INTERVAL);
                 }
             }
         }
     }
 
     /// The status of the leader, if it can commit writes.
-    fn probe(&mut self) -> Result<Box<StatusReply>, Obstacle> {
+    fn probe(&mut self) -> Result<Box<StatusReply>, HealthError> {
         let status = self.confirm_leader().and_then(|()| self.client.status());
-        let status = status.map_err(|failure| Obstacle::of_failure(&failure, &mut self.client))?;
-        self.cluster.learn_majority(&status.configuration);
-        self.cluster.learn_level(&status);
+        let status = status
+            .map_err(|client_error| HealthError::diagnose(&client_error, &mut self.client))?;
+        self.cluster.update_quorum_size(&status.configuration);
+        self.cluster.update_level(&status);
         if has_host_names(&status.configuration) {
             // Older nodes refuse this, and are then reached only by their names.
             drop(self.client.update_routes());
         }
-        let Some(obstacle) = Obstacle::of_leader(&status) else { return Ok(status) };
+        let Some(error) = HealthError::from_leader_status(&status) else { return Ok(status) };
         // Reads still work. So the gate still has denials to report.
-        audit::report(&mut self.client);
-        Err(obstacle)
+        audit::report_to_node(&mut self.client);
+        Err(error)
     }
 
     /// Succeeds if the client reaches a leader that a majority follows.
-    fn confirm_leader(&mut self) -> Result<(), Failure> {
+    fn confirm_leader(&mut self) -> Result<(), ClientError> {
         // Nodes may still name a leader that has just died. Only one that a majority follows answers a
         // linearizable read. This one needs no permission.
         match self.client.known_users(&[]) {
-            Ok(seen) => self.continuity.answered(seen.read_index),
+            Ok(response) => self.data_loss_detector.on_probe_success(response.read_index),
             // Nodes before version 0.3 know no users.
-            Err(failure) if is_unsupported(&failure) => {}
-            Err(failure) => {
-                self.continuity.failed(&failure);
-                return Err(failure);
+            Err(error) if is_unsupported(&error) => {}
+            Err(error) => {
+                self.data_loss_detector.on_probe_error(&error);
+                return Err(error);
             }
         }
         Ok(())
     }
 
     fn handle_success(&mut self, leader: &StatusReply) {
-        self.cluster.health.note_success();
-        if self.cluster.knows_level() {
+        self.cluster.health.record_success();
+        if self.cluster.is_level_known() {
             self.log_if_changed(&leader.cluster_name);
         }
         if let Some(admin_check) = &mut self.admin_check {
             admin_check.run_if_due(&mut self.client);
         }
-        audit::report(&mut self.client);
+        audit::report_to_node(&mut self.client);
     }
 
-    fn handle_failure(&mut self, obstacle: Obstacle, deadline: Instant) {
-        self.cluster.health.note_failure(obstacle, deadline);
-        if let Err(obstacle) = self.cluster.health.check()
-            && self.logged != Some(Availability::Unavailable)
+    fn handle_failure(&mut self, error: HealthError, deadline: Instant) {
+        self.cluster.health.record_failure(error, deadline);
+        if let Err(error) = self.cluster.health.check_writable()
+            && self.last_logged != Some(Availability::Unavailable)
         {
-            warn!(reason:% = obstacle; "cluster_waits");
-            self.logged = Some(Availability::Unavailable);
+            warn!(reason:% = error; "cluster_waits");
+            self.last_logged = Some(Availability::Unavailable);
         }
     }
 
     /// Logs whether the cluster that has answered under this name is recent enough to serve the gate.
     fn log_if_changed(&mut self, name: &str) {
         let level = self.cluster.level();
-        let needed = self.cluster.needed_level;
+        let needed = self.cluster.required_level;
         let availability =
             if level < needed { Availability::Outdated } else { Availability::Available };
-        if self.logged == Some(availability) {
+        if self.last_logged == Some(availability) {
             return;
         }
-        self.logged = Some(availability);
+        self.last_logged = Some(availability);
         if availability == Availability::Outdated {
-            warn!(name, level, needed, detail = MUST_BE_UPGRADED; "cluster_outdated");
+            warn!(name, level, needed, detail = UPGRADE_HINT; "cluster_outdated");
         } else {
             info!(name, level; "cluster_serves");
         }
@@ -171,10 +172,14 @@ impl Prober {
         }
     }
 
-    fn pause_after(&self, leader: &StatusReply) -> Duration {
-        let is_member_away = leader.peers.iter().any(|peer| !peer.connected);
-        let may_move = is_member_away && has_host_names(&leader.configuration);
-        if may_move || !self.cluster.has_level(FEATURE_LEVEL) { RETRY_PAUSE } else { PAUSE }
+    fn next_probe_delay(&self, leader: &StatusReply) -> Duration {
+        let has_disconnected_member = leader.peers.iter().any(|peer| !peer.connected);
+        let may_change_address = has_disconnected_member && has_host_names(&leader.configuration);
+        if may_change_address || !self.cluster.has_level(FEATURE_LEVEL) {
+            FAST_PROBE_INTERVAL
+        } else {
+            PROBE_INTERVAL
+        }
     }
 }
 

@@ -5,34 +5,34 @@ use std::thread;
 use std::time::Instant;
 
 use log::warn;
-use raft_client::{Access, Client, Options};
+use raft_client::{Client, ClientAuth, Options};
 
 /// The credentials of a session's user, and the session's name.
-type UserSession = (Access, Vec<u8>);
+type UserSession = (ClientAuth, Vec<u8>);
 
 /// Closes these sessions on another thread. The receiver disconnects when that has ended.
 pub(crate) fn close_sessions(options: Options, sessions: Vec<UserSession>) -> Receiver<()> {
-    let (running, ended) = channel();
+    let (done_tx, done_rx) = channel();
     let close = move || {
         close_within_timeout(&options, &sessions);
-        drop(running);
+        drop(done_tx);
     };
     // Without a thread, the sessions expire by themselves.
     let _ = thread::Builder::new().name("sessions".to_owned()).spawn(close);
-    ended
+    done_rx
 }
 
 fn close_within_timeout(options: &Options, sessions: &[UserSession]) {
     let deadline = Instant::now() + options.timeout;
-    for of_user in sessions.chunk_by(|(one, _), (other, _)| one == other) {
-        let (access, _) = &of_user[0];
+    for user_sessions in sessions.chunk_by(|(left, _), (right, _)| left == right) {
+        let (auth, _) = &user_sessions[0];
         let timeout = deadline.saturating_duration_since(Instant::now());
         let options = Options { timeout, ..options.clone() };
-        let mut client = Client::with(options.with(access));
-        let mut names = of_user.iter().map(|(_, name)| name);
-        if let Err(failure) = names.try_for_each(|name| client.end_session(name).map(drop)) {
+        let mut client = Client::from_setup(options.with_auth(auth));
+        let mut names = user_sessions.iter().map(|(_, name)| name);
+        if let Err(error) = names.try_for_each(|name| client.end_session(name).map(drop)) {
             let detail = "the cluster closes them when they were idle for their timeout";
-            warn!(reason:% = failure, detail; "sessions_left");
+            warn!(reason:% = error, detail; "sessions_left");
             if Instant::now() >= deadline {
                 return;
             }

@@ -7,15 +7,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use raft_client::{Ask, AsyncClient};
-use raft_commands::etcd::problem::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, Problem, USER_EMPTY};
-use raft_model::{IncidentKind, Index};
+use raft_client::{AsyncClient, ClientRequest};
+use raft_commands::etcd::error::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, EtcdError, USER_EMPTY};
+use raft_model::{AuditKind, Index};
 use raft_ops::daemon;
-use raft_state::kv::{KnownUsers, TokenHash, UserQuery};
+use raft_state::kv::{TokenHash, UserQuery, UserQueryResponse};
 use raft_wire::{Consistency, ReplyBody};
 
-use super::api::{Api, Call, User};
-use super::failure::{problem_of, unreadable};
+use super::api::{ApiState, CallContext, UserIdentity};
+use super::errors::{invalid_response_error, to_etcd_error};
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use super::upstream::Upstream;
 use crate::audit;
@@ -25,46 +25,47 @@ struct TokenOwner {
     /// `None` if no user has the token.
     name: Option<String>,
     /// Whether permissions are on.
-    has_permissions: bool,
+    is_auth_enabled: bool,
 }
 
-impl Api {
+impl ApiState {
     /// Records an incident if a client gets this error for lack of a login or a permission.
-    pub(super) fn note_refusal(&self, user: &User, address: SocketAddr, problem: &Problem) {
-        // `User::Own` means that the client has shown neither a token nor a certificate.
-        let has_no_login = *problem == USER_EMPTY || (*problem == BAD_TOKEN && *user == User::Own);
-        let (kind, reason) = if *problem == DENIED {
-            (IncidentKind::Request, "a call of etcd uses a key or lease without permission")
-        } else if has_no_login {
-            (IncidentKind::Request, "an etcd client hasn't logged in")
-        } else if *problem == BAD_TOKEN {
-            (IncidentKind::Login, audit::UNKNOWN_TOKEN)
+    pub(super) fn audit_denial(&self, user: &UserIdentity, address: SocketAddr, error: &EtcdError) {
+        // `UserIdentity::Gate` means that the client has shown neither a token nor a certificate.
+        let is_anonymous =
+            *error == USER_EMPTY || (*error == BAD_TOKEN && *user == UserIdentity::Gate);
+        let (kind, reason) = if *error == DENIED {
+            (AuditKind::Request, "a call of etcd uses a key or lease without permission")
+        } else if is_anonymous {
+            (AuditKind::Request, "an etcd client hasn't logged in")
+        } else if *error == BAD_TOKEN {
+            (AuditKind::Login, audit::UNKNOWN_TOKEN)
         } else {
             return;
         };
         let name = match user {
-            User::Named(name) => name.to_string(),
-            _ => self.upstreams.name_of(user),
+            UserIdentity::Certificate(name) => name.to_string(),
+            _ => self.upstreams.user_name(user),
         };
-        audit::refused(kind, &name, &address.to_string(), reason);
+        audit::record_denial(kind, &name, &address.to_string(), reason);
     }
 }
 
-impl Call {
+impl CallContext {
     /// A new client of the cluster for this user, with a connection of its own and no session.
-    pub(super) async fn own_client(&self) -> Result<AsyncClient, Problem> {
+    pub(super) async fn dedicated_client(&self) -> Result<AsyncClient, EtcdError> {
         Ok(self.api.upstreams.connect(&self.upstream().await?.access))
     }
 
     /// The shared clients of this user.
-    pub(super) async fn upstream(&self) -> Result<Arc<Upstream>, Problem> {
-        if self.api.requires_login && self.user == User::Own {
+    pub(super) async fn upstream(&self) -> Result<Arc<Upstream>, EtcdError> {
+        if self.api.requires_login && self.user == UserIdentity::Gate {
             return Err(USER_EMPTY);
         }
         match self.api.upstreams.find(&self.user)? {
             Some(upstream) => Ok(upstream),
             // Boxed, so that the usual call doesn't carry this large future.
-            None => Box::pin(self.admit()).await,
+            None => Box::pin(self.create_upstream()).await,
         }
     }
 
@@ -72,29 +73,31 @@ impl Call {
     ///
     /// A token is verified first. The nodes would refuse an unknown one only while permissions are on, and
     /// the number of upstreams is limited, so made-up tokens could evict real users.
-    async fn admit(&self) -> Result<Arc<Upstream>, Problem> {
-        let own = &self.api.upstreams.own;
-        let (name, access) = match &self.user {
-            User::Own => return Ok(Arc::clone(own)),
-            User::Token(token) => {
-                let access = own.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
-                let name = self.owner(token).await?.name.ok_or(BAD_TOKEN)?;
+    async fn create_upstream(&self) -> Result<Arc<Upstream>, EtcdError> {
+        let gate_upstream = &self.api.upstreams.gate_user;
+        let (name, auth) = match &self.user {
+            UserIdentity::Gate => return Ok(Arc::clone(gate_upstream)),
+            UserIdentity::Token(token) => {
+                let auth =
+                    gate_upstream.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
+                let name = self.look_up_token(token).await?.name.ok_or(BAD_TOKEN)?;
                 // The process now has a valid token in its memory, so it must leave no core file.
-                daemon::keep_secrets();
-                (name, access)
+                daemon::disable_core_dumps();
+                (name, auth)
             }
             // The nodes decide for each request whether the gate may act as this user.
-            User::Named(name) => {
-                (name.to_string(), own.access.clone().on_behalf_of(name).map_err(|_| DENIED)?)
-            }
+            UserIdentity::Certificate(name) => (
+                name.to_string(),
+                gate_upstream.access.clone().on_behalf_of(name).map_err(|_| DENIED)?,
+            ),
         };
-        self.api.upstreams.add(&self.user, name, access)
+        self.api.upstreams.add(&self.user, name, auth)
     }
 
-    async fn owner(&self, token: &str) -> Result<TokenOwner, Problem> {
-        let (_, known) = self.known_users(vec![TokenHash::of(token.as_bytes())]).await?;
-        let name = known.owners.into_iter().next().flatten();
-        Ok(TokenOwner { name, has_permissions: known.is_enabled })
+    async fn look_up_token(&self, token: &str) -> Result<TokenOwner, EtcdError> {
+        let (_, users) = self.known_users(vec![TokenHash::from_token(token.as_bytes())]).await?;
+        let name = users.owners.into_iter().next().flatten();
+        Ok(TokenOwner { name, is_auth_enabled: users.is_enabled })
     }
 
     /// Asks as the gate's own user who owns these tokens, and also returns the read index. That is a
@@ -102,11 +105,17 @@ impl Call {
     pub(super) async fn known_users(
         &self,
         tokens: Vec<TokenHash>,
-    ) -> Result<(Index, KnownUsers), Problem> {
-        let ask = Ask::known_users(&UserQuery { tokens }, Consistency::Linearizable);
-        let reply = self.api.upstreams.own.client.ask(ask).await.map_err(problem_of)?;
-        let ReplyBody::Answer { read_index, answer, .. } = reply else { return Err(unreadable()) };
-        Ok((read_index, KnownUsers::decode_answer(&answer).map_err(|_| unreadable())?))
+    ) -> Result<(Index, UserQueryResponse), EtcdError> {
+        let request = ClientRequest::known_users(&UserQuery { tokens }, Consistency::Linearizable);
+        let reply =
+            self.api.upstreams.gate_user.client.execute(request).await.map_err(to_etcd_error)?;
+        let ReplyBody::Answer { read_index, answer: response, .. } = reply else {
+            return Err(invalid_response_error());
+        };
+        Ok((
+            read_index,
+            UserQueryResponse::decode(&response).map_err(|_| invalid_response_error())?,
+        ))
     }
 
     /// etcd's call Authenticate. A user's password is its token, so the gate only verifies that it belongs to
@@ -114,17 +123,21 @@ impl Call {
     pub(super) async fn authenticate(
         &self,
         request: AuthenticateRequest,
-    ) -> Result<AuthenticateResponse, Problem> {
+    ) -> Result<AuthenticateResponse, EtcdError> {
         let AuthenticateRequest { name, password: token } = request;
-        let TokenOwner { name: owner, has_permissions } = self.owner(&token).await?;
-        if !has_permissions && !self.api.requires_login {
+        let TokenOwner { name: owner, is_auth_enabled } = self.look_up_token(&token).await?;
+        if !is_auth_enabled && !self.api.requires_login {
             return Err(AUTH_OFF);
         }
         if owner.as_ref() != Some(&name) {
-            audit::wrong_password(name.as_bytes(), &self.address.to_string(), owner.as_deref());
+            audit::record_wrong_password(
+                name.as_bytes(),
+                &self.client_addr.to_string(),
+                owner.as_deref(),
+            );
             return Err(AUTH_FAILED);
         }
-        let call = Call { user: User::Token(token.as_str().into()), ..self.clone() };
-        Ok(AuthenticateResponse { header: call.now().await?, token })
+        let call = CallContext { user: UserIdentity::Token(token.as_str().into()), ..self.clone() };
+        Ok(AuthenticateResponse { header: call.current_header().await?, token })
     }
 }

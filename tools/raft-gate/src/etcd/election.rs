@@ -5,7 +5,7 @@
 //! services. Each *candidate* puts `NAME/LEASE` with its lease, and the key that was created first wins. A
 //! [`LeaderKey`] describes any candidate, winner or not; its `rev` is the revision that created the key.
 //!
-//! A call of Lock or Campaign takes these steps, in [`Call::run_candidate`]:
+//! A call of Lock or Campaign takes these steps, in [`CallContext::run_candidate`]:
 //!
 //! 1. `prepare` grants a lease if the client has none, and names the key.
 //! 2. `enqueue` puts the key, and reads which candidate is the first.
@@ -21,26 +21,26 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use raft_client::Number;
-use raft_commands::etcd::problem::{Code, Problem, TIMED_OUT};
-use raft_commands::etcd::{Answer, Request};
+use raft_client::SequenceGuard;
+use raft_commands::etcd::error::{Code, EtcdError, TIMED_OUT};
+use raft_commands::etcd::{EtcdResponse, Request};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::api::{Call, Messages};
-use super::failure::{RETRY_PAUSE, is_transient};
+use super::api::{CallContext, MessageStream};
+use super::errors::{RETRY_DELAY, is_transient};
 use super::messages::{
     CampaignRequest, CampaignResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    Event, EventType, Headed, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
+    Event, EventType, HeaderOnlyResponse, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
     LeaseGrantRequest, LockRequest, LockResponse, ProclaimRequest, PutRequest, RangeRequest,
     RequestOp, ResponseHeader, ResponseOp, SortOrder, SortTarget, TxnRequest, UnlockRequest,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use super::retries::Size;
+use super::retries::RequestSize;
 use super::upstream::Upstream;
 
 /// The lease of a candidate that names none, as in etcd.
-const DEFAULT_LEASE_SECONDS: i64 = 60;
+const DEFAULT_LEASE_TTL_SECS: i64 = 60;
 
 /// How often the gate tries each step of deleting the key of a candidate that has left. If all attempts
 /// fail, the key stays until its lease expires.
@@ -50,7 +50,7 @@ const MAX_CLEANUP_ATTEMPTS: usize = 10;
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
-const EXPIRED: &str = "mutex: session is expired";
+const SESSION_EXPIRED: &str = "mutex: session is expired";
 
 type Header = Option<ResponseHeader>;
 
@@ -60,15 +60,15 @@ struct TxnResult {
     /// Whether its comparisons were true.
     succeeded: bool,
     /// For each operation, the key that it has read, if any. No read in this file returns more than one.
-    found: Vec<Option<KeyValue>>,
+    kvs: Vec<Option<KeyValue>>,
 }
 
-impl From<Answer> for TxnResult {
-    fn from(Answer { header, txn, .. }: Answer) -> TxnResult {
+impl From<EtcdResponse> for TxnResult {
+    fn from(EtcdResponse { header, txn, .. }: EtcdResponse) -> TxnResult {
         let txn = txn.unwrap_or_default();
-        let key_of = |response: ResponseOp| response.response_range?.kvs.pop();
-        let found = txn.responses.into_iter().map(key_of).collect();
-        TxnResult { header, succeeded: txn.succeeded, found }
+        let take_kv = |response: ResponseOp| response.response_range?.kvs.pop();
+        let kvs = txn.responses.into_iter().map(take_kv).collect();
+        TxnResult { header, succeeded: txn.succeeded, kvs }
     }
 }
 
@@ -79,11 +79,11 @@ struct CandidatePut {
     upstream: Arc<Upstream>,
     /// Its sequence number in the upstream's session, set once it may have been sent. The cluster remembers
     /// the put's answer until this is dropped.
-    number: Option<Number>,
+    seq: Option<SequenceGuard>,
 }
 
 /// A candidate whose key a call has put.
-struct Enqueued {
+struct QueuedCandidate {
     candidate: LeaderKey,
     header: Header,
     /// The revision of that put.
@@ -92,118 +92,130 @@ struct Enqueued {
     is_first: bool,
 }
 
-impl Enqueued {
-    fn new(mut candidate: LeaderKey, answer: Answer) -> Enqueued {
-        let TxnResult { header, mut found, .. } = answer.into();
+impl QueuedCandidate {
+    fn new(mut candidate: LeaderKey, response: EtcdResponse) -> QueuedCandidate {
+        let TxnResult { header, mut kvs, .. } = response.into();
         // The transaction of `enqueue` ends with two reads: of the candidate's own key, and of the oldest.
-        let first = found.pop().flatten().unwrap_or_default();
-        let own = found.pop().flatten().unwrap_or_default();
-        candidate.rev = own.create_revision;
-        let is_first = first.create_revision == candidate.rev;
-        Enqueued { candidate, header, put_revision: own.mod_revision, is_first }
+        let oldest_kv = kvs.pop().flatten().unwrap_or_default();
+        let candidate_kv = kvs.pop().flatten().unwrap_or_default();
+        candidate.rev = candidate_kv.create_revision;
+        let is_first = oldest_kv.create_revision == candidate.rev;
+        QueuedCandidate { candidate, header, put_revision: candidate_kv.mod_revision, is_first }
     }
 }
 
-impl Call {
-    pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, Problem> {
+impl CallContext {
+    pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, EtcdError> {
         let LockRequest { name, lease } = request;
         let request = CampaignRequest { name, lease, value: Bytes::new() };
-        let CampaignResponse { header, leader } = self.compete(request, EXPIRED).await?;
+        let CampaignResponse { header, leader } = self.acquire(request, SESSION_EXPIRED).await?;
         Ok(LockResponse { header, key: leader.unwrap_or_default().key })
     }
 
-    pub(super) async fn unlock(&self, request: UnlockRequest) -> Result<Headed, Problem> {
-        let answer = self.execute(Request::of(delete(&request.key))).await?;
-        Ok(Headed { header: answer.header })
+    pub(super) async fn unlock(
+        &self,
+        request: UnlockRequest,
+    ) -> Result<HeaderOnlyResponse, EtcdError> {
+        let response = self.execute(Request::from_operation(delete_op(&request.key))).await?;
+        Ok(HeaderOnlyResponse { header: response.header })
     }
 
     pub(super) async fn campaign(
         &self,
         request: CampaignRequest,
-    ) -> Result<CampaignResponse, Problem> {
-        self.compete(request, NOT_LEADER).await
+    ) -> Result<CampaignResponse, EtcdError> {
+        self.acquire(request, NOT_LEADER).await
     }
 
-    pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<Headed, Problem> {
-        let leader = request.leader.ok_or_else(|| problem(NO_LEADER_KEY))?;
+    pub(super) async fn proclaim(
+        &self,
+        request: ProclaimRequest,
+    ) -> Result<HeaderOnlyResponse, EtcdError> {
+        let leader = request.leader.ok_or_else(|| election_error(NO_LEADER_KEY))?;
         let TxnResult { header, succeeded, .. } =
-            self.if_still_candidate(&leader, put(&leader, request.value)).await?;
-        if succeeded { Ok(Headed { header }) } else { Err(problem(NOT_LEADER)) }
+            self.execute_if_candidate(&leader, put_op(&leader, request.value)).await?;
+        if succeeded { Ok(HeaderOnlyResponse { header }) } else { Err(election_error(NOT_LEADER)) }
     }
 
-    pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Problem> {
-        let first = self.current_leader(&request.name).await?;
-        if first.kv.is_some() { Ok(first) } else { Err(problem(NO_LEADER)) }
+    pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, EtcdError> {
+        let response = self.current_leader(&request.name).await?;
+        if response.kv.is_some() { Ok(response) } else { Err(election_error(NO_LEADER)) }
     }
 
-    pub(super) async fn resign(&self, request: ProclaimRequest) -> Result<Headed, Problem> {
-        let leader = request.leader.ok_or_else(|| problem(NO_LEADER_KEY))?;
-        let result = self.if_still_candidate(&leader, delete(&leader.key)).await?;
-        Ok(Headed { header: result.header })
+    pub(super) async fn resign(
+        &self,
+        request: ProclaimRequest,
+    ) -> Result<HeaderOnlyResponse, EtcdError> {
+        let leader = request.leader.ok_or_else(|| election_error(NO_LEADER_KEY))?;
+        let result = self.execute_if_candidate(&leader, delete_op(&leader.key)).await?;
+        Ok(HeaderOnlyResponse { header: result.header })
     }
 
     /// Streams each leader of an election, and each value that it proclaims.
-    pub(super) fn observe(self, request: LeaderRequest) -> Messages<LeaderResponse> {
+    pub(super) fn observe(self, request: LeaderRequest) -> MessageStream<LeaderResponse> {
         let for_each_leader = stream::repeat((self, request.name));
         for_each_leader.then(|(call, name)| call.observe_one_leader(name)).try_flatten().boxed()
     }
 
     /// Waits for a leader. The returned stream has its key and its later values, and ends when the key is
     /// deleted.
-    async fn observe_one_leader(self, name: Bytes) -> Result<Messages<LeaderResponse>, Problem> {
-        let first = self.retry_during_outage(|| self.await_leader(&name)).await?;
+    async fn observe_one_leader(
+        self,
+        name: Bytes,
+    ) -> Result<MessageStream<LeaderResponse>, EtcdError> {
+        let first = self.retry_during_outage(|| self.wait_for_leader(&name)).await?;
         // There is no key only if the watch was compacted. `observe` then starts over with a new read.
         let Some(leader) = &first.kv else { return Ok(stream::empty().boxed()) };
-        let proclaimed = self
-            .changes(single_key(&leader.key), &first.header)
+        let proclamations = self
+            .watch_events(single_key_range(&leader.key), &first.header)
             .try_take_while(|(_, event)| ready(Ok(event.r#type() == EventType::Put)))
             .map_ok(|(header, event)| LeaderResponse { header, kv: event.kv });
-        Ok(stream::iter([Ok(first)]).chain(proclaimed).boxed())
+        Ok(stream::iter([Ok(first)]).chain(proclamations).boxed())
     }
 
-    /// Puts a candidate's key, and waits until it is the first. `lost_text` is the error if the key is
+    /// Puts a candidate's key, and waits until it is the first. `lost_message` is the error if the key is
     /// deleted meanwhile.
-    async fn compete(
+    async fn acquire(
         &self,
         request: CampaignRequest,
-        lost_text: &'static str,
-    ) -> Result<CampaignResponse, Problem> {
+        lost_message: &'static str,
+    ) -> Result<CampaignResponse, EtcdError> {
         // This future is dropped when the client cancels, and the key must still be deleted then. So the
         // work runs in a task of its own. With the client's deadline, that task would go on retrying the
         // put for a client that has left.
-        let call = Call { deadline: None, ..self.clone() };
-        let (client, answer) = oneshot::channel();
+        let call = CallContext { deadline: None, ..self.clone() };
+        let (response_tx, response_rx) = oneshot::channel();
         // A gate that stops waits for these permits.
-        let permit = self.api.candidates.take();
+        let permit = self.api.candidates.try_acquire();
         tokio::spawn(async move {
-            call.run_candidate(request, lost_text, client).await;
+            call.run_candidate(request, lost_message, response_tx).await;
             drop(permit);
         });
-        answer.await.unwrap_or(Err(TIMED_OUT))
+        response_rx.await.unwrap_or(Err(TIMED_OUT))
     }
 
-    /// Runs a call of Lock or Campaign, and sends its answer to `client`. Afterwards it deletes the key,
+    /// Runs a call of Lock or Campaign, and sends its answer to `response_tx`. Afterwards it deletes the key,
     /// unless the candidate has won and the client was still there to learn that.
     async fn run_candidate(
         &self,
         request: CampaignRequest,
-        lost_text: &'static str,
-        mut client: oneshot::Sender<Result<CampaignResponse, Problem>>,
+        lost_message: &'static str,
+        mut response_tx: oneshot::Sender<Result<CampaignResponse, EtcdError>>,
     ) {
-        let mut candidate_put = match self.prepare(request).await {
+        let mut candidate_put = match self.prepare_put(request).await {
             Ok(candidate_put) => candidate_put,
-            Err(problem) => {
-                let _ = client.send(Err(problem));
+            Err(error) => {
+                let _ = response_tx.send(Err(error));
                 return;
             }
         };
         let enqueued = match self.enqueue(&mut candidate_put).await {
             Ok(enqueued) => enqueued,
-            Err(problem) => {
-                let may_have_put = problem == TIMED_OUT;
-                let _ = client.send(Err(problem));
+            Err(error) => {
+                let may_have_put = error == TIMED_OUT;
+                let _ = response_tx.send(Err(error));
                 if may_have_put {
-                    self.undo_doubtful_put(candidate_put).await;
+                    self.roll_back_timed_out_put(candidate_put).await;
                 }
                 return;
             }
@@ -212,31 +224,31 @@ impl Call {
         // that window, and so the user's later changes.
         drop(candidate_put);
 
-        let Enqueued { candidate, header, put_revision, is_first } = enqueued;
+        let QueuedCandidate { candidate, header, put_revision, is_first } = enqueued;
         let outcome = if is_first {
             Ok(header)
         } else {
             tokio::select! {
                 biased;
                 // Nobody reads this error. It only leads to the withdrawal below.
-                () = client.closed() => Err(TIMED_OUT),
-                turn = self.retry_during_outage(|| self.await_turn(&candidate, lost_text)) => turn,
+                () = response_tx.closed() => Err(TIMED_OUT),
+                result = self.retry_during_outage(|| self.wait_for_predecessors(&candidate, lost_message)) => result,
             }
         };
         let has_lost = outcome.is_err();
         let response =
             outcome.map(|header| CampaignResponse { header, leader: Some(candidate.clone()) });
-        let has_left = client.send(response).is_err();
-        if has_lost || has_left {
+        let is_client_gone = response_tx.send(response).is_err();
+        if has_lost || is_client_gone {
             self.withdraw(&candidate, put_revision).await;
         }
     }
 
     /// Names the candidate's key. If the request has no lease, it grants one first.
-    async fn prepare(&self, request: CampaignRequest) -> Result<CandidatePut, Problem> {
+    async fn prepare_put(&self, request: CampaignRequest) -> Result<CandidatePut, EtcdError> {
         let CampaignRequest { name, mut lease, value } = request;
         if lease == 0 {
-            let grant = LeaseGrantRequest { ttl: DEFAULT_LEASE_SECONDS, id: 0 };
+            let grant = LeaseGrantRequest { ttl: DEFAULT_LEASE_TTL_SECS, id: 0 };
             lease = self.lease_grant(grant).await?.id;
         }
         // Go writes a negative number in hexadecimal with a sign, not as its complement.
@@ -244,40 +256,44 @@ impl Call {
         let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
         // `rev` is known only after the put.
         let candidate = LeaderKey { name, key, rev: 0, lease };
-        Ok(CandidatePut { candidate, value, upstream: self.upstream().await?, number: None })
+        Ok(CandidatePut { candidate, value, upstream: self.upstream().await?, seq: None })
     }
 
     /// Puts a candidate's key. If the key exists, it keeps its creation revision, and so its place in the
     /// queue.
-    async fn enqueue(&self, candidate_put: &mut CandidatePut) -> Result<Enqueued, Problem> {
-        let CandidatePut { candidate, value, upstream, number } = candidate_put;
+    async fn enqueue(
+        &self,
+        candidate_put: &mut CandidatePut,
+    ) -> Result<QueuedCandidate, EtcdError> {
+        let CandidatePut { candidate, value, upstream, seq } = candidate_put;
         // Without the values, the answer is short enough for the session to remember it.
-        let get_key = |range| get(RangeRequest { keys_only: true, ..range });
-        let own = get_key(single_key(&candidate.key));
-        let first = get_key(by_creation(&candidate.name, SortOrder::Ascend));
-        let success = vec![put(candidate, std::mem::take(value)), own, first];
+        let get_key = |range| get_op(RangeRequest { keys_only: true, ..range });
+        let get_candidate = get_key(single_key_range(&candidate.key));
+        let get_oldest = get_key(candidate_range(&candidate.name, SortOrder::Ascend));
+        let success = vec![put_op(candidate, std::mem::take(value)), get_candidate, get_oldest];
         let txn = Some(TxnRequest { success, ..TxnRequest::default() });
         let request = Request { txn, ..Request::default() };
-        let answer = self.change(upstream, &request, number, Size::Small).await?;
-        Ok(Enqueued::new(candidate.clone(), answer))
+        let response = self.execute_write(upstream, &request, seq, RequestSize::Small).await?;
+        Ok(QueuedCandidate::new(candidate.clone(), response))
     }
 
     /// Finds out whether a put that has timed out has created its key, and if so deletes the key.
     ///
     /// Reading the key wouldn't tell: the client may have created it by repeating the call at another gate.
     /// So this asks the session for the put's own answer.
-    async fn undo_doubtful_put(
+    async fn roll_back_timed_out_put(
         &self,
-        CandidatePut { candidate, upstream, number, .. }: CandidatePut,
+        CandidatePut { candidate, upstream, seq, .. }: CandidatePut,
     ) {
         // Without a number, it was never sent.
-        let Some(number) = number else { return };
+        let Some(seq) = seq else { return };
         // `settle` returns the answer of the put, or else makes sure that the put never takes effect.
-        let answer = retry_cleanup(|| self.settle(&upstream, &number)).await;
-        drop(number);
+        let response = retry_cleanup(|| self.resolve_write(&upstream, &seq)).await;
+        drop(seq);
         // An empty answer says that the put has had no effect.
-        let Some(answer) = answer.filter(|answer| answer.txn.is_some()) else { return };
-        let Enqueued { candidate, put_revision, .. } = Enqueued::new(candidate, answer);
+        let Some(response) = response.filter(|response| response.txn.is_some()) else { return };
+        let QueuedCandidate { candidate, put_revision, .. } =
+            QueuedCandidate::new(candidate, response);
         let has_created_key = put_revision == candidate.rev;
         if has_created_key {
             self.withdraw(&candidate, put_revision).await;
@@ -286,22 +302,22 @@ impl Call {
 
     /// Waits until no earlier candidate is left. Each candidate watches only the one just before it, so a
     /// deletion wakes only one of them.
-    async fn await_turn(
+    async fn wait_for_predecessors(
         &self,
         candidate: &LeaderKey,
-        lost_text: &'static str,
-    ) -> Result<Header, Problem> {
-        let newest = by_creation(&candidate.name, SortOrder::Descend);
-        let newest_before = RangeRequest { max_create_revision: candidate.rev - 1, ..newest };
+        lost_message: &'static str,
+    ) -> Result<Header, EtcdError> {
+        let newest = candidate_range(&candidate.name, SortOrder::Descend);
+        let predecessor_range = RangeRequest { max_create_revision: candidate.rev - 1, ..newest };
         loop {
-            let TxnResult { header, succeeded, mut found } =
-                self.if_still_candidate(candidate, get(newest_before.clone())).await?;
+            let TxnResult { header, succeeded, mut kvs } =
+                self.execute_if_candidate(candidate, get_op(predecessor_range.clone())).await?;
             if !succeeded {
-                return Err(problem(lost_text));
+                return Err(election_error(lost_message));
             }
-            let Some(predecessor) = found.pop().flatten() else { return Ok(header) };
+            let Some(predecessor) = kvs.pop().flatten() else { return Ok(header) };
             // The predecessor may leave without having won, so the loop then looks for an earlier one.
-            self.next_change(single_key(&predecessor.key), &header, EventType::Delete).await?;
+            self.next_event(single_key_range(&predecessor.key), &header, EventType::Delete).await?;
         }
     }
 
@@ -311,11 +327,11 @@ impl Call {
     /// - A later call has put it again.
     /// - An earlier call has created it, and it is the oldest, so that call may have won.
     async fn withdraw(&self, candidate: &LeaderKey, put_revision: i64) {
-        let mut deletion = delete(&candidate.key);
+        let mut deletion = delete_op(&candidate.key);
         let has_created_key = put_revision == candidate.rev;
         if !has_created_key {
             let RangeRequest { key, range_end, .. } =
-                by_creation(&candidate.name, SortOrder::Ascend);
+                candidate_range(&candidate.name, SortOrder::Ascend);
             // This is true if no key of the name was created before the candidate's.
             let is_first = Compare {
                 target: CompareTarget::Create.into(),
@@ -343,77 +359,78 @@ impl Call {
             success: vec![deletion],
             failure: Vec::new(),
         };
-        retry_cleanup(|| self.transact(txn.clone())).await;
+        retry_cleanup(|| self.execute_txn(txn.clone())).await;
     }
 
     /// Reads the candidate that leads. The response has no key if there is no candidate.
-    async fn current_leader(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
-        let success = vec![get(by_creation(name, SortOrder::Ascend))];
-        let mut outcome = self.transact(TxnRequest { success, ..TxnRequest::default() }).await?;
-        Ok(LeaderResponse { header: outcome.header, kv: outcome.found.pop().flatten() })
+    async fn current_leader(&self, name: &[u8]) -> Result<LeaderResponse, EtcdError> {
+        let success = vec![get_op(candidate_range(name, SortOrder::Ascend))];
+        let mut outcome = self.execute_txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+        Ok(LeaderResponse { header: outcome.header, kv: outcome.kvs.pop().flatten() })
     }
 
     /// Reads the candidate that leads, or waits for the first one to come. The response has no key only if
     /// the watch for it was compacted.
-    async fn await_leader(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
-        let first = self.current_leader(name).await?;
-        if first.kv.is_some() {
-            return Ok(first);
+    async fn wait_for_leader(&self, name: &[u8]) -> Result<LeaderResponse, EtcdError> {
+        let current = self.current_leader(name).await?;
+        if current.kv.is_some() {
+            return Ok(current);
         }
-        let all = by_creation(name, SortOrder::Ascend);
-        let next = self.next_change(all, &first.header, EventType::Put).await?;
-        Ok(next.map_or(first, |(header, event)| LeaderResponse { header, kv: event.kv }))
+        let candidates = candidate_range(name, SortOrder::Ascend);
+        let next = self.next_event(candidates, &current.header, EventType::Put).await?;
+        Ok(next.map_or(current, |(header, event)| LeaderResponse { header, kv: event.kv }))
     }
 
     /// Repeats an attempt while it fails transiently, unless the client has asked with `hasleader` for an
     /// error instead.
-    async fn retry_during_outage<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Problem>
+    async fn retry_during_outage<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, EtcdError>
     where
-        F: Future<Output = Result<T, Problem>>,
+        F: Future<Output = Result<T, EtcdError>>,
     {
         loop {
             match attempt().await {
-                Err(problem) if is_transient(&problem) && !self.requires_leader => {}
-                ended => return ended,
+                Err(error) if is_transient(&error) && !self.requires_leader => {}
+                result => return result,
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Carries out an operation if the candidate's key still is the one that it has created.
-    async fn if_still_candidate(
+    async fn execute_if_candidate(
         &self,
         candidate: &LeaderKey,
         operation: RequestOp,
-    ) -> Result<TxnResult, Problem> {
+    ) -> Result<TxnResult, EtcdError> {
         let compare = vec![Compare {
             target: CompareTarget::Create.into(),
             key: candidate.key.clone(),
             create_revision: candidate.rev,
             ..Compare::default()
         }];
-        self.transact(TxnRequest { compare, success: vec![operation], failure: Vec::new() }).await
+        self.execute_txn(TxnRequest { compare, success: vec![operation], failure: Vec::new() })
+            .await
     }
 
-    async fn transact(&self, txn: TxnRequest) -> Result<TxnResult, Problem> {
+    async fn execute_txn(&self, txn: TxnRequest) -> Result<TxnResult, EtcdError> {
         Ok(self.execute(Request { txn: Some(txn), ..Request::default() }).await?.into())
     }
 
     /// Waits for a change of this kind after the revision of `after`. Returns `None` if the watch is
     /// compacted.
-    async fn next_change(
+    async fn next_event(
         &self,
         keys: RangeRequest,
         after: &Header,
         kind: EventType,
-    ) -> Result<Option<(Header, Event)>, Problem> {
-        let changes = self.changes(keys, after);
-        changes.try_filter(|(_, event)| ready(event.r#type() == kind)).try_next().await
+    ) -> Result<Option<(Header, Event)>, EtcdError> {
+        let events = self.watch_events(keys, after);
+        events.try_filter(|(_, event)| ready(event.r#type() == kind)).try_next().await
     }
 
     /// Watches keys from just after the revision of `after`. Each event comes with a header that has its own
     /// revision. The stream ends without an error if the watch is compacted.
-    fn changes(&self, keys: RangeRequest, after: &Header) -> Messages<(Header, Event)> {
+    fn watch_events(&self, keys: RangeRequest, after: &Header) -> MessageStream<(Header, Event)> {
         let create_request = Some(WatchCreateRequest {
             key: keys.key,
             range_end: keys.range_end,
@@ -421,11 +438,11 @@ impl Call {
             ..WatchCreateRequest::default()
         });
         let request = WatchRequest { create_request, ..WatchRequest::default() };
-        let goes_on = |response: &WatchResponse| {
+        let should_continue = |response: &WatchResponse| {
             ready(match response {
                 WatchResponse { canceled: false, .. } => Ok(true),
                 WatchResponse { compact_revision: 0, cancel_reason, .. } => {
-                    Err(Problem::new(Code::Unavailable, cancel_reason.clone()))
+                    Err(EtcdError::new(Code::Unavailable, cancel_reason.clone()))
                 }
                 // It is compacted. The caller reads the keys again.
                 _ => Ok(false),
@@ -438,35 +455,35 @@ impl Call {
             })
         };
         let responses = self.clone().watch(stream::iter([Ok(request)]).boxed());
-        responses.try_take_while(goes_on).map_ok(events).try_flatten().boxed()
+        responses.try_take_while(should_continue).map_ok(events).try_flatten().boxed()
     }
 }
 
 /// Repeats a step of a withdrawal while the cluster is unavailable. `None` if it doesn't succeed.
 async fn retry_cleanup<T, F>(attempt: impl Fn() -> F) -> Option<T>
 where
-    F: Future<Output = Result<T, Problem>>,
+    F: Future<Output = Result<T, EtcdError>>,
 {
     for _ in 0..MAX_CLEANUP_ATTEMPTS {
         match attempt().await {
-            Err(problem) if is_transient(&problem) => sleep(RETRY_PAUSE).await,
-            ended => return ended.ok(),
+            Err(error) if is_transient(&error) => sleep(RETRY_DELAY).await,
+            result => return result.ok(),
         }
     }
     None
 }
 
-fn problem(text: &'static str) -> Problem {
-    Problem::new(Code::Unknown, text)
+fn election_error(text: &'static str) -> EtcdError {
+    EtcdError::new(Code::Unknown, text)
 }
 
 /// Reads one key.
-fn single_key(key: &Bytes) -> RangeRequest {
+fn single_key_range(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..RangeRequest::default() }
 }
 
 /// Reads one candidate of a name: the oldest with `Ascend`, the newest with `Descend`.
-fn by_creation(name: &[u8], order: SortOrder) -> RangeRequest {
+fn candidate_range(name: &[u8], order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: [name, b"/"].concat().into(),
         // The byte after `/`.
@@ -478,17 +495,17 @@ fn by_creation(name: &[u8], order: SortOrder) -> RangeRequest {
     }
 }
 
-fn get(range: RangeRequest) -> RequestOp {
+fn get_op(range: RangeRequest) -> RequestOp {
     RequestOp { request_range: Some(range), ..RequestOp::default() }
 }
 
-fn put(candidate: &LeaderKey, value: Bytes) -> RequestOp {
+fn put_op(candidate: &LeaderKey, value: Bytes) -> RequestOp {
     let key = candidate.key.clone();
     let put = PutRequest { key, value, lease: candidate.lease, ..PutRequest::default() };
     RequestOp { request_put: Some(put), ..RequestOp::default() }
 }
 
-fn delete(key: &Bytes) -> RequestOp {
+fn delete_op(key: &Bytes) -> RequestOp {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }
 }

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The event is logged at most once in this time.
-const REPEAT: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A rate limit for one kind of log event. It holds when the event was last logged.
 pub(super) struct LogRateLimit(Mutex<Option<Instant>>);
@@ -15,12 +15,13 @@ impl LogRateLimit {
     }
 
     /// Returns whether the event may be logged now. If so, the next one has to wait.
-    pub(super) fn take_turn(&self) -> bool {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = last.is_none_or(|last| last.elapsed() >= REPEAT);
-        if is_due {
-            *last = Some(Instant::now());
+    pub(super) fn try_acquire(&self) -> bool {
+        let mut last_logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_allowed =
+            last_logged.is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL);
+        if is_allowed {
+            *last_logged = Some(Instant::now());
         }
-        is_due
+        is_allowed
     }
 }

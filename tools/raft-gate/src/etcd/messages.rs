@@ -3,7 +3,7 @@
 use bytes::Bytes;
 pub(super) use raft_commands::etcd::messages::*;
 
-use super::fields::json_fields;
+use super::json_codec::json_fields;
 
 /// Declares messages with their forms in protobuf and in JSON.
 macro_rules! declare {
@@ -17,7 +17,7 @@ raft_state::shared_messages!(json_fields);
 
 declare! {
     /// An answer without further fields.
-    Headed {
+    HeaderOnlyResponse {
         1 header: Option<ResponseHeader> [message, optional],
     }
 

@@ -4,40 +4,40 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::api::Api;
+use super::api::ApiState;
 use super::quota::Quota;
 use crate::metrics::Metric;
 
 /// The counters since the start, and the sources of the gauges.
-pub(crate) struct Metrics {
+pub(crate) struct EtcdMetrics {
     pub(super) connections: Arc<Quota>,
-    api: Arc<Api>,
-    pub(super) accepted: AtomicU64,
-    pub(super) refused: AtomicU64,
+    api: Arc<ApiState>,
+    pub(super) accepted_connections: AtomicU64,
+    pub(super) rejected_connections: AtomicU64,
     pub(super) requests: AtomicU64,
     pub(super) errors: AtomicU64,
 }
 
-impl Metrics {
-    pub(super) fn new(connections: Arc<Quota>, api: Arc<Api>) -> Metrics {
-        Metrics {
+impl EtcdMetrics {
+    pub(super) fn new(connections: Arc<Quota>, api: Arc<ApiState>) -> EtcdMetrics {
+        EtcdMetrics {
             connections,
             api,
-            accepted: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
+            accepted_connections: AtomicU64::new(0),
+            rejected_connections: AtomicU64::new(0),
             requests: AtomicU64::new(0),
             errors: AtomicU64::new(0),
         }
     }
 
     /// The lines of `INFO`.
-    pub(crate) fn lines(&self) -> String {
-        self.list().iter().map(|(name, _, value)| format!("{name}:{value}\r\n")).collect()
+    pub(crate) fn format_info(&self) -> String {
+        self.collect().iter().map(|(name, _, value)| format!("{name}:{value}\r\n")).collect()
     }
 
-    pub(crate) fn list(&self) -> [Metric; 6] {
+    pub(crate) fn collect(&self) -> [Metric; 6] {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let connections = self.connections.taken();
+        let connections = self.connections.in_use();
         let watches = self.api.watches.count();
         [
             ("etcd_connections", "Open connections of etcd clients.", connections as u64),
@@ -45,12 +45,12 @@ impl Metrics {
             (
                 "etcd_connections_total",
                 "Connections of etcd clients that were accepted.",
-                count(&self.accepted),
+                count(&self.accepted_connections),
             ),
             (
                 "etcd_refused_connections_total",
                 "Connections of etcd clients that were refused because there were too many.",
-                count(&self.refused),
+                count(&self.rejected_connections),
             ),
             ("etcd_requests_total", "Requests of etcd clients.", count(&self.requests)),
             (
@@ -62,8 +62,8 @@ impl Metrics {
     }
 }
 
-impl fmt::Debug for Metrics {
+impl fmt::Debug for EtcdMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.lines())
+        f.write_str(&self.format_info())
     }
 }

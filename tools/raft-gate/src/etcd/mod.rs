@@ -4,9 +4,9 @@
 mod api;
 mod auth;
 mod election;
-mod failure;
-mod fields;
+mod errors;
 mod header;
+mod json_codec;
 mod kv;
 mod lease;
 mod log_rate_limit;
@@ -21,5 +21,5 @@ mod snapshot;
 mod upstream;
 pub mod watch;
 
-pub(crate) use metrics::Metrics;
-pub(crate) use server::{DESCRIPTORS, Etcd, fuzzing};
+pub(crate) use metrics::EtcdMetrics;
+pub(crate) use server::{EtcdServer, REQUIRED_FDS, fuzzing};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Debug)]
 pub struct Quota {
     limit: usize,
-    free: AtomicUsize,
+    available: AtomicUsize,
 }
 
 /// A part of a quota, which is free again when this is dropped.
@@ -20,7 +20,7 @@ pub struct Permit {
 impl Quota {
     /// A quota of which nothing is taken.
     pub fn new(limit: usize) -> Arc<Quota> {
-        Arc::new(Quota { limit, free: AtomicUsize::new(limit) })
+        Arc::new(Quota { limit, available: AtomicUsize::new(limit) })
     }
 
     /// A quota that only counts.
@@ -29,25 +29,25 @@ impl Quota {
     }
 
     /// Takes one unit, if there is one.
-    pub fn take(self: &Arc<Quota>) -> Option<Permit> {
-        self.take_many(1)
+    pub fn try_acquire(self: &Arc<Quota>) -> Option<Permit> {
+        self.try_acquire_many(1)
     }
 
     /// Takes the whole amount, or nothing.
-    pub(super) fn take_many(self: &Arc<Quota>, amount: usize) -> Option<Permit> {
-        let subtract = |free: usize| free.checked_sub(amount);
-        self.free.fetch_update(Ordering::AcqRel, Ordering::Acquire, subtract).ok()?;
+    pub(super) fn try_acquire_many(self: &Arc<Quota>, amount: usize) -> Option<Permit> {
+        let subtract = |available: usize| available.checked_sub(amount);
+        self.available.fetch_update(Ordering::AcqRel, Ordering::Acquire, subtract).ok()?;
         Some(Permit { quota: Arc::clone(self), amount })
     }
 
-    pub(super) fn taken(&self) -> usize {
-        self.limit - self.free.load(Ordering::Acquire)
+    pub(super) fn in_use(&self) -> usize {
+        self.limit - self.available.load(Ordering::Acquire)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.quota.free.fetch_add(self.amount, Ordering::AcqRel);
+        self.quota.available.fetch_add(self.amount, Ordering::AcqRel);
     }
 }
 
@@ -56,13 +56,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_amount_is_free_again_when_its_permit_is_dropped() {
+    fn dropping_permit_releases_its_amount() {
         let quota = Quota::new(3);
-        let one = quota.take();
-        let two = quota.take_many(2);
-        assert!(one.is_some() && two.is_some() && quota.take().is_none());
-        drop(two);
-        assert!(quota.take_many(3).is_none());
-        assert_eq!(quota.taken(), 1);
+        let single_permit = quota.try_acquire();
+        let double_permit = quota.try_acquire_many(2);
+        assert!(
+            single_permit.is_some() && double_permit.is_some() && quota.try_acquire().is_none()
+        );
+        drop(double_permit);
+        assert!(quota.try_acquire_many(3).is_none());
+        assert_eq!(quota.in_use(), 1);
     }
 }

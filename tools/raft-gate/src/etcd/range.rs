@@ -6,90 +6,93 @@
 use std::io;
 
 use bytes::Bytes;
-use raft_client::{Ask, RemainingParts};
-use raft_commands::etcd::problem::Problem;
-use raft_commands::etcd::{Answer, RangeStart, Request};
+use raft_client::{ClientRequest, RemainingParts};
+use raft_commands::etcd::error::EtcdError;
+use raft_commands::etcd::{EtcdResponse, RangeResponsePrefix, Request};
 use raft_wire::{Consistency, ReplyBody};
 
-use super::api::Call;
-use super::failure::unreadable;
-use super::messages::{Headed, RangeRequest, RequestOp};
-use super::retries::Size;
+use super::api::CallContext;
+use super::errors::invalid_response_error;
+use super::messages::{HeaderOnlyResponse, RangeRequest, RequestOp};
+use super::retries::RequestSize;
 
 /// A range of up to this length is collected whole. For a longer one, a new connection is little extra work.
-const MAX_JOINED_BYTES: usize = 4 << 20;
+const MAX_BUFFERED_BYTES: usize = 4 << 20;
 
 /// The response to a range.
-pub(super) struct Range {
-    pub(super) headed: Headed,
+pub(super) struct EncodedRange {
+    pub(super) head: HeaderOnlyResponse,
     /// Its other fields in protobuf, as far as they have arrived.
-    pub(super) arrived: Bytes,
-    pub(super) missing: Missing,
+    pub(super) received: Bytes,
+    pub(super) remainder: RangeRemainder,
 }
 
 /// What the node still has to send of a response.
-pub(super) struct Missing {
-    bytes: usize,
+pub(super) struct RangeRemainder {
+    remaining_bytes: usize,
     parts: RemainingParts,
 }
 
-impl Call {
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<Range, Problem> {
+impl CallContext {
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<EncodedRange, EtcdError> {
         let upstream = self.upstream().await?;
-        let (client, max_joined_bytes) = match request.range_end.is_empty() {
+        let (client, max_buffered_bytes) = match request.range_end.is_empty() {
             // A single key shares the connection of the writes, and must not take it away.
             true => (&upstream.client, usize::MAX),
-            false => (&upstream.bulk, MAX_JOINED_BYTES),
+            false => (&upstream.bulk_client, MAX_BUFFERED_BYTES),
         };
         let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
-        let request = Request::of(range);
-        let ask = || Ask::etcd_read(&request, Consistency::Linearizable);
-        let attempt = |ask| client.ask_in_parts(ask, max_joined_bytes);
-        let reply = self.attempt_until_answered(client, ask, attempt, Size::Small).await;
-        let (reply, parts) = reply.map_err(|failure| self.problem(failure))?;
-        let (ReplyBody::Answer { answer, .. } | ReplyBody::Part { answer, .. }) = reply else {
-            return Err(unreadable());
+        let request = Request::from_operation(range);
+        let build_request = || ClientRequest::etcd_read(&request, Consistency::Linearizable);
+        let attempt = |build_request| client.execute_streaming(build_request, max_buffered_bytes);
+        let reply = self.run_with_retry(client, build_request, attempt, RequestSize::Small).await;
+        let (reply, parts) = reply.map_err(|error| self.map_error(error))?;
+        let (ReplyBody::Answer { answer: response, .. } | ReplyBody::Part { answer: response, .. }) =
+            reply
+        else {
+            return Err(invalid_response_error());
         };
-        let (answer, start) = Answer::read_range(answer).ok_or_else(unreadable)?;
-        let header = self.completed(answer).await?.header;
-        let RangeStart { bytes: arrived, missing_bytes, .. } = start;
-        let missing = Missing { bytes: missing_bytes, parts };
-        Ok(Range { headed: Headed { header }, arrived, missing })
+        let (response, start) =
+            EtcdResponse::parse_range(response).ok_or_else(invalid_response_error)?;
+        let header = self.finalize_response(response).await?.header;
+        let RangeResponsePrefix { bytes: received, remaining_bytes, .. } = start;
+        let remainder = RangeRemainder { remaining_bytes, parts };
+        Ok(EncodedRange { head: HeaderOnlyResponse { header }, received, remainder })
     }
 }
 
-impl Range {
+impl EncodedRange {
     /// The length of all fields but the header.
-    pub(super) fn field_bytes(&self) -> usize {
-        self.arrived.len() + self.missing.bytes
+    pub(super) fn payload_len(&self) -> usize {
+        self.received.len() + self.remainder.remaining_bytes
     }
 
-    pub(super) const fn is_whole(&self) -> bool {
-        self.missing.bytes == 0
+    pub(super) const fn is_complete(&self) -> bool {
+        self.remainder.remaining_bytes == 0
     }
 
     /// Reads all that is missing. The caller has reserved the memory.
-    pub(super) async fn complete(&mut self) -> io::Result<()> {
-        let mut fields = Vec::with_capacity(self.field_bytes());
-        fields.extend_from_slice(&self.arrived);
-        while let Some(part) = self.missing.next().await? {
+    pub(super) async fn read_to_end(&mut self) -> io::Result<()> {
+        let mut fields = Vec::with_capacity(self.payload_len());
+        fields.extend_from_slice(&self.received);
+        while let Some(part) = self.remainder.next_part().await? {
             fields.extend_from_slice(&part);
         }
-        self.arrived = fields.into();
+        self.received = fields.into();
         Ok(())
     }
 }
 
-impl Missing {
+impl RangeRemainder {
     /// The next part. It is `None` only after exactly as many bytes as the node has announced.
-    pub(super) async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        if self.bytes == 0 {
+    pub(super) async fn next_part(&mut self) -> io::Result<Option<Bytes>> {
+        if self.remaining_bytes == 0 {
             return Ok(None);
         }
         let mut part = self.parts.next().await?;
         // A later version may add fields to its answer after the response.
-        part.truncate(self.bytes);
-        self.bytes -= part.len();
+        part.truncate(self.remaining_bytes);
+        self.remaining_bytes -= part.len();
         Ok(Some(part))
     }
 }

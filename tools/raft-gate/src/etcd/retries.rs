@@ -6,180 +6,199 @@
 //!
 //! - The client has set a later deadline. Then attempts go on until that, within [`MAX_RETRY_TIME`].
 //! - A large change can keep the leader so busy that it looks dead, and yet succeed. Then attempts go on
-//!   for [`LARGE_CHANGE_RETRY_TIME`].
+//!   for [`LARGE_WRITE_RETRY_TIME`].
 
 use std::time::Duration;
 
 use prost::Message;
-use raft_client::{Ask, AsyncClient, Doubt, Failure, Number, Reason};
+use raft_client::{
+    AsyncClient, ClientError, ClientRequest, RejectionReason, SequenceGuard, UnknownOutcomeReason,
+};
 use raft_commands::etcd::{Request, TxnLimit};
-use raft_wire::{RefusalCode, ReplyBody};
+use raft_wire::{RejectionCode, ReplyBody};
 use tokio::time::{Instant, sleep};
 
-use super::api::Call;
-use super::failure::RETRY_PAUSE;
+use super::api::CallContext;
+use super::errors::RETRY_DELAY;
 use super::kv::has_ranges;
-use super::upstream::{Numbered, Upstream};
+use super::upstream::{BuildWriteRequest, Upstream};
 
 /// How long a request is repeated for a client that has a later deadline. etcd waits as long.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(7);
 
 /// How long a large change is repeated once a leader may be working on it.
-const LARGE_CHANGE_RETRY_TIME: Duration = Duration::from_secs(60);
+const LARGE_WRITE_RETRY_TIME: Duration = Duration::from_secs(60);
 
 /// A change of more bytes is large.
-const MAX_SMALL_BYTES: usize = 64 << 10;
+const MAX_SMALL_WRITE_BYTES: usize = 64 << 10;
 
 /// Whether a request may take long although the cluster is healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Size {
+pub(super) enum RequestSize {
     Small,
     Large,
 }
 
-impl Size {
-    pub(super) const fn of_bytes(bytes: usize) -> Size {
-        if bytes > MAX_SMALL_BYTES { Size::Large } else { Size::Small }
+impl RequestSize {
+    pub(super) const fn from_len(bytes: usize) -> RequestSize {
+        if bytes > MAX_SMALL_WRITE_BYTES { RequestSize::Large } else { RequestSize::Small }
     }
 
-    pub(super) fn of_change(request: &Request) -> Size {
+    pub(super) fn from_write(request: &Request) -> RequestSize {
         let Some(txn) = &request.txn else {
             // A compaction may drop the whole history.
-            return Size::Large;
+            return RequestSize::Large;
         };
-        let has_many = txn.operations().count() > TxnLimit::DEFAULT.operations() as usize;
-        if has_many || has_ranges(txn) { Size::Large } else { Size::of_bytes(txn.encoded_len()) }
+        let has_many_ops = txn.operations().count() > TxnLimit::DEFAULT.max_operations() as usize;
+        if has_many_ops || has_ranges(txn) {
+            RequestSize::Large
+        } else {
+            RequestSize::from_len(txn.encoded_len())
+        }
     }
 }
 
 /// Decides after each failed attempt of one request whether another one follows.
-struct Retries {
-    size: Size,
-    begun: Instant,
+struct RetryState {
+    size: RequestSize,
+    started_at: Instant,
     /// No attempt begins after this. Without extra time, it has passed from the start.
-    until: Instant,
+    retry_until: Instant,
     /// The first failure after which the request may have taken effect. If the request is given up, this is
     /// reported: a later refusal would wrongly tell the client that nothing was done.
-    doubt: Option<Failure>,
+    unknown_outcome: Option<ClientError>,
 }
 
-impl Retries {
-    fn new(call: &Call, client: &AsyncClient, size: Size) -> Retries {
-        let begun = Instant::now();
+impl RetryState {
+    fn new(call: &CallContext, client: &AsyncClient, size: RequestSize) -> RetryState {
+        let started_at = Instant::now();
         // With `hasleader`, a client asks to hear of an outage early, so its deadline gives no extra time.
         let deadline = call.deadline.filter(|_| !call.requires_leader);
         // The last attempt must end in time, since its failure tells more than a missed deadline.
         let last_start =
             deadline.and_then(|deadline| deadline.checked_sub(client.options().timeout));
-        let until = last_start.map_or(begun, |last_start| last_start.min(begun + MAX_RETRY_TIME));
-        Retries { size, begun, until, doubt: None }
+        let retry_until =
+            last_start.map_or(started_at, |last_start| last_start.min(started_at + MAX_RETRY_TIME));
+        RetryState { size, started_at, retry_until, unknown_outcome: None }
     }
 
     /// Pauses before the next attempt, or returns the failure of the whole request.
-    async fn pause_after(&mut self, failure: Failure) -> Result<(), Failure> {
-        if self.size == Size::Large && leader_may_be_working(&failure) {
-            self.until = self.begun + LARGE_CHANGE_RETRY_TIME;
+    async fn back_off(&mut self, error: ClientError) -> Result<(), ClientError> {
+        if self.size == RequestSize::Large && leader_may_be_working(&error) {
+            self.retry_until = self.started_at + LARGE_WRITE_RETRY_TIME;
         }
         // If nothing was done and no leader answers this gate, another gate may do better.
-        let is_cut_off = self.doubt.is_none() && is_without_leader(&failure);
-        let is_too_late = Instant::now() + RETRY_PAUSE >= self.until;
-        if is_cut_off || is_too_late || !is_retryable(&failure) {
-            return Err(self.doubt.take().unwrap_or(failure));
+        let is_cut_off = self.unknown_outcome.is_none() && is_leader_unreachable(&error);
+        let is_too_late = Instant::now() + RETRY_DELAY >= self.retry_until;
+        if is_cut_off || is_too_late || !is_retryable(&error) {
+            return Err(self.unknown_outcome.take().unwrap_or(error));
         }
-        if matches!(failure, Failure::Unknown(_)) {
-            self.doubt.get_or_insert(failure);
+        if matches!(error, ClientError::Unknown(_)) {
+            self.unknown_outcome.get_or_insert(error);
         }
         // Boxed, since most calls never get here and needn't carry a timer.
-        Box::pin(sleep(RETRY_PAUSE)).await;
+        Box::pin(sleep(RETRY_DELAY)).await;
         Ok(())
     }
 }
 
 /// Whether a leader has got the request, and hasn't finished it or those before it.
-fn leader_may_be_working(failure: &Failure) -> bool {
-    match failure {
-        Failure::Unknown(_) => true,
-        Failure::Refused(refused) => {
-            matches!(refused.reason, Reason::Node { code: RefusalCode::TimedOut, .. })
+fn leader_may_be_working(error: &ClientError) -> bool {
+    match error {
+        ClientError::Unknown(_) => true,
+        ClientError::Refused(rejection) => {
+            matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::TimedOut, .. })
         }
     }
 }
 
 /// Whether another attempt may succeed soon.
-fn is_retryable(failure: &Failure) -> bool {
-    match failure {
-        _ if failure.may_have_ended_node() => false,
+fn is_retryable(error: &ClientError) -> bool {
+    match error {
+        _ if error.may_have_crashed_node() => false,
         // An answer that is unreadable or forgotten would be so again.
-        Failure::Unknown(unknown) => {
-            !matches!(unknown.doubt, Doubt::Answer(_) | Doubt::Forgotten(_))
-        }
-        Failure::Refused(refused) => match refused.reason {
-            Reason::Node { code, .. } => code.retry_safe() && code != RefusalCode::DiskFull,
-            _ => is_without_leader(failure),
+        ClientError::Unknown(unknown) => !matches!(
+            unknown.doubt,
+            UnknownOutcomeReason::Answer(_) | UnknownOutcomeReason::Forgotten(_)
+        ),
+        ClientError::Refused(rejection) => match rejection.reason {
+            RejectionReason::Node { code, .. } => {
+                code.retry_safe() && code != RejectionCode::DiskFull
+            }
+            _ => is_leader_unreachable(error),
         },
     }
 }
 
-fn is_without_leader(failure: &Failure) -> bool {
-    let Failure::Refused(refused) = failure else { return false };
-    matches!(refused.reason, Reason::CannotConnect | Reason::NoLeader | Reason::TimedOut(_))
+fn is_leader_unreachable(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    matches!(
+        rejection.reason,
+        RejectionReason::CannotConnect | RejectionReason::NoLeader | RejectionReason::TimedOut(_)
+    )
 }
 
-impl Call {
-    /// Sends a request that is safe to repeat as it is: a read, or an idempotent change. `ask` builds it for
+impl CallContext {
+    /// Sends a request that is safe to repeat as it is: a read, or an idempotent change. `build_request` builds it for
     /// each attempt.
-    pub(super) async fn ask_until_answered(
+    pub(super) async fn send_with_retry(
         &self,
         client: &AsyncClient,
-        ask: impl Fn() -> Result<Ask, Failure>,
-        size: Size,
-    ) -> Result<ReplyBody, Failure> {
-        self.attempt_until_answered(client, ask, |ask| client.ask(ask), size).await
+        build_request: impl Fn() -> Result<ClientRequest, ClientError>,
+        size: RequestSize,
+    ) -> Result<ReplyBody, ClientError> {
+        self.run_with_retry(
+            client,
+            build_request,
+            |build_request| client.execute(build_request),
+            size,
+        )
+        .await
     }
 
     /// The same, where `attempt` gives the request to the client.
-    pub(super) async fn attempt_until_answered<T, F: Future<Output = Result<T, Failure>>>(
+    pub(super) async fn run_with_retry<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         client: &AsyncClient,
-        ask: impl Fn() -> Result<Ask, Failure>,
-        attempt: impl Fn(Ask) -> F,
-        size: Size,
-    ) -> Result<T, Failure> {
-        let mut retries = Retries::new(self, client, size);
+        build_request: impl Fn() -> Result<ClientRequest, ClientError>,
+        attempt: impl Fn(ClientRequest) -> F,
+        size: RequestSize,
+    ) -> Result<T, ClientError> {
+        let mut retries = RetryState::new(self, client, size);
         loop {
-            let failure = match attempt(ask()?).await {
+            let error = match attempt(build_request()?).await {
                 Ok(reply) => return Ok(reply),
-                Err(failure) => failure,
+                Err(error) => error,
             };
-            retries.pause_after(failure).await?;
+            retries.back_off(error).await?;
         }
     }
 
-    /// Sends a change in the session of the upstream, so that it takes effect at most once. `number` is left
+    /// Sends a change in the session of the upstream, so that it takes effect at most once. `seq` is left
     /// with the sequence number of the last attempt.
-    pub(super) async fn write_until_answered(
+    pub(super) async fn write_with_retry(
         &self,
         upstream: &Upstream,
-        ask: &impl Numbered,
-        number: &mut Option<Number>,
-        size: Size,
-    ) -> Result<ReplyBody, Failure> {
-        let mut retries = Retries::new(self, &upstream.client, size);
+        build_request: &impl BuildWriteRequest,
+        seq: &mut Option<SequenceGuard>,
+        size: RequestSize,
+    ) -> Result<ReplyBody, ClientError> {
+        let mut retries = RetryState::new(self, &upstream.client, size);
         loop {
-            let result = match number.as_ref() {
+            let result = match seq.as_ref() {
                 // Under a new number, a change that may have taken effect could do so twice.
-                Some(number) if retries.doubt.is_some() => {
-                    let repetition = ask(Some(number.part()))?;
-                    Box::pin(upstream.client.ask(repetition)).await
+                Some(seq) if retries.unknown_outcome.is_some() => {
+                    let request = build_request(Some(seq.part()))?;
+                    Box::pin(upstream.client.execute(request)).await
                 }
                 // No attempt has had an effect, so this one takes a new number.
-                _ => upstream.write(ask, number).await,
+                _ => upstream.write(build_request, seq).await,
             };
-            let failure = match result {
+            let error = match result {
                 Ok(reply) => return Ok(reply),
-                Err(failure) => failure,
+                Err(error) => error,
             };
-            retries.pause_after(failure).await?;
+            retries.back_off(error).await?;
         }
     }
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, stream};
-use raft_client::{Ask, AsyncClient, Options};
-use raft_commands::etcd::problem::{BUSY, Problem, TIMED_OUT};
+use raft_client::{AsyncClient, ClientRequest, Options};
+use raft_commands::etcd::error::{BUSY, EtcdError, TIMED_OUT};
 use raft_model::{SnapshotId, etcd_trailer};
 use raft_wire::ReplyBody;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::api::{Call, Messages, VERSION};
-use super::failure::unreadable;
+use super::api::{CallContext, ETCD_VERSION, MessageStream};
+use super::errors::invalid_response_error;
 use super::messages::SnapshotResponse;
 use super::quota::Permit;
 
@@ -22,72 +22,81 @@ use super::quota::Permit;
 pub(super) const MAX_DOWNLOADS: usize = 4;
 
 /// How long the leader may take to write a snapshot, and to send one chunk of it.
-const WRITE_TIME: Duration = Duration::from_secs(600);
-const CHUNK_TIME: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Download {
-    call: Call,
+struct SnapshotDownload {
+    call: CallContext,
     client: AsyncClient,
     id: SnapshotId,
     /// How many bytes were sent, and their hash.
     offset: u64,
-    hash: Sha256,
+    hasher: Sha256,
     /// The length with the padding. The hash follows it as a message of its own, as in etcd.
-    padded_bytes: u64,
+    padded_len: u64,
     _permit: Permit,
 }
 
-impl Call {
-    pub(super) fn snapshot(self) -> Messages<SnapshotResponse> {
-        let messages = |download| stream::try_unfold(download, Download::next);
-        Download::begin(self).map_ok(messages).try_flatten_stream().boxed()
+impl CallContext {
+    pub(super) fn snapshot(self) -> MessageStream<SnapshotResponse> {
+        let messages = |download| stream::try_unfold(download, SnapshotDownload::next_message);
+        SnapshotDownload::start(self).map_ok(messages).try_flatten_stream().boxed()
     }
 }
 
-impl Download {
-    async fn begin(call: Call) -> Result<Download, Problem> {
+impl SnapshotDownload {
+    async fn start(call: CallContext) -> Result<SnapshotDownload, EtcdError> {
         let upstream = call.upstream().await?;
-        let permit = call.api.downloads.take().ok_or(BUSY)?;
-        let options = Options { timeout: WRITE_TIME, ..upstream.client.options().clone() };
-        let client = AsyncClient::with(options.with(&upstream.access));
-        let taken =
-            client.ask(Ask::take_snapshot()).await.map_err(|failure| call.problem(failure))?;
-        let ReplyBody::Snapshots(taken) = taken else { return Err(unreadable()) };
-        let id = taken.first().ok_or_else(unreadable)?.id;
-        let padded_bytes = id.bytes + etcd_trailer::padding(id.bytes).len() as u64;
-        Ok(Download {
+        let permit = call.api.downloads.try_acquire().ok_or(BUSY)?;
+        let options = Options { timeout: SNAPSHOT_TIMEOUT, ..upstream.client.options().clone() };
+        let client = AsyncClient::from_setup(options.with_auth(&upstream.access));
+        let snapshots = client
+            .execute(ClientRequest::take_snapshot())
+            .await
+            .map_err(|error| call.map_error(error))?;
+        let ReplyBody::Snapshots(snapshots) = snapshots else {
+            return Err(invalid_response_error());
+        };
+        let id = snapshots.first().ok_or_else(invalid_response_error)?.id;
+        let padded_len = id.bytes + etcd_trailer::padding(id.bytes).len() as u64;
+        Ok(SnapshotDownload {
             call,
             client,
             id,
             offset: 0,
-            hash: Sha256::new(),
-            padded_bytes,
+            hasher: Sha256::new(),
+            padded_len,
             _permit: permit,
         })
     }
 
-    async fn next(mut self) -> Result<Option<(SnapshotResponse, Download)>, Problem> {
+    async fn next_message(
+        mut self,
+    ) -> Result<Option<(SnapshotResponse, SnapshotDownload)>, EtcdError> {
         let blob = match self.offset {
             offset if offset < self.id.bytes => self.next_chunk().await?,
             offset if offset == self.id.bytes => etcd_trailer::padding(offset).into(),
-            offset if offset == self.padded_bytes => {
-                mem::take(&mut self.hash).finalize().to_vec().into()
+            offset if offset == self.padded_len => {
+                mem::take(&mut self.hasher).finalize().to_vec().into()
             }
             _ => return Ok(None),
         };
-        self.hash.update(&blob);
+        self.hasher.update(&blob);
         self.offset += blob.len() as u64;
-        let remaining_bytes = self.padded_bytes.saturating_sub(self.offset);
-        Ok(Some((SnapshotResponse { remaining_bytes, blob, version: VERSION.to_owned() }, self)))
+        let remaining_bytes = self.padded_len.saturating_sub(self.offset);
+        Ok(Some((
+            SnapshotResponse { remaining_bytes, blob, version: ETCD_VERSION.to_owned() },
+            self,
+        )))
     }
 
-    async fn next_chunk(&self) -> Result<Bytes, Problem> {
-        let asked = self.client.ask(Ask::snapshot_chunk(self.id, self.offset));
-        let reply = timeout(CHUNK_TIME, asked).await.map_err(|_| TIMED_OUT)?;
-        let expected_bytes = 1..=self.id.bytes - self.offset;
-        match reply.map_err(|failure| self.call.problem(failure))? {
-            ReplyBody::Piece(chunk) if expected_bytes.contains(&(chunk.len() as u64)) => Ok(chunk),
-            _ => Err(unreadable()),
+    async fn next_chunk(&self) -> Result<Bytes, EtcdError> {
+        let request = self.client.execute(ClientRequest::snapshot_chunk(self.id, self.offset));
+        let reply = timeout(CHUNK_TIMEOUT, request).await.map_err(|_| TIMED_OUT)?;
+        let valid_lengths = 1..=self.id.bytes - self.offset;
+        match reply.map_err(|error| self.call.map_error(error))? {
+            ReplyBody::Piece(chunk) if valid_lengths.contains(&(chunk.len() as u64)) => Ok(chunk),
+            _ => Err(invalid_response_error()),
         }
     }
 }

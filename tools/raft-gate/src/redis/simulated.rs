@@ -5,7 +5,7 @@
 //! It leaves out TLS, the shutdown, and clients that read slowly or take too much memory.
 //!
 //! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked and
-//! subscribed clients with the leader. Both are known by a number, and those of links begin at `FIRST_LINK`.
+//! subscribed clients with the leader. Both are known by a number, and those of links begin at `FIRST_LINK_TOKEN`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,51 +19,52 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mio::Token;
-use raft_client::rules::Greeting;
-use raft_client::{Access, Lookout, Options};
+use raft_client::rules::HandshakeOptions;
+use raft_client::{ClientAuth, LeaderProbe, Options};
 use raft_model::{StartNumber, Time};
 use raft_ops::config::Address;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::gate::{Gate, Now, Settings};
-use super::resp::Filled;
+use super::gate::{ClockReading, Gate, GateSettings};
+use super::resp::ReadStatus;
 use super::upstream::{
-    Dialed, Dispatchers, Ended, FIRST_LINK, Io, Links, Pool, Transport, UPSTREAMS, Upstream,
+    CompletedWork, DialResult, DispatcherFactory, FIRST_LINK_TOKEN, IoContext, LinkManager,
+    Transport, UPSTREAM_COUNT, Upstream, UpstreamPool,
 };
-use crate::cluster::{Cluster, REDIS_LEVEL};
+use crate::cluster::{ClusterInfo, REDIS_LEVEL};
 
 /// How much is read from a client in one turn.
-const READ_BYTES: usize = 4 << 10;
+const MAX_READ_BYTES: usize = 4 << 10;
 
 /// The wall clock at the time zero, in milliseconds since 1970.
-const WALL_AT_START_MS: i64 = 1_700_000_000_000;
+const START_UNIX_MILLIS: i64 = 1_700_000_000_000;
 
 /// A gate for Redis clients that reaches the nodes over sockets of type `S`.
 ///
-/// The simulator reports what has happened, and then calls [`turn`](Self::turn). It calls that also at the
-/// [`deadline`](Self::deadline). Clients are known by the numbers that [`connect`](Self::connect) returns.
+/// The simulator reports what has happened, and then calls [`run_iteration`](Self::run_iteration). It calls that also at the
+/// [`deadline`](Self::next_deadline). Clients are known by the numbers that [`connect`](Self::connect) returns.
 pub struct RedisGate<S: Read + Write + Debug> {
     gate: Gate,
-    cluster: Cluster,
-    dials: Dials<S>,
-    upstreams: Pool<Dials<S>>,
-    links: Links<Dials<S>>,
+    cluster: ClusterInfo,
+    transport: SimulatedTransport<S>,
+    upstreams: UpstreamPool<SimulatedTransport<S>>,
+    links: LinkManager<SimulatedTransport<S>>,
     /// What has happened to the sockets to the nodes since the last turn.
     events: Vec<SocketEvent<S>>,
     /// The connected clients, by their numbers.
-    inboxes: BTreeMap<u64, Inbox>,
+    inboxes: BTreeMap<u64, ClientInbox>,
     /// The clients that need a turn.
-    busy: BTreeSet<u64>,
+    ready_clients: BTreeSet<u64>,
     /// What the present turn has produced so far.
-    outputs: Vec<Output>,
+    outputs: Vec<GateOutput>,
 }
 
 /// What the simulator has to do after a turn.
 #[derive(Debug)]
-pub enum Output {
-    /// Open a socket, and hand it to [`RedisGate::dialed`].
-    Dial(Dial),
+pub enum GateOutput {
+    /// Open a socket, and hand it to [`RedisGate::on_dial_result`].
+    Dial(DialRequest),
     /// Give these bytes to the client of this number.
     Send(u64, Bytes),
     /// Tell the client of this number that the gate has closed its connection.
@@ -72,7 +73,7 @@ pub enum Output {
 
 /// A socket that the gate asks for.
 #[derive(Debug)]
-pub struct Dial {
+pub struct DialRequest {
     /// The number of the upstream connection or link. Each has one socket at a time.
     pub upstream: usize,
     /// The node's address.
@@ -82,54 +83,68 @@ pub struct Dial {
 }
 
 enum SocketEvent<S> {
-    Dialed(Dialed<S>),
+    Dialed(DialResult<S>),
     Ready { upstream: usize },
 }
 
 /// What a client has sent and the gate hasn't read.
-struct Inbox {
+struct ClientInbox {
     /// The client's index in `Gate::clients`.
-    place: usize,
+    slot: usize,
     bytes: VecDeque<u8>,
     /// Whether the client has closed its connection. A read reports that after the remaining bytes.
-    has_ended: bool,
+    has_hung_up: bool,
 }
 
 /// A transport that only collects the sockets that the gate asks for.
 #[derive(Debug)]
-struct Dials<S> {
+struct SimulatedTransport<S> {
     /// The dials of the present turn. `Transport::dial` has only `&self`.
-    requested: RefCell<Vec<Dial>>,
+    pending_dials: RefCell<Vec<DialRequest>>,
     socket_type: PhantomData<S>,
 }
 
 impl<S: Read + Write + Debug> RedisGate<S> {
     /// Starts a gate at the time zero. All its random numbers come from the seed.
-    pub fn new(options: &Options, access: &Access, lookout: Arc<dyn Lookout>, seed: u64) -> Self {
-        let mut random = StdRng::seed_from_u64(seed);
-        let settings = Settings {
+    pub fn new(
+        options: &Options,
+        auth: &ClientAuth,
+        leader_probe: Arc<dyn LeaderProbe>,
+        seed: u64,
+    ) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let settings = GateSettings {
             timeout: options.timeout,
             max_value_bytes: None,
-            max_held_bytes: usize::MAX / 2,
+            max_client_memory: usize::MAX / 2,
             allows_flush: false,
             requires_login: false,
-            access: access.clone(),
+            auth: auth.clone(),
             port: 0,
             sentinel: Default::default(),
-            etcd: None,
+            etcd_metrics: None,
         };
-        let gate = Gate::new(settings, clocks_at(Time::ZERO)).with_seed(random.random());
-        let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(random.random()));
-        let mut dispatchers = || Dispatchers::seeded(options, random.random(), lookout.clone());
+        let gate = Gate::new(settings, clocks_at(Time::ZERO)).with_seed(rng.random());
+        let handshake =
+            HandshakeOptions::new(options.cluster.as_deref(), StartNumber(rng.random()));
+        let mut new_factory =
+            || DispatcherFactory::seeded(options, rng.random(), leader_probe.clone());
         RedisGate {
             gate,
-            cluster: Cluster::at_level(REDIS_LEVEL, REDIS_LEVEL),
-            dials: Dials { requested: RefCell::default(), socket_type: PhantomData },
-            upstreams: Pool::with(dispatchers(), &greeting.clone().with(access), Token(0)),
-            links: Links::with(dispatchers(), &greeting),
+            cluster: ClusterInfo::with_known_level(REDIS_LEVEL, REDIS_LEVEL),
+            transport: SimulatedTransport {
+                pending_dials: RefCell::default(),
+                socket_type: PhantomData,
+            },
+            upstreams: UpstreamPool::with_factory(
+                new_factory(),
+                &handshake.clone().with_auth(auth),
+                Token(0),
+            ),
+            links: LinkManager::with_factory(new_factory(), &handshake),
             events: Vec::new(),
             inboxes: BTreeMap::new(),
-            busy: BTreeSet::new(),
+            ready_clients: BTreeSet::new(),
             outputs: Vec::new(),
         }
     }
@@ -137,204 +152,221 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     /// A client connects. Returns its number.
     pub fn connect(&mut self) -> u64 {
         let id = self.gate.connect("simulated".to_owned());
-        let inbox = Inbox { place: id.place, bytes: VecDeque::new(), has_ended: false };
-        self.inboxes.insert(id.number, inbox);
-        id.number
+        let inbox = ClientInbox { slot: id.slot, bytes: VecDeque::new(), has_hung_up: false };
+        self.inboxes.insert(id.serial, inbox);
+        id.serial
     }
 
     /// These bytes have arrived from a client.
     pub fn receive(&mut self, client: u64, bytes: &[u8]) {
         let Some(inbox) = self.inboxes.get_mut(&client) else { return };
         inbox.bytes.extend(bytes);
-        self.busy.insert(client);
+        self.ready_clients.insert(client);
     }
 
     /// A client has closed its connection.
-    pub fn hang_up(&mut self, client: u64) {
+    pub fn on_hangup(&mut self, client: u64) {
         let Some(inbox) = self.inboxes.get_mut(&client) else { return };
-        inbox.has_ended = true;
-        self.gate.hang_up(inbox.place);
-        self.busy.insert(client);
+        inbox.has_hung_up = true;
+        self.gate.on_hangup(inbox.slot);
+        self.ready_clients.insert(client);
     }
 
     /// A socket is open, or couldn't be opened.
-    pub fn dialed(&mut self, dial: &Dial, result: io::Result<S>) {
-        let dialed = Dialed { upstream: dial.upstream, attempt: dial.attempt, result };
-        self.events.push(SocketEvent::Dialed(dialed));
+    pub fn on_dial_result(&mut self, dial: &DialRequest, result: io::Result<S>) {
+        let dial_result = DialResult { upstream: dial.upstream, attempt: dial.attempt, result };
+        self.events.push(SocketEvent::Dialed(dial_result));
     }
 
-    /// Something has happened on the socket of this [upstream connection](Dial::upstream).
-    pub fn ready(&mut self, upstream: usize) {
+    /// Something has happened on the socket of this [upstream connection](DialRequest::upstream).
+    pub fn on_ready(&mut self, upstream: usize) {
         self.events.push(SocketEvent::Ready { upstream });
     }
 
     /// When the next turn is due.
-    pub fn deadline(&self) -> Option<Time> {
-        if !self.events.is_empty() || !self.busy.is_empty() || !self.gate.woken.is_empty() {
+    pub fn next_deadline(&self) -> Option<Time> {
+        if !self.events.is_empty() || !self.ready_clients.is_empty() || !self.gate.woken.is_empty()
+        {
             // A time in the past asks for a turn at once.
             return Some(Time::ZERO);
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
-        upstreams.chain(self.gate.deadline()).chain(self.links.deadline(&self.gate)).min()
+        upstreams.chain(self.gate.next_deadline()).chain(self.links.deadline(&self.gate)).min()
     }
 
     /// How many batches of changes it has sent.
     pub const fn sent_batches(&self) -> u64 {
-        self.gate.counters.changes
+        self.gate.counters.write_batches
     }
 
     /// Whether a batch is on its way to the cluster or back.
-    pub fn has_batch_under_way(&self) -> bool {
-        !self.upstreams.iter().all(Upstream::is_idle) || self.gate.holds_answers()
+    pub fn has_batch_in_flight(&self) -> bool {
+        !self.upstreams.iter().all(Upstream::is_idle) || self.gate.has_held_responses()
     }
 
     /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.
-    pub fn kept_for_clients(&self) -> Option<&'static str> {
-        self.gate.kept_for_clients()
+    pub fn find_client_resource(&self) -> Option<&'static str> {
+        self.gate.find_client_resource()
     }
 
     /// Runs one turn of the event loop.
-    pub fn turn(&mut self, time: Time) -> Vec<Output> {
+    pub fn run_iteration(&mut self, time: Time) -> Vec<GateOutput> {
         let now = clocks_at(time);
         // First take what the cluster has sent, and what has timed out.
         for event in take(&mut self.events) {
-            self.take_event(event, now);
+            self.handle_event(event, now);
         }
         self.links.read(&mut self.gate, time);
-        self.let_time_pass(now);
+        self.handle_timeouts(now);
 
         // Then begin the clients' requests, send their batches, and write the replies.
-        self.busy.extend(self.gate.woken.drain(..).map(|client| client.number));
-        let served = take(&mut self.busy);
+        self.ready_clients.extend(self.gate.woken.drain(..).map(|client| client.serial));
+        let served = take(&mut self.ready_clients);
         for client in &served {
             self.read_client(*client, now);
         }
-        while let Some((number, work)) = self.upstreams.next_work(&mut self.gate) {
-            self.with_upstream(number, now, |upstream, io| upstream.begin(work, io));
+        while let Some((index, work)) = self.upstreams.next_work(&mut self.gate) {
+            self.with_upstream(index, now, |upstream, io| upstream.start_work(work, io));
         }
         for client in &served {
             self.write_client(*client);
         }
 
         // Last, tell the leader which clients have blocked or subscribed in this turn.
-        let io = Io { registry: &(), dialer: &self.dials, cluster: &self.cluster, now: time };
+        let io =
+            IoContext { registry: &(), dialer: &self.transport, cluster: &self.cluster, now: time };
         self.links.write(&mut self.gate, &io);
-        self.outputs.extend(self.dials.requested.take().into_iter().map(Output::Dial));
+        self.outputs.extend(self.transport.pending_dials.take().into_iter().map(GateOutput::Dial));
         take(&mut self.outputs)
     }
 
-    fn take_event(&mut self, event: SocketEvent<S>, now: Now) {
+    fn handle_event(&mut self, event: SocketEvent<S>, now: ClockReading) {
         match event {
-            SocketEvent::Dialed(dialed) if dialed.upstream >= FIRST_LINK => {
-                self.links.dialed(dialed, &());
+            SocketEvent::Dialed(dial_result) if dial_result.upstream >= FIRST_LINK_TOKEN => {
+                self.links.on_dial_result(dial_result, &());
             }
-            SocketEvent::Dialed(dialed) => {
-                let number = dialed.upstream;
-                self.with_upstream(number, now, |upstream, io| upstream.dialed(dialed, io));
+            SocketEvent::Dialed(dial_result) => {
+                let index = dial_result.upstream;
+                self.with_upstream(index, now, |upstream, io| {
+                    upstream.on_dial_result(dial_result, io)
+                });
             }
-            SocketEvent::Ready { upstream } if upstream >= FIRST_LINK => self.links.ready(upstream),
-            SocketEvent::Ready { upstream } => self.with_upstream(upstream, now, Upstream::ready),
+            SocketEvent::Ready { upstream } if upstream >= FIRST_LINK_TOKEN => {
+                self.links.on_ready(upstream)
+            }
+            SocketEvent::Ready { upstream } => {
+                self.with_upstream(upstream, now, Upstream::on_ready)
+            }
         }
     }
 
-    fn let_time_pass(&mut self, now: Now) {
-        self.gate.expire(now);
-        for number in 0..UPSTREAMS {
-            let deadline = self.upstreams.get_mut(number).deadline();
+    fn handle_timeouts(&mut self, now: ClockReading) {
+        self.gate.handle_timeouts(now);
+        for index in 0..UPSTREAM_COUNT {
+            let deadline = self.upstreams.get_mut(index).deadline();
             if deadline.is_some_and(|deadline| deadline <= now.time) {
-                self.with_upstream(number, now, Upstream::handle_timeout);
+                self.with_upstream(index, now, Upstream::handle_timeout);
             }
         }
     }
 
-    /// Calls `act` on an upstream connection. If that ends its work, gives the gate the result.
+    /// Calls `action` on an upstream connection. If that ends its work, gives the gate the result.
     fn with_upstream(
         &mut self,
-        number: usize,
-        now: Now,
-        act: impl FnOnce(&mut Upstream<Dials<S>>, &Io<'_, Dials<S>>) -> Option<Ended>,
+        index: usize,
+        now: ClockReading,
+        action: impl FnOnce(
+            &mut Upstream<SimulatedTransport<S>>,
+            &IoContext<'_, SimulatedTransport<S>>,
+        ) -> Option<CompletedWork>,
     ) {
-        let io = Io { registry: &(), dialer: &self.dials, cluster: &self.cluster, now: now.time };
-        let upstream = self.upstreams.get_mut(number);
-        // `act` may send the batch again, and nothing must be popped for a client that has left meanwhile.
-        upstream.revise(|batch| self.gate.withdraw_unwanted(batch));
-        let Some((work, result)) = act(upstream, &io) else { return };
-        self.upstreams.ended(number, result.is_ok());
-        self.gate.answered(work, result, now);
+        let io = IoContext {
+            registry: &(),
+            dialer: &self.transport,
+            cluster: &self.cluster,
+            now: now.time,
+        };
+        let upstream = self.upstreams.get_mut(index);
+        // `action` may send the batch again, and nothing must be popped for a client that has left meanwhile.
+        upstream.revise_batch(|batch| self.gate.withdraw_abandoned_attempts(batch));
+        let Some((work, result)) = action(upstream, &io) else { return };
+        self.upstreams.on_work_finished(index, result.is_ok());
+        self.gate.handle_response(work, result, now);
     }
 
     /// Reads once from a client, and begins what it asks for.
-    fn read_client(&mut self, client: u64, now: Now) {
+    fn read_client(&mut self, client: u64, now: ClockReading) {
         let Some(inbox) = self.inboxes.get_mut(&client) else { return };
-        let place = inbox.place;
-        if self.gate.clients[place].is_killed {
-            return self.close(client, place);
+        let slot = inbox.slot;
+        if self.gate.clients[slot].is_killed {
+            return self.close_client(client, slot);
         }
-        if inbox.is_readable() && self.gate.wants_input(place) {
-            let filled = self.gate.receive(place, inbox, &mut [0; READ_BYTES], now);
-            if matches!(filled, Ok(Filled::Closed)) {
-                self.gate.clients[place].is_ending = true;
-                self.gate.hang_up(place);
+        if inbox.is_readable() && self.gate.wants_input(slot) {
+            let read_result = self.gate.receive(slot, inbox, &mut [0; MAX_READ_BYTES], now);
+            if matches!(read_result, Ok(ReadStatus::Closed)) {
+                self.gate.clients[slot].is_closing = true;
+                self.gate.on_hangup(slot);
             }
         }
-        self.gate.serve(place, now);
+        self.gate.serve(slot, now);
     }
 
     /// Sends the replies of a client, and closes its connection if that has ended.
     fn write_client(&mut self, client: u64) {
         let Some(inbox) = self.inboxes.get(&client) else { return };
-        let place = inbox.place;
-        let connection = &mut self.gate.clients[place];
+        let slot = inbox.slot;
+        let connection = &mut self.gate.clients[slot];
         let length = connection.output.len();
         if length > 0 {
-            self.outputs.push(Output::Send(client, connection.output.take(length).freeze()));
+            self.outputs
+                .push(GateOutput::Send(client, connection.output.take_front(length).freeze()));
         }
         if !inbox.is_readable() {
             // All input is read and all replies are written, so the client's pipeline may end here.
-            connection.caught_up();
+            connection.on_caught_up();
         }
-        if connection.is_ending && connection.is_done() {
-            return self.close(client, place);
+        if connection.is_closing && connection.is_drained() {
+            return self.close_client(client, slot);
         }
-        let can_read = inbox.is_readable() && self.gate.wants_input(place);
-        if can_read || self.gate.has_next_turn(place) {
-            self.busy.insert(client);
+        let can_read = inbox.is_readable() && self.gate.wants_input(slot);
+        if can_read || self.gate.has_ready_requests(slot) {
+            self.ready_clients.insert(client);
         }
         // This updates the gate's count of memory. The simulated budget is never exceeded.
-        self.gate.weigh(place);
+        self.gate.update_memory_usage(slot);
     }
 
-    fn close(&mut self, client: u64, place: usize) {
+    fn close_client(&mut self, client: u64, slot: usize) {
         self.inboxes.remove(&client);
-        self.gate.disconnect(place);
-        self.outputs.push(Output::Close(client));
+        self.gate.disconnect(slot);
+        self.outputs.push(GateOutput::Close(client));
     }
 }
 
-impl Inbox {
+impl ClientInbox {
     fn is_readable(&self) -> bool {
-        !self.bytes.is_empty() || self.has_ended
+        !self.bytes.is_empty() || self.has_hung_up
     }
 }
 
-impl Read for Inbox {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+impl Read for ClientInbox {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if !self.is_readable() {
             return Err(ErrorKind::WouldBlock.into());
         }
         // Like a socket, it returns all that has arrived.
         self.bytes.make_contiguous();
-        self.bytes.read(room)
+        self.bytes.read(buf)
     }
 }
 
-impl<S: Read + Write + Debug> Transport for Dials<S> {
-    type Connected = S;
+impl<S: Read + Write + Debug> Transport for SimulatedTransport<S> {
+    type ConnectedSocket = S;
     type Socket = S;
     type Registry = ();
 
-    fn dial(&self, upstream: usize, attempt: u64, address: Address, _within: Duration) {
-        self.requested.borrow_mut().push(Dial { upstream, address, attempt });
+    fn dial(&self, upstream: usize, attempt: u64, address: Address, _timeout: Duration) {
+        self.pending_dials.borrow_mut().push(DialRequest { upstream, address, attempt });
     }
 
     fn register((): &(), socket: S, _: Token) -> io::Result<(S, IpAddr)> {
@@ -349,7 +381,7 @@ impl<S: Read + Write + Debug> Transport for Dials<S> {
 }
 
 /// The monotonic clock and the wall clock at this simulated time.
-fn clocks_at(time: Time) -> Now {
+fn clocks_at(time: Time) -> ClockReading {
     let elapsed_ms = time.since(Time::ZERO).as_millis() as i64;
-    Now { time, wall: WALL_AT_START_MS + elapsed_ms }
+    ClockReading { time, unix_millis: START_UNIX_MILLIS + elapsed_ms }
 }

@@ -3,43 +3,43 @@
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
 
-use raft_client::tls::{Failure, Session};
+use raft_client::tls::{TlsError, TlsSession};
 use raft_model::Time;
 
-use crate::redis::resp::Buffer;
+use crate::redis::resp::ByteQueue;
 
 /// How much is written to a client in one turn.
-const WRITE_BYTES: usize = 1 << 20;
+const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// What a client without TLS is told.
-const WITHOUT_TLS: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
+const TLS_REQUIRED_REPLY: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
 
-pub(crate) struct Socket {
+pub(crate) struct RedisSocket {
     stream: socket2::Socket,
-    tls: Option<Box<Session>>,
+    tls: Option<Box<TlsSession>>,
     /// Whether there may be something to read.
     pub(crate) is_readable: bool,
     /// Whether the client has stopped sending. What it has sent before is still to be read.
-    pub(crate) has_ended: bool,
+    pub(crate) is_read_closed: bool,
     /// Whether replies can no longer be written.
-    is_broken: bool,
-    pub(crate) is_busy: bool,
+    is_write_closed: bool,
+    pub(crate) is_scheduled: bool,
     /// When it connected.
-    pub(crate) since: Time,
+    pub(crate) connected_at: Time,
     /// Since when the client has taken none of its replies, if some couldn't be written.
     pub(crate) blocked_since: Option<Time>,
 }
 
-impl Socket {
-    pub(crate) fn new(stream: socket2::Socket, tls: Option<Session>, now: Time) -> Socket {
-        Socket {
+impl RedisSocket {
+    pub(crate) fn new(stream: socket2::Socket, tls: Option<TlsSession>, now: Time) -> RedisSocket {
+        RedisSocket {
             stream,
             tls: tls.map(Box::new),
             is_readable: false,
-            has_ended: false,
-            is_broken: false,
-            is_busy: false,
-            since: now,
+            is_read_closed: false,
+            is_write_closed: false,
+            is_scheduled: false,
+            connected_at: now,
             blocked_since: None,
         }
     }
@@ -55,68 +55,68 @@ impl Socket {
     }
 
     /// The most memory that it takes besides what the system has for it.
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.tls.as_ref().map_or(0, |session| session.held_bytes())
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.tls.as_ref().map_or(0, |session| session.max_buffered_bytes())
     }
 
     /// Why the TLS handshake failed, if `error` says so. Health checks that only connect aren't reported.
-    pub(crate) fn refusal(&self, error: &io::Error) -> Option<String> {
-        match Failure::of(error).filter(|_| self.is_in_handshake())? {
-            Failure::Closed => None,
-            Failure::NoTls => Some("a client doesn't use TLS".to_owned()),
+    pub(crate) fn handshake_error(&self, error: &io::Error) -> Option<String> {
+        match TlsError::from_io(error).filter(|_| self.is_in_handshake())? {
+            TlsError::Closed => None,
+            TlsError::NoTls => Some("a client doesn't use TLS".to_owned()),
             other => Some(other.to_string()),
         }
     }
 
     /// Writes replies, and returns how many bytes the client's side has taken. Those for a client that
     /// has gone are dropped: its commands are still carried out. Fails only during the TLS handshake.
-    pub(crate) fn write(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
-        if !self.is_broken {
+    pub(crate) fn write(&mut self, output: &mut ByteQueue, now: Time) -> io::Result<usize> {
+        if !self.is_write_closed {
             match self.try_write(output, now) {
-                Err(_) if !self.is_in_handshake() => self.is_broken = true,
-                written => return written,
+                Err(_) if !self.is_in_handshake() => self.is_write_closed = true,
+                result => return result,
             }
         }
         // The next reads return what has arrived before, and then the end.
         let _ = self.stream.shutdown(Shutdown::Read);
-        (self.is_readable, self.has_ended, self.blocked_since) = (true, true, None);
-        output.skip(output.len());
+        (self.is_readable, self.is_read_closed, self.blocked_since) = (true, true, None);
+        output.consume(output.len());
         Ok(0)
     }
 
-    fn try_write(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
+    fn try_write(&mut self, output: &mut ByteQueue, now: Time) -> io::Result<usize> {
         let Some(session) = &mut self.tls else { return self.write_plain(output, now) };
-        if let Some(failure) = session.failure() {
-            return Err(io::Error::other(failure.clone()));
+        if let Some(error) = session.error() {
+            return Err(io::Error::other(error.clone()));
         }
-        let mut taken = 0;
-        while taken < WRITE_BYTES && !output.is_empty() {
+        let mut total_written = 0;
+        while total_written < MAX_WRITE_BYTES && !output.is_empty() {
             let count = session.write(&mut self.stream, &[IoSlice::new(output)])?;
             if count == 0 {
                 break;
             }
-            output.skip(count);
-            taken += count;
+            output.consume(count);
+            total_written += count;
         }
         // This also sends what the handshake and other messages of TLS need.
         session.flush(&mut self.stream)?;
         self.blocked_since = match session.wants_write() {
-            true if taken == 0 => self.blocked_since.or(Some(now)),
+            true if total_written == 0 => self.blocked_since.or(Some(now)),
             true => Some(now),
             false => None,
         };
-        Ok(taken)
+        Ok(total_written)
     }
 
-    fn write_plain(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
-        let offered = &output[..output.len().min(WRITE_BYTES)];
-        if offered.is_empty() {
+    fn write_plain(&mut self, output: &mut ByteQueue, now: Time) -> io::Result<usize> {
+        let chunk = &output[..output.len().min(MAX_WRITE_BYTES)];
+        if chunk.is_empty() {
             return Ok(0);
         }
-        match self.stream.write(offered) {
+        match self.stream.write(chunk) {
             Ok(count) => {
-                self.blocked_since = (count < offered.len()).then_some(now);
-                output.skip(count);
+                self.blocked_since = (count < chunk.len()).then_some(now);
+                output.consume(count);
                 Ok(count)
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -131,15 +131,15 @@ impl Socket {
     /// Ends the connection. `error` is why it can't go on, if it can't.
     pub(crate) fn close(mut self, error: Option<&io::Error>) {
         // If the client can't be told, it still sees that the connection ends.
-        let _ = match (&mut self.tls, error.and_then(Failure::of)) {
-            (Some(_), Some(Failure::NoTls)) => self.stream.write(WITHOUT_TLS).map(drop),
+        let _ = match (&mut self.tls, error.and_then(TlsError::from_io)) {
+            (Some(_), Some(TlsError::NoTls)) => self.stream.write(TLS_REQUIRED_REPLY).map(drop),
             (Some(session), _) => session.close(&mut self.stream),
             (None, _) => Ok(()),
         };
     }
 
     /// Says that nothing more comes from the gate. What the client still sends must then be read.
-    pub(crate) fn finish(mut self) -> socket2::Socket {
+    pub(crate) fn shutdown_write(mut self) -> socket2::Socket {
         // If this fails, the connection has ended.
         if let Some(session) = &mut self.tls {
             let _ = session.close(&mut self.stream);
@@ -149,22 +149,22 @@ impl Socket {
     }
 }
 
-impl Read for Socket {
-    /// Reads until `room` is full, or until nothing more is there: that is what a shorter read means.
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let Some(session) = &mut self.tls else { return self.stream.read(room) };
+impl Read for RedisSocket {
+    /// Reads until `buf` is full, or until nothing more is there: that is what a shorter read means.
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let Some(session) = &mut self.tls else { return self.stream.read(buf) };
         let mut count = 0;
-        while count < room.len() {
-            match session.read(&mut self.stream, &mut room[count..]) {
-                Ok(more @ 1..) => count += more,
+        while count < buf.len() {
+            match session.read(&mut self.stream, &mut buf[count..]) {
+                Ok(len @ 1..) => count += len,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock && count > 0 => break,
                 // The session has ended or failed, which the next read says again.
                 _ if count > 0 => {
-                    self.has_ended = true;
+                    self.is_read_closed = true;
                     break;
                 }
-                end => return end,
+                result => return result,
             }
         }
         Ok(count)

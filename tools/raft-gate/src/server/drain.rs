@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// Who has sent nothing for so long has seen that the gate has said its last.
-const SILENCE: Duration = Duration::from_millis(200);
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
 /// How long clients that go on sending are waited for.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -17,13 +17,13 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Drops what clients still send after their last reply, until they have closed their connections or are
 /// silent.
 pub(crate) fn discard_input(mut streams: Vec<socket2::Socket>) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut scratch = vec![0; 64 << 10];
-    while !streams.is_empty() && began.elapsed() < DRAIN_TIMEOUT {
+    while !streams.is_empty() && started_at.elapsed() < DRAIN_TIMEOUT {
         let mut fds: Vec<_> =
             streams.iter().map(|stream| PollFd::new(stream, PollFlags::IN)).collect();
-        let silence = Timespec::try_from(SILENCE).expect("it is short");
-        if poll(&mut fds, Some(&silence)) == Ok(0) {
+        let timeout = Timespec::try_from(QUIET_PERIOD).expect("it is short");
+        if poll(&mut fds, Some(&timeout)) == Ok(0) {
             return;
         }
         // One that would block is still there.

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
-use raft_client::tls::{ServerCertificate, Session};
+use raft_client::tls::{ServerCertificate, TlsSession};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
-use crate::keepalive::KEEPALIVE;
+use crate::keepalive::TCP_KEEPALIVE_TIME;
 
 /// How many connections the kernel queues until they are accepted. All clients may connect at once
 /// after a restart.
@@ -28,13 +28,13 @@ pub(crate) struct Listener {
     certificate: Option<ServerCertificate>,
     /// The file of a Unix socket. It is removed with the listener.
     path: Option<PathBuf>,
-    pub(super) is_for_sentinel: bool,
+    pub(super) is_sentinel: bool,
 }
 
 /// A connection that was just accepted.
-pub(super) struct Arrival {
+pub(super) struct AcceptedConnection {
     pub(super) stream: Socket,
-    pub(super) tls: Option<Session>,
+    pub(super) tls: Option<TlsSession>,
     /// Its two ends, as `CLIENT LIST` shows them.
     pub(super) address: String,
     pub(super) local_address: String,
@@ -42,25 +42,25 @@ pub(super) struct Arrival {
 
 impl Listener {
     pub(crate) fn tcp(listener: TcpListener, certificate: Option<ServerCertificate>) -> Listener {
-        Listener { socket: listener.into(), certificate, path: None, is_for_sentinel: false }
+        Listener { socket: listener.into(), certificate, path: None, is_sentinel: false }
     }
 
     pub(crate) fn sentinel(
         listener: TcpListener,
         certificate: Option<ServerCertificate>,
     ) -> Listener {
-        Listener { socket: listener.into(), certificate, path: None, is_for_sentinel: true }
+        Listener { socket: listener.into(), certificate, path: None, is_sentinel: true }
     }
 
     /// Creates a Unix socket. It replaces one that a killed gate has left, but no other file.
     pub(crate) fn unix(path: &Path) -> io::Result<Listener> {
         let address = SockAddr::unix(path)?;
-        if is_abandoned_socket(path, &address)? {
+        if is_stale_socket(path, &address)? {
             fs::remove_file(path)?;
         }
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         socket.bind(&address)?;
-        let listener = Listener::at_path(socket, path);
+        let listener = Listener::from_unix_socket(socket, path);
         // Nobody can connect before `listen`.
         fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
         listener.socket.listen(BACKLOG)?;
@@ -68,16 +68,16 @@ impl Listener {
     }
 
     /// Takes over the Unix socket at this path after a restart.
-    pub(crate) fn inherited(listener: UnixListener, path: &Path) -> Listener {
-        Listener::at_path(listener.into(), path)
+    pub(crate) fn from_inherited(listener: UnixListener, path: &Path) -> Listener {
+        Listener::from_unix_socket(listener.into(), path)
     }
 
-    fn at_path(socket: Socket, path: &Path) -> Listener {
-        Listener { socket, certificate: None, path: Some(path.to_owned()), is_for_sentinel: false }
+    fn from_unix_socket(socket: Socket, path: &Path) -> Listener {
+        Listener { socket, certificate: None, path: Some(path.to_owned()), is_sentinel: false }
     }
 
     /// Leaves the file of a Unix socket to the next program.
-    pub(super) fn keep_file(&mut self) {
+    pub(super) fn keep_socket_file(&mut self) {
         self.path = None;
     }
 
@@ -86,21 +86,21 @@ impl Listener {
         register(&self.socket, registry, token, Interest::READABLE)
     }
 
-    pub(super) fn accept(&self) -> io::Result<Arrival> {
+    pub(super) fn accept(&self) -> io::Result<AcceptedConnection> {
         let (stream, peer) = self.socket.accept()?;
         // Even the refusal of a client must not block.
         stream.set_nonblocking(true)?;
         if self.path.is_none() {
             stream.set_tcp_nodelay(true)?;
-            stream.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+            stream.set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME))?;
         }
-        let address = self.show(&peer);
-        let local_address = self.show(&stream.local_addr()?);
+        let address = self.format_address(&peer);
+        let local_address = self.format_address(&stream.local_addr()?);
         let tls = self.certificate.as_ref().map(ServerCertificate::accept);
-        Ok(Arrival { stream, tls, address, local_address })
+        Ok(AcceptedConnection { stream, tls, address, local_address })
     }
 
-    fn show(&self, address: &SockAddr) -> String {
+    fn format_address(&self, address: &SockAddr) -> String {
         match &self.path {
             Some(path) => format!("{}:0", path.display()),
             None => address.as_socket().map(|address| address.to_string()).unwrap_or_default(),
@@ -123,7 +123,7 @@ impl Drop for Listener {
     }
 }
 
-impl Arrival {
+impl AcceptedConnection {
     pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
         register(&self.stream, registry, token, Interest::READABLE | Interest::WRITABLE)
     }
@@ -139,7 +139,7 @@ fn register(
 }
 
 /// Whether the file is a socket at which no process listens.
-fn is_abandoned_socket(path: &Path, address: &SockAddr) -> io::Result<bool> {
+fn is_stale_socket(path: &Path, address: &SockAddr) -> io::Result<bool> {
     if !fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         return Ok(false);
     }

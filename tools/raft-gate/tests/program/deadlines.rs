@@ -5,119 +5,126 @@ use std::sync::atomic::Ordering;
 
 use h2::client::ResponseFuture;
 
-use crate::grpc::{self, CREATE_WATCH, Client, WATCH, finish};
-use crate::locks::{Cut, ask, relay};
+use crate::grpc::{self, CREATE_WATCH, GrpcClient, WATCH, read_response};
+use crate::locks::{DropSwitch, post_json, spawn_relay};
 use crate::support::lone_node::free_port;
-use crate::support::{Gate, PUT, cluster, file, post, start_node, wait_for};
+use crate::support::{
+    GateProcess, PUT_BODY, config_text, post_request, start_cluster, start_node, wait_for,
+};
 
 const DEADLINE_EXCEEDED: &str = "4 context deadline exceeded";
 
 /// A gate whose node can fall silent: it then gets requests, but its replies are lost.
-struct Relayed {
-    gate: Gate,
-    replies: Cut,
+struct RelayedGate {
+    gate: GateProcess,
+    drop_replies: DropSwitch,
     /// It reaches the node directly.
     cluster: raft_client::Client,
 }
 
-impl Relayed {
-    fn start() -> Relayed {
+impl RelayedGate {
+    fn start() -> RelayedGate {
         let (node, cluster) = start_node();
-        let replies = Cut::default();
-        let port = relay(node, [Cut::default(), Arc::clone(&replies)]);
-        let gate = Gate::start_for_etcd(&file(port, "", "")).serving();
-        Relayed { gate, replies, cluster }
+        let drop_replies = DropSwitch::default();
+        let port = spawn_relay(node, [DropSwitch::default(), Arc::clone(&drop_replies)]);
+        let gate = GateProcess::start_for_etcd(&config_text(port, "", "")).wait_until_serving();
+        RelayedGate { gate, drop_replies, cluster }
     }
 
-    fn fall_silent(&mut self) {
-        wait_for("a connection", || (ask(&mut self.gate, "kv/put", PUT).0 == 200).then_some(()));
-        self.replies.store(true, Ordering::Relaxed);
+    fn start_dropping_replies(&mut self) {
+        wait_for("a connection", || {
+            (post_json(&mut self.gate, "kv/put", PUT_BODY).0 == 200).then_some(())
+        });
+        self.drop_replies.store(true, Ordering::Relaxed);
     }
 
     /// Ends the silence once a later, small change has timed out.
-    fn resume_after_the_usual_time(&mut self) {
-        let (_, answer) = ask(&mut self.gate, "kv/put", PUT);
-        assert!(answer.contains("request timed out"), "{answer}");
-        self.replies.store(false, Ordering::Relaxed);
+    fn resume_after_default_timeout(&mut self) {
+        let (_, response) = post_json(&mut self.gate, "kv/put", PUT_BODY);
+        assert!(response.contains("request timed out"), "{response}");
+        self.drop_replies.store(false, Ordering::Relaxed);
     }
 }
 
 /// Begins to put the key `b`, with this `grpc-timeout`.
-async fn put_within(client: &mut Client, timeout: &str) -> ResponseFuture {
-    let (response, mut request) = client.open_with(grpc::PUT, ("grpc-timeout", timeout)).await;
-    request.send_data(grpc::put("b", 1).into(), true).unwrap();
+async fn start_put_with_timeout(client: &mut GrpcClient, timeout: &str) -> ResponseFuture {
+    let (response, mut request) =
+        client.open_stream_with_header(grpc::PUT, ("grpc-timeout", timeout)).await;
+    request.send_data(grpc::put_request("b", 1).into(), true).unwrap();
     response
 }
 
 #[test]
-fn large_changes_get_their_answers_although_the_leader_is_silent_for_longer_than_usual() {
-    let mut relayed = Relayed::start();
+fn large_writes_get_extended_timeout() {
+    let mut fixture = RelayedGate::start();
     for key in ["k1", "k2", "k3"] {
-        relayed.cluster.put(key.as_bytes(), b"").unwrap();
+        fixture.cluster.put(key.as_bytes(), b"").unwrap();
     }
-    relayed.fall_silent();
-    let long_put = format!(r#"{{"key":"Yg==","value":"{}"}}"#, "AAAA".repeat(30_000));
+    fixture.start_dropping_replies();
+    let large_put = format!(r#"{{"key":"Yg==","value":"{}"}}"#, "AAAA".repeat(30_000));
     let calls = [
         ("kv/deleterange", r#"{"key":"aw==","range_end":"bA=="}"#, r#""deleted":"3""#),
         ("kv/compaction", r#"{"revision":2}"#, "header"),
-        ("kv/put", &long_put, "header"),
+        ("kv/put", &large_put, "header"),
     ];
     let clients = calls.map(|(path, body, expected)| {
-        let mut client = relayed.gate.connect();
-        client.send(&post(path, "", body));
+        let mut client = fixture.gate.connect();
+        client.send(&post_request(path, "", body));
         (client, expected)
     });
-    relayed.resume_after_the_usual_time();
+    fixture.resume_after_default_timeout();
     for (mut client, expected) in clients {
-        let (status, answer) = client.answer();
-        assert!(status == 200 && answer.contains(expected), "{answer}");
+        let (status, response) = client.read_http_response();
+        assert!(status == 200 && response.contains(expected), "{response}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_change_with_a_late_deadline_outlasts_an_outage_and_takes_effect_once() {
-    let mut relayed = Relayed::start();
-    let mut client = Client::connect(&mut relayed.gate).await;
-    relayed.fall_silent();
-    let response = put_within(&mut client, "1M").await;
-    relayed.resume_after_the_usual_time();
-    assert_eq!(finish(response).await.1, "0");
-    let (_, found) = ask(&mut relayed.gate, "kv/range", r#"{"key":"Yg=="}"#);
-    assert!(found.contains(r#""version":"1""#), "{found}");
+async fn write_with_long_deadline_survives_outage_and_applies_once() {
+    let mut fixture = RelayedGate::start();
+    let mut client = GrpcClient::connect(&mut fixture.gate).await;
+    fixture.start_dropping_replies();
+    let response = start_put_with_timeout(&mut client, "1M").await;
+    fixture.resume_after_default_timeout();
+    assert_eq!(read_response(response).await.1, "0");
+    let (_, range) = post_json(&mut fixture.gate, "kv/range", r#"{"key":"Yg=="}"#);
+    assert!(range.contains(r#""version":"1""#), "{range}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_change_ends_at_an_early_deadline_with_the_status_that_leaves_its_outcome_open() {
-    let mut relayed = Relayed::start();
-    let mut client = Client::connect(&mut relayed.gate).await;
-    relayed.fall_silent();
-    let response = put_within(&mut client, "100m").await;
-    assert_eq!(finish(response).await.1, DEADLINE_EXCEEDED);
+async fn write_with_short_deadline_fails_with_deadline_exceeded() {
+    let mut fixture = RelayedGate::start();
+    let mut client = GrpcClient::connect(&mut fixture.gate).await;
+    fixture.start_dropping_replies();
+    let response = start_put_with_timeout(&mut client, "100m").await;
+    assert_eq!(read_response(response).await.1, DEADLINE_EXCEEDED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_deadline_ends_a_stream_and_leaves_an_earlier_refusal_as_it_is() {
-    let mut gate = Gate::start_for_etcd(&cluster().0).serving();
-    let mut client = Client::connect(&mut gate).await;
-    let (response, mut requests) = client.open_with(WATCH, ("grpc-timeout", "200m")).await;
+async fn deadline_ends_stream_but_does_not_alter_earlier_rejection() {
+    let mut gate = GateProcess::start_for_etcd(&start_cluster().0).wait_until_serving();
+    let mut client = GrpcClient::connect(&mut gate).await;
+    let (response, mut requests) =
+        client.open_stream_with_header(WATCH, ("grpc-timeout", "200m")).await;
     requests.send_data(CREATE_WATCH.into(), false).unwrap();
-    assert_eq!(finish(response).await.1, DEADLINE_EXCEEDED);
+    assert_eq!(read_response(response).await.1, DEADLINE_EXCEEDED);
 
-    let (response, mut request) = client.open_with(grpc::PUT, ("grpc-timeout", "99999999H")).await;
-    request.send_data(grpc::put("", 1).into(), true).unwrap();
-    let refusal = response.await.unwrap();
-    assert_eq!(refusal.headers()["grpc-status"], "3");
+    let (response, mut request) =
+        client.open_stream_with_header(grpc::PUT, ("grpc-timeout", "99999999H")).await;
+    request.send_data(grpc::put_request("", 1).into(), true).unwrap();
+    let rejection = response.await.unwrap();
+    assert_eq!(rejection.headers()["grpc-status"], "3");
     assert!(
-        refusal.body().is_end_stream(),
+        rejection.body().is_end_stream(),
         "gRPC takes a status from the head only if that is all"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_gate_that_is_cut_off_says_so_before_the_deadline_so_that_clients_try_another() {
-    let mut gate = Gate::start_for_etcd(&file(free_port(), "", ""));
-    let mut client = Client::connect(&mut gate).await;
-    let response = put_within(&mut client, "6S").await;
-    let status = finish(response).await.1;
+async fn isolated_gate_returns_unavailable_before_deadline() {
+    let mut gate = GateProcess::start_for_etcd(&config_text(free_port(), "", ""));
+    let mut client = GrpcClient::connect(&mut gate).await;
+    let response = start_put_with_timeout(&mut client, "6S").await;
+    let status = read_response(response).await.1;
     assert!(status.starts_with("14 "), "{status}");
 }

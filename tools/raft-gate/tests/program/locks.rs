@@ -6,78 +6,90 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{Gate, PUT, file, post, start_node, wait_for};
+use crate::support::{GateProcess, PUT_BODY, config_text, post_request, start_node, wait_for};
 
 /// The lock "job" for lease 1, and its key.
-const LOCK: &str = r#"{"name":"am9i","lease":1}"#;
-const KEY: &[u8] = b"job/1";
+const LOCK_REQUEST: &str = r#"{"name":"am9i","lease":1}"#;
+const LOCK_KEY: &[u8] = b"job/1";
 
 /// Whether one direction of the connections to a node is cut.
-pub(crate) type Cut = Arc<AtomicBool>;
+pub(crate) type DropSwitch = Arc<AtomicBool>;
 
 /// Passes connections on to a node. Returns its port.
-pub(crate) fn relay(node: SocketAddr, [requests, replies]: [Cut; 2]) -> u16 {
+pub(crate) fn spawn_relay(node: SocketAddr, [drop_requests, drop_replies]: [DropSwitch; 2]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         for gate in listener.incoming() {
             let (gate, node) = (gate.unwrap(), TcpStream::connect(node).unwrap());
-            pass(gate.try_clone().unwrap(), node.try_clone().unwrap(), Arc::clone(&requests));
-            pass(node, gate, Arc::clone(&replies));
+            spawn_forwarder(
+                gate.try_clone().unwrap(),
+                node.try_clone().unwrap(),
+                Arc::clone(&drop_requests),
+            );
+            spawn_forwarder(node, gate, Arc::clone(&drop_replies));
         }
     });
     port
 }
 
 /// A connection that has lost something loses all that follows.
-fn pass(mut from: TcpStream, mut to: TcpStream, cut: Cut) {
+fn spawn_forwarder(mut from: TcpStream, mut to: TcpStream, drop_switch: DropSwitch) {
     thread::spawn(move || {
-        let (mut bytes, mut is_lost) = ([0; 4096], false);
+        let (mut bytes, mut is_broken) = ([0; 4096], false);
         while let Ok(count @ 1..) = from.read(&mut bytes) {
-            is_lost =
-                is_lost || cut.load(Ordering::Relaxed) || to.write_all(&bytes[..count]).is_err();
+            is_broken = is_broken
+                || drop_switch.load(Ordering::Relaxed)
+                || to.write_all(&bytes[..count]).is_err();
         }
         let _ = to.shutdown(Shutdown::Both);
     });
 }
 
-pub(crate) fn ask(gate: &mut Gate, path: &str, body: &str) -> (u16, String) {
+pub(crate) fn post_json(gate: &mut GateProcess, path: &str, body: &str) -> (u16, String) {
     let mut client = gate.connect();
-    client.send(&post(path, "", body));
-    client.answer()
+    client.send(&post_request(path, "", body));
+    client.read_http_response()
 }
 
 #[test]
-fn a_gate_takes_back_a_put_that_has_timed_out_but_not_the_one_that_replaces_it() {
+fn gate_rolls_back_timed_out_lock_put_but_not_its_replacement() {
     let (node, mut cluster) = start_node();
-    let direct = file(node.port(), "", "");
-    let mut has_key = || cluster.get_one(KEY).unwrap().answer.is_some();
-    let [requests, replies] = [(); 2].map(|()| Cut::default());
-    let relayed = file(relay(node, [&requests, &replies].map(Arc::clone)), "", "");
-    let [mut gate, mut other] = [relayed, direct].map(|it| Gate::start_for_etcd(&it).serving());
+    let direct_config = config_text(node.port(), "", "");
+    let mut has_key = || cluster.get_one(LOCK_KEY).unwrap().answer.is_some();
+    let [drop_requests, drop_replies] = [(); 2].map(|()| DropSwitch::default());
+    let relayed_config =
+        config_text(spawn_relay(node, [&drop_requests, &drop_replies].map(Arc::clone)), "", "");
+    let [mut gate, mut other_gate] = [relayed_config, direct_config]
+        .map(|config| GateProcess::start_for_etcd(&config).wait_until_serving());
     wait_for("the lease", || {
-        let (status, answer) = ask(&mut other, "lease/grant", r#"{"ID":1,"TTL":3600}"#);
-        (status == 200 || answer.contains("already exists")).then_some(())
+        let (status, response) =
+            post_json(&mut other_gate, "lease/grant", r#"{"ID":1,"TTL":3600}"#);
+        (status == 200 || response.contains("already exists")).then_some(())
     });
-    let mut time_out = |cut: &Cut| {
-        wait_for("a connection", || (ask(&mut gate, "kv/put", PUT).0 == 200).then_some(()));
-        cut.store(true, Ordering::Relaxed);
-        let (_, answer) = ask(&mut gate, "lock/lock", LOCK);
-        assert!(answer.contains("request timed out"), "{answer}");
+    let mut time_out_lock = |drop_switch: &DropSwitch| {
+        wait_for("a connection", || {
+            (post_json(&mut gate, "kv/put", PUT_BODY).0 == 200).then_some(())
+        });
+        drop_switch.store(true, Ordering::Relaxed);
+        let (_, response) = post_json(&mut gate, "lock/lock", LOCK_REQUEST);
+        assert!(response.contains("request timed out"), "{response}");
     };
 
     // A node that is held up drops the put.
     wait_for("the put", || {
-        replies.store(false, Ordering::Relaxed);
-        time_out(&replies);
+        drop_replies.store(false, Ordering::Relaxed);
+        time_out_lock(&drop_replies);
         has_key().then_some(())
     });
-    replies.store(false, Ordering::Relaxed);
+    drop_replies.store(false, Ordering::Relaxed);
     wait_for("its withdrawal", || (!has_key()).then_some(()));
 
-    time_out(&requests);
-    wait_for("the lock", || (ask(&mut other, "lock/lock", LOCK).0 == 200).then_some(()));
-    requests.store(false, Ordering::Relaxed);
+    time_out_lock(&drop_requests);
+    wait_for("the lock", || {
+        (post_json(&mut other_gate, "lock/lock", LOCK_REQUEST).0 == 200).then_some(())
+    });
+    drop_requests.store(false, Ordering::Relaxed);
     // It stops when it has nothing more to take back.
     gate.shut_down();
     assert!(has_key(), "the client still holds the lock");

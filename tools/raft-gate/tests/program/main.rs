@@ -5,21 +5,19 @@ mod command_line;
 #[cfg(test)]
 mod deadlines;
 #[cfg(test)]
-mod encrypted;
-#[cfg(test)]
 mod grpc;
 #[cfg(test)]
 mod http;
+#[cfg(test)]
+mod large_ranges;
+#[cfg(test)]
+mod lifecycle;
 #[cfg(test)]
 mod load;
 #[cfg(test)]
 mod locks;
 #[cfg(test)]
-mod long_ranges;
-#[cfg(test)]
 mod restart;
-#[cfg(test)]
-mod running;
 #[cfg(test)]
 mod sentinel;
 #[cfg(test)]
@@ -28,3 +26,5 @@ mod sentinel_port;
 mod sessions;
 #[cfg(test)]
 mod support;
+#[cfg(test)]
+mod tls;

@@ -12,57 +12,57 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Gate, PUT, cluster, post, wait_for};
+use crate::support::{GateProcess, PUT_BODY, post_request, start_cluster, wait_for};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_raft-gate");
+const GATE_BINARY: &str = env!("CARGO_BIN_EXE_raft-gate");
 
 /// A connection that stays silent for longer may be closed as idle.
-const PROMPT: Duration = Duration::from_millis(100);
+const MAX_SEND_DELAY: Duration = Duration::from_millis(100);
 
 /// Starts a gate with all kinds of sockets, through a link in the directory that is returned.
-fn start() -> (Gate, PathBuf) {
+fn start_gate() -> (GateProcess, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
-    fs::write(path.join("raft.ini"), cluster().0).unwrap();
-    symlink(PROGRAM, path.join("gate")).unwrap();
+    fs::write(path.join("raft.ini"), start_cluster().0).unwrap();
+    symlink(GATE_BINARY, path.join("gate")).unwrap();
     let mut command = Command::new(path.join("gate"));
     command.args(["--redis", "127.0.0.1:0", "--etcd", "127.0.0.1:0", "--redis-socket", "socket"]);
     command.env_clear().current_dir(&path);
-    (Gate::spawn(command, directory).serving(), path)
+    (GateProcess::spawn(command, directory).wait_until_serving(), path)
 }
 
-fn install(program: impl AsRef<Path>, directory: &Path) {
+fn install_binary(program: impl AsRef<Path>, directory: &Path) {
     fs::remove_file(directory.join("gate")).unwrap();
     symlink(program, directory.join("gate")).unwrap();
 }
 
 /// Sends SIGUSR2, and waits for one more event of this name.
-fn ask_to_restart(gate: &mut Gate, event: &str) {
-    let before = gate.output().matches(event).count();
+fn request_restart(gate: &mut GateProcess, event: &str) {
+    let initial_count = gate.output().matches(event).count();
     gate.signal(Signal::USR2);
-    wait_for(event, || (gate.output().matches(event).count() > before).then_some(()));
+    wait_for(event, || (gate.output().matches(event).count() > initial_count).then_some(()));
 }
 
 /// Sends a request on a new connection, and returns whether it was answered as expected.
-fn visit<S: Read + Write>(
+fn try_request<S: Read + Write>(
     connect: impl Fn() -> io::Result<S>,
     request: &str,
     expected: &str,
 ) -> bool {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut stream = connect().expect("no connection is refused");
-    let sent = stream.write_all(request.as_bytes());
-    let was_prompt = began.elapsed() < PROMPT;
+    let write_result = stream.write_all(request.as_bytes());
+    let was_sent_in_time = started_at.elapsed() < MAX_SEND_DELAY;
     let mut line = String::new();
-    let read = BufReader::new(stream).read_line(&mut line);
-    let is_answered = line.starts_with(expected);
-    assert!(is_answered || !was_prompt, "{request}: {sent:?}, {read:?}, {line}");
-    is_answered
+    let read_result = BufReader::new(stream).read_line(&mut line);
+    let is_served = line.starts_with(expected);
+    assert!(is_served || !was_sent_in_time, "{request}: {write_result:?}, {read_result:?}, {line}");
+    is_served
 }
 
 #[test]
-fn every_new_connection_is_served_during_restarts_and_each_write_takes_effect_once() {
-    let (mut gate, directory) = start();
+fn restarts_serve_every_new_connection_and_apply_each_write_once() {
+    let (mut gate, directory) = start_gate();
     let redis = gate.address();
     let output = gate.output();
     let etcd = output.split(' ').find_map(|word| word.strip_prefix("etcd="));
@@ -70,85 +70,99 @@ fn every_new_connection_is_served_during_restarts_and_each_write_takes_effect_on
     let socket = directory.join("socket");
     let restarts = thread::spawn(move || {
         for _ in 0..3 {
-            ask_to_restart(&mut gate, "cluster_serves");
+            request_restart(&mut gate, "cluster_serves");
         }
         gate
     });
-    let turns = || (0..).take_while(|_| !restarts.is_finished());
-    let over_tcp = || visit(|| TcpStream::connect(redis), "INCR n\n", ":");
-    let over_unix = || visit(|| UnixStream::connect(&socket), "INCR n\n", ":");
-    let put = || visit(|| TcpStream::connect(etcd), &post("kv/put", "", PUT), "HTTP/1.1 200");
-    let visitors: [&(dyn Fn() -> bool + Sync); 3] = [&over_tcp, &over_unix, &put];
+    let iterations = || (0..).take_while(|_| !restarts.is_finished());
+    let over_tcp = || try_request(|| TcpStream::connect(redis), "INCR n\n", ":");
+    let over_unix = || try_request(|| UnixStream::connect(&socket), "INCR n\n", ":");
+    let put = || {
+        try_request(
+            || TcpStream::connect(etcd),
+            &post_request("kv/put", "", PUT_BODY),
+            "HTTP/1.1 200",
+        )
+    };
+    let workloads: [&(dyn Fn() -> bool + Sync); 3] = [&over_tcp, &over_unix, &put];
     let counts = thread::scope(|scope| {
-        let threads =
-            visitors.map(|visitor| scope.spawn(move || turns().filter(|_| visitor()).count()));
+        let threads = workloads
+            .map(|workload| scope.spawn(move || iterations().filter(|_| workload()).count()));
         threads.map(|thread| thread.join().unwrap())
     });
     assert!(!counts.contains(&0));
     let mut gate = restarts.join().unwrap();
-    assert_eq!(gate.connect().ask("INCRBY n 0"), format!(":{}", counts[0] + counts[1]));
+    assert_eq!(gate.connect().call("INCRBY n 0"), format!(":{}", counts[0] + counts[1]));
     gate.shut_down();
     assert!(!socket.exists());
 }
 
 #[test]
-fn a_gate_keeps_serving_until_the_installed_program_accepts_the_configuration() {
-    let (mut gate, directory) = start();
+fn gate_keeps_serving_until_new_binary_accepts_config() {
+    let (mut gate, directory) = start_gate();
     let mut client = gate.connect();
-    for broken in ["missing", "/bin/false"] {
-        install(broken, &directory);
-        ask_to_restart(&mut gate, "not_restarted");
+    for broken_binary in ["missing", "/bin/false"] {
+        install_binary(broken_binary, &directory);
+        request_restart(&mut gate, "not_restarted");
     }
     // A file that this process writes could still be open in a child of another test, and not executable.
-    let next = directory.join("next");
-    assert!(Command::new("cp").arg(PROGRAM).arg(&next).status().unwrap().success());
-    install(&next, &directory);
-    let file = fs::read_to_string(directory.join("raft.ini")).unwrap();
-    let configure = |line| fs::write(directory.join("raft.ini"), format!("{file}[Gate]\n{line}\n"));
-    for mistake in ["SentinelAddress = no-port", "SentinelNames = a b", "Certificate = none.pem"] {
-        configure(mistake).unwrap();
-        ask_to_restart(&mut gate, "not_restarted");
+    let new_binary = directory.join("next");
+    assert!(Command::new("cp").arg(GATE_BINARY).arg(&new_binary).status().unwrap().success());
+    install_binary(&new_binary, &directory);
+    let config = fs::read_to_string(directory.join("raft.ini")).unwrap();
+    let configure =
+        |line| fs::write(directory.join("raft.ini"), format!("{config}[Gate]\n{line}\n"));
+    for invalid_setting in
+        ["SentinelAddress = no-port", "SentinelNames = a b", "Certificate = none.pem"]
+    {
+        configure(invalid_setting).unwrap();
+        request_restart(&mut gate, "not_restarted");
     }
     gate.wait_for_outputs(&["must be a host with a port", "must be names", "none.pem"]);
-    assert_eq!(client.ask("PING"), "+PONG");
+    assert_eq!(client.call("PING"), "+PONG");
 
     configure("AllowFlush = True").unwrap();
-    ask_to_restart(&mut gate, "cluster_serves");
-    assert_eq!(fs::read_link(format!("/proc/{}/exe", gate.pid().as_raw_nonzero())).unwrap(), next);
-    assert_eq!(gate.connect().ask("FLUSHDB"), "+OK");
+    request_restart(&mut gate, "cluster_serves");
+    assert_eq!(
+        fs::read_link(format!("/proc/{}/exe", gate.pid().as_raw_nonzero())).unwrap(),
+        new_binary
+    );
+    assert_eq!(gate.connect().call("FLUSHDB"), "+OK");
 }
 
 #[test]
 fn sigterm_turns_a_restart_into_a_shutdown() {
-    let (mut gate, directory) = start();
+    let (mut gate, directory) = start_gate();
     let mut idle = gate.connect();
-    assert_eq!(idle.ask("PING"), "+PONG");
+    assert_eq!(idle.call("PING"), "+PONG");
     // Half a request holds the restart up.
     let mut slow = gate.connect();
     slow.send("PING\nPI");
-    assert_eq!(slow.line(), "+PONG");
-    ask_to_restart(&mut gate, "restarting");
-    assert_eq!(idle.rest(), b"");
+    assert_eq!(slow.read_line(), "+PONG");
+    request_restart(&mut gate, "restarting");
+    assert_eq!(idle.read_to_end(), b"");
     gate.signal(Signal::TERM);
     gate.wait_for_output("stopping");
-    assert_eq!(slow.ask("NG"), "+PONG");
-    gate.ends_with(0, &["shut down cleanly"]);
+    assert_eq!(slow.call("NG"), "+PONG");
+    gate.expect_exit(0, &["shut down cleanly"]);
     assert!(!directory.join("socket").exists());
 }
 
 #[test]
-fn a_wait_ends_with_nil_only_if_it_has_a_timeout() {
-    let (mut gate, _) = start();
-    let mut endless = gate.connect();
-    endless.send("BLPOP jobs 0\n");
-    let mut limited = gate.connect();
-    limited.send("BLPOP jobs 1000\n");
+fn restart_unblocks_with_nil_only_if_command_has_timeout() {
+    let (mut gate, _) = start_gate();
+    let mut without_timeout = gate.connect();
+    without_timeout.send("BLPOP jobs 0\n");
+    let mut with_timeout = gate.connect();
+    with_timeout.send("BLPOP jobs 1000\n");
     wait_for("both to wait", || {
         let mut observer = gate.connect();
         observer.send("INFO clients\n");
-        String::from_utf8_lossy(&observer.finish()).contains("blocked_clients:2").then_some(())
+        String::from_utf8_lossy(&observer.half_close_and_read())
+            .contains("blocked_clients:2")
+            .then_some(())
     });
     gate.signal(Signal::USR2);
-    assert_eq!(endless.rest(), b"");
-    assert_eq!(limited.rest(), b"*-1\r\n");
+    assert_eq!(without_timeout.read_to_end(), b"");
+    assert_eq!(with_timeout.read_to_end(), b"*-1\r\n");
 }

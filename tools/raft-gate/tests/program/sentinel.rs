@@ -2,77 +2,80 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Client, Gate, cluster};
+use crate::support::{GateProcess, TestClient, start_cluster};
 
-const WHO_IS_MASTER: &str = "SENTINEL get-master-addr-by-name any";
+const GET_MASTER_ADDR: &str = "SENTINEL get-master-addr-by-name any";
 
 /// The lines of all replies with spaces between them, without the lengths of strings.
-pub(crate) fn replies(mut client: Client, commands: &str) -> String {
+pub(crate) fn run_commands(mut client: TestClient, commands: &str) -> String {
     client.send(&format!("{commands}\n"));
-    let text = String::from_utf8(client.finish()).unwrap();
+    let text = String::from_utf8(client.half_close_and_read()).unwrap();
     Vec::from_iter(text.lines().filter(|line| !line.starts_with('$'))).join(" ")
 }
 
 #[test]
-fn a_gate_with_a_wildcard_address_names_the_one_that_the_client_has_used() {
-    let (file, _) = cluster();
+fn wildcard_listener_reports_address_that_client_used() {
+    let (config, _) = start_cluster();
     for wildcard in ["0.0.0.0:0", "[::]:0"] {
-        let mut gate = Gate::run("true", &file, &["--redis", wildcard, "--etcd", "off"]).serving();
+        let mut gate =
+            GateProcess::start_with_args("true", &config, &["--redis", wildcard, "--etcd", "off"])
+                .wait_until_serving();
         let port = gate.address().port();
-        let connect = || Client::connect(SocketAddr::from(([127, 0, 0, 7], port)));
-        assert_eq!(replies(connect(), WHO_IS_MASTER), format!("*2 127.0.0.7 {port}"));
-        let masters = replies(connect(), "SENTINEL MASTERS");
+        let connect = || TestClient::connect(SocketAddr::from(([127, 0, 0, 7], port)));
+        assert_eq!(run_commands(connect(), GET_MASTER_ADDR), format!("*2 127.0.0.7 {port}"));
+        let masters = run_commands(connect(), "SENTINEL MASTERS");
         let expected = format!("*1 *18 name mymaster ip 127.0.0.7 port {port} flags master ");
         assert!(masters.starts_with(&expected), "{masters}");
     }
 }
 
 #[test]
-fn the_address_and_the_names_can_be_set_and_resp3_gets_maps() {
-    let file = cluster().0 + "[Gate]\nSentinelNames = jobs, cache\n";
-    let mut gate = Gate::start(&file, &["--sentinel-address", "[::1]:7"]).serving();
-    assert_eq!(replies(gate.connect(), WHO_IS_MASTER), "*2 ::1 7");
-    let masters = replies(gate.connect(), "HELLO 3\nSENTINEL MASTERS\nSENTINEL MASTER other");
+fn address_and_master_names_are_configurable_and_resp3_gets_maps() {
+    let config = start_cluster().0 + "[Gate]\nSentinelNames = jobs, cache\n";
+    let mut gate =
+        GateProcess::start(&config, &["--sentinel-address", "[::1]:7"]).wait_until_serving();
+    assert_eq!(run_commands(gate.connect(), GET_MASTER_ADDR), "*2 ::1 7");
+    let masters = run_commands(gate.connect(), "HELLO 3\nSENTINEL MASTERS\nSENTINEL MASTER other");
     for name in ["jobs", "cache", "other"] {
         assert!(masters.contains(&format!("%9 name {name} ip ::1 port 7 ")), "{masters}");
     }
-    let others = "SENTINEL REPLICAS jobs\nSENTINEL SLAVES jobs\nSENTINEL SENTINELS jobs";
-    assert_eq!(replies(gate.connect(), others), "*0 *0 *0");
-    assert!(gate.connect().ask("SENTINEL MASTER").starts_with("-ERR wrong number"));
-    assert!(gate.connect().ask("SENTINEL FAILOVER jobs").starts_with("-ERR unknown subcommand"));
+    let peer_queries = "SENTINEL REPLICAS jobs\nSENTINEL SLAVES jobs\nSENTINEL SENTINELS jobs";
+    assert_eq!(run_commands(gate.connect(), peer_queries), "*0 *0 *0");
+    assert!(gate.connect().call("SENTINEL MASTER").starts_with("-ERR wrong number"));
+    assert!(gate.connect().call("SENTINEL FAILOVER jobs").starts_with("-ERR unknown subcommand"));
 }
 
 #[test]
-fn a_gate_without_a_leader_names_nobody_and_dismisses_only_hosts_that_have_asked() {
-    let (mut gate, _node) = Gate::without_cluster("true", &["--timeout", "200ms"]);
+fn leaderless_gate_reports_no_master_and_disconnects_only_sentinel_hosts() {
+    let (mut gate, _node) = GateProcess::without_cluster("true", &["--timeout", "200ms"]);
     let mut worker = gate.connect();
     worker.send("BLPOP jobs 0\n");
-    let mut of_other_host = Client::connect_from([127, 0, 0, 9], gate.address());
-    assert!(of_other_host.ask("GET a").starts_with("-LOADING"));
+    let mut other_host_client = TestClient::connect_from([127, 0, 0, 9], gate.address());
+    assert!(other_host_client.call("GET a").starts_with("-LOADING"));
     gate.wait_for_output("cluster_waits");
 
-    let mut asker = gate.connect();
-    assert_eq!(asker.ask(WHO_IS_MASTER), "*-1");
-    assert_eq!(worker.rest(), b"");
+    let mut sentinel_client = gate.connect();
+    assert_eq!(sentinel_client.call(GET_MASTER_ADDR), "*-1");
+    assert_eq!(worker.read_to_end(), b"");
     gate.wait_for_output("clients_dismissed clients=1 ");
-    assert_eq!(asker.ask("SENTINEL MASTERS"), "*0");
-    assert_eq!(asker.ask("SENTINEL MASTER any"), "-ERR No such master with that name");
-    assert!(of_other_host.ask("GET a").starts_with("-LOADING"));
+    assert_eq!(sentinel_client.call("SENTINEL MASTERS"), "*0");
+    assert_eq!(sentinel_client.call("SENTINEL MASTER any"), "-ERR No such master with that name");
+    assert!(other_host_client.call("GET a").starts_with("-LOADING"));
 }
 
 #[test]
-fn no_client_can_publish_an_event_of_sentinel() {
-    let mut gate = Gate::start(&cluster().0, &[]).serving();
+fn clients_cannot_publish_sentinel_events() {
+    let mut gate = GateProcess::start(&start_cluster().0, &[]).wait_until_serving();
     let mut subscriber = gate.connect();
     subscriber.send("SUBSCRIBE +switch-master news\n");
-    while subscriber.line() != ":2" {}
-    assert_eq!(replies(gate.connect(), "PUBLISH +switch-master a\nPUBLISH news b"), ":0 :1");
+    while subscriber.read_line() != ":2" {}
+    assert_eq!(run_commands(gate.connect(), "PUBLISH +switch-master a\nPUBLISH news b"), ":0 :1");
     let expected = "*3 message news b *3 unsubscribe +switch-master :1 *3 unsubscribe news :0";
-    assert_eq!(replies(subscriber, "UNSUBSCRIBE"), expected);
+    assert_eq!(run_commands(subscriber, "UNSUBSCRIBE"), expected);
 }
 
 #[test]
-fn a_gate_that_requires_a_login_requires_it_for_sentinel_too() {
-    let (mut gate, _node) = Gate::without_cluster("true", &["--require-login"]);
-    assert!(gate.connect().ask(WHO_IS_MASTER).starts_with("-NOAUTH"));
+fn require_login_applies_to_sentinel_commands() {
+    let (mut gate, _node) = GateProcess::without_cluster("true", &["--require-login"]);
+    assert!(gate.connect().call(GET_MASTER_ADDR).starts_with("-NOAUTH"));
 }

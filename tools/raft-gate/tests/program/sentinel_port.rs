@@ -3,68 +3,69 @@
 
 use std::net::SocketAddr;
 
-use crate::sentinel::replies;
-use crate::support::{Client, Gate, cluster, wait_for};
+use crate::sentinel::run_commands;
+use crate::support::{GateProcess, TestClient, start_cluster, wait_for};
 
-const WITH_PORT: [&str; 2] = ["--sentinel", "127.0.0.1:0"];
-const WHO_IS_MASTER: &str = "SENTINEL get-master-addr-by-name mymaster";
-const OTHERS: &str = "SENTINEL SENTINELS mymaster";
+const SENTINEL_FLAGS: [&str; 2] = ["--sentinel", "127.0.0.1:0"];
+const GET_MASTER_ADDR: &str = "SENTINEL get-master-addr-by-name mymaster";
+const LIST_SENTINELS: &str = "SENTINEL SENTINELS mymaster";
 
-struct Sentinel {
-    gate: Gate,
+struct SentinelGate {
+    gate: GateProcess,
     address: SocketAddr,
     data_port: u16,
 }
 
-impl Sentinel {
+impl SentinelGate {
     /// Starts a gate, and waits until the leader lists it.
-    fn start(file: &str, flags: &[&str]) -> Sentinel {
-        let sentinel = Sentinel::of(Gate::start(file, &[&WITH_PORT, flags].concat()));
-        assert_ne!(sentinel.ask("PING"), "");
+    fn start(config: &str, flags: &[&str]) -> SentinelGate {
+        let sentinel =
+            SentinelGate::from_gate(GateProcess::start(config, &[&SENTINEL_FLAGS, flags].concat()));
+        assert_ne!(sentinel.query("PING"), "");
         sentinel
     }
 
-    fn of(mut gate: Gate) -> Sentinel {
+    fn from_gate(mut gate: GateProcess) -> SentinelGate {
         let data_port = gate.address().port();
         let output = gate.output();
         let address = output.split_whitespace().find_map(|word| word.strip_prefix("sentinel="));
-        Sentinel { address: address.unwrap().parse().unwrap(), gate, data_port }
+        SentinelGate { address: address.unwrap().parse().unwrap(), gate, data_port }
     }
 
-    fn ask(&self, commands: &str) -> String {
-        replies(Client::connect(self.address), commands)
+    fn query(&self, commands: &str) -> String {
+        run_commands(TestClient::connect(self.address), commands)
     }
 
     #[track_caller]
-    fn expect(&self, commands: &str, parts: &[&str]) {
-        let text = self.ask(commands);
+    fn assert_reply_contains(&self, commands: &str, parts: &[&str]) {
+        let text = self.query(commands);
         for part in parts {
             assert!(text.contains(part), "{part} isn't in {text}");
         }
     }
 
     /// The last command must be the connection's first subscription.
-    fn subscribe(&self, commands: &str) -> Client {
-        let mut client = Client::connect(self.address);
+    fn subscribe(&self, commands: &str) -> TestClient {
+        let mut client = TestClient::connect(self.address);
         client.send(&format!("{commands}\n"));
-        read_through(&mut client, ":1");
+        read_until(&mut client, ":1");
         client
     }
 
-    fn as_master(&self) -> String {
+    fn master_addr(&self) -> String {
         format!("127.0.0.1 {}", self.data_port)
     }
 
-    fn as_listed(&self) -> String {
+    fn sentinel_addr_fields(&self) -> String {
         format!(" ip 127.0.0.1 port {} ", self.address.port())
     }
 }
 
-/// Reads up to a line that ends with this text. Returns the lines as [`replies`] does.
-fn read_through(client: &mut Client, end: &str) -> String {
+/// Reads up to a line that ends with this text. Returns the lines as [`run_commands`] does.
+fn read_until(client: &mut TestClient, suffix: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
-    while lines.last().is_none_or(|line| !line.ends_with(end)) {
-        let line = client.line();
+    while lines.last().is_none_or(|line| !line.ends_with(suffix)) {
+        let line = client.read_line();
         assert!(!line.is_empty() && !line.starts_with('-'), "{line:?} after {lines:?}");
         lines.push(line);
     }
@@ -73,156 +74,192 @@ fn read_through(client: &mut Client, end: &str) -> String {
 }
 
 /// The master and another gate, which know each other.
-fn pair(flags: &[&str]) -> [Sentinel; 2] {
-    let (file, _) = cluster();
-    let gates = [(); 2].map(|()| Sentinel::start(&file, flags));
-    wait_for("the second gate", || (gates[0].ask(OTHERS) != "*0").then_some(()));
+fn start_pair(flags: &[&str]) -> [SentinelGate; 2] {
+    let (config, _) = start_cluster();
+    let gates = [(); 2].map(|()| SentinelGate::start(&config, flags));
+    wait_for("the second gate", || (gates[0].query(LIST_SENTINELS) != "*0").then_some(()));
     gates
 }
 
 #[test]
-fn jedis_gets_one_master_from_all_gates_and_hears_of_its_death() {
-    let [mut first, second] = pair(&[]);
-    let greeting = format!("CLIENT SETINFO LIB-NAME jedis\n{WHO_IS_MASTER}");
+fn jedis_gets_same_master_from_all_gates_and_is_notified_of_failover() {
+    let [mut first, second] = start_pair(&[]);
+    let handshake = format!("CLIENT SETINFO LIB-NAME jedis\n{GET_MASTER_ADDR}");
     for sentinel in [&first, &second] {
-        assert_eq!(sentinel.ask(&greeting), format!("+OK *2 {}", first.as_master()));
+        assert_eq!(sentinel.query(&handshake), format!("+OK *2 {}", first.master_addr()));
     }
     let mut listener = second.subscribe("SUBSCRIBE +switch-master");
     first.gate.kill();
-    let expected =
-        format!("*3 message +switch-master mymaster {} {}", first.as_master(), second.as_master());
-    assert_eq!(read_through(&mut listener, &second.as_master()), expected);
+    let expected = format!(
+        "*3 message +switch-master mymaster {} {}",
+        first.master_addr(),
+        second.master_addr()
+    );
+    assert_eq!(read_until(&mut listener, &second.master_addr()), expected);
 }
 
 #[test]
-fn stackexchange_redis_finds_the_mode_and_hears_of_a_new_sentinel() {
-    let (file, _) = cluster();
-    let mut first = Sentinel::start(&file, &[]);
+fn stackexchange_redis_detects_mode_and_is_notified_of_new_sentinel() {
+    let (config, _) = start_cluster();
+    let mut first = SentinelGate::start(&config, &[]);
     let handshake = "HELLO 3\nSENTINEL MASTERS\nINFO replication\nINFO server\nPING";
-    first.expect(handshake, &[" mode sentinel modules ", " redis_mode:sentinel ", "+PONG"]);
-    let topology = first.ask(&format!("{WHO_IS_MASTER}\nSENTINEL REPLICAS mymaster"));
-    assert_eq!(topology, format!("*2 {} *0", first.as_master()));
-    assert_eq!(replies(first.gate.connect(), "ROLE"), "*3 master :0 *0");
+    first.assert_reply_contains(
+        handshake,
+        &[" mode sentinel modules ", " redis_mode:sentinel ", "+PONG"],
+    );
+    let topology = first.query(&format!("{GET_MASTER_ADDR}\nSENTINEL REPLICAS mymaster"));
+    assert_eq!(topology, format!("*2 {} *0", first.master_addr()));
+    assert_eq!(run_commands(first.gate.connect(), "ROLE"), "*3 master :0 *0");
 
     let mut listener = first.subscribe("SUBSCRIBE +sentinel");
-    let second = Sentinel::start(&file, &[]);
-    let end = format!(" 127.0.0.1 {} @ mymaster {}", second.address.port(), first.as_master());
-    assert!(read_through(&mut listener, &end).starts_with("*3 message +sentinel sentinel "));
+    let second = SentinelGate::start(&config, &[]);
+    let suffix = format!(" 127.0.0.1 {} @ mymaster {}", second.address.port(), first.master_addr());
+    assert!(read_until(&mut listener, &suffix).starts_with("*3 message +sentinel sentinel "));
     // It takes the first word of that message for the master's name.
-    first.expect("SENTINEL SENTINELS sentinel", &[&second.as_listed()]);
+    first.assert_reply_contains("SENTINEL SENTINELS sentinel", &[&second.sentinel_addr_fields()]);
 }
 
 #[test]
-fn lettuce_hears_of_a_silent_master_and_nothing_of_the_application() {
-    let [mut first, mut second] = pair(&[]);
+fn lettuce_is_notified_of_frozen_master_but_gets_no_application_messages() {
+    let [mut first, mut second] = start_pair(&[]);
     let master = format!(" ip 127.0.0.1 port {} ", first.data_port);
     let topology = "HELLO 3\nCLIENT SETINFO lib-name Lettuce\nSENTINEL MASTER mymaster";
-    second.expect(topology, &[" proto :3 ", "+OK", &master]);
+    second.assert_reply_contains(topology, &[" proto :3 ", "+OK", &master]);
     let mut listener = second.subscribe("HELLO 3\nPSUBSCRIBE *");
-    assert_eq!(replies(second.gate.connect(), "PUBLISH news a\nPUBLISH +switch-master b"), ":0 :0");
+    assert_eq!(
+        run_commands(second.gate.connect(), "PUBLISH news a\nPUBLISH +switch-master b"),
+        ":0 :0"
+    );
     first.gate.freeze();
-    let mut next = || read_through(&mut listener, &second.as_master());
-    assert!(next().starts_with(">4 pmessage * +switch-master mymaster "));
-    assert!(next().starts_with(">4 pmessage * +sdown sentinel "));
+    let mut next_message = || read_until(&mut listener, &second.master_addr());
+    assert!(next_message().starts_with(">4 pmessage * +switch-master mymaster "));
+    assert!(next_message().starts_with(">4 pmessage * +sdown sentinel "));
 }
 
 #[test]
-fn redisson_finds_two_sentinels_that_need_no_password_of_the_data() {
-    let [first, second] = pair(&["--require-login"]);
-    for (asked, other) in [(&first, &second), (&second, &first)] {
-        let start = asked.ask(&format!("PING\n{WHO_IS_MASTER}\nSENTINEL SLAVES mymaster"));
-        assert_eq!(start, format!("+PONG *2 {} *0", first.as_master()));
-        asked.expect(OTHERS, &["*1 *10 name ", &other.as_listed(), " flags sentinel"]);
+fn redisson_finds_two_sentinels_without_data_password() {
+    let [first, second] = start_pair(&["--require-login"]);
+    for (sentinel, other) in [(&first, &second), (&second, &first)] {
+        let reply = sentinel.query(&format!("PING\n{GET_MASTER_ADDR}\nSENTINEL SLAVES mymaster"));
+        assert_eq!(reply, format!("+PONG *2 {} *0", first.master_addr()));
+        sentinel.assert_reply_contains(
+            LIST_SENTINELS,
+            &["*1 *10 name ", &other.sentinel_addr_fields(), " flags sentinel"],
+        );
     }
 }
 
 #[test]
-fn redisinsight_tells_the_two_ports_apart() {
-    let [mut first, second] = pair(&["--sentinel-on-redis-port", "no"]);
-    assert!(first.gate.connect().ask("sentinel masters").starts_with("-ERR unknown command"));
-    first.expect("sentinel masters", &[" name mymaster ", " flags master ", " num-slaves 0 "]);
-    first.expect(OTHERS, &[&second.as_listed()]);
+fn redisinsight_distinguishes_sentinel_and_data_ports() {
+    let [mut first, second] = start_pair(&["--sentinel-on-redis-port", "no"]);
+    assert!(first.gate.connect().call("sentinel masters").starts_with("-ERR unknown command"));
+    first.assert_reply_contains(
+        "sentinel masters",
+        &[" name mymaster ", " flags master ", " num-slaves 0 "],
+    );
+    first.assert_reply_contains(LIST_SENTINELS, &[&second.sentinel_addr_fields()]);
 }
 
 #[test]
-fn the_port_serves_monitoring_and_reaches_neither_data_nor_other_clients() {
-    let [first, second] = pair(&[]);
+fn sentinel_port_allows_monitoring_but_not_data_or_client_commands() {
+    let [first, second] = start_pair(&[]);
     let master = format!(
         "name=mymaster,status=ok,address=127.0.0.1:{},slaves=0,sentinels=2",
         first.data_port
     );
-    second.expect("INFO sentinel", &["sentinel_masters:1", &master]);
-    second.expect("SENTINEL CKQUORUM mymaster\nROLE", &["+OK 2 usable", "*2 sentinel *1 mymaster"]);
-    assert_eq!(second.ask("INFO keyspace"), "");
-    let others = "GET a,SET a b,MULTI,EVAL a 0,PUBLISH a b,SSUBSCRIBE a,CLIENT LIST,CLIENT TRACKING ON,CLIENT";
-    for command in others.split(',') {
-        second.expect(command, &["-ERR unknown command"]);
+    second.assert_reply_contains("INFO sentinel", &["sentinel_masters:1", &master]);
+    second.assert_reply_contains(
+        "SENTINEL CKQUORUM mymaster\nROLE",
+        &["+OK 2 usable", "*2 sentinel *1 mymaster"],
+    );
+    assert_eq!(second.query("INFO keyspace"), "");
+    let forbidden_commands = "GET a,SET a b,MULTI,EVAL a 0,PUBLISH a b,SSUBSCRIBE a,CLIENT LIST,CLIENT TRACKING ON,CLIENT";
+    for command in forbidden_commands.split(',') {
+        second.assert_reply_contains(command, &["-ERR unknown command"]);
     }
-    second.expect(&format!("PSUBSCRIBE{}", " a".repeat(1000)), &["-ERR too many subscriptions"]);
+    second.assert_reply_contains(
+        &format!("PSUBSCRIBE{}", " a".repeat(1000)),
+        &["-ERR too many subscriptions"],
+    );
 }
 
 #[test]
-fn gates_list_their_public_addresses_and_only_those_with_the_same_name() {
-    let (file, _) = cluster();
-    let _jobs =
-        Sentinel::start(&file, &["--sentinel-names", "jobs", "--sentinel-address", "j.example:7"]);
-    let only_on_loopback = Sentinel::start(&file, &[]);
-    let first = Sentinel::start(&file, &["--sentinel-address", "a.example:7"]);
-    let _second = Sentinel::start(
-        &file,
+fn gates_list_public_addresses_of_peers_with_same_master_name() {
+    let (config, _) = start_cluster();
+    let _jobs = SentinelGate::start(
+        &config,
+        &["--sentinel-names", "jobs", "--sentinel-address", "j.example:7"],
+    );
+    let only_on_loopback = SentinelGate::start(&config, &[]);
+    let first = SentinelGate::start(&config, &["--sentinel-address", "a.example:7"]);
+    let _second = SentinelGate::start(
+        &config,
         &["--sentinel-announce", "b.example:8", "--sentinel-address", "b.example:7"],
     );
-    let third = Sentinel::start(&file, &["--sentinel-address", "c.example:7"]);
-    only_on_loopback.expect(WHO_IS_MASTER, &[&only_on_loopback.as_master()]);
-    assert_eq!(third.ask(WHO_IS_MASTER), "*2 a.example 7");
-    let derived = format!(" ip a.example port {} ", first.address.port());
-    third.expect(OTHERS, &["*2 *10 ", &derived, " ip b.example port 8 "]);
+    let third = SentinelGate::start(&config, &["--sentinel-address", "c.example:7"]);
+    only_on_loopback.assert_reply_contains(GET_MASTER_ADDR, &[&only_on_loopback.master_addr()]);
+    assert_eq!(third.query(GET_MASTER_ADDR), "*2 a.example 7");
+    let derived_addr = format!(" ip a.example port {} ", first.address.port());
+    third.assert_reply_contains(
+        LIST_SENTINELS,
+        &["*2 *10 ", &derived_addr, " ip b.example port 8 "],
+    );
 }
 
 #[test]
-fn a_gate_without_a_leader_closes_connections_without_a_reply() {
-    let flags = [WITH_PORT, ["--timeout", "200ms"]].concat();
-    let (gate, _node) = Gate::without_cluster("true", &flags);
-    let mut sentinel = Sentinel::of(gate);
+fn leaderless_gate_closes_connections_without_reply() {
+    let flags = [SENTINEL_FLAGS, ["--timeout", "200ms"]].concat();
+    let (gate, _node) = GateProcess::without_cluster("true", &flags);
+    let mut sentinel = SentinelGate::from_gate(gate);
     // Another gate may have sent this client here.
     let mut worker = sentinel.gate.connect();
     worker.send("BLPOP jobs 0\n");
-    assert_eq!(Client::connect(sentinel.address).rest(), b"");
-    assert_eq!(worker.rest(), b"");
+    assert_eq!(TestClient::connect(sentinel.address).read_to_end(), b"");
+    assert_eq!(worker.read_to_end(), b"");
 }
 
 #[test]
-fn the_password_opens_only_the_sentinel_port() {
-    let file =
-        cluster().0 + "[Gate]\nRedis = 127.0.0.1:0\nEtcd = off\nSentinelPasswordFile = word\n";
-    let start = |shell, flags: &[&str]| Gate::run(shell, &file, &[&WITH_PORT, flags].concat());
-    let mut sentinel = Sentinel::of(start("echo sesame >word", &[]));
+fn sentinel_password_is_valid_only_on_sentinel_port() {
+    let config = start_cluster().0
+        + "[Gate]\nRedis = 127.0.0.1:0\nEtcd = off\nSentinelPasswordFile = word\n";
+    let start = |setup, flags: &[&str]| {
+        GateProcess::start_with_args(setup, &config, &[&SENTINEL_FLAGS, flags].concat())
+    };
+    let mut sentinel = SentinelGate::from_gate(start("echo sesame >word", &[]));
     for login in ["AUTH sesame", "AUTH default sesame", "HELLO 3 AUTH default sesame"] {
-        sentinel.expect(&format!("{login}\nPING\nRESET\nPING"), &["+PONG +RESET -NOAUTH"]);
+        sentinel.assert_reply_contains(
+            &format!("{login}\nPING\nRESET\nPING"),
+            &["+PONG +RESET -NOAUTH"],
+        );
     }
     for login in ["AUTH wrong", "AUTH default wrong", "AUTH ann sesame"] {
-        sentinel.expect(&format!("{login}\n{WHO_IS_MASTER}"), &["-WRONGPASS", "-NOAUTH"]);
+        sentinel.assert_reply_contains(
+            &format!("{login}\n{GET_MASTER_ADDR}"),
+            &["-WRONGPASS", "-NOAUTH"],
+        );
     }
-    assert!(sentinel.gate.connect().ask("AUTH sesame").starts_with("-ERR"));
+    assert!(sentinel.gate.connect().call("AUTH sesame").starts_with("-ERR"));
 
-    start("true", &["--check-config"]).ends_with(78, &["can't be read"]);
-    start("echo >word", &["--check-config"]).ends_with(78, &["must have 1 to"]);
-    start("true", &["--check-config", "--redis", "off"]).ends_with(78, &["which is off"]);
-    let public = ["--check-config", "--sentinel", "0.0.0.0:26379"];
-    Gate::run("true", &file, &public).ends_with(78, &["to a loopback address"]);
+    start("true", &["--check-config"]).expect_exit(78, &["can't be read"]);
+    start("echo >word", &["--check-config"]).expect_exit(78, &["must have 1 to"]);
+    start("true", &["--check-config", "--redis", "off"]).expect_exit(78, &["which is off"]);
+    let public_flags = ["--check-config", "--sentinel", "0.0.0.0:26379"];
+    GateProcess::start_with_args("true", &config, &public_flags)
+        .expect_exit(78, &["to a loopback address"]);
 }
 
 #[test]
-fn the_clients_of_one_port_cannot_drive_out_those_of_the_other() {
-    let (file, _) = cluster();
-    let gate = Gate::start(&file, &[WITH_PORT, ["--max-clients", "4"]].concat());
-    let mut sentinel = Sentinel::of(gate);
-    let [mut heavy, _idle] = [(); 2].map(|()| sentinel.subscribe("SUBSCRIBE +switch-master"));
-    assert_eq!(Client::connect(sentinel.address).rest(), b"");
-    assert_eq!(sentinel.gate.connect().ask("CLIENT KILL TYPE pubsub"), ":0");
+fn clients_of_one_port_cannot_evict_clients_of_the_other() {
+    let (config, _) = start_cluster();
+    let gate = GateProcess::start(&config, &[SENTINEL_FLAGS, ["--max-clients", "4"]].concat());
+    let mut sentinel = SentinelGate::from_gate(gate);
+    let [mut oversized_client, _idle] =
+        [(); 2].map(|()| sentinel.subscribe("SUBSCRIBE +switch-master"));
+    assert_eq!(TestClient::connect(sentinel.address).read_to_end(), b"");
+    assert_eq!(sentinel.gate.connect().call("CLIENT KILL TYPE pubsub"), ":0");
     let request = format!("*2\r\n$4\r\nPING\r\n$900000\r\n{}", "x".repeat(300_000));
     // The gate may close the connection before it has read all of it.
-    let _ = heavy.try_send(&request);
+    let _ = oversized_client.try_send(&request);
     sentinel.gate.wait_for_output("client_expelled");
-    assert_eq!(sentinel.ask("PING"), "+PONG");
+    assert_eq!(sentinel.query("PING"), "+PONG");
 }

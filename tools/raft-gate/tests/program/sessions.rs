@@ -7,33 +7,33 @@ use std::thread;
 use raft_state::kv::{PermissionChange, TokenHash};
 use rustix::process::Signal;
 
-use crate::support::{Gate, PUT, cluster, post};
+use crate::support::{GateProcess, PUT_BODY, post_request, start_cluster};
 
 #[test]
-fn changes_are_made_although_the_cluster_has_ended_the_sessions_of_the_gate() {
-    let (file, mut cluster) = cluster();
-    let mut redis = Gate::start(&file, &[]).serving();
-    let mut etcd = Gate::start_for_etcd(&file).serving();
+fn writes_succeed_after_cluster_ends_gate_sessions() {
+    let (config, mut cluster) = start_cluster();
+    let mut redis = GateProcess::start(&config, &[]).wait_until_serving();
+    let mut etcd = GateProcess::start_for_etcd(&config).wait_until_serving();
     let mut client = redis.connect();
     for expected in [":1", ":2"] {
-        assert_eq!(client.ask("INCR counter"), expected);
-        let mut other = etcd.connect();
-        other.send(&post("kv/put", "", PUT));
-        assert_eq!(other.line(), "HTTP/1.1 200 OK");
+        assert_eq!(client.call("INCR counter"), expected);
+        let mut etcd_client = etcd.connect();
+        etcd_client.send(&post_request("kv/put", "", PUT_BODY));
+        assert_eq!(etcd_client.read_line(), "HTTP/1.1 200 OK");
         let sessions = cluster.sessions(b"").unwrap().answer;
-        let open = sessions.iter().filter(|(_, state)| !state.is_closed());
-        let ended = open.map(|(name, _)| cluster.end_session(name).unwrap());
-        assert_eq!(ended.collect::<Vec<_>>(), [true, true]);
+        let open_sessions = sessions.iter().filter(|(_, state)| !state.is_closed());
+        let results = open_sessions.map(|(name, _)| cluster.end_session(name).unwrap());
+        assert_eq!(results.collect::<Vec<_>>(), [true, true]);
     }
 }
 
 #[test]
-fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
-    let (file, mut cluster) = cluster();
-    let mut gate = Gate::start_for_etcd(&file).serving();
+fn etcd_users_share_gate_sessions() {
+    let (config, mut cluster) = start_cluster();
+    let mut gate = GateProcess::start_for_etcd(&config).wait_until_serving();
     let users: Vec<String> = (0..80).map(|number| format!("user{number}")).collect();
     for name in &users {
-        let token = TokenHash::of(name.as_bytes());
+        let token = TokenHash::from_token(name.as_bytes());
         for change in [
             PermissionChange::SetUser { name, roles: BTreeSet::new() },
             PermissionChange::AddToken { user: name, token },
@@ -43,11 +43,11 @@ fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
     }
     for name in users.iter().chain(&users) {
         let mut client = gate.connect();
-        client.send(&post("kv/put", &format!("Authorization: not-{name}\r\n"), PUT));
-        assert_eq!(client.line(), "HTTP/1.1 401 Unauthorized");
+        client.send(&post_request("kv/put", &format!("Authorization: not-{name}\r\n"), PUT_BODY));
+        assert_eq!(client.read_line(), "HTTP/1.1 401 Unauthorized");
         let mut client = gate.connect();
-        client.send(&post("kv/put", &format!("Authorization: {name}\r\n"), PUT));
-        assert_eq!(client.line(), "HTTP/1.1 200 OK");
+        client.send(&post_request("kv/put", &format!("Authorization: {name}\r\n"), PUT_BODY));
+        assert_eq!(client.read_line(), "HTTP/1.1 200 OK");
     }
     let sessions = cluster.sessions(b"").unwrap().answer;
     assert_eq!(sessions.len(), 64);
@@ -57,31 +57,31 @@ fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
 
 /// Clients send a command again if the connection has ended without its reply.
 #[test]
-fn a_client_that_goes_on_sending_gets_the_reply_to_every_command_that_was_carried_out() {
-    let (file, mut cluster) = cluster();
-    let mut gate = Gate::start(&file, &[]).serving();
+fn shutdown_replies_to_every_executed_command_while_client_keeps_sending() {
+    let (config, mut cluster) = start_cluster();
+    let mut gate = GateProcess::start(&config, &[]).wait_until_serving();
     let mut client = gate.connect();
-    let mut writer = client.another();
-    let has_ended = AtomicBool::new(false);
-    let told = thread::scope(|scope| {
+    let mut writer = client.duplicate();
+    let is_done = AtomicBool::new(false);
+    let last_acked = thread::scope(|scope| {
         scope.spawn(|| {
-            while !has_ended.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 if writer.try_send("INCR counter\n").is_err() {
                     break;
                 }
             }
         });
-        while client.line() != ":1000" {}
+        while client.read_line() != ":1000" {}
         gate.signal(Signal::TERM);
         let mut last = 1000;
         // After a reset, this would be an error.
-        while let Some(number) = client.line().strip_prefix(':') {
+        while let Some(number) = client.read_line().strip_prefix(':') {
             last = number.parse().unwrap();
         }
-        has_ended.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         last
     });
     assert_eq!(gate.wait(), 0, "{}", gate.output());
     let counter = cluster.get_one(b"counter").unwrap().answer.unwrap();
-    assert_eq!(String::from_utf8(counter.value).unwrap(), told.to_string());
+    assert_eq!(String::from_utf8(counter.value).unwrap(), last_acked.to_string());
 }

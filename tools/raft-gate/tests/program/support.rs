@@ -6,8 +6,8 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
 use std::process::Command;
 
-pub(crate) use lone_node::file;
-use lone_node::{Begin, deadline, free_port, start_from};
+pub(crate) use lone_node::config_text;
+use lone_node::{BootstrapMode, deadline, free_port, start_with_config};
 use process::Process;
 use raft_client::{Endpoint, Options};
 pub(crate) use raft_test_cluster::lone_node;
@@ -15,95 +15,95 @@ use raft_test_support::process;
 use raft_test_support::wait;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
-pub(crate) use wait::{PATIENCE, wait_for};
+pub(crate) use wait::{WAIT_TIMEOUT, wait_for};
 
 /// The program, without environment variables that would change its settings.
-pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
+pub(crate) fn gate_command(args: &[&str]) -> Command {
     deadline::start();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-gate"));
-    command.args(arguments).env_clear();
+    command.args(args).env_clear();
     command
 }
 
 /// Starts a cluster of one node. Returns the node's address, and a client.
 pub(crate) fn start_node() -> (SocketAddr, raft_client::Client) {
-    let (node, _) = start_from(&file(free_port(), "", ""), Begin::Together);
+    let (node, _) = start_with_config(&config_text(free_port(), "", ""), BootstrapMode::AllNodes);
     let endpoint = Endpoint::parse(&node.to_string()).unwrap();
     (node, raft_client::Client::new(Options::new(vec![endpoint])))
 }
 
 /// The same, but returns a raft.ini in place of the address.
-pub(crate) fn cluster() -> (String, raft_client::Client) {
+pub(crate) fn start_cluster() -> (String, raft_client::Client) {
     let (node, client) = start_node();
-    (file(node.port(), "", ""), client)
+    (config_text(node.port(), "", ""), client)
 }
 
 /// The body of an etcd client's request that sets the key `a`.
-pub(crate) const PUT: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
+pub(crate) const PUT_BODY: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
 
 /// A request of an etcd client. Each of the `headers` ends its line.
-pub(crate) fn post(path: &str, headers: &str, body: &str) -> String {
+pub(crate) fn post_request(path: &str, headers: &str, body: &str) -> String {
     format!("POST /v3/{path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
 }
 
 /// A running gate. Dropping it kills the process.
-pub(crate) struct Gate {
+pub(crate) struct GateProcess {
     process: Process,
     _directory: TempDir,
 }
 
-impl Gate {
+impl GateProcess {
     /// Starts the gate at a free port, in a directory with this raft.ini.
-    pub(crate) fn start(file: &str, arguments: &[&str]) -> Gate {
-        Gate::start_after("true", file, arguments)
+    pub(crate) fn start(config: &str, args: &[&str]) -> GateProcess {
+        GateProcess::start_with_setup("true", config, args)
     }
 
     /// Starts the gate from a shell that has run this command.
-    fn start_after(shell: &str, file: &str, arguments: &[&str]) -> Gate {
-        let for_redis = ["--redis", "127.0.0.1:0", "--etcd", "off"];
-        Gate::run(shell, file, &[&for_redis[..], arguments].concat())
+    fn start_with_setup(setup: &str, config: &str, args: &[&str]) -> GateProcess {
+        let redis_args = ["--redis", "127.0.0.1:0", "--etcd", "off"];
+        GateProcess::start_with_args(setup, config, &[&redis_args[..], args].concat())
     }
 
     /// The same without a file, for a node whose port refuses connections as long as the socket exists.
-    pub(crate) fn without_cluster(shell: &str, arguments: &[&str]) -> (Gate, Socket) {
+    pub(crate) fn without_cluster(setup: &str, args: &[&str]) -> (GateProcess, Socket) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let node = socket.local_addr().unwrap().as_socket().unwrap().to_string();
-        (Gate::start_after(shell, "", &[&["-e", &node], arguments].concat()), socket)
+        (GateProcess::start_with_setup(setup, "", &[&["-e", &node], args].concat()), socket)
     }
 
     /// Starts the gate for etcd clients alone.
-    pub(crate) fn start_for_etcd(file: &str) -> Gate {
-        Gate::start_for_etcd_after("true", file)
+    pub(crate) fn start_for_etcd(config: &str) -> GateProcess {
+        GateProcess::start_for_etcd_with_setup("true", config)
     }
 
     /// The same from a shell that has run this command.
-    pub(crate) fn start_for_etcd_after(shell: &str, file: &str) -> Gate {
-        Gate::run(shell, file, &["--redis", "off", "--etcd", "127.0.0.1:0"])
+    pub(crate) fn start_for_etcd_with_setup(setup: &str, config: &str) -> GateProcess {
+        GateProcess::start_with_args(setup, config, &["--redis", "off", "--etcd", "127.0.0.1:0"])
     }
 
     /// Waits until it has reached the cluster.
-    pub(crate) fn serving(mut self) -> Gate {
+    pub(crate) fn wait_until_serving(mut self) -> GateProcess {
         self.wait_for_output("cluster_serves");
         self
     }
 
     /// Starts the gate with only these arguments, from a shell that has run this command.
-    pub(crate) fn run(shell: &str, file: &str, arguments: &[&str]) -> Gate {
+    pub(crate) fn start_with_args(setup: &str, config: &str, args: &[&str]) -> GateProcess {
         let directory = tempfile::tempdir().unwrap();
-        fs::write(directory.path().join("raft.ini"), file).unwrap();
+        fs::write(directory.path().join("raft.ini"), config).unwrap();
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &format!("{shell}; exec \"$0\" \"$@\"")]);
+        command.args(["-c", &format!("{setup}; exec \"$0\" \"$@\"")]);
         command.arg(env!("CARGO_BIN_EXE_raft-gate"));
-        command.args(arguments).env_clear().current_dir(directory.path());
-        Gate::spawn(command, directory)
+        command.args(args).env_clear().current_dir(directory.path());
+        GateProcess::spawn(command, directory)
     }
 
     /// Starts this command, with its output in this directory.
-    pub(crate) fn spawn(command: Command, directory: TempDir) -> Gate {
+    pub(crate) fn spawn(command: Command, directory: TempDir) -> GateProcess {
         deadline::start();
         let process = Process::start(command, "raft-gate", directory.path().join("output"));
-        Gate { process, _directory: directory }
+        GateProcess { process, _directory: directory }
     }
 
     /// Where it listens, as it says.
@@ -116,12 +116,12 @@ impl Gate {
         if redis == "off" { etcd } else { redis }.parse().unwrap()
     }
 
-    pub(crate) fn connect(&mut self) -> Client {
-        Client::connect(self.address())
+    pub(crate) fn connect(&mut self) -> TestClient {
+        TestClient::connect(self.address())
     }
 }
 
-impl Deref for Gate {
+impl Deref for GateProcess {
     type Target = Process;
 
     fn deref(&self) -> &Process {
@@ -129,36 +129,36 @@ impl Deref for Gate {
     }
 }
 
-impl DerefMut for Gate {
+impl DerefMut for GateProcess {
     fn deref_mut(&mut self) -> &mut Process {
         &mut self.process
     }
 }
 
 /// A connection of a Redis client.
-pub(crate) struct Client(BufReader<TcpStream>);
+pub(crate) struct TestClient(BufReader<TcpStream>);
 
-impl Client {
-    pub(crate) fn connect(gate: SocketAddr) -> Client {
-        Client::over(TcpStream::connect(gate).unwrap())
+impl TestClient {
+    pub(crate) fn connect(gate: SocketAddr) -> TestClient {
+        TestClient::from_stream(TcpStream::connect(gate).unwrap())
     }
 
     /// Connects from another address of the loopback interface.
-    pub(crate) fn connect_from(host: [u8; 4], gate: SocketAddr) -> Client {
+    pub(crate) fn connect_from(host: [u8; 4], gate: SocketAddr) -> TestClient {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((host, 0)).into()).unwrap();
         socket.connect(&gate.into()).unwrap();
-        Client::over(socket.into())
+        TestClient::from_stream(socket.into())
     }
 
-    fn over(stream: TcpStream) -> Client {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Client(BufReader::new(stream))
+    fn from_stream(stream: TcpStream) -> TestClient {
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        TestClient(BufReader::new(stream))
     }
 
     /// The same connection once more.
-    pub(crate) fn another(&self) -> Client {
-        Client(BufReader::new(self.0.get_ref().try_clone().unwrap()))
+    pub(crate) fn duplicate(&self) -> TestClient {
+        TestClient(BufReader::new(self.0.get_ref().try_clone().unwrap()))
     }
 
     /// Sends commands, each on a line.
@@ -172,43 +172,44 @@ impl Client {
     }
 
     /// Reads a line of a reply; it is empty if the gate has closed the connection.
-    pub(crate) fn line(&mut self) -> String {
+    pub(crate) fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
         line.trim_end().to_owned()
     }
 
     /// Stops sending, and reads all replies until the gate closes the connection.
-    pub(crate) fn finish(self) -> Vec<u8> {
+    pub(crate) fn half_close_and_read(self) -> Vec<u8> {
         self.0.get_ref().shutdown(Shutdown::Write).unwrap();
-        self.rest()
+        self.read_to_end()
     }
 
     /// Reads until the gate closes the connection.
-    pub(crate) fn rest(mut self) -> Vec<u8> {
+    pub(crate) fn read_to_end(mut self) -> Vec<u8> {
         let mut replies = Vec::new();
         self.0.read_to_end(&mut replies).unwrap();
         replies
     }
 
     /// Reads an answer of HTTP that has a length. Returns its status and its body.
-    pub(crate) fn answer(&mut self) -> (u16, String) {
-        let status = self.line().split(' ').nth(1).unwrap().parse().unwrap();
-        let head: Vec<_> =
-            std::iter::repeat_with(|| self.line()).take_while(|it| !it.is_empty()).collect();
-        let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: "));
+    pub(crate) fn read_http_response(&mut self) -> (u16, String) {
+        let status = self.read_line().split(' ').nth(1).unwrap().parse().unwrap();
+        let headers: Vec<_> = std::iter::repeat_with(|| self.read_line())
+            .take_while(|header| !header.is_empty())
+            .collect();
+        let length = headers.iter().find_map(|line| line.strip_prefix("Content-Length: "));
         let mut body = vec![0; length.unwrap().parse().unwrap()];
         self.0.read_exact(&mut body).unwrap();
         (status, String::from_utf8(body).unwrap())
     }
 
     /// The port at this end.
-    pub(crate) fn port(&self) -> u16 {
+    pub(crate) fn local_port(&self) -> u16 {
         self.0.get_ref().local_addr().unwrap().port()
     }
 
-    pub(crate) fn ask(&mut self, command: &str) -> String {
+    pub(crate) fn call(&mut self, command: &str) -> String {
         self.send(&format!("{command}\n"));
-        self.line()
+        self.read_line()
     }
 }

@@ -1,125 +1,141 @@
 //! Describes operations in words.
 
-use super::history::{Asked, Change, Completion, Expected, History, Operation, WriteResult};
-use super::values::{Content, Key, Quoted, Shown, Sight};
-use super::{Check, CheckReport, Finding};
+use super::history::{
+    CallCompletion, History, Operation, RecordedRequest, SwapCondition, WriteOp, WriteResult,
+};
+use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue, QuotedBytes};
+use super::{CheckKind, CheckReport, HistoryViolation};
 
 impl CheckReport {
     /// Reports that the operations at these places can't all have these answers.
-    pub(super) fn found(
+    pub(super) fn add_violation(
         &mut self,
         history: &History,
-        check: Check,
-        key: Option<Key>,
+        check: CheckKind,
+        key: Option<KeyId>,
         text: &str,
-        places: &[usize],
+        call_ids: &[usize],
     ) {
-        let mut places = places.to_vec();
-        places.sort_unstable();
-        places.dedup();
-        self.findings.push(Finding {
+        let mut call_ids = call_ids.to_vec();
+        call_ids.sort_unstable();
+        call_ids.dedup();
+        self.violations.push(HistoryViolation {
             check,
-            key: key.map(|key| history.keys.name(key.0).to_vec()),
-            text: text.to_owned(),
-            lines: places.iter().map(|place| history.line(&history.operations[*place])).collect(),
+            key: key.map(|key| history.keys.resolve(key.0).to_vec()),
+            message: text.to_owned(),
+            operations: call_ids
+                .iter()
+                .map(|call_id| history.format_operation(&history.operations[*call_id]))
+                .collect(),
         });
     }
 }
 
 impl History {
-    fn line(&self, operation: &Operation) -> String {
-        let Operation { client, called_us, ended_us, asked, outcome } = operation;
-        let from = seconds(*called_us);
-        let to = ended_us.map_or_else(|| "...".to_owned(), seconds);
-        let asked = self.asked(asked);
-        let outcome = self.outcome(outcome);
-        format!("client {client}, {from} to {to}: {asked}: {outcome}")
+    fn format_operation(&self, operation: &Operation) -> String {
+        let Operation { client, called_us, returned_us, request, outcome } = operation;
+        let start = format_seconds(*called_us);
+        let end = returned_us.map_or_else(|| "...".to_owned(), format_seconds);
+        let request = self.format_request(request);
+        let outcome = self.format_outcome(outcome);
+        format!("client {client}, {start} to {end}: {request}: {outcome}")
     }
 
-    fn asked(&self, asked: &Asked) -> String {
-        match asked {
-            Asked::Change { key, change, .. } => self.change_of(*key, *change),
-            Asked::Get { keys, freshness } => {
-                let keys: Vec<String> = keys.iter().map(|key| self.name(*key)).collect();
+    fn format_request(&self, request: &RecordedRequest) -> String {
+        match request {
+            RecordedRequest::Write { key, op, .. } => self.format_write(*key, *op),
+            RecordedRequest::Get { keys, freshness } => {
+                let keys: Vec<String> = keys.iter().map(|key| self.format_key(*key)).collect();
                 format!("{freshness:?} get {}", keys.join(" "))
             }
-            Asked::Scan { page, freshness } => {
-                format!("{freshness:?} scan {} from {}", Quoted(&page.prefix), Quoted(&page.from))
+            RecordedRequest::Scan { page, freshness } => {
+                format!(
+                    "{freshness:?} scan {} from {}",
+                    QuotedBytes(&page.prefix),
+                    QuotedBytes(&page.from)
+                )
             }
-            Asked::Contents => "all that is there".to_owned(),
+            RecordedRequest::FinalState => "all that is there".to_owned(),
         }
     }
 
-    fn change_of(&self, key: Key, change: Change) -> String {
-        let key = self.name(key);
-        match change {
-            Change::Put(content) => format!("put {key} {}", self.content(content)),
-            Change::Delete => format!("delete {key}"),
-            Change::Swap { expected, value } => {
+    fn format_write(&self, key: KeyId, op: WriteOp) -> String {
+        let key = self.format_key(key);
+        match op {
+            WriteOp::Put(content) => format!("put {key} {}", self.format_value(content)),
+            WriteOp::Delete => format!("delete {key}"),
+            WriteOp::Swap { expected, value } => {
                 let expected = match expected {
-                    Expected::Absent => "nothing".to_owned(),
-                    Expected::Value(content) => self.content(content),
-                    Expected::Version(version) => format!("version {version}"),
+                    SwapCondition::Absent => "nothing".to_owned(),
+                    SwapCondition::Value(content) => self.format_value(content),
+                    SwapCondition::Version(version) => format!("version {version}"),
                 };
-                format!("swap {key} from {expected} to {}", self.content(value))
+                format!("swap {key} from {expected} to {}", self.format_value(value))
             }
-            Change::Increment(by) => format!("increment {key} by {by}"),
+            WriteOp::Increment(by) => format!("increment {key} by {by}"),
         }
     }
 
-    fn outcome(&self, outcome: &Completion) -> String {
+    fn format_outcome(&self, outcome: &CallCompletion) -> String {
         match outcome {
-            Completion::Unknown => "outcome unknown".to_owned(),
-            Completion::Refused => "refused".to_owned(),
-            Completion::Absurd(answer) => answer.clone(),
-            Completion::Done { at, result } => {
-                let at = at.map_or_else(String::new, |at| format!(", entry {at}"));
+            CallCompletion::Unknown => "outcome unknown".to_owned(),
+            CallCompletion::Rejected => "refused".to_owned(),
+            CallCompletion::Mismatched(response) => response.clone(),
+            CallCompletion::Applied { entry_id, result } => {
+                let entry_id =
+                    entry_id.map_or_else(String::new, |entry_id| format!(", entry {entry_id}"));
                 let result = match result {
-                    WriteResult::NotSwapped(sight) => {
-                        format!("not swapped, {}", self.sight(*sight))
+                    WriteResult::NotSwapped(observation) => {
+                        format!("not swapped, {}", self.format_observation(*observation))
                     }
                     result => format!("{result:?}"),
                 };
-                format!("{result}{at}")
+                format!("{result}{entry_id}")
             }
-            Completion::Seen { index, sights, .. } => {
-                let sights: Vec<String> = sights
+            CallCompletion::Read { index, observations, .. } => {
+                let observations: Vec<String> = observations
                     .iter()
                     .take(4)
-                    .map(|(key, sight)| format!("{} {}", self.name(*key), self.sight(*sight)))
+                    .map(|(key, observation)| {
+                        format!(
+                            "{} {}",
+                            self.format_key(*key),
+                            self.format_observation(*observation)
+                        )
+                    })
                     .collect();
-                format!("at {index}: {}", sights.join(", "))
+                format!("at {index}: {}", observations.join(", "))
             }
         }
     }
 
-    fn sight(&self, sight: Sight) -> String {
-        match sight {
-            Sight::Absent => "absent".to_owned(),
-            Sight::Present { shown, version, written } => {
-                let shown = match shown {
-                    Shown::Value(content) => self.content(content),
-                    Shown::Length(length) => format!("{length} bytes"),
-                    Shown::Nothing => "there".to_owned(),
+    fn format_observation(&self, observation: KeyObservation) -> String {
+        match observation {
+            KeyObservation::Absent => "absent".to_owned(),
+            KeyObservation::Present { observed, version, mod_index } => {
+                let observed = match observed {
+                    ObservedValue::Full(content) => self.format_value(content),
+                    ObservedValue::Length(length) => format!("{length} bytes"),
+                    ObservedValue::Omitted => "there".to_owned(),
                 };
-                format!("{shown} version {version} written at {written}")
+                format!("{observed} version {version} written at {mod_index}")
             }
         }
     }
 
-    fn content(&self, content: Content) -> String {
-        match content {
-            Content::Number(number) => number.to_string(),
-            Content::Text { id, .. } => Quoted(self.texts.name(id)).to_string(),
-            Content::Unseen => "something".to_owned(),
+    fn format_value(&self, value: InternedValue) -> String {
+        match value {
+            InternedValue::Number(number) => number.to_string(),
+            InternedValue::Text { id, .. } => QuotedBytes(self.texts.resolve(id)).to_string(),
+            InternedValue::Unobserved => "something".to_owned(),
         }
     }
 
-    fn name(&self, key: Key) -> String {
-        Quoted(self.keys.name(key.0)).to_string()
+    fn format_key(&self, key: KeyId) -> String {
+        QuotedBytes(self.keys.resolve(key.0)).to_string()
     }
 }
 
-fn seconds(time_us: u64) -> String {
+fn format_seconds(time_us: u64) -> String {
     format!("{}.{:06} s", time_us / 1_000_000, time_us % 1_000_000)
 }

@@ -1,43 +1,48 @@
 //! A model of etcd, for the requests that simulated clients send. It shares no code with the executor.
 //!
-//! `revisions.rs` replays the committed log. For each request that a client has made, it builds a [`Model`] of
-//! the keys at that point of the log, and calls [`Model::check`] with the answer that the client got.
+//! `etcd_history.rs` replays the committed log. For each request that a client has made, it builds a [`EtcdModel`] of
+//! the keys at that point of the log, and calls [`EtcdModel::check`] with the answer that the client got.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use raft_commands::etcd::error::{
+    COMPACTED, EtcdError, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE,
+};
 use raft_commands::etcd::messages::{
     DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use raft_commands::etcd::problem::{
-    COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem,
-};
-use raft_commands::etcd::{Answer, Request};
+use raft_commands::etcd::{EtcdResponse, Request};
 
-use super::revisions::same;
+use super::etcd_history::check_equal;
 
-pub(super) type Keys = BTreeMap<Bytes, KeyValue>;
+pub(super) type KeyValueMap = BTreeMap<Bytes, KeyValue>;
 
 /// The state in which one request runs.
-pub(super) struct Model<'a> {
+pub(super) struct EtcdModel<'a> {
     /// The present keys. The request's writes change them.
-    pub(super) keys: Keys,
+    pub(super) keys: KeyValueMap,
     /// The present revision: the index of a write's entry, or of the entry after which a read is answered.
     pub(super) revision: i64,
     /// The keys at each revision, from 0 on.
-    pub(super) states: &'a [Keys],
+    pub(super) keys_by_revision: &'a [KeyValueMap],
     /// Tells whether the lease with a given id exists.
-    pub(super) is_open: &'a dyn Fn(i64) -> bool,
+    pub(super) lease_exists: &'a dyn Fn(i64) -> bool,
     /// Whether a leader's volume may be too small for more data.
     pub(super) may_lack_space: bool,
 }
 
-impl Model<'_> {
+impl EtcdModel<'_> {
     /// Runs a request on the model, and compares the result with the answer that a client got.
-    pub(super) fn check(&mut self, request: &Request, answer: &Answer) -> Result<(), String> {
+    pub(super) fn check(
+        &mut self,
+        request: &Request,
+        response: &EtcdResponse,
+    ) -> Result<(), String> {
         // Both sides of the comparison are an error, a transaction's response, or `None` for a compaction.
-        let found = answer.clone().checked().map(|answer| answer.txn.map(without_headers));
+        let actual =
+            response.clone().into_result().map(|response| response.txn.map(without_headers));
         let operations = request.txn.iter().flat_map(TxnRequest::operations);
         let ranges = operations.filter_map(|operation| operation.request_range.as_ref());
         let mut revisions = ranges.map(|range| range.revision);
@@ -45,49 +50,51 @@ impl Model<'_> {
         let past_revision = revisions.find(|revision| (1..self.revision).contains(revision));
         // A node may drop any revision but the latest, whether or not a client has compacted it.
         let may_be_compacted = request.compaction.is_some() || past_revision.is_some();
-        if found == Err(COMPACTED) && may_be_compacted {
+        if actual == Err(COMPACTED) && may_be_compacted {
             return Ok(());
         }
-        let before = self.keys.clone();
+        let old_keys = self.keys.clone();
         // A missing lease needs no rollback: clients place a put with a lease first in its transaction, so
         // nothing has changed yet if that put fails.
-        let expected = request.txn.as_ref().map(|txn| self.txn(txn)).transpose();
-        if found == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&before) {
-            crate::world::journal::mark_case("refuses a put of etcd for lack of space");
-            self.keys = before;
+        let expected = request.txn.as_ref().map(|txn| self.execute_txn(txn)).transpose();
+        if actual == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&old_keys) {
+            crate::simulation::recorder::mark_regression("refuses a put of etcd for lack of space");
+            self.keys = old_keys;
             return Ok(());
         }
-        let what = match past_revision {
+        let subject = match past_revision {
             Some(revision) => format!("a read at revision {revision}"),
             None => "an answer".to_owned(),
         };
-        same(&what, &found, &expected)
+        check_equal(&subject, &actual, &expected)
     }
 
     /// Whether a key is new or has a longer value. No other write may be refused for lack of space.
-    fn has_grown_since(&self, before: &Keys) -> bool {
+    fn has_grown_since(&self, old_keys: &KeyValueMap) -> bool {
         let has_grown = |new: &KeyValue| {
-            before.get(&new.key).is_none_or(|old| new.value.len() > old.value.len())
+            old_keys.get(&new.key).is_none_or(|old| new.value.len() > old.value.len())
         };
         self.keys.values().any(has_grown)
     }
 
     /// Runs a transaction. The only comparison that clients send is "`mod_revision` equals". As in etcd,
     /// that of an absent key is 0.
-    fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Problem> {
-        let mod_revision_of = |key| self.keys.get::<Bytes>(key).map_or(0, |kv| kv.mod_revision);
-        let succeeded =
-            txn.compare.iter().all(|compare| mod_revision_of(&compare.key) == compare.mod_revision);
+    fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
+        let get_mod_revision = |key| self.keys.get::<Bytes>(key).map_or(0, |kv| kv.mod_revision);
+        let succeeded = txn
+            .compare
+            .iter()
+            .all(|compare| get_mod_revision(&compare.key) == compare.mod_revision);
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let responses = operations
             .iter()
-            .map(|operation| self.operation(operation))
+            .map(|operation| self.execute_operation(operation))
             .collect::<Result<_, _>>()?;
         Ok(TxnResponse { header: None, succeeded, responses })
     }
 
     /// Runs one operation of a transaction. It has exactly one of the three kinds of request.
-    fn operation(&mut self, operation: &RequestOp) -> Result<ResponseOp, Problem> {
+    fn execute_operation(&mut self, operation: &RequestOp) -> Result<ResponseOp, EtcdError> {
         let RequestOp { request_range, request_put, request_delete_range, .. } = operation;
         Ok(ResponseOp {
             response_range: request_range.as_ref().map(|range| self.range(range)).transpose()?,
@@ -97,20 +104,21 @@ impl Model<'_> {
         })
     }
 
-    fn range(&self, range: &RangeRequest) -> Result<RangeResponse, Problem> {
+    fn range(&self, range: &RangeRequest) -> Result<RangeResponse, EtcdError> {
         let keys = match range.revision {
             0 => &self.keys,
-            revision => self.states.get(revision as usize).ok_or(FUTURE_REVISION)?,
+            revision => self.keys_by_revision.get(revision as usize).ok_or(FUTURE_REVISION)?,
         };
-        let all = keys.values().filter(|kv| is_within(&kv.key, &range.key, &range.range_end));
-        let count = all.clone().count();
+        let matching =
+            keys.values().filter(|kv| is_in_range(&kv.key, &range.key, &range.range_end));
+        let count = matching.clone().count();
         let limit = if range.limit == 0 { count } else { range.limit as usize };
-        let kvs = all.take(limit).cloned().collect();
+        let kvs = matching.take(limit).cloned().collect();
         Ok(RangeResponse { header: None, kvs, more: count > limit, count: count as i64 })
     }
 
-    fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Problem> {
-        if put.lease != 0 && !(self.is_open)(put.lease) {
+    fn put(&mut self, put: &PutRequest) -> Result<PutResponse, EtcdError> {
+        if put.lease != 0 && !(self.lease_exists)(put.lease) {
             return Err(LEASE_NOT_FOUND);
         }
         let old = self.keys.get(&put.key);
@@ -129,22 +137,23 @@ impl Model<'_> {
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let is_deleted = |key: &[u8]| is_within(key, &delete.key, &delete.range_end);
-        let old: Vec<_> = self.keys.values().filter(|kv| is_deleted(&kv.key)).cloned().collect();
+        let is_deleted = |key: &[u8]| is_in_range(key, &delete.key, &delete.range_end);
+        let deleted_kvs: Vec<_> =
+            self.keys.values().filter(|kv| is_deleted(&kv.key)).cloned().collect();
         self.keys.retain(|key, _| !is_deleted(key));
-        let deleted = old.len() as i64;
-        let prev_kvs = if delete.prev_kv { old } else { Vec::new() };
+        let deleted = deleted_kvs.len() as i64;
+        let prev_kvs = if delete.prev_kv { deleted_kvs } else { Vec::new() };
         DeleteRangeResponse { header: None, deleted, prev_kvs }
     }
 }
 
-/// Whether a key is in the range that a request gives as `key` (here `first`) and `range_end`. An empty end
-/// means a single key, and a zero byte means all keys from `first` on.
-pub(super) fn is_within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
+/// Whether a key is in the range that a request gives as `key` (here `start`) and `range_end`. An empty end
+/// means a single key, and a zero byte means all keys from `start` on.
+pub(super) fn is_in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     match end {
-        [] => key == first,
-        [0] => key >= first,
-        _ => (first..end).contains(&key),
+        [] => key == start,
+        [0] => key >= start,
+        _ => (start..end).contains(&key),
     }
 }
 

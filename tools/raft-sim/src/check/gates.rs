@@ -4,11 +4,11 @@
 //!
 //! All clients report to one [`GateHistory`]:
 //!
-//! 1. [`GateHistory::begin`] when they send an [`Operation`]. From then on it may take effect.
-//! 2. [`GateHistory::end`] when they have its replies, which are checked at once as far as possible. A client that
-//!    leaves before that calls [`GateHistory::end_unknown`] or [`GateHistory::end_without_effect`] instead.
+//! 1. [`GateHistory::start`] when they send an [`GateOperation`]. From then on it may take effect.
+//! 2. [`GateHistory::finish`] when they have its replies, which are checked at once as far as possible. A client that
+//!    leaves before that calls [`GateHistory::finish_unknown`] or [`GateHistory::finish_without_effect`] instead.
 //!
-//! When the world ends, [`GateHistory::check`] compares the history with what the cluster has, the [`Ending`].
+//! When the world ends, [`GateHistory::check`] compares the history with what the cluster has, the [`FinalState`].
 //! The rules themselves are in [`counters`], [`queues`] and [`messages`].
 
 mod counters;
@@ -18,49 +18,50 @@ mod queues;
 mod tests;
 
 use bytes::Bytes;
-use raft_commands::redis::{self, Batch, Call, Database, Environment, Reply};
+use raft_commands::redis::{self, Batch, Call, Database, ExecutionEnv, Reply};
 use raft_model::EntryRef;
-use raft_state::kv::{Effect, Executed, State};
+use raft_state::kv::{Effect, ExecutedCommand, State};
 
-use self::counters::Counts;
-use self::messages::Messages;
+use self::counters::CounterHistory;
+use self::messages::PubSubHistory;
 pub(crate) use self::messages::SubscriptionId;
-use self::queues::Queue;
+use self::queues::QueueHistory;
 
 // No other client uses keys that begin with "x".
-pub(crate) const STRING: &str = "xs";
-pub(crate) const HASH: &str = "xh";
-pub(crate) const PAIR: [&str; 2] = ["xp0", "xp1"];
-pub(crate) const QUEUES: [&str; 2] = ["xq0", "xq1"];
+pub(crate) const STRING_KEY: &str = "xs";
+pub(crate) const HASH_KEY: &str = "xh";
+pub(crate) const PAIR_KEYS: [&str; 2] = ["xp0", "xp1"];
+pub(crate) const QUEUE_KEYS: [&str; 2] = ["xq0", "xq1"];
 pub(crate) const CHANNEL: &str = "xc";
 
 const NANOS_PER_MS: u64 = 1_000_000;
 
 /// The counters. Each tests a different path through the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Counter {
-    /// [`STRING`], which the gate increments by a transaction of the store.
+pub(crate) enum CounterKind {
+    /// [`STRING_KEY`], which the gate increments by a transaction of the store.
     String,
-    /// A field of [`HASH`], whose increments the leader executes.
+    /// A field of [`HASH_KEY`], whose increments the leader executes.
     Hash,
-    /// Both keys of [`PAIR`], between `MULTI` and `EXEC`.
+    /// Both keys of [`PAIR_KEYS`], between `MULTI` and `EXEC`.
     Pair,
 }
 
-impl Counter {
-    pub(crate) const ALL: [Counter; 3] = [Counter::String, Counter::Hash, Counter::Pair];
+impl CounterKind {
+    pub(crate) const ALL: [CounterKind; 3] =
+        [CounterKind::String, CounterKind::Hash, CounterKind::Pair];
 }
 
-/// What a client asks for, with one command or a few. A queue is a position in [`QUEUES`].
+/// What a client asks for, with one command or a few. A queue is a position in [`QUEUE_KEYS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Operation {
-    Increment(Counter),
-    Read(Counter),
-    /// Watches [`Counter::Pair`], and reads it.
+pub(crate) enum GateOperation {
+    Increment(CounterKind),
+    Read(CounterKind),
+    /// Watches [`CounterKind::Pair`], and reads it.
     Watch,
     /// Increments that counter, unless it has changed since the client has `seen` this count.
     IncrementWatched {
-        seen: u64,
+        expected: u64,
     },
     Push {
         queue: usize,
@@ -99,131 +100,138 @@ pub(crate) enum OperationResult {
     Unknown,
 }
 
-impl Operation {
+impl GateOperation {
     /// Whether it may have changed something, given its outcome.
-    pub(crate) const fn may_have_changed(self, outcome: OperationResult) -> bool {
-        let is_change = !matches!(self, Operation::Read(_) | Operation::Watch | Operation::Echo(_));
-        is_change && !matches!(outcome, OperationResult::NoEffect | OperationResult::Empty)
+    pub(crate) const fn may_have_had_effect(self, outcome: OperationResult) -> bool {
+        let is_write =
+            !matches!(self, GateOperation::Read(_) | GateOperation::Watch | GateOperation::Echo(_));
+        is_write && !matches!(outcome, OperationResult::NoEffect | OperationResult::Empty)
     }
 
     /// The counter that it increments, if it does.
-    const fn incremented(self) -> Option<Counter> {
+    const fn incremented_counter(self) -> Option<CounterKind> {
         match self {
-            Operation::Increment(counter) => Some(counter),
-            Operation::IncrementWatched { .. } => Some(Counter::Pair),
+            GateOperation::Increment(counter) => Some(counter),
+            GateOperation::IncrementWatched { .. } => Some(CounterKind::Pair),
             _ => None,
         }
     }
 
     /// The counter that it increments or reads, if it does.
-    const fn counter(self) -> Option<Counter> {
+    const fn counter(self) -> Option<CounterKind> {
         match self {
-            Operation::Read(counter) => Some(counter),
-            Operation::Watch => Some(Counter::Pair),
-            _ => self.incremented(),
+            GateOperation::Read(counter) => Some(counter),
+            GateOperation::Watch => Some(CounterKind::Pair),
+            _ => self.incremented_counter(),
         }
     }
 }
 
 /// An operation that was sent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Begun {
-    pub(crate) operation: Operation,
+pub(crate) struct PendingOperation {
+    pub(crate) operation: GateOperation,
     /// When it was sent, in nanoseconds.
-    at: u64,
+    sent_at: u64,
     /// The highest value of its counter that any client had been told by then.
-    known_count: u64,
+    min_count: u64,
 }
 
 /// The last value of each counter that a connection was told. A connection's commands take effect in their
 /// order, so its next reply must not show a lower value, even if both were in one pipeline.
 #[derive(Debug, Default)]
-pub(crate) struct Past([u64; Counter::ALL.len()]);
+pub(crate) struct ConnectionCounts([u64; CounterKind::ALL.len()]);
 
 /// What is known of the push of a job, or of the publication of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Write {
+enum WriteStatus {
     /// The write is in flight, or its outcome is unknown.
-    Possible,
+    Unknown,
     /// The write has taken effect.
     Acknowledged,
     /// The write must never take effect.
-    Refused,
+    Rejected,
 }
 
 /// The operations of all clients of all gates.
 #[derive(Debug, Default)]
 pub(crate) struct GateHistory {
-    /// The last result of [`GateHistory::new_token`].
+    /// The last result of [`GateHistory::next_token`].
     last_token: u64,
-    counters: [Counts; Counter::ALL.len()],
-    queues: [Queue; QUEUES.len()],
-    messages: Messages,
+    counters: [CounterHistory; CounterKind::ALL.len()],
+    queues: [QueueHistory; QUEUE_KEYS.len()],
+    messages: PubSubHistory,
 }
 
 /// What the cluster has when a world ends.
 #[derive(Debug, Default)]
-pub(crate) struct Ending {
-    /// The value of each counter, in the order of [`Counter::ALL`].
-    counts: [u64; Counter::ALL.len()],
+pub(crate) struct FinalState {
+    /// The value of each counter, in the order of [`CounterKind::ALL`].
+    counts: [u64; CounterKind::ALL.len()],
     /// The jobs that are left in each queue.
-    jobs: [Vec<u64>; QUEUES.len()],
+    jobs: [Vec<u64>; QUEUE_KEYS.len()],
     /// The messages in the order of the log.
     published: Vec<u64>,
 }
 
 impl GateHistory {
     /// A number for a job, a message or an echo. It is higher than all earlier ones.
-    pub(crate) const fn new_token(&mut self) -> u64 {
+    pub(crate) const fn next_token(&mut self) -> u64 {
         self.last_token += 1;
         self.last_token
     }
 
     /// The highest value of a counter that any client was told.
-    pub(crate) const fn highest_observed(&self, counter: Counter) -> u64 {
+    pub(crate) const fn highest_observed(&self, counter: CounterKind) -> u64 {
         self.counters[counter as usize].highest_observed
     }
 
-    /// Records that a client sends an operation. The client keeps the result for [`GateHistory::end`].
-    pub(crate) fn begin(&mut self, operation: Operation, now: u64) -> Begun {
-        if let Some(counter) = operation.incremented() {
-            self.counters[counter as usize].possible += 1;
+    /// Records that a client sends an operation. The client keeps the result for [`GateHistory::finish`].
+    pub(crate) fn start(&mut self, operation: GateOperation, now: u64) -> PendingOperation {
+        if let Some(counter) = operation.incremented_counter() {
+            self.counters[counter as usize].max_possible += 1;
         }
-        if let Operation::BlockingPop { queue, .. } = operation {
-            self.queues[queue].waiting += 1;
+        if let GateOperation::BlockingPop { queue, .. } = operation {
+            self.queues[queue].blocked_pops += 1;
         }
-        self.note_write(operation, Write::Possible);
-        let known = |counter| self.highest_observed(counter);
-        Begun { operation, at: now, known_count: operation.counter().map_or(0, known) }
+        self.record_write(operation, WriteStatus::Unknown);
+        let highest_observed = |counter| self.highest_observed(counter);
+        PendingOperation {
+            operation,
+            sent_at: now,
+            min_count: operation.counter().map_or(0, highest_observed),
+        }
     }
 
-    /// Records the outcome of an operation. Fails if no correct server could have given it. `past` belongs to the
+    /// Records the outcome of an operation. Fails if no correct server could have given it. `connection_counts` belongs to the
     /// client's connection.
-    pub(crate) fn end(
+    pub(crate) fn finish(
         &mut self,
-        begun: Begun,
+        pending: PendingOperation,
         outcome: OperationResult,
         now: u64,
-        past: &mut Past,
+        connection_counts: &mut ConnectionCounts,
     ) -> Result<(), String> {
-        let operation = begun.operation;
+        let operation = pending.operation;
         match outcome {
-            OperationResult::NoEffect => self.end_without_effect(operation),
-            OperationResult::Unknown => self.end_unknown(operation),
+            OperationResult::NoEffect => self.finish_without_effect(operation),
+            OperationResult::Unknown => self.finish_unknown(operation),
             _ => {
-                self.end_waiting(operation);
-                self.note_write(operation, Write::Acknowledged);
+                self.finish_blocking_pop(operation);
+                self.record_write(operation, WriteStatus::Acknowledged);
             }
         }
-        let checked = match (operation, outcome) {
-            (_, OperationResult::Count(count)) => self.take_count(begun, count, past),
+        let result = match (operation, outcome) {
+            (_, OperationResult::Count(count)) => {
+                self.record_count(pending, count, connection_counts)
+            }
             (
-                Operation::Pop { queue } | Operation::BlockingPop { queue, .. },
+                GateOperation::Pop { queue } | GateOperation::BlockingPop { queue, .. },
                 OperationResult::Job(job),
-            ) => self.queues[queue].pop(job),
+            ) => self.queues[queue].record_pop(job),
             // `BLPOP` may return nothing only after its timeout, and never if it has none.
-            (Operation::BlockingPop { timeout_ms, .. }, OperationResult::Empty) => {
-                let waited_ms = (now - begun.at).div_ceil(NANOS_PER_MS);
+            (GateOperation::BlockingPop { timeout_ms, .. }, OperationResult::Empty) => {
+                let waited_ms = (now - pending.sent_at).div_ceil(NANOS_PER_MS);
                 match timeout_ms {
                     Some(timeout_ms) if timeout_ms <= waited_ms => Ok(()),
                     _ => Err(format!("it has waited for only {waited_ms} ms")),
@@ -231,146 +239,160 @@ impl GateHistory {
             }
             _ => Ok(()),
         };
-        checked.map_err(|why| format!("{operation:?} ends as {outcome:?}, but {why}"))
+        result.map_err(|reason| format!("{operation:?} ends as {outcome:?}, but {reason}"))
     }
 
     /// Records that an operation wasn't carried out, and never will be.
-    pub(crate) fn end_without_effect(&mut self, operation: Operation) {
-        self.end_waiting(operation);
-        self.note_write(operation, Write::Refused);
-        if let Some(counter) = operation.incremented() {
-            self.counters[counter as usize].possible -= 1;
+    pub(crate) fn finish_without_effect(&mut self, operation: GateOperation) {
+        self.finish_blocking_pop(operation);
+        self.record_write(operation, WriteStatus::Rejected);
+        if let Some(counter) = operation.incremented_counter() {
+            self.counters[counter as usize].max_possible -= 1;
         }
     }
 
     /// Records that no client will learn whether an operation is carried out. A write stays possible.
-    pub(crate) fn end_unknown(&mut self, operation: Operation) {
-        self.end_waiting(operation);
-        if let Operation::Pop { queue } | Operation::BlockingPop { queue, .. } = operation {
+    pub(crate) fn finish_unknown(&mut self, operation: GateOperation) {
+        self.finish_blocking_pop(operation);
+        if let GateOperation::Pop { queue } | GateOperation::BlockingPop { queue, .. } = operation {
             self.queues[queue].unknown_pops += 1;
         }
     }
 
-    fn end_waiting(&mut self, operation: Operation) {
-        if let Operation::BlockingPop { queue, .. } = operation {
-            self.queues[queue].waiting -= 1;
+    fn finish_blocking_pop(&mut self, operation: GateOperation) {
+        if let GateOperation::BlockingPop { queue, .. } = operation {
+            self.queues[queue].blocked_pops -= 1;
         }
     }
 
-    fn note_write(&mut self, operation: Operation, write: Write) {
+    fn record_write(&mut self, operation: GateOperation, status: WriteStatus) {
         match operation {
-            Operation::Push { queue, job } => self.queues[queue].note_push(job, write),
-            Operation::Publish { message } => self.messages.note_publication(message, write),
+            GateOperation::Push { queue, job } => self.queues[queue].record_push(job, status),
+            GateOperation::Publish { message } => self.messages.record_publication(message, status),
             _ => {}
         }
     }
 
     /// Checks the value that an operation has returned for its counter, and records it.
-    fn take_count(&mut self, begun: Begun, count: u64, past: &mut Past) -> Result<(), String> {
-        let counter = begun.operation.counter().ok_or("it has no counter")? as usize;
-        if let Operation::IncrementWatched { seen } = begun.operation
-            && count != seen + 1
+    fn record_count(
+        &mut self,
+        pending: PendingOperation,
+        count: u64,
+        connection_counts: &mut ConnectionCounts,
+    ) -> Result<(), String> {
+        let counter = pending.operation.counter().ok_or("it has no counter")? as usize;
+        if let GateOperation::IncrementWatched { expected } = pending.operation
+            && count != expected + 1
         {
             return Err("the watched key had changed".to_owned());
         }
         // The counter had reached this value before the operation took effect.
-        let known = begun.known_count.max(past.0[counter]);
-        past.0[counter] = count;
-        match begun.operation.incremented() {
-            Some(_) => self.counters[counter].take_increment(count, known),
-            None => self.counters[counter].take_read(count, known),
+        let min_count = pending.min_count.max(connection_counts.0[counter]);
+        connection_counts.0[counter] = count;
+        match pending.operation.incremented_counter() {
+            Some(_) => self.counters[counter].record_increment(count, min_count),
+            None => self.counters[counter].record_read(count, min_count),
         }
     }
 
     /// A queue for which a client has sent `BLPOP` and has no reply, if there is one.
-    pub(crate) fn awaited_queue(&self) -> Option<usize> {
+    pub(crate) fn queue_with_blocked_pop(&self) -> Option<usize> {
         // The search begins at another queue after each token. A client may be blocked on one queue while
         // its `BLPOP` for the other is later in the pipeline, so always choosing the same could starve it.
         let first = self.last_token as usize;
-        let mut queues = (first..first + QUEUES.len()).map(|queue| queue % QUEUES.len());
-        queues.find(|queue| self.queues[*queue].waiting > 0)
+        let mut queues = (first..first + QUEUE_KEYS.len()).map(|queue| queue % QUEUE_KEYS.len());
+        queues.find(|queue| self.queues[*queue].blocked_pops > 0)
     }
 
     /// Records that the gate has confirmed a subscription. The subscriber must get the messages that are sent
     /// from now on, which have higher tokens than all so far.
-    pub(crate) fn subscribe(&mut self) -> SubscriptionId {
-        self.messages.subscribe(self.last_token + 1)
+    pub(crate) fn record_subscription(&mut self) -> SubscriptionId {
+        self.messages.record_subscription(self.last_token + 1)
     }
 
     /// Records that a subscriber has got a message.
-    pub(crate) fn receive(&mut self, subscription: SubscriptionId, message: u64) {
-        self.messages.receive(subscription, message);
+    pub(crate) fn record_message(&mut self, subscription: SubscriptionId, message: u64) {
+        self.messages.record_message(subscription, message);
     }
 
     /// An acknowledged message that is still to arrive for a subscription, if there is one.
     pub(crate) fn missing_message(&self, subscription: SubscriptionId) -> Option<u64> {
-        self.messages.missing(subscription)
+        self.messages.missing_message(subscription)
     }
 
     /// Describes the first difference between what the clients were told and what the cluster has.
-    pub(crate) fn check(&self, ending: &Ending) -> Result<(), String> {
-        for counter in Counter::ALL {
-            let count = ending.counts[counter as usize];
-            let counts = &self.counters[counter as usize];
-            let checked = counts.check_bounds(count, counts.highest_observed);
-            checked.map_err(|why| format!("the counter {counter:?} ends at {count}, but {why}"))?;
+    pub(crate) fn check(&self, final_state: &FinalState) -> Result<(), String> {
+        for counter in CounterKind::ALL {
+            let count = final_state.counts[counter as usize];
+            let history = &self.counters[counter as usize];
+            let result = history.check_bounds(count, history.highest_observed);
+            result.map_err(|reason| {
+                format!("the counter {counter:?} ends at {count}, but {reason}")
+            })?;
         }
-        for (queue, key) in QUEUES.iter().enumerate() {
-            let checked = self.queues[queue].check(&ending.jobs[queue]);
-            checked.map_err(|why| format!("the queue {key}: {why}"))?;
+        for (queue, key) in QUEUE_KEYS.iter().enumerate() {
+            let result = self.queues[queue].check(&final_state.jobs[queue]);
+            result.map_err(|reason| format!("the queue {key}: {reason}"))?;
         }
-        self.messages.check(&ending.published)
+        self.messages.check(&final_state.published)
     }
 }
 
-impl Ending {
+impl FinalState {
     /// Reads the state that all nodes end with, and the committed entries.
-    pub(crate) fn of<'a>(
+    pub(crate) fn from_state_and_log<'a>(
         state: &State,
         log: impl Iterator<Item = EntryRef<'a>>,
-    ) -> Result<Ending, String> {
+    ) -> Result<FinalState, String> {
         // The sum of at most one number: an absent counter is 0.
-        let count = |words: &[&'static str]| Ok::<u64, String>(read(state, words)?.iter().sum());
-        let pair = count(&["GET", PAIR[0]])?;
-        if count(&["GET", PAIR[1]])? != pair {
+        let read_counter =
+            |args: &[&'static str]| Ok::<u64, String>(read_numbers(state, args)?.iter().sum());
+        let pair_count = read_counter(&["GET", PAIR_KEYS[0]])?;
+        if read_counter(&["GET", PAIR_KEYS[1]])? != pair_count {
             return Err("gates: a transaction has taken effect in part".to_owned());
         }
-        let counts = [count(&["GET", STRING])?, count(&["HGET", HASH, "count"])?, pair];
-        let mut ending = Ending { counts, ..Ending::default() };
-        for (jobs, key) in ending.jobs.iter_mut().zip(QUEUES) {
-            *jobs = read(state, &["LRANGE", key, "0", "-1"])?;
+        let counts = [
+            read_counter(&["GET", STRING_KEY])?,
+            read_counter(&["HGET", HASH_KEY, "count"])?,
+            pair_count,
+        ];
+        let mut final_state = FinalState { counts, ..FinalState::default() };
+        for (jobs, key) in final_state.jobs.iter_mut().zip(QUEUE_KEYS) {
+            *jobs = read_numbers(state, &["LRANGE", key, "0", "-1"])?;
         }
-        for (_, effect) in log.filter_map(Executed::of).flat_map(|executed| executed.effects()) {
+        for (_, effect) in
+            log.filter_map(ExecutedCommand::from_entry).flat_map(|executed| executed.effects())
+        {
             if let Effect::Publish(message) = effect {
-                ending.published.push(number(message)?);
+                final_state.published.push(parse_number(message)?);
             }
         }
-        Ok(ending)
+        Ok(final_state)
     }
 }
 
 /// The numbers in the reply to a command that only reads. An absent key has none.
-fn read(state: &State, words: &[&'static str]) -> Result<Vec<u64>, String> {
-    let call = Call::one(Database::default(), words.iter().copied().map(Bytes::from).collect());
+fn read_numbers(state: &State, args: &[&'static str]) -> Result<Vec<u64>, String> {
+    let call = Call::single(Database::default(), args.iter().copied().map(Bytes::from).collect());
     let batch = Batch { calls: vec![call], ..Batch::default() };
-    let answer = redis::read(state, state.log_time(), &batch, &Environment::default(), None)
-        .map_err(|why| format!("the last state doesn't answer {words:?}: {why:?}"))?;
+    let response = redis::read(state, state.log_time(), &batch, &ExecutionEnv::default(), None)
+        .map_err(|reason| format!("the last state doesn't answer {args:?}: {reason:?}"))?;
     let outcomes =
-        redis::CallOutcome::decode_all(&answer.into()).map_err(|error| error.to_string())?;
+        redis::CallOutcome::decode_all(&response.into()).map_err(|error| error.to_string())?;
     let replies = match &outcomes[..] {
         [redis::CallOutcome::Reply(Reply::Null)] => &[],
         [redis::CallOutcome::Reply(Reply::Array(replies))] => &replies[..],
         [redis::CallOutcome::Reply(reply)] => std::slice::from_ref(reply),
-        _ => return Err(format!("the last state answers {words:?} with {outcomes:?}")),
+        _ => return Err(format!("the last state answers {args:?} with {outcomes:?}")),
     };
-    let number_in = |reply: &Reply| match reply {
-        Reply::Bulk(digits) => number(digits),
-        _ => Err(format!("the last state answers {words:?} with {reply:?}")),
+    let parse_reply = |reply: &Reply| match reply {
+        Reply::Bulk(digits) => parse_number(digits),
+        _ => Err(format!("the last state answers {args:?} with {reply:?}")),
     };
-    replies.iter().map(number_in).collect()
+    replies.iter().map(parse_reply).collect()
 }
 
-fn number(digits: &[u8]) -> Result<u64, String> {
+fn parse_number(digits: &[u8]) -> Result<u64, String> {
     let text = String::from_utf8_lossy(digits);
     text.parse().map_err(|_| format!("gates: no client has written {text:?}"))
 }

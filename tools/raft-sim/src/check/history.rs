@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use raft_model::{Index, LogId, LogTime};
-use raft_state::kv::{self, Answer, Item, Refusal, Scan, SessionId};
+use raft_state::kv::{self, CommandRejection, Item, Response, Scan, SessionId};
 
+use super::expiry::ExpiryChecker;
+use super::records::{collect_reads, collect_writes};
 #[cfg(feature = "store")]
-use super::batches::Batches;
-use super::changes::{changes, reads};
-use super::lifetimes::Lifetimes;
-use super::values::{Content, Key, Names, Sight};
-use super::{Check, CheckReport, Leaders, Payments, indexes, real_time, sums};
+use super::redis_batches::BatchHistory;
+use super::values::{InternedValue, Interner, KeyId, KeyObservation};
+use super::{
+    CheckKind, CheckReport, LeaderKeyHistory, PaymentHistory, index_order, linearizability, sums,
+};
 
 /// The requests of a cluster's clients and the answers to them.
 ///
@@ -18,51 +20,51 @@ use super::{Check, CheckReport, Leaders, Payments, indexes, real_time, sums};
 /// call that hasn't returned when the history is checked has an unknown outcome.
 ///
 /// ```
-/// use raft_node::kv::{Answer, Operation};
+/// use raft_node::kv::{Response, Operation};
 /// use raft_node::model::{Index, LogId, Term};
 /// use raft_sim::check::{Freshness, History, Request};
 ///
 /// let mut history = History::new();
 /// let operation = Operation::Put { key: b"k", value: b"v" };
-/// let put = history.call(10, 1, Request::Change { operation, number: None });
-/// history.done(put, 20, LogId::new(Term(1), Index(2)), &Answer::Put { version: 1 });
+/// let put = history.call(10, 1, Request::Write { operation, number: None });
+/// history.done(put, 20, LogId::new(Term(1), Index(2)), &Response::Put { version: 1 });
 ///
 /// let get = history.call(30, 2, Request::Get { keys: &[b"k"], freshness: Freshness::Fresh });
-/// history.seen(get, 40, Index(2), &Answer::Values(vec![None]));
+/// history.seen(get, 40, Index(2), &Response::Values(vec![None]));
 /// let report = history.check();
 /// println!("{report}");
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub(super) operations: Vec<Operation>,
-    pub(super) keys: Names,
-    pub(super) texts: Names,
-    numbers: BTreeMap<(Vec<u8>, LogTime, u64), u32>,
+    pub(super) keys: Interner,
+    pub(super) texts: Interner,
+    request_ids: BTreeMap<(Vec<u8>, LogTime, u64), u32>,
     /// Transactions are checked by their own rules.
-    pub payments: Payments,
+    pub payments: PaymentHistory,
     /// So is the key that says which client leads.
-    pub leaders: Leaders,
+    pub leader_key: LeaderKeyHistory,
     /// And so are batches of Redis commands.
     #[cfg(feature = "store")]
-    pub(crate) batches: Batches,
+    pub(crate) batches: BatchHistory,
     /// And the times of entries.
-    pub(crate) lifetimes: Lifetimes,
+    pub(crate) expiry: ExpiryChecker,
 }
 
 /// One call of a history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Call(pub(super) u32);
+pub struct CallId(pub(super) u32);
 
 /// A request.
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
     /// A change of a key.
-    Change {
+    Write {
         /// The change.
         operation: kv::Operation<'a>,
         /// The number that makes the change take effect once. Calls with the same number are the
         /// same change.
-        number: Option<Number<'a>>,
+        seq: Option<SessionSeq<'a>>,
     },
     /// A read of some keys.
     Get {
@@ -82,11 +84,11 @@ pub enum Request<'a> {
 
 /// The number of a change in a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Number<'a> {
+pub struct SessionSeq<'a> {
     /// The session.
     pub session: SessionId<'a>,
     /// The number.
-    pub number: u64,
+    pub seq: u64,
 }
 
 /// How fresh the result of a read must be.
@@ -104,21 +106,21 @@ pub(super) struct Operation {
     pub(super) client: u32,
     pub(super) called_us: u64,
     /// When the call returned, if it has.
-    pub(super) ended_us: Option<u64>,
-    pub(super) asked: Asked,
-    pub(super) outcome: Completion,
+    pub(super) returned_us: Option<u64>,
+    pub(super) request: RecordedRequest,
+    pub(super) outcome: CallCompletion,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
-    Change { key: Key, change: Change, number: Option<u32> },
-    Get { keys: Vec<Key>, freshness: Freshness },
-    Scan { page: Page, freshness: Freshness },
-    Contents,
+pub(super) enum RecordedRequest {
+    Write { key: KeyId, op: WriteOp, request_id: Option<u32> },
+    Get { keys: Vec<KeyId>, freshness: Freshness },
+    Scan { page: PageBounds, freshness: Freshness },
+    FinalState,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Page {
+pub(super) struct PageBounds {
     pub(super) prefix: Vec<u8>,
     pub(super) from: Vec<u8>,
     pub(super) limit: u32,
@@ -126,33 +128,33 @@ pub(super) struct Page {
 
 /// A change of one key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Change {
-    Put(Content),
+pub(super) enum WriteOp {
+    Put(InternedValue),
     Delete,
-    Swap { expected: Expected, value: Content },
+    Swap { expected: SwapCondition, value: InternedValue },
     Increment(i64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Expected {
+pub(super) enum SwapCondition {
     Absent,
-    Value(Content),
+    Value(InternedValue),
     Version(u64),
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Completion {
+pub(super) enum CallCompletion {
     /// The call hasn't returned, or its outcome is unknown.
     Unknown,
     /// The call had no effect.
-    Refused,
+    Rejected,
     /// The result of a change. `at` is absent if the state machine refused the change: then no
     /// answer names an entry.
-    Done { at: Option<LogId>, result: WriteResult },
+    Applied { entry_id: Option<LogId>, result: WriteResult },
     /// A read showed the state at this index.
-    Seen { index: Index, sights: Vec<(Key, Sight)>, end: End },
+    Read { index: Index, observations: Vec<(KeyId, KeyObservation)>, coverage: ReadCoverage },
     /// The answer doesn't belong to the request.
-    Absurd(String),
+    Mismatched(String),
 }
 
 /// The answer to a change.
@@ -161,7 +163,7 @@ pub(super) enum WriteResult {
     Put { version: u64 },
     Deleted { existed: bool },
     Swapped { version: u64 },
-    NotSwapped(Sight),
+    NotSwapped(KeyObservation),
     Incremented { value: i64, version: u64 },
     NotANumber,
     Overflow,
@@ -169,19 +171,19 @@ pub(super) enum WriteResult {
 
 /// Which keys a read covers.
 #[derive(Clone, Debug)]
-pub(super) enum End {
+pub(super) enum ReadCoverage {
     /// Only the keys that it names.
-    Named,
+    NamedKeys,
     /// All keys of the page up to the page's end.
-    Last,
+    FullRange,
     /// All keys of the page below this one.
     Below(Vec<u8>),
 }
 
-impl Call {
+impl CallId {
     /// The place of the call in its history, from 0.
     #[must_use]
-    pub const fn place(self) -> usize {
+    pub const fn as_usize(self) -> usize {
         self.0 as usize
     }
 }
@@ -206,197 +208,239 @@ impl History {
     }
 
     /// A client calls.
-    pub fn call(&mut self, time_us: u64, client: u32, request: Request<'_>) -> Call {
-        let asked = match request {
-            Request::Change { operation, number } => Asked::Change {
-                key: self.key(operation.key()),
-                change: self.change(&operation),
-                number: number.map(|number| self.number(&number)),
+    pub fn record_call(&mut self, time_us: u64, client: u32, request: Request<'_>) -> CallId {
+        let recorded = match request {
+            Request::Write { operation, seq } => RecordedRequest::Write {
+                key: self.intern_key(operation.key()),
+                op: self.intern_write(&operation),
+                request_id: seq.map(|seq| self.intern_request_id(&seq)),
             },
             Request::Get { keys, freshness } => {
-                let keys = keys.iter().map(|key| self.key(key)).collect();
-                Asked::Get { keys, freshness }
+                let keys = keys.iter().map(|key| self.intern_key(key)).collect();
+                RecordedRequest::Get { keys, freshness }
             }
             Request::Scan { scan, freshness } => {
                 let (prefix, from) = (scan.prefix.to_vec(), scan.from.to_vec());
-                Asked::Scan { page: Page { prefix, from, limit: scan.limit }, freshness }
+                RecordedRequest::Scan {
+                    page: PageBounds { prefix, from, limit: scan.limit },
+                    freshness,
+                }
             }
         };
-        let outcome = Completion::Unknown;
-        let operation = Operation { client, called_us: time_us, ended_us: None, asked, outcome };
+        let outcome = CallCompletion::Unknown;
+        let operation =
+            Operation { client, called_us: time_us, returned_us: None, request: recorded, outcome };
         self.operations.push(operation);
-        let number = self.operations.len() - 1;
-        Call(u32::try_from(number).expect("a history has less than 2^32 calls"))
+        let seq = self.operations.len() - 1;
+        CallId(u32::try_from(seq).expect("a history has less than 2^32 calls"))
     }
 
-    /// A change was applied by the entry `at`.
-    pub fn done(&mut self, call: Call, time_us: u64, at: LogId, answer: &Answer<'_>) {
-        let asked = &self.operations[call.place()].asked;
-        let outcome = match self.result(asked.clone(), answer) {
-            Some(result) => Completion::Done { at: Some(at), result },
-            None => Completion::Absurd(format!("{answer:?}")),
+    /// A change was applied by the entry `entry_id`.
+    pub fn record_write(
+        &mut self,
+        call_id: CallId,
+        time_us: u64,
+        entry_id: LogId,
+        response: &Response<'_>,
+    ) {
+        let request = &self.operations[call_id.as_usize()].request;
+        let outcome = match self.intern_write_result(request.clone(), response) {
+            Some(result) => CallCompletion::Applied { entry_id: Some(entry_id), result },
+            None => CallCompletion::Mismatched(format!("{response:?}")),
         };
-        self.end(call, time_us, outcome);
+        self.record_return(call_id, time_us, outcome);
     }
 
     /// A read was answered from the state at `index`.
-    pub fn seen(&mut self, call: Call, time_us: u64, index: Index, answer: &Answer<'_>) {
-        let asked = self.operations[call.place()].asked.clone();
-        let outcome = match (&asked, answer) {
-            (Asked::Get { keys, .. }, Answer::Values(items))
+    pub fn record_read(
+        &mut self,
+        call_id: CallId,
+        time_us: u64,
+        index: Index,
+        response: &Response<'_>,
+    ) {
+        let request = self.operations[call_id.as_usize()].request.clone();
+        let outcome = match (&request, response) {
+            (RecordedRequest::Get { keys, .. }, Response::Values(items))
                 if (1..=keys.len()).contains(&items.len()) =>
             {
-                let sight = |(key, item): (&Key, &Option<Item<'_>>)| {
-                    (*key, Sight::of_item(*item, &mut self.texts))
+                let observation = |(key, item): (&KeyId, &Option<Item<'_>>)| {
+                    (*key, KeyObservation::from_item(*item, &mut self.texts))
                 };
-                let sights = keys.iter().zip(items).map(sight).collect();
-                Completion::Seen { index, sights, end: End::Named }
+                let observations = keys.iter().zip(items).map(observation).collect();
+                CallCompletion::Read { index, observations, coverage: ReadCoverage::NamedKeys }
             }
-            (Asked::Scan { page, .. }, Answer::Page { items, cursor })
-                if page.allows(items, *cursor) =>
+            (RecordedRequest::Scan { page, .. }, Response::Page { items, cursor })
+                if page.is_valid_response(items, *cursor) =>
             {
-                let mut sights = Vec::with_capacity(items.len());
+                let mut observations = Vec::with_capacity(items.len());
                 for item in items {
-                    let sight = Sight::of_page_item(item, &mut self.texts);
-                    sights.push((self.key(item.key), sight));
+                    let observation = KeyObservation::from_page_item(item, &mut self.texts);
+                    observations.push((self.intern_key(item.key), observation));
                 }
-                let end = cursor.map_or(End::Last, |cursor| End::Below(cursor.to_vec()));
-                Completion::Seen { index, sights, end }
+                let coverage = cursor
+                    .map_or(ReadCoverage::FullRange, |cursor| ReadCoverage::Below(cursor.to_vec()));
+                CallCompletion::Read { index, observations, coverage }
             }
-            _ => Completion::Absurd(format!("{answer:?}")),
+            _ => CallCompletion::Mismatched(format!("{response:?}")),
         };
-        self.end(call, time_us, outcome);
+        self.record_return(call_id, time_us, outcome);
     }
 
-    /// A call had no effect and never will. `why` is the reason of the state machine, if it refused
+    /// A call had no effect and never will. `rejection` is the reason of the state machine, if it refused
     /// the change when it was applied.
-    pub fn refused(&mut self, call: Call, time_us: u64, why: Option<Refusal>) {
-        let outcome = match why {
-            Some(Refusal::NotANumber) => {
-                Completion::Done { at: None, result: WriteResult::NotANumber }
+    pub fn record_rejection(
+        &mut self,
+        call_id: CallId,
+        time_us: u64,
+        rejection: Option<CommandRejection>,
+    ) {
+        let outcome = match rejection {
+            Some(CommandRejection::NotANumber) => {
+                CallCompletion::Applied { entry_id: None, result: WriteResult::NotANumber }
             }
-            Some(Refusal::Overflow) => Completion::Done { at: None, result: WriteResult::Overflow },
-            _ => Completion::Refused,
+            Some(CommandRejection::Overflow) => {
+                CallCompletion::Applied { entry_id: None, result: WriteResult::Overflow }
+            }
+            _ => CallCompletion::Rejected,
         };
-        self.end(call, time_us, outcome);
+        self.record_return(call_id, time_us, outcome);
     }
 
     /// The outcome of a call is unknown: it may take effect at any time from the call on, or never.
-    pub fn unknown(&mut self, call: Call, time_us: u64) {
-        self.end(call, time_us, Completion::Unknown);
+    pub fn record_unknown(&mut self, call_id: CallId, time_us: u64) {
+        self.record_return(call_id, time_us, CallCompletion::Unknown);
     }
 
     /// The complete state of a node at `index`, read when all clients were done. It must show every
     /// acknowledged change.
-    pub fn contents<'a>(
+    pub fn record_final_state<'a>(
         &mut self,
         time_us: u64,
         index: Index,
         items: impl IntoIterator<Item = (&'a [u8], Item<'a>)>,
     ) {
-        let mut sights = Vec::new();
+        let mut observations = Vec::new();
         for (key, item) in items {
-            sights.push((self.key(key), Sight::of_item(Some(item), &mut self.texts)));
+            observations.push((
+                self.intern_key(key),
+                KeyObservation::from_item(Some(item), &mut self.texts),
+            ));
         }
         self.operations.push(Operation {
             client: 0,
             called_us: time_us,
-            ended_us: Some(time_us),
-            asked: Asked::Contents,
-            outcome: Completion::Seen { index, sights, end: End::Last },
+            returned_us: Some(time_us),
+            request: RecordedRequest::FinalState,
+            outcome: CallCompletion::Read {
+                index,
+                observations,
+                coverage: ReadCoverage::FullRange,
+            },
         });
     }
 
     /// Checks whether a correct store could have given these answers.
     pub fn check(&self) -> CheckReport {
         let mut report = CheckReport::default();
-        self.check_form(&mut report);
-        let changes = changes(self, &mut report);
-        let reads = reads(self);
-        let order = indexes::check(self, &changes, &reads, &mut report);
-        sums::check(self, &changes, &reads, &mut report);
-        real_time::check(self, &changes, &reads, &order, &mut report);
+        self.check_response_shapes(&mut report);
+        let writes = collect_writes(self, &mut report);
+        let reads = collect_reads(self);
+        let order = index_order::check(self, &writes, &reads, &mut report);
+        sums::check(self, &writes, &reads, &mut report);
+        linearizability::check(self, &writes, &reads, &order, &mut report);
         report
     }
 
-    fn check_form(&self, report: &mut CheckReport) {
-        for (place, operation) in self.operations.iter().enumerate() {
-            if let Completion::Absurd(_) = operation.outcome {
-                let text = "the answer isn't one to what was asked";
-                report.found(self, Check::Form, None, text, &[place]);
+    fn check_response_shapes(&self, report: &mut CheckReport) {
+        for (call_id, operation) in self.operations.iter().enumerate() {
+            if let CallCompletion::Mismatched(_) = operation.outcome {
+                let message = "the answer isn't one to what was asked";
+                report.add_violation(self, CheckKind::ResponseShape, None, message, &[call_id]);
             }
         }
     }
 
-    fn end(&mut self, call: Call, time_us: u64, outcome: Completion) {
-        let operation = &mut self.operations[call.place()];
-        assert!(operation.ended_us.is_none(), "a call returns once");
+    fn record_return(&mut self, call_id: CallId, time_us: u64, outcome: CallCompletion) {
+        let operation = &mut self.operations[call_id.as_usize()];
+        assert!(operation.returned_us.is_none(), "a call returns once");
         assert!(operation.called_us <= time_us, "a call returns after it was called");
-        operation.ended_us = Some(time_us);
+        operation.returned_us = Some(time_us);
         operation.outcome = outcome;
     }
 
-    fn key(&mut self, key: &[u8]) -> Key {
-        Key(self.keys.number(key))
+    fn intern_key(&mut self, key: &[u8]) -> KeyId {
+        KeyId(self.keys.intern(key))
     }
 
-    fn number(&mut self, number: &Number<'_>) -> u32 {
-        let SessionId { name, opened_at } = number.session;
-        let next = u32::try_from(self.numbers.len()).expect("a history has less than 2^32 calls");
-        *self.numbers.entry((name.to_vec(), opened_at, number.number)).or_insert(next)
+    fn intern_request_id(&mut self, session_seq: &SessionSeq<'_>) -> u32 {
+        let SessionId { name, opened_at } = session_seq.session;
+        let next_id =
+            u32::try_from(self.request_ids.len()).expect("a history has less than 2^32 calls");
+        *self.request_ids.entry((name.to_vec(), opened_at, session_seq.seq)).or_insert(next_id)
     }
 
-    fn change(&mut self, operation: &kv::Operation<'_>) -> Change {
+    fn intern_write(&mut self, operation: &kv::Operation<'_>) -> WriteOp {
         match operation {
-            kv::Operation::Put { value, .. } => Change::Put(Content::of(value, &mut self.texts)),
-            kv::Operation::Delete { .. } => Change::Delete,
+            kv::Operation::Put { value, .. } => {
+                WriteOp::Put(InternedValue::from_bytes(value, &mut self.texts))
+            }
+            kv::Operation::Delete { .. } => WriteOp::Delete,
             kv::Operation::CompareAndSwap { expected, value, .. } => {
                 let expected = match expected {
-                    kv::Expected::Absent => Expected::Absent,
-                    kv::Expected::Value(value) => {
-                        Expected::Value(Content::of(value, &mut self.texts))
+                    kv::ExpectedState::Absent => SwapCondition::Absent,
+                    kv::ExpectedState::Value(value) => {
+                        SwapCondition::Value(InternedValue::from_bytes(value, &mut self.texts))
                     }
-                    kv::Expected::Version(version) => Expected::Version(*version),
+                    kv::ExpectedState::Version(version) => SwapCondition::Version(*version),
                 };
-                Change::Swap { expected, value: Content::of(value, &mut self.texts) }
+                WriteOp::Swap { expected, value: InternedValue::from_bytes(value, &mut self.texts) }
             }
-            kv::Operation::Increment { by, .. } => Change::Increment(*by),
+            kv::Operation::Increment { by, .. } => WriteOp::Increment(*by),
             kv::Operation::PutFor { .. } | kv::Operation::SetLifetime { .. } => {
                 unreachable!("no client whose calls are recorded has keys go by themselves")
             }
         }
     }
 
-    fn result(&mut self, asked: Asked, answer: &Answer<'_>) -> Option<WriteResult> {
-        let Asked::Change { change, .. } = asked else { return None };
-        Some(match (change, answer) {
-            (Change::Put(_), Answer::Put { version }) => WriteResult::Put { version: *version },
-            (Change::Delete, Answer::Deleted { existed }) => {
+    fn intern_write_result(
+        &mut self,
+        request: RecordedRequest,
+        response: &Response<'_>,
+    ) -> Option<WriteResult> {
+        let RecordedRequest::Write { op, .. } = request else { return None };
+        Some(match (op, response) {
+            (WriteOp::Put(_), Response::Put { version }) => WriteResult::Put { version: *version },
+            (WriteOp::Delete, Response::Deleted { existed }) => {
                 WriteResult::Deleted { existed: *existed }
             }
-            (Change::Swap { .. }, Answer::Swapped { version }) => {
+            (WriteOp::Swap { .. }, Response::Swapped { version }) => {
                 WriteResult::Swapped { version: *version }
             }
-            (Change::Swap { .. }, Answer::NotSwapped(found)) => {
-                WriteResult::NotSwapped(Sight::of_found(found, &mut self.texts))
-            }
-            (Change::Increment(_), Answer::Incremented { value, version }) => {
+            (WriteOp::Swap { .. }, Response::NotSwapped(previous)) => WriteResult::NotSwapped(
+                KeyObservation::from_previous_state(previous, &mut self.texts),
+            ),
+            (WriteOp::Increment(_), Response::Incremented { value, version }) => {
                 WriteResult::Incremented { value: *value, version: *version }
             }
-            (Change::Increment(_), Answer::Refused(Refusal::NotANumber)) => WriteResult::NotANumber,
-            (Change::Increment(_), Answer::Refused(Refusal::Overflow)) => WriteResult::Overflow,
+            (WriteOp::Increment(_), Response::Refused(CommandRejection::NotANumber)) => {
+                WriteResult::NotANumber
+            }
+            (WriteOp::Increment(_), Response::Refused(CommandRejection::Overflow)) => {
+                WriteResult::Overflow
+            }
             _ => return None,
         })
     }
 }
 
-impl Page {
+impl PageBounds {
     /// Whether keys and cursor are in order, within the page and not more than requested.
-    fn allows(&self, items: &[kv::PageItem<'_>], cursor: Option<&[u8]>) -> bool {
+    fn is_valid_response(&self, items: &[kv::PageItem<'_>], cursor: Option<&[u8]>) -> bool {
         let keys: Vec<&[u8]> = items.iter().map(|item| item.key).chain(cursor).collect();
-        let is_within = |key: &&[u8]| key.starts_with(&self.prefix) && **key >= *self.from;
+        let is_in_bounds = |key: &&[u8]| key.starts_with(&self.prefix) && **key >= *self.from;
         items.len() <= self.limit as usize
-            && keys.iter().all(is_within)
+            && keys.iter().all(is_in_bounds)
             && keys.windows(2).all(|pair| pair[0] < pair[1])
     }
 }

@@ -22,37 +22,37 @@
 //!
 //! A write with unknown outcome may take effect at any time from its call on, or never.
 
-#[cfg(feature = "store")]
-pub(crate) mod batches;
-mod changes;
-mod course;
 mod describe;
 #[cfg(feature = "store")]
+pub(crate) mod etcd_history;
+#[cfg(feature = "store")]
 mod etcd_model;
-mod explain;
-mod finding;
+mod expiry;
 #[cfg(feature = "store")]
 pub(crate) mod gates;
 mod history;
-mod indexes;
-#[cfg(feature = "store")]
-mod keyspace;
-mod leaders;
-mod lifetimes;
+mod index_bounds;
+mod index_order;
+mod leader_key;
+mod linearizability;
 mod model;
+mod normalize;
 mod payments;
-mod plain;
-mod real_time;
+mod placement;
+mod records;
 #[cfg(feature = "store")]
-pub(crate) mod revisions;
+pub(crate) mod redis_batches;
+#[cfg(feature = "store")]
+mod redis_model;
+mod report;
 mod search;
-mod stands;
 mod sums;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod values;
 
-pub use finding::{Check, CheckReport, Finding, Undecided};
-pub use history::{Call, Freshness, History, Number, Request};
-pub use leaders::{Leader, Leaders};
-pub use payments::{Payments, payment};
+pub use history::{CallId, Freshness, History, Request, SessionSeq};
+pub use leader_key::{LeaderIdentity, LeaderKeyHistory};
+pub use payments::{PaymentHistory, build_payment};
+pub use report::{CheckKind, CheckReport, HistoryViolation, UndecidedCheck};

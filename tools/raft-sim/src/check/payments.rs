@@ -3,72 +3,72 @@
 
 use raft_model::Index;
 use raft_state::kv::{
-    Action, Answer, Comparand, Condition, Found, Lifetime, Operation, Refusal, Sign,
-    TransactionBuilder,
+    Action, CommandRejection, Comparand, CompareOp, Condition, ExpiryPolicy, Operation,
+    PreviousState, Response, TransactionBuilder,
 };
 
 /// The accounts. All begin with the same amount.
 const ACCOUNTS: [&[u8]; 4] = [b"t0", b"t1", b"t2", b"t3"];
-const BEGINNING: i64 = 100;
+const INITIAL_BALANCE: i64 = 100;
 
 /// Requires that all accounts exist. They are opened together.
-const ALL_ACCOUNTS: Condition<'_> = Condition {
+const ALL_ACCOUNTS_EXIST: Condition<'_> = Condition {
     key: ACCOUNTS[0],
-    sign: Sign::AtLeast,
+    sign: CompareOp::AtLeast,
     operand: Comparand::Range { to: b"t4", keys: ACCOUNTS.len() as u32, newest: Index(0) },
 };
 
 /// A key that expires, so that all replicas have something to remove at the same entry.
-const FLEETING: &[u8] = b"u";
+const EXPIRING_KEY: &[u8] = b"u";
 
 /// All payments of a history.
 #[derive(Clone, Debug, Default)]
-pub struct Payments {
+pub struct PaymentHistory {
     /// How many payments were requested and are neither known to be done nor refused.
-    unknown: u64,
-    done: Vec<Done>,
+    unknown_count: u64,
+    applied: Vec<AppliedPayment>,
     /// The entries whose answers don't belong to the payments that they carried out.
-    absurd: Vec<Index>,
+    mismatched: Vec<Index>,
     /// The session and the number of the last payment that was requested in a session.
-    pub(crate) last_numbered: Option<(Vec<u8>, u64)>,
+    pub(crate) last_session_seq: Option<(Vec<u8>, u64)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Done {
+struct AppliedPayment {
     called_us: u64,
-    ended_us: u64,
+    returned_us: u64,
     index: Index,
     /// How many accounts it wrote.
-    wrote: u64,
+    write_count: u64,
     /// What a payment that needed cover has left to the payer.
-    left: i64,
+    payer_balance: i64,
     /// The sum of all accounts after it.
-    sum: i64,
+    total_balance: i64,
     /// How often the accounts were written until then, in total.
-    writes: u64,
+    total_writes: u64,
 }
 
 /// Who pays whom and how much, decided by a number.
-struct Parties {
+struct PaymentSpec {
     from: &'static [u8],
     to: &'static [u8],
-    by: i64,
+    amount: i64,
     /// Whether the payer must have the amount.
-    is_covered: bool,
+    requires_funds: bool,
     /// Whether the accounts are there if their range has as many keys.
-    is_ranged: bool,
+    uses_range_condition: bool,
     /// Whether the payment is nested in a transaction, beside one that is refused.
     is_nested: bool,
 }
 
-impl Parties {
-    const fn of(number: u64) -> Parties {
-        Parties {
+impl PaymentSpec {
+    const fn from_number(number: u64) -> PaymentSpec {
+        PaymentSpec {
             from: ACCOUNTS[(number / 7 % 4) as usize],
             to: ACCOUNTS[(number / 28 % 4) as usize],
-            by: (number % 7) as i64,
-            is_covered: number % 5 == 4,
-            is_ranged: number % 4 == 1,
+            amount: (number % 7) as i64,
+            requires_funds: number % 5 == 4,
+            uses_range_condition: number % 4 == 1,
             is_nested: number % 3 == 2,
         }
     }
@@ -77,42 +77,47 @@ impl Parties {
 /// The transaction of the payment with this number. If there are no accounts yet, it opens them
 /// instead. If the payment needs cover and has none, it only reads the accounts.
 #[must_use]
-pub fn payment(number: u64, lifetime: Lifetime) -> TransactionBuilder {
-    let Parties { from, to, by, is_covered, is_ranged, is_nested } = Parties::of(number);
+pub fn build_payment(number: u64, expiry: ExpiryPolicy) -> TransactionBuilder {
+    let PaymentSpec { from, to, amount, requires_funds, uses_range_condition, is_nested } =
+        PaymentSpec::from_number(number);
     let mut builder = TransactionBuilder::default();
-    match is_ranged {
-        true => builder.require(&ALL_ACCOUNTS),
+    match uses_range_condition {
+        true => builder.require(&ALL_ACCOUNTS_EXIST),
         false => builder.require(&Condition::present(ACCOUNTS[0])),
     };
-    if is_covered {
-        let operand = Comparand::Number(by);
-        builder.require(&Condition { key: from, sign: Sign::AtLeast, operand });
+    if requires_funds {
+        let operand = Comparand::Number(amount);
+        builder.require(&Condition { key: from, sign: CompareOp::AtLeast, operand });
     }
-    builder.then_do(&Action::Change(Operation::Increment { key: from, by: -by }));
-    builder.then_do(&Action::Change(Operation::PutFor { key: FLEETING, value: b"", lifetime }));
-    builder.then_do(&Action::Change(Operation::Increment { key: to, by }));
-    let beginning = BEGINNING.to_string();
+    builder.then_do(&Action::Change(Operation::Increment { key: from, by: -amount }));
+    builder.then_do(&Action::Change(Operation::PutFor {
+        key: EXPIRING_KEY,
+        value: b"",
+        lifetime: expiry,
+    }));
+    builder.then_do(&Action::Change(Operation::Increment { key: to, by: amount }));
+    let initial_balance = INITIAL_BALANCE.to_string();
     for key in ACCOUNTS {
         builder.then_do(&Action::Get { key });
-        builder.otherwise_do(&match is_covered {
+        builder.otherwise_do(&match requires_funds {
             true => Action::Get { key },
-            false => Action::Change(Operation::Put { key, value: beginning.as_bytes() }),
+            false => Action::Change(Operation::Put { key, value: initial_balance.as_bytes() }),
         });
     }
-    if is_nested { beside_a_refused_one(&builder) } else { builder }
+    if is_nested { nest_after_rejected_transaction(&builder) } else { builder }
 }
 
 /// A transaction with two nested ones: the first takes money away and is then refused, so it must be
 /// undone; the second is this payment.
-fn beside_a_refused_one(payment: &TransactionBuilder) -> TransactionBuilder {
-    let mut refused = TransactionBuilder::default();
+fn nest_after_rejected_transaction(payment: &TransactionBuilder) -> TransactionBuilder {
+    let mut rejected = TransactionBuilder::default();
     for key in ACCOUNTS {
-        refused.then_do(&Action::Change(Operation::Increment { key, by: -1 }));
+        rejected.then_do(&Action::Change(Operation::Increment { key, by: -1 }));
     }
-    refused.then_do(&Action::Change(Operation::Put { key: FLEETING, value: b"not a number" }));
-    refused.then_do(&Action::Change(Operation::Increment { key: FLEETING, by: 1 }));
+    rejected.then_do(&Action::Change(Operation::Put { key: EXPIRING_KEY, value: b"not a number" }));
+    rejected.then_do(&Action::Change(Operation::Increment { key: EXPIRING_KEY, by: 1 }));
     let mut builder = TransactionBuilder::default();
-    for nested in [&refused, payment] {
+    for nested in [&rejected, payment] {
         builder.then_do(&Action::Nested(nested.transaction().expect("it is short")));
     }
     builder
@@ -120,72 +125,96 @@ fn beside_a_refused_one(payment: &TransactionBuilder) -> TransactionBuilder {
 
 /// The answer to the payment itself, given that to its transaction. `None` if a nested payment
 /// wasn't beside a refused one.
-fn own_answer<'a, 'b>(number: u64, answer: &'a Answer<'b>) -> Option<&'a Answer<'b>> {
-    if !Parties::of(number).is_nested {
-        return Some(answer);
+fn extract_payment_response<'a, 'b>(
+    number: u64,
+    response: &'a Response<'b>,
+) -> Option<&'a Response<'b>> {
+    if !PaymentSpec::from_number(number).is_nested {
+        return Some(response);
     }
-    let Answer::Transacted { matched: true, answers } = answer else { return None };
-    match &answers[..] {
-        [Answer::Refused(Refusal::NotANumber), own] => Some(own),
+    let Response::Transacted { matched: true, answers: responses } = response else { return None };
+    match &responses[..] {
+        [Response::Refused(CommandRejection::NotANumber), payment_response] => {
+            Some(payment_response)
+        }
         _ => None,
     }
 }
 
-impl Payments {
+impl PaymentHistory {
     /// A payment was requested.
-    pub const fn called(&mut self) {
-        self.unknown += 1;
+    pub const fn record_call(&mut self) {
+        self.unknown_count += 1;
     }
 
     /// A payment had no effect and never will.
-    pub const fn refused(&mut self) {
-        self.unknown -= 1;
+    pub const fn record_rejection(&mut self) {
+        self.unknown_count -= 1;
     }
 
     /// The payment with this number was applied by the entry at `index`.
-    pub fn done(&mut self, number: u64, times_us: (u64, u64), index: Index, answer: &Answer<'_>) {
-        self.unknown -= 1;
-        let own = own_answer(number, answer);
-        if own.is_none_or(|answer| !self.record(number, times_us, index, answer)) {
-            self.absurd.push(index);
+    pub fn record_applied(
+        &mut self,
+        number: u64,
+        times_us: (u64, u64),
+        index: Index,
+        response: &Response<'_>,
+    ) {
+        self.unknown_count -= 1;
+        let payment_response = extract_payment_response(number, response);
+        if payment_response
+            .is_none_or(|response| !self.try_record(number, times_us, index, response))
+        {
+            self.mismatched.push(index);
         }
     }
 
     /// Records the answer to a payment. Returns false if it doesn't belong to it.
-    fn record(
+    fn try_record(
         &mut self,
         number: u64,
-        (called_us, ended_us): (u64, u64),
+        (called_us, returned_us): (u64, u64),
         index: Index,
-        answer: &Answer<'_>,
+        response: &Response<'_>,
     ) -> bool {
-        let Answer::Transacted { matched, answers } = answer else { return false };
-        let Parties { is_covered, .. } = Parties::of(number);
-        let accounts = ACCOUNTS.len() as u64;
-        let (mut sum, mut writes, wrote) = match (*matched, is_covered) {
+        let Response::Transacted { matched, answers: responses } = response else { return false };
+        let PaymentSpec { requires_funds, .. } = PaymentSpec::from_number(number);
+        let account_count = ACCOUNTS.len() as u64;
+        let (mut total_balance, mut total_writes, write_count) = match (*matched, requires_funds) {
             (true, _) => (0, 0, 2),
             (false, true) => (0, 0, 0),
-            (false, false) => (accounts as i64 * BEGINNING, accounts, accounts),
+            (false, false) => {
+                (account_count as i64 * INITIAL_BALANCE, account_count, account_count)
+            }
         };
-        let left = match answers.first() {
-            Some(Answer::Incremented { value, .. }) if is_covered => *value,
+        let payer_balance = match responses.first() {
+            Some(Response::Incremented { value, .. }) if requires_funds => *value,
             _ => 0,
         };
-        for answer in answers {
-            match answer {
-                Answer::Found(Found::Value(item)) => {
+        for response in responses {
+            match response {
+                Response::Found(PreviousState::Value(item)) => {
                     let text = std::str::from_utf8(item.value).unwrap_or_default();
                     let Ok(value) = text.parse::<i64>() else { return false };
-                    (sum, writes) = (sum + value, writes + item.version);
+                    (total_balance, total_writes) =
+                        (total_balance + value, total_writes + item.version);
                 }
-                Answer::Found(Found::Absent) if wrote == 0 => {}
-                Answer::Found(_) => return false,
+                Response::Found(PreviousState::Absent) if write_count == 0 => {}
+                Response::Found(_) => return false,
                 _ => {}
             }
         }
         // A look at accounts that nobody has opened yet tells nothing.
-        if writes > 0 {
-            self.done.push(Done { called_us, ended_us, index, wrote, left, sum, writes });
+        if total_writes > 0 {
+            self.applied.push(AppliedPayment {
+                called_us,
+                returned_us,
+                index,
+                write_count,
+                payer_balance,
+                total_balance,
+                total_writes,
+            });
         }
         true
     }
@@ -193,44 +222,59 @@ impl Payments {
     /// What no correct store would have answered, if there is anything.
     #[must_use]
     pub fn check(&self) -> Option<String> {
-        if let Some(index) = self.absurd.first() {
+        if let Some(index) = self.mismatched.first() {
             return Some(format!("the answer of {index} isn't one to its payment"));
         }
-        let mut done = self.done.clone();
-        done.sort_by_key(|done| done.index);
-        if let Some(wrong) = done.iter().find(|done| done.sum != 4 * BEGINNING) {
-            return Some(format!("after the payment of {}, all have {}", wrong.index, wrong.sum));
+        let mut applied = self.applied.clone();
+        applied.sort_by_key(|applied| applied.index);
+        if let Some(invalid) =
+            applied.iter().find(|applied| applied.total_balance != 4 * INITIAL_BALANCE)
+        {
+            return Some(format!(
+                "after the payment of {}, all have {}",
+                invalid.index, invalid.total_balance
+            ));
         }
-        if let Some(wrong) = done.iter().find(|done| done.left < 0) {
-            return Some(format!("the payment of {} wasn't covered: {}", wrong.index, wrong.left));
+        if let Some(invalid) = applied.iter().find(|applied| applied.payer_balance < 0) {
+            return Some(format!(
+                "the payment of {} wasn't covered: {}",
+                invalid.index, invalid.payer_balance
+            ));
         }
-        for pair in done.windows(2) {
+        for pair in applied.windows(2) {
             // Each payment writes two accounts, or one account twice. Payments with unknown outcome
             // may come between.
-            let [before, after] = [pair[0], pair[1]];
-            if after.writes < before.writes + after.wrote || after.index == before.index {
+            let [previous, next] = [pair[0], pair[1]];
+            if next.total_writes < previous.total_writes + next.write_count
+                || next.index == previous.index
+            {
                 return Some(format!(
                     "the payment of {} doesn't see that of {}",
-                    after.index, before.index
+                    next.index, previous.index
                 ));
             }
         }
-        let mut latest_call = 0;
-        for done in &done {
-            if done.ended_us < latest_call {
+        let mut latest_call_us = 0;
+        for applied in &applied {
+            if applied.returned_us < latest_call_us {
                 return Some(format!(
                     "the payment of {} was over before an earlier one was asked for",
-                    done.index
+                    applied.index
                 ));
             }
-            latest_call = latest_call.max(done.called_us);
+            latest_call_us = latest_call_us.max(applied.called_us);
         }
-        let last = done.last()?;
-        let carried_out = (last.writes - ACCOUNTS.len() as u64) / 2;
+        let last = applied.last()?;
+        let executed_count = (last.total_writes - ACCOUNTS.len() as u64) / 2;
         // One of the requested payments may have opened the accounts.
-        let asked = done.iter().filter(|done| done.wrote > 0).count() as u64 + self.unknown;
-        (carried_out > asked)
-            .then(|| format!("{carried_out} payments were carried out, and {asked} were asked for"))
+        let requested_count = applied.iter().filter(|applied| applied.write_count > 0).count()
+            as u64
+            + self.unknown_count;
+        (executed_count > requested_count).then(|| {
+            format!(
+                "{executed_count} payments were carried out, and {requested_count} were asked for"
+            )
+        })
     }
 }
 
@@ -240,80 +284,113 @@ mod tests {
 
     use super::*;
 
-    const ACCOUNT_WRITES: [u64; 4] = [1, 1, 1, 1];
+    const INITIAL_VERSIONS: [u64; 4] = [1, 1, 1, 1];
 
     /// The answer to a payment after which the accounts hold this and were written this often.
-    fn answer(values: [&'static str; 4], versions: [u64; 4]) -> Answer<'static> {
-        let found = |(value, version): (&'static str, u64)| {
+    fn payment_response(balances: [&'static str; 4], versions: [u64; 4]) -> Response<'static> {
+        let get_response = |(value, version): (&'static str, u64)| {
             let value = value.as_bytes();
-            Answer::Found(Found::Value(Item { value, version, mod_index: Index(1) }))
+            Response::Found(PreviousState::Value(Item { value, version, mod_index: Index(1) }))
         };
-        let answers = values.into_iter().zip(versions).map(found).collect();
-        Answer::Transacted { matched: true, answers }
+        let responses = balances.into_iter().zip(versions).map(get_response).collect();
+        Response::Transacted { matched: true, answers: responses }
     }
 
     /// The time of the call and of the return, the entry, and then the accounts' values and how
     /// often each was written.
-    type Paid = (u64, u64, u64, [&'static str; 4], [u64; 4]);
+    type TestPayment = (u64, u64, u64, [&'static str; 4], [u64; 4]);
 
-    fn check(payments: &[Paid]) -> Option<String> {
-        let mut all = Payments::default();
-        for (called, ended, index, values, versions) in payments {
-            all.called();
-            all.done(1, (*called, *ended), Index(*index), &answer(*values, *versions));
+    fn check(payments: &[TestPayment]) -> Option<String> {
+        let mut history = PaymentHistory::default();
+        for (called_us, returned_us, index, balances, versions) in payments {
+            history.record_call();
+            history.record_applied(
+                1,
+                (*called_us, *returned_us),
+                Index(*index),
+                &payment_response(*balances, *versions),
+            );
         }
-        all.check()
+        history.check()
     }
 
     #[test]
-    fn what_a_correct_store_answers_is_let_through_and_nothing_else() {
-        const EVEN: [&str; 4] = ["100", "100", "100", "100"];
-        const PAID: [&str; 4] = ["95", "105", "100", "100"];
+    fn only_correct_payment_histories_pass() {
+        const INITIAL_BALANCES: [&str; 4] = ["100", "100", "100", "100"];
+        const BALANCES_AFTER_PAYMENT: [&str; 4] = ["95", "105", "100", "100"];
         let [first, second] = [[2, 2, 1, 1], [3, 3, 1, 1]];
-        assert_eq!(check(&[(1, 2, 5, PAID, first), (3, 4, 6, EVEN, second)]), None);
-        for (wrong, text) in [
+        assert_eq!(
+            check(&[(1, 2, 5, BALANCES_AFTER_PAYMENT, first), (3, 4, 6, INITIAL_BALANCES, second)]),
+            None
+        );
+        for (payments, expected) in [
             (vec![(1, 2, 5, ["95", "100", "100", "100"], first)], "all have 395"),
-            (vec![(1, 2, 5, PAID, first), (3, 4, 6, PAID, first)], "doesn't see"),
-            (vec![(5, 6, 5, PAID, first), (1, 2, 6, EVEN, second)], "was over before"),
-            (vec![(1, 2, 5, PAID, [4, 4, 1, 1])], "3 payments were carried out, and 1"),
+            (
+                vec![
+                    (1, 2, 5, BALANCES_AFTER_PAYMENT, first),
+                    (3, 4, 6, BALANCES_AFTER_PAYMENT, first),
+                ],
+                "doesn't see",
+            ),
+            (
+                vec![(5, 6, 5, BALANCES_AFTER_PAYMENT, first), (1, 2, 6, INITIAL_BALANCES, second)],
+                "was over before",
+            ),
+            (
+                vec![(1, 2, 5, BALANCES_AFTER_PAYMENT, [4, 4, 1, 1])],
+                "3 payments were carried out, and 1",
+            ),
         ] {
-            let found = check(&wrong).expect("it isn't correct");
-            assert!(found.contains(text), "{found}");
+            let violation = check(&payments).expect("it isn't correct");
+            assert!(violation.contains(expected), "{violation}");
         }
-        assert_eq!(check(&[(1, 2, 5, EVEN, ACCOUNT_WRITES)]), None);
+        assert_eq!(check(&[(1, 2, 5, INITIAL_BALANCES, INITIAL_VERSIONS)]), None);
     }
 
     #[test]
-    fn a_nested_payment_must_be_beside_a_refused_one() {
-        let check = |beside| {
-            let mut all = Payments::default();
-            all.called();
-            let answers = vec![beside, answer(["95", "105", "100", "100"], [2, 2, 1, 1])];
-            all.done(2, (1, 2), Index(5), &Answer::Transacted { matched: true, answers });
-            all.check()
+    fn sibling_of_nested_payment_must_be_rejected() {
+        let check = |sibling| {
+            let mut history = PaymentHistory::default();
+            history.record_call();
+            let responses =
+                vec![sibling, payment_response(["95", "105", "100", "100"], [2, 2, 1, 1])];
+            history.record_applied(
+                2,
+                (1, 2),
+                Index(5),
+                &Response::Transacted { matched: true, answers: responses },
+            );
+            history.check()
         };
-        assert_eq!(check(Answer::Refused(Refusal::NotANumber)), None);
-        let absurd = "the answer of 5 isn't one to its payment".to_owned();
-        assert_eq!(check(Answer::Transacted { matched: true, answers: vec![] }), Some(absurd));
+        assert_eq!(check(Response::Refused(CommandRejection::NotANumber)), None);
+        let expected = "the answer of 5 isn't one to its payment".to_owned();
+        assert_eq!(check(Response::Transacted { matched: true, answers: vec![] }), Some(expected));
     }
 
     #[test]
-    fn who_must_be_able_to_pay_has_nothing_less_than_nothing_behind_it() {
-        let check = |left, matched| {
-            let mut all = Payments::default();
-            let Answer::Transacted { mut answers, .. } = answer(["100"; 4], [2, 2, 1, 1]) else {
+    fn payment_that_requires_funds_cannot_overdraw() {
+        let check = |payer_balance, matched| {
+            let mut history = PaymentHistory::default();
+            let Response::Transacted { answers: mut responses, .. } =
+                payment_response(["100"; 4], [2, 2, 1, 1])
+            else {
                 panic!("it is one")
             };
             if matched {
-                answers.insert(0, Answer::Incremented { value: left, version: 2 });
+                responses.insert(0, Response::Incremented { value: payer_balance, version: 2 });
             }
-            all.called();
-            all.done(4, (1, 2), Index(5), &Answer::Transacted { matched, answers });
-            all.check()
+            history.record_call();
+            history.record_applied(
+                4,
+                (1, 2),
+                Index(5),
+                &Response::Transacted { matched, answers: responses },
+            );
+            history.check()
         };
         assert_eq!(check(0, true), None);
         assert_eq!(check(-1, true), Some("the payment of 5 wasn't covered: -1".to_owned()));
-        let carried_out = "1 payments were carried out, and 0 were asked for";
-        assert_eq!(check(0, false), Some(carried_out.to_owned()), "it has only looked");
+        let expected = "1 payments were carried out, and 0 were asked for";
+        assert_eq!(check(0, false), Some(expected.to_owned()), "it has only looked");
     }
 }

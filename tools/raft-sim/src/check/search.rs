@@ -9,88 +9,88 @@
 
 use std::collections::HashSet;
 
-use super::history::{Change, WriteResult};
-use super::model::{self, State};
-use super::values::Sight;
+use super::history::{WriteOp, WriteResult};
+use super::model::{self, KeyState};
+use super::values::KeyObservation;
 
 /// An operation on the key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     pub(super) called_us: u64,
     /// When it was certainly done; never, if its outcome is unknown.
-    pub(super) ended_us: Option<u64>,
-    pub(super) what: What,
+    pub(super) returned_us: Option<u64>,
+    pub(super) kind: StepKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum What {
+pub(super) enum StepKind {
     /// A change and its answer.
-    Change(Change, WriteResult),
+    Write(WriteOp, WriteResult),
     /// A change that may have been done.
-    Perhaps(Change),
+    UnknownWrite(WriteOp),
     /// The result of a read.
-    Read(Sight),
+    Read(KeyObservation),
 }
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Searched {
+pub(super) enum SearchResult {
     /// There is an order.
-    Legal,
+    Linearizable,
     /// There is no order. The longest one ends with these steps, and `stuck` is impossible after
     /// them.
-    Illegal { last: Vec<usize>, stuck: usize },
+    NotLinearizable { last_steps: Vec<usize>, failed_step: usize },
     /// The search was given up after this many steps.
     Undecided(u64),
 }
 
 /// A set of operations, one bit for each.
-type Taken = Box<[u64]>;
+type StepSet = Box<[u64]>;
 
 /// The front of the list.
 const HEAD: usize = 0;
 
-struct Search<'a> {
+struct LinearizationSearch<'a> {
     steps: &'a [Step],
     /// For each change with an unknown outcome, the identical one before it. Their order makes no
     /// difference, so the earlier one always comes first.
-    twins: Vec<Option<usize>>,
+    identical_predecessors: Vec<Option<usize>>,
     /// The calls and returns, sorted by time: the number of the operation, and whether it returns.
     entries: Vec<(usize, bool)>,
     /// The links of the list: for each entry, the one after it, and in `before` the one before it.
     next: Vec<usize>,
-    before: Vec<usize>,
-    call_at: Vec<usize>,
-    return_at: Vec<Option<usize>>,
-    taken: Taken,
+    prev: Vec<usize>,
+    call_positions: Vec<usize>,
+    return_positions: Vec<Option<usize>>,
+    linearized: StepSet,
     /// How many operations that were certainly done aren't taken yet.
-    left: usize,
-    state: State,
+    remaining: usize,
+    state: KeyState,
     /// The operations that were taken, each with the state before it.
-    choices: Vec<(usize, State)>,
+    stack: Vec<(usize, KeyState)>,
     /// The longest order so far: its length, its last steps, and the operation that is impossible
     /// after them.
-    deepest: Option<(usize, Vec<usize>, usize)>,
+    longest_prefix: Option<(usize, Vec<usize>, usize)>,
 }
 
 /// How many steps of the longest order are reported.
 const REPORTED_STEPS: usize = 5;
 
 /// Searches for an order and looks at operations at most `budget` times.
-pub(super) fn search(steps: &[Step], budget: u64) -> Searched {
-    Search::new(steps).run(budget)
+pub(super) fn find_linearization(steps: &[Step], budget: u64) -> SearchResult {
+    LinearizationSearch::new(steps).run(budget)
 }
 
 /// Whether these steps, in this order, explain the answers, each within its time.
-pub(super) fn follows(steps: impl Iterator<Item = Step>) -> bool {
+pub(super) fn is_linearization(steps: impl Iterator<Item = Step>) -> bool {
     let mut state = None;
     let mut last_called_us = 0;
     for step in steps {
-        if step.ended_us.is_some_and(|ended_us| ended_us < last_called_us) {
+        if step.returned_us.is_some_and(|returned_us| returned_us < last_called_us) {
             return false;
         }
         last_called_us = last_called_us.max(step.called_us);
-        match step.what.after(state) {
+        match step.kind.apply(state) {
             Some(next) => state = next,
             None => return false,
         }
@@ -98,157 +98,164 @@ pub(super) fn follows(steps: impl Iterator<Item = Step>) -> bool {
     true
 }
 
-impl What {
+impl StepKind {
     /// The state after this step, if the step is possible now.
-    fn after(self, state: State) -> Option<State> {
+    fn apply(self, state: KeyState) -> Option<KeyState> {
         match self {
-            What::Change(change, result) => model::after(state, change, result),
-            What::Perhaps(change) => model::next(state, change),
-            What::Read(sight) => model::shows(sight, state).then_some(state),
+            StepKind::Write(op, result) => model::apply_with_result(state, op, result),
+            StepKind::UnknownWrite(op) => model::apply(state, op),
+            StepKind::Read(observation) => {
+                model::matches_observation(observation, state).then_some(state)
+            }
         }
     }
 }
 
-impl<'a> Search<'a> {
-    fn new(steps: &'a [Step]) -> Search<'a> {
+impl<'a> LinearizationSearch<'a> {
+    fn new(steps: &'a [Step]) -> LinearizationSearch<'a> {
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(steps.len() * 2);
-        for (number, step) in steps.iter().enumerate() {
-            order.push((step.called_us, false, number));
-            order.extend(step.ended_us.map(|ended_us| (ended_us, true, number)));
+        for (step_id, step) in steps.iter().enumerate() {
+            order.push((step.called_us, false, step_id));
+            order.extend(step.returned_us.map(|returned_us| (returned_us, true, step_id)));
         }
         // At the same time, calls come first: operations that touch overlap.
         order.sort_unstable();
-        let mut call_at = vec![HEAD; steps.len()];
-        let mut return_at = vec![None; steps.len()];
+        let mut call_positions = vec![HEAD; steps.len()];
+        let mut return_positions = vec![None; steps.len()];
         let mut entries = vec![(0, false)];
-        for (_, is_return, number) in order {
+        for (_, is_return, step_id) in order {
             match is_return {
-                false => call_at[number] = entries.len(),
-                true => return_at[number] = Some(entries.len()),
+                false => call_positions[step_id] = entries.len(),
+                true => return_positions[step_id] = Some(entries.len()),
             }
-            entries.push((number, is_return));
+            entries.push((step_id, is_return));
         }
         let count = entries.len();
-        Search {
-            twins: twins(steps),
+        LinearizationSearch {
+            identical_predecessors: find_identical_predecessors(steps),
             entries,
             next: (1..=count).collect(),
-            before: (0..=count).map(|place| place.saturating_sub(1)).collect(),
-            call_at,
-            return_at,
-            taken: vec![0; steps.len().div_ceil(64)].into(),
-            left: steps.iter().filter(|step| step.ended_us.is_some()).count(),
+            prev: (0..=count).map(|position| position.saturating_sub(1)).collect(),
+            call_positions,
+            return_positions,
+            linearized: vec![0; steps.len().div_ceil(64)].into(),
+            remaining: steps.iter().filter(|step| step.returned_us.is_some()).count(),
             state: None,
-            choices: Vec::new(),
-            deepest: None,
+            stack: Vec::new(),
+            longest_prefix: None,
             steps,
         }
     }
 
-    fn run(mut self, budget: u64) -> Searched {
-        let mut tried: HashSet<(Taken, State)> = HashSet::new();
-        let mut looks = 0;
-        let mut at = self.next[HEAD];
-        while self.left > 0 {
-            looks += 1;
-            if looks > budget {
-                return Searched::Undecided(budget);
+    fn run(mut self, budget: u64) -> SearchResult {
+        let mut visited: HashSet<(StepSet, KeyState)> = HashSet::new();
+        let mut step_count = 0;
+        let mut position = self.next[HEAD];
+        while self.remaining > 0 {
+            step_count += 1;
+            if step_count > budget {
+                return SearchResult::Undecided(budget);
             }
-            let (number, is_return) = self.entries[at];
+            let (step_id, is_return) = self.entries[position];
             if is_return {
-                self.note_stuck(number);
-                match self.take_back() {
-                    Some(next) => at = next,
-                    None => return self.illegal(),
+                self.record_dead_end(step_id);
+                match self.backtrack() {
+                    Some(next) => position = next,
+                    None => return self.into_failure(),
                 }
                 continue;
             }
-            at = match self.after(number) {
-                Some(state) if tried.insert((self.with(number), state)) => {
-                    self.take(number, state);
+            position = match self.state_after(step_id) {
+                Some(state) if visited.insert((self.linearized_with(step_id), state)) => {
+                    self.linearize(step_id, state);
                     self.next[HEAD]
                 }
-                _ => self.next[at],
+                _ => self.next[position],
             };
         }
-        Searched::Legal
+        SearchResult::Linearizable
     }
 
     /// The state after an operation, if it is possible now.
-    fn after(&self, number: usize) -> Option<State> {
-        if self.twins[number].is_some_and(|twin| !self.has(twin)) {
+    fn state_after(&self, step_id: usize) -> Option<KeyState> {
+        if self.identical_predecessors[step_id]
+            .is_some_and(|predecessor| !self.is_linearized(predecessor))
+        {
             return None;
         }
-        self.steps[number].what.after(self.state)
+        self.steps[step_id].kind.apply(self.state)
     }
 
-    fn has(&self, number: usize) -> bool {
-        self.taken[number / 64] >> (number % 64) & 1 == 1
+    fn is_linearized(&self, step_id: usize) -> bool {
+        self.linearized[step_id / 64] >> (step_id % 64) & 1 == 1
     }
 
-    fn with(&self, number: usize) -> Taken {
-        let mut taken = self.taken.clone();
-        taken[number / 64] |= 1 << (number % 64);
-        taken
+    fn linearized_with(&self, step_id: usize) -> StepSet {
+        let mut linearized = self.linearized.clone();
+        linearized[step_id / 64] |= 1 << (step_id % 64);
+        linearized
     }
 
-    fn take(&mut self, number: usize, state: State) {
-        self.taken[number / 64] |= 1 << (number % 64);
-        self.choices.push((number, self.state));
+    fn linearize(&mut self, step_id: usize, state: KeyState) {
+        self.linearized[step_id / 64] |= 1 << (step_id % 64);
+        self.stack.push((step_id, self.state));
         self.state = state;
-        self.unlink(self.call_at[number]);
-        if let Some(at) = self.return_at[number] {
-            self.unlink(at);
-            self.left -= 1;
+        self.unlink(self.call_positions[step_id]);
+        if let Some(position) = self.return_positions[step_id] {
+            self.unlink(position);
+            self.remaining -= 1;
         }
     }
 
     /// Undoes the last choice, and returns where to continue.
-    fn take_back(&mut self) -> Option<usize> {
-        let (number, state) = self.choices.pop()?;
-        self.taken[number / 64] &= !(1 << (number % 64));
+    fn backtrack(&mut self) -> Option<usize> {
+        let (step_id, state) = self.stack.pop()?;
+        self.linearized[step_id / 64] &= !(1 << (step_id % 64));
         self.state = state;
-        if let Some(at) = self.return_at[number] {
-            self.link(at);
-            self.left += 1;
+        if let Some(position) = self.return_positions[step_id] {
+            self.link(position);
+            self.remaining += 1;
         }
-        self.link(self.call_at[number]);
-        Some(self.next[self.call_at[number]])
+        self.link(self.call_positions[step_id]);
+        Some(self.next[self.call_positions[step_id]])
     }
 
-    fn unlink(&mut self, at: usize) {
-        let (before, next) = (self.before[at], self.next[at]);
-        self.next[before] = next;
-        self.before[next] = before;
+    fn unlink(&mut self, position: usize) {
+        let (prev, next) = (self.prev[position], self.next[position]);
+        self.next[prev] = next;
+        self.prev[next] = prev;
     }
 
-    fn link(&mut self, at: usize) {
-        let (before, next) = (self.before[at], self.next[at]);
-        self.next[before] = at;
-        self.before[next] = at;
+    fn link(&mut self, position: usize) {
+        let (prev, next) = (self.prev[position], self.next[position]);
+        self.next[prev] = position;
+        self.prev[next] = position;
     }
 
-    fn note_stuck(&mut self, number: usize) {
-        let depth = self.choices.len();
-        if self.deepest.as_ref().is_none_or(|(deepest, ..)| depth > *deepest) {
-            let last = self.choices[depth.saturating_sub(REPORTED_STEPS)..].iter();
-            self.deepest = Some((depth, last.map(|(number, _)| *number).collect(), number));
+    fn record_dead_end(&mut self, step_id: usize) {
+        let depth = self.stack.len();
+        if self.longest_prefix.as_ref().is_none_or(|(max_depth, ..)| depth > *max_depth) {
+            let last_steps = self.stack[depth.saturating_sub(REPORTED_STEPS)..].iter();
+            self.longest_prefix =
+                Some((depth, last_steps.map(|(step_id, _)| *step_id).collect(), step_id));
         }
     }
 
-    fn illegal(self) -> Searched {
-        let (_, last, stuck) = self.deepest.expect("it was noted before it was taken back");
-        Searched::Illegal { last, stuck }
+    fn into_failure(self) -> SearchResult {
+        let (_, last_steps, failed_step) =
+            self.longest_prefix.expect("it was noted before it was taken back");
+        SearchResult::NotLinearizable { last_steps, failed_step }
     }
 }
 
-fn twins(steps: &[Step]) -> Vec<Option<usize>> {
-    let mut perhaps: Vec<usize> = Vec::new();
-    let twin = |(number, step): (usize, &Step)| {
-        let What::Perhaps(_) = step.what else { return None };
-        let twin = perhaps.iter().rev().find(|other| steps[**other].what == step.what).copied();
-        perhaps.push(number);
-        twin
+fn find_identical_predecessors(steps: &[Step]) -> Vec<Option<usize>> {
+    let mut unknown_writes: Vec<usize> = Vec::new();
+    let predecessor = |(step_id, step): (usize, &Step)| {
+        let StepKind::UnknownWrite(_) = step.kind else { return None };
+        let predecessor =
+            unknown_writes.iter().rev().find(|other| steps[**other].kind == step.kind).copied();
+        unknown_writes.push(step_id);
+        predecessor
     };
-    steps.iter().enumerate().map(twin).collect()
+    steps.iter().enumerate().map(predecessor).collect()
 }

@@ -2,78 +2,83 @@
 
 use std::collections::BTreeMap;
 
-use super::changes::{Changed, Seen};
-use super::history::{Change, History, WriteResult};
-use super::values::{Content, Key, Shown, Sight};
-use super::{Check, CheckReport};
+use super::history::{History, WriteOp, WriteResult};
+use super::records::{ReadRecord, WriteRecord};
+use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
+use super::{CheckKind, CheckReport};
 
 /// The additions to a key that is changed in no other way.
 #[derive(Default)]
-struct Counter {
-    done: i128,
+struct CounterTotals {
+    acked_sum: i128,
     /// The least and the greatest sum of the additions with unknown outcome.
-    doubt: (i128, i128),
-    times: u64,
-    doubtful_times: u64,
-    is_other: bool,
+    unknown_sum_range: (i128, i128),
+    acked_count: u64,
+    unknown_count: u64,
+    has_other_writes: bool,
 }
 
 pub(super) fn check(
     history: &History,
-    changes: &[Changed],
-    reads: &[Seen],
+    writes: &[WriteRecord],
+    reads: &[ReadRecord],
     report: &mut CheckReport,
 ) {
-    let mut counters: BTreeMap<Key, Counter> = BTreeMap::new();
-    for changed in changes {
-        let counter = counters.entry(changed.key).or_default();
-        match (changed.change, changed.done.map(|done| done.result)) {
-            (Change::Increment(by), Some(WriteResult::Incremented { .. })) => {
-                counter.done += i128::from(by);
-                counter.times += 1;
+    let mut counters: BTreeMap<KeyId, CounterTotals> = BTreeMap::new();
+    for write in writes {
+        let counter = counters.entry(write.key).or_default();
+        match (write.op, write.ack.map(|ack| ack.result)) {
+            (WriteOp::Increment(by), Some(WriteResult::Incremented { .. })) => {
+                counter.acked_sum += i128::from(by);
+                counter.acked_count += 1;
             }
-            (Change::Increment(by), None) => {
-                counter.doubt.0 += i128::from(by.min(0));
-                counter.doubt.1 += i128::from(by.max(0));
-                counter.doubtful_times += 1;
+            (WriteOp::Increment(by), None) => {
+                counter.unknown_sum_range.0 += i128::from(by.min(0));
+                counter.unknown_sum_range.1 += i128::from(by.max(0));
+                counter.unknown_count += 1;
             }
-            _ => counter.is_other = true,
+            _ => counter.has_other_writes = true,
         }
     }
-    for seen in reads.iter().filter(|seen| seen.is_contents) {
-        for (key, sight) in seen.sights.iter().copied() {
-            let Some(counter) = counters.get(&key).filter(|counter| !counter.is_other) else {
+    for read in reads.iter().filter(|read| read.is_final_state) {
+        for (key, observation) in read.observations.iter().copied() {
+            let Some(counter) = counters.get(&key).filter(|counter| !counter.has_other_writes)
+            else {
                 continue;
             };
-            if let Some(text) = fault(counter, sight) {
-                let of_key = changes.iter().filter(|changed| changed.key == key);
-                let mut places: Vec<usize> = of_key.map(|changed| changed.place).collect();
-                places.push(seen.place);
-                report.found(history, Check::Sums, Some(key), &text, &places);
+            if let Some(message) = find_violation(counter, observation) {
+                let key_writes = writes.iter().filter(|write| write.key == key);
+                let mut call_ids: Vec<usize> = key_writes.map(|write| write.call_id).collect();
+                call_ids.push(read.call_id);
+                report.add_violation(history, CheckKind::Sums, Some(key), &message, &call_ids);
             }
         }
     }
 }
 
-fn fault(counter: &Counter, sight: Sight) -> Option<String> {
-    let Counter { done, doubt, times, doubtful_times, .. } = counter;
-    let (shown, version) = match sight {
-        Sight::Absent => (Shown::Value(Content::Number(0)), 0),
-        Sight::Present { shown, version, .. } => (shown, version),
+fn find_violation(counter: &CounterTotals, observation: KeyObservation) -> Option<String> {
+    let CounterTotals { acked_sum, unknown_sum_range, acked_count, unknown_count, .. } = counter;
+    let (observed, version) = match observation {
+        KeyObservation::Absent => (ObservedValue::Full(InternedValue::Number(0)), 0),
+        KeyObservation::Present { observed, version, .. } => (observed, version),
     };
-    match shown {
-        Shown::Value(Content::Number(sum)) => {
-            if !(done + doubt.0..=done + doubt.1).contains(&i128::from(sum)) {
-                return Some(format!("{done} was added, and maybe {doubt:?}; the sum is {sum}"));
+    match observed {
+        ObservedValue::Full(InternedValue::Number(sum)) => {
+            if !(acked_sum + unknown_sum_range.0..=acked_sum + unknown_sum_range.1)
+                .contains(&i128::from(sum))
+            {
+                return Some(format!(
+                    "{acked_sum} was added, and maybe {unknown_sum_range:?}; the sum is {sum}"
+                ));
             }
         }
-        Shown::Value(_) => return Some("a counter holds no number".to_owned()),
-        Shown::Length(_) | Shown::Nothing => {}
+        ObservedValue::Full(_) => return Some("a counter holds no number".to_owned()),
+        ObservedValue::Length(_) | ObservedValue::Omitted => {}
     }
-    if !(*times..=times + doubtful_times).contains(&version) {
+    if !(*acked_count..=acked_count + unknown_count).contains(&version) {
         return Some(format!(
-            "it was added to {times} times, and perhaps {doubtful_times} times more; it changed \
-             {version} times"
+            "it was added to {acked_count} times, and perhaps {unknown_count} times more; it \
+             changed {version} times"
         ));
     }
     None

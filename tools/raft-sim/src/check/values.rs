@@ -5,71 +5,74 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use raft_state::kv::{Found, Item, PageItem};
+use raft_state::kv::{Item, PageItem, PreviousState};
 
 /// A key, numbered by first use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Key(pub(super) u32);
+pub(super) struct KeyId(pub(super) u32);
 
 /// A value. Two of these are equal if the bytes are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(super) enum Content {
+pub(super) enum InternedValue {
     /// Decimal text, which can be added to.
     Number(i64),
     /// Anything else: its number among the values, and its length.
     Text { id: u32, length: u32 },
     /// Text that no answer shows and no request expects: all such texts are treated alike.
-    Unseen,
+    Unobserved,
 }
 
 /// Byte strings, each with its own number.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Names {
-    numbers: BTreeMap<Arc<[u8]>, u32>,
-    names: Vec<Arc<[u8]>>,
+pub(super) struct Interner {
+    ids: BTreeMap<Arc<[u8]>, u32>,
+    strings: Vec<Arc<[u8]>>,
 }
 
-impl Names {
-    pub(super) fn number(&mut self, name: &[u8]) -> u32 {
-        if let Some(number) = self.numbers.get(name) {
-            return *number;
+impl Interner {
+    pub(super) fn intern(&mut self, bytes: &[u8]) -> u32 {
+        if let Some(id) = self.ids.get(bytes) {
+            return *id;
         }
-        let number = u32::try_from(self.names.len()).expect("a history has less than 2^32 names");
-        let name: Arc<[u8]> = name.into();
-        self.names.push(name.clone());
-        self.numbers.insert(name, number);
-        number
+        let id = u32::try_from(self.strings.len()).expect("a history has less than 2^32 names");
+        let bytes: Arc<[u8]> = bytes.into();
+        self.strings.push(bytes.clone());
+        self.ids.insert(bytes, id);
+        id
     }
 
-    pub(super) fn name(&self, number: u32) -> &[u8] {
-        &self.names[number as usize]
+    pub(super) fn resolve(&self, id: u32) -> &[u8] {
+        &self.strings[id as usize]
     }
 
     pub(super) fn len(&self) -> usize {
-        self.names.len()
+        self.strings.len()
     }
 
-    /// The names from `from` on, in order, with their numbers.
-    pub(super) fn from<'a>(&'a self, from: &'a [u8]) -> impl Iterator<Item = (&'a [u8], u32)> {
-        let range = (Bound::Included(from), Bound::Unbounded);
-        self.numbers.range::<[u8], _>(range).map(|(name, number)| (&**name, *number))
+    /// The names from `start` on, in order, with their numbers.
+    pub(super) fn iter_from<'a>(
+        &'a self,
+        start: &'a [u8],
+    ) -> impl Iterator<Item = (&'a [u8], u32)> {
+        let range = (Bound::Included(start), Bound::Unbounded);
+        self.ids.range::<[u8], _>(range).map(|(bytes, id)| (&**bytes, *id))
     }
 }
 
-impl Content {
-    pub(super) fn of(value: &[u8], texts: &mut Names) -> Content {
-        match decimal(value) {
-            Some(number) => Content::Number(number),
+impl InternedValue {
+    pub(super) fn from_bytes(value: &[u8], texts: &mut Interner) -> InternedValue {
+        match parse_canonical_decimal(value) {
+            Some(number) => InternedValue::Number(number),
             None => {
                 let length = u32::try_from(value.len()).expect("a value is shorter than 4 GiB");
-                Content::Text { id: texts.number(value), length }
+                InternedValue::Text { id: texts.intern(value), length }
             }
         }
     }
 }
 
 /// The value as a number, if it is in the only form that counts as one.
-fn decimal(value: &[u8]) -> Option<i64> {
+fn parse_canonical_decimal(value: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(value).ok()?;
     let number: i64 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
@@ -77,81 +80,86 @@ fn decimal(value: &[u8]) -> Option<i64> {
 
 /// What a client has read of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Sight {
+pub(super) enum KeyObservation {
     Absent,
     Present {
-        shown: Shown,
+        observed: ObservedValue,
         version: u64,
         /// The modification index.
-        written: u64,
+        mod_index: u64,
     },
 }
 
 /// How much of a value was shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Shown {
-    Value(Content),
+pub(super) enum ObservedValue {
+    Full(InternedValue),
     Length(u32),
-    Nothing,
+    Omitted,
 }
 
-impl Shown {
-    pub(super) fn fits(self, content: Content) -> bool {
+impl ObservedValue {
+    pub(super) fn matches(self, actual: InternedValue) -> bool {
         match self {
-            Shown::Value(value) => value == content,
-            Shown::Length(shown_length) => match content {
-                Content::Text { length, .. } => length == shown_length,
-                Content::Number(number) => {
-                    number.to_string().len() as u64 == u64::from(shown_length)
+            ObservedValue::Full(value) => value == actual,
+            ObservedValue::Length(observed_length) => match actual {
+                InternedValue::Text { length, .. } => length == observed_length,
+                InternedValue::Number(number) => {
+                    number.to_string().len() as u64 == u64::from(observed_length)
                 }
-                Content::Unseen => false,
+                InternedValue::Unobserved => false,
             },
-            Shown::Nothing => true,
+            ObservedValue::Omitted => true,
         }
     }
 }
 
-impl Sight {
-    pub(super) fn of_item(item: Option<Item<'_>>, texts: &mut Names) -> Sight {
+impl KeyObservation {
+    pub(super) fn from_item(item: Option<Item<'_>>, texts: &mut Interner) -> KeyObservation {
         match item {
-            None => Sight::Absent,
-            Some(item) => Sight::Present {
-                shown: Shown::Value(Content::of(item.value, texts)),
+            None => KeyObservation::Absent,
+            Some(item) => KeyObservation::Present {
+                observed: ObservedValue::Full(InternedValue::from_bytes(item.value, texts)),
                 version: item.version,
-                written: item.mod_index.0,
+                mod_index: item.mod_index.0,
             },
         }
     }
 
-    pub(super) fn of_found(found: &Found<'_>, texts: &mut Names) -> Sight {
-        match *found {
-            Found::Absent => Sight::Absent,
-            Found::Value(item) => Sight::of_item(Some(item), texts),
-            Found::Longer { length, version, mod_index } => {
-                Sight::Present { shown: Shown::Length(length), version, written: mod_index.0 }
-            }
+    pub(super) fn from_previous_state(
+        previous: &PreviousState<'_>,
+        texts: &mut Interner,
+    ) -> KeyObservation {
+        match *previous {
+            PreviousState::Absent => KeyObservation::Absent,
+            PreviousState::Value(item) => KeyObservation::from_item(Some(item), texts),
+            PreviousState::Longer { length, version, mod_index } => KeyObservation::Present {
+                observed: ObservedValue::Length(length),
+                version,
+                mod_index: mod_index.0,
+            },
         }
     }
 
-    pub(super) fn of_page_item(item: &PageItem<'_>, texts: &mut Names) -> Sight {
-        let shown = match item.value {
-            Some(value) => Shown::Value(Content::of(value, texts)),
-            None => Shown::Nothing,
+    pub(super) fn from_page_item(item: &PageItem<'_>, texts: &mut Interner) -> KeyObservation {
+        let observed = match item.value {
+            Some(value) => ObservedValue::Full(InternedValue::from_bytes(value, texts)),
+            None => ObservedValue::Omitted,
         };
-        Sight::Present { shown, version: item.version, written: item.mod_index.0 }
+        KeyObservation::Present { observed, version: item.version, mod_index: item.mod_index.0 }
     }
 }
 
 /// Shows a byte string in quotes, with escapes, and shortened if it is long.
-pub(super) struct Quoted<'a>(pub(super) &'a [u8]);
+pub(super) struct QuotedBytes<'a>(pub(super) &'a [u8]);
 
-const QUOTED_BYTES: usize = 40;
+const MAX_QUOTED_BYTES: usize = 40;
 
-impl fmt::Display for Quoted<'_> {
+impl fmt::Display for QuotedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.get(..QUOTED_BYTES) {
-            Some(start) if self.0.len() > QUOTED_BYTES => {
-                write!(f, "\"{}...\" ({} bytes)", start.escape_ascii(), self.0.len())
+        match self.0.get(..MAX_QUOTED_BYTES) {
+            Some(prefix) if self.0.len() > MAX_QUOTED_BYTES => {
+                write!(f, "\"{}...\" ({} bytes)", prefix.escape_ascii(), self.0.len())
             }
             _ => write!(f, "\"{}\"", self.0.escape_ascii()),
         }

@@ -5,125 +5,139 @@ use std::path::Path;
 use std::time::Instant;
 
 use raft_sim::explore::{
-    Finding, Limits, Named, Report, Scope, explore as explore_one, named, run_script,
+    Counterexample, ExploreOptions, ExploreReport, NamedScope, Scope, explore as explore_one,
+    predefined_scopes, run_script,
 };
 use serde_json::{Value, json};
 
-use super::output::{say, written};
-use super::{Code, ExploreArgs, FINDING, FINE, ScopeArgs, ScriptArgs};
+use super::output::{exit_code_after_print, print_lines};
+use super::{CommandResult, EXIT_OK, EXIT_VIOLATION, ExploreArgs, ScopeArgs, ScriptArgs};
 
 /// The name of a scope that begins with a script of the user's.
-const OWN: &str = "setup";
+const CUSTOM_SCOPE_NAME: &str = "setup";
 
-pub(super) fn explore(args: &ExploreArgs) -> Code {
+pub(super) fn explore(args: &ExploreArgs) -> CommandResult {
     if cfg!(panic = "abort") {
-        let text = "this build ends when the core panics, so it can't say how that came about. \
+        let message = "this build ends when the core panics, so it can't say how that came about. \
                     Build another one: cargo build --profile sim -p raft-sim";
-        return Err(text.to_owned());
+        return Err(message.to_owned());
     }
-    let scopes = chosen(args)?;
+    let scopes = select_scopes(args)?;
     if args.list {
-        let lines = scopes.iter().map(|it| format!("{:18} {}", it.name, it.about));
-        return Ok(written(say(lines), FINE));
+        let lines = scopes
+            .iter()
+            .map(|named_scope| format!("{:18} {}", named_scope.name, named_scope.description));
+        return Ok(exit_code_after_print(print_lines(lines), EXIT_OK));
     }
-    let (mut results, mut code) = (Vec::new(), FINE);
-    for Named { name, scope, .. } in &scopes {
-        let begun = Instant::now();
-        let progress = |report: &Report| {
+    let (mut results, mut code) = (Vec::new(), EXIT_OK);
+    for NamedScope { name, scope, .. } in &scopes {
+        let started_at = Instant::now();
+        let progress = |report: &ExploreReport| {
             if !args.json && report.visited > 0 {
-                eprintln!("{name}: {}", as_text(report, begun));
+                eprintln!("{name}: {}", format_report(report, started_at));
             }
         };
-        let result = explore_one(scope, &Limits { states: args.states, progress: &progress });
+        let result =
+            explore_one(scope, &ExploreOptions { max_states: args.states, on_progress: &progress });
         if args.json {
-            results.push(as_json(name, &result));
+            results.push(result_to_json(name, &result));
         } else {
             let lines = match &result {
-                Ok(report) => vec![format!("{name}: {}", as_text(report, begun))],
-                Err(Finding { text, script }) => {
-                    vec![script.clone(), format!("{name}: FOUND {text}")]
+                Ok(report) => vec![format!("{name}: {}", format_report(report, started_at))],
+                Err(Counterexample { message, script }) => {
+                    vec![script.clone(), format!("{name}: FOUND {message}")]
                 }
             };
-            if let Err(error) = say(lines) {
-                return Ok(written(Err(error), FINE));
+            if let Err(error) = print_lines(lines) {
+                return Ok(exit_code_after_print(Err(error), EXIT_OK));
             }
         }
         if result.is_err() {
-            code = FINDING;
+            code = EXIT_VIOLATION;
             break;
         }
     }
-    Ok(written(say(args.json.then(|| json!({ "scopes": results }))), code))
+    Ok(exit_code_after_print(print_lines(args.json.then(|| json!({ "scopes": results }))), code))
 }
 
-pub(super) fn script(args: &ScriptArgs) -> Code {
-    let result = run_script(&read(&args.file)?);
-    let result = result.map_err(|problem| format!("the script can't be run: {problem}"))?;
-    Ok(written(say([result.trim_end()]), FINE))
+pub(super) fn run_script_file(args: &ScriptArgs) -> CommandResult {
+    let result = run_script(&read_script(&args.file)?);
+    let result = result.map_err(|error| format!("the script can't be run: {error}"))?;
+    Ok(exit_code_after_print(print_lines([result.trim_end()]), EXIT_OK))
 }
 
-fn read(file: &Path) -> Result<String, String> {
-    fs::read_to_string(file).map_err(|error| format!("{} can't be read: {error}", file.display()))
+fn read_script(path: &Path) -> Result<String, String> {
+    fs::read_to_string(path).map_err(|error| format!("{} can't be read: {error}", path.display()))
 }
 
-fn chosen(args: &ExploreArgs) -> Result<Vec<Named>, String> {
-    let mut scopes = named();
+fn select_scopes(args: &ExploreArgs) -> Result<Vec<NamedScope>, String> {
+    let mut scopes = predefined_scopes();
     if let Some(file) = &args.setup {
-        scopes = vec![Named { name: OWN, about: "", scope: Scope::after(&read(file)?) }];
+        scopes = vec![NamedScope {
+            name: CUSTOM_SCOPE_NAME,
+            description: "",
+            scope: Scope::with_setup(&read_script(file)?),
+        }];
     }
-    if let Some(unknown) = args.scopes.iter().find(|name| scopes.iter().all(|it| it.name != **name))
+    if let Some(unknown) =
+        args.scopes.iter().find(|name| scopes.iter().all(|named_scope| named_scope.name != **name))
     {
         return Err(format!("there is no scope {unknown:?}: see raft-sim explore --list"));
     }
-    scopes.retain(|it| args.scopes.is_empty() || args.scopes.iter().any(|name| name == it.name));
-    for Named { scope, .. } in &mut scopes {
-        args.limits.replace(scope);
-        scope.together |= args.together;
+    scopes.retain(|named_scope| {
+        args.scopes.is_empty() || args.scopes.iter().any(|name| name == named_scope.name)
+    });
+    for NamedScope { scope, .. } in &mut scopes {
+        args.limits.apply_to(scope);
+        scope.batch_messages |= args.together;
     }
-    if let Some((name, problem)) = scopes.iter().find_map(|it| Some((it.name, it.scope.problem()?)))
+    if let Some((name, error)) = scopes
+        .iter()
+        .find_map(|named_scope| Some((named_scope.name, named_scope.scope.validation_error()?)))
     {
-        return Err(format!("{name} can't be explored: {problem}"));
+        return Err(format!("{name} can't be explored: {error}"));
     }
     Ok(scopes)
 }
 
 impl ScopeArgs {
     /// Replaces the limits that were given.
-    fn replace(&self, scope: &mut Scope) {
+    fn apply_to(&self, scope: &mut Scope) {
         let limits = [
             (self.elections, &mut scope.elections),
             (self.closed_ports, &mut scope.closed_ports),
             (self.entries, &mut scope.entries),
             (self.losses, &mut scope.losses),
-            (self.doubles, &mut scope.doubles),
+            (self.doubles, &mut scope.duplicates),
             (self.reorderings, &mut scope.reorderings),
             (self.heartbeats, &mut scope.heartbeats),
             (self.crashes, &mut scope.crashes),
             (self.reads, &mut scope.reads),
             (self.transfers, &mut scope.transfers),
-            (self.changes, &mut scope.changes),
+            (self.changes, &mut scope.membership_changes),
             (self.stalls, &mut scope.stalls),
             (self.full_disks, &mut scope.full_disks),
             (self.snapshots, &mut scope.snapshots),
         ];
-        for (given, limit) in limits {
-            *limit = given.unwrap_or(*limit);
+        for (override_value, limit) in limits {
+            *limit = override_value.unwrap_or(*limit);
         }
-        scope.recovery = self.recovery.unwrap_or(scope.recovery);
+        scope.recovery_interval = self.recovery.unwrap_or(scope.recovery_interval);
     }
 }
 
-fn as_text(report: &Report, begun: Instant) -> String {
-    let Report { states, visited, steps, node_states, core_runs } = report;
-    let of = if report.is_complete() { String::new() } else { format!(" of at least {states}") };
+fn format_report(report: &ExploreReport, started_at: Instant) -> String {
+    let ExploreReport { states, visited, steps, node_states, core_runs } = report;
+    let total_suffix =
+        if report.is_complete() { String::new() } else { format!(" of at least {states}") };
     format!(
-        "{visited}{of} states, {steps} steps, {node_states} states of single nodes, {core_runs} \
-         runs of the core, {:.1} s",
-        begun.elapsed().as_secs_f64()
+        "{visited}{total_suffix} states, {steps} steps, {node_states} states of single nodes, \
+         {core_runs} runs of the core, {:.1} s",
+        started_at.elapsed().as_secs_f64()
     )
 }
 
-fn as_json(name: &str, result: &Result<Report, Finding>) -> Value {
+fn result_to_json(name: &str, result: &Result<ExploreReport, Counterexample>) -> Value {
     match result {
         Ok(report) => json!({
             "scope": name,
@@ -135,8 +149,8 @@ fn as_json(name: &str, result: &Result<Report, Finding>) -> Value {
             "node_states": report.node_states,
             "core_runs": report.core_runs,
         }),
-        Err(Finding { text, script }) => {
-            json!({ "scope": name, "finding": text, "script": script })
+        Err(Counterexample { message, script }) => {
+            json!({ "scope": name, "finding": message, "script": script })
         }
     }
 }

@@ -1,6 +1,5 @@
 //! The command line. The comments of these types are what `--help` prints.
 
-mod attempt;
 mod explore;
 mod mutants;
 mod output;
@@ -8,6 +7,7 @@ mod parse;
 mod pool;
 mod run;
 mod shrink;
+mod subprocess;
 mod sweep;
 mod worker;
 
@@ -16,27 +16,27 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use raft_sim::world::{Choices, Fault};
+use raft_sim::simulation::{Fault, ScenarioOverrides};
 
-use self::parse::{Seed, Seeds};
+use self::parse::{Seed, SeedRange};
 
 /// Distinguishes the seeds of this version from those of others.
-pub(crate) const TAG: &str = env!("RAFT_SIM_TAG");
+pub(crate) const VERSION_TAG: &str = env!("RAFT_SIM_TAG");
 
 /// Nothing was found.
-pub(crate) const FINE: u8 = 0;
+pub(crate) const EXIT_OK: u8 = 0;
 
 /// A check has failed.
-pub(crate) const FINDING: u8 = 1;
+pub(crate) const EXIT_VIOLATION: u8 = 1;
 
 /// The command line is wrong, or the simulator can't work here.
-pub(crate) const USAGE: u8 = 2;
+pub(crate) const EXIT_USAGE: u8 = 2;
 
 /// A sweep was interrupted before it found anything.
-pub(crate) const INTERRUPTED: u8 = 130;
+pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 
 /// The exit code of a command, or why it can't work.
-type Code = Result<u8, String>;
+type CommandResult = Result<u8, String>;
 
 /// Simulate whole clusters, with everything decided by one seed
 ///
@@ -77,7 +77,7 @@ enum Command {
 
 /// Values that the user chose instead of random ones.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct ChoiceArgs {
+pub(crate) struct OverrideArgs {
     /// Number of nodes, 1 to 9 [default: random, 3 or 5]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
@@ -85,10 +85,10 @@ pub(crate) struct ChoiceArgs {
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=64))]
     clients: Option<u8>,
     /// How long faults happen in simulated time, for example 20s or 500ms [default: random]
-    #[arg(long, value_parser = parse::time)]
+    #[arg(long, value_parser = parse::parse_duration)]
     time: Option<Duration>,
     /// Faults that may happen: all, none, or names separated by commas [default: all]
-    #[arg(long, value_parser = parse::faults)]
+    #[arg(long, value_parser = parse::parse_faults)]
     faults: Option<FaultList>,
     /// Allow more damage than a cluster can survive. Nodes must then refuse to work, but the
     /// cluster needn't recover at the end
@@ -106,7 +106,7 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     seed: Seed,
     #[command(flatten)]
-    choices: ChoiceArgs,
+    choices: OverrideArgs,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -118,7 +118,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long)]
     seed: Seed,
     #[command(flatten)]
-    choices: ChoiceArgs,
+    choices: OverrideArgs,
     /// Print everything that the nodes write into their logs
     #[arg(long, short)]
     verbose: bool,
@@ -128,7 +128,7 @@ pub(crate) struct ReplayArgs {
 pub(crate) struct SweepArgs {
     /// The range of seeds, from A up to but not including B
     #[arg(long, value_name = "A..B")]
-    seeds: Seeds,
+    seeds: SeedRange,
     /// Number of parallel processes [default: one for each processor]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
@@ -136,7 +136,7 @@ pub(crate) struct SweepArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    choices: ChoiceArgs,
+    choices: OverrideArgs,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -264,15 +264,15 @@ pub(crate) struct WorkerArgs {
     last: u64,
     step: usize,
     #[command(flatten)]
-    choices: ChoiceArgs,
+    choices: OverrideArgs,
 }
 
-impl ChoiceArgs {
-    pub(crate) fn choices(&self) -> Choices {
-        Choices {
+impl OverrideArgs {
+    pub(crate) fn to_overrides(&self) -> ScenarioOverrides {
+        ScenarioOverrides {
             nodes: self.nodes.map(usize::from),
             clients: self.clients.map(usize::from),
-            time: self.time,
+            duration: self.time,
             faults: self.faults.clone().map(|list| list.0),
             no_atlas: self.no_atlas,
         }
@@ -280,26 +280,26 @@ impl ChoiceArgs {
 }
 
 /// The same choices in the form of command-line arguments.
-pub(crate) fn as_arguments(choices: &Choices) -> Vec<String> {
-    let mut arguments = Vec::new();
-    let mut add = |name: &str, value: String| arguments.extend([format!("--{name}"), value]);
-    if let Some(nodes) = choices.nodes {
-        add("nodes", nodes.to_string());
+pub(crate) fn overrides_to_args(overrides: &ScenarioOverrides) -> Vec<String> {
+    let mut args = Vec::new();
+    let mut push_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
+    if let Some(nodes) = overrides.nodes {
+        push_flag("nodes", nodes.to_string());
     }
-    if let Some(clients) = choices.clients {
-        add("clients", clients.to_string());
+    if let Some(clients) = overrides.clients {
+        push_flag("clients", clients.to_string());
     }
-    if let Some(time) = choices.time {
-        add("time", format!("{}ms", time.as_millis()));
+    if let Some(time) = overrides.duration {
+        push_flag("time", format!("{}ms", time.as_millis()));
     }
-    if let Some(faults) = &choices.faults {
+    if let Some(faults) = &overrides.faults {
         let names: Vec<String> = faults.iter().map(|fault| fault.name()).collect();
-        add("faults", if names.is_empty() { "none".to_owned() } else { names.join(",") });
+        push_flag("faults", if names.is_empty() { "none".to_owned() } else { names.join(",") });
     }
-    if choices.no_atlas {
-        arguments.push("--no-atlas".to_owned());
+    if overrides.no_atlas {
+        args.push("--no-atlas".to_owned());
     }
-    arguments
+    args
 }
 
 /// Carries out the command line.
@@ -307,7 +307,7 @@ pub(crate) fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            let code = if error.use_stderr() { USAGE } else { FINE };
+            let code = if error.use_stderr() { EXIT_USAGE } else { EXIT_OK };
             // If this can't be written, the exit code still tells.
             let _ = error.print();
             return ExitCode::from(code);
@@ -319,9 +319,9 @@ pub(crate) fn main() -> ExitCode {
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Shrink(args) => shrink::shrink(&args),
         Command::Explore(args) => explore::explore(&args),
-        Command::Script(args) => explore::script(&args),
-        Command::Mutants(args) => mutants::mutants(&args).map_err(|error| error.to_string()),
-        Command::Worker(args) => Ok(worker::work(&args)),
+        Command::Script(args) => explore::run_script_file(&args),
+        Command::Mutants(args) => mutants::run_mutants(&args).map_err(|error| error.to_string()),
+        Command::Worker(args) => Ok(worker::run_worker(&args)),
     };
-    ExitCode::from(code.inspect_err(|text| output::complain(text)).unwrap_or(USAGE))
+    ExitCode::from(code.inspect_err(|message| output::print_error(message)).unwrap_or(EXIT_USAGE))
 }

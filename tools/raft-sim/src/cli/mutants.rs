@@ -5,39 +5,43 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_sim::mutants::{
-    Bench, Explored, Judged, Limits, Memory, Mutant, MutantError, MutantResult, Refreshed, Tools,
-    as_json, as_text, read_all, refresh,
+    BuildConfig, ExplorationResult, Mutant, MutantError, MutantHarness, MutantLimits, MutantReport,
+    MutantResult, RefreshResult, ResultCache, format_json, format_text, read_mutants, refresh,
 };
 
-use super::output::{progress, say, written};
-use super::{FINDING, FINE, MutantsArgs};
+use super::output::{exit_code_after_print, new_progress_bar, print_lines};
+use super::{EXIT_OK, EXIT_VIOLATION, MutantsArgs};
 
-pub(super) fn mutants(args: &MutantsArgs) -> Result<u8, MutantError> {
-    let root = absolute(&args.tree)?;
-    let work = absolute(args.work.as_ref().unwrap_or(&root.join("target").join("mutants")))?;
-    let mutants = chosen(&root, &args.only)?;
+pub(super) fn run_mutants(args: &MutantsArgs) -> Result<u8, MutantError> {
+    let root = absolute_path(&args.tree)?;
+    let work_dir =
+        absolute_path(args.work.as_ref().unwrap_or(&root.join("target").join("mutants")))?;
+    let mutants = select_mutants(&root, &args.only)?;
     if args.refresh {
         return refresh_all(&root, &mutants);
     }
     if args.explore {
-        return explore_all(&root, &work, &mutants);
+        return explore_all(&root, &work_dir, &mutants);
     }
-    let judged = judge_all(args, &root, &work, mutants)?;
-    let text = if args.json { as_json(&judged) } else { as_text(&judged) };
-    let are_found = judged.iter().all(|one| one.verdict.is_found());
-    Ok(written(say([text]), if are_found { FINE } else { FINDING }))
+    let reports = evaluate_all(args, &root, &work_dir, mutants)?;
+    let text = if args.json { format_json(&reports) } else { format_text(&reports) };
+    let all_detected = reports.iter().all(|report| report.result.is_found());
+    Ok(exit_code_after_print(
+        print_lines([text]),
+        if all_detected { EXIT_OK } else { EXIT_VIOLATION },
+    ))
 }
 
 /// Updates the patches that no longer fit, and names those whose place can't be found.
 fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
-    let (mut lines, mut code) = (Vec::new(), FINE);
+    let (mut lines, mut code) = (Vec::new(), EXIT_OK);
     for mutant in mutants {
         let name = mutant.full_name();
         match refresh(root, mutant)? {
-            Refreshed::Fits => {}
-            Refreshed::Rewritten => lines.push(format!("{name}: rewritten")),
-            Refreshed::Lost(change) => {
-                code = FINDING;
+            RefreshResult::UpToDate => {}
+            RefreshResult::Rewritten => lines.push(format!("{name}: rewritten")),
+            RefreshResult::Conflict(change) => {
+                code = EXIT_VIOLATION;
                 lines.push(format!(
                     "{name}: these lines have changed: {change}\n    Make the change by hand, put \
                      the output of git diff below the patch's first lines, and undo the change"
@@ -45,89 +49,91 @@ fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
             }
         }
     }
-    Ok(written(say(lines), code))
+    Ok(exit_code_after_print(print_lines(lines), code))
 }
 
 /// Explores with each bug of the consensus core, and keeps the scripts that show them.
-fn explore_all(root: &Path, work: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
-    let scripts = work.join("explored");
-    let file = |error| MutantError::file(&scripts)(error);
-    let bench = Bench::prepare(root, work, Tools::default())?;
-    fs::create_dir_all(&scripts).map_err(file)?;
-    let mut code = FINE;
+fn explore_all(root: &Path, work_dir: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
+    let scripts_dir = work_dir.join("explored");
+    let file_error = |error| MutantError::with_path(&scripts_dir)(error);
+    let bench = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
+    fs::create_dir_all(&scripts_dir).map_err(file_error)?;
+    let mut code = EXIT_OK;
     for mutant in mutants {
-        if !mutant.is_of_core()? {
+        if !mutant.is_in_core()? {
             continue;
         }
         let name = mutant.full_name();
         let line = match bench.explore(mutant)? {
-            Explored::Found { scope, finding, script } => {
-                fs::write(scripts.join(format!("{name}.txt")), script).map_err(file)?;
-                format!("{name}: {scope}, {}", finding.replace('\n', "; "))
+            ExplorationResult::Found { scope, violation, script } => {
+                fs::write(scripts_dir.join(format!("{name}.txt")), script).map_err(file_error)?;
+                format!("{name}: {scope}, {}", violation.replace('\n', "; "))
             }
             other => {
-                code = FINDING;
+                code = EXIT_VIOLATION;
                 format!("{name}: {other:?}")
             }
         };
-        if let Err(error) = say([line]) {
-            return Ok(written(Err(error), code));
+        if let Err(error) = print_lines([line]) {
+            return Ok(exit_code_after_print(Err(error), code));
         }
     }
     Ok(code)
 }
 
-fn judge_all(
+fn evaluate_all(
     args: &MutantsArgs,
     root: &Path,
-    work: &Path,
+    work_dir: &Path,
     mutants: Vec<Mutant>,
-) -> Result<Vec<Judged>, MutantError> {
-    let bar = progress(mutants.len() as u64, "{pos} of {len} judged  {elapsed}  {msg}");
-    bar.enable_steady_tick(Duration::from_secs(1));
-    bar.set_message("builds the simulator with all bugs");
-    let bench = Bench::prepare(root, work, Tools::default())?;
-    let memory = Memory::open(work.join("judged.jsonl"), bench.tag()?)?;
-    let limits = Limits { seeds: args.seeds, jobs: args.jobs };
-    let mut judged = Vec::new();
+) -> Result<Vec<MutantReport>, MutantError> {
+    let progress_bar =
+        new_progress_bar(mutants.len() as u64, "{pos} of {len} judged  {elapsed}  {msg}");
+    progress_bar.enable_steady_tick(Duration::from_secs(1));
+    progress_bar.set_message("builds the simulator with all bugs");
+    let bench = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
+    let cache = ResultCache::open(work_dir.join("judged.jsonl"), bench.source_tag()?)?;
+    let limits = MutantLimits { seeds: args.seeds, jobs: args.jobs };
+    let mut reports = Vec::new();
     for mutant in mutants {
-        bar.set_message(mutant.full_name());
-        let recalled = if args.resume { memory.recall(&mutant, limits)? } else { None };
-        let one = match recalled {
-            Some(recalled) => recalled,
+        progress_bar.set_message(mutant.full_name());
+        let cached = if args.resume { cache.get(&mutant, limits)? } else { None };
+        let report = match cached {
+            Some(cached) => cached,
             None => {
-                let begun = Instant::now();
-                let verdict = bench.judge(&mutant, limits)?;
-                let one = Judged { mutant, verdict, took: begun.elapsed() };
-                memory.keep(&one)?;
-                one
+                let started_at = Instant::now();
+                let result = bench.evaluate(&mutant, limits)?;
+                let report = MutantReport { mutant, result, elapsed: started_at.elapsed() };
+                cache.insert(&report)?;
+                report
             }
         };
         if args.record
-            && let MutantResult::Found { seed, .. } = one.verdict
+            && let MutantResult::Found { seed, .. } = report.result
         {
-            one.mutant.record_seed(seed)?;
+            report.mutant.record_seed(seed)?;
         }
         // The table at the end repeats this.
-        bar.suspend(|| eprintln!("{}", one.as_text()));
-        bar.inc(1);
-        judged.push(one);
+        progress_bar.suspend(|| eprintln!("{}", report.to_text()));
+        progress_bar.inc(1);
+        reports.push(report);
     }
-    bar.finish_and_clear();
-    Ok(judged)
+    progress_bar.finish_and_clear();
+    Ok(reports)
 }
 
-/// The planted bugs whose names contain one of `only`, or all.
-fn chosen(root: &Path, only: &[String]) -> Result<Vec<Mutant>, MutantError> {
-    let mut mutants = read_all(root)?;
-    let is_wanted = |full: &str| only.iter().any(|part| full.contains(part.as_str()));
-    mutants.retain(|mutant| only.is_empty() || is_wanted(&mutant.full_name()));
+/// The planted bugs whose names contain one of `filters`, or all.
+fn select_mutants(root: &Path, filters: &[String]) -> Result<Vec<Mutant>, MutantError> {
+    let mut mutants = read_mutants(root)?;
+    let matches_filter =
+        |full_name: &str| filters.iter().any(|filter| full_name.contains(filter.as_str()));
+    mutants.retain(|mutant| filters.is_empty() || matches_filter(&mutant.full_name()));
     if mutants.is_empty() {
         return Err(MutantError::new("mutants", "no planted bug has such a name"));
     }
     Ok(mutants)
 }
 
-fn absolute(path: &Path) -> Result<PathBuf, MutantError> {
-    std::path::absolute(path).map_err(MutantError::file(path))
+fn absolute_path(path: &Path) -> Result<PathBuf, MutantError> {
+    std::path::absolute(path).map_err(MutantError::with_path(path))
 }

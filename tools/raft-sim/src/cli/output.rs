@@ -5,9 +5,9 @@ use std::io::{self, BufWriter, ErrorKind, Write as _};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::USAGE;
+use super::EXIT_USAGE;
 
-pub(super) fn say<T: Display>(lines: impl IntoIterator<Item = T>) -> io::Result<()> {
+pub(super) fn print_lines<T: Display>(lines: impl IntoIterator<Item = T>) -> io::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
     for line in lines {
         writeln!(out, "{line}")?;
@@ -17,53 +17,59 @@ pub(super) fn say<T: Display>(lines: impl IntoIterator<Item = T>) -> io::Result<
 
 /// The exit code of a command after its answer was printed. A reader that has closed the pipe, like
 /// `head`, is no failure.
-pub(super) fn written(printed: io::Result<()>, code: u8) -> u8 {
-    match printed {
+pub(super) fn exit_code_after_print(print_result: io::Result<()>, code: u8) -> u8 {
+    match print_result {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            complain(&format!("standard output can't be written: {error}"));
-            USAGE
+            print_error(&format!("standard output can't be written: {error}"));
+            EXIT_USAGE
         }
         _ => code,
     }
 }
 
-pub(super) fn complain(text: &str) {
+pub(super) fn print_error(message: &str) {
     // If this can't be written either, the exit code still tells.
-    let _ = writeln!(io::stderr(), "raft-sim: {text}");
+    let _ = writeln!(io::stderr(), "raft-sim: {message}");
 }
 
 /// A progress bar, which only a terminal shows.
-pub(super) fn progress(count: u64, template: &str) -> ProgressBar {
+pub(super) fn new_progress_bar(count: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is right");
     ProgressBar::new(count).with_style(style)
 }
 
 /// Quotes a text for JSON.
-pub(super) fn quote(text: &str) -> String {
+pub(super) fn json_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
 /// Makes a JSON list of texts.
-pub(super) fn quote_all(texts: &[String]) -> String {
-    serde_json::Value::from(texts).to_string()
+pub(super) fn json_string_array(strings: &[String]) -> String {
+    serde_json::Value::from(strings).to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::FINDING;
+    use crate::cli::EXIT_VIOLATION;
 
     #[test]
-    fn a_reader_that_has_gone_is_no_failure() {
-        assert_eq!(written(Err(ErrorKind::BrokenPipe.into()), FINDING), FINDING);
-        assert_eq!(written(Err(ErrorKind::StorageFull.into()), FINDING), USAGE);
-        assert_eq!(written(Ok(()), FINDING), FINDING);
+    fn broken_pipe_does_not_change_exit_code() {
+        assert_eq!(
+            exit_code_after_print(Err(ErrorKind::BrokenPipe.into()), EXIT_VIOLATION),
+            EXIT_VIOLATION
+        );
+        assert_eq!(
+            exit_code_after_print(Err(ErrorKind::StorageFull.into()), EXIT_VIOLATION),
+            EXIT_USAGE
+        );
+        assert_eq!(exit_code_after_print(Ok(()), EXIT_VIOLATION), EXIT_VIOLATION);
     }
 
     #[test]
-    fn texts_are_quoted_as_json_has_them() {
-        let texts = ["a \"b\"\n".to_owned(), "c\\d".to_owned()];
-        let read: Vec<String> = serde_json::from_str(&quote_all(&texts)).unwrap();
-        assert_eq!(read, texts);
+    fn json_string_array_round_trips() {
+        let strings = ["a \"b\"\n".to_owned(), "c\\d".to_owned()];
+        let parsed: Vec<String> = serde_json::from_str(&json_string_array(&strings)).unwrap();
+        assert_eq!(parsed, strings);
     }
 }

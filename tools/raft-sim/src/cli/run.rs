@@ -1,100 +1,103 @@
 //! Simulates one seed.
 
-use raft_sim::world::{RunReport, Scenario, run as run_world};
+use raft_sim::simulation::{RunReport, Scenario, run as run_world};
 
-use super::output::{quote, quote_all, say, written};
-use super::worker::{self, cpu_milliseconds};
-use super::{FINDING, FINE, ReplayArgs, RunArgs, TAG, as_arguments};
+use super::output::{exit_code_after_print, json_string, json_string_array, print_lines};
+use super::worker::{self, cpu_time_ms};
+use super::{EXIT_OK, EXIT_VIOLATION, ReplayArgs, RunArgs, VERSION_TAG, overrides_to_args};
 
 pub(super) fn run(args: &RunArgs) -> u8 {
-    args.seed.warn();
-    let choices = args.choices.choices();
-    let scenario = Scenario::draw(args.seed.number, &choices);
-    let again = again("replay", args.seed.number, &as_arguments(&choices));
+    args.seed.warn_on_version_mismatch();
+    let overrides = args.choices.to_overrides();
+    let scenario = Scenario::generate(args.seed.number, &overrides);
+    let replay_command = rerun_command("replay", args.seed.number, &overrides_to_args(&overrides));
     let (seed, is_json) = (args.seed.number, args.json);
-    worker::tell_panics(move |text| {
+    worker::set_panic_reporter(move |message| {
         // A user who doesn't read the output still has the exit code.
         drop(match is_json {
-            true => {
-                say([format!("{{\"seed\":{seed},\"tag\":\"{TAG}\",\"finding\":{}}}", quote(text))])
-            }
-            false => say([format!("FOUND {text}\nreplay it with: {again}")]),
+            true => print_lines([format!(
+                "{{\"seed\":{seed},\"tag\":\"{VERSION_TAG}\",\"finding\":{}}}",
+                json_string(message)
+            )]),
+            false => print_lines([format!("FOUND {message}\nreplay it with: {replay_command}")]),
         });
     });
-    let outcome = run_world(&scenario, false);
-    let printed =
-        if args.json { say([json(&outcome)]) } else { say([headline(&scenario), told(&outcome)]) };
-    written(printed, code(&outcome))
+    let report = run_world(&scenario, false);
+    let print_result = if args.json {
+        print_lines([format_json(&report)])
+    } else {
+        print_lines([format_header(&scenario), format_summary(&report)])
+    };
+    exit_code_after_print(print_result, exit_code(&report))
 }
 
 pub(super) fn replay(args: &ReplayArgs) -> u8 {
-    args.seed.warn();
-    let scenario = Scenario::draw(args.seed.number, &args.choices.choices());
-    if let Err(error) = say([headline(&scenario)]) {
-        return written(Err(error), FINE);
+    args.seed.warn_on_version_mismatch();
+    let scenario = Scenario::generate(args.seed.number, &args.choices.to_overrides());
+    if let Err(error) = print_lines([format_header(&scenario)]) {
+        return exit_code_after_print(Err(error), EXIT_OK);
     }
-    worker::tell_panics(|text| {
-        let lines = raft_sim::world::lines_so_far();
+    worker::set_panic_reporter(|message| {
+        let lines = raft_sim::simulation::take_timeline();
         // A user who doesn't read the output still has the exit code.
-        drop(say(lines.into_iter().chain([format!("FOUND {text}")])));
+        drop(print_lines(lines.into_iter().chain([format!("FOUND {message}")])));
     });
-    let outcome = run_world(&scenario, true);
-    let is_told = |line: &&String| args.verbose || !line.contains("  : ");
-    let lines = outcome.timeline.iter().filter(is_told);
-    written(say(lines.chain([&told(&outcome)])), code(&outcome))
+    let report = run_world(&scenario, true);
+    let should_print = |line: &&String| args.verbose || !line.contains("  : ");
+    let lines = report.timeline.iter().filter(should_print);
+    exit_code_after_print(print_lines(lines.chain([&format_summary(&report)])), exit_code(&report))
 }
 
-fn headline(scenario: &Scenario) -> String {
-    format!("seed {}@{TAG}: {scenario}", scenario.seed)
+fn format_header(scenario: &Scenario) -> String {
+    format!("seed {}@{VERSION_TAG}: {scenario}", scenario.seed)
 }
 
-fn told(outcome: &RunReport) -> String {
+fn format_summary(report: &RunReport) -> String {
     let mut text = format!(
         "trace {:016x}, {} steps in {:.1} simulated s and {:.1} s of processor time, {} entries \
          committed, {} calls answered\n",
-        outcome.hash,
-        outcome.steps,
-        outcome.simulated.as_secs_f64(),
-        cpu_milliseconds() as f64 / 1000.0,
-        outcome.commits,
-        outcome.answered
+        report.hash,
+        report.steps,
+        report.simulated_time.as_secs_f64(),
+        cpu_time_ms() as f64 / 1000.0,
+        report.commits,
+        report.response_count
     );
-    for undecided in &outcome.undecided {
+    for undecided in &report.undecided_checks {
         text += &format!("UNDECIDED {undecided}\n");
     }
-    text + &match &outcome.finding {
-        Some(finding) => format!("FOUND {finding}"),
-        None if outcome.undecided.is_empty() => "nothing was found".to_owned(),
+    text + &match &report.violation {
+        Some(violation) => format!("FOUND {violation}"),
+        None if report.undecided_checks.is_empty() => "nothing was found".to_owned(),
         None => "nothing was found in what could be decided".to_owned(),
     }
 }
 
-fn code(outcome: &RunReport) -> u8 {
-    if outcome.finding.is_some() { FINDING } else { FINE }
+fn exit_code(report: &RunReport) -> u8 {
+    if report.violation.is_some() { EXIT_VIOLATION } else { EXIT_OK }
 }
 
 /// The command line that uses a seed again.
-pub(super) fn again(command: &str, seed: u64, choices: &[String]) -> String {
-    let choices: String = choices.iter().map(|choice| format!(" {choice}")).collect();
-    format!("raft-sim {command} --seed {seed}@{TAG}{choices}")
+pub(super) fn rerun_command(command: &str, seed: u64, args: &[String]) -> String {
+    let args: String = args.iter().map(|arg| format!(" {arg}")).collect();
+    format!("raft-sim {command} --seed {seed}@{VERSION_TAG}{args}")
 }
 
-fn json(outcome: &RunReport) -> String {
-    let finding = outcome.finding.as_ref().map(|finding| quote(&finding.to_string()));
-    let at = outcome.finding.as_ref().map(|finding| format!("{:.6}", finding.at.as_secs_f64()));
+fn format_json(report: &RunReport) -> String {
+    let violation = report.violation.as_ref().map(|violation| json_string(&violation.to_string()));
+    let found_at =
+        report.violation.as_ref().map(|violation| format!("{:.6}", violation.at.as_secs_f64()));
     format!(
-        "{{\"seed\":{},\"tag\":\"{TAG}\",\"trace\":\"{:016x}\",\"steps\":{},\"simulated_s\":{:.6},\
-         \"commits\":{},\"answered\":{},\"undecided\":{},\"finding\":{},\
-         \"found_at_s\":{}}}",
-        outcome.seed,
-        outcome.hash,
-        outcome.steps,
-        outcome.simulated.as_secs_f64(),
-        outcome.commits,
-        outcome.answered,
-        quote_all(&outcome.undecided),
-        finding.as_deref().unwrap_or("null"),
-        at.as_deref().unwrap_or("null")
+        "{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"trace\":\"{:016x}\",\"steps\":{},\"simulated_s\":{:.6},\"commits\":{},\"answered\":{},\"undecided\":{},\"finding\":{},\"found_at_s\":{}}}",
+        report.seed,
+        report.hash,
+        report.steps,
+        report.simulated_time.as_secs_f64(),
+        report.commits,
+        report.response_count,
+        json_string_array(&report.undecided_checks),
+        violation.as_deref().unwrap_or("null"),
+        found_at.as_deref().unwrap_or("null")
     )
 }
 
@@ -102,45 +105,56 @@ fn json(outcome: &RunReport) -> String {
 mod tests {
     use std::time::Duration;
 
-    use raft_sim::world::Finding;
+    use raft_sim::simulation::Violation;
 
     use super::*;
 
-    fn outcome() -> RunReport {
+    fn passing_report() -> RunReport {
         RunReport {
             seed: 7,
             hash: 1,
-            finding: None,
-            undecided: Vec::new(),
+            violation: None,
+            undecided_checks: Vec::new(),
             steps: 2,
-            simulated: Duration::from_secs(3),
+            simulated_time: Duration::from_secs(3),
             commits: 4,
-            answered: 5,
+            response_count: 5,
             markers: Default::default(),
             timeline: Vec::new(),
         }
     }
 
     #[test]
-    fn what_could_not_be_decided_is_told() {
-        let fine = outcome();
-        assert!(told(&fine).ends_with("\nnothing was found"), "{}", told(&fine));
-        let given_up = RunReport { undecided: vec!["indexes, key \"k\"".to_owned()], ..outcome() };
-        let text = told(&given_up);
+    fn undecided_checks_are_reported_but_do_not_fail() {
+        let passing = passing_report();
+        assert!(
+            format_summary(&passing).ends_with("\nnothing was found"),
+            "{}",
+            format_summary(&passing)
+        );
+        let undecided = RunReport {
+            undecided_checks: vec!["indexes, key \"k\"".to_owned()],
+            ..passing_report()
+        };
+        let text = format_summary(&undecided);
         assert!(text.contains("UNDECIDED indexes, key \"k\"\n"), "{text}");
         assert!(text.ends_with("nothing was found in what could be decided"), "{text}");
-        assert_eq!(code(&given_up), FINE);
-        let json: serde_json::Value = serde_json::from_str(&json(&given_up)).unwrap();
+        assert_eq!(exit_code(&undecided), EXIT_OK);
+        let json: serde_json::Value = serde_json::from_str(&format_json(&undecided)).unwrap();
         assert_eq!(json["undecided"][0], "indexes, key \"k\"");
     }
 
     #[test]
-    fn a_finding_is_told_and_is_in_the_exit_code() {
-        let finding = Finding { at: Duration::from_secs(2), text: "two leaders".to_owned() };
-        let found = RunReport { finding: Some(finding), ..outcome() };
-        assert!(told(&found).ends_with("FOUND at 2.000000 s: two leaders"), "{}", told(&found));
-        assert_eq!(code(&found), FINDING);
-        let json: serde_json::Value = serde_json::from_str(&json(&found)).unwrap();
+    fn violation_is_reported_and_sets_exit_code() {
+        let violation = Violation { at: Duration::from_secs(2), text: "two leaders".to_owned() };
+        let failing = RunReport { violation: Some(violation), ..passing_report() };
+        assert!(
+            format_summary(&failing).ends_with("FOUND at 2.000000 s: two leaders"),
+            "{}",
+            format_summary(&failing)
+        );
+        assert_eq!(exit_code(&failing), EXIT_VIOLATION);
+        let json: serde_json::Value = serde_json::from_str(&format_json(&failing)).unwrap();
         assert_eq!(json["finding"], "at 2.000000 s: two leaders");
     }
 }

@@ -3,142 +3,158 @@
 use std::io;
 use std::time::Duration;
 
-use raft_sim::world::{Choices, Fault, Scenario};
+use raft_sim::simulation::{Fault, Scenario, ScenarioOverrides};
 
-use super::attempt::{Found, attempt};
-use super::output::{quote, quote_all, say, written};
-use super::run::again;
-use super::{Code, FINDING, FINE, RunArgs, TAG, as_arguments};
+use super::output::{exit_code_after_print, json_string, json_string_array, print_lines};
+use super::run::rerun_command;
+use super::subprocess::{SeedFailure, run_in_subprocess};
+use super::{CommandResult, EXIT_OK, EXIT_VIOLATION, RunArgs, VERSION_TAG, overrides_to_args};
 
 /// The shortest simulated time that is tried for its own sake.
-const SHORTEST: Duration = Duration::from_millis(100);
+const MIN_DURATION: Duration = Duration::from_millis(100);
 
 /// How many simulations are tried at most.
-const TRIES: u32 = 200;
+const MAX_ATTEMPTS: u32 = 200;
 
 /// Something that can be left out of a simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum Reduction {
     Time(Duration),
     Nodes(usize),
     Clients(usize),
-    Without(Fault),
+    RemoveFault(Fault),
 }
 
 /// The smallest simulation so far.
-struct Smallest {
-    choices: Choices,
+struct FailingCase {
+    overrides: ScenarioOverrides,
     scenario: Scenario,
-    found: Found,
+    failure: SeedFailure,
 }
 
-pub(super) fn shrink(args: &RunArgs) -> Code {
-    args.seed.warn();
-    let (seed, choices) = (args.seed.number, args.choices.choices());
-    let scenario = Scenario::draw(seed, &choices);
-    let failed = |error| format!("a world can't be run in a process of its own: {error}");
-    let Some(found) = attempt(seed, &choices).map_err(failed)? else {
-        return Ok(finds_nothing(args, &scenario));
+pub(super) fn shrink(args: &RunArgs) -> CommandResult {
+    args.seed.warn_on_version_mismatch();
+    let (seed, overrides) = (args.seed.number, args.choices.to_overrides());
+    let scenario = Scenario::generate(seed, &overrides);
+    let spawn_error = |error| format!("a world can't be run in a process of its own: {error}");
+    let Some(failure) = run_in_subprocess(seed, &overrides).map_err(spawn_error)? else {
+        return Ok(report_no_failure(args, &scenario));
     };
-    Ok(written(search(args, Smallest { choices, scenario, found }).map_err(failed)?, FINDING))
+    Ok(exit_code_after_print(
+        minimize(args, FailingCase { overrides, scenario, failure }).map_err(spawn_error)?,
+        EXIT_VIOLATION,
+    ))
 }
 
-fn finds_nothing(args: &RunArgs, scenario: &Scenario) -> u8 {
+fn report_no_failure(args: &RunArgs, scenario: &Scenario) -> u8 {
     let text = match args.json {
-        true => format!("{{\"seed\":{},\"tag\":\"{TAG}\",\"finding\":null}}", scenario.seed),
-        false => format!("seed {}@{TAG}: {scenario}\nnothing was found", scenario.seed),
+        true => {
+            format!("{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"finding\":null}}", scenario.seed)
+        }
+        false => format!("seed {}@{VERSION_TAG}: {scenario}\nnothing was found", scenario.seed),
     };
-    written(say([text]), FINE)
+    exit_code_after_print(print_lines([text]), EXIT_OK)
 }
 
 /// Leaves out one thing after the other while that still finds the same, and prints what remains.
-fn search(args: &RunArgs, mut smallest: Smallest) -> io::Result<io::Result<()>> {
+fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<()>> {
     let seed = args.seed.number;
-    let tell = |text: String| if args.json { Ok(()) } else { say([text]) };
-    let mut printed =
-        tell(format!("seed {seed}@{TAG}: {}\nFOUND {}", smallest.scenario, smallest.found.text));
-    let kind: Vec<String> = smallest.found.kind().into_iter().map(str::to_owned).collect();
-    let mut tries = 0;
-    let mut is_smaller = true;
-    while is_smaller && printed.is_ok() {
-        is_smaller = false;
-        for step in steps(&smallest) {
-            let Some(choices) = smallest.without(step).filter(|_| tries < TRIES) else { continue };
-            tries += 1;
-            let found = attempt(seed, &choices)?;
-            let Some(found) = found.filter(|found| found.kind() == kind) else { continue };
-            is_smaller = true;
-            let scenario = Scenario::draw(seed, &choices);
-            smallest = Smallest { choices, scenario, found };
-            printed = printed.and(tell(format!("still found with {}", smallest.scenario)));
+    let print_progress = |text: String| if args.json { Ok(()) } else { print_lines([text]) };
+    let mut print_result = print_progress(format!(
+        "seed {seed}@{VERSION_TAG}: {}\nFOUND {}",
+        smallest.scenario, smallest.failure.message
+    ));
+    let signature: Vec<String> =
+        smallest.failure.signature().into_iter().map(str::to_owned).collect();
+    let mut attempts = 0;
+    let mut made_progress = true;
+    while made_progress && print_result.is_ok() {
+        made_progress = false;
+        for reduction in candidate_reductions(&smallest) {
+            let Some(overrides) =
+                smallest.reduced_overrides(reduction).filter(|_| attempts < MAX_ATTEMPTS)
+            else {
+                continue;
+            };
+            attempts += 1;
+            let failure = run_in_subprocess(seed, &overrides)?;
+            let Some(failure) = failure.filter(|failure| failure.signature() == signature) else {
+                continue;
+            };
+            made_progress = true;
+            let scenario = Scenario::generate(seed, &overrides);
+            smallest = FailingCase { overrides, scenario, failure };
+            print_result =
+                print_result.and(print_progress(format!("still found with {}", smallest.scenario)));
         }
     }
-    let command = again("replay", seed, &as_arguments(&smallest.choices));
+    let command = rerun_command("replay", seed, &overrides_to_args(&smallest.overrides));
     let text = match args.json {
-        true => smallest.json(tries, &command),
+        true => smallest.to_json(attempts, &command),
         false => format!(
-            "{tries} worlds were tried; in the smallest:\nFOUND {}\nreplay it with: {command}",
-            smallest.found.text
+            "{attempts} worlds were tried; in the smallest:\nFOUND {}\nreplay it with: {command}",
+            smallest.failure.message
         ),
     };
-    Ok(printed.and_then(|()| say([text])))
+    Ok(print_result.and_then(|()| print_lines([text])))
 }
 
 /// Everything that can be left out. What makes the following tries faster comes first.
-fn steps(smallest: &Smallest) -> Vec<Step> {
-    let Smallest { scenario, found, .. } = smallest;
-    let mut steps = Vec::new();
+fn candidate_reductions(case: &FailingCase) -> Vec<Reduction> {
+    let FailingCase { scenario, failure, .. } = case;
+    let mut reductions = Vec::new();
     // Whatever would have happened later doesn't influence what happens until then.
-    let until = found.at.map(|at| at + Duration::from_millis(1));
-    steps.extend(until.map(Step::Time));
-    steps.extend([4, 2].map(|part| Step::Time(scenario.time / part)));
-    steps.extend([1, 3].map(Step::Nodes));
-    steps.extend([1, scenario.clients / 2, scenario.clients.saturating_sub(1)].map(Step::Clients));
-    steps.extend(scenario.faults.iter().copied().map(Step::Without));
-    steps.push(Step::Time(scenario.time * 3 / 4));
-    steps
+    let until_failure = failure.failed_at.map(|failed_at| failed_at + Duration::from_millis(1));
+    reductions.extend(until_failure.map(Reduction::Time));
+    reductions.extend([4, 2].map(|divisor| Reduction::Time(scenario.duration / divisor)));
+    reductions.extend([1, 3].map(Reduction::Nodes));
+    reductions.extend(
+        [1, scenario.clients / 2, scenario.clients.saturating_sub(1)].map(Reduction::Clients),
+    );
+    reductions.extend(scenario.faults.iter().copied().map(Reduction::RemoveFault));
+    reductions.push(Reduction::Time(scenario.duration * 3 / 4));
+    reductions
 }
 
-impl Smallest {
+impl FailingCase {
     /// The choices without one thing, if that makes the simulation smaller.
-    fn without(&self, step: Step) -> Option<Choices> {
-        let Smallest { scenario, choices, found } = self;
-        let choices = choices.clone();
-        match step {
-            Step::Time(time) => {
+    fn reduced_overrides(&self, reduction: Reduction) -> Option<ScenarioOverrides> {
+        let FailingCase { scenario, overrides, failure } = self;
+        let overrides = overrides.clone();
+        match reduction {
+            Reduction::Time(time) => {
                 // A command line has whole milliseconds.
                 let time = Duration::from_millis(u64::try_from(time.as_millis()).ok()?);
-                let is_up_to_finding = found.at.is_some_and(|at| at <= time);
-                let is_worth_it = time >= SHORTEST || is_up_to_finding && !time.is_zero();
-                (time < scenario.time && is_worth_it).then_some(())?;
-                Some(Choices { time: Some(time), ..choices })
+                let covers_failure = failure.failed_at.is_some_and(|failed_at| failed_at <= time);
+                let is_long_enough = time >= MIN_DURATION || covers_failure && !time.is_zero();
+                (time < scenario.duration && is_long_enough).then_some(())?;
+                Some(ScenarioOverrides { duration: Some(time), ..overrides })
             }
-            Step::Nodes(nodes) => {
-                (nodes < scenario.nodes).then_some(Choices { nodes: Some(nodes), ..choices })
-            }
-            Step::Clients(clients) => (clients < scenario.clients)
-                .then_some(Choices { clients: Some(clients), ..choices }),
-            Step::Without(fault) => {
-                let rest = scenario.faults.iter().copied().filter(|other| *other != fault);
-                let is_there = scenario.has(fault);
-                is_there.then(|| Choices { faults: Some(rest.collect()), ..choices })
+            Reduction::Nodes(nodes) => (nodes < scenario.nodes)
+                .then_some(ScenarioOverrides { nodes: Some(nodes), ..overrides }),
+            Reduction::Clients(clients) => (clients < scenario.clients)
+                .then_some(ScenarioOverrides { clients: Some(clients), ..overrides }),
+            Reduction::RemoveFault(fault) => {
+                let remaining = scenario.faults.iter().copied().filter(|other| *other != fault);
+                let is_enabled = scenario.has_fault(fault);
+                is_enabled
+                    .then(|| ScenarioOverrides { faults: Some(remaining.collect()), ..overrides })
             }
         }
     }
 
-    fn json(&self, tries: u32, command: &str) -> String {
-        let Smallest { scenario, found, .. } = self;
+    fn to_json(&self, attempts: u32, command: &str) -> String {
+        let FailingCase { scenario, failure, .. } = self;
         let faults: Vec<String> = scenario.faults.iter().map(|fault| fault.name()).collect();
         format!(
-            "{{\"seed\":{},\"tag\":\"{TAG}\",\"finding\":{},\"tries\":{tries},\"nodes\":{},\
-             \"clients\":{},\"time_ms\":{},\"faults\":{},\"command\":{}}}",
+            "{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"finding\":{},\"tries\":{attempts},\"nodes\":{},\"clients\":{},\"time_ms\":{},\"faults\":{},\"command\":{}}}",
             scenario.seed,
-            quote(&found.text),
+            json_string(&failure.message),
             scenario.nodes,
             scenario.clients,
-            scenario.time.as_millis(),
-            quote_all(&faults),
-            quote(command)
+            scenario.duration.as_millis(),
+            json_string_array(&faults),
+            json_string(command)
         )
     }
 }
@@ -147,45 +163,55 @@ impl Smallest {
 mod tests {
     use super::*;
 
-    fn smallest(at: Option<Duration>) -> Smallest {
-        let choices = Choices { nodes: Some(5), clients: Some(4), ..Choices::default() };
-        let scenario = Scenario::draw(17, &choices);
+    fn failing_case(failed_at: Option<Duration>) -> FailingCase {
+        let overrides =
+            ScenarioOverrides { nodes: Some(5), clients: Some(4), ..ScenarioOverrides::default() };
+        let scenario = Scenario::generate(17, &overrides);
         assert!(!scenario.faults.is_empty());
-        Smallest { choices, scenario, found: Found { text: "it".to_owned(), at } }
+        FailingCase {
+            overrides,
+            scenario,
+            failure: SeedFailure { message: "it".to_owned(), failed_at },
+        }
     }
 
     #[test]
-    fn each_step_leaves_a_smaller_world() {
-        let smallest = smallest(Some(Duration::from_millis(40)));
+    fn each_reduction_makes_simulation_smaller() {
+        let case = failing_case(Some(Duration::from_millis(40)));
         let mut count = 0;
-        for choices in steps(&smallest).into_iter().filter_map(|step| smallest.without(step)) {
-            let Scenario { nodes, clients, time, faults, .. } = Scenario::draw(17, &choices);
-            let is_smaller = nodes < smallest.scenario.nodes
-                || clients < smallest.scenario.clients
-                || time < smallest.scenario.time
-                || faults.len() < smallest.scenario.faults.len();
-            assert!(is_smaller, "{choices:?}");
+        for overrides in candidate_reductions(&case)
+            .into_iter()
+            .filter_map(|reduction| case.reduced_overrides(reduction))
+        {
+            let Scenario { nodes, clients, duration, faults, .. } =
+                Scenario::generate(17, &overrides);
+            let is_smaller = nodes < case.scenario.nodes
+                || clients < case.scenario.clients
+                || duration < case.scenario.duration
+                || faults.len() < case.scenario.faults.len();
+            assert!(is_smaller, "{overrides:?}");
             count += 1;
         }
-        assert!(count > smallest.scenario.faults.len() + 5, "{count}");
+        assert!(count > case.scenario.faults.len() + 5, "{count}");
     }
 
     #[test]
-    fn the_time_goes_down_to_the_finding_at_once() {
-        let smallest = smallest(Some(Duration::from_micros(40_300)));
-        let first = steps(&smallest)[0];
-        let choices = smallest.without(first).unwrap();
-        assert_eq!(choices.time, Some(Duration::from_millis(41)));
+    fn first_reduction_cuts_duration_to_failure_time() {
+        let case = failing_case(Some(Duration::from_micros(40_300)));
+        let first = candidate_reductions(&case)[0];
+        let overrides = case.reduced_overrides(first).unwrap();
+        assert_eq!(overrides.duration, Some(Duration::from_millis(41)));
     }
 
     #[test]
-    fn what_is_not_there_can_not_be_left_out() {
-        let none = Choices { faults: Some(Vec::new()), ..Choices::default() };
-        let scenario = Scenario::draw(17, &none);
-        let found = Found { text: "it".to_owned(), at: None };
-        let smallest = Smallest { choices: none, scenario, found };
-        assert_eq!(smallest.without(Step::Without(Fault::Cuts)), None);
-        assert_eq!(smallest.without(Step::Nodes(smallest.scenario.nodes)), None);
-        assert_eq!(smallest.without(Step::Time(Duration::from_millis(1))), None);
+    fn inapplicable_reductions_are_skipped() {
+        let no_faults =
+            ScenarioOverrides { faults: Some(Vec::new()), ..ScenarioOverrides::default() };
+        let scenario = Scenario::generate(17, &no_faults);
+        let failure = SeedFailure { message: "it".to_owned(), failed_at: None };
+        let case = FailingCase { overrides: no_faults, scenario, failure };
+        assert_eq!(case.reduced_overrides(Reduction::RemoveFault(Fault::Cuts)), None);
+        assert_eq!(case.reduced_overrides(Reduction::Nodes(case.scenario.nodes)), None);
+        assert_eq!(case.reduced_overrides(Reduction::Time(Duration::from_millis(1))), None);
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::panic;
 use std::time::Duration;
 
-use raft_sim::world::{Scenario, run};
+use raft_sim::simulation::{Scenario, run};
 use serde::{Deserialize, Serialize};
 
-use super::output::say;
-use super::{FINE, WorkerArgs};
+use super::output::print_lines;
+use super::{EXIT_OK, WorkerArgs};
 
 /// What a worker reports about a seed.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -29,53 +29,49 @@ pub(super) struct SeedReport {
     pub(super) found_at: Option<Duration>,
 }
 
-pub(super) fn work(args: &WorkerArgs) -> u8 {
-    let choices = args.choices.choices();
-    tell_panics(|text| {
-        print_report(&SeedReport { finding: Some(text.to_owned()), ..SeedReport::default() })
+pub(super) fn run_worker(args: &WorkerArgs) -> u8 {
+    let overrides = args.choices.to_overrides();
+    set_panic_reporter(|message| {
+        print_report(&SeedReport { finding: Some(message.to_owned()), ..SeedReport::default() })
     });
     for seed in (args.first..=args.last).step_by(args.step) {
-        let begun_ms = cpu_milliseconds();
-        let outcome = run(&Scenario::draw(seed, &choices), false);
+        let start_cpu_ms = cpu_time_ms();
+        let report = run(&Scenario::generate(seed, &overrides), false);
         print_report(&SeedReport {
-            steps: outcome.steps,
-            simulated: outcome.simulated,
-            cpu_ms: cpu_milliseconds().saturating_sub(begun_ms),
-            commits: outcome.commits,
-            answered: outcome.answered,
-            undecided: outcome.undecided.len(),
-            markers: outcome
-                .markers
-                .into_iter()
-                .map(|(name, count)| (name.into(), count))
-                .collect(),
-            finding: outcome.finding.as_ref().map(ToString::to_string),
+            steps: report.steps,
+            simulated: report.simulated_time,
+            cpu_ms: cpu_time_ms().saturating_sub(start_cpu_ms),
+            commits: report.commits,
+            answered: report.response_count,
+            undecided: report.undecided_checks.len(),
+            markers: report.markers.into_iter().map(|(name, count)| (name.into(), count)).collect(),
+            finding: report.violation.as_ref().map(ToString::to_string),
             is_unfinished: false,
-            found_at: outcome.finding.map(|finding| finding.at),
+            found_at: report.violation.map(|violation| violation.at),
         });
     }
-    FINE
+    EXIT_OK
 }
 
 /// Reports a panic before it ends the process.
-pub(super) fn tell_panics(print_report: impl Fn(&str) + Send + Sync + 'static) {
-    panic::set_hook(Box::new(move |panic| {
-        print_report(&format!("a panic: {panic}"));
-        std::process::exit(i32::from(super::FINDING));
+pub(super) fn set_panic_reporter(report_panic: impl Fn(&str) + Send + Sync + 'static) {
+    panic::set_hook(Box::new(move |info| {
+        report_panic(&format!("a panic: {info}"));
+        std::process::exit(i32::from(super::EXIT_VIOLATION));
     }));
 }
 
 fn print_report(report: &SeedReport) {
     // If nobody reads this any more, there is nothing left to do.
-    if say([serde_json::json!(report)]).is_err() {
-        std::process::exit(i32::from(super::USAGE));
+    if print_lines([serde_json::json!(report)]).is_err() {
+        std::process::exit(i32::from(super::EXIT_USAGE));
     }
 }
 
 /// The processor time of this process, in milliseconds.
-pub(super) fn cpu_milliseconds() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
+pub(super) fn cpu_time_ms() -> u64 {
+    let schedstat = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let nanoseconds: u64 =
-        text.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or_default();
+        schedstat.split(' ').next().and_then(|field| field.parse().ok()).unwrap_or_default();
     nanoseconds / 1_000_000
 }

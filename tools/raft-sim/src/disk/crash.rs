@@ -1,193 +1,198 @@
 //! Process crashes and power cuts.
 
-use super::file::{FileState, PAGE, Page, sector_ranges};
-use super::journal::Undo;
-use super::marks::DiskMark;
-use super::names::files_of;
-use super::state::State;
+use super::directory::linked_files;
+use super::file::{FileState, PAGE_SIZE, Page, sector_ranges};
+use super::markers::DiskMarker;
+use super::state::DiskState;
+use super::undo_log::UndoAction;
 
 /// What a power cut does to data that wasn't synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
-    Lost,
-    Kept,
-    Drawn,
+enum SurvivalMode {
+    LoseAll,
+    KeepAll,
+    Random,
 }
 
-impl State {
+impl DiskState {
     /// The process ends at `now`. Operations that would end later never happen.
-    pub(super) fn process_crash(&mut self, now: u64) {
+    pub(super) fn crash_process(&mut self, now: u64) {
         self.undo_after(now);
         self.process_generation += 1;
-        self.locked.clear();
+        self.locks.clear();
         self.now = now;
-        self.frozen_until = self.frozen_until.min(now);
+        self.stalled_until = self.stalled_until.min(now);
         for directory in &mut self.directories {
             directory.busy_until = directory.busy_until.min(now);
         }
-        let mut unsynced = false;
-        let mut dropped = false;
+        let mut has_unsynced = false;
+        let mut dropped_stale_page = false;
         for file in &mut self.files {
             file.busy_until = file.busy_until.min(now);
-            (file.mapped, file.handles) = (0, 0);
-            unsynced |= file.has_unsynced();
+            (file.map_count, file.handle_count) = (0, 0);
+            has_unsynced |= file.has_unsynced_changes();
             for page in file.pages.iter_mut().filter(|page| page.stale != 0 && page.dirty == 0) {
                 // A cache may drop clean pages at any time.
-                if file.lengths.is_empty() && self.random.below(4) == 0 {
+                if file.pending_lengths.is_empty() && self.rng.below(4) == 0 {
                     page.drop_cache();
-                    dropped = true;
+                    dropped_stale_page = true;
                 }
             }
         }
-        if unsynced {
-            self.marks.hit(DiskMark::CacheSurvivedProcess);
+        if has_unsynced {
+            self.markers.hit(DiskMarker::CacheSurvivedProcess);
         }
-        if dropped {
-            self.marks.hit(DiskMark::StalePageDropped);
+        if dropped_stale_page {
+            self.markers.hit(DiskMarker::StalePageDropped);
         }
-        self.collect();
-        self.note(now);
+        self.collect_garbage();
+        self.update_trace_hash(now);
     }
 
     fn undo_after(&mut self, now: u64) {
-        let mut undone = false;
-        while let Some(entry) = self.journal.pop_back() {
+        let mut any_undone = false;
+        while let Some(entry) = self.undo_log.pop_back() {
             if entry.end <= now {
                 // An earlier entry of the list may still have to be undone, from the other thread.
                 // It concerns other files, so the two don't affect each other.
                 continue;
             }
-            let mut keep = 0;
+            let mut keep_len = 0;
             if entry.start <= now {
                 match &entry.undo {
-                    Undo::Stored { old, grew: false, .. } => {
-                        keep = self.random.below(old.len() as u64 + 1) as usize;
-                        self.marks.hit(DiskMark::CrashInWrite);
+                    UndoAction::Write { old_bytes, grew: false, .. } => {
+                        keep_len = self.rng.below(old_bytes.len() as u64 + 1) as usize;
+                        self.markers.hit(DiskMarker::CrashInWrite);
                     }
-                    undo if undo.is_sync() => self.marks.hit(DiskMark::CrashInSync),
+                    undo if undo.is_sync() => self.markers.hit(DiskMarker::CrashInSync),
                     _ => {}
                 }
             }
-            undone |= entry.start > now;
-            entry.undo.undo(&mut self.files, &mut self.directories, keep);
+            any_undone |= entry.start > now;
+            entry.undo.apply(&mut self.files, &mut self.directories, keep_len);
         }
-        if undone {
-            self.marks.hit(DiskMark::OperationsUndone);
+        if any_undone {
+            self.markers.hit(DiskMarker::OperationsUndone);
         }
     }
 
     /// The power fails at `now` and returns. The cache is lost, and any part of the data that
     /// wasn't synced may survive.
-    pub(super) fn power_cut(&mut self, now: u64) {
-        self.process_crash(now);
-        let (data, names) = match self.random.below(8) {
-            0 => (Fate::Lost, Fate::Lost),
-            1 => (Fate::Kept, Fate::Kept),
-            2 => (Fate::Lost, Fate::Kept),
-            3 => (Fate::Kept, Fate::Lost),
-            _ => (Fate::Drawn, Fate::Drawn),
+    pub(super) fn lose_power(&mut self, now: u64) {
+        self.crash_process(now);
+        let (data_mode, entry_mode) = match self.rng.below(8) {
+            0 => (SurvivalMode::LoseAll, SurvivalMode::LoseAll),
+            1 => (SurvivalMode::KeepAll, SurvivalMode::KeepAll),
+            2 => (SurvivalMode::LoseAll, SurvivalMode::KeepAll),
+            3 => (SurvivalMode::KeepAll, SurvivalMode::LoseAll),
+            _ => (SurvivalMode::Random, SurvivalMode::Random),
         };
-        let mut lossy = Vec::new();
-        for at in 0..self.files.len() {
-            let mut file = std::mem::take(&mut self.files[at]);
-            if self.cut_file(&mut file, data) {
-                lossy.push(at as u32);
+        let mut files_with_loss = Vec::new();
+        for index in 0..self.files.len() {
+            let mut file = std::mem::take(&mut self.files[index]);
+            if self.apply_power_loss_to_file(&mut file, data_mode) {
+                files_with_loss.push(index as u32);
             }
-            self.files[at] = file;
+            self.files[index] = file;
         }
-        for at in 0..self.directories.len() {
-            self.cut_directory(at, names, &lossy);
+        for index in 0..self.directories.len() {
+            self.apply_power_loss_to_directory(index, entry_mode, &files_with_loss);
         }
         self.read_only = false;
-        self.misdirect_next = None;
-        self.collect();
+        self.misdirect_target = None;
+        self.collect_garbage();
     }
 
-    fn keeps(&mut self, fate: Fate) -> bool {
-        match fate {
-            Fate::Lost => false,
-            Fate::Kept => true,
-            Fate::Drawn => self.random.coin(),
+    fn survives(&mut self, mode: SurvivalMode) -> bool {
+        match mode {
+            SurvivalMode::LoseAll => false,
+            SurvivalMode::KeepAll => true,
+            SurvivalMode::Random => self.rng.flip_coin(),
         }
     }
 
     /// Cuts the file back. Returns whether something was lost.
-    fn cut_file(&mut self, file: &mut FileState, fate: Fate) -> bool {
-        let mut lost = false;
-        let count = file.lengths.len() as u64;
-        let kept = match fate {
-            Fate::Lost => 0,
-            Fate::Kept => count,
-            Fate::Drawn => self.random.below(count + 1),
+    fn apply_power_loss_to_file(&mut self, file: &mut FileState, mode: SurvivalMode) -> bool {
+        let mut has_loss = false;
+        let pending_count = file.pending_lengths.len() as u64;
+        let kept = match mode {
+            SurvivalMode::LoseAll => 0,
+            SurvivalMode::KeepAll => pending_count,
+            SurvivalMode::Random => self.rng.below(pending_count + 1),
         };
-        if kept < count {
-            self.marks.hit(DiskMark::LengthLost);
-            lost = true;
+        if kept < pending_count {
+            self.markers.hit(DiskMarker::LengthLost);
+            has_loss = true;
         }
-        file.apply_lengths(kept as usize);
-        file.length = file.device_length;
-        let end = file.length.div_ceil(PAGE as u64);
-        for number in file.dirty_in(0, u64::MAX / 2) {
-            if u64::from(number) >= end {
+        file.apply_pending_lengths(kept as usize);
+        file.len = file.device_len;
+        let page_count = file.len.div_ceil(PAGE_SIZE as u64);
+        for page_index in file.dirty_pages_in(0, u64::MAX / 2) {
+            if u64::from(page_index) >= page_count {
                 continue;
             }
-            let whole = file.pages[number as usize].dirty;
-            let kept = match fate {
-                Fate::Lost => 0,
-                Fate::Kept => whole,
-                Fate::Drawn => match self.random.below(4) {
+            let dirty_sectors = file.pages[page_index as usize].dirty;
+            let kept = match mode {
+                SurvivalMode::LoseAll => 0,
+                SurvivalMode::KeepAll => dirty_sectors,
+                SurvivalMode::Random => match self.rng.below(4) {
                     0 => 0,
-                    1 => whole,
-                    _ => whole & self.random.next() as u8,
+                    1 => dirty_sectors,
+                    _ => dirty_sectors & self.rng.next_u64() as u8,
                 },
             };
-            self.marks.hit(match kept {
-                0 => DiskMark::PageLost,
-                kept if kept == whole => DiskMark::PageKept,
-                _ => DiskMark::PageTorn,
+            self.markers.hit(match kept {
+                0 => DiskMarker::PageLost,
+                kept if kept == dirty_sectors => DiskMarker::PageKept,
+                _ => DiskMarker::PageTorn,
             });
-            lost |= kept != whole;
-            let page = &mut file.pages[number as usize];
+            has_loss |= kept != dirty_sectors;
+            let page = &mut file.pages[page_index as usize];
             page.write_back(kept);
-            self.garble(page, whole & !kept);
+            self.maybe_garble_sector(page, dirty_sectors & !kept);
         }
         for page in &mut file.pages {
             page.drop_cache();
         }
-        file.dirty.clear();
-        file.late_error = false;
+        file.dirty_pages.clear();
+        file.has_writeback_error = false;
         // Bytes after the end of a file don't belong to it.
-        file.pages.truncate(end as usize);
-        file.cut_device(file.length);
-        lost
+        file.pages.truncate(page_count as usize);
+        file.truncate_device(file.len);
+        has_loss
     }
 
     /// The power failed while the device was writing one of these sectors. The sector now has
     /// neither the old nor the new content.
-    fn garble(&mut self, page: &mut Page, unwritten: u8) {
-        if unwritten == 0 || !self.random.hits(self.faults.garble) {
+    fn maybe_garble_sector(&mut self, page: &mut Page, unwritten: u8) {
+        if unwritten == 0 || !self.rng.per_million(self.faults.garble_ppm) {
             return;
         }
-        self.marks.hit(DiskMark::SectorGarbled);
-        let first = unwritten & unwritten.wrapping_neg();
-        for range in sector_ranges(first) {
+        self.markers.hit(DiskMarker::SectorGarbled);
+        let first_sector = unwritten & unwritten.wrapping_neg();
+        for range in sector_ranges(first_sector) {
             for byte in &mut page.device_mut()[range] {
-                *byte = self.random.next() as u8;
+                *byte = self.rng.next_u64() as u8;
             }
         }
     }
 
-    fn cut_directory(&mut self, at: usize, fate: Fate, lossy: &[u32]) {
-        let mut directory = std::mem::take(&mut self.directories[at]);
-        let (lost, kept) = directory.cut(&mut || self.keeps(fate));
-        self.directories[at] = directory;
-        for _ in 0..lost {
-            self.marks.hit(DiskMark::NameLost);
+    fn apply_power_loss_to_directory(
+        &mut self,
+        index: usize,
+        mode: SurvivalMode,
+        files_with_loss: &[u32],
+    ) {
+        let mut directory = std::mem::take(&mut self.directories[index]);
+        let (lost_count, kept_changes) = directory.lose_power(&mut || self.survives(mode));
+        self.directories[index] = directory;
+        for _ in 0..lost_count {
+            self.markers.hit(DiskMarker::NameLost);
         }
-        for change in kept {
-            self.marks.hit(DiskMark::NameKept);
-            if files_of(&change).any(|file| lossy.contains(file)) {
-                self.marks.hit(DiskMark::NameBeforeData);
+        for change in kept_changes {
+            self.markers.hit(DiskMarker::NameKept);
+            if linked_files(&change).any(|file_id| files_with_loss.contains(file_id)) {
+                self.markers.hit(DiskMarker::NameBeforeData);
             }
         }
     }

@@ -1,47 +1,47 @@
 //! One file: the bytes that programs see, the bytes on the device, and the differences between
 //! them.
 
-pub(super) const PAGE: usize = 4096;
-pub(super) const SECTOR: usize = 512;
+pub(super) const PAGE_SIZE: usize = 4096;
+pub(super) const SECTOR_SIZE: usize = 512;
 
-type Bytes = Box<[u8; PAGE]>;
+type PageBuffer = Box<[u8; PAGE_SIZE]>;
 
-const ZEROS: [u8; PAGE] = [0; PAGE];
+const ZERO_PAGE: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
 
 /// A page of a file. The masks have one bit for each sector.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
     /// The content in the cache, if it may differ from the device.
-    pub(super) cache: Option<Bytes>,
+    pub(super) cache: Option<PageBuffer>,
     /// The content on the device; `None` means zeros.
-    pub(super) device: Option<Bytes>,
+    pub(super) device: Option<PageBuffer>,
     /// Sectors that were written and may not be on the device.
     pub(super) dirty: u8,
     /// Sectors that count as clean although cache and device differ.
     pub(super) stale: u8,
     /// Sectors that were reported as durable and aren't on the device.
-    pub(super) bad: u8,
+    pub(super) corrupt: u8,
     /// Whether the cache holds the page.
-    pub(super) resident: bool,
+    pub(super) is_resident: bool,
 }
 
 impl Page {
-    pub(super) fn seen(&self) -> &[u8; PAGE] {
-        self.cache.as_deref().unwrap_or_else(|| self.held())
+    pub(super) fn visible_bytes(&self) -> &[u8; PAGE_SIZE] {
+        self.cache.as_deref().unwrap_or_else(|| self.device_bytes())
     }
 
-    pub(super) fn held(&self) -> &[u8; PAGE] {
-        self.device.as_deref().unwrap_or(&ZEROS)
+    pub(super) fn device_bytes(&self) -> &[u8; PAGE_SIZE] {
+        self.device.as_deref().unwrap_or(&ZERO_PAGE)
     }
 
     /// Gives write access to the bytes in the cache.
-    pub(super) fn cache_mut(&mut self) -> &mut [u8; PAGE] {
-        self.resident = true;
-        self.cache.get_or_insert_with(|| self.device.clone().unwrap_or_else(|| Box::new(ZEROS)))
+    pub(super) fn cache_mut(&mut self) -> &mut [u8; PAGE_SIZE] {
+        self.is_resident = true;
+        self.cache.get_or_insert_with(|| self.device.clone().unwrap_or_else(|| Box::new(ZERO_PAGE)))
     }
 
-    pub(super) fn device_mut(&mut self) -> &mut [u8; PAGE] {
-        self.device.get_or_insert_with(|| Box::new(ZEROS))
+    pub(super) fn device_mut(&mut self) -> &mut [u8; PAGE_SIZE] {
+        self.device.get_or_insert_with(|| Box::new(ZERO_PAGE))
     }
 
     /// Copies these sectors from the cache to the device.
@@ -55,7 +55,7 @@ impl Page {
         }
         self.dirty &= !sectors;
         self.stale &= !sectors;
-        self.bad &= !sectors;
+        self.corrupt &= !sectors;
     }
 
     /// Removes the page from the cache.
@@ -63,173 +63,176 @@ impl Page {
         self.cache = None;
         self.dirty = 0;
         self.stale = 0;
-        self.resident = false;
+        self.is_resident = false;
     }
 
     /// Replaces these sectors on the device, and not in the cache.
-    pub(super) fn damage(&mut self, sectors: u8, bytes: &[u8; PAGE]) {
-        if self.resident {
+    pub(super) fn corrupt_sectors(&mut self, sectors: u8, bytes: &[u8; PAGE_SIZE]) {
+        if self.is_resident {
             self.cache_mut();
             self.stale |= sectors & !self.dirty;
         }
         let device = self.device_mut();
-        sector_ranges(sectors).for_each(|at| device[at.clone()].copy_from_slice(&bytes[at]));
-        self.bad |= sectors;
+        sector_ranges(sectors)
+            .for_each(|range| device[range.clone()].copy_from_slice(&bytes[range]));
+        self.corrupt |= sectors;
     }
 }
 
 /// The byte ranges of runs of sectors.
 pub(super) fn sector_ranges(sectors: u8) -> impl Iterator<Item = std::ops::Range<usize>> {
-    (0..8).filter(move |at| sectors >> at & 1 == 1).map(|at| at * SECTOR..(at + 1) * SECTOR)
+    (0..8)
+        .filter(move |sector| sectors >> sector & 1 == 1)
+        .map(|sector| sector * SECTOR_SIZE..(sector + 1) * SECTOR_SIZE)
 }
 
 /// The sectors that a part of a page touches.
-pub(super) fn sectors_of(from: usize, to: usize) -> u8 {
-    let (first, end) = (from / SECTOR, to.div_ceil(SECTOR));
-    ((1_u16 << end) - (1_u16 << first)) as u8
+pub(super) fn sector_mask(start: usize, end: usize) -> u8 {
+    let (first_sector, end_sector) = (start / SECTOR_SIZE, end.div_ceil(SECTOR_SIZE));
+    ((1_u16 << end_sector) - (1_u16 << first_sector)) as u8
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileState {
     pub(super) pages: Vec<Page>,
-    pub(super) length: u64,
+    pub(super) len: u64,
     /// The length as the device knows it.
-    pub(super) device_length: u64,
+    pub(super) device_len: u64,
     /// Changes of the length that may not have reached the device, in order.
-    pub(super) lengths: Vec<u64>,
+    pub(super) pending_lengths: Vec<u64>,
     /// The numbers of the dirty pages. Some may have become clean.
-    pub(super) dirty: Vec<u32>,
+    pub(super) dirty_pages: Vec<u32>,
     /// Whether a writeback has failed and no sync has reported it.
-    pub(super) late_error: bool,
-    pub(super) mapped: u32,
-    pub(super) handles: u32,
+    pub(super) has_writeback_error: bool,
+    pub(super) map_count: u32,
+    pub(super) handle_count: u32,
     /// Until when earlier operations keep the file busy.
     pub(super) busy_until: u64,
 }
 
 impl FileState {
-    pub(super) fn page(&mut self, number: usize) -> &mut Page {
-        if self.pages.len() <= number {
-            self.pages.resize_with(number + 1, Page::default);
+    pub(super) fn page_mut(&mut self, page_index: usize) -> &mut Page {
+        if self.pages.len() <= page_index {
+            self.pages.resize_with(page_index + 1, Page::default);
         }
-        &mut self.pages[number]
+        &mut self.pages[page_index]
     }
 
     /// Stores bytes within the length.
-    pub(super) fn store(&mut self, offset: u64, bytes: &[u8]) {
-        let mut at = offset as usize;
-        let mut left = bytes;
-        while !left.is_empty() {
-            let (number, from) = (at / PAGE, at % PAGE);
-            let count = left.len().min(PAGE - from);
-            let page = self.page(number);
+    pub(super) fn write_at(&mut self, offset: u64, bytes: &[u8]) {
+        let mut position = offset as usize;
+        let mut remaining = bytes;
+        while !remaining.is_empty() {
+            let (page_index, start) = (position / PAGE_SIZE, position % PAGE_SIZE);
+            let chunk_len = remaining.len().min(PAGE_SIZE - start);
+            let page = self.page_mut(page_index);
             let was_dirty = page.dirty != 0;
-            page.cache_mut()[from..from + count].copy_from_slice(&left[..count]);
+            page.cache_mut()[start..start + chunk_len].copy_from_slice(&remaining[..chunk_len]);
             // The kernel writes whole pages, so sectors that wrongly count as clean are written
             // too.
-            page.dirty |= sectors_of(from, from + count) | page.stale;
+            page.dirty |= sector_mask(start, start + chunk_len) | page.stale;
             page.stale = 0;
             if !was_dirty {
-                self.dirty.push(number as u32);
+                self.dirty_pages.push(page_index as u32);
             }
-            at += count;
-            left = &left[count..];
+            position += chunk_len;
+            remaining = &remaining[chunk_len..];
         }
     }
 
     /// Reads what programs see, or what the device holds, within the length.
-    pub(super) fn load(&self, offset: u64, buffer: &mut [u8], device: bool) {
-        let mut at = offset as usize;
-        let mut left = buffer;
-        while !left.is_empty() {
-            let (number, from) = (at / PAGE, at % PAGE);
-            let count = left.len().min(PAGE - from);
-            let page = self.pages.get(number);
+    pub(super) fn read_at(&self, offset: u64, buffer: &mut [u8], from_device: bool) {
+        let mut position = offset as usize;
+        let mut remaining = buffer;
+        while !remaining.is_empty() {
+            let (page_index, start) = (position / PAGE_SIZE, position % PAGE_SIZE);
+            let chunk_len = remaining.len().min(PAGE_SIZE - start);
+            let page = self.pages.get(page_index);
             let bytes = match page {
-                Some(page) if device => page.held(),
-                Some(page) => page.seen(),
-                None => &ZEROS,
+                Some(page) if from_device => page.device_bytes(),
+                Some(page) => page.visible_bytes(),
+                None => &ZERO_PAGE,
             };
-            let (now, later) = left.split_at_mut(count);
-            now.copy_from_slice(&bytes[from..from + count]);
-            left = later;
-            at += count;
+            let (chunk, rest) = remaining.split_at_mut(chunk_len);
+            chunk.copy_from_slice(&bytes[start..start + chunk_len]);
+            remaining = rest;
+            position += chunk_len;
         }
     }
 
     /// Changes the length as programs see it.
-    pub(super) fn set_length(&mut self, length: u64) {
-        if length < self.length {
-            self.hide_after(length);
+    pub(super) fn set_len(&mut self, len: u64) {
+        if len < self.len {
+            self.zero_cache_after(len);
         }
-        self.length = length;
-        self.lengths.push(length);
+        self.len = len;
+        self.pending_lengths.push(len);
     }
 
-    /// Makes programs see zeros after `length` if the file grows again.
-    fn hide_after(&mut self, length: u64) {
-        let (first, part) = (length as usize / PAGE, length as usize % PAGE);
-        for (at, page) in self.pages.iter_mut().enumerate().skip(first) {
-            let from = if at == first { part } else { 0 };
-            page.cache_mut()[from..].fill(0);
-            let gone = sectors_of(from.next_multiple_of(SECTOR), PAGE);
-            page.dirty &= !gone;
-            page.stale &= !gone;
+    /// Makes programs see zeros after `len` if the file grows again.
+    fn zero_cache_after(&mut self, len: u64) {
+        let (first_page, offset_in_page) = (len as usize / PAGE_SIZE, len as usize % PAGE_SIZE);
+        for (page_index, page) in self.pages.iter_mut().enumerate().skip(first_page) {
+            let start = if page_index == first_page { offset_in_page } else { 0 };
+            page.cache_mut()[start..].fill(0);
+            let truncated_sectors = sector_mask(start.next_multiple_of(SECTOR_SIZE), PAGE_SIZE);
+            page.dirty &= !truncated_sectors;
+            page.stale &= !truncated_sectors;
         }
     }
 
     /// Applies the first `count` changes of the length to the device.
-    pub(super) fn apply_lengths(&mut self, count: usize) {
-        for at in 0..count {
-            let length = self.lengths[at];
-            if length < self.device_length {
-                self.cut_device(length);
+    pub(super) fn apply_pending_lengths(&mut self, count: usize) {
+        for index in 0..count {
+            let len = self.pending_lengths[index];
+            if len < self.device_len {
+                self.truncate_device(len);
             }
-            self.device_length = length;
+            self.device_len = len;
         }
-        self.lengths.clear();
+        self.pending_lengths.clear();
     }
 
-    /// The device forgets the bytes after `length`.
-    pub(super) fn cut_device(&mut self, length: u64) {
-        let (first, part) = (length as usize / PAGE, length as usize % PAGE);
-        for (at, page) in self.pages.iter_mut().enumerate().skip(first) {
-            let from = if at == first { part } else { 0 };
-            if from == 0 {
+    /// The device forgets the bytes after `len`.
+    pub(super) fn truncate_device(&mut self, len: u64) {
+        let (first_page, offset_in_page) = (len as usize / PAGE_SIZE, len as usize % PAGE_SIZE);
+        for (page_index, page) in self.pages.iter_mut().enumerate().skip(first_page) {
+            let start = if page_index == first_page { offset_in_page } else { 0 };
+            if start == 0 {
                 page.device = None;
             } else if let Some(device) = &mut page.device {
-                device[from..].fill(0);
+                device[start..].fill(0);
             }
-            page.bad &= !sectors_of(from.next_multiple_of(SECTOR), PAGE);
+            page.corrupt &= !sector_mask(start.next_multiple_of(SECTOR_SIZE), PAGE_SIZE);
         }
     }
 
     /// The numbers of the dirty pages in a range of bytes.
-    pub(super) fn dirty_in(&self, from: u64, to: u64) -> Vec<u32> {
-        let (first, end) = (from / PAGE as u64, to.div_ceil(PAGE as u64));
-        let mut found: Vec<u32> = self
-            .dirty
+    pub(super) fn dirty_pages_in(&self, start: u64, end: u64) -> Vec<u32> {
+        let (first_page, end_page) = (start / PAGE_SIZE as u64, end.div_ceil(PAGE_SIZE as u64));
+        let mut page_indexes: Vec<u32> = self
+            .dirty_pages
             .iter()
             .copied()
-            .filter(|number| (first..end).contains(&u64::from(*number)))
-            .filter(|number| self.pages[*number as usize].dirty != 0)
+            .filter(|page_index| (first_page..end_page).contains(&u64::from(*page_index)))
+            .filter(|page_index| self.pages[*page_index as usize].dirty != 0)
             .collect();
-        found.sort_unstable();
-        found.dedup();
-        found
+        page_indexes.sort_unstable();
+        page_indexes.dedup();
+        page_indexes
     }
 
     /// Removes the numbers of pages that are now clean.
-    pub(super) fn prune_dirty(&mut self) {
+    pub(super) fn prune_dirty_pages(&mut self) {
         let pages = &self.pages;
-        self.dirty.retain(|number| pages[*number as usize].dirty != 0);
+        self.dirty_pages.retain(|page_index| pages[*page_index as usize].dirty != 0);
     }
 
-    pub(super) fn has_unsynced(&self) -> bool {
-        !self.lengths.is_empty() || self.has_dirty_pages()
+    pub(super) fn has_unsynced_changes(&self) -> bool {
+        !self.pending_lengths.is_empty() || self.has_dirty_pages()
     }
 
     pub(super) fn has_dirty_pages(&self) -> bool {
-        self.dirty.iter().any(|at| self.pages[*at as usize].dirty != 0)
+        self.dirty_pages.iter().any(|page_index| self.pages[*page_index as usize].dirty != 0)
     }
 }

@@ -4,28 +4,28 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
 
-use raft_storage::{Access, Disk, DiskFile, Region};
+use raft_storage::{AccessMode, Disk, DiskFile, MappedRegion};
 
 use super::SimulatedDisk;
-use super::journal::Undo;
-use super::marks::DiskMark;
-use super::names::Directory;
-use super::state::{Kind, State, failed, full};
+use super::directory::DirState;
+use super::markers::DiskMarker;
+use super::state::{DiskState, IoKind, io_error, no_space_error};
+use super::undo_log::UndoAction;
 
 /// An open file of a simulated disk.
 #[derive(Debug)]
 pub(crate) struct SimulatedFile {
     disk: SimulatedDisk,
-    file: u32,
+    file_id: u32,
     process_generation: u64,
-    past_cache: bool,
+    bypass_cache: bool,
 }
 
 /// A mapping of a file of a simulated disk.
 #[derive(Debug)]
 pub(crate) struct SimulatedRegion {
     handle: SimulatedFile,
-    length: usize,
+    len: usize,
 }
 
 /// The lock on a file of a simulated disk.
@@ -33,13 +33,13 @@ pub(crate) struct SimulatedRegion {
 pub(crate) struct SimulatedLock {
     disk: SimulatedDisk,
     path: PathBuf,
-    number: u64,
+    id: u64,
 }
 
 impl SimulatedFile {
     /// Locks the disk's state, if the process that opened the file still runs.
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = Some(self.disk.state())
+    fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let state = Some(self.disk.lock_state())
             .filter(|state| state.process_generation == self.process_generation);
         state.ok_or_else(|| io::Error::other("the process that opened the file has ended"))
     }
@@ -50,156 +50,164 @@ impl Disk for SimulatedDisk {
     type Lock = SimulatedLock;
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let mut missing: Vec<&Path> =
-            path.ancestors().filter(|path| state.directory(path).is_err()).collect();
+            path.ancestors().filter(|path| state.find_directory(path).is_err()).collect();
         missing.reverse();
         for path in missing {
-            let when = state.operate(Kind::Name, 0, 1)?;
-            let directory = state.directories.len() as u32;
-            state.directories.push(Directory::new(path.to_owned()));
-            state.remember(when, Undo::Directory { directory });
+            let span = state.simulate_io(IoKind::WriteMetadata, 0, 1)?;
+            let dir_id = state.directories.len() as u32;
+            state.directories.push(DirState::new(path.to_owned()));
+            state.record_undo(span, UndoAction::CreateDir { dir_id });
         }
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let mut state = self.state();
-        let at = state.directory(path)?;
-        state.operate_in(Kind::Look, at, None)?;
-        let mut found: Vec<String> = state.directories[at as usize].names.keys().cloned().collect();
-        let inside =
-            state.directories.iter().filter(|it| it.exists && it.path.parent() == Some(path));
-        let names = inside.filter_map(|inside| inside.path.file_name());
-        found.extend(names.map(|name| name.to_string_lossy().into_owned()));
-        found.sort();
-        Ok(found)
+        let mut state = self.lock_state();
+        let dir_id = state.find_directory(path)?;
+        state.simulate_dir_io(IoKind::ReadMetadata, dir_id, None)?;
+        let mut listing: Vec<String> =
+            state.directories[dir_id as usize].entries.keys().cloned().collect();
+        let subdirs =
+            state.directories.iter().filter(|dir| dir.exists && dir.path.parent() == Some(path));
+        let subdir_names = subdirs.filter_map(|subdirs| subdirs.path.file_name());
+        listing.extend(subdir_names.map(|name| name.to_string_lossy().into_owned()));
+        listing.sort();
+        Ok(listing)
     }
 
-    fn open(&self, path: &Path, access: Access) -> io::Result<SimulatedFile> {
-        let mut state = self.state();
-        let (directory, name) = state.place(path)?;
-        let creates = access == Access::Create;
-        let kind = if creates { Kind::Name } else { Kind::Look };
-        let found = state.directories[directory as usize].names.get(&name).copied();
-        let when = state.operate_in(kind, directory, found)?;
-        let file = match found {
-            Some(file) if creates => {
-                state.resize(file, when, 0);
-                file
+    fn open(&self, path: &Path, access: AccessMode) -> io::Result<SimulatedFile> {
+        let mut state = self.lock_state();
+        let (dir_id, name) = state.split_path(path)?;
+        let is_create = access == AccessMode::Create;
+        let kind = if is_create { IoKind::WriteMetadata } else { IoKind::ReadMetadata };
+        let existing = state.directories[dir_id as usize].entries.get(&name).copied();
+        let span = state.simulate_dir_io(kind, dir_id, existing)?;
+        let file_id = match existing {
+            Some(file_id) if is_create => {
+                state.resize(file_id, span, 0);
+                file_id
             }
-            Some(file) => file,
-            None if creates => {
-                if state.has_no_room(1) {
-                    return Err(full());
+            Some(file_id) => file_id,
+            None if is_create => {
+                if state.is_out_of_space(1) {
+                    return Err(no_space_error());
                 }
-                let file = state.new_file();
-                state.change_names(directory, when, vec![(name, Some(file))]);
-                file
+                let file_id = state.allocate_file();
+                state.change_entries(dir_id, span, vec![(name, Some(file_id))]);
+                file_id
             }
             None => return Err(io::ErrorKind::NotFound.into()),
         };
-        state.files[file as usize].handles += 1;
-        let past_cache = access == Access::ReadDevice;
+        state.files[file_id as usize].handle_count += 1;
+        let bypass_cache = access == AccessMode::ReadDirect;
         Ok(SimulatedFile {
             disk: self.clone(),
-            file,
+            file_id,
             process_generation: state.process_generation,
-            past_cache,
+            bypass_cache,
         })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        let (directory, old) = state.place(from)?;
-        let (other, new) = state.place(to)?;
-        let file = state.find(from)?;
-        let when = state.operate_in(Kind::Name, directory, Some(file))?;
-        if directory == other {
-            state.change_names(directory, when, vec![(old, None), (new, Some(file))]);
+        let mut state = self.lock_state();
+        let (source_dir_id, old_name) = state.split_path(from)?;
+        let (target_dir_id, new_name) = state.split_path(to)?;
+        let file_id = state.find_file(from)?;
+        let span = state.simulate_dir_io(IoKind::WriteMetadata, source_dir_id, Some(file_id))?;
+        if source_dir_id == target_dir_id {
+            state.change_entries(
+                source_dir_id,
+                span,
+                vec![(old_name, None), (new_name, Some(file_id))],
+            );
             return Ok(());
         }
         // A power cut may leave the file with both names, but never with none.
-        state.change_names(other, when, vec![(new, Some(file))]);
-        state.sync_names(other, when);
-        state.change_names(directory, when, vec![(old, None)]);
+        state.change_entries(target_dir_id, span, vec![(new_name, Some(file_id))]);
+        state.sync_entries(target_dir_id, span);
+        state.change_entries(source_dir_id, span, vec![(old_name, None)]);
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        let (directory, name) = state.place(path)?;
-        let file = state.find(path)?;
-        let when = state.operate_in(Kind::Name, directory, Some(file))?;
-        state.change_names(directory, when, vec![(name, None)]);
+        let mut state = self.lock_state();
+        let (dir_id, name) = state.split_path(path)?;
+        let file_id = state.find_file(path)?;
+        let span = state.simulate_dir_io(IoKind::WriteMetadata, dir_id, Some(file_id))?;
+        state.change_entries(dir_id, span, vec![(name, None)]);
         Ok(())
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        let at = state.directory(path)?;
-        let busy = state.directories[at as usize].busy_until;
-        let when = state.operate(Kind::Sync, busy, u64::from(at) << 32)?;
-        let rate = state.faults.sync_keeps_cache.saturating_add(state.faults.sync_reverts_cache);
-        if state.random.hits(rate) {
-            state.marks.hit(DiskMark::DirectorySyncFailed);
-            state.perhaps_read_only();
-            return Err(failed());
+        let mut state = self.lock_state();
+        let dir_id = state.find_directory(path)?;
+        let busy_until = state.directories[dir_id as usize].busy_until;
+        let span = state.simulate_io(IoKind::Sync, busy_until, u64::from(dir_id) << 32)?;
+        let error_ppm = state
+            .faults
+            .sync_error_keeps_cache_ppm
+            .saturating_add(state.faults.sync_error_reverts_cache_ppm);
+        if state.rng.per_million(error_ppm) {
+            state.markers.hit(DiskMarker::DirectorySyncFailed);
+            state.maybe_become_read_only();
+            return Err(io_error());
         }
-        state.sync_names(at, when);
-        state.collect();
+        state.sync_entries(dir_id, span);
+        state.collect_garbage();
         Ok(())
     }
 
     fn lock(&self, path: &Path) -> io::Result<SimulatedLock> {
-        let mut state = self.state();
-        if state.locked.contains_key(path) {
+        let mut state = self.lock_state();
+        if state.locks.contains_key(path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let (directory, name) = state.place(path)?;
-        let when = state.operate_in(Kind::Name, directory, None)?;
-        if state.find(path).is_err() {
-            let file = state.new_file();
-            state.change_names(directory, when, vec![(name, Some(file))]);
+        let (dir_id, name) = state.split_path(path)?;
+        let span = state.simulate_dir_io(IoKind::WriteMetadata, dir_id, None)?;
+        if state.find_file(path).is_err() {
+            let file_id = state.allocate_file();
+            state.change_entries(dir_id, span, vec![(name, Some(file_id))]);
         }
-        state.next_lock += 1;
-        let number = state.next_lock;
-        state.locked.insert(path.to_owned(), number);
-        Ok(SimulatedLock { disk: self.clone(), path: path.to_owned(), number })
+        state.last_lock_id += 1;
+        let id = state.last_lock_id;
+        state.locks.insert(path.to_owned(), id);
+        Ok(SimulatedLock { disk: self.clone(), path: path.to_owned(), id })
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.state().locked.contains_key(path))
+        Ok(self.lock_state().locks.contains_key(path))
     }
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
-        let mut state = self.state();
-        state.operate(Kind::Look, 0, 2)?;
+        let mut state = self.lock_state();
+        state.simulate_io(IoKind::ReadMetadata, 0, 2)?;
         Ok(state.faults.capacity_bytes.saturating_sub(state.used_bytes()))
     }
 }
 
 impl Drop for SimulatedLock {
     fn drop(&mut self) {
-        let mut state = self.disk.state();
-        if state.locked.get(&self.path) == Some(&self.number) {
-            state.locked.remove(&self.path);
+        let mut state = self.disk.lock_state();
+        if state.locks.get(&self.path) == Some(&self.id) {
+            state.locks.remove(&self.path);
         }
     }
 }
 
 impl Drop for SimulatedFile {
     fn drop(&mut self) {
-        if let Ok(mut state) = self.alive() {
-            state.files[self.file as usize].handles -= 1;
+        if let Ok(mut state) = self.lock_state() {
+            state.files[self.file_id as usize].handle_count -= 1;
         }
     }
 }
 
 impl Drop for SimulatedRegion {
     fn drop(&mut self) {
-        if let Ok(mut state) = self.handle.alive() {
-            state.files[self.handle.file as usize].mapped -= 1;
+        if let Ok(mut state) = self.handle.lock_state() {
+            state.files[self.handle.file_id as usize].map_count -= 1;
         }
     }
 }
@@ -208,72 +216,72 @@ impl DiskFile for SimulatedFile {
     type Region = SimulatedRegion;
 
     fn length(&self) -> io::Result<u64> {
-        let mut state = self.alive()?;
-        state.operate_on_file(Kind::Look, self.file)?;
-        Ok(state.files[self.file as usize].length)
+        let mut state = self.lock_state()?;
+        state.simulate_file_io(IoKind::ReadMetadata, self.file_id)?;
+        Ok(state.files[self.file_id as usize].len)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.alive()?.read(self.file, offset, buffer, self.past_cache)
+        self.lock_state()?.read(self.file_id, offset, buffer, self.bypass_cache)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.alive()?.write(self.file, offset, bytes)
+        self.lock_state()?.write(self.file_id, offset, bytes)
     }
 
-    fn allocate(&self, length: u64) -> io::Result<()> {
-        let mut state = self.alive()?;
-        let now = state.files[self.file as usize].length;
-        let when = state.operate_on_file(Kind::Name, self.file)?;
-        if state.has_no_room(length.saturating_sub(now)) {
-            return Err(full());
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let mut state = self.lock_state()?;
+        let current_len = state.files[self.file_id as usize].len;
+        let span = state.simulate_file_io(IoKind::WriteMetadata, self.file_id)?;
+        if state.is_out_of_space(len.saturating_sub(current_len)) {
+            return Err(no_space_error());
         }
-        if length > now {
-            state.resize(self.file, when, length);
+        if len > current_len {
+            state.resize(self.file_id, span, len);
         }
         Ok(())
     }
 
-    fn cut(&self, length: u64) -> io::Result<()> {
-        let mut state = self.alive()?;
-        let file = &state.files[self.file as usize];
-        assert!(file.mapped == 0, "a file is cut while it is mapped");
-        assert!(length <= file.length, "a file of {} is cut to {length}", file.length);
-        let when = state.operate_on_file(Kind::Name, self.file)?;
-        state.resize(self.file, when, length);
+    fn cut(&self, len: u64) -> io::Result<()> {
+        let mut state = self.lock_state()?;
+        let file = &state.files[self.file_id as usize];
+        assert!(file.map_count == 0, "a file is cut while it is mapped");
+        assert!(len <= file.len, "a file of {} is cut to {len}", file.len);
+        let span = state.simulate_file_io(IoKind::WriteMetadata, self.file_id)?;
+        state.resize(self.file_id, span, len);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.alive()?.sync(self.file, 0, u64::MAX / 2)
+        self.lock_state()?.sync(self.file_id, 0, u64::MAX / 2)
     }
 
     fn drop_cache(&self) -> io::Result<()> {
-        self.alive()?.drop_cache(self.file)
+        self.lock_state()?.drop_cache(self.file_id)
     }
 
-    fn map(&self, length: usize) -> io::Result<SimulatedRegion> {
-        let mut state = self.alive()?;
-        state.operate_on_file(Kind::Look, self.file)?;
-        let file = &mut state.files[self.file as usize];
-        if file.length < length as u64 {
+    fn map(&self, len: usize) -> io::Result<SimulatedRegion> {
+        let mut state = self.lock_state()?;
+        state.simulate_file_io(IoKind::ReadMetadata, self.file_id)?;
+        let file = &mut state.files[self.file_id as usize];
+        if file.len < len as u64 {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        file.handles += 1;
-        file.mapped += 1;
+        file.handle_count += 1;
+        file.map_count += 1;
         let handle = SimulatedFile { disk: self.disk.clone(), ..*self };
-        Ok(SimulatedRegion { handle, length })
+        Ok(SimulatedRegion { handle, len })
     }
 }
 
-impl Region for SimulatedRegion {
+impl MappedRegion for SimulatedRegion {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        assert!(offset + bytes.len() <= self.length, "{offset} + {}", bytes.len());
+        assert!(offset + bytes.len() <= self.len, "{offset} + {}", bytes.len());
         self.handle.write_at(offset as u64, bytes)
     }
 
-    fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
-        let (from, to) = (offset as u64, (offset + length) as u64);
-        self.handle.alive()?.sync(self.handle.file, from, to)
+    fn sync(&self, offset: usize, len: usize) -> io::Result<()> {
+        let (start, end) = (offset as u64, (offset + len) as u64);
+        self.handle.lock_state()?.sync(self.handle.file_id, start, end)
     }
 }

@@ -6,118 +6,120 @@ use std::path::{Path, PathBuf};
 
 use raft_model::SplitMix64;
 
+use super::directory::{DirChange, DirState, apply_change, linked_files};
 use super::faults::DiskFaults;
-use super::file::{FileState, PAGE};
-use super::journal::{Entry, Undo};
-use super::marks::{DiskMark, DiskMarks};
-use super::names::{Change, Directory, apply, files_of};
+use super::file::{FileState, PAGE_SIZE};
+use super::markers::{DiskMarker, DiskMarkerCounts};
+use super::undo_log::{UndoAction, UndoEntry};
 use crate::Random;
 
 /// The kinds of operations that differ in duration and faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum IoKind {
     Read,
     Write,
     Sync,
     /// Reads names or lengths.
-    Look,
+    ReadMetadata,
     /// Changes names or lengths.
-    Name,
+    WriteMetadata,
 }
 
 /// When an operation runs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct When {
+pub(super) struct TimeSpan {
     pub(super) start: u64,
     pub(super) end: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct State {
+pub(super) struct DiskState {
     pub(super) faults: DiskFaults,
-    pub(super) random: Random,
-    pub(super) marks: DiskMarks,
+    pub(super) rng: Random,
+    pub(super) markers: DiskMarkerCounts,
     pub(super) files: Vec<FileState>,
-    pub(super) free_files: Vec<u32>,
-    pub(super) directories: Vec<Directory>,
+    pub(super) free_file_ids: Vec<u32>,
+    pub(super) directories: Vec<DirState>,
     /// Who holds the lock on each file, by a unique number.
-    pub(super) locked: BTreeMap<PathBuf, u64>,
-    pub(super) journal: VecDeque<Entry>,
+    pub(super) locks: BTreeMap<PathBuf, u64>,
+    pub(super) undo_log: VecDeque<UndoEntry>,
     /// Counts the processes. Handles of earlier ones are invalid.
     pub(super) process_generation: u64,
-    pub(super) next_lock: u64,
+    pub(super) last_lock_id: u64,
     /// The time up to which the present work has come.
     pub(super) now: u64,
     /// Whether the present work has done anything.
-    pub(super) used: bool,
-    pub(super) frozen_until: u64,
+    pub(super) has_performed_io: bool,
+    pub(super) stalled_until: u64,
     pub(super) read_only: bool,
-    pub(super) misdirect_next: Option<u32>,
+    pub(super) misdirect_target: Option<u32>,
     /// The files that have had a misdirected write, once for each.
-    pub(super) misdirected: Vec<u32>,
-    pub(super) trace: u64,
+    pub(super) misdirected_files: Vec<u32>,
+    pub(super) trace_hash: u64,
 }
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 const EROFS: i32 = 30;
 
-pub(super) fn failed() -> io::Error {
+pub(super) fn io_error() -> io::Error {
     io::Error::from_raw_os_error(EIO)
 }
 
-pub(super) fn full() -> io::Error {
+pub(super) fn no_space_error() -> io::Error {
     io::Error::from_raw_os_error(ENOSPC)
 }
 
-impl State {
-    pub(super) fn new(seed: u64, faults: DiskFaults) -> State {
-        State {
+impl DiskState {
+    pub(super) fn new(seed: u64, faults: DiskFaults) -> DiskState {
+        DiskState {
             faults,
-            random: Random::of_disk(seed),
-            marks: DiskMarks::default(),
+            rng: Random::for_disk(seed),
+            markers: DiskMarkerCounts::default(),
             files: Vec::new(),
-            free_files: Vec::new(),
-            directories: vec![Directory::new(PathBuf::from("/"))],
-            locked: BTreeMap::new(),
-            journal: VecDeque::new(),
+            free_file_ids: Vec::new(),
+            directories: vec![DirState::new(PathBuf::from("/"))],
+            locks: BTreeMap::new(),
+            undo_log: VecDeque::new(),
             process_generation: 0,
-            next_lock: 0,
+            last_lock_id: 0,
             now: 0,
-            used: false,
-            frozen_until: 0,
+            has_performed_io: false,
+            stalled_until: 0,
             read_only: false,
-            misdirect_next: None,
-            misdirected: Vec::new(),
-            trace: seed,
+            misdirect_target: None,
+            misdirected_files: Vec::new(),
+            trace_hash: seed,
         }
     }
 
     /// Drops the undo information of operations that are done at `now`.
-    pub(super) fn settle(&mut self, now: u64) {
-        while self.journal.front().is_some_and(|entry| entry.end <= now) {
-            self.journal.pop_front();
+    pub(super) fn prune_undo_log(&mut self, now: u64) {
+        while self.undo_log.front().is_some_and(|entry| entry.end <= now) {
+            self.undo_log.pop_front();
         }
     }
 
     /// A file as it is at `now`, without operations that end later.
-    pub(super) fn file_at(&self, file: u32, now: u64) -> FileState {
-        let place = file as usize;
-        let mut files = vec![FileState::default(); place + 1];
-        files[place] = self.files[place].clone();
-        let is_later = |entry: &&Entry| entry.end > now && entry.undo.file() == Some(file);
-        for entry in self.journal.iter().rev().filter(is_later) {
-            entry.undo.clone().undo(&mut files, &mut [], 0);
+    pub(super) fn file_at(&self, file_id: u32, now: u64) -> FileState {
+        let index = file_id as usize;
+        let mut files = vec![FileState::default(); index + 1];
+        files[index] = self.files[index].clone();
+        let completes_later =
+            |entry: &&UndoEntry| entry.end > now && entry.undo.file_id() == Some(file_id);
+        for entry in self.undo_log.iter().rev().filter(completes_later) {
+            entry.undo.clone().apply(&mut files, &mut [], 0);
         }
-        files.swap_remove(place)
+        files.swap_remove(index)
     }
 
     /// The directories as they are at `now`, without operations that end later.
-    pub(super) fn directories_at(&self, now: u64) -> Vec<Directory> {
+    pub(super) fn directories_at(&self, now: u64) -> Vec<DirState> {
         let mut directories = self.directories.clone();
-        let is_later = |entry: &&Entry| entry.end > now && entry.undo.file().is_none();
-        for entry in self.journal.iter().rev().filter(is_later) {
-            entry.undo.clone().undo(&mut [], &mut directories, 0);
+        let completes_later =
+            |entry: &&UndoEntry| entry.end > now && entry.undo.file_id().is_none();
+        for entry in self.undo_log.iter().rev().filter(completes_later) {
+            entry.undo.clone().apply(&mut [], &mut directories, 0);
         }
         directories.retain(|directory| directory.exists);
         directories
@@ -126,174 +128,193 @@ impl State {
     /// The file that has this path on the device at `now`.
     pub(super) fn find_on_device(&self, path: &Path, now: u64) -> io::Result<u32> {
         let name = path.file_name().and_then(|name| name.to_str());
-        let above = self.directories_at(now);
-        let above = above.iter().find(|above| path.parent() == Some(above.path.as_path()));
-        let found = above.zip(name).and_then(|(above, name)| above.durable.get(name).copied());
-        found.ok_or_else(|| io::ErrorKind::NotFound.into())
+        let parent = self.directories_at(now);
+        let parent = parent.iter().find(|parent| path.parent() == Some(parent.path.as_path()));
+        let file_id = parent.zip(name).and_then(|(parent, name)| parent.durable.get(name).copied());
+        file_id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Lets the time of an operation pass. It can't begin before `ready_at`. An error is a fault of
     /// the disk.
-    pub(super) fn operate(&mut self, kind: Kind, ready_at: u64, object: u64) -> io::Result<When> {
-        self.used = true;
+    pub(super) fn simulate_io(
+        &mut self,
+        kind: IoKind,
+        ready_at: u64,
+        target_id: u64,
+    ) -> io::Result<TimeSpan> {
+        self.has_performed_io = true;
         if ready_at > self.now {
-            self.marks.hit(DiskMark::Waited);
+            self.markers.hit(DiskMarker::Waited);
         }
         let start = self.now.max(ready_at);
-        let ((least_us, most_us), fault) = match kind {
-            Kind::Read => ((1, 80), self.faults.read_error),
-            Kind::Write => ((1, 3), self.faults.write_error),
-            Kind::Sync => (self.faults.sync_us, 0),
-            Kind::Look | Kind::Name => ((1, 20), self.faults.name_error),
+        let ((min_us, max_us), error_ppm) = match kind {
+            IoKind::Read => ((1, 80), self.faults.read_error_ppm),
+            IoKind::Write => ((1, 3), self.faults.write_error_ppm),
+            IoKind::Sync => (self.faults.sync_latency_us, 0),
+            IoKind::ReadMetadata | IoKind::WriteMetadata => {
+                ((1, 20), self.faults.metadata_error_ppm)
+            }
         };
-        let mut took = self.random.between(least_us, most_us);
-        if self.random.hits(self.faults.stall) {
-            took += self.random.between(100_000, self.faults.longest_stall_us);
-            self.marks.hit(DiskMark::Stalled);
+        let mut duration_us = self.rng.between(min_us, max_us);
+        if self.rng.per_million(self.faults.stall_ppm) {
+            duration_us += self.rng.between(100_000, self.faults.max_stall_us);
+            self.markers.hit(DiskMarker::Stalled);
         }
-        let end = start.max(self.frozen_until) + took;
+        let end = start.max(self.stalled_until) + duration_us;
         self.now = end;
-        self.note(kind as u64 ^ object << 8);
-        self.note(end);
-        if self.read_only && !matches!(kind, Kind::Read | Kind::Look) {
+        self.update_trace_hash(kind as u64 ^ target_id << 8);
+        self.update_trace_hash(end);
+        if self.read_only && !matches!(kind, IoKind::Read | IoKind::ReadMetadata) {
             return Err(io::Error::from_raw_os_error(EROFS));
         }
-        if self.random.hits(fault) {
-            self.marks.hit(match kind {
-                Kind::Read => DiskMark::ReadFailed,
-                Kind::Write => DiskMark::WriteFailed,
-                _ => DiskMark::NameFailed,
+        if self.rng.per_million(error_ppm) {
+            self.markers.hit(match kind {
+                IoKind::Read => DiskMarker::ReadFailed,
+                IoKind::Write => DiskMarker::WriteFailed,
+                _ => DiskMarker::NameFailed,
             });
             // A file system that never overwrites in place can run out of space at any write.
-            let is_full = matches!(kind, Kind::Write) && self.random.coin();
-            return Err(if is_full { full() } else { failed() });
+            let is_full = matches!(kind, IoKind::Write) && self.rng.flip_coin();
+            return Err(if is_full { no_space_error() } else { io_error() });
         }
-        Ok(When { start, end })
+        Ok(TimeSpan { start, end })
     }
 
     /// The same for an operation on a file, which waits for the earlier ones on that file.
-    pub(super) fn operate_on_file(&mut self, kind: Kind, file: u32) -> io::Result<When> {
-        self.operate(kind, self.files[file as usize].busy_until, u64::from(file))
+    pub(super) fn simulate_file_io(&mut self, kind: IoKind, file_id: u32) -> io::Result<TimeSpan> {
+        self.simulate_io(kind, self.files[file_id as usize].busy_until, u64::from(file_id))
     }
 
-    /// The same for an operation on the directory `at`, and on one of its files if there is one.
-    pub(super) fn operate_in(
+    /// The same for an operation on the directory `dir_id`, and on one of its files if there is one.
+    pub(super) fn simulate_dir_io(
         &mut self,
-        kind: Kind,
-        at: u32,
-        file: Option<u32>,
-    ) -> io::Result<When> {
-        let busy = file.map_or(0, |file| self.files[file as usize].busy_until);
-        self.operate(kind, busy.max(self.directories[at as usize].busy_until), u64::from(at))
+        kind: IoKind,
+        dir_id: u32,
+        file_id: Option<u32>,
+    ) -> io::Result<TimeSpan> {
+        let file_busy_until = file_id.map_or(0, |file_id| self.files[file_id as usize].busy_until);
+        self.simulate_io(
+            kind,
+            file_busy_until.max(self.directories[dir_id as usize].busy_until),
+            u64::from(dir_id),
+        )
     }
 
     /// Adds a number to the hash of everything that happened.
-    pub(super) fn note(&mut self, number: u64) {
-        let mixed = (self.trace ^ number).wrapping_mul(SplitMix64::GAMMA);
-        self.trace = mixed ^ (mixed >> 29);
+    pub(super) fn update_trace_hash(&mut self, value: u64) {
+        let mixed = (self.trace_hash ^ value).wrapping_mul(SplitMix64::GAMMA);
+        self.trace_hash = mixed ^ (mixed >> 29);
     }
 
-    pub(super) fn remember(&mut self, when: When, undo: Undo) {
-        if let Some(file) = undo.file() {
-            self.files[file as usize].busy_until = when.end;
+    pub(super) fn record_undo(&mut self, span: TimeSpan, undo: UndoAction) {
+        if let Some(file_id) = undo.file_id() {
+            self.files[file_id as usize].busy_until = span.end;
         }
-        self.journal.push_back(Entry { start: when.start, end: when.end, undo });
+        self.undo_log.push_back(UndoEntry { start: span.start, end: span.end, undo });
     }
 
-    pub(super) fn directory(&self, path: &Path) -> io::Result<u32> {
-        let found = self.directories.iter().position(|known| known.exists && known.path == path);
-        found.map(|at| at as u32).ok_or_else(|| io::ErrorKind::NotFound.into())
+    pub(super) fn find_directory(&self, path: &Path) -> io::Result<u32> {
+        let position = self.directories.iter().position(|dir| dir.exists && dir.path == path);
+        position.map(|dir_id| dir_id as u32).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Splits a path into its directory and the name.
-    pub(super) fn place(&self, path: &Path) -> io::Result<(u32, String)> {
-        let above = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    pub(super) fn split_path(&self, path: &Path) -> io::Result<(u32, String)> {
+        let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-        Ok((self.directory(above)?, name.to_string_lossy().into_owned()))
+        Ok((self.find_directory(parent)?, name.to_string_lossy().into_owned()))
     }
 
     /// The file that has this path for programs.
-    pub(super) fn find(&self, path: &Path) -> io::Result<u32> {
-        let (directory, name) = self.place(path)?;
-        let found = self.directories[directory as usize].names.get(&name).copied();
-        found.ok_or_else(|| io::ErrorKind::NotFound.into())
+    pub(super) fn find_file(&self, path: &Path) -> io::Result<u32> {
+        let (dir_id, name) = self.split_path(path)?;
+        let file_id = self.directories[dir_id as usize].entries.get(&name).copied();
+        file_id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Changes several names of a directory in one step.
-    pub(super) fn change_names(&mut self, directory: u32, when: When, change: Change) {
-        let place = &mut self.directories[directory as usize];
-        place.busy_until = when.end;
-        let before = place.change(change);
-        self.remember(when, Undo::Named { directory, before });
+    pub(super) fn change_entries(&mut self, dir_id: u32, span: TimeSpan, change: DirChange) {
+        let dir = &mut self.directories[dir_id as usize];
+        dir.busy_until = span.end;
+        let before = dir.record_change(change);
+        self.record_undo(span, UndoAction::DirUpdate { dir_id, before });
     }
 
-    /// Makes the names of the directory `at` durable.
-    pub(super) fn sync_names(&mut self, at: u32, when: When) {
-        let directory = &mut self.directories[at as usize];
-        directory.busy_until = when.end;
+    /// Makes the names of the directory `dir_id` durable.
+    pub(super) fn sync_entries(&mut self, dir_id: u32, span: TimeSpan) {
+        let directory = &mut self.directories[dir_id as usize];
+        directory.busy_until = span.end;
         if !directory.pending.is_empty() {
             let durable = directory.durable.clone();
             let pending = std::mem::take(&mut directory.pending);
-            pending.iter().for_each(|change| apply(&mut directory.durable, change));
-            self.remember(when, Undo::NamesSynced { directory: at, durable, pending });
+            pending.iter().for_each(|change| apply_change(&mut directory.durable, change));
+            self.record_undo(span, UndoAction::DirSync { dir_id, durable, pending });
         }
     }
 
-    pub(super) fn new_file(&mut self) -> u32 {
-        let file = self.free_files.pop().unwrap_or_else(|| {
+    pub(super) fn allocate_file(&mut self) -> u32 {
+        let file_id = self.free_file_ids.pop().unwrap_or_else(|| {
             self.files.push(FileState::default());
             self.files.len() as u32 - 1
         });
-        self.files[file as usize] = FileState::default();
-        file
+        self.files[file_id as usize] = FileState::default();
+        file_id
     }
 
     /// Frees the files that have no name and no handle, and that no crash can bring back.
-    pub(super) fn collect(&mut self) {
-        let mut needed: Vec<bool> = self.files.iter().map(|file| file.handles > 0).collect();
-        let mut need = |file: &u32| needed[*file as usize] = true;
+    pub(super) fn collect_garbage(&mut self) {
+        let mut is_live: Vec<bool> = self.files.iter().map(|file| file.handle_count > 0).collect();
+        let mut mark_live = |file: &u32| is_live[*file as usize] = true;
         for directory in &self.directories {
-            let named = directory.names.values().chain(directory.durable.values());
-            named.chain(directory.pending.iter().flat_map(files_of)).for_each(&mut need);
+            let linked = directory.entries.values().chain(directory.durable.values());
+            linked.chain(directory.pending.iter().flat_map(linked_files)).for_each(&mut mark_live);
         }
-        for entry in &self.journal {
+        for entry in &self.undo_log {
             match &entry.undo {
-                Undo::Named { before, .. } => files_of(before).for_each(&mut need),
-                Undo::NamesSynced { durable, pending, .. } => {
-                    pending.iter().flat_map(files_of).chain(durable.values()).for_each(&mut need);
+                UndoAction::DirUpdate { before, .. } => {
+                    linked_files(before).for_each(&mut mark_live)
                 }
-                other => other.file().iter().for_each(&mut need),
+                UndoAction::DirSync { durable, pending, .. } => {
+                    pending
+                        .iter()
+                        .flat_map(linked_files)
+                        .chain(durable.values())
+                        .for_each(&mut mark_live);
+                }
+                other => other.file_id().iter().for_each(&mut mark_live),
             }
         }
-        self.free_files.iter().for_each(need);
-        for (file, needed) in needed.into_iter().enumerate() {
-            if !needed {
+        self.free_file_ids.iter().for_each(mark_live);
+        for (file, is_live) in is_live.into_iter().enumerate() {
+            if !is_live {
                 self.files[file] = FileState::default();
-                self.free_files.push(file as u32);
+                self.free_file_ids.push(file as u32);
             }
         }
     }
 
     pub(super) fn used_bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.length.next_multiple_of(PAGE as u64)).sum()
+        self.files.iter().map(|file| file.len.next_multiple_of(PAGE_SIZE as u64)).sum()
     }
 
     /// Whether there is no space for this many more bytes.
-    pub(super) fn has_no_room(&mut self, more: u64) -> bool {
+    pub(super) fn is_out_of_space(&mut self, additional_bytes: u64) -> bool {
         if self.faults.capacity_bytes < u64::MAX {
-            self.collect();
+            self.collect_garbage();
         }
-        let no_room = self.random.hits(self.faults.no_space)
-            || self.used_bytes().saturating_add(more) > self.faults.capacity_bytes;
-        if no_room {
-            self.marks.hit(DiskMark::NoSpace);
+        let is_full = self.rng.per_million(self.faults.no_space_ppm)
+            || self.used_bytes().saturating_add(additional_bytes) > self.faults.capacity_bytes;
+        if is_full {
+            self.markers.hit(DiskMarker::NoSpace);
         }
-        no_room
+        is_full
     }
 
     /// The files that programs see, each with its directory and name.
-    pub(super) fn named(&self) -> impl Iterator<Item = (&Path, &str, u32)> {
+    pub(super) fn visible_files(&self) -> impl Iterator<Item = (&Path, &str, u32)> {
         let directories = self.directories.iter().filter(|directory| directory.exists);
-        directories.flat_map(|it| it.names.iter().map(|(name, file)| (&*it.path, &**name, *file)))
+        directories.flat_map(|dir| {
+            dir.entries.iter().map(|(name, file_id)| (&*dir.path, &**name, *file_id))
+        })
     }
 }

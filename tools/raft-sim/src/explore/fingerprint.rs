@@ -1,7 +1,7 @@
 //! Recognises nodes and messages that can't be told apart by anything that may follow.
 //!
 //! The `Debug` output of the core names every field of its state, so a field that is added later
-//! counts without a change here. What is left out is listed in [`IGNORED`]. Times count by their
+//! counts without a change here. What is left out is listed in [`ALWAYS_IGNORED_FIELDS`]. Times count by their
 //! distance from now.
 
 use std::fmt::Write;
@@ -9,170 +9,206 @@ use std::iter::Peekable;
 use std::str::Bytes;
 use std::time::Duration;
 
-use raft_model::{Append, Body, Hash128, LogId, Message, Time};
+use raft_model::{AppendEntries, Hash128, LogId, Message, MessageBody, Time};
 
 use super::scope::Scope;
-use crate::script::{Disk, Host, PendingWrite, Stored};
+use crate::script::{PendingWrite, ScriptDisk, ScriptHost, StoredEntry};
 
 /// Fields of the core and of messages that influence nothing but log time, log lines, and the
 /// numbers of later writes and reads.
-const IGNORED: &[&str] = &[
+const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "clock",
     "config",
     "is_silence_reported",
     "last_seq",
     "last_ticket",
-    "led_until",
+    "last_quorum_contact",
     "levels",
-    "random",
+    "rng",
     "reason",
     "round_trip",
     "seq",
 ];
 
 /// Fields that only matter with leases.
-const OF_LEASES: &[&str] = &["granted_until", "rounds", "started"];
+const LEASE_FIELDS: &[&str] = &["lease_granted_until", "round_start_times", "node_started_at"];
 
 /// Fields of a leader that only matter if leadership is transferred or members change.
-const OF_CHANGES: &[&str] = &["fitness", "lap", "was_heard"];
+const TRANSFER_AND_MEMBERSHIP_FIELDS: &[&str] =
+    &["leadership_readiness", "catch_up_round", "has_responded_in_term"];
 
 /// Fields that only matter if clients read.
-const OF_READS: &[&str] = &["round"];
+const READ_FIELDS: &[&str] = &["round"];
 
 /// Fields that only matter if time passes while a node leads.
-const OF_HEARTBEATS: &[&str] = &["moved"];
+const HEARTBEAT_FIELDS: &[&str] = &["last_advanced_at"];
 
 /// The names of the fields that matter to nothing in this scope.
-pub(super) fn ignored(scope: &Scope) -> Vec<&'static str> {
-    let has_changes = scope.changes > 0 || scope.setup.contains("members");
+pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
+    let has_changes = scope.membership_changes > 0 || scope.setup.contains("members");
     let has_changes = has_changes || scope.transfers > 0 || scope.stalls > 0;
     let groups = [
-        (IGNORED, true),
-        (OF_LEASES, !scope.setup.contains("leases=on")),
-        (OF_CHANGES, !has_changes),
-        (OF_READS, scope.reads == 0),
-        (OF_HEARTBEATS, scope.heartbeats == 0),
+        (ALWAYS_IGNORED_FIELDS, true),
+        (LEASE_FIELDS, !scope.setup.contains("leases=on")),
+        (TRANSFER_AND_MEMBERSHIP_FIELDS, !has_changes),
+        (READ_FIELDS, scope.reads == 0),
+        (HEARTBEAT_FIELDS, scope.heartbeats == 0),
     ];
-    groups.iter().filter(|(_, ignored)| *ignored).flat_map(|(names, _)| *names).copied().collect()
+    groups
+        .iter()
+        .filter(|(_, is_ignored)| *is_ignored)
+        .flat_map(|(names, _)| *names)
+        .copied()
+        .collect()
 }
 
 /// The fingerprint of a node, whose outputs were all carried out.
-pub(super) fn of_host(host: &Host, ignored: &[&str]) -> u128 {
-    let Host { disk, writes, files, machine, entries, base, released, last_read, .. } = host;
-    let Disk { hard_state, base: disk_base, entries: disk_entries, snapshots, part, boot } = disk;
+pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
+    let ScriptHost {
+        disk,
+        pending_writes,
+        file_work,
+        state_machine,
+        entries,
+        base,
+        released_through,
+        last_read,
+        ..
+    } = host;
+    let ScriptDisk {
+        hard_state,
+        base: disk_base,
+        entries: disk_entries,
+        snapshots,
+        partial_snapshot,
+        boot,
+    } = disk;
     let mut text = String::with_capacity(4096);
-    let mut add = |part: std::fmt::Arguments<'_>| {
-        text.write_fmt(part).expect("a string takes everything");
+    let mut append = |partial_snapshot: std::fmt::Arguments<'_>| {
+        text.write_fmt(partial_snapshot).expect("a string takes everything");
     };
-    add(format_args!("{} {:?} {:?} {files:?} ", host.me(), host.raft, host.reads));
-    add(format_args!("{hard_state:?} {disk_base:?} {:?} {boot:?} ", contents(disk_entries)));
-    for PendingWrite { write, entries } in writes {
-        add(format_args!("{write:?} {:?} ", contents(entries)));
+    append(format_args!(
+        "{} {:?} {:?} {file_work:?} ",
+        host.local_member(),
+        host.raft,
+        host.pending_reads
+    ));
+    append(format_args!(
+        "{hard_state:?} {disk_base:?} {:?} {boot:?} ",
+        entry_digests(disk_entries)
+    ));
+    for PendingWrite { request, entries } in pending_writes {
+        append(format_args!("{request:?} {:?} ", entry_digests(entries)));
     }
     for snapshot in snapshots {
-        add(format_args!("{:?} ", snapshot.id));
+        append(format_args!("{:?} ", snapshot.id));
     }
-    add(format_args!("{:?} ", part.as_ref().map(|part| (part.snapshot, part.bytes.len()))));
-    add(format_args!("{:?} {base:?} {:?} ", machine.last, contents(entries)));
-    add(format_args!("{released:?} {last_read:?}"));
-    fingerprint(&text, ignored, host.now, host.config.election_timeout)
+    append(format_args!(
+        "{:?} ",
+        partial_snapshot
+            .as_ref()
+            .map(|partial_snapshot| (partial_snapshot.snapshot, partial_snapshot.bytes.len()))
+    ));
+    append(format_args!("{:?} {base:?} {:?} ", state_machine.last, entry_digests(entries)));
+    append(format_args!("{released_through:?} {last_read:?}"));
+    hash_normalized(&text, ignored, host.now, host.config.election_timeout)
 }
 
 /// The fingerprint of other `Debug` output, whose times are by the clock of `host`.
-pub(super) fn of_text(text: &str, ignored: &[&str], host: &Host) -> u128 {
-    fingerprint(text, ignored, host.now, host.config.election_timeout)
+pub(super) fn hash_text(text: &str, ignored: &[&str], host: &ScriptHost) -> u128 {
+    hash_normalized(text, ignored, host.now, host.config.election_timeout)
 }
 
-pub(super) fn of_packet(packet: &[Message], ignored: &[&str]) -> u128 {
-    let prints = packet.iter().map(|message| of_message(message, ignored));
-    let add = |hash: Hash128, print: u128| hash.bytes(&print.to_le_bytes());
-    prints.fold(Hash128::new(), add).finish()
+pub(super) fn hash_packet(packet: &[Message], ignored: &[&str]) -> u128 {
+    let fingerprints = packet.iter().map(|message| hash_message(message, ignored));
+    let combine = |hasher: Hash128, fingerprint: u128| hasher.bytes(&fingerprint.to_le_bytes());
+    fingerprints.fold(Hash128::new(), combine).finish()
 }
 
-fn of_message(message: &Message, ignored: &[&str]) -> u128 {
+fn hash_message(message: &Message, ignored: &[&str]) -> u128 {
     let mut text = format!("{message:?}");
     // A batch only shows its first and its last entry.
-    if let Body::Append(Append { batch: Some(batch), .. }) = &message.body {
+    if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = &message.body {
         for entry in batch.iter() {
-            let content = Hash128::new().bytes(entry.payload()).finish();
-            write!(text, " {} {content}", entry.id()).expect("a string takes everything");
+            let payload_hash = Hash128::new().bytes(entry.payload()).finish();
+            write!(text, " {} {payload_hash}", entry.id()).expect("a string takes everything");
         }
     }
-    fingerprint(&text, ignored, Time::ZERO, Duration::ZERO)
+    hash_normalized(&text, ignored, Time::ZERO, Duration::ZERO)
 }
 
 /// The id of each entry, and the hash of its payload.
-fn contents(entries: &[Stored]) -> Vec<(LogId, u128)> {
+fn entry_digests(entries: &[StoredEntry]) -> Vec<(LogId, u128)> {
     let hash = |payload: &[u8]| Hash128::new().bytes(payload).finish();
     entries.iter().map(|entry| (entry.header.id, hash(&entry.payload))).collect()
 }
 
-fn fingerprint(text: &str, ignored: &[&str], now: Time, election_timeout: Duration) -> u128 {
-    let mut kept = Vec::with_capacity(text.len());
-    let mut rest = text.bytes().peekable();
-    let mut word = String::new();
-    while let Some(byte) = rest.next() {
+fn hash_normalized(text: &str, ignored: &[&str], now: Time, election_timeout: Duration) -> u128 {
+    let mut normalized = Vec::with_capacity(text.len());
+    let mut input = text.bytes().peekable();
+    let mut token = String::new();
+    while let Some(byte) = input.next() {
         if byte == b'"' {
-            kept.extend(rest.by_ref().take_while(|byte| *byte != b'"'));
+            normalized.extend(input.by_ref().take_while(|byte| *byte != b'"'));
             continue;
         }
         if !byte.is_ascii_alphanumeric() {
-            kept.push(byte);
+            normalized.push(byte);
             continue;
         }
-        word.clear();
-        word.push(char::from(byte));
-        let belongs = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
-        while let Some(byte) = rest.next_if(belongs) {
-            word.push(char::from(byte));
+        token.clear();
+        token.push(char::from(byte));
+        let is_token_byte = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
+        while let Some(byte) = input.next_if(is_token_byte) {
+            token.push(char::from(byte));
         }
-        if rest.peek() == Some(&b':') && ignored.contains(&word.as_str()) {
-            skip_value(&mut rest);
-        } else if let Some(time) = time(&word) {
-            kept.extend(distance(time, now, election_timeout).to_le_bytes());
-        } else if !is_log_time(&word) {
-            kept.extend(word.as_bytes());
+        if input.peek() == Some(&b':') && ignored.contains(&token.as_str()) {
+            skip_value(&mut input);
+        } else if let Some(time) = parse_timestamp(&token) {
+            normalized.extend(relative_time(time, now, election_timeout).to_le_bytes());
+        } else if !is_log_time(&token) {
+            normalized.extend(token.as_bytes());
         }
     }
-    Hash128::new().bytes(&kept).finish()
+    Hash128::new().bytes(&normalized).finish()
 }
 
 /// Skips the value of a field, up to the comma or bracket after it.
-fn skip_value(rest: &mut Peekable<Bytes<'_>>) {
+fn skip_value(input: &mut Peekable<Bytes<'_>>) {
     let mut depth = 0_u32;
-    while let Some(byte) = rest.peek() {
+    while let Some(byte) = input.peek() {
         match byte {
             b'(' | b'[' | b'{' => depth += 1,
             b',' | b')' | b']' | b'}' if depth == 0 => return,
             b')' | b']' | b'}' => depth -= 1,
             _ => {}
         }
-        rest.next();
+        input.next();
     }
 }
 
 /// Reads a point in time, in nanoseconds. It is shown like a duration in seconds, but one that is
-/// longer than any (see [`Host::now`]).
-fn time(word: &str) -> Option<u64> {
-    let seconds = word.strip_suffix('s')?;
-    let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
-    if whole.len() < 10 {
+/// longer than any (see [`ScriptHost::now`]).
+fn parse_timestamp(token: &str) -> Option<u64> {
+    let seconds = token.strip_suffix('s')?;
+    let (integer, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
+    if integer.len() < 10 {
         return None;
     }
     let nanoseconds = format!("{fraction:0<9}").parse::<u64>().ok()?;
-    Some(whole.parse::<u64>().ok()? * 1_000_000_000 + nanoseconds)
+    Some(integer.parse::<u64>().ok()? * 1_000_000_000 + nanoseconds)
 }
 
 /// The time from or until now. All times more than an election timeout away are alike, because no
 /// rule of the core distinguishes them, and because later deadlines are drawn at random.
-fn distance(time: u64, now: Time, election_timeout: Duration) -> i64 {
-    let most = i64::try_from(election_timeout.as_nanos()).unwrap_or(i64::MAX - 1) + 1;
-    (time as i64 - now.as_nanos() as i64).clamp(-most + 1, most)
+fn relative_time(time: u64, now: Time, election_timeout: Duration) -> i64 {
+    let bound = i64::try_from(election_timeout.as_nanos()).unwrap_or(i64::MAX - 1) + 1;
+    (time as i64 - now.as_nanos() as i64).clamp(-bound + 1, bound)
 }
 
 /// Whether this is a log time, such as `t120`.
-fn is_log_time(word: &str) -> bool {
-    let digits = word.strip_prefix('t');
+fn is_log_time(token: &str) -> bool {
+    let digits = token.strip_prefix('t');
     digits.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
@@ -180,33 +216,36 @@ fn is_log_time(word: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn print(text: &str, now: u64) -> u128 {
+    fn fingerprint_at(text: &str, now: u64) -> u128 {
         let now = Time::from_nanos(1_000_000_000_000_000_000 + now);
-        fingerprint(text, &["random"], now, Duration::from_nanos(100))
+        hash_normalized(text, &["random"], now, Duration::from_nanos(100))
     }
 
     #[test]
-    fn ignored_fields_and_the_time_of_day_make_no_difference() {
-        let one = "A { random: B(1, [2, 3]), term: 4, at: 1000000000.000000007s, log: t5 }";
-        let other = "A { random: C, term: 4, at: 1000000000.000000009s, log: t77 }";
-        assert_eq!(print(one, 10), print(other, 12));
-        assert_ne!(print(one, 10), print(other, 13));
-        assert_ne!(print(one, 10), print(&one.replace("term: 4", "term: 5"), 10));
+    fn ignored_fields_and_absolute_time_do_not_affect_fingerprint() {
+        let first = "A { random: B(1, [2, 3]), term: 4, at: 1000000000.000000007s, log: t5 }";
+        let second = "A { random: C, term: 4, at: 1000000000.000000009s, log: t77 }";
+        assert_eq!(fingerprint_at(first, 10), fingerprint_at(second, 12));
+        assert_ne!(fingerprint_at(first, 10), fingerprint_at(second, 13));
+        assert_ne!(
+            fingerprint_at(first, 10),
+            fingerprint_at(&first.replace("term: 4", "term: 5"), 10)
+        );
     }
 
     #[test]
-    fn times_that_are_far_away_are_alike() {
+    fn distant_times_have_same_fingerprint() {
         let text = "1000000000.000001s";
-        assert_eq!(print(text, 1100), print(text, 5000));
-        assert_ne!(print(text, 1099), print(text, 1100));
-        assert_eq!(print(text, 0), print(text, 899));
-        assert_ne!(print(text, 899), print(text, 900));
+        assert_eq!(fingerprint_at(text, 1100), fingerprint_at(text, 5000));
+        assert_ne!(fingerprint_at(text, 1099), fingerprint_at(text, 1100));
+        assert_eq!(fingerprint_at(text, 0), fingerprint_at(text, 899));
+        assert_ne!(fingerprint_at(text, 899), fingerprint_at(text, 900));
     }
 
     #[test]
-    fn durations_count_as_they_are() {
-        assert_ne!(print("took: 40ms", 0), print("took: 41ms", 0));
-        assert_ne!(print("took: 1s", 0), print("took: 2s", 0));
-        assert_eq!(print("took: 1s", 0), print("took: 1s", 7));
+    fn durations_are_hashed_verbatim() {
+        assert_ne!(fingerprint_at("took: 40ms", 0), fingerprint_at("took: 41ms", 0));
+        assert_ne!(fingerprint_at("took: 1s", 0), fingerprint_at("took: 2s", 0));
+        assert_eq!(fingerprint_at("took: 1s", 0), fingerprint_at("took: 1s", 7));
     }
 }

@@ -4,34 +4,34 @@
 //! that are plain data. Instead of drawing what happens next, the explorer tries everything that
 //! can happen, and visits each state once. So what it doesn't find within a [`Scope`] isn't there.
 
-mod entries;
 mod event;
 mod fingerprint;
-mod history;
-mod nodes;
+mod local_states;
+mod named_scopes;
+mod node_states;
+mod packed_log;
 pub(crate) mod panics;
-mod places;
 mod rollback;
+mod safety;
 mod scope;
-mod scopes;
 mod search;
 mod trace;
 
+pub use self::named_scopes::{NamedScope, predefined_scopes};
 pub use self::scope::Scope;
-pub use self::scopes::{Named, named};
 use crate::script;
 
 /// How long to explore.
-pub struct Limits<'a> {
+pub struct ExploreOptions<'a> {
     /// The most states to visit.
-    pub states: usize,
+    pub max_states: usize,
     /// Called once for each million visited states.
-    pub progress: &'a dyn Fn(&Report),
+    pub on_progress: &'a dyn Fn(&ExploreReport),
 }
 
 /// What was explored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Report {
+pub struct ExploreReport {
     /// How many states of the cluster were reached.
     pub states: usize,
     /// How many of them were visited, so that everything was tried that can happen there.
@@ -44,7 +44,7 @@ pub struct Report {
     pub core_runs: usize,
 }
 
-impl Report {
+impl ExploreReport {
     /// Whether all reachable states were visited.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
@@ -54,9 +54,9 @@ impl Report {
 
 /// A check that has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
+pub struct Counterexample {
     /// What is wrong.
-    pub text: String,
+    pub message: String,
     /// The shortest way there, as a script for `tests/data/scripts`. After a rollback it has only comments.
     pub script: String,
 }
@@ -65,23 +65,26 @@ pub struct Finding {
 ///
 /// # Panics
 ///
-/// If the scope has a [problem](Scope::problem).
-pub fn explore(scope: &Scope, limits: &Limits<'_>) -> Result<Report, Finding> {
-    if let Some(terms) = scope.rollback {
-        return rollback::search(scope, terms, limits);
+/// If the scope has a [problem](Scope::validation_error).
+pub fn explore(
+    scope: &Scope,
+    options: &ExploreOptions<'_>,
+) -> Result<ExploreReport, Counterexample> {
+    if let Some(lost_terms) = scope.rollback_terms {
+        return rollback::search(scope, lost_terms, options);
     }
-    let world = scope.begin().unwrap_or_else(|problem| panic!("{problem}"));
-    match world.hosts.len() {
-        1 => search::search::<1>(scope, world, limits),
-        2 => search::search::<2>(scope, world, limits),
-        3 => search::search::<3>(scope, world, limits),
-        4 => search::search::<4>(scope, world, limits),
-        _ => search::search::<5>(scope, world, limits),
+    let runner = scope.run_setup().unwrap_or_else(|error| panic!("{error}"));
+    match runner.hosts.len() {
+        1 => search::search::<1>(scope, runner, options),
+        2 => search::search::<2>(scope, runner, options),
+        3 => search::search::<3>(scope, runner, options),
+        4 => search::search::<4>(scope, runner, options),
+        _ => search::search::<5>(scope, runner, options),
     }
 }
 
 /// Runs a script and returns it with the output of its commands. The error says which command can't
 /// be carried out.
 pub fn run_script(text: &str) -> Result<String, String> {
-    panics::attempt(|| script::run(text))
+    panics::catch_panic(|| script::run(text))
 }

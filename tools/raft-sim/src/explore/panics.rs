@@ -6,28 +6,28 @@ use std::sync::Once;
 
 thread_local! {
     /// The message of the panic in the present attempt. `None` outside of attempts.
-    static MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Does something that may panic. Returns the panic's message in that case, without printing it.
 ///
 /// This needs a build in which panics unwind. The release profile doesn't.
-pub(crate) fn attempt<T>(act: impl FnOnce() -> T) -> Result<T, String> {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let otherwise = panic::take_hook();
-        panic::set_hook(Box::new(move |panic| {
-            let is_expected = MESSAGE.with_borrow_mut(|message| {
-                message.as_mut().map(|message| *message = panic.to_string()).is_some()
+pub(crate) fn catch_panic<T>(action: impl FnOnce() -> T) -> Result<T, String> {
+    static INSTALL_HOOK: Once = Once::new();
+    INSTALL_HOOK.call_once(|| {
+        let previous_hook = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            let is_captured = PANIC_MESSAGE.with_borrow_mut(|message| {
+                message.as_mut().map(|message| *message = info.to_string()).is_some()
             });
-            if !is_expected || cfg!(panic = "abort") {
-                otherwise(panic);
+            if !is_captured || cfg!(panic = "abort") {
+                previous_hook(info);
             }
         }));
     });
-    MESSAGE.set(Some(String::new()));
-    let result = panic::catch_unwind(AssertUnwindSafe(act));
-    let message = MESSAGE.take().unwrap_or_default();
+    PANIC_MESSAGE.set(Some(String::new()));
+    let result = panic::catch_unwind(AssertUnwindSafe(action));
+    let message = PANIC_MESSAGE.take().unwrap_or_default();
     result.map_err(|_| message)
 }
 
@@ -36,9 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_returned_with_its_place() {
-        assert_eq!(attempt(|| 7), Ok(7));
-        let message = attempt(|| assert_eq!(1, 2, "numbers")).unwrap_err();
+    fn caught_panic_includes_message_and_location() {
+        assert_eq!(catch_panic(|| 7), Ok(7));
+        let message = catch_panic(|| assert_eq!(1, 2, "numbers")).unwrap_err();
         assert!(message.contains("panics.rs") && message.contains("numbers"), "{message}");
     }
 }

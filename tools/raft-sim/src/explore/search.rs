@@ -9,37 +9,37 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use raft_model::Message;
 
-use super::event::Event;
-use super::history::History;
-use super::nodes::{NodeNumber, Numbered};
-use super::panics::attempt;
-use super::places::{Move, Moved, PlaceNumber, Places};
+use super::event::ModelEvent;
+use super::local_states::{LocalStateCache, LocalStateId, Transition, TransitionEffect};
+use super::node_states::{Interner, NodeStateId};
+use super::panics::catch_panic;
+use super::safety::SafetyHistory;
 use super::scope::Scope;
-use super::trace::{Occurrence, trace};
-use super::{Finding, Limits, Report};
-use crate::script::{Host, World, leads_alone, recovers};
+use super::trace::{TraceStep, trace_to_script};
+use super::{Counterexample, ExploreOptions, ExploreReport};
+use crate::script::{ScriptHost, ScriptRunner, stays_leader_when_isolated, try_recover};
 
 /// A state of a cluster with `N` nodes: the number of each node's place, and that of its history.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Cluster<const N: usize> {
-    places: [PlaceNumber; N],
-    history: u32,
+struct ClusterState<const N: usize> {
+    local_ids: [LocalStateId; N],
+    history_id: u32,
 }
 
 /// What made a finding.
-enum Last {
-    Event(usize, Event),
+enum FailingStep {
+    Event(usize, ModelEvent),
     /// A command for the end of the script.
     Command(String),
 }
 
-struct Search<const N: usize> {
+struct StateSearch<const N: usize> {
     scope: Scope,
-    places: Places,
-    histories: Numbered<History>,
+    local_states: LocalStateCache,
+    histories: Interner<SafetyHistory>,
     /// All states that were reached, in the order in which they were. So those that take fewer
     /// steps come first.
-    reached: Vec<Cluster<N>>,
+    reached: Vec<ClusterState<N>>,
     /// The state from which each one was reached first.
     parents: Vec<u32>,
     /// Positions in `reached`.
@@ -47,19 +47,19 @@ struct Search<const N: usize> {
     hasher: RandomState,
     steps: u64,
     /// The nodes from which the cluster was seen to recover.
-    recovered: HashSet<[NodeNumber; N]>,
+    recovered: HashSet<[NodeStateId; N]>,
 }
 
 /// Searches all states that follow from this one.
 pub(super) fn search<const N: usize>(
     scope: &Scope,
-    begin: World,
-    limits: &Limits<'_>,
-) -> Result<Report, Finding> {
-    let mut search = Search::<N> {
+    initial: ScriptRunner,
+    options: &ExploreOptions<'_>,
+) -> Result<ExploreReport, Counterexample> {
+    let mut search = StateSearch::<N> {
         scope: scope.clone(),
-        places: Places::new(scope.clone(), begin.cut.clone()),
-        histories: Numbered::default(),
+        local_states: LocalStateCache::new(scope.clone(), initial.cut_links.clone()),
+        histories: Interner::default(),
         reached: Vec::new(),
         parents: Vec::new(),
         index: HashTable::new(),
@@ -67,52 +67,57 @@ pub(super) fn search<const N: usize>(
         steps: 0,
         recovered: HashSet::default(),
     };
-    search.begin(begin);
-    let mut at = 0;
-    while at < search.reached.len() && at < limits.states {
-        if at % 1_000_000 == 0 {
-            (limits.progress)(&search.report(at));
+    search.add_initial_state(initial);
+    let mut state_index = 0;
+    while state_index < search.reached.len() && state_index < options.max_states {
+        if state_index % 1_000_000 == 0 {
+            (options.on_progress)(&search.report(state_index));
         }
-        search.expand(at as u32)?;
-        if scope.recovery > 0 && (at as u32).is_multiple_of(scope.recovery) {
-            search.try_recovery(at as u32)?;
+        search.expand(state_index as u32)?;
+        if scope.recovery_interval > 0
+            && (state_index as u32).is_multiple_of(scope.recovery_interval)
+        {
+            search.check_liveness(state_index as u32)?;
         }
-        at += 1;
+        state_index += 1;
     }
-    Ok(search.report(at))
+    Ok(search.report(state_index))
 }
 
 /// Whether this node leads, and isn't a quorum by itself.
-fn leads_other_voters(host: &Host) -> bool {
+fn leads_other_voters(host: &ScriptHost) -> bool {
     let (_, configuration) = host.raft().configuration();
     let mut voters = configuration.members().iter().filter(|info| info.standing.votes());
-    host.raft().leads().is_some() && voters.any(|voter| voter.identity() != Some(host.me()))
+    host.raft().leadership_term().is_some()
+        && voters.any(|voter| voter.identity() != Some(host.local_member()))
 }
 
-impl<const N: usize> Search<N> {
+impl<const N: usize> StateSearch<N> {
     /// Adds the first state.
-    fn begin(&mut self, begin: World) {
-        let mail = self.places.nodes.add_mail(begin.network);
-        let places: Vec<PlaceNumber> = begin
+    fn add_initial_state(&mut self, initial: ScriptRunner) {
+        let outbox_id = self.local_states.nodes.intern_outbox(initial.network);
+        let local_ids: Vec<LocalStateId> = initial
             .hosts
             .into_values()
             .map(|host| {
-                let node = self.places.nodes.add(host);
-                let place = self.places.add(node, Vec::new());
-                self.places.receive(place, mail)
+                let node_state_id = self.local_states.nodes.intern_state(host);
+                let local_id = self.local_states.intern(node_state_id, Vec::new());
+                self.local_states.enqueue(local_id, outbox_id)
             })
             .collect();
-        let view = |place: &PlaceNumber| self.places.nodes.view(self.places.node(*place));
-        let history = History::of(&places.iter().map(view).collect::<Vec<_>>());
-        let history = self.histories.number(history);
-        let places = places.try_into().expect("there are N nodes");
-        self.add(Cluster { places, history }, 0);
+        let view = |local_id: &LocalStateId| {
+            self.local_states.nodes.view(self.local_states.node_state_id(*local_id))
+        };
+        let history = SafetyHistory::from_nodes(&local_ids.iter().map(view).collect::<Vec<_>>());
+        let history = self.histories.intern(history);
+        let local_ids = local_ids.try_into().expect("there are N nodes");
+        self.add_state(ClusterState { local_ids, history_id: history }, 0);
     }
 
-    fn add(&mut self, cluster: Cluster<N>, parent: u32) {
+    fn add_state(&mut self, cluster: ClusterState<N>, parent: u32) {
         let (hasher, reached) = (&self.hasher, &self.reached);
-        let hash = |at: &u32| hasher.hash_one(reached[*at as usize]);
-        let is_same = |at: &u32| reached[*at as usize] == cluster;
+        let hash = |state_index: &u32| hasher.hash_one(reached[*state_index as usize]);
+        let is_same = |state_index: &u32| reached[*state_index as usize] == cluster;
         let entry = self.index.entry(hasher.hash_one(cluster), is_same, hash);
         if let Entry::Vacant(entry) = entry {
             entry.insert(reached.len() as u32);
@@ -122,15 +127,17 @@ impl<const N: usize> Search<N> {
     }
 
     /// Takes every possible step from a state.
-    fn expand(&mut self, at: u32) -> Result<(), Finding> {
-        let cluster = self.reached[at as usize];
-        for node in self.movable(at) {
-            for one in self.places.moves(cluster.places[node]).iter() {
-                let next = self.follow(&cluster, node, one);
-                let last = Last::Event(node, one.event);
-                if let Some(next) = next.map_err(|text| self.finding(at, last, text))? {
+    fn expand(&mut self, state_index: u32) -> Result<(), Counterexample> {
+        let cluster = self.reached[state_index as usize];
+        for node in self.nodes_to_step(state_index) {
+            for transition in self.local_states.transitions(cluster.local_ids[node]).iter() {
+                let next = self.successor(&cluster, node, transition);
+                let failing_step = FailingStep::Event(node, transition.event);
+                if let Some(next) = next.map_err(|message| {
+                    self.build_counterexample(state_index, failing_step, message)
+                })? {
                     self.steps += 1;
-                    self.add(next, at);
+                    self.add_state(next, state_index);
                 }
             }
         }
@@ -139,130 +146,150 @@ impl<const N: usize> Search<N> {
 
     /// The nodes to which something may happen. At the start all nodes are alike, so whatever comes
     /// first may as well happen to the first one.
-    fn movable(&self, at: u32) -> std::ops::Range<usize> {
-        if at == 0 && self.scope.begins_alike() { 0..1 } else { 0..N }
+    fn nodes_to_step(&self, state_index: u32) -> std::ops::Range<usize> {
+        if state_index == 0 && self.scope.is_symmetric() { 0..1 } else { 0..N }
     }
 
     /// The state after a move of one node. `None` if the scope doesn't allow the move now.
-    fn follow(
+    fn successor(
         &mut self,
-        cluster: &Cluster<N>,
+        cluster: &ClusterState<N>,
         node: usize,
-        one: &Move,
-    ) -> Result<Option<Cluster<N>>, String> {
-        let before = Rc::clone(self.histories.get(cluster.history));
-        let mut history = *before;
-        if let Some(kind) = one.limited {
-            let used = history.used(kind);
-            let is_next = !matches!(one.event, Event::Read(number) if number != used + 1);
-            if used >= self.scope.limit(kind) || !is_next {
+        transition: &Transition,
+    ) -> Result<Option<ClusterState<N>>, String> {
+        let old_history = Rc::clone(self.histories.get(cluster.history_id));
+        let mut history = *old_history;
+        if let Some(kind) = transition.limit_kind {
+            let count = history.event_count(kind);
+            let is_in_order =
+                !matches!(transition.event, ModelEvent::Read(read_id) if read_id != count + 1);
+            if count >= self.scope.limit(kind) || !is_in_order {
                 return Ok(None);
             }
-            history.count(kind);
+            history.record_event(kind);
         }
-        let Moved { next, mail, answers } = one.outcome.clone().map_err(|text| text.to_string())?;
-        let mut places = cluster.places;
-        places[node] = next;
-        if mail != 0 {
-            for (other, place) in places.iter_mut().enumerate() {
+        let TransitionEffect { next, outbox_id, reads_id } =
+            transition.outcome.clone().map_err(|message| message.to_string())?;
+        let mut local_ids = cluster.local_ids;
+        local_ids[node] = next;
+        if outbox_id != 0 {
+            for (other, local_id) in local_ids.iter_mut().enumerate() {
                 if other != node {
-                    *place = self.places.receive(*place, mail);
+                    *local_id = self.local_states.enqueue(*local_id, outbox_id);
                 }
             }
         }
-        let view = |place| self.places.nodes.view(self.places.node(place));
-        history.answered(self.places.nodes.answers(answers))?;
-        history.check(view(cluster.places[node]), view(next), &places.map(view))?;
-        let is_same = history == *before;
-        let history = if is_same { cluster.history } else { self.histories.number(history) };
-        Ok(Some(Cluster { places, history }))
+        let view =
+            |local_id| self.local_states.nodes.view(self.local_states.node_state_id(local_id));
+        history.check_read_results(self.local_states.nodes.read_outcomes(reads_id))?;
+        history.check_step(view(cluster.local_ids[node]), view(next), &local_ids.map(view))?;
+        let is_unchanged = history == *old_history;
+        let history =
+            if is_unchanged { cluster.history_id } else { self.histories.intern(history) };
+        Ok(Some(ClusterState { local_ids, history_id: history }))
     }
 
     /// Tries whether a leader that is left alone notices it, and whether the cluster works again if
     /// nothing more goes wrong: with all nodes; without one of them; and without one of them and
     /// what it has sent.
-    fn try_recovery(&mut self, at: u32) -> Result<(), Finding> {
-        let places = self.reached[at as usize].places;
-        let nodes = places.map(|place| self.places.node(place));
+    fn check_liveness(&mut self, state_index: u32) -> Result<(), Counterexample> {
+        let local_ids = self.reached[state_index as usize].local_ids;
+        let nodes = local_ids.map(|local_id| self.local_states.node_state_id(local_id));
         if !self.recovered.insert(nodes) {
             return Ok(());
         }
-        let hosts = nodes.map(|node| self.places.nodes.host(node).clone());
+        let hosts = nodes.map(|node| self.local_states.nodes.host(node).clone());
         for host in hosts.iter().filter(|host| leads_other_voters(host)) {
-            if attempt(|| leads_alone(&mut host.clone())) != Ok(false) {
-                let text = format!("node {} leads on although nobody answers it", host.me());
-                let last = Last::Command(format!("tick {} 120ms", host.me()));
-                return Err(self.finding(at, last, text));
+            if catch_panic(|| stays_leader_when_isolated(&mut host.clone())) != Ok(false) {
+                let violation =
+                    format!("node {} leads on although nobody answers it", host.local_member());
+                let failing_step =
+                    FailingStep::Command(format!("tick {} 120ms", host.local_member()));
+                return Err(self.build_counterexample(state_index, failing_step, violation));
             }
         }
-        let sent = self.places.in_flight(&places);
-        self.try_to_recover(at, &hosts, sent.clone(), "recover".to_owned())?;
-        for down in (1..=N as u16).filter(|_| N > 2) {
-            let mut others = hosts.clone();
-            others[usize::from(down) - 1].crash(0, false);
-            let left = sent.iter().filter(|message| message.from.id.number() != down).cloned();
-            self.try_to_recover(at, &others, sent.clone(), format!("recover down={down}"))?;
-            let command = format!("recover down={down} lost=on");
-            self.try_to_recover(at, &others, left.collect(), command)?;
+        let in_flight = self.local_states.in_flight(&local_ids);
+        self.check_recovery(state_index, &hosts, in_flight.clone(), "recover".to_owned())?;
+        for down_id in (1..=N as u16).filter(|_| N > 2) {
+            let mut degraded_hosts = hosts.clone();
+            degraded_hosts[usize::from(down_id) - 1].crash(0, false);
+            let remaining =
+                in_flight.iter().filter(|message| message.from.id.number() != down_id).cloned();
+            self.check_recovery(
+                state_index,
+                &degraded_hosts,
+                in_flight.clone(),
+                format!("recover down={down_id}"),
+            )?;
+            let command = format!("recover down={down_id} lost=on");
+            self.check_recovery(state_index, &degraded_hosts, remaining.collect(), command)?;
         }
         Ok(())
     }
 
-    fn try_to_recover(
+    fn check_recovery(
         &mut self,
-        at: u32,
-        hosts: &[Host],
-        mut sent: Vec<Message>,
+        state_index: u32,
+        hosts: &[ScriptHost],
+        mut in_flight: Vec<Message>,
         command: String,
-    ) -> Result<(), Finding> {
-        let text = match attempt(|| recovers(&mut hosts.to_vec(), &mut sent)) {
+    ) -> Result<(), Counterexample> {
+        let message = match catch_panic(|| try_recover(&mut hosts.to_vec(), &mut in_flight)) {
             Ok(true) => return Ok(()),
             Ok(false) => "the cluster doesn't recover".to_owned(),
             Err(panic) => panic,
         };
-        Err(self.finding(at, Last::Command(command), text))
+        Err(self.build_counterexample(state_index, FailingStep::Command(command), message))
     }
 
-    fn finding(&mut self, at: u32, last: Last, text: String) -> Finding {
-        let parent = |at: &u32| (*at != 0).then(|| self.parents[*at as usize]);
-        let mut path: Vec<u32> = std::iter::successors(Some(at), parent).collect();
+    fn build_counterexample(
+        &mut self,
+        state_index: u32,
+        failing_step: FailingStep,
+        message: String,
+    ) -> Counterexample {
+        let parent =
+            |state_index: &u32| (*state_index != 0).then(|| self.parents[*state_index as usize]);
+        let mut path: Vec<u32> = std::iter::successors(Some(state_index), parent).collect();
         path.reverse();
-        let mut occurrences: Vec<Occurrence> = Vec::new();
+        let mut trace_steps: Vec<TraceStep> = Vec::new();
         for pair in path.windows(2) {
             let (from, to) = (self.reached[pair[0] as usize], self.reached[pair[1] as usize]);
             let step = (0..N).find_map(|node| {
-                let moves = self.places.moves(from.places[node]);
-                let leads = |one: &&Move| self.follow(&from, node, one) == Ok(Some(to));
-                moves.iter().find(leads).map(|one| (node, one.event))
+                let transitions = self.local_states.transitions(from.local_ids[node]);
+                let reaches_target = |transition: &&Transition| {
+                    self.successor(&from, node, transition) == Ok(Some(to))
+                };
+                transitions.iter().find(reaches_target).map(|transition| (node, transition.event))
             });
             let (node, event) = step.expect("the state was reached from its parent");
-            occurrences.push(self.occurrence(node, event));
+            trace_steps.push(self.trace_step(node, event));
         }
         let mut command = None;
-        match last {
-            Last::Event(node, event) => occurrences.push(self.occurrence(node, event)),
-            Last::Command(last) => command = Some(last),
+        match failing_step {
+            FailingStep::Event(node, event) => trace_steps.push(self.trace_step(node, event)),
+            FailingStep::Command(failing_step) => command = Some(failing_step),
         }
-        Finding { text, script: trace(&self.scope, &occurrences, command) }
+        Counterexample { message, script: trace_to_script(&self.scope, &trace_steps, command) }
     }
 
-    fn occurrence(&self, node: usize, event: Event) -> Occurrence {
-        let packet = match event {
-            Event::Deliver { packet, .. } | Event::Lose(packet) => {
-                Some(Rc::clone(self.places.nodes.packet(packet)))
+    fn trace_step(&self, node: usize, event: ModelEvent) -> TraceStep {
+        let packet_id = match event {
+            ModelEvent::Deliver { packet_id, .. } | ModelEvent::Lose(packet_id) => {
+                Some(Rc::clone(self.local_states.nodes.packet(packet_id)))
             }
             _ => None,
         };
-        Occurrence { node: node as u16 + 1, event, packet }
+        TraceStep { node_id: node as u16 + 1, event, packet: packet_id }
     }
 
-    fn report(&self, visited: usize) -> Report {
-        Report {
+    fn report(&self, visited: usize) -> ExploreReport {
+        ExploreReport {
             states: self.reached.len(),
             visited,
             steps: self.steps,
-            node_states: self.places.nodes.len(),
-            core_runs: self.places.nodes.core_runs(),
+            node_states: self.local_states.nodes.len(),
+            core_runs: self.local_states.nodes.core_runs(),
         }
     }
 }

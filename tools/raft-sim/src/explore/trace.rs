@@ -2,116 +2,129 @@
 
 use raft_model::Message;
 
-use super::event::{Event, Packet, followed, voters};
+use super::event::{ModelEvent, Packet, followed_leader, node_ids_in_mask};
 use super::fingerprint;
-use super::panics::attempt;
+use super::panics::catch_panic;
 use super::scope::Scope;
-use crate::script::{World, run};
+use crate::script::{ScriptRunner, run};
 
 /// An event at a node.
 #[derive(Clone, Debug)]
-pub(super) struct Occurrence {
-    pub(super) node: u16,
-    pub(super) event: Event,
+pub(super) struct TraceStep {
+    pub(super) node_id: u16,
+    pub(super) event: ModelEvent,
     /// The packet that arrives or is lost, if one does.
     pub(super) packet: Option<Packet>,
 }
 
-/// The script in which this happens, and then the command `last`, with the output of its commands. If
+/// The script in which this happens, and then the command `last_command`, with the output of its commands. If
 /// the last command ends in a panic, it is there without output.
-pub(super) fn trace(scope: &Scope, occurrences: &[Occurrence], last: Option<String>) -> String {
-    let ignored = fingerprint::ignored(scope);
-    let mut writer = Writer { commands: Vec::new(), world: World::default(), ignored };
-    for command in scope.commands() {
-        writer.carry_out(command.to_owned());
+pub(super) fn trace_to_script(
+    scope: &Scope,
+    steps: &[TraceStep],
+    last_command: Option<String>,
+) -> String {
+    let ignored_fields = fingerprint::ignored_fields(scope);
+    let mut writer =
+        ScriptWriter { commands: Vec::new(), runner: ScriptRunner::default(), ignored_fields };
+    for command in scope.setup_commands() {
+        writer.emit(command.to_owned());
     }
-    for (at, occurrence) in occurrences.iter().enumerate() {
-        if let Err(command) = attempt(|| writer.write(occurrence, &occurrences[at + 1..])) {
-            let last = writer.commands.pop().unwrap_or(command);
-            return format!("{}\n{last}\n", run(&writer.commands.join("\n\n")));
+    for (position, step) in steps.iter().enumerate() {
+        if let Err(command) = catch_panic(|| writer.write_step(step, &steps[position + 1..])) {
+            let last_command = writer.commands.pop().unwrap_or(command);
+            return format!("{}\n{last_command}\n", run(&writer.commands.join("\n\n")));
         }
     }
-    writer.commands.extend(last);
+    writer.commands.extend(last_command);
     run(&writer.commands.join("\n\n"))
 }
 
 /// Carries out the commands as it writes them, because they name messages by their place in the
 /// network.
-struct Writer {
+struct ScriptWriter {
     commands: Vec<String>,
-    world: World,
-    ignored: Vec<&'static str>,
+    runner: ScriptRunner,
+    ignored_fields: Vec<&'static str>,
 }
 
-impl Writer {
-    fn carry_out(&mut self, command: String) {
+impl ScriptWriter {
+    fn emit(&mut self, command: String) {
         self.commands.push(command);
-        self.world.command(&self.commands[self.commands.len() - 1]);
+        self.runner.execute(&self.commands[self.commands.len() - 1]);
     }
 
     /// Writes an event. `later` are those after it.
-    fn write(&mut self, occurrence: &Occurrence, later: &[Occurrence]) {
-        let Occurrence { node, event, packet } = occurrence;
+    fn write_step(&mut self, step: &TraceStep, later: &[TraceStep]) {
+        let TraceStep { node_id, event, packet } = step;
         let command = match event {
-            Event::Deliver { waits, .. } => {
-                if *waits {
-                    self.carry_out(format!("wait {node}"));
+            ModelEvent::Deliver { after_leader_timeout, .. } => {
+                if *after_leader_timeout {
+                    self.emit(format!("wait {node_id}"));
                 }
                 let packet = packet.as_ref().expect("a packet arrives");
-                let mut later = later.iter().filter_map(|it| it.packet.as_ref());
-                if later.any(|other| self.print(other) == self.print(packet)) {
-                    self.carry_out(format!("double {}", self.place(packet)));
+                let mut later = later.iter().filter_map(|later_step| later_step.packet.as_ref());
+                if later
+                    .any(|other| self.packet_fingerprint(other) == self.packet_fingerprint(packet))
+                {
+                    self.emit(format!("double {}", self.packet_selector(packet)));
                 }
-                let turn = if packet.len() > 1 { " turn=one" } else { "" };
-                format!("deliver {}{turn}", self.place(packet))
+                let batch_option = if packet.len() > 1 { " turn=one" } else { "" };
+                format!("deliver {}{batch_option}", self.packet_selector(packet))
             }
-            Event::Lose(_) => {
-                format!("drop {}", self.place(packet.as_ref().expect("a packet is lost")))
+            ModelEvent::Lose(_) => {
+                format!("drop {}", self.packet_selector(packet.as_ref().expect("a packet is lost")))
             }
-            Event::TimeOut => format!("timeout {node}"),
-            Event::PortClosed => {
-                let leader = followed(&self.world.hosts[node]).expect("it has a leader");
-                format!("port-closed {node} {}", leader.id)
+            ModelEvent::Timeout => format!("timeout {node_id}"),
+            ModelEvent::PortClosed => {
+                let leader = followed_leader(&self.runner.hosts[node_id]).expect("it has a leader");
+                format!("port-closed {node_id} {}", leader.id)
             }
-            Event::Persist(count) => format!("persist {node} count={count}"),
-            Event::PersistVotes => format!("persist-votes {node}"),
-            Event::Restart { survived, then_vote } => {
-                let then = if *then_vote { " then=vote" } else { "" };
-                self.carry_out(format!("crash {node} survived={survived}{then} late=on"));
-                format!("start {node}")
+            ModelEvent::Persist(count) => format!("persist {node_id} count={count}"),
+            ModelEvent::PersistHardState => format!("persist-votes {node_id}"),
+            ModelEvent::Restart { durable_writes, keeps_next_hard_state } => {
+                let vote_option = if *keeps_next_hard_state { " then=vote" } else { "" };
+                self.emit(format!(
+                    "crash {node_id} survived={durable_writes}{vote_option} late=on"
+                ));
+                format!("start {node_id}")
             }
-            Event::ReadLog => format!("read-log {node}"),
-            Event::Propose => format!("propose {node} x"),
-            Event::Read(_) => format!("read {node}"),
-            Event::Transfer(to) => format!("transfer {node} {to}"),
-            Event::ChangeMembers(set) => {
-                let set: Vec<String> = voters(*set).map(|id| id.to_string()).collect();
-                format!("members {node} voters={}", set.join(","))
+            ModelEvent::ReadLog => format!("read-log {node_id}"),
+            ModelEvent::Propose => format!("propose {node_id} x"),
+            ModelEvent::Read(_) => format!("read {node_id}"),
+            ModelEvent::TransferLeadership(to) => format!("transfer {node_id} {to}"),
+            ModelEvent::ChangeMembers(voter_set) => {
+                let voter_set: Vec<String> =
+                    node_ids_in_mask(*voter_set).map(|id| id.to_string()).collect();
+                format!("members {node_id} voters={}", voter_set.join(","))
             }
-            Event::DiskWaits => {
-                let election_timeout = self.world.hosts[node].config.election_timeout;
-                format!("disk-waiting {node} {}ms", election_timeout.as_millis())
+            ModelEvent::DiskStall => {
+                let election_timeout = self.runner.hosts[node_id].config.election_timeout;
+                format!("disk-waiting {node_id} {}ms", election_timeout.as_millis())
             }
-            Event::TakeSnapshot => format!("snapshot {node}"),
-            Event::Compact => format!("compact {node}"),
-            Event::ReadChunk => format!("read-piece {node}"),
-            Event::StoreChunk => format!("store {node}"),
-            Event::Load => format!("load {node}"),
+            ModelEvent::TakeSnapshot => format!("snapshot {node_id}"),
+            ModelEvent::Compact => format!("compact {node_id}"),
+            ModelEvent::ReadChunk => format!("read-piece {node_id}"),
+            ModelEvent::StoreChunk => format!("store {node_id}"),
+            ModelEvent::LoadSnapshot => format!("load {node_id}"),
         };
-        self.carry_out(command);
+        self.emit(command);
     }
 
     /// The arguments that name a packet in flight.
-    fn place(&self, packet: &Packet) -> String {
+    fn packet_selector(&self, packet: &Packet) -> String {
         let (link, count) = ((packet[0].from, packet[0].to), packet.len());
-        let on_link = self.world.network.iter().filter(|it| (it.from, it.to) == link);
+        let on_link =
+            self.runner.network.iter().filter(|candidate| (candidate.from, candidate.to) == link);
         let on_link: Vec<Message> = on_link.cloned().collect();
-        let place = on_link.windows(count).position(|it| self.print(it) == self.print(packet));
-        let place = place.expect("the packet was sent") + 1;
-        format!("{}->{} at={place} count={count}", link.0, link.1)
+        let position = on_link.windows(count).position(|candidate| {
+            self.packet_fingerprint(candidate) == self.packet_fingerprint(packet)
+        });
+        let position = position.expect("the packet was sent") + 1;
+        format!("{}->{} at={position} count={count}", link.0, link.1)
     }
 
-    fn print(&self, packet: &[Message]) -> u128 {
-        fingerprint::of_packet(packet, &self.ignored)
+    fn packet_fingerprint(&self, packet: &[Message]) -> u128 {
+        fingerprint::hash_packet(packet, &self.ignored_fields)
     }
 }

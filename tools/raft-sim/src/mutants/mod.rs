@@ -4,22 +4,22 @@
 //! simulator builds a copy of the tree with all bugs, and sweeps with one switched on. The bug counts
 //! as found if a seed finds something that the same seed doesn't find without it.
 
-mod bench;
-mod explored;
-mod memory;
-mod needs;
+mod cache;
+mod harness;
+mod model_check;
 mod patch;
-mod programs;
 mod refresh;
+mod report;
+mod required_markers;
+mod subprocess;
 mod switch;
-mod table;
 mod tree;
 
-pub use self::bench::{Bench, Limits, MutantResult, Tools};
-pub use self::explored::Explored;
-pub use self::memory::Memory;
-pub use self::needs::needs;
-pub use self::patch::{DIRECTORY, Mutant, MutantError, read_all};
-pub use self::refresh::{Refreshed, refresh};
-pub use self::table::{Judged, as_json, as_text};
-pub use self::tree::{Tree, Unfit};
+pub use self::cache::ResultCache;
+pub use self::harness::{BuildConfig, MutantHarness, MutantLimits, MutantResult};
+pub use self::model_check::ExplorationResult;
+pub use self::patch::{Mutant, MutantError, PATCH_DIRECTORY, read_mutants};
+pub use self::refresh::{RefreshResult, refresh};
+pub use self::report::{MutantReport, format_json, format_text};
+pub use self::required_markers::required_markers;
+pub use self::tree::{PatchError, SourceTree};

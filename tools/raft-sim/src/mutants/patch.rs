@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The folder of the patches, relative to the root of the tree.
-pub const DIRECTORY: &str = "tools/raft-sim/mutants";
+pub const PATCH_DIRECTORY: &str = "tools/raft-sim/mutants";
 
 /// These begin the optional lines of a patch's head.
 const SCOPE_FIELD: &str = "Scope: ";
@@ -16,13 +16,13 @@ const SEED_FIELD: &str = "Seed: ";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mutant {
     /// The row of the failure catalogue that the bug belongs to, for example C1 or S13.
-    pub row: String,
+    pub catalogue_id: String,
     /// The name of the bug. In the file's name it follows the row.
     pub name: String,
     /// What the bug breaks.
-    pub breaks: String,
+    pub broken_behavior: String,
     /// What a user would lose because of it.
-    pub loses: String,
+    pub user_impact: String,
     /// The scope of the explorer that finds the bug, if it is too rare for seeds.
     pub scope: Option<String>,
     /// A seed that has found the bug. A later change of the source may have given it another world.
@@ -38,27 +38,27 @@ pub struct MutantError(String);
 
 impl MutantError {
     /// Says what is wrong with a file or a program.
-    pub fn new(subject: impl Display, what: impl Display) -> MutantError {
-        MutantError(format!("{subject}: {what}"))
+    pub fn new(subject: impl Display, message: impl Display) -> MutantError {
+        MutantError(format!("{subject}: {message}"))
     }
 
     /// Adds the path to an error of the system.
-    pub fn file(path: &Path) -> impl FnOnce(io::Error) -> MutantError {
+    pub fn with_path(path: &Path) -> impl FnOnce(io::Error) -> MutantError {
         move |error| MutantError::new(path.display(), error)
     }
 }
 
 /// Reads the planted bugs of a tree, in the order of their rows.
-pub fn read_all(root: &Path) -> Result<Vec<Mutant>, MutantError> {
-    let directory = root.join(DIRECTORY);
+pub fn read_mutants(root: &Path) -> Result<Vec<Mutant>, MutantError> {
+    let directory = root.join(PATCH_DIRECTORY);
     let mut mutants = Vec::new();
-    for entry in fs::read_dir(&directory).map_err(MutantError::file(&directory))? {
-        let path = entry.map_err(MutantError::file(&directory))?.path();
+    for entry in fs::read_dir(&directory).map_err(MutantError::with_path(&directory))? {
+        let path = entry.map_err(MutantError::with_path(&directory))?.path();
         if path.extension().is_some_and(|extension| extension == "patch") {
             mutants.push(Mutant::read(path)?);
         }
     }
-    mutants.sort_by_key(|mutant| (place(&mutant.row), mutant.name.clone()));
+    mutants.sort_by_key(|mutant| (sort_key(&mutant.catalogue_id), mutant.name.clone()));
     Ok(mutants)
 }
 
@@ -66,56 +66,69 @@ impl Mutant {
     /// Row and name, as in the file's name.
     #[must_use]
     pub fn full_name(&self) -> String {
-        format!("{}-{}", self.row, self.name)
+        format!("{}-{}", self.catalogue_id, self.name)
     }
 
-    pub(super) fn patch(&self) -> Result<String, MutantError> {
-        fs::read_to_string(&self.path).map_err(MutantError::file(&self.path))
+    pub(super) fn read_patch(&self) -> Result<String, MutantError> {
+        fs::read_to_string(&self.path).map_err(MutantError::with_path(&self.path))
     }
 
     /// The files that the patch changes.
-    pub(super) fn files(&self) -> Result<Vec<PathBuf>, MutantError> {
-        let patch = self.patch()?;
+    pub(super) fn changed_files(&self) -> Result<Vec<PathBuf>, MutantError> {
+        let patch = self.read_patch()?;
         let names = patch.lines().filter_map(|line| line.strip_prefix("+++ b/"));
         Ok(names.map(PathBuf::from).collect())
     }
 
     /// Writes a seed into the head of the patch, in place of the former one.
     pub fn record_seed(&self, seed: u64) -> Result<(), MutantError> {
-        let patch = self.patch()?;
-        let Some((head, diff)) = patch.split_once("\n\n") else {
+        let patch = self.read_patch()?;
+        let Some((header, diff)) = patch.split_once("\n\n") else {
             return Err(MutantError::new(self.path.display(), "no empty line follows its head"));
         };
-        let fields: Vec<&str> = head.lines().filter(|line| !line.starts_with(SEED_FIELD)).collect();
+        let fields: Vec<&str> =
+            header.lines().filter(|line| !line.starts_with(SEED_FIELD)).collect();
         let text = format!("{}\n{SEED_FIELD}{seed}\n\n{diff}", fields.join("\n"));
-        fs::write(&self.path, text).map_err(MutantError::file(&self.path))
+        fs::write(&self.path, text).map_err(MutantError::with_path(&self.path))
     }
 
     fn read(path: PathBuf) -> Result<Mutant, MutantError> {
-        let text = fs::read_to_string(&path).map_err(MutantError::file(&path))?;
-        let wrong = |what: String| MutantError::new(path.display(), what);
+        let text = fs::read_to_string(&path).map_err(MutantError::with_path(&path))?;
+        let invalid = |message: String| MutantError::new(path.display(), message);
         let mut lines = text.lines();
         let mut field = |name: &str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name));
             let value = line.and_then(|rest| rest.strip_prefix(": ")).map(str::to_owned);
-            value.ok_or_else(|| wrong(format!("its head has no line \"{name}: ...\" in its place")))
+            value.ok_or_else(|| {
+                invalid(format!("its head has no line \"{name}: ...\" in its place"))
+            })
         };
-        let (row, breaks, loses) = (field("Row")?, field("Breaks")?, field("Loses")?);
-        let optional = |field| text.lines().find_map(|line| line.strip_prefix(field));
-        let scope = optional(SCOPE_FIELD).map(str::to_owned);
-        let seed = optional(SEED_FIELD).map(str::parse);
-        let seed = seed.transpose().map_err(|_| wrong("its seed is no number".to_owned()))?;
+        let (catalogue_id, broken_behavior, user_impact) =
+            (field("Row")?, field("Breaks")?, field("Loses")?);
+        let optional_field = |field| text.lines().find_map(|line| line.strip_prefix(field));
+        let scope = optional_field(SCOPE_FIELD).map(str::to_owned);
+        let seed = optional_field(SEED_FIELD).map(str::parse);
+        let seed = seed.transpose().map_err(|_| invalid("its seed is no number".to_owned()))?;
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        let Some(name) = stem.strip_prefix(row.as_str()).and_then(|rest| rest.strip_prefix('-'))
+        let Some(name) =
+            stem.strip_prefix(catalogue_id.as_str()).and_then(|rest| rest.strip_prefix('-'))
         else {
-            return Err(wrong(format!("its head says row {row}, and its name another")));
+            return Err(invalid(format!("its head says row {catalogue_id}, and its name another")));
         };
-        Ok(Mutant { name: name.to_owned(), row, breaks, loses, scope, seed, path })
+        Ok(Mutant {
+            name: name.to_owned(),
+            catalogue_id,
+            broken_behavior,
+            user_impact,
+            scope,
+            seed,
+            path,
+        })
     }
 }
 
 /// Rows in the order of their numbers.
-fn place(row: &str) -> (char, u32) {
-    let number = row.get(1..).and_then(|digits| digits.parse().ok());
-    (row.chars().next().unwrap_or_default(), number.unwrap_or(u32::MAX))
+fn sort_key(catalogue_id: &str) -> (char, u32) {
+    let number = catalogue_id.get(1..).and_then(|digits| digits.parse().ok());
+    (catalogue_id.chars().next().unwrap_or_default(), number.unwrap_or(u32::MAX))
 }

@@ -10,28 +10,28 @@ use std::path::Path;
 use syn::visit::Visit;
 
 /// The variable of the environment that names the bugs to switch on, separated by commas.
-pub(super) const VARIABLE: &str = "RAFT_SIM_BUG";
+pub(super) const MUTANT_ENV_VAR: &str = "RAFT_SIM_BUG";
 
 /// The file that gets the function `is_planted`. Every other crate depends on this one.
 pub(super) const LIBRARY_ROOT: &str = "src/model/lib.rs";
 
 /// What a patch does to a file. `function` counts the functions of the original, from 0.
 #[derive(Debug)]
-pub(super) enum Change {
+pub(super) enum FunctionChange {
     /// The function has another body.
-    Body { function: usize, body: String },
+    ReplaceBody { function_index: usize, body: String },
     /// A new function comes before this one. It has no switch, so it must not override or shadow another.
-    Addition { function: usize, text: String },
+    Insert { function_index: usize, text: String },
 }
 
 /// A source file, cut at the bodies of its functions.
-struct Source<'a> {
-    functions: Vec<Function<'a>>,
+struct SourceFile<'a> {
+    functions: Vec<FunctionText<'a>>,
     /// Everything after the last body.
     tail: &'a str,
 }
 
-struct Function<'a> {
+struct FunctionText<'a> {
     /// Everything since the previous body. It ends with the signature.
     head: &'a str,
     /// With its braces.
@@ -40,31 +40,31 @@ struct Function<'a> {
 
 /// Collects the byte ranges of the outermost blocks, which are the bodies of functions.
 #[derive(Default)]
-struct Bodies(Vec<Range<usize>>);
+struct BodyCollector(Vec<Range<usize>>);
 
-impl Visit<'_> for Bodies {
+impl Visit<'_> for BodyCollector {
     fn visit_block(&mut self, block: &syn::Block) {
         self.0.push(block.brace_token.span.join().byte_range());
     }
 }
 
-impl Source<'_> {
-    fn parse(text: &str) -> Result<Source<'_>, String> {
+impl SourceFile<'_> {
+    fn parse(text: &str) -> Result<SourceFile<'_>, String> {
         let file = syn::parse_file(text).map_err(|error| format!("it isn't Rust: {error}"))?;
-        let mut bodies = Bodies::default();
+        let mut bodies = BodyCollector::default();
         bodies.visit_file(&file);
         let mut functions = Vec::new();
         let mut end = 0;
         for body in bodies.0 {
             let head = &text[end..body.start];
             end = body.end;
-            functions.push(Function { head, body: &text[body] });
+            functions.push(FunctionText { head, body: &text[body] });
         }
-        Ok(Source { functions, tail: &text[end..] })
+        Ok(SourceFile { functions, tail: &text[end..] })
     }
 }
 
-impl Function<'_> {
+impl FunctionText<'_> {
     /// A function that reads the switch can't be `const`.
     fn head_without_const(&self) -> String {
         self.head.replace("const fn ", "fn ")
@@ -72,63 +72,70 @@ impl Function<'_> {
 }
 
 /// Compares a file with its patched version. Fails if the difference can't be put behind a switch.
-pub(super) fn changes(original: &str, patched: &str) -> Result<Vec<Change>, String> {
-    let original = Source::parse(original)?;
-    let patched = Source::parse(patched)?;
+pub(super) fn diff_functions(original: &str, patched: &str) -> Result<Vec<FunctionChange>, String> {
+    let original = SourceFile::parse(original)?;
+    let patched = SourceFile::parse(patched)?;
     let mut changes = Vec::new();
-    let mut function = 0;
+    let mut function_index = 0;
     for new in &patched.functions {
-        let has_same_head = |old: &&Function| old.head_without_const() == new.head_without_const();
-        let Some(old) = original.functions.get(function).filter(has_same_head) else {
-            changes.push(Change::Addition { function, text: [new.head, new.body].concat() });
+        let has_same_head =
+            |old: &&FunctionText| old.head_without_const() == new.head_without_const();
+        let Some(old) = original.functions.get(function_index).filter(has_same_head) else {
+            changes.push(FunctionChange::Insert {
+                function_index,
+                text: [new.head, new.body].concat(),
+            });
             continue;
         };
         if new.body != old.body {
-            changes.push(Change::Body { function, body: new.body.to_owned() });
+            changes.push(FunctionChange::ReplaceBody { function_index, body: new.body.to_owned() });
         }
-        function += 1;
+        function_index += 1;
     }
-    if function < original.functions.len() || patched.tail != original.tail {
+    if function_index < original.functions.len() || patched.tail != original.tail {
         return Err("a patch may only change bodies of functions, or add functions".to_owned());
     }
     Ok(changes)
 }
 
 /// Returns a file with all its changes. Each comes with the number of its bug.
-pub(super) fn with_changes(
+pub(super) fn apply_changes(
     file: &Path,
     original: &str,
-    changes: &[(usize, Change)],
+    changes: &[(usize, FunctionChange)],
 ) -> Result<String, String> {
-    let library = if file.starts_with("src/model") { "crate" } else { "raft_model" };
-    let source = Source::parse(original)?;
+    let crate_name = if file.starts_with("src/model") { "crate" } else { "raft_model" };
+    let source = SourceFile::parse(original)?;
     let count = source.functions.len();
     let mut branches = vec![String::new(); count];
     let mut additions = vec![String::new(); count + 1];
-    for (bug, change) in changes {
+    for (mutant_index, change) in changes {
         match change {
-            Change::Body { function, body } => {
-                branches[*function] += &format!("if {library}::is_planted({bug}) {body} else ");
+            FunctionChange::ReplaceBody { function_index: function, body } => {
+                branches[*function] +=
+                    &format!("if {crate_name}::is_planted({mutant_index}) {body} else ");
             }
-            Change::Addition { function, text } => additions[*function] += text,
+            FunctionChange::Insert { function_index: function, text } => {
+                additions[*function] += text
+            }
         }
     }
     let mut text = String::new();
-    for (number, function) in source.functions.iter().enumerate() {
-        text += &additions[number];
-        if branches[number].is_empty() {
+    for (index, function) in source.functions.iter().enumerate() {
+        text += &additions[index];
+        if branches[index].is_empty() {
             text += function.head;
             text += function.body;
         } else {
             text += &function.head_without_const();
-            text += &format!("{{ {}{} }}", branches[number], function.body);
+            text += &format!("{{ {}{} }}", branches[index], function.body);
         }
     }
     Ok(text + &additions[count] + source.tail)
 }
 
 /// The source of the switch. A bug's number is its position in `names`.
-pub(super) fn definition(names: &[String]) -> String {
+pub(super) fn switch_source(names: &[String]) -> String {
     format!(
         r#"
 /// Whether this planted bug is switched on.
@@ -137,9 +144,9 @@ pub fn is_planted(bug: usize) -> bool {{
     static IS_ON: std::sync::LazyLock<Vec<bool>> = std::sync::LazyLock::new(|| {{
         let names: &[&str] = &{names:?};
         let mut is_on = vec![false; names.len()];
-        for chosen in std::env::var("{VARIABLE}").unwrap_or_default().split_terminator(',') {{
+        for chosen in std::env::var("{MUTANT_ENV_VAR}").unwrap_or_default().split_terminator(',') {{
             let Some(bug) = names.iter().position(|name| *name == chosen) else {{
-                eprintln!("error: {VARIABLE} names no planted bug: {{chosen}}");
+                eprintln!("error: {MUTANT_ENV_VAR} names no planted bug: {{chosen}}");
                 std::process::exit(2);
             }};
             is_on[bug] = true;

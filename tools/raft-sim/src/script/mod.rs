@@ -1,23 +1,23 @@
 //! Clusters of consensus cores without a node around them, driven by text scripts.
 //!
-//! A [`Host`] carries out what its core asks for, on a disk and a network that are plain data.
+//! A [`ScriptHost`] carries out what its core asks for, on a disk and a network that are plain data.
 //! Nothing happens by itself: the caller decides when a message arrives, a write completes or time
 //! passes. The scripts in `tests/data/scripts` and the random tests beside them use it.
 
 mod commands;
+pub mod display;
+mod durability;
 mod host;
 mod network;
-mod promises;
 mod recovery;
-pub mod show;
 mod snapshots;
 
-pub(crate) use self::commands::World;
+pub(crate) use self::commands::ScriptRunner;
 pub use self::commands::run;
+pub use self::durability::find_durability_violation;
 pub use self::host::{
-    Disk, Host, PendingWrite, Stored, batch_of, bootstrapped, config, encode, member, member_info,
-    voters,
+    PendingWrite, ScriptDisk, ScriptHost, StoredEntry, bootstrapped_disk, build_batch,
+    encode_configuration, member, member_info, test_config, voters,
 };
-pub use self::promises::broken_promise;
-pub(crate) use self::recovery::{leads_alone, recovers};
-pub use self::snapshots::{Files, Part, RecordingMachine, Snapshot};
+pub(crate) use self::recovery::{stays_leader_when_isolated, try_recover};
+pub use self::snapshots::{PartialSnapshot, PendingFileWork, RecordingMachine, ScriptSnapshot};

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Buf, BufMut, Bytes};
 use raft_consensus::{Input, Output};
 use raft_model::{
-    Body, ByteReader, Chunk, Configuration, Hash128, Index, LogId, LogTime, Member, Message,
-    SnapshotId, Span, Term,
+    ByteReader, Configuration, Hash128, Index, IndexRange, InstallSnapshot, LogId, LogTime, Member,
+    Message, MessageBody, SnapshotId, Term,
 };
 
-use super::host::Host;
+use super::host::ScriptHost;
 
 /// A state machine that remembers everything it was given.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,19 +31,22 @@ impl RecordingMachine {
 
 /// A snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Snapshot {
+pub struct ScriptSnapshot {
     /// Identifies the file.
     pub id: SnapshotId,
     /// The configuration as of the last entry, and its log index.
     pub configuration: (Index, Configuration),
     /// The state.
-    pub machine: RecordingMachine,
+    pub state_machine: RecordingMachine,
     bytes: Bytes,
 }
 
-impl Snapshot {
+impl ScriptSnapshot {
     /// The snapshot of this state.
-    pub fn new(machine: &RecordingMachine, configuration: (Index, Configuration)) -> Snapshot {
+    pub fn new(
+        machine: &RecordingMachine,
+        configuration: (Index, Configuration),
+    ) -> ScriptSnapshot {
         let mut bytes = Vec::new();
         bytes.put_u64(machine.last.term.0);
         bytes.put_u64(machine.last.index.0);
@@ -61,18 +64,18 @@ impl Snapshot {
         }
         let hash = Hash128::new().bytes(&bytes).finish();
         let id = SnapshotId { last: machine.last, bytes: bytes.len() as u64, hash };
-        Snapshot { id, configuration, machine: machine.clone(), bytes: bytes.into() }
+        ScriptSnapshot { id, configuration, state_machine: machine.clone(), bytes: bytes.into() }
     }
 
     /// A chunk of the file, with at most `bytes` bytes.
-    pub(crate) fn chunk(&self, offset: u64, bytes: u64) -> Chunk {
+    pub(crate) fn chunk(&self, offset: u64, bytes: u64) -> InstallSnapshot {
         let end = (offset + bytes).min(self.id.bytes);
         let bytes = self.bytes.slice(offset as usize..end as usize);
-        Chunk { snapshot: self.id, offset, bytes }
+        InstallSnapshot { snapshot: self.id, offset, bytes }
     }
 
     /// Decodes a file, if it matches this id.
-    fn read(id: SnapshotId, file: &[u8]) -> Option<Snapshot> {
+    fn decode(id: SnapshotId, file: &[u8]) -> Option<ScriptSnapshot> {
         if file.len() as u64 != id.bytes || Hash128::new().bytes(file).finish() != id.hash {
             return None;
         }
@@ -90,14 +93,15 @@ impl Snapshot {
             applied.push((id, rest[..length].to_vec()));
             rest.advance(length);
         }
-        let (machine, bytes) = (RecordingMachine { last, time, applied }, file.to_vec().into());
-        Some(Snapshot { id, configuration: (index, configuration), machine, bytes })
+        let (state_machine, bytes) =
+            (RecordingMachine { last, time, applied }, file.to_vec().into());
+        Some(ScriptSnapshot { id, configuration: (index, configuration), state_machine, bytes })
     }
 }
 
 /// A partly received file.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct PartialSnapshot {
     /// The snapshot that the bytes belong to.
     pub snapshot: SnapshotId,
     /// The bytes that have arrived.
@@ -106,7 +110,7 @@ pub struct Part {
 
 /// A pending read of a chunk.
 #[derive(Clone, Debug)]
-pub(crate) struct ChunkRead {
+pub(crate) struct PendingChunkRead {
     peer: Member,
     ticket: u64,
     snapshot: SnapshotId,
@@ -116,61 +120,70 @@ pub(crate) struct ChunkRead {
 
 /// The pending work of the file thread, in order for each kind, and its last results.
 #[derive(Clone, Default, Debug)]
-pub struct Files {
+pub struct PendingFileWork {
     /// Chunks to read for other members.
-    pub(crate) reads: VecDeque<ChunkRead>,
+    pub(crate) reads: VecDeque<PendingChunkRead>,
     /// Chunks to store.
-    pub(crate) stores: VecDeque<Chunk>,
+    pub(crate) stores: VecDeque<InstallSnapshot>,
     /// The received snapshot to verify and load.
     pub(crate) loading: Option<SnapshotId>,
     /// How far the log may be removed, and how far no other member needs it.
     pub(crate) compactions: VecDeque<(Index, Index)>,
     /// The last snapshot that was loaded, until it is installed.
-    pub loaded: Option<Snapshot>,
-    last_read: BTreeMap<Member, Chunk>,
+    pub loaded: Option<ScriptSnapshot>,
+    last_read: BTreeMap<Member, InstallSnapshot>,
 }
 
-impl Files {
+impl PendingFileWork {
     /// Whether anything but compaction is to do.
     pub(crate) fn has_work(&self) -> bool {
         !self.reads.is_empty() || !self.stores.is_empty() || self.loading.is_some()
     }
 }
 
-impl Host {
+impl ScriptHost {
     /// Carries out what the core asks for about snapshots. Other outputs need nothing.
-    pub(super) fn carry_out_for_files(&mut self, output: Output) {
+    pub(super) fn process_snapshot_output(&mut self, output: Output) {
         match output {
             Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
-                self.files.reads.push_back(ChunkRead { peer, ticket, snapshot, offset, max_bytes });
+                self.file_work.reads.push_back(PendingChunkRead {
+                    peer,
+                    ticket,
+                    snapshot,
+                    offset,
+                    max_bytes,
+                });
             }
             Output::SendChunk { to, term, snapshot, offset, bytes } => {
-                let chunk = self.files.last_read.remove(&to).expect("it was read for this member");
+                let chunk =
+                    self.file_work.last_read.remove(&to).expect("it was read for this member");
                 assert_eq!(
                     (chunk.snapshot, chunk.offset),
                     (snapshot, offset),
                     "what was read last"
                 );
                 assert_eq!(chunk.bytes.len() as u64, bytes);
-                let body = Body::Piece(chunk);
-                self.outbox.push_back(Message { from: self.me(), to, term, body });
+                let body = MessageBody::Piece(chunk);
+                self.outbox.push_back(Message { from: self.local_member(), to, term, body });
             }
             Output::StoreChunk { snapshot, offset, bytes } => {
-                self.files.stores.push_back(Chunk { snapshot, offset, bytes });
+                self.file_work.stores.push_back(InstallSnapshot { snapshot, offset, bytes });
             }
-            Output::LoadReceived(snapshot) => {
-                assert_eq!(self.files.loading.replace(snapshot), None, "one at a time");
+            Output::LoadSnapshot(snapshot) => {
+                assert_eq!(self.file_work.loading.replace(snapshot), None, "one at a time");
             }
-            Output::DiscardReceived(snapshot) => {
-                self.files.stores.retain(|chunk| chunk.snapshot != snapshot);
-                self.disk.part.take_if(|part| part.snapshot == snapshot);
+            Output::DiscardSnapshot(snapshot) => {
+                self.file_work.stores.retain(|chunk| chunk.snapshot != snapshot);
+                self.disk.partial_snapshot.take_if(|partial| partial.snapshot == snapshot);
             }
-            Output::Install { snapshot, begins_anew } => self.install(snapshot, begins_anew),
-            Output::Compact { through, wanted } => {
-                self.files.compactions.push_back((through, wanted));
+            Output::RestoreSnapshot { snapshot, resets_log } => {
+                self.install_snapshot(snapshot, resets_log)
             }
-            Output::KeepSnapshots(kept) => {
-                self.disk.snapshots.retain(|snapshot| kept.contains(&snapshot.id));
+            Output::Compact { max_index, preferred_index } => {
+                self.file_work.compactions.push_back((max_index, preferred_index));
+            }
+            Output::RetainSnapshots(retained) => {
+                self.disk.snapshots.retain(|snapshot| retained.contains(&snapshot.id));
             }
             _ => {}
         }
@@ -179,107 +192,119 @@ impl Host {
     /// Takes a snapshot of what is applied. `None` if there is nothing new, or if the last applied
     /// entry isn't durable in the log yet.
     pub fn take_snapshot(&mut self) -> Option<SnapshotId> {
-        let last = self.machine.last;
-        let known = self.disk.snapshots.first().is_some_and(|newest| newest.id.last >= last);
-        if known || last.index > self.raft().durable() || last == LogId::ORIGIN {
+        let last = self.state_machine.last;
+        let is_covered = self.disk.snapshots.first().is_some_and(|newest| newest.id.last >= last);
+        if is_covered || last.index > self.raft().durable_index() || last == LogId::ORIGIN {
             return None;
         }
         let configuration = self.raft().configuration_as_of(last.index);
-        let (at, configuration) = configuration.expect("the latest is remembered");
-        let snapshot = Snapshot::new(&self.machine, (at, configuration.clone()));
+        let (index, configuration) = configuration.expect("the latest is remembered");
+        let snapshot = ScriptSnapshot::new(&self.state_machine, (index, configuration.clone()));
         let id = snapshot.id;
-        self.disk.keep(snapshot);
+        self.disk.add_snapshot(snapshot);
         self.handle(Input::SnapshotSaved(id));
         Some(id)
     }
 
-    /// Answers the oldest read of a chunk. `lost`: the file turns out to be damaged.
-    pub fn read_chunk(&mut self, lost: bool) {
-        let Some(read) = self.files.reads.pop_front() else { return };
-        let ChunkRead { peer, ticket, snapshot, offset, max_bytes } = read;
-        let found = self.disk.snapshots.iter().find(|kept| kept.id == snapshot);
-        let Some(file) = found.filter(|_| !lost) else {
-            return self.handle(Input::ChunkLost { peer, ticket });
+    /// Answers the oldest read of a chunk. `is_lost`: the file turns out to be damaged.
+    pub fn read_chunk(&mut self, is_lost: bool) {
+        let Some(read) = self.file_work.reads.pop_front() else { return };
+        let PendingChunkRead { peer, ticket, snapshot, offset, max_bytes } = read;
+        let stored = self.disk.snapshots.iter().find(|candidate| candidate.id == snapshot);
+        let Some(file) = stored.filter(|_| !is_lost) else {
+            return self.handle(Input::ChunkReadFailed { peer, ticket });
         };
         let chunk = file.chunk(offset, max_bytes);
         let length = chunk.bytes.len() as u64;
-        self.files.last_read.insert(peer, chunk);
+        self.file_work.last_read.insert(peer, chunk);
         self.handle(Input::ChunkRead { peer, ticket, bytes: length });
     }
 
     /// Stores the oldest chunk that has arrived.
     pub fn store_chunk(&mut self) {
-        let Some(Chunk { snapshot, offset, bytes }) = self.files.stores.pop_front() else { return };
-        let fresh = Part { snapshot, bytes: Vec::new() };
-        let part = self.disk.part.take().filter(|part| part.snapshot == snapshot);
-        let mut part = part.unwrap_or(fresh);
-        assert!(offset as usize <= part.bytes.len(), "a hole in what was received");
-        part.bytes.truncate(offset as usize);
-        part.bytes.extend_from_slice(&bytes);
-        let has = part.bytes.len() as u64;
-        self.disk.part = Some(part);
-        self.handle(Input::ChunkStored { snapshot, has });
+        let Some(InstallSnapshot { snapshot, offset, bytes }) = self.file_work.stores.pop_front()
+        else {
+            return;
+        };
+        let empty = PartialSnapshot { snapshot, bytes: Vec::new() };
+        let partial =
+            self.disk.partial_snapshot.take().filter(|partial| partial.snapshot == snapshot);
+        let mut partial = partial.unwrap_or(empty);
+        assert!(offset as usize <= partial.bytes.len(), "a hole in what was received");
+        partial.bytes.truncate(offset as usize);
+        partial.bytes.extend_from_slice(&bytes);
+        let received_bytes = partial.bytes.len() as u64;
+        self.disk.partial_snapshot = Some(partial);
+        self.handle(Input::ChunkStored { snapshot, stored_bytes: received_bytes });
     }
 
-    /// Verifies a received file and gives it its final name. `bad`: the file turns out to be
+    /// Verifies a received file and gives it its final name. `corrupt_offset`: the file turns out to be
     /// damaged from this offset on.
-    pub fn load(&mut self, bad: Option<u64>) {
-        let Some(snapshot) = self.files.loading.take() else { return };
-        let mut part = self.disk.part.take().expect("all of it was stored");
-        assert_eq!(part.snapshot, snapshot);
-        match Snapshot::read(snapshot, &part.bytes).filter(|_| bad.is_none()) {
-            Some(file) => self.accept(file),
+    pub fn load_snapshot(&mut self, corrupt_offset: Option<u64>) {
+        let Some(snapshot) = self.file_work.loading.take() else { return };
+        let mut partial = self.disk.partial_snapshot.take().expect("all of it was stored");
+        assert_eq!(partial.snapshot, snapshot);
+        match ScriptSnapshot::decode(snapshot, &partial.bytes).filter(|_| corrupt_offset.is_none())
+        {
+            Some(file) => self.accept_snapshot(file),
             None => {
-                let has = bad.unwrap_or(0);
-                part.bytes.truncate(has as usize);
-                self.disk.part = Some(part);
-                self.handle(Input::SnapshotRefused { snapshot, has });
+                let received_bytes = corrupt_offset.unwrap_or(0);
+                partial.bytes.truncate(received_bytes as usize);
+                self.disk.partial_snapshot = Some(partial);
+                self.handle(Input::SnapshotLoadFailed { snapshot, stored_bytes: received_bytes });
             }
         }
     }
 
     /// Accepts the received file whatever it contains, as if its sender had lied about it.
-    pub fn load_unchecked(&mut self, configuration: (Index, Configuration)) {
-        let Some(snapshot) = self.files.loading.take() else { return };
-        let part = self.disk.part.take().expect("all of it was stored");
-        let (machine, bytes) = (RecordingMachine::new(snapshot.last), part.bytes.into());
-        self.accept(Snapshot { id: snapshot, configuration, machine, bytes });
+    pub fn load_snapshot_unchecked(&mut self, configuration: (Index, Configuration)) {
+        let Some(snapshot) = self.file_work.loading.take() else { return };
+        let partial = self.disk.partial_snapshot.take().expect("all of it was stored");
+        let (state_machine, bytes) = (RecordingMachine::new(snapshot.last), partial.bytes.into());
+        self.accept_snapshot(ScriptSnapshot { id: snapshot, configuration, state_machine, bytes });
     }
 
-    fn accept(&mut self, file: Snapshot) {
-        self.files.loaded = Some(file.clone());
-        self.disk.keep(file.clone());
-        let Snapshot { id: snapshot, configuration, machine, .. } = file;
-        self.handle(Input::SnapshotReceived { snapshot, configuration, log_time: machine.time });
+    fn accept_snapshot(&mut self, file: ScriptSnapshot) {
+        self.file_work.loaded = Some(file.clone());
+        self.disk.add_snapshot(file.clone());
+        let ScriptSnapshot { id: snapshot, configuration, state_machine, .. } = file;
+        self.handle(Input::SnapshotLoaded {
+            snapshot,
+            configuration,
+            log_time: state_machine.time,
+        });
     }
 
     /// Does one piece of work of each kind.
-    pub(super) fn work_on_files(&mut self) {
+    pub(super) fn complete_file_work(&mut self) {
         self.read_chunk(false);
         self.store_chunk();
-        self.load(None);
+        self.load_snapshot(None);
     }
 
     /// Replaces the state machine's state by the loaded one, which must be newer.
-    pub(crate) fn install(&mut self, snapshot: SnapshotId, begins_anew: bool) {
-        let loaded = self.files.loaded.take().expect("it was loaded");
+    pub(crate) fn install_snapshot(&mut self, snapshot: SnapshotId, resets_log: bool) {
+        let loaded = self.file_work.loaded.take().expect("it was loaded");
         assert_eq!(loaded.id, snapshot);
-        assert!(loaded.machine.last.index > self.machine.last.index, "the state goes back");
-        self.machine = loaded.machine;
-        if begins_anew {
+        assert!(
+            loaded.state_machine.last.index > self.state_machine.last.index,
+            "the state goes back"
+        );
+        self.state_machine = loaded.state_machine;
+        if resets_log {
             self.entries.clear();
             self.base = snapshot.last;
-            self.released = snapshot.last.index;
+            self.released_through = snapshot.last.index;
         }
     }
 
     /// Removes entries from the log up to `to`, or as far as the oldest request allows.
     pub fn compact(&mut self, to: Option<Index>) {
-        let Some((through, wanted)) = self.files.compactions.pop_front() else { return };
+        let Some((through, wanted)) = self.file_work.compactions.pop_front() else { return };
         let base = to.unwrap_or(wanted).min(through);
-        let before = self.disk.base.index.0;
-        if base.0 > before && self.disk.last().index >= base {
-            let count = (base.0 - before) as usize;
+        let old_base = self.disk.base.index.0;
+        if base.0 > old_base && self.disk.last_id().index >= base {
+            let count = (base.0 - old_base) as usize;
             self.disk.base = self.disk.entries[count - 1].header.id;
             self.disk.entries.drain(..count);
         }
@@ -289,9 +314,9 @@ impl Host {
             assert_eq!(self.entries[count - 1].header.id, base);
             self.entries.drain(..count);
             self.base = base;
-            self.released = self.released.max(base.index);
+            self.released_through = self.released_through.max(base.index);
         }
-        self.last_read.retain(|_, span: &mut Span| span.first > base.index);
+        self.last_read.retain(|_, range: &mut IndexRange| range.first > base.index);
         self.handle(Input::Compacted { base });
     }
 }

@@ -1,23 +1,23 @@
 //! The dense encoding: 6 bits for each register. A *group* of three bytes is a little-endian number
 //! with four registers, the first one in its lowest bits.
 
-use super::hash::REGISTERS;
+use super::hash::REGISTER_COUNT;
 
 const RANK_BITS: usize = 6;
 const RANK_MASK: u32 = (1 << RANK_BITS) - 1;
 
 const GROUP_BYTES: usize = 3;
-const GROUP_REGISTERS: usize = 4;
+const REGISTERS_PER_GROUP: usize = 4;
 
 /// The length of every body that the functions here get.
-pub(super) const BODY_BYTES: usize = REGISTERS / GROUP_REGISTERS * GROUP_BYTES;
+pub(super) const BODY_BYTES: usize = REGISTER_COUNT / REGISTERS_PER_GROUP * GROUP_BYTES;
 
-fn unpack([low, middle, high]: [u8; GROUP_BYTES]) -> [u8; GROUP_REGISTERS] {
+fn unpack([low, middle, high]: [u8; GROUP_BYTES]) -> [u8; REGISTERS_PER_GROUP] {
     let bits = u32::from_le_bytes([low, middle, high, 0]);
-    std::array::from_fn(|place| ((bits >> (place * RANK_BITS)) & RANK_MASK) as u8)
+    std::array::from_fn(|index| ((bits >> (index * RANK_BITS)) & RANK_MASK) as u8)
 }
 
-fn pack(ranks: [u8; GROUP_REGISTERS]) -> [u8; GROUP_BYTES] {
+fn pack(ranks: [u8; REGISTERS_PER_GROUP]) -> [u8; GROUP_BYTES] {
     let bits = ranks.into_iter().rfold(0_u32, |bits, rank| (bits << RANK_BITS) | u32::from(rank));
     let [low, middle, high, _] = bits.to_le_bytes();
     [low, middle, high]
@@ -30,11 +30,11 @@ pub(super) fn ranks(body: &[u8]) -> impl Iterator<Item = u8> {
 }
 
 /// Raises a register to `rank`, and returns whether it was lower.
-pub(super) fn raise(body: &mut [u8], index: usize, rank: u8) -> bool {
+pub(super) fn update_register(body: &mut [u8], index: usize, rank: u8) -> bool {
     let (groups, _) = body.as_chunks_mut();
-    let group = &mut groups[index / GROUP_REGISTERS];
+    let group = &mut groups[index / REGISTERS_PER_GROUP];
     let mut ranks = unpack(*group);
-    let register = &mut ranks[index % GROUP_REGISTERS];
+    let register = &mut ranks[index % REGISTERS_PER_GROUP];
     if *register >= rank {
         return false;
     }

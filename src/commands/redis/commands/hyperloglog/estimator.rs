@@ -4,66 +4,66 @@
 
 use std::f64::consts::LOG2_E;
 
-use super::hash::{MAX_RANK, REGISTERS};
+use super::hash::{MAX_RANK, REGISTER_COUNT};
 
 /// How many registers have each rank. Only a damaged value has ranks above [`MAX_RANK`]; the
 /// estimate ignores them.
-pub(super) type Histogram = [u32; 64];
+pub(super) type RankHistogram = [u32; 64];
 
-pub(super) const EMPTY_HISTOGRAM: Histogram = [0; 64];
+pub(super) const EMPTY_HISTOGRAM: RankHistogram = [0; 64];
 
 /// The bias correction, 1 / (2 ln 2).
 const ALPHA: f64 = LOG2_E / 2.0;
 
 /// The estimate is `ALPHA * REGISTERS^2 / sum(2^-rank)`, with corrected terms for the lowest and the
 /// highest rank. It saturates at `i64::MAX`.
-pub(super) fn estimate(histogram: &Histogram) -> i64 {
-    let registers = REGISTERS as f64;
-    let with_rank = |rank: u8| f64::from(histogram[usize::from(rank)]);
+pub(super) fn estimate_cardinality(histogram: &RankHistogram) -> i64 {
+    let register_count = REGISTER_COUNT as f64;
+    let count_with_rank = |rank: u8| f64::from(histogram[usize::from(rank)]);
 
-    let mut sum = registers * tau(1.0 - with_rank(MAX_RANK) / registers);
+    let mut sum = register_count * tau(1.0 - count_with_rank(MAX_RANK) / register_count);
     for rank in (1..MAX_RANK).rev() {
-        sum = (sum + with_rank(rank)) / 2.0;
+        sum = (sum + count_with_rank(rank)) / 2.0;
     }
-    sum += registers * sigma(with_rank(0) / registers);
-    (ALPHA * registers * registers / sum).round() as i64
+    sum += register_count * sigma(count_with_rank(0) / register_count);
+    (ALPHA * register_count * register_count / sum).round() as i64
 }
 
 /// The term for empty registers, whose share is x: `x + sum(x^(2^k) * 2^(k-1))` for k from 1.
-fn sigma(share: f64) -> f64 {
-    if share == 1.0 {
+fn sigma(fraction: f64) -> f64 {
+    if fraction == 1.0 {
         return f64::INFINITY;
     }
-    let mut sum = share;
-    let mut power = share;
+    let mut sum = fraction;
+    let mut power = fraction;
     let mut weight = 1.0;
     loop {
         power *= power;
-        let next = sum + power * weight;
-        if next == sum {
+        let next_sum = sum + power * weight;
+        if next_sum == sum {
             return sum;
         }
-        sum = next;
+        sum = next_sum;
         weight *= 2.0;
     }
 }
 
 /// The term for saturated registers, where x is the share of the others:
 /// `(1 - x - sum((1 - x^(2^-k))^2 * 2^-k)) / 3` for k from 1.
-fn tau(share: f64) -> f64 {
-    if share == 0.0 {
+fn tau(fraction: f64) -> f64 {
+    if fraction == 0.0 {
         return 0.0;
     }
-    let mut sum = 1.0 - share;
-    let mut root = share;
+    let mut sum = 1.0 - fraction;
+    let mut root = fraction;
     let mut weight = 0.5;
     loop {
         root = root.sqrt();
-        let next = sum - (1.0 - root) * (1.0 - root) * weight;
-        if next == sum {
+        let next_sum = sum - (1.0 - root) * (1.0 - root) * weight;
+        if next_sum == sum {
             return sum / 3.0;
         }
-        sum = next;
+        sum = next_sum;
         weight /= 2.0;
     }
 }

@@ -12,9 +12,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::dense;
-use super::estimator::{EMPTY_HISTOGRAM, estimate};
-use super::hash::REGISTERS;
-use super::sparse::{self, Corrupt, Raised};
+use super::estimator::{EMPTY_HISTOGRAM, estimate_cardinality};
+use super::hash::REGISTER_COUNT;
+use super::sparse::{self, CorruptSketchError, UpdateOutcome};
 
 const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
@@ -42,23 +42,23 @@ impl<'a> Sketch<'a> {
         let mut header = [0; HEADER_BYTES];
         header[..MAGIC.len()].copy_from_slice(MAGIC);
         header[ENCODING_OFFSET] = SPARSE;
-        Sketch { header, body: sparse::empty().into() }
+        Sketch { header, body: sparse::empty_body().into() }
     }
 
     /// `None` if the string isn't a HyperLogLog.
     pub(super) fn parse(value: &'a [u8]) -> Option<Sketch<'a>> {
         let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
-        let fits_encoding = match header[ENCODING_OFFSET] {
+        let is_valid_encoding = match header[ENCODING_OFFSET] {
             DENSE => value.len() == DENSE_BYTES,
             SPARSE => true,
             _ => false,
         };
-        let is_valid = header.starts_with(MAGIC) && fits_encoding;
+        let is_valid = header.starts_with(MAGIC) && is_valid_encoding;
         is_valid.then_some(Sketch { header: *header, body: body.into() })
     }
 
     /// The string to store after a change. Its cached count is marked as stale.
-    pub(super) fn into_changed_value(mut self) -> Vec<u8> {
+    pub(super) fn into_bytes(mut self) -> Vec<u8> {
         self.header[HEADER_BYTES - 1] |= STALE_FLAG;
         [&self.header[..], &self.body].concat()
     }
@@ -67,7 +67,7 @@ impl<'a> Sketch<'a> {
         self.header[ENCODING_OFFSET] == DENSE
     }
 
-    pub(super) fn body_bytes(&self) -> usize {
+    pub(super) fn body_len(&self) -> usize {
         self.body.len()
     }
 
@@ -79,31 +79,40 @@ impl<'a> Sketch<'a> {
     }
 
     /// Estimates the count from the registers.
-    pub(super) fn count(&self) -> Result<i64, Corrupt> {
+    pub(super) fn count(&self) -> Result<i64, CorruptSketchError> {
         let mut histogram = EMPTY_HISTOGRAM;
         self.for_each_run(|indexes, rank| histogram[usize::from(rank)] += indexes.len() as u32)?;
-        Ok(estimate(&histogram))
+        Ok(estimate_cardinality(&histogram))
     }
 
     /// Raises a register to `rank`, and returns whether it was lower.
-    pub(super) fn raise(&mut self, index: usize, rank: u8) -> Result<bool, Corrupt> {
+    pub(super) fn update_register(
+        &mut self,
+        index: usize,
+        rank: u8,
+    ) -> Result<bool, CorruptSketchError> {
         if !self.is_dense() {
-            match sparse::raise(self.body.to_mut(), index, rank, MAX_SPARSE_BYTES - HEADER_BYTES)? {
-                Raised::Changed => return Ok(true),
-                Raised::Unchanged => return Ok(false),
-                Raised::NeedsDense => self.make_dense()?,
+            match sparse::update_register(
+                self.body.to_mut(),
+                index,
+                rank,
+                MAX_SPARSE_BYTES - HEADER_BYTES,
+            )? {
+                UpdateOutcome::Changed => return Ok(true),
+                UpdateOutcome::Unchanged => return Ok(false),
+                UpdateOutcome::NeedsDense => self.make_dense()?,
             }
         }
-        Ok(dense::raise(self.body.to_mut(), index, rank))
+        Ok(dense::update_register(self.body.to_mut(), index, rank))
     }
 
-    pub(super) fn make_dense(&mut self) -> Result<(), Corrupt> {
+    pub(super) fn make_dense(&mut self) -> Result<(), CorruptSketchError> {
         if self.is_dense() {
             return Ok(());
         }
         let mut body = vec![0; dense::BODY_BYTES];
-        self.for_each_used_register(|index, rank| {
-            dense::raise(&mut body, index, rank);
+        self.for_each_nonzero_register(|index, rank| {
+            dense::update_register(&mut body, index, rank);
         })?;
         self.body = body.into();
         self.header[ENCODING_OFFSET] = DENSE;
@@ -111,7 +120,10 @@ impl<'a> Sketch<'a> {
     }
 
     /// Calls `visit` with the index and the rank of each register that isn't 0.
-    fn for_each_used_register(&self, mut visit: impl FnMut(usize, u8)) -> Result<(), Corrupt> {
+    fn for_each_nonzero_register(
+        &self,
+        mut visit: impl FnMut(usize, u8),
+    ) -> Result<(), CorruptSketchError> {
         self.for_each_run(|indexes, rank| {
             if rank > 0 {
                 indexes.for_each(|index| visit(index, rank));
@@ -120,7 +132,10 @@ impl<'a> Sketch<'a> {
     }
 
     /// Each register of a dense sketch counts as a run.
-    fn for_each_run(&self, mut visit: impl FnMut(Range<usize>, u8)) -> Result<(), Corrupt> {
+    fn for_each_run(
+        &self,
+        mut visit: impl FnMut(Range<usize>, u8),
+    ) -> Result<(), CorruptSketchError> {
         if !self.is_dense() {
             return sparse::for_each_run(&self.body, visit);
         }
@@ -132,26 +147,28 @@ impl<'a> Sketch<'a> {
 }
 
 /// The union of some sketches.
-pub(super) struct Union {
+pub(super) struct SketchUnion {
     /// For each register, its highest rank in any of the sketches.
     pub(super) ranks: Vec<u8>,
     pub(super) has_dense_source: bool,
 }
 
-impl Union {
-    pub(super) fn empty() -> Union {
-        Union { ranks: vec![0; REGISTERS], has_dense_source: false }
+impl SketchUnion {
+    pub(super) fn empty() -> SketchUnion {
+        SketchUnion { ranks: vec![0; REGISTER_COUNT], has_dense_source: false }
     }
 
-    pub(super) fn add(&mut self, sketch: &Sketch<'_>) -> Result<(), Corrupt> {
+    pub(super) fn merge(&mut self, sketch: &Sketch<'_>) -> Result<(), CorruptSketchError> {
         self.has_dense_source |= sketch.is_dense();
-        sketch.for_each_used_register(|index, rank| self.ranks[index] = self.ranks[index].max(rank))
+        sketch.for_each_nonzero_register(|index, rank| {
+            self.ranks[index] = self.ranks[index].max(rank)
+        })
     }
 
     pub(super) fn count(&self) -> i64 {
         let mut histogram = EMPTY_HISTOGRAM;
         self.ranks.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-        estimate(&histogram)
+        estimate_cardinality(&histogram)
     }
 }
 
@@ -159,7 +176,7 @@ impl Union {
 /// the string, they don't depend on the encoding or the cached count.
 pub fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
     let sketch = Sketch::parse(value)?;
-    let mut union = Union::empty();
-    union.add(&sketch).ok()?;
+    let mut union = SketchUnion::empty();
+    union.merge(&sketch).ok()?;
     Some(union.ranks)
 }

@@ -3,7 +3,7 @@
 /// The low bits of a hash choose the register.
 const INDEX_BITS: u32 = 14;
 
-pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
+pub(super) const REGISTER_COUNT: usize = 1 << INDEX_BITS;
 
 /// The rank of a hash whose other bits are all zero.
 pub(super) const MAX_RANK: u8 = (u64::BITS - INDEX_BITS + 1) as u8;
@@ -16,18 +16,18 @@ const SEED: u64 = 0xadc8_3b19;
 pub(super) fn index_and_rank(element: &[u8]) -> (usize, u8) {
     let hash = murmur_64a(element);
     let rank = (hash >> INDEX_BITS).trailing_zeros() as u8 + 1;
-    (hash as usize % REGISTERS, rank.min(MAX_RANK))
+    (hash as usize % REGISTER_COUNT, rank.min(MAX_RANK))
 }
 
 /// Austin Appleby's MurmurHash64A, with little-endian words.
 fn murmur_64a(bytes: &[u8]) -> u64 {
     let multiply = |number: u64| number.wrapping_mul(0xc6a4_a793_5bd1_e995);
-    let fold = |number: u64| number ^ (number >> 47);
+    let xor_shift = |number: u64| number ^ (number >> 47);
 
     let mut hash = SEED ^ multiply(bytes.len() as u64);
     let (words, tail) = bytes.as_chunks();
     for word in words {
-        let mixed = multiply(fold(multiply(u64::from_le_bytes(*word))));
+        let mixed = multiply(xor_shift(multiply(u64::from_le_bytes(*word))));
         hash = multiply(hash ^ mixed);
     }
     if !tail.is_empty() {
@@ -35,5 +35,5 @@ fn murmur_64a(bytes: &[u8]) -> u64 {
         padded[..tail.len()].copy_from_slice(tail);
         hash = multiply(hash ^ u64::from_le_bytes(padded));
     }
-    fold(multiply(fold(hash)))
+    xor_shift(multiply(xor_shift(hash)))
 }

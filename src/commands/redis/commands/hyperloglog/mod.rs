@@ -14,65 +14,65 @@ mod sparse;
 mod tests;
 
 use bytes::Bytes;
-use raft_state::kv::Right;
+use raft_state::kv::AccessRight;
 
 pub use self::format::hyperloglog_registers;
-use self::format::{DENSE_BYTES, Sketch, Union};
-use self::hash::{REGISTERS, index_and_rank};
+use self::format::{DENSE_BYTES, Sketch, SketchUnion};
+use self::hash::{REGISTER_COUNT, index_and_rank};
 use self::patches::changed_ranges;
-use self::sparse::Corrupt;
-use crate::redis::expiry::Left;
+use self::sparse::CorruptSketchError;
+use crate::redis::error::{CommandError, Result};
+use crate::redis::expiry::Ttl;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{ALL, Entry, ONE, read, write};
-use crate::redis::{Reply, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::table::{ALL_KEYS, CommandSpec, ONE_KEY, read, write};
+use crate::redis::{Args, Reply};
 
-const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
+const WRONG_TYPE_MESSAGE: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
+const CORRUPT_MESSAGE: &str = "INVALIDOBJ Corrupted HLL object detected";
 
 /// Decoding this many bytes of registers is one step of the budget.
 const BYTES_PER_STEP: usize = 16;
 
 /// A change takes a copy of the body, its dense form, and the new value.
-const COPIES_OF_CHANGED: usize = 3;
+const COPIES_PER_UPDATE: usize = 3;
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    write("pfadd", -2, ONE, pfadd,
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    write("pfadd", -2, ONE_KEY, pfadd,
         ("key [element [element ...]]", "Adds elements to a HyperLogLog.")),
-    read("pfcount", -2, ALL, pfcount,
+    read("pfcount", -2, ALL_KEYS, pfcount,
         ("key [key ...]", "Estimates the number of distinct elements in HyperLogLogs.")),
-    write("pfmerge", -2, ALL, pfmerge,
+    write("pfmerge", -2, ALL_KEYS, pfmerge,
         ("destination [source [source ...]]", "Adds the elements of HyperLogLogs to another.")),
 ];
 
-impl From<Corrupt> for Stop {
-    fn from(_: Corrupt) -> Stop {
-        Stop::Error(Reply::Error(CORRUPT.into()))
+impl From<CorruptSketchError> for CommandError {
+    fn from(_: CorruptSketchError) -> CommandError {
+        CommandError::Redis(Reply::Error(CORRUPT_MESSAGE.into()))
     }
 }
 
 /// `PFADD key [element ...]`
-fn pfadd(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    keyspace.permit(Right::Write, &key)?;
-    let stored = load(keyspace, &key)?;
+fn pfadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    keyspace.check_permission(AccessRight::Write, &key)?;
+    let existing_sketch = load_sketch(keyspace, &key)?;
     // Creating the key is a change, even without elements.
-    let mut has_changed = stored.is_none();
-    let mut sketch = stored.unwrap_or_else(Sketch::empty);
-    reserve_change(keyspace, &sketch)?;
-    for element in words.rest() {
-        keyspace.visit(element.len())?;
+    let mut has_changed = existing_sketch.is_none();
+    let mut sketch = existing_sketch.unwrap_or_else(Sketch::empty);
+    reserve_for_update(keyspace, &sketch)?;
+    for element in args.remaining() {
+        keyspace.charge_visit(element.len())?;
         let (index, rank) = index_and_rank(element);
-        has_changed |= raise(keyspace, &mut sketch, index, rank)?;
+        has_changed |= update_register(keyspace, &mut sketch, index, rank)?;
     }
     if has_changed {
-        let value = sketch.into_changed_value();
-        store(keyspace, &key, &value)?;
-        keyspace.notify(Class::String, "pfadd", &key)?;
+        let value = sketch.into_bytes();
+        store_sketch(keyspace, &key, &value)?;
+        keyspace.notify(EventClass::String, "pfadd", &key)?;
     }
     Ok(Reply::Integer(has_changed.into()))
 }
@@ -80,91 +80,96 @@ fn pfadd(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 /// `PFCOUNT key [key ...]`
 ///
 /// Unlike Redis, it doesn't cache the count in the value: that would take an entry of the log.
-fn pfcount(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let keys = words.keys()?;
+fn pfcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let keys = args.remaining_keys()?;
     let [key] = &keys[..] else {
-        return Ok(Reply::Integer(union_of(keyspace, &keys)?.count()));
+        return Ok(Reply::Integer(load_union(keyspace, &keys)?.count()));
     };
-    let Some(sketch) = load(keyspace, key)? else { return Ok(Reply::Integer(0)) };
+    let Some(sketch) = load_sketch(keyspace, key)? else { return Ok(Reply::Integer(0)) };
     if let Some(count) = sketch.cached_count() {
         return Ok(Reply::Integer(count));
     }
-    keyspace.spend(decoding_steps(&sketch))?;
+    keyspace.charge_steps(decoding_steps(&sketch))?;
     Ok(Reply::Integer(sketch.count()?))
 }
 
 /// `PFMERGE destination [source ...]`
-fn pfmerge(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let keys = words.keys()?;
+fn pfmerge(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let keys = args.remaining_keys()?;
     let destination = &keys[0];
-    keyspace.permit(Right::Write, destination)?;
+    keyspace.check_permission(AccessRight::Write, destination)?;
     // The destination is a source, too.
-    let union = union_of(keyspace, &keys)?;
-    let mut sketch = load(keyspace, destination)?.unwrap_or_else(Sketch::empty);
-    reserve_change(keyspace, &sketch)?;
+    let union = load_union(keyspace, &keys)?;
+    let mut sketch = load_sketch(keyspace, destination)?.unwrap_or_else(Sketch::empty);
+    reserve_for_update(keyspace, &sketch)?;
     if union.has_dense_source {
         sketch.make_dense()?;
     }
     // Raising a register of a sparse sketch takes a search, so those that stay are skipped.
-    let old = union_of(keyspace, &keys[..1])?;
+    let old_registers = load_union(keyspace, &keys[..1])?;
     for (index, rank) in union.ranks.into_iter().enumerate() {
-        if rank > old.ranks[index] {
-            raise(keyspace, &mut sketch, index, rank)?;
+        if rank > old_registers.ranks[index] {
+            update_register(keyspace, &mut sketch, index, rank)?;
         }
     }
-    let value = sketch.into_changed_value();
-    store(keyspace, destination, &value)?;
+    let value = sketch.into_bytes();
+    store_sketch(keyspace, destination, &value)?;
     // Redis has no event "pfmerge".
-    keyspace.notify(Class::String, "pfadd", destination)?;
+    keyspace.notify(EventClass::String, "pfadd", destination)?;
     Ok(Reply::OK)
 }
 
 /// The sketch of a key; `None` if the key is absent.
-fn load<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Option<Sketch<'a>>> {
-    let Some(value) = keyspace.string(key)? else { return Ok(None) };
+fn load_sketch<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Option<Sketch<'a>>> {
+    let Some(value) = keyspace.get_string(key)? else { return Ok(None) };
     match Sketch::parse(value) {
         Some(sketch) => Ok(Some(sketch)),
-        None => Err(Stop::Error(Reply::Error(NOT_A_SKETCH.into()))),
+        None => Err(CommandError::Redis(Reply::Error(WRONG_TYPE_MESSAGE.into()))),
     }
 }
 
 /// Absent keys count as empty. The steps include one pass of the caller over the result.
-fn union_of(keyspace: &Keyspace<'_>, keys: &[Bytes]) -> Result<Union> {
-    keyspace.reserve(REGISTERS)?;
-    keyspace.spend(REGISTERS / BYTES_PER_STEP)?;
-    let mut union = Union::empty();
+fn load_union(keyspace: &Keyspace<'_>, keys: &[Bytes]) -> Result<SketchUnion> {
+    keyspace.reserve(REGISTER_COUNT)?;
+    keyspace.charge_steps(REGISTER_COUNT / BYTES_PER_STEP)?;
+    let mut union = SketchUnion::empty();
     for key in keys {
-        if let Some(sketch) = load(keyspace, key)? {
-            keyspace.spend(decoding_steps(&sketch))?;
-            union.add(&sketch)?;
+        if let Some(sketch) = load_sketch(keyspace, key)? {
+            keyspace.charge_steps(decoding_steps(&sketch))?;
+            union.merge(&sketch)?;
         }
     }
     Ok(union)
 }
 
 fn decoding_steps(sketch: &Sketch<'_>) -> usize {
-    sketch.body_bytes() / BYTES_PER_STEP
+    sketch.body_len() / BYTES_PER_STEP
 }
 
 /// Counts the memory and the work of the copies that a change makes.
-fn reserve_change(keyspace: &Keyspace<'_>, sketch: &Sketch<'_>) -> Result<()> {
-    keyspace.reserve(COPIES_OF_CHANGED * sketch.body_bytes().max(DENSE_BYTES))?;
-    keyspace.visit(COPIES_OF_CHANGED * sketch.body_bytes())
+fn reserve_for_update(keyspace: &Keyspace<'_>, sketch: &Sketch<'_>) -> Result<()> {
+    keyspace.reserve(COPIES_PER_UPDATE * sketch.body_len().max(DENSE_BYTES))?;
+    keyspace.charge_visit(COPIES_PER_UPDATE * sketch.body_len())
 }
 
-/// [`Sketch::raise`], counted as work.
-fn raise(keyspace: &Keyspace<'_>, sketch: &mut Sketch<'_>, index: usize, rank: u8) -> Result<bool> {
+/// [`Sketch::update_register`], counted as work.
+fn update_register(
+    keyspace: &Keyspace<'_>,
+    sketch: &mut Sketch<'_>,
+    index: usize,
+    rank: u8,
+) -> Result<bool> {
     // The search in a sparse sketch decodes half of it on average.
     let search_steps = if sketch.is_dense() { 0 } else { decoding_steps(sketch) / 2 };
-    keyspace.spend(1 + search_steps)?;
-    Ok(sketch.raise(index, rank)?)
+    keyspace.charge_steps(1 + search_steps)?;
+    Ok(sketch.update_register(index, rank)?)
 }
 
 /// Writes a value, as patches where that pays. The key keeps its time to live.
-fn store(keyspace: &mut Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<()> {
-    let old = keyspace.string(key)?.unwrap_or_default();
+fn store_sketch(keyspace: &mut Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<()> {
+    let old = keyspace.get_string(key)?.unwrap_or_default();
     match changed_ranges(old, value) {
-        None => keyspace.put(key, value, Left::Kept),
+        None => keyspace.put(key, value, Ttl::Keep),
         // A `PFMERGE` that adds nothing is still a write, which `WATCH` must notice.
         Some(ranges) if ranges.is_empty() => keyspace.patch(key, value, 0..1),
         // Together the ranges cover all differences. If `patch` logs the whole value for one of

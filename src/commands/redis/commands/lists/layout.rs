@@ -22,13 +22,13 @@ use bytes::Bytes;
 use raft_state::kv::Map;
 use raft_state::kv::MapKind::List;
 
-use crate::redis::commands::pops::End;
+use crate::redis::commands::pop::CollectionEnd;
+use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::Result;
 
 /// The head bytes of the numbers 0 and -1.
-const NON_NEGATIVE_HEAD: u8 = 0x80;
-const NEGATIVE_HEAD: u8 = 0x7f;
+const NON_NEGATIVE_HEADER: u8 = 0x80;
+const NEGATIVE_HEADER: u8 = 0x7f;
 
 /// If an inserted element's position has more numbers than this, its neighbours are renumbered.
 const MAX_DEPTH: usize = 16;
@@ -41,7 +41,7 @@ const MAX_RENUMBERED_BYTES: usize = 1 << 20;
 /// The work of finding both ends of a section in the map.
 const SECTION_STEPS: usize = 8;
 
-fn encode(position: &[i64]) -> Vec<u8> {
+fn encode_position(position: &[i64]) -> Vec<u8> {
     let mut field = Vec::new();
     for &number in position {
         // Leading bytes that only repeat the sign are left out.
@@ -49,18 +49,23 @@ fn encode(position: &[i64]) -> Vec<u8> {
         let skipped_bytes = sign_bits as usize / 8;
         let bytes = &number.to_be_bytes()[skipped_bytes..];
         let length = bytes.len() as u8;
-        field.push(if number < 0 { NEGATIVE_HEAD - length } else { NON_NEGATIVE_HEAD + length });
+        field.push(if number < 0 {
+            NEGATIVE_HEADER - length
+        } else {
+            NON_NEGATIVE_HEADER + length
+        });
         field.extend(bytes);
     }
     field
 }
 
-fn decode(field: &[u8]) -> impl Iterator<Item = i64> {
+fn decode_position(field: &[u8]) -> impl Iterator<Item = i64> {
     let mut bytes = field.iter().copied();
     iter::from_fn(move || {
-        let head = bytes.next()?;
-        let is_negative = head <= NEGATIVE_HEAD;
-        let length = if is_negative { NEGATIVE_HEAD - head } else { head - NON_NEGATIVE_HEAD };
+        let header = bytes.next()?;
+        let is_negative = header <= NEGATIVE_HEADER;
+        let length =
+            if is_negative { NEGATIVE_HEADER - header } else { header - NON_NEGATIVE_HEADER };
         // Beginning with all bits set restores the leading bytes of a negative number.
         let mut number: i64 = if is_negative { -1 } else { 0 };
         for byte in bytes.by_ref().take(length.into()) {
@@ -71,18 +76,18 @@ fn decode(field: &[u8]) -> impl Iterator<Item = i64> {
 }
 
 /// A position as text, such as `5.-1`. `None` if these bytes are no position.
-pub(in crate::redis) fn position_text(field: &[u8]) -> Option<String> {
-    let position: Vec<i64> = decode(field).collect();
+pub(in crate::redis) fn format_position(field: &[u8]) -> Option<String> {
+    let position: Vec<i64> = decode_position(field).collect();
     let numbers: Vec<String> = position.iter().map(i64::to_string).collect();
-    (!field.is_empty() && encode(&position) == field).then(|| numbers.join("."))
+    (!field.is_empty() && encode_position(&position) == field).then(|| numbers.join("."))
 }
 
 /// A short position between those in two fields. An empty field stands for an end of the list.
 ///
 /// For example, between 5 and 9 it is 7, between 5 and 6 it is 5.0, and between 5.0 and 6 it is 5.1.
 fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
-    let mut before = decode(before);
-    let mut after = decode(after);
+    let mut before = decode_position(before);
+    let mut after = decode_position(after);
     let mut position = Vec::new();
     let last_number = loop {
         match (before.next(), after.next()) {
@@ -95,7 +100,7 @@ fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
                 position.push(low);
                 if low != high {
                     // The position is less than `after` already, whatever numbers follow.
-                    after = decode(&[]);
+                    after = decode_position(&[]);
                 }
             }
         }
@@ -111,12 +116,12 @@ pub(super) fn insert(
     rank: usize,
     element: &[u8],
 ) -> Result<()> {
-    let list = keyspace.map(key, List)?;
+    let list = keyspace.get_map(key, List)?;
     let field_at = |rank: usize| list.nth(rank).map(|(field, _)| field);
     let before = rank.checked_sub(1).and_then(field_at).unwrap_or_default();
     let after = field_at(rank).unwrap_or_default();
     let position = position_between(before, after);
-    keyspace.set_field(key, List, &encode(&position), element)?;
+    keyspace.set_field(key, List, &encode_position(&position), element)?;
     if position.len() > MAX_DEPTH {
         renumber_around(keyspace, key, &position)?;
     }
@@ -124,7 +129,7 @@ pub(super) fn insert(
 }
 
 /// The elements whose positions begin with the same numbers.
-struct Section {
+struct ListSection {
     /// Those numbers, encoded.
     prefix: Vec<u8>,
     ranks: Range<usize>,
@@ -133,12 +138,12 @@ struct Section {
 /// The smallest section around a position that has few elements for its height. The height is how
 /// many numbers of the position the section's prefix leaves out, and "few" means at most 2^height. The position
 /// must have more than `MAX_HEIGHT` numbers.
-fn sparse_section(list: Map<'_>, position: &[i64]) -> Option<Section> {
+fn find_sparse_section(list: Map<'_>, position: &[i64]) -> Option<ListSection> {
     (2..=MAX_HEIGHT).find_map(|height| {
-        let prefix = encode(&position[..position.len() - height]);
-        let ranks = list.with_prefix(&prefix);
+        let prefix = encode_position(&position[..position.len() - height]);
+        let ranks = list.prefix_ranks(&prefix);
         let is_sparse = ranks.len() <= 1 << height;
-        is_sparse.then_some(Section { prefix, ranks })
+        is_sparse.then_some(ListSection { prefix, ranks })
     })
 }
 
@@ -148,25 +153,29 @@ fn sparse_section(list: Map<'_>, position: &[i64]) -> Option<Section> {
 /// As in a scapegoat tree, it flattens a sparse section: the elements of the section `5` become 5,
 /// 5.0, 5.1 and so on. So an insertion renumbers a logarithmic number of elements on average.
 fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) -> Result<()> {
-    let list = keyspace.map(key, List)?;
-    keyspace.spend(SECTION_STEPS * MAX_HEIGHT)?;
+    let list = keyspace.get_map(key, List)?;
+    keyspace.charge_steps(SECTION_STEPS * MAX_HEIGHT)?;
     // A long position only wastes memory, so it may stay if no section is suitable.
-    let Some(Section { prefix, ranks }) = sparse_section(list, position) else { return Ok(()) };
-    keyspace.spend(ranks.len())?;
+    let Some(ListSection { prefix, ranks }) = find_sparse_section(list, position) else {
+        return Ok(());
+    };
+    keyspace.charge_steps(ranks.len())?;
     let fields = list.range(ranks);
-    let bytes: usize = fields.clone().map(|(field, element)| field.len() + element.len()).sum();
-    if bytes > MAX_RENUMBERED_BYTES {
+    let total_bytes: usize =
+        fields.clone().map(|(field, element)| field.len() + element.len()).sum();
+    if total_bytes > MAX_RENUMBERED_BYTES {
         return Ok(());
     }
-    let elements = fields.map(|(_, element)| keyspace.copy(element)).collect::<Result<Vec<_>>>()?;
-    let Some((first, others)) = elements.split_first() else { return Ok(()) };
+    let elements =
+        fields.map(|(_, element)| keyspace.copy_bytes(element)).collect::<Result<Vec<_>>>()?;
+    let Some((first, rest)) = elements.split_first() else { return Ok(()) };
 
     // The first element moves before the others are removed: a key is deleted with its last field.
     keyspace.set_field(key, List, &prefix, first)?;
-    let ranks = keyspace.map(key, List)?.with_prefix(&prefix);
+    let ranks = keyspace.get_map(key, List)?.prefix_ranks(&prefix);
     keyspace.remove_ranks(key, List, ranks.start + 1..ranks.end)?;
-    for (number, element) in (0..).zip(others) {
-        let field = [&prefix[..], &encode(&[number])].concat();
+    for (number, element) in (0..).zip(rest) {
+        let field = [&prefix[..], &encode_position(&[number])].concat();
         keyspace.set_field(key, List, &field, element)?;
     }
     Ok(())
@@ -176,14 +185,14 @@ fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) ->
 pub(super) fn pop(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
-    end: End,
+    end: CollectionEnd,
     count: usize,
 ) -> Result<Vec<Bytes>> {
-    let list = keyspace.map(key, List)?;
+    let list = keyspace.get_map(key, List)?;
     let ranks = end.ranks(count, list.len());
     let mut elements = Vec::new();
-    for (_, element) in end.walk(list.range(ranks.clone())) {
-        elements.push(keyspace.copy(element)?);
+    for (_, element) in end.iterate(list.range(ranks.clone())) {
+        elements.push(keyspace.copy_bytes(element)?);
     }
     keyspace.remove_ranks(key, List, ranks)?;
     Ok(elements)
@@ -194,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_keep_their_stored_form_and_their_order() {
+    fn position_encoding_is_stable_and_preserves_order() {
         let cases: [(&[i64], &[u8]); 11] = [
             (&[i64::MIN], &[0x77, 0x80, 0, 0, 0, 0, 0, 0, 0]),
             (&[-257], &[0x7d, 0xfe, 0xff]),
@@ -210,8 +219,8 @@ mod tests {
         ];
         assert!(cases.is_sorted_by_key(|(_, field)| *field));
         for (position, field) in cases {
-            assert_eq!(encode(position), field);
-            assert_eq!(decode(field).collect::<Vec<_>>(), position);
+            assert_eq!(encode_position(position), field);
+            assert_eq!(decode_position(field).collect::<Vec<_>>(), position);
         }
     }
 }

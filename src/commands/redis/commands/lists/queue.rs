@@ -1,16 +1,16 @@
 //! The commands that push, pop or move the elements at the ends of a list.
 
 use bytes::Bytes;
+use raft_state::kv::AccessRight;
 use raft_state::kv::MapKind::List;
-use raft_state::kv::Right;
 
 use super::layout;
 use crate::redis::commands::arguments::{parse_timeout, read_pop_count};
-use crate::redis::commands::pops::{End, EndNames, Pop};
+use crate::redis::commands::pop::{CollectionEnd, EndNames, PopRequest};
+use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::Result;
-use crate::redis::{Mistake, Reply, Wait, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::{ArgError, Args, Reply, WaitCondition};
 
 const LEFT_RIGHT: EndNames = EndNames { front: "LEFT", back: "RIGHT" };
 
@@ -26,78 +26,78 @@ enum IfAbsent {
 }
 
 /// `LPUSH key element [element ...]`
-pub(super) fn lpush(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    push(keyspace, words, End::Front, IfAbsent::Create)
+pub(super) fn lpush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    push(keyspace, args, CollectionEnd::Front, IfAbsent::Create)
 }
 
 /// `RPUSH key element [element ...]`
-pub(super) fn rpush(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    push(keyspace, words, End::Back, IfAbsent::Create)
+pub(super) fn rpush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    push(keyspace, args, CollectionEnd::Back, IfAbsent::Create)
 }
 
 /// `LPUSHX key element [element ...]`
-pub(super) fn lpushx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    push(keyspace, words, End::Front, IfAbsent::Skip)
+pub(super) fn lpushx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    push(keyspace, args, CollectionEnd::Front, IfAbsent::Skip)
 }
 
 /// `RPUSHX key element [element ...]`
-pub(super) fn rpushx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    push(keyspace, words, End::Back, IfAbsent::Skip)
+pub(super) fn rpushx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    push(keyspace, args, CollectionEnd::Back, IfAbsent::Skip)
 }
 
 /// Pushes the elements one after the other, and replies with the new length.
 fn push(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
-    end: End,
+    args: &mut Args<'_>,
+    end: CollectionEnd,
     if_absent: IfAbsent,
 ) -> Result {
-    let key = words.key()?;
-    let mut len = keyspace.map(&key, List)?.len();
+    let key = args.next_key()?;
+    let mut len = keyspace.get_map(&key, List)?.len();
     if len == 0 && if_absent == IfAbsent::Skip {
         return Ok(Reply::count(0));
     }
-    for element in words.rest() {
+    for element in args.remaining() {
         layout::insert(keyspace, &key, rank_for_push(end, len), element)?;
         len += 1;
     }
-    keyspace.notify(Class::List, PUSH_EVENTS.of(end), &key)?;
+    keyspace.notify(EventClass::List, PUSH_EVENTS.for_end(end), &key)?;
     Ok(Reply::count(len))
 }
 
-const fn rank_for_push(end: End, len: usize) -> usize {
+const fn rank_for_push(end: CollectionEnd, len: usize) -> usize {
     match end {
-        End::Front => 0,
-        End::Back => len,
+        CollectionEnd::Front => 0,
+        CollectionEnd::Back => len,
     }
 }
 
 /// `LPOP key [count]`
-pub(super) fn lpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    pop(keyspace, words, End::Front, "lpop")
+pub(super) fn lpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    pop(keyspace, args, CollectionEnd::Front, "lpop")
 }
 
 /// `RPOP key [count]`
-pub(super) fn rpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    pop(keyspace, words, End::Back, "rpop")
+pub(super) fn rpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    pop(keyspace, args, CollectionEnd::Back, "rpop")
 }
 
 /// Without a count the reply is one element, and with a count an array.
 fn pop(
     keyspace: &mut Keyspace<'_>,
-    words: &mut Words<'_>,
-    end: End,
+    args: &mut Args<'_>,
+    end: CollectionEnd,
     command: &'static str,
 ) -> Result {
-    if words.len() > 2 {
-        return Err(Mistake::Count(command).into());
+    if args.len() > 2 {
+        return Err(ArgError::WrongArity(command).into());
     }
-    let key = words.key()?;
-    let Some(count) = read_pop_count(words)? else {
+    let key = args.next_key()?;
+    let Some(count) = read_pop_count(args)? else {
         let mut popped = pop_as_replies(keyspace, &key, end, 1)?;
         return Ok(popped.pop().unwrap_or(Reply::Null));
     };
-    if keyspace.map(&key, List)?.is_empty() {
+    if keyspace.get_map(&key, List)?.is_empty() {
         return Ok(Reply::NullArray);
     }
     pop_as_replies(keyspace, &key, end, count).map(Reply::Array)
@@ -106,119 +106,125 @@ fn pop(
 fn pop_as_replies(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
-    end: End,
+    end: CollectionEnd,
     count: usize,
 ) -> Result<Vec<Reply>> {
     let popped = layout::pop(keyspace, key, end, count)?;
     if !popped.is_empty() {
-        keyspace.notify_removal(Class::List, POP_EVENTS.of(end), key)?;
+        keyspace.notify_removal(EventClass::List, POP_EVENTS.for_end(end), key)?;
     }
     Ok(popped.into_iter().map(Reply::Bulk).collect())
 }
 
 /// `BLPOP key [key ...] timeout`
-pub(super) fn blpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    blocking_pop(keyspace, words, End::Front)
+pub(super) fn blpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    blocking_pop(keyspace, args, CollectionEnd::Front)
 }
 
 /// `BRPOP key [key ...] timeout`
-pub(super) fn brpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    blocking_pop(keyspace, words, End::Back)
+pub(super) fn brpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    blocking_pop(keyspace, args, CollectionEnd::Back)
 }
 
 /// Replies with `[key, element]`.
-fn blocking_pop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, end: End) -> Result {
-    let request = Pop::parse_blocking_single(words, end)?;
-    request.run(keyspace, List, |keyspace, key| pop_as_replies(keyspace, key, end, 1))
+fn blocking_pop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, end: CollectionEnd) -> Result {
+    let request = PopRequest::parse_blocking_single(args, end)?;
+    request.execute(keyspace, List, |keyspace, key| pop_as_replies(keyspace, key, end, 1))
 }
 
 /// `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`
-pub(super) fn lmpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let request = Pop::parse_multiple(words, LEFT_RIGHT)?;
+pub(super) fn lmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let request = PopRequest::parse_multiple(args, LEFT_RIGHT)?;
     pop_multiple(keyspace, &request)
 }
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`
-pub(super) fn blmpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let request = Pop::parse_blocking_multiple(words, LEFT_RIGHT)?;
+pub(super) fn blmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let request = PopRequest::parse_blocking_multiple(args, LEFT_RIGHT)?;
     pop_multiple(keyspace, &request)
 }
 
 /// Replies with `[key, [element, ...]]`.
-fn pop_multiple(keyspace: &mut Keyspace<'_>, request: &Pop) -> Result {
-    request.run(keyspace, List, |keyspace, key| {
+fn pop_multiple(keyspace: &mut Keyspace<'_>, request: &PopRequest) -> Result {
+    request.execute(keyspace, List, |keyspace, key| {
         let elements = pop_as_replies(keyspace, key, request.end, request.count)?;
         Ok(vec![Reply::Array(elements)])
     })
 }
 
 /// A request to pop an element from one list and push it to another, or to the same.
-struct Move {
+struct MoveRequest {
     source: Bytes,
     destination: Bytes,
-    from: End,
-    to: End,
+    from: CollectionEnd,
+    to: CollectionEnd,
 }
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
 ///
 /// `BLMOVE` is the same, with a timeout as its last word.
-pub(super) fn lmove(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let source = words.key()?;
-    let destination = words.key()?;
-    let from = End::parse(words, LEFT_RIGHT)?;
-    let to = End::parse(words, LEFT_RIGHT)?;
-    let timeout_word = words.rest().first();
-    move_element(keyspace, Move { source, destination, from, to }, timeout_word)
+pub(super) fn lmove(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let source = args.next_key()?;
+    let destination = args.next_key()?;
+    let from = CollectionEnd::parse(args, LEFT_RIGHT)?;
+    let to = CollectionEnd::parse(args, LEFT_RIGHT)?;
+    let timeout_arg = args.remaining().first();
+    move_element(keyspace, MoveRequest { source, destination, from, to }, timeout_arg)
 }
 
 /// `RPOPLPUSH source destination`
 ///
 /// `BRPOPLPUSH` is the same, with a timeout as its last word.
-pub(super) fn rpoplpush(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let source = words.key()?;
-    let destination = words.key()?;
-    let timeout_word = words.rest().first();
-    let request = Move { source, destination, from: End::Back, to: End::Front };
-    move_element(keyspace, request, timeout_word)
+pub(super) fn rpoplpush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let source = args.next_key()?;
+    let destination = args.next_key()?;
+    let timeout_arg = args.remaining().first();
+    let request =
+        MoveRequest { source, destination, from: CollectionEnd::Back, to: CollectionEnd::Front };
+    move_element(keyspace, request, timeout_arg)
 }
 
 /// Moves an element, and replies with it. If there is none, a request with a timeout lets its
 /// client wait.
 fn move_element(
     keyspace: &mut Keyspace<'_>,
-    request: Move,
-    timeout_word: Option<&Bytes>,
+    request: MoveRequest,
+    timeout_arg: Option<&Bytes>,
 ) -> Result {
-    let Move { source, destination, from, to } = request;
-    let timeout = match timeout_word {
-        Some(word) => parse_timeout(word)?,
+    let MoveRequest { source, destination, from, to } = request;
+    let timeout = match timeout_arg {
+        Some(arg) => parse_timeout(arg)?,
         None => None,
     };
-    keyspace.permit(Right::Write, &destination)?;
-    let source_list = keyspace.map(&source, List)?;
-    let element = match from.walk(source_list.iter()).next() {
+    keyspace.check_permission(AccessRight::Write, &destination)?;
+    let source_list = keyspace.get_map(&source, List)?;
+    let element = match from.iterate(source_list.iter()).next() {
         // Clients that are blocked on the source already come first.
-        Some((_, element)) if keyspace.has_spare_element(&source, source_list) => element,
-        _ if timeout_word.is_none() => return Ok(Reply::Null),
+        Some((_, element)) if keyspace.has_unclaimed_element(&source, source_list) => element,
+        _ if timeout_arg.is_none() => return Ok(Reply::Null),
         _ => {
-            let wait = Wait { kind: List, keys: vec![source], timeout, retry: Vec::new() };
-            return keyspace.wait(wait, Reply::Null);
+            let wait = WaitCondition {
+                kind: List,
+                keys: vec![source],
+                timeout,
+                retry_command: Vec::new(),
+            };
+            return keyspace.block_client(wait, Reply::Null);
         }
     };
-    let element = keyspace.copy(element)?;
+    let element = keyspace.copy_bytes(element)?;
     let source_len = source_list.len();
-    let destination_len = keyspace.map(&destination, List)?.len();
+    let destination_len = keyspace.get_map(&destination, List)?.len();
 
     let is_rotation = source == destination;
-    let changes_nothing = is_rotation && (from == to || source_len == 1);
-    if !changes_nothing {
+    let is_noop = is_rotation && (from == to || source_len == 1);
+    if !is_noop {
         layout::insert(keyspace, &destination, rank_for_push(to, destination_len), &element)?;
         // In a rotation, the push has made the source one element longer.
         let source_len = source_len + usize::from(is_rotation);
         keyspace.remove_ranks(&source, List, from.ranks(1, source_len))?;
     }
-    keyspace.notify(Class::List, PUSH_EVENTS.of(to), &destination)?;
-    keyspace.notify_removal(Class::List, POP_EVENTS.of(from), &source)?;
+    keyspace.notify(EventClass::List, PUSH_EVENTS.for_end(to), &destination)?;
+    keyspace.notify_removal(EventClass::List, POP_EVENTS.for_end(from), &source)?;
     Ok(Reply::Bulk(element))
 }

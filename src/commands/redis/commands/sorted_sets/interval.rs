@@ -10,60 +10,66 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::layout::{Members, Side};
+use super::layout::{BoundSide, SortedSetView};
 use crate::redis::commands::arguments::index_range;
-use crate::redis::commands::pops::End;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, integer};
+use crate::redis::commands::pop::CollectionEnd;
+use crate::redis::error::{CommandError, Result};
+use crate::redis::{ArgError, parse_integer};
 
 /// What the bounds of a range are compared with.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum RangeKind {
     Rank,
     Score,
     /// The bytes of the members.
     Lex,
 }
 
-pub(super) enum Interval {
+pub(super) enum MemberInterval {
     /// Both are included, and a negative one counts from the back.
     Indexes {
         first: i64,
         last: i64,
     },
     Between {
-        min: Bound,
-        max: Bound,
+        min: IntervalBound,
+        max: IntervalBound,
     },
 }
 
-impl Interval {
+impl MemberInterval {
     /// Parses two bounds. The first word is the one that is nearer to the end `from`.
-    pub(super) fn parse([near, far]: &[Bytes; 2], by: By, from: End) -> Result<Interval> {
+    pub(super) fn parse(
+        [start, stop]: &[Bytes; 2],
+        range_kind: RangeKind,
+        from: CollectionEnd,
+    ) -> Result<MemberInterval> {
         let (min, max) = match from {
-            End::Front => (near, far),
-            End::Back => (far, near),
+            CollectionEnd::Front => (start, stop),
+            CollectionEnd::Back => (stop, start),
         };
-        let parse_bound = match by {
-            By::Rank => {
+        let parse_bound = match range_kind {
+            RangeKind::Rank => {
                 let first = parse_index(min, from)?;
                 let last = parse_index(max, from)?;
-                return Ok(Interval::Indexes { first, last });
+                return Ok(MemberInterval::Indexes { first, last });
             }
-            By::Score => Bound::parse_score,
-            By::Lex => Bound::parse_member,
+            RangeKind::Score => IntervalBound::parse_score,
+            RangeKind::Lex => IntervalBound::parse_member,
         };
         // To exclude its own value, a minimum lies after the members with that value, and a maximum before them.
-        let min = parse_bound(min, if is_exclusive(min) { Side::After } else { Side::Before })?;
-        let max = parse_bound(max, if is_exclusive(max) { Side::Before } else { Side::After })?;
-        Ok(Interval::Between { min, max })
+        let min =
+            parse_bound(min, if is_exclusive(min) { BoundSide::After } else { BoundSide::Before })?;
+        let max =
+            parse_bound(max, if is_exclusive(max) { BoundSide::Before } else { BoundSide::After })?;
+        Ok(MemberInterval::Between { min, max })
     }
 
     /// The ranks of the members within it.
-    pub(super) fn ranks(&self, members: Members<'_>) -> Range<usize> {
+    pub(super) fn ranks(&self, members: SortedSetView<'_>) -> Range<usize> {
         match self {
-            Interval::Indexes { first, last } => index_range(*first, *last, members.len()),
-            Interval::Between { min, max } => {
+            MemberInterval::Indexes { first, last } => index_range(*first, *last, members.len()),
+            MemberInterval::Between { min, max } => {
                 let start = min.rank(members);
                 let end = max.rank(members);
                 start..end.max(start)
@@ -72,31 +78,31 @@ impl Interval {
     }
 }
 
-fn is_exclusive(word: &[u8]) -> bool {
-    word.starts_with(b"(")
+fn is_exclusive(arg: &[u8]) -> bool {
+    arg.starts_with(b"(")
 }
 
 /// Parses an index that counts from this end, and converts it to one that counts from the front.
-fn parse_index(word: &[u8], from: End) -> Result<i64> {
-    let index = integer(word).ok_or(Mistake::NotAnInteger)?;
+fn parse_index(arg: &[u8], from: CollectionEnd) -> Result<i64> {
+    let index = parse_integer(arg).ok_or(ArgError::NotAnInteger)?;
     Ok(match from {
-        End::Front => index,
+        CollectionEnd::Front => index,
         // 0 becomes -1, 1 becomes -2, and so on.
-        End::Back => -1 - index,
+        CollectionEnd::Back => -1 - index,
     })
 }
 
 /// A boundary between two members.
-pub(super) enum Bound {
-    Score(f64, Side),
-    Member(Bytes, Side),
+pub(super) enum IntervalBound {
+    Score(f64, BoundSide),
+    Member(Bytes, BoundSide),
     BeforeAll,
     AfterAll,
 }
 
-impl Bound {
-    fn parse_score(word: &Bytes, side: Side) -> Result<Bound> {
-        let text = word.strip_prefix(b"(").unwrap_or(word);
+impl IntervalBound {
+    fn parse_score(arg: &Bytes, side: BoundSide) -> Result<IntervalBound> {
+        let text = arg.strip_prefix(b"(").unwrap_or(arg);
         // Unlike a member's score, a bound may be empty, begin with spaces, or overflow.
         let score = match str::from_utf8(text.trim_ascii_start()) {
             _ if text.is_empty() => Some(0.0),
@@ -104,33 +110,33 @@ impl Bound {
             Err(_) => None,
         };
         match score {
-            Some(score) if !score.is_nan() => Ok(Bound::Score(score, side)),
-            _ => Err(Stop::error("min or max is not a float")),
+            Some(score) if !score.is_nan() => Ok(IntervalBound::Score(score, side)),
+            _ => Err(CommandError::generic("min or max is not a float")),
         }
     }
 
-    fn parse_member(word: &Bytes, side: Side) -> Result<Bound> {
-        match word[..] {
-            [b'-'] => Ok(Bound::BeforeAll),
-            [b'+'] => Ok(Bound::AfterAll),
-            [b'(' | b'[', ..] => Ok(Bound::Member(word.slice(1..), side)),
-            _ => Err(Stop::error("min or max not valid string range item")),
+    fn parse_member(arg: &Bytes, side: BoundSide) -> Result<IntervalBound> {
+        match arg[..] {
+            [b'-'] => Ok(IntervalBound::BeforeAll),
+            [b'+'] => Ok(IntervalBound::AfterAll),
+            [b'(' | b'[', ..] => Ok(IntervalBound::Member(arg.slice(1..), side)),
+            _ => Err(CommandError::generic("min or max not valid string range item")),
         }
     }
 
     /// How many members are before it.
-    fn rank(&self, members: Members<'_>) -> usize {
+    fn rank(&self, members: SortedSetView<'_>) -> usize {
         match self {
-            Bound::Score(score, side) => members.rank_of_score(*score, *side),
-            Bound::Member(member, side) => lexicographic_rank(members, member, *side),
-            Bound::BeforeAll => 0,
-            Bound::AfterAll => members.len(),
+            IntervalBound::Score(score, side) => members.score_rank(*score, *side),
+            IntervalBound::Member(member, side) => lexicographic_rank(members, member, *side),
+            IntervalBound::BeforeAll => 0,
+            IntervalBound::AfterAll => members.len(),
         }
     }
 }
 
 /// How many members are before the boundary on one side of the name `bound`.
-fn lexicographic_rank(members: Members<'_>, bound: &[u8], side: Side) -> usize {
+fn lexicographic_rank(members: SortedSetView<'_>, bound: &[u8], side: BoundSide) -> usize {
     let member_at = |rank: usize| members.range(rank..rank + 1).next().unwrap_or_default();
     let (_, lowest_score) = member_at(0);
     let (_, highest_score) = member_at(members.len().saturating_sub(1));
@@ -145,8 +151,8 @@ fn lexicographic_rank(members: Members<'_>, bound: &[u8], side: Side) -> usize {
         let middle = low.midpoint(high);
         let (member, _) = member_at(middle);
         let is_before_boundary = match side {
-            Side::Before => member < bound,
-            Side::After => member <= bound,
+            BoundSide::Before => member < bound,
+            BoundSide::After => member <= bound,
         };
         if is_before_boundary {
             low = middle + 1;

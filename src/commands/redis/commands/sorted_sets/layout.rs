@@ -17,17 +17,17 @@ use bytes::Bytes;
 use raft_state::kv::Map;
 use raft_state::kv::MapKind::SortedSet;
 
-use crate::redis::commands::hashed_names::hashed;
-use crate::redis::commands::pops::End;
-use crate::redis::digits;
+use crate::redis::commands::hashed_names::name_to_field;
+use crate::redis::commands::pop::CollectionEnd;
+use crate::redis::error::Result;
+use crate::redis::format_double;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::listing::{Item, Listing, Ranks};
-use crate::redis::notifications::Class;
-use crate::redis::reply::Shape;
-use crate::redis::stop::Result;
+use crate::redis::listing::{Listing, RankSelection, ReplyItem};
+use crate::redis::notifications::EventClass;
+use crate::redis::reply::ReplyShape;
 
-pub(in crate::redis) const BY_MEMBER: &[u8] = b"m";
-const BY_SCORE: &[u8] = b"s";
+pub(in crate::redis) const MEMBER_INDEX_PREFIX: &[u8] = b"m";
+const SCORE_INDEX_PREFIX: &[u8] = b"s";
 const SIGN_BIT: u64 = 1 << 63;
 const SCORE_BYTES: usize = size_of::<u64>();
 
@@ -36,7 +36,7 @@ pub(super) type ScoredMember = (Bytes, f64);
 
 /// Where a boundary lies relative to the members that are equal to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum BoundSide {
     Before,
     After,
 }
@@ -54,50 +54,50 @@ pub(in crate::redis) fn decode_score(bytes: &[u8]) -> f64 {
 }
 
 fn member_field(member: &[u8]) -> Vec<u8> {
-    hashed(BY_MEMBER, member)
+    name_to_field(MEMBER_INDEX_PREFIX, member)
 }
 
 fn score_field(encoded_score: u64, member: &[u8]) -> Vec<u8> {
-    [BY_SCORE, &encoded_score.to_be_bytes(), member].concat()
+    [SCORE_INDEX_PREFIX, &encoded_score.to_be_bytes(), member].concat()
 }
 
 /// Whether a field has the form of those in the index by score.
 pub(in crate::redis) fn is_score_field(field: &[u8]) -> bool {
-    field.starts_with(BY_SCORE) && field.len() >= BY_SCORE.len() + SCORE_BYTES
+    field.starts_with(SCORE_INDEX_PREFIX) && field.len() >= SCORE_INDEX_PREFIX.len() + SCORE_BYTES
 }
 
 /// The member and the score in a field of the index by score.
 pub(super) fn parse_score_field(field: &[u8]) -> (&[u8], f64) {
-    let score_and_member = field.get(BY_SCORE.len()..).unwrap_or_default();
+    let score_and_member = field.get(SCORE_INDEX_PREFIX.len()..).unwrap_or_default();
     let member = score_and_member.get(SCORE_BYTES..).unwrap_or_default();
     (member, decode_score(score_and_member))
 }
 
 /// Lists the members in these fields of the index by score.
-pub(super) fn listing(ranks: Ranks, with_scores: bool) -> Listing {
+pub(super) fn member_listing(ranks: RankSelection, with_scores: bool) -> Listing {
     match with_scores {
-        true => Listing { shape: Shape::Pairs, ranks, show: show_with_score },
-        false => Listing { shape: Shape::Array, ranks, show: show_member },
+        true => Listing { shape: ReplyShape::Pairs, ranks, to_item: scored_member_item },
+        false => Listing { shape: ReplyShape::Array, ranks, to_item: member_item },
     }
 }
 
-fn show_with_score<'a>(field: &'a [u8], _value: &'a [u8]) -> Item<'a> {
+fn scored_member_item<'a>(field: &'a [u8], _value: &'a [u8]) -> ReplyItem<'a> {
     let (member, score) = parse_score_field(field);
-    Item::Scored(member, score)
+    ReplyItem::Scored(member, score)
 }
 
-fn show_member<'a>(field: &'a [u8], _value: &'a [u8]) -> Item<'a> {
+fn member_item<'a>(field: &'a [u8], _value: &'a [u8]) -> ReplyItem<'a> {
     let (member, _) = parse_score_field(field);
-    Item::Bulk(member)
+    ReplyItem::Bulk(member)
 }
 
 /// The members of a sorted set, for reading. There are none if the key is absent.
 #[derive(Clone, Copy)]
-pub(super) struct Members<'a>(pub(super) Map<'a>);
+pub(super) struct SortedSetView<'a>(pub(super) Map<'a>);
 
-impl<'a> Members<'a> {
-    pub(super) fn of(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Members<'a>> {
-        keyspace.map(key, SortedSet).map(Members)
+impl<'a> SortedSetView<'a> {
+    pub(super) fn open(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<SortedSetView<'a>> {
+        keyspace.get_map(key, SortedSet).map(SortedSetView)
     }
 
     /// The number of members, which is also where the index by score begins in the map.
@@ -110,21 +110,21 @@ impl<'a> Members<'a> {
     }
 
     /// How many members are before the boundary on one side of this member with this score.
-    pub(super) fn rank(self, score: f64, member: &[u8], side: Side) -> usize {
+    pub(super) fn rank(self, score: f64, member: &[u8], side: BoundSide) -> usize {
         let field = score_field(encode_score(score), member);
         let rank_in_map = match side {
-            Side::Before => self.0.rank(&field),
-            Side::After => self.0.rank_after(&field),
+            BoundSide::Before => self.0.rank(&field),
+            BoundSide::After => self.0.rank_after(&field),
         };
         rank_in_map.saturating_sub(self.len())
     }
 
     /// How many members are before the boundary on one side of all members with this score.
-    pub(super) fn rank_of_score(self, score: f64, side: Side) -> usize {
+    pub(super) fn score_rank(self, score: f64, side: BoundSide) -> usize {
         let encoded = match side {
-            Side::Before => encode_score(score),
+            BoundSide::Before => encode_score(score),
             // This is the encoding of the next greater `f64`.
-            Side::After => encode_score(score) + 1,
+            BoundSide::After => encode_score(score) + 1,
         };
         let rank_in_map = self.0.rank(&score_field(encoded, b""));
         rank_in_map.saturating_sub(self.len())
@@ -145,30 +145,30 @@ impl<'a> Members<'a> {
     }
 
     /// Copies the members of these ranks, beginning at one end.
-    pub(super) fn copy(
+    pub(super) fn copy_range(
         self,
         keyspace: &Keyspace<'_>,
         ranks: Range<usize>,
-        from: End,
+        from: CollectionEnd,
     ) -> Result<Vec<ScoredMember>> {
         let mut copies = Vec::new();
-        for (member, score) in from.walk(self.range(ranks)) {
-            copies.push((keyspace.copy(member)?, score));
+        for (member, score) in from.iterate(self.range(ranks)) {
+            copies.push((keyspace.copy_bytes(member)?, score));
         }
         Ok(copies)
     }
 }
 
-/// The members in order, without the first `skipped` ones, as [elements](crate::redis::elements).
+/// The members in order, without the first `offset` ones, as [elements](crate::redis::elements).
 pub(in crate::redis) fn scored_members(
     map: Map<'_>,
-    skipped: usize,
+    offset: usize,
 ) -> impl Iterator<Item = Vec<Bytes>> {
-    let members = Members(map);
-    let ranks = skipped.min(members.len())..members.len();
+    let members = SortedSetView(map);
+    let ranks = offset.min(members.len())..members.len();
     members
         .range(ranks)
-        .map(|(member, score)| vec![Bytes::copy_from_slice(member), digits(score).into()])
+        .map(|(member, score)| vec![Bytes::copy_from_slice(member), format_double(score).into()])
 }
 
 /// Gives a member a new score. `old_score` is `None` if the member is new.
@@ -189,8 +189,8 @@ pub(super) fn set_score(
 
 /// Removes a member, and returns whether it existed.
 pub(super) fn remove(keyspace: &mut Keyspace<'_>, key: &[u8], member: &[u8]) -> Result<bool> {
-    keyspace.visit(member.len())?;
-    let Some(score) = Members::of(keyspace, key)?.score(member) else { return Ok(false) };
+    keyspace.charge_visit(member.len())?;
+    let Some(score) = SortedSetView::open(keyspace, key)?.score(member) else { return Ok(false) };
     keyspace.remove_field(key, SortedSet, &score_field(encode_score(score), member))?;
     keyspace.remove_field(key, SortedSet, &member_field(member))
 }
@@ -201,12 +201,12 @@ pub(super) fn remove_ranks(
     key: &[u8],
     ranks: Range<usize>,
 ) -> Result<()> {
-    let members = Members::of(keyspace, key)?;
+    let members = SortedSetView::open(keyspace, key)?;
     if ranks.len() == members.len() {
         keyspace.delete(key)?;
         return Ok(());
     }
-    let removed = members.copy(keyspace, ranks.clone(), End::Front)?;
+    let removed = members.copy_range(keyspace, ranks.clone(), CollectionEnd::Front)?;
     // The members are neighbours in the index by score, but scattered in the index by member.
     let score_field_ranks = members.score_field_ranks(&ranks);
     keyspace.remove_ranks(key, SortedSet, score_field_ranks)?;
@@ -223,7 +223,7 @@ pub(super) fn replace(
     members: &[ScoredMember],
     command: &str,
 ) -> Result<()> {
-    keyspace.store_and_notify(Class::SortedSet, command, key, |keyspace| {
+    keyspace.store_and_notify(EventClass::SortedSet, command, key, |keyspace| {
         for (member, score) in members {
             set_score(keyspace, key, member, None, *score)?;
         }

@@ -1,22 +1,22 @@
 //! The commands that add, remove or look up single members of a sorted set.
 
 use bytes::Bytes;
+use raft_state::kv::AccessRight;
 use raft_state::kv::MapKind::SortedSet;
-use raft_state::kv::Right;
 
-use super::layout::{self, BY_MEMBER, Members, Side};
-use crate::redis::commands::arguments::{double, expect_end, read_signed_count};
-use crate::redis::commands::collection_scan::Scan;
-use crate::redis::commands::pops::End;
+use super::layout::{self, BoundSide, MEMBER_INDEX_PREFIX, SortedSetView};
+use crate::redis::commands::arguments::{expect_end, parse_double, read_signed_count};
+use crate::redis::commands::collection_scan::CollectionScan;
+use crate::redis::commands::pop::CollectionEnd;
 use crate::redis::commands::sampling::{check_pair_count, random_ranks};
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words, digits};
+use crate::redis::notifications::EventClass;
+use crate::redis::{ArgError, Args, Reply, format_double};
 
 /// The options of `ZADD`.
 #[derive(Default)]
-struct AddOptions {
+struct ZaddOptions {
     /// `NX`
     only_new: bool,
     /// `XX`
@@ -26,27 +26,27 @@ struct AddOptions {
     /// `LT`
     only_less: bool,
     /// `CH`: the reply also counts the members whose scores have changed.
-    counts_changed: bool,
+    count_changed: bool,
     /// `INCR`: the given score is added to the old one, and the reply is the sum.
-    increments: bool,
+    is_increment: bool,
 }
 
-impl AddOptions {
+impl ZaddOptions {
     /// Consumes options up to the first word that isn't one, and adds them to those that are set.
-    fn parse_more(&mut self, words: &mut Words<'_>) {
+    fn parse_flags(&mut self, args: &mut Args<'_>) {
         loop {
-            if words.takes("NX") {
+            if args.consume_option("NX") {
                 self.only_new = true;
-            } else if words.takes("XX") {
+            } else if args.consume_option("XX") {
                 self.only_existing = true;
-            } else if words.takes("GT") {
+            } else if args.consume_option("GT") {
                 self.only_greater = true;
-            } else if words.takes("LT") {
+            } else if args.consume_option("LT") {
                 self.only_less = true;
-            } else if words.takes("CH") {
-                self.counts_changed = true;
-            } else if words.takes("INCR") {
-                self.increments = true;
+            } else if args.consume_option("CH") {
+                self.count_changed = true;
+            } else if args.consume_option("INCR") {
+                self.is_increment = true;
             } else {
                 return;
             }
@@ -54,175 +54,188 @@ impl AddOptions {
     }
 
     /// Checks that the options suit each other and the number of words that follow them.
-    fn check(&self, words_left: usize) -> Result<()> {
-        if words_left == 0 || !words_left.is_multiple_of(2) {
-            return Err(Mistake::Syntax.into());
+    fn validate(&self, remaining_args: usize) -> Result<()> {
+        if remaining_args == 0 || !remaining_args.is_multiple_of(2) {
+            return Err(ArgError::Syntax.into());
         }
         if self.only_new && self.only_existing {
-            return Err(Stop::error("XX and NX options at the same time are not compatible"));
+            return Err(CommandError::generic(
+                "XX and NX options at the same time are not compatible",
+            ));
         }
         let exclusive_options = [self.only_new, self.only_greater, self.only_less];
-        if exclusive_options.into_iter().filter(|is_given| *is_given).count() > 1 {
-            return Err(Stop::error(
+        if exclusive_options.into_iter().filter(|is_set| *is_set).count() > 1 {
+            return Err(CommandError::generic(
                 "GT, LT, and/or NX options at the same time are not compatible",
             ));
         }
-        if self.increments && words_left > 2 {
-            return Err(Stop::error("INCR option supports a single increment-element pair"));
+        if self.is_increment && remaining_args > 2 {
+            return Err(CommandError::generic(
+                "INCR option supports a single increment-element pair",
+            ));
         }
         Ok(())
     }
 
     /// The score that a member gets; `None` if the options leave it alone.
-    fn new_score(&self, old: Option<f64>, given: f64) -> Result<Option<f64>> {
-        let Some(old) = old else {
-            return Ok(if self.only_existing { None } else { Some(given) });
+    fn new_score(&self, old_score: Option<f64>, score_arg: f64) -> Result<Option<f64>> {
+        let Some(old_score) = old_score else {
+            return Ok(if self.only_existing { None } else { Some(score_arg) });
         };
-        let new = if self.increments { old + given } else { given };
-        if self.only_new || (self.only_greater && new <= old) || (self.only_less && new >= old) {
+        let new_score = if self.is_increment { old_score + score_arg } else { score_arg };
+        if self.only_new
+            || (self.only_greater && new_score <= old_score)
+            || (self.only_less && new_score >= old_score)
+        {
             return Ok(None);
         }
         // That is the sum of both infinities.
-        if new.is_nan() {
-            return Err(Stop::error("resulting score is not a number (NaN)"));
+        if new_score.is_nan() {
+            return Err(CommandError::generic("resulting score is not a number (NaN)"));
         }
-        Ok(Some(new))
+        Ok(Some(new_score))
     }
 }
 
 /// `ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]`
-pub(super) fn zadd(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    add(keyspace, words, AddOptions::default())
+pub(super) fn zadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    add_members(keyspace, args, ZaddOptions::default())
 }
 
 /// `ZINCRBY key increment member`
 ///
 /// As in Redis, it is `ZADD` with `INCR`.
-pub(super) fn zincrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    add(keyspace, words, AddOptions { increments: true, ..AddOptions::default() })
+pub(super) fn zincrby(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    add_members(keyspace, args, ZaddOptions { is_increment: true, ..ZaddOptions::default() })
 }
 
-fn add(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, mut options: AddOptions) -> Result {
-    let key = words.key()?;
-    options.parse_more(words);
-    options.check(words.len())?;
+fn add_members(
+    keyspace: &mut Keyspace<'_>,
+    args: &mut Args<'_>,
+    mut options: ZaddOptions,
+) -> Result {
+    let key = args.next_key()?;
+    options.parse_flags(args);
+    options.validate(args.len())?;
     // All scores are parsed first, so that an invalid one changes nothing.
-    let pairs = parse_pairs(words.rest())?;
-    keyspace.permit(Right::Write, &key)?;
+    let pairs = parse_pairs(args.remaining())?;
+    keyspace.check_permission(AccessRight::Write, &key)?;
 
     let mut count = 0;
     let mut has_changed = false;
     // The reply with `INCR`, which allows only one member.
     let mut last_score = None;
-    for (given, member) in pairs {
-        keyspace.visit(member.len())?;
-        let old = Members::of(keyspace, &key)?.score(member);
-        last_score = options.new_score(old, given)?;
-        if let Some(new) = last_score
-            && old != Some(new)
+    for (score_arg, member) in pairs {
+        keyspace.charge_visit(member.len())?;
+        let old_score = SortedSetView::open(keyspace, &key)?.score(member);
+        last_score = options.new_score(old_score, score_arg)?;
+        if let Some(new_score) = last_score
+            && old_score != Some(new_score)
         {
-            layout::set_score(keyspace, &key, member, old, new)?;
+            layout::set_score(keyspace, &key, member, old_score, new_score)?;
             has_changed = true;
-            if old.is_none() || options.counts_changed {
+            if old_score.is_none() || options.count_changed {
                 count += 1;
             }
         }
     }
     if has_changed {
-        let event = if options.increments { "zincr" } else { "zadd" };
-        keyspace.notify(Class::SortedSet, event, &key)?;
+        let event = if options.is_increment { "zincr" } else { "zadd" };
+        keyspace.notify(EventClass::SortedSet, event, &key)?;
     }
-    if options.increments {
+    if options.is_increment {
         return Ok(last_score.map_or(Reply::Null, Reply::Double));
     }
     Ok(Reply::count(count))
 }
 
 /// Parses `score member [score member ...]`.
-fn parse_pairs(words: &[Bytes]) -> Result<Vec<(f64, &Bytes)>> {
-    let (word_pairs, _) = words.as_chunks();
+fn parse_pairs(args: &[Bytes]) -> Result<Vec<(f64, &Bytes)>> {
+    let (arg_pairs, _) = args.as_chunks();
     let mut pairs = Vec::new();
-    for [score, member] in word_pairs {
-        let score = double(score).ok_or(Mistake::Other("value is not a valid float"))?;
+    for [score, member] in arg_pairs {
+        let score = parse_double(score).ok_or(ArgError::Other("value is not a valid float"))?;
         pairs.push((score, member));
     }
     Ok(pairs)
 }
 
 /// `ZREM key member [member ...]`
-pub(super) fn zrem(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    keyspace.permit(Right::Write, &key)?;
+pub(super) fn zrem(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    keyspace.check_permission(AccessRight::Write, &key)?;
     let mut removed = 0;
-    for member in words.rest() {
+    for member in args.remaining() {
         let existed = layout::remove(keyspace, &key, member)?;
         removed += usize::from(existed);
     }
     if removed > 0 {
-        keyspace.notify_removal(Class::SortedSet, "zrem", &key)?;
+        keyspace.notify_removal(EventClass::SortedSet, "zrem", &key)?;
     }
     Ok(Reply::count(removed))
 }
 
 /// `ZCARD key`
-pub(super) fn zcard(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let members = Members::of(keyspace, &words.key()?)?;
+pub(super) fn zcard(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let members = SortedSetView::open(keyspace, &args.next_key()?)?;
     Ok(Reply::count(members.len()))
 }
 
 /// `ZSCORE key member`
-pub(super) fn zscore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let members = Members::of(keyspace, &words.key()?)?;
-    score_reply(keyspace, members, &words.next()?)
+pub(super) fn zscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let members = SortedSetView::open(keyspace, &args.next_key()?)?;
+    score_reply(keyspace, members, &args.next()?)
 }
 
 /// `ZMSCORE key member [member ...]`
-pub(super) fn zmscore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let members = Members::of(keyspace, &words.key()?)?;
+pub(super) fn zmscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let members = SortedSetView::open(keyspace, &args.next_key()?)?;
     let mut scores = Vec::new();
-    for member in words.rest() {
+    for member in args.remaining() {
         scores.push(score_reply(keyspace, members, member)?);
     }
     Ok(Reply::Array(scores))
 }
 
-fn score_reply(keyspace: &Keyspace<'_>, members: Members<'_>, member: &[u8]) -> Result {
-    keyspace.visit(member.len())?;
+fn score_reply(keyspace: &Keyspace<'_>, members: SortedSetView<'_>, member: &[u8]) -> Result {
+    keyspace.charge_visit(member.len())?;
     Ok(members.score(member).map_or(Reply::Null, Reply::Double))
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) fn zrank(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    rank_from(keyspace, words, End::Front, "zrank")
+pub(super) fn zrank(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_rank(keyspace, args, CollectionEnd::Front, "zrank")
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) fn zrevrank(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    rank_from(keyspace, words, End::Back, "zrevrank")
+pub(super) fn zrevrank(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_rank(keyspace, args, CollectionEnd::Back, "zrevrank")
 }
 
 /// Replies with the number of members between this end and the requested member.
-fn rank_from(
+fn reply_with_rank(
     keyspace: &Keyspace<'_>,
-    words: &mut Words<'_>,
-    end: End,
+    args: &mut Args<'_>,
+    end: CollectionEnd,
     command: &'static str,
 ) -> Result {
-    if words.len() > 3 {
-        return Err(Mistake::Count(command).into());
+    if args.len() > 3 {
+        return Err(ArgError::WrongArity(command).into());
     }
-    let key = words.key()?;
-    let member = words.next()?;
-    let with_score = words.takes("WITHSCORE");
-    expect_end(words)?;
-    keyspace.visit(member.len())?;
-    let members = Members::of(keyspace, &key)?;
+    let key = args.next_key()?;
+    let member = args.next()?;
+    let with_score = args.consume_option("WITHSCORE");
+    expect_end(args)?;
+    keyspace.charge_visit(member.len())?;
+    let members = SortedSetView::open(keyspace, &key)?;
     let Some(score) = members.score(&member) else {
         return Ok(if with_score { Reply::NullArray } else { Reply::Null });
     };
     let rank = match end {
-        End::Front => members.rank(score, &member, Side::Before),
-        End::Back => members.len().saturating_sub(members.rank(score, &member, Side::After)),
+        CollectionEnd::Front => members.rank(score, &member, BoundSide::Before),
+        CollectionEnd::Back => {
+            members.len().saturating_sub(members.rank(score, &member, BoundSide::After))
+        }
     };
     if with_score {
         return Ok(Reply::Array(vec![Reply::count(rank), Reply::Double(score)]));
@@ -231,33 +244,33 @@ fn rank_from(
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(super) fn zrandmember(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let count = if words.is_empty() { None } else { Some(read_signed_count(words)?) };
-    let with_scores = words.takes("WITHSCORES");
-    expect_end(words)?;
+pub(super) fn zrandmember(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let count = if args.is_empty() { None } else { Some(read_signed_count(args)?) };
+    let with_scores = args.consume_option("WITHSCORES");
+    expect_end(args)?;
     if with_scores && let Some(count) = count {
         check_pair_count(count)?;
     }
-    let members = Members::of(keyspace, &key)?;
-    let all = members.score_field_ranks(&(0..members.len()));
-    let mut ranks = random_ranks(keyspace, all, count.unwrap_or(1))?;
+    let members = SortedSetView::open(keyspace, &key)?;
+    let all_ranks = members.score_field_ranks(&(0..members.len()));
+    let mut ranks = random_ranks(keyspace, all_ranks, count.unwrap_or(1))?;
     if count.is_some() {
-        return keyspace.list(&key, members.0, layout::listing(ranks, with_scores));
+        return keyspace.listing_reply(&key, members.0, layout::member_listing(ranks, with_scores));
     }
     let Some((field, _)) = ranks.take_fields(members.0).next() else { return Ok(Reply::Null) };
     let (member, _) = layout::parse_score_field(field);
-    keyspace.bulk(member)
+    keyspace.bulk_reply(member)
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
-pub(super) fn zscan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let scan = Scan::parse(keyspace, words, SortedSet)?;
-    scan.reply_with_page(keyspace, BY_MEMBER, |member, encoded_score, page| {
-        page.push(keyspace.bulk(member)?);
-        if !scan.wants_only_names {
-            let score = digits(layout::decode_score(encoded_score));
-            page.push(keyspace.bulk(score.as_bytes())?);
+pub(super) fn zscan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let scan = CollectionScan::parse(keyspace, args, SortedSet)?;
+    scan.reply_with_page(keyspace, MEMBER_INDEX_PREFIX, |member, encoded_score, page| {
+        page.push(keyspace.bulk_reply(member)?);
+        if !scan.names_only {
+            let score = format_double(layout::decode_score(encoded_score));
+            page.push(keyspace.bulk_reply(score.as_bytes())?);
         }
         Ok(())
     })

@@ -1,112 +1,112 @@
 //! The commands for sorted sets. [`layout`] says how a sorted set is stored in a map.
 
-mod algebra;
 mod interval;
 pub(super) mod layout;
 mod members;
 mod queue;
 mod ranges;
+mod set_operations;
 
 use self::layout::ScoredMember;
 pub(in crate::redis) use self::layout::scored_members;
-use super::pops::ALL_BUT_LAST;
+use super::pop::ALL_BUT_LAST;
 use crate::redis::Reply;
-use crate::redis::table::Keys::{Counted, DestinationAndCounted};
-use crate::redis::table::{Entry, ONE, TWO, read, wait, write};
+use crate::redis::table::KeySpec::{Counted, DestinationAndCounted};
+use crate::redis::table::{CommandSpec, ONE_KEY, TWO_KEYS, blocking, read, write};
 
-/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
 /// a summary.
 #[rustfmt::skip]
-pub(super) const COMMANDS: &[Entry] = &[
-    wait("bzmpop", -5, Counted(2), queue::bzmpop, (
+pub(super) const COMMANDS: &[CommandSpec] = &[
+    blocking("bzmpop", -5, Counted(2), queue::bzmpop, (
         "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
         "Pops members from the first sorted set that has any, or waits for them.",
     )),
-    wait("bzpopmax", -3, ALL_BUT_LAST, queue::bzpopmax,
+    blocking("bzpopmax", -3, ALL_BUT_LAST, queue::bzpopmax,
         ("key [key ...] timeout", "Pops the member with the highest score, or waits for one.")),
-    wait("bzpopmin", -3, ALL_BUT_LAST, queue::bzpopmin,
+    blocking("bzpopmin", -3, ALL_BUT_LAST, queue::bzpopmin,
         ("key [key ...] timeout", "Pops the member with the lowest score, or waits for one.")),
-    write("zadd", -4, ONE, members::zadd, (
+    write("zadd", -4, ONE_KEY, members::zadd, (
         "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
         "Adds members, or changes their scores.",
     )),
-    read("zcard", 2, ONE, members::zcard,
+    read("zcard", 2, ONE_KEY, members::zcard,
         ("key", "Counts the members of a sorted set.")),
-    read("zcount", 4, ONE, ranges::zcount,
+    read("zcount", 4, ONE_KEY, ranges::zcount,
         ("key min max", "Counts the members in a range of scores.")),
-    read("zdiff", -3, Counted(1), algebra::zdiff,
+    read("zdiff", -3, Counted(1), set_operations::zdiff,
         ("numkeys key [key ...] [WITHSCORES]", "Reads the members that only the first sorted set has.")),
-    write("zdiffstore", -4, DestinationAndCounted, algebra::zdiffstore,
+    write("zdiffstore", -4, DestinationAndCounted, set_operations::zdiffstore,
         ("destination numkeys key [key ...]", "Stores the members that only the first sorted set has.")),
-    write("zincrby", 4, ONE, members::zincrby,
+    write("zincrby", 4, ONE_KEY, members::zincrby,
         ("key increment member", "Adds to the score of a member.")),
-    read("zinter", -3, Counted(1), algebra::zinter, (
+    read("zinter", -3, Counted(1), set_operations::zinter, (
         "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
         "Reads the intersection of sorted sets.",
     )),
-    read("zintercard", -3, Counted(1), algebra::zintercard,
+    read("zintercard", -3, Counted(1), set_operations::zintercard,
         ("numkeys key [key ...] [LIMIT limit]", "Counts the intersection of sorted sets.")),
-    write("zinterstore", -4, DestinationAndCounted, algebra::zinterstore, (
+    write("zinterstore", -4, DestinationAndCounted, set_operations::zinterstore, (
         "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]",
         "Stores the intersection of sorted sets.",
     )),
-    read("zlexcount", 4, ONE, ranges::zlexcount,
+    read("zlexcount", 4, ONE_KEY, ranges::zlexcount,
         ("key min max", "Counts the members in a range of names.")),
     write("zmpop", -4, Counted(1), queue::zmpop, (
         "numkeys key [key ...] MIN|MAX [COUNT count]",
         "Pops members from the first sorted set that has any.",
     )),
-    read("zmscore", -3, ONE, members::zmscore,
+    read("zmscore", -3, ONE_KEY, members::zmscore,
         ("key member [member ...]", "Reads the scores of members.")),
-    write("zpopmax", -2, ONE, queue::zpopmax,
+    write("zpopmax", -2, ONE_KEY, queue::zpopmax,
         ("key [count]", "Pops the members with the highest scores.")),
-    write("zpopmin", -2, ONE, queue::zpopmin,
+    write("zpopmin", -2, ONE_KEY, queue::zpopmin,
         ("key [count]", "Pops the members with the lowest scores.")),
-    read("zrandmember", -2, ONE, members::zrandmember,
+    read("zrandmember", -2, ONE_KEY, members::zrandmember,
         ("key [count [WITHSCORES]]", "Reads random members.")),
-    read("zrange", -4, ONE, ranges::zrange, (
+    read("zrange", -4, ONE_KEY, ranges::zrange, (
         "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         "Reads a range of members.",
     )),
-    read("zrangebylex", -4, ONE, ranges::zrangebylex,
+    read("zrangebylex", -4, ONE_KEY, ranges::zrangebylex,
         ("key min max [LIMIT offset count]", "Reads a range of names.")),
-    read("zrangebyscore", -4, ONE, ranges::zrangebyscore,
+    read("zrangebyscore", -4, ONE_KEY, ranges::zrangebyscore,
         ("key min max [WITHSCORES] [LIMIT offset count]", "Reads the members in a range of scores.")),
-    write("zrangestore", -5, TWO, ranges::zrangestore, (
+    write("zrangestore", -5, TWO_KEYS, ranges::zrangestore, (
         "destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
         "Stores a range of members.",
     )),
-    read("zrank", -3, ONE, members::zrank,
+    read("zrank", -3, ONE_KEY, members::zrank,
         ("key member [WITHSCORE]", "Reads the rank of a member.")),
-    write("zrem", -3, ONE, members::zrem,
+    write("zrem", -3, ONE_KEY, members::zrem,
         ("key member [member ...]", "Removes members.")),
-    write("zremrangebylex", 4, ONE, ranges::zremrangebylex,
+    write("zremrangebylex", 4, ONE_KEY, ranges::zremrangebylex,
         ("key min max", "Removes the members in a range of names.")),
-    write("zremrangebyrank", 4, ONE, ranges::zremrangebyrank,
+    write("zremrangebyrank", 4, ONE_KEY, ranges::zremrangebyrank,
         ("key start stop", "Removes the members in a range of ranks.")),
-    write("zremrangebyscore", 4, ONE, ranges::zremrangebyscore,
+    write("zremrangebyscore", 4, ONE_KEY, ranges::zremrangebyscore,
         ("key min max", "Removes the members in a range of scores.")),
-    read("zrevrange", -4, ONE, ranges::zrevrange,
+    read("zrevrange", -4, ONE_KEY, ranges::zrevrange,
         ("key start stop [WITHSCORES]", "Reads a range of members, highest first.")),
-    read("zrevrangebylex", -4, ONE, ranges::zrevrangebylex,
+    read("zrevrangebylex", -4, ONE_KEY, ranges::zrevrangebylex,
         ("key max min [LIMIT offset count]", "Reads a range of names, highest first.")),
-    read("zrevrangebyscore", -4, ONE, ranges::zrevrangebyscore, (
+    read("zrevrangebyscore", -4, ONE_KEY, ranges::zrevrangebyscore, (
         "key max min [WITHSCORES] [LIMIT offset count]",
         "Reads the members in a range of scores, highest first.",
     )),
-    read("zrevrank", -3, ONE, members::zrevrank,
+    read("zrevrank", -3, ONE_KEY, members::zrevrank,
         ("key member [WITHSCORE]", "Reads the rank of a member, counted from the highest.")),
-    read("zscan", -3, ONE, members::zscan, (
+    read("zscan", -3, ONE_KEY, members::zscan, (
         "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         "Reads members with their scores, page by page.",
     )),
-    read("zscore", 3, ONE, members::zscore,
+    read("zscore", 3, ONE_KEY, members::zscore,
         ("key member", "Reads the score of a member.")),
-    read("zunion", -3, Counted(1), algebra::zunion, (
+    read("zunion", -3, Counted(1), set_operations::zunion, (
         "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
         "Reads the union of sorted sets.",
     )),
-    write("zunionstore", -4, DestinationAndCounted, algebra::zunionstore, (
+    write("zunionstore", -4, DestinationAndCounted, set_operations::zunionstore, (
         "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]",
         "Stores the union of sorted sets.",
     )),

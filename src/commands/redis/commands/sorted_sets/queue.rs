@@ -2,14 +2,14 @@
 
 use raft_state::kv::MapKind::SortedSet;
 
-use super::layout::{self, Members, ScoredMember};
+use super::layout::{self, ScoredMember, SortedSetView};
 use super::pairs_reply;
 use crate::redis::commands::arguments::read_pop_count;
-use crate::redis::commands::pops::{End, EndNames, Pop};
+use crate::redis::commands::pop::{CollectionEnd, EndNames, PopRequest};
+use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::Result;
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::{ArgError, Args, Reply};
 
 const MIN_MAX: EndNames = EndNames { front: "MIN", back: "MAX" };
 
@@ -20,83 +20,83 @@ const POP_EVENTS: EndNames = EndNames { front: "zpopmin", back: "zpopmax" };
 fn pop_members(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
-    end: End,
+    end: CollectionEnd,
     count: usize,
 ) -> Result<Vec<ScoredMember>> {
-    let members = Members::of(keyspace, key)?;
+    let members = SortedSetView::open(keyspace, key)?;
     let ranks = end.ranks(count, members.len());
-    let popped = members.copy(keyspace, ranks.clone(), end)?;
+    let popped = members.copy_range(keyspace, ranks.clone(), end)?;
     layout::remove_ranks(keyspace, key, ranks)?;
     if !popped.is_empty() {
-        keyspace.notify_removal(Class::SortedSet, POP_EVENTS.of(end), key)?;
+        keyspace.notify_removal(EventClass::SortedSet, POP_EVENTS.for_end(end), key)?;
     }
     Ok(popped)
 }
 
-fn member_and_score((member, score): ScoredMember) -> [Reply; 2] {
+fn to_reply_pair((member, score): ScoredMember) -> [Reply; 2] {
     [Reply::Bulk(member), Reply::Double(score)]
 }
 
 /// Pops one member, and returns `[member, score]`; nothing if the set is empty.
-fn pop_one(keyspace: &mut Keyspace<'_>, key: &[u8], end: End) -> Result<Vec<Reply>> {
+fn pop_one(keyspace: &mut Keyspace<'_>, key: &[u8], end: CollectionEnd) -> Result<Vec<Reply>> {
     let popped = pop_members(keyspace, key, end, 1)?;
-    Ok(popped.into_iter().flat_map(member_and_score).collect())
+    Ok(popped.into_iter().flat_map(to_reply_pair).collect())
 }
 
 /// `ZPOPMIN key [count]`
-pub(super) fn zpopmin(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    pop(keyspace, words, End::Front)
+pub(super) fn zpopmin(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    pop(keyspace, args, CollectionEnd::Front)
 }
 
 /// `ZPOPMAX key [count]`
-pub(super) fn zpopmax(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    pop(keyspace, words, End::Back)
+pub(super) fn zpopmax(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    pop(keyspace, args, CollectionEnd::Back)
 }
 
-fn pop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, end: End) -> Result {
-    if words.len() > 2 {
-        return Err(Mistake::Syntax.into());
+fn pop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, end: CollectionEnd) -> Result {
+    if args.len() > 2 {
+        return Err(ArgError::Syntax.into());
     }
-    let key = words.key()?;
-    match read_pop_count(words)? {
+    let key = args.next_key()?;
+    match read_pop_count(args)? {
         Some(count) => pop_members(keyspace, &key, end, count).map(pairs_reply),
         None => pop_one(keyspace, &key, end).map(Reply::Array),
     }
 }
 
 /// `BZPOPMIN key [key ...] timeout`
-pub(super) fn bzpopmin(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    blocking_pop(keyspace, words, End::Front)
+pub(super) fn bzpopmin(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    blocking_pop(keyspace, args, CollectionEnd::Front)
 }
 
 /// `BZPOPMAX key [key ...] timeout`
-pub(super) fn bzpopmax(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    blocking_pop(keyspace, words, End::Back)
+pub(super) fn bzpopmax(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    blocking_pop(keyspace, args, CollectionEnd::Back)
 }
 
 /// Replies with `[key, member, score]`.
-fn blocking_pop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, end: End) -> Result {
-    let request = Pop::parse_blocking_single(words, end)?;
-    request.run(keyspace, SortedSet, |keyspace, key| pop_one(keyspace, key, end))
+fn blocking_pop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, end: CollectionEnd) -> Result {
+    let request = PopRequest::parse_blocking_single(args, end)?;
+    request.execute(keyspace, SortedSet, |keyspace, key| pop_one(keyspace, key, end))
 }
 
 /// `ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]`
-pub(super) fn zmpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let request = Pop::parse_multiple(words, MIN_MAX)?;
+pub(super) fn zmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let request = PopRequest::parse_multiple(args, MIN_MAX)?;
     pop_multiple(keyspace, &request)
 }
 
 /// `BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]`
-pub(super) fn bzmpop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let request = Pop::parse_blocking_multiple(words, MIN_MAX)?;
+pub(super) fn bzmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let request = PopRequest::parse_blocking_multiple(args, MIN_MAX)?;
     pop_multiple(keyspace, &request)
 }
 
 /// Replies with `[key, [[member, score], ...]]`.
-fn pop_multiple(keyspace: &mut Keyspace<'_>, request: &Pop) -> Result {
-    request.run(keyspace, SortedSet, |keyspace, key| {
+fn pop_multiple(keyspace: &mut Keyspace<'_>, request: &PopRequest) -> Result {
+    request.execute(keyspace, SortedSet, |keyspace, key| {
         let popped = pop_members(keyspace, key, request.end, request.count)?;
-        let pairs = popped.into_iter().map(|member| Reply::Array(member_and_score(member).into()));
+        let pairs = popped.into_iter().map(|member| Reply::Array(to_reply_pair(member).into()));
         Ok(vec![Reply::Array(pairs.collect())])
     })
 }

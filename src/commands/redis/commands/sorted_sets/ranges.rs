@@ -5,57 +5,57 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::interval::{By, Interval};
-use super::layout::{self, Members, ScoredMember};
-use crate::redis::commands::arguments::takes_with_values;
-use crate::redis::commands::pops::End;
+use super::interval::{MemberInterval, RangeKind};
+use super::layout::{self, ScoredMember, SortedSetView};
+use crate::redis::commands::arguments::consume_option_with_values;
+use crate::redis::commands::pop::CollectionEnd;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::listing::Ranks;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::listing::RankSelection;
+use crate::redis::notifications::EventClass;
+use crate::redis::{ArgError, Args, Reply};
 
 /// The count of a request without `LIMIT`.
 const NO_LIMIT: i64 = -1;
 
 /// `ZCOUNT key min max`
-pub(super) fn zcount(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (_, ranks) = find_range(keyspace, words, By::Score)?;
+pub(super) fn zcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let (_, ranks) = find_range(keyspace, args, RangeKind::Score)?;
     Ok(Reply::count(ranks.len()))
 }
 
 /// `ZLEXCOUNT key min max`
-pub(super) fn zlexcount(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (_, ranks) = find_range(keyspace, words, By::Lex)?;
+pub(super) fn zlexcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let (_, ranks) = find_range(keyspace, args, RangeKind::Lex)?;
     Ok(Reply::count(ranks.len()))
 }
 
 /// `ZREMRANGEBYRANK key start stop`
-pub(super) fn zremrangebyrank(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    remove_range(keyspace, words, By::Rank)
+pub(super) fn zremrangebyrank(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    remove_range(keyspace, args, RangeKind::Rank)
 }
 
 /// `ZREMRANGEBYSCORE key min max`
-pub(super) fn zremrangebyscore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    remove_range(keyspace, words, By::Score)
+pub(super) fn zremrangebyscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    remove_range(keyspace, args, RangeKind::Score)
 }
 
 /// `ZREMRANGEBYLEX key min max`
-pub(super) fn zremrangebylex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    remove_range(keyspace, words, By::Lex)
+pub(super) fn zremrangebylex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    remove_range(keyspace, args, RangeKind::Lex)
 }
 
-fn remove_range(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, by: By) -> Result {
-    let (key, ranks) = find_range(keyspace, words, by)?;
+fn remove_range(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, range_kind: RangeKind) -> Result {
+    let (key, ranks) = find_range(keyspace, args, range_kind)?;
     let count = ranks.len();
     layout::remove_ranks(keyspace, &key, ranks)?;
     if count > 0 {
-        let event = match by {
-            By::Rank => "zremrangebyrank",
-            By::Score => "zremrangebyscore",
-            By::Lex => "zremrangebylex",
+        let event = match range_kind {
+            RangeKind::Rank => "zremrangebyrank",
+            RangeKind::Score => "zremrangebyscore",
+            RangeKind::Lex => "zremrangebylex",
         };
-        keyspace.notify_removal(Class::SortedSet, event, &key)?;
+        keyspace.notify_removal(EventClass::SortedSet, event, &key)?;
     }
     Ok(Reply::count(count))
 }
@@ -63,81 +63,81 @@ fn remove_range(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, by: By) -> R
 /// Parses `key min max`, and returns the key and the ranks of the members in that range.
 fn find_range(
     keyspace: &Keyspace<'_>,
-    words: &mut Words<'_>,
-    by: By,
+    args: &mut Args<'_>,
+    range_kind: RangeKind,
 ) -> Result<(Bytes, Range<usize>)> {
-    let key = words.key()?;
-    let bounds = [words.next()?, words.next()?];
-    let interval = Interval::parse(&bounds, by, End::Front)?;
-    let ranks = interval.ranks(Members::of(keyspace, &key)?);
+    let key = args.next_key()?;
+    let bounds = [args.next()?, args.next()?];
+    let interval = MemberInterval::parse(&bounds, range_kind, CollectionEnd::Front)?;
+    let ranks = interval.ranks(SortedSetView::open(keyspace, &key)?);
     Ok((key, ranks))
 }
 
 /// `ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(super) fn zrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    reply_with_range(keyspace, words, Variant::Range)
+pub(super) fn zrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_range(keyspace, args, RangeSyntax::Zrange)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(super) fn zrevrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    reply_with_range(keyspace, words, Variant::Fixed(By::Rank, End::Back))
+pub(super) fn zrevrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_range(keyspace, args, RangeSyntax::Legacy(RangeKind::Rank, CollectionEnd::Back))
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(super) fn zrangebyscore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    reply_with_range(keyspace, words, Variant::Fixed(By::Score, End::Front))
+pub(super) fn zrangebyscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_range(keyspace, args, RangeSyntax::Legacy(RangeKind::Score, CollectionEnd::Front))
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(super) fn zrevrangebyscore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    reply_with_range(keyspace, words, Variant::Fixed(By::Score, End::Back))
+pub(super) fn zrevrangebyscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_range(keyspace, args, RangeSyntax::Legacy(RangeKind::Score, CollectionEnd::Back))
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(super) fn zrangebylex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    reply_with_range(keyspace, words, Variant::Fixed(By::Lex, End::Front))
+pub(super) fn zrangebylex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_range(keyspace, args, RangeSyntax::Legacy(RangeKind::Lex, CollectionEnd::Front))
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(super) fn zrevrangebylex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    reply_with_range(keyspace, words, Variant::Fixed(By::Lex, End::Back))
+pub(super) fn zrevrangebylex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    reply_with_range(keyspace, args, RangeSyntax::Legacy(RangeKind::Lex, CollectionEnd::Back))
 }
 
 /// `ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]`
-pub(super) fn zrangestore(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let destination = words.key()?;
-    let members = RangeQuery::parse(words, Variant::Store)?.run(keyspace)?;
+pub(super) fn zrangestore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let destination = args.next_key()?;
+    let members = RangeQuery::parse(args, RangeSyntax::ZrangeStore)?.copy_members(keyspace)?;
     layout::replace(keyspace, &destination, &members, "zrangestore")?;
     Ok(Reply::count(members.len()))
 }
 
-fn reply_with_range(keyspace: &Keyspace<'_>, words: &mut Words<'_>, variant: Variant) -> Result {
-    let query = RangeQuery::parse(words, variant)?;
-    let members = Members::of(keyspace, &query.key)?;
-    let fields = members.score_field_ranks(&query.ranks(members));
+fn reply_with_range(keyspace: &Keyspace<'_>, args: &mut Args<'_>, syntax: RangeSyntax) -> Result {
+    let query = RangeQuery::parse(args, syntax)?;
+    let members = SortedSetView::open(keyspace, &query.key)?;
+    let field_ranks = members.score_field_ranks(&query.ranks(members));
     let ranks = match query.from {
-        End::Front => Ranks::Ascending(fields),
-        End::Back => Ranks::Descending(fields),
+        CollectionEnd::Front => RankSelection::Ascending(field_ranks),
+        CollectionEnd::Back => RankSelection::Descending(field_ranks),
     };
-    keyspace.list(&query.key, members.0, layout::listing(ranks, query.with_scores))
+    keyspace.listing_reply(&query.key, members.0, layout::member_listing(ranks, query.with_scores))
 }
 
 /// Which options of `ZRANGE` a command has.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Variant {
+enum RangeSyntax {
     /// All of them.
-    Range,
+    Zrange,
     /// All but `WITHSCORES`.
-    Store,
+    ZrangeStore,
     /// An older command, whose name takes the place of `BYSCORE`, `BYLEX` and `REV`.
-    Fixed(By, End),
+    Legacy(RangeKind, CollectionEnd),
 }
 
 struct RangeQuery {
     key: Bytes,
-    interval: Interval,
+    interval: MemberInterval,
     /// The end at which the reply begins.
-    from: End,
+    from: CollectionEnd,
     with_scores: bool,
     /// `LIMIT`: how many members of the interval are skipped, and how many are taken then.
     offset: usize,
@@ -146,69 +146,69 @@ struct RangeQuery {
 
 impl RangeQuery {
     /// Parses the words of `ZRANGE`.
-    fn parse(words: &mut Words<'_>, variant: Variant) -> Result<RangeQuery> {
-        let key = words.key()?;
-        let bounds = [words.next()?, words.next()?];
+    fn parse(args: &mut Args<'_>, syntax: RangeSyntax) -> Result<RangeQuery> {
+        let key = args.next_key()?;
+        let bounds = [args.next()?, args.next()?];
         // `BYSCORE`, `BYLEX` and `REV` are accepted only while these are `None`: once, and not in an older command.
-        let (mut by, mut from) = match variant {
-            Variant::Fixed(by, from) => (Some(by), Some(from)),
-            Variant::Range | Variant::Store => (None, None),
+        let (mut range_kind, mut from) = match syntax {
+            RangeSyntax::Legacy(range_kind, from) => (Some(range_kind), Some(from)),
+            RangeSyntax::Zrange | RangeSyntax::ZrangeStore => (None, None),
         };
         let mut with_scores = false;
         let mut offset = 0;
         let mut count = NO_LIMIT;
-        while !words.is_empty() {
-            if variant != Variant::Store && words.takes("WITHSCORES") {
+        while !args.is_empty() {
+            if syntax != RangeSyntax::ZrangeStore && args.consume_option("WITHSCORES") {
                 with_scores = true;
-            } else if takes_with_values(words, "LIMIT", 2) {
-                offset = words.integer()?;
-                count = words.integer()?;
-            } else if from.is_none() && words.takes("REV") {
-                from = Some(End::Back);
-            } else if by.is_none() && words.takes("BYLEX") {
-                by = Some(By::Lex);
-            } else if by.is_none() && words.takes("BYSCORE") {
-                by = Some(By::Score);
+            } else if consume_option_with_values(args, "LIMIT", 2) {
+                offset = args.next_integer()?;
+                count = args.next_integer()?;
+            } else if from.is_none() && args.consume_option("REV") {
+                from = Some(CollectionEnd::Back);
+            } else if range_kind.is_none() && args.consume_option("BYLEX") {
+                range_kind = Some(RangeKind::Lex);
+            } else if range_kind.is_none() && args.consume_option("BYSCORE") {
+                range_kind = Some(RangeKind::Score);
             } else {
-                return Err(Mistake::Syntax.into());
+                return Err(ArgError::Syntax.into());
             }
         }
-        let by = by.unwrap_or(By::Rank);
-        let from = from.unwrap_or(End::Front);
+        let range_kind = range_kind.unwrap_or(RangeKind::Rank);
+        let from = from.unwrap_or(CollectionEnd::Front);
 
-        if by == By::Rank {
+        if range_kind == RangeKind::Rank {
             if count != NO_LIMIT {
-                return Err(Stop::error(
+                return Err(CommandError::generic(
                     "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
                 ));
             }
             // Redis accepts `LIMIT 5 -1` here, and ignores it.
             offset = 0;
         }
-        if by == By::Lex && with_scores {
-            return Err(Stop::error(
+        if range_kind == RangeKind::Lex && with_scores {
+            return Err(CommandError::generic(
                 "syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        let interval = Interval::parse(&bounds, by, from)?;
+        let interval = MemberInterval::parse(&bounds, range_kind, from)?;
         // A negative offset skips all members, and a negative count takes all.
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         Ok(RangeQuery { key, interval, from, with_scores, offset, count })
     }
 
-    fn run(&self, keyspace: &Keyspace<'_>) -> Result<Vec<ScoredMember>> {
-        let members = Members::of(keyspace, &self.key)?;
-        members.copy(keyspace, self.ranks(members), self.from)
+    fn copy_members(&self, keyspace: &Keyspace<'_>) -> Result<Vec<ScoredMember>> {
+        let members = SortedSetView::open(keyspace, &self.key)?;
+        members.copy_range(keyspace, self.ranks(members), self.from)
     }
 
-    fn ranks(&self, members: Members<'_>) -> Range<usize> {
-        let in_interval = self.interval.ranks(members);
-        let skipped = self.offset.min(in_interval.len());
-        let count = self.count.min(in_interval.len() - skipped);
+    fn ranks(&self, members: SortedSetView<'_>) -> Range<usize> {
+        let interval_ranks = self.interval.ranks(members);
+        let offset = self.offset.min(interval_ranks.len());
+        let count = self.count.min(interval_ranks.len() - offset);
         let start = match self.from {
-            End::Front => in_interval.start + skipped,
-            End::Back => in_interval.end - skipped - count,
+            CollectionEnd::Front => interval_ranks.start + offset,
+            CollectionEnd::Back => interval_ranks.end - offset - count,
         };
         start..start + count
     }

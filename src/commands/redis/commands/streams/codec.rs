@@ -8,23 +8,23 @@
 //! | id | two numbers: milliseconds and sequence |
 //! | counted bytes | their length as a number, then the bytes |
 
-use super::id::Id;
+use super::id::StreamId;
 
 const LEB128_BITS: usize = 7;
-const LEB128_MORE: u8 = 0x80;
+const LEB128_CONTINUATION_BIT: u8 = 0x80;
 
 #[derive(Default)]
-pub(super) struct Writer(Vec<u8>);
+pub(super) struct FieldWriter(Vec<u8>);
 
-impl Writer {
+impl FieldWriter {
     /// Begins a field with its tag.
-    pub(super) fn tagged(tag: u8) -> Writer {
-        Writer(vec![tag])
+    pub(super) fn with_tag(tag: u8) -> FieldWriter {
+        FieldWriter(vec![tag])
     }
 
-    fn number(mut self, mut number: u64) -> Writer {
-        while number >= LEB128_MORE.into() {
-            self.0.push(number as u8 | LEB128_MORE);
+    fn put_varint(mut self, mut number: u64) -> FieldWriter {
+        while number >= LEB128_CONTINUATION_BIT.into() {
+            self.0.push(number as u8 | LEB128_CONTINUATION_BIT);
             number >>= LEB128_BITS;
         }
         self.0.push(number as u8);
@@ -32,27 +32,27 @@ impl Writer {
     }
 
     /// Appends a time or a count, which must not be negative.
-    pub(super) fn integer(self, number: i64) -> Writer {
-        self.number(number.cast_unsigned())
+    pub(super) fn put_integer(self, number: i64) -> FieldWriter {
+        self.put_varint(number.cast_unsigned())
     }
 
-    pub(super) fn optional(self, number: Option<i64>) -> Writer {
+    pub(super) fn put_optional(self, number: Option<i64>) -> FieldWriter {
         match number {
-            Some(number) => self.number(number.cast_unsigned() + 1),
-            None => self.number(0),
+            Some(number) => self.put_varint(number.cast_unsigned() + 1),
+            None => self.put_varint(0),
         }
     }
 
-    pub(super) fn id(self, id: Id) -> Writer {
-        self.number(id.milliseconds()).number(id.sequence())
+    pub(super) fn put_id(self, id: StreamId) -> FieldWriter {
+        self.put_varint(id.milliseconds()).put_varint(id.sequence())
     }
 
-    pub(super) fn counted(self, bytes: &[u8]) -> Writer {
-        self.number(bytes.len() as u64).rest(bytes)
+    pub(super) fn put_length_prefixed(self, bytes: &[u8]) -> FieldWriter {
+        self.put_varint(bytes.len() as u64).put_raw(bytes)
     }
 
     /// Appends bytes without their length, so they must be the last item.
-    pub(super) fn rest(mut self, bytes: &[u8]) -> Writer {
+    pub(super) fn put_raw(mut self, bytes: &[u8]) -> FieldWriter {
         self.0.extend_from_slice(bytes);
         self
     }
@@ -62,48 +62,48 @@ impl Writer {
     }
 }
 
-/// Reads what [`Writer`] wrote. It never fails: a missing number is 0, and missing bytes are empty.
-pub(super) struct Reader<'a>(&'a [u8]);
+/// Reads what [`FieldWriter`] wrote. It never fails: a missing number is 0, and missing bytes are empty.
+pub(super) struct FieldReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
-    pub(super) const fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader(bytes)
+impl<'a> FieldReader<'a> {
+    pub(super) const fn new(bytes: &'a [u8]) -> FieldReader<'a> {
+        FieldReader(bytes)
     }
 
-    fn number(&mut self) -> u64 {
+    fn read_varint(&mut self) -> u64 {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(LEB128_BITS) {
             let byte = self.0.split_off_first().copied().unwrap_or(0);
-            number |= u64::from(byte & !LEB128_MORE) << shift;
-            if byte & LEB128_MORE == 0 {
+            number |= u64::from(byte & !LEB128_CONTINUATION_BIT) << shift;
+            if byte & LEB128_CONTINUATION_BIT == 0 {
                 break;
             }
         }
         number
     }
 
-    pub(super) fn integer(&mut self) -> i64 {
-        self.number().try_into().unwrap_or(i64::MAX)
+    pub(super) fn read_integer(&mut self) -> i64 {
+        self.read_varint().try_into().unwrap_or(i64::MAX)
     }
 
-    pub(super) fn optional(&mut self) -> Option<i64> {
-        let number = self.number().checked_sub(1)?;
+    pub(super) fn read_optional(&mut self) -> Option<i64> {
+        let number = self.read_varint().checked_sub(1)?;
         number.try_into().ok()
     }
 
-    pub(super) fn id(&mut self) -> Id {
-        let milliseconds = self.number();
-        let sequence = self.number();
-        Id::new(milliseconds, sequence)
+    pub(super) fn read_id(&mut self) -> StreamId {
+        let milliseconds = self.read_varint();
+        let sequence = self.read_varint();
+        StreamId::new(milliseconds, sequence)
     }
 
-    pub(super) fn counted(&mut self) -> &'a [u8] {
-        let length = self.number().min(self.0.len() as u64);
+    pub(super) fn read_length_prefixed(&mut self) -> &'a [u8] {
+        let length = self.read_varint().min(self.0.len() as u64);
         self.0.split_off(..length as usize).unwrap_or_default()
     }
 
     /// The bytes that haven't been read.
-    pub(super) const fn rest(&self) -> &'a [u8] {
+    pub(super) const fn remaining(&self) -> &'a [u8] {
         self.0
     }
 }

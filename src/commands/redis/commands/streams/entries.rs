@@ -4,53 +4,53 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::id::Id;
-use super::stream::{Stream, entries_reply};
-use super::trim::Trim;
-use crate::redis::commands::arguments::{expect_end, takes_with_value};
-use crate::redis::commands::pops::End;
+use super::id::StreamId;
+use super::stream::{StreamHandle, entries_reply};
+use super::trim::TrimOptions;
+use crate::redis::commands::arguments::{consume_option_with_value, expect_end};
+use crate::redis::commands::pop::CollectionEnd;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::{ArgError, Args, Reply};
 
 /// The id that `XADD` is asked to use.
 #[derive(Clone, Copy, PartialEq)]
 enum RequestedId {
     /// `*`: the present time, or later if the stream is ahead of the clock.
-    Automatic,
+    Auto,
     /// `5-*`: the next sequence number in this millisecond.
-    InMillisecond(u64),
-    Exact(Id),
+    AutoSequence(u64),
+    Explicit(StreamId),
 }
 
 impl RequestedId {
-    fn parse(word: &[u8]) -> Result<RequestedId> {
-        if word == b"*" {
-            return Ok(RequestedId::Automatic);
+    fn parse(arg: &[u8]) -> Result<RequestedId> {
+        if arg == b"*" {
+            return Ok(RequestedId::Auto);
         }
-        if let Some(time) = word.strip_suffix(b"-*")
+        if let Some(time) = arg.strip_suffix(b"-*")
             && !time.contains(&b'-')
         {
-            return Ok(RequestedId::InMillisecond(Id::parse(time)?.milliseconds()));
+            return Ok(RequestedId::AutoSequence(StreamId::parse(time)?.milliseconds()));
         }
-        Id::parse(word).map(RequestedId::Exact)
+        StreamId::parse(arg).map(RequestedId::Explicit)
     }
 
     /// The id of the new entry. It must be greater than the stream's last one.
-    fn resolve(self, last_id: Id, now_milliseconds: i64) -> Result<Id> {
-        let Some(lowest) = last_id.next() else {
-            return Err(Stop::error(
+    fn resolve(self, last_id: StreamId, now_ms: i64) -> Result<StreamId> {
+        let Some(min_id) = last_id.next() else {
+            return Err(CommandError::generic(
                 "The stream has exhausted the last possible ID, unable to add more items",
             ));
         };
         match self {
-            RequestedId::Automatic => Ok(lowest.max(Id::new(now_milliseconds.cast_unsigned(), 0))),
-            RequestedId::InMillisecond(time) if time >= lowest.milliseconds() => {
-                Ok(lowest.max(Id::new(time, 0)))
+            RequestedId::Auto => Ok(min_id.max(StreamId::new(now_ms.cast_unsigned(), 0))),
+            RequestedId::AutoSequence(time_ms) if time_ms >= min_id.milliseconds() => {
+                Ok(min_id.max(StreamId::new(time_ms, 0)))
             }
-            RequestedId::Exact(id) if id >= lowest => Ok(id),
-            _ => Err(Stop::error(
+            RequestedId::Explicit(id) if id >= min_id => Ok(id),
+            _ => Err(CommandError::generic(
                 "The ID specified in XADD is equal or smaller than the target stream top item",
             )),
         }
@@ -59,172 +59,180 @@ impl RequestedId {
 
 /// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field
 /// value ...]`
-pub(super) fn xadd(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let mut trim = Trim::default();
-    let mut may_create = true;
+pub(super) fn xadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let mut trim = TrimOptions::default();
+    let mut create_if_missing = true;
     loop {
-        if words.takes("NOMKSTREAM") {
-            may_create = false;
-        } else if !trim.takes_option(words)? {
+        if args.consume_option("NOMKSTREAM") {
+            create_if_missing = false;
+        } else if !trim.try_parse_option(args)? {
             break;
         }
     }
     // The first word that is no option is the id.
     let requested_id =
-        if words.is_empty() { None } else { Some(RequestedId::parse(&words.next()?)?) };
-    trim.check()?;
-    let has_pairs = !words.is_empty() && words.len().is_multiple_of(2);
+        if args.is_empty() { None } else { Some(RequestedId::parse(&args.next()?)?) };
+    trim.validate()?;
+    let has_pairs = !args.is_empty() && args.len().is_multiple_of(2);
     let requested_id = match requested_id {
         Some(id) if has_pairs => id,
-        _ => return Err(Mistake::Count("xadd").into()),
+        _ => return Err(ArgError::WrongArity("xadd").into()),
     };
-    if requested_id == RequestedId::Exact(Id::ZERO) {
-        return Err(Stop::error("The ID specified in XADD must be greater than 0-0"));
+    if requested_id == RequestedId::Explicit(StreamId::ZERO) {
+        return Err(CommandError::generic("The ID specified in XADD must be greater than 0-0"));
     }
 
-    let mut stream = Stream::open(keyspace, key)?;
-    if !stream.exists && !may_create {
+    let mut stream = StreamHandle::open(keyspace, key)?;
+    if !stream.exists && !create_if_missing {
         return Ok(Reply::Null);
     }
-    let id = requested_id.resolve(stream.head.last_id, keyspace.batch.wall)?;
-    stream.append(keyspace, id, words.rest())?;
-    keyspace.notify(Class::Stream, "xadd", &stream.key)?;
+    let id = requested_id.resolve(stream.meta.last_id, keyspace.batch.wall_clock_ms)?;
+    stream.append(keyspace, id, args.remaining())?;
+    keyspace.notify(EventClass::Stream, "xadd", &stream.key)?;
     trim.apply(keyspace, &stream)?;
-    Ok(id.reply())
+    Ok(id.to_reply())
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
-pub(super) fn xtrim(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let mut trim = Trim::default();
-    while !words.is_empty() {
-        if !trim.takes_option(words)? {
-            return Err(Mistake::Syntax.into());
+pub(super) fn xtrim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let mut trim = TrimOptions::default();
+    while !args.is_empty() {
+        if !trim.try_parse_option(args)? {
+            return Err(ArgError::Syntax.into());
         }
     }
-    trim.check_for_xtrim()?;
-    let stream = Stream::open(keyspace, key)?;
+    trim.validate_for_xtrim()?;
+    let stream = StreamHandle::open(keyspace, key)?;
     let deleted = trim.apply(keyspace, &stream)?;
     Ok(Reply::count(deleted))
 }
 
 /// `XLEN key`
-pub(super) fn xlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let stream = Stream::open(keyspace, words.key()?)?;
+pub(super) fn xlen(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let stream = StreamHandle::open(keyspace, args.next_key()?)?;
     Ok(Reply::count(stream.len))
 }
 
 /// `XRANGE key start end [COUNT count]`
-pub(super) fn xrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let start = words.next()?;
-    let end = words.next()?;
-    reply_with_range(keyspace, words, key, Id::parse_range(&start, &end)?, End::Front)
+pub(super) fn xrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let start = args.next()?;
+    let end = args.next()?;
+    reply_with_range(
+        keyspace,
+        args,
+        key,
+        StreamId::parse_range(&start, &end)?,
+        CollectionEnd::Front,
+    )
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(super) fn xrevrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let end = words.next()?;
-    let start = words.next()?;
-    reply_with_range(keyspace, words, key, Id::parse_range(&start, &end)?, End::Back)
+pub(super) fn xrevrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let end = args.next()?;
+    let start = args.next()?;
+    reply_with_range(keyspace, args, key, StreamId::parse_range(&start, &end)?, CollectionEnd::Back)
 }
 
 /// Parses `[COUNT count]`, and replies with the entries that have these ids, beginning at one end.
 fn reply_with_range(
     keyspace: &Keyspace<'_>,
-    words: &mut Words<'_>,
+    args: &mut Args<'_>,
     key: Bytes,
-    ids: RangeInclusive<Id>,
-    from: End,
+    ids: RangeInclusive<StreamId>,
+    from: CollectionEnd,
 ) -> Result {
     let mut count = usize::MAX;
-    while takes_with_value(words, "COUNT") {
+    while consume_option_with_value(args, "COUNT") {
         // A negative count is the same as 0.
-        count = usize::try_from(words.integer()?).unwrap_or(0);
+        count = usize::try_from(args.next_integer()?).unwrap_or(0);
     }
-    expect_end(words)?;
-    let stream = Stream::open(keyspace, key)?;
+    expect_end(args)?;
+    let stream = StreamHandle::open(keyspace, key)?;
     let entries = stream.entries(keyspace, ids)?;
     if count == 0 && stream.exists {
         return Ok(Reply::NullArray);
     }
-    entries_reply(keyspace, from.walk(entries).take(count))
+    entries_reply(keyspace, from.iterate(entries).take(count))
 }
 
 /// `XDEL key id [id ...]`
-pub(super) fn xdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let mut stream = Stream::open(keyspace, words.key()?)?;
+pub(super) fn xdel(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let mut stream = StreamHandle::open(keyspace, args.next_key()?)?;
     if !stream.exists {
         return Ok(Reply::count(0));
     }
     let mut deleted = 0;
     // All ids are parsed first, so that an invalid one changes nothing.
-    for id in Id::parse_all(words.rest())? {
+    for id in StreamId::parse_all(args.remaining())? {
         let existed = stream.remove(keyspace, id)?;
         if existed {
-            stream.head.max_deleted_id = stream.head.max_deleted_id.max(id);
+            stream.meta.max_deleted_id = stream.meta.max_deleted_id.max(id);
             deleted += 1;
         }
     }
-    stream.save_head(keyspace)?;
+    stream.save_meta(keyspace)?;
     if deleted > 0 {
-        keyspace.notify(Class::Stream, "xdel", &stream.key)?;
+        keyspace.notify(EventClass::Stream, "xdel", &stream.key)?;
     }
     Ok(Reply::count(deleted))
 }
 
 /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`
-pub(super) fn xsetid(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let last_id = Id::parse(&words.next()?)?;
+pub(super) fn xsetid(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let key = args.next_key()?;
+    let last_id = StreamId::parse(&args.next()?)?;
     let mut entries_added = None;
-    let mut max_deleted_id = Id::ZERO;
-    while !words.is_empty() {
-        if takes_with_value(words, "ENTRIESADDED") {
-            let count = words.integer()?;
+    let mut max_deleted_id = StreamId::ZERO;
+    while !args.is_empty() {
+        if consume_option_with_value(args, "ENTRIESADDED") {
+            let count = args.next_integer()?;
             if count < 0 {
-                return Err(Stop::error("entries_added must be positive"));
+                return Err(CommandError::generic("entries_added must be positive"));
             }
             entries_added = Some(count);
-        } else if takes_with_value(words, "MAXDELETEDID") {
-            max_deleted_id = Id::parse(&words.next()?)?;
+        } else if consume_option_with_value(args, "MAXDELETEDID") {
+            max_deleted_id = StreamId::parse(&args.next()?)?;
             if last_id < max_deleted_id {
-                return Err(too_small("ID", "the provided max_deleted_entry_id"));
+                return Err(too_small_error("ID", "the provided max_deleted_entry_id"));
             }
         } else {
-            return Err(Mistake::Syntax.into());
+            return Err(ArgError::Syntax.into());
         }
     }
 
-    let mut stream = Stream::open(keyspace, key)?;
+    let mut stream = StreamHandle::open(keyspace, key)?;
     if !stream.exists {
-        return Err(Stop::error("no such key"));
+        return Err(CommandError::generic("no such key"));
     }
-    if last_id < stream.head.max_deleted_id {
-        return Err(too_small("ID", "current max_deleted_entry_id"));
+    if last_id < stream.meta.max_deleted_id {
+        return Err(too_small_error("ID", "current max_deleted_entry_id"));
     }
     if stream.newest_id(keyspace)?.is_some_and(|newest_id| last_id < newest_id) {
-        return Err(too_small("ID", "the target stream top item"));
+        return Err(too_small_error("ID", "the target stream top item"));
     }
     if entries_added.is_some_and(|count| count < stream.len as i64) {
-        return Err(too_small("entries_added", "the target stream length"));
+        return Err(too_small_error("entries_added", "the target stream length"));
     }
 
-    stream.head.last_id = last_id;
+    stream.meta.last_id = last_id;
     if let Some(count) = entries_added {
-        stream.head.entries_added = count;
+        stream.meta.entries_added = count;
     }
     // As in Redis, `MAXDELETEDID 0-0` is the same as no such option.
-    if max_deleted_id != Id::ZERO {
-        stream.head.max_deleted_id = max_deleted_id;
+    if max_deleted_id != StreamId::ZERO {
+        stream.meta.max_deleted_id = max_deleted_id;
     }
-    stream.save_head(keyspace)?;
-    keyspace.notify(Class::Stream, "xsetid", &stream.key)?;
+    stream.save_meta(keyspace)?;
+    keyspace.notify(EventClass::Stream, "xsetid", &stream.key)?;
     Ok(Reply::OK)
 }
 
-fn too_small(argument: &str, limit: &str) -> Stop {
-    Stop::error(format_args!("The {argument} specified in XSETID is smaller than {limit}"))
+fn too_small_error(argument: &str, limit: &str) -> CommandError {
+    CommandError::generic(format_args!(
+        "The {argument} specified in XSETID is smaller than {limit}"
+    ))
 }

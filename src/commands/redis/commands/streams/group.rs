@@ -8,62 +8,70 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use raft_state::kv::{Map, MapKind};
 
-use super::codec::Writer;
-use super::id::Id;
+use super::codec::FieldWriter;
+use super::id::StreamId;
 use super::layout::{
-    Consumer, Pending, Progress, field_with_id, fields_by_id, set_if_changed, tag,
+    ConsumerState, GroupProgress, PendingEntry, field_with_id, fields_by_id, set_if_changed, tag,
 };
-use super::stream::Stream;
+use super::stream::StreamHandle;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Reply, quoted};
+use crate::redis::notifications::EventClass;
+use crate::redis::{Reply, quote_arg};
 
 /// A handle to a group. It borrows nothing, so that the store can change.
-pub(super) struct Group {
+pub(super) struct ConsumerGroup {
     /// The key of its stream.
-    key: Bytes,
+    stream_key: Bytes,
     pub(super) name: Bytes,
-    /// How far the group has read. This is a copy; after changing it, call [`Group::save`].
-    pub(super) progress: Progress,
+    /// How far the group has read. This is a copy; after changing it, call [`ConsumerGroup::save`].
+    pub(super) progress: GroupProgress,
 }
 
 /// Whose pending entries are meant.
 #[derive(Clone, Copy)]
-pub(super) enum Owner<'a> {
+pub(super) enum OwnerFilter<'a> {
     Any,
     Consumer(&'a [u8]),
 }
 
 /// What a consumer has done.
 #[derive(Clone, Copy)]
-pub(super) enum Activity {
+pub(super) enum ConsumerActivity {
     /// It has asked for entries, but no entry has become pending for it.
-    Asked,
+    Polled,
     /// An entry has become pending for it.
     Received,
 }
 
 /// The milliseconds since a time of the wall clock. They are never negative, though another gate's
 /// clock may be ahead.
-pub(super) fn idle_milliseconds(keyspace: &Keyspace<'_>, since: i64) -> i64 {
-    (keyspace.batch.wall - since).max(0)
+pub(super) fn elapsed_ms(keyspace: &Keyspace<'_>, since: i64) -> i64 {
+    (keyspace.batch.wall_clock_ms - since).max(0)
 }
 
 /// The error for a stream or group that doesn't exist. `suffix` ends its text.
-pub(super) fn no_such_key_or_group(key_name: &[u8], group: &[u8], suffix: &str) -> Stop {
-    let key_name = quoted(key_name);
-    let group = quoted(group);
-    let text = format!("NOGROUP No such key '{key_name}' or consumer group '{group}'{suffix}");
-    Stop::Error(Reply::Error(text.into()))
+pub(super) fn no_such_key_or_group_error(
+    key_name: &[u8],
+    group: &[u8],
+    suffix: &str,
+) -> CommandError {
+    let key_name = quote_arg(key_name);
+    let group = quote_arg(group);
+    let message = format!("NOGROUP No such key '{key_name}' or consumer group '{group}'{suffix}");
+    CommandError::Redis(Reply::Error(message.into()))
 }
 
 /// The error for a group that an existing stream doesn't have.
-pub(super) fn no_such_group(keyspace: &Keyspace<'_>, stream: &Stream, group: &[u8]) -> Stop {
-    let key_name = quoted(keyspace.database.name(&stream.key));
-    let group = quoted(group);
-    let text = format!("NOGROUP No such consumer group '{group}' for key name '{key_name}'");
-    Stop::Error(Reply::Error(text.into()))
+pub(super) fn no_such_group_error(
+    keyspace: &Keyspace<'_>,
+    stream: &StreamHandle,
+    group: &[u8],
+) -> CommandError {
+    let key_name = quote_arg(keyspace.database.strip_prefix(&stream.key));
+    let group = quote_arg(group);
+    let message = format!("NOGROUP No such consumer group '{group}' for key name '{key_name}'");
+    CommandError::Redis(Reply::Error(message.into()))
 }
 
 /// Opens a stream and one of its groups. Both must exist.
@@ -71,11 +79,13 @@ pub(super) fn open_group(
     keyspace: &Keyspace<'_>,
     key: Bytes,
     name: &Bytes,
-) -> Result<(Stream, Group)> {
-    let stream = Stream::open(keyspace, key)?;
-    match Group::find(keyspace, &stream, name)? {
+) -> Result<(StreamHandle, ConsumerGroup)> {
+    let stream = StreamHandle::open(keyspace, key)?;
+    match ConsumerGroup::find(keyspace, &stream, name)? {
         Some(group) => Ok((stream, group)),
-        None => Err(no_such_key_or_group(keyspace.database.name(&stream.key), name, "")),
+        None => {
+            Err(no_such_key_or_group_error(keyspace.database.strip_prefix(&stream.key), name, ""))
+        }
     }
 }
 
@@ -84,69 +94,79 @@ fn group_field(name: &[u8]) -> Vec<u8> {
 }
 
 /// The group itself.
-impl Group {
+impl ConsumerGroup {
     /// A handle to a group that isn't saved yet.
-    pub(super) fn new(stream: &Stream, name: Bytes, progress: Progress) -> Group {
-        Group { key: stream.key.clone(), name, progress }
+    pub(super) fn new(
+        stream: &StreamHandle,
+        name: Bytes,
+        progress: GroupProgress,
+    ) -> ConsumerGroup {
+        ConsumerGroup { stream_key: stream.key.clone(), name, progress }
     }
 
     pub(super) fn find(
         keyspace: &Keyspace<'_>,
-        stream: &Stream,
+        stream: &StreamHandle,
         name: &Bytes,
-    ) -> Result<Option<Group>> {
-        keyspace.visit(name.len())?;
+    ) -> Result<Option<ConsumerGroup>> {
+        keyspace.charge_visit(name.len())?;
         let value = stream.map(keyspace)?.get(&group_field(name));
-        Ok(value.map(|value| Group::new(stream, name.clone(), Progress::decode(value))))
+        Ok(value
+            .map(|value| ConsumerGroup::new(stream, name.clone(), GroupProgress::decode(value))))
     }
 
     /// All groups of a stream. Their names are charged to the budget for replies.
-    pub(super) fn all(
+    pub(super) fn list(
         keyspace: &Keyspace<'_>,
-        stream: &Stream,
-    ) -> Result<impl ExactSizeIterator<Item = Result<Group>>> {
+        stream: &StreamHandle,
+    ) -> Result<impl ExactSizeIterator<Item = Result<ConsumerGroup>>> {
         const PREFIX: &[u8] = &[tag::GROUP];
         let map = stream.map(keyspace)?;
-        Ok(map.range(map.with_prefix(PREFIX)).map(|(field, value)| {
-            let name = keyspace.copy(&field[PREFIX.len()..])?;
-            Ok(Group::new(stream, name, Progress::decode(value)))
+        Ok(map.range(map.prefix_ranks(PREFIX)).map(|(field, value)| {
+            let name = keyspace.copy_bytes(&field[PREFIX.len()..])?;
+            Ok(ConsumerGroup::new(stream, name, GroupProgress::decode(value)))
         }))
     }
 
     pub(super) fn save(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
-        set_if_changed(keyspace, &self.key, &group_field(&self.name), &self.progress.encode())
+        set_if_changed(
+            keyspace,
+            &self.stream_key,
+            &group_field(&self.name),
+            &self.progress.encode(),
+        )
     }
 
     /// Removes the group with its consumers and pending entries.
     pub(super) fn destroy(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
         self.remove_field(keyspace, &group_field(&self.name))?;
-        for part in [tag::CONSUMER, tag::PENDING, tag::PENDING_BY_CONSUMER] {
-            self.remove_fields_with_prefix(keyspace, &self.prefix(part).finish())?;
+        for record_tag in [tag::CONSUMER, tag::PENDING, tag::PENDING_BY_CONSUMER] {
+            self.remove_fields_with_prefix(keyspace, &self.field_prefix(record_tag).finish())?;
         }
         Ok(())
     }
 }
 
 /// Its consumers.
-impl Group {
+impl ConsumerGroup {
     pub(super) fn consumer(
         &self,
         keyspace: &Keyspace<'_>,
         name: &[u8],
-    ) -> Result<Option<Consumer>> {
-        let value = self.get(keyspace, &self.consumer_field(name))?;
-        Ok(value.map(Consumer::decode))
+    ) -> Result<Option<ConsumerState>> {
+        let value = self.get_field(keyspace, &self.consumer_field(name))?;
+        Ok(value.map(ConsumerState::decode))
     }
 
     /// All consumers with their names.
     pub(super) fn consumers<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
-    ) -> Result<impl ExactSizeIterator<Item = (&'a [u8], Consumer)> + use<'a>> {
+    ) -> Result<impl ExactSizeIterator<Item = (&'a [u8], ConsumerState)> + use<'a>> {
         let map = self.map(keyspace)?;
-        let prefix = self.prefix(tag::CONSUMER).finish();
-        let fields = map.range(map.with_prefix(&prefix));
-        Ok(fields.map(move |(field, value)| (&field[prefix.len()..], Consumer::decode(value))))
+        let prefix = self.field_prefix(tag::CONSUMER).finish();
+        let fields = map.range(map.prefix_ranks(&prefix));
+        Ok(fields.map(move |(field, value)| (&field[prefix.len()..], ConsumerState::decode(value))))
     }
 
     /// Updates the times of a consumer, and creates it if it is absent.
@@ -154,19 +174,19 @@ impl Group {
         &self,
         keyspace: &mut Keyspace<'_>,
         name: &[u8],
-        activity: Activity,
+        activity: ConsumerActivity,
     ) -> Result<()> {
-        let now = keyspace.batch.wall;
-        let before = self.consumer(keyspace, name)?;
-        if before.is_none() {
-            keyspace.notify(Class::Stream, "xgroup-createconsumer", &self.key)?;
+        let now = keyspace.batch.wall_clock_ms;
+        let existing = self.consumer(keyspace, name)?;
+        if existing.is_none() {
+            keyspace.notify(EventClass::Stream, "xgroup-createconsumer", &self.stream_key)?;
         }
         let active_at = match activity {
-            Activity::Received => Some(now),
-            Activity::Asked => before.and_then(|consumer| consumer.active_at),
+            ConsumerActivity::Received => Some(now),
+            ConsumerActivity::Polled => existing.and_then(|consumer| consumer.active_at),
         };
-        let consumer = Consumer { seen_at: now, active_at };
-        set_if_changed(keyspace, &self.key, &self.consumer_field(name), &consumer.encode())
+        let consumer = ConsumerState { seen_at: now, active_at };
+        set_if_changed(keyspace, &self.stream_key, &self.consumer_field(name), &consumer.encode())
     }
 
     /// Removes a consumer with its pending entries, and returns how many it had.
@@ -175,114 +195,125 @@ impl Group {
         keyspace: &mut Keyspace<'_>,
         name: &[u8],
     ) -> Result<usize> {
-        let owner = Owner::Consumer(name);
-        let ids = self.pending_ids(keyspace, owner, Id::ALL)?;
-        keyspace.spend(ids.len())?;
+        let owner = OwnerFilter::Consumer(name);
+        let ids = self.pending_ids(keyspace, owner, StreamId::ALL)?;
+        keyspace.charge_steps(ids.len())?;
         keyspace.reserve_items(ids.len())?;
-        let ids: Vec<Id> = ids.collect();
+        let ids: Vec<StreamId> = ids.collect();
         for id in &ids {
-            self.remove_field(keyspace, &self.pending_field(Owner::Any, *id))?;
+            self.remove_field(keyspace, &self.pending_field(OwnerFilter::Any, *id))?;
         }
         self.remove_fields_with_prefix(keyspace, &self.pending_prefix(owner))?;
         let existed = self.remove_field(keyspace, &self.consumer_field(name))?;
         if existed {
-            keyspace.notify(Class::Stream, "xgroup-delconsumer", &self.key)?;
+            keyspace.notify(EventClass::Stream, "xgroup-delconsumer", &self.stream_key)?;
         }
         Ok(ids.len())
     }
 }
 
 /// Its pending entries.
-impl Group {
+impl ConsumerGroup {
     pub(super) fn pending_ids<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
-        owner: Owner<'_>,
-        ids: RangeInclusive<Id>,
-    ) -> Result<impl DoubleEndedIterator<Item = Id> + ExactSizeIterator + use<'a>> {
+        owner: OwnerFilter<'_>,
+        ids: RangeInclusive<StreamId>,
+    ) -> Result<impl DoubleEndedIterator<Item = StreamId> + ExactSizeIterator + use<'a>> {
         let prefix = self.pending_prefix(owner);
-        keyspace.visit(prefix.len())?;
+        keyspace.charge_visit(prefix.len())?;
         Ok(fields_by_id(self.map(keyspace)?, &prefix, ids).map(|(id, _)| id))
     }
 
-    pub(super) fn pending_count(&self, keyspace: &Keyspace<'_>, owner: Owner<'_>) -> Result<usize> {
-        Ok(self.pending_ids(keyspace, owner, Id::ALL)?.len())
+    pub(super) fn pending_count(
+        &self,
+        keyspace: &Keyspace<'_>,
+        owner: OwnerFilter<'_>,
+    ) -> Result<usize> {
+        Ok(self.pending_ids(keyspace, owner, StreamId::ALL)?.len())
     }
 
-    pub(super) fn pending<'a>(
+    pub(super) fn pending_entry<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
-        id: Id,
-    ) -> Result<Option<Pending<'a>>> {
-        let value = self.get(keyspace, &self.pending_field(Owner::Any, id))?;
-        Ok(value.map(Pending::decode))
+        id: StreamId,
+    ) -> Result<Option<PendingEntry<'a>>> {
+        let value = self.get_field(keyspace, &self.pending_field(OwnerFilter::Any, id))?;
+        Ok(value.map(PendingEntry::decode))
     }
 
     /// Makes an entry pending for a consumer. If another consumer had it, that one loses it.
     pub(super) fn set_pending(
         &self,
         keyspace: &mut Keyspace<'_>,
-        id: Id,
-        pending: &Pending<'_>,
+        id: StreamId,
+        pending: &PendingEntry<'_>,
     ) -> Result<()> {
-        let old_consumer = self.pending(keyspace, id)?.map(|old| old.consumer);
+        let old_consumer = self.pending_entry(keyspace, id)?.map(|old| old.consumer);
         if old_consumer != Some(pending.consumer) {
             if let Some(old_consumer) = old_consumer {
-                let old_index_field = self.pending_field(Owner::Consumer(old_consumer), id);
+                let old_index_field = self.pending_field(OwnerFilter::Consumer(old_consumer), id);
                 self.remove_field(keyspace, &old_index_field)?;
             }
-            let index_field = self.pending_field(Owner::Consumer(pending.consumer), id);
-            keyspace.set_field(&self.key, MapKind::Stream, &index_field, b"")?;
+            let index_field = self.pending_field(OwnerFilter::Consumer(pending.consumer), id);
+            keyspace.set_field(&self.stream_key, MapKind::Stream, &index_field, b"")?;
         }
-        set_if_changed(keyspace, &self.key, &self.pending_field(Owner::Any, id), &pending.encode())
+        set_if_changed(
+            keyspace,
+            &self.stream_key,
+            &self.pending_field(OwnerFilter::Any, id),
+            &pending.encode(),
+        )
     }
 
     /// Removes a pending entry, and returns whether it was pending.
-    pub(super) fn acknowledge(&self, keyspace: &mut Keyspace<'_>, id: Id) -> Result<bool> {
-        let Some(pending) = self.pending(keyspace, id)? else { return Ok(false) };
-        let index_field = self.pending_field(Owner::Consumer(pending.consumer), id);
+    pub(super) fn acknowledge(&self, keyspace: &mut Keyspace<'_>, id: StreamId) -> Result<bool> {
+        let Some(pending) = self.pending_entry(keyspace, id)? else { return Ok(false) };
+        let index_field = self.pending_field(OwnerFilter::Consumer(pending.consumer), id);
         self.remove_field(keyspace, &index_field)?;
-        self.remove_field(keyspace, &self.pending_field(Owner::Any, id))
+        self.remove_field(keyspace, &self.pending_field(OwnerFilter::Any, id))
     }
 }
 
 /// Its fields in the stream's map.
-impl Group {
+impl ConsumerGroup {
     /// What the fields of this group with this tag begin with.
-    fn prefix(&self, tag: u8) -> Writer {
-        Writer::tagged(tag).counted(&self.name)
+    fn field_prefix(&self, tag: u8) -> FieldWriter {
+        FieldWriter::with_tag(tag).put_length_prefixed(&self.name)
     }
 
     fn consumer_field(&self, name: &[u8]) -> Vec<u8> {
-        self.prefix(tag::CONSUMER).rest(name).finish()
+        self.field_prefix(tag::CONSUMER).put_raw(name).finish()
     }
 
-    fn pending_prefix(&self, owner: Owner<'_>) -> Vec<u8> {
+    fn pending_prefix(&self, owner: OwnerFilter<'_>) -> Vec<u8> {
         match owner {
-            Owner::Any => self.prefix(tag::PENDING).finish(),
-            Owner::Consumer(name) => self.prefix(tag::PENDING_BY_CONSUMER).counted(name).finish(),
+            OwnerFilter::Any => self.field_prefix(tag::PENDING).finish(),
+            OwnerFilter::Consumer(name) => {
+                self.field_prefix(tag::PENDING_BY_CONSUMER).put_length_prefixed(name).finish()
+            }
         }
     }
 
-    fn pending_field(&self, owner: Owner<'_>, id: Id) -> Vec<u8> {
+    fn pending_field(&self, owner: OwnerFilter<'_>, id: StreamId) -> Vec<u8> {
         field_with_id(&self.pending_prefix(owner), id)
     }
 
     fn map<'a>(&self, keyspace: &'a Keyspace<'_>) -> Result<Map<'a>> {
-        keyspace.map(&self.key, MapKind::Stream)
+        keyspace.get_map(&self.stream_key, MapKind::Stream)
     }
 
-    fn get<'a>(&self, keyspace: &'a Keyspace<'_>, field: &[u8]) -> Result<Option<&'a [u8]>> {
-        keyspace.visit(field.len())?;
+    fn get_field<'a>(&self, keyspace: &'a Keyspace<'_>, field: &[u8]) -> Result<Option<&'a [u8]>> {
+        keyspace.charge_visit(field.len())?;
         Ok(self.map(keyspace)?.get(field))
     }
 
     fn remove_field(&self, keyspace: &mut Keyspace<'_>, field: &[u8]) -> Result<bool> {
-        keyspace.remove_field(&self.key, MapKind::Stream, field)
+        keyspace.remove_field(&self.stream_key, MapKind::Stream, field)
     }
 
     fn remove_fields_with_prefix(&self, keyspace: &mut Keyspace<'_>, prefix: &[u8]) -> Result<()> {
-        let ranks = self.map(keyspace)?.with_prefix(prefix);
-        keyspace.remove_ranks(&self.key, MapKind::Stream, ranks)
+        let ranks = self.map(keyspace)?.prefix_ranks(prefix);
+        keyspace.remove_ranks(&self.stream_key, MapKind::Stream, ranks)
     }
 }

@@ -5,25 +5,26 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply};
+use crate::redis::error::{CommandError, Result};
+use crate::redis::{ArgError, Reply};
 
-const INVALID: Mistake = Mistake::Other("Invalid stream ID specified as stream command argument");
+const INVALID_ID: ArgError =
+    ArgError::Other("Invalid stream ID specified as stream command argument");
 
 /// Redis refuses a longer id.
 const MAX_TEXT_BYTES: usize = 127;
 
 /// The upper 64 bits are milliseconds since 1970, and the lower ones a sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) struct Id(pub(super) u128);
+pub(super) struct StreamId(pub(super) u128);
 
-impl Id {
-    pub(super) const ZERO: Id = Id(0);
-    pub(super) const MAX: Id = Id(u128::MAX);
-    pub(super) const ALL: RangeInclusive<Id> = Id::ZERO..=Id::MAX;
+impl StreamId {
+    pub(super) const ZERO: StreamId = StreamId(0);
+    pub(super) const MAX: StreamId = StreamId(u128::MAX);
+    pub(super) const ALL: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
 
-    pub(super) const fn new(milliseconds: u64, sequence: u64) -> Id {
-        Id((milliseconds as u128) << 64 | sequence as u128)
+    pub(super) const fn new(milliseconds: u64, sequence: u64) -> StreamId {
+        StreamId((milliseconds as u128) << 64 | sequence as u128)
     }
 
     pub(super) const fn milliseconds(self) -> u64 {
@@ -34,78 +35,80 @@ impl Id {
         self.0 as u64
     }
 
-    pub(super) fn next(self) -> Option<Id> {
-        self.0.checked_add(1).map(Id)
+    pub(super) fn next(self) -> Option<StreamId> {
+        self.0.checked_add(1).map(StreamId)
     }
 
-    pub(super) fn previous(self) -> Option<Id> {
-        self.0.checked_sub(1).map(Id)
+    pub(super) fn previous(self) -> Option<StreamId> {
+        self.0.checked_sub(1).map(StreamId)
     }
 
     /// The ids after this one. For the greatest id, the range is empty.
-    pub(super) fn following(self) -> RangeInclusive<Id> {
+    pub(super) fn range_after(self) -> RangeInclusive<StreamId> {
         match self.next() {
-            Some(next) => next..=Id::MAX,
-            None => Id::MAX..=Id::ZERO,
+            Some(next) => next..=StreamId::MAX,
+            None => StreamId::MAX..=StreamId::ZERO,
         }
     }
 
     /// Parses `5-1`, or `5` for `5-0`.
-    pub(super) fn parse(word: &[u8]) -> Result<Id> {
-        Id::parse_with_default(word, 0)
+    pub(super) fn parse(arg: &[u8]) -> Result<StreamId> {
+        StreamId::parse_with_default(arg, 0)
     }
 
-    pub(super) fn parse_all(words: &[Bytes]) -> Result<Vec<Id>> {
-        words.iter().map(|word| Id::parse(word)).collect()
+    pub(super) fn parse_all(args: &[Bytes]) -> Result<Vec<StreamId>> {
+        args.iter().map(|arg| StreamId::parse(arg)).collect()
     }
 
     /// Parses `5-1`, or `5`, which gets the default sequence number.
-    fn parse_with_default(word: &[u8], default_sequence: u64) -> Result<Id> {
-        if word.len() > MAX_TEXT_BYTES {
-            return Err(INVALID.into());
+    fn parse_with_default(arg: &[u8], default_sequence: u64) -> Result<StreamId> {
+        if arg.len() > MAX_TEXT_BYTES {
+            return Err(INVALID_ID.into());
         }
-        let text = str::from_utf8(word).map_err(|_| INVALID)?;
-        let number = |digits: &str| digits.parse::<u64>().map_err(|_| INVALID);
+        let text = str::from_utf8(arg).map_err(|_| INVALID_ID)?;
+        let parse_u64 = |digits: &str| digits.parse::<u64>().map_err(|_| INVALID_ID);
         match text.split_once('-') {
-            Some((milliseconds, sequence)) => Ok(Id::new(number(milliseconds)?, number(sequence)?)),
-            None => Ok(Id::new(number(text)?, default_sequence)),
+            Some((milliseconds, sequence)) => {
+                Ok(StreamId::new(parse_u64(milliseconds)?, parse_u64(sequence)?))
+            }
+            None => Ok(StreamId::new(parse_u64(text)?, default_sequence)),
         }
     }
 
     /// Parses an id, or `-` for the least one, or `+` for the greatest.
-    pub(super) fn parse_bound(word: &[u8], default_sequence: u64) -> Result<Id> {
-        match word {
-            b"-" => Ok(Id::ZERO),
-            b"+" => Ok(Id::MAX),
-            _ => Id::parse_with_default(word, default_sequence),
+    pub(super) fn parse_bound(arg: &[u8], default_sequence: u64) -> Result<StreamId> {
+        match arg {
+            b"-" => Ok(StreamId::ZERO),
+            b"+" => Ok(StreamId::MAX),
+            _ => StreamId::parse_with_default(arg, default_sequence),
         }
     }
 
     /// Parses the start of a range, and returns its first id. A leading `(` excludes the given id.
-    pub(super) fn parse_start(word: &[u8]) -> Result<Id> {
-        let Some(excluded) = word.strip_prefix(b"(") else { return Id::parse_bound(word, 0) };
-        let excluded = Id::parse(excluded)?;
-        excluded.next().ok_or_else(|| Stop::error("invalid start ID for the interval"))
+    pub(super) fn parse_start(arg: &[u8]) -> Result<StreamId> {
+        let Some(excluded) = arg.strip_prefix(b"(") else { return StreamId::parse_bound(arg, 0) };
+        let excluded = StreamId::parse(excluded)?;
+        excluded.next().ok_or_else(|| CommandError::generic("invalid start ID for the interval"))
     }
 
     /// Parses the end of a range, and returns its last id. `5` covers that whole millisecond.
-    fn parse_end(word: &[u8]) -> Result<Id> {
-        let Some(excluded) = word.strip_prefix(b"(") else {
-            return Id::parse_bound(word, u64::MAX);
+    fn parse_end(arg: &[u8]) -> Result<StreamId> {
+        let Some(excluded) = arg.strip_prefix(b"(") else {
+            return StreamId::parse_bound(arg, u64::MAX);
         };
-        let excluded = Id::parse_with_default(excluded, u64::MAX)?;
-        excluded.previous().ok_or_else(|| Stop::error("invalid end ID for the interval"))
+        let excluded = StreamId::parse_with_default(excluded, u64::MAX)?;
+        excluded.previous().ok_or_else(|| CommandError::generic("invalid end ID for the interval"))
     }
 
-    pub(super) fn parse_range(start: &[u8], end: &[u8]) -> Result<RangeInclusive<Id>> {
-        Ok(Id::parse_start(start)?..=Id::parse_end(end)?)
+    pub(super) fn parse_range(start: &[u8], end: &[u8]) -> Result<RangeInclusive<StreamId>> {
+        Ok(StreamId::parse_start(start)?..=StreamId::parse_end(end)?)
     }
 
-    pub(super) fn text(self) -> String {
+    pub(super) fn to_text(self) -> String {
         format!("{}-{}", self.milliseconds(), self.sequence())
     }
 
-    pub(super) fn reply(self) -> Reply {
-        Reply::bulk(self.text())
+    pub(super) fn to_reply(self) -> Reply {
+        Reply::bulk(self.to_text())
     }
 }

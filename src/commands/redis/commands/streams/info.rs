@@ -1,47 +1,53 @@
 //! `XINFO`, which describes a stream, its groups, or the consumers of a group.
 
-use super::count_or_all;
-use super::group::{Group, Owner, idle_milliseconds, no_such_group};
-use super::id::Id;
+use super::count_to_limit;
+use super::group::{ConsumerGroup, OwnerFilter, elapsed_ms, no_such_group_error};
+use super::id::StreamId;
 use super::layout::StreamEntry;
-use super::stream::{Stream, charged_id_reply, entries_reply, entry_reply};
-use super::subcommand::{Spec, Subcommand};
-use super::trim::NODE_ENTRIES;
+use super::stream::{StreamHandle, charged_id_reply, entries_reply, entry_reply};
+use super::subcommand::{Subcommand, SubcommandSpec};
+use super::trim::ENTRIES_PER_NODE;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Reply, Words};
+use crate::redis::{Args, Reply};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum XinfoAction {
     Consumers,
     Groups,
     Stream,
     Help,
 }
 
-const SUBCOMMANDS: &[Spec<Action>] = &[
-    Spec {
-        action: Action::Consumers,
+const SUBCOMMANDS: &[SubcommandSpec<XinfoAction>] = &[
+    SubcommandSpec {
+        action: XinfoAction::Consumers,
         name: "consumers",
         arity: 4,
         usage: "<key> <group>",
         summary: "Describe the consumers of a group.",
     },
-    Spec {
-        action: Action::Groups,
+    SubcommandSpec {
+        action: XinfoAction::Groups,
         name: "groups",
         arity: 3,
         usage: "<key>",
         summary: "Describe the groups of a stream.",
     },
-    Spec {
-        action: Action::Stream,
+    SubcommandSpec {
+        action: XinfoAction::Stream,
         name: "stream",
         arity: -3,
         usage: "<key> [FULL [COUNT <count>]]",
         summary: "Describe a stream.",
     },
-    Spec { action: Action::Help, name: "help", arity: 2, usage: "", summary: "Print this help." },
+    SubcommandSpec {
+        action: XinfoAction::Help,
+        name: "help",
+        arity: 2,
+        usage: "",
+        summary: "Print this help.",
+    },
 ];
 
 /// How many items of each list `FULL` shows without a `COUNT`.
@@ -51,54 +57,57 @@ const DEFAULT_FULL_COUNT: usize = 10;
 const NEVER_ACTIVE: i64 = -1;
 
 /// `XINFO STREAM|GROUPS|CONSUMERS key [argument ...]`
-pub(super) fn xinfo(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let subcommand = Subcommand::parse(words, "xinfo", SUBCOMMANDS)?;
-    if subcommand.action == Action::Help {
-        return Ok(subcommand.help());
+pub(super) fn xinfo(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let subcommand = Subcommand::parse(args, "xinfo", SUBCOMMANDS)?;
+    if subcommand.action == XinfoAction::Help {
+        return Ok(subcommand.help_reply());
     }
-    let stream = Stream::open(keyspace, words.key()?)?;
+    let stream = StreamHandle::open(keyspace, args.next_key()?)?;
     if !stream.exists {
-        return Err(Stop::error("no such key"));
+        return Err(CommandError::generic("no such key"));
     }
     match subcommand.action {
-        Action::Groups => describe_groups(keyspace, &stream),
-        Action::Consumers => {
-            let name = words.next()?;
-            match Group::find(keyspace, &stream, &name)? {
+        XinfoAction::Groups => describe_groups(keyspace, &stream),
+        XinfoAction::Consumers => {
+            let name = args.next()?;
+            match ConsumerGroup::find(keyspace, &stream, &name)? {
                 Some(group) => describe_consumers(keyspace, &group),
-                None => Err(no_such_group(keyspace, &stream, &name)),
+                None => Err(no_such_group_error(keyspace, &stream, &name)),
             }
         }
-        Action::Stream if words.is_empty() => describe_stream(keyspace, &stream),
-        Action::Stream => {
-            let count = parse_full(words, &subcommand)?;
-            describe_stream_fully(keyspace, &stream, count)
+        XinfoAction::Stream if args.is_empty() => describe_stream(keyspace, &stream),
+        XinfoAction::Stream => {
+            let count = parse_full_option(args, &subcommand)?;
+            describe_stream_full(keyspace, &stream, count)
         }
-        Action::Help => unreachable!("it was answered above"),
+        XinfoAction::Help => unreachable!("it was answered above"),
     }
 }
 
 /// Parses `FULL [COUNT count]`, and returns how many items each list shows.
-fn parse_full(words: &mut Words<'_>, subcommand: &Subcommand<Action>) -> Result<usize> {
-    if !words.takes("FULL") {
+fn parse_full_option(args: &mut Args<'_>, subcommand: &Subcommand<XinfoAction>) -> Result<usize> {
+    if !args.consume_option("FULL") {
         return Err(subcommand.syntax_error());
     }
-    if words.is_empty() {
+    if args.is_empty() {
         return Ok(DEFAULT_FULL_COUNT);
     }
-    if words.len() != 2 || !words.takes("COUNT") {
+    if args.len() != 2 || !args.consume_option("COUNT") {
         return Err(subcommand.syntax_error());
     }
-    let count = words.integer()?;
-    Ok(if count < 0 { DEFAULT_FULL_COUNT } else { count_or_all(count) })
+    let count = args.next_integer()?;
+    Ok(if count < 0 { DEFAULT_FULL_COUNT } else { count_to_limit(count) })
 }
 
 /// A map whose names are charged to the budget for replies, since a reply may have millions of such
 /// maps.
-fn charged_map<const N: usize>(keyspace: &Keyspace<'_>, fields: [(&str, Reply); N]) -> Result {
+fn charged_map_reply<const N: usize>(
+    keyspace: &Keyspace<'_>,
+    fields: [(&str, Reply); N],
+) -> Result {
     let mut pairs = Vec::with_capacity(N);
     for (name, value) in fields {
-        pairs.push((keyspace.bulk(name.as_bytes())?, value));
+        pairs.push((keyspace.bulk_reply(name.as_bytes())?, value));
     }
     Ok(Reply::Map(pairs))
 }
@@ -112,125 +121,130 @@ fn entry_or_null(keyspace: &Keyspace<'_>, entry: Option<StreamEntry<'_>>) -> Res
 }
 
 /// What both forms of `XINFO STREAM` begin with.
-fn counters(stream: &Stream) -> Vec<(&'static str, Reply)> {
+fn common_stream_fields(stream: &StreamHandle) -> Vec<(&'static str, Reply)> {
     // There is no radix tree here, but clients expect its numbers.
-    let nodes = stream.len.div_ceil(NODE_ENTRIES);
+    let node_count = stream.len.div_ceil(ENTRIES_PER_NODE);
     vec![
         ("length", Reply::count(stream.len)),
-        ("radix-tree-keys", Reply::count(nodes)),
-        ("radix-tree-nodes", Reply::count(nodes + 1)),
-        ("last-generated-id", stream.head.last_id.reply()),
-        ("max-deleted-entry-id", stream.head.max_deleted_id.reply()),
-        ("entries-added", Reply::Integer(stream.head.entries_added)),
-        ("recorded-first-entry-id", stream.first_id.reply()),
+        ("radix-tree-keys", Reply::count(node_count)),
+        ("radix-tree-nodes", Reply::count(node_count + 1)),
+        ("last-generated-id", stream.meta.last_id.to_reply()),
+        ("max-deleted-entry-id", stream.meta.max_deleted_id.to_reply()),
+        ("entries-added", Reply::Integer(stream.meta.entries_added)),
+        ("recorded-first-entry-id", stream.first_id.to_reply()),
     ]
 }
 
 /// `XINFO STREAM key`
-fn describe_stream(keyspace: &Keyspace<'_>, stream: &Stream) -> Result {
-    let mut fields = counters(stream);
-    fields.push(("groups", Reply::count(Group::all(keyspace, stream)?.len())));
-    let first_entry = stream.entries(keyspace, Id::ALL)?.next();
+fn describe_stream(keyspace: &Keyspace<'_>, stream: &StreamHandle) -> Result {
+    let mut fields = common_stream_fields(stream);
+    fields.push(("groups", Reply::count(ConsumerGroup::list(keyspace, stream)?.len())));
+    let first_entry = stream.entries(keyspace, StreamId::ALL)?.next();
     fields.push(("first-entry", entry_or_null(keyspace, first_entry)?));
-    let last_entry = stream.entries(keyspace, Id::ALL)?.next_back();
+    let last_entry = stream.entries(keyspace, StreamId::ALL)?.next_back();
     fields.push(("last-entry", entry_or_null(keyspace, last_entry)?));
     Ok(Reply::map(fields))
 }
 
 /// `XINFO GROUPS key`
-fn describe_groups(keyspace: &Keyspace<'_>, stream: &Stream) -> Result {
+fn describe_groups(keyspace: &Keyspace<'_>, stream: &StreamHandle) -> Result {
     let mut groups = Vec::new();
-    for group in Group::all(keyspace, stream)? {
+    for group in ConsumerGroup::list(keyspace, stream)? {
         let group = group?;
         let fields = [
             ("name", Reply::Bulk(group.name.clone())),
             ("consumers", Reply::count(group.consumers(keyspace)?.len())),
-            ("pending", Reply::count(group.pending_count(keyspace, Owner::Any)?)),
-            ("last-delivered-id", group.progress.last_delivered_id.reply()),
+            ("pending", Reply::count(group.pending_count(keyspace, OwnerFilter::Any)?)),
+            ("last-delivered-id", group.progress.last_delivered_id.to_reply()),
             ("entries-read", integer_or_null(group.progress.entries_read)),
             ("lag", integer_or_null(group.progress.lag(stream))),
         ];
-        groups.push(charged_map(keyspace, fields)?);
+        groups.push(charged_map_reply(keyspace, fields)?);
     }
     Ok(Reply::Array(groups))
 }
 
 /// `XINFO CONSUMERS key group`
-fn describe_consumers(keyspace: &Keyspace<'_>, group: &Group) -> Result {
+fn describe_consumers(keyspace: &Keyspace<'_>, group: &ConsumerGroup) -> Result {
     let mut consumers = Vec::new();
     for (name, consumer) in group.consumers(keyspace)? {
-        let inactive = consumer.active_at.map(|time| idle_milliseconds(keyspace, time));
+        let inactive_ms = consumer.active_at.map(|time| elapsed_ms(keyspace, time));
         let fields = [
-            ("name", keyspace.bulk(name)?),
-            ("pending", Reply::count(group.pending_count(keyspace, Owner::Consumer(name))?)),
-            ("idle", Reply::Integer(idle_milliseconds(keyspace, consumer.seen_at))),
-            ("inactive", Reply::Integer(inactive.unwrap_or(NEVER_ACTIVE))),
+            ("name", keyspace.bulk_reply(name)?),
+            ("pending", Reply::count(group.pending_count(keyspace, OwnerFilter::Consumer(name))?)),
+            ("idle", Reply::Integer(elapsed_ms(keyspace, consumer.seen_at))),
+            ("inactive", Reply::Integer(inactive_ms.unwrap_or(NEVER_ACTIVE))),
         ];
-        consumers.push(charged_map(keyspace, fields)?);
+        consumers.push(charged_map_reply(keyspace, fields)?);
     }
     Ok(Reply::Array(consumers))
 }
 
 /// `XINFO STREAM key FULL`. Each list of entries or pending entries has at most `count` items.
-fn describe_stream_fully(keyspace: &Keyspace<'_>, stream: &Stream, count: usize) -> Result {
-    let mut fields = counters(stream);
-    let entries = stream.entries(keyspace, Id::ALL)?.take(count);
+fn describe_stream_full(keyspace: &Keyspace<'_>, stream: &StreamHandle, count: usize) -> Result {
+    let mut fields = common_stream_fields(stream);
+    let entries = stream.entries(keyspace, StreamId::ALL)?.take(count);
     fields.push(("entries", entries_reply(keyspace, entries)?));
     let mut groups = Vec::new();
-    for group in Group::all(keyspace, stream)? {
-        groups.push(describe_group_fully(keyspace, stream, &group?, count)?);
+    for group in ConsumerGroup::list(keyspace, stream)? {
+        groups.push(describe_group_full(keyspace, stream, &group?, count)?);
     }
     fields.push(("groups", Reply::Array(groups)));
     Ok(Reply::map(fields))
 }
 
 /// "pel" is Redis' abbreviation for the list of pending entries.
-fn describe_group_fully(
+fn describe_group_full(
     keyspace: &Keyspace<'_>,
-    stream: &Stream,
-    group: &Group,
+    stream: &StreamHandle,
+    group: &ConsumerGroup,
     count: usize,
 ) -> Result {
     let mut consumers = Vec::new();
     for (name, consumer) in group.consumers(keyspace)? {
-        let owner = Owner::Consumer(name);
+        let owner = OwnerFilter::Consumer(name);
         let fields = [
-            ("name", keyspace.bulk(name)?),
+            ("name", keyspace.bulk_reply(name)?),
             ("seen-time", Reply::Integer(consumer.seen_at)),
             ("active-time", Reply::Integer(consumer.active_at.unwrap_or(NEVER_ACTIVE))),
             ("pel-count", Reply::count(group.pending_count(keyspace, owner)?)),
             ("pending", list_pending(keyspace, group, owner, count)?),
         ];
-        consumers.push(charged_map(keyspace, fields)?);
+        consumers.push(charged_map_reply(keyspace, fields)?);
     }
     let fields = [
         ("name", Reply::Bulk(group.name.clone())),
-        ("last-delivered-id", group.progress.last_delivered_id.reply()),
+        ("last-delivered-id", group.progress.last_delivered_id.to_reply()),
         ("entries-read", integer_or_null(group.progress.entries_read)),
         ("lag", integer_or_null(group.progress.lag(stream))),
-        ("pel-count", Reply::count(group.pending_count(keyspace, Owner::Any)?)),
-        ("pending", list_pending(keyspace, group, Owner::Any, count)?),
+        ("pel-count", Reply::count(group.pending_count(keyspace, OwnerFilter::Any)?)),
+        ("pending", list_pending(keyspace, group, OwnerFilter::Any, count)?),
         ("consumers", Reply::Array(consumers)),
     ];
-    charged_map(keyspace, fields)
+    charged_map_reply(keyspace, fields)
 }
 
 /// The first pending entries, each as `[id, consumer, time, deliveries]`. A consumer's own list
 /// omits its name.
-fn list_pending(keyspace: &Keyspace<'_>, group: &Group, owner: Owner<'_>, count: usize) -> Result {
-    let mut list = Vec::new();
-    for id in group.pending_ids(keyspace, owner, Id::ALL)?.take(count) {
+fn list_pending(
+    keyspace: &Keyspace<'_>,
+    group: &ConsumerGroup,
+    owner: OwnerFilter<'_>,
+    count: usize,
+) -> Result {
+    let mut replies = Vec::new();
+    for id in group.pending_ids(keyspace, owner, StreamId::ALL)?.take(count) {
         // This is for the two numbers.
         keyspace.reserve_items(2)?;
         let mut items = vec![charged_id_reply(keyspace, id)?];
-        if let Some(pending) = group.pending(keyspace, id)? {
-            if matches!(owner, Owner::Any) {
-                items.push(keyspace.bulk(pending.consumer)?);
+        if let Some(pending) = group.pending_entry(keyspace, id)? {
+            if matches!(owner, OwnerFilter::Any) {
+                items.push(keyspace.bulk_reply(pending.consumer)?);
             }
             items.push(Reply::Integer(pending.delivered_at));
-            items.push(Reply::Integer(pending.deliveries));
+            items.push(Reply::Integer(pending.delivery_count));
         }
-        list.push(Reply::Array(items));
+        replies.push(Reply::Array(items));
     }
-    Ok(Reply::Array(list))
+    Ok(Reply::Array(replies))
 }

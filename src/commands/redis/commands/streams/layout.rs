@@ -20,47 +20,47 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use raft_state::kv::{Map, MapKind};
 
-use super::codec::{Reader, Writer};
-use super::id::Id;
+use super::codec::{FieldReader, FieldWriter};
+use super::id::StreamId;
+use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::Result;
 
 /// The first byte of a field, which says what part of the stream it is.
 pub(super) mod tag {
     pub(in crate::redis) const ENTRY: u8 = 0;
-    pub(in crate::redis) const HEAD: u8 = 1;
+    pub(in crate::redis) const META: u8 = 1;
     pub(in crate::redis) const GROUP: u8 = 2;
     pub(in crate::redis) const CONSUMER: u8 = 3;
     pub(in crate::redis) const PENDING: u8 = 4;
     pub(in crate::redis) const PENDING_BY_CONSUMER: u8 = 5;
 }
 
-pub(super) const HEAD_FIELD: &[u8] = &[tag::HEAD];
+pub(super) const META_FIELD: &[u8] = &[tag::META];
 
 /// The number of entries. They are exactly the fields before the head.
 pub(in crate::redis) fn stream_length(map: Map<'_>) -> usize {
-    map.rank(HEAD_FIELD)
+    map.rank(META_FIELD)
 }
 
 /// The field of an entry or a pending entry.
-pub(super) fn field_with_id(prefix: &[u8], id: Id) -> Vec<u8> {
+pub(super) fn field_with_id(prefix: &[u8], id: StreamId) -> Vec<u8> {
     [prefix, &id.0.to_be_bytes()].concat()
 }
 
 /// The id at the end of such a field.
-pub(super) fn id_in_field(field: &[u8]) -> Id {
-    field.last_chunk().map_or(Id::ZERO, |bytes| Id(u128::from_be_bytes(*bytes)))
+pub(super) fn id_from_field(field: &[u8]) -> StreamId {
+    field.last_chunk().map_or(StreamId::ZERO, |bytes| StreamId(u128::from_be_bytes(*bytes)))
 }
 
 /// The ids and values of the fields that consist of this prefix and an id in this range.
 pub(super) fn fields_by_id<'a>(
     map: Map<'a>,
     prefix: &[u8],
-    ids: RangeInclusive<Id>,
-) -> impl DoubleEndedIterator<Item = (Id, &'a [u8])> + ExactSizeIterator + use<'a> {
+    ids: RangeInclusive<StreamId>,
+) -> impl DoubleEndedIterator<Item = (StreamId, &'a [u8])> + ExactSizeIterator + use<'a> {
     let start = map.rank(&field_with_id(prefix, *ids.start()));
     let end = map.rank_after(&field_with_id(prefix, *ids.end())).max(start);
-    map.range(start..end).map(|(field, value)| (id_in_field(field), value))
+    map.range(start..end).map(|(field, value)| (id_from_field(field), value))
 }
 
 /// Sets a field, unless it has that value already. Every change would wake the clients that wait
@@ -71,8 +71,8 @@ pub(super) fn set_if_changed(
     field: &[u8],
     value: &[u8],
 ) -> Result<()> {
-    keyspace.visit(field.len() + value.len())?;
-    let old_value = keyspace.map(key, MapKind::Stream)?.get(field);
+    keyspace.charge_visit(field.len() + value.len())?;
+    let old_value = keyspace.get_map(key, MapKind::Stream)?.get(field);
     if old_value == Some(value) {
         return Ok(());
     }
@@ -82,146 +82,158 @@ pub(super) fn set_if_changed(
 /// An entry as it is stored.
 #[derive(Clone, Copy)]
 pub(super) struct StreamEntry<'a> {
-    pub(super) id: Id,
+    pub(super) id: StreamId,
     pub(super) body: &'a [u8],
 }
 
 impl<'a> StreamEntry<'a> {
     /// The body of an entry with these names and values.
-    pub(super) fn encode_body(words: &[Bytes]) -> Vec<u8> {
-        words.iter().fold(Writer::default(), |body, word| body.counted(word)).finish()
+    pub(super) fn encode_body(names_and_values: &[Bytes]) -> Vec<u8> {
+        names_and_values
+            .iter()
+            .fold(FieldWriter::default(), |body, item| body.put_length_prefixed(item))
+            .finish()
     }
 
     /// Its names and values in turn.
-    pub(super) fn words(self) -> impl Iterator<Item = &'a [u8]> {
-        let mut reader = Reader::new(self.body);
-        iter::from_fn(move || if reader.rest().is_empty() { None } else { Some(reader.counted()) })
+    pub(super) fn names_and_values(self) -> impl Iterator<Item = &'a [u8]> {
+        let mut reader = FieldReader::new(self.body);
+        iter::from_fn(move || {
+            if reader.remaining().is_empty() { None } else { Some(reader.read_length_prefixed()) }
+        })
     }
 }
 
 /// The counters of a stream.
-pub(super) struct Head {
+pub(super) struct StreamMeta {
     /// New entries get greater ids, even if the entry with this one has been deleted.
-    pub(super) last_id: Id,
+    pub(super) last_id: StreamId,
     /// The greatest id that `XDEL` has deleted.
-    pub(super) max_deleted_id: Id,
+    pub(super) max_deleted_id: StreamId,
     /// How many entries the stream has ever had.
     pub(super) entries_added: i64,
 }
 
-impl Head {
+impl StreamMeta {
     pub(super) fn encode(&self) -> Vec<u8> {
-        Writer::default()
-            .id(self.last_id)
-            .id(self.max_deleted_id)
-            .integer(self.entries_added)
+        FieldWriter::default()
+            .put_id(self.last_id)
+            .put_id(self.max_deleted_id)
+            .put_integer(self.entries_added)
             .finish()
     }
 
-    pub(super) fn decode(value: &[u8]) -> Head {
-        let mut reader = Reader::new(value);
-        Head { last_id: reader.id(), max_deleted_id: reader.id(), entries_added: reader.integer() }
+    pub(super) fn decode(value: &[u8]) -> StreamMeta {
+        let mut reader = FieldReader::new(value);
+        StreamMeta {
+            last_id: reader.read_id(),
+            max_deleted_id: reader.read_id(),
+            entries_added: reader.read_integer(),
+        }
     }
 }
 
 /// How far a group has read.
 #[derive(Clone, Copy)]
-pub(super) struct Progress {
-    pub(super) last_delivered_id: Id,
+pub(super) struct GroupProgress {
+    pub(super) last_delivered_id: StreamId,
     /// How many entries the stream has ever had up to that id, if that is known.
     pub(super) entries_read: Option<i64>,
 }
 
-impl Progress {
+impl GroupProgress {
     pub(super) fn encode(&self) -> Vec<u8> {
-        Writer::default().id(self.last_delivered_id).optional(self.entries_read).finish()
+        FieldWriter::default()
+            .put_id(self.last_delivered_id)
+            .put_optional(self.entries_read)
+            .finish()
     }
 
-    pub(super) fn decode(value: &[u8]) -> Progress {
-        let mut reader = Reader::new(value);
-        Progress { last_delivered_id: reader.id(), entries_read: reader.optional() }
+    pub(super) fn decode(value: &[u8]) -> GroupProgress {
+        let mut reader = FieldReader::new(value);
+        GroupProgress { last_delivered_id: reader.read_id(), entries_read: reader.read_optional() }
     }
 }
 
-pub(super) struct Consumer {
+pub(super) struct ConsumerState {
     /// When it last asked for entries.
     pub(super) seen_at: i64,
     /// When it last got one.
     pub(super) active_at: Option<i64>,
 }
 
-impl Consumer {
+impl ConsumerState {
     pub(super) fn encode(&self) -> Vec<u8> {
-        Writer::default().integer(self.seen_at).optional(self.active_at).finish()
+        FieldWriter::default().put_integer(self.seen_at).put_optional(self.active_at).finish()
     }
 
-    pub(super) fn decode(value: &[u8]) -> Consumer {
-        let mut reader = Reader::new(value);
-        Consumer { seen_at: reader.integer(), active_at: reader.optional() }
+    pub(super) fn decode(value: &[u8]) -> ConsumerState {
+        let mut reader = FieldReader::new(value);
+        ConsumerState { seen_at: reader.read_integer(), active_at: reader.read_optional() }
     }
 }
 
 /// An entry that was delivered and not acknowledged.
-pub(super) struct Pending<'a> {
+pub(super) struct PendingEntry<'a> {
     /// When it was last delivered.
     pub(super) delivered_at: i64,
-    pub(super) deliveries: i64,
+    pub(super) delivery_count: i64,
     pub(super) consumer: &'a [u8],
 }
 
-impl Pending<'_> {
+impl PendingEntry<'_> {
     pub(super) fn encode(&self) -> Vec<u8> {
-        Writer::default()
-            .integer(self.delivered_at)
-            .integer(self.deliveries)
-            .rest(self.consumer)
+        FieldWriter::default()
+            .put_integer(self.delivered_at)
+            .put_integer(self.delivery_count)
+            .put_raw(self.consumer)
             .finish()
     }
 
-    pub(super) fn decode(value: &[u8]) -> Pending<'_> {
-        let mut reader = Reader::new(value);
-        Pending {
-            delivered_at: reader.integer(),
-            deliveries: reader.integer(),
-            consumer: reader.rest(),
+    pub(super) fn decode(value: &[u8]) -> PendingEntry<'_> {
+        let mut reader = FieldReader::new(value);
+        PendingEntry {
+            delivered_at: reader.read_integer(),
+            delivery_count: reader.read_integer(),
+            consumer: reader.remaining(),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_state::kv::Typed;
+    use raft_state::kv::TypedValue;
 
-    use crate::redis::Local;
+    use crate::redis::LocalExecutor;
 
     /// The name and the value of a field.
-    type Field = (Vec<u8>, Vec<u8>);
+    type StoredField = (Vec<u8>, Vec<u8>);
 
     /// Joins the parts of a name, and those of a value.
-    fn field(name: &[&[u8]], value: &[&[u8]]) -> Field {
+    fn build_field(name: &[&[u8]], value: &[&[u8]]) -> StoredField {
         (name.concat(), value.concat())
     }
 
-    fn run(local: &mut Local, command: &str) {
-        local.call(&command.split(' ').collect::<Vec<_>>());
+    fn run_command(redis: &mut LocalExecutor, command: &str) {
+        redis.call(&command.split(' ').collect::<Vec<_>>());
     }
 
-    fn stored_fields(local: &Local, key: &[u8]) -> Vec<Field> {
-        let store = local.machine.living().store;
-        let Some((Typed::Map(map), _)) = store.typed(key) else { panic!("no map") };
+    fn stored_fields(redis: &LocalExecutor, key: &[u8]) -> Vec<StoredField> {
+        let store = redis.machine.live_view().store;
+        let Some((TypedValue::Map(map), _)) = store.get_typed(key) else { panic!("no map") };
         map.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
     }
 
     /// The expected bytes are spelled out, not made by the codec, so that a change of the format fails here.
     #[test]
-    fn the_layout_is_as_documented() {
-        let mut local = Local::new(Box::new(()));
-        local.wall = 300;
-        run(&mut local, "XADD s 1-2 f vv");
-        run(&mut local, "XADD s 200-0 a b");
-        run(&mut local, "XDEL s 200");
-        run(&mut local, "XGROUP CREATE s g 0");
-        run(&mut local, "XREADGROUP GROUP g c STREAMS s >");
+    fn stored_layout_matches_documentation() {
+        let mut redis = LocalExecutor::new(Box::new(()));
+        redis.wall_clock_ms = 300;
+        run_command(&mut redis, "XADD s 1-2 f vv");
+        run_command(&mut redis, "XADD s 200-0 a b");
+        run_command(&mut redis, "XDEL s 200");
+        run_command(&mut redis, "XGROUP CREATE s g 0");
+        run_command(&mut redis, "XREADGROUP GROUP g c STREAMS s >");
 
         // In the name of a field, an id is two big-endian numbers of 8 bytes.
         let id_1_2_in_name: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2];
@@ -235,23 +247,24 @@ mod tests {
         let two_entries_added: &[u8] = &[2];
         let one_delivery: &[u8] = &[1];
         // Counted bytes follow their length.
-        let counted_f: &[u8] = &[1, b'f'];
-        let counted_vv: &[u8] = &[2, b'v', b'v'];
-        let counted_g: &[u8] = &[1, b'g'];
-        let counted_c: &[u8] = &[1, b'c'];
+        let prefixed_f: &[u8] = &[1, b'f'];
+        let prefixed_vv: &[u8] = &[2, b'v', b'v'];
+        let prefixed_g: &[u8] = &[1, b'g'];
+        let prefixed_c: &[u8] = &[1, b'c'];
 
         // One field for each row of the table at the top of this file. Each name begins with its tag.
-        let entry = field(&[&[0], id_1_2_in_name], &[counted_f, counted_vv]);
-        let head = field(&[&[1]], &[id_200_0, id_200_0, two_entries_added]);
-        let group = field(&[&[2], b"g"], &[id_1_2, unknown_entries_read]);
-        let consumer = field(&[&[3], counted_g, b"c"], &[time_300, optional_time_300]);
-        let pending = field(&[&[4], counted_g, id_1_2_in_name], &[time_300, one_delivery, b"c"]);
-        let pending_by_consumer = field(&[&[5], counted_g, counted_c, id_1_2_in_name], &[]);
-        let expected = [entry, head, group, consumer, pending, pending_by_consumer];
-        assert_eq!(stored_fields(&local, b"s"), expected);
+        let entry = build_field(&[&[0], id_1_2_in_name], &[prefixed_f, prefixed_vv]);
+        let meta = build_field(&[&[1]], &[id_200_0, id_200_0, two_entries_added]);
+        let group = build_field(&[&[2], b"g"], &[id_1_2, unknown_entries_read]);
+        let consumer = build_field(&[&[3], prefixed_g, b"c"], &[time_300, optional_time_300]);
+        let pending =
+            build_field(&[&[4], prefixed_g, id_1_2_in_name], &[time_300, one_delivery, b"c"]);
+        let pending_by_consumer = build_field(&[&[5], prefixed_g, prefixed_c, id_1_2_in_name], &[]);
+        let expected = [entry, meta, group, consumer, pending, pending_by_consumer];
+        assert_eq!(stored_fields(&redis, b"s"), expected);
 
         // Only the entry and the head outlast the group.
-        run(&mut local, "XGROUP DESTROY s g");
-        assert_eq!(stored_fields(&local, b"s"), expected[..2]);
+        run_command(&mut redis, "XGROUP DESTROY s g");
+        assert_eq!(stored_fields(&redis, b"s"), expected[..2]);
     }
 }

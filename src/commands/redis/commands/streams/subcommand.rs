@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::redis::stop::{Result, Stop};
-use crate::redis::table::fits;
-use crate::redis::{Mistake, Reply, Words, quoted};
+use crate::redis::error::{CommandError, Result};
+use crate::redis::table::matches_arity;
+use crate::redis::{ArgError, Args, Reply, quote_arg};
 
 /// The description of a subcommand. `Action` is the enum by which its command tells them apart.
-pub(super) struct Spec<Action> {
+pub(super) struct SubcommandSpec<Action> {
     pub(super) action: Action,
     /// In lower case.
     pub(super) name: &'static str,
@@ -23,47 +23,48 @@ pub(super) struct Spec<Action> {
 pub(super) struct Subcommand<Action: 'static> {
     pub(super) action: Action,
     command: &'static str,
-    all_specs: &'static [Spec<Action>],
+    specs: &'static [SubcommandSpec<Action>],
     /// Its name as the client wrote it.
-    word: Bytes,
+    raw_name: Bytes,
 }
 
 impl<Action: Copy> Subcommand<Action> {
     /// Consumes the subcommand's name, and checks the number of words.
     pub(super) fn parse(
-        words: &mut Words<'_>,
+        args: &mut Args<'_>,
         command: &'static str,
-        all_specs: &'static [Spec<Action>],
+        specs: &'static [SubcommandSpec<Action>],
     ) -> Result<Self> {
-        // The arity counts the command's name, which `words` doesn't contain.
-        let word_count = 1 + words.len();
-        let word = words.next()?;
-        let found = all_specs.iter().find(|spec| word.eq_ignore_ascii_case(spec.name.as_bytes()));
-        let Some(spec) = found else {
-            return Err(Mistake::Subcommand(quoted(&word), command).into());
+        // The arity counts the command's name, which `args` doesn't contain.
+        let arg_count = 1 + args.len();
+        let raw_name = args.next()?;
+        let matching_spec =
+            specs.iter().find(|spec| raw_name.eq_ignore_ascii_case(spec.name.as_bytes()));
+        let Some(spec) = matching_spec else {
+            return Err(ArgError::UnknownSubcommand(quote_arg(&raw_name), command).into());
         };
-        if !fits(spec.arity, word_count) {
+        if !matches_arity(spec.arity, arg_count) {
             let name = spec.name;
-            let text = format_args!("wrong number of arguments for '{command}|{name}' command");
-            return Err(Stop::error(text));
+            let message = format_args!("wrong number of arguments for '{command}|{name}' command");
+            return Err(CommandError::generic(message));
         }
-        Ok(Subcommand { action: spec.action, command, all_specs, word })
+        Ok(Subcommand { action: spec.action, command, specs, raw_name })
     }
 
-    pub(super) fn syntax_error(&self) -> Stop {
-        Stop::error(format_args!(
+    pub(super) fn syntax_error(&self) -> CommandError {
+        CommandError::generic(format_args!(
             "unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
-            quoted(&self.word),
+            quote_arg(&self.raw_name),
             self.command.to_uppercase()
         ))
     }
 
     /// The reply to `HELP`.
-    pub(super) fn help(&self) -> Reply {
+    pub(super) fn help_reply(&self) -> Reply {
         let command = self.command.to_uppercase();
         let mut lines =
             vec![format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
-        for spec in self.all_specs {
+        for spec in self.specs {
             let synopsis = format!("{} {}", spec.name.to_uppercase(), spec.usage);
             lines.push(synopsis.trim_end().to_owned());
             lines.push(format!("    {}", spec.summary));

@@ -1,47 +1,47 @@
 //! The options with which `XADD` and `XTRIM` delete the oldest entries: `MAXLEN|MINID [=|~]
 //! threshold [LIMIT count]`.
 
-use super::id::Id;
-use super::stream::Stream;
-use crate::redis::Words;
-use crate::redis::commands::arguments::{takes_with_value, zero_as_unlimited};
+use super::id::StreamId;
+use super::stream::StreamHandle;
+use crate::redis::Args;
+use crate::redis::commands::arguments::{consume_option_with_value, zero_as_unlimited};
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
+use crate::redis::notifications::EventClass;
 
 /// Redis keeps entries in nodes of this many, and with `~` it deletes only whole nodes. Doing the
 /// same keeps most calls of `XADD` from deleting anything.
-pub(super) const NODE_ENTRIES: usize = 100;
+pub(super) const ENTRIES_PER_NODE: usize = 100;
 
 /// The most entries that `~` deletes without a `LIMIT`.
-const DEFAULT_LIMIT: usize = 100 * NODE_ENTRIES;
+const DEFAULT_LIMIT: usize = 100 * ENTRIES_PER_NODE;
 
 #[derive(Clone, Copy)]
-enum Threshold {
+enum TrimThreshold {
     MaxLen(usize),
-    MinId(Id),
+    MinId(StreamId),
 }
 
 #[derive(Default)]
-pub(super) struct Trim {
-    threshold: Option<Threshold>,
+pub(super) struct TrimOptions {
+    threshold: Option<TrimThreshold>,
     /// `~`
     is_approximate: bool,
     /// The most entries that are deleted; 0 means no limit.
     limit: Option<usize>,
 }
 
-impl Trim {
+impl TrimOptions {
     /// Consumes the next option if it is one for trimming, and returns whether it was.
-    pub(super) fn takes_option(&mut self, words: &mut Words<'_>) -> Result<bool> {
-        if takes_with_value(words, "LIMIT") {
-            self.limit = Some(read_amount(words, "LIMIT")?);
-        } else if takes_with_value(words, "MAXLEN") {
-            self.begin_threshold(words)?;
-            self.threshold = Some(Threshold::MaxLen(read_amount(words, "MAXLEN")?));
-        } else if takes_with_value(words, "MINID") {
-            self.begin_threshold(words)?;
-            self.threshold = Some(Threshold::MinId(Id::parse(&words.next()?)?));
+    pub(super) fn try_parse_option(&mut self, args: &mut Args<'_>) -> Result<bool> {
+        if consume_option_with_value(args, "LIMIT") {
+            self.limit = Some(read_non_negative(args, "LIMIT")?);
+        } else if consume_option_with_value(args, "MAXLEN") {
+            self.parse_threshold_modifier(args)?;
+            self.threshold = Some(TrimThreshold::MaxLen(read_non_negative(args, "MAXLEN")?));
+        } else if consume_option_with_value(args, "MINID") {
+            self.parse_threshold_modifier(args)?;
+            self.threshold = Some(TrimThreshold::MinId(StreamId::parse(&args.next()?)?));
         } else {
             return Ok(false);
         }
@@ -49,21 +49,21 @@ impl Trim {
     }
 
     /// Refuses a second threshold, and consumes the optional `=` or `~`.
-    fn begin_threshold(&mut self, words: &mut Words<'_>) -> Result<()> {
+    fn parse_threshold_modifier(&mut self, args: &mut Args<'_>) -> Result<()> {
         if self.threshold.is_some() {
             return Err(syntax_error(
                 "MAXLEN and MINID options at the same time are not compatible",
             ));
         }
-        let is_exact = takes_with_value(words, "=");
+        let is_exact = consume_option_with_value(args, "=");
         if !is_exact {
-            self.is_approximate = takes_with_value(words, "~");
+            self.is_approximate = consume_option_with_value(args, "~");
         }
         Ok(())
     }
 
     /// Checks that the options suit each other.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(super) fn validate(&self) -> Result<()> {
         match self.limit {
             Some(1..) if self.threshold.is_none() => {
                 Err(syntax_error("LIMIT cannot be used without specifying a trimming strategy"))
@@ -75,23 +75,27 @@ impl Trim {
         }
     }
 
-    /// Like [`Trim::check`], but `XTRIM` also needs a threshold.
-    pub(super) fn check_for_xtrim(&self) -> Result<()> {
+    /// Like [`TrimOptions::validate`], but `XTRIM` also needs a threshold.
+    pub(super) fn validate_for_xtrim(&self) -> Result<()> {
         // With a positive limit, Redis complains about that instead.
         if self.threshold.is_none() && self.limit.unwrap_or(0) == 0 {
             return Err(syntax_error("XTRIM must be called with a trimming strategy"));
         }
-        self.check()
+        self.validate()
     }
 
     /// Deletes the oldest entries, and returns how many.
-    pub(super) fn apply(&self, keyspace: &mut Keyspace<'_>, stream: &Stream) -> Result<usize> {
+    pub(super) fn apply(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        stream: &StreamHandle,
+    ) -> Result<usize> {
         let mut count = match self.threshold {
             None => 0,
-            Some(Threshold::MaxLen(max_len)) => stream.len.saturating_sub(max_len),
-            Some(Threshold::MinId(min_id)) => {
-                let kept = stream.entries(keyspace, min_id..=Id::MAX)?.len();
-                stream.len - kept
+            Some(TrimThreshold::MaxLen(max_len)) => stream.len.saturating_sub(max_len),
+            Some(TrimThreshold::MinId(min_id)) => {
+                let retained_count = stream.entries(keyspace, min_id..=StreamId::MAX)?.len();
+                stream.len - retained_count
             }
         };
         if self.is_approximate {
@@ -99,23 +103,23 @@ impl Trim {
             count = count.min(limit);
             // Round down to whole nodes. The last node counts as whole, however few entries it has.
             if count < stream.len {
-                count -= count % NODE_ENTRIES;
+                count -= count % ENTRIES_PER_NODE;
             }
         }
         stream.remove_oldest(keyspace, count)?;
         if count > 0 {
-            keyspace.notify(Class::Stream, "xtrim", &stream.key)?;
+            keyspace.notify(EventClass::Stream, "xtrim", &stream.key)?;
         }
         Ok(count)
     }
 }
 
-fn read_amount(words: &mut Words<'_>, option: &str) -> Result<usize> {
-    let amount = words.integer()?;
-    usize::try_from(amount)
-        .map_err(|_| Stop::error(format_args!("The {option} argument must be >= 0.")))
+fn read_non_negative(args: &mut Args<'_>, option: &str) -> Result<usize> {
+    let value = args.next_integer()?;
+    usize::try_from(value)
+        .map_err(|_| CommandError::generic(format_args!("The {option} argument must be >= 0.")))
 }
 
-fn syntax_error(text: &str) -> Stop {
-    Stop::error(format_args!("syntax error, {text}"))
+fn syntax_error(message: &str) -> CommandError {
+    CommandError::generic(format_args!("syntax error, {message}"))
 }

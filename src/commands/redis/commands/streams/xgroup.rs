@@ -1,18 +1,18 @@
 //! `XGROUP`, which creates, changes and deletes consumer groups and their consumers.
 
-use super::group::{Activity, Group, no_such_group};
-use super::id::Id;
-use super::layout::Progress;
-use super::stream::Stream;
-use super::subcommand::{Spec, Subcommand};
-use crate::redis::commands::arguments::takes_with_value;
+use super::group::{ConsumerActivity, ConsumerGroup, no_such_group_error};
+use super::id::StreamId;
+use super::layout::GroupProgress;
+use super::stream::StreamHandle;
+use super::subcommand::{Subcommand, SubcommandSpec};
+use crate::redis::commands::arguments::consume_option_with_value;
+use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::notifications::Class;
-use crate::redis::stop::{Result, Stop};
-use crate::redis::{Reply, Words};
+use crate::redis::notifications::EventClass;
+use crate::redis::{Args, Reply};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum XgroupAction {
     Create,
     CreateConsumer,
     DeleteConsumer,
@@ -21,67 +21,75 @@ enum Action {
     Help,
 }
 
-const SUBCOMMANDS: &[Spec<Action>] = &[
-    Spec {
-        action: Action::Create,
+const SUBCOMMANDS: &[SubcommandSpec<XgroupAction>] = &[
+    SubcommandSpec {
+        action: XgroupAction::Create,
         name: "create",
         arity: -5,
         usage: "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
         summary: "Create a group that delivers the entries after this id.",
     },
-    Spec {
-        action: Action::CreateConsumer,
+    SubcommandSpec {
+        action: XgroupAction::CreateConsumer,
         name: "createconsumer",
         arity: 5,
         usage: "<key> <group> <consumer>",
         summary: "Add a consumer to a group.",
     },
-    Spec {
-        action: Action::DeleteConsumer,
+    SubcommandSpec {
+        action: XgroupAction::DeleteConsumer,
         name: "delconsumer",
         arity: 5,
         usage: "<key> <group> <consumer>",
         summary: "Delete a consumer and its pending entries.",
     },
-    Spec {
-        action: Action::Destroy,
+    SubcommandSpec {
+        action: XgroupAction::Destroy,
         name: "destroy",
         arity: 4,
         usage: "<key> <group>",
         summary: "Delete a group.",
     },
-    Spec {
-        action: Action::SetId,
+    SubcommandSpec {
+        action: XgroupAction::SetId,
         name: "setid",
         arity: -5,
         usage: "<key> <group> <id|$> [ENTRIESREAD <count>]",
         summary: "Let a group deliver the entries after this id.",
     },
-    Spec { action: Action::Help, name: "help", arity: 2, usage: "", summary: "Print this help." },
+    SubcommandSpec {
+        action: XgroupAction::Help,
+        name: "help",
+        arity: 2,
+        usage: "",
+        summary: "Print this help.",
+    },
 ];
 
 /// The most words that the options of `CREATE` and `SETID` have if none is repeated.
-const MAX_CREATE_OPTION_WORDS: usize = 3;
-const MAX_SETID_OPTION_WORDS: usize = 2;
+const MAX_CREATE_OPTION_ARGS: usize = 3;
+const MAX_SETID_OPTION_ARGS: usize = 2;
 
 #[derive(Default)]
-struct Options {
+struct XgroupOptions {
     /// `MKSTREAM`
-    may_create_stream: bool,
+    create_stream: bool,
     /// `ENTRIESREAD`
     entries_read: Option<i64>,
 }
 
-impl Options {
-    fn parse(words: &mut Words<'_>, subcommand: &Subcommand<Action>) -> Result<Options> {
-        let mut options = Options::default();
-        while !words.is_empty() {
-            if subcommand.action == Action::Create && words.takes("MKSTREAM") {
-                options.may_create_stream = true;
-            } else if takes_with_value(words, "ENTRIESREAD") {
-                options.entries_read = match words.integer()? {
+impl XgroupOptions {
+    fn parse(args: &mut Args<'_>, subcommand: &Subcommand<XgroupAction>) -> Result<XgroupOptions> {
+        let mut options = XgroupOptions::default();
+        while !args.is_empty() {
+            if subcommand.action == XgroupAction::Create && args.consume_option("MKSTREAM") {
+                options.create_stream = true;
+            } else if consume_option_with_value(args, "ENTRIESREAD") {
+                options.entries_read = match args.next_integer()? {
                     ..-1 => {
-                        return Err(Stop::error("value for ENTRIESREAD must be positive or -1"));
+                        return Err(CommandError::generic(
+                            "value for ENTRIESREAD must be positive or -1",
+                        ));
                     }
                     -1 => None,
                     count => Some(count),
@@ -94,73 +102,79 @@ impl Options {
     }
 }
 
-/// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [argument ...]`
-pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let subcommand = Subcommand::parse(words, "xgroup", SUBCOMMANDS)?;
-    if subcommand.action == Action::Help {
-        return Ok(subcommand.help());
+/// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id_or_consumer ...]`
+pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
+    let subcommand = Subcommand::parse(args, "xgroup", SUBCOMMANDS)?;
+    if subcommand.action == XgroupAction::Help {
+        return Ok(subcommand.help_reply());
     }
-    let key = words.key()?;
-    let group_name = words.next()?;
+    let key = args.next_key()?;
+    let group_name = args.next()?;
     // An id or the name of a consumer. `DESTROY` has neither.
-    let argument = words.next().unwrap_or_default();
-    let option_words = words.len();
-    let Options { may_create_stream, entries_read } = Options::parse(words, &subcommand)?;
+    let id_or_consumer = args.next().unwrap_or_default();
+    let option_arg_count = args.len();
+    let XgroupOptions { create_stream, entries_read } = XgroupOptions::parse(args, &subcommand)?;
 
-    let stream = Stream::open(keyspace, key)?;
-    if !stream.exists && !may_create_stream {
-        return Err(Stop::error(
-            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
-             MKSTREAM option to create an empty stream automatically.",
+    let stream = StreamHandle::open(keyspace, key)?;
+    if !stream.exists && !create_stream {
+        return Err(CommandError::generic(
+            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want \
+             to use the MKSTREAM option to create an empty stream automatically.",
         ));
     }
     // The order of the arms is that of Redis' checks.
-    match (subcommand.action, Group::find(keyspace, &stream, &group_name)?) {
-        (Action::Create, _) if option_words > MAX_CREATE_OPTION_WORDS => {
+    match (subcommand.action, ConsumerGroup::find(keyspace, &stream, &group_name)?) {
+        (XgroupAction::Create, _) if option_arg_count > MAX_CREATE_OPTION_ARGS => {
             Err(subcommand.syntax_error())
         }
-        (Action::Create, existing) => {
-            let last_delivered_id =
-                if argument == "$" { stream.head.last_id } else { Id::parse(&argument)? };
+        (XgroupAction::Create, existing) => {
+            let last_delivered_id = if id_or_consumer == "$" {
+                stream.meta.last_id
+            } else {
+                StreamId::parse(&id_or_consumer)?
+            };
             if existing.is_some() {
                 return Ok(Reply::Error("BUSYGROUP Consumer Group name already exists".into()));
             }
             // With `MKSTREAM`, this creates the stream.
-            stream.save_head(keyspace)?;
-            let progress = Progress { last_delivered_id, entries_read };
-            Group::new(&stream, group_name, progress).save(keyspace)?;
-            keyspace.notify(Class::Stream, "xgroup-create", &stream.key)?;
+            stream.save_meta(keyspace)?;
+            let progress = GroupProgress { last_delivered_id, entries_read };
+            ConsumerGroup::new(&stream, group_name, progress).save(keyspace)?;
+            keyspace.notify(EventClass::Stream, "xgroup-create", &stream.key)?;
             Ok(Reply::OK)
         }
-        (Action::Destroy, None) => Ok(Reply::count(0)),
-        (Action::Destroy, Some(group)) => {
+        (XgroupAction::Destroy, None) => Ok(Reply::count(0)),
+        (XgroupAction::Destroy, Some(group)) => {
             group.destroy(keyspace)?;
-            keyspace.notify(Class::Stream, "xgroup-destroy", &stream.key)?;
+            keyspace.notify(EventClass::Stream, "xgroup-destroy", &stream.key)?;
             Ok(Reply::count(1))
         }
-        (_, None) => Err(no_such_group(keyspace, &stream, &group_name)),
-        (Action::SetId, _) if option_words > MAX_SETID_OPTION_WORDS => {
+        (_, None) => Err(no_such_group_error(keyspace, &stream, &group_name)),
+        (XgroupAction::SetId, _) if option_arg_count > MAX_SETID_OPTION_ARGS => {
             Err(subcommand.syntax_error())
         }
-        (Action::SetId, Some(mut group)) => {
-            let last_delivered_id =
-                if argument == "$" { stream.head.last_id } else { Id::parse_bound(&argument, 0)? };
-            group.progress = Progress { last_delivered_id, entries_read };
+        (XgroupAction::SetId, Some(mut group)) => {
+            let last_delivered_id = if id_or_consumer == "$" {
+                stream.meta.last_id
+            } else {
+                StreamId::parse_bound(&id_or_consumer, 0)?
+            };
+            group.progress = GroupProgress { last_delivered_id, entries_read };
             group.save(keyspace)?;
-            keyspace.notify(Class::Stream, "xgroup-setid", &stream.key)?;
+            keyspace.notify(EventClass::Stream, "xgroup-setid", &stream.key)?;
             Ok(Reply::OK)
         }
-        (Action::CreateConsumer, Some(group)) => {
-            let is_new = group.consumer(keyspace, &argument)?.is_none();
+        (XgroupAction::CreateConsumer, Some(group)) => {
+            let is_new = group.consumer(keyspace, &id_or_consumer)?.is_none();
             if is_new {
-                group.touch_consumer(keyspace, &argument, Activity::Asked)?;
+                group.touch_consumer(keyspace, &id_or_consumer, ConsumerActivity::Polled)?;
             }
             Ok(Reply::Integer(is_new.into()))
         }
-        (Action::DeleteConsumer, Some(group)) => {
-            let pending_entries = group.remove_consumer(keyspace, &argument)?;
-            Ok(Reply::count(pending_entries))
+        (XgroupAction::DeleteConsumer, Some(group)) => {
+            let pending_count = group.remove_consumer(keyspace, &id_or_consumer)?;
+            Ok(Reply::count(pending_count))
         }
-        (Action::Help, Some(_)) => unreachable!("it was answered above"),
+        (XgroupAction::Help, Some(_)) => unreachable!("it was answered above"),
     }
 }

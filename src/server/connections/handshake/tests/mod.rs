@@ -1,22 +1,22 @@
-mod guards;
-mod table;
+mod safety;
+mod validation;
 
 use raft_state::machine::checkpoint::FEATURE_LEVEL;
 
 use super::*;
 
 /// The handshake of this node in this boot.
-fn started(member: Member, boot: u64) -> Handshake {
-    Handshake::new(LocalNode {
+fn new_handshaker(member: Member, boot: u64) -> Handshaker {
+    Handshaker::new(LocalNode {
         member,
         boot: Boot(boot),
         start: StartNumber(1000 * u64::from(member.id.number()) + boot),
         cluster_name: "raft".to_owned(),
         nodes_hash: 5,
-        restores: None,
+        restore_snapshot: None,
         address: format!("host{}:3111", member.id),
-        keeps_nothing: false,
+        is_in_memory: false,
         feature_level: FEATURE_LEVEL,
-        joins: false,
+        join_only: false,
     })
 }

@@ -2,32 +2,32 @@
 
 use std::mem;
 
-use super::{Page, fits_one_page, head_bytes};
+use super::{Page, fits_one_page, header_len};
 use crate::kv::records::RecordRef;
 use crate::kv::records::record::EncodedRecord;
 use crate::kv::value::Value;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv::records) struct PageBuilder {
-    keys: Column,
-    records: Column,
+    keys: CellBuffer,
+    records: CellBuffer,
     /// The values outside, up to the last key that has one.
-    outside: Vec<Value>,
+    external_values: Vec<Value>,
     /// Where a page is put together.
     buffer: Vec<u8>,
 }
 
 /// The cells of the keys, or those of the records.
 #[derive(Clone, Debug, Default)]
-struct Column {
+struct CellBuffer {
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    end_offsets: Vec<usize>,
 }
 
-impl Column {
+impl CellBuffer {
     fn push(&mut self, parts: &[&[u8]]) {
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
-        self.ends.push(self.bytes.len());
+        self.end_offsets.push(self.bytes.len());
     }
 }
 
@@ -39,39 +39,40 @@ impl PageBuilder {
         record: RecordRef<'_>,
     ) -> Option<Page> {
         let encoded = EncodedRecord::new(record);
-        let len = self.keys.ends.len() + 1;
+        let key_count = self.keys.end_offsets.len() + 1;
         let cell_bytes =
             self.keys.bytes.len() + self.records.bytes.len() + key.len() + encoded.len();
-        let has_outside = encoded.outside.is_some() || !self.outside.is_empty();
-        let fits = fits_one_page(len, head_bytes(len) + cell_bytes, has_outside);
+        let has_external = encoded.external.is_some() || !self.external_values.is_empty();
+        let fits = fits_one_page(key_count, header_len(key_count) + cell_bytes, has_external);
         let full_page = (!fits).then(|| self.finish());
 
-        if let Some(value) = encoded.outside {
-            self.outside.resize(self.keys.ends.len(), Value::Empty);
-            self.outside.push(value.to_owned());
+        if let Some(value) = encoded.external {
+            self.external_values.resize(self.keys.end_offsets.len(), Value::Empty);
+            self.external_values.push(value.to_owned());
         }
         self.keys.push(&[key]);
-        self.records.push(&[encoded.head(), encoded.inline]);
+        self.records.push(&[encoded.header(), encoded.inline]);
         full_page
     }
 
     /// Returns the page with the keys so far, and begins an empty one.
     pub(in crate::kv::records) fn finish(&mut self) -> Page {
-        let PageBuilder { keys, records, outside, buffer } = self;
-        let len = keys.ends.len();
-        if !outside.is_empty() {
-            outside.resize(len, Value::Empty);
+        let PageBuilder { keys, records, external_values, buffer } = self;
+        let key_count = keys.end_offsets.len();
+        if !external_values.is_empty() {
+            external_values.resize(key_count, Value::Empty);
         }
         buffer.clear();
-        buffer.push(len as u8);
-        let mut start = head_bytes(len);
-        for column in [&mut *keys, &mut *records] {
-            buffer
-                .extend(column.ends.drain(..).flat_map(|end| ((start + end) as u16).to_le_bytes()));
-            start += column.bytes.len();
+        buffer.push(key_count as u8);
+        let mut start = header_len(key_count);
+        for cells in [&mut *keys, &mut *records] {
+            buffer.extend(
+                cells.end_offsets.drain(..).flat_map(|end| ((start + end) as u16).to_le_bytes()),
+            );
+            start += cells.bytes.len();
         }
         buffer.append(&mut keys.bytes);
         buffer.append(&mut records.bytes);
-        Page::of_bytes(buffer, mem::take(outside))
+        Page::from_bytes(buffer, mem::take(external_values))
     }
 }

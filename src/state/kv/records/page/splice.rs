@@ -3,24 +3,24 @@
 
 use std::ops::Range;
 
-use super::{COUNT_BYTES, Cells, END_BYTES, TABLE_BYTES_PER_KEY, head_bytes};
+use super::{COUNT_BYTES, OFFSET_BYTES, PageCells, TABLE_BYTES_PER_KEY, header_len};
 
 /// An element of the table.
-type End = [u8; END_BYTES];
+type EndOffset = [u8; OFFSET_BYTES];
 
 /// Gives the record at a position another length.
 #[inline]
-pub(super) fn resize_record(bytes: &mut [u8], position: usize, length: usize) -> Range<usize> {
-    let cells = Cells(bytes);
-    let len = cells.key_count();
-    let cell = len + position;
-    let start = cells.start(cell);
-    let old_end = cells.start(cell + 1);
-    let end = start + length;
+pub(super) fn resize_record(bytes: &mut [u8], position: usize, record_len: usize) -> Range<usize> {
+    let cells = PageCells(bytes);
+    let key_count = cells.key_count();
+    let cell = key_count + position;
+    let start = cells.start_offset(cell);
+    let old_end = cells.start_offset(cell + 1);
+    let end = start + record_len;
     if end != old_end {
-        let later_records = old_end..cells.start(2 * len);
+        let later_records = old_end..cells.start_offset(2 * key_count);
         bytes.copy_within(later_records, end);
-        shift(&mut table(bytes, len)[cell..], end.wrapping_sub(old_end));
+        shift_offsets(&mut offset_table(bytes, key_count)[cell..], end.wrapping_sub(old_end));
     }
     start..end
 }
@@ -31,16 +31,21 @@ pub(super) fn resize_record(bytes: &mut [u8], position: usize, length: usize) ->
 /// before:  table | earlier keys | later keys, earlier records | later records
 /// after:   table, 2 ends | earlier keys | key | later keys, earlier records | record | later records
 /// ```
-pub(super) fn insert(bytes: &mut [u8], position: usize, key: &[u8], length: usize) -> Range<usize> {
-    let cells = Cells(bytes);
-    let len = cells.key_count();
+pub(super) fn insert(
+    bytes: &mut [u8],
+    position: usize,
+    key: &[u8],
+    record_len: usize,
+) -> Range<usize> {
+    let cells = PageCells(bytes);
+    let key_count = cells.key_count();
     // The three runs of cells, and how far each one moves.
-    let front = cells.start(0)..cells.start(position);
-    let middle = front.end..cells.start(len + position);
-    let back = middle.end..cells.start(2 * len);
+    let front = cells.start_offset(0)..cells.start_offset(position);
+    let middle = front.end..cells.start_offset(key_count + position);
+    let back = middle.end..cells.start_offset(2 * key_count);
     let front_shift = TABLE_BYTES_PER_KEY;
     let middle_shift = front_shift + key.len();
-    let back_shift = middle_shift + length;
+    let back_shift = middle_shift + record_len;
     let new_key = front.end + front_shift..middle.start + middle_shift;
     let new_record = middle.end + middle_shift..back.start + back_shift;
 
@@ -50,30 +55,30 @@ pub(super) fn insert(bytes: &mut [u8], position: usize, key: &[u8], length: usiz
     bytes[new_key.clone()].copy_from_slice(key);
     bytes[0] += 1;
 
-    let ends = table(bytes, len + 1);
-    shift(&mut ends[..position], front_shift);
-    shift(&mut ends[position..len + position], middle_shift);
-    shift(&mut ends[len + position..], back_shift);
-    insert_end(ends, len + position, new_record.end);
-    insert_end(ends, position, new_key.end);
+    let offsets = offset_table(bytes, key_count + 1);
+    shift_offsets(&mut offsets[..position], front_shift);
+    shift_offsets(&mut offsets[position..key_count + position], middle_shift);
+    shift_offsets(&mut offsets[key_count + position..], back_shift);
+    insert_offset(offsets, key_count + position, new_record.end);
+    insert_offset(offsets, position, new_key.end);
     new_record
 }
 
 /// The table of a page with so many keys.
-fn table(bytes: &mut [u8], len: usize) -> &mut [End] {
-    let (ends, _) = bytes[COUNT_BYTES..head_bytes(len)].as_chunks_mut();
-    ends
+fn offset_table(bytes: &mut [u8], key_count: usize) -> &mut [EndOffset] {
+    let (offsets, _) = bytes[COUNT_BYTES..header_len(key_count)].as_chunks_mut();
+    offsets
 }
 
 /// A distance that has wrapped around moves the ends back.
-fn shift(ends: &mut [End], distance: usize) {
-    for end in ends {
+fn shift_offsets(offsets: &mut [EndOffset], distance: usize) {
+    for end in offsets {
         *end = u16::from_le_bytes(*end).wrapping_add(distance as u16).to_le_bytes();
     }
 }
 
 /// The last element must be unused.
-fn insert_end(ends: &mut [End], cell: usize, end: usize) {
-    ends.copy_within(cell..ends.len() - 1, cell + 1);
-    ends[cell] = (end as u16).to_le_bytes();
+fn insert_offset(offsets: &mut [EndOffset], cell: usize, end: usize) {
+    offsets.copy_within(cell..offsets.len() - 1, cell + 1);
+    offsets[cell] = (end as u16).to_le_bytes();
 }

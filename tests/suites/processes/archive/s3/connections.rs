@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_test_cluster::harness::{Cluster, Shape, assert_contains};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
@@ -13,15 +13,15 @@ use super::Archive;
 use super::mock::{Fault, MockS3, Operation};
 
 const HOST: &str = "127.0.0.1";
-const REFUSED: &str = "invalid peer certificate";
+const CERTIFICATE_ERROR: &str = "invalid peer certificate";
 
 /// Lists an empty archive, and returns the error message.
-fn list(archive: &Archive) -> String {
-    archive.run(&Cluster::new(&Shape::LONE), "ls").errors
+fn list_error(archive: &Archive) -> String {
+    archive.run(&Cluster::new(&ClusterSpec::SINGLE_NODE), "ls").stderr
 }
 
 /// MinIO's `certgen` and `openssl req -x509` make such a certificate for a server.
-fn authority(host: &str) -> CertificateParams {
+fn ca_params(host: &str) -> CertificateParams {
     let mut params = CertificateParams::new([host.to_owned()]).expect("it is a valid name");
     params.distinguished_name.push(DnType::CommonName, "authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -31,7 +31,7 @@ fn authority(host: &str) -> CertificateParams {
 /// Fails with the error message if no request reaches a server that shows this certificate.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
 fn connect(
-    shown: &Certificate,
+    server_cert: &Certificate,
     key: &KeyPair,
     variable: &'static str,
     trusted: &Certificate,
@@ -42,26 +42,26 @@ fn connect(
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_no_client_auth()
-            .with_single_cert(vec![shown.der().clone()], key)
+            .with_single_cert(vec![server_cert.der().clone()], key)
             .expect("the key is that of the certificate");
     let mock = MockS3::start_with(Some(Arc::new(config)));
     let bundle = tempfile::NamedTempFile::new().expect("it can be made");
     fs::write(&bundle, trusted.pem()).expect("it can be written");
-    let errors = list(&mock.archive().with_variable(variable, &bundle.path().to_string_lossy()));
-    if mock.count(Operation::List) > 0 { Ok(()) } else { Err(errors) }
+    let errors = list_error(&mock.archive().with_env(variable, &bundle.path().to_string_lossy()));
+    if mock.request_count(Operation::List) > 0 { Ok(()) } else { Err(errors) }
 }
 
 /// The mock is both the proxy and the server.
 fn through_proxy(mock: &MockS3) -> Archive {
     Archive::in_bucket(&format!("http://localhost:{}", mock.address().port()))
-        .with_variable("ALL_PROXY", &format!("http://ann:secret@{}", mock.address()))
-        .with_variable("NO_PROXY", "")
+        .with_env("ALL_PROXY", &format!("http://ann:secret@{}", mock.address()))
+        .with_env("NO_PROXY", "")
 }
 
 #[test]
-fn the_authorities_of_a_bundle_are_trusted() {
-    let issuer = Issuer::new(authority("authority"), KeyPair::generate().unwrap());
-    let trusted = authority("authority").self_signed(issuer.key()).unwrap();
+fn cas_in_bundle_are_trusted() {
+    let issuer = Issuer::new(ca_params("authority"), KeyPair::generate().unwrap());
+    let trusted = ca_params("authority").self_signed(issuer.key()).unwrap();
     let key = KeyPair::generate().unwrap();
     let issue = |host: &str| {
         CertificateParams::new([host.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap()
@@ -70,72 +70,75 @@ fn the_authorities_of_a_bundle_are_trusted() {
         assert_eq!(connect(&issue(HOST), &key, variable, &trusted), Ok(()), "{variable}");
     }
     let errors = connect(&issue("other"), &key, "AWS_CA_BUNDLE", &trusted).unwrap_err();
-    assert_contains(&errors, &[REFUSED]);
+    assert_contains(&errors, &[CERTIFICATE_ERROR]);
 }
 
 #[test]
-fn a_bundle_without_certificates_is_an_error() {
+fn bundle_without_certificates_is_an_error() {
     let mock = MockS3::start();
     for file in ["missing.pem", "/dev/null"] {
-        let errors = list(&mock.archive().with_variable("AWS_CA_BUNDLE", file));
+        let errors = list_error(&mock.archive().with_env("AWS_CA_BUNDLE", file));
         assert_contains(&errors, &["AWS_CA_BUNDLE", file]);
     }
 }
 
 #[test]
-fn a_self_signed_certificate_must_be_trusted_valid_and_for_the_host() {
+fn self_signed_certificate_must_be_trusted_valid_and_match_host() {
     let key = KeyPair::generate().unwrap();
-    let good = authority(HOST).self_signed(&key).unwrap();
+    let good = ca_params(HOST).self_signed(&key).unwrap();
     for variable in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
         assert_eq!(connect(&good, &key, variable, &good), Ok(()), "{variable}");
     }
 
-    let other = authority(HOST).self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let other = ca_params(HOST).self_signed(&KeyPair::generate().unwrap()).unwrap();
     let errors = connect(&good, &key, "AWS_CA_BUNDLE", &other).unwrap_err();
-    assert_contains(&errors, &[REFUSED, "AWS_CA_BUNDLE"]);
+    assert_contains(&errors, &[CERTIFICATE_ERROR, "AWS_CA_BUNDLE"]);
 
-    let mut expired = authority(HOST);
+    let mut expired = ca_params(HOST);
     expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
-    let mut early = authority(HOST);
-    early.not_before = rcgen::date_time_ymd(3001, 1, 1);
-    for params in [expired, early, authority("other")] {
+    let mut not_yet_valid = ca_params(HOST);
+    not_yet_valid.not_before = rcgen::date_time_ymd(3001, 1, 1);
+    for params in [expired, not_yet_valid, ca_params("other")] {
         let bad = params.self_signed(&key).unwrap();
-        assert_contains(&connect(&bad, &key, "AWS_CA_BUNDLE", &bad).unwrap_err(), &[REFUSED]);
+        assert_contains(
+            &connect(&bad, &key, "AWS_CA_BUNDLE", &bad).unwrap_err(),
+            &[CERTIFICATE_ERROR],
+        );
     }
 }
 
 #[test]
-fn an_endpoint_has_the_bucket_in_its_host_only_on_request() {
+fn virtual_hosted_addressing_is_used_only_on_request() {
     for (style, host, path) in
         [("", "localhost", "/backups/"), ("virtual", "backups.localhost", "/")]
     {
         let mock = MockS3::start();
-        list(&through_proxy(&mock).with_variable("AWS_S3_ADDRESSING_STYLE", style));
+        list_error(&through_proxy(&mock).with_env("AWS_S3_ADDRESSING_STYLE", style));
         let port = mock.address().port();
         assert_eq!(mock.requests(Operation::List)[0].url, format!("http://{host}:{port}{path}"));
     }
 }
 
 #[test]
-fn an_error_names_the_proxy_without_its_password() {
+fn error_mentions_proxy_without_its_password() {
     let mock = MockS3::start();
-    for fault in [Fault::LoseAnswer, Fault::Refuse(407, "Login")] {
-        mock.script(move |_| Some(fault));
-        let errors = list(&through_proxy(&mock));
+    for fault in [Fault::DropResponse, Fault::Reject(407, "Login")] {
+        mock.inject_faults(move |_| Some(fault));
+        let errors = list_error(&through_proxy(&mock));
         assert_contains(&errors, &[&format!("through the proxy {}", mock.address())]);
         assert!(!errors.contains("secret"), "{errors}");
     }
-    let errors = list(&through_proxy(&mock).with_variable("NO_PROXY", "localhost"));
+    let errors = list_error(&through_proxy(&mock).with_env("NO_PROXY", "localhost"));
     assert!(!errors.contains("proxy"), "{errors}");
 }
 
 #[test]
-fn a_server_that_has_never_answered_is_given_up_within_seconds() {
-    let cluster = Cluster::new(&Shape::LONE);
+fn archiver_exits_within_seconds_if_server_never_responds() {
+    let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     let mock = MockS3::start();
-    mock.script(|_| Some(Fault::LoseAnswer));
-    let mut archiver = mock.archive().follow(&cluster, "");
+    mock.inject_faults(|_| Some(Fault::DropResponse));
+    let mut archiver = mock.archive().start_archiver(&cluster, "");
     let start = Instant::now();
-    archiver.ends_with(3, &["can't be listed"]);
+    archiver.expect_exit(3, &["can't be listed"]);
     assert!(start.elapsed() < Duration::from_secs(9));
 }

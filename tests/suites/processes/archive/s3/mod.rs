@@ -18,12 +18,12 @@ const TWO_PARTS_MEBIBYTES: usize = 17;
 impl Archive {
     fn in_bucket(endpoint: &str) -> Archive {
         Archive { target: format!("s3://{BUCKET}/{PREFIX}"), ..Archive::local() }
-            .with_variable("AWS_ENDPOINT_URL_S3", endpoint)
-            .with_variable("AWS_ACCESS_KEY_ID", "test")
-            .with_variable("AWS_SECRET_ACCESS_KEY", "right")
-            .with_variable("AWS_SESSION_TOKEN", "")
-            .with_variable("AWS_S3_ADDRESSING_STYLE", "")
-            .with_variable("AWS_CA_BUNDLE", "")
-            .with_variable("NO_PROXY", "*")
+            .with_env("AWS_ENDPOINT_URL_S3", endpoint)
+            .with_env("AWS_ACCESS_KEY_ID", "test")
+            .with_env("AWS_SECRET_ACCESS_KEY", "right")
+            .with_env("AWS_SESSION_TOKEN", "")
+            .with_env("AWS_S3_ADDRESSING_STYLE", "")
+            .with_env("AWS_CA_BUNDLE", "")
+            .with_env("NO_PROXY", "*")
     }
 }

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::{env, fs, thread};
 
 use raft_test_cluster::harness::{
-    Cluster, PATIENCE, Process, Shape, assert_contains, in_project, run, wait_until,
+    Cluster, ClusterSpec, Process, WAIT_TIMEOUT, assert_contains, repo_path, run, wait_until,
 };
 use rustix::process::Signal;
 
@@ -17,19 +17,19 @@ const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin"
     "credentials": [{"accessKey": "test", "secretKey": "right"}]}]}"#;
 
 /// Where the parts of the server listen. Each also takes the port that is 10,000 higher.
-struct Server {
+struct SeaweedFs {
     master: SocketAddr,
     volume: SocketAddr,
     filer: SocketAddr,
     s3: SocketAddr,
 }
 
-impl Server {
-    fn new(cluster: &Cluster) -> Server {
+impl SeaweedFs {
+    fn new(cluster: &Cluster) -> SeaweedFs {
         fs::create_dir(cluster.directory().join("weed")).expect("it can be made");
         fs::write(cluster.directory().join("s3.json"), IDENTITIES).expect("it can be written");
-        let address = || SocketAddr::new(cluster.address(1).0, cluster.another_port());
-        Server { master: address(), volume: address(), filer: address(), s3: address() }
+        let address = || SocketAddr::new(cluster.address(1).0, cluster.allocate_port());
+        SeaweedFs { master: address(), volume: address(), filer: address(), s3: address() }
     }
 
     fn start(&self, cluster: &Cluster) -> Process {
@@ -50,17 +50,17 @@ impl Server {
         process
     }
 
-    fn administer(&self, cluster: &Cluster, command: &str) {
+    fn run_admin_command(&self, cluster: &Cluster, command: &str) {
         let line =
             format!("echo '{command}' | weed shell -master={} -filer={}", self.master, self.filer);
-        run(&mut shell(cluster, &line)).expect(0);
+        run(&mut shell(cluster, &line)).expect_code(0);
     }
 }
 
 /// A shell that finds `weed`, and leaves all files in the cluster's directory.
 fn shell(cluster: &Cluster, line: &str) -> Command {
-    let installed = in_project("target/seaweedfs/bin");
-    let path = format!("{}:{}", installed.display(), env::var("PATH").unwrap_or_default());
+    let bin_dir = repo_path("target/seaweedfs/bin");
+    let path = format!("{}:{}", bin_dir.display(), env::var("PATH").unwrap_or_default());
     let mut command = Command::new("sh");
     command.args(["-c", line]).env("PATH", path).env("TMPDIR", cluster.directory());
     command.current_dir(cluster.directory());
@@ -68,22 +68,23 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
 }
 
 fn archive_at(endpoint: SocketAddr, secret: &str) -> Archive {
-    Archive::in_bucket(&format!("http://{endpoint}")).with_variable("AWS_SECRET_ACCESS_KEY", secret)
+    Archive::in_bucket(&format!("http://{endpoint}")).with_env("AWS_SECRET_ACCESS_KEY", secret)
 }
 
 /// Forwards only the first mebibyte that each client sends. The receiver hears of one that has sent it.
-fn choking_proxy(server: SocketAddr) -> io::Result<(SocketAddr, Receiver<()>)> {
-    const BYTES: u64 = 1 << 20;
+fn start_stalling_proxy(server: SocketAddr) -> io::Result<(SocketAddr, Receiver<()>)> {
+    const LIMIT_BYTES: u64 = 1 << 20;
     let listener = TcpListener::bind((server.ip(), 0))?;
     let address = listener.local_addr()?;
-    let (choked, receiver) = channel();
+    let (stalled_tx, stalled_rx) = channel();
     let forward = move |client: TcpStream| -> io::Result<()> {
         let upstream = TcpStream::connect(server)?;
         thread::scope(|scope| {
             scope.spawn(|| io::copy(&mut &upstream, &mut &client));
-            if io::copy(&mut (&client).take(BYTES), &mut &upstream).is_ok_and(|sent| sent == BYTES)
+            if io::copy(&mut (&client).take(LIMIT_BYTES), &mut &upstream)
+                .is_ok_and(|sent| sent == LIMIT_BYTES)
             {
-                let _ = choked.send(());
+                let _ = stalled_tx.send(());
             }
         });
         Ok(())
@@ -94,65 +95,72 @@ fn choking_proxy(server: SocketAddr) -> io::Result<(SocketAddr, Receiver<()>)> {
             thread::spawn(move || forward(client));
         }
     });
-    Ok((address, receiver))
+    Ok((address, stalled_rx))
 }
 
 #[test]
 #[ignore = "needs SeaweedFS"]
-fn all_that_is_offered_restores_after_server_archiver_and_leader_have_failed() {
-    let mut cluster = Cluster::elected(&Shape::STEADY);
-    let server = Server::new(&cluster);
+fn all_periods_restore_after_server_archiver_and_leader_failures() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    let server = SeaweedFs::new(&cluster);
     let mut weed = server.start(&cluster);
-    server.administer(&cluster, "s3.bucket.create -name backups");
+    server.run_admin_command(&cluster, "s3.bucket.create -name backups");
     archive_at(server.s3, "wrong")
-        .follow(&cluster, "")
-        .ends_with(3, &["403 SignatureDoesNotMatch"]);
+        .start_archiver(&cluster, "")
+        .expect_exit(3, &["403 SignatureDoesNotMatch"]);
     let archive = archive_at(server.s3, "right");
     let mut client = cluster.client();
 
     put_mebibytes(&cluster, TWO_PARTS_MEBIBYTES);
-    let (proxy, choked) = choking_proxy(server.s3).unwrap();
-    let mut archiver = archive_at(proxy, "right").follow(&cluster, "");
-    choked.recv_timeout(PATIENCE).expect("the archiver is in the middle of its base");
+    let (proxy, stalled_rx) = start_stalling_proxy(server.s3).unwrap();
+    let mut archiver = archive_at(proxy, "right").start_archiver(&cluster, "");
+    stalled_rx.recv_timeout(WAIT_TIMEOUT).expect("the archiver is in the middle of its base");
     archiver.kill();
-    archive.run(&cluster, "ls").expect(1);
-    archiver = archive.follow(&cluster, "");
-    archive.wait_until_complete(&cluster);
+    archive.run(&cluster, "ls").expect_code(1);
+    archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
 
     weed.freeze();
-    client.put_until_done("while-paused", "yes");
+    client.put_until_acked("while-paused", "yes");
     archiver.wait_for_output("timeout");
     weed.signal(Signal::CONT);
-    archive.wait_until_complete(&cluster);
+    archive.wait_until_caught_up(&cluster);
 
     weed.kill();
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
-    client.put_until_done("while-down", "yes");
+    client.put_until_acked("while-down", "yes");
     archiver.wait_for_output("refused");
     cluster.start_all();
     let _weed = server.start(&cluster);
-    archive.wait_until_complete(&cluster);
+    archive.wait_until_caught_up(&cluster);
 
     // That is what the server does to a bucket above its quota.
-    server.administer(&cluster, "fs.configure -locationPrefix=/buckets/backups/ -readOnly -apply");
-    let refusals = |archiver: &Process| archiver.output().matches("the server answers").count();
+    server.run_admin_command(
+        &cluster,
+        "fs.configure -locationPrefix=/buckets/backups/ -readOnly -apply",
+    );
+    let count_rejections =
+        |archiver: &Process| archiver.output().matches("the server answers").count();
     archiver.kill();
-    archiver = archive.follow(&cluster, "");
+    archiver = archive.start_archiver(&cluster, "");
     wait_until("the server to refuse", || {
-        client.put_until_done("while-full", "yes");
-        refusals(&archiver) > 0
+        client.put_until_acked("while-full", "yes");
+        count_rejections(&archiver) > 0
     });
-    server.administer(&cluster, "fs.configure -locationPrefix=/buckets/backups/ -delete -apply");
+    server.run_admin_command(
+        &cluster,
+        "fs.configure -locationPrefix=/buckets/backups/ -delete -apply",
+    );
     cluster.ctl("snapshot trigger");
-    archive.wait_until_complete(&cluster);
+    archive.wait_until_caught_up(&cluster);
 
     assert_eq!(archive.periods(&cluster).len(), 1);
-    archive.assert_all_offers_restore(&cluster);
-    let keys = archive.run(&cluster, "export while").expect(0);
+    archive.assert_all_periods_restore(&cluster);
+    let keys = archive.run(&cluster, "export while").expect_code(0);
     assert_contains(&keys, &["while-paused", "while-down", "while-full"]);
 
     archiver.kill();
-    archive.follow(&cluster, "--keep 1s").wait_for_output("expired file");
-    archive.run(&cluster, "verify").expect(0);
+    archive.start_archiver(&cluster, "--keep 1s").wait_for_output("expired file");
+    archive.run(&cluster, "verify").expect_code(0);
 }

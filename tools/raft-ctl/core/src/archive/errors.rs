@@ -3,79 +3,85 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use raft_archive::{Error, Finding, Flaw, Period};
+use raft_archive::{ArchiveError, FileError, FileErrorKind, RecoveryWindow};
 use raft_ctl_args::unix_time_hint;
 
-use super::keys::ADD_KEYS;
+use super::encryption::MISSING_KEY_HINT;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 
 /// An error of this program on its way through the rules of the archive.
 #[derive(Debug, thiserror::Error)]
-struct Passed(CliError);
+struct WrappedCliError(CliError);
 
-impl fmt::Display for Passed {
+impl fmt::Display for WrappedCliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.summary())
     }
 }
 
-impl From<CliError> for Error {
-    fn from(error: CliError) -> Error {
-        let is_fatal = matches!(error.exit(), Exit::Usage | Exit::Guard);
-        Error::Outside { source: Box::new(Passed(error)), is_fatal }
+impl From<CliError> for ArchiveError {
+    fn from(error: CliError) -> ArchiveError {
+        let is_fatal = matches!(error.exit_code(), Exit::Usage | Exit::SafetyCheck);
+        ArchiveError::External { source: Box::new(WrappedCliError(error)), is_fatal }
     }
 }
 
-impl From<Error> for CliError {
-    fn from(error: Error) -> CliError {
-        let coded = |code| CliError::new(code, error.to_string());
+impl From<ArchiveError> for CliError {
+    fn from(error: ArchiveError) -> CliError {
+        let with_code = |code| CliError::new(code, error.to_string());
         match &error {
-            Error::Outside { source, .. } => match source.downcast_ref() {
-                Some(Passed(own)) => own.clone(),
-                None => coded(Code::NotYet),
+            ArchiveError::External { source, .. } => match source.downcast_ref() {
+                Some(WrappedCliError(original)) => original.clone(),
+                None => with_code(Code::NotYet),
             },
-            Error::Target { .. } if error.is_of_target(ErrorKind::InvalidInput) => {
-                coded(Code::TargetFailed).hint("start this command again with new credentials")
+            ArchiveError::Storage { .. } if error.is_storage_error(ErrorKind::InvalidInput) => {
+                with_code(Code::TargetFailed).hint("start this command again with new credentials")
             }
-            Error::Target { .. } => coded(Code::TargetFailed),
-            Error::NoLeader => coded(Code::NoLeader),
-            Error::OtherCluster(_) => coded(Code::WrongCluster)
+            ArchiveError::Storage { .. } => with_code(Code::TargetFailed),
+            ArchiveError::NoLeader => with_code(Code::NoLeader),
+            ArchiveError::ClusterMismatch(_) => with_code(Code::WrongCluster)
                 .hint("it is unchanged; a new or restored cluster needs a TARGET of its own"),
-            Error::Encrypted(_) => coded(Code::ArchiveEncrypted).hint(
+            ArchiveError::EncryptionRequired(_) => with_code(Code::ArchiveEncrypted).hint(
                 "nothing was written; pass --recipient, or --allow-plaintext to stop encrypting",
             ),
-            Error::Newer(_) => coded(Code::Usage).hint("use the raft-ctl that has written it"),
-            Error::Empty(_) => {
-                coded(Code::NotArchived).hint("check TARGET; `raft-ctl backup follow` fills it")
+            ArchiveError::UnsupportedVersion(_) => {
+                with_code(Code::Usage).hint("use the raft-ctl that has written it")
             }
-            Error::NotArchived { point, periods } => {
+            ArchiveError::Empty(_) => {
+                with_code(Code::NotArchived).hint("check TARGET; `raft-ctl backup follow` fills it")
+            }
+            ArchiveError::NotArchived { point, windows } => {
                 let hint =
                     unix_time_hint(*point).unwrap_or_else(|| "nothing was written".to_owned());
-                coded(Code::NotArchived).details(periods.iter().map(describe)).hint(hint)
+                with_code(Code::NotArchived).details(windows.iter().map(describe_window)).hint(hint)
             }
-            Error::TwoTimelines { .. } => coded(Code::Usage)
+            ArchiveError::AmbiguousTimeline { .. } => with_code(Code::Usage)
                 .hint("choose one with --timeline; `raft-ctl backup ls` shows them"),
-            Error::TimePassedTwice { .. } => {
-                coded(Code::Usage).hint("give an index; `raft-ctl backup log` shows the entries")
-            }
-            Error::Unrestorable { findings, reached, .. } => {
-                let lacks_key = findings.iter().any(|finding| finding.kind == Flaw::Locked);
+            ArchiveError::AmbiguousTime { .. } => with_code(Code::Usage)
+                .hint("give an index; `raft-ctl backup log` shows the entries"),
+            ArchiveError::Unrestorable { file_errors, reached, .. } => {
+                let is_key_missing =
+                    file_errors.iter().any(|issue| issue.kind == FileErrorKind::Undecryptable);
                 let hint = match reached {
-                    _ if lacks_key => ADD_KEYS.to_owned(),
+                    _ if is_key_missing => MISSING_KEY_HINT.to_owned(),
                     Some((index, time)) => format!(
                         "nothing was written; the last moment before that is {time}: use --until {index}"
                     ),
                     None => "`raft-ctl backup verify` shows what can be restored".to_owned(),
                 };
-                coded(Code::Corrupt).details(findings.iter().map(Finding::to_string)).hint(hint)
+                with_code(Code::Corrupt)
+                    .details(file_errors.iter().map(FileError::to_string))
+                    .hint(hint)
             }
-            _ => coded(Code::NotYet),
+            _ => with_code(Code::NotYet),
         }
     }
 }
 
-fn describe(Period { first, from, end, until }: &Period) -> String {
-    format!("it has {from} to {until}, entries {first} to {}", end.last.index)
+fn describe_window(
+    RecoveryWindow { first_index, start_time, last_file, end_time }: &RecoveryWindow,
+) -> String {
+    format!("it has {start_time} to {end_time}, entries {first_index} to {}", last_file.last.index)
 }

@@ -1,17 +1,17 @@
 //! The real files, keys and clock for the rules in [`raft_archive`].
 
-mod base;
+mod encryption;
 mod errors;
-mod keys;
+mod full_backup;
 mod target;
 
 use std::time::SystemTime;
 
 pub(crate) use raft_archive::WallTime;
 
-pub(crate) use self::base::Base;
-pub(crate) use self::keys::{ADD_KEYS, Identities, Recipients};
-pub(crate) use self::target::target_at;
+pub(crate) use self::encryption::{Identities, MISSING_KEY_HINT, Recipients};
+pub(crate) use self::full_backup::FullBackupFile;
+pub(crate) use self::target::open_target;
 
 /// The present time, rounded up, so that no entry seems older than it is.
 pub(crate) fn wall_time() -> WallTime {

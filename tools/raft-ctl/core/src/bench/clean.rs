@@ -2,16 +2,16 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use raft_client::{Client, Failure, Options, Record};
+use raft_client::{Client, ClientError, Options, Record};
 use raft_state::kv::{Action, MAX_RANGE_KEYS, Scan, TransactionBuilder};
 use raft_wire::Consistency;
 use serde::Serialize;
 
-use super::plan::PREFIX;
+use super::plan::KEY_PREFIX;
 use crate::context::Context;
+use crate::diagnose;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::output::{self, Output};
 use crate::progress::Progress;
 
@@ -20,7 +20,7 @@ const PAGE_KEYS: u32 = MAX_RANGE_KEYS as u32;
 
 /// The result, as `--json` prints it.
 #[derive(Serialize)]
-struct Cleaned {
+struct CleanSummary {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
@@ -30,68 +30,74 @@ struct Cleaned {
 }
 
 /// The command that cleans the cluster of this context.
-pub(super) fn command(context: &Context) -> String {
+pub(super) fn command_line(context: &Context) -> String {
     let mut command = "raft-ctl".to_owned();
     if let Some(path) = &context.global.config {
-        command += &format!(" -c {}", output::shell_quoted(path.as_os_str().as_bytes()));
+        command += &format!(" -c {}", output::shell_quote(path.as_os_str().as_bytes()));
     }
     if !context.global.endpoints.is_empty() {
         let endpoints = context.global.endpoints.join(",");
-        command += &format!(" -e {}", output::shell_quoted(endpoints.as_bytes()));
+        command += &format!(" -e {}", output::shell_quote(endpoints.as_bytes()));
     }
     command + " bench clean"
 }
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let dry_run = context.global.dry_run;
-    let mut cleaned = Cleaned { v: output::VERSION, outcome: "ok", dry_run, deleted: 0, kept: 0 };
+    let mut summary =
+        CleanSummary { v: output::VERSION, outcome: "ok", dry_run, deleted: 0, kept: 0 };
     let options = Options { consistency: Consistency::Linearizable, ..context.options() };
-    let result = delete_all(&mut Client::with(options.with(&context.access)), &mut cleaned);
-    let keys = output::counted(cleaned.deleted, "key", "keys");
-    if let Err(failure) = result {
-        let has_begun = cleaned.deleted > 0 && !dry_run;
-        let detail = has_begun.then(|| format!("deleted {keys} before; repeat it for the rest"));
-        return Err(explain::failed(&failure, context).details(detail));
+    let result =
+        delete_all(&mut Client::from_setup(options.with_auth(&context.auth)), &mut summary);
+    let keys = output::pluralize(summary.deleted, "key", "keys");
+    if let Err(error) = result {
+        let is_partial = summary.deleted > 0 && !dry_run;
+        let detail = is_partial.then(|| format!("deleted {keys} before; repeat it for the rest"));
+        return Err(diagnose::to_cli_error(&error, context).details(detail));
     }
     if out.is_json() {
-        return out.json(&cleaned).map(|()| Exit::Done);
+        return out.print_json(&summary).map(|()| Exit::Success);
     }
-    out.line(format!("{} {keys}", if dry_run { "would delete" } else { "deleted" }))?;
-    if cleaned.kept > 0 {
-        let kept = output::counted(cleaned.kept, "key", "keys");
-        out.line(format!("kept {kept} under {} that no benchmark writes", output::quoted(PREFIX)))?;
+    out.print_line(format!("{} {keys}", if dry_run { "would delete" } else { "deleted" }))?;
+    if summary.kept > 0 {
+        let kept = output::pluralize(summary.kept, "key", "keys");
+        out.print_line(format!(
+            "kept {kept} under {} that no benchmark writes",
+            output::quote(KEY_PREFIX)
+        ))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn delete_all(client: &mut Client, cleaned: &mut Cleaned) -> Result<(), Failure> {
-    let mut progress = Progress::counting("keys");
-    let all = Scan { prefix: PREFIX, limit: PAGE_KEYS, keys_only: true, ..Scan::ALL };
+fn delete_all(client: &mut Client, summary: &mut CleanSummary) -> Result<(), ClientError> {
+    let mut progress = Progress::counter("keys");
+    let scan = Scan { prefix: KEY_PREFIX, limit: PAGE_KEYS, keys_only: true, ..Scan::ALL };
     let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
-        let page = client.scan(&all.behind(&from))?.answer;
-        for neighbours in page.records.split(is_foreign) {
-            if !cleaned.dry_run {
-                delete(client, neighbours)?;
+        let page = client.scan(&scan.next_page(&from))?.answer;
+        for adjacent in page.records.split(is_unrelated_key) {
+            if !summary.dry_run {
+                delete_range(client, adjacent)?;
             }
-            cleaned.deleted += neighbours.len() as u64;
+            summary.deleted += adjacent.len() as u64;
         }
-        cleaned.kept += page.records.iter().filter(|record| is_foreign(record)).count() as u64;
-        progress.set(cleaned.deleted);
+        summary.kept +=
+            page.records.iter().filter(|record| is_unrelated_key(record)).count() as u64;
+        progress.set_position(summary.deleted);
         cursor = page.cursor;
     }
     Ok(())
 }
 
 /// Whether the key is anything but the prefix and a number.
-fn is_foreign(record: &Record) -> bool {
-    let number = record.key.strip_prefix(PREFIX).unwrap_or_default();
+fn is_unrelated_key(record: &Record) -> bool {
+    let number = record.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
     number.is_empty() || !number.iter().all(u8::is_ascii_digit)
 }
 
 /// Deletes keys between which no other key lies.
-fn delete(client: &mut Client, neighbours: &[Record]) -> Result<(), Failure> {
-    let Some((first, last)) = neighbours.first().zip(neighbours.last()) else { return Ok(()) };
+fn delete_range(client: &mut Client, adjacent: &[Record]) -> Result<(), ClientError> {
+    let Some((first, last)) = adjacent.first().zip(adjacent.last()) else { return Ok(()) };
     let after_last = [&last.key[..], &[0]].concat();
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::DeleteRange { from: &first.key, to: &after_last, most: PAGE_KEYS });

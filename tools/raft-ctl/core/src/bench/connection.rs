@@ -9,77 +9,79 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use raft_client::rules::{self, Greeting, Lost};
-use raft_client::{Broken, ReplyReader};
+use raft_client::rules::{self, ConnectionLostError, HandshakeOptions};
+use raft_client::{ConnectionError, ReplyReader};
 use raft_model::NodeId;
 use raft_wire::ReplyBody;
 
-use super::plan::{Maker, Plan};
-use super::request::Request;
-use super::session::Session;
+use super::plan::{BenchPlan, DataGenerator};
+use super::request::BenchRequest;
+use super::session::BenchSession;
 
 /// The id of the request that opens the session. No slot has it.
-const OPENING_ID: u64 = u64::MAX;
+const OPEN_SESSION_ID: u64 = u64::MAX;
 
 /// How long to wait before a connection that failed or was refused is tried again.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// One connection.
-pub(super) struct Connection {
+pub(super) struct BenchConnection {
     token: Token,
-    link: Option<rules::Connection<TcpStream>>,
+    inner: Option<rules::Connection<TcpStream>>,
     /// When it began to connect.
-    begun: Instant,
+    connect_started_at: Instant,
     /// Nothing is sent and no connection is opened before this time.
     resume_at: Instant,
     /// The requests in flight; the index of each is its id on the wire.
-    slots: Vec<Option<Request>>,
-    free: Vec<usize>,
+    slots: Vec<Option<BenchRequest>>,
+    free_slots: Vec<usize>,
     /// Requests that have failed. They are sent again before any new one.
-    retries: Vec<Request>,
-    session: Option<Session>,
+    retries: Vec<BenchRequest>,
+    session: Option<BenchSession>,
     /// Whether the node has yet to confirm the session.
-    is_opening: bool,
+    is_opening_session: bool,
     /// The node at the other end.
     pub(super) node: Option<NodeId>,
 }
 
-impl Connection {
-    pub(super) fn new(token: Token, depth: u16, session: Option<Session>) -> Connection {
+impl BenchConnection {
+    pub(super) fn new(token: Token, depth: u16, session: Option<BenchSession>) -> BenchConnection {
         let now = Instant::now();
-        Connection {
+        BenchConnection {
             token,
-            link: None,
-            begun: now,
+            inner: None,
+            connect_started_at: now,
             resume_at: now,
             slots: vec![None; usize::from(depth)],
-            free: (0..usize::from(depth)).rev().collect(),
+            free_slots: (0..usize::from(depth)).rev().collect(),
             retries: Vec::new(),
             session,
-            is_opening: false,
+            is_opening_session: false,
             node: None,
         }
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.link.is_some()
+        self.inner.is_some()
     }
 
     fn is_ready(&self) -> bool {
-        !self.is_opening && self.link.as_ref().is_some_and(rules::Connection::is_accepted)
+        !self.is_opening_session && self.inner.as_ref().is_some_and(rules::Connection::is_accepted)
     }
 
-    pub(super) fn may_act(&self, now: Instant) -> bool {
+    pub(super) fn is_backoff_over(&self, now: Instant) -> bool {
         now >= self.resume_at
     }
 
     /// Whether connecting has taken longer than this.
-    pub(super) fn is_overdue(&self, now: Instant, timeout: Duration) -> bool {
-        self.link.is_some() && !self.is_ready() && now.duration_since(self.begun) > timeout
+    pub(super) fn has_connect_timed_out(&self, now: Instant, timeout: Duration) -> bool {
+        self.inner.is_some()
+            && !self.is_ready()
+            && now.duration_since(self.connect_started_at) > timeout
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        self.slots.len() - self.free.len()
+    pub(super) fn in_flight(&self) -> usize {
+        self.slots.len() - self.free_slots.len()
     }
 
     pub(super) fn has_retries(&self) -> bool {
@@ -87,120 +89,136 @@ impl Connection {
     }
 
     /// How many new requests may begin.
-    pub(super) fn room(&self, now: Instant) -> usize {
-        if self.free.is_empty() || self.has_retries() || !self.is_ready() || !self.may_act(now) {
+    pub(super) fn available_slots(&self, now: Instant) -> usize {
+        if self.free_slots.is_empty()
+            || self.has_retries()
+            || !self.is_ready()
+            || !self.is_backoff_over(now)
+        {
             return 0;
         }
         match &self.session {
-            Some(session) => session.room().min(self.free.len()),
-            None => self.free.len(),
+            Some(session) => session.window_remaining().min(self.free_slots.len()),
+            None => self.free_slots.len(),
         }
     }
 
     pub(super) fn connect(
         &mut self,
-        to: (SocketAddr, Option<NodeId>),
-        greeting: &Greeting,
+        target: (SocketAddr, Option<NodeId>),
+        handshake: &HandshakeOptions,
         registry: &Registry,
         timeout: Duration,
     ) -> io::Result<()> {
-        let mut stream = TcpStream::connect(to.0)?;
+        let mut stream = TcpStream::connect(target.0)?;
         stream.set_nodelay(true)?;
         registry.register(&mut stream, self.token, Interest::READABLE | Interest::WRITABLE)?;
-        let begun = rules::Connection::begin(greeting, to.1, stream, to.0.ip());
-        let link = self.link.insert(begun.map_err(io::Error::other)?);
+        let result = rules::Connection::new(handshake, target.1, stream, target.0.ip());
+        let inner = self.inner.insert(result.map_err(io::Error::other)?);
         if let Some(session) = &self.session {
-            link.channel.change(OPENING_ID, timeout, &session.open());
-            self.is_opening = true;
+            inner.channel.queue_command(OPEN_SESSION_ID, timeout, &session.open_command());
+            self.is_opening_session = true;
         }
-        self.node = to.1;
-        self.begun = Instant::now();
+        self.node = target.1;
+        self.connect_started_at = Instant::now();
         Ok(())
     }
 
     /// Closes the connection, and returns the requests that were in flight on it.
-    pub(super) fn close(&mut self) -> Vec<Request> {
+    pub(super) fn close(&mut self) -> Vec<BenchRequest> {
         // Closing the socket also removes it from the poll.
-        self.link = None;
-        self.pause();
-        self.free = (0..self.slots.len()).rev().collect();
+        self.inner = None;
+        self.back_off();
+        self.free_slots = (0..self.slots.len()).rev().collect();
         self.slots.iter_mut().filter_map(Option::take).collect()
     }
 
     /// Pauses this connection for a moment.
-    pub(super) fn pause(&mut self) {
-        self.resume_at = Instant::now() + PAUSE;
+    pub(super) fn back_off(&mut self) {
+        self.resume_at = Instant::now() + RETRY_DELAY;
     }
 
     /// Adds a new request to the send buffer.
     ///
     /// # Panics
     ///
-    /// If the connection has no [room](Connection::room).
-    pub(super) fn begin(&mut self, mut request: Request, plan: &Plan, maker: &mut Maker) {
-        if let (Some(session), Some(_)) = (&mut self.session, request.mark) {
-            request.number = Some(session.take_number());
+    /// If the connection has no [room](Connection::available_slots).
+    pub(super) fn start_request(
+        &mut self,
+        mut request: BenchRequest,
+        plan: &BenchPlan,
+        generator: &mut DataGenerator,
+    ) {
+        if let (Some(session), Some(_)) = (&mut self.session, request.tag) {
+            request.seq = Some(session.next_seq());
         }
-        self.send(request, plan, maker);
+        self.send(request, plan, generator);
     }
 
-    fn send(&mut self, request: Request, plan: &Plan, maker: &mut Maker) {
-        let slot = self.free.pop().expect("there is room for a request");
-        let link = self.link.as_mut().expect("the connection is ready");
-        let part = match (&self.session, request.number) {
-            (Some(session), Some(number)) => Some(session.part(number)),
+    fn send(&mut self, request: BenchRequest, plan: &BenchPlan, generator: &mut DataGenerator) {
+        let slot = self.free_slots.pop().expect("there is room for a request");
+        let inner = self.inner.as_mut().expect("the connection is ready");
+        let session_header = match (&self.session, request.seq) {
+            (Some(session), Some(seq)) => Some(session.header(seq)),
             _ => None,
         };
-        request.encode(slot as u64, part, plan, maker, &mut link.channel);
+        request.encode(slot as u64, session_header, plan, generator, &mut inner.channel);
         self.slots[slot] = Some(request);
     }
 
     /// Notes that a request won't be sent again.
-    pub(super) fn finish(&mut self, request: &Request) {
-        if let (Some(session), Some(number)) = (&mut self.session, request.number) {
-            session.finish(number);
+    pub(super) fn finish_request(&mut self, request: &BenchRequest) {
+        if let (Some(session), Some(seq)) = (&mut self.session, request.seq) {
+            session.finish(seq);
         }
     }
 
-    pub(super) fn retry_later(&mut self, request: Request) {
+    pub(super) fn retry_later(&mut self, request: BenchRequest) {
         self.retries.push(request);
     }
 
-    pub(super) fn take_retries(&mut self) -> Vec<Request> {
+    pub(super) fn take_retries(&mut self) -> Vec<BenchRequest> {
         std::mem::take(&mut self.retries)
     }
 
     /// Adds the failed requests to the send buffer, if the connection is ready. Returns their number.
-    pub(super) fn resend(&mut self, now: Instant, plan: &Plan, maker: &mut Maker) -> u64 {
-        if !self.has_retries() || !self.is_ready() || !self.may_act(now) {
+    pub(super) fn resend(
+        &mut self,
+        now: Instant,
+        plan: &BenchPlan,
+        generator: &mut DataGenerator,
+    ) -> u64 {
+        if !self.has_retries() || !self.is_ready() || !self.is_backoff_over(now) {
             return 0;
         }
         let count = self.retries.len() as u64;
         for request in self.take_retries() {
-            self.send(request, plan, maker);
+            self.send(request, plan, generator);
         }
         count
     }
 
     /// Sends the buffered requests.
-    pub(super) fn write(&mut self) -> io::Result<()> {
-        self.link.as_mut().map_or(Ok(()), |link| link.write().map(drop))
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.inner.as_mut().map_or(Ok(()), |inner| inner.write().map(drop))
     }
 
     /// Returns the next reply that has arrived, with its request. The opening of the session has none.
-    pub(super) fn reply(
+    pub(super) fn read_reply(
         &mut self,
         reader: &mut ReplyReader,
-    ) -> Result<Option<(Option<Request>, ReplyBody)>, Broken> {
-        const CUT: Broken = Broken::Lost(Lost::Cut);
-        let Some(reply) = reader.read(self.link.as_mut().ok_or(CUT)?)? else { return Ok(None) };
-        if reply.id == OPENING_ID {
-            self.is_opening = false;
+    ) -> Result<Option<(Option<BenchRequest>, ReplyBody)>, ConnectionError> {
+        const DISCONNECTED: ConnectionError = ConnectionError::Lost(ConnectionLostError::Cut);
+        let Some(reply) = reader.read(self.inner.as_mut().ok_or(DISCONNECTED)?)? else {
+            return Ok(None);
+        };
+        if reply.id == OPEN_SESSION_ID {
+            self.is_opening_session = false;
             return Ok(Some((None, reply.body)));
         }
-        let at = usize::try_from(reply.id).unwrap_or(usize::MAX);
-        let request = self.slots.get_mut(at).and_then(Option::take).ok_or(CUT)?;
-        self.free.push(at);
+        let slot = usize::try_from(reply.id).unwrap_or(usize::MAX);
+        let request = self.slots.get_mut(slot).and_then(Option::take).ok_or(DISCONNECTED)?;
+        self.free_slots.push(slot);
         Ok(Some((Some(request), reply.body)))
     }
 }

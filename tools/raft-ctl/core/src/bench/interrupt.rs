@@ -12,30 +12,31 @@ use crate::signals;
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Signals within this time count as one: `timeout` signals both its child and the process group.
-const REPEAT_TIME: Duration = Duration::from_millis(200);
+const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The exit code for the first signal, and when that came.
-pub(super) struct Interrupt(Arc<OnceLock<(i32, Instant)>>);
+pub(super) struct InterruptHandler(Arc<OnceLock<(i32, Instant)>>);
 
-impl Interrupt {
+impl InterruptHandler {
     /// Catches the first signal from now on. A second one ends the process.
-    pub(super) fn catch() -> Result<Interrupt, CliError> {
-        let first = Arc::new(OnceLock::new());
-        let interrupt = Interrupt(Arc::clone(&first));
-        signals::before_end(move |signal| {
-            let (code, at) = *first.get_or_init(|| (SIGNAL_EXIT_BASE + signal, Instant::now()));
-            if at.elapsed() > REPEAT_TIME {
+    pub(super) fn install() -> Result<InterruptHandler, CliError> {
+        let first_signal = Arc::new(OnceLock::new());
+        let interrupt = InterruptHandler(Arc::clone(&first_signal));
+        signals::on_termination(move |signal| {
+            let (code, received_at) =
+                *first_signal.get_or_init(|| (SIGNAL_EXIT_BASE + signal, Instant::now()));
+            if received_at.elapsed() > DEBOUNCE_INTERVAL {
                 process::exit(code);
             }
         })?;
         Ok(interrupt)
     }
 
-    pub(super) fn has_come(&self) -> bool {
+    pub(super) fn is_triggered(&self) -> bool {
         self.0.get().is_some()
     }
 
-    pub(super) fn exit(&self) -> Option<Exit> {
-        self.0.get().map(|(code, _)| Exit::Of(*code as u8))
+    pub(super) fn exit_code(&self) -> Option<Exit> {
+        self.0.get().map(|(code, _)| Exit::Custom(*code as u8))
     }
 }

@@ -3,16 +3,16 @@
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::limits::{quantile_us, rounded};
+use super::limits::{quantile_us, round_to_tenth};
 
 /// The number of lines for each halving of the distance to 100 %, as in wrk2.
-const TICKS_PER_HALF: u32 = 5;
+const TICKS_PER_HALF_DISTANCE: u32 = 5;
 
 const NANOSECONDS_PER_MILLISECOND: f64 = 1e6;
 
 /// Quantiles of latency in microseconds.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Latency {
+pub(super) struct LatencySummary {
     pub(super) mean_us: f64,
     pub(super) p50_us: f64,
     pub(super) p90_us: f64,
@@ -21,24 +21,24 @@ pub(super) struct Latency {
     pub(super) max_us: f64,
 }
 
-impl Latency {
-    pub(super) fn of(histogram: &Histogram<u64>) -> Latency {
-        Latency {
-            mean_us: rounded(histogram.mean() / 1000.0),
+impl LatencySummary {
+    pub(super) fn from_histogram(histogram: &Histogram<u64>) -> LatencySummary {
+        LatencySummary {
+            mean_us: round_to_tenth(histogram.mean() / 1000.0),
             p50_us: quantile_us(histogram, 0.5),
             p90_us: quantile_us(histogram, 0.9),
             p99_us: quantile_us(histogram, 0.99),
             p999_us: quantile_us(histogram, 0.999),
-            max_us: rounded(histogram.max() as f64 / 1000.0),
+            max_us: round_to_tenth(histogram.max() as f64 / 1000.0),
         }
     }
 }
 
 /// The percentile distribution in HdrHistogram's text format, in milliseconds.
-pub(super) fn hgrm(histogram: &Histogram<u64>) -> String {
+pub(super) fn format_hgrm(histogram: &Histogram<u64>) -> String {
     let mut text = "       Value     Percentile TotalCount 1/(1-Percentile)\n\n".to_owned();
     let mut total = 0;
-    for step in histogram.iter_quantiles(TICKS_PER_HALF) {
+    for step in histogram.iter_quantiles(TICKS_PER_HALF_DISTANCE) {
         total += step.count_since_last_iteration();
         let value = step.value_iterated_to() as f64 / NANOSECONDS_PER_MILLISECOND;
         let quantile = step.quantile_iterated_to();
@@ -60,15 +60,15 @@ pub(super) fn hgrm(histogram: &Histogram<u64>) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::super::limits::{microseconds, record_many};
+    use super::super::limits::{latency_histogram, record_latency_n};
     use super::*;
 
     #[test]
-    fn the_file_has_milliseconds_and_running_totals() {
-        let mut histogram = microseconds();
-        record_many(&mut histogram, Duration::from_micros(100), 3);
-        record_many(&mut histogram, Duration::from_micros(500), 1);
-        let text = hgrm(&histogram);
+    fn hgrm_has_milliseconds_and_cumulative_counts() {
+        let mut histogram = latency_histogram();
+        record_latency_n(&mut histogram, Duration::from_micros(100), 3);
+        record_latency_n(&mut histogram, Duration::from_micros(500), 1);
+        let text = format_hgrm(&histogram);
         for line in [
             "       0.100 0.500000000000          3           2.00\n",
             "       0.500 1.000000000000          4\n",

@@ -1,37 +1,37 @@
 //! Records what the cluster has acknowledged, and checks whether it still has it.
 
-use raft_client::{Client, Failure, Options, Value};
+use raft_client::{Client, ClientError, Options, Value};
 use raft_model::Index;
 use raft_state::kv::MAX_KEYS;
 use raft_wire::Consistency;
 use serde::Serialize;
 
-use super::plan::{Maker, Mark, Plan};
+use super::plan::{BenchPlan, DataGenerator, ValueTag};
 use crate::context::Context;
 use crate::output;
 
 /// How many findings are printed individually.
-const MAX_TOLD: usize = 10;
+const MAX_REPORTED_VIOLATIONS: usize = 10;
 
 /// The writes of a benchmark.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct WriteLedger {
     /// For each key, the last acknowledged put: its entry and its value.
-    acknowledged: Vec<(Index, Mark)>,
+    acknowledged: Vec<(Index, ValueTag)>,
     /// Puts with an unknown outcome.
-    in_doubt: Vec<Put>,
+    unknown_outcome: Vec<PutRecord>,
 }
 
 /// A key and the value that is written to it.
 #[derive(Clone, Copy)]
-pub(super) struct Put {
+pub(super) struct PutRecord {
     pub(super) key: u64,
-    pub(super) mark: Mark,
+    pub(super) tag: ValueTag,
 }
 
 /// The result of reading everything back.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Checked {
+pub(crate) struct VerificationResult {
     /// The keys with an acknowledged put. All of them were read.
     pub(crate) keys: u64,
     /// The keys that are missing or have an older value.
@@ -43,152 +43,166 @@ pub(crate) struct Checked {
 }
 
 /// A fault in the state of a key.
-enum Finding {
+enum Violation {
     Lost(String),
-    Wrong(String),
+    WrongValue(String),
 }
 
-impl Ledger {
+impl WriteLedger {
     /// Creates a ledger for this many keys. The default one records nothing.
-    pub(super) fn of(keys: u64) -> Ledger {
-        let none = (Index::ZERO, Mark(0));
-        Ledger { acknowledged: vec![none; keys as usize], in_doubt: Vec::new() }
+    pub(super) fn new(key_count: u64) -> WriteLedger {
+        let unwritten = (Index::ZERO, ValueTag(0));
+        WriteLedger {
+            acknowledged: vec![unwritten; key_count as usize],
+            unknown_outcome: Vec::new(),
+        }
     }
 
     /// Records that this entry carried out a request.
-    pub(super) fn done(&mut self, put: Put, at: Index) {
+    pub(super) fn record_ack(&mut self, put: PutRecord, index: Index) {
         if let Some(last) = self.acknowledged.get_mut(put.key as usize)
-            && last.0 < at
+            && last.0 < index
         {
-            *last = (at, put.mark);
+            *last = (index, put.tag);
         }
     }
 
     /// Records a request with an unknown outcome.
-    pub(super) fn doubt(&mut self, put: Put) {
+    pub(super) fn record_unknown(&mut self, put: PutRecord) {
         if !self.acknowledged.is_empty() {
-            self.in_doubt.push(put);
+            self.unknown_outcome.push(put);
         }
     }
 
     /// Adds the writes of another thread, or earlier writes.
-    pub(super) fn add(&mut self, other: Ledger) {
+    pub(super) fn merge(&mut self, other: WriteLedger) {
         if self.acknowledged.is_empty() {
             self.acknowledged = other.acknowledged;
         } else {
-            for (own, other) in self.acknowledged.iter_mut().zip(other.acknowledged) {
-                if own.0 < other.0 {
-                    *own = other;
+            for (latest, other) in self.acknowledged.iter_mut().zip(other.acknowledged) {
+                if latest.0 < other.0 {
+                    *latest = other;
                 }
             }
         }
-        self.in_doubt.extend(other.in_doubt);
+        self.unknown_outcome.extend(other.unknown_outcome);
     }
 
     /// Reads every key with an acknowledged put.
-    pub(super) fn check(&self, plan: &Plan, context: &Context) -> Result<Checked, Failure> {
+    pub(super) fn verify(
+        &self,
+        plan: &BenchPlan,
+        context: &Context,
+    ) -> Result<VerificationResult, ClientError> {
         let options = Options { consistency: Consistency::Linearizable, ..context.options() };
-        let mut client = Client::with(options.with(&context.access));
-        let mut maker = Maker::new(plan, 0);
-        let mut checked = Checked::default();
-        let written = |key: &u64| self.acknowledged[*key as usize].0 > Index::ZERO;
-        let all: Vec<u64> = (0..self.acknowledged.len() as u64).filter(written).collect();
-        let mut rest = &all[..];
-        while !rest.is_empty() {
-            let asked = &rest[..rest.len().min(MAX_KEYS as usize)];
+        let mut client = Client::from_setup(options.with_auth(&context.auth));
+        let mut generator = DataGenerator::new(plan, 0);
+        let mut result = VerificationResult::default();
+        let is_written = |key: &u64| self.acknowledged[*key as usize].0 > Index::ZERO;
+        let written_keys: Vec<u64> =
+            (0..self.acknowledged.len() as u64).filter(is_written).collect();
+        let mut remaining = &written_keys[..];
+        while !remaining.is_empty() {
+            let batch = &remaining[..remaining.len().min(MAX_KEYS as usize)];
             let keys: Vec<Vec<u8>> =
-                asked.iter().map(|key| maker.record(*key, Mark(0)).0.to_vec()).collect();
+                batch.iter().map(|key| generator.key_value(*key, ValueTag(0)).0.to_vec()).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let values = client.get(&keys)?.answer;
-            for (key, value) in asked.iter().zip(&values) {
-                checked.add(self.judge(*key, value.as_ref(), &mut maker));
+            for (key, value) in batch.iter().zip(&values) {
+                result.record(self.verify_key(*key, value.as_ref(), &mut generator));
             }
-            rest = &rest[values.len()..];
+            remaining = &remaining[values.len()..];
         }
-        Ok(checked)
+        Ok(result)
     }
 
     /// Checks the value of a key.
-    fn judge(&self, key: u64, value: Option<&Value>, maker: &mut Maker) -> Option<Finding> {
-        let (at, mark) = self.acknowledged[key as usize];
-        let name = output::quoted(maker.record(key, mark).0);
+    fn verify_key(
+        &self,
+        key: u64,
+        value: Option<&Value>,
+        generator: &mut DataGenerator,
+    ) -> Option<Violation> {
+        let (acked_index, tag) = self.acknowledged[key as usize];
+        let name = output::quote(generator.key_value(key, tag).0);
         let Some(value) = value else {
-            return Some(Finding::Lost(format!("{name} is gone; entry {at} wrote it")));
+            return Some(Violation::Lost(format!("{name} is gone; entry {acked_index} wrote it")));
         };
-        let found = value.mod_index;
-        if found < at {
-            let text = format!("{name} is as entry {found} wrote it, not as entry {at} did");
-            return Some(Finding::Lost(text));
+        let mod_index = value.mod_index;
+        if mod_index < acked_index {
+            let message =
+                format!("{name} is as entry {mod_index} wrote it, not as entry {acked_index} did");
+            return Some(Violation::Lost(message));
         }
-        let mut is = |mark| maker.record(key, mark).1 == value.value;
-        let right = match found == at {
-            true => is(mark),
-            false => self.in_doubt.iter().any(|put| put.key == key && is(put.mark)),
+        let mut has_tag = |tag| generator.key_value(key, tag).1 == value.value;
+        let is_valid = match mod_index == acked_index {
+            true => has_tag(tag),
+            false => self.unknown_outcome.iter().any(|put| put.key == key && has_tag(put.tag)),
         };
-        let text = format!("{name} has a value in entry {found} that wasn't written there");
-        (!right).then_some(Finding::Wrong(text))
+        let message = format!("{name} has a value in entry {mod_index} that wasn't written there");
+        (!is_valid).then_some(Violation::WrongValue(message))
     }
 }
 
-impl Checked {
-    fn add(&mut self, finding: Option<Finding>) {
+impl VerificationResult {
+    fn record(&mut self, violation: Option<Violation>) {
         self.keys += 1;
-        let text = match finding {
+        let message = match violation {
             None => return,
-            Some(Finding::Lost(text)) => {
+            Some(Violation::Lost(message)) => {
                 self.lost += 1;
-                text
+                message
             }
-            Some(Finding::Wrong(text)) => {
+            Some(Violation::WrongValue(message)) => {
                 self.wrong += 1;
-                text
+                message
             }
         };
-        if self.findings.len() < MAX_TOLD {
-            self.findings.push(text);
+        if self.findings.len() < MAX_REPORTED_VIOLATIONS {
+            self.findings.push(message);
         }
     }
 
-    pub(crate) fn is_good(&self) -> bool {
+    pub(crate) fn is_ok(&self) -> bool {
         self.lost + self.wrong == 0
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::tests::plan;
+    use super::super::plan::tests::parse_plan;
     use super::*;
 
-    fn put(key: u64, mark: u64) -> Put {
-        Put { key, mark: Mark(mark) }
+    fn put(key: u64, tag: u64) -> PutRecord {
+        PutRecord { key, tag: ValueTag(tag) }
     }
 
     /// A key was acknowledged with value 1 by entry 4 and with value 2 by entry 9, value 3 is in
     /// doubt: whether it may hold this value of this entry.
-    fn is_good(found: Option<(u64, u64)>) -> bool {
-        let mut maker = Maker::new(&plan("put").unwrap(), 0);
-        let mut ledger = Ledger::of(100);
-        ledger.done(put(7, 2), Index(9));
-        ledger.doubt(put(7, 3));
-        ledger.doubt(put(8, 5));
-        let mut other = Ledger::of(100);
-        other.done(put(7, 1), Index(4));
-        ledger.add(other);
-        let value = found.map(|(entry, mark)| Value {
-            value: maker.record(7, Mark(mark)).1.to_vec(),
+    fn is_accepted(found: Option<(u64, u64)>) -> bool {
+        let mut generator = DataGenerator::new(&parse_plan("put").unwrap(), 0);
+        let mut ledger = WriteLedger::new(100);
+        ledger.record_ack(put(7, 2), Index(9));
+        ledger.record_unknown(put(7, 3));
+        ledger.record_unknown(put(8, 5));
+        let mut other = WriteLedger::new(100);
+        other.record_ack(put(7, 1), Index(4));
+        ledger.merge(other);
+        let value = found.map(|(entry, tag)| Value {
+            value: generator.key_value(7, ValueTag(tag)).1.to_vec(),
             version: 1,
             mod_index: Index(entry),
         });
-        ledger.judge(7, value.as_ref(), &mut maker).is_none()
+        ledger.verify_key(7, value.as_ref(), &mut generator).is_none()
     }
 
     #[test]
-    fn a_key_holds_what_was_acknowledged_last_or_what_is_in_doubt() {
-        assert!(is_good(Some((9, 2))));
-        assert!(is_good(Some((12, 3))), "what was in doubt has been done");
-        assert!(!is_good(None), "it is gone");
-        assert!(!is_good(Some((4, 1))), "an older value has come back");
-        assert!(!is_good(Some((9, 1))), "the entry holds another value");
-        assert!(!is_good(Some((12, 5))), "what is in doubt went to another key");
+    fn key_must_hold_last_acknowledged_or_unknown_outcome_write() {
+        assert!(is_accepted(Some((9, 2))));
+        assert!(is_accepted(Some((12, 3))), "what was in doubt has been done");
+        assert!(!is_accepted(None), "it is gone");
+        assert!(!is_accepted(Some((4, 1))), "an older value has come back");
+        assert!(!is_accepted(Some((9, 1))), "the entry holds another value");
+        assert!(!is_accepted(Some((12, 5))), "what is in doubt went to another key");
     }
 }

@@ -36,13 +36,13 @@ pub(crate) struct LoopbackLimits {
 }
 
 /// The longest time for each measurement.
-const EACH: Duration = Duration::from_millis(300);
+const MEASUREMENT_DURATION: Duration = Duration::from_millis(300);
 
 /// The size of a small group commit.
-const SMALL_BYTES: usize = 4096;
+const SMALL_WRITE_BYTES: usize = 4096;
 
 /// The size of a large group commit.
-const LARGE_BYTES: usize = 4 << 20;
+const LARGE_WRITE_BYTES: usize = 4 << 20;
 
 /// The size of the file, which is written repeatedly: a multiple of both sizes.
 const FILE_BYTES: u64 = 64 << 20;
@@ -54,68 +54,70 @@ const ROUND_TRIPS: usize = 2000;
 
 /// Measures the disk that holds `directory`, or the nearest existing directory above it, in the way
 /// the log uses it: each write goes to preallocated space, and is followed by a sync of the data.
-pub(crate) fn disk(directory: &Path) -> io::Result<DiskLimits> {
-    let directory = nearest(directory);
+pub(crate) fn measure_disk(directory: &Path) -> io::Result<DiskLimits> {
+    let directory = nearest_existing_dir(directory);
     // A busy disk may answer sooner than one that becomes idle between two syncs.
-    let alone = syncs(&directory, 1)?;
-    let together = syncs(&directory, WRITERS)?;
-    let is_sooner = together.value_at_quantile(0.5) < alone.value_at_quantile(0.5);
-    let (writers, syncs) = if is_sooner { (WRITERS, together) } else { (1, alone) };
+    let single = measure_sync_latency(&directory, 1)?;
+    let concurrent = measure_sync_latency(&directory, WRITERS)?;
+    let is_concurrent_faster = concurrent.value_at_quantile(0.5) < single.value_at_quantile(0.5);
+    let (writers, latencies) =
+        if is_concurrent_faster { (WRITERS, concurrent) } else { (1, single) };
     Ok(DiskLimits {
-        sync_p50_us: quantile_us(&syncs, 0.5),
-        sync_p99_us: quantile_us(&syncs, 0.99),
+        sync_p50_us: quantile_us(&latencies, 0.5),
+        sync_p99_us: quantile_us(&latencies, 0.99),
         sync_writers: writers,
-        durable_bytes_per_second: rounded(bandwidth(&directory, 1)?),
-        shared_bytes_per_second: rounded(bandwidth(&directory, WRITERS)?),
+        durable_bytes_per_second: round_to_tenth(measure_bandwidth(&directory, 1)?),
+        shared_bytes_per_second: round_to_tenth(measure_bandwidth(&directory, WRITERS)?),
         directory: directory.display().to_string(),
     })
 }
 
 /// Measures small durable writes to this many files at the same time.
-fn syncs(directory: &Path, writers: u16) -> io::Result<Histogram<u64>> {
-    let all = side_by_side(directory, writers, SMALL_BYTES)?;
-    Ok(all.into_iter().fold(microseconds(), |sum, (syncs, _)| sum + syncs))
+fn measure_sync_latency(directory: &Path, writers: u16) -> io::Result<Histogram<u64>> {
+    let results = run_writers(directory, writers, SMALL_WRITE_BYTES)?;
+    Ok(results.into_iter().fold(latency_histogram(), |sum, (latencies, _)| sum + latencies))
 }
 
 /// Measures how many bytes per second large durable writes reach in each of this many files that
 /// are written at the same time.
-fn bandwidth(directory: &Path, writers: u16) -> io::Result<f64> {
-    let all = side_by_side(directory, writers, LARGE_BYTES)?;
-    let per_second = all.iter().map(|(syncs, time)| syncs.len() as f64 / time.as_secs_f64());
-    Ok(per_second.sum::<f64>() * LARGE_BYTES as f64 / f64::from(writers))
+fn measure_bandwidth(directory: &Path, writers: u16) -> io::Result<f64> {
+    let results = run_writers(directory, writers, LARGE_WRITE_BYTES)?;
+    let per_second =
+        results.iter().map(|(latencies, elapsed)| latencies.len() as f64 / elapsed.as_secs_f64());
+    Ok(per_second.sum::<f64>() * LARGE_WRITE_BYTES as f64 / f64::from(writers))
 }
 
 /// Makes durable writes of this size to several files at the same time. Returns for each file the
 /// latencies, and how long all of its writes took.
-fn side_by_side(
+fn run_writers(
     directory: &Path,
     writers: u16,
     size: usize,
 ) -> io::Result<Vec<(Histogram<u64>, Duration)>> {
-    let write = |number| {
-        let file = scratch(directory, number)?;
+    let write = |writer_id| {
+        let file = create_scratch_file(directory, writer_id)?;
         let bytes = vec![0xa5; size];
-        let mut syncs = microseconds();
-        let began = Instant::now();
-        while began.elapsed() < EACH {
+        let mut latencies = latency_histogram();
+        let run_start = Instant::now();
+        while run_start.elapsed() < MEASUREMENT_DURATION {
             let start = Instant::now();
-            file.write_all_at(&bytes, syncs.len() * size as u64 % FILE_BYTES)?;
+            file.write_all_at(&bytes, latencies.len() * size as u64 % FILE_BYTES)?;
             file.sync_data()?;
-            record(&mut syncs, start.elapsed());
+            record_latency(&mut latencies, start.elapsed());
         }
-        Ok((syncs, began.elapsed()))
+        Ok((latencies, run_start.elapsed()))
     };
     thread::scope(|scope| {
         let threads: Vec<_> =
             (0..writers).map(|writer| scope.spawn(move || write(writer))).collect();
-        let failed = |_| io::Error::other("a writing thread failed");
-        threads.into_iter().map(|thread| thread.join().map_err(failed)?).collect()
+        let join_error = |_| io::Error::other("a writing thread failed");
+        threads.into_iter().map(|thread| thread.join().map_err(join_error)?).collect()
     })
 }
 
-fn nearest(directory: &Path) -> PathBuf {
-    let above = directory.ancestors().find(|path| path.is_dir());
-    match above {
+fn nearest_existing_dir(directory: &Path) -> PathBuf {
+    let ancestor = directory.ancestors().find(|path| path.is_dir());
+    match ancestor {
         Some(path) if path != Path::new("") => path.to_owned(),
         _ => PathBuf::from("."),
     }
@@ -124,8 +126,8 @@ fn nearest(directory: &Path) -> PathBuf {
 /// A file without a name, so that nothing is left of it whatever happens. Its space is preallocated
 /// and not written: zeros that are written through the page cache would make each later sync
 /// slower.
-fn scratch(directory: &Path, number: u16) -> io::Result<File> {
-    let path = directory.join(format!(".raft-ctl-bench-{}-{number}", std::process::id()));
+fn create_scratch_file(directory: &Path, writer_id: u16) -> io::Result<File> {
+    let path = directory.join(format!(".raft-ctl-bench-{}-{writer_id}", std::process::id()));
     let file = OpenOptions::new().write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES)?;
@@ -134,7 +136,7 @@ fn scratch(directory: &Path, number: u16) -> io::Result<File> {
 }
 
 /// Measures a round trip of 64 bytes between two threads.
-pub(crate) fn loopback() -> io::Result<LoopbackLimits> {
+pub(crate) fn measure_loopback() -> io::Result<LoopbackLimits> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     let echo =
@@ -151,48 +153,48 @@ pub(crate) fn loopback() -> io::Result<LoopbackLimits> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    let mut times = microseconds();
+    let mut latencies = latency_histogram();
     let mut message = [0; 64];
     for _ in 0..ROUND_TRIPS {
         let start = Instant::now();
         stream.write_all(&message)?;
         stream.read_exact(&mut message)?;
-        record(&mut times, start.elapsed());
+        record_latency(&mut latencies, start.elapsed());
     }
     echo.join().map_err(|_| io::Error::other("the echoing thread failed"))??;
     Ok(LoopbackLimits {
-        round_trip_p50_us: quantile_us(&times, 0.5),
-        round_trip_p99_us: quantile_us(&times, 0.99),
+        round_trip_p50_us: quantile_us(&latencies, 0.5),
+        round_trip_p99_us: quantile_us(&latencies, 0.99),
     })
 }
 
 /// The longest latency that can be recorded; longer ones count as this.
-const MAX_TIME: Duration = Duration::from_secs(600);
+const MAX_LATENCY: Duration = Duration::from_secs(600);
 
 /// Creates a histogram of latencies: nanoseconds from 100 on, with three significant digits.
-pub(crate) fn microseconds() -> Histogram<u64> {
-    Histogram::new_with_bounds(100, MAX_TIME.as_nanos() as u64, 3)
+pub(crate) fn latency_histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(100, MAX_LATENCY.as_nanos() as u64, 3)
         .expect("the bounds are in order and three digits are allowed")
 }
 
 /// Records a latency.
-pub(crate) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
-    record_many(histogram, latency, 1);
+pub(crate) fn record_latency(histogram: &mut Histogram<u64>, latency: Duration) {
+    record_latency_n(histogram, latency, 1);
 }
 
 /// Records a latency that this many requests had.
-pub(super) fn record_many(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
+pub(super) fn record_latency_n(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
     histogram.saturating_record_n(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX), count);
 }
 
 /// The latency in microseconds that this share of all requests doesn't exceed.
-pub(crate) fn quantile_us(histogram: &Histogram<u64>, share: f64) -> f64 {
-    rounded(histogram.value_at_quantile(share) as f64 / 1000.0)
+pub(crate) fn quantile_us(histogram: &Histogram<u64>, quantile: f64) -> f64 {
+    round_to_tenth(histogram.value_at_quantile(quantile) as f64 / 1000.0)
 }
 
 /// Rounds to one digit after the decimal point: the histogram isn't more exact.
-pub(crate) fn rounded(number: f64) -> f64 {
-    (number * 10.0).round() / 10.0
+pub(crate) fn round_to_tenth(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
 }
 
 #[cfg(test)]
@@ -200,9 +202,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_disk_is_measured_where_the_directory_will_be_and_nothing_is_left_there() {
+    fn disk_measurement_uses_nearest_ancestor_and_leaves_no_files() {
         let directory = tempfile::tempdir().unwrap();
-        let limits = disk(&directory.path().join("not/yet/there")).unwrap();
+        let limits = measure_disk(&directory.path().join("not/yet/there")).unwrap();
         assert_eq!(limits.directory, directory.path().display().to_string());
         assert!(limits.sync_p50_us > 0.0 && limits.sync_p50_us <= limits.sync_p99_us);
         assert!(limits.durable_bytes_per_second > 0.0 && limits.shared_bytes_per_second > 0.0);
@@ -210,8 +212,8 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_takes_some_time() {
-        let limits = loopback().unwrap();
+    fn loopback_latency_is_positive() {
+        let limits = measure_loopback().unwrap();
         assert!(limits.round_trip_p50_us > 0.0);
         assert!(limits.round_trip_p50_us <= limits.round_trip_p99_us);
     }

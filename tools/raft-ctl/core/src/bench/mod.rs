@@ -7,10 +7,10 @@ mod interrupt;
 mod latency;
 mod ledger;
 pub(crate) mod limits;
-mod load;
 mod observer;
 mod plan;
 mod plot;
+mod print;
 mod report;
 mod request;
 mod runner;
@@ -20,31 +20,31 @@ mod session;
 mod shared;
 mod sparkline;
 mod targets;
-mod text;
 mod timeline;
 mod watchers;
+mod worker;
 
 use std::fs;
 use std::path::Path;
 
-use cluster::Cluster;
-use interrupt::Interrupt;
-use ledger::{Checked, Ledger};
-use plan::Plan;
-use raft_ctl_args::{BenchArgs, Operation};
-use report::{Limits, Report};
-use runner::{Measurement, Runner};
-use search::Search;
+use cluster::TargetCluster;
+use interrupt::InterruptHandler;
+use ledger::{VerificationResult, WriteLedger};
+use plan::BenchPlan;
+use raft_ctl_args::{BenchArgs, Workload};
+use report::{BenchReport, HostLimits};
+use runner::{BenchRunner, Measurement};
+use search::RateSearch;
 
 use crate::context::Context;
+use crate::diagnose;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::output::{self, Output};
 use crate::progress::Progress;
 
 pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    if args.operation == Operation::Clean {
+    if args.operation == Workload::Clean {
         return clean::run(context, out);
     }
     if context.global.dry_run {
@@ -52,88 +52,105 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
             "bench has no --dry-run, since it can't measure without writing",
         ));
     }
-    let plan = Plan::new(args, context.consistency(), context.timeout())?;
-    let cluster = Cluster::find(&plan, context)?;
-    let context = &cluster.widened(context);
+    let plan = BenchPlan::new(args, context.consistency(), context.timeout())?;
+    let cluster = TargetCluster::discover(&plan, context)?;
+    let context = &cluster.context_with_all_members(context);
     let limits = measure_limits(args, context)?;
-    let interrupt = Interrupt::catch()?;
-    let mut runner =
-        Runner { cluster: &cluster, context, interrupt: &interrupt, ledger: Ledger::default() };
-    if plan.needs_keys() {
-        runner.fill(&plan)?;
+    let interrupt = InterruptHandler::install()?;
+    let mut runner = BenchRunner {
+        cluster: &cluster,
+        context,
+        interrupt: &interrupt,
+        ledger: WriteLedger::default(),
+    };
+    if plan.needs_preload() {
+        runner.preload(&plan)?;
     }
-    let mut search = args.max_p99.map(Search::new);
-    let measured = match &mut search {
-        Some(search) => search.run(&plan, &mut runner, |step| text::print_step(step, out))?,
+    let mut search = args.max_p99.map(RateSearch::new);
+    let measurement = match &mut search {
+        Some(search) => search.run(&plan, &mut runner, |step| print::print_step(step, out))?,
         None => runner.measure(&plan)?,
     };
-    let cleaning = format!("`{}` deletes the keys", clean::command(context));
-    if measured.total.ops == 0 {
-        let exit = interrupt.exit().ok_or_else(|| runner::nothing_done(&measured.total))?;
-        output::note(&format!("interrupted before anything was measured; {cleaning}"));
+    let cleanup_hint = format!("`{}` deletes the keys", clean::command_line(context));
+    if measurement.total.ops == 0 {
+        let exit =
+            interrupt.exit_code().ok_or_else(|| runner::all_failed_error(&measurement.total))?;
+        output::print_note(&format!("interrupted before anything was measured; {cleanup_hint}"));
         return Ok(exit);
     }
-    let report = Report {
-        interrupted: interrupt.has_come(),
+    let report = BenchReport {
+        interrupted: interrupt.is_triggered(),
         search,
-        per_second: args.per_second.then(|| measured.seconds.clone()),
-        check: plan.check.then(|| read_back(&runner.ledger, &plan, context)).transpose()?,
-        ..Report::new(&measured, &cluster, limits)
+        per_second: args.per_second.then(|| measurement.seconds.clone()),
+        check: plan.check.then(|| verify_writes(&runner.ledger, &plan, context)).transpose()?,
+        ..BenchReport::new(&measurement, &cluster, limits)
     };
     if out.is_json() {
-        out.json(&report)?;
+        out.print_json(&report)?;
     } else {
-        report.print(&measured.seconds, out)?;
-        out.line(cleaning)?;
+        report.print(&measurement.seconds, out)?;
+        out.print_line(cleanup_hint)?;
     }
-    write_files(args, &report, &measured)?;
-    Ok(exit(&report, &interrupt))
+    write_files(args, &report, &measurement)?;
+    Ok(exit_code(&report, &interrupt))
 }
 
-fn exit(report: &Report, interrupt: &Interrupt) -> Exit {
+fn exit_code(report: &BenchReport, interrupt: &InterruptHandler) -> Exit {
     // Lost data matters more than how the run has ended.
-    if report.check.as_ref().is_some_and(|check| !check.is_good()) {
-        return Exit::Negative;
+    if report.check.as_ref().is_some_and(|check| !check.is_ok()) {
+        return Exit::NegativeResult;
     }
-    let has_no_rate = report.search.as_ref().is_some_and(|search| search.rate.is_none());
-    interrupt.exit().unwrap_or(if has_no_rate { Exit::Negative } else { Exit::Done })
+    let search_failed = report.search.as_ref().is_some_and(|search| search.rate.is_none());
+    interrupt.exit_code().unwrap_or(if search_failed {
+        Exit::NegativeResult
+    } else {
+        Exit::Success
+    })
 }
 
-fn write_files(args: &BenchArgs, report: &Report, measured: &Measurement) -> Result<(), CliError> {
+fn write_files(
+    args: &BenchArgs,
+    report: &BenchReport,
+    measurement: &Measurement,
+) -> Result<(), CliError> {
     let write = |path: &Path, text: String| {
-        fs::write(path, text).map_err(|error| CliError::file(path, "written", &error))
+        fs::write(path, text).map_err(|error| CliError::file_io(path, "written", &error))
     };
     if let Some(path) = &args.histogram {
-        write(path, latency::hgrm(&measured.latencies()))?;
+        write(path, latency::format_hgrm(&measurement.latencies()))?;
     }
     if let Some(path) = &args.plot {
-        write(path, plot::svg(report, measured))?;
+        write(path, plot::render_svg(report, measurement))?;
     }
     Ok(())
 }
 
-fn read_back(ledger: &Ledger, plan: &Plan, context: &Context) -> Result<Checked, CliError> {
-    let mut progress = Progress::waiting("reading everything back");
-    let checked = ledger.check(plan, context);
+fn verify_writes(
+    ledger: &WriteLedger,
+    plan: &BenchPlan,
+    context: &Context,
+) -> Result<VerificationResult, CliError> {
+    let mut progress = Progress::spinner("reading everything back");
+    let result = ledger.verify(plan, context);
     progress.clear();
-    checked.map_err(|failure| explain::failed(&failure, context))
+    result.map_err(|error| diagnose::to_cli_error(&error, context))
 }
 
 /// Measures the limits of this machine.
-fn measure_limits(args: &BenchArgs, context: &Context) -> Result<Limits, CliError> {
+fn measure_limits(args: &BenchArgs, context: &Context) -> Result<HostLimits, CliError> {
     if args.no_limits {
-        return Ok(Limits::default());
+        return Ok(HostLimits::default());
     }
-    let configured = context.config.as_ref().map(|config| config.cluster.data_directory.clone());
-    let disk = match (&args.disk, configured) {
+    let data_dir = context.config.as_ref().map(|config| config.cluster.data_directory.clone());
+    let disk = match (&args.disk, data_dir) {
         (Some(directory), _) => Some(
-            limits::disk(directory)
-                .map_err(|error| CliError::file(directory, "measured", &error))?,
+            limits::measure_disk(directory)
+                .map_err(|error| CliError::file_io(directory, "measured", &error))?,
         ),
         // If the directory is on another machine or can't be written, the result has no figures of
         // the disk.
-        (None, Some(directory)) => limits::disk(&directory).ok(),
+        (None, Some(directory)) => limits::measure_disk(&directory).ok(),
         (None, None) => None,
     };
-    Ok(Limits { disk, loopback: limits::loopback().ok() })
+    Ok(HostLimits { disk, loopback: limits::measure_loopback().ok() })
 }

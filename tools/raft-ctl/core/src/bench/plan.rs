@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use raft_ctl_args::{BenchArgs, Operation};
+use raft_ctl_args::{BenchArgs, Workload};
 use raft_state::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, SESSION_WINDOW};
 use raft_wire::Consistency;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
-use super::timeline::Kind;
+use super::timeline::LatencyKind;
 use crate::error::CliError;
 
 /// The prefix of all keys.
-pub(super) const PREFIX: &[u8] = b"bench:";
+pub(super) const KEY_PREFIX: &[u8] = b"bench:";
 
 /// A prime far above any number of keys. Multiplying by it scatters the keys that are chosen often.
-const SCATTERING: u64 = (1 << 61) - 1;
+const SCATTER_PRIME: u64 = (1 << 61) - 1;
 
 /// The most keys whose values `--check` can remember: 16 bytes for each, in each thread.
 const MAX_CHECKED_KEYS: u64 = 100_000_000;
@@ -25,12 +25,12 @@ const MAX_CHECKED_KEYS: u64 = 100_000_000;
 const STEP_OVERHEAD_BYTES: usize = 128;
 
 /// The time limit of a run that ends after a number of requests.
-const MAX_COUNTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_RUN_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The plan of a benchmark.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
-    pub(super) operation: Operation,
+pub(super) struct BenchPlan {
+    pub(super) workload: Workload,
     pub(super) clients: u16,
     pub(super) depth: u16,
     pub(super) key_bytes: usize,
@@ -46,7 +46,7 @@ pub(super) struct Plan {
     pub(super) session: bool,
     /// The number of requests after which the run ends.
     pub(super) requests: Option<u64>,
-    pub(super) measured: Duration,
+    pub(super) duration: Duration,
     pub(super) warm_up: Duration,
     /// The requests per second of an open loop.
     pub(super) rate: Option<f64>,
@@ -59,29 +59,29 @@ pub(super) struct Plan {
     pub(super) timeout: Duration,
 }
 
-impl Plan {
+impl BenchPlan {
     pub(super) fn new(
         args: &BenchArgs,
         consistency: Consistency,
         timeout: Duration,
-    ) -> Result<Plan, CliError> {
+    ) -> Result<BenchPlan, CliError> {
         check_sizes(args)?;
         let read_ratio = match args.operation {
-            Operation::Put | Operation::Txn | Operation::Watch | Operation::Clean => 0.0,
-            Operation::Get | Operation::Scan => 1.0,
-            Operation::Mixed => args.read_ratio,
+            Workload::Put | Workload::Txn | Workload::Watch | Workload::Clean => 0.0,
+            Workload::Get | Workload::Scan => 1.0,
+            Workload::Mixed => args.read_ratio,
         };
         let keys_per_request = match args.operation {
-            Operation::Txn => args.txn_keys,
-            Operation::Scan => args.scan_keys,
+            Workload::Txn => args.txn_keys,
+            Workload::Scan => args.scan_keys,
             _ => 1,
         };
-        let measured = match args.requests {
-            Some(_) => MAX_COUNTED_TIME,
+        let duration = match args.requests {
+            Some(_) => MAX_RUN_DURATION,
             None => Duration::from_secs(u64::from(args.seconds)),
         };
-        let plan = Plan {
-            operation: args.operation,
+        let plan = BenchPlan {
+            workload: args.operation,
             clients: args.clients,
             depth: args.depth,
             key_bytes: args.key_size,
@@ -90,10 +90,10 @@ impl Plan {
             zipf: args.zipf,
             is_sequential: false,
             keys_per_request: u64::from(keys_per_request).min(args.keys) as u32,
-            watchers: if args.operation == Operation::Watch { args.watchers } else { 0 },
+            watchers: if args.operation == Workload::Watch { args.watchers } else { 0 },
             session: args.session,
             requests: args.requests,
-            measured,
+            duration,
             warm_up: Duration::from_secs(u64::from(args.warm_up)),
             rate: args.rate,
             read_ratio,
@@ -107,61 +107,65 @@ impl Plan {
     }
 
     fn check_workload(&self) -> Result<(), CliError> {
-        if self.session && !self.writes() {
+        if self.session && !self.has_writes() {
             return Err(CliError::usage("--session numbers writes, but this load only reads"));
         }
         if self.session && u64::from(self.depth) > SESSION_WINDOW {
             let message = format!("with --session, --depth may be at most {SESSION_WINDOW}");
             return Err(CliError::usage(message));
         }
-        if self.watchers > 0 && self.value_bytes < Mark::BYTES {
-            let message = format!("watch needs a --value-size of at least {}", Mark::BYTES);
+        if self.watchers > 0 && self.value_bytes < ValueTag::BYTES {
+            let message = format!("watch needs a --value-size of at least {}", ValueTag::BYTES);
             return Err(CliError::usage(message).hint("each value carries the time of its put"));
         }
-        let most =
+        let max_keys =
             MAX_COMMAND_BYTES / (2 * self.key_bytes + self.value_bytes + STEP_OVERHEAD_BYTES);
-        if self.operation == Operation::Txn && self.keys_per_request as usize > most {
-            let message = format!("with these sizes, --txn-keys may be at most {most}");
+        if self.workload == Workload::Txn && self.keys_per_request as usize > max_keys {
+            let message = format!("with these sizes, --txn-keys may be at most {max_keys}");
             return Err(CliError::usage(message));
         }
         Ok(())
     }
 
     /// The plan for writing every key once before the keys are read.
-    pub(super) fn filling(&self) -> Plan {
-        Plan {
-            operation: Operation::Put,
+    pub(super) fn preload_plan(&self) -> BenchPlan {
+        BenchPlan {
+            workload: Workload::Put,
             read_ratio: 0.0,
             rate: None,
             is_sequential: true,
             keys_per_request: 1,
             session: false,
             requests: Some(self.keys),
-            measured: MAX_COUNTED_TIME,
+            duration: MAX_RUN_DURATION,
             warm_up: Duration::ZERO,
             ..self.clone()
         }
     }
 
     /// Whether the keys are written before the measurement.
-    pub(super) fn needs_keys(&self) -> bool {
-        matches!(self.operation, Operation::Get | Operation::Mixed | Operation::Scan)
+    pub(super) fn needs_preload(&self) -> bool {
+        matches!(self.workload, Workload::Get | Workload::Mixed | Workload::Scan)
     }
 
-    pub(super) fn writes(&self) -> bool {
+    pub(super) fn has_writes(&self) -> bool {
         self.read_ratio < 1.0
     }
 
     /// The latencies that are the result.
-    pub(super) fn kinds(&self) -> &'static [Kind] {
-        if self.watchers > 0 { &[Kind::Event] } else { &[Kind::Read, Kind::Write] }
+    pub(super) fn latency_kinds(&self) -> &'static [LatencyKind] {
+        if self.watchers > 0 {
+            &[LatencyKind::WatchEvent]
+        } else {
+            &[LatencyKind::Read, LatencyKind::Write]
+        }
     }
 
-    pub(super) fn route(&self) -> Route {
+    pub(super) fn routing(&self) -> RoutingPolicy {
         match self.consistency {
-            Consistency::Stale if !self.writes() => Route::Spread,
-            Consistency::Linearizable if !self.writes() => Route::LeaderIfGiven,
-            _ => Route::Leader,
+            Consistency::Stale if !self.has_writes() => RoutingPolicy::RoundRobin,
+            Consistency::Linearizable if !self.has_writes() => RoutingPolicy::LeaderIfListed,
+            _ => RoutingPolicy::Leader,
         }
     }
 
@@ -180,24 +184,24 @@ impl Plan {
 }
 
 /// How many digits tell this many keys apart.
-fn digits(keys: u64) -> usize {
+fn key_digits(keys: u64) -> usize {
     (keys - 1).to_string().len()
 }
 
 fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
-    let least = PREFIX.len() + digits(args.keys);
-    if args.key_size < least {
+    let min_key_size = KEY_PREFIX.len() + key_digits(args.keys);
+    if args.key_size < min_key_size {
         let message = format!("--key-size {} is too small", args.key_size);
         return Err(CliError::usage(message)
-            .hint(format!("{} keys need at least {least} bytes each", args.keys)));
+            .hint(format!("{} keys need at least {min_key_size} bytes each", args.keys)));
     }
-    let longest = MAX_KEY_BYTES as usize;
-    if args.key_size > longest {
-        return Err(CliError::usage(format!("--key-size may be at most {longest}")));
+    let max_key_size = MAX_KEY_BYTES as usize;
+    if args.key_size > max_key_size {
+        return Err(CliError::usage(format!("--key-size may be at most {max_key_size}")));
     }
     if args.value_size > MAX_COMMAND_BYTES / 2 {
-        let most = MAX_COMMAND_BYTES / 2;
-        return Err(CliError::usage(format!("--value-size may be at most {most}")));
+        let max_value_size = MAX_COMMAND_BYTES / 2;
+        return Err(CliError::usage(format!("--value-size may be at most {max_value_size}")));
     }
     if args.check && args.keys > MAX_CHECKED_KEYS {
         return Err(CliError::usage(format!(
@@ -209,29 +213,29 @@ fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
 
 /// Which nodes get the load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Route {
+pub(super) enum RoutingPolicy {
     Leader,
     /// The leader if it is one of the endpoints, otherwise all of them.
-    LeaderIfGiven,
+    LeaderIfListed,
     /// All endpoints.
-    Spread,
+    RoundRobin,
 }
 
 /// The first bytes of a value, which are different in each. All other bytes are the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Mark(pub(super) u64);
+pub(super) struct ValueTag(pub(super) u64);
 
-impl Mark {
+impl ValueTag {
     const BYTES: usize = size_of::<u64>();
 
-    pub(super) fn of(value: &[u8]) -> Option<Mark> {
-        value.first_chunk().map(|bytes| Mark(u64::from_le_bytes(*bytes)))
+    pub(super) fn from_value(value: &[u8]) -> Option<ValueTag> {
+        value.first_chunk().map(|bytes| ValueTag(u64::from_le_bytes(*bytes)))
     }
 }
 
 /// Makes keys, values and random choices. The same seed gives the same results.
-pub(super) struct Maker {
-    random: SmallRng,
+pub(super) struct DataGenerator {
+    rng: SmallRng,
     keys: u64,
     zipf: Option<Zipf<f64>>,
     key: Vec<u8>,
@@ -240,10 +244,10 @@ pub(super) struct Maker {
     value: Vec<u8>,
 }
 
-impl Maker {
-    pub(super) fn new(plan: &Plan, seed: u64) -> Maker {
+impl DataGenerator {
+    pub(super) fn new(plan: &BenchPlan, seed: u64) -> DataGenerator {
         let mut key = vec![b'0'; plan.key_bytes];
-        key[..PREFIX.len()].copy_from_slice(PREFIX);
+        key[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
         // This doesn't depend on the seed: all threads make the same values.
         let mut value = vec![0; plan.value_bytes];
         SmallRng::seed_from_u64(0).fill(&mut value[..]);
@@ -251,9 +255,9 @@ impl Maker {
             Zipf::new(plan.keys as f64, exponent)
                 .expect("there are keys, the exponent is no less than 0")
         });
-        let number_offset = plan.key_bytes - digits(plan.keys);
-        Maker {
-            random: SmallRng::seed_from_u64(seed),
+        let number_offset = plan.key_bytes - key_digits(plan.keys);
+        DataGenerator {
+            rng: SmallRng::seed_from_u64(seed),
             keys: plan.keys,
             zipf,
             key,
@@ -263,32 +267,32 @@ impl Maker {
     }
 
     /// Chooses the next key.
-    pub(super) fn choose(&mut self) -> u64 {
-        let Some(zipf) = &self.zipf else { return self.random.random_range(0..self.keys) };
-        let rank = zipf.sample(&mut self.random) as u64;
-        (u128::from(rank) * u128::from(SCATTERING) % u128::from(self.keys)) as u64
+    pub(super) fn random_key(&mut self) -> u64 {
+        let Some(zipf) = &self.zipf else { return self.rng.random_range(0..self.keys) };
+        let rank = zipf.sample(&mut self.rng) as u64;
+        (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.keys)) as u64
     }
 
     /// Returns true with this probability.
-    pub(super) fn chance(&mut self, share: f64) -> bool {
-        share > 0.0 && self.random.random_bool(share)
+    pub(super) fn random_bool(&mut self, probability: f64) -> bool {
+        probability > 0.0 && self.rng.random_bool(probability)
     }
 
     /// The first bytes of a new value.
-    pub(super) fn mark(&mut self) -> Mark {
-        Mark(self.random.random())
+    pub(super) fn random_tag(&mut self) -> ValueTag {
+        ValueTag(self.rng.random())
     }
 
     /// The key of this number, and the value with this mark.
-    pub(super) fn record(&mut self, number: u64, mark: Mark) -> (&[u8], &[u8]) {
+    pub(super) fn key_value(&mut self, number: u64, tag: ValueTag) -> (&[u8], &[u8]) {
         let mut rest = number;
         for digit in self.key[self.number_offset..].iter_mut().rev() {
             *digit = b'0' + (rest % 10) as u8;
             rest /= 10;
         }
-        let mark = mark.0.to_le_bytes();
-        let room = self.value.len().min(mark.len());
-        self.value[..room].copy_from_slice(&mark[..room]);
+        let tag = tag.0.to_le_bytes();
+        let tag_len = self.value.len().min(tag.len());
+        self.value[..tag_len].copy_from_slice(&tag[..tag_len]);
         (&self.key, &self.value)
     }
 }
@@ -300,94 +304,94 @@ pub(super) mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Only {
+    struct TestCli {
         #[command(flatten)]
         args: BenchArgs,
     }
 
-    pub(in crate::bench) fn plan(arguments: &str) -> Result<Plan, CliError> {
+    pub(in crate::bench) fn parse_plan(arguments: &str) -> Result<BenchPlan, CliError> {
         let arguments = std::iter::once("bench").chain(arguments.split_whitespace());
-        let args = Only::try_parse_from(arguments).unwrap().args;
-        Plan::new(&args, Consistency::Linearizable, Duration::from_secs(5))
+        let args = TestCli::try_parse_from(arguments).unwrap().args;
+        BenchPlan::new(&args, Consistency::Linearizable, Duration::from_secs(5))
     }
 
     #[test]
-    fn keys_and_values_have_the_sizes_asked_for() {
-        let plan = plan("put --key-size 20 --value-size 3 --keys 1000").unwrap();
-        let mut maker = Maker::new(&plan, 7);
-        let (key, value) = maker.record(42, Mark(0x0403_0201));
+    fn keys_and_values_have_requested_sizes() {
+        let plan = parse_plan("put --key-size 20 --value-size 3 --keys 1000").unwrap();
+        let mut generator = DataGenerator::new(&plan, 7);
+        let (key, value) = generator.key_value(42, ValueTag(0x0403_0201));
         assert_eq!((key, value), (&b"bench:00000000000042"[..], &[1, 2, 3][..]));
     }
 
     /// How often each key is drawn, the most frequent first.
-    fn drawn(arguments: &str) -> Vec<u64> {
-        let mut maker = Maker::new(&plan(arguments).unwrap(), 7);
+    fn key_frequencies(arguments: &str) -> Vec<u64> {
+        let mut generator = DataGenerator::new(&parse_plan(arguments).unwrap(), 7);
         let mut counts = vec![0; 1000];
         for _ in 0..100_000 {
-            counts[maker.choose() as usize] += 1;
+            counts[generator.random_key() as usize] += 1;
         }
-        counts.sort_unstable_by(|one, other| other.cmp(one));
+        counts.sort_unstable_by(|a, b| b.cmp(a));
         counts
     }
 
     #[test]
-    fn by_zipfs_law_the_first_key_comes_twice_as_often_as_the_second() {
-        let alike = drawn("put --keys 1000");
-        assert!(alike[0] < 200 && alike[999] > 30, "{alike:?}");
-        let steep = drawn("put --keys 1000 --zipf 1");
-        assert!((11_000..16_000).contains(&steep[0]), "{steep:?}");
-        assert!((5_500..8_000).contains(&steep[1]), "{steep:?}");
-        assert!(steep[999] > 0, "every key has its turn: {steep:?}");
+    fn zipf_draws_first_key_twice_as_often_as_second() {
+        let uniform = key_frequencies("put --keys 1000");
+        assert!(uniform[0] < 200 && uniform[999] > 30, "{uniform:?}");
+        let skewed = key_frequencies("put --keys 1000 --zipf 1");
+        assert!((11_000..16_000).contains(&skewed[0]), "{skewed:?}");
+        assert!((5_500..8_000).contains(&skewed[1]), "{skewed:?}");
+        assert!(skewed[999] > 0, "every key has its turn: {skewed:?}");
     }
 
     #[test]
-    fn whoever_makes_a_value_makes_the_same_one() {
-        let plan = plan("put --value-size 100").unwrap();
-        let value = |seed| Maker::new(&plan, seed).record(1, Mark(5)).1.to_vec();
+    fn values_do_not_depend_on_seed() {
+        let plan = parse_plan("put --value-size 100").unwrap();
+        let value = |seed| DataGenerator::new(&plan, seed).key_value(1, ValueTag(5)).1.to_vec();
         assert_eq!(value(1), value(2));
     }
 
     #[test]
-    fn choices_come_in_the_share_asked_for() {
-        let plan = plan("mixed --read-ratio 0.25").unwrap();
-        let mut maker = Maker::new(&plan, 7);
-        let reads = (0..10_000).filter(|_| maker.chance(plan.read_ratio)).count();
+    fn reads_match_requested_ratio() {
+        let plan = parse_plan("mixed --read-ratio 0.25").unwrap();
+        let mut generator = DataGenerator::new(&plan, 7);
+        let reads = (0..10_000).filter(|_| generator.random_bool(plan.read_ratio)).count();
         assert!((2300..2700).contains(&reads), "{reads}");
-        assert!(maker.chance(1.0) && !maker.chance(0.0));
+        assert!(generator.random_bool(1.0) && !generator.random_bool(0.0));
     }
 
     #[test]
-    fn keys_that_cannot_tell_all_numbers_apart_are_refused() {
-        assert!(plan("put --key-size 8 --keys 1000").is_err());
-        assert!(plan("put --key-size 9 --keys 1000").is_ok());
-        assert!(plan("put --key-size 5000").is_err());
+    fn key_size_is_validated() {
+        assert!(parse_plan("put --key-size 8 --keys 1000").is_err());
+        assert!(parse_plan("put --key-size 9 --keys 1000").is_ok());
+        assert!(parse_plan("put --key-size 5000").is_err());
     }
 
     #[test]
-    fn only_reads_do_without_the_leader() {
-        assert_eq!(plan("get").unwrap().route(), Route::LeaderIfGiven);
-        let mut stale = plan("get").unwrap();
+    fn only_read_workloads_can_bypass_leader() {
+        assert_eq!(parse_plan("get").unwrap().routing(), RoutingPolicy::LeaderIfListed);
+        let mut stale = parse_plan("get").unwrap();
         stale.consistency = Consistency::Stale;
-        assert_eq!(stale.route(), Route::Spread);
+        assert_eq!(stale.routing(), RoutingPolicy::RoundRobin);
         stale.read_ratio = 0.5;
-        assert_eq!(stale.route(), Route::Leader);
+        assert_eq!(stale.routing(), RoutingPolicy::Leader);
     }
 
     #[test]
-    fn impossible_workloads_are_refused() {
+    fn invalid_workloads_are_rejected() {
         for (arguments, reason) in [
             ("scan --session", "only reads"),
             ("put --session --depth 1025", "at most 1024"),
             ("watch --value-size 7", "at least 8"),
             ("txn --txn-keys 8 --value-size 1MiB", "at most 7"),
         ] {
-            assert!(plan(arguments).unwrap_err().message().ends_with(reason), "{arguments}");
+            assert!(parse_plan(arguments).unwrap_err().message().ends_with(reason), "{arguments}");
         }
     }
 
     #[test]
-    fn a_transaction_has_different_keys() {
-        let keys = |arguments| plan(arguments).unwrap().written_keys(1).collect::<Vec<_>>();
+    fn transaction_keys_are_distinct() {
+        let keys = |arguments| parse_plan(arguments).unwrap().written_keys(1).collect::<Vec<_>>();
         assert_eq!(keys("txn --keys 10 --txn-keys 3"), [1, 4, 7]);
         assert_eq!(keys("txn --keys 2 --txn-keys 3"), [1, 0]);
     }

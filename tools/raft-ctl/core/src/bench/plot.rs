@@ -4,9 +4,9 @@ use std::fmt::Write;
 
 use hdrhistogram::Histogram;
 
-use super::report::Report;
+use super::report::BenchReport;
 use super::runner::Measurement;
-use super::timeline::Kind;
+use super::timeline::LatencyKind;
 use crate::output::{self, Svg};
 
 const WIDTH: f64 = 800.0;
@@ -22,7 +22,7 @@ const BOTTOM: f64 = HEIGHT - 52.0;
 const POINTS: u32 = 240;
 
 /// The shares of all requests that label the horizontal axis.
-const SHARES: [(f64, &str); 7] = [
+const QUANTILE_TICKS: [(f64, &str); 7] = [
     (0.0, "0 %"),
     (0.5, "50 %"),
     (0.9, "90 %"),
@@ -39,37 +39,38 @@ const STYLES: (&str, &str) = (
 );
 
 /// Converts values to positions.
-struct Scale {
+struct PlotScale {
     /// The logarithm of the slowest share, given as one in this many.
-    rarest: f64,
+    max_nines: f64,
     /// The logarithms of the lowest and highest latency in microseconds.
-    low: f64,
-    high: f64,
+    min_log: f64,
+    max_log: f64,
 }
 
-impl Scale {
-    fn of(all: &Histogram<u64>) -> Scale {
+impl PlotScale {
+    fn from_histogram(histogram: &Histogram<u64>) -> PlotScale {
         let logarithm = |nanoseconds: u64| (nanoseconds.max(1) as f64 / 1000.0).log10();
         // Extends the range to whole ticks, so that the curve doesn't touch the frame.
-        let low = tick_below(logarithm(all.min()));
-        let high = -tick_below(-logarithm(all.max()));
-        let rarest = (all.len().max(10) as f64).log10().min(5.5);
-        Scale { rarest, low, high: high.max(low + 0.3) }
+        let min_log = tick_below(logarithm(histogram.min()));
+        let high = -tick_below(-logarithm(histogram.max()));
+        let max_nines = (histogram.len().max(10) as f64).log10().min(5.5);
+        PlotScale { max_nines, min_log, max_log: high.max(min_log + 0.3) }
     }
 
     /// The position of a share of all requests. Each further nine takes the same width.
-    fn x(&self, share: f64) -> f64 {
-        LEFT - (1.0 - share).log10() / self.rarest * (RIGHT - LEFT)
+    fn x(&self, quantile: f64) -> f64 {
+        LEFT - (1.0 - quantile).log10() / self.max_nines * (RIGHT - LEFT)
     }
 
     fn y(&self, microseconds: f64) -> f64 {
-        let height = (microseconds.max(1e-3).log10() - self.low) / (self.high - self.low);
+        let height =
+            (microseconds.max(1e-3).log10() - self.min_log) / (self.max_log - self.min_log);
         BOTTOM - height.clamp(0.0, 1.0) * (BOTTOM - TOP)
     }
 }
 
 /// A latency without decimal places, for an axis.
-fn latency(microseconds: f64) -> String {
+fn format_axis_label(microseconds: f64) -> String {
     match microseconds {
         short if short < 1e3 => format!("{short:.0} us"),
         short if short < 1e6 => format!("{:.0} ms", short / 1e3),
@@ -80,94 +81,94 @@ fn latency(microseconds: f64) -> String {
 /// The next lower logarithm of 1, 2 or 5 times a power of ten. They are the same with the sign
 /// changed, so this also finds the next higher one.
 fn tick_below(logarithm: f64) -> f64 {
-    let whole = logarithm.floor();
+    let decade = logarithm.floor();
     let steps = [0.0, 2_f64.log10(), 5_f64.log10()];
-    whole + steps.into_iter().rfind(|step| whole + step <= logarithm).unwrap_or(0.0)
+    decade + steps.into_iter().rfind(|step| decade + step <= logarithm).unwrap_or(0.0)
 }
 
 /// The picture as a complete SVG file.
-pub(super) fn svg(report: &Report, measured: &Measurement) -> String {
-    let all = measured.latencies();
-    let reads = measured.total.latencies(&[Kind::Read]);
-    let writes = measured.total.latencies(&[Kind::Write]);
-    let scale = Scale::of(&all);
-    let mut curves = vec![("all", &all)];
+pub(super) fn render_svg(report: &BenchReport, measurement: &Measurement) -> String {
+    let combined = measurement.latencies();
+    let reads = measurement.total.latencies(&[LatencyKind::Read]);
+    let writes = measurement.total.latencies(&[LatencyKind::Write]);
+    let scale = PlotScale::from_histogram(&combined);
+    let mut curves = vec![("all", &combined)];
     if !reads.is_empty() && !writes.is_empty() {
         curves.extend([("put", &writes), ("get", &reads)]);
     }
     let mut svg = Svg::new((WIDTH, HEIGHT), "Latency", STYLES);
-    let rate = output::count(report.ops_per_second.round() as u64);
-    svg.text((LEFT, 28.0), "class=\"title\"", &report.head().replace("  ", ", "));
-    svg.text((LEFT, 48.0), "", &format!("{rate} ops/s; {}", report.conditions()));
-    grid(&mut svg, &scale);
-    for (number, (name, histogram)) in curves.iter().enumerate() {
-        curve(&mut svg, &scale, number, histogram);
+    let rate = output::format_count(report.ops_per_second.round() as u64);
+    svg.add_text((LEFT, 28.0), "class=\"title\"", &report.title().replace("  ", ", "));
+    svg.add_text((LEFT, 48.0), "", &format!("{rate} ops/s; {}", report.conditions()));
+    draw_grid(&mut svg, &scale);
+    for (series, (name, histogram)) in curves.iter().enumerate() {
+        draw_curve(&mut svg, &scale, series, histogram);
         if curves.len() > 1 {
-            legend(&mut svg, number, name);
+            draw_legend(&mut svg, series, name);
         }
     }
-    svg.end()
+    svg.finish()
 }
 
-fn grid(svg: &mut Svg, scale: &Scale) {
-    for (share, name) in SHARES {
-        let x = scale.x(share);
+fn draw_grid(svg: &mut Svg, scale: &PlotScale) {
+    for (quantile, label) in QUANTILE_TICKS {
+        let x = scale.x(quantile);
         if x <= RIGHT {
-            svg.line("grid", (x, TOP), (x, BOTTOM));
-            svg.text((x, BOTTOM + 20.0), "text-anchor=\"middle\"", name);
+            svg.add_line("grid", (x, TOP), (x, BOTTOM));
+            svg.add_text((x, BOTTOM + 20.0), "text-anchor=\"middle\"", label);
         }
     }
     let middle = f64::midpoint(LEFT, RIGHT);
-    let below = "of the requests took no longer";
-    svg.text((middle, BOTTOM + 40.0), "text-anchor=\"middle\"", below);
-    for power in scale.low.floor() as i32..=scale.high.ceil() as i32 {
+    let axis_title = "of the requests took no longer";
+    svg.add_text((middle, BOTTOM + 40.0), "text-anchor=\"middle\"", axis_title);
+    for power in scale.min_log.floor() as i32..=scale.max_log.ceil() as i32 {
         for step in [1.0, 2.0, 5.0] {
             let microseconds = step * 10_f64.powi(power);
             let logarithm = microseconds.log10();
-            if (scale.low - 0.01..=scale.high + 0.01).contains(&logarithm) {
+            if (scale.min_log - 0.01..=scale.max_log + 0.01).contains(&logarithm) {
                 let y = scale.y(microseconds);
-                svg.line("grid", (LEFT, y), (RIGHT, y));
-                let name = latency(microseconds);
-                svg.text((LEFT - 8.0, y + 4.0), "text-anchor=\"end\"", &name);
+                svg.add_line("grid", (LEFT, y), (RIGHT, y));
+                let label = format_axis_label(microseconds);
+                svg.add_text((LEFT - 8.0, y + 4.0), "text-anchor=\"end\"", &label);
             }
         }
     }
 }
 
-fn curve(svg: &mut Svg, scale: &Scale, number: usize, histogram: &Histogram<u64>) {
+fn draw_curve(svg: &mut Svg, scale: &PlotScale, series: usize, histogram: &Histogram<u64>) {
     let mut points = String::new();
     for point in 0..=POINTS {
-        let share = 1.0 - 10_f64.powf(-scale.rarest * f64::from(point) / f64::from(POINTS));
-        let latency = histogram.value_at_quantile(share) as f64 / 1000.0;
-        write!(points, "{:.1},{:.1} ", scale.x(share), scale.y(latency))
+        let quantile = 1.0 - 10_f64.powf(-scale.max_nines * f64::from(point) / f64::from(POINTS));
+        let latency = histogram.value_at_quantile(quantile) as f64 / 1000.0;
+        write!(points, "{:.1},{:.1} ", scale.x(quantile), scale.y(latency))
             .expect("it takes any text");
     }
     let points = points.trim_end();
-    svg.add(format_args!("<polyline class=\"curve c{number}\" points=\"{points}\"/>\n"));
+    svg.add_element(format_args!("<polyline class=\"curve c{series}\" points=\"{points}\"/>\n"));
 }
 
-fn legend(svg: &mut Svg, number: usize, name: &str) {
-    let x = LEFT + 70.0 * number as f64;
+fn draw_legend(svg: &mut Svg, series: usize, name: &str) {
+    let x = LEFT + 70.0 * series as f64;
     let y = TOP - 14.0;
-    svg.add(format_args!("<path class=\"curve c{number}\" d=\"M{x} {}h18\"/>\n", y - 4.0));
-    svg.text((x + 24.0, y), "", name);
+    svg.add_element(format_args!("<path class=\"curve c{series}\" d=\"M{x} {}h18\"/>\n", y - 4.0));
+    svg.add_text((x + 24.0, y), "", name);
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::super::limits::{microseconds, record};
+    use super::super::limits::{latency_histogram, record_latency};
     use super::*;
 
     #[test]
-    fn all_latencies_lie_within_the_frame_and_slow_ones_have_room() {
-        let mut all = microseconds();
-        for number in 1..=10_000 {
-            record(&mut all, Duration::from_micros(130 + number / 10));
+    fn scale_covers_all_latencies_and_expands_the_tail() {
+        let mut histogram = latency_histogram();
+        for i in 1..=10_000 {
+            record_latency(&mut histogram, Duration::from_micros(130 + i / 10));
         }
-        record(&mut all, Duration::from_millis(70));
-        let scale = Scale::of(&all);
+        record_latency(&mut histogram, Duration::from_millis(70));
+        let scale = PlotScale::from_histogram(&histogram);
         assert!((scale.y(100.0) - BOTTOM).abs() < 0.1, "the tick below the fastest");
         assert!((scale.y(100_000.0) - TOP).abs() < 0.1, "the tick above the slowest");
         assert_eq!(scale.x(0.0), LEFT);

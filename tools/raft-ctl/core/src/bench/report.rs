@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use raft_ctl_args::Operation;
+use raft_ctl_args::Workload;
 use raft_wire::Consistency;
 use serde::Serialize;
 
-use super::cluster::Cluster;
-use super::latency::Latency;
-use super::ledger::Checked;
-use super::limits::{DiskLimits, LoopbackLimits, rounded};
-use super::observer::Event;
-use super::plan::Plan;
+use super::cluster::TargetCluster;
+use super::latency::LatencySummary;
+use super::ledger::VerificationResult;
+use super::limits::{DiskLimits, LoopbackLimits, round_to_tenth};
+use super::observer::ClusterEvent;
+use super::plan::BenchPlan;
 use super::runner::Measurement;
-use super::search::Search;
-use super::timeline::{Kind, Second};
+use super::search::RateSearch;
+use super::timeline::{LatencyKind, SecondSummary};
 use crate::output;
 
 /// A thread that is busy for a larger share of its time limits the result.
-const BUSY_SHARE: f64 = 0.9;
+const BOTTLENECK_UTILIZATION: f64 = 0.9;
 
 /// The result, as `--json` prints it.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct BenchReport {
     pub(super) v: u32,
     pub(super) system: &'static str,
     pub(super) version: &'static str,
@@ -45,10 +45,10 @@ pub(super) struct Report {
     pub(super) ops_per_second: f64,
     pub(super) value_bytes_per_second: f64,
     #[serde(flatten)]
-    pub(super) latency: Latency,
+    pub(super) latency: LatencySummary,
     /// Latencies of writes and of reads alone, if `latency` is something else.
-    pub(super) put: Option<Latency>,
-    pub(super) get: Option<Latency>,
+    pub(super) put: Option<LatencySummary>,
+    pub(super) get: Option<LatencySummary>,
     pub(super) errors: u64,
     pub(super) errors_by_code: BTreeMap<&'static str, u64>,
     pub(super) reconnects: u64,
@@ -57,11 +57,11 @@ pub(super) struct Report {
     /// The average number of entries in each write of the leader's log.
     pub(super) entries_per_write: Option<f64>,
     /// The result of reading everything back, if that was requested.
-    pub(super) check: Option<Checked>,
-    pub(super) limits: Limits,
+    pub(super) check: Option<VerificationResult>,
+    pub(super) limits: HostLimits,
     /// Only for writes, and if the limits were measured.
-    pub(super) shares: Option<Shares>,
-    pub(super) generator: Generator,
+    pub(super) shares: Option<LimitRatios>,
+    pub(super) generator: GeneratorStats,
     pub(super) requests: Option<u64>,
     pub(super) session: bool,
     pub(super) keys_per_request: u32,
@@ -74,30 +74,30 @@ pub(super) struct Report {
     /// Whether any node is a debug build.
     pub(super) debug_build: Option<bool>,
     pub(super) interrupted: bool,
-    pub(super) watch: Option<Watched>,
-    pub(super) events: Vec<Event>,
+    pub(super) watch: Option<WatchStats>,
+    pub(super) events: Vec<ClusterEvent>,
     pub(super) warnings: Vec<String>,
-    pub(super) search: Option<Search>,
-    pub(super) per_second: Option<Vec<Second>>,
+    pub(super) search: Option<RateSearch>,
+    pub(super) per_second: Option<Vec<SecondSummary>>,
 }
 
 /// What the watchers have received.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Watched {
+pub(super) struct WatchStats {
     pub(super) watchers: u16,
     pub(super) events: u64,
 }
 
 /// The limits of this machine.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Limits {
+pub(super) struct HostLimits {
     pub(super) disk: Option<DiskLimits>,
     pub(super) loopback: Option<LoopbackLimits>,
 }
 
 /// The result as a share of the limits of this machine.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Shares {
+pub(super) struct LimitRatios {
     /// The median latency as a multiple of the shortest possible write: a sync and two round trips,
     /// to the leader and from there to a follower.
     pub(super) least_latencies: f64,
@@ -108,7 +108,7 @@ pub(super) struct Shares {
 
 /// The load of the generator itself.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Generator {
+pub(super) struct GeneratorStats {
     pub(super) threads: u16,
     /// The share of its time in which the busiest thread was running.
     pub(super) busy_share: f64,
@@ -116,45 +116,53 @@ pub(super) struct Generator {
     pub(super) debug_build: bool,
 }
 
-impl Shares {
-    pub(super) fn of(latency: &Latency, bytes_per_second: f64, limits: &Limits) -> Option<Shares> {
+impl LimitRatios {
+    pub(super) fn compute(
+        latency: &LatencySummary,
+        bytes_per_second: f64,
+        limits: &HostLimits,
+    ) -> Option<LimitRatios> {
         let disk = limits.disk.as_ref()?;
         let loopback = limits.loopback.as_ref()?;
-        let least = disk.sync_p50_us + 2.0 * loopback.round_trip_p50_us;
-        let hundredths = |number: f64| (number * 100.0).round() / 100.0;
-        Some(Shares {
-            least_latencies: hundredths(latency.p50_us / least),
-            bandwidth: hundredths(bytes_per_second / disk.shared_bytes_per_second),
+        let min_latency_us = disk.sync_p50_us + 2.0 * loopback.round_trip_p50_us;
+        let round_to_hundredth = |value: f64| (value * 100.0).round() / 100.0;
+        Some(LimitRatios {
+            least_latencies: round_to_hundredth(latency.p50_us / min_latency_us),
+            bandwidth: round_to_hundredth(bytes_per_second / disk.shared_bytes_per_second),
         })
     }
 }
 
-impl Generator {
-    pub(super) fn new(threads: u16, busy_share: f64) -> Generator {
+impl GeneratorStats {
+    pub(super) fn new(threads: u16, busy_share: f64) -> GeneratorStats {
         let busy_share = (busy_share * 1000.0).round() / 1000.0;
-        Generator {
+        GeneratorStats {
             threads,
             busy_share,
-            bottleneck: busy_share > BUSY_SHARE,
+            bottleneck: busy_share > BOTTLENECK_UTILIZATION,
             debug_build: cfg!(debug_assertions),
         }
     }
 }
 
-impl Report {
-    pub(super) fn new(measured: &Measurement, cluster: &Cluster, limits: Limits) -> Report {
-        let Measurement { plan, total, tally, .. } = measured;
-        let is_mixed = plan.operation == Operation::Mixed;
-        let is_watched = plan.watchers > 0;
-        let latency = Latency::of(&measured.latencies());
-        let keys_per_second = measured.per_second(total.keys);
-        let value_bytes_per_second = rounded(keys_per_second * plan.value_bytes as f64);
-        let shares = Shares::of(&latency, value_bytes_per_second, &limits);
-        let report = Report {
+impl BenchReport {
+    pub(super) fn new(
+        measurement: &Measurement,
+        cluster: &TargetCluster,
+        limits: HostLimits,
+    ) -> BenchReport {
+        let Measurement { plan, total, worker_stats, .. } = measurement;
+        let is_mixed = plan.workload == Workload::Mixed;
+        let has_watchers = plan.watchers > 0;
+        let latency = LatencySummary::from_histogram(&measurement.latencies());
+        let keys_per_second = measurement.per_second(total.keys);
+        let value_bytes_per_second = round_to_tenth(keys_per_second * plan.value_bytes as f64);
+        let ratios = LimitRatios::compute(&latency, value_bytes_per_second, &limits);
+        let report = BenchReport {
             v: output::VERSION,
             system: "raft",
             version: env!("CARGO_PKG_VERSION"),
-            op: plan.operation.name(),
+            op: plan.workload.name(),
             nodes: cluster.voters,
             storage: cluster.storage,
             consistency: plan.consistency.name(),
@@ -166,48 +174,52 @@ impl Report {
             zipf: plan.zipf,
             rate: plan.rate,
             read_ratio: plan.read_ratio,
-            seconds: tally.measured.as_micros() as f64 / 1e6,
+            seconds: worker_stats.duration.as_micros() as f64 / 1e6,
             warm_up_seconds: plan.warm_up.as_secs_f64(),
             ops: total.ops,
-            ops_per_second: rounded(measured.per_second(total.ops)),
+            ops_per_second: round_to_tenth(measurement.per_second(total.ops)),
             value_bytes_per_second,
             latency,
-            put: (is_mixed || is_watched).then(|| Latency::of(&total.latencies(&[Kind::Write]))),
-            get: is_mixed.then(|| Latency::of(&total.latencies(&[Kind::Read]))),
+            put: (is_mixed || has_watchers)
+                .then(|| LatencySummary::from_histogram(&total.latencies(&[LatencyKind::Write]))),
+            get: is_mixed
+                .then(|| LatencySummary::from_histogram(&total.latencies(&[LatencyKind::Read]))),
             errors: total.error_count(),
             errors_by_code: total.errors.clone(),
-            reconnects: tally.reconnects,
-            unsent: tally.unsent,
-            entries_per_write: measured.entries_per_write.map(rounded),
+            reconnects: worker_stats.reconnects,
+            unsent: worker_stats.unsent,
+            entries_per_write: measurement.entries_per_write.map(round_to_tenth),
             check: None,
             limits,
-            shares: shares.filter(|_| matches!(plan.operation, Operation::Put | Operation::Txn)),
-            generator: Generator::new(plan.threads, tally.busy_share),
+            shares: ratios.filter(|_| matches!(plan.workload, Workload::Put | Workload::Txn)),
+            generator: GeneratorStats::new(plan.threads, worker_stats.cpu_utilization),
             requests: plan.requests,
             session: plan.session,
             keys_per_request: plan.keys_per_request,
-            keys_per_second: rounded(keys_per_second),
-            retries: tally.retries,
-            nodes_down: measured.nodes_down.clone(),
+            keys_per_second: round_to_tenth(keys_per_second),
+            retries: worker_stats.retries,
+            nodes_down: measurement.nodes_down.clone(),
             lease_reads: cluster.lease_reads,
             debug_build: cluster.debug_build,
             interrupted: false,
-            watch: is_watched
-                .then_some(Watched { watchers: plan.watchers, events: measured.watch_events }),
-            events: measured.events.clone(),
+            watch: has_watchers.then_some(WatchStats {
+                watchers: plan.watchers,
+                events: measurement.watch_events,
+            }),
+            events: measurement.events.clone(),
             warnings: Vec::new(),
             search: None,
             per_second: None,
         };
-        Report { warnings: report.find_warnings(plan), ..report }
+        BenchReport { warnings: report.collect_warnings(plan), ..report }
     }
 
     /// Why the result may not be what it seems.
-    fn find_warnings(&self, plan: &Plan) -> Vec<String> {
-        let down =
+    fn collect_warnings(&self, plan: &BenchPlan) -> Vec<String> {
+        let down_warning =
             |node| format!("node {node} was down, so this isn't the result of the whole cluster");
-        let mut warnings: Vec<String> = self.nodes_down.iter().map(down).collect();
-        warnings.extend(self.build_warning());
+        let mut warnings: Vec<String> = self.nodes_down.iter().map(down_warning).collect();
+        warnings.extend(self.debug_build_warning());
         if plan.consistency == Consistency::Lease && plan.read_ratio > 0.0 {
             warnings.extend(self.lease_warning().map(str::to_owned));
         }
@@ -223,7 +235,7 @@ impl Report {
             warnings.push(format!(
                 "{} requests were due and couldn't be sent: more than --clients x --depth would \
                  have been under way",
-                output::count(self.unsent)
+                output::format_count(self.unsent)
             ));
         }
         if let Some(storage) = self.storage.filter(|storage| *storage != "synced") {
@@ -233,7 +245,7 @@ impl Report {
         warnings
     }
 
-    fn build_warning(&self) -> Option<String> {
+    fn debug_build_warning(&self) -> Option<String> {
         let programs = match (self.debug_build == Some(true), self.generator.debug_build) {
             (true, true) => "raft and raft-ctl are debug builds",
             (true, false) => "raft is a debug build",
@@ -257,13 +269,13 @@ pub(super) mod tests {
     use super::*;
 
     #[test]
-    fn a_generator_that_hardly_rested_limited_the_result() {
-        assert!(Generator::new(1, 0.95).bottleneck);
-        assert!(!Generator::new(1, 0.5).bottleneck);
+    fn busy_generator_is_reported_as_bottleneck() {
+        assert!(GeneratorStats::new(1, 0.95).bottleneck);
+        assert!(!GeneratorStats::new(1, 0.5).bottleneck);
     }
 
     #[test]
-    fn a_result_is_told_beside_what_the_machine_can_do() {
+    fn ratios_compare_result_with_host_limits() {
         let disk = DiskLimits {
             directory: "/data".to_owned(),
             sync_p50_us: 200.0,
@@ -273,14 +285,14 @@ pub(super) mod tests {
             shared_bytes_per_second: 1e9,
         };
         let loopback = LoopbackLimits { round_trip_p50_us: 25.0, round_trip_p99_us: 50.0 };
-        let latency = Latency { p50_us: 500.0, ..LATENCY };
-        let limits = Limits { disk: Some(disk), loopback: Some(loopback) };
-        let shares = Shares::of(&latency, 7e8, &limits).unwrap();
-        assert_eq!((shares.least_latencies, shares.bandwidth), (2.0, 0.7));
-        assert!(Shares::of(&latency, 7e8, &Limits::default()).is_none());
+        let latency = LatencySummary { p50_us: 500.0, ..LATENCY };
+        let limits = HostLimits { disk: Some(disk), loopback: Some(loopback) };
+        let ratios = LimitRatios::compute(&latency, 7e8, &limits).unwrap();
+        assert_eq!((ratios.least_latencies, ratios.bandwidth), (2.0, 0.7));
+        assert!(LimitRatios::compute(&latency, 7e8, &HostLimits::default()).is_none());
     }
 
-    pub(in crate::bench) const LATENCY: Latency = Latency {
+    pub(in crate::bench) const LATENCY: LatencySummary = LatencySummary {
         mean_us: 25_100.0,
         p50_us: 25_100.0,
         p90_us: 25_100.0,

@@ -10,15 +10,15 @@ use hdrhistogram::Histogram;
 use raft_model::Index;
 use raft_wire::Consistency;
 
-use super::cluster::{Cluster, read_log_time};
-use super::interrupt::Interrupt;
-use super::ledger::Ledger;
-use super::load::{Load, Tally};
-use super::observer::Event;
-use super::plan::Plan;
-use super::shared::Shared;
-use super::timeline::{Figures, Second, Timeline};
+use super::cluster::{TargetCluster, read_log_time};
+use super::interrupt::InterruptHandler;
+use super::ledger::WriteLedger;
+use super::observer::ClusterEvent;
+use super::plan::BenchPlan;
+use super::shared::SharedState;
+use super::timeline::{IntervalStats, SecondSummary, Timeline};
 use super::watchers::Watcher;
+use super::worker::{Worker, WorkerStats};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -29,56 +29,56 @@ use crate::progress::Progress;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A cluster that doesn't answer for longer than this at the end of a measurement counts as down.
-const MAX_SILENCE: Duration = Duration::from_secs(2);
+const MAX_FINAL_STALL: Duration = Duration::from_secs(2);
 
 /// The result of one run.
 pub(super) struct Measurement {
-    pub(super) plan: Plan,
-    pub(super) total: Figures,
-    pub(super) seconds: Vec<Second>,
-    pub(super) tally: Tally,
+    pub(super) plan: BenchPlan,
+    pub(super) total: IntervalStats,
+    pub(super) seconds: Vec<SecondSummary>,
+    pub(super) worker_stats: WorkerStats,
     /// The events that all watchers have received.
     pub(super) watch_events: u64,
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<ClusterEvent>,
     pub(super) nodes_down: Vec<u16>,
     pub(super) entries_per_write: Option<f64>,
 }
 
 impl Measurement {
     pub(super) fn latencies(&self) -> Histogram<u64> {
-        self.total.latencies(self.plan.kinds())
+        self.total.latencies(self.plan.latency_kinds())
     }
 
     /// The rate of something that happened this often.
     pub(super) fn per_second(&self, count: u64) -> f64 {
-        if count == 0 { 0.0 } else { count as f64 / self.tally.measured.as_secs_f64() }
+        if count == 0 { 0.0 } else { count as f64 / self.worker_stats.duration.as_secs_f64() }
     }
 }
 
 /// What the threads of a run return.
-struct Ran {
-    tally: Tally,
+struct RunOutcome {
+    worker_stats: WorkerStats,
     watch_events: u64,
-    last_answer: Instant,
+    last_response_at: Instant,
     /// Whether they were stopped because nothing was answered.
     has_stalled: bool,
 }
 
 /// Runs plans on one cluster.
-pub(super) struct Runner<'a> {
-    pub(super) cluster: &'a Cluster,
+pub(super) struct BenchRunner<'a> {
+    pub(super) cluster: &'a TargetCluster,
     pub(super) context: &'a Context,
-    pub(super) interrupt: &'a Interrupt,
+    pub(super) interrupt: &'a InterruptHandler,
     /// The writes of all runs.
-    pub(super) ledger: Ledger,
+    pub(super) ledger: WriteLedger,
 }
 
-impl Runner<'_> {
+impl BenchRunner<'_> {
     /// Writes every key once.
-    pub(super) fn fill(&mut self, plan: &Plan) -> Result<(), CliError> {
-        let missing = plan.keys - self.run(&plan.filling())?.total.ops;
-        if missing > 0 && !self.interrupt.has_come() {
-            output::note(&format!(
+    pub(super) fn preload(&mut self, plan: &BenchPlan) -> Result<(), CliError> {
+        let missing = plan.keys - self.run(&plan.preload_plan())?.total.ops;
+        if missing > 0 && !self.interrupt.is_triggered() {
+            output::print_note(&format!(
                 "{missing} of the keys couldn't be written before they are read"
             ));
         }
@@ -86,128 +86,142 @@ impl Runner<'_> {
     }
 
     /// Warms up and measures.
-    pub(super) fn measure(&mut self, plan: &Plan) -> Result<Measurement, CliError> {
+    pub(super) fn measure(&mut self, plan: &BenchPlan) -> Result<Measurement, CliError> {
         if plan.requests.is_none() || plan.warm_up.is_zero() {
             return self.run(plan);
         }
         // The count is only exact if no request of the warm-up is still in flight.
-        let counted = Plan { warm_up: Duration::ZERO, ..plan.clone() };
-        self.run(&Plan { requests: None, measured: Duration::ZERO, ..plan.clone() })?;
-        Ok(Measurement { plan: plan.clone(), ..self.run(&counted)? })
+        let measured_plan = BenchPlan { warm_up: Duration::ZERO, ..plan.clone() };
+        self.run(&BenchPlan { requests: None, duration: Duration::ZERO, ..plan.clone() })?;
+        Ok(Measurement { plan: plan.clone(), ..self.run(&measured_plan)? })
     }
 
-    fn run(&mut self, plan: &Plan) -> Result<Measurement, CliError> {
-        let Runner { cluster, context, .. } = *self;
+    fn run(&mut self, plan: &BenchPlan) -> Result<Measurement, CliError> {
+        let BenchRunner { cluster, context, .. } = *self;
         let watchers = Watcher::open_all(plan, cluster, context)?;
         let opened_at = plan.session.then(|| read_log_time(Consistency::Linearizable, context));
-        let before = cluster.written(context).filter(|_| plan.writes());
-        cluster.observer.view().begin_run();
-        let shared = Shared::new(plan, opened_at.transpose()?);
-        shared.stop.store(self.interrupt.has_come(), Ordering::Relaxed);
-        let mut timeline = Timeline::new(plan.kinds());
-        let ran = self.run_threads(plan, &shared, watchers, &mut timeline);
-        let mut ran = ran.map_err(|error| failed(&error))?;
+        let log_stats_before = cluster.log_write_stats(context).filter(|_| plan.has_writes());
+        cluster.observer.view().start_run();
+        let shared = SharedState::new(plan, opened_at.transpose()?);
+        shared.stop.store(self.interrupt.is_triggered(), Ordering::Relaxed);
+        let mut timeline = Timeline::new(plan.latency_kinds());
+        let outcome = self.run_threads(plan, &shared, watchers, &mut timeline);
+        let mut outcome = outcome.map_err(|error| generator_error(&error))?;
         let (total, seconds) = timeline.finish();
-        if !self.interrupt.has_come() {
-            check_silence(plan, &shared, &ran, &total)?;
+        if !self.interrupt.is_triggered() {
+            check_for_stall(plan, &shared, &outcome, &total)?;
         }
-        self.ledger.add(mem::take(&mut ran.tally.ledger));
-        let entries_per_write =
-            before.and_then(|before| cluster.written(context)?.entries_per_write(before));
+        self.ledger.merge(mem::take(&mut outcome.worker_stats.ledger));
+        let entries_per_write = log_stats_before.and_then(|log_stats_before| {
+            cluster.log_write_stats(context)?.entries_per_write(log_stats_before)
+        });
         let view = cluster.observer.view();
         Ok(Measurement {
             plan: plan.clone(),
             total,
             seconds,
-            tally: ran.tally,
-            watch_events: ran.watch_events,
-            events: view.events(shared.window.measured_from),
-            nodes_down: view.were_down.iter().copied().collect(),
+            worker_stats: outcome.worker_stats,
+            watch_events: outcome.watch_events,
+            events: view.events(shared.window.warm_up_end),
+            nodes_down: view.down_during_run.iter().copied().collect(),
             entries_per_write,
         })
     }
 
     fn run_threads(
         &self,
-        plan: &Plan,
-        shared: &Shared,
+        plan: &BenchPlan,
+        shared: &SharedState,
         watchers: Vec<Watcher>,
         timeline: &mut Timeline,
-    ) -> io::Result<Ran> {
+    ) -> io::Result<RunOutcome> {
         if watchers.is_empty() {
-            return self.run_load(plan, shared, timeline);
+            return self.run_workers(plan, shared, timeline);
         }
-        let recorder = &Mutex::new(timeline.recorder(shared.window));
+        let recorder = &Mutex::new(timeline.new_recorder(shared.window));
         thread::scope(|scope| {
-            let start =
+            let spawn_watcher =
                 |watcher: Watcher| spawn(scope, "watcher", || watcher.run(shared, recorder));
-            let threads: io::Result<Vec<_>> = watchers.into_iter().map(start).collect();
-            let result =
-                threads.and_then(|threads| Ok((threads, self.run_load(plan, shared, timeline)?)));
+            let threads: io::Result<Vec<_>> = watchers.into_iter().map(spawn_watcher).collect();
+            let result = threads
+                .and_then(|threads| Ok((threads, self.run_workers(plan, shared, timeline)?)));
             // The watchers must end after a failure, too.
-            let last = result.as_ref().map_or(Index::ZERO, |(_, ran)| ran.tally.last_index);
-            shared.ended.get_or_init(|| (Instant::now(), last));
-            let (threads, ran) = result?;
-            Ok(Ran { watch_events: threads.into_iter().map(join).sum(), ..ran })
+            let last_index =
+                result.as_ref().map_or(Index::ZERO, |(_, outcome)| outcome.worker_stats.last_index);
+            shared.load_end.get_or_init(|| (Instant::now(), last_index));
+            let (threads, outcome) = result?;
+            Ok(RunOutcome { watch_events: threads.into_iter().map(join).sum(), ..outcome })
         })
     }
 
-    fn run_load(&self, plan: &Plan, shared: &Shared, timeline: &mut Timeline) -> io::Result<Ran> {
+    fn run_workers(
+        &self,
+        plan: &BenchPlan,
+        shared: &SharedState,
+        timeline: &mut Timeline,
+    ) -> io::Result<RunOutcome> {
         thread::scope(|scope| {
-            let start = |number| {
-                let recorder = timeline.recorder(shared.window);
-                let load = Load::new(number, plan, self.cluster, shared, recorder)?;
-                spawn(scope, &format!("load {number}"), || load.run())
+            let spawn_worker = |worker_id| {
+                let recorder = timeline.new_recorder(shared.window);
+                let worker = Worker::new(worker_id, plan, self.cluster, shared, recorder)?;
+                spawn(scope, &format!("load {worker_id}"), || worker.run())
             };
-            let threads: io::Result<Vec<_>> = (0..plan.threads).map(start).collect();
+            let threads: io::Result<Vec<_>> = (0..plan.threads).map(spawn_worker).collect();
             let threads = threads.inspect_err(|_| shared.stop.store(true, Ordering::Relaxed))?;
             let is_finished = || threads.iter().all(ScopedJoinHandle::is_finished);
-            let mut ran = self.follow(plan, shared, timeline, is_finished);
+            let mut outcome = self.monitor_progress(plan, shared, timeline, is_finished);
             for thread in threads {
-                ran.tally.add(join(thread)?);
+                outcome.worker_stats.merge(join(thread)?);
             }
-            Ok(ran)
+            Ok(outcome)
         })
     }
 
     /// Shows progress until the load has finished. Stops it after a signal, or if nothing is answered.
-    fn follow(
+    fn monitor_progress(
         &self,
-        plan: &Plan,
-        shared: &Shared,
+        plan: &BenchPlan,
+        shared: &SharedState,
         timeline: &mut Timeline,
         is_finished: impl Fn() -> bool,
-    ) -> Ran {
+    ) -> RunOutcome {
         let window = shared.window;
         let mut progress = match plan.requests {
-            Some(keys) if plan.is_sequential => Progress::filling(keys),
+            Some(keys) if plan.is_sequential => Progress::preload(keys),
             Some(requests) => Progress::steps(requests),
             None => Progress::time(window.end - window.start),
         };
-        let mut before = 0;
-        let mut last_answer = window.start;
+        let mut prev_completed = 0;
+        let mut last_response_at = window.start;
         let mut has_stalled = false;
         while !is_finished() {
             thread::sleep(PROGRESS_INTERVAL);
             timeline.collect();
             let now = Instant::now();
-            let done = shared.done.load(Ordering::Relaxed);
-            let rate = (done - before) as f64 / PROGRESS_INTERVAL.as_secs_f64();
-            let phase = if now < window.measured_from { "  warming up" } else { "" };
-            progress.set(plan.requests.map_or((now - window.start).as_millis() as u64, |_| done));
-            progress.say(format!("{} ops/s{phase}", output::count(rate as u64)));
-            if done > before && !has_stalled {
-                last_answer = now;
+            let completed = shared.completed.load(Ordering::Relaxed);
+            let rate = (completed - prev_completed) as f64 / PROGRESS_INTERVAL.as_secs_f64();
+            let phase = if now < window.warm_up_end { "  warming up" } else { "" };
+            progress.set_position(
+                plan.requests.map_or((now - window.start).as_millis() as u64, |_| completed),
+            );
+            progress.set_message(format!("{} ops/s{phase}", output::format_count(rate as u64)));
+            if completed > prev_completed && !has_stalled {
+                last_response_at = now;
             }
-            before = done;
+            prev_completed = completed;
             has_stalled |=
-                now.min(window.end) - last_answer > plan.timeout + plan.request_interval();
-            if has_stalled || self.interrupt.has_come() {
+                now.min(window.end) - last_response_at > plan.timeout + plan.request_interval();
+            if has_stalled || self.interrupt.is_triggered() {
                 shared.stop.store(true, Ordering::Relaxed);
             }
         }
         progress.clear();
-        Ran { tally: Tally::default(), watch_events: 0, last_answer, has_stalled }
+        RunOutcome {
+            worker_stats: WorkerStats::default(),
+            watch_events: 0,
+            last_response_at,
+            has_stalled,
+        }
     }
 }
 
@@ -225,36 +239,42 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
 
 /// Fails if the cluster has stopped answering. A change of leader takes less time, and is part of the
 /// measurement.
-fn check_silence(plan: &Plan, shared: &Shared, ran: &Ran, total: &Figures) -> Result<(), CliError> {
-    let done = shared.done.load(Ordering::Relaxed);
-    let silence = shared.window.end.saturating_duration_since(ran.last_answer);
-    let ends_silent = plan.requests.is_none() && silence > MAX_SILENCE && !total.errors.is_empty();
-    match done {
-        0 if ran.has_stalled => Err(nothing_done(total)),
-        1.. if ran.has_stalled || ends_silent => {
-            Err(fell_silent(done, ran.last_answer - shared.window.start, total))
+fn check_for_stall(
+    plan: &BenchPlan,
+    shared: &SharedState,
+    outcome: &RunOutcome,
+    total: &IntervalStats,
+) -> Result<(), CliError> {
+    let completed = shared.completed.load(Ordering::Relaxed);
+    let final_stall = shared.window.end.saturating_duration_since(outcome.last_response_at);
+    let stalled_at_end =
+        plan.requests.is_none() && final_stall > MAX_FINAL_STALL && !total.errors.is_empty();
+    match completed {
+        0 if outcome.has_stalled => Err(all_failed_error(total)),
+        1.. if outcome.has_stalled || stalled_at_end => {
+            Err(stalled_error(completed, outcome.last_response_at - shared.window.start, total))
         }
         _ => Ok(()),
     }
 }
 
-fn fell_silent(done: u64, after: Duration, total: &Figures) -> CliError {
+fn stalled_error(completed: u64, elapsed: Duration, total: &IntervalStats) -> CliError {
     let message = format!(
         "the cluster stopped answering {} after the start; there is no result",
-        output::duration(after)
+        output::format_duration(elapsed)
     );
     CliError::new(Code::TimedOut, message)
-        .detail(format!("{} requests were answered until then", output::count(done)))
-        .details(kinds(total))
+        .detail(format!("{} requests were answered until then", output::format_count(completed)))
+        .details(format_error_counts(total))
         .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
 }
 
-fn failed(error: &io::Error) -> CliError {
+fn generator_error(error: &io::Error) -> CliError {
     CliError::new(Code::LocalIo, format!("the load can't be generated: {error}"))
         .hint("each connection takes a file: see `ulimit -n`")
 }
 
-pub(super) fn nothing_done(total: &Figures) -> CliError {
+pub(super) fn all_failed_error(total: &IntervalStats) -> CliError {
     // If all requests failed in the same way, that is the error.
     let mut names = total.errors.keys();
     let code = names.next().filter(|_| total.errors.len() == 1).and_then(|name| Code::named(name));
@@ -263,11 +283,11 @@ pub(super) fn nothing_done(total: &Figures) -> CliError {
         _ => "`raft-ctl health` shows what is wrong",
     };
     CliError::new(code.unwrap_or(Code::TimedOut), "not a single request was carried out")
-        .details(kinds(total))
+        .details(format_error_counts(total))
         .hint(hint)
 }
 
 /// How often requests failed, by error code.
-fn kinds(total: &Figures) -> impl Iterator<Item = String> {
-    total.errors.iter().map(|(code, count)| format!("{}  {code}", output::count(*count)))
+fn format_error_counts(total: &IntervalStats) -> impl Iterator<Item = String> {
+    total.errors.iter().map(|(code, count)| format!("{}  {code}", output::format_count(*count)))
 }

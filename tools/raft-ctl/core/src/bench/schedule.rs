@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// No more requests are ever due, so that their sums can't overflow.
-const MAX_DUE: u64 = 1 << 44;
+const MAX_SCHEDULED: u64 = 1 << 44;
 
 /// Unsent requests are recorded in at most this many groups.
 const MAX_GROUPS: u64 = 10_000;
@@ -11,42 +11,42 @@ const MAX_GROUPS: u64 = 10_000;
 /// The schedule of one thread.
 pub(super) struct Schedule {
     start: Instant,
-    per_second: f64,
+    rate: f64,
     /// The share of an interval by which it is early, so that the threads take turns.
-    lead: f64,
+    phase: f64,
     /// The number of requests that have begun.
     issued: u64,
 }
 
 impl Schedule {
-    pub(super) fn new(start: Instant, per_second: f64, lead: f64) -> Schedule {
-        Schedule { start, per_second, lead, issued: 0 }
+    pub(super) fn new(start: Instant, rate: f64, phase: f64) -> Schedule {
+        Schedule { start, rate, phase, issued: 0 }
     }
 
     /// How many requests are due and haven't begun.
     pub(super) fn backlog(&self, now: Instant) -> u64 {
         let elapsed = now.saturating_duration_since(self.start).as_secs_f64();
-        let due = (elapsed * self.per_second + self.lead) as u64;
-        due.min(MAX_DUE).saturating_sub(self.issued)
+        let scheduled = (elapsed * self.rate + self.phase) as u64;
+        scheduled.min(MAX_SCHEDULED).saturating_sub(self.issued)
     }
 
     /// When the next request is due.
     pub(super) fn next_time(&self) -> Instant {
-        self.start
-            + Duration::from_secs_f64(((self.issued + 1) as f64 - self.lead) / self.per_second)
+        self.start + Duration::from_secs_f64(((self.issued + 1) as f64 - self.phase) / self.rate)
     }
 
     /// Takes this many requests, and returns when the first was due.
     pub(super) fn take(&mut self, count: u64) -> Instant {
-        let due_at = self.next_time();
+        let scheduled_at = self.next_time();
         self.issued += count;
-        due_at
+        scheduled_at
     }
 
     /// Takes any number of requests in bounded time. Returns groups, with their due time and size.
     pub(super) fn take_groups(&mut self, count: u64) -> Vec<(Instant, u64)> {
-        let largest = count.div_ceil(MAX_GROUPS).max(1);
-        let sizes = (0..count.div_ceil(largest)).map(|group| largest.min(count - group * largest));
+        let group_size = count.div_ceil(MAX_GROUPS).max(1);
+        let sizes =
+            (0..count.div_ceil(group_size)).map(|group| group_size.min(count - group * group_size));
         sizes.map(|size| (self.take(size), size)).collect()
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_requests_keep_their_time() {
+    fn late_requests_keep_their_scheduled_time() {
         let start = Instant::now();
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
         let mut schedule = Schedule::new(start, 4.0, 0.5);
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_backlog_has_few_groups() {
+    fn group_count_is_bounded() {
         let groups = Schedule::new(Instant::now(), 1e9, 0.0).take_groups(1_000_000_007);
         assert_eq!(groups.len(), 10_000);
         assert_eq!(groups.iter().map(|(_, size)| size).sum::<u64>(), 1_000_000_007);

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::limits::{quantile_us, rounded};
-use super::plan::Plan;
-use super::runner::{Measurement, Runner};
+use super::limits::{quantile_us, round_to_tenth};
+use super::plan::BenchPlan;
+use super::runner::{BenchRunner, Measurement};
 use crate::error::CliError;
 
 /// The most rates that are tried.
@@ -16,113 +16,119 @@ const MAX_STEPS: usize = 12;
 const PRECISION: f64 = 1.05;
 
 /// The rate grows by this factor until one fails.
-const GROWTH: f64 = 1.25;
+const GROWTH_FACTOR: f64 = 1.25;
 
 /// The search doesn't descend below this many requests per second.
 const MIN_RATE: f64 = 10.0;
 
 /// The cluster keeps up with a rate if it answers this share of it.
-const KEPT_SHARE: f64 = 0.95;
+const MIN_THROUGHPUT_RATIO: f64 = 0.95;
 
 /// A search, as `--json` prints it.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Search {
+pub(super) struct RateSearch {
     pub(super) max_p99_us: f64,
     /// The highest rate that has passed.
     pub(super) rate: Option<f64>,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<SearchStep>,
 }
 
 /// The result of one rate.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Step {
+pub(super) struct SearchStep {
     pub(super) rate: f64,
     pub(super) ops_per_second: f64,
     pub(super) p99_us: f64,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: StepVerdict,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Verdict {
+pub(super) enum StepVerdict {
     Ok,
     TooSlow,
     Errors,
     FellBehind,
 }
 
-impl Search {
-    pub(super) fn new(max_p99: Duration) -> Search {
-        Search { max_p99_us: max_p99.as_micros() as f64, rate: None, steps: Vec::new() }
+impl RateSearch {
+    pub(super) fn new(max_p99: Duration) -> RateSearch {
+        RateSearch { max_p99_us: max_p99.as_micros() as f64, rate: None, steps: Vec::new() }
     }
 
     /// Tries rates, and shows each step. Returns the measurement of the best, or else of the last.
     pub(super) fn run(
         &mut self,
-        plan: &Plan,
-        runner: &mut Runner<'_>,
-        mut show: impl FnMut(&Step) -> Result<(), CliError>,
+        plan: &BenchPlan,
+        runner: &mut BenchRunner<'_>,
+        mut on_step: impl FnMut(&SearchStep) -> Result<(), CliError>,
     ) -> Result<Measurement, CliError> {
         let mut best = None;
         // Without a rate, the first run is a closed loop, which finds the rate to begin with.
         let mut rate = plan.rate;
         loop {
-            let measured = runner.measure(&Plan { rate, ..plan.clone() })?;
-            if runner.interrupt.has_come() || measured.total.ops == 0 {
-                return Ok(best.unwrap_or(measured));
+            let measurement = runner.measure(&BenchPlan { rate, ..plan.clone() })?;
+            if runner.interrupt.is_triggered() || measurement.total.ops == 0 {
+                return Ok(best.unwrap_or(measurement));
             }
-            let Some(tried) = rate else {
-                rate = Some(measured.per_second(measured.total.ops).ceil());
-                best = Some(measured);
+            let Some(target_rate) = rate else {
+                rate = Some(measurement.per_second(measurement.total.ops).ceil());
+                best = Some(measurement);
                 continue;
             };
-            let step = self.judge(tried, &measured);
-            show(&step)?;
-            let kept = best.filter(|_| self.rate.is_some() && step.verdict != Verdict::Ok);
-            let kept = kept.unwrap_or(measured);
-            self.add(step);
-            rate = self.next_rate().filter(|next| plan.rate.is_none_or(|highest| *next < highest));
+            let step = self.evaluate(target_rate, &measurement);
+            on_step(&step)?;
+            let candidate = best.filter(|_| self.rate.is_some() && step.verdict != StepVerdict::Ok);
+            let candidate = candidate.unwrap_or(measurement);
+            self.record_step(step);
+            rate =
+                self.next_rate().filter(|next| plan.rate.is_none_or(|max_rate| *next < max_rate));
             if rate.is_none() {
-                return Ok(kept);
+                return Ok(candidate);
             }
-            best = Some(kept);
+            best = Some(candidate);
         }
     }
 
-    fn judge(&self, rate: f64, measured: &Measurement) -> Step {
-        let total = &measured.total;
-        let p99_us = quantile_us(&measured.latencies(), 0.99);
+    fn evaluate(&self, rate: f64, measurement: &Measurement) -> SearchStep {
+        let total = &measurement.total;
+        let p99_us = quantile_us(&measurement.latencies(), 0.99);
         let verdict = if !total.errors.is_empty() {
-            Verdict::Errors
+            StepVerdict::Errors
         } else if p99_us > self.max_p99_us {
-            Verdict::TooSlow
+            StepVerdict::TooSlow
         // The last request may still be in flight at the end.
-        } else if measured.per_second(total.ops + 1) < rate * KEPT_SHARE {
-            Verdict::FellBehind
+        } else if measurement.per_second(total.ops + 1) < rate * MIN_THROUGHPUT_RATIO {
+            StepVerdict::FellBehind
         } else {
-            Verdict::Ok
+            StepVerdict::Ok
         };
-        Step { rate, ops_per_second: rounded(measured.per_second(total.ops)), p99_us, verdict }
+        SearchStep {
+            rate,
+            ops_per_second: round_to_tenth(measurement.per_second(total.ops)),
+            p99_us,
+            verdict,
+        }
     }
 
-    fn add(&mut self, step: Step) {
-        if step.verdict == Verdict::Ok {
+    fn record_step(&mut self, step: SearchStep) {
+        if step.verdict == StepVerdict::Ok {
             self.rate = Some(step.rate);
         }
         self.steps.push(step);
     }
 
     /// The lowest rate that has failed.
-    pub(super) fn failed_rate(&self) -> Option<f64> {
-        self.steps.iter().rfind(|step| step.verdict != Verdict::Ok).map(|step| step.rate)
+    pub(super) fn lowest_failed_rate(&self) -> Option<f64> {
+        self.steps.iter().rfind(|step| step.verdict != StepVerdict::Ok).map(|step| step.rate)
     }
 
     fn next_rate(&self) -> Option<f64> {
         if self.steps.len() >= MAX_STEPS {
             return None;
         }
-        match (self.rate, self.failed_rate()) {
-            (passed, None) => passed.map(|passed| (passed * GROWTH).ceil()),
+        match (self.rate, self.lowest_failed_rate()) {
+            (passed, None) => passed.map(|passed| (passed * GROWTH_FACTOR).ceil()),
             (None, Some(failed)) => Some((failed / 2.0).floor()).filter(|half| *half >= MIN_RATE),
             (Some(passed), Some(failed)) => {
                 (failed > (passed * PRECISION).ceil()).then(|| passed.midpoint(failed).floor())
@@ -136,27 +142,30 @@ mod tests {
     use super::*;
 
     /// The rates that are tried on a cluster that is fast enough up to `capacity`, and the result.
-    fn search(first: f64, capacity: f64) -> (Vec<u64>, Option<f64>) {
-        let mut search = Search::new(Duration::from_millis(10));
-        let mut next = Some(first);
+    fn simulate_search(initial_rate: f64, capacity: f64) -> (Vec<u64>, Option<f64>) {
+        let mut search = RateSearch::new(Duration::from_millis(10));
+        let mut next = Some(initial_rate);
         while let Some(rate) = next {
-            let verdict = if rate <= capacity { Verdict::Ok } else { Verdict::TooSlow };
-            search.add(Step { rate, ops_per_second: rate, p99_us: 0.0, verdict });
+            let verdict = if rate <= capacity { StepVerdict::Ok } else { StepVerdict::TooSlow };
+            search.record_step(SearchStep { rate, ops_per_second: rate, p99_us: 0.0, verdict });
             next = search.next_rate();
         }
         (search.steps.iter().map(|step| step.rate as u64).collect(), search.rate)
     }
 
     #[test]
-    fn the_search_closes_in_from_both_sides() {
-        assert_eq!(search(1000.0, 700.0), (vec![1000, 500, 750, 625, 687, 718], Some(687.0)));
-        assert_eq!(search(100.0, 120.0), (vec![100, 125, 112, 118, 121], Some(118.0)));
+    fn search_converges_from_above_and_below() {
+        assert_eq!(
+            simulate_search(1000.0, 700.0),
+            (vec![1000, 500, 750, 625, 687, 718], Some(687.0))
+        );
+        assert_eq!(simulate_search(100.0, 120.0), (vec![100, 125, 112, 118, 121], Some(118.0)));
     }
 
     #[test]
-    fn the_search_always_ends() {
-        assert_eq!(search(50.0, 0.0), (vec![50, 25, 12], None));
-        assert_eq!(search(1.0, 1.0), (vec![1, 2], Some(1.0)));
-        assert_eq!(search(1.0, f64::MAX).0.len(), MAX_STEPS);
+    fn search_always_terminates() {
+        assert_eq!(simulate_search(50.0, 0.0), (vec![50, 25, 12], None));
+        assert_eq!(simulate_search(1.0, 1.0), (vec![1, 2], Some(1.0)));
+        assert_eq!(simulate_search(1.0, f64::MAX).0.len(), MAX_STEPS);
     }
 }

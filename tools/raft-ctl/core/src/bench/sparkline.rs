@@ -9,13 +9,13 @@ const BARS: [char; 9] = [
     '\u{2588}',
 ];
 
-/// Draws the values from zero up. If several share a column, it shows the `worse` of them, since a
+/// Draws the values from zero up. If several share a column, it shows the `pick_worse` of them, since a
 /// mean would hide a stall.
-pub(super) fn sparkline(values: &[f64], worse: fn(f64, f64) -> f64) -> String {
-    let highest = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
-    let bar = |value: f64| BARS[(value / highest * (BARS.len() - 1) as f64).ceil() as usize];
+pub(super) fn sparkline(values: &[f64], pick_worse: fn(f64, f64) -> f64) -> String {
+    let max_value = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+    let bar = |value: f64| BARS[(value / max_value * (BARS.len() - 1) as f64).ceil() as usize];
     let columns = values.chunks(values.len().div_ceil(MAX_COLUMNS).max(1));
-    columns.filter_map(|column| column.iter().copied().reduce(worse)).map(bar).collect()
+    columns.filter_map(|column| column.iter().copied().reduce(pick_worse)).map(bar).collect()
 }
 
 #[cfg(test)]
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stall_shows_in_a_run_of_any_length() {
+    fn stall_is_visible_in_run_of_any_length() {
         assert_eq!(
             sparkline(&[800.0, 400.0, 0.0, 1.0], f64::min),
             String::from_iter([8, 4, 0, 1].map(|eighths| BARS[eighths]))

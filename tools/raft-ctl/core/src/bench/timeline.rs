@@ -11,35 +11,35 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::latency::Latency;
-use super::limits::{microseconds, record_many};
+use super::latency::LatencySummary;
+use super::limits::{latency_histogram, record_latency_n};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The times that delimit the measurement.
 #[derive(Clone, Copy)]
-pub(super) struct Window {
+pub(super) struct RunWindow {
     /// The first requests begin.
     pub(super) start: Instant,
     /// Requests that finish from here on are counted.
-    pub(super) measured_from: Instant,
+    pub(super) warm_up_end: Instant,
     /// No more requests begin.
     pub(super) end: Instant,
 }
 
 /// What a latency belongs to.
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum LatencyKind {
     Read,
     Write,
     /// A write, until a watch reports it.
-    Event,
+    WatchEvent,
 }
 
 /// What was measured in some span of time.
 #[derive(Default)]
-pub(super) struct Figures {
-    /// By [`Kind`]. They are large, so they are created when needed.
+pub(super) struct IntervalStats {
+    /// By [`LatencyKind`]. They are large, so they are created when needed.
     histograms: [Option<Histogram<u64>>; 3],
     pub(super) ops: u64,
     /// The keys that those requests have read or written.
@@ -47,10 +47,10 @@ pub(super) struct Figures {
     pub(super) errors: BTreeMap<&'static str, u64>,
 }
 
-impl Figures {
-    fn add(&mut self, other: Figures) {
-        for (own, other) in self.histograms.iter_mut().zip(other.histograms) {
-            *own = own.take().into_iter().chain(other).reduce(|sum, more| sum + more);
+impl IntervalStats {
+    fn merge(&mut self, other: IntervalStats) {
+        for (histogram, other) in self.histograms.iter_mut().zip(other.histograms) {
+            *histogram = histogram.take().into_iter().chain(other).reduce(|sum, next| sum + next);
         }
         self.ops += other.ops;
         self.keys += other.keys;
@@ -60,9 +60,9 @@ impl Figures {
     }
 
     /// The latencies of these kinds together.
-    pub(super) fn latencies(&self, kinds: &[Kind]) -> Histogram<u64> {
-        let chosen = kinds.iter().filter_map(|kind| self.histograms[*kind as usize].clone());
-        chosen.reduce(|sum, more| sum + more).unwrap_or_else(microseconds)
+    pub(super) fn latencies(&self, kinds: &[LatencyKind]) -> Histogram<u64> {
+        let selected = kinds.iter().filter_map(|kind| self.histograms[*kind as usize].clone());
+        selected.reduce(|sum, next| sum + next).unwrap_or_else(latency_histogram)
     }
 
     pub(super) fn error_count(&self) -> u64 {
@@ -72,142 +72,144 @@ impl Figures {
 
 /// The figures of one second, as `--json` prints them.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Second {
+pub(super) struct SecondSummary {
     /// The first is 1.
     pub(super) second: u64,
     pub(super) ops: u64,
     pub(super) errors: u64,
     /// `None` if no request has ended in it.
-    pub(super) latency: Option<Latency>,
+    pub(super) latency: Option<LatencySummary>,
 }
 
 /// The number of the "second" that holds the errors of the warm-up.
-const WARM_UP: u64 = 0;
+const WARM_UP_SECOND: u64 = 0;
 
 /// Records what one thread measures. It sends its last second when it is dropped.
-pub(super) struct Recorder {
-    sender: Sender<(u64, Figures)>,
-    figures: Figures,
+pub(super) struct StatsRecorder {
+    sender: Sender<(u64, IntervalStats)>,
+    stats: IntervalStats,
     second: u64,
-    second_ends: Instant,
+    second_end: Instant,
     /// What ends after this only adds its latency or error to the last second.
     pub(super) end: Instant,
-    is_over: bool,
+    is_past_end: bool,
 }
 
-impl Recorder {
+impl StatsRecorder {
     /// Sets the time of what is recorded next.
     pub(super) fn advance(&mut self, now: Instant) {
-        while now >= self.second_ends && self.second_ends < self.end {
-            self.send();
+        while now >= self.second_end && self.second_end < self.end {
+            self.flush();
             self.second += 1;
-            self.second_ends += SECOND;
+            self.second_end += SECOND;
         }
-        self.is_over = now > self.end;
+        self.is_past_end = now > self.end;
     }
 
-    fn send(&mut self) {
+    fn flush(&mut self) {
         // Without a receiver, the benchmark has failed already.
-        let _ = self.sender.send((self.second, mem::take(&mut self.figures)));
+        let _ = self.sender.send((self.second, mem::take(&mut self.stats)));
     }
 
-    pub(super) fn latency(&mut self, kind: Kind, latency: Duration, count: u64) {
-        if self.second != WARM_UP {
-            let histogram = self.figures.histograms[kind as usize].get_or_insert_with(microseconds);
-            record_many(histogram, latency, count);
+    pub(super) fn record_latency(&mut self, kind: LatencyKind, latency: Duration, count: u64) {
+        if self.second != WARM_UP_SECOND {
+            let histogram =
+                self.stats.histograms[kind as usize].get_or_insert_with(latency_histogram);
+            record_latency_n(histogram, latency, count);
         }
     }
 
     /// Counts a request that has read or written this many keys.
-    pub(super) fn done(&mut self, keys: u64) {
-        if self.second != WARM_UP && !self.is_over {
-            self.figures.ops += 1;
-            self.figures.keys += keys;
+    pub(super) fn record_completion(&mut self, keys: u64) {
+        if self.second != WARM_UP_SECOND && !self.is_past_end {
+            self.stats.ops += 1;
+            self.stats.keys += keys;
         }
     }
 
-    pub(super) fn error(&mut self, code: &'static str) {
-        *self.figures.errors.entry(code).or_default() += 1;
+    pub(super) fn record_error(&mut self, code: &'static str) {
+        *self.stats.errors.entry(code).or_default() += 1;
     }
 }
 
-impl Drop for Recorder {
+impl Drop for StatsRecorder {
     fn drop(&mut self) {
-        self.send();
+        self.flush();
     }
 }
 
 /// Combines the figures of all recorders.
 pub(super) struct Timeline {
     /// The latencies that the seconds show.
-    kinds: &'static [Kind],
-    sender: Sender<(u64, Figures)>,
-    receiver: Receiver<(u64, Figures)>,
-    recorders: usize,
+    kinds: &'static [LatencyKind],
+    sender: Sender<(u64, IntervalStats)>,
+    receiver: Receiver<(u64, IntervalStats)>,
+    recorder_count: usize,
     /// Incomplete seconds, with the number of recorders that have sent them.
-    open: BTreeMap<u64, (usize, Figures)>,
-    seconds: Vec<Second>,
-    total: Figures,
+    incomplete: BTreeMap<u64, (usize, IntervalStats)>,
+    seconds: Vec<SecondSummary>,
+    total: IntervalStats,
 }
 
 impl Timeline {
-    pub(super) fn new(kinds: &'static [Kind]) -> Timeline {
+    pub(super) fn new(kinds: &'static [LatencyKind]) -> Timeline {
         let (sender, receiver) = mpsc::channel();
         Timeline {
             kinds,
             sender,
             receiver,
-            recorders: 0,
-            open: BTreeMap::new(),
+            recorder_count: 0,
+            incomplete: BTreeMap::new(),
             seconds: Vec::new(),
-            total: Figures::default(),
+            total: IntervalStats::default(),
         }
     }
 
-    pub(super) fn recorder(&mut self, window: Window) -> Recorder {
-        self.recorders += 1;
-        Recorder {
+    pub(super) fn new_recorder(&mut self, window: RunWindow) -> StatsRecorder {
+        self.recorder_count += 1;
+        StatsRecorder {
             sender: self.sender.clone(),
-            figures: Figures::default(),
-            second: WARM_UP,
-            second_ends: window.measured_from,
+            stats: IntervalStats::default(),
+            second: WARM_UP_SECOND,
+            second_end: window.warm_up_end,
             end: window.end,
-            is_over: false,
+            is_past_end: false,
         }
     }
 
     /// Adds what the recorders have sent.
     pub(super) fn collect(&mut self) {
-        while let Ok((second, figures)) = self.receiver.try_recv() {
-            let (senders, mut sum) = self.open.remove(&second).unwrap_or_default();
-            sum.add(figures);
-            if senders + 1 == self.recorders {
-                self.close(second, sum);
+        while let Ok((second, stats)) = self.receiver.try_recv() {
+            let (senders, mut sum) = self.incomplete.remove(&second).unwrap_or_default();
+            sum.merge(stats);
+            if senders + 1 == self.recorder_count {
+                self.finish_second(second, sum);
             } else {
-                self.open.insert(second, (senders + 1, sum));
+                self.incomplete.insert(second, (senders + 1, sum));
             }
         }
     }
 
-    fn close(&mut self, second: u64, figures: Figures) {
-        if second != WARM_UP {
-            let latencies = figures.latencies(self.kinds);
-            let latency = (!latencies.is_empty()).then(|| Latency::of(&latencies));
-            self.seconds.push(Second {
+    fn finish_second(&mut self, second: u64, stats: IntervalStats) {
+        if second != WARM_UP_SECOND {
+            let latencies = stats.latencies(self.kinds);
+            let latency =
+                (!latencies.is_empty()).then(|| LatencySummary::from_histogram(&latencies));
+            self.seconds.push(SecondSummary {
                 second,
-                ops: figures.ops,
-                errors: figures.error_count(),
+                ops: stats.ops,
+                errors: stats.error_count(),
                 latency,
             });
         }
-        self.total.add(figures);
+        self.total.merge(stats);
     }
 
     /// The sum and the seconds, once all recorders are dropped.
-    pub(super) fn finish(mut self) -> (Figures, Vec<Second>) {
+    pub(super) fn finish(mut self) -> (IntervalStats, Vec<SecondSummary>) {
         self.collect();
-        for (second, (_, figures)) in mem::take(&mut self.open) {
-            self.close(second, figures);
+        for (second, (_, stats)) in mem::take(&mut self.incomplete) {
+            self.finish_second(second, stats);
         }
         (self.total, self.seconds)
     }
@@ -218,29 +220,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_belongs_to_the_second_in_which_it_ends() {
+    fn request_is_counted_in_the_second_it_finishes() {
         let start = Instant::now();
-        let window = Window { start, measured_from: start + SECOND, end: start + 4 * SECOND };
-        let mut timeline = Timeline::new(&[Kind::Write]);
-        let recorders = [timeline.recorder(window), timeline.recorder(window)];
-        let ends = [&[500, 1100, 3500, 6000][..], &[1900]];
-        for (mut recorder, ends) in recorders.into_iter().zip(ends) {
-            recorder.error("cut");
-            for &end in ends {
+        let window = RunWindow { start, warm_up_end: start + SECOND, end: start + 4 * SECOND };
+        let mut timeline = Timeline::new(&[LatencyKind::Write]);
+        let recorders = [timeline.new_recorder(window), timeline.new_recorder(window)];
+        let end_times = [&[500, 1100, 3500, 6000][..], &[1900]];
+        for (mut recorder, end_times) in recorders.into_iter().zip(end_times) {
+            recorder.record_error("cut");
+            for &end in end_times {
                 recorder.advance(start + Duration::from_millis(end));
-                recorder.latency(Kind::Write, Duration::from_micros(end / 100), 1);
-                recorder.done(2);
+                recorder.record_latency(LatencyKind::Write, Duration::from_micros(end / 100), 1);
+                recorder.record_completion(2);
                 timeline.collect();
             }
         }
         let (total, seconds) = timeline.finish();
-        let row =
-            |second: Second| (second.ops, second.latency.map(|latency| latency.max_us as u64));
+        let row = |second: SecondSummary| {
+            (second.ops, second.latency.map(|latency| latency.max_us as u64))
+        };
         let rows: Vec<_> = seconds.into_iter().map(row).collect();
         assert_eq!(rows, [(2, Some(19)), (0, None), (1, Some(60))]);
         assert_eq!((total.ops, total.keys, total.error_count()), (3, 6, 2));
         assert_eq!(
-            total.latencies(&[Kind::Write]).len(),
+            total.latencies(&[LatencyKind::Write]).len(),
             4,
             "with the late one, without the warm-up"
         );

@@ -3,90 +3,95 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use raft_client::{KeyEvent, KeyEventKind, Options, Setup, Watch, WatchEnd};
+use raft_client::{ClientSetup, KeyEvent, KeyEventKind, Options, Watch, WatchError};
 use raft_state::kv::KeyRange;
 
-use super::cluster::Cluster;
-use super::plan::{PREFIX, Plan};
-use super::shared::{DRAIN_TIME, Shared};
-use super::timeline::{Kind, Recorder};
+use super::cluster::TargetCluster;
+use super::plan::{BenchPlan, KEY_PREFIX};
+use super::shared::{DRAIN_TIMEOUT, SharedState};
+use super::timeline::{LatencyKind, StatsRecorder};
 use crate::codes::Code;
 use crate::context::Context;
+use crate::diagnose;
 use crate::error::CliError;
-use crate::explain;
 
 /// How often an idle watcher checks whether the load has ended.
-const PATIENCE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A watch of all keys of the benchmark. It is the client library's, which continues at another node.
 pub(super) struct Watcher {
-    setup: Setup,
+    setup: ClientSetup,
     watch: Watch,
 }
 
 impl Watcher {
     /// Opens the watches of the plan, at the nodes in turn.
     pub(super) fn open_all(
-        plan: &Plan,
-        cluster: &Cluster,
+        plan: &BenchPlan,
+        cluster: &TargetCluster,
         context: &Context,
     ) -> Result<Vec<Watcher>, CliError> {
-        let mut endpoints = cluster.answering();
+        let mut endpoints = cluster.reachable_endpoints();
         let open = |_| {
             let options = Options { endpoints: endpoints.clone(), ..context.options() };
             endpoints.rotate_left(1);
-            Watcher::open(options.with(&context.access)).map_err(|end| match end {
-                WatchEnd::Failed(failure) => explain::failed(&failure, context),
-                gone => CliError::new(Code::ChangesGone, gone.to_string()),
+            Watcher::open(options.with_auth(&context.auth)).map_err(|error| match error {
+                WatchError::Failed(cause) => diagnose::to_cli_error(&cause, context),
+                other => CliError::new(Code::ChangesGone, other.to_string()),
             })
         };
         (0..plan.watchers).map(open).collect()
     }
 
-    fn open(setup: Setup) -> Result<Watcher, WatchEnd> {
-        let watch = Watch::open_in_order(setup.clone(), KeyRange::prefix(PREFIX))?;
+    fn open(setup: ClientSetup) -> Result<Watcher, WatchError> {
+        let watch = Watch::open_in_order(setup.clone(), KeyRange::prefix(KEY_PREFIX))?;
         Ok(Watcher { setup, watch })
     }
 
     /// Records events up to the load's last entry. Returns how many have arrived after the warm-up.
-    pub(super) fn run(mut self, shared: &Shared, recorder: &Mutex<Recorder>) -> u64 {
+    pub(super) fn run(mut self, shared: &SharedState, recorder: &Mutex<StatsRecorder>) -> u64 {
         let lock = || recorder.lock().expect("a watcher doesn't panic");
         let mut count = 0;
         loop {
-            if let Some(&(ended_at, last)) = shared.ended.get() {
-                if self.watch.next_index() > last {
+            if let Some(&(ended_at, last_index)) = shared.load_end.get() {
+                if self.watch.next_index() > last_index {
                     return count;
                 }
-                if ended_at.elapsed() > DRAIN_TIME {
-                    lock().error("watch_behind");
+                if ended_at.elapsed() > DRAIN_TIMEOUT {
+                    lock().record_error("watch_behind");
                     return count;
                 }
             }
-            let Ok(told) = self.watch.next(PATIENCE) else {
-                lock().error("watch_lost");
+            let Ok(batch) = self.watch.next(POLL_INTERVAL) else {
+                lock().record_error("watch_lost");
                 let Ok(reopened) = Watcher::open(self.setup) else { return count };
                 self = reopened;
                 continue;
             };
             let now = Instant::now();
-            let events = told.map_or(Vec::new(), |told| told.events);
-            count += record(&events, now, shared, &mut lock());
+            let events = batch.map_or(Vec::new(), |batch| batch.events);
+            count += record_delays(&events, now, shared, &mut lock());
         }
     }
 }
 
 /// Records the delays of the run's own events, and returns their number.
-fn record(events: &[KeyEvent], now: Instant, shared: &Shared, recorder: &mut Recorder) -> u64 {
-    if now < shared.window.measured_from {
+fn record_delays(
+    events: &[KeyEvent],
+    now: Instant,
+    shared: &SharedState,
+    recorder: &mut StatsRecorder,
+) -> u64 {
+    if now < shared.window.warm_up_end {
         return 0;
     }
-    recorder.advance(shared.ended.get().map_or(now, |(ended_at, _)| *ended_at));
+    recorder.advance(shared.load_end.get().map_or(now, |(ended_at, _)| *ended_at));
     let mut count = 0;
     for event in events {
         if let KeyEventKind::Put { value, .. } = &event.kind
-            && let Some(delay) = shared.age(value, now)
+            && let Some(delay) = shared.value_age(value, now)
         {
-            recorder.latency(Kind::Event, delay, 1);
+            recorder.record_latency(LatencyKind::WatchEvent, delay, 1);
             count += 1;
         }
     }

@@ -13,32 +13,32 @@ use crate::exit::Exit;
 use crate::output;
 
 /// This program, even if its file was replaced since it was started.
-pub const THIS_PROGRAM: &str = "/proc/self/exe";
+pub const CURRENT_EXE: &str = "/proc/self/exe";
 
 /// How often to check for signals, and whether a command has ended.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-static CHILDREN_CAN_BE_WAITED_FOR: Once = Once::new();
+static INSTALL_SIGCHLD_HANDLER: Once = Once::new();
 
 pub fn spawn(command: &mut Command) -> Result<Child, CliError> {
     // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
     // codes. Any handler undoes it. The command itself gets the default.
-    CHILDREN_CAN_BE_WAITED_FOR.call_once(|| {
+    INSTALL_SIGCHLD_HANDLER.call_once(|| {
         // This fails only for signals that can't have a handler.
         let _ = signal_hook::flag::register(SIGCHLD, Arc::default());
     });
     command.spawn().map_err(|error| {
-        let program = output::quoted(command.get_program().as_encoded_bytes());
-        CliError::local(format!("{program} can't be run"), error)
+        let program = output::quote(command.get_program().as_encoded_bytes());
+        CliError::local_io(format!("{program} can't be run"), error)
     })
 }
 
-pub fn cannot_run(error: impl Display) -> CliError {
-    CliError::local("the command can't be run", error)
+pub fn spawn_error(error: impl Display) -> CliError {
+    CliError::local_io("the command can't be run", error)
 }
 
 /// The exit code as shells report it: the code itself, or 128 plus the signal.
-pub fn exit_of(status: ExitStatus) -> Exit {
+pub fn exit_from_status(status: ExitStatus) -> Exit {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    Exit::Of(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
+    Exit::Custom(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
 }

@@ -8,18 +8,18 @@ use serde::Serialize;
 
 use crate::codes::Code;
 use crate::context::Context;
+use crate::diagnose;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
-use crate::import::{self, Imported, Input, StopReason, Stopped};
+use crate::import::{self, ImportInput, ImportInterruption, ImportReport, StopReason};
 use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
 use crate::progress::Progress;
 
 /// How long the import may make no progress without --timeout.
-const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many of the wrong lines are printed.
-const SHOWN_WRONG: usize = 20;
+const MAX_REPORTED_LINES: usize = 20;
 
 #[derive(Serialize)]
 struct ImportObject {
@@ -35,141 +35,148 @@ struct ImportObject {
 
 pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let mut import_context = context.clone();
-    import_context.global.timeout = Some(context.timeout_or(USUAL_TIMEOUT));
+    import_context.global.timeout = Some(context.timeout_or(DEFAULT_TIMEOUT));
     // The comparison must see what was just written, whatever --consistency says.
     import_context.global.consistency = None;
     let (reader, file_bytes) = match import::open(args, &import_context)? {
-        Input::Lines { reader, file_bytes } => (reader, file_bytes),
-        Input::Source(mut source) => {
+        ImportInput::Lines { reader, file_bytes } => (reader, file_bytes),
+        ImportInput::Source(mut source) => {
             import::run(&mut *source, args, &import_context, out)?;
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
     };
     // The progress through a file is shown in bytes, and that through a pipe in lines.
     let is_file = file_bytes.is_some();
     let mut progress = match file_bytes {
         Some(file_bytes) => Progress::bytes(file_bytes),
-        None => Progress::counting("imported"),
+        None => Progress::counter("imported"),
     };
-    let begun = Instant::now();
+    let start = Instant::now();
     let result = if context.global.dry_run {
-        let show_progress = |bytes_read| progress.set(if is_file { bytes_read } else { 0 });
+        let show_progress =
+            |bytes_read| progress.set_position(if is_file { bytes_read } else { 0 });
         import::check(reader, Some(context), show_progress)
     } else {
         let show_progress = |bytes_read, lines_done| {
             if is_file {
-                progress.set(bytes_read);
-                progress.say(format!("{} done", output::count(lines_done)));
+                progress.set_position(bytes_read);
+                progress.set_message(format!("{} done", output::format_count(lines_done)));
             } else {
-                progress.set(lines_done);
+                progress.set_position(lines_done);
             }
         };
-        import::import(reader, &import_context.setup(), args.clients, show_progress)
-            .map_err(|failure| explain::failed(&failure, context))
+        import::import(reader, &import_context.client_setup(), args.clients, show_progress)
+            .map_err(|error| diagnose::to_cli_error(&error, context))
     };
     progress.clear();
-    let imported = result?;
-    if let Some(warning) = &imported.warning {
+    let summary = result?;
+    if let Some(warning) = &summary.warning {
         log::warn!("{warning}");
     }
-    if let Some(stopped) = &imported.stopped {
-        return Err(ended_early(stopped, &imported, args, context));
+    if let Some(abort) = &summary.interruption {
+        return Err(aborted_error(abort, &summary, args, context));
     }
-    if !imported.wrong.is_empty() {
-        return Err(some_wrong(&imported, context.global.dry_run));
+    if !summary.errors.is_empty() {
+        return Err(invalid_lines_error(&summary, context.global.dry_run));
     }
-    print(&imported, begun.elapsed(), context.global.dry_run, out)?;
-    Ok(Exit::Done)
+    print_summary(&summary, start.elapsed(), context.global.dry_run, out)?;
+    Ok(Exit::Success)
 }
 
-fn print(
-    imported: &Imported,
-    took: Duration,
+fn print_summary(
+    summary: &ImportReport,
+    elapsed: Duration,
     dry_run: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let per_second = imported.lines as f64 / took.as_secs_f64().max(1e-9);
+    let per_second = summary.lines as f64 / elapsed.as_secs_f64().max(1e-9);
     if out.is_json() {
-        return out.json(&ImportObject {
+        return out.print_json(&ImportObject {
             v: VERSION,
             outcome: "ok",
             dry_run,
-            lines: imported.lines,
-            imported: imported.done,
-            value_bytes: imported.value_bytes,
-            seconds: Seconds(took),
+            lines: summary.lines,
+            imported: summary.written,
+            value_bytes: summary.value_bytes,
+            seconds: Seconds(elapsed),
             lines_per_second: (per_second * 10.0).round() / 10.0,
         });
     }
-    let bytes = output::bytes(imported.value_bytes);
+    let bytes = output::format_bytes(summary.value_bytes);
     if dry_run {
-        let lines = output::count(imported.lines);
-        return out
-            .line(format!("{} {lines} lines, {bytes} of values", styled(GOOD, "would import")));
+        let lines = output::format_count(summary.lines);
+        return out.print_line(format!(
+            "{} {lines} lines, {bytes} of values",
+            styled(GOOD, "would import")
+        ));
     }
-    out.line(format!(
+    out.print_line(format!(
         "{} {} lines, {bytes} of values, in {} ({}/s)",
         styled(GOOD, "imported"),
-        output::count(imported.done),
-        output::duration(took),
-        output::count(per_second as u64)
+        output::format_count(summary.written),
+        output::format_duration(elapsed),
+        output::format_count(per_second as u64)
     ))
 }
 
-fn shown_wrong(imported: &Imported) -> Vec<String> {
-    let (shown, more) = imported.wrong.split_at(imported.wrong.len().min(SHOWN_WRONG));
-    let shown = shown.iter().map(|wrong| format!("line {}: {}", wrong.number, wrong.reason));
-    let more = (!more.is_empty())
-        .then(|| format!("and {} more", output::count(more.len() as u64 + imported.more_wrong)));
-    shown.chain(more).collect()
+fn format_invalid_lines(summary: &ImportReport) -> Vec<String> {
+    let (reported, omitted) = summary.errors.split_at(summary.errors.len().min(MAX_REPORTED_LINES));
+    let reported = reported.iter().map(|line| format!("line {}: {}", line.number, line.reason));
+    let omitted = (!omitted.is_empty()).then(|| {
+        format!("and {} more", output::format_count(omitted.len() as u64 + summary.omitted_errors))
+    });
+    reported.chain(omitted).collect()
 }
 
-fn some_wrong(imported: &Imported, dry_run: bool) -> CliError {
-    let wrong = output::count(imported.wrong.len() as u64 + imported.more_wrong);
-    let lines = output::count(imported.lines);
-    let others = match dry_run {
+fn invalid_lines_error(summary: &ImportReport, dry_run: bool) -> CliError {
+    let invalid_count = output::format_count(summary.errors.len() as u64 + summary.omitted_errors);
+    let lines = output::format_count(summary.lines);
+    let outcome = match dry_run {
         true => "nothing was sent".to_owned(),
-        false => format!("the other {} are done", output::count(imported.done)),
+        false => format!("the other {} are done", output::format_count(summary.written)),
     };
-    CliError::new(Code::BadInput, format!("{wrong} of {lines} lines can't be imported; {others}"))
-        .details(shown_wrong(imported))
-        .hint("correct them and run the command again: it doesn't harm lines that are done")
+    CliError::new(
+        Code::BadInput,
+        format!("{invalid_count} of {lines} lines can't be imported; {outcome}"),
+    )
+    .details(format_invalid_lines(summary))
+    .hint("correct them and run the command again: it doesn't harm lines that are done")
 }
 
-fn ended_early(
-    stopped: &Stopped,
-    imported: &Imported,
+fn aborted_error(
+    abort: &ImportInterruption,
+    summary: &ImportReport,
     args: &ImportArgs,
     context: &Context,
 ) -> CliError {
-    let done = output::count(imported.done);
-    let first = stopped.first_undone;
-    let error = match &stopped.why {
-        StopReason::Input(error) => CliError::file(args.input(), "read", error),
-        StopReason::TooManyWrong => {
+    let done_count = output::format_count(summary.written);
+    let resume_line = abort.resume_line;
+    let error = match &abort.reason {
+        StopReason::Input(error) => CliError::file_io(args.input(), "read", error),
+        StopReason::TooManyErrors => {
             CliError::new(Code::BadInput, "too many lines have failed: the import has stopped")
         }
-        StopReason::Cluster(failure) => {
-            let code = explain::failed(failure, context).code();
-            CliError::new(code, format!("the import stopped: {failure}"))
+        StopReason::Cluster(cause) => {
+            let code = diagnose::to_cli_error(cause, context).code();
+            CliError::new(code, format!("the import stopped: {cause}"))
         }
     };
-    let mut error =
-        error.detail(format!("{done} lines are done, all before line {first} among them"));
-    if stopped.unsure > 0 {
-        let unsure = output::count(stopped.unsure);
-        error = error.detail(format!("{unsure} lines were in flight and may be done"));
+    let mut error = error
+        .detail(format!("{done_count} lines are done, all before line {resume_line} among them"));
+    if abort.uncertain_lines > 0 {
+        let in_flight = output::format_count(abort.uncertain_lines);
+        error = error.detail(format!("{in_flight} lines were in flight and may be done"));
     }
-    let again = match args.input().to_str() {
-        Some("-") => format!("run it again from the start, or from line {first} on"),
-        _ if !imported.can_be_cut => "run it again from the start".to_owned(),
+    let hint = match args.input().to_str() {
+        Some("-") => format!("run it again from the start, or from line {resume_line} on"),
+        _ if !summary.is_splittable => "run it again from the start".to_owned(),
         _ => {
-            let file = output::shell_quoted(args.input().as_os_str().as_bytes());
+            let file = output::shell_quote(args.input().as_os_str().as_bytes());
             format!(
-                "run it again from the start, or from that line: tail -n +{first} {file} | raft-ctl \
-                 import -"
+                "run it again from the start, or from that line: tail -n +{resume_line} {file} | \
+                 raft-ctl import -"
             )
         }
     };
-    error.details(shown_wrong(imported)).hint(again)
+    error.details(format_invalid_lines(summary)).hint(hint)
 }

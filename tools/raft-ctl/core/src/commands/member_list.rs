@@ -4,8 +4,8 @@ use raft_model::{MemberInfo, MemberRole};
 use serde_json::{Value, json};
 
 /// All members in one line: `1 a:7001, 2 b:7001 learner, 3 c:7001 absent`.
-pub fn members_text(members: &[MemberInfo]) -> String {
-    let text = |member: &MemberInfo| {
+pub fn format_members(members: &[MemberInfo]) -> String {
+    let format_member = |member: &MemberInfo| {
         let role = match member.standing {
             MemberRole::Voter => String::new(),
             other => format!(" {}", member_role_name(other)),
@@ -14,7 +14,7 @@ pub fn members_text(members: &[MemberInfo]) -> String {
         let absent = if member.incarnation.is_none() { " absent" } else { "" };
         format!("{} {}{role}{absent}", member.id, member.address)
     };
-    members.iter().map(text).collect::<Vec<_>>().join(", ")
+    members.iter().map(format_member).collect::<Vec<_>>().join(", ")
 }
 
 /// The members as `--json` prints them.

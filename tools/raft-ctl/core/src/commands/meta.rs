@@ -1,11 +1,11 @@
 //! `meta show`: the identity, term and vote of a node.
 
-use raft_ctl_args::{Global, MetaCommand};
+use raft_ctl_args::{GlobalArgs, MetaCommand};
 use raft_model::LogId;
-use raft_storage::Meta;
+use raft_storage::DirectoryMetadata;
 use serde::Serialize;
 
-use super::log::{failed, open};
+use super::log::{open_directory, storage_error};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -28,32 +28,32 @@ struct MetaObject {
     floor_offset: u64,
     hard_state_copies_ok: [bool; 2],
     identity_copies_ok: [bool; 2],
-    snapshots: Vec<SnapshotName>,
+    snapshots: Vec<SnapshotLogId>,
 }
 
 /// The last entry of a snapshot.
 #[derive(Serialize)]
-struct SnapshotName {
+struct SnapshotLogId {
     index: u64,
     term: u64,
 }
 
-pub fn run(command: &MetaCommand, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(command: &MetaCommand, global: &GlobalArgs, out: &mut Output) -> Result<Exit, CliError> {
     let MetaCommand::Show(args) = command;
-    let inspection = open(&data_directory(args.dir.as_deref(), global)?)?;
-    let meta = inspection.meta().map_err(|error| failed(&error))?;
-    let snapshots = inspection.snapshots().map_err(|error| failed(&error))?;
-    let snapshots: Vec<LogId> = snapshots.iter().map(|stored| stored.last).collect();
-    let live = inspection.is_live();
+    let inspector = open_directory(&data_directory(args.dir.as_deref(), global)?)?;
+    let meta = inspector.metadata().map_err(|error| storage_error(&error))?;
+    let snapshots = inspector.snapshots().map_err(|error| storage_error(&error))?;
+    let snapshots: Vec<LogId> = snapshots.iter().map(|snapshot| snapshot.last).collect();
+    let live = inspector.is_live();
     if out.is_json() {
-        out.json(&object(&meta, &snapshots, live))?;
+        out.print_json(&to_json_object(&meta, &snapshots, live))?;
     } else {
-        text(&meta, &snapshots, live, out)?;
+        print_text(&meta, &snapshots, live, out)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn object(meta: &Meta, snapshots: &[LogId], live: bool) -> MetaObject {
+fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], live: bool) -> MetaObject {
     let vote = meta.hard_state.vote;
     MetaObject {
         v: VERSION,
@@ -73,44 +73,51 @@ fn object(meta: &Meta, snapshots: &[LogId], live: bool) -> MetaObject {
         identity_copies_ok: meta.identity_copies,
         snapshots: snapshots
             .iter()
-            .map(|last| SnapshotName { index: last.index.0, term: last.term.0 })
+            .map(|last| SnapshotLogId { index: last.index.0, term: last.term.0 })
             .collect(),
     }
 }
 
-fn text(meta: &Meta, snapshots: &[LogId], live: bool, out: &mut Output) -> Result<(), CliError> {
+fn print_text(
+    meta: &DirectoryMetadata,
+    snapshots: &[LogId],
+    live: bool,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let state = if live { "  in use" } else { "" };
-    out.line(styled(BOLD, format!("node {}{state}", meta.identity.node)))?;
-    out.line(format!("  incarnation  {}", meta.identity.incarnation))?;
+    out.print_line(styled(BOLD, format!("node {}{state}", meta.identity.node)))?;
+    out.print_line(format!("  incarnation  {}", meta.identity.incarnation))?;
     match meta.identity.cluster {
-        Some((cluster, epoch)) => out.line(format!("  cluster      {cluster} epoch {epoch}"))?,
-        None => out.line("  cluster      none yet")?,
+        Some((cluster, epoch)) => {
+            out.print_line(format!("  cluster      {cluster} epoch {epoch}"))?
+        }
+        None => out.print_line("  cluster      none yet")?,
     }
-    out.line(format!("  term         {}", meta.hard_state.term))?;
+    out.print_line(format!("  term         {}", meta.hard_state.term))?;
     match meta.hard_state.vote {
         Some(vote) => {
-            out.line(format!("  voted for    node {} ({})", vote.id, vote.incarnation))?
+            out.print_line(format!("  voted for    node {} ({})", vote.id, vote.incarnation))?
         }
-        None => out.line("  voted for    no node in this term")?,
+        None => out.print_line("  voted for    no node in this term")?,
     }
-    let stop = match (live, meta.clean) {
+    let shutdown = match (live, meta.clean) {
         (true, _) => "",
         (false, true) => ", last shutdown clean",
         (false, false) => ", last shutdown not clean",
     };
-    out.line(format!("  starts       {}{stop}", meta.boot))?;
+    out.print_line(format!("  starts       {}{shutdown}", meta.boot))?;
     let names: Vec<String> = snapshots.iter().map(LogId::to_string).collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    out.line(format!("  snapshots    {names}"))?;
+    out.print_line(format!("  snapshots    {names}"))?;
     let segment = meta.floor.ordinal;
     let offset = meta.floor.offset;
-    out.line(format!("  floor        segment {segment:016x} is durable up to {offset:#x}"))?;
-    out.line(format!("  hard state   {}", copies(meta.hard_state_copies)))?;
-    out.line(format!("  identity     {}", copies(meta.identity_copies)))
+    out.print_line(format!("  floor        segment {segment:016x} is durable up to {offset:#x}"))?;
+    out.print_line(format!("  hard state   {}", format_copy_status(meta.hard_state_copies)))?;
+    out.print_line(format!("  identity     {}", format_copy_status(meta.identity_copies)))
 }
 
-fn copies(good: [bool; 2]) -> String {
-    match good {
+fn format_copy_status(intact: [bool; 2]) -> String {
+    match intact {
         [true, true] => styled(GOOD, "both copies intact"),
         [true, false] => styled(WARN, "second copy damaged; the next start repairs it"),
         [false, true] => styled(WARN, "first copy damaged; the next start repairs it"),

@@ -3,20 +3,20 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use raft_commands::redis::typed_scan::{Content, Detail, TypedRecord};
-use raft_ctl_args::{KeysArgs, ScanArgs};
+use raft_commands::redis::typed_scan::{RecordContent, ScanDetail, TypedRecord};
+use raft_ctl_args::{KeyRangeArgs, ScanArgs};
 use raft_state::kv::{MAX_KEY_BYTES, Scan};
 use serde::Serialize;
 
-use super::answers;
 use super::collections::{self, CollectionObject};
-use super::reading::Reading;
-use crate::age::Age;
+use super::kv_format;
+use super::scanner::KeyScanner;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, DIM, Output, VERSION, styled};
+use crate::staleness::Staleness;
 
 /// A key, as `--json` and `export` print it.
 #[derive(Serialize)]
@@ -44,22 +44,22 @@ pub(super) struct RecordObject<'a> {
 
 /// The last line of `scan --json`.
 #[derive(Serialize)]
-struct EndObject<'a> {
+struct ScanTrailer<'a> {
     v: u32,
     end: bool,
     keys: u64,
     read_index: u64,
     cursor: Option<Blob<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    age_seconds: Option<Age>,
+    age_seconds: Option<Staleness>,
 }
 
 impl RecordObject<'_> {
     /// The object of `scan`, which has only the type and the length of a collection.
     fn new(record: &TypedRecord) -> RecordObject<'_> {
         let value = match &record.content {
-            Content::Value(value) => Some(Blob(value)),
-            Content::Collection(_) | Content::Length(_) => None,
+            RecordContent::Value(value) => Some(Blob(value)),
+            RecordContent::CollectionChunk(_) | RecordContent::Length(_) => None,
         };
         RecordObject {
             key: Blob(&record.key),
@@ -91,87 +91,95 @@ impl RecordObject<'_> {
     }
 }
 
-pub fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let scan = Scan { keys_only: args.keys_only, ..scan_of(&args.keys)? };
-    let mut reading = Reading::new(context, scan, Detail::Nothing);
-    reading.limit = args.limit.unwrap_or(u64::MAX);
-    let mut oldest = None;
-    let room = answers::room(args.full, out);
-    reading.each_page(|page, _| {
-        oldest = Age::of(page, context).map(|age| age.or_older(oldest));
+pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+    let scan = Scan { keys_only: args.keys_only, ..scan_from_args(&args.keys)? };
+    let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
+    scanner.limit = args.limit.unwrap_or(u64::MAX);
+    let mut max_staleness = None;
+    let width = kv_format::line_width(args.full, out);
+    scanner.for_each_page(|page, _| {
+        max_staleness = Staleness::from_response(page, context)
+            .map(|staleness| staleness.max_with(max_staleness));
         for record in &page.answer.records {
-            print(record, args.keys_only, room, out)?;
+            print_record(record, args.keys_only, width, out)?;
         }
         out.flush()
     })?;
-    reading.note_if_interrupted();
-    let cursor = reading.cursor.as_deref();
+    scanner.warn_if_inconsistent();
+    let cursor = scanner.cursor.as_deref();
     if out.is_json() {
-        let keys = reading.keys_read;
+        let keys = scanner.keys_read;
         let cursor = cursor.map(Blob);
         // If a node failed in the middle, the pages are of several entries. A watch from the lowest
         // one repeats some changes, and misses none.
-        let read_index = reading.lowest_read_index().0;
-        let age_seconds = oldest;
-        out.json(&EndObject { v: VERSION, end: true, keys, read_index, cursor, age_seconds })?;
-        return Ok(Exit::Done);
+        let read_index = scanner.lowest_read_index().0;
+        let age_seconds = max_staleness;
+        out.print_json(&ScanTrailer {
+            v: VERSION,
+            end: true,
+            keys,
+            read_index,
+            cursor,
+            age_seconds,
+        })?;
+        return Ok(Exit::Success);
     }
     if out.is_terminal() {
         let option = if args.keys.reverse { "--to" } else { "--from" };
-        let more = cursor.map_or(String::new(), |cursor| {
-            format!("; more follow: {option} {}", as_argument(cursor, context))
+        let resume_hint = cursor.map_or(String::new(), |cursor| {
+            format!("; more follow: {option} {}", format_key_argument(cursor, context))
         });
-        let keys = output::counted(reading.keys_read, "key", "keys");
-        out.line(styled(DIM, format!("{keys}{more}")))?;
+        let keys = output::pluralize(scanner.keys_read, "key", "keys");
+        out.print_line(styled(DIM, format!("{keys}{resume_hint}")))?;
     }
-    if let Some(age) = oldest {
+    if let Some(staleness) = max_staleness {
         out.flush()?;
-        age.print();
+        staleness.print();
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Prints a key in about `room` columns.
-pub(super) fn print(
+/// Prints a key in about `width` columns.
+pub(super) fn print_record(
     record: &TypedRecord,
     keys_only: bool,
-    room: usize,
+    width: usize,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let pair = |value| answers::pair(&record.key, value, room);
+    let pair = |value| kv_format::format_pair(&record.key, value, width);
     match &record.content {
-        _ if out.is_json() => out.json(&RecordObject::new(record)),
-        Content::Value(value) => out.line(pair(Some(value))),
-        Content::Collection(collection) if !keys_only => {
-            out.line(format!("{} = {}", pair(None), collections::summary(collection)))
+        _ if out.is_json() => out.print_json(&RecordObject::new(record)),
+        RecordContent::Value(value) => out.print_line(pair(Some(value))),
+        RecordContent::CollectionChunk(collection) if !keys_only => {
+            out.print_line(format!("{} = {}", pair(None), collections::format_summary(collection)))
         }
-        _ => out.line(pair(None)),
+        _ => out.print_line(pair(None)),
     }
 }
 
 /// A key as arguments that can be pasted into a POSIX shell, or into `raft-ctl shell`.
-fn as_argument(key: &[u8], context: &Context) -> String {
-    let escaped = output::escaped(key);
-    let word = output::shell_quoted(escaped.as_bytes());
-    let needs_option = escaped.as_bytes() != key && !context.global.escaped;
-    if needs_option { format!("{word} --escaped") } else { word }
+fn format_key_argument(key: &[u8], context: &Context) -> String {
+    let escaped = output::escape_bytes(key);
+    let quoted = output::shell_quote(escaped.as_bytes());
+    let needs_escaped_flag = escaped.as_bytes() != key && !context.global.escaped;
+    if needs_escaped_flag { format!("{quoted} --escaped") } else { quoted }
 }
 
-pub(super) fn scan_of(keys: &KeysArgs) -> Result<Scan<'_>, CliError> {
+pub(super) fn scan_from_args(args: &KeyRangeArgs) -> Result<Scan<'_>, CliError> {
     Ok(Scan {
-        prefix: bounded("PREFIX", &keys.prefix)?,
-        from: bounded("--from", &keys.from)?,
-        to: bounded("--to", &keys.to)?,
-        backward: keys.reverse,
+        prefix: parse_bound("PREFIX", &args.prefix)?,
+        from: parse_bound("--from", &args.from)?,
+        to: parse_bound("--to", &args.to)?,
+        backward: args.reverse,
         ..Scan::ALL
     })
 }
 
-pub(super) fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
+pub(super) fn parse_bound<'a>(arg_name: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
     let bytes = key.as_bytes();
     if bytes.len() <= MAX_KEY_BYTES as usize {
         return Ok(bytes);
     }
-    let message = format!("{what} has {} bytes, {MAX_KEY_BYTES} are allowed", bytes.len());
+    let message = format!("{arg_name} has {} bytes, {MAX_KEY_BYTES} are allowed", bytes.len());
     Err(CliError::new(Code::TooLarge, message).hint("nothing was sent"))
 }

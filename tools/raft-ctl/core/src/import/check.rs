@@ -1,13 +1,13 @@
 //! The first pass over a source: counts its keys, and finds what can't be imported.
 //!
 //! A source returns a string as one *record*, and a large collection as several in a row. A key
-//! that the cluster can't hold is *left out*: [`Checked`] remembers it, and hides its records from
+//! that the cluster can't hold is *left out*: [`CheckReport`] remembers it, and hides its records from
 //! the later passes, which write and compare.
 
 use std::collections::HashSet;
 
-use super::probe::{Permission, Probe};
-use super::source::{Item, Record, Source};
+use super::probe::{ClusterProbe, Permission};
+use super::source::{ImportRecord, ImportSource, SourceItem};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::progress::Progress;
@@ -17,27 +17,27 @@ use crate::{input, output};
 pub(super) const MAX_LISTED: u64 = 20;
 
 /// The most keys that an import leaves out because the cluster can't hold them. It keeps their names.
-const MAX_LEFT_OUT: usize = 100_000;
+const MAX_SKIPPED_KEYS: usize = 100_000;
 
 /// How many warnings and unsupported items the check prints.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Listing {
+pub(super) enum ReportDetail {
     /// The first [`MAX_LISTED`] of each.
-    Short,
+    Truncated,
     /// All of them, for `--dry-run`.
-    Complete,
+    Full,
 }
 
-impl Listing {
+impl ReportDetail {
     /// Whether the item with this number, counted from 1, is printed.
-    fn includes(self, number: u64) -> bool {
-        self == Listing::Complete || number <= MAX_LISTED
+    fn includes(self, position: u64) -> bool {
+        self == ReportDetail::Full || position <= MAX_LISTED
     }
 }
 
 /// The result of the first pass.
 #[derive(Default)]
-pub(super) struct Checked {
+pub(super) struct CheckReport {
     /// How many keys can be imported.
     pub(super) keys: u64,
     /// The size of their values.
@@ -47,81 +47,85 @@ pub(super) struct Checked {
     /// How many keys and other items can't be imported.
     pub(super) unsupported: u64,
     /// The keys that are too long, or have too long a value. Later passes skip them.
-    left_out: HashSet<Vec<u8>>,
+    skipped_keys: HashSet<Vec<u8>>,
     /// The size of the current key's records so far. It is counted at the key's last record.
     current_key_bytes: u64,
 }
 
-impl Checked {
+impl CheckReport {
     /// Reads the source, and prints what can't be imported as it finds it. `probe` asks the cluster
     /// about its limits and the user's permissions. Without one, only the length of keys is
     /// checked.
-    pub(super) fn new(
-        source: &mut dyn Source,
-        mut probe: Option<Probe<'_>>,
-        listing: Listing,
-    ) -> Result<Checked, CliError> {
-        let mut checked = Checked::default();
+    pub(super) fn from_source(
+        source: &mut dyn ImportSource,
+        mut probe: Option<ClusterProbe<'_>>,
+        detail: ReportDetail,
+    ) -> Result<CheckReport, CliError> {
+        let mut report = CheckReport::default();
         let mut warning_count = 0;
         let mut progress = Progress::percent("checking");
         let result = source.read(&mut |item| {
             match item {
-                Item::Record(record) => {
-                    if let Some(what) = checked.add(&record, probe.as_mut())? {
-                        checked.add_unsupported(&what, listing, &progress);
+                SourceItem::Record(record) => {
+                    if let Some(description) = report.add_record(&record, probe.as_mut())? {
+                        report.add_unsupported(&description, detail, &progress);
                     }
                 }
-                Item::Unsupported(what) => checked.add_unsupported(&what, listing, &progress),
-                Item::Warning(text) => {
+                SourceItem::Unsupported(description) => {
+                    report.add_unsupported(&description, detail, &progress)
+                }
+                SourceItem::Warning(message) => {
                     warning_count += 1;
-                    if listing.includes(warning_count) {
-                        progress.note(&format!("warning: {text}"));
+                    if detail.includes(warning_count) {
+                        progress.print_note(&format!("warning: {message}"));
                     }
                 }
-                Item::Progress { done, total } => progress.set_part(done, total),
+                SourceItem::Progress { done, total } => {
+                    progress.set_position_and_total(done, total)
+                }
             }
             Ok(())
         });
         progress.clear();
-        if !listing.includes(checked.unsupported) {
-            let more = output::count(checked.unsupported - MAX_LISTED);
-            output::note(&format!("unsupported: {more} more; --dry-run names all"));
+        if !detail.includes(report.unsupported) {
+            let more = output::format_count(report.unsupported - MAX_LISTED);
+            output::print_note(&format!("unsupported: {more} more; --dry-run names all"));
         }
         result?;
-        Ok(checked)
+        Ok(report)
     }
 
-    fn add_unsupported(&mut self, what: &str, listing: Listing, progress: &Progress) {
+    fn add_unsupported(&mut self, description: &str, detail: ReportDetail, progress: &Progress) {
         self.unsupported += 1;
-        if listing.includes(self.unsupported) {
-            progress.note(&format!("unsupported: {what}"));
+        if detail.includes(self.unsupported) {
+            progress.print_note(&format!("unsupported: {description}"));
         }
     }
 
     /// Counts a record. If the cluster can't hold it, this leaves its key out, and returns why.
-    fn add(
+    fn add_record(
         &mut self,
-        record: &Record,
-        probe: Option<&mut Probe<'_>>,
+        record: &ImportRecord,
+        probe: Option<&mut ClusterProbe<'_>>,
     ) -> Result<Option<String>, CliError> {
-        if self.is_left_out(record) {
+        if self.is_skipped(record) {
             return Ok(None);
         }
-        let why_unfit = match probe {
+        let rejection = match probe {
             // Writing isn't enough: the comparison at the end reads each key.
-            Some(probe) => probe.why_unfit(record, Permission::ReadWrite)?,
-            None => input::check_key(&record.key).err(),
+            Some(probe) => probe.rejection_reason(record, Permission::ReadWrite)?,
+            None => input::validate_key(&record.key).err(),
         };
-        if let Some(why) = why_unfit {
-            self.leave_out(record)?;
-            return Ok(Some(format!("{}: {why}", output::quoted_briefly(&record.key))));
+        if let Some(reason) = rejection {
+            self.skip_key(record)?;
+            return Ok(Some(format!("{}: {reason}", output::quote_short(&record.key))));
         }
         if record.is_first() {
             self.current_key_bytes = 0;
         }
-        self.current_key_bytes += record.bytes();
+        self.current_key_bytes += record.value_bytes();
         if record.is_last() {
-            if record.life.is_over() {
+            if record.expiry.is_expired() {
                 self.expired += 1;
             } else {
                 self.keys += 1;
@@ -131,35 +135,35 @@ impl Checked {
         Ok(None)
     }
 
-    fn leave_out(&mut self, record: &Record) -> Result<(), CliError> {
-        if self.left_out.len() == MAX_LEFT_OUT {
-            let text = format!("more than {MAX_LEFT_OUT} keys or values are too long");
-            return Err(CliError::new(Code::NotImportable, text).hint("nothing was written"));
+    fn skip_key(&mut self, record: &ImportRecord) -> Result<(), CliError> {
+        if self.skipped_keys.len() == MAX_SKIPPED_KEYS {
+            let message = format!("more than {MAX_SKIPPED_KEYS} keys or values are too long");
+            return Err(CliError::new(Code::NotImportable, message).hint("nothing was written"));
         }
-        self.left_out.insert(record.key.clone());
+        self.skipped_keys.insert(record.key.clone());
         Ok(())
     }
 
-    fn is_left_out(&self, record: &Record) -> bool {
-        self.left_out.contains(&record.key)
+    fn is_skipped(&self, record: &ImportRecord) -> bool {
+        self.skipped_keys.contains(&record.key)
     }
 
     /// Makes a later pass over the source, with the records that can be imported. `activity` labels the
     /// line of progress.
     pub(super) fn for_each_record(
         &self,
-        source: &mut dyn Source,
+        source: &mut dyn ImportSource,
         activity: &str,
-        mut on_record: impl FnMut(Record) -> Result<(), CliError>,
+        mut on_record: impl FnMut(ImportRecord) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let mut progress = Progress::keys(activity, self.keys + self.expired);
         let mut keys_done = 0;
         let result = source.read(&mut |item| match item {
-            Item::Record(record) if !self.is_left_out(&record) => {
+            SourceItem::Record(record) if !self.is_skipped(&record) => {
                 if record.is_last() {
                     keys_done += 1;
                 }
-                progress.set(keys_done);
+                progress.set_position(keys_done);
                 on_record(record)
             }
             _ => Ok(()),
@@ -169,12 +173,13 @@ impl Checked {
     }
 
     /// Counts a new snapshot of the same source. The same keys are left out.
-    pub(super) fn recount(&self, source: &mut dyn Source) -> Result<Checked, CliError> {
-        let mut recounted = Checked { left_out: self.left_out.clone(), ..Checked::default() };
+    pub(super) fn recount(&self, source: &mut dyn ImportSource) -> Result<CheckReport, CliError> {
+        let mut report =
+            CheckReport { skipped_keys: self.skipped_keys.clone(), ..CheckReport::default() };
         self.for_each_record(source, "reading", |record| {
-            recounted.add(&record, None)?;
+            report.add_record(&record, None)?;
             Ok(())
         })?;
-        Ok(recounted)
+        Ok(report)
     }
 }

@@ -15,13 +15,13 @@ use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::Error;
 
-use super::lines::{Line, WrongLine};
-use super::source::{Life, Part, Record, Value};
+use super::lines::{ImportLine, LineError};
+use super::source::{CollectionPart, ImportRecord, RecordExpiry, RecordValue};
 use crate::output::{self, OwnedBlob};
 
 /// The fields of such a line.
 #[derive(Deserialize)]
-struct Object {
+struct CollectionLineJson {
     #[serde(deserialize_with = "super::lines::key")]
     key: OwnedBlob,
     #[serde(rename = "type")]
@@ -39,52 +39,57 @@ struct Object {
 /// Whether a line has the field `type`, and no `value`.
 pub(super) fn is_collection(line: &[u8]) -> bool {
     #[derive(Deserialize)]
-    struct Marks {
+    struct MarkerFields {
         #[serde(rename = "type")]
         _kind: IgnoredAny,
         value: Option<IgnoredAny>,
     }
-    serde_json::from_slice::<Marks>(line).is_ok_and(|marks| marks.value.is_none())
+    serde_json::from_slice::<MarkerFields>(line).is_ok_and(|fields| fields.value.is_none())
 }
 
-pub(super) fn parse(line: &[u8]) -> Result<Record, Error> {
-    let object: Object = serde_json::from_slice(line)?;
+pub(super) fn parse(line: &[u8]) -> Result<ImportRecord, Error> {
+    let object: CollectionLineJson = serde_json::from_slice(line)?;
     let OwnedBlob(key) = object.key;
     let Some(kind) = MapKind::ALL.into_iter().find(|kind| kind.name() == object.kind) else {
         return Err(Error::custom("\"type\" must be hash, list, set, zset or stream"));
     };
-    let database = Database::of(&key).ok_or_else(|| {
+    let database = Database::from_key(&key).ok_or_else(|| {
         Error::custom("the key of a collection begins with the byte 0xff only as in a database")
     })?;
     let mut elements = Vec::new();
-    for (json, number) in object.elements.into_iter().zip(1_usize..) {
+    for (json, position) in object.elements.into_iter().zip(1_usize..) {
         let element = parse_element(kind, json)
-            .map_err(|why| Error::custom(format!("element {number}: {why}")))?;
+            .map_err(|reason| Error::custom(format!("element {position}: {reason}")))?;
         elements.push(element);
     }
     if object.more && elements.is_empty() {
         return Err(Error::custom("a line with \"more\" must have elements"));
     }
-    let part = Part { kind, database, elements, offset: object.offset, more: object.more };
-    Ok(Record { key, value: Value::Part(part), life: Life::from_deadline(object.expires_at_ms) })
+    let part =
+        CollectionPart { kind, database, elements, offset: object.offset, has_more: object.more };
+    Ok(ImportRecord {
+        key,
+        value: RecordValue::Part(part),
+        expiry: RecordExpiry::from_unix_ms(object.expires_at_ms),
+    })
 }
 
 /// An element of a list or set is one word. Any other is an array of words.
 fn parse_element(kind: MapKind, json: serde_json::Value) -> Result<Element, String> {
-    let words = match elements::has_single_words(kind) {
-        true => OwnedBlob::deserialize(json).map(|word| vec![word]),
+    let fields = match elements::has_scalar_elements(kind) {
+        true => OwnedBlob::deserialize(json).map(|field| vec![field]),
         false => Vec::deserialize(json),
     };
-    let words = words.map_err(|error| error.to_string())?;
-    let element: Element = words.into_iter().map(|OwnedBlob(word)| Bytes::from(word)).collect();
-    elements::check(kind, &element)?;
+    let fields = fields.map_err(|error| error.to_string())?;
+    let element: Element = fields.into_iter().map(|OwnedBlob(field)| Bytes::from(field)).collect();
+    elements::validate(kind, &element)?;
     Ok(element)
 }
 
 /// Checks that the lines of a collection follow each other, so that none is imported with a gap, or
 /// with a part twice.
 #[derive(Default)]
-pub(super) struct Sequence {
+pub(super) struct CollectionTracker {
     open: Option<OpenCollection>,
 }
 
@@ -97,45 +102,45 @@ struct OpenCollection {
     first_line: u64,
 }
 
-impl Sequence {
+impl CollectionTracker {
     /// The first line of the collection that isn't complete yet.
-    pub(super) fn open_since(&self) -> Option<u64> {
+    pub(super) fn open_collection_start(&self) -> Option<u64> {
         self.open.as_ref().map(|open| open.first_line)
     }
 
-    /// Call this before [`Sequence::add`], with the key of the next line; with `None` if that line is
+    /// Call this before [`CollectionTracker::add_line`], with the key of the next line; with `None` if that line is
     /// wrong, or the input has ended. It returns an error if this leaves a collection incomplete.
     ///
     /// A line with the same key never does: it continues the collection, replaces it, or is itself wrong.
-    pub(super) fn end_unless_key_is(&mut self, next_key: Option<&[u8]>) -> Option<WrongLine> {
+    pub(super) fn close_on_key_change(&mut self, next_key: Option<&[u8]>) -> Option<LineError> {
         let incomplete = self.open.take_if(|open| next_key != Some(&open.key))?;
         let kind = incomplete.kind.name();
-        let key = output::quoted_briefly(&incomplete.key);
+        let key = output::quote_short(&incomplete.key);
         let reason = format!("the {kind} {key} is incomplete: its last line is missing");
-        Some(WrongLine { number: incomplete.first_line, reason })
+        Some(LineError { number: incomplete.first_line, reason })
     }
 
     /// Takes the next line. If that continues a collection, its `key_start` becomes the number of the
     /// collection's first line.
-    pub(super) fn add(&mut self, mut line: Line) -> Result<Line, WrongLine> {
+    pub(super) fn add_line(&mut self, mut line: ImportLine) -> Result<ImportLine, LineError> {
         // `end_unless_key_is` has run, so a collection that is still open has the key of this line.
         let previous = self.open.take();
-        let Value::Part(part) = &line.record.value else { return Ok(line) };
+        let RecordValue::Part(part) = &line.record.value else { return Ok(line) };
         if part.offset > 0 {
             let continued =
                 previous.filter(|open| open.kind == part.kind && open.next_offset == part.offset);
             let Some(continued) = continued else {
                 let reason = "it continues a collection, but not the line before it".to_owned();
-                return Err(WrongLine { number: line.number, reason });
+                return Err(LineError { number: line.number, reason });
             };
-            line.key_start = continued.first_line;
+            line.key_start_line = continued.first_line;
         }
-        if part.more {
+        if part.has_more {
             self.open = Some(OpenCollection {
                 key: line.record.key.clone(),
                 kind: part.kind,
                 next_offset: part.offset + part.elements.len() as u64,
-                first_line: line.key_start,
+                first_line: line.key_start_line,
             });
         }
         Ok(line)

@@ -1,9 +1,9 @@
 //! The last pass over a source: reads each of its keys from the cluster, and compares type, value and
 //! time to live.
 //!
-//! The calling thread reads the source, and sends the [`Expected`] keys through a channel in
+//! The calling thread reads the source, and sends the [`ExpectedKey`] keys through a channel in
 //! batches. Several threads take them from there, and look them up in the cluster. Values are
-//! compared by their [`Fingerprint`]s, so none has to be kept.
+//! compared by their [`ValueFingerprint`]s, so none has to be kept.
 //!
 //! A file may have the same key twice, and then the cluster has only the later value. So if there are
 //! differences, the source is read once more, to drop those of records that were overwritten.
@@ -14,26 +14,28 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{mem, thread};
 
-use raft_client::{Client, InspectedKey, KeyLife};
-use raft_commands::etcd::session_name;
-use raft_commands::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+use raft_client::{Client, InspectedKey, KeyExpiry};
+use raft_commands::etcd::lease_session_name;
+use raft_commands::redis::typed_scan::{
+    ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
+};
 use raft_model::{Index, LogTime};
 use raft_state::kv::{MAX_TIME_TO_LIVE, Scan};
 
-use super::check::{Checked, MAX_LISTED};
-use super::fingerprint::Fingerprint;
-use super::lookup::{self, Wanted};
-use super::source::{Life, Record, Source, Value, now_ms};
+use super::check::{CheckReport, MAX_LISTED};
+use super::fingerprint::ValueFingerprint;
+use super::lookup::{self, LookupMode};
+use super::source::{ImportRecord, ImportSource, RecordExpiry, RecordValue, now_ms};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{explain, output};
+use crate::{diagnose, output};
 
 /// How much two deadlines may differ: the cluster counts a time to live from when it gets the write.
-const DEADLINE_TOLERANCE_MS: u64 = 60_000;
+const EXPIRY_TOLERANCE_MS: u64 = 60_000;
 
 /// A key that expires within this time isn't compared, since it may be missing already.
-const ABOUT_TO_EXPIRE: Duration = Duration::from_secs(1);
+const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
 
 /// A batch ends with the key that brings its values to this size.
 const BATCH_VALUE_BYTES: u64 = 1 << 20;
@@ -42,96 +44,96 @@ const BATCH_VALUE_BYTES: u64 = 1 << 20;
 const MAX_DIFFERENCES: usize = 100_000;
 
 /// How often the reading of a collection starts, if nodes fail during it.
-const COLLECTION_ATTEMPTS: usize = 3;
+const MAX_COLLECTION_READ_ATTEMPTS: usize = 3;
 
 /// What the cluster should have for one key.
-struct Expected {
+struct ExpectedKey {
     /// The number of the key's last record in the source.
     record_number: u64,
     key: Vec<u8>,
-    life: Life,
-    fingerprint: Fingerprint,
+    expiry: RecordExpiry,
+    fingerprint: ValueFingerprint,
 }
 
 /// What the cluster has for one key.
-struct Found {
+struct ActualKey {
     key: InspectedKey,
     /// In milliseconds since 1970. `None` if the key has no time to live.
-    deadline_ms: Option<i64>,
+    expires_at_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy)]
-enum Mismatch {
+enum MismatchKind {
     Missing,
     Value,
-    TimeToLive,
+    Ttl,
 }
 
 /// How a key differs between the source and the cluster.
-struct Difference {
-    /// As in [`Expected`].
+struct KeyDifference {
+    /// As in [`ExpectedKey`].
     record_number: u64,
-    mismatch: Mismatch,
+    mismatch: MismatchKind,
 }
 
 /// The result of a comparison.
 #[derive(Default)]
-pub(super) struct Compared {
+pub(super) struct ComparisonReport {
     /// How many of the source's keys the cluster has.
-    pub(super) found: u64,
-    differences: BTreeMap<Vec<u8>, Difference>,
+    pub(super) found_keys: u64,
+    differences: BTreeMap<Vec<u8>, KeyDifference>,
     /// How many differences there are beyond [`MAX_DIFFERENCES`].
-    more_differences: u64,
+    omitted_differences: u64,
 }
 
 /// The result so far, or the first failure of a thread.
-type SharedResult = Mutex<Result<Compared, CliError>>;
+type SharedResult = Mutex<Result<ComparisonReport, CliError>>;
 
-impl Compared {
+impl ComparisonReport {
     /// Fails if there is a difference.
-    pub(super) fn check(&self, source_name: &str) -> Result<(), CliError> {
-        let count = self.differences.len() as u64 + self.more_differences;
+    pub(super) fn ensure_no_differences(&self, source_name: &str) -> Result<(), CliError> {
+        let count = self.differences.len() as u64 + self.omitted_differences;
         if count == 0 {
             return Ok(());
         }
-        let listed = self.differences.iter().take(MAX_LISTED as usize).map(|(key, difference)| {
-            let how = match difference.mismatch {
-                Mismatch::Missing => "the cluster lacks it",
-                Mismatch::Value => "its value differs",
-                Mismatch::TimeToLive => "its time to live differs",
+        let details = self.differences.iter().take(MAX_LISTED as usize).map(|(key, difference)| {
+            let reason = match difference.mismatch {
+                MismatchKind::Missing => "the cluster lacks it",
+                MismatchKind::Value => "its value differs",
+                MismatchKind::Ttl => "its time to live differs",
             };
-            format!("{}: {how}", output::quoted_briefly(key))
+            format!("{}: {reason}", output::quote_short(key))
         });
-        let keys_differ = output::counted(count, "key differs", "keys differ");
-        let text = format!("{keys_differ} between {source_name} and the cluster");
-        Err(CliError::new(Code::Differs, text)
-            .details(listed)
+        let keys_differ = output::pluralize(count, "key differs", "keys differ");
+        let message = format!("{keys_differ} between {source_name} and the cluster");
+        Err(CliError::new(Code::Differs, message)
+            .details(details)
             .hint("if clients have changed neither of them, run the import again"))
     }
 
-    fn add_difference(&mut self, key: Vec<u8>, difference: Difference) {
+    fn add_difference(&mut self, key: Vec<u8>, difference: KeyDifference) {
         if self.differences.len() >= MAX_DIFFERENCES {
-            self.more_differences += 1;
+            self.omitted_differences += 1;
             return;
         }
         // A file may have a key twice, and the threads finish in any order. The later record counts.
-        let known = self.differences.get(&key);
-        if known.is_none_or(|known| known.record_number < difference.record_number) {
+        let existing = self.differences.get(&key);
+        if existing.is_none_or(|existing| existing.record_number < difference.record_number) {
             self.differences.insert(key, difference);
         }
     }
 
     /// Forgets each difference whose record is overwritten by a later one with the same key.
-    fn forget_overwritten(
+    fn remove_overwritten(
         &mut self,
-        source: &mut dyn Source,
-        checked: &Checked,
+        source: &mut dyn ImportSource,
+        check_report: &CheckReport,
     ) -> Result<(), CliError> {
         let mut record_number = 0;
-        checked.for_each_record(source, "comparing", |record| {
+        check_report.for_each_record(source, "comparing", |record| {
             record_number += 1;
-            let known = self.differences.get(&record.key);
-            if known.is_some_and(|known| known.record_number < record_number) {
+            let existing = self.differences.get(&record.key);
+            if existing.is_some_and(|existing| existing.record_number < record_number) {
                 self.differences.remove(&record.key);
             }
             Ok(())
@@ -140,40 +142,40 @@ impl Compared {
 }
 
 /// The settings of a comparison.
-pub(super) struct Comparison<'a> {
+pub(super) struct SourceComparator<'a> {
     pub(super) context: &'a Context,
     /// How many threads look up keys, each with a connection of its own.
     pub(super) connections: u16,
     /// After `--follow`: the last entry before clients began to use the cluster. The keys that they have
     /// written since aren't compared.
-    pub(super) switched_at: Option<Index>,
+    pub(super) cutover_index: Option<Index>,
 }
 
-impl Comparison<'_> {
+impl SourceComparator<'_> {
     pub(super) fn run(
         &self,
-        source: &mut dyn Source,
-        checked: &Checked,
-    ) -> Result<Compared, CliError> {
+        source: &mut dyn ImportSource,
+        check_report: &CheckReport,
+    ) -> Result<ComparisonReport, CliError> {
         let (sender, receiver) = sync_channel(self.connections.into());
         let receiver = Mutex::new(receiver);
-        let result = Mutex::new(Ok(Compared::default()));
+        let result = Mutex::new(Ok(ComparisonReport::default()));
         thread::scope(|scope| {
             for _ in 0..self.connections {
                 scope.spawn(|| self.compare_batches(&receiver, &result));
             }
-            send_expected(source, checked, sender, &result)
+            send_expected(source, check_report, sender, &result)
         })?;
-        let mut compared = result.into_inner().unwrap_or_else(PoisonError::into_inner)?;
-        if !compared.differences.is_empty() {
-            compared.forget_overwritten(source, checked)?;
+        let mut report = result.into_inner().unwrap_or_else(PoisonError::into_inner)?;
+        if !report.differences.is_empty() {
+            report.remove_overwritten(source, check_report)?;
         }
-        Ok(compared)
+        Ok(report)
     }
 
     /// The body of a thread. It ends when the sender is dropped.
-    fn compare_batches(&self, batches: &Mutex<Receiver<Vec<Expected>>>, result: &SharedResult) {
-        let mut client = Client::with(self.context.setup());
+    fn compare_batches(&self, batches: &Mutex<Receiver<Vec<ExpectedKey>>>, result: &SharedResult) {
+        let mut client = Client::from_setup(self.context.client_setup());
         loop {
             let Ok(batch) = lock(batches).recv() else { return };
             // After a failure the thread still empties the channel, so that the sender doesn't block.
@@ -189,27 +191,27 @@ impl Comparison<'_> {
     fn compare_batch(
         &self,
         client: &mut Client,
-        batch: Vec<Expected>,
+        batch: Vec<ExpectedKey>,
         result: &SharedResult,
     ) -> Result<(), CliError> {
         let keys = batch.iter().map(|expected| &expected.key[..]);
-        let lookup = lookup::keys(client, keys, Wanted::Values)
-            .map_err(|failure| explain::failed(&failure, self.context))?;
+        let lookup = lookup::inspect_keys(client, keys, LookupMode::WithValues)
+            .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
         // All deadlines are converted now, while the log time is fresh: reading collections takes long.
-        let with_deadline = |key| Found::new(key, lookup.log_time);
-        let all_found: Vec<_> = lookup.keys.into_iter().map(|key| key.map(with_deadline)).collect();
+        let to_actual = |key| ActualKey::new(key, lookup.log_time);
+        let actual_keys: Vec<_> = lookup.keys.into_iter().map(|key| key.map(to_actual)).collect();
 
-        for (expected, found) in batch.into_iter().zip(all_found) {
-            let mismatch = self.compare_key(client, &expected, found.as_ref())?;
+        for (expected, actual) in batch.into_iter().zip(actual_keys) {
+            let mismatch = self.compare_key(client, &expected, actual.as_ref())?;
             let mut result = lock(result);
             // If another thread has failed, the rest of the batch no longer matters.
-            let Ok(compared) = &mut *result else { break };
-            if found.is_some() {
-                compared.found += 1;
+            let Ok(report) = &mut *result else { break };
+            if actual.is_some() {
+                report.found_keys += 1;
             }
             if let Some(mismatch) = mismatch {
-                let difference = Difference { record_number: expected.record_number, mismatch };
-                compared.add_difference(expected.key, difference);
+                let difference = KeyDifference { record_number: expected.record_number, mismatch };
+                report.add_difference(expected.key, difference);
             }
         }
         Ok(())
@@ -219,106 +221,114 @@ impl Comparison<'_> {
     fn compare_key(
         &self,
         client: &mut Client,
-        expected: &Expected,
-        found: Option<&Found>,
-    ) -> Result<Option<Mismatch>, CliError> {
-        let fingerprint = match (found, expected.fingerprint) {
-            (None, _) => Fingerprint::Absent,
-            (Some(found), _) if self.is_written_by_client(found) => return Ok(None),
-            (Some(_), Fingerprint::Collection(..)) => {
+        expected: &ExpectedKey,
+        actual: Option<&ActualKey>,
+    ) -> Result<Option<MismatchKind>, CliError> {
+        let fingerprint = match (actual, expected.fingerprint) {
+            (None, _) => ValueFingerprint::Absent,
+            (Some(actual), _) if self.is_written_by_client(actual) => return Ok(None),
+            (Some(_), ValueFingerprint::Collection(..)) => {
                 self.read_collection(client, &expected.key)?
             }
-            (Some(found), _) => {
-                Fingerprint::of_string(found.key.value.as_deref().unwrap_or_default())
+            (Some(actual), _) => {
+                ValueFingerprint::from_string(actual.key.value.as_deref().unwrap_or_default())
             }
         };
         // This is checked after the reading, because the key may have expired during that.
-        if expected.life.time_to_live().is_some_and(|time| time <= ABOUT_TO_EXPIRE) {
+        if expected.expiry.ttl().is_some_and(|ttl| ttl <= EXPIRY_MARGIN) {
             return Ok(None);
         }
         if fingerprint == expected.fingerprint {
-            let has_other_life = found.is_some_and(|found| !found.has_life(expected.life));
-            return Ok(has_other_life.then_some(Mismatch::TimeToLive));
+            let expiry_differs =
+                actual.is_some_and(|actual| !actual.matches_expiry(expected.expiry));
+            return Ok(expiry_differs.then_some(MismatchKind::Ttl));
         }
-        if fingerprint != Fingerprint::Absent {
-            return Ok(Some(Mismatch::Value));
+        if fingerprint != ValueFingerprint::Absent {
+            return Ok(Some(MismatchKind::Value));
         }
         // Since the switch, leases run in the cluster, and may have ended there.
-        let lease_may_have_ended =
-            self.switched_at.is_some() && matches!(expected.life, Life::Lease(_));
-        Ok(if lease_may_have_ended { None } else { Some(Mismatch::Missing) })
+        let lease_may_have_expired =
+            self.cutover_index.is_some() && matches!(expected.expiry, RecordExpiry::Lease(_));
+        Ok(if lease_may_have_expired { None } else { Some(MismatchKind::Missing) })
     }
 
-    fn is_written_by_client(&self, found: &Found) -> bool {
-        self.switched_at.is_some_and(|switched_at| found.key.mod_index > switched_at)
+    fn is_written_by_client(&self, actual: &ActualKey) -> bool {
+        self.cutover_index.is_some_and(|cutover_index| actual.key.mod_index > cutover_index)
     }
 
     /// Reads all elements of a collection from the cluster.
-    fn read_collection(&self, client: &mut Client, key: &[u8]) -> Result<Fingerprint, CliError> {
+    fn read_collection(
+        &self,
+        client: &mut Client,
+        key: &[u8],
+    ) -> Result<ValueFingerprint, CliError> {
         // The first key with this prefix is the key itself, unless it was deleted meanwhile.
         let scan = Scan { prefix: key, limit: 1, ..Scan::ALL };
-        let query = TypedScan { scan, detail: Detail::All, resume: Resume::default() }.encode();
-        'attempts: for _ in 0..COLLECTION_ATTEMPTS {
+        let query = TypedScan { scan, detail: ScanDetail::Full, resume: ResumePosition::default() }
+            .encode();
+        'attempts: for _ in 0..MAX_COLLECTION_READ_ATTEMPTS {
             let pages = client
                 .encoded_pages(query.clone(), TypedPage::decode)
-                .map_err(|failure| explain::failed(&failure, self.context))?;
-            let mut fingerprint = Fingerprint::Absent;
+                .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
+            let mut fingerprint = ValueFingerprint::Absent;
             for page in pages {
                 let Ok(page) = page else { continue 'attempts };
                 let records = page.answer.records.iter().filter(|record| record.key == key);
-                fingerprint = records.fold(fingerprint, with_record);
+                fingerprint = records.fold(fingerprint, fold_record);
             }
             return Ok(fingerprint);
         }
-        let text = format!("{} can't be read to its end", output::quoted_briefly(key));
-        Err(CliError::new(Code::TimedOut, text).hint("--compare repeats the comparison"))
+        let message = format!("{} can't be read to its end", output::quote_short(key));
+        Err(CliError::new(Code::TimedOut, message).hint("--compare repeats the comparison"))
     }
 }
 
 /// Adds a record of the cluster to the fingerprint of what should be a collection.
-fn with_record(fingerprint: Fingerprint, record: &TypedRecord) -> Fingerprint {
+fn fold_record(fingerprint: ValueFingerprint, record: &TypedRecord) -> ValueFingerprint {
     match record.collection() {
         Some(part) => fingerprint.with_part(part.kind, part.offset, &part.elements),
         // Any string differs from the collection, so its content doesn't matter.
-        None => Fingerprint::String(0),
+        None => ValueFingerprint::String(0),
     }
 }
 
-impl Found {
-    fn new(key: InspectedKey, now: LogTime) -> Found {
-        let deadline_ms = match key.life {
-            KeyLife::Until(deadline) => Some(lookup::wall_ms(deadline, now)),
+impl ActualKey {
+    fn new(key: InspectedKey, now: LogTime) -> ActualKey {
+        let expires_at_ms = match key.life {
+            KeyExpiry::Until(expiry) => Some(lookup::to_unix_ms(expiry, now)),
             _ => None,
         };
-        Found { key, deadline_ms }
+        ActualKey { key, expires_at_ms }
     }
 
     /// Whether the key is permanent, has the lease, or has about the deadline, as the source says.
-    fn has_life(&self, expected: Life) -> bool {
+    fn matches_expiry(&self, expected: RecordExpiry) -> bool {
         match (expected, &self.key.life) {
-            (Life::Permanent, KeyLife::Permanent) => true,
-            (Life::Lease(id), KeyLife::WithSession(name)) => *name == session_name(id),
-            _ => self.has_deadline_of(expected),
+            (RecordExpiry::Permanent, KeyExpiry::Permanent) => true,
+            (RecordExpiry::Lease(id), KeyExpiry::WithSession(name)) => {
+                *name == lease_session_name(id)
+            }
+            _ => self.matches_expiry_time(expected),
         }
     }
 
-    fn has_deadline_of(&self, expected: Life) -> bool {
-        let Some(time_to_live) = expected.time_to_live() else { return false };
-        let Some(found_ms) = self.deadline_ms else { return false };
+    fn matches_expiry_time(&self, expected: RecordExpiry) -> bool {
+        let Some(ttl) = expected.ttl() else { return false };
+        let Some(actual_ms) = self.expires_at_ms else { return false };
         // A longer time was cut to this one when the key was written, so any deadline may be right.
-        if time_to_live == MAX_TIME_TO_LIVE {
+        if ttl == MAX_TIME_TO_LIVE {
             return true;
         }
-        let expected_ms = now_ms() + time_to_live.as_millis() as i64;
-        expected_ms.abs_diff(found_ms) <= DEADLINE_TOLERANCE_MS
+        let expected_ms = now_ms() + ttl.as_millis() as i64;
+        expected_ms.abs_diff(actual_ms) <= EXPIRY_TOLERANCE_MS
     }
 }
 
 /// Reads the source, and sends its keys in batches. It stops when `result` shows a failure.
 fn send_expected(
-    source: &mut dyn Source,
-    checked: &Checked,
-    sender: SyncSender<Vec<Expected>>,
+    source: &mut dyn ImportSource,
+    check_report: &CheckReport,
+    sender: SyncSender<Vec<ExpectedKey>>,
     result: &SharedResult,
 ) -> Result<(), CliError> {
     let send = |batch| sender.send(batch).expect("the receiver outlives the sender");
@@ -326,18 +336,20 @@ fn send_expected(
     let mut batch_bytes = 0;
     let mut record_number = 0;
     // The fingerprint of the current key's records so far.
-    let mut fingerprint = Fingerprint::Absent;
-    checked.for_each_record(source, "comparing", |record| {
+    let mut fingerprint = ValueFingerprint::Absent;
+    check_report.for_each_record(source, "comparing", |record| {
         record_number += 1;
-        batch_bytes += record.bytes();
+        batch_bytes += record.value_bytes();
         fingerprint = match &record.value {
-            Value::Absent => Fingerprint::Absent,
-            Value::String(value) => Fingerprint::of_string(value),
-            Value::Part(part) => fingerprint.with_part(part.kind, part.offset, &part.elements),
+            RecordValue::Absent => ValueFingerprint::Absent,
+            RecordValue::String(value) => ValueFingerprint::from_string(value),
+            RecordValue::Part(part) => {
+                fingerprint.with_part(part.kind, part.offset, &part.elements)
+            }
         };
         if record.is_last() {
-            let Record { key, life, .. } = record;
-            batch.push(Expected { record_number, key, life, fingerprint });
+            let ImportRecord { key, expiry, .. } = record;
+            batch.push(ExpectedKey { record_number, key, expiry, fingerprint });
         }
         let is_full = batch.len() == lookup::MAX_KEYS || batch_bytes >= BATCH_VALUE_BYTES;
         // The first parts of a large collection may fill a batch that has no key yet.

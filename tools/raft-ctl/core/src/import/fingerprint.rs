@@ -7,7 +7,7 @@ use raft_commands::redis::hyperloglog_registers;
 use raft_state::kv::MapKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fingerprint {
+pub(super) enum ValueFingerprint {
     /// The key doesn't exist.
     Absent,
     /// The hash of a string.
@@ -20,27 +20,32 @@ pub(super) enum Fingerprint {
     Collection(MapKind, u64),
 }
 
-impl Fingerprint {
-    pub(super) fn of_string(string: &[u8]) -> Fingerprint {
+impl ValueFingerprint {
+    pub(super) fn from_string(string: &[u8]) -> ValueFingerprint {
         match hyperloglog_registers(string) {
-            Some(registers) => Fingerprint::HyperLogLog(hash(registers)),
-            None => Fingerprint::String(hash(string)),
+            Some(registers) => ValueFingerprint::HyperLogLog(hash(registers)),
+            None => ValueFingerprint::String(hash(string)),
         }
     }
 
     /// Adds a part of a collection. `offset` is the number of elements in the earlier parts, whose
     /// fingerprint is `self`. For the first part, `self` is ignored.
-    pub(super) fn with_part(self, kind: MapKind, offset: u64, elements: &[Element]) -> Fingerprint {
+    pub(super) fn with_part(
+        self,
+        kind: MapKind,
+        offset: u64,
+        elements: &[Element],
+    ) -> ValueFingerprint {
         let mut sum = match self {
-            Fingerprint::Collection(_, earlier_sum) if offset > 0 => earlier_sum,
+            ValueFingerprint::Collection(_, earlier_sum) if offset > 0 => earlier_sum,
             // Of all collections, only a stream can exist without elements.
-            _ if elements.is_empty() && kind != MapKind::Stream => return Fingerprint::Absent,
+            _ if elements.is_empty() && kind != MapKind::Stream => return ValueFingerprint::Absent,
             _ => 0,
         };
         for (element, index) in elements.iter().zip(offset..) {
             sum = sum.wrapping_add(hash_element(kind, index, element));
         }
-        Fingerprint::Collection(kind, sum)
+        ValueFingerprint::Collection(kind, sum)
     }
 }
 
@@ -63,14 +68,14 @@ fn score_bits(text: &[u8]) -> Option<u64> {
 
 /// Redis replicates only some changes of consumers, times and counters. So these are left out.
 fn hash_stream_element(tag: &[u8], element: &Element) -> u64 {
-    let compared_words = match tag {
+    let compared_fields = match tag {
         b"consumer" => return 0,
         b"end" => 2,     // tag, last id
         b"group" => 3,   // tag, name, last delivered id
         b"pending" => 4, // tag, group, id, consumer
         _ => return hash(element),
     };
-    hash(element.get(..compared_words))
+    hash(element.get(..compared_fields))
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -84,12 +89,13 @@ mod tests {
     use super::*;
 
     /// The fingerprint of a collection with these parts. Spaces separate the words of an element.
-    fn of(kind: MapKind, parts: &[&[&'static str]]) -> Fingerprint {
-        let mut fingerprint = Fingerprint::Absent;
+    fn fingerprint_parts(kind: MapKind, parts: &[&[&'static str]]) -> ValueFingerprint {
+        let mut fingerprint = ValueFingerprint::Absent;
         let mut offset = 0;
         for part in parts {
-            let words = |element: &&'static str| element.split(' ').map(Into::into).collect();
-            let elements: Vec<Element> = part.iter().map(words).collect();
+            let split_fields =
+                |element: &&'static str| element.split(' ').map(Into::into).collect();
+            let elements: Vec<Element> = part.iter().map(split_fields).collect();
             fingerprint = fingerprint.with_part(kind, offset, &elements);
             offset += part.len() as u64;
         }
@@ -97,11 +103,11 @@ mod tests {
     }
 
     #[test]
-    fn an_intact_hyperloglog_depends_only_on_its_registers() {
+    fn valid_hyperloglog_fingerprint_depends_only_on_registers() {
         let sparse = |body: &[u8]| {
-            Fingerprint::of_string(&[b"HYLL\x01\0\0\0\x07\0\0\0\0\0\0\x80", body].concat())
+            ValueFingerprint::from_string(&[b"HYLL\x01\0\0\0\x07\0\0\0\0\0\0\x80", body].concat())
         };
-        let empty_dense = Fingerprint::of_string(&[&b"HYLL"[..], &[0; 12_300]].concat());
+        let empty_dense = ValueFingerprint::from_string(&[&b"HYLL"[..], &[0; 12_300]].concat());
         assert_eq!(sparse(b"\x7f\xff"), empty_dense);
         assert_ne!(sparse(b"\x7f\xfe\x80"), empty_dense);
         // These have too few registers, so their bytes are compared.
@@ -109,18 +115,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_list_depends_on_its_order_and_nothing_on_its_parts() {
-        let set = of(MapKind::Set, &[&["a"], &["b"]]);
-        assert_eq!(set, of(MapKind::Set, &[&["a", "b"]]));
-        assert_eq!(set, of(MapKind::Set, &[&["b", "a"]]));
-        assert_ne!(set, of(MapKind::Set, &[&["a", "c"]]));
+    fn fingerprint_ignores_part_boundaries_and_order_except_for_lists() {
+        let set = fingerprint_parts(MapKind::Set, &[&["a"], &["b"]]);
+        assert_eq!(set, fingerprint_parts(MapKind::Set, &[&["a", "b"]]));
+        assert_eq!(set, fingerprint_parts(MapKind::Set, &[&["b", "a"]]));
+        assert_ne!(set, fingerprint_parts(MapKind::Set, &[&["a", "c"]]));
 
-        let list = of(MapKind::List, &[&["a"], &["b"]]);
-        assert_eq!(list, of(MapKind::List, &[&["a", "b"]]));
-        assert_ne!(list, of(MapKind::List, &[&["b", "a"]]));
+        let list = fingerprint_parts(MapKind::List, &[&["a"], &["b"]]);
+        assert_eq!(list, fingerprint_parts(MapKind::List, &[&["a", "b"]]));
+        assert_ne!(list, fingerprint_parts(MapKind::List, &[&["b", "a"]]));
 
-        let scored = |element| of(MapKind::SortedSet, &[&[element]]);
-        assert_eq!(scored("a 1e2"), scored("a 100"));
-        assert_ne!(scored("a 1"), scored("a 100"));
+        let sorted_set = |element| fingerprint_parts(MapKind::SortedSet, &[&[element]]);
+        assert_eq!(sorted_set("a 1e2"), sorted_set("a 100"));
+        assert_ne!(sorted_set("a 1"), sorted_set("a 100"));
     }
 }

@@ -5,58 +5,58 @@ use std::io::{self, BufRead};
 use raft_state::kv::MAX_COMMAND_BYTES;
 use serde::de::{Deserialize, Deserializer, Error as _};
 
-use super::collection::{self, Sequence};
-use super::foreign;
-use super::source::{Life, Record, Value};
+use super::collection::{self, CollectionTracker};
+use super::format_hints;
+use super::source::{ImportRecord, RecordExpiry, RecordValue};
+use crate::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use crate::input;
 use crate::output::OwnedBlob;
-use crate::text::{BYTE_ORDER_MARK, Text};
 
 /// The longest line that is accepted: a key and a value of the greatest length, with each of their
 /// bytes written as `\u00ff`.
 pub(super) const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Line {
+pub(crate) struct ImportLine {
     /// Counted from 1.
     pub(crate) number: u64,
     /// The number of the first line of its key; an earlier one if this line continues a collection. An
     /// import can be resumed only at such a line.
-    pub(crate) key_start: u64,
-    pub(crate) record: Record,
+    pub(crate) key_start_line: u64,
+    pub(crate) record: ImportRecord,
     /// The lease of etcd that the key had. The life of the record applies if that has ended.
     pub(crate) lease: Option<i64>,
 }
 
 /// A line that can't be imported.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct WrongLine {
+pub(crate) struct LineError {
     /// Counted from 1.
     pub(crate) number: u64,
     pub(crate) reason: String,
 }
 
 /// Reads lines one by one, and skips empty ones.
-pub(crate) struct Lines<R> {
-    from: Text<R>,
+pub(crate) struct LineReader<R> {
+    input: Utf8Reader<R>,
     buffer: Vec<u8>,
     /// The number of the line that was read last.
-    pub(super) number: u64,
+    pub(super) line_number: u64,
     /// Whether the last line ended with a carriage return. A line feed may follow.
-    after_return: bool,
+    after_cr: bool,
     /// Whether a carriage return alone has ended a line, as on old Macs.
-    has_returns: bool,
+    has_bare_cr: bool,
     /// Whether everything was read.
-    pub(super) ended: bool,
-    sequence: Sequence,
+    pub(super) is_eof: bool,
+    collections: CollectionTracker,
     /// A line that was read and not returned yet, because an error about the collection before it came
     /// first.
-    held: Option<Result<Line, WrongLine>>,
+    pending: Option<Result<ImportLine, LineError>>,
 }
 
 /// The fields of a line with a string.
 #[derive(serde::Deserialize)]
-struct Object {
+struct StringLineJson {
     #[serde(deserialize_with = "key")]
     key: OwnedBlob,
     #[serde(deserialize_with = "value")]
@@ -65,106 +65,111 @@ struct Object {
     etcd_lease: Option<String>,
 }
 
-pub(super) fn key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
-    named("key", deserializer)
+pub(super) fn deserialize_key<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<OwnedBlob, D::Error> {
+    deserialize_field("key", deserializer)
 }
 
-fn value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
-    named("value", deserializer)
+fn deserialize_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
+    deserialize_field("value", deserializer)
 }
 
 /// Reads a field. An error names the field.
-fn named<'de, D: Deserializer<'de>>(field: &str, deserializer: D) -> Result<OwnedBlob, D::Error> {
+fn deserialize_field<'de, D: Deserializer<'de>>(
+    field: &str,
+    deserializer: D,
+) -> Result<OwnedBlob, D::Error> {
     OwnedBlob::deserialize(deserializer)
         .map_err(|error| D::Error::custom(format!("{field:?} {error}")))
 }
 
-impl<R: BufRead> Lines<R> {
-    pub(crate) fn new(from: R) -> Lines<R> {
-        Lines {
-            from: Text::new(from),
+impl<R: BufRead> LineReader<R> {
+    pub(crate) fn new(input: R) -> LineReader<R> {
+        LineReader {
+            input: Utf8Reader::new(input),
             buffer: Vec::new(),
-            number: 0,
-            after_return: false,
-            has_returns: false,
-            ended: false,
-            sequence: Sequence::default(),
-            held: None,
+            line_number: 0,
+            after_cr: false,
+            has_bare_cr: false,
+            is_eof: false,
+            collections: CollectionTracker::default(),
+            pending: None,
         }
     }
 
     /// How many bytes were read.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.from.bytes_read()
+    pub(crate) fn bytes_read(&self) -> u64 {
+        self.input.bytes_read()
     }
 
     /// Whether other tools split the input into the same lines.
-    pub(crate) fn can_be_cut(&self) -> bool {
-        !self.from.is_utf16() && !self.has_returns
+    pub(crate) fn is_splittable(&self) -> bool {
+        !self.input.is_utf16() && !self.has_bare_cr
     }
 
     /// The next line, or `None` at the end. After a wrong line, the next one can still be read.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Result<Line, WrongLine>>> {
-        if self.held.is_some() {
-            return Ok(self.held.take());
+    pub(crate) fn next_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
+        if self.pending.is_some() {
+            return Ok(self.pending.take());
         }
-        let parsed = self.read()?;
+        let parsed = self.read_line()?;
         let key = match &parsed {
             Some(Ok(line)) => Some(&line.record.key[..]),
             Some(Err(_)) | None => None,
         };
-        let incomplete_collection = self.sequence.end_unless_key_is(key);
-        let checked = match parsed {
-            Some(Ok(line)) => Some(self.sequence.add(line)),
-            wrong_or_end => wrong_or_end,
+        let incomplete_collection = self.collections.close_on_key_change(key);
+        let validated = match parsed {
+            Some(Ok(line)) => Some(self.collections.add_line(line)),
+            error_or_eof => error_or_eof,
         };
-        let Some(incomplete_collection) = incomplete_collection else { return Ok(checked) };
-        self.held = checked;
+        let Some(incomplete_collection) = incomplete_collection else { return Ok(validated) };
+        self.pending = validated;
         Ok(Some(Err(incomplete_collection)))
     }
 
     /// The line at which to resume an import that has written all lines returned so far.
-    pub(crate) fn first_unread(&self) -> u64 {
-        match self.sequence.open_since() {
+    pub(crate) fn resume_line(&self) -> u64 {
+        match self.collections.open_collection_start() {
             Some(first_line) => first_line,
-            None if self.held.is_some() => self.number,
-            None => self.number + 1,
+            None if self.pending.is_some() => self.line_number,
+            None => self.line_number + 1,
         }
     }
 
-    fn read(&mut self) -> io::Result<Option<Result<Line, WrongLine>>> {
+    fn read_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
         loop {
-            let after_return = std::mem::take(&mut self.after_return);
+            let after_cr = std::mem::take(&mut self.after_cr);
             self.buffer.clear();
-            if !self.ended {
+            if !self.is_eof {
                 self.fill_buffer()?;
             }
             if self.buffer.is_empty() {
-                self.ended = true;
+                self.is_eof = true;
                 return Ok(None);
             }
             // This is only the second half of "\r\n".
-            if after_return && self.buffer == b"\n" {
+            if after_cr && self.buffer == b"\n" {
                 continue;
             }
-            self.has_returns |= after_return;
-            self.number += 1;
-            if self.number == 1
-                && let Some(reason) = foreign::binary_file(&self.buffer)
+            self.has_bare_cr |= after_cr;
+            self.line_number += 1;
+            if self.line_number == 1
+                && let Some(reason) = format_hints::binary_file_hint(&self.buffer)
             {
                 // What follows aren't lines, even where a tarball has some.
-                self.ended = true;
-                return Ok(Some(Err(WrongLine { number: 1, reason })));
+                self.is_eof = true;
+                return Ok(Some(Err(LineError { number: 1, reason })));
             }
             // Joined files have a byte order mark in the middle, too.
             let text = self.buffer.strip_prefix(BYTE_ORDER_MARK.as_bytes());
             let text = text.unwrap_or(&self.buffer).trim_ascii();
             if self.buffer.len() > MAX_LINE_BYTES {
                 let reason = format!("the line has more than {MAX_LINE_BYTES} bytes");
-                return Ok(Some(Err(WrongLine { number: self.number, reason })));
+                return Ok(Some(Err(LineError { number: self.line_number, reason })));
             }
             if !text.is_empty() {
-                return Ok(Some(parse(text, self.number)));
+                return Ok(Some(parse_line(text, self.line_number)));
             }
         }
     }
@@ -173,7 +178,7 @@ impl<R: BufRead> Lines<R> {
     /// is kept. At the end of the input, the buffer stays empty.
     fn fill_buffer(&mut self) -> io::Result<()> {
         loop {
-            let available = match self.from.fill_buf() {
+            let available = match self.input.fill_buf() {
                 Ok(available) => available,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
@@ -182,12 +187,12 @@ impl<R: BufRead> Lines<R> {
                 return Ok(());
             }
             let end = available.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
-            let taken = end.map_or(available.len(), |end| end + 1);
-            self.after_return = end.is_some_and(|end| available[end] == b'\r');
+            let len = end.map_or(available.len(), |end| end + 1);
+            self.after_cr = end.is_some_and(|end| available[end] == b'\r');
             if self.buffer.len() <= MAX_LINE_BYTES {
-                self.buffer.extend_from_slice(&available[..taken]);
+                self.buffer.extend_from_slice(&available[..len]);
             }
-            self.from.consume(taken);
+            self.input.consume(len);
             if end.is_some() {
                 return Ok(());
             }
@@ -195,45 +200,45 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
-    let wrong = |reason| WrongLine { number, reason };
+fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
+    let line_error = |reason| LineError { number, reason };
     // serde would also take an array for the fields of an object.
     if !text.starts_with(b"{") {
-        let what = match text.starts_with(b"[") {
+        let message = match text.starts_with(b"[") {
             true => {
                 "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
             }
             false => "expected an object such as {\"key\":\"user:1\",\"value\":\"ann\"}",
         };
-        return Err(wrong(not_text(text).unwrap_or(what).to_owned()));
+        return Err(line_error(encoding_error(text).unwrap_or(message).to_owned()));
     }
-    if let Some(advice) = foreign::other_store(text) {
-        return Err(wrong(advice.to_owned()));
+    if let Some(hint) = format_hints::other_store_hint(text) {
+        return Err(line_error(hint.to_owned()));
     }
-    let unreadable = |error| wrong(explain(text, &error));
+    let json_error = |error| line_error(describe_json_error(text, &error));
     let mut lease = None;
     let record = match serde_json::from_slice(text) {
-        Ok(Object { key, value, expires_at_ms, etcd_lease }) => {
-            lease = etcd_lease.as_deref().map(lease_id).transpose().map_err(wrong)?;
-            let life = Life::from_deadline(expires_at_ms);
-            Record { key: key.0, value: Value::String(value.0), life }
+        Ok(StringLineJson { key, value, expires_at_ms, etcd_lease }) => {
+            lease = etcd_lease.as_deref().map(parse_lease_id).transpose().map_err(line_error)?;
+            let expiry = RecordExpiry::from_unix_ms(expires_at_ms);
+            ImportRecord { key: key.0, value: RecordValue::String(value.0), expiry }
         }
-        Err(_) if collection::is_collection(text) => collection::parse(text).map_err(unreadable)?,
-        Err(error) => return Err(unreadable(error)),
+        Err(_) if collection::is_collection(text) => collection::parse(text).map_err(json_error)?,
+        Err(error) => return Err(json_error(error)),
     };
-    input::check_key(&record.key).map_err(wrong)?;
-    Ok(Line { number, key_start: number, record, lease })
+    input::validate_key(&record.key).map_err(line_error)?;
+    Ok(ImportLine { number, key_start_line: number, record, lease })
 }
 
-fn lease_id(hexadecimal: &str) -> Result<i64, String> {
-    let id = u64::from_str_radix(hexadecimal, 16).map(u64::cast_signed);
+fn parse_lease_id(hex: &str) -> Result<i64, String> {
+    let id = u64::from_str_radix(hex, 16).map(u64::cast_signed);
     id.map_err(|_| "\"etcd_lease\" must have up to 16 hexadecimal digits".to_owned())
 }
 
 /// What a line is, if it isn't text in UTF-8.
-fn not_text(text: &[u8]) -> Option<&'static str> {
+fn encoding_error(text: &[u8]) -> Option<&'static str> {
     let has_zero = text.contains(&0);
-    if has_zero && foreign::is_utf16(text) {
+    if has_zero && format_hints::is_utf16(text) {
         Some("UTF-16 without a byte order mark: save the file as UTF-8")
     } else if has_zero {
         Some("binary data, but import takes one JSON object per line")
@@ -246,16 +251,16 @@ fn not_text(text: &[u8]) -> Option<&'static str> {
 
 /// Why an object can't be read: what the line is instead, or the JSON library's message without its
 /// line number, which is always 1.
-fn explain(text: &[u8], error: &serde_json::Error) -> String {
-    if let Some(what) = not_text(text) {
-        return what.to_owned();
+fn describe_json_error(text: &[u8], error: &serde_json::Error) -> String {
+    if let Some(message) = encoding_error(text) {
+        return message.to_owned();
     }
     if error.is_eof() {
         return "the object spans several lines: `jq -c .` writes one per line".to_owned();
     }
     let text = error.to_string();
     match text.rsplit_once(" at line 1 column ") {
-        Some((what, column)) => format!("{what} (column {column})"),
+        Some((message, column)) => format!("{message} (column {column})"),
         None => text,
     }
 }
@@ -264,38 +269,39 @@ fn explain(text: &[u8], error: &serde_json::Error) -> String {
 mod tests {
     use super::*;
 
-    fn string(value: &[u8]) -> Value {
-        Value::String(value.to_vec())
+    fn string_value(value: &[u8]) -> RecordValue {
+        RecordValue::String(value.to_vec())
     }
 
-    fn line(number: u64, key: Vec<u8>, value: &[u8]) -> Line {
-        let record = Record { key, value: string(value), life: Life::Permanent };
-        Line { number, key_start: number, record, lease: None }
+    fn string_line(number: u64, key: Vec<u8>, value: &[u8]) -> ImportLine {
+        let record =
+            ImportRecord { key, value: string_value(value), expiry: RecordExpiry::Permanent };
+        ImportLine { number, key_start_line: number, record, lease: None }
     }
 
-    fn all(text: &[u8]) -> Vec<Result<Line, WrongLine>> {
+    fn read_all(text: &[u8]) -> Vec<Result<ImportLine, LineError>> {
         // A small buffer, so that lines don't end where reads do.
-        let mut lines = Lines::new(io::BufReader::with_capacity(7, text));
-        let mut found = Vec::new();
-        while let Some(line) = lines.next().unwrap() {
-            found.push(line);
+        let mut reader = LineReader::new(io::BufReader::with_capacity(7, text));
+        let mut results = Vec::new();
+        while let Some(line) = reader.next_line().unwrap() {
+            results.push(line);
         }
-        assert_eq!(lines.bytes(), text.len() as u64);
-        found
+        assert_eq!(reader.bytes_read(), text.len() as u64);
+        results
     }
 
     #[test]
     fn lines_are_numbered_and_other_fields_are_ignored() {
         let text = b"{\"key\":\"a\",\"value\":\"1\"}\n\n  \r\n\
                      {\"key\":{\"b64\":\"/w==\"},\"value\":\"\",\"version\":3,\"mod_index\":9}";
-        let lines: Vec<Line> = all(text).into_iter().map(Result::unwrap).collect();
-        assert_eq!(lines[0], line(1, b"a".to_vec(), b"1"));
-        assert_eq!(lines[1], line(4, vec![255], b""));
+        let lines: Vec<ImportLine> = read_all(text).into_iter().map(Result::unwrap).collect();
+        assert_eq!(lines[0], string_line(1, b"a".to_vec(), b"1"));
+        assert_eq!(lines[1], string_line(4, vec![255], b""));
     }
 
     #[test]
-    fn a_wrong_line_says_what_is_wrong_and_the_next_one_is_read() {
-        for (wrong, reason) in [
+    fn invalid_line_reports_reason_and_reading_continues() {
+        for (invalid_line, reason) in [
             ("{\"key\":\"a\"}", "missing field `value`"),
             ("{\"key\":\"\",\"value\":\"\"}", "at least 1 byte"),
             ("{\"key\":1,\"value\":\"\"}", "\"key\" must be a string or"),
@@ -313,18 +319,18 @@ mod tests {
             ("{\"key\":\"a\",\"value\":\"1\"} {}", "trailing"),
             ("{\"key\":\"a\",}", "column"),
         ] {
-            let text = format!("{wrong}\n{{\"key\":\"b\",\"value\":\"2\"}}\n");
-            let lines = all(text.as_bytes());
+            let text = format!("{invalid_line}\n{{\"key\":\"b\",\"value\":\"2\"}}\n");
+            let lines = read_all(text.as_bytes());
             let error = lines[0].as_ref().unwrap_err();
             assert_eq!(error.number, 1);
-            assert!(error.reason.contains(reason), "{wrong}: {}", error.reason);
+            assert!(error.reason.contains(reason), "{invalid_line}: {}", error.reason);
             assert!(!error.reason.contains("line 1"), "{}", error.reason);
             assert_eq!(lines[1].as_ref().unwrap().record.key, b"b");
         }
     }
 
     #[test]
-    fn base64_of_other_stores_is_never_taken_for_text() {
+    fn base64_from_other_stores_is_not_imported_as_text() {
         for (line, reason) in [
             (r#"{"key":"app/db","flags":0,"value":"cG9zdGdyZXM6Ly94"}"#, "of Consul,"),
             (r#"{"Key":"a","Flags":0,"Value":null}"#, "Consul's HTTP API"),
@@ -337,8 +343,8 @@ mod tests {
             (r#"{"key":"decoded!","create_revision":2,"value":"Yg=="}"#, "key of etcd"),
             (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "answer of etcd"),
         ] {
-            let found = all(line.as_bytes()).remove(0).unwrap_err().reason;
-            assert!(found.contains(reason), "{line}: {found}");
+            let actual = read_all(line.as_bytes()).remove(0).unwrap_err().reason;
+            assert!(actual.contains(reason), "{line}: {actual}");
         }
         for (line, value) in [
             (r#"{"key":"a","flags":0,"value":""}"#, ""),
@@ -347,72 +353,78 @@ mod tests {
             (r#"{"key":{"b64":"YQ=="},"mod_revision":2,"value":{"b64":"Yg=="}}"#, "b"),
             (r#"{"key":"a","value":"Yg==","version":1,"mod_index":2}"#, "Yg=="),
         ] {
-            let found = all(line.as_bytes()).remove(0).unwrap().record;
+            let actual = read_all(line.as_bytes()).remove(0).unwrap().record;
             assert_eq!(
-                (&found.key[..], found.value),
-                (&b"a"[..], string(value.as_bytes())),
+                (&actual.key[..], actual.value),
+                (&b"a"[..], string_value(value.as_bytes())),
                 "{line}"
             );
         }
     }
 
     #[test]
-    fn a_binary_file_is_named_and_not_read_further() {
+    fn binary_file_is_identified_and_not_read_further() {
         let bolt = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed\x02\0\0\0";
         let tar = [&b"keys.jsonl"[..], &[0; 247], b"ustar\0"].concat();
-        for (start, name) in [
+        for (header, name) in [
             (&bolt[..], "database of etcd"),
             (b"\x1f\x8b\x08\0\0\0", "gzip"),
             (b"RAFTSNAP\x01\0", "a snapshot"),
             (&tar, "tarball"),
         ] {
-            let file = [start, b"\n{\"key\":\"a\",\"value\":\"1\"}\n"].concat();
-            let mut lines = Lines::new(io::BufReader::with_capacity(7, &file[..]));
-            let reason = lines.next().unwrap().unwrap().unwrap_err().reason;
+            let file = [header, b"\n{\"key\":\"a\",\"value\":\"1\"}\n"].concat();
+            let mut reader = LineReader::new(io::BufReader::with_capacity(7, &file[..]));
+            let reason = reader.next_line().unwrap().unwrap().unwrap_err().reason;
             assert!(reason.contains(name), "{reason}");
-            assert_eq!(lines.next().unwrap(), None);
+            assert_eq!(reader.next_line().unwrap(), None);
         }
     }
 
     #[test]
-    fn files_that_windows_saved_have_the_same_lines() {
+    fn byte_order_marks_and_utf16_are_supported() {
         let text = "\u{feff}{\"key\":\"\u{fc}\",\"value\":\"1\"}\r\n\r\n\u{feff}{\"key\":\"b\",\"value\":\"2\"}";
-        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for saved in [text.as_bytes(), &little, &big] {
-            let lines: Vec<Line> = all(saved).into_iter().map(Result::unwrap).collect();
+        let utf16_le: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let utf16_be: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for encoded in [text.as_bytes(), &utf16_le, &utf16_be] {
+            let lines: Vec<ImportLine> =
+                read_all(encoded).into_iter().map(Result::unwrap).collect();
             let key = "\u{fc}".as_bytes().to_vec();
-            assert_eq!(lines[0], line(1, key, b"1"));
-            assert_eq!(lines[1], line(3, b"b".to_vec(), b"2"));
+            assert_eq!(lines[0], string_line(1, key, b"1"));
+            assert_eq!(lines[1], string_line(3, b"b".to_vec(), b"2"));
         }
     }
 
     #[test]
-    fn lines_end_as_on_any_system_and_have_the_same_numbers() {
-        for (end, can_be_cut) in [("\n", true), ("\r\n", true), ("\r", false)] {
-            let text = ["{\"key\":\"a\",\"value\":\"1\"}", "", "wrong", ""].join(end);
-            let mut lines = Lines::new(io::BufReader::with_capacity(7, text.as_bytes()));
-            assert_eq!(lines.next().unwrap().unwrap().unwrap().number, 1);
-            assert_eq!(lines.next().unwrap().unwrap().unwrap_err().number, 3, "{end:?}");
-            assert_eq!(lines.next().unwrap(), None);
-            assert_eq!(lines.can_be_cut(), can_be_cut, "{end:?}");
+    fn all_line_endings_give_same_line_numbers() {
+        for (line_ending, is_splittable) in [("\n", true), ("\r\n", true), ("\r", false)] {
+            let text = ["{\"key\":\"a\",\"value\":\"1\"}", "", "wrong", ""].join(line_ending);
+            let mut reader = LineReader::new(io::BufReader::with_capacity(7, text.as_bytes()));
+            assert_eq!(reader.next_line().unwrap().unwrap().unwrap().number, 1);
+            assert_eq!(
+                reader.next_line().unwrap().unwrap().unwrap_err().number,
+                3,
+                "{line_ending:?}"
+            );
+            assert_eq!(reader.next_line().unwrap(), None);
+            assert_eq!(reader.is_splittable(), is_splittable, "{line_ending:?}");
         }
     }
 
     #[test]
-    fn letters_of_another_encoding_are_named() {
-        let lines = all(b"{\"key\":\"a\",\"value\":\"\xfc\"}\n{\"key\":\"b\",\"value\":\"2\"}");
+    fn invalid_utf8_is_reported() {
+        let lines =
+            read_all(b"{\"key\":\"a\",\"value\":\"\xfc\"}\n{\"key\":\"b\",\"value\":\"2\"}");
         assert!(lines[0].as_ref().unwrap_err().reason.starts_with("not UTF-8"));
         assert_eq!(lines[1].as_ref().unwrap().record.key, b"b");
     }
 
     #[test]
-    fn a_line_without_end_takes_no_memory_without_end() {
+    fn overlong_line_is_rejected_and_reading_continues() {
         let mut text = vec![b'x'; MAX_LINE_BYTES + 1000];
         text.extend_from_slice(b"\n{\"key\":\"b\",\"value\":\"2\"}\n");
-        let mut lines = Lines::new(io::BufReader::new(text.as_slice()));
-        let error = lines.next().unwrap().unwrap().unwrap_err();
+        let mut reader = LineReader::new(io::BufReader::new(text.as_slice()));
+        let error = reader.next_line().unwrap().unwrap().unwrap_err();
         assert!(error.reason.contains("more than"), "{}", error.reason);
-        assert_eq!(lines.next().unwrap().unwrap().unwrap().number, 2);
+        assert_eq!(reader.next_line().unwrap().unwrap().unwrap().number, 2);
     }
 }

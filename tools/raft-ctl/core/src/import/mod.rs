@@ -1,7 +1,7 @@
 //! Imports keys into the cluster. `open.rs` recognizes the input, and chooses one of two ways:
 //!
-//! - `plain.rs` writes JSON lines as they arrive.
-//! - `moving.rs` reads any other [source](source::Source) three times: to check it (`check.rs`), to write
+//! - `streaming.rs` writes JSON lines as they arrive.
+//! - `migration.rs` reads any other [source](source::ImportSource) three times: to check it (`check.rs`), to write
 //!   it (`writer.rs`), and to compare it with the cluster (`compare.rs`).
 //!
 //! Both write through a pool of connections (`pool.rs`, `worker.rs`).
@@ -12,15 +12,14 @@ mod compare;
 mod etcd;
 mod exports;
 mod fingerprint;
-mod following;
-mod foreign;
-mod leased_lines;
+mod follow_console;
+mod format_hints;
+mod json_lines_source;
+mod lease_resolver;
 mod lines;
-mod lines_file;
 mod lookup;
-mod moving;
+mod migration;
 mod open;
-mod plain;
 mod pool;
 mod probe;
 pub mod redis;
@@ -28,10 +27,11 @@ mod remote;
 mod rereadable;
 mod session;
 mod source;
+mod streaming;
 mod worker;
 mod writer;
 
-pub(crate) use lookup::deadlines;
-pub use moving::run;
-pub use open::{Input, open};
-pub use plain::{Imported, StopReason, Stopped, check, import};
+pub(crate) use lookup::expiry_times;
+pub use migration::run;
+pub use open::{ImportInput, open};
+pub use streaming::{ImportInterruption, ImportReport, StopReason, check, import};

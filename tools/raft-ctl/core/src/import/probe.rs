@@ -3,16 +3,16 @@
 //! The leader checks the permissions and sizes of both branches of a transaction. A transaction without
 //! conditions never takes its second branch. So a write in that branch is checked, and has no effect.
 
-use raft_client::Failure;
+use raft_client::ClientError;
 use raft_state::kv::{
     Action, Command, KeyRange, MAX_COMMAND_BYTES, Operation, Scan, TransactionBuilder,
 };
 
-use super::source::{Record, Value};
+use super::source::{ImportRecord, RecordValue};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{dry_run, explain, input, output};
+use crate::{diagnose, dry_run, input, output};
 
 /// No cluster has a lower `MaxValueSize`.
 const SAFE_VALUE_BYTES: usize = 1 << 10;
@@ -25,67 +25,67 @@ pub(super) enum Permission {
 }
 
 /// Checks records, and remembers the cluster's answers, so that most records need no request.
-pub(super) struct Probe<'a> {
+pub(super) struct ClusterProbe<'a> {
     context: &'a Context,
     /// The prefixes for which the user is known to have a permission.
     granted: Vec<(Vec<u8>, Permission)>,
     /// The longest value that is known to fit. `MaxValueSize` lies between this and
     /// `refused_bytes`, and each answer narrows that range.
-    fitting_bytes: usize,
+    max_accepted_bytes: usize,
     /// The shortest value that is known to be too long.
-    refused_bytes: usize,
+    min_rejected_bytes: usize,
 }
 
-impl Probe<'_> {
-    pub(super) fn new(context: &Context) -> Probe<'_> {
-        Probe {
+impl ClusterProbe<'_> {
+    pub(super) fn new(context: &Context) -> ClusterProbe<'_> {
+        ClusterProbe {
             context,
             granted: Vec::new(),
-            fitting_bytes: SAFE_VALUE_BYTES,
-            refused_bytes: MAX_COMMAND_BYTES,
+            max_accepted_bytes: SAFE_VALUE_BYTES,
+            min_rejected_bytes: MAX_COMMAND_BYTES,
         }
     }
 
     /// Why the cluster can't hold this record, or `None` if it can. A missing permission is an error.
-    pub(super) fn why_unfit(
+    pub(super) fn rejection_reason(
         &mut self,
-        record: &Record,
-        needed: Permission,
+        record: &ImportRecord,
+        required: Permission,
     ) -> Result<Option<String>, CliError> {
-        if let Err(why) = input::check_key(&record.key) {
-            return Ok(Some(why));
+        if let Err(reason) = input::validate_key(&record.key) {
+            return Ok(Some(reason));
         }
-        self.authorize(&record.key, needed)?;
+        self.authorize(&record.key, required)?;
         let value_bytes = longest_value_bytes(record);
         // A larger size is tried first: if that fits, slightly longer values need no request.
-        for tried_bytes in [value_bytes.next_power_of_two(), value_bytes] {
-            self.learn_about_size(&record.key, tried_bytes)?;
-            if tried_bytes <= self.fitting_bytes {
+        for probe_bytes in [value_bytes.next_power_of_two(), value_bytes] {
+            self.probe_value_size(&record.key, probe_bytes)?;
+            if probe_bytes <= self.max_accepted_bytes {
                 return Ok(None);
             }
         }
-        let value_bytes = output::count(value_bytes as u64);
+        let value_bytes = output::format_count(value_bytes as u64);
         Ok(Some(format!("a value of {value_bytes} bytes is more than MaxValueSize allows")))
     }
 
     /// Fails unless the user has the permission for this key.
-    fn authorize(&mut self, key: &[u8], needed: Permission) -> Result<(), CliError> {
-        let is_known = self
+    fn authorize(&mut self, key: &[u8], required: Permission) -> Result<(), CliError> {
+        let is_granted = self
             .granted
             .iter()
-            .any(|(prefix, permission)| key.starts_with(prefix) && *permission >= needed);
-        if is_known {
+            .any(|(prefix, permission)| key.starts_with(prefix) && *permission >= required);
+        if is_granted {
             return Ok(());
         }
-        let Some(prefix) = self.shortest_permitted_prefix(key, needed)? else {
-            let action = match needed {
+        let Some(prefix) = self.shortest_permitted_prefix(key, required)? else {
+            let action = match required {
                 Permission::Write => "write",
                 Permission::ReadWrite => "read and write",
             };
-            let text = format!("the user may not {action} {}", output::quoted_briefly(key));
-            return Err(CliError::new(Code::PermissionDenied, text).hint("nothing was written"));
+            let message = format!("the user may not {action} {}", output::quote_short(key));
+            return Err(CliError::new(Code::PermissionDenied, message).hint("nothing was written"));
         };
-        self.granted.push((prefix.to_vec(), needed));
+        self.granted.push((prefix.to_vec(), required));
         Ok(())
     }
 
@@ -94,23 +94,23 @@ impl Probe<'_> {
     fn shortest_permitted_prefix<'key>(
         &self,
         key: &'key [u8],
-        needed: Permission,
+        required: Permission,
     ) -> Result<Option<&'key [u8]>, CliError> {
-        let mut untried = 0..key.len() + 1;
+        let mut candidate_lengths = 0..key.len() + 1;
         let mut shortest = None;
         // The search begins with the empty prefix, because most users may write all keys.
         let mut length = 0;
-        while !untried.is_empty() {
+        while !candidate_lengths.is_empty() {
             let prefix = &key[..length];
-            match self.check_permission(&KeyRange::prefix(prefix), needed) {
+            match self.check_permission(&KeyRange::prefix(prefix), required) {
                 Ok(()) => {
                     shortest = Some(prefix);
-                    untried.end = length;
+                    candidate_lengths.end = length;
                 }
-                Err(failure) if failure.is_permission_denied() => untried.start = length + 1,
-                Err(failure) => return Err(explain::failed(&failure, self.context)),
+                Err(error) if error.is_permission_denied() => candidate_lengths.start = length + 1,
+                Err(error) => return Err(diagnose::to_cli_error(&error, self.context)),
             }
-            length = untried.start.midpoint(untried.end);
+            length = candidate_lengths.start.midpoint(candidate_lengths.end);
         }
         Ok(shortest)
     }
@@ -118,77 +118,77 @@ impl Probe<'_> {
     /// Succeeds if the user has the permission for all these keys.
     pub(super) fn check_permission(
         &self,
-        keys: &KeyRange,
-        needed: Permission,
-    ) -> Result<(), Failure> {
+        range: &KeyRange,
+        required: Permission,
+    ) -> Result<(), ClientError> {
         // Deleting a range needs the permission to write each of its keys.
-        let deletion = delete_first_keys(keys, 1);
+        let deletion = delete_first_keys(range, 1);
         let mut builder = TransactionBuilder::default();
         let transaction =
             builder.then_do(&deletion).transaction().expect("it is within the limits");
         // `check_permissions` is asked first: unlike a refused request, it causes no event in the
         // node's log. Nodes before version 0.8 don't know it, so only a denial counts as an answer.
         // Anything else is confirmed by real requests below.
-        let intent = dry_run::write(&Command::Transact { session: None, transaction });
-        let answer = self.context.client().check_permissions(vec![intent]);
-        if answer.as_ref().is_err_and(Failure::is_permission_denied) {
-            return answer;
+        let intent = dry_run::write_intent(&Command::Transact { session: None, transaction });
+        let result = self.context.client().check_permissions(vec![intent]);
+        if result.as_ref().is_err_and(ClientError::is_permission_denied) {
+            return result;
         }
         self.check_without_effect(&deletion)?;
-        if needed == Permission::ReadWrite {
-            self.context.client().scan(&scan_first_key(keys))?;
+        if required == Permission::ReadWrite {
+            self.context.client().scan(&scan_first_key(range))?;
         }
         Ok(())
     }
 
     /// Asks whether a value of this size fits, unless earlier answers imply that.
-    fn learn_about_size(&mut self, key: &[u8], value_bytes: usize) -> Result<(), CliError> {
-        if value_bytes <= self.fitting_bytes || value_bytes >= self.refused_bytes {
+    fn probe_value_size(&mut self, key: &[u8], value_bytes: usize) -> Result<(), CliError> {
+        if value_bytes <= self.max_accepted_bytes || value_bytes >= self.min_rejected_bytes {
             return Ok(());
         }
         let put = Action::Change(Operation::Put { key, value: &vec![0; value_bytes] });
-        let answer = self.check_without_effect(&put);
-        match answer.map_err(|failure| explain::failed(&failure, self.context)) {
-            Ok(()) => self.fitting_bytes = value_bytes,
-            Err(error) if error.code() == Code::TooLarge => self.refused_bytes = value_bytes,
+        let result = self.check_without_effect(&put);
+        match result.map_err(|client_error| diagnose::to_cli_error(&client_error, self.context)) {
+            Ok(()) => self.max_accepted_bytes = value_bytes,
+            Err(error) if error.code() == Code::TooLarge => self.min_rejected_bytes = value_bytes,
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
     /// Has the leader check an action, in the branch of a transaction that is never taken.
-    fn check_without_effect(&self, action: &Action<'_>) -> Result<(), Failure> {
+    fn check_without_effect(&self, action: &Action<'_>) -> Result<(), ClientError> {
         let mut builder = TransactionBuilder::default();
         let transaction =
             builder.otherwise_do(action).transaction().expect("it is within the limits");
         match self.context.client().transact(&transaction) {
             // The leader has changed meanwhile. A retry is safe, since the transaction has no effect.
-            Err(Failure::Unknown(_)) => self.context.client().transact(&transaction).map(drop),
+            Err(ClientError::Unknown(_)) => self.context.client().transact(&transaction).map(drop),
             result => result.map(drop),
         }
     }
 }
 
 /// The action that deletes up to `count` keys at the start of a range.
-pub(super) fn delete_first_keys(keys: &KeyRange, count: u32) -> Action<'_> {
+pub(super) fn delete_first_keys(range: &KeyRange, count: u32) -> Action<'_> {
     /// No key is empty, and `DeleteRange` must begin at a valid one.
     const LOWEST_KEY: &[u8] = b"\0";
 
-    let from = keys.from().max(LOWEST_KEY);
-    Action::DeleteRange { from, to: keys.to().unwrap_or_default(), most: count }
+    let from = range.start().max(LOWEST_KEY);
+    Action::DeleteRange { from, to: range.end().unwrap_or_default(), most: count }
 }
 
 /// The scan that returns the name of the first key of a range.
-pub(super) fn scan_first_key(keys: &KeyRange) -> Scan<'_> {
-    let to = keys.to().unwrap_or_default();
-    Scan { from: keys.from(), to, limit: 1, keys_only: true, ..Scan::ALL }
+pub(super) fn scan_first_key(range: &KeyRange) -> Scan<'_> {
+    let to = range.end().unwrap_or_default();
+    Scan { from: range.start(), to, limit: 1, keys_only: true, ..Scan::ALL }
 }
 
 /// `MaxValueSize` applies to each word of a collection, not to their sum.
-fn longest_value_bytes(record: &Record) -> usize {
+fn longest_value_bytes(record: &ImportRecord) -> usize {
     match &record.value {
-        Value::String(value) => value.len(),
-        Value::Part(part) => part.words().map(<[u8]>::len).max().unwrap_or(0),
-        Value::Absent => 0,
+        RecordValue::String(value) => value.len(),
+        RecordValue::Part(part) => part.fields().map(<[u8]>::len).max().unwrap_or(0),
+        RecordValue::Absent => 0,
     }
 }

@@ -14,45 +14,45 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::error::CliError;
 
-const PASSWORD_VARIABLE: &str = "RAFT_FROM_PASSWORD";
+const PASSWORD_ENV_VAR: &str = "RAFT_FROM_PASSWORD";
 
 /// How much of a file with a password is read.
 const MAX_PASSWORD_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Store {
+pub(crate) enum StoreKind {
     Redis,
     Etcd,
 }
 
-impl Store {
+impl StoreKind {
     fn default_port(self) -> u16 {
         match self {
-            Store::Redis => 6379,
-            Store::Etcd => 2379,
+            StoreKind::Redis => 6379,
+            StoreKind::Etcd => 2379,
         }
     }
 }
 
 /// The part of a URL before `://`.
 #[derive(Clone, Copy)]
-struct Scheme {
+struct UrlScheme {
     name: &'static str,
-    store: Store,
+    store: StoreKind,
     has_tls: bool,
 }
 
-const SCHEMES: [Scheme; 4] = [
-    Scheme { name: "redis", store: Store::Redis, has_tls: false },
-    Scheme { name: "rediss", store: Store::Redis, has_tls: true },
-    Scheme { name: "etcd", store: Store::Etcd, has_tls: false },
-    Scheme { name: "etcds", store: Store::Etcd, has_tls: true },
+const SCHEMES: [UrlScheme; 4] = [
+    UrlScheme { name: "redis", store: StoreKind::Redis, has_tls: false },
+    UrlScheme { name: "rediss", store: StoreKind::Redis, has_tls: true },
+    UrlScheme { name: "etcd", store: StoreKind::Etcd, has_tls: false },
+    UrlScheme { name: "etcds", store: StoreKind::Etcd, has_tls: true },
 ];
 
 /// So that no message shows the password, this has no `Debug`, and `Display` leaves out the login.
 #[derive(Clone)]
-pub(crate) struct Remote {
-    pub(crate) store: Store,
+pub(crate) struct RemoteServer {
+    pub(crate) store: StoreKind,
     /// Without the brackets of an IPv6 address.
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -64,16 +64,16 @@ pub(crate) struct Remote {
     pub(crate) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
-impl Remote {
+impl RemoteServer {
     /// The server that the options name; `None` if they name a file.
-    pub(crate) fn from_args(args: &ImportArgs) -> Result<Option<Remote>, CliError> {
+    pub(crate) fn from_args(args: &ImportArgs) -> Result<Option<RemoteServer>, CliError> {
         let input = args.input().to_string_lossy();
         let Some((scheme, rest)) = input.split_once("://") else { return Ok(None) };
         if args.input().exists() {
             return Ok(None);
         }
-        let (mut remote, scheme) = parse_url(scheme, rest).map_err(|why| {
-            CliError::usage(format!("the URL {why}")).hint(
+        let (mut remote, scheme) = parse_url(scheme, rest).map_err(|reason| {
+            CliError::usage(format!("the URL {reason}")).hint(
                 "write redis://HOST:PORT or etcd://HOST:PORT, with rediss:// or etcds:// for TLS; \
                  for Consul, import the output of `consul kv export`",
             )
@@ -81,10 +81,10 @@ impl Remote {
         // The file overrides the URL, and the URL overrides the environment.
         if let Some(file) = &args.from_password_file {
             let password =
-                read_password(file).map_err(|error| CliError::file(file, "read", &error))?;
+                read_password(file).map_err(|error| CliError::file_io(file, "read", &error))?;
             remote.password = Some(password);
         } else if remote.password.is_none() {
-            remote.password = std::env::var(PASSWORD_VARIABLE).ok().and_then(unless_empty);
+            remote.password = std::env::var(PASSWORD_ENV_VAR).ok().and_then(non_empty);
         }
         if scheme.has_tls || args.from_ca.is_some() || args.from_cert.is_some() {
             let name = ServerName::try_from(remote.host.clone())
@@ -103,31 +103,31 @@ impl Remote {
     }
 }
 
-impl fmt::Display for Remote {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let store = if self.store == Store::Redis { "Redis" } else { "etcd" };
-        write!(out, "{store} at {}", self.address())
+impl fmt::Display for RemoteServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let store = if self.store == StoreKind::Redis { "Redis" } else { "etcd" };
+        write!(f, "{store} at {}", self.address())
     }
 }
 
 /// Parses `SCHEME://[USER[:PASSWORD]@]HOST[:PORT][/PATH]`; `rest` is what follows the two slashes.
 ///
 /// An error completes the sentence "the URL ...". It quotes nothing, since any part might be a password.
-fn parse_url(scheme: &str, rest: &str) -> Result<(Remote, Scheme), &'static str> {
-    let scheme = SCHEMES.into_iter().find(|known| known.name.eq_ignore_ascii_case(scheme));
+fn parse_url(scheme: &str, rest: &str) -> Result<(RemoteServer, UrlScheme), &'static str> {
+    let scheme = SCHEMES.into_iter().find(|candidate| candidate.name.eq_ignore_ascii_case(scheme));
     let scheme = scheme.ok_or("has an unknown scheme")?;
     // The login ends at the last @, so a password may contain @ and / as they are.
-    let (login, location) = rest.rsplit_once('@').unwrap_or(("", rest));
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (userinfo, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let (user, password) = userinfo.split_once(':').unwrap_or((userinfo, ""));
     let (address, path) = location.split_once('/').unwrap_or((location, ""));
     let (host, port) = parse_address(address)?;
-    let remote = Remote {
+    let remote = RemoteServer {
         store: scheme.store,
         host: host.to_owned(),
         port: port.unwrap_or(scheme.store.default_port()),
         path: path.to_owned(),
-        user: decode_login(user)?,
-        password: decode_login(password)?,
+        user: decode_credential(user)?,
+        password: decode_credential(password)?,
         tls: None,
     };
     Ok((remote, scheme))
@@ -145,9 +145,9 @@ fn parse_address(address: &str) -> Result<(&str, Option<u16>), &'static str> {
         }
         _ => (address, None),
     };
-    let within_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let host = within_brackets.unwrap_or(host);
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._:".contains(letter);
+    let unbracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let host = unbracketed.unwrap_or(host);
+    let is_allowed = |ch: char| ch.is_ascii_alphanumeric() || "-._:".contains(ch);
     if host.is_empty() || !host.chars().all(is_allowed) {
         return Err("has no valid host");
     }
@@ -155,13 +155,13 @@ fn parse_address(address: &str) -> Result<(&str, Option<u16>), &'static str> {
 }
 
 /// Decodes the percent escapes of a user or password.
-fn decode_login(text: &str) -> Result<Option<String>, &'static str> {
+fn decode_credential(text: &str) -> Result<Option<String>, &'static str> {
     let decoded = percent_decode_str(text).decode_utf8();
     let decoded = decoded.map_err(|_| "has a login that isn't UTF-8")?;
-    Ok(unless_empty(decoded.into_owned()))
+    Ok(non_empty(decoded.into_owned()))
 }
 
-fn unless_empty(text: String) -> Option<String> {
+fn non_empty(text: String) -> Option<String> {
     if text.is_empty() { None } else { Some(text) }
 }
 
@@ -172,12 +172,12 @@ fn read_password(file: &Path) -> io::Result<String> {
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
 fn tls_config(args: &ImportArgs) -> Result<ClientConfig, CliError> {
-    let authorities = match &args.from_ca {
+    let ca_certificates = match &args.from_ca {
         Some(file) => read_certificates(file)?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities);
+    roots.add_parsable_certificates(ca_certificates);
     let provider = rustls::crypto::ring::default_provider();
     let builder = ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
@@ -186,23 +186,25 @@ fn tls_config(args: &ImportArgs) -> Result<ClientConfig, CliError> {
     let (Some(certificate_file), Some(key_file)) = (&args.from_cert, &args.from_key) else {
         return Ok(builder.with_no_client_auth());
     };
-    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| unusable(key_file, error))?;
+    let key =
+        PrivateKeyDer::from_pem_file(key_file).map_err(|error| tls_file_error(key_file, error))?;
     let chain = read_certificates(certificate_file)?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| unusable(key_file, error))
+    builder.with_client_auth_cert(chain, key).map_err(|error| tls_file_error(key_file, error))
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
-    let sections = CertificateDer::pem_file_iter(file).map_err(|error| unusable(file, error))?;
+    let sections =
+        CertificateDer::pem_file_iter(file).map_err(|error| tls_file_error(file, error))?;
     let certificates: Vec<_> =
-        sections.collect::<Result<_, _>>().map_err(|error| unusable(file, error))?;
+        sections.collect::<Result<_, _>>().map_err(|error| tls_file_error(file, error))?;
     if certificates.is_empty() {
-        return Err(unusable(file, "it has no certificate in PEM"));
+        return Err(tls_file_error(file, "it has no certificate in PEM"));
     }
     Ok(certificates)
 }
 
-fn unusable(file: &Path, why: impl fmt::Display) -> CliError {
-    CliError::usage(format!("{} can't be used: {why}", file.display()))
+fn tls_file_error(file: &Path, reason: impl fmt::Display) -> CliError {
+    CliError::usage(format!("{} can't be used: {reason}", file.display()))
 }
 
 #[cfg(test)]
@@ -210,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_split_and_shown_without_its_login() {
+    fn url_is_parsed_and_displayed_without_credentials() {
         let (remote, scheme) = parse_url("etcds", "ann:p@ss/w%3Ard@[::1]:7/x").unwrap();
         assert_eq!(remote.user.as_deref(), Some("ann"));
         assert_eq!(remote.password.as_deref(), Some("p@ss/w:rd"));
@@ -219,8 +221,8 @@ mod tests {
         assert!(scheme.has_tls);
         let (remote, _) = parse_url("redis", ":secret@cache").unwrap();
         assert_eq!((remote.user, &*remote.host, remote.port), (None, "cache", 6379));
-        for wrong in ["", "a:1,b:2", "ann:secret", "a:70000", "a b", "%ff@a"] {
-            assert!(parse_url("etcd", wrong).is_err(), "{wrong}");
+        for invalid_url in ["", "a:1,b:2", "ann:secret", "a:70000", "a b", "%ff@a"] {
+            assert!(parse_url("etcd", invalid_url).is_err(), "{invalid_url}");
         }
     }
 }

@@ -11,35 +11,35 @@ pub(super) const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// Copies input, such as a pipe, into a temporary file without a name.
 pub(super) fn spool(mut input: impl Read) -> Result<File, CliError> {
-    let mut file = tempfile::tempfile().map_err(spool_failed)?;
-    io::copy(&mut input, &mut file).map_err(spool_failed)?;
+    let mut file = tempfile::tempfile().map_err(spool_io_error)?;
+    io::copy(&mut input, &mut file).map_err(spool_io_error)?;
     Ok(file)
 }
 
 /// Explains an error of a temporary file.
-pub(super) fn spool_failed(error: io::Error) -> CliError {
+pub(super) fn spool_io_error(error: io::Error) -> CliError {
     let directory = std::env::temp_dir();
-    CliError::local(format!("the source can't be kept in {}", directory.display()), error)
+    CliError::local_io(format!("the source can't be kept in {}", directory.display()), error)
         .hint("set TMPDIR to a directory with room for it")
 }
 
 /// A file that is read several times.
-pub(super) struct Rereadable {
+pub(super) struct RereadableFile {
     pub(super) file: File,
     /// What messages call it.
     pub(super) name: String,
 }
 
-impl Rereadable {
+impl RereadableFile {
     /// Returns a reader at the beginning of the file, and the file's size.
     pub(super) fn reader(&self) -> Result<(BufReader<&File>, u64), CliError> {
         let mut file = &self.file;
-        file.rewind().map_err(|error| self.unreadable(&error))?;
-        let metadata = file.metadata().map_err(|error| self.unreadable(&error))?;
+        file.rewind().map_err(|error| self.read_error(&error))?;
+        let metadata = file.metadata().map_err(|error| self.read_error(&error))?;
         Ok((BufReader::with_capacity(READ_BUFFER_BYTES, file), metadata.len()))
     }
 
-    pub(super) fn unreadable(&self, error: &io::Error) -> CliError {
-        CliError::file(Path::new(&self.name), "read", error)
+    pub(super) fn read_error(&self, error: &io::Error) -> CliError {
+        CliError::file_io(Path::new(&self.name), "read", error)
     }
 }

@@ -18,12 +18,12 @@ use crate::error::CliError;
 ///
 /// The last two reads count the new snapshot, and compare it. A comparison that finds a difference
 /// reads once more.
-pub trait Source {
+pub trait ImportSource {
     /// What messages call the source. This contains no password.
     fn name(&self) -> String;
 
     /// Passes all items to `sink`, the same ones each time. An error of `sink` ends it at once.
-    fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError>;
+    fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError>;
 
     /// The ranges of the cluster in which the source's keys may lie.
     fn ranges(&self) -> Vec<KeyRange> {
@@ -37,7 +37,7 @@ pub trait Source {
 
     /// Applies the changes since the snapshot to the cluster. Once `follower` is stopped, it applies
     /// those made until then, and returns.
-    fn follow(&mut self, _: &Context, _: &mut dyn Follower) -> Result<(), CliError> {
+    fn follow(&mut self, _: &Context, _: &mut dyn FollowObserver) -> Result<(), CliError> {
         Err(CliError::usage("only a server can be followed"))
     }
 
@@ -53,12 +53,12 @@ pub trait Source {
 }
 
 /// The callback that gets the items of a source.
-pub(crate) type Sink<'a> = dyn FnMut(Item) -> Result<(), CliError> + 'a;
+pub(crate) type ItemSink<'a> = dyn FnMut(SourceItem) -> Result<(), CliError> + 'a;
 
 /// Something that a source has found.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Item {
-    Record(Record),
+pub enum SourceItem {
+    Record(ImportRecord),
     /// What can't be imported, and why. It stops an import without `--skip-unsupported`.
     Unsupported(String),
     /// Something that the operator should know.
@@ -72,25 +72,25 @@ pub enum Item {
 
 /// A key with its value, or with some of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Record {
+pub struct ImportRecord {
     /// The key as the cluster stores it: with the prefix of its Redis database, if it has one.
     pub(crate) key: Vec<u8>,
-    pub(crate) value: Value,
+    pub(crate) value: RecordValue,
     /// For a collection, only the life in its last part counts.
-    pub(crate) life: Life,
+    pub(crate) expiry: RecordExpiry,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Value {
+pub(crate) enum RecordValue {
     String(Vec<u8>),
-    Part(Part),
+    Part(CollectionPart),
     /// The key is deleted.
     Absent,
 }
 
 /// Some elements of a collection. Its parts follow each other.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Part {
+pub(crate) struct CollectionPart {
     pub(crate) kind: MapKind,
     pub(crate) database: Database,
     /// They have passed `elements::check`.
@@ -98,30 +98,30 @@ pub(crate) struct Part {
     /// How many elements the parts before it have. The first part replaces the key.
     pub(crate) offset: u64,
     /// Whether another part follows.
-    pub(crate) more: bool,
+    pub(crate) has_more: bool,
 }
 
 /// How long a key lives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Life {
+pub(crate) enum RecordExpiry {
     Permanent,
     /// The key expires at this time, in milliseconds since 1970.
-    Until(i64),
+    At(i64),
     /// The key ends with this lease of etcd, which the source has opened in the cluster.
     Lease(i64),
 }
 
 /// The operator's side of `--follow`.
-pub trait Follower {
+pub trait FollowObserver {
     /// Whether the operator has asked for the end.
     fn is_stopped(&self) -> bool;
 
     /// Reports the current lag. A source calls this at least about once a second.
-    fn report(&mut self, lag: Lag);
+    fn report_lag(&mut self, lag: ReplicationLag);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lag {
+pub struct ReplicationLag {
     /// How much the server has that the cluster lacks.
     pub(crate) behind: u64,
     /// The unit of `behind`, in the plural.
@@ -130,65 +130,65 @@ pub struct Lag {
     pub(crate) changes: u64,
 }
 
-impl Record {
+impl ImportRecord {
     /// The bytes of its value or elements.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn value_bytes(&self) -> u64 {
         match &self.value {
-            Value::String(value) => value.len() as u64,
-            Value::Part(part) => part.words().map(|word| word.len() as u64).sum(),
-            Value::Absent => 0,
+            RecordValue::String(value) => value.len() as u64,
+            RecordValue::Part(part) => part.fields().map(|field| field.len() as u64).sum(),
+            RecordValue::Absent => 0,
         }
     }
 
     /// Whether it is the first record of its key.
     pub(crate) fn is_first(&self) -> bool {
-        !matches!(&self.value, Value::Part(part) if part.offset > 0)
+        !matches!(&self.value, RecordValue::Part(part) if part.offset > 0)
     }
 
     /// Whether it is the last record of its key.
     pub(crate) fn is_last(&self) -> bool {
-        !matches!(&self.value, Value::Part(part) if part.more)
+        !matches!(&self.value, RecordValue::Part(part) if part.has_more)
     }
 }
 
-impl Part {
+impl CollectionPart {
     /// The words of all its elements.
-    pub(crate) fn words(&self) -> impl Iterator<Item = &[u8]> {
-        self.elements.iter().flatten().map(|word| &word[..])
+    pub(crate) fn fields(&self) -> impl Iterator<Item = &[u8]> {
+        self.elements.iter().flatten().map(|field| &field[..])
     }
 }
 
-impl Life {
+impl RecordExpiry {
     /// The life of a key that has expired long ago.
-    pub(crate) const EXPIRED: Life = Life::Until(0);
+    pub(crate) const EXPIRED: RecordExpiry = RecordExpiry::At(0);
 
-    /// `deadline_ms` is in milliseconds since 1970. Without one, the key is permanent.
-    pub(crate) fn from_deadline(deadline_ms: Option<i64>) -> Life {
-        deadline_ms.map_or(Life::Permanent, Life::Until)
+    /// `expires_at_ms` is in milliseconds since 1970. Without one, the key is permanent.
+    pub(crate) fn from_unix_ms(expires_at_ms: Option<i64>) -> RecordExpiry {
+        expires_at_ms.map_or(RecordExpiry::Permanent, RecordExpiry::At)
     }
 
     /// The life that ends after this time from now.
-    pub(crate) fn after(time: Duration) -> Life {
-        Life::Until(now_ms().saturating_add(milliseconds(time)))
+    pub(crate) fn after(ttl: Duration) -> RecordExpiry {
+        RecordExpiry::At(now_ms().saturating_add(saturating_millis(ttl)))
     }
 
     /// The time until the deadline, if there is one. It is cut to the longest that the cluster allows.
-    pub(crate) fn time_to_live(self) -> Option<Duration> {
-        let Life::Until(deadline_ms) = self else { return None };
-        let left_ms = deadline_ms.saturating_sub(now_ms()).max(0);
-        Some(Duration::from_millis(left_ms.cast_unsigned()).min(MAX_TIME_TO_LIVE))
+    pub(crate) fn ttl(self) -> Option<Duration> {
+        let RecordExpiry::At(expires_at_ms) = self else { return None };
+        let remaining_ms = expires_at_ms.saturating_sub(now_ms()).max(0);
+        Some(Duration::from_millis(remaining_ms.cast_unsigned()).min(MAX_TIME_TO_LIVE))
     }
 
-    pub(crate) fn is_over(self) -> bool {
-        self.time_to_live() == Some(Duration::ZERO)
+    pub(crate) fn is_expired(self) -> bool {
+        self.ttl() == Some(Duration::ZERO)
     }
 }
 
 /// The wall clock, in milliseconds since 1970.
 pub(crate) fn now_ms() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, milliseconds)
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, saturating_millis)
 }
 
-fn milliseconds(time: Duration) -> i64 {
-    time.as_millis().try_into().unwrap_or(i64::MAX)
+fn saturating_millis(duration: Duration) -> i64 {
+    duration.as_millis().try_into().unwrap_or(i64::MAX)
 }

@@ -2,43 +2,50 @@
 
 use std::thread;
 
-use super::lines::Line;
-use super::pool::{POLL_INTERVAL, Pool};
-use super::source::Record;
+use super::lines::ImportLine;
+use super::pool::{POLL_INTERVAL, WorkerPool};
+use super::source::ImportRecord;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{explain, output};
+use crate::{diagnose, output};
 
 /// Writes records that have passed the check. So it stops at the first one that the cluster refuses,
 /// whereas the import of plain JSON lines goes on.
-pub(super) struct Writer<'a> {
+pub(super) struct RecordWriter<'a> {
     context: &'a Context,
-    pool: Pool,
+    pool: WorkerPool,
     /// How many records it was given. The pool works with numbered lines, so each record becomes a
     /// line, with this count as its number.
     record_count: u64,
     /// The number of the first record of the latest key.
-    key_start: u64,
+    key_start_line: u64,
 }
 
-impl<'a> Writer<'a> {
-    pub(super) fn start(context: &'a Context, connections: u16) -> Result<Writer<'a>, CliError> {
-        let pool = Pool::start(&context.setup(), connections)
-            .map_err(|failure| explain::failed(&failure, context))?;
-        Ok(Writer { context, pool, record_count: 0, key_start: 0 })
+impl<'a> RecordWriter<'a> {
+    pub(super) fn start(
+        context: &'a Context,
+        connections: u16,
+    ) -> Result<RecordWriter<'a>, CliError> {
+        let pool = WorkerPool::start(&context.client_setup(), connections)
+            .map_err(|error| diagnose::to_cli_error(&error, context))?;
+        Ok(RecordWriter { context, pool, record_count: 0, key_start_line: 0 })
     }
 
     /// Queues a record. An error may be that of an earlier record.
-    pub(super) fn write(&mut self, record: Record) -> Result<(), CliError> {
+    pub(super) fn write(&mut self, record: ImportRecord) -> Result<(), CliError> {
         self.record_count += 1;
         if record.is_first() {
-            self.key_start = self.record_count;
+            self.key_start_line = self.record_count;
         }
-        let line =
-            Line { number: self.record_count, key_start: self.key_start, record, lease: None };
-        let added = self.pool.add(line);
-        if added.is_err() || self.has_refusal() {
+        let line = ImportLine {
+            number: self.record_count,
+            key_start_line: self.key_start_line,
+            record,
+            lease: None,
+        };
+        let result = self.pool.enqueue(line);
+        if result.is_err() || self.has_rejection() {
             // A worker has failed, or the cluster has refused a record. `finish` returns that error.
             return self.finish();
         }
@@ -47,9 +54,9 @@ impl<'a> Writer<'a> {
 
     /// Waits until all records so far are written.
     pub(super) fn flush(&mut self) -> Result<(), CliError> {
-        self.pool.send_all_groups();
-        while self.pool.tally.lines_done() < self.record_count {
-            if self.pool.has_ended_worker() || self.has_refusal() {
+        self.pool.flush_batches();
+        while self.pool.stats.lines_written() < self.record_count {
+            if self.pool.has_exited_worker() || self.has_rejection() {
                 return self.finish();
             }
             thread::sleep(POLL_INTERVAL);
@@ -57,27 +64,27 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn has_refusal(&self) -> bool {
-        !self.pool.tally.refused().is_empty()
+    fn has_rejection(&self) -> bool {
+        !self.pool.stats.rejected().is_empty()
     }
 
     /// Writes the rest, and closes the connections.
     pub(super) fn finish(&mut self) -> Result<(), CliError> {
-        let failures = self.pool.finish(|| ());
-        if let Some(first) = failures.first() {
-            let code = explain::failed(&first.failure, self.context).code();
-            return Err(stopped(code, &first.failure.to_string()));
+        let errors = self.pool.finish(|| ());
+        if let Some(error) = errors.first() {
+            let code = diagnose::to_cli_error(&error.cause, self.context).code();
+            return Err(import_stopped_error(code, &error.cause.to_string()));
         }
-        if let Some(refused) = self.pool.tally.refused().first() {
-            let key = output::quoted_briefly(&refused.key);
-            let why = format!("the cluster refused {key}: {}", refused.line.reason);
-            return Err(stopped(Code::BadInput, &why));
+        if let Some(rejected) = self.pool.stats.rejected().first() {
+            let key = output::quote_short(&rejected.key);
+            let reason = format!("the cluster refused {key}: {}", rejected.line.reason);
+            return Err(import_stopped_error(Code::BadInput, &reason));
         }
         Ok(())
     }
 }
 
-fn stopped(code: Code, why: &str) -> CliError {
-    CliError::new(code, format!("the import stopped: {why}"))
+fn import_stopped_error(code: Code, reason: &str) -> CliError {
+    CliError::new(code, format!("the import stopped: {reason}"))
         .hint("some keys may be imported; run the command again, with --replace if it has --follow")
 }

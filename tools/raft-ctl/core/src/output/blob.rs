@@ -46,22 +46,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_text_and_bytes_survive() {
+    fn text_and_binary_blobs_round_trip() {
         for bytes in [&b"ann"[..], b"", b"\"\\\n", "\u{e9}".as_bytes(), b"\xff\x00", b"{\"b64\":1}"]
         {
             let json = serde_json::to_string(&Blob(bytes)).unwrap();
-            let read: OwnedBlob = serde_json::from_str(&json).unwrap();
-            assert_eq!(read.0, bytes, "{json}");
+            let decoded: OwnedBlob = serde_json::from_str(&json).unwrap();
+            assert_eq!(decoded.0, bytes, "{json}");
         }
         assert_eq!(serde_json::to_string(&Blob(b"ann")).unwrap(), "\"ann\"");
         assert_eq!(serde_json::to_string(&Blob(b"\xff")).unwrap(), "{\"b64\":\"/w==\"}");
     }
 
     #[test]
-    fn other_values_are_refused_with_what_is_expected() {
-        for wrong in ["1", "null", "[]", "[\"YQ==\"]", "{}", "{\"b64\":1}"] {
-            let error = serde_json::from_str::<OwnedBlob>(wrong).unwrap_err();
-            assert!(error.to_string().contains("a string or"), "{wrong}: {error}");
+    fn invalid_blobs_are_rejected_with_expected_format() {
+        for invalid in ["1", "null", "[]", "[\"YQ==\"]", "{}", "{\"b64\":1}"] {
+            let error = serde_json::from_str::<OwnedBlob>(invalid).unwrap_err();
+            assert!(error.to_string().contains("a string or"), "{invalid}: {error}");
         }
         let error = serde_json::from_str::<OwnedBlob>("{\"b64\":\"Z\"}").unwrap_err();
         assert!(error.to_string().contains("base64"), "{error}");

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use unicode_width::UnicodeWidthStr;
 
-use super::escape::{is_harmful, is_harmless};
+use super::escape::{is_terminal_safe, is_unsafe_char};
 use crate::archive::WallTime;
 
 /// A number with commas between its thousands.
-pub fn count(number: u64) -> String {
+pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -21,12 +21,12 @@ pub fn count(number: u64) -> String {
 }
 
 /// A number of things: `1 entry`, `1,024 entries`.
-pub fn counted(number: u64, one: &str, more: &str) -> String {
-    format!("{} {}", count(number), if number == 1 { one } else { more })
+pub fn pluralize(number: u64, singular: &str, plural: &str) -> String {
+    format!("{} {}", format_count(number), if number == 1 { singular } else { plural })
 }
 
 /// A size: `512 B`, `16.0 MiB`.
-pub fn bytes(size: u64) -> String {
+pub fn format_bytes(size: u64) -> String {
     let mut scaled = size as f64;
     if size < 1024 {
         return format!("{size} B");
@@ -41,41 +41,45 @@ pub fn bytes(size: u64) -> String {
 }
 
 /// A duration with about three digits: `0.18 ms`, `6.0 s`, `3d 4h`.
-pub fn duration(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
-    let whole = duration.as_secs();
-    match whole {
+    let whole_secs = duration.as_secs();
+    match whole_secs {
         0 if seconds < 0.000_999_5 => format!("{:.0} us", seconds * 1e6),
         0 if seconds < 0.009_995 => format!("{:.2} ms", seconds * 1e3),
         0 if seconds < 0.099_95 => format!("{:.1} ms", seconds * 1e3),
         0 if seconds < 0.999_5 => format!("{:.0} ms", seconds * 1e3),
         0..60 => format!("{seconds:.1} s"),
-        60..3600 => format!("{}m {}s", whole / 60, whole % 60),
-        3600..86_400 => format!("{}h {}m", whole / 3600, whole / 60 % 60),
-        _ => format!("{}d {}h", whole / 86_400, whole / 3600 % 24),
+        60..3600 => format!("{}m {}s", whole_secs / 60, whole_secs % 60),
+        3600..86_400 => format!("{}h {}m", whole_secs / 3600, whole_secs / 60 % 60),
+        _ => format!("{}d {}h", whole_secs / 86_400, whole_secs / 3600 % 24),
     }
 }
 
 /// How long something has lasted: `3d 4h`, `12s`.
-pub fn since(time: Duration) -> String {
-    if time < Duration::from_secs(60) { format!("{}s", time.as_secs()) } else { duration(time) }
+pub fn format_elapsed(elapsed: Duration) -> String {
+    if elapsed < Duration::from_secs(60) {
+        format!("{}s", elapsed.as_secs())
+    } else {
+        format_duration(elapsed)
+    }
 }
 
 /// Joins parts with two spaces, in as many lines as the width requires. Styles take no columns.
-pub fn flowed(parts: &[String], width: usize) -> Vec<String> {
+pub fn wrap_parts(parts: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    let mut used = 0;
+    let mut line_width = 0;
     for part in parts {
-        let room = columns(part);
+        let part_width = display_width(part);
         match lines.last_mut() {
-            Some(line) if used + 2 + room <= width => {
+            Some(line) if line_width + 2 + part_width <= width => {
                 line.push_str("  ");
                 line.push_str(part);
-                used += 2 + room;
+                line_width += 2 + part_width;
             }
             _ => {
                 lines.push(part.clone());
-                used = room;
+                line_width = part_width;
             }
         }
     }
@@ -84,137 +88,137 @@ pub fn flowed(parts: &[String], width: usize) -> Vec<String> {
 
 /// Wraps a sentence at `width` columns, and indents all lines but the first by `indent`. Words stay
 /// whole.
-pub fn wrapped(text: &str, indent: usize, width: usize) -> String {
+pub fn wrap_text(text: &str, indent: usize, width: usize) -> String {
     let mut lines = String::new();
-    let mut used = 0;
-    for (place, word) in text.split(' ').enumerate() {
-        let room = columns(word);
-        if used > 0 && used + 1 + room > width {
+    let mut line_width = 0;
+    for (index, word) in text.split(' ').enumerate() {
+        let word_width = display_width(word);
+        if line_width > 0 && line_width + 1 + word_width > width {
             lines.push('\n');
             lines.extend(std::iter::repeat_n(' ', indent));
-            used = indent;
-        } else if place > 0 {
+            line_width = indent;
+        } else if index > 0 {
             lines.push(' ');
-            used += 1;
+            line_width += 1;
         }
         lines.push_str(word);
-        used += room;
+        line_width += word_width;
     }
     lines
 }
 
 /// How long ago something happened: `2h ago`.
-pub fn ago(age: Duration) -> String {
-    let whole = age.as_secs();
-    match whole {
-        0..60 => format!("{whole}s ago"),
-        60..3600 => format!("{}m ago", whole / 60),
-        3600..86_400 => format!("{}h ago", whole / 3600),
-        _ => format!("{}d ago", whole / 86_400),
+pub fn format_ago(age: Duration) -> String {
+    let whole_secs = age.as_secs();
+    match whole_secs {
+        0..60 => format!("{whole_secs}s ago"),
+        60..3600 => format!("{}m ago", whole_secs / 60),
+        3600..86_400 => format!("{}h ago", whole_secs / 3600),
+        _ => format!("{}d ago", whole_secs / 86_400),
     }
 }
 
 /// An exact duration, for configured limits: `5s`, `1s 500ms`.
-pub fn seconds(duration: Duration) -> String {
+pub fn format_exact_duration(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
 /// A date and time: `2026-11-23T13:05:17.204Z`.
-pub fn wall_time(nanoseconds: u64) -> String {
-    WallTime::of_nanos(nanoseconds).to_string()
+pub fn format_wall_time(nanoseconds: u64) -> String {
+    WallTime::from_nanos(nanoseconds).to_string()
 }
 
 /// Bytes between quotation marks. Unprintable ones are escaped, so that they can't control a
 /// terminal.
-pub fn quoted(bytes: &[u8]) -> String {
-    format!("\"{}\"", escaped(bytes))
+pub fn quote(bytes: &[u8]) -> String {
+    format!("\"{}\"", escape_bytes(bytes))
 }
 
-/// What [`quoted`] has between the quotation marks.
-pub fn escaped(bytes: &[u8]) -> String {
+/// What [`quote`] has between the quotation marks.
+pub fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
-    letters(bytes).for_each(|letter| letter.push_to(&mut text));
+    decode_chars(bytes).for_each(|ch| ch.push_escaped(&mut text));
     text
 }
 
-/// Like [`quoted`], but short enough to name a key in a message.
-pub fn quoted_briefly(bytes: &[u8]) -> String {
-    const COLUMNS: usize = 60;
-    quoted_within(bytes, COLUMNS)
+/// Like [`quote`], but short enough to name a key in a message.
+pub fn quote_short(bytes: &[u8]) -> String {
+    const MAX_WIDTH: usize = 60;
+    quote_truncated(bytes, MAX_WIDTH)
 }
 
-/// Like [`quoted`], in about `width` columns: a longer value is cut, and its size is added.
-pub fn quoted_within(bytes: &[u8], width: usize) -> String {
-    let size = format!("... ({} bytes)", count(bytes.len() as u64));
-    let room = width.saturating_sub(size.len() + 2).max(SHOWN_COLUMNS);
-    let mut kept = String::new();
-    let mut used = 0;
-    let mut is_whole = true;
-    let mut shown = String::new();
-    for letter in letters(bytes) {
-        shown.clear();
-        letter.push_to(&mut shown);
-        used += shown.width();
-        is_whole = used + 2 <= width;
-        if used <= room {
-            kept.push_str(&shown);
-        } else if !is_whole {
+/// Like [`quote`], in about `width` columns: a longer value is cut, and its size is added.
+pub fn quote_truncated(bytes: &[u8], width: usize) -> String {
+    let suffix = format!("... ({} bytes)", format_count(bytes.len() as u64));
+    let max_prefix_width = width.saturating_sub(suffix.len() + 2).max(MIN_TRUNCATED_WIDTH);
+    let mut prefix = String::new();
+    let mut total_width = 0;
+    let mut fits = true;
+    let mut escaped_char = String::new();
+    for ch in decode_chars(bytes) {
+        escaped_char.clear();
+        ch.push_escaped(&mut escaped_char);
+        total_width += escaped_char.width();
+        fits = total_width + 2 <= width;
+        if total_width <= max_prefix_width {
+            prefix.push_str(&escaped_char);
+        } else if !fits {
             break;
         }
     }
-    if is_whole { quoted(bytes) } else { format!("\"{kept}\"{size}") }
+    if fits { quote(bytes) } else { format!("\"{prefix}\"{suffix}") }
 }
 
 /// The least number of columns to show, however narrow the space is.
-const SHOWN_COLUMNS: usize = 8;
+const MIN_TRUNCATED_WIDTH: usize = 8;
 
 /// The width of a text in columns. Styles take none, some characters take two.
-pub fn columns(text: &str) -> usize {
+pub fn display_width(text: &str) -> usize {
     anstream::adapter::strip_str(text).to_string().width()
 }
 
 /// A character, or a byte that isn't UTF-8.
 #[derive(Clone, Copy)]
-enum Letter {
+enum DecodedChar {
     Valid(char),
     Invalid(u8),
 }
 
-impl Letter {
+impl DecodedChar {
     /// Appends it, escaped if unprintable. A listing of the log does that billions of times, so it
     /// avoids `format!`.
     #[inline]
-    fn push_to(self, text: &mut String) {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    fn push_escaped(self, text: &mut String) {
+        const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
         match self {
-            Letter::Valid(letter)
-                if matches!(letter, '"' | '\\' | '\n' | '\t') || is_harmful(letter) =>
+            DecodedChar::Valid(ch)
+                if matches!(ch, '"' | '\\' | '\n' | '\t') || is_unsafe_char(ch) =>
             {
-                text.extend(letter.escape_default());
+                text.extend(ch.escape_default());
             }
-            Letter::Valid(letter) => text.push(letter),
-            Letter::Invalid(byte) => {
+            DecodedChar::Valid(ch) => text.push(ch),
+            DecodedChar::Invalid(byte) => {
                 text.push_str("\\x");
-                text.push(DIGITS[usize::from(byte >> 4)].into());
-                text.push(DIGITS[usize::from(byte & 0xf)].into());
+                text.push(HEX_DIGITS[usize::from(byte >> 4)].into());
+                text.push(HEX_DIGITS[usize::from(byte & 0xf)].into());
             }
         }
     }
 }
 
-fn letters(bytes: &[u8]) -> impl Iterator<Item = Letter> {
+fn decode_chars(bytes: &[u8]) -> impl Iterator<Item = DecodedChar> {
     bytes.utf8_chunks().flat_map(|chunk| {
-        let invalid = chunk.invalid().iter().copied().map(Letter::Invalid);
-        chunk.valid().chars().map(Letter::Valid).chain(invalid)
+        let invalid = chunk.invalid().iter().copied().map(DecodedChar::Invalid);
+        chunk.valid().chars().map(DecodedChar::Valid).chain(invalid)
     })
 }
 
 /// Quotes bytes as one argument for a shell.
-pub fn shell_quoted(bytes: &[u8]) -> String {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-./:@%+=,".contains(byte);
+pub fn shell_quote(bytes: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-./:@%+=,".contains(byte);
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.is_empty() && bytes.iter().all(plain) => text.to_owned(),
-        Ok(text) if is_harmless(bytes) && !text.contains(['\n', '\t']) => {
+        Ok(text) if !text.is_empty() && bytes.iter().all(is_plain) => text.to_owned(),
+        Ok(text) if is_terminal_safe(bytes) && !text.contains(['\n', '\t']) => {
             format!("'{}'", text.replace('\'', "'\\''"))
         }
         _ => {
@@ -229,64 +233,64 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_are_set_apart() {
+    fn counts_have_thousands_separators() {
         let numbers = [0, 999, 1000, 883_410, 1_000_000];
-        assert_eq!(numbers.map(count), ["0", "999", "1,000", "883,410", "1,000,000"]);
+        assert_eq!(numbers.map(format_count), ["0", "999", "1,000", "883,410", "1,000,000"]);
     }
 
     #[test]
     fn sizes_and_durations_have_about_three_digits() {
-        assert_eq!(bytes(0), "0 B");
-        assert_eq!(bytes(1023), "1023 B");
-        assert_eq!(bytes(16 << 20), "16.0 MiB");
-        assert_eq!(bytes(u64::MAX), "16384.0 PiB");
-        assert_eq!(duration(Duration::from_micros(180)), "180 us");
-        assert_eq!(duration(Duration::from_micros(1800)), "1.80 ms");
-        assert_eq!(duration(Duration::from_millis(25)), "25.0 ms");
-        assert_eq!(duration(Duration::from_millis(250)), "250 ms");
-        assert_eq!(duration(Duration::from_secs(6)), "6.0 s");
-        assert_eq!(duration(Duration::from_secs(76 * 3600)), "3d 4h");
+        assert_eq!(format_bytes(0), "0 B");
+        assert_eq!(format_bytes(1023), "1023 B");
+        assert_eq!(format_bytes(16 << 20), "16.0 MiB");
+        assert_eq!(format_bytes(u64::MAX), "16384.0 PiB");
+        assert_eq!(format_duration(Duration::from_micros(180)), "180 us");
+        assert_eq!(format_duration(Duration::from_micros(1800)), "1.80 ms");
+        assert_eq!(format_duration(Duration::from_millis(25)), "25.0 ms");
+        assert_eq!(format_duration(Duration::from_millis(250)), "250 ms");
+        assert_eq!(format_duration(Duration::from_secs(6)), "6.0 s");
+        assert_eq!(format_duration(Duration::from_secs(76 * 3600)), "3d 4h");
     }
 
     #[test]
-    fn every_log_time_is_shown_as_a_date() {
-        assert_eq!(wall_time(1_795_439_117_204_000_000), "2026-11-23T13:05:17.204Z");
-        assert_eq!(wall_time(0), "1970-01-01T00:00:00.000Z");
-        assert!(wall_time(u64::MAX).starts_with("2554-"));
+    fn any_log_time_formats_as_date() {
+        assert_eq!(format_wall_time(1_795_439_117_204_000_000), "2026-11-23T13:05:17.204Z");
+        assert_eq!(format_wall_time(0), "1970-01-01T00:00:00.000Z");
+        assert!(format_wall_time(u64::MAX).starts_with("2554-"));
     }
 
     #[test]
-    fn bytes_can_do_nothing_to_a_terminal() {
-        assert_eq!(quoted(b"ann"), "\"ann\"");
-        assert_eq!(quoted(b"a\"b\\\n\x1b[2J\xff"), "\"a\\\"b\\\\\\n\\u{1b}[2J\\xff\"");
-        assert_eq!(quoted("\u{202e}x\u{e9}".as_bytes()), "\"\\u{202e}x\u{e9}\"");
+    fn quote_escapes_control_characters() {
+        assert_eq!(quote(b"ann"), "\"ann\"");
+        assert_eq!(quote(b"a\"b\\\n\x1b[2J\xff"), "\"a\\\"b\\\\\\n\\u{1b}[2J\\xff\"");
+        assert_eq!(quote("\u{202e}x\u{e9}".as_bytes()), "\"\\u{202e}x\u{e9}\"");
     }
 
     #[test]
-    fn sentences_are_broken_between_words() {
-        assert_eq!(wrapped("one two three", 2, 80), "one two three");
-        assert_eq!(wrapped("one two three four", 2, 9), "one two\n  three\n  four");
-        assert_eq!(wrapped("unbreakably long", 2, 5), "unbreakably\n  long");
-        assert_eq!(wrapped("  two  blanks", 2, 80), "  two  blanks");
+    fn text_wraps_at_word_boundaries() {
+        assert_eq!(wrap_text("one two three", 2, 80), "one two three");
+        assert_eq!(wrap_text("one two three four", 2, 9), "one two\n  three\n  four");
+        assert_eq!(wrap_text("unbreakably long", 2, 5), "unbreakably\n  long");
+        assert_eq!(wrap_text("  two  blanks", 2, 80), "  two  blanks");
     }
 
     #[test]
-    fn an_argument_for_the_shell_means_the_bytes() {
-        assert_eq!(shell_quoted(b"user:1"), "user:1");
-        assert_eq!(shell_quoted(b"it's"), "'it'\\''s'");
-        assert_eq!(shell_quoted(b"\xff\n"), "$'\\xff\\x0a'");
-        assert_eq!(shell_quoted(b""), "''");
+    fn shell_quote_preserves_bytes() {
+        assert_eq!(shell_quote(b"user:1"), "user:1");
+        assert_eq!(shell_quote(b"it's"), "'it'\\''s'");
+        assert_eq!(shell_quote(b"\xff\n"), "$'\\xff\\x0a'");
+        assert_eq!(shell_quote(b""), "''");
     }
 
     #[test]
-    fn what_is_long_is_cut_and_says_how_long_it_is() {
-        assert_eq!(quoted_within(b"short", 20), "\"short\"");
-        let cut = quoted_within(&[b'x'; 5000], 40);
-        assert_eq!(cut, format!("\"{}\"... (5,000 bytes)", "x".repeat(21)));
-        assert_eq!(quoted_within(&[0xff; 5], 22), "\"\\xff\\xff\\xff\\xff\\xff\"");
-        assert_eq!(quoted_within(&[0xff; 6], 22), "\"\\xff\\xff\"... (6 bytes)");
+    fn long_values_are_truncated_with_their_size() {
+        assert_eq!(quote_truncated(b"short", 20), "\"short\"");
+        let truncated = quote_truncated(&[b'x'; 5000], 40);
+        assert_eq!(truncated, format!("\"{}\"... (5,000 bytes)", "x".repeat(21)));
+        assert_eq!(quote_truncated(&[0xff; 5], 22), "\"\\xff\\xff\\xff\\xff\\xff\"");
+        assert_eq!(quote_truncated(&[0xff; 6], 22), "\"\\xff\\xff\"... (6 bytes)");
         // A letter of two columns, three bytes each.
         let wide = "\u{6f22}".repeat(50);
-        assert_eq!(columns(&quoted_within(wide.as_bytes(), 41)), 41);
+        assert_eq!(display_width(&quote_truncated(wide.as_bytes(), 41)), 41);
     }
 }

@@ -14,7 +14,7 @@ pub struct Seconds(pub Duration);
 
 impl Seconds {
     /// A number of milliseconds; a negative one counts as none.
-    pub fn of_millis(milliseconds: i64) -> Seconds {
+    pub fn from_millis(milliseconds: i64) -> Seconds {
         Seconds(Duration::from_millis(u64::try_from(milliseconds).unwrap_or_default()))
     }
 }

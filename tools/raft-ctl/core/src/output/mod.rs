@@ -19,19 +19,20 @@ use std::time::{Duration, Instant};
 
 use anstyle::{AnsiColor, Style};
 pub use blob::{Blob, OwnedBlob};
-pub use escape::{is_harmless, printable, printable_json, styled};
+pub use escape::{is_terminal_safe, sanitize, sanitize_json, styled};
 pub use human::{
-    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_briefly,
-    quoted_within, seconds, shell_quoted, since, wall_time, wrapped,
+    display_width, escape_bytes, format_ago, format_bytes, format_count, format_duration,
+    format_elapsed, format_exact_duration, format_wall_time, pluralize, quote, quote_short,
+    quote_truncated, shell_quote, wrap_parts, wrap_text,
 };
 pub use json::{Seconds, VERSION};
-use raft_ctl_args::Format;
+use raft_ctl_args::OutputFormat;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde::Serialize;
 pub use svg::Svg;
 pub use table::{Table, node_cell, or_dash};
-pub use unescape::{ESCAPES_HINT, unescaped, unquoted};
+pub use unescape::{ESCAPES_HINT, unescape_bytes, unquote};
 
 use crate::error::CliError;
 
@@ -44,30 +45,30 @@ pub const BOLD: Style = Style::new().bold();
 pub const DIM: Style = Style::new().dimmed();
 
 /// The width of text without a terminal.
-const USUAL_WIDTH: usize = 80;
+const DEFAULT_WIDTH: usize = 80;
 
 /// Prints the answer.
 pub struct Output {
-    format: Format,
-    terminal: bool,
+    format: OutputFormat,
+    is_terminal: bool,
     width: usize,
     out: BufWriter<io::Stdout>,
 }
 
 impl Output {
-    pub fn standard(format: Format) -> Output {
-        let terminal = io::stdout().is_terminal();
-        let width = if terminal { width_of(io::stdout()) } else { USUAL_WIDTH };
+    pub fn stdout(format: OutputFormat) -> Output {
+        let is_terminal = io::stdout().is_terminal();
+        let width = if is_terminal { terminal_width(io::stdout()) } else { DEFAULT_WIDTH };
         // Values must pass byte for byte, so styles are removed when a text is made, not here.
-        Output { format, terminal, width, out: BufWriter::new(io::stdout()) }
+        Output { format, is_terminal, width, out: BufWriter::new(io::stdout()) }
     }
 
     pub fn is_json(&self) -> bool {
-        self.format == Format::Json
+        self.format == OutputFormat::Json
     }
 
     pub fn is_terminal(&self) -> bool {
-        self.terminal
+        self.is_terminal
     }
 
     pub fn width(&self) -> usize {
@@ -76,11 +77,11 @@ impl Output {
 
     /// Takes in the present size of the terminal, and returns how many rows it has. Other outputs
     /// have no end.
-    pub fn measure(&mut self) -> usize {
-        if !self.terminal {
+    pub fn refresh_size(&mut self) -> usize {
+        if !self.is_terminal {
             return usize::MAX;
         }
-        self.width = width_of(io::stdout());
+        self.width = terminal_width(io::stdout());
         match rustix::termios::tcgetwinsize(io::stdout()) {
             // A line break after the last row would move the first one away.
             Ok(size) if size.ws_row > 1 => usize::from(size.ws_row) - 1,
@@ -89,103 +90,103 @@ impl Output {
     }
 
     /// Prints one JSON object on a line of its own.
-    pub fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        self.json_text(
-            &serde_json::to_string(value).map_err(|error| CliError::output(error.into()))?,
+    pub fn print_json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
+        self.print_json_str(
+            &serde_json::to_string(value).map_err(|error| CliError::stdout_io(error.into()))?,
         )
     }
 
     /// The same for an object that is text already.
-    pub fn json_text(&mut self, json: &str) -> Result<(), CliError> {
-        writeln!(self.out, "{}", printable_json(json)).map_err(CliError::output)
+    pub fn print_json_str(&mut self, json: &str) -> Result<(), CliError> {
+        writeln!(self.out, "{}", sanitize_json(json)).map_err(CliError::stdout_io)
     }
 
     /// Prints a line of text, which may contain styles.
-    pub fn line(&mut self, text: impl fmt::Display) -> Result<(), CliError> {
-        let mut text = printable(&text.to_string());
+    pub fn print_line(&mut self, text: impl fmt::Display) -> Result<(), CliError> {
+        let mut text = sanitize(&text.to_string());
         let has_styles = text.contains('\x1b');
-        if has_styles && !self.styled() {
+        if has_styles && !self.styles_enabled() {
             text = anstream::adapter::strip_str(&text).to_string();
         }
-        writeln!(self.out, "{text}").map_err(CliError::output)
+        writeln!(self.out, "{text}").map_err(CliError::stdout_io)
     }
 
     /// Prints a line of words. On a terminal it is wrapped, and all lines but the first are
     /// indented by `indent`.
-    pub fn words(&mut self, text: &str, indent: usize) -> Result<(), CliError> {
-        match self.terminal {
-            true => self.line(wrapped(text, indent, self.width)),
-            false => self.line(text),
+    pub fn print_wrapped(&mut self, text: &str, indent: usize) -> Result<(), CliError> {
+        match self.is_terminal {
+            true => self.print_line(wrap_text(text, indent, self.width)),
+            false => self.print_line(text),
         }
     }
 
-    pub fn table(&mut self, table: &Table) -> Result<(), CliError> {
-        table.lines().into_iter().try_for_each(|line| self.line(line))
+    pub fn print_table(&mut self, table: &Table) -> Result<(), CliError> {
+        table.lines().into_iter().try_for_each(|line| self.print_line(line))
     }
 
     /// Prints bytes unchanged.
-    pub fn raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
-        self.out.write_all(bytes).map_err(CliError::output)
+    pub fn write_raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+        self.out.write_all(bytes).map_err(CliError::stdout_io)
     }
 
     /// Clears the screen, and moves the cursor to its upper left corner. If the terminal can't do
     /// that, an empty line separates what follows.
     pub fn clear_screen(&mut self) -> Result<(), CliError> {
-        self.raw(if has_cursor() { b"\x1b[H\x1b[2J" } else { b"\n" })
+        self.write_raw(if supports_cursor_movement() { b"\x1b[H\x1b[2J" } else { b"\n" })
     }
 
     /// Writes out everything that is buffered.
     pub fn flush(&mut self) -> Result<(), CliError> {
-        self.out.flush().map_err(CliError::output)
+        self.out.flush().map_err(CliError::stdout_io)
     }
 
     /// Waits, or fails as soon as nobody reads standard output any more. Otherwise a command that
     /// runs until it is interrupted would notice that only when it prints its next line.
-    pub fn pause(&mut self, time: Duration) -> Result<(), CliError> {
+    pub fn sleep(&mut self, duration: Duration) -> Result<(), CliError> {
         self.flush()?;
-        let deadline = Instant::now() + time;
+        let deadline = Instant::now() + duration;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Ok(());
             }
-            let out = io::stdout();
+            let stdout = io::stdout();
             // No events are requested, since poll(2) always reports errors.
-            let mut asked = [PollFd::new(&out, PollFlags::empty())];
-            let timeout = Timespec::try_from(left).ok();
-            match poll(&mut asked, timeout.as_ref()) {
+            let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
+            let timeout = Timespec::try_from(remaining).ok();
+            match poll(&mut poll_fds, timeout.as_ref()) {
                 Ok(0) | Err(Errno::INTR) => {}
-                Ok(_) => return Err(CliError::output(io::ErrorKind::BrokenPipe.into())),
-                Err(error) => return Err(CliError::output(error.into())),
+                Ok(_) => return Err(CliError::stdout_io(io::ErrorKind::BrokenPipe.into())),
+                Err(error) => return Err(CliError::stdout_io(error.into())),
             }
         }
     }
 
-    fn styled(&self) -> bool {
+    fn styles_enabled(&self) -> bool {
         let choice = anstream::AutoStream::choice(&io::stdout());
-        self.terminal && choice != anstream::ColorChoice::Never
+        self.is_terminal && choice != anstream::ColorChoice::Never
     }
 }
 
 /// Whether the terminal can move its cursor. The one of an editor may not.
-pub fn has_cursor() -> bool {
+pub fn supports_cursor_movement() -> bool {
     env::var_os("TERM").is_none_or(|name| name != "dumb")
 }
 
 /// The width of standard error in columns, if it is a terminal.
-pub(crate) fn error_width() -> Option<usize> {
-    io::stderr().is_terminal().then(|| width_of(io::stderr()))
+pub(crate) fn stderr_width() -> Option<usize> {
+    io::stderr().is_terminal().then(|| terminal_width(io::stderr()))
 }
 
-fn width_of(terminal: impl AsFd) -> usize {
+fn terminal_width(terminal: impl AsFd) -> usize {
     match rustix::termios::tcgetwinsize(terminal) {
         Ok(size) if size.ws_col > 0 => usize::from(size.ws_col),
-        _ => USUAL_WIDTH,
+        _ => DEFAULT_WIDTH,
     }
 }
 
 /// Prints a note beside the answer, on standard error.
-pub fn note(text: &str) {
+pub fn print_note(text: &str) {
     // If this can't be printed, the exit code still shows the outcome.
-    let _ = writeln!(anstream::stderr(), "{}", printable(text));
+    let _ = writeln!(anstream::stderr(), "{}", sanitize(text));
 }

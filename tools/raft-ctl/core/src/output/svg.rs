@@ -3,9 +3,9 @@
 use std::fmt::{Arguments, Write};
 
 /// The style of text and paper. `title` is the class of a heading.
-const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#57606a}.title{font-weight:600;\
+const BASE_CSS: &str = "text{font:13px system-ui,sans-serif;fill:#57606a}.title{font-weight:600;\
 font-size:15px;fill:#1f2328}.paper{fill:#fff}.grid{stroke:#d8dee4}";
-const DARK: &str =
+const BASE_DARK_CSS: &str =
     "text{fill:#9198a1}.title{fill:#f0f6fc}.paper{fill:#0d1117}.grid{stroke:#2f353d}";
 
 /// A picture that is being drawn.
@@ -13,41 +13,43 @@ pub struct Svg(String);
 
 impl Svg {
     /// An empty picture. The styles, for light and for dark pages, come after the general ones.
-    pub fn new((width, height): (f64, f64), title: &str, (style, dark): (&str, &str)) -> Svg {
+    pub fn new((width, height): (f64, f64), title: &str, (css, dark_css): (&str, &str)) -> Svg {
         let mut svg = Svg(String::new());
-        svg.add(format_args!(
+        svg.add_element(format_args!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
-             role=\"img\"><title>{}</title><style>{STYLE}{style}\
-             @media(prefers-color-scheme:dark){{{DARK}{dark}}}</style>\n\
+             role=\"img\"><title>{}</title><style>{BASE_CSS}{css}\
+             @media(prefers-color-scheme:dark){{{BASE_DARK_CSS}{dark_css}}}</style>\n\
              <rect class=\"paper\" width=\"{width}\" height=\"{height}\"/>\n",
-            xml_text(title)
+            escape_xml(title)
         ));
         svg
     }
 
-    pub fn add(&mut self, element: Arguments<'_>) {
+    pub fn add_element(&mut self, element: Arguments<'_>) {
         self.0.write_fmt(element).expect("a string takes everything");
     }
 
-    pub fn text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {
-        let text = xml_text(text);
-        self.add(format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>\n"));
+    pub fn add_text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {
+        let text = escape_xml(text);
+        self.add_element(format_args!(
+            "<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>\n"
+        ));
     }
 
-    pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
-        self.add(format_args!(
+    pub fn add_line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
+        self.add_element(format_args!(
             "<path class=\"{class}\" d=\"M{:.1} {:.1}L{:.1} {:.1}\"/>\n",
             from.0, from.1, to.0, to.1
         ));
     }
 
     /// The complete file.
-    pub fn end(mut self) -> String {
+    pub fn finish(mut self) -> String {
         self.0.push_str("</svg>\n");
         self.0
     }
 }
 
-fn xml_text(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -16,35 +16,35 @@ impl Table {
     }
 
     /// Adds a row; the style applies to all of it.
-    pub fn row(&mut self, cells: Vec<String>, style: Option<Style>) {
+    pub fn add_row(&mut self, cells: Vec<String>, style: Option<Style>) {
         assert_eq!(cells.len(), self.columns.len(), "a cell for each column");
         self.rows.push((cells, style));
     }
 
     /// The width of the longest line in columns.
     pub fn width(&self) -> usize {
-        self.lines().iter().map(|line| super::columns(line)).max().unwrap_or(0)
+        self.lines().iter().map(|line| super::display_width(line)).max().unwrap_or(0)
     }
 
     /// Leaves out these columns, one after the other, until the table fits the width.
-    pub fn fit(&mut self, width: usize, dispensable: &[&str]) {
-        for name in dispensable {
+    pub fn fit_to_width(&mut self, width: usize, optional_columns: &[&str]) {
+        for name in optional_columns {
             if self.width() <= width {
                 return;
             }
-            self.remove(name);
+            self.remove_column(name);
         }
     }
 
-    pub fn remove(&mut self, name: &str) {
-        let place = self.names().position(|other| other == name);
-        if let Some(place) = place {
-            self.columns.remove(place);
-            self.rows.iter_mut().for_each(|(cells, _)| drop(cells.remove(place)));
+    pub fn remove_column(&mut self, name: &str) {
+        let index = self.column_names().position(|other| other == name);
+        if let Some(index) = index {
+            self.columns.remove(index);
+            self.rows.iter_mut().for_each(|(cells, _)| drop(cells.remove(index)));
         }
     }
 
-    fn names(&self) -> impl Iterator<Item = &'static str> {
+    fn column_names(&self) -> impl Iterator<Item = &'static str> {
         self.columns.iter().map(|column| column.trim_start_matches('>'))
     }
 
@@ -52,9 +52,9 @@ impl Table {
     pub fn lines(&self) -> Vec<String> {
         let mut table = comfy_table::Table::new();
         table.load_style(presets::NOTHING);
-        table.set_header(self.names());
+        table.set_header(self.column_names());
         for (cells, _) in &self.rows {
-            table.add_row(cells.iter().map(|cell| one_line(cell)));
+            table.add_row(cells.iter().map(|cell| sanitize_cell(cell)));
         }
         for (column, name) in table.column_iter_mut().zip(&self.columns) {
             column.set_padding((0, 2));
@@ -63,27 +63,27 @@ impl Table {
             }
         }
         let styles = std::iter::once(Some(super::BOLD)).chain(self.rows.iter().map(|row| row.1));
-        let styled = |(line, style): (String, Option<Style>)| match style {
+        let apply_style = |(line, style): (String, Option<Style>)| match style {
             Some(style) => super::styled(style, line.trim_end()),
             None => line.trim_end().to_owned(),
         };
-        table.lines().zip(styles).map(styled).collect()
+        table.lines().zip(styles).map(apply_style).collect()
     }
 }
 
 /// The cell of a value, or a dash if there is none.
-pub fn or_dash<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
-    value.map_or_else(|| "-".to_owned(), text)
+pub fn or_dash<T>(value: Option<T>, format_value: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), format_value)
 }
 
 /// The cell of a node's number, which may be unknown.
-pub fn node_cell(number: Option<u16>) -> String {
-    number.map_or_else(|| "?".to_owned(), |number| number.to_string())
+pub fn node_cell(node_id: Option<u16>) -> String {
+    node_id.map_or_else(|| "?".to_owned(), |node_id| node_id.to_string())
 }
 
 /// Keeps a cell from breaking its row in two. It is escaped here, because that changes its width.
-fn one_line(cell: &str) -> String {
-    super::escape::printable_unstyled(&cell.replace(['\n', '\r', '\t'], " ")).into_owned()
+fn sanitize_cell(cell: &str) -> String {
+    super::escape::sanitize_unstyled(&cell.replace(['\n', '\r', '\t'], " ")).into_owned()
 }
 
 #[cfg(test)]
@@ -91,10 +91,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_they_need_and_lines_end_where_text_ends() {
+    fn columns_fit_content_without_trailing_spaces() {
         let mut table = Table::new(&["NODE", ">MATCH"]);
-        table.row(vec!["1".to_owned(), "883,410".to_owned()], None);
-        table.row(vec!["two\nlines".to_owned(), "-".to_owned()], None);
+        table.add_row(vec!["1".to_owned(), "883,410".to_owned()], None);
+        table.add_row(vec!["two\nlines".to_owned(), "-".to_owned()], None);
         let lines = table.lines();
         let plain: Vec<String> =
             lines.iter().map(|line| anstream::adapter::strip_str(line).to_string()).collect();

@@ -5,43 +5,43 @@ pub const ESCAPES_HINT: &str =
     "write \\\\ for a backslash, \\xff for a byte and \\u{202e} for a character";
 
 /// Decodes the escapes of a text. Returns `None` if a `\` begins no escape.
-pub fn unescaped(mut text: &str) -> Option<Vec<u8>> {
+pub fn unescape_bytes(mut text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while !text.is_empty() {
-        text = read_letter(text, &mut bytes)?;
+        text = decode_next(text, &mut bytes)?;
     }
     Some(bytes)
 }
 
 /// Decodes the quoted string at the start of `text`. Also returns its length with both quotation marks.
-pub fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
+pub fn unquote(text: &str) -> Option<(Vec<u8>, usize)> {
     let mut bytes = Vec::new();
     let mut rest = text.strip_prefix('"')?;
     while !rest.starts_with('"') {
-        rest = read_letter(rest, &mut bytes)?;
+        rest = decode_next(rest, &mut bytes)?;
     }
-    let after_closing_mark = &rest[1..];
-    Some((bytes, text.len() - after_closing_mark.len()))
+    let after_closing_quote = &rest[1..];
+    Some((bytes, text.len() - after_closing_quote.len()))
 }
 
 /// Appends the bytes of the first character or escape. Returns the text after it.
-fn read_letter<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
+fn decode_next<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     if let Some(rest) = text.strip_prefix("\\x") {
         let (digits, rest) = rest.split_at_checked(2)?;
         bytes.push(u8::from_str_radix(digits, 16).ok()?);
         return Some(rest);
     }
-    let (letter, rest) = match split_first(text)? {
-        ('\\', escape) => escaped_letter(escape)?,
+    let (ch, rest) = match split_first_char(text)? {
+        ('\\', escape) => parse_escape(escape)?,
         plain => plain,
     };
-    bytes.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+    bytes.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes());
     Some(rest)
 }
 
 /// The character that the text after a `\` stands for, and the text after that escape.
-fn escaped_letter(escape: &str) -> Option<(char, &str)> {
-    match split_first(escape)? {
+fn parse_escape(escape: &str) -> Option<(char, &str)> {
+    match split_first_char(escape)? {
         ('n', rest) => Some(('\n', rest)),
         ('t', rest) => Some(('\t', rest)),
         ('r', rest) => Some(('\r', rest)),
@@ -51,37 +51,37 @@ fn escaped_letter(escape: &str) -> Option<(char, &str)> {
             Some((char::from_u32(code_point)?, rest))
         }
         // The messages of nodes escape an apostrophe, too.
-        itself @ ('"' | '\'' | '\\', _) => Some(itself),
+        literal @ ('"' | '\'' | '\\', _) => Some(literal),
         _ => None,
     }
 }
 
-fn split_first(text: &str) -> Option<(char, &str)> {
-    let mut letters = text.chars();
-    Some((letters.next()?, letters.as_str()))
+fn split_first_char(text: &str) -> Option<(char, &str)> {
+    let mut chars = text.chars();
+    Some((chars.next()?, chars.as_str()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{escaped, quoted};
+    use crate::output::{escape_bytes, quote};
 
     #[test]
-    fn keys_come_back_as_this_program_and_the_nodes_print_them() {
+    fn keys_escaped_by_cli_or_node_round_trip() {
         let every_byte: Vec<u8> = (0..=u8::MAX).collect();
         for key in [&every_byte[..], b"", b"\xff1/", b"\\xff", "\"\u{e9}\u{202e}'".as_bytes()] {
-            assert_eq!(unescaped(&escaped(key)).unwrap(), key);
-            assert_eq!(unescaped(&key.escape_ascii().to_string()).unwrap(), key);
-            let quoted = quoted(key);
-            assert_eq!(unquoted(&format!("{quoted} \"")), Some((key.to_vec(), quoted.len())));
+            assert_eq!(unescape_bytes(&escape_bytes(key)).unwrap(), key);
+            assert_eq!(unescape_bytes(&key.escape_ascii().to_string()).unwrap(), key);
+            let quoted = quote(key);
+            assert_eq!(unquote(&format!("{quoted} \"")), Some((key.to_vec(), quoted.len())));
         }
     }
 
     #[test]
-    fn a_backslash_must_begin_an_escape() {
-        for wrong in ["\\", "\\q", "\\x", "\\xf", "\\xf\u{e9}", "\\u1", "\\u{1", "\\u{d800}"] {
-            assert_eq!(unescaped(wrong), None, "{wrong}");
+    fn invalid_escapes_are_rejected() {
+        for invalid in ["\\", "\\q", "\\x", "\\xf", "\\xf\u{e9}", "\\u1", "\\u{1", "\\u{d800}"] {
+            assert_eq!(unescape_bytes(invalid), None, "{invalid}");
         }
-        assert_eq!(unquoted("\"a\\\""), None);
+        assert_eq!(unquote("\"a\\\""), None);
     }
 }

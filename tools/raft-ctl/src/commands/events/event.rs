@@ -7,7 +7,7 @@ use anstyle::Style;
 use log::{Level, Record, kv};
 use raft_ctl_core::output::{BAD, BOLD, GOOD, WARN, styled};
 use raft_model::NodeId;
-use raft_ops::daemon::{DETAIL_PREFIX, Speaker, write_event};
+use raft_ops::daemon::{DETAIL_PREFIX, EventSource, write_event};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
@@ -31,12 +31,12 @@ pub(crate) struct Event {
     /// The other fields of the line, in their order.
     pub(crate) details: Vec<(String, Value)>,
     /// The whole line, for `--json`.
-    pub(crate) line: String,
+    pub(crate) json_line: String,
 }
 
 /// A line as serde reads it.
 #[derive(Deserialize)]
-struct Fields {
+struct RawEvent {
     v: u32,
     time: String,
     level: String,
@@ -46,38 +46,38 @@ struct Fields {
     role: Option<String>,
     event: String,
     #[serde(flatten)]
-    details: Details,
+    details: OrderedDetails,
 }
 
 /// Fields in their order, which `serde_json` doesn't keep.
-struct Details(Vec<(String, Value)>);
+struct OrderedDetails(Vec<(String, Value)>);
 
-impl<'de> Deserialize<'de> for Details {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Details, D::Error> {
-        deserializer.deserialize_map(InOrder)
+impl<'de> Deserialize<'de> for OrderedDetails {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OrderedDetails, D::Error> {
+        deserializer.deserialize_map(OrderedDetailsVisitor)
     }
 }
 
-/// The serde visitor for [`Details`].
-struct InOrder;
+/// The serde visitor for [`OrderedDetails`].
+struct OrderedDetailsVisitor;
 
-impl<'de> Visitor<'de> for InOrder {
-    type Value = Details;
+impl<'de> Visitor<'de> for OrderedDetailsVisitor {
+    type Value = OrderedDetails;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Details, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<OrderedDetails, A::Error> {
         let mut details = Vec::new();
         while let Some(field) = map.next_entry()? {
             details.push(field);
         }
-        Ok(Details(details))
+        Ok(OrderedDetails(details))
     }
 }
 
-/// Writes the fields in the format of the log. Unlike [`Event::line`], this shows changed details.
+/// Writes the fields in the format of the log. Unlike [`Event::json_line`], this shows changed details.
 impl Serialize for Event {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
@@ -102,22 +102,22 @@ impl Serialize for Event {
 
 impl Event {
     /// Reads a line. `None` if it isn't an event: a crash may have torn it.
-    pub(crate) fn parse(line: &str) -> Option<Event> {
-        let line = without_duplicate_level(line)?;
-        let fields: Fields = serde_json::from_str(&line).ok()?;
-        if fields.v != FORMAT_VERSION {
+    pub(crate) fn parse(json_line: &str) -> Option<Event> {
+        let json_line = rename_duplicate_level(json_line)?;
+        let raw: RawEvent = serde_json::from_str(&json_line).ok()?;
+        if raw.v != FORMAT_VERSION {
             return None;
         }
         Some(Event {
-            time: humantime::parse_rfc3339(&fields.time).ok()?,
-            level: fields.level.parse().ok()?,
-            node: NodeId::new(fields.node)?,
-            label: fields.label,
-            term: fields.term,
-            role: fields.role,
-            name: fields.event,
-            details: fields.details.0,
-            line,
+            time: humantime::parse_rfc3339(&raw.time).ok()?,
+            level: raw.level.parse().ok()?,
+            node: NodeId::new(raw.node)?,
+            label: raw.label,
+            term: raw.term,
+            role: raw.role,
+            name: raw.event,
+            details: raw.details.0,
+            json_line,
         })
     }
 
@@ -133,14 +133,14 @@ impl Event {
     }
 
     /// The node whose number is the detail `name`.
-    pub(super) fn node_in(&self, name: &str) -> Option<NodeId> {
+    pub(super) fn node_detail(&self, name: &str) -> Option<NodeId> {
         let number = self.detail(name)?.as_u64()?;
         NodeId::new(number.try_into().ok()?)
     }
 
     /// The event in the text format of the log, with colours, and without empty details.
-    pub(crate) fn text(&self) -> String {
-        let line = self.plain_text();
+    pub(crate) fn to_styled_text(&self) -> String {
+        let line = self.to_plain_text();
         let level_style = match self.level {
             Level::Error => BAD,
             Level::Warn => WARN,
@@ -155,7 +155,7 @@ impl Event {
     }
 
     /// Has the code of the log format the event, so that it looks the same as there.
-    fn plain_text(&self) -> String {
+    fn to_plain_text(&self) -> String {
         let mut pairs: Vec<(&str, kv::Value<'_>)> = Vec::new();
         pairs.extend(self.term.map(|term| ("term", term.into())));
         pairs.extend(self.role.as_deref().map(|role| ("role", role.into())));
@@ -163,10 +163,10 @@ impl Event {
             let is_empty = value.is_null() || value == "";
             if !is_empty {
                 let name = name.strip_prefix(DETAIL_PREFIX).unwrap_or(name);
-                pairs.push((name, as_logged(value)));
+                pairs.push((name, to_log_value(value)));
             }
         }
-        let speaker = Speaker::Node { id: self.node, label: self.label.clone() };
+        let source = EventSource::Node { id: self.node, label: self.label.clone() };
         let time = humantime::format_rfc3339_millis(self.time);
         let mut builder = Record::builder();
         builder.level(self.level).key_values(&pairs);
@@ -175,7 +175,7 @@ impl Event {
             &mut line,
             &time,
             Style::new(),
-            &speaker,
+            &source,
             &builder.args(format_args!("{}", self.name)).build(),
         )
         .expect("writing to memory can't fail");
@@ -185,7 +185,7 @@ impl Event {
 
 /// Earlier versions have recorded a detail `level` in addition to the event's own level, and serde refuses
 /// a field twice. This gives the detail the prefix with which this version writes it.
-fn without_duplicate_level(line: &str) -> Option<String> {
+fn rename_duplicate_level(line: &str) -> Option<String> {
     // The details follow the field `event`. No text can look like a field, since JSON escapes its quotes.
     let (common_fields, details) = line.split_at(line.find(r#""event":"#)?);
     let details = details.replace(r#","level":"#, &format!(r#","{DETAIL_PREFIX}level":"#));
@@ -193,7 +193,7 @@ fn without_duplicate_level(line: &str) -> Option<String> {
 }
 
 /// The value with which a node has logged a detail.
-fn as_logged(value: &Value) -> kv::Value<'_> {
+fn to_log_value(value: &Value) -> kv::Value<'_> {
     match value {
         Value::Bool(value) => (*value).into(),
         Value::String(text) => text.as_str().into(),
@@ -201,14 +201,19 @@ fn as_logged(value: &Value) -> kv::Value<'_> {
     }
 }
 
-/// An event of a node, so many seconds after 13:00. `rest` is its name and its details.
+/// An event of a node, so many seconds after 13:00. `payload` is its name and its details.
 #[cfg(test)]
-pub(crate) fn example(node: u16, seconds: u32, (term, role): (u64, &str), rest: &str) -> Event {
+pub(crate) fn test_event(
+    node: u16,
+    seconds: u32,
+    (term, role): (u64, &str),
+    payload: &str,
+) -> Event {
     let minute = seconds / 60;
     let second = seconds % 60;
     let line = format!(
         "{{\"v\":1,\"time\":\"2026-11-23T13:{minute:02}:{second:02}.000Z\",\"level\":\"info\",\
-         \"node\":{node},\"label\":\"A\",\"term\":{term},\"role\":\"{role}\",\"event\":{rest}}}"
+         \"node\":{node},\"label\":\"A\",\"term\":{term},\"role\":\"{role}\",\"event\":{payload}}}"
     );
     Event::parse(&line).expect(&line)
 }
@@ -225,42 +230,42 @@ mod tests {
                         \"event\":\"voted\",\"candidate\":2,\"a\":\"b c\",\"seconds\":0.25}";
 
     #[test]
-    fn an_event_is_shown_as_the_log_shows_it() {
+    fn event_is_formatted_like_the_log() {
         let event = Event::parse(LINE).unwrap();
         assert_eq!((event.node.number(), event.term, &event.name[..]), (3, Some(7), "voted"));
         assert_eq!(serde_json::to_string(&event).unwrap(), LINE);
-        let text = anstream::adapter::strip_str(&event.text()).to_string();
+        let text = anstream::adapter::strip_str(&event.to_styled_text()).to_string();
         let expected = "2026-11-23T13:05:17.204Z info  C 7 follower  voted candidate=2 a=\"b c\" \
                         seconds=0.25";
         assert_eq!(text, expected);
-        let bare = "{\"v\":1,\"time\":\"2026-11-23T13:05:17.204Z\",\"level\":\"warn\",\"node\":3,\
-                    \"label\":\"C\",\"event\":\"http_off\",\"cluster_id\":null,\"warnings\":\"\"}";
-        let text = anstream::adapter::strip_str(&Event::parse(bare).unwrap().text()).to_string();
+        let minimal = "{\"v\":1,\"time\":\"2026-11-23T13:05:17.204Z\",\"level\":\"warn\",\"node\":3,\"label\":\"C\",\"event\":\"http_off\",\"cluster_id\":null,\"warnings\":\"\"}";
+        let text = anstream::adapter::strip_str(&Event::parse(minimal).unwrap().to_styled_text())
+            .to_string();
         assert!(text.ends_with("warn  C - -         http_off"), "{text}");
     }
 
     #[test]
-    fn an_event_of_an_earlier_version_with_two_levels_is_read_like_a_new_one() {
-        let old = example(3, 0, (1, "leader"), r#""feature_level","level":9"#);
-        assert_eq!(old, example(3, 0, (1, "leader"), r#""feature_level","detail_level":9"#));
+    fn duplicate_level_from_earlier_version_is_accepted() {
+        let old = test_event(3, 0, (1, "leader"), r#""feature_level","level":9"#);
+        assert_eq!(old, test_event(3, 0, (1, "leader"), r#""feature_level","detail_level":9"#));
         assert_eq!(old.level, Level::Info);
-        assert!(old.text().ends_with(" level=9"), "{}", old.text());
+        assert!(old.to_styled_text().ends_with(" level=9"), "{}", old.to_styled_text());
     }
 
     #[test]
-    fn torn_and_damaged_lines_are_no_events() {
+    fn torn_and_corrupt_lines_are_skipped() {
         for end in 0..LINE.len() {
             assert_eq!(Event::parse(&LINE[..end]), None, "{end}");
         }
-        let mut random = SmallRng::seed_from_u64(1);
+        let mut rng = SmallRng::seed_from_u64(1);
         for _ in 0..20_000 {
             let mut bytes = LINE.as_bytes().to_vec();
-            for _ in 0..random.random_range(1..4) {
-                let place = random.random_range(0..bytes.len());
-                bytes[place] = random.random();
+            for _ in 0..rng.random_range(1..4) {
+                let index = rng.random_range(0..bytes.len());
+                bytes[index] = rng.random();
             }
             // Whatever it is, it is no reason to fail.
-            Event::parse_all(&bytes).for_each(|event| drop(event.text()));
+            Event::parse_all(&bytes).for_each(|event| drop(event.to_styled_text()));
         }
         let lines = format!("{LINE}\n\0\0\0\n\u{fffd}{LINE}\n{LINE}\n{}", &LINE[..40]);
         assert_eq!(Event::parse_all(lines.as_bytes()).count(), 2);

@@ -83,17 +83,17 @@ pub(super) struct Cause {
 }
 
 impl Cause {
-    pub(super) fn of_node(code: CauseCode, node: u16, message: String) -> Cause {
+    pub(super) fn for_node(code: CauseCode, node: u16, message: String) -> Cause {
         Cause { code, node: Some(node), message, writes_stopped_at: None }
     }
 
     /// A cause that lies with no single node.
-    pub(super) fn of_cluster(code: CauseCode, message: String) -> Cause {
+    pub(super) fn for_cluster(code: CauseCode, message: String) -> Cause {
         Cause { code, node: None, message, writes_stopped_at: None }
     }
 
     /// Adds the time at which writes stopped.
-    pub(super) fn since(self, at: i64) -> Cause {
+    pub(super) fn with_writes_stopped_at(self, at: i64) -> Cause {
         Cause { writes_stopped_at: Some(at), ..self }
     }
 }

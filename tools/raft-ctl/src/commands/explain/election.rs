@@ -10,20 +10,20 @@
 //!
 //! Several of them may be equal, as when the events show only one.
 
-use raft_ctl_core::output::{Seconds, counted};
+use raft_ctl_core::output::{Seconds, pluralize};
 use serde::Serialize;
 
 use super::cause::{Cause, CauseCode};
-use super::change::LeaderChange;
-use super::silence::SignOfEnd;
+use super::formatting::{format_millis, format_time_of_day, format_timestamp};
+use super::leader_change::LeaderChange;
+use super::silence::ExitEvidence;
 use super::votes::Vote;
-use super::words::{duration, time_of_day, timestamp};
 
 /// How many lost elections get a sentence each. Further ones are counted.
-const MAX_NAMED_LOSERS: usize = 3;
+const MAX_LISTED_LOSERS: usize = 3;
 
 /// The setting of a clock is mentioned if it was at most this long before the election.
-const RECENT_MILLIS: i64 = 600_000;
+const CLOCK_STEP_WINDOW_MILLIS: i64 = 600_000;
 
 /// One change of the leader, or the loss of a leader without a successor so far.
 #[derive(Serialize, Debug)]
@@ -56,20 +56,20 @@ pub(super) struct Election {
 }
 
 impl LeaderChange<'_> {
-    pub(super) fn election(&self) -> Election {
-        let cause = self.cause();
+    pub(super) fn to_election(&self) -> Election {
+        let cause = self.diagnose();
         let candidacy_at = self.candidacy().map(|candidacy| candidacy.at);
         // The values of `lost_at` and `at`, as far as the events show them.
-        let known_loss = cause.writes_stopped_at.or(candidacy_at);
+        let known_lost_at = cause.writes_stopped_at.or(candidacy_at);
         let known_time = match self.new {
-            Some(new) => Some(candidacy_at.unwrap_or(new.began_at)),
-            None => known_loss,
+            Some(new) => Some(candidacy_at.unwrap_or(new.elected_at)),
+            None => known_lost_at,
         };
         // If no event says when the leader was lost, that was after the last event of all.
-        let at = known_time.or_else(|| self.timeline.last_time()).unwrap_or_default();
-        let lost_at = known_loss.unwrap_or(at);
-        let votes = self.votes(lost_at);
-        let stopped_millis = self.stopped_millis(&cause);
+        let at = known_time.or_else(|| self.timeline.last_event_time()).unwrap_or_default();
+        let lost_at = known_lost_at.unwrap_or(at);
+        let votes = self.collect_votes(lost_at);
+        let downtime_millis = self.downtime_millis(&cause);
 
         let mut sentences = vec![self.headline(&cause, known_time)];
         sentences.extend(self.describe_candidacy());
@@ -77,31 +77,31 @@ impl LeaderChange<'_> {
         sentences.extend(self.describe_votes(&votes));
         sentences.extend(self.describe_obstacles(&cause, lost_at));
         for node in self.timeline.nodes() {
-            sentences.extend(self.describe_clock_setting(node, lost_at));
+            sentences.extend(self.describe_clock_step(node, lost_at));
         }
-        sentences.extend(self.describe_writes(stopped_millis));
+        sentences.extend(self.describe_downtime(downtime_millis));
 
         let last_led_at = self.events_while_leading().map(|event| event.at).max();
         let worked_until = cause.writes_stopped_at.or(last_led_at).unwrap_or(i64::MIN);
         Election {
-            time: timestamp(at),
+            time: format_timestamp(at),
             term: self.new.map(|new| new.term),
             leader: self.new.map(|new| new.leader),
             previous_term: self.old.map(|old| old.term),
             previous_leader: self.old.map(|old| old.leader),
             cause,
             votes,
-            writes_stopped_seconds: stopped_millis.map(Seconds::of_millis),
+            writes_stopped_seconds: downtime_millis.map(Seconds::from_millis),
             sentences,
             at,
             worked_until: worked_until.min(lost_at),
             lost_at,
-            ready_at: self.new.map(|new| new.ready_at.unwrap_or(new.began_at)),
+            ready_at: self.new.map(|new| new.ready_at.unwrap_or(new.elected_at)),
         }
     }
 
     /// For how long writes stopped, if the events show both ends of that.
-    fn stopped_millis(&self, cause: &Cause) -> Option<i64> {
+    fn downtime_millis(&self, cause: &Cause) -> Option<i64> {
         let stopped_at = cause.writes_stopped_at?;
         let resumed_at = self.new?.ready_at?;
         if self.old_leader_never_served() {
@@ -116,18 +116,20 @@ impl LeaderChange<'_> {
         let Some(old) = self.old else { return false };
         // The lack of `leader_ready` proves that only if its events are complete from its election to its
         // replacement. A leader that was killed may not have stored its last ones.
-        let has_recorded_election = self.events_while_leading().any(|event| event.is("role"));
-        let has_recorded_replacement =
-            self.events_since_following(old.leader).iter().any(|event| event.is("leader_lost"));
+        let has_recorded_election = self.events_while_leading().any(|event| event.has_name("role"));
+        let has_recorded_replacement = self
+            .events_since_following(old.leader)
+            .iter()
+            .any(|event| event.has_name("leader_lost"));
         old.ready_at.is_none() && has_recorded_election && has_recorded_replacement
     }
 
     fn headline(&self, cause: &Cause, at: Option<i64>) -> String {
-        let why = &cause.message;
-        match (self.new, at.map(timestamp)) {
-            (Some(new), Some(time)) => format!("term {} began at {time}: {why}.", new.term),
-            (None, Some(time)) => format!("There has been no leader since {time}: {why}."),
-            (_, None) => format!("There is no leader: {why}."),
+        let reason = &cause.message;
+        match (self.new, at.map(format_timestamp)) {
+            (Some(new), Some(time)) => format!("term {} began at {time}: {reason}.", new.term),
+            (None, Some(time)) => format!("There has been no leader since {time}: {reason}."),
+            (_, None) => format!("There is no leader: {reason}."),
         }
     }
 
@@ -141,44 +143,45 @@ impl LeaderChange<'_> {
         if candidacy.is_by_transfer() {
             return Some(format!("Node {winner} took over from node {old_leader}."));
         }
-        let Some(silence) = self.silence_at(winner) else {
+        let Some(silence) = self.silence_seen_by(winner) else {
             if winner == old_leader {
                 return Some(format!("Node {winner} was elected again."));
             }
             return Some(format!("Node {winner} stood because it knew no leader."));
         };
         let connection = format!("its connection to node {old_leader}");
-        let why = match silence.sign_of_end {
-            Some(SignOfEnd::PortClosed) => {
+        let reason = match silence.exit_evidence {
+            Some(ExitEvidence::PortClosed) => {
                 format!("{connection} had ended, and the port refused a new one")
             }
-            Some(SignOfEnd::Restarted) => {
+            Some(ExitEvidence::Restarted) => {
                 format!("{connection} had been replaced by one from a new process")
             }
             None => {
-                let waited = duration(silence.span.length());
-                format!("it had heard nothing from node {old_leader} for {waited}")
+                let silence_duration = format_millis(silence.span.duration_millis());
+                format!("it had heard nothing from node {old_leader} for {silence_duration}")
             }
         };
-        Some(format!("Node {winner} stood because {why}."))
+        Some(format!("Node {winner} stood because {reason}."))
     }
 
     /// The candidates that weren't elected.
     fn describe_lost_elections(&self) -> Vec<String> {
-        let candidacies = self.timeline.all_events().filter(|event| event.takes_role("candidate"));
+        let candidacies =
+            self.timeline.all_events().filter(|event| event.is_role_change_to("candidate"));
         let mut losers: Vec<(u64, u16)> = candidacies
-            .map(|event| (event.term(), event.author()))
-            .filter(|&(term, node)| self.covers(term) && !self.is_winner(node, term))
+            .map(|event| (event.term(), event.node_id()))
+            .filter(|&(term, node)| self.covers_term(term) && !self.is_winner(node, term))
             .collect();
         losers.sort_unstable();
 
         let mut sentences = Vec::new();
-        for (term, node) in losers.iter().take(MAX_NAMED_LOSERS) {
+        for (term, node) in losers.iter().take(MAX_LISTED_LOSERS) {
             sentences.push(format!("Node {node} stood in term {term}, but wasn't elected."));
         }
-        if losers.len() > MAX_NAMED_LOSERS {
-            let unnamed = (losers.len() - MAX_NAMED_LOSERS) as u64;
-            let elections = counted(unnamed, "more election", "more elections");
+        if losers.len() > MAX_LISTED_LOSERS {
+            let unlisted = (losers.len() - MAX_LISTED_LOSERS) as u64;
+            let elections = pluralize(unlisted, "more election", "more elections");
             sentences.push(format!("{elections} had no winner."));
         }
         sentences
@@ -189,38 +192,38 @@ impl LeaderChange<'_> {
         let Some(obstacles) = self.obstacles(lost_at) else { return Vec::new() };
         // The headline of such a cause has already said what was wrong with the followers.
         let cause_names_followers = cause.node.is_none() || cause.code == CauseCode::LostMajority;
-        let mut sentences = if cause_names_followers { Vec::new() } else { obstacles.at_nodes };
-        sentences.extend(obstacles.in_network);
+        let mut sentences = if cause_names_followers { Vec::new() } else { obstacles.node_faults };
+        sentences.extend(obstacles.network_faults);
         sentences
     }
 
     /// A clock that was set causes no election, but it confuses a reader of the logs.
-    fn describe_clock_setting(&self, node: u16, lost_at: i64) -> Option<String> {
-        let setting =
-            self.events_since_old_term(node).iter().rfind(|event| event.is("clock_set"))?;
-        if setting.at < lost_at - RECENT_MILLIS {
+    fn describe_clock_step(&self, node: u16, lost_at: i64) -> Option<String> {
+        let step_event =
+            self.events_since_old_term(node).iter().rfind(|event| event.has_name("clock_set"))?;
+        if step_event.at < lost_at - CLOCK_STEP_WINDOW_MILLIS {
             return None;
         }
-        let step_millis = setting.millis("by_seconds")?;
+        let step_millis = step_event.millis_detail("by_seconds")?;
         let direction = if step_millis < 0 { "back" } else { "forward" };
-        let step = duration(step_millis.saturating_abs());
+        let step = format_millis(step_millis.saturating_abs());
         Some(format!(
             "The clock of node {node} was set {direction} by {step}. Elections don't depend on it."
         ))
     }
 
     /// What the change meant for clients.
-    fn describe_writes(&self, stopped_millis: Option<i64>) -> Option<String> {
-        let Some(new) = self.new else { return Some(self.outlook()) };
-        match stopped_millis {
+    fn describe_downtime(&self, downtime_millis: Option<i64>) -> Option<String> {
+        let Some(new) = self.new else { return Some(self.describe_outlook()) };
+        match downtime_millis {
             Some(0) => None,
-            Some(millis) => Some(format!("Writes stopped for {}.", duration(millis))),
+            Some(millis) => Some(format!("Writes stopped for {}.", format_millis(millis))),
             // There were no writes before the first leader.
             None if self.old.is_none() => None,
             None => {
-                let resumed = time_of_day(new.ready_at?);
+                let resumed_at = format_time_of_day(new.ready_at?);
                 Some(format!(
-                    "Writes were possible again at {resumed}; no event says since when not."
+                    "Writes were possible again at {resumed_at}; no event says since when not."
                 ))
             }
         }

@@ -1,31 +1,33 @@
 //! Leaders whose heartbeats come later than other nodes wait for them. That can happen because each host
 //! has its own raft.ini, and no node knows the settings of another one.
 
+use super::formatting::{format_leader, format_millis, to_sentence};
 use super::timeline::{TimedEvent, Timeline};
-use super::words::{duration, sentence, the_leader};
 
 impl Timeline<'_> {
     /// If the follower has missed the leader of this term, and their settings made that inevitable, this
     /// returns the words that say so.
     pub(super) fn heartbeat_mismatch(&self, follower: u16, term: u64) -> Option<String> {
         let last_in_term = |node: u16, name: &str| {
-            self.events_of(node).iter().rfind(|event| event.is(name) && event.term() == term)
+            self.node_events(node)
+                .iter()
+                .rfind(|event| event.has_name(name) && event.term() == term)
         };
         let silence = last_in_term(follower, "leader_silent")?;
-        let leader = silence.node("leader")?;
+        let leader = silence.node_detail("leader")?;
         let leader_ready = last_in_term(leader, "leader_ready")?;
         // Nodes of earlier versions record neither of these details.
-        let heartbeat_interval = leader_ready.millis("heartbeat_seconds")?;
-        let election_timeout = silence.millis("election_timeout_seconds")?;
+        let heartbeat_interval = leader_ready.millis_detail("heartbeat_seconds")?;
+        let election_timeout = silence.millis_detail("election_timeout_seconds")?;
         if heartbeat_interval < election_timeout {
             return None;
         }
         Some(format!(
-            "{} has a HeartbeatInterval of {}, but node {follower} has an ElectionTimeout of only {}: \
-             give all nodes the same values in raft.ini",
-            the_leader(leader),
-            duration(heartbeat_interval),
-            duration(election_timeout)
+            "{} has a HeartbeatInterval of {}, but node {follower} has an ElectionTimeout of only \
+             {}: give all nodes the same values in raft.ini",
+            format_leader(leader),
+            format_millis(heartbeat_interval),
+            format_millis(election_timeout)
         ))
     }
 
@@ -35,6 +37,6 @@ impl Timeline<'_> {
         let current_term = self.all_events().map(TimedEvent::term).max().unwrap_or_default();
         let mismatches =
             self.nodes().filter_map(|node| self.heartbeat_mismatch(node, current_term));
-        mismatches.map(|mismatch| sentence(&mismatch)).collect()
+        mismatches.map(|mismatch| to_sentence(&mismatch)).collect()
     }
 }

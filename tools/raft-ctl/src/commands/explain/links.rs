@@ -1,20 +1,20 @@
 //! What the events show about the connections between two nodes.
 
-use super::span::{ONGOING, Span};
+use super::formatting::format_time_of_day;
+use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
-use super::words::time_of_day;
 
 /// Reasons for which a node ends a connection although nothing is wrong with it.
-const HARMLESS_REASONS: [&str; 2] =
+const BENIGN_DROP_REASONS: [&str; 2] =
     ["a newer connection to the same node replaces it", "the certificates were loaded again"];
 
-/// How long connections must fail to count as a [`Cut`]. Nodes reconnect sooner after a mere hiccup.
-const MIN_CUT_MILLIS: i64 = 1000;
+/// How long connections must fail to count as a [`LinkFailure`]. Nodes reconnect sooner after a mere hiccup.
+const MIN_LINK_FAILURE_MILLIS: i64 = 1000;
 
 /// One node's view: a time in which its connections to a peer ended or failed, and none was made.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Disconnection<'a> {
-    pub(super) span: Span,
+    pub(super) span: TimeSpan,
     /// Why the last attempt failed.
     reason: &'a str,
     /// Whether the peer's host ever said that nothing listens at the port.
@@ -24,146 +24,155 @@ pub(super) struct Disconnection<'a> {
 /// A time in which each of two nodes had a [`Disconnection`] from the other. Both were running, since
 /// both recorded it, so the link between them was at fault.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cut<'a> {
-    pub(super) span: Span,
+pub(super) struct LinkFailure<'a> {
+    pub(super) span: TimeSpan,
     /// The reason that the first node gives.
     reason: &'a str,
 }
 
 impl<'a> TimedEvent<'a> {
     /// Whether the event says that a connection to `peer` was made.
-    pub(super) fn connects_to(&self, peer: u16) -> bool {
-        self.is("connected") && self.has_peer(peer)
+    pub(super) fn is_connection_to(&self, peer: u16) -> bool {
+        self.has_name("connected") && self.has_peer(peer)
     }
 
     /// Why a connection to `peer` ended or failed, if the event reports that, and it isn't harmless.
-    pub(super) fn why_dropped(&self, peer: u16) -> Option<&'a str> {
-        if !self.is("connection_dropped") || !self.has_peer(peer) {
+    pub(super) fn drop_reason(&self, peer: u16) -> Option<&'a str> {
+        if !self.has_name("connection_dropped") || !self.has_peer(peer) {
             return None;
         }
-        let reason = self.text("reason");
-        if HARMLESS_REASONS.contains(&reason) { None } else { Some(reason) }
+        let reason = self.str_detail("reason");
+        if BENIGN_DROP_REASONS.contains(&reason) { None } else { Some(reason) }
     }
 
     /// Whether the event says that nothing listens at the port of `peer`.
-    pub(super) fn finds_port_closed(&self, peer: u16) -> bool {
-        self.why_dropped(peer).is_some_and(|reason| reason.starts_with("Connection refused"))
+    pub(super) fn reports_closed_port(&self, peer: u16) -> bool {
+        self.drop_reason(peer).is_some_and(|reason| reason.starts_with("Connection refused"))
     }
 }
 
 impl<'a> Timeline<'a> {
     /// The times in which the connections of `node` to `peer` failed, in their order.
     pub(super) fn disconnections(&self, node: u16, peer: u16) -> Vec<Disconnection<'a>> {
-        let mut ended = Vec::new();
+        let mut disconnections = Vec::new();
         let mut current: Option<Disconnection<'a>> = None;
         let mut previous_event_at = 0;
-        for event in self.events_of(node) {
-            if event.is("node_started") {
+        for event in self.node_events(node) {
+            if event.has_name("node_started") {
                 // The node knows nothing about the time in which it was down itself.
-                ended.extend(current.take().map(|open| open.ended_at(previous_event_at)));
-            } else if event.connects_to(peer) {
-                ended.extend(current.take().map(|open| open.ended_at(event.at)));
-            } else if let Some(reason) = event.why_dropped(peer)
+                disconnections
+                    .extend(current.take().map(|ongoing| ongoing.with_end(previous_event_at)));
+            } else if event.is_connection_to(peer) {
+                disconnections.extend(current.take().map(|ongoing| ongoing.with_end(event.at)));
+            } else if let Some(reason) = event.drop_reason(peer)
                 // Before the first term, the cluster is still being set up.
                 && event.term() > 0
             {
-                let span = Span::ongoing_since(event.at);
-                let open =
+                let span = TimeSpan::ongoing_since(event.at);
+                let ongoing =
                     current.get_or_insert(Disconnection { span, reason, was_port_closed: false });
-                open.reason = reason;
-                open.was_port_closed |= event.finds_port_closed(peer);
+                ongoing.reason = reason;
+                ongoing.was_port_closed |= event.reports_closed_port(peer);
             }
             previous_event_at = event.at;
         }
         // If the node doesn't answer now, its last event is the last that is known of its
         // connections.
         let known_until = if self.is_running(node) { ONGOING } else { previous_event_at };
-        ended.extend(current.map(|open| open.ended_at(known_until)));
-        ended
+        disconnections.extend(current.map(|ongoing| ongoing.with_end(known_until)));
+        disconnections
     }
 
     /// The times in which the disconnections of both nodes from each other overlap for long enough.
-    pub(super) fn cuts_between(&self, first: u16, second: u16) -> Vec<Cut<'a>> {
+    pub(super) fn link_failures(&self, first: u16, second: u16) -> Vec<LinkFailure<'a>> {
         let seen_by_second = self.disconnections(second, first);
-        let mut cuts = Vec::new();
-        for of_first in self.disconnections(first, second) {
-            for of_second in &seen_by_second {
-                if let Some(span) = of_first.span.intersection(of_second.span)
-                    && span.length() >= MIN_CUT_MILLIS
+        let mut failures = Vec::new();
+        for first_view in self.disconnections(first, second) {
+            for second_view in &seen_by_second {
+                if let Some(span) = first_view.span.intersection(second_view.span)
+                    && span.duration_millis() >= MIN_LINK_FAILURE_MILLIS
                 {
-                    cuts.push(Cut { span, reason: of_first.reason });
+                    failures.push(LinkFailure { span, reason: first_view.reason });
                 }
             }
         }
-        cuts
+        failures
     }
 
     /// A sentence for each pair of these nodes whose link was cut at some time of this span.
-    pub(super) fn describe_cuts(&self, nodes: &[u16], during: Span) -> Vec<String> {
+    pub(super) fn describe_link_failures(&self, nodes: &[u16], period: TimeSpan) -> Vec<String> {
         let mut sentences = Vec::new();
         for &first in nodes {
             for &second in nodes.iter().filter(|second| first < **second) {
-                let mut cuts = self.cuts_between(first, second);
-                cuts.retain(|cut| cut.span.overlaps(during));
-                sentences.extend(describe_cuts_of_pair(first, second, &cuts));
+                let mut failures = self.link_failures(first, second);
+                failures.retain(|failure| failure.span.overlaps(period));
+                sentences.extend(describe_pair_failures(first, second, &failures));
             }
         }
         sentences
     }
 
     /// Quotes the first complaint of either node about a certificate, if that kept them apart in this span.
-    pub(super) fn certificate_trouble(
+    pub(super) fn describe_certificate_error(
         &self,
         first: u16,
         second: u16,
-        during: Span,
+        period: TimeSpan,
     ) -> Option<String> {
-        let complaints =
+        let error_events =
             [(first, second), (second, first)].into_iter().filter_map(|(node, peer)| {
-                let complaint = self.certificate_complaint(node, peer, during)?;
-                Some((complaint, peer))
+                let error_event = self.certificate_error_event(node, peer, period)?;
+                Some((error_event, peer))
             });
-        let (complaint, peer) = complaints.min_by_key(|(event, _)| (event.at, event.author()))?;
+        let (error_event, peer) =
+            error_events.min_by_key(|(event, _)| (event.at, event.node_id()))?;
         Some(format!(
             "node {} said of node {peer}: {}",
-            complaint.author(),
-            complaint.text("reason")
+            error_event.node_id(),
+            error_event.str_detail("reason")
         ))
     }
 
     /// The first event in which `node` blames a certificate for its last disconnection from `peer` in
     /// this span.
-    fn certificate_complaint(&self, node: u16, peer: u16, during: Span) -> Option<&TimedEvent<'a>> {
+    fn certificate_error_event(
+        &self,
+        node: u16,
+        peer: u16,
+        period: TimeSpan,
+    ) -> Option<&TimedEvent<'a>> {
         let mut disconnections = self.disconnections(node, peer).into_iter();
-        let last = disconnections.rfind(|disconnection| disconnection.span.overlaps(during))?;
-        let window = last.span.from..=during.to;
-        self.events_of(node)
+        let last = disconnections.rfind(|disconnection| disconnection.span.overlaps(period))?;
+        let window = last.span.start..=period.end;
+        self.node_events(node)
             .iter()
             .filter(|event| window.contains(&event.at))
             // If the peer had ended first, that is the cause, even if it came back with a bad certificate.
-            .take_while(|event| !event.finds_port_closed(peer))
-            .find(|event| event.why_dropped(peer).is_some_and(|why| why.contains("certificate")))
+            .take_while(|event| !event.reports_closed_port(peer))
+            .find(|event| {
+                event.drop_reason(peer).is_some_and(|reason| reason.contains("certificate"))
+            })
     }
 }
 
 impl Disconnection<'_> {
-    fn ended_at(mut self, at: i64) -> Self {
-        self.span.to = at;
+    fn with_end(mut self, at: i64) -> Self {
+        self.span.end = at;
         self
     }
 }
 
 /// Describes the last of these cuts, and counts the others.
-fn describe_cuts_of_pair(first: u16, second: u16, cuts: &[Cut<'_>]) -> Option<String> {
-    let Cut { span, reason } = cuts.last()?;
-    let from = time_of_day(span.from);
-    let to = time_of_day(span.to);
-    let failed = match cuts.len() {
+fn describe_pair_failures(first: u16, second: u16, failures: &[LinkFailure<'_>]) -> Option<String> {
+    let LinkFailure { span, reason } = failures.last()?;
+    let from = format_time_of_day(span.start);
+    let to = format_time_of_day(span.end);
+    let summary = match failures.len() {
         _ if span.is_ongoing() => format!("have failed since {from}, although both are running"),
         1 => format!("failed from {from} to {to}, although both were running"),
         count => format!("failed {count} times, last from {from} to {to}"),
     };
     Some(format!(
-        "Connections between nodes {first} and {second} {failed}; node {first} said: {reason}."
+        "Connections between nodes {first} and {second} {summary}; node {first} said: {reason}."
     ))
 }

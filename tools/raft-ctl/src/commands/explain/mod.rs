@@ -4,72 +4,72 @@
 //! milliseconds since 1970 by that clock, and all durations are milliseconds. Two kinds of [`Incident`]
 //! are found in it:
 //!
-//! - An [`Election`] for each change of the leader (`change.rs`). `diagnosis.rs` finds its cause, with the
-//!   help of `transfer.rs`, `contact.rs`, `silence.rs` and `departure.rs`. `election.rs`, `votes.rs` and
-//!   `delay.rs` describe its course.
-//! - A [`Pause`] of writes under one leader: because of the leader itself (`pause.rs`), its followers
-//!   (`stall.rs`), slow scripts (`execution.rs`), full memory (`memory.rs`), or too many clients
-//!   (`connections.rs`).
+//! - An [`Election`] for each change of the leader (`leader_change.rs`). `diagnosis.rs` finds its cause, with the
+//!   help of `transfer.rs`, `lost_contact.rs`, `silence.rs` and `departure.rs`. `election.rs`, `votes.rs` and
+//!   `election_delay.rs` describe its course.
+//! - A [`WritePause`] of writes under one leader: because of the leader itself (`write_pause.rs`), its followers
+//!   (`commit_stall.rs`), slow scripts (`slow_execution.rs`), full memory (`memory_limit.rs`), or too many clients
+//!   (`connection_limit.rs`).
 //!
-//! Both ask `trouble.rs` what was wrong with a node, and `links.rs` what was wrong between two.
+//! Both ask `node_fault.rs` what was wrong with a node, and `links.rs` what was wrong between two.
 //! `identity.rs` knows whether a node still has the data of the member with its number.
 
 mod cause;
-mod change;
+mod clock_skew;
+mod commit_stall;
 mod condition;
-mod connections;
-mod contact;
-mod delay;
+mod connection_limit;
 mod departure;
-mod descriptors;
 mod diagnosis;
 mod election;
-mod execution;
+mod election_delay;
+mod fd_limit;
+mod formatting;
 mod heartbeat;
 mod identity;
+mod leader_change;
 mod links;
-mod memory;
-mod pause;
+mod lost_contact;
+mod memory_limit;
+mod node_fault;
 mod ranking;
 mod remarks;
 mod silence;
-mod skew;
-mod span;
-mod stall;
+mod slow_execution;
 #[cfg(test)]
 mod tests;
+mod time_span;
 mod timeline;
 mod transfer;
-mod trouble;
 mod votes;
-mod words;
+mod write_pause;
 
 use std::cmp::Reverse;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use raft_ctl_args::{ExplainArgs, Global};
+use raft_ctl_args::{ExplainArgs, GlobalArgs};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{BOLD, Output, Seconds, VERSION, styled};
 use serde::Serialize;
 
 use self::cause::Cause;
-use self::change::{LeaderChange, leader_changes};
 use self::election::Election;
-use self::pause::Pause;
-use self::ranking::{Group, Severity, groups};
-use self::timeline::{Timeline, millis_since_1970};
-use super::events::{self, Recorded};
+use self::leader_change::{LeaderChange, find_leader_changes};
+use self::ranking::{IncidentGroup, Severity, group_incidents};
+use self::timeline::{Timeline, unix_millis};
+use self::write_pause::WritePause;
+use super::events::{self, ClusterEvents};
 
 /// The indent of all but the first line of a paragraph.
 const INDENT: usize = 2;
 
 /// The output of `--json`.
 #[derive(Serialize)]
-struct Answer<'a> {
+struct ExplainJson<'a> {
     v: u32,
     incidents: &'a [Incident],
-    groups: &'a [Group],
+    groups: &'a [IncidentGroup],
     remarks: &'a [String],
 }
 
@@ -80,22 +80,22 @@ enum Incident {
     /// The leader changed, or was lost.
     Election(Election),
     /// The leader stayed.
-    Pause(Pause),
+    Pause(WritePause),
 }
 
 impl Incident {
     /// The time that its text names, and by which incidents are sorted.
-    fn at(&self) -> i64 {
+    fn reported_time(&self) -> i64 {
         match self {
             Incident::Election(election) => election.at,
-            Incident::Pause(pause) => pause.span.from,
+            Incident::Pause(pause) => pause.span.start,
         }
     }
 
-    fn began_at(&self) -> i64 {
+    fn started_at(&self) -> i64 {
         match self {
             Incident::Election(election) => election.lost_at,
-            Incident::Pause(pause) => pause.span.from,
+            Incident::Pause(pause) => pause.span.start,
         }
     }
 
@@ -104,17 +104,17 @@ impl Incident {
         match self {
             Incident::Election(election) => election.ready_at,
             Incident::Pause(pause) if pause.writes_stopped_seconds.is_none() => None,
-            Incident::Pause(pause) => Some(pause.span.to),
+            Incident::Pause(pause) => Some(pause.span.end),
         }
     }
 
     /// For how long writes stopped; 0 if that isn't known.
-    fn stopped_millis(&self) -> i64 {
-        let stopped = match self {
+    fn downtime_millis(&self) -> i64 {
+        let downtime = match self {
             Incident::Election(election) => election.writes_stopped_seconds,
             Incident::Pause(pause) => pause.writes_stopped_seconds,
         };
-        stopped.map_or(0, |Seconds(time)| i64::try_from(time.as_millis()).unwrap_or(i64::MAX))
+        downtime.map_or(0, |Seconds(time)| i64::try_from(time.as_millis()).unwrap_or(i64::MAX))
     }
 
     fn cause(&self) -> &Cause {
@@ -134,7 +134,7 @@ impl Incident {
 
 /// Which incidents to explain.
 #[derive(Clone, Copy)]
-enum Scope {
+enum IncidentScope {
     /// The last change of the leader, and the pauses after it.
     Latest,
     /// The change of the leader that includes this term.
@@ -142,8 +142,8 @@ enum Scope {
     Since(SystemTime),
 }
 
-impl Scope {
-    const ALL: Scope = Scope::Since(UNIX_EPOCH);
+impl IncidentScope {
+    const ALL: IncidentScope = IncidentScope::Since(UNIX_EPOCH);
 }
 
 struct Explanation {
@@ -153,36 +153,50 @@ struct Explanation {
     remarks: Vec<String>,
 }
 
-pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
-    let (recorded, _sources) = events::read(global, &args.directories)?;
+pub(super) fn run(
+    args: &ExplainArgs,
+    global: GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let (cluster_events, _sources) = events::collect(global, &args.directories)?;
     let scope = match (args.term, args.since) {
-        (Some(term), _) => Scope::Term(term),
-        (None, Some(since)) => Scope::Since(since),
-        (None, None) => Scope::Latest,
+        (Some(term), _) => IncidentScope::Term(term),
+        (None, Some(since)) => IncidentScope::Since(since),
+        (None, None) => IncidentScope::Latest,
     };
-    let Explanation { incidents, remarks } = explain(&Timeline::new(&recorded), scope);
+    let Explanation { incidents, remarks } = explain(&Timeline::new(&cluster_events), scope);
     if out.is_json() {
-        let groups = &groups(&incidents);
-        out.json(&Answer { v: VERSION, incidents: &incidents, groups, remarks: &remarks })?;
+        let groups = &group_incidents(&incidents);
+        out.print_json(&ExplainJson {
+            v: VERSION,
+            incidents: &incidents,
+            groups,
+            remarks: &remarks,
+        })?;
     } else {
-        let paragraphs = if args.all { in_order(&incidents) } else { ranked(&incidents) };
-        for line in lines(&paragraphs, &remarks) {
-            out.words(&line, INDENT)?;
+        let paragraphs = if args.all {
+            chronological_paragraphs(&incidents)
+        } else {
+            ranked_paragraphs(&incidents)
+        };
+        for line in render_lines(&paragraphs, &remarks) {
+            out.print_wrapped(&line, INDENT)?;
         }
         if incidents.is_empty() {
-            out.line(match args.term {
+            out.print_line(match args.term {
                 Some(term) => format!("No event tells how term {term} began."),
                 None => "No event tells of an election or a pause of writes.".to_owned(),
             })?;
         }
     }
-    Ok(if incidents.is_empty() { Exit::Negative } else { Exit::Done })
+    Ok(if incidents.is_empty() { Exit::NegativeResult } else { Exit::Success })
 }
 
 /// The paragraphs about all incidents, the most important first. Each remark follows as one more.
-pub(super) fn paragraphs(recorded: &Recorded) -> Vec<Vec<String>> {
-    let Explanation { incidents, remarks } = explain(&Timeline::new(recorded), Scope::ALL);
-    let mut paragraphs = ranked(&incidents);
+pub(super) fn summary_paragraphs(cluster_events: &ClusterEvents) -> Vec<Vec<String>> {
+    let Explanation { incidents, remarks } =
+        explain(&Timeline::new(cluster_events), IncidentScope::ALL);
+    let mut paragraphs = ranked_paragraphs(&incidents);
     paragraphs.extend(remarks.into_iter().map(|remark| vec![remark]));
     paragraphs
 }
@@ -202,25 +216,29 @@ pub(super) struct Outage {
 
 /// Returns the latest incidents, the newest first, and the remarks. Minor pauses and other incidents each
 /// have `limit` for themselves, so that many of the former displace none of the latter.
-pub(super) fn outages(recorded: &Recorded, limit: usize) -> (Vec<Outage>, Vec<String>) {
-    let Explanation { incidents, remarks } = explain(&Timeline::new(recorded), Scope::ALL);
+pub(super) fn recent_outages(
+    cluster_events: &ClusterEvents,
+    limit: usize,
+) -> (Vec<Outage>, Vec<String>) {
+    let Explanation { incidents, remarks } =
+        explain(&Timeline::new(cluster_events), IncidentScope::ALL);
     let is_minor_pause = |incident: &Incident| {
         matches!(incident, Incident::Pause(_)) && incident.severity() == Severity::Minor
     };
     let newest_first = incidents.into_iter().rev();
-    let (minor_pauses, others): (Vec<_>, Vec<_>) = newest_first.partition(is_minor_pause);
-    let mut kept: Vec<_> = minor_pauses.into_iter().take(limit).collect();
-    kept.extend(others.into_iter().take(limit));
-    kept.sort_by_key(|incident| Reverse(incident.at()));
+    let (minor_pauses, other_incidents): (Vec<_>, Vec<_>) = newest_first.partition(is_minor_pause);
+    let mut selected: Vec<_> = minor_pauses.into_iter().take(limit).collect();
+    selected.extend(other_incidents.into_iter().take(limit));
+    selected.sort_by_key(|incident| Reverse(incident.reported_time()));
 
-    let mut group_ranks = vec![0; kept.len()];
-    for (rank, group) in groups(&kept).iter().enumerate() {
+    let mut group_ranks = vec![0; selected.len()];
+    for (rank, group) in group_incidents(&selected).iter().enumerate() {
         for &index in &group.incidents {
             group_ranks[index] = rank;
         }
     }
-    let outages = kept.into_iter().zip(group_ranks).map(|(incident, group)| Outage {
-        from_ms: incident.began_at(),
+    let outages = selected.into_iter().zip(group_ranks).map(|(incident, group)| Outage {
+        from_ms: incident.started_at(),
         until_ms: incident.ended_at(),
         severity: incident.severity(),
         group,
@@ -229,76 +247,76 @@ pub(super) fn outages(recorded: &Recorded, limit: usize) -> (Vec<Outage>, Vec<St
     (outages.collect(), remarks)
 }
 
-fn explain(timeline: &Timeline<'_>, scope: Scope) -> Explanation {
-    let changes = leader_changes(timeline);
+fn explain(timeline: &Timeline<'_>, scope: IncidentScope) -> Explanation {
+    let changes = find_leader_changes(timeline);
     match scope {
-        Scope::Term(term) => explain_term(timeline, &changes, term),
-        Scope::Latest => {
-            let elections = Vec::from_iter(changes.last().map(LeaderChange::election));
+        IncidentScope::Term(term) => explain_term(timeline, &changes, term),
+        IncidentScope::Latest => {
+            let elections = Vec::from_iter(changes.last().map(LeaderChange::to_election));
             let start = elections.first().map_or(i64::MIN, |election| election.lost_at);
-            explain_from(timeline, elections, start)
+            explain_since(timeline, elections, start)
         }
-        Scope::Since(since) => {
-            let start = millis_since_1970(since);
+        IncidentScope::Since(since) => {
+            let start = unix_millis(since);
             let is_earlier =
-                |change: &LeaderChange<'_>| change.new.is_some_and(|new| new.began_at < start);
+                |change: &LeaderChange<'_>| change.new.is_some_and(|new| new.elected_at < start);
             let later_changes = &changes[changes.partition_point(is_earlier)..];
-            let elections = later_changes.iter().map(LeaderChange::election).collect();
-            explain_from(timeline, elections, start)
+            let elections = later_changes.iter().map(LeaderChange::to_election).collect();
+            explain_since(timeline, elections, start)
         }
     }
 }
 
 fn explain_term(timeline: &Timeline<'_>, changes: &[LeaderChange<'_>], term: u64) -> Explanation {
     // A change without a new leader covers all later terms, even those that no node has reached.
-    let has_begun = timeline.all_events().any(|event| event.term() >= term);
-    let change = changes.iter().find(|change| has_begun && change.covers(term));
-    let incident = change.map(|change| Incident::Election(change.election()));
-    Explanation { incidents: Vec::from_iter(incident), remarks: remarks::about_sources(timeline) }
+    let has_started = timeline.all_events().any(|event| event.term() >= term);
+    let change = changes.iter().find(|change| has_started && change.covers_term(term));
+    let incident = change.map(|change| Incident::Election(change.to_election()));
+    Explanation { incidents: Vec::from_iter(incident), remarks: remarks::source_caveats(timeline) }
 }
 
 /// Adds the pauses from `start` on to the elections of that time.
-fn explain_from(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) -> Explanation {
-    let mut leader_pauses = pause::leader_pauses(timeline, &elections);
-    let slow_executions = execution::slow_executions(timeline, start);
-    let known = stall::KnownIncidents {
+fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) -> Explanation {
+    let mut leader_pauses = write_pause::find_leader_pauses(timeline, &elections);
+    let slow_executions = slow_execution::find_pauses(timeline, start);
+    let known_incidents = commit_stall::KnownIncidents {
         elections: &elections,
         leader_pauses: &leader_pauses,
         slow_executions: &slow_executions,
     };
-    let stalls = stall::stalls(timeline, &known, start);
+    let stalls = commit_stall::find_pauses(timeline, &known_incidents, start);
     // The earlier ones were needed until now, since they may explain a stall that ends after `start`.
-    leader_pauses.retain(|pause| pause.span.from >= start);
-    let memory_shortages = memory::shortages(timeline, start);
-    let connection_shortages = connections::shortages(timeline, start);
+    leader_pauses.retain(|pause| pause.span.start >= start);
+    let memory_pauses = memory_limit::find_pauses(timeline, start);
+    let connection_pauses = connection_limit::find_pauses(timeline, start);
 
     let mut incidents: Vec<Incident> = elections.into_iter().map(Incident::Election).collect();
-    for pauses in [leader_pauses, slow_executions, stalls, memory_shortages, connection_shortages] {
+    for pauses in [leader_pauses, slow_executions, stalls, memory_pauses, connection_pauses] {
         incidents.extend(pauses.into_iter().map(Incident::Pause));
     }
-    incidents.sort_by_key(Incident::at);
+    incidents.sort_by_key(Incident::reported_time);
 
-    let mut remarks = remarks::warnings(timeline, start);
-    let is_said = |sentence: &String| {
+    let mut remarks = remarks::collect_warnings(timeline, start);
+    let is_already_reported = |sentence: &String| {
         incidents.iter().any(|incident| incident.sentences().contains(sentence))
     };
-    remarks.retain(|warning| !is_said(warning));
-    remarks.extend(remarks::about_sources(timeline));
+    remarks.retain(|warning| !is_already_reported(warning));
+    remarks.extend(remarks::source_caveats(timeline));
     Explanation { incidents, remarks }
 }
 
 /// A paragraph for each incident, the oldest first.
-fn in_order(incidents: &[Incident]) -> Vec<Vec<String>> {
+fn chronological_paragraphs(incidents: &[Incident]) -> Vec<Vec<String>> {
     incidents.iter().map(|incident| incident.sentences().to_vec()).collect()
 }
 
 /// The paragraphs of each group of similar incidents, the most important first.
-fn ranked(incidents: &[Incident]) -> Vec<Vec<String>> {
-    groups(incidents).iter().flat_map(|group| group.paragraphs(incidents)).collect()
+fn ranked_paragraphs(incidents: &[Incident]) -> Vec<Vec<String>> {
+    group_incidents(incidents).iter().flat_map(|group| group.paragraphs(incidents)).collect()
 }
 
 /// The lines of the text. The first sentence of a paragraph names the cause, and is bold.
-pub(super) fn lines(paragraphs: &[Vec<String>], remarks: &[String]) -> Vec<String> {
+pub(super) fn render_lines(paragraphs: &[Vec<String>], remarks: &[String]) -> Vec<String> {
     let mut lines = Vec::new();
     for paragraph in paragraphs {
         let Some((headline, details)) = paragraph.split_first() else { continue };

@@ -6,13 +6,13 @@ use raft_ctl_core::output::Seconds;
 use serde::Serialize;
 
 use super::Incident;
-use super::words::{duration, timestamp};
+use super::formatting::{format_millis, format_timestamp};
 
 /// A stop of writes that lasts this long exceeds the default timeout of our clients.
-const MAJOR_MILLIS: i64 = 5000;
+const MAJOR_DOWNTIME_MILLIS: i64 = 5000;
 
 /// From this many similar incidents on, only the worst one is described in full.
-const MIN_SUMMED_UP: usize = 3;
+const MIN_INCIDENTS_TO_SUMMARIZE: usize = 3;
 
 /// How much an incident matters. The most important comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Debug)]
@@ -28,7 +28,7 @@ pub(super) enum Severity {
 
 /// Incidents of the same severity and kind, with the same cause at the same node.
 #[derive(Serialize, Debug)]
-pub(super) struct Group {
+pub(super) struct IncidentGroup {
     pub(super) severity: Severity,
     /// Their indexes in the list of all incidents, the longest first.
     pub(super) incidents: Vec<usize>,
@@ -41,7 +41,7 @@ impl Incident {
         let is_unplanned_election = self.is_election() && !self.cause().code.is_planned();
         if self.ended_at().is_none() {
             Severity::Ongoing
-        } else if is_unplanned_election || self.stopped_millis() >= MAJOR_MILLIS {
+        } else if is_unplanned_election || self.downtime_millis() >= MAJOR_DOWNTIME_MILLIS {
             Severity::Major
         } else {
             Severity::Minor
@@ -52,8 +52,8 @@ impl Incident {
         matches!(self, Incident::Election(_))
     }
 
-    /// Whether both belong to the same [`Group`].
-    fn resembles(&self, other: &Incident) -> bool {
+    /// Whether both belong to the same [`IncidentGroup`].
+    fn is_similar_to(&self, other: &Incident) -> bool {
         self.severity() == other.severity()
             && self.is_election() == other.is_election()
             && self.cause().code == other.cause().code
@@ -62,49 +62,57 @@ impl Incident {
 }
 
 /// The groups of these incidents, the most important first.
-pub(super) fn groups(incidents: &[Incident]) -> Vec<Group> {
+pub(super) fn group_incidents(incidents: &[Incident]) -> Vec<IncidentGroup> {
     // The most severe first; among those the longest, and then the newest.
     let mut ranked_indexes: Vec<usize> = (0..incidents.len()).collect();
     ranked_indexes.sort_by_key(|&index| {
         let incident = &incidents[index];
-        (incident.severity(), Reverse(incident.stopped_millis()), Reverse(incident.at()))
+        (
+            incident.severity(),
+            Reverse(incident.downtime_millis()),
+            Reverse(incident.reported_time()),
+        )
     });
     // A group gets the rank of its first incident.
     let mut index_groups: Vec<Vec<usize>> = Vec::new();
     for index in ranked_indexes {
         let incident = &incidents[index];
-        match index_groups.iter_mut().find(|group| incidents[group[0]].resembles(incident)) {
+        match index_groups.iter_mut().find(|group| incidents[group[0]].is_similar_to(incident)) {
             Some(group) => group.push(index),
             None => index_groups.push(vec![index]),
         }
     }
-    index_groups.into_iter().map(|indexes| Group::new(indexes, incidents)).collect()
+    index_groups.into_iter().map(|indexes| IncidentGroup::new(indexes, incidents)).collect()
 }
 
-fn total_stopped_millis(indexes: &[usize], all: &[Incident]) -> i64 {
-    indexes.iter().map(|&index| all[index].stopped_millis()).fold(0, i64::saturating_add)
+fn total_downtime_millis(indexes: &[usize], all_incidents: &[Incident]) -> i64 {
+    indexes.iter().map(|&index| all_incidents[index].downtime_millis()).fold(0, i64::saturating_add)
 }
 
-impl Group {
-    fn new(indexes: Vec<usize>, all: &[Incident]) -> Group {
-        Group {
-            severity: all[indexes[0]].severity(),
-            writes_stopped_seconds: Seconds::of_millis(total_stopped_millis(&indexes, all)),
+impl IncidentGroup {
+    fn new(indexes: Vec<usize>, all_incidents: &[Incident]) -> IncidentGroup {
+        IncidentGroup {
+            severity: all_incidents[indexes[0]].severity(),
+            writes_stopped_seconds: Seconds::from_millis(total_downtime_millis(
+                &indexes,
+                all_incidents,
+            )),
             incidents: indexes,
         }
     }
 
-    /// A paragraph for each incident of a small group, or a single one for a large group. `all` is the
+    /// A paragraph for each incident of a small group, or a single one for a large group. `all_incidents` is the
     /// list that the group was made from.
-    pub(super) fn paragraphs(&self, all: &[Incident]) -> Vec<Vec<String>> {
-        let members: Vec<&Incident> = self.incidents.iter().map(|&index| &all[index]).collect();
-        if members.len() < MIN_SUMMED_UP {
+    pub(super) fn paragraphs(&self, all_incidents: &[Incident]) -> Vec<Vec<String>> {
+        let members: Vec<&Incident> =
+            self.incidents.iter().map(|&index| &all_incidents[index]).collect();
+        if members.len() < MIN_INCIDENTS_TO_SUMMARIZE {
             return members.iter().map(|incident| incident.sentences().to_vec()).collect();
         }
-        let times = members.iter().map(|incident| incident.at());
-        let first = timestamp(times.clone().min().unwrap_or_default());
-        let last = timestamp(times.max().unwrap_or_default());
-        let total = duration(total_stopped_millis(&self.incidents, all));
+        let times = members.iter().map(|incident| incident.reported_time());
+        let first = format_timestamp(times.clone().min().unwrap_or_default());
+        let last = format_timestamp(times.max().unwrap_or_default());
+        let total = format_millis(total_downtime_millis(&self.incidents, all_incidents));
         let mut sentences = members[0].sentences().to_vec();
         sentences.push(format!(
             "That was the longest of {} such incidents from {first} to {last}, which cost writes \

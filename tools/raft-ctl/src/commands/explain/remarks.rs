@@ -1,48 +1,48 @@
 //! Sentences that belong to no single incident.
 
-use super::span::Span;
+use super::formatting::{format_millis, format_time_of_day};
+use super::time_span::TimeSpan;
 use super::timeline::Timeline;
-use super::words::{duration, time_of_day};
 
 /// A clock that differs by less than this isn't mentioned.
 const MIN_NOTABLE_OFFSET_MILLIS: i64 = 100;
 
 /// What has been wrong since `start`, whether or not it has stopped writes.
-pub(super) fn warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
+pub(super) fn collect_warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
     let nodes: Vec<u16> = timeline.nodes().collect();
-    let mut warnings = timeline.describe_cuts(&nodes, Span::ongoing_since(start));
+    let mut warnings = timeline.describe_link_failures(&nodes, TimeSpan::ongoing_since(start));
     for node in nodes {
-        warnings.extend(stuck_disk(timeline, node, start));
+        warnings.extend(stuck_disk_warning(timeline, node, start));
     }
     warnings.extend(timeline.heartbeat_warnings());
     warnings.extend(timeline.identity_warnings());
-    warnings.extend(timeline.identity_findings());
+    warnings.extend(timeline.describe_identity_events());
     warnings
 }
 
 /// A warning if the node has reported a sync that hangs, and neither its end nor a restart.
-fn stuck_disk(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<String> {
-    let mut events = timeline.events_of(node).iter();
+fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<String> {
+    let mut events = timeline.node_events(node).iter();
     let last_report =
-        events.rfind(|event| event.slow_sync().is_some() || event.is("node_started"))?;
+        events.rfind(|event| event.slow_sync().is_some() || event.has_name("node_started"))?;
     let sync = last_report.slow_sync()?;
-    if sync.has_ended || sync.span.to < start {
+    if sync.is_finished || sync.span.end < start {
         return None;
     }
-    let stuck_since = time_of_day(sync.span.from);
+    let stuck_since = format_time_of_day(sync.span.start);
     Some(format!(
         "The disk of node {node} was stuck from {stuck_since} on; no event says for how long."
     ))
 }
 
 /// What limits the explanation: events that are missing, and clocks that differ.
-pub(super) fn about_sources(timeline: &Timeline<'_>) -> Vec<String> {
+pub(super) fn source_caveats(timeline: &Timeline<'_>) -> Vec<String> {
     let mut remarks = Vec::new();
     for missing in timeline.missing() {
         let has_earlier_events =
-            missing.node.is_some_and(|node| !timeline.events_of(node).is_empty());
-        let events = if has_earlier_events { "last events" } else { "events" };
-        remarks.push(format!("The {events} of {} are missing: {}.", missing.name, missing.reason));
+            missing.node.is_some_and(|node| !timeline.node_events(node).is_empty());
+        let subject = if has_earlier_events { "last events" } else { "events" };
+        remarks.push(format!("The {subject} of {} are missing: {}.", missing.name, missing.reason));
     }
     if timeline.missing().iter().any(|missing| missing.node.is_some()) {
         let advice =
@@ -52,7 +52,7 @@ pub(super) fn about_sources(timeline: &Timeline<'_>) -> Vec<String> {
     for (node, &offset_millis) in &timeline.clock_offsets {
         if offset_millis.abs() >= MIN_NOTABLE_OFFSET_MILLIS {
             let direction = if offset_millis < 0 { "behind" } else { "ahead" };
-            let offset = duration(offset_millis.saturating_abs());
+            let offset = format_millis(offset_millis.saturating_abs());
             remarks.push(format!(
                 "The clock of node {node} is about {offset} {direction}; the times here are corrected."
             ));

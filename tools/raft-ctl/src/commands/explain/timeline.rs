@@ -5,90 +5,90 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::skew;
-use super::span::{ONGOING, Span};
-use super::words::node_list;
-use crate::commands::events::{Event, Missing, Recorded};
+use super::clock_skew;
+use super::formatting::format_nodes;
+use super::time_span::{ONGOING, TimeSpan};
+use crate::commands::events::{ClusterEvents, Event, MissingEvents};
 
 /// The longest duration that a detail of an event can give: a hundred years. A clock may have been set
 /// forward from 1970. The limit keeps sums of times from overflowing.
-const MAX_SECONDS: f64 = 3.2e9;
+const MAX_DETAIL_SECONDS: f64 = 3.2e9;
 
 /// An event with its corrected time. docs/output-formats.md lists the details of each event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimedEvent<'a> {
     /// Milliseconds since 1970, by the clock of the latest leader.
     pub(super) at: i64,
-    pub(super) recorded: &'a Event,
+    pub(super) raw: &'a Event,
 }
 
 impl<'a> TimedEvent<'a> {
     pub(super) fn name(&self) -> &'a str {
-        &self.recorded.name
+        &self.raw.name
     }
 
     /// Whether the event has this name.
-    pub(super) fn is(&self, name: &str) -> bool {
+    pub(super) fn has_name(&self, name: &str) -> bool {
         self.name() == name
     }
 
     /// The node that has recorded the event.
-    pub(super) fn author(&self) -> u16 {
-        self.recorded.node.number()
+    pub(super) fn node_id(&self) -> u16 {
+        self.raw.node.number()
     }
 
     /// The author's term; 0 before it has one.
     pub(super) fn term(&self) -> u64 {
-        self.recorded.term.unwrap_or(0)
+        self.raw.term.unwrap_or(0)
     }
 
     /// The author's role; empty before it has one.
     pub(super) fn role(&self) -> &'a str {
-        self.recorded.role.as_deref().unwrap_or_default()
+        self.raw.role.as_deref().unwrap_or_default()
     }
 
     /// Whether the event says that its author has just taken this role.
-    pub(super) fn takes_role(&self, role: &str) -> bool {
-        self.is("role") && self.role() == role
+    pub(super) fn is_role_change_to(&self, role: &str) -> bool {
+        self.has_name("role") && self.role() == role
     }
 
     /// Whether the event says that its author has just learned who leads in this term.
-    pub(super) fn names_leader_of(&self, term: u64) -> bool {
-        self.is("leader") && self.term() == term
+    pub(super) fn reports_leader_in_term(&self, term: u64) -> bool {
+        self.has_name("leader") && self.term() == term
     }
 
     /// Whether the event is about the author's connection to this node.
     pub(super) fn has_peer(&self, peer: u16) -> bool {
-        self.node("peer") == Some(peer)
+        self.node_detail("peer") == Some(peer)
     }
 
     /// A detail that is a text; empty if there is none.
-    pub(super) fn text(&self, detail: &str) -> &'a str {
-        self.recorded.detail(detail).and_then(Value::as_str).unwrap_or_default()
+    pub(super) fn str_detail(&self, key: &str) -> &'a str {
+        self.raw.detail(key).and_then(Value::as_str).unwrap_or_default()
     }
 
-    pub(super) fn number(&self, detail: &str) -> Option<u64> {
-        self.recorded.detail(detail)?.as_u64()
+    pub(super) fn u64_detail(&self, key: &str) -> Option<u64> {
+        self.raw.detail(key)?.as_u64()
     }
 
     /// A detail that is the number of a node.
-    pub(super) fn node(&self, detail: &str) -> Option<u16> {
-        self.number(detail)?.try_into().ok()
+    pub(super) fn node_detail(&self, key: &str) -> Option<u16> {
+        self.u64_detail(key)?.try_into().ok()
     }
 
-    pub(super) fn flag(&self, detail: &str) -> Option<bool> {
-        self.recorded.detail(detail)?.as_bool()
+    pub(super) fn bool_detail(&self, key: &str) -> Option<bool> {
+        self.raw.detail(key)?.as_bool()
     }
 
     /// A detail in seconds, converted to milliseconds. It may be negative.
-    pub(super) fn millis(&self, detail: &str) -> Option<i64> {
-        let seconds = self.recorded.detail(detail)?.as_f64()?;
-        Some((seconds.clamp(-MAX_SECONDS, MAX_SECONDS) * 1000.0).round() as i64)
+    pub(super) fn millis_detail(&self, key: &str) -> Option<i64> {
+        let seconds = self.raw.detail(key)?.as_f64()?;
+        Some((seconds.clamp(-MAX_DETAIL_SECONDS, MAX_DETAIL_SECONDS) * 1000.0).round() as i64)
     }
 
     /// The span that ends with the event, and is as long as a detail in seconds says.
-    pub(super) fn reported_span(&self, detail: &str) -> Option<Span> {
-        Some(Span::ending_at(self.at, self.millis(detail)?))
+    pub(super) fn reported_span(&self, key: &str) -> Option<TimeSpan> {
+        Some(TimeSpan::ending_at(self.at, self.millis_detail(key)?))
     }
 }
 
@@ -101,32 +101,32 @@ pub(super) struct Timeline<'a> {
     events: EventsByNode<'a>,
     /// The changes of the members, as any node has recorded them.
     configurations: Vec<TimedEvent<'a>>,
-    recorded: &'a Recorded,
+    cluster_events: &'a ClusterEvents,
     /// By how many milliseconds the clock of each node is ahead of that of the latest leader.
     pub(super) clock_offsets: BTreeMap<u16, i64>,
 }
 
-pub(super) fn millis_since_1970(time: SystemTime) -> i64 {
-    let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
+pub(super) fn unix_millis(time: SystemTime) -> i64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }
 
 impl<'a> Timeline<'a> {
-    pub(super) fn new(recorded: &'a Recorded) -> Timeline<'a> {
+    pub(super) fn new(cluster_events: &'a ClusterEvents) -> Timeline<'a> {
         let mut events = EventsByNode::new();
-        for event in &recorded.events {
-            let at = millis_since_1970(event.time).min(ONGOING);
-            events.entry(event.node.number()).or_default().push(TimedEvent { at, recorded: event });
+        for event in &cluster_events.events {
+            let at = unix_millis(event.time).min(ONGOING);
+            events.entry(event.node.number()).or_default().push(TimedEvent { at, raw: event });
         }
-        let clock_offsets = skew::correct_times(&mut events);
+        let clock_offsets = clock_skew::correct_times(&mut events);
         let all_events = events.values().flatten();
         let configurations =
-            all_events.filter(|event| event.is("configuration")).copied().collect();
-        Timeline { events, configurations, recorded, clock_offsets }
+            all_events.filter(|event| event.has_name("configuration")).copied().collect();
+        Timeline { events, configurations, cluster_events, clock_offsets }
     }
 
     /// What this node has recorded; nothing if its events are missing.
-    pub(super) fn events_of(&self, node: u16) -> &[TimedEvent<'a>] {
+    pub(super) fn node_events(&self, node: u16) -> &[TimedEvent<'a>] {
         self.events.get(&node).map_or(&[], Vec::as_slice)
     }
 
@@ -136,7 +136,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// The time of the last event of any node.
-    pub(super) fn last_time(&self) -> Option<i64> {
+    pub(super) fn last_event_time(&self) -> Option<i64> {
         self.all_events().map(|event| event.at).max()
     }
 
@@ -146,24 +146,25 @@ impl<'a> Timeline<'a> {
     }
 
     /// The nodes and directories whose events, or whose last events, couldn't be read.
-    pub(super) fn missing(&self) -> &'a [Missing] {
-        &self.recorded.missing
+    pub(super) fn missing(&self) -> &'a [MissingEvents] {
+        &self.cluster_events.missing
     }
 
     /// Whether the node answers now.
     pub(super) fn is_running(&self, node: u16) -> bool {
-        self.recorded.running.contains(&node)
+        self.cluster_events.running.contains(&node)
     }
 
     /// When the node was asked, if it then led and had no room for another client.
-    pub(super) fn leads_without_room_at(&self, node: u16) -> Option<i64> {
-        let full = self.recorded.full_leader.filter(|full| full.node == node)?;
-        Some(millis_since_1970(full.seen_at))
+    pub(super) fn leader_saturated_at(&self, node: u16) -> Option<i64> {
+        let saturated =
+            self.cluster_events.saturated_leader.filter(|saturated| saturated.node == node)?;
+        Some(unix_millis(saturated.observed_at))
     }
 
     /// Whether the node doesn't answer now, although its process may exist.
-    pub(super) fn is_hanging(&self, node: u16) -> bool {
-        self.recorded.hanging.contains(&node)
+    pub(super) fn is_unresponsive(&self, node: u16) -> bool {
+        self.cluster_events.unresponsive.contains(&node)
     }
 
     /// Whether the node has no process now, and its events show how that ended.
@@ -171,34 +172,35 @@ impl<'a> Timeline<'a> {
         if self.is_running(node) {
             return false;
         }
-        if self.events_of(node).last().is_some_and(|last| last.is("stopped")) {
+        if self.node_events(node).last().is_some_and(|last| last.has_name("stopped")) {
             return true;
         }
         // Without its last events, a shutdown would look like a crash.
         let is_listed_as_missing = self.missing().iter().any(|missing| missing.node == Some(node));
         let lacks_last_events = is_listed_as_missing && self.events.contains_key(&node);
-        !self.is_hanging(node) && !lacks_last_events
+        !self.is_unresponsive(node) && !lacks_last_events
     }
 
     /// `all nodes` or `nodes 2 and 3`. Returns `None` unless these are a majority, and more than one.
-    pub(super) fn name_majority(&self, nodes: &[u16]) -> Option<String> {
-        let has_no_events =
-            |missing: &&Missing| missing.node.is_none_or(|node| !self.events.contains_key(&node));
+    pub(super) fn describe_majority(&self, nodes: &[u16]) -> Option<String> {
+        let has_no_events = |missing: &&MissingEvents| {
+            missing.node.is_none_or(|node| !self.events.contains_key(&node))
+        };
         let cluster_size = self.events.len() + self.missing().iter().filter(has_no_events).count();
         if nodes.len() < 2 || !is_majority(nodes.len(), cluster_size) {
             return None;
         }
-        Some(if nodes.len() == cluster_size { "all nodes".to_owned() } else { node_list(nodes) })
+        Some(if nodes.len() == cluster_size { "all nodes".to_owned() } else { format_nodes(nodes) })
     }
 
     /// The voters at this time, in order. If no earlier event has a configuration, all known nodes count.
     pub(super) fn voters_at(&self, at: i64) -> Vec<u16> {
         let earlier = self.configurations.iter().filter(|configuration| configuration.at <= at);
-        let latest = earlier.max_by_key(|configuration| configuration.number("index"));
+        let latest = earlier.max_by_key(|configuration| configuration.u64_detail("index"));
         let voters: BTreeSet<u16> = match latest {
             // The detail reads like "1 voter a:7001, 2 learner b:7001".
             Some(latest) => {
-                latest.text("members").split(", ").filter_map(number_if_voting).collect()
+                latest.str_detail("members").split(", ").filter_map(parse_voter_id).collect()
             }
             None => {
                 let without_events = self.missing().iter().filter_map(|missing| missing.node);
@@ -213,9 +215,9 @@ pub(super) fn is_majority(count: usize, total: usize) -> bool {
     2 * count > total
 }
 
-fn number_if_voting(member: &str) -> Option<u16> {
-    let has_no_vote = member.split(' ').any(|word| word == "learner" || word == "joining");
-    if has_no_vote {
+fn parse_voter_id(member: &str) -> Option<u16> {
+    let is_non_voter = member.split(' ').any(|field| field == "learner" || field == "joining");
+    if is_non_voter {
         return None;
     }
     member.split(' ').next()?.parse().ok()

@@ -2,16 +2,16 @@
 
 use serde::Serialize;
 
-use super::change::LeaderChange;
-use super::silence::REACTION_MILLIS;
-use super::skew::LATE_VOTE_MILLIS;
+use super::clock_skew::MAX_VOTE_DELAY_MILLIS;
+use super::formatting::{format_nodes, to_sentence};
+use super::leader_change::LeaderChange;
+use super::silence::REACTION_TIME_MILLIS;
 use super::timeline::TimedEvent;
-use super::words::{node_list, sentence};
 
 // Reasons in the event `vote_refused`.
 const ALREADY_IN_TERM: &str = "this node is in that term already";
-const STANDS_TOO: &str = "this node stands too, and has the lower number";
-const HEARS_LEADER: &str = "this node hears a leader";
+const ALSO_CAMPAIGNING: &str = "this node stands too, and has the lower number";
+const HAS_ACTIVE_LEADER: &str = "this node hears a leader";
 const VOTED_FOR_OTHER: &str = "this node has voted for another one";
 
 /// How a node answered a candidate.
@@ -26,15 +26,15 @@ pub(super) struct Vote {
 
 impl LeaderChange<'_> {
     /// The votes for the new leader, and the notable refusals since the old one was lost. Each appears once.
-    pub(super) fn votes(&self, lost_at: i64) -> Vec<Vote> {
+    pub(super) fn collect_votes(&self, lost_at: i64) -> Vec<Vote> {
         let mut votes = Vec::new();
         for event in self.timeline.all_events() {
-            let node = event.author();
-            let Some(candidate) = event.node("candidate") else { continue };
+            let node = event.node_id();
+            let Some(candidate) = event.node_detail("candidate") else { continue };
             let vote = if self.is_vote_for_winner(event, candidate) {
                 Vote { node, candidate, granted: true, reason: None }
-            } else if self.is_notable_refusal(event, lost_at) {
-                let reason = Some(event.text("reason").to_owned());
+            } else if self.is_notable_rejection(event, lost_at) {
+                let reason = Some(event.str_detail("reason").to_owned());
                 Vote { node, candidate, granted: false, reason }
             } else {
                 continue;
@@ -48,26 +48,27 @@ impl LeaderChange<'_> {
 
     fn is_vote_for_winner(&self, event: &TimedEvent<'_>, candidate: u16) -> bool {
         // A node that was paused may vote long after the election.
-        let is_in_time = event.at <= self.end() + LATE_VOTE_MILLIS;
-        event.is("voted") && self.is_winner(candidate, event.term()) && is_in_time
+        let is_in_time = event.at <= self.ended_at() + MAX_VOTE_DELAY_MILLIS;
+        event.has_name("voted") && self.is_winner(candidate, event.term()) && is_in_time
     }
 
-    fn is_notable_refusal(&self, event: &TimedEvent<'_>, lost_at: i64) -> bool {
-        event.is("vote_refused")
+    fn is_notable_rejection(&self, event: &TimedEvent<'_>, lost_at: i64) -> bool {
+        event.has_name("vote_refused")
             && event.at >= lost_at
-            && event.number("asked_term").is_some_and(|term| self.covers(term))
-            && !self.is_mere_race(event)
+            && event.u64_detail("asked_term").is_some_and(|term| self.covers_term(term))
+            && !self.is_timing_race(event)
     }
 
     /// Whether a refusal says nothing about either node, but only about their timing.
-    fn is_mere_race(&self, refusal: &TimedEvent<'_>) -> bool {
-        match refusal.text("reason") {
+    fn is_timing_race(&self, rejection: &TimedEvent<'_>) -> bool {
+        match rejection.str_detail("reason") {
             // Both nodes became candidates at the same time.
-            ALREADY_IN_TERM | STANDS_TOO => true,
+            ALREADY_IN_TERM | ALSO_CAMPAIGNING => true,
             // The candidate has missed the leader only a moment before the refusing node did.
-            HEARS_LEADER => {
-                let just_after = refusal.at..refusal.at + REACTION_MILLIS;
-                self.gave_up_at(refusal.author()).is_some_and(|at| just_after.contains(&at))
+            HAS_ACTIVE_LEADER => {
+                let race_window = rejection.at..rejection.at + REACTION_TIME_MILLIS;
+                self.stopped_following_at(rejection.node_id())
+                    .is_some_and(|at| race_window.contains(&at))
             }
             _ => false,
         }
@@ -81,8 +82,8 @@ impl LeaderChange<'_> {
         if let Some(new) = self.new
             && !supporters.is_empty()
         {
-            let supporters = node_list(&supporters);
-            sentences.push(sentence(&format!("{supporters} voted for node {}", new.leader)));
+            let supporters = format_nodes(&supporters);
+            sentences.push(to_sentence(&format!("{supporters} voted for node {}", new.leader)));
         }
         for Vote { node, candidate, reason, .. } in votes.iter().filter(|vote| !vote.granted) {
             let reason = reason.as_deref().unwrap_or_default();

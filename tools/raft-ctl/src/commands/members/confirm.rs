@@ -4,25 +4,28 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::input;
 
-use super::goal::Goal;
-use super::show::voters;
-use super::tolerated;
+use super::display::count_voters;
+use super::fault_tolerance;
+use super::target::TargetMembership;
 
 /// Asks whether to go on, if members leave for good or fewer failures will be tolerated.
-pub(super) fn ask(goal: &Goal<'_>, context: &Context) -> Result<(), CliError> {
-    loss(goal).map_or(Ok(()), |what| input::confirm(&what, context))
+pub(super) fn confirm_if_risky(
+    target: &TargetMembership<'_>,
+    context: &Context,
+) -> Result<(), CliError> {
+    describe_risks(target).map_or(Ok(()), |risks| input::confirm(&risks, context))
 }
 
 /// What the change takes away, if anything.
-fn loss(goal: &Goal<'_>) -> Option<String> {
-    let before = tolerated(voters(goal.before()));
-    let after = tolerated(voters(&goal.members));
-    let gone = goal
-        .gone()
+fn describe_risks(target: &TargetMembership<'_>) -> Option<String> {
+    let before = fault_tolerance(count_voters(target.current_members()));
+    let after = fault_tolerance(count_voters(&target.members));
+    let removals = target
+        .removed_members()
         .map(|member| format!("node {} at {} leaves for good", member.id, member.address));
-    let fewer = (after < before).then(|| {
+    let reduced_tolerance = (after < before).then(|| {
         format!("the cluster will tolerate the failure of {after} of its voters, not {before}")
     });
-    let all: Vec<String> = gone.chain(fewer).collect();
-    (!all.is_empty()).then(|| all.join("; "))
+    let risks: Vec<String> = removals.chain(reduced_tolerance).collect();
+    (!risks.is_empty()).then(|| risks.join("; "))
 }

@@ -1,8 +1,8 @@
 //! `members ls`: list the members, and show the progress of a change.
 
 use anstyle::Style;
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::commands::member_list::member_role_name;
-use raft_ctl_core::commands::nodes::{Node, Nodes};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -11,7 +11,7 @@ use raft_model::{MemberInfo, MemberRole};
 use raft_wire::StatusReply;
 use serde::Serialize;
 
-use super::follow::{describe, lag};
+use super::wait::{describe_progress, replication_progress};
 
 const COLUMNS: &[&str] =
     &["NODE", "LABEL", "ADDRESS", "STANDING", "STATE", ">BEHIND", "INCARNATION"];
@@ -19,7 +19,7 @@ const COLUMNS: &[&str] =
 const INCARNATION_DIGITS: usize = 8;
 
 #[derive(Serialize)]
-struct Listing<'a> {
+struct MemberListJson<'a> {
     v: u32,
     cluster: Option<String>,
     leader: Option<u16>,
@@ -30,12 +30,12 @@ struct Listing<'a> {
     voters_up: usize,
     /// How many more voters may fail while the others still have a majority.
     tolerated: usize,
-    members: Vec<MemberObject<'a>>,
-    removed: Vec<RemovedObject>,
+    members: Vec<MemberJson<'a>>,
+    removed: Vec<RemovedMemberJson>,
 }
 
 #[derive(Serialize)]
-struct MemberObject<'a> {
+struct MemberJson<'a> {
     id: u16,
     label: Option<&'a str>,
     address: &'a str,
@@ -54,61 +54,61 @@ struct MemberObject<'a> {
 }
 
 #[derive(Serialize)]
-struct RemovedObject {
+struct RemovedMemberJson {
     id: u16,
     incarnation: String,
 }
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let nodes = Nodes::answering(context)?;
-    let best = nodes.best().expect("one has answered");
-    let listing = listing(&nodes, best);
+    let nodes = ClusterStatus::query_reachable(context)?;
+    let status = nodes.most_up_to_date().expect("one has answered");
+    let listing = member_list_json(&nodes, status);
     if out.is_json() {
-        out.json(&listing)?;
+        out.print_json(&listing)?;
     } else {
-        print_text(&listing, best, out)?;
+        print_text(&listing, status, out)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The stage of a change, or `None` if no change is in progress.
-fn change(best: &StatusReply) -> Option<&'static str> {
-    let configuration = &best.configuration;
+fn change_stage(status: &StatusReply) -> Option<&'static str> {
+    let configuration = &status.configuration;
     if configuration.is_joint() {
         Some("joint")
     } else if configuration.is_prepared() {
         Some("prepared")
     } else {
-        (best.commit < best.configuration_index).then_some("ending")
+        (status.commit < status.configuration_index).then_some("ending")
     }
 }
 
-fn member<'a>(info: &'a MemberInfo, nodes: &'a Nodes) -> MemberObject<'a> {
+fn member_json<'a>(info: &'a MemberInfo, nodes: &'a ClusterStatus) -> MemberJson<'a> {
     // A node that answers with another incarnation isn't this member.
     let node = nodes.nodes.iter().find(|node| match node.status() {
         Some(status) => Some(status.node) == info.identity(),
         None => node.id() == Some(info.id),
     });
     let up = node.is_some_and(|node| node.status().is_some());
-    let leads = nodes.leader().is_some_and(|leader| info.identity() == Some(leader.node));
+    let is_leader = nodes.leader().is_some_and(|leader| info.identity() == Some(leader.node));
     // The last entry that the member holds, and how many it lacks.
-    let progress = nodes.leader().and_then(|leader| match leads {
+    let progress = nodes.leader().and_then(|leader| match is_leader {
         true => Some((leader.last.0, 0)),
-        false => lag(info, leader),
+        false => replication_progress(info, leader),
     });
-    MemberObject {
+    MemberJson {
         id: info.id.number(),
-        label: node.and_then(Node::label),
+        label: node.and_then(QueriedNode::label),
         address: &info.address,
         incarnation: info.incarnation.map(|incarnation| incarnation.to_string()),
         standing: member_role_name(info.standing),
-        goal: info.standing.goal().map(member_role_name),
+        goal: info.standing.target_role().map(member_role_name),
         up,
-        error: node.and_then(Node::reason),
+        error: node.and_then(QueriedNode::down_reason),
         matched: progress.map(|(matched, _)| matched),
         behind: progress.map(|(_, behind)| behind),
         state: match up {
-            true if leads => ("LEADER", Some(GOOD)),
+            true if is_leader => ("LEADER", Some(GOOD)),
             true => ("up", None),
             false if info.standing == MemberRole::Learner => ("DOWN", Some(WARN)),
             false => ("DOWN", Some(BAD)),
@@ -116,31 +116,35 @@ fn member<'a>(info: &'a MemberInfo, nodes: &'a Nodes) -> MemberObject<'a> {
     }
 }
 
-fn listing<'a>(nodes: &'a Nodes, best: &'a StatusReply) -> Listing<'a> {
-    let members = best.configuration.members();
+fn member_list_json<'a>(nodes: &'a ClusterStatus, status: &'a StatusReply) -> MemberListJson<'a> {
+    let members = status.configuration.members();
     let voting = members.iter().filter(|info| info.standing.votes());
     let voters = voting.clone().count();
-    let voters_up = voting.filter(|info| member(info, nodes).up).count();
-    let removed = best.configuration.removed().iter().map(|member| RemovedObject {
+    let voters_up = voting.filter(|info| member_json(info, nodes).up).count();
+    let removed = status.configuration.removed().iter().map(|member| RemovedMemberJson {
         id: member.id.number(),
         incarnation: member.incarnation.to_string(),
     });
-    Listing {
+    MemberListJson {
         v: VERSION,
-        cluster: best.cluster.map(|cluster| cluster.to_string()),
+        cluster: status.cluster.map(|cluster| cluster.to_string()),
         leader: nodes.leader().map(|leader| leader.node.id.number()),
-        configuration_index: best.configuration_index.0,
-        committed: best.commit >= best.configuration_index,
-        change: change(best),
+        configuration_index: status.configuration_index.0,
+        committed: status.commit >= status.configuration_index,
+        change: change_stage(status),
         voters,
         voters_up,
         tolerated: voters_up.saturating_sub(voters / 2 + 1),
-        members: members.iter().map(|info| member(info, nodes)).collect(),
+        members: members.iter().map(|info| member_json(info, nodes)).collect(),
         removed: removed.collect(),
     }
 }
 
-fn print_text(listing: &Listing<'_>, best: &StatusReply, out: &mut Output) -> Result<(), CliError> {
+fn print_text(
+    listing: &MemberListJson<'_>,
+    status: &StatusReply,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let mut table = Table::new(COLUMNS);
     for member in &listing.members {
         let (state, style) = member.state;
@@ -149,28 +153,31 @@ fn print_text(listing: &Listing<'_>, best: &StatusReply, out: &mut Output) -> Re
             member.label.unwrap_or("-").to_owned(),
             member.address.to_owned(),
             match member.goal.unwrap_or("gone") {
-                goal if goal == member.standing => goal.to_owned(),
-                goal => format!("{} -> {goal}", member.standing),
+                target_role if target_role == member.standing => target_role.to_owned(),
+                target_role => format!("{} -> {target_role}", member.standing),
             },
             state.to_owned(),
-            output::or_dash(member.behind, output::count),
+            output::or_dash(member.behind, output::format_count),
             member
                 .incarnation
                 .as_ref()
                 .map_or("absent", |digits| &digits[..INCARNATION_DIGITS])
                 .to_owned(),
         ];
-        table.row(cells, style);
+        table.add_row(cells, style);
     }
-    out.table(&table)?;
+    out.print_table(&table)?;
     let tolerance = match listing.tolerated {
         0 => "tolerates no failure".to_owned(),
-        more => format!("tolerates the failure of {more}"),
+        count => format!("tolerates the failure of {count}"),
     };
-    out.words(&format!("{} of {} voters up; {tolerance}", listing.voters_up, listing.voters), 2)?;
+    out.print_wrapped(
+        &format!("{} of {} voters up; {tolerance}", listing.voters_up, listing.voters),
+        2,
+    )?;
     if let Some(stage) = listing.change {
-        let under_way = styled(WARN, format!("a change is in progress ({stage}):"));
-        out.words(&format!("{under_way} {}", describe(best)), 2)?;
+        let heading = styled(WARN, format!("a change is in progress ({stage}):"));
+        out.print_wrapped(&format!("{heading} {}", describe_progress(status)), 2)?;
     }
     Ok(())
 }

@@ -1,24 +1,24 @@
 //! `members`: list and change the members of the cluster.
 
 mod confirm;
-mod follow;
-mod goal;
+mod display;
 mod identify;
 mod ls;
-mod show;
+mod target;
+mod wait;
 
-use raft_ctl_args::{ChangeOptions, MembersCommand};
+use raft_ctl_args::{MembersCommand, MembershipChangeOptions};
 use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::explain;
 use raft_ctl_core::output::Output;
 use raft_model::{Configuration, MemberRole};
-use raft_wire::Intent;
+use raft_wire::IntendedAction;
 
-use self::goal::Goal;
-use self::show::ChangeProgress;
+use self::display::ChangeProgress;
+use self::target::TargetMembership;
 
 pub(super) fn run(
     command: &MembersCommand,
@@ -28,46 +28,53 @@ pub(super) fn run(
     if let MembersCommand::Ls = command {
         return ls::run(context, out);
     }
-    let mut goal = Goal::ask(context)?;
-    let (options, requested) = match command {
+    let mut target = TargetMembership::fetch(context)?;
+    let (options, edit_result) = match command {
         MembersCommand::Ls => unreachable!("it changes nothing"),
-        MembersCommand::Add(it) => (&it.options, goal.add(&it.nodes, it.learner_only)),
-        MembersCommand::Promote(it) => (&it.options, goal.set_role(&it.nodes, MemberRole::Voter)),
-        MembersCommand::Demote(it) => (&it.options, goal.set_role(&it.nodes, MemberRole::Learner)),
-        MembersCommand::Remove(it) => (&it.options, goal.remove(&it.nodes)),
-        MembersCommand::Replace(it) => (&it.options, goal.replace(&it.member, it.with.as_deref())),
-        MembersCommand::Set(it) => (&it.options, goal.set(&it.voters, &it.learners)),
+        MembersCommand::Add(args) => (&args.options, target.add(&args.nodes, args.learner_only)),
+        MembersCommand::Promote(args) => {
+            (&args.options, target.set_role(&args.nodes, MemberRole::Voter))
+        }
+        MembersCommand::Demote(args) => {
+            (&args.options, target.set_role(&args.nodes, MemberRole::Learner))
+        }
+        MembersCommand::Remove(args) => (&args.options, target.remove(&args.nodes)),
+        MembersCommand::Replace(args) => {
+            (&args.options, target.replace(&args.member, args.with.as_deref()))
+        }
+        MembersCommand::Set(args) => (&args.options, target.set(&args.voters, &args.learners)),
     };
-    requested?;
-    show::change(&goal, carry_out(&goal, options, context)?, out)?;
-    Ok(Exit::Done)
+    edit_result?;
+    display::print_change(&target, apply_change(&target, options, context)?, out)?;
+    Ok(Exit::Success)
 }
 
-fn carry_out(
-    goal: &Goal<'_>,
-    options: &ChangeOptions,
+fn apply_change(
+    target: &TargetMembership<'_>,
+    options: &MembershipChangeOptions,
     context: &Context,
 ) -> Result<ChangeProgress, CliError> {
     if context.global.dry_run {
-        return dry_run::permit(Intent::ChangeMembers, context).map(|()| ChangeProgress::Planned);
+        return dry_run::check_permission(IntendedAction::ChangeMembers, context)
+            .map(|()| ChangeProgress::Planned);
     }
-    if goal.is_reached() {
+    if target.is_reached() {
         return Ok(ChangeProgress::NothingToDo);
     }
-    confirm::ask(goal, context)?;
-    let mut index = goal.expected();
-    if !goal.is_under_way() {
-        let members = Configuration::new(goal.members.clone());
-        let begun = context.client().change_members(index, members);
-        index = begun.map_err(|failure| explain::failed(&failure, context))?;
+    confirm::confirm_if_risky(target, context)?;
+    let mut index = target.base_index();
+    if !target.is_in_progress() {
+        let members = Configuration::new(target.members.clone());
+        let result = context.client().change_members(index, members);
+        index = result.map_err(|error| diagnose::to_cli_error(&error, context))?;
     }
     match options.no_wait {
-        true => Ok(ChangeProgress::Begun(index)),
-        false => follow::until_over(goal, index, context).map(ChangeProgress::Done),
+        true => Ok(ChangeProgress::Started(index)),
+        false => wait::wait_for_completion(target, index, context).map(ChangeProgress::Done),
     }
 }
 
 /// How many of this many voters may fail while the others still have a majority.
-fn tolerated(voters: usize) -> usize {
+fn fault_tolerance(voters: usize) -> usize {
     voters.saturating_sub(1) / 2
 }

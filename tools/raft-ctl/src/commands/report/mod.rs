@@ -12,31 +12,31 @@ use std::env::consts::ARCH;
 use std::fs;
 use std::time::SystemTime;
 
-use raft_ctl_args::{Global, ReportArgs};
-use raft_ctl_core::commands::nodes::Nodes;
-use raft_ctl_core::context::{Context, configuration};
+use raft_ctl_args::{GlobalArgs, ReportArgs};
+use raft_ctl_core::commands::cluster_status::ClusterStatus;
+use raft_ctl_core::context::{Context, load_config};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{Output, VERSION};
-use raft_ctl_core::parallel::in_parallel;
-use raft_ops::config::Loaded;
+use raft_ctl_core::parallel::parallel_map;
+use raft_ops::config::LoadedConfig;
 use serde::Serialize;
 
-pub(crate) use self::redact::error as redacted_error;
-use super::events::{self, Event, Recorded};
+pub(crate) use self::redact::redact_error as redacted_error;
+use super::events::{self, ClusterEvents, Event};
 use super::explain;
-use super::health::{self, Reason};
+use super::health::{self, HealthIssue};
 use super::metrics;
-use super::status::{self, StatusObject};
+use super::status::{self, StatusJson};
 
 /// Wide enough for all columns of the status.
-const WIDTH: usize = 200;
+const STATUS_WIDTH: usize = 200;
 
-const KERNEL_RELEASE: &str = "/proc/sys/kernel/osrelease";
+const KERNEL_RELEASE_PATH: &str = "/proc/sys/kernel/osrelease";
 
 /// The report, as `--json` prints it.
 #[derive(Default, Serialize)]
-struct Report {
+struct BugReport {
     v: u32,
     time: String,
     /// The version of `raft-ctl`, and the system on which it runs.
@@ -44,8 +44,8 @@ struct Report {
     system: String,
     /// What the report lacks, and why.
     missing: Vec<String>,
-    status: Option<StatusObject>,
-    health: Vec<Reason>,
+    status: Option<StatusJson>,
+    health: Vec<HealthIssue>,
     /// Status and health as text.
     #[serde(skip)]
     overview: Vec<String>,
@@ -57,73 +57,84 @@ struct Report {
     events: Vec<Event>,
 }
 
-pub(super) fn run(args: &ReportArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
-    let report = collect(args, global).map_err(redact::error)?;
+pub(super) fn run(
+    args: &ReportArgs,
+    global: GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let report = collect_report(args, global).map_err(redact::redact_error)?;
     match out.is_json() {
         true => print_json(&report, out)?,
         false => report.print(out)?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn collect(args: &ReportArgs, global: Global) -> Result<Report, CliError> {
-    let context = events::context_for(global, &args.directories)?;
-    let cluster = context.as_ref().map(|context| (context, Nodes::ask(context)));
-    let kernel = fs::read_to_string(KERNEL_RELEASE).unwrap_or_default();
-    let mut report = Report {
+fn collect_report(args: &ReportArgs, global: GlobalArgs) -> Result<BugReport, CliError> {
+    let context = events::optional_context(global, &args.directories)?;
+    let cluster = context.as_ref().map(|context| (context, ClusterStatus::query(context)));
+    let kernel = fs::read_to_string(KERNEL_RELEASE_PATH).unwrap_or_default();
+    let mut report = BugReport {
         v: VERSION,
         time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
         version: env!("CARGO_PKG_VERSION"),
         system: format!("Linux {} {ARCH}", kernel.trim()),
-        ..Report::default()
+        ..BugReport::default()
     };
     match &cluster {
         Some((context, nodes)) => report.add_cluster(context, nodes),
         None => report.missing.push("status, settings and metrics: no nodes are named".to_owned()),
     }
-    let (recorded, _sources) = events::read_available(cluster, &args.directories)?;
+    let (recorded, _sources) = events::collect_available(cluster, &args.directories)?;
     report.add_events(recorded);
     Ok(report)
 }
 
-impl Report {
-    fn add_cluster(&mut self, context: &Context, nodes: &Nodes) {
-        self.health = health::all_reasons(nodes, context);
-        self.status = Some(status::object(nodes, self.health.is_empty()));
-        self.overview = status::overview(nodes, None, self.health.is_empty(), WIDTH);
-        self.overview.extend(self.health.iter().map(health::line));
-        let samples = metrics::collect(nodes, context).into_iter().flat_map(|(_, samples)| samples);
+impl BugReport {
+    fn add_cluster(&mut self, context: &Context, nodes: &ClusterStatus) {
+        self.health = health::all_issues(nodes, context);
+        self.status = Some(status::status_json(nodes, self.health.is_empty()));
+        self.overview = status::overview_lines(nodes, None, self.health.is_empty(), STATUS_WIDTH);
+        self.overview.extend(self.health.iter().map(health::format_issue));
+        let samples =
+            metrics::collect_metrics(nodes, context).into_iter().flat_map(|(_, samples)| samples);
         self.metrics = samples.map(|sample| sample.to_string()).collect();
         // With only --endpoints, a raft.ini that happens to be here may be another cluster's.
-        let loaded = context.config.as_ref().and_then(|_| configuration(&context.global).ok());
-        let Some(loaded) = loaded else {
+        let config = context.config.as_ref().and_then(|_| load_config(&context.global).ok());
+        let Some(config) = config else {
             self.missing.push("the settings: name their file with --config".to_owned());
             return;
         };
-        self.settings = loaded.effective().lines().map(redact::setting).collect();
-        self.add_node_metrics(&loaded, context, nodes);
+        self.settings = config.effective().lines().map(redact::redact_setting).collect();
+        self.add_node_metrics(&config, context, nodes);
     }
 
-    fn add_node_metrics(&mut self, loaded: &Loaded, context: &Context, nodes: &Nodes) {
+    fn add_node_metrics(
+        &mut self,
+        config: &LoadedConfig,
+        context: &Context,
+        nodes: &ClusterStatus,
+    ) {
         let timeout = context.timeout();
-        let with_http = nodes.nodes.iter().filter_map(|node| {
+        let targets = nodes.nodes.iter().filter_map(|node| {
             let id = node.status()?.node.id;
-            Some((id, &node.endpoint.address, loaded.http(id)?))
+            Some((id, &node.endpoint.address, config.http(id)?))
         });
-        let pages =
-            in_parallel(with_http, |(id, node, http)| (id, scrape::samples(node, http, timeout)));
-        for (id, page) in pages {
-            match page {
+        let results = parallel_map(targets, |(id, node, http_addr)| {
+            (id, scrape::scrape_samples(node, http_addr, timeout))
+        });
+        for (id, result) in results {
+            match result {
                 Ok(samples) => self.node_metrics.entry(id.number()).or_default().extend(samples),
                 Err(error) => self.missing.push(format!("the page /metrics of node {id}: {error}")),
             }
         }
     }
 
-    fn add_events(&mut self, mut recorded: Recorded) {
+    fn add_events(&mut self, mut recorded: ClusterEvents) {
         // This comes first, since the sentences of `explain` quote events.
-        recorded.events.iter_mut().for_each(redact::event);
-        self.explain = explain::paragraphs(&recorded);
+        recorded.events.iter_mut().for_each(redact::redact_event);
+        self.explain = explain::summary_paragraphs(&recorded);
         self.events = recorded.events;
         self.events.sort_by_key(|event| event.time);
         for missing in recorded.missing {
@@ -133,33 +144,33 @@ impl Report {
 
     /// Prints the short sections first.
     fn print(&self, out: &mut Output) -> Result<(), CliError> {
-        let Report { version, system, time, .. } = self;
-        out.line(format!("# Report of raft-ctl {version} on {system}, {time}"))?;
-        section("Missing", &self.missing, out)?;
-        section("Status", &self.overview, out)?;
+        let BugReport { version, system, time, .. } = self;
+        out.print_line(format!("# Report of raft-ctl {version} on {system}, {time}"))?;
+        print_section("Missing", &self.missing, out)?;
+        print_section("Status", &self.overview, out)?;
         if let Some(status) = &self.status {
-            out.line("")?;
+            out.print_line("")?;
             print_json(status, out)?;
         }
-        section("Explanation", &explain::lines(&self.explain, &[]), out)?;
-        section("Settings on this machine", &self.settings, out)?;
-        section("Metrics", &self.metrics, out)?;
+        print_section("Explanation", &explain::render_lines(&self.explain, &[]), out)?;
+        print_section("Settings on this machine", &self.settings, out)?;
+        print_section("Metrics", &self.metrics, out)?;
         for (node, samples) in &self.node_metrics {
-            section(&format!("Metrics of node {node}"), samples, out)?;
+            print_section(&format!("Metrics of node {node}"), samples, out)?;
         }
-        section("Events", &Vec::from_iter(self.events.iter().map(Event::text)), out)
+        print_section("Events", &Vec::from_iter(self.events.iter().map(Event::to_styled_text)), out)
     }
 }
 
 /// Prints a section, unless it is empty.
-fn section(title: &str, lines: &[String], out: &mut Output) -> Result<(), CliError> {
+fn print_section(title: &str, lines: &[String], out: &mut Output) -> Result<(), CliError> {
     if !lines.is_empty() {
-        out.line(format!("\n## {title}\n"))?;
+        out.print_line(format!("\n## {title}\n"))?;
     }
-    lines.iter().try_for_each(|line| out.line(secrets::withhold(line)))
+    lines.iter().try_for_each(|line| out.print_line(secrets::redact_text(line)))
 }
 
 fn print_json(value: &impl Serialize, out: &mut Output) -> Result<(), CliError> {
     let json = serde_json::to_string(value).expect("the report can be serialized");
-    out.json_text(&secrets::withhold_in_json(&json))
+    out.print_json_str(&secrets::redact_json(&json))
 }

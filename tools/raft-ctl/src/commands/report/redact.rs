@@ -13,14 +13,14 @@ use super::secrets;
 use crate::commands::events::Event;
 
 /// Takes the place of a text.
-pub(super) const WITHHELD: &str = "(withheld)";
+pub(super) const REDACTED: &str = "(withheld)";
 
 /// Details, and the events in which they quote neither a client nor the content of a file.
 ///
 /// These are absent on purpose: `user` and `reason` of refusals (a client may send its token as its
 /// name), `change` of permissions (roles name keys), `script` (its digest confirms a guess of its
 /// text), and `detail` of `not_reloaded` (it quotes lines of the file).
-const HARMLESS: &[(&str, &str)] = &[
+const SAFE_FIELDS: &[(&str, &str)] = &[
     (
         "detail",
         "bad_read certificate_ends certificates_loaded certificates_not_loaded data_elsewhere \
@@ -57,56 +57,57 @@ const HARMLESS: &[(&str, &str)] = &[
 
 /// The exit codes whose reason is harmless. The others may quote the data at which a state machine
 /// has failed.
-const HARMLESS_EXITS: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
+const SAFE_EXIT_CODES: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
 
 /// The settings that name a file of TLS.
-const TLS_FILES: [&str; 5] = ["Ca", "Certificate", "ClientCa", "Key", "Revoked"];
+const TLS_FILE_SETTINGS: [&str; 5] = ["Ca", "Certificate", "ClientCa", "Key", "Revoked"];
 
 /// The exit code for damaged data.
-const CORRUPT: u64 = 65;
+const EXIT_CORRUPT: u64 = 65;
 
 /// Withholds the texts of an event that aren't known to be harmless. Numbers and switches stay.
-pub(super) fn event(event: &mut Event) {
+pub(super) fn redact_event(event: &mut Event) {
     let is_stop = event.name == "stopped";
     let exit_code = event.detail("code").and_then(Value::as_u64).filter(|_| is_stop);
-    for (detail, value) in &mut event.details {
+    for (field, value) in &mut event.details {
         match (&*value, exit_code) {
             (Value::Null | Value::Bool(_) | Value::Number(_), _) => {}
-            (Value::String(text), None) if is_harmless(&event.name, detail) => {
-                *value = secrets::withhold(text).into();
+            (Value::String(text), None) if is_safe_field(&event.name, field) => {
+                *value = secrets::redact_text(text).into();
             }
-            (Value::String(reason), Some(code)) if detail == "reason" => {
-                *value = secrets::withhold(&reason_of_exit(code, reason)).into();
+            (Value::String(reason), Some(code)) if field == "reason" => {
+                *value = secrets::redact_text(&redact_exit_reason(code, reason)).into();
             }
-            _ => *value = WITHHELD.into(),
+            _ => *value = REDACTED.into(),
         }
     }
     // It has the original texts.
-    event.line.clear();
+    event.json_line.clear();
 }
 
-fn is_harmless(event: &str, detail: &str) -> bool {
-    let has = |list: &str, name| list.split(' ').any(|listed| listed == name);
-    HARMLESS.iter().any(|(details, events)| has(details, detail) && has(events, event))
+fn is_safe_field(event: &str, field: &str) -> bool {
+    let contains = |list: &str, name| list.split(' ').any(|listed| listed == name);
+    SAFE_FIELDS.iter().any(|(fields, events)| contains(fields, field) && contains(events, event))
 }
 
-fn reason_of_exit(code: u64, reason: &str) -> String {
+fn redact_exit_reason(code: u64, reason: &str) -> String {
     // An error about a segment comes from the log, which doesn't look into its entries.
-    let names_segment = reason.split_once(": ").is_some_and(|(file, _)| file.ends_with(".seg"));
-    if HARMLESS_EXITS.contains(&code) || code == CORRUPT && names_segment {
+    let is_segment_error = reason.split_once(": ").is_some_and(|(file, _)| file.ends_with(".seg"));
+    if SAFE_EXIT_CODES.contains(&code) || code == EXIT_CORRUPT && is_segment_error {
         return reason.to_owned();
     }
     // The first line of a panic is its place in the source, and the following ones are its message.
-    let place = reason.lines().next().unwrap_or_default();
-    let is_panic = code == u64::from(BUG) && place.starts_with("thread '") && place.ends_with(':');
-    if is_panic { format!("{place} {WITHHELD}") } else { WITHHELD.to_owned() }
+    let location = reason.lines().next().unwrap_or_default();
+    let is_panic =
+        code == u64::from(BUG) && location.starts_with("thread '") && location.ends_with(':');
+    if is_panic { format!("{location} {REDACTED}") } else { REDACTED.to_owned() }
 }
 
 /// A line of the configuration. A setting that names no existing file may have been given its content.
-pub(super) fn setting(line: &str) -> String {
+pub(super) fn redact_setting(line: &str) -> String {
     match line.split_once(" = ") {
-        Some((name, path)) if TLS_FILES.contains(&name) && !Path::new(path).exists() => {
-            format!("{name} = {WITHHELD}")
+        Some((name, path)) if TLS_FILE_SETTINGS.contains(&name) && !Path::new(path).exists() => {
+            format!("{name} = {REDACTED}")
         }
         _ => line.to_owned(),
     }
@@ -114,12 +115,12 @@ pub(super) fn setting(line: &str) -> String {
 
 /// An error that is printed in place of the report. Its details quote settings and lines of raft.ini, so only
 /// their places stay.
-pub(crate) fn error(error: CliError) -> CliError {
-    let place_of = |detail: &str| {
-        let (place, _message) = detail.split_once(": error: ")?;
-        Some(format!("{}: error: {WITHHELD}", secrets::withhold(place)))
+pub(crate) fn redact_error(error: CliError) -> CliError {
+    let keep_location = |detail: &str| {
+        let (location, _message) = detail.split_once(": error: ")?;
+        Some(format!("{}: error: {REDACTED}", secrets::redact_text(location)))
     };
-    error.rewritten(secrets::withhold, place_of)
+    error.map_text(secrets::redact_text, keep_location)
 }
 
 #[cfg(test)]
@@ -127,18 +128,18 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::commands::events::{Recorded, example};
+    use crate::commands::events::{ClusterEvents, test_event};
     use crate::commands::explain;
 
-    fn redacted(rest: &str) -> String {
-        let mut found = example(1, 0, (1, "leader"), rest);
-        event(&mut found);
-        format!("{found:?}")
+    fn redacted_event(fields: &str) -> String {
+        let mut event = test_event(1, 0, (1, "leader"), fields);
+        redact_event(&mut event);
+        format!("{event:?}")
     }
 
     #[test]
-    fn texts_that_are_not_listed_are_withheld() {
-        for rest in [
+    fn unlisted_fields_are_redacted() {
+        for fields in [
             r#""of_a_later_version","detail":"PLANTED","keys":["PLANTED"],"count":77"#,
             r#""role","new_detail":"PLANTED","reason":{"key":"PLANTED"},"count":77"#,
             r#""login_failed","user":"PLANTED","address":"PLANTED","reason":"PLANTED","count":77"#,
@@ -146,22 +147,23 @@ mod tests {
             r#""stopped","code":65,"reason":"invalid string PLANTED","count":77"#,
             r#""stopped","reason":"PLANTED","count":77"#,
         ] {
-            let shown = redacted(rest);
-            assert!(!shown.contains("PLANTED") && shown.contains("Number(77)"), "{shown}");
+            let redacted = redacted_event(fields);
+            assert!(!redacted.contains("PLANTED") && redacted.contains("Number(77)"), "{redacted}");
         }
     }
 
     #[test]
-    fn recorded_elections_are_explained_as_without_redaction() {
-        let folder = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/elections")).unwrap();
+    fn redaction_does_not_change_election_explanations() {
+        let entries =
+            fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/elections")).unwrap();
         let mut compared = 0;
-        for path in folder.map(|entry| entry.unwrap().path()) {
+        for path in entries.map(|entry| entry.unwrap().path()) {
             let lines = fs::read_to_string(&path).unwrap();
             let events = lines.lines().filter_map(Event::parse).collect();
-            let mut recorded = Recorded { events, ..Recorded::default() };
-            let before = explain::paragraphs(&recorded);
-            recorded.events.iter_mut().for_each(event);
-            assert_eq!(explain::paragraphs(&recorded), before, "{}", path.display());
+            let mut recorded = ClusterEvents { events, ..ClusterEvents::default() };
+            let before = explain::summary_paragraphs(&recorded);
+            recorded.events.iter_mut().for_each(redact_event);
+            assert_eq!(explain::summary_paragraphs(&recorded), before, "{}", path.display());
             compared += before.len();
         }
         assert!(compared > 40, "only {compared} paragraphs");

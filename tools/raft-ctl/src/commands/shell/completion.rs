@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Command;
 use raft_client::{Client, Options};
-use raft_ctl_args::Global;
+use raft_ctl_args::GlobalArgs;
 use raft_ctl_core::context;
-use raft_ctl_core::output::shell_quoted;
+use raft_ctl_core::output::shell_quote;
 use raft_state::kv::Scan;
 use raft_wire::Consistency;
 use rustyline::completion::Completer;
@@ -16,61 +16,61 @@ use rustyline::hint::Hinter;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
-use super::words::is_complete;
+use super::splitter::is_complete;
 
 /// The commands whose arguments are keys, and those of which only the first one is.
-const WITH_KEYS: &[&str] = &["get", "del", "delete"];
-const WITH_KEY: &[&str] =
+const MULTI_KEY_COMMANDS: &[&str] = &["get", "del", "delete"];
+const SINGLE_KEY_COMMANDS: &[&str] =
     &["put", "set", "cas", "incr", "increment", "ttl", "scan", "export", "du", "history"];
 
 /// How long the keys may take.
-const PATIENCE: Duration = Duration::from_millis(500);
+const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The most keys that are offered.
-const MAX_KEYS: u32 = 100;
+const MAX_KEY_CANDIDATES: u32 = 100;
 
 /// Completes words, and lets commands with an open quotation mark go on in the next line.
-pub(super) struct Completion {
+pub(super) struct PromptHelper {
     command: Command,
     /// Reads keys. `None` if the options name no nodes.
     client: Option<RefCell<Client>>,
 }
 
-impl Completion {
-    pub(super) fn new(global: &Global) -> Completion {
+impl PromptHelper {
+    pub(super) fn new(global: &GlobalArgs) -> PromptHelper {
         let mut command = raft_ctl_args::command();
         command.build();
         let client = context::Context::new(global.clone()).ok().map(|context| {
             let options = Options {
-                timeout: PATIENCE,
+                timeout: SCAN_TIMEOUT,
                 patient: false,
                 consistency: Consistency::Stale,
                 ..context.options()
             };
-            RefCell::new(Client::with(options.with(&context.access)))
+            RefCell::new(Client::from_setup(options.with_auth(&context.auth)))
         });
-        Completion { command, client }
+        PromptHelper { command, client }
     }
 
     /// What a word may become after the words before it.
-    fn candidates(&self, before: &[&str], word: &str) -> Vec<String> {
+    fn candidates(&self, preceding: &[&str], word: &str) -> Vec<String> {
         let mut command = &self.command;
-        let mut arguments = 0;
-        for earlier in before.iter().filter(|earlier| !earlier.starts_with('-')) {
-            match command.find_subcommand(earlier) {
-                Some(below) => command = below,
-                None => arguments += 1,
+        let mut positional_count = 0;
+        for arg in preceding.iter().filter(|arg| !arg.starts_with('-')) {
+            match command.find_subcommand(arg) {
+                Some(subcommand) => command = subcommand,
+                None => positional_count += 1,
             }
         }
         let names: Vec<String> = if word.starts_with('-') {
             let options = command.get_arguments().filter(|option| !option.is_hide_set());
             options.filter_map(|option| Some(format!("--{}", option.get_long()?))).collect()
         } else if command.has_subcommands() {
-            command.get_subcommands().map(|below| below.get_name().to_owned()).collect()
-        } else if WITH_KEYS.contains(&command.get_name())
-            || WITH_KEY.contains(&command.get_name()) && arguments == 0
+            command.get_subcommands().map(|subcommand| subcommand.get_name().to_owned()).collect()
+        } else if MULTI_KEY_COMMANDS.contains(&command.get_name())
+            || SINGLE_KEY_COMMANDS.contains(&command.get_name()) && positional_count == 0
         {
-            self.keys(word)
+            self.scan_keys(word)
         } else {
             Vec::new()
         };
@@ -78,19 +78,19 @@ impl Completion {
     }
 
     /// The first keys with this prefix that need no quotation marks.
-    fn keys(&self, prefix: &str) -> Vec<String> {
+    fn scan_keys(&self, prefix: &str) -> Vec<String> {
         let Some(client) = &self.client else { return Vec::new() };
         let prefix = prefix.as_bytes();
-        let scan = Scan { prefix, keys_only: true, limit: MAX_KEYS, ..Scan::ALL };
-        let records = client.borrow_mut().scan(&scan).map(|seen| seen.answer.records);
+        let scan = Scan { prefix, keys_only: true, limit: MAX_KEY_CANDIDATES, ..Scan::ALL };
+        let records = client.borrow_mut().scan(&scan).map(|response| response.answer.records);
         let keys = records.unwrap_or_default().into_iter();
         keys.filter_map(|record| String::from_utf8(record.key).ok())
-            .filter(|key| shell_quoted(key.as_bytes()) == *key)
+            .filter(|key| shell_quote(key.as_bytes()) == *key)
             .collect()
     }
 }
 
-impl Completer for Completion {
+impl Completer for PromptHelper {
     type Candidate = String;
 
     fn complete(
@@ -101,12 +101,12 @@ impl Completer for Completion {
     ) -> rustyline::Result<(usize, Vec<String>)> {
         let typed = &line[..cursor];
         let start = typed.rfind([' ', '\t', '\n']).map_or(0, |space| space + 1);
-        let before: Vec<&str> = typed[..start].split_whitespace().collect();
-        Ok((start, self.candidates(&before, &typed[start..])))
+        let preceding: Vec<&str> = typed[..start].split_whitespace().collect();
+        Ok((start, self.candidates(&preceding, &typed[start..])))
     }
 }
 
-impl Validator for Completion {
+impl Validator for PromptHelper {
     fn validate(&self, context: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
         Ok(match is_complete(context.input()) {
             true => ValidationResult::Valid(None),
@@ -115,13 +115,13 @@ impl Validator for Completion {
     }
 }
 
-impl Hinter for Completion {
+impl Hinter for PromptHelper {
     type Hint = String;
 }
 
-impl Highlighter for Completion {}
+impl Highlighter for PromptHelper {}
 
-impl Helper for Completion {}
+impl Helper for PromptHelper {}
 
 #[cfg(test)]
 mod tests {
@@ -134,11 +134,11 @@ mod tests {
     fn commands_and_options_are_completed() {
         // Nothing listens at this port.
         let cli = Cli::try_parse_from(["raft-ctl", "-e", "127.0.0.1:1", "health"]).unwrap();
-        let completion = Completion::new(&cli.global);
-        assert_eq!(completion.candidates(&[], "sna"), ["snapshot"]);
-        assert_eq!(completion.candidates(&["snapshot"], "sa"), ["save"]);
-        assert_eq!(completion.candidates(&["scan"], "--key"), ["--keys-only"]);
-        assert_eq!(completion.candidates(&["scan", "--keys-only"], "--cons"), ["--consistency"]);
-        assert!(completion.candidates(&["get"], "k").is_empty());
+        let helper = PromptHelper::new(&cli.global);
+        assert_eq!(helper.candidates(&[], "sna"), ["snapshot"]);
+        assert_eq!(helper.candidates(&["snapshot"], "sa"), ["save"]);
+        assert_eq!(helper.candidates(&["scan"], "--key"), ["--keys-only"]);
+        assert_eq!(helper.candidates(&["scan", "--keys-only"], "--cons"), ["--consistency"]);
+        assert!(helper.candidates(&["get"], "k").is_empty());
     }
 }

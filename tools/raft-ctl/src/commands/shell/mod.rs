@@ -6,7 +6,7 @@
 mod completion;
 mod prompt;
 mod script;
-mod words;
+mod splitter;
 
 use std::env;
 use std::ffi::OsString;
@@ -18,47 +18,47 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 
-use raft_ctl_args::{Cli, Command, Global, ShellArgs};
-use raft_ctl_core::commands::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run};
+use raft_ctl_args::{Cli, Command, GlobalArgs, ShellArgs};
+use raft_ctl_core::client_cache::ClientCache;
+use raft_ctl_core::commands::child::{self, CURRENT_EXE, POLL_INTERVAL, spawn_error};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::kept::Kept;
-use raft_ctl_core::notices;
+use raft_ctl_core::logger;
 use raft_ctl_core::output::{self, Output};
 use raft_ctl_core::signals;
 use signal_hook::consts::SIGINT;
 
 /// The exit code of a command that Ctrl-C has ended.
-const INTERRUPTED: Exit = Exit::Of(130);
+const EXIT_INTERRUPTED: Exit = Exit::Custom(130);
 
 /// What the commands of a shell share.
 struct Shell {
-    kept: Kept,
+    client_cache: ClientCache,
     /// Whether a request was left alone after Ctrl-C. Its client tries again until this process ends.
-    has_left_request: bool,
+    has_abandoned_request: bool,
     /// Set by Ctrl-C. No further command begins then until the prompt is back.
     interrupted: Arc<AtomicBool>,
     /// Whether standard input has the commands, so that none of them may read it.
-    reads_input: bool,
+    is_script_on_stdin: bool,
 }
 
-pub(super) fn run(args: &ShellArgs, global: &Global) -> Result<Exit, CliError> {
+pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliError> {
     if global.client_id.is_some() {
         return Err(CliError::usage("--seq numbers a single request, not those of a shell")
             .hint("give --client-id and --seq with the commands in the shell"));
     }
-    pass_options_on(args)?;
+    reexec_with_options_in_env(args)?;
     let interrupted = Arc::new(AtomicBool::new(false));
     // The prompt comes back after Ctrl-C. Other processes get the signal themselves.
-    if !signals::ignored().contains(&SIGINT) {
-        signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).map_err(cannot_run)?;
+    if !signals::ignored_signals().contains(&SIGINT) {
+        signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).map_err(spawn_error)?;
     }
-    let is_prompt = args.file.is_none() && io::stdin().is_terminal();
-    let reads_input = args.file.is_none() && !is_prompt;
-    let kept = Kept::default();
-    let has_left_request = false;
-    let mut shell = Shell { kept, has_left_request, interrupted, reads_input };
-    match is_prompt {
+    let is_interactive = args.file.is_none() && io::stdin().is_terminal();
+    let is_script_on_stdin = args.file.is_none() && !is_interactive;
+    let client_cache = ClientCache::default();
+    let has_abandoned_request = false;
+    let mut shell = Shell { client_cache, has_abandoned_request, interrupted, is_script_on_stdin };
+    match is_interactive {
         true => prompt::run(&mut shell, global),
         false => script::run(args, &mut shell),
     }
@@ -66,61 +66,61 @@ pub(super) fn run(args: &ShellArgs, global: &Global) -> Result<Exit, CliError> {
 
 /// The options of the shell hold for all of its commands, like variables of the environment. So if
 /// there are any, the program begins anew with these variables.
-fn pass_options_on(args: &ShellArgs) -> Result<(), CliError> {
-    let variables = crate::arguments::as_variables(&env::args_os().collect::<Vec<_>>());
+fn reexec_with_options_in_env(args: &ShellArgs) -> Result<(), CliError> {
+    let variables = crate::arguments::to_env_vars(&env::args_os().collect::<Vec<_>>());
     if variables.is_empty() {
         return Ok(());
     }
-    let mut again = anew();
-    again.args(args.file.iter().flat_map(|file| ["--file".as_ref(), file.as_os_str()]));
-    again.args(args.keep_going.then_some("--keep-going"));
+    let mut command = reexec_command();
+    command.args(args.file.iter().flat_map(|file| ["--file".as_ref(), file.as_os_str()]));
+    command.args(args.keep_going.then_some("--keep-going"));
     for (name, value) in variables {
         match value {
-            Some(value) => again.env(name, value),
-            None => again.env_remove(name),
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
         };
     }
-    Err(cannot_run(again.exec()))
+    Err(spawn_error(command.exec()))
 }
 
 /// A shell in place of this process, with the same environment. Its threads end.
-fn anew() -> process::Command {
-    let mut again = process::Command::new(THIS_PROGRAM);
-    again.arg0("raft-ctl").arg("shell");
-    again
+fn reexec_command() -> process::Command {
+    let mut command = process::Command::new(CURRENT_EXE);
+    command.arg0("raft-ctl").arg("shell");
+    command
 }
 
 impl Shell {
     /// Runs a command line without the name of the program, and returns its exit code.
-    fn run(&mut self, words: Vec<OsString>) -> Exit {
-        let mut arguments: Vec<OsString> = vec!["raft-ctl".into()];
+    fn run_command(&mut self, args: Vec<OsString>) -> Exit {
+        let mut argv: Vec<OsString> = vec!["raft-ctl".into()];
         // Examples may be pasted as they are.
-        arguments.extend(words.into_iter().skip_while(|word| word == "raft-ctl"));
-        let cli = match crate::arguments::read(arguments.clone()) {
+        argv.extend(args.into_iter().skip_while(|word| word == "raft-ctl"));
+        let cli = match crate::arguments::parse(argv.clone()) {
             Ok(cli) => cli,
-            Err(error) => return crate::report_unparsed(&error, &arguments),
+            Err(error) => return crate::report_parse_error(&error, &argv),
         };
         let format = cli.global.format();
         let result = match &cli.command {
             Command::Shell(_) => Err(CliError::usage("this is a shell already")),
-            command if is_request(command) => self.request(cli),
-            _ => self.process(&arguments[1..]),
+            command if is_client_request(command) => self.run_in_thread(cli),
+            _ => self.run_in_subprocess(&argv[1..]),
         };
         result.unwrap_or_else(|error| {
-            error.report(format == raft_ctl_args::Format::Json);
-            error.exit()
+            error.report(format == raft_ctl_args::OutputFormat::Json);
+            error.exit_code()
         })
     }
 
     /// Runs a command in a thread, which isn't waited for after Ctrl-C.
-    fn request(&mut self, cli: Cli) -> Result<Exit, CliError> {
+    fn run_in_thread(&mut self, cli: Cli) -> Result<Exit, CliError> {
         let format = cli.global.format();
-        notices::limit(format);
-        let kept = self.kept.clone();
+        logger::set_level_for(format);
+        let client_cache = self.client_cache.clone();
         let (sender, receiver) = channel();
         thread::spawn(move || {
-            let mut out = Output::standard(format);
-            let result = super::run(cli, &kept, &mut out);
+            let mut out = Output::stdout(format);
+            let result = super::run(cli, &client_cache, &mut out);
             // After Ctrl-C, nobody waits for this.
             let _ = sender.send(out.flush().and(result));
         });
@@ -128,16 +128,16 @@ impl Shell {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => {
                     if result.is_err() {
-                        self.kept = Kept::default();
+                        self.client_cache = ClientCache::default();
                     }
                     return result;
                 }
                 Err(RecvTimeoutError::Timeout) if self.interrupted.load(Ordering::Relaxed) => {
-                    self.has_left_request = true;
+                    self.has_abandoned_request = true;
                     // The terminal has shown ^C on this line.
                     let text = "\ninterrupted; if it was a change, it may have been carried out";
-                    output::note(text);
-                    return Ok(INTERRUPTED);
+                    output::print_note(text);
+                    return Ok(EXIT_INTERRUPTED);
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => panic!("the command ended without a result"),
@@ -146,28 +146,28 @@ impl Shell {
     }
 
     /// Runs a command as a process of its own.
-    fn process(&self, arguments: &[OsString]) -> Result<Exit, CliError> {
-        let mut command = process::Command::new(THIS_PROGRAM);
+    fn run_in_subprocess(&self, arguments: &[OsString]) -> Result<Exit, CliError> {
+        let mut command = process::Command::new(CURRENT_EXE);
         command.arg0("raft-ctl").args(arguments);
-        if self.reads_input {
+        if self.is_script_on_stdin {
             command.stdin(Stdio::null());
         }
-        let status = child::spawn(&mut command)?.wait().map_err(cannot_run)?;
+        let status = child::spawn(&mut command)?.wait().map_err(spawn_error)?;
         if self.interrupted.load(Ordering::Relaxed) {
             // The terminal has shown ^C on this line.
-            output::note("");
+            output::print_note("");
         }
-        Ok(child::exit_of(status))
+        Ok(child::exit_from_status(status))
     }
 }
 
 /// Whether these words end the shell.
-fn is_end(words: &[OsString]) -> bool {
-    words.first().is_some_and(|word| word == "exit" || word == "quit")
+fn is_exit_command(args: &[OsString]) -> bool {
+    args.first().is_some_and(|name| name == "exit" || name == "quit")
 }
 
 /// Whether the command only sends requests with the client of its context.
-fn is_request(command: &Command) -> bool {
+fn is_client_request(command: &Command) -> bool {
     matches!(
         command,
         Command::Get(_)

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use raft_ctl_args::Global;
+use raft_ctl_args::GlobalArgs;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output;
@@ -16,72 +16,74 @@ use rustyline::error::ReadlineError;
 use rustyline::history::{FileHistory, History, MemHistory};
 use rustyline::{CompletionType, Editor};
 
-use super::completion::Completion;
-use super::script::Commands;
-use super::{Shell, anew, cannot_run, is_end};
+use super::completion::PromptHelper;
+use super::script::CommandReader;
+use super::{Shell, is_exit_command, reexec_command, spawn_error};
 
 const PROMPT: &str = "raft> ";
 
-const HISTORY_LINES: usize = 1000;
+const MAX_HISTORY_LINES: usize = 1000;
 
 /// The commands whose arguments may be secrets. Their lines aren't written to the file.
-const WITH_VALUES: &[&str] = &["put", "set", "cas", "txn"];
+const SENSITIVE_COMMANDS: &[&str] = &["put", "set", "cas", "txn"];
 
 /// Reads and runs commands until `exit` or Ctrl-D.
-pub(super) fn run(shell: &mut Shell, global: &Global) -> Result<Exit, CliError> {
+pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliError> {
     let config = Builder::new()
-        .max_history_size(HISTORY_LINES)
+        .max_history_size(MAX_HISTORY_LINES)
         .map(|builder| builder.history_ignore_space(true).completion_type(CompletionType::List))
-        .map_err(failed)?
+        .map_err(terminal_error)?
         .build();
-    let mut saved = Saved { file: history_file(), lines: FileHistory::with_config(&config) };
+    let mut persistent_history =
+        PersistentHistory { file: history_path(), lines: FileHistory::with_config(&config) };
     let history = MemHistory::with_config(&config);
-    let editor = Editor::<Completion, MemHistory>::with_history(config, history);
-    let mut editor = editor.map_err(failed)?;
-    editor.set_helper(Some(Completion::new(global)));
-    for line in saved.load() {
-        editor.add_history_entry(line).map_err(failed)?;
+    let editor = Editor::<PromptHelper, MemHistory>::with_history(config, history);
+    let mut editor = editor.map_err(terminal_error)?;
+    editor.set_helper(Some(PromptHelper::new(global)));
+    for line in persistent_history.load() {
+        editor.add_history_entry(line).map_err(terminal_error)?;
     }
-    output::note("help lists the commands; exit or Ctrl-D ends the shell");
+    output::print_note("help lists the commands; exit or Ctrl-D ends the shell");
     loop {
         let text = match editor.readline(PROMPT) {
             Ok(text) => text,
             // Ctrl-C drops the line.
             Err(ReadlineError::Interrupted) => continue,
-            Err(ReadlineError::Eof) => return Ok(Exit::Done),
-            Err(error) => return Err(failed(error)),
+            Err(ReadlineError::Eof) => return Ok(Exit::Success),
+            Err(error) => return Err(terminal_error(error)),
         };
-        editor.add_history_entry(&text).map_err(failed)?;
+        editor.add_history_entry(&text).map_err(terminal_error)?;
         // Pasted text can have several commands.
-        let mut commands = Commands::new(text.as_bytes());
-        let mut is_secret = text.starts_with(char::is_whitespace);
-        let mut all = Vec::new();
+        let mut reader = CommandReader::new(text.as_bytes());
+        let mut is_sensitive = text.starts_with(char::is_whitespace);
+        let mut commands = Vec::new();
         loop {
-            match commands.next(Path::new("the command")) {
-                Ok(Some((_, words))) => {
-                    is_secret |=
-                        words.iter().any(|word| WITH_VALUES.iter().any(|command| word == command));
-                    all.push(words);
+            match reader.next_command(Path::new("the command")) {
+                Ok(Some((_, args))) => {
+                    is_sensitive |= args
+                        .iter()
+                        .any(|arg| SENSITIVE_COMMANDS.iter().any(|command| arg == command));
+                    commands.push(args);
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    is_secret = true;
+                    is_sensitive = true;
                     error.report(false);
                     break;
                 }
             }
         }
-        if !is_secret {
-            saved.add(&text);
+        if !is_sensitive {
+            persistent_history.append(&text);
         }
         shell.interrupted.store(false, Ordering::Relaxed);
-        for words in all {
-            if is_end(&words) {
-                return Ok(Exit::Done);
+        for args in commands {
+            if is_exit_command(&args) {
+                return Ok(Exit::Success);
             }
-            shell.run(words);
-            if shell.has_left_request {
-                return Err(cannot_run(anew().exec()));
+            shell.run_command(args);
+            if shell.has_abandoned_request {
+                return Err(spawn_error(reexec_command().exec()));
             }
             if shell.interrupted.load(Ordering::Relaxed) {
                 break;
@@ -91,50 +93,56 @@ pub(super) fn run(shell: &mut Shell, global: &Global) -> Result<Exit, CliError> 
 }
 
 /// The lines that are kept for the next shell.
-struct Saved {
+struct PersistentHistory {
     /// `None` if the user has no directory for it.
     file: Option<PathBuf>,
     lines: FileHistory,
 }
 
-impl Saved {
+impl PersistentHistory {
     /// Reads the lines of earlier shells.
     fn load(&mut self) -> impl Iterator<Item = &String> {
         if let Some(file) = self.file.as_ref().filter(|file| file.exists())
             && let Err(error) = self.lines.load(file)
         {
-            self.give_up(&error);
+            self.disable(&error);
         }
         self.lines.iter()
     }
 
-    fn add(&mut self, line: &str) {
+    fn append(&mut self, line: &str) {
         let Some(file) = &self.file else { return };
-        let make = |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        let made = file.parent().filter(|directory| !directory.exists()).map_or(Ok(()), make);
-        let added = made.map_err(ReadlineError::from).and_then(|()| {
+        let create_dir =
+            |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        let dir_result =
+            file.parent().filter(|directory| !directory.exists()).map_or(Ok(()), create_dir);
+        let result = dir_result.map_err(ReadlineError::from).and_then(|()| {
             self.lines.add(line)?;
             self.lines.append(file)
         });
-        if let Err(error) = added {
-            self.give_up(&error);
+        if let Err(error) = result {
+            self.disable(&error);
         }
     }
 
-    fn give_up(&mut self, error: &ReadlineError) {
+    fn disable(&mut self, error: &ReadlineError) {
         if let Some(file) = self.file.take() {
-            output::note(&format!("{} can't be used for the history: {error}", file.display()));
+            output::print_note(&format!(
+                "{} can't be used for the history: {error}",
+                file.display()
+            ));
         }
     }
 }
 
 /// Where XDG puts the state of programs, such as their history.
-fn history_file() -> Option<PathBuf> {
-    let given = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let state = given.or_else(|| Some(env::home_dir()?.join(".local/state")))?;
-    Some(state.join("raft-ctl/history"))
+fn history_path() -> Option<PathBuf> {
+    let xdg_state_home =
+        env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let state_dir = xdg_state_home.or_else(|| Some(env::home_dir()?.join(".local/state")))?;
+    Some(state_dir.join("raft-ctl/history"))
 }
 
-fn failed(error: ReadlineError) -> CliError {
-    CliError::local("the terminal can't be used", error)
+fn terminal_error(error: ReadlineError) -> CliError {
+    CliError::local_io("the terminal can't be used", error)
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::output::{self, BAD, GOOD, Table, node_cell, or_dash};
 use raft_model::Index;
 use raft_wire::{StatusReply, StatusRole};
 
 /// A node with a smaller lag is only waiting for the next message.
-const SHOWN_LAG: Duration = Duration::from_secs(1);
+const MIN_DISPLAYED_LAG: Duration = Duration::from_secs(1);
 
 const COLUMNS: &[&str] = &[
     "NODE",
@@ -24,18 +24,18 @@ const COLUMNS: &[&str] = &[
 ];
 
 /// The columns that are left out, in this order, until the table fits the width.
-const DISPENSABLE: &[&str] = &["SNAPSHOT", "LABEL", "LOG", "RTT"];
+const OPTIONAL_COLUMNS: &[&str] = &["SNAPSHOT", "LABEL", "LOG", "RTT"];
 
 /// The version of all nodes that answer, if it is the same.
-fn common_version(nodes: &Nodes) -> Option<&str> {
-    let mut versions = nodes.up().map(|status| status.version.as_str());
+fn common_version(nodes: &ClusterStatus) -> Option<&str> {
+    let mut versions = nodes.live_statuses().map(|status| status.version.as_str());
     let first = versions.next()?;
     versions.all(|version| version == first).then_some(first)
 }
 
 /// The table and, if the column of versions doesn't fit, the version that all nodes run. Versions
 /// that differ always have their column, since they matter during an upgrade.
-pub(super) fn table(nodes: &Nodes, width: usize) -> (Table, Option<&str>) {
+pub(super) fn build_table(nodes: &ClusterStatus, width: usize) -> (Table, Option<&str>) {
     let mut table = Table::new(COLUMNS);
     for node in &nodes.nodes {
         let status = node.status();
@@ -44,60 +44,62 @@ pub(super) fn table(nodes: &Nodes, width: usize) -> (Table, Option<&str>) {
             Some(role) => (role.name(), None),
             None => ("DOWN", Some(BAD)),
         };
-        let held = matched(nodes, node).or(status.map(|status| status.durable));
+        let last_index = match_index(nodes, node).or(status.map(|status| status.durable));
         let cells = vec![
-            node_cell(node.number()),
+            node_cell(node.raw_id()),
             or_dash(node.label(), str::to_owned),
             node.endpoint.address.to_string(),
             role.to_owned(),
-            or_dash(held, |held| output::count(held.0)),
+            or_dash(last_index, |last_index| output::format_count(last_index.0)),
             behind_cell(nodes, node),
-            or_dash(round_trip(nodes, node), output::duration),
-            or_dash(status, |status| output::bytes(status.log_bytes)),
+            or_dash(round_trip_time(nodes, node), output::format_duration),
+            or_dash(status, |status| output::format_bytes(status.log_bytes)),
             or_dash(status.filter(|status| status.snapshot.0 > 0), snapshot_cell),
             or_dash(status, |status| status.version.clone()),
         ];
-        table.row(cells, style);
+        table.add_row(cells, style);
     }
-    if nodes.up().all(|status| status.snapshot.0 == 0) {
-        table.remove("SNAPSHOT");
+    if nodes.live_statuses().all(|status| status.snapshot.0 == 0) {
+        table.remove_column("SNAPSHOT");
     }
     let version = common_version(nodes).filter(|_| table.width() > width);
     if version.is_some() {
-        table.remove("VERSION");
+        table.remove_column("VERSION");
     }
-    table.fit(width, DISPENSABLE);
+    table.fit_to_width(width, OPTIONAL_COLUMNS);
     (table, version)
 }
 
 /// The last entry up to which the leader knows the node's log to be identical. A new leader doesn't
 /// know that of a node that is down.
-pub(super) fn matched(nodes: &Nodes, node: &Node) -> Option<Index> {
-    let matched = nodes.peer(node.id())?.matched;
+pub(super) fn match_index(nodes: &ClusterStatus, node: &QueriedNode) -> Option<Index> {
+    let matched = nodes.peer_report(node.id())?.matched;
     (node.status().is_some() || matched > Index::ZERO).then_some(matched)
 }
 
-fn behind_cell(nodes: &Nodes, node: &Node) -> String {
+fn behind_cell(nodes: &ClusterStatus, node: &QueriedNode) -> String {
     let Some(status) = node.status() else {
-        let known = nodes.leader().zip(matched(nodes, node));
-        return or_dash(known, |(leader, index)| {
-            output::count(leader.commit.0.saturating_sub(index.0))
+        let progress = nodes.leader().zip(match_index(nodes, node));
+        return or_dash(progress, |(leader, index)| {
+            output::format_count(leader.commit.0.saturating_sub(index.0))
         });
     };
-    match nodes.behind(status) {
+    match nodes.lag(status) {
         _ if status.role == StatusRole::Leader => "-".to_owned(),
-        (entries, time) if time < SHOWN_LAG => output::count(entries),
-        (entries, time) => format!("{} ({})", output::count(entries), output::duration(time)),
+        (entries, lag) if lag < MIN_DISPLAYED_LAG => output::format_count(entries),
+        (entries, lag) => {
+            format!("{} ({})", output::format_count(entries), output::format_duration(lag))
+        }
     }
 }
 
 /// The leader's last measurement, while the node is up.
-pub(super) fn round_trip(nodes: &Nodes, node: &Node) -> Option<Duration> {
+pub(super) fn round_trip_time(nodes: &ClusterStatus, node: &QueriedNode) -> Option<Duration> {
     node.status()?;
-    nodes.peer(node.id())?.round_trip
+    nodes.peer_report(node.id())?.round_trip
 }
 
 fn snapshot_cell(status: &StatusReply) -> String {
     let age = Duration::from_nanos(status.log_time.0.saturating_sub(status.snapshot_time.0));
-    format!("{} {}", output::count(status.snapshot.0), output::ago(age))
+    format!("{} {}", output::format_count(status.snapshot.0), output::format_ago(age))
 }

@@ -10,50 +10,51 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use raft_client::tls::{
-    self, CertificateName, Credentials, Holder, LoadError, ServerCertificate, Validity,
+    self, CertificateName, CertificateSubject, Credentials, LoadError, ServerCertificate, Validity,
 };
 use raft_ctl_core::error::CliError;
 use raft_model::NodeId;
 use serde::Serialize;
 
-use super::Files;
-use super::object::CertificateObject;
-use crate::tls::{AUTHORITY, Certificate, REVOKED, Subject};
+use super::ClusterPki;
+use super::display::CertificateJson;
+use crate::tls::{CA_STEM, Certificate, REVOKED_STEM, Subject};
 
 /// A certificate, and what is wrong with it.
 #[derive(Serialize)]
-pub(super) struct Checked {
+pub(super) struct CertificateStatusJson {
     #[serde(flatten)]
-    pub(super) certificate: CertificateObject,
+    pub(super) certificate: CertificateJson,
     pub(super) problems: Vec<String>,
 }
 
 /// Checks all certificates. The result is empty if there are none.
-pub(super) fn check(files: &Files) -> Result<Vec<Checked>, CliError> {
-    let mut check = Check::new(files);
+pub(super) fn check_certificates(pki: &ClusterPki) -> Result<Vec<CertificateStatusJson>, CliError> {
+    let mut checker = CertificateChecker::new(pki);
     // The holders come first: loading them also finds errors of the shared files.
-    let holders: Vec<Checked> = pairs(files)?.iter().map(|pair| check.holder(pair)).collect();
-    if holders.is_empty() && !check.shared.ca.exists() {
+    let leaves: Vec<CertificateStatusJson> =
+        find_leaves(pki)?.iter().map(|leaf| checker.check_leaf(leaf)).collect();
+    if leaves.is_empty() && !checker.shared.ca.exists() {
         return Ok(Vec::new());
     }
-    let mut rows = check.authorities();
-    rows.extend(holders);
-    rows.extend(check.revocations());
+    let mut rows = checker.check_authorities();
+    rows.extend(leaves);
+    rows.extend(checker.check_revocation_lists());
     Ok(rows)
 }
 
 /// A certificate with its key.
-struct Pair {
+struct LeafFiles {
     /// The name of the certificate's file, without its ending.
     name: String,
     certificate: PathBuf,
     key: PathBuf,
-    loader: Loader,
+    kind: LeafKind,
 }
 
 /// The program that loads a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Loader {
+enum LeafKind {
     /// The node that the name of the file gives, as in node-2.pem.
     Node(NodeId),
     /// The node of this host, whose certificate raft.ini names. The certificate says which node it
@@ -63,29 +64,29 @@ enum Loader {
     Gate,
 }
 
-impl Loader {
-    fn of_file(name: &str) -> Loader {
+impl LeafKind {
+    fn from_file_stem(name: &str) -> LeafKind {
         match name.strip_prefix("node-").and_then(|id| NodeId::new(id.parse().ok()?)) {
-            Some(id) => Loader::Node(id),
-            None if Subject::gate_of(name).is_some() => Loader::Gate,
-            None => Loader::Client,
+            Some(id) => LeafKind::Node(id),
+            None if Subject::parse_gate_host(name).is_some() => LeafKind::Gate,
+            None => LeafKind::Client,
         }
     }
 }
 
 /// The certificates to check: those in the directory, except for the CAs', and those that raft.ini names.
-fn pairs(files: &Files) -> Result<Vec<Pair>, CliError> {
-    let mut pairs = Vec::new();
-    for name in files.directory.names()? {
-        if name != AUTHORITY {
-            pairs.push(pair_in_directory(name, files));
+fn find_leaves(pki: &ClusterPki) -> Result<Vec<LeafFiles>, CliError> {
+    let mut leaves = Vec::new();
+    for name in pki.directory.list_stems()? {
+        if name != CA_STEM {
+            leaves.push(leaf_in_directory(name, pki));
         }
     }
     let configured = [
-        (configured_node_files(files), Loader::ConfiguredNode),
-        (files.gate.clone(), Loader::Gate),
+        (configured_node_files(pki), LeafKind::ConfiguredNode),
+        (pki.gate_files.clone(), LeafKind::Gate),
     ];
-    for (paths, loader) in configured {
+    for (paths, kind) in configured {
         let Some((certificate, key)) = paths else { continue };
         // The same raft.ini may be used on all hosts, so the file may be on another one.
         if !certificate.exists() {
@@ -93,47 +94,48 @@ fn pairs(files: &Files) -> Result<Vec<Pair>, CliError> {
         }
         // If it lies in the directory, it is checked only once, as raft.ini uses it.
         let real_path = |path: &Path| fs::canonicalize(path).ok();
-        pairs.retain(|pair| real_path(&pair.certificate) != real_path(&certificate));
+        leaves.retain(|leaf| real_path(&leaf.certificate) != real_path(&certificate));
         let name = certificate.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        pairs.push(Pair { name, certificate, key, loader });
+        leaves.push(LeafFiles { name, certificate, key, kind });
     }
-    Ok(pairs)
+    Ok(leaves)
 }
 
-fn pair_in_directory(name: String, files: &Files) -> Pair {
-    let certificate = files.directory.pem_path(&name);
-    let mut key = files.directory.key_path(&name);
-    let loader = Loader::of_file(&name);
+fn leaf_in_directory(name: String, pki: &ClusterPki) -> LeafFiles {
+    let certificate = pki.directory.pem_path(&name);
+    let mut key = pki.directory.key_path(&name);
+    let kind = LeafKind::from_file_stem(&name);
     // raft.ini may keep a node's key elsewhere.
-    if let Loader::Node(id) = loader
+    if let LeafKind::Node(id) = kind
         && !key.exists()
     {
-        key = configured_key_of_node(id, files);
+        key = configured_node_key(id, pki);
     }
-    Pair { name, certificate, key, loader }
+    LeafFiles { name, certificate, key, kind }
 }
 
 /// The paths of the certificate and the key that `[Tls]` names for the node of this host.
-fn configured_node_files(files: &Files) -> Option<(PathBuf, PathBuf)> {
-    let settings = &files.settings;
+fn configured_node_files(pki: &ClusterPki) -> Option<(PathBuf, PathBuf)> {
+    let settings = &pki.settings;
     let certificate = settings.certificate.clone()?;
-    let holder = first_certificate(&certificate).and_then(|first| first.holder(&settings.names));
-    let default_key = match holder {
-        Some(Holder::Node(id)) => configured_key_of_node(id, files),
+    let subject =
+        first_certificate(&certificate).and_then(|first| first.resolve_subject(&settings.names));
+    let default_key = match subject {
+        Some(CertificateSubject::Node(id)) => configured_node_key(id, pki),
         _ => certificate.with_extension("key"),
     };
     Some((certificate, settings.key.clone().unwrap_or(default_key)))
 }
 
-fn configured_key_of_node(id: NodeId, files: &Files) -> PathBuf {
-    let (_certificate, key) = files.settings.node_files(id);
+fn configured_node_key(id: NodeId, pki: &ClusterPki) -> PathBuf {
+    let (_certificate, key) = pki.settings.node_files(id);
     key
 }
 
 /// Empty if the file can't be read. Loading it reports why.
 fn read_certificates(path: &Path) -> Vec<Certificate> {
     let text = fs::read(path).unwrap_or_default();
-    Certificate::read_all(&text).unwrap_or_default()
+    Certificate::parse_pem(&text).unwrap_or_default()
 }
 
 fn first_certificate(path: &Path) -> Option<Certificate> {
@@ -141,120 +143,130 @@ fn first_certificate(path: &Path) -> Option<Certificate> {
 }
 
 /// Something that is wrong with a holder's certificate or key.
-struct Problem {
-    cause: Cause,
-    text: String,
+struct LeafProblem {
+    cause: ProblemCause,
+    message: String,
 }
 
 /// The cause of a problem, as far as it decides whether renewing the certificate helps.
 #[derive(Clone, Copy)]
-enum Cause {
+enum ProblemCause {
     /// The certificate or its CA has expired, or does so soon.
     Expiry,
     Revocation,
     Other,
 }
 
-impl Problem {
-    fn of_validity(validity: &Validity) -> Option<Problem> {
+impl LeafProblem {
+    fn from_validity(validity: &Validity) -> Option<LeafProblem> {
         let now = SystemTime::now();
-        let text = validity.problem(now)?;
-        let cause = if validity.has_begun(now) { Cause::Expiry } else { Cause::Other };
-        Some(Problem { cause, text })
+        let message = validity.problem(now)?;
+        let cause =
+            if validity.has_started(now) { ProblemCause::Expiry } else { ProblemCause::Other };
+        Some(LeafProblem { cause, message })
     }
 }
 
 /// Loads certificates, and collects what is wrong with the files that they share.
-struct Check<'a> {
-    files: &'a Files,
+struct CertificateChecker<'a> {
+    pki: &'a ClusterPki,
     /// ca.pem and revoked.pem.
-    shared: tls::Files,
+    shared: tls::TlsFiles,
     /// Each error of a shared file once. Loading a holder's certificate may add one.
     shared_errors: Vec<LoadError>,
 }
 
-impl<'a> Check<'a> {
-    fn new(files: &'a Files) -> Check<'a> {
-        let shared = tls::Files { own: None, ..tls::Files::of_client(&files.settings) };
+impl<'a> CertificateChecker<'a> {
+    fn new(pki: &'a ClusterPki) -> CertificateChecker<'a> {
+        let shared = tls::TlsFiles { own: None, ..tls::TlsFiles::for_client(&pki.settings) };
         let shared_errors = Credentials::load(&shared).err().into_iter().collect();
-        Check { files, shared, shared_errors }
+        CertificateChecker { pki, shared, shared_errors }
     }
 
     /// Checks the certificate of a node, a user or a gate.
-    fn holder(&mut self, pair: &Pair) -> Checked {
-        let directory = &self.files.directory;
-        let chain = read_certificates(&pair.certificate);
-        let mut problems: Vec<Problem> = match self.load(pair, chain.first()) {
-            Ok(validity) => Problem::of_validity(&validity).into_iter().collect(),
-            Err(Unusable::Name(text)) => vec![Problem { cause: Cause::Other, text }],
-            Err(Unusable::File(error)) => self.own_problem(error, pair).into_iter().collect(),
+    fn check_leaf(&mut self, leaf: &LeafFiles) -> CertificateStatusJson {
+        let directory = &self.pki.directory;
+        let chain = read_certificates(&leaf.certificate);
+        let mut problems: Vec<LeafProblem> = match self.load_leaf(leaf, chain.first()) {
+            Ok(validity) => LeafProblem::from_validity(&validity).into_iter().collect(),
+            Err(LeafError::Name(message)) => {
+                vec![LeafProblem { cause: ProblemCause::Other, message }]
+            }
+            Err(LeafError::File(error)) => self.classify_error(error, leaf).into_iter().collect(),
         };
         // A longer chain is from another CA, so this tool can neither revoke nor renew it.
         if let [certificate] = &chain[..] {
             // A gate loads no revocation list, so `load` hasn't checked that.
-            if pair.loader == Loader::Gate && self.is_revoked(certificate) {
-                let text = "its certificate was revoked: issue another one".to_owned();
-                problems.push(Problem { cause: Cause::Revocation, text });
+            if leaf.kind == LeafKind::Gate && self.is_revoked(certificate) {
+                let message = "its certificate was revoked: issue another one".to_owned();
+                problems.push(LeafProblem { cause: ProblemCause::Revocation, message });
             }
-            self.add_renew_command(&mut problems, pair, certificate);
+            self.add_renew_hint(&mut problems, leaf, certificate);
         }
-        let mut certificate = CertificateObject::new(&pair.name, chain.first(), directory);
-        certificate.file = directory.named(&pair.certificate);
-        let problems = problems.into_iter().map(|problem| problem.text).collect();
-        Checked { certificate, problems }
+        let mut certificate = CertificateJson::new(&leaf.name, chain.first(), directory);
+        certificate.file = directory.display_path(&leaf.certificate);
+        let problems = problems.into_iter().map(|problem| problem.message).collect();
+        CertificateStatusJson { certificate, problems }
     }
 
     fn is_revoked(&self, certificate: &Certificate) -> bool {
-        match self.files.directory.revocations() {
+        match self.pki.directory.read_revocations() {
             Ok(Some(revocations)) => revocations.contains(certificate),
             Ok(None) | Err(_) => false,
         }
     }
 
     /// Loads a pair as its program would. `first` is the first certificate in its file.
-    fn load(&self, pair: &Pair, first: Option<&Certificate>) -> Result<Validity, Unusable> {
-        let certificate = pair.certificate.clone();
-        let key = pair.key.clone();
-        let names = &self.files.settings.names;
-        let named_holder = first.and_then(|first| first.holder(names));
-        let holder = match pair.loader {
-            Loader::Gate => return Ok(ServerCertificate::load(certificate, key)?.validity()),
-            Loader::Node(id) => Some(Holder::Node(id)),
-            Loader::ConfiguredNode => {
-                named_holder.filter(|holder| matches!(holder, Holder::Node(_)))
+    fn load_leaf(
+        &self,
+        leaf: &LeafFiles,
+        first: Option<&Certificate>,
+    ) -> Result<Validity, LeafError> {
+        let certificate = leaf.certificate.clone();
+        let key = leaf.key.clone();
+        let names = &self.pki.settings.names;
+        let named_subject = first.and_then(|first| first.resolve_subject(names));
+        let subject = match leaf.kind {
+            LeafKind::Gate => return Ok(ServerCertificate::load(certificate, key)?.validity()),
+            LeafKind::Node(id) => Some(CertificateSubject::Node(id)),
+            LeafKind::ConfiguredNode => {
+                named_subject.filter(|subject| matches!(subject, CertificateSubject::Node(_)))
             }
-            Loader::Client => named_holder,
+            LeafKind::Client => named_subject,
         };
-        let files = tls::Files { own: Some((certificate, key)), ..self.shared.clone() };
-        let Some(holder) = holder else {
+        let files = tls::TlsFiles { own: Some((certificate, key)), ..self.shared.clone() };
+        let Some(subject) = subject else {
             // The certificate names no suitable holder. It is loaded all the same: an error of the
             // files takes precedence, and the message quotes the names that the certificate does
             // have.
-            let loaded = Credentials::load_with(&files, names)?;
-            let own = loaded.certificate().map(ToString::to_string).unwrap_or_default();
-            let remedy = match names.are_given() {
+            let credentials = Credentials::load_with(&files, names)?;
+            let actual_names =
+                credentials.certificate().map(ToString::to_string).unwrap_or_default();
+            let hint = match names.has_rules() {
                 true => "compare its names with NodeNames and UserNames in [Tls]",
                 false => {
                     "it needs a subject alternative name such as DNS:node-1.NAME.raft.internal or \
                      DNS:user-alice.NAME.raft.internal, or see NodeNames and UserNames in [Tls]"
                 }
             };
-            return Err(Unusable::Name(format!("its certificate names {own}: {remedy}")));
+            return Err(LeafError::Name(format!("its certificate names {actual_names}: {hint}")));
         };
-        let name = CertificateName::new(holder, &self.files.config.cluster.name);
-        let name = name.map_err(|error| Unusable::Name(error.to_string()))?;
+        let name = CertificateName::new(subject, &self.pki.config.cluster.name);
+        let name = name.map_err(|error| LeafError::Name(error.to_string()))?;
         Ok(Credentials::load_as(&files, names, &name)?.validity().clone())
     }
 
     /// The problem, if the error is in the pair's own files. Any other is added to `shared_errors`.
-    fn own_problem(&mut self, error: LoadError, pair: &Pair) -> Option<Problem> {
-        if error.file() == pair.certificate {
-            let cause = if error.is_revoked() { Cause::Revocation } else { Cause::Other };
-            return Some(Problem { cause, text: error.problem().to_owned() });
+    fn classify_error(&mut self, error: LoadError, leaf: &LeafFiles) -> Option<LeafProblem> {
+        if error.file() == leaf.certificate {
+            let cause =
+                if error.is_revoked() { ProblemCause::Revocation } else { ProblemCause::Other };
+            return Some(LeafProblem { cause, message: error.problem().to_owned() });
         }
-        if error.file() == pair.key {
-            let text = format!("{}: {}", self.files.directory.named(&pair.key), error.problem());
-            return Some(Problem { cause: Cause::Other, text });
+        if error.file() == leaf.key {
+            let message =
+                format!("{}: {}", self.pki.directory.display_path(&leaf.key), error.problem());
+            return Some(LeafProblem { cause: ProblemCause::Other, message });
         }
         if !self.shared_errors.contains(&error) {
             self.shared_errors.push(error);
@@ -263,74 +275,79 @@ impl<'a> Check<'a> {
     }
 
     /// Adds the command that renews a certificate to each problem that this would solve.
-    fn add_renew_command(&self, problems: &mut [Problem], pair: &Pair, certificate: &Certificate) {
+    fn add_renew_hint(
+        &self,
+        problems: &mut [LeafProblem],
+        leaf: &LeafFiles,
+        certificate: &Certificate,
+    ) {
         // This tool can renew only what it has issued.
-        let is_named_by_this_tool = certificate.name.is_some() || pair.loader == Loader::Gate;
+        let is_named_by_this_tool = certificate.name.is_some() || leaf.kind == LeafKind::Gate;
         let Some(authority) = first_certificate(&self.shared.ca) else { return };
         if !is_named_by_this_tool || !certificate.is_signed_by(&authority) {
             return;
         }
         // A certificate can't last longer than its CA, so that may have to be renewed instead.
-        let is_limited_by_ca = authority.ends <= certificate.ends;
+        let is_limited_by_ca = authority.not_after <= certificate.not_after;
         for problem in problems {
             let name = match problem.cause {
-                Cause::Expiry if is_limited_by_ca => AUTHORITY,
-                Cause::Expiry | Cause::Revocation => pair.name.as_str(),
-                Cause::Other => continue,
+                ProblemCause::Expiry if is_limited_by_ca => CA_STEM,
+                ProblemCause::Expiry | ProblemCause::Revocation => leaf.name.as_str(),
+                ProblemCause::Other => continue,
             };
-            problem.text += &format!(" (`raft-ctl tls renew {name}`)");
+            problem.message += &format!(" (`raft-ctl tls renew {name}`)");
         }
     }
 
     /// A row for each CA in ca.pem. All problems go into the first, that of the current CA: an earlier
     /// one is trusted until it is removed, also without its key.
-    fn authorities(&self) -> Vec<Checked> {
-        let row = |certificate, problems| Checked {
-            certificate: CertificateObject::new(AUTHORITY, certificate, &self.files.directory),
+    fn check_authorities(&self) -> Vec<CertificateStatusJson> {
+        let row = |certificate, problems| CertificateStatusJson {
+            certificate: CertificateJson::new(CA_STEM, certificate, &self.pki.directory),
             problems,
         };
-        let problems = self.problems_of_authority();
+        let problems = self.authority_problems();
         let certificates = read_certificates(&self.shared.ca);
         let mut rows = vec![row(certificates.first(), problems)];
-        for earlier in certificates.iter().skip(1) {
-            rows.push(row(Some(earlier), Vec::new()));
+        for previous in certificates.iter().skip(1) {
+            rows.push(row(Some(previous), Vec::new()));
         }
         rows
     }
 
-    fn problems_of_authority(&self) -> Vec<String> {
-        let directory = &self.files.directory;
+    fn authority_problems(&self) -> Vec<String> {
+        let directory = &self.pki.directory;
         let mut problems = self.shared_problems(&self.shared.ca);
-        let only_ca = tls::Files { revoked: None, ..self.shared.clone() };
+        let only_ca = tls::TlsFiles { revoked: None, ..self.shared.clone() };
         let Ok(credentials) = Credentials::load(&only_ca) else { return problems };
         if let Some(mut expiry) = credentials.validity().problem(SystemTime::now()) {
             // With names in raft.ini, the CA is another tool's.
-            if !self.files.settings.names.are_given() {
-                expiry += &format!(" (`raft-ctl tls renew {AUTHORITY}`)");
+            if !self.pki.settings.names.has_rules() {
+                expiry += &format!(" (`raft-ctl tls renew {CA_STEM}`)");
             }
             problems.push(expiry);
         }
         // The key belongs in a safer place, so it may be missing. If it is here, it must fit.
-        let key = directory.key_path(AUTHORITY);
+        let key = directory.key_path(CA_STEM);
         if key.exists()
             && let Err(error) = ServerCertificate::load(self.shared.ca.clone(), key)
         {
-            problems.push(format!("{}: {}", directory.named(error.file()), error.problem()));
+            problems.push(format!("{}: {}", directory.display_path(error.file()), error.problem()));
         }
         problems
     }
 
     /// A row for the revocation lists, if something is wrong with them.
-    fn revocations(&self) -> Option<Checked> {
+    fn check_revocation_lists(&self) -> Option<CertificateStatusJson> {
         let mut problems = self.shared_problems(self.shared.revoked.as_ref()?);
         // `tls revoke` must be able to read them, too.
         if problems.is_empty()
-            && let Err(error) = self.files.directory.revocations()
+            && let Err(error) = self.pki.directory.read_revocations()
         {
             problems.push(error.message().to_owned());
         }
-        let certificate = CertificateObject::new(REVOKED, None, &self.files.directory);
-        (!problems.is_empty()).then_some(Checked { certificate, problems })
+        let certificate = CertificateJson::new(REVOKED_STEM, None, &self.pki.directory);
+        (!problems.is_empty()).then_some(CertificateStatusJson { certificate, problems })
     }
 
     fn shared_problems(&self, path: &Path) -> Vec<String> {
@@ -340,14 +357,14 @@ impl<'a> Check<'a> {
 }
 
 /// Why a certificate can't be used.
-enum Unusable {
+enum LeafError {
     File(LoadError),
     /// It names no node or user of the cluster.
     Name(String),
 }
 
-impl From<LoadError> for Unusable {
-    fn from(error: LoadError) -> Unusable {
-        Unusable::File(error)
+impl From<LoadError> for LeafError {
+    fn from(error: LoadError) -> LeafError {
+        LeafError::File(error)
     }
 }

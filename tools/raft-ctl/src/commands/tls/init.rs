@@ -4,99 +4,103 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
-use raft_client::tls::Holder;
+use raft_client::tls::CertificateSubject;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::output::{BOLD, Output, styled};
 use raft_ops::config::TlsMode;
 
-use super::Files;
-use super::object::{self, CertificateObject};
-use crate::tls::{AUTHORITY, Authority, CLIENT, IfExists, Subject};
+use super::ClusterPki;
+use super::display::{self, CertificateJson};
+use crate::tls::{CA_STEM, CLIENT_STEM, CertificateAuthority, IfExists, Subject};
 
 /// The user that gets the first client certificate.
-const ADMIN: &str = "admin";
+const ADMIN_USER: &str = "admin";
 
 pub(super) fn run(
-    valid: Duration,
-    ca_valid: Duration,
-    files: &Files,
+    validity: Duration,
+    ca_validity: Duration,
+    pki: &ClusterPki,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let directory = &files.directory;
+    let directory = &pki.directory;
     // This fails if the cluster's name doesn't fit, before anything is written.
-    let nodes = files.config.nodes.iter().map(|node| files.member(Holder::Node(node.id)));
+    let nodes =
+        pki.config.nodes.iter().map(|node| pki.member_subject(CertificateSubject::Node(node.id)));
     let nodes: Vec<Subject> = nodes.collect::<Result<_, _>>()?;
-    let admin = files.member(Holder::User(ADMIN.to_owned()))?;
-    let wanted = nodes.into_iter().map(|node| (node.file_name(), node));
+    let admin = pki.member_subject(CertificateSubject::User(ADMIN_USER.to_owned()))?;
+    let node_subjects = nodes.into_iter().map(|node| (node.file_stem(), node));
     let mut missing = Vec::new();
-    for (file, subject) in wanted.chain([(CLIENT.to_owned(), admin)]) {
-        if directory.certificates(&file)?.is_none() {
-            missing.push((file, subject));
+    for (stem, subject) in node_subjects.chain([(CLIENT_STEM.to_owned(), admin)]) {
+        if directory.read_certificates(&stem)?.is_none() {
+            missing.push((stem, subject));
         }
     }
-    let mut made = Vec::new();
+    let mut issued = Vec::new();
     // Without the CA's key, which belongs elsewhere, this can still find nothing to do.
     if !missing.is_empty() {
         // With another CA than the one that has signed them, certificates would be useless.
-        let authority = if directory.names()?.is_empty() {
-            let key = directory.create_key(AUTHORITY, IfExists::Fail)?;
-            let authority = Authority::create(&files.config.cluster.name, key, ca_valid)?;
+        let authority = if directory.list_stems()?.is_empty() {
+            let key = directory.create_key(CA_STEM, IfExists::Fail)?;
+            let authority =
+                CertificateAuthority::create(&pki.config.cluster.name, key, ca_validity)?;
             let certificate = &authority.certificate;
-            directory.write_certificates(
-                AUTHORITY,
-                slice::from_ref(certificate),
-                IfExists::Fail,
-            )?;
-            made.push(CertificateObject::new(AUTHORITY, Some(certificate), directory));
-            directory.begin_revocations(&authority)?;
+            directory.write_certificates(CA_STEM, slice::from_ref(certificate), IfExists::Fail)?;
+            issued.push(CertificateJson::new(CA_STEM, Some(certificate), directory));
+            directory.init_revocations(&authority)?;
             authority
         } else {
-            directory.signer()?
+            directory.load_unexpired_authority()?
         };
-        made.extend(files.issue(&missing, &authority, valid)?);
+        issued.extend(pki.issue_certificates(&missing, &authority, validity)?);
     }
-    match (object::print(&made, directory, out)?, made.is_empty()) {
+    match (display::print_certificates(&issued, directory, out)?, issued.is_empty()) {
         (false, _) => Ok(()),
-        (true, true) => out.line("all certificates exist already; `raft-ctl tls show` lists them"),
-        (true, false) => next_steps(files, out),
+        (true, true) => {
+            out.print_line("all certificates exist already; `raft-ctl tls show` lists them")
+        }
+        (true, false) => print_next_steps(pki, out),
     }
 }
 
 /// Says which host needs which files, and how to go on.
-fn next_steps(files: &Files, out: &mut Output) -> Result<(), CliError> {
-    let authority = files.directory.named(&files.directory.pem_path(AUTHORITY));
-    let mut hosts: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in &files.config.nodes {
-        let name = files.member(Holder::Node(node.id))?.file_name();
-        let needed = hosts.entry(&node.host).or_insert_with(|| vec![authority.clone()]);
-        needed.push(format!("{name}.pem {name}.key"));
+fn print_next_steps(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
+    let ca_file = pki.directory.display_path(&pki.directory.pem_path(CA_STEM));
+    let mut files_by_host: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for node in &pki.config.nodes {
+        let name = pki.member_subject(CertificateSubject::Node(node.id))?.file_stem();
+        let host_files = files_by_host.entry(&node.host).or_insert_with(|| vec![ca_file.clone()]);
+        host_files.push(format!("{name}.pem {name}.key"));
     }
-    if hosts.len() > 1 {
-        let directory = files.directory.path.display();
-        out.line(styled(BOLD, format!("\nCopy to each host, into the directory {directory}:")))?;
-        let width = hosts.keys().map(|host| host.len()).max().unwrap_or(0);
-        for (host, needed) in &hosts {
-            out.line(format!("  {host:width$}  {}", needed.join(" ")))?;
+    if files_by_host.len() > 1 {
+        let directory = pki.directory.path.display();
+        out.print_line(styled(
+            BOLD,
+            format!("\nCopy to each host, into the directory {directory}:"),
+        ))?;
+        let width = files_by_host.keys().map(|host| host.len()).max().unwrap_or(0);
+        for (host, host_files) in &files_by_host {
+            out.print_line(format!("  {host:width$}  {}", host_files.join(" ")))?;
         }
-        let text =
-            format!("Wherever raft-ctl is used, it needs {authority} {CLIENT}.pem {CLIENT}.key.");
-        out.words(&text, 0)?;
+        let text = format!(
+            "Wherever raft-ctl is used, it needs {ca_file} {CLIENT_STEM}.pem {CLIENT_STEM}.key."
+        );
+        out.print_wrapped(&text, 0)?;
     }
-    out.words(
+    out.print_wrapped(
         "Keep ca.key in a safe place, on none of the nodes: whoever has it can make certificates \
          for this cluster.",
         0,
     )?;
-    match files.settings.mode {
+    match pki.settings.mode {
         TlsMode::Off => {
-            out.line(styled(BOLD, "\nThen add to raft.ini, and start the nodes:"))?;
-            out.line("  [Tls]\n  Mode = require")?;
-            out.words(
+            out.print_line(styled(BOLD, "\nThen add to raft.ini, and start the nodes:"))?;
+            out.print_line("  [Tls]\n  Mode = require")?;
+            out.print_wrapped(
                 "A cluster that runs already changes to that in steps, without an interruption: \
                  Mode = allow on all nodes, then prefer, then require.",
                 0,
             )
         }
-        _ => out.line(styled(BOLD, "\nThen start the nodes.")),
+        _ => out.print_line(styled(BOLD, "\nThen start the nodes.")),
     }
 }

@@ -2,35 +2,36 @@
 
 use std::time::Duration;
 
-use raft_client::tls::Holder;
+use raft_client::tls::CertificateSubject;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::output::Output;
 use raft_model::NodeId;
 
-use super::{Files, object};
-use crate::tls::{Subject, exists};
+use super::{ClusterPki, display};
+use crate::tls::{Subject, file_exists_error};
 
 pub(super) fn run(
     names: &[String],
-    valid: Duration,
-    files: &Files,
+    validity: Duration,
+    pki: &ClusterPki,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let directory = &files.directory;
-    let mut wanted = Vec::new();
+    let directory = &pki.directory;
+    let mut subjects = Vec::new();
     for name in names {
-        let subject = subject(name, files)?;
-        let file = subject.file_name();
-        if directory.certificates(&file)?.is_some() {
-            return Err(exists(&directory.pem_path(&file)));
+        let subject = parse_subject(name, pki)?;
+        let stem = subject.file_stem();
+        if directory.read_certificates(&stem)?.is_some() {
+            return Err(file_exists_error(&directory.pem_path(&stem)));
         }
-        wanted.push((file, subject));
+        subjects.push((stem, subject));
     }
-    let made = files.issue(&wanted, &directory.signer()?, valid)?;
-    if !object::print(&made, directory, out)? {
+    let issued =
+        pki.issue_certificates(&subjects, &directory.load_unexpired_authority()?, validity)?;
+    if !display::print_certificates(&issued, directory, out)? {
         return Ok(());
     }
-    out.words(
+    out.print_wrapped(
         "A node needs ca.pem and its own two files. A user needs ca.pem and the other two as \
          client.pem and client.key. A gate needs its own two files, and its clients ca.pem.",
         0,
@@ -38,20 +39,20 @@ pub(super) fn run(
 }
 
 /// Reads `node-4`, `user-alice` or `gate-redis.example.com`.
-fn subject(text: &str, files: &Files) -> Result<Subject, CliError> {
-    if let Some(host) = Subject::gate_of(text) {
+fn parse_subject(text: &str, pki: &ClusterPki) -> Result<Subject, CliError> {
+    if let Some(host) = Subject::parse_gate_host(text) {
         return Ok(Subject::Gate(host.to_owned()));
     }
-    let holder = match text.split_once('-') {
-        Some(("node", number)) => number.parse().ok().and_then(NodeId::new).map(Holder::Node),
-        Some(("user", name)) => Some(Holder::User(name.to_owned())),
+    let subject = match text.split_once('-') {
+        Some(("node", id)) => id.parse().ok().and_then(NodeId::new).map(CertificateSubject::Node),
+        Some(("user", name)) => Some(CertificateSubject::User(name.to_owned())),
         _ => None,
     };
-    let holder = holder.ok_or_else(|| {
+    let subject = subject.ok_or_else(|| {
         CliError::usage(format!("{text:?} is no node, user or gate")).hint(
             "write node-4 for node 4, user-alice for the user alice, or gate-redis.example.com for \
              a gate at that host; nothing was written",
         )
     })?;
-    files.member(holder)
+    pki.member_subject(subject)
 }

@@ -1,9 +1,9 @@
 //! `tls`: the certificates with which nodes and clients identify themselves.
 
 mod check;
+mod display;
 mod init;
 mod issue;
-mod object;
 mod renew;
 mod revoke;
 mod show;
@@ -12,109 +12,114 @@ use std::path::PathBuf;
 use std::slice;
 use std::time::Duration;
 
-use raft_client::tls::{CertificateName, Holder};
-use raft_ctl_args::{Global, TlsCommand};
+use raft_client::tls::{CertificateName, CertificateSubject};
+use raft_ctl_args::{GlobalArgs, TlsCommand};
 use raft_ctl_core::context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
-use raft_ops::config::{Config, Tls};
-use raft_ops::daemon::keep_secrets;
+use raft_ops::config::{Config, TlsConfig};
+use raft_ops::daemon::disable_core_dumps;
 
-use self::object::CertificateObject;
-use crate::tls::{Authority, Certificate, Directory, IfExists, Serial, Subject};
+use self::display::CertificateJson;
+use crate::tls::{
+    Certificate, CertificateAuthority, CertificateSerial, IfExists, Subject, TlsDirectory,
+};
 
 pub(crate) fn run(
     command: &TlsCommand,
-    global: &Global,
+    global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     // This process will hold private keys, even that of the CA.
-    keep_secrets();
-    let loaded = context::configuration(global)?;
-    let directory = Directory::new(loaded.tls(), global.dry_run);
+    disable_core_dumps();
+    let loaded = context::load_config(global)?;
+    let directory = TlsDirectory::new(loaded.tls(), global.dry_run);
     let settings = loaded.tls().clone();
-    let gate = loaded.gate().certificate_files();
-    let files = Files { directory, config: loaded.config, settings, gate };
+    let gate_files = loaded.gate().certificate_files();
+    let pki = ClusterPki { directory, config: loaded.config, settings, gate_files };
     if matches!(command, TlsCommand::Init { .. }) {
-        files.directory.create()?;
+        pki.directory.create()?;
     }
-    let is_there = files.directory.path.exists();
-    let writes = is_there && !global.dry_run && !matches!(command, TlsCommand::Show);
+    let dir_exists = pki.directory.path.exists();
+    let needs_lock = dir_exists && !global.dry_run && !matches!(command, TlsCommand::Show);
     // The lock is held until this function returns.
-    let _lock = if writes { Some(files.directory.lock()?) } else { None };
+    let _lock = if needs_lock { Some(pki.directory.lock()?) } else { None };
     match command {
-        TlsCommand::Init { valid, ca_valid } => init::run(*valid, *ca_valid, &files, out)?,
-        TlsCommand::Issue { names, valid } => issue::run(names, *valid, &files, out)?,
-        TlsCommand::Renew { names, new_key, valid } => {
-            renew::run(names, *new_key, *valid, &files, out)?
+        TlsCommand::Init { valid: validity, ca_valid: ca_validity } => {
+            init::run(*validity, *ca_validity, &pki, out)?
         }
-        TlsCommand::Revoke { names } => revoke::run(names, &files, out)?,
-        TlsCommand::Show => return show::run(&files, out),
+        TlsCommand::Issue { names, valid: validity } => issue::run(names, *validity, &pki, out)?,
+        TlsCommand::Renew { names, new_key, valid: validity } => {
+            renew::run(names, *new_key, *validity, &pki, out)?
+        }
+        TlsCommand::Revoke { names } => revoke::run(names, &pki, out)?,
+        TlsCommand::Show => return show::run(&pki, out),
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The certificates of the cluster of a raft.ini.
-struct Files {
-    directory: Directory,
+struct ClusterPki {
+    directory: TlsDirectory,
     config: Config,
-    settings: Tls,
+    settings: TlsConfig,
     /// The certificate and the key in `[Gate]`.
-    gate: Option<(PathBuf, PathBuf)>,
+    gate_files: Option<(PathBuf, PathBuf)>,
 }
 
-impl Files {
+impl ClusterPki {
     /// The subject of a certificate for this node or user. Fails if raft.ini wouldn't accept its name.
-    fn member(&self, holder: Holder) -> Result<Subject, CliError> {
-        let refused = |text: String| CliError::usage(text).hint("nothing was written");
+    fn member_subject(&self, holder: CertificateSubject) -> Result<Subject, CliError> {
+        let usage_error = |message: String| CliError::usage(message).hint("nothing was written");
         let name = CertificateName::new(holder, &self.config.cluster.name)
-            .map_err(|error| refused(error.to_string()))?;
+            .map_err(|error| usage_error(error.to_string()))?;
         let names = &self.settings.names;
         let alternative_name = format!("DNS:{name}");
-        let is_listed = match name.holder() {
-            Holder::Node(id) => names.of_node(*id).contains(&alternative_name),
-            Holder::User(user) => {
-                names.user(&[alternative_name]).is_some_and(|(listed_user, _)| listed_user == *user)
-            }
+        let is_listed = match name.subject() {
+            CertificateSubject::Node(id) => names.names_for_node(*id).contains(&alternative_name),
+            CertificateSubject::User(user) => names
+                .match_user(&[alternative_name])
+                .is_some_and(|(listed_user, _)| listed_user == *user),
         };
-        if names.are_given() && !is_listed {
-            return Err(refused(format!(
-                "the certificate of {} would have the name DNS:{name}, which NodeNames and UserNames \
-                 in [Tls] don't list: get it from your company's CA, or list this name",
-                name.holder()
+        if names.has_rules() && !is_listed {
+            return Err(usage_error(format!(
+                "the certificate of {} would have the name DNS:{name}, which NodeNames and \
+                 UserNames in [Tls] don't list: get it from your company's CA, or list this name",
+                name.subject()
             )));
         }
         Ok(Subject::Member(name))
     }
 
     /// Makes the key and the first certificate of each subject, in files of these names.
-    fn issue(
+    fn issue_certificates(
         &self,
-        wanted: &[(String, Subject)],
-        authority: &Authority,
-        lifetime: Duration,
-    ) -> Result<Vec<CertificateObject>, CliError> {
-        let mut made = Vec::new();
-        for (name, subject) in wanted {
+        subjects: &[(String, Subject)],
+        authority: &CertificateAuthority,
+        validity: Duration,
+    ) -> Result<Vec<CertificateJson>, CliError> {
+        let mut issued = Vec::new();
+        for (name, subject) in subjects {
             let key = self.directory.create_key(name, IfExists::Fail)?;
-            let certificate = authority.issue(subject, Serial::first(), &key, lifetime)?;
+            let certificate =
+                authority.issue(subject, CertificateSerial::generate(), &key, validity)?;
             self.directory.write_certificates(
                 name,
                 slice::from_ref(&certificate),
                 IfExists::Fail,
             )?;
-            made.push(CertificateObject::new(name, Some(&certificate), &self.directory));
+            issued.push(CertificateJson::new(name, Some(&certificate), &self.directory));
         }
-        Ok(made)
+        Ok(issued)
     }
 
     /// The certificates in `NAME.pem`, which must exist: at least one.
-    fn existing(&self, name: &str) -> Result<Vec<Certificate>, CliError> {
-        self.directory.certificates(name)?.ok_or_else(|| {
-            let names = self.directory.names().unwrap_or_default();
-            let text = format!("{} doesn't exist", self.directory.pem_path(name).display());
-            CliError::usage(text).hint(match names.is_empty() {
+    fn require_certificates(&self, name: &str) -> Result<Vec<Certificate>, CliError> {
+        self.directory.read_certificates(name)?.ok_or_else(|| {
+            let names = self.directory.list_stems().unwrap_or_default();
+            let message = format!("{} doesn't exist", self.directory.pem_path(name).display());
+            CliError::usage(message).hint(match names.is_empty() {
                 true => "`raft-ctl tls init` makes certificates".to_owned(),
                 false => format!("there are {}; nothing was written", names.join(", ")),
             })

@@ -6,85 +6,94 @@ use std::time::Duration;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::output::Output;
 
-use super::Files;
-use super::object::{self, CertificateObject};
-use crate::tls::{AUTHORITY, Authority, Certificate, IfExists, Serial, Subject, new_key};
+use super::ClusterPki;
+use super::display::{self, CertificateJson};
+use crate::tls::{
+    CA_STEM, Certificate, CertificateAuthority, CertificateSerial, IfExists, Subject, generate_key,
+};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(3650);
-const LIFETIME: Duration = DAY.saturating_mul(365);
+const DEFAULT_CA_VALIDITY: Duration = DAY.saturating_mul(3650);
+const DEFAULT_VALIDITY: Duration = DAY.saturating_mul(365);
 
 pub(super) fn run(
     names: &[String],
-    wants_new_key: bool,
-    valid: Option<Duration>,
-    files: &Files,
+    rotate_key: bool,
+    validity: Option<Duration>,
+    pki: &ClusterPki,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let directory = &files.directory;
-    if names.iter().any(|name| name == AUTHORITY) {
+    let directory = &pki.directory;
+    if names.iter().any(|name| name == CA_STEM) {
         if names.len() > 1 {
             return Err(CliError::usage("ca is renewed alone")
                 .hint("all hosts need the new ca.pem before the other certificates are renewed"));
         }
-        return renew_authority(valid.unwrap_or(AUTHORITY_LIFETIME), files, out);
+        return renew_authority(validity.unwrap_or(DEFAULT_CA_VALIDITY), pki, out);
     }
     let mut names = names.to_vec();
     if names.is_empty() {
-        names = directory.names()?;
-        names.retain(|name| name != AUTHORITY);
+        names = directory.list_stems()?;
+        names.retain(|name| name != CA_STEM);
     }
-    let mut present = Vec::new();
+    let mut renewals = Vec::new();
     for name in &names {
-        let certificate = files.existing(name)?.remove(0);
-        let subject = match (&certificate.name, Subject::gate_of(name)) {
-            (Some(member), _) => files.member(member.holder().clone())?,
+        let certificate = pki.require_certificates(name)?.remove(0);
+        let subject = match (&certificate.name, Subject::parse_gate_host(name)) {
+            (Some(member), _) => pki.member_subject(member.subject().clone())?,
             (None, Some(host)) => Subject::Gate(host.to_owned()),
             (None, None) => {
-                let text = format!("{name}.pem is for no node, user or gate of a cluster");
-                return Err(CliError::usage(text)
+                let message = format!("{name}.pem is for no node, user or gate of a cluster");
+                return Err(CliError::usage(message)
                     .hint("renew it with the program that made it; nothing was written"));
             }
         };
-        present.push((name, certificate, subject));
+        renewals.push((name, certificate, subject));
     }
-    let authority = directory.signer()?;
-    let revocations = directory.all_revocations(&authority)?;
-    let mut made = Vec::new();
-    for (file, certificate, subject) in present {
+    let authority = directory.load_unexpired_authority()?;
+    let revocations = directory.require_revocations(&authority)?;
+    let mut issued = Vec::new();
+    for (stem, certificate, subject) in renewals {
         // After a revocation, the holder begins anew: somebody else may have the key.
         let is_revoked = revocations.contains(&certificate);
-        let serial = if is_revoked { Serial::first() } else { certificate.serial.next() };
-        let kept = if is_revoked || wants_new_key { None } else { directory.key(file)? };
-        let key = kept.map_or_else(|| directory.create_key(file, IfExists::Replace), Ok)?;
-        let certificate = authority.issue(&subject, serial, &key, valid.unwrap_or(LIFETIME))?;
-        directory.write_certificates(file, slice::from_ref(&certificate), IfExists::Replace)?;
-        made.push(CertificateObject::new(file, Some(&certificate), directory));
+        let serial = if is_revoked {
+            CertificateSerial::generate()
+        } else {
+            certificate.serial.next_renewal()
+        };
+        let existing_key =
+            if is_revoked || rotate_key { None } else { directory.read_key(stem)? };
+        let key = existing_key.map_or_else(|| directory.create_key(stem, IfExists::Replace), Ok)?;
+        let certificate =
+            authority.issue(&subject, serial, &key, validity.unwrap_or(DEFAULT_VALIDITY))?;
+        directory.write_certificates(stem, slice::from_ref(&certificate), IfExists::Replace)?;
+        issued.push(CertificateJson::new(stem, Some(&certificate), directory));
     }
-    if !object::print(&made, directory, out)? || directory.is_dry {
+    if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
         return Ok(());
     }
-    out.words("Copy them to their hosts. Running nodes notice new files by themselves.", 0)
+    out.print_wrapped("Copy them to their hosts. Running nodes notice new files by themselves.", 0)
 }
 
 /// Makes another CA, which signs from now on. The earlier ones stay in ca.pem,
 /// so that nodes accept certificates of both.
-fn renew_authority(lifetime: Duration, files: &Files, out: &mut Output) -> Result<(), CliError> {
-    let directory = &files.directory;
-    let earlier = files.existing(AUTHORITY)?;
+fn renew_authority(validity: Duration, pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
+    let directory = &pki.directory;
+    let previous = pki.require_certificates(CA_STEM)?;
     // It must be there, or its certificates can't be revoked any more.
-    directory.authority()?;
-    let authority = Authority::create(&files.config.cluster.name, new_key()?, lifetime)?;
-    let all: Vec<Certificate> = [vec![authority.certificate.clone()], earlier].concat();
+    directory.load_authority()?;
+    let authority =
+        CertificateAuthority::create(&pki.config.cluster.name, generate_key()?, validity)?;
+    let bundle: Vec<Certificate> = [vec![authority.certificate.clone()], previous].concat();
     // While only the first of the two files is written, the earlier key still belongs to ca.pem.
-    directory.write_certificates(AUTHORITY, &all, IfExists::Replace)?;
-    directory.replace_key(AUTHORITY, authority.key())?;
-    let made = [CertificateObject::new(AUTHORITY, Some(&authority.certificate), directory)];
-    if !object::print(&made, directory, out)? || directory.is_dry {
+    directory.write_certificates(CA_STEM, &bundle, IfExists::Replace)?;
+    directory.replace_key(CA_STEM, authority.key())?;
+    let issued = [CertificateJson::new(CA_STEM, Some(&authority.certificate), directory)];
+    if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
         return Ok(());
     }
-    out.line("ca.pem now has the new and the earlier CA. Next:")?;
-    out.line("  1. copy ca.pem to every host")?;
-    out.line("  2. `raft-ctl tls renew`, and copy the new certificates")?;
-    out.line("  3. `raft-ctl tls revoke ca`, and copy ca.pem again")
+    out.print_line("ca.pem now has the new and the earlier CA. Next:")?;
+    out.print_line("  1. copy ca.pem to every host")?;
+    out.print_line("  2. `raft-ctl tls renew`, and copy the new certificates")?;
+    out.print_line("  3. `raft-ctl tls revoke ca`, and copy ca.pem again")
 }

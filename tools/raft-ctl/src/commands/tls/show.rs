@@ -6,40 +6,40 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{BAD, Output, Table, VERSION};
 use serde::Serialize;
 
-use super::Files;
-use super::check::{Checked, check};
+use super::ClusterPki;
+use super::check::{CertificateStatusJson, check_certificates};
 
 #[derive(Serialize)]
-struct ShowObject<'a> {
+struct CertificateListJson<'a> {
     v: u32,
     directory: String,
-    certificates: &'a [Checked],
+    certificates: &'a [CertificateStatusJson],
 }
 
-pub(super) fn run(files: &Files, out: &mut Output) -> Result<Exit, CliError> {
-    let directory = &files.directory;
-    let shown = check(files)?;
-    if shown.is_empty() {
+pub(super) fn run(pki: &ClusterPki, out: &mut Output) -> Result<Exit, CliError> {
+    let directory = &pki.directory;
+    let rows = check_certificates(pki)?;
+    if rows.is_empty() {
         let message = format!("there are no certificates in {}", directory.path.display());
         return Err(CliError::new(Code::Configuration, message)
             .hint("`raft-ctl -c raft.ini tls init` makes them"));
     }
-    let is_good = shown.iter().all(|shown| shown.problems.is_empty());
+    let all_valid = rows.iter().all(|rows| rows.problems.is_empty());
     if out.is_json() {
         let directory = directory.path.display().to_string();
-        out.json(&ShowObject { v: VERSION, directory, certificates: &shown })?;
+        out.print_json(&CertificateListJson { v: VERSION, directory, certificates: &rows })?;
     } else {
-        table(&shown, out)?;
+        print_table(&rows, out)?;
     }
-    Ok(if is_good { Exit::Done } else { Exit::Negative })
+    Ok(if all_valid { Exit::Success } else { Exit::NegativeResult })
 }
 
-fn table(shown: &[Checked], out: &mut Output) -> Result<(), CliError> {
+fn print_table(rows: &[CertificateStatusJson], out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL", "PROBLEMS"]);
-    for Checked { certificate, problems } in shown {
+    for CertificateStatusJson { certificate, problems } in rows {
         let mut cells = certificate.cells();
         cells.push(if problems.is_empty() { "-".to_owned() } else { problems.join("; ") });
-        table.row(cells, (!problems.is_empty()).then_some(BAD));
+        table.add_row(cells, (!problems.is_empty()).then_some(BAD));
     }
-    out.table(&table)
+    out.print_table(&table)
 }

@@ -14,55 +14,59 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
 use raft_ctl_core::signals;
 
-use self::sample::{Load, Sample};
-use self::terminal::Terminal;
+use self::sample::{ClusterLoad, ClusterSample};
+use self::terminal::TerminalGuard;
 
 /// The time from one picture to the next, over which the rates are measured.
-const INTERVAL: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if args.once {
-        let before = Sample::take(context);
-        before.nodes.require_any()?;
-        out.pause(INTERVAL)?;
-        show(&Load::between(Some(&before), &Sample::take(context)), usize::MAX, out)?;
-        return Ok(Exit::Done);
+        let previous = ClusterSample::collect(context);
+        previous.nodes.require_reachable()?;
+        out.sleep(REFRESH_INTERVAL)?;
+        print_load(
+            &ClusterLoad::between(Some(&previous), &ClusterSample::collect(context)),
+            usize::MAX,
+            out,
+        )?;
+        return Ok(Exit::Success);
     }
     let mut terminal = None;
     if out.is_terminal() && io::stdin().is_terminal() && !out.is_json() {
-        terminal = Some(Terminal::take()?);
+        terminal = Some(TerminalGuard::acquire()?);
     } else {
-        signals::end_is_success()?;
+        signals::exit_successfully_on_signal()?;
     }
-    let mut before: Option<Sample> = None;
+    let mut previous: Option<ClusterSample> = None;
     loop {
         let start = Instant::now();
-        let sample = Sample::take(context);
-        let load = Load::between(before.as_ref(), &sample);
-        let rows = out.measure();
+        let sample = ClusterSample::collect(context);
+        let load = ClusterLoad::between(previous.as_ref(), &sample);
+        let rows = out.refresh_size();
         if terminal.is_some() {
             out.clear_screen()?;
-        } else if before.is_some() && !out.is_json() {
-            out.line("")?;
+        } else if previous.is_some() && !out.is_json() {
+            out.print_line("")?;
         }
-        show(&load, rows, out)?;
-        before = Some(sample);
-        let left = INTERVAL.saturating_sub(start.elapsed());
+        print_load(&load, rows, out)?;
+        previous = Some(sample);
+        let remaining = REFRESH_INTERVAL.saturating_sub(start.elapsed());
         match &mut terminal {
-            None => out.pause(left)?,
+            None => out.sleep(remaining)?,
             Some(terminal) => {
                 out.flush()?;
-                if terminal.wants_end_within(left)? {
-                    return Ok(Exit::Done);
+                if terminal.wait_for_quit(remaining)? {
+                    return Ok(Exit::Success);
                 }
             }
         }
     }
 }
 
-fn show(load: &Load<'_>, rows: usize, out: &mut Output) -> Result<(), CliError> {
+fn print_load(load: &ClusterLoad<'_>, rows: usize, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
-        return out.json(load);
+        return out.print_json(load);
     }
-    screen::lines(load, out.width(), rows).into_iter().try_for_each(|line| out.line(line))
+    screen::render(load, out.width(), rows).into_iter().try_for_each(|line| out.print_line(line))
 }

@@ -4,79 +4,82 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_client::Failure;
-use raft_ctl_core::commands::nodes::{Node, Nodes};
+use raft_client::ClientError;
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
-use raft_ctl_core::explain::one_reason;
+use raft_ctl_core::diagnose::short_reason;
 use raft_ctl_core::output::{Seconds, VERSION};
 use raft_model::NodeId;
-use raft_wire::NodeQuestion;
+use raft_wire::AdminRequest;
 use serde::Serialize;
 
 /// How long a node may take to answer without --timeout.
-const USUAL_TIME: Duration = Duration::from_secs(1);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is known at one moment.
-pub(crate) struct Sample {
+pub(crate) struct ClusterSample {
     /// When the nodes were asked for their status.
-    at: Instant,
+    status_requested_at: Instant,
     /// When they were asked for their load. That is later if a node doesn't answer.
-    asked_load: Instant,
-    pub(in crate::commands) nodes: Nodes,
+    load_requested_at: Instant,
+    pub(in crate::commands) nodes: ClusterStatus,
     /// What each node reports, in the order of the nodes. `None` if it is down.
-    reports: Vec<Option<Result<Report, Failure>>>,
+    reports: Vec<Option<Result<LoadReport, ClientError>>>,
 }
 
 /// Names and values.
 type Fields = BTreeMap<String, String>;
 
 /// A node's counters: its own, and those of each of its clients.
-struct Report {
-    own: Fields,
+struct LoadReport {
+    node: Fields,
     clients: Vec<Fields>,
 }
 
-impl Report {
-    /// Parses the answer to [`NodeQuestion::Clients`]: lines of the form `name=value`, with an empty line
+impl LoadReport {
+    /// Parses the answer to [`AdminRequest::Clients`]: lines of the form `name=value`, with an empty line
     /// before each client. Later versions may add names.
-    fn read(answer: &[u8]) -> Report {
-        let text = String::from_utf8_lossy(answer);
+    fn parse(response: &[u8]) -> LoadReport {
+        let text = String::from_utf8_lossy(response);
         let mut groups = text.split("\n\n").map(|group| -> Fields {
             let fields = group.lines().filter_map(|line| line.split_once('='));
             fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
         });
-        Report { own: groups.next().unwrap_or_default(), clients: groups.collect() }
+        LoadReport { node: groups.next().unwrap_or_default(), clients: groups.collect() }
     }
 }
 
-impl Sample {
-    pub(crate) fn take(context: &Context) -> Sample {
-        let Sample { at, asked_load, nodes, .. } = Sample::without_load(context);
-        let answers = nodes.ask_further(context, |client| client.ask_node(&NodeQuestion::Clients));
-        let parse = |answer: Result<_, Failure>| answer.map(|text: Bytes| Report::read(&text));
-        let reports = answers.into_iter().map(|answer| answer.map(parse)).collect();
-        Sample { at, asked_load, nodes, reports }
+impl ClusterSample {
+    pub(crate) fn collect(context: &Context) -> ClusterSample {
+        let ClusterSample { status_requested_at, load_requested_at, nodes, .. } =
+            ClusterSample::collect_status_only(context);
+        let responses =
+            nodes.request_each(context, |client| client.admin_request(&AdminRequest::Clients));
+        let parse =
+            |response: Result<_, ClientError>| response.map(|text: Bytes| LoadReport::parse(&text));
+        let reports = responses.into_iter().map(|response| response.map(parse)).collect();
+        ClusterSample { status_requested_at, load_requested_at, nodes, reports }
     }
 
     /// Asks only for the status, which needs no permission.
-    pub(crate) fn without_load(context: &Context) -> Sample {
-        let at = Instant::now();
-        let nodes = Nodes::ask_within(context, context.timeout_or(USUAL_TIME));
+    pub(crate) fn collect_status_only(context: &Context) -> ClusterSample {
+        let status_requested_at = Instant::now();
+        let nodes = ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_TIMEOUT));
         let reports = nodes.nodes.iter().map(|_| None).collect();
-        Sample { at, asked_load: Instant::now(), nodes, reports }
+        ClusterSample { status_requested_at, load_requested_at: Instant::now(), nodes, reports }
     }
 
     /// Why nodes that are up haven't reported their load.
-    pub(crate) fn failures(&self) -> impl Iterator<Item = &Failure> {
+    pub(crate) fn errors(&self) -> impl Iterator<Item = &ClientError> {
         self.reports.iter().flatten().filter_map(|result| result.as_ref().err())
     }
 
-    fn nodes_with_reports(&self) -> impl Iterator<Item = (&Node, Option<&Report>)> {
+    fn nodes_with_reports(&self) -> impl Iterator<Item = (&QueriedNode, Option<&LoadReport>)> {
         let reports = self.reports.iter().map(|result| result.as_ref()?.as_ref().ok());
         self.nodes.nodes.iter().zip(reports)
     }
 
-    fn report_of(&self, id: Option<NodeId>) -> Option<&Report> {
+    fn report_for(&self, id: Option<NodeId>) -> Option<&LoadReport> {
         let (_, report) = self.nodes_with_reports().find(|(node, _)| node.id() == id)?;
         report
     }
@@ -84,7 +87,7 @@ impl Sample {
 
 /// What `--json` prints, and the screen shows.
 #[derive(Serialize)]
-pub(crate) struct Load<'a> {
+pub(crate) struct ClusterLoad<'a> {
     v: u32,
     pub(super) leader: Option<u16>,
     /// Log entries, by all clients and the cluster itself.
@@ -93,7 +96,7 @@ pub(crate) struct Load<'a> {
     /// The clients with the most requests first.
     pub(super) clients: Vec<ClientLoad>,
     #[serde(skip)]
-    pub(super) sample: &'a Sample,
+    pub(super) sample: &'a ClusterSample,
     /// Why a node that is up doesn't tell its load.
     pub(super) error: Option<String>,
 }
@@ -133,51 +136,61 @@ pub(super) struct ClientLoad {
     pub(super) requests: Option<u64>,
 }
 
-impl Load<'_> {
+impl ClusterLoad<'_> {
     /// The rates between two samples. Without an earlier one, they are all `None`.
-    pub(crate) fn between<'a>(before: Option<&Sample>, now: &'a Sample) -> Load<'a> {
-        let elapsed_seconds =
-            before.map_or(0.0, |before| (now.asked_load - before.asked_load).as_secs_f64());
+    pub(crate) fn between<'a>(
+        previous: Option<&ClusterSample>,
+        current: &'a ClusterSample,
+    ) -> ClusterLoad<'a> {
+        let elapsed_seconds = previous.map_or(0.0, |previous| {
+            (current.load_requested_at - previous.load_requested_at).as_secs_f64()
+        });
         let mut nodes = Vec::new();
         let mut clients = Vec::new();
-        let leader = now.nodes.leader().map(|leader| leader.node.id);
+        let leader = current.nodes.leader().map(|leader| leader.node.id);
         // The leader has a counter of heartbeats for each other node.
-        let heartbeats = |node: &Node| {
+        let heartbeat_rate = |node: &QueriedNode| {
             let baseline =
-                Baseline { before: Some(&before?.report_of(leader)?.own), elapsed_seconds };
-            baseline.rate(&now.report_of(leader)?.own, &format!("heartbeats_{}", node.id()?))
+                Baseline { previous: Some(&previous?.report_for(leader)?.node), elapsed_seconds };
+            baseline.rate(&current.report_for(leader)?.node, &format!("heartbeats_{}", node.id()?))
         };
-        for (node, report) in now.nodes_with_reports() {
-            let earlier = before.and_then(|before| before.report_of(node.id()));
-            let baseline =
-                Baseline { before: earlier.map(|earlier| &earlier.own), elapsed_seconds };
-            let load = node_load(&now.nodes, node, report.map(|report| &report.own), baseline);
-            nodes.push(NodeLoad { heartbeats_per_second: heartbeats(node), ..load });
+        for (node, report) in current.nodes_with_reports() {
+            let previous_report = previous.and_then(|previous| previous.report_for(node.id()));
+            let baseline = Baseline {
+                previous: previous_report.map(|previous_report| &previous_report.node),
+                elapsed_seconds,
+            };
+            let load = node_load(&current.nodes, node, report.map(|report| &report.node), baseline);
+            nodes.push(NodeLoad { heartbeats_per_second: heartbeat_rate(node), ..load });
             for fields in report.iter().flat_map(|report| &report.clients) {
-                let is_same_client =
-                    |other: &&Fields| other.get("address") == fields.get("address");
-                let before =
-                    earlier.and_then(|earlier| earlier.clients.iter().find(is_same_client));
-                clients.push(client_load(node, fields, Baseline { before, elapsed_seconds }));
+                let is_same_client = |b: &&Fields| b.get("address") == fields.get("address");
+                let previous = previous_report.and_then(|previous_report| {
+                    previous_report.clients.iter().find(is_same_client)
+                });
+                clients.push(client_load(node, fields, Baseline { previous, elapsed_seconds }));
             }
         }
         // The busiest first; among equals, the one with the most requests since it connected.
-        clients.sort_by(|one: &ClientLoad, other| {
+        clients.sort_by(|a: &ClientLoad, b| {
             let load = |client: &ClientLoad| client.requests_per_second.unwrap_or(0.0);
-            load(other).total_cmp(&load(one)).then(other.requests.cmp(&one.requests))
+            load(b).total_cmp(&load(a)).then(b.requests.cmp(&a.requests))
         });
-        let commits = before.and_then(|before| {
-            let new_entries = now.nodes.commit()?.0.saturating_sub(before.nodes.commit()?.0);
-            Some(new_entries as f64 / (now.at - before.at).as_secs_f64())
+        let commit_rate = previous.and_then(|previous| {
+            let new_entries =
+                current.nodes.commit_index()?.0.saturating_sub(previous.nodes.commit_index()?.0);
+            Some(
+                new_entries as f64
+                    / (current.status_requested_at - previous.status_requested_at).as_secs_f64(),
+            )
         });
-        Load {
+        ClusterLoad {
             v: VERSION,
             leader: leader.map(NodeId::number),
-            commits_per_second: commits,
+            commits_per_second: commit_rate,
             nodes,
             clients,
-            error: now.failures().next().map(one_reason),
-            sample: now,
+            error: current.errors().next().map(short_reason),
+            sample: current,
         }
     }
 }
@@ -185,113 +198,122 @@ impl Load<'_> {
 /// The earlier counts, and the seconds since then.
 #[derive(Clone, Copy)]
 struct Baseline<'a> {
-    before: Option<&'a Fields>,
+    previous: Option<&'a Fields>,
     elapsed_seconds: f64,
 }
 
 impl Baseline<'_> {
     /// How much a count has grown each second. `None` if it began anew, as at the restart of a node.
-    fn rate(self, now: &Fields, name: &str) -> Option<f64> {
-        let old = number::<f64>(self.before?, name)?;
-        let new = number::<f64>(now, name)?;
+    fn rate(self, current: &Fields, name: &str) -> Option<f64> {
+        let old = parse_field::<f64>(self.previous?, name)?;
+        let new = parse_field::<f64>(current, name)?;
         (new >= old).then_some((new - old) / self.elapsed_seconds)
     }
 }
 
-fn number<T: std::str::FromStr>(fields: &Fields, name: &str) -> Option<T> {
+fn parse_field<T: std::str::FromStr>(fields: &Fields, name: &str) -> Option<T> {
     fields.get(name)?.parse().ok()
 }
 
-fn node_load(nodes: &Nodes, node: &Node, own: Option<&Fields>, baseline: Baseline<'_>) -> NodeLoad {
+fn node_load(
+    nodes: &ClusterStatus,
+    node: &QueriedNode,
+    counters: Option<&Fields>,
+    baseline: Baseline<'_>,
+) -> NodeLoad {
     let status = node.status();
-    let rate = |name| baseline.rate(own?, name);
+    let rate = |name| baseline.rate(counters?, name);
     // The mean latency is the growth of the total time, divided by that of the number of requests.
     let mean = |total_time, requests| {
         let requests_per_second = rate(requests).filter(|rate| *rate > 0.0)?;
         Some(rate(total_time)? / requests_per_second)
     };
     NodeLoad {
-        id: node.number(),
+        id: node.raw_id(),
         label: node.label().map(str::to_owned),
         up: status.is_some(),
         role: status.map(|status| status.role.name()),
-        behind: status.map(|status| nodes.behind(status).0),
+        behind: status.map(|status| nodes.lag(status).0),
         sync_p99_seconds: status.and_then(|status| status.sync_p99).map(Seconds),
         reads_per_second: rate("reads"),
         writes_per_second: rate("writes"),
         read_seconds: mean("read_seconds", "reads"),
         write_seconds: mean("write_seconds", "writes"),
         heartbeats_per_second: None,
-        memory_bytes: own.and_then(|own| number(own, "process_resident_memory_bytes")),
+        memory_bytes: counters
+            .and_then(|counters| parse_field(counters, "process_resident_memory_bytes")),
         cpu_share: rate("process_cpu_seconds_total"),
         clients: status.map(|status| status.clients),
     }
 }
 
-fn client_load(node: &Node, fields: &Fields, baseline: Baseline<'_>) -> ClientLoad {
+fn client_load(node: &QueriedNode, fields: &Fields, baseline: Baseline<'_>) -> ClientLoad {
     ClientLoad {
-        node: node.number(),
+        node: node.raw_id(),
         address: fields.get("address").cloned().unwrap_or_default(),
         user: fields.get("user").cloned(),
         requests_per_second: baseline.rate(fields, "requests"),
         bytes_in_per_second: baseline.rate(fields, "bytes_in"),
         bytes_out_per_second: baseline.rate(fields, "bytes_out"),
-        requests: number(fields, "requests"),
+        requests: parse_field(fields, "requests"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_client::{Endpoint, Reason, Refused};
+    use raft_client::{Endpoint, RejectedError, RejectionReason};
 
     use super::*;
 
     #[test]
-    fn what_a_node_tells_is_read_and_what_is_unknown_left_out() {
-        let report = Report::read(b"reads=5\nnew=x\n\naddress=1\nuser=ann\n\naddress=2\nodd\n");
-        assert_eq!(number(&report.own, "reads"), Some(5));
-        assert_eq!(number::<u64>(&report.own, "new"), None);
+    fn report_parsing_tolerates_unknown_and_malformed_fields() {
+        let report =
+            LoadReport::parse(b"reads=5\nnew=x\n\naddress=1\nuser=ann\n\naddress=2\nodd\n");
+        assert_eq!(parse_field(&report.node, "reads"), Some(5));
+        assert_eq!(parse_field::<u64>(&report.node, "new"), None);
         let addresses: Vec<_> = report.clients.iter().map(|client| &client["address"]).collect();
         assert_eq!(addresses, ["1", "2"]);
-        assert!(Report::read(b"\xff").own.is_empty());
+        assert!(LoadReport::parse(b"\xff").node.is_empty());
     }
 
     #[test]
-    fn a_rate_needs_two_counts_of_one_run() {
-        let at = |count: &str| Fields::from([("reads".to_owned(), count.to_owned())]);
-        let old = at("10");
-        let new = at("40");
-        let baseline = Baseline { before: Some(&old), elapsed_seconds: 2.0 };
+    fn rate_is_none_for_missing_or_reset_counter() {
+        let with_reads = |count: &str| Fields::from([("reads".to_owned(), count.to_owned())]);
+        let old = with_reads("10");
+        let new = with_reads("40");
+        let baseline = Baseline { previous: Some(&old), elapsed_seconds: 2.0 };
         assert_eq!(baseline.rate(&new, "reads"), Some(15.0));
         assert_eq!(baseline.rate(&new, "writes"), None);
-        let restarted = Baseline { before: Some(&new), elapsed_seconds: 2.0 };
+        let restarted = Baseline { previous: Some(&new), elapsed_seconds: 2.0 };
         assert_eq!(restarted.rate(&old, "reads"), None);
     }
 
     #[test]
-    fn a_wait_for_another_node_changes_no_rate() {
-        let begin = Instant::now();
-        let sample = |at: u64, asked_load: u64, reads: &str| {
-            let refused = Refused { reason: Reason::NoLeader, tried: Vec::new() };
-            let node = Node {
+    fn slow_node_does_not_skew_rates() {
+        let start = Instant::now();
+        let sample = |status_secs: u64, load_secs: u64, reads: &str| {
+            let rejection = RejectedError { reason: RejectionReason::NoLeader, tried: Vec::new() };
+            let node = QueriedNode {
                 endpoint: Endpoint::parse("127.0.0.1:1").unwrap(),
-                answer: Err(Failure::Refused(Box::new(refused))),
+                response: Err(ClientError::Refused(Box::new(rejection))),
                 certificate: None,
-                facts: Default::default(),
+                info: Default::default(),
                 exclusion: None,
             };
-            let own = Report::read(format!("reads={reads}\nread_seconds={at}").as_bytes()).own;
-            Sample {
-                at: begin + Duration::from_secs(at),
-                asked_load: begin + Duration::from_secs(asked_load),
-                nodes: Nodes { nodes: vec![node] },
-                reports: vec![Some(Ok(Report { own, clients: Vec::new() }))],
+            let counters =
+                LoadReport::parse(format!("reads={reads}\nread_seconds={status_secs}").as_bytes())
+                    .node;
+            ClusterSample {
+                status_requested_at: start + Duration::from_secs(status_secs),
+                load_requested_at: start + Duration::from_secs(load_secs),
+                nodes: ClusterStatus { nodes: vec![node] },
+                reports: vec![Some(Ok(LoadReport { node: counters, clients: Vec::new() }))],
             }
         };
         // The second time, it took a second until all nodes had answered or timed out.
-        let before = sample(0, 0, "10");
-        let now = sample(1, 2, "40");
-        let load = Load::between(Some(&before), &now);
+        let previous = sample(0, 0, "10");
+        let current = sample(1, 2, "40");
+        let load = ClusterLoad::between(Some(&previous), &current);
         assert_eq!(load.nodes[0].reads_per_second, Some(15.0));
         assert_eq!(load.nodes[0].read_seconds, Some(1.0 / 30.0));
     }

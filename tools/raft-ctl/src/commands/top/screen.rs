@@ -2,10 +2,10 @@
 
 use raft_ctl_core::output::{self, BAD, DIM, GOOD, Table, WARN, node_cell, or_dash, styled};
 
-use super::sample::{ClientLoad, Load, NodeLoad};
+use super::sample::{ClientLoad, ClusterLoad, NodeLoad};
 use crate::commands::{health, status};
 
-const NODES: &[&str] = &[
+const NODE_COLUMNS: &[&str] = &[
     "NODE",
     "LABEL",
     "ROLE",
@@ -18,50 +18,51 @@ const NODES: &[&str] = &[
     ">CLIENTS",
 ];
 
-const CLIENTS: &[&str] = &["CLIENT", "USER", "NODE", ">REQUESTS/S", ">IN/S", ">OUT/S", ">REQUESTS"];
+const CLIENT_COLUMNS: &[&str] =
+    &["CLIENT", "USER", "NODE", ">REQUESTS/S", ">IN/S", ">OUT/S", ">REQUESTS"];
 
 /// The columns that are left out, in this order, until the tables fit the width.
-const DISPENSABLE: &[&str] =
+const OPTIONAL_COLUMNS: &[&str] =
     &["LABEL", "CPU", "SYNC", "CLIENTS", "BEHIND", "MEMORY", "REQUESTS", "USER", "OUT/S", "IN/S"];
 
-/// At most `rows` lines.
-pub(super) fn lines(load: &Load<'_>, width: usize, rows: usize) -> Vec<String> {
+/// At most `max_rows` lines.
+pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> Vec<String> {
     let nodes = &load.sample.nodes;
-    let reasons = health::reasons(nodes);
+    let issues = health::cluster_issues(nodes);
     let rate = load.commits_per_second;
-    let mut lines = status::heading(nodes, rate, None, reasons.is_empty(), width);
-    let mut table = Table::new(NODES);
+    let mut lines = status::heading_lines(nodes, rate, None, issues.is_empty(), width);
+    let mut table = Table::new(NODE_COLUMNS);
     for node in &load.nodes {
         let style = match node.role {
             Some("leader") => Some(GOOD),
             Some(_) => None,
             None => Some(BAD),
         };
-        table.row(node_cells(node), style);
+        table.add_row(node_cells(node), style);
     }
-    table.fit(width, DISPENSABLE);
+    table.fit_to_width(width, OPTIONAL_COLUMNS);
     lines.extend(table.lines());
-    lines.extend(reasons.iter().map(|reason| {
-        let line = format!("{} {}", styled(WARN, "!"), health::line(reason));
-        output::wrapped(&line, 17, width)
+    lines.extend(issues.iter().map(|issue| {
+        let line = format!("{} {}", styled(WARN, "!"), health::format_issue(issue));
+        output::wrap_text(&line, 17, width)
     }));
     lines.push(String::new());
     match &load.error {
         Some(error) => {
             let text = styled(DIM, format!("some clients aren't shown: {error}"));
-            lines.push(output::wrapped(&text, 0, width));
+            lines.push(output::wrap_text(&text, 0, width));
         }
         None if load.clients.is_empty() => lines.push(styled(DIM, "no clients")),
         None => {}
     }
     if !load.clients.is_empty() {
-        let mut table = Table::new(CLIENTS);
-        load.clients.iter().for_each(|client| table.row(client_cells(client), None));
-        table.fit(width, DISPENSABLE);
+        let mut table = Table::new(CLIENT_COLUMNS);
+        load.clients.iter().for_each(|client| table.add_row(client_cells(client), None));
+        table.fit_to_width(width, OPTIONAL_COLUMNS);
         lines.extend(table.lines());
     }
     // A wrapped reason is more than one line.
-    lines.iter().flat_map(|line| line.split('\n')).take(rows).map(str::to_owned).collect()
+    lines.iter().flat_map(|line| line.split('\n')).take(max_rows).map(str::to_owned).collect()
 }
 
 fn node_cells(node: &NodeLoad) -> Vec<String> {
@@ -69,13 +70,13 @@ fn node_cells(node: &NodeLoad) -> Vec<String> {
         node_cell(node.id),
         or_dash(node.label.as_ref(), Clone::clone),
         node.role.unwrap_or("DOWN").to_owned(),
-        or_dash(node.behind, output::count),
-        or_dash(node.sync_p99_seconds.as_ref(), |sync| output::duration(sync.0)),
-        or_dash(node.reads_per_second, count),
-        or_dash(node.writes_per_second, count),
-        or_dash(node.memory_bytes, output::bytes),
+        or_dash(node.behind, output::format_count),
+        or_dash(node.sync_p99_seconds.as_ref(), |sync| output::format_duration(sync.0)),
+        or_dash(node.reads_per_second, format_rate),
+        or_dash(node.writes_per_second, format_rate),
+        or_dash(node.memory_bytes, output::format_bytes),
         or_dash(node.cpu_share, |share| format!("{:.0}%", 100.0 * share)),
-        or_dash(node.clients, |clients| output::count(u64::from(clients))),
+        or_dash(node.clients, |clients| output::format_count(u64::from(clients))),
     ]
 }
 
@@ -84,13 +85,13 @@ fn client_cells(client: &ClientLoad) -> Vec<String> {
         client.address.clone(),
         or_dash(client.user.as_ref(), Clone::clone),
         node_cell(client.node),
-        or_dash(client.requests_per_second, count),
-        or_dash(client.bytes_in_per_second, |bytes| output::bytes(bytes as u64)),
-        or_dash(client.bytes_out_per_second, |bytes| output::bytes(bytes as u64)),
-        or_dash(client.requests, output::count),
+        or_dash(client.requests_per_second, format_rate),
+        or_dash(client.bytes_in_per_second, |bytes| output::format_bytes(bytes as u64)),
+        or_dash(client.bytes_out_per_second, |bytes| output::format_bytes(bytes as u64)),
+        or_dash(client.requests, output::format_count),
     ]
 }
 
-fn count(rate: f64) -> String {
-    output::count(rate.round() as u64)
+fn format_rate(rate: f64) -> String {
+    output::format_count(rate.round() as u64)
 }

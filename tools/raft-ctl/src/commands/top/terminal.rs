@@ -17,57 +17,59 @@ use rustix::termios::{
 };
 
 /// Shows another screen, without a cursor. Longer lines are cut.
-const OPEN: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";
-const CLOSE: &[u8] = b"\x1b[?7h\x1b[?25h\x1b[?1049l";
+const ENTER_ALT_SCREEN: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";
+const LEAVE_ALT_SCREEN: &[u8] = b"\x1b[?7h\x1b[?25h\x1b[?1049l";
 
 /// The terminal of standard input and output. It is restored however the command ends.
-pub(super) struct Terminal {
-    before: Termios,
+pub(super) struct TerminalGuard {
+    original: Termios,
 }
 
-impl Terminal {
-    pub(super) fn take() -> Result<Terminal, CliError> {
-        let before = tcgetattr(io::stdin()).map_err(failed)?;
-        let restored = before.clone();
-        signals::before_end(move |_| {
+impl TerminalGuard {
+    pub(super) fn acquire() -> Result<TerminalGuard, CliError> {
+        let original = tcgetattr(io::stdin()).map_err(terminal_error)?;
+        let saved = original.clone();
+        signals::on_termination(move |_| {
             // Nothing else may be written to the screen after this.
-            let _out = restore(&restored);
-            process::exit(i32::from(Exit::Done.number()));
+            let _out = restore(&saved);
+            process::exit(i32::from(Exit::Success.code()));
         })?;
-        let report = panic::take_hook();
-        let restored = before.clone();
-        panic::set_hook(Box::new(move |bug| {
-            drop(restore(&restored));
-            report(bug);
+        let previous_hook = panic::take_hook();
+        let saved = original.clone();
+        panic::set_hook(Box::new(move |info| {
+            drop(restore(&saved));
+            previous_hook(info);
         }));
-        let mut own = before.clone();
-        own.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        let mut termios = original.clone();
+        termios.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
         // A shell would continue with the wrong screen after Ctrl-Z.
-        own.special_codes[SpecialCodeIndex::VSUSP] = 0;
-        let terminal = Terminal { before };
-        tcsetattr(io::stdin(), OptionalActions::Now, &own).map_err(failed)?;
-        if output::has_cursor() {
+        termios.special_codes[SpecialCodeIndex::VSUSP] = 0;
+        let terminal = TerminalGuard { original };
+        tcsetattr(io::stdin(), OptionalActions::Now, &termios).map_err(terminal_error)?;
+        if output::supports_cursor_movement() {
             let mut out = io::stdout();
-            out.write_all(OPEN).and_then(|()| out.flush()).map_err(CliError::output)?;
+            out.write_all(ENTER_ALT_SCREEN)
+                .and_then(|()| out.flush())
+                .map_err(CliError::stdout_io)?;
         }
         Ok(terminal)
     }
 
     /// Waits for a key that ends the command, but no longer than this.
-    pub(super) fn wants_end_within(&mut self, time: Duration) -> Result<bool, CliError> {
+    pub(super) fn wait_for_quit(&mut self, timeout: Duration) -> Result<bool, CliError> {
         let start = std::time::Instant::now();
         loop {
-            let left = time.saturating_sub(start.elapsed());
+            let remaining = timeout.saturating_sub(start.elapsed());
             let input = io::stdin();
-            let mut asked = [PollFd::new(&input, PollFlags::IN)];
-            match poll(&mut asked, Timespec::try_from(left).ok().as_ref()) {
+            let mut fds = [PollFd::new(&input, PollFlags::IN)];
+            match poll(&mut fds, Timespec::try_from(remaining).ok().as_ref()) {
                 Ok(0) => return Ok(false),
                 Ok(_) => {}
                 Err(Errno::INTR) => continue,
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(terminal_error(error)),
             }
             let mut keys = [0; 64];
-            let count = rustix::io::read(&input, &mut keys).map_err(failed)?;
+            let count = rustix::io::read(&input, &mut keys).map_err(terminal_error)?;
             // The terminal may have been closed.
             if count == 0 || keys[..count].iter().any(|key| b"qQ".contains(key)) {
                 return Ok(true);
@@ -76,23 +78,23 @@ impl Terminal {
     }
 }
 
-impl Drop for Terminal {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
-        drop(restore(&self.before));
+        drop(restore(&self.original));
     }
 }
 
 /// Restores the terminal as far as it still exists. Until the result is dropped, no other thread
 /// can write to it.
-fn restore(before: &Termios) -> io::StdoutLock<'static> {
+fn restore(original: &Termios) -> io::StdoutLock<'static> {
     let mut out = io::stdout().lock();
-    if output::has_cursor() {
-        let _ = out.write_all(CLOSE).and_then(|()| out.flush());
+    if output::supports_cursor_movement() {
+        let _ = out.write_all(LEAVE_ALT_SCREEN).and_then(|()| out.flush());
     }
-    let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
+    let _ = tcsetattr(io::stdin(), OptionalActions::Now, original);
     out
 }
 
-fn failed(error: Errno) -> CliError {
+fn terminal_error(error: Errno) -> CliError {
     CliError::new(Code::LocalIo, format!("the terminal can't be used: {error}"))
 }

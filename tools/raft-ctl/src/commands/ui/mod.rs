@@ -3,7 +3,7 @@
 //! `live` watches the nodes, `keys` reads keys on request, `server` serves both and the files of `page/`,
 //! and `guard` decides who gets them, with the help of `peer`.
 
-mod guard;
+mod auth;
 mod keys;
 mod live;
 mod peer;
@@ -22,29 +22,29 @@ use raft_ctl_core::signals;
 use serde_json::json;
 use tokio::sync::watch;
 
-use self::guard::Guard;
-use self::live::Live;
-use self::server::Server;
+use self::auth::UiAuthenticator;
+use self::live::LiveState;
+use self::server::UiServer;
 
 pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<Exit, CliError> {
-    let cannot_listen = |error| {
-        CliError::local(format!("can't listen at {}", args.listen), error)
+    let listen_error = |error| {
+        CliError::local_io(format!("can't listen at {}", args.listen), error)
             .hint("choose another port, or leave out --listen for a free one")
     };
-    let listener = TcpListener::bind(args.listen).map_err(cannot_listen)?;
-    let address = listener.local_addr().map_err(cannot_listen)?;
-    signals::end_is_success()?;
+    let listener = TcpListener::bind(args.listen).map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
+    signals::exit_successfully_on_signal()?;
 
     let (ticket_sender, tickets) = channel();
-    let (publisher, live) = watch::channel(Live::default());
-    let server = Server::new(Guard::new(ticket_sender), live, context.clone());
-    server.start(listener).map_err(cannot_listen)?;
-    thread::spawn(move || live::watch(&context, &publisher));
+    let (publisher, live) = watch::channel(LiveState::default());
+    let server = UiServer::new(UiAuthenticator::new(ticket_sender), live, context.clone());
+    server.start(listener).map_err(listen_error)?;
+    thread::spawn(move || live::monitor_cluster(&context, &publisher));
 
     // The guard issues a ticket at the start, and another whenever one is used. Only a signal ends this.
     let links = tickets.iter().map(|ticket| format!("http://{address}/#{ticket}"));
-    for (number, link) in links.enumerate() {
-        if number == 0 {
+    for (index, link) in links.enumerate() {
+        if index == 0 {
             let hint = "Open this link in a browser. It works once. Ctrl-C ends the page.";
             print_link(&link, hint, out)?;
         } else {
@@ -52,15 +52,15 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
             let _ = print_link(&link, "A browser has used the link. For another one:", out);
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn print_link(url: &str, hint: &str, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
-        out.json(&json!({ "v": VERSION, "url": url }))?;
+        out.print_json(&json!({ "v": VERSION, "url": url }))?;
     } else {
-        output::note(hint);
-        out.line(url)?;
+        output::print_note(hint);
+        out.print_line(url)?;
     }
     out.flush()
 }

@@ -13,56 +13,56 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The two ends of a connection.
 #[derive(Clone, Copy)]
-pub(super) struct Peer {
+pub(super) struct LoopbackPeer {
     pub(super) client: SocketAddr,
     pub(super) server: SocketAddr,
 }
 
 /// One of the two lists of sockets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Table {
+enum SocketTable {
     Ipv4,
     Ipv6,
 }
 
-impl Peer {
+impl LoopbackPeer {
     /// The user who has opened the client's socket, if a process still has it.
     pub(super) fn uid(self) -> Option<u32> {
         // An IPv6 socket can also connect to an IPv4 address.
-        self.uid_in(Table::Ipv4).or_else(|| self.uid_in(Table::Ipv6))
+        self.lookup_uid(SocketTable::Ipv4).or_else(|| self.lookup_uid(SocketTable::Ipv6))
     }
 
-    fn uid_in(self, table: Table) -> Option<u32> {
+    fn lookup_uid(self, table: SocketTable) -> Option<u32> {
         let client = table.format_address(self.client);
         let server = table.format_address(self.server);
         let file = File::open(table.path()).ok()?;
         BufReader::new(file).lines().map_while(Result::ok).find_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
             let [_, local, remote, _, _, _, _, uid, _, inode, ..] = fields[..] else { return None };
-            let is_socket_of_client = local == client && remote == server;
+            let is_client_socket = local == client && remote == server;
             // A closed socket has no inode, and may be listed as root's.
             let is_open = inode != "0";
-            if is_socket_of_client && is_open { uid.parse().ok() } else { None }
+            if is_client_socket && is_open { uid.parse().ok() } else { None }
         })
     }
 }
 
-impl Table {
+impl SocketTable {
     fn path(self) -> &'static str {
         match self {
-            Table::Ipv4 => "/proc/net/tcp",
-            Table::Ipv6 => "/proc/net/tcp6",
+            SocketTable::Ipv4 => "/proc/net/tcp",
+            SocketTable::Ipv6 => "/proc/net/tcp6",
         }
     }
 
     /// The tables show an address as hexadecimal words of 32 bits, each in the byte order of the machine.
     fn format_address(self, address: SocketAddr) -> String {
         let octets = match address.ip() {
-            IpAddr::V4(ip) if self == Table::Ipv6 => ip.to_ipv6_mapped().octets().to_vec(),
+            IpAddr::V4(ip) if self == SocketTable::Ipv6 => ip.to_ipv6_mapped().octets().to_vec(),
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
         };
-        let (words, _no_rest) = octets.as_chunks();
+        let (words, _remainder) = octets.as_chunks();
         let ip: String =
             words.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect();
         format!("{ip}:{:04X}", address.port())

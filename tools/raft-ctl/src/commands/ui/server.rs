@@ -24,10 +24,10 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{self, JoinHandle};
 use tokio::time;
 
-use super::guard::{self, Exchange, Guard};
-use super::keys::{self, Query};
-use super::live::Live;
-use super::peer::Peer;
+use super::auth::{self, TicketExchange, UiAuthenticator};
+use super::keys::{self, QueryParams};
+use super::live::LiveState;
+use super::peer::LoopbackPeer;
 
 /// Beyond this many connections, the oldest is closed. Each carries one request.
 const MAX_CONNECTIONS: usize = 128;
@@ -37,36 +37,37 @@ const MAX_REQUEST_BYTES: usize = 128 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many requests may read keys at once.
-const MAX_READS: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 
 /// The pause after a failure to accept a connection.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const OTHER_USER: &str = "/proc/net/tcp doesn't show that this connection is of the user who runs \
-                          `raft-ctl ui`; run the browser, or log in with ssh, as that user";
+const OTHER_USER_MESSAGE: &str = "/proc/net/tcp doesn't show that this connection is of the user \
+                                  who runs `raft-ctl ui`; run the browser, or log in with ssh, as \
+                                  that user";
 
-const JSON: &str = "application/json";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
+const MIME_JSON: &str = "application/json";
+const MIME_JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, content type and text of each file.
-const FILES: &[(&str, &str, &str)] = &[
+const STATIC_FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
-    ("/api.js", SCRIPT, include_str!("page/api.js")),
-    ("/dom.js", SCRIPT, include_str!("page/dom.js")),
-    ("/format.js", SCRIPT, include_str!("page/format.js")),
-    ("/keys.js", SCRIPT, include_str!("page/keys.js")),
-    ("/main.js", SCRIPT, include_str!("page/main.js")),
-    ("/messages.js", SCRIPT, include_str!("page/messages.js")),
-    ("/nodes.js", SCRIPT, include_str!("page/nodes.js")),
-    ("/plots.js", SCRIPT, include_str!("page/plots.js")),
-    ("/timeline.js", SCRIPT, include_str!("page/timeline.js")),
+    ("/api.js", MIME_JAVASCRIPT, include_str!("page/api.js")),
+    ("/dom.js", MIME_JAVASCRIPT, include_str!("page/dom.js")),
+    ("/format.js", MIME_JAVASCRIPT, include_str!("page/format.js")),
+    ("/keys.js", MIME_JAVASCRIPT, include_str!("page/keys.js")),
+    ("/main.js", MIME_JAVASCRIPT, include_str!("page/main.js")),
+    ("/messages.js", MIME_JAVASCRIPT, include_str!("page/messages.js")),
+    ("/nodes.js", MIME_JAVASCRIPT, include_str!("page/nodes.js")),
+    ("/plots.js", MIME_JAVASCRIPT, include_str!("page/plots.js")),
+    ("/timeline.js", MIME_JAVASCRIPT, include_str!("page/timeline.js")),
 ];
 
 /// The headers of every response. The browser then runs only these files, turns no text into markup,
 /// stores nothing, and lets no other site frame or embed the page.
-const HEADERS: &[(&str, &str)] = &[
+const SECURITY_HEADERS: &[(&str, &str)] = &[
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -82,18 +83,27 @@ const HEADERS: &[(&str, &str)] = &[
 
 type Response = hyper::Response<Full<Bytes>>;
 
-pub(super) struct Server {
-    guard: Guard,
+pub(super) struct UiServer {
+    auth: UiAuthenticator,
     /// The latest report about the cluster, which another thread publishes.
-    live: watch::Receiver<Live>,
+    live: watch::Receiver<LiveState>,
     context: Context,
     /// A permit for each request that may read keys at the same time.
     read_permits: Arc<Semaphore>,
 }
 
-impl Server {
-    pub(super) fn new(guard: Guard, live: watch::Receiver<Live>, context: Context) -> Server {
-        Server { guard, live, context, read_permits: Arc::new(Semaphore::new(MAX_READS)) }
+impl UiServer {
+    pub(super) fn new(
+        auth: UiAuthenticator,
+        live: watch::Receiver<LiveState>,
+        context: Context,
+    ) -> UiServer {
+        UiServer {
+            auth,
+            live,
+            context,
+            read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
+        }
     }
 
     /// Serves in a thread of its own.
@@ -102,34 +112,34 @@ impl Server {
         listener.set_nonblocking(true)?;
         // tokio can register a socket only from within its runtime.
         let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
-        let serve = move || runtime.block_on(Arc::new(self).accept(listener));
+        let serve = move || runtime.block_on(Arc::new(self).accept_loop(listener));
         thread::Builder::new().spawn(serve)?;
         Ok(())
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
-        let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    async fn accept_loop(self: Arc<Self>, listener: TcpListener) {
+        let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                time::sleep(ACCEPT_RETRY_PAUSE).await;
+                time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
-            open.retain(|connection| !connection.is_finished());
-            open.push_back(tokio::spawn(Arc::clone(&self).serve(stream)));
-            if open.len() > MAX_CONNECTIONS
-                && let Some(oldest) = open.pop_front()
+            connections.retain(|connection| !connection.is_finished());
+            connections.push_back(tokio::spawn(Arc::clone(&self).serve_connection(stream)));
+            if connections.len() > MAX_CONNECTIONS
+                && let Some(oldest) = connections.pop_front()
             {
                 oldest.abort();
             }
         }
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream) {
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
         let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return };
-        let peer = Peer { client, server };
+        let peer = LoopbackPeer { client, server };
         let service = service_fn(|request: Request<_>| async {
             let (head, _body) = request.into_parts();
-            Ok::<_, Infallible>(self.answer(head, peer).await)
+            Ok::<_, Infallible>(self.handle_request(head, peer).await)
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
@@ -139,59 +149,70 @@ impl Server {
     }
 
     /// Routes a request. The order matters: each route is protected by all checks above it.
-    async fn answer(&self, request: Parts, peer: Peer) -> Response {
-        if !guard::is_local(&request.headers) {
-            let why = "the page is served only as localhost, and to no other site";
-            return refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, why);
+    async fn handle_request(&self, request: Parts, peer: LoopbackPeer) -> Response {
+        if !auth::is_local_request(&request.headers) {
+            let message = "the page is served only as localhost, and to no other site";
+            return error_response(StatusCode::FORBIDDEN, Code::PermissionDenied, message);
         }
         if request.method != Method::GET {
-            return refusal(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, "the page only reads");
+            return error_response(
+                StatusCode::METHOD_NOT_ALLOWED,
+                Code::Usage,
+                "the page only reads",
+            );
         }
         let path = request.uri.path();
-        if let Some((_, content_type, text)) = FILES.iter().find(|(file, ..)| *file == path) {
-            return response(StatusCode::OK, content_type, *text);
+        if let Some((_, content_type, text)) = STATIC_FILES.iter().find(|(file, ..)| *file == path)
+        {
+            return build_response(StatusCode::OK, content_type, *text);
         }
         if path == "/api/enter" {
-            match self.guard.exchange_ticket(&request.headers, peer) {
-                Exchange::Token(token) => return json_response(Ok(json!({ "token": token }))),
-                Exchange::OtherUser => {
-                    return refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, OTHER_USER);
+            match self.auth.exchange_ticket(&request.headers, peer) {
+                TicketExchange::Token(token) => {
+                    return json_response(Ok(json!({ "token": token })));
+                }
+                TicketExchange::OtherUser => {
+                    return error_response(
+                        StatusCode::FORBIDDEN,
+                        Code::PermissionDenied,
+                        OTHER_USER_MESSAGE,
+                    );
                 }
                 // This is refused below, like any other request without the token.
-                Exchange::NoValidTicket => {}
+                TicketExchange::InvalidTicket => {}
             }
         }
-        if !self.guard.has_token(&request.headers) {
-            let why = "open the last link that `raft-ctl ui` has printed";
-            return refusal(StatusCode::UNAUTHORIZED, Code::PermissionDenied, why);
+        if !self.auth.has_token(&request.headers) {
+            let message = "open the last link that `raft-ctl ui` has printed";
+            return error_response(StatusCode::UNAUTHORIZED, Code::PermissionDenied, message);
         }
         let query = request.uri.query().unwrap_or_default().as_bytes();
-        let query: Query = form_urlencoded::parse(query).into_owned().collect();
+        let query: QueryParams = form_urlencoded::parse(query).into_owned().collect();
         match path {
             "/api/live" => self.next_report(&query).await,
-            "/api/prefixes" => self.read_keys(keys::prefixes, query).await,
-            "/api/keys" => self.read_keys(keys::list, query).await,
-            "/api/key" => self.read_keys(keys::one, query).await,
-            _ => refusal(StatusCode::NOT_FOUND, Code::Usage, "there is no such page"),
+            "/api/prefixes" => self.read_keys(keys::list_prefixes, query).await,
+            "/api/keys" => self.read_keys(keys::list_keys, query).await,
+            "/api/key" => self.read_keys(keys::get_key, query).await,
+            _ => error_response(StatusCode::NOT_FOUND, Code::Usage, "there is no such page"),
         }
     }
 
     /// Waits for a report that the page doesn't have yet. The parameter `after` is the number of its last.
-    async fn next_report(&self, query: &Query) -> Response {
-        let known = query.get("after").and_then(|number| number.parse().ok()).unwrap_or(0);
+    async fn next_report(&self, query: &QueryParams) -> Response {
+        let last_seen = query.get("after").and_then(|number| number.parse().ok()).unwrap_or(0);
         let mut receiver = self.live.clone();
-        let report = match receiver.wait_for(|live| live.has_news(known)).await {
-            Ok(live) => Ok(live.since(known)),
-            Err(error) => Err(CliError::local("the nodes aren't watched", error)),
+        let report = match receiver.wait_for(|live| live.has_update(last_seen)).await {
+            Ok(live) => Ok(live.update_since(last_seen)),
+            Err(error) => Err(CliError::local_io("the nodes aren't watched", error)),
         };
         json_response(report)
     }
 
     /// Runs the handler in another thread, since the client of the cluster blocks.
-    async fn read_keys(&self, handler: keys::Handler, query: Query) -> Response {
+    async fn read_keys(&self, handler: keys::KeyHandler, query: QueryParams) -> Response {
         let Ok(permit) = Arc::clone(&self.read_permits).try_acquire_owned() else {
-            let why = "too many requests read keys at once; try again";
-            return refusal(StatusCode::SERVICE_UNAVAILABLE, Code::Busy, why);
+            let message = "too many requests read keys at once; try again";
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, Code::Busy, message);
         };
         let context = self.context.clone();
         let has_quorum = self.live.borrow().has_quorum;
@@ -199,21 +220,21 @@ impl Server {
         task::spawn_blocking(move || {
             // If the browser leaves, hyper drops this method's future, and with it the receiver.
             let is_abandoned = || sender.is_closed();
-            let request = keys::Request { query, is_abandoned: &is_abandoned };
-            let result = keys::as_fresh_as_possible(handler, &request, context, has_quorum);
+            let request = keys::KeyRequest { query, is_abandoned: &is_abandoned };
+            let result = keys::read_with_stale_fallback(handler, &request, context, has_quorum);
             drop(permit);
             let _ = sender.send(result);
         });
         match receiver.await {
             Ok(result) => json_response(result),
-            Err(error) => json_response(Err(CliError::local("the read failed", error))),
+            Err(error) => json_response(Err(CliError::local_io("the read failed", error))),
         }
     }
 }
 
 fn json_response(result: Result<Value, CliError>) -> Response {
     let error = match result {
-        Ok(value) => return response(StatusCode::OK, JSON, value.to_string()),
+        Ok(value) => return build_response(StatusCode::OK, MIME_JSON, value.to_string()),
         Err(error) => error,
     };
     let status = match error.code() {
@@ -221,18 +242,22 @@ fn json_response(result: Result<Value, CliError>) -> Response {
         Code::Usage | Code::TooLarge => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    response(status, JSON, error.json())
+    build_response(status, MIME_JSON, error.to_json())
 }
 
-fn refusal(status: StatusCode, code: Code, why: &str) -> Response {
-    response(status, JSON, CliError::new(code, why).json())
+fn error_response(status: StatusCode, code: Code, message: &str) -> Response {
+    build_response(status, MIME_JSON, CliError::new(code, message).to_json())
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+fn build_response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    for (name, value) in HEADERS {
+    for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(*name, HeaderValue::from_static(value));
     }
     response

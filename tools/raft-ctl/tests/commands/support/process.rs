@@ -11,139 +11,139 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 /// The result of running the program.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct ProcessOutput {
     /// The command line, for the message of a failed check.
-    _arguments: String,
+    _command_line: String,
     pub(crate) code: i32,
-    pub(crate) out: String,
-    pub(crate) err: String,
-    pub(crate) raw: Vec<u8>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+    pub(crate) stdout_bytes: Vec<u8>,
 }
 
-impl Ran {
+impl ProcessOutput {
     #[track_caller]
-    pub(crate) fn exits(self, code: i32) -> Ran {
+    pub(crate) fn expect_code(self, code: i32) -> ProcessOutput {
         assert_eq!(self.code, code, "{self:?}");
         self
     }
 
     /// Checks that standard output contains this.
     #[track_caller]
-    pub(crate) fn prints(self, part: &str) -> Ran {
-        assert!(self.out.contains(part), "{part:?} isn't printed: {self:?}");
+    pub(crate) fn expect_stdout(self, expected: &str) -> ProcessOutput {
+        assert!(self.stdout.contains(expected), "{expected:?} isn't printed: {self:?}");
         self
     }
 
     /// Checks that standard error contains this.
     #[track_caller]
-    pub(crate) fn says(self, part: &str) -> Ran {
-        assert!(self.err.contains(part), "{part:?} isn't said: {self:?}");
+    pub(crate) fn expect_stderr(self, expected: &str) -> ProcessOutput {
+        assert!(self.stderr.contains(expected), "{expected:?} isn't said: {self:?}");
         self
     }
 }
 
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_raft-ctl");
+pub(crate) const RAFT_CTL_BIN: &str = env!("CARGO_BIN_EXE_raft-ctl");
 
-pub(crate) fn words(line: &str) -> Vec<&str> {
+pub(crate) fn split_args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 /// The program with these arguments, and without an environment.
-pub(crate) fn program(arguments: &[&str]) -> Process {
-    let mut process = Process::new(PROGRAM);
-    process.args(arguments).env_clear().current_dir("/");
-    process
+pub(crate) fn raft_ctl_command(args: &[&str]) -> Process {
+    let mut command = Process::new(RAFT_CTL_BIN);
+    command.args(args).env_clear().current_dir("/");
+    command
 }
 
 /// A program that a test will send signals to. It would otherwise ignore those that the test
 /// ignores, as under `nohup` or in the background of a script.
-pub(crate) fn interruptible(program: &str) -> Process {
-    let mut process = Process::new("/usr/bin/env");
+pub(crate) fn command_with_default_signals(program: &str) -> Process {
+    let mut command = Process::new("/usr/bin/env");
     // `env` would take a path with `=` for a variable.
-    process.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
-    process
+    command.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
+    command
 }
 
 /// Runs the program with this path as its last argument.
-pub(crate) fn run_on(arguments: &[&str], path: &Path) -> Ran {
+pub(crate) fn run_with_path(args: &[&str], path: &Path) -> ProcessOutput {
     let path = path.display().to_string();
-    raft_ctl(&[arguments, &[&path]].concat(), b"")
+    raft_ctl(&[args, &[&path]].concat(), b"")
 }
 
 /// Runs the program.
-pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
+pub(crate) fn raft_ctl(args: &[&str], input: &[u8]) -> ProcessOutput {
     raft_test_support::deadline::start();
-    let mut process = program(arguments);
+    let mut process = raft_ctl_command(args);
     process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process = process.spawn().unwrap();
     let mut stdin = process.stdin.take().unwrap();
     let input = input.to_vec();
-    let feeder = thread::spawn(move || {
+    let stdin_writer = thread::spawn(move || {
         // The program may have exited without reading its input.
         let _ = stdin.write_all(&input);
     });
     let output = process.wait_with_output().unwrap();
-    feeder.join().unwrap();
-    Ran {
-        _arguments: arguments.join(" "),
+    stdin_writer.join().unwrap();
+    ProcessOutput {
+        _command_line: args.join(" "),
         code: output.status.code().unwrap(),
-        out: String::from_utf8_lossy(&output.stdout).into_owned(),
-        err: String::from_utf8_lossy(&output.stderr).into_owned(),
-        raw: output.stdout,
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        stdout_bytes: output.stdout,
     }
 }
 
 /// What the program shows on a terminal with this many columns, without styles.
-pub(crate) fn on_terminal(columns: u16, arguments: &[&str]) -> String {
-    let (_, shown) = with_terminal(columns, None, &mut program(arguments));
-    without_styles(&shown).replace("\r\n", "\n")
+pub(crate) fn terminal_output(columns: u16, args: &[&str]) -> String {
+    let (_, screen) = run_on_terminal(columns, None, &mut raft_ctl_command(args));
+    strip_styles(&screen).replace("\r\n", "\n")
 }
 
 /// A new terminal: the side of its user, and the side of a program.
-pub(crate) fn open_terminal() -> (File, File) {
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    grantpt(&terminal).unwrap();
-    unlockpt(&terminal).unwrap();
-    let name = ptsname(&terminal, Vec::new()).unwrap();
-    (terminal.into(), File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap())
+pub(crate) fn open_pty() -> (File, File) {
+    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    grantpt(&master).unwrap();
+    unlockpt(&master).unwrap();
+    let name = ptsname(&master, Vec::new()).unwrap();
+    (master.into(), File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap())
 }
 
 /// Runs a program on a terminal, with what is typed there if it reads from it. Returns its exit code
 /// and everything that the terminal got.
-pub(crate) fn with_terminal(
+pub(crate) fn run_on_terminal(
     columns: u16,
-    typed: Option<&str>,
-    program: &mut Process,
+    keystrokes: Option<&str>,
+    command: &mut Process,
 ) -> (i32, String) {
     raft_test_support::deadline::start();
-    let (mut terminal, end) = open_terminal();
-    tcsetwinsize(&end, Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })
+    let (mut master, slave) = open_pty();
+    tcsetwinsize(&slave, Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })
         .unwrap();
-    let input = match typed {
-        Some(typed) => {
-            terminal.write_all(typed.as_bytes()).unwrap();
-            Stdio::from(end.try_clone().unwrap())
+    let input = match keystrokes {
+        Some(keystrokes) => {
+            master.write_all(keystrokes.as_bytes()).unwrap();
+            Stdio::from(slave.try_clone().unwrap())
         }
         None => Stdio::null(),
     };
-    let mut process = program
+    let mut child = command
         .env("TERM", "xterm")
         .current_dir("/")
         .stdin(input)
-        .stdout(end.try_clone().unwrap())
-        .stderr(end)
+        .stdout(slave.try_clone().unwrap())
+        .stderr(slave)
         .spawn()
         .unwrap();
     // The command keeps the ends that it has given to the process.
-    program.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut shown = Vec::new();
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut screen = Vec::new();
     // Reading fails once the other end is closed everywhere.
-    let _ = terminal.read_to_end(&mut shown);
-    (process.wait().unwrap().code().unwrap(), String::from_utf8(shown).unwrap())
+    let _ = master.read_to_end(&mut screen);
+    (child.wait().unwrap().code().unwrap(), String::from_utf8(screen).unwrap())
 }
 
-fn without_styles(text: &str) -> String {
+fn strip_styles(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let first = parts.next().unwrap().to_owned();
-    parts.fold(first, |plain, part| plain + part.split_once('m').unwrap().1)
+    parts.fold(first, |plain, expected| plain + expected.split_once('m').unwrap().1)
 }

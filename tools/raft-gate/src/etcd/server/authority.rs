@@ -2,7 +2,7 @@
 //! for `endpoint status`, and 3.5.0 sends `#initially=[...]` for every call. The HTTP/2 library refuses
 //! both, and has no setting for that. So the header is renamed to `host` before the library reads it.
 //!
-//! The socket passes all input through [`Frames`], which finds the frames of HTTP/2 in it, and overwrites
+//! The socket passes all input through [`FrameScanner`], which finds the frames of HTTP/2 in it, and overwrites
 //! one byte of HPACK: the index of the header's name. Both sides also enter this header into their dynamic
 //! tables, whose size is limited. The new name is shorter, so the gate evicts no entry that the client
 //! still refers to.
@@ -20,17 +20,17 @@ const AUTHORITY: u8 = LITERAL | 1;
 const METHOD_POST: u8 = INDEXED | 3;
 const PATH: u8 = LITERAL | 4;
 /// The static table has the name `:path` twice.
-const OTHER_PATH: u8 = LITERAL | 5;
+const PATH_ALT: u8 = LITERAL | 5;
 const SCHEME_HTTP: u8 = INDEXED | 6;
 const SCHEME_HTTPS: u8 = INDEXED | 7;
 const HOST: u8 = LITERAL | 38;
 
 /// The bits of a byte that have an index or a value's length. If all are set, the number goes on in the
 /// next byte. Of a length, the highest bit says whether the value is in Huffman code.
-const NUMBER_BITS: u8 = 0x7f;
+const INTEGER_MASK: u8 = 0x7f;
 
 /// How a malformed value begins: `htt` or `#`, as text and in Huffman code.
-const MALFORMED: [&[u8]; 4] = [b"htt", b"#", &[0x9d, 0x29], &[0xff]];
+const MALFORMED_PREFIXES: [&[u8]; 4] = [b"htt", b"#", &[0x9d, 0x29], &[0xff]];
 
 /// What a client of HTTP/2 sends before its first frame: `PRI * HTTP/2.0...`.
 const PREFACE_BYTES: usize = 24;
@@ -53,7 +53,7 @@ const HEAD_BYTES: usize = 96;
 /// Follows the frames that a client sends, however they are cut into reads. The preface counts as one frame,
 /// and so does a whole connection of HTTP/1.
 #[derive(Default)]
-pub(super) struct Frames {
+pub(super) struct FrameScanner {
     /// A copy of the first [`HEAD_BYTES`] of the current frame, as far as they have arrived.
     head: Vec<u8>,
     /// How much of that frame has arrived.
@@ -63,25 +63,25 @@ pub(super) struct Frames {
     pub(super) streamed_data_frames: usize,
 }
 
-impl Frames {
+impl FrameScanner {
     /// Takes the next bytes of the connection, and renames each malformed authority in them.
-    pub(super) fn scan_and_correct(&mut self, mut input: &mut [u8]) {
+    pub(super) fn scan_and_patch(&mut self, mut input: &mut [u8]) {
         while !input.is_empty() {
             // `part` is as much of the input as belongs to the current frame.
-            let missing = self.frame_bytes() - self.read_bytes;
-            let (part, rest) = input.split_at_mut(missing.min(input.len()));
-            let kept_bytes = part.len().min(HEAD_BYTES - self.head.len());
-            self.head.extend_from_slice(&part[..kept_bytes]);
+            let remaining = self.frame_len() - self.read_bytes;
+            let (part, rest) = input.split_at_mut(remaining.min(input.len()));
+            let copy_len = part.len().min(HEAD_BYTES - self.head.len());
+            self.head.extend_from_slice(&part[..copy_len]);
             // The byte of the name can be changed only if it is in this part: the library has read the
-            // earlier ones. `in_frame` and `in_part` are its offsets.
-            if let Some(in_frame) = malformed_authority(&self.head)
-                && let Some(in_part) = in_frame.checked_sub(self.read_bytes)
-                && let Some(name) = part.get_mut(in_part)
+            // earlier ones. `frame_offset` and `part_offset` are its offsets.
+            if let Some(frame_offset) = find_malformed_authority(&self.head)
+                && let Some(part_offset) = frame_offset.checked_sub(self.read_bytes)
+                && let Some(name) = part.get_mut(part_offset)
             {
                 *name = HOST;
             }
             self.read_bytes += part.len();
-            if self.read_bytes == self.frame_bytes() {
+            if self.read_bytes == self.frame_len() {
                 self.streamed_data_frames += usize::from(is_streamed_data(&self.head));
                 self.head.clear();
                 self.read_bytes = 0;
@@ -91,7 +91,7 @@ impl Frames {
     }
 
     /// The length of the current frame, or of its length field while that is incomplete.
-    fn frame_bytes(&self) -> usize {
+    fn frame_len(&self) -> usize {
         match self.head[..] {
             [b'P', b'R', b'I', ..] => PREFACE_BYTES,
             // The length has three bytes, but the gate allows no frame that needs the first.
@@ -114,7 +114,7 @@ fn is_streamed_data(head: &[u8]) -> bool {
 ///
 /// If too little of the value has arrived to tell, it counts as malformed, since the name can't be changed
 /// later. Renaming a good authority does no harm: no pseudo-header follows it, so the order stays valid.
-fn malformed_authority(head: &[u8]) -> Option<usize> {
+fn find_malformed_authority(head: &[u8]) -> Option<usize> {
     let ([0, _, _, HEADERS, flags, ..], headers) =
         head.split_first_chunk::<FRAME_HEADER_BYTES>()?
     else {
@@ -128,21 +128,21 @@ fn malformed_authority(head: &[u8]) -> Option<usize> {
     let [METHOD_POST, SCHEME_HTTP | SCHEME_HTTPS, from_path @ ..] = headers else { return None };
     // Each `from_X` is the rest of the head, from X on.
     let from_authority = match from_path {
-        [PATH | OTHER_PATH, length, rest @ ..] => rest.get(usize::from(length & NUMBER_BITS)..)?,
+        [PATH | PATH_ALT, length, rest @ ..] => rest.get(usize::from(length & INTEGER_MASK)..)?,
         // The path is in the table, since an earlier call has had it.
-        [INDEXED..=u8::MAX, ..] => skip_number(from_path),
+        [INDEXED..=u8::MAX, ..] => skip_integer(from_path),
         _ => return None,
     };
     let [AUTHORITY, from_length @ ..] = from_authority else { return None };
-    let value = skip_number(from_length);
-    let may_begin_with = |start: &&[u8]| value.starts_with(start) || start.starts_with(value);
-    MALFORMED.iter().any(may_begin_with).then(|| head.len() - from_authority.len())
+    let value = skip_integer(from_length);
+    let may_start_with = |prefix: &&[u8]| value.starts_with(prefix) || prefix.starts_with(value);
+    MALFORMED_PREFIXES.iter().any(may_start_with).then(|| head.len() - from_authority.len())
 }
 
 /// The bytes after an index or a length of one or two bytes.
-fn skip_number(bytes: &[u8]) -> &[u8] {
+fn skip_integer(bytes: &[u8]) -> &[u8] {
     match bytes {
-        [first, _, rest @ ..] if first & NUMBER_BITS == NUMBER_BITS => rest,
+        [first, _, rest @ ..] if first & INTEGER_MASK == INTEGER_MASK => rest,
         [_, rest @ ..] => rest,
         [] => &[],
     }
@@ -159,36 +159,36 @@ mod tests {
         [&[0, high, low, kind, 4, 0, 0, 0, 1], payload].concat()
     }
 
-    fn fields(path: &[u8], name: u8, value: &[u8]) -> Vec<u8> {
+    fn header_block(path: &[u8], name: u8, value: &[u8]) -> Vec<u8> {
         [&[0x83, 0x86], path, &[name, value.len() as u8], value].concat()
     }
 
-    fn mended(mut input: Vec<u8>, chunk_bytes: usize) -> Vec<u8> {
-        let mut frames = Frames::default();
-        input.chunks_mut(chunk_bytes).for_each(|chunk| frames.scan_and_correct(chunk));
+    fn patch_in_chunks(mut input: Vec<u8>, chunk_len: usize) -> Vec<u8> {
+        let mut scanner = FrameScanner::default();
+        input.chunks_mut(chunk_len).for_each(|chunk| scanner.scan_and_patch(chunk));
         input
     }
 
     #[test]
-    fn a_malformed_authority_is_renamed_however_the_input_is_split() {
+    fn malformed_authority_is_renamed_for_any_chunk_size() {
         let connection = |name| {
-            let data = frame(0, &frame(1, &fields(b"\xbe", AUTHORITY, b"#")).repeat(30));
-            let first = frame(1, &fields(b"\x45\x04/a/b", name, b"http://gate:2379"));
-            let second = frame(1, &fields(b"\xff\x01", name, b"#initially=[gate:2379]"));
+            let data = frame(0, &frame(1, &header_block(b"\xbe", AUTHORITY, b"#")).repeat(30));
+            let first = frame(1, &header_block(b"\x45\x04/a/b", name, b"http://gate:2379"));
+            let second = frame(1, &header_block(b"\xff\x01", name, b"#initially=[gate:2379]"));
             [PREFACE, &frame(4, b""), &first, &data, &second].concat()
         };
-        for chunk_bytes in 1..=connection(HOST).len() {
-            assert_eq!(mended(connection(AUTHORITY), chunk_bytes), connection(HOST));
+        for chunk_len in 1..=connection(HOST).len() {
+            assert_eq!(patch_in_chunks(connection(AUTHORITY), chunk_len), connection(HOST));
         }
     }
 
     #[test]
-    fn a_good_authority_and_http_1_stay_as_they_are() {
-        let request = |value| frame(1, &fields(b"\xbe", AUTHORITY, value));
-        let good = [PREFACE, &request(b"host:2379")].concat();
-        let old = [b"POST /v3/kv/put HTTP/1.1", &request(b"#")[..]].concat();
-        for input in [good, old] {
-            assert_eq!(mended(input.clone(), input.len()), input);
+    fn valid_authority_and_http1_are_unchanged() {
+        let request = |value| frame(1, &header_block(b"\xbe", AUTHORITY, value));
+        let valid = [PREFACE, &request(b"host:2379")].concat();
+        let http1 = [b"POST /v3/kv/put HTTP/1.1", &request(b"#")[..]].concat();
+        for input in [valid, http1] {
+            assert_eq!(patch_in_chunks(input.clone(), input.len()), input);
         }
     }
 }

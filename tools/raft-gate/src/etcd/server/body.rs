@@ -15,124 +15,125 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
-use raft_commands::etcd::problem::Problem;
+use raft_commands::etcd::error::EtcdError;
 use tokio::sync::{mpsc, oneshot};
 
-use super::requests::malformed;
+use super::request_reader::malformed_request;
 use crate::etcd::quota::{Permit, Quota};
 
 /// How far a stream is read ahead. That is room for the requests of as many watches as a gate can have.
 const MAX_STREAM_BYTES: usize = 16 << 20;
 
 /// A piece of this length takes no further frame.
-const PIECE_BYTES: usize = 4 << 10;
+const CHUNK_BYTES: usize = 4 << 10;
 
 /// A source of frames: hyper's body of a request, or that of a test.
-trait Frames: hyper::body::Body<Data = Bytes, Error: Display> + Unpin {}
+trait FrameSource: hyper::body::Body<Data = Bytes, Error: Display> + Unpin {}
 
-impl<B: hyper::body::Body<Data = Bytes, Error: Display> + Unpin> Frames for B {}
+impl<B: hyper::body::Body<Data = Bytes, Error: Display> + Unpin> FrameSource for B {}
 
 /// The body of a request.
-pub(super) enum Body {
+pub(super) enum IncomingBody {
     /// The call reads the frames itself. Every body begins so.
     Direct(Incoming),
     /// A task reads the frames, and the call gets them from its queue.
-    ReadAhead(mpsc::UnboundedReceiver<Result<Piece, Problem>>),
+    ReadAhead(mpsc::UnboundedReceiver<Result<BodyChunk, EtcdError>>),
 }
 
 /// Frames that were read ahead.
-pub(super) struct Piece {
+pub(super) struct BodyChunk {
     bytes: Bytes,
-    _room: Room,
+    _reservation: Reservation,
 }
 
 /// What a piece holds until the call takes it.
-enum Room {
+enum Reservation {
     /// Its share of the memory of its stream, and of that of the gate.
-    Reserved { _of_stream: Permit, _of_gate: Permit },
+    Granted { _stream_permit: Permit, _gate_permit: Permit },
     /// One of the limits was reached. The task waits until this sender is dropped.
-    Lacking { _taken: oneshot::Sender<()> },
+    OverLimit { _consumed_tx: oneshot::Sender<()> },
 }
 
-impl Body {
+impl IncomingBody {
     /// Its length, if the client has told it and nothing was read ahead.
-    pub(super) fn length(&self) -> Option<u64> {
+    pub(super) fn content_length(&self) -> Option<u64> {
         match self {
-            Body::Direct(body) => body.size_hint().exact(),
-            Body::ReadAhead(_) => None,
+            IncomingBody::Direct(body) => body.size_hint().exact(),
+            IncomingBody::ReadAhead(_) => None,
         }
     }
 
     /// Begins to read ahead, within the memory that all streams of the gate have for that.
-    pub(super) fn read_ahead(self, gate_bytes: &Arc<Quota>) -> Body {
-        let Body::Direct(body) = self else { return self };
-        let (pieces, receiver) = mpsc::unbounded_channel();
-        let gate_bytes = Arc::clone(gate_bytes);
+    pub(super) fn read_ahead(self, gate_quota: &Arc<Quota>) -> IncomingBody {
+        let IncomingBody::Direct(body) = self else { return self };
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let gate_quota = Arc::clone(gate_quota);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 // The call has ended, and has dropped the receiver.
-                () = pieces.closed() => {}
-                read = queue_pieces(body, &gate_bytes, &pieces) => {
-                    if let Err(problem) = read {
-                        let _ = pieces.send(Err(problem));
+                () = sender.closed() => {}
+                result = queue_chunks(body, &gate_quota, &sender) => {
+                    if let Err(error) = result {
+                        let _ = sender.send(Err(error));
                     }
                 }
             }
         });
-        Body::ReadAhead(receiver)
+        IncomingBody::ReadAhead(receiver)
     }
 
     /// The next bytes, or `None` at the end.
-    pub(super) async fn next_piece(&mut self) -> Result<Option<Bytes>, Problem> {
+    pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, EtcdError> {
         match self {
-            Body::Direct(body) => next_frame(body).await,
-            Body::ReadAhead(pieces) => {
-                Ok(pieces.recv().await.transpose()?.map(|piece| piece.bytes))
+            IncomingBody::Direct(body) => next_frame(body).await,
+            IncomingBody::ReadAhead(receiver) => {
+                Ok(receiver.recv().await.transpose()?.map(|chunk| chunk.bytes))
             }
         }
     }
 }
 
-async fn next_frame(body: &mut impl Frames) -> Result<Option<Bytes>, Problem> {
-    let frame = body.frame().await.transpose().map_err(malformed)?;
+async fn next_frame(body: &mut impl FrameSource) -> Result<Option<Bytes>, EtcdError> {
+    let frame = body.frame().await.transpose().map_err(malformed_request)?;
     // Trailers count as an empty frame.
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 /// The task that reads ahead: it queues the body as pieces, until the body ends.
-async fn queue_pieces(
-    mut body: impl Frames,
-    gate_bytes: &Arc<Quota>,
-    pieces: &mpsc::UnboundedSender<Result<Piece, Problem>>,
-) -> Result<(), Problem> {
-    let stream_bytes = Quota::new(MAX_STREAM_BYTES);
+async fn queue_chunks(
+    mut body: impl FrameSource,
+    gate_quota: &Arc<Quota>,
+    sender: &mpsc::UnboundedSender<Result<BodyChunk, EtcdError>>,
+) -> Result<(), EtcdError> {
+    let stream_quota = Quota::new(MAX_STREAM_BYTES);
     while let Some(first) = next_frame(&mut body).await? {
-        let bytes = pack(&first, &mut body)?;
+        let bytes = coalesce_frames(&first, &mut body)?;
         // A frame would keep the connection's whole buffer alive while this task waits.
         drop(first);
-        let cost = bytes.len() + size_of::<Piece>();
+        let cost = bytes.len() + size_of::<BodyChunk>();
         // A send fails only when the call has ended, which ends this task, too.
-        let send = |room| drop(pieces.send(Ok(Piece { bytes, _room: room })));
-        let permits = stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost));
-        if let Some((of_stream, of_gate)) = permits {
-            send(Room::Reserved { _of_stream: of_stream, _of_gate: of_gate });
+        let send =
+            |reservation| drop(sender.send(Ok(BodyChunk { bytes, _reservation: reservation })));
+        let permits = stream_quota.try_acquire_many(cost).zip(gate_quota.try_acquire_many(cost));
+        if let Some((stream_permit, gate_permit)) = permits {
+            send(Reservation::Granted { _stream_permit: stream_permit, _gate_permit: gate_permit });
         } else {
-            let (taken, is_taken) = oneshot::channel();
-            send(Room::Lacking { _taken: taken });
+            let (consumed_tx, consumed_rx) = oneshot::channel();
+            send(Reservation::OverLimit { _consumed_tx: consumed_tx });
             // Nothing is sent on this channel: the wait ends when the piece is dropped.
-            let _ = is_taken.await;
+            let _ = consumed_rx.await;
         }
     }
     Ok(())
 }
 
 /// Joins a frame with those that have arrived after it.
-fn pack(first: &[u8], body: &mut impl Frames) -> Result<Bytes, Problem> {
+fn coalesce_frames(first: &[u8], body: &mut impl FrameSource) -> Result<Bytes, EtcdError> {
     let mut bytes = first.to_vec();
-    while bytes.len() < PIECE_BYTES {
-        let Some(arrived) = next_frame(body).now_or_never() else { break };
-        let Some(frame) = arrived? else { break };
+    while bytes.len() < CHUNK_BYTES {
+        let Some(result) = next_frame(body).now_or_never() else { break };
+        let Some(frame) = result? else { break };
         bytes.extend_from_slice(&frame);
     }
     // This frees the spare capacity, which no quota counts.
@@ -151,23 +152,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_room_it_reads_one_piece_at_a_time_and_loses_nothing() {
-        let sent: Vec<u8> = (0..=u8::MAX).cycle().take(10 * PIECE_BYTES).collect();
+    fn exhausted_quota_limits_read_ahead_without_losing_data() {
+        let sent: Vec<u8> = (0..=u8::MAX).cycle().take(10 * CHUNK_BYTES).collect();
         let frame = |bytes| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(bytes)));
         let body = StreamBody::new(stream::iter(sent.chunks(8).map(frame)));
-        let room_for_two = Quota::new(2 * (PIECE_BYTES + size_of::<Piece>()));
-        let (pieces, mut receiver) = mpsc::unbounded_channel();
-        let mut reader = pin!(queue_pieces(body, &room_for_two, &pieces));
+        let two_chunk_quota = Quota::new(2 * (CHUNK_BYTES + size_of::<BodyChunk>()));
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let mut reader = pin!(queue_chunks(body, &two_chunk_quota, &sender));
         let mut received = Vec::new();
         let mut is_done = false;
         while !is_done {
             is_done = reader.as_mut().now_or_never().is_some();
             assert!((1..=3).contains(&receiver.len()), "{} pieces wait", receiver.len());
-            while let Ok(piece) = receiver.try_recv() {
-                received.extend_from_slice(&piece.unwrap().bytes);
+            while let Ok(chunk) = receiver.try_recv() {
+                received.extend_from_slice(&chunk.unwrap().bytes);
             }
         }
         assert!(received == sent);
-        assert_eq!(room_for_two.taken(), 0);
+        assert_eq!(two_chunk_quota.in_use(), 0);
     }
 }

@@ -15,28 +15,28 @@ use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderName};
-use raft_commands::etcd::problem::DEADLINE_EXCEEDED;
+use raft_commands::etcd::error::DEADLINE_EXCEEDED;
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
-use super::answers::{self, Response, grpc_error};
 use super::grpc;
-use crate::etcd::metrics::Metrics;
+use super::responder::{self, HttpResponse, grpc_error};
+use crate::etcd::metrics::EtcdMetrics;
 
 /// gRPC allows no more digits in a timeout.
 const MAX_DIGITS: usize = 8;
 
 /// The deadline of a call that has just arrived. A malformed timeout counts as none.
-pub(super) fn of(headers: &HeaderMap) -> Option<Instant> {
+pub(super) fn from_headers(headers: &HeaderMap) -> Option<Instant> {
     let timeout = headers.get(const { HeaderName::from_static("grpc-timeout") })?;
     let is_grpc = headers.get(CONTENT_TYPE)?.as_bytes().starts_with(grpc::CONTENT_TYPE.as_bytes());
     if !is_grpc {
         return None;
     }
-    Instant::now().checked_add(parse(timeout.as_bytes())?)
+    Instant::now().checked_add(parse_timeout(timeout.as_bytes())?)
 }
 
 /// Reads a number with its unit, such as `500m` for half a second.
-fn parse(timeout: &[u8]) -> Option<Duration> {
+fn parse_timeout(timeout: &[u8]) -> Option<Duration> {
     let (unit, digits) = timeout.split_last()?;
     if digits.len() > MAX_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -57,26 +57,26 @@ fn parse(timeout: &[u8]) -> Option<Duration> {
 /// Ends the call at the deadline: in place of its answer, or after the last message of its stream.
 pub(super) async fn enforce(
     deadline: Instant,
-    answer: impl Future<Output = Response>,
-    metrics: Arc<Metrics>,
-) -> Response {
-    let Ok(response) = timeout_at(deadline, answer).await else {
+    handler: impl Future<Output = HttpResponse>,
+    metrics: Arc<EtcdMetrics>,
+) -> HttpResponse {
+    let Ok(response) = timeout_at(deadline, handler).await else {
         metrics.errors.fetch_add(1, Ordering::Relaxed);
         return grpc_error(&DEADLINE_EXCEEDED);
     };
-    response.map(|body| Limited { body, deadline, timer: None, metrics }.boxed_unsync())
+    response.map(|body| DeadlineBody { body, deadline, timer: None, metrics }.boxed_unsync())
 }
 
 /// A body that waits for its next message only until the deadline.
-struct Limited {
-    body: answers::Body,
+struct DeadlineBody {
+    body: responder::ResponseBody,
     deadline: Instant,
     /// Created when the body first has to wait. That of a whole answer never does, and so saves the timer.
     timer: Option<Pin<Box<Sleep>>>,
-    metrics: Arc<Metrics>,
+    metrics: Arc<EtcdMetrics>,
 }
 
-impl Body for Limited {
+impl Body for DeadlineBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -91,9 +91,9 @@ impl Body for Limited {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         ready!(timer.as_mut().poll(context));
         // This drops the call, and the body ends after the trailers.
-        self.body = answers::Body::default();
+        self.body = responder::ResponseBody::default();
         self.metrics.errors.fetch_add(1, Ordering::Relaxed);
-        Poll::Ready(Some(Ok(Frame::trailers(grpc::status(Some(&DEADLINE_EXCEEDED))))))
+        Poll::Ready(Some(Ok(Frame::trailers(grpc::status_trailers(Some(&DEADLINE_EXCEEDED))))))
     }
 
     /// A gRPC error without messages has its status in the headers, and those must end the stream. hyper
@@ -108,14 +108,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_has_up_to_eight_digits_and_a_unit() {
-        for same in ["60000000u", "60000m", "60S", "1M"] {
-            assert_eq!(parse(same.as_bytes()), Some(Duration::from_secs(60)), "{same}");
+    fn timeout_has_up_to_eight_digits_and_a_unit() {
+        for one_minute in ["60000000u", "60000m", "60S", "1M"] {
+            assert_eq!(
+                parse_timeout(one_minute.as_bytes()),
+                Some(Duration::from_secs(60)),
+                "{one_minute}"
+            );
         }
-        assert_eq!(parse(b"7n"), Some(Duration::from_nanos(7)));
-        assert_eq!(parse(b"99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
-        for wrong in ["", "S", "5", "5s", "+5S", "-5S", "1.5S", "100000000n", "5\u{e9}"] {
-            assert_eq!(parse(wrong.as_bytes()), None, "{wrong}");
+        assert_eq!(parse_timeout(b"7n"), Some(Duration::from_nanos(7)));
+        assert_eq!(parse_timeout(b"99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        for invalid in ["", "S", "5", "5s", "+5S", "-5S", "1.5S", "100000000n", "5\u{e9}"] {
+            assert_eq!(parse_timeout(invalid.as_bytes()), None, "{invalid}");
         }
     }
 }

@@ -3,10 +3,10 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use raft_commands::etcd::TxnLimit;
-use raft_commands::etcd::problem::Problem;
+use raft_commands::etcd::error::EtcdError;
 
 use super::{grpc, json};
-use crate::etcd::fields::Json;
+use crate::etcd::json_codec::JsonCodec;
 use crate::etcd::messages;
 
 /// How a client of etcd writes its messages.
@@ -27,54 +27,54 @@ pub struct EtcdMessage {
     pub json: Vec<u8>,
 }
 
-type ReadStream = fn(EtcdProtocol, &[u8], usize) -> Result<Vec<EtcdMessage>, Problem>;
+type StreamParser = fn(EtcdProtocol, &[u8], usize) -> Result<Vec<EtcdMessage>, EtcdError>;
 
 /// The first byte of each input in the corpora is a place in this list, so add to its end.
-const REQUEST_TYPES: &[ReadStream] = &[
-    read::<messages::PutRequest>,
-    read::<messages::RangeRequest>,
-    read::<messages::TxnRequest>,
-    read::<messages::DeleteRangeRequest>,
-    read::<messages::CompactionRequest>,
-    read::<messages::WatchRequest>,
-    read::<messages::LeaseGrantRequest>,
-    read::<messages::LeaseRequest>,
-    read::<messages::AuthenticateRequest>,
-    read::<messages::AlarmRequest>,
-    read::<messages::LockRequest>,
-    read::<messages::UnlockRequest>,
-    read::<messages::CampaignRequest>,
-    read::<messages::ProclaimRequest>,
-    read::<messages::LeaderRequest>,
-    read::<messages::HealthCheckRequest>,
+const REQUEST_PARSERS: &[StreamParser] = &[
+    parse_stream::<messages::PutRequest>,
+    parse_stream::<messages::RangeRequest>,
+    parse_stream::<messages::TxnRequest>,
+    parse_stream::<messages::DeleteRangeRequest>,
+    parse_stream::<messages::CompactionRequest>,
+    parse_stream::<messages::WatchRequest>,
+    parse_stream::<messages::LeaseGrantRequest>,
+    parse_stream::<messages::LeaseRequest>,
+    parse_stream::<messages::AuthenticateRequest>,
+    parse_stream::<messages::AlarmRequest>,
+    parse_stream::<messages::LockRequest>,
+    parse_stream::<messages::UnlockRequest>,
+    parse_stream::<messages::CampaignRequest>,
+    parse_stream::<messages::ProclaimRequest>,
+    parse_stream::<messages::LeaderRequest>,
+    parse_stream::<messages::HealthCheckRequest>,
 ];
 
 /// Reads the whole messages of a stream, which arrives in pieces of this length. Any number chooses
 /// a type of request.
-pub fn read_etcd(
+pub fn parse_etcd_stream(
     request_type: u8,
     protocol: EtcdProtocol,
     stream: &[u8],
-    piece_bytes: usize,
-) -> Result<Vec<EtcdMessage>, Problem> {
-    let read = REQUEST_TYPES[usize::from(request_type) % REQUEST_TYPES.len()];
-    read(protocol, stream, piece_bytes)
+    chunk_len: usize,
+) -> Result<Vec<EtcdMessage>, EtcdError> {
+    let parse = REQUEST_PARSERS[usize::from(request_type) % REQUEST_PARSERS.len()];
+    parse(protocol, stream, chunk_len)
 }
 
-fn read<Q: Message + Json + 'static>(
+fn parse_stream<Q: Message + JsonCodec + 'static>(
     protocol: EtcdProtocol,
     stream: &[u8],
-    piece_bytes: usize,
-) -> Result<Vec<EtcdMessage>, Problem> {
+    chunk_len: usize,
+) -> Result<Vec<EtcdMessage>, EtcdError> {
     let mut buffer = BytesMut::new();
-    let mut scanner = json::Scanner::default();
+    let mut scanner = json::ObjectScanner::default();
     let mut messages = Vec::new();
-    for piece in stream.chunks(piece_bytes) {
-        buffer.extend_from_slice(piece);
+    for chunk in stream.chunks(chunk_len) {
+        buffer.extend_from_slice(chunk);
         loop {
             let length = match protocol {
-                EtcdProtocol::Grpc => grpc::first_length(&buffer)?,
-                EtcdProtocol::Json => scanner.first_length(&buffer),
+                EtcdProtocol::Grpc => grpc::first_message_len(&buffer)?,
+                EtcdProtocol::Json => scanner.first_object_len(&buffer),
             };
             let Some(length) = length else { break };
             messages.extend(decode::<Q>(protocol, buffer.split_to(length).freeze())?);
@@ -83,10 +83,10 @@ fn read<Q: Message + Json + 'static>(
     Ok(messages)
 }
 
-fn decode<Q: Message + Json + 'static>(
+fn decode<Q: Message + JsonCodec + 'static>(
     protocol: EtcdProtocol,
     bytes: Bytes,
-) -> Result<Option<EtcdMessage>, Problem> {
+) -> Result<Option<EtcdMessage>, EtcdError> {
     let request: Option<Q> = match protocol {
         EtcdProtocol::Grpc => Some(grpc::decode(bytes, TxnLimit::DEFAULT)?),
         EtcdProtocol::Json => json::decode(&bytes, TxnLimit::DEFAULT)?,

@@ -7,11 +7,11 @@ use bytes::{Buf, Bytes};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use prost::Message;
+use raft_commands::etcd::error::{Code, EtcdError, TOO_LARGE, TOO_MANY_OPS};
 use raft_commands::etcd::messages::TxnRequest;
-use raft_commands::etcd::problem::{Code, Problem, TOO_LARGE, TOO_MANY_OPS};
 use raft_commands::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 
-use super::requests::malformed;
+use super::request_reader::malformed_request;
 
 pub(super) const CONTENT_TYPE: &str = "application/grpc";
 
@@ -20,12 +20,12 @@ const PREFIX_BYTES: usize = 5;
 const UNCOMPRESSED: u8 = 0;
 
 /// The length of the first message with its prefix, if all of it has arrived.
-pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
+pub(super) fn first_message_len(bytes: &[u8]) -> Result<Option<usize>, EtcdError> {
     let Some(&[is_compressed, ref length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
     if is_compressed != UNCOMPRESSED {
-        return Err(Problem::new(
+        return Err(EtcdError::new(
             Code::Unimplemented,
             "raft-gate doesn't read compressed requests",
         ));
@@ -38,27 +38,27 @@ pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
     Ok((total_bytes <= bytes.len()).then_some(total_bytes))
 }
 
-/// Decodes one whole message with its prefix, as [`first_length`] has measured it.
+/// Decodes one whole message with its prefix, as [`first_message_len`] has measured it.
 pub(super) fn decode<Q: Message + Default + 'static>(
     mut bytes: Bytes,
     limit: TxnLimit,
-) -> Result<Q, Problem> {
+) -> Result<Q, EtcdError> {
     bytes.advance(PREFIX_BYTES);
     // The operations of a transaction are counted before they are decoded: an empty one takes two bytes on
     // the wire, and hundreds in memory.
-    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !limit.admits(&bytes) {
+    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !limit.allows(&bytes) {
         return Err(TOO_MANY_OPS);
     }
-    Q::decode(bytes).map_err(malformed)
+    Q::decode(bytes).map_err(malformed_request)
 }
 
 pub(super) fn encode(message: &impl Message) -> Vec<u8> {
-    encode_start(message, 0)
+    encode_head(message, 0)
 }
 
 /// Encodes the prefix and the first fields of a message. The caller appends `rest_bytes` of further fields
 /// that are encoded already; the length in the prefix includes them.
-pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8> {
+pub(super) fn encode_head(message: &impl Message, rest_bytes: usize) -> Vec<u8> {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.push(UNCOMPRESSED);
@@ -69,20 +69,20 @@ pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8>
 }
 
 /// The trailers of a call that ends with this problem, or without one.
-pub(super) fn status(problem: Option<&Problem>) -> HeaderMap {
+pub(super) fn status_trailers(error: Option<&EtcdError>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     let ok = HeaderValue::from_static("0");
-    let code = problem.map_or(ok, |problem| (problem.code as i32).into());
+    let code = error.map_or(ok, |error| (error.code as i32).into());
     trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
-    if let Some(problem) = problem {
-        let text = percent_encoded(&problem.text).try_into().expect("it is visible ASCII");
+    if let Some(error) = error {
+        let text = percent_encode(&error.message).try_into().expect("it is visible ASCII");
         trailers.insert("grpc-message", text);
     }
     trailers
 }
 
 /// gRPC allows only printable ASCII in `grpc-message`, and escapes all else as in a URL.
-fn percent_encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
         match byte {

@@ -2,26 +2,26 @@
 
 use hyper::StatusCode;
 use raft_commands::etcd::TxnLimit;
-use raft_commands::etcd::problem::{BUSY, Code, NO_SPACE, Problem};
+use raft_commands::etcd::error::{BUSY, Code, EtcdError, NO_SPACE};
 use serde_json::Value;
 
-use super::requests::malformed;
-use crate::etcd::fields::{Json, Nullable};
+use super::request_reader::malformed_request;
+use crate::etcd::json_codec::{JsonCodec, Nullable};
 
 pub(super) const CONTENT_TYPE: &str = "application/json";
 
 /// The longest request: 1.5 MiB, the limit of etcd, in base64.
 pub(super) const MAX_REQUEST_BYTES: usize = 2 << 20;
 
-/// [`Json::write`] takes the name of a field's enumeration. A whole message has none.
+/// [`JsonCodec::write`] takes the name of a field's enumeration. A whole message has none.
 const NO_ENUMERATION: &str = "";
 
 /// Finds the end of an object that arrives in pieces, by matching the braces outside of strings. It keeps its
 /// place between calls, so it looks at each byte once. It validates nothing: [`decode`] does that.
 #[derive(Default)]
-pub(super) struct Scanner {
+pub(super) struct ObjectScanner {
     /// How many bytes of the buffer it has looked at.
-    scanned: usize,
+    scanned_len: usize,
     /// How many objects are open there.
     depth: usize,
     is_in_string: bool,
@@ -29,11 +29,11 @@ pub(super) struct Scanner {
     is_escaped: bool,
 }
 
-impl Scanner {
+impl ObjectScanner {
     /// The length of the first object, if all of it has arrived. The caller then removes it from `bytes`.
-    pub(super) fn first_length(&mut self, bytes: &[u8]) -> Option<usize> {
-        for byte in &bytes[self.scanned..] {
-            self.scanned += 1;
+    pub(super) fn first_object_len(&mut self, bytes: &[u8]) -> Option<usize> {
+        for byte in &bytes[self.scanned_len..] {
+            self.scanned_len += 1;
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'"' => self.is_in_string = !self.is_in_string,
@@ -41,8 +41,8 @@ impl Scanner {
                 b'{' => self.depth += 1,
                 b'}' if self.depth > 1 => self.depth -= 1,
                 b'}' => {
-                    let length = self.scanned;
-                    *self = Scanner::default();
+                    let length = self.scanned_len;
+                    *self = ObjectScanner::default();
                     return Some(length);
                 }
                 _ => {}
@@ -53,30 +53,30 @@ impl Scanner {
 }
 
 /// Reads the first object, if there is one.
-pub(super) fn decode<Q: Json>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>, Problem> {
+pub(super) fn decode<Q: JsonCodec>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>, EtcdError> {
     // An empty object takes two bytes here, and hundreds in memory. Keys and values don't count, since
     // base64 has no braces.
-    if memchr::memchr_iter(b'{', bytes).count() > limit.parts() {
-        let text = format!("a request has at most {} objects", limit.parts());
-        return Err(Problem::new(Code::InvalidArgument, text));
+    if memchr::memchr_iter(b'{', bytes).count() > limit.max_submessages() {
+        let text = format!("a request has at most {} objects", limit.max_submessages());
+        return Err(EtcdError::new(Code::InvalidArgument, text));
     }
     for value in serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>() {
         // A `null` is skipped.
-        if let Nullable(Some(request)) = value.map_err(malformed)? {
+        if let Nullable(Some(request)) = value.map_err(malformed_request)? {
             return Ok(Some(request));
         }
     }
     Ok(None)
 }
 
-pub(super) fn encode(message: &impl Json) -> Vec<u8> {
+pub(super) fn encode(message: &impl JsonCodec) -> Vec<u8> {
     let mut bytes = Vec::new();
     message.write(NO_ENUMERATION, &mut bytes);
     bytes
 }
 
 /// A message of a stream.
-pub(super) fn encode_streamed(message: &impl Json) -> Vec<u8> {
+pub(super) fn encode_streamed(message: &impl JsonCodec) -> Vec<u8> {
     let mut bytes = br#"{"result":"#.to_vec();
     message.write(NO_ENUMERATION, &mut bytes);
     bytes.extend_from_slice(b"}\n");
@@ -86,13 +86,13 @@ pub(super) fn encode_streamed(message: &impl Json) -> Vec<u8> {
 /// The gRPC code that a JSON client gets for a problem. Every temporary problem is `Unavailable`, also where
 /// etcd has another code. Patroni then tries again or asks another gate; after other errors, its primary
 /// gives up.
-fn code(problem: &Problem) -> Code {
-    if [NO_SPACE, BUSY].contains(problem) { Code::Unavailable } else { problem.code }
+fn grpc_code(error: &EtcdError) -> Code {
+    if [NO_SPACE, BUSY].contains(error) { Code::Unavailable } else { error.code }
 }
 
 /// The status that etcd's gateway gives an answer with this code.
-pub(super) fn status(problem: &Problem) -> StatusCode {
-    match code(problem) {
+pub(super) fn http_status(error: &EtcdError) -> StatusCode {
+    match grpc_code(error) {
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Aborted => StatusCode::CONFLICT,
@@ -107,19 +107,19 @@ pub(super) fn status(problem: &Problem) -> StatusCode {
 }
 
 /// The body of a response that is an error.
-pub(super) fn error(problem: &Problem) -> Vec<u8> {
+pub(super) fn encode_error(error: &EtcdError) -> Vec<u8> {
     // As a value of JSON, the text is written with its quotes and escapes.
-    let text = Value::from(&*problem.text);
-    let code = code(problem) as i32;
+    let text = Value::from(&*error.message);
+    let code = grpc_code(error) as i32;
     format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#).into()
 }
 
-/// The last message of a stream that fails. etcd gives it other fields than an [`error`].
-pub(super) fn streamed_error(problem: &Problem) -> Vec<u8> {
-    let text = Value::from(&*problem.text);
-    let code = code(problem) as i32;
-    let number = status(problem).as_u16();
-    let reason = status(problem).canonical_reason().unwrap_or_default();
-    let codes = format!(r#""grpc_code":{code},"http_code":{number}"#);
+/// The last message of a stream that fails. etcd gives it other fields than an [`encode_error`].
+pub(super) fn encode_streamed_error(error: &EtcdError) -> Vec<u8> {
+    let text = Value::from(&*error.message);
+    let code = grpc_code(error) as i32;
+    let http_code = http_status(error).as_u16();
+    let reason = http_status(error).canonical_reason().unwrap_or_default();
+    let codes = format!(r#""grpc_code":{code},"http_code":{http_code}"#);
     format!(r#"{{"error":{{{codes},"message":{text},"http_status":"{reason}"}}}}"#).into()
 }

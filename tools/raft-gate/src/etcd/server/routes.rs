@@ -3,7 +3,7 @@
 //! [`answer`] is called for each HTTP request. It tells gRPC from JSON, reserves memory for the call, reads
 //! the client's identity from the headers, and finds the route: a call of the API ([`api_handler`]), a page
 //! such as `/version` ([`page_handler`]), or a health probe. A handler reads the requests, calls a method of
-//! [`Call`], and writes the answers. Most are unary and come from one macro; the others end this file.
+//! [`CallContext`], and writes the answers. Most are unary and come from one macro; the others end this file.
 //!
 //! The *head* of a response is its status and headers. In JSON the status tells of an error, so the head of
 //! a stream waits for the first message. gRPC has its status in the trailers.
@@ -21,21 +21,21 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, Heade
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Version};
 use prost::Message;
-use raft_commands::etcd::problem::{BUSY, Code, Problem};
+use raft_commands::etcd::error::{BUSY, Code, EtcdError};
 use tokio::time::timeout;
 
-use self::probes::{Probe, watch_health};
-use super::answers::{Answers, Response, STOPPED};
-use super::connection::Peer;
-use super::requests::Requests;
-use super::{CALL_BYTES, Protocol, grpc, json};
+use self::probes::{HealthProbe, handle_health_watch};
+use super::connection::ClientConnection;
+use super::request_reader::RequestReader;
+use super::responder::{HttpResponse, Responder, STOPPED};
+use super::{CALL_OVERHEAD_BYTES, Protocol, grpc, json};
 use crate::audit;
-use crate::etcd::api::{Call, Messages, User, VERSION};
-use crate::etcd::fields::Json;
-use crate::etcd::members::Reached;
+use crate::credentials::certificate_metrics;
+use crate::etcd::api::{CallContext, ETCD_VERSION, MessageStream, UserIdentity};
+use crate::etcd::json_codec::JsonCodec;
+use crate::etcd::members::GateAddresses;
 use crate::etcd::messages::{Empty, RangeRequest, WatchRequest};
-use crate::files::certificate_metrics;
-use crate::metrics::prometheus;
+use crate::metrics::format_prometheus;
 
 /// What the paths of the JSON API begin with. Clients of etcd before 3.4 use the last two.
 const JSON_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
@@ -44,35 +44,35 @@ const JSON_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 const SHORT_BODY_BYTES: u64 = 16 << 10;
 
 /// A call with its two directions.
-struct Exchange {
-    call: Call,
-    requests: Requests,
-    answers: Answers,
+struct CallParts {
+    call: CallContext,
+    requests: RequestReader,
+    responder: Responder,
 }
 
-type Handler = fn(Exchange) -> BoxFuture<'static, Response>;
+type Handler = fn(CallParts) -> BoxFuture<'static, HttpResponse>;
 
 /// What answers a request.
 enum Route {
     Handler(Handler),
-    Probe(Probe),
+    Probe(HealthProbe),
 }
 
-/// The handler of a unary call: it reads one request, awaits this method of [`Call`], and writes its answer.
+/// The handler of a unary call: it reads one request, awaits this method of [`CallContext`], and writes its answer.
 ///
 /// The optional second argument is a function that wraps the method's future. Calls that may wait for ever
-/// name [`unless_stopped`], so that they don't keep the gate from stopping.
+/// name [`abort_on_shutdown`], so that they don't keep the gate from stopping.
 macro_rules! unary {
     ($method:ident $(, $wrapper:ident)?) => {
-        |Exchange { call, mut requests, answers }| {
+        |CallParts { call, mut requests, responder }| {
             Box::pin(async move {
-                let answer = match requests.single().await {
+                let response = match requests.read_unary().await {
                     Ok(request) => call.$method(request),
-                    Err(problem) => return refuse(requests, answers, problem).await,
+                    Err(error) => return reject(requests, responder, error).await,
                 };
-                $(let answer = $wrapper(answer, &answers.peer);)?
-                let answer = answer.await;
-                answers.single(answer)
+                $(let response = $wrapper(response, &responder.conn);)?
+                let response = response.await;
+                responder.unary(response)
             })
         }
     };
@@ -82,14 +82,14 @@ macro_rules! unary {
 fn api_handler(name: &str) -> Option<Handler> {
     Some(match name {
         "/etcdserverpb.KV/Put" | "kv/put" => unary!(put),
-        "/etcdserverpb.KV/Range" | "kv/range" => |exchange| range(exchange).boxed(),
+        "/etcdserverpb.KV/Range" | "kv/range" => |parts| handle_range(parts).boxed(),
         "/etcdserverpb.KV/Txn" | "kv/txn" => unary!(txn),
         "/etcdserverpb.KV/DeleteRange" | "kv/deleterange" => unary!(delete_range),
         "/etcdserverpb.KV/Compact" | "kv/compaction" => unary!(compact),
-        "/etcdserverpb.Watch/Watch" | "watch" => |exchange| watch(exchange).boxed(),
+        "/etcdserverpb.Watch/Watch" | "watch" => |parts| handle_watch(parts).boxed(),
         "/etcdserverpb.Lease/LeaseGrant" | "lease/grant" => unary!(lease_grant),
         "/etcdserverpb.Lease/LeaseKeepAlive" | "lease/keepalive" => {
-            |exchange| keep_alive(exchange).boxed()
+            |parts| handle_keep_alive(parts).boxed()
         }
         "/etcdserverpb.Lease/LeaseRevoke" | "lease/revoke" | "kv/lease/revoke" => {
             unary!(lease_revoke)
@@ -105,27 +105,29 @@ fn api_handler(name: &str) -> Option<Handler> {
         "/etcdserverpb.Maintenance/Alarm" | "maintenance/alarm" => unary!(alarm),
         "/etcdserverpb.Maintenance/Defragment" | "maintenance/defragment" => unary!(defragment),
         "/etcdserverpb.Maintenance/Snapshot" | "maintenance/snapshot" => {
-            |exchange| snapshot(exchange).boxed()
+            |parts| handle_snapshot(parts).boxed()
         }
         "/etcdserverpb.Auth/Authenticate" | "auth/authenticate" => unary!(authenticate),
-        "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, unless_stopped),
+        "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, abort_on_shutdown),
         "/v3lockpb.Lock/Unlock" | "lock/unlock" => unary!(unlock),
-        "/v3electionpb.Election/Campaign" | "election/campaign" => unary!(campaign, unless_stopped),
+        "/v3electionpb.Election/Campaign" | "election/campaign" => {
+            unary!(campaign, abort_on_shutdown)
+        }
         "/v3electionpb.Election/Proclaim" | "election/proclaim" => unary!(proclaim),
         "/v3electionpb.Election/Leader" | "election/leader" => unary!(leader),
         "/v3electionpb.Election/Resign" | "election/resign" => unary!(resign),
         "/v3electionpb.Election/Observe" | "election/observe" => {
-            |exchange| observe(exchange).boxed()
+            |parts| handle_observe(parts).boxed()
         }
         "/grpc.health.v1.Health/Check" => unary!(health_check),
-        "/grpc.health.v1.Health/Watch" => |exchange| watch_health(exchange).boxed(),
+        "/grpc.health.v1.Health/Watch" => |parts| handle_health_watch(parts).boxed(),
         _ => return None,
     })
 }
 
 /// Calls of etcd that the gate doesn't serve: the start of the gRPC name, the start of the JSON path, and the
 /// advice in the error. The first match counts.
-const REPLACED: &[(&str, &str, &str)] = &[
+const UNSUPPORTED_CALLS: &[(&str, &str, &str)] = &[
     ("Maintenance/Hash", "maintenance/hash", "run `raft-ctl hash`"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership", "run `raft-ctl transfer-leader`"),
     ("Cluster/MemberAdd", "cluster/member/add", "run `raft-ctl members add`"),
@@ -137,40 +139,46 @@ const REPLACED: &[(&str, &str, &str)] = &[
 ];
 
 /// Begins to answer a request.
-pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<'static, Response> {
-    peer.shared.metrics.requests.fetch_add(1, Ordering::Relaxed);
+pub(super) fn handle_request(
+    conn: &Arc<ClientConnection>,
+    request: Request<Incoming>,
+) -> BoxFuture<'static, HttpResponse> {
+    conn.shared.metrics.requests.fetch_add(1, Ordering::Relaxed);
     let (head, body) = request.into_parts();
     let content_type = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     let is_grpc =
         head.version == Version::HTTP_2 && content_type.starts_with(grpc::CONTENT_TYPE.as_ref());
     let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
-    let awaits_continue = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
-    let requests = Requests::new(Arc::clone(peer), protocol, body, awaits_continue);
+    let expects_continue = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
+    let requests = RequestReader::new(Arc::clone(conn), protocol, body, expects_continue);
     // The call holds its headers while it is open, so they count as its memory.
     let header_bytes: usize = head.headers.values().map(HeaderValue::len).sum();
-    let bytes = CALL_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
-    let permit = if peer.is_refused { None } else { peer.shared.call_bytes.take_many(bytes) };
-    let call = call_of(peer, &head, protocol);
-    let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, permit };
-    let route = route(&head, protocol);
-    if answers.permit.is_none() {
+    let bytes = CALL_OVERHEAD_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
+    let permit =
+        if conn.is_rejected { None } else { conn.shared.call_memory.try_acquire_many(bytes) };
+    let call = build_call_context(conn, &head, protocol);
+    let responder = Responder { conn: Arc::clone(conn), user: call.user.clone(), protocol, permit };
+    let route = find_route(&head, protocol);
+    if responder.permit.is_none() {
         // Liveness probes still succeed: a gate that is only busy must not be restarted.
         return match route {
-            Ok(Route::Probe(probe)) if probe.is_liveness() => ready(probe.alive()).boxed(),
-            _ => refuse(requests, answers, BUSY).boxed(),
+            Ok(Route::Probe(probe)) if probe.is_liveness() => {
+                ready(probe.liveness_response()).boxed()
+            }
+            _ => reject(requests, responder, BUSY).boxed(),
         };
     }
     match route {
-        Ok(Route::Handler(handler)) => handler(Exchange { call, requests, answers }),
-        Ok(Route::Probe(probe)) => probe.answer(call, answers).boxed(),
-        Err(problem) => refuse(requests, answers, problem).boxed(),
+        Ok(Route::Handler(handler)) => handler(CallParts { call, requests, responder }),
+        Ok(Route::Probe(probe)) => probe.respond(call, responder).boxed(),
+        Err(error) => reject(requests, responder, error).boxed(),
     }
 }
 
-fn route(head: &Parts, protocol: Protocol) -> Result<Route, Problem> {
+fn find_route(head: &Parts, protocol: Protocol) -> Result<Route, EtcdError> {
     // Only browsers send this header. Any page could otherwise reach a gate on its visitor's host.
     if head.headers.contains_key(ORIGIN) {
-        return Err(Problem::new(Code::PermissionDenied, "web pages can't use this API"));
+        return Err(EtcdError::new(Code::PermissionDenied, "web pages can't use this API"));
     }
     let path = head.uri.path();
     let name = match protocol {
@@ -181,38 +189,40 @@ fn route(head: &Parts, protocol: Protocol) -> Result<Route, Problem> {
         (&Method::POST, _) => name.and_then(api_handler).map(Route::Handler),
         (&Method::GET | &Method::HEAD, Protocol::Json) => page_handler(path)
             .map(Route::Handler)
-            .or_else(|| Probe::of(&head.uri).map(Route::Probe)),
+            .or_else(|| HealthProbe::from_uri(&head.uri).map(Route::Probe)),
         _ => None,
     };
-    route.ok_or_else(|| not_served(path, name))
+    route.ok_or_else(|| unsupported_error(path, name))
 }
 
 /// The error for a request without a route. `name` is as for [`api_handler`], if the path belongs to the API.
-fn not_served(path: &str, name: Option<&str>) -> Problem {
+fn unsupported_error(path: &str, name: Option<&str>) -> EtcdError {
     let code = if name.is_some() { Code::Unimplemented } else { Code::NotFound };
     // A call that is served, but only with POST, needs no advice.
     let name = name.filter(|name| api_handler(name).is_none()).unwrap_or_default();
     let name = name.trim_start_matches("/etcdserverpb.");
-    let begins = |start: &&str| name.starts_with(start);
-    let text = match REPLACED.iter().find(|(grpc, json, _)| begins(grpc) || begins(json)) {
-        Some((_, _, advice)) => format!("raft-gate doesn't serve {path:.200}: {advice}"),
-        None => format!(
-            "raft-gate doesn't serve {path:.200} with this method; docs/etcd.md lists what it \
-             serves"
-        ),
-    };
-    Problem::new(code, text)
+    let has_prefix = |prefix: &&str| name.starts_with(prefix);
+    let text =
+        match UNSUPPORTED_CALLS.iter().find(|(grpc, json, _)| has_prefix(grpc) || has_prefix(json))
+        {
+            Some((_, _, hint)) => format!("raft-gate doesn't serve {path:.200}: {hint}"),
+            None => format!(
+                "raft-gate doesn't serve {path:.200} with this method; docs/etcd.md lists what it \
+                 serves"
+            ),
+        };
+    EtcdError::new(code, text)
 }
 
 /// Reads from the headers who the client is and what it prefers. In JSON, gRPC's metadata has the prefix
 /// `grpc-metadata-`.
-fn call_of(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
-    const TOKEN: [HeaderName; 3] = [
+fn build_call_context(conn: &ClientConnection, head: &Parts, protocol: Protocol) -> CallContext {
+    const TOKEN_HEADERS: [HeaderName; 3] = [
         HeaderName::from_static("token"),
         AUTHORIZATION,
         HeaderName::from_static("grpc-metadata-token"),
     ];
-    const HAS_LEADER: [HeaderName; 2] =
+    const HAS_LEADER_HEADERS: [HeaderName; 2] =
         [HeaderName::from_static("hasleader"), HeaderName::from_static("grpc-metadata-hasleader")];
     let first_value = |names: &[HeaderName]| {
         let mut values = names.iter().filter_map(|name| head.headers.get(name));
@@ -221,96 +231,96 @@ fn call_of(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
     };
     let authority = head.uri.authority().map(|authority| authority.as_str().into());
     let authority = authority.or_else(|| first_value(&[HOST]));
-    let host = authority.as_deref().and_then(address_in);
-    Call {
-        api: Arc::clone(&peer.shared.api),
-        user: first_value(&TOKEN)
-            .map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
-        address: peer.address,
-        reached: Reached::new(protocol, &peer.local, host),
-        requires_leader: first_value(&HAS_LEADER).is_some_and(|value| value == "true"),
-        deadline: super::deadline::of(&head.headers),
+    let host = authority.as_deref().and_then(authority_address);
+    CallContext {
+        api: Arc::clone(&conn.shared.api),
+        user: first_value(&TOKEN_HEADERS)
+            .map_or_else(|| conn.user.clone(), |token| UserIdentity::Token(token.into())),
+        client_addr: conn.client_addr,
+        gate_addrs: GateAddresses::new(protocol, &conn.local_addr, host),
+        requires_leader: first_value(&HAS_LEADER_HEADERS).is_some_and(|value| value == "true"),
+        deadline: super::deadline::from_headers(&head.headers),
     }
 }
 
 /// The `host:port` in an authority. Of the [malformed ones](super::authority), `http://HOST:PORT` still has
 /// it, and `#initially=...` has none.
-fn address_in(authority: &str) -> Option<&str> {
+fn authority_address(authority: &str) -> Option<&str> {
     if authority.starts_with('#') { None } else { authority.rsplit('/').next() }
 }
 
 /// Answers with an error. It first discards the request, since a client that is still sending may not read.
-async fn refuse(requests: Requests, answers: Answers, problem: Problem) -> Response {
+async fn reject(requests: RequestReader, responder: Responder, error: EtcdError) -> HttpResponse {
     requests.discard().await;
-    answers.error(&problem)
+    responder.error(&error)
 }
 
-async fn unless_stopped<A>(
-    answer: impl Future<Output = Result<A, Problem>>,
-    peer: &Peer,
-) -> Result<A, Problem> {
+async fn abort_on_shutdown<A>(
+    response: impl Future<Output = Result<A, EtcdError>>,
+    conn: &ClientConnection,
+) -> Result<A, EtcdError> {
     tokio::select! {
         biased;
-        answer = answer => answer,
-        () = peer.shared.stopping() => Err(STOPPED),
+        response = response => response,
+        () = conn.shared.shutdown_signal() => Err(STOPPED),
     }
 }
 
 /// The handler of a page that is read with GET.
 fn page_handler(path: &str) -> Option<Handler> {
     Some(match path {
-        "/version" => |Exchange { answers, .. }| {
-            let (minor, _) = VERSION.rsplit_once('.').unwrap_or_default();
-            let page = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{minor}.0"}}"#);
-            Box::pin(async { answers.page(json::CONTENT_TYPE, Ok(page.into())) })
+        "/version" => |CallParts { responder, .. }| {
+            let (minor, _) = ETCD_VERSION.rsplit_once('.').unwrap_or_default();
+            let body = format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{minor}.0"}}"#);
+            Box::pin(async { responder.plain(json::CONTENT_TYPE, Ok(body.into())) })
         },
-        "/metrics" => |Exchange { call, answers, .. }| {
+        "/metrics" => |CallParts { call, responder, .. }| {
             let metrics = [
-                &answers.peer.shared.metrics.list()[..],
+                &responder.conn.shared.metrics.collect()[..],
                 &[call.api.cluster.health.metric()],
                 &audit::metrics(),
                 &certificate_metrics(),
             ]
             .concat();
-            let page = prometheus(&metrics).into();
-            Box::pin(async { answers.page("text/plain; version=0.0.4", Ok(page)) })
+            let body = format_prometheus(&metrics).into();
+            Box::pin(async { responder.plain("text/plain; version=0.0.4", Ok(body)) })
         },
         _ => return None,
     })
 }
 
 /// Answers with a stream. In JSON its head waits for the first message, so that a refusal has a status.
-async fn answer_with_stream<A: Message + Json + 'static>(
-    answers: Answers,
-    messages: Messages<A>,
-) -> Response {
-    let mut messages = answers.until_stop(messages);
-    if answers.protocol == Protocol::Grpc {
-        return answers.stream(messages);
+async fn respond_with_stream<A: Message + JsonCodec + 'static>(
+    responder: Responder,
+    messages: MessageStream<A>,
+) -> HttpResponse {
+    let mut messages = responder.until_shutdown(messages);
+    if responder.protocol == Protocol::Grpc {
+        return responder.stream(messages);
     }
     match messages.next().await {
-        Some(Err(problem)) => answers.error(&problem),
-        first => answers.stream(stream::iter(first).chain(messages).boxed()),
+        Some(Err(error)) => responder.error(&error),
+        first_message => responder.stream(stream::iter(first_message).chain(messages).boxed()),
     }
 }
 
-async fn range(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    let request = match requests.single().await {
+async fn handle_range(CallParts { call, mut requests, responder }: CallParts) -> HttpResponse {
+    let request = match requests.read_unary().await {
         Ok(request) => request,
-        Err(problem) => return refuse(requests, answers, problem).await,
+        Err(error) => return reject(requests, responder, error).await,
     };
     // A read could succeed while the node that this gate stands for is down. etcdctl must see that.
-    if answers.protocol == Protocol::Grpc
+    if responder.protocol == Protocol::Grpc
         && is_health_check(&request)
-        && let Err(problem) = Box::pin(call.check_endpoint()).await
+        && let Err(error) = Box::pin(call.check_endpoint()).await
     {
-        return answers.error(&problem);
+        return responder.error(&error);
     }
     match call.range(request).await {
-        Ok(range) if range.is_whole() => answers.whole_range(range),
+        Ok(range) if range.is_complete() => responder.buffered_range(range),
         // Boxed, so that the future of a short range stays small.
-        Ok(range) => Box::pin(answers.long_range(range)).await,
-        Err(problem) => answers.error(&problem),
+        Ok(range) => Box::pin(responder.long_range(range)).await,
+        Err(error) => responder.error(&error),
     }
 }
 
@@ -320,46 +330,49 @@ fn is_health_check(request: &RangeRequest) -> bool {
     request.key == KEY && *request == RangeRequest { key: KEY.into(), ..RangeRequest::default() }
 }
 
-async fn observe(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    match requests.single().await {
-        Ok(request) => answer_with_stream(answers, call.observe(request)).await,
-        Err(problem) => refuse(requests, answers, problem).await,
+async fn handle_observe(CallParts { call, mut requests, responder }: CallParts) -> HttpResponse {
+    match requests.read_unary().await {
+        Ok(request) => respond_with_stream(responder, call.observe(request)).await,
+        Err(error) => reject(requests, responder, error).await,
     }
 }
 
-async fn snapshot(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    match requests.single::<Empty>().await {
-        Ok(_) => answer_with_stream(answers, call.snapshot()).await,
-        Err(problem) => refuse(requests, answers, problem).await,
+async fn handle_snapshot(CallParts { call, mut requests, responder }: CallParts) -> HttpResponse {
+    match requests.read_unary::<Empty>().await {
+        Ok(_) => respond_with_stream(responder, call.snapshot()).await,
+        Err(error) => reject(requests, responder, error).await,
     }
 }
 
-async fn keep_alive(Exchange { call, requests, answers }: Exchange) -> Response {
-    let is_short = requests.length().is_some_and(|length| length <= SHORT_BODY_BYTES);
+async fn handle_keep_alive(CallParts { call, requests, responder }: CallParts) -> HttpResponse {
+    let is_short = requests.content_length().is_some_and(|length| length <= SHORT_BODY_BYTES);
     let messages = call.lease_keep_alive(requests.into_messages());
-    if answers.protocol == Protocol::Grpc || !is_short {
-        return answer_with_stream(answers, messages).await;
+    if responder.protocol == Protocol::Grpc || !is_short {
+        return respond_with_stream(responder, messages).await;
     }
     // Most clients of the JSON API take this for a unary call. So a short body gets all its answers in one
     // page, and an error as the status.
-    let page = messages.map_ok(|answer| json::encode_streamed(&answer)).try_concat().await;
-    answers.page(json::CONTENT_TYPE, page)
+    let body = messages.map_ok(|response| json::encode_streamed(&response)).try_concat().await;
+    responder.plain(json::CONTENT_TYPE, body)
 }
 
-async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    if answers.protocol == Protocol::Grpc {
-        let responses =
-            call.serve_watches(Protocol::Grpc, requests.into_messages(), answers.stop());
-        return answers.stream(responses);
+async fn handle_watch(CallParts { call, mut requests, responder }: CallParts) -> HttpResponse {
+    if responder.protocol == Protocol::Grpc {
+        let responses = call.serve_watches(
+            Protocol::Grpc,
+            requests.into_messages(),
+            responder.shutdown_error(),
+        );
+        return responder.stream(responses);
     }
     // In JSON, the answer to the first request decides the status.
-    let time_limit = answers.peer.start_time_limit();
-    let first = match requests.next::<WatchRequest>().await {
-        Ok(Some(first)) if first.create_request.is_some() => first,
+    let time_limit = responder.conn.start_time_limit();
+    let first_message = match requests.next_message::<WatchRequest>().await {
+        Ok(Some(first_message)) if first_message.create_request.is_some() => first_message,
         other => {
             let text = "a request to /v3/watch begins with a create_request";
-            let problem = other.err().unwrap_or(Problem::new(Code::Unimplemented, text));
-            return refuse(requests, answers, problem).await;
+            let error = other.err().unwrap_or(EtcdError::new(Code::Unimplemented, text));
+            return reject(requests, responder, error).await;
         }
     };
     drop(time_limit);
@@ -367,22 +380,22 @@ async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
     // client. One without a start revision takes the head as the start of its watch, so the head must wait.
     // Patroni has a start revision, and needs the head: it can't abandon a watch before it has got that.
     let has_revision =
-        first.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
+        first_message.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
     let may_send_head_early = has_revision && !call.requires_leader;
-    let requests = stream::iter([Ok(first)]).chain(requests.into_messages()).boxed();
-    let mut messages = call.serve_watches(Protocol::Json, requests, answers.stop());
-    let created = if may_send_head_early {
+    let requests = stream::iter([Ok(first_message)]).chain(requests.into_messages()).boxed();
+    let mut messages = call.serve_watches(Protocol::Json, requests, responder.shutdown_error());
+    let first_response = if may_send_head_early {
         // After this time, the head goes out without the first message.
-        timeout(answers.peer.shared.head_time, messages.next()).await.unwrap_or(None)
+        timeout(responder.conn.shared.watch_head_timeout, messages.next()).await.unwrap_or(None)
     } else {
         messages.next().await
     };
-    match created {
+    match first_response {
         // An outage is written like an error within a stream, and all else like that of a unary call.
-        Some(Err(problem)) if problem.is_outage() => {
-            answers.error_as(&problem, json::streamed_error)
+        Some(Err(error)) if error.is_outage() => {
+            responder.error_with(&error, json::encode_streamed_error)
         }
-        Some(Err(problem)) => answers.error(&problem),
-        created => answers.stream(stream::iter(created).chain(messages).boxed()),
+        Some(Err(error)) => responder.error(&error),
+        first_response => responder.stream(stream::iter(first_response).chain(messages).boxed()),
     }
 }

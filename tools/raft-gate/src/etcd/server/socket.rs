@@ -10,116 +10,120 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
-use raft_client::tls::{FIRST_BYTE, Failure, ServerCertificate};
+use raft_client::tls::{FIRST_BYTE, ServerCertificate, TlsError};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::authority::Frames;
-use crate::etcd::api::User;
-use crate::keepalive::KEEPALIVE;
+use super::authority::FrameScanner;
+use crate::etcd::api::UserIdentity;
+use crate::keepalive::TCP_KEEPALIVE_TIME;
 
 /// How much is gathered for one write.
-const WRITE_BYTES: usize = 32 << 10;
+const WRITE_BUFFER_BYTES: usize = 32 << 10;
 
 /// After this many DATA frames of streaming calls, the connection's task yields, so that
 /// [their tasks](super::body) can take the frames.
 ///
 /// Frames that end their call's input, as those of unary calls do, don't count. A yield could let such a
 /// call begin before the connection has read that its client has canceled it.
-const FRAMES_PER_TURN: usize = 4096;
+const FRAMES_PER_YIELD: usize = 4096;
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait AsyncStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 
-pub(super) struct Socket {
-    stream: BufWriter<Box<dyn Stream>>,
+pub(super) struct EtcdSocket {
+    stream: BufWriter<Box<dyn AsyncStream>>,
     /// Set by each write, and cleared by the next flush, which is then postponed.
     has_written_since_flush: bool,
     /// Follows the HTTP/2 frames in the input.
-    frames: Frames,
+    frame_scanner: FrameScanner,
     /// While this is set, the end of the client's input isn't reported. hyper drops a request at that
     /// end, which is right for calls, but a probe such as `nc` still waits for its page.
     pub(super) hides_eof: Arc<AtomicBool>,
 }
 
 /// Why a connection doesn't begin.
-pub(super) enum Unopened {
+pub(super) enum AcceptError {
     /// The client has closed or reset it, as health checks do. That isn't worth a log line.
-    ClientLeft,
+    Disconnected,
     /// The TLS handshake has failed, or only one side uses TLS.
-    Failed(Failure),
+    Tls(TlsError),
 }
 
-impl From<io::Error> for Unopened {
-    fn from(error: io::Error) -> Unopened {
+impl From<io::Error> for AcceptError {
+    fn from(error: io::Error) -> AcceptError {
         // An error of TLS arrives wrapped in an `io::Error`.
         let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref());
-        tls_error.map(Failure::from_tls).map_or(Unopened::ClientLeft, Unopened::Failed)
+        tls_error.map(TlsError::from_rustls).map_or(AcceptError::Disconnected, AcceptError::Tls)
     }
 }
 
-impl Socket {
+impl EtcdSocket {
     /// Does the TLS handshake if there is a certificate. Also returns the user of calls without a token.
     pub(super) async fn open(
         stream: TcpStream,
         certificate: Option<&ServerCertificate>,
-    ) -> Result<(Socket, User), Unopened> {
+    ) -> Result<(EtcdSocket, UserIdentity), AcceptError> {
         stream.set_nodelay(true)?;
-        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        SockRef::from(&stream)
+            .set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME))?;
         // The first byte tells whether the client speaks TLS, so that a mismatch gets a clear log line.
-        let mut first = [0];
-        if stream.peek(&mut first).await? == 0 {
-            return Err(Unopened::ClientLeft);
+        let mut first_byte = [0];
+        if stream.peek(&mut first_byte).await? == 0 {
+            return Err(AcceptError::Disconnected);
         }
-        let mismatch = |reason: &str| Err(Unopened::Failed(Failure::Broken(reason.to_owned())));
-        let uses_tls = first == [FIRST_BYTE];
-        let (stream, user): (Box<dyn Stream>, _) = match (certificate, uses_tls) {
-            (None, false) => (Box::new(stream), User::Own),
+        let mismatch = |reason: &str| Err(AcceptError::Tls(TlsError::Broken(reason.to_owned())));
+        let uses_tls = first_byte == [FIRST_BYTE];
+        let (stream, user): (Box<dyn AsyncStream>, _) = match (certificate, uses_tls) {
+            (None, false) => (Box::new(stream), UserIdentity::Gate),
             (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),
             (Some(_), false) => return mismatch("a client doesn't use TLS"),
             (Some(certificate), true) => {
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
                 let (_, session) = stream.get_ref();
                 let name = certificate.client_name(session);
-                let name = name.map_err(|reason| Unopened::Failed(Failure::Refused(reason)))?;
-                (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
+                let name = name.map_err(|reason| AcceptError::Tls(TlsError::Refused(reason)))?;
+                (
+                    Box::new(stream),
+                    name.map_or(UserIdentity::Gate, |name| UserIdentity::Certificate(name.into())),
+                )
             }
         };
-        let socket = Socket {
-            stream: BufWriter::with_capacity(WRITE_BYTES, stream),
+        let socket = EtcdSocket {
+            stream: BufWriter::with_capacity(WRITE_BUFFER_BYTES, stream),
             has_written_since_flush: false,
-            frames: Frames::default(),
+            frame_scanner: FrameScanner::default(),
             hides_eof: Arc::default(),
         };
         Ok((socket, user))
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for EtcdSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.frames.streamed_data_frames >= FRAMES_PER_TURN {
+        if self.frame_scanner.streamed_data_frames >= FRAMES_PER_YIELD {
             // Yield: this task runs again after all others that are ready.
-            self.frames.streamed_data_frames = 0;
+            self.frame_scanner.streamed_data_frames = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let before = buffer.filled().len();
-        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        self.frames.scan_and_correct(&mut buffer.filled_mut()[before..]);
-        let is_eof = buffer.filled().len() == before;
+        let start = buffer.filled().len();
+        let result = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        self.frame_scanner.scan_and_patch(&mut buffer.filled_mut()[start..]);
+        let is_eof = buffer.filled().len() == start;
         let is_hidden = is_eof && self.hides_eof.load(Ordering::Relaxed);
-        if is_hidden { Poll::Pending } else { Poll::Ready(read) }
+        if is_hidden { Poll::Pending } else { Poll::Ready(result) }
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for EtcdSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -132,10 +136,10 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.has_written_since_flush = true;
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
     /// Without vectored writes, hyper would copy each answer into a buffer of its own and drop the original.

@@ -8,53 +8,57 @@
 //! feed then discards that poll's answer, and asks again for the same revisions.
 
 use bytes::Bytes;
-use raft_commands::etcd::{Poll, Span};
+use raft_commands::etcd::{KeySpan, PollRequest};
 
-use super::keys::Keys;
+use super::key_range::WatchRange;
 
 /// How many different bytes a key can begin with.
-const FIRST_BYTES: usize = 256;
+const BYTE_VALUES: usize = 256;
 
 /// The demand for one thing that a poll can ask for: the keys with one first byte, or previous values.
 #[derive(Clone, Copy, Default)]
-struct Demand {
+struct PollInterest {
     /// How many watches need it.
-    watches: u32,
+    watch_count: u32,
     /// Whether the last poll has asked for it.
     is_polled: bool,
 }
 
 /// Counts what the watches need, and remembers what the feed's last shared poll has asked for.
-pub(super) struct Coverage {
+pub(super) struct PollCoverage {
     /// Indexed by the first byte of a key.
-    first_bytes: [Demand; FIRST_BYTES],
-    previous_values: Demand,
+    first_bytes: [PollInterest; BYTE_VALUES],
+    previous_values: PollInterest,
     /// Set when a new watch needs something that the last poll hasn't asked for. The next poll clears it.
     has_grown: bool,
 }
 
-impl Default for Coverage {
-    fn default() -> Coverage {
-        let none = Demand::default();
-        Coverage { first_bytes: [none; FIRST_BYTES], previous_values: none, has_grown: false }
+impl Default for PollCoverage {
+    fn default() -> PollCoverage {
+        let unused = PollInterest::default();
+        PollCoverage {
+            first_bytes: [unused; BYTE_VALUES],
+            previous_values: unused,
+            has_grown: false,
+        }
     }
 }
 
-impl Coverage {
+impl PollCoverage {
     /// Counts a new watch.
-    pub(super) fn add(&mut self, keys: &Keys, prev_kv: bool) {
+    pub(super) fn add(&mut self, keys: &WatchRange, prev_kv: bool) {
         let mut has_grown = self.has_grown;
-        for demand in self.demands_of(keys, prev_kv) {
-            demand.watches += 1;
-            has_grown |= !demand.is_polled;
+        for interest in self.interests_mut(keys, prev_kv) {
+            interest.watch_count += 1;
+            has_grown |= !interest.is_polled;
         }
         self.has_grown = has_grown;
     }
 
     /// Stops counting a watch. The arguments must be those with which it was added.
-    pub(super) fn remove(&mut self, keys: &Keys, prev_kv: bool) {
-        for demand in self.demands_of(keys, prev_kv) {
-            demand.watches -= 1;
+    pub(super) fn remove(&mut self, keys: &WatchRange, prev_kv: bool) {
+        for interest in self.interests_mut(keys, prev_kv) {
+            interest.watch_count -= 1;
         }
     }
 
@@ -64,41 +68,45 @@ impl Coverage {
     }
 
     /// Builds the poll for all that the watches need, from this revision on, and remembers what it asks for.
-    pub(super) fn next_poll(&mut self, from: u64) -> Poll {
+    pub(super) fn next_poll(&mut self, from: u64) -> PollRequest {
         // If the coverage has grown, the feed has discarded the last answer, and the coverage must not
         // shrink now. Otherwise a watch that is created during each poll and canceled before the next
         // would make the feed discard every answer.
         let may_shrink = !self.has_grown;
         self.has_grown = false;
-        for demand in self.first_bytes.iter_mut().chain([&mut self.previous_values]) {
-            if demand.watches > 0 {
-                demand.is_polled = true;
+        for interest in self.first_bytes.iter_mut().chain([&mut self.previous_values]) {
+            if interest.watch_count > 0 {
+                interest.is_polled = true;
             } else if may_shrink {
-                demand.is_polled = false;
+                interest.is_polled = false;
             }
         }
         let prev_kv = self.previous_values.is_polled;
         // `is_in_step` tells the node that these watches are up to date, so no compaction cancels them.
-        Poll { from, spans: self.polled_spans(), prev_kv, is_in_step: true }
+        PollRequest { from, spans: self.polled_spans(), prev_kv, is_synced: true }
     }
 
     /// A span for each run of consecutive first bytes.
-    fn polled_spans(&self) -> Vec<Span> {
+    fn polled_spans(&self) -> Vec<KeySpan> {
         let is_polled = |byte: &u8| self.first_bytes[usize::from(*byte)].is_polled;
         let bytes: Vec<u8> = (0..=u8::MAX).filter(is_polled).collect();
-        let span_of = |run: &[u8]| {
+        let to_span = |run: &[u8]| {
             // A run up to 255 wraps to the `range_end` "\0", which in etcd means "to the last key".
             let end = run[run.len() - 1].wrapping_add(1);
-            Span { key: Bytes::from(vec![run[0]]), range_end: Bytes::from(vec![end]) }
+            KeySpan { key: Bytes::from(vec![run[0]]), range_end: Bytes::from(vec![end]) }
         };
-        bytes.chunk_by(|byte, next| byte + 1 == *next).map(span_of).collect()
+        bytes.chunk_by(|byte, next| byte + 1 == *next).map(to_span).collect()
     }
 
     /// The demands to which a watch of these keys contributes.
-    fn demands_of(&mut self, keys: &Keys, prev_kv: bool) -> impl Iterator<Item = &mut Demand> {
+    fn interests_mut(
+        &mut self,
+        keys: &WatchRange,
+        prev_kv: bool,
+    ) -> impl Iterator<Item = &mut PollInterest> {
         let bytes = keys.first_bytes();
         let first = usize::from(*bytes.start());
-        let of_keys = self.first_bytes.iter_mut().skip(first).take(bytes.len());
-        of_keys.chain(prev_kv.then_some(&mut self.previous_values))
+        let key_interests = self.first_bytes.iter_mut().skip(first).take(bytes.len());
+        key_interests.chain(prev_kv.then_some(&mut self.previous_values))
     }
 }

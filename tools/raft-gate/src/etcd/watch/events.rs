@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::keys::{Edge, Keys};
+use super::key_range::{KeyBound, WatchRange};
 use crate::etcd::messages::{Event, KeyValue};
 
 /// An event that all its watches share.
@@ -20,7 +20,7 @@ pub(super) struct SharedEvent {
 }
 
 /// The events of one poll.
-pub(super) struct PolledEvents<'a> {
+pub(super) struct EventIndex<'a> {
     /// In the order of their revisions.
     events: &'a [Event],
     /// The key of each event and its position in `events`, sorted by key.
@@ -29,8 +29,8 @@ pub(super) struct PolledEvents<'a> {
     copies: Vec<OnceCell<Arc<SharedEvent>>>,
 }
 
-impl<'a> PolledEvents<'a> {
-    pub(super) fn new(events: &'a [Event]) -> PolledEvents<'a> {
+impl<'a> EventIndex<'a> {
+    pub(super) fn new(events: &'a [Event]) -> EventIndex<'a> {
         let mut by_key = Vec::with_capacity(events.len());
         for (position, event) in events.iter().enumerate() {
             if let Some(kv) = &event.kv {
@@ -38,7 +38,7 @@ impl<'a> PolledEvents<'a> {
             }
         }
         by_key.sort_unstable();
-        PolledEvents { events, by_key, copies: vec![OnceCell::new(); events.len()] }
+        EventIndex { events, by_key, copies: vec![OnceCell::new(); events.len()] }
     }
 
     /// The keys that have changed, each once.
@@ -50,27 +50,28 @@ impl<'a> PolledEvents<'a> {
     /// The wanted events of these keys, in the order of their revisions.
     pub(super) fn select(
         &self,
-        keys: &Keys,
-        is_wanted: impl Fn(&Event) -> bool,
+        keys: &WatchRange,
+        predicate: impl Fn(&Event) -> bool,
     ) -> Vec<Arc<SharedEvent>> {
-        let count_before = |edge: &Edge| self.by_key.partition_point(|(key, _)| edge.is_after(key));
-        let start = count_before(&keys.edges.start);
-        let end = count_before(&keys.edges.end);
+        let count_before =
+            |bound: &KeyBound| self.by_key.partition_point(|(key, _)| bound.is_after(key));
+        let start = count_before(&keys.bounds.start);
+        let end = count_before(&keys.bounds.end);
         let in_range = &self.by_key[start..end];
         let mut positions: Vec<usize> = in_range.iter().map(|(_, position)| *position).collect();
-        positions.retain(|position| is_wanted(&self.events[*position]));
+        positions.retain(|position| predicate(&self.events[*position]));
         positions.sort_unstable();
-        positions.into_iter().map(|position| self.shared(position)).collect()
+        positions.into_iter().map(|position| self.shared_event(position)).collect()
     }
 
-    fn shared(&self, position: usize) -> Arc<SharedEvent> {
-        Arc::clone(self.copies[position].get_or_init(|| copy(&self.events[position])))
+    fn shared_event(&self, position: usize) -> Arc<SharedEvent> {
+        Arc::clone(self.copies[position].get_or_init(|| deep_copy(&self.events[position])))
     }
 }
 
 /// Makes a deep copy of an event. Its keys and values are slices of the poll's answer, so a mere clone in
 /// the outbox of a slow client would keep that whole answer in memory.
-fn copy(event: &Event) -> Arc<SharedEvent> {
+fn deep_copy(event: &Event) -> Arc<SharedEvent> {
     let copy_kv = |kv: &KeyValue| KeyValue {
         key: Bytes::copy_from_slice(&kv.key),
         value: Bytes::copy_from_slice(&kv.value),
@@ -85,6 +86,6 @@ fn copy(event: &Event) -> Arc<SharedEvent> {
     Arc::new(SharedEvent { event, bytes })
 }
 
-pub(super) fn revision_of(event: &Event) -> u64 {
+pub(super) fn event_revision(event: &Event) -> u64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned())
 }

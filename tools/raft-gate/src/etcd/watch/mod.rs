@@ -15,7 +15,7 @@
 mod coverage;
 mod events;
 mod feed;
-mod keys;
+mod key_range;
 mod outbox;
 mod reader;
 mod requests;
@@ -27,68 +27,72 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::stream::{self, StreamExt};
+use raft_commands::etcd::error::EtcdError;
 pub use raft_commands::etcd::messages::{Filter, WatchCreateRequest, WatchResponse};
-use raft_commands::etcd::problem::Problem;
 
-pub use self::feed::{Feed, Job, JobResult, Question, Serial, access_check};
-pub use self::outbox::{Backlog, Message};
-use self::reader::Reader;
+pub use self::feed::{FeedJob, JobRequest, JobResult, Serial, WatchFeed, access_check_request};
+pub use self::outbox::{Backlog, WatchMessage};
+use self::reader::OutboxReader;
 use self::requests::RequestTask;
-use super::api::{Call, Messages, Protocol, User};
+use super::api::{CallContext, MessageStream, Protocol, UserIdentity};
 use super::messages::WatchRequest;
 pub use super::quota::{Permit, Quota};
 
 /// The most watches of a gate.
 const MAX_WATCHES: usize = 250_000;
 
-type SharedFeed = Arc<Mutex<Feed>>;
+type SharedFeed = Arc<Mutex<WatchFeed>>;
 
 /// All watches of the gate.
-pub(super) struct Watches {
+pub(super) struct WatchRegistry {
     /// A user's first stream adds its feed, and the feed's worker removes it when it has no streams. A
     /// thread that needs both locks takes this one before that of a feed.
-    feeds: Mutex<HashMap<User, SharedFeed>>,
+    feeds: Mutex<HashMap<UserIdentity, SharedFeed>>,
     /// Each watch holds one permit.
     quota: Arc<Quota>,
     /// The unsent bytes in the outboxes of all feeds.
     backlog: Arc<Backlog>,
 }
 
-impl Default for Watches {
-    fn default() -> Watches {
-        Watches { feeds: Mutex::default(), quota: Quota::new(MAX_WATCHES), backlog: Arc::default() }
+impl Default for WatchRegistry {
+    fn default() -> WatchRegistry {
+        WatchRegistry {
+            feeds: Mutex::default(),
+            quota: Quota::new(MAX_WATCHES),
+            backlog: Arc::default(),
+        }
     }
 }
 
-impl Watches {
+impl WatchRegistry {
     /// How many watches are open.
     pub(super) fn count(&self) -> usize {
-        self.quota.taken()
+        self.quota.in_use()
     }
 
-    pub(super) fn is_short_of_memory(&self) -> bool {
+    pub(super) fn is_memory_low(&self) -> bool {
         self.backlog.is_full()
     }
 
     /// Opens a stream in the feed of the call's user.
-    fn open(&self, call: &Call) -> (SharedFeed, Serial) {
+    fn open_stream(&self, call: &CallContext) -> (SharedFeed, Serial) {
         // The lock is held until the stream is open, so that the worker can't retire the feed meanwhile.
         let mut feeds = lock(&self.feeds);
         let feed = feeds.entry(call.user.clone()).or_insert_with(|| self.start_feed(call));
-        let stream = lock(feed).open(call.requires_leader);
+        let stream = lock(feed).open_stream(call.requires_leader);
         (Arc::clone(feed), stream)
     }
 
-    fn start_feed(&self, call: &Call) -> SharedFeed {
-        let feed = Arc::new(Mutex::new(Feed::new(Arc::clone(&self.backlog))));
+    fn start_feed(&self, call: &CallContext) -> SharedFeed {
+        let feed = Arc::new(Mutex::new(WatchFeed::new(Arc::clone(&self.backlog))));
         // The worker serves all streams of the user, so it must not inherit the options of the first.
-        let call = Call { requires_leader: false, deadline: None, ..call.clone() };
-        tokio::spawn(worker::work(call, Arc::clone(&feed)));
+        let call = CallContext { requires_leader: false, deadline: None, ..call.clone() };
+        tokio::spawn(worker::run_worker(call, Arc::clone(&feed)));
         feed
     }
 
     /// Removes the feed of a user if it has no streams. Returns whether it was removed.
-    fn retire_if_unused(&self, user: &User) -> bool {
+    fn remove_feed_if_unused(&self, user: &UserIdentity) -> bool {
         let mut feeds = lock(&self.feeds);
         let is_unused = feeds.get(user).is_some_and(|feed| !lock(feed).has_streams());
         if is_unused {
@@ -98,9 +102,12 @@ impl Watches {
     }
 }
 
-impl Call {
+impl CallContext {
     /// A stream of watches for the gate's own use, as locks and elections need it.
-    pub(super) fn watch(self, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+    pub(super) fn watch(
+        self,
+        requests: MessageStream<WatchRequest>,
+    ) -> MessageStream<WatchResponse> {
         self.serve_watches(Protocol::Grpc, requests, pending())
     }
 
@@ -109,13 +116,13 @@ impl Call {
     pub(super) fn serve_watches(
         self,
         protocol: Protocol,
-        requests: Messages<WatchRequest>,
-        stop: impl Future<Output = Problem> + Send + 'static,
-    ) -> Messages<WatchResponse> {
-        let (feed, stream) = self.api.watches.open(&self);
+        requests: MessageStream<WatchRequest>,
+        stop: impl Future<Output = EtcdError> + Send + 'static,
+    ) -> MessageStream<WatchResponse> {
+        let (feed, stream) = self.api.watches.open_stream(&self);
         let request_task = RequestTask::new(self.clone(), protocol, stream);
         let task = tokio::spawn(request_task.serve(Arc::clone(&feed), requests, stop));
-        let mut reader = Reader::new(self, protocol, feed, stream, task);
+        let mut reader = OutboxReader::new(self, protocol, feed, stream, task);
         stream::poll_fn(move |context| reader.poll_responses(context)).flatten().boxed()
     }
 }

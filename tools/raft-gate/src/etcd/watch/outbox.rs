@@ -15,13 +15,13 @@ use std::task::{Poll, Waker};
 
 use prost::Message as _;
 use raft_commands::etcd::MAX_REQUEST_BYTES;
-use raft_commands::etcd::problem::Problem;
+use raft_commands::etcd::error::EtcdError;
 
 use super::events::SharedEvent;
 use crate::etcd::messages::{Event, ResponseHeader, WatchResponse};
 
 /// The id in messages that belong to no watch, or to all.
-pub(super) const NO_WATCH: i64 = -1;
+pub(super) const NO_WATCH_ID: i64 = -1;
 
 /// An outbox with this much takes no further events.
 pub(super) const MAX_OUTBOX_BYTES: usize = 2 << 20;
@@ -36,29 +36,29 @@ const MAX_FRAGMENT_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
 const EVENT_PREFIX_BYTES: usize = 6;
 
 /// A message for a client. It shares its events with other messages until the client reads it.
-pub struct Message {
-    /// The id by which the client knows the watch, or [`NO_WATCH`].
-    pub(super) id: i64,
+pub struct WatchMessage {
+    /// The id by which the client knows the watch, or [`NO_WATCH_ID`].
+    pub(super) watch_id: i64,
     /// The revision for the header.
     pub(super) revision: u64,
-    pub(super) content: Content,
+    pub(super) content: MessageContent,
 }
 
-pub(super) enum Content {
+pub(super) enum MessageContent {
     Created,
     /// The watch wasn't created, for this reason.
-    Refused(Cow<'static, str>),
+    Rejected(Cow<'static, str>),
     /// All events of some revisions, with the options of their watch.
     Events {
         events: Vec<Arc<SharedEvent>>,
         prev_kv: bool,
         fragment: bool,
     },
-    /// The watch has got all events up to the message's revision. With [`NO_WATCH`], all watches have.
+    /// The watch has got all events up to the message's revision. With [`NO_WATCH_ID`], all watches have.
     Progress,
     Canceled(Cancellation),
     /// The error that ends the stream.
-    Failed(Problem),
+    Failed(EtcdError),
 }
 
 /// Why a watch has ended.
@@ -71,9 +71,9 @@ pub(super) struct Cancellation {
 
 impl Cancellation {
     /// The client has canceled the watch itself.
-    pub(super) const REQUESTED: Cancellation = Cancellation::because(Cow::Borrowed(""));
+    pub(super) const REQUESTED: Cancellation = Cancellation::with_reason(Cow::Borrowed(""));
 
-    pub(super) const fn because(reason: Cow<'static, str>) -> Cancellation {
+    pub(super) const fn with_reason(reason: Cow<'static, str>) -> Cancellation {
         Cancellation { compact_revision: 0, reason }
     }
 
@@ -119,7 +119,7 @@ impl Backlog {
 }
 
 pub(super) struct Outbox {
-    messages: Vec<Message>,
+    messages: Vec<WatchMessage>,
     /// The size of `messages`.
     bytes: usize,
     /// The size of the messages that the reader took last. They count for the backlog until the reader
@@ -127,9 +127,9 @@ pub(super) struct Outbox {
     taken_bytes: usize,
     backlog: Arc<Backlog>,
     /// Set when the reader has found no message, until the next push wakes it.
-    reader: Option<Waker>,
+    reader_waker: Option<Waker>,
     /// Set when the request task has found the outbox full, until the reader's next poll wakes it.
-    request_task: Option<Waker>,
+    request_task_waker: Option<Waker>,
 }
 
 impl Outbox {
@@ -139,46 +139,46 @@ impl Outbox {
             bytes: 0,
             taken_bytes: 0,
             backlog,
-            reader: None,
-            request_task: None,
+            reader_waker: None,
+            request_task_waker: None,
         }
     }
 
     pub(super) fn is_full(&self) -> bool {
         // Clients that don't read can fill the gate's backlog. So that they can't starve the others,
         // that limit doesn't apply to an outbox whose reader is waiting for a message.
-        let is_reader_waiting = self.reader.is_some();
+        let is_reader_waiting = self.reader_waker.is_some();
         let is_gate_full = self.backlog.is_full() && !is_reader_waiting;
         is_gate_full || self.bytes >= self.backlog.max_outbox_bytes
     }
 
     /// Adds the message even if the outbox is full. Callers with events ask [`Self::is_full`] first.
-    pub(super) fn push(&mut self, message: Message) {
-        let bytes = message.bytes();
+    pub(super) fn push(&mut self, message: WatchMessage) {
+        let bytes = message.memory_bytes();
         self.bytes += bytes;
         self.backlog.add(bytes);
         self.messages.push(message);
-        wake(&mut self.reader);
+        wake(&mut self.reader_waker);
     }
 
     /// Takes all messages. Even if there are none, the call may make room: it releases the messages of
     /// the previous call from the backlog.
-    pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<Message>> {
+    pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<WatchMessage>> {
         self.backlog.subtract(self.taken_bytes);
         self.taken_bytes = take(&mut self.bytes);
-        wake(&mut self.request_task);
+        wake(&mut self.request_task_waker);
         if self.messages.is_empty() {
-            self.reader = Some(waker.clone());
+            self.reader_waker = Some(waker.clone());
             return Poll::Pending;
         }
         Poll::Ready(take(&mut self.messages))
     }
 
-    pub(super) fn poll_room(&mut self, waker: &Waker) -> Poll<()> {
+    pub(super) fn poll_capacity(&mut self, waker: &Waker) -> Poll<()> {
         if !self.is_full() {
             return Poll::Ready(());
         }
-        self.request_task = Some(waker.clone());
+        self.request_task_waker = Some(waker.clone());
         Poll::Pending
     }
 }
@@ -196,34 +196,38 @@ pub(super) fn wake(task: &mut Option<Waker>) {
     }
 }
 
-impl Message {
-    pub(super) fn is_failure(&self) -> bool {
-        matches!(self.content, Content::Failed(_))
+impl WatchMessage {
+    pub(super) fn is_error(&self) -> bool {
+        matches!(self.content, MessageContent::Failed(_))
     }
 
     /// The memory that the message takes, if no other message shares its events.
-    fn bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         let event_bytes: usize = match &self.content {
-            Content::Events { events, .. } => events.iter().map(|event| event.bytes).sum(),
+            MessageContent::Events { events, .. } => events.iter().map(|event| event.bytes).sum(),
             _ => 0,
         };
-        size_of::<Message>() + event_bytes
+        size_of::<WatchMessage>() + event_bytes
     }
 
     /// The message as the client gets it: one response, or its fragments.
-    pub fn responses(self, header: Option<ResponseHeader>) -> Vec<Result<WatchResponse, Problem>> {
+    pub fn into_responses(
+        self,
+        header: Option<ResponseHeader>,
+    ) -> Vec<Result<WatchResponse, EtcdError>> {
         let revision = self.revision.cast_signed();
         let header = header.map(|header| ResponseHeader { revision, ..header });
-        let mut response = WatchResponse { header, watch_id: self.id, ..WatchResponse::default() };
+        let mut response =
+            WatchResponse { header, watch_id: self.watch_id, ..WatchResponse::default() };
         match self.content {
-            Content::Created => response.created = true,
+            MessageContent::Created => response.created = true,
             // In etcd, a refused watch is created and canceled in one response.
-            Content::Refused(reason) => {
+            MessageContent::Rejected(reason) => {
                 response.created = true;
                 response.canceled = true;
                 response.cancel_reason = reason.into_owned();
             }
-            Content::Events { events, prev_kv, fragment } => {
+            MessageContent::Events { events, prev_kv, fragment } => {
                 let events = events.iter().map(|shared| Event {
                     r#type: shared.event.r#type,
                     kv: shared.event.kv.clone(),
@@ -231,38 +235,44 @@ impl Message {
                     prev_kv: if prev_kv { shared.event.prev_kv.clone() } else { None },
                 });
                 if fragment {
-                    return fragments(response, events).into_iter().map(Ok).collect();
+                    return split_into_fragments(response, events).into_iter().map(Ok).collect();
                 }
                 response.events = events.collect();
             }
-            Content::Progress => {}
-            Content::Canceled(Cancellation { compact_revision, reason }) => {
+            MessageContent::Progress => {}
+            MessageContent::Canceled(Cancellation { compact_revision, reason }) => {
                 response.canceled = true;
                 response.compact_revision = compact_revision.cast_signed();
                 response.cancel_reason = reason.into_owned();
             }
-            Content::Failed(problem) => return vec![Err(problem)],
+            MessageContent::Failed(error) => return vec![Err(error)],
         }
         vec![Ok(response)]
     }
 }
 
 /// Spreads events over copies of an empty response. All but the last are marked as `fragment`.
-fn fragments(empty: WatchResponse, events: impl Iterator<Item = Event>) -> Vec<WatchResponse> {
-    let marked = WatchResponse { fragment: true, ..empty.clone() };
-    let room_bytes = MAX_FRAGMENT_BYTES - marked.encoded_len();
+fn split_into_fragments(
+    template: WatchResponse,
+    events: impl Iterator<Item = Event>,
+) -> Vec<WatchResponse> {
+    let fragment_template = WatchResponse { fragment: true, ..template.clone() };
+    let capacity = MAX_FRAGMENT_BYTES - fragment_template.encoded_len();
     let mut responses = Vec::new();
     let mut fragment_events = Vec::new();
     let mut fragment_bytes = 0;
     for event in events {
         let event_bytes = event.encoded_len() + EVENT_PREFIX_BYTES;
-        if !fragment_events.is_empty() && fragment_bytes + event_bytes >= room_bytes {
-            responses.push(WatchResponse { events: take(&mut fragment_events), ..marked.clone() });
+        if !fragment_events.is_empty() && fragment_bytes + event_bytes >= capacity {
+            responses.push(WatchResponse {
+                events: take(&mut fragment_events),
+                ..fragment_template.clone()
+            });
             fragment_bytes = 0;
         }
         fragment_events.push(event);
         fragment_bytes += event_bytes;
     }
-    responses.push(WatchResponse { events: fragment_events, ..empty });
+    responses.push(WatchResponse { events: fragment_events, ..template });
     responses
 }

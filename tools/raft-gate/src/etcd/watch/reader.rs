@@ -3,19 +3,19 @@
 use std::task::{Context, Poll, ready};
 
 use futures_util::stream::{self, Stream};
-use raft_commands::etcd::problem::{COMPACTED, Problem};
+use raft_commands::etcd::error::{COMPACTED, EtcdError};
 use tokio::task::JoinHandle;
 
 use super::feed::Serial;
-use super::outbox::{Content, Message};
+use super::outbox::{MessageContent, WatchMessage};
 use super::{SharedFeed, lock};
-use crate::etcd::api::{Call, Protocol};
+use crate::etcd::api::{CallContext, Protocol};
 use crate::etcd::header::NO_TERM;
 use crate::etcd::messages::{ResponseHeader, WatchResponse};
 
 /// Reads the outbox of one stream. Dropping the reader closes the stream and its watches.
-pub(super) struct Reader {
-    call: Call,
+pub(super) struct OutboxReader {
+    call: CallContext,
     protocol: Protocol,
     feed: SharedFeed,
     stream: Serial,
@@ -25,15 +25,15 @@ pub(super) struct Reader {
     has_failed: bool,
 }
 
-impl Reader {
+impl OutboxReader {
     pub(super) fn new(
-        call: Call,
+        call: CallContext,
         protocol: Protocol,
         feed: SharedFeed,
         stream: Serial,
         request_task: JoinHandle<()>,
-    ) -> Reader {
-        Reader { call, protocol, feed, stream, request_task, has_failed: false }
+    ) -> OutboxReader {
+        OutboxReader { call, protocol, feed, stream, request_task, has_failed: false }
     }
 
     /// Takes all messages from the outbox, and returns their responses, or `None` when the stream has ended.
@@ -41,7 +41,7 @@ impl Reader {
     pub(super) fn poll_responses(
         &mut self,
         context: &Context,
-    ) -> Poll<Option<impl Stream<Item = Result<WatchResponse, Problem>> + use<>>> {
+    ) -> Poll<Option<impl Stream<Item = Result<WatchResponse, EtcdError>> + use<>>> {
         if self.has_failed {
             return Poll::Ready(None);
         }
@@ -50,80 +50,86 @@ impl Reader {
         let term = feed.term();
         drop(feed);
 
-        if let Some(failure) = messages.iter().position(Message::is_failure) {
-            messages.truncate(failure + 1);
+        if let Some(error_index) = messages.iter().position(WatchMessage::is_error) {
+            messages.truncate(error_index + 1);
             self.has_failed = true;
         }
         if self.protocol == Protocol::Json {
-            messages.iter_mut().for_each(explain_compaction);
+            messages.iter_mut().for_each(add_compaction_reason);
         }
         // Each message fills in its own revision.
         let header = self.call.header(0, term);
-        Poll::Ready(Some(stream::iter(responses(messages, header))))
+        Poll::Ready(Some(stream::iter(build_responses(messages, header))))
     }
 }
 
-impl Drop for Reader {
+impl Drop for OutboxReader {
     fn drop(&mut self) {
         self.request_task.abort();
-        lock(&self.feed).close(self.stream);
+        lock(&self.feed).close_stream(self.stream);
     }
 }
 
 /// The responses to these messages, of which only the last may be the stream's error.
-fn responses(
-    messages: Vec<Message>,
+fn build_responses(
+    messages: Vec<WatchMessage>,
     header: Option<ResponseHeader>,
-) -> impl Iterator<Item = Result<WatchResponse, Problem>> {
-    let is_stream_ending = messages.last().is_some_and(Message::is_failure);
+) -> impl Iterator<Item = Result<WatchResponse, EtcdError>> {
+    let is_stream_ending = messages.last().is_some_and(WatchMessage::is_error);
     messages.into_iter().flat_map(move |message| {
         let mut header = header.clone();
         // The progress notifications before an error follow no answer of a leader, and the stream may be
         // ending because there is none. So they claim no term.
         if is_stream_ending
-            && matches!(message.content, Content::Progress)
+            && matches!(message.content, MessageContent::Progress)
             && let Some(header) = &mut header
         {
             header.raft_term = NO_TERM;
         }
-        message.responses(header)
+        message.into_responses(header)
     })
 }
 
 /// Adds a text to the cancellation of a compacted watch, for clients of JSON. Clients of gRPC get only
 /// `compact_revision`, as from etcd.
-fn explain_compaction(message: &mut Message) {
-    if let Content::Canceled(cancellation) = &mut message.content
+fn add_compaction_reason(message: &mut WatchMessage) {
+    if let MessageContent::Canceled(cancellation) = &mut message.content
         && cancellation.compact_revision != 0
         && cancellation.reason.is_empty()
     {
-        cancellation.reason = COMPACTED.text;
+        cancellation.reason = COMPACTED.message;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_commands::etcd::problem::NO_LEADER;
+    use raft_commands::etcd::error::NO_LEADER;
 
     use super::*;
 
     const TERM: u64 = 5;
 
     /// The terms in the responses to messages with these contents. An error has no header.
-    fn terms(contents: Vec<Content>) -> Vec<u64> {
-        let message = |content| Message { id: 0, revision: 11, content };
+    fn response_terms(contents: Vec<MessageContent>) -> Vec<u64> {
+        let message = |content| WatchMessage { watch_id: 0, revision: 11, content };
         let messages = contents.into_iter().map(message).collect();
         let header = Some(ResponseHeader { raft_term: TERM, ..ResponseHeader::default() });
-        let headers = responses(messages, header).filter_map(|response| response.ok()?.header);
+        let headers =
+            build_responses(messages, header).filter_map(|response| response.ok()?.header);
         headers.map(|header| header.raft_term).collect()
     }
 
     #[test]
-    fn only_the_progress_notifications_before_an_error_lack_the_term() {
-        let events = || Content::Events { events: Vec::new(), prev_kv: false, fragment: false };
-        assert_eq!(terms(vec![events(), Content::Progress]), [TERM, TERM]);
-        let ending =
-            vec![Content::Created, events(), Content::Progress, Content::Failed(NO_LEADER)];
-        assert_eq!(terms(ending), [TERM, TERM, NO_TERM]);
+    fn only_progress_notifications_before_an_error_omit_the_term() {
+        let events =
+            || MessageContent::Events { events: Vec::new(), prev_kv: false, fragment: false };
+        assert_eq!(response_terms(vec![events(), MessageContent::Progress]), [TERM, TERM]);
+        let failing_stream = vec![
+            MessageContent::Created,
+            events(),
+            MessageContent::Progress,
+            MessageContent::Failed(NO_LEADER),
+        ];
+        assert_eq!(response_terms(failing_stream), [TERM, TERM, NO_TERM]);
     }
 }

@@ -14,69 +14,69 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
-use raft_commands::etcd::Span;
-use raft_commands::etcd::problem::{BUSY, Code, FUTURE_REVISION, NO_LEADER, Problem};
+use raft_commands::etcd::KeySpan;
+use raft_commands::etcd::error::{BUSY, Code, EtcdError, FUTURE_REVISION, NO_LEADER};
 use tokio::time::sleep;
 
-use super::feed::{EMPTY_RANGE, Feed, Serial};
-use super::keys::Keys;
-use super::outbox::{Cancellation, Content, NO_WATCH};
+use super::feed::{EMPTY_RANGE, Serial, WatchFeed};
+use super::key_range::WatchRange;
+use super::outbox::{Cancellation, MessageContent, NO_WATCH_ID};
 use super::worker::check_access;
 use super::{SharedFeed, lock};
-use crate::etcd::api::{Call, Messages, Protocol};
-use crate::etcd::failure::{RETRY_PAUSE, is_transient};
+use crate::etcd::api::{CallContext, MessageStream, Protocol};
+use crate::etcd::errors::{RETRY_DELAY, is_transient};
 use crate::etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest};
 
-/// The most requests of a stream whose checks are in flight at a time. See [`check_for`].
-const MAX_PIPELINED: usize = 256;
+/// The most requests of a stream whose checks are in flight at a time. See [`check_request`].
+const MAX_PIPELINED_REQUESTS: usize = 256;
 
 pub(super) struct RequestTask {
-    call: Call,
+    call: CallContext,
     protocol: Protocol,
     stream: Serial,
     /// Whether the task has answered the stream's first request, which is special over JSON.
-    has_answered: bool,
+    has_responded: bool,
 }
 
 impl RequestTask {
-    pub(super) fn new(call: Call, protocol: Protocol, stream: Serial) -> RequestTask {
-        RequestTask { call, protocol, stream, has_answered: false }
+    pub(super) fn new(call: CallContext, protocol: Protocol, stream: Serial) -> RequestTask {
+        RequestTask { call, protocol, stream, has_responded: false }
     }
 
     /// Answers the requests in their order, and ends the stream at an error or at `stop`.
     pub(super) async fn serve(
         mut self,
         feed: SharedFeed,
-        requests: Messages<WatchRequest>,
-        stop: impl Future<Output = Problem>,
+        requests: MessageStream<WatchRequest>,
+        stop: impl Future<Output = EtcdError>,
     ) {
-        let problem = tokio::select! {
+        let error = tokio::select! {
             biased;
-            problem = stop => problem,
+            error = stop => error,
             // After the client's last request `answer_all` returns `Ok`, which doesn't match. The watches
             // then go on until `stop`.
-            Err(problem) = self.answer_all(&feed, requests) => problem,
+            Err(error) = self.handle_requests(&feed, requests) => error,
         };
-        lock(&feed).end_stream(self.stream, problem);
+        lock(&feed).end_stream(self.stream, error);
     }
 
-    async fn answer_all(
+    async fn handle_requests(
         &mut self,
         feed: &SharedFeed,
-        requests: Messages<WatchRequest>,
-    ) -> Result<(), Problem> {
-        let mut chunks = requests.map_ok(with_lowest_key_if_empty).ready_chunks(MAX_PIPELINED);
+        requests: MessageStream<WatchRequest>,
+    ) -> Result<(), EtcdError> {
+        let mut chunks = requests.map_ok(normalize_empty_key).ready_chunks(MAX_PIPELINED_REQUESTS);
         while let Some(chunk) = chunks.next().await {
-            let mut unanswered = &chunk[..];
-            while !unanswered.is_empty() {
+            let mut pending = &chunk[..];
+            while !pending.is_empty() {
                 // A client that doesn't read must not be able to pile up answers.
-                poll_fn(|context| lock(feed).poll_room(self.stream, context.waker())).await;
-                let checks = unanswered.iter().map(|request| check_for(&self.call, request));
+                poll_fn(|context| lock(feed).poll_capacity(self.stream, context.waker())).await;
+                let checks = pending.iter().map(|request| check_request(&self.call, request));
                 let checks = join_all(checks).await;
-                let answered = self.answer_some(&mut lock(feed), unanswered, checks)?;
-                unanswered = &unanswered[answered..];
-                if !unanswered.is_empty() {
-                    sleep(RETRY_PAUSE).await;
+                let handled_count = self.handle_batch(&mut lock(feed), pending, checks)?;
+                pending = &pending[handled_count..];
+                if !pending.is_empty() {
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -85,57 +85,63 @@ impl RequestTask {
 
     /// Answers requests in order, each with the result of its check. Stops before the first one whose check
     /// has failed transiently and must be retried. Returns how many it has answered.
-    fn answer_some(
+    fn handle_batch(
         &mut self,
-        feed: &mut Feed,
-        requests: &[Result<WatchRequest, Problem>],
-        checks: Vec<Result<ResponseHeader, Problem>>,
-    ) -> Result<usize, Problem> {
-        for (answered, (request, check)) in requests.iter().zip(checks).enumerate() {
+        feed: &mut WatchFeed,
+        requests: &[Result<WatchRequest, EtcdError>],
+        checks: Vec<Result<ResponseHeader, EtcdError>>,
+    ) -> Result<usize, EtcdError> {
+        for (handled_count, (request, check)) in requests.iter().zip(checks).enumerate() {
             // A request that can't be read ends the stream, once those before it are answered.
-            let request = request.as_ref().map_err(Problem::clone)?;
+            let request = request.as_ref().map_err(EtcdError::clone)?;
             let revision = match check {
-                Err(problem) if problem.is_outage() && self.call.requires_leader => {
+                Err(error) if error.is_outage() && self.call.requires_leader => {
                     return Err(NO_LEADER);
                 }
-                Err(problem) if is_transient(&problem) => return Ok(answered),
+                Err(error) if is_transient(&error) => return Ok(handled_count),
                 // A permanent failure refuses a new watch, but ends the stream if it asked for progress.
-                Err(problem) => Err(problem),
+                Err(error) => Err(error),
                 Ok(header) => {
-                    feed.note_header(&header);
+                    feed.observe_header(&header);
                     Ok(header.revision.cast_unsigned())
                 }
             };
             if let Some(create) = &request.create_request {
-                self.create(feed, create, revision)?;
+                self.create_watch(feed, create, revision)?;
             } else if let Some(cancel) = &request.cancel_request {
-                feed.cancel(self.stream, cancel.watch_id);
+                feed.cancel_watch(self.stream, cancel.watch_id);
             } else if request.progress_request.is_some() {
                 feed.request_progress(self.stream, revision?);
             }
-            self.has_answered = true;
+            self.has_responded = true;
         }
         Ok(requests.len())
     }
 
-    /// Creates or refuses a watch. `checked` is the result of its access check: the revision at which the
+    /// Creates or refuses a watch. `check_result` is the result of its access check: the revision at which the
     /// user could read the keys, or the reason to refuse. If this returns an error, the stream ends.
-    fn create(
+    fn create_watch(
         &self,
-        feed: &mut Feed,
+        feed: &mut WatchFeed,
         request: &WatchCreateRequest,
-        checked: Result<u64, Problem>,
-    ) -> Result<(), Problem> {
-        if self.protocol == Protocol::Json && !self.has_answered {
+        check_result: Result<u64, EtcdError>,
+    ) -> Result<(), EtcdError> {
+        if self.protocol == Protocol::Json && !self.has_responded {
             // A failed check ends the stream, so that the client gets it as an HTTP status.
-            return self.create_first_in_json(feed, request, checked?);
+            return self.create_first_json_watch(feed, request, check_result?);
         }
         let api = &self.call.api;
-        match checked {
-            Ok(revision) => feed.create(self.stream, request, revision, api.watches.quota.take()),
-            Err(problem) => {
-                api.note_refusal(&self.call.user, self.call.address, &problem);
-                feed.send(self.stream, NO_WATCH, Content::Refused(reason_of(problem)));
+        match check_result {
+            Ok(revision) => {
+                feed.create_watch(self.stream, request, revision, api.watches.quota.try_acquire())
+            }
+            Err(error) => {
+                api.audit_denial(&self.call.user, self.call.client_addr, &error);
+                feed.send(
+                    self.stream,
+                    NO_WATCH_ID,
+                    MessageContent::Rejected(format_cancel_reason(error)),
+                );
             }
         }
         Ok(())
@@ -143,26 +149,26 @@ impl RequestTask {
 
     /// Creates the first watch of a JSON stream, whose answer decides the HTTP status. So a lack of permits
     /// is an error of the whole stream here, and not a refusal of the watch.
-    fn create_first_in_json(
+    fn create_first_json_watch(
         &self,
-        feed: &mut Feed,
+        feed: &mut WatchFeed,
         request: &WatchCreateRequest,
         revision: u64,
-    ) -> Result<(), Problem> {
-        let permit = self.call.api.watches.quota.take().ok_or(BUSY)?;
+    ) -> Result<(), EtcdError> {
+        let permit = self.call.api.watches.quota.try_acquire().ok_or(BUSY)?;
         match immediate_cancellation(request, revision) {
             Some(cancellation) => {
-                feed.send(self.stream, request.watch_id, Content::Created);
-                feed.send(self.stream, request.watch_id, Content::Canceled(cancellation));
+                feed.send(self.stream, request.watch_id, MessageContent::Created);
+                feed.send(self.stream, request.watch_id, MessageContent::Canceled(cancellation));
             }
-            None => feed.create(self.stream, request, revision, Some(permit)),
+            None => feed.create_watch(self.stream, request, revision, Some(permit)),
         }
         Ok(())
     }
 }
 
 /// As in etcd, an empty key means the lowest one.
-fn with_lowest_key_if_empty(mut request: WatchRequest) -> WatchRequest {
+fn normalize_empty_key(mut request: WatchRequest) -> WatchRequest {
     if let Some(create) = &mut request.create_request
         && create.key.is_empty()
     {
@@ -173,13 +179,13 @@ fn with_lowest_key_if_empty(mut request: WatchRequest) -> WatchRequest {
 
 /// Asks the cluster what the answer to a request needs: the current revision, and for a new watch
 /// whether the user may read its keys.
-async fn check_for(
-    call: &Call,
-    request: &Result<WatchRequest, Problem>,
-) -> Result<ResponseHeader, Problem> {
+async fn check_request(
+    call: &CallContext,
+    request: &Result<WatchRequest, EtcdError>,
+) -> Result<ResponseHeader, EtcdError> {
     match request {
         Ok(WatchRequest { create_request: Some(create), .. }) => {
-            let span = Span { key: create.key.clone(), range_end: create.range_end.clone() };
+            let span = KeySpan { key: create.key.clone(), range_end: create.range_end.clone() };
             check_access(call, Some(span)).await
         }
         Ok(WatchRequest { progress_request: Some(_), .. }) => check_access(call, None).await,
@@ -190,23 +196,26 @@ async fn check_for(
 
 /// Why the first watch of a JSON client ends as soon as it is created, if it does.
 fn immediate_cancellation(request: &WatchCreateRequest, revision: u64) -> Option<Cancellation> {
-    if Keys::of(&request.key, &request.range_end).is_none() {
-        return Some(Cancellation::because(EMPTY_RANGE.into()));
+    if WatchRange::from_request(&request.key, &request.range_end).is_none() {
+        return Some(Cancellation::with_reason(EMPTY_RANGE.into()));
     }
     // A client asks for a future revision if it saw that revision before the cluster was restored from an
     // older backup. A watch that waited for it would miss the changes until then. "Compacted" makes the
     // client read the keys again.
-    let next = revision + 1;
-    let is_future = request.start_revision.max(0).cast_unsigned() > next;
-    is_future.then_some(Cancellation { compact_revision: next, reason: FUTURE_REVISION.text })
+    let next_revision = revision + 1;
+    let is_future = request.start_revision.max(0).cast_unsigned() > next_revision;
+    is_future.then_some(Cancellation {
+        compact_revision: next_revision,
+        reason: FUTURE_REVISION.message,
+    })
 }
 
 /// The reason of a refusal as etcd writes it. The Go client recognises this text, and logs in again.
-fn reason_of(Problem { code, text }: Problem) -> Cow<'static, str> {
+fn format_cancel_reason(EtcdError { code, message }: EtcdError) -> Cow<'static, str> {
     match code {
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
-            format!("rpc error: code = {code:?} desc = {text}").into()
+            format!("rpc error: code = {code:?} desc = {message}").into()
         }
-        _ => text,
+        _ => message,
     }
 }

@@ -6,37 +6,40 @@ use bytes::Bytes;
 use interavl::IntervalTree;
 
 use super::feed::Serial;
-use super::keys::{Edge, Keys};
+use super::key_range::{KeyBound, WatchRange};
 
 /// Watches by their keys. Those with the same range share a node of the tree.
 #[derive(Default)]
-pub(super) struct WatchTree(IntervalTree<Edge, BTreeSet<Serial>>);
+pub(super) struct WatchTree(IntervalTree<KeyBound, BTreeSet<Serial>>);
 
 impl WatchTree {
-    pub(super) fn insert(&mut self, keys: &Keys, watch: Serial) {
-        self.0.entry(keys.edges.clone()).or_default().insert(watch);
+    pub(super) fn insert(&mut self, keys: &WatchRange, watch: Serial) {
+        self.0.entry(keys.bounds.clone()).or_default().insert(watch);
     }
 
-    pub(super) fn remove(&mut self, keys: &Keys, watch: Serial) {
-        let Some(watches) = self.0.get_mut(&keys.edges) else { return };
+    pub(super) fn remove(&mut self, keys: &WatchRange, watch: Serial) {
+        let Some(watches) = self.0.get_mut(&keys.bounds) else { return };
         watches.remove(&watch);
         if watches.is_empty() {
-            self.0.remove(&keys.edges);
+            self.0.remove(&keys.bounds);
         }
     }
 
     /// The watches of any of these keys.
-    pub(super) fn watches_of<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> BTreeSet<Serial> {
-        let mut found = BTreeSet::new();
+    pub(super) fn matching_watches<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a Bytes>,
+    ) -> BTreeSet<Serial> {
+        let mut matches = BTreeSet::new();
         for key in keys {
-            for (_, watches) in self.0.iter_overlaps(&Keys::single(key).edges) {
+            for (_, watches) in self.0.iter_overlaps(&WatchRange::single(key).bounds) {
                 // A watch is in only one node, and a node's watches are added together. So if its first
-                // watch is in `found`, an earlier key has added them all, and the node can be skipped.
-                if watches.first().is_some_and(|first| !found.contains(first)) {
-                    found.extend(watches);
+                // watch is in `matches`, an earlier key has added them all, and the node can be skipped.
+                if watches.first().is_some_and(|first| !matches.contains(first)) {
+                    matches.extend(watches);
                 }
             }
         }
-        found
+        matches
     }
 }

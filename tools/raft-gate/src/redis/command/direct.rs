@@ -5,16 +5,17 @@
 //! A pipeline of them, such as the `INCR` and `EXPIRE` of a rate limiter, takes one commit. And a leader that is
 //! short of memory sees without an execution that a deletion or the renewal of a lock adds no data.
 //!
-//! The commands of many clients share one transaction. [`Direct::parse`] recognises a command, and
-//! [`Direct::add`] adds its steps. When the store has answered each step, [`Steps::reply`] makes the reply.
+//! The commands of many clients share one transaction. [`DirectCommand::parse`] recognises a command, and
+//! [`DirectCommand::append_to`] adds its steps. When the store has answered each step, [`CommandSteps::build_reply`] makes the reply.
 
 use bytes::Bytes;
-use raft_commands::redis::expiry::{Expiry, Left, Since, Unit};
-use raft_commands::redis::set_options::{Condition, Set, SetAnswer, parse_set};
-use raft_commands::redis::{Mistake, Reply, WRONG_TYPE, Words};
-use raft_model::Malformed;
+use raft_commands::redis::expiry::{ExpiryArg, TimeBase, TimeUnit, Ttl};
+use raft_commands::redis::set_options::{SetCommand, SetCondition, SetReplyKind, parse_set};
+use raft_commands::redis::{ArgError, Args, Reply, WRONG_TYPE};
+use raft_model::DecodeError;
 use raft_state::kv::{
-    self, Action, Answer, Lifetime, MAX_STEPS, Operation, Refusal, TransactionBuilder,
+    self, Action, CommandRejection, ExpiryPolicy, MAX_STEPS, Operation, Response,
+    TransactionBuilder,
 };
 
 /// About what a step takes in a transaction beside its key and value.
@@ -22,67 +23,71 @@ const STEP_OVERHEAD_BYTES: usize = 32;
 
 /// A command that the store can carry out without the leader's executor.
 #[derive(Debug)]
-pub(crate) enum Direct {
-    Set { key: Bytes, value: Bytes, when: When, expiry: Expiry },
-    Increment { key: Bytes, by: i64 },
+pub(crate) enum DirectCommand {
+    Set { key: Bytes, value: Bytes, mode: SetMode, expiry: ExpiryArg },
+    Increment { key: Bytes, delta: i64 },
     Delete { keys: Vec<Bytes> },
-    Expire { key: Bytes, expiry: Expiry },
+    Expire { key: Bytes, expiry: ExpiryArg },
 }
 
 /// The options `NX` and `XX` of `SET`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum When {
+pub(crate) enum SetMode {
     Always,
-    Absent,
-    Present,
+    IfAbsent,
+    IfPresent,
 }
 
 /// What a command has added to a transaction.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Steps {
+pub(crate) struct CommandSteps {
     pub(crate) count: usize,
     /// Makes the command's reply from the answers to these steps.
-    pub(crate) reply: fn(&[Answer<'_>]) -> Reply,
+    pub(crate) build_reply: fn(&[Response<'_>]) -> Reply,
 }
 
 /// The room that a command takes in a transaction.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
+pub(crate) struct CommandSize {
     pub(crate) steps: usize,
     pub(crate) bytes: usize,
 }
 
-impl Direct {
+impl DirectCommand {
     /// Reads the words after a command's name. `None` if it must be executed.
     pub(crate) fn parse(
         name: &'static str,
-        words: &mut Words<'_>,
-    ) -> Result<Option<Direct>, Mistake> {
-        match Direct::parse_with_valid_keys(name, words) {
+        args: &mut Args<'_>,
+    ) -> Result<Option<DirectCommand>, ArgError> {
+        match DirectCommand::parse_with_valid_keys(name, args) {
             // A transaction can't name an impossible key. The executor takes it for absent.
-            Err(mistake) if mistake.is_limit() => Ok(None),
-            parsed => parsed,
+            Err(error) if error.is_cluster_limit() => Ok(None),
+            result => result,
         }
     }
 
     fn parse_with_valid_keys(
         name: &'static str,
-        words: &mut Words<'_>,
-    ) -> Result<Option<Direct>, Mistake> {
+        args: &mut Args<'_>,
+    ) -> Result<Option<DirectCommand>, ArgError> {
         Ok(match name {
-            "set" => Direct::of_set(parse_set(words)?),
-            "incr" => Some(Direct::Increment { key: words.key()?, by: 1 }),
+            "set" => DirectCommand::from_set(parse_set(args)?),
+            "incr" => Some(DirectCommand::Increment { key: args.next_key()?, delta: 1 }),
             // This is what `incr()` of redis-py sends.
-            "incrby" => Some(Direct::Increment { key: words.key()?, by: words.integer()? }),
-            "del" | "unlink" if words.len() <= MAX_STEPS => {
-                Some(Direct::Delete { keys: words.keys()? })
+            "incrby" => Some(DirectCommand::Increment {
+                key: args.next_key()?,
+                delta: args.next_integer()?,
+            }),
+            "del" | "unlink" if args.len() <= MAX_STEPS => {
+                Some(DirectCommand::Delete { keys: args.remaining_keys()? })
             }
             // Without an option such as `NX`.
-            "expire" | "pexpire" | "expireat" | "pexpireat" if words.len() == 2 => {
-                let key = words.key()?;
-                let since = if name.ends_with("at") { Since::UnixEpoch } else { Since::Now };
-                let expiry = Expiry::read(words.integer()?, unit_of(name), since, name)?;
-                Some(Direct::Expire { key, expiry })
+            "expire" | "pexpire" | "expireat" | "pexpireat" if args.len() == 2 => {
+                let key = args.next_key()?;
+                let origin = if name.ends_with("at") { TimeBase::UnixEpoch } else { TimeBase::Now };
+                let expiry =
+                    ExpiryArg::from_number(args.next_integer()?, time_unit(name), origin, name)?;
+                Some(DirectCommand::Expire { key, expiry })
             }
             _ => None,
         })
@@ -90,147 +95,167 @@ impl Direct {
 
     /// `None` if this `SET` reads the old value. It must then be executed, because only the executor says
     /// `WRONGTYPE` if the key holds a collection.
-    fn of_set(Set { key, value, condition, expiry, answer }: Set) -> Option<Direct> {
-        let when = match condition {
-            Condition::None => When::Always,
-            Condition::Absent => When::Absent,
-            Condition::Present => When::Present,
-            Condition::Equal(_) | Condition::NotEqual(_) => return None,
+    fn from_set(
+        SetCommand { key, value, condition, expiry, reply_kind }: SetCommand,
+    ) -> Option<DirectCommand> {
+        let mode = match condition {
+            SetCondition::None => SetMode::Always,
+            SetCondition::Absent => SetMode::IfAbsent,
+            SetCondition::Present => SetMode::IfPresent,
+            SetCondition::Equal(_) | SetCondition::NotEqual(_) => return None,
         };
-        (answer == SetAnswer::Done).then_some(Direct::Set { key, value, when, expiry })
+        (reply_kind == SetReplyKind::Status).then_some(DirectCommand::Set {
+            key,
+            value,
+            mode,
+            expiry,
+        })
     }
 
-    pub(crate) fn size(&self) -> Size {
+    pub(crate) fn size(&self) -> CommandSize {
         let (steps, bytes) = match self {
-            Direct::Set { key, value, .. } => (1, key.len() + value.len()),
-            Direct::Increment { key, .. } | Direct::Expire { key, .. } => (1, key.len()),
-            Direct::Delete { keys } => (keys.len(), keys.iter().map(Bytes::len).sum()),
+            DirectCommand::Set { key, value, .. } => (1, key.len() + value.len()),
+            DirectCommand::Increment { key, .. } | DirectCommand::Expire { key, .. } => {
+                (1, key.len())
+            }
+            DirectCommand::Delete { keys } => (keys.len(), keys.iter().map(Bytes::len).sum()),
         };
-        Size { steps, bytes: bytes + steps * STEP_OVERHEAD_BYTES }
+        CommandSize { steps, bytes: bytes + steps * STEP_OVERHEAD_BYTES }
     }
 
     /// Refuses a value that is too long. Otherwise a node would refuse it together with all other commands of
     /// its transaction.
-    pub(crate) fn check_value(&self, max_bytes: Option<u64>) -> Result<(), Mistake> {
+    pub(crate) fn check_value_size(&self, max_bytes: Option<u64>) -> Result<(), ArgError> {
         match (self, max_bytes) {
-            (Direct::Set { value, .. }, Some(most)) if value.len() as u64 > most => {
+            (DirectCommand::Set { value, .. }, Some(max)) if value.len() as u64 > max => {
                 let bytes = value.len();
-                let text = format!("the value has {bytes} bytes; MaxValueSize allows {most}");
-                Err(Mistake::Text(text))
+                let text = format!("the value has {bytes} bytes; MaxValueSize allows {max}");
+                Err(ArgError::Formatted(text))
             }
             _ => Ok(()),
         }
     }
 
-    /// Adds its steps to a transaction. They run whatever the other steps do. `wall` is the wall clock, in
+    /// Adds its steps to a transaction. They run whatever the other steps do. `unix_millis` is the wall clock, in
     /// milliseconds since 1970.
-    pub(crate) fn add(&self, wall: i64, out: &mut TransactionBuilder) -> Result<Steps, Malformed> {
+    pub(crate) fn append_to(
+        &self,
+        unix_millis: i64,
+        txn: &mut TransactionBuilder,
+    ) -> Result<CommandSteps, DecodeError> {
         match self {
-            Direct::Set { key, value, when, expiry } => {
-                let action = put(key, value, expiry.left(wall));
-                match when {
-                    When::Always => {
-                        out.then_do(&action);
+            DirectCommand::Set { key, value, mode, expiry } => {
+                let action = put_action(key, value, expiry.to_ttl(unix_millis));
+                match mode {
+                    SetMode::Always => {
+                        txn.then_do(&action);
                     }
-                    When::Absent => add_if(&kv::Condition::absent(key), &action, out)?,
-                    When::Present => add_if(&kv::Condition::present(key), &action, out)?,
+                    SetMode::IfAbsent => {
+                        append_conditional(&kv::Condition::absent(key), &action, txn)?
+                    }
+                    SetMode::IfPresent => {
+                        append_conditional(&kv::Condition::present(key), &action, txn)?
+                    }
                 }
-                Ok(Steps { count: 1, reply: ok_if_done })
+                Ok(CommandSteps { count: 1, build_reply: set_reply })
             }
-            Direct::Increment { key, by } => {
+            DirectCommand::Increment { key, delta } => {
                 // An increment fails if the value is no number. As an `Attempt` it fails alone, whereas a
                 // `Change` would undo the steps of other clients.
-                out.then_do(&Action::Attempt(Operation::Increment { key, by: *by }));
-                Ok(Steps { count: 1, reply: new_number })
+                txn.then_do(&Action::Attempt(Operation::Increment { key, by: *delta }));
+                Ok(CommandSteps { count: 1, build_reply: increment_reply })
             }
-            Direct::Delete { keys } => {
+            DirectCommand::Delete { keys } => {
                 for key in keys {
-                    out.then_do(&Action::Change(Operation::Delete { key }));
+                    txn.then_do(&Action::Change(Operation::Delete { key }));
                 }
-                Ok(Steps { count: keys.len(), reply: count_deleted })
+                Ok(CommandSteps { count: keys.len(), build_reply: delete_reply })
             }
-            Direct::Expire { key, expiry } => {
-                let operation = match expiry.left(wall) {
-                    Left::Time(time) => {
-                        Operation::SetLifetime { key, lifetime: Lifetime::TimeToLive(time) }
+            DirectCommand::Expire { key, expiry } => {
+                let operation = match expiry.to_ttl(unix_millis) {
+                    Ttl::Remaining(ttl) => {
+                        Operation::SetLifetime { key, lifetime: ExpiryPolicy::TimeToLive(ttl) }
                     }
                     // As in Redis, an expiry in the past deletes the key.
                     _ => Operation::Delete { key },
                 };
-                out.then_do(&Action::Change(operation));
-                Ok(Steps { count: 1, reply: one_if_existed })
+                txn.then_do(&Action::Change(operation));
+                Ok(CommandSteps { count: 1, build_reply: expire_reply })
             }
         }
     }
 }
 
 /// `PSETEX`, `PEXPIRE` and `PEXPIREAT` take milliseconds.
-pub(super) fn unit_of(name: &str) -> Unit {
-    if name.starts_with('p') { Unit::Milliseconds } else { Unit::Seconds }
+pub(super) fn time_unit(name: &str) -> TimeUnit {
+    if name.starts_with('p') { TimeUnit::Milliseconds } else { TimeUnit::Seconds }
 }
 
-/// The step that sets a key, given how much of its time to live is `left`.
-fn put<'a>(key: &'a [u8], value: &'a [u8], left: Left) -> Action<'a> {
-    match left {
-        Left::Unlimited => Action::Change(Operation::Put { key, value }),
+/// The step that sets a key, given how much of its time to live is `remaining`.
+fn put_action<'a>(key: &'a [u8], value: &'a [u8], remaining: Ttl) -> Action<'a> {
+    match remaining {
+        Ttl::Unlimited => Action::Change(Operation::Put { key, value }),
         // `KEEPTTL`
-        Left::Kept => Action::Replace { key, value },
-        Left::Time(time) => {
-            Action::Change(Operation::PutFor { key, value, lifetime: Lifetime::TimeToLive(time) })
-        }
+        Ttl::Keep => Action::Replace { key, value },
+        Ttl::Remaining(ttl) => Action::Change(Operation::PutFor {
+            key,
+            value,
+            lifetime: ExpiryPolicy::TimeToLive(ttl),
+        }),
         // The expiry is in the past.
-        Left::Nothing => Action::Change(Operation::Delete { key }),
+        Ttl::Expired => Action::Change(Operation::Delete { key }),
     }
 }
 
 /// Adds a step that is carried out only if the condition holds.
-fn add_if(
+fn append_conditional(
     condition: &kv::Condition<'_>,
     action: &Action<'_>,
-    out: &mut TransactionBuilder,
-) -> Result<(), Malformed> {
+    txn: &mut TransactionBuilder,
+) -> Result<(), DecodeError> {
     // A condition of the outer transaction would decide for the steps of other clients, too.
     let mut nested = TransactionBuilder::default();
     nested.require(condition).then_do(action);
-    out.then_do(&Action::Nested(nested.transaction()?));
+    txn.then_do(&Action::Nested(nested.transaction()?));
     Ok(())
 }
 
 /// Whether the step of a command was carried out. A nested transaction has no answers if its condition failed.
-pub(super) fn is_done(answers: &[Answer<'_>]) -> bool {
-    match answers {
-        [Answer::Transacted { answers, .. }] => !answers.is_empty(),
+pub(super) fn was_applied(responses: &[Response<'_>]) -> bool {
+    match responses {
+        [Response::Transacted { answers: responses, .. }] => !responses.is_empty(),
         _ => true,
     }
 }
 
 /// The reply to `SET`.
-pub(super) fn ok_if_done(answers: &[Answer<'_>]) -> Reply {
-    if is_done(answers) { Reply::OK } else { Reply::Null }
+pub(super) fn set_reply(responses: &[Response<'_>]) -> Reply {
+    if was_applied(responses) { Reply::OK } else { Reply::Null }
 }
 
 /// The reply to `DEL`.
-pub(super) fn count_deleted(answers: &[Answer<'_>]) -> Reply {
-    let existed = |answer: &&Answer<'_>| matches!(answer, Answer::Deleted { existed: true });
-    Reply::count(answers.iter().filter(existed).count())
+pub(super) fn delete_reply(responses: &[Response<'_>]) -> Reply {
+    let existed =
+        |response: &&Response<'_>| matches!(response, Response::Deleted { existed: true });
+    Reply::count(responses.iter().filter(existed).count())
 }
 
 /// The reply to `EXPIRE`, whose step has either set a lifetime or deleted the key.
-fn one_if_existed(answers: &[Answer<'_>]) -> Reply {
-    match answers {
-        [Answer::LifetimeSet { existed }] => Reply::Integer((*existed).into()),
-        _ => count_deleted(answers),
+fn expire_reply(responses: &[Response<'_>]) -> Reply {
+    match responses {
+        [Response::LifetimeSet { existed }] => Reply::Integer((*existed).into()),
+        _ => delete_reply(responses),
     }
 }
 
 /// The reply to `INCR` and `INCRBY`.
-fn new_number(answers: &[Answer<'_>]) -> Reply {
-    match answers {
-        [Answer::Incremented { value, .. }] => Reply::Integer(*value),
-        [Answer::Refused(Refusal::NotANumber)] => Mistake::NotAnInteger.into(),
-        [Answer::Refused(Refusal::Overflow)] => Mistake::Overflow.into(),
+fn increment_reply(responses: &[Response<'_>]) -> Reply {
+    match responses {
+        [Response::Incremented { value, .. }] => Reply::Integer(*value),
+        [Response::Refused(CommandRejection::NotANumber)] => ArgError::NotAnInteger.into(),
+        [Response::Refused(CommandRejection::Overflow)] => ArgError::Overflow.into(),
         // The key holds a collection.
-        [Answer::Found(..)] => Reply::Error(WRONG_TYPE.into()),
+        [Response::Found(..)] => Reply::Error(WRONG_TYPE.into()),
         _ => Reply::UNREADABLE,
     }
 }

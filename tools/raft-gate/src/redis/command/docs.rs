@@ -1,67 +1,70 @@
 //! `COMMAND`: what each command takes and does. redis-cli shows that while a user types.
 
 use bytes::Bytes;
-use raft_commands::redis::table::{Entry, Keys};
-use raft_commands::redis::{Mistake, Reply, Words};
+use raft_commands::redis::table::{CommandSpec, KeySpec};
+use raft_commands::redis::{ArgError, Args, Reply};
 
-use super::subcommand::{help, of as subcommands_of, subcommand};
-use super::table::{all, find};
+use super::subcommand::{help_reply, parse_subcommand, subcommands_for as subcommands_of};
+use super::table::{all_commands, find};
 
 /// Answers `COMMAND [subcommand [argument ...]]`. Without a subcommand it means `COMMAND INFO`.
-pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
-    let name = if words.is_empty() { "command|info" } else { subcommand("command", words)? };
-    let entries = all().map(|(_group, entry)| entry);
-    let wanted = words.rest();
+pub(crate) fn handle_command_query(args: &mut Args<'_>) -> Result<Reply, ArgError> {
+    let name = if args.is_empty() { "command|info" } else { parse_subcommand("command", args)? };
+    let specs = all_commands().map(|(_group, spec)| spec);
+    let requested = args.remaining();
     Ok(match name {
-        "command|count" => Reply::count(entries.count()),
-        "command|list" => Reply::Array(entries.map(|entry| Reply::bulk(entry.name)).collect()),
-        "command|info" if wanted.is_empty() => Reply::Array(entries.map(describe).collect()),
+        "command|count" => Reply::count(specs.count()),
+        "command|list" => Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect()),
+        "command|info" if requested.is_empty() => Reply::Array(specs.map(command_info).collect()),
         "command|info" => {
-            let found = wanted.iter().map(|name| find(name).map_or(Reply::NullArray, describe));
-            Reply::Array(found.collect())
+            let matches =
+                requested.iter().map(|name| find(name).map_or(Reply::NullArray, command_info));
+            Reply::Array(matches.collect())
         }
-        "command|getkeys" => keys(wanted)?,
+        "command|getkeys" => handle_getkeys(requested)?,
         "command|docs" => {
-            let named: Vec<_> = wanted.iter().filter_map(|name| Some(find(name)?.name)).collect();
-            let found = all().filter(|(_, entry)| wanted.is_empty() || named.contains(&entry.name));
-            let found =
-                found.map(|(group, entry)| docs(entry.name, group, entry.usage, entry.summary));
-            Reply::Map(found.collect())
+            let names: Vec<_> =
+                requested.iter().filter_map(|name| Some(find(name)?.name)).collect();
+            let matches = all_commands()
+                .filter(|(_, spec)| requested.is_empty() || names.contains(&spec.name));
+            let matches = matches
+                .map(|(group, spec)| command_docs(spec.name, group, spec.usage, spec.summary));
+            Reply::Map(matches.collect())
         }
         // `COMMAND HELP`
-        _ => help("command"),
+        _ => help_reply("command"),
     })
 }
 
-/// Answers `COMMAND GETKEYS command [argument ...]`. `words` begins with the name of that command.
-fn keys(words: &[Bytes]) -> Result<Reply, Mistake> {
-    let entry = find(&words[0]).ok_or(Mistake::Other("Invalid command specified"))?;
-    if !entry.takes(words.len()) {
-        return Err(Mistake::Other("Invalid number of arguments specified for command"));
+/// Answers `COMMAND GETKEYS command [argument ...]`. `args` begins with the name of that command.
+fn handle_getkeys(args: &[Bytes]) -> Result<Reply, ArgError> {
+    let spec = find(&args[0]).ok_or(ArgError::Other("Invalid command specified"))?;
+    if !spec.accepts_arg_count(args.len()) {
+        return Err(ArgError::Other("Invalid number of arguments specified for command"));
     }
-    let keys = entry.keys_of(words);
+    let keys = spec.extract_keys(args);
     if keys.is_empty() {
-        return Err(Mistake::Other("The command has no key arguments"));
+        return Err(ArgError::Other("The command has no key arguments"));
     }
     Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }
 
 /// A command, in the form of `COMMAND INFO`.
-fn describe(entry: &'static Entry) -> Reply {
+fn command_info(spec: &'static CommandSpec) -> Reply {
     // The positions of the first and the last key among the words, and the distance between keys. As in
     // Redis, keys whose positions depend on other words are left out, and flagged as `movablekeys`.
-    let (first, last, step) = match entry.keys {
-        Keys::Range(first, last, step) => (first, last, step),
-        Keys::DestinationAndCounted => (1, 1, 1),
-        Keys::Counted(_) | Keys::Streams(_) => (0, 0, 0),
+    let (first, last, step) = match spec.keys {
+        KeySpec::Range(first, last, step) => (first, last, step),
+        KeySpec::DestinationAndCounted => (1, 1, 1),
+        KeySpec::Counted(_) | KeySpec::Streams(_) => (0, 0, 0),
     };
-    let mut flags = vec![Reply::Status(if entry.writes() { "write" } else { "readonly" }.into())];
-    if !matches!(entry.keys, Keys::Range(..)) {
+    let mut flags = vec![Reply::Status(if spec.is_write() { "write" } else { "readonly" }.into())];
+    if !matches!(spec.keys, KeySpec::Range(..)) {
         flags.push(Reply::Status("movablekeys".into()));
     }
     Reply::Array(vec![
-        Reply::bulk(entry.name),
-        Reply::Integer(entry.arity.into()),
+        Reply::bulk(spec.name),
+        Reply::Integer(spec.arity.into()),
         Reply::Set(flags),
         Reply::Integer(first.into()),
         Reply::Integer(last.into()),
@@ -70,7 +73,7 @@ fn describe(entry: &'static Entry) -> Reply {
 }
 
 /// A command or a subcommand, in the form of `COMMAND DOCS`: its name, and the map of its fields.
-fn docs(
+fn command_docs(
     name: &'static str,
     group: &'static str,
     usage: &'static str,
@@ -83,7 +86,7 @@ fn docs(
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));
     }
     let subcommands = subcommands_of(name)
-        .map(|(_, entry)| docs(entry.name, group, entry.usage.trim_start(), entry.summary));
+        .map(|(_, spec)| command_docs(spec.name, group, spec.usage.trim_start(), spec.summary));
     let subcommands: Vec<(Reply, Reply)> = subcommands.collect();
     if !subcommands.is_empty() {
         fields.push(("subcommands", Reply::Map(subcommands)));

@@ -3,12 +3,12 @@
 
 mod direct;
 mod docs;
-mod numbered;
+mod sequenced;
 mod subcommand;
 mod table;
 
-pub(crate) use direct::{Direct, Size, Steps};
-pub(crate) use docs::about_commands;
-pub(crate) use numbered::{Expected, Numbered};
-pub(crate) use subcommand::{has_subcommands, help, name_with_subcommand, subcommand};
-pub(crate) use table::{find, mode};
+pub(crate) use direct::{CommandSize, CommandSteps, DirectCommand};
+pub(crate) use docs::handle_command_query;
+pub(crate) use sequenced::{ExpectedResponse, SequencedCommand};
+pub(crate) use subcommand::{has_subcommands, help_reply, parse_subcommand, qualified_name};
+pub(crate) use table::{effective_mode, find};

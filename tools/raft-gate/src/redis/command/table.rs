@@ -1,14 +1,16 @@
 //! The gate's own commands, and which of the nodes' commands clients can send.
 //!
 //! The nodes' table has the commands that they execute. This file adds those that the gate carries out or
-//! rewrites itself. An [`Entry`] has a command's name, its arity, where its keys are, its usage and a
+//! rewrites itself. An [`CommandSpec`] has a command's name, its arity, where its keys are, its usage and a
 //! summary.
 
 use bytes::Bytes;
-use raft_commands::redis::table::{self, ALL as ALL_ARE_KEYS, Entry, Keys, Mode, NO as NO_KEYS};
+use raft_commands::redis::table::{
+    self, ALL_KEYS as ALL_ARE_KEYS, CommandMode, CommandSpec, KeySpec, NO_KEYS,
+};
 
 /// Commands of the nodes that only the gate sends.
-const INTERNAL: [&str; 6] = [
+const INTERNAL_COMMANDS: [&str; 6] = [
     "raft.admin",
     "raft.compile",
     "raft.flush",
@@ -19,20 +21,25 @@ const INTERNAL: [&str; 6] = [
 
 /// A command of the gate that has no keys. As in Redis, `arity` counts the words including the name, and a
 /// negative one means "at least this many".
-const fn own(name: &'static str, arity: i8, usage: &'static str, summary: &'static str) -> Entry {
-    Entry::of_gate(name, arity, NO_KEYS, (usage, summary))
+const fn keyless(
+    name: &'static str,
+    arity: i8,
+    usage: &'static str,
+    summary: &'static str,
+) -> CommandSpec {
+    CommandSpec::gate_command(name, arity, NO_KEYS, (usage, summary))
 }
 
 /// Marks a command as one that may change keys.
-const fn writing(mut entry: Entry) -> Entry {
-    entry.mode = Mode::Write;
-    entry
+const fn mark_as_write(mut spec: CommandSpec) -> CommandSpec {
+    spec.mode = CommandMode::Write;
+    spec
 }
 
 const EVAL_USAGE: &str = "script numkeys [key ...] [arg ...]";
 
 /// The commands that nodes don't have, with the groups that Redis has for them.
-const TABLES: &[(&str, &[Entry])] = &[
+const COMMAND_GROUPS: &[(&str, &[CommandSpec])] = &[
     ("transactions", TRANSACTIONS),
     ("scripting", SCRIPTING),
     ("pubsub", PUBSUB),
@@ -42,11 +49,11 @@ const TABLES: &[(&str, &[Entry])] = &[
     ("raft", RAFT),
 ];
 
-const TRANSACTIONS: &[Entry] = &[
-    own("multi", 1, "", "Begins a transaction."),
-    own("exec", 1, "", "Carries out a transaction."),
-    own("discard", 1, "", "Gives up a transaction."),
-    Entry::of_gate(
+const TRANSACTIONS: &[CommandSpec] = &[
+    keyless("multi", 1, "", "Begins a transaction."),
+    keyless("exec", 1, "", "Carries out a transaction."),
+    keyless("discard", 1, "", "Gives up a transaction."),
+    CommandSpec::gate_command(
         "watch",
         -2,
         ALL_ARE_KEYS,
@@ -54,25 +61,40 @@ const TRANSACTIONS: &[Entry] = &[
     ),
 ];
 
-/// `Keys::Counted(2)` says that word 2, `numkeys`, counts the keys that follow it.
-const SCRIPTING: &[Entry] = &[
-    writing(Entry::of_gate("eval", -3, Keys::Counted(2), (EVAL_USAGE, "Runs a script."))),
-    Entry::of_gate("eval_ro", -3, Keys::Counted(2), (EVAL_USAGE, "Runs a script that only reads.")),
-    own("script", -2, "subcommand", "Keeps scripts, and removes them."),
+/// `KeySpec::Counted(2)` says that word 2, `numkeys`, counts the keys that follow it.
+const SCRIPTING: &[CommandSpec] = &[
+    mark_as_write(CommandSpec::gate_command(
+        "eval",
+        -3,
+        KeySpec::Counted(2),
+        (EVAL_USAGE, "Runs a script."),
+    )),
+    CommandSpec::gate_command(
+        "eval_ro",
+        -3,
+        KeySpec::Counted(2),
+        (EVAL_USAGE, "Runs a script that only reads."),
+    ),
+    keyless("script", -2, "subcommand", "Keeps scripts, and removes them."),
 ];
 
-const PUBSUB: &[Entry] = &[
-    own("subscribe", -2, "channel [channel ...]", "Listens to channels."),
-    own("unsubscribe", -1, "[channel ...]", "Stops listening to channels."),
-    own("psubscribe", -2, "pattern [pattern ...]", "Listens to the channels that match patterns."),
-    own("punsubscribe", -1, "[pattern ...]", "Stops listening to patterns."),
-    Entry::of_gate(
+const PUBSUB: &[CommandSpec] = &[
+    keyless("subscribe", -2, "channel [channel ...]", "Listens to channels."),
+    keyless("unsubscribe", -1, "[channel ...]", "Stops listening to channels."),
+    keyless(
+        "psubscribe",
+        -2,
+        "pattern [pattern ...]",
+        "Listens to the channels that match patterns.",
+    ),
+    keyless("punsubscribe", -1, "[pattern ...]", "Stops listening to patterns."),
+    CommandSpec::gate_command(
         "ssubscribe",
         -2,
         ALL_ARE_KEYS,
         ("shardchannel [shardchannel ...]", "Listens to shard channels."),
     ),
-    Entry::of_gate(
+    CommandSpec::gate_command(
         "sunsubscribe",
         -1,
         ALL_ARE_KEYS,
@@ -80,38 +102,43 @@ const PUBSUB: &[Entry] = &[
     ),
 ];
 
-const CONNECTION: &[Entry] = &[
-    own("auth", -2, "[username] password", "Logs in."),
-    own("client", -2, "subcommand", "Tells and sets what is known of clients."),
-    own(
+const CONNECTION: &[CommandSpec] = &[
+    keyless("auth", -2, "[username] password", "Logs in."),
+    keyless("client", -2, "subcommand", "Tells and sets what is known of clients."),
+    keyless(
         "hello",
         -1,
         "[protover [AUTH username password] [SETNAME clientname]]",
         "Chooses the version of the protocol.",
     ),
-    own("quit", -1, "", "Closes the connection."),
-    own("reset", 1, "", "Resets the connection."),
+    keyless("quit", -1, "", "Closes the connection."),
+    keyless("reset", 1, "", "Resets the connection."),
 ];
 
-const SERVER: &[Entry] = &[
-    own("acl", -2, "subcommand", "Tells who the user is."),
-    own("command", -1, "[subcommand]", "Tells the commands."),
-    own("config", -2, "subcommand", "Tells and changes settings."),
-    own("info", -1, "[section ...]", "Tells about the gate and the keys."),
-    own("role", 1, "", "Tells whether clients can write through the gate."),
-    own("sentinel", -2, "subcommand", "Names a gate as the master."),
-    own("latency", -2, "subcommand", "Answers as if the latency monitor were off."),
-    own("slowlog", -2, "subcommand", "Tells the commands that the leader took long to execute."),
+const SERVER: &[CommandSpec] = &[
+    keyless("acl", -2, "subcommand", "Tells who the user is."),
+    keyless("command", -1, "[subcommand]", "Tells the commands."),
+    keyless("config", -2, "subcommand", "Tells and changes settings."),
+    keyless("info", -1, "[section ...]", "Tells about the gate and the keys."),
+    keyless("role", 1, "", "Tells whether clients can write through the gate."),
+    keyless("sentinel", -2, "subcommand", "Names a gate as the master."),
+    keyless("latency", -2, "subcommand", "Answers as if the latency monitor were off."),
+    keyless(
+        "slowlog",
+        -2,
+        "subcommand",
+        "Tells the commands that the leader took long to execute.",
+    ),
 ];
 
-const DURABILITY: &[Entry] = &[
-    own(
+const DURABILITY: &[CommandSpec] = &[
+    keyless(
         "wait",
         3,
         "numreplicas timeout",
         "Tells how many followers certainly have the earlier writes.",
     ),
-    own(
+    keyless(
         "waitaof",
         4,
         "numlocal numreplicas timeout",
@@ -119,9 +146,9 @@ const DURABILITY: &[Entry] = &[
     ),
 ];
 
-const RAFT: &[Entry] = &[
-    own("raft.metrics", 1, "", "Tells the metrics of the gate, in the format of Prometheus."),
-    writing(own(
+const RAFT: &[CommandSpec] = &[
+    keyless("raft.metrics", 1, "", "Tells the metrics of the gate, in the format of Prometheus."),
+    mark_as_write(keyless(
         "raft.once",
         -4,
         "session number command [arg ...]",
@@ -130,28 +157,31 @@ const RAFT: &[Entry] = &[
 ];
 
 /// The gate's own commands, each with its group.
-fn of_gate() -> impl Iterator<Item = (&'static str, &'static Entry)> {
-    TABLES.iter().flat_map(|(group, entries)| entries.iter().map(|entry| (*group, entry)))
+fn gate_commands() -> impl Iterator<Item = (&'static str, &'static CommandSpec)> {
+    COMMAND_GROUPS.iter().flat_map(|(group, specs)| specs.iter().map(|spec| (*group, spec)))
 }
 
 /// All commands that clients can send, each with its group.
-pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static Entry)> {
-    table::all().filter(|(_, entry)| !INTERNAL.contains(&entry.name)).chain(of_gate())
+pub(super) fn all_commands() -> impl Iterator<Item = (&'static str, &'static CommandSpec)> {
+    table::all_commands()
+        .filter(|(_, spec)| !INTERNAL_COMMANDS.contains(&spec.name))
+        .chain(gate_commands())
 }
 
 /// Finds a command by its name, in upper or lower case.
-pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
-    let is_named = |entry: &&Entry| name.eq_ignore_ascii_case(entry.name.as_bytes());
-    let executed = table::find(name).filter(|entry| !INTERNAL.contains(&entry.name));
-    executed.or_else(|| of_gate().map(|(_, entry)| entry).find(is_named))
+pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
+    let has_name = |spec: &&CommandSpec| name.eq_ignore_ascii_case(spec.name.as_bytes());
+    let node_command =
+        table::find_command(name).filter(|spec| !INTERNAL_COMMANDS.contains(&spec.name));
+    node_command.or_else(|| gate_commands().map(|(_, spec)| spec).find(has_name))
 }
 
 /// Whether a command with these words reads, writes or may block. Reading a stream blocks only with `BLOCK`.
-pub(crate) fn mode(entry: &Entry, words: &[Bytes]) -> Mode {
-    let may_block = || words.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
-    match entry.name {
-        "xread" if !may_block() => Mode::Read,
-        "xreadgroup" if !may_block() => Mode::Write,
-        _ => entry.mode,
+pub(crate) fn effective_mode(spec: &CommandSpec, args: &[Bytes]) -> CommandMode {
+    let may_block = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"block"));
+    match spec.name {
+        "xread" if !may_block() => CommandMode::Read,
+        "xreadgroup" if !may_block() => CommandMode::Write,
+        _ => spec.mode,
     }
 }

@@ -1,44 +1,44 @@
 //! What the gate knows of each client's connection. The other files of `gate` work on this state.
 //!
 //! A request moves from `Client::input` into a batch for the cluster, unless the gate answers it itself, and
-//! its reply is added to `Client::output`. [`Activity`] says whether the client's next request can begin.
+//! its reply is added to `Client::output`. [`ClientState`] says whether the client's next request can begin.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_commands::redis::link::Ticket;
-use raft_commands::redis::{Database, Reply, Version};
+use raft_commands::redis::link::WaitTicket;
+use raft_commands::redis::{Database, Reply, RespVersion};
 use raft_model::Time;
 
-use super::batch::{Command, Kind};
-use super::login::Login;
-use super::pipeline::Pipeline;
+use super::batch::{BatchCommand, BatchKind};
+use super::blocking::BlockedState;
+use super::login::PendingLogin;
+use super::pipeline::PipelineState;
 use super::pubsub::Subscriber;
-use super::statistics::Unanswered;
-use super::tracking::Tracker;
-use super::transactions::{Queue, Watches};
+use super::statistics::PendingRequest;
+use super::tracking::TrackingState;
+use super::transactions::{TransactionQueue, WatchedKeys};
 use super::users::UserId;
-use super::waiting::Blocked;
-use crate::redis::resp::{Buffer, Reader, Request};
+use crate::redis::resp::{ByteQueue, Request, RequestReader};
 
-/// An idle connection keeps room for so many [`Client::unanswered`] requests.
-const KEPT_REQUESTS: usize = 16;
+/// An idle connection keeps room for so many [`Client::pending_requests`] requests.
+const IDLE_REQUEST_CAPACITY: usize = 16;
 
 /// Identifies a connection. Its `place`, the index among the gate's clients, is reused after it has ended.
 /// Its `number` never is, so a late reply can't reach the wrong client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ClientId {
-    pub(crate) place: usize,
-    pub(crate) number: u64,
+    pub(crate) slot: usize,
+    pub(crate) serial: u64,
 }
 
 /// When a blocked client retries or times out, or a change of subscriptions times out. Timers sort by their
 /// fields, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Timer {
-    pub(super) due: Time,
+pub(super) struct ClientTimer {
+    pub(super) deadline: Time,
     /// Among timers that are due together, this lets the client that has blocked first be served first.
-    pub(super) ticket: Ticket,
+    pub(super) ticket: WaitTicket,
     pub(super) client: ClientId,
 }
 
@@ -61,11 +61,11 @@ pub(crate) struct Client {
     /// Whether it must log in first.
     pub(super) needs_login: bool,
     /// What it has sent, as far as the gate has read and not yet begun it.
-    pub(crate) input: Reader,
+    pub(crate) input: RequestReader,
     /// The encoded replies that aren't written to its socket yet.
-    pub(crate) output: Buffer,
+    pub(crate) output: ByteQueue,
     /// RESP2 or RESP3.
-    pub(super) version: Version,
+    pub(super) version: RespVersion,
     pub(super) database: Database,
     /// The name that it has given itself; empty if none.
     pub(super) name: Bytes,
@@ -75,45 +75,45 @@ pub(crate) struct Client {
     /// The name of the command that it has sent last.
     pub(super) last_command: &'static str,
     /// Its transaction. `Some` from `MULTI` until `EXEC` or `DISCARD`.
-    pub(super) queue: Option<Queue>,
-    pub(super) watched: Watches,
-    pub(super) activity: Activity,
+    pub(super) transaction: Option<TransactionQueue>,
+    pub(super) watched: WatchedKeys,
+    pub(super) state: ClientState,
     /// When it last got a reply from the cluster. Its calls that are sent again time out from then on.
-    pub(super) answered_at: Time,
+    pub(super) last_reply_at: Time,
     /// Its blocking command, such as `BLPOP`, while that waits.
-    pub(super) blocked: Option<Box<Blocked>>,
+    pub(super) blocked: Option<Box<BlockedState>>,
     pub(super) subscriber: Subscriber,
     /// `Some` while `CLIENT TRACKING` is on.
-    pub(super) tracker: Option<Box<Tracker>>,
+    pub(super) tracker: Option<Box<TrackingState>>,
     pub(super) reply_mode: ReplyMode,
     /// Its requests that have begun, the oldest first.
-    pub(super) unanswered: VecDeque<Unanswered>,
+    pub(super) pending_requests: VecDeque<PendingRequest>,
     /// Whether its last write has ended with `UNKNOWN`.
     pub(super) has_unknown_outcome: bool,
     /// Its entry in `Gate::timers`, if it has one. `Gate::set_timer` keeps the two in step.
-    pub(super) timer: Option<Timer>,
+    pub(super) timer: Option<ClientTimer>,
     /// Whether it has closed its side of the connection. What it has sent may still be unread.
     pub(super) has_hung_up: bool,
     /// A request that was parsed, but must wait until those before it are done. It begins before `input`.
-    pub(super) deferred: Option<Request>,
+    pub(super) deferred_request: Option<Request>,
     /// Whether the deferred request needs another kind of batch than the earlier ones. That shows a pipeline
     /// which mixes kinds, whose rest then goes into one executed batch.
-    pub(super) has_changed_kind: bool,
-    pub(crate) backlog: Backlog,
-    pub(super) pipeline: Pipeline,
+    pub(super) needs_other_batch_kind: bool,
+    pub(crate) backlog: InputBacklog,
+    pub(super) pipeline: PipelineState,
     /// Set, and never cleared, once the client has sent too much without reading its replies.
-    pub(super) discarding: Option<Discarding>,
-    /// Until then the leader executes all its writes, because one was [refused](super::parts).
-    pub(super) direct_again_at: Time,
+    pub(super) discarding: Option<DiscardState>,
+    /// Until then the leader executes all its writes, because one was [refused](super::resend).
+    pub(super) direct_disabled_until: Time,
     /// About how much memory its requests under way take. It is reset when the client is free again.
-    pub(super) begun_bytes: usize,
-    /// Its share of `Gate::held_bytes`: the last result of [`Client::weigh`], plus later published messages.
-    pub(super) held_bytes: usize,
+    pub(super) in_flight_bytes: usize,
+    /// Its share of `Gate::client_memory`: the last result of [`Client::trim_and_measure`], plus later published messages.
+    pub(super) memory_bytes: usize,
     /// The memory that its socket takes.
     pub(crate) socket_bytes: usize,
     /// Whether the connection ends when everything is answered: the client has said so, or has
     /// stopped sending.
-    pub(crate) is_ending: bool,
+    pub(crate) is_closing: bool,
     /// Whether the gate ends the connection so that the client goes on with a new one.
     pub(crate) must_reconnect: bool,
     /// Whether it ends at once, because of `CLIENT KILL` or since it would miss messages.
@@ -133,46 +133,46 @@ pub(super) enum ReplyMode {
 
 /// The state of a client whose further requests are all refused, and dropped as they arrive.
 #[derive(Debug, Default)]
-pub(super) struct Discarding {
+pub(super) struct DiscardState {
     /// How many requests were dropped, and haven't got their error yet.
-    pub(super) owed_errors: usize,
+    pub(super) pending_errors: usize,
 }
 
 /// What is left in a connection's input after its turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Backlog {
+pub(crate) enum InputBacklog {
     /// Nothing, or a part of a request.
     #[default]
     Empty,
     /// Perhaps more requests. The client has had its turn, or must read its replies first.
-    NextTurn,
+    Yielded,
     /// Perhaps more requests. They can begin only when those that are under way are answered.
-    Waits,
+    Waiting,
 }
 
-/// What a connection has under way. `Gate::finish` gives it a reply, and sets it back to `Free`.
+/// What a connection has under way. `Gate::finish_command` gives it a reply, and sets it back to `Idle`.
 #[derive(Debug, Default)]
-pub(super) enum Activity {
+pub(super) enum ClientState {
     /// Nothing: the next request can begin.
     #[default]
-    Free,
+    Idle,
     /// Its commands are in the batch of this number. More may be added before that is sent.
     InBatch(u64),
     /// Its next requests wait, and can't join a batch. It is blocked, changes its subscriptions, or has a
     /// command under way that later ones must not accompany.
-    Awaiting,
+    Suspended,
     /// The leader has executed only some of its commands, and the client has too many unread replies. Once
     /// it has read them, the remaining `commands` are sent in a batch of this `kind`.
-    Unread { kind: Kind, commands: Vec<Command> },
+    Throttled { kind: BatchKind, commands: Vec<BatchCommand> },
     /// The cluster is asked who the client is.
-    Login(Box<Login>),
+    LoggingIn(Box<PendingLogin>),
 }
 
-impl Activity {
+impl ClientState {
     /// Takes the login and frees the connection. Any other activity continues.
-    pub(super) fn login(&mut self) -> Option<Box<Login>> {
+    pub(super) fn take_login(&mut self) -> Option<Box<PendingLogin>> {
         match std::mem::take(self) {
-            Activity::Login(taken) => return Some(taken),
+            ClientState::LoggingIn(login) => return Some(login),
             other => *self = other,
         }
         None
@@ -193,42 +193,42 @@ impl Client {
     }
 
     /// Adds a reply to the output. An error gets another code if a retry of the pipeline would be unsafe.
-    pub(super) fn reply(&mut self, reply: &Reply) {
+    pub(super) fn write_reply(&mut self, reply: &Reply) {
         if self.reply_mode == ReplyMode::On || matches!(reply, Reply::Push(_)) {
             self.pipeline.prevent_unsafe_retry(reply).encode(self.version, &mut self.output);
         }
         self.reply_mode = match self.reply_mode {
             ReplyMode::SkipTwo => ReplyMode::SkipOne,
             ReplyMode::SkipOne => ReplyMode::On,
-            lasting => lasting,
+            mode => mode,
         };
     }
 
-    pub(super) const fn is_free(&self) -> bool {
-        matches!(self.activity, Activity::Free)
+    pub(super) const fn is_idle(&self) -> bool {
+        matches!(self.state, ClientState::Idle)
     }
 
     /// Whether nothing of this connection is under way or waits to begin.
-    pub(crate) fn is_done(&self) -> bool {
-        self.is_free() && self.deferred.is_none() && self.backlog == Backlog::Empty
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_idle() && self.deferred_request.is_none() && self.backlog == InputBacklog::Empty
     }
 
     /// Frees the memory of what was parsed and sent, and returns about how much the connection takes.
-    pub(super) fn weigh(&mut self) -> usize {
-        self.input.release();
-        self.output.release();
-        if self.unanswered.is_empty() {
-            self.unanswered.shrink_to(KEPT_REQUESTS);
+    pub(super) fn trim_and_measure(&mut self) -> usize {
+        self.input.compact();
+        self.output.compact();
+        if self.pending_requests.is_empty() {
+            self.pending_requests.shrink_to(IDLE_REQUEST_CAPACITY);
         }
-        let queue = self.queue.as_ref().map_or(0, |queue| queue.bytes);
-        let deferred = self.deferred.as_ref().map_or(0, Request::held_bytes);
-        let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
+        let transaction = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
+        let deferred = self.deferred_request.as_ref().map_or(0, Request::memory_bytes);
+        let buffers = self.input.memory_bytes() + self.output.memory_bytes() + self.socket_bytes;
         buffers
             + deferred
-            + self.begun_bytes
-            + queue
+            + self.in_flight_bytes
+            + transaction
             + self.watched.bytes
-            + self.subscriber.held_bytes()
+            + self.subscriber.memory_bytes()
             + self.tracker.as_ref().map_or(0, |tracker| tracker.unsent.bytes)
     }
 }

@@ -1,4 +1,4 @@
-//! `CONFIG`. Its parameters are of three kinds: constants that clients look for, [`Parameters`] of this gate, and
+//! `CONFIG`. Its parameters are of three kinds: constants that clients look for, [`ConfigParameters`] of this gate, and
 //! the cluster's `maxmemory` and `notify-keyspace-events`.
 //!
 //! A client's *place* is its index in `Gate::clients`.
@@ -7,20 +7,20 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::redis::notifications::Notifications;
-use raft_commands::redis::{Mistake, Reply, Words, glob, integer, quoted};
+use raft_commands::redis::notifications::NotificationFlags;
+use raft_commands::redis::{ArgError, Args, Reply, glob, parse_integer, quote_arg};
 use raft_state::kv::MAX_KEY_BYTES;
 
-use super::batch::Kind;
-use super::calls::{After, Job};
+use super::batch::BatchKind;
+use super::calls::{CallJob, Continuation};
 use super::info::KEYSPACE_COMMAND;
 use super::requests::Disposition;
-use super::{Gate, Now};
-use crate::cluster::MUST_BE_UPGRADED;
-use crate::redis::command::{help, subcommand};
+use super::{ClockReading, Gate};
+use crate::cluster::UPGRADE_HINT;
+use crate::redis::command::{help_reply, parse_subcommand};
 
 /// The values of a Redis that keeps data as a cluster does.
-const CONSTANTS: [(&str, &str); 5] = [
+const CONSTANT_PARAMETERS: [(&str, &str); 5] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("databases", "16"),
@@ -29,53 +29,53 @@ const CONSTANTS: [(&str, &str); 5] = [
 ];
 
 const MAX_MEMORY: &str = "maxmemory";
-const NOTIFICATIONS: &str = "notify-keyspace-events";
+const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
 /// The command with which the nodes tell or set the notifications.
 pub(super) const NOTIFICATIONS_COMMAND: &str = "raft.notifications";
 
 /// What `CONFIG SET` changes for one gate, until it stops.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Parameters {
+pub(super) struct ConfigParameters {
     /// -1 turns the slow log off.
-    slow_microseconds: i64,
-    max_slow_commands: i64,
+    slow_log_threshold_micros: i64,
+    slow_log_max_len: i64,
     /// 0 is no limit.
     max_tracked_keys: i64,
 }
 
-impl Default for Parameters {
+impl Default for ConfigParameters {
     /// The defaults of Redis.
-    fn default() -> Parameters {
-        Parameters {
-            slow_microseconds: 10_000,
-            max_slow_commands: 128,
+    fn default() -> ConfigParameters {
+        ConfigParameters {
+            slow_log_threshold_micros: 10_000,
+            slow_log_max_len: 128,
             max_tracked_keys: 1_000_000,
         }
     }
 }
 
-impl Parameters {
+impl ConfigParameters {
     /// The name of each, its allowed values, and the field.
-    const fn fields(&mut self) -> [(&'static str, RangeInclusive<i64>, &mut i64); 3] {
+    const fn fields_mut(&mut self) -> [(&'static str, RangeInclusive<i64>, &mut i64); 3] {
         [
-            ("slowlog-log-slower-than", -1..=i64::MAX, &mut self.slow_microseconds),
-            ("slowlog-max-len", 0..=10_000, &mut self.max_slow_commands),
+            ("slowlog-log-slower-than", -1..=i64::MAX, &mut self.slow_log_threshold_micros),
+            ("slowlog-max-len", 0..=10_000, &mut self.slow_log_max_len),
             ("tracking-table-max-keys", 0..=i64::MAX, &mut self.max_tracked_keys),
         ]
     }
 
-    pub(super) const fn without_slow_log(self) -> Parameters {
-        Parameters { slow_microseconds: -1, ..self }
+    pub(super) const fn without_slow_log(self) -> ConfigParameters {
+        ConfigParameters { slow_log_threshold_micros: -1, ..self }
     }
 
     /// From which time on a command counts as slow.
-    pub(super) fn slow_after(self) -> Option<Duration> {
-        self.slow_microseconds.try_into().ok().map(Duration::from_micros)
+    pub(super) fn slow_log_threshold(self) -> Option<Duration> {
+        self.slow_log_threshold_micros.try_into().ok().map(Duration::from_micros)
     }
 
-    pub(super) const fn max_slow_commands(self) -> usize {
-        self.max_slow_commands as usize
+    pub(super) const fn slow_log_max_len(self) -> usize {
+        self.slow_log_max_len as usize
     }
 
     pub(super) const fn max_tracked_keys(self) -> usize {
@@ -83,34 +83,39 @@ impl Parameters {
     }
 
     /// The result of `CONFIG SET` with these names and values, and the notifications if they are among them.
-    fn changed(mut self, words: &[Bytes]) -> Result<(Parameters, Option<Notifications>), Mistake> {
-        let (pairs, []) = words.as_chunks() else { return Err(Mistake::Syntax) };
+    fn with_updates(
+        mut self,
+        args: &[Bytes],
+    ) -> Result<(ConfigParameters, Option<NotificationFlags>), ArgError> {
+        let (pairs, []) = args.as_chunks() else { return Err(ArgError::Syntax) };
         let mut notifications = None;
         for [name, value] in pairs {
-            let is_named = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
-            let refusal = |why: &str| {
-                let name = quoted(name);
-                Mistake::Text(format!(
-                    "CONFIG SET failed (possibly related to argument '{name}') - {why}"
+            let is_named = |parameter: &str| name.eq_ignore_ascii_case(parameter.as_bytes());
+            let set_error = |reason: &str| {
+                let name = quote_arg(name);
+                ArgError::Formatted(format!(
+                    "CONFIG SET failed (possibly related to argument '{name}') - {reason}"
                 ))
             };
-            if is_named(NOTIFICATIONS) {
-                notifications = Some(Notifications::parse(value).map_err(refusal)?);
+            if is_named(NOTIFY_KEYSPACE_EVENTS) {
+                notifications = Some(NotificationFlags::parse(value).map_err(set_error)?);
             } else if let Some((_, range, field)) =
-                self.fields().into_iter().find(|(known, ..)| is_named(known))
+                self.fields_mut().into_iter().find(|(parameter, ..)| is_named(parameter))
             {
-                let why = format!(
+                let reason = format!(
                     "argument must be between {} and {} inclusive",
                     range.start(),
                     range.end()
                 );
-                let number = integer(value).filter(|number| range.contains(number));
-                *field = number.ok_or_else(|| refusal(&why))?;
-            } else if is_named(MAX_MEMORY) || CONSTANTS.iter().any(|(known, _)| is_named(known)) {
-                return Err(refusal("can't set immutable config"));
+                let number = parse_integer(value).filter(|number| range.contains(number));
+                *field = number.ok_or_else(|| set_error(&reason))?;
+            } else if is_named(MAX_MEMORY)
+                || CONSTANT_PARAMETERS.iter().any(|(parameter, _)| is_named(parameter))
+            {
+                return Err(set_error("can't set immutable config"));
             } else {
                 let text = "Unknown option or number of arguments for CONFIG SET";
-                return Err(Mistake::Text(format!("{text} - '{}'", quoted(name))));
+                return Err(ArgError::Formatted(format!("{text} - '{}'", quote_arg(name))));
             }
         }
         Ok((self, notifications))
@@ -118,76 +123,94 @@ impl Parameters {
 }
 
 impl Gate {
-    /// Begins `CONFIG` if it needs the nodes. `words` begin with the subcommand.
-    pub(super) fn begin_config(
+    /// Begins `CONFIG` if it needs the nodes. `args` begin with the subcommand.
+    pub(super) fn start_config(
         &mut self,
-        place: usize,
-        words: &[Bytes],
-        now: Now,
-    ) -> Result<Option<Disposition>, Mistake> {
-        let database = self.clients[place].database;
-        let subcommand = subcommand("config", &mut Words::new(words, database))?;
-        let arguments = &words[1..];
+        slot: usize,
+        args: &[Bytes],
+        now: ClockReading,
+    ) -> Result<Option<Disposition>, ArgError> {
+        let database = self.clients[slot].database;
+        let subcommand = parse_subcommand("config", &mut Args::new(args, database))?;
+        let subcommand_args = &args[1..];
         let mut command = vec![Bytes::from(NOTIFICATIONS_COMMAND)];
         let (kind, job) = match subcommand {
-            "config|get" if needs_nodes(&patterns_in(arguments)?) => {
+            "config|get" if needs_cluster(&parse_patterns(subcommand_args)?) => {
                 // A monitor's `CONFIG GET *` must be answered soon, also without a leader.
-                let kind = if names_notifications(arguments) { Kind::Read } else { Kind::Info };
-                let mut job = Job::new(database, command, After::ConfigGet(arguments.into()));
+                let kind = if mentions_notifications(subcommand_args) {
+                    BatchKind::Read
+                } else {
+                    BatchKind::Info
+                };
+                let mut job = CallJob::new(
+                    database,
+                    command,
+                    Continuation::ConfigGet(subcommand_args.into()),
+                );
                 job.call.commands.push(vec![KEYSPACE_COMMAND.into()]);
                 job.call.is_transaction = true;
                 (kind, job)
             }
             "config|set" => {
-                let (_, Some(notifications)) = self.parameters.changed(arguments)? else {
+                let (_, Some(notifications)) = self.parameters.with_updates(subcommand_args)?
+                else {
                     return Ok(None);
                 };
                 command.push(notifications.to_string().into());
-                (Kind::Executed, Job::new(database, command, After::ConfigSet(arguments.into())))
+                (
+                    BatchKind::Executed,
+                    CallJob::new(
+                        database,
+                        command,
+                        Continuation::ConfigSet(subcommand_args.into()),
+                    ),
+                )
             }
             _ => return Ok(None),
         };
-        Ok(Some(self.submit(place, kind, job, now)))
+        Ok(Some(self.submit(slot, kind, job, now)))
     }
 
     /// Carries out `CONFIG` without the nodes. They have confirmed that the user may make its changes.
-    pub(super) fn about_config(&mut self, words: &mut Words<'_>) -> Result<Reply, Mistake> {
-        match subcommand("config", words)? {
-            "config|get" => return self.list_parameters(words.rest(), None),
-            "config|help" => return Ok(help("config")),
+    pub(super) fn handle_config(&mut self, args: &mut Args<'_>) -> Result<Reply, ArgError> {
+        match parse_subcommand("config", args)? {
+            "config|get" => return self.list_parameters(args.remaining(), None),
+            "config|help" => return Ok(help_reply("config")),
             "config|resetstat" => self.reset_statistics(),
-            _ if names_notifications(words.rest()) => {
-                return Err(Mistake::Text(format!(
-                    "{NOTIFICATIONS} can't be set in a transaction"
+            _ if mentions_notifications(args.remaining()) => {
+                return Err(ArgError::Formatted(format!(
+                    "{NOTIFY_KEYSPACE_EVENTS} can't be set in a transaction"
                 )));
             }
-            _ => (self.parameters, _) = self.parameters.changed(words.rest())?,
+            _ => (self.parameters, _) = self.parameters.with_updates(args.remaining())?,
         }
         Ok(Reply::OK)
     }
 
     /// The reply to `CONFIG GET`, given that of the nodes.
-    pub(super) fn end_config_get(&mut self, patterns: &[Bytes], mut reply: Reply) -> Reply {
+    pub(super) fn finish_config_get(&mut self, patterns: &[Bytes], mut reply: Reply) -> Reply {
         if let Reply::Array(replies) = &reply
-            && let [notifications, counted] = &replies[..]
+            && let [notifications, keyspace_reply] = &replies[..]
         {
-            self.note_memory(counted);
+            self.record_cluster_memory(keyspace_reply);
             reply = notifications.clone();
         }
         let notifications = match reply {
-            Reply::Bulk(letters) => Some(letters),
-            error if names_notifications(patterns) && !is_outdated(&error) => return error,
+            Reply::Bulk(flags) => Some(flags),
+            error if mentions_notifications(patterns) && !is_unsupported_error(&error) => {
+                return error;
+            }
             _ => None,
         };
         self.list_parameters(patterns, notifications).unwrap_or_else(Reply::from)
     }
 
     /// Ends a `CONFIG SET` that has gone to the nodes. If they have accepted it, the user is an admin.
-    pub(super) fn end_config_set(&mut self, words: &[Bytes], reply: Reply) -> Reply {
+    pub(super) fn finish_config_set(&mut self, args: &[Bytes], reply: Reply) -> Reply {
         if !matches!(reply, Reply::Bulk(_)) {
-            return explain_outdated(reply);
+            return map_unsupported_error(reply);
         }
-        (self.parameters, _) = self.parameters.changed(words).expect("they were checked");
+        (self.parameters, _) = self.parameters.with_updates(args).expect("they were checked");
         Reply::OK
     }
 
@@ -195,47 +218,48 @@ impl Gate {
         &self,
         patterns: &[Bytes],
         notifications: Option<Bytes>,
-    ) -> Result<Reply, Mistake> {
-        let patterns = patterns_in(patterns)?;
+    ) -> Result<Reply, ArgError> {
+        let patterns = parse_patterns(patterns)?;
         let mut parameters = self.parameters;
-        let mut all = Vec::from(CONSTANTS.map(|(name, value)| (name, Reply::bulk(value))));
-        all.push((MAX_MEMORY, Reply::bulk(self.max_memory().to_string())));
-        all.extend(notifications.map(|letters| (NOTIFICATIONS, Reply::Bulk(letters))));
-        all.extend(
-            parameters.fields().map(|(name, _, value)| (name, Reply::bulk(value.to_string()))),
+        let mut pairs =
+            Vec::from(CONSTANT_PARAMETERS.map(|(name, value)| (name, Reply::bulk(value))));
+        pairs.push((MAX_MEMORY, Reply::bulk(self.max_memory().to_string())));
+        pairs.extend(notifications.map(|flags| (NOTIFY_KEYSPACE_EVENTS, Reply::Bulk(flags))));
+        pairs.extend(
+            parameters.fields_mut().map(|(name, _, value)| (name, Reply::bulk(value.to_string()))),
         );
-        all.retain(|(name, _)| is_wanted(&patterns, name));
-        Ok(Reply::map(all))
+        pairs.retain(|(name, _)| matches_any(&patterns, name));
+        Ok(Reply::map(pairs))
     }
 }
 
 /// Whether one of these words is `notify-keyspace-events`.
-pub(super) fn names_notifications(words: &[Bytes]) -> bool {
-    words.iter().any(|word| word.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()))
+pub(super) fn mentions_notifications(args: &[Bytes]) -> bool {
+    args.iter().any(|arg| arg.eq_ignore_ascii_case(NOTIFY_KEYSPACE_EVENTS.as_bytes()))
 }
 
 /// Whether an error of [`NOTIFICATIONS_COMMAND`] shows that some nodes are too old for it. They say so only in words.
-fn is_outdated(error: &Reply) -> bool {
+fn is_unsupported_error(error: &Reply) -> bool {
     error.split_error().is_some_and(|(_, message)| message.starts_with("unknown command"))
 }
 
 /// What the client is told of such an error.
-pub(super) fn explain_outdated(error: Reply) -> Reply {
-    if is_outdated(&error) { Reply::error(MUST_BE_UPGRADED) } else { error }
+pub(super) fn map_unsupported_error(error: Reply) -> Reply {
+    if is_unsupported_error(&error) { Reply::error(UPGRADE_HINT) } else { error }
 }
 
 /// The patterns of `CONFIG GET`, in lower case.
-fn patterns_in(words: &[Bytes]) -> Result<Vec<Vec<u8>>, Mistake> {
-    if words.iter().any(|pattern| pattern.len() > MAX_KEY_BYTES as usize) {
-        return Err(Mistake::Other("the pattern is longer than any key"));
+fn parse_patterns(args: &[Bytes]) -> Result<Vec<Vec<u8>>, ArgError> {
+    if args.iter().any(|pattern| pattern.len() > MAX_KEY_BYTES as usize) {
+        return Err(ArgError::Other("the pattern is longer than any key"));
     }
-    Ok(words.iter().map(|word| word.to_ascii_lowercase()).collect())
+    Ok(args.iter().map(|arg| arg.to_ascii_lowercase()).collect())
 }
 
-fn needs_nodes(patterns: &[Vec<u8>]) -> bool {
-    is_wanted(patterns, MAX_MEMORY) || is_wanted(patterns, NOTIFICATIONS)
+fn needs_cluster(patterns: &[Vec<u8>]) -> bool {
+    matches_any(patterns, MAX_MEMORY) || matches_any(patterns, NOTIFY_KEYSPACE_EVENTS)
 }
 
-fn is_wanted(patterns: &[Vec<u8>], name: &str) -> bool {
+fn matches_any(patterns: &[Vec<u8>], name: &str) -> bool {
     patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()))
 }

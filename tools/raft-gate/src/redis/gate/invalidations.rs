@@ -9,12 +9,12 @@ use std::mem;
 
 use bytes::Bytes;
 use raft_commands::redis::link::TopicKind;
-use raft_commands::redis::{Reply, Version};
+use raft_commands::redis::{Reply, RespVersion};
 use raft_model::Index;
 
 use super::Gate;
 use super::clients::{Client, ClientId};
-use super::tracking::{Selection, overlapping};
+use super::tracking::{TrackingMode, find_overlapping_prefix};
 use super::users::UserId;
 
 /// The channel on which a connection with RESP2 gets redirected invalidations.
@@ -25,14 +25,14 @@ const MAX_UNSENT_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) struct Invalidation {
-    pub(super) name: Bytes,
+    pub(super) key: Bytes,
     /// The entry whose command has changed the key, if that is the reason.
     pub(super) written_at: Option<Index>,
 }
 
 /// What a client hasn't been told yet.
 #[derive(Debug, Default)]
-pub(super) struct Unsent {
+pub(super) struct InvalidationQueue {
     /// They are empty if `must_flush` is set.
     keys: Vec<Invalidation>,
     must_flush: bool,
@@ -42,53 +42,53 @@ pub(super) struct Unsent {
 
 impl Invalidation {
     /// An invalidation that a client gets even with `NOLOOP`.
-    pub(super) const fn of(name: Bytes) -> Invalidation {
-        Invalidation { name, written_at: None }
+    pub(super) const fn unconditional(key: Bytes) -> Invalidation {
+        Invalidation { key, written_at: None }
     }
 }
 
 impl Gate {
     /// Queues an invalidation for a client, unless its tracking is off.
     pub(super) fn invalidate(&mut self, id: ClientId, invalidation: Invalidation) {
-        let is_memory_scarce = self.is_memory_scarce();
-        let client = &mut self.clients[id.place];
+        let is_memory_low = self.is_memory_low();
+        let client = &mut self.clients[id.slot];
         let Some(tracker) = &mut client.tracker else { return };
         let unsent = &mut tracker.unsent;
         if unsent.must_flush {
             return;
         }
-        if is_memory_scarce || unsent.bytes > MAX_UNSENT_BYTES {
+        if is_memory_low || unsent.bytes > MAX_UNSENT_BYTES {
             return self.flush_cache(id);
         }
         if unsent.keys.is_empty() {
-            self.invalidated.insert(id);
+            self.clients_to_invalidate.insert(id);
         }
         // The memory is counted at once, since one entry can change many keys for many clients.
-        let bytes = size_of::<Invalidation>() + invalidation.name.len();
+        let bytes = size_of::<Invalidation>() + invalidation.key.len();
         unsent.keys.push(invalidation);
         unsent.bytes += bytes;
-        client.held_bytes += bytes;
-        self.held_bytes += bytes;
+        client.memory_bytes += bytes;
+        self.client_memory += bytes;
     }
 
     /// Queues the invalidation of all keys.
     pub(super) fn flush_cache(&mut self, id: ClientId) {
-        if let Some(tracker) = &mut self.clients[id.place].tracker {
-            tracker.unsent = Unsent { must_flush: true, ..Unsent::default() };
-            self.invalidated.insert(id);
+        if let Some(tracker) = &mut self.clients[id.slot].tracker {
+            tracker.unsent = InvalidationQueue { must_flush: true, ..InvalidationQueue::default() };
+            self.clients_to_invalidate.insert(id);
         }
     }
 
     /// Drops what the client's own entry has invalidated, for `NOLOOP`.
-    pub(super) fn drop_invalidations_of_entry(&mut self, id: ClientId, index: Index) {
-        if let Some(tracker) = &mut self.clients[id.place].tracker {
-            tracker.unsent.keys.retain(|key| key.written_at != Some(index));
+    pub(super) fn drop_own_invalidations(&mut self, id: ClientId, index: Index) {
+        if let Some(tracker) = &mut self.clients[id.slot].tracker {
+            tracker.unsent.keys.retain(|invalidation| invalidation.written_at != Some(index));
         }
     }
 
     /// Sends the invalidations that needn't wait.
     pub(super) fn send_invalidations(&mut self) {
-        self.send_invalidations_if(Client::accepts_invalidations);
+        self.send_invalidations_if(Client::can_receive_invalidations);
     }
 
     /// Sends also those that wait, since a client of this user has got the reply to the write of this entry. The same
@@ -98,60 +98,64 @@ impl Gate {
             let Some(tracker) = client.tracker.as_ref().filter(|_| client.user == user) else {
                 return false;
             };
-            let Unsent { keys, must_flush, .. } = &tracker.unsent;
-            let is_concerned = || keys.iter().any(|key| key.written_at == Some(index));
-            !tracker.options.skips_own_writes || *must_flush || is_concerned()
+            let InvalidationQueue { keys, must_flush, .. } = &tracker.unsent;
+            let is_affected =
+                || keys.iter().any(|invalidation| invalidation.written_at == Some(index));
+            !tracker.options.skips_own_writes || *must_flush || is_affected()
         });
     }
 
-    pub(super) fn send_invalidations_if(&mut self, is_due: impl Fn(&Client) -> bool) {
-        for id in mem::take(&mut self.invalidated) {
-            match self.client(id) {
-                Some(client) if is_due(client) => self.send_invalidations_of(id.place),
-                Some(_) => self.invalidated.extend([id]),
+    pub(super) fn send_invalidations_if(&mut self, should_send: impl Fn(&Client) -> bool) {
+        for id in mem::take(&mut self.clients_to_invalidate) {
+            match self.client_mut(id) {
+                Some(client) if should_send(client) => self.send_client_invalidations(id.slot),
+                Some(_) => self.clients_to_invalidate.extend([id]),
                 None => {}
             }
         }
     }
 
-    pub(super) fn send_invalidations_of(&mut self, place: usize) {
-        let messages = self.clients[place].take_invalidations();
+    pub(super) fn send_client_invalidations(&mut self, slot: usize) {
+        let messages = self.clients[slot].take_invalidations();
         if messages.is_empty() {
             return;
         }
         // The memory of the keys is free now, and the event loop must count that.
-        self.wake(self.clients[place].id);
-        let Some(receiver) = self.receiver_for(place) else { return };
-        let is_resp3 = self.clients[receiver.place].version == Version::Three;
+        self.wake(self.clients[slot].id);
+        let Some(receiver) = self.invalidation_target(slot) else { return };
+        let is_resp3 = self.clients[receiver.slot].version == RespVersion::Resp3;
         let head: &[&str] =
             if is_resp3 { &["invalidate"] } else { &["message", INVALIDATION_CHANNEL] };
         for keys in messages {
             let parts = head.iter().copied().map(Reply::bulk).chain([keys]);
-            self.push(receiver, &Reply::Push(parts.collect()));
+            self.push_message(receiver, &Reply::Push(parts.collect()));
         }
     }
 
     /// The connection that gets the client's invalidations, if one can. Tells the client if that has ended.
-    fn receiver_for(&mut self, place: usize) -> Option<ClientId> {
-        let client = &self.clients[place];
-        let own_id = client.id;
-        let is_resp3 = client.version == Version::Three;
+    fn invalidation_target(&mut self, slot: usize) -> Option<ClientId> {
+        let client = &self.clients[slot];
+        let client_id = client.id;
+        let is_resp3 = client.version == RespVersion::Resp3;
         let Some(redirect) = client.tracker.as_ref()?.options.redirect else {
-            return is_resp3.then_some(own_id);
+            return is_resp3.then_some(client_id);
         };
-        if let Some(other) = self.clients.get(redirect.place)
-            && other.id == redirect
-            && self.have_same_user(client, other)
+        if let Some(target) = self.clients.get(redirect.slot)
+            && target.id == redirect
+            && self.have_same_user(client, target)
         {
             // In RESP2, only a subscriber can tell a message from a reply.
             let expects_messages =
-                other.version == Version::Three || other.subscriber.is_subscribed();
+                target.version == RespVersion::Resp3 || target.subscriber.is_subscribed();
             return expects_messages.then_some(redirect);
         }
-        self.clients[place].tracker.as_mut()?.is_redirect_broken = true;
+        self.clients[slot].tracker.as_mut()?.is_redirect_broken = true;
         if is_resp3 {
-            let number = Reply::Integer(redirect.number.cast_signed());
-            self.push(own_id, &Reply::Push(vec![Reply::bulk("tracking-redir-broken"), number]));
+            let target_id = Reply::Integer(redirect.serial.cast_signed());
+            self.push_message(
+                client_id,
+                &Reply::Push(vec![Reply::bulk("tracking-redir-broken"), target_id]),
+            );
         }
         None
     }
@@ -159,27 +163,32 @@ impl Gate {
 
 impl Client {
     /// Whether it has nothing under way for which its invalidations should wait.
-    pub(super) fn accepts_invalidations(&self) -> bool {
-        self.is_free() || self.is_asleep()
+    pub(super) fn can_receive_invalidations(&self) -> bool {
+        self.is_idle() || self.is_parked()
     }
 
     /// Each reply is the content of one message: some keys, or nil for all.
     fn take_invalidations(&mut self) -> Vec<Reply> {
         let Some(tracker) = &mut self.tracker else { return Vec::new() };
-        let Unsent { keys, must_flush, .. } = mem::take(&mut tracker.unsent);
+        let InvalidationQueue { keys, must_flush, .. } = mem::take(&mut tracker.unsent);
         if must_flush {
             return vec![Reply::Null];
         }
-        let mut names: Vec<Bytes> = keys.into_iter().map(|key| key.name).collect();
-        let list = |names: &[Bytes]| Reply::Array(names.iter().cloned().map(Reply::Bulk).collect());
+        let mut names: Vec<Bytes> = keys.into_iter().map(|invalidation| invalidation.key).collect();
+        let to_array =
+            |names: &[Bytes]| Reply::Array(names.iter().cloned().map(Reply::Bulk).collect());
         // Like Redis, the gate sends a message for each key, but with `BCAST` one for each prefix.
-        if tracker.options.selection != Selection::Broadcast {
-            return names.chunks(1).map(list).collect();
+        if tracker.options.mode != TrackingMode::Broadcast {
+            return names.chunks(1).map(to_array).collect();
         }
         names.sort_unstable();
         names.dedup();
-        let prefix_of =
-            |name: &[u8]| overlapping(name, self.subscriber.names(TopicKind::KeyPrefix));
-        names.chunk_by(|name, next| prefix_of(name) == prefix_of(next)).map(list).collect()
+        let matching_prefix = |name: &[u8]| {
+            find_overlapping_prefix(name, self.subscriber.names(TopicKind::KeyPrefix))
+        };
+        names
+            .chunk_by(|name, next| matching_prefix(name) == matching_prefix(next))
+            .map(to_array)
+            .collect()
     }
 }

@@ -10,8 +10,8 @@
 //!    and `notified` takes what the leader sends.
 //! 4. After `link_lost` it goes on with `opening`. After `link_closed` the link is gone.
 
-use raft_client::{Access, Failure};
-use raft_commands::redis::link::{Notice, Refusal, Topic, TopicKind, Update};
+use raft_client::{ClientAuth, ClientError};
+use raft_commands::redis::link::{LinkNotification, LinkRejection, LinkUpdate, Topic, TopicKind};
 use raft_commands::redis::{ErrorCode, NOT_PERMITTED, Reply};
 use raft_model::{Index, Time};
 use raft_wire::Consistency;
@@ -19,7 +19,7 @@ use raft_wire::Consistency;
 use super::clients::ClientId;
 use super::invalidations::INVALIDATION_CHANNEL;
 use super::users::UserId;
-use super::{Gate, failed};
+use super::{Gate, error_reply};
 
 impl Gate {
     /// Whether some client still acts as this user. Most methods below panic for a user without clients.
@@ -28,7 +28,7 @@ impl Gate {
     }
 
     /// Links are read before anything else tells the gate the time of the turn.
-    pub(crate) const fn note_time(&mut self, time: Time) {
+    pub(crate) const fn set_time(&mut self, time: Time) {
         self.now.time = time;
     }
 
@@ -39,144 +39,155 @@ impl Gate {
 
     /// Finds a user that needs a link and has none, and returns it with its credentials. The caller must
     /// create the link.
-    pub(crate) fn next_new_link(&mut self) -> Option<(UserId, &Access)> {
+    pub(crate) fn poll_new_link(&mut self) -> Option<(UserId, &ClientAuth)> {
         let id =
             self.users.iter().find(|user| !user.registry.has_link && !user.registry.is_empty())?.id;
         self.users[id].registry.has_link = true;
-        Some((id, &self.users[id].access))
+        Some((id, &self.users[id].auth))
     }
 
     /// The event loop has removed this user's link, because no client has needed it for some time.
-    pub(crate) fn link_closed(&mut self, user: UserId) {
+    pub(crate) fn on_link_closed(&mut self, user: UserId) {
         if let Some(user) = self.users.get_mut(user) {
             user.registry = Default::default();
         }
     }
 
     /// The request that asks a leader to accept this user's link.
-    pub(crate) fn opening(&self, user: UserId) -> Update {
-        self.users[user].registry.opening()
+    pub(crate) fn link_open_request(&self, user: UserId) -> LinkUpdate {
+        self.users[user].registry.open_request()
     }
 
     /// A leader has accepted the link. The next updates tell it the whole registry.
-    pub(crate) fn link_opened(&mut self, user: UserId) {
-        self.users[user].registry.opened();
+    pub(crate) fn on_link_opened(&mut self, user: UserId) {
+        self.users[user].registry.on_link_opened();
     }
 
     /// The open link has broken. Its clients notice nothing, and wait for the next one.
-    pub(crate) fn link_lost(&mut self, user: UserId) {
-        self.users[user].registry.lost();
-        self.users[user].caches.note_lost_link(self.now.time);
+    pub(crate) fn on_link_lost(&mut self, user: UserId) {
+        self.users[user].registry.on_link_lost();
+        self.users[user].caches.on_link_lost(self.now.time);
     }
 
     /// No leader has accepted the link. If the cluster just isn't ready, the clients keep waiting for the
     /// next attempt. Any other failure ends their waits and subscriptions.
-    pub(crate) fn link_failed(&mut self, user: UserId, failure: &Failure) {
-        let error = failed(failure, user);
-        if error.error_code() == Some(ErrorCode::Loading) {
+    pub(crate) fn on_link_failed(&mut self, user: UserId, error: &ClientError) {
+        let reply = error_reply(error, user);
+        if reply.error_code() == Some(ErrorCode::Loading) {
             return;
         }
-        let waiting: Vec<ClientId> = self.users[user].registry.waiting().collect();
-        for id in waiting {
-            self.audit_unknown_user(id, &error);
-            self.unblock(id.place, error.clone());
+        let blocked_clients: Vec<ClientId> = self.users[user].registry.blocked_clients().collect();
+        for id in blocked_clients {
+            self.audit_unknown_user(id, &reply);
+            self.unblock(id.slot, reply.clone());
         }
-        for topic in self.topics_of(user) {
-            self.refuse_topic(user, &topic, &error);
+        for topic in self.user_topics(user) {
+            self.reject_topic(user, &topic, &reply);
         }
     }
 
     /// The next request for the open link, if the leader doesn't know everything yet.
-    pub(crate) fn next_update(&mut self, user: UserId) -> Option<(Update, Consistency)> {
-        self.users[user].registry.next_update()
+    pub(crate) fn poll_link_update(&mut self, user: UserId) -> Option<(LinkUpdate, Consistency)> {
+        self.users[user].registry.poll_update()
     }
 
     /// The leader has answered the last update. Replies to the `SUBSCRIBE`s and `UNSUBSCRIBE`s that this
     /// confirms.
-    pub(crate) fn updated(&mut self, user: UserId) {
+    pub(crate) fn on_update_acked(&mut self, user: UserId) {
         if self.users[user].registry.has_caught_up() {
             self.users[user].caches.flush_at = None;
         }
-        while let Some(id) = self.users[user].registry.next_confirmed() {
-            self.confirm(id);
+        while let Some(id) = self.users[user].registry.pop_confirmed() {
+            self.confirm_subscription_change(id);
         }
     }
 
     /// Handles notices of the leader. With them, the gate has all messages up to the entry `through`.
-    pub(crate) fn notified(&mut self, user: UserId, through: Index, notices: Vec<Notice>) {
-        let earlier = std::mem::replace(&mut self.users[user].registry.through, through);
-        if through < earlier {
+    pub(crate) fn handle_notifications(
+        &mut self,
+        user: UserId,
+        through: Index,
+        notifications: Vec<LinkNotification>,
+    ) {
+        let previous_index =
+            std::mem::replace(&mut self.users[user].registry.received_through, through);
+        if through < previous_index {
             // The cluster has lost its data, and has begun a new log.
             self.flush_caches(user);
             self.users[user].caches.table.flushed_through = through;
         }
         let mut changed_keys = Vec::new();
-        for notice in notices {
-            match notice {
-                Notice::Message(channel, message) => self.pass_on(user, &channel, &message),
-                Notice::Wake(ticket) => {
+        for notification in notifications {
+            match notification {
+                LinkNotification::Message(channel, message) => {
+                    self.deliver_message(user, &channel, &message)
+                }
+                LinkNotification::Wake(ticket) => {
                     if let Some(id) = self.users[user].registry.take_waiter(ticket) {
                         // A timer in the past fires at once, and makes the client's next attempt.
-                        self.set_timer(id.place, Some(Time::ZERO));
+                        self.set_timer(id.slot, Some(Time::ZERO));
                     }
                 }
-                Notice::Gap => {
+                LinkNotification::Gap => {
                     let reason = "the leader no longer has messages that it may have missed";
-                    for topic in self.topics_of(user) {
+                    for topic in self.user_topics(user) {
                         // Caches are flushed instead.
-                        if !topic.kind.is_of_keys() && topic.name != INVALIDATION_CHANNEL {
-                            self.expel_listeners(user, &topic, reason);
+                        if !topic.kind.is_tracking() && topic.name != INVALIDATION_CHANNEL {
+                            self.disconnect_subscribers(user, &topic, reason);
                         }
                     }
                     self.flush_caches(user);
                 }
-                Notice::Changed(key) => changed_keys.push(key),
-                Notice::Flushed => self.flush_caches(user),
-                Notice::TopicRefused(topic, why) => self.refuse_topic(user, &topic, &refused(why)),
-                Notice::WaitRefused(ticket, why) => {
+                LinkNotification::KeyChanged(key) => changed_keys.push(key),
+                LinkNotification::Flushed => self.flush_caches(user),
+                LinkNotification::TopicRejected(topic, rejection) => {
+                    self.reject_topic(user, &topic, &rejection_reply(rejection))
+                }
+                LinkNotification::WaitRejected(ticket, rejection) => {
                     if let Some(id) = self.users[user].registry.take_waiter(ticket) {
-                        self.unblock(id.place, refused(why));
+                        self.unblock(id.slot, rejection_reply(rejection));
                     }
                 }
             }
         }
-        self.keys_changed(user, changed_keys);
-        self.release_answers(user, through);
+        self.on_keys_changed(user, changed_keys);
+        self.release_responses(user, through);
         // Clients that are woken later are served earlier. So a program's cache on another connection gets its
         // invalidation before the program has the reply to its write.
         self.send_invalidations();
     }
 
     /// The topics to which clients of this user subscribe, or are subscribing.
-    fn topics_of(&self, user: UserId) -> Vec<Topic> {
+    fn user_topics(&self, user: UserId) -> Vec<Topic> {
         self.users[user].registry.all_topics().collect()
     }
 
     /// Disconnects the subscribers of a topic, and answers those that are still subscribing with `error`.
-    fn refuse_topic(&mut self, user: UserId, topic: &Topic, error: &Reply) {
-        self.expel_listeners(user, topic, "the leader refuses one of its subscriptions");
-        let members = self.users[user].registry.topics(topic.kind).get(&topic.name);
-        let joining = members.map(|members| members.joining.clone()).unwrap_or_default();
+    fn reject_topic(&mut self, user: UserId, topic: &Topic, error: &Reply) {
+        self.disconnect_subscribers(user, topic, "the leader refuses one of its subscriptions");
+        let subscribers = self.users[user].registry.topics(topic.kind).get(&topic.name);
+        let joining =
+            subscribers.map(|subscribers| subscribers.joining.clone()).unwrap_or_default();
         for id in joining {
             self.audit_unknown_user(id, error);
-            self.give_up_subscribing(id, error);
+            self.abort_subscription_change(id, error);
         }
     }
 
     /// Disconnects the subscribers of a topic. Redis has no other way to tell them that they miss messages.
-    fn expel_listeners(&mut self, user: UserId, topic: &Topic, reason: &str) {
-        let members = self.users[user].registry.topics(topic.kind).get(&topic.name);
-        for id in members.into_iter().flat_map(|members| &members.listening) {
-            self.clients[id.place].expel(reason);
+    fn disconnect_subscribers(&mut self, user: UserId, topic: &Topic, reason: &str) {
+        let subscribers = self.users[user].registry.topics(topic.kind).get(&topic.name);
+        for id in subscribers.into_iter().flat_map(|subscribers| &subscribers.listening) {
+            self.clients[id.slot].kill(reason);
             self.woken.push(*id);
         }
     }
 
     /// The lines of `INFO` about the subscriptions at this gate.
-    pub(super) fn about_subscriptions(&self) -> String {
+    pub(super) fn pubsub_info(&self) -> String {
         let count =
             |kind| self.users.iter().map(|user| user.registry.topics(kind).len()).sum::<usize>();
-        let [channels, patterns, shards] = TopicKind::OF_MESSAGES.map(count);
+        let [channels, patterns, shards] = TopicKind::PUBSUB.map(count);
         format!(
             "pubsub_channels:{channels}\r\npubsub_patterns:{patterns}\r\npubsubshard_channels:{shards}\r\n"
         )
@@ -184,10 +195,10 @@ impl Gate {
 }
 
 /// The error for a client whose subscription or wait the leader has refused.
-fn refused(why: Refusal) -> Reply {
-    match why {
-        Refusal::Denied => Reply::Error(NOT_PERMITTED.into()),
-        Refusal::Full => {
+fn rejection_reply(rejection: LinkRejection) -> Reply {
+    match rejection {
+        LinkRejection::PermissionDenied => Reply::Error(NOT_PERMITTED.into()),
+        LinkRejection::Full => {
             Reply::error("the leader has no room for more subscriptions or waiting clients")
         }
     }

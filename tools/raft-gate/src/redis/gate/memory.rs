@@ -17,10 +17,10 @@ pub(super) struct ClusterMemory {
 
 impl Gate {
     /// Takes the figures from a reply to `RAFT.KEYSPACE`. An error has none, nor has the reply of an older node.
-    pub(super) fn note_memory(&mut self, counted: &Reply) {
-        if let Reply::Array(items) = counted
-            && let Some(Reply::Array(figures)) = items.last()
-            && let [Reply::Integer(used), Reply::Integer(max), ..] = figures[..]
+    pub(super) fn record_cluster_memory(&mut self, keyspace_reply: &Reply) {
+        if let Reply::Array(items) = keyspace_reply
+            && let Some(Reply::Array(stats)) = items.last()
+            && let [Reply::Integer(used), Reply::Integer(max), ..] = stats[..]
         {
             self.cluster_memory = Some(ClusterMemory {
                 used_bytes: used.cast_unsigned(),
@@ -35,29 +35,29 @@ impl Gate {
     }
 
     /// The section `Memory` of `INFO`.
-    pub(super) fn about_memory(&self, dataset_bytes: Option<i64>) -> String {
-        let own = daemon::resident_bytes().unwrap_or(0);
+    pub(super) fn memory_info(&self, dataset_bytes: Option<i64>) -> String {
+        let gate_rss = daemon::resident_bytes().unwrap_or(0);
         // Dashboards fail without this figure.
-        let used = self.cluster_memory.map_or(own, |memory| memory.used_bytes);
+        let used = self.cluster_memory.map_or(gate_rss, |memory| memory.used_bytes);
         let max = self.max_memory();
         let dataset = dataset_bytes.map(|bytes| format!("used_memory_dataset:{bytes}\r\n"));
         format!(
             "used_memory:{used}\r\nused_memory_human:{}\r\n{}maxmemory:{max}\r\nmaxmemory_human:{}\r\n\
-             maxmemory_policy:noeviction\r\nraft_gate_memory:{own}\r\n",
-            human(used),
+             maxmemory_policy:noeviction\r\nraft_gate_memory:{gate_rss}\r\n",
+            format_bytes(used),
             dataset.unwrap_or_default(),
-            human(max),
+            format_bytes(max),
         )
     }
 }
 
 /// A number of bytes as Redis writes it for people.
-fn human(bytes: u64) -> String {
+fn format_bytes(bytes: u64) -> String {
     let mebibytes = bytes >> 20;
-    let (unit, letter) = match mebibytes {
+    let (unit, suffix) = match mebibytes {
         0 => (1_u64 << 10, 'K'),
         1..1024 => (1 << 20, 'M'),
         _ => (1 << 30, 'G'),
     };
-    format!("{:.2}{letter}", bytes as f64 / unit as f64)
+    format!("{:.2}{suffix}", bytes as f64 / unit as f64)
 }

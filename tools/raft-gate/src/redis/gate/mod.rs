@@ -1,11 +1,11 @@
-//! The gate without sockets or clocks: it takes the requests of clients, and makes [`Work`] for the cluster.
+//! The gate without sockets or clocks: it takes the requests of clients, and makes [`WorkItem`] for the cluster.
 //!
 //! The event loop drives a command through these steps:
 //!
 //! 1. [`Gate::receive`] reads a client's bytes, and [`Gate::serve`] begins its requests. The gate answers
 //!    some itself. The others join a [batch], with the commands of other clients of the same user.
-//! 2. [`Gate::next_change`] or [`Gate::next_read`] hands the batch to a connection to the cluster.
-//! 3. [`Gate::answered`] takes the result, writes each reply into its client's output, and lists the client
+//! 2. [`Gate::poll_write`] or [`Gate::poll_read`] hands the batch to a connection to the cluster.
+//! 3. [`Gate::handle_response`] takes the result, writes each reply into its client's output, and lists the client
 //!    in `woken`, so that the event loop serves it again.
 //!
 //! The commands of a client take effect in their order, because it has commands in only one batch at a time.
@@ -14,29 +14,31 @@
 //! Throughout this module, a client's *place* is its index in `Gate::clients`, and a *change* is a command
 //! that needs an entry of the log. To *hold* bytes is to keep them in memory.
 
-mod answers;
 mod batch;
+mod blocking;
 mod caches;
 mod calls;
 mod clients;
 mod config;
-mod connection;
 mod durability;
+mod flow_control;
 mod health;
 mod info;
 mod invalidations;
 mod links;
+mod local_commands;
 mod login;
 mod memory;
 mod once;
 mod outbox;
-mod parts;
+mod permissions;
 mod pipeline;
 mod pubsub;
 mod read_table;
 mod registry;
 mod requests;
-mod rights;
+mod resend;
+mod responses;
 mod sentinel;
 mod slow_log;
 mod statistics;
@@ -44,9 +46,7 @@ mod statistics;
 mod tests;
 mod tracking;
 mod transactions;
-mod turns;
 mod users;
-mod waiting;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -54,88 +54,90 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use batch::{Batch, Kind};
+pub(crate) use batch::{Batch, BatchKind};
 pub(crate) use clients::{Client, ClientId};
-pub(crate) use info::Counters;
-pub(crate) use login::Logins;
+pub(crate) use info::GateCounters;
+pub(crate) use login::LoginBatch;
 use lru::LruCache;
-use raft_client::{Access, Failure, Reason};
+use raft_client::{ClientAuth, ClientError, RejectionReason};
 use raft_commands::redis::report::{REPORTS_LEVEL, ReportRequest};
-use raft_commands::redis::{Cursors, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL};
+use raft_commands::redis::{
+    CursorCache, ErrorCode, MEMORY_FULL, NOT_PERMITTED, Reply, VOLUME_FULL,
+};
 use raft_model::Time;
-use raft_wire::{HelloRefusal, ListedGate, RefusalCause};
+use raft_wire::{GateInfo, HelloRejection, RejectionCause};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 pub(crate) use sentinel::SentinelSettings;
 use slab::Slab;
-pub(crate) use users::{UserId, Users};
+pub(crate) use users::{UserId, UserTable};
 
-use self::clients::Timer;
-use self::config::Parameters;
+use self::clients::ClientTimer;
+use self::config::ConfigParameters;
 use self::slow_log::SlowLog;
 use self::statistics::Statistics;
 use self::users::User;
-use crate::cluster::{Cluster, Health};
-use crate::etcd::Metrics;
-use crate::redis::scripts::Scripts;
+use crate::cluster::{ClusterHealth, ClusterInfo};
+use crate::etcd::EtcdMetrics;
+use crate::redis::scripts::ScriptCache;
 
 /// Each gate numbers its clients from a random start, so that the id from another gate, or from before a restart,
 /// names nobody here. Ids stay below 2^53, and so exact in JavaScript.
-const FIRST_CLIENT_NUMBERS: Range<u64> = 1..1 << 52;
+const INITIAL_CLIENT_SERIAL_RANGE: Range<u64> = 1..1 << 52;
 
 /// What doesn't change while the gate runs.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct GateSettings {
     /// How long a command may take.
     pub(crate) timeout: Duration,
     /// The longest value that the cluster accepts, if it is known.
     pub(crate) max_value_bytes: Option<u64>,
     /// The most memory that all clients together may take.
-    pub(crate) max_held_bytes: usize,
+    pub(crate) max_client_memory: usize,
     /// Whether `FLUSHDB` and `FLUSHALL` may be used.
     pub(crate) allows_flush: bool,
     /// Whether only clients that have logged in are served.
     pub(crate) requires_login: bool,
     /// How the gate itself connects to the cluster.
-    pub(crate) access: Access,
+    pub(crate) auth: ClientAuth,
     /// Where clients connect.
     pub(crate) port: u16,
     pub(crate) sentinel: SentinelSettings,
     /// The metrics of the etcd side, if the gate serves etcd clients.
-    pub(crate) etcd: Option<Arc<Metrics>>,
+    pub(crate) etcd_metrics: Option<Arc<EtcdMetrics>>,
 }
 
 /// The clock of one turn.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
+pub(crate) struct ClockReading {
     pub(crate) time: Time,
     /// The wall clock, in milliseconds since 1970.
-    pub(crate) wall: i64,
+    pub(crate) unix_millis: i64,
 }
 
 /// Something to ask the cluster.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all work is a batch")]
-pub(crate) enum Work {
+pub(crate) enum WorkItem {
     Batch(Batch),
     /// Who the clients are that log in.
-    Logins(Logins),
+    Logins(LoginBatch),
 }
 
-impl Work {
+impl WorkItem {
     /// When the oldest command of this work times out.
     pub(crate) const fn deadline(&self) -> Time {
         match self {
-            Work::Batch(batch) => batch.deadline,
-            Work::Logins(logins) => logins.deadline,
+            WorkItem::Batch(batch) => batch.deadline,
+            WorkItem::Logins(logins) => logins.deadline,
         }
     }
 
     /// The user on whose behalf the work is sent.
     pub(crate) const fn user(&self) -> UserId {
         match self {
-            Work::Batch(batch) => batch.user,
-            Work::Logins(_) => UserId::GATE,
+            WorkItem::Batch(batch) => batch.user,
+            WorkItem::Logins(_) => UserId::GATE,
         }
     }
 }
@@ -143,147 +145,147 @@ impl Work {
 /// All that the gate knows of its Redis clients. The files of this folder add its methods, by subject.
 #[derive(Debug)]
 pub(crate) struct Gate {
-    settings: Settings,
-    parameters: Parameters,
-    health: Arc<Health>,
+    settings: GateSettings,
+    parameters: ConfigParameters,
+    health: Arc<ClusterHealth>,
     /// The hosts that have most recently asked `SENTINEL` for a master.
     sentinel_hosts: LruCache<IpAddr, ()>,
     /// The gates with a Sentinel port that reach the leader, the master first.
-    roster: Vec<ListedGate>,
+    roster: Vec<GateInfo>,
     /// Whether no leader has confirmed that list within the timeout.
     is_roster_stale: bool,
     /// How many of the clients are on the Sentinel port.
     sentinel_connections: usize,
     /// Whether all nodes are known to have [`REPORTS_LEVEL`].
-    nodes_report: bool,
+    nodes_support_reports: bool,
     /// How many voters are a majority, once that is known.
-    majority: Option<usize>,
+    quorum_size: Option<usize>,
     /// The clients whose `WAIT` needs that number.
     deferred_waits: BTreeSet<ClientId>,
     pub(crate) clients: Slab<Client>,
     /// The number of the next connection.
-    next_client: u64,
-    pub(crate) users: Users,
+    next_client_serial: u64,
+    pub(crate) users: UserTable,
     /// The clients whose login waits to be sent, each with its deadline, the oldest first.
-    logins: VecDeque<(ClientId, Time)>,
+    pending_logins: VecDeque<(ClientId, Time)>,
     /// Whether a check of logins is in flight. Later logins wait for it, so that a client that guesses
     /// passwords can't flood the cluster.
-    checks_logins: bool,
+    is_login_in_flight: bool,
     /// The timers of the clients that are blocked or wait for a subscription, earliest first.
-    timers: BTreeSet<Timer>,
+    timers: BTreeSet<ClientTimer>,
     /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
     is_stopping: bool,
     /// The number of the next batch. A client finds the batch with its earlier commands by that number.
-    next_batch: u64,
-    scripts: Scripts,
+    next_batch_id: u64,
+    scripts: ScriptCache,
     /// The keys for which the numeric cursors of `SCAN` stand.
-    cursors: Cursors,
+    cursors: CursorCache,
     /// The clients that have new output, or can go on. The event loop empties this list.
     pub(crate) woken: Vec<ClientId>,
     /// The clients that may have unsent invalidations.
-    invalidated: BTreeSet<ClientId>,
-    /// About how much memory all clients take: the sum of their `Client::held_bytes`.
-    held_bytes: usize,
-    pub(crate) counters: Counters,
+    clients_to_invalidate: BTreeSet<ClientId>,
+    /// About how much memory all clients take: the sum of their `Client::memory_bytes`.
+    client_memory: usize,
+    pub(crate) counters: GateCounters,
     statistics: Statistics,
     /// `None` until a leader has told it.
     cluster_memory: Option<memory::ClusterMemory>,
     slow_log: SlowLog,
-    started: Time,
+    started_at: Time,
     /// The clock of the present turn.
-    now: Now,
+    now: ClockReading,
     /// The source of the seeds with which nodes execute commands such as `SPOP`.
-    random: StdRng,
+    rng: StdRng,
 }
 
 impl Gate {
-    pub(crate) fn new(settings: Settings, now: Now) -> Gate {
+    pub(crate) fn new(settings: GateSettings, now: ClockReading) -> Gate {
         Gate {
-            users: Users::new(settings.access.clone()),
+            users: UserTable::new(settings.auth.clone()),
             settings,
-            parameters: Parameters::default(),
+            parameters: ConfigParameters::default(),
             health: Arc::default(),
             sentinel_hosts: LruCache::sparse(sentinel::MAX_HOSTS),
             roster: Vec::new(),
             is_roster_stale: false,
             sentinel_connections: 0,
-            nodes_report: false,
-            majority: None,
+            nodes_support_reports: false,
+            quorum_size: None,
             deferred_waits: BTreeSet::new(),
             clients: Slab::new(),
-            next_client: rand::random_range(FIRST_CLIENT_NUMBERS),
-            logins: VecDeque::new(),
-            checks_logins: false,
+            next_client_serial: rand::random_range(INITIAL_CLIENT_SERIAL_RANGE),
+            pending_logins: VecDeque::new(),
+            is_login_in_flight: false,
             timers: BTreeSet::new(),
             is_stopping: false,
-            next_batch: 1,
-            scripts: Scripts::default(),
-            cursors: Cursors::default(),
+            next_batch_id: 1,
+            scripts: ScriptCache::default(),
+            cursors: CursorCache::default(),
             woken: Vec::new(),
-            invalidated: BTreeSet::new(),
-            held_bytes: 0,
-            counters: Counters::default(),
+            clients_to_invalidate: BTreeSet::new(),
+            client_memory: 0,
+            counters: GateCounters::default(),
             statistics: Statistics::default(),
             cluster_memory: None,
             slow_log: SlowLog::default(),
-            started: now.time,
+            started_at: now.time,
             now,
-            random: StdRng::from_seed(rand::random()),
+            rng: StdRng::from_seed(rand::random()),
         }
     }
 
     /// Sets the source of the health that `PING`, `ROLE` and `INFO` report.
-    pub(crate) fn with_health(self, health: Arc<Health>) -> Gate {
+    pub(crate) fn with_health(self, health: Arc<ClusterHealth>) -> Gate {
         Gate { health, ..self }
     }
 
     /// Takes over what the probes of the cluster have found.
-    pub(crate) fn note_cluster(&mut self, cluster: &Cluster) {
-        self.nodes_report |= cluster.has_level(REPORTS_LEVEL);
-        self.majority = cluster.majority();
+    pub(crate) fn update_cluster_info(&mut self, cluster: &ClusterInfo) {
+        self.nodes_support_reports |= cluster.has_level(REPORTS_LEVEL);
+        self.quorum_size = cluster.quorum_size();
     }
 
     /// Lets a simulation be repeated: seeds the random numbers, and keeps the nodes from timing commands.
     pub(super) fn with_seed(self, seed: u64) -> Gate {
         let parameters = self.parameters.without_slow_log();
-        Gate { random: StdRng::seed_from_u64(seed), next_client: 1, parameters, ..self }
+        Gate { rng: StdRng::seed_from_u64(seed), next_client_serial: 1, parameters, ..self }
     }
 
     /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.
-    pub(super) fn kept_for_clients(&self) -> Option<&'static str> {
-        let kept = [
+    pub(super) fn find_client_resource(&self) -> Option<&'static str> {
+        let resources = [
             (!self.clients.is_empty(), "a connection"),
-            (self.users.iter().any(|user| user.caches.table.keys() > 0), "tracked keys"),
-            (self.held_bytes > 0, "memory"),
-            (self.deadline().is_some(), "a timer or a batch"),
+            (self.users.iter().any(|user| user.caches.table.key_count() > 0), "tracked keys"),
+            (self.client_memory > 0, "memory"),
+            (self.next_deadline().is_some(), "a timer or a batch"),
             (self.users.iter().any(|user| !user.registry.is_empty()), "a waiter or a subscription"),
         ];
-        kept.into_iter().find_map(|(is_kept, what)| is_kept.then_some(what))
+        resources.into_iter().find_map(|(is_held, description)| is_held.then_some(description))
     }
 
     /// Adds a client that has connected from this address.
     pub(crate) fn connect(&mut self, address: String) -> ClientId {
         let entry = self.clients.vacant_entry();
-        let id = ClientId { place: entry.key(), number: self.next_client };
+        let id = ClientId { slot: entry.key(), serial: self.next_client_serial };
         entry.insert(Client::new(id, address, self.settings.requires_login));
-        self.next_client += 1;
+        self.next_client_serial += 1;
         self.counters.connections += 1;
         id
     }
 
     /// Removes a connection. Its commands may still take effect if they were sent already, or if they share
     /// a batch with those of other clients.
-    pub(crate) fn disconnect(&mut self, place: usize) {
-        self.abandon_wait(place);
-        self.unsubscribe_all(place);
-        let client = self.clients.remove(place);
-        self.held_bytes -= client.held_bytes;
+    pub(crate) fn disconnect(&mut self, slot: usize) {
+        self.abandon_wait(slot);
+        self.unsubscribe_all(slot);
+        let client = self.clients.remove(slot);
+        self.client_memory -= client.memory_bytes;
         self.sentinel_connections -= usize::from(client.is_on_sentinel_port);
         // The client had commands under way. An unsent batch that now serves nobody is dropped.
-        if !client.is_free() {
+        if !client.is_idle() {
             let clients = &self.clients;
             let is_connected =
-                |id: ClientId| clients.get(id.place).is_some_and(|client| client.id == id);
+                |id: ClientId| clients.get(id.slot).is_some_and(|client| client.id == id);
             self.users[client.user].outbox.drop_abandoned(is_connected);
         }
         self.users.log_out(client.user);
@@ -294,64 +296,66 @@ impl Gate {
         self.settings.timeout
     }
 
-    /// Takes the user's next batch of changes that is due. `under_way` counts the user's batches of a kind
+    /// Takes the user's next batch of changes that is due. `in_flight` counts the user's batches of a kind
     /// that are in flight.
-    pub(crate) fn next_change(
+    pub(crate) fn poll_write(
         &mut self,
         user: UserId,
-        under_way: impl Fn(Kind) -> usize,
-    ) -> Option<Work> {
-        let unconfirmed = self.users[user].registry.unconfirmed();
+        in_flight: impl Fn(BatchKind) -> usize,
+    ) -> Option<WorkItem> {
+        let unconfirmed = self.users[user].registry.unconfirmed_range();
         loop {
             let mut batch =
-                self.users[user].outbox.next_change(&under_way, unconfirmed, self.now.time)?;
-            self.withdraw_unwanted(&mut batch);
+                self.users[user].outbox.poll_write(&in_flight, unconfirmed, self.now.time)?;
+            self.withdraw_abandoned_attempts(&mut batch);
             // If all its commands were withdrawn, the next batch is tried.
-            if batch.commands() > 0 {
-                self.counters.changes += 1;
-                return Some(self.seal(batch));
+            if batch.command_count() > 0 {
+                self.counters.write_batches += 1;
+                return Some(self.seal_batch(batch));
             }
         }
     }
 
     /// Takes the user's oldest batch of reads. For the gate's own user, waiting logins come first.
-    pub(crate) fn next_read(&mut self, user: UserId) -> Option<Work> {
-        let logins = if user == UserId::GATE { self.next_logins() } else { None };
+    pub(crate) fn poll_read(&mut self, user: UserId) -> Option<WorkItem> {
+        let logins = if user == UserId::GATE { self.poll_logins() } else { None };
         let work = match logins {
             Some(logins) => logins,
             None => {
                 let batch = self.users[user].outbox.reads.pop_front()?;
-                self.seal(batch)
+                self.seal_batch(batch)
             }
         };
-        self.counters.reads += 1;
+        self.counters.read_batches += 1;
         Some(work)
     }
 
     /// Completes a batch for sending: adds the wall clock and a random seed for its commands.
-    fn seal(&mut self, mut batch: Batch) -> Work {
-        batch.calls.wall = self.now.wall;
-        batch.calls.seed = self.random.random();
-        batch.calls.wants_log = !batch.calls.scripts.is_empty() && answers::logs_scripts();
-        batch.wanted_report = ReportRequest { slow_after: self.parameters.slow_after() };
-        batch.calls.report = self.nodes_report.then_some(batch.wanted_report);
-        Work::Batch(batch)
+    fn seal_batch(&mut self, mut batch: Batch) -> WorkItem {
+        batch.calls.wall_clock_ms = self.now.unix_millis;
+        batch.calls.seed = self.rng.random();
+        batch.calls.wants_log =
+            !batch.calls.scripts.is_empty() && responses::is_script_log_enabled();
+        batch.report_request =
+            ReportRequest { slow_threshold: self.parameters.slow_log_threshold() };
+        batch.calls.report = self.nodes_support_reports.then_some(batch.report_request);
+        WorkItem::Batch(batch)
     }
 
     /// Fails the logins and batches that have timed out before they were sent, and fires the due timers.
-    pub(crate) fn expire(&mut self, now: Now) {
+    pub(crate) fn handle_timeouts(&mut self, now: ClockReading) {
         self.now = now;
-        while let Some(&(id, deadline)) = self.logins.front()
+        while let Some(&(id, deadline)) = self.pending_logins.front()
             && deadline <= now.time
         {
-            self.logins.pop_front();
-            self.finish(id, &not_ready());
+            self.pending_logins.pop_front();
+            self.finish_command(id, &not_ready_reply());
         }
-        while let Some(batch) = self.users.take_late(now.time) {
-            self.fail(batch, &not_ready(), now);
+        while let Some(batch) = self.users.pop_expired_batch(now.time) {
+            self.fail_batch(batch, &not_ready_reply(), now);
         }
-        while let Some(&Timer { due, client, .. }) = self.timers.first()
-            && due <= now.time
+        while let Some(&ClientTimer { deadline: fires_at, client, .. }) = self.timers.first()
+            && fires_at <= now.time
         {
             // This also removes the timer.
             self.fire_timer(client);
@@ -360,61 +364,63 @@ impl Gate {
         self.woken.extend(std::mem::take(&mut self.deferred_waits));
     }
 
-    /// When [`Gate::expire`] or [`Gate::next_change`] has something to do.
-    pub(crate) fn deadline(&self) -> Option<Time> {
-        let users = self.users.iter().filter_map(|user| user.outbox.deadline());
-        let timer = self.timers.first().map(|timer| timer.due);
-        let login = self.logins.front().map(|(_, deadline)| *deadline);
-        let caches = self.users.iter().filter_map(User::deadline_of_caches);
+    /// When [`Gate::handle_timeouts`] or [`Gate::poll_write`] has something to do.
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        let batches = self.users.iter().filter_map(|user| user.outbox.deadline());
+        let timer = self.timers.first().map(|timer| timer.deadline);
+        let login = self.pending_logins.front().map(|(_, deadline)| *deadline);
+        let caches = self.users.iter().filter_map(User::cache_deadline);
         let eviction = self.user_to_evict_from().map(|_| Time::ZERO);
         let linger =
             self.users.iter().filter_map(|user| user.outbox.linger_deadline(self.now.time)).min();
-        let others = [login, timer, linger, eviction, self.deadline_of_waits()];
-        users.chain(caches).chain(others.into_iter().flatten()).min()
+        let other_deadlines = [login, timer, linger, eviction, self.deferred_wait_deadline()];
+        batches.chain(caches).chain(other_deadlines.into_iter().flatten()).min()
     }
 
     /// The client with this id, unless it has disconnected.
-    fn client(&mut self, id: ClientId) -> Option<&mut Client> {
-        self.clients.get_mut(id.place).filter(|client| client.id == id)
+    fn client_mut(&mut self, id: ClientId) -> Option<&mut Client> {
+        self.clients.get_mut(id.slot).filter(|client| client.id == id)
     }
 
     /// Returns an unused number for a new batch.
-    fn number_batch(&mut self) -> u64 {
-        self.next_batch += 1;
-        self.next_batch - 1
+    fn allocate_batch_id(&mut self) -> u64 {
+        self.next_batch_id += 1;
+        self.next_batch_id - 1
     }
 }
 
 /// The reply if the cluster can't do anything at the moment, and nothing was done. Redis clients
 /// repeat such a command by themselves.
-fn not_ready() -> Reply {
+fn not_ready_reply() -> Reply {
     Reply::Error("LOADING the cluster isn't ready; nothing was done, try again".into())
 }
 
 /// The reply to a command that the cluster has refused, or whose outcome is unknown.
-fn failed(failure: &Failure, user: UserId) -> Reply {
-    match failure.cause() {
-        Some(RefusalCause::UnknownUser) => return Reply::Error(NOT_LOGGED_IN.into()),
-        Some(RefusalCause::ForeignSession) => return Reply::Error(NOT_OWN_SESSION.into()),
-        Some(RefusalCause::MissingPermission) => return Reply::Error(NOT_PERMITTED.into()),
-        Some(RefusalCause::MemoryFull) => return Reply::Error(MEMORY_FULL.into()),
-        Some(RefusalCause::VolumeFull) => return Reply::Error(VOLUME_FULL.into()),
+fn error_reply(error: &ClientError, user: UserId) -> Reply {
+    match error.cause() {
+        Some(RejectionCause::UnknownUser) => return Reply::Error(NOT_LOGGED_IN.into()),
+        Some(RejectionCause::ForeignSession) => return Reply::Error(FOREIGN_SESSION.into()),
+        Some(RejectionCause::MissingPermission) => return Reply::Error(NOT_PERMITTED.into()),
+        Some(RejectionCause::MemoryFull) => return Reply::Error(MEMORY_FULL.into()),
+        Some(RejectionCause::VolumeFull) => return Reply::Error(VOLUME_FULL.into()),
         _ => {}
     }
-    match failure {
-        Failure::Refused(refused) => match &refused.reason {
+    match error {
+        ClientError::Refused(rejection) => match &rejection.reason {
             // No client repeats a command after this code.
-            _ if failure.may_have_ended_node() => ErrorCode::NotReady.reply(refused),
-            Reason::Node { code, text } if !code.retry_safe() => Reply::error(text),
-            Reason::TooLarge { .. } => Reply::error(refused),
+            _ if error.may_have_crashed_node() => ErrorCode::NotReady.reply(rejection),
+            RejectionReason::Node { code, text } if !code.retry_safe() => Reply::error(text),
+            RejectionReason::TooLarge { .. } => Reply::error(rejection),
             // No node lets the gate connect with the token of this user.
-            Reason::Door { code: HelloRefusal::AUTHENTICATION, text } if user != UserId::GATE => {
+            RejectionReason::Door { code: HelloRejection::AUTHENTICATION, text }
+                if user != UserId::GATE =>
+            {
                 Reply::Error(format!("NOAUTH {text}").into())
             }
             // Nothing was done, and a later attempt may succeed. `LOADING` makes Redis clients retry.
-            _ => Reply::Error(format!("LOADING {refused}").into()),
+            _ => Reply::Error(format!("LOADING {rejection}").into()),
         },
-        Failure::Unknown(unknown) => Reply::Error(format!("UNKNOWN {unknown}").into()),
+        ClientError::Unknown(unknown) => Reply::Error(format!("UNKNOWN {unknown}").into()),
     }
 }
 
@@ -422,4 +428,4 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 
 /// The reply to `RAFT.ONCE` in another user's session.
-const NOT_OWN_SESSION: &str = "NOPERM the session belongs to another user; nothing was done";
+const FOREIGN_SESSION: &str = "NOPERM the session belongs to another user; nothing was done";

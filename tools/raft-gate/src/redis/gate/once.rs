@@ -5,52 +5,58 @@
 //! own. A client's *place* is its index in `Gate::clients`.
 
 use bytes::Bytes;
-use raft_commands::redis::{Mistake, Reply, Words};
-use raft_state::kv::{Answer, MAX_SESSION_NAME_BYTES, TransactionBuilder};
+use raft_commands::redis::{ArgError, Args, Reply};
+use raft_state::kv::{MAX_SESSION_NAME_BYTES, Response, TransactionBuilder};
 
-use super::batch::{Batch, Command, Kind, ReplySource, Slot};
-use super::calls::{After, Job, NO_SCRIPT, is_call};
-use super::requests::{Disposition, Handled};
-use super::transactions::EndedTransaction;
-use super::{Gate, Now};
-use crate::redis::command::{Expected, Numbered, find};
+use super::batch::{Batch, BatchCommand, BatchItem, BatchKind, ReplySource};
+use super::calls::{CallJob, Continuation, NO_SCRIPT, is_call};
+use super::requests::{Disposition, HandlerResult};
+use super::transactions::PreparedTransaction;
+use super::{ClockReading, Gate};
+use crate::redis::command::{ExpectedResponse, SequencedCommand, find};
 
 /// The error for a command that can't follow `RAFT.ONCE`.
-const UNSUPPORTED_COMMAND: Mistake =
-    Mistake::Other("RAFT.ONCE takes commands that use keys, scripts, and EXEC after MULTI");
+const UNSUPPORTED_COMMAND: ArgError =
+    ArgError::Other("RAFT.ONCE takes commands that use keys, scripts, and EXEC after MULTI");
 
 impl Gate {
     /// Begins `RAFT.ONCE session number command [arg ...]`.
-    pub(super) fn once(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
-        let id = self.clients[place].id;
-        let once = session_and_number(words)?;
-        // `command` keeps the inner command's name, while `words` goes on to its arguments.
-        let command = words.rest();
-        let entry = find(&words.next()?).ok_or(UNSUPPORTED_COMMAND)?;
-        if !entry.takes(command.len()) {
-            return Err(Mistake::Count(entry.name));
+    pub(super) fn start_once(
+        &mut self,
+        slot: usize,
+        args: &mut Args<'_>,
+        now: ClockReading,
+    ) -> HandlerResult {
+        let id = self.clients[slot].id;
+        let session_seq = parse_session_seq(args)?;
+        // `command` keeps the inner command's name, while `args` goes on to its arguments.
+        let command = args.remaining();
+        let spec = find(&args.next()?).ok_or(UNSUPPORTED_COMMAND)?;
+        if !spec.accepts_arg_count(command.len()) {
+            return Err(ArgError::WrongArity(spec.name));
         }
         // Some simple commands become a transaction of the store. The leader executes all others.
-        if let Some(numbered) = Numbered::parse(entry.name, words)? {
-            if let Numbered::Direct(direct) = &numbered {
-                direct.check_value(self.settings.max_value_bytes)?;
+        if let Some(sequenced) = SequencedCommand::parse(spec.name, args)? {
+            if let SequencedCommand::Direct(direct) = &sequenced {
+                direct.check_value_size(self.settings.max_value_bytes)?;
             }
             let mut transaction = TransactionBuilder::default();
-            let added = numbered.add(now.wall, &mut transaction);
-            let expected = added.map_err(|error| Mistake::Text(error.to_string()))?;
-            let batch = self.batch_once(place, Kind::Direct, once, now);
+            let result = sequenced.append_to(now.unix_millis, &mut transaction);
+            let expected = result.map_err(|error| ArgError::Formatted(error.to_string()))?;
+            let batch = self.new_once_batch(slot, BatchKind::Direct, session_seq, now);
             batch.transaction = transaction;
-            batch.slots.push(Slot { client: id, source: ReplySource::Numbered(expected) });
-            return Ok(Disposition::Begun);
+            batch.items.push(BatchItem { client: id, source: ReplySource::Sequenced(expected) });
+            return Ok(Disposition::Started);
         }
-        let mut job = if entry.name == "exec" {
-            match self.take_transaction(place)? {
-                EndedTransaction::Ready(job) => job,
-                EndedTransaction::Aborted(reply) => return Ok(reply.into()),
+        let mut job = if spec.name == "exec" {
+            match self.take_transaction(slot)? {
+                PreparedTransaction::Ready(job) => job,
+                PreparedTransaction::Aborted(reply) => return Ok(reply.into()),
             }
-        } else if is_call(entry, command) && !matches!(entry.name, "select" | "script") {
-            let mut job = Job::new(words.database(), command.to_vec(), After::Reply);
-            let has_script = self.prepare(entry, &mut job.call.commands[0], &mut job.scripts)?;
+        } else if is_call(spec, command) && !matches!(spec.name, "select" | "script") {
+            let mut job = CallJob::new(args.database(), command.to_vec(), Continuation::Reply);
+            let has_script =
+                self.prepare_command(spec, &mut job.call.commands[0], &mut job.scripts)?;
             if !has_script {
                 return Ok(NO_SCRIPT.into());
             }
@@ -58,45 +64,51 @@ impl Gate {
         } else {
             return Err(UNSUPPORTED_COMMAND);
         };
-        job.call.is_tracked = self.clients[place].caches_reads_of(&job);
-        let batch = self.batch_once(place, Kind::Executed, once, now);
-        batch.add(id, Command::Job(job));
-        Ok(Disposition::Begun)
+        job.call.is_tracked = self.clients[slot].should_track_reads(&job);
+        let batch = self.new_once_batch(slot, BatchKind::Executed, session_seq, now);
+        batch.add(id, BatchCommand::Job(job));
+        Ok(Disposition::Started)
     }
 
-    /// Queues an empty batch that no other command can join. `once` has the session's name and the number.
-    fn batch_once(&mut self, place: usize, kind: Kind, once: (Bytes, u64), now: Now) -> &mut Batch {
-        let batch = self.new_batch(place, kind, now);
-        batch.once = Some(once);
+    /// Queues an empty batch that no other command can join. `session_seq` has the session's name and the number.
+    fn new_once_batch(
+        &mut self,
+        slot: usize,
+        kind: BatchKind,
+        session_seq: (Bytes, u64),
+        now: ClockReading,
+    ) -> &mut Batch {
+        let batch = self.new_batch(slot, kind, now);
+        batch.session_seq = Some(session_seq);
         batch.is_closed = true;
         batch
     }
 }
 
 /// Reads the first two arguments: the session's name, and the sequence number.
-fn session_and_number(words: &mut Words<'_>) -> Result<(Bytes, u64), Mistake> {
-    let session = words.next()?;
+fn parse_session_seq(args: &mut Args<'_>) -> Result<(Bytes, u64), ArgError> {
+    let session = args.next()?;
     if !(1..=usize::from(MAX_SESSION_NAME_BYTES)).contains(&session.len()) {
-        return Err(Mistake::Other("a session's name has 1 to 64 bytes"));
+        return Err(ArgError::Other("a session's name has 1 to 64 bytes"));
     }
-    match u64::try_from(words.integer()?) {
-        Ok(number @ 1..) => Ok((session, number)),
-        _ => Err(Mistake::Other("numbers begin with 1")),
+    match u64::try_from(args.next_integer()?) {
+        Ok(seq @ 1..) => Ok((session, seq)),
+        _ => Err(ArgError::Other("numbers begin with 1")),
     }
 }
 
 /// The reply to a repeated command that compares a value, if its first attempt went through a gate of
 /// version 0.5 or earlier. Those gates sent such a command as a transaction of the store, so the session
-/// remembers a transaction's `answers` where this gate expects the outcome of a call.
-pub(super) fn earlier_reply(batch: &Batch, answers: &[Answer<'_>]) -> Option<Reply> {
+/// remembers a transaction's `responses` where this gate expects the outcome of a call.
+pub(super) fn legacy_cached_reply(batch: &Batch, responses: &[Response<'_>]) -> Option<Reply> {
     let call = batch.calls.calls.first().filter(|call| !call.is_transaction)?;
-    let (name, words) = call.commands[0].split_first()?;
-    let mut words = Words::new(words, call.database);
-    Expected::of_comparison(find(name)?.name, &mut words)?.reply(answers)
+    let (name, args) = call.commands[0].split_first()?;
+    let mut args = Args::new(args, call.database);
+    ExpectedResponse::for_comparison(find(name)?.name, &mut args)?.build_reply(responses)
 }
 
 /// The reply if a client has used this number for another command.
-pub(super) fn other_command(number: u64) -> Reply {
+pub(super) fn reused_seq_error(seq: u64) -> Reply {
     let text = "of this session belongs to another command; nothing was done";
-    Reply::error(format_args!("number {number} {text}"))
+    Reply::error(format_args!("number {seq} {text}"))
 }

@@ -6,8 +6,8 @@
 //!
 //! - If an earlier change of the pipeline may have taken effect, or a part of the pipeline may still be on
 //!   its way, the error gets a code that no client retries.
-//! - After the error, the gate refuses the rest of the pipeline. [`Gate::deliver`] begins that [`Refusal`].
-//!   [`Client::caught_up`] finds where the rest ends in the client's input, and [`Client::end_refusal`] lifts
+//! - After the error, the gate refuses the rest of the pipeline. [`Gate::deliver_reply`] begins that [`PipelineRejection`].
+//!   [`Client::on_caught_up`] finds where the rest ends in the client's input, and [`Client::maybe_clear_rejection`] lifts
 //!   the refusal there.
 //!
 //! A client's *place* is its index in `Gate::clients`.
@@ -18,7 +18,7 @@ use raft_commands::redis::{ErrorCode, Reply};
 use raft_model::Time;
 
 use super::clients::Client;
-use super::{Gate, not_ready};
+use super::{Gate, not_ready_reply};
 
 /// A pipeline that is shorter fits into one packet, so it arrives at once.
 const PACKET_BYTES: usize = 1024;
@@ -27,33 +27,33 @@ const PACKET_BYTES: usize = 1024;
 const SILENCE_DIVISOR: u32 = 4;
 
 /// Replaces [`SILENCE_DIVISOR`] while the gate shuts down.
-const CLOSING_SILENCE_DIVISOR: u32 = 10;
+const SHUTDOWN_SILENCE_DIVISOR: u32 = 10;
 
-/// What a client has sent since it last waited for all replies. [`Client::caught_up`] begins the next one.
+/// What a client has sent since it last waited for all replies. [`Client::on_caught_up`] begins the next one.
 #[derive(Debug, Default)]
-pub(super) struct Pipeline {
+pub(super) struct PipelineState {
     /// How many commands went to the cluster.
-    commands: usize,
+    sent_commands: usize,
     /// Whether one of them may change keys.
-    has_change: bool,
+    has_write: bool,
     /// Whether the client has ever pipelined a change with other requests. This is never cleared. Such a
     /// client gets no error that it would retry: its pipeline may arrive in two parts, which look like
     /// two pipelines if the gate answers the first part before the second one arrives.
-    pipelines_changes: bool,
+    has_pipelined_writes: bool,
     /// Whether a `WATCH` has failed, so that its transaction would run unprotected.
     pub(super) has_failed_watch: bool,
     /// When the latest bytes arrived.
-    arrived: Time,
+    last_input_at: Time,
     /// When [`PACKET_BYTES`] or more last arrived at once, in this or an earlier pipeline. More may
     /// follow such a read, whereas a shorter one is taken to be complete.
-    packet_arrived: Option<Time>,
+    last_full_packet_at: Option<Time>,
     /// `Some` while the rest of the pipeline is refused.
-    refusal: Option<Refusal>,
+    rejection: Option<PipelineRejection>,
 }
 
 /// The error with which the rest of a pipeline is refused, and where that rest ends.
 #[derive(Debug)]
-struct Refusal {
+struct PipelineRejection {
     reply: Reply,
     /// The offset in the client's input stream at which the rest ends: all that had arrived when the
     /// error was written to the socket. The client has sent that without knowing of the error. `None`
@@ -61,140 +61,147 @@ struct Refusal {
     end_offset: Option<u64>,
 }
 
-impl Pipeline {
+impl PipelineState {
     /// Notes that so many bytes have arrived.
-    pub(super) const fn note_input(&mut self, bytes: usize, now: Time) {
-        self.arrived = now;
+    pub(super) const fn record_input(&mut self, bytes: usize, now: Time) {
+        self.last_input_at = now;
         if bytes >= PACKET_BYTES {
-            self.packet_arrived = Some(now);
+            self.last_full_packet_at = Some(now);
         }
     }
 
     /// Notes that another request has arrived. If the pipeline has a change already, that is no longer alone.
-    pub(super) const fn note_request(&mut self) {
-        self.pipelines_changes |= self.has_change;
+    pub(super) const fn record_request(&mut self) {
+        self.has_pipelined_writes |= self.has_write;
     }
 
     /// Notes that a command goes to the cluster.
-    pub(super) const fn note_sent(&mut self, may_change: bool) {
-        self.commands += 1;
-        self.has_change |= may_change;
+    pub(super) const fn record_sent(&mut self, may_write: bool) {
+        self.sent_commands += 1;
+        self.has_write |= may_write;
     }
 
     /// Whether at most one command went to the cluster.
-    pub(super) const fn is_single(&self) -> bool {
-        self.commands <= 1
+    pub(super) const fn is_single_command(&self) -> bool {
+        self.sent_commands <= 1
     }
 
     /// The reply to commands that need the cluster, while the rest of the pipeline is refused.
-    pub(super) fn refusal(&self) -> Option<Reply> {
-        self.refusal.as_ref().map(|refusal| refusal.reply.clone())
+    pub(super) fn rejection_reply(&self) -> Option<Reply> {
+        self.rejection.as_ref().map(|rejection| rejection.reply.clone())
     }
 
     /// Replaces the code of an error that the client would retry, if a retry could repeat a change.
     pub(super) fn prevent_unsafe_retry<'a>(&self, reply: &'a Reply) -> Cow<'a, Reply> {
-        if self.pipelines_changes { without_retry(reply) } else { Cow::Borrowed(reply) }
+        if self.has_pipelined_writes { make_non_retryable(reply) } else { Cow::Borrowed(reply) }
     }
 }
 
 /// The same reply, with a code that no client retries.
-fn without_retry(reply: &Reply) -> Cow<'_, Reply> {
-    let final_code = match reply.error_code() {
+fn make_non_retryable(reply: &Reply) -> Cow<'_, Reply> {
+    let non_retryable_code = match reply.error_code() {
         Some(ErrorCode::Loading) => ErrorCode::NotReady,
         Some(ErrorCode::NoAuth) => ErrorCode::NoPermission,
         _ => return Cow::Borrowed(reply),
     };
     let (_, message) = reply.split_error().unwrap_or_default();
-    Cow::Owned(final_code.reply(message))
+    Cow::Owned(non_retryable_code.reply(message))
 }
 
 impl Client {
     /// Refuses what the client has sent before it sees the error that it gets now.
-    pub(super) fn refuse_rest(&mut self, reply: Reply) {
-        self.pipeline.refusal = Some(Refusal { reply, end_offset: None });
+    pub(super) fn reject_rest_of_pipeline(&mut self, reply: Reply) {
+        self.pipeline.rejection = Some(PipelineRejection { reply, end_offset: None });
     }
 
     /// Ends a refusal if the next request was sent after the error. This is called before each request is
     /// parsed.
-    pub(super) fn end_refusal(&mut self) {
-        let Some(refusal) = &mut self.pipeline.refusal else { return };
+    pub(super) fn maybe_clear_rejection(&mut self) {
+        let Some(rejection) = &mut self.pipeline.rejection else { return };
         let position = self.input.position();
-        let is_at_end = refusal.end_offset == Some(position);
-        let is_in_transaction = self.queue.is_some();
+        let is_at_end = rejection.end_offset == Some(position);
+        let is_in_transaction = self.transaction.is_some();
         if is_at_end && !self.input.is_in_request() && !is_in_transaction {
-            self.pipeline.refusal = None;
-        } else if refusal.end_offset.is_some_and(|end_offset| end_offset <= position) {
+            self.pipeline.rejection = None;
+        } else if rejection.end_offset.is_some_and(|end_offset| end_offset <= position) {
             // A request or transaction was half sent, so the pipeline goes on. `caught_up` sets a later end.
-            refusal.end_offset = None;
+            rejection.end_offset = None;
         }
     }
 
     /// Notes that all that the client has sent was read, and that all replies so far were written.
-    pub(crate) fn caught_up(&mut self) {
-        let is_idle = self.is_done() && self.input.is_empty();
+    pub(crate) fn on_caught_up(&mut self) {
+        let is_idle = self.is_drained() && self.input.is_empty();
         // If requests were discarded for a pipeline that was too long, the connection ends once all have
         // their errors. One of them may have been `SELECT` or `MULTI`, so no later one can be carried
         // out.
-        self.is_ending |= is_idle && self.discarding.is_some();
+        self.is_closing |= is_idle && self.discarding.is_some();
         let pipeline = &mut self.pipeline;
-        if let Some(refusal) = &mut pipeline.refusal {
+        if let Some(rejection) = &mut pipeline.rejection {
             // All that has arrived by now was sent before the client could see the error.
-            refusal.end_offset.get_or_insert(self.input.position() + self.input.buffered() as u64);
+            rejection
+                .end_offset
+                .get_or_insert(self.input.position() + self.input.buffered() as u64);
         }
         // The next request begins a new pipeline.
-        if is_idle && self.queue.is_none() {
-            let had_pipelined_change = pipeline.has_change && pipeline.commands > 1;
-            let pipelines_changes = pipeline.pipelines_changes || had_pipelined_change;
-            let packet_arrived = pipeline.packet_arrived;
-            *pipeline = Pipeline { pipelines_changes, packet_arrived, ..Pipeline::default() };
+        if is_idle && self.transaction.is_none() {
+            let had_pipelined_write = pipeline.has_write && pipeline.sent_commands > 1;
+            let has_pipelined_writes = pipeline.has_pipelined_writes || had_pipelined_write;
+            let last_full_packet_at = pipeline.last_full_packet_at;
+            *pipeline = PipelineState {
+                has_pipelined_writes,
+                last_full_packet_at,
+                ..PipelineState::default()
+            };
         }
     }
 }
 
 impl Gate {
     /// Gives a client the reply to a command that went to the cluster.
-    pub(super) fn deliver(&mut self, place: usize, reply: &Reply) {
-        self.audit_denial(place, reply);
+    pub(super) fn deliver_reply(&mut self, slot: usize, reply: &Reply) {
+        self.audit_denial(slot, reply);
         let code = reply.error_code();
         if code == Some(ErrorCode::Loading) {
             // The client may retry only if the gate can refuse all the rest of its pipeline. A part that
             // is still on its way would look like a new pipeline, take effect, and then be repeated.
-            let may_retry = self.has_whole_pipeline(place);
+            let may_retry = self.is_pipeline_complete(slot);
             let with_safe_code =
-                |reply| if may_retry { Cow::Borrowed(reply) } else { without_retry(reply) };
-            let error_for_rest = not_ready();
-            let client = &mut self.clients[place];
-            client.refuse_rest(with_safe_code(&error_for_rest).into_owned());
-            return client.reply(&with_safe_code(reply));
+                |reply| if may_retry { Cow::Borrowed(reply) } else { make_non_retryable(reply) };
+            let error_for_rest = not_ready_reply();
+            let client = &mut self.clients[slot];
+            client.reject_rest_of_pipeline(with_safe_code(&error_for_rest).into_owned());
+            return client.write_reply(&with_safe_code(reply));
         }
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[slot];
         // The client will retry the whole pipeline. Its next command might reach a node that knows the
         // token already, and would then take effect twice.
         if code == Some(ErrorCode::NoAuth) {
-            client.refuse_rest(reply.clone());
+            client.reject_rest_of_pipeline(reply.clone());
         }
-        client.reply(reply);
+        client.write_reply(reply);
     }
 
     /// Whether the client may still be sending a long pipeline with a change. A gate that shuts down
     /// waits for its end, because the client would repeat all of it if the connection ended now.
-    pub(crate) fn may_be_in_pipeline(&self, place: usize, now: Time) -> bool {
-        let Client { pipeline, is_ending, .. } = &self.clients[place];
+    pub(crate) fn may_be_in_pipeline(&self, slot: usize, now: Time) -> bool {
+        let Client { pipeline, is_closing, .. } = &self.clients[slot];
         let is_recent =
-            |arrived| now.since(arrived) < self.settings.timeout / CLOSING_SILENCE_DIVISOR;
-        let has_change = pipeline.has_change || pipeline.pipelines_changes;
-        has_change && !is_ending && pipeline.packet_arrived.is_some_and(is_recent)
+            |arrived_at| now.since(arrived_at) < self.settings.timeout / SHUTDOWN_SILENCE_DIVISOR;
+        let has_write = pipeline.has_write || pipeline.has_pipelined_writes;
+        has_write && !is_closing && pipeline.last_full_packet_at.is_some_and(is_recent)
     }
 
     /// Whether no more of the client's pipeline is on its way: it has one command, or the client has
     /// been silent for a while.
-    fn has_whole_pipeline(&self, place: usize) -> bool {
-        let client = &self.clients[place];
-        let is_single =
-            client.pipeline.is_single() && client.deferred.is_none() && client.input.is_empty();
-        let is_silent =
-            self.now.time.since(client.pipeline.arrived) >= self.settings.timeout / SILENCE_DIVISOR;
+    fn is_pipeline_complete(&self, slot: usize) -> bool {
+        let client = &self.clients[slot];
+        let is_single = client.pipeline.is_single_command()
+            && client.deferred_request.is_none()
+            && client.input.is_empty();
+        let is_silent = self.now.time.since(client.pipeline.last_input_at)
+            >= self.settings.timeout / SILENCE_DIVISOR;
         // Silence proves nothing if the gate itself has stopped reading from the client.
-        is_single || (is_silent && !self.is_input_full(place))
+        is_single || (is_silent && !self.is_input_full(slot))
     }
 }

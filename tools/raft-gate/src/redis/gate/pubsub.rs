@@ -5,28 +5,28 @@
 //! A *topic* is a channel, a pattern, a shard channel, or the keys of `CLIENT TRACKING`. A command
 //! that changes topics takes these steps:
 //!
-//! 1. [`Gate::subscribe`] enters the client as joining or leaving in its user's *registry*, which the gate
+//! 1. [`Gate::start_subscription_change`] enters the client as joining or leaving in its user's *registry*, which the gate
 //!    sends to the leader. The client's next commands wait.
-//! 2. When the leader has answered, [`Gate::confirm`] makes the change and replies. If the leader refuses, or
-//!    doesn't answer in time, [`Gate::give_up_subscribing`] ends the command.
+//! 2. When the leader has answered, [`Gate::confirm_subscription_change`] makes the change and replies. If the leader refuses, or
+//!    doesn't answer in time, [`Gate::abort_subscription_change`] ends the command.
 //!
-//! [`Gate::pass_on`] delivers the messages. A client's *place* is its index in `Gate::clients`.
+//! [`Gate::deliver_message`] delivers the messages. A client's *place* is its index in `Gate::clients`.
 
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use raft_commands::redis::link::{Topic, TopicKind};
-use raft_commands::redis::{Mistake, Reply, Version};
+use raft_commands::redis::{ArgError, Reply, RespVersion};
 
 use super::Gate;
-use super::clients::{Activity, Client, ClientId};
+use super::clients::{Client, ClientId, ClientState};
 use super::read_table::ReadTable;
-use super::requests::{Disposition, Handled};
-use super::tracking::Options;
+use super::requests::{Disposition, HandlerResult};
+use super::tracking::TrackingOptions;
 use super::users::UserId;
 
 /// The commands that subscribe and unsubscribe, by kind of topic.
-const COMMANDS: [[&str; 2]; TopicKind::OF_MESSAGES.len()] =
+const SUBSCRIPTION_COMMANDS: [[&str; 2]; TopicKind::PUBSUB.len()] =
     [["subscribe", "unsubscribe"], ["psubscribe", "punsubscribe"], ["ssubscribe", "sunsubscribe"]];
 
 /// The subscriptions of one client.
@@ -37,48 +37,53 @@ pub(super) struct Subscriber {
     /// About how much memory they take. It is 0 only if there are none.
     bytes: usize,
     /// Its command that waits for the leader's confirmation.
-    request: Option<Box<Request>>,
+    pending_change: Option<Box<SubscriptionChange>>,
     /// Encoded messages that are held back until the client's commands under way are answered.
-    delayed: BytesMut,
+    delayed_messages: BytesMut,
 }
 
 /// A command that waits for the leader's confirmation.
 #[derive(Debug)]
-struct Request {
+struct SubscriptionChange {
     /// The registry's number for that confirmation. `None` if the command changes nothing, and needs none.
-    confirmation: Option<u64>,
-    action: Action,
+    confirmation_seq: Option<u64>,
+    action: SubscriptionAction,
     topics: Vec<Topic>,
-    purpose: Purpose,
+    purpose: SubscriptionPurpose,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Purpose {
+enum SubscriptionPurpose {
     /// A command of pub/sub, with topics of this kind.
     Messages(TopicKind),
     /// `CLIENT TRACKING ON`.
-    Tracking(Options),
+    Tracking(TrackingOptions),
 }
 
-/// One of the [`COMMANDS`].
+/// One of the [`SUBSCRIPTION_COMMANDS`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SubscriptionCommand {
     kind: TopicKind,
-    action: Action,
+    action: SubscriptionAction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum SubscriptionAction {
     Subscribe,
     Unsubscribe,
 }
 
 /// The command of this name, if it changes subscriptions.
 pub(super) fn subscription_command(name: &str) -> Option<SubscriptionCommand> {
-    let kind =
-        TopicKind::OF_MESSAGES.into_iter().find(|kind| COMMANDS[*kind as usize].contains(&name))?;
-    let [subscribe, _] = COMMANDS[kind as usize];
-    let action = if name == subscribe { Action::Subscribe } else { Action::Unsubscribe };
+    let kind = TopicKind::PUBSUB
+        .into_iter()
+        .find(|kind| SUBSCRIPTION_COMMANDS[*kind as usize].contains(&name))?;
+    let [subscribe, _] = SUBSCRIPTION_COMMANDS[kind as usize];
+    let action = if name == subscribe {
+        SubscriptionAction::Subscribe
+    } else {
+        SubscriptionAction::Unsubscribe
+    };
     Some(SubscriptionCommand { kind, action })
 }
 
@@ -93,14 +98,14 @@ impl Subscriber {
 
     /// Whether it listens to channels or patterns.
     pub(super) fn is_subscribed(&self) -> bool {
-        TopicKind::OF_MESSAGES.into_iter().any(|kind| self.count(kind) > 0)
+        TopicKind::PUBSUB.into_iter().any(|kind| self.count(kind) > 0)
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.bytes + self.delayed.capacity()
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes + self.delayed_messages.capacity()
     }
 
-    fn has(&self, topic: &Topic) -> bool {
+    fn has_topic(&self, topic: &Topic) -> bool {
         self.names[topic.kind as usize].contains(&topic.name)
     }
 
@@ -108,29 +113,34 @@ impl Subscriber {
         self.names[kind as usize].iter().map(move |name| Topic { kind, name: name.clone() })
     }
 
-    fn apply(&mut self, action: Action, topic: &Topic) {
+    fn apply(&mut self, action: SubscriptionAction, topic: &Topic) {
         let names = &mut self.names[topic.kind as usize];
-        if action == Action::Subscribe {
+        if action == SubscriptionAction::Subscribe {
             let is_new = names.insert(topic.name.clone());
             if is_new {
                 self.bytes += topic.weight();
             }
         } else {
-            let was_there = names.remove(&topic.name);
-            if was_there {
+            let was_removed = names.remove(&topic.name);
+            if was_removed {
                 self.bytes -= topic.weight();
             }
         }
     }
 
     /// The reply for one topic of a request: the command, the topic's `name`, and the number of subscriptions.
-    fn confirmation(&self, kind: TopicKind, action: Action, name: Reply) -> Reply {
+    fn confirmation_reply(
+        &self,
+        kind: TopicKind,
+        action: SubscriptionAction,
+        name: Reply,
+    ) -> Reply {
         let count = match kind {
             TopicKind::Shard => self.count(TopicKind::Shard),
             _ => self.count(TopicKind::Channel) + self.count(TopicKind::Pattern),
         };
-        let [subscribe, unsubscribe] = COMMANDS[kind as usize];
-        let command = if action == Action::Subscribe { subscribe } else { unsubscribe };
+        let [subscribe, unsubscribe] = SUBSCRIPTION_COMMANDS[kind as usize];
+        let command = if action == SubscriptionAction::Subscribe { subscribe } else { unsubscribe };
         Reply::Push(vec![Reply::bulk(command), name, Reply::count(count)])
     }
 }
@@ -138,18 +148,18 @@ impl Subscriber {
 impl Client {
     /// The special reply that a subscriber gets to this command, or `None` if the command runs as usual.
     /// In RESP2 a subscriber couldn't tell replies from messages, so Redis allows it only a few commands.
-    pub(super) fn reply_as_subscriber(&self, name: &str, words: &[Bytes]) -> Option<Reply> {
-        match (name, words) {
-            _ if !self.subscriber.is_subscribed() || self.version != Version::Two => None,
+    pub(super) fn subscriber_mode_reply(&self, name: &str, args: &[Bytes]) -> Option<Reply> {
+        match (name, args) {
+            _ if !self.subscriber.is_subscribed() || self.version != RespVersion::Resp2 => None,
             ("ping", [] | [_]) => {
-                let echo = Reply::Bulk(words.first().cloned().unwrap_or_default());
+                let echo = Reply::Bulk(args.first().cloned().unwrap_or_default());
                 Some(Reply::Array(vec![Reply::bulk("pong"), echo]))
             }
             ("ping" | "quit" | "reset", _) => None,
             _ => subscription_command(name).is_none().then(|| {
                 Reply::error(format_args!(
-                    "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
-                     RESET are allowed in this context"
+                    "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT \
+                     / RESET are allowed in this context"
                 ))
             }),
         }
@@ -158,41 +168,41 @@ impl Client {
     /// Whether messages are held back until the client's commands are answered. As in Redis, a client that
     /// publishes to its own channel must get the reply to `PUBLISH` before the message. Messages don't wait
     /// for a blocked command or a change of subscriptions.
-    const fn holds_messages(&self) -> bool {
-        !self.is_free() && self.blocked.is_none() && self.subscriber.request.is_none()
+    const fn should_delay_messages(&self) -> bool {
+        !self.is_idle() && self.blocked.is_none() && self.subscriber.pending_change.is_none()
     }
 
     /// Sends the messages that have waited for its commands, if these are done.
     pub(super) fn release_messages(&mut self) {
-        if !self.subscriber.delayed.is_empty() && !self.holds_messages() {
-            self.output.append(&std::mem::take(&mut self.subscriber.delayed));
+        if !self.subscriber.delayed_messages.is_empty() && !self.should_delay_messages() {
+            self.output.append(&std::mem::take(&mut self.subscriber.delayed_messages));
         }
     }
 
     fn add_message(&mut self, bytes: &[u8]) {
         self.release_messages();
-        if self.holds_messages() {
-            self.subscriber.delayed.extend_from_slice(bytes);
+        if self.should_delay_messages() {
+            self.subscriber.delayed_messages.extend_from_slice(bytes);
         } else {
             self.output.append(bytes);
         }
     }
 
     fn unread_bytes(&self) -> usize {
-        self.output.len() + self.subscriber.delayed.len()
+        self.output.len() + self.subscriber.delayed_messages.len()
     }
 
     /// Disconnects it if there is no room for another message.
-    fn expel_unless_room(&mut self, max_output: usize, is_over_budget: bool) {
+    fn kill_if_over_limit(&mut self, max_output: usize, is_over_budget: bool) {
         if self.unread_bytes() >= max_output {
-            self.expel("it doesn't read its messages");
+            self.kill("it doesn't read its messages");
         } else if is_over_budget {
-            self.expel("all clients together take too much memory for its message");
+            self.kill("all clients together take too much memory for its message");
         }
     }
 
     /// Disconnects a subscriber that can't get all its messages, so that it notices.
-    pub(super) fn expel(&mut self, reason: &str) {
+    pub(super) fn kill(&mut self, reason: &str) {
         if !self.is_killed {
             self.is_killed = true;
             log::warn!(client = self.address.as_str(), reason; "client_expelled");
@@ -202,159 +212,184 @@ impl Client {
 
 impl Gate {
     /// Begins a command that changes subscriptions. The client's earlier commands are done.
-    pub(super) fn subscribe(
+    pub(super) fn start_subscription_change(
         &mut self,
-        place: usize,
+        slot: usize,
         command: SubscriptionCommand,
         names: &[Bytes],
-    ) -> Handled {
+    ) -> HandlerResult {
         let SubscriptionCommand { kind, action } = command;
         let topics = names.iter().map(|name| Topic::new(kind, Bytes::copy_from_slice(name)));
         let topics = match names {
             // `UNSUBSCRIBE` without names means all topics of its kind.
-            [] => self.clients[place].subscriber.topics(kind).collect(),
-            _ => topics.collect::<Result<Vec<_>, _>>().map_err(Mistake::Other)?,
+            [] => self.clients[slot].subscriber.topics(kind).collect(),
+            _ => topics.collect::<Result<Vec<_>, _>>().map_err(ArgError::Other)?,
         };
-        if action == Action::Subscribe {
-            self.clients[place].check_room_for_topics(topics.iter().map(Topic::weight).sum())?;
+        if action == SubscriptionAction::Subscribe {
+            self.clients[slot].check_subscription_limit(topics.iter().map(Topic::weight).sum())?;
         }
-        self.change_topics(place, action, topics, Purpose::Messages(kind));
-        Ok(Disposition::Begun)
+        self.change_topics(slot, action, topics, SubscriptionPurpose::Messages(kind));
+        Ok(Disposition::Started)
     }
 
     /// Begins the subscriptions of `CLIENT TRACKING ON`.
-    pub(super) fn subscribe_to_keys(&mut self, place: usize, options: Options, topics: Vec<Topic>) {
-        self.change_topics(place, Action::Subscribe, topics, Purpose::Tracking(options));
+    pub(super) fn subscribe_to_keys(
+        &mut self,
+        slot: usize,
+        options: TrackingOptions,
+        topics: Vec<Topic>,
+    ) {
+        self.change_topics(
+            slot,
+            SubscriptionAction::Subscribe,
+            topics,
+            SubscriptionPurpose::Tracking(options),
+        );
     }
 
     fn change_topics(
         &mut self,
-        place: usize,
-        action: Action,
+        slot: usize,
+        action: SubscriptionAction,
         topics: Vec<Topic>,
-        purpose: Purpose,
+        purpose: SubscriptionPurpose,
     ) {
-        let subscribes = action == Action::Subscribe;
-        let Client { id, user, subscriber, activity, is_on_sentinel_port, .. } =
-            &mut self.clients[place];
+        let is_subscribe = action == SubscriptionAction::Subscribe;
+        let Client { id, user, subscriber, state, is_on_sentinel_port, .. } =
+            &mut self.clients[slot];
         let id = *id;
         let registry = &mut self.users[*user].registry;
-        let mut is_changed = false;
+        let mut needs_confirmation = false;
         // Only the topics that the client doesn't have yet, or still has, concern the leader.
-        let changed = topics.iter().filter(|topic| subscriber.has(topic) != subscribes);
+        let changed_topics =
+            topics.iter().filter(|topic| subscriber.has_topic(topic) != is_subscribe);
         // Sentinel's topics don't, so they need no permission, and get no published messages.
-        let is_of_sentinel = |topic| *is_on_sentinel_port || self.settings.sentinel.reserves(topic);
-        for topic in changed.filter(|topic| !is_of_sentinel(topic)) {
-            registry.edit(topic, |members| {
-                if subscribes {
-                    members.joining.insert(id);
+        let is_sentinel_topic =
+            |topic| *is_on_sentinel_port || self.settings.sentinel.is_reserved_topic(topic);
+        for topic in changed_topics.filter(|topic| !is_sentinel_topic(topic)) {
+            registry.edit_subscribers(topic, |subscribers| {
+                if is_subscribe {
+                    subscribers.joining.insert(id);
                 } else {
-                    members.leaving.insert(id);
+                    subscribers.leaving.insert(id);
                 }
             });
-            is_changed = true;
+            needs_confirmation = true;
         }
-        let confirmation = is_changed.then(|| registry.ask_for_confirmation(id));
-        subscriber.request = Some(Box::new(Request { confirmation, action, topics, purpose }));
-        *activity = Activity::Awaiting;
-        if is_changed {
-            self.set_timer(place, Some(self.now.time + self.settings.timeout));
+        let confirmation_seq = needs_confirmation.then(|| registry.request_confirmation(id));
+        subscriber.pending_change =
+            Some(Box::new(SubscriptionChange { confirmation_seq, action, topics, purpose }));
+        *state = ClientState::Suspended;
+        if needs_confirmation {
+            self.set_timer(slot, Some(self.now.time + self.settings.timeout));
         } else {
-            self.confirm(id);
+            self.confirm_subscription_change(id);
         }
     }
 
     /// Carries out the change of subscriptions that a client waits for.
-    pub(super) fn confirm(&mut self, id: ClientId) {
-        let Some(request) = self.take_request(id.place) else { return };
-        let client = &mut self.clients[id.place];
-        for topic in &request.topics {
-            self.users[client.user].registry.edit(topic, |members| {
-                if members.joining.remove(&id) {
-                    members.listening.insert(id);
-                } else if members.leaving.remove(&id) {
-                    members.listening.remove(&id);
+    pub(super) fn confirm_subscription_change(&mut self, id: ClientId) {
+        let Some(change) = self.take_pending_change(id.slot) else { return };
+        let client = &mut self.clients[id.slot];
+        for topic in &change.topics {
+            self.users[client.user].registry.edit_subscribers(topic, |subscribers| {
+                if subscribers.joining.remove(&id) {
+                    subscribers.listening.insert(id);
+                } else if subscribers.leaving.remove(&id) {
+                    subscribers.listening.remove(&id);
                 }
             });
-            client.subscriber.apply(request.action, topic);
-            if let Purpose::Messages(kind) = request.purpose {
+            client.subscriber.apply(change.action, topic);
+            if let SubscriptionPurpose::Messages(kind) = change.purpose {
                 let name = Reply::Bulk(topic.name.clone());
-                client.reply(&client.subscriber.confirmation(kind, request.action, name));
+                client.write_reply(&client.subscriber.confirmation_reply(
+                    kind,
+                    change.action,
+                    name,
+                ));
             }
         }
-        match request.purpose {
+        match change.purpose {
             // As in Redis, an `UNSUBSCRIBE` of a client without subscriptions still gets one reply.
-            Purpose::Messages(kind) if request.topics.is_empty() => {
-                client.reply(&client.subscriber.confirmation(kind, request.action, Reply::Null));
+            SubscriptionPurpose::Messages(kind) if change.topics.is_empty() => {
+                client.write_reply(&client.subscriber.confirmation_reply(
+                    kind,
+                    change.action,
+                    Reply::Null,
+                ));
             }
-            Purpose::Messages(_) => {}
-            Purpose::Tracking(options) => {
+            SubscriptionPurpose::Messages(_) => {}
+            SubscriptionPurpose::Tracking(options) => {
                 client.start_tracking(options);
-                client.reply(&Reply::OK);
+                client.write_reply(&Reply::OK);
             }
         }
-        client.activity = Activity::Free;
-        self.count_reply(id.place, &Reply::OK);
+        client.state = ClientState::Idle;
+        self.count_reply(id.slot, &Reply::OK);
         self.wake(id);
     }
 
     /// Ends a change of subscriptions that no leader has confirmed. Subscribing fails with `error`.
     /// Unsubscribing succeeds all the same, since the gate only has to stop passing messages on.
-    pub(super) fn give_up_subscribing(&mut self, id: ClientId, error: &Reply) {
-        let pending = self.clients[id.place].subscriber.request.as_ref();
-        if pending.is_some_and(|request| request.action == Action::Unsubscribe) {
-            return self.confirm(id);
+    pub(super) fn abort_subscription_change(&mut self, id: ClientId, error: &Reply) {
+        let pending = self.clients[id.slot].subscriber.pending_change.as_ref();
+        if pending.is_some_and(|change| change.action == SubscriptionAction::Unsubscribe) {
+            return self.confirm_subscription_change(id);
         }
-        let Some(request) = self.take_request(id.place) else { return };
-        let registry = &mut self.users[self.clients[id.place].user].registry;
-        for topic in &request.topics {
-            registry.edit(topic, |members| {
-                members.joining.remove(&id);
+        let Some(change) = self.take_pending_change(id.slot) else { return };
+        let registry = &mut self.users[self.clients[id.slot].user].registry;
+        for topic in &change.topics {
+            registry.edit_subscribers(topic, |subscribers| {
+                subscribers.joining.remove(&id);
             });
         }
-        self.finish(id, error);
+        self.finish_command(id, error);
     }
 
     /// Takes the client's pending command, and cancels its confirmation and its timeout.
-    fn take_request(&mut self, place: usize) -> Option<Box<Request>> {
-        let client = &mut self.clients[place];
-        let request = client.subscriber.request.take()?;
-        if let Some(number) = request.confirmation {
-            self.users[client.user].registry.cancel_confirmation(number);
+    fn take_pending_change(&mut self, slot: usize) -> Option<Box<SubscriptionChange>> {
+        let client = &mut self.clients[slot];
+        let change = client.subscriber.pending_change.take()?;
+        if let Some(seq) = change.confirmation_seq {
+            self.users[client.user].registry.cancel_confirmation(seq);
         }
-        self.set_timer(place, None);
-        Some(request)
+        self.set_timer(slot, None);
+        Some(change)
     }
 
     /// Ends all subscriptions of a client and its tracking, without telling it. Returns whether it had any.
-    pub(super) fn unsubscribe_all(&mut self, place: usize) -> bool {
-        let asked = self.take_request(place).into_iter().flat_map(|request| request.topics);
-        let subscriber = std::mem::take(&mut self.clients[place].subscriber);
-        let subscribed = TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind));
-        self.leave(place, asked.chain(subscribed));
-        self.stop_tracking(place);
+    pub(super) fn unsubscribe_all(&mut self, slot: usize) -> bool {
+        let pending_topics =
+            self.take_pending_change(slot).into_iter().flat_map(|change| change.topics);
+        let subscriber = std::mem::take(&mut self.clients[slot].subscriber);
+        let confirmed_topics = TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind));
+        self.leave_topics(slot, pending_topics.chain(confirmed_topics));
+        self.stop_tracking(slot);
         subscriber.bytes > 0
     }
 
     /// Carries out `CLIENT TRACKING OFF`. That needs no confirmation.
-    pub(super) fn stop_tracking(&mut self, place: usize) {
-        let client = &mut self.clients[place];
+    pub(super) fn stop_tracking(&mut self, slot: usize) {
+        let client = &mut self.clients[slot];
         client.tracker = None;
-        let topics = TopicKind::OF_KEYS.into_iter().flat_map(|kind| client.subscriber.topics(kind));
+        let topics =
+            TopicKind::TRACKING.into_iter().flat_map(|kind| client.subscriber.topics(kind));
         let topics: Vec<Topic> = topics.collect();
-        self.leave(place, topics);
-        let user = &mut self.users[self.clients[place].user];
+        self.leave_topics(slot, topics);
+        let user = &mut self.users[self.clients[slot].user];
         if !user.registry.tracks_keys() {
             user.caches.table = ReadTable::default();
         }
     }
 
-    fn leave(&mut self, place: usize, topics: impl IntoIterator<Item = Topic>) {
-        let Client { id, user, subscriber, .. } = &mut self.clients[place];
+    fn leave_topics(&mut self, slot: usize, topics: impl IntoIterator<Item = Topic>) {
+        let Client { id, user, subscriber, .. } = &mut self.clients[slot];
         for topic in topics {
-            subscriber.apply(Action::Unsubscribe, &topic);
-            self.users[*user].registry.edit(&topic, |members| {
-                for set in [&mut members.listening, &mut members.joining, &mut members.leaving] {
+            subscriber.apply(SubscriptionAction::Unsubscribe, &topic);
+            self.users[*user].registry.edit_subscribers(&topic, |subscribers| {
+                for set in
+                    [&mut subscribers.listening, &mut subscribers.joining, &mut subscribers.leaving]
+                {
                     set.remove(id);
                 }
             });
@@ -362,25 +397,25 @@ impl Gate {
     }
 
     /// Sends one client a message that answers none of its requests.
-    pub(super) fn push(&mut self, id: ClientId, message: &Reply) {
+    pub(super) fn push_message(&mut self, id: ClientId, message: &Reply) {
         let max_output = self.max_output();
-        let is_over_budget = self.held_bytes > self.settings.max_held_bytes;
-        let client = &mut self.clients[id.place];
-        client.expel_unless_room(max_output, is_over_budget);
+        let is_over_budget = self.client_memory > self.settings.max_client_memory;
+        let client = &mut self.clients[id.slot];
+        client.kill_if_over_limit(max_output, is_over_budget);
         if !client.is_killed {
             let mut bytes = BytesMut::new();
             message.encode(client.version, &mut bytes);
             client.output.append(&bytes);
-            client.held_bytes += bytes.len();
-            self.held_bytes += bytes.len();
+            client.memory_bytes += bytes.len();
+            self.client_memory += bytes.len();
         }
         self.wake(id);
     }
 
     /// Gives a message to its subscribers among the clients of this user.
-    pub(super) fn pass_on(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
+    pub(super) fn deliver_message(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
         // In the log, a shard channel has a prefix, which clients don't see.
-        let (kind, name) = Topic::of_entry(channel);
+        let (kind, name) = Topic::parse_logged_channel(channel);
         let max_output = self.max_output();
         for (pattern, receivers) in self.users[user].registry.receivers(kind, name) {
             let mut parts = match pattern {
@@ -394,9 +429,11 @@ impl Gate {
             let mut resp2 = None;
             let mut resp3 = None;
             for id in receivers {
-                let client = &mut self.clients[id.place];
-                client
-                    .expel_unless_room(max_output, self.held_bytes > self.settings.max_held_bytes);
+                let client = &mut self.clients[id.slot];
+                client.kill_if_over_limit(
+                    max_output,
+                    self.client_memory > self.settings.max_client_memory,
+                );
                 // A client with unread output was woken already, or waits for its socket.
                 if client.unread_bytes() == 0 || client.is_killed {
                     self.woken.push(*id);
@@ -405,7 +442,7 @@ impl Gate {
                     continue;
                 }
                 let encoded =
-                    if client.version == Version::Three { &mut resp3 } else { &mut resp2 };
+                    if client.version == RespVersion::Resp3 { &mut resp3 } else { &mut resp2 };
                 let bytes = encoded.get_or_insert_with(|| {
                     let mut bytes = BytesMut::new();
                     push.encode(client.version, &mut bytes);
@@ -414,8 +451,8 @@ impl Gate {
                 client.add_message(bytes);
                 // The memory is counted now, not at the next weighing: one message can go to thousands of
                 // clients, and exceed the budget within this loop.
-                client.held_bytes += bytes.len();
-                self.held_bytes += bytes.len();
+                client.memory_bytes += bytes.len();
+                self.client_memory += bytes.len();
             }
         }
     }

@@ -21,10 +21,10 @@ const KEY_OVERHEAD_BYTES: usize = 112;
 pub(super) struct ReadTable {
     /// The readers of each name, by the number of their connection. As in Redis, one that has left stays until
     /// the key changes or is evicted.
-    readers: BTreeMap<Bytes, Vec<Reader>>,
+    readers: BTreeMap<Bytes, Vec<KeyReader>>,
     /// The number of all readers.
-    pub(super) items: usize,
-    name_bytes: usize,
+    pub(super) reader_count: usize,
+    key_bytes: usize,
     /// For each hash of a name, the last entry that has changed such a key. A collision only costs a needless
     /// invalidation. It is empty until the first change.
     last_changes: Vec<Index>,
@@ -35,7 +35,7 @@ pub(super) struct ReadTable {
 }
 
 #[derive(Debug)]
-struct Reader {
+struct KeyReader {
     client: ClientId,
     /// What it has read includes the changes up to this entry.
     read_at: Index,
@@ -48,69 +48,77 @@ impl ReadTable {
         *self = ReadTable { flushed_through, ..ReadTable::default() };
     }
 
-    pub(super) fn keys(&self) -> usize {
+    pub(super) fn key_count(&self) -> usize {
         self.readers.len()
     }
 
     /// About how much memory it takes.
-    pub(super) fn bytes(&self) -> usize {
-        self.name_bytes + self.keys() * KEY_OVERHEAD_BYTES + self.items * size_of::<Reader>()
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.key_bytes
+            + self.key_count() * KEY_OVERHEAD_BYTES
+            + self.reader_count * size_of::<KeyReader>()
     }
 
     /// Whether a change of this key after the entry `index` may have been noticed already.
-    pub(super) fn may_have_changed(&self, name: &[u8], index: Index) -> bool {
-        let last_change = self.last_changes.get(bucket_of(name)).copied().unwrap_or_default();
+    pub(super) fn may_have_changed(&self, key: &[u8], index: Index) -> bool {
+        let last_change = self.last_changes.get(bucket_index(key)).copied().unwrap_or_default();
         last_change.max(self.flushed_through) > index
     }
 
     /// Notes that a client has read a key as it was after the entry `read_at`.
-    pub(super) fn add(&mut self, name: &[u8], client: ClientId, read_at: Index) {
-        let reader = Reader { client, read_at };
-        let Some(readers) = self.readers.get_mut(name) else {
-            self.readers.insert(Bytes::copy_from_slice(name), vec![reader]);
-            self.name_bytes += name.len();
-            self.items += 1;
+    pub(super) fn record_read(&mut self, key: &[u8], client: ClientId, read_at: Index) {
+        let reader = KeyReader { client, read_at };
+        let Some(readers) = self.readers.get_mut(key) else {
+            self.readers.insert(Bytes::copy_from_slice(key), vec![reader]);
+            self.key_bytes += key.len();
+            self.reader_count += 1;
             return;
         };
         // An earlier read of this client stays: it may have cached another part of the key.
-        if let Err(at) = readers.binary_search_by_key(&client.number, |other| other.client.number) {
-            readers.insert(at, reader);
-            self.items += 1;
+        if let Err(position) =
+            readers.binary_search_by_key(&client.serial, |other| other.client.serial)
+        {
+            readers.insert(position, reader);
+            self.reader_count += 1;
         }
     }
 
     /// Notes that this entry has changed a key. Takes the clients that have read it before.
-    pub(super) fn take_outdated(&mut self, name: &[u8], index: Index) -> Vec<ClientId> {
+    pub(super) fn take_stale_readers(&mut self, key: &[u8], index: Index) -> Vec<ClientId> {
         self.last_changes.resize(HASH_BUCKETS, Index::ZERO);
-        self.last_changes[bucket_of(name)] = index;
-        self.take_readers(name, |reader| reader.read_at < index)
+        self.last_changes[bucket_index(key)] = index;
+        self.take_readers(key, |reader| reader.read_at < index)
     }
 
     /// Removes a key, and returns its name and its readers.
     pub(super) fn evict(&mut self) -> Option<(Bytes, Vec<ClientId>)> {
-        let following = self.readers.range(self.last_evicted.clone()..);
-        let (name, _) = following.chain(&self.readers).next()?;
-        let name = name.clone();
-        let readers = self.take_readers(&name, |_| true);
-        self.last_evicted = name.clone();
-        Some((name, readers))
+        let tail = self.readers.range(self.last_evicted.clone()..);
+        let (key, _) = tail.chain(&self.readers).next()?;
+        let key = key.clone();
+        let readers = self.take_readers(&key, |_| true);
+        self.last_evicted = key.clone();
+        Some((key, readers))
     }
 
-    fn take_readers(&mut self, name: &[u8], is_taken: impl Fn(&Reader) -> bool) -> Vec<ClientId> {
-        let Some(readers) = self.readers.get_mut(name) else { return Vec::new() };
-        let taken = readers.extract_if(.., |reader| is_taken(reader));
-        let clients: Vec<ClientId> = taken.map(|reader| reader.client).collect();
-        self.items -= clients.len();
+    fn take_readers(
+        &mut self,
+        key: &[u8],
+        should_remove: impl Fn(&KeyReader) -> bool,
+    ) -> Vec<ClientId> {
+        let Some(readers) = self.readers.get_mut(key) else { return Vec::new() };
+        let removed = readers.extract_if(.., |reader| should_remove(reader));
+        let clients: Vec<ClientId> = removed.map(|reader| reader.client).collect();
+        self.reader_count -= clients.len();
         if readers.is_empty() {
-            self.readers.remove(name);
-            self.name_bytes -= name.len();
+            self.readers.remove(key);
+            self.key_bytes -= key.len();
         }
         clients
     }
 }
 
-fn bucket_of(name: &[u8]) -> usize {
+fn bucket_index(key: &[u8]) -> usize {
     let mut hasher = DefaultHasher::new();
-    hasher.write(name);
+    hasher.write(key);
     hasher.finish() as usize % HASH_BUCKETS
 }

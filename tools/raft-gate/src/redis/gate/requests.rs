@@ -4,37 +4,37 @@
 //! way, a further request either joins their batch, if that isn't sent yet, or is given back to the caller,
 //! who begins it again later. A client is *free* if it has nothing under way.
 //!
-//! A client's *place* is its index in `Gate::clients`. An `Entry` is a command's row in the table of
+//! A client's *place* is its index in `Gate::clients`. An `CommandSpec` is a command's row in the table of
 //! commands.
 
 use std::mem::take;
 
 use bytes::Bytes;
-use raft_commands::redis::table::Entry;
-use raft_commands::redis::{Mistake, QUOTED_BYTES, Reply, Words, quoted};
+use raft_commands::redis::table::CommandSpec;
+use raft_commands::redis::{ArgError, Args, MAX_QUOTED_BYTES, Reply, quote_arg};
 
-use super::batch::{Batch, Command, Kind, ReplySource};
+use super::batch::{Batch, BatchCommand, BatchKind, ReplySource};
 use super::calls::is_call;
 use super::clients::Client;
-use super::rights::depends_on_admin;
-use super::{Gate, NOT_LOGGED_IN, Now};
-use crate::redis::command::{Direct, find};
-use crate::redis::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Request};
+use super::permissions::needs_admin_check;
+use super::{ClockReading, Gate, NOT_LOGGED_IN};
+use crate::redis::command::{DirectCommand, find};
+use crate::redis::resp::{MAX_ARGS, MAX_REQUEST_BYTES, Request};
 
 /// The error is a request that must wait until the commands before it are done.
-type Begun = Result<(), Request>;
+type StartResult = Result<(), Request>;
 
 /// The result of a command's handler. The error is a mistake in the command, which the client is told.
-pub(super) type Handled = Result<Disposition, Mistake>;
+pub(super) type HandlerResult = Result<Disposition, ArgError>;
 
 /// How a request goes on.
 pub(super) enum Disposition {
     /// The reply is known.
     Reply(Reply),
     /// The cluster was asked, or the reply was given already.
-    Begun,
+    Started,
     /// It must wait until the commands before it are done.
-    Wait,
+    Deferred,
 }
 
 impl From<Reply> for Disposition {
@@ -45,39 +45,44 @@ impl From<Reply> for Disposition {
 
 impl Gate {
     /// Begins a request, or gives it back if the client's earlier commands must be done first.
-    pub(super) fn begin(&mut self, place: usize, request: Request, now: Now) -> Begun {
-        let words = if let Request::Words(words) = &request { &words[..] } else { &[] };
-        let entry = words.first().and_then(|name| find(name));
-        let entry = entry.filter(|entry| self.offers(place, entry.name, words));
-        let unanswered = entry.map(|entry| self.statistics.begin(entry, words, now.time));
-        self.clients[place].unanswered.push_back(unanswered.unwrap_or_default());
-        let begun = self.try_to_begin(place, entry, request, now);
-        let client = &mut self.clients[place];
-        if begun.is_err() {
-            client.unanswered.pop_back();
-        } else if entry.is_none_or(|entry| entry.name != "client") {
-            client.end_exception();
+    pub(super) fn start_request(
+        &mut self,
+        slot: usize,
+        request: Request,
+        now: ClockReading,
+    ) -> StartResult {
+        let args = if let Request::Command(args) = &request { &args[..] } else { &[] };
+        let spec = args.first().and_then(|name| find(name));
+        let spec = spec.filter(|spec| self.is_command_available(slot, spec.name, args));
+        let pending = spec.map(|spec| self.statistics.start_request(spec, args, now.time));
+        self.clients[slot].pending_requests.push_back(pending.unwrap_or_default());
+        let result = self.try_start_request(slot, spec, request, now);
+        let client = &mut self.clients[slot];
+        if result.is_err() {
+            client.pending_requests.pop_back();
+        } else if spec.is_none_or(|spec| spec.name != "client") {
+            client.clear_caching_override();
         }
-        begun
+        result
     }
 
-    /// `entry` is the request's command, if it names a known one.
-    fn try_to_begin(
+    /// `spec` is the request's command, if it names a known one.
+    fn try_start_request(
         &mut self,
-        place: usize,
-        entry: Option<&Entry>,
+        slot: usize,
+        spec: Option<&CommandSpec>,
         mut request: Request,
-        now: Now,
-    ) -> Begun {
-        let held_bytes = request.held_bytes();
+        now: ClockReading,
+    ) -> StartResult {
+        let request_bytes = request.memory_bytes();
         let outcome = match &mut request {
-            Request::Words(words) => self.carry_out(place, entry, words, now),
+            Request::Command(args) => self.process_command(slot, spec, args, now),
             Request::TooLarge => {
-                self.break_transaction(place);
+                self.poison_transaction(slot);
                 // This variant also stands for each discarded request of a pipeline that is too long.
-                let is_discarded = self.clients[place].discarding.is_some();
+                let is_discarded = self.clients[slot].discarding.is_some();
                 let error =
-                    if is_discarded { Reply::error(PIPELINE_TOO_LONG) } else { too_large() };
+                    if is_discarded { Reply::error(PIPELINE_TOO_LONG) } else { too_large_error() };
                 Ok(error.into())
             }
             Request::Malformed(error) => {
@@ -86,120 +91,120 @@ impl Gate {
         };
         let reply = match outcome {
             Ok(Disposition::Reply(reply)) => reply,
-            Ok(Disposition::Begun) => return self.count_under_way(place, held_bytes),
-            Ok(Disposition::Wait) => return Err(request),
-            Err(mistake) => {
-                self.break_transaction(place);
-                mistake.into()
+            Ok(Disposition::Started) => return self.record_in_flight(slot, request_bytes),
+            Ok(Disposition::Deferred) => return Err(request),
+            Err(arg_error) => {
+                self.poison_transaction(slot);
+                arg_error.into()
             }
         };
-        let client = &mut self.clients[place];
+        let client = &mut self.clients[slot];
         // The client may send `EXEC` without looking at the reply to `WATCH`. So a failed `WATCH` is
         // remembered, and aborts that transaction.
         if matches!(reply, Reply::Error(_)) {
-            let is_watch = matches!(&request, Request::Words(words) if is_watch(words));
-            client.pipeline.has_failed_watch |= is_watch && client.queue.is_none();
+            let is_watch = matches!(&request, Request::Command(args) if is_watch(args));
+            client.pipeline.has_failed_watch |= is_watch && client.transaction.is_none();
         }
-        if !client.is_free() {
-            return self.reply_later(place, request, reply);
+        if !client.is_idle() {
+            return self.queue_local_reply(slot, request, reply);
         }
         if let Request::Malformed(error) = &request {
             log::debug!(client = client.address.as_str(), reason:% = error; "protocol_error");
-            client.is_ending = true;
+            client.is_closing = true;
         }
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
-        client.reply(&reply);
-        self.count_reply(place, &reply);
-        self.audit_denial(place, &reply);
+        client.write_reply(&reply);
+        self.count_reply(slot, &reply);
+        self.audit_denial(slot, &reply);
         Ok(())
     }
 
     /// Puts a known reply into the batch with the client's earlier commands, so that it follows theirs.
     /// Gives the request back if that batch was sent, or if the request will end the connection.
-    fn reply_later(&mut self, place: usize, request: Request, reply: Reply) -> Begun {
-        let id = self.clients[place].id;
-        match self.unsent_batch(place) {
+    fn queue_local_reply(&mut self, slot: usize, request: Request, reply: Reply) -> StartResult {
+        let id = self.clients[slot].id;
+        match self.unsent_batch(slot) {
             Some(batch) if !matches!(request, Request::Malformed(_)) => {
-                batch.add(id, Command::Answered(reply));
-                self.count_under_way(place, request.held_bytes())
+                batch.add(id, BatchCommand::LocalReply(reply));
+                self.record_in_flight(slot, request.memory_bytes())
             }
             _ => Err(request),
         }
     }
 
     /// Counts the memory of a request that is now under way. It always returns `Ok`.
-    fn count_under_way(&mut self, place: usize, held_bytes: usize) -> Begun {
-        let client = &mut self.clients[place];
+    fn record_in_flight(&mut self, slot: usize, request_bytes: usize) -> StartResult {
+        let client = &mut self.clients[slot];
         client.uses_cluster = true;
-        client.begun_bytes += held_bytes;
+        client.in_flight_bytes += request_bytes;
         Ok(())
     }
 
     /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was refused.
-    pub(super) fn break_transaction(&mut self, place: usize) {
-        if let Some(queue) = &mut self.clients[place].queue {
-            queue.is_broken = true;
+    pub(super) fn poison_transaction(&mut self, slot: usize) {
+        if let Some(transaction) = &mut self.clients[slot].transaction {
+            transaction.is_poisoned = true;
         }
     }
 
-    /// Checks whether a command may run now, and if so, begins it. `words` has its name and its arguments.
+    /// Checks whether a command may run now, and if so, begins it. `args` has its name and its arguments.
     /// A command that has begun may have taken them.
-    fn carry_out(
+    fn process_command(
         &mut self,
-        place: usize,
-        entry: Option<&Entry>,
-        words: &mut Vec<Bytes>,
-        now: Now,
-    ) -> Handled {
-        let Some(entry) = entry else {
-            self.break_transaction(place);
-            return Ok(unknown_command(words).into());
+        slot: usize,
+        spec: Option<&CommandSpec>,
+        args: &mut Vec<Bytes>,
+        now: ClockReading,
+    ) -> HandlerResult {
+        let Some(spec) = spec else {
+            self.poison_transaction(slot);
+            return Ok(unknown_command_error(args).into());
         };
-        if !entry.takes(words.len()) {
-            return Err(Mistake::Count(entry.name));
+        if !spec.accepts_arg_count(args.len()) {
+            return Err(ArgError::WrongArity(spec.name));
         }
-        let client = &mut self.clients[place];
-        if client.needs_login && !matches!(entry.name, "auth" | "hello" | "quit" | "reset") {
-            return Ok(login_needed(entry.name).into());
+        let client = &mut self.clients[slot];
+        if client.needs_login && !matches!(spec.name, "auth" | "hello" | "quit" | "reset") {
+            return Ok(login_required_error(spec.name).into());
         }
-        client.last_command = entry.name;
+        client.last_command = spec.name;
         // In RESP2, a subscribed client may use only a few commands.
-        if let Some(reply) = client.reply_as_subscriber(entry.name, &words[1..]) {
+        if let Some(reply) = client.subscriber_mode_reply(spec.name, &args[1..]) {
             return Ok(reply.into());
         }
         // This comes before the queueing below: the command is queued or run when the nodes have answered.
-        if depends_on_admin(entry.name, words) {
-            return Ok(self.ask_about_admin(place, words, now));
+        if needs_admin_check(spec.name, args) {
+            return Ok(self.start_admin_check(slot, args, now));
         }
         // `RAFT.ONCE session number EXEC` ends a transaction, too.
-        let is_exec = entry.name == "exec"
-            || (entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec"));
+        let is_exec = spec.name == "exec"
+            || (spec.name == "raft.once" && args[3].eq_ignore_ascii_case(b"exec"));
         // After `MULTI`, commands are only queued.
-        if client.queue.is_some() && !is_exec && !is_immediate(entry.name) {
-            return self.queue(place, entry, words);
+        if client.transaction.is_some() && !is_exec && !is_immediate(spec.name) {
+            return self.queue_command(slot, spec, args);
         }
         // An earlier command of the pipeline has failed, so none may follow it to the cluster. A broken
         // transaction sends nothing, and gets its own error.
-        if let Some(refusal) = client.pipeline.refusal()
-            && (is_exec || needs_cluster(entry, words))
-            && !client.queue.as_ref().is_some_and(|queue| queue.is_broken)
+        if let Some(rejection) = client.pipeline.rejection_reply()
+            && (is_exec || needs_cluster(spec, args))
+            && !client.transaction.as_ref().is_some_and(|transaction| transaction.is_poisoned)
         {
             if is_exec {
-                client.queue = None;
+                client.transaction = None;
                 client.watched.clear();
             }
-            return Ok(refusal.into());
+            return Ok(rejection.into());
         }
         // After a failed `WATCH`, the transaction would run unprotected, so it is aborted.
-        let ends_watches = is_exec || matches!(entry.name, "discard" | "unwatch" | "reset");
-        if ends_watches && client.pipeline.has_failed_watch {
+        let clears_watches = is_exec || matches!(spec.name, "discard" | "unwatch" | "reset");
+        if clears_watches && client.pipeline.has_failed_watch {
             client.pipeline.has_failed_watch = false;
-            self.break_transaction(place);
+            self.poison_transaction(slot);
         }
-        let outcome = self.dispatch(place, entry, words, now);
-        if matches!(outcome, Ok(Disposition::Begun)) {
-            let may_change = entry.writes() || is_exec;
-            self.clients[place].pipeline.note_sent(may_change);
+        let outcome = self.dispatch(slot, spec, args, now);
+        if matches!(outcome, Ok(Disposition::Started)) {
+            let may_write = spec.is_write() || is_exec;
+            self.clients[slot].pipeline.record_sent(may_write);
         }
         outcome
     }
@@ -207,98 +212,99 @@ impl Gate {
     /// Chooses who answers a command: the store, the leader's executor, or the gate itself.
     fn dispatch(
         &mut self,
-        place: usize,
-        entry: &Entry,
-        words: &mut Vec<Bytes>,
-        now: Now,
-    ) -> Handled {
-        let client = &self.clients[place];
-        let is_free = client.is_free();
-        let rest = &mut Words::new(&words[1..], client.database);
+        slot: usize,
+        spec: &CommandSpec,
+        argv: &mut Vec<Bytes>,
+        now: ClockReading,
+    ) -> HandlerResult {
+        let client = &self.clients[slot];
+        let is_idle = client.is_idle();
+        let args = &mut Args::new(&argv[1..], client.database);
         // `SET`, `INCR`, `DEL` and `EXPIRE` become steps of a transaction of the store, unless the rest of
         // the pipeline goes to the executor anyway.
-        if let Some(command) = Direct::parse(entry.name, rest)?
-            && client.direct_again_at <= now.time
-            && self.kind_for(place, Kind::Direct) == Kind::Direct
+        if let Some(command) = DirectCommand::parse(spec.name, args)?
+            && client.direct_disabled_until <= now.time
+            && self.choose_batch_kind(slot, BatchKind::Direct) == BatchKind::Direct
         {
-            return self.begin_direct(place, &command, words, now);
+            return self.start_direct(slot, &command, argv, now);
         }
-        match entry.name {
-            "multi" => self.multi(place),
-            "exec" => self.exec(place, now),
-            "discard" => self.discard(place),
-            "watch" => self.watch(place, &words[1..], now),
+        match spec.name {
+            "multi" => self.handle_multi(slot),
+            "exec" => self.handle_exec(slot, now),
+            "discard" => self.handle_discard(slot),
+            "watch" => self.handle_watch(slot, &argv[1..], now),
             // These needn't wait for the client's earlier commands. `begin` puts their replies in order.
             "ping" | "echo" | "select" => {
-                self.answer_at_once(place, entry.name, rest, now).map(Disposition::Reply)
+                self.execute_immediately(slot, spec.name, args, now).map(Disposition::Reply)
             }
             // Nor does this, which rueidis puts before each read of its pipelines.
-            "client" if words[1].eq_ignore_ascii_case(b"caching") => {
-                self.answer_at_once(place, entry.name, rest, now).map(Disposition::Reply)
+            "client" if argv[1].eq_ignore_ascii_case(b"caching") => {
+                self.execute_immediately(slot, spec.name, args, now).map(Disposition::Reply)
             }
             // `RAFT.ONCE` needs a batch of its own, so it is among the commands of the gate below.
-            _ if needs_cluster(entry, words) && entry.name != "raft.once" => {
-                self.begin_call(place, entry, words, now)
+            _ if needs_cluster(spec, argv) && spec.name != "raft.once" => {
+                self.start_call(slot, spec, argv, now)
             }
             // The gate's other commands may change the connection, so its earlier ones must be done.
-            _ if !is_free => Ok(Disposition::Wait),
-            name => self.run_own_command(place, name, rest, now),
+            _ if !is_idle => Ok(Disposition::Deferred),
+            name => self.run_local_command(slot, name, args, now),
         }
     }
 
     /// Adds a command to a direct batch, as steps of its transaction.
-    fn begin_direct(
+    fn start_direct(
         &mut self,
-        place: usize,
-        command: &Direct,
-        words: &mut Vec<Bytes>,
-        now: Now,
-    ) -> Handled {
-        command.check_value(self.settings.max_value_bytes)?;
-        let Client { id, database, .. } = self.clients[place];
-        let logged_words = self.logs_all_commands().then(|| words.clone());
+        slot: usize,
+        command: &DirectCommand,
+        args: &mut Vec<Bytes>,
+        now: ClockReading,
+    ) -> HandlerResult {
+        command.check_value_size(self.settings.max_value_bytes)?;
+        let Client { id, database, .. } = self.clients[slot];
+        let logged_args = self.logs_all_commands().then(|| args.clone());
         let size = command.size();
-        let fits = |batch: &Batch| batch.has_room(size.steps, size.bytes);
-        let Some(batch) = self.join_batch(place, Kind::Direct, fits, now) else {
-            return Ok(Disposition::Wait);
+        let fits = |batch: &Batch| batch.has_capacity(size.steps, size.bytes);
+        let Some(batch) = self.join_batch(slot, BatchKind::Direct, fits, now) else {
+            return Ok(Disposition::Deferred);
         };
-        let source = match command.add(now.wall, &mut batch.transaction) {
-            Ok(steps) => ReplySource::Steps { steps, database, words: take(words) },
+        let source = match command.append_to(now.unix_millis, &mut batch.transaction) {
+            Ok(steps) => ReplySource::Steps { steps, database, args: take(args) },
             // A value that is longer than any entry.
-            Err(error) => ReplySource::Known(Reply::error(error)),
+            Err(error) => ReplySource::Local(Reply::error(error)),
         };
         batch.add_steps(id, source, size);
-        if let Some(words) = logged_words {
-            self.log_quick_command(place, &words[0], &words[1..]);
+        if let Some(args) = logged_args {
+            self.log_untimed_command(slot, &args[0], &args[1..]);
         }
-        Ok(Disposition::Begun)
+        Ok(Disposition::Started)
     }
 }
 
 /// Whether only the cluster can carry out a command.
-fn needs_cluster(entry: &Entry, words: &[Bytes]) -> bool {
+fn needs_cluster(spec: &CommandSpec, args: &[Bytes]) -> bool {
     // Nodes execute these inside transactions and scripts. Elsewhere the gate answers them itself.
-    let is_local = matches!(entry.name, "ping" | "echo" | "select" | "time" | "unwatch");
-    (is_call(entry, words) && !is_local) || matches!(entry.name, "watch" | "raft.once")
+    let is_local = matches!(spec.name, "ping" | "echo" | "select" | "time" | "unwatch");
+    (is_call(spec, args) && !is_local) || matches!(spec.name, "watch" | "raft.once")
 }
 
 /// The reply to a client that must log in before it uses this command.
-fn login_needed(name: &str) -> Reply {
-    let abort = if name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
-    Reply::Error(format!("{abort}{NOT_LOGGED_IN}").into())
+fn login_required_error(name: &str) -> Reply {
+    let prefix = if name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
+    Reply::Error(format!("{prefix}{NOT_LOGGED_IN}").into())
 }
 
 /// The error for the requests of a client that has sent too much without reading.
-const PIPELINE_TOO_LONG: &str = "the pipeline is too long; this command and all later ones of this connection \
-                      were not carried out. Read the replies before you send more";
+const PIPELINE_TOO_LONG: &str = "the pipeline is too long; this command and all later ones of \
+                                 this connection were not carried out. Read the replies before \
+                                 you send more";
 
-fn is_watch(words: &[Bytes]) -> bool {
-    words.len() > 1 && words[0].eq_ignore_ascii_case(b"watch")
+fn is_watch(args: &[Bytes]) -> bool {
+    args.len() > 1 && args[0].eq_ignore_ascii_case(b"watch")
 }
 
-fn too_large() -> Reply {
+fn too_large_error() -> Reply {
     let text = "a request can have at most";
-    Reply::error(format_args!("{text} {MAX_REQUEST_BYTES} bytes and {MAX_WORDS} words"))
+    Reply::error(format_args!("{text} {MAX_REQUEST_BYTES} bytes and {MAX_ARGS} words"))
 }
 
 /// Whether a command takes effect at once, also after `MULTI`.
@@ -306,13 +312,13 @@ fn is_immediate(name: &str) -> bool {
     matches!(name, "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
-fn unknown_command(words: &[Bytes]) -> Reply {
-    let mut text = format!("unknown command '{}', with args beginning with: ", quoted(&words[0]));
-    for word in &words[1..] {
-        if text.len() >= QUOTED_BYTES {
+fn unknown_command_error(args: &[Bytes]) -> Reply {
+    let mut text = format!("unknown command '{}', with args beginning with: ", quote_arg(&args[0]));
+    for arg in &args[1..] {
+        if text.len() >= MAX_QUOTED_BYTES {
             break;
         }
-        text.push_str(&format!("'{}' ", quoted(word)));
+        text.push_str(&format!("'{}' ", quote_arg(arg)));
     }
     Reply::error(text)
 }

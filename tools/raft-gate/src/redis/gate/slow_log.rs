@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::redis::{Call, Mistake, Reply, Words};
+use raft_commands::redis::{ArgError, Args, Call, Reply};
 
 use super::Gate;
 use super::clients::ClientId;
-use crate::redis::command::{find, help, subcommand};
+use crate::redis::command::{find, help_reply, parse_subcommand};
 
 /// As in Redis, a logged command is cut to so many words of so many bytes.
-const MAX_WORDS: usize = 32;
-const MAX_WORD_BYTES: usize = 128;
+const MAX_LOGGED_ARGS: usize = 32;
+const MAX_LOGGED_ARG_BYTES: usize = 128;
 
 /// How many commands `SLOWLOG GET` returns without a count.
 const DEFAULT_COUNT: usize = 10;
@@ -23,100 +23,101 @@ const DEFAULT_COUNT: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct SlowLog {
     /// The items of the reply to `SLOWLOG GET`, the newest first.
-    commands: VecDeque<Reply>,
+    entries: VecDeque<Reply>,
     next_id: i64,
 }
 
 impl SlowLog {
     /// Carries out a subcommand of `SLOWLOG`.
-    pub(super) fn answer(&mut self, words: &mut Words<'_>) -> Result<Reply, Mistake> {
-        Ok(match subcommand("slowlog", words)? {
+    pub(super) fn handle_command(&mut self, args: &mut Args<'_>) -> Result<Reply, ArgError> {
+        Ok(match parse_subcommand("slowlog", args)? {
             "slowlog|get" => {
-                let count = read_count(words)?;
-                Reply::Array(self.commands.iter().take(count).cloned().collect())
+                let count = parse_count(args)?;
+                Reply::Array(self.entries.iter().take(count).cloned().collect())
             }
-            "slowlog|len" => Reply::count(self.commands.len()),
+            "slowlog|len" => Reply::count(self.entries.len()),
             "slowlog|reset" => {
-                self.commands.clear();
+                self.entries.clear();
                 Reply::OK
             }
-            _ => help("slowlog"),
+            _ => help_reply("slowlog"),
         })
     }
 }
 
 impl Gate {
     /// Logs a call that a node has reported as slow.
-    pub(super) fn log_slow_call(&mut self, id: ClientId, call: &Call, time: Duration) {
+    pub(super) fn log_slow_call(&mut self, id: ClientId, call: &Call, duration: Duration) {
         // Of the gate's internal commands, only the steps of a flush are work that a client has asked for.
-        let is_of_client =
-            |words: &Vec<Bytes>| find(&words[0]).is_some() || words[0] == "raft.flush";
-        if !call.commands.iter().any(is_of_client) {
+        let is_client_command =
+            |args: &Vec<Bytes>| find(&args[0]).is_some() || args[0] == "raft.flush";
+        if !call.commands.iter().any(is_client_command) {
             return;
         }
         if call.is_transaction {
-            let names: Vec<Bytes> = call.commands.iter().map(|words| words[0].clone()).collect();
-            return self.log_slow_command(id, b"EXEC", &names, time);
+            let names: Vec<Bytes> = call.commands.iter().map(|args| args[0].clone()).collect();
+            return self.log_slow_command(id, b"EXEC", &names, duration);
         }
-        let words = &call.commands[0];
-        self.log_slow_command(id, &words[0], &words[1..], time);
+        let args = &call.commands[0];
+        self.log_slow_command(id, &args[0], &args[1..], duration);
     }
 
     pub(super) fn logs_all_commands(&self) -> bool {
-        self.parameters.slow_after() == Some(Duration::ZERO)
+        self.parameters.slow_log_threshold() == Some(Duration::ZERO)
     }
 
     /// Logs a command that the leader doesn't execute, if all commands are to be logged.
-    pub(super) fn log_quick_command(&mut self, place: usize, name: &[u8], arguments: &[Bytes]) {
+    pub(super) fn log_untimed_command(&mut self, slot: usize, name: &[u8], args: &[Bytes]) {
         if self.logs_all_commands() {
-            self.log_slow_command(self.clients[place].id, name, arguments, Duration::ZERO);
+            self.log_slow_command(self.clients[slot].id, name, args, Duration::ZERO);
         }
     }
 
-    fn log_slow_command(&mut self, id: ClientId, name: &[u8], arguments: &[Bytes], time: Duration) {
+    fn log_slow_command(&mut self, id: ClientId, name: &[u8], args: &[Bytes], duration: Duration) {
         // A client that has timed out may have left.
-        let client = self.client(id).map(|client| (client.address.clone(), client.name.clone()));
+        let client =
+            self.client_mut(id).map(|client| (client.address.clone(), client.name.clone()));
         let (address, client_name) = client.unwrap_or_default();
-        let unix_seconds = self.now.wall / 1000;
+        let unix_seconds = self.now.unix_millis / 1000;
         let log = &mut self.slow_log;
-        log.commands.push_front(Reply::Array(vec![
+        log.entries.push_front(Reply::Array(vec![
             Reply::Integer(log.next_id),
             Reply::Integer(unix_seconds),
-            Reply::Integer(time.as_micros() as i64),
-            shortened_command(name, arguments),
+            Reply::Integer(duration.as_micros() as i64),
+            truncate_command(name, args),
             Reply::bulk(address),
             Reply::Bulk(client_name),
         ]));
         log.next_id += 1;
-        log.commands.truncate(self.parameters.max_slow_commands());
+        log.entries.truncate(self.parameters.slow_log_max_len());
     }
 }
 
-fn read_count(words: &mut Words<'_>) -> Result<usize, Mistake> {
-    match (words.len(), words.integer()) {
+fn parse_count(args: &mut Args<'_>) -> Result<usize, ArgError> {
+    match (args.len(), args.next_integer()) {
         (0, _) => Ok(DEFAULT_COUNT),
         (1, Ok(-1)) => Ok(usize::MAX),
         (1, Ok(count @ 0..)) => Ok(count as usize),
-        (1, _) => Err(Mistake::Other("count should be greater than or equal to -1")),
-        _ => Err(Mistake::Count("slowlog|get")),
+        (1, _) => Err(ArgError::Other("count should be greater than or equal to -1")),
+        _ => Err(ArgError::WrongArity("slowlog|get")),
     }
 }
 
-fn shortened_command(name: &[u8], arguments: &[Bytes]) -> Reply {
+fn truncate_command(name: &[u8], args: &[Bytes]) -> Reply {
     // The name takes one word, and the remark about the rest another.
-    let shown = if arguments.len() < MAX_WORDS { arguments.len() } else { MAX_WORDS - 2 };
-    let (shown, omitted) = arguments.split_at(shown);
-    let mut words = vec![shortened_word(name)];
-    words.extend(shown.iter().map(|word| shortened_word(word)));
+    let retained = if args.len() < MAX_LOGGED_ARGS { args.len() } else { MAX_LOGGED_ARGS - 2 };
+    let (retained, omitted) = args.split_at(retained);
+    let mut items = vec![truncate_arg(name)];
+    items.extend(retained.iter().map(|arg| truncate_arg(arg)));
     if !omitted.is_empty() {
-        words.push(Reply::bulk(format!("... ({} more arguments)", omitted.len())));
+        items.push(Reply::bulk(format!("... ({} more arguments)", omitted.len())));
     }
-    Reply::Array(words)
+    Reply::Array(items)
 }
 
-fn shortened_word(word: &[u8]) -> Reply {
-    let (shown, omitted) = word.split_at(word.len().min(MAX_WORD_BYTES));
-    let mut text = shown.to_vec();
+fn truncate_arg(arg: &[u8]) -> Reply {
+    let (retained, omitted) = arg.split_at(arg.len().min(MAX_LOGGED_ARG_BYTES));
+    let mut text = retained.to_vec();
     if !omitted.is_empty() {
         text.extend(format!("... ({} more bytes)", omitted.len()).bytes());
     }

@@ -1,19 +1,19 @@
 //! The counts of commands, errors, hits and expired keys in `INFO`.
 //!
 //! Each request gets one reply, and a client gets its replies in order. So a client has a queue of its
-//! [`Unanswered`] requests, and each reply is counted for the oldest of them.
+//! [`PendingRequest`] requests, and each reply is counted for the oldest of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::redis::report::Report;
-use raft_commands::redis::table::{Entry, Mode};
+use raft_commands::redis::report::BatchReport;
+use raft_commands::redis::table::{CommandMode, CommandSpec};
 use raft_commands::redis::{ErrorCode, Reply};
 use raft_model::{Term, Time};
 
-use super::{Counters, Gate};
-use crate::redis::command::{has_subcommands, name_with_subcommand};
+use super::{Gate, GateCounters};
+use crate::redis::command::{has_subcommands, qualified_name};
 
 /// Scripts can make up codes of errors. Those beyond these limits count as [`OTHER_ERRORS`].
 const MAX_ERROR_CODES: usize = 128;
@@ -23,7 +23,7 @@ const OTHER_ERRORS: &str = "ERRORSTATS_OVERFLOW";
 #[derive(Debug, Default)]
 pub(super) struct Statistics {
     /// The commands in the order of their first use. Programs use few, so a linear search is fastest.
-    rows: Vec<Row>,
+    rows: Vec<CommandRow>,
     errors: BTreeMap<String, u64>,
     hits: u64,
     misses: u64,
@@ -33,7 +33,7 @@ pub(super) struct Statistics {
 }
 
 #[derive(Debug)]
-struct Row {
+struct CommandRow {
     name: &'static str,
     has_subcommands: bool,
     counts: CommandCounts,
@@ -43,7 +43,7 @@ struct Row {
 struct CommandCounts {
     calls: u64,
     /// From the beginning of each call until its reply.
-    time: Duration,
+    total_time: Duration,
     /// The requests that weren't carried out. They aren't among the calls.
     rejected: u64,
     /// The calls that have answered an error.
@@ -52,33 +52,38 @@ struct CommandCounts {
 
 /// A request that has begun.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Unanswered {
+pub(super) struct PendingRequest {
     /// Its position in [`Statistics::rows`]; `None` if it is no known command.
     row: Option<u16>,
     has_wrong_arity: bool,
     /// `None` for a command such as `BLPOP`, whose client wants to wait.
-    timed_since: Option<Time>,
+    started_at: Option<Time>,
 }
 
 impl Statistics {
-    pub(super) fn begin(&mut self, entry: &Entry, words: &[Bytes], now: Time) -> Unanswered {
-        let mut row = self.row_of(entry.name);
+    pub(super) fn start_request(
+        &mut self,
+        spec: &CommandSpec,
+        args: &[Bytes],
+        now: Time,
+    ) -> PendingRequest {
+        let mut row = self.find_or_insert_row(spec.name);
         if self.rows[row].has_subcommands
-            && let Some(name) = words.get(1).and_then(|word| name_with_subcommand(entry.name, word))
+            && let Some(name) = args.get(1).and_then(|arg| qualified_name(spec.name, arg))
         {
-            row = self.row_of(name);
+            row = self.find_or_insert_row(name);
         }
-        Unanswered {
+        PendingRequest {
             row: row.try_into().ok(),
-            has_wrong_arity: !entry.takes(words.len()),
-            timed_since: (entry.mode != Mode::Wait).then_some(now),
+            has_wrong_arity: !spec.accepts_arg_count(args.len()),
+            started_at: (spec.mode != CommandMode::Blocking).then_some(now),
         }
     }
 
-    fn row_of(&mut self, name: &'static str) -> usize {
+    fn find_or_insert_row(&mut self, name: &'static str) -> usize {
         self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
             let counts = CommandCounts::default();
-            self.rows.push(Row { name, has_subcommands: has_subcommands(name), counts });
+            self.rows.push(CommandRow { name, has_subcommands: has_subcommands(name), counts });
             self.rows.len() - 1
         })
     }
@@ -86,16 +91,16 @@ impl Statistics {
     fn count_error(&mut self, reply: &Reply) {
         let code = reply.split_error().map_or("ERR", |(code, _)| code);
         // The code becomes a part of a line of `INFO`.
-        let is_plain = (1..=MAX_CODE_BYTES).contains(&code.len())
+        let is_valid = (1..=MAX_CODE_BYTES).contains(&code.len())
             && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        let has_room = self.errors.len() < MAX_ERROR_CODES
+        let has_capacity = self.errors.len() < MAX_ERROR_CODES
             || self.errors.contains_key(code)
             || reply.error_code().is_some();
-        let code = if is_plain && has_room { code } else { OTHER_ERRORS };
+        let code = if is_valid && has_capacity { code } else { OTHER_ERRORS };
         *self.errors.entry(code.to_owned()).or_default() += 1;
     }
 
-    pub(super) fn add_report(&mut self, report: &Report) {
+    pub(super) fn add_report(&mut self, report: &BatchReport) {
         self.hits += u64::from(report.hits);
         self.misses += u64::from(report.misses);
         // Each node counts from its own start, so the first count of a new leader is only a baseline.
@@ -109,7 +114,7 @@ impl Statistics {
     }
 
     /// The lines about keys in the section `Stats`.
-    pub(super) fn about_keys(&self) -> String {
+    pub(super) fn key_stats_info(&self) -> String {
         let Statistics { hits, misses, expired_keys, .. } = self;
         format!(
             "expired_keys:{expired_keys}\r\nevicted_keys:0\r\nkeyspace_hits:{hits}\r\n\
@@ -118,13 +123,13 @@ impl Statistics {
     }
 
     /// The section `Commandstats`.
-    pub(super) fn about_commands(&self) -> String {
+    pub(super) fn command_stats_info(&self) -> String {
         let mut lines = String::new();
-        for Row { name, counts, .. } in
+        for CommandRow { name, counts, .. } in
             self.rows.iter().filter(|row| row.counts != CommandCounts::default())
         {
-            let CommandCounts { calls, time, rejected, failed } = *counts;
-            let microseconds = time.as_micros();
+            let CommandCounts { calls, total_time, rejected, failed } = *counts;
+            let microseconds = total_time.as_micros();
             let average = microseconds as f64 / calls.max(1) as f64;
             lines += &format!(
                 "cmdstat_{name}:calls={calls},usec={microseconds},usec_per_call={average:.2},\
@@ -135,7 +140,7 @@ impl Statistics {
     }
 
     /// The section `Errorstats`.
-    pub(super) fn about_errors(&self) -> String {
+    pub(super) fn error_stats_info(&self) -> String {
         self.errors
             .iter()
             .map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"))
@@ -145,12 +150,12 @@ impl Statistics {
 
 impl Gate {
     /// Counts the reply to the oldest unanswered request of the client at this index of `Gate::clients`.
-    pub(super) fn count_reply(&mut self, place: usize, reply: &Reply) {
+    pub(super) fn count_reply(&mut self, slot: usize, reply: &Reply) {
         let is_error = matches!(reply, Reply::Error(_));
         if is_error {
             self.statistics.count_error(reply);
         }
-        let request = self.clients[place].unanswered.pop_front().unwrap_or_default();
+        let request = self.clients[slot].pending_requests.pop_front().unwrap_or_default();
         let Some(row) = request.row else { return };
         let counts = &mut self.statistics.rows[usize::from(row)].counts;
         if is_error && (request.has_wrong_arity || is_rejection(reply)) {
@@ -159,8 +164,8 @@ impl Gate {
         }
         counts.calls += 1;
         counts.failed += u64::from(is_error);
-        if let Some(since) = request.timed_since {
-            counts.time += self.now.time.since(since);
+        if let Some(started_at) = request.started_at {
+            counts.total_time += self.now.time.since(started_at);
         }
     }
 
@@ -173,7 +178,7 @@ impl Gate {
         }
         let reported_expiries = self.statistics.reported_expiries;
         self.statistics = Statistics { rows, reported_expiries, ..Statistics::default() };
-        self.counters = Counters::default();
+        self.counters = GateCounters::default();
     }
 }
 

@@ -10,32 +10,32 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use raft_commands::redis::link::{Topic, TopicKind};
-use raft_commands::redis::table::Entry;
-use raft_commands::redis::{Mistake, Reply, Words, quoted};
+use raft_commands::redis::table::CommandSpec;
+use raft_commands::redis::{ArgError, Args, Reply, quote_arg};
 
-use super::batch::Kind;
-use super::calls::{After, Job};
+use super::batch::BatchKind;
+use super::calls::{CallJob, Continuation};
 use super::clients::{Client, ClientId};
-use super::config::{NOTIFICATIONS_COMMAND, explain_outdated};
-use super::invalidations::Unsent;
-use super::requests::{Disposition, Handled};
-use super::{Gate, Now};
+use super::config::{NOTIFICATIONS_COMMAND, map_unsupported_error};
+use super::invalidations::InvalidationQueue;
+use super::requests::{Disposition, HandlerResult};
+use super::{ClockReading, Gate};
 use crate::redis::command::find;
 
 /// The state of a client whose tracking is on.
 #[derive(Debug, Default)]
-pub(super) struct Tracker {
-    pub(super) options: Options,
+pub(super) struct TrackingState {
+    pub(super) options: TrackingOptions,
     /// Whether `CLIENT CACHING` has made an exception for its next command or transaction.
-    has_exception: bool,
+    has_caching_override: bool,
     /// Whether an invalidation has found that the connection of `REDIRECT` has ended.
     pub(super) is_redirect_broken: bool,
-    pub(super) unsent: Unsent,
+    pub(super) unsent: InvalidationQueue,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Options {
-    pub(super) selection: Selection,
+pub(super) struct TrackingOptions {
+    pub(super) mode: TrackingMode,
     /// The connection that gets the invalidations, if it is another one.
     pub(super) redirect: Option<ClientId>,
     /// `NOLOOP`: the client isn't told of its own writes.
@@ -44,7 +44,7 @@ pub(super) struct Options {
 
 /// Which keys are tracked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Selection {
+pub(super) enum TrackingMode {
     /// All that the client reads.
     #[default]
     AllReads,
@@ -59,96 +59,97 @@ pub(super) enum Selection {
 /// A valid `CLIENT TRACKING ON`.
 #[derive(Debug)]
 pub(super) struct TrackingRequest {
-    options: Options,
+    options: TrackingOptions,
     topics: Vec<Topic>,
 }
 
 impl Gate {
     /// Begins `CLIENT TRACKING ON|OFF [option ...]`. The client's earlier commands are done.
-    pub(super) fn switch_tracking(
+    pub(super) fn handle_client_tracking(
         &mut self,
-        place: usize,
-        words: &mut Words<'_>,
-        now: Now,
-    ) -> Handled {
-        if words.takes("OFF") {
-            self.stop_tracking(place);
+        slot: usize,
+        args: &mut Args<'_>,
+        now: ClockReading,
+    ) -> HandlerResult {
+        if args.consume_option("OFF") {
+            self.stop_tracking(slot);
             return Ok(Reply::OK.into());
         }
-        if !words.takes("ON") {
-            return Err(Mistake::Syntax);
+        if !args.consume_option("ON") {
+            return Err(ArgError::Syntax);
         }
-        let (options, prefixes) = self.parse_options(place, words)?;
-        let client = &self.clients[place];
-        client.check_switch(options.selection)?;
-        let topics = client.topics_for(options.selection, prefixes)?;
-        if self.nodes_report {
-            self.subscribe_to_keys(place, options, topics);
-            return Ok(Disposition::Begun);
+        let (options, prefixes) = self.parse_tracking_options(slot, args)?;
+        let client = &self.clients[slot];
+        client.check_mode_change(options.mode)?;
+        let topics = client.tracking_topics(options.mode, prefixes)?;
+        if self.nodes_support_reports {
+            self.subscribe_to_keys(slot, options, topics);
+            return Ok(Disposition::Started);
         }
         // An older leader would end the link at such a topic. This command fails while there can be one.
-        let after = After::Track(Box::new(TrackingRequest { options, topics }));
-        let job = Job::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], after);
-        Ok(self.submit(place, Kind::Read, job, now))
+        let continuation =
+            Continuation::EnableTracking(Box::new(TrackingRequest { options, topics }));
+        let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
+        Ok(self.submit(slot, BatchKind::Read, job, now))
     }
 
     /// Continues `CLIENT TRACKING ON` after the nodes' reply has shown their version.
     pub(super) fn resume_tracking(&mut self, id: ClientId, request: TrackingRequest, reply: Reply) {
         if !matches!(reply, Reply::Bulk(_)) {
-            return self.finish(id, &explain_outdated(reply));
+            return self.finish_command(id, &map_unsupported_error(reply));
         }
-        self.nodes_report = true;
-        self.subscribe_to_keys(id.place, request.options, request.topics);
+        self.nodes_support_reports = true;
+        self.subscribe_to_keys(id.slot, request.options, request.topics);
     }
 
     /// Reads the options after `ON`, and returns them with the prefixes.
-    fn parse_options(
+    fn parse_tracking_options(
         &self,
-        place: usize,
-        words: &mut Words<'_>,
-    ) -> Result<(Options, Vec<Bytes>), Mistake> {
-        let mut options = Options::default();
+        slot: usize,
+        args: &mut Args<'_>,
+    ) -> Result<(TrackingOptions, Vec<Bytes>), ArgError> {
+        let mut options = TrackingOptions::default();
         let mut prefixes = Vec::new();
-        while !words.is_empty() {
-            match &words.next()?.to_ascii_lowercase()[..] {
-                b"bcast" => options.select(Selection::Broadcast)?,
-                b"optin" => options.select(Selection::OptIn)?,
-                b"optout" => options.select(Selection::OptOut)?,
+        while !args.is_empty() {
+            match &args.next()?.to_ascii_lowercase()[..] {
+                b"bcast" => options.set_mode(TrackingMode::Broadcast)?,
+                b"optin" => options.set_mode(TrackingMode::OptIn)?,
+                b"optout" => options.set_mode(TrackingMode::OptOut)?,
                 b"noloop" => options.skips_own_writes = true,
                 // The word is copied, because the original would keep the whole input buffer alive.
-                b"prefix" => prefixes.push(Bytes::copy_from_slice(&words.next()?)),
+                b"prefix" => prefixes.push(Bytes::copy_from_slice(&args.next()?)),
                 b"redirect" if options.redirect.is_some() => {
-                    return Err(Mistake::Other(
+                    return Err(ArgError::Other(
                         "A client can only redirect to a single other client",
                     ));
                 }
                 b"redirect" => {
-                    options.redirect = Some(self.find_receiver(place, words.integer()?)?)
+                    options.redirect = Some(self.find_redirect_target(slot, args.next_integer()?)?)
                 }
-                _ => return Err(Mistake::Syntax),
+                _ => return Err(ArgError::Syntax),
             }
         }
         Ok((options, prefixes))
     }
 
     /// The connection with this id. It must be of the same user, since it will learn the names of keys.
-    fn find_receiver(&self, place: usize, number: i64) -> Result<ClientId, Mistake> {
+    fn find_redirect_target(&self, slot: usize, serial: i64) -> Result<ClientId, ArgError> {
         let mut clients = self.clients.iter().map(|(_, client)| client);
-        let found = clients.find(|client| client.id.number == number.cast_unsigned());
-        match found.filter(|other| !other.is_on_sentinel_port) {
-            Some(other) if self.have_same_user(&self.clients[place], other) => Ok(other.id),
-            _ => Err(Mistake::Other("The client ID you want redirect to does not exist")),
+        let target = clients.find(|client| client.id.serial == serial.cast_unsigned());
+        match target.filter(|other| !other.is_on_sentinel_port) {
+            Some(other) if self.have_same_user(&self.clients[slot], other) => Ok(other.id),
+            _ => Err(ArgError::Other("The client ID you want redirect to does not exist")),
         }
     }
 
     /// The lines of `INFO` about the tracked keys.
-    pub(super) fn about_tracking(&self) -> String {
+    pub(super) fn tracking_stats_info(&self) -> String {
         let mut keys = 0;
         let mut items = 0;
         let mut prefixes = 0;
         for user in self.users.iter() {
-            keys += user.caches.table.keys();
-            items += user.caches.table.items;
+            keys += user.caches.table.key_count();
+            items += user.caches.table.reader_count;
             prefixes += user.registry.topics(TopicKind::KeyPrefix).len();
         }
         format!(
@@ -158,23 +159,23 @@ impl Gate {
     }
 }
 
-impl Options {
-    fn select(&mut self, selection: Selection) -> Result<(), Mistake> {
-        if self.selection == Selection::AllReads || self.selection == selection {
-            self.selection = selection;
+impl TrackingOptions {
+    fn set_mode(&mut self, mode: TrackingMode) -> Result<(), ArgError> {
+        if self.mode == TrackingMode::AllReads || self.mode == mode {
+            self.mode = mode;
             Ok(())
-        } else if [self.selection, selection].contains(&Selection::Broadcast) {
-            Err(Mistake::Other("OPTIN and OPTOUT are not compatible with BCAST"))
+        } else if [self.mode, mode].contains(&TrackingMode::Broadcast) {
+            Err(ArgError::Other("OPTIN and OPTOUT are not compatible with BCAST"))
         } else {
-            Err(Mistake::Other("You can't specify both OPTIN mode and OPTOUT mode"))
+            Err(ArgError::Other("You can't specify both OPTIN mode and OPTOUT mode"))
         }
     }
 }
 
 impl Client {
     /// Which keys are tracked for it; `None` if its tracking is off.
-    pub(super) fn selection(&self) -> Option<Selection> {
-        self.tracker.as_ref().map(|tracker| tracker.options.selection)
+    pub(super) fn tracking_mode(&self) -> Option<TrackingMode> {
+        self.tracker.as_ref().map(|tracker| tracker.options.mode)
     }
 
     pub(super) fn skips_own_writes(&self) -> bool {
@@ -182,84 +183,84 @@ impl Client {
     }
 
     /// Turns its tracking on, or changes the options. The leader has confirmed its topics.
-    pub(super) fn start_tracking(&mut self, options: Options) {
+    pub(super) fn start_tracking(&mut self, options: TrackingOptions) {
         let tracker = self.tracker.get_or_insert_default();
         tracker.options = options;
-        tracker.has_exception = false;
+        tracker.has_caching_override = false;
         tracker.is_redirect_broken = false;
     }
 
     /// Whether the keys that this job reads must be tracked.
-    pub(super) fn caches_reads_of(&self, job: &Job) -> bool {
+    pub(super) fn should_track_reads(&self, job: &CallJob) -> bool {
         let Some(tracker) = &self.tracker else { return false };
         // If a write is repeated after an election, its missing report would cost the client its whole cache.
-        if !job.call.commands.iter().any(|words| find_cacheable(&words[0]).is_some()) {
+        if !job.call.commands.iter().any(|args| find_cacheable(&args[0]).is_some()) {
             return false;
         }
         // A `CLIENT CACHING` within a transaction would run too late, so the gate assumes that it says yes.
-        let has_own_commands = matches!(job.after, After::Exec(_));
-        match tracker.options.selection {
-            Selection::AllReads => true,
-            Selection::OptIn => tracker.has_exception || has_own_commands,
-            Selection::OptOut => !tracker.has_exception,
-            Selection::Broadcast => false,
+        let has_local_commands = matches!(job.continuation, Continuation::Exec(_));
+        match tracker.options.mode {
+            TrackingMode::AllReads => true,
+            TrackingMode::OptIn => tracker.has_caching_override || has_local_commands,
+            TrackingMode::OptOut => !tracker.has_caching_override,
+            TrackingMode::Broadcast => false,
         }
     }
 
     /// Carries out `CLIENT CACHING YES|NO`.
-    pub(super) fn make_exception(&mut self, words: &mut Words<'_>) -> Result<(), Mistake> {
+    pub(super) fn set_caching_override(&mut self, args: &mut Args<'_>) -> Result<(), ArgError> {
         let Some(tracker) = &mut self.tracker else {
-            return Err(Mistake::Other(
-                "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
-                 OPTOUT mode enabled",
+            return Err(ArgError::Other(
+                "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
+                 or OPTOUT mode enabled",
             ));
         };
-        let (needed, mistake) = if words.takes("YES") {
+        let (required_mode, message) = if args.consume_option("YES") {
             (
-                Selection::OptIn,
+                TrackingMode::OptIn,
                 "CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             )
-        } else if words.takes("NO") {
+        } else if args.consume_option("NO") {
             (
-                Selection::OptOut,
+                TrackingMode::OptOut,
                 "CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             )
         } else {
-            return Err(Mistake::Syntax);
+            return Err(ArgError::Syntax);
         };
-        if tracker.options.selection != needed {
-            return Err(Mistake::Other(mistake));
+        if tracker.options.mode != required_mode {
+            return Err(ArgError::Other(message));
         }
-        tracker.has_exception = true;
+        tracker.has_caching_override = true;
         Ok(())
     }
 
     /// Ends the effect of `CLIENT CACHING`, unless the client is within a transaction.
-    pub(super) fn end_exception(&mut self) {
+    pub(super) fn clear_caching_override(&mut self) {
         if let Some(tracker) = &mut self.tracker
-            && self.queue.is_none()
+            && self.transaction.is_none()
         {
-            tracker.has_exception = false;
+            tracker.has_caching_override = false;
         }
     }
 
     /// The reply to `CLIENT GETREDIR`: -1 without tracking, and 0 without a redirect.
-    pub(super) fn redirect_number(&self) -> i64 {
+    pub(super) fn redirect_id(&self) -> i64 {
         let Some(tracker) = &self.tracker else { return -1 };
-        tracker.options.redirect.map_or(0, |receiver| receiver.number.cast_signed())
+        tracker.options.redirect.map_or(0, |receiver| receiver.serial.cast_signed())
     }
 
     /// The reply to `CLIENT TRACKINGINFO`.
     pub(super) fn tracking_info(&self) -> Reply {
         let mut flags = vec![if self.tracker.is_some() { "on" } else { "off" }];
         if let Some(tracker) = &self.tracker {
-            flags.extend_from_slice(match (tracker.options.selection, tracker.has_exception) {
-                (Selection::AllReads, _) => &[],
-                (Selection::Broadcast, _) => &["bcast"],
-                (Selection::OptIn, false) => &["optin"],
-                (Selection::OptIn, true) => &["optin", "caching-yes"],
-                (Selection::OptOut, false) => &["optout"],
-                (Selection::OptOut, true) => &["optout", "caching-no"],
+            flags.extend_from_slice(match (tracker.options.mode, tracker.has_caching_override) {
+                (TrackingMode::AllReads, _) => &[],
+                (TrackingMode::Broadcast, _) => &["bcast"],
+                (TrackingMode::OptIn, false) => &["optin"],
+                (TrackingMode::OptIn, true) => &["optin", "caching-yes"],
+                (TrackingMode::OptOut, false) => &["optout"],
+                (TrackingMode::OptOut, true) => &["optout", "caching-no"],
             });
             flags.extend(tracker.options.skips_own_writes.then_some("noloop"));
             flags.extend(tracker.is_redirect_broken.then_some("broken_redirect"));
@@ -267,73 +268,79 @@ impl Client {
         let prefixes = self.subscriber.names(TopicKind::KeyPrefix).iter().cloned();
         Reply::map([
             ("flags", Reply::Set(flags.into_iter().map(Reply::bulk).collect())),
-            ("redirect", Reply::Integer(self.redirect_number())),
+            ("redirect", Reply::Integer(self.redirect_id())),
             ("prefixes", Reply::Array(prefixes.map(Reply::Bulk).collect())),
         ])
     }
 
     /// Refuses the changes of the selection for which Redis demands `CLIENT TRACKING OFF` first.
-    fn check_switch(&self, new: Selection) -> Result<(), Mistake> {
-        let Some(old) = self.selection().filter(|old| *old != new) else { return Ok(()) };
-        let what = match (old, new) {
-            (Selection::Broadcast, _) | (_, Selection::Broadcast) => "BCAST mode on/off",
-            (Selection::AllReads, _) | (_, Selection::AllReads) => return Ok(()),
+    fn check_mode_change(&self, new: TrackingMode) -> Result<(), ArgError> {
+        let Some(old) = self.tracking_mode().filter(|old| *old != new) else { return Ok(()) };
+        let setting = match (old, new) {
+            (TrackingMode::Broadcast, _) | (_, TrackingMode::Broadcast) => "BCAST mode on/off",
+            (TrackingMode::AllReads, _) | (_, TrackingMode::AllReads) => return Ok(()),
             _ => "OPTIN/OPTOUT mode",
         };
-        Err(Mistake::Text(format!(
-            "You can't switch {what} before disabling tracking for this client, and then re-enabling it \
-             with a different mode."
+        Err(ArgError::Formatted(format!(
+            "You can't switch {setting} before disabling tracking for this client, and then \
+             re-enabling it with a different mode."
         )))
     }
 
     /// The topics to which it must subscribe.
-    fn topics_for(
+    fn tracking_topics(
         &self,
-        selection: Selection,
+        mode: TrackingMode,
         mut prefixes: Vec<Bytes>,
-    ) -> Result<Vec<Topic>, Mistake> {
-        if selection != Selection::Broadcast {
+    ) -> Result<Vec<Topic>, ArgError> {
+        if mode != TrackingMode::Broadcast {
             if !prefixes.is_empty() {
-                return Err(Mistake::Other("PREFIX option requires BCAST mode to be enabled"));
+                return Err(ArgError::Other("PREFIX option requires BCAST mode to be enabled"));
             }
             return Ok(vec![Topic { kind: TopicKind::ReadKeys, name: Bytes::new() }]);
         }
-        let mut earlier = BTreeSet::new();
+        let mut seen_prefixes = BTreeSet::new();
         for prefix in &prefixes {
-            if let Some(other) = overlapping(prefix, self.subscriber.names(TopicKind::KeyPrefix)) {
-                return Err(overlap(prefix, "an existing", other));
+            if let Some(other) =
+                find_overlapping_prefix(prefix, self.subscriber.names(TopicKind::KeyPrefix))
+            {
+                return Err(overlap_error(prefix, "an existing", other));
             }
-            if let Some(other) = overlapping(prefix, &earlier) {
-                return Err(overlap(other, "another provided", prefix));
+            if let Some(other) = find_overlapping_prefix(prefix, &seen_prefixes) {
+                return Err(overlap_error(other, "another provided", prefix));
             }
-            earlier.insert(prefix.clone());
+            seen_prefixes.insert(prefix.clone());
         }
         if prefixes.is_empty() {
             prefixes.push(Bytes::new());
         }
         let topics = prefixes.into_iter().map(|prefix| Topic::new(TopicKind::KeyPrefix, prefix));
-        topics.collect::<Result<_, _>>().map_err(Mistake::Other)
+        topics.collect::<Result<_, _>>().map_err(ArgError::Other)
     }
 }
 
 /// The command with this name, if a client can cache what it returns.
-pub(super) fn find_cacheable(name: &[u8]) -> Option<&'static Entry> {
-    find(name).filter(|entry| !entry.writes() || matches!(entry.name, "evalsha" | "xread"))
+pub(super) fn find_cacheable(name: &[u8]) -> Option<&'static CommandSpec> {
+    find(name).filter(|spec| !spec.is_write() || matches!(spec.name, "evalsha" | "xread"))
 }
 
 /// One of `prefixes` that begins with `name`, or with which `name` begins. They don't overlap each other, so
 /// only the two neighbours of `name` can.
-pub(super) fn overlapping<'a>(name: &[u8], prefixes: &'a BTreeSet<Bytes>) -> Option<&'a Bytes> {
+pub(super) fn find_overlapping_prefix<'a>(
+    name: &[u8],
+    prefixes: &'a BTreeSet<Bytes>,
+) -> Option<&'a Bytes> {
     let before = prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(name))).next_back();
     let after = prefixes.range::<[u8], _>((Bound::Excluded(name), Bound::Unbounded)).next();
     let shorter = before.filter(|prefix| name.starts_with(prefix));
     shorter.or(after.filter(|prefix| prefix.starts_with(name)))
 }
 
-fn overlap(prefix: &[u8], which: &str, other: &[u8]) -> Mistake {
-    Mistake::Text(format!(
-        "Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
-        quoted(prefix),
-        quoted(other)
+fn overlap_error(prefix: &[u8], qualifier: &str, other: &[u8]) -> ArgError {
+    ArgError::Formatted(format!(
+        "Prefix '{}' overlaps with {qualifier} prefix '{}'. Prefixes for a single client must \
+         not overlap.",
+        quote_arg(prefix),
+        quote_arg(other)
     ))
 }

@@ -12,19 +12,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_commands::redis::table::{Entry, Mode};
-use raft_commands::redis::{Call, Database, Mistake, Reply, Script, Watched, Words, integer};
+use raft_commands::redis::table::{CommandMode, CommandSpec};
+use raft_commands::redis::{
+    ArgError, Args, Call, Database, Reply, Script, WatchedKey, parse_integer,
+};
 use raft_model::{Index, LogTime};
 
-use super::batch::Kind;
-use super::calls::{After, Job, NO_SCRIPT, is_call};
+use super::batch::BatchKind;
+use super::calls::{CallJob, Continuation, NO_SCRIPT, is_call};
 use super::clients::Client;
-use super::requests::{Disposition, Handled};
-use super::{Gate, Now};
-use crate::redis::command::mode;
+use super::requests::{Disposition, HandlerResult};
+use super::{ClockReading, Gate};
+use crate::redis::command::effective_mode;
 
 /// The most bytes of the words and scripts between `MULTI` and `EXEC`. A single command may have as many.
-const MAX_TEXT_BYTES: usize = 16 << 20;
+const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 
 /// The most memory that the queued commands take. A short command takes about ten times its length.
 const MAX_QUEUE_BYTES: usize = 64 << 20;
@@ -33,43 +35,43 @@ const MAX_QUEUE_BYTES: usize = 64 << 20;
 const MAX_WATCHED_BYTES: usize = 8 << 20;
 
 /// The most commands of the gate itself in a transaction. Some of them have long replies.
-const MAX_OWN: usize = 32;
+const MAX_LOCAL_COMMANDS: usize = 32;
 
 /// The commands after `MULTI`.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct TransactionQueue {
     /// The commands that nodes execute.
     commands: Vec<Vec<Bytes>>,
     /// The commands that the gate carries out itself.
-    own: Vec<Own>,
+    local_commands: Vec<LocalCommand>,
     /// The scripts that the commands need, by digest.
     scripts: BTreeMap<Bytes, Script>,
     /// Whether a command may write, so that the transaction needs an entry.
-    writes: bool,
+    has_write: bool,
     /// Whether a command is `SELECT`.
-    selects: bool,
+    has_select: bool,
     /// Whether a command names a script that the gate doesn't have.
-    lacks_script: bool,
+    has_unknown_script: bool,
     /// The length of the words and scripts.
-    text_bytes: usize,
+    payload_bytes: usize,
     /// About how much memory it takes.
     pub(super) bytes: usize,
     /// Whether one of them was refused, so that none will be carried out.
-    pub(super) is_broken: bool,
+    pub(super) is_poisoned: bool,
 }
 
 /// A command of a transaction that the gate carries out itself, after the nodes have executed the others.
 #[derive(Debug)]
-pub(super) struct Own {
+pub(super) struct LocalCommand {
     /// Its position in the transaction, and so in the reply to `EXEC`.
-    at: usize,
+    position: usize,
     name: &'static str,
-    words: Vec<Bytes>,
+    args: Vec<Bytes>,
 }
 
 /// The keys that must not change before `EXEC`.
 #[derive(Debug, Default)]
-pub(super) struct Watches {
+pub(super) struct WatchedKeys {
     pub(super) keys: BTreeMap<Bytes, KeyVersion>,
     /// About how much memory they take.
     pub(super) bytes: usize,
@@ -84,48 +86,55 @@ pub(super) struct KeyVersion {
 }
 
 /// What `EXEC` makes of a transaction.
-pub(super) enum EndedTransaction {
+pub(super) enum PreparedTransaction {
     /// This call carries it out.
-    Ready(Job),
+    Ready(CallJob),
     /// It can't be carried out, and the client gets this reply.
     Aborted(Reply),
 }
 
-impl Queue {
+impl TransactionQueue {
     pub(super) const fn len(&self) -> usize {
-        self.commands.len() + self.own.len()
+        self.commands.len() + self.local_commands.len()
     }
 
     const fn is_too_long(&self) -> bool {
-        self.text_bytes > MAX_TEXT_BYTES || self.bytes > MAX_QUEUE_BYTES || self.own.len() > MAX_OWN
+        self.payload_bytes > MAX_PAYLOAD_BYTES
+            || self.bytes > MAX_QUEUE_BYTES
+            || self.local_commands.len() > MAX_LOCAL_COMMANDS
     }
 }
 
-impl Watches {
+impl WatchedKeys {
     pub(super) fn clear(&mut self) {
-        *self = Watches::default();
+        *self = WatchedKeys::default();
     }
 
-    const fn bytes_of(key: &Bytes) -> usize {
-        key.len() + size_of::<Watched>()
+    const fn entry_size(key: &Bytes) -> usize {
+        key.len() + size_of::<WatchedKey>()
     }
 }
 
 impl Gate {
-    pub(super) fn multi(&mut self, place: usize) -> Handled {
-        let client = &mut self.clients[place];
-        if client.queue.is_some() {
+    pub(super) fn handle_multi(&mut self, slot: usize) -> HandlerResult {
+        let client = &mut self.clients[slot];
+        if client.transaction.is_some() {
             return Ok(Reply::error("MULTI calls can not be nested").into());
         }
-        client.queue = Some(Queue::default());
+        client.transaction = Some(TransactionQueue::default());
         Ok(Reply::OK.into())
     }
 
     /// Adds a command to the transaction that is being gathered.
-    pub(super) fn queue(&mut self, place: usize, entry: &Entry, words: &[Bytes]) -> Handled {
-        let is_call = is_call(entry, words);
-        let name = entry.name;
-        let is_own = matches!(
+    pub(super) fn queue_command(
+        &mut self,
+        slot: usize,
+        spec: &CommandSpec,
+        args: &[Bytes],
+    ) -> HandlerResult {
+        let is_call = is_call(spec, args);
+        let name = spec.name;
+        let is_local = matches!(
             name,
             "acl"
                 | "client"
@@ -138,77 +147,82 @@ impl Gate {
                 | "wait"
                 | "waitaof"
         );
-        if !is_call && !is_own {
-            return Err(Mistake::Text(format!("{name} can't be used in a transaction")));
+        if !is_call && !is_local {
+            return Err(ArgError::Formatted(format!("{name} can't be used in a transaction")));
         }
         // The words are copied, because the originals would keep the whole input buffer alive.
-        let mut words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        let mut args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let mut scripts = Vec::new();
         // `prepare` replaces a script's text by its digest, and returns false for a digest that is unknown.
         let has_script =
-            if is_call { self.prepare(entry, &mut words, &mut scripts)? } else { true };
-        let queue = self.clients[place].queue.as_mut().expect("MULTI was called");
-        let mut text_bytes: usize = words.iter().map(Bytes::len).sum();
+            if is_call { self.prepare_command(spec, &mut args, &mut scripts)? } else { true };
+        let queue = self.clients[slot].transaction.as_mut().expect("MULTI was called");
+        let mut payload_bytes: usize = args.iter().map(Bytes::len).sum();
         for script in scripts {
             let bytes = script.text.len();
             let is_new = queue.scripts.insert(script.digest.clone(), script).is_none();
             if is_new {
-                text_bytes += bytes;
+                payload_bytes += bytes;
             }
         }
-        queue.text_bytes += text_bytes;
-        // `Own` is the larger form of a queued command, so its size serves as the overhead of both.
-        queue.bytes += text_bytes + size_of::<Own>() + words.len() * size_of::<Bytes>();
-        queue.lacks_script |= !has_script;
-        queue.writes |= mode(entry, &words) != Mode::Read;
-        queue.selects |= name == "select";
+        queue.payload_bytes += payload_bytes;
+        // `LocalCommand` is the larger form of a queued command, so its size serves as the overhead of both.
+        queue.bytes += payload_bytes + size_of::<LocalCommand>() + args.len() * size_of::<Bytes>();
+        queue.has_unknown_script |= !has_script;
+        queue.has_write |= effective_mode(spec, &args) != CommandMode::Read;
+        queue.has_select |= name == "select";
         if is_call {
-            queue.commands.push(words);
+            queue.commands.push(args);
         } else {
-            queue.own.push(Own { at: queue.len(), name, words });
+            queue.local_commands.push(LocalCommand { position: queue.len(), name, args });
         }
         if queue.is_too_long() {
             // This frees the memory. The caller marks the queue as broken, as after any mistake.
-            *queue = Queue::default();
-            return Err(Mistake::Other("the transaction is too long"));
+            *queue = TransactionQueue::default();
+            return Err(ArgError::Other("the transaction is too long"));
         }
         Ok(Reply::Status("QUEUED".into()).into())
     }
 
-    pub(super) fn discard(&mut self, place: usize) -> Handled {
-        let client = &mut self.clients[place];
-        client.queue.take().ok_or(Mistake::Other("DISCARD without MULTI"))?;
+    pub(super) fn handle_discard(&mut self, slot: usize) -> HandlerResult {
+        let client = &mut self.clients[slot];
+        client.transaction.take().ok_or(ArgError::Other("DISCARD without MULTI"))?;
         client.watched.clear();
         Ok(Reply::OK.into())
     }
 
-    /// Begins `WATCH` for the keys in `words`: asks the nodes for their versions. [`Client::watch`] takes
+    /// Begins `WATCH` for the keys in `args`: asks the nodes for their versions. [`Client::finish_watch`] takes
     /// the reply.
-    pub(super) fn watch(&mut self, place: usize, words: &[Bytes], now: Now) -> Handled {
-        let Client { queue, watched, database, .. } = &self.clients[place];
-        if queue.is_some() {
+    pub(super) fn handle_watch(
+        &mut self,
+        slot: usize,
+        args: &[Bytes],
+        now: ClockReading,
+    ) -> HandlerResult {
+        let Client { transaction, watched, database, .. } = &self.clients[slot];
+        if transaction.is_some() {
             return Ok(Reply::error("WATCH inside MULTI is not allowed").into());
         }
         let mut seen = BTreeSet::new();
         // The internal command that asks for the versions of the keys that aren't watched yet.
-        let mut asked = vec![Bytes::from("raft.watch")];
+        let mut version_query = vec![Bytes::from("raft.watch")];
         // The same keys under their names in the store, which include the database.
         let mut new_keys = Vec::new();
-        for word in words {
+        for arg in args {
             // The word is copied, because the original would keep the whole input buffer alive.
-            let key = database.lookup_key(&Bytes::copy_from_slice(word));
+            let key = database.lookup_key(&Bytes::copy_from_slice(arg));
             if watched.keys.contains_key(&key) {
                 continue;
             }
-            let is_first_mention = seen.insert(word);
-            if is_first_mention {
-                asked.push(word.clone());
+            let is_first_occurrence = seen.insert(arg);
+            if is_first_occurrence {
+                version_query.push(arg.clone());
                 new_keys.push(key);
             }
         }
-        let new_bytes: usize = new_keys.iter().map(Watches::bytes_of).sum();
+        let new_bytes: usize = new_keys.iter().map(WatchedKeys::entry_size).sum();
         if watched.bytes + new_bytes > MAX_WATCHED_BYTES {
-            return Err(Mistake::Other("a connection can watch at most 8 MiB of keys"));
+            return Err(ArgError::Other("a connection can watch at most 8 MiB of keys"));
         }
         if new_keys.is_empty() {
             return Ok(Reply::OK.into());
@@ -216,109 +230,120 @@ impl Gate {
         // `WATCH` is always a read, never part of an entry. If one call of an entry wrote the key before
         // `WATCH` and another one after it, both writes would have the same index, and `EXEC` would miss
         // the second one.
-        let job = Job::new(*database, asked, After::Watch(new_keys));
-        Ok(self.submit(place, Kind::Read, job, now))
+        let job = CallJob::new(*database, version_query, Continuation::Watch(new_keys));
+        Ok(self.submit(slot, BatchKind::Read, job, now))
     }
 
     /// Begins `EXEC`: adds the transaction to a batch, as one call.
-    pub(super) fn exec(&mut self, place: usize, now: Now) -> Handled {
-        let client = &self.clients[place];
-        let queue = client.queue.as_ref().ok_or(Mistake::Other("EXEC without MULTI"))?;
+    pub(super) fn handle_exec(&mut self, slot: usize, now: ClockReading) -> HandlerResult {
+        let client = &self.clients[slot];
+        let queue = client.transaction.as_ref().ok_or(ArgError::Other("EXEC without MULTI"))?;
         let bytes = queue.bytes + client.watched.bytes;
-        let kind = self.kind_for(place, if queue.writes { Kind::Executed } else { Kind::Read });
+        let kind = self.choose_batch_kind(
+            slot,
+            if queue.has_write { BatchKind::Executed } else { BatchKind::Read },
+        );
         // `take_transaction` can't be undone. So if the client has earlier commands in a batch, first make
         // sure that the transaction can join them.
-        if !self.clients[place].is_free() {
-            let batch = self.join_batch(place, kind, |batch| batch.has_room_for_call(bytes), now);
+        if !self.clients[slot].is_idle() {
+            let batch =
+                self.join_batch(slot, kind, |batch| batch.has_capacity_for_call(bytes), now);
             if batch.is_none() {
-                return Ok(Disposition::Wait);
+                return Ok(Disposition::Deferred);
             }
         }
-        Ok(match self.take_transaction(place)? {
+        Ok(match self.take_transaction(slot)? {
             // An empty transaction without watched keys doesn't need the cluster.
-            EndedTransaction::Ready(Job { call, after: After::Reply, .. })
-                if call.commands.is_empty() && call.watched.is_empty() =>
-            {
+            PreparedTransaction::Ready(CallJob {
+                call, continuation: Continuation::Reply, ..
+            }) if call.commands.is_empty() && call.watched.is_empty() => {
                 Reply::Array(Vec::new()).into()
             }
-            EndedTransaction::Ready(job) => self.submit(place, kind, job, now),
-            EndedTransaction::Aborted(reply) => reply.into(),
+            PreparedTransaction::Ready(job) => self.submit(slot, kind, job, now),
+            PreparedTransaction::Aborted(reply) => reply.into(),
         })
     }
 
     /// Takes the client's queued commands and watched keys, so that it is no longer in a transaction.
-    pub(super) fn take_transaction(&mut self, place: usize) -> Result<EndedTransaction, Mistake> {
-        let client = &mut self.clients[place];
-        let queue = client.queue.take().ok_or(Mistake::Other("EXEC without MULTI"))?;
+    pub(super) fn take_transaction(
+        &mut self,
+        slot: usize,
+    ) -> Result<PreparedTransaction, ArgError> {
+        let client = &mut self.clients[slot];
+        let queue = client.transaction.take().ok_or(ArgError::Other("EXEC without MULTI"))?;
         let watches = std::mem::take(&mut client.watched);
-        if queue.is_broken {
+        if queue.is_poisoned {
             let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Ok(EndedTransaction::Aborted(Reply::Error(text.into())));
+            return Ok(PreparedTransaction::Aborted(Reply::Error(text.into())));
         }
-        if queue.lacks_script {
+        if queue.has_unknown_script {
             // Clients look for the error in the place of their command.
-            return Ok(EndedTransaction::Aborted(Reply::Array(vec![NO_SCRIPT; queue.len()])));
+            return Ok(PreparedTransaction::Aborted(Reply::Array(vec![NO_SCRIPT; queue.len()])));
         }
-        client.begun_bytes += queue.bytes + watches.bytes;
+        client.in_flight_bytes += queue.bytes + watches.bytes;
         let watched = watches.keys.into_iter();
-        let watched = watched.map(|(key, KeyVersion { mod_index, expires_at })| Watched {
+        let watched = watched.map(|(key, KeyVersion { mod_index, expires_at })| WatchedKey {
             key,
             mod_index,
             expires_at,
         });
-        let Queue { commands, own, scripts, selects, .. } = queue;
+        let TransactionQueue { commands, local_commands, scripts, has_select, .. } = queue;
         let database = client.database;
         let watched = watched.collect();
-        Ok(EndedTransaction::Ready(Job {
+        Ok(PreparedTransaction::Ready(CallJob {
             call: Call { database, is_transaction: true, watched, commands, ..Call::default() },
             scripts: scripts.into_values().collect(),
-            after: if selects || !own.is_empty() { After::Exec(own) } else { After::Reply },
+            continuation: if has_select || !local_commands.is_empty() {
+                Continuation::Exec(local_commands)
+            } else {
+                Continuation::Reply
+            },
         }))
     }
 
     /// Does the gate's part of a transaction: applies each successful `SELECT` to the connection, runs the
-    /// gate's `own` commands, and inserts their replies into `reply`.
+    /// gate's `local_commands` commands, and inserts their replies into `reply`.
     pub(super) fn complete_exec(
         &mut self,
-        place: usize,
+        slot: usize,
         call: &Call,
-        own: Vec<Own>,
+        local_commands: Vec<LocalCommand>,
         reply: &mut Reply,
-        now: Now,
+        now: ClockReading,
     ) {
         // Any other reply means that the transaction has failed or was aborted.
         let Reply::Array(replies) = reply else { return };
-        for (words, reply) in call.commands.iter().zip(&*replies) {
-            if words[0].eq_ignore_ascii_case(b"select")
+        for (args, reply) in call.commands.iter().zip(&*replies) {
+            if args[0].eq_ignore_ascii_case(b"select")
                 && *reply == Reply::OK
-                && let Some(Ok(database)) = integer(&words[1]).map(Database::new)
+                && let Some(Ok(database)) = parse_integer(&args[1]).map(Database::new)
             {
-                self.clients[place].database = database;
+                self.clients[slot].database = database;
             }
         }
-        for Own { at, name, words } in own {
-            let words = &mut Words::new(&words[1..], call.database);
-            let reply = self.answer_at_once(place, name, words, now).unwrap_or_else(Reply::from);
-            replies.insert(at.min(replies.len()), reply);
+        for LocalCommand { position, name, args } in local_commands {
+            let args = &mut Args::new(&args[1..], call.database);
+            let reply = self.execute_immediately(slot, name, args, now).unwrap_or_else(Reply::from);
+            replies.insert(position.min(replies.len()), reply);
         }
-        self.clients[place].end_exception();
+        self.clients[slot].clear_caching_override();
     }
 }
 
 impl Client {
     /// Remembers the versions of these keys, and returns the reply to `WATCH`. The nodes' `reply` has two
     /// integers for each key: the index of its last change, and its expiry.
-    pub(super) fn watch(&mut self, keys: Vec<Bytes>, reply: Reply) -> Reply {
-        let Reply::Array(states) = reply else {
+    pub(super) fn finish_watch(&mut self, keys: Vec<Bytes>, reply: Reply) -> Reply {
+        let Reply::Array(versions) = reply else {
             // The transaction must not run unprotected.
             self.pipeline.has_failed_watch = true;
             return reply;
         };
-        for (key, state) in keys.into_iter().zip(states.chunks(2)) {
-            if let [Reply::Integer(index), Reply::Integer(time)] = state {
-                self.watched.bytes += Watches::bytes_of(&key);
+        for (key, version) in keys.into_iter().zip(versions.chunks(2)) {
+            if let [Reply::Integer(index), Reply::Integer(expiry)] = version {
+                self.watched.bytes += WatchedKeys::entry_size(&key);
                 let mod_index = Index(index.cast_unsigned());
-                let expires_at = LogTime(time.cast_unsigned());
+                let expires_at = LogTime(expiry.cast_unsigned());
                 self.watched.keys.insert(key, KeyVersion { mod_index, expires_at });
             }
         }

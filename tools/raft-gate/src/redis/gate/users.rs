@@ -3,29 +3,29 @@
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
 
-use raft_client::Access;
+use raft_client::ClientAuth;
 use raft_model::Time;
 use raft_state::kv::TokenHash;
 use slab::Slab;
 
 use super::batch::Batch;
-use super::caches::Caches;
+use super::caches::CacheState;
 use super::outbox::Outbox;
-use super::registry::Registry;
+use super::registry::LinkRegistry;
 
 /// A user for whom the gate acts. Its place may be used again, but never its number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct UserId {
-    place: usize,
-    number: u64,
+    slot: usize,
+    serial: u64,
 }
 
 impl UserId {
     /// The gate's own user. Clients that haven't logged in act as it.
-    pub(crate) const GATE: UserId = UserId { place: 0, number: 0 };
+    pub(crate) const GATE: UserId = UserId { slot: 0, serial: 0 };
 
-    pub(super) const fn number(self) -> u64 {
-        self.number
+    pub(super) const fn serial(self) -> u64 {
+        self.serial
     }
 }
 
@@ -38,53 +38,54 @@ pub(crate) struct User {
     /// The name that clients are told.
     pub(crate) name: String,
     /// Proves to the nodes that the gate acts for this user.
-    pub(crate) access: Access,
+    pub(crate) auth: ClientAuth,
     token: Option<TokenHash>,
-    clients: usize,
+    client_count: usize,
     pub(super) outbox: Outbox,
-    pub(super) registry: Registry,
-    pub(super) caches: Caches,
+    pub(super) registry: LinkRegistry,
+    pub(super) caches: CacheState,
 }
 
 /// The gate's own user, and those as which clients have logged in.
 #[derive(Debug)]
-pub(crate) struct Users {
-    all: Slab<User>,
+pub(crate) struct UserTable {
+    entries: Slab<User>,
     by_token: HashMap<TokenHash, UserId>,
-    last: u64,
+    next_serial: u64,
 }
 
-impl Users {
-    pub(super) fn new(access: Access) -> Users {
-        let mut users = Users { all: Slab::new(), by_token: HashMap::new(), last: 0 };
-        let id = users.add("default".to_owned(), access, None);
+impl UserTable {
+    pub(super) fn new(auth: ClientAuth) -> UserTable {
+        let mut users =
+            UserTable { entries: Slab::new(), by_token: HashMap::new(), next_serial: 0 };
+        let id = users.add("default".to_owned(), auth, None);
         assert_eq!(id, UserId::GATE, "it is the first one");
         users
     }
 
-    fn add(&mut self, name: String, access: Access, token: Option<TokenHash>) -> UserId {
-        let entry = self.all.vacant_entry();
-        let id = UserId { place: entry.key(), number: self.last };
-        self.last += 1;
+    fn add(&mut self, name: String, auth: ClientAuth, token: Option<TokenHash>) -> UserId {
+        let entry = self.entries.vacant_entry();
+        let id = UserId { slot: entry.key(), serial: self.next_serial };
+        self.next_serial += 1;
         entry.insert(User {
             id,
             name,
-            access,
+            auth,
             token,
-            clients: 0,
+            client_count: 0,
             outbox: Outbox::default(),
-            registry: Registry::default(),
-            caches: Caches::default(),
+            registry: LinkRegistry::default(),
+            caches: CacheState::default(),
         });
         id
     }
 
     /// Lets one more client act as the user with this token.
-    pub(super) fn log_in(&mut self, name: String, access: Access, token: TokenHash) -> UserId {
-        let known = self.by_token.get(&token).copied();
-        let id = known.unwrap_or_else(|| self.add(name, access, Some(token)));
+    pub(super) fn log_in(&mut self, name: String, auth: ClientAuth, token: TokenHash) -> UserId {
+        let existing = self.by_token.get(&token).copied();
+        let id = existing.unwrap_or_else(|| self.add(name, auth, Some(token)));
         self.by_token.insert(token, id);
-        self[id].clients += 1;
+        self[id].client_count += 1;
         id
     }
 
@@ -94,56 +95,56 @@ impl Users {
             return;
         }
         let user = &mut self[id];
-        user.clients -= 1;
-        if user.clients == 0 {
-            let user = self.all.remove(id.place);
+        user.client_count -= 1;
+        if user.client_count == 0 {
+            let user = self.entries.remove(id.slot);
             user.token.map(|token| self.by_token.remove(&token));
         }
     }
 
     /// The user, unless all of its clients have gone.
     pub(super) fn get(&self, id: UserId) -> Option<&User> {
-        self.all.get(id.place).filter(|user| user.id == id)
+        self.entries.get(id.slot).filter(|user| user.id == id)
     }
 
     pub(super) fn get_mut(&mut self, id: UserId) -> Option<&mut User> {
-        self.all.get_mut(id.place).filter(|user| user.id == id)
+        self.entries.get_mut(id.slot).filter(|user| user.id == id)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &User> {
-        self.all.iter().map(|(_, user)| user)
+        self.entries.iter().map(|(_, user)| user)
     }
 
     /// Takes a batch whose deadline has come.
-    pub(super) fn take_late(&mut self, now: Time) -> Option<Batch> {
-        self.all.iter_mut().find_map(|(_, user)| user.outbox.take_late(now))
+    pub(super) fn pop_expired_batch(&mut self, now: Time) -> Option<Batch> {
+        self.entries.iter_mut().find_map(|(_, user)| user.outbox.pop_expired(now))
     }
 
     /// The users as which clients have logged in and for whom something waits to be sent, in the order
-    /// of their turns: those after `last` come first.
-    pub(crate) fn waiting(&self, last: UserId) -> Vec<UserId> {
-        let waits = |user: &&User| user.outbox.deadline().is_some() && user.id != UserId::GATE;
-        let mut waiting: Vec<UserId> = self.iter().filter(waits).map(|user| user.id).collect();
-        let next = waiting.partition_point(|id| *id <= last);
-        waiting.rotate_left(next);
-        waiting
+    /// of their turns: those after `last_served` come first.
+    pub(crate) fn with_unsent_batches(&self, last_served: UserId) -> Vec<UserId> {
+        let has_unsent = |user: &&User| user.outbox.deadline().is_some() && user.id != UserId::GATE;
+        let mut ids: Vec<UserId> = self.iter().filter(has_unsent).map(|user| user.id).collect();
+        let next = ids.partition_point(|id| *id <= last_served);
+        ids.rotate_left(next);
+        ids
     }
 }
 
-impl Index<UserId> for Users {
+impl Index<UserId> for UserTable {
     type Output = User;
 
     /// A client keeps its user, so it always finds it.
     fn index(&self, id: UserId) -> &User {
-        let user = &self.all[id.place];
+        let user = &self.entries[id.slot];
         assert_eq!(user.id, id, "the place was used again");
         user
     }
 }
 
-impl IndexMut<UserId> for Users {
+impl IndexMut<UserId> for UserTable {
     fn index_mut(&mut self, id: UserId) -> &mut User {
-        let user = &mut self.all[id.place];
+        let user = &mut self.entries[id.slot];
         assert_eq!(user.id, id, "the place was used again");
         user
     }

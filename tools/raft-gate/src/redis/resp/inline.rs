@@ -7,64 +7,64 @@ use bytes::Bytes;
 ///
 /// Within double quotes, a backslash stands before a quote, a backslash, `n`, `r`, `t`, `a`, `b` or
 /// `x` and two hexadecimal digits. Within single quotes, it only stands before a single quote.
-pub(super) fn words(line: &[u8]) -> Option<Vec<Bytes>> {
+pub(super) fn split_args(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut rest = line.trim_ascii_start();
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     while !rest.is_empty() {
-        let (word, after) = word(rest)?;
-        words.push(Bytes::from(word));
-        rest = after.trim_ascii_start();
+        let (arg, tail) = parse_arg(rest)?;
+        args.push(Bytes::from(arg));
+        rest = tail.trim_ascii_start();
     }
-    Some(words)
+    Some(args)
 }
 
 /// The first word, and what follows it.
-fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let mut word = Vec::new();
+fn parse_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let mut arg = Vec::new();
     loop {
         match rest {
-            [] => return Some((word, rest)),
-            [space, ..] if space.is_ascii_whitespace() => return Some((word, rest)),
+            [] => return Some((arg, rest)),
+            [space, ..] if space.is_ascii_whitespace() => return Some((arg, rest)),
             [quote @ (b'"' | b'\''), inner @ ..] => {
-                let after = quoted(*quote, inner, &mut word)?;
-                let is_end = after.first().is_none_or(u8::is_ascii_whitespace);
-                return is_end.then_some((word, after));
+                let tail = parse_quoted(*quote, inner, &mut arg)?;
+                let is_end = tail.first().is_none_or(u8::is_ascii_whitespace);
+                return is_end.then_some((arg, tail));
             }
-            [byte, after @ ..] => {
-                word.push(*byte);
-                rest = after;
+            [byte, tail @ ..] => {
+                arg.push(*byte);
+                rest = tail;
             }
         }
     }
 }
 
 /// Reads up to the closing quote, and returns what follows it.
-fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+fn parse_quoted<'a>(quote: u8, mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        let (byte, after) = match rest {
+        let (byte, tail) = match rest {
             [] => return None,
-            [byte, after @ ..] if *byte == quote => return Some(after),
-            [b'\\', b'\'', after @ ..] if quote == b'\'' => (b'\'', after),
-            [b'\\', b'x', high, low, after @ ..] if quote == b'"' && are_hex([*high, *low]) => {
-                (hex(*high) << 4 | hex(*low), after)
+            [byte, tail @ ..] if *byte == quote => return Some(tail),
+            [b'\\', b'\'', tail @ ..] if quote == b'\'' => (b'\'', tail),
+            [b'\\', b'x', high, low, tail @ ..] if quote == b'"' && is_hex_pair([*high, *low]) => {
+                (hex_value(*high) << 4 | hex_value(*low), tail)
             }
-            [b'\\', escaped, after @ ..] if quote == b'"' => (unescaped(*escaped), after),
-            [byte, after @ ..] => (*byte, after),
+            [b'\\', escaped, tail @ ..] if quote == b'"' => (unescape(*escaped), tail),
+            [byte, tail @ ..] => (*byte, tail),
         };
-        word.push(byte);
-        rest = after;
+        arg.push(byte);
+        rest = tail;
     }
 }
 
-fn are_hex(digits: [u8; 2]) -> bool {
+fn is_hex_pair(digits: [u8; 2]) -> bool {
     digits.iter().all(u8::is_ascii_hexdigit)
 }
 
-fn hex(digit: u8) -> u8 {
+fn hex_value(digit: u8) -> u8 {
     char::from(digit).to_digit(16).unwrap_or(0) as u8
 }
 
-const fn unescaped(byte: u8) -> u8 {
+const fn unescape(byte: u8) -> u8 {
     match byte {
         b'n' => b'\n',
         b'r' => b'\r',
@@ -80,11 +80,11 @@ mod tests {
     use super::*;
 
     fn split(line: &str) -> Option<Vec<Bytes>> {
-        words(line.as_bytes())
+        split_args(line.as_bytes())
     }
 
     #[test]
-    fn words_are_split_as_redis_does() {
+    fn args_are_split_as_in_redis() {
         assert_eq!(split("  set  a 1 ").unwrap(), ["set", "a", "1"]);
         assert_eq!(
             split(r#"set a "x y\n\x41\"" 'it\'s \n'"#).unwrap(),

@@ -6,5 +6,5 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use buffer::Buffer;
-pub(crate) use request::{Filled, MAX_REQUEST_BYTES, MAX_WORDS, Reader, Request};
+pub(crate) use buffer::ByteQueue;
+pub(crate) use request::{MAX_ARGS, MAX_REQUEST_BYTES, ReadStatus, Request, RequestReader};

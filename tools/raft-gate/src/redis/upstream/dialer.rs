@@ -1,6 +1,6 @@
 //! The real [`Transport`]. It opens each socket on a thread of its own, since looking up a name can block.
 //!
-//! The thread puts its result into a channel and wakes the event loop, which calls [`Dialer::take`].
+//! The thread puts its result into a channel and wakes the event loop, which calls [`Dialer::poll_result`].
 
 use std::io;
 use std::net::{IpAddr, TcpStream};
@@ -13,14 +13,14 @@ use mio::{Interest, Registry, Token, Waker};
 use raft_client::rules;
 use raft_ops::config::Address;
 
-use super::transport::{Dialed, Transport};
+use super::transport::{DialResult, Transport};
 
 /// Opens connections, and wakes the event loop when one is open.
 #[derive(Debug)]
 pub(crate) struct Dialer {
     waker: Arc<Waker>,
-    sender: Sender<Dialed<TcpStream>>,
-    receiver: Receiver<Dialed<TcpStream>>,
+    sender: Sender<DialResult<TcpStream>>,
+    receiver: Receiver<DialResult<TcpStream>>,
 }
 
 impl Dialer {
@@ -30,29 +30,29 @@ impl Dialer {
     }
 
     /// Takes a connection that is open, or that couldn't be opened.
-    pub(crate) fn take(&self) -> Option<Dialed<TcpStream>> {
+    pub(crate) fn poll_result(&self) -> Option<DialResult<TcpStream>> {
         self.receiver.try_recv().ok()
     }
 }
 
 impl Transport for Dialer {
-    type Connected = TcpStream;
+    type ConnectedSocket = TcpStream;
     type Socket = mio::net::TcpStream;
     type Registry = Registry;
 
-    fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration) {
+    fn dial(&self, upstream: usize, attempt: u64, address: Address, timeout: Duration) {
         let sender = self.sender.clone();
         let waker = Arc::clone(&self.waker);
-        let deadline = Instant::now() + within;
-        let spawned = thread::Builder::new().name("connect".to_owned()).spawn(move || {
+        let deadline = Instant::now() + timeout;
+        let spawn_result = thread::Builder::new().name("connect".to_owned()).spawn(move || {
             let result = rules::dial(&address, deadline);
             // Sending fails only if the event loop has ended, and then the socket isn't needed.
-            let _ = sender.send(Dialed { upstream, attempt, result });
+            let _ = sender.send(DialResult { upstream, attempt, result });
             let _ = waker.wake();
         });
         // If no thread can be started, the dial fails like any other.
-        if let Err(error) = spawned {
-            let _ = self.sender.send(Dialed { upstream, attempt, result: Err(error) });
+        if let Err(error) = spawn_result {
+            let _ = self.sender.send(DialResult { upstream, attempt, result: Err(error) });
             let _ = self.waker.wake();
         }
     }
@@ -70,7 +70,7 @@ impl Transport for Dialer {
     }
 
     fn start_stopwatch() -> impl Fn() -> Duration {
-        let began = Instant::now();
-        move || began.elapsed()
+        let started_at = Instant::now();
+        move || started_at.elapsed()
     }
 }

@@ -16,8 +16,8 @@ mod link;
 mod pool;
 mod transport;
 
-pub(crate) use connection::{Ended, Upstream};
+pub(crate) use connection::{CompletedWork, Upstream};
 pub(crate) use dialer::Dialer;
-pub(crate) use link::{FIRST_LINK, Links};
-pub(crate) use pool::{Pool, UPSTREAMS};
-pub(crate) use transport::{Dialed, Dispatchers, Io, Transport};
+pub(crate) use link::{FIRST_LINK_TOKEN, LinkManager};
+pub(crate) use pool::{UPSTREAM_COUNT, UpstreamPool};
+pub(crate) use transport::{DialResult, DispatcherFactory, IoContext, Transport};

@@ -10,46 +10,46 @@
 //! Nodes grant permissions by connection. The *own* connections have the gate's credentials, and serve the
 //! clients that haven't logged in. A *shared* one takes the credentials of whichever user needs it.
 //!
-//! In each turn the event loop calls [`Pool::next_work`] until that returns `None`, and begins each piece of
-//! work on its connection. It calls [`Pool::ended`] when a connection has finished.
+//! In each turn the event loop calls [`UpstreamPool::next_work`] until that returns `None`, and begins each piece of
+//! work on its connection. It calls [`UpstreamPool::on_work_finished`] when a connection has finished.
 
 use std::time::Duration;
 
 use mio::Token;
-use raft_client::rules::Greeting;
-use raft_client::{Access, Endpoint, Options};
+use raft_client::rules::HandshakeOptions;
+use raft_client::{ClientAuth, Endpoint, Options};
 use raft_model::Time;
 
-use super::connection::{Traffic, Upstream};
+use super::connection::{TrafficClass, Upstream};
 use super::dialer::Dialer;
-use super::transport::{Dispatchers, Transport};
-use crate::redis::gate::{Gate, Kind, UserId, Work};
+use super::transport::{DispatcherFactory, Transport};
+use crate::redis::gate::{BatchKind, Gate, UserId, WorkItem};
 
 /// How many own connections carry batches of changes, and how many carry reads.
-const OWN_CHANGES: usize = 16;
-const OWN_READS: usize = 2;
+const DEDICATED_WRITERS: usize = 16;
+const DEDICATED_READERS: usize = 2;
 
 /// How many shared connections do so.
-const SHARED_CHANGES: usize = 24;
-const SHARED_READS: usize = 8;
+const SHARED_WRITERS: usize = 24;
+const SHARED_READERS: usize = 8;
 
 /// A batch with this many commands shows that clients send further ones all the time.
 const BUSY_BATCH_COMMANDS: usize = 8;
 
 /// The most reads of one user that are under way at a time.
-const MAX_READS_PER_USER: usize = OWN_READS;
+const MAX_READS_PER_USER: usize = DEDICATED_READERS;
 
 /// After this time without work, a shared connection closes its socket.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many connections there are.
-pub(crate) const UPSTREAMS: usize = OWN_UPSTREAMS + SHARED_CHANGES + SHARED_READS;
-const OWN_UPSTREAMS: usize = OWN_CHANGES + OWN_READS;
+pub(crate) const UPSTREAM_COUNT: usize = DEDICATED_UPSTREAMS + SHARED_WRITERS + SHARED_READERS;
+const DEDICATED_UPSTREAMS: usize = DEDICATED_WRITERS + DEDICATED_READERS;
 
 /// All upstream connections.
 #[derive(Debug)]
-pub(crate) struct Pool<T: Transport = Dialer> {
-    all: Vec<Upstream<T>>,
+pub(crate) struct UpstreamPool<T: Transport = Dialer> {
+    upstreams: Vec<Upstream<T>>,
     /// The logged-in user whose work was begun last. The round robin continues after that user.
     last_served: UserId,
     /// The node that has answered the last batch of changes; `None` if that batch has failed. If each
@@ -58,162 +58,178 @@ pub(crate) struct Pool<T: Transport = Dialer> {
 }
 
 /// What the connections for changes, or those for reads, do for one user.
-struct Load {
+struct UserLoad {
     /// The number of the connection that should begin the user's next work, if one is idle.
-    idle: Option<usize>,
+    idle_index: Option<usize>,
     /// How many carry work of the user.
-    busy: usize,
+    busy_count: usize,
     /// How many of those carry a transaction of the store.
     direct_batches: usize,
     /// How many carry changes that the leader executes.
     executed_batches: usize,
     /// Whether more than half of the connections are busy, for any user.
-    is_high: bool,
+    is_pool_busy: bool,
 }
 
-impl Load {
+impl UserLoad {
     /// How many batches of this kind count as under way. At a high load, one counts as too many: further small
     /// batches would take the connections of other users, who would then have to log in again.
-    fn under_way(&self, kind: Kind) -> usize {
+    fn in_flight(&self, kind: BatchKind) -> usize {
         let batches =
-            if kind == Kind::Direct { self.direct_batches } else { self.executed_batches };
-        if self.is_high && batches > 0 { usize::MAX } else { batches }
+            if kind == BatchKind::Direct { self.direct_batches } else { self.executed_batches };
+        if self.is_pool_busy && batches > 0 { usize::MAX } else { batches }
     }
 }
 
-impl Pool {
-    /// `access` has the gate's own credentials. The mio tokens of the sockets count up from `first`.
+impl UpstreamPool {
+    /// `auth` has the gate's own credentials. The mio tokens of the sockets count up from `first_token`.
     pub(crate) fn new(
         options: &Options,
-        greeting: &Greeting,
-        access: &Access,
-        first: Token,
-    ) -> Pool {
-        Pool::with(Dispatchers::new(options), &greeting.clone().with(access), first)
+        handshake: &HandshakeOptions,
+        auth: &ClientAuth,
+        first_token: Token,
+    ) -> UpstreamPool {
+        UpstreamPool::with_factory(
+            DispatcherFactory::new(options),
+            &handshake.clone().with_auth(auth),
+            first_token,
+        )
     }
 }
 
-impl<T: Transport> Pool<T> {
-    /// Like [`Pool::new`], for any transport. The greeting has the gate's own access.
-    pub(crate) fn with(mut dispatchers: Dispatchers, greeting: &Greeting, first: Token) -> Pool<T> {
+impl<T: Transport> UpstreamPool<T> {
+    /// Like [`UpstreamPool::new`], for any transport. The greeting has the gate's own access.
+    pub(crate) fn with_factory(
+        mut factory: DispatcherFactory,
+        handshake: &HandshakeOptions,
+        first_token: Token,
+    ) -> UpstreamPool<T> {
         let groups = [
-            (Traffic::Changes, OWN_CHANGES),
-            (Traffic::Reads, OWN_READS),
-            (Traffic::Changes, SHARED_CHANGES),
-            (Traffic::Reads, SHARED_READS),
+            (TrafficClass::Writes, DEDICATED_WRITERS),
+            (TrafficClass::Reads, DEDICATED_READERS),
+            (TrafficClass::Writes, SHARED_WRITERS),
+            (TrafficClass::Reads, SHARED_READERS),
         ];
-        let traffics =
+        let classes =
             groups.into_iter().flat_map(|(traffic, count)| std::iter::repeat_n(traffic, count));
-        let upstreams = traffics.enumerate().map(|(number, traffic)| {
-            let token = Token(first.0 + number);
-            Upstream::new(traffic, number, token, greeting.clone(), &mut dispatchers)
+        let upstreams = classes.enumerate().map(|(index, traffic)| {
+            let token = Token(first_token.0 + index);
+            Upstream::new(traffic, index, token, handshake.clone(), &mut factory)
         });
-        Pool { all: upstreams.collect(), last_served: UserId::GATE, leader: None }
+        UpstreamPool { upstreams: upstreams.collect(), last_served: UserId::GATE, leader: None }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Upstream<T>> {
-        self.all.iter()
+        self.upstreams.iter()
     }
 
     /// Whether exactly one batch of changes is under way, and has many commands. Further changes of its user
     /// then wait a little anyway, so the event loop needn't wake up for each command that arrives.
-    pub(crate) fn carry_many(&self) -> bool {
-        let for_changes = self.all.iter().filter(|upstream| upstream.traffic == Traffic::Changes);
-        let mut batches = for_changes.filter_map(Upstream::batch);
-        let Some(first) = batches.next() else { return false };
-        first.commands() >= BUSY_BATCH_COMMANDS && batches.next().is_none()
+    pub(crate) fn has_single_busy_batch(&self) -> bool {
+        let writers =
+            self.upstreams.iter().filter(|upstream| upstream.traffic == TrafficClass::Writes);
+        let mut batches = writers.filter_map(Upstream::batch);
+        let Some(batch) = batches.next() else { return false };
+        batch.command_count() >= BUSY_BATCH_COMMANDS && batches.next().is_none()
     }
 
     /// The memory of the answers that have arrived in part.
     pub(crate) fn partial_bytes(&self) -> usize {
-        self.all.iter().map(|upstream| upstream.dispatcher.partial_bytes()).sum()
+        self.upstreams.iter().map(|upstream| upstream.dispatcher.partial_bytes()).sum()
     }
 
-    pub(crate) fn get_mut(&mut self, number: usize) -> &mut Upstream<T> {
-        &mut self.all[number]
+    pub(crate) fn get_mut(&mut self, index: usize) -> &mut Upstream<T> {
+        &mut self.upstreams[index]
     }
 
     /// Notes that this connection has ended its work. Only the leader answers changes, so a connection for
     /// changes tells the pool who leads, or by a failure that this is no longer known.
-    pub(crate) fn ended(&mut self, number: usize, is_answered: bool) {
-        let Upstream { traffic, dispatcher, .. } = &self.all[number];
-        let leader = is_answered.then(|| dispatcher.endpoint());
+    pub(crate) fn on_work_finished(&mut self, index: usize, succeeded: bool) {
+        let Upstream { traffic, dispatcher, .. } = &self.upstreams[index];
+        let leader = succeeded.then(|| dispatcher.endpoint());
         // The comparison saves a clone for each batch.
-        if *traffic == Traffic::Changes && self.leader.as_ref() != leader {
+        if *traffic == TrafficClass::Writes && self.leader.as_ref() != leader {
             self.leader = leader.cloned();
         }
     }
 
     /// Takes the next piece of work from the gate. Returns it with the number of the idle connection on which
     /// the caller must begin it.
-    pub(crate) fn next_work(&mut self, gate: &mut Gate) -> Option<(usize, Work)> {
-        let own = self.next_work_of(UserId::GATE, gate);
-        if own.is_some() {
-            return own;
+    pub(crate) fn next_work(&mut self, gate: &mut Gate) -> Option<(usize, WorkItem)> {
+        let gate_work = self.next_work_for_user(UserId::GATE, gate);
+        if gate_work.is_some() {
+            return gate_work;
         }
         // The logged-in users take turns, so that a busy one can't starve the others.
-        for user in gate.users.waiting(self.last_served) {
-            let found = self.next_work_of(user, gate);
-            if found.is_some() {
+        for user in gate.users.with_unsent_batches(self.last_served) {
+            let user_work = self.next_work_for_user(user, gate);
+            if user_work.is_some() {
                 self.last_served = user;
-                return found;
+                return user_work;
             }
         }
         None
     }
 
-    /// Like [`Pool::next_work`], for one user. Also gives the connection that user's credentials.
-    fn next_work_of(&mut self, user: UserId, gate: &mut Gate) -> Option<(usize, Work)> {
-        for traffic in [Traffic::Changes, Traffic::Reads] {
-            let load = self.load(traffic, user, &gate.users[user].access);
-            let Some(number) = load.idle else { continue };
+    /// Like [`UpstreamPool::next_work`], for one user. Also gives the connection that user's credentials.
+    fn next_work_for_user(&mut self, user: UserId, gate: &mut Gate) -> Option<(usize, WorkItem)> {
+        for traffic in [TrafficClass::Writes, TrafficClass::Reads] {
+            let load = self.user_load(traffic, user, &gate.users[user].auth);
+            let Some(index) = load.idle_index else { continue };
             let work = match traffic {
                 // The gate holds a small batch back while another one of its kind is under way. So a few
                 // clients share an entry, while the full batches of many clients go out at once.
-                Traffic::Changes => gate.next_change(user, |kind| load.under_way(kind)),
-                Traffic::Reads if load.busy < MAX_READS_PER_USER => gate.next_read(user),
-                Traffic::Reads => None,
+                TrafficClass::Writes => gate.poll_write(user, |kind| load.in_flight(kind)),
+                TrafficClass::Reads if load.busy_count < MAX_READS_PER_USER => gate.poll_read(user),
+                TrafficClass::Reads => None,
             };
             let Some(work) = work else { continue };
             assert_eq!(work.user(), user, "the work of one user is never done as another one");
-            let upstream = &mut self.all[number];
-            upstream.act_as(&gate.users[user].access);
-            if traffic == Traffic::Changes
+            let upstream = &mut self.upstreams[index];
+            upstream.set_auth(&gate.users[user].auth);
+            if traffic == TrafficClass::Writes
                 && let Some(leader) = &self.leader
             {
-                upstream.dispatcher.prefer(leader);
+                upstream.dispatcher.prefer_endpoint(leader);
             }
-            return Some((number, work));
+            return Some((index, work));
         }
         None
     }
 
-    /// What the connections for this traffic do for a user, whose credentials are `access`.
-    fn load(&self, traffic: Traffic, user: UserId, access: &Access) -> Load {
+    /// What the connections for this traffic do for a user, whose credentials are `auth`.
+    fn user_load(&self, traffic: TrafficClass, user: UserId, auth: &ClientAuth) -> UserLoad {
         let is_gate = user == UserId::GATE;
-        let numbers = if is_gate { 0..OWN_UPSTREAMS } else { OWN_UPSTREAMS..UPSTREAMS };
-        let numbers = numbers.filter(|number| self.all[*number].traffic == traffic);
-        let serves_user = |upstream: &Upstream<T>| is_gate || upstream.acts_as(access);
+        let indexes =
+            if is_gate { 0..DEDICATED_UPSTREAMS } else { DEDICATED_UPSTREAMS..UPSTREAM_COUNT };
+        let indexes = indexes.filter(|index| self.upstreams[*index].traffic == traffic);
+        let serves_user = |upstream: &Upstream<T>| is_gate || upstream.has_auth(auth);
 
         // A connection that acts as this user already is preferred, since `None` sorts first. Otherwise
         // the one that has been idle for longest is taken.
-        let rank = |number: &usize| {
-            let upstream = &self.all[*number];
+        let rank = |index: &usize| {
+            let upstream = &self.upstreams[*index];
             if serves_user(upstream) { None } else { Some(upstream.last_used) }
         };
-        let idle_numbers = numbers.clone().filter(|number| self.all[*number].is_idle());
-        let is_high = 2 * idle_numbers.clone().count() < numbers.clone().count();
-        let idle = idle_numbers.min_by_key(rank);
+        let idle_indexes = indexes.clone().filter(|index| self.upstreams[*index].is_idle());
+        let is_pool_busy = 2 * idle_indexes.clone().count() < indexes.clone().count();
+        let idle_index = idle_indexes.min_by_key(rank);
 
-        let mut load = Load { idle, busy: 0, direct_batches: 0, executed_batches: 0, is_high };
-        for upstream in numbers.map(|number| &self.all[number]) {
+        let mut load = UserLoad {
+            idle_index,
+            busy_count: 0,
+            direct_batches: 0,
+            executed_batches: 0,
+            is_pool_busy,
+        };
+        for upstream in indexes.map(|index| &self.upstreams[index]) {
             if upstream.is_idle() || !serves_user(upstream) {
                 continue;
             }
-            load.busy += 1;
+            load.busy_count += 1;
             match upstream.batch().map(|batch| batch.kind) {
-                Some(Kind::Direct) => load.direct_batches += 1,
-                Some(Kind::Executed) => load.executed_batches += 1,
+                Some(BatchKind::Direct) => load.direct_batches += 1,
+                Some(BatchKind::Executed) => load.executed_batches += 1,
                 _ => {}
             }
         }
@@ -222,7 +238,7 @@ impl<T: Transport> Pool<T> {
 
     /// Closes the sockets of the shared connections that no user has needed for some time.
     pub(crate) fn close_idle(&mut self, now: Time) {
-        for upstream in &mut self.all[OWN_UPSTREAMS..] {
+        for upstream in &mut self.upstreams[DEDICATED_UPSTREAMS..] {
             if upstream.is_idle() && now.since(upstream.last_used) >= IDLE_TIMEOUT {
                 upstream.disconnect();
             }

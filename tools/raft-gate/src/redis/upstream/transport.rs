@@ -9,33 +9,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::Token;
-use raft_client::rules::Greeting;
-use raft_client::{Dispatcher, Lookout, Options};
+use raft_client::rules::HandshakeOptions;
+use raft_client::{Dispatcher, LeaderProbe, Options};
 use raft_model::Time;
 use raft_ops::config::Address;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::dialer::Dialer;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterInfo;
 
 /// Opens the sockets to the nodes.
 pub(crate) trait Transport: Debug {
     /// A socket that has just been connected.
-    type Connected;
+    type ConnectedSocket;
     /// The same socket, once the event loop watches it. It never blocks.
     type Socket: Read + Write + Debug;
     /// What the event loop watches sockets with.
     type Registry;
 
-    /// Begins to open a socket, and gives up after `within`. The event loop later gets the result as a
-    /// [`Dialed`] with the same `upstream` and `attempt`.
-    fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration);
+    /// Begins to open a socket, and gives up after `timeout`. The event loop later gets the result as a
+    /// [`DialResult`] with the same `upstream` and `attempt`.
+    fn dial(&self, upstream: usize, attempt: u64, address: Address, timeout: Duration);
 
     /// Lets the event loop watch a new socket. Also returns the address that it is connected to.
     fn register(
         registry: &Self::Registry,
-        socket: Self::Connected,
+        socket: Self::ConnectedSocket,
         token: Token,
     ) -> io::Result<(Self::Socket, IpAddr)>;
 
@@ -45,7 +45,7 @@ pub(crate) trait Transport: Debug {
 
 /// The result of [`Transport::dial`].
 #[derive(Debug)]
-pub(crate) struct Dialed<S> {
+pub(crate) struct DialResult<S> {
     /// The number of the connection or link that has asked for the socket.
     pub(crate) upstream: usize,
     /// Which of its dials this was. It drops the result of any but the latest.
@@ -54,35 +54,43 @@ pub(crate) struct Dialed<S> {
 }
 
 /// What an upstream connection needs from the event loop in one turn.
-pub(crate) struct Io<'a, T: Transport = Dialer> {
+pub(crate) struct IoContext<'a, T: Transport = Dialer> {
     pub(crate) registry: &'a T::Registry,
     pub(crate) dialer: &'a T,
     /// Tells which feature level all nodes have.
-    pub(crate) cluster: &'a Cluster,
+    pub(crate) cluster: &'a ClusterInfo,
     pub(crate) now: Time,
 }
 
 /// Makes the dispatchers of upstream connections and of links.
 #[derive(Debug)]
-pub(crate) struct Dispatchers {
+pub(crate) struct DispatcherFactory {
     options: Options,
-    random: StdRng,
+    rng: StdRng,
     /// `None`: the client library's threads look out for a new leader.
-    lookout: Option<Arc<dyn Lookout>>,
+    leader_probe: Option<Arc<dyn LeaderProbe>>,
 }
 
-impl Dispatchers {
-    pub(super) fn new(options: &Options) -> Dispatchers {
+impl DispatcherFactory {
+    pub(super) fn new(options: &Options) -> DispatcherFactory {
         // The greeting carries the cluster's name. If the options had it too, each new socket would log a
         // warning when the nodes report another name.
         let options = Options { cluster: None, ..options.clone() };
-        Dispatchers { options, random: StdRng::from_seed(rand::random()), lookout: None }
+        DispatcherFactory { options, rng: StdRng::from_seed(rand::random()), leader_probe: None }
     }
 
     /// Makes dispatchers that depend only on this seed and this lookout.
-    pub(crate) fn seeded(options: &Options, seed: u64, lookout: Arc<dyn Lookout>) -> Dispatchers {
-        let random = StdRng::seed_from_u64(seed);
-        Dispatchers { random, lookout: Some(lookout), ..Dispatchers::new(options) }
+    pub(crate) fn seeded(
+        options: &Options,
+        seed: u64,
+        leader_probe: Arc<dyn LeaderProbe>,
+    ) -> DispatcherFactory {
+        let rng = StdRng::seed_from_u64(seed);
+        DispatcherFactory {
+            rng,
+            leader_probe: Some(leader_probe),
+            ..DispatcherFactory::new(options)
+        }
     }
 
     /// How long a request may take.
@@ -90,17 +98,22 @@ impl Dispatchers {
         self.options.timeout
     }
 
-    pub(super) fn random_number(&mut self) -> u64 {
-        self.random.random()
+    pub(super) fn random_u64(&mut self) -> u64 {
+        self.rng.random()
     }
 
     /// Makes a dispatcher with a seed of its own.
-    pub(super) fn make<S: Read + Write, Tag>(&mut self, greeting: Greeting) -> Dispatcher<S, Tag> {
+    pub(super) fn create<S: Read + Write, Tag>(
+        &mut self,
+        handshake: HandshakeOptions,
+    ) -> Dispatcher<S, Tag> {
         let options = self.options.clone();
-        let seed = self.random_number();
-        match self.lookout.clone() {
-            None => Dispatcher::new(options, greeting, seed),
-            lookout @ Some(_) => Dispatcher::with_lookout(options, greeting, seed, lookout),
+        let seed = self.random_u64();
+        match self.leader_probe.clone() {
+            None => Dispatcher::new(options, handshake, seed),
+            leader_probe @ Some(_) => {
+                Dispatcher::with_probe(options, handshake, seed, leader_probe)
+            }
         }
     }
 }

@@ -8,16 +8,16 @@
 
 use std::collections::BTreeMap;
 
-use super::Write;
+use super::WriteStatus;
 
-/// A position in `Messages::subscriptions`. Subscriptions that have ended stay in that list.
+/// A position in `PubSubHistory::subscriptions`. Subscriptions that have ended stay in that list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubscriptionId(usize);
 
 #[derive(Debug, Default)]
-pub(super) struct Messages {
+pub(super) struct PubSubHistory {
     /// Each message that was sent, and what its publisher knows of the outcome.
-    publications: BTreeMap<u64, Write>,
+    publications: BTreeMap<u64, WriteStatus>,
     /// The message whose acknowledgement came last.
     last_acknowledged: Option<u64>,
     subscriptions: Vec<Subscription>,
@@ -27,52 +27,52 @@ pub(super) struct Messages {
 struct Subscription {
     /// Messages are numbered as they are sent. This one and all higher ones were sent after the gate had
     /// confirmed the subscription, so the subscriber's run must not skip those that the log has.
-    first_due: u64,
+    first_required: u64,
     /// The messages that the subscriber got, in their order of arrival.
     received: Vec<u64>,
 }
 
-impl Messages {
-    pub(super) fn note_publication(&mut self, message: u64, write: Write) {
-        self.publications.insert(message, write);
-        if write == Write::Acknowledged {
+impl PubSubHistory {
+    pub(super) fn record_publication(&mut self, message: u64, status: WriteStatus) {
+        self.publications.insert(message, status);
+        if status == WriteStatus::Acknowledged {
             self.last_acknowledged = Some(message);
         }
     }
 
-    pub(super) fn subscribe(&mut self, first_due: u64) -> SubscriptionId {
-        self.subscriptions.push(Subscription { first_due, received: Vec::new() });
+    pub(super) fn record_subscription(&mut self, first_required: u64) -> SubscriptionId {
+        self.subscriptions.push(Subscription { first_required, received: Vec::new() });
         SubscriptionId(self.subscriptions.len() - 1)
     }
 
-    pub(super) fn receive(&mut self, id: SubscriptionId, message: u64) {
+    pub(super) fn record_message(&mut self, id: SubscriptionId, message: u64) {
         self.subscriptions[id.0].received.push(message);
     }
 
     /// The last acknowledged message, if this subscriber must get it and hasn't yet. A world doesn't end while
-    /// one is missing. Earlier messages needn't be awaited, since [`Messages::check`] finds a gap before it.
-    pub(super) fn missing(&self, id: SubscriptionId) -> Option<u64> {
-        let Subscription { first_due, received } = &self.subscriptions[id.0];
-        self.last_acknowledged.filter(|last| last >= first_due && !received.contains(last))
+    /// one is missing. Earlier messages needn't be awaited, since [`PubSubHistory::check`] finds a gap before it.
+    pub(super) fn missing_message(&self, id: SubscriptionId) -> Option<u64> {
+        let Subscription { first_required, received } = &self.subscriptions[id.0];
+        self.last_acknowledged.filter(|last| last >= first_required && !received.contains(last))
     }
 
     /// Checks the rules at the top, when the world ends. `published` are the messages in the order of the log.
     pub(super) fn check(&self, published: &[u64]) -> Result<(), String> {
         let mut positions = BTreeMap::new();
         for (position, message) in published.iter().enumerate() {
-            let earlier = positions.insert(*message, position);
-            if earlier.is_some() {
+            let earlier_position = positions.insert(*message, position);
+            if earlier_position.is_some() {
                 return Err(format!("message {message} was published twice"));
             }
         }
-        for (message, write) in &self.publications {
-            match (write, positions.contains_key(message)) {
-                (Write::Acknowledged, false) => {
+        for (message, status) in &self.publications {
+            match (status, positions.contains_key(message)) {
+                (WriteStatus::Acknowledged, false) => {
                     return Err(format!(
                         "message {message} was acknowledged, and isn't in the log"
                     ));
                 }
-                (Write::Refused, true) => {
+                (WriteStatus::Rejected, true) => {
                     return Err(format!("message {message} was refused, and is in the log"));
                 }
                 _ => {}
@@ -90,14 +90,14 @@ impl Messages {
 impl Subscription {
     /// Compares what the subscriber got with the log. Its first message is `published[start]`.
     fn check(&self, published: &[u64], start: usize) -> Result<(), String> {
-        let (before, since) = published.split_at(start);
-        if let Some(missed) = before.iter().find(|message| **message >= self.first_due) {
+        let (skipped, expected_run) = published.split_at(start);
+        if let Some(missed) = skipped.iter().find(|message| **message >= self.first_required) {
             return Err(format!(
                 "a subscriber has missed message {missed}, after its confirmation"
             ));
         }
         for (position, message) in self.received.iter().enumerate() {
-            let expected = since.get(position);
+            let expected = expected_run.get(position);
             if expected != Some(message) {
                 return Err(format!("a subscriber got message {message} in place of {expected:?}"));
             }

@@ -2,100 +2,109 @@
 
 use super::*;
 
-const INCREMENT: Operation = Operation::Increment(Counter::String);
-const READ: Operation = Operation::Read(Counter::String);
-const PUSH: Operation = Operation::Push { queue: 0, job: 1 };
-const POP: Operation = Operation::Pop { queue: 0 };
+const INCREMENT: GateOperation = GateOperation::Increment(CounterKind::String);
+const READ: GateOperation = GateOperation::Read(CounterKind::String);
+const PUSH: GateOperation = GateOperation::Push { queue: 0, job: 1 };
+const POP: GateOperation = GateOperation::Pop { queue: 0 };
 
 /// Runs operations one after the other, each on a connection of its own and for 10 ms.
-fn run(steps: &[(Operation, OperationResult)]) -> Result<GateHistory, String> {
+fn run(steps: &[(GateOperation, OperationResult)]) -> Result<GateHistory, String> {
     let mut history = GateHistory::default();
     for (operation, outcome) in steps {
-        let begun = history.begin(*operation, 0);
-        history.end(begun, *outcome, 10 * NANOS_PER_MS, &mut Past::default())?;
+        let pending = history.start(*operation, 0);
+        history.finish(pending, *outcome, 10 * NANOS_PER_MS, &mut ConnectionCounts::default())?;
     }
     Ok(history)
 }
 
 #[track_caller]
-fn finds<T: std::fmt::Debug>(text: &str, result: Result<T, String>) {
-    let finding = result.unwrap_err();
-    assert!(finding.contains(text), "{finding}");
+fn assert_violation<T: std::fmt::Debug>(expected: &str, result: Result<T, String>) {
+    let violation = result.unwrap_err();
+    assert!(violation.contains(expected), "{violation}");
 }
 
 #[test]
-fn a_counter_follows_real_time_and_counts_each_increment_once() {
+fn counter_respects_real_time_and_counts_each_increment_once() {
     let first = (INCREMENT, OperationResult::Count(1));
-    finds("at least 1", run(&[first, (READ, OperationResult::Count(0))]));
-    finds("returned that, too", run(&[first, first]));
-    finds(
+    assert_violation("at least 1", run(&[first, (READ, OperationResult::Count(0))]));
+    assert_violation("returned that, too", run(&[first, first]));
+    assert_violation(
         "only 0 increments",
         run(&[(INCREMENT, OperationResult::NoEffect), (READ, OperationResult::Count(1))]),
     );
     let history = run(&[first, (INCREMENT, OperationResult::Unknown)]).unwrap();
-    let ending_at = |count| history.check(&Ending { counts: [count, 0, 0], ..Ending::default() });
-    assert_eq!([0, 1, 2, 3].map(|count| ending_at(count).is_ok()), [false, true, true, false]);
+    let check_final_count =
+        |count| history.check(&FinalState { counts: [count, 0, 0], ..FinalState::default() });
+    assert_eq!(
+        [0, 1, 2, 3].map(|count| check_final_count(count).is_ok()),
+        [false, true, true, false]
+    );
 }
 
 #[test]
-fn the_commands_of_a_pipeline_take_effect_in_their_order() {
+fn pipelined_commands_take_effect_in_order() {
     let mut history = GateHistory::default();
-    let mut past = Past::default();
-    let [first, second] = [INCREMENT; 2].map(|operation| history.begin(operation, 0));
-    history.end(first, OperationResult::Count(2), 1, &mut past).unwrap();
-    finds("at least 3", history.end(second, OperationResult::Count(1), 1, &mut past));
+    let mut connection_counts = ConnectionCounts::default();
+    let [first, second] = [INCREMENT; 2].map(|operation| history.start(operation, 0));
+    history.finish(first, OperationResult::Count(2), 1, &mut connection_counts).unwrap();
+    assert_violation(
+        "at least 3",
+        history.finish(second, OperationResult::Count(1), 1, &mut connection_counts),
+    );
 }
 
 #[test]
-fn a_transaction_does_not_run_after_its_watched_key_has_changed() {
-    let other = (Operation::Increment(Counter::Pair), OperationResult::Count(1));
-    let watched = |seen| (Operation::IncrementWatched { seen }, OperationResult::Count(2));
-    run(&[other, watched(1)]).unwrap();
-    finds("had changed", run(&[other, watched(0)]));
+fn transaction_does_not_run_after_watched_key_changes() {
+    let increment = (GateOperation::Increment(CounterKind::Pair), OperationResult::Count(1));
+    let watched_increment =
+        |expected| (GateOperation::IncrementWatched { expected }, OperationResult::Count(2));
+    run(&[increment, watched_increment(1)]).unwrap();
+    assert_violation("had changed", run(&[increment, watched_increment(0)]));
 }
 
 #[test]
-fn a_job_is_popped_once_or_stays() {
-    let check = |steps: &[(Operation, OperationResult)], left: &[u64]| {
-        run(steps)?.check(&Ending { jobs: [left.to_vec(), Vec::new()], ..Ending::default() })
+fn job_is_popped_once_or_stays_queued() {
+    let check = |steps: &[(GateOperation, OperationResult)], remaining: &[u64]| {
+        run(steps)?
+            .check(&FinalState { jobs: [remaining.to_vec(), Vec::new()], ..FinalState::default() })
     };
     let pushed = (PUSH, OperationResult::Done);
     let popped = (POP, OperationResult::Job(1));
     check(&[pushed], &[1]).unwrap();
     check(&[pushed, popped], &[]).unwrap();
     check(&[pushed, (POP, OperationResult::Unknown)], &[]).unwrap();
-    finds("are lost", check(&[pushed, (POP, OperationResult::NoEffect)], &[]));
-    finds("popped before", check(&[pushed, popped, popped], &[]));
-    finds("pushed twice", check(&[pushed, popped], &[1]));
-    finds("was refused", check(&[(PUSH, OperationResult::NoEffect)], &[1]));
+    assert_violation("are lost", check(&[pushed, (POP, OperationResult::NoEffect)], &[]));
+    assert_violation("popped before", check(&[pushed, popped, popped], &[]));
+    assert_violation("pushed twice", check(&[pushed, popped], &[1]));
+    assert_violation("was refused", check(&[(PUSH, OperationResult::NoEffect)], &[1]));
 }
 
 #[test]
-fn a_pop_waits_for_its_whole_timeout() {
+fn blocking_pop_waits_for_full_timeout() {
     let pop = |timeout_ms| {
-        run(&[(Operation::BlockingPop { queue: 0, timeout_ms }, OperationResult::Empty)])
+        run(&[(GateOperation::BlockingPop { queue: 0, timeout_ms }, OperationResult::Empty)])
     };
     pop(Some(10)).unwrap();
-    finds("only 10 ms", pop(Some(11)));
-    finds("only 10 ms", pop(None));
+    assert_violation("only 10 ms", pop(Some(11)));
+    assert_violation("only 10 ms", pop(None));
 }
 
 #[test]
-fn a_subscriber_gets_each_message_after_its_confirmation_once() {
+fn subscriber_receives_each_message_once_after_confirmation() {
     // The subscription is confirmed between the messages 1 and 2.
     let check = |received: &[u64], published: &[u64]| {
-        let mut messages = Messages::default();
-        (1..=4).for_each(|message| messages.note_publication(message, Write::Acknowledged));
-        let subscription = messages.subscribe(2);
-        received.iter().for_each(|message| messages.receive(subscription, *message));
-        messages.check(published).map(|()| messages.missing(subscription))
+        let mut messages = PubSubHistory::default();
+        (1..=4).for_each(|message| messages.record_publication(message, WriteStatus::Acknowledged));
+        let subscription = messages.record_subscription(2);
+        received.iter().for_each(|message| messages.record_message(subscription, *message));
+        messages.check(published).map(|()| messages.missing_message(subscription))
     };
     let log = [1, 2, 3, 4];
     assert_eq!(check(&[1, 2, 3, 4], &log), Ok(None));
     assert_eq!(check(&[2, 3], &log), Ok(Some(4)));
-    finds("missed message 2", check(&[3, 4], &log));
-    finds("4 in place of Some(3)", check(&[2, 4], &log));
-    finds("2 in place of Some(3)", check(&[2, 2], &log));
-    finds("published twice", check(&[], &[1, 2, 2, 3, 4]));
-    finds("isn't in the log", check(&[], &[1, 2, 3]));
+    assert_violation("missed message 2", check(&[3, 4], &log));
+    assert_violation("4 in place of Some(3)", check(&[2, 4], &log));
+    assert_violation("2 in place of Some(3)", check(&[2, 2], &log));
+    assert_violation("published twice", check(&[], &[1, 2, 2, 3, 4]));
+    assert_violation("isn't in the log", check(&[], &[1, 2, 3]));
 }

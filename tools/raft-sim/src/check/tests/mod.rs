@@ -1,11 +1,11 @@
 //! Histories that are known to be correct or wrong.
 
-mod answers;
-mod brute;
-mod doubts;
-mod entries;
-mod known;
-mod runs;
-mod small;
-mod story;
-mod sums;
+mod brute_force_indexes;
+mod brute_force_orders;
+mod builder;
+mod examples;
+mod generator;
+mod long_histories;
+mod rejected_increments;
+mod responses;
+mod unknown_writes;

@@ -13,11 +13,11 @@ use crate::Random;
 
 impl SimulatedDisk {
     /// The bytes of a file, as programs see them or as the device holds them.
-    fn contents(&self, path: &Path, of_device: bool) -> Vec<u8> {
-        let state = self.state();
-        let file = &state.files[state.find(path).unwrap() as usize];
-        let mut bytes = vec![0; if of_device { file.device_length } else { file.length } as usize];
-        file.load(0, &mut bytes, of_device);
+    fn contents(&self, path: &Path, from_device: bool) -> Vec<u8> {
+        let state = self.lock_state();
+        let file = &state.files[state.find_file(path).unwrap() as usize];
+        let mut bytes = vec![0; if from_device { file.device_len } else { file.len } as usize];
+        file.read_at(0, &mut bytes, from_device);
         bytes
     }
 }
@@ -27,7 +27,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// A disk with a durable directory.
-fn disk(seed: u64, faults: DiskFaults) -> SimulatedDisk {
+fn new_disk(seed: u64, faults: DiskFaults) -> SimulatedDisk {
     let disk = SimulatedDisk::new(seed, faults);
     disk.create_directory(&PathBuf::from("/d")).unwrap();
     disk

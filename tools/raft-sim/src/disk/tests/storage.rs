@@ -8,13 +8,14 @@ use raft_model::{
     Term, WriteSeq,
 };
 use raft_storage::{
-    Directory, FileWork, LogWork, OpenOptions, Opened, Recovered, SnapshotSink, SyncMode,
+    FileWork, LogWork, OpenOptions, OpenOutcome, RecoveredStorage, SnapshotSink, StorageDirectory,
+    SyncMode,
 };
 
 use super::{DiskFaults, Random, SimulatedDisk};
-use crate::script::{Stored, batch_of, bootstrapped, voters};
+use crate::script::{StoredEntry, bootstrapped_disk, build_batch, voters};
 
-fn options(seed: u64) -> OpenOptions {
+fn open_options(seed: u64) -> OpenOptions {
     OpenOptions {
         node: NodeId::new(1).unwrap(),
         incarnation: Incarnation(1),
@@ -25,71 +26,80 @@ fn options(seed: u64) -> OpenOptions {
     }
 }
 
-fn bootstrap() -> BootstrapEntry {
-    BootstrapEntry::new(batch_of(&bootstrapped(&voters(1)).entries)).unwrap()
+fn bootstrap_entry() -> BootstrapEntry {
+    BootstrapEntry::new(build_batch(&bootstrapped_disk(&voters(1)).entries)).unwrap()
 }
 
-fn start(disk: &SimulatedDisk, seed: u64) -> Box<Recovered<SimulatedDisk>> {
-    let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
+fn open_storage(disk: &SimulatedDisk, seed: u64) -> Box<RecoveredStorage<SimulatedDisk>> {
+    let mut make_sink = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
     let path = Path::new("/data/1");
-    match Directory::open(disk.clone(), path, options(seed), &mut sinks).unwrap() {
-        Opened::Formed(recovered) => recovered,
-        Opened::Unformed(unformed) => Box::new(unformed.bootstrap(&bootstrap()).unwrap()),
+    match StorageDirectory::open(disk.clone(), path, open_options(seed), &mut make_sink).unwrap() {
+        OpenOutcome::Recovered(recovered) => recovered,
+        OpenOutcome::Empty(empty) => Box::new(empty.bootstrap(&bootstrap_entry()).unwrap()),
     }
 }
 
 #[test]
-fn nothing_that_a_finished_report_covered_is_lost_by_any_crash() {
+fn acknowledged_entries_survive_any_crash() {
     for seed in 0..60 {
-        let mut random = Random::of_disk(seed);
-        let faults = DiskFaults { writeback: 200_000, ..DiskFaults::default() };
+        let mut rng = Random::for_disk(seed);
+        let faults = DiskFaults { writeback_ppm: 200_000, ..DiskFaults::default() };
         let disk = SimulatedDisk::new(seed, faults);
         let mut acknowledged = Index(0);
         let mut now = 0;
         for process_generation in 0..8 {
-            disk.begin(now);
-            let mut node = start(&disk, seed * 100 + process_generation);
-            let restored = node.restored.last;
-            assert!(restored >= acknowledged, "seed {seed}: {restored} of {acknowledged}");
-            acknowledged = restored;
-            now = disk.end();
-            let mut last = LogId::new(node.restored.runs.last().unwrap().term, node.restored.last);
-            let mut reports = Vec::new();
-            let mut files_free = now;
-            for _ in 0..1 + random.below(20) {
-                disk.begin(now);
-                let id = LogId::new(Term(1), last.index + 1);
+            disk.start_work(now);
+            let mut storage = open_storage(&disk, seed * 100 + process_generation);
+            let recovered_index = storage.initial_state.last;
+            assert!(
+                recovered_index >= acknowledged,
+                "seed {seed}: {recovered_index} of {acknowledged}"
+            );
+            acknowledged = recovered_index;
+            now = disk.completion_time();
+            let mut last_id = LogId::new(
+                storage.initial_state.runs.last().unwrap().term,
+                storage.initial_state.last,
+            );
+            let mut completions = Vec::new();
+            let mut file_thread_free_at = now;
+            for _ in 0..1 + rng.below(20) {
+                disk.start_work(now);
+                let id = LogId::new(Term(1), last_id.index + 1);
                 let hard_state = HardState { term: Term(1), ..HardState::default() };
-                let hard_state = (last.term < Term(1)).then_some(hard_state);
-                let payload = vec![3; random.below(4000) as usize];
+                let hard_state = (last_id.term < Term(1)).then_some(hard_state);
+                let payload = vec![3; rng.below(4000) as usize];
                 let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(1000) };
-                let batches = vec![batch_of(&[Stored { header, payload }])];
-                let work = LogWork::Write { seq: WriteSeq(1), hard_state, keep: last, batches };
-                node.writer.perform(work).unwrap();
-                if files_free <= now && random.coin() {
-                    let log_ends = disk.end();
-                    disk.begin(now);
-                    node.files.perform(FileWork::MakeSpare).unwrap();
-                    files_free = disk.end();
-                    now = log_ends;
+                let batches = vec![build_batch(&[StoredEntry { header, payload }])];
+                let work = LogWork::Write { seq: WriteSeq(1), hard_state, prev: last_id, batches };
+                storage.writer.perform(work).unwrap();
+                if file_thread_free_at <= now && rng.flip_coin() {
+                    let log_done_at = disk.completion_time();
+                    disk.start_work(now);
+                    storage.file_worker.perform(FileWork::CreateSpare).unwrap();
+                    file_thread_free_at = disk.completion_time();
+                    now = log_done_at;
                 } else {
-                    now = disk.end();
+                    now = disk.completion_time();
                 }
-                last = id;
-                reports.push((now, id.index));
+                last_id = id;
+                completions.push((now, id.index));
             }
-            let begun = reports.len().checked_sub(2).map_or(0, |at| reports[at].0);
-            let crash = begun + random.below(now.saturating_sub(begun) + 50_000);
-            let crash = crash.max(reports.iter().rev().nth(1).map_or(now, |report| report.0));
-            for (end, index) in reports {
-                if end <= crash {
+            let last_write_start =
+                completions.len().checked_sub(2).map_or(0, |position| completions[position].0);
+            let crash_at =
+                last_write_start + rng.below(now.saturating_sub(last_write_start) + 50_000);
+            let crash_at = crash_at
+                .max(completions.iter().rev().nth(1).map_or(now, |completion| completion.0));
+            for (completed_at, index) in completions {
+                if completed_at <= crash_at {
                     acknowledged = acknowledged.max(index);
                 }
             }
-            now = crash;
-            match random.below(3) {
-                0 => disk.process_crash(now),
-                _ => disk.power_cut(now),
+            now = crash_at;
+            match rng.below(3) {
+                0 => disk.crash_process(now),
+                _ => disk.lose_power(now),
             }
         }
     }

@@ -5,24 +5,26 @@ use std::mem;
 use std::rc::Rc;
 
 use raft_consensus::{Config, Input, Raft};
-use raft_model::{Body, Hash128, Message, Provenance, StartNumber};
-use raft_server::identity::{Evidence, PeerVerdict, RollbackProtection};
-use raft_wire::{KnownMatch, PeerState};
+use raft_model::{Hash128, Message, MessageBody, Provenance, StartNumber};
+use raft_server::identity::{PeerEvidence, PeerVerdict, RollbackProtection};
+use raft_wire::{KnownProgress, PeerState};
 
 use crate::explore::fingerprint;
-use crate::script::{Disk, Host, Stored, bootstrapped, config, member, voters};
+use crate::script::{
+    ScriptDisk, ScriptHost, StoredEntry, bootstrapped_disk, member, test_config, voters,
+};
 
 pub(super) const NODES: [usize; 3] = [0, 1, 2];
 
 #[derive(Clone)]
-pub(super) struct Node {
-    pub(super) host: Host,
+pub(super) struct ModelNode {
+    pub(super) host: ScriptHost,
     pub(super) provenance: Provenance,
-    pub(super) quarantined: Vec<Stored>,
-    starts: u64,
+    pub(super) quarantined: Vec<StoredEntry>,
+    start_count: u64,
     protection: Option<RollbackProtection>,
     /// What it has seen each node acknowledge.
-    progress: [KnownMatch; 3],
+    progress: [KnownProgress; 3],
 }
 
 #[derive(Clone, Debug)]
@@ -39,30 +41,30 @@ struct Link {
 }
 
 #[derive(Clone)]
-pub(super) struct Cluster {
-    pub(super) nodes: [Rc<Node>; 3],
+pub(super) struct ModelCluster {
+    pub(super) nodes: [Rc<ModelNode>; 3],
     /// The fingerprints of the nodes that haven't changed since they were computed.
-    prints: [Option<u128>; 3],
+    fingerprints: [Option<u128>; 3],
     /// By sender and receiver.
     links: BTreeMap<(usize, usize), Link>,
 }
 
-impl Node {
-    fn parts(&mut self) -> (&mut RollbackProtection, &mut Raft) {
+impl ModelNode {
+    fn protection_and_raft(&mut self) -> (&mut RollbackProtection, &mut Raft) {
         self.protection.as_mut().zip(self.host.raft.as_mut()).expect("it runs")
     }
 
-    fn state(&mut self) -> PeerState {
-        let (protection, raft) = self.parts();
-        protection.state(raft)
+    fn peer_state(&mut self) -> PeerState {
+        let (protection, raft) = self.protection_and_raft();
+        protection.local_state(raft)
     }
 
     fn start_number(&self) -> StartNumber {
-        StartNumber(100 * self.starts + u64::from(self.host.me().id.number()))
+        StartNumber(100 * self.start_count + u64::from(self.host.local_member().id.number()))
     }
 
-    fn learn_progress(&mut self, message: &Message) {
-        if let Body::Heartbeat { commit, levels, .. } = &message.body {
+    fn record_progress(&mut self, message: &Message) {
+        if let MessageBody::Heartbeat { commit, levels, .. } = &message.body {
             for report in levels {
                 self.progress[usize::from(report.member.id.number()) - 1].record(
                     message.term,
@@ -74,139 +76,145 @@ impl Node {
     }
 }
 
-impl Cluster {
-    pub(super) fn new() -> Cluster {
-        let node = |at| {
-            let config = Config { pre_vote: false, ..config(member(at as u16 + 1)) };
-            Rc::new(Node {
-                host: Host::new(config, bootstrapped(&voters(3))),
+impl ModelCluster {
+    pub(super) fn new() -> ModelCluster {
+        let node = |node_index| {
+            let config = Config { pre_vote: false, ..test_config(member(node_index as u16 + 1)) };
+            Rc::new(ModelNode {
+                host: ScriptHost::new(config, bootstrapped_disk(&voters(3))),
                 provenance: Provenance::default(),
                 quarantined: Vec::new(),
-                starts: 0,
+                start_count: 0,
                 protection: None,
                 progress: Default::default(),
             })
         };
-        Cluster { nodes: NODES.map(node), prints: [None; 3], links: BTreeMap::new() }
+        ModelCluster { nodes: NODES.map(node), fingerprints: [None; 3], links: BTreeMap::new() }
     }
 
-    pub(super) fn node_mut(&mut self, at: usize) -> &mut Node {
-        self.prints[at] = None;
-        Rc::make_mut(&mut self.nodes[at])
+    pub(super) fn node_mut(&mut self, node_index: usize) -> &mut ModelNode {
+        self.fingerprints[node_index] = None;
+        Rc::make_mut(&mut self.nodes[node_index])
     }
 
-    pub(super) fn raft(&self, at: usize) -> Option<&Raft> {
-        self.nodes[at].host.raft.as_ref()
+    pub(super) fn raft(&self, node_index: usize) -> Option<&Raft> {
+        self.nodes[node_index].host.raft.as_ref()
     }
 
-    pub(super) fn is_connected(&self, one: usize, other: usize) -> bool {
-        self.links.contains_key(&(one, other))
+    pub(super) fn is_connected(&self, a: usize, b: usize) -> bool {
+        self.links.contains_key(&(a, b))
     }
 
-    pub(super) fn is_isolated(&self, at: usize) -> bool {
-        NODES.into_iter().all(|other| !self.is_connected(at, other))
+    pub(super) fn is_isolated(&self, node_index: usize) -> bool {
+        NODES.into_iter().all(|peer| !self.is_connected(node_index, peer))
     }
 
     pub(super) fn has_frames(&self, from: usize, to: usize) -> bool {
         self.links.get(&(from, to)).is_some_and(|link| !link.in_flight.is_empty())
     }
 
-    pub(super) fn start(&mut self, at: usize) {
-        let running = Vec::from_iter(NODES.into_iter().filter(|other| self.raft(*other).is_some()));
-        let node = self.node_mut(at);
-        node.starts += 1;
-        node.host.start_as_in_scripts();
+    pub(super) fn start(&mut self, node_index: usize) {
+        let running = Vec::from_iter(NODES.into_iter().filter(|peer| self.raft(*peer).is_some()));
+        let node = self.node_mut(node_index);
+        node.start_count += 1;
+        node.host.start_with_default_seed();
         let mut protection = RollbackProtection::new(
-            node.host.me(),
+            node.host.local_member(),
             node.start_number(),
             node.provenance.clone(),
             node.host.raft(),
         );
-        for other in running {
-            protection.await_member(member(other as u16 + 1).id, node.host.now);
+        for peer in running {
+            protection.await_member(member(peer as u16 + 1).id, node.host.now);
         }
         node.protection = Some(protection);
-        self.act(at, |_| ());
+        self.run_iteration(node_index, |_| ());
     }
 
-    pub(super) fn crash(&mut self, at: usize) {
-        NODES.into_iter().for_each(|other| self.disconnect(at, other));
-        let node = self.node_mut(at);
+    pub(super) fn crash(&mut self, node_index: usize) {
+        NODES.into_iter().for_each(|peer| self.disconnect(node_index, peer));
+        let node = self.node_mut(node_index);
         node.host.crash(0, false);
         (node.protection, node.progress) = Default::default();
-        let id = node.host.me().id;
-        for other in NODES {
+        let id = node.host.local_member().id;
+        for peer in NODES {
             // Its port is closed.
-            if let Some(protection) = &mut self.node_mut(other).protection {
+            if let Some(protection) = &mut self.node_mut(peer).protection {
                 protection.stop_awaiting(id);
-                self.act(other, |_| ());
+                self.run_iteration(peer, |_| ());
             }
         }
     }
 
     /// Runs one iteration of a node's event loop, with these inputs.
-    pub(super) fn act(&mut self, at: usize, inputs: impl FnOnce(&mut Host)) {
-        let node = self.node_mut(at);
-        inputs(&mut node.host);
+    pub(super) fn run_iteration(
+        &mut self,
+        node_index: usize,
+        feed_inputs: impl FnOnce(&mut ScriptHost),
+    ) {
+        let node = self.node_mut(node_index);
+        feed_inputs(&mut node.host);
         let mut frames = Vec::new();
         loop {
             let now = node.host.now;
-            let (protection, raft) = node.parts();
-            frames.extend(protection.update(now, raft).report.map(Frame::State));
+            let (protection, raft) = node.protection_and_raft();
+            frames.extend(protection.update(now, raft).state_to_report.map(Frame::State));
             node.provenance = protection.provenance().clone();
-            node.host.drain(|_, _| ());
+            node.host.drain_outputs(|_, _| ());
             for message in mem::take(&mut node.host.outbox) {
-                node.learn_progress(&message);
+                node.record_progress(&message);
                 frames.push(Frame::Message(message));
             }
-            if node.host.writes.is_empty() && node.host.reads.is_empty() {
+            if node.host.pending_writes.is_empty() && node.host.pending_reads.is_empty() {
                 break;
             }
-            node.host.work();
+            node.host.complete_io();
         }
-        for ((_, to), link) in self.links.range_mut((at, 0)..(at + 1, 0)) {
-            let is_for_other = |frame: &Frame| matches!(frame, Frame::Message(it) if it.to != member(*to as u16 + 1));
-            link.in_flight.extend(frames.iter().filter(|frame| !is_for_other(frame)).cloned());
+        for ((_, to), link) in self.links.range_mut((node_index, 0)..(node_index + 1, 0)) {
+            let is_for_other_node = |frame: &Frame| matches!(frame, Frame::Message(raft_message) if raft_message.to != member(*to as u16 + 1));
+            link.in_flight.extend(frames.iter().filter(|frame| !is_for_other_node(frame)).cloned());
         }
     }
 
     /// The handshake in both directions, and the first states.
-    pub(super) fn connect(&mut self, one: usize, other: usize) {
-        let directions = [(one, other), (other, one)];
-        if directions.map(|(from, to)| self.greet(from, to)) != [true; 2] {
+    pub(super) fn connect(&mut self, a: usize, b: usize) {
+        let directions = [(a, b), (b, a)];
+        if directions.map(|(from, to)| self.send_hello(from, to)) != [true; 2] {
             return;
         }
         for (from, to) in directions {
-            let in_flight = vec![Frame::State(self.node_mut(from).state())];
+            let in_flight = vec![Frame::State(self.node_mut(from).peer_state())];
             self.links.insert((from, to), Link { in_flight, ..Link::default() });
         }
         for (from, to) in directions {
             self.deliver(from, to);
         }
         for (from, to) in directions {
-            let (peer, boot) = (self.nodes[from].host.me(), self.nodes[from].host.disk.boot);
-            self.act(to, |host| host.handle(Input::Connected { peer, boot }));
+            let (peer, boot) =
+                (self.nodes[from].host.local_member(), self.nodes[from].host.disk.boot);
+            self.run_iteration(to, |host| host.handle(Input::Connected { peer, boot }));
         }
     }
 
     /// Returns whether `to` accepts the hello.
-    fn greet(&mut self, from: usize, to: usize) -> bool {
-        let (peer, receiver) = (self.nodes[from].host.me(), self.nodes[to].host.me());
+    fn send_hello(&mut self, from: usize, to: usize) -> bool {
+        let (peer, receiver) =
+            (self.nodes[from].host.local_member(), self.nodes[to].host.local_member());
         let sender = self.node_mut(from);
-        let mut evidence = Evidence::default();
+        let mut evidence = PeerEvidence::default();
         evidence.progress = sender.progress[to];
-        evidence.has_quorum_without_me = sender.host.raft().has_quorum_without(receiver.id);
-        let state = sender.state();
+        evidence.has_quorum_without_local = sender.host.raft().has_quorum_without(receiver.id);
+        let state = sender.peer_state();
         let now = self.nodes[to].host.now;
-        let (protection, raft) = self.node_mut(to).parts();
+        let (protection, raft) = self.node_mut(to).protection_and_raft();
         protection.stop_awaiting(peer.id);
         let verdict = protection.on_handshake(now, raft, (peer, &state), evidence);
-        self.apply(verdict, from, to)
+        self.apply_verdict(verdict, from, to)
     }
 
     /// Delivers what is in flight in one direction.
     pub(super) fn deliver(&mut self, from: usize, to: usize) {
-        let (peer, start) = (self.nodes[from].host.me(), self.nodes[from].start_number());
+        let (peer, start) = (self.nodes[from].host.local_member(), self.nodes[from].start_number());
         while let Some(link) =
             self.links.get_mut(&(from, to)).filter(|link| !link.in_flight.is_empty())
         {
@@ -216,73 +224,80 @@ impl Cluster {
             }
             let state = link.delivered_state.clone();
             let node = self.node_mut(to);
-            let (protection, raft) = node.parts();
+            let (protection, raft) = node.protection_and_raft();
             let verdict = match &frame {
-                Frame::State(_) => protection.on_state(raft, peer, &state),
+                Frame::State(_) => protection.on_peer_state(raft, peer, &state),
                 Frame::Message(message) => protection.on_message(raft, message, start, &state),
             };
             if let (PeerVerdict::Accept, Frame::Message(message)) = (&verdict, frame) {
-                node.learn_progress(&message);
+                node.record_progress(&message);
                 node.host.handle(Input::Message(message));
             }
-            self.apply(verdict, from, to);
+            self.apply_verdict(verdict, from, to);
         }
     }
 
-    /// Carries out the verdict of node `at` on `peer`. Returns whether it accepts that peer.
-    fn apply(&mut self, verdict: PeerVerdict, peer: usize, at: usize) -> bool {
+    /// Carries out the verdict of node `node_index` on `peer`. Returns whether it accepts that peer.
+    fn apply_verdict(&mut self, verdict: PeerVerdict, peer: usize, node_index: usize) -> bool {
         match verdict {
             PeerVerdict::Accept => {}
             PeerVerdict::Doubt(..) => {
-                NODES.into_iter().for_each(|other| self.disconnect(at, other))
+                NODES.into_iter().for_each(|neighbor| self.disconnect(node_index, neighbor))
             }
             PeerVerdict::Yield(_) | PeerVerdict::Restart => {
-                self.crash(at);
-                if let PeerVerdict::Yield(first) = verdict {
-                    let node = self.node_mut(at);
-                    let Disk { entries, .. } = &mut node.host.disk;
+                self.crash(node_index);
+                if let PeerVerdict::Yield(first_index) = verdict {
+                    let node = self.node_mut(node_index);
+                    let ScriptDisk { entries, .. } = &mut node.host.disk;
                     node.quarantined.extend(entries.drain(1..));
-                    node.provenance = Provenance::after_quarantine(first);
+                    node.provenance = Provenance::after_quarantine(first_index);
                 }
-                self.start(at);
+                self.start(node_index);
             }
-            _ => self.disconnect(at, peer),
+            _ => self.disconnect(node_index, peer),
         }
-        self.act(at, |_| ());
+        self.run_iteration(node_index, |_| ());
         matches!(verdict, PeerVerdict::Accept | PeerVerdict::Doubt(..))
     }
 
-    fn disconnect(&mut self, one: usize, other: usize) {
-        for (from, to) in [(one, other), (other, one)] {
+    fn disconnect(&mut self, a: usize, b: usize) {
+        for (from, to) in [(a, b), (b, a)] {
             if self.links.remove(&(from, to)).is_some() {
-                let peer = self.nodes[to].host.me();
+                let peer = self.nodes[to].host.local_member();
                 let node = self.node_mut(from);
                 let raft = node.host.raft();
-                if let Some(report) = raft.peer_matches().into_iter().find(|it| it.member == peer) {
-                    node.progress[to].record(raft.hard_state().term, raft.commit(), report);
+                if let Some(report) =
+                    raft.peer_matches().into_iter().find(|peer_match| peer_match.member == peer)
+                {
+                    node.progress[to].record(raft.hard_state().term, raft.commit_index(), report);
                 }
-                let (protection, raft) = node.parts();
+                let (protection, raft) = node.protection_and_raft();
                 protection.on_disconnect(raft, peer);
-                self.act(from, |host| host.handle(Input::Disconnected(peer)));
+                self.run_iteration(from, |host| host.handle(Input::Disconnected(peer)));
             }
         }
     }
 
-    pub(super) fn fingerprint(&mut self, ignored: &[&str]) -> Hash128 {
+    pub(super) fn fingerprint(&mut self, ignored_fields: &[&str]) -> Hash128 {
         let mut hash = Hash128::new();
-        for (node, print) in self.nodes.iter().zip(&mut self.prints) {
-            let print = print.get_or_insert_with(|| {
-                let Node { host, provenance, quarantined, starts, protection, progress } = &**node;
+        for (node, node_hash) in self.nodes.iter().zip(&mut self.fingerprints) {
+            let node_hash = node_hash.get_or_insert_with(|| {
+                let ModelNode { host, provenance, quarantined, start_count, protection, progress } =
+                    &**node;
                 let text = format!(
-                    "{provenance:?} {} {starts} {protection:?} {progress:?}",
+                    "{provenance:?} {} {start_count} {protection:?} {progress:?}",
                     quarantined.len()
                 );
-                fingerprint::of_host(host, ignored) ^ fingerprint::of_text(&text, ignored, host)
+                fingerprint::hash_host(host, ignored_fields)
+                    ^ fingerprint::hash_text(&text, ignored_fields, host)
             });
-            hash = hash.bytes(&print.to_le_bytes());
+            hash = hash.bytes(&node_hash.to_le_bytes());
         }
-        let links =
-            fingerprint::of_text(&format!("{:?}", self.links), ignored, &self.nodes[0].host);
-        hash.bytes(&links.to_le_bytes())
+        let links_hash = fingerprint::hash_text(
+            &format!("{:?}", self.links),
+            ignored_fields,
+            &self.nodes[0].host,
+        );
+        hash.bytes(&links_hash.to_le_bytes())
     }
 }

@@ -1,104 +1,115 @@
 //! Rules that the explored scopes don't reach.
 
-use raft_model::{Append, Body, Doubt, LogId, Message, Provenance, StartNumber, Term};
-use raft_server::identity::{Evidence, PeerVerdict, RollbackProtection};
+use raft_model::{
+    AppendEntries, DoubtReason, LogId, Message, MessageBody, Provenance, StartNumber, Term,
+};
+use raft_server::identity::{PeerEvidence, PeerVerdict, RollbackProtection};
 use raft_wire::PeerState;
 
 use super::*;
-use crate::script::{Host, bootstrapped, config, member, voters};
+use crate::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
 /// A new process on the disk of a node, outside the cluster.
-fn restart(state: &State, at: usize) -> (Host, RollbackProtection) {
-    let node = &state.cluster.nodes[at];
-    start(Host::new(node.host.config.clone(), node.host.disk.clone()), node.provenance.clone())
+fn restart(state: &SearchState, node_index: usize) -> (ScriptHost, RollbackProtection) {
+    let node = &state.cluster.nodes[node_index];
+    start(
+        ScriptHost::new(node.host.config.clone(), node.host.disk.clone()),
+        node.provenance.clone(),
+    )
 }
 
-fn start(mut host: Host, provenance: Provenance) -> (Host, RollbackProtection) {
+fn start(mut host: ScriptHost, provenance: Provenance) -> (ScriptHost, RollbackProtection) {
     host.start(1);
-    let protection = RollbackProtection::new(host.me(), StartNumber(7), provenance, host.raft());
+    let protection =
+        RollbackProtection::new(host.local_member(), StartNumber(7), provenance, host.raft());
     (host, protection)
 }
 
 #[test]
-fn node_in_doubt_catches_up_but_counts_towards_no_commit() {
-    let (mut state, write) = State::after_rollback(1);
-    state.take_all(&[Step::Start(VICTIM), Step::Propose(WITNESS), Step::Heartbeat(WITNESS)]);
+fn node_in_doubt_catches_up_but_does_not_count_towards_commit() {
+    let (mut state, write) = SearchState::after_rollback(1);
+    state.apply_and_settle(&[
+        Step::Start(VICTIM),
+        Step::Propose(WITNESS),
+        Step::Heartbeat(WITNESS),
+    ]);
     assert_eq!(state.log(VICTIM), state.log(WITNESS));
-    assert_eq!(state.committed(WITNESS).last(), Some(&write));
-    state.take_all(&[Step::Heartbeat(WITNESS); 5]);
-    assert_eq!(state.cluster.raft(WITNESS).unwrap().leads(), None, "it has no quorum");
+    assert_eq!(state.committed_entries(WITNESS).last(), Some(&write));
+    state.apply_and_settle(&[Step::Heartbeat(WITNESS); 5]);
+    assert_eq!(state.cluster.raft(WITNESS).unwrap().leadership_term(), None, "it has no quorum");
 }
 
 #[test]
-fn false_alarm_on_all_nodes_ends_when_all_answer() {
-    let (mut state, write) = State::after_rollback(0);
-    state.take(Step::Crash(WITNESS));
-    for at in NODES {
-        let provenance = &mut state.cluster.node_mut(at).provenance;
-        provenance.doubt = Some(Doubt::Regressed);
+fn false_alarm_on_all_nodes_clears_once_all_respond() {
+    let (mut state, write) = SearchState::after_rollback(0);
+    state.apply(Step::Crash(WITNESS));
+    for node_index in NODES {
+        let provenance = &mut state.cluster.node_mut(node_index).provenance;
+        provenance.doubt = Some(DoubtReason::Regressed);
         provenance.election_floor = LogId::new(Term(9), Index(99));
     }
-    state.take_all(&[Step::Start(ABSENTEE), Step::Start(VICTIM), Step::Campaign(ABSENTEE)]);
+    state.apply_and_settle(&[Step::Start(ABSENTEE), Step::Start(VICTIM), Step::Campaign(ABSENTEE)]);
     assert_eq!(state.serving_leader(), None);
-    state.is_warned = true;
+    state.is_victim_warned = true;
     state.check_recovery(&write);
 }
 
 #[test]
-fn quarantined_founder_ignores_its_bootstrap_configuration() {
-    let quarantined = |id| {
+fn quarantined_bootstrap_node_ignores_bootstrap_configuration() {
+    let start_quarantined = |id| {
         start(
-            Host::new(config(member(id)), bootstrapped(&voters(1))),
+            ScriptHost::new(test_config(member(id)), bootstrapped_disk(&voters(1))),
             Provenance::after_quarantine(Index(9)),
         )
     };
-    let ((mut founder, mut protection), (peer, mut of_peer)) = (quarantined(1), quarantined(2));
-    let raft = founder.raft.as_mut().unwrap();
-    protection.on_state(raft, peer.me(), &of_peer.state(peer.raft()));
-    protection.update(founder.now, raft);
-    assert!(raft.abstains());
+    let ((mut bootstrap_node, mut protection), (peer, mut peer_protection)) =
+        (start_quarantined(1), start_quarantined(2));
+    let raft = bootstrap_node.raft.as_mut().unwrap();
+    protection.on_peer_state(raft, peer.local_member(), &peer_protection.local_state(peer.raft()));
+    protection.update(bootstrap_node.now, raft);
+    assert!(raft.is_abstaining());
 }
 
 #[test]
-fn leader_of_an_earlier_release_cannot_replace_a_commit_from_before_the_restart() {
-    let (state, write) = State::after_rollback(0);
+fn older_release_leader_cannot_overwrite_entry_committed_before_restart() {
+    let (state, write) = SearchState::after_rollback(0);
     let (host, mut protection) = restart(&state, WITNESS);
-    let leader = PeerState { is_of_earlier_release: true, ..PeerState::default() };
+    let leader = PeerState { is_legacy: true, ..PeerState::default() };
     let index = write.header.id.index;
     for (prev, verdict) in [
         (write.header.id, PeerVerdict::Accept),
         (LogId::new(Term(2), index), PeerVerdict::Fork(index)),
     ] {
-        let body = Body::Append(Append { prev, commit: index, batch: None });
-        let message = Message { from: member(2), to: host.me(), term: Term(2), body };
+        let body = MessageBody::Append(AppendEntries { prev, commit: index, batch: None });
+        let message = Message { from: member(2), to: host.local_member(), term: Term(2), body };
         assert_eq!(protection.on_message(host.raft(), &message, StartNumber(8), &leader), verdict);
     }
 }
 
 #[test]
-fn node_waits_for_its_own_side_before_it_yields() {
-    let (mut state, _) = State::after_rollback(0);
-    state.take_all(&[
+fn node_waits_for_its_side_of_fork_before_yielding() {
+    let (mut state, _) = SearchState::after_rollback(0);
+    state.apply_and_settle(&[
         Step::Crash(WITNESS),
         Step::Start(ABSENTEE),
         Step::Start(VICTIM),
         Step::Campaign(ABSENTEE),
     ]);
-    let (leader, mut of_leader) = restart(&state, ABSENTEE);
-    let theirs = of_leader.state(leader.raft());
-    let mut evidence = Evidence::default();
-    evidence.has_quorum_without_me = true;
+    let (leader, mut leader_protection) = restart(&state, ABSENTEE);
+    let leader_state = leader_protection.local_state(leader.raft());
+    let mut evidence = PeerEvidence::default();
+    evidence.has_quorum_without_local = true;
 
     let (mut host, mut protection) = restart(&state, WITNESS);
     let raft = host.raft.as_mut().unwrap();
-    let own = protection.update(host.now, raft).report.unwrap();
-    protection.on_state(raft, member(3), &own);
+    let local_state = protection.update(host.now, raft).state_to_report.unwrap();
+    protection.on_peer_state(raft, member(3), &local_state);
     protection.on_disconnect(raft, member(3));
     let verdicts = [1, 6].map(|seconds| {
         protection.on_handshake(
             host.now + Duration::from_secs(seconds),
             raft,
-            (leader.me(), &theirs),
+            (leader.local_member(), &leader_state),
             evidence,
         )
     });

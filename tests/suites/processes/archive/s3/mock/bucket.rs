@@ -8,10 +8,10 @@ use crate::archive::s3::PREFIX;
 pub(super) struct Bucket {
     pub(super) files: BTreeMap<String, Vec<u8>>,
     pub(super) namespace: &'static str,
-    pub(super) page_length: usize,
+    pub(super) page_size: usize,
     /// The parts by their numbers, for each id.
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
-    begun_uploads: u64,
+    last_upload_id: u64,
 }
 
 impl Default for Bucket {
@@ -19,9 +19,9 @@ impl Default for Bucket {
         Bucket {
             files: BTreeMap::new(),
             namespace: r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#,
-            page_length: 1000,
+            page_size: 1000,
             uploads: BTreeMap::new(),
-            begun_uploads: 0,
+            last_upload_id: 0,
         }
     }
 }
@@ -40,7 +40,7 @@ impl Bucket {
                 self.files.remove(&request.path);
                 Response::new(204, "")
             }
-            Operation::BeginUpload => self.begin_upload(),
+            Operation::CreateUpload => self.create_upload(),
             Operation::PutPart => self.put_part(request, body).unwrap_or_else(no_upload),
             Operation::CompleteUpload => self.complete_upload(request).unwrap_or_else(no_upload),
             Operation::AbortUpload => {
@@ -51,22 +51,22 @@ impl Bucket {
     }
 
     fn list(&self, request: &Request) -> Response {
-        let start = &request.path;
-        let rests = self.files.keys().filter_map(|path| path.strip_prefix(start));
-        let names = rests.map(|rest| rest.split_inclusive('/').next().unwrap_or_default());
+        let prefix = &request.path;
+        let suffixes = self.files.keys().filter_map(|path| path.strip_prefix(prefix));
+        let names = suffixes.map(|suffix| suffix.split_inclusive('/').next().unwrap_or_default());
         let after = request.query.get("continuation-token").map(String::as_str);
         let names: BTreeSet<_> = names.filter(|name| Some(*name) > after).collect();
-        let page: Vec<_> = names.iter().take(self.page_length).collect();
+        let page: Vec<_> = names.iter().take(self.page_size).collect();
         let is_truncated = page.len() < names.len();
         let mut content = format!("<IsTruncated>{is_truncated}</IsTruncated>");
         if is_truncated && let Some(last) = page.last() {
             content += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
         }
-        content.extend(page.iter().map(|name| self.listed(&format!("{start}{name}"))));
-        self.document("ListBucketResult", &content)
+        content.extend(page.iter().map(|name| self.listing_entry(&format!("{prefix}{name}"))));
+        self.xml_response("ListBucketResult", &content)
     }
 
-    fn listed(&self, path: &str) -> String {
+    fn listing_entry(&self, path: &str) -> String {
         let key = format!("{PREFIX}{path}").replace('&', "&amp;");
         match self.files.get(path).map(Vec::len) {
             Some(size) => format!(
@@ -81,12 +81,12 @@ impl Bucket {
         let Some(bytes) = self.files.get(&request.path) else {
             return Response::error(404, "NoSuchKey");
         };
-        let etag = etag_of(bytes);
-        if request.headers.get("if-match").is_some_and(|wanted| *wanted != etag) {
+        let etag = compute_etag(bytes);
+        if request.headers.get("if-match").is_some_and(|expected| *expected != etag) {
             return Response::error(412, "PreconditionFailed");
         }
         let length = bytes.len();
-        let response = match start_of_range(request) {
+        let response = match range_start(request) {
             None => Response::new(200, bytes.clone()),
             Some(start) if start >= length => Response::error(416, "InvalidRange"),
             Some(start) => Response::new(206, &bytes[start..])
@@ -95,16 +95,16 @@ impl Bucket {
         response.header("ETag", &etag)
     }
 
-    fn begin_upload(&mut self) -> Response {
-        self.begun_uploads += 1;
-        let id = self.begun_uploads;
+    fn create_upload(&mut self) -> Response {
+        self.last_upload_id += 1;
+        let id = self.last_upload_id;
         self.uploads.insert(id.to_string(), BTreeMap::new());
-        self.document("InitiateMultipartUploadResult", &format!("<UploadId>{id}</UploadId>"))
+        self.xml_response("InitiateMultipartUploadResult", &format!("<UploadId>{id}</UploadId>"))
     }
 
     fn put_part(&mut self, request: &Request, body: Vec<u8>) -> Option<Response> {
         let parts = self.uploads.get_mut(&request.query["uploadId"])?;
-        let etag = etag_of(&body);
+        let etag = compute_etag(&body);
         parts.insert(request.query["partNumber"].parse().ok()?, body);
         Some(Response::new(200, "").header("ETag", &etag))
     }
@@ -112,21 +112,21 @@ impl Bucket {
     fn complete_upload(&mut self, request: &Request) -> Option<Response> {
         let parts = self.uploads.remove(&request.query["uploadId"])?;
         let bytes = Vec::from_iter(parts.into_values()).concat();
-        let content = format!("<ETag>{}</ETag>", etag_of(&bytes));
+        let content = format!("<ETag>{}</ETag>", compute_etag(&bytes));
         self.files.insert(request.path.clone(), bytes);
-        Some(self.document("CompleteMultipartUploadResult", &content))
+        Some(self.xml_response("CompleteMultipartUploadResult", &content))
     }
 
-    fn document(&self, root: &str, content: &str) -> Response {
+    fn xml_response(&self, root: &str, content: &str) -> Response {
         let declaration = "<?xml version='1.0' encoding='UTF-8'?>";
         Response::new(200, format!("{declaration}<{root} {}>{content}</{root}>", self.namespace))
     }
 }
 
-fn etag_of(bytes: &[u8]) -> String {
+fn compute_etag(bytes: &[u8]) -> String {
     format!("\"{:08x}\"", crc32fast::hash(bytes))
 }
 
-fn start_of_range(request: &Request) -> Option<usize> {
+fn range_start(request: &Request) -> Option<usize> {
     request.headers.get("range")?.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok()
 }

@@ -17,7 +17,7 @@ pub(crate) enum Operation {
     Get,
     Put,
     Delete,
-    BeginUpload,
+    CreateUpload,
     PutPart,
     CompleteUpload,
     AbortUpload,
@@ -41,13 +41,13 @@ pub(super) struct Response {
 }
 
 impl Operation {
-    fn of(method: &str, query: &BTreeMap<String, String>) -> Option<Operation> {
+    fn from_request(method: &str, query: &BTreeMap<String, String>) -> Option<Operation> {
         Some(match (method, query.contains_key("uploadId")) {
             ("GET", _) if query.contains_key("list-type") => Operation::List,
             ("GET", false) => Operation::Get,
             ("PUT", false) => Operation::Put,
             ("DELETE", false) => Operation::Delete,
-            ("POST", false) => Operation::BeginUpload,
+            ("POST", false) => Operation::CreateUpload,
             ("PUT", true) => Operation::PutPart,
             ("POST", true) => Operation::CompleteUpload,
             ("DELETE", true) => Operation::AbortUpload,
@@ -65,13 +65,14 @@ impl Request {
         let method = words.next()?;
         let (url, query) = words.next()?.split_once('?')?;
         let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-        let query = pairs.map(|(name, value)| (decode(name), decode(value))).collect();
+        let query =
+            pairs.map(|(name, value)| (percent_decode(name), percent_decode(value))).collect();
         let mut headers = BTreeMap::new();
         while let Some((name, value)) = lines.next()?.split_once(": ") {
             headers.insert(name.to_lowercase(), value.to_owned());
         }
-        let operation = Operation::of(method, &query)?;
-        let key = query.get("prefix").cloned().unwrap_or_else(|| decode(url));
+        let operation = Operation::from_request(method, &query)?;
+        let key = query.get("prefix").cloned().unwrap_or_else(|| percent_decode(url));
         let (_, path) = key.split_once(PREFIX)?;
         Some(Request { operation, path: path.to_owned(), url: url.to_owned(), headers, query })
     }
@@ -89,8 +90,8 @@ impl Request {
         for chunk in body.chunks_mut(CHUNK_BYTES) {
             stream.read_exact(chunk)?;
             if let Some(rate) = bytes_per_second {
-                let pause = Duration::from_secs_f64(chunk.len() as f64 / rate as f64);
-                thread::sleep(pause); // is the work of a slow machine
+                let delay = Duration::from_secs_f64(chunk.len() as f64 / rate as f64);
+                thread::sleep(delay); // is the work of a slow machine
             }
         }
         Ok(body)
@@ -114,7 +115,7 @@ impl Response {
     }
 
     /// The head still announces the whole body.
-    pub(super) fn cut(mut self, bytes: usize) -> Response {
+    pub(super) fn truncate(mut self, bytes: usize) -> Response {
         self.body.truncate(bytes);
         self
     }
@@ -125,6 +126,6 @@ impl Response {
     }
 }
 
-fn decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }

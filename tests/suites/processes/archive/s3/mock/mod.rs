@@ -21,27 +21,27 @@ use super::Archive;
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
     /// Answers with this status and error code. The request has no effect.
-    Refuse(u16, &'static str),
+    Reject(u16, &'static str),
     /// The same, but it disconnects without reading the body.
-    RefuseEarly(u16, &'static str),
+    RejectEarly(u16, &'static str),
     /// Executes the request, and disconnects without an answer.
-    LoseAnswer,
+    DropResponse,
     /// Reports a success, but the request has no effect.
     Discard,
     /// Disconnects after so many bytes of the answer's body.
-    CutAfter(usize),
+    TruncateAfter(usize),
     /// Reads so many bytes of the body per second.
     ReadSlowly(usize),
     /// Sends the whole object.
     IgnoreRange,
 }
 
-type Script = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
+type FaultInjector = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
 
 #[derive(Default)]
-struct State {
+struct MockState {
     bucket: Bucket,
-    script: Option<Script>,
+    injector: Option<FaultInjector>,
     latency: Duration,
     is_write_only: bool,
     requests: Vec<Request>,
@@ -51,7 +51,7 @@ struct State {
 pub(crate) struct MockS3 {
     address: SocketAddr,
     scheme: &'static str,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MockState>>,
 }
 
 impl MockS3 {
@@ -84,14 +84,17 @@ impl MockS3 {
     }
 
     /// Replaces the script, which sees each request. It must not call the mock.
-    pub(crate) fn script(&self, script: impl FnMut(&Request) -> Option<Fault> + Send + 'static) {
-        lock(&self.state).script = Some(Box::new(script));
+    pub(crate) fn inject_faults(
+        &self,
+        injector: impl FnMut(&Request) -> Option<Fault> + Send + 'static,
+    ) {
+        lock(&self.state).injector = Some(Box::new(injector));
     }
 
     /// A script in which each fault hits one request of its operation, in this order.
     pub(crate) fn fail_once(&self, faults: &[(Operation, Fault)]) {
         let mut faults = faults.to_vec();
-        self.script(move |request| {
+        self.inject_faults(move |request| {
             let next = faults.iter().position(|(operation, _)| *operation == request.operation)?;
             Some(faults.remove(next).1)
         });
@@ -112,8 +115,8 @@ impl MockS3 {
         lock(&self.state).bucket.namespace = attribute;
     }
 
-    pub(super) fn set_page_length(&self, keys: usize) {
-        lock(&self.state).bucket.page_length = keys;
+    pub(super) fn set_page_size(&self, keys: usize) {
+        lock(&self.state).bucket.page_size = keys;
     }
 
     /// The requests so far, including those with a fault.
@@ -122,7 +125,7 @@ impl MockS3 {
         state.requests.iter().filter(|request| request.operation == operation).cloned().collect()
     }
 
-    pub(crate) fn count(&self, operation: Operation) -> usize {
+    pub(crate) fn request_count(&self, operation: Operation) -> usize {
         self.requests(operation).len()
     }
 
@@ -143,24 +146,24 @@ impl Drop for MockS3 {
     }
 }
 
-impl State {
-    fn admit(&mut self, request: &Request) -> Option<Fault> {
+impl MockState {
+    fn on_request(&mut self, request: &Request) -> Option<Fault> {
         self.requests.push(request.clone());
         if self.is_write_only && request.operation == Operation::Get {
-            return Some(Fault::Refuse(403, "AccessDenied"));
+            return Some(Fault::Reject(403, "AccessDenied"));
         }
-        self.script.as_mut()?(request)
+        self.injector.as_mut()?(request)
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<MockState>) -> MutexGuard<'_, MockState> {
     state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 fn accept(
     socket: TcpStream,
     tls: Option<Arc<ServerConfig>>,
-    state: &Mutex<State>,
+    state: &Mutex<MockState>,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let Some(config) = tls else { return serve(socket, state) };
@@ -168,15 +171,15 @@ fn accept(
     serve(StreamOwned::new(connection, socket), state)
 }
 
-fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
+fn serve(stream: impl Read + Write, state: &Mutex<MockState>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     while let Some(mut request) = Request::read(&mut stream) {
-        let fault = lock(state).admit(&request);
+        let fault = lock(state).on_request(&request);
         let latency = lock(state).latency;
         thread::sleep(latency); // delays a link
         let mut bytes_per_second = None;
         match fault {
-            Some(Fault::RefuseEarly(status, code)) => {
+            Some(Fault::RejectEarly(status, code)) => {
                 return Response::error(status, code).write(stream.get_mut());
             }
             Some(Fault::ReadSlowly(rate)) => bytes_per_second = Some(rate),
@@ -185,13 +188,15 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
         }
         let body = request.read_body(&mut stream, bytes_per_second)?;
         let response = match fault {
-            Some(Fault::Refuse(status, code)) => Response::error(status, code),
+            Some(Fault::Reject(status, code)) => Response::error(status, code),
             Some(Fault::Discard) => Response::new(200, ""),
             _ => lock(state).bucket.execute(&request, body),
         };
         match fault {
-            Some(Fault::LoseAnswer) => break,
-            Some(Fault::CutAfter(bytes)) => return response.cut(bytes).write(stream.get_mut()),
+            Some(Fault::DropResponse) => break,
+            Some(Fault::TruncateAfter(bytes)) => {
+                return response.truncate(bytes).write(stream.get_mut());
+            }
             _ => response.write(stream.get_mut())?,
         }
     }

@@ -6,39 +6,39 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{self, Path, PathBuf};
 use std::sync::Once;
 
-use raft_archive::BASES;
+use raft_archive::FULL_BACKUP_DIR;
 use tempfile::NamedTempFile;
 
-use super::{Storage, Upload};
+use super::{ObjectStore, Upload};
 
 /// The folder of the files that are being written, and the start of their names. Their writers lock them.
-const UNFINISHED: &str = "unfinished";
-const UNFINISHED_PREFIX: &str = "raft-archive-";
+const STAGING_DIR: &str = "unfinished";
+const STAGING_PREFIX: &str = "raft-archive-";
 
 /// Only owner and group may read, as with the files of a node.
 const FILE_MODE: u32 = 0o640;
-const FOLDER_MODE: u32 = 0o750;
+const DIR_MODE: u32 = 0o750;
 
-pub(super) struct Directory {
+pub(super) struct DirectoryStore {
     root: PathBuf,
     /// Completed by the first write.
     cleanup: Once,
 }
 
-struct Unfinished {
+struct StagedFile {
     file: NamedTempFile,
     destination: PathBuf,
 }
 
-impl Directory {
-    pub(super) const fn new(root: PathBuf) -> Directory {
-        Directory { root, cleanup: Once::new() }
+impl DirectoryStore {
+    pub(super) const fn new(root: PathBuf) -> DirectoryStore {
+        DirectoryStore { root, cleanup: Once::new() }
     }
 }
 
-impl Storage for Directory {
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(self.root.join(folder)) {
+impl ObjectStore for DirectoryStore {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(self.root.join(dir)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
@@ -46,7 +46,7 @@ impl Storage for Directory {
         for entry in entries {
             let entry = entry?;
             let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
-            paths.push(format!("{folder}{}{slash}", entry.file_name().display()));
+            paths.push(format!("{dir}{}{slash}", entry.file_name().display()));
         }
         Ok(paths)
     }
@@ -57,21 +57,21 @@ impl Storage for Directory {
 
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
         let root = path::absolute(&self.root)?;
-        let folder = root.join(UNFINISHED);
+        let dir = root.join(STAGING_DIR);
         if self.cleanup.is_completed() {
-            check_is_present(&root)?;
+            check_archive_exists(&root)?;
         }
-        create_folder(&folder)?;
-        self.cleanup.call_once(|| remove_abandoned(&folder));
+        create_dir_durably(&dir)?;
+        self.cleanup.call_once(|| remove_abandoned(&dir));
         let file = tempfile::Builder::new()
-            .prefix(UNFINISHED_PREFIX)
+            .prefix(STAGING_PREFIX)
             .permissions(Permissions::from_mode(FILE_MODE))
-            .tempfile_in(folder)
+            .tempfile_in(dir)
             // The error has the random name, so a lasting failure would look new each time.
             .map_err(|error| error.kind())?;
         // On a file system without locks, `remove_abandoned` gets none either.
         let _ = file.as_file().try_lock();
-        Ok(Box::new(Unfinished { file, destination: root.join(path) }))
+        Ok(Box::new(StagedFile { file, destination: root.join(path) }))
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
@@ -82,13 +82,13 @@ impl Storage for Directory {
             return Err(error);
         }
         // This fails until the last file of a folder is gone.
-        let mut folders = path.ancestors().skip(1).take_while(|folder| *folder != self.root);
-        let _ = folders.try_for_each(fs::remove_dir);
+        let mut dirs = path.ancestors().skip(1).take_while(|dir| *dir != self.root);
+        let _ = dirs.try_for_each(fs::remove_dir);
         Ok(())
     }
 }
 
-impl Write for Unfinished {
+impl Write for StagedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.as_file_mut().write(bytes)
     }
@@ -98,21 +98,21 @@ impl Write for Unfinished {
     }
 }
 
-impl Upload for Unfinished {
+impl Upload for StagedFile {
     fn finish(self: Box<Self>) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         // If the archive has vanished meanwhile, this must not create its folders again.
         self.file.path().metadata()?;
-        let folder = folder_of(&self.destination);
-        create_folder(folder)?;
+        let dir = parent_dir(&self.destination);
+        create_dir_durably(dir)?;
         self.file.persist(&self.destination)?;
-        File::open(folder)?.sync_all()
+        File::open(dir)?.sync_all()
     }
 }
 
 /// Files that were written while a mount is away would be hidden when it returns.
-fn check_is_present(root: &Path) -> io::Result<()> {
-    if root.join(UNFINISHED).try_exists()? || root.join(BASES).try_exists()? {
+fn check_archive_exists(root: &Path) -> io::Result<()> {
+    if root.join(STAGING_DIR).try_exists()? || root.join(FULL_BACKUP_DIR).try_exists()? {
         return Ok(());
     }
     Err(io::Error::other(
@@ -120,27 +120,27 @@ fn check_is_present(root: &Path) -> io::Result<()> {
     ))
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().expect("it isn't the root of the file system")
 }
 
 /// Creates a folder and those above it, durably. Its path is absolute.
-fn create_folder(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
+fn create_dir_durably(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
         return Ok(());
     }
-    let above = folder_of(folder);
-    create_folder(above)?;
+    let parent = parent_dir(dir);
+    create_dir_durably(parent)?;
     // With `recursive` it is no error if another thread is faster.
-    DirBuilder::new().mode(FOLDER_MODE).recursive(true).create(folder)?;
-    File::open(above)?.sync_all()
+    DirBuilder::new().mode(DIR_MODE).recursive(true).create(dir)?;
+    File::open(parent)?.sync_all()
 }
 
 /// Removes what killed archivers have left. A failure only costs space.
-fn remove_abandoned(folder: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove_abandoned(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         // NFS locks only a file that is open for writing.
-        if entry.file_name().to_string_lossy().starts_with(UNFINISHED_PREFIX)
+        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX)
             && let Ok(file) = File::options().write(true).open(entry.path())
             && file.try_lock().is_ok()
         {
@@ -154,9 +154,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_appears_only_as_a_whole_and_a_second_archiver_leaves_it_alone() {
+    fn upload_is_atomic_and_survives_cleanup_by_another_archiver() {
         let root = tempfile::tempdir().unwrap();
-        let [first, second] = [0, 1].map(|_| Directory::new(root.path().join("new/archive")));
+        let [first, second] = [0, 1].map(|_| DirectoryStore::new(root.path().join("new/archive")));
         let mut upload = first.create("log/hour/kept").unwrap();
         upload.write_all(b"entries").unwrap();
         drop(second.create("log/hour/dropped").unwrap());

@@ -1,65 +1,74 @@
 //! `backup log`: print archived entries, so that an operator can find the one that did harm.
 
-use raft_archive::{Catalog, Dating, Error, LogReader, Name, Point, Timeline, crosses_outage};
-use raft_ctl_args::{ArchivedLogArgs, warn_of_absent};
+use raft_archive::{
+    ArchiveError, Catalog, EntryTimeResolver, FileName, LogFileReader, RestorePoint, Timeline,
+    crosses_outage,
+};
+use raft_ctl_args::{BackupLogArgs, warn_if_out_of_range};
 use raft_model::Index;
 
-use super::{Archive, note_choice};
-use crate::archive::{Base, Identities};
+use super::{Archive, warn_if_multiple_timelines};
+use crate::archive::{FullBackupFile, Identities};
 use crate::codes::Code;
-use crate::commands::entries::{Date, Filter, Layout, Printer, Replay, Selector};
+use crate::commands::entries::{
+    ColumnLayout, EntryDate, EntryFilter, EntryPrinter, EntryReplayer, EntrySelector,
+};
 use crate::commands::snapshot::state;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(args: &BackupLogArgs, out: &mut Output) -> Result<Exit, CliError> {
     let Archive { timelines, identities } = Archive::open(&args.archive)?;
-    let timeline = choose(&timelines, args)?;
-    warn_of_strange_indexes(&timeline.catalog, args);
-    let filter = Filter::new(&args.listing.filter, args.from, args.end.until);
+    let timeline = select_timeline(&timelines, args)?;
+    warn_if_outside_archive(&timeline.catalog, args);
+    let filter = EntryFilter::new(&args.listing.filter, args.from, args.end.until);
     let replay =
-        args.listing.replay.then(|| begin_replay(timeline, &identities, &filter)).transpose()?;
-    let names = needed_files(&timeline.catalog, &filter, replay.is_some());
-    let mut reader = LogReader::new(&timeline.target, &identities, &names);
-    let mut selector = Selector::new(filter.clone(), replay)?;
-    let mut printer = Printer::new(Layout::of(out, args.listing.full), filter.clone());
-    let mut dating = Dating::default();
-    let mut exit = Exit::Done;
-    let mut seen: Option<Index> = None;
-    let mut has_late_dates = false;
-    'files: while let Some(read) = reader.next_from(seen.unwrap_or_default())? {
-        let file = match read {
+        args.listing.replay.then(|| start_replay(timeline, &identities, &filter)).transpose()?;
+    let file_names = required_files(&timeline.catalog, &filter, replay.is_some());
+    let mut reader = LogFileReader::new(&timeline.target, &identities, &file_names);
+    let mut selector = EntrySelector::new(filter.clone(), replay)?;
+    let mut printer = EntryPrinter::new(ColumnLayout::new(out, args.listing.full), filter.clone());
+    let mut time_resolver = EntryTimeResolver::default();
+    let mut exit = Exit::Success;
+    let mut last_seen: Option<Index> = None;
+    let mut has_uncertain_times = false;
+    'files: while let Some(result) = reader.next_from(last_seen.unwrap_or_default())? {
+        let file = match result {
             Ok(file) => file,
-            Err(finding) => {
-                log::warn!("{finding}");
+            Err(error) => {
+                log::warn!("{error}");
                 exit = Exit::Corrupt;
                 continue;
             }
         };
-        dating.begin(&file);
+        time_resolver.start_file(&file);
         // Files may overlap.
-        let seen_before = seen;
-        for entry in file.iter().filter(|entry| Some(entry.id().index) > seen_before) {
+        let last_seen_before_file = last_seen;
+        for entry in file.iter().filter(|entry| Some(entry.id().index) > last_seen_before_file) {
             let index = entry.id().index;
-            let date = dating.date(entry, &file);
-            has_late_dates |= date.earliest < date.latest && !filter.is_early(index, date.latest);
-            if filter.is_late(index, date.latest) {
+            let time_bounds = time_resolver.resolve(entry, &file);
+            has_uncertain_times |= time_bounds.earliest < time_bounds.latest
+                && !filter.is_before_range(index, time_bounds.latest);
+            if filter.is_after_range(index, time_bounds.latest) {
                 break 'files;
             }
-            if let Some(expected) = seen.map(Index::next).filter(|expected| *expected < index) {
+            if let Some(expected) = last_seen.map(Index::next).filter(|expected| *expected < index)
+            {
                 log::warn!("the archive lacks entries {expected} to {}", index.previous());
             }
-            if let Some(selected) = selector.select(entry, Date::Known(date.latest))? {
+            if let Some(selected) =
+                selector.select(entry, EntryDate::WallClock(time_bounds.latest))?
+            {
                 printer.print(&selected, None, out)?;
             }
-            seen = Some(index);
+            last_seen = Some(index);
         }
-        dating.finish(&file);
+        time_resolver.finish_file(&file);
     }
     printer.finish(out)?;
-    selector.warn();
-    if has_late_dates {
+    selector.print_warnings();
+    if has_uncertain_times {
         log::warn!(
             "some entries have no dates and were archived after an outage, so their times may be too late"
         );
@@ -68,53 +77,60 @@ pub(super) fn run(args: &ArchivedLogArgs, out: &mut Output) -> Result<Exit, CliE
 }
 
 /// The timeline that has the wanted time, or else the newest.
-fn choose<'a>(timelines: &'a [Timeline], args: &ArchivedLogArgs) -> Result<&'a Timeline, Error> {
+fn select_timeline<'a>(
+    timelines: &'a [Timeline],
+    args: &BackupLogArgs,
+) -> Result<&'a Timeline, ArchiveError> {
     let time = [args.end.until, args.from]
         .into_iter()
         .flatten()
-        .find(|point| matches!(point, Point::Time(_)));
+        .find(|point| matches!(point, RestorePoint::Time(_)));
     let newest = timelines.last().expect("an archive has one");
-    let chosen = Timeline::choose(timelines, time).unwrap_or(newest);
-    note_choice(timelines, chosen.number());
-    args.end.until.into_iter().try_for_each(|point| chosen.check_is_unique(point))?;
-    Ok(chosen)
+    let selected = Timeline::select(timelines, time).unwrap_or(newest);
+    warn_if_multiple_timelines(timelines, selected.number());
+    args.end.until.into_iter().try_for_each(|point| selected.check_unambiguous(point))?;
+    Ok(selected)
 }
 
 /// Such an index may be meant as a time.
-fn warn_of_strange_indexes(catalog: &Catalog, args: &ArchivedLogArgs) {
+fn warn_if_outside_archive(catalog: &Catalog, args: &BackupLogArgs) {
     let first = catalog.logs.first().map_or(Index::ZERO, |log| log.after);
     let last = catalog.logs.iter().map(|log| log.last.index).max().unwrap_or_default();
-    warn_of_absent([args.from, args.end.until], first, last);
+    warn_if_out_of_range([args.from, args.end.until], first, last);
 }
 
 /// The files with the wanted entries. A replay needs all since the base before them, and so do the dates
 /// after an outage.
-fn needed_files(catalog: &Catalog, filter: &Filter, is_replayed: bool) -> Vec<Name> {
-    let first = base_before(catalog, filter).map_or(Index::ZERO, |base| base.last.index);
-    let mut names: Vec<Name> = catalog.logs_from(first).copied().collect();
+fn required_files(catalog: &Catalog, filter: &EntryFilter, with_replay: bool) -> Vec<FileName> {
+    let first = full_backup_before(catalog, filter).map_or(Index::ZERO, |backup| backup.last.index);
+    let mut names: Vec<FileName> = catalog.logs_from(first).copied().collect();
     let has_outage = names.windows(2).any(|pair| crosses_outage(&pair[0], &pair[1]));
-    if !is_replayed && !has_outage {
-        names.retain(|name| !filter.is_early(name.last.index, name.moment.wall));
+    if !with_replay && !has_outage {
+        names.retain(|name| !filter.is_before_range(name.last.index, name.timestamp.wall));
     }
     names
 }
 
-fn base_before<'a>(catalog: &'a Catalog, filter: &Filter) -> Option<&'a Name> {
-    catalog.bases.iter().rfind(|base| filter.is_early(base.last.index, base.moment.wall))
+fn full_backup_before<'a>(catalog: &'a Catalog, filter: &EntryFilter) -> Option<&'a FileName> {
+    catalog
+        .full_backups
+        .iter()
+        .rfind(|backup| filter.is_before_range(backup.last.index, backup.timestamp.wall))
 }
 
 /// Loads the newest base before the wanted entries, or else the oldest.
-fn begin_replay(
+fn start_replay(
     timeline: &Timeline,
     identities: &Identities,
-    filter: &Filter,
-) -> Result<Replay, CliError> {
+    filter: &EntryFilter,
+) -> Result<EntryReplayer, CliError> {
     let Timeline { target, catalog, .. } = timeline;
-    let name = base_before(catalog, filter).or(catalog.bases.first());
-    let name = name.ok_or_else(|| Error::Empty(target.to_string()))?;
-    let base = Base::fetch(target, name, identities, &mut |_| {})?.map_err(|finding| {
-        CliError::new(Code::Corrupt, finding.to_string())
-            .hint("another --from begins the replay with another base")
-    })?;
-    state::load(&base.path()).map(Replay::new)
+    let name = full_backup_before(catalog, filter).or(catalog.full_backups.first());
+    let name = name.ok_or_else(|| ArchiveError::Empty(target.to_string()))?;
+    let backup =
+        FullBackupFile::download(target, name, identities, &mut |_| {})?.map_err(|error| {
+            CliError::new(Code::Corrupt, error.to_string())
+                .hint("another --from begins the replay with another base")
+        })?;
+    state::load_store(&backup.path()).map(EntryReplayer::new)
 }

@@ -1,22 +1,22 @@
 //! `backup ls`: the moments that can be restored, by the names of the files.
 
-use raft_archive::{Catalog, Error, FIRST_TIMELINE, Timeline, WallTime};
+use raft_archive::{ArchiveError, Catalog, FIRST_TIMELINE, Timeline, WallTime};
 use raft_ctl_args::TargetArgs;
 use serde::Serialize;
 
-use super::list;
+use super::list_timelines;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Output, Table, VERSION};
 
 #[derive(Serialize)]
-struct ListObject {
+struct ListJson {
     v: u32,
-    periods: Vec<PeriodObject>,
+    periods: Vec<RecoveryWindowJson>,
 }
 
 #[derive(Serialize)]
-pub(super) struct PeriodObject {
+pub(super) struct RecoveryWindowJson {
     from: WallTime,
     until: WallTime,
     first_index: u64,
@@ -26,69 +26,75 @@ pub(super) struct PeriodObject {
 }
 
 pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let timelines = list(args)?;
-    let of_timeline = |timeline: &Timeline| periods(&timeline.catalog, timeline.number());
-    let periods: Vec<PeriodObject> = timelines.iter().flat_map(of_timeline).collect();
-    if periods.is_empty() {
-        return Err(Error::Empty(args.target.clone()).into());
+    let timelines = list_timelines(args)?;
+    let timeline_windows =
+        |timeline: &Timeline| recovery_windows(&timeline.catalog, timeline.number());
+    let windows: Vec<RecoveryWindowJson> = timelines.iter().flat_map(timeline_windows).collect();
+    if windows.is_empty() {
+        return Err(ArchiveError::Empty(args.target.clone()).into());
     }
     match out.is_json() {
-        true => out.json(&ListObject { v: VERSION, periods })?,
-        false => out.table(&table(&periods))?,
+        true => out.print_json(&ListJson { v: VERSION, periods: windows })?,
+        false => out.print_table(&windows_table(&windows))?,
     }
     out.flush()?;
     for Timeline { catalog, .. } in &timelines {
-        warn_of_gaps(catalog);
+        warn_about_gaps(catalog);
         if !catalog.holes().is_empty() {
             log::warn!("files are missing: `raft-ctl backup verify` names them");
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-pub(super) fn warn_of_gaps(catalog: &Catalog) {
-    let periods = catalog.periods();
-    for (number, period) in periods.iter().enumerate() {
-        let last = period.end.last.index;
+pub(super) fn warn_about_gaps(catalog: &Catalog) {
+    let windows = catalog.windows();
+    for (i, window) in windows.iter().enumerate() {
+        let last = window.last_file.last.index;
         if catalog.gaps.iter().any(|gap| (gap.after..gap.last.index).contains(&last)) {
-            let next = periods.get(number + 1);
-            let end = next.map_or_else(|| "the next base".to_owned(), |next| next.from.to_string());
-            log::warn!("the archive has a gap from {} to {end}", period.until);
+            let next = windows.get(i + 1);
+            let end =
+                next.map_or_else(|| "the next base".to_owned(), |next| next.start_time.to_string());
+            log::warn!("the archive has a gap from {} to {end}", window.end_time);
         }
     }
 }
 
-pub(super) fn periods(catalog: &Catalog, timeline: u32) -> Vec<PeriodObject> {
-    let objects = catalog.periods().into_iter().map(|period| {
-        let entries = period.first..=period.end.last.index;
-        PeriodObject {
-            from: period.from,
-            until: period.until,
-            first_index: entries.start().0,
-            last_index: entries.end().0,
-            bases: catalog.bases.iter().filter(|base| entries.contains(&base.last.index)).count(),
+pub(super) fn recovery_windows(catalog: &Catalog, timeline: u32) -> Vec<RecoveryWindowJson> {
+    let windows = catalog.windows().into_iter().map(|window| {
+        let index_range = window.first_index..=window.last_file.last.index;
+        RecoveryWindowJson {
+            from: window.start_time,
+            until: window.end_time,
+            first_index: index_range.start().0,
+            last_index: index_range.end().0,
+            bases: catalog
+                .full_backups
+                .iter()
+                .filter(|backup| index_range.contains(&backup.last.index))
+                .count(),
             timeline,
         }
     });
-    objects.collect()
+    windows.collect()
 }
 
 /// Times and indexes are written as `--until` takes them.
-pub(super) fn table(periods: &[PeriodObject]) -> Table {
-    let has_timelines = periods.iter().any(|period| period.timeline != FIRST_TIMELINE);
+pub(super) fn windows_table(windows: &[RecoveryWindowJson]) -> Table {
+    let has_timelines = windows.iter().any(|window| window.timeline != FIRST_TIMELINE);
     let mut columns = vec!["FROM", "UNTIL", "FIRST", "LAST", "BASES"];
     columns.extend(has_timelines.then_some("TIMELINE"));
     let mut table = Table::new(&columns);
-    for period in periods {
+    for window in windows {
         let mut cells = vec![
-            period.from.to_string(),
-            period.until.to_string(),
-            period.first_index.to_string(),
-            period.last_index.to_string(),
-            period.bases.to_string(),
+            window.from.to_string(),
+            window.until.to_string(),
+            window.first_index.to_string(),
+            window.last_index.to_string(),
+            window.bases.to_string(),
         ];
-        cells.extend(has_timelines.then(|| period.timeline.to_string()));
-        table.row(cells, None);
+        cells.extend(has_timelines.then(|| window.timeline.to_string()));
+        table.add_row(cells, None);
     }
     table
 }

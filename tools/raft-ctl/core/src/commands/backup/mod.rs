@@ -4,15 +4,15 @@ mod export;
 mod follow;
 mod log;
 mod ls;
-mod machine;
+mod replay_machine;
 mod restore;
 mod verify;
 
 use raft_archive::Timeline;
-use raft_ctl_args::{BackupCommand, Global, ReadArgs, TargetArgs};
+use raft_ctl_args::{ArchiveReadArgs, BackupCommand, GlobalArgs, TargetArgs};
 
 pub use self::follow::archive_age;
-use crate::archive::{Identities, target_at};
+use crate::archive::{Identities, open_target};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -27,10 +27,14 @@ struct Archive {
     identities: Identities,
 }
 
-pub fn run(command: &BackupCommand, global: Global, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(
+    command: &BackupCommand,
+    global: GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     match command {
         BackupCommand::Follow(args) => follow::run(args, Context::new(global)?, out),
-        BackupCommand::Base(args) => follow::store_base(args, &Context::new(global)?, out),
+        BackupCommand::Base(args) => follow::run_full_backup(args, &Context::new(global)?, out),
         BackupCommand::Ls(args) => ls::run(args, out),
         BackupCommand::Log(args) => log::run(args, out),
         BackupCommand::Restore(args) => restore::run(args, &global, out),
@@ -40,10 +44,12 @@ pub fn run(command: &BackupCommand, global: Global, out: &mut Output) -> Result<
 }
 
 impl Archive {
-    fn open(args: &ReadArgs) -> Result<Archive, CliError> {
-        let identities = args.identity.as_deref().map(Identities::read).transpose()?;
-        let mut timelines = list(&args.place)?;
-        timelines.retain(|timeline| args.timeline.is_none_or(|wanted| wanted == timeline.number()));
+    fn open(args: &ArchiveReadArgs) -> Result<Archive, CliError> {
+        let identities = args.identity.as_deref().map(Identities::load).transpose()?;
+        let mut timelines = list_timelines(&args.place)?;
+        timelines.retain(|timeline| {
+            args.timeline.is_none_or(|requested| requested == timeline.number())
+        });
         if timelines.is_empty() {
             return Err(CliError::new(Code::NotArchived, "the archive has no such timeline")
                 .hint("`raft-ctl backup ls` shows what it has"));
@@ -52,15 +58,15 @@ impl Archive {
     }
 }
 
-fn list(place: &TargetArgs) -> Result<Vec<Timeline>, CliError> {
-    let target = target_at(&place.target)?;
-    let _progress = Progress::waiting("listing the archive");
+fn list_timelines(args: &TargetArgs) -> Result<Vec<Timeline>, CliError> {
+    let target = open_target(&args.target)?;
+    let _progress = Progress::spinner("listing the archive");
     Ok(Timeline::read_all(&target)?)
 }
 
 /// Says which timeline a command has chosen, if there was a choice.
-fn note_choice(timelines: &[Timeline], chosen: u32) {
+fn warn_if_multiple_timelines(timelines: &[Timeline], selected: u32) {
     if timelines.len() > 1 {
-        ::log::warn!("the nodes were rolled back, and this is timeline {chosen}: see --timeline");
+        ::log::warn!("the nodes were rolled back, and this is timeline {selected}: see --timeline");
     }
 }

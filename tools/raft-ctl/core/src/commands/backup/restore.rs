@@ -3,21 +3,21 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use raft_archive::{Point, Replayable as _, Replayer, Restored, WallTime};
-use raft_ctl_args::{Global, RestoreArgs};
+use raft_archive::{Replayable as _, Replayer, RestoreOutcome, RestorePoint, WallTime};
+use raft_ctl_args::{GlobalArgs, RestoreArgs};
 use serde::Serialize;
 
-use super::machine::ReplayMachine;
-use super::{Archive, note_choice};
+use super::replay_machine::ReplayMachine;
+use super::{Archive, warn_if_multiple_timelines};
 use crate::codes::Code;
-use crate::commands::snapshot::file::{Target, Unfinished};
+use crate::commands::snapshot::file::{SaveTarget, TempSnapshotFile};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Blob, GOOD, Output, VERSION, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
-struct RestoreObject<'a> {
+struct RestoreJson<'a> {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
@@ -30,49 +30,56 @@ struct RestoreObject<'a> {
     timeline: u32,
 }
 
-pub(super) fn run(args: &RestoreArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
-    let target = Target::new(&args.file, args.force)?;
+pub(super) fn run(
+    args: &RestoreArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let target = SaveTarget::new(&args.file, args.force)?;
     // Before the replay, which may take long.
-    let file = (!global.dry_run).then(|| Unfinished::create(target)).transpose()?;
+    let file = (!global.dry_run).then(|| TempSnapshotFile::create(target)).transpose()?;
     let archive = Archive::open(&args.archive)?;
-    let (mut replayer, reached) =
-        replay(&archive, args.end.until, args.machine.program.as_deref())?;
-    if let Some(time) = reached.idle_until {
+    let (mut replayer, outcome) =
+        replay_archive(&archive, args.end.until, args.machine.program.as_deref())?;
+    if let Some(time) = outcome.idle_until {
         replayer.machine.idle_until(time);
     }
     let hash = match file {
-        Some(file) => save(&mut replayer.machine, file)?,
-        None => replayer.machine.hash()?,
+        Some(file) => save_snapshot(&mut replayer.machine, file)?,
+        None => replayer.machine.state_hash()?,
     };
-    let restored = RestoreObject {
+    let report = RestoreJson {
         v: VERSION,
         outcome: "ok",
         dry_run: global.dry_run,
         file: Blob(args.file.as_os_str().as_bytes()),
-        index: reached.index.0,
-        time: reached.moment.wall,
+        index: outcome.index.0,
+        time: outcome.timestamp.wall,
         state_hash: format!("{hash:032x}"),
         proved_index: replayer.last_matched.0,
-        timeline: reached.timeline,
+        timeline: outcome.timeline,
     };
     if out.is_json() {
-        return out.json(&restored).map(|()| Exit::Done);
+        return out.print_json(&report).map(|()| Exit::Success);
     }
-    let RestoreObject { index, time, state_hash, proved_index, .. } = restored;
+    let RestoreJson { index, time, state_hash, proved_index, .. } = report;
     let verb = styled(GOOD, if global.dry_run { "would restore" } else { "restored" });
-    out.words(&format!("{verb} the state after entry {index} of {time}"), 2)?;
-    out.words(
+    out.print_wrapped(&format!("{verb} the state after entry {index} of {time}"), 2)?;
+    out.print_wrapped(
         &format!("state hash {state_hash}; equal to the cluster's at entry {proved_index}"),
         2,
     )?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn save(machine: &mut ReplayMachine<'_>, file: Unfinished) -> Result<u128, CliError> {
-    let _progress = Progress::waiting("writing the snapshot");
-    let hash = machine.save(file.path())?;
-    if let Err(fault) = file.read_back()? {
-        let message = format!("the disk returns other bytes than were written: {fault}");
+fn save_snapshot(
+    machine: &mut ReplayMachine<'_>,
+    file: TempSnapshotFile,
+) -> Result<u128, CliError> {
+    let _progress = Progress::spinner("writing the snapshot");
+    let hash = machine.save_snapshot(file.path())?;
+    if let Err(error) = file.read_back()? {
+        let message = format!("the disk returns other bytes than were written: {error}");
         return Err(CliError::new(Code::Corrupt, message).hint("the file was removed"));
     }
     file.publish()?;
@@ -80,24 +87,26 @@ fn save(machine: &mut ReplayMachine<'_>, file: Unfinished) -> Result<u128, CliEr
 }
 
 /// Replays up to `until`, or else to the newest moment.
-pub(super) fn replay<'a>(
+pub(super) fn replay_archive<'a>(
     archive: &'a Archive,
-    until: Option<Point>,
+    until: Option<RestorePoint>,
     program: Option<&Path>,
-) -> Result<(Replayer<ReplayMachine<'a>>, Restored), CliError> {
+) -> Result<(Replayer<ReplayMachine<'a>>, RestoreOutcome), CliError> {
     let Archive { timelines, identities } = archive;
     let mut replayer = Replayer::new(ReplayMachine::start(program, identities)?);
     let mut progress = Progress::percent("replaying");
-    let mut show = |files: usize, needed: usize| progress.set_part(files as u64, needed as u64);
-    let restored = raft_archive::restore(timelines, until, identities, &mut replayer, &mut show)?;
+    let mut on_progress =
+        |done: usize, total: usize| progress.set_position_and_total(done as u64, total as u64);
+    let outcome =
+        raft_archive::restore(timelines, until, identities, &mut replayer, &mut on_progress)?;
     drop(progress);
-    note_choice(timelines, restored.timeline);
-    if restored.may_lack_entries {
+    warn_if_multiple_timelines(timelines, outcome.timeline);
+    if outcome.may_lack_entries {
         log::warn!(
-            "the entries after {} have no certain dates, so this state may lack writes from before that \
-             time: look at `raft-ctl backup log`, and restore by index",
-            restored.index
+            "the entries after {} have no certain dates, so this state may lack writes from \
+             before that time: look at `raft-ctl backup log`, and restore by index",
+            outcome.index
         );
     }
-    Ok((replayer, restored))
+    Ok((replayer, outcome))
 }

@@ -6,113 +6,124 @@ use std::ops::AddAssign;
 
 /// Some keys and the bytes that they and their values have.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Sum {
+pub struct SpaceUsage {
     pub bytes: u64,
     pub keys: u64,
 }
 
-impl AddAssign for Sum {
-    fn add_assign(&mut self, more: Sum) {
-        self.bytes += more.bytes;
-        self.keys += more.keys;
+impl AddAssign for SpaceUsage {
+    fn add_assign(&mut self, other: SpaceUsage) {
+        self.bytes += other.bytes;
+        self.keys += other.keys;
     }
 }
 
 /// The prefixes with the most bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Largest {
+pub struct UsageReport {
     /// The largest one first.
-    pub prefixes: Vec<(Vec<u8>, Sum)>,
+    pub prefixes: Vec<(Vec<u8>, SpaceUsage)>,
     /// How many prefixes were left out, and their keys.
-    pub left_out: u64,
-    pub(crate) others: Sum,
+    pub omitted_prefixes: u64,
+    pub(crate) omitted_usage: SpaceUsage,
 }
 
-impl Largest {
+impl UsageReport {
     /// All keys.
-    pub fn total(&self) -> Sum {
-        let mut total = self.others;
-        self.prefixes.iter().for_each(|(_, sum)| total += *sum);
+    pub fn total(&self) -> SpaceUsage {
+        let mut total = self.omitted_usage;
+        self.prefixes.iter().for_each(|(_, usage)| total += *usage);
         total
     }
 }
 
 /// Takes keys in their order. Each counts for the longest prefix that ends with a delimiter and has
 /// at most `depth` parts after the common one.
-pub struct Usage<'a> {
+pub struct UsageAggregator<'a> {
     /// The length of the prefix that all keys have.
-    common: usize,
+    common_len: usize,
     depth: u32,
     delimiters: &'a [u8],
     limit: usize,
     /// The prefixes of the last key that can still get more keys, the shortest first.
-    open: Vec<(Vec<u8>, Sum)>,
+    open_prefixes: Vec<(Vec<u8>, SpaceUsage)>,
     /// The largest of the others.
-    finished: BinaryHeap<Reverse<(Sum, Vec<u8>)>>,
-    left_out: u64,
-    others: Sum,
+    top_prefixes: BinaryHeap<Reverse<(SpaceUsage, Vec<u8>)>>,
+    omitted_prefixes: u64,
+    omitted_usage: SpaceUsage,
 }
 
-impl Usage<'_> {
-    pub fn new(common: usize, depth: u32, delimiters: &[u8], limit: u32) -> Usage<'_> {
-        Usage {
-            common,
+impl UsageAggregator<'_> {
+    pub fn new(
+        common_len: usize,
+        depth: u32,
+        delimiters: &[u8],
+        limit: u32,
+    ) -> UsageAggregator<'_> {
+        UsageAggregator {
+            common_len,
             depth,
             delimiters,
             limit: limit as usize,
-            open: Vec::new(),
-            finished: BinaryHeap::new(),
-            left_out: 0,
-            others: Sum::default(),
+            open_prefixes: Vec::new(),
+            top_prefixes: BinaryHeap::new(),
+            omitted_prefixes: 0,
+            omitted_usage: SpaceUsage::default(),
         }
     }
 
     /// Adds a key, which must be above the one before, and the length of its value.
     pub fn add(&mut self, key: &[u8], value_bytes: u64) {
-        while let Some((prefix, sum)) = self.open.pop_if(|(prefix, _)| !key.starts_with(prefix)) {
-            self.close(prefix, sum);
-        }
-        let prefix =
-            &key[..self.common + end_of_parts(&key[self.common..], self.depth, self.delimiters)];
-        if self.open.last().is_none_or(|(open, _)| open != prefix) {
-            self.open.push((prefix.to_vec(), Sum::default()));
-        }
-        if let Some((_, sum)) = self.open.last_mut() {
-            *sum += Sum { bytes: key.len() as u64 + value_bytes, keys: 1 };
-        }
-    }
-
-    fn close(&mut self, prefix: Vec<u8>, sum: Sum) {
-        self.finished.push(Reverse((sum, prefix)));
-        if self.finished.len() > self.limit
-            && let Some(Reverse((sum, _))) = self.finished.pop()
+        while let Some((prefix, usage)) =
+            self.open_prefixes.pop_if(|(prefix, _)| !key.starts_with(prefix))
         {
-            self.left_out += 1;
-            self.others += sum;
+            self.close_prefix(prefix, usage);
+        }
+        let prefix = &key[..self.common_len
+            + components_len(&key[self.common_len..], self.depth, self.delimiters)];
+        if self.open_prefixes.last().is_none_or(|(open, _)| open != prefix) {
+            self.open_prefixes.push((prefix.to_vec(), SpaceUsage::default()));
+        }
+        if let Some((_, usage)) = self.open_prefixes.last_mut() {
+            *usage += SpaceUsage { bytes: key.len() as u64 + value_bytes, keys: 1 };
         }
     }
 
-    pub fn finish(mut self) -> Largest {
-        for (prefix, sum) in std::mem::take(&mut self.open) {
-            self.close(prefix, sum);
+    fn close_prefix(&mut self, prefix: Vec<u8>, usage: SpaceUsage) {
+        self.top_prefixes.push(Reverse((usage, prefix)));
+        if self.top_prefixes.len() > self.limit
+            && let Some(Reverse((usage, _))) = self.top_prefixes.pop()
+        {
+            self.omitted_prefixes += 1;
+            self.omitted_usage += usage;
         }
-        let sorted = self.finished.into_sorted_vec().into_iter();
-        let prefixes = sorted.map(|Reverse((sum, prefix))| (prefix, sum)).collect();
-        Largest { prefixes, left_out: self.left_out, others: self.others }
+    }
+
+    pub fn finish(mut self) -> UsageReport {
+        for (prefix, usage) in std::mem::take(&mut self.open_prefixes) {
+            self.close_prefix(prefix, usage);
+        }
+        let sorted = self.top_prefixes.into_sorted_vec().into_iter();
+        let prefixes = sorted.map(|Reverse((usage, prefix))| (prefix, usage)).collect();
+        UsageReport {
+            prefixes,
+            omitted_prefixes: self.omitted_prefixes,
+            omitted_usage: self.omitted_usage,
+        }
     }
 }
 
 /// Where the last of the first `depth` parts ends. Delimiters at the beginning of a part belong to
 /// it, as in `/registry/pods`.
-pub(crate) fn end_of_parts(rest: &[u8], depth: u32, delimiters: &[u8]) -> usize {
+pub(crate) fn components_len(suffix: &[u8], depth: u32, delimiters: &[u8]) -> usize {
     let is_delimiter = |byte: &u8| delimiters.contains(byte);
     let mut end = 0;
     for _ in 0..depth {
-        let Some(begin) = rest[end..].iter().position(|byte| !is_delimiter(byte)) else {
+        let Some(start) = suffix[end..].iter().position(|byte| !is_delimiter(byte)) else {
             break;
         };
-        let Some(length) = rest[end + begin..].iter().position(is_delimiter) else { break };
-        end += begin + length + 1;
+        let Some(len) = suffix[end + start..].iter().position(is_delimiter) else { break };
+        end += start + len + 1;
     }
     end
 }
@@ -126,56 +137,59 @@ mod tests {
 
     use super::*;
 
-    fn largest(keys: &[&str], common: usize, depth: u32, limit: u32) -> Largest {
-        let mut usage = Usage::new(common, depth, b"/:", limit);
-        keys.iter().for_each(|key| usage.add(key.as_bytes(), 100));
-        usage.finish()
+    fn aggregate(keys: &[&str], common_len: usize, depth: u32, limit: u32) -> UsageReport {
+        let mut aggregator = UsageAggregator::new(common_len, depth, b"/:", limit);
+        keys.iter().for_each(|key| aggregator.add(key.as_bytes(), 100));
+        aggregator.finish()
     }
 
-    fn shown(largest: &Largest) -> Vec<(&str, u64)> {
-        let prefixes = largest.prefixes.iter();
-        prefixes.map(|(prefix, sum)| (str::from_utf8(prefix).unwrap(), sum.keys)).collect()
+    fn key_counts(report: &UsageReport) -> Vec<(&str, u64)> {
+        let prefixes = report.prefixes.iter();
+        prefixes.map(|(prefix, usage)| (str::from_utf8(prefix).unwrap(), usage.keys)).collect()
     }
 
     #[test]
-    fn keys_count_for_their_first_parts() {
+    fn keys_are_grouped_by_leading_components() {
         let keys = ["/app/a/1", "/app/a/2", "/app/b", "a", "user", "user:1", "user:2:x", "v"];
-        assert_eq!(shown(&largest(&keys, 0, 1, 9)), [("/app/", 3), ("", 3), ("user:", 2)]);
-        let deep = largest(&keys, 0, 2, 9);
+        assert_eq!(key_counts(&aggregate(&keys, 0, 1, 9)), [("/app/", 3), ("", 3), ("user:", 2)]);
+        let deep = aggregate(&keys, 0, 2, 9);
         let expected = [("", 3), ("/app/a/", 2), ("user:2:", 1), ("user:", 1), ("/app/", 1)];
-        assert_eq!(shown(&deep), expected);
-        assert_eq!(shown(&largest(&keys[..3], 5, 1, 9)), [("/app/a/", 2), ("/app/", 1)]);
+        assert_eq!(key_counts(&deep), expected);
+        assert_eq!(key_counts(&aggregate(&keys[..3], 5, 1, 9)), [("/app/a/", 2), ("/app/", 1)]);
     }
 
     #[test]
-    fn any_keys_are_summed_up_as_if_all_prefixes_were_kept() {
-        let mut random = SmallRng::seed_from_u64(7);
+    fn random_keys_match_reference_model() {
+        let mut rng = SmallRng::seed_from_u64(7);
         for _ in 0..500 {
-            let count = random.random_range(0..60);
-            let key = |random: &mut SmallRng| -> String {
-                let length = random.random_range(1..8);
-                (0..length).map(|_| ['/', ':', 'a', 'b'][random.random_range(0..4)]).collect()
+            let count = rng.random_range(0..60);
+            let key = |rng: &mut SmallRng| -> String {
+                let length = rng.random_range(1..8);
+                (0..length).map(|_| ['/', ':', 'a', 'b'][rng.random_range(0..4)]).collect()
             };
-            let keys: BTreeSet<String> = (0..count).map(|_| key(&mut random)).collect();
+            let keys: BTreeSet<String> = (0..count).map(|_| key(&mut rng)).collect();
             let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-            let depth = random.random_range(1..4);
-            let limit = random.random_range(1..9);
-            let found = largest(&keys, 0, depth, limit);
+            let depth = rng.random_range(1..4);
+            let limit = rng.random_range(1..9);
+            let report = aggregate(&keys, 0, depth, limit);
 
-            let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
+            let mut usages: BTreeMap<&str, SpaceUsage> = BTreeMap::new();
             for key in &keys {
-                let prefix = &key[..end_of_parts(key.as_bytes(), depth, b"/:")];
-                *sums.entry(prefix).or_default() += Sum { bytes: key.len() as u64 + 100, keys: 1 };
+                let prefix = &key[..components_len(key.as_bytes(), depth, b"/:")];
+                *usages.entry(prefix).or_default() +=
+                    SpaceUsage { bytes: key.len() as u64 + 100, keys: 1 };
             }
-            let mut sums: Vec<(Sum, &str)> =
-                sums.into_iter().map(|(prefix, sum)| (sum, prefix)).collect();
-            sums.sort_by(|one, other| other.cmp(one));
-            let kept = sums.len().min(limit as usize);
-            let expected: Vec<(&str, u64)> =
-                sums[..kept].iter().map(|(sum, prefix)| (*prefix, sum.keys)).collect();
-            assert_eq!(shown(&found), expected, "{keys:?}");
-            assert_eq!(found.left_out, (sums.len() - kept) as u64);
-            assert_eq!(found.total().keys, keys.len() as u64);
+            let mut usages: Vec<(SpaceUsage, &str)> =
+                usages.into_iter().map(|(prefix, usage)| (usage, prefix)).collect();
+            usages.sort_by(|a, b| b.cmp(a));
+            let reported_len = usages.len().min(limit as usize);
+            let expected: Vec<(&str, u64)> = usages[..reported_len]
+                .iter()
+                .map(|(usage, prefix)| (*prefix, usage.keys))
+                .collect();
+            assert_eq!(key_counts(&report), expected, "{keys:?}");
+            assert_eq!(report.omitted_prefixes, (usages.len() - reported_len) as u64);
+            assert_eq!(report.total().keys, keys.len() as u64);
         }
     }
 }

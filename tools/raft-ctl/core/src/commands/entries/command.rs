@@ -1,15 +1,17 @@
 //! Formats the commands of clients, as the log holds them.
 
-use raft_state::kv::{Action, Command, Expected, Lifetime, Operation, SessionId, Transaction};
-use raft_state::machine::own;
+use raft_state::kv::{
+    Action, Command, ExpectedState, ExpiryPolicy, Operation, SessionId, Transaction,
+};
+use raft_state::machine::custom;
 use serde_json::{Value, json};
 
-use super::decoded::Write;
-use super::style::Style;
+use super::decoded::KeyWrite;
+use super::style::LineStyle;
 use crate::output::{self, Blob};
 use crate::transaction;
 
-pub(super) fn json(command: &Command<'_>) -> Value {
+pub(super) fn to_json(command: &Command<'_>) -> Value {
     match command {
         Command::Change { operation, .. } => operation_json(operation),
         Command::Transact { transaction, .. } => transaction_json(transaction),
@@ -22,32 +24,32 @@ pub(super) fn json(command: &Command<'_>) -> Value {
     }
 }
 
-pub(super) fn text(command: &Command<'_>, style: Style<'_>) -> String {
+pub(super) fn to_text(command: &Command<'_>, style: LineStyle<'_>) -> String {
     match command {
         Command::Change { operation, .. } => operation_text(operation, style),
         Command::Transact { transaction, .. } => transaction_text(transaction, style),
         Command::OpenSession { id, timeout: Some(timeout) } => {
-            format!("{}, timeout {}", output::quoted(id.name), output::duration(*timeout))
+            format!("{}, timeout {}", output::quote(id.name), output::format_duration(*timeout))
         }
         Command::OpenSession { id, timeout: None } | Command::CloseSession(id) => {
-            output::quoted(id.name)
+            output::quote(id.name)
         }
     }
 }
 
-pub(super) fn own_json(machine: &str, command: &[u8]) -> Value {
-    let decoded = own::from_cbor::<Value>(command).ok();
+pub(super) fn custom_json(machine: &str, command: &[u8]) -> Value {
+    let decoded = custom::from_cbor::<Value>(command).ok();
     json!({ "machine": machine, "command": decoded, "payload": Blob(command) })
 }
 
 /// The command of another machine is shown as JSON if it is CBOR, else as bytes.
-pub(super) fn own_text(machine: &str, command: &[u8]) -> String {
-    let shown = match own::from_cbor::<Value>(command) {
+pub(super) fn custom_text(machine: &str, command: &[u8]) -> String {
+    let formatted = match custom::from_cbor::<Value>(command) {
         // JSON leaves some control characters as they are.
         Ok(value) => value.to_string().replace(char::is_control, "?"),
         Err(_) => command.escape_ascii().to_string(),
     };
-    format!("{machine} {shown}")
+    format!("{machine} {formatted}")
 }
 
 fn session_json(id: &SessionId<'_>) -> Value {
@@ -62,16 +64,16 @@ fn operation_json(operation: &Operation<'_>) -> Value {
     match operation {
         Operation::Put { .. } | Operation::Delete { .. } => {}
         Operation::CompareAndSwap { expected, .. } => match expected {
-            Expected::Absent => fields["expected_absent"] = json!(true),
-            Expected::Value(old) => fields["expected_value"] = json!(Blob(old)),
-            Expected::Version(version) => fields["expected_version"] = json!(version),
+            ExpectedState::Absent => fields["expected_absent"] = json!(true),
+            ExpectedState::Value(old) => fields["expected_value"] = json!(Blob(old)),
+            ExpectedState::Version(version) => fields["expected_version"] = json!(version),
         },
         Operation::Increment { by, .. } => fields["by"] = json!(by),
         Operation::PutFor { lifetime, .. } | Operation::SetLifetime { lifetime, .. } => {
             match lifetime {
-                Lifetime::Permanent => fields["ttl_seconds"] = Value::Null,
-                Lifetime::TimeToLive(time) => fields["ttl_seconds"] = json!(time.as_secs_f64()),
-                Lifetime::Session => fields["with_session"] = json!(true),
+                ExpiryPolicy::Permanent => fields["ttl_seconds"] = Value::Null,
+                ExpiryPolicy::TimeToLive(ttl) => fields["ttl_seconds"] = json!(ttl.as_secs_f64()),
+                ExpiryPolicy::Session => fields["with_session"] = json!(true),
             }
         }
     }
@@ -80,7 +82,7 @@ fn operation_json(operation: &Operation<'_>) -> Value {
 
 fn transaction_json(transaction: &Transaction<'_>) -> Value {
     json!({
-        "if": transaction.conditions().map(|condition| transaction::show_condition(&condition)).collect::<Vec<_>>(),
+        "if": transaction.conditions().map(|condition| transaction::format_condition(&condition)).collect::<Vec<_>>(),
         "then": transaction.actions(true).map(action_json).collect::<Vec<_>>(),
         "else": transaction.actions(false).map(action_json).collect::<Vec<_>>(),
     })
@@ -112,42 +114,44 @@ fn action_json(action: Action<'_>) -> Value {
     fields
 }
 
-fn transaction_text(transaction: &Transaction<'_>, style: Style<'_>) -> String {
+fn transaction_text(transaction: &Transaction<'_>, style: LineStyle<'_>) -> String {
     if transaction.conditions().next().is_some() {
-        return transaction::show(transaction);
+        return transaction::format_transaction(transaction);
     }
-    let is_wanted = |action: &Action<'_>| {
-        let mut is_wanted = !style.filter.has_keys();
-        Write::each_of(*action, &mut |write| is_wanted |= style.filter.admits_write(write));
-        is_wanted
+    let is_match = |action: &Action<'_>| {
+        let mut is_match = !style.filter.filters_by_key();
+        KeyWrite::for_each_in(*action, &mut |write| is_match |= style.filter.matches_write(write));
+        is_match
     };
-    let wanted = transaction.actions(true).filter(is_wanted);
-    style.joined(wanted.map(|action| transaction::show_action(&action)))
+    let matching_actions = transaction.actions(true).filter(is_match);
+    style.join(matching_actions.map(|action| transaction::format_action(&action)))
 }
 
-fn operation_text(operation: &Operation<'_>, style: Style<'_>) -> String {
-    let key = style.half().quoted(operation.key());
-    let rest = style.beside(&key);
+fn operation_text(operation: &Operation<'_>, style: LineStyle<'_>) -> String {
+    let key = style.half_width().quote(operation.key());
+    let value_style = style.reserve_for(&key);
     match operation {
-        Operation::Put { value, .. } => format!("{key} = {}", rest.beside(" = ").quoted(value)),
+        Operation::Put { value, .. } => {
+            format!("{key} = {}", value_style.reserve_for(" = ").quote(value))
+        }
         Operation::PutFor { value, lifetime, .. } => {
-            let lifetime = format!("  for {}", transaction::show_lifetime(*lifetime));
-            let value = rest.beside(" = ").beside(&lifetime).quoted(value);
+            let lifetime = format!("  for {}", transaction::format_expiry_policy(*lifetime));
+            let value = value_style.reserve_for(" = ").reserve_for(&lifetime).quote(value);
             format!("{key} = {value}{lifetime}")
         }
         Operation::CompareAndSwap { expected, value, .. } => {
-            let half = rest.beside("  -> ").half();
+            let half_style = value_style.reserve_for("  -> ").half_width();
             let old = match expected {
-                Expected::Absent => "absent".to_owned(),
-                Expected::Value(old) => half.quoted(old),
-                Expected::Version(version) => format!("version {version}"),
+                ExpectedState::Absent => "absent".to_owned(),
+                ExpectedState::Value(old) => half_style.quote(old),
+                ExpectedState::Version(version) => format!("version {version}"),
             };
-            format!("{key} {old} -> {}", half.quoted(value))
+            format!("{key} {old} -> {}", half_style.quote(value))
         }
         Operation::Increment { by, .. } => format!("{key} {by:+}"),
         Operation::SetLifetime { lifetime, .. } => {
-            format!("{key} {}", transaction::show_lifetime(*lifetime))
+            format!("{key} {}", transaction::format_expiry_policy(*lifetime))
         }
-        Operation::Delete { key } => style.quoted(key),
+        Operation::Delete { key } => style.quote(key),
     }
 }

@@ -4,32 +4,32 @@ use std::borrow::Cow;
 
 use raft_model::{EntryKind, EntryRef};
 use raft_state::kv::{
-    Action, Command, Effect, Executed, Lifetime, Operation, PermissionChange, SessionPart,
-    Transaction, UserCommand,
+    Action, Command, Effect, ExecutedCommand, ExpiryPolicy, Operation, PermissionChange,
+    SessionHeader, Transaction, UserCommand,
 };
-use raft_state::machine::own;
+use raft_state::machine::custom;
 
-pub(in crate::commands) struct Decoded<'a> {
+pub(in crate::commands) struct DecodedEntry<'a> {
     pub(in crate::commands) entry: EntryRef<'a>,
     /// Entries name their user only while permissions are on.
     pub(in crate::commands) user: Option<&'a str>,
-    pub(super) body: Body<'a>,
+    pub(super) body: EntryBody<'a>,
 }
 
-pub(super) enum Body<'a> {
+pub(super) enum EntryBody<'a> {
     /// A command of the store, which each node evaluates.
     Command(Command<'a>),
     /// The effects of what the leader has executed.
-    Executed(Executed<'a>),
+    Executed(ExecutedCommand<'a>),
     /// A command of a program's own machine.
-    Own { machine: &'a str, session: Option<SessionPart<'a>>, command: &'a [u8] },
+    Custom { machine: &'a str, session: Option<SessionHeader<'a>>, command: &'a [u8] },
     /// Anything else, including what this version can't read.
-    Housekeeping,
+    Internal,
 }
 
 /// A write that an entry asks for.
 #[derive(Clone, Copy)]
-pub(in crate::commands) enum Write<'a> {
+pub(in crate::commands) enum KeyWrite<'a> {
     Key {
         key: &'a [u8],
         value_bytes: usize,
@@ -41,64 +41,72 @@ pub(in crate::commands) enum Write<'a> {
     },
 }
 
-impl<'a> Decoded<'a> {
-    pub(in crate::commands) fn of(entry: EntryRef<'a>) -> Decoded<'a> {
+impl<'a> DecodedEntry<'a> {
+    pub(in crate::commands) fn new(entry: EntryRef<'a>) -> DecodedEntry<'a> {
         let (user, command) = match entry.kind() {
             EntryKind::COMMAND => (None, Some(entry.payload())),
             EntryKind::USER_COMMAND => {
-                let sent = UserCommand::decode(entry.payload()).ok();
-                sent.map(|sent| (sent.user, sent.command)).unzip()
+                let user_command = UserCommand::decode(entry.payload()).ok();
+                user_command.map(|user_command| (user_command.user, user_command.command)).unzip()
             }
             _ => (None, None),
         };
-        Decoded { entry, user, body: command.and_then(Body::of).unwrap_or(Body::Housekeeping) }
+        DecodedEntry {
+            entry,
+            user,
+            body: command.and_then(EntryBody::decode).unwrap_or(EntryBody::Internal),
+        }
     }
 
     /// The name of the command, or else of the kind of entry.
     pub(in crate::commands) fn type_name(&self) -> Cow<'static, str> {
         let kind = self.entry.kind();
         let name = match &self.body {
-            Body::Command(command) => Some(command.name()),
-            Body::Executed(_) => Some("exec"),
-            Body::Own { .. } => Some("apply"),
-            Body::Housekeeping if kind == EntryKind::PERMISSIONS => {
+            EntryBody::Command(command) => Some(command.name()),
+            EntryBody::Executed(_) => Some("exec"),
+            EntryBody::Custom { .. } => Some("apply"),
+            EntryBody::Internal if kind == EntryKind::PERMISSIONS => {
                 PermissionChange::decode(self.entry.payload()).ok().map(|change| change.name())
             }
-            Body::Housekeeping => None,
+            EntryBody::Internal => None,
         };
         name.or(kind.name()).map_or_else(|| format!("kind {}", kind.0).into(), Cow::Borrowed)
     }
 
-    pub(super) const fn session(&self) -> Option<SessionPart<'a>> {
+    pub(super) const fn session(&self) -> Option<SessionHeader<'a>> {
         match self.body {
-            Body::Command(Command::Change { session, .. } | Command::Transact { session, .. })
-            | Body::Executed(Executed { session, .. })
-            | Body::Own { session, .. } => session,
-            Body::Command(_) | Body::Housekeeping => None,
+            EntryBody::Command(
+                Command::Change { session, .. } | Command::Transact { session, .. },
+            )
+            | EntryBody::Executed(ExecutedCommand { session, .. })
+            | EntryBody::Custom { session, .. } => session,
+            EntryBody::Command(_) | EntryBody::Internal => None,
         }
     }
 
-    /// Calls `each` for the writes, in both branches of a transaction.
-    pub(in crate::commands) fn each_write(&self, each: &mut impl FnMut(Write<'a>)) {
+    /// Calls `visit` for the writes, in both branches of a transaction.
+    pub(in crate::commands) fn for_each_write(&self, visit: &mut impl FnMut(KeyWrite<'a>)) {
         match &self.body {
-            Body::Command(Command::Change { operation, .. }) => {
-                Write::each_of(Action::Change(*operation), each);
+            EntryBody::Command(Command::Change { operation, .. }) => {
+                KeyWrite::for_each_in(Action::Change(*operation), visit);
             }
-            Body::Command(Command::Transact { transaction, .. }) => {
-                Write::each_of(Action::Nested(*transaction), each);
+            EntryBody::Command(Command::Transact { transaction, .. }) => {
+                KeyWrite::for_each_in(Action::Nested(*transaction), visit);
             }
-            Body::Executed(executed) => {
-                executed.effects().filter_map(Write::of_effect).for_each(each)
+            EntryBody::Executed(executed) => {
+                executed.effects().filter_map(KeyWrite::from_effect).for_each(visit)
             }
-            Body::Command(_) | Body::Own { .. } | Body::Housekeeping => {}
+            EntryBody::Command(_) | EntryBody::Custom { .. } | EntryBody::Internal => {}
         }
     }
 
     /// Whether it depends on the keys' values that its writes happen.
     pub(super) fn is_conditional(&self) -> bool {
         match self.body {
-            Body::Command(Command::Change { operation, .. }) => may_fail(Action::Change(operation)),
-            Body::Command(Command::Transact { transaction, .. }) => {
+            EntryBody::Command(Command::Change { operation, .. }) => {
+                may_fail(Action::Change(operation))
+            }
+            EntryBody::Command(Command::Transact { transaction, .. }) => {
                 may_fail(Action::Nested(transaction))
             }
             _ => false,
@@ -106,41 +114,41 @@ impl<'a> Decoded<'a> {
     }
 }
 
-impl<'a> Body<'a> {
-    fn of(command: &'a [u8]) -> Option<Body<'a>> {
-        if Executed::is_kind_of(command) {
-            return Executed::decode(command).ok().map(Body::Executed);
+impl<'a> EntryBody<'a> {
+    fn decode(command: &'a [u8]) -> Option<EntryBody<'a>> {
+        if ExecutedCommand::matches_tag(command) {
+            return ExecutedCommand::decode(command).ok().map(EntryBody::Executed);
         }
         // A command of another machine begins with that machine's name.
-        let (Some(machine), rest) = own::split_name(command).ok()? else {
-            return Command::decode(command).ok().map(Body::Command);
+        let (Some(machine), rest) = custom::split_name(command).ok()? else {
+            return Command::decode(command).ok().map(EntryBody::Command);
         };
-        let (session, command) = own::split_command(rest).ok()?;
-        Some(Body::Own { machine, session, command })
+        let (session, command) = custom::split_command(rest).ok()?;
+        Some(EntryBody::Custom { machine, session, command })
     }
 }
 
-impl<'a> Write<'a> {
-    pub(super) fn each_of(action: Action<'a>, each: &mut impl FnMut(Write<'a>)) {
+impl<'a> KeyWrite<'a> {
+    pub(super) fn for_each_in(action: Action<'a>, visit: &mut impl FnMut(KeyWrite<'a>)) {
         match action {
             Action::Change(operation) | Action::Attempt(operation) => {
                 let value_bytes = operation.value().map_or(0, <[u8]>::len);
-                each(Write::Key { key: operation.key(), value_bytes });
+                visit(KeyWrite::Key { key: operation.key(), value_bytes });
             }
             Action::Replace { key, value } | Action::PutWithSession { key, value, .. } => {
-                each(Write::Key { key, value_bytes: value.len() });
+                visit(KeyWrite::Key { key, value_bytes: value.len() });
             }
-            Action::DeleteRange { from, to, .. } => each(Write::Range { from, to }),
+            Action::DeleteRange { from, to, .. } => visit(KeyWrite::Range { from, to }),
             Action::Nested(transaction) => {
                 for action in all_actions(&transaction) {
-                    Write::each_of(action, each);
+                    KeyWrite::for_each_in(action, visit);
                 }
             }
             _ => {}
         }
     }
 
-    pub(super) fn of_effect((key, effect): (&'a [u8], Effect<'a>)) -> Option<Write<'a>> {
+    pub(super) fn from_effect((key, effect): (&'a [u8], Effect<'a>)) -> Option<KeyWrite<'a>> {
         let value_bytes = match effect {
             Effect::Publish(_) | Effect::Compact(_) => return None,
             Effect::Put(value) | Effect::JournaledPut { value, .. } => value.len(),
@@ -148,7 +156,7 @@ impl<'a> Write<'a> {
             Effect::SetField { field, value, .. } => field.len() + value.len(),
             _ => 0,
         };
-        Some(Write::Key { key, value_bytes })
+        Some(KeyWrite::Key { key, value_bytes })
     }
 }
 
@@ -160,7 +168,7 @@ fn may_fail(action: Action<'_>) -> bool {
     match action {
         Action::Change(operation) | Action::Attempt(operation) => match operation {
             Operation::Put { .. } | Operation::Delete { .. } => false,
-            Operation::PutFor { lifetime, .. } => lifetime == Lifetime::Session,
+            Operation::PutFor { lifetime, .. } => lifetime == ExpiryPolicy::Session,
             Operation::CompareAndSwap { .. }
             | Operation::Increment { .. }
             | Operation::SetLifetime { .. } => true,

@@ -5,117 +5,128 @@ use std::time::Duration;
 
 use raft_commands::redis::FieldChange;
 use raft_model::LogTime;
-use raft_state::kv::{Effect, Executed, KeyEnd};
+use raft_state::kv::{Effect, ExecutedCommand, Expiry};
 use serde_json::{Value, json};
 
-use super::decoded::Write;
-use super::filter::Filter;
-use super::flush::{Flush, effects_in_runs, is_flush_mark};
-use super::style::Style;
-use crate::commands::replies;
+use super::decoded::KeyWrite;
+use super::filter::EntryFilter;
+use super::flush::{FlushSummary, effects_in_runs, is_flush_marker};
+use super::style::LineStyle;
+use crate::commands::redis_replies;
 use crate::output::{self, Blob};
 
 /// A part of an entry's text.
-pub(super) enum Part<'a> {
+pub(super) enum DisplayItem<'a> {
     Effect(&'a [u8], Effect<'a>),
-    Flush(Flush),
+    Flush(FlushSummary),
 }
 
-pub(super) fn json(executed: &Executed<'_>) -> Value {
+pub(super) fn to_json(executed: &ExecutedCommand<'_>) -> Value {
     let effects: Vec<Value> =
         executed.effects().map(|(key, effect)| effect_json(key, effect)).collect();
-    let replies = replies::decode(executed.answer).map(|(json, _text)| json);
+    let replies = redis_replies::format_batch_response(executed.response).map(|(json, _text)| json);
     json!({ "effects": effects, "replies": replies })
 }
 
 /// `time` is the log time of the entry.
-pub(super) fn text(executed: &Executed<'_>, time: LogTime, style: Style<'_>) -> String {
-    let parts = parts(executed, style.filter);
-    if parts.is_empty() {
+pub(super) fn to_text(
+    executed: &ExecutedCommand<'_>,
+    time: LogTime,
+    style: LineStyle<'_>,
+) -> String {
+    let items = display_items(executed, style.filter);
+    if items.is_empty() {
         return "no change".to_owned();
     }
-    let text = style.joined(parts.iter().filter_map(|part| match *part {
-        Part::Flush(ref flush) => Some(flush.text(style)),
+    let text = style.join(items.iter().filter_map(|item| match *item {
+        DisplayItem::Flush(ref flush) => Some(flush.to_text(style)),
         // A key and a value each get half of the line.
-        Part::Effect(key, effect) => match FieldChange::of(effect) {
-            None => Some(effect_text(key, effect, time, style.half())),
-            Some(FieldChange::Command(verb, words)) => {
-                let words = [key].into_iter().chain(words.iter().map(|word| &word[..]));
-                let words: Vec<String> = words.map(|word| style.half().word(word)).collect();
-                Some(format!("{verb} {}", words.join(" ")))
+        DisplayItem::Effect(key, effect) => match FieldChange::from_effect(effect) {
+            None => Some(effect_text(key, effect, time, style.half_width())),
+            Some(FieldChange::Command(verb, args)) => {
+                let args = [key].into_iter().chain(args.iter().map(|arg| &arg[..]));
+                let args: Vec<String> = args.map(|arg| style.half_width().quote_arg(arg)).collect();
+                Some(format!("{verb} {}", args.join(" ")))
             }
             Some(_) => None,
         },
     }));
-    match parts[0] {
-        Part::Effect(key, _) if text.is_empty() => {
-            format!("update the counters of {}", style.quoted(key))
+    match items[0] {
+        DisplayItem::Effect(key, _) if text.is_empty() => {
+            format!("update the counters of {}", style.quote(key))
         }
         _ => text,
     }
 }
 
 /// The effects on the wanted keys, with the deletions of a flush as one part.
-pub(super) fn parts<'a>(executed: &Executed<'a>, filter: &Filter) -> Vec<Part<'a>> {
-    let mut parts = Vec::new();
+pub(super) fn display_items<'a>(
+    executed: &ExecutedCommand<'a>,
+    filter: &EntryFilter,
+) -> Vec<DisplayItem<'a>> {
+    let mut items = Vec::new();
     let mut run_keys: Vec<&[u8]> = Vec::new();
     let mut run_start = 0;
     for (key, effect, continues_run) in effects_in_runs(executed) {
         if !continues_run {
             run_keys.clear();
-            run_start = parts.len();
+            run_start = items.len();
         }
-        let write = Write::of_effect((key, effect));
-        if is_flush_mark(key, effect) {
-            parts.truncate(run_start);
-            if !run_keys.is_empty() || !filter.has_keys() {
-                add_flush(&mut parts, Flush::of(&run_keys));
+        let write = KeyWrite::from_effect((key, effect));
+        if is_flush_marker(key, effect) {
+            items.truncate(run_start);
+            if !run_keys.is_empty() || !filter.filters_by_key() {
+                add_flush(&mut items, FlushSummary::from_keys(&run_keys));
             }
-        } else if write.map_or(!filter.has_keys(), |write| filter.admits_write(write)) {
-            parts.push(Part::Effect(key, effect));
+        } else if write.map_or(!filter.filters_by_key(), |write| filter.matches_write(write)) {
+            items.push(DisplayItem::Effect(key, effect));
             run_keys.push(key);
         }
     }
-    parts
+    items
 }
 
-fn add_flush(parts: &mut Vec<Part<'_>>, flush: Flush) {
-    match parts.last_mut() {
-        Some(Part::Flush(earlier)) if earlier.is_continued_by(&flush) => earlier.extend(flush),
-        _ => parts.push(Part::Flush(flush)),
+fn add_flush(items: &mut Vec<DisplayItem<'_>>, flush: FlushSummary) {
+    match items.last_mut() {
+        Some(DisplayItem::Flush(previous)) if previous.is_continued_by(&flush) => {
+            previous.extend(flush)
+        }
+        _ => items.push(DisplayItem::Flush(flush)),
     }
 }
 
-fn effect_text(key: &[u8], effect: Effect<'_>, time: LogTime, style: Style<'_>) -> String {
-    let shown = |bytes| style.quoted(bytes);
+fn effect_text(key: &[u8], effect: Effect<'_>, time: LogTime, style: LineStyle<'_>) -> String {
+    let quote = |bytes| style.quote(bytes);
     // An expiry is a log time, which isn't a date.
-    let left = |end: LogTime| output::duration(Duration::from_nanos(end.0.saturating_sub(time.0)));
-    let key = shown(key);
+    let format_ttl = |expiry: LogTime| {
+        output::format_duration(Duration::from_nanos(expiry.0.saturating_sub(time.0)))
+    };
+    let key = quote(key);
     match effect {
-        Effect::Put(value) => format!("put {key} {}", shown(value)),
-        Effect::Patch { offset, bytes } => format!("patch {key} at {offset} {}", shown(bytes)),
+        Effect::Put(value) => format!("put {key} {}", quote(value)),
+        Effect::Patch { offset, bytes } => format!("patch {key} at {offset} {}", quote(bytes)),
         Effect::Delete => format!("del {key}"),
         Effect::Expire => format!("expire {key}"),
-        Effect::SetEnd(None) => format!("ttl {key} ever"),
-        Effect::SetEnd(Some(end)) => format!("ttl {key} {}", left(end)),
+        Effect::SetExpiry(None) => format!("ttl {key} ever"),
+        Effect::SetExpiry(Some(expiry)) => format!("ttl {key} {}", format_ttl(expiry)),
         Effect::SetField { kind, field, value } => {
-            format!("{} {key} {} = {}", kind.name(), shown(field), shown(value))
+            format!("{} {key} {} = {}", kind.name(), quote(field), quote(value))
         }
         Effect::RemoveFields { first, last } if first == last => {
-            format!("remove {key} {}", shown(first))
+            format!("remove {key} {}", quote(first))
         }
         Effect::RemoveFields { first, last } => {
-            format!("remove {key} {} to {}", shown(first), shown(last))
+            format!("remove {key} {} to {}", quote(first), quote(last))
         }
-        Effect::CopyMap(source) => format!("copy {} to {key}", shown(source)),
-        Effect::Publish(message) => format!("publish {key} {}", shown(message)),
-        Effect::JournaledPut { value, end } => {
-            let end = match end {
-                KeyEnd::Never => String::new(),
-                KeyEnd::At(end) => format!(" for {}", left(end)),
-                KeyEnd::WithSession(name) => format!(" for session {}", shown(name)),
+        Effect::CopyMap(source) => format!("copy {} to {key}", quote(source)),
+        Effect::Publish(message) => format!("publish {key} {}", quote(message)),
+        Effect::JournaledPut { value, expiry } => {
+            let expiry = match expiry {
+                Expiry::Never => String::new(),
+                Expiry::At(expiry) => format!(" for {}", format_ttl(expiry)),
+                Expiry::WithSession(name) => format!(" for session {}", quote(name)),
             };
-            format!("etcd put {key} {}{end}", shown(value))
+            format!("etcd put {key} {}{expiry}", quote(value))
         }
         Effect::JournaledDelete => format!("etcd del {key}"),
         Effect::Compact(revision) => format!("etcd compact {revision}"),
@@ -130,7 +141,9 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         }
         Effect::Delete => ("del", json!({})),
         Effect::Expire => ("expire", json!({})),
-        Effect::SetEnd(end) => ("ttl", json!({ "until": end.map(|end| output::wall_time(end.0)) })),
+        Effect::SetExpiry(expiry) => {
+            ("ttl", json!({ "until": expiry.map(|expiry| output::format_wall_time(expiry.0)) }))
+        }
         Effect::SetField { kind, field, value } => (
             "set_field",
             json!({ "kind": kind.name(), "field": Blob(field), "value": Blob(value) }),
@@ -143,20 +156,20 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         Effect::Publish(message) => {
             return json!({ "type": "publish", "channel": Blob(key), "message": Blob(message) });
         }
-        Effect::JournaledPut { value, end } => {
-            let (until, session) = match end {
-                KeyEnd::Never => (None, None),
-                KeyEnd::At(end) => (Some(output::wall_time(end.0)), None),
-                KeyEnd::WithSession(name) => (None, Some(Blob(name))),
+        Effect::JournaledPut { value, expiry } => {
+            let (until, session) = match expiry {
+                Expiry::Never => (None, None),
+                Expiry::At(expiry) => (Some(output::format_wall_time(expiry.0)), None),
+                Expiry::WithSession(name) => (None, Some(Blob(name))),
             };
             ("etcd_put", json!({ "value": Blob(value), "until": until, "session": session }))
         }
         Effect::JournaledDelete => ("etcd_del", json!({})),
         Effect::Compact(revision) => return json!({ "type": "compact", "revision": revision.0 }),
     };
-    if let Some(FieldChange::Command(verb, words)) = FieldChange::of(effect) {
+    if let Some(FieldChange::Command(verb, args)) = FieldChange::from_effect(effect) {
         fields["verb"] = json!(verb);
-        fields["words"] = words.iter().map(|word| json!(Blob(word))).collect();
+        fields["words"] = args.iter().map(|arg| json!(Blob(arg))).collect();
     }
     fields["type"] = json!(name);
     fields["key"] = json!(Blob(key));

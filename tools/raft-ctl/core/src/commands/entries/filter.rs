@@ -4,52 +4,52 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 
-use raft_ctl_args::{FilterArgs, Point};
+use raft_ctl_args::{FilterArgs, RestorePoint};
 use raft_model::Index;
 use raft_state::kv::KeyRange;
 
-use super::decoded::{Decoded, Write};
-use super::types;
+use super::decoded::{DecodedEntry, KeyWrite};
+use super::type_filter;
 use crate::archive::WallTime;
 use crate::error::CliError;
 
 /// The type of the keys that an entry has deleted because their time had ended.
-pub(super) const EXPIRED: &str = "expired";
+pub(super) const EXPIRED_TYPE: &str = "expired";
 
 /// When an entry was made.
 #[derive(Clone, Copy)]
-pub(in crate::commands) enum Date {
-    Known(WallTime),
+pub(in crate::commands) enum EntryDate {
+    WallClock(WallTime),
     /// The log has no clock for the entry. Its log time may be much earlier than its date.
     LogTime(WallTime),
 }
 
-impl Date {
-    pub(in crate::commands) const fn known(self) -> Option<WallTime> {
+impl EntryDate {
+    pub(in crate::commands) const fn wall_clock(self) -> Option<WallTime> {
         match self {
-            Date::Known(time) => Some(time),
-            Date::LogTime(_) => None,
+            EntryDate::WallClock(time) => Some(time),
+            EntryDate::LogTime(_) => None,
         }
     }
 
     pub(super) const fn estimate(self) -> WallTime {
-        let (Date::Known(time) | Date::LogTime(time)) = self;
+        let (EntryDate::WallClock(time) | EntryDate::LogTime(time)) = self;
         time
     }
 }
 
-impl fmt::Display for Date {
+impl fmt::Display for EntryDate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Date::Known(time) => write!(f, "{time}"),
-            Date::LogTime(time) => write!(f, "{time}~"),
+            EntryDate::WallClock(time) => write!(f, "{time}"),
+            EntryDate::LogTime(time) => write!(f, "{time}~"),
         }
     }
 }
 
 /// An empty list admits everything.
 #[derive(Clone)]
-pub(in crate::commands) struct Filter {
+pub(in crate::commands) struct EntryFilter {
     pub(in crate::commands) indexes: RangeInclusive<Index>,
     times: RangeInclusive<WallTime>,
     keys: Vec<KeyRange>,
@@ -57,8 +57,8 @@ pub(in crate::commands) struct Filter {
     types: Vec<String>,
 }
 
-impl Filter {
-    pub(in crate::commands) const ALL: Filter = Filter {
+impl EntryFilter {
+    pub(in crate::commands) const ALL: EntryFilter = EntryFilter {
         indexes: Index::ZERO..=Index(u64::MAX),
         times: WallTime(0)..=WallTime(u64::MAX),
         keys: Vec::new(),
@@ -68,19 +68,19 @@ impl Filter {
 
     pub(in crate::commands) fn new(
         args: &FilterArgs,
-        from: Option<Point>,
-        to: Option<Point>,
-    ) -> Filter {
-        let (mut first, mut last) = Filter::ALL.indexes.into_inner();
-        let (mut earliest, mut latest) = Filter::ALL.times.into_inner();
+        from: Option<RestorePoint>,
+        to: Option<RestorePoint>,
+    ) -> EntryFilter {
+        let (mut first, mut last) = EntryFilter::ALL.indexes.into_inner();
+        let (mut earliest, mut latest) = EntryFilter::ALL.times.into_inner();
         match from {
-            Some(Point::Entry(index)) => first = index,
-            Some(Point::Time(time)) => earliest = time,
+            Some(RestorePoint::Entry(index)) => first = index,
+            Some(RestorePoint::Time(time)) => earliest = time,
             None => {}
         }
         match to {
-            Some(Point::Entry(index)) => last = index,
-            Some(Point::Time(time)) => latest = time,
+            Some(RestorePoint::Entry(index)) => last = index,
+            Some(RestorePoint::Time(time)) => latest = time,
             None => {}
         }
         if let Some(since) = args.since {
@@ -88,7 +88,7 @@ impl Filter {
         }
         let keys = args.keys.iter().map(|key| KeyRange::key(key.as_bytes()));
         let prefixes = args.prefixes.iter().map(|prefix| KeyRange::prefix(prefix.as_bytes()));
-        Filter {
+        EntryFilter {
             indexes: first..=last,
             times: earliest..=latest,
             keys: keys.chain(prefixes).collect(),
@@ -98,99 +98,103 @@ impl Filter {
     }
 
     /// Refuses a range that ends before it begins.
-    pub(in crate::commands) fn checked(self) -> Result<Filter, CliError> {
-        let reversed = |from: &dyn fmt::Display, to: &dyn fmt::Display| {
+    pub(in crate::commands) fn validate(self) -> Result<EntryFilter, CliError> {
+        let reversed_error = |from: &dyn fmt::Display, to: &dyn fmt::Display| {
             Err(CliError::usage(format!("--from {from} is greater than --to {to}")))
         };
         if self.indexes.is_empty() {
-            return reversed(self.indexes.start(), self.indexes.end());
+            return reversed_error(self.indexes.start(), self.indexes.end());
         }
         if self.times.is_empty() {
-            return reversed(self.times.start(), self.times.end());
+            return reversed_error(self.times.start(), self.times.end());
         }
         Ok(self)
     }
 
-    pub(in crate::commands) fn admits_all(&self) -> bool {
-        !self.has_keys() && !self.has_times() && !self.has_users() && self.types.is_empty()
+    pub(in crate::commands) fn matches_all(&self) -> bool {
+        !self.filters_by_key()
+            && !self.filters_by_time()
+            && !self.filters_by_user()
+            && self.types.is_empty()
     }
 
-    pub(in crate::commands) fn has_times(&self) -> bool {
-        self.times != Filter::ALL.times
+    pub(in crate::commands) fn filters_by_time(&self) -> bool {
+        self.times != EntryFilter::ALL.times
     }
 
-    pub(super) const fn has_keys(&self) -> bool {
+    pub(super) const fn filters_by_key(&self) -> bool {
         !self.keys.is_empty()
     }
 
-    pub(super) const fn has_users(&self) -> bool {
+    pub(super) const fn filters_by_user(&self) -> bool {
         !self.users.is_empty()
     }
 
     /// Whether this place is before the wanted part of the log.
-    pub(in crate::commands) fn is_early(&self, index: Index, time: WallTime) -> bool {
+    pub(in crate::commands) fn is_before_range(&self, index: Index, time: WallTime) -> bool {
         index < *self.indexes.start() || time < *self.times.start()
     }
 
-    pub(in crate::commands) fn is_late(&self, index: Index, time: WallTime) -> bool {
+    pub(in crate::commands) fn is_after_range(&self, index: Index, time: WallTime) -> bool {
         index > *self.indexes.end() || time > *self.times.end()
     }
 
-    pub(in crate::commands) fn admits_place(&self, index: Index, date: Date) -> bool {
+    pub(in crate::commands) fn is_in_range(&self, index: Index, date: EntryDate) -> bool {
         self.indexes.contains(&index) && self.times.contains(&date.estimate())
     }
 
-    pub(in crate::commands) fn admits(&self, decoded: &Decoded<'_>) -> bool {
-        let is_of_user = |user: &String| decoded.user == Some(user);
-        (self.users.is_empty() || self.users.iter().any(is_of_user))
-            && (self.types.is_empty() || types::has_any(decoded, &self.types))
-            && self.admits_any_write(decoded)
+    pub(in crate::commands) fn matches(&self, decoded: &DecodedEntry<'_>) -> bool {
+        let is_entry_user = |user: &String| decoded.user == Some(user);
+        (self.users.is_empty() || self.users.iter().any(is_entry_user))
+            && (self.types.is_empty() || type_filter::matches_entry(decoded, &self.types))
+            && self.matches_any_write(decoded)
     }
 
-    fn admits_any_write(&self, decoded: &Decoded<'_>) -> bool {
+    fn matches_any_write(&self, decoded: &DecodedEntry<'_>) -> bool {
         if self.keys.is_empty() {
             return true;
         }
-        let mut is_admitted = false;
-        self.each_admitted_write(decoded, |_write| is_admitted = true);
-        is_admitted
+        let mut is_match = false;
+        self.for_each_matching_write(decoded, |_write| is_match = true);
+        is_match
     }
 
-    /// Calls `each` for the writes that have both a wanted type and a wanted key.
-    pub(in crate::commands) fn each_admitted_write<'a>(
+    /// Calls `visit` for the writes that have both a wanted type and a wanted key.
+    pub(in crate::commands) fn for_each_matching_write<'a>(
         &self,
-        decoded: &Decoded<'a>,
-        mut each: impl FnMut(Write<'a>),
+        decoded: &DecodedEntry<'a>,
+        mut visit: impl FnMut(KeyWrite<'a>),
     ) {
-        types::each_write(decoded, &self.types, &mut |write| {
-            if self.admits_write(write) {
-                each(write);
+        type_filter::for_each_write(decoded, &self.types, &mut |write| {
+            if self.matches_write(write) {
+                visit(write);
             }
         });
     }
 
-    pub(super) fn admits_write(&self, write: Write<'_>) -> bool {
+    pub(super) fn matches_write(&self, write: KeyWrite<'_>) -> bool {
         match write {
-            Write::Key { key, .. } => self.admits_key(key),
-            Write::Range { from, to } => {
-                let overlaps = |keys: &KeyRange| {
-                    keys.to().is_none_or(|end| from < end) && (to.is_empty() || keys.from() < to)
+            KeyWrite::Key { key, .. } => self.matches_key(key),
+            KeyWrite::Range { from, to } => {
+                let overlaps = |range: &KeyRange| {
+                    range.end().is_none_or(|end| from < end)
+                        && (to.is_empty() || range.start() < to)
                 };
                 self.keys.is_empty() || self.keys.iter().any(overlaps)
             }
         }
     }
 
-    pub(super) fn admits_key(&self, key: &[u8]) -> bool {
-        self.keys.is_empty() || self.keys.iter().any(|keys| keys.contains(key))
+    pub(super) fn matches_key(&self, key: &[u8]) -> bool {
+        self.keys.is_empty() || self.keys.iter().any(|range| range.contains(key))
     }
 
-    pub(in crate::commands) fn asks_for_expiries(&self) -> bool {
-        self.types.iter().any(|name| name == EXPIRED)
+    pub(in crate::commands) fn requests_expiries(&self) -> bool {
+        self.types.iter().any(|name| name == EXPIRED_TYPE)
     }
 
     /// An expiry has no user.
-    pub(super) fn admits_expiries(&self) -> bool {
-        self.users.is_empty() && (self.types.is_empty() || self.asks_for_expiries())
+    pub(super) fn matches_expiries(&self) -> bool {
+        self.users.is_empty() && (self.types.is_empty() || self.requests_expiries())
     }
 }

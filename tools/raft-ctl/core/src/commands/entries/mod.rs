@@ -1,29 +1,29 @@
 //! Chooses and prints entries, whether they come from a node's log or from an archive.
 //!
-//! An entry is [`Decoded`], passes a [`Selector`], which filters it and finds out what it has done, and
-//! goes to a [`Printer`].
+//! An entry is [`DecodedEntry`], passes a [`EntrySelector`], which filters it and finds out what it has done, and
+//! goes to a [`EntryPrinter`].
 
-mod blind_spots;
 mod command;
 mod decoded;
+mod duplicates;
 mod executed;
 mod filter;
+mod filter_warnings;
 mod flush;
-mod housekeeping;
+mod internal;
 mod layout;
 mod printer;
-mod repeats;
 mod replay;
 mod selected;
 mod selector;
 mod style;
-mod types;
+mod type_filter;
 
-pub(super) use self::blind_spots::BlindSpots;
-pub(super) use self::decoded::{Decoded, Write};
-pub(super) use self::filter::{Date, Filter};
-pub(super) use self::layout::Layout;
-pub(super) use self::printer::{Printer, UNDATED_NOTE};
-pub(super) use self::replay::Replay;
-pub(super) use self::selected::Selected;
-pub(super) use self::selector::Selector;
+pub(super) use self::decoded::{DecodedEntry, KeyWrite};
+pub(super) use self::filter::{EntryDate, EntryFilter};
+pub(super) use self::filter_warnings::FilterWarnings;
+pub(super) use self::layout::ColumnLayout;
+pub(super) use self::printer::{EntryPrinter, UNDATED_NOTE};
+pub(super) use self::replay::EntryReplayer;
+pub(super) use self::selected::SelectedEntry;
+pub(super) use self::selector::EntrySelector;

@@ -1,15 +1,15 @@
 //! Prints selected entries, one per line, and explains the marks that it has used.
 
 use raft_model::{EntryKind, Index};
-use raft_storage::PlacedEntry;
+use raft_storage::LocatedEntry;
 
-use super::decoded::Body;
-use super::executed::{Part, parts};
-use super::filter::{EXPIRED, Filter};
-use super::flush::Flush;
-use super::layout::Layout;
-use super::selected::Selected;
-use super::style::Style;
+use super::decoded::EntryBody;
+use super::executed::{DisplayItem, display_items};
+use super::filter::{EXPIRED_TYPE, EntryFilter};
+use super::flush::FlushSummary;
+use super::layout::ColumnLayout;
+use super::selected::SelectedEntry;
+use super::style::LineStyle;
 use crate::error::CliError;
 use crate::output::{self, Output, WARN, styled};
 
@@ -20,186 +20,192 @@ const UNCERTAIN_NOTE: &str =
     "note: ? marks a write that may have failed; --replay shows the outcome";
 
 /// The pages of one flush follow each other within this time.
-const MAX_FLUSH_PAUSE_MS: u64 = 1000;
+const MAX_FLUSH_PAGE_GAP_MS: u64 = 1000;
 
 /// The most lines that wait for the end of a flush.
-const MAX_HELD_LINES: usize = 1000;
+const MAX_DEFERRED_LINES: usize = 1000;
 
-pub(in crate::commands) struct Printer {
-    layout: Layout,
-    filter: Filter,
-    flush: Option<OpenFlush>,
+pub(in crate::commands) struct EntryPrinter {
+    layout: ColumnLayout,
+    filter: EntryFilter,
+    pending_flush: Option<PendingFlush>,
     /// The notes that the lines so far need, and how many of them were printed.
     notes: Vec<&'static str>,
     printed_notes: usize,
 }
 
 /// The line of a flush that further entries may continue.
-struct OpenFlush {
-    head: String,
+struct PendingFlush {
+    prefix: String,
     user: String,
-    deleted: Flush,
+    summary: FlushSummary,
     /// The last entry, if there are several.
-    last: Option<Index>,
+    last_index: Option<Index>,
     date_ms: u64,
     /// The lines of the checkpoints between its pages.
-    held_lines: Vec<String>,
+    deferred_lines: Vec<String>,
 }
 
-impl Printer {
-    pub(in crate::commands) const fn new(layout: Layout, filter: Filter) -> Printer {
-        Printer { layout, filter, flush: None, notes: Vec::new(), printed_notes: 0 }
+impl EntryPrinter {
+    pub(in crate::commands) const fn new(
+        layout: ColumnLayout,
+        filter: EntryFilter,
+    ) -> EntryPrinter {
+        EntryPrinter { layout, filter, pending_flush: None, notes: Vec::new(), printed_notes: 0 }
     }
 
     pub(in crate::commands) fn print<'a>(
         &mut self,
-        selected: &Selected<'a>,
-        placed: Option<PlacedEntry<'a>>,
+        selected: &SelectedEntry<'a>,
+        located: Option<LocatedEntry<'a>>,
         out: &mut Output,
     ) -> Result<(), CliError> {
         if out.is_json() {
-            return out.json(&selected.object(placed));
+            return out.print_json(&selected.to_json(located));
         }
-        if selected.date.known().is_none() {
-            self.note(UNDATED_NOTE);
+        if selected.date.wall_clock().is_none() {
+            self.add_note(UNDATED_NOTE);
         }
-        let Some(replayed) = &selected.replayed else {
-            return self.print_entry(selected, placed, out);
+        let Some(result) = &selected.replay_result else {
+            return self.print_entry(selected, located, out);
         };
-        let [before, after] = &replayed.expired;
-        let head = self.layout.head(selected, placed, EXPIRED);
-        self.print_expired(&head, before, out)?;
-        if selected.is_wanted {
-            self.print_entry(selected, placed, out)?;
+        let [before, after] = &result.expired;
+        let prefix = self.layout.line_prefix(selected, located, EXPIRED_TYPE);
+        self.print_expired(&prefix, before, out)?;
+        if selected.matches_filter {
+            self.print_entry(selected, located, out)?;
         }
-        self.print_expired(&head, after, out)
+        self.print_expired(&prefix, after, out)
     }
 
     /// Says in their place what has happened to entries that can't be printed.
-    pub(in crate::commands) fn remark(
+    pub(in crate::commands) fn print_gap(
         &mut self,
         (first, last): (Index, Index),
-        what: &str,
+        reason: &str,
         out: &mut Output,
     ) -> Result<(), CliError> {
         let text = match first == last {
-            true => format!("entry {first}: {what}"),
-            false => format!("entries {first}..{last}: {what}"),
+            true => format!("entry {first}: {reason}"),
+            false => format!("entries {first}..{last}: {reason}"),
         };
         if out.is_json() {
-            output::note(&format!("{} {text}", styled(WARN, "warning:")));
+            output::print_note(&format!("{} {text}", styled(WARN, "warning:")));
             return Ok(());
         }
-        self.end_flush(out)?;
-        out.line(styled(WARN, format!("# {text}")))
+        self.print_pending_flush(out)?;
+        out.print_line(styled(WARN, format!("# {text}")))
     }
 
     /// Prints all that is held back. More entries may follow.
     pub(in crate::commands) fn finish(&mut self, out: &mut Output) -> Result<(), CliError> {
-        self.end_flush(out)?;
+        self.print_pending_flush(out)?;
         out.flush()?;
-        self.notes[self.printed_notes..].iter().copied().for_each(output::note);
+        self.notes[self.printed_notes..].iter().copied().for_each(output::print_note);
         self.printed_notes = self.notes.len();
         Ok(())
     }
 
     fn print_entry(
         &mut self,
-        selected: &Selected<'_>,
-        placed: Option<PlacedEntry<'_>>,
+        selected: &SelectedEntry<'_>,
+        located: Option<LocatedEntry<'_>>,
         out: &mut Output,
     ) -> Result<(), CliError> {
         let mut type_name = selected.decoded.type_name();
         if selected.is_uncertain() {
             type_name += "?";
-            self.note(UNCERTAIN_NOTE);
+            self.add_note(UNCERTAIN_NOTE);
         }
-        let head = self.layout.head(selected, placed, &type_name);
-        if let Some(page) = self.flush_page(selected) {
-            return self.add_flush_page(head, page, selected, out);
+        let prefix = self.layout.line_prefix(selected, located, &type_name);
+        if let Some(page) = self.parse_flush_page(selected) {
+            return self.add_flush_page(prefix, page, selected, out);
         }
-        let line = self.line(&head, |style| selected.text(style));
-        if let Some(flush) = &mut self.flush
+        let line = self.format_line(&prefix, |style| selected.to_text(style));
+        if let Some(flush) = &mut self.pending_flush
             && selected.decoded.entry.kind() == EntryKind::CHECKPOINT
-            && flush.held_lines.len() < MAX_HELD_LINES
+            && flush.deferred_lines.len() < MAX_DEFERRED_LINES
         {
-            flush.held_lines.push(line);
+            flush.deferred_lines.push(line);
             return Ok(());
         }
-        self.end_flush(out)?;
-        out.line(line)
+        self.print_pending_flush(out)?;
+        out.print_line(line)
     }
 
     fn print_expired(
         &mut self,
-        head: &str,
+        prefix: &str,
         keys: &[Vec<u8>],
         out: &mut Output,
     ) -> Result<(), CliError> {
         for key in keys {
-            self.end_flush(out)?;
-            out.line(self.line(head, |style| style.quoted(key)))?;
+            self.print_pending_flush(out)?;
+            out.print_line(self.format_line(prefix, |style| style.quote(key)))?;
         }
         Ok(())
     }
 
     /// The deletions of an entry that has nothing but a flush.
-    fn flush_page(&self, selected: &Selected<'_>) -> Option<Flush> {
-        let Body::Executed(executed) = &selected.decoded.body else { return None };
-        match <[Part<'_>; 1]>::try_from(parts(executed, &self.filter)) {
-            Ok([Part::Flush(page)]) => Some(page),
+    fn parse_flush_page(&self, selected: &SelectedEntry<'_>) -> Option<FlushSummary> {
+        let EntryBody::Executed(executed) = &selected.decoded.body else { return None };
+        match <[DisplayItem<'_>; 1]>::try_from(display_items(executed, &self.filter)) {
+            Ok([DisplayItem::Flush(page)]) => Some(page),
             _ => None,
         }
     }
 
     fn add_flush_page(
         &mut self,
-        head: String,
-        page: Flush,
-        selected: &Selected<'_>,
+        prefix: String,
+        page: FlushSummary,
+        selected: &SelectedEntry<'_>,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let user = selected.user_text();
+        let user = selected.user_prefix();
         let date_ms = selected.date.estimate().0;
-        if let Some(flush) = &mut self.flush
+        if let Some(flush) = &mut self.pending_flush
             && flush.user == user
-            && flush.date_ms.abs_diff(date_ms) <= MAX_FLUSH_PAUSE_MS
-            && flush.deleted.is_continued_by(&page)
+            && flush.date_ms.abs_diff(date_ms) <= MAX_FLUSH_PAGE_GAP_MS
+            && flush.summary.is_continued_by(&page)
         {
-            flush.deleted.extend(page);
-            flush.last = Some(selected.decoded.entry.id().index);
+            flush.summary.extend(page);
+            flush.last_index = Some(selected.decoded.entry.id().index);
             flush.date_ms = date_ms;
             return Ok(());
         }
-        self.end_flush(out)?;
-        self.flush = Some(OpenFlush {
-            head,
+        self.print_pending_flush(out)?;
+        self.pending_flush = Some(PendingFlush {
+            prefix,
             user,
-            deleted: page,
-            last: None,
+            summary: page,
+            last_index: None,
             date_ms,
-            held_lines: Vec::new(),
+            deferred_lines: Vec::new(),
         });
         Ok(())
     }
 
-    fn end_flush(&mut self, out: &mut Output) -> Result<(), CliError> {
-        let Some(flush) = self.flush.take() else { return Ok(()) };
-        let until = flush.last.map_or_else(String::new, |last| format!(", up to entry {last}"));
-        let text = |style: Style<'_>| format!("{}{}{until}", flush.user, flush.deleted.text(style));
-        out.line(self.line(&flush.head, text))?;
-        flush.held_lines.iter().try_for_each(|line| out.line(line))
+    fn print_pending_flush(&mut self, out: &mut Output) -> Result<(), CliError> {
+        let Some(flush) = self.pending_flush.take() else { return Ok(()) };
+        let suffix =
+            flush.last_index.map_or_else(String::new, |last| format!(", up to entry {last}"));
+        let format_data = |style: LineStyle<'_>| {
+            format!("{}{}{suffix}", flush.user, flush.summary.to_text(style))
+        };
+        out.print_line(self.format_line(&flush.prefix, format_data))?;
+        flush.deferred_lines.iter().try_for_each(|line| out.print_line(line))
     }
 
-    fn line(&self, head: &str, data: impl FnOnce(Style<'_>) -> String) -> String {
-        let style = Style { room: self.layout.room_after(head), filter: &self.filter };
-        match style.shortened(data(style)) {
-            data if data.is_empty() => head.trim_end().to_owned(),
-            data => format!("{head}{data}"),
+    fn format_line(&self, prefix: &str, data: impl FnOnce(LineStyle<'_>) -> String) -> String {
+        let style = LineStyle { max_width: self.layout.data_width(prefix), filter: &self.filter };
+        match style.truncate(data(style)) {
+            data if data.is_empty() => prefix.trim_end().to_owned(),
+            data => format!("{prefix}{data}"),
         }
     }
 
-    fn note(&mut self, note: &'static str) {
+    fn add_note(&mut self, note: &'static str) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }

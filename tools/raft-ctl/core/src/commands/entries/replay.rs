@@ -3,21 +3,21 @@
 use bytes::BytesMut;
 use raft_model::{EntryKind, Index, LogId};
 use raft_state::kv::{
-    Answer, Applied, EventKind, FOREIGN_SESSION_ANSWER, Machine, PermissionChange,
+    ApplyResult, EventKind, FOREIGN_SESSION_RESPONSE, Machine, PermissionChange, Response,
 };
 
-use super::decoded::{Body, Decoded};
-use crate::commands::snapshot::state::not_the_store;
+use super::decoded::{DecodedEntry, EntryBody};
+use crate::commands::snapshot::state::custom_machine_error;
 use crate::error::CliError;
 
-pub(in crate::commands) struct Replay {
+pub(in crate::commands) struct EntryReplayer {
     machine: Machine,
-    answer: BytesMut,
+    response: BytesMut,
 }
 
 /// What an entry has done.
-pub(super) struct Replayed {
-    pub(super) verdict: Verdict,
+pub(super) struct ReplayResult {
+    pub(super) outcome: EntryOutcome,
     /// The writes of a command. Executed entries have theirs in the log.
     pub(super) changes: Vec<KeyChange>,
     /// The keys that have expired before the entry's own work, and after it.
@@ -25,14 +25,14 @@ pub(super) struct Replayed {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum EntryOutcome {
     Applied,
     /// A comparison has failed, or the key was absent.
     Unchanged,
     /// With the name of the reason.
-    Refused(&'static str),
+    Rejected(&'static str),
     /// This earlier entry has carried the request out.
-    Repeats(Index),
+    DuplicateOf(Index),
 }
 
 pub(super) struct KeyChange {
@@ -42,73 +42,80 @@ pub(super) struct KeyChange {
     pub(super) value: Option<Vec<u8>>,
 }
 
-impl Replay {
-    pub(in crate::commands) fn new(machine: Machine) -> Replay {
-        Replay { machine, answer: BytesMut::new() }
+impl EntryReplayer {
+    pub(in crate::commands) fn new(machine: Machine) -> EntryReplayer {
+        EntryReplayer { machine, response: BytesMut::new() }
     }
 
     /// The last entry that the state has.
-    pub(in crate::commands) fn applied(&self) -> LogId {
+    pub(in crate::commands) fn last_applied(&self) -> LogId {
         self.machine.applied()
     }
 
     /// Applies the next entry.
-    pub(super) fn apply(&mut self, decoded: &Decoded<'_>) -> Result<Replayed, CliError> {
-        if let Body::Own { machine, .. } = decoded.body {
-            return Err(not_the_store(machine));
+    pub(super) fn apply(&mut self, decoded: &DecodedEntry<'_>) -> Result<ReplayResult, CliError> {
+        if let EntryBody::Custom { machine, .. } = decoded.body {
+            return Err(custom_machine_error(machine));
         }
-        self.answer.clear();
-        let applied = self.machine.apply(decoded.entry, &mut self.answer).map_err(|error| {
-            CliError::usage(format!("the replay has failed: {error}"))
-                .hint("use the raft-ctl of the version that the nodes run")
-        })?;
+        self.response.clear();
+        let apply_result =
+            self.machine.apply(decoded.entry, &mut self.response).map_err(|error| {
+                CliError::usage(format!("the replay has failed: {error}"))
+                    .hint("use the raft-ctl of the version that the nodes run")
+            })?;
         let changes = match decoded.body {
-            Body::Command(_) => {
-                self.machine.changes(decoded.entry).filter_map(KeyChange::of).collect()
+            EntryBody::Command(_) => {
+                self.machine.changes(decoded.entry).filter_map(KeyChange::from_event).collect()
             }
             _ => Vec::new(),
         };
-        let mut asks_for_writes = false;
-        if let Body::Command(_) = decoded.body {
-            decoded.each_write(&mut |_| asks_for_writes = true);
+        let mut has_writes = false;
+        if let EntryBody::Command(_) = decoded.body {
+            decoded.for_each_write(&mut |_| has_writes = true);
         }
-        let verdict = match (applied, self.refusal(decoded, &changes)) {
-            (Applied::Answered { id }, _) if id != decoded.entry.id() => Verdict::Repeats(id.index),
-            (_, Some(reason)) => Verdict::Refused(reason),
-            _ if asks_for_writes && changes.is_empty() => Verdict::Unchanged,
-            _ => Verdict::Applied,
+        let outcome = match (apply_result, self.rejection_reason(decoded, &changes)) {
+            (ApplyResult::Answered { id }, _) if id != decoded.entry.id() => {
+                EntryOutcome::DuplicateOf(id.index)
+            }
+            (_, Some(reason)) => EntryOutcome::Rejected(reason),
+            _ if has_writes && changes.is_empty() => EntryOutcome::Unchanged,
+            _ => EntryOutcome::Applied,
         };
         let (before, after) = self.machine.expired();
         let expired = [before.map(<[u8]>::to_vec).collect(), after.map(<[u8]>::to_vec).collect()];
-        Ok(Replayed { verdict, changes, expired })
+        Ok(ReplayResult { outcome, changes, expired })
     }
 
-    fn refusal(&self, decoded: &Decoded<'_>, changes: &[KeyChange]) -> Option<&'static str> {
+    fn rejection_reason(
+        &self,
+        decoded: &DecodedEntry<'_>,
+        changes: &[KeyChange],
+    ) -> Option<&'static str> {
         if decoded.entry.kind() == EntryKind::PERMISSIONS {
-            let outcome = PermissionChange::decode_answer(&self.answer).ok()?;
-            return outcome.err().map(|refusal| refusal.name());
+            let outcome = PermissionChange::decode_response(&self.response).ok()?;
+            return outcome.err().map(|rejection| rejection.name());
         }
-        if self.answer == FOREIGN_SESSION_ANSWER {
+        if self.response == FOREIGN_SESSION_RESPONSE {
             return Some("permission_denied");
         }
         // The leader logs only effects that happen. Their answer is a refusal if it is too long to keep.
-        if matches!(decoded.body, Body::Executed(_)) || !changes.is_empty() {
+        if matches!(decoded.body, EntryBody::Executed(_)) || !changes.is_empty() {
             return None;
         }
-        refusal_in(&Answer::decode(&self.answer).ok()?)
+        find_rejection(&Response::decode(&self.response).ok()?)
     }
 }
 
-fn refusal_in(answer: &Answer<'_>) -> Option<&'static str> {
-    match answer {
-        Answer::Refused(refusal) => Some(refusal.name()),
-        Answer::Transacted { answers, .. } => answers.iter().find_map(refusal_in),
+fn find_rejection(response: &Response<'_>) -> Option<&'static str> {
+    match response {
+        Response::Refused(rejection) => Some(rejection.name()),
+        Response::Transacted { answers, .. } => answers.iter().find_map(find_rejection),
         _ => None,
     }
 }
 
 impl KeyChange {
-    fn of((key, event): (&[u8], Option<EventKind<'_>>)) -> Option<KeyChange> {
+    fn from_event((key, event): (&[u8], Option<EventKind<'_>>)) -> Option<KeyChange> {
         let (type_name, value) = match event {
             Some(EventKind::Put { value, .. }) => ("put", Some(value.into_owned())),
             Some(EventKind::Deleted) => ("del", None),

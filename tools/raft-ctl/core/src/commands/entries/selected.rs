@@ -2,34 +2,34 @@
 
 use raft_model::{EntryRef, Index};
 use raft_state::kv::{Command, Operation};
-use raft_storage::PlacedEntry;
+use raft_storage::LocatedEntry;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::decoded::{Body, Decoded};
-use super::filter::Date;
-use super::housekeeping::Content;
-use super::replay::{KeyChange, Replayed, Verdict};
-use super::style::Style;
+use super::decoded::{DecodedEntry, EntryBody};
+use super::filter::EntryDate;
+use super::internal::EntryDescription;
+use super::replay::{EntryOutcome, KeyChange, ReplayResult};
+use super::style::LineStyle;
 use super::{command, executed};
 use crate::archive::WallTime;
 use crate::output::{self, Blob};
 
-pub(in crate::commands) struct Selected<'a> {
-    pub(in crate::commands) decoded: Decoded<'a>,
-    pub(in crate::commands) date: Date,
+pub(in crate::commands) struct SelectedEntry<'a> {
+    pub(in crate::commands) decoded: DecodedEntry<'a>,
+    pub(in crate::commands) date: EntryDate,
     /// An earlier entry with the same request.
-    pub(super) repeats: Option<Index>,
+    pub(super) duplicate_of: Option<Index>,
     /// Whether an earlier entry has asked to close its session.
-    pub(super) follows_closing: bool,
-    pub(super) replayed: Option<Replayed>,
+    pub(super) is_session_closed: bool,
+    pub(super) replay_result: Option<ReplayResult>,
     /// False if it was selected only for the keys that have expired with it.
-    pub(super) is_wanted: bool,
+    pub(super) matches_filter: bool,
 }
 
 /// An entry, as `--json` prints it.
 #[derive(Serialize)]
-pub(in crate::commands) struct EntryObject<'a> {
+pub(in crate::commands) struct EntryJson<'a> {
     index: u64,
     term: u64,
     /// Log time in a node's log, and the date in an archive.
@@ -39,14 +39,14 @@ pub(in crate::commands) struct EntryObject<'a> {
     #[serde(rename = "type")]
     type_name: String,
     #[serde(flatten)]
-    stored: Option<StoredObject<'a>>,
+    stored: Option<StorageJson<'a>>,
     #[serde(flatten)]
     fields: Map<String, Value>,
 }
 
 /// What only the entries of a node's log have.
 #[derive(Serialize)]
-struct StoredObject<'a> {
+struct StorageJson<'a> {
     bytes: usize,
     crc: String,
     segment: &'a str,
@@ -55,92 +55,99 @@ struct StoredObject<'a> {
     date: Option<WallTime>,
 }
 
-impl<'a> Selected<'a> {
+impl<'a> SelectedEntry<'a> {
     /// An entry on its own, whose outcome is unknown.
-    pub(in crate::commands) fn alone(entry: EntryRef<'a>, date: Date) -> Selected<'a> {
-        Selected {
-            decoded: Decoded::of(entry),
+    pub(in crate::commands) fn without_outcome(
+        entry: EntryRef<'a>,
+        date: EntryDate,
+    ) -> SelectedEntry<'a> {
+        SelectedEntry {
+            decoded: DecodedEntry::new(entry),
             date,
-            repeats: None,
-            follows_closing: false,
-            replayed: None,
-            is_wanted: true,
+            duplicate_of: None,
+            is_session_closed: false,
+            replay_result: None,
+            matches_filter: true,
         }
     }
 
     /// Whether only a replay can tell if its writes have happened.
     pub(super) fn is_uncertain(&self) -> bool {
-        self.replayed.is_none()
-            && self.repeats.is_none()
-            && (self.follows_closing || self.decoded.is_conditional())
+        self.replay_result.is_none()
+            && self.duplicate_of.is_none()
+            && (self.is_session_closed || self.decoded.is_conditional())
     }
 
-    pub(in crate::commands) fn object(&self, placed: Option<PlacedEntry<'a>>) -> EntryObject<'a> {
+    pub(in crate::commands) fn to_json(&self, located: Option<LocatedEntry<'a>>) -> EntryJson<'a> {
         let entry = self.decoded.entry;
-        let time_nanoseconds = placed.map(|_| entry.time().0);
-        EntryObject {
+        let time_nanoseconds = located.map(|_| entry.time().0);
+        EntryJson {
             index: entry.id().index.0,
             term: entry.id().term.0,
-            time: time_nanoseconds.map_or(self.date.estimate(), WallTime::of_nanos),
+            time: time_nanoseconds.map_or(self.date.estimate(), WallTime::from_nanos),
             time_nanoseconds,
             type_name: self.decoded.type_name().into_owned(),
-            stored: placed.map(|placed| StoredObject {
+            stored: located.map(|located| StorageJson {
                 bytes: entry.bytes().len(),
                 crc: format!("{:08x}", entry.checksum()),
-                segment: placed.segment,
-                offset: placed.offset,
-                ends_block: placed.ends_block,
-                date: self.date.known(),
+                segment: located.segment,
+                offset: located.offset,
+                ends_block: located.ends_block,
+                date: self.date.wall_clock(),
             }),
-            fields: self.fields(),
+            fields: self.json_fields(),
         }
     }
 
     /// The keys of its JSON that depend on its type.
-    pub(in crate::commands) fn fields(&self) -> Map<String, Value> {
+    pub(in crate::commands) fn json_fields(&self) -> Map<String, Value> {
         let mut fields = match &self.decoded.body {
-            Body::Command(command) => command::json(command),
-            Body::Executed(executed) => executed::json(executed),
-            Body::Own { machine, command, .. } => command::own_json(machine, command),
-            Body::Housekeeping => Content::of(self.decoded.entry).fields,
+            EntryBody::Command(command) => command::to_json(command),
+            EntryBody::Executed(executed) => executed::to_json(executed),
+            EntryBody::Custom { machine, command, .. } => command::custom_json(machine, command),
+            EntryBody::Internal => EntryDescription::from_entry(self.decoded.entry).fields,
         };
         if let Some(user) = self.decoded.user {
             fields["user"] = json!(user);
         }
-        if let Some(part) = self.decoded.session() {
-            fields["session"] = json!(Blob(part.id.name));
-            fields["opened_at"] = json!(part.id.opened_at.0);
-            fields["number"] = json!(part.number);
-            fields["lowest"] = json!(part.lowest);
+        if let Some(header) = self.decoded.session() {
+            fields["session"] = json!(Blob(header.id.name));
+            fields["opened_at"] = json!(header.id.opened_at.0);
+            fields["number"] = json!(header.number);
+            fields["lowest"] = json!(header.lowest);
         }
-        if let Some(first) = self.repeats {
-            fields["repeats"] = json!(first.0);
+        if let Some(first_index) = self.duplicate_of {
+            fields["repeats"] = json!(first_index.0);
         }
-        if let Some(replayed) = &self.replayed {
-            add_outcome(replayed, &mut fields);
+        if let Some(result) = &self.replay_result {
+            add_outcome_fields(result, &mut fields);
         }
         let Value::Object(fields) = fields else { unreachable!("fields are an object") };
         fields
     }
 
     /// `ann: ` for an entry of that user.
-    pub(super) fn user_text(&self) -> String {
+    pub(super) fn user_prefix(&self) -> String {
         self.decoded.user.map_or_else(String::new, |user| format!("{user}: "))
     }
 
     /// The user, the outcome unless it is the expected one, the content, and the session if there is room.
-    pub(super) fn text(&self, style: Style<'_>) -> String {
-        let mut text = self.user_text();
-        text += &match (self.repeats, self.verdict(style)) {
-            (Some(first), _) => format!("REPEATS {first}: "),
-            (_, Some(Verdict::Refused(reason))) => format!("REFUSED ({reason}): "),
-            (_, Some(Verdict::Unchanged)) => "UNCHANGED: ".to_owned(),
+    pub(super) fn to_text(&self, style: LineStyle<'_>) -> String {
+        let mut text = self.user_prefix();
+        text += &match (self.duplicate_of, self.outcome(style)) {
+            (Some(first_index), _) => format!("REPEATS {first_index}: "),
+            (_, Some(EntryOutcome::Rejected(reason))) => format!("REFUSED ({reason}): "),
+            (_, Some(EntryOutcome::Unchanged)) => "UNCHANGED: ".to_owned(),
             _ => String::new(),
         };
-        text += &self.content_text(style.beside(&text));
-        if let Some(part) = self.decoded.session() {
-            let session = format!("  [{} #{}]", output::quoted(part.id.name), part.number);
-            if style.beside(&text).room.is_none_or(|room| room >= output::columns(&session)) {
+        text += &self.content_text(style.reserve_for(&text));
+        if let Some(header) = self.decoded.session() {
+            let session = format!("  [{} #{}]", output::quote(header.id.name), header.number);
+            if style
+                .reserve_for(&text)
+                .max_width
+                .is_none_or(|width| width >= output::display_width(&session))
+            {
                 text += &session;
             }
         }
@@ -148,63 +155,65 @@ impl<'a> Selected<'a> {
     }
 
     /// The outcome for the wanted keys.
-    fn verdict(&self, style: Style<'_>) -> Option<Verdict> {
-        let replayed = self.replayed.as_ref()?;
-        let changes_only_others =
-            !replayed.changes.is_empty() && self.changes(style).next().is_none();
-        Some(if changes_only_others { Verdict::Unchanged } else { replayed.verdict })
+    fn outcome(&self, style: LineStyle<'_>) -> Option<EntryOutcome> {
+        let result = self.replay_result.as_ref()?;
+        let only_other_keys_changed =
+            !result.changes.is_empty() && self.matching_changes(style).next().is_none();
+        Some(if only_other_keys_changed { EntryOutcome::Unchanged } else { result.outcome })
     }
 
-    fn changes(&self, style: Style<'_>) -> impl Iterator<Item = &KeyChange> {
-        let all = self.replayed.iter().flat_map(|replayed| &replayed.changes);
-        all.filter(move |change| style.filter.admits_key(&change.key))
+    fn matching_changes(&self, style: LineStyle<'_>) -> impl Iterator<Item = &KeyChange> {
+        let changes = self.replay_result.iter().flat_map(|result| &result.changes);
+        changes.filter(move |change| style.filter.matches_key(&change.key))
     }
 
-    fn content_text(&self, style: Style<'_>) -> String {
-        let first_change = self.changes(style).next();
+    fn content_text(&self, style: LineStyle<'_>) -> String {
+        let first_change = self.matching_changes(style).next();
         match (&self.decoded.body, first_change) {
             // Some of its steps may have failed, so it is shown by its result.
-            (Body::Command(Command::Transact { .. }), Some(_)) => {
-                style.joined(self.changes(style).map(|change| change_text(change, style.half())))
-            }
+            (EntryBody::Command(Command::Transact { .. }), Some(_)) => style.join(
+                self.matching_changes(style).map(|change| change_text(change, style.half_width())),
+            ),
             (
-                Body::Command(
+                EntryBody::Command(
                     command @ Command::Change { operation: Operation::Increment { .. }, .. },
                 ),
                 Some(KeyChange { value: Some(sum), .. }),
-            ) => format!("{} = {}", command::text(command, style), output::escaped(sum)),
-            (Body::Command(command), _) => command::text(command, style),
-            (Body::Executed(executed), _) => {
-                executed::text(executed, self.decoded.entry.time(), style)
+            ) => format!("{} = {}", command::to_text(command, style), output::escape_bytes(sum)),
+            (EntryBody::Command(command), _) => command::to_text(command, style),
+            (EntryBody::Executed(executed), _) => {
+                executed::to_text(executed, self.decoded.entry.time(), style)
             }
-            (Body::Own { machine, command, .. }, _) => command::own_text(machine, command),
-            (Body::Housekeeping, _) => Content::of(self.decoded.entry).text,
+            (EntryBody::Custom { machine, command, .. }, _) => {
+                command::custom_text(machine, command)
+            }
+            (EntryBody::Internal, _) => EntryDescription::from_entry(self.decoded.entry).text,
         }
     }
 }
 
-fn change_text(change: &KeyChange, style: Style<'_>) -> String {
-    let text = format!("{} {}", change.type_name, style.quoted(&change.key));
+fn change_text(change: &KeyChange, style: LineStyle<'_>) -> String {
+    let text = format!("{} {}", change.type_name, style.quote(&change.key));
     match &change.value {
-        Some(value) => format!("{text} {}", style.quoted(value)),
+        Some(value) => format!("{text} {}", style.quote(value)),
         None => text,
     }
 }
 
-fn add_outcome(replayed: &Replayed, fields: &mut Value) {
-    fields["result"] = json!(match replayed.verdict {
-        Verdict::Applied => "applied",
-        Verdict::Unchanged => "unchanged",
-        Verdict::Refused(_) => "refused",
-        Verdict::Repeats(_) => "repeated",
+fn add_outcome_fields(result: &ReplayResult, fields: &mut Value) {
+    fields["result"] = json!(match result.outcome {
+        EntryOutcome::Applied => "applied",
+        EntryOutcome::Unchanged => "unchanged",
+        EntryOutcome::Rejected(_) => "refused",
+        EntryOutcome::DuplicateOf(_) => "repeated",
     });
-    if let Verdict::Refused(reason) = replayed.verdict {
+    if let EntryOutcome::Rejected(reason) = result.outcome {
         fields["reason"] = json!(reason);
     }
     let change_json = |change: &KeyChange| {
         let value = change.value.as_deref().map(Blob);
         json!({ "type": change.type_name, "key": Blob(&change.key), "value": value })
     };
-    fields["changes"] = replayed.changes.iter().map(change_json).collect();
-    fields["expired"] = replayed.expired.iter().flatten().map(|key| json!(Blob(key))).collect();
+    fields["changes"] = result.changes.iter().map(change_json).collect();
+    fields["expired"] = result.expired.iter().flatten().map(|key| json!(Blob(key))).collect();
 }

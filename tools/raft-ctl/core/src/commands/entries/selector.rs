@@ -3,93 +3,107 @@
 use raft_model::{EntryRef, Index};
 use raft_state::kv::Command;
 
-use super::blind_spots::BlindSpots;
-use super::decoded::{Body, Decoded};
-use super::filter::{Date, Filter};
-use super::repeats::{REMEMBERED_REQUESTS, Repeats};
-use super::replay::{Replay, Replayed, Verdict};
-use super::selected::Selected;
+use super::decoded::{DecodedEntry, EntryBody};
+use super::duplicates::{DUPLICATE_WINDOW, DuplicateDetector};
+use super::filter::{EntryDate, EntryFilter};
+use super::filter_warnings::FilterWarnings;
+use super::replay::{EntryOutcome, EntryReplayer, ReplayResult};
+use super::selected::SelectedEntry;
 use crate::error::CliError;
 
-pub(in crate::commands) struct Selector {
-    filter: Filter,
-    repeats: Repeats,
-    replay: Option<Replay>,
-    blind_spots: BlindSpots,
+pub(in crate::commands) struct EntrySelector {
+    filter: EntryFilter,
+    duplicates: DuplicateDetector,
+    replayer: Option<EntryReplayer>,
+    warnings: FilterWarnings,
 }
 
-impl Selector {
+impl EntrySelector {
     pub(in crate::commands) fn new(
-        filter: Filter,
-        replay: Option<Replay>,
-    ) -> Result<Selector, CliError> {
-        if filter.asks_for_expiries() && replay.is_none() {
+        filter: EntryFilter,
+        replayer: Option<EntryReplayer>,
+    ) -> Result<EntrySelector, CliError> {
+        if filter.requests_expiries() && replayer.is_none() {
             return Err(CliError::usage(
                 "--type expired needs --replay: the log has no entry for an expiry",
             ));
         }
-        let repeats = Repeats::default();
-        Ok(Selector { filter, repeats, replay, blind_spots: BlindSpots::default() })
+        let duplicates = DuplicateDetector::default();
+        Ok(EntrySelector { filter, duplicates, replayer, warnings: FilterWarnings::default() })
     }
 
     /// The first entry that it needs to see, in order to know the outcome of the wanted ones.
-    pub(in crate::commands) fn first_needed(&self) -> Index {
-        let first_wanted = *self.filter.indexes.start();
-        match &self.replay {
-            Some(replay) if replay.applied().index < first_wanted => replay.applied().index.next(),
-            _ => Index(first_wanted.0.saturating_sub(REMEMBERED_REQUESTS as u64)),
+    pub(in crate::commands) fn first_required_index(&self) -> Index {
+        let first_requested = *self.filter.indexes.start();
+        match &self.replayer {
+            Some(replayer) if replayer.last_applied().index < first_requested => {
+                replayer.last_applied().index.next()
+            }
+            _ => Index(first_requested.0.saturating_sub(DUPLICATE_WINDOW as u64)),
         }
     }
 
     pub(in crate::commands) fn select<'a>(
         &mut self,
         entry: EntryRef<'a>,
-        date: Date,
-    ) -> Result<Option<Selected<'a>>, CliError> {
+        date: EntryDate,
+    ) -> Result<Option<SelectedEntry<'a>>, CliError> {
         let index = entry.id().index;
-        let decoded = Decoded::of(entry);
-        let mut replayed = self.replay(&decoded)?;
-        let first_attempt =
-            decoded.session().and_then(|part| self.repeats.note(part.id, part.number, index));
-        if let Body::Command(Command::CloseSession(session)) = decoded.body {
-            self.repeats.note_closing(session, index);
+        let decoded = DecodedEntry::new(entry);
+        let mut replay_result = self.replay_entry(&decoded)?;
+        let first_attempt = decoded
+            .session()
+            .and_then(|header| self.duplicates.record_request(header.id, header.number, index));
+        if let EntryBody::Command(Command::CloseSession(session)) = decoded.body {
+            self.duplicates.record_close(session, index);
         }
-        self.blind_spots.observe(&decoded, date);
-        if !self.filter.admits_place(index, date) {
+        self.warnings.observe(&decoded, date);
+        if !self.filter.is_in_range(index, date) {
             return Ok(None);
         }
         let mut has_expiries = false;
-        for keys in replayed.iter_mut().flat_map(|replayed| &mut replayed.expired) {
-            keys.retain(|key| self.filter.admits_expiries() && self.filter.admits_key(key));
+        for keys in replay_result.iter_mut().flat_map(|replay_result| &mut replay_result.expired) {
+            keys.retain(|key| self.filter.matches_expiries() && self.filter.matches_key(key));
             has_expiries |= !keys.is_empty();
         }
-        let repeats = match replayed.as_ref().map(|replayed| replayed.verdict) {
-            Some(Verdict::Repeats(first)) => Some(first),
+        let duplicate_of = match replay_result.as_ref().map(|replay_result| replay_result.outcome) {
+            Some(EntryOutcome::DuplicateOf(first)) => Some(first),
             Some(_) => None,
             None => first_attempt,
         };
-        let is_wanted = self.filter.admits(&decoded);
-        let follows_closing = decoded.session().is_some_and(|part| self.repeats.is_closed(part.id));
-        let selected = Selected { follows_closing, decoded, date, repeats, replayed, is_wanted };
-        Ok((is_wanted || has_expiries).then_some(selected))
+        let matches_filter = self.filter.matches(&decoded);
+        let is_session_closed =
+            decoded.session().is_some_and(|header| self.duplicates.is_closed(header.id));
+        let selected = SelectedEntry {
+            is_session_closed,
+            decoded,
+            date,
+            duplicate_of,
+            replay_result,
+            matches_filter,
+        };
+        Ok((matches_filter || has_expiries).then_some(selected))
     }
 
     /// Says why the filter may have missed entries.
-    pub(in crate::commands) fn warn(&self) {
-        self.blind_spots.warn(&self.filter);
+    pub(in crate::commands) fn print_warnings(&self) {
+        self.warnings.print(&self.filter);
     }
 
-    fn replay(&mut self, decoded: &Decoded<'_>) -> Result<Option<Replayed>, CliError> {
-        let Some(replay) = &mut self.replay else { return Ok(None) };
-        let (applied, id) = (replay.applied(), decoded.entry.id());
+    fn replay_entry(
+        &mut self,
+        decoded: &DecodedEntry<'_>,
+    ) -> Result<Option<ReplayResult>, CliError> {
+        let Some(replayer) = &mut self.replayer else { return Ok(None) };
+        let (applied, id) = (replayer.last_applied(), decoded.entry.id());
         if id.index < applied.index || id == applied {
             return Ok(None);
         }
         if id.index != applied.index.next() {
             log::warn!("the replay ends with entry {}: the next one can't be read", applied.index);
-            self.replay = None;
+            self.replayer = None;
             return Ok(None);
         }
-        replay.apply(decoded).map(Some)
+        replayer.apply(decoded).map(Some)
     }
 }

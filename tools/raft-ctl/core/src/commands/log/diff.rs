@@ -2,195 +2,236 @@
 
 use std::ops::ControlFlow;
 
-use raft_ctl_args::{DiffArgs, Global};
+use raft_ctl_args::{DiffArgs, GlobalArgs};
 use raft_model::{Batch, BootstrapEntry, ClusterId, Index};
-use raft_storage::{Inspection, LogItem};
+use raft_storage::{Inspector, LogItem};
 use serde::Serialize;
 
-use super::Range;
-use super::listing::COMPACTED;
-use super::source::{Source, print_object};
-use crate::commands::entries::{Filter, Layout, Printer, Selected};
+use super::RangeJson;
+use super::listing::COMPACTED_MESSAGE;
+use super::source::{LogSource, print_json_result};
+use crate::commands::entries::{ColumnLayout, EntryFilter, EntryPrinter, SelectedEntry};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
 
 /// The logs are compared in steps of so many entries, which bounds the memory.
-const STEP_ENTRIES: usize = 1 << 17;
+const BATCH_ENTRIES: usize = 1 << 17;
 
 #[derive(Serialize)]
-struct DiffObject {
+struct DiffJson {
     v: u32,
     /// `None` if they have no entry in common, or damage may hide a difference.
     agree: Option<bool>,
     /// The entries that both hold.
     #[serde(flatten)]
-    common: Range,
-    difference: Option<Difference>,
-    logs: [Range; 2],
+    common: RangeJson,
+    difference: Option<Divergence>,
+    logs: [RangeJson; 2],
     #[serde(skip_serializing_if = "Option::is_none")]
     different_clusters: Option<[String; 2]>,
 }
 
 /// The first entry that differs.
 #[derive(Clone, Copy, Serialize)]
-struct Difference {
+struct Divergence {
     index: u64,
     terms: [u64; 2],
 }
 
 /// Stands for an entry. The checksum covers all of it, including its time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Fingerprint {
+struct EntryFingerprint {
     index: Index,
     term: u64,
     checksum: u32,
 }
 
-pub(super) fn run(args: &DiffArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
-    let sources = [Source::at(args.dir.clone())?, Source::open(args.other.as_deref(), global)?];
+pub(super) fn run(
+    args: &DiffArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let sources =
+        [LogSource::from_path(args.dir.clone())?, LogSource::open(args.other.as_deref(), global)?];
     let logs = sources.each_ref().map(|source| source.view.range());
-    let common = logs[0].zip(logs[1]).map(|(one, other)| (one.0.max(other.0), one.1.min(other.1)));
+    let common =
+        logs[0].zip(logs[1]).map(|(left, right)| (left.0.max(right.0), left.1.min(right.1)));
     let common = common.filter(|(first, last)| first <= last);
     let difference = match common {
-        Some(range) => first_difference(&sources, range)?,
+        Some(range) => find_divergence(&sources, range)?,
         None => None,
     };
-    let different_clusters = different_clusters(&sources)?.map(|ids| ids.map(|id| id.to_string()));
-    let differ = difference.is_some() || different_clusters.is_some();
-    let outcome = match sources.each_ref().map(Source::check) {
-        [Err(one), Err(other)] => Err(one.detail(other.summary())),
-        [one, other] => one.and(other).map(|()| if differ { Exit::Negative } else { Exit::Done }),
+    let different_clusters =
+        find_cluster_mismatch(&sources)?.map(|ids| ids.map(|id| id.to_string()));
+    let logs_differ = difference.is_some() || different_clusters.is_some();
+    let outcome = match sources.each_ref().map(LogSource::check_integrity) {
+        [Err(left), Err(right)] => Err(left.detail(right.summary())),
+        [left, right] => {
+            left.and(right).map(|()| if logs_differ { Exit::NegativeResult } else { Exit::Success })
+        }
     };
     if out.is_json() {
-        let is_known = differ || (common.is_some() && outcome.is_ok());
-        let agree = is_known.then_some(!differ);
-        let common = Range::of(common);
-        let logs = logs.map(Range::of);
-        let object = DiffObject { v: VERSION, agree, common, difference, logs, different_clusters };
-        return print_object(&object, outcome, out);
+        let is_known = logs_differ || (common.is_some() && outcome.is_ok());
+        let agree = is_known.then_some(!logs_differ);
+        let common = RangeJson::new(common);
+        let logs = logs.map(RangeJson::new);
+        let report = DiffJson { v: VERSION, agree, common, difference, logs, different_clusters };
+        return print_json_result(&report, outcome, out);
     }
-    for (source, log) in sources.iter().zip(logs) {
-        out.line(format!("{}  {}", held(log), source.path.display()))?;
-        source.note_live(out)?;
+    for (source, log_range) in sources.iter().zip(logs) {
+        out.print_line(format!("{}  {}", format_range(log_range), source.path.display()))?;
+        source.warn_if_live(out)?;
     }
     let label = styled(BAD, "different clusters");
     match (different_clusters, difference) {
-        (Some([one, other]), _) if one == other => {
-            out.words(
-                &format!("{label}: both have the id {one}, but each was formed on its own"),
+        (Some([left, right]), _) if left == right => {
+            out.print_wrapped(
+                &format!("{label}: both have the id {left}, but each was formed on its own"),
                 2,
             )?;
         }
-        (Some([one, other]), _) => out.words(&format!("{label}: {one} and {other}"), 2)?,
-        (None, Some(difference)) => explain(difference, &sources, out)?,
-        _ if common.is_none() => out.line("the logs have no entry in common")?,
+        (Some([left, right]), _) => {
+            out.print_wrapped(&format!("{label}: {left} and {right}"), 2)?
+        }
+        (None, Some(difference)) => print_divergence(difference, &sources, out)?,
+        _ if common.is_none() => out.print_line("the logs have no entry in common")?,
         _ if outcome.is_err() => {
-            out.line(format!(
+            out.print_line(format!(
                 "{}: the intact ones of {} agree",
                 styled(BAD, "damaged"),
-                held(common)
+                format_range(common)
             ))?;
         }
-        _ => out.line(format!("{}: both hold {}", styled(GOOD, "equal"), held(common)))?,
+        _ => out.print_line(format!(
+            "{}: both hold {}",
+            styled(GOOD, "equal"),
+            format_range(common)
+        ))?,
     }
     outcome
 }
 
 /// The ids of the two clusters, if they aren't one. With `ClusterId`, only their first entries differ.
-fn different_clusters([one, other]: &[Source; 2]) -> Result<Option<[ClusterId; 2]>, CliError> {
-    let id = |source: &Source| source.view.identity()?.cluster.map(|(id, _)| id);
-    let Some(ids) = id(one).zip(id(other)) else { return Ok(None) };
-    let histories = history(one)?.zip(history(other)?);
-    let differ = ids.0 != ids.1 || histories.is_some_and(|(one, other)| one != other);
-    Ok(differ.then_some(ids.into()))
+fn find_cluster_mismatch(
+    [left, right]: &[LogSource; 2],
+) -> Result<Option<[ClusterId; 2]>, CliError> {
+    let cluster_id =
+        |source: &LogSource| source.view.identity()?.cluster.map(|(cluster_id, _)| cluster_id);
+    let Some(ids) = cluster_id(left).zip(cluster_id(right)) else { return Ok(None) };
+    let histories = history_hash(left)?.zip(history_hash(right)?);
+    let is_mismatch = ids.0 != ids.1 || histories.is_some_and(|(left, right)| left != right);
+    Ok(is_mismatch.then_some(ids.into()))
 }
 
-fn history(source: &Source) -> Result<Option<u128>, CliError> {
-    let snapshots = source.directory.as_ref().map(Inspection::snapshots).transpose()?;
-    let mut heads = snapshots.into_iter().flatten().filter_map(|stored| stored.about.ok());
-    let mut bootstrap = heads.next().map(|(_, head)| head.founding);
+fn history_hash(source: &LogSource) -> Result<Option<u128>, CliError> {
+    let snapshots = source.directory.as_ref().map(Inspector::snapshots).transpose()?;
+    let mut headers = snapshots.into_iter().flatten().filter_map(|snapshot| snapshot.metadata.ok());
+    let mut bootstrap = headers.next().map(|(_, header)| header.founding);
     let first = BootstrapEntry::ID.index;
     source.read(first..=first, |item| {
-        if let LogItem::Entry(placed) = item {
-            let batch = Batch::parse(placed.entry.bytes().to_vec().into());
+        if let LogItem::Entry(located) = item {
+            let batch = Batch::parse(located.entry.bytes().to_vec().into());
             bootstrap = batch.and_then(BootstrapEntry::new).ok();
         }
         Ok(())
     })?;
-    Ok(bootstrap.map(|entry| entry.history().hash))
+    Ok(bootstrap.map(|entry| entry.history_id().hash))
 }
 
-fn held(log: Option<(Index, Index)>) -> String {
-    let Some((first, last)) = log else { return "no entries".to_owned() };
-    format!("entries {}..{}", output::count(first.0), output::count(last.0))
+fn format_range(range: Option<(Index, Index)>) -> String {
+    let Some((first, last)) = range else { return "no entries".to_owned() };
+    format!("entries {}..{}", output::format_count(first.0), output::format_count(last.0))
 }
 
-fn first_difference(
-    [one, other]: &[Source; 2],
+fn find_divergence(
+    [left, right]: &[LogSource; 2],
     (mut next, last): (Index, Index),
-) -> Result<Option<Difference>, CliError> {
+) -> Result<Option<Divergence>, CliError> {
     loop {
-        let ours = fingerprints(one, next, last)?;
-        let Some(step_end) = ours.last().map(|last| last.index) else { return Ok(None) };
-        let theirs = fingerprints(other, next, step_end)?;
-        for their in &theirs {
-            let position = ours.binary_search_by_key(&their.index, |our| our.index);
-            if let Some(our) =
-                position.ok().map(|position| ours[position]).filter(|our| our != their)
+        let left_batch = read_fingerprints(left, next, last)?;
+        let Some(batch_end) = left_batch.last().map(|last| last.index) else { return Ok(None) };
+        let right_batch = read_fingerprints(right, next, batch_end)?;
+        for right_entry in &right_batch {
+            let position =
+                left_batch.binary_search_by_key(&right_entry.index, |left_entry| left_entry.index);
+            if let Some(left_entry) = position
+                .ok()
+                .map(|position| left_batch[position])
+                .filter(|left_entry| left_entry != right_entry)
             {
-                return Ok(Some(Difference { index: our.index.0, terms: [our.term, their.term] }));
+                return Ok(Some(Divergence {
+                    index: left_entry.index.0,
+                    terms: [left_entry.term, right_entry.term],
+                }));
             }
         }
-        next = theirs.last().map_or(step_end, |last| last.index).next();
+        next = right_batch.last().map_or(batch_end, |last| last.index).next();
     }
 }
 
 /// One step of the intact entries from `first` to `last`.
-fn fingerprints(source: &Source, first: Index, last: Index) -> Result<Vec<Fingerprint>, CliError> {
-    let mut found = Vec::new();
+fn read_fingerprints(
+    source: &LogSource,
+    first: Index,
+    last: Index,
+) -> Result<Vec<EntryFingerprint>, CliError> {
+    let mut fingerprints = Vec::new();
     let mut compacted = None;
     source.view.read(first..=last, &mut |item| {
         match item {
-            LogItem::Entry(placed) => {
-                let id = placed.entry.id();
-                found.push(Fingerprint {
+            LogItem::Entry(located) => {
+                let id = located.entry.id();
+                fingerprints.push(EntryFingerprint {
                     index: id.index,
                     term: id.term.0,
-                    checksum: placed.entry.checksum(),
+                    checksum: located.entry.checksum(),
                 });
             }
             LogItem::Compacted { first, last } => compacted = Some((first, last)),
             _ => {}
         }
-        if found.len() < STEP_ENTRIES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if fingerprints.len() < BATCH_ENTRIES {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
     })?;
     match compacted {
-        Some((first, last)) => Err(CliError::local(format!("entries {first}..{last}"), COMPACTED)
-            .hint("run the command again")),
-        None => Ok(found),
+        Some((first, last)) => {
+            Err(CliError::local_io(format!("entries {first}..{last}"), COMPACTED_MESSAGE)
+                .hint("run the command again"))
+        }
+        None => Ok(fingerprints),
     }
 }
 
 /// Prints the entry of both logs, and what the difference means.
-fn explain(
-    Difference { index, terms }: Difference,
-    sources: &[Source; 2],
+fn print_divergence(
+    Divergence { index, terms }: Divergence,
+    sources: &[LogSource; 2],
     out: &mut Output,
 ) -> Result<(), CliError> {
-    out.line(format!("{} from entry {} on", styled(BAD, "different"), output::count(index)))?;
-    let layout = Layout::of(out, false);
-    out.line(layout.header())?;
-    let mut printer = Printer::new(layout, Filter::ALL);
+    out.print_line(format!(
+        "{} from entry {} on",
+        styled(BAD, "different"),
+        output::format_count(index)
+    ))?;
+    let layout = ColumnLayout::new(out, false);
+    out.print_line(layout.header())?;
+    let mut printer = EntryPrinter::new(layout, EntryFilter::ALL);
     for source in sources {
         source.read(Index(index)..=Index(index), |item| {
-            let LogItem::Entry(placed) = item else { return Ok(()) };
-            let selected = Selected::alone(placed.entry, source.date(placed.entry.header()));
-            printer.print(&selected, Some(placed), out)
+            let LogItem::Entry(located) = item else { return Ok(()) };
+            let selected = SelectedEntry::without_outcome(
+                located.entry,
+                source.entry_date(located.entry.header()),
+            );
+            printer.print(&selected, Some(located), out)
         })?;
         printer.finish(out)?;
     }
-    let meaning = match terms[0] == terms[1] {
+    let explanation = match terms[0] == terms[1] {
         true => {
             "the logs hold different entries of this index and term. No crash can cause that: \
              stop both nodes, keep copies of their directories, and compare them with a third node"
@@ -200,5 +241,5 @@ fn explain(
              node with the other one replaces it as soon as it hears from its leader"
         }
     };
-    out.words(&format!("{} {meaning}", styled(WARN, "!")), 2)
+    out.print_wrapped(&format!("{} {explanation}", styled(WARN, "!")), 2)
 }

@@ -1,36 +1,41 @@
 //! `log dump`: print entries, one per line.
 
-use raft_ctl_args::{DumpArgs, Global};
+use raft_ctl_args::{DumpArgs, GlobalArgs};
 
-use super::listing::Listing;
-use super::source::Source;
-use crate::commands::entries::{Filter, Layout};
+use super::listing::EntryLister;
+use super::source::LogSource;
+use crate::commands::entries::{ColumnLayout, EntryFilter};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{DIM, Output, or_dash, styled};
 
-pub(super) fn run(args: &DumpArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
-    let filter = Filter::new(&args.listing.filter, args.range.from, args.range.to).checked()?;
-    let source = Source::open(args.source.dir.as_deref(), global)?;
-    let mut listing = Listing::new(&source, &filter, &args.listing, out)?;
+pub(super) fn run(
+    args: &DumpArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let filter =
+        EntryFilter::new(&args.listing.filter, args.range.from, args.range.to).validate()?;
+    let source = LogSource::open(args.source.dir.as_deref(), global)?;
+    let mut lister = EntryLister::new(&source, &filter, &args.listing, out)?;
     if !out.is_json() {
-        out.line(styled(DIM, head(&source)?))?;
-        out.line(Layout::of(out, args.listing.full).header())?;
+        out.print_line(styled(DIM, format_header(&source)?))?;
+        out.print_line(ColumnLayout::new(out, args.listing.full).header())?;
     }
     let last = *filter.indexes.end();
-    let printed = listing.print(&source, last, out);
-    listing.warn();
-    source.note_beginning(&filter);
-    source.warn_of_absent([args.range.from, args.range.to]);
+    let print_result = lister.print_up_to(&source, last, out);
+    lister.print_warnings();
+    source.print_compaction_note(&filter);
+    source.warn_if_out_of_range([args.range.from, args.range.to]);
     // Damage is named even if `head` has closed the pipe.
-    source.check_up_to(last).and(printed)?;
-    source.note_live(out)?;
-    Ok(Exit::Done)
+    source.check_integrity_up_to(last).and(print_result)?;
+    source.warn_if_live(out)?;
+    Ok(Exit::Success)
 }
 
 /// `# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 120001  last 883411  snapshot 120000@4`
-fn head(source: &Source) -> Result<String, CliError> {
-    let meta = source.directory.as_ref().and_then(|directory| directory.meta().ok());
+fn format_header(source: &LogSource) -> Result<String, CliError> {
+    let meta = source.directory.as_ref().and_then(|directory| directory.metadata().ok());
     let mut parts = Vec::new();
     if let Some(identity) = meta.as_ref().map(|meta| meta.identity).or(source.view.identity()) {
         let cluster =

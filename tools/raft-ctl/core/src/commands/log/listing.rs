@@ -5,109 +5,114 @@ use raft_model::{Index, LogId};
 use raft_state::kv::Machine;
 use raft_storage::LogItem;
 
-use super::source::Source;
+use super::source::LogSource;
 use crate::codes::Code;
-use crate::commands::entries::{Filter, Layout, Printer, Replay, Selector};
+use crate::commands::entries::{
+    ColumnLayout, EntryFilter, EntryPrinter, EntryReplayer, EntrySelector,
+};
 use crate::commands::snapshot::state;
 use crate::error::CliError;
 use crate::output::Output;
 
-pub(super) const COMPACTED: &str = "the node has compacted its log before they were read";
+pub(super) const COMPACTED_MESSAGE: &str = "the node has compacted its log before they were read";
 
-pub(super) struct Listing {
-    selector: Selector,
-    pub(super) printer: Printer,
-    first_wanted: Index,
+pub(super) struct EntryLister {
+    selector: EntrySelector,
+    pub(super) printer: EntryPrinter,
+    first_requested: Index,
     /// The next entry to read.
-    next: Index,
+    next_index: Index,
 }
 
-impl Listing {
+impl EntryLister {
     pub(super) fn new(
-        source: &Source,
-        filter: &Filter,
+        source: &LogSource,
+        filter: &EntryFilter,
         args: &ListingArgs,
         out: &Output,
-    ) -> Result<Listing, CliError> {
-        let selector = selector(source, filter, args)?;
-        Ok(Listing {
-            next: selector.first_needed(),
+    ) -> Result<EntryLister, CliError> {
+        let selector = build_selector(source, filter, args)?;
+        Ok(EntryLister {
+            next_index: selector.first_required_index(),
             selector,
-            printer: Printer::new(Layout::of(out, args.full), filter.clone()),
-            first_wanted: *filter.indexes.start(),
+            printer: EntryPrinter::new(ColumnLayout::new(out, args.full), filter.clone()),
+            first_requested: *filter.indexes.start(),
         })
     }
 
     /// Goes on up to the entry `last`.
-    pub(super) fn print(
+    pub(super) fn print_up_to(
         &mut self,
-        source: &Source,
+        source: &LogSource,
         last: Index,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let read = source.read(self.next..=last, |item| match item {
-            LogItem::Entry(placed) => {
-                let date = source.date(placed.entry.header());
-                match self.selector.select(placed.entry, date)? {
-                    Some(selected) => self.printer.print(&selected, Some(placed), out),
+        let result = source.read(self.next_index..=last, |item| match item {
+            LogItem::Entry(located) => {
+                let date = source.entry_date(located.entry.header());
+                match self.selector.select(located.entry, date)? {
+                    Some(selected) => self.printer.print(&selected, Some(located), out),
                     None => Ok(()),
                 }
             }
-            LogItem::Damaged { first, last } => self.remark((first, last), "damaged", out),
-            LogItem::Compacted { first, last } => self.remark((first, last), COMPACTED, out),
+            LogItem::Corrupt { first, last } => self.print_gap((first, last), "damaged", out),
+            LogItem::Compacted { first, last } => {
+                self.print_gap((first, last), COMPACTED_MESSAGE, out)
+            }
             _ => Ok(()),
         });
-        self.next = last.min(source.last()).next();
+        self.next_index = last.min(source.last_index()).next();
         self.printer.finish(out)?;
-        read
+        result
     }
 
-    pub(super) fn warn(&self) {
-        self.selector.warn();
+    pub(super) fn print_warnings(&self) {
+        self.selector.print_warnings();
     }
 
-    fn remark(
+    fn print_gap(
         &mut self,
         (first, last): (Index, Index),
-        what: &str,
+        reason: &str,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        if last < self.first_wanted {
+        if last < self.first_requested {
             return Ok(());
         }
-        self.printer.remark((first.max(self.first_wanted), last), what, out)
+        self.printer.print_gap((first.max(self.first_requested), last), reason, out)
     }
 }
 
-pub(super) fn selector(
-    source: &Source,
-    filter: &Filter,
+pub(super) fn build_selector(
+    source: &LogSource,
+    filter: &EntryFilter,
     args: &ListingArgs,
-) -> Result<Selector, CliError> {
-    let replay = args.replay.then(|| state_before(source, *filter.indexes.start())).transpose()?;
-    Selector::new(filter.clone(), replay.map(Replay::new))
+) -> Result<EntrySelector, CliError> {
+    let machine =
+        args.replay.then(|| load_state_before(source, *filter.indexes.start())).transpose()?;
+    EntrySelector::new(filter.clone(), machine.map(EntryReplayer::new))
 }
 
 /// The latest state before the entry `first` from which the log goes on, or else the earliest.
-fn state_before(source: &Source, first: Index) -> Result<Machine, CliError> {
+fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliError> {
     let base = source.view.base();
     let mut snapshots =
         source.directory.as_ref().map_or(Ok(Vec::new()), |directory| directory.snapshots())?;
-    snapshots.retain(|stored| stored.last.index >= base.index);
+    snapshots.retain(|snapshot| snapshot.last.index >= base.index);
     // The newest comes first.
     let (later, earlier) =
-        snapshots.split_at(snapshots.partition_point(|stored| stored.last.index >= first));
+        snapshots.split_at(snapshots.partition_point(|snapshot| snapshot.last.index >= first));
     let later = if base == LogId::ORIGIN { &[] } else { later };
-    let mut failure =
+    let mut last_error =
         CliError::usage(format!("--replay needs a snapshot, because the log begins after {base}"))
             .hint("give the whole data directory");
-    for stored in earlier.iter().chain(later.iter().rev()) {
-        match state::load(&source.path.join("snapshots").join(&stored.name)) {
+    for snapshot in earlier.iter().chain(later.iter().rev()) {
+        match state::load_store(&source.path.join("snapshots").join(&snapshot.name)) {
             Ok(machine) => {
-                if stored.last.index >= first.max(base.index.next()) {
+                if snapshot.last.index >= first.max(base.index.next()) {
                     log::warn!(
                         "the replay begins after entry {}: there is no older snapshot",
-                        stored.last.index
+                        snapshot.last.index
                     );
                 }
                 return Ok(machine);
@@ -115,10 +120,10 @@ fn state_before(source: &Source, first: Index) -> Result<Machine, CliError> {
             // It may be damaged, or the node may have just removed it.
             Err(error) if error.code() != Code::Usage => {
                 log::warn!("{}", error.summary());
-                failure = error;
+                last_error = error;
             }
             Err(error) => return Err(error),
         }
     }
-    if base == LogId::ORIGIN { Ok(Machine::new()) } else { Err(failure) }
+    if base == LogId::ORIGIN { Ok(Machine::new()) } else { Err(last_error) }
 }

@@ -1,12 +1,12 @@
 //! `log ls`: list the segments.
 
-use raft_ctl_args::{DirArgs, Global};
+use raft_ctl_args::{DataDirArgs, GlobalArgs};
 use raft_model::Index;
 use raft_storage::SegmentSummary;
 use serde::Serialize;
 
-use super::Range;
-use super::source::{Source, print_object};
+use super::RangeJson;
+use super::source::{LogSource, print_json_result};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Output, Table, VERSION};
@@ -16,11 +16,11 @@ const COLUMNS: &[&str] =
 
 /// A segment, as `--json` prints it.
 #[derive(Serialize)]
-pub(super) struct SegmentObject<'a> {
+pub(super) struct SegmentJson<'a> {
     name: &'a str,
     ordinal: u64,
     #[serde(flatten)]
-    range: Range,
+    range: RangeJson,
     entries: u64,
     blocks: u64,
     before_index: u64,
@@ -30,12 +30,12 @@ pub(super) struct SegmentObject<'a> {
     file_bytes: u64,
 }
 
-impl<'a> From<&'a SegmentSummary> for SegmentObject<'a> {
-    fn from(segment: &'a SegmentSummary) -> SegmentObject<'a> {
-        SegmentObject {
+impl<'a> From<&'a SegmentSummary> for SegmentJson<'a> {
+    fn from(segment: &'a SegmentSummary) -> SegmentJson<'a> {
+        SegmentJson {
             name: &segment.name,
             ordinal: segment.ordinal,
-            range: Range::of(segment.entries),
+            range: RangeJson::new(segment.entries),
             entries: segment.entry_count,
             blocks: segment.blocks,
             before_index: segment.before.index.0,
@@ -48,47 +48,54 @@ impl<'a> From<&'a SegmentSummary> for SegmentObject<'a> {
 }
 
 #[derive(Serialize)]
-struct Listing<'a> {
+struct ListJson<'a> {
     v: u32,
     live: bool,
-    segments: Vec<SegmentObject<'a>>,
+    segments: Vec<SegmentJson<'a>>,
 }
 
-pub(super) fn run(args: &DirArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
-    let source = Source::open(args.dir.as_deref(), global)?;
-    let outcome = source.check().map(|()| Exit::Done);
+pub(super) fn run(
+    args: &DataDirArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let source = LogSource::open(args.dir.as_deref(), global)?;
+    let outcome = source.check_integrity().map(|()| Exit::Success);
     if out.is_json() {
-        let segments = source.view.segments().map(SegmentObject::from).collect();
-        return print_object(
-            &Listing { v: VERSION, live: source.is_live(), segments },
+        let segments = source.view.segments().map(SegmentJson::from).collect();
+        return print_json_result(
+            &ListJson { v: VERSION, live: source.is_live(), segments },
             outcome,
             out,
         );
     }
     let mut table = Table::new(COLUMNS);
-    for (place, segment) in source.view.segments().enumerate() {
+    for (i, segment) in source.view.segments().enumerate() {
         // Every log begins with such a segment; only a later one replaces something.
-        let replaces = segment.reset && (place > 0 || segment.before.index > Index::ZERO);
-        let is_damaged =
-            source.view.damage().iter().any(|damage| damage.file.ends_with(&segment.name));
-        let remark = match (is_damaged, replaces) {
+        let replaces_earlier = segment.reset && (i > 0 || segment.before.index > Index::ZERO);
+        let is_corrupt = source
+            .view
+            .corruptions()
+            .iter()
+            .any(|corruption| corruption.file.ends_with(&segment.name));
+        let note = match (is_corrupt, replaces_earlier) {
             (true, _) => "damaged",
             (false, true) => "replaces the earlier ones",
             (false, false) => "",
         };
         let cells = vec![
             format!("{:016x}", segment.ordinal),
-            output::or_dash(segment.entries, |(first, _)| output::count(first.0)),
-            output::or_dash(segment.entries, |(_, last)| output::count(last.0)),
-            output::count(segment.entry_count),
-            output::count(segment.blocks),
-            output::bytes(segment.end),
-            output::bytes(segment.file_bytes),
-            remark.to_owned(),
+            output::or_dash(segment.entries, |(first, _)| output::format_count(first.0)),
+            output::or_dash(segment.entries, |(_, last)| output::format_count(last.0)),
+            output::format_count(segment.entry_count),
+            output::format_count(segment.blocks),
+            output::format_bytes(segment.end),
+            output::format_bytes(segment.file_bytes),
+            note.to_owned(),
         ];
-        table.row(cells, None);
+        table.add_row(cells, None);
     }
-    out.table(&table)?;
-    source.note_live(out)?;
+    out.print_table(&table)?;
+    source.warn_if_live(out)?;
     outcome
 }

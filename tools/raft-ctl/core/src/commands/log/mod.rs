@@ -14,9 +14,9 @@ mod verify;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raft_ctl_args::{Global, LogCommand};
+use raft_ctl_args::{GlobalArgs, LogCommand};
 use raft_model::Index;
-use raft_storage::{ErrorClass, Inspection, RealDisk, StorageError};
+use raft_storage::{ErrorClass, Inspector, RealDisk, StorageError};
 use serde::Serialize;
 
 use crate::codes::Code;
@@ -26,18 +26,21 @@ use crate::output::Output;
 
 /// The first and the last index of some entries, as `--json` prints them.
 #[derive(Clone, Copy, Default, Serialize)]
-struct Range {
+struct RangeJson {
     first: Option<u64>,
     last: Option<u64>,
 }
 
-impl Range {
-    fn of(entries: Option<(Index, Index)>) -> Range {
-        Range { first: entries.map(|(first, _)| first.0), last: entries.map(|(_, last)| last.0) }
+impl RangeJson {
+    fn new(entries: Option<(Index, Index)>) -> RangeJson {
+        RangeJson {
+            first: entries.map(|(first, _)| first.0),
+            last: entries.map(|(_, last)| last.0),
+        }
     }
 }
 
-pub fn run(command: &LogCommand, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(command: &LogCommand, global: &GlobalArgs, out: &mut Output) -> Result<Exit, CliError> {
     match command {
         LogCommand::Ls(args) => ls::run(args, global, out),
         LogCommand::Dump(args) => dump::run(args, global, out),
@@ -51,18 +54,18 @@ pub fn run(command: &LogCommand, global: &Global, out: &mut Output) -> Result<Ex
 }
 
 /// Opens a data directory for reading.
-pub fn open(directory: &Path) -> Result<Inspection<RealDisk>, CliError> {
-    Ok(Inspection::open(RealDisk, directory)?)
+pub fn open_directory(directory: &Path) -> Result<Inspector<RealDisk>, CliError> {
+    Ok(Inspector::open(RealDisk, directory)?)
 }
 
 impl From<StorageError> for CliError {
     fn from(error: StorageError) -> CliError {
-        failed(&error)
+        storage_error(&error)
     }
 }
 
 /// Explains a storage error to the user of a tool, which only reads the files of a node.
-pub(super) fn failed(error: &StorageError) -> CliError {
+pub(super) fn storage_error(error: &StorageError) -> CliError {
     let code = match error.class() {
         ErrorClass::Corrupt => Code::Corrupt,
         ErrorClass::Configuration => Code::Usage,
@@ -72,23 +75,23 @@ pub(super) fn failed(error: &StorageError) -> CliError {
         | ErrorClass::Identity
         | ErrorClass::Memory => Code::LocalIo,
     };
-    let made = CliError::new(code, error.to_string());
+    let cli_error = CliError::new(code, error.to_string());
     match error {
-        StorageError::NoDirectory { .. } => made.hint(
-            "give the directory of one node. Its name is the node's number, below DataDirectory, as \
-             in datasets/raft/3",
+        StorageError::NoDirectory { .. } => cli_error.hint(
+            "give the directory of one node. Its name is the node's number, below DataDirectory, \
+             as in datasets/raft/3",
         ),
-        StorageError::Disk { source, .. } => made.hint(remedy(source.kind())),
-        StorageError::Newer { .. } => made.hint("use the raft-ctl of the version that wrote it"),
-        StorageError::Corrupt(damage) => {
-            made.hint(format!("`{}` shows all damage", damage.command()))
+        StorageError::Disk { source, .. } => cli_error.hint(io_error_hint(source.kind())),
+        StorageError::UnsupportedFormat { .. } => cli_error.hint("use the raft-ctl of the version that wrote it"),
+        StorageError::Corrupt(corruption) => {
+            cli_error.hint(format!("`{}` shows all damage", corruption.verify_command()))
         }
-        _ => made,
+        _ => cli_error,
     }
 }
 
 /// What to do about a failed file operation. Most often the name or the user is wrong.
-const fn remedy(kind: ErrorKind) -> &'static str {
+const fn io_error_hint(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory => {
             "check the name; nothing was changed"

@@ -3,106 +3,110 @@
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 
-use raft_ctl_args::{Global, Point, warn_of_absent};
+use raft_ctl_args::{GlobalArgs, RestorePoint, warn_if_out_of_range};
 use raft_model::{EntryHeader, Index};
-use raft_storage::{Corruption, Finding, Inspection, LogItem, LogView, RealDisk};
+use raft_storage::{Corruption, Inspector, LogItem, LogView, RealDisk, VerifyIssue};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::archive::WallTime;
 use crate::codes::Code;
-use crate::commands::entries::{Date, Filter};
+use crate::commands::entries::{EntryDate, EntryFilter};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, DIM, Output, WARN, styled};
 
 /// An error names at most so many damaged places.
-const MAX_NAMED_PLACES: usize = 10;
+const MAX_LISTED_CORRUPTIONS: usize = 10;
 
-pub(super) struct Source {
+pub(super) struct LogSource {
     pub(super) path: PathBuf,
     /// `None` for a single segment.
-    pub(super) directory: Option<Inspection<RealDisk>>,
+    pub(super) directory: Option<Inspector<RealDisk>>,
     pub(super) view: LogView<RealDisk>,
     /// What is wrong with the identity and the hard state.
-    pub(super) meta_findings: Vec<Finding>,
+    pub(super) meta_issues: Vec<VerifyIssue>,
 }
 
-impl Source {
-    pub(super) fn open(given: Option<&Path>, global: &Global) -> Result<Source, CliError> {
-        Source::at(data_directory(given, global)?)
+impl LogSource {
+    pub(super) fn open(path: Option<&Path>, global: &GlobalArgs) -> Result<LogSource, CliError> {
+        LogSource::from_path(data_directory(path, global)?)
     }
 
-    pub(super) fn at(path: PathBuf) -> Result<Source, CliError> {
+    pub(super) fn from_path(path: PathBuf) -> Result<LogSource, CliError> {
         if !path.is_file() {
-            let directory = super::open(&path)?;
-            let meta_findings = directory.verify_meta()?;
+            let directory = super::open_directory(&path)?;
+            let meta_issues = directory.verify_metadata()?;
             let view = directory.view()?;
-            return Ok(Source { path, directory: Some(directory), view, meta_findings });
+            return Ok(LogSource { path, directory: Some(directory), view, meta_issues });
         }
         if path.extension().is_some_and(|extension| extension == "snap") {
             return Err(CliError::usage(format!("{} is no segment of a log", path.display()))
                 .hint("`raft-ctl snapshot show` and `snapshot verify` read snapshots"));
         }
-        let view = LogView::of_segment(RealDisk, &path)?;
-        Ok(Source { path, directory: None, view, meta_findings: Vec::new() })
+        let view = LogView::open_segment(RealDisk, &path)?;
+        Ok(LogSource { path, directory: None, view, meta_issues: Vec::new() })
     }
 
     pub(super) fn is_live(&self) -> bool {
-        self.directory.as_ref().is_some_and(Inspection::is_live)
+        self.directory.as_ref().is_some_and(Inspector::is_live)
     }
 
     /// The last entry, or the one after which an empty log begins.
-    pub(super) fn last(&self) -> Index {
+    pub(super) fn last_index(&self) -> Index {
         self.view.range().map_or(self.view.base().index, |(_, last)| last)
     }
 
-    pub(super) fn date(&self, entry: EntryHeader) -> Date {
-        match self.view.date_nanos(entry) {
-            Some(date) => Date::Known(WallTime::of_nanos(date)),
-            None => Date::LogTime(WallTime::of_nanos(entry.time.0)),
+    pub(super) fn entry_date(&self, entry: EntryHeader) -> EntryDate {
+        match self.view.unix_nanos(entry) {
+            Some(date) => EntryDate::WallClock(WallTime::from_nanos(date)),
+            None => EntryDate::LogTime(WallTime::from_nanos(entry.time.0)),
         }
     }
 
     pub(super) fn read(
         &self,
-        wanted: RangeInclusive<Index>,
-        mut each: impl FnMut(LogItem<'_>) -> Result<(), CliError>,
+        range: RangeInclusive<Index>,
+        mut visit: impl FnMut(LogItem<'_>) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let mut failure = None;
-        self.view.read(wanted, &mut |item| match each(item) {
+        let mut first_error = None;
+        self.view.read(range, &mut |item| match visit(item) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => {
-                failure = Some(error);
+                first_error = Some(error);
                 ControlFlow::Break(())
             }
         })?;
-        failure.map_or(Ok(()), Err)
+        first_error.map_or(Ok(()), Err)
     }
 
     /// Fails if anything is damaged.
-    pub(super) fn check(&self) -> Result<(), CliError> {
-        self.check_up_to(Index(u64::MAX))
+    pub(super) fn check_integrity(&self) -> Result<(), CliError> {
+        self.check_integrity_up_to(Index(u64::MAX))
     }
 
     /// The same, but only warns of damage after the entry `last`.
-    pub(super) fn check_up_to(&self, last: Index) -> Result<(), CliError> {
-        if let Some(torn) = self.view.torn() {
-            let place = format!("{}: offset {:#x}", torn.segment, torn.offset);
-            log::warn!("{place}: the last block is incomplete, as after a crash, and is left out");
+    pub(super) fn check_integrity_up_to(&self, last: Index) -> Result<(), CliError> {
+        if let Some(torn) = self.view.torn_tail() {
+            let location = format!("{}: offset {:#x}", torn.segment, torn.offset);
+            log::warn!(
+                "{location}: the last block is incomplete, as after a crash, and is left out"
+            );
         }
-        let of_meta = self.meta_findings.iter().filter_map(|finding| match finding {
-            Finding::Damage(damage) => Some(damage),
-            Finding::Torn(_) | Finding::Note(_) => None,
+        let meta_corruption = self.meta_issues.iter().filter_map(|issue| match issue {
+            VerifyIssue::Damage(corruption) => Some(corruption),
+            VerifyIssue::Torn(_) | VerifyIssue::Note(_) => None,
         });
-        let damage: Vec<&Corruption> = of_meta.chain(self.view.damage()).collect();
-        if damage.is_empty() {
+        let corruption: Vec<&Corruption> = meta_corruption.chain(self.view.corruptions()).collect();
+        if corruption.is_empty() {
             return Ok(());
         }
-        let path = output::shell_quoted(self.path.as_os_str().as_encoded_bytes());
+        let path = output::shell_quote(self.path.as_os_str().as_encoded_bytes());
         let error = CliError::new(Code::Corrupt, format!("{} is damaged", self.path.display()))
-            .details(damage.iter().copied().take(MAX_NAMED_PLACES).map(describe))
+            .details(
+                corruption.iter().copied().take(MAX_LISTED_CORRUPTIONS).map(describe_corruption),
+            )
             .hint(format!(
                 "only intact entries were read; `raft-ctl log verify {path}` says what to do"
             ));
@@ -111,7 +115,7 @@ impl Source {
                 "a later leader's blocks may be lost, so the entries before them may never have been committed",
             ));
         }
-        if damage.iter().all(|damage| damage.intact_to() >= last) {
+        if corruption.iter().all(|corruption| corruption.last_intact_index() >= last) {
             log::warn!("{}", error.summary());
             return Ok(());
         }
@@ -119,11 +123,11 @@ impl Source {
     }
 
     /// Says where the log begins, so that an empty answer isn't taken for "never".
-    pub(super) fn note_beginning(&self, filter: &Filter) {
+    pub(super) fn print_compaction_note(&self, filter: &EntryFilter) {
         let base = self.view.base().index;
-        let is_search = !filter.admits_all() || filter.indexes != Filter::ALL.indexes;
+        let is_search = !filter.matches_all() || filter.indexes != EntryFilter::ALL.indexes;
         if is_search && base > Index::ZERO && *filter.indexes.start() <= base {
-            output::note(&format!(
+            output::print_note(&format!(
                 "note: this log begins with entry {}; only an archive has earlier ones",
                 base.next()
             ));
@@ -131,47 +135,52 @@ impl Source {
     }
 
     /// Warns of indexes that the log hasn't reached, or that may be meant as times.
-    pub(super) fn warn_of_absent(&self, points: [Option<Point>; 2]) {
-        warn_of_absent(points, self.view.base().index, self.last());
+    pub(super) fn warn_if_out_of_range(&self, points: [Option<RestorePoint>; 2]) {
+        warn_if_out_of_range(points, self.view.base().index, self.last_index());
     }
 
     /// Warns that the last entries of a running node may not be durable yet.
-    pub(super) fn note_live(&self, out: &mut Output) -> Result<(), CliError> {
+    pub(super) fn warn_if_live(&self, out: &mut Output) -> Result<(), CliError> {
         if !self.is_live() || out.is_json() {
             return Ok(());
         }
         let text = "a node uses this directory; the last entries may not be committed yet";
-        out.words(&format!("{} {}", styled(WARN, "live"), styled(DIM, text)), 2)
+        out.print_wrapped(&format!("{} {}", styled(WARN, "live"), styled(DIM, text)), 2)
     }
 }
 
-fn describe(damage: &Corruption) -> String {
-    let entries = match damage.entries {
+fn describe_corruption(corruption: &Corruption) -> String {
+    let entries = match corruption.entries {
         Some((first, Some(last))) if first == last => format!(", at entry {first}"),
         Some((first, Some(last))) => format!(", among entries {first}..{last}"),
         Some((first, None)) => format!(", from entry {first} on"),
         None => String::new(),
     };
-    format!("{}: offset {:#x}{entries}: {}", damage.file.display(), damage.offset, damage.what)
+    format!(
+        "{}: offset {:#x}{entries}: {}",
+        corruption.file.display(),
+        corruption.offset,
+        corruption.what
+    )
 }
 
 /// Prints the one object of a command. After damage, that has the keys of a failure too.
-pub(super) fn print_object(
+pub(super) fn print_json_result(
     object: &impl Serialize,
     outcome: Result<Exit, CliError>,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let error = match outcome {
-        Ok(exit) => return out.json(object).map(|()| exit),
+        Ok(exit) => return out.print_json(object).map(|()| exit),
         Err(error) => error,
     };
     let mut fields: Map<String, Value> =
-        serde_json::from_str(&error.json()).expect("it is an object");
-    if let Ok(Value::Object(own)) = serde_json::to_value(object) {
-        fields.extend(own);
+        serde_json::from_str(&error.to_json()).expect("it is an object");
+    if let Ok(Value::Object(result_fields)) = serde_json::to_value(object) {
+        fields.extend(result_fields);
     }
-    out.json(&fields)?;
+    out.print_json(&fields)?;
     let as_json = false;
     error.report(as_json);
-    Ok(error.exit())
+    Ok(error.exit_code())
 }

@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use raft_ctl_args::{Global, StatArgs};
+use raft_ctl_args::{GlobalArgs, StatArgs};
 use raft_model::EntryHeader;
-use raft_storage::{LogItem, PlacedEntry};
+use raft_storage::{LocatedEntry, LogItem};
 use serde::Serialize;
 
-use super::listing::COMPACTED;
-use super::source::{Source, print_object};
-use super::tally::{Sum, Tally};
+use super::listing::COMPACTED_MESSAGE;
+use super::source::{LogSource, print_json_result};
+use super::tally::{SizeStats, SizeTally};
 use crate::archive::WallTime;
-use crate::commands::du::usage::end_of_parts;
-use crate::commands::entries::{BlindSpots, Decoded, Filter, UNDATED_NOTE, Write};
+use crate::commands::du::usage::components_len;
+use crate::commands::entries::{DecodedEntry, EntryFilter, FilterWarnings, KeyWrite, UNDATED_NOTE};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, Output, Table, VERSION};
 
 /// A longer prefix is cut in the table.
-const PREFIX_COLUMNS: usize = 28;
+const MAX_PREFIX_WIDTH: usize = 28;
 
 #[derive(Serialize)]
-struct StatObject<'a> {
+struct StatJson<'a> {
     v: u32,
     live: bool,
     first: Option<u64>,
@@ -36,120 +36,127 @@ struct StatObject<'a> {
     first_time: Option<String>,
     last_time: Option<String>,
     seconds: f64,
-    types: BTreeMap<String, EntriesObject>,
+    types: BTreeMap<String, EntryStatsJson>,
     first_date: Option<WallTime>,
     last_date: Option<WallTime>,
-    users: BTreeMap<String, EntriesObject>,
-    prefixes: Vec<PrefixObject<'a>>,
+    users: BTreeMap<String, EntryStatsJson>,
+    prefixes: Vec<PrefixJson<'a>>,
     approximate: bool,
 }
 
 #[derive(Serialize)]
-struct EntriesObject {
+struct EntryStatsJson {
     entries: u64,
     bytes: u64,
     largest_bytes: u64,
 }
 
 #[derive(Serialize)]
-struct PrefixObject<'a> {
+struct PrefixJson<'a> {
     prefix: Blob<'a>,
     writes: u64,
     bytes: u64,
 }
 
 #[derive(Default)]
-struct Statistics {
+struct LogStats {
     first: Option<EntryHeader>,
     last: Option<EntryHeader>,
     blocks: u64,
-    types: Tally,
-    users: Tally,
+    types: SizeTally,
+    users: SizeTally,
     /// The bytes of keys and values.
-    prefixes: Tally,
+    prefixes: SizeTally,
 }
 
-pub(super) fn run(args: &StatArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
-    let filter = Filter::new(&args.filter, args.range.from, args.range.to).checked()?;
-    if filter.asks_for_expiries() {
+pub(super) fn run(
+    args: &StatArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let filter = EntryFilter::new(&args.filter, args.range.from, args.range.to).validate()?;
+    if filter.requests_expiries() {
         return Err(CliError::usage("the log has no entry for an expiry")
             .hint("`raft-ctl log dump --replay --type expired` lists them"));
     }
-    let source = Source::open(args.source.dir.as_deref(), global)?;
-    let mut blind_spots = BlindSpots::default();
-    let mut statistics = Statistics::default();
+    let source = LogSource::open(args.source.dir.as_deref(), global)?;
+    let mut warnings = FilterWarnings::default();
+    let mut stats = LogStats::default();
     source.read(filter.indexes.clone(), |item| {
         match item {
-            LogItem::Entry(placed) => {
-                let decoded = Decoded::of(placed.entry);
-                let date = source.date(placed.entry.header());
-                blind_spots.observe(&decoded, date);
-                if filter.admits_place(placed.entry.id().index, date) && filter.admits(&decoded) {
-                    statistics.add(placed, &decoded, &filter, args);
+            LogItem::Entry(located) => {
+                let decoded = DecodedEntry::new(located.entry);
+                let date = source.entry_date(located.entry.header());
+                warnings.observe(&decoded, date);
+                if filter.is_in_range(located.entry.id().index, date) && filter.matches(&decoded) {
+                    stats.record_entry(located, &decoded, &filter, args);
                 }
             }
             LogItem::Compacted { first, last } => {
-                log::warn!("entries {first}..{last}: {COMPACTED}")
+                log::warn!("entries {first}..{last}: {COMPACTED_MESSAGE}")
             }
             _ => {}
         }
         Ok(())
     })?;
-    blind_spots.warn(&filter);
-    source.note_beginning(&filter);
-    source.warn_of_absent([args.range.from, args.range.to]);
-    let outcome = source.check_up_to(*filter.indexes.end()).map(|()| Exit::Done);
+    warnings.print(&filter);
+    source.print_compaction_note(&filter);
+    source.warn_if_out_of_range([args.range.from, args.range.to]);
+    let outcome = source.check_integrity_up_to(*filter.indexes.end()).map(|()| Exit::Success);
     let limit = args.grouping.limit as usize;
     if out.is_json() {
-        return print_object(&statistics.object(&source, limit), outcome, out);
+        return print_json_result(&stats.to_json(&source, limit), outcome, out);
     }
-    statistics.print(&source, limit, out)?;
-    source.note_live(out)?;
+    stats.print(&source, limit, out)?;
+    source.warn_if_live(out)?;
     outcome
 }
 
 /// As in `du`, the parts are counted after the prefix that was asked for.
-fn prefix_of<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
-    let asked = args.filter.prefixes.iter().find(|prefix| key.starts_with(prefix.as_bytes()));
-    let common = asked.map_or(0, |prefix| prefix.len());
+fn group_prefix<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
+    let requested = args.filter.prefixes.iter().find(|prefix| key.starts_with(prefix.as_bytes()));
+    let common_len = requested.map_or(0, |prefix| prefix.len());
     let grouping = &args.grouping;
-    &key[..common + end_of_parts(&key[common..], grouping.depth, grouping.delimiter.as_bytes())]
+    &key[..common_len
+        + components_len(&key[common_len..], grouping.depth, grouping.delimiter.as_bytes())]
 }
 
-impl Statistics {
-    fn add(
+impl LogStats {
+    fn record_entry(
         &mut self,
-        placed: PlacedEntry<'_>,
-        decoded: &Decoded<'_>,
-        filter: &Filter,
+        located: LocatedEntry<'_>,
+        decoded: &DecodedEntry<'_>,
+        filter: &EntryFilter,
         args: &StatArgs,
     ) {
-        let entry = placed.entry;
+        let entry = located.entry;
         self.first.get_or_insert(entry.header());
         self.last = Some(entry.header());
-        self.blocks += u64::from(placed.ends_block);
-        self.types.add(decoded.type_name().as_bytes(), entry.bytes().len());
+        self.blocks += u64::from(located.ends_block);
+        self.types.record(decoded.type_name().as_bytes(), entry.bytes().len());
         if let Some(user) = decoded.user {
-            self.users.add(user.as_bytes(), entry.bytes().len());
+            self.users.record(user.as_bytes(), entry.bytes().len());
         }
-        filter.each_admitted_write(decoded, |write| {
-            let (key, more_bytes) = match write {
-                Write::Key { key, value_bytes } => (key, value_bytes),
-                Write::Range { from, to } => (from, to.len()),
+        filter.for_each_matching_write(decoded, |write| {
+            let (key, extra_bytes) = match write {
+                KeyWrite::Key { key, value_bytes } => (key, value_bytes),
+                KeyWrite::Range { from, to } => (from, to.len()),
             };
-            self.prefixes.add(prefix_of(key, args), key.len() + more_bytes);
+            self.prefixes.record(group_prefix(key, args), key.len() + extra_bytes);
         });
     }
 
-    fn object(&self, source: &Source, limit: usize) -> StatObject<'_> {
-        let ends = [self.first, self.last];
-        let [first, last] = ends.map(|end| Some(end?.id.index.0));
-        let [first_term, last_term] = ends.map(|end| Some(end?.id.term.0));
-        let [first_time, last_time] = ends.map(|end| Some(output::wall_time(end?.time.0)));
-        let [first_date, last_date] = ends.map(|end| source.date(end?).known());
-        let [began, ended] = ends.map(|end| end.map_or(0, |end| end.time.0));
-        let prefixes = self.prefixes.ranked().take(limit);
-        StatObject {
+    fn to_json(&self, source: &LogSource, limit: usize) -> StatJson<'_> {
+        let bounds = [self.first, self.last];
+        let [first, last] = bounds.map(|header| Some(header?.id.index.0));
+        let [first_term, last_term] = bounds.map(|header| Some(header?.id.term.0));
+        let [first_time, last_time] =
+            bounds.map(|header| Some(output::format_wall_time(header?.time.0)));
+        let [first_date, last_date] = bounds.map(|header| source.entry_date(header?).wall_clock());
+        let [start_nanos, end_nanos] =
+            bounds.map(|header| header.map_or(0, |header| header.time.0));
+        let prefixes = self.prefixes.sorted_by_size().take(limit);
+        StatJson {
             v: VERSION,
             live: source.is_live(),
             first,
@@ -161,79 +168,93 @@ impl Statistics {
             last_term,
             first_time,
             last_time,
-            seconds: Duration::from_nanos(ended.saturating_sub(began)).as_secs_f64(),
+            seconds: Duration::from_nanos(end_nanos.saturating_sub(start_nanos)).as_secs_f64(),
             types: entries_by_name(&self.types),
             first_date,
             last_date,
             users: entries_by_name(&self.users),
             prefixes: prefixes
-                .map(|(prefix, sum)| PrefixObject {
+                .map(|(prefix, stats)| PrefixJson {
                     prefix: Blob(prefix),
-                    writes: sum.count,
-                    bytes: sum.bytes,
+                    writes: stats.count,
+                    bytes: stats.bytes,
                 })
                 .collect(),
             approximate: self.prefixes.is_approximate,
         }
     }
 
-    fn print(&self, source: &Source, limit: usize, out: &mut Output) -> Result<(), CliError> {
+    fn print(&self, source: &LogSource, limit: usize, out: &mut Output) -> Result<(), CliError> {
         let (Some(first), Some(last)) = (self.first, self.last) else {
-            return out.line(if source.view.range().is_some() {
+            return out.print_line(if source.view.range().is_some() {
                 "no entry matches"
             } else {
                 "the log is empty"
             });
         };
         let total = self.types.total;
-        out.line(format!(
+        out.print_line(format!(
             "entries {}..{}  {}  {} blocks, {:.1} entries each",
-            output::count(first.id.index.0),
-            output::count(last.id.index.0),
-            output::bytes(total.bytes),
-            output::count(self.blocks),
+            output::format_count(first.id.index.0),
+            output::format_count(last.id.index.0),
+            output::format_bytes(total.bytes),
+            output::format_count(self.blocks),
             total.count as f64 / self.blocks.max(1) as f64
         ))?;
-        let [began, ended] = [first, last].map(|end| source.date(end));
-        out.line(format!("terms {}..{}  {began} .. {ended}", first.id.term, last.id.term))?;
-        let named = |(name, sum)| (output::escaped(name), sum);
-        let quoted = |(prefix, sum)| (output::quoted_within(prefix, PREFIX_COLUMNS), sum);
-        print_table(["TYPE", ">ENTRIES"], self.types.ranked().map(named), total, out)?;
+        let [first_date, last_date] = [first, last].map(|header| source.entry_date(header));
+        out.print_line(format!(
+            "terms {}..{}  {first_date} .. {last_date}",
+            first.id.term, last.id.term
+        ))?;
+        let escape_name = |(name, stats)| (output::escape_bytes(name), stats);
+        let quote_prefix =
+            |(prefix, stats)| (output::quote_truncated(prefix, MAX_PREFIX_WIDTH), stats);
+        print_table(
+            ["TYPE", ">ENTRIES"],
+            self.types.sorted_by_size().map(escape_name),
+            total,
+            out,
+        )?;
         print_table(
             ["PREFIX", ">WRITES"],
-            self.prefixes.ranked().take(limit).map(quoted),
+            self.prefixes.sorted_by_size().take(limit).map(quote_prefix),
             self.prefixes.total,
             out,
         )?;
-        print_table(["USER", ">ENTRIES"], self.users.ranked().take(limit).map(named), total, out)?;
+        print_table(
+            ["USER", ">ENTRIES"],
+            self.users.sorted_by_size().take(limit).map(escape_name),
+            total,
+            out,
+        )?;
         out.flush()?;
         if self.prefixes.is_approximate {
-            output::note(
+            output::print_note(
                 "note: there are too many prefixes to count all; these sums may be too low",
             );
         }
-        if began.known().and(ended.known()).is_none() {
-            output::note(UNDATED_NOTE);
+        if first_date.wall_clock().and(last_date.wall_clock()).is_none() {
+            output::print_note(UNDATED_NOTE);
         }
         Ok(())
     }
 }
 
-fn entries_by_name(tally: &Tally) -> BTreeMap<String, EntriesObject> {
-    let pair = |(name, Sum { count, bytes, largest_bytes })| {
+fn entries_by_name(tally: &SizeTally) -> BTreeMap<String, EntryStatsJson> {
+    let to_json = |(name, SizeStats { count, bytes, largest_bytes })| {
         (
             String::from_utf8_lossy(name).into_owned(),
-            EntriesObject { entries: count, bytes, largest_bytes },
+            EntryStatsJson { entries: count, bytes, largest_bytes },
         )
     };
-    tally.ranked().map(pair).collect()
+    tally.sorted_by_size().map(to_json).collect()
 }
 
 /// Prints nothing without rows.
 fn print_table(
     [name, count]: [&'static str; 2],
-    rows: impl Iterator<Item = (String, Sum)>,
-    total: Sum,
+    rows: impl Iterator<Item = (String, SizeStats)>,
+    total: SizeStats,
     out: &mut Output,
 ) -> Result<(), CliError> {
     let mut rows = rows.peekable();
@@ -241,17 +262,17 @@ fn print_table(
         return Ok(());
     }
     let mut table = Table::new(&[name, count, ">BYTES", ">SHARE", ">MEAN", ">LARGEST"]);
-    for (name, sum) in rows {
+    for (name, stats) in rows {
         let cells = vec![
             name,
-            output::count(sum.count),
-            output::bytes(sum.bytes),
-            format!("{:.1} %", 100.0 * sum.bytes as f64 / total.bytes.max(1) as f64),
-            output::bytes(sum.bytes / sum.count),
-            output::bytes(sum.largest_bytes),
+            output::format_count(stats.count),
+            output::format_bytes(stats.bytes),
+            format!("{:.1} %", 100.0 * stats.bytes as f64 / total.bytes.max(1) as f64),
+            output::format_bytes(stats.bytes / stats.count),
+            output::format_bytes(stats.largest_bytes),
         ];
-        table.row(cells, None);
+        table.add_row(cells, None);
     }
-    out.line("")?;
-    out.table(&table)
+    out.print_line("")?;
+    out.print_table(&table)
 }

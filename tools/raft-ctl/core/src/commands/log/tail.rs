@@ -3,84 +3,94 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft_ctl_args::{Global, TailArgs};
+use raft_ctl_args::{GlobalArgs, TailArgs};
 use raft_model::Index;
 use raft_storage::LogItem;
 
-use super::listing::{COMPACTED, Listing, selector};
-use super::source::Source;
-use crate::commands::entries::{Filter, Layout};
+use super::listing::{COMPACTED_MESSAGE, EntryLister, build_selector};
+use super::source::LogSource;
+use crate::commands::entries::{ColumnLayout, EntryFilter};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 use crate::signals;
 
 /// How often the log is checked for new entries.
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-const REPLACED: &str = "never committed, and now replaced";
+const REPLACED_MESSAGE: &str = "never committed, and now replaced";
 
-const NO_END: Index = Index(u64::MAX);
+const MAX_INDEX: Index = Index(u64::MAX);
 
-pub(super) fn run(args: &TailArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(
+    args: &TailArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     if args.follow {
-        signals::end_is_success()?;
+        signals::exit_successfully_on_signal()?;
     }
-    let mut source = Source::open(args.source.dir.as_deref(), global)?;
+    let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
     if args.follow && source.directory.is_none() {
         return Err(CliError::usage(
             "--follow needs a data directory, since the log goes on in other files",
         ));
     }
-    let mut filter = Filter::new(&args.listing.filter, None, None);
-    filter.indexes = first_shown(&source, &filter, args)?..=NO_END;
-    let mut listing = Listing::new(&source, &filter, &args.listing, out)?;
+    let mut filter = EntryFilter::new(&args.listing.filter, None, None);
+    filter.indexes = tail_start_index(&source, &filter, args)?..=MAX_INDEX;
+    let mut lister = EntryLister::new(&source, &filter, &args.listing, out)?;
     if !out.is_json() {
-        out.line(Layout::of(out, args.listing.full).header())?;
+        out.print_line(ColumnLayout::new(out, args.listing.full).header())?;
     }
-    listing.print(&source, NO_END, out)?;
-    listing.warn();
-    source.check()?;
+    lister.print_up_to(&source, MAX_INDEX, out)?;
+    lister.print_warnings();
+    source.check_integrity()?;
     while let Some(directory) = source.directory.as_ref().filter(|_| args.follow) {
-        out.pause(INTERVAL)?;
-        let last_seen = source.last();
+        out.sleep(POLL_INTERVAL)?;
+        let last_seen = source.last_index();
         let first_new = source.view.advance(directory)?;
         if first_new <= last_seen.max(source.view.base().index) {
             // A replay can neither go back nor skip entries, so everything begins anew.
-            source = Source::at(source.path)?;
-            for (last, what) in [(last_seen, REPLACED), (source.view.base().index, COMPACTED)] {
+            source = LogSource::from_path(source.path)?;
+            for (last, reason) in
+                [(last_seen, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]
+            {
                 if first_new <= last {
-                    listing.printer.remark((first_new, last), what, out)?;
+                    lister.printer.print_gap((first_new, last), reason, out)?;
                 }
             }
-            drop(listing);
-            filter.indexes = first_new..=NO_END;
-            listing = Listing::new(&source, &filter, &args.listing, out)?;
+            drop(lister);
+            filter.indexes = first_new..=MAX_INDEX;
+            lister = EntryLister::new(&source, &filter, &args.listing, out)?;
         }
-        listing.print(&source, NO_END, out)?;
-        source.check()?;
+        lister.print_up_to(&source, MAX_INDEX, out)?;
+        source.check_integrity()?;
     }
-    source.note_live(out)?;
-    Ok(Exit::Done)
+    source.warn_if_live(out)?;
+    Ok(Exit::Success)
 }
 
 /// The first of the last entries that pass the filter.
-fn first_shown(source: &Source, filter: &Filter, args: &TailArgs) -> Result<Index, CliError> {
-    if filter.admits_all() || args.lines == 0 {
-        return Ok(Index(source.last().0.saturating_sub(args.lines)).next());
+fn tail_start_index(
+    source: &LogSource,
+    filter: &EntryFilter,
+    args: &TailArgs,
+) -> Result<Index, CliError> {
+    if filter.matches_all() || args.lines == 0 {
+        return Ok(Index(source.last_index().0.saturating_sub(args.lines)).next());
     }
-    let mut selector = selector(source, filter, &args.listing)?;
-    let mut latest = VecDeque::new();
-    source.read(Index::ZERO..=NO_END, |item| {
-        if let LogItem::Entry(placed) = item
-            && selector.select(placed.entry, source.date(placed.entry.header()))?.is_some()
+    let mut selector = build_selector(source, filter, &args.listing)?;
+    let mut recent_matches = VecDeque::new();
+    source.read(Index::ZERO..=MAX_INDEX, |item| {
+        if let LogItem::Entry(located) = item
+            && selector.select(located.entry, source.entry_date(located.entry.header()))?.is_some()
         {
-            if latest.len() as u64 == args.lines {
-                latest.pop_front();
+            if recent_matches.len() as u64 == args.lines {
+                recent_matches.pop_front();
             }
-            latest.push_back(placed.entry.id().index);
+            recent_matches.push_back(located.entry.id().index);
         }
         Ok(())
     })?;
-    Ok(latest.front().copied().unwrap_or(source.last().next()))
+    Ok(recent_matches.front().copied().unwrap_or(source.last_index().next()))
 }

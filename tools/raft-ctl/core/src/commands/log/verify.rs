@@ -1,178 +1,193 @@
 //! `log verify`: check every byte, and tell damage from a torn end.
 
-use raft_ctl_args::{DirArgs, Global};
-use raft_storage::{Corruption, Finding, SegmentSummary, TornTail, Verdict, Verification};
+use raft_ctl_args::{DataDirArgs, GlobalArgs};
+use raft_storage::{Corruption, Integrity, SegmentSummary, TornTail, VerifyIssue, VerifyReport};
 use serde::Serialize;
 
-use super::Range;
-use super::ls::SegmentObject;
-use super::source::Source;
+use super::RangeJson;
+use super::ls::SegmentJson;
+use super::source::LogSource;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
 
 #[derive(Serialize)]
-struct VerifyObject<'a> {
+struct VerifyJson<'a> {
     v: u32,
     verdict: &'static str,
     live: bool,
     #[serde(flatten)]
-    range: Range,
-    segments: Vec<SegmentObject<'a>>,
-    findings: Vec<FindingObject>,
+    range: RangeJson,
+    segments: Vec<SegmentJson<'a>>,
+    findings: Vec<FindingJson>,
 }
 
 #[derive(Default, Serialize)]
-struct FindingObject {
+struct FindingJson {
     kind: &'static str,
     file: Option<String>,
     offset: Option<u64>,
     bytes: Option<u64>,
     #[serde(flatten)]
-    range: Range,
+    range: RangeJson,
     message: String,
 }
 
-pub(super) fn run(args: &DirArgs, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
-    let source = Source::open(args.dir.as_deref(), global)?;
-    let mut findings = source.meta_findings.clone();
+pub(super) fn run(
+    args: &DataDirArgs,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let source = LogSource::open(args.dir.as_deref(), global)?;
+    let mut issues = source.meta_issues.clone();
     if let Some(directory) = &source.directory {
-        let damage = directory.verify_snapshots(source.view.base())?;
-        findings.extend(damage.into_iter().map(Finding::Damage));
+        let corruption = directory.verify_snapshots(source.view.base())?;
+        issues.extend(corruption.into_iter().map(VerifyIssue::Damage));
     }
-    let verification = Verification::new(&source.view, findings);
-    let (verdict, exit) = match verification.verdict {
-        Verdict::Ok => ("ok", Exit::Done),
-        Verdict::Torn => ("torn", Exit::Done),
-        Verdict::Corrupt => ("corrupt", Exit::Corrupt),
+    let report = VerifyReport::new(&source.view, issues);
+    let (verdict, exit) = match report.verdict {
+        Integrity::Ok => ("ok", Exit::Success),
+        Integrity::Torn => ("torn", Exit::Success),
+        Integrity::Corrupt => ("corrupt", Exit::Corrupt),
     };
-    let range = Range::of(verification.entries);
+    let range = RangeJson::new(report.entries);
     if out.is_json() {
-        out.json(&VerifyObject {
+        out.print_json(&VerifyJson {
             v: VERSION,
             verdict,
             live: source.is_live(),
             range,
-            segments: verification.segments.iter().map(SegmentObject::from).collect(),
-            findings: verification.findings.iter().map(finding_object).collect(),
+            segments: report.segments.iter().map(SegmentJson::from).collect(),
+            findings: report.findings.iter().map(finding_json).collect(),
         })?;
     } else {
-        text(&verification, out)?;
-        conclusion(&verification, &source, out)?;
-        source.note_live(out)?;
+        print_details(&report, out)?;
+        print_summary(&report, &source, out)?;
+        source.warn_if_live(out)?;
     }
     Ok(exit)
 }
 
-fn finding_object(finding: &Finding) -> FindingObject {
-    match finding {
-        Finding::Torn(torn) => FindingObject {
+fn finding_json(issue: &VerifyIssue) -> FindingJson {
+    match issue {
+        VerifyIssue::Torn(torn) => FindingJson {
             kind: "torn",
             file: Some(torn.segment.clone()),
             offset: Some(torn.offset),
             bytes: Some(torn.bytes),
-            range: Range::of(torn.entries),
-            message: torn_text(torn),
+            range: RangeJson::new(torn.entries),
+            message: describe_torn_tail(torn),
         },
-        Finding::Damage(damage) => FindingObject {
+        VerifyIssue::Damage(corruption) => FindingJson {
             kind: "corrupt",
-            file: Some(damage.file.display().to_string()),
-            offset: Some(damage.offset),
+            file: Some(corruption.file.display().to_string()),
+            offset: Some(corruption.offset),
             bytes: None,
-            range: Range {
-                first: damage.entries.map(|(first, _)| first.0),
-                last: damage.entries.and_then(|(_, last)| Some(last?.0)),
+            range: RangeJson {
+                first: corruption.entries.map(|(first, _)| first.0),
+                last: corruption.entries.and_then(|(_, last)| Some(last?.0)),
             },
-            message: damage.what.clone(),
+            message: corruption.what.clone(),
         },
-        Finding::Note(note) => {
-            FindingObject { kind: "note", message: note.clone(), ..FindingObject::default() }
+        VerifyIssue::Note(note) => {
+            FindingJson { kind: "note", message: note.clone(), ..FindingJson::default() }
         }
     }
 }
 
-fn torn_text(torn: &TornTail) -> String {
+fn describe_torn_tail(torn: &TornTail) -> String {
     format!(
         "{} bytes after the last complete block, which a crash leaves; nothing that was \
          acknowledged is lost",
-        output::count(torn.bytes)
+        output::format_count(torn.bytes)
     )
 }
 
-fn text(verification: &Verification, out: &mut Output) -> Result<(), CliError> {
-    for segment in &verification.segments {
-        let damaged = verification.findings.iter().any(|finding| {
-            matches!(finding, Finding::Damage(damage) if damage.file.ends_with(&segment.name))
+fn print_details(report: &VerifyReport, out: &mut Output) -> Result<(), CliError> {
+    for segment in &report.segments {
+        let is_corrupt = report.findings.iter().any(|issue| {
+            matches!(issue, VerifyIssue::Damage(corruption) if corruption.file.ends_with(&segment.name))
         });
-        out.line(segment_line(segment, damaged))?;
+        out.print_line(format_segment(segment, is_corrupt))?;
     }
-    for finding in &verification.findings {
-        match finding {
-            Finding::Torn(torn) => {
-                let place = format!("{}  offset {:#x}", torn.segment, torn.offset);
-                let what = "incomplete block, with no durable data after it";
-                out.words(&format!("{} {place}  {what}", styled(WARN, "TORN")), 2)?;
+    for issue in &report.findings {
+        match issue {
+            VerifyIssue::Torn(torn) => {
+                let location = format!("{}  offset {:#x}", torn.segment, torn.offset);
+                let description = "incomplete block, with no durable data after it";
+                out.print_wrapped(
+                    &format!("{} {location}  {description}", styled(WARN, "TORN")),
+                    2,
+                )?;
             }
-            Finding::Damage(damage) => {
-                let place = format!("{}  offset {:#x}", damage.file.display(), damage.offset);
-                out.words(&format!("{}  {place}  {}", styled(BAD, "BAD"), damage.what), 2)?;
+            VerifyIssue::Damage(corruption) => {
+                let location =
+                    format!("{}  offset {:#x}", corruption.file.display(), corruption.offset);
+                out.print_wrapped(
+                    &format!("{}  {location}  {}", styled(BAD, "BAD"), corruption.what),
+                    2,
+                )?;
             }
-            Finding::Note(note) => out.words(&format!("note {note}"), 2)?,
+            VerifyIssue::Note(note) => out.print_wrapped(&format!("note {note}"), 2)?,
         }
     }
     Ok(())
 }
 
-fn segment_line(segment: &SegmentSummary, damaged: bool) -> String {
+fn format_segment(segment: &SegmentSummary, is_corrupt: bool) -> String {
     let entries =
         segment.entries.map_or(String::new(), |(first, last)| format!("  {first}..{last}"));
-    let verdict = if damaged { styled(BAD, "damaged") } else { styled(GOOD, "ok") };
+    let verdict = if is_corrupt { styled(BAD, "damaged") } else { styled(GOOD, "ok") };
     format!(
         "segment {:016x}  {}{entries}  {}  {verdict}",
         segment.ordinal,
-        output::counted(segment.entry_count, "entry", "entries"),
-        output::bytes(segment.end)
+        output::pluralize(segment.entry_count, "entry", "entries"),
+        output::format_bytes(segment.end)
     )
 }
 
-fn conclusion(
-    verification: &Verification,
-    source: &Source,
+fn print_summary(
+    report: &VerifyReport,
+    source: &LogSource,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    for finding in &verification.findings {
-        match finding {
-            Finding::Torn(torn) => out.words(&format!("torn tail: {}", torn_text(torn)), 2)?,
-            Finding::Damage(damage) => out.words(&damage_text(damage, source), 2)?,
-            Finding::Note(_) => {}
+    for issue in &report.findings {
+        match issue {
+            VerifyIssue::Torn(torn) => {
+                out.print_wrapped(&format!("torn tail: {}", describe_torn_tail(torn)), 2)?
+            }
+            VerifyIssue::Damage(corruption) => {
+                out.print_wrapped(&describe_corruption(corruption, source), 2)?
+            }
+            VerifyIssue::Note(_) => {}
         }
     }
-    if verification.verdict == Verdict::Ok {
-        let entries = verification.entries.map_or_else(
+    if report.verdict == Integrity::Ok {
+        let entries = report.entries.map_or_else(
             || "the log holds no entry".to_owned(),
             |(first, last)| format!("entries {first}..{last} are intact"),
         );
-        out.line(format!("{}: {entries}", styled(GOOD, "ok")))?;
+        out.print_line(format!("{}: {entries}", styled(GOOD, "ok")))?;
     }
     Ok(())
 }
 
-fn damage_text(damage: &Corruption, source: &Source) -> String {
+fn describe_corruption(corruption: &Corruption, source: &LogSource) -> String {
     let label = styled(BAD, "damaged");
-    if damage.file.starts_with("snapshots") {
+    if corruption.file.starts_with("snapshots") {
         return format!(
-            "{label}: a snapshot; start the node while the others are up, and run `raft-ctl snapshot \
-             trigger` twice, which replaces both of its snapshots"
+            "{label}: a snapshot; start the node while the others are up, and run `raft-ctl \
+             snapshot trigger` twice, which replaces both of its snapshots"
         );
     }
-    let entries = match damage.entries {
+    let entries = match corruption.entries {
         Some((first, Some(last))) => {
-            format!("entries {}..{}", output::count(first.0), output::count(last.0))
+            format!("entries {}..{}", output::format_count(first.0), output::format_count(last.0))
         }
-        Some((first, None)) => format!("entries from {} on", output::count(first.0)),
+        Some((first, None)) => format!("entries from {} on", output::format_count(first.0)),
         None => "something".to_owned(),
     };
-    let advice = match damage.is_held_by_others() {
+    let advice = match corruption.is_repairable_from_peers() {
         _ if source.directory.is_none() => {
             "verify the whole directory, which tells that from a crash's torn end"
         }

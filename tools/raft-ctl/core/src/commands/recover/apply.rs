@@ -4,34 +4,34 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use raft_ctl_args::ApplyArgs;
-use raft_storage::{Directory, EpochBegun, Inspection, NewEpoch, RealDisk};
+use raft_ctl_args::RecoverApplyArgs;
+use raft_storage::{EpochPlan, EpochStart, Inspector, RealDisk, StorageDirectory};
 use serde::Serialize;
 
-use super::plan::{self, Kept, Plan};
-use super::survivor::{Survivor, explain};
-use super::{reach, show};
+use super::plan::{self, RecoveryPlan, RetainedNode};
+use super::survivor::{Survivor, recovery_error};
+use super::{display, probe};
 use crate::codes::Code;
-use crate::commands::log::failed;
+use crate::commands::log::storage_error;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Blob, GOOD, Output, VERSION, styled};
 
 #[derive(Serialize)]
-struct ApplyObject<'a> {
+struct ApplyJson<'a> {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
     plan: String,
     cluster: &'a str,
     epoch: u64,
-    nodes: Vec<NodeObject<'a>>,
+    nodes: Vec<NodeJson<'a>>,
     /// The nodes whose directories this command wasn't given.
     missing: Vec<u16>,
 }
 
 #[derive(Serialize)]
-struct NodeObject<'a> {
+struct NodeJson<'a> {
     node: u16,
     directory: Blob<'a>,
     /// Whether the directory was in the new epoch already.
@@ -39,68 +39,75 @@ struct NodeObject<'a> {
 }
 
 /// A directory, and what has to be done in it.
-struct Task<'a> {
+struct RecoveryTask<'a> {
     directory: &'a Path,
-    kept: &'a Kept,
-    order: NewEpoch,
+    survivor: &'a RetainedNode,
+    new_epoch: EpochPlan,
 }
 
-pub(super) fn run(args: &ApplyArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliError> {
-    let plan = find(args)?;
-    let tasks = tasks(args, &plan)?;
+pub(super) fn run(
+    args: &RecoverApplyArgs,
+    dry_run: bool,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let plan = find_plan(args)?;
+    let tasks = build_tasks(args, &plan)?;
     if !args.no_probe {
-        reach::require_silence(plan.given_up.iter())?;
+        probe::ensure_unreachable(plan.given_up.iter())?;
     }
     // All directories are checked before the first one is changed.
-    let mut begun = Vec::new();
+    let mut status = Vec::new();
     for task in &tasks {
-        let judged = Directory::check_epoch(RealDisk, task.directory, &task.order);
-        begun.push(judged.map_err(|error| explain(&error))?);
+        let check_result = StorageDirectory::check_epoch(RealDisk, task.directory, &task.new_epoch);
+        status.push(check_result.map_err(|error| recovery_error(&error))?);
     }
     if !dry_run {
-        for (at, task) in tasks.iter().enumerate() {
-            let done = Directory::begin_epoch(RealDisk, task.directory, &task.order);
-            done.map_err(|error| cut_short(explain(&error), at))?;
+        for (i, task) in tasks.iter().enumerate() {
+            let result = StorageDirectory::start_epoch(RealDisk, task.directory, &task.new_epoch);
+            result.map_err(|error| partial_failure_error(recovery_error(&error), i))?;
         }
     }
-    print(&plan, &tasks, &begun, dry_run, out)?;
-    Ok(Exit::Done)
+    print_result(&plan, &tasks, &status, dry_run, out)?;
+    Ok(Exit::Success)
 }
 
-fn cut_short(error: CliError, done: usize) -> CliError {
-    match done {
+fn partial_failure_error(error: CliError, completed: usize) -> CliError {
+    match completed {
         0 => error,
         _ => error.detail(format!(
-            "the new epoch has begun in {done} of the directories; the others are unchanged"
+            "the new epoch has begun in {completed} of the directories; the others are unchanged"
         )),
     }
     .detail("run the same command again once this is fixed")
 }
 
 /// The plan with the given hash: from a file, from a directory where it has begun, or made again.
-fn find(args: &ApplyArgs) -> Result<Plan, CliError> {
+fn find_plan(args: &RecoverApplyArgs) -> Result<RecoveryPlan, CliError> {
     if let Some(path) = &args.from {
-        let bytes = fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
-        let plan = Plan::read(&bytes).ok_or_else(|| {
-            let text = format!("{} isn't a file of `raft-ctl recover plan --save`", path.display());
-            CliError::usage(text)
+        let bytes = fs::read(path).map_err(|error| CliError::file_io(path, "read", &error))?;
+        let plan = RecoveryPlan::parse(&bytes).ok_or_else(|| {
+            let message =
+                format!("{} isn't a file of `raft-ctl recover plan --save`", path.display());
+            CliError::usage(message)
         })?;
-        return require(plan, args);
+        return check_plan_hash(plan, args);
     }
-    if let Some(plan) = args.dirs.iter().find_map(|directory| begun_with(directory, &args.plan)) {
+    if let Some(plan) =
+        args.dirs.iter().find_map(|directory| find_stored_plan(directory, &args.plan))
+    {
         return Ok(plan);
     }
-    let survivors = args.dirs.iter().map(|path| Survivor::look_at(path));
+    let survivors = args.dirs.iter().map(|path| Survivor::from_directory(path));
     let survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
-    require(plan::make(&survivors, &args.keep)?, args)
+    check_plan_hash(plan::build_plan(&survivors, &args.keep)?, args)
 }
 
-fn require(plan: Plan, args: &ApplyArgs) -> Result<Plan, CliError> {
+fn check_plan_hash(plan: RecoveryPlan, args: &RecoverApplyArgs) -> Result<RecoveryPlan, CliError> {
     let hash = plan.hash();
     if hash == args.plan {
         return Ok(plan);
     }
-    let text = format!("the plan has the hash {hash}, not {}", args.plan);
+    let message = format!("the plan has the hash {hash}, not {}", args.plan);
     let hint = match args.from {
         Some(_) => "give the file and the hash of the same plan; nothing was changed",
         None => {
@@ -108,61 +115,77 @@ fn require(plan: Plan, args: &ApplyArgs) -> Result<Plan, CliError> {
              `raft-ctl recover plan` shows the present plan; nothing was changed"
         }
     };
-    Err(CliError::new(Code::PlanChanged, text).hint(hint))
+    Err(CliError::new(Code::PlanChanged, message).hint(hint))
 }
 
 /// The plan with this hash, if the directory keeps it.
-fn begun_with(directory: &Path, hash: &str) -> Option<Plan> {
-    let names = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    let is_record = |path: &PathBuf| {
+fn find_stored_plan(directory: &Path, hash: &str) -> Option<RecoveryPlan> {
+    let paths = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+    let is_plan_file = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         name.starts_with("recovery-") && name.ends_with(".json")
     };
-    let plans = names.filter(is_record).filter_map(|path| Plan::read(&fs::read(path).ok()?));
+    let plans =
+        paths.filter(is_plan_file).filter_map(|path| RecoveryPlan::parse(&fs::read(path).ok()?));
     plans.into_iter().find(|plan| plan.hash() == hash)
 }
 
 /// What has to be done in each directory, beginning with the one whose log the others take over.
-fn tasks<'a>(args: &'a ApplyArgs, plan: &'a Plan) -> Result<Vec<Task<'a>>, CliError> {
-    let mut tasks: Vec<Task<'a>> = Vec::new();
+fn build_tasks<'a>(
+    args: &'a RecoverApplyArgs,
+    plan: &'a RecoveryPlan,
+) -> Result<Vec<RecoveryTask<'a>>, CliError> {
+    let mut tasks: Vec<RecoveryTask<'a>> = Vec::new();
     for directory in &args.dirs {
-        let meta = Inspection::open(RealDisk, directory).and_then(|looked| looked.meta());
-        let identity = meta.map_err(|error| failed(&error))?.identity;
+        let meta = Inspector::open(RealDisk, directory).and_then(|inspector| inspector.metadata());
+        let identity = meta.map_err(|error| storage_error(&error))?.identity;
         let node = identity.node.number();
-        let life = identity.incarnation.to_string();
-        let kept = plan.survivors.iter().find(|kept| kept.node == node && kept.incarnation == life);
-        let Some(kept) = kept else {
-            let text = format!("{}: the plan doesn't keep node {node}", directory.display());
-            return Err(CliError::new(Code::PlanChanged, text).hint(
+        let incarnation = identity.incarnation.to_string();
+        let survivor = plan
+            .survivors
+            .iter()
+            .find(|survivor| survivor.node == node && survivor.incarnation == incarnation);
+        let Some(survivor) = survivor else {
+            let message = format!("{}: the plan doesn't keep node {node}", directory.display());
+            return Err(CliError::new(Code::PlanChanged, message).hint(
                 "leave its directory as it is, and don't give it here; nothing was changed",
             ));
         };
-        if tasks.iter().any(|task| task.kept.node == node) {
+        if tasks.iter().any(|task| task.survivor.node == node) {
             return Err(CliError::usage(format!("node {node} is given twice")));
         }
-        tasks.push(Task { directory, kept, order: plan.order(kept, rand::random()) });
+        tasks.push(RecoveryTask {
+            directory,
+            survivor,
+            new_epoch: plan.new_epoch_for(survivor, rand::random()),
+        });
     }
-    tasks.sort_by_key(|task| (task.kept.node != plan.base, task.kept.node));
+    tasks.sort_by_key(|task| (task.survivor.node != plan.base, task.survivor.node));
     Ok(tasks)
 }
 
-fn print(
-    plan: &Plan,
-    tasks: &[Task<'_>],
-    begun: &[EpochBegun],
+fn print_result(
+    plan: &RecoveryPlan,
+    tasks: &[RecoveryTask<'_>],
+    status: &[EpochStart],
     dry_run: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let is_given = |kept: &&Kept| tasks.iter().any(|task| task.kept.node == kept.node);
-    let missing: Vec<u16> =
-        plan.survivors.iter().filter(|kept| !is_given(kept)).map(|kept| kept.node).collect();
+    let has_task =
+        |survivor: &&RetainedNode| tasks.iter().any(|task| task.survivor.node == survivor.node);
+    let missing: Vec<u16> = plan
+        .survivors
+        .iter()
+        .filter(|survivor| !has_task(survivor))
+        .map(|survivor| survivor.node)
+        .collect();
     if out.is_json() {
-        let nodes = tasks.iter().zip(begun).map(|(task, begun)| NodeObject {
-            node: task.kept.node,
+        let nodes = tasks.iter().zip(status).map(|(task, status)| NodeJson {
+            node: task.survivor.node,
             directory: Blob(task.directory.as_os_str().as_bytes()),
-            before: *begun == EpochBegun::Before,
+            before: *status == EpochStart::Before,
         });
-        return out.json(&ApplyObject {
+        return out.print_json(&ApplyJson {
             v: VERSION,
             outcome: "ok",
             dry_run,
@@ -173,17 +196,20 @@ fn print(
             missing,
         });
     }
-    for (task, begun) in tasks.iter().zip(begun) {
-        let what = match (begun, dry_run) {
-            (EpochBegun::Before, _) => "was begun before",
-            (EpochBegun::Now, false) => "has begun",
-            (EpochBegun::Now, true) => "would begin",
+    for (task, status) in tasks.iter().zip(status) {
+        let description = match (status, dry_run) {
+            (EpochStart::Before, _) => "was begun before",
+            (EpochStart::Now, false) => "has begun",
+            (EpochStart::Now, true) => "would begin",
         };
-        let what = styled(GOOD, format!("epoch {} {what}", plan.epoch));
-        out.words(&format!("node {}  {}  {what}", task.kept.node, task.directory.display()), 2)?;
+        let description = styled(GOOD, format!("epoch {} {description}", plan.epoch));
+        out.print_wrapped(
+            &format!("node {}  {}  {description}", task.survivor.node, task.directory.display()),
+            2,
+        )?;
     }
     if !dry_run {
-        show::next(plan, &missing, out)?;
+        display::print_next_steps(plan, &missing, out)?;
     }
     Ok(())
 }

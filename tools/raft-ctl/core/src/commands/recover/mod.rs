@@ -1,93 +1,99 @@
 //! `recover`: restart a cluster that lost its majority for good.
 
 mod apply;
+mod display;
 mod plan;
+mod probe;
 mod quorum;
-mod reach;
-mod show;
 mod survivor;
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use raft_ctl_args::{Global, PlanArgs, RecoverCommand};
+use raft_ctl_args::{GlobalArgs, RecoverCommand, RecoverPlanArgs};
 use serde::Serialize;
 
-use self::plan::Plan;
+use self::plan::RecoveryPlan;
 use self::survivor::Survivor;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-pub fn run(command: &RecoverCommand, global: &Global, out: &mut Output) -> Result<Exit, CliError> {
+pub fn run(
+    command: &RecoverCommand,
+    global: &GlobalArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     match command {
-        RecoverCommand::Survey { dir, save } => survey(dir, save.as_deref(), global.dry_run, out),
-        RecoverCommand::Plan(args) => plan(args, global.dry_run, out),
+        RecoverCommand::Survey { dir, save } => {
+            run_survey(dir, save.as_deref(), global.dry_run, out)
+        }
+        RecoverCommand::Plan(args) => run_plan(args, global.dry_run, out),
         RecoverCommand::Apply(args) => apply::run(args, global.dry_run, out),
     }
 }
 
-fn survey(
+fn run_survey(
     dir: &Path,
     file: Option<&Path>,
     dry_run: bool,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let survivor = Survivor::look_at(dir)?;
+    let survivor = Survivor::from_directory(dir)?;
     if let Some(path) = file.filter(|_| !dry_run) {
-        save(path, &file_content(&survivor))?;
+        write_new_file(path, &to_json_bytes(&survivor))?;
     }
     match out.is_json() {
-        true => out.json(&survivor)?,
-        false => show::survivor(&survivor, out)?,
+        true => out.print_json(&survivor)?,
+        false => display::print_survivor(&survivor, out)?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// A plan and its hash, as `--json` prints them.
 #[derive(Serialize)]
-struct PlanObject<'a> {
+struct PlanJson<'a> {
     hash: String,
     #[serde(flatten)]
-    plan: &'a Plan,
+    plan: &'a RecoveryPlan,
 }
 
-fn plan(args: &PlanArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliError> {
-    let survivors = args.survivors.iter().map(|path| Survivor::read(path));
+fn run_plan(args: &RecoverPlanArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliError> {
+    let survivors = args.survivors.iter().map(|path| Survivor::load(path));
     let survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
-    let plan = plan::make(&survivors, &args.keep)?;
+    let plan = plan::build_plan(&survivors, &args.keep)?;
     if !args.no_probe {
-        reach::require_silence(plan.given_up.iter().chain(&plan.seats))?;
+        probe::ensure_unreachable(plan.given_up.iter().chain(&plan.seats))?;
     }
     if let Some(path) = args.save.as_ref().filter(|_| !dry_run) {
-        save(path, &file_content(&plan))?;
+        write_new_file(path, &to_json_bytes(&plan))?;
     }
     match out.is_json() {
-        true => out.json(&PlanObject { hash: plan.hash(), plan: &plan })?,
-        false => show::plan(&plan, args, out)?,
+        true => out.print_json(&PlanJson { hash: plan.hash(), plan: &plan })?,
+        false => display::print_plan(&plan, args, out)?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The content of the file of a survey or a plan.
-fn file_content(value: &impl Serialize) -> Vec<u8> {
+fn to_json_bytes(value: &impl Serialize) -> Vec<u8> {
     (serde_json::to_string(value).expect("texts and numbers have a JSON form") + "\n").into_bytes()
 }
 
 /// Writes a new file durably. If that fails, nothing is left of it.
-fn save(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
-    let written = File::create_new(path).and_then(|mut file| {
-        let written = file.write_all(bytes).and_then(|()| file.sync_all());
+fn write_new_file(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
+    let result = File::create_new(path).and_then(|mut file| {
+        let result = file.write_all(bytes).and_then(|()| file.sync_all());
         // The first error is the one to report.
-        written.inspect_err(|_| _ = fs::remove_file(path))
+        result.inspect_err(|_| _ = fs::remove_file(path))
     });
-    written.map_err(|error| match error.kind() {
+    result.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
             CliError::new(Code::FileExists, format!("{} exists already", path.display()))
                 .hint("give another name, or move that file away; nothing was written")
         }
-        _ => CliError::file(path, "written", &error),
+        _ => CliError::file_io(path, "written", &error),
     })
 }

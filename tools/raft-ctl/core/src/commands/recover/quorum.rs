@@ -2,27 +2,31 @@
 
 use raft_model::{Configuration, Member, MemberInfo};
 
-/// Whether the members that `are_there` could have committed entries by themselves, as a majority
+/// Whether the members that `is_present` could have committed entries by themselves, as a majority
 /// of each set. A vacancy counts as a voter that is absent.
-pub(super) fn decides(members: &Configuration, are_there: impl Fn(Member) -> bool) -> bool {
-    halves(members).into_iter().all(|half| is_majority(&half, &are_there))
+pub(super) fn is_quorum(
+    configuration: &Configuration,
+    is_present: impl Fn(Member) -> bool,
+) -> bool {
+    voter_sets(configuration).into_iter().all(|voters| is_majority(&voters, &is_present))
 }
 
 /// Whether they are a majority of at least one set. That may have been enough if the joint
 /// configuration wasn't committed.
-pub(super) fn may_have_decided(
-    members: &Configuration,
-    are_there: impl Fn(Member) -> bool,
+pub(super) fn may_have_committed(
+    configuration: &Configuration,
+    is_present: impl Fn(Member) -> bool,
 ) -> bool {
-    halves(members).into_iter().any(|half| is_majority(&half, &are_there))
+    voter_sets(configuration).into_iter().any(|voters| is_majority(&voters, &is_present))
 }
 
-fn is_majority(half: &[&MemberInfo], are_there: &impl Fn(Member) -> bool) -> bool {
-    let there = half.iter().filter(|member| member.identity().is_some_and(are_there)).count();
-    there > half.len() / 2
+fn is_majority(voters: &[&MemberInfo], is_present: &impl Fn(Member) -> bool) -> bool {
+    let present_count =
+        voters.iter().filter(|member| member.identity().is_some_and(is_present)).count();
+    present_count > voters.len() / 2
 }
 
-fn halves(configuration: &Configuration) -> [Vec<&MemberInfo>; 2] {
+fn voter_sets(configuration: &Configuration) -> [Vec<&MemberInfo>; 2] {
     let members = || configuration.members().iter();
     [
         members().filter(|member| member.standing.votes_in_outgoing()).collect(),
@@ -37,10 +41,10 @@ mod tests {
 
     use super::*;
 
-    fn members(roles: &[MemberRole]) -> Configuration {
-        let member = |(at, role): (usize, &MemberRole)| MemberInfo {
-            id: NodeId::new(at as u16 + 1).unwrap(),
-            incarnation: Some(Incarnation(at as u128 + 1)),
+    fn configuration(roles: &[MemberRole]) -> Configuration {
+        let member = |(i, role): (usize, &MemberRole)| MemberInfo {
+            id: NodeId::new(i as u16 + 1).unwrap(),
+            incarnation: Some(Incarnation(i as u128 + 1)),
             standing: *role,
             address: String::new(),
         };
@@ -48,21 +52,21 @@ mod tests {
     }
 
     #[test]
-    fn half_is_no_majority_and_learners_count_for_nothing() {
-        let four = members(&[Voter; 4]);
-        assert!(!decides(&four, |member| member.id.number() <= 2));
-        assert!(decides(&four, |member| member.id.number() <= 3));
-        let with_learner = members(&[Voter, Learner, Learner]);
-        assert!(decides(&with_learner, |member| member.id.number() == 1));
-        assert!(!decides(&with_learner, |member| member.id.number() > 1));
+    fn quorum_needs_strict_majority_and_ignores_learners() {
+        let four_voters = configuration(&[Voter; 4]);
+        assert!(!is_quorum(&four_voters, |member| member.id.number() <= 2));
+        assert!(is_quorum(&four_voters, |member| member.id.number() <= 3));
+        let with_learner = configuration(&[Voter, Learner, Learner]);
+        assert!(is_quorum(&with_learner, |member| member.id.number() == 1));
+        assert!(!is_quorum(&with_learner, |member| member.id.number() > 1));
     }
 
     #[test]
-    fn of_a_joint_configuration_both_sets_decide_and_each_alone_may_have() {
-        let joint = members(&[Voter, Outgoing, Outgoing, Incoming, Incoming]);
-        let old = |member: Member| member.id.number() <= 3;
-        assert!(!decides(&joint, old) && may_have_decided(&joint, old));
-        assert!(decides(&joint, |member| [1, 2, 4].contains(&member.id.number())));
-        assert!(!may_have_decided(&joint, |member| member.id.number() == 1));
+    fn joint_quorum_needs_both_sets_but_either_may_have_committed() {
+        let joint = configuration(&[Voter, Outgoing, Outgoing, Incoming, Incoming]);
+        let is_old_voter = |member: Member| member.id.number() <= 3;
+        assert!(!is_quorum(&joint, is_old_voter) && may_have_committed(&joint, is_old_voter));
+        assert!(is_quorum(&joint, |member| [1, 2, 4].contains(&member.id.number())));
+        assert!(!may_have_committed(&joint, |member| member.id.number() == 1));
     }
 }

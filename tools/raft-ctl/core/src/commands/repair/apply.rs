@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use raft_storage::{Attempt, COME_IN_ANEW, RealDisk, Repair, Repaired};
-use raft_wire::Intent;
+use raft_storage::{LogRepair, REJOIN_ADVICE, RealDisk, RepairOutcome, RepairReport};
+use raft_wire::IntendedAction;
 use serde::Serialize;
 
-use super::plan::{self, Plan};
-use super::{explain, sources};
+use super::plan::{self, RepairPlan};
+use super::{find_sources, repair_error};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::dry_run;
@@ -19,16 +19,16 @@ use crate::output::{self, GOOD, Output, VERSION, styled};
 const MAX_REPAIRS: usize = 64;
 
 #[derive(Serialize)]
-struct ApplyObject {
+struct ApplyJson {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
     node: u16,
-    done: Vec<DoneObject>,
+    done: Vec<RepairedSegmentJson>,
 }
 
 #[derive(Serialize)]
-struct DoneObject {
+struct RepairedSegmentJson {
     segment: String,
     kept: Option<String>,
     fetched: u64,
@@ -40,61 +40,71 @@ pub(super) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let (plan, mut repair) = plan::make(directory)?;
+    let (plan, mut repair) = plan::build_plan(directory)?;
     if plan.hash != hash {
-        let text = format!("the plan has the hash {}, not {hash}", plan.hash);
-        return Err(CliError::new(Code::PlanChanged, text).hint(
+        let message = format!("the plan has the hash {}, not {hash}", plan.hash);
+        return Err(CliError::new(Code::PlanChanged, message).hint(
             "the directory has changed since: `raft-ctl repair plan` shows the present damage; \
              nothing was changed",
         ));
     }
     let dry_run = context.global.dry_run;
     if dry_run && repair.is_some() {
-        dry_run::permit(Intent::ReadLog, context)?;
-        print(plan.node, &[], dry_run, out)?;
-        return Ok(Exit::Done);
+        dry_run::check_permission(IntendedAction::ReadLog, context)?;
+        print_result(plan.node, &[], dry_run, out)?;
+        return Ok(Exit::Success);
     }
-    let mut done = Vec::new();
-    let mut left = plan;
-    while let Some(begun) = repair.take().filter(|_| done.len() < MAX_REPAIRS) {
-        done.push(one(begun, context, done.len())?);
-        let before = left.hash;
-        (left, repair) = plan::make(directory)?;
+    let mut repaired = Vec::new();
+    let mut current_plan = plan;
+    while let Some(next_repair) = repair.take().filter(|_| repaired.len() < MAX_REPAIRS) {
+        repaired.push(repair_segment(next_repair, context, repaired.len())?);
+        let previous_hash = current_plan.hash;
+        (current_plan, repair) = plan::build_plan(directory)?;
         // Damage that stays the same would be repaired forever.
-        repair = repair.filter(|_| left.hash != before);
+        repair = repair.filter(|_| current_plan.hash != previous_hash);
     }
-    if !left.damage.is_empty() {
-        return Err(still_damaged(&left, done.len()));
+    if !current_plan.corruption.is_empty() {
+        return Err(unrepairable_error(&current_plan, repaired.len()));
     }
-    print(left.node, &done, dry_run, out)?;
-    Ok(Exit::Done)
+    print_result(current_plan.node, &repaired, dry_run, out)?;
+    Ok(Exit::Success)
 }
 
 /// Damage is left that can't be repaired.
-fn still_damaged(left: &Plan, done: usize) -> CliError {
-    let damage = left.damage.iter().map(|one| format!("{}: {}", one.file.display(), one.what));
-    let done = match done {
+fn unrepairable_error(plan: &RepairPlan, repaired: usize) -> CliError {
+    let details = plan
+        .corruption
+        .iter()
+        .map(|corruption| format!("{}: {}", corruption.file.display(), corruption.what));
+    let repaired = match repaired {
         0 => "nothing was changed".to_owned(),
-        _ => format!("{} rebuilt", output::counted(done as u64, "segment was", "segments were")),
+        _ => format!(
+            "{} rebuilt",
+            output::pluralize(repaired as u64, "segment was", "segments were")
+        ),
     };
     CliError::new(Code::Corrupt, "the damage can't be repaired")
-        .details(damage)
-        .detail(done)
-        .hint(COME_IN_ANEW)
+        .details(details)
+        .detail(repaired)
+        .hint(REJOIN_ADVICE)
 }
 
-/// Repairs one damage, after `done` others.
-fn one(repair: Repair<RealDisk>, context: &Context, done: usize) -> Result<Repaired, CliError> {
-    let (mut others, mut said) = sources(&repair, context);
-    match repair.attempt(&mut others, &mut said).map_err(explain)? {
-        Attempt::Done(repaired) => Ok(repaired),
-        Attempt::Waits(_) => {
-            let text = match done {
+/// Repairs one damage, after `repaired_count` others.
+fn repair_segment(
+    repair: LogRepair<RealDisk>,
+    context: &Context,
+    repaired_count: usize,
+) -> Result<RepairReport, CliError> {
+    let (mut sources, mut diagnostics) = find_sources(&repair, context);
+    match repair.attempt(&mut sources, &mut diagnostics).map_err(repair_error)? {
+        RepairOutcome::Done(repaired) => Ok(repaired),
+        RepairOutcome::Waits(_) => {
+            let message = match repaired_count {
                 0 => "no node that is up has the lost entries; nothing was changed".to_owned(),
                 1 => "1 segment was rebuilt; no node that is up has the rest".to_owned(),
                 count => format!("{count} segments were rebuilt; no node that is up has the rest"),
             };
-            Err(CliError::new(Code::NoLeader, text).details(said).hint(
+            Err(CliError::new(Code::NoLeader, message).details(diagnostics).hint(
                 "start the other nodes, wait for a leader (`raft-ctl wait --leader`), and run the \
                  command again",
             ))
@@ -102,25 +112,40 @@ fn one(repair: Repair<RealDisk>, context: &Context, done: usize) -> Result<Repai
     }
 }
 
-fn print(node: u16, done: &[Repaired], dry_run: bool, out: &mut Output) -> Result<(), CliError> {
+fn print_result(
+    node: u16,
+    repairs: &[RepairReport],
+    dry_run: bool,
+    out: &mut Output,
+) -> Result<(), CliError> {
     if out.is_json() {
-        let done = done.iter().map(|one| DoneObject {
-            segment: one.segment.clone(),
-            kept: one.kept.clone(),
-            fetched: one.fetched,
+        let repairs = repairs.iter().map(|repair| RepairedSegmentJson {
+            segment: repair.segment.clone(),
+            kept: repair.kept.clone(),
+            fetched: repair.fetched,
         });
-        let done = done.collect();
-        return out.json(&ApplyObject { v: VERSION, outcome: "ok", dry_run, node, done });
+        let repairs = repairs.collect();
+        return out.print_json(&ApplyJson {
+            v: VERSION,
+            outcome: "ok",
+            dry_run,
+            node,
+            done: repairs,
+        });
     }
-    for one in done {
-        let kept = one.kept.as_ref().map_or(String::new(), |kept| format!("; kept: log/{kept}"));
-        let fetched = output::counted(one.fetched, "entry", "entries");
-        let made = format!("log/{} was rebuilt, with {fetched} from other nodes", one.segment);
-        out.words(&format!("{} {made}{kept}", styled(GOOD, "repaired")), 2)?;
+    for repair in repairs {
+        let retained = repair
+            .kept
+            .as_ref()
+            .map_or(String::new(), |retained| format!("; kept: log/{retained}"));
+        let fetched = output::pluralize(repair.fetched, "entry", "entries");
+        let summary =
+            format!("log/{} was rebuilt, with {fetched} from other nodes", repair.segment);
+        out.print_wrapped(&format!("{} {summary}{retained}", styled(GOOD, "repaired")), 2)?;
     }
-    if done.is_empty() {
-        let text = if dry_run { "nothing was changed" } else { "there is nothing to repair" };
-        return out.line(text);
+    if repairs.is_empty() {
+        let message = if dry_run { "nothing was changed" } else { "there is nothing to repair" };
+        return out.print_line(message);
     }
     Ok(())
 }

@@ -5,12 +5,12 @@ mod plan;
 
 use raft_client::{Client, Options};
 use raft_ctl_args::RepairCommand;
-use raft_server::repair::RepairSource;
-use raft_storage::{RealDisk, Repair, StorageError};
+use raft_server::repair::RepairClient;
+use raft_storage::{LogRepair, RealDisk, StorageError};
 
 use crate::codes::Code;
-use crate::commands::log::failed;
-use crate::commands::nodes::Nodes;
+use crate::commands::cluster_status::ClusterStatus;
+use crate::commands::log::storage_error;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -23,34 +23,40 @@ pub fn run(command: &RepairCommand, context: &Context, out: &mut Output) -> Resu
     }
 }
 
-fn explain(error: StorageError) -> CliError {
+fn repair_error(error: StorageError) -> CliError {
     match error {
         StorageError::InUse { .. } => CliError::new(Code::InUse, error.to_string())
             .hint("a running node has read its whole log, and found it intact; stop the node to check it again"),
-        _ => failed(&error),
+        _ => storage_error(&error),
     }
 }
 
 /// The nodes of the cluster that are up, and why the others can't help.
-fn sources(repair: &Repair<RealDisk>, context: &Context) -> (Vec<RepairSource>, Vec<String>) {
-    let (me, (cluster, epoch)) = (repair.member().id, repair.cluster());
-    let mut others = Vec::new();
-    let mut said = Vec::new();
-    let nodes = Nodes::ask(context).nodes;
+fn find_sources(
+    repair: &LogRepair<RealDisk>,
+    context: &Context,
+) -> (Vec<RepairClient>, Vec<String>) {
+    let (local_id, (cluster, epoch)) = (repair.member().id, repair.cluster());
+    let mut sources = Vec::new();
+    let mut diagnostics = Vec::new();
+    let nodes = ClusterStatus::query(context).nodes;
     // The damaged node is stopped.
-    for node in nodes.iter().filter(|node| node.id() != Some(me)) {
+    for node in nodes.iter().filter(|node| node.id() != Some(local_id)) {
         let name = node.name();
         match node.status() {
-            None => said.push(format!("{name}: {}", node.reason().unwrap_or_default())),
+            None => diagnostics.push(format!("{name}: {}", node.down_reason().unwrap_or_default())),
             Some(status) if (status.cluster, status.epoch) != (Some(cluster), epoch) => {
-                said.push(format!("{name}: belongs to another cluster or epoch"));
+                diagnostics.push(format!("{name}: belongs to another cluster or epoch"));
             }
             Some(_) => {
                 let endpoints = vec![node.endpoint.clone()];
                 let options = Options { endpoints, fixed: true, ..context.options() };
-                others.push(RepairSource::new(name, Client::with(options.with(&context.access))));
+                sources.push(RepairClient::new(
+                    name,
+                    Client::from_setup(options.with_auth(&context.auth)),
+                ));
             }
         }
     }
-    (others, said)
+    (sources, diagnostics)
 }

@@ -4,32 +4,32 @@ use std::path::Path;
 
 use raft_model::Hash128;
 use raft_storage::{
-    COME_IN_ANEW, Corruption, Finding, Holder, Inspection, Lack, Looked, Lost, OpenOptions,
-    RealDisk, Refusal, Repair, SnapshotSink, SyncMode,
+    Corruption, Diagnosis, Inspector, LogProvider, LogRepair, MissingEntries, OpenOptions,
+    PayloadError, REJOIN_ADVICE, RealDisk, RepairNeed, SnapshotSink, SyncMode, VerifyIssue,
 };
 use serde::Serialize;
 
-use super::{explain, sources};
+use super::{find_sources, repair_error};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
 
 /// The damage in a directory, and the first step of its repair.
-pub(super) struct Plan {
+pub(super) struct RepairPlan {
     pub(super) node: u16,
-    pub(super) damage: Vec<Corruption>,
+    pub(super) corruption: Vec<Corruption>,
     /// What the first step needs; `None` if nothing can be repaired.
-    lack: Option<Lack>,
+    need: Option<RepairNeed>,
     pub(super) hash: String,
 }
 
 #[derive(Serialize)]
-struct PlanObject {
+struct PlanJson {
     v: u32,
     hash: String,
     node: u16,
-    damage: Vec<DamageObject>,
+    damage: Vec<CorruptionJson>,
     step: Option<&'static str>,
     until_index: Option<u64>,
     until_term: Option<u64>,
@@ -39,7 +39,7 @@ struct PlanObject {
 }
 
 #[derive(Serialize)]
-struct DamageObject {
+struct CorruptionJson {
     file: String,
     offset: u64,
     first: Option<u64>,
@@ -48,9 +48,11 @@ struct DamageObject {
 }
 
 /// Checks a directory. The repair is there if something can be repaired.
-pub(super) fn make(directory: &Path) -> Result<(Plan, Option<Repair<RealDisk>>), CliError> {
-    let inspection = Inspection::open(RealDisk, directory).map_err(explain)?;
-    let identity = inspection.meta().map_err(explain)?.identity;
+pub(super) fn build_plan(
+    directory: &Path,
+) -> Result<(RepairPlan, Option<LogRepair<RealDisk>>), CliError> {
+    let inspector = Inspector::open(RealDisk, directory).map_err(repair_error)?;
+    let identity = inspector.metadata().map_err(repair_error)?.identity;
     // Only the salt of new segments depends on the options.
     let options = OpenOptions {
         node: identity.node,
@@ -60,158 +62,178 @@ pub(super) fn make(directory: &Path) -> Result<(Plan, Option<Repair<RealDisk>>),
         sync: SyncMode::Always,
         min_free_bytes: 0,
     };
-    let sink = || Box::new(AnyState) as Box<dyn SnapshotSink>;
-    let looked = Repair::look(RealDisk, directory, &options, sink);
-    let mut repair = match looked.map_err(explain)? {
-        Looked::Damaged(repair) => Some(*repair),
-        Looked::Whole | Looked::BeyondRepair => None,
+    let new_sink = || Box::new(DiscardSink) as Box<dyn SnapshotSink>;
+    let diagnosis = LogRepair::diagnose(RealDisk, directory, &options, new_sink);
+    let mut repair = match diagnosis.map_err(repair_error)? {
+        Diagnosis::Damaged(repair) => Some(*repair),
+        Diagnosis::Whole | Diagnosis::BeyondRepair => None,
     };
-    let mut damage = Vec::new();
-    for finding in inspection.verify().map_err(explain)?.findings {
-        if let Finding::Damage(found) = finding {
-            damage.push(found);
+    let mut corruption = Vec::new();
+    for issue in inspector.verify().map_err(repair_error)?.findings {
+        if let VerifyIssue::Damage(details) = issue {
+            corruption.push(details);
         }
     }
-    if let Some(repair) = repair.as_ref().filter(|_| damage.is_empty()) {
-        damage.push(repair.damage().clone());
+    if let Some(repair) = repair.as_ref().filter(|_| corruption.is_empty()) {
+        corruption.push(repair.corruption().clone());
     }
-    let lack = repair.as_mut().map(Repair::lack);
+    let need = repair.as_mut().map(LogRepair::next_need);
     let mut hash = Hash128::new().bytes(&options.incarnation.0.to_le_bytes());
-    for damage in &damage {
-        let file = damage.file.as_os_str().as_encoded_bytes();
-        hash = hash.bytes(file).bytes(&damage.offset.to_le_bytes()).bytes(damage.what.as_bytes());
+    for corruption in &corruption {
+        let file = corruption.file.as_os_str().as_encoded_bytes();
+        hash = hash
+            .bytes(file)
+            .bytes(&corruption.offset.to_le_bytes())
+            .bytes(corruption.what.as_bytes());
     }
     let hash = format!("{:016x}", hash.finish() as u64);
-    Ok((Plan { node: options.node.number(), damage, lack, hash }, repair))
+    Ok((RepairPlan { node: options.node.number(), corruption, need, hash }, repair))
 }
 
 /// Accepts any state: only the node, whose version may differ, can say whether it can be loaded.
 #[derive(Debug)]
-struct AnyState;
+struct DiscardSink;
 
-impl SnapshotSink for AnyState {
-    fn take(&mut self, _: &[u8]) -> Result<(), Refusal> {
+impl SnapshotSink for DiscardSink {
+    fn take(&mut self, _: &[u8]) -> Result<(), PayloadError> {
         Ok(())
     }
 
-    fn finish(&mut self) -> Result<(), Refusal> {
+    fn finish(&mut self) -> Result<(), PayloadError> {
         Ok(())
     }
 }
 
 pub(super) fn run(directory: &Path, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let (plan, repair) = make(directory)?;
-    let (possible, nodes) = repair.map(|repair| ask(&plan, &repair, context)).unwrap_or_default();
-    let exit = if plan.damage.is_empty() || possible { Exit::Done } else { Exit::Corrupt };
+    let (plan, repair) = build_plan(directory)?;
+    let (is_repairable, nodes) =
+        repair.map(|repair| query_sources(&plan, &repair, context)).unwrap_or_default();
+    let exit =
+        if plan.corruption.is_empty() || is_repairable { Exit::Success } else { Exit::Corrupt };
     match out.is_json() {
-        true => out.json(&object(plan, possible, nodes))?,
-        false => text(&plan, directory, possible, &nodes, out)?,
+        true => out.print_json(&plan_json(plan, is_repairable, nodes))?,
+        false => print_text(&plan, directory, is_repairable, &nodes, out)?,
     }
     Ok(exit)
 }
 
 /// Whether a node has the lost entries, and what each node answered.
-fn ask(plan: &Plan, repair: &Repair<RealDisk>, context: &Context) -> (bool, Vec<String>) {
-    let (mut others, mut said) = sources(repair, context);
-    let mut possible = plan.lack == Some(Lack::Nothing);
-    let (behind, until) = match &plan.lack {
-        Some(Lack::Entries(lost)) => (&lost.behind[..], Some(lost.until)),
+fn query_sources(
+    plan: &RepairPlan,
+    repair: &LogRepair<RealDisk>,
+    context: &Context,
+) -> (bool, Vec<String>) {
+    let (mut sources, mut diagnostics) = find_sources(repair, context);
+    let mut is_repairable = plan.need == Some(RepairNeed::Nothing);
+    let (prev_candidates, until) = match &plan.need {
+        Some(RepairNeed::Entries(lost)) => (&lost.behind[..], Some(lost.until)),
         _ => (&[][..], None),
     };
-    for other in &mut others {
-        let name = other.name();
-        said.push(match repair.check_branch(other).and_then(|_| other.log(behind, until)) {
-            Ok(held) if until.is_some() && held.behind.is_some() => {
-                possible = true;
-                format!("{name}: holds the lost entries")
-            }
-            Ok(held) => match repair.check_leader(&held) {
-                Ok(()) => {
-                    possible = true;
-                    format!("{name}: leads, and holds entries up to {}", held.last)
+    for source in &mut sources {
+        let name = source.name();
+        diagnostics.push(
+            match repair.check_lineage(source).and_then(|_| source.log(prev_candidates, until)) {
+                Ok(page) if until.is_some() && page.behind.is_some() => {
+                    is_repairable = true;
+                    format!("{name}: holds the lost entries")
                 }
-                Err(why) => format!("{name}: {why}, and holds entries up to {}", held.last),
+                Ok(page) => match repair.check_leader(&page) {
+                    Ok(()) => {
+                        is_repairable = true;
+                        format!("{name}: leads, and holds entries up to {}", page.last)
+                    }
+                    Err(reason) => {
+                        format!("{name}: {reason}, and holds entries up to {}", page.last)
+                    }
+                },
+                Err(reason) => format!("{name}: {reason}"),
             },
-            Err(why) => format!("{name}: {why}"),
-        });
+        );
     }
-    (possible, said)
+    (is_repairable, diagnostics)
 }
 
-fn object(plan: Plan, possible: bool, nodes: Vec<String>) -> PlanObject {
-    let (step, until) = match plan.lack {
+fn plan_json(plan: RepairPlan, is_repairable: bool, nodes: Vec<String>) -> PlanJson {
+    let (step, until) = match plan.need {
         None => (None, None),
-        Some(Lack::Nothing) => (Some("whole"), None),
-        Some(Lack::Entries(lost)) => (Some("entries"), Some(lost.until)),
-        Some(Lack::Everything) => (Some("everything"), None),
+        Some(RepairNeed::Nothing) => (Some("whole"), None),
+        Some(RepairNeed::Entries(lost)) => (Some("entries"), Some(lost.until)),
+        Some(RepairNeed::Everything) => (Some("everything"), None),
     };
-    PlanObject {
+    PlanJson {
         v: VERSION,
         hash: plan.hash,
         node: plan.node,
-        damage: plan.damage.iter().map(damage_object).collect(),
+        damage: plan.corruption.iter().map(corruption_json).collect(),
         step,
         until_index: until.map(|until| until.index.0),
         until_term: until.map(|until| until.term.0),
-        possible,
+        possible: is_repairable,
         nodes,
     }
 }
 
-fn damage_object(damage: &Corruption) -> DamageObject {
-    DamageObject {
-        file: damage.file.display().to_string(),
-        offset: damage.offset,
-        first: damage.entries.map(|entries| entries.0.0),
-        last: damage.entries.and_then(|entries| entries.1).map(|last| last.0),
-        message: damage.what.clone(),
+fn corruption_json(corruption: &Corruption) -> CorruptionJson {
+    CorruptionJson {
+        file: corruption.file.display().to_string(),
+        offset: corruption.offset,
+        first: corruption.entries.map(|entries| entries.0.0),
+        last: corruption.entries.and_then(|entries| entries.1).map(|last| last.0),
+        message: corruption.what.clone(),
     }
 }
 
-fn text(
-    plan: &Plan,
+fn print_text(
+    plan: &RepairPlan,
     directory: &Path,
-    possible: bool,
+    is_repairable: bool,
     nodes: &[String],
     out: &mut Output,
 ) -> Result<(), CliError> {
-    if plan.damage.is_empty() {
-        return out.line(format!("{}: nothing is damaged", styled(GOOD, "ok")));
+    if plan.corruption.is_empty() {
+        return out.print_line(format!("{}: nothing is damaged", styled(GOOD, "ok")));
     }
-    for damage in &plan.damage {
-        let entries = match damage.entries {
+    for corruption in &plan.corruption {
+        let entries = match corruption.entries {
             Some((first, Some(last))) => {
-                format!("  entries {}..{}", output::count(first.0), output::count(last.0))
+                format!(
+                    "  entries {}..{}",
+                    output::format_count(first.0),
+                    output::format_count(last.0)
+                )
             }
-            Some((first, None)) => format!("  entries from {} on", output::count(first.0)),
+            Some((first, None)) => format!("  entries from {} on", output::format_count(first.0)),
             None => String::new(),
         };
-        let place = format!("{}  offset {:#x}", damage.file.display(), damage.offset);
-        out.words(&format!("{}  {place}{entries}  {}", styled(BAD, "BAD"), damage.what), 2)?;
+        let location = format!("{}  offset {:#x}", corruption.file.display(), corruption.offset);
+        out.print_wrapped(
+            &format!("{}  {location}{entries}  {}", styled(BAD, "BAD"), corruption.what),
+            2,
+        )?;
     }
-    let step = match plan.lack {
-        None => format!("nothing of it can be repaired: {COME_IN_ANEW}"),
-        Some(Lack::Nothing) => {
+    let step = match plan.need {
+        None => format!("nothing of it can be repaired: {REJOIN_ADVICE}"),
+        Some(RepairNeed::Nothing) => {
             "no entry is lost: the segment can be rebuilt from its own entries".to_owned()
         }
-        Some(Lack::Entries(Lost { until, .. })) => {
+        Some(RepairNeed::Entries(MissingEntries { until, .. })) => {
             format!("lost: entries up to {until}, which a node that holds that one can supply")
         }
-        Some(Lack::Everything) => {
+        Some(RepairNeed::Everything) => {
             "lost: an unknown number of entries, so the whole log is replaced with the leader's"
                 .to_owned()
         }
     };
-    out.words(&step, 2)?;
+    out.print_wrapped(&step, 2)?;
     for node in nodes {
-        out.words(node, 2)?;
+        out.print_wrapped(node, 2)?;
     }
-    if possible {
+    if is_repairable {
         let directory = directory.display();
-        out.line(format!("next: raft-ctl repair apply --plan {} {directory}", plan.hash))?;
-    } else if plan.lack.is_some() {
+        out.print_line(format!("next: raft-ctl repair apply --plan {} {directory}", plan.hash))?;
+    } else if plan.need.is_some() {
         let not_now = styled(WARN, "not possible now");
-        out.words(&format!("{not_now}: no node that is up has it"), 2)?;
+        out.print_wrapped(&format!("{not_now}: no node that is up has it"), 2)?;
     }
     Ok(())
 }

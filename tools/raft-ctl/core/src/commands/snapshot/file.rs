@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use raft_model::SnapshotId;
-use raft_storage::{RealDisk, SnapshotFault, SnapshotFile};
+use raft_storage::{RealDisk, SnapshotFile, SnapshotFileError};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use signal_hook::low_level::emulate_default_handler;
@@ -18,23 +18,23 @@ use crate::error::CliError;
 use crate::signals;
 
 /// Where to save a snapshot.
-pub(in crate::commands) struct Target {
+pub(in crate::commands) struct SaveTarget {
     path: PathBuf,
     directory: PathBuf,
     force: bool,
 }
 
 /// A file without its final name. It is removed unless it gets that name.
-pub(in crate::commands) struct Unfinished {
-    target: Target,
+pub(in crate::commands) struct TempSnapshotFile {
+    target: SaveTarget,
     path: PathBuf,
     file: File,
-    named: bool,
+    is_published: bool,
 }
 
-impl Target {
+impl SaveTarget {
     /// The file that the command line names. Fails if it can't be written or exists already.
-    pub(in crate::commands) fn new(path: &Path, force: bool) -> Result<Target, CliError> {
+    pub(in crate::commands) fn new(path: &Path, force: bool) -> Result<SaveTarget, CliError> {
         if path == Path::new("-") {
             return Err(CliError::usage("a snapshot can't be saved to standard output")
                 .hint("it is verified as a whole before it is complete, which needs a file"));
@@ -42,53 +42,53 @@ impl Target {
         if path.file_name().is_none() {
             return Err(CliError::usage(format!("{} isn't a file name", path.display())));
         }
-        let above = path.parent().filter(|above| !above.as_os_str().is_empty());
-        let directory = above.unwrap_or(Path::new(".")).to_owned();
-        let unwritable = |error: io::Error| CliError::file(&directory, "written to", &error);
-        if !fs::metadata(&directory).map_err(unwritable)?.is_dir() {
-            return Err(unwritable(io::ErrorKind::NotADirectory.into()));
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = parent.unwrap_or(Path::new(".")).to_owned();
+        let write_error = |error: io::Error| CliError::file_io(&directory, "written to", &error);
+        if !fs::metadata(&directory).map_err(write_error)?.is_dir() {
+            return Err(write_error(io::ErrorKind::NotADirectory.into()));
         }
         match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(CliError::file(path, "looked at", &error)),
-            Ok(found) if !found.is_file() => {
+            Err(error) => return Err(CliError::file_io(path, "looked at", &error)),
+            Ok(metadata) if !metadata.is_file() => {
                 return Err(CliError::usage(format!("{} isn't a regular file", path.display())));
             }
             Ok(_) if force => {}
-            Ok(_) => return Err(exists(path)),
+            Ok(_) => return Err(file_exists_error(path)),
         }
-        Ok(Target { path: path.to_owned(), directory, force })
+        Ok(SaveTarget { path: path.to_owned(), directory, force })
     }
 }
 
-fn exists(path: &Path) -> CliError {
+fn file_exists_error(path: &Path) -> CliError {
     CliError::new(Code::FileExists, format!("{} exists already", path.display()))
         .hint("nothing was changed: choose another name, or replace it with --force")
 }
 
-impl Unfinished {
+impl TempSnapshotFile {
     /// Creates an empty file next to the target.
-    pub(in crate::commands) fn create(target: Target) -> Result<Unfinished, CliError> {
+    pub(in crate::commands) fn create(target: SaveTarget) -> Result<TempSnapshotFile, CliError> {
         let mut name = OsString::from(&target.path);
         name.push(format!(".{}.tmp", process::id()));
         let path = PathBuf::from(name);
-        end_without(&path)?;
+        remove_on_signal(&path)?;
         // Containers reuse process ids soon: a file with this name was left by a killed process.
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            return Err(CliError::file(&path, "removed", &error));
+            return Err(CliError::file_io(&path, "removed", &error));
         }
         // Readable by owner and group only, like the files of a node.
         let mut options = File::options();
         let file = options.write(true).create_new(true).mode(0o640).open(&path);
-        let file = file.map_err(|error| CliError::file(&path, "made", &error))?;
-        Ok(Unfinished { target, path, file, named: false })
+        let file = file.map_err(|error| CliError::file_io(&path, "made", &error))?;
+        Ok(TempSnapshotFile { target, path, file, is_published: false })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.file.write_all(bytes).map_err(|error| {
-            CliError::file(&self.path, "written", &error)
+            CliError::file_io(&self.path, "written", &error)
                 .hint("it was removed; free some space, or choose another directory")
         })
     }
@@ -101,42 +101,44 @@ impl Unfinished {
     /// Syncs the file, and verifies every byte of it past the page cache.
     pub(in crate::commands) fn read_back(
         &self,
-    ) -> Result<Result<SnapshotId, SnapshotFault>, CliError> {
-        self.file.sync_all().map_err(|error| CliError::file(&self.path, "synced", &error))?;
+    ) -> Result<Result<SnapshotId, SnapshotFileError>, CliError> {
+        self.file.sync_all().map_err(|error| CliError::file_io(&self.path, "synced", &error))?;
         // If the cache can't be dropped, this reads from memory.
         let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
-        let found = match SnapshotFile::open(&RealDisk, &self.path)? {
-            Ok(found) => found,
-            Err(fault) => return Ok(Err(fault)),
+        let snapshot = match SnapshotFile::open(&RealDisk, &self.path)? {
+            Ok(snapshot) => snapshot,
+            Err(corruption) => return Ok(Err(corruption)),
         };
-        let id = found.id();
-        Ok(found.read(&mut |_| Ok(()))?.map(|()| id))
+        let id = snapshot.id();
+        Ok(snapshot.read(&mut |_| Ok(()))?.map(|()| id))
     }
 
     /// Checks that the disk has the snapshot `id`.
-    pub(super) fn verify(&self, id: SnapshotId, from: &str) -> Result<(), CliError> {
+    pub(super) fn verify(&self, id: SnapshotId, sender: &str) -> Result<(), CliError> {
         match self.read_back()? {
-            Ok(found) if found == id => Ok(()),
-            Ok(found) => Err(unlike(id, from, &format!("it is {}", described(found)))),
-            Err(fault) => Err(unlike(id, from, &fault.to_string())),
+            Ok(actual) if actual == id => Ok(()),
+            Ok(actual) => {
+                Err(mismatch_error(id, sender, &format!("it is {}", describe_snapshot(actual))))
+            }
+            Err(error) => Err(mismatch_error(id, sender, &error.to_string())),
         }
     }
 
     /// Gives the file its name, durably.
     pub(in crate::commands) fn publish(mut self) -> Result<(), CliError> {
-        let Target { path, directory, force } = &self.target;
-        let renamed = match force {
+        let SaveTarget { path, directory, force } = &self.target;
+        let result = match force {
             true => fs::rename(&self.path, path),
-            false => rename_unless_there(&self.path, path),
+            false => rename_no_replace(&self.path, path),
         };
-        renamed.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => exists(path),
-            _ => CliError::file(path, "given its name", &error),
+        result.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => file_exists_error(path),
+            _ => CliError::file_io(path, "given its name", &error),
         })?;
-        self.named = true;
-        let synced = File::open(directory).and_then(|directory| directory.sync_all());
-        synced.map_err(|error| {
-            CliError::file(directory, "synced", &error).hint(format!(
+        self.is_published = true;
+        let sync_result = File::open(directory).and_then(|directory| directory.sync_all());
+        sync_result.map_err(|error| {
+            CliError::file_io(directory, "synced", &error).hint(format!(
                 "{} is complete, but may be missing after a power cut: run `sync`",
                 path.display()
             ))
@@ -144,9 +146,9 @@ impl Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for TempSnapshotFile {
     fn drop(&mut self) {
-        if !self.named {
+        if !self.is_published {
             // The first error is the one to report.
             let _ = fs::remove_file(&self.path);
         }
@@ -154,9 +156,9 @@ impl Drop for Unfinished {
 }
 
 /// From now on a signal that ends the process removes this file first.
-fn end_without(path: &Path) -> Result<(), CliError> {
+fn remove_on_signal(path: &Path) -> Result<(), CliError> {
     let path = path.to_owned();
-    signals::before_end(move |signal| {
+    signals::on_termination(move |signal| {
         // It may not exist yet, or have its final name by now.
         let _ = fs::remove_file(&path);
         let _ = emulate_default_handler(signal);
@@ -164,22 +166,28 @@ fn end_without(path: &Path) -> Result<(), CliError> {
 }
 
 /// Renames without replacing a file that was created meanwhile, if the file system supports that.
-fn rename_unless_there(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Err(Errno::INVAL | Errno::NOSYS) => fs::rename(from, to),
-        renamed => renamed.map_err(io::Error::from),
+        result => result.map_err(io::Error::from),
     }
 }
 
 /// The received bytes aren't the snapshot.
-fn unlike(id: SnapshotId, from: &str, what: &str) -> CliError {
-    let message = format!("{from} sent something else than snapshot {}: {what}", described(id));
+fn mismatch_error(id: SnapshotId, sender: &str, reason: &str) -> CliError {
+    let message =
+        format!("{sender} sent something else than snapshot {}: {reason}", describe_snapshot(id));
     CliError::new(Code::Corrupt, message).hint(
         "the file was removed; save from another node with --node N, and run `raft-ctl snapshot \
          verify` on the first node's own file",
     )
 }
 
-fn described(id: SnapshotId) -> String {
-    format!("{} of {} bytes, hash {}", super::object::name(id), id.bytes, super::object::hash(id))
+fn describe_snapshot(id: SnapshotId) -> String {
+    format!(
+        "{} of {} bytes, hash {}",
+        super::display::format_id(id),
+        id.bytes,
+        super::display::format_hash(id)
+    )
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use raft_model::Index;
-use raft_wire::KeptSnapshot;
+use raft_wire::RetainedSnapshot;
 use serde::Serialize;
 
-use super::kept::Kept;
-use super::object::{SnapshotObject, hash};
-use crate::commands::nodes::Node;
+use super::display::{SnapshotJson, format_hash};
+use super::inventory::SnapshotInventory;
+use crate::commands::cluster_status::QueriedNode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -19,106 +19,110 @@ use crate::output::{self, BAD, Output, Seconds, Table, VERSION, styled};
 const HASH_DIGITS: usize = 12;
 
 #[derive(Serialize)]
-struct Listing<'a> {
+struct ListJson<'a> {
     v: u32,
     agree: Option<bool>,
-    nodes: Vec<NodeObject<'a>>,
+    nodes: Vec<NodeJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct NodeObject<'a> {
+struct NodeJson<'a> {
     id: Option<u16>,
     label: Option<&'a str>,
     address: String,
     up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a str>,
-    snapshots: Option<Vec<KeptObject>>,
+    snapshots: Option<Vec<RetainedSnapshotJson>>,
 }
 
 #[derive(Serialize)]
-struct KeptObject {
+struct RetainedSnapshotJson {
     #[serde(flatten)]
-    snapshot: SnapshotObject,
+    snapshot: SnapshotJson,
     age_seconds: Seconds,
     differs: bool,
 }
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let kept = Kept::ask(context)?;
-    let (agree, differing) = kept.compare();
+    let inventory = SnapshotInventory::query(context)?;
+    let (agree, mismatches) = inventory.compare();
     if out.is_json() {
-        let snapshot = |snapshot: &KeptSnapshot| KeptObject {
-            snapshot: SnapshotObject::new(snapshot.id, snapshot.log_time),
-            age_seconds: Seconds(kept.age(snapshot)),
-            differs: differing.contains(&snapshot.id.last.index),
+        let snapshot = |snapshot: &RetainedSnapshot| RetainedSnapshotJson {
+            snapshot: SnapshotJson::new(snapshot.id, snapshot.log_time),
+            age_seconds: Seconds(inventory.age(snapshot)),
+            differs: mismatches.contains(&snapshot.id.last.index),
         };
-        let nodes = kept.by_node().map(|(node, told)| NodeObject {
-            id: node.number(),
+        let nodes = inventory.by_node().map(|(node, response)| NodeJson {
+            id: node.raw_id(),
             label: node.label(),
             address: node.endpoint.address.to_string(),
             up: node.status().is_some(),
-            error: told.err(),
-            snapshots: told.ok().map(|told| told.iter().map(snapshot).collect()),
+            error: response.err(),
+            snapshots: response.ok().map(|response| response.iter().map(snapshot).collect()),
         });
-        out.json(&Listing { v: VERSION, agree, nodes: nodes.collect() })?;
+        out.print_json(&ListJson { v: VERSION, agree, nodes: nodes.collect() })?;
     } else {
-        text(&kept, &differing, out)?;
+        print_text(&inventory, &mismatches, out)?;
         out.flush()?;
-        if kept.log_time() > 0 {
-            log_time::compare_present(kept.log_time());
+        if inventory.log_time() > 0 {
+            log_time::report_current_skew(inventory.log_time());
         }
     }
-    Ok(if differing.is_empty() { Exit::Done } else { Exit::Negative })
+    Ok(if mismatches.is_empty() { Exit::Success } else { Exit::NegativeResult })
 }
 
-fn text(kept: &Kept, differing: &BTreeSet<Index>, out: &mut Output) -> Result<(), CliError> {
+fn print_text(
+    inventory: &SnapshotInventory,
+    mismatches: &BTreeSet<Index>,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let mut table = Table::new(&["NODE", ">INDEX", ">TERM", ">AGE", ">SIZE", "HASH", ""]);
-    let mut all: Vec<(&Node, KeptSnapshot)> = kept.all().collect();
+    let mut snapshots: Vec<(&QueriedNode, RetainedSnapshot)> = inventory.snapshots().collect();
     // The nodes are in order already.
-    all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.id.last.index));
-    for (node, snapshot) in &all {
-        let differs = differing.contains(&snapshot.id.last.index);
+    snapshots.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.id.last.index));
+    for (node, snapshot) in &snapshots {
+        let differs = mismatches.contains(&snapshot.id.last.index);
         let cells = vec![
-            cell_of(node),
-            output::count(snapshot.id.last.index.0),
+            node_cell(node),
+            output::format_count(snapshot.id.last.index.0),
             snapshot.id.last.term.to_string(),
-            output::ago(kept.age(snapshot)),
-            output::bytes(snapshot.id.bytes),
-            hash(snapshot.id)[..HASH_DIGITS].to_owned(),
+            output::format_ago(inventory.age(snapshot)),
+            output::format_bytes(snapshot.id.bytes),
+            format_hash(snapshot.id)[..HASH_DIGITS].to_owned(),
             if differs { "DIFFERENT".to_owned() } else { String::new() },
         ];
-        table.row(cells, differs.then_some(BAD));
+        table.add_row(cells, differs.then_some(BAD));
     }
-    for (node, told) in kept.by_node() {
-        let (what, style) = match told {
+    for (node, response) in inventory.by_node() {
+        let (note, style) = match response {
             Ok([]) => ("keeps none", None),
             Ok(_) => continue,
             Err(reason) => (reason, Some(BAD)),
         };
-        let mut cells = vec![cell_of(node)];
+        let mut cells = vec![node_cell(node)];
         cells.extend(["-"; 5].map(str::to_owned));
-        cells.push(what.to_owned());
-        table.row(cells, style);
+        cells.push(note.to_owned());
+        table.add_row(cells, style);
     }
-    out.table(&table)?;
-    if kept.has_own_machine() && differing.is_empty() && !all.is_empty() {
+    out.print_table(&table)?;
+    if inventory.has_custom_machine() && mismatches.is_empty() && !snapshots.is_empty() {
         let text = "this state machine's files may vary between nodes; `raft-ctl hash` compares the states";
-        out.words(text, 2)?;
+        out.print_wrapped(text, 2)?;
     }
-    for index in differing {
+    for index in mismatches {
         let text = format!(
             "{} snapshots of entry {}: keep all data directories as they are; `raft-ctl hash` \
              compares the nodes' states",
             styled(BAD, "DIFFERENT"),
-            output::count(index.0)
+            output::format_count(index.0)
         );
-        out.words(&text, 2)?;
+        out.print_wrapped(&text, 2)?;
     }
     Ok(())
 }
 
 /// The number of a node, or its address if the number isn't known.
-fn cell_of(node: &Node) -> String {
+fn node_cell(node: &QueriedNode) -> String {
     node.id().map_or_else(|| node.endpoint.address.to_string(), |id| id.to_string())
 }

@@ -1,10 +1,10 @@
 //! `snapshot`: take, list and save snapshots, and read their files.
 
-pub(super) mod chunks;
+mod display;
+pub(super) mod download;
 pub(super) mod file;
-pub(super) mod kept;
+pub(super) mod inventory;
 mod ls;
-mod object;
 mod save;
 mod show;
 pub(super) mod state;

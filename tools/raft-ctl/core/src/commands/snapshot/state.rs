@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use raft_commands::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
+use raft_commands::redis::typed_scan::{
+    ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
+};
 use raft_state::kv::{LoadError, Loader, Machine, Scan, State};
-use raft_state::machine::own;
-use raft_storage::{RealDisk, Refusal, SnapshotFile};
+use raft_state::machine::custom;
+use raft_storage::{PayloadError, RealDisk, SnapshotFile};
 
 use crate::codes::Code;
 use crate::error::CliError;
@@ -15,63 +17,67 @@ use crate::progress::Progress;
 const PAGE_BYTES: u32 = 1 << 20;
 
 /// Reads the head and the foot.
-pub(super) fn open(path: &Path) -> Result<SnapshotFile<RealDisk>, CliError> {
-    SnapshotFile::open(&RealDisk, path)?.map_err(|fault| damaged(path, &fault))
+pub(super) fn open_snapshot(path: &Path) -> Result<SnapshotFile<RealDisk>, CliError> {
+    SnapshotFile::open(&RealDisk, path)?.map_err(|error| corruption_error(path, &error))
 }
 
-pub(in crate::commands) fn load(path: &Path) -> Result<Machine, CliError> {
-    let file = open(path)?;
-    let (_, content_bytes) = file.contents();
+pub(in crate::commands) fn load_store(path: &Path) -> Result<Machine, CliError> {
+    let file = open_snapshot(path)?;
+    let (_, content_bytes) = file.chunk_stats();
     let mut progress = Progress::bytes(content_bytes);
     let mut loader = Loader::new();
     let mut loaded_bytes = 0;
-    let mut failure = None;
-    let read = file.read(&mut |payload| {
-        failure = match own::split_name(payload) {
-            Ok((Some(machine), _)) if loaded_bytes == 0 => Some(not_the_store(machine)),
-            _ => loader.take(payload).err().map(|error| unloadable(path, &error)),
+    let mut last_error = None;
+    let result = file.read(&mut |payload| {
+        last_error = match custom::split_name(payload) {
+            Ok((Some(machine), _)) if loaded_bytes == 0 => Some(custom_machine_error(machine)),
+            _ => loader.feed(payload).err().map(|error| load_error(path, &error)),
         };
         loaded_bytes += payload.len() as u64;
-        progress.set(loaded_bytes);
-        failure.as_ref().map_or(Ok(()), |failure| Err(Refusal::Unreadable(failure.summary())))
+        progress.set_position(loaded_bytes);
+        last_error
+            .as_ref()
+            .map_or(Ok(()), |last_error| Err(PayloadError::Incompatible(last_error.summary())))
     })?;
-    read.map_err(|fault| failure.unwrap_or_else(|| damaged(path, &fault)))?;
-    loader.finish().map_err(|error| unloadable(path, &error))
+    result
+        .map_err(|corruption| last_error.unwrap_or_else(|| corruption_error(path, &corruption)))?;
+    loader.finish().map_err(|error| load_error(path, &error))
 }
 
-/// Calls `each` for the keys of a scan, in order.
-pub(in crate::commands) fn each_record(
+/// Calls `visit` for the keys of a scan, in order.
+pub(in crate::commands) fn for_each_record(
     state: &State,
     scan: Scan<'_>,
-    detail: Detail,
-    mut each: impl FnMut(&TypedRecord) -> Result<(), CliError>,
+    detail: ScanDetail,
+    mut visit: impl FnMut(&TypedRecord) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let mut next_query = Some(TypedScan { scan, detail, resume: Resume::default() }.encode());
+    let mut next_query =
+        Some(TypedScan { scan, detail, resume: ResumePosition::default() }.encode());
     while let Some(query) = next_query {
         let scan = TypedScan::decode(&query).expect("it was just encoded");
         let mut page = BytesMut::new();
         next_query = scan.put_page(state, PAGE_BYTES, &mut page);
         let page = TypedPage::decode(&page.freeze()).expect("it was just encoded");
-        page.records.iter().try_for_each(&mut each)?;
+        page.records.iter().try_for_each(&mut visit)?;
     }
     Ok(())
 }
 
-pub(in crate::commands) fn not_the_store(machine: &str) -> CliError {
-    CliError::usage(format!("this data belongs to {}", own::describe(Some(machine))))
+pub(in crate::commands) fn custom_machine_error(machine: &str) -> CliError {
+    CliError::usage(format!("this data belongs to {}", custom::describe_machine(Some(machine))))
         .hint("raft-ctl can replay and list only the key-value store")
 }
 
-fn unloadable(path: &Path, error: &LoadError) -> CliError {
+fn load_error(path: &Path, error: &LoadError) -> CliError {
     match error {
         LoadError::UnknownLayout { .. } | LoadError::NewerLevel { .. } => {
             CliError::usage(error.to_string()).hint("use the raft-ctl of that version")
         }
-        _ => damaged(path, error),
+        _ => corruption_error(path, error),
     }
 }
 
-fn damaged(path: &Path, fault: &dyn std::error::Error) -> CliError {
-    CliError::new(Code::Corrupt, format!("{}: {fault}", path.display()))
+fn corruption_error(path: &Path, error: &dyn std::error::Error) -> CliError {
+    CliError::new(Code::Corrupt, format!("{}: {error}", path.display()))
         .hint("use the snapshot of the same entry from another node; nothing was changed")
 }

@@ -3,36 +3,36 @@
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, Options};
-use raft_wire::{Intent, KeptSnapshot};
+use raft_wire::{IntendedAction, RetainedSnapshot};
 use serde::Serialize;
 
-use super::object::{SnapshotObject, hash, name};
+use super::display::{SnapshotJson, format_hash, format_id};
 use crate::codes::Code;
-use crate::commands::nodes::Nodes;
+use crate::commands::cluster_status::ClusterStatus;
 use crate::context::Context;
+use crate::diagnose;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
 use crate::progress::Progress;
 
 /// How long to wait for the leader, unless `--timeout` is given: it may write many GiB while it
 /// serves clients.
-const USUAL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Serialize)]
-struct TriggerObject {
+struct TriggerJson {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
     #[serde(flatten)]
-    snapshot: SnapshotObject,
+    snapshot: SnapshotJson,
     seconds: Seconds,
 }
 
 #[derive(Serialize)]
-struct DryObject {
+struct DryRunJson {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
@@ -41,59 +41,66 @@ struct DryObject {
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if context.global.dry_run {
-        return dry_run(context, out).map(|()| Exit::Done);
+        return dry_run(context, out).map(|()| Exit::Success);
     }
-    let begun = Instant::now();
-    let taken = take(context)?;
-    let took = begun.elapsed();
+    let started_at = Instant::now();
+    let snapshot = take_snapshot(context)?;
+    let elapsed = started_at.elapsed();
     if out.is_json() {
-        out.json(&TriggerObject {
+        out.print_json(&TriggerJson {
             v: VERSION,
             outcome: "ok",
             dry_run: false,
-            snapshot: SnapshotObject::new(taken.id, taken.log_time),
-            seconds: Seconds(took),
+            snapshot: SnapshotJson::new(snapshot.id, snapshot.log_time),
+            seconds: Seconds(elapsed),
         })?;
     } else {
-        let size = output::bytes(taken.id.bytes);
-        let took = output::duration(took);
-        out.line(format!("{} {}  {size}  in {took}", styled(GOOD, "taken"), name(taken.id)))?;
-        out.line(format!("hash {}", hash(taken.id)))?;
+        let size = output::format_bytes(snapshot.id.bytes);
+        let elapsed = output::format_duration(elapsed);
+        out.print_line(format!(
+            "{} {}  {size}  in {elapsed}",
+            styled(GOOD, "taken"),
+            format_id(snapshot.id)
+        ))?;
+        out.print_line(format!("hash {}", format_hash(snapshot.id)))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Starts a snapshot, and waits until the leader has written it.
-pub(super) fn take(context: &Context) -> Result<KeptSnapshot, CliError> {
-    Nodes::led(context)?;
-    take_within(context.timeout_or(USUAL_TIMEOUT), context)
+pub(super) fn take_snapshot(context: &Context) -> Result<RetainedSnapshot, CliError> {
+    ClusterStatus::wait_for_leader(context)?;
+    take_snapshot_with_timeout(context.timeout_or(DEFAULT_TIMEOUT), context)
 }
 
-/// Like [`take`], for a caller that knows that there is a leader.
-pub(in crate::commands) fn take_within(
+/// Like [`take_snapshot`], for a caller that knows that there is a leader.
+pub(in crate::commands) fn take_snapshot_with_timeout(
     timeout: Duration,
     context: &Context,
-) -> Result<KeptSnapshot, CliError> {
-    let _progress = Progress::waiting("taking a snapshot");
+) -> Result<RetainedSnapshot, CliError> {
+    let _progress = Progress::spinner("taking a snapshot");
     let options = Options { timeout, ..context.options() };
-    let taken = Client::with(options.with(&context.access)).take_snapshot();
-    taken.map_err(|failure| {
-        let failed = explain::failed(&failure, context);
-        match failed.code() {
-            Code::TimedOut => failed.hint(
-                "the snapshot may still be finished: `raft-ctl snapshot ls` shows it then; --timeout \
-                 waits longer",
+    let result = Client::from_setup(options.with_auth(&context.auth)).take_snapshot();
+    result.map_err(|client_error| {
+        let error = diagnose::to_cli_error(&client_error, context);
+        match error.code() {
+            Code::TimedOut => error.hint(
+                "the snapshot may still be finished: `raft-ctl snapshot ls` shows it then; \
+                 --timeout waits longer",
             ),
-            _ => failed,
+            _ => error,
         }
     })
 }
 
 fn dry_run(context: &Context, out: &mut Output) -> Result<(), CliError> {
-    let leader = Nodes::led(context)?.node.id.number();
-    dry_run::permit(Intent::TakeSnapshot, context)?;
+    let leader = ClusterStatus::wait_for_leader(context)?.node.id.number();
+    dry_run::check_permission(IntendedAction::TakeSnapshot, context)?;
     if out.is_json() {
-        return out.json(&DryObject { v: VERSION, outcome: "ok", dry_run: true, leader });
+        return out.print_json(&DryRunJson { v: VERSION, outcome: "ok", dry_run: true, leader });
     }
-    out.line(format!("{} node {leader} for a snapshot on every node", styled(GOOD, "would ask")))
+    out.print_line(format!(
+        "{} node {leader} for a snapshot on every node",
+        styled(GOOD, "would ask")
+    ))
 }

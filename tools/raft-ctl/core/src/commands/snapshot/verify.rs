@@ -6,31 +6,31 @@ use std::path::Path;
 use raft_ctl_args::SnapshotFileArgs;
 use raft_model::SnapshotId;
 use raft_state::kv::{LoadError, Loader, Machine};
-use raft_state::machine::own;
-use raft_storage::{RealDisk, Refusal, SnapshotFault, SnapshotFile, SnapshotHead};
+use raft_state::machine::custom;
+use raft_storage::{PayloadError, RealDisk, SnapshotFile, SnapshotFileError, SnapshotHeader};
 use serde::Serialize;
 
-use super::object::{SnapshotObject, name};
+use super::display::{SnapshotJson, format_id};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
-struct VerifyObject<'a> {
+struct VerifyJson<'a> {
     v: u32,
     verdict: &'static str,
     file: Blob<'a>,
     #[serde(flatten)]
-    snapshot: SnapshotObject,
+    snapshot: SnapshotJson,
     keys: Option<u64>,
     sessions: Option<u64>,
     state_hash: Option<String>,
-    findings: Vec<FindingObject<'a>>,
+    findings: Vec<FindingJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct FindingObject<'a> {
+struct FindingJson<'a> {
     kind: &'static str,
     file: Blob<'a>,
     offset: Option<u64>,
@@ -38,70 +38,72 @@ struct FindingObject<'a> {
 }
 
 /// The result of reading a file.
-struct Verified {
+struct VerificationReport {
     /// `None` if head or foot can't be read.
-    head: Option<(SnapshotId, SnapshotHead)>,
+    header: Option<(SnapshotId, SnapshotHeader)>,
     machine: Option<Machine>,
     /// What is wrong, and where in the file, if that is known.
     findings: Vec<(Option<u64>, String)>,
 }
 
 pub fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let verified = read(&args.file)?;
+    let report = verify_file(&args.file)?;
     if out.is_json() {
-        out.json(&object(&args.file, &verified))?;
+        out.print_json(&report_json(&args.file, &report))?;
     } else {
-        text(&args.file, &verified, out)?;
+        print_text(&args.file, &report, out)?;
     }
-    Ok(if verified.findings.is_empty() { Exit::Done } else { Exit::Corrupt })
+    Ok(if report.findings.is_empty() { Exit::Success } else { Exit::Corrupt })
 }
 
 /// Reads the whole file. Damage is a finding, not an error.
-fn read(path: &Path) -> Result<Verified, CliError> {
+fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
     let file = SnapshotFile::open(&RealDisk, path)?.ok();
-    let head = file.as_ref().map(|file| (file.id(), file.head().clone()));
-    let mut progress = Progress::bytes(file.map_or(0, |file| file.contents().1));
+    let header = file.as_ref().map(|file| (file.id(), file.header().clone()));
+    let mut progress = Progress::bytes(file.map_or(0, |file| file.chunk_stats().1));
     let mut loader = Loader::new();
-    let mut refused = None;
-    let mut done = 0;
-    let mut is_of_store = true;
-    let faults = SnapshotFile::examine(&RealDisk, path, &mut |payload| {
-        is_of_store &= done > 0 || !matches!(own::split_name(payload), Ok((Some(_), _)));
-        done += payload.len() as u64;
-        progress.set(done);
-        if !is_of_store {
+    let mut load_error = None;
+    let mut bytes_read = 0;
+    let mut is_kv_store = true;
+    let errors = SnapshotFile::find_errors(&RealDisk, path, &mut |payload| {
+        is_kv_store &= bytes_read > 0 || !matches!(custom::split_name(payload), Ok((Some(_), _)));
+        bytes_read += payload.len() as u64;
+        progress.set_position(bytes_read);
+        if !is_kv_store {
             // Only its own program can read another machine's state. The checksums are checked.
             return Ok(());
         }
-        loader.take(payload).map_err(|error| {
-            let refusal = Refusal::Malformed(error.to_string());
-            refused = Some(error);
-            refusal
+        loader.feed(payload).map_err(|error| {
+            let rejection = PayloadError::Malformed(error.to_string());
+            load_error = Some(error);
+            rejection
         })
     });
     drop(progress);
-    let findings = faults?.iter().map(place).collect();
-    let mut verified = Verified { head, machine: None, findings };
-    if let Some(error) = refused {
-        judged(&error)?;
+    let findings = errors?.iter().map(offset_and_message).collect();
+    let mut report = VerificationReport { header, machine: None, findings };
+    if let Some(error) = load_error {
+        classify_load_error(&error)?;
     }
-    if let Some((_, head)) = &verified.head
-        && is_of_store
-        && verified.findings.is_empty()
+    if let Some((_, header)) = &report.header
+        && is_kv_store
+        && report.findings.is_empty()
     {
         match loader.finish() {
             Ok(machine) => {
-                verified.findings.extend(unlike(head, &machine).map(|what| (None, what)));
-                verified.machine = Some(machine);
+                report
+                    .findings
+                    .extend(find_header_mismatch(header, &machine).map(|message| (None, message)));
+                report.machine = Some(machine);
             }
-            Err(error) => verified.findings.push((None, judged(&error)?)),
+            Err(error) => report.findings.push((None, classify_load_error(&error)?)),
         }
     }
-    Ok(verified)
+    Ok(report)
 }
 
 /// Content of a newer version isn't damaged, but this program can't check it.
-fn judged(error: &LoadError) -> Result<String, CliError> {
+fn classify_load_error(error: &LoadError) -> Result<String, CliError> {
     match error {
         LoadError::UnknownLayout { .. } | LoadError::NewerLevel { .. } => {
             Err(CliError::usage(error.to_string())
@@ -112,69 +114,78 @@ fn judged(error: &LoadError) -> Result<String, CliError> {
 }
 
 /// How the head contradicts the content.
-fn unlike(head: &SnapshotHead, machine: &Machine) -> Option<String> {
-    let told = head.last;
-    let found = machine.applied();
-    ((told, head.time) != (found, machine.log_time())).then(|| {
-        let [time, other] = [head.time, machine.log_time()].map(|time| output::wall_time(time.0));
+fn find_header_mismatch(header: &SnapshotHeader, machine: &Machine) -> Option<String> {
+    let expected = header.last;
+    let actual = machine.applied();
+    ((expected, header.time) != (actual, machine.log_time())).then(|| {
+        let [expected_time, actual_time] = [header.time, machine.log_time()].map(|expected_time| output::format_wall_time(expected_time.0));
         format!(
-            "the head names entry {told} at log time {time}, but the content is of entry {found} \
-             at {other}"
+            "the head names entry {expected} at log time {expected_time}, but the content is of \
+             entry {actual} at {actual_time}"
         )
     })
 }
 
-fn place(fault: &SnapshotFault) -> (Option<u64>, String) {
-    match fault {
-        SnapshotFault::Damaged { offset, what } => (Some(*offset), what.clone()),
-        SnapshotFault::Refused(refusal) => (None, refusal.to_string()),
+fn offset_and_message(error: &SnapshotFileError) -> (Option<u64>, String) {
+    match error {
+        SnapshotFileError::Damaged { offset, what: message } => (Some(*offset), message.clone()),
+        SnapshotFileError::Refused(rejection) => (None, rejection.to_string()),
     }
 }
 
-fn object<'a>(path: &'a Path, verified: &'a Verified) -> VerifyObject<'a> {
+fn report_json<'a>(path: &'a Path, report: &'a VerificationReport) -> VerifyJson<'a> {
     let file = Blob(path.as_os_str().as_bytes());
-    let head = verified.head.as_ref();
-    let machine = verified.machine.as_ref();
-    let finding = |(offset, message): &(Option<u64>, String)| FindingObject {
+    let header = report.header.as_ref();
+    let machine = report.machine.as_ref();
+    let finding_json = |(offset, message): &(Option<u64>, String)| FindingJson {
         kind: "corrupt",
         file,
         offset: *offset,
         message: message.clone(),
     };
-    VerifyObject {
+    VerifyJson {
         v: VERSION,
-        verdict: if verified.findings.is_empty() { "ok" } else { "corrupt" },
+        verdict: if report.findings.is_empty() { "ok" } else { "corrupt" },
         file,
-        snapshot: head.map(|(id, head)| SnapshotObject::new(*id, head.time)).unwrap_or_default(),
-        keys: machine.map(|machine| machine.keys()),
-        sessions: machine.map(|machine| machine.sessions()),
+        snapshot: header
+            .map(|(id, header)| SnapshotJson::new(*id, header.time))
+            .unwrap_or_default(),
+        keys: machine.map(|machine| machine.key_count()),
+        sessions: machine.map(|machine| machine.session_count()),
         state_hash: machine.map(|machine| format!("{:032x}", machine.state_hash())),
-        findings: verified.findings.iter().map(finding).collect(),
+        findings: report.findings.iter().map(finding_json).collect(),
     }
 }
 
-fn text(path: &Path, verified: &Verified, out: &mut Output) -> Result<(), CliError> {
-    let is_intact = verified.findings.is_empty();
-    if let Some((id, _)) = verified.head {
+fn print_text(path: &Path, report: &VerificationReport, out: &mut Output) -> Result<(), CliError> {
+    let is_intact = report.findings.is_empty();
+    if let Some((id, _)) = report.header {
         let verdict = if is_intact { styled(GOOD, "ok") } else { styled(BAD, "damaged") };
-        out.line(format!("snapshot {}  {}  {verdict}", name(id), output::bytes(id.bytes)))?;
+        out.print_line(format!(
+            "snapshot {}  {}  {verdict}",
+            format_id(id),
+            output::format_bytes(id.bytes)
+        ))?;
     }
-    for (offset, what) in &verified.findings {
+    for (offset, message) in &report.findings {
         let offset = offset.map_or_else(String::new, |offset| format!("  offset {offset:#x}"));
-        out.words(&format!("{}  {}{offset}  {what}", styled(BAD, "BAD"), path.display()), 2)?;
+        out.print_wrapped(
+            &format!("{}  {}{offset}  {message}", styled(BAD, "BAD"), path.display()),
+            2,
+        )?;
     }
     if !is_intact {
         let advice =
             "don't restore from this file; use the snapshot of the same entry from another node";
-        return out.words(&format!("{}: {advice}", styled(BAD, "damaged")), 2);
+        return out.print_wrapped(&format!("{}: {advice}", styled(BAD, "damaged")), 2);
     }
-    let Some(machine) = &verified.machine else { return Ok(()) };
+    let Some(machine) = &report.machine else { return Ok(()) };
     let text = format!(
         "{}: {} keys and {} sessions are intact, state hash {:032x}",
         styled(GOOD, "ok"),
-        output::count(machine.keys()),
-        output::count(machine.sessions()),
+        output::format_count(machine.key_count()),
+        output::format_count(machine.session_count()),
         machine.state_hash()
     );
-    out.words(&text, 2)
+    out.print_wrapped(&text, 2)
 }

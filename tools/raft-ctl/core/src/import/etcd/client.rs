@@ -14,80 +14,82 @@ use tokio::net::TcpStream;
 use tokio::runtime::{self, Runtime};
 use tokio_rustls::TlsConnector;
 
-use super::grpc::{CallError, MAX_MESSAGE_BYTES, Stream, block_on_for, transient};
+use super::grpc::{
+    GrpcStream, MAX_MESSAGE_BYTES, RpcError, block_on_with_timeout, transient_error,
+};
 use crate::codes::Code;
 use crate::error::CliError;
-use crate::import::remote::Remote;
+use crate::import::remote::RemoteServer;
 
 /// How much etcd may send ahead in one call: the flow-control window of HTTP/2.
-const CALL_WINDOW_BYTES: u32 = 4 << 20;
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The same for all calls together. It is larger, so a watch that isn't read blocks no other call.
-const CONNECTION_WINDOW_BYTES: u32 = 2 * CALL_WINDOW_BYTES;
+const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-const NO_ANSWER: &str = "it doesn't answer";
+const NO_RESPONSE_MESSAGE: &str = "it doesn't answer";
 
 /// A handle of an HTTP/2 connection.
-type Connection = SendRequest<Bytes>;
+type H2Connection = SendRequest<Bytes>;
 
 pub(super) struct EtcdClient {
-    pub(super) remote: Remote,
+    pub(super) remote: RemoteServer,
     /// How long a call may take, and how long it is retried.
     pub(super) timeout: Duration,
     runtime: Runtime,
     /// `None` before the first call, and after `disconnect`.
-    connection: Option<Connection>,
+    connection: Option<H2Connection>,
     /// What etcd has returned for the login. Each call carries it.
     token: Option<String>,
 }
 
 impl EtcdClient {
     /// Makes a client that connects at its first call.
-    pub(super) fn new(remote: Remote, timeout: Duration) -> Result<EtcdClient, CliError> {
+    pub(super) fn new(remote: RemoteServer, timeout: Duration) -> Result<EtcdClient, CliError> {
         // The runtime has a thread of its own, which answers etcd's pings between calls.
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .map_err(|error| CliError::local("can't start a thread", error))?;
+            .map_err(|error| CliError::local_io("can't start a thread", error))?;
         Ok(EtcdClient { remote, timeout, runtime, connection: None, token: None })
     }
 
     /// Turns the error of a call into one for the operator.
-    pub(super) fn explain(&self, error: CallError) -> CliError {
+    pub(super) fn to_cli_error(&self, error: RpcError) -> CliError {
         let hint = match &error {
-            CallError::Transient(_) => {
+            RpcError::Transient(_) => {
                 "check the address, and whether etcd needs etcds://, --from-ca or --from-cert"
             }
-            CallError::Refused(why) if why.contains("compacted") => {
+            RpcError::Permanent(reason) if reason.contains("compacted") => {
                 "turn off etcd's compaction during the move, and run the import again with --replace"
             }
-            CallError::Refused(_) => {
+            RpcError::Permanent(_) => {
                 "USER@ in the URL and RAFT_FROM_PASSWORD log in; --prefix reads fewer keys"
             }
-            CallError::TooLarge => "is it etcd?",
+            RpcError::TooLarge => "is it etcd?",
         };
-        let why = match error {
-            CallError::Transient(why) | CallError::Refused(why) => why,
-            CallError::TooLarge => format!("a message has more than {MAX_MESSAGE_BYTES} bytes"),
+        let reason = match error {
+            RpcError::Transient(reason) | RpcError::Permanent(reason) => reason,
+            RpcError::TooLarge => format!("a message has more than {MAX_MESSAGE_BYTES} bytes"),
         };
-        let text = format!("{} can't be read: {why}", self.remote);
-        CliError::new(Code::SourceFailed, text).hint(hint)
+        let message = format!("{} can't be read: {reason}", self.remote);
+        CliError::new(Code::SourceFailed, message).hint(hint)
     }
 
     /// Repeats `attempt` on a new connection after each transient error, until the timeout.
     pub(super) fn with_retries<T>(
         &mut self,
-        mut attempt: impl FnMut(&mut EtcdClient) -> Result<T, CallError>,
-    ) -> Result<T, CallError> {
+        mut attempt: impl FnMut(&mut EtcdClient) -> Result<T, RpcError>,
+    ) -> Result<T, RpcError> {
         let started_at = Instant::now();
         loop {
             match attempt(self) {
-                Err(CallError::Transient(_)) if started_at.elapsed() < self.timeout => {
+                Err(RpcError::Transient(_)) if started_at.elapsed() < self.timeout => {
                     self.disconnect();
-                    thread::sleep(RETRY_PAUSE);
+                    thread::sleep(RETRY_DELAY);
                 }
                 result => return result,
             }
@@ -105,26 +107,27 @@ impl EtcdClient {
         &mut self,
         method: &str,
         request: &impl Message,
-    ) -> Result<Answer, CallError> {
-        let mut stream = self.open(method)?;
+    ) -> Result<Answer, RpcError> {
+        let mut stream = self.open_stream(method)?;
         // Sending fails if etcd has already refused the call. Its answer then says more than this error.
         let _ = stream.send_last(request);
-        let answer = stream.receive(self.timeout)?;
-        answer.ok_or_else(|| transient(NO_ANSWER))
+        let response = stream.receive(self.timeout)?;
+        response.ok_or_else(|| transient_error(NO_RESPONSE_MESSAGE))
     }
 
     /// Begins a call of a method such as `KV/Range`.
-    pub(super) fn open(&mut self, method: &str) -> Result<Stream, CallError> {
+    pub(super) fn open_stream(&mut self, method: &str) -> Result<GrpcStream, RpcError> {
         let connection = match self.connection.clone() {
             Some(connection) => connection,
-            None => self.connect_and_log_in()?,
+            None => self.connect_and_authenticate()?,
         };
-        let headers = self.headers_of_call(method)?;
-        let connection = self.block_on(async { connection.ready().await.map_err(transient) })?;
-        Stream::open(connection, headers, self.runtime.handle().clone())
+        let headers = self.request_headers(method)?;
+        let connection =
+            self.block_on(async { connection.ready().await.map_err(transient_error) })?;
+        GrpcStream::open(connection, headers, self.runtime.handle().clone())
     }
 
-    fn headers_of_call(&self, method: &str) -> Result<Request<()>, CallError> {
+    fn request_headers(&self, method: &str) -> Result<Request<()>, RpcError> {
         let scheme = if self.remote.tls.is_some() { "https" } else { "http" };
         let uri = format!("{scheme}://{}/etcdserverpb.{method}", self.remote.address());
         let mut request = Request::post(uri)
@@ -135,10 +138,10 @@ impl EtcdClient {
         if let Some(token) = &self.token {
             request = request.header("token", token);
         }
-        request.body(()).map_err(|error| CallError::Refused(error.to_string()))
+        request.body(()).map_err(|error| RpcError::Permanent(error.to_string()))
     }
 
-    fn connect_and_log_in(&mut self) -> Result<Connection, CallError> {
+    fn connect_and_authenticate(&mut self) -> Result<H2Connection, RpcError> {
         let connection = self.block_on(connect(&self.remote))?;
         // The login is itself a call, which must find this connection.
         self.connection = Some(connection.clone());
@@ -146,7 +149,8 @@ impl EtcdClient {
             let password = self.remote.password.clone().unwrap_or_default();
             match self.call("Auth/Authenticate", &AuthenticateRequest { name, password }) {
                 Ok(AuthenticateResponse { token, .. }) => self.token = Some(token),
-                Err(CallError::Refused(why)) if why.contains("authentication is not enabled") => {}
+                Err(RpcError::Permanent(reason))
+                    if reason.contains("authentication is not enabled") => {}
                 Err(error) => return Err(error),
             }
         }
@@ -156,34 +160,34 @@ impl EtcdClient {
     /// Runs a task until it is done or the timeout has passed.
     fn block_on<T>(
         &self,
-        task: impl Future<Output = Result<T, CallError>>,
-    ) -> Result<T, CallError> {
-        let result = block_on_for(self.runtime.handle(), self.timeout, task);
-        result.unwrap_or_else(|| Err(transient(NO_ANSWER)))
+        future: impl Future<Output = Result<T, RpcError>>,
+    ) -> Result<T, RpcError> {
+        let result = block_on_with_timeout(self.runtime.handle(), self.timeout, future);
+        result.unwrap_or_else(|| Err(transient_error(NO_RESPONSE_MESSAGE)))
     }
 }
 
-async fn connect(remote: &Remote) -> Result<Connection, CallError> {
+async fn connect(remote: &RemoteServer) -> Result<H2Connection, RpcError> {
     let socket =
-        TcpStream::connect((remote.host.as_str(), remote.port)).await.map_err(transient)?;
-    socket.set_nodelay(true).map_err(transient)?;
+        TcpStream::connect((remote.host.as_str(), remote.port)).await.map_err(transient_error)?;
+    socket.set_nodelay(true).map_err(transient_error)?;
     let Some((config, server_name)) = remote.tls.clone() else {
         return start_http2(socket).await;
     };
     let mut config = Arc::unwrap_or_clone(config);
     config.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(config));
-    let encrypted = connector.connect(server_name, socket).await.map_err(transient)?;
-    start_http2(encrypted).await
+    let tls_stream = connector.connect(server_name, socket).await.map_err(transient_error)?;
+    start_http2(tls_stream).await
 }
 
 async fn start_http2(
     socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<Connection, CallError> {
+) -> Result<H2Connection, RpcError> {
     let mut builder = h2::client::Builder::new();
-    builder.initial_window_size(CALL_WINDOW_BYTES);
+    builder.initial_window_size(STREAM_WINDOW_BYTES);
     builder.initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let (connection, socket_driver) = builder.handshake(socket).await.map_err(transient)?;
+    let (connection, socket_driver) = builder.handshake(socket).await.map_err(transient_error)?;
     tokio::spawn(socket_driver);
     Ok(connection)
 }

@@ -28,30 +28,30 @@ const UNAUTHENTICATED: &[u8] = b"16";
 
 /// Why a call has failed.
 #[derive(Debug)]
-pub(super) enum CallError {
+pub(super) enum RpcError {
     /// A retry on a new connection, with a new login, may succeed.
     Transient(String),
     /// A retry would fail again.
-    Refused(String),
+    Permanent(String),
     /// A message is longer than [`MAX_MESSAGE_BYTES`].
     TooLarge,
 }
 
-pub(super) fn transient(error: impl fmt::Display) -> CallError {
-    CallError::Transient(error.to_string())
+pub(super) fn transient_error(error: impl fmt::Display) -> RpcError {
+    RpcError::Transient(error.to_string())
 }
 
 /// Runs a task, and returns `None` if it isn't done within `timeout`.
-pub(super) fn block_on_for<T>(
+pub(super) fn block_on_with_timeout<T>(
     runtime: &Handle,
     timeout: Duration,
-    task: impl Future<Output = T>,
+    future: impl Future<Output = T>,
 ) -> Option<T> {
-    runtime.block_on(async { tokio::time::timeout(timeout, task).await.ok() })
+    runtime.block_on(async { tokio::time::timeout(timeout, future).await.ok() })
 }
 
 /// A call in progress.
-pub(super) struct Stream {
+pub(super) struct GrpcStream {
     runtime: Handle,
     request_body: SendStream<Bytes>,
     response: ResponseFuture,
@@ -61,51 +61,57 @@ pub(super) struct Stream {
     buffer: BytesMut,
 }
 
-impl Stream {
+impl GrpcStream {
     /// Sends the headers of the call.
     pub(super) fn open(
         mut connection: SendRequest<Bytes>,
         headers: Request<()>,
         runtime: Handle,
-    ) -> Result<Stream, CallError> {
-        let ends_request = false;
+    ) -> Result<GrpcStream, RpcError> {
+        let end_of_stream = false;
         let (response, request_body) =
-            connection.send_request(headers, ends_request).map_err(transient)?;
-        Ok(Stream { runtime, request_body, response, response_body: None, buffer: BytesMut::new() })
+            connection.send_request(headers, end_of_stream).map_err(transient_error)?;
+        Ok(GrpcStream {
+            runtime,
+            request_body,
+            response,
+            response_body: None,
+            buffer: BytesMut::new(),
+        })
     }
 
     /// Sends a message. More may follow.
-    pub(super) fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
-        let ends_request = false;
-        self.request_body.send_data(framed(message), ends_request).map_err(transient)
+    pub(super) fn send(&mut self, message: &impl Message) -> Result<(), RpcError> {
+        let end_of_stream = false;
+        self.request_body.send_data(encode_frame(message), end_of_stream).map_err(transient_error)
     }
 
     /// Sends a message, and tells the server that it is the last.
-    pub(super) fn send_last(&mut self, message: &impl Message) -> Result<(), CallError> {
-        let ends_request = true;
-        self.request_body.send_data(framed(message), ends_request).map_err(transient)
+    pub(super) fn send_last(&mut self, message: &impl Message) -> Result<(), RpcError> {
+        let end_of_stream = true;
+        self.request_body.send_data(encode_frame(message), end_of_stream).map_err(transient_error)
     }
 
     /// Returns the next message, or `None` if it hasn't arrived within `timeout`.
     pub(super) fn receive<Answer: Message + Default>(
         &mut self,
         timeout: Duration,
-    ) -> Result<Option<Answer>, CallError> {
+    ) -> Result<Option<Answer>, RpcError> {
         let runtime = self.runtime.clone();
-        let Some(result) = block_on_for(&runtime, timeout, self.next_message()) else {
+        let Some(result) = block_on_with_timeout(&runtime, timeout, self.next_message()) else {
             return Ok(None);
         };
-        let answer =
-            Answer::decode(result?).map_err(|error| CallError::Refused(error.to_string()))?;
-        Ok(Some(answer))
+        let message =
+            Answer::decode(result?).map_err(|error| RpcError::Permanent(error.to_string()))?;
+        Ok(Some(message))
     }
 
     /// A timeout may cancel this at any `await`. That loses nothing, since all state is in `self`.
-    async fn next_message(&mut self) -> Result<Bytes, CallError> {
+    async fn next_message(&mut self) -> Result<Bytes, RpcError> {
         let body = match &mut self.response_body {
             Some(body) => body,
             None => {
-                let response = (&mut self.response).await.map_err(transient)?;
+                let response = (&mut self.response).await.map_err(transient_error)?;
                 check_status(response.headers())?;
                 self.response_body.insert(response.into_body())
             }
@@ -115,33 +121,33 @@ impl Stream {
                 return Ok(message);
             }
             let Some(chunk) = body.data().await else {
-                let trailers = body.trailers().await.map_err(transient)?;
+                let trailers = body.trailers().await.map_err(transient_error)?;
                 check_status(&trailers.unwrap_or_default())?;
-                return Err(transient("it has ended the call"));
+                return Err(transient_error("it has ended the call"));
             };
-            let chunk = chunk.map_err(transient)?;
+            let chunk = chunk.map_err(transient_error)?;
             // This lets the server send as many further bytes.
-            body.flow_control().release_capacity(chunk.len()).map_err(transient)?;
+            body.flow_control().release_capacity(chunk.len()).map_err(transient_error)?;
             self.buffer.extend_from_slice(&chunk);
         }
     }
 }
 
 /// A message with its prefix.
-fn framed(message: &impl Message) -> Bytes {
+fn encode_frame(message: &impl Message) -> Bytes {
     let encoded = message.encode_to_vec();
     let length = (encoded.len() as u32).to_be_bytes();
     [&[NOT_COMPRESSED][..], &length, &encoded].concat().into()
 }
 
 /// Removes the first message from the buffer, if all of it has arrived.
-fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, CallError> {
+fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, RpcError> {
     let Some(&[_is_compressed, length @ ..]) = buffer.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
     let length = u32::from_be_bytes(length) as usize;
     if length > MAX_MESSAGE_BYTES {
-        return Err(CallError::TooLarge);
+        return Err(RpcError::TooLarge);
     }
     if buffer.len() < PREFIX_BYTES + length {
         return Ok(None);
@@ -151,18 +157,18 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, CallError> {
 }
 
 /// Fails if these headers or trailers have a status other than OK.
-fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
-    let field = |name| headers.get(name).map(HeaderValue::as_bytes);
-    let encoded_message = field("grpc-message").unwrap_or_default();
+fn check_status(headers: &HeaderMap) -> Result<(), RpcError> {
+    let header = |name| headers.get(name).map(HeaderValue::as_bytes);
+    let encoded_message = header("grpc-message").unwrap_or_default();
     let message = percent_decode(encoded_message).decode_utf8_lossy().into_owned();
-    match field("grpc-status") {
+    match header("grpc-status") {
         None | Some(OK) => Ok(()),
-        Some(DEADLINE_EXCEEDED | UNAVAILABLE) => Err(CallError::Transient(message)),
+        Some(DEADLINE_EXCEEDED | UNAVAILABLE) => Err(RpcError::Transient(message)),
         // The token has expired, or is older than a change of etcd's users. A new login helps.
-        Some(UNAUTHENTICATED) => Err(CallError::Transient(message)),
+        Some(UNAUTHENTICATED) => Err(RpcError::Transient(message)),
         Some(_) if message.contains("revision of auth store is old") => {
-            Err(CallError::Transient(message))
+            Err(RpcError::Transient(message))
         }
-        Some(_) => Err(CallError::Refused(message)),
+        Some(_) => Err(RpcError::Permanent(message)),
     }
 }

@@ -5,10 +5,10 @@
 //!
 //! The life of a lease here:
 //!
-//! 1. [`Leases::life_of_key`] asks etcd about it, when the first key with it is read.
-//! 2. [`Leases::hold`] creates it in the cluster, before that key is written.
-//! 3. During `--follow`, [`Leases::sweep`] revokes it if it has ended in etcd, and otherwise renews it.
-//! 4. [`Leases::release`] starts its true time to live.
+//! 1. [`LeaseMirror::key_expiry`] asks etcd about it, when the first key with it is read.
+//! 2. [`LeaseMirror::hold`] creates it in the cluster, before that key is written.
+//! 3. During `--follow`, [`LeaseMirror::sweep`] revokes it if it has ended in etcd, and otherwise renews it.
+//! 4. [`LeaseMirror::release`] starts its true time to live.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,22 +16,22 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
-use raft_client::{Client, Failure};
+use raft_client::{Client, ClientError};
+use raft_commands::etcd::lease_session_name;
 use raft_commands::etcd::messages::{LeaseRequest, LeaseTimeToLiveResponse};
-use raft_commands::etcd::session_name;
 
 use super::client::EtcdClient;
-use super::grpc::CallError;
+use super::grpc::RpcError;
 use crate::context::Context;
+use crate::diagnose;
 use crate::error::CliError;
-use crate::explain;
-use crate::import::source::Life;
+use crate::import::source::RecordExpiry;
 
 /// The lease id of a key that has none.
 const NO_LEASE: i64 = 0;
 
 /// The time to live of a held lease. It expires only if the import was killed.
-const HOLD_TIME: Duration = Duration::from_secs(24 * 3600);
+const HOLD_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The shortest timeout that a session can have.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,27 +41,27 @@ const LEASES_PER_SWEEP: usize = 100;
 
 /// Many leases are changed over several connections at once.
 const MAX_CONNECTIONS: usize = 32;
-const MIN_CHANGES_PER_CONNECTION: usize = 32;
+const MIN_UPDATES_PER_CONNECTION: usize = 32;
 
 /// What etcd has said about a lease.
 enum LeaseState {
     Live(Lease),
     /// It has expired or was revoked, so its keys count as expired.
-    Ended,
+    Expired,
 }
 
 struct Lease {
     /// The time to live with which etcd has granted it.
-    granted: Duration,
+    granted_ttl: Duration,
     /// The time that it had left when etcd was first asked.
-    remaining: Duration,
-    /// When it last got [`HOLD_TIME`] in the cluster. `None` if the cluster doesn't have it yet.
+    remaining_ttl: Duration,
+    /// When it last got [`HOLD_TTL`] in the cluster. `None` if the cluster doesn't have it yet.
     held_at: Option<Instant>,
 }
 
 /// The leases of the keys that were read so far.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct LeaseMirror {
     /// The state of each lease when etcd was first asked. A sweep removes those that have ended.
     by_id: BTreeMap<i64, LeaseState>,
     /// The next sweep begins after this id, or else at the first.
@@ -70,16 +70,16 @@ pub(super) struct Leases {
 
 /// The time to live with which a released lease starts.
 #[derive(Clone, Copy)]
-pub(super) enum ReleaseWith {
+pub(super) enum ReleaseTtl {
     /// All that was granted, as after an election in etcd. This is for clients that go on renewing it.
-    FullTime,
+    Granted,
     /// What it had left in the snapshot.
-    RemainingTime,
+    Remaining,
 }
 
 /// A change of a lease in the cluster.
 #[derive(Clone, Copy)]
-enum Change {
+enum LeaseUpdate {
     /// Create the lease, or renew it, with this time to live.
     Extend(Duration),
     /// Give it this time to live, although it has a longer one.
@@ -88,23 +88,23 @@ enum Change {
     Revoke,
 }
 
-impl Leases {
+impl LeaseMirror {
     /// The life of a key with this lease. etcd is asked about each lease only once.
-    pub(super) fn life_of_key(
+    pub(super) fn key_expiry(
         &mut self,
         id: i64,
         etcd: &mut EtcdClient,
-    ) -> Result<Life, CallError> {
+    ) -> Result<RecordExpiry, RpcError> {
         if id == NO_LEASE {
-            return Ok(Life::Permanent);
+            return Ok(RecordExpiry::Permanent);
         }
         let state = match self.by_id.entry(id) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => unknown.insert(fetch(id, etcd)?),
+            Entry::Occupied(occupied) => occupied.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(fetch_lease(id, etcd)?),
         };
         match state {
-            LeaseState::Live(_) => Ok(Life::Lease(id)),
-            LeaseState::Ended => Ok(Life::EXPIRED),
+            LeaseState::Live(_) => Ok(RecordExpiry::Lease(id)),
+            LeaseState::Expired => Ok(RecordExpiry::EXPIRED),
         }
     }
 
@@ -113,18 +113,19 @@ impl Leases {
     }
 
     /// Holds these leases in the cluster. It skips unknown and ended ones, and those that still
-    /// have half of [`HOLD_TIME`].
+    /// have half of [`HOLD_TTL`].
     pub(super) fn hold(&mut self, ids: Vec<i64>, context: &Context) -> Result<(), CliError> {
-        let mut changes = Vec::new();
+        let mut updates = Vec::new();
         for id in ids {
             let Some(LeaseState::Live(lease)) = self.by_id.get_mut(&id) else { continue };
-            let is_due = lease.held_at.is_none_or(|held_at| held_at.elapsed() > HOLD_TIME / 2);
-            if is_due {
+            let needs_renewal =
+                lease.held_at.is_none_or(|held_at| held_at.elapsed() > HOLD_TTL / 2);
+            if needs_renewal {
                 lease.held_at = Some(Instant::now());
-                changes.push((id, Change::Extend(lease.granted.max(HOLD_TIME))));
+                updates.push((id, LeaseUpdate::Extend(lease.granted_ttl.max(HOLD_TTL))));
             }
         }
-        apply_all(&changes, context)
+        apply_updates(&updates, context)
     }
 
     /// Asks etcd about the next few leases. It revokes those that have ended there, and keeps holding
@@ -142,91 +143,103 @@ impl Leases {
 
         let mut revocations = Vec::new();
         for &id in &ids {
-            let in_etcd = fetch(id, etcd).map_err(|error| etcd.explain(error))?;
-            if matches!(in_etcd, LeaseState::Live(_)) {
+            let current_state = fetch_lease(id, etcd).map_err(|error| etcd.to_cli_error(error))?;
+            if matches!(current_state, LeaseState::Live(_)) {
                 continue;
             }
             // A lease that had already ended when etcd was first asked never got into the cluster.
-            let earlier_state = self.by_id.remove(&id);
-            if matches!(earlier_state, Some(LeaseState::Live(_))) {
-                revocations.push((id, Change::Revoke));
+            let previous_state = self.by_id.remove(&id);
+            if matches!(previous_state, Some(LeaseState::Live(_))) {
+                revocations.push((id, LeaseUpdate::Revoke));
             }
         }
-        apply_all(&revocations, context)?;
+        apply_updates(&revocations, context)?;
         self.hold(ids, context)
     }
 
     /// Gives the held leases their true times to live, so that they expire unless clients renew them.
-    pub(super) fn release(&mut self, time: ReleaseWith, context: &Context) -> Result<(), CliError> {
-        let mut changes = Vec::new();
+    pub(super) fn release(
+        &mut self,
+        policy: ReleaseTtl,
+        context: &Context,
+    ) -> Result<(), CliError> {
+        let mut updates = Vec::new();
         for (id, state) in mem::take(&mut self.by_id) {
             let LeaseState::Live(lease) = state else { continue };
             let is_in_cluster = lease.held_at.is_some();
             if !is_in_cluster {
                 continue;
             }
-            let time_to_live = match time {
-                ReleaseWith::FullTime => lease.granted,
-                ReleaseWith::RemainingTime => lease.remaining,
+            let ttl = match policy {
+                ReleaseTtl::Granted => lease.granted_ttl,
+                ReleaseTtl::Remaining => lease.remaining_ttl,
             };
-            changes.push((id, Change::Shorten(time_to_live)));
+            updates.push((id, LeaseUpdate::Shorten(ttl)));
         }
-        apply_all(&changes, context)
+        apply_updates(&updates, context)
     }
 }
 
 /// Asks etcd about a lease.
-fn fetch(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, CallError> {
+fn fetch_lease(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, RpcError> {
     let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } = etcd.with_retries(|etcd| {
         etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id, keys: false })
     })?;
     // Only `granted_ttl` shows the end: `ttl` is also negative while etcd is late in revoking a lease.
     if granted_ttl <= 0 {
-        return Ok(LeaseState::Ended);
+        return Ok(LeaseState::Expired);
     }
     let granted = Duration::from_secs(granted_ttl.cast_unsigned());
     // etcd rounds down, and a lease must not end early.
     let rounded_up = Duration::from_secs(ttl.max(0).cast_unsigned() + 1);
-    Ok(LeaseState::Live(Lease { granted, remaining: rounded_up.min(granted), held_at: None }))
+    Ok(LeaseState::Live(Lease {
+        granted_ttl: granted,
+        remaining_ttl: rounded_up.min(granted),
+        held_at: None,
+    }))
 }
 
 /// Applies each change to the lease with its id, on several threads.
-fn apply_all(changes: &[(i64, Change)], context: &Context) -> Result<(), CliError> {
-    let share_size = changes.len().div_ceil(MAX_CONNECTIONS).max(MIN_CHANGES_PER_CONNECTION);
+fn apply_updates(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<(), CliError> {
+    let chunk_size = updates.len().div_ceil(MAX_CONNECTIONS).max(MIN_UPDATES_PER_CONNECTION);
     let result = thread::scope(|scope| {
         let mut threads = Vec::new();
-        for share in changes.chunks(share_size) {
-            threads.push(scope.spawn(move || apply_share(share, context)));
+        for chunk in updates.chunks(chunk_size) {
+            threads.push(scope.spawn(move || apply_chunk(chunk, context)));
         }
         threads.into_iter().try_for_each(|thread| thread.join().expect("a client doesn't panic"))
     });
-    result.map_err(|failure| explain::failed(&failure, context))
+    result.map_err(|error| diagnose::to_cli_error(&error, context))
 }
 
-fn apply_share(changes: &[(i64, Change)], context: &Context) -> Result<(), Failure> {
-    let mut client = Client::with(context.setup());
-    for &(id, change) in changes {
-        let session = session_name(id);
-        match apply(change, &session, &mut client) {
+fn apply_chunk(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<(), ClientError> {
+    let mut client = Client::from_setup(context.client_setup());
+    for &(id, update) in updates {
+        let session = lease_session_name(id);
+        match apply_update(update, &session, &mut client) {
             // The leader may have changed. A change does no harm if it takes effect twice.
-            Err(Failure::Unknown(_)) => apply(change, &session, &mut client)?,
+            Err(ClientError::Unknown(_)) => apply_update(update, &session, &mut client)?,
             result => result?,
         }
     }
     Ok(())
 }
 
-fn apply(change: Change, session: &[u8], client: &mut Client) -> Result<(), Failure> {
-    match change {
-        Change::Extend(time_to_live) => {
-            client.ensure_session(session, Some(time_to_live.max(MIN_SESSION_TIMEOUT)))?;
+fn apply_update(
+    update: LeaseUpdate,
+    session: &[u8],
+    client: &mut Client,
+) -> Result<(), ClientError> {
+    match update {
+        LeaseUpdate::Extend(ttl) => {
+            client.ensure_session(session, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
         }
-        Change::Shorten(time_to_live) => {
+        LeaseUpdate::Shorten(ttl) => {
             // The cluster shortens the timeout of a lease only if the old one is removed first.
             client.ensure_session(session, None)?;
-            client.ensure_session(session, Some(time_to_live.max(MIN_SESSION_TIMEOUT)))?;
+            client.ensure_session(session, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
         }
-        Change::Revoke => {
+        LeaseUpdate::Revoke => {
             client.end_session(session)?;
         }
     }

@@ -1,6 +1,6 @@
 //! A running etcd as the source of an import.
 //!
-//! The first pass downloads all keys at one revision, page by page (`pages.rs`), and keeps the
+//! The first pass downloads all keys at one revision, page by page (`paginator.rs`), and keeps the
 //! pages in a temporary file: the *snapshot*. The later passes, which write and compare, read that
 //! file. With `--follow`, a watch then applies the changes since that revision (`watch.rs`). The
 //! leases of the keys are kept alive in the cluster until the import ends (`leases.rs`).
@@ -8,7 +8,7 @@
 mod client;
 mod grpc;
 mod leases;
-mod pages;
+mod paginator;
 mod watch;
 
 use std::fs::File;
@@ -21,25 +21,27 @@ use raft_ctl_args::ImportArgs;
 use raft_state::kv::KeyRange;
 
 use self::client::EtcdClient;
-use self::grpc::CallError;
-use self::leases::{Leases, ReleaseWith};
-use self::pages::Pages;
-use super::remote::Remote;
-use super::rereadable::spool_failed;
-use super::source::{Follower, Item, Record, Sink, Source, Value};
+use self::grpc::RpcError;
+use self::leases::{LeaseMirror, ReleaseTtl};
+use self::paginator::RangePaginator;
+use super::remote::RemoteServer;
+use super::rereadable::spool_io_error;
+use super::source::{
+    FollowObserver, ImportRecord, ImportSource, ItemSink, RecordValue, SourceItem,
+};
 use crate::context::Context;
 use crate::error::CliError;
 
 const RANGE_METHOD: &str = "KV/Range";
 
 /// In a request, this revision stands for the newest one.
-const NEWEST_REVISION: i64 = 0;
+const LATEST_REVISION: i64 = 0;
 
-pub(super) struct Etcd {
+pub(super) struct EtcdSource {
     client: EtcdClient,
     /// Only the keys with this prefix are imported.
     prefix: Vec<u8>,
-    leases: Leases,
+    leases: LeaseMirror,
     /// The pages that the first pass has read. Later passes read this file, because etcd may compact
     /// their revision meanwhile. While it is `None`, the next pass downloads the keys.
     snapshot: Option<File>,
@@ -48,15 +50,15 @@ pub(super) struct Etcd {
     /// How many connections write to the cluster.
     connections: u16,
     /// Whether the import has `--follow`.
-    is_followed: bool,
+    is_following: bool,
 }
 
-impl Etcd {
+impl EtcdSource {
     pub(super) fn connect(
-        remote: Remote,
+        remote: RemoteServer,
         args: &ImportArgs,
         context: &Context,
-    ) -> Result<Etcd, CliError> {
+    ) -> Result<EtcdSource, CliError> {
         if !remote.path.is_empty() {
             let error = CliError::usage("the URL of etcd has no path");
             return Err(error.hint("--prefix selects keys"));
@@ -64,82 +66,90 @@ impl Etcd {
         let mut client = EtcdClient::new(remote, context.timeout())?;
         let prefix = args.prefix_bytes();
         // This first call isn't retried, so a wrong address or certificate is reported at once.
-        newest_revision(&mut client, &prefix).map_err(|error| client.explain(error))?;
-        Ok(Etcd {
+        fetch_latest_revision(&mut client, &prefix).map_err(|error| client.to_cli_error(error))?;
+        Ok(EtcdSource {
             client,
             prefix,
-            leases: Leases::default(),
+            leases: LeaseMirror::default(),
             snapshot: None,
-            revision: NEWEST_REVISION,
+            revision: LATEST_REVISION,
             connections: args.clients,
-            is_followed: args.follow,
+            is_following: args.follow,
         })
     }
 
     /// The first pass: reads all keys at the newest revision, passes them on, and returns a copy of the
     /// pages in a temporary file.
-    fn download(&mut self, sink: &mut Sink<'_>) -> Result<File, CliError> {
-        let mut file = tempfile::tempfile().map_err(spool_failed)?;
-        let mut pages = Pages::new(&self.prefix);
+    fn download(&mut self, sink: &mut ItemSink<'_>) -> Result<File, CliError> {
+        let mut file = tempfile::tempfile().map_err(spool_io_error)?;
+        let mut paginator = RangePaginator::new(&self.prefix);
         let mut keys_read = 0;
         let mut total_keys = None;
-        self.revision = NEWEST_REVISION;
-        while let Some(request) = pages.next_request(self.revision) {
-            let answer = self.client.with_retries(|client| client.call(RANGE_METHOD, &request));
-            let page: RangeResponse = match answer {
+        self.revision = LATEST_REVISION;
+        while let Some(request) = paginator.next_request(self.revision) {
+            let response = self.client.with_retries(|client| client.call(RANGE_METHOD, &request));
+            let page: RangeResponse = match response {
                 Ok(page) => page,
-                Err(CallError::TooLarge) if pages.can_shrink() => {
-                    pages.shrink();
+                Err(RpcError::TooLarge) if paginator.can_shrink() => {
+                    paginator.shrink();
                     continue;
                 }
-                Err(error) => return Err(self.client.explain(error)),
+                Err(error) => return Err(self.client.to_cli_error(error)),
             };
             // All later pages are read at the revision of the first.
-            if self.revision == NEWEST_REVISION {
-                self.revision = revision_of(&page);
+            if self.revision == LATEST_REVISION {
+                self.revision = response_revision(&page);
             }
-            pages.advance(&page);
-            write_page(&page, &mut file).map_err(spool_failed)?;
+            paginator.advance(&page);
+            write_page(&page, &mut file).map_err(spool_io_error)?;
             keys_read += page.kvs.len() as u64;
             // Only the first request spans all keys, so only its count is the total.
             let total = *total_keys.get_or_insert(page.count.cast_unsigned());
-            sink(Item::Progress { done: keys_read, total })?;
-            self.pass_on(page, sink)?;
+            sink(SourceItem::Progress { done: keys_read, total })?;
+            self.emit_records(page, sink)?;
         }
         Ok(file)
     }
 
     /// Gives the sink a record for each key of the page.
-    fn pass_on(&mut self, page: RangeResponse, sink: &mut Sink<'_>) -> Result<(), CliError> {
-        for pair in page.kvs {
-            let record = self.record_of(pair)?;
-            sink(Item::Record(record))?;
+    fn emit_records(
+        &mut self,
+        page: RangeResponse,
+        sink: &mut ItemSink<'_>,
+    ) -> Result<(), CliError> {
+        for kv in page.kvs {
+            let record = self.make_record(kv)?;
+            sink(SourceItem::Record(record))?;
         }
         Ok(())
     }
 
     /// Converts a key of etcd. This asks etcd about the key's lease, if that is a new one.
-    fn record_of(&mut self, pair: KeyValue) -> Result<Record, CliError> {
-        let life = self.leases.life_of_key(pair.lease, &mut self.client);
-        let life = life.map_err(|error| self.client.explain(error))?;
-        Ok(Record { key: pair.key.to_vec(), value: Value::String(pair.value.to_vec()), life })
+    fn make_record(&mut self, kv: KeyValue) -> Result<ImportRecord, CliError> {
+        let expiry = self.leases.key_expiry(kv.lease, &mut self.client);
+        let expiry = expiry.map_err(|error| self.client.to_cli_error(error))?;
+        Ok(ImportRecord {
+            key: kv.key.to_vec(),
+            value: RecordValue::String(kv.value.to_vec()),
+            expiry,
+        })
     }
 }
 
-impl Source for Etcd {
+impl ImportSource for EtcdSource {
     fn name(&self) -> String {
         self.client.remote.to_string()
     }
 
-    fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
+    fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
         let Some(snapshot) = &self.snapshot else {
             self.snapshot = Some(self.download(sink)?);
             return Ok(());
         };
-        let mut file = BufReader::new(snapshot.try_clone().map_err(spool_failed)?);
-        file.rewind().map_err(spool_failed)?;
-        while let Some(page) = read_page(&mut file).map_err(spool_failed)? {
-            self.pass_on(page, sink)?;
+        let mut file = BufReader::new(snapshot.try_clone().map_err(spool_io_error)?);
+        file.rewind().map_err(spool_io_error)?;
+        while let Some(page) = read_page(&mut file).map_err(spool_io_error)? {
+            self.emit_records(page, sink)?;
         }
         Ok(())
     }
@@ -152,16 +162,19 @@ impl Source for Etcd {
         self.leases.hold(self.leases.ids(), context)
     }
 
-    fn follow(&mut self, context: &Context, follower: &mut dyn Follower) -> Result<(), CliError> {
+    fn follow(
+        &mut self,
+        context: &Context,
+        observer: &mut dyn FollowObserver,
+    ) -> Result<(), CliError> {
         // The snapshot is outdated from now on. The next pass downloads a new one.
         self.snapshot = None;
-        watch::follow(self, context, follower)
+        watch::follow(self, context, observer)
     }
 
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
-        let time_to_live =
-            if self.is_followed { ReleaseWith::FullTime } else { ReleaseWith::RemainingTime };
-        self.leases.release(time_to_live, context)
+        let ttl = if self.is_following { ReleaseTtl::Granted } else { ReleaseTtl::Remaining };
+        self.leases.release(ttl, context)
     }
 }
 
@@ -187,13 +200,13 @@ fn read_page(file: &mut BufReader<File>) -> io::Result<Option<RangeResponse>> {
 
 /// Learns etcd's revision from a linearizable read. It reads the prefix as a key, since the user may
 /// have no permission outside it.
-fn newest_revision(client: &mut EtcdClient, prefix: &[u8]) -> Result<i64, CallError> {
-    let key = pages::range_start(prefix);
+fn fetch_latest_revision(client: &mut EtcdClient, prefix: &[u8]) -> Result<i64, RpcError> {
+    let key = paginator::range_start(prefix);
     let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
-    let answer = client.call(RANGE_METHOD, &request)?;
-    Ok(revision_of(&answer))
+    let response = client.call(RANGE_METHOD, &request)?;
+    Ok(response_revision(&response))
 }
 
-fn revision_of(answer: &RangeResponse) -> i64 {
-    answer.header.as_ref().map_or(0, |header| header.revision)
+fn response_revision(response: &RangeResponse) -> i64 {
+    response.header.as_ref().map_or(0, |header| header.revision)
 }

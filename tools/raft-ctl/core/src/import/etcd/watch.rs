@@ -16,32 +16,34 @@ use raft_commands::etcd::messages::{
 };
 use raft_state::kv::KeyRange;
 
-use super::grpc::{CallError, Stream};
-use super::{Etcd, newest_revision, pages};
+use super::grpc::{GrpcStream, RpcError};
+use super::{EtcdSource, fetch_latest_revision, paginator};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::import::probe::{Permission, Probe};
-use crate::import::source::{Follower, Lag, Life, Record, Value};
-use crate::import::writer::Writer;
+use crate::import::probe::{ClusterProbe, Permission};
+use crate::import::source::{
+    FollowObserver, ImportRecord, RecordExpiry, RecordValue, ReplicationLag,
+};
+use crate::import::writer::RecordWriter;
 use crate::output;
 
 /// How long events are applied before the lag is measured again.
-const ROUND_TIME: Duration = Duration::from_millis(250);
+const ROUND_DURATION: Duration = Duration::from_millis(250);
 
 /// Before 3.4.25, etcd may report progress ahead of events that it hasn't sent yet. It sends such
 /// events every 100 ms, so a report is trusted only if none has followed for this long.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
 
-struct Watch<'a> {
-    etcd: &'a mut Etcd,
+struct EtcdWatcher<'a> {
+    etcd: &'a mut EtcdSource,
     context: &'a Context,
     /// Queues the changes for the cluster. It is flushed after each successful round.
-    writer: Writer<'a>,
+    writer: RecordWriter<'a>,
     /// Checks each change against the cluster's limits and the user's permissions.
-    probe: Probe<'a>,
+    probe: ClusterProbe<'a>,
     /// `None` until the watch is opened, and after it has failed.
-    stream: Option<Stream>,
+    stream: Option<GrpcStream>,
     /// etcd's last message, if that was a progress report.
     progress: Option<ProgressReport>,
     /// How many events were applied.
@@ -57,74 +59,74 @@ struct ProgressReport {
 /// Why a round has ended early.
 enum RoundError {
     /// The watch has failed. A new one may succeed.
-    Etcd(CallError),
+    Etcd(RpcError),
     /// An event can't be applied. That ends the import.
     Apply(CliError),
 }
 
 /// Applies etcd's changes to the cluster until the operator stops that.
 pub(super) fn follow(
-    etcd: &mut Etcd,
+    etcd: &mut EtcdSource,
     context: &Context,
-    follower: &mut dyn Follower,
+    observer: &mut dyn FollowObserver,
 ) -> Result<(), CliError> {
-    let writer = Writer::start(context, etcd.connections)?;
-    let probe = Probe::new(context);
-    let mut watch =
-        Watch { etcd, context, writer, probe, stream: None, progress: None, changes: 0 };
-    let followed = watch.run(follower);
+    let writer = RecordWriter::start(context, etcd.connections)?;
+    let probe = ClusterProbe::new(context);
+    let mut watcher =
+        EtcdWatcher { etcd, context, writer, probe, stream: None, progress: None, changes: 0 };
+    let follow_result = watcher.run(observer);
     // Also after a failure, the cluster gets all that came before it.
-    let finished = watch.writer.finish();
-    followed.and(finished)
+    let finish_result = watcher.writer.finish();
+    follow_result.and(finish_result)
 }
 
-impl Watch<'_> {
-    /// Runs until `follower` is stopped, and the cluster has all that etcd had at that moment.
-    fn run(&mut self, follower: &mut dyn Follower) -> Result<(), CliError> {
+impl EtcdWatcher<'_> {
+    /// Runs until `observer` is stopped, and the cluster has all that etcd had at that moment.
+    fn run(&mut self, observer: &mut dyn FollowObserver) -> Result<(), CliError> {
         // etcd's revision when the operator stopped the import.
         let mut final_revision = None;
         let mut last_success = Instant::now();
         while final_revision.is_none_or(|end| self.etcd.revision < end) {
             // This is read before etcd is asked, so the answer covers all writes before the stop.
-            let is_stopped = follower.is_stopped();
-            let newest = self.ask_for_newest_revision()?;
+            let is_stopped = observer.is_stopped();
+            let latest = self.query_latest_revision()?;
             if is_stopped && final_revision.is_none() {
-                final_revision = Some(newest);
+                final_revision = Some(latest);
             }
             let changes_before = self.changes;
-            match self.round(newest) {
+            match self.run_round(latest) {
                 Ok(()) => last_success = Instant::now(),
-                Err(RoundError::Etcd(CallError::Transient(_)))
+                Err(RoundError::Etcd(RpcError::Transient(_)))
                     if last_success.elapsed() < self.etcd.client.timeout =>
                 {
                     self.disconnect();
-                    thread::sleep(ROUND_TIME);
+                    thread::sleep(ROUND_DURATION);
                     continue;
                 }
-                Err(RoundError::Etcd(error)) => return Err(self.etcd.client.explain(error)),
+                Err(RoundError::Etcd(error)) => return Err(self.etcd.client.to_cli_error(error)),
                 Err(RoundError::Apply(error)) => return Err(error),
             }
             self.writer.flush()?;
-            follower.report(self.lag(newest, changes_before));
+            observer.report_lag(self.lag(latest, changes_before));
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())
     }
 
-    /// The lag after a round. `newest` is etcd's revision, and `changes_before` the count of
+    /// The lag after a round. `latest` is etcd's revision, and `changes_before` the count of
     /// changes, when the round began.
-    fn lag(&self, newest: i64, changes_before: u64) -> Lag {
+    fn lag(&self, latest: i64, changes_before: u64) -> ReplicationLag {
         // If etcd has only reported progress, its later revisions concern other keys, and are no lag.
         let is_idle = self.changes == changes_before && self.progress.is_some();
-        let missing_revisions = newest.saturating_sub(self.etcd.revision).max(0);
+        let missing_revisions = latest.saturating_sub(self.etcd.revision).max(0);
         let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
-        Lag { behind, unit: "revisions", changes: self.changes }
+        ReplicationLag { behind, unit: "revisions", changes: self.changes }
     }
 
-    fn ask_for_newest_revision(&mut self) -> Result<i64, CliError> {
-        let Etcd { client, prefix, .. } = &mut *self.etcd;
-        let newest = client.with_retries(|client| newest_revision(client, prefix));
-        newest.map_err(|error| client.explain(error))
+    fn query_latest_revision(&mut self) -> Result<i64, CliError> {
+        let EtcdSource { client, prefix, .. } = &mut *self.etcd;
+        let latest = client.with_retries(|client| fetch_latest_revision(client, prefix));
+        latest.map_err(|error| client.to_cli_error(error))
     }
 
     fn disconnect(&mut self) {
@@ -133,14 +135,15 @@ impl Watch<'_> {
         self.etcd.client.disconnect();
     }
 
-    /// Applies what arrives during [`ROUND_TIME`].
-    fn round(&mut self, newest: i64) -> Result<(), RoundError> {
-        let end = Instant::now() + ROUND_TIME;
-        let sent = if self.stream.is_none() { self.open() } else { self.request_progress(newest) };
-        sent.map_err(RoundError::Etcd)?;
-        while let Some(time_left) = end.checked_duration_since(Instant::now()) {
-            match self.receive(time_left).map_err(RoundError::Etcd)? {
-                Some(response) => self.apply(response).map_err(RoundError::Apply)?,
+    /// Applies what arrives during [`ROUND_DURATION`].
+    fn run_round(&mut self, latest: i64) -> Result<(), RoundError> {
+        let deadline = Instant::now() + ROUND_DURATION;
+        let send_result =
+            if self.stream.is_none() { self.open_stream() } else { self.request_progress(latest) };
+        send_result.map_err(RoundError::Etcd)?;
+        while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
+            match self.receive(remaining).map_err(RoundError::Etcd)? {
+                Some(response) => self.handle_response(response).map_err(RoundError::Apply)?,
                 None => self.accept_settled_progress(),
             }
         }
@@ -148,24 +151,24 @@ impl Watch<'_> {
     }
 
     /// Opens a watch that begins with the first revision that the cluster lacks.
-    fn open(&mut self) -> Result<(), CallError> {
-        let keys = KeyRange::prefix(&self.etcd.prefix);
+    fn open_stream(&mut self) -> Result<(), RpcError> {
+        let range = KeyRange::prefix(&self.etcd.prefix);
         let create = WatchCreateRequest {
-            key: pages::range_start(keys.from()),
-            range_end: pages::range_end(keys.to()),
+            key: paginator::range_start(range.start()),
+            range_end: paginator::range_end(range.end()),
             start_revision: self.etcd.revision.saturating_add(1),
             // etcd may then split a response that would be too large.
             fragment: true,
             ..Default::default()
         };
-        let stream = self.etcd.client.open("Watch/Watch")?;
+        let stream = self.etcd.client.open_stream("Watch/Watch")?;
         let stream = self.stream.insert(stream);
         stream.send(&WatchRequest { create_request: Some(create), ..Default::default() })
     }
 
     /// Asks for a progress report if etcd has revisions that the watch hasn't shown.
-    fn request_progress(&mut self, newest: i64) -> Result<(), CallError> {
-        let is_behind = self.etcd.revision < newest;
+    fn request_progress(&mut self, latest: i64) -> Result<(), RpcError> {
+        let is_behind = self.etcd.revision < latest;
         // A new report would start the settling time again.
         let is_settling = self.progress.is_some_and(|report| report.revision > self.etcd.revision);
         match &mut self.stream {
@@ -185,21 +188,21 @@ impl Watch<'_> {
     }
 
     /// Returns `None` if nothing arrives within `timeout`.
-    fn receive(&mut self, timeout: Duration) -> Result<Option<WatchResponse>, CallError> {
+    fn receive(&mut self, timeout: Duration) -> Result<Option<WatchResponse>, RpcError> {
         let Some(stream) = &mut self.stream else { return Ok(None) };
         let Some(response) = stream.receive::<WatchResponse>(timeout)? else { return Ok(None) };
         if response.compact_revision > 0 {
-            let why = "changes that the cluster lacks have been compacted";
-            return Err(CallError::Refused(why.to_owned()));
+            let reason = "changes that the cluster lacks have been compacted";
+            return Err(RpcError::Permanent(reason.to_owned()));
         }
         if response.canceled {
-            return Err(CallError::Transient(response.cancel_reason));
+            return Err(RpcError::Transient(response.cancel_reason));
         }
         Ok(Some(response))
     }
 
     /// Queues the events of a response for the cluster, or notes it as a progress report.
-    fn apply(&mut self, response: WatchResponse) -> Result<(), CliError> {
+    fn handle_response(&mut self, response: WatchResponse) -> Result<(), CliError> {
         let WatchResponse { header, created, fragment: is_continued, events, .. } = response;
         // The response that confirms a new watch has no events either, but says nothing about
         // progress.
@@ -216,40 +219,44 @@ impl Watch<'_> {
         // The last revision of which all events have arrived.
         let mut complete_revision = self.etcd.revision;
         for event in events {
-            let Some(pair) = event.kv else { continue };
+            let Some(kv) = event.kv else { continue };
             // The events of a fragment's last revision may continue in the next fragment.
             complete_revision =
-                if is_continued { pair.mod_revision.saturating_sub(1) } else { pair.mod_revision };
-            lease_ids.push(pair.lease);
+                if is_continued { kv.mod_revision.saturating_sub(1) } else { kv.mod_revision };
+            lease_ids.push(kv.lease);
             let record = if event.r#type == EventType::Delete as i32 {
-                Record { key: pair.key.to_vec(), value: Value::Absent, life: Life::Permanent }
+                ImportRecord {
+                    key: kv.key.to_vec(),
+                    value: RecordValue::Absent,
+                    expiry: RecordExpiry::Permanent,
+                }
             } else {
-                self.etcd.record_of(pair)?
+                self.etcd.make_record(kv)?
             };
             records.push(record);
         }
         // A lease must exist in the cluster before a key can be attached to it.
         self.etcd.leases.hold(lease_ids, self.context)?;
         for record in records {
-            self.write(record)?;
+            self.write_record(record)?;
         }
         self.etcd.revision = self.etcd.revision.max(complete_revision);
         Ok(())
     }
 
     /// Queues a change. Fails if the cluster can't hold its key or value.
-    fn write(&mut self, record: Record) -> Result<(), CliError> {
+    fn write_record(&mut self, record: ImportRecord) -> Result<(), CliError> {
         self.changes += 1;
-        let Some(why) = self.probe.why_unfit(&record, Permission::ReadWrite)? else {
+        let Some(reason) = self.probe.rejection_reason(&record, Permission::ReadWrite)? else {
             return self.writer.write(record);
         };
         // The cluster can't have a key that is unfit for it, so there is nothing to delete.
-        if record.value == Value::Absent {
+        if record.value == RecordValue::Absent {
             return Ok(());
         }
-        let key = output::quoted_briefly(&record.key);
-        let text = format!("the import stopped at a change of {key}: {why}");
+        let key = output::quote_short(&record.key);
+        let message = format!("the import stopped at a change of {key}: {reason}");
         let hint = "the cluster lacks later changes; run the command again with --replace";
-        Err(CliError::new(Code::TooLarge, text).hint(hint))
+        Err(CliError::new(Code::TooLarge, message).hint(hint))
     }
 }

@@ -12,12 +12,12 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
+use crate::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use crate::import::lines::MAX_LINE_BYTES;
-use crate::text::{BYTE_ORDER_MARK, Text};
 
 /// One key of an export. The aliases are the spellings of the HTTP APIs.
 #[derive(Deserialize)]
-pub(super) struct Entry {
+pub(super) struct ExportEntry {
     /// etcd writes it in base64, and Consul as text.
     #[serde(alias = "Key")]
     pub(super) key: String,
@@ -38,12 +38,12 @@ pub(super) struct Entry {
     pub(super) session: Option<IgnoredAny>,
 }
 
-impl Entry {
-    pub(super) fn is_of_etcd(&self) -> bool {
+impl ExportEntry {
+    pub(super) fn is_from_etcd(&self) -> bool {
         self.mod_revision.is_some()
     }
 
-    pub(super) fn is_of_consul(&self) -> bool {
+    pub(super) fn is_from_consul(&self) -> bool {
         self.flags.is_some()
     }
 
@@ -58,33 +58,33 @@ impl Entry {
 }
 
 /// What the parser reports to its callback.
-pub(super) enum Found {
-    Entry(Entry),
+pub(super) enum ParseEvent {
+    Entry(ExportEntry),
     /// etcd's field `header`.
     Header,
     /// etcd's note that it has left out keys.
-    More,
+    Truncated,
     /// A field `key` outside a list, as JSON lines have it.
-    LoneKey,
+    TopLevelKey,
 }
 
 /// An error of the callback ends the parsing, and becomes the message of the parser's error.
-type Callback<'a> = dyn FnMut(Found) -> Result<(), &'static str> + 'a;
+type Callback<'a> = dyn FnMut(ParseEvent) -> Result<(), &'static str> + 'a;
 
 /// The error with which a callback ends the parsing if nobody will read the message.
-pub(super) const STOP: &str = "";
+pub(super) const STOP_PARSING: &str = "";
 
 /// How far the parsing is. The reader, the parser and the caller share it.
 #[derive(Default)]
-pub(super) struct Position {
+pub(super) struct ParsePosition {
     bytes_read: Cell<u64>,
     /// `bytes_read` at the end of the last entry. The reader bounds the length of the next one by it.
-    end_of_last_entry: Cell<u64>,
+    last_entry_end: Cell<u64>,
     /// Set when a list of entries begins, and never cleared. [`is_export`] needs it after an error.
     has_entered_list: Cell<bool>,
 }
 
-impl Position {
+impl ParsePosition {
     pub(super) fn bytes_read(&self) -> u64 {
         self.bytes_read.get()
     }
@@ -93,28 +93,30 @@ impl Position {
 /// Whether the input begins like an export. It is read only as far as necessary.
 pub(crate) fn is_export(input: impl BufRead) -> bool {
     // The first key decides.
-    let mut verdict = None;
+    let mut detected = None;
     let mut has_header = false;
-    let mut callback = |found| {
-        match found {
-            Found::Entry(entry) => verdict = Some(entry.is_of_etcd() || entry.is_of_consul()),
-            Found::LoneKey => verdict = Some(false),
-            Found::Header => has_header = true,
-            Found::More => {}
+    let mut callback = |event| {
+        match event {
+            ParseEvent::Entry(entry) => {
+                detected = Some(entry.is_from_etcd() || entry.is_from_consul())
+            }
+            ParseEvent::TopLevelKey => detected = Some(false),
+            ParseEvent::Header => has_header = true,
+            ParseEvent::Truncated => {}
         }
-        if verdict.is_some() { Err(STOP) } else { Ok(()) }
+        if detected.is_some() { Err(STOP_PARSING) } else { Ok(()) }
     };
-    let position = Position::default();
+    let position = ParsePosition::default();
     let parsed = open_json(input, &position).and_then(|mut json| {
-        Document { position: &position, callback: &mut callback }.deserialize(&mut json)
+        ExportVisitor { position: &position, callback: &mut callback }.deserialize(&mut json)
     });
-    if let Some(verdict) = verdict {
-        return verdict;
+    if let Some(detected) = detected {
+        return detected;
     }
     match parsed {
         // An export without keys is an empty list, or only a header.
-        Ok(Shape::List) => true,
-        Ok(Shape::Object) => has_header,
+        Ok(RootKind::List) => true,
+        Ok(RootKind::Object) => has_header,
         // The input is malformed before its first key is complete. It is a damaged export if a list
         // has begun that follows etcd's header, or that spans lines, which no JSON line can.
         Err(error) => {
@@ -127,16 +129,16 @@ pub(crate) fn is_export(input: impl BufRead) -> bool {
 /// Reads one export, or several that follow each other.
 pub(super) fn parse(
     input: impl BufRead,
-    position: &Position,
+    position: &ParsePosition,
     callback: &mut Callback<'_>,
 ) -> serde_json::Result<()> {
     let mut json = open_json(input, position)?;
-    let mut strict_callback = |found| match found {
-        Found::LoneKey => Err("a key is outside a list"),
-        found => callback(found),
+    let mut strict_callback = |event| match event {
+        ParseEvent::TopLevelKey => Err("a key is outside a list"),
+        event => callback(event),
     };
     loop {
-        Document { position, callback: &mut strict_callback }.deserialize(&mut json)?;
+        ExportVisitor { position, callback: &mut strict_callback }.deserialize(&mut json)?;
         match json.end() {
             // "Trailing characters": another export follows.
             Err(error) if error.is_syntax() => continue,
@@ -150,30 +152,30 @@ type JsonReader<R> = serde_json::Deserializer<serde_json::de::IoRead<R>>;
 /// Converts the input to UTF-8, and skips its byte order mark.
 fn open_json<R: BufRead>(
     input: R,
-    position: &Position,
+    position: &ParsePosition,
 ) -> serde_json::Result<JsonReader<impl Read>> {
-    let mut text = BoundedText { text: Text::new(input), position };
-    let mut start = Vec::new();
+    let mut text = BoundedReader { text: Utf8Reader::new(input), position };
+    let mut prefix = Vec::new();
     let mut first_bytes = text.by_ref().take(BYTE_ORDER_MARK.len() as u64);
-    first_bytes.read_to_end(&mut start).map_err(serde_json::Error::io)?;
-    if start == BYTE_ORDER_MARK.as_bytes() {
-        start.clear();
+    first_bytes.read_to_end(&mut prefix).map_err(serde_json::Error::io)?;
+    if prefix == BYTE_ORDER_MARK.as_bytes() {
+        prefix.clear();
     }
-    let reader = BufReader::new(Cursor::new(start).chain(text));
+    let reader = BufReader::new(Cursor::new(prefix).chain(text));
     Ok(serde_json::Deserializer::from_reader(reader))
 }
 
 /// A reader that fails if an entry is too long. serde would buffer a string of any length.
-struct BoundedText<'a, R> {
-    text: Text<R>,
-    position: &'a Position,
+struct BoundedReader<'a, R> {
+    text: Utf8Reader<R>,
+    position: &'a ParsePosition,
 }
 
-impl<R: BufRead> Read for BoundedText<'_, R> {
+impl<R: BufRead> Read for BoundedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let bytes_read = self.text.bytes_read();
         self.position.bytes_read.set(bytes_read);
-        let entry_bytes = bytes_read - self.position.end_of_last_entry.get();
+        let entry_bytes = bytes_read - self.position.last_entry_end.get();
         if entry_bytes > MAX_LINE_BYTES as u64 {
             let message = format!("a key takes more than {MAX_LINE_BYTES} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -183,7 +185,7 @@ impl<R: BufRead> Read for BoundedText<'_, R> {
 }
 
 /// The outermost value of an export.
-enum Shape {
+enum RootKind {
     /// A list of entries.
     List,
     /// An object that has such a list as `kvs`.
@@ -191,71 +193,72 @@ enum Shape {
 }
 
 /// The serde visitor for an export. It passes each entry to the callback, and keeps none.
-struct Document<'a, 'callback> {
-    position: &'a Position,
+struct ExportVisitor<'a, 'callback> {
+    position: &'a ParsePosition,
     callback: &'a mut Callback<'callback>,
 }
 
-impl Document<'_, '_> {
-    fn report<E: de::Error>(&mut self, found: Found) -> Result<(), E> {
-        (self.callback)(found).map_err(E::custom)
+impl ExportVisitor<'_, '_> {
+    fn emit<E: de::Error>(&mut self, event: ParseEvent) -> Result<(), E> {
+        (self.callback)(event).map_err(E::custom)
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Document<'_, '_> {
-    type Value = Shape;
+impl<'de> DeserializeSeed<'de> for ExportVisitor<'_, '_> {
+    type Value = RootKind;
 
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Shape, D::Error> {
-        json.deserialize_any(self)
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<RootKind, D::Error> {
+        deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Document<'_, '_> {
-    type Value = Shape;
+impl<'de> Visitor<'de> for ExportVisitor<'_, '_> {
+    type Value = RootKind;
 
-    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("a list of keys")
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list of keys")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Shape, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<RootKind, A::Error> {
         self.position.has_entered_list.set(true);
         while let Some(entry) = list.next_element()? {
-            self.position.end_of_last_entry.set(self.position.bytes_read());
-            self.report(Found::Entry(entry))?;
+            self.position.last_entry_end.set(self.position.bytes_read());
+            self.emit(ParseEvent::Entry(entry))?;
         }
-        Ok(Shape::List)
+        Ok(RootKind::List)
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Shape, A::Error> {
-        let mut is_of_etcd = false;
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<RootKind, A::Error> {
+        let mut is_from_etcd = false;
         while let Some(field) = object.next_key::<String>()? {
             match field.as_str() {
                 "kvs" => {
-                    is_of_etcd = true;
-                    let list = Document { position: self.position, callback: &mut *self.callback };
+                    is_from_etcd = true;
+                    let list =
+                        ExportVisitor { position: self.position, callback: &mut *self.callback };
                     object.next_value_seed(list)?;
                 }
                 "header" => {
-                    is_of_etcd = true;
+                    is_from_etcd = true;
                     object.next_value::<IgnoredAny>()?;
-                    self.report(Found::Header)?;
+                    self.emit(ParseEvent::Header)?;
                 }
                 "more" => {
                     let has_more: bool = object.next_value()?;
                     if has_more {
-                        self.report(Found::More)?;
+                        self.emit(ParseEvent::Truncated)?;
                     }
                 }
                 // The value needn't be read: both `is_export` and `parse` stop at a lone key.
-                "key" => self.report(Found::LoneKey)?,
+                "key" => self.emit(ParseEvent::TopLevelKey)?,
                 _ => {
                     object.next_value::<IgnoredAny>()?;
                 }
             }
         }
-        if !is_of_etcd {
+        if !is_from_etcd {
             return Err(de::Error::custom("an object is no answer of etcd"));
         }
-        Ok(Shape::Object)
+        Ok(RootKind::Object)
     }
 }

@@ -5,17 +5,17 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::*;
-use crate::text::BYTE_ORDER_MARK;
+use crate::encoding::BYTE_ORDER_MARK;
 
 /// Reads an export, and returns its items without those about progress.
-fn read(bytes: &[u8]) -> Result<Vec<Item>, CliError> {
+fn read_items(bytes: &[u8]) -> Result<Vec<SourceItem>, CliError> {
     let mut file = tempfile::tempfile().expect("a file can be made");
     file.write_all(bytes).expect("it can be written");
-    let file = Rereadable { file, name: "keys.json".to_owned() };
+    let file = RereadableFile { file, name: "keys.json".to_owned() };
     let mut items = Vec::new();
-    let mut export = Export { file, prefix: Vec::new(), life_of_leased_keys: None };
+    let mut export = ExportSource { file, prefix: Vec::new(), leased_key_expiry: None };
     export.read(&mut |item| {
-        if !matches!(item, Item::Progress { .. }) {
+        if !matches!(item, SourceItem::Progress { .. }) {
             items.push(item);
         }
         Ok(())
@@ -24,53 +24,60 @@ fn read(bytes: &[u8]) -> Result<Vec<Item>, CliError> {
 }
 
 /// An export of etcd or Consul as some program may have saved it, and its items.
-fn sample(random: &mut StdRng) -> (Vec<u8>, Vec<Item>) {
-    let is_etcd = random.random();
+fn random_export(rng: &mut StdRng) -> (Vec<u8>, Vec<SourceItem>) {
+    let is_etcd = rng.random();
     let mut entries = Vec::new();
     let mut items = Vec::new();
-    for _ in 0..random.random_range(0..5) {
-        let key: String = (0..random.random_range(1..9)).map(|_| random.random::<char>()).collect();
-        let value: Vec<u8> = (0..random.random_range(1..40)).map(|_| random.random()).collect();
+    for _ in 0..rng.random_range(0..5) {
+        let key: String = (0..rng.random_range(1..9)).map(|_| rng.random::<char>()).collect();
+        let value: Vec<u8> = (0..rng.random_range(1..40)).map(|_| rng.random()).collect();
         let encoded = STANDARD.encode(&value);
         entries.push(match is_etcd {
             true => json!({ "key": STANDARD.encode(&key), "mod_revision": 2, "value": encoded }),
             false => json!({ "key": key, "flags": 0, "value": encoded }),
         });
         let key = key.into_bytes();
-        let value = Value::String(value);
-        items.push(Item::Record(Record { key, value, life: Life::Permanent }));
+        let value = RecordValue::String(value);
+        items.push(SourceItem::Record(ImportRecord {
+            key,
+            value,
+            expiry: RecordExpiry::Permanent,
+        }));
     }
-    let all =
+    let document =
         if is_etcd { json!({ "count": 1, "header": {}, "kvs": entries }) } else { json!(entries) };
-    let text =
-        if random.random() { format!("{all:#}").replace('\n', "\r\n") } else { all.to_string() };
-    let marked = format!("{BYTE_ORDER_MARK}{text}");
-    let bytes = match random.random_range(0..3) {
+    let text = if rng.random() {
+        format!("{document:#}").replace('\n', "\r\n")
+    } else {
+        document.to_string()
+    };
+    let with_bom = format!("{BYTE_ORDER_MARK}{text}");
+    let bytes = match rng.random_range(0..3) {
         0 => text.into_bytes(),
-        1 => marked.into_bytes(),
-        _ => marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        1 => with_bom.into_bytes(),
+        _ => with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect(),
     };
     (bytes, items)
 }
 
 #[test]
-fn random_exports_are_read_whole_and_refused_if_cut() {
+fn random_exports_are_parsed_and_truncated_ones_are_rejected() {
     for seed in 0..300 {
-        let random = &mut StdRng::seed_from_u64(seed);
-        let (mut bytes, items) = sample(random);
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let (mut bytes, items) = random_export(rng);
         assert!(is_export(&bytes[..]), "seed {seed}");
-        assert_eq!(read(&bytes), Ok(items), "seed {seed}");
-        let at = random.random_range(0..bytes.len());
-        assert_eq!(read(&bytes[..at]).unwrap_err().code(), Code::BadInput, "seed {seed}");
-        bytes[at] = random.random();
-        if let Err(error) = read(&bytes) {
+        assert_eq!(read_items(&bytes), Ok(items), "seed {seed}");
+        let offset = rng.random_range(0..bytes.len());
+        assert_eq!(read_items(&bytes[..offset]).unwrap_err().code(), Code::BadInput, "seed {seed}");
+        bytes[offset] = rng.random();
+        if let Err(error) = read_items(&bytes) {
             assert_eq!(error.code(), Code::BadInput, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn json_lines_and_other_json_are_no_exports() {
+fn other_json_is_not_detected_as_export() {
     for text in [
         r#"{"key":"a","value":"1"}"#,
         r#"{"header":"h","more":true,"key":"a","value":"1"}"#,
@@ -85,8 +92,8 @@ fn json_lines_and_other_json_are_no_exports() {
 }
 
 #[test]
-fn what_a_file_lacks_or_the_cluster_cannot_hold_is_named() {
-    for (text, why) in [
+fn missing_or_unsupported_data_is_reported() {
+    for (text, expected) in [
         (
             r#"{"kvs":[{"key":"YQ==","mod_revision":2,"value":"","lease":7}]}"#,
             "\"a\": the file lacks",
@@ -96,15 +103,15 @@ fn what_a_file_lacks_or_the_cluster_cannot_hold_is_named() {
         (r#"[{"key":"a","flags":42,"value":""}]"#, "\"a\": its flags (42)"),
         (r#"[{"key":"a","flags":0,"value":"","namespace":"team"}]"#, "namespace"),
     ] {
-        let items = read(text.as_bytes()).unwrap();
-        let is_named = |item: &Item| matches!(item, Item::Unsupported(what) if what.contains(why));
-        assert!(items.iter().any(is_named), "{text}: {items:?}");
+        let items = read_items(text.as_bytes()).unwrap();
+        let is_reported = |item: &SourceItem| matches!(item, SourceItem::Unsupported(message) if message.contains(expected));
+        assert!(items.iter().any(is_reported), "{text}: {items:?}");
     }
 }
 
 #[test]
-fn a_value_without_end_takes_no_memory_without_end() {
+fn endless_string_hits_entry_size_limit() {
     let endless = io::BufReader::new(b"[{\"key\":\"".chain(io::repeat(b'a')));
-    let error = parse(endless, &Position::default(), &mut |_| Ok(())).unwrap_err();
+    let error = parse(endless, &ParsePosition::default(), &mut |_| Ok(())).unwrap_err();
     assert!(error.to_string().contains("a key takes more than"), "{error}");
 }

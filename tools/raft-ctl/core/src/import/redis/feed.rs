@@ -19,39 +19,39 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::link::{Link, Server};
-use super::replication::{self, Position};
-use super::resp::closed;
-use super::spool::{UNWRITABLE, unwritable};
+use super::connection::{RedisConnection, RedisServer};
+use super::replication::{self, ReplicationPosition};
+use super::resp::connection_closed;
+use super::spool::{TEMP_FILE_ERROR_KIND, temp_file_error};
 
 /// A segment takes no more bytes once it has this size. It is deleted when all of it was read.
-const SEGMENT_BYTES: u64 = 256 << 20;
+const MAX_SEGMENT_BYTES: u64 = 256 << 20;
 
 /// How often Redis is told how far the cluster is.
 const ACK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A link that is silent for this long counts as lost. It is Redis' default for `repl-timeout`; Redis
 /// sends a ping every 10 s.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long, and how often, the thread tries to reconnect.
-const RECONNECT_TIMEOUT: Duration = SILENCE_TIMEOUT;
-const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+const RECONNECT_TIMEOUT: Duration = IDLE_TIMEOUT;
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
-const GAP: &str = "the link was lost, and Redis no longer has the changes since: it was restarted, \
-    or its repl-backlog-size is too small";
+const BACKLOG_GAP_MESSAGE: &str = "the link was lost, and Redis no longer has the changes since: \
+                                   it was restarted, or its repl-backlog-size is too small";
 
 /// The reading end of the stream, from the snapshot on. A read blocks until there are bytes. If the
 /// thread has given up, it fails after the last byte that was received.
-pub(super) struct Feed {
-    shared: Arc<Shared>,
+pub(super) struct ReplicationFeed {
+    shared: Arc<SharedState>,
     /// The offset of the next byte to read.
     pub(super) offset: u64,
 }
 
 /// What the reader and the receiving thread share.
-struct Shared {
-    buffered: Mutex<StreamBuffer>,
+struct SharedState {
+    buffer: Mutex<StreamBuffer>,
     /// Notified when bytes arrive, and when the thread ends.
     changed: Condvar,
 }
@@ -59,16 +59,16 @@ struct Shared {
 /// The part of the stream that has arrived, and the state of the thread.
 struct StreamBuffer {
     /// The end of what has arrived.
-    received: Position,
+    received: ReplicationPosition,
     /// The offset up to which the cluster has the changes.
     applied_offset: u64,
     /// The files with the bytes that weren't read yet, oldest first. The thread appends to the last
     /// one, and the reader removes the first one when it reaches the second.
     segments: VecDeque<Segment>,
     /// Why the thread has given up. Once it is set, it stays set, and no more bytes arrive.
-    failure: Option<io::Error>,
-    /// Whether the [`Feed`] was dropped. The thread then exits.
-    is_abandoned: bool,
+    error: Option<io::Error>,
+    /// Whether the [`ReplicationFeed`] was dropped. The thread then exits.
+    is_reader_dropped: bool,
 }
 
 /// A temporary file with a part of the stream.
@@ -78,129 +78,136 @@ struct Segment {
     file: File,
 }
 
-impl Feed {
-    /// Starts the thread. `link` has just delivered a snapshot that was taken at `start`.
-    pub(super) fn start(server: Server, link: Link, start: Position) -> Feed {
+impl ReplicationFeed {
+    /// Starts the thread. `connection` has just delivered a snapshot that was taken at `start`.
+    pub(super) fn start(
+        server: RedisServer,
+        connection: RedisConnection,
+        start: ReplicationPosition,
+    ) -> ReplicationFeed {
         let offset = start.offset;
-        let buffered = StreamBuffer {
+        let buffer = StreamBuffer {
             received: start,
             applied_offset: offset,
             segments: VecDeque::new(),
-            failure: None,
-            is_abandoned: false,
+            error: None,
+            is_reader_dropped: false,
         };
-        let shared = Arc::new(Shared { buffered: Mutex::new(buffered), changed: Condvar::new() });
+        let shared = Arc::new(SharedState { buffer: Mutex::new(buffer), changed: Condvar::new() });
         let receiver = Arc::clone(&shared);
         thread::spawn(move || {
-            let result = receiver.receive(&server, link);
-            receiver.lock().failure = result.err();
+            let result = receiver.run_receiver(&server, connection);
+            receiver.lock().error = result.err();
             receiver.changed.notify_all();
         });
-        Feed { shared, offset }
+        ReplicationFeed { shared, offset }
     }
 
     /// The end of what has arrived.
-    pub(super) fn received(&self) -> Position {
+    pub(super) fn received_position(&self) -> ReplicationPosition {
         self.shared.lock().received.clone()
     }
 
     /// Sets the offset that is acknowledged to Redis.
-    pub(super) fn set_applied(&self, offset: u64) {
+    pub(super) fn set_applied_offset(&self, offset: u64) {
         self.shared.lock().applied_offset = offset;
     }
 
     /// Whether a read would return at once, with bytes or with an error.
     pub(super) fn is_readable(&self) -> bool {
-        self.shared.lock().has_news_after(self.offset)
+        self.shared.lock().is_readable_at(self.offset)
     }
 
-    /// Waits until the feed [is readable](Feed::is_readable), at most for `timeout`.
-    pub(super) fn wait(&self, timeout: Duration) {
-        let buffered = self.shared.lock();
-        let is_idle = |buffered: &mut StreamBuffer| !buffered.has_news_after(self.offset);
-        let _unlocked_on_return =
-            self.shared.changed.wait_timeout_while(buffered, timeout, is_idle);
+    /// Waits until the feed [is readable](ReplicationFeed::is_readable), at most for `timeout`.
+    pub(super) fn wait_readable(&self, timeout: Duration) {
+        let state = self.shared.lock();
+        let is_idle = |state: &mut StreamBuffer| !state.is_readable_at(self.offset);
+        let _guard = self.shared.changed.wait_timeout_while(state, timeout, is_idle);
     }
 }
 
-impl Read for Feed {
+impl Read for ReplicationFeed {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !self.is_readable() {
-            self.wait(SILENCE_TIMEOUT);
+            self.wait_readable(IDLE_TIMEOUT);
         }
-        let mut buffered = self.shared.lock();
-        let unread_bytes = buffered.received.offset - self.offset;
+        let mut state = self.shared.lock();
+        let unread_bytes = state.received.offset - self.offset;
         if unread_bytes == 0 {
             // The feed is readable without bytes, so the thread has failed. An error can't be
             // cloned, so later reads get a general one.
-            let failure = buffered.failure.replace(closed());
-            return Err(failure.unwrap_or_else(closed));
+            let error = state.error.replace(connection_closed());
+            return Err(error.unwrap_or_else(connection_closed));
         }
         let has_reached_next_segment =
-            buffered.segments.get(1).is_some_and(|next| next.start == self.offset);
+            state.segments.get(1).is_some_and(|next| next.start == self.offset);
         if has_reached_next_segment {
-            buffered.segments.pop_front();
+            state.segments.pop_front();
         }
         // The file's length is no limit: a write that failed may have left more bytes in it.
-        let wanted_bytes = unread_bytes.min(buffer.len() as u64) as usize;
-        let Segment { start, file } = &buffered.segments[0];
-        let read_bytes = file.read_at(&mut buffer[..wanted_bytes], self.offset - start)?;
-        self.offset += read_bytes as u64;
-        Ok(read_bytes)
+        let read_len = unread_bytes.min(buffer.len() as u64) as usize;
+        let Segment { start, file } = &state.segments[0];
+        let bytes_read = file.read_at(&mut buffer[..read_len], self.offset - start)?;
+        self.offset += bytes_read as u64;
+        Ok(bytes_read)
     }
 }
 
-impl Drop for Feed {
+impl Drop for ReplicationFeed {
     fn drop(&mut self) {
-        self.shared.lock().is_abandoned = true;
+        self.shared.lock().is_reader_dropped = true;
     }
 }
 
-impl Shared {
+impl SharedState {
     fn lock(&self) -> MutexGuard<'_, StreamBuffer> {
-        self.buffered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The body of the thread. It succeeds when the [`Feed`] is dropped.
-    fn receive(&self, server: &Server, mut link: Link) -> io::Result<()> {
+    /// The body of the thread. It succeeds when the [`ReplicationFeed`] is dropped.
+    fn run_receiver(
+        &self,
+        server: &RedisServer,
+        mut connection: RedisConnection,
+    ) -> io::Result<()> {
         loop {
-            let error = match self.receive_from(&mut link) {
+            let error = match self.receive_from(&mut connection) {
                 Ok(()) => return Ok(()),
                 // A new link doesn't help against a full disk.
-                Err(error) if error.kind() == UNWRITABLE => return Err(error),
+                Err(error) if error.kind() == TEMP_FILE_ERROR_KIND => return Err(error),
                 Err(error) => error,
             };
             log::warn!("the link to {} is lost ({error}); trying again", server.remote);
-            drop(link);
-            link = self.reconnect(server)?;
+            drop(connection);
+            connection = self.reconnect(server)?;
             log::info!("the link to {} goes on without a gap", server.remote);
         }
     }
 
     /// Buffers what arrives on one link, and sends acknowledgements, until the link or the disk
-    /// fails. It succeeds when the [`Feed`] is dropped.
-    fn receive_from(&self, link: &mut Link) -> io::Result<()> {
+    /// fails. It succeeds when the [`ReplicationFeed`] is dropped.
+    fn receive_from(&self, connection: &mut RedisConnection) -> io::Result<()> {
         // A read must time out when the next acknowledgement is due.
-        link.socket.set_read_timeout(Some(ACK_INTERVAL))?;
+        connection.socket.set_read_timeout(Some(ACK_INTERVAL))?;
         let mut last_arrival = Instant::now();
         let mut next_ack = Instant::now();
-        while !self.lock().is_abandoned {
+        while !self.lock().is_reader_dropped {
             if next_ack <= Instant::now() {
                 let applied_offset = self.lock().applied_offset.to_string();
-                link.send(&["REPLCONF", "ACK", &applied_offset])?;
+                connection.send(&["REPLCONF", "ACK", &applied_offset])?;
                 next_ack = Instant::now() + ACK_INTERVAL;
             }
-            match link.replies.fill_buf() {
-                Ok([]) => return Err(closed()),
+            match connection.reader.fill_buf() {
+                Ok([]) => return Err(connection_closed()),
                 Ok(bytes) => {
-                    self.lock().append(bytes).map_err(unwritable)?;
+                    self.lock().append(bytes).map_err(temp_file_error)?;
                     self.changed.notify_all();
                     let count = bytes.len();
-                    link.replies.consume(count);
+                    connection.reader.consume(count);
                     last_arrival = Instant::now();
                 }
-                Err(error) if is_only_silence(&error) => {
-                    if last_arrival.elapsed() > SILENCE_TIMEOUT {
+                Err(error) if is_transient(&error) => {
+                    if last_arrival.elapsed() > IDLE_TIMEOUT {
                         return Err(ErrorKind::TimedOut.into());
                     }
                 }
@@ -211,45 +218,48 @@ impl Shared {
     }
 
     /// Opens a new link that continues after the last byte that has arrived.
-    fn reconnect(&self, server: &Server) -> io::Result<Link> {
+    fn reconnect(&self, server: &RedisServer) -> io::Result<RedisConnection> {
         let lost_at = Instant::now();
         let position = self.lock().received.clone();
         loop {
-            let attempt = server.connect().and_then(|mut link| {
-                let stream_id = replication::continue_at(&mut link, &position)?;
-                Ok((link, stream_id))
+            let attempt = server.connect().and_then(|mut connection| {
+                let stream_id = replication::resume_at(&mut connection, &position)?;
+                Ok((connection, stream_id))
             });
             match attempt {
-                Ok((link, Some(stream_id))) => {
+                Ok((connection, Some(stream_id))) => {
                     self.lock().received.id = stream_id;
-                    return Ok(link);
+                    return Ok(connection);
                 }
                 // Redis answers, but can't continue at that position.
-                Ok((_, None)) => return Err(io::Error::other(GAP)),
-                Err(error) if lost_at.elapsed() > RECONNECT_TIMEOUT || self.lock().is_abandoned => {
+                Ok((_, None)) => return Err(io::Error::other(BACKLOG_GAP_MESSAGE)),
+                Err(error)
+                    if lost_at.elapsed() > RECONNECT_TIMEOUT || self.lock().is_reader_dropped =>
+                {
                     return Err(error);
                 }
-                Err(_) => thread::sleep(RECONNECT_PAUSE),
+                Err(_) => thread::sleep(RECONNECT_DELAY),
             }
         }
     }
 }
 
 /// Whether a read has merely timed out, or was interrupted by a signal.
-fn is_only_silence(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
 impl StreamBuffer {
     /// Whether there are bytes or a failure for a reader at `offset`.
-    fn has_news_after(&self, offset: u64) -> bool {
-        self.received.offset != offset || self.failure.is_some()
+    fn is_readable_at(&self, offset: u64) -> bool {
+        self.received.offset != offset || self.error.is_some()
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.received.offset;
-        let has_room = self.segments.back().is_some_and(|last| end - last.start < SEGMENT_BYTES);
-        if !has_room {
+        let has_capacity =
+            self.segments.back().is_some_and(|last| end - last.start < MAX_SEGMENT_BYTES);
+        if !has_capacity {
             self.segments.push_back(Segment { start: end, file: tempfile::tempfile()? });
         }
         let Segment { start, file } = self.segments.back().expect("one has room, or was added");

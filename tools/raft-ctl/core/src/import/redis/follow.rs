@@ -8,14 +8,14 @@
 use std::io::{self, BufReader};
 use std::time::{Duration, Instant};
 
-use super::feed::Feed;
-use super::link::{Link, Server};
-use super::resp::{ReadResp, unexpected};
-use super::runner::Runner;
-use super::translate::{Step, Translator};
+use super::connection::{RedisConnection, RedisServer};
+use super::feed::ReplicationFeed;
+use super::resp::{ReadResp, unexpected_reply};
+use super::runner::BatchRunner;
+use super::translate::{CommandTranslator, ReplayStep};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::import::source::{Follower, Lag};
+use crate::import::source::{FollowObserver, ReplicationLag};
 
 /// How often the lag is measured and reported.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,39 +23,45 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// The import in the role of a replica of Redis. All offsets here count bytes of the stream.
-pub(super) struct Replica<'a> {
-    server: &'a Server,
+pub(super) struct RedisReplica<'a> {
+    server: &'a RedisServer,
     /// A second connection, for `INFO`: that of the stream answers no commands. It is `None` before
     /// its first use, and after a failure.
-    control: Option<Link>,
-    stream: BufReader<Feed>,
+    control_connection: Option<RedisConnection>,
+    stream: BufReader<ReplicationFeed>,
     /// Turns each command of the stream into steps for the cluster.
-    translator: &'a mut Translator,
+    translator: &'a mut CommandTranslator,
     /// Queues these steps, and has the cluster execute them in batches.
-    runner: Runner<'a>,
+    runner: BatchRunner<'a>,
 }
 
-impl<'a> Replica<'a> {
+impl<'a> RedisReplica<'a> {
     pub(super) fn new(
-        server: &'a Server,
-        feed: Feed,
-        translator: &'a mut Translator,
+        server: &'a RedisServer,
+        feed: ReplicationFeed,
+        translator: &'a mut CommandTranslator,
         context: &'a Context,
-    ) -> Replica<'a> {
+    ) -> RedisReplica<'a> {
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, feed);
-        Replica { server, control: None, stream, translator, runner: Runner::new(context) }
+        RedisReplica {
+            server,
+            control_connection: None,
+            stream,
+            translator,
+            runner: BatchRunner::new(context),
+        }
     }
 
     /// Runs until `follower` is stopped, and the cluster has all that Redis had at that moment.
-    pub(super) fn run(mut self, follower: &mut dyn Follower) -> Result<(), CliError> {
+    pub(super) fn run(mut self, follower: &mut dyn FollowObserver) -> Result<(), CliError> {
         // How far Redis was when the operator stopped the import.
         let mut final_offset = None;
         // A series of failures to reach Redis gets only one warning.
         let mut has_warned = false;
-        while final_offset.is_none_or(|end| self.offset() < end) {
+        while final_offset.is_none_or(|end_offset| self.offset() < end_offset) {
             // This is read before Redis is asked, so the answer covers all writes before the stop.
             let was_just_stopped = final_offset.is_none() && follower.is_stopped();
-            match self.ask_redis_for_offset() {
+            match self.query_redis_offset() {
                 Ok(redis_offset) => {
                     has_warned = false;
                     if was_just_stopped {
@@ -66,26 +72,26 @@ impl<'a> Replica<'a> {
                 // Without the final offset, nobody can tell whether the cluster has everything.
                 Err(error) if was_just_stopped => {
                     self.apply_all_received()?;
-                    return Err(self.server.explain(&error).detail(
+                    return Err(self.server.explain_error(&error).detail(
                         "all that has arrived from it is applied, but it may have had later writes",
                     ));
                 }
                 Err(error) => {
                     if !has_warned {
-                        log::warn!("{}", self.server.explain(&error).message());
+                        log::warn!("{}", self.server.explain_error(&error).message());
                         has_warned = true;
                     }
                     // An unknown lag counts as a byte, so that the switch isn't called safe.
-                    self.report_lag(self.feed().received().offset + 1, follower);
+                    self.report_lag(self.feed().received_position().offset + 1, follower);
                 }
             }
-            self.apply_for_a_while(final_offset.unwrap_or(u64::MAX))?;
+            self.apply_until_next_report(final_offset.unwrap_or(u64::MAX))?;
         }
         self.report_lag(self.offset(), follower);
         self.runner.close()
     }
 
-    fn feed(&self) -> &Feed {
+    fn feed(&self) -> &ReplicationFeed {
         self.stream.get_ref()
     }
 
@@ -94,45 +100,49 @@ impl<'a> Replica<'a> {
         self.feed().offset - self.stream.buffer().len() as u64
     }
 
-    fn report_lag(&self, redis_offset: u64, follower: &mut dyn Follower) {
+    fn report_lag(&self, redis_offset: u64, follower: &mut dyn FollowObserver) {
         let behind = redis_offset.saturating_sub(self.offset());
-        follower.report(Lag { behind, unit: "bytes", changes: self.translator.client_writes });
+        follower.report_lag(ReplicationLag {
+            behind,
+            unit: "bytes",
+            changes: self.translator.client_writes,
+        });
     }
 
     /// How much of the stream Redis has produced.
-    fn ask_redis_for_offset(&mut self) -> io::Result<u64> {
-        let mut link = match self.control.take() {
-            Some(link) => link,
+    fn query_redis_offset(&mut self) -> io::Result<u64> {
+        let mut connection = match self.control_connection.take() {
+            Some(connection) => connection,
             None => self.server.connect()?,
         };
-        let info = link.info("replication")?;
+        let info = connection.info("replication")?;
         // Only a link that has answered is kept.
-        self.control = Some(link);
+        self.control_connection = Some(connection);
         info.check_link_to_primary()?;
-        let stream_id = self.feed().received().id;
+        let stream_id = self.feed().received_position().id;
         if info.get("master_replid") != Some(&stream_id) {
             return Err(io::Error::other("it has been restarted or replaced"));
         }
         let offset = info.get("master_repl_offset").unwrap_or_default();
-        offset.parse().map_err(|_| unexpected(offset))
+        offset.parse().map_err(|_| unexpected_reply(offset))
     }
 
     fn apply_all_received(&mut self) -> Result<(), CliError> {
-        let received_offset = self.feed().received().offset;
+        let received_offset = self.feed().received_position().offset;
         while self.offset() < received_offset {
-            self.apply_for_a_while(received_offset)?;
+            self.apply_until_next_report(received_offset)?;
         }
         Ok(())
     }
 
-    /// Applies commands as they arrive, up to the offset `end` or until the next report is due.
-    fn apply_for_a_while(&mut self, end: u64) -> Result<(), CliError> {
-        let report_due = Instant::now() + REPORT_INTERVAL;
-        while self.offset() < end && Instant::now() < report_due {
+    /// Applies commands as they arrive, up to the offset `end_offset` or until the next report is due.
+    fn apply_until_next_report(&mut self, end_offset: u64) -> Result<(), CliError> {
+        let next_report_at = Instant::now() + REPORT_INTERVAL;
+        while self.offset() < end_offset && Instant::now() < next_report_at {
             let has_input = !self.stream.buffer().is_empty() || self.feed().is_readable();
             if !has_input {
                 self.flush()?;
-                self.feed().wait(report_due.saturating_duration_since(Instant::now()));
+                self.feed().wait_readable(next_report_at.saturating_duration_since(Instant::now()));
                 continue;
             }
             if let Err(error) = self.translate_next_command() {
@@ -142,8 +152,8 @@ impl<'a> Replica<'a> {
             }
             for step in self.translator.steps.drain(..) {
                 match step {
-                    Step::Run(call) => self.runner.add(call)?,
-                    Step::Clear(database) => self.runner.clear(database)?,
+                    ReplayStep::Execute(call) => self.runner.enqueue(call)?,
+                    ReplayStep::Clear(database) => self.runner.clear_database(database)?,
                 }
             }
         }
@@ -151,14 +161,15 @@ impl<'a> Replica<'a> {
     }
 
     fn translate_next_command(&mut self) -> Result<(), CliError> {
-        let command = self.stream.read_words().map_err(|error| self.server.explain(&error))?;
+        let command =
+            self.stream.read_bulk_array().map_err(|error| self.server.explain_error(&error))?;
         self.translator.translate(command)
     }
 
     /// Has the cluster execute the queued calls, so that their offset can be acknowledged to Redis.
     fn flush(&mut self) -> Result<(), CliError> {
         self.runner.flush()?;
-        self.feed().set_applied(self.offset());
+        self.feed().set_applied_offset(self.offset());
         Ok(())
     }
 }

@@ -8,12 +8,12 @@
 //! reads its commands, `translate.rs` turns them into calls, and `runner.rs` has the cluster execute
 //! those.
 
+mod connection;
 mod databases;
-mod deadlines;
+mod dump_file;
+mod expiry;
 mod feed;
-mod file;
 mod follow;
-mod link;
 mod pipe;
 mod preflight;
 pub mod rdb;
@@ -30,23 +30,23 @@ use std::io;
 
 use raft_state::kv::KeyRange;
 
-use self::databases::Databases;
-use self::feed::Feed;
-use self::file::DumpFile;
-use self::follow::Replica;
-use self::link::{Info, Link, Server};
-pub(crate) use self::pipe::Pipe;
+use self::connection::{RedisConnection, RedisServer, ServerInfo};
+use self::databases::DatabaseFilter;
+use self::dump_file::DumpFile;
+use self::feed::ReplicationFeed;
+use self::follow::RedisReplica;
+pub(crate) use self::pipe::PipeEncoder;
 pub(crate) use self::rdb::is_dump;
-use self::resp::is_refusal;
-use self::translate::Translator;
-use super::remote::Remote;
-use super::source::{Follower, Item, Sink, Source};
+use self::resp::is_error_reply;
+use self::translate::CommandTranslator;
+use super::remote::RemoteServer;
+use super::source::{FollowObserver, ImportSource, ItemSink, SourceItem};
 use crate::context::Context;
 use crate::error::CliError;
 
 /// What an import takes from Redis.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum ImportMode {
     /// Only a snapshot.
     Snapshot,
     /// A snapshot, and all changes after it: `--follow`.
@@ -54,86 +54,100 @@ pub(super) enum Mode {
 }
 
 /// A snapshot of Redis, from a file or from a server.
-struct Redis {
+struct RedisSource {
     name: String,
     file: DumpFile,
-    databases: Databases,
+    databases: DatabaseFilter,
     /// What the operator should know about the server. Each pass begins with these.
     warnings: Vec<String>,
     /// `None` for a file.
-    server: Option<Server>,
+    server: Option<RedisServer>,
     /// With `--follow`: the changes since the snapshot, until `follow` takes them.
-    feed: Option<Feed>,
+    feed: Option<ReplicationFeed>,
 }
 
-pub(super) fn open_file(file: File, name: String) -> Result<Box<dyn Source>, CliError> {
-    let databases = Databases::All;
-    let file = DumpFile::open(file, databases, Mode::Snapshot)?;
-    Ok(Box::new(Redis { name, file, databases, warnings: Vec::new(), server: None, feed: None }))
+pub(super) fn open_file(file: File, name: String) -> Result<Box<dyn ImportSource>, CliError> {
+    let databases = DatabaseFilter::All;
+    let file = DumpFile::open(file, databases, ImportMode::Snapshot)?;
+    Ok(Box::new(RedisSource {
+        name,
+        file,
+        databases,
+        warnings: Vec::new(),
+        server: None,
+        feed: None,
+    }))
 }
 
 /// Connects to a server, and fetches its snapshot.
 pub(super) fn connect(
-    remote: Remote,
-    mode: Mode,
+    remote: RemoteServer,
+    mode: ImportMode,
     context: &Context,
-) -> Result<Box<dyn Source>, CliError> {
-    let databases = Databases::from_url_path(&remote.path)?;
-    let server = Server { remote, timeout: context.timeout() };
-    Ok(Box::new(Redis::fetch(server, databases, mode)?))
+) -> Result<Box<dyn ImportSource>, CliError> {
+    let databases = DatabaseFilter::from_url_path(&remote.path)?;
+    let server = RedisServer { remote, timeout: context.timeout() };
+    Ok(Box::new(RedisSource::fetch(server, databases, mode)?))
 }
 
-impl Redis {
+impl RedisSource {
     /// Copies the server's keys into a temporary file: by replication, or one by one if it refuses
     /// that.
-    fn fetch(server: Server, databases: Databases, mode: Mode) -> Result<Redis, CliError> {
-        let failed = |error: io::Error| server.explain(&error);
-        let mut link = server.connect().map_err(failed)?;
-        let info = link.info("default").map_err(failed)?;
+    fn fetch(
+        server: RedisServer,
+        databases: DatabaseFilter,
+        mode: ImportMode,
+    ) -> Result<RedisSource, CliError> {
+        let to_cli_error = |error: io::Error| server.explain_error(&error);
+        let mut connection = server.connect().map_err(to_cli_error)?;
+        let info = connection.info("default").map_err(to_cli_error)?;
         preflight::check_role(&info, &server)?;
-        let mut warnings = preflight::warnings(&info, &mut link).map_err(failed)?;
+        let mut warnings =
+            preflight::collect_warnings(&info, &mut connection).map_err(to_cli_error)?;
 
         let mut feed = None;
-        let file = match replication::fetch_snapshot(&mut link, mode) {
+        let file = match replication::fetch_snapshot(&mut connection, mode) {
             Ok((file, position)) => {
-                if mode == Mode::Follow {
-                    feed = Some(Feed::start(server.clone(), link, position));
+                if mode == ImportMode::Follow {
+                    feed = Some(ReplicationFeed::start(server.clone(), connection, position));
                 }
                 file
             }
-            Err(error) if !is_refusal(&error) => return Err(failed(error)),
-            Err(refusal) if mode == Mode::Follow => {
+            Err(error) if !is_error_reply(&error) => return Err(to_cli_error(error)),
+            Err(rejection) if mode == ImportMode::Follow => {
                 let hint =
                     "--follow needs the commands PSYNC and REPLCONF; without it, SCAN and DUMP do";
-                return Err(failed(refusal).hint(hint));
+                return Err(to_cli_error(rejection).hint(hint));
             }
             // Managed servers often forbid replication.
-            Err(refusal) => {
+            Err(rejection) => {
                 warnings.push(format!(
-                    "Redis gives no snapshot ({refusal}), so its keys were read one by one: what \
+                    "Redis gives no snapshot ({rejection}), so its keys were read one by one: what \
                      clients wrote meanwhile may be missing"
                 ));
-                let numbers =
-                    numbers_to_scan(databases, &mut link, &info, &mut warnings).map_err(failed)?;
+                let database_numbers =
+                    databases_to_scan(databases, &mut connection, &info, &mut warnings)
+                        .map_err(to_cli_error)?;
                 // The old link may have selected another database than 0 by now.
-                let mut new_link = server.connect().map_err(failed)?;
-                scan::fetch_keys(&mut new_link, &info, &numbers).map_err(failed)?
+                let mut new_connection = server.connect().map_err(to_cli_error)?;
+                scan::fetch_keys(&mut new_connection, &info, &database_numbers)
+                    .map_err(to_cli_error)?
             }
         };
         let name = server.remote.to_string();
         let file = DumpFile::open(file, databases, mode)?;
-        Ok(Redis { name, file, databases, warnings, server: Some(server), feed })
+        Ok(RedisSource { name, file, databases, warnings, server: Some(server), feed })
     }
 }
 
 /// The numbers of those of these databases that may have keys.
-fn numbers_to_scan(
-    databases: Databases,
-    link: &mut Link,
-    info: &Info,
+fn databases_to_scan(
+    databases: DatabaseFilter,
+    connection: &mut RedisConnection,
+    info: &ServerInfo,
     warnings: &mut Vec<String>,
 ) -> io::Result<Vec<u64>> {
-    if let Databases::Only(database) = databases {
+    if let DatabaseFilter::Only(database) = databases {
         return Ok(vec![database.number().into()]);
     }
     let listed = info.databases();
@@ -141,19 +155,19 @@ fn numbers_to_scan(
         return Ok(listed);
     }
     // Some proxies and managed servers list no database, even if they have keys.
-    let count = scan::count_databases(link)?;
+    let count = scan::count_databases(connection)?;
     warnings.push(format!("INFO lists no database, so only databases below {count} were read"));
     Ok((0..count).collect())
 }
 
-impl Source for Redis {
+impl ImportSource for RedisSource {
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
+    fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
         for warning in &self.warnings {
-            sink(Item::Warning(warning.clone()))?;
+            sink(SourceItem::Warning(warning.clone()))?;
         }
         self.file.read(sink)
     }
@@ -162,16 +176,20 @@ impl Source for Redis {
         self.databases.iter().map(databases::key_range).collect()
     }
 
-    fn follow(&mut self, context: &Context, follower: &mut dyn Follower) -> Result<(), CliError> {
+    fn follow(
+        &mut self,
+        context: &Context,
+        follower: &mut dyn FollowObserver,
+    ) -> Result<(), CliError> {
         let feed = self.feed.take();
         let (Some(server), Some(feed)) = (&self.server, feed) else {
             return Err(CliError::usage("only a server can be followed"));
         };
-        let mut translator = Translator::new(self.databases, self.file.stream_database());
-        let followed = Replica::new(server, feed, &mut translator, context).run(follower);
+        let mut translator = CommandTranslator::new(self.databases, self.file.stream_database());
+        let result = RedisReplica::new(server, feed, &mut translator, context).run(follower);
         // Also after a failure, `finish` must restore what was postponed until then.
-        self.file.has_postponed |= translator.has_postponed;
-        followed.map_err(|error| {
+        self.file.has_postponed_expiries |= translator.has_postponed_expiries;
+        result.map_err(|error| {
             error.hint(
                 "the cluster lacks later writes: keep the clients at Redis, and import again with \
                  --follow --replace",
@@ -182,18 +200,18 @@ impl Source for Redis {
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
         // If `follow` never ran, this ends the thread that receives the stream.
         self.feed = None;
-        if !self.file.has_postponed {
+        if !self.file.has_postponed_expiries {
             return Ok(());
         }
-        self.file.has_postponed = false;
-        deadlines::restore(self.databases, context).map_err(|error| {
+        self.file.has_postponed_expiries = false;
+        expiry::restore_expiries(self.databases, context).map_err(|error| {
             error.detail("keys with a time to live may not expire: import again, with --replace")
         })
     }
 
     fn refresh(&mut self) -> Result<(), CliError> {
         if let Some(server) = self.server.clone() {
-            *self = Redis::fetch(server, self.databases, Mode::Snapshot)?;
+            *self = RedisSource::fetch(server, self.databases, ImportMode::Snapshot)?;
         }
         Ok(())
     }

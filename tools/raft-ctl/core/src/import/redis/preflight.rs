@@ -2,24 +2,24 @@
 
 use std::io;
 
-use super::link::{Info, Link, Server};
-use super::resp::is_refusal;
+use super::connection::{RedisConnection, RedisServer, ServerInfo};
+use super::resp::is_error_reply;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::output;
 
 /// The prefixes of the commands that Redis has, and the cluster doesn't.
-const MISSING_COMMANDS: [&str; 8] =
+const UNSUPPORTED_COMMAND_PREFIXES: [&str; 8] =
     ["pfdebug", "geo", "fcall", "restore", "swapdb", "hexpire", "hpexpire", "hsetex"];
 
 /// The most columns that the server's own words take in a warning.
-const POLICY_COLUMNS: usize = 40;
-const COMMAND_LIST_COLUMNS: usize = 200;
+const MAX_POLICY_WIDTH: usize = 40;
+const MAX_COMMAND_LIST_WIDTH: usize = 200;
 
 /// Fails unless the server has all keys, and their latest values.
-pub(super) fn check_role(info: &Info, server: &Server) -> Result<(), CliError> {
-    let not_importable = |what: &str, hint: &str| {
-        CliError::new(Code::NotImportable, format!("{} is {what}", server.remote)).hint(hint)
+pub(super) fn check_role(info: &ServerInfo, server: &RedisServer) -> Result<(), CliError> {
+    let not_importable = |role: &str, hint: &str| {
+        CliError::new(Code::NotImportable, format!("{} is {role}", server.remote)).hint(hint)
     };
     // Valkey has renamed the field.
     let mode = info.get("redis_mode").or(info.get("server_mode"));
@@ -31,27 +31,30 @@ pub(super) fn check_role(info: &Info, server: &Server) -> Result<(), CliError> {
         Some("sentinel") => Err(not_importable("a Sentinel", "name the primary itself")),
         _ => info.check_link_to_primary().map_err(|error| {
             let hint = "it may lack writes: name the primary, or promote this replica";
-            server.explain(&error).hint(hint)
+            server.explain_error(&error).hint(hint)
         }),
     }
 }
 
 /// The ways in which the cluster would behave differently for this server's clients.
-pub(super) fn warnings(info: &Info, link: &mut Link) -> io::Result<Vec<String>> {
+pub(super) fn collect_warnings(
+    info: &ServerInfo,
+    connection: &mut RedisConnection,
+) -> io::Result<Vec<String>> {
     let mut warnings = Vec::new();
-    warnings.extend(missing_commands(link)?);
-    warnings.extend(eviction(info));
+    warnings.extend(unsupported_commands_warning(connection)?);
+    warnings.extend(eviction_warning(info));
     Ok(warnings)
 }
 
 /// A warning if Redis is a cache, whose clients may never delete what they write.
-fn eviction(info: &Info) -> Option<String> {
+fn eviction_warning(info: &ServerInfo) -> Option<String> {
     let policy = info.get("maxmemory_policy")?;
     let has_no_limit = info.get("maxmemory") == Some("0");
     if policy == "noeviction" || has_no_limit {
         return None;
     }
-    let policy = output::quoted_within(policy.as_bytes(), POLICY_COLUMNS);
+    let policy = output::quote_truncated(policy.as_bytes(), MAX_POLICY_WIDTH);
     Some(format!(
         "Redis evicts keys when its memory is full (maxmemory-policy {policy}); the cluster evicts \
          none, and refuses writes at MaxMemory"
@@ -59,24 +62,27 @@ fn eviction(info: &Info) -> Option<String> {
 }
 
 /// A warning if clients have used commands that the cluster lacks.
-fn missing_commands(link: &mut Link) -> io::Result<Option<String>> {
-    let statistics = match link.info("commandstats") {
-        Ok(statistics) => statistics,
-        Err(error) if is_refusal(&error) => return Ok(None),
+fn unsupported_commands_warning(connection: &mut RedisConnection) -> io::Result<Option<String>> {
+    let stats = match connection.info("commandstats") {
+        Ok(stats) => stats,
+        Err(error) if is_error_reply(&error) => return Ok(None),
         Err(error) => return Err(error),
     };
     // There is a field for each command that was ever called, such as "cmdstat_get".
-    let used = statistics.names().filter_map(|field| field.strip_prefix("cmdstat_"));
-    let missing: Vec<_> =
-        used.filter(|command| is_missing(command)).map(str::to_ascii_uppercase).collect();
-    if missing.is_empty() {
+    let used_commands = stats.field_names().filter_map(|field| field.strip_prefix("cmdstat_"));
+    let unsupported: Vec<_> = used_commands
+        .filter(|command| is_unsupported(command))
+        .map(str::to_ascii_uppercase)
+        .collect();
+    if unsupported.is_empty() {
         return Ok(None);
     }
-    let names = output::quoted_within(missing.join(" ").as_bytes(), COMMAND_LIST_COLUMNS);
+    let names = output::quote_truncated(unsupported.join(" ").as_bytes(), MAX_COMMAND_LIST_WIDTH);
     Ok(Some(format!("clients have used what the cluster lacks: {names}")))
 }
 
-fn is_missing(command: &str) -> bool {
-    let is_of_module = command.contains('.'); // as in JSON.GET
-    is_of_module || MISSING_COMMANDS.iter().any(|prefix| command.starts_with(prefix))
+fn is_unsupported(command: &str) -> bool {
+    let is_module_command = command.contains('.'); // as in JSON.GET
+    is_module_command
+        || UNSUPPORTED_COMMAND_PREFIXES.iter().any(|prefix| command.starts_with(prefix))
 }

@@ -17,10 +17,10 @@ use crate::output;
 // The first character of a value.
 const ERROR: char = '-';
 pub(super) const INTEGER: char = ':';
-pub(super) const STRING: char = '$';
+pub(super) const BULK_STRING: char = '$';
 pub(super) const ARRAY: char = '*';
 
-pub(super) const LINE_END: &[u8] = b"\r\n";
+pub(super) const CRLF: &[u8] = b"\r\n";
 
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
@@ -28,41 +28,41 @@ const MAX_LINE_BYTES: u64 = 64 << 10;
 const MAX_MESSAGE_BYTES: u64 = 128 << 20;
 
 /// The memory that a word takes in addition to its bytes.
-const WORD_OVERHEAD_BYTES: u64 = 64;
+const BULK_OVERHEAD_BYTES: u64 = 64;
 
 /// The most columns that an error of Redis takes in a message.
-const ERROR_COLUMNS: usize = 200;
+const MAX_ERROR_WIDTH: usize = 200;
 
 /// The kind of the `io::Error` that stands for an error reply. A socket never fails with it.
-const REFUSAL: ErrorKind = ErrorKind::Unsupported;
+const ERROR_REPLY_KIND: ErrorKind = ErrorKind::Unsupported;
 
 /// Appends the encoding of a command to `out`.
-pub(super) fn put_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    out.extend(format!("{ARRAY}{}\r\n", words.len()).bytes());
-    for word in words.iter().map(AsRef::as_ref) {
-        out.extend(format!("{STRING}{}\r\n", word.len()).bytes());
-        out.extend(word);
-        out.extend(LINE_END);
+pub(super) fn encode_command(args: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    out.extend(format!("{ARRAY}{}\r\n", args.len()).bytes());
+    for arg in args.iter().map(AsRef::as_ref) {
+        out.extend(format!("{BULK_STRING}{}\r\n", arg.len()).bytes());
+        out.extend(arg);
+        out.extend(CRLF);
     }
 }
 
 /// Whether Redis has answered with an error. The connection can still be used.
-pub(super) fn is_refusal(error: &io::Error) -> bool {
-    error.kind() == REFUSAL
+pub(super) fn is_error_reply(error: &io::Error) -> bool {
+    error.kind() == ERROR_REPLY_KIND
 }
 
 /// The error for a line that the protocol doesn't allow here.
-pub(super) fn unexpected(line: &str) -> io::Error {
-    let line = output::quoted_briefly(line.as_bytes());
+pub(super) fn unexpected_reply(line: &str) -> io::Error {
+    let line = output::quote_short(line.as_bytes());
     io::Error::new(ErrorKind::InvalidData, format!("the answer {line} isn't one of Redis"))
 }
 
-pub(super) fn closed() -> io::Error {
+pub(super) fn connection_closed() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed")
 }
 
 /// Reads the values of the protocol from any buffered reader. An error reply becomes an error for which
-/// [`is_refusal`] holds.
+/// [`is_error_reply`] holds.
 pub(super) trait ReadResp: BufRead + Sized {
     /// Reads the next line that isn't empty, without its end.
     fn read_text_line(&mut self) -> io::Result<String> {
@@ -71,14 +71,14 @@ pub(super) trait ReadResp: BufRead + Sized {
             let length = self.take(MAX_LINE_BYTES).read_until(b'\n', &mut line)?;
             let text = String::from_utf8_lossy(line.trim_ascii_end());
             if length as u64 == MAX_LINE_BYTES {
-                return Err(unexpected(&text));
+                return Err(unexpected_reply(&text));
             }
             if !line.ends_with(b"\n") {
-                return Err(closed());
+                return Err(connection_closed());
             }
             if let Some(message) = text.strip_prefix(ERROR) {
-                let message = output::quoted_within(message.as_bytes(), ERROR_COLUMNS);
-                return Err(io::Error::new(REFUSAL, format!("it says {message}")));
+                let message = output::quote_truncated(message.as_bytes(), MAX_ERROR_WIDTH);
+                return Err(io::Error::new(ERROR_REPLY_KIND, format!("it says {message}")));
             }
             // Redis sends empty lines to keep the connection alive while it makes a snapshot.
             if !text.is_empty() {
@@ -92,39 +92,40 @@ pub(super) trait ReadResp: BufRead + Sized {
     fn read_number(&mut self, marker: char) -> io::Result<i64> {
         let line = self.read_text_line()?;
         let number = line.strip_prefix(marker).and_then(|digits| digits.parse().ok());
-        number.ok_or_else(|| unexpected(&line))
+        number.ok_or_else(|| unexpected_reply(&line))
     }
 
     /// Copies exactly `count` bytes.
     fn copy_to(&mut self, count: u64, target: &mut impl io::Write) -> io::Result<()> {
         let copied = io::copy(&mut self.take(count), target)?;
-        if copied == count { Ok(()) } else { Err(closed()) }
+        if copied == count { Ok(()) } else { Err(connection_closed()) }
     }
 
-    fn read_word(&mut self) -> io::Result<Bytes> {
+    fn read_bulk(&mut self) -> io::Result<Bytes> {
         let mut budget_bytes = MAX_MESSAGE_BYTES;
-        self.read_word_within(&mut budget_bytes)
+        self.read_bulk_with_budget(&mut budget_bytes)
     }
 
     /// Reads an array of words.
-    fn read_words(&mut self) -> io::Result<Vec<Bytes>> {
+    fn read_bulk_array(&mut self) -> io::Result<Vec<Bytes>> {
         let mut budget_bytes = MAX_MESSAGE_BYTES;
         let count = self.read_number(ARRAY)?;
-        (0..count).map(|_| self.read_word_within(&mut budget_bytes)).collect()
+        (0..count).map(|_| self.read_bulk_with_budget(&mut budget_bytes)).collect()
     }
 
     /// Reads a word, and subtracts its memory from the budget.
-    fn read_word_within(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
-        let length = self.read_number(STRING)?;
+    fn read_bulk_with_budget(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
+        let length = self.read_number(BULK_STRING)?;
         // A negative length stands for no word, and no bytes follow it.
-        let length = u64::try_from(length).map_err(|_| unexpected(&format!("{STRING}{length}")))?;
-        let needed_bytes = length + WORD_OVERHEAD_BYTES;
+        let length = u64::try_from(length)
+            .map_err(|_| unexpected_reply(&format!("{BULK_STRING}{length}")))?;
+        let needed_bytes = length + BULK_OVERHEAD_BYTES;
         if needed_bytes > *budget_bytes {
-            let limit = output::bytes(MAX_MESSAGE_BYTES);
+            let limit = output::format_bytes(MAX_MESSAGE_BYTES);
             return Err(io::Error::other(format!("a message has more than {limit}")));
         }
         *budget_bytes -= needed_bytes;
-        let mut line = vec![0; length as usize + LINE_END.len()];
+        let mut line = vec![0; length as usize + CRLF.len()];
         self.read_exact(&mut line)?;
         Ok(Bytes::from(line).slice(..length as usize))
     }
@@ -137,21 +138,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_read_as_written_and_no_part_of_it_is() {
-        let words = ["SET", "", "a\r\n-b"];
+    fn command_round_trips_and_malformed_input_is_rejected() {
+        let args = ["SET", "", "a\r\n-b"];
         let mut bytes = Vec::new();
-        put_command(&words, &mut bytes);
-        assert_eq!((&bytes[..]).read_words().unwrap(), words);
-        assert!((0..bytes.len()).all(|end| (&bytes[..end]).read_words().is_err()));
-        for wrong in ["*1\r\n$-9223372036854775808\r\n", "*9999999999999\r\n", "HTTP/1.1 400\r\n"] {
-            assert!(!is_refusal(&wrong.as_bytes().read_words().unwrap_err()));
+        encode_command(&args, &mut bytes);
+        assert_eq!((&bytes[..]).read_bulk_array().unwrap(), args);
+        assert!((0..bytes.len()).all(|end| (&bytes[..end]).read_bulk_array().is_err()));
+        for malformed in
+            ["*1\r\n$-9223372036854775808\r\n", "*9999999999999\r\n", "HTTP/1.1 400\r\n"]
+        {
+            assert!(!is_error_reply(&malformed.as_bytes().read_bulk_array().unwrap_err()));
         }
-        assert!(is_refusal(&"\n-NOPERM no\r\n".as_bytes().read_text_line().unwrap_err()));
+        assert!(is_error_reply(&"\n-NOPERM no\r\n".as_bytes().read_text_line().unwrap_err()));
     }
 
     #[test]
-    fn a_negative_length_is_no_word() {
-        let error = "$-1\r\n+OK\r\n".as_bytes().read_word().unwrap_err();
+    fn null_bulk_string_is_rejected() {
+        let error = "$-1\r\n+OK\r\n".as_bytes().read_bulk().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidData);
     }
 }

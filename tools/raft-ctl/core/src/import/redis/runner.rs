@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use raft_client::{Failure, Pipeline};
+use raft_client::{ClientError, Pipeline};
 use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply};
 
 use crate::codes::Code;
@@ -14,38 +14,40 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::import::session::{self, MAX_IDLE_TIME};
 use crate::import::source::now_ms;
-use crate::{explain, output};
+use crate::{diagnose, output};
 
 /// The limits of a batch: about what a leader executes at once.
-const BATCH_CALLS: usize = 1000;
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_CALLS: usize = 1000;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Gathers calls into batches. Only one batch is in flight at a time, because several could take effect
 /// in any order.
-pub(super) struct Runner<'a> {
+pub(super) struct BatchRunner<'a> {
     context: &'a Context,
     /// It is opened for the first batch, and again after a failure or a long idle time.
-    connection: Option<Connection>,
+    connection: Option<SessionConnection>,
     /// The calls that the cluster hasn't executed yet, and their size.
     queued: Batch,
     queued_bytes: usize,
 }
 
 /// A connection with a session of its own, which makes a retried batch take effect once.
-struct Connection {
+struct SessionConnection {
     pipeline: Pipeline,
     last_used: Instant,
 }
 
-impl Runner<'_> {
-    pub(super) fn new(context: &Context) -> Runner<'_> {
-        Runner { context, connection: None, queued: Batch::default(), queued_bytes: 0 }
+impl BatchRunner<'_> {
+    pub(super) fn new(context: &Context) -> BatchRunner<'_> {
+        BatchRunner { context, connection: None, queued: Batch::default(), queued_bytes: 0 }
     }
 
     /// Queues a call. If the batch is full, it executes that first.
-    pub(super) fn add(&mut self, call: Call) -> Result<(), CliError> {
-        let call_bytes = call.bytes();
-        if self.queued.calls.len() == BATCH_CALLS || self.queued_bytes + call_bytes > BATCH_BYTES {
+    pub(super) fn enqueue(&mut self, call: Call) -> Result<(), CliError> {
+        let call_bytes = call.encoded_len();
+        if self.queued.calls.len() == MAX_BATCH_CALLS
+            || self.queued_bytes + call_bytes > MAX_BATCH_BYTES
+        {
             self.flush()?;
         }
         self.queued.calls.push(call);
@@ -54,11 +56,11 @@ impl Runner<'_> {
     }
 
     /// Deletes all keys of a database.
-    pub(super) fn clear(&mut self, database: Database) -> Result<(), CliError> {
+    pub(super) fn clear_database(&mut self, database: Database) -> Result<(), CliError> {
         // RAFT.FLUSH deletes a page of keys. As with SCAN, the first and the last cursor are 0.
         let mut cursor = Bytes::from("0");
         loop {
-            self.add(Call::one(database, vec!["RAFT.FLUSH".into(), "DB".into(), cursor]))?;
+            self.enqueue(Call::single(database, vec!["RAFT.FLUSH".into(), "DB".into(), cursor]))?;
             match self.flush()? {
                 Some(Reply::Bulk(next_cursor)) if next_cursor != "0" => cursor = next_cursor,
                 _ => return Ok(()),
@@ -71,9 +73,9 @@ impl Runner<'_> {
         let mut last_reply = None;
         // The leader may execute only the first calls of a batch. The rest is sent again.
         while !self.queued.calls.is_empty() {
-            let answer =
-                self.send_queued().map_err(|failure| explain::failed(&failure, self.context))?;
-            let outcomes = CallOutcome::decode_all(&answer).unwrap_or_default();
+            let response =
+                self.send_queued().map_err(|error| diagnose::to_cli_error(&error, self.context))?;
+            let outcomes = CallOutcome::decode_all(&response).unwrap_or_default();
             if outcomes.is_empty() || outcomes.len() > self.queued.calls.len() {
                 return Err(CliError::new(Code::Differs, "the leader's answer can't be read"));
             }
@@ -101,19 +103,21 @@ impl Runner<'_> {
     }
 
     /// Sends the queued calls as one batch, and returns the encoded outcomes.
-    fn send_queued(&mut self) -> Result<Bytes, Failure> {
+    fn send_queued(&mut self) -> Result<Bytes, ClientError> {
         let mut pipeline = match self.connection.take() {
             Some(connection) if connection.last_used.elapsed() < MAX_IDLE_TIME => {
                 connection.pipeline
             }
-            _ => Pipeline::open_with(self.context.setup(), session::random_name().as_bytes())?
-                .without_reopening(),
+            _ => {
+                Pipeline::open_with(self.context.client_setup(), session::random_name().as_bytes())?
+                    .without_reopening()
+            }
         };
         // A batch carries the wall clock of its sender.
-        self.queued.wall = now_ms();
+        self.queued.wall_clock_ms = now_ms();
         pipeline.execute(&self.queued.encode()).expect("nothing else is in flight");
         let (_ticket, result) = pipeline.receive_encoded()?.pop().expect("one batch is in flight");
-        self.connection = Some(Connection { pipeline, last_used: Instant::now() });
+        self.connection = Some(SessionConnection { pipeline, last_used: Instant::now() });
         Ok(result?.answer.into())
     }
 }
@@ -126,17 +130,16 @@ fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     };
     for (command, reply) in call.commands.iter().zip(replies) {
         if let Reply::Error(error) = reply {
-            return Err(cannot_apply(command, &format!("the cluster answers {error}")));
+            return Err(apply_error(command, &format!("the cluster answers {error}")));
         }
     }
     Ok(())
 }
 
 /// The error for a command of the stream that the cluster can't apply.
-pub(super) fn cannot_apply(command: &[Bytes], why: &str) -> CliError {
+pub(super) fn apply_error(command: &[Bytes], reason: &str) -> CliError {
     // Only the name and the key are shown, since a value may be secret.
-    let name_and_key: Vec<_> =
-        command.iter().take(2).map(|word| output::quoted_briefly(word)).collect();
-    let text = format!("the command {} can't be applied: {why}", name_and_key.join(" "));
-    CliError::new(Code::Differs, text)
+    let name_and_key: Vec<_> = command.iter().take(2).map(|arg| output::quote_short(arg)).collect();
+    let message = format!("the command {} can't be applied: {reason}", name_and_key.join(" "));
+    CliError::new(Code::Differs, message)
 }

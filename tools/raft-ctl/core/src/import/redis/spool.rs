@@ -10,45 +10,45 @@ use crate::progress::Progress;
 const PROGRESS_STEP_BYTES: u64 = 1 << 20;
 
 /// The kind of every `io::Error` of a temporary file. It tells them from errors of the connection.
-pub(super) const UNWRITABLE: ErrorKind = ErrorKind::StorageFull;
+pub(super) const TEMP_FILE_ERROR_KIND: ErrorKind = ErrorKind::StorageFull;
 
 /// A temporary file that shows the operator how much it has received.
-pub(super) struct Spool {
+pub(super) struct SpoolFile {
     file: BufWriter<File>,
     written_bytes: u64,
     progress: Progress,
 }
 
 /// Explains an error of a temporary file.
-pub(super) fn unwritable(error: io::Error) -> io::Error {
-    let folder = std::env::temp_dir();
-    let text = format!("its data can't be kept in {} (see TMPDIR): {error}", folder.display());
-    io::Error::new(UNWRITABLE, text)
+pub(super) fn temp_file_error(error: io::Error) -> io::Error {
+    let dir = std::env::temp_dir();
+    let message = format!("its data can't be kept in {} (see TMPDIR): {error}", dir.display());
+    io::Error::new(TEMP_FILE_ERROR_KIND, message)
 }
 
-impl Spool {
-    pub(super) fn new() -> io::Result<Spool> {
-        let mut progress = Progress::waiting_for();
-        progress.say("waiting for a snapshot of Redis".to_owned());
-        let file = tempfile::tempfile().map_err(unwritable)?;
-        Ok(Spool { file: BufWriter::new(file), written_bytes: 0, progress })
+impl SpoolFile {
+    pub(super) fn new() -> io::Result<SpoolFile> {
+        let mut progress = Progress::message_spinner();
+        progress.set_message("waiting for a snapshot of Redis".to_owned());
+        let file = tempfile::tempfile().map_err(temp_file_error)?;
+        Ok(SpoolFile { file: BufWriter::new(file), written_bytes: 0, progress })
     }
 
     /// Flushes the buffer, and returns the file.
     pub(super) fn finish(self) -> io::Result<File> {
-        self.file.into_inner().map_err(|error| unwritable(error.into_error()))
+        self.file.into_inner().map_err(|error| temp_file_error(error.into_error()))
     }
 }
 
-impl Write for Spool {
+impl Write for SpoolFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let steps_before = self.written_bytes / PROGRESS_STEP_BYTES;
         self.written_bytes += bytes.len() as u64;
         if self.written_bytes / PROGRESS_STEP_BYTES != steps_before {
-            let received = output::bytes(self.written_bytes);
-            self.progress.say(format!("received {received} from Redis"));
+            let received = output::format_bytes(self.written_bytes);
+            self.progress.set_message(format!("received {received} from Redis"));
         }
-        self.file.write_all(bytes).map_err(unwritable)?;
+        self.file.write_all(bytes).map_err(temp_file_error)?;
         Ok(bytes.len())
     }
 

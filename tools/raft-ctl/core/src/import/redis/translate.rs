@@ -2,60 +2,62 @@
 //! and `MULTI`; `rewrite.rs` adapts each single command.
 //!
 //! A write outside `MULTI` becomes a step at once. Those between `MULTI` and `EXEC` gather in a
-//! [`Block`], which becomes one step at `EXEC`.
+//! [`MultiBlock`], which becomes one step at `EXEC`.
 
-use raft_commands::redis::{Call, Database, integer};
+use raft_commands::redis::{Call, Database, parse_integer};
 
-use super::databases::{Databases, no_such_database};
-use super::rewrite::{MAX_WEIGHT, NO_SUCH_COMMAND, Words, rewrite, split, weight};
-use super::runner::cannot_apply;
+use super::databases::{DatabaseFilter, no_such_database_message};
+use super::rewrite::{
+    Argv, MAX_ESTIMATED_SIZE, UNSUPPORTED_COMMAND, estimated_size, rewrite_command, split_command,
+};
+use super::runner::apply_error;
 use crate::error::CliError;
 
 /// Something for the cluster to do.
 #[derive(PartialEq, Debug)]
-pub(super) enum Step {
-    Run(Call),
+pub(super) enum ReplayStep {
+    Execute(Call),
     /// Delete all keys of the database.
     Clear(Database),
 }
 
 #[derive(Default)]
-pub(super) struct Translator {
+pub(super) struct CommandTranslator {
     /// The databases that are imported. Commands for others are dropped.
-    databases: Databases,
+    databases: DatabaseFilter,
     /// The number of the stream's last `SELECT`.
-    selected: i64,
+    selected_database: i64,
     /// Whether the stream is between `MULTI` and `EXEC`.
     is_in_multi: bool,
     /// The writes since `MULTI` that aren't a step yet. It is `None` until there is one.
-    block: Option<Block>,
+    block: Option<MultiBlock>,
     /// The output, which the caller drains.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<ReplayStep>,
     /// How many commands have certainly come from clients. `DEL` and `UNLINK` don't count, because
     /// Redis sends those itself when keys expire.
     pub(super) client_writes: u64,
     /// Whether a command may have given a key a postponed deadline: one that `rewrite` has moved
     /// into the future. If so, the import must restore the true deadlines at its end.
-    pub(super) has_postponed: bool,
+    pub(super) has_postponed_expiries: bool,
 }
 
 /// The commands since `MULTI`, as one transaction.
-struct Block {
+struct MultiBlock {
     call: Call,
     /// The database of the last command.
     database: Database,
-    /// The sum of the commands' [`weight`]: about the bytes that they cause in a log entry.
-    weight: usize,
+    /// The sum of the commands' [`estimated_size`]: about the bytes that they cause in a log entry.
+    estimated_size: usize,
 }
 
-impl Translator {
-    /// `selected` is the database in which the stream begins.
-    pub(super) fn new(databases: Databases, selected: i64) -> Translator {
-        Translator { databases, selected, ..Translator::default() }
+impl CommandTranslator {
+    /// `selected_database` is the database in which the stream begins.
+    pub(super) fn new(databases: DatabaseFilter, selected_database: i64) -> CommandTranslator {
+        CommandTranslator { databases, selected_database, ..CommandTranslator::default() }
     }
 
     /// Takes the next command of the stream, and adds to `steps` what it completes.
-    pub(super) fn translate(&mut self, command: Words) -> Result<(), CliError> {
+    pub(super) fn translate(&mut self, command: Argv) -> Result<(), CliError> {
         let name = command.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match &name[..] {
             // These change no keys.
@@ -64,91 +66,100 @@ impl Translator {
             b"pfcount" => {}
             b"function" => log::warn!("the functions of Redis have changed; the cluster has none"),
             b"select" => match integer_at(&command, 1) {
-                Some(number) => self.selected = number,
-                None => return Err(cannot_apply(&command, "it is wrong")),
+                Some(number) => self.selected_database = number,
+                None => return Err(apply_error(&command, "it is wrong")),
             },
             b"multi" => self.is_in_multi = true,
             b"exec" => {
                 self.is_in_multi = false;
-                self.end_block();
+                self.finish_block();
             }
-            b"flushall" => self.clear(self.databases.iter().collect()),
-            b"flushdb" => self.clear(Vec::from_iter(self.databases.get(self.selected))),
-            b"swapdb" => return Err(cannot_apply(&command, NO_SUCH_COMMAND)),
+            b"flushall" => self.clear_databases(self.databases.iter().collect()),
+            b"flushdb" => {
+                self.clear_databases(Vec::from_iter(self.databases.get(self.selected_database)))
+            }
+            b"swapdb" => return Err(apply_error(&command, UNSUPPORTED_COMMAND)),
             _ => self.translate_write(&name, command)?,
         }
         Ok(())
     }
 
     /// Translates a command that changes keys. `name` is in lower case.
-    fn translate_write(&mut self, name: &[u8], command: Words) -> Result<(), CliError> {
-        let database = self.databases.get(self.selected);
+    fn translate_write(&mut self, name: &[u8], command: Argv) -> Result<(), CliError> {
+        let database = self.databases.get(self.selected_database);
         // MOVE and COPY can be applied only if both of their databases are imported, or neither is.
         if let Some(number) = destination_database(name, &command) {
             let is_destination_imported = self.databases.get(number).is_some();
             if is_destination_imported != database.is_some() {
-                return Err(cannot_apply(&command, "one of its databases isn't imported"));
+                return Err(apply_error(&command, "one of its databases isn't imported"));
             }
         }
         let Some(database) = database else {
             return match self.databases {
-                Databases::All => Err(cannot_apply(&command, &no_such_database(self.selected))),
+                DatabaseFilter::All => {
+                    Err(apply_error(&command, &no_such_database_message(self.selected_database)))
+                }
                 // The operator has left this database out.
-                Databases::Only(_) => Ok(()),
+                DatabaseFilter::Only(_) => Ok(()),
             };
         };
         if !matches!(name, b"del" | b"unlink") {
             self.client_writes += 1;
         }
-        let command = rewrite(name, command)?;
+        let command = rewrite_command(name, command)?;
         // After `rewrite`, each deadline has one of these forms. A false alarm only costs a scan.
-        self.has_postponed |= command.iter().any(|word| word == "PEXPIREAT" || word == "PXAT");
-        for piece in split(command) {
+        self.has_postponed_expiries |=
+            command.iter().any(|arg| arg == "PEXPIREAT" || arg == "PXAT");
+        for chunk in split_command(command) {
             if self.is_in_multi {
-                self.add_to_block(database, piece);
+                self.add_to_block(database, chunk);
             } else {
-                self.steps.push(Step::Run(Call::one(database, piece)));
+                self.steps.push(ReplayStep::Execute(Call::single(database, chunk)));
             }
         }
         Ok(())
     }
 
-    fn clear(&mut self, databases: Vec<Database>) {
+    fn clear_databases(&mut self, databases: Vec<Database>) {
         // Clearing takes several entries of the log, so it can't be part of a transaction.
-        self.end_block();
+        self.finish_block();
         if !databases.is_empty() {
             self.client_writes += 1;
         }
-        self.steps.extend(databases.into_iter().map(Step::Clear));
+        self.steps.extend(databases.into_iter().map(ReplayStep::Clear));
     }
 
     /// A block that gets too heavy for one call becomes several transactions.
-    fn add_to_block(&mut self, database: Database, command: Words) {
-        let command_weight = weight(&command);
-        if self.block.as_ref().is_some_and(|block| block.weight + command_weight > MAX_WEIGHT) {
-            self.end_block();
+    fn add_to_block(&mut self, database: Database, command: Argv) {
+        let command_size = estimated_size(&command);
+        if self
+            .block
+            .as_ref()
+            .is_some_and(|block| block.estimated_size + command_size > MAX_ESTIMATED_SIZE)
+        {
+            self.finish_block();
         }
         let block = self.block.get_or_insert_with(|| {
             let call = Call { database, is_transaction: true, ..Call::default() };
-            Block { call, database, weight: 0 }
+            MultiBlock { call, database, estimated_size: 0 }
         });
         if block.database != database {
             block.call.commands.push(vec!["SELECT".into(), database.number().to_string().into()]);
             block.database = database;
         }
         block.call.commands.push(command);
-        block.weight += command_weight;
+        block.estimated_size += command_size;
     }
 
-    fn end_block(&mut self) {
+    fn finish_block(&mut self) {
         if let Some(block) = self.block.take() {
-            self.steps.push(Step::Run(block.call));
+            self.steps.push(ReplayStep::Execute(block.call));
         }
     }
 }
 
 /// The number of the other database that a command writes to, if it names one.
-fn destination_database(name: &[u8], command: &Words) -> Option<i64> {
+fn destination_database(name: &[u8], command: &Argv) -> Option<i64> {
     match name {
         // MOVE key database
         b"move" => integer_at(command, 2),
@@ -159,83 +170,89 @@ fn destination_database(name: &[u8], command: &Words) -> Option<i64> {
     }
 }
 
-fn integer_at(command: &Words, index: usize) -> Option<i64> {
-    integer(command.get(index)?)
+fn integer_at(command: &Argv, index: usize) -> Option<i64> {
+    parse_integer(command.get(index)?)
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
-    use super::super::deadlines::postponed;
+    use super::super::expiry::postpone_expiry;
     use super::*;
 
     /// The steps for some commands: each with its database, and a block in brackets.
-    fn steps(only: Option<i64>, commands: &str) -> Result<String, String> {
-        let only = only.map(|number| Databases::Only(Database::new(number).unwrap()));
-        let mut translator = Translator::new(only.unwrap_or(Databases::All), 0);
+    fn translate_all(only_database: Option<i64>, commands: &str) -> Result<String, String> {
+        let only_database =
+            only_database.map(|number| DatabaseFilter::Only(Database::new(number).unwrap()));
+        let mut translator =
+            CommandTranslator::new(only_database.unwrap_or(DatabaseFilter::All), 0);
         for command in commands.split("; ") {
-            let words = command.split(' ').map(|word| word.to_owned().into()).collect();
-            translator.translate(words).map_err(|error| error.message().to_owned())?;
+            let args = command.split(' ').map(|arg| arg.to_owned().into()).collect();
+            translator.translate(args).map_err(|error| error.message().to_owned())?;
         }
-        let text = |words: &Words| String::from_utf8(words.join(&b' ')).unwrap();
-        let shown = translator.steps.iter().map(|step| match step {
-            Step::Clear(database) => format!("{}:clear", database.number()),
-            Step::Run(Call { database, commands, is_transaction, .. }) => {
-                let all = commands.iter().map(text).collect::<Vec<_>>().join(", ");
-                let all = if *is_transaction { format!("[{all}]") } else { all };
-                format!("{}:{all}", database.number())
+        let format_command = |args: &Argv| String::from_utf8(args.join(&b' ')).unwrap();
+        let formatted = translator.steps.iter().map(|step| match step {
+            ReplayStep::Clear(database) => format!("{}:clear", database.number()),
+            ReplayStep::Execute(Call { database, commands, is_transaction, .. }) => {
+                let joined = commands.iter().map(format_command).collect::<Vec<_>>().join(", ");
+                let joined = if *is_transaction { format!("[{joined}]") } else { joined };
+                format!("{}:{joined}", database.number())
             }
         });
-        Ok(shown.collect::<Vec<_>>().join("; "))
+        Ok(formatted.collect::<Vec<_>>().join("; "))
     }
 
     #[test]
-    fn commands_get_forms_that_the_cluster_has() {
-        let late = postponed(7000);
+    fn commands_are_rewritten_to_supported_forms() {
+        let postponed_ms = postpone_expiry(7000);
         for (sent, applied) in [
-            ("set k v ifeq px exat 7 get", format!("set k v PXAT {late}")),
+            ("set k v ifeq px exat 7 get", format!("set k v PXAT {postponed_ms}")),
             ("SET k v XX KEEPTTL", "SET k v KEEPTTL".into()),
-            ("PEXPIREAT k 7000 GT", format!("PEXPIREAT k {late}")),
+            ("PEXPIREAT k 7000 GT", format!("PEXPIREAT k {postponed_ms}")),
             ("xadd s maxlen = 5 limit 9 1-1 limit 3", "xadd s maxlen = 5 1-1 limit 3".into()),
             ("HSETEX h KEEPTTL FIELDS 1 f 1.5", "HSET h f 1.5".into()),
         ] {
-            assert_eq!(steps(None, sent), Ok(format!("0:{applied}")));
+            assert_eq!(translate_all(None, sent), Ok(format!("0:{applied}")));
         }
     }
 
     #[test]
-    fn only_the_writes_of_a_hyperloglog_are_applied() {
-        let applied = steps(None, "pfadd a x; PFCOUNT a; multi; pfcount a; pfmerge b a; exec");
+    fn hyperloglog_reads_are_dropped() {
+        let applied =
+            translate_all(None, "pfadd a x; PFCOUNT a; multi; pfcount a; pfmerge b a; exec");
         assert_eq!(applied.unwrap(), "0:pfadd a x; 0:[pfmerge b a]");
     }
 
     #[test]
-    fn each_postponed_deadline_is_noticed() {
+    fn postponed_expiries_are_detected() {
         for (command, postpones) in [
             ("set k v", false),
             ("set k v ex 7", true),
             ("setex k 7 v", true),
             ("expire k 7", true),
         ] {
-            let mut translator = Translator::new(Databases::All, 0);
+            let mut translator = CommandTranslator::new(DatabaseFilter::All, 0);
             translator.translate(command.split(' ').map(Bytes::from).collect()).unwrap();
-            assert_eq!(translator.has_postponed, postpones, "{command}");
+            assert_eq!(translator.has_postponed_expiries, postpones, "{command}");
         }
     }
 
     #[test]
-    fn a_block_is_one_call_once_it_is_complete() {
+    fn multi_block_becomes_one_call_at_exec() {
         let block = "select 2; multi; incr a; ping; select 3; incr b";
-        assert_eq!(steps(None, block).unwrap(), "");
+        assert_eq!(translate_all(None, block).unwrap(), "");
         let block = format!("{block}; exec; flushdb");
-        assert_eq!(steps(None, &block).unwrap(), "2:[incr a, SELECT 3, incr b]; 3:clear");
-        assert_eq!(steps(Some(2), &format!("{block}; flushall")).unwrap(), "2:[incr a]; 2:clear");
+        assert_eq!(translate_all(None, &block).unwrap(), "2:[incr a, SELECT 3, incr b]; 3:clear");
+        assert_eq!(
+            translate_all(Some(2), &format!("{block}; flushall")).unwrap(),
+            "2:[incr a]; 2:clear"
+        );
     }
 
     #[test]
-    fn what_the_cluster_would_miss_is_an_error() {
-        for (only, commands, why) in [
+    fn unsupported_commands_are_errors() {
+        for (only_database, commands, expected) in [
             (None, "geoadd k 1 2 secret", "\"geoadd\" \"k\" can't be applied: the cluster doesn't"),
             (None, "hsetex h pxat 5 fields 1 f v", "doesn't have it"),
             (None, "select 16; set a b", "database 16"),
@@ -243,8 +260,8 @@ mod tests {
             (Some(1), "move k 1", "isn't imported"),
             (Some(0), "copy 5 6 replace db 1", "isn't imported"),
         ] {
-            let error = steps(only, commands).unwrap_err();
-            assert!(error.contains(why), "{commands}: {error}");
+            let error = translate_all(only_database, commands).unwrap_err();
+            assert!(error.contains(expected), "{commands}: {error}");
         }
     }
 }

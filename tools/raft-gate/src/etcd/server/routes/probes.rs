@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hyper::{StatusCode, Uri};
-use raft_commands::etcd::problem::{Code, Problem};
+use raft_commands::etcd::error::{Code, EtcdError};
 use tokio::time::sleep;
 
-use super::{Answers, Call, Exchange, Response, answer_with_stream, json, refuse};
+use super::{CallContext, CallParts, HttpResponse, Responder, json, reject, respond_with_stream};
 use crate::etcd::messages::{HealthCheckRequest, HealthCheckResponse};
-use crate::etcd::server::answers::fixed_page;
+use crate::etcd::server::responder::static_response;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
@@ -28,20 +28,20 @@ const SERVICE_UNKNOWN: u64 = 3;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request for one of the pages.
-pub(super) enum Probe {
+pub(super) enum HealthProbe {
     /// `/health`.
     Member,
     /// `/health?exclude=NOSPACE`.
     MemberIgnoringSpace,
     /// `/health?serializable=true`, which was the liveness probe before there was `/livez`.
-    Process,
+    LegacyLiveness,
     /// `/livez`, `/readyz`, or a single check below them.
     Checks { names: Vec<&'static str>, is_verbose: bool },
 }
 
-impl Probe {
+impl HealthProbe {
     /// The probe that a URI asks for, if any.
-    pub(super) fn of(uri: &Uri) -> Option<Probe> {
+    pub(super) fn from_uri(uri: &Uri) -> Option<HealthProbe> {
         let parameters = || uri.query().unwrap_or_default().split('&');
         let is_excluded = |name: &str| {
             parameters().any(|parameter| parameter.strip_prefix("exclude=") == Some(name))
@@ -49,89 +49,95 @@ impl Probe {
         // The path is `/PAGE` or `/PAGE/CHECK`.
         let mut path = uri.path().splitn(3, '/').skip(1);
         let page = path.next()?;
-        let single = path.next();
-        let all = match (page, single) {
+        let check_name = path.next();
+        let checks = match (page, check_name) {
             ("health", None) if parameters().any(|parameter| parameter == "serializable=true") => {
-                return Some(Probe::Process);
+                return Some(HealthProbe::LegacyLiveness);
             }
-            ("health", None) if is_excluded("NOSPACE") => return Some(Probe::MemberIgnoringSpace),
-            ("health", None) => return Some(Probe::Member),
+            ("health", None) if is_excluded("NOSPACE") => {
+                return Some(HealthProbe::MemberIgnoringSpace);
+            }
+            ("health", None) => return Some(HealthProbe::Member),
             ("livez", _) => LIVE_CHECKS,
             ("readyz", _) => READY_CHECKS,
             _ => return None,
         };
-        let names = match single {
-            Some(single) => vec![*all.iter().find(|name| **name == single)?],
-            None => all.iter().copied().filter(|name| !is_excluded(name)).collect(),
+        let names = match check_name {
+            Some(check_name) => vec![*checks.iter().find(|name| **name == check_name)?],
+            None => checks.iter().copied().filter(|name| !is_excluded(name)).collect(),
         };
         let is_verbose = parameters().any(|parameter| parameter.starts_with("verbose"));
-        Some(Probe::Checks { names, is_verbose })
+        Some(HealthProbe::Checks { names, is_verbose })
     }
 
     /// Whether it asks only if the process works.
     pub(super) fn is_liveness(&self) -> bool {
         match self {
-            Probe::Process => true,
-            Probe::Checks { names, .. } => names == LIVE_CHECKS,
-            Probe::Member | Probe::MemberIgnoringSpace => false,
+            HealthProbe::LegacyLiveness => true,
+            HealthProbe::Checks { names, .. } => names == LIVE_CHECKS,
+            HealthProbe::Member | HealthProbe::MemberIgnoringSpace => false,
         }
     }
 
     /// The answer to a liveness probe. It is static, so even a gate without free memory can send it.
-    pub(super) fn alive(&self) -> Response {
+    pub(super) fn liveness_response(&self) -> HttpResponse {
         match self {
-            Probe::Process => fixed_page(json::CONTENT_TYPE, r#"{"health":"true"}"#),
-            _ => fixed_page(PLAIN_TEXT, "ok\n"),
+            HealthProbe::LegacyLiveness => {
+                static_response(json::CONTENT_TYPE, r#"{"health":"true"}"#)
+            }
+            _ => static_response(PLAIN_TEXT, "ok\n"),
         }
     }
 
-    pub(super) async fn answer(self, call: Call, answers: Answers) -> Response {
+    pub(super) async fn respond(self, call: CallContext, responder: Responder) -> HttpResponse {
         match self {
-            Probe::Member => health_page(answers, call.check_health().await),
-            Probe::MemberIgnoringSpace => health_page(answers, call.check_member().await.map(drop)),
-            Probe::Process => self.alive(),
-            Probe::Checks { names, is_verbose } => {
-                let failure = call.check_ready().err().filter(|_| names.contains(&CLUSTER_CHECK));
-                let details = check_lines(&names, failure.as_ref());
-                let (status, body) = match failure {
+            HealthProbe::Member => health_response(responder, call.check_health().await),
+            HealthProbe::MemberIgnoringSpace => {
+                health_response(responder, call.check_member().await.map(drop))
+            }
+            HealthProbe::LegacyLiveness => self.liveness_response(),
+            HealthProbe::Checks { names, is_verbose } => {
+                let error = call.check_ready().err().filter(|_| names.contains(&CLUSTER_CHECK));
+                let details = format_checks(&names, error.as_ref());
+                let (status, body) = match error {
                     Some(_) => (StatusCode::SERVICE_UNAVAILABLE, details),
                     None if is_verbose => (StatusCode::OK, details + "ok\n"),
                     None => (StatusCode::OK, "ok\n".to_owned()),
                 };
-                page(answers, status, PLAIN_TEXT, body)
+                respond_with_status(responder, status, PLAIN_TEXT, body)
             }
         }
     }
 }
 
-/// A line for each check, as etcd writes it. `failure` is that of [`CLUSTER_CHECK`].
-fn check_lines(names: &[&str], failure: Option<&Problem>) -> String {
-    let line = |name: &&str| match failure {
-        Some(problem) if *name == CLUSTER_CHECK => format!("[-]{name} failed: {}\n", problem.text),
+/// A line for each check, as etcd writes it. `cluster_error` is that of [`CLUSTER_CHECK`].
+fn format_checks(names: &[&str], cluster_error: Option<&EtcdError>) -> String {
+    let line = |name: &&str| match cluster_error {
+        Some(error) if *name == CLUSTER_CHECK => format!("[-]{name} failed: {}\n", error.message),
         _ => format!("[+]{name} ok\n"),
     };
     names.iter().map(line).collect()
 }
 
 /// The page `/health`.
-fn health_page(answers: Answers, result: Result<(), Problem>) -> Response {
+fn health_response(responder: Responder, result: Result<(), EtcdError>) -> HttpResponse {
     let (status, body) = match result {
         Ok(()) => (StatusCode::OK, serde_json::json!({"health": "true"})),
-        Err(problem) => (
+        Err(error) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            serde_json::json!({"health": "false", "reason": problem.text}),
+            serde_json::json!({"health": "false", "reason": error.message}),
         ),
     };
-    page(answers, status, json::CONTENT_TYPE, body.to_string())
+    respond_with_status(responder, status, json::CONTENT_TYPE, body.to_string())
 }
 
-fn page(
-    answers: Answers,
+fn respond_with_status(
+    responder: Responder,
     status: StatusCode,
     content_type: &'static str,
     body: String,
-) -> Response {
-    let mut response = answers.page(content_type, Ok(body.into()));
+) -> HttpResponse {
+    let mut response = responder.plain(content_type, Ok(body.into()));
     // Without memory for the page, the response is an error already.
     if response.status().is_success() {
         *response.status_mut() = status;
@@ -139,14 +145,14 @@ fn page(
     response
 }
 
-impl Call {
+impl CallContext {
     pub(super) async fn health_check(
         &self,
         request: HealthCheckRequest,
-    ) -> Result<HealthCheckResponse, Problem> {
+    ) -> Result<HealthCheckResponse, EtcdError> {
         // As in etcd, only the server as a whole has a status. Its name is empty.
         if !request.service.is_empty() {
-            return Err(Problem::new(Code::NotFound, "unknown service"));
+            return Err(EtcdError::new(Code::NotFound, "unknown service"));
         }
         Ok(HealthCheckResponse { status: self.serving_status() })
     }
@@ -157,25 +163,27 @@ impl Call {
 }
 
 /// Sends the status at once, and again whenever it changes.
-pub(super) async fn watch_health(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    let request: HealthCheckRequest = match requests.single().await {
+pub(super) async fn handle_health_watch(
+    CallParts { call, mut requests, responder }: CallParts,
+) -> HttpResponse {
+    let request: HealthCheckRequest = match requests.read_unary().await {
         Ok(request) => request,
-        Err(problem) => return refuse(requests, answers, problem).await,
+        Err(error) => return reject(requests, responder, error).await,
     };
     if !request.service.is_empty() {
         // The protocol wants the stream to stay open, in case the service appears later.
         let unknown = stream::iter([Ok(HealthCheckResponse { status: SERVICE_UNKNOWN })]);
-        return answer_with_stream(answers, unknown.chain(stream::pending()).boxed()).await;
+        return respond_with_stream(responder, unknown.chain(stream::pending()).boxed()).await;
     }
     // The stream's state is the call, and the status that was sent last.
-    let next_change = |(call, sent): (Call, Option<u64>)| async move {
+    let next_change = |(call, last_status): (CallContext, Option<u64>)| async move {
         loop {
             let status = call.serving_status();
-            if sent != Some(status) {
+            if last_status != Some(status) {
                 return Some((Ok(HealthCheckResponse { status }), (call, Some(status))));
             }
             sleep(WATCH_INTERVAL).await;
         }
     };
-    answer_with_stream(answers, stream::unfold((call, None), next_change).boxed()).await
+    respond_with_stream(responder, stream::unfold((call, None), next_change).boxed()).await
 }

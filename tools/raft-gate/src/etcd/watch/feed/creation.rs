@@ -1,34 +1,34 @@
 //! Adds a watch to a feed when a client requests one, or refuses it as etcd would.
 //!
-//! The task that reads a stream's requests calls [`Feed::create`] after the cluster has confirmed that the
+//! The task that reads a stream's requests calls [`WatchFeed::create_watch`] after the cluster has confirmed that the
 //! user may read the keys. The client gets its answer at once, even if the watch still has to catch up.
 
 use std::borrow::Cow;
 
-use raft_commands::etcd::problem::{BUSY, COMPACTED};
+use raft_commands::etcd::error::{BUSY, COMPACTED};
 
-use super::{Feed, Serial, Stream, Watch};
+use super::{Serial, Watch, WatchFeed, WatchStream};
 use crate::etcd::messages::{Filter, WatchCreateRequest};
 use crate::etcd::quota::Permit;
-use crate::etcd::watch::keys::Keys;
-use crate::etcd::watch::outbox::{Content, Message, NO_WATCH, wake};
+use crate::etcd::watch::key_range::WatchRange;
+use crate::etcd::watch::outbox::{MessageContent, NO_WATCH_ID, WatchMessage, wake};
 
 // etcd refuses a watch with the same texts.
 pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 /// As `watch_id`, this leaves the choice to the gate.
-const ANY_ID: i64 = 0;
+const AUTO_WATCH_ID: i64 = 0;
 
 /// As `start_revision`, this means the revision after the current one.
 const FROM_NOW: i64 = 0;
 
-impl Feed {
+impl WatchFeed {
     /// Creates or refuses a watch, and sends the answer to its stream.
     ///
     /// The caller has checked that the user may read the keys, and `revision` is the cluster's revision
     /// at that check. `permit` is `None` if the gate has too many watches.
-    pub fn create(
+    pub fn create_watch(
         &mut self,
         stream_serial: Serial,
         request: &WatchCreateRequest,
@@ -36,22 +36,24 @@ impl Feed {
         permit: Option<Permit>,
     ) {
         let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
-        let (keys, permit) = match stream.admit(request, permit) {
-            Ok(admitted) => admitted,
-            Err(reason) => return self.send(stream_serial, NO_WATCH, Content::Refused(reason)),
+        let (keys, permit) = match stream.validate_request(request, permit) {
+            Ok(validated) => validated,
+            Err(reason) => {
+                return self.send(stream_serial, NO_WATCH_ID, MessageContent::Rejected(reason));
+            }
         };
-        let id = match request.watch_id {
-            ANY_ID => stream.take_unused_id(),
-            chosen => chosen,
+        let watch_id = match request.watch_id {
+            AUTO_WATCH_ID => stream.allocate_watch_id(),
+            requested_id => requested_id,
         };
         let next_revision = match request.start_revision {
             FROM_NOW => revision + 1,
             start => start.cast_unsigned(),
         };
-        let has_filter = |filter| request.filters().any(|given| given == filter);
+        let has_filter = |filter| request.filters().any(|requested| requested == filter);
         let watch = Watch {
             stream: stream_serial,
-            id,
+            id: watch_id,
             keys,
             next_revision,
             access_checked_at: revision,
@@ -62,7 +64,7 @@ impl Feed {
             _permit: permit,
         };
         // The confirmation must be the first message of the watch.
-        stream.outbox.push(Message { id, revision, content: Content::Created });
+        stream.outbox.push(WatchMessage { watch_id, revision, content: MessageContent::Created });
         let watch_serial = self.add_watch(watch);
         if request.progress_notify {
             self.notifier.add(watch_serial, next_revision - 1);
@@ -75,45 +77,45 @@ impl Feed {
         if self.watches.is_empty() {
             self.next_revision = self.next_revision.max(watch.access_checked_at + 1);
         }
-        let watch_serial = self.new_serial();
+        let watch_serial = self.allocate_serial();
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
-            stream.ids.insert(watch.id, watch_serial);
+            stream.serials_by_id.insert(watch.id, watch_serial);
         }
         self.coverage.add(&watch.keys, watch.prev_kv);
         let next_revision = watch.next_revision;
         self.watches.insert(watch_serial, watch);
         // The watch doesn't move. This files it as in step with the feed, or as behind.
-        self.advance(watch_serial, next_revision);
+        self.advance_watch(watch_serial, next_revision);
         // If this is the only watch, the worker must begin to poll.
         if !self.is_shared_poll_in_flight {
-            wake(&mut self.worker);
+            wake(&mut self.worker_waker);
         }
         watch_serial
     }
 }
 
-impl Stream {
+impl WatchStream {
     /// Validates a request. Returns the keys and the permit of the new watch, or the reason to refuse it.
-    fn admit(
+    fn validate_request(
         &self,
         request: &WatchCreateRequest,
         permit: Option<Permit>,
-    ) -> Result<(Keys, Permit), Cow<'static, str>> {
+    ) -> Result<(WatchRange, Permit), Cow<'static, str>> {
         // A negative revision precedes any history.
         if request.start_revision < 0 {
-            return Err(COMPACTED.text);
+            return Err(COMPACTED.message);
         }
-        let keys = Keys::of(&request.key, &request.range_end).ok_or(EMPTY_RANGE)?;
-        if request.watch_id != ANY_ID && self.ids.contains_key(&request.watch_id) {
+        let keys = WatchRange::from_request(&request.key, &request.range_end).ok_or(EMPTY_RANGE)?;
+        if request.watch_id != AUTO_WATCH_ID && self.serials_by_id.contains_key(&request.watch_id) {
             return Err(DUPLICATE_ID.into());
         }
-        let permit = permit.ok_or(BUSY.text)?;
+        let permit = permit.ok_or(BUSY.message)?;
         Ok((keys, permit))
     }
 
-    fn take_unused_id(&mut self) -> i64 {
+    fn allocate_watch_id(&mut self) -> i64 {
         // The client may have chosen some ids itself.
-        while self.ids.contains_key(&self.next_id) {
+        while self.serials_by_id.contains_key(&self.next_id) {
             self.next_id += 1;
         }
         let id = self.next_id;

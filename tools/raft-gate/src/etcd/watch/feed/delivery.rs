@@ -8,16 +8,16 @@
 //! An answer has all changes of the polled keys up to the revision `through`. If the node no longer knows
 //! the first of them, the answer has only `compact_revision`, the oldest revision that is available.
 
-use raft_commands::etcd::Changes;
+use raft_commands::etcd::PollResponse;
 
-use super::{Feed, Serial, Watch};
+use super::{Serial, Watch, WatchFeed};
 use crate::etcd::messages::{Event, EventType};
-use crate::etcd::watch::events::{PolledEvents, revision_of};
-use crate::etcd::watch::outbox::{Cancellation, Content, Message};
+use crate::etcd::watch::events::{EventIndex, event_revision};
+use crate::etcd::watch::outbox::{Cancellation, MessageContent, WatchMessage};
 
-impl Feed {
+impl WatchFeed {
     /// Delivers the answer to the shared poll, which began at the feed's `next_revision`.
-    pub(super) fn deliver_shared_poll(&mut self, changes: &Changes) {
+    pub(super) fn deliver_shared_poll(&mut self, changes: &PollResponse) {
         // A watch was created while the poll was in flight, and needs keys or previous values that the
         // poll didn't ask for. The answer is discarded, and a wider poll asks for the same revisions.
         if self.coverage.has_grown() {
@@ -30,8 +30,8 @@ impl Feed {
             // The history may be missing for only some of the polled keys. So no watch ends here: each
             // stays at `from`, falls behind, and learns from its own poll whether it is compacted.
             for watch in self.all_watches() {
-                if self.is_in_step(watch) {
-                    self.advance(watch, from);
+                if self.is_synced(watch) {
+                    self.advance_watch(watch, from);
                 }
             }
             return;
@@ -42,67 +42,68 @@ impl Feed {
         }
         // This moves all watches that are in step, also those without events.
         self.next_revision = changes.through + 1;
-        self.notifier.note_movement();
-        let events = PolledEvents::new(&changes.events);
-        for watch in self.tree.watches_of(events.keys()) {
-            if self.has_room_for(watch) {
+        self.notifier.mark_advanced();
+        let events = EventIndex::new(&changes.events);
+        for watch in self.tree.matching_watches(events.keys()) {
+            if self.has_capacity_for(watch) {
                 self.deliver(watch, &events);
             } else {
                 // The watch falls behind, and polls for these events again when its client has read.
-                self.advance(watch, from);
+                self.advance_watch(watch, from);
             }
         }
     }
 
     /// Delivers the answer to a catch-up poll, which began at the oldest position of these watches.
-    pub(super) fn deliver_catch_up_poll(&mut self, watches: &[Serial], changes: &Changes) {
-        let events = PolledEvents::new(&changes.events);
+    pub(super) fn deliver_catch_up_poll(&mut self, watches: &[Serial], changes: &PollResponse) {
+        let events = EventIndex::new(&changes.events);
         for &watch_serial in watches {
             // The watch may have ended while the poll was in flight.
             let Some(watch) = self.watches.get(&watch_serial) else { continue };
             let is_compacted = changes.compact_revision != 0;
             // If rights have changed since the watch's check, the node may have omitted some of its
             // events. Then the watch stays behind, and its next job is a new check.
-            let is_check_current = watch.is_checked_since(self.rights_changed_at);
+            let is_check_current = watch.is_checked_since(self.permissions_revision);
             if is_compacted {
                 // A watch whose position is still in the history stays behind, and gets another poll.
                 if watch.next_revision < changes.compact_revision {
                     self.end_watch(watch_serial, Cancellation::compacted(changes.compact_revision));
                 }
-            } else if is_check_current && self.has_room_for(watch_serial) {
+            } else if is_check_current && self.has_capacity_for(watch_serial) {
                 self.deliver(watch_serial, &events);
-                self.advance(watch_serial, changes.through + 1);
+                self.advance_watch(watch_serial, changes.through + 1);
             }
         }
     }
 
     /// Whether the outbox of a watch's stream takes another message.
-    pub(super) fn has_room_for(&self, watch_serial: Serial) -> bool {
+    pub(super) fn has_capacity_for(&self, watch_serial: Serial) -> bool {
         let Some(watch) = self.watches.get(&watch_serial) else { return false };
         let Some(stream) = self.streams.get(&watch.stream) else { return false };
         !stream.outbox.is_full()
     }
 
     /// Sends a watch those events that it wants, in one message.
-    fn deliver(&mut self, watch_serial: Serial, events: &PolledEvents) {
+    fn deliver(&mut self, watch_serial: Serial, events: &EventIndex) {
         let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
-        let events = events.select(&watch.keys, |event| watch.wants(event));
+        let events = events.select(&watch.keys, |event| watch.accepts_event(event));
         let Some(last) = events.last() else { return };
-        let revision = revision_of(&last.event);
-        let content = Content::Events { events, prev_kv: watch.prev_kv, fragment: watch.fragment };
-        stream.outbox.push(Message { id: watch.id, revision, content });
-        self.notifier.note_message(watch_serial, revision);
+        let revision = event_revision(&last.event);
+        let content =
+            MessageContent::Events { events, prev_kv: watch.prev_kv, fragment: watch.fragment };
+        stream.outbox.push(WatchMessage { watch_id: watch.id, revision, content });
+        self.notifier.record_message(watch_serial, revision);
     }
 }
 
 impl Watch {
-    fn wants(&self, event: &Event) -> bool {
+    fn accepts_event(&self, event: &Event) -> bool {
         let passes_filters = match event.r#type() {
             EventType::Put => self.wants_puts,
             EventType::Delete => self.wants_deletions,
         };
         // Watches share polls, so a poll may begin before the position of this watch.
-        passes_filters && revision_of(event) >= self.next_revision
+        passes_filters && event_revision(event) >= self.next_revision
     }
 }

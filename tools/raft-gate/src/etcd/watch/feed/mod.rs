@@ -13,11 +13,11 @@
 //! revisions   ... 17 18 19 20 21 22 23 24 25 26 ...
 //!                    ^              ^        ^
 //!                    |              |        a watch that begins in the future: in step
-//!                    |              `Feed::next_revision`, where all other watches in step are
+//!                    |              `WatchFeed::next_revision`, where all other watches in step are
 //!                    a watch that is behind
 //! ```
 //!
-//! [`Feed::advance`] alone decides between the two states. This file has the data; the rules are in:
+//! [`WatchFeed::advance_watch`] alone decides between the two states. This file has the data; the rules are in:
 //!
 //! | Module | Subject |
 //! |---|---|
@@ -28,11 +28,11 @@
 
 mod creation;
 mod delivery;
+mod job_results;
 mod jobs;
 #[cfg(test)]
-mod model;
+mod model_tests;
 mod notifications;
-mod outcomes;
 mod progress;
 #[cfg(test)]
 mod tests;
@@ -41,16 +41,18 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use raft_commands::etcd::problem::Problem;
+use raft_commands::etcd::error::EtcdError;
 
 pub(super) use self::creation::EMPTY_RANGE;
-pub use self::jobs::{Job, Question, access_check};
-use self::notifications::Notifier;
-pub use self::outcomes::JobResult;
+pub use self::job_results::JobResult;
+pub use self::jobs::{FeedJob, JobRequest, access_check_request};
+use self::notifications::ProgressNotifier;
 use self::progress::ProgressRequests;
-use super::coverage::Coverage;
-use super::keys::Keys;
-use super::outbox::{Backlog, Cancellation, Content, Message, NO_WATCH, Outbox, wake};
+use super::coverage::PollCoverage;
+use super::key_range::WatchRange;
+use super::outbox::{
+    Backlog, Cancellation, MessageContent, NO_WATCH_ID, Outbox, WatchMessage, wake,
+};
 use super::tree::WatchTree;
 use crate::etcd::messages::ResponseHeader;
 use crate::etcd::quota::Permit;
@@ -63,8 +65,8 @@ pub type Serial = u64;
 ///
 /// No message depends on the order of the hash maps, so the simulator can repeat a run.
 #[derive(Default)]
-pub struct Feed {
-    streams: HashMap<Serial, Stream>,
+pub struct WatchFeed {
+    streams: HashMap<Serial, WatchStream>,
     watches: HashMap<Serial, Watch>,
     last_serial: Serial,
     /// Counts the unsent bytes of all streams of the gate, also those of other feeds.
@@ -72,9 +74,9 @@ pub struct Feed {
     /// The watches that are in step, indexed by their keys.
     tree: WatchTree,
     /// Which keys the shared poll must ask for.
-    coverage: Coverage,
+    coverage: PollCoverage,
     /// Decides when watches with `progress_notify` are notified.
-    notifier: Notifier,
+    notifier: ProgressNotifier,
     /// Where the shared poll continues. The watches that are in step have all events before this revision.
     next_revision: u64,
     /// The highest revision that the cluster has reported.
@@ -83,7 +85,7 @@ pub struct Feed {
     term: u64,
     /// The revision of the latest change of users or roles, as polls report it. An access check from
     /// before this revision is out of date.
-    rights_changed_at: u64,
+    permissions_revision: u64,
     /// Set when the worker takes the shared poll, and cleared when it returns the outcome.
     is_shared_poll_in_flight: bool,
     /// The streams that are queued for a catch-up job.
@@ -92,23 +94,23 @@ pub struct Feed {
     /// The streams with an unanswered request for progress.
     awaiting_progress: BTreeSet<Serial>,
     /// Wakes the worker, while that waits for a job.
-    worker: Option<Waker>,
+    worker_waker: Option<Waker>,
 }
 
 /// One call of `Watch` by a client. Each of its watches is in either `in_step` or `behind`.
-struct Stream {
+struct WatchStream {
     /// Whether its client prefers an error to waiting for a leader.
     requires_leader: bool,
     /// The messages that its client hasn't read yet. While it is full, the watches get no events.
     outbox: Outbox,
     /// The serials of its watches, by the ids that its client knows.
-    ids: HashMap<i64, Serial>,
+    serials_by_id: HashMap<i64, Serial>,
     /// The first id to try when the client lets the gate choose one.
     next_id: i64,
     /// Its watches that are in step, as `(next_revision, serial)`, so the oldest position comes first.
-    in_step: BTreeSet<(u64, Serial)>,
+    synced: BTreeSet<(u64, Serial)>,
     /// Its other watches, in the same form.
-    behind: BTreeSet<(u64, Serial)>,
+    unsynced: BTreeSet<(u64, Serial)>,
     /// Whether a catch-up job for this stream is queued or in flight.
     has_catch_up_job: bool,
     /// `Some` exactly while the stream is in the feed's `awaiting_progress`.
@@ -118,7 +120,7 @@ struct Stream {
 struct Watch {
     stream: Serial,
     id: i64,
-    keys: Keys,
+    keys: WatchRange,
     /// The first revision that the watch still needs. The shared poll advances only the feed's
     /// `next_revision`, so a watch that is in step really stands at the higher of the two.
     next_revision: u64,
@@ -140,45 +142,45 @@ impl Watch {
     }
 }
 
-impl Feed {
+impl WatchFeed {
     /// A feed without streams. It shares the backlog with the other feeds of the gate.
-    pub fn new(backlog: Arc<Backlog>) -> Feed {
-        Feed { backlog, ..Feed::default() }
+    pub fn new(backlog: Arc<Backlog>) -> WatchFeed {
+        WatchFeed { backlog, ..WatchFeed::default() }
     }
 
     /// Opens a stream. With `requires_leader`, an outage of the cluster ends it.
-    pub fn open(&mut self, requires_leader: bool) -> Serial {
-        let stream = Stream {
+    pub fn open_stream(&mut self, requires_leader: bool) -> Serial {
+        let stream = WatchStream {
             requires_leader,
             outbox: Outbox::new(Arc::clone(&self.backlog)),
-            ids: HashMap::new(),
+            serials_by_id: HashMap::new(),
             next_id: 0,
-            in_step: BTreeSet::new(),
-            behind: BTreeSet::new(),
+            synced: BTreeSet::new(),
+            unsynced: BTreeSet::new(),
             has_catch_up_job: false,
             progress_requests: None,
         };
-        let stream_serial = self.new_serial();
+        let stream_serial = self.allocate_serial();
         self.streams.insert(stream_serial, stream);
         stream_serial
     }
 
     /// Sends a stream its last messages: how far its watches have got, and then this error.
-    pub fn end_stream(&mut self, stream_serial: Serial, problem: Problem) {
-        self.notify_at_end(stream_serial);
-        self.send(stream_serial, NO_WATCH, Content::Failed(problem));
+    pub fn end_stream(&mut self, stream_serial: Serial, error: EtcdError) {
+        self.send_final_progress(stream_serial);
+        self.send(stream_serial, NO_WATCH_ID, MessageContent::Failed(error));
     }
 
     /// Removes a stream whose client has left, with its watches.
-    pub fn close(&mut self, stream_serial: Serial) {
+    pub fn close_stream(&mut self, stream_serial: Serial) {
         if let Some(stream) = self.streams.remove(&stream_serial) {
-            for watch_serial in stream.ids.into_values() {
+            for watch_serial in stream.serials_by_id.into_values() {
                 self.remove_watch(watch_serial);
             }
         }
         self.awaiting_progress.remove(&stream_serial);
         // If that was the last stream, the worker can remove the feed and exit.
-        wake(&mut self.worker);
+        wake(&mut self.worker_waker);
     }
 
     pub(super) fn has_streams(&self) -> bool {
@@ -190,45 +192,45 @@ impl Feed {
     }
 
     /// Notes the revision and the term of an answer of the cluster.
-    pub fn note_header(&mut self, header: &ResponseHeader) {
+    pub fn observe_header(&mut self, header: &ResponseHeader) {
         self.revision = self.revision.max(header.revision.cast_unsigned());
         self.term = self.term.max(header.raft_term);
     }
 
     /// Cancels the watch that the client knows by this id. As in etcd, an unknown id gets no answer.
-    pub fn cancel(&mut self, stream_serial: Serial, id: i64) {
+    pub fn cancel_watch(&mut self, stream_serial: Serial, id: i64) {
         let Some(stream) = self.streams.get(&stream_serial) else { return };
-        if let Some(&watch_serial) = stream.ids.get(&id) {
+        if let Some(&watch_serial) = stream.serials_by_id.get(&id) {
             self.end_watch(watch_serial, Cancellation::REQUESTED);
         }
     }
 
     /// Sends a message that is neither events nor progress. Its header gets the cluster's latest revision,
     /// even if the watch is behind: clients don't resume from such a message.
-    pub(super) fn send(&mut self, stream_serial: Serial, id: i64, content: Content) {
+    pub(super) fn send(&mut self, stream_serial: Serial, watch_id: i64, content: MessageContent) {
         if let Some(stream) = self.streams.get_mut(&stream_serial) {
-            stream.outbox.push(Message { id, revision: self.revision, content });
+            stream.outbox.push(WatchMessage { watch_id, revision: self.revision, content });
         }
     }
 
     /// Takes the messages for the client of a stream.
-    pub fn poll_take(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<Vec<Message>> {
+    pub fn poll_take(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<Vec<WatchMessage>> {
         let Some(stream) = self.streams.get_mut(&stream_serial) else { return Poll::Pending };
         let messages = stream.outbox.poll_take(waker);
         // The outbox may have room again.
-        self.serve_stream_if_room(stream_serial);
+        self.resume_stream(stream_serial);
         messages
     }
 
     /// Waits until a stream has room for the answers to further requests.
-    pub(super) fn poll_room(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<()> {
+    pub(super) fn poll_capacity(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<()> {
         match self.streams.get_mut(&stream_serial) {
-            Some(stream) => stream.outbox.poll_room(waker),
+            Some(stream) => stream.outbox.poll_capacity(waker),
             None => Poll::Pending,
         }
     }
 
-    fn new_serial(&mut self) -> Serial {
+    fn allocate_serial(&mut self) -> Serial {
         self.last_serial += 1;
         self.last_serial
     }
@@ -240,28 +242,28 @@ impl Feed {
         serials
     }
 
-    fn is_in_step(&self, watch_serial: Serial) -> bool {
+    fn is_synced(&self, watch_serial: Serial) -> bool {
         let Some(watch) = self.watches.get(&watch_serial) else { return false };
         let Some(stream) = self.streams.get(&watch.stream) else { return false };
-        stream.in_step.contains(&(watch.next_revision, watch_serial))
+        stream.synced.contains(&(watch.next_revision, watch_serial))
     }
 
     /// Notes that a watch has all events before `next_revision`, and files it as in step or behind.
     /// A watch never moves backwards, so a call with its present position only files it anew.
-    fn advance(&mut self, watch_serial: Serial, next_revision: u64) {
+    fn advance_watch(&mut self, watch_serial: Serial, next_revision: u64) {
         let Some(watch) = self.watches.get_mut(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
 
         // The sets are ordered by position, so the watch must leave them before it moves.
-        let was_in_step = stream.in_step.remove(&(watch.next_revision, watch_serial));
-        if was_in_step {
+        let was_synced = stream.synced.remove(&(watch.next_revision, watch_serial));
+        if was_synced {
             self.tree.remove(&watch.keys, watch_serial);
         }
-        stream.behind.remove(&(watch.next_revision, watch_serial));
+        stream.unsynced.remove(&(watch.next_revision, watch_serial));
         watch.next_revision = watch.next_revision.max(next_revision);
-        self.notifier.note_movement();
+        self.notifier.mark_advanced();
 
-        let is_check_current = watch.is_checked_since(self.rights_changed_at);
+        let is_check_current = watch.is_checked_since(self.permissions_revision);
         // A node omits from a poll the keys that the user may not read. Suppose that the shared poll is
         // answered without a key at revision 11, the user gets the right at 12, and a watch from 11 on
         // passes its check before that answer arrives. In step, the watch would miss revision 11. So it
@@ -269,20 +271,20 @@ impl Feed {
         let is_past_check = watch.next_revision > watch.access_checked_at;
         let has_caught_up = watch.next_revision >= self.next_revision;
         if is_check_current && is_past_check && has_caught_up {
-            stream.in_step.insert((watch.next_revision, watch_serial));
+            stream.synced.insert((watch.next_revision, watch_serial));
             self.tree.insert(&watch.keys, watch_serial);
         } else {
-            stream.behind.insert((watch.next_revision, watch_serial));
+            stream.unsynced.insert((watch.next_revision, watch_serial));
             let stream_serial = watch.stream;
-            self.serve_stream_if_room(stream_serial);
+            self.resume_stream(stream_serial);
         }
     }
 
     fn end_watch(&mut self, watch_serial: Serial, cancellation: Cancellation) {
         let Some(Watch { stream, id, .. }) = self.remove_watch(watch_serial) else { return };
-        self.send(stream, id, Content::Canceled(cancellation));
+        self.send(stream, id, MessageContent::Canceled(cancellation));
         // A request for progress may have waited only for this watch.
-        self.serve_stream_if_room(stream);
+        self.resume_stream(stream);
     }
 
     fn remove_watch(&mut self, watch_serial: Serial) -> Option<Watch> {
@@ -291,19 +293,19 @@ impl Feed {
         self.coverage.remove(&watch.keys, watch.prev_kv);
         self.notifier.remove(watch_serial);
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
-            stream.ids.remove(&watch.id);
-            stream.in_step.remove(&(watch.next_revision, watch_serial));
-            stream.behind.remove(&(watch.next_revision, watch_serial));
+            stream.serials_by_id.remove(&watch.id);
+            stream.synced.remove(&(watch.next_revision, watch_serial));
+            stream.unsynced.remove(&(watch.next_revision, watch_serial));
         }
         Some(watch)
     }
 
     /// Answers a stream's requests for progress, and queues it for a catch-up job, as far as it needs
     /// either. Both add messages, so with a full outbox they wait until the client has read.
-    fn serve_stream_if_room(&mut self, stream_serial: Serial) {
+    fn resume_stream(&mut self, stream_serial: Serial) {
         let Some(stream) = self.streams.get(&stream_serial) else { return };
         if !stream.outbox.is_full() {
-            self.answer_progress_requests(stream_serial);
+            self.respond_to_progress_requests(stream_serial);
             self.schedule_catch_up(stream_serial);
         }
     }

@@ -14,30 +14,30 @@ use std::time::Duration;
 
 use raft_model::Time;
 
-use super::{Feed, Serial};
-use crate::etcd::watch::outbox::{Content, Message};
+use super::{Serial, WatchFeed};
+use crate::etcd::watch::outbox::{MessageContent, WatchMessage};
 
 /// The pause between two rounds grows by this much for each watch, so a feed sends at most 250
-/// notifications a second until the pause reaches [`MAX_PAUSE`].
-const PAUSE_PER_WATCH: Duration = Duration::from_millis(4);
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// notifications a second until the pause reaches [`MAX_ROUND_INTERVAL`].
+const INTERVAL_PER_WATCH: Duration = Duration::from_millis(4);
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A watch without a message for so long is notified even if it hasn't moved.
-const HEARTBEAT: Duration = Duration::from_secs(60);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pause between two rounds while no watch moves. These rounds only send heartbeats.
-const IDLE_PAUSE: Duration = Duration::from_secs(5);
+const IDLE_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Decides when notifications are due.
 #[derive(Default)]
-pub(super) struct Notifier {
+pub(super) struct ProgressNotifier {
     /// The last message of each watch that wants notifications.
     last_messages: BTreeMap<Serial, LastMessage>,
     /// When the last round began.
     last_round: Time,
     /// Whether any watch may have moved since the last round.
-    has_moved: bool,
+    has_advanced: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -46,13 +46,13 @@ struct LastMessage {
     revision: u64,
     /// When the message was sent, roughly. Only a round knows the time, so this is `None` until the next
     /// round fills it in.
-    sent: Option<Time>,
+    sent_at: Option<Time>,
 }
 
-impl Notifier {
+impl ProgressNotifier {
     /// Adds a watch that begins after this revision.
     pub(super) fn add(&mut self, watch: Serial, revision: u64) {
-        self.last_messages.insert(watch, LastMessage { revision, sent: None });
+        self.last_messages.insert(watch, LastMessage { revision, sent_at: None });
     }
 
     pub(super) fn remove(&mut self, watch: Serial) {
@@ -60,84 +60,88 @@ impl Notifier {
     }
 
     /// Notes that a watch was sent a message with this revision.
-    pub(super) fn note_message(&mut self, watch: Serial, revision: u64) {
+    pub(super) fn record_message(&mut self, watch: Serial, revision: u64) {
         if let Some(last) = self.last_messages.get_mut(&watch) {
-            *last = LastMessage { revision, sent: None };
+            *last = LastMessage { revision, sent_at: None };
         }
     }
 
-    pub(super) fn note_movement(&mut self) {
-        self.has_moved = true;
+    pub(super) fn mark_advanced(&mut self) {
+        self.has_advanced = true;
     }
 
     fn is_round_due(&self, now: Time) -> bool {
         let watch_count = u32::try_from(self.last_messages.len()).unwrap_or(u32::MAX);
-        let shortest_pause = if self.has_moved { MIN_PAUSE } else { IDLE_PAUSE };
-        let pause = (PAUSE_PER_WATCH * watch_count).clamp(shortest_pause, MAX_PAUSE);
-        now.since(self.last_round) >= pause
+        let min_interval = if self.has_advanced { MIN_ROUND_INTERVAL } else { IDLE_ROUND_INTERVAL };
+        let interval = (INTERVAL_PER_WATCH * watch_count).clamp(min_interval, MAX_ROUND_INTERVAL);
+        now.since(self.last_round) >= interval
     }
 
     /// Begins a round. Returns each watch with the lowest revision that is worth a notification.
-    fn begin_round(&mut self, now: Time) -> Vec<(Serial, u64)> {
+    fn start_round(&mut self, now: Time) -> Vec<(Serial, u64)> {
         self.last_round = now;
-        self.has_moved = false;
+        self.has_advanced = false;
         let mut watches = Vec::with_capacity(self.last_messages.len());
         for (&watch, last) in &mut self.last_messages {
-            let sent = *last.sent.get_or_insert(now);
-            let needs_heartbeat = now.since(sent) >= HEARTBEAT;
+            let sent_at = *last.sent_at.get_or_insert(now);
+            let needs_heartbeat = now.since(sent_at) >= HEARTBEAT_INTERVAL;
             // Except for heartbeats, a notification must have a later revision than the last message.
             // Older Go clients resume *at* the revision of a notification. If that were the revision of
             // their last event, they would get this event twice.
-            let lowest = if needs_heartbeat { last.revision } else { last.revision + 1 };
-            watches.push((watch, lowest));
+            let min_revision = if needs_heartbeat { last.revision } else { last.revision + 1 };
+            watches.push((watch, min_revision));
         }
         watches
     }
 }
 
-impl Feed {
+impl WatchFeed {
     /// Notifies the watches that have moved or have long been quiet, unless the last round was too recent.
     pub(super) fn notify_if_due(&mut self, now: Time) {
         if !self.notifier.is_round_due(now) {
             return;
         }
-        for (watch, lowest) in self.notifier.begin_round(now) {
-            if self.has_room_for(watch) {
-                self.notify(watch, lowest);
+        for (watch, min_revision) in self.notifier.start_round(now) {
+            if self.has_capacity_for(watch) {
+                self.send_progress(watch, min_revision);
             }
         }
     }
 
     /// Notifies the watches of a stream that have moved. That is at most one message for each, so even a
     /// full outbox takes them.
-    pub(super) fn notify_at_end(&mut self, stream_serial: Serial) {
+    pub(super) fn send_final_progress(&mut self, stream_serial: Serial) {
         let Some(stream) = self.streams.get(&stream_serial) else { return };
-        let positions = stream.in_step.iter().chain(&stream.behind);
+        let positions = stream.synced.iter().chain(&stream.unsynced);
         let watches: Vec<Serial> = positions.map(|(_, watch)| *watch).collect();
         for watch in watches {
             if let Some(&last) = self.notifier.last_messages.get(&watch) {
-                self.notify(watch, last.revision + 1);
+                self.send_progress(watch, last.revision + 1);
             }
         }
     }
 
-    /// Tells a watch up to which revision it has all events, if that is at least `lowest`.
-    fn notify(&mut self, watch_serial: Serial, lowest: u64) {
-        let is_in_step = self.is_in_step(watch_serial);
+    /// Tells a watch up to which revision it has all events, if that is at least `min_revision`.
+    fn send_progress(&mut self, watch_serial: Serial, min_revision: u64) {
+        let is_synced = self.is_synced(watch_serial);
         let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
         // A watch that is in step with the feed has got as far as the feed. Any other has its own position.
         // That may lie in the future, so the feed's position caps it: a notification must name a revision
         // that exists.
-        let next_revision = if is_in_step {
+        let next_revision = if is_synced {
             self.next_revision
         } else {
             watch.next_revision.min(self.next_revision)
         };
         let revision = next_revision - 1;
-        if revision >= lowest {
-            stream.outbox.push(Message { id: watch.id, revision, content: Content::Progress });
-            self.notifier.note_message(watch_serial, revision);
+        if revision >= min_revision {
+            stream.outbox.push(WatchMessage {
+                watch_id: watch.id,
+                revision,
+                content: MessageContent::Progress,
+            });
+            self.notifier.record_message(watch_serial, revision);
         }
     }
 }

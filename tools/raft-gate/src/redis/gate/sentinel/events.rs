@@ -3,7 +3,7 @@
 use raft_commands::redis::link::{Topic, TopicKind};
 use raft_commands::redis::{Reply, glob};
 use raft_ops::config::Address;
-use raft_wire::{GatePort, ListedGate};
+use raft_wire::{GateEndpoint, GateInfo};
 
 use super::{SentinelSettings, run_id};
 use crate::redis::gate::Gate;
@@ -21,17 +21,17 @@ const EVENT_CHANNELS: [&str; 8] = [
     "+reboot",
 ];
 
-enum Event<'a> {
-    Switched { from: &'a ListedGate },
-    Joined(&'a ListedGate),
-    Left(&'a ListedGate),
+enum SentinelEvent<'a> {
+    MasterSwitched { from: &'a GateInfo },
+    GateJoined(&'a GateInfo),
+    GateLeft(&'a GateInfo),
 }
 
 impl SentinelSettings {
     /// Whether the data port keeps this channel for Sentinel, so that no `PUBLISH` can send its subscribers to
     /// another server with their passwords.
-    pub(crate) fn reserves(&self, topic: &Topic) -> bool {
-        !self.is_off_on_data_port
+    pub(crate) fn is_reserved_topic(&self, topic: &Topic) -> bool {
+        !self.is_disabled_on_data_port
             && topic.kind == TopicKind::Channel
             && EVENT_CHANNELS.iter().any(|name| topic.name == name)
     }
@@ -39,30 +39,30 @@ impl SentinelSettings {
 
 impl Gate {
     /// Takes over the gates that are present, and tells the subscribers what has changed.
-    pub(crate) fn note_roster(&mut self, gates: &[ListedGate]) {
+    pub(crate) fn update_roster(&mut self, gates: &[GateInfo]) {
         let Some(master) = gates.first() else { return };
         self.is_roster_stale = false;
-        let before = std::mem::replace(&mut self.roster, gates.to_vec());
-        if let Some(from) = before.first().filter(|from| from.data != master.data) {
+        let old_roster = std::mem::replace(&mut self.roster, gates.to_vec());
+        if let Some(from) = old_roster.first().filter(|from| from.data != master.data) {
             log::info!(host = master.data.host, port = master.data.port; "master_switched");
-            self.publish(&Event::Switched { from }, master);
+            self.publish_event(&SentinelEvent::MasterSwitched { from }, master);
         }
-        for gate in missing_from(&before, gates) {
-            self.publish(&Event::Joined(gate), master);
+        for gate in missing_from(&old_roster, gates) {
+            self.publish_event(&SentinelEvent::GateJoined(gate), master);
         }
-        for gate in missing_from(gates, &before) {
-            self.publish(&Event::Left(gate), master);
+        for gate in missing_from(gates, &old_roster) {
+            self.publish_event(&SentinelEvent::GateLeft(gate), master);
         }
     }
 
-    fn publish(&mut self, event: &Event<'_>, master: &ListedGate) {
+    fn publish_event(&mut self, event: &SentinelEvent<'_>, master: &GateInfo) {
         let listeners = self.clients_on_sentinel_port();
-        for name in self.settings.sentinel.names.clone() {
+        for name in self.settings.sentinel.master_names.clone() {
             for id in &listeners {
-                let client = &self.clients[id.place];
-                let (channel, text) = event.describe(&name, master, client);
-                for message in messages_for(client, channel, &text) {
-                    self.push(*id, &message);
+                let client = &self.clients[id.slot];
+                let (channel, text) = event.to_message(&name, master, client);
+                for message in subscription_messages(client, channel, &text) {
+                    self.push_message(*id, &message);
                 }
             }
         }
@@ -71,35 +71,39 @@ impl Gate {
 
 /// Those of the `candidates` that aren't in the `list`.
 fn missing_from<'a>(
-    list: &[ListedGate],
-    candidates: &'a [ListedGate],
-) -> impl Iterator<Item = &'a ListedGate> {
+    list: &[GateInfo],
+    candidates: &'a [GateInfo],
+) -> impl Iterator<Item = &'a GateInfo> {
     candidates.iter().filter(|candidate| list.iter().all(|gate| gate.id != candidate.id))
 }
 
-impl Event<'_> {
+impl SentinelEvent<'_> {
     /// Its channel and its text, for the master of this name.
-    fn describe(&self, name: &str, master: &ListedGate, client: &Client) -> (&'static str, String) {
-        let show = |listed: &GatePort| {
-            let Address { host, port } = client.address_of(listed);
+    fn to_message(&self, name: &str, master: &GateInfo, client: &Client) -> (&'static str, String) {
+        let format_address = |endpoint: &GateEndpoint| {
+            let Address { host, port } = client.resolve_gate_address(endpoint);
             format!("{host} {port}")
         };
-        let master = show(&master.data);
-        let about = |gate: &ListedGate| {
-            format!("sentinel {} {} @ {name} {master}", run_id(gate), show(&gate.sentinel))
+        let master = format_address(&master.data);
+        let format_sentinel = |gate: &GateInfo| {
+            format!(
+                "sentinel {} {} @ {name} {master}",
+                run_id(gate),
+                format_address(&gate.sentinel)
+            )
         };
         match self {
-            Event::Switched { from } => {
-                ("+switch-master", format!("{name} {} {master}", show(&from.data)))
+            SentinelEvent::MasterSwitched { from } => {
+                ("+switch-master", format!("{name} {} {master}", format_address(&from.data)))
             }
-            Event::Joined(gate) => ("+sentinel", about(gate)),
-            Event::Left(gate) => ("+sdown", about(gate)),
+            SentinelEvent::GateJoined(gate) => ("+sentinel", format_sentinel(gate)),
+            SentinelEvent::GateLeft(gate) => ("+sdown", format_sentinel(gate)),
         }
     }
 }
 
 /// One message for each of the client's subscriptions that covers the channel.
-fn messages_for(client: &Client, channel: &'static str, text: &str) -> Vec<Reply> {
+fn subscription_messages(client: &Client, channel: &'static str, text: &str) -> Vec<Reply> {
     let content = [Reply::bulk(channel), Reply::bulk(text.to_owned())];
     let message = |head: &[Reply]| Reply::Push([head, &content].concat());
     let mut messages = Vec::new();

@@ -6,45 +6,45 @@
 //!
 //! A client's *place* is its index in `Gate::clients`.
 
-mod dismissal;
 mod events;
+mod failover;
 mod port;
-mod questions;
+mod subcommands;
 
 use std::net::SocketAddr;
 
 use raft_ops::config::Address;
 use raft_state::kv::TokenHash;
-use raft_wire::{Announcement, GatePort, ListedGate};
+use raft_wire::{GateAnnouncement, GateEndpoint, GateInfo};
 
-pub(super) use self::dismissal::MAX_HOSTS;
+pub(super) use self::failover::MAX_HOSTS;
 use super::clients::Client;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SentinelSettings {
     /// The masters that `SENTINEL MASTERS` lists, and that events name.
-    pub(crate) names: Vec<String>,
+    pub(crate) master_names: Vec<String>,
     /// The address of the data port, unless it is the one at which a client has reached the gate.
     pub(crate) address: Option<Address>,
-    pub(crate) is_off_on_data_port: bool,
+    pub(crate) is_disabled_on_data_port: bool,
     /// The password of the Sentinel port.
     pub(crate) password: Option<TokenHash>,
     /// What the gate tells the others, if it has a Sentinel port.
-    pub(crate) announcement: Option<Announcement>,
+    pub(crate) announcement: Option<GateAnnouncement>,
 }
 
 impl SentinelSettings {
-    fn own_gate(&self) -> Option<&ListedGate> {
+    fn local_gate(&self) -> Option<&GateInfo> {
         self.announcement.as_ref().map(|announcement| &announcement.gate)
     }
 
-    fn is_other(&self, gate: &ListedGate) -> bool {
-        self.own_gate().is_none_or(|own| own.id != gate.id)
+    fn is_other_gate(&self, gate: &GateInfo) -> bool {
+        self.local_gate().is_none_or(|local| local.id != gate.id)
     }
 }
 
 /// A gate's id, as long as that of a Sentinel.
-fn run_id(gate: &ListedGate) -> String {
+fn run_id(gate: &GateInfo) -> String {
     format!("{:040x}", gate.id)
 }
 
@@ -59,9 +59,9 @@ impl Client {
     }
 
     /// Where it reaches a listed gate. One without a known host is assumed to be on this gate's.
-    fn address_of(&self, listed: &GatePort) -> Address {
-        let dialed = self.dialed_address().filter(|_| listed.host.is_empty());
-        let host = dialed.map_or_else(|| listed.host.clone(), |dialed| dialed.host);
-        Address { host, port: listed.port }
+    fn resolve_gate_address(&self, endpoint: &GateEndpoint) -> Address {
+        let dialed = self.dialed_address().filter(|_| endpoint.host.is_empty());
+        let host = dialed.map_or_else(|| endpoint.host.clone(), |dialed| dialed.host);
+        Address { host, port: endpoint.port }
     }
 }

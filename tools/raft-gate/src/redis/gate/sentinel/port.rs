@@ -1,18 +1,18 @@
 //! How connections to the Sentinel port differ from others: their commands, their login, and their `INFO`.
 
 use bytes::Bytes;
-use raft_commands::redis::table::VERSION;
-use raft_commands::redis::{Mistake, Reply};
+use raft_commands::redis::table::REDIS_VERSION;
+use raft_commands::redis::{ArgError, Reply};
 use raft_state::kv::TokenHash;
 
 use super::run_id;
-use crate::redis::command::name_with_subcommand;
+use crate::redis::command::qualified_name;
 use crate::redis::gate::Gate;
 use crate::redis::gate::clients::{Client, ClientId};
 use crate::redis::gate::info::render_sections;
 
 /// All that the port offers. None of it reaches the data, or other connections.
-const COMMANDS: [&str; 17] = [
+const ALLOWED_COMMANDS: [&str; 17] = [
     "auth",
     "client|getname",
     "client|id",
@@ -37,17 +37,17 @@ const COMMANDS: [&str; 17] = [
 const MAX_SUBSCRIPTION_BYTES: usize = 16 << 10;
 
 /// The most memory for all buffers of a connection. Its requests and replies are short.
-const MAX_HELD_BYTES: usize = 256 << 10;
+const MAX_CONNECTION_BYTES: usize = 256 << 10;
 
 impl Gate {
     /// Whether new connections should wait in the kernel's queue, because the gate has just started.
-    pub(crate) fn awaits_roster(&self) -> bool {
+    pub(crate) fn is_awaiting_roster(&self) -> bool {
         self.roster.is_empty() && !self.is_roster_stale
     }
 
     /// Adds a client of the Sentinel port, unless the gate has lost the leader. Some clients take any reply as
     /// final, but all try the next sentinel after a closed connection.
-    pub(crate) fn connect_to_sentinel(
+    pub(crate) fn connect_sentinel_client(
         &mut self,
         address: String,
         max_clients: usize,
@@ -58,8 +58,8 @@ impl Gate {
         }
         self.sentinel_connections += 1;
         let id = self.connect(address);
-        self.clients[id.place].is_on_sentinel_port = true;
-        self.clients[id.place].needs_login = self.requires_login(id.place);
+        self.clients[id.slot].is_on_sentinel_port = true;
+        self.clients[id.slot].needs_login = self.requires_login(id.slot);
         Some(id)
     }
 
@@ -68,50 +68,50 @@ impl Gate {
         clients.filter(|client| client.is_on_sentinel_port).map(|client| client.id).collect()
     }
 
-    /// Whether the client's port has the command of this `name`. `words` are the whole request.
-    pub(crate) fn offers(&self, place: usize, name: &str, words: &[Bytes]) -> bool {
-        if !self.clients[place].is_on_sentinel_port {
-            return !(self.settings.sentinel.is_off_on_data_port && name == "sentinel");
+    /// Whether the client's port has the command of this `name`. `args` are the whole request.
+    pub(crate) fn is_command_available(&self, slot: usize, name: &str, args: &[Bytes]) -> bool {
+        if !self.clients[slot].is_on_sentinel_port {
+            return !(self.settings.sentinel.is_disabled_on_data_port && name == "sentinel");
         }
-        let full_name = words.get(1).and_then(|word| name_with_subcommand(name, word));
-        COMMANDS.iter().any(|offered| *offered == name || Some(*offered) == full_name)
+        let full_name = args.get(1).and_then(|arg| qualified_name(name, arg));
+        ALLOWED_COMMANDS.iter().any(|allowed| *allowed == name || Some(*allowed) == full_name)
     }
 
     /// Whether the client's port serves only those that have logged in.
-    pub(crate) fn requires_login(&self, place: usize) -> bool {
-        match self.clients[place].is_on_sentinel_port {
+    pub(crate) fn requires_login(&self, slot: usize) -> bool {
+        match self.clients[slot].is_on_sentinel_port {
             true => self.settings.sentinel.password.is_some(),
             false => self.settings.requires_login,
         }
     }
 
-    pub(crate) fn is_password_of_port(&self, place: usize, password: TokenHash) -> bool {
-        self.clients[place].is_on_sentinel_port && self.settings.sentinel.password == Some(password)
+    pub(crate) fn is_sentinel_password(&self, slot: usize, password: TokenHash) -> bool {
+        self.clients[slot].is_on_sentinel_port && self.settings.sentinel.password == Some(password)
     }
 
     /// The reply to `ROLE`.
     pub(crate) fn sentinel_role(&self) -> Reply {
-        let names = self.settings.sentinel.names.iter().cloned().map(Reply::bulk);
+        let names = self.settings.sentinel.master_names.iter().cloned().map(Reply::bulk);
         Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(names.collect())])
     }
 
-    /// The reply to `INFO` for the `wanted` sections.
-    pub(crate) fn sentinel_info(&self, place: usize, wanted: &[Bytes]) -> Reply {
-        let client = &self.clients[place];
+    /// The reply to `INFO` for the `requested` sections.
+    pub(crate) fn sentinel_info(&self, slot: usize, requested: &[Bytes]) -> Reply {
+        let client = &self.clients[slot];
         let server = format!(
-            "redis_version:{VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n\
+            "redis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n\
              uptime_in_seconds:{}\r\n",
-            self.settings.sentinel.own_gate().map(run_id).unwrap_or_default(),
+            self.settings.sentinel.local_gate().map(run_id).unwrap_or_default(),
             client.dialed_address().map_or(0, |address| address.port),
-            self.now.time.since(self.started).as_secs(),
+            self.now.time.since(self.started_at).as_secs(),
         );
-        render_sections([("Server", server), ("Sentinel", self.about_masters(client))], wanted)
+        render_sections([("Server", server), ("Sentinel", self.masters_info(client))], requested)
     }
 
-    fn about_masters(&self, client: &Client) -> String {
-        let names = &self.settings.sentinel.names;
+    fn masters_info(&self, client: &Client) -> String {
+        let names = &self.settings.sentinel.master_names;
         let mut lines = format!("sentinel_masters:{}\r\nsentinel_tilt:0\r\n", names.len());
-        let Some(master) = self.master_for(client) else { return lines };
+        let Some(master) = self.master_address(client) else { return lines };
         let sentinels = self.roster.len();
         for (index, name) in names.iter().enumerate() {
             lines += &format!(
@@ -124,15 +124,16 @@ impl Gate {
 
 impl Client {
     /// Whether it takes memory that the clients of the data port need.
-    pub(crate) const fn overloads_sentinel_port(&self) -> bool {
-        self.is_on_sentinel_port && self.held_bytes > MAX_HELD_BYTES
+    pub(crate) const fn exceeds_sentinel_memory_limit(&self) -> bool {
+        self.is_on_sentinel_port && self.memory_bytes > MAX_CONNECTION_BYTES
     }
 
     /// Checks that its port allows further subscriptions that take this much memory.
-    pub(crate) fn check_room_for_topics(&self, bytes: usize) -> Result<(), Mistake> {
-        if self.is_on_sentinel_port && self.subscriber.held_bytes() + bytes > MAX_SUBSCRIPTION_BYTES
+    pub(crate) fn check_subscription_limit(&self, bytes: usize) -> Result<(), ArgError> {
+        if self.is_on_sentinel_port
+            && self.subscriber.memory_bytes() + bytes > MAX_SUBSCRIPTION_BYTES
         {
-            return Err(Mistake::Other("too many subscriptions for a connection to Sentinel"));
+            return Err(ArgError::Other("too many subscriptions for a connection to Sentinel"));
         }
         Ok(())
     }

@@ -1,185 +1,196 @@
 //! What one client can make the gate hold or do before the others have their turn.
 
-use super::redis::Redis;
+use super::differential::RedisServer;
 use super::*;
-use crate::redis::gate::clients::Backlog;
+use crate::redis::gate::clients::InputBacklog;
 
 /// The length of the longest value that the test's gate accepts.
-const VALUE: usize = 1 << 20;
+const VALUE_LEN: usize = 1 << 20;
 
 /// The length of the reply to `GET` of such a value.
-const VALUE_REPLY: usize = "$1048576\r\n".len() + VALUE + "\r\n".len();
+const VALUE_REPLY_LEN: usize = "$1048576\r\n".len() + VALUE_LEN + "\r\n".len();
 
 /// A store with the longest possible value at `k`.
-fn with_long_value() -> (Store, ClientId) {
-    let (mut store, client) = Store::with_client();
-    assert_eq!(store.call(client, &["SET", "k", &"v".repeat(VALUE)]), "+OK\r\n");
-    (store, client)
+fn harness_with_large_value() -> (Harness, ClientId) {
+    let (mut harness, client) = Harness::with_client();
+    assert_eq!(harness.call(client, &["SET", "k", &"v".repeat(VALUE_LEN)]), "+OK\r\n");
+    (harness, client)
 }
 
 /// The same command many times.
-fn many(words: &[&str], count: usize) -> Vec<u8> {
-    encode(words).repeat(count)
+fn repeat_request(args: &[&str], count: usize) -> Vec<u8> {
+    encode_request(args).repeat(count)
 }
 
 #[test]
-fn replies_keep_their_order_when_an_answer_comes_in_parts() {
-    let (mut store, client) = with_long_value();
-    let commands = [many(&["GET", "k"], 5), encode(&["PING"]), encode(&["GET", "none"])].concat();
-    let replies = store.send(client, &commands);
+fn replies_stay_ordered_when_batch_executes_in_parts() {
+    let (mut harness, client) = harness_with_large_value();
+    let commands = [
+        repeat_request(&["GET", "k"], 5),
+        encode_request(&["PING"]),
+        encode_request(&["GET", "none"]),
+    ]
+    .concat();
+    let replies = harness.send(client, &commands);
     assert!(replies.ends_with("v\r\n+PONG\r\n$-1\r\n"));
-    assert_eq!(replies.len(), 5 * VALUE_REPLY + "+PONG\r\n".len() + "$-1\r\n".len());
+    assert_eq!(replies.len(), 5 * VALUE_REPLY_LEN + "+PONG\r\n".len() + "$-1\r\n".len());
 }
 
 #[test]
-fn a_client_that_reads_nothing_is_sent_no_more_than_32_mib() {
+fn unread_output_is_capped_at_32_mib() {
     // What follows a script goes in the same entry.
-    for first in [encode(&["PING"]), encode(&["EVAL", "return 1", "0"])] {
-        let (mut store, client) = with_long_value();
-        store.give(client, &[first, many(&["GET", "k"], 100)].concat());
-        let mut replies = 0;
-        while replies < 100 * VALUE_REPLY {
-            while store.step() {}
-            let output = &mut store.gate.clients[client.place].output;
-            assert!(!output.is_empty(), "{replies} bytes were sent");
-            assert!(output.len() < (32 << 20) + 2 * VALUE, "{} bytes at once", output.len());
-            replies += output.split().len();
-            store.gate.serve(client.place, store.now);
+    for first in [encode_request(&["PING"]), encode_request(&["EVAL", "return 1", "0"])] {
+        let (mut harness, client) = harness_with_large_value();
+        harness.feed(client, &[first, repeat_request(&["GET", "k"], 100)].concat());
+        let mut received_bytes = 0;
+        while received_bytes < 100 * VALUE_REPLY_LEN {
+            while harness.step() {}
+            let output = &mut harness.gate.clients[client.slot].output;
+            assert!(!output.is_empty(), "{received_bytes} bytes were sent");
+            assert!(output.len() < (32 << 20) + 2 * VALUE_LEN, "{} bytes at once", output.len());
+            received_bytes += output.split().len();
+            harness.gate.serve(client.slot, harness.now);
         }
-        while store.step() {}
-        assert!(store.gate.clients[client.place].is_done());
+        while harness.step() {}
+        assert!(harness.gate.clients[client.slot].is_drained());
     }
 }
 
 #[test]
-fn a_client_that_reads_long_values_lets_others_read_in_between() {
-    let (mut store, client) = with_long_value();
-    let other = store.connect();
-    store.give(client, &many(&["GET", "k"], 10));
-    assert!(store.step());
-    store.give(other, &encode(&["GET", "none"]));
-    assert!(store.step() && store.step());
-    assert_eq!(store.output(other), "$-1\r\n");
-    assert!(store.gate.clients[client.place].output.len() < 3 * VALUE_REPLY);
-    while store.step() {}
-    assert_eq!(store.gate.clients[client.place].output.len(), 10 * VALUE_REPLY);
+fn large_reads_do_not_starve_other_clients() {
+    let (mut harness, client) = harness_with_large_value();
+    let other = harness.connect();
+    harness.feed(client, &repeat_request(&["GET", "k"], 10));
+    assert!(harness.step());
+    harness.feed(other, &encode_request(&["GET", "none"]));
+    assert!(harness.step() && harness.step());
+    assert_eq!(harness.take_output(other), "$-1\r\n");
+    assert!(harness.gate.clients[client.slot].output.len() < 3 * VALUE_REPLY_LEN);
+    while harness.step() {}
+    assert_eq!(harness.gate.clients[client.slot].output.len(), 10 * VALUE_REPLY_LEN);
 }
 
 #[test]
-fn the_heaviest_client_is_named_once_all_together_take_too_much() {
-    let mut store = Store::new();
-    store.gate.settings.max_held_bytes = 100_000;
-    let clients: Vec<ClientId> = (0..4).map(|_| store.connect()).collect();
-    let mut heaviest = Vec::new();
+fn largest_client_is_evicted_when_over_budget() {
+    let mut harness = Harness::new();
+    harness.gate.settings.max_client_memory = 100_000;
+    let clients: Vec<ClientId> = (0..4).map(|_| harness.connect()).collect();
+    let mut evictions = Vec::new();
     for (client, length) in clients.iter().zip([20_000, 40_000, 15_000, 30_000]) {
         // The rest of the argument never comes.
-        store.give(*client, format!("*1\r\n$60000\r\n{}", "x".repeat(length)).as_bytes());
-        heaviest.push(store.gate.weigh(client.place));
+        harness.feed(*client, format!("*1\r\n$60000\r\n{}", "x".repeat(length)).as_bytes());
+        evictions.push(harness.gate.update_memory_usage(client.slot));
     }
-    assert_eq!(heaviest, [None, None, None, Some(clients[1].place)]);
-    store.gate.disconnect(clients[1].place);
-    assert_eq!(store.gate.weigh(clients[0].place), None);
+    assert_eq!(evictions, [None, None, None, Some(clients[1].slot)]);
+    harness.gate.disconnect(clients[1].slot);
+    assert_eq!(harness.gate.update_memory_usage(clients[0].slot), None);
     // A long answer makes room before it is copied.
-    assert_eq!(store.gate.heaviest(40_000), Some(clients[3].place));
-    store.gate.settings.max_held_bytes = 200_000;
-    assert_eq!(store.gate.heaviest(1 << 30), None, "no client is to blame for that");
-    for place in [0, 2, 3] {
-        store.gate.disconnect(clients[place].place);
+    assert_eq!(harness.gate.client_to_evict(40_000), Some(clients[3].slot));
+    harness.gate.settings.max_client_memory = 200_000;
+    assert_eq!(harness.gate.client_to_evict(1 << 30), None, "no client is to blame for that");
+    for index in [0, 2, 3] {
+        harness.gate.disconnect(clients[index].slot);
     }
-    assert_eq!(store.gate.held_bytes, 0);
+    assert_eq!(harness.gate.client_memory, 0);
 }
 
 #[test]
-fn what_a_client_has_sent_counts_until_it_is_answered() {
-    let (mut store, client) = Store::with_client();
-    let weigh = |store: &mut Store| {
-        store.gate.weigh(client.place);
-        store.gate.held_bytes
+fn request_memory_counts_until_reply() {
+    let (mut harness, client) = Harness::with_client();
+    let memory_usage = |harness: &mut Harness| {
+        harness.gate.update_memory_usage(client.slot);
+        harness.gate.client_memory
     };
-    store.give(client, &encode(&["SET", "k", &"v".repeat(VALUE)]));
-    assert!(weigh(&mut store) >= VALUE);
-    while store.step() {}
-    assert!(weigh(&mut store) < 100);
-    store.give(client, &[encode(&["MULTI"]), encode(&["SET", "k", &"v".repeat(VALUE)])].concat());
-    assert!(weigh(&mut store) >= VALUE);
-    store.give(client, &encode(&["DISCARD"]));
-    assert!(weigh(&mut store) < 100);
+    harness.feed(client, &encode_request(&["SET", "k", &"v".repeat(VALUE_LEN)]));
+    assert!(memory_usage(&mut harness) >= VALUE_LEN);
+    while harness.step() {}
+    assert!(memory_usage(&mut harness) < 100);
+    harness.feed(
+        client,
+        &[encode_request(&["MULTI"]), encode_request(&["SET", "k", &"v".repeat(VALUE_LEN)])]
+            .concat(),
+    );
+    assert!(memory_usage(&mut harness) >= VALUE_LEN);
+    harness.feed(client, &encode_request(&["DISCARD"]));
+    assert!(memory_usage(&mut harness) < 100);
 }
 
 #[test]
-fn what_a_client_has_asked_for_is_dropped_with_it_unless_others_depend_on_it() {
-    let mut store = Store::new();
-    let (one, other) = (store.connect(), store.connect());
-    store.give(one, &encode(&["INCR", "n"]));
-    store.give(one, &encode(&["INCR", "n"]));
-    store.gate.disconnect(one.place);
-    assert!(store.next_work().is_none());
-    let one = store.connect();
-    store.give(one, &encode(&["GET", "n"]));
-    store.give(other, &encode(&["GET", "n"]));
-    store.gate.disconnect(one.place);
-    while store.step() {}
-    assert_eq!(store.output(other), "$-1\r\n");
+fn disconnect_drops_unsent_batch_unless_shared() {
+    let mut harness = Harness::new();
+    let (client, other) = (harness.connect(), harness.connect());
+    harness.feed(client, &encode_request(&["INCR", "n"]));
+    harness.feed(client, &encode_request(&["INCR", "n"]));
+    harness.gate.disconnect(client.slot);
+    assert!(harness.next_work().is_none());
+    let client = harness.connect();
+    harness.feed(client, &encode_request(&["GET", "n"]));
+    harness.feed(other, &encode_request(&["GET", "n"]));
+    harness.gate.disconnect(client.slot);
+    while harness.step() {}
+    assert_eq!(harness.take_output(other), "$-1\r\n");
 }
 
 #[test]
-fn a_client_begins_a_thousand_commands_in_one_turn_and_the_rest_in_the_next_ones() {
-    let (mut store, client) = Store::with_client();
-    let mut turns = Vec::new();
-    let mut commands = many(&["PING"], 2500);
-    while store.gate.clients[client.place].backlog != Backlog::Empty || turns.is_empty() {
-        store.turn(client, &std::mem::take(&mut commands));
-        turns.push(store.output(client).len() / "+PONG\r\n".len());
+fn requests_per_iteration_are_capped() {
+    let (mut harness, client) = Harness::with_client();
+    let mut replies_per_iteration = Vec::new();
+    let mut commands = repeat_request(&["PING"], 2500);
+    while harness.gate.clients[client.slot].backlog != InputBacklog::Empty
+        || replies_per_iteration.is_empty()
+    {
+        harness.serve_once(client, &std::mem::take(&mut commands));
+        replies_per_iteration.push(harness.take_output(client).len() / "+PONG\r\n".len());
     }
-    assert_eq!(turns, [1024, 1024, 452]);
+    assert_eq!(replies_per_iteration, [1024, 1024, 452]);
 }
 
 #[test]
-fn long_replies_end_a_turn_early() {
-    let (mut store, client) = Store::with_client();
-    store.turn(client, &many(&["COMMAND"], 1000));
-    let client = &store.gate.clients[client.place];
-    assert_eq!(client.backlog, Backlog::NextTurn);
+fn large_replies_make_client_yield_early() {
+    let (mut harness, client) = Harness::with_client();
+    harness.serve_once(client, &repeat_request(&["COMMAND"], 1000));
+    let client = &harness.gate.clients[client.slot];
+    assert_eq!(client.backlog, InputBacklog::Yielded);
     assert!((1 << 20..2 << 20).contains(&client.output.len()), "{}", client.output.len());
 }
 
 #[test]
-fn nothing_waits_for_the_cluster_longer_than_the_timeout() {
-    let mut store = Store::new();
+fn unsent_commands_fail_at_timeout() {
+    let mut harness = Harness::new();
     let clients = ["KEYS *", "GET k", "INCR n", "RAFT.ONCE s 1 INCR n"].map(|command| {
-        let client = store.connect();
-        store.give(client, &requests(command));
+        let client = harness.connect();
+        harness.feed(client, &encode_pipeline(command));
         client
     });
     // The first deadline only ends the wait for more commands.
-    store.wait(Duration::from_secs(1));
-    assert_eq!(store.gate.deadline(), Some(store.now.time + Duration::from_secs(2)));
-    store.wait(Duration::from_secs(2));
+    harness.advance_time(Duration::from_secs(1));
+    assert_eq!(harness.gate.next_deadline(), Some(harness.now.time + Duration::from_secs(2)));
+    harness.advance_time(Duration::from_secs(2));
     for client in clients {
-        let reply = store.output(client);
+        let reply = harness.take_output(client);
         assert!(reply.starts_with("-LOADING "), "{reply:?}");
     }
-    assert_eq!(store.gate.deadline(), None);
+    assert_eq!(harness.gate.next_deadline(), None);
 }
 
 #[test]
-fn commands_that_were_sent_together_wait_only_once_for_a_leader() {
-    let (mut store, client) = Store::with_client();
-    store.give(client, &requests("GET n; INCR n; MULTI; INCR n; EXEC").repeat(5));
-    store.wait(Duration::from_secs(3));
-    store.go_on();
-    let replies = store.read(client);
+fn pipeline_waits_only_once_for_leader() {
+    let (mut harness, client) = Harness::with_client();
+    harness.feed(client, &encode_pipeline("GET n; INCR n; MULTI; INCR n; EXEC").repeat(5));
+    harness.advance_time(Duration::from_secs(3));
+    harness.serve_woken();
+    let replies = harness.read_replies(client);
     let errors = replies.matches("-LOADING").count() + replies.matches("-NOTREADY").count();
     assert_eq!((errors, replies.matches("+QUEUED").count()), (15, 5), "{replies}");
-    assert_eq!(store.call(client, &["INCR", "n"]), ":1\r\n");
+    assert_eq!(harness.call(client, &["INCR", "n"]), ":1\r\n");
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn mistakes_end_the_connection_with_the_words_of_redis() {
-    let redis = Redis::start();
-    let long = "1".repeat(70_000);
-    for mistake in [
+fn protocol_errors_close_connection_and_match_redis() {
+    let redis = RedisServer::start();
+    let long_number = "1".repeat(70_000);
+    for malformed in [
         "*x\r\n",
         "*2147483648\r\n",
         "*1\r\n$x\r\n",
@@ -188,156 +199,166 @@ fn mistakes_end_the_connection_with_the_words_of_redis() {
         "*1\r\nPING\r\n",
         "*1\r\n\r\n",
         "GET \"k\r\n",
-        &format!("GET {long}"),
-        &format!("*{long}"),
-        &format!("*1\r\n${long}"),
+        &format!("GET {long_number}"),
+        &format!("*{long_number}"),
+        &format!("*1\r\n${long_number}"),
     ] {
-        let (mut store, client) = Store::with_client();
+        let (mut harness, client) = Harness::with_client();
         // What was sent before is answered first.
-        let bytes = [b"PING\r\n", mistake.as_bytes()].concat();
-        let reply = store.send(client, &bytes);
-        assert!(store.gate.clients[client.place].is_ending);
-        assert_eq!(reply.as_bytes(), redis.send(&bytes), "{:?}", &mistake[..mistake.len().min(30)]);
+        let bytes = [b"PING\r\n", malformed.as_bytes()].concat();
+        let reply = harness.send(client, &bytes);
+        assert!(harness.gate.clients[client.slot].is_closing);
+        assert_eq!(
+            reply.as_bytes(),
+            redis.send(&bytes),
+            "{:?}",
+            &malformed[..malformed.len().min(30)]
+        );
     }
 }
 
 #[test]
-fn a_mistake_is_answered_after_the_commands_before_it() {
-    let (mut store, client) = Store::with_client();
-    let reply = store.send(client, b"INCR n\nGET\nHELLO 3\n*x\r\n");
+fn error_reply_follows_earlier_replies() {
+    let (mut harness, client) = Harness::with_client();
+    let reply = harness.send(client, b"INCR n\nGET\nHELLO 3\n*x\r\n");
     assert!(reply.starts_with(":1\r\n-ERR wrong number"), "{reply}");
     assert!(reply.ends_with("-ERR Protocol error: invalid multibulk length\r\n"), "{reply}");
-    let reply = store.send(client, b"GET none\nHELLO 2\nGET none\n");
+    let reply = harness.send(client, b"GET none\nHELLO 2\nGET none\n");
     assert!(reply.starts_with("_\r\n*14\r\n") && reply.ends_with("$-1\r\n"), "{reply}");
 }
 
 #[test]
-fn a_client_gets_less_while_all_together_take_much() {
-    let (mut store, client) = with_long_value();
-    store.gate.settings.max_held_bytes = 8 * VALUE;
-    let other = store.connect();
+fn output_limit_shrinks_under_memory_pressure() {
+    let (mut harness, client) = harness_with_large_value();
+    harness.gate.settings.max_client_memory = 8 * VALUE_LEN;
+    let other = harness.connect();
     // The rest of the argument never comes.
-    store.give(other, [&b"*1\r\n$9000000\r\n"[..], &b"x".repeat(5 * VALUE)].concat().as_slice());
-    assert_eq!(store.gate.weigh(other.place), None);
-    store.give(client, &many(&["GET", "k"], 5));
-    while store.step() {}
-    assert_eq!(store.gate.clients[client.place].output.len(), VALUE_REPLY);
-    assert!(!store.gate.has_next_turn(client.place));
-    store.gate.disconnect(other.place);
-    assert!(store.gate.has_next_turn(client.place));
-    store.gate.serve(client.place, store.now);
-    while store.step() {}
-    assert_eq!(store.gate.clients[client.place].output.len(), 5 * VALUE_REPLY);
+    harness
+        .feed(other, [&b"*1\r\n$9000000\r\n"[..], &b"x".repeat(5 * VALUE_LEN)].concat().as_slice());
+    assert_eq!(harness.gate.update_memory_usage(other.slot), None);
+    harness.feed(client, &repeat_request(&["GET", "k"], 5));
+    while harness.step() {}
+    assert_eq!(harness.gate.clients[client.slot].output.len(), VALUE_REPLY_LEN);
+    assert!(!harness.gate.has_ready_requests(client.slot));
+    harness.gate.disconnect(other.slot);
+    assert!(harness.gate.has_ready_requests(client.slot));
+    harness.gate.serve(client.slot, harness.now);
+    while harness.step() {}
+    assert_eq!(harness.gate.clients[client.slot].output.len(), 5 * VALUE_REPLY_LEN);
 }
 
 #[test]
-fn a_pipeline_of_slow_calls_holds_up_no_other_client_of_its_batch() {
-    let mut store = Store::new();
-    let (slow, other) = (store.connect(), store.connect());
-    store.give(slow, &requests("RPUSH l a; PING").repeat(5));
-    store.give(other, &requests("RPUSH l b; PING; LLEN l"));
-    store.max_calls = 1;
-    assert!(store.step() && store.step());
-    assert_eq!(store.output(other), ":2\r\n+PONG\r\n");
-    assert_eq!(store.replies(other), ":3\r\n");
-    assert!(store.read(slow).ends_with(":5\r\n+PONG\r\n:6\r\n+PONG\r\n"));
+fn slow_pipeline_does_not_delay_other_clients_in_batch() {
+    let mut harness = Harness::new();
+    let (slow, other) = (harness.connect(), harness.connect());
+    harness.feed(slow, &encode_pipeline("RPUSH l a; PING").repeat(5));
+    harness.feed(other, &encode_pipeline("RPUSH l b; PING; LLEN l"));
+    harness.max_calls = 1;
+    assert!(harness.step() && harness.step());
+    assert_eq!(harness.take_output(other), ":2\r\n+PONG\r\n");
+    assert_eq!(harness.run_and_read(other), ":3\r\n");
+    assert!(harness.read_replies(slow).ends_with(":5\r\n+PONG\r\n:6\r\n+PONG\r\n"));
 }
 
 #[test]
-fn calls_that_are_sent_again_get_a_fresh_timeout_and_nothing_overtakes_them() {
-    let (mut store, client) = Store::with_client();
-    store.max_calls = 1;
-    store.give(client, &requests("RPUSH l a; RPUSH l b; RPUSH l c"));
+fn resent_calls_get_fresh_timeout_and_stay_ordered() {
+    let (mut harness, client) = Harness::with_client();
+    harness.max_calls = 1;
+    harness.feed(client, &encode_pipeline("RPUSH l a; RPUSH l b; RPUSH l c"));
     for _ in 0..3 {
-        store.wait(store.gate.timeout() * 2 / 3);
-        assert!(store.step());
-        store.give(client, &requests("LLEN l"));
+        harness.advance_time(harness.gate.timeout() * 2 / 3);
+        assert!(harness.step());
+        harness.feed(client, &encode_pipeline("LLEN l"));
     }
-    assert_eq!(store.replies(client), ":1\r\n:2\r\n:3\r\n:3\r\n:3\r\n:3\r\n");
+    assert_eq!(harness.run_and_read(client), ":1\r\n:2\r\n:3\r\n:3\r\n:3\r\n:3\r\n");
 }
 
 #[test]
-fn a_client_that_no_part_of_its_batch_reaches_in_time_is_refused() {
-    let mut store = Store::new();
-    store.max_calls = 1;
-    let clients = [(); 4].map(|()| store.connect());
-    clients.iter().for_each(|client| store.give(*client, &requests("RPUSH l a; PING; RPUSH l b")));
+fn calls_not_reached_in_time_are_rejected() {
+    let mut harness = Harness::new();
+    harness.max_calls = 1;
+    let clients = [(); 4].map(|()| harness.connect());
+    clients
+        .iter()
+        .for_each(|client| harness.feed(*client, &encode_pipeline("RPUSH l a; PING; RPUSH l b")));
     // Two calls use 90 % of the timeout, which leaves too little for the other two clients.
     for _ in 0..2 {
-        store.wait(store.gate.timeout() * 9 / 20);
-        assert!(store.step());
+        harness.advance_time(harness.gate.timeout() * 9 / 20);
+        assert!(harness.step());
     }
-    for late in &clients[2..] {
-        let replies = store.output(*late);
+    for late_client in &clients[2..] {
+        let replies = harness.take_output(*late_client);
         let codes: Vec<_> = replies.lines().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(codes, ["-NOTREADY", "+PONG", "-NOTREADY"]);
     }
-    assert_eq!(store.replies(clients[0]), ":1\r\n+PONG\r\n:3\r\n");
-    assert_eq!(store.replies(clients[1]), ":2\r\n+PONG\r\n:4\r\n");
+    assert_eq!(harness.run_and_read(clients[0]), ":1\r\n+PONG\r\n:3\r\n");
+    assert_eq!(harness.run_and_read(clients[1]), ":2\r\n+PONG\r\n:4\r\n");
 }
 
 #[test]
-fn a_batch_has_1024_commands_and_256_kib_unless_one_is_longer() {
-    for (length, count, expected) in [(1, 1500, 1024), (100 << 10, 5, 2), (VALUE, 2, 1)] {
-        let (mut store, client) = Store::with_client();
-        store.give(client, &many(&["RPUSH", "l", &"v".repeat(length)], count));
-        let Some(Work::Batch(batch)) = store.next_work() else { panic!("there are calls") };
-        assert_eq!(batch.commands(), expected);
+fn batch_is_capped_at_1024_commands_and_256_kib() {
+    for (length, count, expected) in [(1, 1500, 1024), (100 << 10, 5, 2), (VALUE_LEN, 2, 1)] {
+        let (mut harness, client) = Harness::with_client();
+        harness.feed(client, &repeat_request(&["RPUSH", "l", &"v".repeat(length)], count));
+        let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("there are calls") };
+        assert_eq!(batch.command_count(), expected);
     }
 }
 
 #[test]
-fn replies_keep_their_order_while_refused_changes_are_sent_again() {
-    let mut store = Store::new();
-    let (one, other) = (store.connect(), store.connect());
-    store.give(one, &encode(&["SET", "a", "1"]));
-    store.give(other, &encode(&["INCR", "b"]));
-    let work = store.next_work().unwrap();
-    store.gate.answered(work, Err(full()), store.now);
-    store.give(other, &encode(&["PING"]));
-    assert_eq!(store.replies(other), ":1\r\n+PONG\r\n");
+fn replies_stay_ordered_when_rejected_writes_are_resent() {
+    let mut harness = Harness::new();
+    let (client, other) = (harness.connect(), harness.connect());
+    harness.feed(client, &encode_request(&["SET", "a", "1"]));
+    harness.feed(other, &encode_request(&["INCR", "b"]));
+    let work = harness.next_work().unwrap();
+    harness.gate.handle_response(work, Err(memory_full_error()), harness.now);
+    harness.feed(other, &encode_request(&["PING"]));
+    assert_eq!(harness.run_and_read(other), ":1\r\n+PONG\r\n");
 }
 
 #[test]
-fn a_refused_batch_is_sent_once_more_and_its_refused_clients_then_fail_no_other() {
-    let (mut store, cache) = Store::with_client();
-    let worker = store.connect();
-    check(&mut store, worker, &[("SELECT 2; SET old 1", "+OK +OK")]);
-    store.local.environment.spare.max_bytes = 0;
-    let refusals = format!("-{}\r\n", raft_commands::redis::MEMORY_FULL).repeat(50);
-    store.give(cache, &many(&["SET", "new", "1"], 50));
-    store.give(worker, &requests("SET lock me NX PX 9000; ECHO a; DEL old lock"));
-    let work = store.next_work().unwrap();
-    store.gate.answered(work, Err(full()), store.now);
-    assert_eq!(store.kinds(), [Kind::Executed]);
-    assert_eq!(store.read(cache), refusals);
-    assert_eq!(store.read(worker), "+OK\r\n$1\r\na\r\n:2\r\n");
+fn rejected_batch_is_resent_once_and_rejected_client_is_isolated() {
+    let (mut harness, cache) = Harness::with_client();
+    let worker = harness.connect();
+    check_replies(&mut harness, worker, &[("SELECT 2; SET old 1", "+OK +OK")]);
+    harness.node.env.size_limits.max_bytes = 0;
+    let rejections = format!("-{}\r\n", raft_commands::redis::MEMORY_FULL).repeat(50);
+    harness.feed(cache, &repeat_request(&["SET", "new", "1"], 50));
+    harness.feed(worker, &encode_pipeline("SET lock me NX PX 9000; ECHO a; DEL old lock"));
+    let work = harness.next_work().unwrap();
+    harness.gate.handle_response(work, Err(memory_full_error()), harness.now);
+    assert_eq!(harness.run_batches(), [BatchKind::Executed]);
+    assert_eq!(harness.read_replies(cache), rejections);
+    assert_eq!(harness.read_replies(worker), "+OK\r\n$1\r\na\r\n:2\r\n");
 
-    check(&mut store, cache, &[("GET new", "$-1")]);
-    store.give(cache, &many(&["SET", "new", "1"], 50));
-    store.give(worker, &requests("DEL lock"));
-    assert_eq!(store.kinds(), [Kind::Executed, Kind::Direct]);
-    assert_eq!(store.read(cache), refusals);
+    check_replies(&mut harness, cache, &[("GET new", "$-1")]);
+    harness.feed(cache, &repeat_request(&["SET", "new", "1"], 50));
+    harness.feed(worker, &encode_pipeline("DEL lock"));
+    assert_eq!(harness.run_batches(), [BatchKind::Executed, BatchKind::Direct]);
+    assert_eq!(harness.read_replies(cache), rejections);
 }
 
 #[test]
-fn many_keys_are_flushed_in_steps_and_a_failure_between_them_is_told() {
-    let (mut store, client) = Store::with_client();
+fn flush_runs_in_steps_and_reports_partial_failure() {
+    let (mut harness, client) = Harness::with_client();
     let pairs: Vec<String> = (0..2 * 9000).map(|number| number.to_string()).collect();
-    assert_eq!(store.call(client, &with_many(&["MSET"], &pairs)), "+OK\r\n");
-    store.give(client, &encode(&["FLUSHALL"]));
-    assert!(store.step());
-    store.wait(store.gate.timeout());
-    assert!(store.read(client).starts_with("-UNKNOWN a part of the keys was deleted"));
+    assert_eq!(harness.call(client, &concat_args(&["MSET"], &pairs)), "+OK\r\n");
+    harness.feed(client, &encode_request(&["FLUSHALL"]));
+    assert!(harness.step());
+    harness.advance_time(harness.gate.timeout());
+    assert!(harness.read_replies(client).starts_with("-UNKNOWN a part of the keys was deleted"));
     // The only step has deleted 4,096 of the 9,000 keys.
-    check(&mut store, client, &[("DBSIZE", ":4904"), ("FLUSHDB; DBSIZE", "+OK :0")]);
+    check_replies(&mut harness, client, &[("DBSIZE", ":4904"), ("FLUSHDB; DBSIZE", "+OK :0")]);
 }
 
 #[test]
-fn a_long_transaction_gets_the_replies_of_the_gate_between_those_of_the_node() {
-    let (mut store, client) = with_long_value();
-    let replies =
-        store.send(client, &requests("MULTI; MGET k none; CLIENT GETNAME; SELECT 1; EXEC; GET k"));
-    let values = format!("*2\r\n$1048576\r\n{}\r\n$-1\r\n", "v".repeat(VALUE));
+fn large_exec_reply_interleaves_local_replies() {
+    let (mut harness, client) = harness_with_large_value();
+    let replies = harness.send(
+        client,
+        &encode_pipeline("MULTI; MGET k none; CLIENT GETNAME; SELECT 1; EXEC; GET k"),
+    );
+    let values = format!("*2\r\n$1048576\r\n{}\r\n$-1\r\n", "v".repeat(VALUE_LEN));
     assert!(replies.ends_with(&format!("+QUEUED\r\n*3\r\n{values}$-1\r\n+OK\r\n$-1\r\n")));
 }

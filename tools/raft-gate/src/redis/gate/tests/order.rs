@@ -8,138 +8,145 @@ mod search;
 use std::collections::HashSet;
 use std::ops::Range;
 
-use self::search::{Client, Model, Search};
-use super::redis::Dice;
+use self::search::{ModelClient, OrderSearch, ReferenceModel};
+use super::differential::TestRng;
 use super::*;
 
 /// The keys that all clients use. A user with few rights may only use those that begin with `bot`.
 const KEYS: &[&str] = &["bot/1", "bot/2", "cat"];
 
 /// How many clients get replies that are checked.
-const CLIENTS: usize = 3;
+const CHECKED_CLIENTS: usize = 3;
 
 /// The beginnings of replies that say that nothing was done.
-const REFUSALS: &[&str] = &["-OOM ", "-LOADING ", "-NOTREADY "];
+const REJECTION_PREFIXES: &[&str] = &["-OOM ", "-LOADING ", "-NOTREADY "];
 
 const OK: &str = "+OK\r\n";
 
-type Words = Vec<String>;
+type Argv = Vec<String>;
 
 /// How the clients reach the cluster.
 #[derive(Clone, Copy)]
-struct Setting {
+struct TestConfig {
     has_two_gates: bool,
     /// Whether the clients have logged in as bot, who may use few keys.
-    has_few_rights: bool,
+    is_restricted: bool,
 }
 
 #[test]
-fn replies_of_one_gate_are_those_of_one_order() {
-    check_order(Setting { has_two_gates: false, has_few_rights: false }, 0..500);
+fn one_gate_is_serializable() {
+    check_serializable(TestConfig { has_two_gates: false, is_restricted: false }, 0..500);
 }
 
 #[test]
-fn replies_of_two_gates_are_those_of_one_order() {
-    check_order(Setting { has_two_gates: true, has_few_rights: false }, 500..1000);
+fn two_gates_are_serializable() {
+    check_serializable(TestConfig { has_two_gates: true, is_restricted: false }, 500..1000);
 }
 
 #[test]
-fn replies_to_a_user_with_few_rights_are_those_of_one_order() {
-    check_order(Setting { has_two_gates: false, has_few_rights: true }, 1000..1300);
+fn one_gate_is_serializable_for_restricted_user() {
+    check_serializable(TestConfig { has_two_gates: false, is_restricted: true }, 1000..1300);
 }
 
 #[test]
-fn replies_of_two_gates_to_a_user_with_few_rights_are_those_of_one_order() {
-    check_order(Setting { has_two_gates: true, has_few_rights: true }, 1300..1600);
+fn two_gates_are_serializable_for_restricted_user() {
+    check_serializable(TestConfig { has_two_gates: true, is_restricted: true }, 1300..1600);
 }
 
 /// Checks the replies to the requests that each of these seeds gives.
-fn check_order(setting: Setting, seeds: Range<u64>) {
+fn check_serializable(config: TestConfig, seeds: Range<u64>) {
     for seed in seeds {
-        let mut dice = Dice(seed);
-        let requests = (0..CLIENTS).map(|client| random_requests(&mut dice, client));
-        let talks = requests.map(|requests| Talk { requests, replies: String::new() }).collect();
-        let mut case = Case { seed, talks };
-        let mut network = Network::new(setting, dice, &case.talks);
+        let mut rng = TestRng(seed);
+        let requests = (0..CHECKED_CLIENTS).map(|client| random_requests(&mut rng, client));
+        let transcripts =
+            requests.map(|requests| Transcript { requests, replies: String::new() }).collect();
+        let mut case = TestCase { seed, transcripts };
+        let mut network = Network::new(config, rng, &case.transcripts);
         network.run();
-        for (at, talk) in case.talks.iter_mut().enumerate() {
-            talk.replies = network.replies(at);
+        for (index, transcript) in case.transcripts.iter_mut().enumerate() {
+            transcript.replies = network.take_replies(index);
         }
-        if !network.may_refuse() {
-            let is_refusal = |line: &str| {
-                line.starts_with("-UNKNOWN ") || REFUSALS.iter().any(|it| line.starts_with(it))
+        if !network.may_have_failures() {
+            let is_failure = |line: &str| {
+                line.starts_with("-UNKNOWN ")
+                    || REJECTION_PREFIXES.iter().any(|prefix| line.starts_with(prefix))
             };
-            let mut lines = case.talks.iter().flat_map(|talk| talk.replies.lines());
-            assert!(!lines.any(is_refusal), "something was refused without a reason");
+            let mut lines =
+                case.transcripts.iter().flat_map(|transcript| transcript.replies.lines());
+            assert!(!lines.any(is_failure), "something was refused without a reason");
         }
-        case.talks.push(network.read_all());
-        let mut search = Search {
-            talks: &case.talks,
-            has_few_rights: setting.has_few_rights,
-            tried: HashSet::new(),
+        case.transcripts.push(network.read_all_keys());
+        let mut search = OrderSearch {
+            transcripts: &case.transcripts,
+            is_restricted: config.is_restricted,
+            visited: HashSet::new(),
         };
-        let clients = vec![Client::default(); case.talks.len()];
-        assert!(search.finds_order(&Model::new(), &clients), "no order gives these replies");
+        let clients = vec![ModelClient::default(); case.transcripts.len()];
+        assert!(
+            search.has_valid_order(&ReferenceModel::new(), &clients),
+            "no order gives these replies"
+        );
     }
 }
 
 /// What a client sends, and the replies that it gets.
-struct Talk {
-    requests: Vec<Words>,
+struct Transcript {
+    requests: Vec<Argv>,
     replies: String,
 }
 
 /// What one seed leads to. It is printed if the test fails.
-struct Case {
+struct TestCase {
     seed: u64,
-    talks: Vec<Talk>,
+    transcripts: Vec<Transcript>,
 }
 
-impl Drop for Case {
+impl Drop for TestCase {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
         }
         println!("seed {}", self.seed);
-        for (at, talk) in self.talks.iter().enumerate() {
-            let name = if at < CLIENTS { "a client" } else { "at the end, another client" };
+        for (index, transcript) in self.transcripts.iter().enumerate() {
+            let name =
+                if index < CHECKED_CLIENTS { "a client" } else { "at the end, another client" };
             println!("{name} sends");
-            talk.requests.iter().for_each(|request| println!("    {}", request.join(" ")));
+            transcript.requests.iter().for_each(|request| println!("    {}", request.join(" ")));
             println!("  and gets");
-            talk.replies.lines().for_each(|line| println!("    {line}"));
+            transcript.replies.lines().for_each(|line| println!("    {line}"));
         }
     }
 }
 
 /// A request whose words have no spaces.
-fn words(text: &str) -> Words {
+fn split_args(text: &str) -> Argv {
     text.split(' ').map(str::to_owned).collect()
 }
 
 /// A random command. It writes the given value, which no other request writes, or a common one.
-fn command(dice: &mut Dice, own_value: &str) -> Words {
-    let (key, other) = (dice.one(KEYS), dice.one(KEYS));
-    let value = if dice.below(3) == 0 { own_value } else { dice.one(&["1", "7"]) };
-    words(&match dice.below(30) {
+fn random_command(rng: &mut TestRng, unique_value: &str) -> Argv {
+    let (key, other_key) = (rng.choose(KEYS), rng.choose(KEYS));
+    let value = if rng.below(3) == 0 { unique_value } else { rng.choose(&["1", "7"]) };
+    split_args(&match rng.below(30) {
         0 | 1 => format!("GET {key}"),
         2 | 3 => format!("SET {key} {value}"),
         4 | 5 => format!("GETSET {key} {value}"),
         6 | 7 => format!("INCR {key}"),
-        8 => format!("DEL {key} {other}"),
+        8 => format!("DEL {key} {other_key}"),
         9 => format!("APPEND {key} {value}"),
         10 => format!("EXPIRE {key} 1000000"),
         11 => format!("EXPIRE {key} 1000000 NX"),
         12 => format!("PERSIST {key}"),
-        13 => format!("MGET {key} {other}"),
+        13 => format!("MGET {key} {other_key}"),
         14 => format!("SET {key} {value} NX"),
         15 => format!("SET {key} {value} XX GET"),
         16 => format!("SET {key} {value} KEEPTTL"),
-        17 => format!("RENAME {key} {other}"),
-        18 => format!("RENAMENX {key} {other}"),
-        19 => format!("MSETNX {key} {value} {other} {value}"),
+        17 => format!("RENAME {key} {other_key}"),
+        18 => format!("RENAMENX {key} {other_key}"),
+        19 => format!("MSETNX {key} {value} {other_key} {value}"),
         20 => format!("GETDEL {key}"),
         21 => format!("STRLEN {key}"),
-        22 => format!("EXISTS {key} {other}"),
+        22 => format!("EXISTS {key} {other_key}"),
         23 => format!("DELEX {key} IFEQ {value}"),
         24 => format!("RAFT.TOKEN {key} nobody"),
         25 => format!("GETEX {key} EX 1000000"),
@@ -150,47 +157,48 @@ fn command(dice: &mut Dice, own_value: &str) -> Words {
     })
 }
 
-/// A script of up to three random commands, for [`Lists`].
-fn script(dice: &mut Dice, own_value: &str) -> Words {
-    let calls: Vec<_> = (0..=dice.below(3)).map(|_| command(dice, own_value).join(",")).collect();
-    words(&format!("EVAL {} 0", calls.join("&")))
+/// A script of up to three random commands, for [`FakeScriptEngine`].
+fn random_script(rng: &mut TestRng, unique_value: &str) -> Argv {
+    let calls: Vec<_> =
+        (0..=rng.below(3)).map(|_| random_command(rng, unique_value).join(",")).collect();
+    split_args(&format!("EVAL {} 0", calls.join("&")))
 }
 
 /// What one client sends: three random commands, scripts or transactions.
-fn random_requests(dice: &mut Dice, client: usize) -> Vec<Words> {
-    let mut all = Vec::new();
-    for at in 0..3 {
-        let own_value = format!("{client}{at}");
-        match dice.below(12) {
-            0..=3 => all.push(command(dice, &own_value)),
-            4..=6 => all.push(script(dice, &own_value)),
-            7 => all.push(words(dice.one(&["SELECT 0", "SELECT 1", "NONSENSE"]))),
-            8 | 9 => all.extend(transaction(dice, &own_value)),
+fn random_requests(rng: &mut TestRng, client: usize) -> Vec<Argv> {
+    let mut pipeline = Vec::new();
+    for index in 0..3 {
+        let unique_value = format!("{client}{index}");
+        match rng.below(12) {
+            0..=3 => pipeline.push(random_command(rng, &unique_value)),
+            4..=6 => pipeline.push(random_script(rng, &unique_value)),
+            7 => pipeline.push(split_args(rng.choose(&["SELECT 0", "SELECT 1", "NONSENSE"]))),
+            8 | 9 => pipeline.extend(random_transaction(rng, &unique_value)),
             _ => {
-                all.push(words(&format!("WATCH {}", dice.one(KEYS))));
-                if dice.below(3) == 0 {
-                    all.push(command(dice, &own_value));
+                pipeline.push(split_args(&format!("WATCH {}", rng.choose(KEYS))));
+                if rng.below(3) == 0 {
+                    pipeline.push(random_command(rng, &unique_value));
                 }
-                all.extend(transaction(dice, &own_value));
+                pipeline.extend(random_transaction(rng, &unique_value));
             }
         }
     }
-    all
+    pipeline
 }
 
 /// A transaction of up to two random commands. Some are given up or have a mistake.
-fn transaction(dice: &mut Dice, own_value: &str) -> Vec<Words> {
-    let mut all = vec![words("MULTI")];
-    for _ in 0..dice.below(3) {
-        let queued = if dice.below(4) == 0 { script } else { command };
-        all.push(queued(dice, own_value));
+fn random_transaction(rng: &mut TestRng, unique_value: &str) -> Vec<Argv> {
+    let mut pipeline = vec![split_args("MULTI")];
+    for _ in 0..rng.below(3) {
+        let generate = if rng.below(4) == 0 { random_script } else { random_command };
+        pipeline.push(generate(rng, unique_value));
     }
-    match dice.below(8) {
-        0 => all.push(words("DISCARD")),
-        1 => all.extend([words("NONSENSE"), words("EXEC")]),
-        _ => all.push(words("EXEC")),
+    match rng.below(8) {
+        0 => pipeline.push(split_args("DISCARD")),
+        1 => pipeline.extend([split_args("NONSENSE"), split_args("EXEC")]),
+        _ => pipeline.push(split_args("EXEC")),
     }
-    all
+    pipeline
 }
 
 /// A client's connection to one of the gates.
@@ -203,109 +211,112 @@ struct Connection {
 
 /// Clients, gates and a cluster, and what is under way between them.
 struct Network {
-    has_few_rights: bool,
-    dice: Dice,
+    is_restricted: bool,
+    rng: TestRng,
     /// The cluster, with the gate that acts now.
-    store: Store,
+    harness: Harness,
     /// The number of that gate: 0 or 1.
-    gate: usize,
+    active_gate: usize,
     /// The other gate, if there are two.
     other_gate: Option<Gate>,
     /// The clients whose replies are checked, and after them those that disconnect at some time.
     connections: Vec<Connection>,
     /// What the gates have asked the cluster.
-    questions: Vec<(usize, Work)>,
+    pending_work: Vec<(usize, WorkItem)>,
     /// What the cluster has answered, and the gates haven't received yet.
-    answers: Vec<(usize, Work, Result<ReplyBody, Failure>)>,
+    pending_responses: Vec<(usize, WorkItem, Result<ReplyBody, ClientError>)>,
     /// Whether the cluster refuses some questions, and some answers get lost.
     has_faults: bool,
     /// When the first request could be sent.
-    started: Time,
+    started_at: Time,
 }
 
 impl Network {
     /// Connects clients that will send these requests, and up to two that will disconnect.
-    fn new(setting: Setting, mut dice: Dice, talks: &[Talk]) -> Network {
-        let mut store = if setting.has_few_rights { Store::with_users() } else { Store::new() };
-        store.local.scripts = Box::new(Lists);
+    fn new(config: TestConfig, mut rng: TestRng, transcripts: &[Transcript]) -> Network {
+        let mut harness = if config.is_restricted { Harness::with_users() } else { Harness::new() };
+        harness.node.scripts = Box::new(FakeScriptEngine);
         let mut network = Network {
-            has_few_rights: setting.has_few_rights,
-            has_faults: dice.below(3) == 0,
-            dice,
-            started: store.now.time,
-            store,
-            gate: 0,
-            other_gate: setting.has_two_gates.then(|| Store::new().gate),
+            is_restricted: config.is_restricted,
+            has_faults: rng.below(3) == 0,
+            rng,
+            started_at: harness.now.time,
+            harness,
+            active_gate: 0,
+            other_gate: config.has_two_gates.then(|| Harness::new().gate),
             connections: Vec::new(),
-            questions: Vec::new(),
-            answers: Vec::new(),
+            pending_work: Vec::new(),
+            pending_responses: Vec::new(),
         };
-        let encode = |words: &Words| encode(&words.iter().map(String::as_str).collect::<Vec<_>>());
-        for talk in talks {
-            network.connect(talk.requests.iter().flat_map(encode).collect());
+        let encode =
+            |args: &Argv| encode_request(&args.iter().map(String::as_str).collect::<Vec<_>>());
+        for transcript in transcripts {
+            network.connect(transcript.requests.iter().flat_map(encode).collect());
         }
-        for _ in 0..network.dice.below(3) {
-            let script = format!("EVAL GET,{}&SET,bot/other,1 0", network.dice.one(KEYS));
-            network.connect(requests(&script).repeat(2));
+        for _ in 0..network.rng.below(3) {
+            let script = format!("EVAL GET,{}&SET,bot/other,1 0", network.rng.choose(KEYS));
+            network.connect(encode_pipeline(&script).repeat(2));
         }
         network
     }
 
     /// Adds a client that will send this.
     fn connect(&mut self, unsent: Vec<u8>) -> ClientId {
-        let gate = self.connections.len() % self.gates();
-        self.turn_to(gate);
-        let store = &mut self.store;
-        let id = if self.has_few_rights { store.logged_in("bot") } else { store.connect() };
+        let gate = self.connections.len() % self.gate_count();
+        self.activate_gate(gate);
+        let harness = &mut self.harness;
+        let id = if self.is_restricted { harness.connect_as("bot") } else { harness.connect() };
         self.connections.push(Connection { gate, id, unsent });
         id
     }
 
     /// Lets this gate act next.
-    fn turn_to(&mut self, gate: usize) {
-        if gate != self.gate {
+    fn activate_gate(&mut self, gate: usize) {
+        if gate != self.active_gate {
             let other = self.other_gate.as_mut().expect("there are two gates");
-            std::mem::swap(&mut self.store.gate, other);
-            self.gate = gate;
+            std::mem::swap(&mut self.harness.gate, other);
+            self.active_gate = gate;
         }
     }
 
-    fn gates(&self) -> usize {
+    fn gate_count(&self) -> usize {
         1 + usize::from(self.other_gate.is_some())
     }
 
     /// Lets everything happen in a random order, until nothing is left to do.
     fn run(&mut self) {
         for _ in 0..200_000 {
-            let gate = self.dice.below(self.gates());
-            self.turn_to(gate);
+            let gate = self.rng.below(self.gate_count());
+            self.activate_gate(gate);
             // All clients of a gate act as the same user.
-            let user = self.store.gate.clients.iter().next().expect("each gate has clients").1.user;
-            match self.dice.below(7) {
-                0 => self.send_part(),
+            let user =
+                self.harness.gate.clients.iter().next().expect("each gate has clients").1.user;
+            match self.rng.below(7) {
+                0 => self.send_random_chunk(),
                 1 => {
-                    let work = self.store.gate.next_change(user, |_| 0);
-                    self.questions.extend(work.map(|work| (gate, work)));
+                    let work = self.harness.gate.poll_write(user, |_| 0);
+                    self.pending_work.extend(work.map(|work| (gate, work)));
                 }
                 2 => {
-                    let work = self.store.gate.next_read(user);
-                    self.questions.extend(work.map(|work| (gate, work)));
+                    let work = self.harness.gate.poll_read(user);
+                    self.pending_work.extend(work.map(|work| (gate, work)));
                 }
-                3 => self.answer_any(),
+                3 => self.execute_random_work(),
                 4 => {
-                    if let Some((gate, work, answer)) = take_any(&mut self.dice, &mut self.answers)
+                    if let Some((gate, work, response)) =
+                        take_random(&mut self.rng, &mut self.pending_responses)
                     {
-                        self.turn_to(gate);
-                        self.store.gate.answered(work, answer, self.store.now);
+                        self.activate_gate(gate);
+                        self.harness.gate.handle_response(work, response, self.harness.now);
                     }
                 }
-                5 => self.disconnect_any(),
-                _ => self.pass_time(),
+                5 => self.maybe_disconnect(),
+                _ => self.maybe_advance_time(),
             }
-            let is_busy = self.connections.iter().any(|it| !it.unsent.is_empty())
-                || !self.questions.is_empty()
-                || !self.answers.is_empty();
-            if !is_busy && !self.ask_rest() {
+            let is_busy = self.connections.iter().any(|connection| !connection.unsent.is_empty())
+                || !self.pending_work.is_empty()
+                || !self.pending_responses.is_empty();
+            if !is_busy && !self.poll_remaining_work() {
                 return;
             }
         }
@@ -313,99 +324,101 @@ impl Network {
     }
 
     /// Lets some client send a part of what it has.
-    fn send_part(&mut self) {
-        let at = self.dice.below(self.connections.len());
-        let Connection { gate, id, ref mut unsent } = self.connections[at];
+    fn send_random_chunk(&mut self) {
+        let index = self.rng.below(self.connections.len());
+        let Connection { gate, id, ref mut unsent } = self.connections[index];
         if !unsent.is_empty() {
-            let part: Vec<u8> = unsent.drain(..=self.dice.below(unsent.len())).collect();
-            self.turn_to(gate);
-            self.store.gate.clients[id.place].caught_up();
-            self.store.give(id, &part);
+            let chunk: Vec<u8> = unsent.drain(..=self.rng.below(unsent.len())).collect();
+            self.activate_gate(gate);
+            self.harness.gate.clients[id.slot].on_caught_up();
+            self.harness.feed(id, &chunk);
         }
     }
 
     /// Lets the cluster answer some question, or fail to.
-    fn answer_any(&mut self) {
-        let Some((gate, work)) = take_any(&mut self.dice, &mut self.questions) else { return };
-        self.turn_to(gate);
+    fn execute_random_work(&mut self) {
+        let Some((gate, work)) = take_random(&mut self.rng, &mut self.pending_work) else { return };
+        self.activate_gate(gate);
         // No two changes have the same time, so watches notice each new lifetime of a key.
-        self.store.pass(Duration::from_millis(1));
-        self.store.max_calls = 1 + self.dice.below(4);
-        let fault = if self.has_faults { self.dice.below(20) } else { 20 };
-        let answer = self.store.permit(&work).and_then(|()| match fault {
-            0 | 1 => Err(full()),
-            2 => Err(unknown()),
+        self.harness.advance_clock(Duration::from_millis(1));
+        self.harness.max_calls = 1 + self.rng.below(4);
+        let fault = if self.has_faults { self.rng.below(20) } else { 20 };
+        let response = self.harness.authorize(&work).and_then(|()| match fault {
+            0 | 1 => Err(memory_full_error()),
+            2 => Err(unknown_outcome_error()),
             3 => {
-                self.store.answer(&work);
-                Err(unknown())
+                self.harness.execute(&work);
+                Err(unknown_outcome_error())
             }
-            _ => Ok(self.store.answer(&work)),
+            _ => Ok(self.harness.execute(&work)),
         });
-        self.answers.push((gate, work, answer));
+        self.pending_responses.push((gate, work, response));
     }
 
     /// Now and then, one of the clients disconnects whose replies aren't checked.
-    fn disconnect_any(&mut self) {
-        let leaving = self.connections.len() - CLIENTS;
-        if leaving > 0 && self.dice.below(4) == 0 {
-            let at = CLIENTS + self.dice.below(leaving);
-            let Connection { gate, id, .. } = self.connections.remove(at);
-            self.turn_to(gate);
-            self.store.gate.disconnect(id.place);
+    fn maybe_disconnect(&mut self) {
+        let unchecked_clients = self.connections.len() - CHECKED_CLIENTS;
+        if unchecked_clients > 0 && self.rng.below(4) == 0 {
+            let index = CHECKED_CLIENTS + self.rng.below(unchecked_clients);
+            let Connection { gate, id, .. } = self.connections.remove(index);
+            self.activate_gate(gate);
+            self.harness.gate.disconnect(id.slot);
         }
     }
 
     /// Now and then, lets so much time pass that some requests may time out.
-    fn pass_time(&mut self) {
-        if self.dice.below(12) == 0 {
-            self.store.wait(Duration::from_millis(self.dice.below(400) as u64));
+    fn maybe_advance_time(&mut self) {
+        if self.rng.below(12) == 0 {
+            self.harness.advance_time(Duration::from_millis(self.rng.below(400) as u64));
         }
     }
 
     /// Asks the cluster something that a gate still wants to know. Returns whether there was anything.
-    fn ask_rest(&mut self) -> bool {
-        (0..self.gates()).any(|gate| {
-            self.turn_to(gate);
-            self.store.go_on();
-            let work = self.store.next_work();
+    fn poll_remaining_work(&mut self) -> bool {
+        (0..self.gate_count()).any(|gate| {
+            self.activate_gate(gate);
+            self.harness.serve_woken();
+            let work = self.harness.next_work();
             let has_work = work.is_some();
-            self.questions.extend(work.map(|work| (gate, work)));
+            self.pending_work.extend(work.map(|work| (gate, work)));
             has_work
         })
     }
 
     /// Whether the clients may have been told that something wasn't done, or that this is unknown.
-    fn may_refuse(&self) -> bool {
-        self.has_faults || self.store.now.time.since(self.started) >= self.store.gate.timeout()
+    fn may_have_failures(&self) -> bool {
+        self.has_faults
+            || self.harness.now.time.since(self.started_at) >= self.harness.gate.timeout()
     }
 
     /// What a client was sent. Nothing more may be under way for it.
-    fn replies(&mut self, at: usize) -> String {
-        let Connection { gate, id, .. } = self.connections[at];
-        self.turn_to(gate);
-        let client = &self.store.gate.clients[id.place];
-        assert!(client.is_done(), "{client:?}");
-        self.store.output(id)
+    fn take_replies(&mut self, index: usize) -> String {
+        let Connection { gate, id, .. } = self.connections[index];
+        self.activate_gate(gate);
+        let client = &self.harness.gate.clients[id.slot];
+        assert!(client.is_drained(), "{client:?}");
+        self.harness.take_output(id)
     }
 
     /// Lets one more client read all keys.
-    fn read_all(&mut self) -> Talk {
+    fn read_all_keys(&mut self) -> Transcript {
         let id = self.connect(Vec::new());
-        let mut talk = Talk { requests: Vec::new(), replies: String::new() };
+        let mut transcript = Transcript { requests: Vec::new(), replies: String::new() };
         for database in 0..2 {
             let select = format!("SELECT {database}");
             let reads =
                 KEYS.iter().flat_map(|key| [format!("GET {key}"), format!("PERSIST {key}")]);
             for request in std::iter::once(select).chain(reads) {
-                talk.replies += &self.store.call(id, &request.split(' ').collect::<Vec<_>>());
-                talk.requests.push(words(&request));
+                transcript.replies +=
+                    &self.harness.call(id, &request.split(' ').collect::<Vec<_>>());
+                transcript.requests.push(split_args(&request));
             }
         }
-        talk
+        transcript
     }
 }
 
 /// Takes some item, if there is one.
-fn take_any<T>(dice: &mut Dice, items: &mut Vec<T>) -> Option<T> {
-    if items.is_empty() { None } else { Some(items.swap_remove(dice.below(items.len()))) }
+fn take_random<T>(rng: &mut TestRng, items: &mut Vec<T>) -> Option<T> {
+    if items.is_empty() { None } else { Some(items.swap_remove(rng.below(items.len()))) }
 }

@@ -1,250 +1,253 @@
 //! Clients with caches. The tests play the leader's side of the link, and choose what overtakes what.
 
-use raft_commands::redis::link::{Cause, ChangedKey, Notice};
+use raft_commands::redis::link::{ChangeCause, ChangedKey, LinkNotification};
 use raft_model::Index;
 
 use super::*;
 
 const USER: UserId = UserId::GATE;
 
-const INVALIDATES_K: &str = ">2 $10 invalidate *1 $1 k";
-const FLUSHES: &str = ">2 $10 invalidate _";
+const INVALIDATE_K: &str = ">2 $10 invalidate *1 $1 k";
+const INVALIDATE_ALL: &str = ">2 $10 invalidate _";
 
-impl Store {
+impl Harness {
     /// A store with a client that has sent `CLIENT TRACKING` with these words, and another client.
-    fn with_tracking(words: &str) -> (Store, ClientId, ClientId) {
-        let (mut store, other) = Store::with_client();
-        let client = store.connect();
-        store.call(client, &["HELLO", "3"]);
-        check(&mut store, client, &[(&format!("CLIENT TRACKING {words}"), "")]);
-        store.tickets();
-        store.expect(client, "+OK");
-        (store, client, other)
+    fn with_tracking(options: &str) -> (Harness, ClientId, ClientId) {
+        let (mut harness, other) = Harness::with_client();
+        let client = harness.connect();
+        harness.call(client, &["HELLO", "3"]);
+        check_replies(&mut harness, client, &[(&format!("CLIENT TRACKING {options}"), "")]);
+        harness.open_link();
+        harness.assert_replies(client, "+OK");
+        (harness, client, other)
     }
 
-    fn last_entry(&self) -> Index {
-        self.local.machine.applied().index
+    fn last_index(&self) -> Index {
+        self.node.machine.applied().index
     }
 
     /// The link says that the last entry has changed these keys.
-    fn report(&mut self, cause: Cause, names: &[&'static str]) {
-        let index = self.last_entry();
-        let notice = |name: &&'static str| {
-            Notice::Changed(ChangedKey { index, name: (*name).into(), cause })
+    fn notify_changed(&mut self, cause: ChangeCause, keys: &[&'static str]) {
+        let index = self.last_index();
+        let to_notification = |name: &&'static str| {
+            LinkNotification::KeyChanged(ChangedKey { index, name: (*name).into(), cause })
         };
-        self.gate.notified(USER, index, names.iter().map(notice).collect());
+        self.gate.handle_notifications(USER, index, keys.iter().map(to_notification).collect());
     }
 
     /// A client of another gate sets the key `k`, and the link reports that.
-    fn change_k(&mut self) {
-        self.local.call(&["SET", "k", "new"]);
-        self.report(Cause::Command, &["k"]);
+    fn write_k_externally(&mut self) {
+        self.node.call(&["SET", "k", "new"]);
+        self.notify_changed(ChangeCause::Command, &["k"]);
     }
 
     /// A client reads `k`, and a change of it overtakes the answer.
-    fn overtake_read(&mut self, client: ClientId) {
-        self.give(client, &requests("GET k"));
+    fn race_read_with_write(&mut self, client: ClientId) {
+        self.feed(client, &encode_pipeline("GET k"));
         let read = self.next_work().unwrap();
-        let answer = self.answer(&read);
-        self.change_k();
-        self.gate.answered(read, Ok(answer), self.now);
+        let response = self.execute(&read);
+        self.write_k_externally();
+        self.gate.handle_response(read, Ok(response), self.now);
     }
 }
 
 #[test]
-fn a_key_is_invalidated_once_after_each_read_also_by_a_script() {
-    let (mut store, client, _) = Store::with_tracking("ON");
+fn key_is_invalidated_once_per_read_including_script_reads() {
+    let (mut harness, client, _) = Harness::with_tracking("ON");
     for read in ["EXISTS k", "MULTI; TTL k; EXEC", "EVAL_RO redis.call('get','k') 0"] {
-        store.send(client, &requests(read));
-        store.change_k();
-        store.change_k();
-        store.expect(client, INVALIDATES_K);
+        harness.send(client, &encode_pipeline(read));
+        harness.write_k_externally();
+        harness.write_k_externally();
+        harness.assert_replies(client, INVALIDATE_K);
     }
 }
 
 #[test]
-fn a_change_that_overtakes_a_read_follows_its_reply() {
-    for words in ["ON", "ON BCAST"] {
-        let (mut store, client, _) = Store::with_tracking(words);
-        store.overtake_read(client);
-        store.expect(client, &format!("_ {INVALIDATES_K}"));
+fn invalidation_that_overtakes_read_follows_its_reply() {
+    for options in ["ON", "ON BCAST"] {
+        let (mut harness, client, _) = Harness::with_tracking(options);
+        harness.race_read_with_write(client);
+        harness.assert_replies(client, &format!("_ {INVALIDATE_K}"));
     }
 }
 
 /// Cashews does that.
 #[test]
-fn a_broadcast_is_repeated_if_it_overtakes_a_read_on_another_connection() {
-    let (mut store, listener, reader) = Store::with_tracking("ON BCAST PREFIX k");
-    store.overtake_read(reader);
-    store.read(listener);
-    store.expect(reader, "$-1");
-    store.wait(store.gate.deadline().unwrap().since(store.now.time));
-    store.expect(listener, INVALIDATES_K);
+fn broadcast_is_repeated_if_it_overtakes_read_on_other_connection() {
+    let (mut harness, listener, reader) = Harness::with_tracking("ON BCAST PREFIX k");
+    harness.race_read_with_write(reader);
+    harness.read_replies(listener);
+    harness.assert_replies(reader, "$-1");
+    harness.advance_time(harness.gate.next_deadline().unwrap().since(harness.now.time));
+    harness.assert_replies(listener, INVALIDATE_K);
 }
 
 #[test]
-fn a_busy_connection_hears_of_a_write_when_its_writer_does_and_of_a_lost_link() {
-    let (mut store, client, other) = Store::with_tracking("ON");
-    check(&mut store, client, &[("GET k", "_")]);
-    store.give(client, &requests("GET slow"));
-    let _unanswered = store.next_work();
-    check(&mut store, other, &[("SET k v", "")]);
-    store.report(Cause::Command, &["k"]);
-    store.expect(client, INVALIDATES_K);
-    store.gate.link_lost(USER);
-    store.wait(Duration::from_secs(1));
-    store.expect(client, FLUSHES);
+fn busy_client_is_invalidated_on_write_reply_and_link_loss() {
+    let (mut harness, client, other) = Harness::with_tracking("ON");
+    check_replies(&mut harness, client, &[("GET k", "_")]);
+    harness.feed(client, &encode_pipeline("GET slow"));
+    let _in_flight = harness.next_work();
+    check_replies(&mut harness, other, &[("SET k v", "")]);
+    harness.notify_changed(ChangeCause::Command, &["k"]);
+    harness.assert_replies(client, INVALIDATE_K);
+    harness.gate.on_link_lost(USER);
+    harness.advance_time(Duration::from_secs(1));
+    harness.assert_replies(client, INVALIDATE_ALL);
 }
 
 #[test]
-fn a_late_notice_of_an_earlier_change_leaves_the_key_tracked() {
-    let (mut store, client, _) = Store::with_tracking("ON");
-    store.local.call(&["SET", "k", "old"]);
-    check(&mut store, client, &[("GET k", "$3 old")]);
-    store.report(Cause::Command, &["k"]);
-    store.expect(client, "");
-    store.change_k();
-    store.expect(client, INVALIDATES_K);
+fn late_notification_of_earlier_write_leaves_key_tracked() {
+    let (mut harness, client, _) = Harness::with_tracking("ON");
+    harness.node.call(&["SET", "k", "old"]);
+    check_replies(&mut harness, client, &[("GET k", "$3 old")]);
+    harness.notify_changed(ChangeCause::Command, &["k"]);
+    harness.assert_replies(client, "");
+    harness.write_k_externally();
+    harness.assert_replies(client, INVALIDATE_K);
 }
 
 #[test]
-fn a_write_is_answered_together_with_its_invalidation_or_a_flush() {
-    let (mut store, client, other) = Store::with_tracking("ON");
-    check(&mut store, client, &[("GET k", "_"), ("SET k v", "")]);
-    store.report(Cause::Command, &["k"]);
-    store.expect(client, &format!("+OK {INVALIDATES_K}"));
+fn write_reply_is_held_until_invalidation_or_flush() {
+    let (mut harness, client, other) = Harness::with_tracking("ON");
+    check_replies(&mut harness, client, &[("GET k", "_"), ("SET k v", "")]);
+    harness.notify_changed(ChangeCause::Command, &["k"]);
+    harness.assert_replies(client, &format!("+OK {INVALIDATE_K}"));
 
-    check(&mut store, other, &[("SET k w", "")]);
-    store.wait(store.gate.deadline().unwrap().since(store.now.time));
-    store.expect(other, "+OK");
-    store.expect(client, FLUSHES);
+    check_replies(&mut harness, other, &[("SET k w", "")]);
+    harness.advance_time(harness.gate.next_deadline().unwrap().since(harness.now.time));
+    harness.assert_replies(other, "+OK");
+    harness.assert_replies(client, INVALIDATE_ALL);
 
-    check(&mut store, other, &[("SET k x", "")]);
-    store.gate.disconnect(client.place);
-    store.wait(Duration::ZERO);
-    store.expect(other, "+OK");
-    assert_eq!(store.gate.deadline(), None);
+    check_replies(&mut harness, other, &[("SET k x", "")]);
+    harness.gate.disconnect(client.slot);
+    harness.advance_time(Duration::ZERO);
+    harness.assert_replies(other, "+OK");
+    assert_eq!(harness.gate.next_deadline(), None);
 }
 
 #[test]
-fn a_read_from_before_a_write_is_not_kept_if_a_flush_has_released_that_write() {
-    for words in ["ON", "ON BCAST"] {
-        let (mut store, client, other) = Store::with_tracking(words);
-        store.give(client, &requests("GET k"));
-        let read = store.next_work().unwrap();
-        let answer = store.answer(&read);
-        check(&mut store, other, &[("SET k v", "")]);
-        store.wait(Duration::from_millis(250));
-        store.expect(other, "+OK");
-        store.expect(client, FLUSHES);
-        store.gate.answered(read, Ok(answer), store.now);
-        store.expect(client, &format!("_ {INVALIDATES_K}"));
+fn stale_read_is_invalidated_after_flush_releases_write() {
+    for options in ["ON", "ON BCAST"] {
+        let (mut harness, client, other) = Harness::with_tracking(options);
+        harness.feed(client, &encode_pipeline("GET k"));
+        let read = harness.next_work().unwrap();
+        let response = harness.execute(&read);
+        check_replies(&mut harness, other, &[("SET k v", "")]);
+        harness.advance_time(Duration::from_millis(250));
+        harness.assert_replies(other, "+OK");
+        harness.assert_replies(client, INVALIDATE_ALL);
+        harness.gate.handle_response(read, Ok(response), harness.now);
+        harness.assert_replies(client, &format!("_ {INVALIDATE_K}"));
     }
 }
 
 #[test]
-fn a_read_is_invalidated_by_a_later_command_of_its_own_entry() {
-    let (mut store, client, other) = Store::with_tracking("ON");
-    store.give(client, &requests("RPUSH l a; GET k"));
-    store.give(other, &requests("APPEND k v"));
-    assert_eq!(store.kinds(), [Kind::Executed]);
-    store.report(Cause::Command, &["l", "k"]);
-    store.expect(client, &format!(":1 _ {INVALIDATES_K}"));
+fn read_is_invalidated_by_later_write_in_same_entry() {
+    let (mut harness, client, other) = Harness::with_tracking("ON");
+    harness.feed(client, &encode_pipeline("RPUSH l a; GET k"));
+    harness.feed(other, &encode_pipeline("APPEND k v"));
+    assert_eq!(harness.run_batches(), [BatchKind::Executed]);
+    harness.notify_changed(ChangeCause::Command, &["l", "k"]);
+    harness.assert_replies(client, &format!(":1 _ {INVALIDATE_K}"));
 }
 
 #[test]
-fn noloop_skips_neither_the_writes_of_others_nor_expiries() {
-    let (mut store, client, other) = Store::with_tracking("ON BCAST NOLOOP");
-    store.give(client, &requests("SET k 1; SET k 2"));
-    store.give(other, &requests("SET k 3"));
-    for expected in ["+OK +OK", INVALIDATES_K] {
-        store.step();
-        store.report(Cause::Command, &["k"]);
-        assert_eq!(store.read(client).trim_end().replace("\r\n", " "), expected);
+fn noloop_still_reports_other_writers_and_expiry() {
+    let (mut harness, client, other) = Harness::with_tracking("ON BCAST NOLOOP");
+    harness.feed(client, &encode_pipeline("SET k 1; SET k 2"));
+    harness.feed(other, &encode_pipeline("SET k 3"));
+    for expected in ["+OK +OK", INVALIDATE_K] {
+        harness.step();
+        harness.notify_changed(ChangeCause::Command, &["k"]);
+        assert_eq!(harness.read_replies(client).trim_end().replace("\r\n", " "), expected);
     }
-    check(&mut store, client, &[("DEL absent", "")]);
-    store.report(Cause::Expiry, &["k"]);
-    store.expect(client, &format!(":0 {INVALIDATES_K}"));
+    check_replies(&mut harness, client, &[("DEL absent", "")]);
+    harness.notify_changed(ChangeCause::Expiry, &["k"]);
+    harness.assert_replies(client, &format!(":0 {INVALIDATE_K}"));
 }
 
 /// These are the pipelines of rueidis.
 #[test]
-fn caching_lasts_for_one_transaction_and_takes_no_round_trip() {
-    let (mut store, client, _) = Store::with_tracking("ON OPTIN");
-    store.give(client, &requests("GET a; CLIENT CACHING YES; MULTI; PTTL k; GET k; EXEC; GET b"));
-    assert_eq!(store.kinds(), [Kind::Read]);
-    store.read(client);
-    store.local.call(&["MSET", "a", "1", "b", "1", "k", "1"]);
-    store.report(Cause::Command, &["a", "b", "k"]);
-    store.expect(client, INVALIDATES_K);
+fn client_caching_covers_one_transaction_without_extra_round_trip() {
+    let (mut harness, client, _) = Harness::with_tracking("ON OPTIN");
+    harness.feed(
+        client,
+        &encode_pipeline("GET a; CLIENT CACHING YES; MULTI; PTTL k; GET k; EXEC; GET b"),
+    );
+    assert_eq!(harness.run_batches(), [BatchKind::Read]);
+    harness.read_replies(client);
+    harness.node.call(&["MSET", "a", "1", "b", "1", "k", "1"]);
+    harness.notify_changed(ChangeCause::Command, &["a", "b", "k"]);
+    harness.assert_replies(client, INVALIDATE_K);
 }
 
 #[test]
-fn caches_are_flushed_only_while_the_gate_cannot_know() {
-    let (mut store, client, _) = Store::with_tracking("ON");
-    store.gate.link_lost(USER);
-    store.wait(Duration::from_millis(900));
-    store.tickets();
-    store.wait(Duration::from_secs(5));
-    store.expect(client, "");
+fn caches_are_flushed_only_while_changes_are_unknown() {
+    let (mut harness, client, _) = Harness::with_tracking("ON");
+    harness.gate.on_link_lost(USER);
+    harness.advance_time(Duration::from_millis(900));
+    harness.open_link();
+    harness.advance_time(Duration::from_secs(5));
+    harness.assert_replies(client, "");
 
-    store.gate.link_lost(USER);
+    harness.gate.on_link_lost(USER);
     for _ in 0..2 {
-        store.wait(Duration::from_secs(1));
-        store.expect(client, FLUSHES);
+        harness.advance_time(Duration::from_secs(1));
+        harness.assert_replies(client, INVALIDATE_ALL);
     }
-    store.tickets();
-    store.gate.notified(USER, store.last_entry(), vec![Notice::Gap]);
-    store.expect(client, FLUSHES);
-    assert!(!store.gate.clients[client.place].is_killed);
+    harness.open_link();
+    harness.gate.handle_notifications(USER, harness.last_index(), vec![LinkNotification::Gap]);
+    harness.assert_replies(client, INVALIDATE_ALL);
+    assert!(!harness.gate.clients[client.slot].is_killed);
 }
 
 #[test]
-fn a_read_that_its_session_answers_again_flushes_the_cache() {
-    let (mut store, client, _) = Store::with_tracking("ON");
-    store.give(client, &requests("RPUSH l a; GET k"));
-    let Some(Work::Batch(mut batch)) = store.next_work() else { panic!("there is a batch") };
+fn read_replayed_from_session_flushes_cache() {
+    let (mut harness, client, _) = Harness::with_tracking("ON");
+    harness.feed(client, &encode_pipeline("RPUSH l a; GET k"));
+    let Some(WorkItem::Batch(mut batch)) = harness.next_work() else { panic!("there is a batch") };
     // Sessions remember no reports.
     batch.calls.report = None;
-    store.complete(Work::Batch(batch));
-    store.report(Cause::Command, &["l"]);
-    store.expect(client, &format!(":1 _ {FLUSHES}"));
+    harness.complete(WorkItem::Batch(batch));
+    harness.notify_changed(ChangeCause::Command, &["l"]);
+    harness.assert_replies(client, &format!(":1 _ {INVALIDATE_ALL}"));
 }
 
 #[test]
-fn a_full_table_invalidates_what_it_evicts() {
-    let (mut store, client, other) = Store::with_tracking("ON");
-    check(&mut store, other, &[("CONFIG SET tracking-table-max-keys 2", "+OK")]);
-    check(
-        &mut store,
+fn full_table_invalidates_evicted_keys() {
+    let (mut harness, client, other) = Harness::with_tracking("ON");
+    check_replies(&mut harness, other, &[("CONFIG SET tracking-table-max-keys 2", "+OK")]);
+    check_replies(
+        &mut harness,
         client,
-        &[("EXISTS k l", ":0"), ("EXISTS m", &format!(":0 {INVALIDATES_K}"))],
+        &[("EXISTS k l", ":0"), ("EXISTS m", &format!(":0 {INVALIDATE_K}"))],
     );
-    assert!(store.call(other, &["INFO", "stats"]).contains("tracking_total_keys:2\r\n"));
-    check(&mut store, client, &[("RESET", "+RESET")]);
-    assert!(store.call(other, &["INFO", "stats"]).contains("tracking_total_keys:0\r\n"));
+    assert!(harness.call(other, &["INFO", "stats"]).contains("tracking_total_keys:2\r\n"));
+    check_replies(&mut harness, client, &[("RESET", "+RESET")]);
+    assert!(harness.call(other, &["INFO", "stats"]).contains("tracking_total_keys:0\r\n"));
 }
 
 #[test]
-fn invalidations_are_redirected_to_a_subscriber_until_it_leaves() {
-    let (mut store, client, other) = Store::with_tracking("ON BCAST REDIRECT 1");
-    store.send(other, &requests("SUBSCRIBE __redis__:invalidate"));
-    store.tickets();
-    store.read(other);
-    store.change_k();
-    store.expect(other, "*3 $7 message $20 __redis__:invalidate *1 $1 k");
-    store.gate.notified(USER, store.last_entry(), vec![Notice::Gap]);
-    store.expect(other, "*3 $7 message $20 __redis__:invalidate $-1");
-    store.gate.disconnect(other.place);
-    store.change_k();
-    store.expect(client, ">2 $21 tracking-redir-broken :1");
+fn invalidations_are_redirected_until_target_disconnects() {
+    let (mut harness, client, other) = Harness::with_tracking("ON BCAST REDIRECT 1");
+    harness.send(other, &encode_pipeline("SUBSCRIBE __redis__:invalidate"));
+    harness.open_link();
+    harness.read_replies(other);
+    harness.write_k_externally();
+    harness.assert_replies(other, "*3 $7 message $20 __redis__:invalidate *1 $1 k");
+    harness.gate.handle_notifications(USER, harness.last_index(), vec![LinkNotification::Gap]);
+    harness.assert_replies(other, "*3 $7 message $20 __redis__:invalidate $-1");
+    harness.gate.disconnect(other.slot);
+    harness.write_k_externally();
+    harness.assert_replies(client, ">2 $21 tracking-redir-broken :1");
 }
 
 #[test]
-fn no_client_redirects_to_another_user() {
-    let mut store = Store::with_users();
-    store.logged_in("bot");
-    let cat = store.logged_in("cat");
-    let refusal = "-ERR The client ID you want redirect to does not exist";
-    check(&mut store, cat, &[("CLIENT TRACKING ON REDIRECT 1", refusal)]);
+fn redirect_to_other_user_is_rejected() {
+    let mut harness = Harness::with_users();
+    harness.connect_as("bot");
+    let cat = harness.connect_as("cat");
+    let error = "-ERR The client ID you want redirect to does not exist";
+    check_replies(&mut harness, cat, &[("CLIENT TRACKING ON REDIRECT 1", error)]);
 }

@@ -1,80 +1,93 @@
 //! Clients that log in as users of the cluster.
 
-use raft_state::kv::{Action, Operation, PermissionChange, Right, Role, TokenHash, Transaction};
-use raft_wire::{NOT_A_USER, PERMISSION_DENIED};
+use raft_state::kv::{
+    AccessRight, Action, Operation, PermissionChange, Role, TokenHash, Transaction,
+};
+use raft_wire::{PERMISSION_DENIED, UNKNOWN_USER};
 
-use super::redis::Redis;
+use super::differential::RedisServer;
 use super::*;
 
-const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+const WRONGPASS: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
 const NOPERM: &str =
     "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";
 
-impl Store {
+impl Harness {
     /// A store with the users ann, who is an admin, and bot and cat, who may each read and write the keys
     /// that begin with their names. The token of each is the name and `-token`.
-    pub(super) fn with_users() -> Store {
-        let mut store = Store::new();
+    pub(super) fn with_users() -> Harness {
+        let mut harness = Harness::new();
         for name in ["ann", "bot", "cat"] {
             let mut role = if name == "ann" { Role::admin() } else { Role::default() };
-            role.permit(name.as_bytes(), Right::Read).permit(name.as_bytes(), Right::Write);
-            store.change(&PermissionChange::SetRole { name, role });
-            store.change(&PermissionChange::SetUser { name, roles: [name].into() });
-            store.change(&PermissionChange::AddToken { user: name, token: token(name) });
+            role.permit(name.as_bytes(), AccessRight::Read)
+                .permit(name.as_bytes(), AccessRight::Write);
+            harness.change_permissions(&PermissionChange::SetRole { name, role });
+            harness.change_permissions(&PermissionChange::SetUser { name, roles: [name].into() });
+            harness.change_permissions(&PermissionChange::AddToken {
+                user: name,
+                token: token_hash(name),
+            });
         }
-        store.change(&PermissionChange::Enable { by: "ann" });
-        store
+        harness.change_permissions(&PermissionChange::Enable { by: "ann" });
+        harness
     }
 
-    fn change(&mut self, change: &PermissionChange<'_>) {
+    fn change_permissions(&mut self, change: &PermissionChange<'_>) {
         let mut command = Vec::new();
         change.encode(&mut command);
-        let (_, answer) = self.local.apply(EntryKind::PERMISSIONS, &command);
-        assert_eq!(PermissionChange::decode_answer(&answer).unwrap(), Ok(()));
+        let (_, response) = self.node.apply(EntryKind::PERMISSIONS, &command);
+        assert_eq!(PermissionChange::decode_response(&response).unwrap(), Ok(()));
     }
 
-    pub(super) fn logged_in(&mut self, name: &str) -> ClientId {
+    pub(super) fn connect_as(&mut self, name: &str) -> ClientId {
         let client = self.connect();
         assert_eq!(self.call(client, &["AUTH", name, &format!("{name}-token")]), "+OK\r\n");
         client
     }
 
     /// Decides as nodes do whether the user may send this. The executor judges each call.
-    pub(super) fn permit(&self, work: &Work) -> Result<(), Failure> {
-        let permissions = self.local.machine.permissions();
-        if !permissions.is_enabled() || matches!(work, Work::Logins(_)) {
+    pub(super) fn authorize(&self, work: &WorkItem) -> Result<(), ClientError> {
+        let permissions = self.node.machine.permissions();
+        if !permissions.is_enabled() || matches!(work, WorkItem::Logins(_)) {
             return Ok(());
         }
-        let Some(roles) = permissions.roles_of(&self.gate.users[work.user()].name) else {
-            return Err(denied(NOT_A_USER));
+        let Some(roles) = permissions.user_roles(&self.gate.users[work.user()].name) else {
+            return Err(denied_error(UNKNOWN_USER));
         };
-        let Work::Batch(batch @ Batch { kind: Kind::Direct, .. }) = work else { return Ok(()) };
-        let wanted = keys_of(&batch.transaction.transaction().unwrap());
-        let may = |(right, key): &(Right, Vec<u8>)| {
+        let WorkItem::Batch(batch @ Batch { kind: BatchKind::Direct, .. }) = work else {
+            return Ok(());
+        };
+        let accesses = accessed_keys(&batch.transaction.transaction().unwrap());
+        let is_permitted = |(right, key): &(AccessRight, Vec<u8>)| {
             roles.iter().any(|role| role.permits_key(*right, key))
         };
-        if wanted.iter().all(may) { Ok(()) } else { Err(denied(PERMISSION_DENIED)) }
+        if accesses.iter().all(is_permitted) {
+            Ok(())
+        } else {
+            Err(denied_error(PERMISSION_DENIED))
+        }
     }
 }
 
-fn token(name: &str) -> TokenHash {
-    TokenHash::of(format!("{name}-token").as_bytes())
+fn token_hash(name: &str) -> TokenHash {
+    TokenHash::from_token(format!("{name}-token").as_bytes())
 }
 
 /// The keys that a transaction uses, and what for.
-fn keys_of(transaction: &Transaction<'_>) -> Vec<(Right, Vec<u8>)> {
+fn accessed_keys(transaction: &Transaction<'_>) -> Vec<(AccessRight, Vec<u8>)> {
     let conditions = transaction.conditions();
-    let mut keys: Vec<_> = conditions.map(|it| (Right::Read, it.key.to_vec())).collect();
+    let mut keys: Vec<_> =
+        conditions.map(|condition| (AccessRight::Read, condition.key.to_vec())).collect();
     for action in transaction.actions(true).chain(transaction.actions(false)) {
         match action {
-            Action::Nested(nested) => keys.extend(keys_of(&nested)),
-            Action::Replace { key, .. } => keys.push((Right::Write, key.to_vec())),
+            Action::Nested(nested) => keys.extend(accessed_keys(&nested)),
+            Action::Replace { key, .. } => keys.push((AccessRight::Write, key.to_vec())),
             Action::Change(operation) | Action::Attempt(operation) => {
                 if let Operation::Increment { key, .. } = operation {
-                    keys.push((Right::Read, key.to_vec()));
+                    keys.push((AccessRight::Read, key.to_vec()));
                 }
-                keys.push((Right::Write, operation.key().to_vec()));
+                keys.push((AccessRight::Write, operation.key().to_vec()));
             }
             other => panic!("the gate doesn't use {other:?}"),
         }
@@ -83,7 +96,7 @@ fn keys_of(transaction: &Transaction<'_>) -> Vec<(Right, Vec<u8>)> {
 }
 
 /// What a client sends that must log in, and then may only use the keys of bot.
-const COMMANDS: &[&str] = &[
+const LOGIN_COMMANDS: &[&str] = &[
     "GET x",
     "PING",
     "FOO x",
@@ -138,65 +151,72 @@ const COMMANDS: &[&str] = &[
 
 #[test]
 #[ignore = "needs redis-server"]
-fn replies_about_users_are_those_of_redis() {
-    let mut redis = Redis::start();
+fn auth_and_acl_replies_match_redis() {
+    let mut redis = RedisServer::start();
     for rule in [
         "bot on >bot-token ~bot* +@all",
         "cat on >cat-token ~cat* +@all",
         // From now on, new connections must log in.
         "default resetpass >ann-token",
     ] {
-        let words: Vec<&str> = ["ACL", "SETUSER"].into_iter().chain(rule.split(' ')).collect();
-        assert_eq!(redis.call(&words), "+OK\r\n");
+        let args: Vec<&str> = ["ACL", "SETUSER"].into_iter().chain(rule.split(' ')).collect();
+        assert_eq!(redis.call(&args), "+OK\r\n");
     }
     assert_eq!(redis.call(&["RESET"]), "+RESET\r\n");
-    let mut store = Store::with_users();
-    store.gate.settings.requires_login = true;
-    let client = store.connect();
-    for command in COMMANDS {
-        redis.compare(&mut store, client, &command.split(' ').collect::<Vec<_>>(), "users");
+    let mut harness = Harness::with_users();
+    harness.gate.settings.requires_login = true;
+    let client = harness.connect();
+    for command in LOGIN_COMMANDS {
+        redis.assert_same_reply(
+            &mut harness,
+            client,
+            &command.split(' ').collect::<Vec<_>>(),
+            "users",
+        );
     }
     for hello in [&["HELLO", "3", "AUTH", "default", "ann-token"][..], &["HELLO", "2"]] {
-        let found = store.call(client, hello);
-        assert!(found.contains("\r\nredis\r\n") && redis.call(hello).len() >= 100, "{found}");
+        let reply = harness.call(client, hello);
+        assert!(reply.contains("\r\nredis\r\n") && redis.call(hello).len() >= 100, "{reply}");
     }
 }
 
 #[test]
-fn a_token_alone_tells_the_user() {
-    let mut store = Store::with_users();
-    let client = store.connect();
-    for words in [&["AUTH", "bot-token"][..], &["AUTH", "default", "cat-token"]] {
-        assert_eq!(store.call(client, words), "+OK\r\n");
-        let told = store.call(client, &["CLIENT", "LIST"]);
-        let name = &words.last().unwrap()[..3];
-        assert!(told.contains(&format!(" user={name} ")) && !told.contains("token"), "{told}");
+fn token_alone_identifies_user() {
+    let mut harness = Harness::with_users();
+    let client = harness.connect();
+    for args in [&["AUTH", "bot-token"][..], &["AUTH", "default", "cat-token"]] {
+        assert_eq!(harness.call(client, args), "+OK\r\n");
+        let list = harness.call(client, &["CLIENT", "LIST"]);
+        let name = &args.last().unwrap()[..3];
+        assert!(list.contains(&format!(" user={name} ")) && !list.contains("token"), "{list}");
     }
-    assert_eq!(store.call(client, &["RESET"]), "+RESET\r\n");
-    assert!(store.call(client, &["CLIENT", "INFO"]).contains(" user=default "));
+    assert_eq!(harness.call(client, &["RESET"]), "+RESET\r\n");
+    assert!(harness.call(client, &["CLIENT", "INFO"]).contains(" user=default "));
     let too_long = "t".repeat(2000);
-    for wrong in ["", "bot", &too_long] {
-        assert_eq!(store.call(client, &["AUTH", "default", wrong]), WRONG);
+    for wrong_token in ["", "bot", &too_long] {
+        assert_eq!(harness.call(client, &["AUTH", "default", wrong_token]), WRONGPASS);
     }
-    assert!(store.call(client, &["RAFT.METRICS"]).contains("\nraft_gate_refused_logins_total 3\n"));
+    assert!(
+        harness.call(client, &["RAFT.METRICS"]).contains("\nraft_gate_refused_logins_total 3\n")
+    );
 }
 
 #[test]
-fn without_permissions_a_client_that_has_only_a_password_is_served_as_before() {
-    let mut store = Store::with_users();
-    store.change(&PermissionChange::Disable);
-    let client = store.connect();
-    assert_eq!(store.call(client, &["AUTH", "default", "anything"]), "+OK\r\n");
-    assert_eq!(store.call(client, &["ACL", "WHOAMI"]), "$7\r\ndefault\r\n");
-    assert_eq!(store.call(client, &["AUTH", "bot", "anything"]), WRONG);
-    assert_eq!(store.call(client, &["AUTH", "bot", "bot-token"]), "+OK\r\n");
-    assert_eq!(store.call(client, &["SET", "any", "1"]), "+OK\r\n");
-    store.gate.settings.requires_login = true;
-    assert_eq!(store.call(client, &["AUTH", "default", "anything"]), WRONG);
+fn any_default_password_is_accepted_when_permissions_are_disabled() {
+    let mut harness = Harness::with_users();
+    harness.change_permissions(&PermissionChange::Disable);
+    let client = harness.connect();
+    assert_eq!(harness.call(client, &["AUTH", "default", "anything"]), "+OK\r\n");
+    assert_eq!(harness.call(client, &["ACL", "WHOAMI"]), "$7\r\ndefault\r\n");
+    assert_eq!(harness.call(client, &["AUTH", "bot", "anything"]), WRONGPASS);
+    assert_eq!(harness.call(client, &["AUTH", "bot", "bot-token"]), "+OK\r\n");
+    assert_eq!(harness.call(client, &["SET", "any", "1"]), "+OK\r\n");
+    harness.gate.settings.requires_login = true;
+    assert_eq!(harness.call(client, &["AUTH", "default", "anything"]), WRONGPASS);
 }
 
 /// What two users may do with the keys of one of them, in all ways in which commands go to the cluster.
-const WAYS: &[&str] = &[
+const COMMAND_TEMPLATES: &[&str] = &[
     "SET @ 1",
     "GET @",
     "INCR @",
@@ -211,55 +231,60 @@ const WAYS: &[&str] = &[
 ];
 
 #[test]
-fn the_commands_of_different_users_never_mix() {
-    let mut store = Store::with_users();
-    let (bot, cat, nobody) = (store.logged_in("bot"), store.logged_in("cat"), store.connect());
-    for way in WAYS {
+fn commands_of_different_users_never_mix() {
+    let mut harness = Harness::with_users();
+    let (bot, cat, anonymous) =
+        (harness.connect_as("bot"), harness.connect_as("cat"), harness.connect());
+    for template in COMMAND_TEMPLATES {
         for owner in ["bot", "cat"] {
-            let command = way.replace('@', owner);
+            let command = template.replace('@', owner);
             // All wait at the same time.
-            for client in [bot, cat, nobody] {
-                store.give(client, &requests(&command));
+            for client in [bot, cat, anonymous] {
+                harness.feed(client, &encode_pipeline(&command));
             }
-            let (own, other) = if owner == "bot" { (bot, cat) } else { (cat, bot) };
-            let own = store.replies(own);
-            assert!(!own.starts_with('-'), "{command}: {own}");
-            assert_eq!([store.read(other), store.read(nobody)], [NOPERM, NOAUTH], "{command}");
+            let (permitted, forbidden) = if owner == "bot" { (bot, cat) } else { (cat, bot) };
+            let permitted = harness.run_and_read(permitted);
+            assert!(!permitted.starts_with('-'), "{command}: {permitted}");
+            assert_eq!(
+                [harness.read_replies(forbidden), harness.read_replies(anonymous)],
+                [NOPERM, NOAUTH],
+                "{command}"
+            );
         }
     }
 }
 
 #[test]
-fn a_transaction_that_uses_a_key_of_others_does_nothing() {
-    let mut store = Store::with_users();
-    let bot = store.logged_in("bot");
+fn transaction_with_forbidden_key_has_no_effect() {
+    let mut harness = Harness::with_users();
+    let bot = harness.connect_as("bot");
     for forbidden in [["SET", "cat", "1"], ["GETSET", "cat", "1"]] {
-        store.call(bot, &["MULTI"]);
-        store.call(bot, &["SET", "bot", "1"]);
-        store.call(bot, &forbidden);
-        assert_eq!(store.call(bot, &["EXEC"]), NOPERM);
-        assert_eq!(store.call(bot, &["GET", "bot"]), "$-1\r\n");
+        harness.call(bot, &["MULTI"]);
+        harness.call(bot, &["SET", "bot", "1"]);
+        harness.call(bot, &forbidden);
+        assert_eq!(harness.call(bot, &["EXEC"]), NOPERM);
+        assert_eq!(harness.call(bot, &["GET", "bot"]), "$-1\r\n");
     }
 }
 
 #[test]
-fn a_forbidden_command_leaves_those_alone_that_go_with_it() {
-    let mut store = Store::with_users();
-    let clients: Vec<ClientId> = (0..50).map(|_| store.logged_in("bot")).collect();
+fn denied_command_does_not_affect_its_batch() {
+    let mut harness = Harness::with_users();
+    let clients: Vec<ClientId> = (0..50).map(|_| harness.connect_as("bot")).collect();
     let commands =
         ["INCR bot/n", "INCR cat/n", "INCR bot/n", "GET bot/n", "GET cat/n", "INCR bot/n"];
-    for (at, client) in clients.iter().enumerate() {
+    for (index, client) in clients.iter().enumerate() {
         for command in commands {
-            store.give(*client, &requests(command));
+            harness.feed(*client, &encode_pipeline(command));
             // Some wait for the replies to what they have sent first.
-            if at % 7 == 0 && command.starts_with("GET") {
-                store.step();
+            if index % 7 == 0 && command.starts_with("GET") {
+                harness.step();
             }
         }
     }
-    while store.step() {}
+    while harness.step() {}
     for client in &clients {
-        let replies = store.output(*client);
+        let replies = harness.take_output(*client);
         let mut numbers = Vec::new();
         let mut lines = replies.lines();
         while let Some(line) = lines.next() {
@@ -274,32 +299,42 @@ fn a_forbidden_command_leaves_those_alone_that_go_with_it() {
         let [first, -1, second, read, -1, third] = numbers[..] else { panic!("{replies}") };
         assert!(first < second && second <= read && read < third, "{replies}");
     }
-    let total = store.call(clients[0], &["GET", "bot/n"]);
+    let total = harness.call(clients[0], &["GET", "bot/n"]);
     assert_eq!(total, "$3\r\n150\r\n", "each of them took effect once");
 }
 
 #[test]
-fn a_forbidden_script_leaves_those_alone_that_were_sent_with_it() {
-    let mut store = Store::with_users();
-    let client = store.logged_in("bot");
-    let script = |key| encode(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", key]);
-    let blind = encode(&["EVAL", "return redis.call('SET', 'cat/2', 1)", "0"]);
-    let single = encode(&["SET", "bot/2", "x"]);
-    let transaction = requests("MULTI; GET bot/2; EXEC");
-    let commands = [script("bot/1"), script("cat/1"), single, blind, transaction, script("bot/1")];
-    let replies = store.send(client, &commands.concat());
+fn denied_script_does_not_affect_its_pipeline() {
+    let mut harness = Harness::with_users();
+    let client = harness.connect_as("bot");
+    let script = |key| encode_request(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", key]);
+    let undeclared_key_script =
+        encode_request(&["EVAL", "return redis.call('SET', 'cat/2', 1)", "0"]);
+    let plain_set = encode_request(&["SET", "bot/2", "x"]);
+    let transaction = encode_pipeline("MULTI; GET bot/2; EXEC");
+    let commands = [
+        script("bot/1"),
+        script("cat/1"),
+        plain_set,
+        undeclared_key_script,
+        transaction,
+        script("bot/1"),
+    ];
+    let replies = harness.send(client, &commands.concat());
     let read = "+OK\r\n+QUEUED\r\n*1\r\n$1\r\nx\r\n";
     assert_eq!(replies, format!(":1\r\n{NOPERM}+OK\r\n{NOPERM}{read}:2\r\n"));
 }
 
 #[test]
-fn a_forbidden_transaction_leaves_those_alone_that_were_sent_with_it() {
-    let mut store = Store::with_users();
-    let client = store.logged_in("bot");
+fn denied_transaction_does_not_affect_its_pipeline() {
+    let mut harness = Harness::with_users();
+    let client = harness.connect_as("bot");
     let transaction = |key| format!("MULTI; INCR {key}; EXEC");
-    let (own, other) = (transaction("bot/1"), transaction("cat/1"));
-    let replies =
-        store.send(client, &requests(&format!("{own}; {other}; PING; INCR bot/1; {own}")));
+    let (permitted, forbidden) = (transaction("bot/1"), transaction("cat/1"));
+    let replies = harness.send(
+        client,
+        &encode_pipeline(&format!("{permitted}; {forbidden}; PING; INCR bot/1; {permitted}")),
+    );
     let queued = "+OK\r\n+QUEUED\r\n";
     let expected = [
         format!("{queued}*1\r\n:1\r\n{queued}{NOPERM}"),
@@ -309,154 +344,179 @@ fn a_forbidden_transaction_leaves_those_alone_that_were_sent_with_it() {
 }
 
 #[test]
-fn a_forbidden_script_leaves_those_alone_that_use_the_same_key() {
-    let mut store = Store::with_users();
-    let clients: Vec<ClientId> = (0..4).map(|_| store.logged_in("bot")).collect();
+fn denied_script_does_not_affect_scripts_on_same_key() {
+    let mut harness = Harness::with_users();
+    let clients: Vec<ClientId> = (0..4).map(|_| harness.connect_as("bot")).collect();
     let script = "redis.call('INCR', KEYS[1]) redis.call('SET', ARGV[1], 1) return 'done'";
-    for (client, other) in clients.iter().zip(["bot/1", "cat/1", "bot/2", "bot/3"]) {
-        store.give(*client, &encode(&["EVAL", script, "1", "bot/n", other]));
+    for (client, target_key) in clients.iter().zip(["bot/1", "cat/1", "bot/2", "bot/3"]) {
+        harness.feed(*client, &encode_request(&["EVAL", script, "1", "bot/n", target_key]));
     }
-    while store.step() {}
-    let replies = clients.iter().map(|client| store.output(*client));
+    while harness.step() {}
+    let replies = clients.iter().map(|client| harness.take_output(*client));
     let (done, denied) = ("$4\r\ndone\r\n", NOPERM);
     assert_eq!(replies.collect::<Vec<_>>(), [done, denied, done, done]);
-    assert_eq!(store.call(clients[0], &["GET", "bot/n"]), "$1\r\n3\r\n");
+    assert_eq!(harness.call(clients[0], &["GET", "bot/n"]), "$1\r\n3\r\n");
 }
 
 #[test]
-fn a_client_that_goes_takes_nothing_from_those_whose_commands_went_with_its_own() {
-    let mut store = Store::with_users();
-    let clients: Vec<ClientId> = (0..4).map(|_| store.logged_in("bot")).collect();
+fn disconnect_does_not_affect_other_clients_in_resent_batch() {
+    let mut harness = Harness::with_users();
+    let clients: Vec<ClientId> = (0..4).map(|_| harness.connect_as("bot")).collect();
     for (client, key) in clients.iter().zip(["cat", "bot/1", "bot/2", "bot/3"]) {
-        store.give(*client, &encode(&["INCR", key]));
+        harness.feed(*client, &encode_request(&["INCR", key]));
     }
     // They were refused, and go again in two parts.
-    assert!(store.step());
-    store.gate.disconnect(clients[0].place);
-    store.gate.disconnect(clients[1].place);
-    while store.step() {}
+    assert!(harness.step());
+    harness.gate.disconnect(clients[0].slot);
+    harness.gate.disconnect(clients[1].slot);
+    while harness.step() {}
     for client in &clients[2..] {
-        assert_eq!(store.output(*client), ":1\r\n");
+        assert_eq!(harness.take_output(*client), ":1\r\n");
     }
 }
 
 #[test]
-fn who_has_a_token_that_was_removed_must_log_in_again() {
-    let mut store = Store::with_users();
-    let (patient, pipelining) = (store.logged_in("bot"), store.logged_in("bot"));
-    assert_eq!(store.send(pipelining, &requests("SET bot 1; GET bot")), "+OK\r\n$1\r\n1\r\n");
-    store.change(&PermissionChange::RemoveUser { name: "bot" });
-    assert_eq!(store.call(patient, &["GET", "bot"]), NOAUTH);
+fn client_with_revoked_token_must_log_in_again() {
+    let mut harness = Harness::with_users();
+    let (sequential, pipelining) = (harness.connect_as("bot"), harness.connect_as("bot"));
+    assert_eq!(
+        harness.send(pipelining, &encode_pipeline("SET bot 1; GET bot")),
+        "+OK\r\n$1\r\n1\r\n"
+    );
+    harness.change_permissions(&PermissionChange::RemoveUser { name: "bot" });
+    assert_eq!(harness.call(sequential, &["GET", "bot"]), NOAUTH);
     // redis-py would repeat a whole pipeline after the other code.
-    assert_eq!(store.call(pipelining, &["GET", "bot"]), NOAUTH.replace("NOAUTH", "NOPERM"));
-    assert_eq!(store.call(patient, &["AUTH", "bot", "bot-token"]), WRONG);
-    assert_eq!(store.call(patient, &["AUTH", "cat", "cat-token"]), "+OK\r\n");
-    assert_eq!(store.call(patient, &["GET", "cat"]), "$-1\r\n");
+    assert_eq!(harness.call(pipelining, &["GET", "bot"]), NOAUTH.replace("NOAUTH", "NOPERM"));
+    assert_eq!(harness.call(sequential, &["AUTH", "bot", "bot-token"]), WRONGPASS);
+    assert_eq!(harness.call(sequential, &["AUTH", "cat", "cat-token"]), "+OK\r\n");
+    assert_eq!(harness.call(sequential, &["GET", "cat"]), "$-1\r\n");
 }
 
 #[test]
-fn many_logins_are_one_question_at_a_time() {
-    let mut store = Store::with_users();
-    let mut clients: Vec<ClientId> = (0..2000).map(|_| store.connect()).collect();
+fn logins_are_batched_with_one_request_in_flight() {
+    let mut harness = Harness::with_users();
+    let mut clients: Vec<ClientId> = (0..2000).map(|_| harness.connect()).collect();
     for client in &clients {
-        store.give(*client, &requests("AUTH bot-token; GET bot"));
+        harness.feed(*client, &encode_pipeline("AUTH bot-token; GET bot"));
     }
-    let first = store.next_work().unwrap();
-    assert!(matches!(first, Work::Logins(_)) && store.next_work().is_none());
-    store.gate.disconnect(clients.remove(0).place);
-    store.complete(first);
-    let mut questions = 1;
-    while store.step() {
-        questions += 1;
+    let first = harness.next_work().unwrap();
+    assert!(matches!(first, WorkItem::Logins(_)) && harness.next_work().is_none());
+    harness.gate.disconnect(clients.remove(0).slot);
+    harness.complete(first);
+    let mut request_count = 1;
+    while harness.step() {
+        request_count += 1;
     }
-    assert!(questions < 10, "{questions}");
+    assert!(request_count < 10, "{request_count}");
     for client in &clients {
-        assert_eq!(store.output(*client), "+OK\r\n$-1\r\n");
+        assert_eq!(harness.take_output(*client), "+OK\r\n$-1\r\n");
     }
 }
 
 #[test]
-fn a_login_fails_if_the_cluster_does_not_answer_and_can_be_repeated() {
-    let mut store = Store::with_users();
-    let clients = [store.connect(), store.connect()];
-    store.give(clients[0], &encode(&["AUTH", "bot-token"]));
-    let sent = store.next_work().unwrap();
-    store.give(clients[1], &encode(&["AUTH", "bot-token"]));
-    store.wait(Duration::from_secs(3));
-    store.gate.answered(sent, Err(refused(Reason::NoLeader)), store.now);
+fn login_fails_without_cluster_and_can_be_retried() {
+    let mut harness = Harness::with_users();
+    let clients = [harness.connect(), harness.connect()];
+    harness.feed(clients[0], &encode_request(&["AUTH", "bot-token"]));
+    let in_flight = harness.next_work().unwrap();
+    harness.feed(clients[1], &encode_request(&["AUTH", "bot-token"]));
+    harness.advance_time(Duration::from_secs(3));
+    harness.gate.handle_response(
+        in_flight,
+        Err(rejected_error(RejectionReason::NoLeader)),
+        harness.now,
+    );
     for client in clients {
-        let reply = store.output(client);
+        let reply = harness.take_output(client);
         assert!(reply.starts_with("-LOADING "), "{reply:?}");
-        assert_eq!(store.call(client, &["AUTH", "bot-token"]), "+OK\r\n");
+        assert_eq!(harness.call(client, &["AUTH", "bot-token"]), "+OK\r\n");
     }
 }
 
 #[test]
-fn nobody_shares_an_entry_with_a_client_that_was_denied() {
-    let mut store = Store::with_users();
-    let (one, other) = (store.logged_in("bot"), store.logged_in("bot"));
-    let together = |store: &mut Store| {
-        store.give(one, &encode(&["SET", "bot/1", "1"]));
-        store.give(other, &encode(&["SET", "bot/2", "1"]));
-        let Some(Work::Batch(batch)) = store.next_work() else { panic!("there are changes") };
-        let count = batch.slots.len();
-        store.complete(Work::Batch(batch));
-        while store.step() {}
-        for client in [one, other] {
-            store.gate.clients[client.place].output.clear();
+fn denied_client_is_temporarily_excluded_from_direct_batches() {
+    let mut harness = Harness::with_users();
+    let (first, second) = (harness.connect_as("bot"), harness.connect_as("bot"));
+    let first_batch_len = |harness: &mut Harness| {
+        harness.feed(first, &encode_request(&["SET", "bot/1", "1"]));
+        harness.feed(second, &encode_request(&["SET", "bot/2", "1"]));
+        let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("there are changes") };
+        let count = batch.items.len();
+        harness.complete(WorkItem::Batch(batch));
+        while harness.step() {}
+        for client in [first, second] {
+            harness.gate.clients[client.slot].output.clear();
         }
         count
     };
-    assert_eq!(together(&mut store), 2);
-    assert_eq!(store.call(one, &["SET", "x", "1"]), NOPERM);
-    assert_eq!(together(&mut store), 1);
-    store.wait(Duration::from_secs(10));
-    assert_eq!(together(&mut store), 2);
+    assert_eq!(first_batch_len(&mut harness), 2);
+    assert_eq!(harness.call(first, &["SET", "x", "1"]), NOPERM);
+    assert_eq!(first_batch_len(&mut harness), 1);
+    harness.advance_time(Duration::from_secs(10));
+    assert_eq!(first_batch_len(&mut harness), 2);
 }
 
 #[test]
-fn a_client_ends_only_connections_of_its_own_user() {
-    let mut store = Store::with_users();
-    let [bot, second, third] = [(); 3].map(|()| store.logged_in("bot"));
-    let (cat, nobody) = (store.logged_in("cat"), store.connect());
-    store.gate.clients[third.place].address = "third".to_owned();
-    let by_id = |client: ClientId| format!("CLIENT KILL ID {}", client.number);
-    check(&mut store, nobody, &[(&by_id(bot), ":0"), ("CLIENT KILL third", "-ERR No such client")]);
-    check(&mut store, bot, &[(&by_id(cat), ":0"), (&by_id(bot), ":0"), (&by_id(second), ":1")]);
-    check(&mut store, bot, &[("CLIENT KILL USER cat", ":0"), ("CLIENT KILL third", "+OK")]);
-    let killed = [bot, second, third, cat, nobody].map(|it| store.gate.clients[it.place].is_killed);
+fn client_kill_is_limited_to_same_user() {
+    let mut harness = Harness::with_users();
+    let [bot, second, third] = [(); 3].map(|()| harness.connect_as("bot"));
+    let (cat, anonymous) = (harness.connect_as("cat"), harness.connect());
+    harness.gate.clients[third.slot].address = "third".to_owned();
+    let kill_by_id = |client: ClientId| format!("CLIENT KILL ID {}", client.serial);
+    check_replies(
+        &mut harness,
+        anonymous,
+        &[(&kill_by_id(bot), ":0"), ("CLIENT KILL third", "-ERR No such client")],
+    );
+    check_replies(
+        &mut harness,
+        bot,
+        &[(&kill_by_id(cat), ":0"), (&kill_by_id(bot), ":0"), (&kill_by_id(second), ":1")],
+    );
+    check_replies(
+        &mut harness,
+        bot,
+        &[("CLIENT KILL USER cat", ":0"), ("CLIENT KILL third", "+OK")],
+    );
+    let killed = [bot, second, third, cat, anonymous]
+        .map(|client_id| harness.gate.clients[client_id.slot].is_killed);
     assert_eq!(killed, [false, true, true, false, false]);
-    check(&mut store, bot, &[("CLIENT KILL TYPE normal SKIPME no", ":1")]);
-    assert!(store.gate.clients[bot.place].is_ending);
+    check_replies(&mut harness, bot, &[("CLIENT KILL TYPE normal SKIPME no", ":1")]);
+    assert!(harness.gate.clients[bot.slot].is_closing);
 }
 
 #[test]
-fn only_an_admin_flushes_scripts_and_sees_and_ends_the_connections_of_others() {
-    const NO_FLUSH: &str = "-NOPERM this user has no permissions to run the 'script|flush' command";
-    let mut store = Store::with_users();
-    let [ann, bot, cat] = ["ann", "bot", "cat"].map(|name| store.logged_in(name));
-    let listed =
-        |reply: String| ["ann", "bot", "cat"].map(|it| reply.contains(&format!("user={it}")));
-    assert_eq!(listed(store.call(ann, &["CLIENT", "LIST"])), [true; 3]);
-    assert_eq!(listed(store.call(bot, &["CLIENT", "LIST"])), [false, true, false]);
+fn only_admin_can_flush_scripts_and_manage_other_users_connections() {
+    const FLUSH_DENIED: &str =
+        "-NOPERM this user has no permissions to run the 'script|flush' command";
+    let mut harness = Harness::with_users();
+    let [ann, bot, cat] = ["ann", "bot", "cat"].map(|name| harness.connect_as(name));
+    let listed_users =
+        |reply: String| ["ann", "bot", "cat"].map(|user| reply.contains(&format!("user={user}")));
+    assert_eq!(listed_users(harness.call(ann, &["CLIENT", "LIST"])), [true; 3]);
+    assert_eq!(listed_users(harness.call(bot, &["CLIENT", "LIST"])), [false, true, false]);
     assert_eq!(
-        listed(store.call(bot, &["CLIENT", "LIST", "ID", &ann.number.to_string()])),
+        listed_users(harness.call(bot, &["CLIENT", "LIST", "ID", &ann.serial.to_string()])),
         [false; 3]
     );
-    check(&mut store, bot, &[("MULTI", "+OK"), ("CLIENT LIST", "+QUEUED")]);
-    assert_eq!(listed(store.call(bot, &["EXEC"])), [false, true, false]);
+    check_replies(&mut harness, bot, &[("MULTI", "+OK"), ("CLIENT LIST", "+QUEUED")]);
+    assert_eq!(listed_users(harness.call(bot, &["EXEC"])), [false, true, false]);
 
-    let loaded = store.call(bot, &["SCRIPT", "LOAD", "return 7"]);
-    let run = format!("EVALSHA {} 0", loaded.lines().nth(1).unwrap());
+    let load_reply = harness.call(bot, &["SCRIPT", "LOAD", "return 7"]);
+    let evalsha = format!("EVALSHA {} 0", load_reply.lines().nth(1).unwrap());
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
-    let flush = ("SCRIPT FLUSH", NO_FLUSH);
-    check(&mut store, bot, &[flush, ("MULTI", "+OK"), flush, ("EXEC", aborted), (&run, ":7")]);
-    check(&mut store, ann, &[("SCRIPT FLUSH", "+OK"), ("CLIENT KILL USER cat", ":1")]);
-    assert!(store.call(bot, &Vec::from_iter(run.split(' '))).starts_with("-NOSCRIPT"));
-    assert!(store.gate.clients[cat.place].is_killed);
+    let flush = ("SCRIPT FLUSH", FLUSH_DENIED);
+    check_replies(
+        &mut harness,
+        bot,
+        &[flush, ("MULTI", "+OK"), flush, ("EXEC", aborted), (&evalsha, ":7")],
+    );
+    check_replies(&mut harness, ann, &[("SCRIPT FLUSH", "+OK"), ("CLIENT KILL USER cat", ":1")]);
+    assert!(harness.call(bot, &Vec::from_iter(evalsha.split(' '))).starts_with("-NOSCRIPT"));
+    assert!(harness.gate.clients[cat.slot].is_killed);
 
-    store.change(&PermissionChange::SetUser { name: "bot", roles: ["ann"].into() });
-    store.change(&PermissionChange::SetUser { name: "ann", roles: ["bot"].into() });
-    check(&mut store, ann, &[flush, ("CLIENT KILL USER bot", ":0")]);
-    check(&mut store, bot, &[("SCRIPT FLUSH", "+OK")]);
+    harness.change_permissions(&PermissionChange::SetUser { name: "bot", roles: ["ann"].into() });
+    harness.change_permissions(&PermissionChange::SetUser { name: "ann", roles: ["bot"].into() });
+    check_replies(&mut harness, ann, &[flush, ("CLIENT KILL USER bot", ":0")]);
+    check_replies(&mut harness, bot, &[("SCRIPT FLUSH", "+OK")]);
 }

@@ -12,144 +12,146 @@ use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, AsSendBody, Body, ProxyProtocol};
 
-use super::failure::{Cause, Failure};
-use super::request::{Attempt, MAX_SILENCE, Request};
+use super::error::{ErrorClass, S3Error};
+use super::request::{AttemptMode, IDLE_TIMEOUT, S3Request};
 use super::retry::Backoff;
 use super::tls::TlsConnector;
 use super::xml::Document;
 
 /// Enough for 32 parallel reads or deletions, and the uploads beside them.
-const KEPT_CONNECTIONS: usize = 36;
+const MAX_IDLE_CONNECTIONS: usize = 36;
 
 /// The limits of an answer that isn't a file. Its time is a multiple of the allowed silence.
 const MAX_TEXT_BYTES: u64 = 10 << 20;
-const MAX_TEXT_SILENCES: u32 = 12;
+const TEXT_TIMEOUT_FACTOR: u32 = 12;
 
 const BUFFER_BYTES: usize = 16 << 10;
 
 pub(super) type Response = http::Response<Body>;
 
-pub(super) struct Client {
+pub(super) struct S3Client {
     agent: Agent,
     bucket: Bucket,
     credentials: Credentials,
     /// Whether any request has got an answer of S3.
-    has_answered: AtomicBool,
+    has_responded: AtomicBool,
 }
 
 /// An answer that reports a success.
-pub(super) struct Answer<'a> {
+pub(super) struct ParsedResponse<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) document: Option<Document<'a>>,
 }
 
-impl Client {
-    pub(super) fn new(bucket: Bucket, credentials: Credentials, tls: ClientConfig) -> Client {
+impl S3Client {
+    pub(super) fn new(bucket: Bucket, credentials: Credentials, tls: ClientConfig) -> S3Client {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             // A signature holds for one host only.
             .max_redirects(0)
-            .max_idle_connections(KEPT_CONNECTIONS)
-            .max_idle_connections_per_host(KEPT_CONNECTIONS)
-            .timeout_connect(Some(MAX_SILENCE))
+            .max_idle_connections(MAX_IDLE_CONNECTIONS)
+            .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
+            .timeout_connect(Some(IDLE_TIMEOUT))
             .build();
         let connector = ConnectProxyConnector::default()
             .chain(TcpConnector::default())
             .chain(TlsConnector(tls.into()));
         let agent = Agent::with_parts(config, connector, DefaultResolver::default());
-        Client { agent, bucket, credentials, has_answered: AtomicBool::new(false) }
+        S3Client { agent, bucket, credentials, has_responded: AtomicBool::new(false) }
     }
 
-    pub(super) fn execute(&self, request: &Request<'_>) -> io::Result<()> {
-        self.ask(request, |_| Some(()))
+    pub(super) fn execute(&self, request: &S3Request<'_>) -> io::Result<()> {
+        self.fetch(request, |_| Some(()))
     }
 
     /// Reads the whole answer. `extract` returns `None` if that isn't the expected one.
-    pub(super) fn ask<T>(
+    pub(super) fn fetch<T>(
         &self,
-        request: &Request<'_>,
-        extract: impl Fn(Answer<'_>) -> Option<T>,
+        request: &S3Request<'_>,
+        extract: impl Fn(ParsedResponse<'_>) -> Option<T>,
     ) -> io::Result<T> {
         self.stream(request, |mut response| {
             let text = read_text(request, &mut response)?;
             let document = Document::parse(&text);
             // S3 may send the status 200 before it knows the result.
             if document.as_ref().is_some_and(|document| document.root == "Error") {
-                return Err(self.refusal(response.status(), document));
+                return Err(self.response_error(response.status(), document));
             }
-            extract(Answer { headers: response.headers(), document })
-                .ok_or_else(Failure::unreadable)
+            extract(ParsedResponse { headers: response.headers(), document })
+                .ok_or_else(S3Error::invalid_response)
         })
     }
 
     /// Passes a response with a successful status to `receive`, whose failures are retried, too.
     pub(super) fn stream<T>(
         &self,
-        request: &Request<'_>,
-        mut receive: impl FnMut(Response) -> Result<T, Failure>,
+        request: &S3Request<'_>,
+        mut receive: impl FnMut(Response) -> Result<T, S3Error>,
     ) -> io::Result<T> {
         let start = Instant::now();
-        let mut backoff = Backoff::new(request.retry_time);
-        let mut attempt = Attempt::Usual;
+        let mut backoff = Backoff::new(request.retry_budget);
+        let mut attempt = AttemptMode::Normal;
         loop {
             let result = self.send(request, attempt).and_then(&mut receive);
             match &result {
-                Err(Failure { cause: Cause::NoAnswer, .. }) => attempt = Attempt::Cautious,
-                _ => self.has_answered.store(true, Ordering::Relaxed),
+                Err(S3Error { class: ErrorClass::NoResponse, .. }) => {
+                    attempt = AttemptMode::Cautious
+                }
+                _ => self.has_responded.store(true, Ordering::Relaxed),
             }
-            let failure = match result {
+            let error = match result {
                 Ok(value) => return Ok(value),
-                Err(failure) => failure,
+                Err(error) => error,
             };
-            let has_answered = self.has_answered.load(Ordering::Relaxed);
-            match backoff.pause(failure.cause, start.elapsed(), has_answered) {
-                Some(pause) => thread::sleep(pause),
-                None => return Err(self.error(&failure)),
+            let has_responded = self.has_responded.load(Ordering::Relaxed);
+            match backoff.next_delay(error.class, start.elapsed(), has_responded) {
+                Some(delay) => thread::sleep(delay),
+                None => return Err(self.to_io_error(&error)),
             }
         }
     }
 
-    fn send(&self, request: &Request<'_>, attempt: Attempt) -> Result<Response, Failure> {
-        let head = request.signed_head(&self.bucket, &self.credentials, attempt);
-        let max_silence = request.max_silence(attempt);
+    fn send(&self, request: &S3Request<'_>, attempt: AttemptMode) -> Result<Response, S3Error> {
+        let head = request.signed_builder(&self.bucket, &self.credentials, attempt);
+        let idle_timeout = request.idle_timeout(attempt);
         let mut response = match request.body {
-            Some(body) => self.transmit(head, body, max_silence)?,
-            None => self.transmit(head, (), max_silence)?,
+            Some(body) => self.transmit(head, body, idle_timeout)?,
+            None => self.transmit(head, (), idle_timeout)?,
         };
         if response.status().is_success() {
             return Ok(response);
         }
         let text = read_text(request, &mut response)?;
-        Err(self.refusal(response.status(), Document::parse(&text)))
+        Err(self.response_error(response.status(), Document::parse(&text)))
     }
 
     fn transmit(
         &self,
         head: http::request::Builder,
         body: impl AsSendBody,
-        max_silence: Duration,
+        idle_timeout: Duration,
     ) -> Result<Response, ureq::Error> {
         let request = self
             .agent
             .configure_request(head.body(body)?)
-            .timeout_per_write(Some(max_silence))
-            .timeout_recv_response(Some(max_silence))
-            .timeout_per_read(Some(max_silence))
+            .timeout_per_write(Some(idle_timeout))
+            .timeout_recv_response(Some(idle_timeout))
+            .timeout_per_read(Some(idle_timeout))
             .build();
         self.agent.run(request)
     }
 
-    fn refusal(&self, status: StatusCode, document: Option<Document<'_>>) -> Failure {
-        Failure::refusal(status, document.as_ref(), self.credentials.token().is_some())
+    fn response_error(&self, status: StatusCode, document: Option<Document<'_>>) -> S3Error {
+        S3Error::from_response(status, document.as_ref(), self.credentials.token().is_some())
     }
 
-    fn error(&self, failure: &Failure) -> io::Error {
-        let note = self.note_on_proxy().unwrap_or_default();
-        io::Error::new(failure.kind(), format!("{}{note}", failure.message))
+    fn to_io_error(&self, error: &S3Error) -> io::Error {
+        let note = self.proxy_note().unwrap_or_default();
+        io::Error::new(error.kind(), format!("{}{note}", error.message))
     }
 
     /// Leaves out the proxy's user and password.
-    fn note_on_proxy(&self) -> Option<String> {
+    fn proxy_note(&self) -> Option<String> {
         let server = self.bucket.base_url().as_str().parse().ok()?;
         let proxy = self.agent.config().proxy().filter(|proxy| !proxy.is_no_proxy(&server))?;
         let address = format!("{}:{}", proxy.host(), proxy.port());
@@ -160,8 +162,8 @@ impl Client {
     }
 }
 
-fn read_text(request: &Request<'_>, response: &mut Response) -> Result<String, Failure> {
-    let deadline = Instant::now() + request.max_silence(Attempt::Usual) * MAX_TEXT_SILENCES;
+fn read_text(request: &S3Request<'_>, response: &mut Response) -> Result<String, S3Error> {
+    let deadline = Instant::now() + request.idle_timeout(AttemptMode::Normal) * TEXT_TIMEOUT_FACTOR;
     let mut body = response.body_mut().with_config().limit(MAX_TEXT_BYTES).reader();
     let mut buffer = [0; BUFFER_BYTES];
     let mut bytes = Vec::new();
@@ -171,5 +173,5 @@ fn read_text(request: &Request<'_>, response: &mut Response) -> Result<String, F
             length => bytes.extend_from_slice(&buffer[..length]),
         }
     }
-    Err(Failure::no_answer("timeout: the server's answer doesn't end"))
+    Err(S3Error::no_response("timeout: the server's answer doesn't end"))
 }

@@ -8,31 +8,32 @@ use http::{HeaderName, StatusCode};
 use rusty_s3::Method;
 use ureq::BodyReader;
 
-use super::client::{Client, Response};
-use super::failure::Failure;
-use super::request::Request;
-use super::retry::RETRY_TIME_OF_TRANSFERS;
+use super::client::{Response, S3Client};
+use super::error::S3Error;
+use super::request::S3Request;
+use super::retry::TRANSFER_RETRY_BUDGET;
 
 pub(super) struct Download {
-    client: Arc<Client>,
+    client: Arc<S3Client>,
     key: String,
     /// `None` after a failure.
     body: Option<BodyReader<'static>>,
-    progress: Progress,
+    progress: DownloadProgress,
 }
 
 /// Which object is read, as far as the first response says, and how much of it has arrived.
-struct Progress {
+struct DownloadProgress {
     etag: Option<String>,
     length: Option<u64>,
     position: u64,
 }
 
 impl Download {
-    pub(super) fn start(client: Arc<Client>, key: String) -> io::Result<Download> {
-        let response = client.stream(&Request::new(Method::Get, &key), Ok)?;
+    pub(super) fn start(client: Arc<S3Client>, key: String) -> io::Result<Download> {
+        let response = client.stream(&S3Request::new(Method::Get, &key), Ok)?;
         let etag = strong_etag(&response).map(str::to_owned);
-        let progress = Progress { etag, length: response.body().content_length(), position: 0 };
+        let progress =
+            DownloadProgress { etag, length: response.body().content_length(), position: 0 };
         let body = Some(response.into_body().into_reader());
         Ok(Download { client, key, body, progress })
     }
@@ -40,16 +41,16 @@ impl Download {
     /// The first read is a part of the attempt, so only progress earns further retries.
     fn resume(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.body = None;
-        let mut request = Request::new(Method::Get, &self.key);
+        let mut request = S3Request::new(Method::Get, &self.key);
         if self.progress.position > 0 {
             request.headers.insert("range", format!("bytes={}-", self.progress.position));
-            request.retry_time = RETRY_TIME_OF_TRANSFERS;
+            request.retry_budget = TRANSFER_RETRY_BUDGET;
         }
         if let Some(etag) = &self.progress.etag {
             request.headers.insert("if-match", etag.clone());
         }
         self.client.stream(&request, |response| {
-            let mut body = self.progress.remainder(response)?;
+            let mut body = self.progress.remaining_body(response)?;
             let length = self.progress.read(&mut body, buffer)?;
             self.body = Some(body);
             Ok(length)
@@ -69,35 +70,35 @@ impl Read for Download {
     }
 }
 
-impl Progress {
-    fn read(&mut self, body: &mut impl Read, buffer: &mut [u8]) -> Result<usize, Failure> {
+impl DownloadProgress {
+    fn read(&mut self, body: &mut impl Read, buffer: &mut [u8]) -> Result<usize, S3Error> {
         let length = body.read(buffer)?;
         if length == 0 && self.length.is_some_and(|total| self.position < total) {
-            return Err(ended_early());
+            return Err(truncated_error());
         }
         self.position += length as u64;
         Ok(length)
     }
 
     /// The body from the current position on. A server may have ignored `If-Match` or `Range`.
-    fn remainder(&self, response: Response) -> Result<BodyReader<'static>, Failure> {
+    fn remaining_body(&self, response: Response) -> Result<BodyReader<'static>, S3Error> {
         if self.etag.as_deref().zip(strong_etag(&response)).is_some_and(|(old, new)| old != new) {
-            return Err(Failure::permanent("it was replaced during the download"));
+            return Err(S3Error::permanent("it was replaced during the download"));
         }
-        let repeated = first_position(&response).and_then(|first| self.position.checked_sub(first));
-        let repeated =
-            repeated.ok_or_else(|| Failure::permanent("the server sends a wrong range"))?;
+        let overlap = range_start(&response).and_then(|start| self.position.checked_sub(start));
+        let overlap =
+            overlap.ok_or_else(|| S3Error::permanent("the server sends a wrong range"))?;
         let mut body = response.into_body().into_reader();
-        let skipped = io::copy(&mut body.by_ref().take(repeated), &mut io::sink())?;
-        if skipped < repeated {
-            return Err(ended_early());
+        let skipped = io::copy(&mut body.by_ref().take(overlap), &mut io::sink())?;
+        if skipped < overlap {
+            return Err(truncated_error());
         }
         Ok(body)
     }
 }
 
-fn ended_early() -> Failure {
-    Failure::no_answer("the download has ended early")
+fn truncated_error() -> S3Error {
+    S3Error::no_response("the download has ended early")
 }
 
 fn header(response: &Response, name: HeaderName) -> Option<&str> {
@@ -109,7 +110,7 @@ fn strong_etag(response: &Response) -> Option<&str> {
     header(response, ETAG).filter(|etag| !etag.starts_with("W/"))
 }
 
-fn first_position(response: &Response) -> Option<u64> {
+fn range_start(response: &Response) -> Option<u64> {
     match header(response, CONTENT_RANGE) {
         Some(range) => range.strip_prefix("bytes ")?.split('-').next()?.parse().ok(),
         None => (response.status() == StatusCode::OK).then_some(0),
@@ -120,23 +121,23 @@ fn first_position(response: &Response) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn halfway() -> Progress {
-        Progress { etag: Some("same".to_owned()), length: Some(4), position: 2 }
+    fn half_done_progress() -> DownloadProgress {
+        DownloadProgress { etag: Some("same".to_owned()), length: Some(4), position: 2 }
     }
 
-    fn remainder(etag: &str, range: &str, body: &str) -> Option<String> {
-        let head =
+    fn read_remaining(etag: &str, range: &str, body: &str) -> Option<String> {
+        let builder =
             http::Response::builder().status(206).header(ETAG, etag).header(CONTENT_RANGE, range);
-        let response = head.body(ureq::Body::builder().data(body)).unwrap();
-        io::read_to_string(halfway().remainder(response).ok()?).ok()
+        let response = builder.body(ureq::Body::builder().data(body)).unwrap();
+        io::read_to_string(half_done_progress().remaining_body(response).ok()?).ok()
     }
 
     #[test]
-    fn only_the_rest_of_the_same_object_continues_a_download() {
-        assert_eq!(remainder("same", "bytes 2-3/4", "cd").unwrap(), "cd");
-        assert_eq!(remainder("same", "bytes 1-3/4", "bcd").unwrap(), "cd");
-        assert_eq!(remainder("same", "bytes 3-3/4", "d"), None);
-        assert_eq!(remainder("other", "bytes 2-3/4", "cd"), None);
-        assert!(halfway().read(&mut io::empty(), &mut [0]).is_err());
+    fn download_resumes_only_with_same_etag_and_no_gap() {
+        assert_eq!(read_remaining("same", "bytes 2-3/4", "cd").unwrap(), "cd");
+        assert_eq!(read_remaining("same", "bytes 1-3/4", "bcd").unwrap(), "cd");
+        assert_eq!(read_remaining("same", "bytes 3-3/4", "d"), None);
+        assert_eq!(read_remaining("other", "bytes 2-3/4", "cd"), None);
+        assert!(half_done_progress().read(&mut io::empty(), &mut [0]).is_err());
     }
 }

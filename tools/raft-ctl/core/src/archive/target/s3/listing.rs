@@ -4,21 +4,21 @@ use std::io;
 
 use rusty_s3::Method;
 
-use super::client::Client;
-use super::request::Request;
+use super::client::S3Client;
+use super::request::S3Request;
 use super::xml::Document;
 
 /// The limits of one listing. One archiver fills four pages in an hour.
 const MAX_PAGES: usize = 1000;
 const MAX_BYTES: usize = 256 << 20;
 
-struct Page {
+struct ListPage {
     keys: Vec<String>,
     next_token: Option<String>,
 }
 
-impl Page {
-    fn parse(document: &Document<'_>) -> Option<Page> {
+impl ListPage {
+    fn parse(document: &Document<'_>) -> Option<ListPage> {
         if document.root != "ListBucketResult" {
             return None;
         }
@@ -30,18 +30,18 @@ impl Page {
             None => token,
         };
         let files = document.texts("Contents", "Key");
-        let folders = document.texts("CommonPrefixes", "Prefix");
-        Some(Page { keys: files.chain(folders).map(str::to_owned).collect(), next_token })
+        let dirs = document.texts("CommonPrefixes", "Prefix");
+        Some(ListPage { keys: files.chain(dirs).map(str::to_owned).collect(), next_token })
     }
 }
 
 /// The keys of the files and folders directly within a folder.
-pub(super) fn keys(client: &Client, folder_key: &str) -> io::Result<Vec<String>> {
-    let mut request = request(folder_key);
+pub(super) fn list_keys(client: &S3Client, dir_key: &str) -> io::Result<Vec<String>> {
+    let mut request = list_request(dir_key);
     let mut keys = Vec::new();
     let mut bytes = 0;
     for _ in 0..MAX_PAGES {
-        let page = client.ask(&request, |answer| Page::parse(&answer.document?))?;
+        let page = client.fetch(&request, |response| ListPage::parse(&response.document?))?;
         bytes += page.keys.iter().map(|key| size_of::<String>() + key.len()).sum::<usize>();
         if bytes > MAX_BYTES {
             return Err(io::Error::other(format!("the listing has more than {MAX_BYTES} bytes")));
@@ -56,16 +56,19 @@ pub(super) fn keys(client: &Client, folder_key: &str) -> io::Result<Vec<String>>
 }
 
 /// Whether an object of this size exists. Unlike `HEAD`, this needs no permission to read it.
-pub(super) fn has_object(client: &Client, key: &str, bytes: u64) -> io::Result<bool> {
-    client.ask(&request(key), |answer| {
-        let document = answer.document?;
+pub(super) fn has_object(client: &S3Client, key: &str, expected_size: u64) -> io::Result<bool> {
+    client.fetch(&list_request(key), |response| {
+        let document = response.document?;
         let mut objects = document.texts("Contents", "Key").zip(document.texts("Contents", "Size"));
-        Some(objects.any(|(listed, size)| listed == key && size.parse() == Ok(bytes)))
+        Some(
+            objects
+                .any(|(listed_key, size)| listed_key == key && size.parse() == Ok(expected_size)),
+        )
     })
 }
 
-fn request(prefix: &str) -> Request<'_> {
-    let mut request = Request::new(Method::Get, "");
+fn list_request(prefix: &str) -> S3Request<'_> {
+    let mut request = S3Request::new(Method::Get, "");
     request.query.insert("list-type", "2");
     request.query.insert("prefix", prefix);
     request.query.insert("delimiter", "/");
@@ -77,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_a_web_page_nor_a_listing_that_cannot_be_continued_is_a_page() {
+    fn rejects_other_documents_and_truncated_listing_without_token() {
         let truncated = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
         for text in ["<html/>", "<ListAllMyBucketsResult/>", truncated] {
-            assert!(Page::parse(&Document::parse(text).unwrap()).is_none(), "{text}");
+            assert!(ListPage::parse(&Document::parse(text).unwrap()).is_none(), "{text}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! An archive in a bucket of S3. [`failure`] says what the kinds of its errors mean.
+//! An archive in a bucket of S3. [`error`] says what the kinds of its errors mean.
 
 mod client;
 mod download;
-mod failure;
+mod error;
 mod listing;
 mod request;
 mod retry;
 mod settings;
 mod tls;
-mod trust;
 mod upload;
+mod verifier;
 mod xml;
 
 use std::io::{self, Read};
@@ -17,56 +17,56 @@ use std::sync::Arc;
 
 use rusty_s3::Method;
 
-use self::client::Client;
+use self::client::S3Client;
 use self::download::Download;
-use self::request::Request;
-use self::upload::Object;
-use super::{Storage, Upload};
+use self::request::S3Request;
+use self::upload::ObjectUpload;
+use super::{ObjectStore, Upload};
 use crate::error::CliError;
 
-pub(super) struct S3 {
-    client: Arc<Client>,
+pub(super) struct S3Store {
+    client: Arc<S3Client>,
     /// Empty, or with a slash at its end.
     prefix: String,
 }
 
-impl S3 {
+impl S3Store {
     /// Takes the server and the credentials from the environment.
-    pub(super) fn new(bucket_and_prefix: &str) -> Result<S3, CliError> {
+    pub(super) fn new(bucket_and_prefix: &str) -> Result<S3Store, CliError> {
         let (name, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-        let bucket = settings::bucket(name, &settings::variable)?;
-        let prefix = settings::prefix(prefix)?;
-        let credentials = settings::credentials(&settings::variable)?;
-        let trusted = settings::trusted_certificates(&settings::variable)?;
-        let client = Client::new(bucket, credentials, trust::tls_config(trusted));
-        Ok(S3 { client: Arc::new(client), prefix })
+        let bucket = settings::resolve_bucket(name, &settings::env_var)?;
+        let prefix = settings::normalize_prefix(prefix)?;
+        let credentials = settings::credentials(&settings::env_var)?;
+        let trusted = settings::trusted_certificates(&settings::env_var)?;
+        let client = S3Client::new(bucket, credentials, verifier::tls_config(trusted));
+        Ok(S3Store { client: Arc::new(client), prefix })
     }
 
-    fn key(&self, path: &str) -> String {
+    fn object_key(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
 }
 
-impl Storage for S3 {
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let folder_key = self.key(folder);
-        let keys = listing::keys(&self.client, &folder_key)?;
-        let names = keys.iter().filter_map(|key| key.strip_prefix(&folder_key));
+impl ObjectStore for S3Store {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let dir_key = self.object_key(dir);
+        let keys = listing::list_keys(&self.client, &dir_key)?;
+        let names = keys.iter().filter_map(|key| key.strip_prefix(&dir_key));
         // Some tools store an object for the folder itself.
         let names = names.filter(|name| !name.is_empty());
-        Ok(names.map(|name| format!("{folder}{name}")).collect())
+        Ok(names.map(|name| format!("{dir}{name}")).collect())
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn Read>> {
-        Ok(Box::new(Download::start(self.client.clone(), self.key(path))?))
+        Ok(Box::new(Download::start(self.client.clone(), self.object_key(path))?))
     }
 
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
-        Ok(Box::new(Object::new(&self.client, self.key(path))))
+        Ok(Box::new(ObjectUpload::new(&self.client, self.object_key(path))))
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
-        match self.client.execute(&Request::new(Method::Delete, &self.key(path))) {
+        match self.client.execute(&S3Request::new(Method::Delete, &self.object_key(path))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }

@@ -2,49 +2,49 @@
 
 use std::time::Duration;
 
-use super::failure::Cause;
+use super::error::ErrorClass;
 
 /// How long a request is repeated after its first failure.
-pub(super) const RETRY_TIME: Duration = Duration::from_secs(10);
+pub(super) const RETRY_BUDGET: Duration = Duration::from_secs(10);
 
 /// The same in the middle of a transfer, which a failure would waste.
-pub(super) const RETRY_TIME_OF_TRANSFERS: Duration = Duration::from_secs(60);
+pub(super) const TRANSFER_RETRY_BUDGET: Duration = Duration::from_secs(60);
 
 /// How long a server is tried that has never answered. Its address is probably wrong.
-const RETRY_TIME_AT_START: Duration = Duration::from_secs(1);
+const STARTUP_RETRY_BUDGET: Duration = Duration::from_secs(1);
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(3);
+const INITIAL_DELAY: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_secs(3);
 
 /// The retries of one request.
 pub(super) struct Backoff {
-    retry_time: Duration,
+    retry_budget: Duration,
     /// Since the start of the first attempt.
     first_failure: Option<Duration>,
-    longest_pause: Duration,
+    delay_ceiling: Duration,
 }
 
 impl Backoff {
-    pub(super) const fn new(retry_time: Duration) -> Backoff {
-        Backoff { retry_time, first_failure: None, longest_pause: FIRST_PAUSE }
+    pub(super) const fn new(retry_budget: Duration) -> Backoff {
+        Backoff { retry_budget, first_failure: None, delay_ceiling: INITIAL_DELAY }
     }
 
     /// The pause before the next attempt, or `None` to give up. `elapsed` includes all attempts.
-    pub(super) fn pause(
+    pub(super) fn next_delay(
         &mut self,
-        cause: Cause,
+        class: ErrorClass,
         elapsed: Duration,
-        has_answered: bool,
+        has_responded: bool,
     ) -> Option<Duration> {
         let first_failure = *self.first_failure.get_or_insert(elapsed);
-        let limit = match cause {
-            Cause::Permanent(_) => return None,
-            Cause::NoAnswer if !has_answered => RETRY_TIME_AT_START,
-            Cause::NoAnswer | Cause::Transient => first_failure + self.retry_time,
+        let limit = match class {
+            ErrorClass::Permanent(_) => return None,
+            ErrorClass::NoResponse if !has_responded => STARTUP_RETRY_BUDGET,
+            ErrorClass::NoResponse | ErrorClass::Transient => first_failure + self.retry_budget,
         };
-        let pause = rand::random_range(self.longest_pause / 2..=self.longest_pause);
-        self.longest_pause = MAX_PAUSE.min(self.longest_pause * 2);
-        (elapsed < limit).then_some(pause)
+        let delay = rand::random_range(self.delay_ceiling / 2..=self.delay_ceiling);
+        self.delay_ceiling = MAX_DELAY.min(self.delay_ceiling * 2);
+        (elapsed < limit).then_some(delay)
     }
 }
 
@@ -53,28 +53,32 @@ mod tests {
     use super::*;
 
     /// The pauses if each attempt fails after this time.
-    fn pauses(cause: Cause, attempt: Duration, has_answered: bool) -> Vec<Duration> {
-        let mut backoff = Backoff::new(RETRY_TIME);
-        let mut elapsed = attempt;
-        let mut pauses = Vec::new();
-        while let Some(pause) = backoff.pause(cause, elapsed, has_answered) {
-            elapsed += pause + attempt;
-            pauses.push(pause);
+    fn collect_delays(
+        class: ErrorClass,
+        attempt_duration: Duration,
+        has_responded: bool,
+    ) -> Vec<Duration> {
+        let mut backoff = Backoff::new(RETRY_BUDGET);
+        let mut elapsed = attempt_duration;
+        let mut delays = Vec::new();
+        while let Some(delay) = backoff.next_delay(class, elapsed, has_responded) {
+            elapsed += delay + attempt_duration;
+            delays.push(delay);
         }
-        pauses
+        delays
     }
 
     #[test]
-    fn pauses_grow_differ_and_end() {
-        let first = pauses(Cause::Transient, Duration::ZERO, true);
-        assert!((8..=11).contains(&first.len()), "{first:?}");
-        assert!(first.iter().sum::<Duration>() >= RETRY_TIME);
-        assert_ne!(first, pauses(Cause::Transient, Duration::ZERO, true));
+    fn delays_grow_with_jitter_until_budget_is_spent() {
+        let delays = collect_delays(ErrorClass::Transient, Duration::ZERO, true);
+        assert!((8..=11).contains(&delays.len()), "{delays:?}");
+        assert!(delays.iter().sum::<Duration>() >= RETRY_BUDGET);
+        assert_ne!(delays, collect_delays(ErrorClass::Transient, Duration::ZERO, true));
     }
 
     #[test]
-    fn a_timeout_is_retried_once_unless_the_server_has_never_answered() {
-        assert_eq!(pauses(Cause::NoAnswer, RETRY_TIME * 2, true).len(), 1);
-        assert_eq!(pauses(Cause::NoAnswer, RETRY_TIME * 2, false).len(), 0);
+    fn timeout_is_retried_once_unless_server_never_responded() {
+        assert_eq!(collect_delays(ErrorClass::NoResponse, RETRY_BUDGET * 2, true).len(), 1);
+        assert_eq!(collect_delays(ErrorClass::NoResponse, RETRY_BUDGET * 2, false).len(), 0);
     }
 }

@@ -26,18 +26,18 @@ impl<Plain: Transport> Connector<Plain> for TlsConnector {
     fn connect(
         &self,
         details: &ConnectionDetails<'_>,
-        plain: Option<Plain>,
+        transport: Option<Plain>,
     ) -> Result<Option<Self::Out>, Error> {
-        let plain = plain.ok_or(Error::ConnectionFailed)?;
+        let transport = transport.ok_or(Error::ConnectionFailed)?;
         if !details.needs_tls() {
-            return Ok(Some(Either::A(plain)));
+            return Ok(Some(Either::A(transport)));
         }
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| Error::Tls("no certificate can name the server's host"))?;
         let mut connection = ClientConnection::new(self.0.clone(), name)
             .map_err(|error| Error::Other(error.into()))?;
-        let mut socket = TransportAdapter::new(plain, details.current_time.clone());
+        let mut socket = TransportAdapter::new(transport, details.current_time.clone());
         socket.set_timeout(details.timeout);
         connection.complete_io(&mut socket)?;
         let config = details.config;

@@ -5,18 +5,18 @@ use std::io::{self, Write};
 use http::header::ETAG;
 use rusty_s3::Method;
 
-use super::client::Client;
-use super::request::Request;
+use super::client::S3Client;
+use super::request::S3Request;
 use super::{Upload, listing, xml};
 
 /// One part is in memory at a time. S3 takes at most so many parts, which limits a base to 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: usize = 10_000;
 
-pub(super) struct Object<'a> {
-    client: &'a Client,
+pub(super) struct ObjectUpload<'a> {
+    client: &'a S3Client,
     key: String,
-    unsent: Vec<u8>,
+    buffer: Vec<u8>,
     sent_bytes: u64,
     /// Set while a multipart upload is under way.
     upload_id: Option<String>,
@@ -24,12 +24,12 @@ pub(super) struct Object<'a> {
     etags: Vec<String>,
 }
 
-impl Object<'_> {
-    pub(super) const fn new(client: &Client, key: String) -> Object<'_> {
-        Object {
+impl ObjectUpload<'_> {
+    pub(super) const fn new(client: &S3Client, key: String) -> ObjectUpload<'_> {
+        ObjectUpload {
             client,
             key,
-            unsent: Vec::new(),
+            buffer: Vec::new(),
             sent_bytes: 0,
             upload_id: None,
             etags: Vec::new(),
@@ -37,47 +37,47 @@ impl Object<'_> {
     }
 
     /// Returns the id of the multipart upload, which it begins if there is none.
-    fn multipart_upload(&mut self) -> io::Result<String> {
+    fn ensure_multipart_upload(&mut self) -> io::Result<String> {
         if let Some(id) = &self.upload_id {
             return Ok(id.clone());
         }
-        let mut request = Request::post(&self.key, "");
+        let mut request = S3Request::post(&self.key, "");
         request.query.insert("uploads", "");
         let id = self
             .client
-            .ask(&request, |answer| answer.document?.field("UploadId").map(str::to_owned))?;
+            .fetch(&request, |response| response.document?.field("UploadId").map(str::to_owned))?;
         self.upload_id = Some(id.clone());
         Ok(id)
     }
 
     fn send_part(&mut self) -> io::Result<()> {
-        let number = self.etags.len() + 1;
-        if number > MAX_PARTS {
+        let part_number = self.etags.len() + 1;
+        if part_number > MAX_PARTS {
             return Err(io::Error::other(format!("it has more than {MAX_PARTS} parts")));
         }
-        let id = self.multipart_upload()?;
-        let mut request = Request::put(&self.key, &self.unsent).within_upload(&id);
-        request.query.insert("partNumber", number.to_string());
-        let etag = self
-            .client
-            .ask(&request, |answer| answer.headers.get(ETAG)?.to_str().ok().map(str::to_owned))?;
+        let id = self.ensure_multipart_upload()?;
+        let mut request = S3Request::put(&self.key, &self.buffer).with_upload_id(&id);
+        request.query.insert("partNumber", part_number.to_string());
+        let etag = self.client.fetch(&request, |response| {
+            response.headers.get(ETAG)?.to_str().ok().map(str::to_owned)
+        })?;
         self.etags.push(etag);
-        self.sent_bytes += self.unsent.len() as u64;
-        self.unsent.clear();
+        self.sent_bytes += self.buffer.len() as u64;
+        self.buffer.clear();
         Ok(())
     }
 
-    fn join_parts(&mut self) -> io::Result<()> {
-        let id = self.multipart_upload()?;
-        let body = list_of_parts(&self.etags);
-        let mut request = Request::post(&self.key, &body).within_upload(&id);
+    fn complete_multipart_upload(&mut self) -> io::Result<()> {
+        let id = self.ensure_multipart_upload()?;
+        let body = completion_xml(&self.etags);
+        let mut request = S3Request::post(&self.key, &body).with_upload_id(&id);
         request.headers.insert("content-type", "application/xml");
-        let joined = self.client.ask(&request, |answer| {
-            (answer.document?.root == "CompleteMultipartUploadResult").then_some(())
+        let result = self.client.fetch(&request, |response| {
+            (response.document?.root == "CompleteMultipartUploadResult").then_some(())
         });
         // If the answer to a successful attempt was lost, the next one finds no such upload.
-        if joined.is_err() && !self.is_stored() {
-            return joined;
+        if result.is_err() && !self.is_stored() {
+            return result;
         }
         self.upload_id = None;
         Ok(())
@@ -89,13 +89,13 @@ impl Object<'_> {
     }
 }
 
-impl Write for Object<'_> {
+impl Write for ObjectUpload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unsent.len() == PART_BYTES && !bytes.is_empty() {
+        if self.buffer.len() == PART_BYTES && !bytes.is_empty() {
             self.send_part()?;
         }
-        let length = bytes.len().min(PART_BYTES - self.unsent.len());
-        self.unsent.extend_from_slice(&bytes[..length]);
+        let length = bytes.len().min(PART_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..length]);
         Ok(length)
     }
 
@@ -104,31 +104,31 @@ impl Write for Object<'_> {
     }
 }
 
-impl Upload for Object<'_> {
+impl Upload for ObjectUpload<'_> {
     fn finish(mut self: Box<Self>) -> io::Result<()> {
         if self.etags.is_empty() {
-            return self.client.execute(&Request::put(&self.key, &self.unsent));
+            return self.client.execute(&S3Request::put(&self.key, &self.buffer));
         }
         self.send_part()?;
-        self.join_parts()
+        self.complete_multipart_upload()
     }
 }
 
-impl Drop for Object<'_> {
+impl Drop for ObjectUpload<'_> {
     fn drop(&mut self) {
         let Some(id) = &self.upload_id else { return };
-        let mut request = Request::new(Method::Delete, &self.key);
+        let mut request = S3Request::new(Method::Delete, &self.key);
         request.query.insert("uploadId", id);
         // If this fails, too, the parts take space until a rule of the bucket removes them.
         let _ = self.client.execute(&request);
     }
 }
 
-fn list_of_parts(etags: &[String]) -> String {
+fn completion_xml(etags: &[String]) -> String {
     let mut parts = String::new();
-    for (number, etag) in (1..).zip(etags) {
+    for (part_number, etag) in (1..).zip(etags) {
         let etag = xml::escape(etag);
-        parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
+        parts += &format!("<Part><PartNumber>{part_number}</PartNumber><ETag>{etag}</ETag></Part>");
     }
     format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>")
 }

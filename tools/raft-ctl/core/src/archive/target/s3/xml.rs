@@ -19,27 +19,27 @@ struct Element<'a> {
 impl<'a> Document<'a> {
     /// `None` unless the text is a complete document.
     pub(super) fn parse(text: &'a str) -> Option<Document<'a>> {
-        let mut open: Vec<Element<'a>> = Vec::new();
+        let mut stack: Vec<Element<'a>> = Vec::new();
         let mut elements = Vec::new();
         // A busy server sends spaces to keep the connection alive.
         for token in Tokenizer::from(text.trim_start()) {
             match token.ok()? {
-                _ if open.len() + elements.len() > MAX_ELEMENTS => return None,
+                _ if stack.len() + elements.len() > MAX_ELEMENTS => return None,
                 Token::ElementStart { local, .. } => {
-                    let parent = open.last().map_or("", |parent| parent.name);
-                    open.push(Element { parent, name: local.as_str(), text: String::new() });
+                    let parent = stack.last().map_or("", |parent| parent.name);
+                    stack.push(Element { parent, name: local.as_str(), text: String::new() });
                 }
-                Token::Text { text } => open.last_mut()?.text.push_str(&unescape(&text)),
-                Token::Cdata { text, .. } => open.last_mut()?.text.push_str(&text),
-                Token::ElementEnd { end: ElementEnd::Empty, .. } => elements.push(open.pop()?),
+                Token::Text { text } => stack.last_mut()?.text.push_str(&unescape(&text)),
+                Token::Cdata { text, .. } => stack.last_mut()?.text.push_str(&text),
+                Token::ElementEnd { end: ElementEnd::Empty, .. } => elements.push(stack.pop()?),
                 Token::ElementEnd { end: ElementEnd::Close(_, name), .. } => {
-                    elements.push(open.pop_if(|element| element.name == name.as_str())?);
+                    elements.push(stack.pop_if(|element| element.name == name.as_str())?);
                 }
                 _ => {}
             }
         }
         let root = elements.pop()?.name;
-        open.is_empty().then_some(Document { root, elements })
+        stack.is_empty().then_some(Document { root, elements })
     }
 
     /// The texts of all elements with this name and parent, in order.
@@ -64,18 +64,18 @@ pub(super) fn escape(text: &str) -> String {
 
 /// Keeps an invalid reference as it is, so that a foreign key with a control character fails no listing.
 fn unescape(mut text: &str) -> String {
-    let mut plain = String::new();
+    let mut unescaped = String::new();
     while let Some(start) = text.find('&') {
         let mut stream = Stream::from(&text[start..]);
-        let (letter, length) = match stream.try_consume_reference() {
-            Some(Reference::Char(letter)) => (letter, stream.pos()),
+        let (ch, length) = match stream.try_consume_reference() {
+            Some(Reference::Char(ch)) => (ch, stream.pos()),
             _ => ('&', 1),
         };
-        plain.push_str(&text[..start]);
-        plain.push(letter);
+        unescaped.push_str(&text[..start]);
+        unescaped.push(ch);
         text = &text[start + length..];
     }
-    plain + text
+    unescaped + text
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_found_however_it_is_written() {
+    fn field_lookup_handles_namespaces_entities_and_cdata() {
         for text in [
             "<R><Other><Id>no</Id></Other><Id>a&amp;b</Id></R>",
             " \n<?xml version='1.0' standalone='yes'?> \n<R xmlns='any'>\n <Id>a&#38;b</Id>\n</R>\n",
@@ -96,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_huge_document_is_refused() {
-        let whole = "<R><A>a</A><B/></R>";
-        for length in 0..whole.len() {
-            assert!(Document::parse(&whole[..length]).is_none(), "{length}");
+    fn truncated_or_oversized_document_is_rejected() {
+        let xml = "<R><A>a</A><B/></R>";
+        for length in 0..xml.len() {
+            assert!(Document::parse(&xml[..length]).is_none(), "{length}");
         }
         assert!(Document::parse("<R><A></R></A>").is_none());
         assert!(Document::parse(&format!("<R>{}</R>", "<A/>".repeat(MAX_ELEMENTS))).is_none());

@@ -1,18 +1,18 @@
 //! What the archiver prints.
 
 use raft_archive::WallTime;
-use raft_archive::archiver::{Event, Settings};
+use raft_archive::archiver::{ArchiverConfig, ArchiverEvent};
 use serde::Serialize;
 
 use crate::archive::wall_time;
 use crate::error::CliError;
 use crate::output::{self, BAD, Output, Seconds, VERSION, styled};
 
-pub(super) struct Printer<'a>(pub(super) &'a Settings);
+pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-enum Fields {
+enum EventFields {
     Following { after_index: Option<u64>, keep_seconds: Seconds, base_interval_seconds: Seconds },
     Base { index: u64, bytes: u64 },
     Gap { first_index: u64, last_index: u64, from: WallTime },
@@ -24,85 +24,95 @@ enum Fields {
 }
 
 #[derive(Serialize)]
-struct EventObject {
+struct EventJson {
     v: u32,
     time: WallTime,
     #[serde(flatten)]
-    fields: Fields,
+    fields: EventFields,
 }
 
-impl Printer<'_> {
-    pub(super) fn print(&self, event: Event, out: &mut Output) -> Result<(), CliError> {
+impl EventPrinter<'_> {
+    pub(super) fn print(&self, event: ArchiverEvent, out: &mut Output) -> Result<(), CliError> {
         let time = wall_time();
         match out.is_json() {
-            true => out.json(&EventObject { v: VERSION, time, fields: self.fields(event) })?,
-            false => out.line(format!("{time} {}", self.text(event)))?,
+            true => {
+                out.print_json(&EventJson { v: VERSION, time, fields: self.json_fields(event) })?
+            }
+            false => out.print_line(format!("{time} {}", self.format_event(event)))?,
         }
         out.flush()
     }
 
-    fn fields(&self, event: Event) -> Fields {
+    fn json_fields(&self, event: ArchiverEvent) -> EventFields {
         match event {
-            Event::Following { after } => Fields::Following {
+            ArchiverEvent::Started { after } => EventFields::Following {
                 after_index: after.map(|index| index.0),
-                keep_seconds: Seconds(self.0.keep),
-                base_interval_seconds: Seconds(self.0.base_interval),
+                keep_seconds: Seconds(self.0.retention_period),
+                base_interval_seconds: Seconds(self.0.full_backup_interval),
             },
-            Event::CaughtUp => Fields::CaughtUp,
-            Event::Base { index, bytes } => Fields::Base { index: index.0, bytes },
-            Event::Gap { first, last, from } => {
-                Fields::Gap { first_index: first.0, last_index: last.0, from }
+            ArchiverEvent::CaughtUp => EventFields::CaughtUp,
+            ArchiverEvent::FullBackupStored { index, bytes } => {
+                EventFields::Base { index: index.0, bytes }
             }
-            Event::Expired { files, oldest } => Fields::Expired { files, oldest },
-            Event::Missing { after } => Fields::Missing { after_index: after.map(|index| index.0) },
-            Event::Mended { first, last } => {
-                Fields::Mended { first_index: first.0, last_index: last.0 }
+            ArchiverEvent::Gap { first, last, from } => {
+                EventFields::Gap { first_index: first.0, last_index: last.0, from }
             }
-            Event::RolledBack { lost, timeline } => {
-                Fields::RolledBack { lost_index: lost.0, timeline }
+            ArchiverEvent::Expired { files, oldest } => EventFields::Expired { files, oldest },
+            ArchiverEvent::Missing { after } => {
+                EventFields::Missing { after_index: after.map(|index| index.0) }
+            }
+            ArchiverEvent::Repaired { first, last } => {
+                EventFields::Mended { first_index: first.0, last_index: last.0 }
+            }
+            ArchiverEvent::RolledBack { lost, timeline } => {
+                EventFields::RolledBack { lost_index: lost.0, timeline }
             }
         }
     }
 
-    fn text(&self, event: Event) -> String {
-        let alarm = |label| styled(BAD, label);
+    fn format_event(&self, event: ArchiverEvent) -> String {
+        let highlight = |label| styled(BAD, label);
         match event {
-            Event::Following { after } => {
+            ArchiverEvent::Started { after } => {
                 let start = match after {
                     Some(index) => format!("continuing after entry {index}"),
                     None => "beginning a new archive".to_owned(),
                 };
-                let [keep, interval] = [self.0.keep, self.0.base_interval].map(output::duration);
-                format!("{start}; keeping {keep}, with a base every {interval}")
+                let [retention, interval] = [self.0.retention_period, self.0.full_backup_interval]
+                    .map(output::format_duration);
+                format!("{start}; keeping {retention}, with a base every {interval}")
             }
-            Event::Base { index, bytes } => {
-                format!("stored a base at entry {index}: {}", output::bytes(bytes))
+            ArchiverEvent::FullBackupStored { index, bytes } => {
+                format!("stored a base at entry {index}: {}", output::format_bytes(bytes))
             }
-            Event::Gap { first, last, from } => format!(
-                "{} entries {first} to {last} are skipped, because the nodes have discarded them or \
-                 were recovered, or the target was full. No moment between {from} and the next base can be restored",
-                alarm("gap:")
+            ArchiverEvent::Gap { first, last, from } => format!(
+                "{} entries {first} to {last} are skipped, because the nodes have discarded them \
+                 or were recovered, or the target was full. No moment between {from} and the next \
+                 base can be restored",
+                highlight("gap:")
             ),
-            Event::Expired { files, oldest } => {
-                let files = output::counted(files, "expired file", "expired files");
+            ArchiverEvent::Expired { files, oldest } => {
+                let files = output::pluralize(files, "expired file", "expired files");
                 format!("deleted {files}; the archive begins at {oldest}")
             }
-            Event::Missing { after: Some(index) } => format!(
+            ArchiverEvent::Missing { after: Some(index) } => format!(
                 "{} the target has lost entries after {index}; fetching them again, or else storing a base",
-                alarm("missing:")
+                highlight("missing:")
             ),
-            Event::Missing { after: None } => {
+            ArchiverEvent::Missing { after: None } => {
                 format!(
                     "{} the target has lost all bases, so nothing can be restored",
-                    alarm("missing:")
+                    highlight("missing:")
                 )
             }
-            Event::CaughtUp => "the present can be restored again".to_owned(),
-            Event::Mended { first, last } => format!("stored entries {first} to {last} again"),
-            Event::RolledBack { lost, timeline } => format!(
-                "{} the nodes have lost the archived entry {lost}. Beginning timeline {timeline}; the \
-                 earlier one can be restored until it expires",
-                alarm("rolled back:")
+            ArchiverEvent::CaughtUp => "the present can be restored again".to_owned(),
+            ArchiverEvent::Repaired { first, last } => {
+                format!("stored entries {first} to {last} again")
+            }
+            ArchiverEvent::RolledBack { lost, timeline } => format!(
+                "{} the nodes have lost the archived entry {lost}. Beginning timeline {timeline}; \
+                 the earlier one can be restored until it expires",
+                highlight("rolled back:")
             ),
         }
     }

@@ -5,38 +5,38 @@ use std::time::{Duration, Instant};
 
 use raft_client::Client;
 use raft_model::NodeId;
-use raft_wire::{LogPart, LogQuestion, PeerReport, StatusReply};
+use raft_wire::{LogPage, LogRequest, PeerReport, StatusReply};
 
-use crate::commands::nodes::{MAX_ANSWER_TIME, Node, Nodes};
+use crate::commands::cluster_status::{ClusterStatus, QueriedNode, STATUS_POLL_TIMEOUT};
 use crate::context::Context;
 
 /// A follower that is further from the leader is probably in another region.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(25);
 
 /// For so long after a follower has failed, the leader sends all entries.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 
-pub(super) struct Followers {
+pub(super) struct FollowerReader {
     /// Each one connects at its first request.
     clients: BTreeMap<NodeId, Client>,
     /// The one to ask in this round.
-    chosen: Option<NodeId>,
+    selected: Option<NodeId>,
     failed_at: Option<Instant>,
 }
 
-impl Followers {
-    pub(super) fn new(nodes: &Nodes, context: &Context) -> Followers {
-        let with_client = |node: &Node| {
-            Some((node.id()?, context.direct_client(&node.endpoint, MAX_ANSWER_TIME)))
+impl FollowerReader {
+    pub(super) fn new(nodes: &ClusterStatus, context: &Context) -> FollowerReader {
+        let id_and_client = |node: &QueriedNode| {
+            Some((node.id()?, context.direct_client(&node.endpoint, STATUS_POLL_TIMEOUT)))
         };
-        let clients = nodes.nodes.iter().filter_map(with_client).collect();
-        Followers { clients, chosen: None, failed_at: None }
+        let clients = nodes.nodes.iter().filter_map(id_and_client).collect();
+        FollowerReader { clients, selected: None, failed_at: None }
     }
 
     /// Chooses the nearest follower that has stored all that the leader has applied.
-    pub(super) fn choose(&mut self, leader: &StatusReply) {
-        self.chosen = None;
-        if self.failed_at.is_some_and(|failed_at| failed_at.elapsed() < PAUSE_AFTER_FAILURE) {
+    pub(super) fn select_follower(&mut self, leader: &StatusReply) {
+        self.selected = None;
+        if self.failed_at.is_some_and(|failed_at| failed_at.elapsed() < FAILURE_BACKOFF) {
             return;
         }
         let is_suitable = |peer: &&PeerReport| {
@@ -49,18 +49,18 @@ impl Followers {
         let Some(client) = self.clients.get_mut(&member.id) else { return };
         // A node of another cluster may have taken its address.
         match client.status() {
-            Ok(status) if status.node == *member => self.chosen = Some(member.id),
+            Ok(status) if status.node == *member => self.selected = Some(member.id),
             _ => self.failed_at = Some(Instant::now()),
         }
     }
 
     /// `None` if the leader must be asked.
-    pub(super) fn log(&mut self, question: LogQuestion) -> Option<LogPart> {
-        let answer = self.clients.get_mut(&self.chosen?)?.log(question);
-        if answer.is_err() {
-            self.chosen = None;
+    pub(super) fn read_log(&mut self, request: LogRequest) -> Option<LogPage> {
+        let response = self.clients.get_mut(&self.selected?)?.log(request);
+        if response.is_err() {
+            self.selected = None;
             self.failed_at = Some(Instant::now());
         }
-        answer.ok().filter(|part| !part.entries.is_empty())
+        response.ok().filter(|page| !page.entries.is_empty())
     }
 }

@@ -1,26 +1,26 @@
 //! `backup follow` and `backup base`: run the tasks of the [archiver](raft_archive::archiver) on threads.
 
-mod cluster;
+mod cluster_io;
 mod events;
 mod followers;
 mod leader;
-mod reports;
+mod status;
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_archive::archiver::{Archiver, Event, Settings};
-use raft_archive::{BASES, Error, Timeline};
-use raft_ctl_args::{FollowArgs, WriteArgs};
+use raft_archive::archiver::{Archiver, ArchiverConfig, ArchiverEvent};
+use raft_archive::{ArchiveError, FULL_BACKUP_DIR, Timeline};
+use raft_ctl_args::{ArchiveWriteArgs, FollowArgs};
 
-use self::cluster::Cluster;
-use self::events::Printer;
-use self::leader::Leader;
-pub use self::reports::archive_age;
-use crate::archive::{Recipients, target_at};
-use crate::commands::nodes::Nodes;
+use self::cluster_io::ClusterIo;
+use self::events::EventPrinter;
+use self::leader::LeaderClient;
+pub use self::status::archive_age;
+use crate::archive::{Recipients, open_target};
+use crate::commands::cluster_status::ClusterStatus;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -28,135 +28,143 @@ use crate::output::{self, Output};
 use crate::signals;
 
 /// `backup base` stores entries only so that none is missing before its base.
-const ONE_BASE: Settings = Settings {
+const ONE_SHOT_CONFIG: ArchiverConfig = ArchiverConfig {
     interval: Duration::from_secs(1),
-    base_interval: Duration::MAX,
-    keep: Duration::MAX,
-    merged_files: 0,
-    keys: None,
+    full_backup_interval: Duration::MAX,
+    retention_period: Duration::MAX,
+    files_per_merge: 0,
+    key_set: None,
     allows_plaintext: false,
     id: 0,
 };
 
 /// An archiver, and the channel to the main thread, which prints events and exits at an error.
-struct Running {
+struct ArchiverHandle {
     archiver: Arc<Archiver>,
-    sender: Sender<Result<Event, Error>>,
-    receiver: Receiver<Result<Event, Error>>,
+    event_tx: Sender<Result<ArchiverEvent, ArchiveError>>,
+    event_rx: Receiver<Result<ArchiverEvent, ArchiveError>>,
 }
 
 pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Result<Exit, CliError> {
-    let settings = Settings {
+    let config = ArchiverConfig {
         interval: args.interval,
-        base_interval: args.base_interval,
-        keep: args.keep.time,
-        merged_files: args.merge.into(),
+        full_backup_interval: args.base_interval,
+        retention_period: args.keep.duration,
+        files_per_merge: args.merge.into(),
         id: rand::random(),
-        ..ONE_BASE
+        ..ONE_SHOT_CONFIG
     };
-    warn_of_retention(args);
+    warn_about_retention(args);
     // The process may end at any moment, since a file appears only when it is whole.
-    signals::end_is_success()?;
-    let running = Running::start(&args.archive, settings, &context)?;
-    let first = running.next_event()?;
-    if first == (Event::Following { after: None })
-        && archive_age(&Nodes::ask(&context), &context).is_some()
+    signals::exit_successfully_on_signal()?;
+    let handle = ArchiverHandle::start(&args.archive, config, &context)?;
+    let first_event = handle.next_event()?;
+    if first_event == (ArchiverEvent::Started { after: None })
+        && archive_age(&ClusterStatus::query(&context), &context).is_some()
     {
-        running.archiver.expect_base();
+        handle.archiver.expect_full_backup();
         log::warn!(
             "the nodes know of an archive, but TARGET is empty: if it was there, check its mount"
         );
     }
     for task in Archiver::TASKS {
-        running.spawn(move |archiver| Err(task(archiver)));
+        handle.spawn_task(move |archiver| Err(task(archiver)));
     }
-    let mut event = first;
+    let mut event = first_event;
     loop {
         // A backup must not end because nobody reads its output.
-        let _ = Printer(&settings).print(event, out);
-        event = running.next_event()?;
+        let _ = EventPrinter(&config).print(event, out);
+        event = handle.next_event()?;
     }
 }
 
-pub(super) fn store_base(
-    args: &WriteArgs,
+pub(super) fn run_full_backup(
+    args: &ArchiveWriteArgs,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     // A mistyped TARGET must not look like a mended archive.
-    Timeline::read_all(&target_at(&args.place.target)?)?;
+    Timeline::read_all(&open_target(&args.place.target)?)?;
     // The archiver would wait for a cluster that is down.
-    Leader::find(context)?;
-    let running = Running::start(args, ONE_BASE, context)?;
-    running.spawn(|archiver| Err(archiver.store_entries()));
-    let storing = running.spawn(Archiver::store_base);
-    let printer = Printer(&ONE_BASE);
-    let base = loop {
-        match running.next_event()? {
-            Event::Following { .. } => {}
-            base @ Event::Base { .. } => break base,
+    LeaderClient::find(context)?;
+    let handle = ArchiverHandle::start(args, ONE_SHOT_CONFIG, context)?;
+    handle.spawn_task(|archiver| Err(archiver.ship_log()));
+    let backup_thread = handle.spawn_task(Archiver::store_full_backup);
+    let printer = EventPrinter(&ONE_SHOT_CONFIG);
+    let backup_event = loop {
+        match handle.next_event()? {
+            ArchiverEvent::Started { .. } => {}
+            backup_event @ ArchiverEvent::FullBackupStored { .. } => break backup_event,
             other => printer.print(other, out)?,
         }
     };
     // After that event, the task still checks that the target lists the base.
-    storing.join().expect("a task doesn't panic");
-    for event in running.receiver.try_iter() {
+    backup_thread.join().expect("a task doesn't panic");
+    for event in handle.event_rx.try_iter() {
         printer.print(event?, out)?;
     }
-    printer.print(base, out)?;
-    Ok(Exit::Done)
+    printer.print(backup_event, out)?;
+    Ok(Exit::Success)
 }
 
-fn warn_of_retention(args: &FollowArgs) {
-    let keep = output::duration(args.keep.time);
+fn warn_about_retention(args: &FollowArgs) {
+    let retention = output::format_duration(args.keep.duration);
     if args.keep.is_ambiguous {
         log::warn!(
-            "the M of --keep may mean minutes or months, so the archive keeps {keep}: write m or d"
+            "the M of --keep may mean minutes or months, so the archive keeps {retention}: \
+             write m or d"
         );
     }
-    if args.keep.time < args.base_interval {
-        let interval = output::duration(args.base_interval);
+    if args.keep.duration < args.base_interval {
+        let interval = output::format_duration(args.base_interval);
         log::warn!(
-            "--keep is {keep}, less than the --base-interval of {interval}: soon after each base, \
-             nothing before it can be restored"
+            "--keep is {retention}, less than the --base-interval of {interval}: soon after each \
+             base, nothing before it can be restored"
         );
     }
 }
 
-impl Running {
-    fn start(args: &WriteArgs, settings: Settings, context: &Context) -> Result<Running, CliError> {
-        if context.global.dry_run || context.fixed {
+impl ArchiverHandle {
+    fn start(
+        args: &ArchiveWriteArgs,
+        config: ArchiverConfig,
+        context: &Context,
+    ) -> Result<ArchiverHandle, CliError> {
+        if context.global.dry_run || context.fixed_endpoints {
             return Err(CliError::usage(
                 "this command works neither with --dry-run nor with --node",
             ));
         }
         let recipients = Recipients::parse(&args.recipient)?;
-        let settings =
-            Settings { keys: recipients.id, allows_plaintext: args.allow_plaintext, ..settings };
-        let target = target_at(&args.place.target)?;
+        let config = ArchiverConfig {
+            key_set: recipients.id,
+            allows_plaintext: args.allow_plaintext,
+            ..config
+        };
+        let target = open_target(&args.place.target)?;
         // A target that fails from the start is probably a mistake, so that ends the command.
-        target.names_in(BASES)?;
-        let (sender, receiver) = channel();
-        let cluster = Cluster::new(context.clone(), recipients, sender.clone());
-        let archiver = Arc::new(Archiver::start(Box::new(cluster), target, settings)?);
-        Ok(Running { archiver, sender, receiver })
+        target.list_files(FULL_BACKUP_DIR)?;
+        let (event_tx, event_rx) = channel();
+        let io = ClusterIo::new(context.clone(), recipients, event_tx.clone());
+        let archiver = Arc::new(Archiver::start(Box::new(io), target, config)?);
+        Ok(ArchiverHandle { archiver, event_tx, event_rx })
     }
 
-    fn spawn(
+    fn spawn_task(
         &self,
-        task: impl FnOnce(&Archiver) -> Result<(), Error> + Send + 'static,
+        task: impl FnOnce(&Archiver) -> Result<(), ArchiveError> + Send + 'static,
     ) -> JoinHandle<()> {
         let archiver = Arc::clone(&self.archiver);
-        let sender = self.sender.clone();
+        let event_tx = self.event_tx.clone();
         thread::spawn(move || {
             if let Err(error) = task(&archiver) {
                 // Without a receiver, the command is ending anyway.
-                let _ = sender.send(Err(error));
+                let _ = event_tx.send(Err(error));
             }
         })
     }
 
-    fn next_event(&self) -> Result<Event, Error> {
-        self.receiver.recv().expect("it has a sender itself")
+    fn next_event(&self) -> Result<ArchiverEvent, ArchiveError> {
+        self.event_rx.recv().expect("it has a sender itself")
     }
 }

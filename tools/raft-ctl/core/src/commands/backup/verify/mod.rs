@@ -1,162 +1,179 @@
 //! `backup verify`: says what is wrong with an archive, what can still be restored, and what to do.
 
-mod files;
+mod verifier;
 
 use std::collections::BTreeSet;
 
-use raft_archive::{Error, Finding, Flaw, Kind, Name, Timeline, WallTime};
-use raft_ctl_args::VerifyArchiveArgs;
+use raft_archive::{
+    ArchiveError, FileError, FileErrorKind, FileKind, FileName, Timeline, WallTime,
+};
+use raft_ctl_args::BackupVerifyArgs;
 use serde::Serialize;
 
 use super::Archive;
-use super::ls::{self, PeriodObject};
-use super::machine::ReplayMachine;
-use crate::archive::ADD_KEYS;
+use super::ls::{self, RecoveryWindowJson};
+use super::replay_machine::ReplayMachine;
+use crate::archive::MISSING_KEY_HINT;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, styled};
 
 /// With the wrong key, every file is a finding.
-const MAX_SHOWN_FINDINGS: usize = 100;
+const MAX_PRINTED_ERRORS: usize = 100;
 
 #[derive(Default, Serialize)]
-struct VerifyObject {
+struct VerifyJson {
     v: u32,
     verdict: &'static str,
     files: usize,
     matched_hashes: u64,
-    findings: Vec<FindingObject>,
+    findings: Vec<FindingJson>,
     /// What can be restored without the bad files.
-    periods: Vec<PeriodObject>,
+    periods: Vec<RecoveryWindowJson>,
 }
 
 #[derive(Serialize)]
-struct FindingObject {
+struct FindingJson {
     kind: &'static str,
     file: String,
     message: String,
     remedy: String,
 }
 
-pub(super) fn run(args: &VerifyArchiveArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, CliError> {
     let Archive { mut timelines, identities } = Archive::open(&args.archive)?;
     if let Some(since) = args.since {
-        forget_before(&mut timelines, WallTime::from(since));
+        remove_before(&mut timelines, WallTime::from(since));
     }
-    let mut verified = VerifyObject { v: VERSION, ..VerifyObject::default() };
+    let mut report = VerifyJson { v: VERSION, ..VerifyJson::default() };
     // The newest comes first, since its last good base makes up for all bad files before it.
-    let mut good_base = None;
+    let mut newest_good_backup = None;
     for (age, timeline) in timelines.iter().rev().enumerate() {
         let machine = ReplayMachine::start(args.machine.program.as_deref(), &identities)?;
-        let mut result = files::check(timeline, &identities, machine)?;
-        result.findings.retain(|finding| age == 0 || finding.kind != Flaw::Overdue);
-        good_base =
-            good_base.or(result.restorable.bases.last().map(|base| (timeline.number(), *base)));
-        let findings =
-            result.findings.into_iter().map(|finding| describe(finding, timeline, good_base));
-        verified.findings.extend(findings);
-        verified.periods.splice(..0, ls::periods(&result.restorable, timeline.number()));
-        verified.files += timeline.catalog.bases.len() + timeline.catalog.logs.len();
-        verified.matched_hashes += result.matched_hashes;
-        warn(timeline);
+        let mut result = verifier::verify_timeline(timeline, &identities, machine)?;
+        result.file_errors.retain(|error| age == 0 || error.kind != FileErrorKind::Overdue);
+        newest_good_backup = newest_good_backup.or(result
+            .restorable
+            .full_backups
+            .last()
+            .map(|backup| (timeline.number(), *backup)));
+        let findings = result
+            .file_errors
+            .into_iter()
+            .map(|error| finding_json(error, timeline, newest_good_backup));
+        report.findings.extend(findings);
+        report.periods.splice(..0, ls::recovery_windows(&result.restorable, timeline.number()));
+        report.files += timeline.catalog.full_backups.len() + timeline.catalog.logs.len();
+        report.matched_hashes += result.matched_hashes;
+        print_warnings(timeline);
     }
-    let is_intact = verified.findings.is_empty();
-    let Timeline { target: newest, catalog, .. } = timelines.last().expect("an archive has one");
-    if is_intact && catalog.bases.is_empty() {
-        return Err(Error::Empty(format!("{newest}/{}", newest.full_path(""))).into());
+    let is_intact = report.findings.is_empty();
+    let Timeline { target: newest_target, catalog, .. } =
+        timelines.last().expect("an archive has one");
+    if is_intact && catalog.full_backups.is_empty() {
+        return Err(ArchiveError::Empty(format!(
+            "{newest_target}/{}",
+            newest_target.full_path("")
+        ))
+        .into());
     }
-    verified.verdict = if is_intact { "ok" } else { "corrupt" };
+    report.verdict = if is_intact { "ok" } else { "corrupt" };
     match out.is_json() {
-        true => out.json(&verified)?,
-        false => print(&verified, out)?,
+        true => out.print_json(&report)?,
+        false => print_report(&report, out)?,
     }
-    Ok(if is_intact { Exit::Done } else { Exit::Corrupt })
+    Ok(if is_intact { Exit::Success } else { Exit::Corrupt })
 }
 
 /// Leaves out what no restore to this time or a later one needs.
-fn forget_before(timelines: &mut Vec<Timeline>, time: WallTime) {
-    let has_begun = |timeline: &Timeline| {
-        timeline.catalog.bases.first().is_some_and(|base| base.moment.wall <= time)
+fn remove_before(timelines: &mut Vec<Timeline>, time: WallTime) {
+    let has_started = |timeline: &Timeline| {
+        timeline.catalog.full_backups.first().is_some_and(|backup| backup.timestamp.wall <= time)
     };
-    timelines.drain(..timelines.iter().rposition(has_begun).unwrap_or(0));
-    timelines[0].catalog.forget_before(time);
+    timelines.drain(..timelines.iter().rposition(has_started).unwrap_or(0));
+    timelines[0].catalog.remove_before(time);
 }
 
-/// `good_base` is the newest one of the archive, with its timeline.
-fn describe(
-    finding: Finding,
+/// `newest_good_backup` is the newest one of the archive, with its timeline.
+fn finding_json(
+    error: FileError,
     timeline: &Timeline,
-    good_base: Option<(u32, Name)>,
-) -> FindingObject {
-    let Finding { kind, file, message } = finding;
-    let name = Name::parse(&file);
-    let place = name.map(|name| (timeline.number(), name.last.index));
-    let later_base =
-        good_base.filter(|(timeline, base)| Some((*timeline, base.last.index)) >= place);
-    let is_log_file = name.is_some_and(|name| name.kind == Kind::Log);
-    let remedy = match later_base {
-        _ if kind == Flaw::Locked => ADD_KEYS.to_owned(),
-        _ if kind == Flaw::Overdue => "look at the output of `raft-ctl backup follow`".to_owned(),
-        _ if timeline.catalog.foreign.contains(&file) => {
+    newest_good_backup: Option<(u32, FileName)>,
+) -> FindingJson {
+    let FileError { kind, file, message } = error;
+    let name = FileName::parse(&file);
+    let position = name.map(|name| (timeline.number(), name.last.index));
+    let later_backup = newest_good_backup
+        .filter(|(timeline, backup)| Some((*timeline, backup.last.index)) >= position);
+    let is_log_file = name.is_some_and(|name| name.kind == FileKind::Log);
+    let remedy = match later_backup {
+        _ if kind == FileErrorKind::Undecryptable => MISSING_KEY_HINT.to_owned(),
+        _ if kind == FileErrorKind::Overdue => {
+            "look at the output of `raft-ctl backup follow`".to_owned()
+        }
+        _ if timeline.catalog.foreign_paths.contains(&file) => {
             "move other clusters' files out of the archive".to_owned()
         }
-        Some((_, base)) => format!(
-            "the newest moments don't need the bad files before {time}. Put them back from a copy, or \
-             verify with --since {time} until they have expired",
-            time = base.moment.wall
+        Some((_, backup)) => format!(
+            "the newest moments don't need the bad files before {time}. Put them back from a \
+             copy, or verify with --since {time} until they have expired",
+            time = backup.timestamp.wall
         ),
-        None if is_log_file && matches!(kind, Flaw::Damaged | Flaw::Swapped) => {
+        None if is_log_file && matches!(kind, FileErrorKind::Corrupt | FileErrorKind::Swapped) => {
             "move the bad files out of the archive, and a running archiver replaces them within a \
              minute. Otherwise run `raft-ctl backup base TARGET`"
                 .to_owned()
         }
         None => {
             "run `raft-ctl backup base TARGET` now, so that the present can be restored without \
-                 the bad files"
+             the bad files"
                 .to_owned()
         }
     };
-    FindingObject { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
+    FindingJson { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
 }
 
 /// Tells what is no damage, but worth knowing.
-fn warn(timeline: &Timeline) {
-    ls::warn_of_gaps(&timeline.catalog);
+fn print_warnings(timeline: &Timeline) {
+    ls::warn_about_gaps(&timeline.catalog);
     // File managers and tools that copy leave hidden files.
-    let visible: Vec<&String> =
-        timeline.catalog.strays.iter().filter(|path| !path.contains("/.")).collect();
-    if let Some(first) = visible.first() {
-        let files = output::counted(visible.len() as u64, "file", "files");
-        let first = timeline.target.full_path(first);
+    let unknown_paths: Vec<&String> =
+        timeline.catalog.unknown_paths.iter().filter(|path| !path.contains("/.")).collect();
+    if let Some(example) = unknown_paths.first() {
+        let files = output::pluralize(unknown_paths.len() as u64, "file", "files");
+        let example = timeline.target.full_path(example);
         log::warn!(
             "ignored {files} that no archiver has written, such as {}",
-            first.escape_debug()
+            example.escape_debug()
         );
     }
 }
 
-fn print(verified: &VerifyObject, out: &mut Output) -> Result<(), CliError> {
-    for FindingObject { file, message, .. } in verified.findings.iter().take(MAX_SHOWN_FINDINGS) {
-        out.words(&format!("{}  {}: {message}", styled(BAD, "BAD"), file.escape_debug()), 2)?;
+fn print_report(report: &VerifyJson, out: &mut Output) -> Result<(), CliError> {
+    for FindingJson { file, message, .. } in report.findings.iter().take(MAX_PRINTED_ERRORS) {
+        out.print_wrapped(
+            &format!("{}  {}: {message}", styled(BAD, "BAD"), file.escape_debug()),
+            2,
+        )?;
     }
-    let verdict = match verified.findings.len() {
+    let verdict = match report.findings.len() {
         0 => styled(GOOD, "ok"),
-        count => styled(BAD, output::counted(count as u64, "problem", "problems")),
+        count => styled(BAD, output::pluralize(count as u64, "problem", "problems")),
     };
-    let files = output::counted(verified.files as u64, "file", "files");
-    let hashes = output::count(verified.matched_hashes);
-    out.words(
+    let files = output::pluralize(report.files as u64, "file", "files");
+    let hashes = output::format_count(report.matched_hashes);
+    out.print_wrapped(
         &format!("{verdict}: read {files}, and matched {hashes} of the cluster's state hashes"),
         2,
     )?;
     let remedies: BTreeSet<&String> =
-        verified.findings.iter().map(|finding| &finding.remedy).collect();
+        report.findings.iter().map(|finding| &finding.remedy).collect();
     for remedy in remedies {
-        out.words(&format!("what to do: {remedy}"), 2)?;
+        out.print_wrapped(&format!("what to do: {remedy}"), 2)?;
     }
-    if verified.periods.is_empty() {
-        return out.line("nothing can be restored");
+    if report.periods.is_empty() {
+        return out.print_line("nothing can be restored");
     }
-    out.line("these moments can be restored:")?;
-    out.table(&ls::table(&verified.periods))
+    out.print_line("these moments can be restored:")?;
+    out.print_table(&ls::windows_table(&report.periods))
 }

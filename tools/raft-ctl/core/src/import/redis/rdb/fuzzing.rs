@@ -5,7 +5,7 @@ use std::io::Cursor;
 use raft_commands::redis::elements::Element;
 use raft_state::kv::MapKind;
 
-use super::{Dump, Next, Value};
+use super::{RdbReader, RdbRecord, RdbValue};
 use crate::error::CliError;
 
 /// What a dump has in its collections, and what an import would print about it.
@@ -29,20 +29,20 @@ pub fn read_dump(bytes: &[u8]) -> DumpContent {
 }
 
 fn read_into(bytes: &[u8], content: &mut DumpContent) -> Result<(), CliError> {
-    let mut dump = Dump::open(Cursor::new(bytes))?;
+    let mut reader = RdbReader::open(Cursor::new(bytes))?;
     loop {
-        match dump.next()? {
-            Next::Key(key) => {
-                let value = dump.value(&key, &mut |kind, element| {
+        match reader.next_record()? {
+            RdbRecord::Key(key) => {
+                let value = reader.read_value(&key, &mut |kind, element| {
                     content.elements.push((kind, element));
                     Ok(())
                 })?;
-                if let Value::Unfit(why) = value {
-                    content.warnings.push(why);
+                if let RdbValue::Unsupported(reason) = value {
+                    content.warnings.push(reason);
                 }
             }
-            Next::Other(what) => content.warnings.push(what),
-            Next::End => return Ok(()),
+            RdbRecord::Unsupported(description) => content.warnings.push(description),
+            RdbRecord::Eof => return Ok(()),
         }
     }
 }

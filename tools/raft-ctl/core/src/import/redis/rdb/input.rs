@@ -47,14 +47,14 @@ static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 pub(super) type Result<T> = std::result::Result<T, CliError>;
 
 /// A cursor in an RDB file. It never moves beyond the end.
-pub(super) struct Input<R> {
+pub(super) struct RdbInput<R> {
     file: R,
     /// The offset of the next byte to read.
     pub(super) position: u64,
     pub(super) size: u64,
     /// The length of the last string above [`MAX_STRING_BYTES`]. Such a string reads as empty, so that
     /// parsing can go on. `Dump` resets this before each key, and checks it after the key's value.
-    pub(super) overlong_bytes: Option<u64>,
+    pub(super) oversized_string_len: Option<u64>,
 }
 
 /// How a string is stored.
@@ -71,28 +71,29 @@ enum StringHeader {
 }
 
 /// Encodes a number or a length. It uses only the shortest and the longest form.
-pub(crate) fn number(number: u64) -> Vec<u8> {
+pub(crate) fn encode_number(number: u64) -> Vec<u8> {
     match u8::try_from(number) {
         Ok(small) if small < NUMBER_14_BITS => vec![small],
         _ => [&[NUMBER_64_BITS], &number.to_be_bytes()[..]].concat(),
     }
 }
 
-fn unreadable(error: io::Error) -> CliError {
-    CliError::local("the dump of Redis can't be read", error)
+fn read_error(error: io::Error) -> CliError {
+    CliError::local_io("the dump of Redis can't be read", error)
 }
 
-impl<R: Read + Seek> Input<R> {
-    pub(super) fn new(mut file: R) -> Result<Input<R>> {
-        let size = file.seek(SeekFrom::End(0)).map_err(unreadable)?;
-        file.rewind().map_err(unreadable)?;
-        Ok(Input { file, position: 0, size, overlong_bytes: None })
+impl<R: Read + Seek> RdbInput<R> {
+    pub(super) fn new(mut file: R) -> Result<RdbInput<R>> {
+        let size = file.seek(SeekFrom::End(0)).map_err(read_error)?;
+        file.rewind().map_err(read_error)?;
+        Ok(RdbInput { file, position: 0, size, oversized_string_len: None })
     }
 
     /// The error for damage that was noticed at the current position.
-    pub(super) fn damaged(&self, what: impl Display) -> CliError {
-        let text = format!("the dump of Redis is damaged before byte {}: {what}", self.position);
-        CliError::new(Code::BadInput, text).hint("`redis-check-rdb` may tell more")
+    pub(super) fn corruption_error(&self, reason: impl Display) -> CliError {
+        let message =
+            format!("the dump of Redis is damaged before byte {}: {reason}", self.position);
+        CliError::new(Code::BadInput, message).hint("`redis-check-rdb` may tell more")
     }
 
     pub(super) fn remaining_bytes(&self) -> u64 {
@@ -119,14 +120,14 @@ impl<R: Read + Seek> Input<R> {
         let distance = position.cast_signed() - self.position.cast_signed();
         self.position = position;
         // Unlike an absolute seek, a relative one keeps the buffer of a `BufReader`.
-        self.file.seek_relative(distance).map_err(unreadable)
+        self.file.seek_relative(distance).map_err(read_error)
     }
 
     /// The position after `count` more bytes. Fails if the file has fewer.
     fn position_after(&self, count: u64) -> Result<u64> {
         match self.position.checked_add(count) {
             Some(end) if end <= self.size => Ok(end),
-            _ => Err(self.damaged("it ends too early")),
+            _ => Err(self.corruption_error("it ends too early")),
         }
     }
 
@@ -137,7 +138,7 @@ impl<R: Read + Seek> Input<R> {
 
     fn read_exact(&mut self, buffer: &mut [u8]) -> Result<()> {
         self.position = self.position_after(buffer.len() as u64)?;
-        self.file.read_exact(buffer).map_err(unreadable)
+        self.file.read_exact(buffer).map_err(read_error)
     }
 
     pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
@@ -178,7 +179,7 @@ impl<R: Read + Seek> Input<R> {
             }
             NUMBER_32_BITS => Ok(u32::from_be_bytes(self.read_array()?).into()),
             NUMBER_64_BITS => Ok(u64::from_be_bytes(self.read_array()?)),
-            _ => Err(self.damaged("expected a length")),
+            _ => Err(self.corruption_error("expected a length")),
         }
     }
 
@@ -210,12 +211,12 @@ impl<R: Read + Seek> Input<R> {
             StringHeader::Plain { length } => self.read_bytes(length),
             StringHeader::Compressed { stored_length, length } => {
                 if length.max(stored_length) > MAX_STRING_BYTES {
-                    return self.skip_overlong(stored_length, length);
+                    return self.skip_oversized(stored_length, length);
                 }
                 let compressed = self.read_bytes(stored_length)?;
-                match decompress(&compressed, length as usize) {
+                match decompress_lzf(&compressed, length as usize) {
                     Some(string) => Ok(string.into()),
-                    None => Err(self.damaged("a compressed string is wrong")),
+                    None => Err(self.corruption_error("a compressed string is wrong")),
                 }
             }
         }
@@ -223,7 +224,7 @@ impl<R: Read + Seek> Input<R> {
 
     pub(super) fn read_bytes(&mut self, count: u64) -> Result<Bytes> {
         if count > MAX_STRING_BYTES {
-            return self.skip_overlong(count, count);
+            return self.skip_oversized(count, count);
         }
         let mut bytes = vec![0; count as usize];
         self.read_exact(&mut bytes)?;
@@ -231,8 +232,8 @@ impl<R: Read + Seek> Input<R> {
     }
 
     /// Notes and skips a string that is too long, and returns an empty one in its place.
-    fn skip_overlong(&mut self, stored_length: u64, length: u64) -> Result<Bytes> {
-        self.overlong_bytes = Some(length);
+    fn skip_oversized(&mut self, stored_length: u64, length: u64) -> Result<Bytes> {
+        self.oversized_string_len = Some(length);
         self.skip_bytes(stored_length)?;
         Ok(Bytes::new())
     }
@@ -247,7 +248,7 @@ impl<R: Read + Seek> Input<R> {
 /// nnnddddd dddddddd            n + 2 bytes of the output, from d + 1 bytes before its end
 /// 111ddddd nnnnnnnn dddddddd   the same with n + 9 bytes
 /// ```
-fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
+fn decompress_lzf(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     const LITERAL: usize = 0b000;
     const LONG_COPY: usize = 0b111;
     const MIN_COPY_BYTES: usize = 2;

@@ -20,12 +20,12 @@ use std::io::{Read, Seek};
 
 use bytes::Bytes;
 use raft_commands::redis::elements::Element;
-use raft_commands::redis::integer;
+use raft_commands::redis::parse_integer;
 use raft_state::kv::MapKind;
 
-pub(super) use self::input::{CHECKSUM_BYTES, number};
-use self::input::{Input, Result};
-use self::value::Dialect;
+pub(super) use self::input::{CHECKSUM_BYTES, encode_number};
+use self::input::{RdbInput, Result};
+use self::value::RdbDialect;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::output;
@@ -33,40 +33,40 @@ use crate::output;
 // The opcodes. A record that begins with any other byte is a key, and that byte is its value type.
 
 /// Three numbers: a slot of Redis Cluster, its keys, and its keys that expire.
-const SLOT_SIZES: u8 = 244;
+const OPCODE_SLOT_INFO: u8 = 244;
 /// A string: the source code of a library of functions.
-const FUNCTIONS: u8 = 245;
+const OPCODE_FUNCTION: u8 = 245;
 /// The data of a module that belongs to no key.
-const MODULE_DATA: u8 = 247;
+const OPCODE_MODULE_AUX: u8 = 247;
 /// A number: how long the next key has been idle, for eviction by LRU.
-const IDLE_TIME: u8 = 248;
+const OPCODE_IDLE: u8 = 248;
 /// A byte: how often the next key is used, for eviction by LFU.
-const FREQUENCY: u8 = 249;
+const OPCODE_FREQ: u8 = 249;
 /// Two strings: the name and the value of a property of the dump. Redis calls it AUX.
-const PROPERTY: u8 = 250;
+const OPCODE_AUX: u8 = 250;
 /// Two numbers: the keys of the current database, and its keys that expire.
-const DATABASE_SIZES: u8 = 251;
+const OPCODE_RESIZE_DB: u8 = 251;
 /// Eight bytes: when the next key expires, in milliseconds since 1970.
-pub(super) const DEADLINE_MS: u8 = 252;
+pub(super) const OPCODE_EXPIRE_TIME_MS: u8 = 252;
 /// Four bytes: when the next key expires, in seconds since 1970.
-const DEADLINE_SECONDS: u8 = 253;
+const OPCODE_EXPIRE_TIME: u8 = 253;
 /// A number: the database of the following keys.
-pub(super) const DATABASE: u8 = 254;
+pub(super) const OPCODE_SELECT_DB: u8 = 254;
 /// Only the checksum follows.
-pub(super) const END: u8 = 255;
+pub(super) const OPCODE_EOF: u8 = 255;
 
 const HEADER_BYTES: u64 = 9;
 
 /// The most columns that a name from the dump takes in a message.
-const NAME_COLUMNS: usize = 60;
+const MAX_NAME_WIDTH: usize = 60;
 
 /// A callback that gets each element of a collection.
-type OnElement<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
+type ElementCallback<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
 
 /// An RDB file that is being read.
-pub(super) struct Dump<R> {
-    input: Input<R>,
-    dialect: Dialect,
+pub(super) struct RdbReader<R> {
+    input: RdbInput<R>,
+    dialect: RdbDialect,
     /// The database of the next key.
     database: u64,
     /// The database that is selected when the replication stream begins after this dump. It matters
@@ -74,56 +74,57 @@ pub(super) struct Dump<R> {
     pub(super) stream_database: i64,
 }
 
-/// What [`Dump::next`] has found.
-pub(super) enum Next {
-    /// [`Dump::value`] must be called next.
-    Key(Key),
+/// What [`RdbReader::next_record`] has found.
+pub(super) enum RdbRecord {
+    /// [`RdbReader::read_value`] must be called next.
+    Key(RdbKey),
     /// The description of data that belongs to no key, and that the cluster can't hold.
-    Other(String),
-    End,
+    Unsupported(String),
+    Eof,
 }
 
-pub(super) struct Key {
+pub(super) struct RdbKey {
     pub(super) database: u64,
     pub(super) name: Bytes,
     /// When the key expires, in milliseconds since 1970.
-    pub(super) deadline_ms: Option<i64>,
+    pub(super) expires_at_ms: Option<i64>,
     value_type: u8,
 }
 
-/// What [`Dump::value`] has found.
+/// What [`RdbReader::read_value`] has found.
 #[derive(PartialEq, Debug)]
-pub(super) enum Value {
+pub(super) enum RdbValue {
     String(Bytes),
     /// Its elements went to the callback.
     Collection,
     /// The cluster can't hold the value, for this reason.
-    Unfit(String),
+    Unsupported(String),
 }
 
 /// Whether a file with these first bytes is a dump.
-pub(crate) fn is_dump(start: &[u8]) -> bool {
-    start.starts_with(b"REDIS0") || start.starts_with(b"VALKEY0")
+pub(crate) fn is_dump(prefix: &[u8]) -> bool {
+    prefix.starts_with(b"REDIS0") || prefix.starts_with(b"VALKEY0")
 }
 
-impl<R: Read + Seek> Dump<R> {
+impl<R: Read + Seek> RdbReader<R> {
     /// Checks the header and the checksum, and goes to the first record.
-    pub(super) fn open(file: R) -> Result<Dump<R>> {
-        let mut input = Input::new(file)?;
+    pub(super) fn open(file: R) -> Result<RdbReader<R>> {
+        let mut input = RdbInput::new(file)?;
         let header = input.read_bytes(HEADER_BYTES)?;
         if !is_dump(&header) {
-            return Err(input.damaged("it has no header"));
+            return Err(input.corruption_error("it has no header"));
         }
         let is_intact = input.verify_checksum()?;
         if !is_intact {
-            let text = "the checksum of the dump of Redis is wrong: it is cut short or damaged";
+            let message = "the checksum of the dump of Redis is wrong: it is cut short or damaged";
             let hint = "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump";
-            return Err(CliError::new(Code::BadInput, text).hint(hint));
+            return Err(CliError::new(Code::BadInput, message).hint(hint));
         }
-        let dialect = if header.starts_with(b"VALKEY") { Dialect::Valkey } else { Dialect::Redis };
-        let mut dump = Dump { input, dialect, database: 0, stream_database: 0 };
-        dump.rewind()?;
-        Ok(dump)
+        let dialect =
+            if header.starts_with(b"VALKEY") { RdbDialect::Valkey } else { RdbDialect::Redis };
+        let mut reader = RdbReader { input, dialect, database: 0, stream_database: 0 };
+        reader.rewind()?;
+        Ok(reader)
     }
 
     /// Goes back to the first record.
@@ -143,70 +144,80 @@ impl<R: Read + Seek> Dump<R> {
     }
 
     /// Reads records up to the next one that the caller needs to know about.
-    pub(super) fn next(&mut self) -> Result<Next> {
+    pub(super) fn next_record(&mut self) -> Result<RdbRecord> {
         let input = &mut self.input;
-        input.overlong_bytes = None;
-        let mut deadline_ms = None;
+        input.oversized_string_len = None;
+        let mut expires_at_ms = None;
         loop {
             match input.read_byte()? {
-                END if input.remaining_bytes() == CHECKSUM_BYTES => return Ok(Next::End),
-                END => return Err(input.damaged("it doesn't end with its checksum")),
-                DATABASE => self.database = input.read_number()?,
-                DEADLINE_MS => deadline_ms = Some(input.read_time_ms()?),
-                DEADLINE_SECONDS => {
-                    let seconds = i32::from_le_bytes(input.read_array()?);
-                    deadline_ms = Some(1000 * i64::from(seconds));
+                OPCODE_EOF if input.remaining_bytes() == CHECKSUM_BYTES => {
+                    return Ok(RdbRecord::Eof);
                 }
-                PROPERTY => {
+                OPCODE_EOF => {
+                    return Err(input.corruption_error("it doesn't end with its checksum"));
+                }
+                OPCODE_SELECT_DB => self.database = input.read_number()?,
+                OPCODE_EXPIRE_TIME_MS => expires_at_ms = Some(input.read_time_ms()?),
+                OPCODE_EXPIRE_TIME => {
+                    let seconds = i32::from_le_bytes(input.read_array()?);
+                    expires_at_ms = Some(1000 * i64::from(seconds));
+                }
+                OPCODE_AUX => {
                     let name = input.read_string()?;
                     let value = input.read_string()?;
                     if name == "repl-stream-db" {
-                        self.stream_database = integer(&value).unwrap_or(0);
+                        self.stream_database = parse_integer(&value).unwrap_or(0);
                     }
                     // An overlong property must not make the next key unfit.
-                    input.overlong_bytes = None;
+                    input.oversized_string_len = None;
                 }
-                FREQUENCY => input.skip_bytes(1)?,
-                IDLE_TIME => input.skip_numbers(1)?,
-                DATABASE_SIZES => input.skip_numbers(2)?,
-                SLOT_SIZES => input.skip_numbers(3)?,
-                MODULE_DATA => {
+                OPCODE_FREQ => input.skip_bytes(1)?,
+                OPCODE_IDLE => input.skip_numbers(1)?,
+                OPCODE_RESIZE_DB => input.skip_numbers(2)?,
+                OPCODE_SLOT_INFO => input.skip_numbers(3)?,
+                OPCODE_MODULE_AUX => {
                     let module = input.skip_module_data()?;
-                    return Ok(Next::Other(format!("data of the module {module}")));
+                    return Ok(RdbRecord::Unsupported(format!("data of the module {module}")));
                 }
-                FUNCTIONS => {
+                OPCODE_FUNCTION => {
                     let code = input.read_string()?;
                     // The first line names the library: "#!lua name=mylib".
                     let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                    let library = output::quoted_within(first_line, NAME_COLUMNS);
-                    return Ok(Next::Other(format!("the library of functions {library}")));
+                    let library = output::quote_truncated(first_line, MAX_NAME_WIDTH);
+                    return Ok(RdbRecord::Unsupported(format!(
+                        "the library of functions {library}"
+                    )));
                 }
                 value_type => {
                     let name = input.read_string()?;
-                    let key = Key { database: self.database, name, deadline_ms, value_type };
-                    return Ok(Next::Key(key));
+                    let key = RdbKey { database: self.database, name, expires_at_ms, value_type };
+                    return Ok(RdbRecord::Key(key));
                 }
             }
         }
     }
 
-    /// Reads the value of the key that [`Dump::next`] has just returned. The elements of a collection
+    /// Reads the value of the key that [`RdbReader::next_record`] has just returned. The elements of a collection
     /// go to `on_element` as they are read, even if the value then turns out to be unfit.
-    pub(super) fn value(&mut self, key: &Key, on_element: OnElement<'_>) -> Result<Value> {
+    pub(super) fn read_value(
+        &mut self,
+        key: &RdbKey,
+        on_element: ElementCallback<'_>,
+    ) -> Result<RdbValue> {
         let Some(value) = self.input.read_value(key.value_type, self.dialect, on_element)? else {
-            return Err(unknown_type(key));
+            return Err(unknown_type_error(key));
         };
-        match self.input.overlong_bytes {
-            Some(bytes) => Ok(Value::Unfit(format!("it holds a string of {bytes} bytes"))),
+        match self.input.oversized_string_len {
+            Some(bytes) => Ok(RdbValue::Unsupported(format!("it holds a string of {bytes} bytes"))),
             None => Ok(value),
         }
     }
 }
 
 /// A value doesn't state its length, so one of an unknown type can't be skipped.
-fn unknown_type(key: &Key) -> CliError {
-    let name = output::quoted_within(&key.name, NAME_COLUMNS);
-    let text = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);
-    CliError::new(Code::NotImportable, text)
+fn unknown_type_error(key: &RdbKey) -> CliError {
+    let name = output::quote_truncated(&key.name, MAX_NAME_WIDTH);
+    let message = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);
+    CliError::new(Code::NotImportable, message)
         .hint("the dump can't be read beyond it: delete such keys in Redis first")
 }

@@ -12,13 +12,13 @@
 use bytes::{Buf, Bytes};
 
 /// The last byte of a ziplist or listpack.
-const END: u8 = 0xff;
+const END_MARKER: u8 = 0xff;
 
 const ZIPLIST_HEADER_BYTES: usize = 10;
 const LISTPACK_HEADER_BYTES: usize = 6;
 
 #[derive(Clone, Copy)]
-pub(super) enum Form {
+pub(super) enum PackedEncoding {
     /// A set of integers.
     Intset,
     /// Any small collection before Redis 7.
@@ -28,73 +28,73 @@ pub(super) enum Form {
 }
 
 /// A cursor over the words of a packed string.
-pub(super) struct Packed {
-    form: Form,
+pub(super) struct PackedReader {
+    encoding: PackedEncoding,
     /// The words that weren't read yet.
     rest: Bytes,
     /// The size of each integer, if this is an intset.
     integer_bytes: usize,
     /// Whether a word was missing or malformed. No further word is read after that.
-    is_damaged: bool,
+    is_corrupt: bool,
 }
 
-impl Packed {
+impl PackedReader {
     /// Returns `None` if the header is wrong.
-    pub(super) fn new(form: Form, string: Bytes) -> Option<Packed> {
-        let (rest, integer_bytes) = match form {
+    pub(super) fn new(encoding: PackedEncoding, string: Bytes) -> Option<PackedReader> {
+        let (rest, integer_bytes) = match encoding {
             // An overlong string reads as an empty one. It has no words, and isn't damage.
             _ if string.is_empty() => (string, 0),
-            Form::Intset => open_intset(string)?,
-            Form::Ziplist => (words_of_list(&string, ZIPLIST_HEADER_BYTES)?, 0),
-            Form::Listpack => (words_of_list(&string, LISTPACK_HEADER_BYTES)?, 0),
+            PackedEncoding::Intset => parse_intset_header(string)?,
+            PackedEncoding::Ziplist => (list_body(&string, ZIPLIST_HEADER_BYTES)?, 0),
+            PackedEncoding::Listpack => (list_body(&string, LISTPACK_HEADER_BYTES)?, 0),
         };
-        Some(Packed { form, rest, integer_bytes, is_damaged: false })
+        Some(PackedReader { encoding, rest, integer_bytes, is_corrupt: false })
     }
 
     /// Whether all words were read, without damage.
     pub(super) fn is_done(&self) -> bool {
-        self.rest.is_empty() && !self.is_damaged
+        self.rest.is_empty() && !self.is_corrupt
     }
 
     /// Returns `None` if the word is missing or malformed.
-    pub(super) fn next_word(&mut self) -> Option<Bytes> {
-        let word = match self.form {
-            _ if self.is_damaged || self.rest.is_empty() => None,
-            Form::Intset => take_integer(&mut self.rest, self.integer_bytes),
-            Form::Ziplist => take_ziplist_word(&mut self.rest),
-            Form::Listpack => take_listpack_word(&mut self.rest),
+    pub(super) fn next_item(&mut self) -> Option<Bytes> {
+        let item = match self.encoding {
+            _ if self.is_corrupt || self.rest.is_empty() => None,
+            PackedEncoding::Intset => take_integer(&mut self.rest, self.integer_bytes),
+            PackedEncoding::Ziplist => take_ziplist_item(&mut self.rest),
+            PackedEncoding::Listpack => take_listpack_item(&mut self.rest),
         };
-        self.is_damaged |= word.is_none();
-        word
+        self.is_corrupt |= item.is_none();
+        item
     }
 
-    pub(super) fn next_words(&mut self, count: i64) -> Option<Vec<Bytes>> {
-        (0..count).map(|_| self.next_word()).collect()
+    pub(super) fn next_items(&mut self, count: i64) -> Option<Vec<Bytes>> {
+        (0..count).map(|_| self.next_item()).collect()
     }
 
     pub(super) fn next_integer(&mut self) -> Option<i64> {
-        let word = self.next_word()?;
-        raft_commands::redis::integer(&word)
+        let item = self.next_item()?;
+        raft_commands::redis::parse_integer(&item)
     }
 }
 
 /// Checks the header of an intset. Returns its integers, and the size of each.
-fn open_intset(mut string: Bytes) -> Option<(Bytes, usize)> {
+fn parse_intset_header(mut string: Bytes) -> Option<(Bytes, usize)> {
     let integer_bytes = string.try_get_u32_le().ok()? as usize;
     let count = string.try_get_u32_le().ok()? as usize;
     let has_valid_width = matches!(integer_bytes, 2 | 4 | 8);
-    let has_right_length = count.checked_mul(integer_bytes) == Some(string.len());
-    (has_valid_width && has_right_length).then_some((string, integer_bytes))
+    let has_valid_length = count.checked_mul(integer_bytes) == Some(string.len());
+    (has_valid_width && has_valid_length).then_some((string, integer_bytes))
 }
 
 /// Checks the length and the last byte of a ziplist or listpack, and returns its words.
-fn words_of_list(string: &Bytes, header_bytes: usize) -> Option<Bytes> {
+fn list_body(string: &Bytes, header_bytes: usize) -> Option<Bytes> {
     let total_bytes = u32::from_le_bytes(*string.first_chunk()?) as usize;
     if total_bytes != string.len() {
         return None;
     }
-    let words = string.get(header_bytes..)?.strip_suffix(&[END])?;
-    Some(string.slice_ref(words))
+    let body = string.get(header_bytes..)?.strip_suffix(&[END_MARKER])?;
+    Some(string.slice_ref(body))
 }
 
 fn take_bytes(rest: &mut Bytes, count: usize) -> Option<Bytes> {
@@ -104,16 +104,16 @@ fn take_bytes(rest: &mut Bytes, count: usize) -> Option<Bytes> {
 /// Takes a signed integer of `width` bytes.
 fn take_integer(rest: &mut Bytes, width: usize) -> Option<Bytes> {
     let bits = rest.try_get_uint_le(width).ok()?;
-    Some(decimal(sign_extended(bits, 8 * width)))
+    Some(to_decimal(sign_extend(bits, 8 * width)))
 }
 
 /// The number whose two's complement is in the lowest `bit_count` of these bits.
-fn sign_extended(bits: u64, bit_count: usize) -> i64 {
+fn sign_extend(bits: u64, bit_count: usize) -> i64 {
     let unused_bits = u64::BITS as usize - bit_count;
     (bits.cast_signed() << unused_bits) >> unused_bits
 }
 
-pub(super) fn decimal(number: impl ToString) -> Bytes {
+pub(super) fn to_decimal(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
@@ -125,9 +125,9 @@ pub(super) fn decimal(number: impl ToString) -> Bytes {
 /// 10000000            a string; a big-endian length of 32 bits comes first
 /// 11......            an integer, as the constants below say
 /// ```
-fn take_ziplist_word(rest: &mut Bytes) -> Option<Bytes> {
+fn take_ziplist_item(rest: &mut Bytes) -> Option<Bytes> {
     /// The length of the previous word doesn't fit into this byte, and follows in four more.
-    const LONG_PREVIOUS: u8 = 0xfe;
+    const BIG_PREV_LEN: u8 = 0xfe;
 
     const STRING_14_BITS: u8 = 0x40;
     const STRING_32_BITS: u8 = 0x80;
@@ -137,11 +137,11 @@ fn take_ziplist_word(rest: &mut Bytes) -> Option<Bytes> {
     const INT_32: u8 = 0xd0;
     const INT_64: u8 = 0xe0;
     // The integers from 0 to 12 are tags without data.
-    const ZERO: u8 = 0xf1;
-    const TWELVE: u8 = 0xfd;
+    const IMMEDIATE_MIN: u8 = 0xf1;
+    const IMMEDIATE_MAX: u8 = 0xfd;
 
     let previous_length = rest.try_get_u8().ok()?;
-    if previous_length == LONG_PREVIOUS {
+    if previous_length == BIG_PREV_LEN {
         take_bytes(rest, size_of::<u32>())?;
     }
     let tag = rest.try_get_u8().ok()?;
@@ -160,7 +160,7 @@ fn take_ziplist_word(rest: &mut Bytes) -> Option<Bytes> {
         INT_24 => take_integer(rest, 3),
         INT_32 => take_integer(rest, 4),
         INT_64 => take_integer(rest, 8),
-        ZERO..=TWELVE => Some(decimal(tag - ZERO)),
+        IMMEDIATE_MIN..=IMMEDIATE_MAX => Some(to_decimal(tag - IMMEDIATE_MIN)),
         _ => None,
     }
 }
@@ -176,7 +176,7 @@ fn take_ziplist_word(rest: &mut Bytes) -> Option<Bytes> {
 /// 11110000            a string; a length of 32 bits comes first
 /// 11110...            an integer, as the constants below say
 /// ```
-fn take_listpack_word(rest: &mut Bytes) -> Option<Bytes> {
+fn take_listpack_item(rest: &mut Bytes) -> Option<Bytes> {
     const STRING_6_BITS: u8 = 0x80;
     const INT_13: u8 = 0xc0;
     const STRING_12_BITS: u8 = 0xe0;
@@ -188,12 +188,12 @@ fn take_listpack_word(rest: &mut Bytes) -> Option<Bytes> {
 
     let bytes_before = rest.len();
     let tag = rest.try_get_u8().ok()?;
-    let word = match tag {
-        ..STRING_6_BITS => decimal(tag),
+    let item = match tag {
+        ..STRING_6_BITS => to_decimal(tag),
         STRING_6_BITS..INT_13 => take_bytes(rest, (tag - STRING_6_BITS).into())?,
         INT_13..STRING_12_BITS => {
             let bits = u16::from_be_bytes([tag - INT_13, rest.try_get_u8().ok()?]);
-            decimal(sign_extended(bits.into(), 13))
+            to_decimal(sign_extend(bits.into(), 13))
         }
         STRING_12_BITS..STRING_32_BITS => {
             let length = u16::from_be_bytes([tag - STRING_12_BITS, rest.try_get_u8().ok()?]);
@@ -209,17 +209,17 @@ fn take_listpack_word(rest: &mut Bytes) -> Option<Bytes> {
         INT_64 => take_integer(rest, 8)?,
         _ => return None,
     };
-    let word_bytes = bytes_before - rest.len();
-    skip_trailing_length(rest, word_bytes)?;
-    Some(word)
+    let item_bytes = bytes_before - rest.len();
+    skip_trailing_length(rest, item_bytes)?;
+    Some(item)
 }
 
-/// Skips the length that follows a word of a listpack. `word_bytes` is the value of that length.
-fn skip_trailing_length(rest: &mut Bytes, word_bytes: usize) -> Option<()> {
+/// Skips the length that follows a word of a listpack. `item_bytes` is the value of that length.
+fn skip_trailing_length(rest: &mut Bytes, item_bytes: usize) -> Option<()> {
     /// The eighth bit of a byte only says whether it is the first of the length.
     const BITS_PER_BYTE: usize = 7;
 
-    let length_bytes = word_bytes.ilog2() as usize / BITS_PER_BYTE + 1;
+    let length_bytes = item_bytes.ilog2() as usize / BITS_PER_BYTE + 1;
     // Some versions of Redis put a zero before the greatest length that fits into two or three bytes.
     // No length begins with a zero otherwise.
     let has_padding = rest.first() == Some(&0);

@@ -28,20 +28,20 @@ use raft_commands::redis::elements::Element;
 use raft_state::kv::MapKind;
 use tempfile::SpooledTempFile;
 
-use super::input::{Input, Result};
-use super::packed::{Form, Packed, decimal};
-use super::{OnElement, Value};
+use super::input::{RdbInput, Result};
+use super::packed::{PackedEncoding, PackedReader, to_decimal};
+use super::{ElementCallback, RdbValue};
 use crate::error::CliError;
 
 // The flags of an entry.
-const DELETED: i64 = 1;
-const HAS_FIELDS_OF_NODE: i64 = 2;
+const FLAG_DELETED: i64 = 1;
+const FLAG_SAME_FIELDS: i64 = 2;
 
 /// The "entries read" of a group if the dump doesn't have that counter.
 const UNKNOWN_COUNT: i64 = -1;
 
 /// Beyond this size, a group's pending entries move to a temporary file.
-const PENDING_MEMORY_BYTES: usize = 8 << 20;
+const MAX_PENDING_MEMORY_BYTES: usize = 8 << 20;
 
 /// The version of the layout, named after the Redis that introduced it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ pub(super) enum StreamVersion {
 
 /// The id of an entry.
 #[derive(Clone, Copy, Default)]
-struct Id {
+struct StreamId {
     milliseconds: u64,
     sequence: u64,
 }
@@ -63,59 +63,60 @@ struct Id {
 /// Both numbers of an id in big-endian, so raw ids sort as the ids do.
 type RawId = [u8; 16];
 
-impl Id {
-    fn from_raw(raw: RawId) -> Id {
-        let both = u128::from_be_bytes(raw);
-        Id { milliseconds: (both >> u64::BITS) as u64, sequence: both as u64 }
+impl StreamId {
+    fn from_raw(raw: RawId) -> StreamId {
+        let bits = u128::from_be_bytes(raw);
+        StreamId { milliseconds: (bits >> u64::BITS) as u64, sequence: bits as u64 }
     }
 
-    fn text(self) -> Bytes {
+    fn to_text(self) -> Bytes {
         format!("{}-{}", self.milliseconds, self.sequence).into()
     }
 }
 
-impl<R: Read + Seek> Input<R> {
+impl<R: Read + Seek> RdbInput<R> {
     /// The file has the entries before the groups, but the elements must begin with the groups. So
     /// this skips the entries, and returns to them at the end.
     pub(super) fn read_stream(
         &mut self,
         version: StreamVersion,
-        on_element: OnElement<'_>,
-    ) -> Result<Value> {
+        on_element: ElementCallback<'_>,
+    ) -> Result<RdbValue> {
         let node_count = self.read_number()?;
-        let start_of_nodes = self.position;
+        let nodes_start = self.position;
         for _ in 0..node_count {
             self.skip_string()?; // the base id
             self.skip_string()?; // the entries
         }
         let end_element = self.read_counters(version)?;
 
-        let mut value = Value::Collection;
+        let mut value = RdbValue::Collection;
         let group_count = self.read_number()?;
         for _ in 0..group_count {
             let has_released_entries = self.read_group(version, on_element)?;
             if has_released_entries {
-                value = Value::Unfit("a group has entries that XNACK has released".to_owned());
+                value =
+                    RdbValue::Unsupported("a group has entries that XNACK has released".to_owned());
             }
         }
         if version >= StreamVersion::Redis8_6 {
             self.skip_producers()?;
         }
-        let end_of_stream = self.position;
+        let stream_end = self.position;
 
-        self.seek_to(start_of_nodes)?;
+        self.seek_to(nodes_start)?;
         for _ in 0..node_count {
             self.read_node(on_element)?;
         }
         on_element(MapKind::Stream, end_element)?;
-        self.seek_to(end_of_stream)?;
+        self.seek_to(stream_end)?;
         Ok(value)
     }
 
-    fn read_id(&mut self) -> Result<Id> {
+    fn read_id(&mut self) -> Result<StreamId> {
         let milliseconds = self.read_number()?;
         let sequence = self.read_number()?;
-        Ok(Id { milliseconds, sequence })
+        Ok(StreamId { milliseconds, sequence })
     }
 
     /// Reads what lies between the nodes and the groups, and returns it as the element `end`.
@@ -123,26 +124,39 @@ impl<R: Read + Seek> Input<R> {
         let length = self.read_number()?;
         let last_id = self.read_id()?;
         // Redis assumes the same for an older dump.
-        let mut greatest_deleted_id = Id::default();
+        let mut max_deleted_id = StreamId::default();
         let mut entries_added = length;
         if version >= StreamVersion::Redis7_0 {
             let _first_id = self.read_id()?;
-            greatest_deleted_id = self.read_id()?;
+            max_deleted_id = self.read_id()?;
             entries_added = self.read_number()?;
         }
-        Ok(vec!["end".into(), last_id.text(), decimal(entries_added), greatest_deleted_id.text()])
+        Ok(vec![
+            "end".into(),
+            last_id.to_text(),
+            to_decimal(entries_added),
+            max_deleted_id.to_text(),
+        ])
     }
 
     /// Returns whether the group has released entries: pending ones that no consumer owns.
-    fn read_group(&mut self, version: StreamVersion, on_element: OnElement<'_>) -> Result<bool> {
+    fn read_group(
+        &mut self,
+        version: StreamVersion,
+        on_element: ElementCallback<'_>,
+    ) -> Result<bool> {
         let group = self.read_string()?;
         let last_delivered_id = self.read_id()?;
         let mut entries_read = UNKNOWN_COUNT;
         if version >= StreamVersion::Redis7_0 {
             entries_read = self.read_number()?.cast_signed();
         }
-        let element =
-            vec!["group".into(), group.clone(), last_delivered_id.text(), decimal(entries_read)];
+        let element = vec![
+            "group".into(),
+            group.clone(),
+            last_delivered_id.to_text(),
+            to_decimal(entries_read),
+        ];
         on_element(MapKind::Stream, element)?;
 
         let mut pending = self.read_pending_entries()?;
@@ -167,8 +181,8 @@ impl<R: Read + Seek> Input<R> {
         for _ in 0..count {
             let id = self.read_array()?;
             let last_time_ms = self.read_time_ms()?;
-            let deliveries = self.read_number()?;
-            pending.append(id, Delivery { last_time_ms, deliveries }).map_err(spool_failed)?;
+            let delivery_count = self.read_number()?;
+            pending.append(id, Delivery { last_time_ms, delivery_count }).map_err(spool_error)?;
         }
         Ok(pending)
     }
@@ -179,7 +193,7 @@ impl<R: Read + Seek> Input<R> {
         version: StreamVersion,
         group: &Bytes,
         pending: &mut PendingEntries,
-        on_element: OnElement<'_>,
+        on_element: ElementCallback<'_>,
     ) -> Result<u64> {
         let consumer = self.read_string()?;
         let seen_ms = self.read_time_ms()?;
@@ -190,21 +204,26 @@ impl<R: Read + Seek> Input<R> {
         let owned_count = self.read_number()?;
         for _ in 0..owned_count {
             let id = self.read_array()?;
-            let Some(delivery) = pending.find(id).map_err(spool_failed)? else {
-                return Err(self.damaged("an entry isn't pending"));
+            let Some(delivery) = pending.find(id).map_err(spool_error)? else {
+                return Err(self.corruption_error("an entry isn't pending"));
             };
             let element = vec![
                 "pending".into(),
                 group.clone(),
-                Id::from_raw(id).text(),
+                StreamId::from_raw(id).to_text(),
                 consumer.clone(),
-                decimal(delivery.last_time_ms),
-                decimal(delivery.deliveries),
+                to_decimal(delivery.last_time_ms),
+                to_decimal(delivery.delivery_count),
             ];
             on_element(MapKind::Stream, element)?;
         }
-        let element =
-            vec!["consumer".into(), group.clone(), consumer, decimal(seen_ms), decimal(active_ms)];
+        let element = vec![
+            "consumer".into(),
+            group.clone(),
+            consumer,
+            to_decimal(seen_ms),
+            to_decimal(active_ms),
+        ];
         on_element(MapKind::Stream, element)?;
         Ok(owned_count)
     }
@@ -225,17 +244,17 @@ impl<R: Read + Seek> Input<R> {
     }
 
     /// Passes on the entries of a node, except for the deleted ones.
-    fn read_node(&mut self, on_element: OnElement<'_>) -> Result<()> {
+    fn read_node(&mut self, on_element: ElementCallback<'_>) -> Result<()> {
         let base_id = self.read_string()?;
         let listpack = self.read_string()?;
-        if self.overlong_bytes.is_some() {
+        if self.oversized_string_len.is_some() {
             // The stream is unfit anyway, and a skipped listpack would look like damage.
             return Ok(());
         }
-        let damaged = || self.damaged("the entries of a stream are wrong");
-        let mut node = Node::new(&base_id, listpack).ok_or_else(damaged)?;
-        while !node.packed.is_done() {
-            let entry = node.next_entry().ok_or_else(damaged)?;
+        let corruption_error = || self.corruption_error("the entries of a stream are wrong");
+        let mut node = StreamNode::new(&base_id, listpack).ok_or_else(corruption_error)?;
+        while !node.listpack.is_done() {
+            let entry = node.next_entry().ok_or_else(corruption_error)?;
             if !entry.is_deleted {
                 on_element(MapKind::Stream, entry.element)?;
             }
@@ -244,8 +263,8 @@ impl<R: Read + Seek> Input<R> {
     }
 }
 
-fn spool_failed(error: io::Error) -> CliError {
-    CliError::local("a temporary file can't be used", error)
+fn spool_error(error: io::Error) -> CliError {
+    CliError::local_io("a temporary file can't be used", error)
 }
 
 /// Consecutive entries of a stream, in one listpack with these words:
@@ -256,62 +275,62 @@ fn spool_failed(error: io::Error) -> CliError {
 /// content with HAS_FIELDS_OF_NODE = a value for each field of the node
 /// content otherwise               = field count, fields with their values
 /// ```
-struct Node {
+struct StreamNode {
     /// The ids of the entries are stored as differences from this one.
-    base_id: Id,
+    base_id: StreamId,
     /// An entry that has exactly these fields stores only their values.
     fields: Vec<Bytes>,
-    packed: Packed,
+    listpack: PackedReader,
 }
 
-struct Entry {
+struct StreamEntry {
     /// `XDEL` only marks an entry, and leaves it in its node.
     is_deleted: bool,
     element: Element,
 }
 
-impl Node {
+impl StreamNode {
     /// Reads the words that precede the first entry.
-    fn new(base_id: &[u8], listpack: Bytes) -> Option<Node> {
-        let mut packed = Packed::new(Form::Listpack, listpack)?;
-        let _live_count = packed.next_word()?;
-        let _deleted_count = packed.next_word()?;
-        let field_count = packed.next_integer()?;
-        let fields = packed.next_words(field_count)?;
-        let _terminator = packed.next_word()?;
-        let base_id = Id::from_raw(base_id.try_into().ok()?);
-        Some(Node { base_id, fields, packed })
+    fn new(base_id: &[u8], bytes: Bytes) -> Option<StreamNode> {
+        let mut listpack = PackedReader::new(PackedEncoding::Listpack, bytes)?;
+        let _live_count = listpack.next_item()?;
+        let _deleted_count = listpack.next_item()?;
+        let field_count = listpack.next_integer()?;
+        let fields = listpack.next_items(field_count)?;
+        let _terminator = listpack.next_item()?;
+        let base_id = StreamId::from_raw(base_id.try_into().ok()?);
+        Some(StreamNode { base_id, fields, listpack })
     }
 
-    fn next_entry(&mut self) -> Option<Entry> {
-        let flags = self.packed.next_integer()?;
-        let milliseconds_after_base = self.packed.next_integer()?;
-        let sequence_after_base = self.packed.next_integer()?;
-        let id = Id {
-            milliseconds: self.base_id.milliseconds.wrapping_add_signed(milliseconds_after_base),
-            sequence: self.base_id.sequence.wrapping_add_signed(sequence_after_base),
+    fn next_entry(&mut self) -> Option<StreamEntry> {
+        let flags = self.listpack.next_integer()?;
+        let milliseconds_delta = self.listpack.next_integer()?;
+        let sequence_delta = self.listpack.next_integer()?;
+        let id = StreamId {
+            milliseconds: self.base_id.milliseconds.wrapping_add_signed(milliseconds_delta),
+            sequence: self.base_id.sequence.wrapping_add_signed(sequence_delta),
         };
-        let mut element = vec!["entry".into(), id.text()];
-        if flags & HAS_FIELDS_OF_NODE != 0 {
+        let mut element = vec!["entry".into(), id.to_text()];
+        if flags & FLAG_SAME_FIELDS != 0 {
             for field in &self.fields {
-                let value = self.packed.next_word()?;
+                let value = self.listpack.next_item()?;
                 element.extend([field.clone(), value]);
             }
         } else {
-            let field_count = self.packed.next_integer()?;
-            let fields_and_values = self.packed.next_words(field_count.checked_mul(2)?)?;
+            let field_count = self.listpack.next_integer()?;
+            let fields_and_values = self.listpack.next_items(field_count.checked_mul(2)?)?;
             element.extend(fields_and_values);
         }
         // Redis needs this to read a node backwards.
-        let _word_count = self.packed.next_word()?;
-        Some(Entry { is_deleted: flags & DELETED != 0, element })
+        let _item_count = self.listpack.next_item()?;
+        Some(StreamEntry { is_deleted: flags & FLAG_DELETED != 0, element })
     }
 }
 
 /// When a pending entry was last delivered, and how often.
 struct Delivery {
     last_time_ms: i64,
-    deliveries: u64,
+    delivery_count: u64,
 }
 
 /// The pending entries of a group, in the order of their ids. A consumer lists only the ids of its
@@ -326,14 +345,14 @@ impl PendingEntries {
     const RECORD_BYTES: u64 = (size_of::<RawId>() + size_of::<i64>() + size_of::<u64>()) as u64;
 
     fn new() -> PendingEntries {
-        PendingEntries { file: SpooledTempFile::new(PENDING_MEMORY_BYTES), count: 0 }
+        PendingEntries { file: SpooledTempFile::new(MAX_PENDING_MEMORY_BYTES), count: 0 }
     }
 
     fn append(&mut self, id: RawId, delivery: Delivery) -> io::Result<()> {
         self.count += 1;
         let last_time_ms = delivery.last_time_ms.to_le_bytes();
-        let deliveries = delivery.deliveries.to_le_bytes();
-        self.file.write_all(&[&id[..], &last_time_ms, &deliveries].concat())
+        let delivery_count = delivery.delivery_count.to_le_bytes();
+        self.file.write_all(&[&id[..], &last_time_ms, &delivery_count].concat())
     }
 
     /// Finds the delivery of an entry by a binary search in the file.
@@ -346,14 +365,14 @@ impl PendingEntries {
             let mut record = [[0; 8]; 4];
             self.file.seek(SeekFrom::Start(middle * Self::RECORD_BYTES))?;
             self.file.read_exact(record.as_flattened_mut())?;
-            let [found_id @ .., last_time_ms, deliveries] = record;
+            let [found_id @ .., last_time_ms, delivery_count] = record;
             match found_id.as_flattened().cmp(&id) {
                 Ordering::Less => candidates.start = middle + 1,
                 Ordering::Greater => candidates.end = middle,
                 Ordering::Equal => {
                     return Ok(Some(Delivery {
                         last_time_ms: i64::from_le_bytes(last_time_ms),
-                        deliveries: u64::from_le_bytes(deliveries),
+                        delivery_count: u64::from_le_bytes(delivery_count),
                     }));
                 }
             }

@@ -7,15 +7,15 @@
 use std::io::{Read, Seek};
 
 use bytes::Bytes;
-use raft_commands::redis::digits;
-use raft_commands::redis::elements::has_single_words;
+use raft_commands::redis::elements::has_scalar_elements;
+use raft_commands::redis::format_double;
 use raft_state::kv::MapKind::{self, Hash, List, Set, SortedSet};
 
-use super::input::{Input, Result};
-use super::packed::Form::{self, Intset, Listpack, Ziplist};
-use super::packed::Packed;
+use super::input::{RdbInput, Result};
+use super::packed::PackedEncoding::{self, Intset, Listpack, Ziplist};
+use super::packed::PackedReader;
 use super::stream::StreamVersion;
-use super::{OnElement, Value};
+use super::{ElementCallback, RdbValue};
 
 // The value types, named after `RDB_TYPE_*` in Redis' rdb.h.
 
@@ -54,30 +54,30 @@ const HASH_2: u8 = 22;
 const HASH_METADATA: u8 = 24;
 const HASH_LISTPACK_EX: u8 = 25;
 
-pub(super) const FIELDS_EXPIRE: &str = "fields of this hash have times to live";
-const WRONG_PACKING: &str = "a packed collection is wrong";
+pub(super) const FIELD_TTL_MESSAGE: &str = "fields of this hash have times to live";
+const MALFORMED_PACKED_MESSAGE: &str = "a packed collection is wrong";
 
 /// Which program wrote the dump. Value types from 22 on mean different things in the two.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(super) enum RdbDialect {
     Redis,
     Valkey,
 }
 
-impl<R: Read + Seek> Input<R> {
+impl<R: Read + Seek> RdbInput<R> {
     /// Returns `None`, and reads nothing, if the type is unknown.
     pub(super) fn read_value(
         &mut self,
         value_type: u8,
-        dialect: Dialect,
-        on_element: OnElement<'_>,
-    ) -> Result<Option<Value>> {
-        let is_redis = dialect == Dialect::Redis;
+        dialect: RdbDialect,
+        on_element: ElementCallback<'_>,
+    ) -> Result<Option<RdbValue>> {
+        let is_redis = dialect == RdbDialect::Redis;
         let value = match value_type {
-            STRING => Value::String(self.read_string()?),
+            STRING => RdbValue::String(self.read_string()?),
             MODULE_2 => {
                 let module = self.skip_module_data()?;
-                Value::Unfit(format!("its value belongs to the module {module}"))
+                RdbValue::Unsupported(format!("its value belongs to the module {module}"))
             }
 
             LIST => self.read_members(List, on_element)?,
@@ -107,7 +107,7 @@ impl<R: Read + Seek> Input<R> {
                 self.read_stream(StreamVersion::Redis8_8, on_element)?
             }
 
-            HASH_2 if dialect == Dialect::Valkey => self.read_hash_2(on_element)?,
+            HASH_2 if dialect == RdbDialect::Valkey => self.read_hash_2(on_element)?,
             HASH_METADATA if is_redis => self.read_hash_metadata(on_element)?,
             HASH_LISTPACK_EX if is_redis => self.read_hash_listpack_ex(on_element)?,
 
@@ -117,13 +117,13 @@ impl<R: Read + Seek> Input<R> {
     }
 
     /// Layout: a count, and a string for each element.
-    fn read_members(&mut self, kind: MapKind, on_element: OnElement<'_>) -> Result<Value> {
+    fn read_members(&mut self, kind: MapKind, on_element: ElementCallback<'_>) -> Result<RdbValue> {
         let count = self.read_number()?;
         for _ in 0..count {
             let member = self.read_string()?;
             on_element(kind, vec![member])?;
         }
-        Ok(Value::Collection)
+        Ok(RdbValue::Collection)
     }
 
     /// Layout: a count, and for each element a string and what `read_second` reads: a field and its
@@ -132,28 +132,28 @@ impl<R: Read + Seek> Input<R> {
         &mut self,
         kind: MapKind,
         read_second: fn(&mut Self) -> Result<Bytes>,
-        on_element: OnElement<'_>,
-    ) -> Result<Value> {
+        on_element: ElementCallback<'_>,
+    ) -> Result<RdbValue> {
         let count = self.read_number()?;
         for _ in 0..count {
             let first = self.read_string()?;
             let second = read_second(self)?;
             on_element(kind, vec![first, second])?;
         }
-        Ok(Value::Collection)
+        Ok(RdbValue::Collection)
     }
 
     /// Layout: a count, and that many ziplists.
-    fn read_quicklist(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+    fn read_quicklist(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
         let node_count = self.read_number()?;
         for _ in 0..node_count {
             self.read_packed(Ziplist, List, on_element)?;
         }
-        Ok(Value::Collection)
+        Ok(RdbValue::Collection)
     }
 
     /// Layout: a count, and for each node its container type and a string.
-    fn read_quicklist_2(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+    fn read_quicklist_2(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
         /// The node is one large element. Any other node is a listpack.
         const PLAIN_CONTAINER: u64 = 1;
 
@@ -167,86 +167,87 @@ impl<R: Read + Seek> Input<R> {
                 self.read_packed(Listpack, List, on_element)?;
             }
         }
-        Ok(Value::Collection)
+        Ok(RdbValue::Collection)
     }
 
     /// Layout: one packed string with the words of all elements.
     fn read_packed(
         &mut self,
-        form: Form,
+        encoding: PackedEncoding,
         kind: MapKind,
-        on_element: OnElement<'_>,
-    ) -> Result<Value> {
-        let words_per_element = if has_single_words(kind) { 1 } else { 2 };
-        let mut packed = self.open_packed(form)?;
+        on_element: ElementCallback<'_>,
+    ) -> Result<RdbValue> {
+        let items_per_element = if has_scalar_elements(kind) { 1 } else { 2 };
+        let mut packed = self.open_packed(encoding)?;
         while !packed.is_done() {
-            let mut element = self.next_words(&mut packed, words_per_element)?;
+            let mut element = self.read_packed_items(&mut packed, items_per_element)?;
             if kind == SortedSet {
-                element[1] = self.parse_score(&element[1])?;
+                element[1] = self.normalize_score(&element[1])?;
             }
             on_element(kind, element)?;
         }
-        Ok(Value::Collection)
+        Ok(RdbValue::Collection)
     }
 
-    fn open_packed(&mut self, form: Form) -> Result<Packed> {
+    fn open_packed(&mut self, encoding: PackedEncoding) -> Result<PackedReader> {
         let string = self.read_string()?;
-        Packed::new(form, string).ok_or_else(|| self.damaged(WRONG_PACKING))
+        PackedReader::new(encoding, string)
+            .ok_or_else(|| self.corruption_error(MALFORMED_PACKED_MESSAGE))
     }
 
-    fn next_words(&self, packed: &mut Packed, count: i64) -> Result<Vec<Bytes>> {
-        packed.next_words(count).ok_or_else(|| self.damaged(WRONG_PACKING))
+    fn read_packed_items(&self, packed: &mut PackedReader, count: i64) -> Result<Vec<Bytes>> {
+        packed.next_items(count).ok_or_else(|| self.corruption_error(MALFORMED_PACKED_MESSAGE))
     }
 
     /// Layout: a count, and for each field its name, its value and its deadline.
-    fn read_hash_2(&mut self, on_element: OnElement<'_>) -> Result<Value> {
-        const NO_DEADLINE: i64 = -1;
+    fn read_hash_2(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
+        const NO_EXPIRY: i64 = -1;
 
-        let mut fields_expire = false;
+        let mut has_field_ttls = false;
         let count = self.read_number()?;
         for _ in 0..count {
             let field = self.read_string()?;
             let value = self.read_string()?;
-            let deadline_ms = self.read_time_ms()?;
-            fields_expire |= deadline_ms != NO_DEADLINE;
+            let expires_at_ms = self.read_time_ms()?;
+            has_field_ttls |= expires_at_ms != NO_EXPIRY;
             on_element(Hash, vec![field, value])?;
         }
-        Ok(hash_value(fields_expire))
+        Ok(classify_hash(has_field_ttls))
     }
 
     /// Layout: the earliest deadline, a count, and for each field its deadline relative to the
     /// earliest one, its name and its value.
-    fn read_hash_metadata(&mut self, on_element: OnElement<'_>) -> Result<Value> {
-        const NO_DEADLINE: u64 = 0;
+    fn read_hash_metadata(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
+        const NO_EXPIRY: u64 = 0;
 
-        let mut fields_expire = false;
-        let _earliest_deadline_ms = self.read_time_ms()?;
+        let mut has_field_ttls = false;
+        let _min_expiry_ms = self.read_time_ms()?;
         let count = self.read_number()?;
         for _ in 0..count {
-            let relative_deadline_ms = self.read_number()?;
+            let relative_expiry_ms = self.read_number()?;
             let field = self.read_string()?;
             let value = self.read_string()?;
-            fields_expire |= relative_deadline_ms != NO_DEADLINE;
+            has_field_ttls |= relative_expiry_ms != NO_EXPIRY;
             on_element(Hash, vec![field, value])?;
         }
-        Ok(hash_value(fields_expire))
+        Ok(classify_hash(has_field_ttls))
     }
 
     /// Layout: the earliest deadline, and a listpack with the name, value and deadline of each field.
-    fn read_hash_listpack_ex(&mut self, on_element: OnElement<'_>) -> Result<Value> {
-        const WORDS_PER_FIELD: i64 = 3;
-        const NO_DEADLINE: &str = "0";
+    fn read_hash_listpack_ex(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
+        const ITEMS_PER_FIELD: i64 = 3;
+        const NO_EXPIRY: &str = "0";
 
-        let mut fields_expire = false;
-        let _earliest_deadline_ms = self.read_time_ms()?;
+        let mut has_field_ttls = false;
+        let _min_expiry_ms = self.read_time_ms()?;
         let mut packed = self.open_packed(Listpack)?;
         while !packed.is_done() {
-            let mut words = self.next_words(&mut packed, WORDS_PER_FIELD)?;
-            let deadline_ms = words.pop();
-            fields_expire |= deadline_ms.is_some_and(|deadline| deadline != NO_DEADLINE);
-            on_element(Hash, words)?;
+            let mut items = self.read_packed_items(&mut packed, ITEMS_PER_FIELD)?;
+            let expires_at_ms = items.pop();
+            has_field_ttls |= expires_at_ms.is_some_and(|expiry| expiry != NO_EXPIRY);
+            on_element(Hash, items)?;
         }
-        Ok(hash_value(fields_expire))
+        Ok(classify_hash(has_field_ttls))
     }
 
     /// Layout: a little-endian double.
@@ -265,20 +266,20 @@ impl<R: Read + Seek> Input<R> {
             NEGATIVE_INFINITY => "-inf".into(),
             length => self.read_bytes(length.into())?,
         };
-        self.parse_score(&text)
+        self.normalize_score(&text)
     }
 
     /// Rewrites a score in the form that the cluster prints.
-    fn parse_score(&self, text: &[u8]) -> Result<Bytes> {
+    fn normalize_score(&self, text: &[u8]) -> Result<Bytes> {
         let score = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
         self.format_score(score.unwrap_or(f64::NAN))
     }
 
     fn format_score(&self, score: f64) -> Result<Bytes> {
         if score.is_nan() {
-            return Err(self.damaged("a score isn't a number"));
+            return Err(self.corruption_error("a score isn't a number"));
         }
-        Ok(digits(score).into())
+        Ok(format_double(score).into())
     }
 
     /// Skips what a module has written, and returns the module's name.
@@ -300,7 +301,7 @@ impl<R: Read + Seek> Input<R> {
                 FLOAT => self.skip_bytes(size_of::<f32>() as u64)?,
                 DOUBLE => self.skip_bytes(size_of::<f64>() as u64)?,
                 TEXT => self.skip_string()?,
-                _ => return Err(self.damaged("the data of a module is wrong")),
+                _ => return Err(self.corruption_error("the data of a module is wrong")),
             }
         }
     }
@@ -308,20 +309,24 @@ impl<R: Read + Seek> Input<R> {
 
 /// The cluster has no times to live for fields. The value type alone doesn't show that there are any:
 /// a hash keeps its type after the last such field is gone.
-fn hash_value(fields_expire: bool) -> Value {
-    if fields_expire { Value::Unfit(FIELDS_EXPIRE.to_owned()) } else { Value::Collection }
+fn classify_hash(has_field_ttls: bool) -> RdbValue {
+    if has_field_ttls {
+        RdbValue::Unsupported(FIELD_TTL_MESSAGE.to_owned())
+    } else {
+        RdbValue::Collection
+    }
 }
 
 /// The id of a module is its name in nine letters of six bits each, and then ten bits of version.
 fn module_name(id: u64) -> String {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    const LETTERS: u32 = 9;
-    const LETTER_BITS: u32 = 6;
+    const NAME_LEN: u32 = 9;
+    const BITS_PER_CHAR: u32 = 6;
 
-    let letter = |ordinal: u32| {
-        let shifted = id >> (u64::BITS - ordinal * LETTER_BITS);
-        let code = shifted % (1 << LETTER_BITS);
+    let char_at = |ordinal: u32| {
+        let shifted = id >> (u64::BITS - ordinal * BITS_PER_CHAR);
+        let code = shifted % (1 << BITS_PER_CHAR);
         char::from(ALPHABET[code as usize])
     };
-    (1..=LETTERS).map(letter).collect()
+    (1..=NAME_LEN).map(char_at).collect()
 }

@@ -1,0 +1,43 @@
+//! The end of a node, for which any number of threads and tasks can wait.
+
+use std::sync::OnceLock;
+
+use raft_server::ExitReason;
+
+use super::NodeStoppedError;
+
+#[derive(Default)]
+pub(super) struct ExitLatch {
+    result: OnceLock<Result<(), NodeStoppedError>>,
+    #[cfg(feature = "tokio")]
+    notify: tokio::sync::Notify,
+}
+
+impl ExitLatch {
+    pub(super) fn set(&self, exit: ExitReason) {
+        self.result.get_or_init(|| match exit {
+            ExitReason::Clean => Ok(()),
+            exit => Err(exit.into()),
+        });
+        #[cfg(feature = "tokio")]
+        self.notify.notify_waiters();
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.result.get().is_some()
+    }
+
+    pub(super) fn wait(&self) -> Result<(), NodeStoppedError> {
+        self.result.wait().clone()
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(super) async fn wait_async(&self) -> Result<(), NodeStoppedError> {
+        // This precedes the check, so that no announcement falls between the two.
+        let notified = self.notify.notified();
+        if !self.is_set() {
+            notified.await;
+        }
+        self.wait()
+    }
+}

@@ -1,0 +1,172 @@
+//! Stores snapshots. They pass from a node to the target a chunk at a time.
+
+use std::time::Duration;
+
+use raft_model::{SnapshotId, Time};
+use raft_wire::RetainedSnapshot;
+
+use super::environment::ArchiverEvent;
+use super::source::{LogSource, ROLLED_BACK};
+use super::state::{ArchiverState, AuditStatus};
+use super::{Archiver, SHORT_BACKOFF, audit, with_retries};
+use crate::file_name::FileTag;
+use crate::{ArchiveError, FileKind, FileName};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// No base is begun while the entries are later than this: the cluster or the target fails.
+const MAX_LAG: Duration = Duration::from_secs(30);
+
+/// A base is due before its time when the entries since the last one exceed both of these. That bounds the
+/// replay of a restore.
+const MIN_LOG_BYTES: u64 = 1 << 30;
+const LOG_TO_BACKUP_RATIO: u64 = 4;
+
+/// It is also due after so many log files, since each audit lists them.
+const MAX_LOG_FILES: usize = 50_000;
+
+/// A base is overdue when the attempts still fail after so long, or after a whole interval.
+const MAX_FAILING_TIME: Duration = Duration::from_secs(45);
+
+#[derive(Default)]
+pub(super) struct FullBackupScheduler {
+    /// The size of the last base that this process has stored.
+    last_backup_bytes: u64,
+    failing_since: Option<Time>,
+}
+
+impl FullBackupScheduler {
+    /// Returns the pause until the next call.
+    pub(super) fn store_if_due(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
+        let state = archiver.state();
+        let max_lag = MAX_LAG + archiver.config.interval;
+        if state
+            .complete_at
+            .is_none_or(|(complete_at, _)| archiver.io.now().since(complete_at) > max_lag)
+        {
+            return Ok(CHECK_INTERVAL);
+        }
+        if state.audit.is_none() {
+            // A new timeline shouldn't wait for the next regular audit.
+            return audit::refresh(archiver).map(|()| CHECK_INTERVAL);
+        }
+        if self.is_due(&state, archiver.config.full_backup_interval) {
+            let refresh_audit =
+                || with_retries(&*archiver.io, SHORT_BACKOFF, || audit::refresh(archiver));
+            self.last_backup_bytes = store(archiver, refresh_audit)
+                .inspect_err(|_| self.record_failure(archiver))?
+                .bytes;
+        }
+        self.failing_since = None;
+        archiver.lock().backups_failing = false;
+        Ok(CHECK_INTERVAL)
+    }
+
+    /// Once the base is overdue, a marker tells that to `verify`, and to this archiver after a restart.
+    fn record_failure(&mut self, archiver: &Archiver) {
+        let now = archiver.io.now();
+        let since = *self.failing_since.get_or_insert(now);
+        if now.since(since) < archiver.config.full_backup_interval.min(MAX_FAILING_TIME) {
+            return;
+        }
+        archiver.lock().backups_failing = true;
+        let (target, state) = archiver.current_timeline();
+        let unmarked_audit = state.audit.filter(|audit| !audit.is_marked_overdue);
+        if let Some(backup) = unmarked_audit.and_then(|audit| audit.full_backup) {
+            // The nodes hear of it in any case.
+            let _ = archiver.store_marker(&target, FileKind::Overdue, &backup);
+        }
+    }
+
+    fn is_due(&self, state: &ArchiverState, interval: Duration) -> bool {
+        let (Some(audit), Some(last_file), Some((_, now))) =
+            (state.audit, state.last_file, state.complete_at)
+        else {
+            return false;
+        };
+        let Some(backup) = state.usable_backup() else {
+            return audit.status != AuditStatus::Repairing;
+        };
+        // The wall clock may have been set back.
+        let age = Duration::from_millis(now.wall.0.abs_diff(backup.timestamp.wall.0));
+        let max_log_bytes = MIN_LOG_BYTES.max(LOG_TO_BACKUP_RATIO * self.last_backup_bytes);
+        let is_log_long =
+            state.bytes_since_backup > max_log_bytes || audit.log_file_count > MAX_LOG_FILES;
+        let has_changed = last_file.last.index > backup.last.index;
+        has_changed && (age >= interval || is_log_long || audit.is_marked_overdue)
+    }
+}
+
+/// `refresh_audit` refreshes the audit after the upload, with as many attempts as the caller can wait for.
+pub(super) fn store(
+    archiver: &Archiver,
+    refresh_audit: impl FnOnce() -> Result<(), ArchiveError>,
+) -> Result<SnapshotId, ArchiveError> {
+    let (target, _) = archiver.current_timeline();
+    let RetainedSnapshot { id, log_time } = archiver.io.take_snapshot()?;
+    let index = id.last.index;
+    let mut source = LogSource::new(archiver.find_leader()?)?;
+    let fingerprint = source.find_entry(id.last, |_, time| time == log_time)?.fingerprint()?;
+    let timestamp = source.head.timestamp.at_log_time(log_time);
+    let name = archiver.file_name(
+        FileKind::FullBackup,
+        index,
+        id.last,
+        timestamp,
+        FileTag::standalone(fingerprint),
+    );
+    let taken_at = archiver.io.now();
+    archiver.store_file(&target, &name, |write| {
+        archiver.io.copy_snapshot(id, write)?;
+        // A restarted archiver continues after the newest file, so the entries up to a base must come first.
+        // That round also shows whether the snapshot belongs to this timeline.
+        wait_until(archiver, |state| {
+            state.complete_at.is_some_and(|(complete_at, _)| complete_at >= taken_at)
+        })?;
+        check_not_rolled_back(archiver, &name)?;
+        if archiver.state().timeline == target.timeline() { Ok(()) } else { Err(ROLLED_BACK) }
+    })?;
+    archiver.update_state(&target, |state| state.bytes_since_backup = 0);
+    archiver.io.emit_event(ArchiverEvent::FullBackupStored { index, bytes: id.bytes });
+    refresh_audit()?;
+    confirm_listed(archiver, id)?;
+    Ok(id)
+}
+
+/// A base counts only once the target lists it, with all entries after it.
+fn confirm_listed(archiver: &Archiver, backup: SnapshotId) -> Result<(), ArchiveError> {
+    match archiver.state().usable_backup() {
+        Some(listed) if listed.last.index >= backup.last.index => Ok(()),
+        _ => Err(ArchiveError::Transient("the target lacks the new base, or entries after it")),
+    }
+}
+
+/// Waits for the task that stores the entries.
+pub(super) fn wait_until(
+    archiver: &Archiver,
+    is_done: impl Fn(&ArchiverState) -> bool,
+) -> Result<(), ArchiveError> {
+    let deadline = archiver.io.now() + MAX_LAG + archiver.config.interval;
+    while !is_done(&archiver.state()) {
+        // An unfinished base may take the very space that they need.
+        if archiver.io.now() > deadline {
+            return Err(ArchiveError::Transient("the entries before a new base aren't archived"));
+        }
+        archiver.io.sleep(CHECK_INTERVAL.min(archiver.config.interval))?;
+    }
+    Ok(())
+}
+
+/// Fails if the nodes have lost the entry of a base. It outlasts an election, which mustn't cost the upload.
+fn check_not_rolled_back(archiver: &Archiver, backup: &FileName) -> Result<(), ArchiveError> {
+    let deadline = archiver.io.now() + MAX_LAG;
+    let find_entry = || LogSource::new(archiver.find_leader()?)?.find_last_entry(backup);
+    loop {
+        match find_entry() {
+            Err(error) if !error.is_fatal() && archiver.io.now() < deadline => {
+                archiver.io.sleep(CHECK_INTERVAL)?
+            }
+            lookup => return lookup?.fingerprint().map(drop),
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! The names of an archive's files. They say all that an archiver must know, since it can't read an
+//! encrypted file.
+
+use raft_model::{EntryRef, Hash128, Index, LogId, Term};
+use raft_wire::MAX_COUNTER;
+
+use super::timestamp::{DualTimestamp, WallTime};
+
+/// The folder of the bases and their markers.
+pub const FULL_BACKUP_DIR: &str = "bases/";
+
+/// The folder that has a folder of log files and gaps for each hour.
+pub(super) const LOG_DIR: &str = "log/";
+
+const ENCRYPTED_SUFFIX: &str = ".age";
+
+/// Identifies a cluster by its bootstrap entry. The cluster's id isn't enough: with `ClusterId`, nodes that
+/// have all lost their data begin another log under the same id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ClusterHash(pub(super) u64);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileKind {
+    /// A snapshot of the state after the entry `last`.
+    FullBackup,
+    /// The entries after `after`, up to `last`.
+    Log,
+    /// An empty file. It says that the archiver has skipped these entries.
+    Gap,
+    /// An empty file. It says that everything before the base of the entry `last` has expired.
+    Horizon,
+    /// An empty file. It says that the archiver fails to store a base after that of the entry `last`.
+    Overdue,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileName {
+    pub kind: FileKind,
+    pub after: Index,
+    pub last: LogId,
+    /// A moment at which `last` was the cluster's latest entry.
+    pub timestamp: DualTimestamp,
+    pub cluster_hash: ClusterHash,
+    pub tag: FileTag,
+    /// `None` unless the file is encrypted.
+    pub key_set: Option<KeySetId>,
+}
+
+/// Identifies the public keys for which a file is encrypted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeySetId(pub u32);
+
+/// A part of an entry's checksum. Term and index don't identify an entry once all nodes were rolled back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct EntryFingerprint(u32);
+
+/// A class and a value. They take the place of a random number in the names of version 0.9, so that its
+/// programs still see all files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileTag(u32);
+
+impl EntryFingerprint {
+    pub(super) fn from_entry(entry: EntryRef<'_>) -> EntryFingerprint {
+        EntryFingerprint(entry.checksum() & FileTag::VALUE_MASK)
+    }
+}
+
+impl FileTag {
+    const VALUE_MASK: u32 = 0x000f_ffff;
+    const SMALL: u32 = 0xa210_0000;
+    const STANDALONE: u32 = 0xa220_0000;
+    const MERGED: u32 = 0xa230_0000;
+
+    pub(super) const NONE: FileTag = FileTag(0);
+
+    /// For a log file that is worth merging.
+    pub(super) fn small(last: Option<EntryFingerprint>) -> FileTag {
+        last.map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::SMALL | value))
+    }
+
+    /// For a file that is never merged.
+    pub(super) fn standalone(last: Option<EntryFingerprint>) -> FileTag {
+        last.map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::STANDALONE | value))
+    }
+
+    /// It depends on the content, so two archivers overwrite each other's file only with the same one.
+    pub(super) fn merged(paths: &[u8]) -> FileTag {
+        FileTag(FileTag::MERGED | crc32fast::hash(paths) & FileTag::VALUE_MASK)
+    }
+
+    /// That of the file's last entry.
+    pub(super) fn fingerprint(self) -> Option<EntryFingerprint> {
+        let has_fingerprint = self.is_small() || self.class() == FileTag::STANDALONE;
+        has_fingerprint.then_some(EntryFingerprint(self.0 & FileTag::VALUE_MASK))
+    }
+
+    pub(super) const fn is_small(self) -> bool {
+        self.class() == FileTag::SMALL
+    }
+
+    pub const fn is_merged(self) -> bool {
+        self.class() == FileTag::MERGED
+    }
+
+    pub(super) fn is_random(self) -> bool {
+        self.fingerprint().is_none() && !self.is_merged()
+    }
+
+    const fn class(self) -> u32 {
+        self.0 & !FileTag::VALUE_MASK
+    }
+}
+
+/// The folder of the log files of an hour, such as `log/2026-12-28T04/`.
+pub(super) fn hour_directory(time: WallTime) -> String {
+    let time = time.to_string();
+    let (hour, _) = time.split_once(':').expect("a time has minutes");
+    format!("{LOG_DIR}{hour}/")
+}
+
+impl ClusterHash {
+    pub fn from_bootstrap_entry(bootstrap_entry: &[u8]) -> ClusterHash {
+        ClusterHash(Hash128::new().bytes(bootstrap_entry).finish() as u64)
+    }
+}
+
+impl FileKind {
+    const ALL: [FileKind; 5] =
+        [FileKind::FullBackup, FileKind::Log, FileKind::Gap, FileKind::Horizon, FileKind::Overdue];
+
+    const fn extension(self) -> &'static str {
+        match self {
+            FileKind::FullBackup => "snap",
+            FileKind::Log => "log",
+            FileKind::Gap => "gap",
+            FileKind::Horizon => "horizon",
+            FileKind::Overdue => "overdue",
+        }
+    }
+
+    pub(super) const fn directory(self) -> &'static str {
+        match self {
+            FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue => FULL_BACKUP_DIR,
+            FileKind::Log | FileKind::Gap => LOG_DIR,
+        }
+    }
+
+    pub const fn has_content(self) -> bool {
+        matches!(self, FileKind::FullBackup | FileKind::Log)
+    }
+}
+
+impl FileName {
+    /// The file's path within the archive.
+    pub fn path(&self) -> String {
+        let directory = match self.kind.directory() {
+            LOG_DIR => hour_directory(self.timestamp.wall),
+            other => other.to_owned(),
+        };
+        let extension = self.kind.extension();
+        let suffix = match self.key_set {
+            Some(KeySetId(id)) => format!("-{id:08x}.{extension}{ENCRYPTED_SUFFIX}"),
+            None => format!(".{extension}"),
+        };
+        format!(
+            "{directory}{:019}-{}-{}-{}-{}-{:016x}-{:08x}{suffix}",
+            self.after.0,
+            self.last.index.0,
+            self.last.term.0,
+            self.timestamp.wall.0,
+            self.timestamp.log_ms,
+            self.cluster_hash.0,
+            self.tag.0,
+        )
+    }
+
+    /// Reads exactly what [`FileName::path`] writes.
+    pub fn parse(path: &str) -> Option<FileName> {
+        let (_, file) = path.rsplit_once('/')?;
+        let (stem, extension) = file.trim_end_matches(ENCRYPTED_SUFFIX).split_once('.')?;
+        let mut fields: Vec<&str> = stem.split('-').collect();
+        let key_set = match file.ends_with(ENCRYPTED_SUFFIX) {
+            true => Some(KeySetId(u32::from_str_radix(fields.pop()?, 16).ok()?)),
+            false => None,
+        };
+        let [after, index, term, wall, log_ms, cluster_hash, tag] = fields[..] else { return None };
+        let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number <= MAX_COUNTER);
+        let name = FileName {
+            kind: FileKind::ALL.into_iter().find(|kind| kind.extension() == extension)?,
+            after: Index(number(after)?),
+            last: LogId::new(Term(number(term)?), Index(number(index)?)),
+            timestamp: DualTimestamp { wall: WallTime(number(wall)?), log_ms: number(log_ms)? },
+            cluster_hash: ClusterHash(u64::from_str_radix(cluster_hash, 16).ok()?),
+            tag: FileTag(u32::from_str_radix(tag, 16).ok()?),
+            key_set,
+        };
+        (name.after <= name.last.index && name.path() == path).then_some(name)
+    }
+
+    /// The order in which files are replayed.
+    pub(super) const fn sort_key(&self) -> (Index, Index, WallTime) {
+        (self.after, self.last.index, self.timestamp.wall)
+    }
+
+    pub(super) fn has_entries(&self) -> bool {
+        self.kind == FileKind::Log && self.after < self.last.index
+    }
+
+    /// Whether this file may be the one into which `original` was merged.
+    pub fn may_contain(&self, original: &FileName) -> bool {
+        let covers_range = self.after <= original.after && original.last.index <= self.last.index;
+        self.tag.is_merged() && self.kind == original.kind && covers_range && self != original
+    }
+
+    pub const fn is_encrypted(&self) -> bool {
+        self.key_set.is_some()
+    }
+
+    /// Whether no restore needs the file once the base of the entry `horizon` is the oldest.
+    pub fn has_expired(&self, horizon: Index) -> bool {
+        match self.kind {
+            FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue => {
+                self.last.index < horizon
+            }
+            FileKind::Log | FileKind::Gap => self.last.index <= horizon,
+        }
+    }
+
+    /// A name for tests, in which both clocks say the same.
+    #[cfg(test)]
+    pub fn example(kind: FileKind, after: u64, last: u64, time_ms: u64) -> FileName {
+        FileName {
+            kind,
+            after: Index(after),
+            last: LogId::new(Term(2), Index(last)),
+            timestamp: DualTimestamp { wall: WallTime(time_ms), log_ms: time_ms },
+            cluster_hash: ClusterHash(0xabc),
+            tag: FileTag(7),
+            key_set: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATH: &str = "log/2026-12-27T00/0000000000000000040-52-2-1798329600000-1798329600000-\
+                        0000000000000abc-00000007.log";
+
+    #[test]
+    fn name_has_exactly_one_valid_path() {
+        let name = FileName::example(FileKind::Log, 40, 52, 1_798_329_600_000);
+        assert_eq!(name.path(), PATH);
+        assert_eq!(FileName::parse(PATH), Some(name));
+        for offset in 0..PATH.len() {
+            for replacement in ["", "0", "-", "+", ".", "/", "\u{e9}", "99999", ".age.age"] {
+                let mutated = format!("{}{replacement}{}", &PATH[..offset], &PATH[offset + 1..]);
+                assert_eq!(FileName::parse(&mutated) == Some(name), mutated == PATH, "{mutated}");
+            }
+        }
+    }
+
+    #[test]
+    fn tag_has_fingerprint_only_if_created_with_one() {
+        let fingerprint = EntryFingerprint(0xf_1234);
+        assert_eq!(FileTag::small(Some(fingerprint)).fingerprint(), Some(fingerprint));
+        assert_eq!(FileTag::standalone(Some(fingerprint)).fingerprint(), Some(fingerprint));
+        for tag in [FileTag::small(None), FileTag::merged(b"files"), FileTag(0x1234_5678)] {
+            assert_eq!(tag.fingerprint(), None);
+        }
+    }
+}

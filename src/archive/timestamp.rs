@@ -1,0 +1,118 @@
+//! The two clocks of an archive: the archiver's wall clock, and log time.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use raft_model::{Index, LogTime};
+
+const NANOS_PER_MILLISECOND: u64 = 1_000_000;
+
+/// A time of a wall clock, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct WallTime(pub u64);
+
+/// One moment by two clocks. It converts the log times of the entries before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DualTimestamp {
+    pub wall: WallTime,
+    pub log_ms: u64,
+}
+
+/// An entry or a time that a user asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestorePoint {
+    Entry(Index),
+    Time(WallTime),
+}
+
+impl WallTime {
+    pub const fn from_nanos(nanoseconds: u64) -> WallTime {
+        WallTime(nanoseconds / NANOS_PER_MILLISECOND)
+    }
+
+    pub fn saturating_sub(self, duration: Duration) -> WallTime {
+        WallTime(self.0.saturating_sub(saturating_ms(duration)))
+    }
+
+    /// Zero if that time is later.
+    pub const fn since(self, earlier: WallTime) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// Rounds down. A time before 1970 becomes 0.
+impl From<SystemTime> for WallTime {
+    fn from(time: SystemTime) -> WallTime {
+        WallTime(saturating_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default()))
+    }
+}
+
+impl fmt::Display for WallTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // 64 bits of nanoseconds end in the year 2554, which the format can hold.
+        let since_epoch = Duration::from_nanos(self.0.saturating_mul(NANOS_PER_MILLISECOND));
+        write!(f, "{}", humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch))
+    }
+}
+
+impl serde::Serialize for WallTime {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl DualTimestamp {
+    pub const fn new(wall: WallTime, log_time: LogTime) -> DualTimestamp {
+        DualTimestamp { wall, log_ms: log_time_ms(log_time) }
+    }
+
+    pub const fn log_time(self) -> LogTime {
+        LogTime(self.log_ms.saturating_mul(NANOS_PER_MILLISECOND))
+    }
+
+    /// The moment of another log time. If log time has stood still since then, its wall time is too late.
+    pub const fn at_log_time(self, log_time: LogTime) -> DualTimestamp {
+        let log_ms = log_time_ms(log_time);
+        let wall = WallTime(self.wall.0.saturating_add(log_ms).saturating_sub(self.log_ms));
+        DualTimestamp { wall, log_ms }
+    }
+
+    pub fn saturating_sub(self, duration: Duration) -> DualTimestamp {
+        let log_ms = self.log_ms.saturating_sub(saturating_ms(duration));
+        DualTimestamp { wall: self.wall.saturating_sub(duration), log_ms }
+    }
+
+    /// Whether both clocks say that this moment isn't after `other`. Log time never runs ahead, so a wall
+    /// clock that was set wrongly makes nothing expire.
+    pub fn is_certainly_before(self, other: DualTimestamp) -> bool {
+        self.wall <= other.wall && self.log_ms <= other.log_ms
+    }
+}
+
+impl RestorePoint {
+    /// Whether this point is before, at or after an entry with this index and time.
+    pub fn cmp_entry(self, index: Index, time: WallTime) -> Ordering {
+        match self {
+            RestorePoint::Entry(target) => target.cmp(&index),
+            RestorePoint::Time(target) => target.cmp(&time),
+        }
+    }
+}
+
+impl fmt::Display for RestorePoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RestorePoint::Entry(index) => write!(f, "entry {index}"),
+            RestorePoint::Time(time) => write!(f, "{time}"),
+        }
+    }
+}
+
+pub(super) const fn log_time_ms(time: LogTime) -> u64 {
+    time.0 / NANOS_PER_MILLISECOND
+}
+
+fn saturating_ms(duration: Duration) -> u64 {
+    duration.as_millis().try_into().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,299 @@
+//! The command line of `raft`.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::error::{ContextKind, ContextValue};
+use clap::{ArgGroup, Parser};
+use log::LevelFilter;
+use raft_ops::config::{self, Address, Config, DEFAULT_PATHS, NO_FILE, NODES_VARIABLE, Overrides};
+use raft_ops::daemon::exit::format_help;
+use raft_ops::daemon::{EventSource, LogFilter, LogFormat, LogOptions};
+use raft_server::BootstrapMode;
+
+use super::exit;
+
+/// The node of `--single`, as an entry of `RAFT_NODES`.
+const SINGLE_NODE: &str = "A=127.0.0.1:3111";
+
+/// Its default directory isn't the usual one, which may hold node 1 of a larger cluster.
+const SINGLE_DIRECTORY: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./datasets/single");
+
+/// Run a node of a durable key-value store that is replicated with Raft
+#[derive(Parser, Clone, Debug)]
+#[command(name = "raft", version, max_term_width = 80, after_help = after_help())]
+#[command(group = ArgGroup::new("what").args(["node", "all", "single", "check_config", "pages"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("one").args(["node", "single"]))]
+pub(crate) struct CliArgs {
+    /// Read this configuration [default: ./raft.ini, else /etc/raft/raft.ini]
+    #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Run this node of the file (number or label)
+    #[arg(short, long, value_name = "NODE")]
+    pub(crate) node: Option<String>,
+
+    /// Run every node of the file whose host is this machine, each in its own process; Ctrl-C stops
+    /// all
+    #[arg(long, conflicts_with_all = ["node", "data", "host", "port", "listen", "http", "check_config"])]
+    pub(crate) all: bool,
+
+    /// Run a cluster of one node at 127.0.0.1:3111 and its gate, without any file
+    #[arg(long, conflicts_with_all = ["all", "config", "join"])]
+    pub(crate) single: bool,
+
+    /// Also run raft-gate for Redis and etcd clients, with the settings of the section Gate
+    #[arg(long)]
+    pub(crate) gate: bool,
+
+    /// Print the resulting configuration, check the TLS files, and start nothing
+    #[arg(long)]
+    pub(crate) check_config: bool,
+
+    /// Keep the node's files in this directory
+    #[arg(long, value_name = "DIR", requires = "one")]
+    pub(crate) data: Option<String>,
+
+    /// Tell others to reach the node at this host, instead of the file's
+    #[arg(long, value_name = "HOST", requires = "one")]
+    pub(crate) host: Option<String>,
+
+    /// Tell others to reach the node at this port, instead of the file's
+    #[arg(long, value_name = "PORT", requires = "one")]
+    pub(crate) port: Option<String>,
+
+    /// Bind this address, if it isn't the one at which others reach the node, for example 0.0.0.0
+    #[arg(long, value_name = "HOST[:PORT]", requires = "one")]
+    pub(crate) listen: Option<String>,
+
+    /// Serve the node's metrics and health over HTTP at this address
+    #[arg(long, value_name = "HOST:PORT", requires = "one")]
+    pub(crate) http: Option<String>,
+
+    /// Override a key of the file, for example Cluster.ElectionTimeout=2s; can be repeated
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    pub(crate) set: Vec<String>,
+
+    /// Log events from this level on (off, error, warn, info, debug, trace); modules (node, raft,
+    /// storage, wire) can have their own, for example info,wire=trace, which logs every message
+    #[arg(long, value_name = "SPEC", env = "RAFT_LOG")]
+    pub(crate) log: Option<LogFilter>,
+
+    /// Log every event from level info on; without this and --log, text leaves out routine events,
+    /// and --all leaves out the events of its nodes
+    #[arg(short, long)]
+    pub(crate) verbose: bool,
+
+    /// Log a line of text or a JSON object for each event
+    #[arg(long, value_name = "FORMAT", env = "RAFT_LOG_FORMAT", default_value = "text")]
+    pub(crate) log_format: LogFormat,
+
+    /// Form a new cluster as soon as a quorum of the file's nodes is up and empty, without waiting
+    /// for the others
+    #[arg(long)]
+    pub(crate) form: bool,
+
+    /// Start with an empty directory, and wait until a cluster adds the node (raft-ctl members
+    /// add); never form a new cluster. The node finds the cluster through the nodes of the file and
+    /// this address
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, requires = "node", conflicts_with_all = ["form", "restore"])]
+    pub(crate) join: Option<Option<Address>>,
+
+    /// Form a new cluster that begins with the state in FILE, which raft-ctl snapshot save has
+    /// written; start every node of the file with the same FILE and an empty directory
+    #[arg(long, value_name = "FILE", conflicts_with = "form")]
+    pub(crate) restore: Option<PathBuf>,
+
+    /// Refuse to start with a damaged log (exit code 65), even if other nodes hold the lost entries
+    #[arg(long)]
+    pub(crate) no_repair: bool,
+
+    /// Let all clients of this node do everything, whatever the cluster's permissions are. For an
+    /// admin who is locked out: see docs/permissions.md
+    #[arg(long)]
+    pub(crate) ignore_permissions: bool,
+
+    /// Write the manual page and shell completions into this directory, and start nothing
+    #[arg(long, value_name = "DIR", exclusive = true)]
+    pub(crate) pages: Option<PathBuf>,
+
+    /// This node is one of those that --all runs
+    #[arg(long, hide = true, requires = "node")]
+    pub(crate) one_of_all: bool,
+
+    #[arg(skip)]
+    pub(crate) machine_name: Option<&'static str>,
+}
+
+fn after_help() -> String {
+    format!("{ENVIRONMENT_HELP}\n\n{}", format_help(&exit::DESCRIPTIONS))
+}
+
+const ENVIRONMENT_HELP: &str = "\
+Any key of the file can also be set in the environment: RAFT_CLUSTER_ELECTIONTIMEOUT=2s. Flags \
+override the environment, which overrides the file. RAFT_NODES=A=HOST:PORT,B=HOST:PORT,... lists \
+the nodes, so that no file is needed.";
+
+/// The flags with which the Python project that this one grew from chooses its runtime.
+const RUNTIME_FLAGS: [&str; 2] = ["-r", "--runtime"];
+
+const RUNTIME_TIP: &str = "ThreadedRuntime and AsyncRuntime belong to the Python version; this \
+                           program has only one runtime, so leave the flag out: raft -c raft.ini \
+                           -n 1";
+
+/// Adds advice to the error about a flag of the Python project.
+pub(super) fn add_runtime_tip(mut error: clap::Error) -> clap::Error {
+    let flag = error.get(ContextKind::InvalidArg).map(ContextValue::to_string);
+    if flag.is_some_and(|flag| RUNTIME_FLAGS.contains(&flag.as_str())) {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![RUNTIME_TIP.into()]));
+    }
+    error
+}
+
+impl CliArgs {
+    /// Sets the flags that `--single` stands for.
+    pub(crate) fn expand_single(&mut self) {
+        if self.single {
+            self.config = Some(PathBuf::from(NO_FILE));
+            self.node = Some("1".to_owned());
+            self.gate = true;
+        }
+    }
+
+    /// The variables that `--single` adds to the environment.
+    pub(crate) fn extra_env(&self) -> Vec<(OsString, OsString)> {
+        if !self.single {
+            return Vec::new();
+        }
+        let (directory_variable, default) = SINGLE_DIRECTORY;
+        let directory = env::var_os(directory_variable).unwrap_or_else(|| default.into());
+        vec![(NODES_VARIABLE.into(), SINGLE_NODE.into()), (directory_variable.into(), directory)]
+    }
+
+    /// Whether this command stands for a cluster, and not for one node of it.
+    pub(crate) const fn runs_cluster(&self) -> bool {
+        self.all || self.single
+    }
+
+    /// The configuration file to read.
+    pub(crate) fn config_path(&self) -> PathBuf {
+        let path = self.config.clone().or_else(config::find_default_file);
+        path.unwrap_or_else(|| PathBuf::from(DEFAULT_PATHS[0]))
+    }
+
+    /// Whether people read the log, and haven't asked for every event.
+    pub(crate) fn is_terse(&self, config: &Config) -> bool {
+        let is_verbose = self.verbose || self.log.is_some() || config.cluster.debug;
+        self.log_format == LogFormat::Text && !is_verbose
+    }
+
+    /// What this process logs, and how.
+    pub(crate) fn log_options(&self, config: &Config, source: EventSource) -> LogOptions<'_> {
+        LogOptions {
+            source,
+            format: self.log_format,
+            filter: self.log.as_ref(),
+            default_level: if config.cluster.debug {
+                LevelFilter::Debug
+            } else {
+                LevelFilter::Info
+            },
+            is_terse: self.is_terse(config),
+        }
+    }
+
+    /// The flag that another program needs to find the same nodes, if any.
+    pub(crate) fn config_flag(&self, config: &Config) -> String {
+        if self.single {
+            return format!(" -e {}", config.nodes[0].address());
+        }
+        let default_path = CliArgs { config: None, ..self.clone() }.config_path();
+        match self.config_path() {
+            path if path == default_path => String::new(),
+            path => format!(" -c {}", path.display()),
+        }
+    }
+
+    /// What a node with an empty directory does.
+    pub(crate) fn bootstrap_mode(&self) -> BootstrapMode {
+        match &self.join {
+            Some(contact) => BootstrapMode::Join(contact.clone()),
+            None if self.form => BootstrapMode::Quorum,
+            None => BootstrapMode::AllNodes,
+        }
+    }
+
+    /// The values that the command line overrides.
+    pub(crate) fn overrides(&self) -> Overrides {
+        let mut set = self.set.clone();
+        set.extend(self.listen.iter().map(|address| format!("Node.Listen={address}")));
+        set.extend(self.http.iter().map(|address| format!("Node.Http={address}")));
+        Overrides {
+            set,
+            node: self.node.clone(),
+            host: self.host.clone(),
+            port: self.port.clone(),
+            data: self.data.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn clap_definition_is_valid() {
+        CliArgs::command().debug_assert();
+    }
+
+    #[test]
+    fn invalid_flag_combinations_are_usage_errors() {
+        for flags in [
+            &["raft", "--all", "--port", "4000"][..],
+            &["raft", "--all", "-n", "1"],
+            &["raft", "--check-config", "--data", "elsewhere"],
+            &["raft", "-c", "raft.ini"],
+            &["raft", "--gate"],
+            &["raft", "--single", "-n", "1"],
+            &["raft", "--single", "-c", "raft.ini"],
+            &["raft", "--single", "--all"],
+            &["raft", "-n", "1", "--log", "loud"],
+            &["raft", "-n", "1", "--restore", "raft.snap", "--form"],
+        ] {
+            let error = CliArgs::try_parse_from(flags).expect_err("a wrong command line");
+            assert_eq!(error.exit_code(), 2, "{flags:?}");
+        }
+    }
+
+    #[test]
+    fn join_address_is_optional() {
+        let parse_mode = |flags: &[&str]| {
+            let flags = ["raft", "-n", "4"].iter().chain(flags);
+            CliArgs::try_parse_from(flags).map(|args| args.bootstrap_mode())
+        };
+        assert_eq!(parse_mode(&[]).unwrap(), BootstrapMode::AllNodes);
+        assert_eq!(parse_mode(&["--form"]).unwrap(), BootstrapMode::Quorum);
+        assert_eq!(parse_mode(&["--join"]).unwrap(), BootstrapMode::Join(None));
+        let address = "10.0.0.1:3111".parse().unwrap();
+        assert_eq!(
+            parse_mode(&["--join", "10.0.0.1:3111"]).unwrap(),
+            BootstrapMode::Join(Some(address))
+        );
+        assert!(parse_mode(&["--join", "10.0.0.1"]).is_err(), "the port is missing");
+        assert!(parse_mode(&["--join", "--form"]).is_err(), "one or the other");
+    }
+
+    #[test]
+    fn node_flags_become_config_overrides() {
+        let flags = ["raft", "-n", "B", "--port", "4000", "--set", "Storage.Sync=none"];
+        let args = CliArgs::try_parse_from(flags).expect("a right command line");
+        let overrides = args.overrides();
+        assert_eq!(overrides.node.as_deref(), Some("B"));
+        assert_eq!(overrides.port.as_deref(), Some("4000"));
+        assert_eq!(overrides.set, ["Storage.Sync=none"]);
+    }
+}

@@ -1,0 +1,139 @@
+//! Finds out which hosts of the file are this machine, and whether others can reach them.
+
+use std::io;
+use std::net::{IpAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::path::Path;
+
+use log::Level;
+use raft_ops::config::{Config, NodeConfig};
+use raft_ops::daemon::LineQueue;
+
+/// Whether the node's host is this machine: whether one of its addresses can be bound here.
+///
+/// # Errors
+///
+/// The host's name has no address.
+pub(crate) fn is_local(node: &NodeConfig) -> io::Result<bool> {
+    let addresses = (node.host.as_str(), node.port).to_socket_addrs()?;
+    Ok(addresses.map(|address| address.ip()).any(is_bindable))
+}
+
+/// Whether the two nodes clearly run on the same machine. That needs no look-up of names.
+pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
+    let is_loopback = |node: &NodeConfig| {
+        node.host == "localhost" || node.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    };
+    a.host == b.host || is_loopback(a) && is_loopback(b)
+}
+
+/// Why no other host will reach `node`: its name resolves to a loopback address here, although the
+/// file has nodes on other hosts. Numeric addresses were already checked when the file was read.
+pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<String> {
+    // An explicit `ListenAddress` is intended, for example behind a tunnel.
+    let binds_host_name = node.listen.is_none() && node.host.parse::<IpAddr>().is_err();
+    let local_ips = if binds_host_name { resolve_host(node) } else { Vec::new() };
+    let first = local_ips.first().filter(|_| local_ips.iter().all(IpAddr::is_loopback))?;
+    let peers = config.nodes.iter().filter(|other| other.id != node.id);
+    let all_peers_local = peers.flat_map(resolve_host).all(|other| other.is_loopback());
+    let NodeConfig { id, label, host, .. } = node;
+    (!all_peers_local).then(|| {
+        format!(
+            "Host = {host} of node {id} resolves to {first} on this machine: started here, the \
+             node listens only there, and no other host can reach it. Give the name its real \
+             address in /etc/hosts, or set Listen = 0.0.0.0 in [Node.{label}]"
+        )
+    })
+}
+
+/// Warns about nodes that no other host will reach. This looks up their names, which may take long.
+pub(crate) fn warn_if_unreachable<'a>(
+    path: &Path,
+    config: &Config,
+    nodes: impl IntoIterator<Item = &'a NodeConfig>,
+    output: &LineQueue,
+) {
+    for warning in nodes.into_iter().filter_map(|node| unreachable_warning(config, node)) {
+        output.print_with_level(Level::Warn, &format!("{}: warning: {warning}\n", path.display()));
+    }
+}
+
+/// The addresses on which a node without `ListenAddress` listens: those of its host, if they can be looked
+/// up.
+fn resolve_host(node: &NodeConfig) -> Vec<IpAddr> {
+    let resolved = (node.host.as_str(), node.port).to_socket_addrs();
+    resolved.map_or_else(|_| Vec::new(), |resolved| resolved.map(|address| address.ip()).collect())
+}
+
+/// Why the node can't listen here: the first of its addresses that is in use.
+pub(crate) fn find_port_conflict(node: &NodeConfig) -> Option<String> {
+    let address = node.listen_address();
+    let resolved = (address.host.as_str(), address.port).to_socket_addrs().ok()?;
+    resolved.into_iter().find_map(|address| match TcpListener::bind(address) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            Some(format!("{address}: {error}"))
+        }
+        _ => None,
+    })
+}
+
+fn is_bindable(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::NodeId;
+    use raft_ops::config::{self, ListenAddress, Overrides, Role};
+
+    use super::*;
+
+    fn node_with_host(host: &str) -> NodeConfig {
+        NodeConfig {
+            id: NodeId::new(1).expect("not 0"),
+            label: "A".to_owned(),
+            host: host.to_owned(),
+            port: 3111,
+            role: Role::Voter,
+            data_directory: None,
+            listen: None,
+        }
+    }
+
+    #[test]
+    fn loopback_is_local_and_remote_address_is_not() {
+        assert!(is_local(&node_with_host("127.0.0.1")).expect("an address"));
+        // From the block that is set aside for documentation.
+        assert!(!is_local(&node_with_host("192.0.2.1")).expect("an address"));
+    }
+
+    #[test]
+    fn different_loopback_addresses_are_the_same_host() {
+        let same_host = |a: &str, b: &str| is_same_host(&node_with_host(a), &node_with_host(b));
+        assert!(same_host("127.0.0.1", "127.0.0.2") && same_host("localhost", "::1"));
+        assert!(same_host("host1", "host1") && !same_host("host1", "host2"));
+        assert!(!same_host("127.0.0.1", "192.0.2.1"));
+    }
+
+    #[test]
+    fn loopback_host_name_warns_if_peers_are_remote() {
+        let config = |other: &str| {
+            let file = format!(
+                "[Nodes]\nNode1 = A\nNode2 = B\n[Node.A]\nHost = localhost\nPort = 3111\n\
+                 [Node.B]\nHost = {other}\nPort = 3112\n"
+            );
+            let environment: [(&str, &str); 0] = [];
+            let overrides = Overrides::default();
+            let loaded = config::parse("raft.ini", file.as_bytes(), &overrides, environment);
+            loaded.expect("a right configuration").config
+        };
+        let mut multi_host = config("192.0.2.1");
+        let warning =
+            unreachable_warning(&multi_host, &multi_host.nodes[0]).expect("it can't be reached");
+        assert!(warning.contains("Host = localhost of node 1 resolves to"), "{warning}");
+        assert_eq!(unreachable_warning(&multi_host, &multi_host.nodes[1]), None);
+        multi_host.nodes[0].listen = Some(ListenAddress { host: "0.0.0.0".to_owned(), port: None });
+        assert_eq!(unreachable_warning(&multi_host, &multi_host.nodes[0]), None);
+        let single_host = config("127.0.0.1");
+        assert_eq!(unreachable_warning(&single_host, &single_host.nodes[0]), None);
+    }
+}

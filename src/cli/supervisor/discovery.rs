@@ -1,0 +1,74 @@
+//! Finds the nodes that `--all` starts.
+
+use log::{Level, error, info, warn};
+use raft_model::log_target;
+use raft_ops::config::{Config, NodeConfig, StorageClass};
+use raft_ops::daemon::LineQueue;
+
+use crate::{exit, local_host};
+
+/// The nodes whose host is this machine.
+pub(super) struct LocalNodes {
+    pub(super) nodes: Vec<NodeConfig>,
+    /// Those of `nodes` that can't listen, and why.
+    port_conflicts: Vec<(NodeConfig, String)>,
+}
+
+/// Finds the nodes of this host, and logs that the others aren't started.
+pub(super) fn find_local_nodes(config: &Config) -> LocalNodes {
+    let mut nodes = Vec::new();
+    for node in &config.nodes {
+        let NodeConfig { id, label, host, .. } = node;
+        match local_host::is_local(node) {
+            Ok(true) => nodes.push(node.clone()),
+            Ok(false) => {
+                let reason = "its host is another machine";
+                info!(target: log_target::CLI, node:% = id, label, host, reason; "not_started");
+            }
+            Err(error) => {
+                let reason = "its host can't be looked up";
+                warn!(target: log_target::CLI, node:% = id, label, host, reason, error:%; "not_started");
+            }
+        }
+    }
+    let conflicts =
+        nodes.iter().filter_map(|node| Some((node.clone(), local_host::find_port_conflict(node)?)));
+    LocalNodes { port_conflicts: conflicts.collect(), nodes }
+}
+
+impl LocalNodes {
+    /// Checks that starting the nodes makes sense. If not, it logs why, and returns the exit code.
+    pub(super) fn check_can_start(&self, config: &Config, output: &LineQueue) -> Result<(), u8> {
+        if self.nodes.is_empty() {
+            let reason = "no node of the file is of this host";
+            error!(target: log_target::CLI, reason, hint = "start a node with -n"; "not_started");
+            return Err(exit::CONFIGURATION);
+        }
+        let all_ports_in_use = self.port_conflicts.len() == self.nodes.len();
+        if all_ports_in_use || !self.port_conflicts.is_empty() && self.is_new_cluster(config) {
+            for (NodeConfig { id, label, .. }, reason) in &self.port_conflicts {
+                error!(target: log_target::CLI, node:% = id, label, reason; "not_started");
+            }
+            let hint = match all_ports_in_use {
+                true => {
+                    "nothing was started or changed: the nodes run already, or another program \
+                     uses their ports"
+                }
+                false => {
+                    "nothing was started or changed, since a new cluster needs all of its nodes: \
+                     stop the process that uses these ports (another raft --all?), or change the \
+                     ports in raft.ini"
+                }
+            };
+            output.print_with_level(Level::Error, &format!("error: {hint}\n"));
+            return Err(exit::UNAVAILABLE);
+        }
+        Ok(())
+    }
+
+    /// Whether none of the nodes has a directory yet, so that a start would create all of them.
+    fn is_new_cluster(&self, config: &Config) -> bool {
+        let exists = |node| config.data_directory(node).exists();
+        config.cluster.storage_class == StorageClass::File && !self.nodes.iter().any(exists)
+    }
+}

@@ -1,0 +1,107 @@
+//! Loads an access from the files that a program's options or raft.ini name.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft_ops::config::{CertificateNames, TlsConfig, TlsMode, strip_bom};
+
+use super::auth::{ClientAuth, ClientAuthError, validate_token};
+use crate::tls::{LoadError, Reloadable, TlsFiles};
+
+/// How much of a token's file is read. That is more than a token may have.
+const MAX_TOKEN_FILE_BYTES: u64 = 64 << 10;
+
+/// The files that a program's options name, of which each may be missing. What they leave open comes
+/// from `[Tls]` in raft.ini.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClientAuthFiles {
+    /// The certificates of the CAs. With them, or with a certificate, the client uses TLS.
+    pub ca: Option<PathBuf>,
+    /// The client's certificate.
+    pub certificate: Option<PathBuf>,
+    /// Its private key. By default it has the name of the certificate, with the ending `.key`.
+    pub key: Option<PathBuf>,
+    /// A text file with the client's token.
+    pub token: Option<PathBuf>,
+}
+
+impl ClientAuthFiles {
+    /// Loads the files. `settings` are those of raft.ini, if the program has read one. By them alone,
+    /// the client uses TLS as soon as the nodes call each other with it, from `Mode = prefer` on.
+    ///
+    /// When a file changes later, also that of the token, clients connect again with what it has then.
+    ///
+    /// # Errors
+    ///
+    /// If a file can't be read or used. The error names the file and says what to do.
+    pub fn load(&self, settings: Option<&TlsConfig>) -> Result<ClientAuth, ClientAuthError> {
+        let names = settings.map(|tls| tls.names.clone()).unwrap_or_default();
+        self.load_with(settings, names)
+    }
+
+    /// Like [`ClientAuthFiles::load`], with these names in the place of those in `settings`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`ClientAuthFiles::load`].
+    pub fn load_with(
+        &self,
+        settings: Option<&TlsConfig>,
+        names: CertificateNames,
+    ) -> Result<ClientAuth, ClientAuthError> {
+        let mut auth = ClientAuth::new();
+        if let Some(files) = self.resolve_tls_files(settings)? {
+            auth = auth.tls_files_with(files, names)?;
+        }
+        if let Some(path) = self.token.clone() {
+            auth = auth
+                .with_token_file(Reloadable::load(vec![path.clone()], move || read_token(&path))?);
+        }
+        Ok(auth)
+    }
+
+    /// The files for TLS, or `None` if it isn't used.
+    fn resolve_tls_files(
+        &self,
+        settings: Option<&TlsConfig>,
+    ) -> Result<Option<TlsFiles>, ClientAuthError> {
+        let is_tls_default = settings.is_some_and(|settings| match settings.mode {
+            TlsMode::Off | TlsMode::Allow => false,
+            // The nodes still accept clients without TLS, such as those without any files.
+            TlsMode::Prefer => settings.ca_file().exists(),
+            TlsMode::Require => true,
+        });
+        if self.ca.is_none() && self.certificate.is_none() && !is_tls_default {
+            return Ok(None);
+        }
+        let defaults = match (&self.ca, settings) {
+            (Some(ca), _) => (ca.clone(), ca.with_file_name("client.pem")),
+            (None, Some(settings)) => (settings.ca_file(), settings.client_files().0),
+            (None, None) => {
+                let text = "a certificate alone isn't enough: name the certificates of the CA too";
+                return Err(ClientAuthError::new(text));
+            }
+        };
+        let (ca, defaults) = defaults;
+        // A token says who the client is, so the usual certificate must not say something else.
+        let defaults = Some(defaults).filter(|defaults| self.token.is_none() && defaults.exists());
+        let identity = self.certificate.clone().or(defaults).map(|certificate| {
+            let key = self.key.clone().unwrap_or_else(|| certificate.with_extension("key"));
+            (certificate, key)
+        });
+        let revoked = settings.map(TlsConfig::revoked_file);
+        Ok(Some(TlsFiles { ca, own: identity, revoked, revoked_may_be_missing: true }))
+    }
+}
+
+/// Reads a token, without the end of its line.
+fn read_token(path: &Path) -> Result<Arc<[u8]>, LoadError> {
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_TOKEN_FILE_BYTES).read_to_end(&mut text))
+        .map_err(|error| LoadError::new(path, format!("the token can't be read: {error}")))?;
+    validate_token(strip_bom(&text).trim_ascii())
+        .map_err(|error| LoadError::new(path, error.to_string()))
+}

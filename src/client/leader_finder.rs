@@ -1,0 +1,272 @@
+//! Decides which node to ask next: the last leader, the node that another one names as the leader,
+//! or the next in turn. It does no I/O and has no clock.
+
+use std::time::Duration;
+
+use raft_model::Term;
+
+use super::Endpoint;
+use super::backoff::{Backoff, BackoffGrowth};
+
+/// After this many answers in a row that any node could have given, the client moves on to the next node.
+/// So clients spread over all nodes again after one was down and theirs moved away.
+const REBALANCE_AFTER_RESPONSES: u32 = 1 << 16;
+
+/// Decides which node to ask next.
+///
+/// It follows a hint only once for each term until a node answers. So two nodes that name each
+/// other can't send a client in circles, and neither can a node that doesn't know yet that it was
+/// replaced as the leader. After each round without success it backs off exponentially.
+#[derive(Clone, Debug)]
+pub struct LeaderFinder {
+    endpoints: Vec<Endpoint>,
+    /// Only these endpoints may be asked, whatever other nodes say.
+    fixed: bool,
+    /// The next endpoint in turn, and the distance to the one after it. Some clients go forward and
+    /// some backward, so that not all clients of a failed node move to the same one.
+    cursor: usize,
+    stride: usize,
+    /// The node to ask next, out of turn.
+    preferred: Option<Endpoint>,
+    /// The term of the last hint that was followed.
+    hint_term: Option<Term>,
+    /// How many nodes were asked without success since the last pause.
+    attempts_in_round: usize,
+    /// How many answers in a row any node could have given, since the client last moved on to the next node.
+    any_node_streak: u32,
+    backoff: Backoff,
+}
+
+/// What to do next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum FinderStep {
+    /// Ask this node.
+    Try(Endpoint),
+    /// All were asked without success: wait this long, then ask again.
+    Backoff(Duration),
+}
+
+impl LeaderFinder {
+    /// Creates a finder for these endpoints. With `fixed` it asks no others. The seed decides where
+    /// the turn begins and how long pauses are. Give each client a different one, so that they
+    /// neither begin at the same node nor return at the same moment.
+    ///
+    /// # Panics
+    ///
+    /// If there is no endpoint.
+    #[must_use]
+    pub fn new(endpoints: Vec<Endpoint>, fixed: bool, seed: u64) -> LeaderFinder {
+        assert!(!endpoints.is_empty(), "a client needs an endpoint");
+        let count = endpoints.len();
+        let (cursor, is_backward) = (seed % count as u64, seed / count as u64 % 2 == 1);
+        LeaderFinder {
+            endpoints,
+            fixed,
+            cursor: cursor as usize,
+            stride: if is_backward { count - 1 } else { 1 },
+            preferred: None,
+            hint_term: None,
+            attempts_in_round: 0,
+            any_node_streak: 0,
+            backoff: Backoff::new(seed),
+        }
+    }
+
+    pub(super) fn next_step(&mut self) -> FinderStep {
+        if let Some(endpoint) = self.preferred.take() {
+            return FinderStep::Try(endpoint);
+        }
+        if self.attempts_in_round >= self.endpoints.len() {
+            return FinderStep::Backoff(self.back_off(BackoffGrowth::ByQuarter));
+        }
+        let endpoint = self.endpoints[self.cursor].clone();
+        self.cursor = (self.cursor + self.stride) % self.endpoints.len();
+        self.attempts_in_round += 1;
+        FinderStep::Try(endpoint)
+    }
+
+    /// The node that was asked isn't the leader. It may have named the leader.
+    pub(super) fn on_redirect(&mut self, hint: Option<(Term, Endpoint)>) {
+        let Some((term, endpoint)) = hint else { return };
+        if self.fixed || self.hint_term.is_some_and(|hint_term| term <= hint_term) {
+            return;
+        }
+        self.hint_term = Some(term);
+        let configured =
+            self.endpoints.iter().find(|configured| configured.address == endpoint.address);
+        self.preferred = Some(configured.cloned().unwrap_or(endpoint));
+    }
+
+    /// The node that was asked has answered properly: it stays the first choice.
+    pub(super) fn on_success(&mut self, endpoint: &Endpoint) {
+        self.any_node_streak = 0;
+        if self.preferred.as_ref() != Some(endpoint) {
+            self.preferred = Some(endpoint.clone());
+        }
+        // If it falls silent, it has the last turn: asking it again would cost another timeout.
+        if let Some(index) =
+            self.endpoints.iter().position(|configured| configured.address == endpoint.address)
+        {
+            self.cursor = (index + self.stride) % self.endpoints.len();
+        }
+        self.hint_term = None;
+        self.attempts_in_round = 0;
+        self.backoff.reset();
+    }
+
+    /// The node that was asked has answered a request that any node could have answered.
+    pub(super) fn on_any_node_success(&mut self, endpoint: &Endpoint) {
+        let streak = self.any_node_streak + 1;
+        self.on_success(endpoint);
+        self.any_node_streak = streak % REBALANCE_AFTER_RESPONSES;
+        if streak == REBALANCE_AFTER_RESPONSES {
+            self.preferred = None;
+        }
+    }
+
+    /// The node that was the first choice has failed: the others are asked first.
+    pub(super) fn on_failure(&mut self) {
+        self.preferred = None;
+    }
+
+    /// There is another way to the node that couldn't be reached, so it is asked again at once.
+    pub(super) fn retry_immediately(&mut self, endpoint: &Endpoint) {
+        self.preferred = Some(endpoint.clone());
+    }
+
+    /// The node that was asked can't do it now but may soon: it is asked again after this pause.
+    pub(super) fn on_busy(&mut self, endpoint: &Endpoint) -> Duration {
+        self.preferred = Some(endpoint.clone());
+        self.back_off(BackoffGrowth::Double)
+    }
+
+    /// Ends a round of attempts, and returns the pause before the next one.
+    fn back_off(&mut self, growth: BackoffGrowth) -> Duration {
+        self.attempts_in_round = 0;
+        // The node that was named before may have been elected meanwhile.
+        self.hint_term = None;
+        self.backoff.next_delay(growth)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backoff::{INITIAL_BACKOFF, MAX_BACKOFF};
+
+    fn endpoint(port: u16) -> Endpoint {
+        Endpoint::parse(&format!("10.0.0.1:{port}")).unwrap()
+    }
+
+    fn new_finder() -> LeaderFinder {
+        LeaderFinder::new((1..=3).map(endpoint).collect(), false, 0)
+    }
+
+    fn next_port(finder: &mut LeaderFinder) -> u16 {
+        match finder.next_step() {
+            FinderStep::Try(endpoint) => endpoint.address.port,
+            FinderStep::Backoff(delay) => panic!("a pause of {delay:?}"),
+        }
+    }
+
+    #[test]
+    fn backoff_after_each_round_is_at_most_half_the_total_wait() {
+        let mut finder = new_finder();
+        let (mut total, mut last_delay) = (Duration::ZERO, Duration::ZERO);
+        for _ in 0..30 {
+            assert_eq!([1, 2, 3], [(); 3].map(|()| next_port(&mut finder)));
+            let FinderStep::Backoff(delay) = finder.next_step() else { panic!("no pause") };
+            assert!(delay <= INITIAL_BACKOFF + total / 2, "{delay:?} after {total:?}");
+            (total, last_delay) = (total + delay, delay);
+        }
+        assert!((MAX_BACKOFF / 2..=MAX_BACKOFF).contains(&last_delay), "{last_delay:?}");
+    }
+
+    #[test]
+    fn last_successful_node_is_tried_first() {
+        let mut finder = new_finder();
+        next_port(&mut finder);
+        assert_eq!(next_port(&mut finder), 2);
+        finder.on_success(&endpoint(2));
+        assert_eq!(next_port(&mut finder), 2);
+        // The node has failed, so the others have their turn.
+        assert_eq!([3, 1, 2], [(); 3].map(|()| next_port(&mut finder)));
+    }
+
+    #[test]
+    fn hinted_leader_is_tried_last_after_it_fails() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        finder.on_redirect(Some((Term(5), endpoint(2))));
+        assert_eq!(next_port(&mut finder), 2);
+        finder.on_success(&endpoint(2));
+        finder.on_failure();
+        assert_eq!([3, 1, 2], [(); 3].map(|()| next_port(&mut finder)));
+    }
+
+    #[test]
+    fn same_hint_is_followed_again_after_each_follower_read() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        for _ in 0..3 {
+            finder.on_any_node_success(&endpoint(1));
+            assert_eq!(next_port(&mut finder), 1);
+            finder.on_redirect(Some((Term(5), endpoint(3))));
+            assert_eq!(next_port(&mut finder), 3);
+        }
+    }
+
+    #[test]
+    fn clients_of_failed_node_spread_over_other_nodes() {
+        for count in 1..=9_u16 {
+            let endpoints: Vec<Endpoint> = (1..=count).map(endpoint).collect();
+            let mut second_choices = vec![0; usize::from(count)];
+            for seed in 0..1000 {
+                let mut finder =
+                    LeaderFinder::new(endpoints.clone(), false, seed * u64::from(count));
+                let mut ports: Vec<u16> = (0..count).map(|_| next_port(&mut finder)).collect();
+                assert_eq!(ports[0], 1);
+                second_choices[usize::from(ports[1 % ports.len()]) - 1] += 1;
+                ports.sort_unstable();
+                assert!(ports.into_iter().eq(1..=count), "each has its turn");
+            }
+            let max_clients = *second_choices.iter().max().unwrap();
+            assert!(
+                count < 3 || max_clients <= 500,
+                "{max_clients} of 1000 go to one node of {count}"
+            );
+        }
+    }
+
+    #[test]
+    fn read_only_client_eventually_rebalances() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        for _ in 1..REBALANCE_AFTER_RESPONSES {
+            finder.on_any_node_success(&endpoint(1));
+            assert_eq!(next_port(&mut finder), 1);
+        }
+        finder.on_any_node_success(&endpoint(1));
+        assert_eq!(next_port(&mut finder), 2);
+    }
+
+    #[test]
+    fn client_that_needs_the_leader_does_not_rebalance() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        for _ in 0..REBALANCE_AFTER_RESPONSES {
+            finder.on_success(&endpoint(1));
+            finder.on_any_node_success(&endpoint(1));
+            assert_eq!(next_port(&mut finder), 1);
+        }
+    }
+
+    #[test]
+    fn fixed_endpoints_ignore_leader_hints() {
+        let mut finder = LeaderFinder::new(vec![endpoint(1)], true, 7);
+        assert_eq!(next_port(&mut finder), 1);
+        finder.on_redirect(Some((Term(5), endpoint(3))));
+        assert!(matches!(finder.next_step(), FinderStep::Backoff(_)));
+        assert_eq!(next_port(&mut finder), 1);
+    }
+}

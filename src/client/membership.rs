@@ -1,0 +1,182 @@
+//! Adds and removes one member, in one call.
+
+use std::thread;
+use std::time::Duration;
+
+use raft_model::{
+    Configuration, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, MemberInfo, MemberRole, NodeId,
+};
+use raft_wire::{RejectionCode, StatusReply, StatusRole};
+
+use super::{Client, ClientError, Endpoint, Options, RejectionReason, UnknownOutcomeReason};
+
+/// The pause between two questions for the leader's status.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Client {
+    /// Makes the node at this endpoint a voter, and waits until it has caught up and votes. The node must
+    /// run, and wait to join. A node that votes already is no error.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Unknown`] if the change isn't complete within [`Options::timeout`]. The cluster goes on with
+    /// it. Call this again to keep waiting, or [`Client::remove_member`] to undo it.
+    pub fn add_member(&mut self, endpoint: &Endpoint) -> Result<(), ClientError> {
+        self.with_shared_deadline(|client| {
+            let leader = client.leader_status()?;
+            // A node that was added may not know the client's token yet, so it isn't asked again.
+            if is_joining_at(endpoint, &leader) {
+                return client
+                    .change_members_and_wait(&leader, leader.configuration.target_members());
+            }
+            let new_node = client.fetch_new_node_status(endpoint, leader.feature_level)?;
+            client.change_members_and_wait(&leader, members_with_voter(&leader, &new_node)?)
+        })
+    }
+
+    /// Removes a member, which may be the leader, and waits until that is complete. A node that isn't a member is
+    /// no error.
+    ///
+    /// # Errors
+    ///
+    /// The leader refuses a change that leaves no running majority. After [`ClientError::Unknown`], call this again.
+    pub fn remove_member(&mut self, node: NodeId) -> Result<(), ClientError> {
+        self.with_shared_deadline(|client| {
+            let leader = client.leader_status()?;
+            let mut target = leader.configuration.target_members();
+            target.retain(|member| member.id != node);
+            client.change_members_and_wait(&leader, target)
+        })
+    }
+
+    /// The status of a new node, which must support this feature level.
+    fn fetch_new_node_status(
+        &self,
+        endpoint: &Endpoint,
+        required_level: u32,
+    ) -> Result<Box<StatusReply>, ClientError> {
+        let endpoints = vec![endpoint.clone()];
+        let options = Options { endpoints, fixed: true, ..self.options().clone() };
+        let mut client = Client::from_setup(options.with_auth(self.dispatcher.auth()));
+        let status = client.with_time_limit(self.time_remaining(), Client::status)?;
+        if client.node_feature_level().is_some_and(|level| level < required_level) {
+            return Err(rejection(RejectionCode::Unsupported, "the new node's version is too old"));
+        }
+        Ok(status)
+    }
+
+    /// Begins the change to these members, unless it is under way, and waits for its end.
+    fn change_members_and_wait(
+        &mut self,
+        leader: &StatusReply,
+        target: Vec<MemberInfo>,
+    ) -> Result<(), ClientError> {
+        let target = Configuration::new(target);
+        let mut start_index = leader.configuration_index;
+        if !is_same_membership(&leader.configuration.target_members(), target.members()) {
+            start_index = self.change_members(start_index, target.clone())?;
+        }
+        self.wait_for_members(start_index, target.members())
+            .map_err(|unknown_reason| ClientError::unknown(unknown_reason, Vec::new()))
+    }
+
+    fn wait_for_members(
+        &mut self,
+        start_index: Index,
+        target: &[MemberInfo],
+    ) -> Result<(), UnknownOutcomeReason> {
+        while let Ok(leader) = self.leader_status() {
+            // A deposed leader may show an earlier configuration.
+            if (start_index..=leader.commit).contains(&leader.configuration_index) {
+                if is_same_membership(leader.configuration.members(), target) {
+                    return Ok(());
+                }
+                if !is_same_membership(&leader.configuration.target_members(), target) {
+                    return Err(UnknownOutcomeReason::Node(
+                        "another change of members has followed this one".to_owned(),
+                    ));
+                }
+            }
+            thread::sleep(POLL_INTERVAL.min(self.time_remaining()));
+        }
+        Err(UnknownOutcomeReason::TimedOut(self.options().timeout))
+    }
+
+    /// Asks the nodes until one says that it leads. It must be part of [one call](Client::with_shared_deadline).
+    fn leader_status(&mut self) -> Result<Box<StatusReply>, ClientError> {
+        while !self.time_remaining().is_zero() {
+            let status = self.status()?;
+            if status.role == StatusRole::Leader {
+                return Ok(status);
+            }
+            self.dispatcher.finder.on_failure();
+            let hint = self.leader_endpoint(&status).map(|endpoint| (status.term, endpoint));
+            self.dispatcher.finder.on_redirect(hint);
+            thread::sleep(POLL_INTERVAL.min(self.time_remaining()));
+        }
+        Err(ClientError::rejected(RejectionReason::NoLeader, Vec::new()))
+    }
+
+    fn leader_endpoint(&self, status: &StatusReply) -> Option<Endpoint> {
+        let id = status.leader?;
+        if let Some(endpoint) = self.options().find_endpoint(id) {
+            return Some(endpoint.clone());
+        }
+        let member = status.configuration.members().iter().find(|member| member.id == id)?;
+        Some(Endpoint { node: Some(id), ..Endpoint::parse(&member.address).ok()? })
+    }
+
+    fn time_remaining(&self) -> Duration {
+        self.deadline_after(self.options().timeout).since(self.clock.now())
+    }
+}
+
+fn is_joining_at(endpoint: &Endpoint, leader: &StatusReply) -> bool {
+    let address = endpoint.address.to_string();
+    let mut members = leader.configuration.members().iter();
+    members.any(|member| member.standing == MemberRole::Joining && member.address == address)
+}
+
+/// The future members of the leader's cluster, with the newcomer as a voter.
+fn members_with_voter(
+    leader: &StatusReply,
+    new_node: &StatusReply,
+) -> Result<Vec<MemberInfo>, ClientError> {
+    let id = new_node.node.id;
+    let reject = |reason| Err(rejection(RejectionCode::BadMembers, &format!("node {id} {reason}")));
+    if new_node.cluster.is_some() && new_node.cluster != leader.cluster {
+        return reject("is a member of another cluster");
+    }
+    let mut target = leader.configuration.target_members();
+    target.retain(|member| member.identity() != Some(new_node.node));
+    if target.iter().any(|member| member.id == id) {
+        return reject(
+            "is already a member, with a different data directory: remove that one first",
+        );
+    }
+    if target.len() >= MAX_MEMBERS as usize {
+        return reject("would exceed the limit of members");
+    }
+    if new_node.address.len() > usize::from(MAX_ADDRESS_BYTES) {
+        return reject("has an address that is too long");
+    }
+    let incarnation = Some(new_node.node.incarnation);
+    target.push(MemberInfo {
+        id,
+        incarnation,
+        standing: MemberRole::Voter,
+        address: new_node.address.clone(),
+    });
+    Ok(target)
+}
+
+/// Addresses don't count, since the cluster records it when a node moves.
+fn is_same_membership(left: &[MemberInfo], right: &[MemberInfo]) -> bool {
+    let without_address = |member: &MemberInfo| (member.id, member.incarnation, member.standing);
+    left.iter().map(without_address).eq(right.iter().map(without_address))
+}
+
+fn rejection(code: RejectionCode, reason: &str) -> ClientError {
+    let text = format!("{reason}; nothing was changed");
+    ClientError::rejected(RejectionReason::Node { code, text }, Vec::new())
+}

@@ -1,0 +1,228 @@
+//! TLS and tokens, with real sockets.
+
+use std::io;
+use std::net::IpAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::time::SystemTime;
+
+use raft_model::{NodeId, StartNumber};
+use raft_ops::config::{TlsConfig, TlsMode};
+use raft_wire::{Authentication, HelloRejection};
+use tempfile::TempDir;
+
+use super::certificates::{CertifiedKeyPem, DAY, TestCa};
+use super::fake::FakeNode;
+use super::support::{FakeNodeExt, LONG_TIMEOUT, PUT_RESPONSE, rejection_reason, reply_to_write};
+use crate::rules::{Connection, HandshakeOptions};
+use crate::tls::{Credentials, TlsFiles, TlsStream};
+use crate::{
+    Client, ClientAuth, ClientAuthFiles, ClientError, Lock, Options, Pipeline, RejectionReason,
+    Watch, survey_with,
+};
+
+/// The files of a CA and of what it has issued.
+fn write_tls_files(authority: &TestCa, cert: Option<&CertifiedKeyPem>) -> (TempDir, TlsFiles) {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path();
+    super::certificates::write_private_file(&path.join("ca.pem"), &authority.pem());
+    if let Some(cert) = cert {
+        cert.write(path, "own");
+    }
+    let identity = cert.map(|_| (path.join("own.pem"), path.join("own.key")));
+    let ca = path.join("ca.pem");
+    (directory, TlsFiles { ca, own: identity, revoked: None, revoked_may_be_missing: true })
+}
+
+pub(super) fn load_credentials(authority: &TestCa, cert: Option<&CertifiedKeyPem>) -> Credentials {
+    Credentials::load(&write_tls_files(authority, cert).1).unwrap()
+}
+
+/// A node that takes changes, and only connections with TLS.
+fn start_tls_node(credentials: Credentials) -> FakeNode {
+    FakeNode::start_with_acceptor(
+        0,
+        None,
+        move |socket| Box::new(TlsStream::new(credentials.accept(), socket)),
+        |_| reply_to_write(7, &PUT_RESPONSE),
+    )
+}
+
+pub(super) fn start_node_signed_by(authority: &TestCa) -> FakeNode {
+    start_tls_node(load_credentials(
+        authority,
+        Some(&authority.issue("node-1.raft.raft.internal", 1)),
+    ))
+}
+
+/// Makes one attempt to put a key.
+fn put_once(options: Options, auth: &ClientAuth) -> Result<(), ClientError> {
+    Client::from_setup(Options { patient: false, ..options }.with_auth(auth))
+        .put(b"k", b"v")
+        .map(drop)
+}
+
+/// Why the only node wasn't accepted, or didn't accept the client.
+fn auth_failure_message(options: Options, auth: &ClientAuth) -> String {
+    match rejection_reason(put_once(options, auth).unwrap_err()) {
+        RejectionReason::Door { code: HelloRejection::AUTHENTICATION, text } => text,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn clients_are_send_sync_and_unwind_safe() {
+    fn assert_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+    assert_auto_traits::<Client>();
+    assert_auto_traits::<Pipeline>();
+    assert_auto_traits::<Watch>();
+    assert_auto_traits::<Lock>();
+    assert_auto_traits::<HandshakeOptions>();
+}
+
+#[test]
+fn client_with_certificate_uses_tls() {
+    let authority = TestCa::new("CA");
+    let node = start_node_signed_by(&authority);
+    let alice = authority.issue("user-alice.raft.raft.internal", 2);
+    let auth = ClientAuth::new().tls(load_credentials(&authority, Some(&alice)));
+    let mut client = Client::from_setup(node.options(LONG_TIMEOUT).with(&auth));
+    // The second value needs many records, which arrive one by one.
+    for value in [&b"v"[..], &vec![7; 900_000]] {
+        assert_eq!(client.put(b"k", value).unwrap().answer, 1);
+    }
+    assert_eq!((node.request_count(), node.hellos().len()), (2, 1));
+}
+
+#[test]
+fn only_expected_node_of_expected_cluster_is_accepted() {
+    let (authority, other_ca) = (TestCa::new("CA"), TestCa::new("other CA"));
+    let alice = authority.issue("user-alice.raft.raft.internal", 2);
+    let auth = ClientAuth::new().tls(load_credentials(&authority, Some(&alice)));
+    let expired_at = SystemTime::now() - 3 * DAY;
+    for (cert, expected) in [
+        (other_ca.issue("node-1.raft.raft.internal", 1), "none of the CAs"),
+        (authority.issue("node-1.prod.raft.internal", 1), "node-1.prod.raft.internal"),
+        (authority.issue("node-2.raft.raft.internal", 1), "node-2.raft.raft.internal"),
+        (authority.issue("user-bob.raft.raft.internal", 1), "user-bob.raft.raft.internal"),
+        (authority.issue_until("node-1.raft.raft.internal", 1, expired_at), "expired 3 days ago"),
+    ] {
+        let signer = if expected == "none of the CAs" { &other_ca } else { &authority };
+        let node = start_tls_node(load_credentials(signer, Some(&cert)));
+        let mut options = node.options(LONG_TIMEOUT);
+        options.endpoints[0].node = NodeId::new(1);
+        let text = auth_failure_message(options, &auth);
+        assert!(text.contains(expected), "{expected}: {text}");
+        assert_eq!(node.hellos(), []);
+    }
+}
+
+#[test]
+fn plaintext_node_is_distinguished_from_unreachable_node() {
+    let authority = TestCa::new("CA");
+    let auth = ClientAuth::new().tls(load_credentials(&authority, None));
+    let plaintext_node = FakeNode::start(|_| reply_to_write(7, &PUT_RESPONSE));
+    let error = put_once(plaintext_node.options(LONG_TIMEOUT), &auth).unwrap_err();
+    let text = error.attempts()[0].result.to_string();
+    assert!(text.contains("doesn't answer with TLS"), "{text}");
+    assert_eq!(rejection_reason(error), RejectionReason::CannotConnect);
+    assert_eq!(plaintext_node.request_count(), 0);
+}
+
+#[test]
+fn client_learns_why_its_certificate_is_rejected() {
+    let (authority, other_ca) = (TestCa::new("CA"), TestCa::new("other CA"));
+    let mallory = other_ca.issue("user-mallory.raft.raft.internal", 2);
+    // The client trusts both CAs, and the node only one.
+    let (directory, files) = write_tls_files(&authority, Some(&mallory));
+    let ca_bundle = authority.pem() + &other_ca.pem();
+    super::certificates::write_private_file(&directory.path().join("ca.pem"), &ca_bundle);
+    let auth = ClientAuth::new().tls(Credentials::load(&files).unwrap());
+    let text = auth_failure_message(start_node_signed_by(&authority).options(LONG_TIMEOUT), &auth);
+    assert!(text.contains("refuses this side's certificate"), "{text}");
+}
+
+#[test]
+fn token_is_sent_only_over_tls_or_loopback() {
+    let auth = ClientAuth::new().token(b"secret").unwrap();
+    let proof = Authentication { method: 1, proof: b"secret".to_vec() };
+    let local_node = FakeNode::start(|_| reply_to_write(7, &PUT_RESPONSE));
+    put_once(local_node.options(LONG_TIMEOUT), &auth).unwrap();
+    assert_eq!(local_node.hellos()[0].authentication, proof);
+
+    let handshake = HandshakeOptions::new(None, StartNumber(1)).with_auth(&auth);
+    let open = |address: IpAddr| Connection::new(&handshake, None, io::empty(), address);
+    assert!(open("127.8.0.1".parse().unwrap()).is_ok());
+    assert!(open("::ffff:127.0.0.1".parse().unwrap()).is_ok());
+    let error = open("10.0.0.1".parse().unwrap()).unwrap_err().to_string();
+    assert!(error.contains("connect with TLS"), "{error}");
+
+    let authority = TestCa::new("CA");
+    let node = start_node_signed_by(&authority);
+    let auth = auth.tls(load_credentials(&authority, None));
+    put_once(node.options(LONG_TIMEOUT), &auth).unwrap();
+    assert_eq!(node.hellos()[0].authentication, proof);
+    assert!(!format!("{auth:?}").contains("secret"));
+}
+
+#[test]
+fn new_connections_use_reloaded_certificates() {
+    let (old_ca, new_ca) = (TestCa::new("CA"), TestCa::new("next CA"));
+    let (directory, files) = write_tls_files(&old_ca, None);
+    let auth = ClientAuth::new().tls_files(files).unwrap();
+    let can_connect =
+        |authority| put_once(start_node_signed_by(authority).options(LONG_TIMEOUT), &auth).is_ok();
+    assert_eq!([can_connect(&old_ca), can_connect(&new_ca)], [true, false]);
+    let write_ca_file = |text: &str| {
+        super::certificates::write_private_file(&directory.path().join("ca.pem"), text)
+    };
+    write_ca_file(&(old_ca.pem() + &new_ca.pem()));
+    assert_eq!([can_connect(&old_ca), can_connect(&new_ca)], [true, true]);
+    write_ca_file("damaged");
+    assert_eq!([can_connect(&old_ca), can_connect(&new_ca)], [true, true]);
+    write_ca_file(&new_ca.pem());
+    assert_eq!([can_connect(&old_ca), can_connect(&new_ca)], [false, true]);
+}
+
+#[test]
+fn survey_uses_client_credentials() {
+    let authority = TestCa::new("CA");
+    let auth = ClientAuth::new().tls(load_credentials(&authority, None));
+    let node = start_node_signed_by(&authority);
+    // The answer isn't a status, but it has arrived.
+    let results = survey_with(&node.options(LONG_TIMEOUT), &auth);
+    assert_eq!((results.len(), node.request_count()), (1, 1));
+}
+
+#[test]
+fn tls_mode_comes_from_config_unless_overridden() {
+    let authority = TestCa::new("CA");
+    let (directory, _) = write_tls_files(&authority, None);
+    let path = directory.path();
+    authority.issue("user-alice.raft.raft.internal", 2).write(path, "client");
+    let node = start_node_signed_by(&authority);
+    let can_connect = |files: &ClientAuthFiles, mode| {
+        let mut settings = TlsConfig::default();
+        (settings.mode, settings.directory) = (mode, path.to_owned());
+        put_once(node.options(LONG_TIMEOUT), &files.load(Some(&settings)).unwrap()).is_ok()
+    };
+    let no_files = ClientAuthFiles::default();
+    assert!(!can_connect(&no_files, TlsMode::Allow));
+    assert!(can_connect(&no_files, TlsMode::Prefer) && can_connect(&no_files, TlsMode::Require));
+    let with_ca = ClientAuthFiles { ca: Some(path.join("ca.pem")), ..ClientAuthFiles::default() };
+    assert!(can_connect(&with_ca, TlsMode::Off));
+
+    let token = path.join("token");
+    std::fs::write(&token, "\u{feff}secret\r\n").unwrap();
+    let with_token = ClientAuthFiles { token: Some(token.clone()), ..ClientAuthFiles::default() };
+    assert!(can_connect(&with_token, TlsMode::Require));
+    assert_eq!(node.hellos().last().unwrap().authentication.proof, b"secret");
+
+    let load_error = |files: ClientAuthFiles| files.load(None).unwrap_err().to_string();
+    let without_ca =
+        ClientAuthFiles { certificate: Some(path.join("client.pem")), ..Default::default() };
+    assert!(load_error(without_ca).contains("name the certificates of the CA"));
+    std::fs::write(&token, "\n").unwrap();
+    assert!(load_error(with_token).contains("this one has 0"));
+    let missing_ca = ClientAuthFiles { ca: Some(path.join("missing.pem")), ..Default::default() };
+    assert!(load_error(missing_ca).contains("missing.pem"));
+}

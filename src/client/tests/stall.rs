@@ -1,0 +1,178 @@
+//! A client that gets no answer from its node, while another node says who leads.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use raft_model::{Index, NodeId, Term, Time};
+use raft_state::kv::Response;
+use raft_test_cluster::fake;
+use raft_wire::{Consistency, ReplyBody, RequestBody};
+
+use super::fake::{FakeNode, Reaction};
+use super::support::{FakeNodeExt, PUT_RESPONSE, endpoint, reply_to_read, reply_to_write};
+use crate::{Client, ClientAuth, ClientRequest, Endpoint, LeaderFinder, Options};
+
+/// No timeout helps a client before its test has run out of time.
+const FOREVER: Duration = Duration::from_secs(86_400);
+
+/// Node 2, which answers all reads and writes. In the handshake, every fake node is node 1 in term 1.
+struct ProbedNode {
+    node: FakeNode,
+    /// The leader of term 2 that it names, or 0.
+    leader: Arc<AtomicU16>,
+}
+
+impl ProbedNode {
+    fn start(leader: u16) -> Arc<ProbedNode> {
+        let (mut status, leader) =
+            (Box::new(fake::leader_status()), Arc::new(AtomicU16::new(leader)));
+        status.node.id = NodeId::new(2).unwrap();
+        (status.term, status.heard_ago) = (Term(2), Some(Duration::ZERO));
+        let reported_leader = Arc::clone(&leader);
+        let node = FakeNode::start(move |request| match request.body {
+            RequestBody::Status => {
+                status.leader = NodeId::new(reported_leader.load(Ordering::Relaxed));
+                Reaction::Reply(ReplyBody::Status(status.clone()))
+            }
+            RequestBody::Write(_) => reply_to_write(2, &PUT_RESPONSE),
+            _ => reply_key_not_found(),
+        });
+        Arc::new(ProbedNode { node, leader })
+    }
+
+    /// A node that gets a request, and reacts only when the witness has named this leader a few times.
+    fn start_slow_node(self: &Arc<Self>, leader: u16, reaction: Reaction) -> FakeNode {
+        let probed = Arc::clone(self);
+        FakeNode::start(move |_| {
+            probed.leader.store(leader, Ordering::Relaxed);
+            while probed.node.request_count() < 5 {
+                thread::sleep(Duration::from_millis(1)); // polls
+            }
+            reaction.clone()
+        })
+    }
+
+    /// A client of node 1, which only the lookout can lead to the witness.
+    fn client(&self, first: Endpoint) -> Client {
+        self.client_with_auth(first, &ClientAuth::new())
+    }
+
+    fn client_with_auth(&self, first: Endpoint, auth: &ClientAuth) -> Client {
+        let first = Endpoint { node: NodeId::new(1), ..first };
+        let options = Options::new(vec![first.clone(), self.node.endpoint()]);
+        let mut client =
+            Client::from_setup(Options { timeout: FOREVER, ..options }.with_auth(auth));
+        client.dispatcher.finder = LeaderFinder::new(vec![first], false, 0);
+        client
+    }
+}
+
+fn reply_key_not_found() -> Reaction {
+    reply_to_read(1, &Response::Values(vec![None]))
+}
+
+#[test]
+fn read_leaves_unresponsive_node_for_newer_leader() {
+    let probed = ProbedNode::start(0);
+    let unresponsive = probed.start_slow_node(2, Reaction::Ignore);
+    assert_eq!(probed.client(unresponsive.endpoint()).get(&[b"k"]).unwrap().answer, [None]);
+    assert_eq!(unresponsive.request_count(), 1);
+}
+
+#[test]
+fn write_abandons_a_hanging_handshake() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let probed = ProbedNode::start(2);
+    let mut client = probed.client(endpoint(listener.local_addr().unwrap().port()));
+    assert_eq!(client.put(b"k", b"v").unwrap().id.index, Index(2));
+}
+
+#[test]
+fn write_without_session_waits_for_the_old_leader() {
+    let probed = ProbedNode::start(0);
+    let old_leader = probed.start_slow_node(2, reply_to_write(1, &PUT_RESPONSE));
+    assert_eq!(probed.client(old_leader.endpoint()).put(b"k", b"v").unwrap().id.index, Index(1));
+    assert_eq!(old_leader.request_count(), 1);
+}
+
+#[test]
+fn clients_stay_with_slow_leader_and_share_the_probe_connection() {
+    let probed = ProbedNode::start(0);
+    let leader = probed.start_slow_node(1, reply_key_not_found());
+    let users = b"abcdefgh".map(|token| ClientAuth::new().token(&[token]).unwrap());
+    let clients = users.map(|auth| probed.client_with_auth(leader.endpoint(), &auth));
+    let reads = clients.map(|mut client| thread::spawn(move || client.get(&[b"k"]).unwrap()));
+    reads.into_iter().for_each(|read| drop(read.join().unwrap()));
+    assert_eq!(leader.request_count(), 8);
+    assert!(probed.node.hellos().len() < 4);
+}
+
+#[test]
+fn reader_stays_on_follower_until_it_needs_the_leader() {
+    let probed = ProbedNode::start(2);
+    let follower = FakeNode::start(|request| match request.body {
+        RequestBody::Read { consistency: Consistency::Stale, .. } => reply_key_not_found(),
+        _ => Reaction::Ignore,
+    });
+    let read = |consistency| ClientRequest::execute_read(b"", consistency).unwrap();
+    let mut reader = probed.client(follower.endpoint());
+    // It never looks by itself, however slow the machine is.
+    reader.dispatcher.options.endpoints.truncate(1);
+    reader.execute(read(Consistency::Stale)).unwrap();
+    // Another client of the process finds the new leader.
+    probed.client(follower.endpoint()).execute(read(Consistency::Lease)).unwrap();
+    reader.execute(read(Consistency::Stale)).unwrap();
+    assert_eq!(reader.dispatcher.endpoint().address, follower.endpoint().address);
+    reader.execute(read(Consistency::Lease)).unwrap();
+    assert_eq!(reader.dispatcher.endpoint().address, probed.node.endpoint().address);
+}
+
+#[test]
+fn no_probing_for_node_specific_requests_or_single_endpoint() {
+    let (probed, first) = (ProbedNode::start(2), endpoint(1));
+    let can_probe = |mut client: Client, requests: Vec<ClientRequest>| {
+        requests
+            .into_iter()
+            .for_each(|request| client.dispatcher.submit(request, 0, Time::ZERO, FOREVER));
+        client.dispatcher.can_probe()
+    };
+    let (read, client) =
+        (ClientRequest::permissions(Consistency::Stale), || probed.client(first.clone()));
+    assert!(!can_probe(
+        client(),
+        vec![ClientRequest::status(), ClientRequest::snapshots(), ClientRequest::ping()]
+    ));
+    assert!(can_probe(client(), vec![ClientRequest::status(), read.clone()]));
+    assert!(!can_probe(probed.node.client(FOREVER), vec![read]));
+}
+
+#[test]
+fn node_specific_request_stays_on_slow_node_after_election() {
+    let probed = ProbedNode::start(2);
+    let slow_node = FakeNode::start(|_| Reaction::Ignore);
+    let mut client = probed.client(slow_node.endpoint());
+    let mut reader = probed.client(slow_node.endpoint());
+    client.dispatcher.submit(ClientRequest::snapshots(), 0, Time::ZERO, FOREVER);
+    while slow_node.request_count() == 0 {
+        client.send(Time::ZERO + FOREVER);
+        client.wait(Time::ZERO);
+    }
+    reader.get(&[b"k"]).unwrap();
+    client.dispatcher.handle_stall(Time::ZERO + FOREVER / 100);
+    assert_eq!(client.dispatcher.in_flight, 1);
+}
+
+#[test]
+fn node_is_pinged_during_a_long_read() {
+    let Reaction::Reply(response) = reply_key_not_found() else { panic!("a reply") };
+    let node = FakeNode::start(move |request| match request.body {
+        RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
+        _ => Reaction::ReplyLater(response.clone()),
+    });
+    let read = ClientRequest::execute_read(b"", Consistency::Lease).unwrap();
+    assert!(matches!(node.client(FOREVER).execute(read), Ok(ReplyBody::Answer { .. })));
+    assert_eq!(node.hellos().len(), 1);
+}

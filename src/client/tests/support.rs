@@ -1,0 +1,163 @@
+//! The options and answers that the tests share.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_model::{Index, LogId, LogTime, NodeId, Term};
+use raft_state::kv::{Command, Response, SessionState};
+use raft_wire::{LeaderHint, RejectionCode, ReplyBody, Request, RequestBody};
+
+use super::fake::{FakeNode, Reaction};
+use crate::{Client, ClientError, Endpoint, Options, RejectionReason, UnknownOutcomeReason};
+
+pub(super) const PUT_RESPONSE: Response<'static> = Response::Put { version: 1 };
+
+/// A timeout that no test may reach.
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A timeout for what is never answered.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the cluster remembers of an open session.
+pub(super) const OPEN_SESSION: SessionState = SessionState {
+    opened_at: LogTime(40),
+    active_at: LogTime(50),
+    lowest: 3,
+    answers: 2,
+    timeout: None,
+};
+
+/// What a mock node offers with the types of this crate.
+pub(super) trait FakeNodeExt {
+    fn endpoint(&self) -> Endpoint;
+    /// Options for this node alone.
+    fn options(&self, timeout: Duration) -> Options;
+    fn client(&self, timeout: Duration) -> Client;
+    /// The names of the commands that have arrived.
+    fn command_names(&self) -> Vec<&'static str>;
+}
+
+impl FakeNodeExt for FakeNode {
+    fn endpoint(&self) -> Endpoint {
+        endpoint(self.port())
+    }
+
+    fn options(&self, timeout: Duration) -> Options {
+        Options { timeout, ..Options::new(vec![self.endpoint()]) }
+    }
+
+    fn client(&self, timeout: Duration) -> Client {
+        Client::new(self.options(timeout))
+    }
+
+    fn command_names(&self) -> Vec<&'static str> {
+        self.requests().iter().filter_map(|request| Some(decode_command(request)?.name())).collect()
+    }
+}
+
+pub(super) fn endpoint(port: u16) -> Endpoint {
+    Endpoint::parse(&format!("127.0.0.1:{port}")).unwrap()
+}
+
+#[track_caller]
+pub(super) fn rejection_reason(error: ClientError) -> RejectionReason {
+    let ClientError::Refused(rejected) = error else { panic!("not known: {error}") };
+    rejected.reason
+}
+
+/// The code with which a node has refused the request.
+#[track_caller]
+pub(super) fn rejection_code(error: ClientError) -> RejectionCode {
+    match rejection_reason(error) {
+        RejectionReason::Node { code, .. } => code,
+        other => panic!("not refused by a node: {other:?}"),
+    }
+}
+
+#[track_caller]
+pub(super) fn unknown_outcome_reason(error: ClientError) -> UnknownOutcomeReason {
+    let ClientError::Unknown(unknown) = error else { panic!("refused: {error}") };
+    unknown.doubt
+}
+
+pub(super) fn encode_response(response: &Response<'_>) -> Bytes {
+    let mut bytes = Vec::new();
+    response.encode(&mut bytes);
+    bytes.into()
+}
+
+pub(super) fn write_reply(index: u64, response: &Response<'_>) -> ReplyBody {
+    ReplyBody::Done { at: LogId::new(Term(3), Index(index)), answer: encode_response(response) }
+}
+
+pub(super) fn reply_to_write(index: u64, response: &Response<'_>) -> Reaction {
+    Reaction::Reply(write_reply(index, response))
+}
+
+pub(super) fn reply_to_read(log_time: u64, response: &Response<'_>) -> Reaction {
+    Reaction::Reply(ReplyBody::Answer {
+        read_index: Index(9),
+        log_time: LogTime(log_time),
+        heard_ago: Some(Duration::ZERO),
+        answer: encode_response(response),
+    })
+}
+
+/// A refusal, which may name the term and the port of the leader.
+pub(super) fn rejection_reply(code: RejectionCode, leader: Option<(u64, u16)>) -> ReplyBody {
+    let leader = leader.map(|(term, port)| LeaderHint {
+        id: NodeId::new(2).unwrap(),
+        term: Term(term),
+        address: format!("127.0.0.1:{port}"),
+    });
+    ReplyBody::Refused { code, leader, text: code.meaning().to_owned() }
+}
+
+pub(super) fn reject(code: RejectionCode) -> Reaction {
+    Reaction::Reply(rejection_reply(code, None))
+}
+
+/// The reply of a follower that names the leader at this port.
+pub(super) fn redirect_to(port: u16) -> Reaction {
+    Reaction::Reply(rejection_reply(RejectionCode::NotLeader, Some((3, port))))
+}
+
+pub(super) fn decode_command(request: &Request) -> Option<Command<'_>> {
+    let RequestBody::Write(command) = &request.body else { return None };
+    Some(Command::decode(command).unwrap())
+}
+
+/// The session part of a change: its number, the lowest number, and when the session was opened.
+pub(super) fn session_fields(request: &Request) -> Option<(u64, u64, LogTime)> {
+    let Command::Change { session, .. } = decode_command(request)? else { return None };
+    session.map(|part| (part.number, part.lowest, part.id.opened_at))
+}
+
+/// The answers of a node without sessions. Every change is a put.
+pub(super) fn default_reaction(request: &Request) -> Reaction {
+    match decode_command(request) {
+        None => reply_to_read(77, &Response::Session(None)),
+        Some(Command::CloseSession(_)) => reply_to_write(9, &Response::SessionClosed),
+        Some(Command::OpenSession { .. }) => reply_to_write(4, &Response::SessionOpened),
+        Some(_) => reply_to_write(5, &PUT_RESPONSE),
+    }
+}
+
+/// A node that opens and closes sessions, and reacts to a change by its number.
+pub(super) fn start_session_node(
+    mut react: impl FnMut(u64) -> Reaction + Send + 'static,
+) -> FakeNode {
+    FakeNode::start(move |request| match session_fields(request) {
+        Some((seq, ..)) => react(seq),
+        None => default_reaction(request),
+    })
+}
+
+/// Waits for this long without sending a request.
+pub(super) fn idle_for(duration: Duration) {
+    let deadline = Instant::now() + duration;
+    while Instant::now() < deadline {
+        thread::sleep(Duration::from_millis(10));
+    }
+}

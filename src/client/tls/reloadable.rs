@@ -1,0 +1,193 @@
+//! A value that comes from files, such as certificates or a token, and is loaded again when they change.
+//!
+//! No thread watches the files. Using the value compares their *stamp*, the times of their last changes,
+//! with that of the last load. If the new contents can't be loaded, the earlier value stays in use.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use raft_model::log_target;
+
+use super::files::{FileTimestamps, LoadError};
+
+/// The least time between two checks of the files by [`Reloadable::revision`]. It bounds their cost under
+/// load, and is short enough that a new token is in use before its operator has removed the old one.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Files that can't be loaded are tried again after this time, even without a change: the reason may
+/// pass, as too many open files do.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+type Loader<T> = Box<dyn Fn() -> Result<T, LoadError> + Send>;
+
+/// A value that follows its files. While they can't be used, the earlier value remains. Clones share
+/// the value.
+pub(crate) struct Reloadable<T>(Arc<Mutex<ReloadState<T>>>);
+
+struct ReloadState<T> {
+    value: T,
+    /// How often the value was replaced.
+    revision: u64,
+    /// `None` if the value never changes.
+    source: Option<FileSource<T>>,
+}
+
+struct FileSource<T> {
+    paths: Vec<PathBuf>,
+    load: Loader<T>,
+    /// What the files' metadata were when they were last read. Another stamp means that they have
+    /// changed.
+    timestamps: FileTimestamps,
+    checked_at: Instant,
+    /// Set when a load fails. Cleared when one succeeds, or when the files change again.
+    last_failure: Option<LoadFailure>,
+}
+
+/// The last failure to load the present contents of the files.
+struct LoadFailure {
+    error: LoadError,
+    /// When it last happened. The next attempt is due [`RETRY_INTERVAL`] later.
+    failed_at: Instant,
+    /// Whether it has happened twice, and so was logged.
+    is_logged: bool,
+}
+
+impl<T> Reloadable<T> {
+    /// A value without files.
+    pub(crate) fn fixed(value: T) -> Reloadable<T> {
+        Reloadable::new(value, None)
+    }
+
+    /// Loads the value from the files at `paths`.
+    pub(crate) fn load(
+        paths: Vec<PathBuf>,
+        load: impl Fn() -> Result<T, LoadError> + Send + 'static,
+    ) -> Result<Reloadable<T>, LoadError> {
+        // A pipe can be read only once, and a second attempt might block.
+        let is_pipe = |path: &PathBuf| fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+        if paths.iter().any(is_pipe) {
+            return load().map(Reloadable::fixed);
+        }
+        // The stamp is taken first, so that a change during the load is noticed later.
+        let timestamps = FileTimestamps::from_paths(&paths);
+        let value = load()?;
+        let source = FileSource {
+            paths,
+            load: Box::new(load),
+            timestamps,
+            checked_at: Instant::now(),
+            last_failure: None,
+        };
+        Ok(Reloadable::new(value, Some(source)))
+    }
+
+    fn new(value: T, source: Option<FileSource<T>>) -> Reloadable<T> {
+        Reloadable(Arc::new(Mutex::new(ReloadState { value, revision: 0, source })))
+    }
+
+    /// Uses the value that the files have now.
+    pub(crate) fn with<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        let mut state = self.lock();
+        state.load_if_needed();
+        read(&state.value)
+    }
+
+    /// Loads the files if they have changed.
+    pub(crate) fn refresh(&self) {
+        self.lock().load_if_needed();
+    }
+
+    /// A number that rises when the value is replaced. It is cheap enough for each request.
+    pub(crate) fn revision(&self) -> u64 {
+        let mut state = self.lock();
+        let is_check_due = |source: &FileSource<T>| source.checked_at.elapsed() >= CHECK_INTERVAL;
+        if state.source.as_ref().is_some_and(is_check_due) {
+            state.load_if_needed();
+        }
+        state.revision
+    }
+
+    /// Loads the files, whether they have changed or not.
+    pub(crate) fn reload(&self) -> Result<(), LoadError> {
+        self.lock().load()
+    }
+
+    /// Whether one is a clone of the other.
+    pub(crate) fn ptr_eq(&self, other: &Reloadable<T>) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ReloadState<T>> {
+        // A panic elsewhere has left the value as it was.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T> Clone for Reloadable<T> {
+    fn clone(&self) -> Reloadable<T> {
+        Reloadable(Arc::clone(&self.0))
+    }
+}
+
+impl<T> ReloadState<T> {
+    /// Loads the files if they have changed, or if a failed load is due for another attempt.
+    fn load_if_needed(&mut self) {
+        let Some(source) = &mut self.source else { return };
+        source.checked_at = Instant::now();
+        let is_retry_due = source
+            .last_failure
+            .as_ref()
+            .is_some_and(|failure| failure.failed_at.elapsed() >= RETRY_INTERVAL);
+        if is_retry_due || FileTimestamps::from_paths(&source.paths) != source.timestamps {
+            // The earlier value stays, and `load` logs a failure that lasts.
+            let _ = self.load();
+        }
+    }
+
+    fn load(&mut self) -> Result<(), LoadError> {
+        let Some(source) = &mut self.source else { return Ok(()) };
+        let timestamps = FileTimestamps::from_paths(&source.paths);
+        if timestamps != source.timestamps {
+            // An earlier failure was about other contents.
+            source.last_failure = None;
+            source.timestamps = timestamps;
+        }
+        match (source.load)() {
+            Ok(value) => {
+                source.last_failure = None;
+                self.value = value;
+                self.revision += 1;
+                Ok(())
+            }
+            Err(error) => {
+                source.record_failure(&error);
+                Err(error)
+            }
+        }
+    }
+}
+
+impl<T> FileSource<T> {
+    /// Logs a failure when it happens for the second time. A file that is being written, or a
+    /// certificate whose key follows, fails only once.
+    fn record_failure(&mut self, error: &LoadError) {
+        match &mut self.last_failure {
+            Some(previous) if previous.error == *error => {
+                if !previous.is_logged {
+                    log::warn!(target: log_target::TLS, "{error}; what was loaded earlier stays in use");
+                }
+                previous.is_logged = true;
+                previous.failed_at = Instant::now();
+            }
+            _ => {
+                self.last_failure = Some(LoadFailure {
+                    error: error.clone(),
+                    failed_at: Instant::now(),
+                    is_logged: false,
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Certificates that aren't accepted, and what both sides say about that.
+
+use std::time::SystemTime;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use super::certificates::{DAY, self_signed};
+use super::*;
+
+/// Node 1 calls node 2. Returns what each side says about it.
+fn connect(node1: &Credentials, node2: &Credentials) -> [Option<TlsError>; 2] {
+    let mut client = TestPeer::new(node1.connect(&expected_node(2)), b"hello");
+    let mut server = TestPeer::new(node2.accept(), b"");
+    let errors = run_connection(&mut client, &mut server, usize::MAX);
+    assert_eq!(server.received.is_empty(), errors[1].is_some());
+    errors
+}
+
+/// Checks that the side that refuses says `local_text`, and the other one `peer_text`.
+fn assert_rejected(
+    local_error: &Option<TlsError>,
+    local_text: &str,
+    peer_error: &Option<TlsError>,
+    peer_text: &str,
+) {
+    match (local_error, peer_error) {
+        (Some(TlsError::Refused(local_message)), Some(TlsError::RefusedByOther(peer_message))) => {
+            assert!(local_message.contains(local_text), "{local_message}");
+            assert!(peer_message.contains(peer_text), "{peer_message}");
+        }
+        peer_error => panic!("{peer_error:?}"),
+    }
+}
+
+/// Loads credentials that no check of their own accepts: with the CA that has issued them.
+fn foreign_credentials(authority: &TestCa, issuer: &TestCa, cert: &CertifiedKeyPem) -> Credentials {
+    let directory = TempDir::new().unwrap();
+    let files = write_tls_files(directory.path(), issuer, Some(cert));
+    write_private_file(&files.ca, &format!("{}{}", authority.pem(), issuer.pem()));
+    Credentials::load(&files).unwrap()
+}
+
+/// Loads credentials with a list that revokes the certificate with this serial number.
+fn credentials_with_crl(
+    authority: &TestCa,
+    cert: Option<&CertifiedKeyPem>,
+    serial: u64,
+) -> Credentials {
+    let directory = TempDir::new().unwrap();
+    let files = write_tls_files(directory.path(), authority, cert);
+    write_private_file(files.revoked.as_ref().unwrap(), &authority.revocation_list(&[serial]));
+    Credentials::load(&files).unwrap()
+}
+
+#[test]
+fn expired_certificate_is_rejected_by_either_side() {
+    let authority = TestCa::new("CA");
+    let issue_expired = |name| authority.issue_until(name, 7, SystemTime::now() - 3 * DAY);
+    let [node1, node2] = two_node_credentials(&authority);
+    let [expired1, expired2] = [NODE1_NAME, NODE2_NAME]
+        .map(|name| load_credentials(&authority, Some(&issue_expired(name))));
+    assert!(expired1.certificate().unwrap().is_expired(SystemTime::now()));
+    let [client, server] = connect(&node1, &expired2);
+    assert_rejected(&client, "expired 3 days ago: renew it", &server, "compare the clocks of both");
+    let [client, server] = connect(&expired1, &node2);
+    assert_rejected(&server, "expired 3 days ago: renew it", &client, "it has expired");
+}
+
+#[test]
+fn certificate_from_another_ca_is_rejected_by_either_side() {
+    let (authority, other_ca) = (TestCa::new("CA"), TestCa::new("other CA"));
+    let [node1, node2] = two_node_credentials(&authority);
+    let [foreign1, foreign2] = [NODE1_NAME, NODE2_NAME]
+        .map(|name| foreign_credentials(&authority, &other_ca, &other_ca.issue(name, 1)));
+    let [client, server] = connect(&node1, &foreign2);
+    assert_rejected(&client, "none of the CAs that this side trusts", &server, "compare the CA");
+    let [client, server] = connect(&foreign1, &node2);
+    assert_rejected(&server, "none of the CAs that this side trusts", &client, "compare the CA");
+}
+
+#[test]
+fn revoked_certificate_is_rejected_by_either_side() {
+    let authority = TestCa::new("CA");
+    let [node1, node2] =
+        [(NODE1_NAME, 1), (NODE2_NAME, 2)].map(|(name, serial)| authority.issue(name, serial));
+    let with_crl = |cert, revoked| credentials_with_crl(&authority, Some(cert), revoked);
+    let [client, server] =
+        connect(&with_crl(&node1, 2), &load_credentials(&authority, Some(&node2)));
+    assert_rejected(&client, "was revoked", &server, "was revoked");
+    let [client, server] =
+        connect(&load_credentials(&authority, Some(&node1)), &with_crl(&node2, 1));
+    assert_rejected(&server, "was revoked", &client, "was revoked");
+}
+
+#[test]
+fn open_session_is_reverified_with_new_credentials() {
+    let authority = TestCa::new("CA");
+    let [node1, node2] =
+        [(NODE1_NAME, 1), (NODE2_NAME, 2)].map(|(name, serial)| authority.issue(name, serial));
+    let (client, old_credentials) =
+        (load_credentials(&authority, Some(&node1)), load_credentials(&authority, Some(&node2)));
+    let mut server = TestPeer::new(old_credentials.accept(), b"");
+    let errors = run_connection(
+        &mut TestPeer::new(client.connect(&expected_node(2)), b""),
+        &mut server,
+        usize::MAX,
+    );
+    assert_eq!((errors, old_credentials.reverify_peer(&server.session)), ([None, None], Ok(())));
+    for (revoked, is_accepted) in [(3, true), (1, false)] {
+        let new_credentials = credentials_with_crl(&authority, Some(&node2), revoked);
+        assert_eq!(new_credentials.reverify_peer(&server.session).is_ok(), is_accepted);
+    }
+    let other = TestCa::new("other CA");
+    let other = load_credentials(&other, Some(&other.issue(NODE2_NAME, 2)));
+    assert!(matches!(other.reverify_peer(&server.session), Err(TlsError::Refused(_))));
+}
+
+#[test]
+fn expired_certificate_can_still_be_revoked() {
+    let authority = TestCa::new("CA");
+    let expired = authority.issue_until(NODE1_NAME, 7, SystemTime::now() - 3 * DAY).certificate;
+    let certificates = [CertificateDer::from_pem_slice(expired.as_bytes()).unwrap()];
+    for (revoked, is_accepted) in [(3, true), (7, false)] {
+        assert_eq!(
+            credentials_with_crl(&authority, None, revoked)
+                .verify_ignoring_time(&certificates)
+                .is_ok(),
+            is_accepted
+        );
+    }
+    let without_this_ca = load_credentials(&TestCa::new("other CA"), None);
+    assert!(without_this_ca.verify_ignoring_time(&certificates).is_err());
+}
+
+#[test]
+fn only_the_dialed_node_is_accepted() {
+    let authority = TestCa::new("CA");
+    let node1 = load_credentials(&authority, Some(&authority.issue(NODE1_NAME, 1)));
+    for (name, expected_text) in [
+        ("node-3.raft.raft.internal", "names node-3.raft.raft.internal"),
+        ("node-2.other.raft.internal", "names node-2.other.raft.internal"),
+        ("user-alice.raft.raft.internal", "names user-alice.raft.raft.internal"),
+        ("db.example.org", "names neither a node nor a user"),
+    ] {
+        let impostor = load_credentials(&authority, Some(&authority.issue(name, 2)));
+        let [client, server] = connect(&node1, &impostor);
+        assert_rejected(&client, expected_text, &server, "its log or message says why");
+        let Some(TlsError::Refused(text)) = client else { unreachable!("it was matched") };
+        assert!(text.contains("called node 2 of cluster raft"), "{text}");
+    }
+}
+
+#[test]
+fn self_signed_certificate_fails_to_load() {
+    let (authority, cert) = (TestCa::new("CA"), self_signed(NODE1_NAME));
+    let directory = TempDir::new().unwrap();
+    let error =
+        Credentials::load(&write_tls_files(directory.path(), &authority, Some(&cert))).unwrap_err();
+    assert!(error.to_string().contains("none of the CAs in"), "{error}");
+}
+
+#[test]
+fn node_rejects_tls_1_2() {
+    let [_, node] = two_node_credentials(&TestCa::new("CA"));
+    // The beginning of a handshake, from a client that has only TLS 1.2.
+    let hello = [
+        &[0x16, 3, 1, 0, 55, 1, 0, 0, 51][..], // the headers of the record and of the message
+        &[3, 3],                               // TLS 1.2
+        &[7; 32],                              // the random number
+        &[0, 0, 2, 0xc0, 0x2b, 1, 0],          // no session, one cipher, no compression
+        &[0, 8, 0, 13, 0, 4, 0, 2, 4, 3],      // one signature algorithm
+    ]
+    .concat();
+    let error = node.accept().read(&mut &hello[..], &mut [0]).unwrap_err();
+    assert_eq!(error.to_string(), "the other side doesn't support TLS 1.3");
+}

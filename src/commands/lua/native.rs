@@ -1,0 +1,163 @@
+//! The functions in Rust that `prelude.lua` offers to scripts, or uses itself. That file, the *prelude*, runs once
+//! in each instance of Lua, and builds what scripts see. It gets all these functions in one table, `native`.
+
+use std::rc::Rc;
+
+use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
+use sha1_smol::Sha1;
+
+use super::errors::{
+    PRELUDE_CHUNK_NAME, convert_caught_error, describe_uncaught_error, limit_from_value,
+    redis_error,
+};
+use super::limits::{LimitError, MAX_LOG_LINE_BYTES, MAX_SCRIPT_BYTES, MAX_STRING_BYTES};
+use super::memory::UsesCoroutines;
+use super::protocol::LOG;
+use super::state::ScriptState;
+use super::{bits, json, msgpack, redis_call, structs};
+use crate::redis::RespVersion;
+use crate::redis::table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
+
+/// The table that `prelude.lua` gets as its argument.
+pub(super) fn create_table(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> {
+    let native = lua.create_table()?;
+    native.set("prelude", PRELUDE_CHUNK_NAME)?;
+    native.set("bit", bits::create_library(lua)?)?;
+    native.set("cjson", json::create_library(lua, &state.json_settings)?)?;
+    native.set("cmsgpack", msgpack::create_library(lua)?)?;
+    native.set("struct", structs::create_library(lua)?)?;
+    native.set("redis", create_redis_library(lua, state)?)?;
+    add_error_handlers(&native, lua, state)?;
+    add_limits(&native, lua)?;
+    // The prelude calls this when a script first uses `coroutine`. The memory limit is then never lifted for it.
+    let record_coroutine_use = |lua: &Lua, ()| {
+        lua.set_app_data(UsesCoroutines);
+        Ok(())
+    };
+    native.set("note_coroutines", lua.create_function(record_coroutine_use)?)?;
+    native.set("random", state.create_function(lua, random)?)?;
+    let seed = |_: &Lua, state: &ScriptState, seed: f64| {
+        // Going through `i64` wraps a seed outside of `u32`, where a direct cast would saturate.
+        state.seed_rng(seed as i64 as u32);
+        Ok(())
+    };
+    native.set("randomseed", state.create_function(lua, seed)?)?;
+    let clock = state.create_function(lua, |_, state, ()| Ok(state.call_time().as_secs_f64()))?;
+    native.set("clock", clock)?;
+    Ok(native)
+}
+
+/// Adds the prelude's error handlers. It calls `caught` for each error that a script catches, and `fatal` for
+/// one that it doesn't. Both abort the script if a limit has caused the error, so `pcall` can't evade a limit.
+fn add_error_handlers(native: &Table, lua: &Lua, state: &Rc<ScriptState>) -> Result<()> {
+    let on_caught = |lua: &Lua, state: &ScriptState, error_value: Value| {
+        let exceeded_limit = state.aborted_by.get().or(limit_from_value(lua, &error_value));
+        match exceeded_limit {
+            Some(limit) => Err(state.abort(lua, limit)),
+            None => convert_caught_error(lua, error_value),
+        }
+    };
+    native.set("caught", state.create_function(lua, on_caught)?)?;
+    let on_uncaught = |lua: &Lua, state: &ScriptState, error_value: Value| {
+        let exceeded_limit = state.aborted_by.get().or(limit_from_value(lua, &error_value));
+        state.aborted_by.set(exceeded_limit);
+        if exceeded_limit.is_none() {
+            state.uncaught_error.replace(Some(describe_uncaught_error(lua, &error_value)));
+        }
+        Ok(())
+    };
+    native.set("fatal", state.create_function(lua, on_uncaught)?)?;
+    // The prelude asks this before it calls a script's own handler of errors.
+    let is_aborted =
+        state.create_function(lua, |_, state, ()| Ok(state.aborted_by.get().is_some()))?;
+    native.set("has_ended", is_aborted)
+}
+
+/// Adds the limits that the prelude checks itself. `max_NAME` is the number of bytes, and `refuse_NAME` a
+/// function that raises the limit's error.
+fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
+    let limits = [
+        ("text", MAX_STRING_BYTES, LimitError::StringSize),
+        ("script", MAX_SCRIPT_BYTES, LimitError::ScriptSize),
+    ];
+    for (name, bytes, limit) in limits {
+        native.set(format!("max_{name}"), bytes)?;
+        let fail = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
+        native.set(format!("refuse_{name}"), fail)?;
+    }
+    Ok(())
+}
+
+/// The library `redis`.
+fn create_redis_library(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> {
+    let redis = lua.create_table()?;
+    redis.set("sha1hex", lua.create_function(sha1hex)?)?;
+    redis.set("call", state.create_function(lua, redis_call::call)?)?;
+    redis.set("pcall", state.create_function(lua, redis_call::pcall)?)?;
+    redis.set("log", state.create_function(lua, log)?)?;
+    redis.set("REDIS_VERSION", REDIS_VERSION)?;
+    redis.set("REDIS_VERSION_NUM", REDIS_VERSION_NUMBER)?;
+    for (level, name) in LOG_LEVELS.iter().enumerate() {
+        redis.set(*name, level)?;
+    }
+    let set_version = |_: &Lua, state: &ScriptState, version: Option<f64>| {
+        state.resp_version.set(match version {
+            Some(2.0) => RespVersion::Resp2,
+            Some(3.0) => RespVersion::Resp3,
+            Some(_) => return Err(redis_error("RESP version must be 2 or 3.")),
+            None => return Err(redis_error("redis.setresp() requires one argument.")),
+        });
+        Ok(())
+    };
+    redis.set("setresp", state.create_function(lua, set_version)?)?;
+    Ok(redis)
+}
+
+fn sha1hex(_: &Lua, args: Variadic<LuaString>) -> Result<String> {
+    match &args[..] {
+        [text] => Ok(Sha1::from(text.as_bytes()).digest().to_string()),
+        _ => Err(redis_error("wrong number of arguments")),
+    }
+}
+
+/// `math.random`: a number from 0 to 1, or a whole one up to a limit, or between two.
+fn random(_: &Lua, state: &ScriptState, bounds: (Option<f64>, Option<f64>)) -> Result<f64> {
+    let fraction = state.next_random();
+    let (low, high) = match bounds {
+        (None, _) => return Ok(fraction),
+        (Some(high), None) => (1.0, high.trunc()),
+        (Some(low), Some(high)) => (low.trunc(), high.trunc()),
+    };
+    if low > high {
+        return Err(Error::runtime("bad argument to 'random' (interval is empty)"));
+    }
+    Ok((fraction * (high - low + 1.0)).floor() + low)
+}
+
+/// The levels of `redis.log`, in the order of their numbers.
+const LOG_LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
+
+/// `redis.log`. The node logs every line at its debug level, whatever level the script names.
+fn log(lua: &Lua, state: &ScriptState, (level, args): (Value, Variadic<Value>)) -> Result<()> {
+    if args.is_empty() {
+        return Err(redis_error("redis.log() requires two arguments or more."));
+    }
+    let Some(level) = lua.coerce_number(level)? else {
+        return Err(redis_error("First argument must be a number (log level)."));
+    };
+    let Some(name) = usize::try_from(level as i64).ok().and_then(|level| LOG_LEVELS.get(level))
+    else {
+        return Err(redis_error("Invalid log level."));
+    };
+    let mut line = name.as_bytes().to_vec();
+    for text in args {
+        let Some(text) = lua.coerce_string(text)? else { continue };
+        line.push(b' ');
+        line.extend(text.as_bytes().iter().take(MAX_LOG_LINE_BYTES));
+        line.truncate(MAX_LOG_LINE_BYTES);
+    }
+    let mut channel = state.channel.borrow_mut();
+    let send_result = channel.send(LOG, |out| out.extend(line));
+    let reply = send_result.ok().and_then(|()| channel.receive_reply());
+    reply.map(drop).ok_or_else(|| state.abort(lua, LimitError::AbortedByNode))
+}

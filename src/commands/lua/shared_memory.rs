@@ -1,0 +1,59 @@
+//! Memory that the node shares with its interpreter.
+//!
+//! The other process can write to it at any time, so it is only ever seen as atomic integers. Turning a mapping
+//! into those needs `unsafe`.
+
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
+use std::sync::atomic::AtomicU64;
+
+use memmap2::MmapRaw;
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+/// A mapping of a file from [`create_file`].
+#[derive(Debug)]
+pub(super) struct SharedMemory(MmapRaw);
+
+/// Creates a file of so many zeros in memory. No process can resize it, so no access to a mapping gets `SIGBUS`.
+pub(super) fn create_file(name: &str, len: usize) -> io::Result<File> {
+    let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+    // A hardened kernel may demand this further flag, and one before 6.3 refuses it.
+    let memfd =
+        memfd_create(name, flags | MemfdFlags::NOEXEC_SEAL).or_else(|_| memfd_create(name, flags));
+    let mut file = File::from(memfd?);
+    file.set_len(len as u64)?;
+    fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
+    // The interpreter inherits the file as its standard error. At the end, the text of a panic can't be written.
+    file.seek(SeekFrom::End(0))?;
+    Ok(file)
+}
+
+impl SharedMemory {
+    pub(super) fn map(file: &File) -> io::Result<SharedMemory> {
+        MmapRaw::map_raw(file).map(SharedMemory)
+    }
+
+    pub(super) fn cells(&self) -> &[AtomicU64] {
+        let SharedMemory(mapping) = self;
+        let count = mapping.len() / size_of::<AtomicU64>();
+        // SAFETY: The mapping is writable, aligned to a page, has room for `count` integers, and lives as long as
+        // `self`. Any bits are a valid `AtomicU64`, which may change under a shared reference. This process makes no
+        // other kind of access to it.
+        unsafe { std::slice::from_raw_parts(mapping.as_mut_ptr().cast(), count) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn file_rejects_resizing_and_writes() {
+        let mut file = create_file("test", 4096).unwrap();
+        assert!(file.set_len(0).is_err());
+        assert!(file.set_len(8192).is_err());
+        assert!(file.write_all(b"panicked").is_err());
+    }
+}

@@ -1,0 +1,159 @@
+//! The node's end of the link to the interpreter, with a limit on the total time for which it blocks.
+//!
+//! A timeout would cost a system call and two readings of the clock for each message. So reads and writes
+//! block, and a watchdog thread samples them. At a limit it kills the interpreter, which unblocks them.
+//!
+//! 1. Before a read or write, the executor thread puts a [`PendingIo`] where the watchdog finds it.
+//! 2. With each sample the watchdog adds to the time of that wait. At a limit it notes which one, and kills.
+//! 3. When the read or write returns, the executor thread takes the wait back, and fails if a limit is noted.
+
+use std::io::{self, ErrorKind};
+use std::process::Child;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::limits::{LimitError, max_wait};
+use super::mailbox::Mailbox;
+use super::protocol::MessageChannel;
+
+/// The time between two samples. Each sample adds exactly this to the waiting time, even if it comes late.
+/// So a pause of the node itself isn't blamed on the script.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A link with a limit on the time for which it blocks.
+#[derive(Debug)]
+pub(super) struct TimedChannel {
+    channel: MessageChannel,
+    /// How long the link has blocked for the scripts of one command or transaction. The runner sets this and
+    /// `max_time` before each script.
+    pub(super) wait_time: Duration,
+    /// How long the interpreter may compute. [`max_wait`] derives the limit for `waited` from it.
+    pub(super) max_time: Duration,
+    /// The read or write in progress, if any. It is shared with the watchdog.
+    pending_io: Arc<Mutex<Option<PendingIo>>>,
+}
+
+/// A read or a write that hasn't returned.
+#[derive(Debug, Default)]
+struct PendingIo {
+    /// It begins as [`TimedChannel::wait_time`], grows with each sample, and is copied back at the end.
+    wait_time: Duration,
+    /// A copy of [`TimedChannel::max_time`].
+    max_time: Duration,
+    /// The interpreter's processor time at the first sample of this wait.
+    initial_cpu_time: Option<Duration>,
+    /// Why the interpreter was killed, if it was.
+    exceeded_limit: Option<LimitError>,
+}
+
+impl TimedChannel {
+    pub(super) fn new(mailbox: Mailbox, max_time: Duration) -> TimedChannel {
+        let channel = MessageChannel::new(mailbox);
+        TimedChannel { channel, wait_time: Duration::ZERO, max_time, pending_io: Arc::default() }
+    }
+
+    pub(super) const fn mailbox(&self) -> &Mailbox {
+        &self.channel.mailbox
+    }
+
+    /// Sends a message whose payload `write_payload` writes.
+    pub(super) fn send(
+        &mut self,
+        kind: u8,
+        write_payload: impl FnOnce(&mut Vec<u8>),
+    ) -> io::Result<()> {
+        write_payload(self.channel.start_message());
+        self.with_watchdog(|channel| channel.finish_message(kind))
+    }
+
+    /// Waits for a message, and returns its kind and its payload.
+    pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
+        let (kind, payload) = self.with_watchdog(|channel| channel.mailbox.receive(max_bytes))?;
+        Ok((kind, payload.into()))
+    }
+
+    /// Starts the watchdog for the process at the other end. The thread exits when `self` is dropped.
+    pub(super) fn start_watchdog(&self, child: &Child) -> io::Result<()> {
+        let weak_slot = Arc::downgrade(&self.pending_io);
+        let child = Pid::from_child(child);
+        let watchdog = move || {
+            while let Some(slot) = weak_slot.upgrade() {
+                thread::sleep(SAMPLE_INTERVAL);
+                if let Some(pending_io) = &mut *lock(&slot) {
+                    pending_io.sample(child);
+                }
+            }
+        };
+        thread::Builder::new().name("raft-watchdog".into()).spawn(watchdog).map(drop)
+    }
+
+    /// Runs a blocking read or write. Fails with `TimedOut` if the watchdog has killed the interpreter meanwhile.
+    fn with_watchdog<T>(
+        &mut self,
+        operation: impl FnOnce(&mut MessageChannel) -> io::Result<T>,
+    ) -> io::Result<T> {
+        *lock(&self.pending_io) = Some(PendingIo {
+            wait_time: self.wait_time,
+            max_time: self.max_time,
+            ..PendingIo::default()
+        });
+        let result = operation(&mut self.channel);
+        let PendingIo { wait_time, exceeded_limit, .. } =
+            lock(&self.pending_io).take().unwrap_or_default();
+        self.wait_time = wait_time;
+        match exceeded_limit {
+            Some(limit) => Err(io::Error::new(ErrorKind::TimedOut, limit)),
+            None => result,
+        }
+    }
+}
+
+impl PendingIo {
+    /// Takes a sample, and kills the interpreter if it has passed a limit.
+    fn sample(&mut self, child: Pid) {
+        self.wait_time += SAMPLE_INTERVAL;
+        let cpu_time = self.measure_cpu_time(child);
+        let max_wait = max_wait(self.max_time);
+        // Lua normally aborts a slow script itself, but can't check the time inside a C function.
+        let limit = if cpu_time > self.max_time {
+            LimitError::ScriptTime(self.max_time)
+        } else if self.wait_time > max_wait {
+            LimitError::WaitTime(max_wait)
+        } else {
+            return;
+        };
+        self.exceeded_limit.get_or_insert(limit);
+        // The child isn't reaped during a wait, so its process id can't have been reused.
+        let _ = kill_process(child, Signal::KILL);
+    }
+
+    /// How long the interpreter has computed since the first sample; zero if Linux doesn't tell.
+    fn measure_cpu_time(&mut self, child: Pid) -> Duration {
+        let Some(now) = process_cpu_time(child) else { return Duration::ZERO };
+        let initial = *self.initial_cpu_time.get_or_insert(now);
+        now.saturating_sub(initial)
+    }
+}
+
+fn lock(pending_io: &Mutex<Option<PendingIo>>) -> MutexGuard<'_, Option<PendingIo>> {
+    pending_io.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The processor time of all threads of a process.
+fn process_cpu_time(process: Pid) -> Option<Duration> {
+    /// The number of fields between the program's name and `utime` and `stime`; see proc_pid_stat(5).
+    const SKIPPED_FIELDS: usize = 11;
+    /// These fields count clock ticks, of which Linux reports 100 a second (`USER_HZ`).
+    const MILLISECONDS_PER_TICK: u64 = 10;
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The name is in parentheses, and may contain spaces.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(SKIPPED_FIELDS);
+    let user_ticks: u64 = fields.next()?.parse().ok()?;
+    let kernel_ticks: u64 = fields.next()?.parse().ok()?;
+    Some(Duration::from_millis((user_ticks + kernel_ticks) * MILLISECONDS_PER_TICK))
+}

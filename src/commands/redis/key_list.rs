@@ -1,0 +1,71 @@
+//! The names in a reply to `KEYS` or `SCAN`.
+//!
+//! People list the keys of a full node to make room, when it has the least memory for replies. So each name is
+//! [encoded](super::reply_codec) at once, and takes a few bytes more than its length.
+
+use super::chunked::{CHUNK_BYTES, ItemSource};
+use super::error::Result;
+use super::keyspace::Keyspace;
+use super::listing::{ReplyItem, ReplySize};
+use super::reply::{COPIES_PER_VALUE, ReplyShape};
+use super::{EncodedReply, Reply};
+
+/// A chunk ends with the name that takes it to this length. One growing vector would take thrice the memory.
+const BUFFER_BYTES: usize = 8 << 10;
+
+#[derive(Default)]
+pub(super) struct KeyList {
+    full_buffers: Vec<Vec<u8>>,
+    current_buffer: Vec<u8>,
+    size: ReplySize,
+}
+
+impl KeyList {
+    pub(super) fn push(&mut self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<()> {
+        let item = ReplyItem::Bulk(name);
+        keyspace.charge_value(name)?;
+        keyspace.reserve(item.encoded_len())?;
+        item.write(&mut self.current_buffer);
+        self.size.count += 1;
+        self.size.encoded_len += item.encoded_len();
+        if self.current_buffer.len() >= BUFFER_BYTES {
+            keyspace.reserve_items(1)?;
+            // A clone has no spare capacity.
+            self.full_buffers.push(self.current_buffer.clone());
+            self.current_buffer.clear();
+        }
+        Ok(())
+    }
+
+    /// Whether a much longer list would leave no memory for [`KeyList::into_array`] and its way to the client.
+    pub(super) fn is_near_memory_limit(&self, keyspace: &Keyspace<'_>) -> bool {
+        COPIES_PER_VALUE * self.size.encoded_len > keyspace.free_memory()
+    }
+
+    /// Ends a command with these names, as [`Keyspace::listing_reply`] does.
+    pub(super) fn into_reply(self, keyspace: &Keyspace<'_>) -> Result {
+        if keyspace.can_chunk_reply() && self.size.encoded_len > CHUNK_BYTES {
+            let size = self.size;
+            let source = ItemSource::Encoded(self.into_buffers().into_iter());
+            return Err(keyspace.chunked_reply(ReplyShape::Array, size, source));
+        }
+        self.into_array(keyspace)
+    }
+
+    pub(super) fn into_array(self, keyspace: &Keyspace<'_>) -> Result {
+        let ReplySize { count, encoded_len } = self.size;
+        keyspace.reserve(encoded_len)?;
+        let mut bytes = Vec::new();
+        ReplyShape::Array.write_header(count, &mut bytes);
+        bytes.reserve_exact(encoded_len);
+        for buffer in self.into_buffers() {
+            bytes.extend(buffer);
+        }
+        Ok(Reply::Encoded(Box::new(EncodedReply { bytes: bytes.into(), value_count: 1 + count })))
+    }
+
+    fn into_buffers(mut self) -> Vec<Vec<u8>> {
+        self.full_buffers.push(self.current_buffer);
+        self.full_buffers
+    }
+}

@@ -1,0 +1,124 @@
+//! How commands publish their [keyspace notifications](crate::redis::notifications). Each message is an effect, like
+//! that of `PUBLISH`, so it is rolled back and committed together with its command.
+
+use std::mem;
+
+use raft_state::kv::Effect;
+
+use super::Keyspace;
+use crate::redis::error::Result;
+use crate::redis::expiry::Ttl;
+use crate::redis::link::FLUSH_CHANNEL;
+use crate::redis::notifications::{EventClass, NotificationFlags};
+
+/// A message isn't charged as a change, so that a call may make as many changes with notifications as without.
+const NOTIFICATION_COST: usize = 0;
+
+impl Keyspace<'_> {
+    /// Publishes an event of a key, if its class is on. The user needs no right to the channels.
+    #[inline]
+    pub(in crate::redis) fn notify(
+        &mut self,
+        class: EventClass,
+        event: &str,
+        key: &[u8],
+    ) -> Result<()> {
+        if self.notifications.is_off() {
+            return Ok(());
+        }
+        for (channel, message) in self.notifications.messages(class, event, key) {
+            self.record_effect(&channel, Effect::Publish(message), NOTIFICATION_COST)?;
+        }
+        Ok(())
+    }
+
+    /// Publishes the event of a command that has removed elements, and then `del` if none is left.
+    pub(in crate::redis) fn notify_removal(
+        &mut self,
+        class: EventClass,
+        event: &str,
+        key: &[u8],
+    ) -> Result<()> {
+        self.notify(class, event, key)?;
+        if !self.notifications.is_off() && self.store().get_typed(key).is_none() {
+            self.notify(EventClass::Generic, "del", key)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a key as `DEL` does, and returns whether it existed.
+    pub(in crate::redis) fn delete_and_notify(&mut self, key: &[u8]) -> Result<bool> {
+        let existed = self.delete(key)?;
+        if existed {
+            let notifications_before = self.omission.other_notifications;
+            self.notify(EventClass::Generic, "del", key)?;
+            self.omission.record_plain_deletion(notifications_before);
+        }
+        Ok(existed)
+    }
+
+    /// Sets a key as `SET` does.
+    pub(in crate::redis) fn put_and_notify(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        ttl: Ttl,
+    ) -> Result<()> {
+        // An expiry in the past deletes the key.
+        if ttl == Ttl::Expired {
+            return self.delete_and_notify(key).map(drop);
+        }
+        self.put(key, value, ttl)?;
+        self.notify(EventClass::String, "set", key)?;
+        if let Ttl::Remaining(_) = ttl {
+            self.notify(EventClass::Generic, "expire", key)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the time to live of an existing key as `EXPIRE` and `PERSIST` do.
+    pub(in crate::redis) fn expire_and_notify(&mut self, key: &[u8], ttl: Ttl) -> Result<()> {
+        let event = match ttl {
+            Ttl::Remaining(_) => Some("expire"),
+            Ttl::Expired => return self.delete_and_notify(key).map(drop),
+            Ttl::Unlimited if self.expires_at(key).is_some() => Some("persist"),
+            Ttl::Unlimited | Ttl::Keep => None,
+        };
+        self.set_ttl(key, ttl)?;
+        event.map_or(Ok(()), |event| self.notify(EventClass::Generic, event, key))
+    }
+
+    /// Replaces a key with the collection that `fill` writes, as `SUNIONSTORE` does. That is one event.
+    pub(in crate::redis) fn store_and_notify(
+        &mut self,
+        class: EventClass,
+        event: &str,
+        key: &[u8],
+        fill: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let existed = self.delete(key)?;
+        let saved_notifications = mem::replace(&mut self.notifications, NotificationFlags::OFF);
+        let result = fill(self);
+        self.notifications = saved_notifications;
+        result?;
+        let exists = self.store().get_typed(key).is_some();
+        match (existed, exists) {
+            (false, false) => Ok(()),
+            (true, false) => self.notify(EventClass::Generic, "del", key),
+            (true, true) => self.notify(class, event, key),
+            (false, true) => {
+                self.notify_creation(key)?;
+                self.notify(class, event, key)
+            }
+        }
+    }
+
+    pub(super) fn notify_creation(&mut self, key: &[u8]) -> Result<()> {
+        self.notify(EventClass::NewKey, "new", key)
+    }
+
+    /// Marks the entry as a flush, after which clients empty their caches.
+    pub(in crate::redis) fn notify_flush(&mut self) -> Result<()> {
+        self.record_effect(FLUSH_CHANNEL, Effect::Publish(b""), NOTIFICATION_COST)
+    }
+}

@@ -1,0 +1,265 @@
+//! Which snapshots are kept, and how far the log may be compacted (dissertation, chapter 5).
+
+use raft_model::{Index, LogId, SnapshotId, Time};
+
+use super::core::{Raft, Role};
+use super::interface::Output;
+use super::progress::ProgressState;
+
+/// How many snapshots are kept in addition to those being sent: the newest, and one in case the
+/// newest is damaged.
+const RETAINED_SNAPSHOTS: usize = 2;
+
+/// The undamaged snapshots on disk, and the last request to compact the log.
+#[derive(Clone, Debug)]
+pub(super) struct SnapshotRetention {
+    /// The newest first.
+    retained: Vec<SnapshotId>,
+    /// Whether there are other snapshot files, which may be deleted.
+    has_obsolete_files: bool,
+    /// Whether there is a damaged snapshot. Its file is kept until an undamaged one is saved, since
+    /// it may be all that is left.
+    has_corrupt_file: bool,
+    /// The last request to compact the log.
+    last_compaction: Option<CompactionRequest>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct CompactionRequest {
+    max_index: Index,
+    preferred_index: Index,
+    requested_at: Time,
+}
+
+impl SnapshotRetention {
+    pub(super) const fn new(retained: Vec<SnapshotId>) -> SnapshotRetention {
+        SnapshotRetention {
+            retained,
+            has_obsolete_files: false,
+            has_corrupt_file: false,
+            last_compaction: None,
+        }
+    }
+
+    pub(super) fn retained(&self) -> &[SnapshotId] {
+        &self.retained
+    }
+
+    pub(super) fn newest(&self) -> Option<SnapshotId> {
+        self.retained.first().copied()
+    }
+
+    pub(super) fn contains(&self, snapshot: &SnapshotId) -> bool {
+        self.retained.contains(snapshot)
+    }
+
+    pub(super) fn add(&mut self, snapshot: SnapshotId) {
+        self.retained.retain(|retained| retained.last != snapshot.last);
+        let position =
+            self.retained.partition_point(|retained| retained.last.index > snapshot.last.index);
+        self.retained.insert(position, snapshot);
+        self.has_obsolete_files |= std::mem::take(&mut self.has_corrupt_file);
+    }
+
+    /// A received snapshot won't be used, so its file may be deleted.
+    pub(super) const fn mark_received_obsolete(&mut self) {
+        self.has_obsolete_files = true;
+    }
+
+    /// Stops using a damaged snapshot. Returns whether it was in use.
+    pub(super) fn mark_corrupt(&mut self, snapshot: &SnapshotId) -> bool {
+        let old_len = self.retained.len();
+        self.retained.retain(|retained| retained != snapshot);
+        let was_retained = self.retained.len() < old_len;
+        self.has_corrupt_file |= was_retained;
+        was_retained
+    }
+
+    /// Keeps the newest snapshots and the `in_transfer` ones, which are being sent. Drops snapshots
+    /// from before the `base` of the log, because the entries that would have to follow them are
+    /// gone. Returns whether files may be deleted.
+    fn prune(&mut self, base: Index, in_transfer: &[SnapshotId]) -> bool {
+        let old_len = self.retained.len();
+        self.retained.retain(|retained| retained.last.index >= base);
+        let mut position = 0;
+        self.retained.retain(|retained| {
+            position += 1;
+            position <= RETAINED_SNAPSHOTS || in_transfer.contains(retained)
+        });
+        self.retained.len() < old_len || std::mem::take(&mut self.has_obsolete_files)
+    }
+
+    /// The last index that two snapshots cover. Only entries up to there may be removed from the
+    /// log: if the newest snapshot turns out to be damaged, the older one and the entries after it
+    /// still give the whole state. So with one snapshot nothing is removed. An install leaves one,
+    /// so after it nothing is removed until there are two again.
+    fn compactable_index(&self, durable: Index) -> Option<Index> {
+        match &self.retained[..] {
+            [newest, older, ..] if newest.last.index <= durable => Some(older.last.index),
+            _ => None,
+        }
+    }
+}
+
+impl Raft {
+    /// This node has taken a snapshot.
+    pub(super) fn on_snapshot_saved(&mut self, snapshot: SnapshotId) {
+        let LogId { term, index } = snapshot.last;
+        let durable_applied_index = self.last_applied.min(self.durability.durable_index());
+        assert!(
+            index <= durable_applied_index,
+            "a snapshot at {index} of what isn't applied and durable"
+        );
+        let local_term = self.log.term(index);
+        assert!(
+            local_term.is_none_or(|local_term| local_term == term),
+            "snapshot {snapshot} of another entry"
+        );
+        self.snapshots.add(snapshot);
+    }
+
+    /// Tells the caller which snapshots to keep and how far to compact the log.
+    pub(super) fn prune_snapshots_and_compact(&mut self) {
+        let in_transfer: Vec<SnapshotId> = match &self.role {
+            Role::Leader(leader_state) => {
+                let peers = leader_state.peers.iter();
+                peers
+                    .filter_map(|peer| peer.outgoing_snapshot().map(|transfer| transfer.snapshot))
+                    .collect()
+            }
+            _ => Vec::new(),
+        };
+        if self.snapshots.prune(self.log.base().index, &in_transfer) {
+            self.outputs.push_back(Output::RetainSnapshots(self.snapshots.retained.clone()));
+        }
+        self.maybe_compact();
+    }
+
+    /// Asks for the last compaction once more, because the caller would now keep less for members that lag.
+    pub const fn retry_compaction(&mut self) {
+        self.snapshots.last_compaction = None;
+    }
+
+    fn maybe_compact(&mut self) {
+        let durable_applied_index = self.last_applied.min(self.durability.durable_index());
+        let Some(compactable_index) = self.snapshots.compactable_index(durable_applied_index)
+        else {
+            return;
+        };
+        let max_index = Index(compactable_index.0.saturating_sub(self.config.keep_entries))
+            .min(durable_applied_index);
+        if max_index <= self.log.base().index {
+            return;
+        }
+        let preferred_index = self.min_peer_index().min(max_index);
+        let election_timeout = self.config.election_timeout;
+        let is_due = self.snapshots.last_compaction.is_none_or(|previous| {
+            max_index > previous.max_index
+                || preferred_index > previous.preferred_index
+                    && self.now >= previous.requested_at + election_timeout
+        });
+        if is_due {
+            self.snapshots.last_compaction =
+                Some(CompactionRequest { max_index, preferred_index, requested_at: self.now });
+            self.outputs.push_back(Output::Compact { max_index, preferred_index });
+        }
+    }
+
+    /// The last index that all other members have, or will have once the snapshot that they are
+    /// being sent is installed. They need the entries above it. Without counting that snapshot, a
+    /// member that takes long to receive one would find the following entries removed, and would
+    /// need the next snapshot at once.
+    fn min_peer_index(&self) -> Index {
+        let Role::Leader(leader_state) = &self.role else { return Index(u64::MAX) };
+        let peer_indexes = leader_state.peers.iter().map(|peer| match peer.state {
+            ProgressState::Snapshot(transfer) => transfer.snapshot.last.index.max(peer.match_index),
+            _ => peer.match_index,
+        });
+        peer_indexes.min().unwrap_or(Index(u64::MAX))
+    }
+
+    /// The log on disk has been compacted up to `base`, unless it has restarted since.
+    pub(super) fn on_compacted(&mut self, base: LogId) {
+        if base.index <= self.log.base().index {
+            return;
+        }
+        let durable_applied_index = self.last_applied.min(self.durability.durable_index());
+        assert!(base.index <= durable_applied_index, "entries up to {base} are still needed");
+        let newest = self.snapshots.newest();
+        assert!(
+            newest.is_none_or(|newest| newest.last.index >= base.index),
+            "the log was compacted up to {base}, beyond the newest snapshot"
+        );
+        let released_index = self.log.compact(base);
+        self.outputs.extend(released_index.map(Output::ReleaseEntries));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::Term;
+
+    use super::*;
+
+    fn snapshot(index: u64) -> SnapshotId {
+        SnapshotId { last: LogId::new(Term(1), Index(index)), bytes: 100, hash: index.into() }
+    }
+
+    fn retained_indexes(snapshots: &SnapshotRetention) -> Vec<u64> {
+        snapshots.retained().iter().map(|retained| retained.last.index.0).collect()
+    }
+
+    #[test]
+    fn prune_retains_two_newest_snapshots_and_those_in_transfer() {
+        let mut snapshots = SnapshotRetention::new(vec![snapshot(30), snapshot(20)]);
+        assert!(!snapshots.prune(Index(10), &[]));
+        snapshots.add(snapshot(40));
+        assert!(!snapshots.prune(Index(10), &[snapshot(20)]));
+        assert_eq!(retained_indexes(&snapshots), [40, 30, 20]);
+        assert!(snapshots.prune(Index(10), &[]));
+        assert_eq!(retained_indexes(&snapshots), [40, 30]);
+    }
+
+    #[test]
+    fn snapshot_added_out_of_order_is_sorted_by_index() {
+        let mut snapshots = SnapshotRetention::new(vec![snapshot(30), snapshot(20)]);
+        snapshots.add(snapshot(10));
+        assert_eq!(retained_indexes(&snapshots), [30, 20, 10]);
+        snapshots.add(snapshot(25));
+        assert!(snapshots.prune(Index(0), &[]));
+        assert_eq!(retained_indexes(&snapshots), [30, 25]);
+    }
+
+    #[test]
+    fn snapshots_before_an_installed_one_are_not_fallbacks() {
+        let mut snapshots = SnapshotRetention::new(vec![snapshot(30), snapshot(20)]);
+        assert_eq!(snapshots.compactable_index(Index(50)), Some(Index(20)));
+        snapshots.add(snapshot(50));
+        assert!(snapshots.prune(Index(50), &[]));
+        assert_eq!(
+            (retained_indexes(&snapshots), snapshots.compactable_index(Index(50))),
+            (vec![50], None)
+        );
+        snapshots.add(snapshot(60));
+        assert_eq!(snapshots.compactable_index(Index(60)), Some(Index(50)));
+    }
+
+    #[test]
+    fn nothing_is_compactable_until_log_is_durable_up_to_newest_snapshot() {
+        let snapshots = SnapshotRetention::new(vec![snapshot(30), snapshot(20)]);
+        assert_eq!(snapshots.compactable_index(Index(29)), None);
+    }
+
+    #[test]
+    fn corrupt_snapshot_is_ignored_and_deleted_after_the_next_save() {
+        let mut snapshots = SnapshotRetention::new(vec![snapshot(30), snapshot(20)]);
+        assert!(snapshots.mark_corrupt(&snapshot(30)));
+        assert!(!snapshots.mark_corrupt(&snapshot(30)), "once");
+        assert_eq!(snapshots.compactable_index(Index(50)), None);
+        assert!(!snapshots.prune(Index(0), &[]));
+        snapshots.add(snapshot(40));
+        assert!(snapshots.prune(Index(0), &[]));
+        assert_eq!(retained_indexes(&snapshots), [40, 20]);
+        assert_eq!(snapshots.compactable_index(Index(50)), Some(Index(20)));
+    }
+}

@@ -1,0 +1,185 @@
+//! The log time that a leader puts on entries.
+
+use std::time::Duration;
+
+use raft_model::{LogTime, Term, Time};
+
+/// A log time, and the term of the leader whose clock has shown it.
+///
+/// Times of different terms can't be compared. A leader continues from what it knows, which may be far
+/// less than its predecessor had told others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct LeaderTimestamp {
+    pub(super) term: Term,
+    pub(super) time: LogTime,
+}
+
+/// The log time as this node knows it.
+///
+/// It advances with the leader's clock, and only while there is an active leader: while there is
+/// none, no client can keep alive what expires by this time. The first election timeout without a
+/// leader still counts, because until then nobody can tell the absence from a slow network.
+///
+/// Nothing expires early, because no more log time than real time passes between two entries of a log.
+/// Two rules ensure that. The clock follows only the leader that made the last entry of this node's
+/// log, and it never makes up for time in which it stood still.
+#[derive(Clone, Debug)]
+pub(super) struct LogClock {
+    /// What the clock showed at `at`. The term is that of the last entry of the log.
+    anchor: LeaderTimestamp,
+    anchored_at: Time,
+    /// Until when this node's clock advances the log time.
+    runs_until: Time,
+    now: Time,
+    /// How long the log time advances after the leader was last active: an election timeout.
+    election_timeout: Duration,
+    /// The latest time of the latest leader, even if the log has none of its entries yet.
+    announced: LeaderTimestamp,
+}
+
+impl LogClock {
+    /// A clock that stands still at the last entry of the log until there is an active leader.
+    pub(super) const fn new(
+        last: LeaderTimestamp,
+        now: Time,
+        election_timeout: Duration,
+    ) -> LogClock {
+        LogClock {
+            anchor: last,
+            anchored_at: now,
+            runs_until: now,
+            now,
+            election_timeout,
+            announced: last,
+        }
+    }
+
+    pub(super) fn advance_to(&mut self, now: Time) {
+        self.now = self.now.max(now);
+    }
+
+    /// The log time of an entry that this node makes now.
+    pub(super) fn read(&self) -> LogTime {
+        self.anchor.time + self.now.min(self.runs_until).since(self.anchored_at)
+    }
+
+    /// The latest log time that the latest leader has announced. Its own log time isn't earlier.
+    pub(super) const fn announced(&self) -> LogTime {
+        self.announced.time
+    }
+
+    /// A leader has reached this log time, as an entry or a message of it shows. `last_term` is that of
+    /// the last entry of the log, which may be this entry.
+    pub(super) fn observe(&mut self, observed: LeaderTimestamp, last_term: Term) {
+        self.announced = self.announced.max(observed);
+        let is_stale = observed.term == self.anchor.term && observed.time < self.anchor.time;
+        if observed.term == last_term && !is_stale {
+            self.anchor = observed;
+            self.anchored_at = self.now;
+            self.runs_until = self.now + self.election_timeout;
+        }
+    }
+
+    /// This node leads `term`, and a quorum heard it at `quorum_contact`.
+    pub(super) fn on_leader_active(&mut self, term: Term, quorum_contact: Time) {
+        self.anchor = LeaderTimestamp { term, time: self.read() };
+        self.announced = self.anchor;
+        self.anchored_at = self.now;
+        self.runs_until = self.runs_until.max(quorum_contact + self.election_timeout);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(nanoseconds: u64) -> Time {
+        Time::from_nanos(nanoseconds)
+    }
+
+    const fn timestamp(term: u64, time: u64) -> LeaderTimestamp {
+        LeaderTimestamp { term: Term(term), time: LogTime(time) }
+    }
+
+    /// The last entry is of term 1 and has the time 1000. The election timeout is 10.
+    fn new_clock() -> LogClock {
+        LogClock::new(timestamp(1, 1000), at(50), Duration::from_nanos(10))
+    }
+
+    impl LogClock {
+        fn read_at(&mut self, now: u64) -> u64 {
+            self.advance_to(at(now));
+            self.read().0
+        }
+
+        fn lead_at(&mut self, now: u64) {
+            self.advance_to(at(now));
+            self.on_leader_active(Term(9), at(now));
+        }
+
+        fn observe_at(&mut self, now: u64, observed: LeaderTimestamp, last_term: u64) {
+            self.advance_to(at(now));
+            self.observe(observed, Term(last_term));
+        }
+    }
+
+    #[test]
+    fn clock_advances_while_leader_has_a_quorum() {
+        let mut clock = new_clock();
+        assert_eq!(clock.read_at(70), 1000, "nobody has led yet");
+        for now in 70..100 {
+            clock.lead_at(now);
+            assert_eq!(clock.read_at(now), 1000 + now - 70);
+        }
+    }
+
+    #[test]
+    fn only_the_first_election_timeout_without_a_leader_counts() {
+        let mut clock = new_clock();
+        clock.lead_at(60);
+        assert_eq!(clock.read_at(65), 1005);
+        assert_eq!(clock.read_at(500), 1010);
+        clock.lead_at(500);
+        assert_eq!(clock.read_at(500), 1010);
+        assert_eq!(clock.read_at(507), 1017);
+    }
+
+    #[test]
+    fn clock_does_not_catch_up_after_a_pause() {
+        let mut clock = new_clock();
+        clock.lead_at(60);
+        assert_eq!(clock.read_at(76), 1010);
+        clock.on_leader_active(Term(9), at(69));
+        assert_eq!(clock.read_at(76), 1010, "an entry may just have got this time");
+        assert_eq!(clock.read_at(78), 1012);
+    }
+
+    #[test]
+    fn new_leader_continues_from_last_announced_time() {
+        let mut clock = new_clock();
+        clock.observe_at(80, timestamp(1, 2000), 1);
+        clock.observe_at(81, timestamp(1, 1500), 1);
+        assert_eq!(clock.announced(), LogTime(2000), "what was overtaken says nothing");
+        clock.lead_at(84);
+        assert_eq!(clock.read_at(84), 2004);
+    }
+
+    #[test]
+    fn entry_from_new_leader_with_earlier_time_sets_clock_back() {
+        let mut clock = new_clock();
+        clock.observe_at(80, timestamp(1, 9000), 1);
+        clock.observe_at(90, timestamp(2, 1001), 2);
+        assert_eq!(clock.announced(), LogTime(1001));
+        clock.lead_at(92);
+        assert_eq!(clock.read_at(92), 1003);
+    }
+
+    #[test]
+    fn a_leader_whose_entries_are_missing_does_not_move_the_clock() {
+        let mut clock = new_clock();
+        clock.observe_at(80, timestamp(2, 9000), 1);
+        assert_eq!(clock.announced(), LogTime(9000));
+        clock.lead_at(82);
+        assert_eq!(clock.read_at(82), 1000, "the last entry may be a lock that was just taken");
+    }
+}

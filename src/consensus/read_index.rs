@@ -1,0 +1,282 @@
+//! Linearizable reads without a log entry (dissertation, section 6.4): ReadIndex. All reads that
+//! have arrived share one heartbeat round. A follower asks its leader for the index.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raft_model::{Index, LogTime, Member, MessageBody, ReadIndexId, Round, Time};
+
+use super::core::{Raft, Role};
+use super::follower::FollowerState;
+use super::interface::{Output, RaftError, RequestToken};
+use super::replication::LeaderState;
+
+/// The most questions that a follower may have open at its leader. Reads that arrive while there
+/// are so many share the next one.
+const MAX_INFLIGHT_REQUESTS: u64 = 16;
+
+/// A read that waits for a quorum to answer `round`, which began after the read arrived.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingReadIndex {
+    pub(super) origin: ReadOrigin,
+    pub(super) round: Round,
+}
+
+/// Who gets the index at which a read may be answered.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReadOrigin {
+    /// A client of this node.
+    Local(RequestToken),
+    /// A follower, on behalf of its clients.
+    Follower(Member, ReadIndexId),
+}
+
+/// The reads of a follower's clients, and the questions it has asked its leader for them.
+///
+/// Questions are numbered, across all leaders. A question is asked after all reads with its number
+/// or a lower one have arrived. So an index that answers the question is valid for all these reads,
+/// however late or often the answer arrives.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FollowerReads {
+    /// Each read with the number of its question, which is the last one asked or the next one.
+    reads: VecDeque<(RequestToken, u64)>,
+    last_sent_seq: u64,
+    last_acked_seq: u64,
+    /// Since when the leader has answered nothing. `None` if a question may be lost.
+    waiting_since: Option<Time>,
+}
+
+impl FollowerReads {
+    /// The question to ask now, if there is one: for reads that arrived since the last question, or
+    /// the last question again if nothing was answered for `timeout`.
+    fn poll_request(&mut self, now: Time, timeout: Duration) -> Option<u64> {
+        let (_, newest_seq) = self.reads.back()?;
+        let is_new = *newest_seq > self.last_sent_seq
+            && self.last_sent_seq - self.last_acked_seq < MAX_INFLIGHT_REQUESTS;
+        let needs_retry = self.waiting_since.is_none_or(|since| now >= since + timeout);
+        if !is_new && !needs_retry {
+            return None;
+        }
+        self.last_sent_seq = *newest_seq;
+        self.waiting_since = Some(now);
+        Some(self.last_sent_seq)
+    }
+
+    /// Removes the reads that this question answers, and returns them.
+    fn take_completed(&mut self, seq: u64, now: Time) -> impl Iterator<Item = RequestToken> {
+        self.last_acked_seq = self.last_acked_seq.max(seq);
+        self.waiting_since = Some(now);
+        let count = self.reads.iter().take_while(|(_, read_seq)| *read_seq <= seq).count();
+        self.reads.drain(..count).map(|(token, _)| token)
+    }
+
+    /// Removes all reads and returns them, because no answer can arrive any more. Open questions no
+    /// longer count.
+    fn take_all(&mut self) -> impl Iterator<Item = RequestToken> {
+        self.last_acked_seq = self.last_sent_seq;
+        self.reads.drain(..).map(|(token, _)| token)
+    }
+
+    /// Whether no read is waiting.
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Checks what must always hold.
+    pub(super) fn check_invariants(&self) {
+        assert!(self.last_acked_seq <= self.last_sent_seq, "an answer to what wasn't asked");
+        let seqs = self.reads.iter().map(|(_, seq)| *seq);
+        assert!(seqs.clone().is_sorted() && seqs.max() <= Some(self.last_sent_seq + 1));
+    }
+}
+
+impl Raft {
+    pub(super) fn read(&mut self, token: RequestToken, allow_lease: bool) {
+        if self.needs_handoff() {
+            return self
+                .complete_read(ReadOrigin::Local(token), Err(RaftError::TransferInProgress));
+        }
+        if allow_lease {
+            return self.lease_read(token);
+        }
+        if !self.can_request_read_index() {
+            self.queue_read(ReadOrigin::Local(token));
+        } else if self.follower_reads.reads.len() < self.config.max_pending_reads {
+            self.follower_reads.reads.push_back((token, self.follower_reads.last_sent_seq + 1));
+        } else {
+            self.complete_read(ReadOrigin::Local(token), Err(RaftError::Busy));
+        }
+    }
+
+    /// Answers at once while no other leader is possible. The read sees everything that is
+    /// committed now. It arrived earlier, so the answer is linearizable however late it is sent.
+    ///
+    /// The lease isn't used if this node's own `lease_reads` is off, even if the others' is on:
+    /// such a node doesn't read the clock again after it has handled the inputs of a turn.
+    fn lease_read(&mut self, token: RequestToken) {
+        match &self.role {
+            Role::Leader(leader_state)
+                if self.config.lease_reads
+                    && self.commit_index >= leader_state.term_start_index
+                    && self.has_lease(leader_state) =>
+            {
+                self.complete_read(ReadOrigin::Local(token), Ok(self.commit_index));
+            }
+            _ => self.queue_read(ReadOrigin::Local(token)),
+        }
+    }
+
+    /// A follower asks on behalf of its clients.
+    pub(super) fn on_read_index(&mut self, from: Member, request_id: ReadIndexId) {
+        self.queue_read(ReadOrigin::Follower(from, request_id));
+    }
+
+    fn queue_read(&mut self, origin: ReadOrigin) {
+        let error = match &mut self.role {
+            Role::Leader(leader_state)
+                if leader_state.pending_reads.len() < self.config.max_pending_reads =>
+            {
+                let round = leader_state.round.next();
+                return leader_state.pending_reads.push_back(PendingReadIndex { origin, round });
+            }
+            Role::Leader(_) => RaftError::Busy,
+            _ => RaftError::NotLeader(self.leader()),
+        };
+        self.complete_read(origin, Err(error));
+    }
+
+    /// The latest round that a quorum has answered, this node included. A member names a round only
+    /// to the leader of its term. So when it answered, a quorum had no later leader.
+    pub(super) fn confirmed_round(&self, leader_state: &LeaderState) -> Round {
+        let local_member = self.config.local_member;
+        self.configurations.voters().quorum_value(Round::ZERO, |voter| {
+            if voter == local_member {
+                return leader_state.round;
+            }
+            leader_state.peer(voter).map_or(Round::ZERO, |progress| progress.round)
+        })
+    }
+
+    /// Answers the reads whose round is confirmed. This waits until an entry of the leader's own
+    /// term is committed, because before that its commit index may be lower than what earlier
+    /// leaders told clients.
+    pub(super) fn complete_confirmed_reads(&mut self) {
+        let Role::Leader(leader_state) = &self.role else { return };
+        if leader_state.pending_reads.is_empty()
+            || self.commit_index < leader_state.term_start_index
+        {
+            return;
+        }
+        let confirmed = self.confirmed_round(leader_state);
+        while let Role::Leader(leader_state) = &mut self.role
+            && leader_state.pending_reads.front().is_some_and(|read| read.round <= confirmed)
+            && let Some(read) = leader_state.pending_reads.pop_front()
+        {
+            self.complete_read(read.origin, Ok(self.commit_index));
+        }
+    }
+
+    /// Sends the index at which a read may be answered, or the reason why it was refused.
+    pub(super) fn complete_read(&mut self, origin: ReadOrigin, result: Result<Index, RaftError>) {
+        match (origin, result) {
+            (ReadOrigin::Local(token), Ok(index)) => {
+                self.outputs.push_back(Output::ReadAt { token, index });
+            }
+            (ReadOrigin::Local(token), Err(reason)) => {
+                self.outputs.push_back(Output::Rejected { token, reason });
+            }
+            (ReadOrigin::Follower(member, request_id), result) => {
+                let confirmed = result.ok().map(|index| (index, self.clock.read()));
+                self.send(member, MessageBody::ReadIndexReply { question: request_id, confirmed });
+            }
+        }
+    }
+
+    /// Whether this node follows a leader and its connection to that leader hasn't ended.
+    fn can_request_read_index(&self) -> bool {
+        let connection = self.followed_leader().map(|leader| self.connections.get(&leader));
+        connection
+            .is_some_and(|connection| connection.is_none_or(|connection| connection.is_connected))
+    }
+
+    fn followed_leader(&self) -> Option<Member> {
+        match &self.role {
+            Role::Follower(FollowerState { leader, .. }) => *leader,
+            _ => None,
+        }
+    }
+
+    /// Asks the leader for an index. One question serves all reads of a turn.
+    pub(super) fn maybe_request_read_index(&mut self) {
+        let Some(leader) = self.followed_leader().filter(|_| self.durability.is_term_durable())
+        else {
+            return;
+        };
+        if let Some(seq) = self.follower_reads.poll_request(self.now, self.config.election_timeout)
+        {
+            let request_id = ReadIndexId { boot: self.boot, number: seq };
+            self.send(leader, MessageBody::ReadIndex(request_id));
+        }
+    }
+
+    /// The leader's answer to a question. An answer to a question of an earlier run of this node is
+    /// ignored, because it may be older than the reads that wait now.
+    pub(super) fn on_read_index_reply(
+        &mut self,
+        from: Member,
+        request_id: ReadIndexId,
+        confirmed: Option<(Index, LogTime)>,
+    ) {
+        let ReadIndexId { boot, number: seq } = request_id;
+        if self.followed_leader() != Some(from)
+            || boot != self.boot
+            || seq > self.follower_reads.last_sent_seq
+        {
+            return;
+        }
+        if let Some((_, log_time)) = confirmed {
+            self.observe_log_time(self.durability.current_term(), log_time);
+        }
+        let read_index = confirmed.map(|(index, _)| index);
+        self.outputs.extend(self.follower_reads.take_completed(seq, self.now).map(|token| {
+            match read_index {
+                Some(index) => Output::ReadAt { token, index },
+                None => Output::Rejected { token, reason: RaftError::LeadershipLost },
+            }
+        }));
+    }
+
+    /// Refuses the waiting reads, because the leader that was asked is lost.
+    pub(super) fn reject_follower_reads(&mut self) {
+        let reason = RaftError::LeadershipLost;
+        let rejections =
+            self.follower_reads.take_all().map(|token| Output::Rejected { token, reason });
+        self.outputs.extend(rejections);
+    }
+
+    /// There is a new connection to the leader. Questions sent over the last one may be lost.
+    pub(super) fn retry_read_index(&mut self) {
+        self.follower_reads.waiting_since = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_to_old_leader_do_not_delay_requests_to_new_leader() {
+        let (now, timeout) = (Time::from_nanos(1), Duration::from_secs(1));
+        let mut follower_reads = FollowerReads::default();
+        let submit_read = |follower_reads: &mut FollowerReads, token| {
+            follower_reads.reads.push_back((RequestToken(token), follower_reads.last_sent_seq + 1));
+            follower_reads.poll_request(now, timeout)
+        };
+        for seq in 1..=MAX_INFLIGHT_REQUESTS {
+            assert_eq!(submit_read(&mut follower_reads, seq), Some(seq));
+        }
+        assert_eq!(submit_read(&mut follower_reads, 17), None, "too many are under way");
+        assert_eq!(follower_reads.take_all().count(), 17);
+        assert_eq!(submit_read(&mut follower_reads, 18), Some(17));
+    }
+}

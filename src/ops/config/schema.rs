@@ -1,0 +1,382 @@
+//! Every key of raft.ini except for those of `[Gate]`: its name, default, range and meaning. The
+//! checks, the messages, the effective configuration and the reference page all come from these
+//! tables.
+
+mod cluster;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raft_model::{MAX_ENTRY_BYTES, NodeId};
+
+pub use self::cluster::MaxArchiveAge;
+pub(super) use self::cluster::{CLUSTER_KEYS, ClusterSection};
+use super::keys::KeyDefault::{Absent, Required, Text as Given};
+use super::keys::{KeySpec, ValueKind};
+use super::settings::{
+    AUTO_LOG_RATIO, Address, ClientConfig, ListenAddress, NodeConfig, Role, SnapshotConfig,
+    StorageConfig, SyncPolicy,
+};
+use super::values;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+const TIB: u64 = 1 << 40;
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
+const YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
+
+pub(super) const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// Space in a segment in addition to one batch: one entry of the largest size, and the headers.
+pub(super) const SEGMENT_RESERVE: u64 = MAX_ENTRY_BYTES as u64 + MIB;
+
+/// The highest limit for the size of a value. A transaction, which is one entry, holds several
+/// values.
+const MAX_VALUE_BYTES: u64 = MAX_ENTRY_BYTES as u64 / 2;
+
+/// The keys of `[Storage]`: those of the log, and the one of the memory.
+#[derive(Clone, Debug)]
+pub(super) struct StorageSection {
+    pub(super) log: StorageConfig,
+    pub(super) max_memory: Option<u64>,
+}
+
+pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
+    KeySpec {
+        name: "SegmentSize",
+        default: Given("64MiB"),
+        kind: ValueKind::PageAlignedSize(|storage| &mut storage.log.segment_size, 16 * MIB..=GIB),
+        doc: "The maximum size of a log file. A node preallocates the open file and two spares, \
+              which are smaller while the log is short.",
+    },
+    KeySpec {
+        name: "Sync",
+        default: Given("always"),
+        kind: ValueKind::Choice {
+            choices: &["always", "none"],
+            store: |storage, index| {
+                storage.log.sync = [SyncPolicy::Always, SyncPolicy::None][index];
+            },
+            format: |storage| usize::from(storage.log.sync == SyncPolicy::None),
+        },
+        doc: "With `none`, a power failure may lose acknowledged writes. Use it only for data that \
+              you can recreate.",
+    },
+    KeySpec {
+        name: "MinFreeSpace",
+        default: Given("256MiB"),
+        kind: ValueKind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
+        doc: "The log and the snapshots leave this much space free. Writes that would need it are \
+              refused.",
+    },
+    KeySpec {
+        name: "MaxMemory",
+        default: Absent("80 % of the machine's or cgroup's memory"),
+        kind: ValueKind::Text {
+            allowed: "64MiB..64TiB",
+            store: |storage, text| {
+                values::parse_max_memory(text).map(|bytes| storage.max_memory = Some(bytes))
+            },
+            format: |storage| storage.max_memory.map(values::format_size),
+        },
+        doc: "The node's [memory limit](limits.md#memory). Set it if other programs need much \
+              memory. Nodes that `--all` starts share the default.",
+    },
+];
+
+pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
+    KeySpec {
+        name: "MinLogSize",
+        default: Given("64MiB"),
+        kind: ValueKind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
+        doc: "A smaller log triggers no snapshot, unless the volume is too small for it.",
+    },
+    KeySpec {
+        name: "LogRatio",
+        default: Given("auto"),
+        kind: ValueKind::Text {
+            allowed: "auto or 1..1000",
+            store: |snapshot, text| parse_log_ratio(text).map(|ratio| snapshot.log_ratio = ratio),
+            format: |snapshot| match snapshot.log_ratio {
+                AUTO_LOG_RATIO => Some("auto".to_owned()),
+                ratio => Some(ratio.to_string()),
+            },
+        },
+        doc: "`auto` [bounds disk space and replay time](limits.md#disk), and slows writes if \
+              snapshots can't keep up. A number triggers a snapshot when the log is that many \
+              times as large as the last one. Higher ratios mean fewer snapshots and slower \
+              starts.",
+    },
+    KeySpec {
+        name: "KeepEntries",
+        default: Given("0"),
+        kind: ValueKind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
+        doc: "How many entries stay in the log although both snapshots cover them, if the volume \
+              has room. Entries can be large, so prefer MaxLagSize.",
+    },
+    KeySpec {
+        name: "MaxLagSize",
+        default: Given("128MiB"),
+        kind: ValueKind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
+        doc: "The leader lets its log grow to this size for a lagging follower or archiver. A \
+              follower that needs more gets a snapshot.",
+    },
+    KeySpec {
+        name: "MaxAge",
+        default: Given("24h"),
+        kind: ValueKind::Duration(|snapshot| &mut snapshot.max_age, SECOND..=YEAR),
+        doc: "A snapshot is taken when the last one is this old, if anything has changed.",
+    },
+];
+
+fn parse_log_ratio(text: &str) -> Result<u64, String> {
+    if text.eq_ignore_ascii_case("auto") {
+        return Ok(AUTO_LOG_RATIO);
+    }
+    let ratio = values::parse_count(text).filter(|ratio| (1..=1000).contains(ratio));
+    ratio.ok_or_else(|| "must be auto or 1..1000".to_owned())
+}
+
+/// The keys of `[Client]`: those of [`ClientConfig`], and the one of scripts.
+#[derive(Clone, Debug)]
+pub(super) struct ClientSection {
+    pub(super) limits: ClientConfig,
+    pub(super) max_script_time: Duration,
+}
+
+pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
+    KeySpec {
+        name: "MaxConnections",
+        default: Given("1000"),
+        kind: ValueKind::Count(|client| &mut client.limits.max_connections, 1..=1_000_000),
+        doc: "The limit of connected clients. Each takes a file descriptor.",
+    },
+    KeySpec {
+        name: "MaxValueSize",
+        default: Given("1MiB"),
+        kind: ValueKind::Size(|client| &mut client.limits.max_value_size, KIB..=MAX_VALUE_BYTES),
+        doc: "The size of the largest value.",
+    },
+    KeySpec {
+        name: "RequestTimeout",
+        default: Given("5s"),
+        kind: ValueKind::Duration(|client| &mut client.limits.request_timeout, millis(10)..=HOUR),
+        doc: "The deadline of a request that sets none.",
+    },
+    KeySpec {
+        name: "MaxScriptTime",
+        default: Given("2s"),
+        kind: ValueKind::Duration(|client| &mut client.max_script_time, millis(10)..=MINUTE),
+        doc: "The processor time for the [scripts](redis.md#scripts) of one command or \
+              transaction, excluding the commands that they call. A script that exceeds it has no \
+              effect. Other writes wait meanwhile, up to the gate's `Timeout`.",
+    },
+];
+
+/// The keys of one `[Node.X]`, of which required ones may still be missing.
+#[derive(Clone, Debug)]
+pub(super) struct NodeSection {
+    pub(super) label: String,
+    pub(super) id: Option<NodeId>,
+    pub(super) host: Option<String>,
+    pub(super) port: Option<u16>,
+    pub(super) role: Role,
+    pub(super) data_directory: Option<PathBuf>,
+    pub(super) listen: Option<ListenAddress>,
+    pub(super) http: Option<Address>,
+    pub(super) priority: u64,
+}
+
+impl NodeSection {
+    pub(super) fn new(label: &str) -> NodeSection {
+        NodeSection {
+            label: label.to_owned(),
+            id: None,
+            host: None,
+            port: None,
+            role: Role::Voter,
+            data_directory: None,
+            listen: None,
+            http: None,
+            priority: 0,
+        }
+    }
+
+    pub(super) fn from_node(
+        node: &NodeConfig,
+        http: Option<&Address>,
+        priority: u16,
+    ) -> NodeSection {
+        NodeSection {
+            label: node.label.clone(),
+            id: Some(node.id),
+            host: Some(node.host.clone()),
+            port: Some(node.port),
+            role: node.role,
+            data_directory: node.data_directory.clone(),
+            listen: node.listen.clone(),
+            http: http.cloned(),
+            priority: priority.into(),
+        }
+    }
+}
+
+pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
+    KeySpec {
+        name: "Label",
+        default: Absent("X"),
+        kind: ValueKind::Text {
+            allowed: "the X of [Node.X]",
+            store: |node, text| {
+                values::parse_label(text)?;
+                if text == node.label {
+                    Ok(())
+                } else {
+                    Err(format!("must be {}, as in the section's name", node.label))
+                }
+            },
+            format: |node| Some(node.label.clone()),
+        },
+        doc: "Repeats the node's label.",
+    },
+    KeySpec {
+        name: "Id",
+        default: Absent("N"),
+        kind: ValueKind::Text {
+            allowed: "the N of NodeN",
+            store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
+            format: |node| node.id.map(|id| id.to_string()),
+        },
+        doc: "Repeats the node's number.",
+    },
+    KeySpec {
+        name: "Host",
+        default: Required,
+        kind: ValueKind::Text {
+            allowed: "a host name or an IP address",
+            store: |node, text| values::parse_host(text).map(|host| node.host = Some(host)),
+            format: |node| node.host.clone(),
+        },
+        doc: "Where peers and clients reach the node.",
+    },
+    KeySpec {
+        name: "Port",
+        default: Required,
+        kind: ValueKind::Text {
+            allowed: "1..65535",
+            store: |node, text| values::parse_port(text).map(|port| node.port = Some(port)),
+            format: |node| node.port.map(|port| port.to_string()),
+        },
+        doc: "The port for both nodes and clients.",
+    },
+    KeySpec {
+        name: "Role",
+        default: Given("voter"),
+        kind: ValueKind::Choice {
+            choices: &["voter", "learner"],
+            store: |node, index| node.role = [Role::Voter, Role::Learner][index],
+            format: |node| usize::from(node.role == Role::Learner),
+        },
+        doc: "Applies only when the cluster forms, or when AutoJoin adds the node. A learner \
+              doesn't vote.",
+    },
+    KeySpec {
+        name: "Priority",
+        default: Given("0"),
+        kind: ValueKind::Count(|node| &mut node.priority, 0..=1000),
+        doc: "Leadership [moves to the voter with the highest \
+              priority](running.md#a-preferred-leader) once it has kept up for 10 election \
+              timeouts. Each node reads only its own value.",
+    },
+    KeySpec {
+        name: "DataDirectory",
+        default: Absent("N below [Cluster] DataDirectory"),
+        kind: ValueKind::Text {
+            allowed: "directory",
+            store: |node, text| {
+                values::parse_directory(text).map(|path| node.data_directory = Some(path))
+            },
+            format: |node| node.data_directory.as_ref().map(|path| path.display().to_string()),
+        },
+        doc: "The node's own directory.",
+    },
+    KeySpec {
+        name: "Listen",
+        default: Absent("Host and Port"),
+        kind: ValueKind::Text {
+            allowed: "HOST or HOST:PORT",
+            store: |node, text| values::parse_listen(text).map(|listen| node.listen = Some(listen)),
+            format: |node| node.listen.as_ref().map(ListenAddress::to_string),
+        },
+        doc: "The address to bind, such as `0.0.0.0` behind NAT.",
+    },
+    KeySpec {
+        name: "Http",
+        default: Absent("none"),
+        kind: ValueKind::Text {
+            allowed: "HOST:PORT",
+            store: |node, text| text.parse().map(|address| node.http = Some(address)),
+            format: |node| node.http.as_ref().map(Address::to_string),
+        },
+        doc: "Serves [metrics and health](monitoring.md#http), without TLS or login.",
+    },
+];
+
+impl Default for StorageConfig {
+    fn default() -> StorageConfig {
+        StorageSection::default().log
+    }
+}
+
+impl Default for StorageSection {
+    fn default() -> StorageSection {
+        let log = StorageConfig { segment_size: 0, sync: SyncPolicy::Always, min_free_space: 0 };
+        with_defaults(StorageSection { log, max_memory: None }, STORAGE_KEYS)
+    }
+}
+
+impl Default for SnapshotConfig {
+    fn default() -> SnapshotConfig {
+        let blank = SnapshotConfig {
+            min_log_size: 0,
+            log_ratio: 0,
+            keep_entries: 0,
+            max_lag_size: 0,
+            max_age: Duration::ZERO,
+        };
+        with_defaults(blank, SNAPSHOT_KEYS)
+    }
+}
+
+impl Default for ClientConfig {
+    fn default() -> ClientConfig {
+        ClientSection::default().limits
+    }
+}
+
+impl Default for ClientSection {
+    fn default() -> ClientSection {
+        let limits =
+            ClientConfig { max_connections: 0, max_value_size: 0, request_timeout: Duration::ZERO };
+        with_defaults(ClientSection { limits, max_script_time: Duration::ZERO }, CLIENT_KEYS)
+    }
+}
+
+/// `MaxScriptTime` if nothing sets it.
+pub fn default_max_script_time() -> Duration {
+    ClientSection::default().max_script_time
+}
+
+pub(super) fn with_defaults<T: Clone>(mut target: T, keys: &[KeySpec<T>]) -> T {
+    for key in keys {
+        if let Given(text) = key.default {
+            key.store(&mut target, text).expect("each default of the table lies in its range");
+        }
+    }
+    target
+}

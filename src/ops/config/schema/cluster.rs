@@ -1,0 +1,283 @@
+//! The keys of `[Cluster]`.
+
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raft_model::MAX_ENTRY_BYTES;
+
+use super::{GIB, HOUR, KIB, MIB, MINUTE, millis, with_defaults};
+use crate::config::keys::KeyDefault::{Absent, Text as Given};
+use crate::config::keys::{KeySpec, ValueKind};
+use crate::config::settings::{ClusterConfig, StorageClass};
+use crate::config::values;
+
+/// The values of `[Cluster]`: those of the released type, which gets no new fields, and the others.
+#[derive(Clone, Debug)]
+pub(in crate::config) struct ClusterSection {
+    pub(in crate::config) cluster: ClusterConfig,
+    pub(in crate::config) auto_join: bool,
+    pub(in crate::config) form_cluster: bool,
+    pub(in crate::config) max_feature_level: Option<u32>,
+    pub(in crate::config) max_archive_age: MaxArchiveAge,
+}
+
+/// When a node misses the continuous backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[doc(hidden)]
+pub enum MaxArchiveAge {
+    /// Only once an archiver has reported to this process.
+    #[default]
+    Unset,
+    /// From its start on.
+    Limit(Duration),
+    /// Never.
+    Off,
+}
+
+/// An archiver reports every 2 s.
+const MIN_ARCHIVE_AGE: Duration = Duration::from_secs(10);
+
+pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
+    KeySpec {
+        name: "Debug",
+        default: Given("False"),
+        kind: ValueKind::Bool(|section| &mut section.cluster.debug),
+        doc: "Log at level debug.",
+    },
+    KeySpec {
+        name: "Name",
+        default: Given(crate::config::DEFAULT_NAME),
+        kind: ValueKind::Text {
+            allowed: "1..64 bytes of text",
+            store: |section, text| {
+                values::parse_cluster_name(text).map(|name| section.cluster.name = name)
+            },
+            format: |section| Some(section.cluster.name.clone()),
+        },
+        doc: "Nodes refuse peers with another name, which keeps clusters apart if addresses are \
+              mixed up.",
+    },
+    KeySpec {
+        name: "ClusterId",
+        default: Absent("random"),
+        kind: ValueKind::Text {
+            allowed: "32 hexadecimal digits, not all 0",
+            store: |section, text| {
+                values::parse_cluster_id(text).map(|id| section.cluster.cluster_id = Some(id))
+            },
+            format: |section| section.cluster.cluster_id.map(|id| id.to_string()),
+        },
+        doc: "Nodes, gates and `raft-ctl` refuse a cluster with another id. With this key, a \
+              cluster forms only when all nodes are up.",
+    },
+    KeySpec {
+        name: "AutoJoin",
+        default: Given("False"),
+        kind: ValueKind::Bool(|section| &mut section.auto_join),
+        doc: "A node with an empty directory [joins by \
+              itself](membership.md#nodes-that-join-by-themselves), as a new member or as a \
+              replacement.",
+    },
+    KeySpec {
+        name: "FormCluster",
+        default: Given("True"),
+        kind: ValueKind::Bool(|section| &mut section.form_cluster),
+        doc: "Empty nodes may form a new cluster. Turn it off once yours exists, so that \
+              [missing volumes](copies.md#missing-volumes) can't begin a second one. \
+              `--restore` still works.",
+    },
+    KeySpec {
+        name: "MaxFeatureLevel",
+        default: Absent("no limit"),
+        kind: ValueKind::Text {
+            allowed: "a whole number from 1",
+            store: |section, text| {
+                let level: NonZeroU32 =
+                    text.parse().map_err(|_| "must be a whole number from 1")?;
+                section.max_feature_level = Some(level.get());
+                Ok(())
+            },
+            format: |section| section.max_feature_level.map(|level| level.to_string()),
+        },
+        doc: "Keeps the feature level from rising further, so that you can \
+              [downgrade](compatibility.md#go-back). The lowest value among the members applies.",
+    },
+    KeySpec {
+        name: "MaxArchiveAge",
+        default: Absent("1m, once an archiver has reported since the node's start"),
+        kind: ValueKind::Text {
+            allowed: "off, or a duration from 10s",
+            store: |section, text| {
+                section.max_archive_age = match values::parse_duration(text) {
+                    _ if text.eq_ignore_ascii_case("off") => MaxArchiveAge::Off,
+                    Some(age) if age >= MIN_ARCHIVE_AGE => MaxArchiveAge::Limit(age),
+                    _ => return Err("must be off, or a duration from 10s".into()),
+                };
+                Ok(())
+            },
+            format: |section| match section.max_archive_age {
+                MaxArchiveAge::Unset => None,
+                MaxArchiveAge::Limit(age) => Some(values::format_duration(age)),
+                MaxArchiveAge::Off => Some("off".to_owned()),
+            },
+        },
+        doc: "The node reports `archive_old` when the [continuous backup](continuous-backup.md) is \
+              this far behind. Set it if you have one.",
+    },
+    KeySpec {
+        name: "ElectionTimeout",
+        default: Given("500ms"),
+        kind: ValueKind::Duration(
+            |section| &mut section.cluster.election_timeout,
+            millis(10)..=HOUR,
+        ),
+        doc: "A follower starts an election when the leader is silent for this long, or at once if \
+              the leader's process ends. It must be at least 3 times HeartbeatInterval, better 10 \
+              times. Set it well above the round-trip time and the longest disk sync.",
+    },
+    KeySpec {
+        name: "HeartbeatInterval",
+        default: Given("50ms"),
+        kind: ValueKind::Duration(
+            |section| &mut section.cluster.heartbeat_interval,
+            millis(1)..=MINUTE,
+        ),
+        doc: "The longest time between the leader's heartbeats.",
+    },
+    KeySpec {
+        name: "PreVote",
+        default: Given("True"),
+        kind: ValueKind::Bool(|section| &mut section.cluster.pre_vote),
+        doc: "A node starts an election only if it could win, so a returning node disrupts \
+              nothing. Without this, every fail-over takes 1 to 2 election timeouts.",
+    },
+    KeySpec {
+        name: "CheckQuorum",
+        default: Given("True"),
+        kind: ValueKind::Bool(|section| &mut section.cluster.check_quorum),
+        doc: "A leader that hears from no majority for an election timeout steps down.",
+    },
+    KeySpec {
+        name: "LeaseReads",
+        default: Given("False"),
+        kind: ValueKind::Bool(|section| &mut section.cluster.lease_reads),
+        doc: "The leader answers gates and `--consistency lease` reads without asking a majority. \
+              Clock speeds may then differ by at most 10 %, and no clock may stop, as in a paused \
+              virtual machine. A node doesn't vote for one election timeout after it starts or \
+              hears from the leader, so replacing a crashed leader takes that long. Needs \
+              CheckQuorum.",
+    },
+    KeySpec {
+        name: "ShutdownTimeout",
+        default: Given("5s"),
+        kind: ValueKind::Duration(
+            |section| &mut section.cluster.shutdown_timeout,
+            millis(100)..=HOUR,
+        ),
+        doc: "How long a stopping node may take to transfer leadership and answer open requests.",
+    },
+    KeySpec {
+        name: "StorageClass",
+        default: Given("FileStorage"),
+        kind: ValueKind::Choice {
+            choices: &["FileStorage", "InMemoryStorage"],
+            store: |section, index| {
+                section.cluster.storage_class = [StorageClass::File, StorageClass::Memory][index];
+            },
+            format: |section| usize::from(section.cluster.storage_class == StorageClass::Memory),
+        },
+        doc: "With `InMemoryStorage`, a restarted node has no data and joins as a new member.",
+    },
+    KeySpec {
+        name: "DataDirectory",
+        default: Given("./datasets/raft"),
+        kind: ValueKind::Directory(|section| &mut section.cluster.data_directory),
+        doc: "Node N keeps its files in the subdirectory N.",
+    },
+    KeySpec {
+        name: "MaxInflightBytes",
+        default: Given("16MiB"),
+        kind: ValueKind::Size(|section| &mut section.cluster.max_inflight_bytes, 64 * KIB..=GIB),
+        doc: "The limit of unacknowledged entries per follower. To fill a link, set at least its \
+              bandwidth times its round-trip time.",
+    },
+    KeySpec {
+        name: "MaxBatchBytes",
+        default: Given("4MiB"),
+        kind: ValueKind::Size(|section| &mut section.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
+        doc: "The limit of entries that are synced together. SegmentSize must be at least 9MiB \
+              larger.",
+    },
+    KeySpec {
+        name: "MaxUnpersistedBytes",
+        default: Given("64MiB"),
+        kind: ValueKind::Size(
+            |section| &mut section.cluster.max_unpersisted_bytes,
+            MAX_ENTRY_BYTES as u64..=16 * GIB,
+        ),
+        doc: "If more than this waits for the disk, the leader answers `busy`. It must be at least \
+              MaxBatchBytes.",
+    },
+    KeySpec {
+        name: "RecentBytes",
+        default: Given("64MiB"),
+        kind: ValueKind::Size(|section| &mut section.cluster.recent_bytes, MIB..=64 * GIB),
+        doc: "The cache of recent entries, capped at an eighth of MaxMemory. A watch can't start \
+              at older entries. The history for etcd clients may take as much again.",
+    },
+    KeySpec {
+        name: "NodeCount",
+        default: Absent("unchecked"),
+        kind: ValueKind::Text {
+            allowed: "the number of nodes in [Nodes]",
+            store: |section, text| {
+                let count =
+                    values::parse_count(text).ok_or("must be the number of nodes in [Nodes]")?;
+                section.cluster.node_count = Some(count);
+                Ok(())
+            },
+            format: |section| section.cluster.node_count.map(|count| count.to_string()),
+        },
+        doc: "Guards against a forgotten node.",
+    },
+];
+
+impl Default for ClusterConfig {
+    fn default() -> ClusterConfig {
+        ClusterSection::default().cluster
+    }
+}
+
+impl Default for ClusterSection {
+    fn default() -> ClusterSection {
+        let cluster = ClusterConfig {
+            debug: false,
+            name: String::new(),
+            cluster_id: None,
+            election_timeout: Duration::ZERO,
+            heartbeat_interval: Duration::ZERO,
+            pre_vote: false,
+            check_quorum: false,
+            lease_reads: false,
+            shutdown_timeout: Duration::ZERO,
+            storage_class: StorageClass::File,
+            data_directory: PathBuf::new(),
+            max_inflight_bytes: 0,
+            max_batch_bytes: 0,
+            max_unpersisted_bytes: 0,
+            recent_bytes: 0,
+            node_count: None,
+        };
+        with_defaults(
+            ClusterSection {
+                cluster,
+                auto_join: false,
+                form_cluster: true,
+                max_feature_level: None,
+                max_archive_age: MaxArchiveAge::Unset,
+            },
+            CLUSTER_KEYS,
+        )
+    }
+}

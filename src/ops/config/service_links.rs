@@ -1,0 +1,89 @@
+//! Variables that a container platform sets for other services, and that look like keys.
+//!
+//! For a service named `raft-node-a`, Kubernetes sets `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`,
+//! `RAFT_NODE_A_SERVICE_HOST` and more in every pod, and a Docker link does nearly the same in
+//! the container that it belongs to. The first one is also the name of node A's `TestServer`.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::net::IpAddr;
+
+use super::overrides::to_env_case;
+
+/// The protocols that a port of a service may have.
+const PROTOCOLS: &[&str] = &["tcp", "udp", "sctp"];
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct ServiceLink {
+    /// What their names begin with, as in `RAFT_NODE_A`.
+    pub(super) name: String,
+    /// Their names, in order; at least one.
+    pub(super) variables: Vec<String>,
+}
+
+pub(super) fn take_service_links(variables: &mut BTreeMap<String, OsString>) -> Vec<ServiceLink> {
+    let mut names: Vec<String> = variables
+        .iter()
+        .filter_map(|(name, value)| Some(detect_service(name, value.to_str()?)?.to_owned()))
+        .collect();
+    names.sort();
+    names.dedup();
+    let mut services = Vec::new();
+    for name in names {
+        let belongs_to_service = |variable: &str, value: &OsStr| {
+            let suffix =
+                variable.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix('_'));
+            suffix.is_some_and(|suffix| is_service_variable(&name, suffix, value))
+        };
+        let matching =
+            variables.iter().filter(|(variable, value)| belongs_to_service(variable, value));
+        let matching: Vec<String> = matching.map(|(variable, _)| variable.clone()).collect();
+        variables.retain(|variable, _| !matching.contains(variable));
+        if !matching.is_empty() {
+            services.push(ServiceLink { name, variables: matching });
+        }
+    }
+    services
+}
+
+/// The service that a variable reveals by its name and value: a key never has such a value.
+fn detect_service<'a>(variable: &'a str, value: &str) -> Option<&'a str> {
+    let starts_with_digit = |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit());
+    if is_service_url(value) {
+        let port_split = variable.rsplit_once("_PORT_").filter(|(_, rest)| starts_with_digit(rest));
+        return variable.strip_suffix("_PORT").or(port_split.map(|(name, _)| name));
+    }
+    variable.strip_suffix("_NAME").filter(|name| is_docker_link(name, value))
+}
+
+/// Whether the variable `{service}_{suffix}` is one that is set for a service.
+fn is_service_variable(service: &str, suffix: &str, value: &OsStr) -> bool {
+    let value_matches = |predicate: &dyn Fn(&str) -> bool| value.to_str().is_some_and(predicate);
+    match suffix {
+        "PORT" => value_matches(&is_service_url),
+        "NAME" => value_matches(&|value| is_docker_link(service, value)),
+        "SERVICE_HOST" | "SERVICE_PORT" => true,
+        _ => {
+            let port_suffix = suffix.strip_prefix("PORT_");
+            port_suffix.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+                || suffix.starts_with("SERVICE_PORT_")
+                || suffix.starts_with("ENV_")
+        }
+    }
+}
+
+/// Whether it has the form `tcp://10.96.0.7:3111`.
+fn is_service_url(value: &str) -> bool {
+    let Some((protocol, address)) = value.split_once("://") else { return false };
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    PROTOCOLS.contains(&protocol) && host.parse::<IpAddr>().is_ok() && port.parse::<u16>().is_ok()
+}
+
+/// Whether it has the form `/container/alias` that a Docker link gives its name, where `alias` is
+/// what the variable's name begins with.
+fn is_docker_link(service: &str, value: &str) -> bool {
+    let parts: Vec<&str> = value.split('/').collect();
+    matches!(parts[..], ["", container, alias]
+        if !container.is_empty() && to_env_case(alias) == service)
+}

@@ -1,0 +1,125 @@
+//! Unknown names: suggests the name that was probably meant, or lists the known ones.
+
+use super::diagnostics::sanitize;
+use super::gate::GATE_KEYS;
+use super::ini::{Document, SectionState, normalize_key};
+use super::keys::KeySpec;
+use super::overrides::{EnvOverrides, FlagOverrides, variable_name};
+use super::report::{DiagnosticReport, Origin};
+use super::schema;
+use super::suggest::closest_match;
+use super::tls::TLS_KEYS;
+
+/// The sections beside `[Nodes]` and `[Node.X]`.
+const SECTIONS: &[&str] = &["Cluster", "Storage", "Snapshot", "Client", "Tls", "Gate"];
+
+/// Reports unknown sections of the file, except for those of nodes.
+pub(super) fn report_sections(
+    document: &Document,
+    labels: &[&str],
+    report: &mut DiagnosticReport<'_>,
+) {
+    for section in &document.sections {
+        let name = section.name.as_str();
+        let is_known = SECTIONS.contains(&name) || name == "Nodes" || name.starts_with("Node.");
+        if !is_known && section.state == SectionState::Valid {
+            report.error_at(section.position, unknown_section_message(name, labels));
+        }
+    }
+}
+
+/// Reports the flags that no key has used.
+pub(super) fn report_flags(
+    flags: &FlagOverrides,
+    labels: &[&str],
+    report: &mut DiagnosticReport<'_>,
+) {
+    for (section, name, origin) in flags.unused() {
+        let message = match section_keys(section, labels) {
+            _ if section == "Nodes" => "only the file and RAFT_NODES can list nodes".to_owned(),
+            Some(names) => unknown_key_message(name, section, &names),
+            None => unknown_section_message(section, labels),
+        };
+        report.error(origin, message);
+    }
+}
+
+/// Warns of the variables that no key has used. They aren't errors, since service managers and
+/// container platforms set variables of their own.
+pub(super) fn report_variables(
+    environment: &EnvOverrides,
+    labels: &[&str],
+    report: &mut DiagnosticReport<'_>,
+) {
+    let mut known = Vec::new();
+    let nodes = labels.iter().map(|label| format!("Node.{label}"));
+    for section in SECTIONS.iter().map(|section| (*section).to_owned()).chain(nodes) {
+        let keys = section_keys(&section, labels).unwrap_or_default();
+        known.extend(keys.into_iter().map(|key| variable_name(&section, key)));
+    }
+    for name in environment.unused() {
+        let hint = closest_match(name, known.iter().map(String::as_str))
+            .map(|known| format!("; did you mean {known}?"))
+            .unwrap_or_default();
+        let message = format!("no key has this name, so it has no effect{hint}");
+        report.warning(&Origin::Environment(name.to_owned()), message);
+    }
+    for service in environment.service_links() {
+        let (first, others) = service.variables.split_first().expect("a service has a variable");
+        let others = match others.len() {
+            0 => String::new(),
+            1 => " with another one".to_owned(),
+            count => format!(" with {count} others"),
+        };
+        let message = format!(
+            "ignored{others}: Kubernetes or a Docker link sets it for a service, whose variables \
+             begin with {}",
+            service.name
+        );
+        report.warning(&Origin::Environment(first.clone()), message);
+    }
+}
+
+/// The message about an unknown key in `section`, whose keys are `names`.
+pub(super) fn unknown_key_message(key: &str, section: &str, names: &[&'static str]) -> String {
+    let contains_key = |section: &&&str| {
+        let keys = section_keys(section, &[]).unwrap_or_default();
+        keys.iter().any(|name| normalize_key(name) == normalize_key(key))
+    };
+    let other_section = SECTIONS.iter().find(contains_key);
+    let hint = match (other_section, closest_match(key, names.iter().copied())) {
+        (Some(section), _) => format!("; it belongs in [{section}]"),
+        (None, Some(name)) => format!("; did you mean \"{name}\"?"),
+        (None, None) => format!("; known are {}", names.join(", ")),
+    };
+    format!("unknown key \"{}\" in [{}]{hint}", sanitize(key), sanitize(section))
+}
+
+fn unknown_section_message(name: &str, labels: &[&str]) -> String {
+    let nodes: Vec<String> = labels.iter().map(|label| format!("Node.{label}")).collect();
+    let known = SECTIONS.iter().copied().chain(["Nodes"]).chain(nodes.iter().map(String::as_str));
+    let hint = match closest_match(name, known) {
+        Some(known) => format!("; did you mean [{known}]?"),
+        None => format!("; known are [{}], [Nodes] and [Node.X]", SECTIONS.join("], [")),
+    };
+    format!("unknown section [{}]{hint}", sanitize(name))
+}
+
+/// The names of the keys in a section, if the section exists.
+fn section_keys(section: &str, labels: &[&str]) -> Option<Vec<&'static str>> {
+    fn key_names<T>(keys: &[KeySpec<T>]) -> Vec<&'static str> {
+        keys.iter().map(|key| key.name).collect()
+    }
+    match section {
+        "Cluster" => Some(key_names(schema::CLUSTER_KEYS)),
+        "Storage" => Some(key_names(schema::STORAGE_KEYS)),
+        "Snapshot" => Some(key_names(schema::SNAPSHOT_KEYS)),
+        "Client" => Some(key_names(schema::CLIENT_KEYS)),
+        "Tls" => Some(key_names(TLS_KEYS)),
+        "Gate" => Some(key_names(GATE_KEYS)),
+        _ => {
+            let label = section.strip_prefix("Node.")?;
+            labels.contains(&label).then(|| key_names(schema::NODE_KEYS))
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Checks that involve several keys.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_model::MAX_MEMBERS;
+
+use super::certificate_names::CertificateNames;
+use super::report::{DiagnosticReport, Origin, Origins};
+use super::schema::SEGMENT_RESERVE;
+use super::settings::{Config, NodeConfig, Role};
+use super::values::{format_duration, format_size};
+
+/// With fewer heartbeats in an election timeout, a single late one would start an election. That is
+/// an error.
+const MIN_HEARTBEATS: u32 = 3;
+
+/// Fewer heartbeats than these cause a warning.
+const MIN_RECOMMENDED_HEARTBEATS: u32 = 5;
+
+/// Election timeouts outside this range cause a warning: a disk may stall for about the shorter
+/// time now and then, and a cluster may lack a leader for twice the longer time.
+const MIN_RECOMMENDED_TIMEOUT: Duration = Duration::from_millis(100);
+const MAX_RECOMMENDED_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most nodes, which is also the most members of a cluster.
+pub(super) const MAX_NODES: usize = MAX_MEMBERS as usize;
+
+/// More voters than these slow down each write, and help only against unlikely failures.
+const MAX_RECOMMENDED_VOTERS: usize = 7;
+
+/// Checks the values against each other. `listed_count` is the number of nodes that the file lists,
+/// including those with mistakes.
+pub(super) fn check_constraints(
+    config: &Config,
+    names: &CertificateNames,
+    listed_count: usize,
+    origins: &Origins,
+    report: &mut DiagnosticReport<'_>,
+) {
+    let mut validator = Validator { config, origins, report };
+    validator.check_timing();
+    validator.check_lease_reads();
+    validator.check_sizes();
+    validator.check_node_count(listed_count);
+    validator.check_voters(listed_count);
+    validator.check_addresses();
+    validator.check_directories();
+    validator.check_certificate_names(names);
+}
+
+struct Validator<'a, 'b> {
+    config: &'a Config,
+    origins: &'a Origins,
+    report: &'a mut DiagnosticReport<'b>,
+}
+
+impl Validator<'_, '_> {
+    fn check_timing(&mut self) {
+        let cluster = &self.config.cluster;
+        let (election, heartbeat) = (cluster.election_timeout, cluster.heartbeat_interval);
+        if self.any_invalid("Cluster", &["ElectionTimeout", "HeartbeatInterval"]) {
+            return;
+        }
+        let origin =
+            self.first_explicit_origin("Cluster", &["ElectionTimeout", "HeartbeatInterval"]);
+        let setting = format!(
+            "ElectionTimeout = {} with HeartbeatInterval = {}",
+            format_duration(election),
+            format_duration(heartbeat)
+        );
+        if election < heartbeat * MIN_HEARTBEATS {
+            let message = format!(
+                "{setting}: must be at least {MIN_HEARTBEATS} heartbeats, {}",
+                format_duration(heartbeat * MIN_HEARTBEATS)
+            );
+            self.report.error(&origin, message);
+        } else if election < heartbeat * MIN_RECOMMENDED_HEARTBEATS {
+            let message =
+                format!("{setting}: two late heartbeats start an election; 10 heartbeats are good");
+            self.report.warning(&origin, message);
+        }
+        let origin = self.origin("Cluster", "ElectionTimeout");
+        let setting = format!("ElectionTimeout = {}", format_duration(election));
+        if election > MAX_RECOMMENDED_TIMEOUT {
+            let message = format!(
+                "{setting}: when the leader fails, writes stop for up to {} or longer",
+                format_duration(election * 2)
+            );
+            self.report.warning(&origin, message);
+        } else if election < MIN_RECOMMENDED_TIMEOUT {
+            let message = format!("{setting}: a slow sync or a busy host will start elections");
+            self.report.warning(&origin, message);
+        }
+    }
+
+    fn check_lease_reads(&mut self) {
+        let cluster = &self.config.cluster;
+        let invalid = self.any_invalid("Cluster", &["LeaseReads", "CheckQuorum"]);
+        if cluster.lease_reads && !cluster.check_quorum && !invalid {
+            let origin = self.origin("Cluster", "LeaseReads");
+            let message = "LeaseReads = True: needs CheckQuorum = True; without it, a leader \
+                           that is cut off keeps its lease for ever";
+            self.report.error(&origin, message.to_owned());
+        }
+    }
+
+    fn check_sizes(&mut self) {
+        let batch = self.config.cluster.max_batch_bytes;
+        let segment = self.config.storage.segment_size;
+        if self.any_invalid("Cluster", &["MaxBatchBytes"]) {
+            return;
+        }
+        if segment < batch + SEGMENT_RESERVE && !self.any_invalid("Storage", &["SegmentSize"]) {
+            let message = format!(
+                "SegmentSize = {} with MaxBatchBytes = {}: must be at least {}, a batch and {}",
+                format_size(segment),
+                format_size(batch),
+                format_size(batch + SEGMENT_RESERVE),
+                format_size(SEGMENT_RESERVE)
+            );
+            let origin = match self.origin("Storage", "SegmentSize") {
+                Origin::Default => self.origin("Cluster", "MaxBatchBytes"),
+                explicit => explicit,
+            };
+            self.report.error(&origin, message);
+        }
+        let unpersisted = self.config.cluster.max_unpersisted_bytes;
+        if unpersisted < batch && !self.any_invalid("Cluster", &["MaxUnpersistedBytes"]) {
+            let message = format!(
+                "MaxUnpersistedBytes = {}: must be at least MaxBatchBytes = {}",
+                format_size(unpersisted),
+                format_size(batch)
+            );
+            let origin =
+                self.first_explicit_origin("Cluster", &["MaxUnpersistedBytes", "MaxBatchBytes"]);
+            self.report.error(&origin, message);
+        }
+    }
+
+    fn check_node_count(&mut self, listed_count: usize) {
+        if let Some(count) = self.config.cluster.node_count
+            && count != listed_count as u64
+        {
+            let origin = self.origin("Cluster", "NodeCount");
+            let message = format!("NodeCount = {count}: must be {listed_count}, as [Nodes] lists");
+            self.report.error(&origin, message);
+        }
+    }
+
+    fn check_voters(&mut self, listed_count: usize) {
+        let voters = self.config.nodes.iter().filter(|node| node.role == Role::Voter).count();
+        let all_nodes_valid = listed_count == self.config.nodes.len();
+        if listed_count == 0 {
+            let message = "there are no nodes; [Nodes] must list at least one, for example \
+                           \"Node1 = A\"";
+            self.report.error(&Origin::Default, message.to_owned());
+        } else if listed_count > MAX_NODES {
+            let message =
+                format!("there are {listed_count} nodes; at most {MAX_NODES} are possible");
+            self.report.error(&Origin::Default, message);
+        } else if all_nodes_valid && voters == 0 {
+            let message = "there are no voters; at least one node needs Role = voter";
+            self.report.error(&Origin::Default, message.to_owned());
+        } else if all_nodes_valid && voters.is_multiple_of(2) {
+            let message = format!(
+                "{voters} voters tolerate no more failures than {} do; an odd number is better",
+                voters - 1
+            );
+            self.report.warning(&Origin::Default, message);
+        } else if all_nodes_valid && voters > MAX_RECOMMENDED_VOTERS {
+            let message = format!("{voters} voters make each write slow; make some learners");
+            self.report.warning(&Origin::Default, message);
+        }
+    }
+
+    fn check_addresses(&mut self) {
+        let mut seen: BTreeMap<String, &NodeConfig> = BTreeMap::new();
+        let is_local = |node: &&NodeConfig| node.host == "localhost" || is_loopback(&node.host);
+        let local_count = self.config.nodes.iter().filter(is_local).count();
+        for node in &self.config.nodes {
+            let address = node.address().to_string();
+            let section = format!("Node.{}", node.label);
+            if let Some(first) = seen.get(&address) {
+                let origin = self.first_explicit_origin(&section, &["Port", "Host"]);
+                let message = format!(
+                    "nodes {} and {} have the same address, {address}",
+                    first.label, node.label
+                );
+                self.report.error(&origin, message);
+            }
+            seen.entry(address).or_insert(node);
+            let origin = self.origin(&section, "Host");
+            if ["0.0.0.0", "::"].contains(&node.host.as_str()) {
+                let message = format!(
+                    "Host = {}: nobody can connect to this address; give the host's own one \
+                     here, and this one in Listen",
+                    node.host
+                );
+                self.report.warning(&origin, message);
+            } else if is_loopback(&node.host) && local_count < self.config.nodes.len() {
+                let message =
+                    format!("Host = {}: the nodes on other hosts can't reach that", node.host);
+                self.report.warning(&origin, message);
+            }
+        }
+    }
+
+    fn check_directories(&mut self) {
+        let mut seen = BTreeMap::new();
+        for node in &self.config.nodes {
+            let directory = self.config.data_directory(node);
+            let first = seen.entry((&node.host, directory.clone())).or_insert(node);
+            if first.id != node.id {
+                let sections = [format!("Node.{}", node.label), format!("Node.{}", first.label)];
+                let explicit_origin = sections
+                    .iter()
+                    .map(|section| self.origin(section, "DataDirectory"))
+                    .find(|origin| *origin != Origin::Default)
+                    .unwrap_or(Origin::Default);
+                let message = format!(
+                    "nodes {} and {} on {} have the same data directory, {}",
+                    first.label,
+                    node.label,
+                    node.host,
+                    directory.display()
+                );
+                self.report.error(&explicit_origin, message);
+            }
+        }
+    }
+
+    fn check_certificate_names(&mut self, names: &CertificateNames) {
+        if !names.has_rules() || self.any_invalid("Tls", &["NodeNames"]) {
+            return;
+        }
+        let origin = self.first_explicit_origin("Tls", &["NodeNames", "UserNames"]);
+        let unnamed =
+            self.config.nodes.iter().find(|node| names.names_for_node(node.id).is_empty());
+        if names.format_node_rules().is_none() {
+            let message = format!(
+                "UserNames needs NodeNames; for nodes with certificates of `raft-ctl tls`, write \
+                 NodeNames = DNS:node-{{node}}.{}.raft.internal",
+                self.config.cluster.name
+            );
+            self.report.error(&origin, message);
+        } else if let Some(NodeConfig { id, .. }) = unnamed {
+            let message = format!("NodeNames has no name for node {id}: add one, as {id}=DNS:NAME");
+            self.report.error(&origin, message);
+        }
+        if names.trusts_any_common_name() {
+            let message = "UserNames has CN:{user}: whoever gets a certificate with CN=admin from \
+                           the CA is the user admin. If the CA also signs for others, list the users";
+            self.report.warning(&self.origin("Tls", "UserNames"), message.to_owned());
+        }
+    }
+
+    fn any_invalid(&self, section: &str, keys: &[&'static str]) -> bool {
+        keys.iter().any(|key| self.report.is_invalid(section, key))
+    }
+
+    fn origin(&self, section: &str, key: &'static str) -> Origin {
+        self.origins.get(&(section.to_owned(), key)).cloned().unwrap_or(Origin::Default)
+    }
+
+    /// The place of the first of these keys that doesn't have its default.
+    fn first_explicit_origin(&self, section: &str, keys: &[&'static str]) -> Origin {
+        keys.iter()
+            .map(|key| self.origin(section, key))
+            .find(|origin| *origin != Origin::Default)
+            .unwrap_or(Origin::Default)
+    }
+}
+
+/// Whether it is a loopback address. Names aren't looked up, since each machine may have its own
+/// answer.
+fn is_loopback(host: &str) -> bool {
+    host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
+}

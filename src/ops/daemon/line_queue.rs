@@ -1,0 +1,231 @@
+//! A queue of lines for a reader that may be slow, stopped or gone.
+
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use log::Level;
+use rustix::event::{PollFd, PollFlags, poll};
+
+use super::journald;
+
+/// How many bytes of lines may wait for the reader.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
+
+/// How long the process waits at its end for a blocked reader.
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The queue. Writing to it never blocks: if it is full, the line is dropped and counted, since a
+/// node that waits for its log is worse than a gap in the log.
+#[derive(Clone)]
+pub struct LineQueue(Arc<Shared>);
+
+struct Shared {
+    /// Whether the reader is systemd's journal. Then lines begin with their priority.
+    is_journal: bool,
+    state: Mutex<QueueState>,
+    not_empty: Condvar,
+    drained: Condvar,
+}
+
+#[derive(Default)]
+struct QueueState {
+    pending: Vec<u8>,
+    dropped: u64,
+    /// Whether the thread is writing lines at the moment.
+    writing: bool,
+}
+
+impl LineQueue {
+    /// Starts a thread that writes the lines to `output`. `drop_notice` makes the line that reports how
+    /// many are missing.
+    pub(super) fn start(
+        output: impl Write + AsFd + Send + 'static,
+        drop_notice: impl Fn(u64) -> String + Send + 'static,
+    ) -> io::Result<LineQueue> {
+        let shared = Arc::new(Shared {
+            is_journal: journald::is_connected(&output),
+            state: Mutex::default(),
+            not_empty: Condvar::new(),
+            drained: Condvar::new(),
+        });
+        let writer = Arc::clone(&shared);
+        thread::Builder::new()
+            .name("log lines".to_owned())
+            .spawn(move || writer.run_writer(output, drop_notice))?;
+        Ok(LineQueue(shared))
+    }
+
+    /// Adds text for people.
+    pub fn print(&self, text: &str) {
+        // Writing to the queue never fails.
+        let _ = self.clone().write_all(text.as_bytes());
+    }
+
+    /// Adds an error or a warning for people.
+    pub fn print_with_level(&self, level: Level, text: &str) {
+        let priority = self.priority_prefix(level);
+        self.print(
+            &text.split_inclusive('\n').flat_map(|line| [priority, line]).collect::<String>(),
+        );
+    }
+
+    /// What a line of this level begins with.
+    pub(super) fn priority_prefix(&self, level: Level) -> &'static str {
+        let LineQueue(shared) = self;
+        shared.priority_prefix(level)
+    }
+
+    /// Waits until all lines are written, but at most a second, since the caller is about to end
+    /// the process.
+    pub fn finish(&self) {
+        self.wait_until_drained(EXIT_FLUSH_TIMEOUT);
+    }
+
+    /// Waits until all lines are written, or `timeout` has passed.
+    fn wait_until_drained(&self, timeout: Duration) {
+        let LineQueue(shared) = self;
+        let has_pending = |state: &mut QueueState| state.writing || !state.pending.is_empty();
+        // The caller continues in either case: the lines are written, or the time is up.
+        drop(shared.drained.wait_timeout_while(shared.lock(), timeout, has_pending));
+    }
+}
+
+impl Write for LineQueue {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let LineQueue(shared) = self;
+        let mut state = shared.lock();
+        if state.pending.len() + line.len() > MAX_QUEUED_BYTES {
+            state.dropped += 1;
+        } else {
+            state.pending.extend_from_slice(line);
+        }
+        shared.not_empty.notify_one();
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn run_writer(&self, mut output: impl Write + AsFd, drop_notice: impl Fn(u64) -> String) {
+        let mut lines = Vec::new();
+        loop {
+            let is_idle = |state: &mut QueueState| state.pending.is_empty() && state.dropped == 0;
+            let state = self.not_empty.wait_while(self.lock(), is_idle);
+            let mut state = state.unwrap_or_else(PoisonError::into_inner);
+            lines.clear();
+            std::mem::swap(&mut lines, &mut state.pending);
+            let dropped = std::mem::take(&mut state.dropped);
+            state.writing = true;
+            drop(state);
+            if dropped > 0 {
+                lines.extend_from_slice(self.priority_prefix(Level::Warn).as_bytes());
+                lines.extend_from_slice(drop_notice(dropped).as_bytes());
+            }
+            write_all(&mut output, &lines);
+            self.lock().writing = false;
+            self.drained.notify_all();
+        }
+    }
+
+    const fn priority_prefix(&self, level: Level) -> &'static str {
+        if self.is_journal { journald::priority_prefix(level) } else { "" }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Writes all lines, however long it takes. If the reader is gone, the lines are lost, which is no
+/// reason to stop.
+fn write_all(output: &mut (impl Write + AsFd), mut lines: &[u8]) {
+    while !lines.is_empty() {
+        match output.write(lines) {
+            Ok(count) if count > 0 => lines = &lines[count..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            // Another process that shares the terminal or pipe may have made it non-blocking.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let _ = poll(&mut [PollFd::new(output, PollFlags::OUT)], None);
+            }
+            _ => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, PipeReader, pipe};
+
+    use rustix::fs::{OFlags, fcntl_setfl};
+
+    use super::*;
+
+    fn start_queue() -> (LineQueue, PipeReader) {
+        let (reader, writer) = pipe().expect("a pipe");
+        let drop_notice = |count| format!("{count} dropped\n");
+        (LineQueue::start(writer, drop_notice).expect("a thread"), reader)
+    }
+
+    #[test]
+    fn lines_are_written_in_order() {
+        let (mut queue, reader) = start_queue();
+        queue.write_all(b"first\n").expect("room");
+        queue.write_all(b"second\n").expect("room");
+        let received = BufReader::new(reader).lines().take(2);
+        let received: Vec<String> = received.map(|line| line.expect("a line")).collect();
+        assert_eq!(received, ["first", "second"]);
+    }
+
+    #[test]
+    fn stalled_reader_does_not_block_and_dropped_lines_are_counted() {
+        let (mut queue, reader) = start_queue();
+        let line = [&[b'x'; (1 << 16) - 1][..], b"\n"].concat();
+        for _ in 0..64 {
+            queue.write_all(&line).expect("writing never fails");
+        }
+        let (mut complete, mut dropped) = (0, 0);
+        for received in BufReader::new(reader).lines() {
+            let received = received.expect("the pipe stays open");
+            match received.strip_suffix(" dropped") {
+                Some(count) => dropped += count.parse::<u64>().expect("a number"),
+                None => complete += u64::from(received.len() + 1 == line.len()),
+            }
+            if complete + dropped == 64 {
+                break;
+            }
+        }
+        assert!(dropped > 0, "64 lines of 64 KiB had room");
+    }
+
+    #[test]
+    fn nonblocking_pipe_loses_no_lines() {
+        let (reader, writer) = pipe().expect("a pipe");
+        fcntl_setfl(&writer, OFlags::NONBLOCK).expect("a pipe can be that");
+        let drop_notice = |count| format!("{count} dropped\n");
+        let mut queue = LineQueue::start(writer, drop_notice).expect("a thread");
+        let line = [&[b'x'; (1 << 16) - 1][..], b"\n"].concat();
+        for _ in 0..8 {
+            queue.write_all(&line).expect("writing never fails");
+        }
+        let received = BufReader::new(reader).lines().take(8);
+        assert!(
+            received.map(|line| line.expect("a line").len() + 1).all(|length| length == 1 << 16)
+        );
+    }
+
+    #[test]
+    fn closed_reader_does_not_block_writer() {
+        let (mut queue, reader) = start_queue();
+        drop(reader);
+        queue.write_all(b"nobody reads this\n").expect("writing never fails");
+        queue.wait_until_drained(Duration::from_secs(60));
+        queue.write_all(b"nor this\n").expect("writing never fails");
+        queue.wait_until_drained(Duration::from_secs(60));
+    }
+}

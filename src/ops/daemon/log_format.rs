@@ -1,0 +1,395 @@
+//! Formats a log event as one line.
+//!
+//! The event's message is its name. Everything else is in key-value pairs, of which `term` and
+//! `role` have columns of their own.
+
+use std::fmt::{self, Display, Write as _};
+use std::io::{self, Write};
+use std::time::SystemTime;
+
+use clap::ValueEnum;
+use env_logger::fmt::style::{Effects, Style};
+use log::Record;
+use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
+use raft_model::NodeId;
+
+/// In JSON, this comes before the key of a detail if the frame of the line has the same key.
+pub const DETAIL_PREFIX: &str = "detail_";
+
+/// How events are logged.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogFormat {
+    /// A line of text.
+    Text,
+    /// One JSON object on a line.
+    Json,
+}
+
+/// The source of an event.
+#[derive(Clone, Debug)]
+pub enum EventSource {
+    Node {
+        id: NodeId,
+        label: String,
+    },
+    /// A process that isn't a node.
+    Process,
+}
+
+/// The present time in UTC, with milliseconds.
+pub(super) fn timestamp() -> impl Display {
+    humantime::format_rfc3339_millis(SystemTime::now())
+}
+
+/// Writes a line for people: time, level, node, term, role, event, then `key=value` for each pair.
+/// Unknown values are `-`.
+pub fn write_event(
+    out: &mut impl Write,
+    time: &impl Display,
+    style: Style,
+    source: &EventSource,
+    record: &Record<'_>,
+) -> io::Result<()> {
+    let fields = EventFields::from_record(record);
+    let level = record.level().as_str().to_lowercase();
+    let label = match source {
+        EventSource::Node { label, .. } => label,
+        EventSource::Process => "-",
+    };
+    let term = fields.term.as_ref().map_or("-", |term| term.as_str());
+    let role = fields.role.as_ref().map_or("-", |role| role.as_str());
+    let bold = if style == Style::new() { style } else { Style::new().effects(Effects::BOLD) };
+    write!(out, "{time} {style}{level:<5}{style:#} {label} {term} {role:<9} ")?;
+    write!(out, "{bold}{}{bold:#}", EscapeControl(&record.args().to_string()))?;
+    fields.write(out)
+}
+
+/// Writes a short line for people who try things out: the event and its pairs.
+pub(super) fn write_brief(out: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
+    write!(out, "{}", EscapeControl(&record.args().to_string()))?;
+    EventFields::from_record(record).write(out)
+}
+
+/// Whether the banner or the next events tell people the same as this event.
+pub(super) fn is_routine(record: &Record<'_>) -> bool {
+    let event = record.args().to_string();
+    ["listening", "founding_accepted", "founding_stored"].contains(&event.as_str())
+}
+
+/// Writes a line for programs: one JSON object.
+pub(super) fn write_json(
+    out: &mut impl Write,
+    time: &impl Display,
+    source: &EventSource,
+    record: &Record<'_>,
+) -> io::Result<()> {
+    let event_fields = EventFields::from_record(record);
+    let level = record.level().as_str().to_lowercase();
+    let mut fields = vec![
+        ("v".to_owned(), FieldValue::Unquoted("1".to_owned())),
+        ("time".to_owned(), FieldValue::Text(time.to_string())),
+        ("level".to_owned(), FieldValue::Text(level)),
+    ];
+    if let EventSource::Node { id, label } = source {
+        fields.push(("node".to_owned(), FieldValue::Unquoted(id.to_string())));
+        fields.push(("label".to_owned(), FieldValue::Text(label.clone())));
+    }
+    fields.extend(event_fields.term.map(|term| ("term".to_owned(), term)));
+    fields.extend(event_fields.role.map(|role| ("role".to_owned(), role)));
+    fields.push(("event".to_owned(), FieldValue::Text(record.args().to_string())));
+    for (mut key, value) in event_fields.extra {
+        // Of two fields with one key, most parsers keep the last, and some reject the line.
+        while fields.iter().any(|(existing, _)| *existing == key) {
+            key.insert_str(0, DETAIL_PREFIX);
+        }
+        fields.push((key, value));
+    }
+    for (index, (key, value)) in fields.iter().enumerate() {
+        let separator = if index == 0 { '{' } else { ',' };
+        write!(out, "{separator}{}:{value}", JsonString(key))?;
+    }
+    writeln!(out, "}}")
+}
+
+/// The line that reports `count` missing lines.
+pub(super) fn dropped_lines_notice(format: LogFormat, count: u64) -> String {
+    match format {
+        LogFormat::Text => format!("{count} lines are missing here: the log's reader is slow\n"),
+        LogFormat::Json => format!("{{\"v\":1,\"event\":\"lines_missing\",\"count\":{count}}}\n"),
+    }
+}
+
+/// The key-value pairs of an event.
+#[derive(Default)]
+struct EventFields {
+    term: Option<FieldValue>,
+    role: Option<FieldValue>,
+    extra: Vec<(String, FieldValue)>,
+}
+
+impl EventFields {
+    fn from_record(record: &Record<'_>) -> EventFields {
+        let mut fields = EventFields::default();
+        // This visitor never fails.
+        let _ = record.key_values().visit(&mut fields);
+        fields
+    }
+
+    /// Ends a line for people with the pairs that have no column.
+    fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        for (key, value) in &self.extra {
+            // People needn't read that an event wasn't repeated.
+            if (key.as_ref(), value.as_str()) == ("repeated", "0") {
+                continue;
+            }
+            write!(out, " {key}={}", QuotedValue(value.as_str()))?;
+        }
+        writeln!(out)
+    }
+}
+
+impl<'kvs> VisitSource<'kvs> for EventFields {
+    fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), Error> {
+        let mut field_value = FieldValue::Text(String::new());
+        value.visit(&mut field_value)?;
+        match key.as_str() {
+            "term" => self.term = Some(field_value),
+            "role" => self.role = Some(field_value),
+            other => self.extra.push((other.to_owned(), field_value)),
+        }
+        Ok(())
+    }
+}
+
+/// The value of a pair; its `Display` is JSON.
+enum FieldValue {
+    /// A number, `true` or `false`: the same in text and in JSON.
+    Unquoted(String),
+    /// Anything else.
+    Text(String),
+}
+
+impl FieldValue {
+    fn as_str(&self) -> &str {
+        let (FieldValue::Unquoted(text) | FieldValue::Text(text)) = self;
+        text
+    }
+}
+
+impl Display for FieldValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FieldValue::Unquoted(text) => f.write_str(text),
+            FieldValue::Text(text) => JsonString(text).fmt(f),
+        }
+    }
+}
+
+impl<'v> VisitValue<'v> for FieldValue {
+    fn visit_any(&mut self, value: Value<'_>) -> Result<(), kv::Error> {
+        *self = FieldValue::Text(value.to_string());
+        Ok(())
+    }
+
+    fn visit_null(&mut self) -> Result<(), kv::Error> {
+        *self = FieldValue::Unquoted("null".to_owned());
+        Ok(())
+    }
+
+    fn visit_u64(&mut self, value: u64) -> Result<(), kv::Error> {
+        *self = FieldValue::Unquoted(value.to_string());
+        Ok(())
+    }
+
+    fn visit_i64(&mut self, value: i64) -> Result<(), kv::Error> {
+        *self = FieldValue::Unquoted(value.to_string());
+        Ok(())
+    }
+
+    fn visit_f64(&mut self, value: f64) -> Result<(), kv::Error> {
+        *self = match value.is_finite() {
+            true => FieldValue::Unquoted(value.to_string()),
+            false => FieldValue::Text(value.to_string()),
+        };
+        Ok(())
+    }
+
+    fn visit_bool(&mut self, value: bool) -> Result<(), kv::Error> {
+        *self = FieldValue::Unquoted(value.to_string());
+        Ok(())
+    }
+}
+
+/// Text as a value: without quotation marks if it can't be misread.
+pub struct QuotedValue<'a>(pub &'a str);
+
+impl Display for QuotedValue<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_safe = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '=');
+        if !self.0.is_empty() && self.0.chars().all(is_safe) {
+            return f.write_str(self.0);
+        }
+        write!(f, "\"{}\"", EscapeControl(&self.0.replace('\\', "\\\\").replace('"', "\\\"")))
+    }
+}
+
+/// Text without characters that could begin a new line or control a terminal.
+struct EscapeControl<'a>(&'a str);
+
+impl Display for EscapeControl<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for character in self.0.chars() {
+            match character {
+                _ if character.is_control() => write!(f, "{}", character.escape_default())?,
+                _ => f.write_char(character)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Text as a JSON string.
+struct JsonString<'a>(&'a str);
+
+impl Display for JsonString<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_char('"')?;
+        for character in self.0.chars() {
+            match character {
+                '"' => f.write_str("\\\"")?,
+                '\\' => f.write_str("\\\\")?,
+                '\n' => f.write_str("\\n")?,
+                _ if character < ' ' || character == '\x7f' => {
+                    write!(f, "\\u{:04x}", u32::from(character))?;
+                }
+                _ => f.write_char(character)?,
+            }
+        }
+        f.write_char('"')
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use log::Level;
+
+    use super::*;
+
+    const TIME: &str = "2026-11-23T13:05:17.204Z";
+
+    fn with_record(
+        event: &str,
+        fields: &[(&str, Value<'_>)],
+        check: impl Fn(&Record<'_>, &EventSource),
+    ) {
+        let id = NodeId::new(3).expect("not 0");
+        let source = EventSource::Node { id, label: "C".to_owned() };
+        let args = format_args!("{event}");
+        let mut record = Record::builder();
+        check(&record.args(args).level(Level::Info).key_values(&fields).build(), &source);
+    }
+
+    #[track_caller]
+    fn assert_text(event: &str, fields: &[(&str, Value<'_>)], expected: &str) {
+        with_record(event, fields, |record, source| {
+            let mut line = Vec::new();
+            write_event(&mut line, &TIME, Style::new(), source, record).expect("room");
+            assert_eq!(String::from_utf8(line).expect("text"), format!("{TIME} {expected}\n"));
+        });
+    }
+
+    #[track_caller]
+    fn assert_json(event: &str, fields: &[(&str, Value<'_>)], expected: &str) {
+        with_record(event, fields, |record, source| {
+            let mut line = Vec::new();
+            write_json(&mut line, &TIME, source, record).expect("room");
+            let expected = format!(
+                "{{\"v\":1,\"time\":\"{TIME}\",\"level\":\"info\",\"node\":3,\"label\":\"C\",{expected}}}\n"
+            );
+            assert_eq!(String::from_utf8(line).expect("text"), expected);
+        });
+    }
+
+    #[test]
+    fn term_and_role_have_dedicated_columns() {
+        let fields =
+            [("candidate", Value::from("B")), ("term", 7_u64.into()), ("role", "follower".into())];
+        assert_text("voted", &fields, "info  C 7 follower  voted candidate=B");
+        let expected = r#""term":7,"role":"follower","event":"voted","candidate":"B""#;
+        assert_json("voted", &fields, expected);
+    }
+
+    #[test]
+    fn fields_colliding_with_standard_keys_are_prefixed() {
+        for key in ["v", "time", "level", "node", "label", "event"] {
+            let fields = [(key, Value::from(9))];
+            assert_json("raised", &fields, &format!(r#""event":"raised","detail_{key}":9"#));
+            assert_text("raised", &fields, &format!("info  C - -         raised {key}=9"));
+        }
+    }
+
+    #[test]
+    fn node_field_is_not_prefixed_for_non_node_source() {
+        with_record("started", &[("node", Value::from(2))], |record, _| {
+            let mut line = Vec::new();
+            write_json(&mut line, &TIME, &EventSource::Process, record).expect("room");
+            assert!(line.ends_with(b"\"event\":\"started\",\"node\":2}\n"));
+        });
+    }
+
+    #[test]
+    fn text_format_omits_zero_repeat_count() {
+        let fields = [("peer", Value::from(2)), ("repeated", Value::from(3))];
+        assert_text("gone", &fields, "info  C - -         gone peer=2 repeated=3");
+        let fields = [("peer", Value::from(2)), ("repeated", Value::from(0))];
+        assert_text("gone", &fields, "info  C - -         gone peer=2");
+        assert_json("gone", &fields, r#""event":"gone","peer":2,"repeated":0"#);
+    }
+
+    #[test]
+    fn missing_term_and_role_are_dashes_or_omitted() {
+        assert_text("listening", &[], "info  C - -         listening");
+        assert_json("listening", &[], r#""event":"listening""#);
+    }
+
+    #[test]
+    fn ambiguous_values_are_quoted() {
+        let fields =
+            [("reason", Value::from("a \"bad\" one")), ("path", "a=b".into()), ("text", "".into())];
+        let expected = r#"info  C - -         dropped reason="a \"bad\" one" path="a=b" text="""#;
+        assert_text("dropped", &fields, expected);
+        let expected = r#""event":"dropped","reason":"a \"bad\" one","path":"a=b","text":"""#;
+        assert_json("dropped", &fields, expected);
+    }
+
+    #[test]
+    fn numbers_and_booleans_are_unquoted_in_json() {
+        let fields = [
+            ("count", Value::from(-3_i64)),
+            ("took_seconds", 0.25.into()),
+            ("durable", true.into()),
+        ];
+        assert_text(
+            "synced",
+            &fields,
+            "info  C - -         synced count=-3 took_seconds=0.25 durable=true",
+        );
+        assert_json(
+            "synced",
+            &fields,
+            r#""event":"synced","count":-3,"took_seconds":0.25,"durable":true"#,
+        );
+        assert_json("odd", &[("rate", f64::NAN.into())], r#""event":"odd","rate":"NaN""#);
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        let fields = [("name", Value::from("a\nb\x1b[2J"))];
+        assert_text(
+            "hello\rthere",
+            &fields,
+            r#"info  C - -         hello\rthere name="a\nb\u{1b}[2J""#,
+        );
+        assert_json("hello", &fields, r#""event":"hello","name":"a\nb\u001b[2J""#);
+    }
+}

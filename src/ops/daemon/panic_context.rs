@@ -1,0 +1,32 @@
+//! Which entry a state machine was applying when it panicked.
+
+use std::cell::Cell;
+
+use raft_model::LogId;
+
+thread_local! {
+    static CURRENT_ENTRY: Cell<Option<LogId>> = const { Cell::new(None) };
+}
+
+/// Runs `apply`. If it panics, the panic hook names this entry. `apply` must catch the panic
+/// itself, or the entry would stay set.
+pub fn with_apply_context<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
+    CURRENT_ENTRY.set(Some(entry));
+    let result = apply();
+    CURRENT_ENTRY.set(None);
+    result
+}
+
+/// What the operator must know if this thread panics now.
+pub(super) fn current_message() -> Option<String> {
+    CURRENT_ENTRY.get().map(apply_panic_message)
+}
+
+/// What a panic in applying this entry means.
+pub fn apply_panic_message(entry: LogId) -> String {
+    format!(
+        "the state machine panicked while it applied entry {entry}. The entry is committed, so \
+         every node meets it, also at its next start: mend the machine, then start the nodes \
+         again. Nothing was lost; `raft-ctl log` shows the entry"
+    )
+}

@@ -1,0 +1,117 @@
+//! Events that repeat for as long as a node is down or unreachable, or gets no votes. Only the
+//! first one of a series is recorded, because the others would push out what happened before.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use log::{Record, kv};
+
+/// The names of these events.
+const REPEATING_EVENTS: [&str; 4] =
+    ["connection_dropped", "message_dropped", "role", "vote_refused"];
+
+/// After this time without such an event, the next one begins a new series. So it does once the node
+/// was connected again, and for elections once there is a leader again.
+const SERIES_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The most series that are remembered.
+const MAX_SERIES: usize = 256;
+
+/// The series that go on, each with the time of its last event. The key is the other node's number, and
+/// the event with its reason and this node's term and role.
+#[derive(Default)]
+pub(super) struct RepeatFilter(Mutex<HashMap<(u64, String), Instant>>);
+
+impl RepeatFilter {
+    /// Whether this event only continues a series.
+    pub(super) fn is_repeat(&self, now: Instant, record: &Record<'_>) -> bool {
+        let name = record.args().to_string();
+        let is_connected = name == "connected";
+        let has_leader = name == "leader";
+        if !is_connected && !has_leader && !REPEATING_EVENTS.contains(&name.as_str()) {
+            return false;
+        }
+        let field = |key: &str| record.key_values().get(key.into());
+        let peer = field("peer").or_else(|| field("candidate")).and_then(|peer| peer.to_u64());
+        let peer = peer.unwrap_or_default();
+        let RepeatFilter(series) = self;
+        let mut series = series.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_connected {
+            series.retain(|(other, _), _| *other != peer);
+            return false;
+        }
+        // A new leader ends the series of the election.
+        if has_leader {
+            series.retain(|(_, event), _| {
+                !event.starts_with("role ") && !event.starts_with("vote_refused ")
+            });
+            return false;
+        }
+        let key_fields = ["reason", "term", "role"]
+            .map(|key| field(key).unwrap_or_else(kv::Value::null).to_string());
+        let key = (peer, format!("{name} {}", key_fields.join(" ")));
+        let is_active = |last: &Instant| now.saturating_duration_since(*last) < SERIES_TIMEOUT;
+        if series.len() >= MAX_SERIES {
+            series.retain(|_, last| is_active(last));
+        }
+        if series.len() >= MAX_SERIES && !series.contains_key(&key) {
+            return false;
+        }
+        series.insert(key, now).is_some_and(|last| is_active(&last))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use log::kv::Value;
+
+    use super::*;
+
+    #[test]
+    fn only_first_event_of_each_series_is_recorded() {
+        let (filter, start) = (RepeatFilter::default(), Instant::now());
+        let is_repeat = |seconds, name: &str, peer: u64| {
+            let pairs = [("peer", Value::from(peer)), ("reason", Value::from("refused"))];
+            let now = start + Duration::from_secs(seconds);
+            let mut record = Record::builder();
+            record.key_values(&pairs);
+            filter.is_repeat(now, &record.args(format_args!("{name}")).build())
+        };
+        assert!(!is_repeat(0, "connection_dropped", 1));
+        assert!(is_repeat(10, "connection_dropped", 1) && is_repeat(65, "connection_dropped", 1));
+        assert!(!is_repeat(66, "connection_dropped", 2), "that is another node");
+        assert!(!is_repeat(200, "connection_dropped", 1), "a minute without any is a pause");
+        assert!(!is_repeat(201, "connected", 1) && !is_repeat(202, "connection_dropped", 1));
+        assert!(!is_repeat(0, "slow_sync", 1) && !is_repeat(1, "slow_sync", 1));
+        assert!(!is_repeat(0, "peer_silent", 1) && !is_repeat(1, "peer_silent", 1));
+        assert!(!is_repeat(300, "role", 0) && is_repeat(301, "role", 0));
+        assert!(!is_repeat(302, "leader", 0) && !is_repeat(303, "role", 0), "it was lost again");
+    }
+
+    #[test]
+    fn failed_campaigns_are_recorded_once_per_term() {
+        let (filter, now) = (RepeatFilter::default(), Instant::now());
+        let is_repeat = |term: u64, role: &str| {
+            let pairs = [("term", Value::from(term)), ("role", Value::from(role))];
+            let mut record = Record::builder();
+            record.key_values(&pairs);
+            filter.is_repeat(now, &record.args(format_args!("role")).build())
+        };
+        assert!(!is_repeat(5, "pre_candidate") && !is_repeat(5, "follower"));
+        assert!(is_repeat(5, "pre_candidate") && is_repeat(5, "follower"));
+        assert!(!is_repeat(6, "candidate") && !is_repeat(6, "follower"));
+    }
+
+    #[test]
+    fn number_of_tracked_series_is_bounded() {
+        let (filter, now) = (RepeatFilter::default(), Instant::now());
+        for peer in 0..1000_u64 {
+            let pairs = [("peer", Value::from(peer))];
+            let mut record = Record::builder();
+            record.key_values(&pairs);
+            assert!(!filter.is_repeat(now, &record.args(format_args!("message_dropped")).build()));
+        }
+        assert_eq!(filter.0.lock().unwrap().len(), MAX_SERIES);
+    }
+}

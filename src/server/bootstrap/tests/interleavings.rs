@@ -1,0 +1,371 @@
+//! Explores every order of events, within bounds, for three nodes of which two have bootstrapped a
+//! cluster.
+//!
+//! This is a small model of the protocol around the rule under test. Votes, entries and offers may
+//! be late, duplicated or lost, and nodes crash. A node that is offered a bootstrap entry with a
+//! higher rank takes it over. Elections are held without PreVote, which only makes them rarer.
+
+use std::collections::{BTreeSet, HashSet};
+
+use raft_model::{Bootstrap, Term};
+
+use super::bootstrap;
+use crate::bootstrap::BootstrapClaim;
+
+/// A bootstrap entry: the number of its founder is also its cluster id.
+type Cluster = u8;
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+enum Role {
+    Follower,
+    /// The nodes that have voted for it, one bit each.
+    Candidate(u8),
+    Leader,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Node {
+    cluster: Option<Cluster>,
+    term: u8,
+    voted_for: Option<usize>,
+    /// The terms of the entries after the bootstrap entry. Each is the first entry of a leader,
+    /// since other entries follow only when one of these is committed.
+    log: Vec<u8>,
+    /// How many of them are durable. Only a leader sends entries before that.
+    durable_len: usize,
+    role: Role,
+    /// How many of them it knows to be committed.
+    committed_len: usize,
+    /// The last term of the node from which the bootstrap entry was taken over.
+    adopted_term: u8,
+}
+
+/// A message. It may arrive at any time, twice, or never.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+enum Message {
+    /// An offer: the bootstrap entry and the last term of the log.
+    Offer(Cluster, u8),
+    /// A request for votes: cluster, term, candidate, and its log's last term and length.
+    RequestVote(Cluster, u8, usize, (u8, usize)),
+    /// A vote: cluster, term, candidate, voter.
+    Vote(Cluster, u8, usize, usize),
+    /// The entries of a leader: cluster, term.
+    AppendEntries(Cluster, u8, Vec<u8>),
+    /// An acknowledgement: cluster, term, number of durable entries, follower.
+    Ack(Cluster, u8, usize, usize),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct ModelState {
+    nodes: [Node; 3],
+    messages: BTreeSet<Message>,
+    /// The committed entries and their cluster.
+    committed: Option<(Cluster, Vec<u8>)>,
+    /// How many more crashes and elections are allowed.
+    remaining_crashes: u8,
+    remaining_elections: u8,
+}
+
+impl Node {
+    fn new(cluster: Option<Cluster>) -> Node {
+        let (log, role) = (Vec::new(), Role::Follower);
+        Node {
+            cluster,
+            term: 0,
+            voted_for: None,
+            log,
+            durable_len: 0,
+            role,
+            committed_len: 0,
+            adopted_term: 0,
+        }
+    }
+
+    fn last_term(&self) -> u8 {
+        self.log.last().copied().unwrap_or(0)
+    }
+
+    fn claimed_term(&self) -> u8 {
+        self.last_term().max(self.adopted_term)
+    }
+
+    fn last_log_id(&self) -> (u8, usize) {
+        (self.last_term(), self.log.len())
+    }
+
+    fn yields_to(&self, cluster: Cluster, last_term: u8) -> bool {
+        let Some(local) = self.cluster else { return true };
+        let (local, other) = (bootstrap_for(local), bootstrap_for(cluster));
+        let local =
+            BootstrapClaim { bootstrap: &local, last_term: Term(self.claimed_term().into()) };
+        let other = BootstrapClaim { bootstrap: &other, last_term: Term(last_term.into()) };
+        self.committed_len == 0 && local.yields_to(&other)
+    }
+
+    fn join(&mut self, cluster: Cluster, adopted_term: u8) {
+        let (term, voted_for) = (self.term, self.voted_for);
+        *self = Node { term, voted_for, adopted_term, ..Node::new(Some(cluster)) };
+    }
+
+    fn advance_term(&mut self, term: u8) {
+        if term > self.term {
+            (self.term, self.voted_for, self.role) = (term, None, Role::Follower);
+        }
+    }
+
+    fn campaign(&mut self, node_index: usize) {
+        self.advance_term(self.term + 1);
+        (self.voted_for, self.role) = (Some(node_index), Role::Candidate(1 << node_index));
+    }
+
+    fn crash(&mut self) {
+        self.log.truncate(self.durable_len);
+        (self.role, self.committed_len, self.adopted_term) = (Role::Follower, 0, 0);
+    }
+}
+
+fn bootstrap_for(cluster: Cluster) -> Bootstrap {
+    bootstrap(cluster.into(), cluster.into())
+}
+
+impl ModelState {
+    /// Nodes 1 and 2 have bootstrapped, node 3 is empty. They are counted from 0 here.
+    fn new(remaining_crashes: u8, remaining_elections: u8) -> ModelState {
+        let nodes = [Some(1), Some(2), None].map(Node::new);
+        let mut state = ModelState {
+            nodes,
+            messages: BTreeSet::new(),
+            committed: None,
+            remaining_crashes,
+            remaining_elections,
+        };
+        state.normalize();
+        state
+    }
+
+    /// Adds each node's present offer, and drops messages that can't change anything any more.
+    fn normalize(&mut self) {
+        for node in &self.nodes {
+            let offer = node.cluster.map(|cluster| Message::Offer(cluster, node.last_term()));
+            self.messages.extend(offer);
+        }
+        let (nodes, messages) = (&self.nodes, self.messages.clone());
+        let is_stale = |term: u8, sender: usize| {
+            (0..3).all(|index| index == sender || nodes[index].term > term)
+        };
+        self.messages.retain(|message| match message {
+            Message::Offer(cluster, last_term) => messages.range(message..).skip(1).all(
+                |later| !matches!(later, Message::Offer(other_cluster, other_term) if other_cluster == cluster && other_term > last_term),
+            ),
+            Message::RequestVote(_, term, from, _) => !is_stale(*term, *from),
+            Message::Vote(cluster, term, candidate, sender) => {
+                let node = &nodes[*candidate];
+                let is_current = (node.cluster, node.term) == (Some(*cluster), *term);
+                is_current && matches!(node.role, Role::Candidate(votes) if votes & 1 << sender == 0)
+            }
+            Message::AppendEntries(_, term, _) => !is_stale(*term, 3),
+            Message::Ack(cluster, term, ..) => nodes.iter().any(|node| {
+                node.role == Role::Leader
+                    && (node.cluster, node.term) == (Some(*cluster), *term)
+                    && node.committed_len < node.log.len()
+            }),
+        });
+    }
+
+    /// All states that may follow this one.
+    fn successors(&self) -> Vec<ModelState> {
+        let mut states = Vec::new();
+        for index in 0..3 {
+            if self.remaining_crashes > 0 {
+                let crashed = self.after_event(index, |node, _| node.crash());
+                states.extend(crashed.map(|state| ModelState {
+                    remaining_crashes: self.remaining_crashes - 1,
+                    ..state
+                }));
+            }
+            if self.remaining_elections > 0 {
+                let remaining_elections = self.remaining_elections - 1;
+                let campaigning = self.after_event(index, |node, sent| {
+                    if let (Some(cluster), true) = (node.cluster, node.role != Role::Leader) {
+                        node.campaign(index);
+                        sent.insert(Message::RequestVote(
+                            cluster,
+                            node.term,
+                            index,
+                            node.last_log_id(),
+                        ));
+                    }
+                });
+                states.extend(campaigning.map(|state| ModelState { remaining_elections, ..state }));
+            }
+            states.extend(self.after_event(index, |node, sent| {
+                if let (Some(cluster), Role::Leader) = (node.cluster, &node.role) {
+                    node.durable_len = node.log.len();
+                    sent.insert(Message::Ack(cluster, node.term, index, node.durable_len));
+                }
+            }));
+            states.extend(self.after_commit(index));
+            for sent in &self.messages {
+                states.extend(self.after_event(index, |node, replies| {
+                    handle_message(node, index, sent, replies)
+                }));
+            }
+        }
+        states
+    }
+
+    /// The state after an event at one node, if that changes anything.
+    fn after_event(
+        &self,
+        index: usize,
+        event: impl FnOnce(&mut Node, &mut BTreeSet<Message>),
+    ) -> Option<ModelState> {
+        let mut state = self.clone();
+        event(&mut state.nodes[index], &mut state.messages);
+        state.normalize();
+        (state != *self).then_some(state)
+    }
+
+    /// The state after a leader finds that its log is on a majority.
+    fn after_commit(&self, index: usize) -> Option<ModelState> {
+        let leader = &self.nodes[index];
+        let (cluster, length) = (leader.cluster?, leader.log.len());
+        let has_acked = |peer: usize| {
+            self.messages.iter().any(|message| {
+                matches!(message, Message::Ack(other_cluster, term, sender, count)
+                    if (*other_cluster, *term, *sender) == (cluster, leader.term, peer) && *count >= length)
+            })
+        };
+        let has_uncommitted = leader.role == Role::Leader && leader.committed_len < length;
+        if !has_uncommitted || (0..3).filter(|peer| has_acked(*peer)).count() < 2 {
+            return None;
+        }
+        let mut state = self.clone();
+        state.nodes[index].committed_len = length;
+        if let Some((committed_cluster, entries)) = &self.committed {
+            assert_eq!(*committed_cluster, cluster, "two clusters have committed: {self:#?}");
+            let common_len = entries.len().min(length);
+            assert_eq!(
+                entries[..common_len],
+                leader.log[..common_len],
+                "a committed entry was lost: {self:#?}"
+            );
+        }
+        let is_longer =
+            self.committed.as_ref().is_none_or(|(_, committed_log)| committed_log.len() < length);
+        if is_longer {
+            state.committed = Some((cluster, leader.log.clone()));
+        }
+        state.normalize();
+        Some(state)
+    }
+
+    /// Checks that the nodes come together once all are up and connected: none may stay in another
+    /// cluster, and the next leader's log must have every committed entry.
+    fn assert_converges(&self) {
+        let mut nodes = self.nodes.clone();
+        for node in &mut nodes {
+            node.crash();
+        }
+        while let Some((index, cluster, last_term)) = find_cluster_switch(&nodes) {
+            nodes[index].join(cluster, last_term);
+        }
+        let cluster = nodes[0].cluster;
+        assert!(nodes.iter().all(|node| node.cluster == cluster), "a node is left out: {self:#?}");
+        let next_leader =
+            nodes.iter().max_by_key(|node| node.last_log_id()).expect("there are three");
+        if let Some((committed_cluster, entries)) = &self.committed {
+            assert_eq!(
+                Some(*committed_cluster),
+                cluster,
+                "committed entries were given up: {self:#?}"
+            );
+            assert!(next_leader.log.starts_with(entries), "a committed entry was lost: {self:#?}");
+        }
+    }
+}
+
+/// A node that gives up its bootstrap entry for another one, now that all offers are known.
+fn find_cluster_switch(nodes: &[Node]) -> Option<(usize, Cluster, u8)> {
+    let offers = nodes.iter().filter_map(|node| Some((node.cluster?, node.last_term())));
+    let mut pairs = offers.flat_map(|offer| (0..nodes.len()).map(move |index| (index, offer)));
+    pairs
+        .find(|(index, (cluster, last_term))| nodes[*index].yields_to(*cluster, *last_term))
+        .map(|(index, (cluster, last_term))| (index, cluster, last_term))
+}
+
+/// Handles a message at one node. Only offers arrive from other clusters.
+fn handle_message(
+    node: &mut Node,
+    node_index: usize,
+    message: &Message,
+    replies: &mut BTreeSet<Message>,
+) {
+    match message {
+        Message::Offer(cluster, last_term) => {
+            if node.yields_to(*cluster, *last_term) {
+                node.join(*cluster, *last_term);
+            }
+        }
+        Message::RequestVote(cluster, term, from, last) => {
+            if node.cluster != Some(*cluster) || *term < node.term || *from == node_index {
+                return;
+            }
+            node.advance_term(*term);
+            if node.voted_for.is_none_or(|vote| vote == *from) && *last >= node.last_log_id() {
+                node.voted_for = Some(*from);
+                replies.insert(Message::Vote(*cluster, *term, *from, node_index));
+            }
+        }
+        Message::Vote(cluster, term, candidate, voter) => {
+            let Role::Candidate(votes) = &mut node.role else { return };
+            if (node.cluster, node.term, node_index) != (Some(*cluster), *term, *candidate) {
+                return;
+            }
+            *votes |= 1 << voter;
+            if votes.count_ones() >= 2 {
+                node.role = Role::Leader;
+                node.log.push(*term);
+                replies.insert(Message::AppendEntries(*cluster, *term, node.log.clone()));
+            }
+        }
+        Message::AppendEntries(cluster, term, log) => {
+            let is_foreign_or_stale = node.cluster != Some(*cluster) || *term < node.term;
+            if is_foreign_or_stale || node.role == Role::Leader && *term == node.term {
+                return;
+            }
+            node.advance_term(*term);
+            node.role = Role::Follower;
+            if !node.log.starts_with(log) {
+                (node.log, node.durable_len) = (log.clone(), log.len());
+            }
+            replies.insert(Message::Ack(*cluster, *term, node_index, log.len()));
+        }
+        Message::Ack(..) => {}
+    }
+}
+
+/// Explores all orders. Returns the clusters that have committed something in any of them.
+fn explore(crashes: u8, elections: u8) -> BTreeSet<Cluster> {
+    let initial = ModelState::new(crashes, elections);
+    let mut visited = HashSet::from([initial.clone()]);
+    let mut stack = vec![initial];
+    let mut winners = BTreeSet::new();
+    while let Some(state) = stack.pop() {
+        state.assert_converges();
+        winners.extend(state.committed.as_ref().map(|(cluster, _)| *cluster));
+        for next in state.successors() {
+            if visited.insert(next.clone()) {
+                stack.push(next);
+            }
+        }
+    }
+    winners
+}
+
+#[test]
+fn at_most_one_cluster_commits_and_nodes_converge_in_every_interleaving() {
+    for (crashes, elections) in [(1, 2), (0, 3)] {
+        assert_eq!(explore(crashes, elections), BTreeSet::from([1, 2]), "either may be the one");
+    }
+}

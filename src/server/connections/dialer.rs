@@ -1,0 +1,457 @@
+//! When and where the node calls other nodes: one attempt at a time for each, with exponential backoff
+//! after failures. Only a call to where another member sees the node doesn't wait for the attempt under way.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use raft_model::{Index, Time};
+use raft_ops::config::Address;
+
+use super::connection::{ConnectionId, DialTarget};
+
+/// The pause after the first failed call. Each further failure doubles it.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
+
+/// The first pause after an urgent call. A process that is ending may still accept that one.
+const URGENT_BACKOFF: Duration = Duration::from_millis(2);
+
+/// The time between two urgent calls of a node, so that connections that end at once don't make this
+/// node spin.
+const URGENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pauses before the calls to where another member sees a node. The first gives the node's name a head
+/// start. They are few, because the IP address may be that of a proxy, or pass to another host.
+const OBSERVED_DIAL_DELAYS: [Duration; 3] =
+    [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
+
+/// Who has reported a node's address, the most reliable source first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum AddressSource {
+    /// The node itself, in its latest hello.
+    Hello,
+    /// The configuration in the log.
+    Log,
+    /// Another node, which follows it.
+    Follower,
+    /// raft.ini or the command line.
+    Config,
+}
+
+/// The nodes that are called, and when.
+#[derive(Debug, Default)]
+pub(crate) struct Dialer {
+    targets: BTreeMap<DialTarget, TargetState>,
+    /// The state of the random generator for the pauses.
+    jitter_state: u64,
+    /// The index of the configuration whose members are called.
+    configuration_index: Option<Index>,
+}
+
+#[derive(Debug)]
+struct TargetState {
+    addresses: BTreeMap<AddressSource, Address>,
+    /// How many addresses have failed since the node was last reached.
+    failed_addresses: usize,
+    /// The IP addresses of the present host name that are still to be tried, the next one first.
+    resolved: Vec<SocketAddr>,
+    phase: DialPhase,
+    /// The longest that the pause after the next failure may be.
+    backoff: Duration,
+    /// Where the node has last accepted a call.
+    last_good_address: Option<SocketAddr>,
+    /// The earliest time for the next urgent call.
+    next_urgent_at: Time,
+    observed: Option<ObservedDial>,
+}
+
+/// The next call to where another member sees the node.
+#[derive(Clone, Copy, Debug)]
+struct ObservedDial {
+    address: SocketAddr,
+    deadline: Time,
+    /// How many such calls precede it.
+    prior_attempts: usize,
+}
+
+impl ObservedDial {
+    fn schedule(prior_attempts: usize, address: SocketAddr, now: Time) -> Option<ObservedDial> {
+        let delay = OBSERVED_DIAL_DELAYS.get(prior_attempts)?;
+        Some(ObservedDial { address, deadline: now + *delay, prior_attempts })
+    }
+}
+
+impl TargetState {
+    fn deadline(&self) -> Option<Time> {
+        let regular = match self.phase {
+            DialPhase::Scheduled(deadline) => Some(deadline),
+            DialPhase::Resolving | DialPhase::Dialed(_) => None,
+        };
+        regular.into_iter().chain(self.observed.map(|observed| observed.deadline)).min()
+    }
+
+    fn address(&self) -> Option<&Address> {
+        let mut distinct: Vec<&Address> = Vec::new();
+        for address in self.addresses.values() {
+            if !distinct.contains(&address) {
+                distinct.push(address);
+            }
+        }
+        let index = self.failed_addresses % distinct.len().max(1);
+        distinct.get(index).copied()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum DialPhase {
+    /// The next call is due.
+    Scheduled(Time),
+    /// Its host name is being looked up.
+    Resolving,
+    /// A connection was started, and hasn't ended.
+    Dialed(ConnectionId),
+}
+
+impl Dialer {
+    pub(crate) fn new(seed: u64) -> Dialer {
+        Dialer { jitter_state: seed | 1, ..Dialer::default() }
+    }
+
+    /// Notes the configuration in force. Returns whether the calls must be updated for it.
+    pub(crate) fn update_configuration(&mut self, index: Index) -> bool {
+        self.configuration_index.replace(index) != Some(index)
+    }
+
+    /// Makes the next configuration count as new.
+    pub(crate) const fn clear_configuration(&mut self) {
+        self.configuration_index = None;
+    }
+
+    /// Sets the address that `source` reports for a node, and calls it from now on. If the sources
+    /// differ, their addresses are tried in turn.
+    pub(crate) fn set_address(
+        &mut self,
+        target: DialTarget,
+        source: AddressSource,
+        address: &Address,
+        now: Time,
+    ) {
+        let state = self.targets.entry(target).or_insert_with(|| TargetState {
+            addresses: BTreeMap::new(),
+            failed_addresses: 0,
+            resolved: Vec::new(),
+            phase: DialPhase::Scheduled(now),
+            backoff: MIN_BACKOFF,
+            last_good_address: None,
+            next_urgent_at: Time::ZERO,
+            observed: None,
+        });
+        if state.addresses.get(&source) == Some(address) {
+            return;
+        }
+        state.addresses.insert(source, address.clone());
+        (state.failed_addresses, state.backoff) = (0, MIN_BACKOFF);
+        state.resolved.clear();
+        if let DialPhase::Scheduled(deadline) = state.phase {
+            state.phase = DialPhase::Scheduled(deadline.min(now));
+        }
+    }
+
+    /// Stops calling all other nodes. Existing connections stay open.
+    pub(crate) fn retain(&mut self, keep: impl Fn(DialTarget) -> bool) {
+        self.targets.retain(|target, _| keep(*target));
+    }
+
+    /// The address for the next call.
+    pub(crate) fn address(&self, target: DialTarget) -> Option<&Address> {
+        self.targets.get(&target)?.address()
+    }
+
+    pub(crate) fn ready_target(&self, now: Time) -> Option<DialTarget> {
+        let is_ready =
+            |state: &TargetState| state.deadline().is_some_and(|deadline| deadline <= now);
+        self.targets.iter().find(|(_, state)| is_ready(state)).map(|(target, _)| *target)
+    }
+
+    /// When the next call is due.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.targets.values().filter_map(TargetState::deadline).min()
+    }
+
+    /// Another member sees the node at this address, and this one has no connection to it.
+    pub(crate) fn set_observed_address(
+        &mut self,
+        target: DialTarget,
+        address: SocketAddr,
+        now: Time,
+    ) {
+        if let Some(state) = self.targets.get_mut(&target) {
+            state.observed = ObservedDial::schedule(0, address, now);
+        }
+    }
+
+    /// The node is connected, so it needn't be called where others see it.
+    pub(crate) fn clear_observed_address(&mut self, target: DialTarget) {
+        if let Some(state) = self.targets.get_mut(&target) {
+            state.observed = None;
+        }
+    }
+
+    /// The address at which another member sees the node, if a call there is due.
+    pub(crate) fn take_observed_address(
+        &mut self,
+        target: DialTarget,
+        now: Time,
+    ) -> Option<SocketAddr> {
+        let state = self.targets.get_mut(&target)?;
+        let observed = state.observed.filter(|observed| observed.deadline <= now)?;
+        state.observed = ObservedDial::schedule(observed.prior_attempts + 1, observed.address, now);
+        Some(observed.address)
+    }
+
+    /// Notes that the host name is being looked up.
+    pub(crate) fn on_resolving(&mut self, target: DialTarget) {
+        if let Some(state) = self.targets.get_mut(&target) {
+            state.phase = DialPhase::Resolving;
+        }
+    }
+
+    /// Records the IP addresses of the host name.
+    pub(crate) fn on_resolved(
+        &mut self,
+        target: DialTarget,
+        addresses: Vec<SocketAddr>,
+        now: Time,
+    ) {
+        if let Some(state) = self.targets.get_mut(&target)
+            && state.phase == DialPhase::Resolving
+        {
+            state.resolved = addresses;
+            state.phase = DialPhase::Scheduled(now);
+        }
+    }
+
+    /// Takes the next IP address to call, if one is known. The remaining ones are tried if it
+    /// fails.
+    pub(crate) fn pop_resolved_address(&mut self, target: DialTarget) -> Option<SocketAddr> {
+        let state = self.targets.get_mut(&target)?;
+        (!state.resolved.is_empty()).then(|| state.resolved.remove(0))
+    }
+
+    /// Calls a node again although it is connected. The new connection replaces the present one.
+    pub(crate) fn redial(&mut self, target: DialTarget, now: Time) {
+        if let Some(state) = self.targets.get_mut(&target)
+            && let DialPhase::Dialed(_) = state.phase
+        {
+            state.phase = DialPhase::Scheduled(now);
+        }
+    }
+
+    /// Calls a node at once where it was last reached, to learn whether its process has ended.
+    pub(crate) fn dial_urgently(&mut self, target: DialTarget, now: Time) {
+        if let Some(state) = self.targets.get_mut(&target)
+            && let (DialPhase::Scheduled(_), Some(address)) = (state.phase, state.last_good_address)
+            && now >= state.next_urgent_at
+        {
+            state.phase = DialPhase::Scheduled(now);
+            state.backoff = URGENT_BACKOFF;
+            // This skips the look-up of the host name.
+            state.resolved = vec![address];
+            state.next_urgent_at = now + URGENT_INTERVAL;
+        }
+    }
+
+    /// Whether the node has last accepted a call at this address.
+    pub(crate) fn was_reached_at(&self, target: DialTarget, address: SocketAddr) -> bool {
+        self.targets.get(&target).is_some_and(|state| state.last_good_address == Some(address))
+    }
+
+    pub(crate) fn on_dialed(&mut self, target: DialTarget, connection: ConnectionId) {
+        if let Some(state) = self.targets.get_mut(&target) {
+            state.phase = DialPhase::Dialed(connection);
+        }
+    }
+
+    /// Whether this connection is the latest call of a node.
+    pub(crate) fn is_latest_dial(&self, connection: ConnectionId) -> bool {
+        self.targets.values().any(|state| state.phase == DialPhase::Dialed(connection))
+    }
+
+    /// The other node has accepted the connection, so the next pause is a short one.
+    pub(crate) fn on_accepted(&mut self, target: DialTarget, address: SocketAddr) {
+        if let Some(state) = self.targets.get_mut(&target) {
+            state.backoff = MIN_BACKOFF;
+            state.last_good_address = Some(address);
+        }
+    }
+
+    /// The host name couldn't be looked up, or the call has failed. The next call follows after a
+    /// pause.
+    pub(crate) fn on_failed(&mut self, target: DialTarget, now: Time) {
+        let jitter = self.next_jitter();
+        let Some(state) = self.targets.get_mut(&target) else { return };
+        // Between half and all of the backoff, so that nodes that have lost each other at the same
+        // time don't call at the same time.
+        let delay = state.backoff / 2 + state.backoff.mul_f64(jitter / 2.0);
+        state.phase = DialPhase::Scheduled(now + delay);
+        state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
+        if state.resolved.is_empty() {
+            state.failed_addresses += 1;
+        }
+    }
+
+    /// A connection has ended. If it is the latest call of a node, that node is called again after
+    /// a pause.
+    pub(crate) fn on_closed(&mut self, connection: ConnectionId, now: Time) {
+        let mut targets = self.targets.iter();
+        let entry = targets.find(|(_, state)| state.phase == DialPhase::Dialed(connection));
+        if let Some(target) = entry.map(|(target, _)| *target) {
+            self.on_failed(target, now);
+        }
+    }
+
+    /// A number from 0 to 1 (xorshift).
+    fn next_jitter(&mut self) -> f64 {
+        self.jitter_state ^= self.jitter_state << 13;
+        self.jitter_state ^= self.jitter_state >> 7;
+        self.jitter_state ^= self.jitter_state << 17;
+        (self.jitter_state >> 40) as f64 / f64::from(1 << 24)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::NodeId;
+
+    use super::*;
+
+    fn localhost(port: u16) -> Address {
+        Address { host: "127.0.0.1".to_owned(), port }
+    }
+
+    fn dialer_with_target() -> (Dialer, DialTarget) {
+        let mut dialer = Dialer::new(7);
+        let target = DialTarget::Node(NodeId::new(2).unwrap());
+        dialer.set_address(target, AddressSource::Config, &localhost(3111), Time::ZERO);
+        (dialer, target)
+    }
+
+    #[test]
+    fn backoff_doubles_with_jitter_up_to_the_maximum() {
+        let (mut dialer, target) = dialer_with_target();
+        let mut now = Time::ZERO;
+        let mut expected = MIN_BACKOFF;
+        for attempt in 0..10 {
+            assert_eq!(dialer.ready_target(now), Some(target));
+            dialer.on_dialed(target, ConnectionId(attempt));
+            assert_eq!(
+                dialer.ready_target(now + Duration::from_secs(60)),
+                None,
+                "one call at a time"
+            );
+            dialer.on_closed(ConnectionId(attempt), now);
+            let delay = dialer.deadline().unwrap().since(now);
+            assert!(delay >= expected / 2 && delay <= expected, "{delay:?} of {expected:?}");
+            expected = (expected * 2).min(MAX_BACKOFF);
+            now = dialer.deadline().unwrap();
+        }
+        dialer.on_dialed(target, ConnectionId(99));
+        dialer.on_accepted(target, SocketAddr::from(([127, 0, 0, 1], 3111)));
+        dialer.on_closed(ConnectionId(99), now);
+        assert!(dialer.deadline().unwrap().since(now) <= MIN_BACKOFF);
+    }
+
+    #[test]
+    fn urgent_dial_uses_last_good_address_at_most_once_per_second() {
+        let (mut dialer, target) = dialer_with_target();
+        let address = SocketAddr::from(([127, 0, 0, 2], 3111));
+        for (millis, is_urgent) in [(0, true), (999, false), (1000, true)] {
+            let now = Time::ZERO + Duration::from_millis(millis);
+            dialer.on_dialed(target, ConnectionId(1));
+            dialer.on_accepted(target, address);
+            dialer.on_closed(ConnectionId(1), now);
+            dialer.dial_urgently(target, now);
+            assert_eq!(dialer.ready_target(now), is_urgent.then_some(target));
+            assert_eq!(dialer.pop_resolved_address(target), is_urgent.then_some(address));
+        }
+        assert!(dialer.was_reached_at(target, address));
+        assert!(!dialer.was_reached_at(target, SocketAddr::from(([127, 0, 0, 1], 3111))));
+    }
+
+    #[test]
+    fn observed_address_is_dialed_while_regular_dial_hangs() {
+        let (mut dialer, target) = dialer_with_target();
+        let address = SocketAddr::from(([127, 0, 0, 2], 3111));
+        let mut now = Time::ZERO;
+        dialer.on_dialed(target, ConnectionId(1));
+        dialer.set_observed_address(target, address, now);
+        for delay in OBSERVED_DIAL_DELAYS {
+            assert_eq!(dialer.take_observed_address(target, now), None);
+            now = now + delay;
+            assert_eq!(dialer.deadline(), Some(now));
+            assert_eq!(dialer.take_observed_address(target, now), Some(address));
+        }
+        assert_eq!(dialer.deadline(), None);
+
+        dialer.set_observed_address(target, address, now);
+        dialer.clear_observed_address(target);
+        assert_eq!(dialer.deadline(), None);
+    }
+
+    #[test]
+    fn close_of_superseded_dial_is_ignored() {
+        let (mut dialer, target) = dialer_with_target();
+        dialer.on_dialed(target, ConnectionId(1));
+        dialer.on_closed(ConnectionId(1), Time::ZERO);
+        dialer.on_dialed(target, ConnectionId(2));
+        dialer.on_closed(ConnectionId(1), Time::ZERO);
+        assert_eq!(dialer.deadline(), None);
+    }
+
+    #[test]
+    fn all_resolved_addresses_are_tried() {
+        let (mut dialer, target) = dialer_with_target();
+        dialer.on_resolving(target);
+        let addresses = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        dialer.on_resolved(target, addresses.to_vec(), Time::ZERO);
+        assert_eq!(dialer.pop_resolved_address(target), Some(addresses[0]));
+        assert_eq!(dialer.pop_resolved_address(target), Some(addresses[1]));
+        assert_eq!(dialer.pop_resolved_address(target), None);
+    }
+
+    #[test]
+    fn conflicting_addresses_are_tried_round_robin_starting_with_hello() {
+        let (mut dialer, target) = dialer_with_target();
+        dialer.set_address(target, AddressSource::Log, &localhost(3112), Time::ZERO);
+        dialer.set_address(target, AddressSource::Hello, &localhost(3111), Time::ZERO);
+        for port in [3111, 3112, 3111] {
+            assert_eq!(dialer.address(target), Some(&localhost(port)));
+            dialer.on_dialed(target, ConnectionId(1));
+            dialer.on_closed(ConnectionId(1), Time::ZERO);
+        }
+    }
+
+    #[test]
+    fn new_address_is_dialed_immediately() {
+        let (mut dialer, target) = dialer_with_target();
+        for attempt in 0..10 {
+            dialer.on_dialed(target, ConnectionId(attempt));
+            dialer.on_closed(ConnectionId(attempt), Time::ZERO);
+        }
+        assert_eq!(dialer.ready_target(Time::ZERO), None);
+        dialer.set_address(target, AddressSource::Log, &localhost(3112), Time::ZERO);
+        assert_eq!(dialer.ready_target(Time::ZERO), Some(target));
+        assert_eq!(dialer.address(target), Some(&localhost(3112)));
+    }
+
+    #[test]
+    fn removed_target_is_not_redialed() {
+        let (mut dialer, target) = dialer_with_target();
+        dialer.on_dialed(target, ConnectionId(1));
+        dialer.retain(|other| other != target);
+        dialer.on_closed(ConnectionId(1), Time::ZERO);
+        assert_eq!(dialer.deadline(), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! The checks that protect the data: lost state, copied directories, and refusals that count.
+
+use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
+
+use super::super::rollback_detection::{MAX_HELLO_DELAY, MAX_NON_MEMBERS};
+use super::new_handshaker;
+use crate::connections::handshake::*;
+
+fn member(node_id: u16) -> Member {
+    let id = NodeId::new(node_id).unwrap();
+    Member { id, incarnation: Incarnation(100 + u128::from(node_id)) }
+}
+
+fn handshaker(node_id: u16, boot: u64) -> Handshaker {
+    new_handshaker(member(node_id), boot)
+}
+
+fn local_state(term: u64, last_index: u64) -> LocalState<'static> {
+    LocalState {
+        cluster: Some((ClusterId(7), Epoch(1))),
+        term: Term(term),
+        last_log_id: LogId::new(Term(term), Index(last_index)),
+        ..LocalState::default()
+    }
+}
+
+fn record_match(handshaker: &mut Handshaker, term: u64, commit: u64, matched: u64) {
+    let peer = PeerMatch { member: member(2), matched: Index(matched), boot: Boot(1) };
+    handshaker.record_matches((Term(term), Index(commit)), &[peer], &Configuration::default());
+}
+
+/// What node 1 says to the second boot of node 2, whose log ends here.
+fn rejection(handshaker: &mut Handshaker, term: u64, last_index: u64) -> Option<HelloRejection> {
+    rejection_for_boot(handshaker, 2, term, last_index)
+}
+
+fn rejection_for_boot(
+    handshaker: &mut Handshaker,
+    boot: u64,
+    term: u64,
+    last_index: u64,
+) -> Option<HelloRejection> {
+    let hello =
+        self::handshaker(2, boot).build_hello(Some(member(1).id), &local_state(term, last_index));
+    handshaker.check_hello(&hello, &local_state(9, 50)).err().map(|error| error.code)
+}
+
+#[test]
+fn overwritten_uncommitted_entries_do_not_count_as_lost() {
+    let mut handshaker = handshaker(1, 1);
+    record_match(&mut handshaker, 3, 5, 10);
+    assert_eq!(rejection(&mut handshaker, 4, 6), None);
+    assert_eq!(rejection(&mut handshaker, 4, 4), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection(&mut handshaker, 2, 10), Some(HelloRejection::REGRESSED));
+}
+
+#[test]
+fn known_progress_survives_leader_without_contact_to_member() {
+    let mut handshaker = handshaker(1, 1);
+    record_match(&mut handshaker, 3, 8, 10);
+    record_match(&mut handshaker, 4, 8, 0);
+    assert_eq!(rejection(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
+    record_match(&mut handshaker, 5, 3, 3);
+    assert_eq!(rejection(&mut handshaker, 5, 7), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection(&mut handshaker, 5, 8), None);
+}
+
+#[test]
+fn hello_overtaken_by_progress_report_can_be_retried() {
+    let mut handshaker = handshaker(1, 1);
+    record_match(&mut handshaker, 3, 10, 10);
+    let check =
+        |handshaker: &mut Handshaker, last_index| rejection_for_boot(handshaker, 1, 3, last_index);
+    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::OUTDATED));
+    record_match(&mut handshaker, 3, 12, 12);
+    assert_eq!(check(&mut handshaker, 10), None, "it has all that was known at the first refusal");
+    record_match(&mut handshaker, 3, 15, 15);
+    assert_eq!(check(&mut handshaker, 12), None, "an admitted start can't lose anything");
+}
+
+#[test]
+fn member_still_behind_after_hello_delay_has_regressed() {
+    let mut handshaker = handshaker(1, 1);
+    record_match(&mut handshaker, 3, 10, 10);
+    let check =
+        |handshaker: &mut Handshaker, last_index| rejection_for_boot(handshaker, 1, 3, last_index);
+    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::OUTDATED));
+    assert_eq!(
+        check(&mut handshaker, 9),
+        Some(HelloRejection::OUTDATED),
+        "this hello may be older than the refusal"
+    );
+    handshaker.set_time(Time::ZERO + MAX_HELLO_DELAY);
+    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::REGRESSED));
+    assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::REGRESSED));
+}
+
+#[test]
+fn dialing_self_is_detected_and_not_fatal() {
+    let mut handshaker = handshaker(1, 1);
+    let hello = handshaker.build_hello(Some(member(2).id), &local_state(3, 10));
+    let error = handshaker.check_hello(&hello, &local_state(3, 10)).unwrap_err();
+    assert_eq!(error.code, HelloRejection::SAME_NODE);
+    assert!(error.message.contains("itself"), "{}", error.message);
+    let clone_error = reject(HelloRejection::CLONE, String::new());
+    let reply = handshaker.build_reply(&hello, &local_state(3, 10), Some(&clone_error));
+    assert!(!handshaker.is_safety_rejection(Some(member(2).id), &reply));
+}
+
+#[test]
+fn only_most_recent_non_members_are_remembered() {
+    let mut handshaker = handshaker(1, 1);
+    let mut accept_hello = |node_id| {
+        let hello =
+            self::handshaker(node_id, 1).build_hello(Some(member(1).id), &local_state(3, 10));
+        assert!(handshaker.check_hello(&hello, &local_state(3, 10)).is_ok());
+    };
+    (2..100).for_each(&mut accept_hello);
+    (3..2 + MAX_NON_MEMBERS as u16).rev().for_each(&mut accept_hello);
+    let known: Vec<Member> = handshaker.starts.keys().copied().collect();
+    let mut expected: Vec<Member> = (3..2 + MAX_NON_MEMBERS as u16).map(member).collect();
+    expected.push(member(99));
+    assert_eq!(known, expected);
+}
+
+#[test]
+fn match_indexes_are_kept_for_members_and_nodes_in_latest_report() {
+    let mut handshaker = handshaker(1, 1);
+    let info = MemberInfo {
+        id: member(2).id,
+        incarnation: Some(member(2).incarnation),
+        standing: MemberRole::Voter,
+        address: String::new(),
+    };
+    let members = Configuration::new(vec![info]);
+    for node_id in 2..100 {
+        let peer = PeerMatch { member: member(node_id), matched: Index(5), boot: Boot(1) };
+        handshaker.record_matches((Term(3), Index(5)), &[peer], &members);
+    }
+    let known: Vec<Member> = handshaker.matches.keys().copied().collect();
+    assert_eq!(known, [member(2), member(99)]);
+    // A heartbeat without a report changes nothing.
+    handshaker.record_matches((Term(3), Index(6)), &[], &members);
+    let known: Vec<Member> = handshaker.matches.keys().copied().collect();
+    assert_eq!(known, [member(2), member(99)]);
+}
+
+#[test]
+fn entries_acknowledged_before_first_commit_may_be_discarded() {
+    let mut handshaker = handshaker(1, 1);
+    record_match(&mut handshaker, 3, 1, 2);
+    assert_eq!(rejection(&mut handshaker, 3, 1), None);
+    record_match(&mut handshaker, 3, 2, 2);
+    assert_eq!(rejection(&mut handshaker, 3, 1), Some(HelloRejection::REGRESSED));
+}
+
+#[test]
+fn safety_rejection_must_come_from_a_node_in_a_cluster() {
+    let (local, peer) = (handshaker(1, 1), handshaker(2, 1));
+    let no_cluster = LocalState::default();
+    let hello = local.build_hello(Some(member(2).id), &no_cluster);
+    let wiped = reject(HelloRejection::WIPED, String::new());
+    let reply_without_cluster = peer.build_reply(&hello, &no_cluster, Some(&wiped));
+    assert!(!local.is_safety_rejection(Some(member(2).id), &reply_without_cluster));
+    let reply_from_member = peer.build_reply(&hello, &local_state(3, 10), Some(&wiped));
+    assert!(local.is_safety_rejection(Some(member(2).id), &reply_from_member));
+}

@@ -1,0 +1,128 @@
+//! Brings a program's own machine to a state from which the log goes on.
+//!
+//! A machine on disk *resumes* if the log holds the entry in its bookmark, and no snapshot is newer. Any other
+//! machine is *rebuilt*: it is cleared, and gets the newest snapshot. Nothing changes a machine before the
+//! directory is locked.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+
+use raft_model::log_target;
+use raft_model::{Incarnation, Index, InitialState, LogId};
+use raft_state::machine::custom::MachineError;
+use raft_state::machine::snapshot::BookmarkManifest;
+use raft_storage::{Disk, OpenOutcome, empty_hash};
+
+use super::directory::storage_error_to_exit;
+use crate::driver::{MachineInstance, MachineState};
+use crate::exit::ExitReason;
+
+/// The reason for a rebuild that is the machine's fault.
+pub const INCONSISTENT_MACHINE: &str = "its state doesn't match its bookmark: `commit` must store \
+                                        both atomically, and nothing else may change them";
+
+/// What a bookmark is good for.
+pub(super) enum ResumeDecision {
+    Resume(MachineState),
+    Rebuild { reason: &'static str },
+}
+
+pub(super) fn has_bookmark(instance: &dyn MachineInstance) -> Result<bool, ExitReason> {
+    let bookmark = instance.bookmark().map_err(machine_error_to_exit)?;
+    Ok(bookmark.is_some_and(|keys| !keys.is_empty()))
+}
+
+/// Compares the machine's bookmark with the open `directory`.
+pub(super) fn evaluate_bookmark<D: Disk>(
+    instance: Arc<dyn MachineInstance>,
+    outcome: &OpenOutcome<D>,
+    directory: &Path,
+) -> Result<ResumeDecision, ExitReason> {
+    let bookmark = instance.bookmark().map_err(machine_error_to_exit)?.unwrap_or_default();
+    let Some(seal) = BookmarkManifest::from_bookmark(&bookmark) else {
+        return Ok(ResumeDecision::Rebuild {
+            reason: "its bookmark was revoked, or has another format",
+        });
+    };
+    if seal.incarnation != incarnation(outcome) {
+        // The machine may be the last copy of that directory's data.
+        return Err(ExitReason::Configuration(format!(
+            "the state machine's files belong to another data directory than {}; they weren't \
+             changed: give the node that directory, or move the machine's files away",
+            directory.display()
+        )));
+    }
+    let OpenOutcome::Recovered(recovered) = outcome else {
+        return Ok(ResumeDecision::Rebuild { reason: "a restore was interrupted" });
+    };
+    match instance.resume(bookmark, &seal) {
+        Ok(state) if can_resume_after(&recovered.initial_state, state.0.common().applied()) => {
+            Ok(ResumeDecision::Resume(state))
+        }
+        Ok(_) => {
+            Ok(ResumeDecision::Rebuild { reason: "it is behind the snapshot, or ahead of the log" })
+        }
+        Err(error) if error.is::<MachineError>() => Err(machine_error_to_exit(error)),
+        Err(_) => {
+            log::warn!(target: log_target::NODE, detail = INCONSISTENT_MACHINE; "machine_inconsistent");
+            Ok(ResumeDecision::Rebuild { reason: INCONSISTENT_MACHINE })
+        }
+    }
+}
+
+/// Whether the log holds this entry, and no snapshot is newer.
+fn can_resume_after(log: &InitialState, entry: LogId) -> bool {
+    let run = log.runs.iter().rfind(|run| run.first <= entry.index);
+    let term = run.map_or(log.base.term, |run| run.term);
+    (log.applied..=log.last).contains(&entry.index) && term == entry.term
+}
+
+/// Readies the machine for an open directory. If it has neither resumed nor loaded a snapshot, it begins empty.
+pub(super) fn prepare<D: Disk>(
+    instance: Arc<dyn MachineInstance>,
+    outcome: &OpenOutcome<D>,
+    disk: &D,
+    directory: &Path,
+    can_resume: bool,
+) -> Result<(), ExitReason> {
+    if can_resume && instance.bookmark().map_err(machine_error_to_exit)?.is_some() {
+        instance.enable_bookmark(incarnation(outcome));
+    }
+    if matches!(outcome, OpenOutcome::Recovered(recovered) if recovered.initial_state.applied > Index::ZERO)
+    {
+        return Ok(());
+    }
+    let hash = instance.clear().map_err(machine_error_to_exit)?;
+    if let OpenOutcome::Empty(_) = outcome {
+        return empty_hash::write(disk, directory, hash).map_err(storage_error_to_exit);
+    }
+    let Some(stored_hash) = empty_hash::read(disk, directory).map_err(storage_error_to_exit)?
+    else {
+        // An earlier version has made the directory. A full disk must not prevent this start.
+        let _ = empty_hash::write(disk, directory, hash);
+        return Ok(());
+    };
+    if stored_hash == hash {
+        return Ok(());
+    }
+    // If all nodes made this mistake, their hashes would still agree.
+    Err(ExitReason::Configuration(format!(
+        "the state machine isn't empty, so it would get the commands of the log twice; nothing was \
+         applied. A machine that keeps its state on disk must implement `Machine` with `clear`, \
+         `commit` and `bookmark`. If only the hash of the empty state has changed with this version \
+         of the program, remove {}",
+        directory.join(empty_hash::FILE_NAME).display()
+    )))
+}
+
+fn incarnation<D: Disk>(outcome: &OpenOutcome<D>) -> Incarnation {
+    match outcome {
+        OpenOutcome::Empty(empty_dir) => empty_dir.identity().incarnation,
+        OpenOutcome::Recovered(recovered) => recovered.identity.incarnation,
+    }
+}
+
+fn machine_error_to_exit(error: impl Display) -> ExitReason {
+    ExitReason::Panic(error.to_string())
+}

@@ -1,0 +1,362 @@
+//! Every reason for which a node refuses a client's request, with its code and its text.
+//!
+//! The node passes a [`RequestError`] around, and turns it into a code and a text only when it
+//! writes the reply. It never reads such a text. Clients do, in
+//! [`RejectionCause::from_rejection`](raft_wire::RejectionCause::from_rejection), so the beginnings that are constants of
+//! [`wire`](raft_wire) must stay.
+
+use bytes::BytesMut;
+use raft_consensus::{MembershipChangeError, RaftError};
+use raft_model::{DecodeError, Index, NodeId, Term};
+use raft_state::machine::command::InvalidCommandError;
+use raft_wire::{
+    LeaderHint, MEMORY_FULL, RejectionCode, VOLUME_FULL, WRONG_STATE_MACHINE, encode_rejection,
+};
+
+use super::denial::Denial;
+use crate::driver::consensus::RaftHandle;
+
+/// Why a request is refused. A refused write has no effect, now or later.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RequestError {
+    // The request itself is wrong.
+    /// `what` names the part that can't be decoded, such as "query".
+    #[error("the {subject} is malformed: {error}")]
+    Malformed { subject: &'static str, error: DecodeError },
+    /// The command is malformed or too large.
+    #[error("{0}")]
+    InvalidCommand(InvalidCommandError),
+    #[error("the call is malformed; nothing was done")]
+    MalformedCall,
+    #[error("the poll is malformed")]
+    MalformedPoll,
+    #[error("the query isn't a scan")]
+    NotAScan,
+    #[error("a link is opened once, and then takes one update at a time")]
+    LinkOutOfOrder,
+    /// Both fields describe a state machine.
+    #[error("{WRONG_STATE_MACHINE}{actual}, not {expected}; nothing was done")]
+    WrongMachine { actual: String, expected: String },
+    /// The field is the error of a program's own machine.
+    #[error("the state machine refuses the command: {0}; nothing was changed")]
+    CommandFailed(String),
+    #[error(
+        "the command holds only in term {expected}, and this is term {current}; nothing was \
+         changed"
+    )]
+    WrongTerm { expected: Term, current: Term },
+    #[error("the query can't be answered: {0}")]
+    QueryFailed(String),
+    /// A question about the node itself has no answer, for this reason.
+    #[error("{0}")]
+    AdminRequestFailed(String),
+
+    // Permissions.
+    #[error("{0}")]
+    Denied(Denial),
+    #[error(
+        "the node is about to apply a change of users and roles; nothing was done: try again in a \
+         moment"
+    )]
+    PermissionsChanging,
+    #[error("the user's rights have changed")]
+    RightsChanged,
+
+    // Versions.
+    /// `is_temporary` if the level is expected to rise in a moment.
+    #[error(
+        "the command needs feature level {required}, and the cluster's is {current}: some member \
+         runs an older version, isn't connected, or has a lower MaxFeatureLevel; nothing was \
+         written"
+    )]
+    FeatureLevelTooLow { required: u32, current: u32, is_temporary: bool },
+    #[error("a newer program made the request, and this one can't read the answer")]
+    ResponseTooNew,
+
+    // Leadership and members.
+    /// A refusal that also tells the client where to find the leader.
+    #[error("{error}")]
+    WithLeader { error: Box<RequestError>, leader: LeaderHint },
+    /// The field says which nodes are missing.
+    #[error("{0}")]
+    NotBootstrapped(String),
+    #[error("the node is shutting down")]
+    Stopping,
+    #[error("the node knows no leader")]
+    NoLeader,
+    #[error("node {leader} leads")]
+    NotLeader { leader: NodeId },
+    #[error("the node hears from no leader, so it may miss changes; watch at another node")]
+    Isolated,
+    #[error("the node loads a snapshot in place of its data; nothing was done: ask another node")]
+    LoadingSnapshot,
+    #[error("the node is catching up with its leader; nothing was done: ask another node")]
+    CatchingUp,
+    #[error("only a leader serves the link of a gate")]
+    LinkNeedsLeader,
+    #[error("leadership is being transferred; try again in a moment")]
+    Transferring,
+    #[error("leadership was lost before the request was confirmed; it has no effect: try again")]
+    LeadershipLost,
+    #[error("another leader has replaced this write, which has no effect")]
+    Replaced,
+    #[error("no other voter that can take over is reachable")]
+    NoTransferTarget,
+    #[error("the other node didn't take over in time; this one still leads")]
+    TransferFailed,
+    #[error(
+        "another membership change, or the first entry of this term, isn't committed yet; try \
+         again in a moment"
+    )]
+    NotCommittedYet,
+    #[error("the configuration has no vacancy for this node")]
+    NoVacancy,
+    #[error("{0}")]
+    MembershipChange(MembershipChangeError),
+
+    // Load.
+    #[error("the node has too much unfinished work; try again in a moment")]
+    Busy,
+    #[error("this node has {max} clients, as many as may read and write; nothing was done")]
+    TooManyClients { max: u64 },
+    #[error("too many questions about this node at once")]
+    TooManyAdminRequests,
+    #[error("too many scans are under way; try again in a moment")]
+    TooManyScans,
+
+    // Disk and memory.
+    #[error("the leader's disk is full; nothing was written: free some space there")]
+    DiskFull,
+    /// A snapshot waits for a log that has no space.
+    #[error("the leader's disk is full; nothing was changed: free some space there")]
+    DiskFullBeforeSnapshot,
+    #[error(
+        "the leader's disk has no space for a snapshot; nothing was changed: free some space there"
+    )]
+    NoSpaceForSnapshot,
+    #[error("{VOLUME_FULL}{shortage}; nothing was written")]
+    VolumeFull { shortage: String },
+    /// `shortage` says which node lacks how much.
+    #[error("{MEMORY_FULL}{shortage}; nothing was written")]
+    MemoryFull { shortage: String },
+    #[error(
+        "until a snapshot is written, long replies are read, or the log of before the start is \
+         applied, there is no memory for more data; nothing was written: try again in a moment"
+    )]
+    MemoryTemporarilyFull,
+    #[error("the request needs more memory than the node has left (MaxMemory); nothing was done")]
+    ExceedsMemoryLimit,
+    #[error(
+        "replies that clients haven't read take the memory that the request needs; nothing was \
+         done: try again in a moment"
+    )]
+    ReplyMemoryExhausted,
+
+    // Timeouts.
+    #[error("timed out; no leader has confirmed the read")]
+    ReadNotConfirmed,
+    #[error("timed out; the cluster hasn't deleted an expired key yet")]
+    ExpiredKeyNotDeleted,
+    #[error("timed out behind slow scripts or commands; nothing was done")]
+    ExecutorBusy,
+    #[error("timed out while the state machine was busy with other requests; nothing was done")]
+    MachineBusy,
+    #[error("timed out before the leader executed it; nothing was done")]
+    WriteNotExecuted,
+    #[error("timed out; the snapshot is still being taken")]
+    SnapshotNotFinished,
+
+    // Earlier states.
+    #[error("this node doesn't have that snapshot, or no longer has it")]
+    SnapshotGone,
+    #[error(
+        "the nodes report different states at the end of this snapshot, and none of the states has \
+         a majority yet: the snapshot may be wrong. `raft-ctl hash` shows the state of each node"
+    )]
+    SnapshotDisputed,
+    #[error("the state at entry {index} is no longer kept for this scan; start it again")]
+    ScanExpired { index: Index },
+    /// The same for a scan that can be continued. `next_key` is escaped.
+    #[error(
+        "the state at entry {index} is no longer kept for this scan; start another one from the \
+         key \"{next_key}\""
+    )]
+    ScanExpiredAtKey { index: Index, next_key: String },
+}
+
+impl RequestError {
+    /// Translates a refusal of the core. It names the leader, if another node is known to lead.
+    pub(crate) fn from_raft_error(reason: RaftError, consensus: &RaftHandle) -> RequestError {
+        let leader = consensus.leader_hint();
+        let error = match reason {
+            RaftError::NotLeader(_) => match &leader {
+                Some(leader) => Self::NotLeader { leader: leader.id },
+                None => Self::NoLeader,
+            },
+            RaftError::Busy => Self::Busy,
+            RaftError::TransferInProgress => Self::Transferring,
+            RaftError::LeadershipLost => Self::LeadershipLost,
+            RaftError::NoTransferTarget => Self::NoTransferTarget,
+            RaftError::TransferFailed => Self::TransferFailed,
+            RaftError::NotReady => Self::NotCommittedYet,
+            RaftError::NoVacancy => Self::NoVacancy,
+            RaftError::MembershipChange(reason) => Self::MembershipChange(reason),
+        };
+        error.with_leader(leader)
+    }
+
+    pub(crate) fn busy(consensus: &RaftHandle) -> RequestError {
+        Self::from_raft_error(RaftError::Busy, consensus)
+    }
+
+    pub(crate) fn not_leader(consensus: &RaftHandle) -> RequestError {
+        Self::from_raft_error(RaftError::NotLeader(None), consensus)
+    }
+
+    pub(crate) fn leadership_lost(consensus: &RaftHandle) -> RequestError {
+        Self::from_raft_error(RaftError::LeadershipLost, consensus)
+    }
+
+    pub(crate) fn with_leader(self, leader: Option<LeaderHint>) -> RequestError {
+        match leader {
+            Some(leader) => Self::WithLeader { error: Box::new(self), leader },
+            None => self,
+        }
+    }
+
+    /// The code on the wire. Clients of earlier versions can't read new codes, so many refusals
+    /// share one.
+    pub(crate) fn code(&self) -> RejectionCode {
+        match self {
+            Self::WithLeader { error, .. } => error.code(),
+            Self::InvalidCommand(command_error) if command_error.is_too_large() => {
+                RejectionCode::TooLarge
+            }
+            Self::ExceedsMemoryLimit => RejectionCode::TooLarge,
+            Self::Malformed { .. }
+            | Self::InvalidCommand(_)
+            | Self::MalformedCall
+            | Self::MalformedPoll
+            | Self::NotAScan
+            | Self::LinkOutOfOrder
+            | Self::CommandFailed(_)
+            | Self::WrongTerm { .. }
+            | Self::QueryFailed(_)
+            | Self::AdminRequestFailed(_)
+            | Self::NoVacancy => RejectionCode::BadRequest,
+            Self::WrongMachine { .. }
+            | Self::Denied(_)
+            | Self::FeatureLevelTooLow { is_temporary: false, .. }
+            | Self::ResponseTooNew => RejectionCode::Unsupported,
+            Self::PermissionsChanging
+            | Self::RightsChanged
+            | Self::FeatureLevelTooLow { is_temporary: true, .. }
+            | Self::NotCommittedYet
+            | Self::SnapshotDisputed => RejectionCode::NotYet,
+            Self::NotBootstrapped(_) => RejectionCode::NotFormed,
+            Self::Stopping => RejectionCode::Stopping,
+            Self::NoLeader | Self::Isolated | Self::LoadingSnapshot | Self::LinkNeedsLeader => {
+                RejectionCode::NoLeader
+            }
+            Self::NotLeader { .. } | Self::CatchingUp => RejectionCode::NotLeader,
+            Self::Transferring => RejectionCode::Transferring,
+            Self::LeadershipLost | Self::Replaced => RejectionCode::LeadershipLost,
+            Self::NoTransferTarget => RejectionCode::NoTarget,
+            Self::TransferFailed => RejectionCode::TransferFailed,
+            Self::MembershipChange(reason) => membership_error_code(*reason),
+            Self::Busy
+            | Self::TooManyClients { .. }
+            | Self::TooManyAdminRequests
+            | Self::TooManyScans
+            | Self::ReplyMemoryExhausted
+            | Self::MemoryTemporarilyFull => RejectionCode::Busy,
+            Self::DiskFull
+            | Self::DiskFullBeforeSnapshot
+            | Self::NoSpaceForSnapshot
+            | Self::VolumeFull { .. }
+            | Self::MemoryFull { .. } => RejectionCode::DiskFull,
+            Self::ReadNotConfirmed
+            | Self::ExpiredKeyNotDeleted
+            | Self::ExecutorBusy
+            | Self::MachineBusy
+            | Self::WriteNotExecuted
+            | Self::SnapshotNotFinished => RejectionCode::TimedOut,
+            Self::SnapshotGone => RejectionCode::SnapshotGone,
+            Self::ScanExpired { .. } | Self::ScanExpiredAtKey { .. } => RejectionCode::ScanExpired,
+        }
+    }
+
+    /// Appends the reply that refuses this request.
+    pub fn encode(&self, request_id: u64, out: &mut BytesMut) {
+        let leader = if let Self::WithLeader { leader, .. } = self { Some(leader) } else { None };
+        encode_rejection(request_id, self.code(), leader, &self.to_string(), out);
+    }
+}
+
+impl From<InvalidCommandError> for RequestError {
+    fn from(command_error: InvalidCommandError) -> RequestError {
+        RequestError::InvalidCommand(command_error)
+    }
+}
+
+const fn membership_error_code(reason: MembershipChangeError) -> RejectionCode {
+    match reason {
+        MembershipChangeError::NoCommitInTerm { .. }
+        | MembershipChangeError::LivenessUnknown { .. } => RejectionCode::NotYet,
+        MembershipChangeError::InProgress { .. } => RejectionCode::ChangeUnderWay,
+        MembershipChangeError::StaleConfiguration { .. } => RejectionCode::MembersChanged,
+        MembershipChangeError::NoLiveQuorum { .. } => RejectionCode::NoLiveQuorum,
+        MembershipChangeError::PreviouslyRemoved(_) => RejectionCode::UsedBefore,
+        MembershipChangeError::NoVoters
+        | MembershipChangeError::DuplicateNodeId(_)
+        | MembershipChangeError::DuplicateAddress(..)
+        | MembershipChangeError::InvalidAddress(_)
+        | MembershipChangeError::MissingIncarnation(_)
+        | MembershipChangeError::InvalidRole(_)
+        | MembershipChangeError::TooManyMembers { .. } => RejectionCode::BadMembers,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_wire::RejectionCause;
+
+    use super::*;
+    use crate::driver::clients::denial::DeniedAction;
+
+    #[test]
+    fn clients_can_distinguish_errors_that_share_a_code() {
+        let name = || "ann".to_owned();
+        let action = || DeniedAction::Other("write".to_owned());
+        let denied = RequestError::Denied;
+        for (error, cause) in [
+            (
+                denied(Denial::MissingPermission { user: name(), action: action() }),
+                Some(RejectionCause::MissingPermission),
+            ),
+            (
+                denied(Denial::UnknownUser { action: action(), advice: "log in" }),
+                Some(RejectionCause::UnknownUser),
+            ),
+            (denied(Denial::ForeignSession), Some(RejectionCause::ForeignSession)),
+            (
+                denied(Denial::UnverifiedUser { user: name() }),
+                Some(RejectionCause::MissingPermission),
+            ),
+            (
+                RequestError::WrongMachine { actual: name(), expected: name() },
+                Some(RejectionCause::OtherMachine),
+            ),
+            (RequestError::MemoryFull { shortage: name() }, Some(RejectionCause::MemoryFull)),
+            (RequestError::VolumeFull { shortage: name() }, Some(RejectionCause::VolumeFull)),
+            (RequestError::DiskFull, None),
+            (RequestError::ResponseTooNew, None),
+        ] {
+            assert_eq!(
+                RejectionCause::from_rejection(error.code(), &error.to_string()),
+                cause,
+                "{error}"
+            );
+        }
+    }
+}

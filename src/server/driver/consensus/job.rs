@@ -1,0 +1,43 @@
+//! Work for the executor thread or the snapshot thread. Only the part that makes a job knows the type of its result.
+
+use std::any::Any;
+use std::fmt;
+use std::time::Duration;
+
+/// Work for the executor thread, or for the snapshot thread.
+pub struct Job(Box<JobFn>);
+
+type JobFn = dyn FnOnce(Stopwatch<'_>) -> JobReport + Send;
+
+/// Tells a job how long it has run.
+pub(crate) type Stopwatch<'a> = &'a mut dyn FnMut() -> Duration;
+
+/// The result of a job.
+#[derive(Debug)]
+pub struct JobReport(Box<dyn Any + Send>);
+
+impl Job {
+    pub(crate) fn new<R: Any + Send>(
+        work: impl FnOnce(Stopwatch<'_>) -> R + Send + 'static,
+    ) -> Job {
+        Job(Box::new(|stopwatch| JobReport(Box::new(work(stopwatch)))))
+    }
+
+    #[must_use]
+    pub fn run(self, stopwatch: Stopwatch<'_>) -> JobReport {
+        let Job(work) = self;
+        work(stopwatch)
+    }
+}
+
+impl JobReport {
+    pub(crate) fn downcast<R: Any>(self) -> R {
+        *self.0.downcast().expect("a thread reports only on the job that it was given")
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Job")
+    }
+}

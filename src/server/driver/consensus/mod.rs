@@ -1,0 +1,264 @@
+//! [`RaftHandle`] wraps [`Raft`], which comments call "the core", with the time of this turn and the outputs for the shell.
+//!
+//! It guards the order of effects: the shell gets outputs in the order in which they were made, and the core answers
+//! each proposal once. Every part builds on it, and it knows none of them. A function with a `&RaftHandle` only looks. One
+//! with a `&mut RaftHandle` may also propose, send, log an event, or end the node.
+
+mod event;
+mod job;
+mod outbox;
+mod output;
+mod peers;
+mod proposals;
+mod shutdown;
+mod staleness;
+mod tokens;
+
+use std::mem;
+use std::time::Duration;
+
+use raft_consensus::{Input, LogLimits, Output, Raft};
+use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
+use raft_wire::{LeaderHint, StorageKind};
+
+pub use self::event::{AuditedChange, ChangeSubject, DownloadKind, NodeEvent};
+pub(crate) use self::job::Stopwatch;
+pub use self::job::{Job, JobReport};
+pub(crate) use self::outbox::Outbox;
+pub use self::output::{ClientId, DriverOutput, FatalError};
+pub use self::peers::PeerMetrics;
+use self::peers::Peers;
+use self::proposals::ProposalQueue;
+pub(crate) use self::proposals::{Proposal, Waiter};
+use self::shutdown::ShutdownState;
+use self::staleness::ProcessPause;
+pub(crate) use self::tokens::{INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, TokenKind};
+
+/// What doesn't change about a node while it runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeMetadata {
+    /// The node's id and incarnation.
+    pub local_member: Member,
+    /// The node's label in raft.ini.
+    pub label: String,
+    /// The node's address, as `host:port`.
+    pub address: String,
+    pub version: String,
+    /// The highest feature level that the node supports.
+    pub feature_level: u32,
+    /// How many times this data directory was started, this start included.
+    pub boot: Boot,
+    pub cluster_name: String,
+    pub cluster: ClusterId,
+    pub epoch: Epoch,
+    /// How the log is stored.
+    pub storage: StorageKind,
+    pub election_timeout: Duration,
+    /// How many bytes the log took on disk at the start.
+    pub log_bytes: u64,
+    /// How many segments the log had at the start.
+    pub segments: u32,
+}
+
+/// What clients may ask of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NodeLimits {
+    pub max_value_bytes: u64,
+    /// How long Lua may compute for the scripts of a call.
+    pub max_script_time: Duration,
+    /// The timeout of requests that don't set one.
+    pub request_timeout: Duration,
+    /// How many bytes of applied entries are kept for watches.
+    pub history_bytes: usize,
+    /// The most memory that the node may take, in bytes.
+    pub max_memory: Option<u64>,
+    /// How much the process takes, if that is more than it may, whatever the data needs.
+    pub excess_memory: Option<u64>,
+}
+
+/// The code and the text of a health problem of this node.
+pub(crate) type HealthProblem = (&'static str, String);
+
+#[derive(Debug)]
+pub(crate) struct RaftHandle {
+    raft: Raft,
+    metadata: NodeMetadata,
+    limits: NodeLimits,
+    /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
+    bootstrap_entry: BootstrapEntry,
+    started_at: Time,
+    last_pause: Option<ProcessPause>,
+    leader_term: Option<Term>,
+    shutdown: ShutdownState,
+    proposals: ProposalQueue,
+    peers: Peers,
+    outbox: Outbox,
+}
+
+impl RaftHandle {
+    pub(crate) fn new(
+        raft: Raft,
+        metadata: NodeMetadata,
+        limits: NodeLimits,
+        bootstrap_entry: BootstrapEntry,
+        now: Time,
+    ) -> RaftHandle {
+        RaftHandle {
+            raft,
+            metadata,
+            limits,
+            bootstrap_entry,
+            started_at: now,
+            last_pause: None,
+            leader_term: None,
+            shutdown: ShutdownState::Running,
+            proposals: ProposalQueue::default(),
+            peers: Peers::default(),
+            outbox: Outbox::new(now),
+        }
+    }
+
+    pub(crate) const fn now(&self) -> Time {
+        self.outbox.now
+    }
+
+    pub(crate) const fn uptime(&self) -> Duration {
+        self.outbox.now.since(self.started_at)
+    }
+
+    pub(crate) const fn metadata(&self) -> &NodeMetadata {
+        &self.metadata
+    }
+
+    pub(crate) const fn local_member(&self) -> Member {
+        self.metadata.local_member
+    }
+
+    pub(crate) const fn election_timeout(&self) -> Duration {
+        self.metadata.election_timeout
+    }
+
+    pub(crate) const fn bootstrap_entry(&self) -> &BootstrapEntry {
+        &self.bootstrap_entry
+    }
+
+    pub(crate) const fn limits(&self) -> &NodeLimits {
+        &self.limits
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: NodeLimits) {
+        self.raft.set_max_cache_bytes(limits.history_bytes as u64);
+        self.limits = limits;
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        earliest([self.raft.deadline(), self.shutdown.deadline()])
+    }
+}
+
+/// Consensus.
+impl RaftHandle {
+    pub(crate) const fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Only for the rollback protection, which the shell runs. The parts use the methods below.
+    pub(crate) const fn raft_mut(&mut self) -> &mut Raft {
+        &mut self.raft
+    }
+
+    pub(crate) fn handle(&mut self, input: Input) {
+        self.raft.handle(self.outbox.now, input);
+    }
+
+    pub(crate) fn poll_raft(&mut self) -> Option<Output> {
+        self.raft.poll()
+    }
+
+    pub(crate) fn record_arrival(&mut self, now: Time) {
+        self.raft.record_arrival_time(now);
+    }
+
+    pub(crate) fn set_backlog(&mut self, has_backlog: bool) {
+        self.raft.set_apply_backlog(has_backlog);
+    }
+
+    pub(crate) fn set_writes_blocked(&mut self, blocked: bool) {
+        self.raft.set_writes_blocked(blocked);
+    }
+
+    pub(crate) fn set_log_limits(&mut self, limits: LogLimits) {
+        self.raft.set_log_limits(limits);
+    }
+
+    pub(crate) fn retry_compaction(&mut self) {
+        self.raft.retry_compaction();
+    }
+
+    /// The term that this node led when the core's outputs were last carried out. [`Raft::leadership_term`] is ahead of that
+    /// between an input and the next poll.
+    pub(crate) const fn leader_term(&self) -> Option<Term> {
+        self.leader_term
+    }
+
+    /// Brings [`RaftHandle::leader_term`] up to date. Returns whether it has changed.
+    pub(crate) fn update_leader_term(&mut self) -> bool {
+        let current = self.raft.leadership_term();
+        mem::replace(&mut self.leader_term, current) != current
+    }
+
+    /// Whether there is a [`RaftHandle::leader_term`].
+    pub(crate) const fn is_leader(&self) -> bool {
+        self.leader_term.is_some()
+    }
+
+    /// Whether this node leads, and isn't shutting down.
+    pub(crate) fn is_active_leader(&self) -> bool {
+        self.is_leader() && !self.is_stopping()
+    }
+
+    /// The leader and its address. `None` if this node leads or knows no leader.
+    pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
+        let (term, leader) = self.raft.term_and_leader();
+        let leader = leader.filter(|leader| *leader != self.local_member())?;
+        let (_, configuration) = self.raft.configuration();
+        let advertised = self.peers.address(leader.id);
+        let address = advertised
+            .or_else(|| configuration.member(leader).map(|member| member.address.as_str()));
+        let address = address.unwrap_or_default().to_owned();
+        Some(LeaderHint { id: leader.id, term, address })
+    }
+
+    /// Transfers leadership to any suitable node, if this node leads. `reason` is for the log.
+    pub(crate) fn transfer_leadership(&mut self, reason: &'static str) {
+        let token = TokenKind::Transfer(INTERNAL_REQUEST_ID).to_token();
+        self.handle(Input::TransferLeadership { token, to: None, reason });
+    }
+}
+
+/// Outputs.
+impl RaftHandle {
+    pub(crate) const fn outbox(&mut self) -> &mut Outbox {
+        &mut self.outbox
+    }
+
+    pub(crate) fn push_output(&mut self, output: DriverOutput) {
+        self.outbox.push_output(output);
+    }
+
+    pub(crate) fn emit_event(&mut self, event: NodeEvent) {
+        self.outbox.emit_event(event);
+    }
+
+    pub(crate) fn has_output(&self) -> bool {
+        self.outbox.has_output()
+    }
+
+    pub(crate) fn has_garbage(&self) -> bool {
+        self.outbox.has_garbage()
+    }
+}
+
+pub(crate) fn earliest(deadlines: impl IntoIterator<Item = Option<Time>>) -> Option<Time> {
+    deadlines.into_iter().flatten().min()
+}

@@ -1,0 +1,167 @@
+//! The connected members, and the messages from and to them.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use raft_consensus::Input;
+use raft_model::{Member, Message, MessageBody, NodeId, Round, Term};
+use raft_ops::metrics::Histogram;
+use raft_wire::{encode_leader_hint, encode_message};
+
+use super::RaftHandle;
+use super::output::DriverOutput;
+
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    connected: BTreeMap<Member, ConnectedPeer>,
+    /// Whether frames were made that may not have been written yet.
+    needs_flush: bool,
+    /// The last heartbeat round whose match indexes were passed on to the shell.
+    last_reported_round: Option<(Term, Round)>,
+    metrics: BTreeMap<NodeId, PeerMetrics>,
+}
+
+#[derive(Debug)]
+struct ConnectedPeer {
+    /// Its address, as its hello says.
+    address: String,
+    /// The highest feature level that it supports.
+    feature_level: u32,
+    /// This turn's frames that are sent before entries.
+    priority_frames: BytesMut,
+}
+
+/// What was sent to one other member.
+#[derive(Clone, Debug, Default)]
+pub struct PeerMetrics {
+    /// The round trips of heartbeats.
+    pub round_trips: Histogram,
+    /// Messages that weren't sent, because there was no connection.
+    pub dropped_messages: u64,
+}
+
+impl Peers {
+    pub(crate) fn is_connected(&self, peer: Member) -> bool {
+        self.connected.contains_key(&peer)
+    }
+
+    /// The highest feature level that a member supports, if it is connected.
+    pub(crate) fn feature_level(&self, peer: Member) -> Option<u32> {
+        self.connected.get(&peer).map(|state| state.feature_level)
+    }
+
+    /// The highest feature level that all connected members support.
+    pub(crate) fn min_feature_level(&self) -> Option<u32> {
+        self.connected.values().map(|state| state.feature_level).min()
+    }
+
+    /// The address of the member with this id, if it is connected.
+    pub(crate) fn address(&self, id: NodeId) -> Option<&str> {
+        let mut peers = self.connected.iter().filter(|(peer, _)| peer.id == id);
+        peers.next().map(|(_, peer)| peer.address.as_str())
+    }
+
+    /// The connected members and their addresses.
+    pub(crate) fn connected(&self) -> impl Iterator<Item = (Member, &str)> {
+        self.connected.iter().map(|(member, peer)| (*member, peer.address.as_str()))
+    }
+
+    pub(crate) const fn metrics(&self) -> &BTreeMap<NodeId, PeerMetrics> {
+        &self.metrics
+    }
+}
+
+impl RaftHandle {
+    pub(crate) const fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// There is a new connection to a member. Frames for an earlier one are dropped.
+    pub(crate) fn on_peer_connected(&mut self, peer: Member, address: String, feature_level: u32) {
+        self.peers.connected.insert(
+            peer,
+            ConnectedPeer { address, feature_level, priority_frames: BytesMut::new() },
+        );
+    }
+
+    pub(crate) fn on_peer_disconnected(&mut self, peer: Member) {
+        self.peers.connected.remove(&peer);
+    }
+
+    /// Passes a member's message to the core. A node that is shutting down ignores the request to
+    /// take over leadership: the leader soon loses the connection and chooses another node.
+    pub(crate) fn handle_message(&mut self, message: Message) {
+        if self.is_stopping() && message.body == MessageBody::TimeoutNow {
+            return;
+        }
+        if let MessageBody::HeartbeatReply { round, .. } = message.body
+            && self.raft.leadership_term() == Some(message.term)
+            && let Some(started_at) = self.raft.round_start_time(round)
+        {
+            let metrics = self.peers.metrics.entry(message.from.id).or_default();
+            metrics.round_trips.record(self.outbox.now.since(started_at));
+        }
+        self.handle(Input::Message(message));
+    }
+
+    /// Sends a message without entries.
+    pub(crate) fn send(&mut self, message: &Message) {
+        if let MessageBody::Heartbeat { round, commit, levels: matches, .. } = &message.body
+            && !matches.is_empty()
+            && self.peers.last_reported_round != Some((message.term, *round))
+        {
+            // All members get the same match indexes in a round, so the shell gets them once.
+            self.peers.last_reported_round = Some((message.term, *round));
+            self.push_output(DriverOutput::MatchIndexes {
+                term: message.term,
+                commit: *commit,
+                matches: matches.clone(),
+            });
+        }
+        match self.peers.connected.get_mut(&message.to) {
+            Some(peer) => encode_message(message.term, &message.body, &mut peer.priority_frames),
+            None => self.peers.metrics.entry(message.to.id).or_default().dropped_messages += 1,
+        }
+    }
+
+    pub(crate) fn send_entries(&mut self, peer: Member, header: Bytes, entries: Bytes) {
+        self.peers.needs_flush = true;
+        self.push_output(DriverOutput::SendEntries { peer, header, entries });
+    }
+
+    /// Calls `encode` for each connected member, to append a frame for it.
+    pub(crate) fn broadcast(&mut self, encode: impl Fn(&mut BytesMut)) {
+        for peer in self.peers.connected.values_mut() {
+            encode(&mut peer.priority_frames);
+        }
+    }
+
+    /// Tells `peer`, or all members but the leader, which leader this node follows, with the
+    /// leader's address. Does nothing if the leader isn't connected.
+    pub(crate) fn announce_leader(&mut self, leader: Member, peer: Option<Member>) {
+        let Some(ConnectedPeer { address, .. }) = self.peers.connected.get(&leader) else { return };
+        let address = address.clone();
+        for (member, state) in &mut self.peers.connected {
+            if *member != leader && peer.is_none_or(|peer| peer == *member) {
+                encode_leader_hint(leader, &address, &mut state.priority_frames);
+            }
+        }
+    }
+
+    /// Gives the shell the frames for the next member. After the last, has it write them.
+    /// Returns whether anything was left.
+    pub(crate) fn flush_peers(&mut self) -> bool {
+        let next_peer =
+            self.peers.connected.iter_mut().find(|(_, state)| !state.priority_frames.is_empty());
+        let output = match next_peer {
+            Some((&peer, state)) => {
+                DriverOutput::SendToPeer { peer, frames: state.priority_frames.split().freeze() }
+            }
+            None if self.peers.needs_flush => DriverOutput::FlushPeers,
+            None => return false,
+        };
+        self.peers.needs_flush = matches!(output, DriverOutput::SendToPeer { .. });
+        self.push_output(output);
+        true
+    }
+}

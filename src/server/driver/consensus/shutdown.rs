@@ -1,0 +1,130 @@
+//! Shutting down: answer the requests in flight, transfer leadership, and record that everything is
+//! durable. Also ending a node that can't go on.
+
+use std::mem;
+use std::time::Duration;
+
+use raft_consensus::RaftError;
+use raft_model::Time;
+
+use super::RaftHandle;
+use super::output::{DriverOutput, FatalError};
+
+/// How far the shutdown is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum ShutdownState {
+    /// The node isn't shutting down.
+    Running,
+    /// The node answers the requests in flight, until `transfer_at` at the latest.
+    Draining { transfer_at: Time, deadline: Time },
+    /// The node transfers leadership.
+    Transferring { deadline: Time },
+    /// The log thread records that everything is durable.
+    ClosingLog,
+    /// The node can't go on. A leader first transfers leadership and waits until another node
+    /// leads, since that node may need its vote.
+    Failing { error: FatalError, deadline: Time },
+    /// The caller knows that the node has stopped, or why it can't go on.
+    Stopped,
+}
+
+impl ShutdownState {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        match self {
+            ShutdownState::Draining { transfer_at, .. } => Some(*transfer_at),
+            ShutdownState::Transferring { deadline } | ShutdownState::Failing { deadline, .. } => {
+                Some(*deadline)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The time reserved for recording that everything is durable.
+const LOG_CLOSE_TIME: Duration = Duration::from_millis(500);
+
+impl RaftHandle {
+    pub(crate) const fn is_stopping(&self) -> bool {
+        !matches!(self.shutdown, ShutdownState::Running)
+    }
+
+    /// Whether the log is to be closed after the writes that wait.
+    pub(crate) const fn is_closing_log(&self) -> bool {
+        matches!(self.shutdown, ShutdownState::ClosingLog)
+    }
+
+    /// Begins an orderly shutdown that ends at `deadline` at the latest.
+    pub(crate) fn start_shutdown(&mut self, deadline: Time) {
+        assert!(!self.is_stopping(), "a node shuts down once");
+        let remaining = deadline.since(self.outbox.now);
+        let close_time = LOG_CLOSE_TIME.min(remaining / 2);
+        let transfer_at = self.outbox.now + (remaining - close_time) / 2;
+        self.shutdown = ShutdownState::Draining {
+            transfer_at,
+            deadline: self.outbox.now + (remaining - close_time),
+        };
+    }
+
+    /// Takes the next step of a shutdown, if it is due.
+    pub(crate) fn advance_shutdown(&mut self, is_drained: bool, is_log_closed: bool) {
+        if let ShutdownState::Draining { transfer_at, deadline } = self.shutdown
+            && (is_drained || transfer_at <= self.outbox.now)
+        {
+            self.shutdown = ShutdownState::Transferring { deadline };
+            self.transfer_leadership("the node shuts down");
+        }
+        if let ShutdownState::Transferring { deadline } = self.shutdown
+            && (deadline <= self.outbox.now || self.peers.connected().next().is_none())
+        {
+            self.shutdown = ShutdownState::ClosingLog;
+        }
+        if self.is_closing_log() && is_log_closed {
+            self.shutdown = ShutdownState::Stopped;
+            self.push_output(DriverOutput::Stopped);
+        }
+    }
+
+    /// The transfer that this node asked for is complete or was refused.
+    pub(crate) fn on_internal_transfer_finished(&mut self, error: Option<RaftError>) {
+        match (&self.shutdown, error) {
+            (ShutdownState::Transferring { .. }, _) => self.shutdown = ShutdownState::ClosingLog,
+            // The new leader will be known soon, or a transfer for a client is still under way.
+            (ShutdownState::Failing { .. }, None | Some(RaftError::TransferInProgress)) => {}
+            (ShutdownState::Failing { .. }, Some(_)) => self.halt_if_failing(),
+            _ => {}
+        }
+    }
+
+    /// Ends a node that can't go on, after it has transferred leadership.
+    pub(crate) fn fail(&mut self, error: FatalError) {
+        match self.shutdown {
+            ShutdownState::Failing { .. } | ShutdownState::Stopped => return,
+            ShutdownState::ClosingLog => return self.outbox.halt(error),
+            ShutdownState::Running
+            | ShutdownState::Draining { .. }
+            | ShutdownState::Transferring { .. } => {}
+        }
+        // One election timeout for the transfer, and one for the election of the next leader.
+        let deadline = self.outbox.now + self.election_timeout() * 2;
+        self.shutdown = ShutdownState::Failing { error, deadline };
+        self.transfer_leadership("the node can't go on");
+    }
+
+    /// Ends a node that can't go on once another node leads, or when that takes too long.
+    pub(crate) fn halt_after_handover(&mut self) {
+        let ShutdownState::Failing { deadline, .. } = self.shutdown else { return };
+        let (_, leader) = self.raft.term_and_leader();
+        if deadline <= self.outbox.now || leader.is_some_and(|leader| leader != self.local_member())
+        {
+            self.halt_if_failing();
+        }
+    }
+
+    fn halt_if_failing(&mut self) {
+        if let ShutdownState::Failing { error, .. } =
+            mem::replace(&mut self.shutdown, ShutdownState::Stopped)
+        {
+            self.outbox.halt(error);
+        }
+    }
+}

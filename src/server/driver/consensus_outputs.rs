@@ -1,0 +1,158 @@
+//! Passes what the core asks for to the parts that do it, in order.
+
+use raft_consensus::{Event, Output, RaftError, RequestToken};
+use raft_wire::ReplyBody;
+
+use super::Driver;
+use super::clients::RequestError;
+use super::consensus::{NodeEvent, TokenKind};
+use super::log::{DiskRead, ReadRequester, ReadSource, ReplicateRequest};
+
+impl Driver {
+    /// Carries out all outputs of the core, and then what follows from a change of leader.
+    pub(super) fn process_consensus_outputs(&mut self) {
+        while let Some(output) = self.consensus.poll_raft() {
+            // Proposals that follow each other become one batch.
+            if !matches!(output, Output::Proposed { .. }) {
+                self.log.seal();
+            }
+            self.access.audit_consensus_output(self.consensus.outbox(), &output);
+            self.dispatch_output(output);
+        }
+        self.snapshots.drop_uninstalled(self.consensus.outbox());
+        self.log.seal();
+        self.handle_leadership_change();
+    }
+
+    fn dispatch_output(&mut self, output: Output) {
+        let Driver { consensus, clients, log, replica, access, members, snapshots, .. } = self;
+        match output {
+            Output::Proposed { token, header, configuration } => {
+                match token.map(TokenKind::from_token) {
+                    Some(TokenKind::Proposal(seq)) => self.append_proposal(seq, header),
+                    Some(TokenKind::MembershipChange(seq)) => {
+                        let waiter = members.on_change_accepted(seq);
+                        self.append_consensus_entry(waiter, header, configuration.as_deref());
+                    }
+                    None => self.append_consensus_entry(None, header, configuration.as_deref()),
+                    Some(other) => unreachable!("{other:?} becomes no entry"),
+                }
+            }
+            Output::ExtendLog { last_kept, batch } => {
+                access.truncate_and_append(last_kept, &batch);
+                log.truncate_and_append(last_kept, &batch);
+            }
+            Output::Write(write) => log.queue_write(write),
+            Output::SendAppendEntries { to, term, prev_log_id, leader_commit, range } => {
+                log.replicate(
+                    consensus,
+                    ReplicateRequest { to, term, prev: prev_log_id, commit: leader_commit, range },
+                );
+            }
+            Output::Send(message) => consensus.send(&message),
+            Output::Apply(range) => {
+                log.on_commit(consensus, range.last);
+                replica.on_committed(consensus.outbox(), range);
+            }
+            Output::ReleaseEntries(index) => log.release(index),
+            Output::ReadAt { token, index } => {
+                replica.confirm_reads(TokenKind::expect_id(token, TokenKind::Read), index)
+            }
+            Output::Rejected { token, reason } => self.on_rejected(token, reason),
+            Output::LeadershipTransferred(token) => members
+                .on_transfer_completed(consensus, TokenKind::expect_id(token, TokenKind::Transfer)),
+            Output::MembershipUnchanged { token, index } => {
+                if let Some(waiter) = members
+                    .on_change_accepted(TokenKind::expect_id(token, TokenKind::MembershipChange))
+                {
+                    clients.reply_body(
+                        waiter.client,
+                        waiter.request_id,
+                        ReplyBody::Members { index },
+                    );
+                }
+            }
+            Output::ReadLog { peer, ticket, first, last, max_bytes } => {
+                let requester = ReadRequester::Peer { peer, ticket };
+                let source = ReadSource::Entries { first, last };
+                log.files().queue_read(DiskRead { requester, source, max_bytes });
+            }
+            Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
+                let requester = ReadRequester::Peer { peer, ticket };
+                let source = ReadSource::Snapshot { id: snapshot, offset };
+                let read = DiskRead { requester, source, max_bytes };
+                snapshots.read_chunk_for_peer(log.files(), replica, peer, snapshot, read);
+            }
+            Output::SendChunk { to, term, snapshot, offset, bytes } => {
+                snapshots.send_chunk(consensus.outbox(), to, term, snapshot, offset, bytes);
+            }
+            Output::StoreChunk { snapshot, offset, bytes } => {
+                log.files().store_chunk(snapshot, offset, bytes);
+            }
+            Output::LoadSnapshot(snapshot) => self.load_received_snapshot(snapshot),
+            Output::DiscardSnapshot(snapshot) => log.files().discard_received(snapshot),
+            Output::RestoreSnapshot { snapshot, resets_log } => {
+                self.install_snapshot(snapshot, resets_log)
+            }
+            Output::Compact { max_index, preferred_index } => {
+                log.compact(max_index, preferred_index, snapshots.max_lag_bytes(consensus.now()));
+            }
+            Output::RetainSnapshots(last_kept) => {
+                snapshots.retain_snapshots(log.files(), last_kept)
+            }
+            Output::Event(event) => self.on_raft_event(event),
+        }
+    }
+
+    fn on_rejected(&mut self, token: RequestToken, reason: RaftError) {
+        let Driver { consensus, clients, replica, members, .. } = self;
+        match TokenKind::from_token(token) {
+            TokenKind::Proposal(seq) => self.on_proposal_rejected(seq, reason),
+            TokenKind::Read(group) => {
+                replica.reject_reads(
+                    clients,
+                    group,
+                    &RequestError::from_raft_error(reason, consensus),
+                );
+            }
+            TokenKind::Transfer(seq) => {
+                members.on_transfer_rejected(consensus, clients, seq, reason)
+            }
+            TokenKind::MembershipChange(seq) => {
+                members.on_change_rejected(consensus, clients, seq, reason)
+            }
+        }
+    }
+
+    fn on_raft_event(&mut self, event: Event) {
+        match &event {
+            Event::RoleChanged { role, .. } => {
+                self.members.update_role(self.consensus.now(), *role)
+            }
+            Event::SnapshotLost(_) => self.snapshots.on_snapshot_lost(),
+            Event::ConfigurationChanged { .. } => {
+                self.replica.recheck_dispute(&mut self.consensus);
+            }
+            _ => {}
+        }
+        self.consensus.emit_event(NodeEvent::Raft(event));
+    }
+
+    /// Answers the requests that depend on who leads.
+    fn handle_leadership_change(&mut self) {
+        let Driver { consensus, clients, replica, members, snapshots, .. } = self;
+        if consensus.update_leader_term() {
+            replica.abandon_checkpoint(consensus.now());
+            replica.reject_deferred_reads(consensus, clients);
+            snapshots.reject_on_leadership_loss(consensus, clients);
+            replica.abandon_writes(consensus, clients);
+            members.schedule_reconcile();
+        }
+        if members.update_leader(consensus) {
+            replica.reject_deferred_reads(consensus, clients);
+        }
+        replica.redirect_waiting_reads(consensus, clients);
+        members.respond_to_transfers(consensus, clients);
+        consensus.halt_after_handover();
+    }
+}

@@ -1,0 +1,255 @@
+//! Schedules the [jobs](super::machine_jobs) of a program's own machine, and takes their results.
+//!
+//! The event loop never calls such a machine, so a slow one delays no heartbeat. It sees only the sessions, users
+//! and settings as of the last job.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use raft_model::{Batch, IndexRange};
+use raft_state::machine::Error;
+use raft_state::machine::snapshot::SnapshotImage;
+
+use super::machine_jobs::{self, AppliedEntry, MachineQuery, MachineReport};
+use super::{JobScheduler, RunningJob};
+use crate::driver::access::AccessControl;
+use crate::driver::clients::{ClientRead, Clients};
+use crate::driver::consensus::{DriverOutput, FatalError, Job, JobReport, Outbox, RaftHandle};
+use crate::driver::log::{Log, STALL_TIMEOUT};
+use crate::driver::replica::Replica;
+use crate::driver::service::{CustomMachineService, MachineState};
+
+/// The most entries or queries of one job. The event loop sends all their replies in one turn.
+const MAX_JOB_ENTRIES: u64 = 1024;
+const MAX_JOB_QUERIES: usize = 256;
+
+/// A leader whose machine lags takes no writes while so many entries wait for it.
+const MAX_UNAPPLIED_ENTRIES: u64 = 4 * MAX_JOB_ENTRIES;
+
+/// A leader stays for this long while its machine computes a hash, which by default reads a whole snapshot. The other
+/// nodes compute the same one, so a transfer would only fail the requests that wait.
+const HASH_STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+#[derive(Debug)]
+pub(super) enum MachineJob {
+    Apply(Vec<Batch>),
+    Query(Vec<ClientRead>),
+    TakeImage,
+}
+
+/// What a job has brought for other parts.
+#[derive(Debug)]
+pub(crate) enum MachineResult {
+    /// The first entries of `batches` were applied, which has led to this state.
+    Applied {
+        state: MachineState,
+        batches: Vec<Batch>,
+        entries: Vec<AppliedEntry>,
+    },
+    Queried(Vec<(ClientRead, Result<BytesMut, Error>)>),
+    Image(Box<SnapshotImage>),
+}
+
+impl MachineJob {
+    /// The method of the machine that an event names.
+    const fn method_name(&self, is_hashing: bool) -> &'static str {
+        match self {
+            _ if is_hashing => "hash",
+            MachineJob::Apply(_) => "apply",
+            MachineJob::Query(_) => "query",
+            MachineJob::TakeImage => "snapshot",
+        }
+    }
+}
+
+/// Beginning a job. These return whether they have made progress, which may also be a refusal.
+impl JobScheduler {
+    pub(crate) fn start_next_machine_job(
+        &mut self,
+        consensus: &mut RaftHandle,
+        clients: &mut Clients,
+        log: &mut Log,
+        replica: &mut Replica,
+        access: &AccessControl,
+        needs_image: bool,
+    ) -> bool {
+        if self.running.is_some() || custom_machine(replica).check_failure().is_err() {
+            return false;
+        }
+        if replica.is_loading_in_place() {
+            // This only refuses the queries that wait.
+            return self.start_query_job(consensus, clients, replica, access);
+        }
+        if needs_image {
+            let job = machine_jobs::snapshot_job(custom_machine(replica).clone_handle());
+            return self.submit_machine_job(consensus.outbox(), job, MachineJob::TakeImage);
+        }
+        if self.last_job_was_read || custom_machine(replica).needs_commit() {
+            return self.start_apply_job(consensus, log, replica)
+                || self.start_query_job(consensus, clients, replica, access);
+        }
+        self.start_query_job(consensus, clients, replica, access)
+            || self.start_apply_job(consensus, log, replica)
+    }
+
+    fn start_apply_job(
+        &mut self,
+        consensus: &mut RaftHandle,
+        log: &mut Log,
+        replica: &mut Replica,
+    ) -> bool {
+        let batches = entries_for_job(consensus, log, replica);
+        if batches.is_empty() && !custom_machine(replica).needs_commit() {
+            return false;
+        }
+        let job = machine_jobs::apply_job(custom_machine(replica).clone_handle(), batches.clone());
+        self.submit_machine_job(consensus.outbox(), job, MachineJob::Apply(batches))
+    }
+
+    fn start_query_job(
+        &mut self,
+        consensus: &mut RaftHandle,
+        clients: &mut Clients,
+        replica: &Replica,
+        access: &AccessControl,
+    ) -> bool {
+        let had_reads = !self.reads.is_empty();
+        let mut reads = Vec::new();
+        let mut queries = Vec::new();
+        while reads.len() < MAX_JOB_QUERIES
+            && let Some(read) = self.reads.pop_front()
+        {
+            self.untrack_request(&read.query);
+            // While the read waited, its client may have fallen behind with its replies, or lost its rights.
+            let Some(read) = access.admit_read(consensus, clients, replica, read) else { continue };
+            let requester = clients.requester(read.client, replica.state().permissions());
+            let user = requester.user().map(str::to_owned);
+            queries.push(MachineQuery { user, bytes: read.query.clone() });
+            reads.push(read);
+        }
+        if reads.is_empty() {
+            return had_reads;
+        }
+        let job = machine_jobs::query_job(custom_machine(replica).clone_handle(), queries);
+        self.submit_machine_job(consensus.outbox(), job, MachineJob::Query(reads))
+    }
+
+    fn submit_machine_job(&mut self, outbox: &mut Outbox, job: Job, running: MachineJob) -> bool {
+        outbox.push_output(DriverOutput::Execute(job));
+        self.slow_jobs.start_job(outbox.now());
+        self.is_hashing = false;
+        self.last_job_was_read = matches!(running, MachineJob::Query(_));
+        self.running = Some(RunningJob::Machine(running));
+        true
+    }
+}
+
+/// Ending a job.
+impl JobScheduler {
+    pub(crate) fn on_machine_job_done(
+        &mut self,
+        outbox: &mut Outbox,
+        replica: &Replica,
+        report: JobReport,
+    ) -> Result<Option<MachineResult>, FatalError> {
+        let Some(RunningJob::Machine(job)) = self.running.take() else {
+            unreachable!("a program's own machine has no other jobs")
+        };
+        // A replay keeps any machine busy, and has events of its own.
+        if let Some(busy_for) = self.slow_jobs.finish_job(outbox.now())
+            && replica.replay_progress().is_none()
+        {
+            outbox
+                .emit_event(replica.slow_machine_event(job.method_name(self.is_hashing), busy_for));
+        }
+        let report: Result<MachineReport, FatalError> = report.downcast();
+        let result = match (job, report?) {
+            (MachineJob::Query(mut reads), MachineReport::Queried(responses)) => {
+                self.requeue_reads(reads.split_off(responses.len()));
+                MachineResult::Queried(reads.into_iter().zip(responses).collect())
+            }
+            // A snapshot was installed meanwhile, and is about to replace this state.
+            (_, report) if replica.is_loading_in_place() => {
+                outbox.defer_drop(Box::new(report));
+                return Ok(None);
+            }
+            (MachineJob::Apply(batches), MachineReport::Applied { state, entries }) => {
+                MachineResult::Applied { state, batches, entries }
+            }
+            (MachineJob::TakeImage, MachineReport::Image(image)) => MachineResult::Image(image),
+            (job, report) => unreachable!("{report:?} isn't the result of {job:?}"),
+        };
+        Ok(Some(result))
+    }
+
+    /// The reads that a job had no time for go back to the front of the queue.
+    fn requeue_reads(&mut self, reads: Vec<ClientRead>) {
+        for read in reads.into_iter().rev() {
+            self.track_request(&read.query, read.deadline);
+            self.reads.push_front(read);
+        }
+    }
+}
+
+/// A machine that doesn't keep up.
+impl JobScheduler {
+    /// The method that the machine is busy with, and for how long, once that is `threshold` so long.
+    pub(super) fn machine_stall(
+        &self,
+        consensus: &RaftHandle,
+        threshold: Duration,
+    ) -> Option<(&'static str, Duration)> {
+        let Some(RunningJob::Machine(job)) = &self.running else { return None };
+        let busy_for = self.slow_jobs.running_for(consensus.now());
+        (busy_for >= threshold).then_some((job.method_name(self.is_hashing), busy_for))
+    }
+
+    /// A leader with a stalled machine still sends heartbeats, so no other node would take over by itself.
+    pub(crate) fn check_machine_stall(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+        self.is_hashing = replica.has_custom_machine() && custom_machine(replica).is_hashing();
+        let Some((method, busy_for)) = self.machine_stall(consensus, STALL_TIMEOUT) else { return };
+        if consensus.now() < self.next_stall_report {
+            return;
+        }
+        self.next_stall_report = consensus.now() + STALL_TIMEOUT;
+        consensus.emit_event(replica.slow_machine_event(method, busy_for));
+        if self.is_hashing && busy_for < HASH_STALL_TIMEOUT {
+            return;
+        }
+        if consensus.is_active_leader() {
+            consensus.transfer_leadership("the node's state machine is stalled");
+        }
+    }
+}
+
+/// Whether this leader must refuse writes for now. Nothing else bounds how far its machine falls behind.
+pub(crate) fn is_machine_overloaded(consensus: &RaftHandle, replica: &Replica) -> bool {
+    let is_far_behind =
+        || replica.applied_index() + MAX_UNAPPLIED_ENTRIES <= consensus.raft().last_log_id().index;
+    replica.has_custom_machine()
+        && consensus.is_leader()
+        && replica.is_lagging(consensus)
+        && is_far_behind()
+}
+
+fn custom_machine(replica: &Replica) -> &dyn CustomMachineService {
+    replica.machine().as_custom().expect("only a program's own machine has these jobs")
+}
+
+fn entries_for_job(consensus: &RaftHandle, log: &mut Log, replica: &mut Replica) -> Vec<Batch> {
+    let applied = replica.applied_index();
+    let mut last = replica.commit_index().min(applied + MAX_JOB_ENTRIES);
+    if custom_machine(replica).is_on_disk() {
+        // Otherwise a power cut could leave the machine ahead of the log, and it couldn't resume.
+        last = last.min(consensus.raft().durable_index());
+    }
+    let count = last.0.saturating_sub(applied.0) as usize;
+    match replica.next_batch(log, count) {
+        // That is only one write to the log. A commit should cover all that wait.
+        Some(_) if log.cache().contains(applied.next()) => {
+            log.cache().slices(IndexRange { first: applied.next(), last }).collect()
+        }
+        Some(from_disk) => vec![from_disk],
+        None => Vec::new(),
+    }
+}

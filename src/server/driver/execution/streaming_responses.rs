@@ -1,0 +1,209 @@
+//! Answers that are encoded part by part, as their clients read them: ranges of etcd, and listings of Redis.
+//!
+//! A job measures the answer, and hands over a [`StreamingResponse`], which shares its values with the store. The event loop
+//! encodes the next part whenever the client has read most of the last one. Clients take turns. Each gets its long
+//! answers one after the other, so that it needn't collect several at once.
+
+use raft_wire::start_read_part;
+
+use super::JobScheduler;
+use crate::driver::clients::{ClientRead, Clients, RequestError};
+use crate::driver::consensus::{ClientId, Outbox, RaftHandle};
+use crate::driver::replica::Replica;
+use crate::driver::service::StreamingResponse;
+
+/// A gate below this feature level has no memory set aside for an answer of more than so many bytes.
+const HUGE_RESPONSE_LEVEL: u32 = 10;
+const HUGE_RESPONSE_BYTES: usize = 256 << 20;
+
+/// Finding an element takes the event loop at most about as long as so many bytes of a reply.
+const ELEMENT_COST_BYTES: usize = 256;
+
+/// Freeing a larger collection could take the event loop a millisecond or more.
+const MAX_INLINE_DROP_BYTES: usize = 8 << 20;
+
+/// The answers whose last parts aren't encoded yet, in the order of their turns.
+#[derive(Debug, Default)]
+pub(super) struct StreamingResponses {
+    streams: Vec<ResponseStream>,
+    /// The sum of their `own_bytes`.
+    retained_bytes: usize,
+}
+
+#[derive(Debug)]
+struct ResponseStream {
+    client: ClientId,
+    request_id: u64,
+    response: StreamingResponse,
+    /// [`Replica::copied_bytes`] when the answer began.
+    copied_bytes_at_start: u64,
+}
+
+impl StreamingResponses {
+    pub(super) const fn retained_bytes(&self) -> usize {
+        self.retained_bytes
+    }
+
+    fn push(&mut self, stream: ResponseStream) {
+        self.retained_bytes += stream.response.parts.owned_bytes();
+        self.streams.push(stream);
+    }
+
+    fn remove(&mut self, position: usize) -> ResponseStream {
+        let stream = self.streams.remove(position);
+        self.retained_bytes -= stream.response.parts.owned_bytes();
+        stream
+    }
+
+    fn remove_first(
+        &mut self,
+        predicate: impl Fn(&ResponseStream) -> bool,
+    ) -> Option<ResponseStream> {
+        let position = self.streams.iter().position(predicate)?;
+        Some(self.remove(position))
+    }
+
+    /// Puts a client's answers after those of all others.
+    fn move_to_back(&mut self, client: ClientId) {
+        self.streams.sort_by_key(|stream| stream.client == client);
+    }
+
+    /// The position of the first answer whose client takes another part.
+    fn next_ready(&self, clients: &Clients) -> Option<usize> {
+        self.streams.iter().position(|stream| clients.can_stream(stream.client))
+    }
+}
+
+impl JobScheduler {
+    pub(crate) const fn has_streaming_responses(&self) -> bool {
+        !self.streaming_responses.streams.is_empty()
+    }
+
+    /// Whether a client takes another part of a long answer.
+    pub(crate) fn has_pending_work(&self, clients: &Clients) -> bool {
+        self.streaming_responses.next_ready(clients).is_some()
+    }
+
+    pub(super) fn start_streaming_response(
+        &mut self,
+        outbox: &mut Outbox,
+        clients: &mut Clients,
+        replica: &Replica,
+        read: &ClientRead,
+        response: StreamingResponse,
+    ) {
+        // The client may have left during the job.
+        if !clients.is_connected(read.client) {
+            return outbox.defer_drop(Box::new(response));
+        }
+        let ClientRead { client, request_id, .. } = *read;
+        let bytes = response.parts.remaining_bytes();
+        let is_old_client =
+            clients.legacy_feature_level(client).is_some_and(|level| level < HUGE_RESPONSE_LEVEL);
+        if is_old_client && bytes > HUGE_RESPONSE_BYTES {
+            clients.reject(client, request_id, &RequestError::ExceedsMemoryLimit);
+            return outbox.defer_drop(Box::new(response));
+        }
+        clients.add_unencoded(client, bytes);
+        let copied_bytes_at_start = replica.copied_bytes();
+        self.streaming_responses.push(ResponseStream {
+            client,
+            request_id,
+            response,
+            copied_bytes_at_start,
+        });
+    }
+
+    /// Encodes one part for a client that takes it. Returns how much work that was, in bytes of a reply.
+    pub(crate) fn stream_next_part(
+        &mut self,
+        outbox: &mut Outbox,
+        clients: &mut Clients,
+    ) -> Option<usize> {
+        let position = self.streaming_responses.next_ready(clients)?;
+        let ResponseStream { client, request_id, response, .. } =
+            &mut self.streaming_responses.streams[position];
+        let client = *client;
+        let remaining_before = response.parts.remaining_bytes();
+        let mut elements = 0;
+        let len = clients.send_stream_reply(client, |out| {
+            let frame = start_read_part(
+                *request_id,
+                response.read_index,
+                response.log_time,
+                response.staleness,
+                out,
+            );
+            elements = response.parts.encode_next(out);
+            frame.finish(response.parts.remaining_bytes() == 0, out);
+        });
+        clients.remove_unencoded(client, remaining_before - response.parts.remaining_bytes());
+        if response.parts.remaining_bytes() == 0 {
+            clients.complete_request(client);
+            // It may hold the last reference to its collection.
+            let finished = self.streaming_responses.remove(position);
+            if finished.response.parts.shared_bytes() > MAX_INLINE_DROP_BYTES {
+                outbox.defer_drop(Box::new(finished));
+            }
+        }
+        self.streaming_responses.move_to_back(client);
+        Some(len + elements * ELEMENT_COST_BYTES)
+    }
+
+    /// Drops the answers for a client that has disconnected.
+    pub(crate) fn drop_streaming_responses(&mut self, outbox: &mut Outbox, client: ClientId) {
+        while let Some(stream) =
+            self.streaming_responses.remove_first(|stream| stream.client == client)
+        {
+            outbox.defer_drop(Box::new(stream));
+        }
+    }
+
+    /// An answer keeps the values that were replaced or deleted since it began. While the process takes more memory
+    /// than it may, this ends the answers that may keep much. Their clients ask again.
+    pub(crate) fn abort_stale_responses(
+        &mut self,
+        consensus: &mut RaftHandle,
+        clients: &mut Clients,
+        replica: &Replica,
+        reserve_bytes: u64,
+    ) {
+        if consensus.limits().excess_memory.is_none() {
+            return;
+        }
+        let copied_bytes = replica.copied_bytes();
+        let retains_too_much = |stream: &ResponseStream| {
+            let shared_bytes = stream.response.parts.shared_bytes() as u64;
+            shared_bytes.min(copied_bytes - stream.copied_bytes_at_start) > reserve_bytes
+        };
+        self.abort_responses_if(
+            consensus.outbox(),
+            clients,
+            retains_too_much,
+            &RequestError::ReplyMemoryExhausted,
+        );
+    }
+
+    pub(crate) fn abort_streaming_responses(
+        &mut self,
+        outbox: &mut Outbox,
+        clients: &mut Clients,
+        error: &RequestError,
+    ) {
+        self.abort_responses_if(outbox, clients, |_| true, error);
+    }
+
+    fn abort_responses_if(
+        &mut self,
+        outbox: &mut Outbox,
+        clients: &mut Clients,
+        should_abort: impl Fn(&ResponseStream) -> bool,
+        error: &RequestError,
+    ) {
+        while let Some(stream) = self.streaming_responses.remove_first(&should_abort) {
+            clients.remove_unencoded(stream.client, stream.response.parts.remaining_bytes());
+            clients.reject(stream.client, stream.request_id, error);
+            outbox.defer_drop(Box::new(stream));
+        }
+    }
+}

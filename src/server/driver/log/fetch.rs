@@ -1,0 +1,109 @@
+//! Entries for a damaged node that repairs its log, and for the continuous backup.
+
+use bytes::Bytes;
+use raft_model::{Batch, LogId};
+use raft_wire::{LogPage, LogRequest, ReplyBody};
+
+use super::Log;
+use super::read_queue::{DiskRead, LogFetch, ReadRequester, ReadSource};
+use crate::driver::clients::{Clients, RequestError};
+use crate::driver::consensus::{ClientId, RaftHandle};
+
+/// The most bytes of entries in one reply. A single entry may be longer.
+const MAX_PAGE_BYTES: u64 = 1 << 20;
+
+/// The most reads of the log that may wait for damaged nodes.
+const MAX_QUEUED_READS: usize = 64;
+
+impl Log {
+    /// Reads entries for a client. Returns whether there are any.
+    pub(crate) fn handle_fetch(
+        &mut self,
+        consensus: &RaftHandle,
+        clients: &mut Clients,
+        client: ClientId,
+        request_id: u64,
+        log_request: &LogRequest,
+    ) -> Result<bool, RequestError> {
+        if self.files.reads.client_log_reads() >= MAX_QUEUED_READS {
+            return Err(RequestError::busy(consensus));
+        }
+        let until = log_request.until;
+        let Some(prev) = find_in_log(consensus, &log_request.behind, until) else {
+            send_log_page(consensus, clients, client, request_id, None, Bytes::new());
+            return Ok(false);
+        };
+        let (first, last) =
+            (prev.index.next(), until.unwrap_or(consensus.raft().last_log_id()).index);
+        if first > last {
+            send_log_page(consensus, clients, client, request_id, Some(prev), Bytes::new());
+            return Ok(false);
+        }
+        let requester = ReadRequester::LogFetch(LogFetch { client, request_id, prev, until });
+        let source = ReadSource::Entries { first, last };
+        self.files.queue_read(DiskRead { requester, source, max_bytes: MAX_PAGE_BYTES });
+        Ok(true)
+    }
+}
+
+/// Sends the entries that were read. `None` if the log on disk doesn't hold them.
+pub(super) fn send_fetched_entries(
+    consensus: &RaftHandle,
+    clients: &mut Clients,
+    fetch: LogFetch,
+    batch: Option<&Batch>,
+) {
+    let LogFetch { client, request_id, prev, until } = fetch;
+    // The log may have changed since the read began. The reply must describe one state of it.
+    let is_in_log =
+        |batch: &Batch| consensus.raft().log_id_at(batch.last().index) == Some(batch.last());
+    let matched_prev =
+        find_in_log(consensus, &[prev], until).filter(|_| batch.is_none_or(is_in_log));
+    let entries = batch.filter(|_| matched_prev.is_some()).map(Batch::bytes);
+    send_log_page(
+        consensus,
+        clients,
+        client,
+        request_id,
+        matched_prev,
+        entries.unwrap_or_default(),
+    );
+}
+
+/// The entries can't be read. The answer is the same as if the log didn't hold them.
+pub(super) fn send_no_entries(consensus: &RaftHandle, clients: &mut Clients, fetch: LogFetch) {
+    send_log_page(consensus, clients, fetch.client, fetch.request_id, None, Bytes::new());
+}
+
+/// The first of `candidates` that the log holds. `None` if it doesn't hold `until`.
+fn find_in_log(
+    consensus: &RaftHandle,
+    candidates: &[LogId],
+    until: Option<LogId>,
+) -> Option<LogId> {
+    let is_in_log = |id: &LogId| consensus.raft().log_id_at(id.index) == Some(*id);
+    if !until.as_ref().is_none_or(is_in_log) {
+        return None;
+    }
+    candidates.iter().copied().find(is_in_log)
+}
+
+fn send_log_page(
+    consensus: &RaftHandle,
+    clients: &mut Clients,
+    client: ClientId,
+    request_id: u64,
+    prev: Option<LogId>,
+    entries: Bytes,
+) {
+    let (term, _) = consensus.raft().term_and_leader();
+    let page = LogPage {
+        term,
+        leads: consensus.leader_term() == Some(term),
+        base: consensus.raft().log_base(),
+        last: consensus.raft().last_log_id(),
+        behind: prev,
+        entries,
+    };
+    clients.reply_body(client, request_id, ReplyBody::Log(page));
+}

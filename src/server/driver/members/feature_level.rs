@@ -1,0 +1,125 @@
+//! Raises the cluster's *feature level*, which says what kinds of entries its log may have.
+//!
+//! Each version of the program supports the levels up to some number. The leader raises the
+//! cluster's level, with an entry, once all members support the new one. So a cluster can be
+//! upgraded node by node. With `MaxFeatureLevel`, a member holds the level back as if it weren't upgraded.
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use raft_consensus::RaftError;
+use raft_model::{BootstrapEntry, EntryKind, MemberInfo, NodeId};
+use raft_state::machine::checkpoint::{FeatureLevel, min_version_for_level};
+use raft_state::machine::settings::Settings;
+
+use super::MembershipManager;
+use crate::driver::clients::RequestError;
+use crate::driver::consensus::RaftHandle;
+use crate::driver::replica::Replica;
+
+#[derive(Debug)]
+pub(super) struct FeatureLevels {
+    /// The level that all initial members support; 0 if it isn't known.
+    initial: u32,
+    /// The `MaxFeatureLevel` of the nodes that have one.
+    max_levels: BTreeMap<NodeId, u32>,
+}
+
+impl FeatureLevels {
+    pub(super) fn new(bootstrap: &BootstrapEntry) -> FeatureLevels {
+        let settings = Settings::decode_bootstrap(&bootstrap.bootstrap().settings);
+        let initial = settings.ok().and_then(|(_, level)| level).unwrap_or(0);
+        FeatureLevels { initial, max_levels: BTreeMap::new() }
+    }
+}
+
+impl MembershipManager {
+    /// Refuses a command that needs a higher feature level than the one that this node has applied.
+    pub(crate) fn check_feature_level(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+        required: u32,
+    ) -> Result<(), RequestError> {
+        let current = replica.state().feature_level();
+        if required <= current {
+            return Ok(());
+        }
+        let Some(term) = consensus.leader_term() else {
+            return Err(RequestError::not_leader(consensus));
+        };
+        // The entry that raises the level may still have to be applied, or proposed.
+        if replica.state().applied().term < term || self.common_level(consensus) >= required {
+            return Err(RequestError::from_raft_error(RaftError::NotReady, consensus));
+        }
+        // The members of a new cluster are about to connect.
+        let has_older_peer =
+            consensus.peers().min_feature_level().is_some_and(|lowest| lowest < required);
+        let is_temporary = current == 0 && !has_older_peer;
+        Err(RequestError::FeatureLevelTooLow { required, current, is_temporary })
+    }
+
+    /// Records that all initial members support this level, as this node has seen in their
+    /// handshakes. If some are of a version before 0.5, the bootstrap entry doesn't say so.
+    pub(crate) fn record_initial_level(&mut self, level: u32) {
+        self.levels.initial = self.levels.initial.max(level);
+    }
+
+    pub(crate) fn set_max_level(&mut self, node: NodeId, level: Option<u32>) {
+        match level {
+            Some(level) => self.levels.max_levels.insert(node, level),
+            None => self.levels.max_levels.remove(&node),
+        };
+    }
+
+    /// The level that another node must support: the cluster's, or the one that it is about to begin
+    /// with.
+    pub(crate) fn required_level(&self, replica: &Replica) -> u32 {
+        replica.state().feature_level().max(self.levels.initial)
+    }
+
+    /// Raises the feature level to the highest that all members support.
+    pub(super) fn raise_feature_level(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
+        let current = replica.state().feature_level();
+        let level = self.common_level(consensus);
+        if level > current {
+            let mut payload = BytesMut::new();
+            FeatureLevel { level, version: min_version_for_level(level) }.encode(&mut payload);
+            consensus.propose_internal(EntryKind::FEATURE_LEVEL, payload);
+        }
+        // The proposal may be lost, so the leader checks until its own level is applied.
+        if current < consensus.metadata().feature_level {
+            self.schedule_reconcile_later(consensus.now());
+        }
+    }
+
+    /// The highest feature level that all members are known to support and allow. Learners count too,
+    /// because a node that doesn't know the level stops at the entry that raises it.
+    fn common_level(&self, consensus: &RaftHandle) -> u32 {
+        let (_, configuration) = consensus.raft().configuration();
+        let members = configuration.members();
+        let supported = members.iter().map(|member| self.supported_level(consensus, member));
+        let allowed =
+            members.iter().filter_map(|member| self.levels.max_levels.get(&member.id).copied());
+        supported.chain(allowed).min().unwrap_or(0).min(consensus.metadata().feature_level)
+    }
+
+    /// The level that a member is known to support; 0 if nothing is known.
+    fn supported_level(&self, consensus: &RaftHandle, member: &MemberInfo) -> u32 {
+        if member.identity() == Some(consensus.local_member()) {
+            return consensus.metadata().feature_level;
+        }
+        if let Some(level) =
+            member.identity().and_then(|identity| consensus.peers().feature_level(identity))
+        {
+            return level;
+        }
+        // It isn't connected. But an initial member supports the initial level, even one that was
+        // absent at the bootstrap: the handshake lets no node fill a vacancy that doesn't.
+        let initial_members = consensus.bootstrap_entry().bootstrap().configuration.members();
+        let is_initial = initial_members
+            .iter()
+            .any(|initial| initial.id == member.id && initial.incarnation == member.incarnation);
+        if is_initial { self.levels.initial } else { 0 }
+    }
+}

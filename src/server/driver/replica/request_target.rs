@@ -1,0 +1,57 @@
+//! Which state machine a request is for.
+
+use raft_state::machine::command::Envelope;
+use raft_state::machine::custom::{describe_machine, split_name, split_term_fence};
+use raft_state::machine::state::CommonState;
+use raft_state::machine::users::PermissionChange;
+use raft_wire::{AdminRequest, RequestBody};
+
+use super::Replica;
+use crate::driver::clients::RequestError;
+
+impl Replica {
+    /// Refuses a request for another machine than this one.
+    pub(crate) fn check_request_target(&self, request: &RequestBody) -> Result<(), RequestError> {
+        match request_target(request) {
+            RequestTarget::Machine(wanted) if wanted != self.machine_name => {
+                let actual = describe_machine(self.machine_name);
+                Err(RequestError::WrongMachine { actual, expected: describe_machine(wanted) })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The state machine that a request is for.
+enum RequestTarget<'a> {
+    /// Every node understands the request.
+    AnyMachine,
+    /// The machine of this name. `None` is the key-value store.
+    Machine(Option<&'a str>),
+}
+
+fn request_target(request: &RequestBody) -> RequestTarget<'_> {
+    let payload = match request {
+        RequestBody::Write(command)
+            if !Envelope::is_session_command(command)
+                && !PermissionChange::matches_tag(command) =>
+        {
+            let (_, command) = split_term_fence(command);
+            command
+        }
+        RequestBody::Read { query, .. }
+            if !CommonState::handles_query(query) && !AdminRequest::matches_tag(query) =>
+        {
+            query
+        }
+        RequestBody::Scan { .. } | RequestBody::Watch { .. } => {
+            return RequestTarget::Machine(None);
+        }
+        _ => return RequestTarget::AnyMachine,
+    };
+    match split_name(payload) {
+        Ok((name, _)) => RequestTarget::Machine(name),
+        // The check of the request's content refuses it.
+        Err(_) => RequestTarget::AnyMachine,
+    }
+}

@@ -1,0 +1,265 @@
+//! Adapts a program's own [`Machine`] to the [`MachineService`] that the driver runs.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::BytesMut;
+use raft_model::{Batch, EntryRef, Index, LogTime};
+use raft_ops::daemon;
+use raft_state::machine::apply::ApplyResult;
+use raft_state::machine::checkpoint::CheckpointReport;
+use raft_state::machine::command::{Envelope, check_size};
+use raft_state::machine::custom::{CustomMachine, MachineError, SharedMachine, catch_panic};
+use raft_state::machine::fields::MAX_COMMAND_BYTES;
+use raft_state::machine::snapshot::{BookmarkManifest, SnapshotImage};
+use raft_state::machine::state::{CommonState, ReplicatedState};
+use raft_state::machine::users::AccessRight;
+use raft_state::machine::{Commit, Error, Machine, NativeMachine};
+use raft_wire::RequestBody;
+
+use super::machine_type::MachineType;
+use super::streams::StreamService;
+use super::{MachineService, StateGrowth, StateUsage};
+use crate::driver::clients::{AuthorizeError, RequestError, Requester};
+use crate::driver::consensus::{FatalError, NodeLimits};
+
+/// What only the service of a program's own machine has. The event loop must leave `apply`, `commit`, `image` and
+/// the machine's queries to the executor thread.
+pub trait CustomMachineService: MachineService {
+    /// A copy of the sessions, users and settings that refers to the same machine. Once it has applied an entry, it
+    /// must replace the original.
+    fn clone_handle(&self) -> Box<dyn CustomMachineService>;
+    fn is_on_disk(&self) -> bool;
+    fn is_hashing(&self) -> bool;
+    fn needs_commit(&self) -> bool;
+    /// Ends the batch, if one is open.
+    fn commit(&mut self) -> Result<(), FatalError>;
+    fn check_failure(&self) -> Result<(), FatalError>;
+}
+
+pub(super) struct MachineAdapter<M> {
+    state: ReplicatedState<CustomMachine<M>>,
+    /// What the machine's bookmark holds: the state at the last commit, or the default after a `clear`.
+    committed: CommonState,
+    last_checkpoint: Option<CheckpointReport>,
+    /// The answer to the last entry.
+    last_response: BytesMut,
+}
+
+impl<M: Machine> MachineAdapter<M> {
+    pub(super) fn new(state: ReplicatedState<CustomMachine<M>>) -> MachineAdapter<M> {
+        let committed = CommonState::default();
+        MachineAdapter { state, committed, last_checkpoint: None, last_response: BytesMut::new() }
+    }
+
+    /// For the state of a snapshot.
+    pub(super) fn from_snapshot(
+        mut state: ReplicatedState<CustomMachine<M>>,
+    ) -> Result<MachineAdapter<M>, Error> {
+        state.machine.refresh_stats()?;
+        let report = CheckpointReport { index: state.applied.index, hash: state.try_state_hash()? };
+        Ok(MachineAdapter { last_checkpoint: Some(report), ..MachineAdapter::new(state) })
+    }
+
+    /// For the state of a bookmark.
+    pub(super) fn from_bookmark(
+        mut state: ReplicatedState<CustomMachine<M>>,
+        last_checkpoint: Option<CheckpointReport>,
+    ) -> Result<MachineAdapter<M>, Error> {
+        state.machine.refresh_stats()?;
+        let committed = state.common.clone();
+        Ok(MachineAdapter { committed, last_checkpoint, ..MachineAdapter::new(state) })
+    }
+
+    fn shared(&self) -> &Arc<SharedMachine<M>> {
+        &self.state.machine.shared
+    }
+
+    fn commit_batch(&mut self) -> Result<(), Error> {
+        let mut commit = Commit { index: self.state.applied.index, changes: Vec::new() };
+        if let Some(&owner) = self.shared().incarnation.get() {
+            let state_hash = self.state.try_state_hash()?;
+            let seal = BookmarkManifest::new(owner, &self.state, state_hash, self.last_checkpoint);
+            commit.changes = self.state.bookmark_changes(&self.committed, &seal);
+        }
+        self.shared().call("commit", |machine| machine.commit(&commit))?;
+        self.committed = self.state.common.clone();
+        Ok(self.state.machine.refresh_stats()?)
+    }
+}
+
+impl<M: Machine> CustomMachineService for MachineAdapter<M> {
+    fn clone_handle(&self) -> Box<dyn CustomMachineService> {
+        Box::new(MachineAdapter {
+            committed: self.committed.clone(),
+            last_checkpoint: self.last_checkpoint,
+            ..MachineAdapter::new(self.state.clone())
+        })
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.shared().incarnation.get().is_some()
+    }
+
+    fn is_hashing(&self) -> bool {
+        self.shared().is_hashing.load(Ordering::Relaxed)
+    }
+
+    fn needs_commit(&self) -> bool {
+        self.committed.applied != self.state.applied
+    }
+
+    fn commit(&mut self) -> Result<(), FatalError> {
+        if !self.needs_commit() {
+            return Ok(());
+        }
+        self.commit_batch().map_err(|error| FatalError::Panic(error.to_string()))
+    }
+
+    fn check_failure(&self) -> Result<(), FatalError> {
+        self.shared()
+            .check_failure()
+            .map_err(|machine_error| FatalError::Panic(machine_error.to_string()))
+    }
+}
+
+/// Such a machine has neither scans nor watches.
+impl<M> StreamService for MachineAdapter<M> {}
+
+impl<M: Machine> MachineService for MachineAdapter<M> {
+    fn machine_type(&self) -> MachineType {
+        MachineType::from_shared(Arc::clone(self.shared()))
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+
+    fn as_custom(&self) -> Option<&dyn CustomMachineService> {
+        Some(self)
+    }
+
+    fn initial_checkpoint(&self) -> Option<CheckpointReport> {
+        self.last_checkpoint
+    }
+
+    fn common(&self) -> &CommonState {
+        &self.state
+    }
+
+    fn state_hash(&self) -> u128 {
+        self.state.state_hash()
+    }
+
+    fn try_state_hash(&mut self) -> Result<u128, Error> {
+        self.state.try_state_hash()
+    }
+
+    fn snapshot_image(&self, hash: u128) -> SnapshotImage {
+        // Before the node serves, a restore may be uncommitted, and a snapshot must not begin within a batch.
+        // The first job repeats this commit, which does no harm. A failure shows in the image's chunks.
+        let _ = self.clone_handle().commit();
+        self.state.image_with_hash(hash)
+    }
+
+    fn earliest_expiry(&self) -> Option<LogTime> {
+        self.state.next_deadline()
+    }
+
+    fn usage(&self) -> StateUsage {
+        let machine = &self.state.machine;
+        StateUsage {
+            bytes: machine.bytes(),
+            disk_bytes: machine.disk_bytes,
+            ..StateUsage::default()
+        }
+    }
+
+    fn validate_command(&self, command: &[u8], _: &NodeLimits) -> Result<u32, RequestError> {
+        check_size("the command", command.len(), MAX_COMMAND_BYTES as u64)?;
+        match ReplicatedState::<CustomMachine<M>>::decode_command(command) {
+            Ok(decoded) => Ok(decoded.envelope.feature_level()),
+            Err(error) => Err(RequestError::CommandFailed(error.to_string())),
+        }
+    }
+
+    fn growth(&self, command: &[u8]) -> Option<StateGrowth> {
+        CustomMachine::<M>::may_grow(command).then(StateGrowth::default)
+    }
+
+    /// For permissions, the whole machine counts as one key, which is its name.
+    fn authorize(
+        &self,
+        requester: &Requester,
+        request: &RequestBody,
+    ) -> Result<(), AuthorizeError> {
+        let RequestBody::Write(command) = request else {
+            return requester.check_key(AccessRight::Read, M::NAME.as_bytes());
+        };
+        // Even a command that only closes a session needs this right, since that can change the
+        // machine.
+        requester.check_key(AccessRight::Write, M::NAME.as_bytes())?;
+        match Envelope::decode(command)?.session_name() {
+            Some(name) => requester.check_session_name(name, &self.state),
+            None => Ok(()),
+        }
+    }
+
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError> {
+        self.last_response.clear();
+        let id = entry.id();
+        // `decode` takes no machine, so it needs a guard of its own. If panics abort, nothing is caught, and
+        // `applying` lets the panic hook name the entry.
+        let apply = || {
+            catch_panic("decode a command", || Ok(self.state.apply(entry, &mut self.last_response)))
+        };
+        let outcome = daemon::with_apply_context(id, apply);
+        let fatal_error = match self.shared().check_failure().and(outcome) {
+            Ok(Ok(applied)) => {
+                if let ApplyResult::Point { report, .. } = applied {
+                    self.last_checkpoint = Some(report);
+                }
+                return Ok((applied, self.state.steps));
+            }
+            // The entry needs a newer version of the program.
+            Ok(Err(error)) => FatalError::UpgradeRequired(error.to_string()),
+            Err(MachineError::Panicked { message, .. }) => {
+                FatalError::Panic(format!("{message}; {}", daemon::apply_panic_message(id)))
+            }
+            Err(machine_error) => FatalError::Panic(format!("entry {id}: {machine_error}")),
+        };
+        // The machine has got the earlier entries of this batch. Another job would give them to it again.
+        self.shared().retire();
+        Err(fatal_error)
+    }
+
+    fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
+        self.commit()?;
+        for entry in entries.iter() {
+            self.apply(entry)?;
+        }
+        self.commit()
+    }
+
+    fn last_response(&self) -> &[u8] {
+        &self.last_response
+    }
+
+    fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
+        self.state.query_as(user, query, out)
+    }
+
+    fn install(&mut self, loaded: &mut dyn Any) {
+        std::mem::swap(self, loaded.downcast_mut().expect("it is of the same type"));
+    }
+
+    fn advance_to(mut self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService> {
+        self.state.common.applied.index = index;
+        self.state.common.log_time = time;
+        // A snapshot is written at the new index. If the hash fails, so does that.
+        let hash = self.state.try_state_hash().ok();
+        self.last_checkpoint = hash.map(|hash| CheckpointReport { index, hash });
+        self
+    }
+}

@@ -1,0 +1,210 @@
+//! What the shell asks or sets directly, without an input. The part that gets the call documents it.
+
+use std::any::Any;
+use std::time::Duration;
+
+use raft_consensus::Raft;
+use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
+use raft_ops::config::MaxArchiveAge;
+use raft_state::machine::state::CommonState;
+use raft_storage::{MetadataUpdate, Quarantine};
+use raft_wire::HealthReason;
+
+use super::Driver;
+use super::consensus::{ClientId, NodeLimits};
+use super::members::{DataLoss, JoinError, JoiningNode};
+use super::replica::ReplayProgress;
+use super::service::MachineType;
+use crate::identity::conflicts::IdConflictKind;
+
+/// Settings and measurements.
+impl Driver {
+    pub fn set_limits(&mut self, limits: NodeLimits) {
+        self.consensus.set_limits(limits);
+    }
+
+    /// Lets all clients of this node do everything, whatever the permissions are.
+    pub fn ignore_permissions(&mut self) {
+        self.access.ignore_permissions();
+    }
+
+    pub fn set_permission_entries(&mut self, entries: PermissionEntries) {
+        self.access.init_from_log(&self.consensus, entries);
+    }
+
+    pub const fn treat_data_as_large(&mut self) {
+        self.replica.treat_data_as_large();
+    }
+
+    pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
+        self.log.set_max_archive_age(max_age);
+    }
+
+    pub(crate) const fn set_wall_clock(&mut self, now: Time, wall_time: LogTime) {
+        self.log.set_wall_clock(now, wall_time);
+    }
+
+    pub(crate) fn record_arrival(&mut self, now: Time) {
+        self.consensus.record_arrival(now);
+    }
+
+    pub fn record_memory_usage(&mut self, usage: u64) {
+        self.capacity.record_memory_usage(
+            &self.consensus,
+            &self.replica,
+            &mut self.snapshots,
+            usage,
+        );
+    }
+}
+
+/// The state of the node.
+impl Driver {
+    #[must_use]
+    pub const fn raft(&self) -> &Raft {
+        self.consensus.raft()
+    }
+
+    #[must_use]
+    pub const fn bootstrap(&self) -> &BootstrapEntry {
+        self.consensus.bootstrap_entry()
+    }
+
+    /// The part of the replicated state that every machine has.
+    #[must_use]
+    pub fn state(&self) -> &CommonState {
+        self.replica.state()
+    }
+
+    #[must_use]
+    pub fn state_hash(&self) -> u128 {
+        self.replica.machine().state_hash()
+    }
+
+    #[must_use]
+    pub fn machine_type(&self) -> MachineType {
+        self.replica.machine().machine_type()
+    }
+
+    /// The store, if it has this type.
+    #[must_use]
+    pub fn machine<M: Any>(&self) -> Option<&M> {
+        self.replica.machine().as_any().downcast_ref()
+    }
+
+    /// Whether to read more requests from this client.
+    #[must_use]
+    pub fn can_accept_requests(&self, client: ClientId) -> bool {
+        self.clients.can_accept_requests(client)
+    }
+
+    /// The name of the client's user, if it has shown that it is one.
+    pub fn user_name(&mut self, client: ClientId) -> Option<String> {
+        let requester = self.clients.requester(client, self.replica.state().permissions());
+        requester.user().map(str::to_owned)
+    }
+
+    #[must_use]
+    pub const fn is_loading_in_place(&self) -> bool {
+        self.replica.is_loading_in_place()
+    }
+
+    pub(crate) fn replay_progress(&self) -> Option<ReplayProgress> {
+        self.replica.replay_progress()
+    }
+
+    #[must_use]
+    pub fn apply_lag(&self) -> (u64, Duration) {
+        self.replica.apply_lag(&self.consensus)
+    }
+
+    #[must_use]
+    pub fn estimated_memory(&self) -> u64 {
+        self.capacity.estimated_memory(&self.consensus, &self.replica)
+    }
+
+    /// The most memory that this node may take.
+    #[must_use]
+    pub const fn max_memory(&self) -> Option<u64> {
+        self.consensus.limits().max_memory
+    }
+
+    pub fn is_defragmenting(&self) -> bool {
+        self.capacity.is_defragmenting(&self.replica, &self.snapshots, &self.execution)
+    }
+
+    pub(crate) fn archive_age(&self) -> Option<Duration> {
+        self.log.archive_age(&self.consensus)
+    }
+}
+
+/// For the handshake.
+impl Driver {
+    pub(crate) fn required_feature_level(&self) -> u32 {
+        self.members.required_level(&self.replica)
+    }
+
+    pub fn set_initial_members_level(&mut self, level: u32) {
+        self.members.record_initial_level(level);
+    }
+
+    /// The leader that this node follows, with the address from its hello.
+    pub(crate) fn followed_leader(&self) -> Option<(NodeId, String)> {
+        let leader = self.members.followed_leader()?.id;
+        Some((leader, self.consensus.peers().address(leader)?.to_owned()))
+    }
+
+    pub(crate) fn add_applicant(
+        &mut self,
+        now: Time,
+        applicant: &JoiningNode<'_>,
+    ) -> Result<(), JoinError> {
+        self.consensus.advance_to(now);
+        self.members.start_auto_join(&mut self.consensus, applicant)
+    }
+
+    pub(crate) fn can_spare_member(&mut self, now: Time, node: NodeId) -> bool {
+        self.consensus.advance_to(now);
+        self.members.is_member_expendable(&mut self.consensus, node)
+    }
+
+    pub(crate) fn record_claimant(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        claim: IdConflictKind,
+        location: &str,
+    ) -> Option<HealthReason> {
+        self.members.record_duplicate_id(now, node, claim, location)
+    }
+
+    pub(crate) fn set_rollback_reasons(&mut self, reasons: Vec<HealthReason>) {
+        self.members.set_rollback_reasons(reasons);
+    }
+
+    pub(crate) fn record_quarantines(&mut self, quarantines: Vec<Quarantine>) {
+        self.members.set_quarantines(quarantines);
+    }
+
+    pub(crate) fn quarantines(&self) -> &[Quarantine] {
+        self.members.quarantines()
+    }
+
+    pub(crate) fn record_loss(&mut self, node: NodeId, address: &str, loss: DataLoss) {
+        self.members.record_data_loss(&self.consensus, node, address, loss);
+    }
+
+    /// For the [`RollbackProtection`](crate::identity::RollbackProtection).
+    pub(crate) fn raft_mut(&mut self) -> &mut Raft {
+        self.consensus.raft_mut()
+    }
+
+    /// Has the log thread store this for the next start.
+    pub(crate) fn persist_memo(&mut self, memo: MetadataUpdate) {
+        self.log.queue_memo(memo);
+    }
+
+    pub(crate) fn has_unwritten_memos(&self) -> bool {
+        self.log.writes().has_unwritten_memos()
+    }
+}

@@ -1,0 +1,229 @@
+//! Shares disk and memory between the log and the snapshot that is being written.
+//!
+//! The log isn't shortened before the snapshot is complete, so it may grow only by an *allowance*
+//! meanwhile. It gets a part of that at once, and earns the rest with the steps of the snapshot:
+//!
+//! | The log has used | The snapshot | The log |
+//! |---|---|---|
+//! | up to half of what it has earned | pauses after each step | is written |
+//! | more | doesn't pause | is written |
+//! | more than it has earned | doesn't pause | waits for the next steps |
+//!
+//! One long write can put the log in debt for many steps. So the log lets its entries go after a
+//! [short time](crate::driver::log::WritePacing), and the debt slows the following ones down.
+//!
+//! Writes also cost memory: they copy the pages that the snapshot has yet to write, and each step frees
+//! only the pages that it has written. While those copies show in the size of the process, writes have to
+//! earn them in the same way.
+
+use std::iter;
+use std::time::Duration;
+
+use raft_model::Time;
+
+use crate::driver::log::SNAPSHOT_STEP_BYTES;
+
+/// The log gets this part of its allowance at once.
+const INITIAL_CREDIT_DIVISOR: u64 = 4;
+
+/// The log doesn't wait for a step that takes longer. Otherwise it wouldn't notice that the disk is
+/// stalled.
+const MAX_STEP_WAIT: Duration = Duration::from_millis(250);
+
+/// Writes get the copies of so many steps at once, and never owe more. A follower that no majority waits for
+/// slows nobody down, and would pay for all that as soon as it is needed.
+const COPY_BURST_STEPS: u64 = 16;
+
+/// A step earns copies of at least this part of its length, so that a full node still takes writes.
+const MIN_COPY_CREDIT_DIVISOR: u64 = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SnapshotPacer {
+    /// About how many steps write the file.
+    write_steps: u64,
+    log_credit: ByteCredit,
+    copy_limit: CopyLimit,
+    /// When the last step ended; `None` before the first one, which itself waits for the log.
+    last_step_at: Option<Time>,
+}
+
+/// Bytes that the steps of the snapshot earn, and writes use.
+#[derive(Clone, Copy, Debug)]
+struct ByteCredit {
+    bytes_per_step: u64,
+    earned_bytes: u64,
+    used_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum CopyLimit {
+    Unlimited,
+    Limited(ByteCredit),
+    /// The snapshot has let go of the state, so writes copy nothing.
+    StateReleased,
+}
+
+impl ByteCredit {
+    const fn earn(&mut self) {
+        self.earned_bytes = self.earned_bytes.saturating_add(self.bytes_per_step);
+    }
+}
+
+impl SnapshotPacer {
+    /// For a snapshot of about `snapshot_bytes`. If it gets longer, the log continues to earn.
+    pub(super) fn new(log_growth_budget: u64, snapshot_bytes: u64) -> SnapshotPacer {
+        let write_steps = snapshot_bytes.div_ceil(SNAPSHOT_STEP_BYTES).max(1);
+        let earned_bytes = log_growth_budget / INITIAL_CREDIT_DIVISOR;
+        // The file is written, and then read back.
+        let bytes_per_step = (log_growth_budget - earned_bytes) / (2 * write_steps);
+        let log_credit = ByteCredit { bytes_per_step, earned_bytes, used_bytes: 0 };
+        SnapshotPacer {
+            write_steps,
+            log_credit,
+            copy_limit: CopyLimit::Unlimited,
+            last_step_at: None,
+        }
+    }
+
+    /// Spreads the memory that is still free over the steps. With plenty of it, writes may copy as much
+    /// as the snapshot writes. A limit that is in force stays.
+    pub(super) fn limit_copies(&mut self, free_bytes: u64) {
+        if let CopyLimit::Unlimited = self.copy_limit {
+            let share = free_bytes / self.write_steps;
+            let bytes_per_step =
+                share.clamp(SNAPSHOT_STEP_BYTES / MIN_COPY_CREDIT_DIVISOR, SNAPSHOT_STEP_BYTES);
+            let earned_bytes = COPY_BURST_STEPS * bytes_per_step;
+            self.copy_limit =
+                CopyLimit::Limited(ByteCredit { bytes_per_step, earned_bytes, used_bytes: 0 });
+        }
+    }
+
+    pub(super) const fn lift_copy_limit(&mut self) {
+        if let CopyLimit::Limited(_) = self.copy_limit {
+            self.copy_limit = CopyLimit::Unlimited;
+        }
+    }
+
+    pub(super) const fn on_state_released(&mut self) {
+        self.copy_limit = CopyLimit::StateReleased;
+    }
+
+    pub(super) const fn on_step(&mut self, now: Time) {
+        self.log_credit.earn();
+        if let CopyLimit::Limited(credit) = &mut self.copy_limit {
+            credit.earn();
+        }
+        self.last_step_at = Some(now);
+    }
+
+    pub(super) const fn record_log_growth(&mut self, bytes: u64) {
+        if self.last_step_at.is_some() {
+            self.log_credit.used_bytes += bytes;
+        }
+    }
+
+    pub(super) fn record_copies(&mut self, bytes: u64) {
+        if let CopyLimit::Limited(credit) = &mut self.copy_limit {
+            let max_used_bytes = credit.earned_bytes + COPY_BURST_STEPS * credit.bytes_per_step;
+            credit.used_bytes = max_used_bytes.min(credit.used_bytes + bytes);
+        }
+    }
+
+    pub(super) fn can_pause_snapshot(&self) -> bool {
+        self.credits().all(|credit| credit.used_bytes <= credit.earned_bytes / 2)
+    }
+
+    /// Until when the log waits, unless a step ends before.
+    pub(super) fn log_delayed_until(&self, now: Time) -> Option<Time> {
+        let until = self.last_step_at? + MAX_STEP_WAIT;
+        let is_in_debt = self.credits().any(|credit| credit.used_bytes > credit.earned_bytes);
+        (is_in_debt && now < until).then_some(until)
+    }
+
+    fn credits(&self) -> impl Iterator<Item = ByteCredit> {
+        let copy_credit =
+            if let CopyLimit::Limited(credit) = self.copy_limit { Some(credit) } else { None };
+        iter::once(self.log_credit).chain(copy_credit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Time = Time::ZERO;
+
+    #[test]
+    fn busy_log_earns_its_budget_over_whole_snapshot() {
+        let mut pacer = SnapshotPacer::new(8000, 10 * SNAPSHOT_STEP_BYTES);
+        let mut written = Vec::new();
+        for _ in 0..20 {
+            pacer.on_step(NOW);
+            let mut bytes = 0;
+            while pacer.log_delayed_until(NOW).is_none() {
+                pacer.record_log_growth(100);
+                bytes += 100;
+            }
+            assert!(!pacer.can_pause_snapshot());
+            written.push(bytes);
+        }
+        assert_eq!(written[0], 2400);
+        assert_eq!(written[1..], [300; 19]);
+    }
+
+    #[test]
+    fn steps_earn_copy_credit_until_state_is_released() {
+        for (free_steps, per_step) in [
+            (900, SNAPSHOT_STEP_BYTES),
+            (50, SNAPSHOT_STEP_BYTES / 2),
+            (0, SNAPSHOT_STEP_BYTES / 4),
+        ] {
+            let mut pacer = SnapshotPacer::new(8000, 100 * SNAPSHOT_STEP_BYTES);
+            pacer.on_step(NOW);
+            pacer.record_copies(1 << 30);
+            assert!(pacer.can_pause_snapshot(), "they aren't limited yet");
+
+            pacer.limit_copies(free_steps * SNAPSHOT_STEP_BYTES);
+            pacer.record_copies((COPY_BURST_STEPS + 2) * per_step);
+            pacer.on_step(NOW);
+            assert!(pacer.log_delayed_until(NOW).is_some());
+            pacer.on_step(NOW);
+            assert!(pacer.log_delayed_until(NOW).is_none() && !pacer.can_pause_snapshot());
+
+            pacer.on_state_released();
+            pacer.limit_copies(0);
+            pacer.record_copies(1 << 30);
+            assert!(pacer.can_pause_snapshot());
+        }
+    }
+
+    #[test]
+    fn copy_debt_is_capped_and_cleared_when_limit_is_lifted() {
+        let mut pacer = SnapshotPacer::new(8000, 100 * SNAPSHOT_STEP_BYTES);
+        pacer.limit_copies(0);
+        pacer.record_copies(1 << 30);
+        for _ in 0..COPY_BURST_STEPS {
+            pacer.on_step(NOW);
+        }
+        assert_eq!(pacer.log_delayed_until(NOW), None);
+        pacer.record_copies(1 << 30);
+        assert!(pacer.log_delayed_until(NOW).is_some());
+        pacer.lift_copy_limit();
+        assert_eq!(pacer.log_delayed_until(NOW), None);
+    }
+
+    #[test]
+    fn log_does_not_wait_for_unstarted_or_stalled_snapshot() {
+        let mut pacer = SnapshotPacer::new(8000, 10 * SNAPSHOT_STEP_BYTES);
+        pacer.record_log_growth(9000);
+        pacer.on_step(NOW);
+        assert!(pacer.can_pause_snapshot());
+        pacer.record_log_growth(2400);
+        let later = NOW + MAX_STEP_WAIT;
+        assert_eq!(pacer.log_delayed_until(NOW), Some(later));
+        assert_eq!(pacer.log_delayed_until(later), None);
+        pacer.record_log_growth(9000);
+        pacer.on_step(later);
+        assert_eq!(pacer.log_delayed_until(later), Some(later + MAX_STEP_WAIT), "the debt remains");
+    }
+}

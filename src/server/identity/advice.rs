@@ -1,0 +1,62 @@
+//! What an operator does about a member that has lost its data.
+
+use raft_model::{Configuration, MemberInfo, NodeId};
+use raft_storage::Quarantine;
+
+/// The advice for the member `node`. `lost_nodes` has all members that are known to have lost their data.
+#[must_use]
+pub fn lost_member_advice(
+    node: NodeId,
+    lost_nodes: &[NodeId],
+    configuration: &Configuration,
+) -> String {
+    let voters = configuration.members().iter().filter(|info| info.standing.votes());
+    let intact_voters = voters.clone().filter(|info| !lost_nodes.contains(&info.id)).count();
+    if intact_voters <= voters.count() / 2 {
+        return "Too few voters have their data to replace it. Put the latest directories back. If \
+                they are gone, restore a backup, or continue from what is left with `raft-ctl \
+                recover`"
+            .to_owned();
+    }
+    let replace_advice = format!(
+        "Put its latest directory back, or start it with an empty one and --join, and run \
+         `raft-ctl members replace {node}`"
+    );
+    match other_changing_member(configuration, node) {
+        Some(other) => format!("{replace_advice}. But {}", unfinished_change_advice(other)),
+        None => replace_advice,
+    }
+}
+
+/// A node other than `node` that is joining or leaving.
+pub(crate) fn other_changing_member(configuration: &Configuration, node: NodeId) -> Option<NodeId> {
+    let is_changing = |info: &MemberInfo| info.standing.target_role() != Some(info.standing);
+    let other = configuration.members().iter().find(|info| info.id != node && is_changing(info));
+    other.map(|info| info.id)
+}
+
+/// The advice for a change of members that may never end.
+#[must_use]
+pub fn unfinished_change_advice(node: NodeId) -> String {
+    format!(
+        "the change for node {node} isn't complete: start that node, or give it up with `raft-ctl \
+         members rm {node}`"
+    )
+}
+
+/// What a folder that was set aside holds, and what to do with it.
+pub(crate) fn describe_quarantine(quarantine: &Quarantine) -> String {
+    match quarantine {
+        Quarantine::Directory(path) => format!(
+            "the cluster has gone on without this node's directory, which is kept as {}. The node \
+             joins again as an empty one",
+            path.display()
+        ),
+        Quarantine::Entries(path) => format!(
+            "the cluster may have lost acknowledged writes, because a node on an older copy of its \
+             directory has helped to elect a leader. `raft-ctl log dump {}` shows them. Repeat \
+             those that you need, then move that folder away or delete it",
+            path.display()
+        ),
+    }
+}

@@ -1,0 +1,69 @@
+//! Remembers, for `health`, the processes that have claimed a member's number without being that member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_model::{NodeId, Time};
+use raft_wire::HealthReason;
+
+/// How long a claim is reported. A refused process may exit at once, and return only after a pause.
+const CONFLICT_TTL: Duration = Duration::from_secs(30);
+
+/// A node of another cluster keeps running, and calls at least every 2 s.
+const OTHER_CLUSTER_TTL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum IdConflictKind {
+    /// It runs on a copy of the member's directory, or on an earlier one, while the member answers.
+    CopiedDirectory,
+    /// It has no data, and the member answers.
+    EmptyDirectory,
+    /// It holds another history.
+    OtherCluster,
+}
+
+/// The latest claim to each member's number, and when it ends.
+#[derive(Debug, Default)]
+pub(crate) struct IdConflicts {
+    by_node: BTreeMap<NodeId, (HealthReason, Time)>,
+}
+
+impl IdConflicts {
+    /// Notes the claim of the process at `location`. Returns its description if it is new.
+    pub(crate) fn record(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        kind: IdConflictKind,
+        location: &str,
+    ) -> Option<HealthReason> {
+        let duplicate_process = |directory| {
+            let message = format!(
+                "a second process claims to be node {node}, {location}, with {directory}. The \
+                 member still answers, and stays: stop the second one"
+            );
+            ("second_claimant", message, CONFLICT_TTL)
+        };
+        let (code, message, ttl) = match kind {
+            IdConflictKind::CopiedDirectory => duplicate_process("a copy of its directory"),
+            IdConflictKind::EmptyDirectory => duplicate_process("an empty directory"),
+            IdConflictKind::OtherCluster => {
+                let message = format!(
+                    "node {node} of another cluster with this name runs {location}. Delete \
+                     nothing: check on all hosts that the volumes are mounted, and where the \
+                     names lead"
+                );
+                ("other_cluster", message, OTHER_CLUSTER_TTL)
+            }
+        };
+        let reason = HealthReason { code: code.to_owned(), node: Some(node), message };
+        self.by_node.retain(|_, (_, expires_at)| now < *expires_at);
+        let previous = self.by_node.insert(node, (reason.clone(), now + ttl));
+        previous.is_none().then_some(reason)
+    }
+
+    pub(crate) fn health_reasons(&self, now: Time) -> impl Iterator<Item = HealthReason> {
+        let active = self.by_node.values().filter(move |(_, expires_at)| now < *expires_at);
+        active.map(|(reason, _)| reason.clone())
+    }
+}

@@ -1,0 +1,44 @@
+//! Whether a member still has what it has acknowledged.
+
+use raft_model::{Boot, Index, NodeId, Term};
+use raft_wire::KnownProgress;
+
+/// What follows a node's number wherever its loss is told. `raft-ctl explain` looks for it.
+pub const HAS_LOST_STATE: &str = "has lost durable state";
+
+/// What a member in `term`, whose log ends at `last_index`, has lost. A sound node never has, however old `known` is.
+pub(crate) fn detect_lost_state(
+    known: &KnownProgress,
+    term: Term,
+    last_index: Index,
+) -> Option<String> {
+    if known.matched == Index::ZERO {
+        None
+    } else if term < known.term {
+        Some(format!("it was in term {}, and is now in {term}", known.term))
+    } else if term == known.term && last_index < known.matched {
+        Some(format!(
+            "it had entry {} on disk, and its log now ends at {last_index}",
+            known.matched
+        ))
+    } else if last_index < known.committed_floor {
+        Some(format!(
+            "it had the committed entry {}, and its log now ends at {last_index}",
+            known.committed_floor
+        ))
+    } else {
+        None
+    }
+}
+
+pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
+    format!("node {node} {HAS_LOST_STATE}: {detail}. An older copy of its directory was put back")
+}
+
+/// A lower boot proves no loss: a sound original has one beside its clone.
+pub(crate) fn describe_lower_boot(node: NodeId, known_boot: Boot, boot: Boot) -> String {
+    format!(
+        "node {node} was started {known_boot} times, and this directory knows of {boot}: it is an \
+         older copy, or a clone of it has run"
+    )
+}

@@ -1,0 +1,545 @@
+//! Writes the node's log events, each with its role and its term. docs/monitoring.md lists them.
+//!
+//! The rate of an event that repeats is [limited](repeats). Its detail `repeated` says how many
+//! were suppressed. The limiter is asked in one of two ways:
+//!
+//! - `allow` returns that number if the event may be logged now.
+//! - `route` also returns the *target* to write the event with. A repeat that stays out of the log may get
+//!   [`RECORDER_TARGET`], and then goes only to the files of events that `raft-ctl explain` reads.
+//!
+//! This journal has nothing to do with the store's journal of old values.
+
+/// Like [`log::log!`], with the journal's term and role as the first details.
+macro_rules! event {
+    ($journal:ident, $target:expr, $level:expr, $($key:ident = $value:expr),+; $name:literal) => {
+        log::log!(
+            target: $target, $level, term = $journal.term.0, role = $journal.role, $($key = $value),+;
+            $name
+        )
+    };
+}
+
+mod audit;
+mod elections;
+mod rate_limit;
+mod snapshots;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use log::Level::{self, Debug, Error, Info, Warn};
+use log::{info, log};
+use raft_consensus::{Event, RoleKind};
+use raft_model::log_target::{NODE, RAFT, STORAGE, WIRE};
+use raft_model::{Configuration, Member, NodeId, Term, Time};
+use raft_ops::config::Config;
+use raft_ops::daemon::RECORDER_TARGET;
+use raft_wire::MissingNode;
+
+use self::rate_limit::{EventRateLimiter, REPEAT_INTERVAL};
+use crate::driver::NodeEvent;
+use crate::io_trait::ThreadTime;
+
+/// How long a node waits before it logs which nodes are missing. Nodes that are started together
+/// find each other in less.
+const MISSING_NODES_LOG_DELAY: Duration = Duration::from_secs(2);
+
+/// How long an election may lack votes before that is logged. A normal election takes less.
+const MISSING_VOTES_LOG_DELAY: Duration = Duration::from_secs(3);
+
+/// Writes the log events.
+#[derive(Debug, Default)]
+pub(crate) struct EventLogger {
+    /// The term and the role that each event shows. The core's events update them.
+    term: Term,
+    role: &'static str,
+    /// This node's settings. `raft-ctl explain` compares them with those of the others.
+    heartbeat_interval: Duration,
+    election_timeout: Duration,
+    /// Limits the rate of most events.
+    limiter: EventRateLimiter,
+    /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
+    /// number of them can't suppress the node's own.
+    untrusted_limiter: EventRateLimiter,
+    /// Counts stalls of this node and silences of others. Nothing else can suppress them.
+    stall_limiter: EventRateLimiter,
+    /// Counts reads of all keys, by user and host.
+    key_read_limiter: EventRateLimiter,
+    /// The longest sync since `slow_sync` was last logged.
+    slowest_sync: Duration,
+    /// The nodes that this one waits for to form a cluster, as of the last attempt to log them.
+    missing_nodes: Vec<MissingNode>,
+    /// When it began to wait for them.
+    waiting_since: Option<Time>,
+    /// When that was last logged.
+    waiting_logged_at: Option<Time>,
+    /// When the present election began to lack votes.
+    votes_missing_since: Option<Time>,
+}
+
+impl EventLogger {
+    pub(crate) fn new() -> EventLogger {
+        EventLogger { role: "forming", ..EventLogger::default() }
+    }
+
+    /// The node is in a cluster and starts as a follower.
+    pub(crate) fn set_follower(&mut self, term: Term, config: &Config) {
+        self.heartbeat_interval = config.cluster.heartbeat_interval;
+        self.election_timeout = config.cluster.election_timeout;
+        self.term = term;
+        self.role = "follower";
+    }
+
+    /// The node repairs its log before it takes part.
+    pub(crate) fn set_repairing(&mut self, term: Term) {
+        self.term = term;
+        self.role = "repairing";
+    }
+
+    /// The role that the events show, and the term.
+    pub(crate) const fn role_and_term(&self) -> (&'static str, Term) {
+        (self.role, self.term)
+    }
+
+    pub(crate) fn info(&self, event: &str, detail: &str) {
+        self.write(NODE, Info, event, detail);
+    }
+
+    pub(crate) fn warn(&self, event: &str, detail: &str) {
+        self.write(NODE, Warn, event, detail);
+    }
+
+    pub(crate) fn error(&self, event: &str, detail: &str) {
+        self.write(NODE, Error, event, detail);
+    }
+
+    fn write(&self, target: &str, level: Level, event: &str, detail: &str) {
+        log!(target: target, level, term = self.term.0, role = self.role, detail; "{event}");
+    }
+
+    pub(crate) fn log_listening(&self, address: SocketAddr) {
+        event!(self, NODE, Info, address = address.to_string(); "listening");
+    }
+
+    /// Logs what the driver reports.
+    pub(crate) fn log_node_event(&mut self, now: Time, node_event: &NodeEvent) {
+        match node_event {
+            NodeEvent::Raft(event) => self.log_raft_event(now, event),
+            NodeEvent::SlowSync(elapsed) => self.log_slow_sync(now, *elapsed),
+            NodeEvent::SlowCommit(elapsed) => {
+                let route =
+                    self.stall_limiter.route(now, "slow_commit", &duration_bucket(*elapsed), RAFT);
+                let Some((target, suppressed)) = route else { return };
+                let elapsed = elapsed.as_secs_f64();
+                event!(self, target, Debug, seconds = elapsed, repeated = suppressed; "slow_commit");
+            }
+            NodeEvent::SlowStateMachine { machine, busy_for, method } => {
+                self.log_slow_machine(now, machine, *busy_for, method)
+            }
+            NodeEvent::SlowExecution { busy_for, script } => {
+                self.log_slow_execution(now, *busy_for, script.as_ref())
+            }
+            NodeEvent::SlowDisk(age) => {
+                let route = self.stall_limiter.route(now, "disk_waits", self.role, STORAGE);
+                let Some((target, suppressed)) = route else { return };
+                let age = age.as_secs_f64();
+                event!(self, target, Warn, since_seconds = age, repeated = suppressed; "disk_waits");
+            }
+            NodeEvent::DiskFull(text) => self.write(STORAGE, Error, "disk_full", text),
+            NodeEvent::ReadFailed(text) => {
+                if self.limiter.allow(now, "bad_read", text).is_some() {
+                    self.write(STORAGE, Error, "bad_read", text);
+                }
+            }
+            NodeEvent::DiskSpaceAvailable => {
+                self.write(STORAGE, Info, "disk_has_room", "writes continue")
+            }
+            NodeEvent::VolumeFull(text) => self.error("volume_full", text),
+            NodeEvent::VolumeSpaceAvailable => {
+                self.info("volume_has_room", "the node takes more data")
+            }
+            NodeEvent::MemoryFull(text) => self.error("memory_full", text),
+            NodeEvent::MemoryAvailable => self.info("memory_has_room", "the node takes more data"),
+            NodeEvent::NoSpaceForSpare(text) => {
+                let Some(suppressed) = self.limiter.allow(now, "no_spare", "") else { return };
+                event!(self, STORAGE, Warn, reason = text, repeated = suppressed; "no_spare");
+            }
+            NodeEvent::ClientRejected(record) => self.log_rejection(record),
+            NodeEvent::AdminChange(index, change) => self.log_admin_change(*index, change),
+            NodeEvent::AutoJoinStarted { node, address, is_replacement } => {
+                event!(self, NODE, Warn, peer = node.number(), address = address, replaces = is_replacement;
+                    "auto_join_begun")
+            }
+            NodeEvent::Downloaded(actor, download) => self.log_download(now, actor, *download),
+            NodeEvent::SettingsChanged => {
+                self.info("settings_changed", "an entry has changed them")
+            }
+            NodeEvent::FeatureLevelRaised(level) => {
+                event!(self, NODE, Info, level = level; "feature_level")
+            }
+            NodeEvent::Replaying { applied, entries } => {
+                event!(self, NODE, Info, applied = applied, entries = entries; "replaying")
+            }
+            NodeEvent::ReplayFinished { entries } => {
+                // The node's clock starts when its data is read.
+                let elapsed = now.since(Time::ZERO).as_secs_f64();
+                event!(self, NODE, Info, entries = entries, seconds = elapsed; "caught_up")
+            }
+            NodeEvent::StateDisputed(report) => {
+                let Some(suppressed) = self.limiter.allow(now, "state_disputed", "") else {
+                    return;
+                };
+                let hash = format!("{:032x}", report.hash);
+                event!(self, NODE, Error, index = report.index.0, own_hash = hash, repeated = suppressed;
+                    "state_disputed");
+            }
+            NodeEvent::SnapshotSaved { .. }
+            | NodeEvent::NoSpaceForSnapshot { .. }
+            | NodeEvent::NoSpaceForChunk(_)
+            | NodeEvent::SnapshotCorrupt { .. }
+            | NodeEvent::LoadingInPlace(_)
+            | NodeEvent::Compacted { .. } => self.log_driver_snapshot_event(now, node_event),
+        }
+    }
+
+    fn log_slow_sync(&mut self, now: Time, elapsed: Duration) {
+        self.slowest_sync = self.slowest_sync.max(elapsed);
+        let route = self.stall_limiter.route(now, "slow_sync", &duration_bucket(elapsed), STORAGE);
+        let Some((target, suppressed)) = route else { return };
+        // A line of the log stands for the suppressed ones, too. The record has each by itself.
+        let longest = match target {
+            RECORDER_TARGET => elapsed,
+            _ => std::mem::take(&mut self.slowest_sync),
+        };
+        event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
+            last_seconds = elapsed.as_secs_f64(), repeated = suppressed; "slow_sync");
+    }
+
+    fn log_slow_execution(
+        &mut self,
+        now: Time,
+        busy: Duration,
+        script: Option<&(String, Duration)>,
+    ) {
+        let route = self.stall_limiter.route(now, "slow_execution", &duration_bucket(busy), NODE);
+        let Some((target, suppressed)) = route else { return };
+        let digest = script.map(|(digest, _)| digest.as_str());
+        let elapsed = script.map(|(_, elapsed)| elapsed.as_secs_f64());
+        event!(self, target, Warn, seconds = busy.as_secs_f64(), script = digest,
+            script_seconds = elapsed, repeated = suppressed; "slow_execution");
+    }
+
+    fn log_slow_machine(&mut self, now: Time, machine: &str, busy: Duration, method: &str) {
+        let key = format!("{method} {}", duration_bucket(busy));
+        let route = self.stall_limiter.route(now, "slow_machine", &key, NODE);
+        let Some((target, suppressed)) = route else { return };
+        event!(self, target, Warn, seconds = busy.as_secs_f64(), machine = machine, method = method,
+            repeated = suppressed; "slow_machine");
+    }
+
+    /// Logs that a connection has ended or couldn't be made.
+    pub(crate) fn log_connection_dropped(
+        &mut self,
+        level: Level,
+        now: Time,
+        remote: Option<SocketAddr>,
+        node: Option<NodeId>,
+        reason: &str,
+    ) {
+        let route = match self.limiter.allow(
+            now,
+            "connection_dropped",
+            &disconnect_key(remote, node, reason),
+        ) {
+            Some(suppressed) => (WIRE, suppressed),
+            // A repeat about a node is still recorded, since that node may have been connected
+            // in between. If it wasn't, the recorder drops the repeat.
+            None if node.is_some() => (RECORDER_TARGET, 0),
+            None => return,
+        };
+        self.write_connection_dropped(route, level, remote, node, reason);
+    }
+
+    /// Logs that this node has refused an incoming connection.
+    pub(crate) fn log_connection_rejected(
+        &mut self,
+        level: Level,
+        now: Time,
+        remote: Option<SocketAddr>,
+        node: Option<NodeId>,
+        reason: &str,
+    ) {
+        let key = disconnect_key(remote, node, reason);
+        if let Some(suppressed) = self.untrusted_limiter.allow(now, "connection_dropped", &key) {
+            self.write_connection_dropped((WIRE, suppressed), level, remote, node, reason);
+        }
+    }
+
+    fn write_connection_dropped(
+        &self,
+        (target, suppressed): (&str, u64),
+        level: Level,
+        remote: Option<SocketAddr>,
+        node: Option<NodeId>,
+        reason: &str,
+    ) {
+        let address = remote.map_or_else(|| format_remote(None, node), |remote| remote.to_string());
+        // 0 stands for a program that is no node.
+        let node = node.map_or(0, NodeId::number);
+        event!(self, target, level, peer = node, address = address, reason = reason, repeated = suppressed;
+            "connection_dropped");
+    }
+
+    /// Logs that the event loop didn't turn for a while, and what its thread did in that time, if
+    /// that is known.
+    pub(crate) fn log_process_pause(
+        &mut self,
+        now: Time,
+        elapsed: Duration,
+        thread_time: Option<ThreadTime>,
+    ) {
+        let route = self.stall_limiter.route(now, "was_away", &duration_bucket(elapsed), NODE);
+        let Some((target, suppressed)) = route else { return };
+        let run_seconds = thread_time.map(|thread_time| thread_time.cpu_time.as_secs_f64());
+        let wait_seconds = thread_time.map(|thread_time| thread_time.run_queue_time.as_secs_f64());
+        event!(self, target, Warn, seconds = elapsed.as_secs_f64(), ran_seconds = run_seconds,
+            waited_seconds = wait_seconds, repeated = suppressed; "was_away");
+    }
+
+    /// Logs that the wall clock was set, by this many seconds. `raft-ctl explain` corrects times by
+    /// that, so a correction soon after a mistake is logged, too.
+    pub(crate) fn log_clock_step(&mut self, now: Time, step_seconds: f64) {
+        let route = self.limiter.route(now, "clock_set", &format!("{step_seconds:.0}"), NODE);
+        let Some((target, suppressed)) = route else { return };
+        event!(self, target, Warn, by_seconds = step_seconds, repeated = suppressed; "clock_set");
+    }
+
+    /// Logs that the node has turned a client away, because it has as many as it may have.
+    pub(crate) fn log_clients_full(&mut self, now: Time) {
+        if let Some(suppressed) = self.limiter.allow(now, "clients_full", self.role) {
+            event!(self, WIRE, Warn, repeated = suppressed; "clients_full");
+        }
+    }
+
+    /// Logs that the system has no descriptor or memory for another connection.
+    pub(crate) fn log_accept_failed(&mut self, now: Time, reason: &str) {
+        if let Some(suppressed) = self.limiter.allow(now, "accept_failed", self.role) {
+            event!(self, WIRE, Warn, reason = reason, repeated = suppressed; "accept_failed");
+        }
+    }
+
+    pub(crate) fn log_client_disconnected(&self, remote: SocketAddr, reason: &str) {
+        event!(self, WIRE, Debug, address = remote.to_string(), reason = reason; "client_gone");
+    }
+
+    pub(crate) fn log_peer_connected(&self, member: Member, remote: SocketAddr, is_outbound: bool) {
+        let direction = if is_outbound { "called" } else { "accepted" };
+        event!(self, WIRE, Debug, peer = member.id.number(), address = remote.to_string(),
+            direction = direction; "connected");
+    }
+
+    /// Logs which nodes a node without a cluster waits for: after a first delay, when it changes,
+    /// and every ten seconds. A node that `is_joining` waits to be added to an existing cluster.
+    pub(crate) fn log_missing_nodes(
+        &mut self,
+        now: Time,
+        missing_nodes: Vec<MissingNode>,
+        is_joining: bool,
+    ) {
+        let since = *self.waiting_since.get_or_insert(now);
+        if since + MISSING_NODES_LOG_DELAY > now {
+            return;
+        }
+        let is_due =
+            self.waiting_logged_at.is_none_or(|logged_at| logged_at + REPEAT_INTERVAL <= now);
+        if !is_due && self.missing_nodes == missing_nodes {
+            return;
+        }
+        let format_node =
+            |node: &MissingNode| format!("node {} at {}: {}", node.id, node.address, node.why);
+        let detail = if !missing_nodes.is_empty() {
+            missing_nodes.iter().map(format_node).collect::<Vec<_>>().join("; ")
+        } else if is_joining {
+            "a cluster that adds this node: `raft-ctl members add`".to_owned()
+        } else {
+            "a member of the cluster that sends the bootstrap entry".to_owned()
+        };
+        self.missing_nodes = missing_nodes;
+        // Even a changed text is limited in rate: if two nodes refuse each other, the reason alternates
+        // with each attempt to connect. It may quote any caller's hello, so it counts as a stranger's.
+        if self.untrusted_limiter.allow(now, "waiting", &detail).is_some() || is_due {
+            self.waiting_logged_at = Some(now);
+            self.info(if is_joining { "waiting_to_join" } else { "waiting_to_form" }, &detail);
+        }
+    }
+
+    /// Logs why no leader can be elected, if that lasts, and then every ten seconds.
+    pub(crate) fn log_missing_votes(&mut self, now: Time, reason: Option<&str>) {
+        let Some(reason) = reason else {
+            self.votes_missing_since = None;
+            return;
+        };
+        let since = *self.votes_missing_since.get_or_insert(now);
+        if since + MISSING_VOTES_LOG_DELAY <= now
+            && self.limiter.allow(now, "votes_missing", "").is_some()
+        {
+            self.warn("votes_missing", reason);
+        }
+    }
+
+    /// When [`EventLogger::log_missing_nodes`] has to be called again.
+    pub(crate) fn missing_nodes_deadline(&self) -> Option<Time> {
+        let first_deadline = self.waiting_since.map(|since| since + MISSING_NODES_LOG_DELAY);
+        self.waiting_logged_at.map(|logged_at| logged_at + REPEAT_INTERVAL).or(first_deadline)
+    }
+
+    fn log_raft_event(&mut self, now: Time, event: &Event) {
+        match event {
+            Event::RoleChanged { role, term, reason } => {
+                self.role = role_name(*role);
+                self.term = *term;
+                event!(self, RAFT, Info, reason = reason; "role");
+            }
+            Event::LeaderChanged { leader, term } => {
+                self.term = *term;
+                // Whatever has caused this change may cause the next one.
+                self.stall_limiter.reset_recorded_counts();
+                match leader.map(|leader| leader.id.number()) {
+                    None => info!(target: RAFT, term = term.0, role = self.role; "leader_lost"),
+                    Some(leader) => event!(self, RAFT, Info, leader = leader; "leader"),
+                }
+            }
+            Event::VoteGranted { .. }
+            | Event::VoteRejected { .. }
+            | Event::LeaderSilent { .. }
+            | Event::PeerSilent { .. }
+            | Event::QuorumLost { .. }
+            | Event::LeaderReady { .. }
+            | Event::LeadershipTransfer { .. } => self.log_election_event(now, event),
+            Event::LogTruncated { last_kept, last_dropped } => {
+                event!(self, RAFT, Warn, keep = last_kept.0, dropped = last_dropped.0; "log_end_replaced");
+            }
+            Event::ConfigurationChanged { index, configuration } => {
+                let members = format_members(configuration);
+                event!(self, RAFT, Info, index = index.0, members = members; "configuration");
+            }
+            Event::SnapshotUnavailable { peer, base } => {
+                event!(self, RAFT, Warn, peer = peer.id.number(), log_begins_behind = base.index.0;
+                    "member_too_far_behind");
+            }
+            Event::MessageDropped { from, reason } => {
+                let key = format!("{} {reason}", from.id);
+                let Some(suppressed) = self.limiter.allow(now, "message_dropped", &key) else {
+                    return;
+                };
+                event!(self, RAFT, Debug, peer = from.id.number(), reason = reason, repeated = suppressed;
+                    "message_dropped");
+            }
+            Event::SendingSnapshot { .. }
+            | Event::ReceivingSnapshot { .. }
+            | Event::SnapshotInstalled { .. }
+            | Event::SnapshotLost(_) => self.log_raft_snapshot_event(event),
+        }
+    }
+}
+
+const fn role_name(role: RoleKind) -> &'static str {
+    match role {
+        RoleKind::Follower => "follower",
+        RoleKind::PreCandidate => "pre_candidate",
+        RoleKind::Candidate => "candidate",
+        RoleKind::Leader => "leader",
+    }
+}
+
+/// Formats the members: `1 voter host:port, 2 vacant voter host:port`.
+fn format_members(configuration: &Configuration) -> String {
+    let members = configuration.members().iter().map(|member| {
+        let vacant = if member.incarnation.is_none() { "vacant " } else { "" };
+        let role = format!("{:?}", member.standing).to_lowercase();
+        format!("{} {vacant}{role} {}", member.id, member.address)
+    });
+    members.collect::<Vec<_>>().join(", ")
+}
+
+/// The number of binary digits of a time in milliseconds. Times that differ by more than a factor
+/// of two are logged separately, so that a long one isn't hidden by a short one before it.
+fn duration_bucket(duration: Duration) -> String {
+    (u128::BITS - duration.as_millis().leading_zeros()).to_string()
+}
+
+/// The other side of a connection. Without the port, since that differs each time.
+fn format_remote(remote: Option<SocketAddr>, node: Option<NodeId>) -> String {
+    match (node, remote) {
+        (Some(node), _) => format!("node {node}"),
+        (None, Some(remote)) => remote.ip().to_string(),
+        (None, None) => String::new(),
+    }
+}
+
+/// Ends of connections count as repeats if this is the same.
+fn disconnect_key(remote: Option<SocketAddr>, node: Option<NodeId>, reason: &str) -> String {
+    format!("{} {reason}", format_remote(remote, node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_nodes_are_not_logged_right_after_startup() {
+        let mut logger = EventLogger::new();
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        logger.log_missing_nodes(at(1), Vec::new(), false);
+        assert_eq!(
+            (logger.waiting_logged_at, logger.missing_nodes_deadline()),
+            (None, Some(at(3)))
+        );
+        logger.log_missing_nodes(at(3), Vec::new(), false);
+        assert_eq!(
+            (logger.waiting_logged_at, logger.missing_nodes_deadline()),
+            (Some(at(3)), Some(at(13)))
+        );
+    }
+
+    #[test]
+    fn alternating_wait_reasons_are_logged_once_each() {
+        let mut logger = EventLogger::new();
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        for second in 0..10 {
+            let reason = ["it refuses", "it is refused"][second as usize % 2].to_owned();
+            let id = NodeId::new(2).unwrap();
+            logger.log_missing_nodes(
+                at(second),
+                vec![MissingNode { id, address: String::new(), why: reason }],
+                false,
+            );
+        }
+        assert_eq!(logger.waiting_logged_at, Some(at(3)));
+    }
+
+    #[test]
+    fn rejected_connections_do_not_suppress_local_events() {
+        let mut logger = EventLogger::new();
+        for attempt in 0..1000 {
+            let reason = format!("refused, wrong_name: the cluster is called {attempt}");
+            logger.log_connection_rejected(Level::Warn, Time::ZERO, None, None, &reason);
+            let missing_node =
+                MissingNode { id: NodeId::new(2).unwrap(), address: String::new(), why: reason };
+            let now = Time::ZERO + Duration::from_millis(5 * attempt);
+            logger.log_missing_nodes(now, vec![missing_node], false);
+        }
+        assert_eq!(logger.limiter.allow(Time::ZERO, "no_spare", ""), Some(0));
+    }
+
+    #[test]
+    fn clock_step_and_its_correction_are_both_logged() {
+        let mut logger = EventLogger::new();
+        logger.log_clock_step(Time::ZERO, 3600.0);
+        logger.log_clock_step(Time::ZERO, -3600.0);
+        let later = Time::ZERO + REPEAT_INTERVAL;
+        let suppressed =
+            ["3600", "-3600"].map(|step| logger.limiter.allow(later, "clock_set", step));
+        assert_eq!(suppressed, [Some(0); 2]);
+    }
+}

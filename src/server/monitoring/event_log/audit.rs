@@ -1,0 +1,55 @@
+//! The log events of the audit trail: which client was refused, has changed users or members, or
+//! has read all data.
+
+use log::Level::Info;
+use log::kv::Value;
+use raft_model::{AuditActor, AuditRecord, Index, Time};
+use raft_ops::daemon::{log_audit_event, log_rejection};
+
+use super::{EventLogger, NODE};
+use crate::driver::{AuditedChange, ChangeSubject, DownloadKind};
+
+impl EventLogger {
+    pub(super) fn log_rejection(&self, record: &AuditRecord) {
+        log_rejection(NODE, &self.common_fields(), record);
+    }
+
+    pub(super) fn log_admin_change(&self, index: Index, change: &AuditedChange) {
+        let event = match change.subject {
+            ChangeSubject::Members => "members_changed",
+            ChangeSubject::Permissions => "permissions_changed",
+        };
+        let fields = [("change", change.description.as_str().into()), ("index", index.0.into())];
+        self.write_audit_event(event, &change.actor, &fields);
+    }
+
+    pub(super) fn log_download(&mut self, now: Time, actor: &AuditActor, download: DownloadKind) {
+        match download {
+            DownloadKind::Snapshot(index) => {
+                self.write_audit_event("snapshot_read", actor, &[("index", index.0.into())]);
+            }
+            DownloadKind::Log => self.write_audit_event("log_read", actor, &[]),
+            DownloadKind::Keys => self.log_key_read(now, "all_keys_read", actor),
+            DownloadKind::Changes => self.log_key_read(now, "all_keys_watched", actor),
+        }
+    }
+
+    /// A program may read all keys many times a second, so these events are limited in rate.
+    fn log_key_read(&mut self, now: Time, event: &'static str, actor: &AuditActor) {
+        // The port differs with each connection.
+        let host = actor.address.rsplit_once(':').map_or("", |(host, _)| host);
+        let limiter_key = format!("{} {host}", actor.user);
+        if let Some(suppressed) = self.key_read_limiter.allow(now, event, &limiter_key) {
+            self.write_audit_event(event, actor, &[("repeated", suppressed.into())]);
+        }
+    }
+
+    fn write_audit_event(&self, event: &str, actor: &AuditActor, fields: &[(&str, Value<'_>)]) {
+        log_audit_event(NODE, Info, event, actor, &[&self.common_fields(), fields].concat());
+    }
+
+    /// The details that every event has.
+    fn common_fields(&self) -> [(&str, Value<'_>); 2] {
+        [("term", self.term.0.into()), ("role", self.role.into())]
+    }
+}

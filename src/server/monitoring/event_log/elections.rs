@@ -1,0 +1,62 @@
+//! The log events that explain elections.
+
+use log::Level::{Info, Warn};
+use log::info;
+use raft_consensus::Event;
+use raft_model::{Member, Time};
+
+use super::{EventLogger, RAFT};
+
+impl EventLogger {
+    /// Logs an event of the core that says why a leader is lost, or who is elected.
+    pub(super) fn log_election_event(&mut self, now: Time, event: &Event) {
+        match event {
+            // This event has a term of its own, so it doesn't use `event!`, which writes the last
+            // one that was logged.
+            Event::VoteGranted { candidate, term } => {
+                let candidate = candidate.id.number();
+                info!(target: RAFT, term = term.0, role = self.role, candidate; "voted");
+            }
+            Event::VoteRejected { candidate, term, is_pre_vote, reason } => {
+                let candidate = candidate.id.number();
+                let requested_term = term.0;
+                let key = format!("{candidate} {requested_term} {is_pre_vote} {reason}");
+                let Some(suppressed) = self.limiter.allow(now, "vote_refused", &key) else {
+                    return;
+                };
+                event!(self, RAFT, Info, candidate = candidate, asked_term = requested_term,
+                    pre_vote = is_pre_vote, reason = reason, repeated = suppressed; "vote_refused");
+            }
+            Event::LeaderSilent { leader, since_last_contact, is_connected, reason } => {
+                event!(self, RAFT, Info, leader = leader.id.number(),
+                    seconds = since_last_contact.as_secs_f64(), connected = is_connected, reason = reason,
+                    election_timeout_seconds = self.election_timeout.as_secs_f64(); "leader_silent");
+            }
+            Event::PeerSilent { peer, since_last_contact, is_connected } => {
+                let peer = peer.id.number();
+                let route = self.stall_limiter.route(now, "peer_silent", &peer.to_string(), RAFT);
+                let Some((target, suppressed)) = route else { return };
+                event!(self, target, Info, peer = peer, seconds = since_last_contact.as_secs_f64(),
+                    connected = is_connected, repeated = suppressed; "peer_silent");
+            }
+            Event::QuorumLost { since_last_contact, silent_voters } => {
+                event!(self, RAFT, Warn, seconds = since_last_contact.as_secs_f64(), silent = format_node_ids(silent_voters);
+                    "quorum_lost");
+            }
+            Event::LeaderReady { term } => {
+                let heartbeat_seconds = self.heartbeat_interval.as_secs_f64();
+                info!(target: RAFT, term = term.0, role = self.role, heartbeat_seconds; "leader_ready");
+            }
+            Event::LeadershipTransfer { to, status, reason } => {
+                let to = to.id.number();
+                event!(self, RAFT, Info, to = to, what = status, reason = reason; "transfer");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The numbers of these members: `2, 3`.
+fn format_node_ids(members: &[Member]) -> String {
+    members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ")
+}

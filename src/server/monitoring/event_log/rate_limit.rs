@@ -1,0 +1,148 @@
+//! Limits the rate of events that repeat.
+//!
+//! An event has two destinations: the *log*, which people read, and the *record*, from which
+//! `raft-ctl explain` works. A repeat stays out of the log, but may still be recorded.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_model::Time;
+use raft_ops::daemon::RECORDER_TARGET;
+
+/// An event that repeats is logged at most once in this time.
+pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The most different events whose last time is remembered.
+const MAX_SERIES: usize = 256;
+
+/// The most events of a series that are recorded although they aren't logged. Without a limit, a
+/// trouble that lasts would push all earlier events out of the record.
+const MAX_RECORDED: u32 = 64;
+
+/// When events were last logged, and how many were suppressed since.
+#[derive(Debug, Default)]
+pub(super) struct EventRateLimiter {
+    series: BTreeMap<(&'static str, String), EventSeries>,
+}
+
+/// Events with the same name and key.
+#[derive(Debug)]
+struct EventSeries {
+    logged_at: Time,
+    /// How many weren't logged since then.
+    suppressed: u64,
+    /// How many were only recorded since the series last paused.
+    recorded: u32,
+    /// When the last one happened, whether it was logged or not.
+    last_seen_at: Time,
+}
+
+impl EventRateLimiter {
+    /// Decides whether an event may be logged now. If so, returns how many of its series were
+    /// suppressed before it. `key` tells the series of one event apart.
+    pub(super) fn allow(&mut self, now: Time, event: &'static str, key: &str) -> Option<u64> {
+        let key = (event, key.to_owned());
+        if let Some(series) = self.series.get_mut(&key) {
+            return series.allow(now);
+        }
+        if self.series.len() >= MAX_SERIES {
+            self.series.retain(|_, series| series.was_logged_recently(now));
+        }
+        if self.series.len() >= MAX_SERIES {
+            return None;
+        }
+        self.series.insert(
+            key,
+            EventSeries { logged_at: now, suppressed: 0, recorded: 0, last_seen_at: now },
+        );
+        Some(0)
+    }
+
+    /// Like [`EventRateLimiter::allow`], for an event whose repeats `raft-ctl explain` needs, too. Also
+    /// returns the target to write it with: `log_target`, or [`RECORDER_TARGET`] if it is only recorded.
+    pub(super) fn route(
+        &mut self,
+        now: Time,
+        event: &'static str,
+        key: &str,
+        log_target: &'static str,
+    ) -> Option<(&'static str, u64)> {
+        if let Some(suppressed) = self.allow(now, event, key) {
+            return Some((log_target, suppressed));
+        }
+        let series = self.series.get_mut(&(event, key.to_owned()))?;
+        series.recorded = series.recorded.saturating_add(1);
+        (series.recorded <= MAX_RECORDED).then_some((RECORDER_TARGET, 0))
+    }
+
+    /// Lets each series record [`MAX_RECORDED`] further repeats.
+    pub(super) fn reset_recorded_counts(&mut self) {
+        for series in self.series.values_mut() {
+            series.recorded = 0;
+        }
+    }
+}
+
+impl EventSeries {
+    fn was_logged_recently(&self, now: Time) -> bool {
+        now < self.logged_at + REPEAT_INTERVAL
+    }
+
+    /// See [`EventRateLimiter::allow`].
+    fn allow(&mut self, now: Time) -> Option<u64> {
+        let was_idle = self.last_seen_at + REPEAT_INTERVAL <= now;
+        if was_idle {
+            self.recorded = 0;
+        }
+        self.last_seen_at = now;
+        if self.was_logged_recently(now) {
+            self.suppressed += 1;
+            return None;
+        }
+        self.logged_at = now;
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Time {
+        Time::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn repeated_event_is_counted_and_logged_again_after_interval() {
+        let mut limiter = EventRateLimiter::default();
+        assert_eq!(limiter.allow(at(0), "dropped", "a"), Some(0));
+        assert_eq!(limiter.allow(at(1), "dropped", "a"), None);
+        assert_eq!(limiter.allow(at(2), "dropped", "b"), Some(0));
+        assert_eq!(limiter.allow(at(9), "dropped", "a"), None);
+        assert_eq!(limiter.allow(at(11), "dropped", "a"), Some(2));
+    }
+
+    #[test]
+    fn number_of_series_is_bounded() {
+        let mut limiter = EventRateLimiter::default();
+        let written = (0..1000).filter(|number| {
+            limiter.route(Time::ZERO, "clock_set", &number.to_string(), "log").is_some()
+        });
+        assert_eq!(written.count(), MAX_SERIES);
+    }
+
+    #[test]
+    fn suppressed_events_are_recorded_up_to_per_series_limit() {
+        let mut limiter = EventRateLimiter::default();
+        let count_recorded = |limiter: &mut EventRateLimiter, seconds: std::ops::Range<u64>| {
+            let targets =
+                seconds.filter_map(|second| limiter.route(at(second), "was_away", "", "log"));
+            targets.filter(|(target, _)| *target == RECORDER_TARGET).count()
+        };
+        assert_eq!(count_recorded(&mut limiter, 0..1000), MAX_RECORDED as usize);
+        assert_eq!(limiter.route(at(1000), "was_away", "", "log"), Some(("log", 9)));
+        limiter.reset_recorded_counts();
+        assert_eq!(count_recorded(&mut limiter, 1001..2000), MAX_RECORDED as usize);
+        assert_eq!(count_recorded(&mut limiter, 2010..2013), 2, "a pause has ended the series");
+    }
+}

@@ -1,0 +1,115 @@
+//! One connection: a request, its response, and the end.
+
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::time::Duration;
+
+use mio::net::TcpStream;
+use raft_model::Time;
+
+use super::request::{HttpEndpoint, HttpResponse, MAX_HEAD_BYTES, is_head_request, parse_request};
+
+/// How long a connection may take from its beginning to its end.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most bytes that are read and discarded after the response.
+const MAX_DISCARDED_BYTES: usize = 64 << 10;
+
+/// A connection with its only request.
+#[derive(Debug)]
+pub(super) struct HttpConnection {
+    pub(super) stream: TcpStream,
+    /// When the connection is closed, however far it is.
+    pub(super) deadline: Time,
+    /// Whether the socket may have data, or take some.
+    pub(super) is_ready: bool,
+    state: HttpConnectionState,
+}
+
+#[derive(Debug)]
+enum HttpConnectionState {
+    /// This has arrived of the request's head.
+    Reading(Vec<u8>),
+    /// This is left of the response.
+    Writing { response: Vec<u8>, sent: usize },
+    /// The response was sent. The other side may still send something. Closing the socket before
+    /// that is read would reset the connection, and the response might be lost.
+    Draining { discarded: usize },
+}
+
+impl HttpConnection {
+    /// A connection that was accepted at `now`. Its request may have arrived already.
+    pub(super) fn new(stream: TcpStream, now: Time) -> HttpConnection {
+        let state = HttpConnectionState::Reading(Vec::new());
+        HttpConnection { stream, deadline: now + CONNECTION_TIMEOUT, is_ready: true, state }
+    }
+
+    /// The same connection, whose time begins again at `now`.
+    pub(super) fn with_new_deadline(self, now: Time) -> HttpConnection {
+        HttpConnection { deadline: now + CONNECTION_TIMEOUT, is_ready: true, ..self }
+    }
+
+    /// Reads and writes until the socket would block or the connection ends. `respond` is called once at most.
+    pub(super) fn advance(
+        &mut self,
+        respond: impl FnOnce(HttpEndpoint) -> HttpResponse,
+    ) -> io::Result<()> {
+        if let HttpConnectionState::Reading(head) = &mut self.state {
+            let response = match read_head(&mut self.stream, head)? {
+                Ok(endpoint) => respond(endpoint),
+                Err(error_response) => error_response,
+            };
+            let response = response.encode(is_head_request(head));
+            self.state = HttpConnectionState::Writing { response, sent: 0 };
+        }
+        if let HttpConnectionState::Writing { response, sent } = &mut self.state {
+            while *sent < response.len() {
+                match retry_on_interrupt(|| self.stream.write(&response[*sent..]))? {
+                    0 => return Err(io::ErrorKind::WriteZero.into()),
+                    count => *sent += count,
+                }
+            }
+            self.stream.shutdown(Shutdown::Write)?;
+            self.state = HttpConnectionState::Draining { discarded: 0 };
+        }
+        let mut scratch = [0; 4096];
+        while let HttpConnectionState::Draining { discarded } = &mut self.state {
+            match retry_on_interrupt(|| self.stream.read(&mut scratch))? {
+                0 => break,
+                count => *discarded += count,
+            }
+            if *discarded > MAX_DISCARDED_BYTES {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads until the head is complete. Returns the page that it asks for, or its refusal.
+fn read_head(
+    stream: &mut TcpStream,
+    head: &mut Vec<u8>,
+) -> io::Result<Result<HttpEndpoint, HttpResponse>> {
+    let mut scratch = [0; 1024];
+    loop {
+        let max_len = scratch.len().min(MAX_HEAD_BYTES - head.len());
+        match retry_on_interrupt(|| stream.read(&mut scratch[..max_len]))? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => head.extend_from_slice(&scratch[..count]),
+        }
+        if let Some(parsed) = parse_request(head) {
+            return Ok(parsed);
+        }
+    }
+}
+
+/// Repeats an operation that a signal has interrupted.
+fn retry_on_interrupt(mut operation: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+    loop {
+        match operation() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The pages: whether the node works, whether it can serve clients, and its metrics.
+
+use std::fmt::Write;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use raft_ops::metrics::{
+    ARCHIVE_AGE, CERTIFICATE_EXPIRY, Histogram, Labels, Metric, MetricValue, NODE_METRICS,
+    NodeObservation, PROBLEM, Sample, UP, VERSION, problem_samples,
+};
+use raft_storage::Quarantine;
+use raft_wire::StatusReply;
+
+use super::request::{HttpEndpoint, HttpResponse, StatusCode};
+use super::{etcd, process};
+use crate::driver::{Metrics, PeerMetrics};
+
+/// The text format of Prometheus.
+const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+pub(super) const LEADER_CHANGES: Metric =
+    Metric::new("raft_leader_changes_total", "Leaders that the node has found since its start.");
+pub(super) const PENDING_WRITES: Metric =
+    Metric::new("raft_pending_writes", "Writes whose outcome isn't known yet.");
+const NEEDED_MEMORY: Metric =
+    Metric::new("raft_memory_needed_bytes", "About how much memory the node needs for its data.");
+const MAX_MEMORY: Metric = Metric::new(
+    "raft_memory_limit_bytes",
+    "How much memory the node may need before the leader refuses more data.",
+);
+pub(super) const FAILED_WRITES: Metric = Metric::new(
+    "raft_failed_writes_total",
+    "Writes that timed out, or whose leader was lost before they were committed.",
+);
+const DENIED_REQUESTS: Metric = Metric::new(
+    "raft_denied_requests_total",
+    "Requests that were refused for lack of a permission.",
+);
+const FAILED_LOGINS: Metric = Metric::new(
+    "raft_failed_logins_total",
+    "Tokens, passwords and certificates that were refused.",
+);
+const ADMIN_CHANGES: Metric = Metric::new(
+    "raft_admin_changes_total",
+    "Changes of users and roles, or of members, that the node has written for clients.",
+);
+const AUTO_JOIN_TIMESTAMP: Metric = Metric::new(
+    "raft_auto_join_timestamp_seconds",
+    "When the node has formed or joined its cluster by AutoJoin, if it started with an empty directory.",
+);
+const QUARANTINED_DIRECTORIES: Metric = Metric::new(
+    "raft_set_aside_folders",
+    "Folders in set-aside/: superseded directories, and entries that the cluster has lost.",
+);
+const MAX_FEATURE_LEVEL: Metric = Metric::new(
+    "raft_max_feature_level",
+    "The node's MaxFeatureLevel, if that keeps the cluster below the level of its version.",
+);
+pub(super) const UNSENT_MESSAGES: Metric = Metric::new(
+    "raft_unsent_messages_total",
+    "Messages to another node that weren't sent, because it wasn't connected.",
+);
+pub(super) const SYNC_DURATION: Metric = Metric::new(
+    "raft_sync_duration_seconds",
+    "The time that a write of the log and its sync take.",
+);
+const COMMIT_DURATION: Metric = Metric::new(
+    "raft_commit_duration_seconds",
+    "The time from a client's write until a majority has stored it. Only on the leader.",
+);
+const REQUEST_DURATION: Metric = Metric::new(
+    "raft_request_duration_seconds",
+    "The time until a client's read or write is answered, without refused requests.",
+);
+const ROUND_TRIP_TIME: Metric = Metric::new(
+    "raft_heartbeat_round_trip_seconds",
+    "The round trip of a heartbeat to another node. Only on the leader.",
+);
+
+/// A node as its pages show it.
+#[derive(Debug)]
+pub(crate) struct MonitoringView<'a> {
+    pub(crate) status: StatusReply,
+    /// How many committed entries it lacks, and the log time that they span.
+    pub(crate) lag: (u64, Duration),
+    pub(crate) pending_writes: usize,
+    /// How much memory it needs for its data. `None` while it is in no cluster.
+    pub(crate) needed_memory: Option<u64>,
+    /// How much memory it may take.
+    pub(crate) max_memory: Option<u64>,
+    /// `None` while the node is in no cluster.
+    pub(crate) metrics: Option<Metrics>,
+    /// When its certificate or one of its CAs ends, if it has one.
+    pub(crate) certificate_expiry: Option<SystemTime>,
+    pub(crate) auto_join_record: Option<AutoJoinRecord>,
+    pub(crate) archive_age: Option<Duration>,
+    pub(crate) quarantines: &'a [Quarantine],
+    pub(crate) max_feature_level: Option<u32>,
+    /// The lines that an embedding program adds.
+    pub(crate) custom_metrics: String,
+}
+
+/// How a node that started with an empty directory has entered its cluster by `AutoJoin`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AutoJoinRecord {
+    /// `formed` or `joined`.
+    pub(crate) kind: &'static str,
+    pub(crate) time: SystemTime,
+}
+
+/// Answers a request before the node has an event loop. `progress` says what the node does.
+pub(crate) fn respond_during_startup(endpoint: HttpEndpoint, progress: &str) -> HttpResponse {
+    match endpoint {
+        HttpEndpoint::Liveness => liveness_response(Some(progress)),
+        HttpEndpoint::Readiness | HttpEndpoint::Metrics | HttpEndpoint::EtcdMetrics => {
+            not_ready_response(&format!("the node {progress}"))
+        }
+    }
+}
+
+fn liveness_response(progress: Option<&str>) -> HttpResponse {
+    let progress = progress.map_or_else(String::new, |progress| format!(", and {progress}"));
+    HttpResponse::plain_text(StatusCode::Ok, &format!("the node works{progress}"))
+}
+
+fn not_ready_response(reason: &str) -> HttpResponse {
+    HttpResponse::plain_text(StatusCode::Unavailable, &format!("not ready: {reason}"))
+}
+
+/// Answers a request. `progress` says how far the node's start is, until that is complete. `not_ready_reason` says why
+/// the node can't serve clients, if it can't.
+pub(crate) fn respond<'a>(
+    endpoint: HttpEndpoint,
+    progress: Option<&str>,
+    not_ready_reason: impl FnOnce() -> Option<String>,
+    view: impl FnOnce() -> MonitoringView<'a>,
+) -> HttpResponse {
+    let metrics_response =
+        |body| HttpResponse { status: StatusCode::Ok, content_type: METRICS_CONTENT_TYPE, body };
+    match endpoint {
+        // An event loop that stands still doesn't answer.
+        HttpEndpoint::Liveness => liveness_response(progress),
+        HttpEndpoint::Readiness => match not_ready_reason() {
+            None => HttpResponse::plain_text(StatusCode::Ok, "the node can serve clients"),
+            Some(reason) => not_ready_response(&reason),
+        },
+        HttpEndpoint::Metrics => metrics_response(metrics_page(&view())),
+        HttpEndpoint::EtcdMetrics => metrics_response(etcd::metrics_page(&view())),
+    }
+}
+
+/// The metrics by the names that `raft-ctl metrics` uses, and those that only the node knows. A
+/// metric without a value is described too, so the page of a member names all.
+pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
+    let mut page = String::with_capacity(16 << 10);
+    let status = &view.status;
+    let labels = Labels::default().with("node", status.node.id);
+    write_metric(&mut page, UP, [UP.sample(labels.clone(), MetricValue::Integer(1))]);
+    let observed = NodeObservation { status, lag: view.lag, round_trip: None };
+    for family in NODE_METRICS {
+        let value = (family.value)(&observed);
+        write_metric(
+            &mut page,
+            family.metric,
+            value.map(|value| family.metric.sample(labels.clone(), value)),
+        );
+    }
+    let expiry = view
+        .certificate_expiry
+        .map(|expiry| CERTIFICATE_EXPIRY.sample(labels.clone(), unix_timestamp(expiry)));
+    write_metric(&mut page, CERTIFICATE_EXPIRY, expiry);
+    let sample = |AutoJoinRecord { kind, time }| {
+        AUTO_JOIN_TIMESTAMP.sample(labels.with("kind", kind), unix_timestamp(time))
+    };
+    write_metric(&mut page, AUTO_JOIN_TIMESTAMP, view.auto_join_record.map(sample));
+    let age =
+        view.archive_age.map(|age| ARCHIVE_AGE.sample(labels.clone(), MetricValue::Duration(age)));
+    write_metric(&mut page, ARCHIVE_AGE, age);
+    let max_level = view.max_feature_level.map(|level| MetricValue::Integer(level.into()));
+    write_metric(
+        &mut page,
+        MAX_FEATURE_LEVEL,
+        max_level.map(|level| MAX_FEATURE_LEVEL.sample(labels.clone(), level)),
+    );
+    write_metric(&mut page, QUARANTINED_DIRECTORIES, quarantine_samples(view.quarantines, &labels));
+    let version = labels.with("version", &status.version);
+    write_metric(&mut page, VERSION, [VERSION.sample(version, MetricValue::Integer(1))]);
+    let reasons = status.reasons.iter().map(|reason| (reason.code.clone(), reason.node));
+    write_metric(&mut page, PROBLEM, problem_samples(reasons));
+    for (metric, value) in process::metrics() {
+        write_metric(&mut page, metric, value.map(|value| metric.sample(labels.clone(), value)));
+    }
+    for (metric, bytes) in [(NEEDED_MEMORY, view.needed_memory), (MAX_MEMORY, view.max_memory)] {
+        write_metric(
+            &mut page,
+            metric,
+            bytes.map(|bytes| metric.sample(labels.clone(), MetricValue::Integer(bytes))),
+        );
+    }
+    let pending = MetricValue::Integer(view.pending_writes as u64);
+    write_metric(&mut page, PENDING_WRITES, [PENDING_WRITES.sample(labels.clone(), pending)]);
+    if let Some(metrics) = &view.metrics {
+        write_driver_metrics(&mut page, metrics, &labels);
+    }
+    page + &view.custom_metrics
+}
+
+fn quarantine_samples(quarantines: &[Quarantine], labels: &Labels) -> [Sample; 2] {
+    let entries_count = quarantines
+        .iter()
+        .filter(|quarantine| matches!(quarantine, Quarantine::Entries(_)))
+        .count();
+    let counts = [("directory", quarantines.len() - entries_count), ("entries", entries_count)];
+    counts.map(|(kind, count)| {
+        QUARANTINED_DIRECTORIES
+            .sample(labels.with("kind", kind), MetricValue::Integer(count as u64))
+    })
+}
+
+/// The seconds since 1970.
+fn unix_timestamp(time: SystemTime) -> MetricValue {
+    MetricValue::Integer(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
+}
+
+/// What the node has counted and measured.
+fn write_driver_metrics(page: &mut String, metrics: &Metrics, labels: &Labels) {
+    for (metric, count) in
+        [(LEADER_CHANGES, metrics.leader_changes), (FAILED_WRITES, metrics.failed_writes)]
+    {
+        write_metric(page, metric, [metric.sample(labels.clone(), MetricValue::Integer(count))]);
+    }
+    let local = &metrics.local_rejections;
+    let reported = &metrics.gate_rejections;
+    let changes = [metrics.permission_changes, metrics.membership_changes];
+    for (metric, label, values, counts) in [
+        (DENIED_REQUESTS, "at", ["node", "gate"], [local.requests, reported.requests]),
+        (FAILED_LOGINS, "at", ["node", "gate"], [local.logins, reported.logins]),
+        (ADMIN_CHANGES, "kind", ["permissions", "members"], changes),
+    ] {
+        let sample =
+            |(value, count)| metric.sample(labels.with(label, value), MetricValue::Integer(count));
+        write_metric(page, metric, values.into_iter().zip(counts).map(sample));
+    }
+    let unsent = |(to, peer): (&_, &PeerMetrics)| {
+        UNSENT_MESSAGES.sample(labels.with("to", to), MetricValue::Integer(peer.dropped_messages))
+    };
+    write_metric(page, UNSENT_MESSAGES, metrics.peers.iter().map(unsent));
+    write_histograms(page, SYNC_DURATION, [(labels.clone(), &metrics.sync_latency)]);
+    write_histograms(page, COMMIT_DURATION, [(labels.clone(), &metrics.commit_latency)]);
+    let requests = [("read", &metrics.read_latency), ("write", &metrics.write_latency)];
+    write_histograms(
+        page,
+        REQUEST_DURATION,
+        requests.map(|(kind, histogram)| (labels.with("kind", kind), histogram)),
+    );
+    let round_trips =
+        metrics.peers.iter().map(|(to, peer)| (labels.with("to", to), &peer.round_trips));
+    write_histograms(page, ROUND_TRIP_TIME, round_trips);
+}
+
+/// Appends a metric and its samples.
+pub(super) fn write_metric(
+    page: &mut String,
+    metric: Metric,
+    samples: impl IntoIterator<Item = Sample>,
+) {
+    writeln!(page, "{metric}").expect("a string takes any text");
+    for sample in samples {
+        writeln!(page, "{sample}").expect("a string takes any text");
+    }
+}
+
+/// Appends a metric that consists of histograms.
+pub(super) fn write_histograms<'a>(
+    page: &mut String,
+    metric: Metric,
+    histograms: impl IntoIterator<Item = (Labels, &'a Histogram)>,
+) {
+    Histogram::write_header(metric, page);
+    for (labels, histogram) in histograms {
+        histogram.write_samples(metric, &labels, page);
+    }
+}

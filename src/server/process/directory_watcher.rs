@@ -1,0 +1,80 @@
+//! Stops a node whose data directory was deleted or replaced, and tells it what is set aside there.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use raft_storage::{DeletionMonitor, Quarantine, RealDisk};
+
+use super::misplaced_data::holds_data;
+use crate::advice::format_with_advice;
+use crate::exit::ExitReason;
+
+/// How often the directory is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A thread that checks the directory, since the event loop never waits for a disk.
+pub(super) struct DirectoryWatcher {
+    status_rx: Receiver<DirectoryStatus>,
+    /// The thread exits when this is dropped.
+    _stop_tx: Sender<()>,
+}
+
+enum DirectoryStatus {
+    Present(Vec<Quarantine>),
+    /// `is_replaced` if another data directory has taken its place, as when a volume is mounted late.
+    Missing {
+        path: PathBuf,
+        is_replaced: bool,
+    },
+}
+
+impl DirectoryWatcher {
+    pub(super) fn start(directory: &Path) -> Result<DirectoryWatcher, ExitReason> {
+        let mut presence = DeletionMonitor::new(directory)
+            .map_err(|error| ExitReason::Disk(format_with_advice(&error)))?;
+        let (status_tx, status_rx) = channel();
+        let (stop_tx, stop_rx) = channel();
+        let directory = directory.to_owned();
+        let mut check = move || {
+            let status = match presence.find_missing() {
+                Some(path) => {
+                    Ok(DirectoryStatus::Missing { path, is_replaced: holds_data(&directory) })
+                }
+                None => Quarantine::list(&RealDisk, &directory).map(DirectoryStatus::Present),
+            };
+            // The next write reports a disk that has failed, and sending fails only if the node has stopped.
+            let _ = status.map(|status| status_tx.send(status));
+        };
+        check();
+        let watch = move || {
+            while stop_rx.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                check();
+            }
+        };
+        let spawned = thread::Builder::new().name("raft-directory".to_owned()).spawn(watch);
+        spawned.map_err(|error| ExitReason::System { resource: "a thread", error })?;
+        Ok(DirectoryWatcher { status_rx, _stop_tx: stop_tx })
+    }
+
+    /// Returns the folders that are set aside, if they were listed again. Fails once a file is missing. systemd doesn't
+    /// restart a refused node: with empty directories, nodes would form a new cluster.
+    pub(super) fn check(&self, auto_join: bool) -> Result<Option<Vec<Quarantine>>, ExitReason> {
+        let path = match self.status_rx.try_recv() {
+            Err(_) => return Ok(None),
+            Ok(DirectoryStatus::Present(quarantines)) => return Ok(Some(quarantines)),
+            Ok(DirectoryStatus::Missing { path, is_replaced: true }) if auto_join => {
+                return Err(ExitReason::DirectoryReplaced(path.display().to_string()));
+            }
+            Ok(DirectoryStatus::Missing { path, .. }) => path,
+        };
+        Err(ExitReason::Rejected(format!(
+            "{} was deleted, moved or replaced while the node ran, so a restart wouldn't find what \
+             it acknowledges. If the directory was only moved, move it back and start the node. \
+             Otherwise start it with an empty directory and --join, and run `raft-ctl members \
+             replace`",
+            path.display()
+        )))
+    }
+}

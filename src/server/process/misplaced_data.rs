@@ -1,0 +1,120 @@
+//! Looks for a node's data in the directories next to its own.
+//!
+//! A data directory is named after the node's number. If a generated raft.ini gives the host
+//! another number than before, the node starts with an empty directory, and the others refuse it as
+//! a node that has lost its data.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use raft_model::NodeId;
+use raft_ops::config::{Config, NodeConfig, StorageClass};
+use raft_storage::{Inspector, RealDisk, StorageError};
+
+use super::startup::StartOptions;
+use crate::bootstrap::BootstrapMode;
+use crate::exit::ExitReason;
+use crate::monitoring::event_log::EventLogger;
+
+/// How many entries of the parent directory are searched at most. One with more than this is hardly
+/// meant for data directories.
+const MAX_ENTRIES: usize = 1000;
+
+/// Whether `directory` holds a node's data. If it can't be read, the answer is yes.
+#[must_use]
+pub fn holds_data(directory: &Path) -> bool {
+    let opened = Inspector::open(RealDisk, directory);
+    !matches!(opened, Err(StorageError::NoDirectory { .. }))
+}
+
+/// A search for the data of a node whose directory is empty.
+pub(super) struct MisplacedDataSearch {
+    config: Config,
+    node: NodeConfig,
+}
+
+impl MisplacedDataSearch {
+    /// Returns `None` if the directory is meant to be empty: the node joins a cluster, restores
+    /// one, or keeps its data in memory.
+    pub(super) fn new(options: &StartOptions) -> Option<MisplacedDataSearch> {
+        let node = options.config.node_by_id(options.local_id)?.clone();
+        let is_persistent = options.config.cluster.storage_class == StorageClass::File;
+        let may_have_data = !matches!(options.bootstrap_mode, BootstrapMode::Join(_))
+            && options.restore_path.is_none();
+        (is_persistent && may_have_data)
+            .then(|| MisplacedDataSearch { config: options.config.clone(), node })
+    }
+
+    /// Warns before the start if the data that was found isn't where another node of this host
+    /// keeps its own. Without the warning, a whole cluster might form again without its data, and
+    /// nobody would notice.
+    pub(super) fn warn_if_found(&self) {
+        if let Some(candidate) = self.find(|candidate| !self.belongs_to_colocated_node(candidate)) {
+            EventLogger::new().error("data_elsewhere", &self.describe(&candidate));
+        }
+    }
+
+    /// Adds to a refusal where the node's data may be.
+    pub(super) fn annotate_exit(&self, exit: ExitReason) -> ExitReason {
+        // After any other exit the disk isn't searched, because it may be stalled.
+        let ExitReason::Rejected(text) = exit else { return exit };
+        ExitReason::Rejected(match self.find(|_| true) {
+            Some(candidate) => format!("{text}. But {}", self.describe(&candidate)),
+            None => text,
+        })
+    }
+
+    fn find(&self, predicate: impl Fn(&CandidateDirectory) -> bool) -> Option<CandidateDirectory> {
+        let data_directory = self.config.data_directory(&self.node);
+        if unused_directory_owner(&data_directory).is_some() {
+            return None;
+        }
+        let parent = data_directory.parent().filter(|parent| *parent != Path::new(""));
+        let entries = fs::read_dir(parent.unwrap_or(Path::new("."))).ok()?;
+        let directories = entries.take(MAX_ENTRIES).filter_map(|entry| Some(entry.ok()?.path()));
+        let candidate = directories.filter_map(|directory| {
+            let owner = unused_directory_owner(&directory)?;
+            Some(CandidateDirectory { directory, owner })
+        });
+        // A directory with this node's own number is the likeliest.
+        candidate.filter(predicate).min_by_key(|candidate| {
+            (candidate.owner != self.node.id, candidate.owner, candidate.directory.clone())
+        })
+    }
+
+    /// Whether the data is where another node of this host keeps it.
+    fn belongs_to_colocated_node(&self, candidate: &CandidateDirectory) -> bool {
+        let Some(other) = self.config.node_by_id(candidate.owner) else { return false };
+        let directory = self.config.data_directory(other);
+        other.host == self.node.host && directory.file_name() == candidate.directory.file_name()
+    }
+
+    /// Says what was found, and what to do if it is this node's data.
+    fn describe(&self, CandidateDirectory { directory, owner }: &CandidateDirectory) -> String {
+        let (directory, local_id, label) = (directory.display(), self.node.id, &self.node.label);
+        if *owner == local_id {
+            return format!(
+                "{directory} holds data of node {local_id}: if it is the latest, stop the node \
+                 and set DataDirectory to that path"
+            );
+        }
+        format!(
+            "{directory} holds the data of node {owner}, and no process uses it. If this host was \
+             node {owner}, raft.ini now gives it another number (Node{local_id} = {label}): correct \
+             [Nodes], and the node continues with its data"
+        )
+    }
+}
+
+/// A data directory of a node in a cluster, which no process uses.
+struct CandidateDirectory {
+    directory: PathBuf,
+    owner: NodeId,
+}
+
+/// The node whose log is in `directory`, if it is in a cluster and no process uses the directory.
+fn unused_directory_owner(directory: &Path) -> Option<NodeId> {
+    let inspector = Inspector::open(RealDisk, directory).ok()?;
+    let identity = inspector.metadata().ok()?.identity;
+    (!inspector.is_live() && identity.cluster.is_some()).then_some(identity.node)
+}

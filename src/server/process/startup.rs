@@ -1,0 +1,498 @@
+//! Starting a node.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mio::net::TcpListener;
+use raft_model::log_target;
+use raft_model::{NodeId, Time};
+use raft_ops::config::{self, Address, Config, LoadedConfig, NodeConfig, Overrides, StorageClass};
+use raft_ops::daemon::{self, EventRecorder, ServiceManager};
+use raft_storage::{EVENT_FILES, RealDisk, StorageDirectory, exit_on_sigbus};
+use socket2::Socket;
+
+use super::banner::{StartupBanner, durability_warnings};
+use super::certificates::{self, CertificateWatcher};
+use super::directory_watcher::DirectoryWatcher;
+use super::event_loop::{self, EventLoop, ReloadState};
+use super::fd_limit;
+use super::misplaced_data::MisplacedDataSearch;
+use super::signals::Signals;
+use super::startup_monitor::{StartupActivity, run_monitored};
+use crate::bootstrap::BootstrapMode;
+use crate::connections::sockets::{self, BindError, RESOLVE_TIMEOUT};
+use crate::data::directory::{
+    DataDirectory, OpenedDirectory, absolute_data_path, open, open_options,
+};
+use crate::data::new_epoch;
+use crate::data::repair::StartupRepair;
+use crate::driver::{MachineType, entries_to_replay};
+use crate::exit::ExitReason;
+use crate::memory;
+use crate::monitoring::http::HttpServer;
+use crate::shell::Server;
+
+/// What a node needs to start.
+pub struct StartOptions {
+    pub machine_type: MachineType,
+    /// The checked configuration.
+    pub config: Config,
+    /// The settings of encrypted connections.
+    pub tls: config::TlsConfig,
+    /// The node of the configuration that this process runs.
+    pub local_id: NodeId,
+    /// The address at which it answers HTTP, if it does.
+    pub http_address: Option<Address>,
+    /// The most memory that it may take, in bytes, if the configuration gives it.
+    pub max_memory: Option<u64>,
+    /// How long Lua may compute for the scripts of a call.
+    pub max_script_time: Duration,
+    /// Whether empty nodes become members without an operator.
+    pub auto_join: bool,
+    /// Whether it may form a cluster if it is empty.
+    pub can_bootstrap: bool,
+    /// The feature level at which it holds the cluster, if it does.
+    pub max_feature_level: Option<u32>,
+    /// When it misses the continuous backup.
+    pub max_archive_age: config::MaxArchiveAge,
+    /// Its priority as a leader.
+    pub priority: u16,
+    /// How many nodes, with this one, share the memory of the machine if no limit is given.
+    pub nodes_on_host: u64,
+    /// The file of the configuration. It is read again after SIGHUP.
+    pub config_path: PathBuf,
+    /// The settings that override the file, also when it is read again.
+    pub overrides: Overrides,
+    /// What the node does if its data directory is empty.
+    pub bootstrap_mode: BootstrapMode,
+    /// The snapshot file that a new cluster is to begin with.
+    pub restore_path: Option<PathBuf>,
+    /// Whether the node exits if its log is damaged, although other nodes could repair it.
+    pub no_repair: bool,
+    /// Whether all clients may do everything, whatever the cluster's permissions are.
+    pub ignore_permissions: bool,
+    /// Whether standard error is a terminal. Then the node says there that it is shutting down.
+    pub is_terminal: bool,
+    /// Keeps the node's events, also in its data directory.
+    pub recorder: EventRecorder,
+    /// Called once, when the data directory is open and the address is bound.
+    pub on_started: Box<dyn FnOnce(&StartupBanner)>,
+}
+
+impl StartOptions {
+    /// Node `local_id` of the configuration that was loaded from `config_path` with these overrides, as
+    /// `raft` starts it without further flags.
+    #[must_use]
+    pub fn new(
+        machine_type: MachineType,
+        loaded: LoadedConfig,
+        local_id: NodeId,
+        config_path: PathBuf,
+        overrides: Overrides,
+    ) -> StartOptions {
+        StartOptions {
+            machine_type,
+            tls: loaded.tls().clone(),
+            http_address: loaded.http(local_id).cloned(),
+            max_memory: loaded.max_memory(),
+            max_script_time: loaded.max_script_time(),
+            auto_join: loaded.auto_join,
+            can_bootstrap: loaded.form_cluster,
+            max_feature_level: loaded.max_feature_level,
+            max_archive_age: loaded.max_archive_age,
+            priority: loaded.priority(local_id),
+            config: loaded.config,
+            local_id,
+            nodes_on_host: 1,
+            config_path,
+            overrides,
+            bootstrap_mode: BootstrapMode::AllNodes,
+            restore_path: None,
+            no_repair: false,
+            ignore_permissions: false,
+            is_terminal: false,
+            recorder: EventRecorder::default(),
+            on_started: Box::new(|_| ()),
+        }
+    }
+}
+
+/// The node with this number or label. The error lists those that there are.
+pub fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a NodeConfig, String> {
+    config.node(name).ok_or_else(|| {
+        let nodes: Vec<String> =
+            config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
+        format!("there is no node {name:?}; the nodes are {}", nodes.join(", "))
+    })
+}
+
+/// Why `--form` needs a random cluster id: two quorums may form at the same time, and only their
+/// ids distinguish them.
+const FORM_WITH_CLUSTER_ID_ERROR: &str = "--form doesn't work with a fixed ClusterId: nothing was \
+                                          started. Remove ClusterId from raft.ini, or start \
+                                          without --form and let the cluster form when all nodes \
+                                          are up";
+
+/// With `AutoJoin`, the same command line runs after each loss of a directory.
+const FORM_WITH_AUTO_JOIN_ERROR: &str = "--form doesn't work with AutoJoin, because a majority \
+                                         that has lost its data would form a second cluster: \
+                                         nothing was started. Start without --form, and let the \
+                                         cluster form when all nodes are up";
+
+/// Runs the node until it stops, and returns the reason.
+///
+/// The caller should then end the process with [`ExitReason::code`] soon: a thread may still be waiting
+/// for a stalled disk.
+#[must_use]
+pub fn run(options: StartOptions) -> ExitReason {
+    match Signals::install() {
+        Ok(signals) => run_with_signals(options, signals),
+        Err(exit) => exit,
+    }
+}
+
+/// Runs the node like [`run`], with signals that were kept since before the configuration was read.
+#[must_use]
+pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
+    let is_persistent = options.config.cluster.storage_class == StorageClass::File;
+    let node = options.config.node_by_id(options.local_id).filter(|_| is_persistent);
+    let directory = node.map(|node| absolute_data_path(&options.config, node));
+    let is_relative = node.is_some_and(|node| options.config.data_directory(node).is_relative());
+    let search = MisplacedDataSearch::new(&options);
+    search.iter().for_each(MisplacedDataSearch::warn_if_found);
+    let recorder = options.recorder.clone();
+    let machine_type = options.machine_type.clone();
+    let exit = match build_event_loop(options, signals) {
+        Ok(event_loop) => event_loop.run(),
+        Err(exit) => exit,
+    };
+    let exit = match search {
+        Some(search) => search.annotate_exit(exit),
+        None => exit,
+    };
+    if let (ExitReason::Corrupt(_), Some(directory)) = (&exit, &directory) {
+        // The node may not have got so far as to open it, and has yet to record its end.
+        persist_events_in(directory, &recorder);
+    }
+    match (exit, directory) {
+        (ExitReason::StateDiverged(text), Some(directory)) => {
+            quarantine_diverged_state(text, &directory, &machine_type)
+        }
+        (ExitReason::Rejected(text), Some(directory)) => ExitReason::Rejected(format!(
+            "{text}. {}",
+            describe_data_directory(&directory, is_relative)
+        )),
+        (exit, _) => exit,
+    }
+}
+
+/// Keeps the node's events in its data directory.
+fn persist_events_in(directory: &Path, recorder: &EventRecorder) {
+    recorder.persist_to(EVENT_FILES.map(|name| directory.join(name)));
+}
+
+/// Says where the data directory is. If a node with a relative `DataDirectory` is started from
+/// another working directory, it finds an empty one there.
+fn describe_data_directory(directory: &Path, is_relative: bool) -> String {
+    let description = format!("The node's data directory is {}", directory.display());
+    match is_relative {
+        true => format!(
+            "{description}: DataDirectory is relative to the directory in which the node is \
+             started"
+        ),
+        false => description,
+    }
+}
+
+/// Sets the snapshots and a machine on disk aside, since they contain the state that differs from the other nodes'.
+fn quarantine_diverged_state(
+    mut text: String,
+    directory: &Path,
+    machine_type: &MachineType,
+) -> ExitReason {
+    if let Some(instance) = machine_type.instance()
+        && let Err(revoke_error) = instance.revoke_bookmark()
+    {
+        text += &format!(". Remove the state machine's files first, because {revoke_error}");
+    }
+    ExitReason::StateDiverged(match StorageDirectory::quarantine_snapshots(&RealDisk, directory) {
+        Ok(count) => format!(
+            "{text}. {count} snapshots with that state were renamed to .bad; the next start \
+             rebuilds the state from the log, or gets it from the other nodes"
+        ),
+        Err(error) => format!("{text}. The snapshots with that state couldn't be renamed: {error}"),
+    })
+}
+
+/// Binds the address, opens the data directory, and creates the event loop.
+fn build_event_loop(
+    mut options: StartOptions,
+    mut signals: Signals,
+) -> Result<EventLoop, ExitReason> {
+    let Some(node) = options.config.node_by_id(options.local_id).cloned() else {
+        let message =
+            format!("there is no node {} in {}", options.local_id, options.config_path.display());
+        return Err(ExitReason::Configuration(message));
+    };
+    let system_error = |resource| move |error| ExitReason::System { resource, error };
+    let owns_process = signals.owns_process();
+    let mut service_manager =
+        if owns_process { ServiceManager::from_env() } else { ServiceManager::new(None, None) };
+    service_manager.set_status("reading its data");
+    if owns_process {
+        daemon::raise_file_limit();
+    }
+    let fd_warning = fd_limit::clamp_max_connections(&mut options.config.client);
+    if owns_process && options.config.cluster.storage_class == StorageClass::File {
+        exit_on_sigbus().map_err(system_error("to handle a signal"))?;
+    }
+    let certificate_watcher =
+        CertificateWatcher::new(options.tls.clone(), options.local_id, Time::ZERO);
+    let credentials = certificates::load_credentials(
+        &options.tls,
+        &options.config.cluster.name,
+        options.local_id,
+    )
+    .map_err(|text| ExitReason::Configuration(format!("{text}. Nothing was started")))?;
+    // First what may fail without a trace: opening a data directory creates or changes it.
+    let bind_address = node.listen_address();
+    let bound_sockets = bind(&bind_address, &mut signals)?;
+    let (opened, http) = open_with_http(&options, &node, &mut signals, &mut service_manager)?;
+    let directory_watcher = opened.path.as_deref().map(DirectoryWatcher::start).transpose()?;
+    let (listeners, addresses) = listen(&bind_address, bound_sockets)?;
+    let listen_address = *addresses.first().expect("at least one address is bound");
+    let (boot, cluster_id, replay_entries) = match &opened.data_dir {
+        DataDirectory::Blank(empty) => (empty.boot, None, 0),
+        DataDirectory::Bootstrapped(store) => {
+            let entries = entries_to_replay(store.initial_state.applied, store.initial_state.last);
+            (store.initial_state.boot, Some(store.cluster), entries)
+        }
+    };
+    let banner = StartupBanner {
+        node: format!("{} ({})", node.id, node.label),
+        configuration: options.config_path.display().to_string(),
+        cluster: options.config.cluster.name.clone(),
+        cluster_id,
+        incarnation: opened.data_dir.member().incarnation,
+        boot,
+        directory: opened.path,
+        disk_requirement: config::describe_disk_requirement(&options.config),
+        listen_address,
+        tls: options.tls.mode,
+        recovery_notes: opened.recovery_notes,
+        recovery_time: opened.elapsed,
+        replay_entries,
+        warnings: durability_warnings(&options.config),
+    };
+    let reload = ReloadState {
+        config_path: options.config_path,
+        overrides: options.overrides,
+        local_id: options.local_id,
+        http_address: options.http_address,
+        nodes_on_host: options.nodes_on_host,
+        certificate_watcher,
+        certificate_check: None,
+    };
+    let listeners = (listeners, http);
+    let (resources, system_io) = event_loop::create_resources(
+        listeners,
+        signals,
+        reload,
+        service_manager,
+        options.is_terminal,
+        options.recorder,
+    )?;
+    let mut server = Server::new(
+        system_io,
+        options.config,
+        options.local_id,
+        &opened.data_dir,
+        &options.bootstrap_mode,
+    );
+    (options.on_started)(&banner);
+    addresses.into_iter().for_each(|address| server.logger.log_listening(address));
+    server.set_fd_limit_warning(fd_warning.as_deref());
+    server.set_max_memory(memory::effective_limit(options.max_memory, options.nodes_on_host));
+    server.set_max_script_time(options.max_script_time);
+    server.set_auto_join(options.auto_join);
+    server.set_can_bootstrap(options.can_bootstrap);
+    server.set_max_feature_level(options.max_feature_level);
+    server.set_max_archive_age(options.max_archive_age);
+    server.set_priority(options.priority);
+    if options.ignore_permissions {
+        server.ignore_permissions();
+    }
+    server.set_tls(options.tls.mode, credentials);
+    server.start(opened.data_dir)?;
+    Ok(EventLoop { resources, server, directory_watcher })
+}
+
+/// Opens the data directory, and answers HTTP from before that.
+fn open_with_http(
+    options: &StartOptions,
+    node: &NodeConfig,
+    signals: &mut Signals,
+    manager: &mut ServiceManager,
+) -> Result<(OpenedDirectory, HttpServer), ExitReason> {
+    let listeners = listen_for_http(options.http_address.as_ref(), signals)?;
+    let open =
+        |activity: &StartupActivity| open_or_repair(options, node, signals, manager, activity);
+    let (opened, http) = run_monitored(listeners, open)
+        .map_err(|error| ExitReason::System { resource: "to start a thread", error })?;
+    let opened = opened?;
+    if let Some(directory) = &opened.path {
+        persist_events_in(directory, &options.recorder);
+    }
+    Ok((opened, http))
+}
+
+/// Binds the addresses of a host and port. It doesn't listen yet, since it couldn't answer.
+fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socket>, ExitReason> {
+    let host = configured_address.host.as_str();
+    let log_lookup_error = |error: &io::Error| {
+        let seconds = RESOLVE_TIMEOUT.as_secs();
+        log::warn!(target: log_target::NODE, host, reason:% = error, tries_for_seconds = seconds; "host_not_found");
+    };
+    let addresses = sockets::resolve_with_retry(
+        configured_address,
+        || signals.has_stop_signal(),
+        log_lookup_error,
+    )
+    .map_err(|error| ExitReason::UnresolvedHost { host: host.to_owned(), error })?
+    .ok_or(ExitReason::Clean)?;
+    let (bound_sockets, bind_errors) =
+        sockets::bind(&addresses).map_err(|BindError { address, error }| {
+            let place = match address.ip().to_string() == host {
+                true => address.to_string(),
+                false => format!("{address} ({host})"),
+            };
+            ExitReason::Listen { address: place, error }
+        })?;
+    for BindError { address, error } in bind_errors {
+        log::warn!(target: log_target::NODE, address:%, reason:% = error; "not_listening");
+    }
+    Ok(bound_sockets)
+}
+
+/// Starts to listen on the sockets of a host and port.
+fn listen(
+    configured_address: &Address,
+    bound_sockets: Vec<Socket>,
+) -> Result<(Vec<TcpListener>, Vec<SocketAddr>), ExitReason> {
+    let listen_error =
+        |error| ExitReason::Listen { address: configured_address.to_string(), error };
+    Ok(sockets::listen(bound_sockets).map_err(listen_error)?.into_iter().unzip())
+}
+
+/// Listens for monitoring, if it has an address. If that fails, the node runs without it, since
+/// clients need the data more than monitoring.
+fn listen_for_http(
+    configured_address: Option<&Address>,
+    signals: &mut Signals,
+) -> Result<Vec<TcpListener>, ExitReason> {
+    let Some(configured_address) = configured_address else { return Ok(Vec::new()) };
+    match bind(configured_address, signals)
+        .and_then(|bound_sockets| listen(configured_address, bound_sockets))
+    {
+        Ok((listeners, _)) => Ok(listeners),
+        Err(ExitReason::Listen { error, .. } | ExitReason::UnresolvedHost { error, .. }) => {
+            let detail = "the node runs, but answers no HTTP. Free the port, or correct Http in \
+                          raft.ini; then restart the node";
+            log::warn!(target: log_target::NODE, address:% = configured_address, reason:% = error, detail; "http_off");
+            Ok(Vec::new())
+        }
+        Err(other) => Err(other),
+    }
+}
+
+/// How many segments one start repairs at most.
+const MAX_REPAIRS: usize = 64;
+
+/// Opens the data directory. Repairs a damaged log with the help of the other nodes, unless
+/// `--no-repair` was given, as long as each repair makes progress.
+fn open_or_repair(
+    start_options: &StartOptions,
+    node: &NodeConfig,
+    signals: &mut Signals,
+    manager: &mut ServiceManager,
+    activity: &StartupActivity,
+) -> Result<OpenedDirectory, ExitReason> {
+    let (mut repair_notes, mut previous_corruption) = (Vec::new(), String::new());
+    loop {
+        activity.set_reading();
+        let corruption = match open_directory(start_options, node) {
+            Ok(mut opened) => {
+                opened.recovery_notes.append(&mut repair_notes);
+                return Ok(opened);
+            }
+            Err(ExitReason::Corrupt(corruption)) => corruption,
+            Err(other) => return Err(other),
+        };
+        let is_persistent = start_options.config.cluster.storage_class == StorageClass::File;
+        if start_options.no_repair || !is_persistent || repair_notes.len() == MAX_REPAIRS {
+            return Err(ExitReason::Corrupt(corruption));
+        }
+        if corruption == previous_corruption {
+            return Err(ExitReason::Corrupt(format!("{corruption}. The repair didn't help")));
+        }
+        activity.set_repairing();
+        manager.set_status("repairing its data with the help of the other nodes");
+        // The repair may wait for the other nodes without limit, and the host's boot must not.
+        manager.set_watchdog_enabled(false);
+        manager.notify_ready();
+        let repairer = StartupRepair {
+            config: &start_options.config,
+            auth: certificates::client_auth(&start_options.tls, start_options.local_id)?,
+            node,
+            machine_type: start_options.machine_type.clone(),
+            directory: absolute_data_path(&start_options.config, node),
+            options: open_options(&start_options.config, node, (rand::random(), rand::random())),
+            is_stop_requested: &mut || {
+                // Sends again what the service manager had no room for.
+                manager.feed_watchdog();
+                signals.has_stop_signal()
+            },
+        };
+        repair_notes.push(repairer.run(&corruption)?);
+        previous_corruption = corruption;
+    }
+}
+
+fn open_directory(
+    options: &StartOptions,
+    node: &NodeConfig,
+) -> Result<OpenedDirectory, ExitReason> {
+    let random = (rand::random(), rand::random());
+    let opened = open(
+        &options.config,
+        node,
+        options.machine_type.clone(),
+        random,
+        options.restore_path.as_deref(),
+    )?;
+    let has_fixed_cluster_id = options.config.cluster.cluster_id.is_some();
+    match opened.data_dir {
+        DataDirectory::Blank(_)
+            if options.bootstrap_mode == BootstrapMode::Quorum && has_fixed_cluster_id =>
+        {
+            Err(ExitReason::Configuration(FORM_WITH_CLUSTER_ID_ERROR.to_owned()))
+        }
+        DataDirectory::Blank(_)
+            if options.bootstrap_mode == BootstrapMode::Quorum && options.auto_join =>
+        {
+            Err(ExitReason::Configuration(FORM_WITH_AUTO_JOIN_ERROR.to_owned()))
+        }
+        DataDirectory::Bootstrapped(store)
+            if new_epoch::is_at_epoch_start(&store.initial_state) =>
+        {
+            let skip_note = new_epoch::skip_lost_indexes(*store, event_loop::wall_time())?;
+            let mut reopened = open_directory(options, node)?;
+            reopened.recovery_notes =
+                [opened.recovery_notes, vec![skip_note], reopened.recovery_notes].concat();
+            Ok(reopened)
+        }
+        _ => Ok(opened),
+    }
+}

@@ -1,0 +1,522 @@
+//! Handshakes in both directions, and what follows from their result.
+
+use std::net::SocketAddr;
+
+use log::Level;
+use raft_model::{
+    AuditActor, AuditKind, AuditRecord, ClusterId, Epoch, HistoryId, LogId, MAX_MEMBERS, Member,
+    MemberInfo,
+};
+use raft_state::machine::custom::describe_machine;
+use raft_wire::{
+    ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult, HelloTags, IdentityTags,
+    PeerInfo,
+};
+
+use super::inbound::client_id;
+use super::parts::observed_addresses::{apply_observed_addresses, observed_addresses};
+use super::parts::phase::NodePhase;
+use super::parts::timers::TimerKind;
+use super::{Server, WRITE_STALL_TIMEOUT};
+use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
+use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
+use crate::connections::links::PeerLink;
+use crate::driver::{ClientIdentity, Driver, DriverInput};
+use crate::exit::ExitReason;
+use crate::io_trait::Io;
+
+/// The most connections to other nodes: two for each member that a cluster may have, and as many
+/// again for nodes that are joining or leaving.
+pub(super) const MAX_PEER_CONNECTIONS: usize = 4 * MAX_MEMBERS as usize;
+
+/// Why an earlier connection is closed.
+const REPLACED_REASON: &str = "a newer connection to the same node replaces it";
+
+impl<O: Io> Server<O> {
+    /// Sends the hello once a connection is established, or closes it if that has failed.
+    pub(super) fn finish_connect(&mut self, id: ConnectionId) {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let ConnectionStage::Connecting(target) = connection.stage else { return };
+        match self.io.is_connected(&connection.stream) {
+            Ok(true) => {}
+            // The event came too early; another one follows.
+            Ok(false) => return,
+            Err(error) => {
+                let remote = connection.remote_addr;
+                self.close(id, &error.to_string());
+                return self.detect_closed_port(target, remote, &error);
+            }
+        }
+        connection.stage = ConnectionStage::HelloSent(target);
+        connection.sent_hello_without_cluster = self.phase.is_bootstrapping();
+        self.tls.encrypt_outbound(connection, &self.settings.config().cluster.name, target);
+        let hello = self
+            .handshake
+            .build_hello(target.node_id(), &self.phase.local_state(self.is_stopping()));
+        let members = self.driver().map(|driver| driver.raft().configuration().1.members());
+        let mut members = members.into_iter().flatten().filter_map(MemberInfo::identity);
+        let expected = members.find(|member| Some(member.id) == target.node_id());
+        let tags = self.handshake_tags(ConnectionKind::Peer, expected);
+        self.send(id, |out| hello.encode_with_tags(&tags, out));
+    }
+
+    /// Tells the other nodes of a change in the hello with new calls, which replace the connections to them.
+    pub(super) fn redo_handshakes(&mut self, reason: &str) {
+        let mut outdated = Vec::new();
+        for (id, connection) in self.connections.iter() {
+            match connection.stage {
+                ConnectionStage::Peer { member, is_outbound: true, .. } => {
+                    self.dialer.redial(DialTarget::Node(member.id), self.now);
+                }
+                // Its hello has the old value.
+                ConnectionStage::HelloSent(_) => outdated.push(*id),
+                // This node can't call that one, which calls again and gets a new answer.
+                ConnectionStage::Peer { member, .. }
+                    if self.links.connections_to(member).count() == 1 =>
+                {
+                    outdated.push(*id);
+                }
+                _ => {}
+            }
+        }
+        for id in outdated {
+            self.close_with_level(Level::Debug, id, reason);
+        }
+    }
+
+    fn check_hello(
+        &mut self,
+        id: ConnectionId,
+        hello: &Hello,
+    ) -> Result<(PeerRelation, ClientIdentity), HandshakeError> {
+        let identity = self.authenticator(id).authenticate_inbound(hello)?;
+        match hello.purpose {
+            ConnectionKind::Peer => self.check_peer(id, &hello.party)?,
+            _ => self.check_history(id, &hello.party)?,
+        }
+        let mut local_state = self.phase.local_state(self.is_stopping());
+        local_state.is_peer_in_doubt =
+            self.connections.handshake_peer_state(id).is_some_and(|state| state.is_in_doubt);
+        let relation = self.handshake.check_hello(hello, &local_state)?;
+        self.check_addition_is_committed(id, &hello.party)?;
+        let is_client = hello.purpose == ConnectionKind::Client;
+        if is_client && !self.can_admit_client() {
+            let max_connections = self.settings.config().client.max_connections;
+            let text = format!("this node has {max_connections} clients, as many as it may have");
+            return Err(reject(HelloRejection::TOO_MANY, text));
+        }
+        if !is_client && self.connections.count_nodes() >= MAX_PEER_CONNECTIONS {
+            let text =
+                format!("this node has {MAX_PEER_CONNECTIONS} connections to nodes, the most");
+            return Err(reject(HelloRejection::TOO_MANY, text));
+        }
+        Ok((relation, identity))
+    }
+
+    /// What both directions check first, once the other node is authenticated.
+    fn check_peer(&mut self, id: ConnectionId, peer_info: &PeerInfo) -> Result<(), HandshakeError> {
+        self.check_machine_type(id)?;
+        self.check_peer_identity(id, peer_info)
+    }
+
+    /// Answers the hello of a node or client.
+    pub(super) fn handle_hello(
+        &mut self,
+        id: ConnectionId,
+        hello: &Hello,
+    ) -> Result<(), ExitReason> {
+        let mut result = self.check_hello(id, hello);
+        let mut tags = self.handshake_tags(hello.purpose, hello.party.member);
+        if let (Err(rejection), ConnectionKind::Peer) = (&mut result, hello.purpose) {
+            let member_state = self.record_rejected_peer(id, &hello.party, rejection.code);
+            if rejection.code.is_guard() {
+                tags.identity.member_state = member_state;
+            }
+            // The leader decides what becomes of the node, whose raft.ini may lack it or be outdated.
+            let driver = self
+                .driver()
+                .filter(|_| rejection.code.is_guard() || rejection.code == HelloRejection::FORKED);
+            tags.leader = driver.and_then(Driver::followed_leader);
+            self.on_empty_node_rejected(id, &hello.party, rejection);
+        }
+        let local_state = self.phase.local_state(self.is_stopping());
+        let mut reply = self.handshake.build_reply(hello, &local_state, result.as_ref().err());
+        // Nothing that an unidentified sender says is believed, and it learns nothing.
+        let is_unauthenticated =
+            matches!(&result, Err(error) if error.code == HelloRejection::AUTHENTICATION);
+        if result.is_ok() {
+            tags.observed_addresses = observed_addresses(&self.connections, &self.links);
+        }
+        if is_unauthenticated {
+            (reply.party.cluster, reply.party.member) = (None, None);
+            (reply.party.epoch, reply.party.last) = (Epoch::ZERO, LogId::ORIGIN);
+            tags = HelloTags::default();
+        }
+        self.send(id, |out| reply.encode_with_tags(&tags, out));
+        match result {
+            Ok((relation, identity)) => self.admit(id, hello, relation, identity),
+            Err(error) => {
+                let shares_history = !is_unauthenticated && self.shares_history(id, &hello.party);
+                self.reject_hello(id, hello, &error);
+                if hello.purpose == ConnectionKind::Peer && shares_history {
+                    self.stop_if_superseded(&hello.party)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What this node says in a hello or an answer beside its [`PeerInfo`].
+    fn handshake_tags(&mut self, kind: ConnectionKind, recipient: Option<Member>) -> HelloTags {
+        let state_machine = self.machine_type.name.map(str::to_owned);
+        if kind != ConnectionKind::Peer {
+            // A cluster in memory is expected to form again, and its clients to go on with it.
+            let history =
+                self.phase.history().filter(|_| !self.handshake.local_node().is_in_memory);
+            let identity = IdentityTags { history, ..IdentityTags::default() };
+            let max_feature_level =
+                self.settings.effective_feature_level_cap(self.handshake.local_node(), &self.phase);
+            return HelloTags {
+                state_machine,
+                max_feature_level,
+                identity,
+                ..HelloTags::default()
+            };
+        }
+        HelloTags {
+            state_machine,
+            max_memory: self.settings.memory().advertised_limit(),
+            priority: self.priority.advertised(),
+            max_feature_level: self.settings.max_feature_level(),
+            join_request: self.join_policy.join_request(&self.phase, self.settings.config()),
+            identity: self.identity_tags(recipient),
+            ..HelloTags::default()
+        }
+    }
+
+    /// Refuses a node that runs another state machine.
+    fn check_machine_type(&self, id: ConnectionId) -> Result<(), HandshakeError> {
+        let peer_machine =
+            self.connections.get(id).and_then(|connection| connection.reader.state_machine());
+        if peer_machine == self.machine_type.name {
+            return Ok(());
+        }
+        let local_machine = describe_machine(self.machine_type.name);
+        let peer_machine = describe_machine(peer_machine);
+        let text = format!(
+            "node {} runs {local_machine}, and the other one {peer_machine}",
+            self.local_id
+        );
+        Err(reject(HelloRejection::WRONG_MACHINE, text))
+    }
+
+    /// Admits a node, or a client that has proved this identity.
+    fn admit(
+        &mut self,
+        id: ConnectionId,
+        hello: &Hello,
+        relation: PeerRelation,
+        identity: ClientIdentity,
+    ) {
+        self.deadlines.remove(TimerKind::Handshake(id));
+        if let Some(member) = hello.party.member.filter(|_| hello.purpose == ConnectionKind::Peer) {
+            return self.on_peer_connected(id, member, false, relation, &hello.party);
+        }
+        let is_over_limit = self.is_at_client_limit();
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        connection.stage = ConnectionStage::Client(client_id(id));
+        connection.is_over_limit = is_over_limit;
+        connection.max_feature_level = hello.party.features.highest;
+        connection.cluster = hello.party.cluster;
+        connection.identity = identity;
+        // A client may be slower than another node.
+        if let Err(error) = self.io.set_ack_timeout(&connection.stream, WRITE_STALL_TIMEOUT) {
+            return self.close(id, &error.to_string());
+        }
+        self.register_client(id);
+        self.notify_driver(DriverInput::ClientsFull(is_over_limit));
+    }
+
+    /// Disconnects the clients of other clusters. The node has admitted them while it was in none.
+    pub(super) fn close_foreign_clients(&mut self, cluster: ClusterId, history: HistoryId) {
+        for id in self.connections.ids_in_stage(|stage| matches!(stage, ConnectionStage::Client(_)))
+        {
+            let Some(client) = self.connections.get(id) else { continue };
+            if client.cluster.is_some_and(|requested| requested != cluster)
+                || client
+                    .reader
+                    .identity()
+                    .history
+                    .is_some_and(|requested| requested.hash != history.hash)
+            {
+                self.close(id, "the node has joined another cluster than the client has named");
+            }
+        }
+    }
+
+    /// Tells the driver about a client that was admitted.
+    pub(super) fn register_client(&mut self, id: ConnectionId) {
+        let Some(connection) = self.connections.get(id) else { return };
+        let client = client_id(id);
+        let level = connection.max_feature_level;
+        let identity = connection.identity.clone();
+        let address = connection.remote_addr.to_string();
+        self.notify_driver(DriverInput::ClientConnected(client));
+        self.notify_driver(DriverInput::ClientFeatureLevel { client, level });
+        self.notify_driver(DriverInput::ClientAuthenticated { client, identity, address });
+    }
+
+    /// Tells the driver that a caller's certificate or token was refused.
+    pub(super) fn report_failed_login(&mut self, remote: SocketAddr, reason: &str) {
+        let actor = AuditActor { address: remote.to_string(), ..AuditActor::default() };
+        let record =
+            AuditRecord { kind: AuditKind::Login, actor, reason: reason.to_owned(), count: 1 };
+        self.notify_driver(DriverInput::LoginFailed(record));
+    }
+
+    fn reject_hello(&mut self, id: ConnectionId, hello: &Hello, rejection: &HandshakeError) {
+        let node = hello.party.member.map(|member| member.id);
+        let remote = self.connections.get(id).map(|connection| connection.remote_addr);
+        let code_name = rejection.code.name().unwrap_or("refused");
+        let reason = format!("refused, {code_name}: {}", rejection.message);
+        let level = rejection_log_level(rejection.code);
+        self.logger.log_connection_rejected(level, self.now, remote, node, &reason);
+        if let Some(remote) = remote.filter(|_| rejection.code == HelloRejection::AUTHENTICATION) {
+            self.report_failed_login(remote, &rejection.message);
+        }
+        if let Some(node) = node
+            && rejection.code != HelloRejection::AUTHENTICATION
+        {
+            self.record_missing_node(Some(node), &rejection.message);
+        }
+        self.close_after_sending(id);
+    }
+
+    /// Handles another node's answer to this node's hello.
+    pub(super) fn handle_hello_reply(
+        &mut self,
+        id: ConnectionId,
+        target: DialTarget,
+        reply: &HelloReply,
+    ) -> Result<(), ExitReason> {
+        if let HelloResult::Refused { code, text: message, .. } = &reply.verdict {
+            return self.on_hello_rejected(id, target, reply, *code, message);
+        }
+        match self.check_hello_reply(id, target, reply) {
+            Ok((member, relation)) => {
+                self.deadlines.remove(TimerKind::Handshake(id));
+                if let Some(connection) = self.connections.get(id) {
+                    self.dialer.on_accepted(target, connection.remote_addr);
+                }
+                let previous = self
+                    .previous_outbound_connection(id)
+                    .filter(|_| relation == PeerRelation::Bootstrapping);
+                self.on_peer_connected(id, member, true, relation, &reply.party);
+                // Between members, the links replace it.
+                if let Some((_, previous)) = previous {
+                    self.close_with_level(Level::Debug, previous, REPLACED_REASON);
+                }
+            }
+            Err(mut rejection) => {
+                self.record_rejected_peer(id, &reply.party, rejection.code);
+                self.on_empty_node_rejected(id, &reply.party, &mut rejection);
+                let shares_history = self.shares_history(id, &reply.party);
+                let HandshakeError { code, message, .. } = rejection;
+                let code_name = code.name().unwrap_or("refused");
+                let reason = format!("this node refuses the other one, {code_name}: {message}");
+                self.close_with_level(rejection_log_level(code), id, &reason);
+                if shares_history && code != HelloRejection::AUTHENTICATION {
+                    self.stop_if_superseded(&reply.party)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the node that has accepted this node's call.
+    fn check_hello_reply(
+        &mut self,
+        id: ConnectionId,
+        target: DialTarget,
+        reply: &HelloReply,
+    ) -> Result<(Member, PeerRelation), HandshakeError> {
+        self.authenticator(id).authenticate_outbound(reply.party.member)?;
+        if let (Some(peer), NodePhase::Serving(serving)) =
+            (self.same_cluster_member(id, &reply.party), &mut self.phase)
+        {
+            serving.rejections.on_accepted(peer.id);
+            serving.protection.stop_awaiting(peer.id);
+        }
+        self.check_peer(id, &reply.party)?;
+        self.check_addition_is_committed(id, &reply.party)?;
+        let mut local_state = self.phase.local_state(self.is_stopping());
+        local_state.is_peer_in_doubt =
+            self.connections.handshake_peer_state(id).is_some_and(|state| state.is_in_doubt);
+        self.handshake.check_reply(target.node_id(), reply, &local_state)
+    }
+
+    fn on_hello_rejected(
+        &mut self,
+        id: ConnectionId,
+        target: DialTarget,
+        reply: &HelloReply,
+        code: HelloRejection,
+        text: &str,
+    ) -> Result<(), ExitReason> {
+        let is_authenticated =
+            self.authenticator(id).authenticate_outbound(reply.party.member).is_ok();
+        let shares_history = self.shares_history(id, &reply.party);
+        // A member's objection counts also if it has answered at the former address of another.
+        let expected =
+            target.node_id().filter(|_| self.same_cluster_member(id, &reply.party).is_none());
+        let mut is_guard_rejection = self.handshake.is_safety_rejection(expected, reply);
+        let tags = self
+            .connections
+            .identity_tags(id)
+            .filter(|_| is_authenticated)
+            .cloned()
+            .unwrap_or_default();
+        if let Some(member) =
+            self.same_cluster_member(id, &reply.party).filter(|_| is_authenticated)
+        {
+            // The verdict of a clone, or of a node on another branch, doesn't count.
+            let result = self.check_incumbent(id, member, reply.party.start).and_then(|()| {
+                self.on_member_response(member.id, Some(code));
+                self.check_evidence(id, (member, &reply.party), Some(code))
+            });
+            is_guard_rejection &= result.is_ok();
+        }
+        if is_guard_rejection || code == HelloRejection::FORKED {
+            self.dial_leader_hint(id);
+        }
+        if let (HelloRejection::CONTESTED, Some(connection)) = (code, self.connections.get(id)) {
+            // That ends within an election timeout, so the pauses stay short.
+            self.dialer.on_accepted(target, connection.remote_addr);
+        }
+        let code_name = code.name().unwrap_or("refused");
+        let reason = format!("the other node refuses this one, {code_name}: {text}");
+        self.close_with_level(rejection_log_level(code), id, &reason);
+        if shares_history {
+            self.stop_if_superseded(&reply.party)?;
+        }
+        if is_guard_rejection { self.on_guard_rejection(reply, &tags) } else { Ok(()) }
+    }
+
+    /// Stops a node that a later epoch was begun without. Together with others like it, it could be
+    /// a majority of the old epoch. While it has a leader it keeps serving: then the majority
+    /// wasn't lost, and only an operator can decide which side stays.
+    fn stop_if_superseded(&mut self, peer_info: &PeerInfo) -> Result<(), ExitReason> {
+        let local_state = self.phase.local_state(self.is_stopping());
+        let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };
+        let has_leader = serving.driver.raft().status().leader.is_some();
+        // The member is still connected in this epoch, so the sender runs on a copy of its directory.
+        let is_clone =
+            peer_info.member.is_some_and(|member| self.links.send_connection(member).is_some());
+        if has_leader || is_clone || !self.handshake.is_superseded_by(peer_info, &local_state) {
+            return Ok(());
+        }
+        let (epoch, local_epoch) = (peer_info.epoch, serving.epoch);
+        let node_suffix =
+            peer_info.member.map(|member| format!(" (node {})", member.id)).unwrap_or_default();
+        Err(ExitReason::Rejected(format!(
+            "epoch {epoch} of this cluster was begun without this node{node_suffix}, whose \
+             directory is in epoch {local_epoch}: the majority of that epoch was given up as \
+             lost. Nothing was changed here. If the plan for epoch {epoch} includes this node, \
+             run `raft-ctl recover apply` with that plan on its directory. Otherwise keep the \
+             directory aside, and add the node again with an empty one"
+        )))
+    }
+
+    /// A handshake with another node is complete.
+    fn on_peer_connected(
+        &mut self,
+        id: ConnectionId,
+        member: Member,
+        is_outbound: bool,
+        relation: PeerRelation,
+        peer_info: &PeerInfo,
+    ) {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let PeerInfo { epoch, last: last_log_id, start, .. } = *peer_info;
+        connection.stage =
+            ConnectionStage::Peer { member, is_outbound, relation, epoch, last_log_id, start };
+        connection.max_feature_level = peer_info.features.highest;
+        let max_memory = connection.reader.max_memory();
+        let priority = connection.reader.priority();
+        let max_feature_level = connection.reader.max_feature_level();
+        self.logger.log_peer_connected(member, connection.remote_addr, is_outbound);
+        self.schedule_tls_upgrade(id);
+        self.record_feature_levels(member, peer_info.features.highest, max_feature_level);
+        if relation == PeerRelation::Bootstrapping {
+            self.phase.on_peer_connected(member, peer_info, self.now);
+            return self.offer_bootstrap(id);
+        }
+        self.record_advertised_address(member.id, &peer_info.address);
+        apply_observed_addresses(
+            &mut self.dialer,
+            &self.links,
+            self.connections.get(id),
+            member.id,
+            self.now,
+        );
+        let (boot, address, supports) =
+            (peer_info.boot, peer_info.address.clone(), peer_info.features.highest);
+        let link = PeerLink {
+            connection: id,
+            is_outbound,
+            boot,
+            address,
+            max_feature_level: supports,
+            max_memory,
+        };
+        for replaced in self.links.add(member, link.clone()) {
+            self.close_with_level(Level::Debug, replaced, REPLACED_REASON);
+        }
+        self.notify_driver(peer_connected_input(member, link));
+        self.notify_driver(DriverInput::Priority { node: member.id, priority });
+        self.exchange_states(id, member, peer_info);
+        self.campaign_if_bootstrapper();
+    }
+
+    /// A connection to another node has ended.
+    pub(super) fn on_peer_disconnected(&mut self, id: ConnectionId, member: Member, reason: &str) {
+        self.dialer.on_closed(id, self.now);
+        self.record_missing_node(Some(member.id), reason);
+        match self.links.remove(member, id) {
+            None => {}
+            Some(Some(next_link)) => self.notify_driver(peer_connected_input(member, next_link)),
+            Some(None) => {
+                if let NodePhase::Serving(serving) = &mut self.phase {
+                    serving.protection.on_disconnect(serving.driver.raft(), member);
+                    // A leader's next heartbeat would tell what the member has acknowledged, but it may send none.
+                    let raft = serving.driver.raft();
+                    let (term, _) = raft.term_and_leader();
+                    let (_, members) = raft.configuration();
+                    self.handshake.record_matches(
+                        (term, raft.commit_index()),
+                        &raft.peer_matches(),
+                        members,
+                    );
+                }
+                self.notify_driver(DriverInput::PeerDisconnected(member));
+                self.redial_if_leader(member);
+            }
+        }
+    }
+}
+
+fn peer_connected_input(
+    peer: Member,
+    PeerLink { boot, address, max_feature_level, max_memory, .. }: PeerLink,
+) -> DriverInput {
+    DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory }
+}
+
+/// A node that shuts down and a hello that must be repeated are no reason for a warning.
+fn rejection_log_level(code: HelloRejection) -> Level {
+    match code {
+        HelloRejection::STOPPING => Level::Info,
+        HelloRejection::OUTDATED | HelloRejection::CONTESTED => Level::Debug,
+        _ => Level::Warn,
+    }
+}

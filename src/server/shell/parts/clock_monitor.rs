@@ -1,0 +1,152 @@
+//! Notices that the event loop stood still, and that the wall clock was set.
+
+use std::time::Duration;
+
+use raft_model::{LogTime, Time};
+
+use super::phase::NodePhase;
+use crate::io_trait::{Io, ThreadTime};
+use crate::monitoring::event_log::EventLogger;
+
+/// The wall clock was set if it differs by this much from the time that has passed. NTP corrects
+/// smaller differences little by little.
+const STEP_THRESHOLD: Duration = Duration::from_millis(100);
+
+/// How often the event loop notes what its thread has done.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the clocks said last.
+#[derive(Debug, Default)]
+pub(crate) struct ClockMonitor {
+    /// The time since the start, and the wall time.
+    last_wall_time: Option<(Time, LogTime)>,
+    /// What the thread had done, and when that was noted.
+    last_thread_time: Option<(Time, ThreadTime)>,
+    was_paused: bool,
+}
+
+impl ClockMonitor {
+    /// Reads the clocks once a turn, and notes whether far more time has passed than expected.
+    /// The last turn began at `previous_start`, and its timeout was `poll_timeout`.
+    pub(crate) fn read(
+        &mut self,
+        io: &mut impl Io,
+        phase: &mut NodePhase,
+        logger: &mut EventLogger,
+        (previous_start, poll_timeout): (Time, Option<Duration>),
+        pause_threshold: Duration,
+    ) -> Time {
+        let now = io.now();
+        let elapsed = now.since(previous_start);
+        let is_late =
+            poll_timeout.is_some_and(|poll_timeout| elapsed > poll_timeout + pause_threshold);
+        let thread_time = if is_late || self.is_sample_due(now) {
+            let total = io.thread_time();
+            total.and_then(|total| self.sample_thread_time(now, total))
+        } else {
+            None
+        };
+        // Never twice in a row: a process that is always late must check its deadlines too.
+        self.was_paused = is_late && !self.was_paused;
+        if is_late {
+            logger.log_process_pause(now, elapsed, thread_time);
+        }
+        if self.was_paused
+            && let NodePhase::Serving(serving) = phase
+        {
+            serving.driver.on_process_pause(now);
+        }
+        self.check_wall_clock(io, phase, logger, now);
+        now
+    }
+
+    /// Tells the driver the wall clock, and logs if that was set. Only dates depend on it.
+    fn check_wall_clock(
+        &mut self,
+        io: &impl Io,
+        phase: &mut NodePhase,
+        logger: &mut EventLogger,
+        now: Time,
+    ) {
+        let wall_time = io.wall_time();
+        // The thread may have been interrupted after it has read the first clock.
+        if io.now().since(now) >= STEP_THRESHOLD / 4 {
+            return;
+        }
+        if let NodePhase::Serving(serving) = phase {
+            serving.driver.set_wall_clock(now, wall_time);
+        }
+        if let Some(seconds) = self.detect_step(now, wall_time) {
+            logger.log_clock_step(now, seconds);
+        }
+    }
+
+    /// Whether the process was suspended or starved for long before this turn.
+    pub(crate) const fn was_paused(&self) -> bool {
+        self.was_paused
+    }
+
+    /// By how many seconds the wall clock was set since the last call, if it was.
+    fn detect_step(&mut self, now: Time, wall_time: LogTime) -> Option<f64> {
+        let (previous_time, previous_wall_time) = self.last_wall_time.replace((now, wall_time))?;
+        let expected = Duration::from_nanos(previous_wall_time.0) + now.since(previous_time);
+        let wall_time = Duration::from_nanos(wall_time.0);
+        let step = wall_time.abs_diff(expected);
+        let seconds = if wall_time < expected { -step.as_secs_f64() } else { step.as_secs_f64() };
+        (step >= STEP_THRESHOLD).then_some(seconds)
+    }
+
+    /// What the thread has done since that was last noted.
+    fn sample_thread_time(&mut self, now: Time, total: ThreadTime) -> Option<ThreadTime> {
+        let (_, previous) = self.last_thread_time.replace((now, total))?;
+        let cpu_time = total.cpu_time.saturating_sub(previous.cpu_time);
+        Some(ThreadTime {
+            cpu_time,
+            run_queue_time: total.run_queue_time.saturating_sub(previous.run_queue_time),
+        })
+    }
+
+    fn is_sample_due(&self, now: Time) -> bool {
+        self.last_thread_time.is_none_or(|(sampled_at, _)| sampled_at + SAMPLE_INTERVAL <= now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(milliseconds: u64) -> Time {
+        Time::ZERO + Duration::from_millis(milliseconds)
+    }
+
+    #[test]
+    fn clock_step_is_detected_once_and_drift_is_ignored() {
+        let mut clocks = ClockMonitor::default();
+        let wall_time = |milliseconds: u64| LogTime(milliseconds * 1_000_000);
+        assert_eq!(clocks.detect_step(at(0), wall_time(1_000_000)), None);
+        assert_eq!(
+            clocks.detect_step(at(5000), wall_time(1_005_050)),
+            None,
+            "it runs a little fast"
+        );
+        assert_eq!(clocks.detect_step(at(6000), wall_time(1_009_050)), Some(3.0));
+        assert_eq!(clocks.detect_step(at(7000), wall_time(1_010_050)), None);
+        assert_eq!(clocks.detect_step(at(8000), wall_time(11_050)), Some(-1000.0));
+    }
+
+    #[test]
+    fn thread_time_is_measured_since_previous_sample() {
+        let mut clocks = ClockMonitor::default();
+        let thread_time = |ran, waited| ThreadTime {
+            cpu_time: Duration::from_millis(ran),
+            run_queue_time: Duration::from_millis(waited),
+        };
+        assert!(clocks.is_sample_due(at(0)));
+        assert_eq!(clocks.sample_thread_time(at(0), thread_time(10, 5)), None);
+        assert!(!clocks.is_sample_due(at(999)) && clocks.is_sample_due(at(1000)));
+        assert_eq!(
+            clocks.sample_thread_time(at(1000), thread_time(30, 905)),
+            Some(thread_time(20, 900))
+        );
+    }
+}

@@ -1,0 +1,220 @@
+//! How a node with an empty directory may enter a cluster: by bootstrapping one, by `--join`, or by `AutoJoin`.
+
+use std::time::SystemTime;
+
+use raft_model::{Bootstrap, MAX_MEMBERS, Member, NodeId};
+use raft_ops::config::{Address, Config, NodeConfig, Role, StorageClass};
+use raft_state::machine::custom::put_name;
+use raft_state::machine::settings::Settings;
+use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
+
+use super::phase::NodePhase;
+use crate::bootstrap::{BootstrapMode, BootstrapPlan, InitialMember};
+use crate::connections::handshake::{HandshakeError, reject};
+use crate::data::restore::RestoreInfo;
+use crate::driver::MachineType;
+use crate::exit::ExitReason;
+use crate::identity::foreign_nodes::address_hash;
+use crate::monitoring::event_log::EventLogger;
+use crate::monitoring::http::AutoJoinRecord;
+
+/// Why a node with `--restore` doesn't join by `AutoJoin`.
+pub(crate) const BACKUP_MISMATCH_REASON: &str = "its cluster isn't known to be restored from the \
+    file of --restore. To join it all the same, start without --restore";
+
+pub(crate) struct JoinPolicy {
+    local_member: Member,
+    plan: BootstrapPlan,
+    /// The address that was given with `--join`.
+    seed_address: Option<Address>,
+    /// Whether empty nodes become members without an operator.
+    auto_join: bool,
+    /// Whether the node takes part in a new cluster if it is empty.
+    can_bootstrap: bool,
+    /// Whether a cluster exists that was restored from the file of `--restore`.
+    has_seen_restored_cluster: bool,
+    /// How this process has entered its cluster by `AutoJoin`, if it has.
+    auto_join_record: Option<AutoJoinRecord>,
+}
+
+impl JoinPolicy {
+    pub(crate) fn new(
+        local_member: Member,
+        config: &Config,
+        mode: &BootstrapMode,
+        restore_source: Option<&RestoreInfo>,
+        machine_type: &MachineType,
+    ) -> JoinPolicy {
+        let seed_address = match mode {
+            BootstrapMode::Join(seed_address) => seed_address.clone(),
+            _ => None,
+        };
+        JoinPolicy {
+            local_member,
+            plan: build_bootstrap_plan(config, mode, restore_source, machine_type),
+            seed_address,
+            auto_join: false,
+            can_bootstrap: true,
+            has_seen_restored_cluster: false,
+            auto_join_record: None,
+        }
+    }
+
+    pub(crate) const fn plan(&self) -> &BootstrapPlan {
+        &self.plan
+    }
+
+    pub(crate) const fn seed_address(&self) -> Option<&Address> {
+        self.seed_address.as_ref()
+    }
+
+    pub(crate) const fn auto_join(&self) -> bool {
+        self.auto_join
+    }
+
+    pub(crate) const fn auto_join_record(&self) -> Option<AutoJoinRecord> {
+        self.auto_join_record
+    }
+
+    pub(crate) fn set_auto_join(&mut self, phase: &mut NodePhase, enabled: bool) {
+        self.auto_join = enabled;
+        self.apply_auto_join(phase);
+    }
+
+    pub(crate) fn set_can_bootstrap(&mut self, enabled: bool) {
+        self.can_bootstrap = enabled || self.plan.restore_snapshot.is_some();
+        self.plan.join_only |= !self.can_bootstrap;
+    }
+
+    /// With `AutoJoin`, an empty quorum may be the majority of a cluster that has lost its data.
+    pub(crate) fn apply_auto_join(&self, phase: &mut NodePhase) {
+        if self.auto_join
+            && let NodePhase::Bootstrapping(state) = phase
+        {
+            state.bootstrapper.require_all_nodes();
+        }
+    }
+
+    /// Whether this node asks the others to make it a member. One that restores a backup wants a new cluster,
+    /// unless that exists already.
+    pub(crate) fn is_requesting_join(&self, phase: &NodePhase) -> bool {
+        let can_join = self.plan.restore_snapshot.is_none() || self.has_seen_restored_cluster;
+        self.auto_join && phase.is_bootstrapping() && can_join
+    }
+
+    /// What this node asks for in its hellos.
+    pub(crate) fn join_request(&self, phase: &NodePhase, config: &Config) -> Option<JoinRequest> {
+        let node =
+            config.node_by_id(self.local_member.id).filter(|_| self.is_requesting_join(phase))?;
+        Some(JoinRequest { is_voter: node.role == Role::Voter, cluster: self.plan.cluster_id })
+    }
+
+    /// Keeps this empty node from counting towards a new cluster, if raft.ini forbids one.
+    pub(crate) fn check_can_bootstrap(&self, phase: &NodePhase) -> Result<(), HandshakeError> {
+        if self.can_bootstrap || !phase.is_bootstrapping() {
+            return Ok(());
+        }
+        let text = format!(
+            "both nodes are empty, and FormCluster is off at node {}: mount the volumes and \
+             restart the nodes, or start all with --restore",
+            self.local_member.id
+        );
+        Err(reject(HelloRejection::WRONG_NODES, text))
+    }
+
+    /// The addresses by which an empty node shows which cluster it is meant for. Its own alone says nothing.
+    pub(crate) fn configured_address_hashes(&self, phase: &NodePhase, config: &Config) -> Vec<u64> {
+        if !phase.is_bootstrapping() || config.nodes.len() == 1 {
+            return Vec::new();
+        }
+        let nodes = config.nodes.iter().take(MAX_MEMBERS as usize);
+        let mut addresses: Vec<_> = nodes.map(|node| node.address()).collect();
+        addresses.extend(self.seed_address.clone());
+        addresses.iter().map(|address| address_hash(&address.to_string())).collect()
+    }
+
+    /// An empty node stops at the first refusal, unless it waits to be added.
+    pub(crate) fn on_rejected_while_empty(
+        &mut self,
+        phase: &mut NodePhase,
+        peer: NodeId,
+        code: HelloRejection,
+        text: &str,
+        tags: &IdentityTags,
+    ) -> Result<(), ExitReason> {
+        let restored_from = tags.history.and_then(|history| history.restored);
+        self.has_seen_restored_cluster |=
+            restored_from.is_some() && restored_from == self.plan.restore_snapshot;
+        let is_requesting_join = self.is_requesting_join(phase);
+        match phase {
+            NodePhase::Bootstrapping(state)
+                if state.bootstrapper.is_join_only() || is_requesting_join =>
+            {
+                state.bootstrapper.on_rejected(peer, code, text);
+                Ok(())
+            }
+            _ if self.auto_join => Err(rejection_exit(peer, BACKUP_MISMATCH_REASON)),
+            _ => Err(rejection_exit(peer, text)),
+        }
+    }
+
+    /// Tells the operator that this node has entered a cluster with an empty directory. A volume that
+    /// isn't mounted looks the same.
+    pub(crate) fn report_auto_join(
+        &mut self,
+        logger: &mut EventLogger,
+        bootstrap: &Bootstrap,
+        time: SystemTime,
+    ) {
+        let is_initial_member = bootstrap.configuration.member(self.local_member).is_some();
+        let kind = if is_initial_member { "formed" } else { "joined" };
+        let detail = format!(
+            "the data directory was empty, so this node has {kind} cluster {}. If it should have \
+             had data, check that its volume is mounted",
+            bootstrap.cluster
+        );
+        logger.warn("auto_joined", &detail);
+        self.auto_join_record = Some(AutoJoinRecord { kind, time });
+    }
+}
+
+fn build_bootstrap_plan(
+    config: &Config,
+    mode: &BootstrapMode,
+    restore_source: Option<&RestoreInfo>,
+    machine_type: &MachineType,
+) -> BootstrapPlan {
+    let mut settings = Vec::new();
+    put_name(machine_type.name, &mut settings);
+    match restore_source {
+        Some(backup) => settings.extend(&backup.settings),
+        None => settings.extend(Settings::default().encode()),
+    }
+    let initial_member = |node: &NodeConfig| InitialMember {
+        id: node.id,
+        address: node.address().to_string(),
+        is_voter: node.role == Role::Voter,
+    };
+    let mut initial_members: Vec<InitialMember> = config.nodes.iter().map(initial_member).collect();
+    initial_members.sort_by_key(|initial_member| initial_member.id);
+    BootstrapPlan {
+        cluster_name: config.cluster.name.clone(),
+        cluster_id: config.cluster.cluster_id,
+        initial_members,
+        // A quorum must not found a cluster with a fixed id or with a restored state. Two quorums
+        // may each found a cluster at the same time, and then one of the clusters is given up. If
+        // both had the same id, the nodes couldn't tell them apart, and giving up a cluster would
+        // lose its restored state.
+        quorum_suffices: config.cluster.cluster_id.is_none()
+            && restore_source.is_none()
+            && (*mode == BootstrapMode::Quorum
+                || config.cluster.storage_class == StorageClass::Memory),
+        join_only: matches!(mode, BootstrapMode::Join(_)),
+        settings,
+        restore_snapshot: restore_source.map(|restore_source| restore_source.id),
+    }
+}
+
+pub(crate) fn rejection_exit(peer: NodeId, text: &str) -> ExitReason {
+    ExitReason::Rejected(format!("node {peer} refuses this node: {text}. Nothing was changed here"))
+}

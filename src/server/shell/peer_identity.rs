@@ -1,0 +1,270 @@
+//! Checks who another node claims to be: whether it holds this history, and whether another process has its seat.
+//!
+//! A restarted member and a clone send the same hello. So the process that is connected gets a *probe*. It stays if
+//! it answers, and is disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
+//! entry, which a member has already.
+
+use raft_model::{Member, NodeId, StartNumber};
+use raft_wire::{HelloRejection, MemberState, PeerInfo};
+
+use super::Server;
+use super::parts::phase::NodePhase;
+use super::parts::timers::TimerKind;
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::handshake::{HandshakeError, reject};
+use crate::driver::DataLoss;
+use crate::identity::conflicts::IdConflictKind;
+use crate::identity::data_loss::{describe_data_loss, detect_lost_state};
+use crate::identity::foreign_nodes::{LocalClusterInfo, address_hash};
+use crate::io_trait::Io;
+
+/// Whether another process is connected under the number of a node that calls.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum IncumbentStatus {
+    Absent,
+    ProbePending,
+    /// It has answered since that node's start.
+    Alive,
+}
+
+impl<O: Io> Server<O> {
+    /// Whether the other side has this cluster's id and bootstrap entry. Earlier versions tell only the id.
+    pub(super) fn shares_history(&self, id: ConnectionId, peer_info: &PeerInfo) -> bool {
+        let NodePhase::Serving(serving) = &self.phase else { return false };
+        let peer_history = self.connections.identity_tags(id).and_then(|tags| tags.history);
+        peer_info.cluster == Some(serving.cluster)
+            && peer_history.is_none_or(|peer_history| peer_history.hash == serving.history.hash)
+    }
+
+    /// The other side, if it is another node of this history and epoch.
+    pub(super) fn same_cluster_member(
+        &self,
+        id: ConnectionId,
+        peer_info: &PeerInfo,
+    ) -> Option<Member> {
+        let NodePhase::Serving(serving) = &self.phase else { return None };
+        let is_same_cluster =
+            self.shares_history(id, peer_info) && peer_info.epoch == serving.epoch;
+        peer_info.member.filter(|member| is_same_cluster && member.id != self.local_id)
+    }
+
+    /// Refuses a node or client of another cluster with the same `ClusterId`.
+    pub(super) fn check_history(
+        &self,
+        id: ConnectionId,
+        peer_info: &PeerInfo,
+    ) -> Result<(), HandshakeError> {
+        let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };
+        if peer_info.cluster != Some(serving.cluster) || self.shares_history(id, peer_info) {
+            return Ok(());
+        }
+        let text = format!(
+            "this is cluster {}, but it was formed separately from the other one with that \
+             ClusterId: check that all volumes are mounted",
+            serving.cluster
+        );
+        Err(reject(HelloRejection::WRONG_CLUSTER, text))
+    }
+
+    /// The checks of another node that come before the handshake's own, which would remember its start.
+    pub(super) fn check_peer_identity(
+        &mut self,
+        id: ConnectionId,
+        peer_info: &PeerInfo,
+    ) -> Result<(), HandshakeError> {
+        self.check_history(id, peer_info)?;
+        if let Some(member) = self.same_cluster_member(id, peer_info) {
+            // A clone's evidence must not count, so this check comes first.
+            self.check_incumbent(id, member, peer_info.start)?;
+            self.check_evidence(id, (member, peer_info), None)?;
+            if self.connections.identity_tags(id).is_some_and(|tags| tags.is_regressed) {
+                let text = describe_data_loss(member.id, "it lacks what it has acknowledged");
+                return Err(reject(HelloRejection::REGRESSED, text));
+            }
+        }
+        if peer_info.cluster.is_none() {
+            self.join_policy.check_can_bootstrap(&self.phase)?;
+            self.check_not_foreign(id, peer_info)?;
+        }
+        if self.phase.is_exit_pending() {
+            let text = format!("node {} can't take part with its present directory", self.local_id);
+            return Err(reject(HelloRejection::WITHDRAWN, text));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_incumbent(
+        &mut self,
+        id: ConnectionId,
+        member: Member,
+        start: StartNumber,
+    ) -> Result<(), HandshakeError> {
+        // A clone that has reached this node first must not keep it from a leader that the others follow.
+        if let NodePhase::Serving(serving) = &self.phase
+            && self
+                .connections
+                .handshake_peer_state(id)
+                .is_some_and(|state| serving.protection.can_evict(member, state))
+        {
+            self.disconnect(
+                member,
+                "the node is in doubt, and another process serves in its place",
+            );
+        }
+        let node = member.id;
+        let (code, text) = match self.probe_incumbents(start, |other| other == member) {
+            IncumbentStatus::Absent => return Ok(()),
+            IncumbentStatus::ProbePending => {
+                let text = format!("an earlier start of node {node} is still connected");
+                (HelloRejection::CONTESTED, text)
+            }
+            IncumbentStatus::Alive => {
+                let text = format!(
+                    "another process is node {node}, and still answers: the second one runs on a \
+                     copy of its directory. Stop the second one, and never start it again"
+                );
+                (HelloRejection::CLONE, text)
+            }
+        };
+        Err(reject(code, text))
+    }
+
+    /// Probes the chosen members on all connections that don't lead to the process `newcomer`.
+    fn probe_incumbents(
+        &mut self,
+        newcomer: StartNumber,
+        predicate: impl Fn(Member) -> bool,
+    ) -> IncumbentStatus {
+        let is_incumbent = |stage| matches!(stage, ConnectionStage::Peer { member, start, .. } if predicate(member) && start != newcomer);
+        let mut connections = self.connections.ids_in_stage(is_incumbent);
+        connections.retain(|id| self.connections.supports_probes(*id));
+        let mut status = IncumbentStatus::Absent;
+        for id in connections {
+            let Some(connection) = self.connections.get_mut(id) else { continue };
+            let has_responded = connection.outlived_rival == Some(newcomer);
+            status = status.max(if has_responded {
+                IncumbentStatus::Alive
+            } else {
+                IncumbentStatus::ProbePending
+            });
+            if connection.probe_rival.is_none() {
+                connection.probe_rival = Some(newcomer);
+                let deadline = self.now + self.settings.config().cluster.election_timeout;
+                self.deadlines.set(TimerKind::Probe(id), deadline);
+                self.offer_bootstrap(id);
+            }
+        }
+        status
+    }
+
+    /// Takes the answer to an offer of the bootstrap entry. Returns whether that was a probe.
+    pub(super) fn handle_probe_reply(&mut self, id: ConnectionId) -> bool {
+        let Some(connection) = self.connections.get_mut(id) else { return false };
+        self.deadlines.remove(TimerKind::Probe(id));
+        connection.outlived_rival = connection.probe_rival.take();
+        connection.outlived_rival.is_some()
+    }
+
+    fn check_not_foreign(
+        &self,
+        id: ConnectionId,
+        peer_info: &PeerInfo,
+    ) -> Result<(), HandshakeError> {
+        let (Some(driver), Some(member)) = (self.driver(), peer_info.member) else { return Ok(()) };
+        let Some(connection) = self.connections.get(id) else { return Ok(()) };
+        let (_, current) = driver.raft().configuration();
+        let is_known =
+            current.member(member).is_some() || connection.transport.has_peer_certificate();
+        if is_known || peer_info.cluster_name != self.settings.config().cluster.name {
+            return Ok(());
+        }
+        let initial = &driver.bootstrap().bootstrap().configuration;
+        let listed = [current, initial].into_iter().flat_map(|members| members.members());
+        let configured = self.settings.config().nodes.iter().map(|node| node.address().to_string());
+        let addresses = listed.map(|info| info.address.clone()).chain(configured);
+        let local_cluster = LocalClusterInfo {
+            name: &self.settings.config().cluster.name,
+            configured_id: self.join_policy.plan().cluster_id,
+            address_hashes: addresses.map(|address| address_hash(&address)).collect(),
+        };
+        let reader = &connection.reader;
+        let Some(reason) = local_cluster
+            .rejection_reason(reader.join_request(), &reader.identity().address_hashes)
+        else {
+            return Ok(());
+        };
+        let text = format!(
+            "node {} is meant for another cluster with the default name: {reason}",
+            member.id
+        );
+        Err(reject(HelloRejection::WRONG_CLUSTER, text))
+    }
+
+    /// Notes for `health` that a node was refused with `code`. Returns the state of the seat that it has claimed.
+    pub(super) fn record_rejected_peer(
+        &mut self,
+        id: ConnectionId,
+        peer_info: &PeerInfo,
+        code: HelloRejection,
+    ) -> Option<MemberState> {
+        let node = peer_info.member?.id;
+        let (_, configuration) = self.driver()?.raft().configuration();
+        configuration.target_members().iter().find(|info| info.id == node)?;
+        let is_empty = peer_info.cluster.is_none();
+        if code == HelloRejection::WRONG_CLUSTER && !is_empty {
+            self.report_id_conflict(id, node, peer_info, IdConflictKind::OtherCluster);
+        }
+        if !code.is_guard() {
+            return None;
+        }
+        if self.probe_incumbents(peer_info.start, |other| other.id == node)
+            == IncumbentStatus::Alive
+        {
+            self.report_id_conflict(
+                id,
+                node,
+                peer_info,
+                if is_empty {
+                    IdConflictKind::EmptyDirectory
+                } else {
+                    IdConflictKind::CopiedDirectory
+                },
+            );
+            return Some(MemberState::InUse);
+        }
+        let loss = detect_lost_state(
+            &self.handshake.known_progress(peer_info.member?),
+            peer_info.term,
+            peer_info.last.index,
+        );
+        // A node of a later release than 0.10 reports its loss itself, and recovers.
+        let tags = self.connections.identity_tags(id)?;
+        let is_regressed = tags.is_regressed || tags.state.is_none() && loss.is_some();
+        let NodePhase::Serving(serving) = &mut self.phase else { return None };
+        if code == HelloRejection::REGRESSED && is_regressed {
+            serving.driver.record_loss(node, &peer_info.address, DataLoss::RolledBack);
+        }
+        Some(if serving.driver.can_spare_member(self.now, node) {
+            MemberState::Replaceable
+        } else {
+            MemberState::Reserved
+        })
+    }
+
+    fn report_id_conflict(
+        &mut self,
+        id: ConnectionId,
+        node: NodeId,
+        peer_info: &PeerInfo,
+        kind: IdConflictKind,
+    ) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let Some(connection) = self.connections.get(id) else { return };
+        // A clone has the original's raft.ini, so only its connection may show where it is.
+        let location =
+            format!("at {} (connected from {})", peer_info.address, connection.remote_addr.ip());
+        if let Some(reason) = serving.driver.record_claimant(self.now, node, kind, &location) {
+            self.logger.warn(&reason.code, &reason.message);
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! Connects the [`RollbackProtection`](crate::identity::RollbackProtection) to the handshakes, the peers and the disk.
+
+use std::time::Duration;
+
+use log::Level;
+use raft_consensus::Input;
+use raft_model::{DoubtReason, Member, NodeId};
+use raft_ops::config::SyncPolicy;
+use raft_storage::{MetadataUpdate, Quarantine, QuarantineReason};
+use raft_wire::{HelloRejection, IdentityTags, MemberState, PeerInfo, PeerState};
+
+use super::Server;
+use super::parts::phase::{NodePhase, ServingState};
+use super::parts::timers::TimerKind;
+use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
+use crate::exit::ExitReason;
+use crate::identity::data_loss::describe_data_loss;
+use crate::identity::{PeerEvidence, PeerVerdict};
+use crate::io_trait::Io;
+
+/// How soon the commit index is written, so that it survives a crash of the process.
+const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(50);
+
+/// How soon after that it is synced. A sync for each commit would double the latency of a write.
+const COMMIT_SYNC_DELAY: Duration = Duration::from_secs(1);
+
+impl<O: Io> Server<O> {
+    /// What this node tells the node `recipient`, which may not be known yet, about both of them.
+    pub(super) fn identity_tags(&mut self, recipient: Option<Member>) -> IdentityTags {
+        let address_hashes =
+            self.join_policy.configured_address_hashes(&self.phase, self.settings.config());
+        let NodePhase::Serving(serving) = &mut self.phase else {
+            return IdentityTags { address_hashes, ..IdentityTags::default() };
+        };
+        let can_spare = recipient
+            .is_some_and(|recipient| serving.driver.can_spare_member(self.now, recipient.id));
+        let state = serving.protection.local_state(serving.driver.raft());
+        IdentityTags {
+            history: Some(serving.history),
+            lineage: Some(state.lineage.clone()),
+            known_progress: recipient
+                .map(|recipient| (recipient.incarnation, self.handshake.known_progress(recipient))),
+            member_state: can_spare.then_some(MemberState::Replaceable),
+            state: Some(PeerState { configuration: None, ..state }),
+            admitted_start: recipient
+                .and_then(|recipient| self.handshake.admitted_start(recipient)),
+            ..IdentityTags::default()
+        }
+    }
+
+    /// Begins with a directory that has run before, and so may be a copy.
+    pub(super) fn await_objections(&mut self) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let (_, configuration) = serving.driver.raft().configuration();
+        for member in configuration.members().iter().filter(|member| member.id != self.local_id) {
+            serving.protection.await_member(member.id, self.now);
+        }
+        match serving.protection.provenance().doubt {
+            Some(DoubtReason::Regressed) => {
+                self.log_doubt(
+                    DoubtReason::Regressed,
+                    &describe_data_loss(self.local_id, "an earlier start has found that out"),
+                );
+            }
+            Some(doubt) => self.log_doubt(doubt, "the log may lack acknowledged entries"),
+            None => {}
+        }
+        self.update_protection();
+    }
+
+    /// `member` has answered this node's call with this refusal, or its port is closed.
+    pub(super) fn on_member_response(&mut self, member: NodeId, rejection: Option<HelloRejection>) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        if rejection != Some(HelloRejection::CONTESTED) {
+            serving.protection.stop_awaiting(member);
+        } else if serving.protection.trusts_peer(serving.driver.raft(), member) {
+            serving.protection.await_member(member, self.now);
+        }
+    }
+
+    /// Judges the hello or answer of `peer`, which is authenticated and no clone. `rejection` is its verdict on this node.
+    pub(super) fn check_evidence(
+        &mut self,
+        id: ConnectionId,
+        (peer, peer_info): (Member, &PeerInfo),
+        rejection: Option<HelloRejection>,
+    ) -> Result<(), HandshakeError> {
+        let Some(connection) = self.connections.get(id) else { return Ok(()) };
+        let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
+        let (tags, local_node) = (connection.reader.identity(), self.handshake.local_node());
+        let reported_progress = tags
+            .known_progress
+            .filter(|(incarnation, _)| *incarnation == local_node.member.incarnation);
+        let progress = reported_progress.map(|(_, known)| known).unwrap_or_default();
+        let knows_other_process = match rejection {
+            Some(HelloRejection::CLONE)
+                if tags.member_state == Some(MemberState::InUse)
+                    || progress.boot == local_node.boot =>
+            {
+                true
+            }
+            // Releases up to 0.9 send no evidence with their verdict.
+            Some(HelloRejection::CLONE | HelloRejection::REGRESSED)
+                if reported_progress.is_none() =>
+            {
+                true
+            }
+            // Another incarnation has this node's number.
+            Some(HelloRejection::REMOVED)
+                if self.join_policy.auto_join() && tags.member_state.is_some() =>
+            {
+                true
+            }
+            _ if progress.boot == local_node.boot => {
+                tags.admitted_start.is_some_and(|start| start != local_node.start)
+            }
+            _ => progress.boot > local_node.boot,
+        };
+        let is_boot_taken = knows_other_process && progress.boot >= local_node.boot;
+        let has_quorum_without_local = tags.member_state == Some(MemberState::Replaceable);
+        let evidence = PeerEvidence { progress, knows_other_process, has_quorum_without_local };
+        let state = tags.peer_state(peer_info);
+        let ServingState { protection, driver, .. } = &mut **serving;
+        if protection.is_progress_obsolete(driver.raft(), peer, &state) {
+            self.handshake.clear_contradicted_match(peer, &state);
+        }
+        let verdict =
+            protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
+        if is_boot_taken {
+            // The higher boot ends the evidence, so the doubt must be durable first.
+            driver.persist_memo(MetadataUpdate::Provenance(protection.provenance().clone()));
+            driver
+                .persist_memo(MetadataUpdate::Boot(self.handshake.raise_boot_above(progress.boot)));
+        }
+        self.apply_verdict(peer.id, verdict)
+    }
+
+    /// Both sides of a new connection between members begin with their state.
+    pub(super) fn exchange_states(&mut self, id: ConnectionId, peer: Member, peer_info: &PeerInfo) {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let tags = connection.reader.identity();
+        if tags.state.is_some() {
+            let local_state = serving.protection.local_state(serving.driver.raft());
+            self.send(id, |out| local_state.encode_frame(out));
+        } else {
+            let state = tags.peer_state(peer_info);
+            self.handle_peer_state(id, peer, state);
+        }
+    }
+
+    pub(super) fn handle_peer_state(&mut self, id: ConnectionId, peer: Member, state: PeerState) {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        if serving.protection.is_progress_obsolete(serving.driver.raft(), peer, &state) {
+            self.handshake.clear_contradicted_match(peer, &state);
+        }
+        let verdict = serving.protection.on_peer_state(serving.driver.raft_mut(), peer, &state);
+        connection.peer_state = Some(Box::new(state));
+        self.disconnect_unless_accepted(peer, verdict);
+    }
+
+    pub(super) fn disconnect_unless_accepted(&mut self, peer: Member, verdict: PeerVerdict) {
+        if let Err(rejection) = self.apply_verdict(peer.id, verdict) {
+            self.disconnect(peer, &rejection.message);
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, peer: Member, reason: &str) {
+        for id in Vec::from_iter(self.links.connections_to(peer)) {
+            self.close(id, reason);
+        }
+    }
+
+    fn apply_verdict(&mut self, peer: NodeId, verdict: PeerVerdict) -> Result<(), HandshakeError> {
+        let local_id = self.local_id;
+        match verdict {
+            PeerVerdict::Accept => {}
+            PeerVerdict::Doubt(doubt, reason) => {
+                self.log_doubt(doubt, &reason);
+                self.disconnect_peers("this node needs a new report of each peer's state");
+            }
+            PeerVerdict::Dispute => {
+                let text = format!(
+                    "node {local_id} serves, and lacks what node {peer} has seen it acknowledge"
+                );
+                return Err(reject(HelloRejection::OUTDATED, text));
+            }
+            PeerVerdict::Fork(fork_index) | PeerVerdict::Yield(fork_index) => {
+                let text = format!(
+                    "the logs of nodes {local_id} and {peer} differ from entry {fork_index} on"
+                );
+                if verdict == PeerVerdict::Yield(fork_index) {
+                    let reason =
+                        format!("{text}. Node {peer} leads, so this log must be set aside");
+                    self.exit_when_durable(
+                        Some(QuarantineReason::Forked(fork_index)),
+                        ExitReason::Restart(reason),
+                    );
+                }
+                return Err(reject(HelloRejection::FORKED, text));
+            }
+            PeerVerdict::Restart => {
+                let reason =
+                    format!("node {peer} is the second leader of a term that this node knows");
+                self.exit_when_durable(None, ExitReason::Restart(reason));
+            }
+        }
+        Ok(())
+    }
+
+    fn log_doubt(&mut self, doubt: DoubtReason, reason: &str) {
+        let detail =
+            format!("{reason}. This node has no vote until the other voters have answered");
+        match doubt {
+            DoubtReason::Regressed => self.logger.error("regressed", &detail),
+            DoubtReason::Suspended => self.logger.warn("suspended", &detail),
+        }
+    }
+
+    /// Must precede the driver's outputs: a term is stored before its entries, and reported before its messages.
+    pub(super) fn update_protection(&mut self) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let ServingState { protection, driver, pending_exit: None, written_commit, .. } =
+            &mut **serving
+        else {
+            return;
+        };
+        let update = protection.update(self.now, driver.raft_mut());
+        driver.set_rollback_reasons(protection.health_reasons(driver.raft()));
+        if let Some(provenance) = update.provenance_to_persist {
+            driver.persist_memo(MetadataUpdate::Provenance(provenance));
+        }
+        if *written_commit != protection.provenance().committed
+            && !self.deadlines.contains(TimerKind::CommitWrite)
+        {
+            self.deadlines.set(TimerKind::CommitWrite, self.now + COMMIT_WRITE_DELAY);
+        }
+        if update.has_recovered {
+            self.logger.info("vote_restored", "this node has caught up with the other voters");
+        }
+        let Some(state) = update.state_to_report else { return };
+        for id in self.connections.ids_in_stage(|stage| {
+            matches!(stage, ConnectionStage::Peer { relation: PeerRelation::SameCluster, .. })
+        }) {
+            if self.connections.identity_tags(id).is_some_and(|tags| tags.state.is_some()) {
+                self.send(id, |out| state.encode_frame(out));
+            }
+        }
+    }
+
+    pub(super) fn write_commit_index(&mut self) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let lineage = serving.protection.lineage(serving.driver.raft());
+        serving.written_commit = lineage.committed();
+        serving.driver.persist_memo(MetadataUpdate::Lineage(lineage));
+        if self.settings.config().storage.sync == SyncPolicy::Always
+            && !self.deadlines.contains(TimerKind::CommitSync)
+        {
+            self.deadlines.set(TimerKind::CommitSync, self.now + COMMIT_SYNC_DELAY);
+        }
+    }
+
+    pub(super) fn sync_commit_index(&mut self) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving
+                .driver
+                .persist_memo(MetadataUpdate::Provenance(serving.protection.provenance().clone()));
+        }
+    }
+
+    /// Leaves the cluster at once, and exits when everything that the next start must know is durable.
+    pub(super) fn exit_when_durable(
+        &mut self,
+        quarantine: Option<QuarantineReason>,
+        exit: ExitReason,
+    ) {
+        self.disconnect_peers("this node is about to exit");
+        self.update_protection();
+        if let NodePhase::Serving(serving) = &mut self.phase
+            && serving.pending_exit.is_none()
+        {
+            quarantine
+                .into_iter()
+                .for_each(|scope| serving.driver.persist_memo(MetadataUpdate::Quarantine(scope)));
+            serving.driver.raft_mut().handle(self.now, Input::Abstain(true));
+            serving.pending_exit = Some(exit);
+        }
+    }
+
+    pub(super) fn check_pending_exit(&mut self) -> Result<(), ExitReason> {
+        let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
+        match serving.pending_exit.take_if(|_| !serving.driver.has_unwritten_memos()) {
+            Some(ExitReason::Restart(_)) if self.is_stopping() => Err(ExitReason::Clean),
+            Some(exit) => Err(exit),
+            None => Ok(()),
+        }
+    }
+
+    fn disconnect_peers(&mut self, reason: &str) {
+        for id in
+            self.connections.ids_in_stage(|stage| matches!(stage, ConnectionStage::Peer { .. }))
+        {
+            self.close_with_level(Level::Debug, id, reason);
+        }
+    }
+
+    /// Takes in which folders the data directory has in `set-aside/`.
+    pub(crate) fn record_quarantines(&mut self, quarantines: Vec<Quarantine>) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            serving.driver.record_quarantines(quarantines);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Errors, with the texts and codes of etcd, which clients compare.
+
+use std::borrow::Cow;
+
+/// Why a request wasn't carried out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EtcdError {
+    pub code: Code,
+    pub message: Cow<'static, str>,
+}
+
+crate::enumerations! {
+    // The codes of gRPC.
+    Code {
+        Unknown = 2,
+        InvalidArgument = 3,
+        DeadlineExceeded = 4,
+        NotFound = 5,
+        PermissionDenied = 7,
+        ResourceExhausted = 8,
+        FailedPrecondition = 9,
+        Aborted = 10,
+        OutOfRange = 11,
+        Unimplemented = 12,
+        Internal = 13,
+        Unavailable = 14,
+        Unauthenticated = 16,
+    }
+}
+
+macro_rules! etcd_errors {
+    ($($name:ident = $code:ident $text:literal;)*) => {$(
+        pub const $name: EtcdError = EtcdError { code: Code::$code, message: Cow::Borrowed($text) };
+    )*};
+}
+
+etcd_errors! {
+    NO_KEY = InvalidArgument "etcdserver: key is not provided";
+    KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
+    VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";
+    LEASE_PROVIDED = InvalidArgument "etcdserver: lease is provided";
+    DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
+    TOO_MANY_OPS = InvalidArgument "etcdserver: too many operations in txn request";
+    TOO_LARGE = InvalidArgument "etcdserver: request is too large";
+    USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
+    AUTH_FAILED = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
+    COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
+    LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
+    LEASE_TOO_LONG = OutOfRange "etcdserver: too large lease TTL";
+    AUTH_OFF = FailedPrecondition "etcdserver: authentication is not enabled";
+    BAD_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+    DENIED = PermissionDenied "etcdserver: permission denied";
+    NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    NO_MEMORY = ResourceExhausted "the request needs more memory than the node has left (MaxMemory): ask for fewer keys or values at once";
+    BUSY = ResourceExhausted "etcdserver: too many requests";
+    NO_LEADER = Unavailable "etcdserver: no leader";
+    TIMED_OUT = Unavailable "etcdserver: request timed out";
+    DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
+}
+
+impl EtcdError {
+    pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> EtcdError {
+        EtcdError { code, message: message.into() }
+    }
+
+    /// The problem with this number of a gRPC code. An unknown number becomes [`Code::Internal`].
+    pub(super) fn from_raw_code(code: u32, message: String) -> EtcdError {
+        EtcdError::new(Code::try_from(code.cast_signed()).unwrap_or(Code::Internal), message)
+    }
+
+    /// Whether the cluster has no leader, or none that the gate reaches.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        [NO_LEADER, TIMED_OUT].contains(self)
+    }
+}

@@ -1,0 +1,316 @@
+//! The keys that expire: each with its time, or with the session that it belongs to.
+
+use std::ops::Bound;
+
+use raft_model::{Hash128, LogTime};
+
+use super::KeyRange;
+use super::expiry::Expiry;
+use crate::machine::key::{Key, SearchKey};
+use crate::machine::tree::{Tree, TreeBuilder, TreeValue};
+
+/// The tags of both kinds in the state hash.
+const TTL_HASH_TAG: u8 = 7;
+const SESSION_HASH_TAG: u8 = 8;
+
+/// Which keys expire, and when. Permanent keys, which most are, aren't in it. Cloning it takes no
+/// time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExpiryIndex {
+    by_key: Tree<Key, OwnedExpiry>,
+    by_time: Tree<(LogTime, Key), ()>,
+    /// The keys of each session that has any.
+    by_session: Tree<Key, Tree<Key, ()>>,
+    /// The sessions that have got their first key or lost their last one, and haven't been taken by
+    /// [`ExpiryIndex::pop_changed_session`] yet.
+    changed_sessions: Vec<Key>,
+    hash_sum: u128,
+}
+
+/// The expiry of a key that isn't permanent. Unlike a [`Expiry`], it borrows nothing.
+#[derive(Clone, Debug)]
+pub enum OwnedExpiry {
+    /// At this log time.
+    Time(LogTime),
+    /// When the session with this name ends.
+    Session(Key),
+}
+
+impl TreeValue for OwnedExpiry {}
+
+impl TreeValue for () {}
+
+impl TreeValue for Tree<Key, ()> {}
+
+impl ExpiryIndex {
+    /// The expiry of a key. The caller must know that the key exists: an absent one counts as permanent.
+    pub(super) fn get(&self, key: &[u8]) -> Expiry<'_> {
+        if self.len() == 0 {
+            return Expiry::Never;
+        }
+        self.by_key.get(&SearchKey::new(key)).map_or(Expiry::Never, OwnedExpiry::as_expiry)
+    }
+
+    /// Sets when `key` expires, whatever was set before.
+    #[inline]
+    pub(super) fn set(&mut self, key: &[u8], expiry: Expiry<'_>) {
+        match OwnedExpiry::from_expiry(expiry) {
+            Some(owned_expiry) => self.insert(key, owned_expiry),
+            None => self.remove(key),
+        }
+    }
+
+    fn insert(&mut self, key: &[u8], owned_expiry: OwnedExpiry) {
+        let mut owned_key = Key::new(key);
+        if let Some((stored_key, old)) =
+            self.by_key.replace(&SearchKey::new(key), owned_key.clone(), owned_expiry.clone())
+        {
+            self.remove_secondary_entries(key, old);
+            // The trees share one copy of a long key.
+            owned_key = stored_key;
+        }
+        self.hash_sum = self.hash_sum.wrapping_add(expiry_hash(key, owned_expiry.as_expiry()));
+        match owned_expiry {
+            OwnedExpiry::Time(expires_at) => self.by_time.insert((expires_at, owned_key), ()),
+            OwnedExpiry::Session(name) => self.add_to_session(&name, owned_key),
+        }
+    }
+
+    fn add_to_session(&mut self, name: &Key, key: Key) {
+        if self.by_session.get(name).is_none() {
+            self.by_session.insert(name.clone(), Tree::default());
+            self.changed_sessions.push(name.clone());
+        }
+        self.by_session.get_mut(name).expect("it is there now").insert(key, ());
+    }
+
+    /// Makes `key` permanent, or removes it if it was deleted.
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        if self.by_key.len() == 0 {
+            return;
+        }
+        if let Some(old) = self.by_key.remove(&SearchKey::new(key)) {
+            self.remove_secondary_entries(key, old);
+        }
+    }
+
+    /// Takes the former expiry of a key out of the hash, and out of `by_time` or `by_session`.
+    fn remove_secondary_entries(&mut self, key: &[u8], expiry: OwnedExpiry) {
+        self.hash_sum = self.hash_sum.wrapping_sub(expiry_hash(key, expiry.as_expiry()));
+        match expiry {
+            OwnedExpiry::Time(expires_at) => {
+                drop(self.by_time.remove_existing(&(expires_at, Key::new(key))))
+            }
+            OwnedExpiry::Session(name) => {
+                let keys = self.by_session.get_mut(&name).expect("the key belongs to it");
+                keys.remove(key);
+                if keys.len() == 0 {
+                    self.by_session.remove(&name);
+                    self.changed_sessions.push(name);
+                }
+            }
+        }
+    }
+
+    /// The earliest time at which a key expires.
+    pub(super) fn next_expiry(&self) -> Option<LogTime> {
+        self.by_time.first().map(|((expires_at, _), ())| *expires_at)
+    }
+
+    /// The key that expires first, if it has expired by `now`.
+    pub(super) fn first_expired(&self, now: LogTime) -> Option<Key> {
+        self.by_time
+            .first()
+            .filter(|((expires_at, _), ())| *expires_at <= now)
+            .map(|((_, key), ())| key.clone())
+    }
+
+    /// How many keys have expired by `now`.
+    pub(super) fn count_expired(&self, now: LogTime) -> usize {
+        self.by_time.rank(&lower_bound_after(now))
+    }
+
+    /// The keys whose time to live ends after `time`, in the order of their ends.
+    pub(super) fn expiring_after(&self, time: LogTime) -> impl Iterator<Item = (LogTime, &[u8])> {
+        let entries = self.by_time.iter_from(Bound::Included(&lower_bound_after(time)));
+        entries.map(|((expires_at, key), ())| (*expires_at, key.as_bytes()))
+    }
+
+    /// The keys from `from` on, in order.
+    pub(super) fn iter_from<'a>(
+        &'a self,
+        from: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], Expiry<'a>)> + use<'a> {
+        self.by_key
+            .iter_from(Bound::Included(from))
+            .map(|(key, expiry)| (key.as_bytes(), expiry.as_expiry()))
+    }
+
+    /// The keys before `to`, the last one first; all keys if it is `None`.
+    pub(super) fn iter_before<'a>(
+        &'a self,
+        to: Option<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Expiry<'a>)> + use<'a> {
+        self.by_key.iter_before(to).map(|(key, expiry)| (key.as_bytes(), expiry.as_expiry()))
+    }
+
+    /// How many keys of a range expire.
+    pub(super) fn count_in_range(&self, range: &KeyRange) -> usize {
+        let end_rank = range.end().map_or(self.by_key.len(), |to| self.rank(to));
+        end_rank.saturating_sub(self.rank(range.start()))
+    }
+
+    /// How many keys are less than this one.
+    pub(super) fn rank(&self, key: &[u8]) -> usize {
+        self.by_key.rank(key)
+    }
+
+    /// The key at this position in the order of the expiring keys, counted from 0.
+    pub(super) fn nth(&self, rank: usize) -> Option<&[u8]> {
+        self.by_key.nth(rank).map(|((key, _), _)| key.as_bytes())
+    }
+
+    /// The keys of all sessions.
+    pub(super) fn all_session_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.by_session.iter().flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.as_bytes())
+    }
+
+    /// The keys of the sessions whose names begin with this prefix.
+    pub(super) fn keys_by_session_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let candidates = self.by_session.iter_from(Bound::Included(prefix));
+        let sessions = candidates.take_while(move |(name, _)| name.as_bytes().starts_with(prefix));
+        sessions.flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.as_bytes())
+    }
+
+    /// The keys of this session that aren't below `from`, in order.
+    pub(super) fn session_keys<'a>(
+        &'a self,
+        session: &[u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = &'a Key> + use<'a> {
+        let keys = self.by_session.get(session).map(|keys| keys.iter_from(Bound::Included(from)));
+        keys.into_iter().flatten().map(|(key, ())| key)
+    }
+
+    /// Clears all keys of this session, and returns them.
+    pub(super) fn take_session_keys(&mut self, session: &[u8]) -> Option<Tree<Key, ()>> {
+        let keys = self.by_session.remove(session)?;
+        self.changed_sessions.push(Key::new(session));
+        for (key, ()) in keys.iter() {
+            self.hash_sum = self
+                .hash_sum
+                .wrapping_sub(expiry_hash(key.as_bytes(), Expiry::WithSession(session)));
+            self.by_key.remove_existing(key);
+        }
+        Some(keys)
+    }
+
+    /// How many keys belong to this session.
+    pub(super) fn session_key_count(&self, session: &[u8]) -> u32 {
+        self.by_session.get(session).map_or(0, |keys| keys.len() as u32)
+    }
+
+    /// Takes one of the sessions that have got their first key or lost their last one.
+    pub(super) fn pop_changed_session(&mut self) -> Option<Key> {
+        self.changed_sessions.pop()
+    }
+
+    pub(super) const fn len(&self) -> u64 {
+        self.by_key.len() as u64
+    }
+
+    /// The sum of the hashes of all expirations.
+    pub(super) const fn hash_sum(&self) -> u128 {
+        self.hash_sum
+    }
+}
+
+/// A [`ExpiryIndexBuilder`] sorts so many times at once. They take 16 MiB, and the sort half as much.
+const SORT_BATCH_LEN: usize = 1 << 19;
+
+/// Builds [`ExpiryIndex`] from a snapshot. That has the keys in order, and so their times in none. Inserting
+/// each time at once would wait for memory at every level of the tree.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExpiryIndexBuilder {
+    /// It lacks `by_key`.
+    index: ExpiryIndex,
+    by_key: TreeBuilder<Key, OwnedExpiry>,
+    /// These aren't in [`ExpiryIndex::by_time`] yet.
+    pending_times: Vec<(LogTime, Key)>,
+}
+
+impl ExpiryIndexBuilder {
+    /// Adds a key that is greater than all before.
+    pub(super) fn push(&mut self, key: &[u8], expiry: Expiry<'_>) {
+        let Some(owned_expiry) = OwnedExpiry::from_expiry(expiry) else { return };
+        self.index.hash_sum = self.index.hash_sum.wrapping_add(expiry_hash(key, expiry));
+        let key = Key::new(key);
+        match &owned_expiry {
+            OwnedExpiry::Time(time) => self.pending_times.push((*time, key.clone())),
+            OwnedExpiry::Session(name) => self.index.add_to_session(name, key.clone()),
+        }
+        self.by_key.push(key, owned_expiry);
+        if self.pending_times.len() == SORT_BATCH_LEN {
+            self.flush_times();
+        }
+    }
+
+    /// How many keys belong to this session so far.
+    pub(super) fn session_key_count(&self, session: &[u8]) -> u32 {
+        self.index.session_key_count(session)
+    }
+
+    pub(super) fn finish(mut self) -> ExpiryIndex {
+        self.flush_times();
+        ExpiryIndex { by_key: self.by_key.finish(), ..self.index }
+    }
+
+    fn flush_times(&mut self) {
+        // The sort is stable, so the keys of one time stay in order.
+        self.pending_times.sort_by_key(|(time, _)| *time);
+        for time_and_key in self.pending_times.drain(..) {
+            self.index.by_time.insert(time_and_key, ());
+        }
+    }
+}
+
+/// The first place in [`ExpiryIndex::by_time`] after this time.
+fn lower_bound_after(time: LogTime) -> (LogTime, Key) {
+    (LogTime(time.0.saturating_add(1)), Key::new(b""))
+}
+
+impl OwnedExpiry {
+    /// `None` for a key that doesn't expire.
+    #[inline]
+    pub fn from_expiry(expiry: Expiry<'_>) -> Option<OwnedExpiry> {
+        match expiry {
+            Expiry::Never => None,
+            Expiry::At(expires_at) => Some(OwnedExpiry::Time(expires_at)),
+            Expiry::WithSession(name) => Some(OwnedExpiry::Session(Key::new(name))),
+        }
+    }
+
+    /// The borrowed form, as clients see it.
+    pub fn as_expiry(&self) -> Expiry<'_> {
+        match self {
+            OwnedExpiry::Time(expires_at) => Expiry::At(*expires_at),
+            OwnedExpiry::Session(name) => Expiry::WithSession(name.as_bytes()),
+        }
+    }
+}
+
+/// The hash of the element that says when a key expires. A permanent key has no such element, which
+/// counts as 0.
+pub(super) fn expiry_hash(key: &[u8], expiry: Expiry<'_>) -> u128 {
+    match expiry {
+        Expiry::Never => 0,
+        Expiry::At(expires_at) => {
+            Hash128::element(TTL_HASH_TAG).u64(expires_at.0).bytes(key).finish()
+        }
+        Expiry::WithSession(name) => Hash128::element(SESSION_HASH_TAG)
+            .bytes(&[name.len() as u8])
+            .bytes(name)
+            .bytes(key)
+            .finish(),
+    }
+}

@@ -1,0 +1,261 @@
+//! The answers to commands and queries.
+
+use raft_model::{ByteReader, DecodeError, PutBytes};
+
+use super::CommandRejection;
+use super::expiry::Expiry;
+use super::item::{self, Item, PageItem, PreviousState};
+use super::limits::{MAX_STEPS, read_bounded_u8};
+use crate::machine::command::{CLOSE_SESSION, OPEN_SESSION};
+use crate::machine::sessions::{SequenceOutcome, SessionResponse, SessionState};
+
+const REJECTED: u8 = CommandRejection::RESPONSE_TAG;
+const PUT: u8 = 1;
+const DELETED: u8 = 2;
+const SWAPPED: u8 = 3;
+const NOT_SWAPPED: u8 = 4;
+const INCREMENTED: u8 = 5;
+const EXPIRY_SET: u8 = 6;
+const FOUND: u8 = 7;
+const TRANSACTED: u8 = 8;
+pub(super) const VALUES: u8 = 32;
+pub(super) const PAGE: u8 = 33;
+const EXPIRY: u8 = 37;
+
+/// The answer to a command or a query, borrowed from its encoding.
+///
+/// It doesn't say which entry carried a command out. That is sent with the answer, see
+/// [`ApplyResult::Answered`](super::ApplyResult::Answered).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Response<'a> {
+    /// The command wasn't carried out.
+    Refused(CommandRejection),
+    /// The key has the new value.
+    Put {
+        /// Its version now.
+        version: u64,
+    },
+    /// The key doesn't exist any more.
+    Deleted {
+        /// Whether it existed before.
+        existed: bool,
+    },
+    /// The key was as expected and has the new value.
+    Swapped {
+        /// Its version now.
+        version: u64,
+    },
+    /// The key wasn't as expected and is as it was.
+    NotSwapped(PreviousState<'a>),
+    /// The key's number was changed.
+    Incremented {
+        /// The new number.
+        value: i64,
+        /// The key's version now.
+        version: u64,
+    },
+    /// The key lives as long as the command said.
+    LifetimeSet {
+        /// Whether the key exists. If it doesn't, nothing was done.
+        existed: bool,
+    },
+    /// What a step of a transaction found.
+    Found(PreviousState<'a>),
+    /// One list of a transaction's steps was carried out.
+    Transacted {
+        /// Whether all comparisons held.
+        matched: bool,
+        /// The answer to each step.
+        answers: Vec<Response<'a>>,
+    },
+    /// The session is open.
+    SessionOpened,
+    /// The session is closed.
+    SessionClosed,
+    /// The values of the first keys that were asked for, in their order.
+    Values(Vec<Option<Item<'a>>>),
+    /// A page of keys.
+    Page {
+        /// The keys, in order.
+        items: Vec<PageItem<'a>>,
+        /// Where the next page begins; `None` on the last page.
+        cursor: Option<&'a [u8]>,
+    },
+    /// What is remembered of the session, if anything is.
+    Session(Option<SessionState>),
+    /// Sessions in the order of their names. If there are [`MAX_PAGE_KEYS`](super::MAX_PAGE_KEYS), there may
+    /// be more after the last one.
+    Sessions(Vec<(&'a [u8], SessionState)>),
+    /// What became of one command of a session.
+    Outcome(SequenceOutcome<'a>),
+    /// When the key expires; `None` if there is no such key.
+    KeyEnd(Option<Expiry<'a>>),
+}
+
+impl<'a> Response<'a> {
+    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    ///
+    /// # Panics
+    ///
+    /// If a field has 4 GiB or more: that has no encoding.
+    pub fn encode(&self, out: &mut impl PutBytes) {
+        match self {
+            Response::Refused(rejection) => rejection.encode(out),
+            Response::Put { version } => put_version(PUT, *version, out),
+            Response::Deleted { existed } => {
+                out.put_u8(DELETED);
+                out.put_bool(*existed);
+            }
+            Response::Swapped { version } => put_version(SWAPPED, *version, out),
+            Response::NotSwapped(previous) => {
+                out.put_u8(NOT_SWAPPED);
+                previous.encode(out);
+            }
+            Response::Incremented { value, version } => {
+                put_version(INCREMENTED, *version, out);
+                out.put_i64_le(*value);
+            }
+            Response::LifetimeSet { existed } => {
+                out.put_u8(EXPIRY_SET);
+                out.put_bool(*existed);
+            }
+            Response::Found(previous) => {
+                out.put_u8(FOUND);
+                previous.encode(out);
+            }
+            Response::Transacted { matched, answers: responses } => {
+                let count = u8::try_from(responses.len()).expect("at most 255 steps");
+                put_txn_header(*matched, count, out);
+                for response in responses {
+                    response.encode(out);
+                }
+            }
+            Response::SessionOpened => out.put_u8(OPEN_SESSION),
+            Response::SessionClosed => out.put_u8(CLOSE_SESSION),
+            Response::Values(values) => {
+                out.put_u8(VALUES);
+                out.put_u32_le(u32::try_from(values.len()).expect("less than 2^32 values"));
+                for value in values {
+                    item::put_value(*value, out);
+                }
+            }
+            Response::Page { items, cursor } => {
+                out.put_u8(PAGE);
+                for item in items {
+                    item::put_page_item(*item, out);
+                }
+                item::put_page_end(*cursor, out);
+            }
+            Response::Session(state) => SessionResponse::Session(*state).encode(out),
+            Response::Sessions(sessions) => SessionResponse::Sessions(sessions.clone()).encode(out),
+            Response::Outcome(outcome) => SessionResponse::Outcome(*outcome).encode(out),
+            Response::KeyEnd(expiry) => {
+                out.put_u8(EXPIRY);
+                out.put_bool(expiry.is_some());
+                if let Some(expiry) = expiry {
+                    expiry.encode(out);
+                }
+            }
+        }
+    }
+
+    /// Reads what [`Response::encode`] wrote; nothing may follow it.
+    pub fn decode(bytes: &'a [u8]) -> Result<Response<'a>, DecodeError> {
+        let mut reader = ByteReader::new(bytes);
+        let response = match reader.u8("answer")? {
+            tag @ REJECTED..=TRANSACTED => Response::decode_write_response(tag, 2, &mut reader)?,
+            OPEN_SESSION => Response::SessionOpened,
+            CLOSE_SESSION => Response::SessionClosed,
+            VALUES => Response::Values(item::read_values(&mut reader)?),
+            PAGE => {
+                let (items, cursor) = item::read_page(&mut reader)?;
+                Response::Page { items, cursor }
+            }
+            EXPIRY => Response::KeyEnd(match reader.bool("present")? {
+                true => Some(Expiry::decode(&mut reader)?),
+                false => None,
+            }),
+            other => match SessionResponse::decode_body(other, &mut reader)? {
+                SessionResponse::Session(state) => Response::Session(state),
+                SessionResponse::Sessions(sessions) => Response::Sessions(sessions),
+                SessionResponse::Outcome(outcome) => Response::Outcome(outcome),
+            },
+        };
+        reader.finish()?;
+        Ok(response)
+    }
+
+    /// The answer to a change of a key or to a step. Those to transactions may be this many levels
+    /// deep.
+    fn decode_write_response(
+        tag: u8,
+        max_depth: usize,
+        reader: &mut ByteReader<'a>,
+    ) -> Result<Response<'a>, DecodeError> {
+        Ok(match tag {
+            REJECTED => Response::Refused(CommandRejection::decode(reader)?),
+            PUT => Response::Put { version: reader.u64("version")? },
+            DELETED => Response::Deleted { existed: reader.bool("existed")? },
+            SWAPPED => Response::Swapped { version: reader.u64("version")? },
+            NOT_SWAPPED => Response::NotSwapped(PreviousState::decode(reader)?),
+            INCREMENTED => {
+                let version = reader.u64("version")?;
+                Response::Incremented { version, value: reader.u64("value")?.cast_signed() }
+            }
+            EXPIRY_SET => Response::LifetimeSet { existed: reader.bool("existed")? },
+            FOUND => Response::Found(PreviousState::decode(reader)?),
+            TRANSACTED if max_depth > 0 => {
+                let matched = reader.bool("matched")?;
+                let count = read_bounded_u8(MAX_STEPS as u8, "answers", reader)?;
+                let mut responses = Vec::with_capacity(usize::from(count));
+                for _ in 0..count {
+                    let tag = reader.u8("answer")?;
+                    responses.push(Response::decode_write_response(tag, max_depth - 1, reader)?);
+                }
+                Response::Transacted { matched, answers: responses }
+            }
+            other => return Err(reader.invalid("answer", 1, u64::from(other))),
+        })
+    }
+}
+
+/// Whether clients that don't support feature level 3 can't read this answer to a query: it contains
+/// the answer to a transaction with nested ones.
+#[must_use]
+pub fn has_nested_response(response: &[u8]) -> bool {
+    if !SessionResponse::is_outcome(response) {
+        return false;
+    }
+    let Ok(Response::Outcome(SequenceOutcome::Done { answer: response, .. })) =
+        Response::decode(response)
+    else {
+        return false;
+    };
+    let is_nested = |response: &Response<'_>| {
+        matches!(response, Response::Transacted { .. } | Response::Refused(_))
+    };
+    matches!(Response::decode(response), Ok(Response::Transacted { answers: responses, .. })
+        if responses.iter().any(is_nested))
+}
+
+/// Whether an answer to a query contains that to an executed batch, which needs feature level 7.
+pub fn has_executed_response(response: &[u8]) -> bool {
+    SessionResponse::is_outcome(response)
+        && matches!(Response::decode(response), Ok(Response::Outcome(SequenceOutcome::Done { answer: response, .. }))
+            if response.first() == Some(&super::effect::EXECUTED_RESPONSE))
+}
+
+/// Where the count is in the answer to a transaction.
+pub(super) const TXN_COUNT_OFFSET: usize = 2;
+
+/// Begins the answer to a transaction; that to each of its steps comes next.
+pub(super) fn put_txn_header(matched: bool, count: u8, out: &mut impl PutBytes) {
+    out.put_u8(TRANSACTED);
+    out.put_bool(matched);
+    out.put_u8(count);
+}
+
+fn put_version(tag: u8, version: u64, out: &mut impl PutBytes) {
+    out.put_u8(tag);
+    out.put_u64_le(version);
+}

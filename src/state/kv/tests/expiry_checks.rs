@@ -1,0 +1,59 @@
+//! Which queries would show a key that has expired and isn't deleted yet.
+
+use super::*;
+
+#[test]
+fn only_queries_that_could_return_an_expired_key_must_wait() {
+    let mut replica = TestReplica::at_time(10 * SECOND);
+    let operation = Operation::PutFor { key: b"short", value: b"v", lifetime: ttl_secs(5) };
+    replica.assert_response(operation, &Response::Put { version: 1 });
+    replica.put(b"long", b"v");
+    let expiry = LogTime(15 * SECOND);
+    assert_eq!(replica.machine.next_expiry(), Some(expiry));
+    let must_wait = |query: &Query<'_>, now| {
+        replica.machine.might_show_expired(&encode_to_vec(|out| query.encode(out)), now)
+    };
+    let get = |keys: &[&'static [u8]]| Query::Get { keys: keys.to_vec() };
+    let affected = [
+        get(&[b"short"]),
+        get(&[b"long", b"short"]),
+        Query::Lifetime { key: b"short" },
+        Query::Scan(Scan::ALL),
+    ];
+    for query in &affected {
+        assert!(!must_wait(query, LogTime(expiry.0 - 1)), "{query:?}: its time hasn't come");
+        assert!(must_wait(query, expiry), "{query:?}");
+    }
+    let unaffected = [
+        get(&[b"long", b"none"]),
+        Query::Lifetime { key: b"long" },
+        Query::Session { name: b"short" },
+        Query::Sessions { behind: b"" },
+        Query::Outcome { name: b"short", number: 1 },
+    ];
+    for query in &unaffected {
+        assert!(!must_wait(query, expiry), "{query:?}");
+    }
+    assert!(!replica.machine.might_show_expired(&Permissions::query(), expiry));
+    for (key, must_wait) in [(&b"short"[..], true), (b"long", false)] {
+        let bytes = encode_to_vec(|out| Lookup { keys: vec![key], with_values: false }.encode(out));
+        assert_eq!(replica.machine.might_show_expired(&bytes, expiry), must_wait);
+    }
+    let long = RangeQuery::new(b"long", b"long\0");
+    let short = RangeQuery::new(b"short", b"short\0");
+    for (ranges, must_wait) in [
+        (vec![], false),
+        (vec![long], false),
+        (vec![long, short], true),
+        (vec![RangeQuery::new(b"long", b"long\0\0")], true),
+        (vec![RangeQuery::new(b"", b"")], true),
+    ] {
+        let inspection = Inspection { ranges, sessions: vec![b"short"] };
+        let bytes = encode_to_vec(|out| inspection.encode(out));
+        assert_eq!(replica.machine.might_show_expired(&bytes, expiry), must_wait, "{inspection:?}");
+    }
+    replica.time = expiry.0;
+    replica.apply_entry(EntryKind::NOOP, b"").unwrap();
+    assert_eq!(replica.machine.next_expiry(), None);
+    assert!(!replica.machine.might_show_expired(&[], expiry), "nothing is left to wait for");
+}

@@ -1,0 +1,628 @@
+//! A model of the machine, written to be simple: it shares nothing, keeps no sums, and searches
+//! everything at each step.
+
+use std::cmp::Ordering;
+
+use raft_model::Hash128;
+
+use super::*;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReferenceModel {
+    pub(super) map: BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>,
+    sessions: Vec<ModelSession>,
+    eviction_watermark: u64,
+    settings: Settings,
+    index: u64,
+    time: u64,
+    level: u32,
+    /// The entry that created each key, or 1 if it was written again before level 5.
+    pub(super) create_indexes: BTreeMap<Vec<u8>, u64>,
+    /// The user who sends the next command.
+    pub(super) user: Option<&'static str>,
+    /// The keys that expire.
+    expiries: BTreeMap<Vec<u8>, ModelExpiry>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum ModelExpiry {
+    Time(u64),
+    Session(Vec<u8>),
+}
+
+#[derive(Clone, Debug)]
+struct ModelSession {
+    name: Vec<u8>,
+    opened_at: u64,
+    lowest_seq: u64,
+    closed: bool,
+    owner: Option<&'static str>,
+    active_index: u64,
+    active_time: u64,
+    timeout: Option<Duration>,
+    responses: BTreeMap<u64, (u64, Vec<u8>)>,
+}
+
+impl ReferenceModel {
+    fn start_entry(&mut self, time: u64) {
+        self.index += 1;
+        self.time = self.time.max(time);
+        self.expire_sessions();
+        self.remove_keys_if(
+            |expiry| matches!(expiry, ModelExpiry::Time(expires_at) if *expires_at <= time),
+        );
+    }
+
+    fn expire_sessions(&mut self) {
+        let (default_timeout, now) = (self.settings.session_timeout, self.time);
+        let level = self.level;
+        self.evict_sessions_if(|session| {
+            let is_uncapped = level >= 8 && !session.closed && is_lease(&session.name);
+            let timeout = session
+                .timeout
+                .filter(|requested| is_uncapped || *requested < default_timeout)
+                .unwrap_or(default_timeout);
+            session.active_time + timeout.as_nanos() as u64 <= now
+        });
+    }
+
+    pub(super) fn apply_settings(&mut self, time: u64, settings: Settings) {
+        self.start_entry(time);
+        self.settings = settings;
+        self.expire_sessions();
+        self.evict_excess_sessions();
+    }
+
+    pub(super) fn raise_level(&mut self, time: u64, level: u32) {
+        self.start_entry(time);
+        self.level = self.level.max(level);
+    }
+
+    /// Returns the entry that carried the command out, and the answer.
+    pub(super) fn apply_command(&mut self, time: u64, command: &Command<'_>) -> (Index, Vec<u8>) {
+        self.start_entry(time);
+        let (index, response) = match command {
+            _ if self.uses_foreign_session(command) => (self.index, vec![19]),
+            Command::Change { session: None, operation } => {
+                (self.index, encode_response(&self.apply_operation(operation, None, &mut 4096)))
+            }
+            Command::Change { session: Some(header), operation } => self
+                .execute_once(header, |model| {
+                    model.apply_operation(operation, Some(header.id.name), &mut 4096)
+                }),
+            Command::Transact { session: None, transaction } => {
+                (self.index, encode_response(&self.transact(transaction, None, &mut 4096)))
+            }
+            Command::Transact { session: Some(header), transaction } => self
+                .execute_once(header, |model| {
+                    model.transact(transaction, Some(header.id.name), &mut 4096)
+                }),
+            Command::OpenSession { id, timeout } => {
+                (self.index, encode_response(&self.open_session(id, *timeout)))
+            }
+            Command::CloseSession(id) => (self.index, encode_response(&self.close_session(id))),
+        };
+        self.evict_excess_sessions();
+        (Index(index), response)
+    }
+
+    /// Whether the command names an open session that another user has opened.
+    fn uses_foreign_session(&self, command: &Command<'_>) -> bool {
+        let mut names = match command {
+            Command::Change { session, .. } | Command::Transact { session, .. } => {
+                Vec::from_iter(session.map(|header| header.id.name))
+            }
+            Command::OpenSession { id, .. } | Command::CloseSession(id) => vec![id.name],
+        };
+        let mut actions = match command {
+            Command::Transact { transaction, .. } => vec![Action::Nested(*transaction)],
+            _ => Vec::new(),
+        };
+        while let Some(action) = actions.pop() {
+            match action {
+                Action::Nested(txn) => actions.extend(txn.actions(true).chain(txn.actions(false))),
+                Action::PutWithSession { session, .. } => names.push(session),
+                _ => {}
+            }
+        }
+        let mut owners = names.iter().filter_map(|name| self.find_open_session(name)?.owner);
+        self.user.is_some_and(|user| owners.any(|owner| owner != user))
+    }
+
+    fn execute_once(
+        &mut self,
+        header: &SessionHeader<'_>,
+        execute: impl FnOnce(&mut ReferenceModel) -> Response<'static>,
+    ) -> (u64, Vec<u8>) {
+        let reject = |rejection| encode_response(&Response::Refused(rejection));
+        let id = &header.id;
+        if self.find_session(id).is_none() {
+            if let Err(rejection) = self.check_open_and_lease_limit(id, header.number == 1, false) {
+                return (self.index, reject(rejection));
+            }
+            self.insert_session(id, None);
+        }
+        let (index, time) = (self.index, self.time);
+        let session = self.find_session(id).unwrap();
+        if session.closed {
+            return (index, reject(CommandRejection::SessionForgotten));
+        }
+        let lowest = session.lowest_seq;
+        if header.number < lowest {
+            return (index, reject(CommandRejection::NumberForgotten { lowest }));
+        }
+        let lowest = lowest.max(header.lowest);
+        if header.number > lowest + 1023 {
+            return (index, reject(CommandRejection::AboveWindow { lowest }));
+        }
+        session.lowest_seq = lowest;
+        session.responses.retain(|seq, _| *seq >= lowest);
+        (session.active_index, session.active_time) = (index, time);
+        if let Some((executed_at, response)) = session.responses.get(&header.number) {
+            return (*executed_at, response.clone());
+        }
+        let response = encode_response(&execute(self));
+        self.find_session(id).unwrap().responses.insert(header.number, (index, response.clone()));
+        while self.cached_response_bytes() > self.settings.max_answer_bytes {
+            let session = self.find_session(id).unwrap();
+            let oldest_seq = *session.responses.keys().next().unwrap();
+            if oldest_seq >= header.number {
+                break;
+            }
+            session.responses.remove(&oldest_seq);
+            session.lowest_seq = oldest_seq + 1;
+        }
+        (index, response)
+    }
+
+    fn cached_response_bytes(&self) -> u64 {
+        let responses = self.sessions.iter().flat_map(|session| session.responses.values());
+        responses.map(|(_, response)| response.len() as u64 + 64).sum()
+    }
+
+    fn open_session(&mut self, id: &SessionId<'_>, timeout: Option<Duration>) -> Response<'static> {
+        let (index, time) = (self.index, self.time);
+        let never_shortens = self.level >= 8 && is_lease(id.name) && timeout.is_some();
+        if let Some(session) = self.find_session(id) {
+            if session.closed {
+                return Response::Refused(CommandRejection::SessionForgotten);
+            }
+            (session.active_index, session.active_time) = (index, time);
+            session.timeout = if never_shortens { timeout.max(session.timeout) } else { timeout };
+            return Response::SessionOpened;
+        }
+        match self.check_open_and_lease_limit(id, true, true) {
+            Ok(()) => {
+                self.insert_session(id, timeout);
+                Response::SessionOpened
+            }
+            Err(rejection) => Response::Refused(rejection),
+        }
+    }
+
+    fn close_session(&mut self, id: &SessionId<'_>) -> Response<'static> {
+        if self.find_session(id).is_none() {
+            match self.check_open(id, true, false) {
+                Ok(()) => self.insert_session(id, None),
+                Err(CommandRejection::SessionForgotten) => return Response::SessionClosed,
+                Err(rejection) => return Response::Refused(rejection),
+            }
+        }
+        let (index, time) = (self.index, self.time);
+        let session = self.find_session(id).unwrap();
+        session.closed = true;
+        session.responses.clear();
+        (session.active_index, session.active_time) = (index, time);
+        self.remove_session_keys(id.name);
+        Response::SessionClosed
+    }
+
+    /// Whether a command may open a session that doesn't exist.
+    fn check_open(
+        &self,
+        id: &SessionId<'_>,
+        can_open: bool,
+        can_replace: bool,
+    ) -> Result<(), CommandRejection> {
+        let other = self.sessions.iter().find(|session| session.name == id.name);
+        if !can_open
+            || id.opened_at.0 <= self.eviction_watermark
+            || other.is_some_and(|other| other.opened_at > id.opened_at.0)
+        {
+            return Err(CommandRejection::SessionForgotten);
+        }
+        if id.opened_at.0 > self.time {
+            return Err(CommandRejection::OpeningAhead { now: LogTime(self.time) });
+        }
+        match other {
+            Some(other) if !other.closed && (!can_replace || self.is_eviction_exempt(other)) => {
+                Err(CommandRejection::SessionInUse { opened_at: LogTime(other.opened_at) })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The same for a command that leaves the session open.
+    fn check_open_and_lease_limit(
+        &self,
+        id: &SessionId<'_>,
+        can_open: bool,
+        can_replace: bool,
+    ) -> Result<(), CommandRejection> {
+        self.check_open(id, can_open, can_replace)?;
+        let leases =
+            self.sessions.iter().filter(|session| self.is_eviction_exempt(session)).count();
+        let max_leases = self.settings.max_sessions * if self.level >= 8 { 16 } else { 1 };
+        if leases >= max_leases as usize && is_lease(id.name) {
+            return Err(match can_replace {
+                true => CommandRejection::TooManyKeys,
+                false => CommandRejection::SessionForgotten,
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether the session is a lease that is never evicted to make room.
+    fn is_eviction_exempt(&self, session: &ModelSession) -> bool {
+        self.level >= 6 && !session.closed && is_lease(&session.name)
+    }
+
+    fn evictable_sessions(&self) -> impl Iterator<Item = &ModelSession> {
+        self.sessions.iter().filter(|session| !self.is_eviction_exempt(session))
+    }
+
+    fn find_session(&mut self, id: &SessionId<'_>) -> Option<&mut ModelSession> {
+        self.sessions
+            .iter_mut()
+            .find(|session| session.name == id.name && session.opened_at == id.opened_at.0)
+    }
+
+    fn find_open_session(&self, name: &[u8]) -> Option<&ModelSession> {
+        self.sessions.iter().find(|session| session.name == name && !session.closed)
+    }
+
+    fn insert_session(&mut self, id: &SessionId<'_>, timeout: Option<Duration>) {
+        self.remove_session_keys(id.name);
+        self.sessions.retain(|session| session.name != id.name);
+        self.sessions.push(ModelSession {
+            name: id.name.to_vec(),
+            opened_at: id.opened_at.0,
+            lowest_seq: 1,
+            closed: false,
+            owner: self.user,
+            active_index: self.index,
+            active_time: self.time,
+            timeout,
+            responses: BTreeMap::new(),
+        });
+    }
+
+    fn evict_sessions_if(&mut self, should_evict: impl Fn(&ModelSession) -> bool) {
+        let evicted: Vec<ModelSession> =
+            self.sessions.iter().filter(|session| should_evict(session)).cloned().collect();
+        for session in evicted {
+            self.eviction_watermark = self.eviction_watermark.max(session.opened_at);
+            self.remove_session_keys(&session.name);
+        }
+        self.sessions.retain(|session| !should_evict(session));
+    }
+
+    fn evict_excess_sessions(&mut self) {
+        while self.evictable_sessions().count() > self.settings.max_sessions as usize {
+            let eviction_order = |session: &&ModelSession| {
+                let is_attached = |expiry: &ModelExpiry| matches!(expiry, ModelExpiry::Session(name) if *name == session.name);
+                let has_keys = self.expiries.values().any(is_attached);
+                (session.active_index == self.index, has_keys, session.active_index)
+            };
+            let victim_index =
+                self.evictable_sessions().min_by_key(eviction_order).unwrap().active_index;
+            self.evict_sessions_if(|session| session.active_index == victim_index);
+        }
+    }
+
+    fn remove_key(&mut self, key: &[u8]) -> bool {
+        self.create_indexes.remove(key);
+        self.expiries.remove(key);
+        self.map.remove(key).is_some()
+    }
+
+    /// Deletes the keys that belong to the session of this name.
+    fn remove_session_keys(&mut self, name: &[u8]) {
+        self.remove_keys_if(
+            |expiry| matches!(expiry, ModelExpiry::Session(session) if session == name),
+        );
+    }
+
+    fn remove_keys_if(&mut self, should_remove: impl Fn(&ModelExpiry) -> bool) {
+        for (key, _) in self.expiries.clone().iter().filter(|(_, expiry)| should_remove(expiry)) {
+            self.remove_key(key);
+        }
+    }
+
+    fn set_expiry(&mut self, key: &[u8], lifetime: ExpiryPolicy, session: Option<&[u8]>) -> bool {
+        let expiry = match lifetime {
+            ExpiryPolicy::Permanent => {
+                self.expiries.remove(key);
+                return true;
+            }
+            ExpiryPolicy::TimeToLive(time) => ModelExpiry::Time(self.time + time.as_nanos() as u64),
+            ExpiryPolicy::Session => ModelExpiry::Session(session.unwrap().to_vec()),
+        };
+        let other_keys = self
+            .expiries
+            .iter()
+            .filter(|(other, other_expiry)| *other != key && **other_expiry == expiry);
+        if lifetime == ExpiryPolicy::Session && other_keys.count() >= 1024 {
+            return false;
+        }
+        self.expiries.insert(key.to_vec(), expiry);
+        true
+    }
+
+    /// Carries out a transaction, or undoes all of it. `value_budget` is how many more bytes of values the
+    /// answer may contain.
+    fn transact(
+        &mut self,
+        transaction: &Transaction<'_>,
+        session: Option<&[u8]>,
+        value_budget: &mut usize,
+    ) -> Response<'static> {
+        let (before, budget_before) = (self.clone(), *value_budget);
+        let response = self.transact_without_rollback(transaction, session, value_budget);
+        if let Response::Refused(_) = response {
+            (*self, *value_budget) = (before, budget_before);
+        }
+        response
+    }
+
+    /// The same, but leaves what was done before a refusal.
+    fn transact_without_rollback(
+        &mut self,
+        transaction: &Transaction<'_>,
+        session: Option<&[u8]>,
+        value_budget: &mut usize,
+    ) -> Response<'static> {
+        let mut matched = true;
+        for Condition { key, sign, operand } in transaction.conditions() {
+            let order = match self.compare(key, operand) {
+                Ok(order) => order,
+                Err(rejection) => return Response::Refused(rejection),
+            };
+            matched = order.is_some_and(|order| match sign {
+                CompareOp::Equal => order.is_eq(),
+                CompareOp::NotEqual => order.is_ne(),
+                CompareOp::Less => order.is_lt(),
+                CompareOp::Greater => order.is_gt(),
+                CompareOp::AtMost => order.is_le(),
+                CompareOp::AtLeast => order.is_ge(),
+            });
+            if !matched {
+                break;
+            }
+        }
+        let mut responses = Vec::new();
+        for action in transaction.actions(matched) {
+            let response = match action {
+                Action::Get { key } => {
+                    Response::Found(previous_state(self.map.get(key), value_budget))
+                }
+                Action::Change(operation) => {
+                    self.apply_operation(&operation, session, value_budget)
+                }
+                Action::Replace { key, value } => Response::Put { version: self.write(key, value) },
+                Action::PutWithSession { key, value, session } => {
+                    if self.find_open_session(session).is_none() {
+                        return Response::Refused(CommandRejection::SessionForgotten);
+                    }
+                    let lifetime = ExpiryPolicy::Session;
+                    let operation = Operation::PutFor { key, value, lifetime };
+                    self.apply_operation(&operation, Some(session), value_budget)
+                }
+                Action::DeleteRange { from, to, most } => {
+                    let in_range = |key: &[u8]| key >= from && (to.is_empty() || key < to);
+                    let range = self.map.keys().filter(|key| in_range(key)).take(most as usize);
+                    let range: Vec<Vec<u8>> = range.cloned().collect();
+                    range.iter().for_each(|key| _ = self.remove_key(key));
+                    Response::Deleted { existed: !range.is_empty() }
+                }
+                Action::Attempt(operation) => {
+                    responses.push(self.apply_operation(&operation, session, value_budget));
+                    continue;
+                }
+                Action::Nested(nested) => {
+                    responses.push(self.transact(&nested, session, value_budget));
+                    continue;
+                }
+            };
+            if let Response::Refused(_) = response {
+                return response;
+            }
+            responses.push(response);
+        }
+        Response::Transacted { matched, answers: responses }
+    }
+
+    /// How the key's side of a condition compares with the other one; `None` if nothing is compared.
+    fn compare(
+        &self,
+        key: &[u8],
+        operand: Comparand<'_>,
+    ) -> Result<Option<Ordering>, CommandRejection> {
+        let item = self.map.get(key);
+        Ok(match operand {
+            Comparand::Value(value) => item.map(|(current, ..)| current[..].cmp(value)),
+            Comparand::Number(number) => match self.integer_value(key) {
+                Some(current) => Some(current.cmp(&number)),
+                None => return Err(CommandRejection::NotANumber),
+            },
+            Comparand::Version(version) => {
+                Some(item.map_or(0, |(_, current, _)| *current).cmp(&version))
+            }
+            Comparand::ModIndex(index) => {
+                Some(item.map_or(0, |(.., current)| *current).cmp(&index.0))
+            }
+            Comparand::State { mod_index, expires_at } => {
+                let current = match (item, self.expiries.get(key)) {
+                    (None, _) => (0, 0),
+                    (Some((.., index)), Some(ModelExpiry::Time(deadline))) => (*index, *deadline),
+                    (Some((.., index)), _) => (*index, u64::MAX),
+                };
+                Some(current.cmp(&(mod_index.0, expires_at.0)))
+            }
+            Comparand::Range { to, keys, newest } => {
+                let in_range = |current: &[u8]| current >= key && (to.is_empty() || current < to);
+                let range = self.map.iter().filter(|(current, _)| in_range(current));
+                let indexes: Vec<u64> = range.map(|(_, (.., index))| *index).collect();
+                let highest = indexes.iter().max().copied().unwrap_or(0);
+                Some((indexes.len() as u32, highest).cmp(&(keys, newest.0)))
+            }
+            Comparand::SessionOpened(time) => {
+                let opened_at = self.find_open_session(key).map_or(0, |session| session.opened_at);
+                Some(opened_at.cmp(&time.0))
+            }
+        })
+    }
+
+    fn apply_operation(
+        &mut self,
+        operation: &Operation<'_>,
+        session: Option<&[u8]>,
+        value_budget: &mut usize,
+    ) -> Response<'static> {
+        let current = self.map.get(operation.key()).cloned();
+        match *operation {
+            Operation::Put { key, value } => {
+                self.expiries.remove(key);
+                Response::Put { version: self.write(key, value) }
+            }
+            Operation::PutFor { key, value, lifetime } => {
+                match self.set_expiry(key, lifetime, session) {
+                    true => Response::Put { version: self.write(key, value) },
+                    false => Response::Refused(CommandRejection::TooManyKeys),
+                }
+            }
+            Operation::SetLifetime { key, lifetime } => {
+                let existed = current.is_some();
+                match existed && !self.set_expiry(key, lifetime, session) {
+                    true => Response::Refused(CommandRejection::TooManyKeys),
+                    false => Response::LifetimeSet { existed },
+                }
+            }
+            Operation::Delete { key } => Response::Deleted { existed: self.remove_key(key) },
+            Operation::CompareAndSwap { key, expected, value } => {
+                let is_match = match (expected, &current) {
+                    (ExpectedState::Absent, None) => true,
+                    (ExpectedState::Value(expected_value), Some((current, _, _))) => {
+                        expected_value == current
+                    }
+                    (ExpectedState::Version(expected_value), Some((_, current, _))) => {
+                        expected_value == *current
+                    }
+                    _ => false,
+                };
+                if !is_match {
+                    return Response::NotSwapped(previous_state(current.as_ref(), value_budget));
+                }
+                self.expiries.remove(key);
+                Response::Swapped { version: self.write(key, value) }
+            }
+            Operation::Increment { key, by } => match self.integer_value(key) {
+                None => Response::Refused(CommandRejection::NotANumber),
+                Some(number) => match number.checked_add(by) {
+                    None => Response::Refused(CommandRejection::Overflow),
+                    Some(value) => {
+                        let version = self.write(key, value.to_string().as_bytes());
+                        Response::Incremented { value, version }
+                    }
+                },
+            },
+        }
+    }
+
+    /// The number that is the key's value, if it is a number.
+    fn integer_value(&self, key: &[u8]) -> Option<i64> {
+        let value = self.map.get(key).map_or(&b"0"[..], |(value, ..)| value);
+        let text = String::from_utf8_lossy(value);
+        text.parse::<i64>().ok().filter(|number| number.to_string() == text)
+    }
+
+    fn write(&mut self, key: &[u8], value: &[u8]) -> u64 {
+        let version = self.map.get(key).map_or(0, |(_, version, _)| *version) + 1;
+        self.map.insert(key.to_vec(), (value.to_vec(), version, self.index));
+        match version {
+            1 => drop(self.create_indexes.insert(key.to_vec(), self.index)),
+            2 if self.level < 5 => drop(self.create_indexes.insert(key.to_vec(), 1)),
+            _ => {}
+        }
+        version
+    }
+
+    /// The state hash as docs/state-machine.md defines it, over everything.
+    pub(super) fn state_hash(&self) -> u128 {
+        let mut elements: Vec<Vec<u8>> = Vec::new();
+        for (key, (value, version, index)) in &self.map {
+            let length = (key.len() as u32).to_le_bytes();
+            let fields = [version.to_le_bytes(), index.to_le_bytes()].concat();
+            elements.push([&[1][..], &fields, &length, key, value].concat());
+            let created = self.create_indexes[key];
+            if *version > 1 && created > 1 {
+                elements.push([&[10][..], &created.to_le_bytes(), key].concat());
+            }
+        }
+        for session in &self.sessions {
+            let lowest = if session.closed { u64::MAX } else { session.lowest_seq };
+            let timeout = session.timeout.unwrap_or_default().as_nanos() as u64;
+            let ModelSession { opened_at, active_index, active_time, .. } = session;
+            let fields = [*opened_at, lowest, *active_index, *active_time, timeout]
+                .map(u64::to_le_bytes)
+                .concat();
+            let prefix = match session.owner.filter(|_| !session.closed) {
+                Some(owner) => [&[11, owner.len() as u8], owner.as_bytes()].concat(),
+                None => vec![2],
+            };
+            elements.push([&prefix[..], &fields, &session.name].concat());
+            for (seq, (index, response)) in &session.responses {
+                let fields = [*seq, *index, 3].map(u64::to_le_bytes).concat();
+                let name = [&[session.name.len() as u8], &session.name[..]].concat();
+                elements.push([&[3][..], &name, &fields, response].concat());
+            }
+        }
+        for (key, expiry) in &self.expiries {
+            elements.push(match expiry {
+                ModelExpiry::Time(expires_at) => {
+                    [&[7][..], &expires_at.to_le_bytes(), key].concat()
+                }
+                ModelExpiry::Session(name) => [&[8, name.len() as u8][..], name, key].concat(),
+            });
+        }
+        elements.push([&[4][..], &self.settings.encode()].concat());
+        elements.push([&[5][..], &self.eviction_watermark.to_le_bytes()].concat());
+        elements.push([&[6][..], &self.level.to_le_bytes()].concat());
+        elements.iter().fold(0, |sum, element| {
+            sum.wrapping_add(Hash128::element(element[0]).bytes(&element[1..]).finish())
+        })
+    }
+}
+
+/// What the answer says about a key, if it may contain this many more bytes of values. Values are
+/// leaked, so that the model needs no lifetime.
+fn previous_state(
+    current: Option<&(Vec<u8>, u64, u64)>,
+    value_budget: &mut usize,
+) -> PreviousState<'static> {
+    let Some((value, version, mod_index)) = current else { return PreviousState::Absent };
+    let (version, mod_index) = (*version, Index(*mod_index));
+    if value.len() > *value_budget {
+        return PreviousState::Longer { length: value.len() as u32, version, mod_index };
+    }
+    *value_budget -= value.len();
+    PreviousState::Value(Item { value: value.clone().leak(), version, mod_index })
+}
+
+fn is_lease(name: &[u8]) -> bool {
+    name.starts_with(b"etcd-lease-")
+}
+
+fn encode_response(response: &Response<'_>) -> Vec<u8> {
+    encode_to_vec(|out| response.encode(out))
+}

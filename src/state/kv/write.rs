@@ -1,0 +1,455 @@
+//! What each operation does to the map.
+
+use std::io::Write;
+
+use arrayvec::ArrayVec;
+use bytes::BytesMut;
+use raft_model::{Index, LogTime};
+
+use super::CommandRejection;
+use super::action::Action;
+use super::changes::ChangeKind;
+use super::condition::{Comparand, Condition};
+use super::expiry::{Expiry, ExpiryPolicy};
+use super::item::{Item, PreviousState};
+use super::limits::MAX_RETURNED_VALUE_BYTES;
+use super::operation::{ExpectedState, Operation};
+use super::requirements::CommandRequirements;
+use super::response::{Response, TXN_COUNT_OFFSET, put_txn_header};
+use super::store::{Store, TypedValue};
+use super::transaction::Transaction;
+use crate::machine::Context;
+use crate::machine::key::Key;
+
+impl Store {
+    /// Applies an operation and appends the answer.
+    pub(super) fn apply_operation(
+        &mut self,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        out: &mut BytesMut,
+    ) {
+        let mut value_budget = MAX_RETURNED_VALUE_BYTES as usize;
+        if let Err(rejection) = self.execute_operation(operation, context, &mut value_budget, out) {
+            Response::Refused(rejection).encode(out);
+        }
+    }
+
+    /// Applies a transaction and appends the answer.
+    pub(super) fn apply_transaction(
+        &mut self,
+        transaction: &Transaction<'_>,
+        requirements: &CommandRequirements,
+        context: &Context<'_>,
+        out: &mut BytesMut,
+    ) {
+        let mut value_budget = MAX_RETURNED_VALUE_BYTES as usize;
+        self.execute_transaction(transaction, requirements, context, &mut value_budget, out);
+    }
+
+    /// Applies a transaction, which may be nested in another one, and appends the answer. If a
+    /// condition or a step is refused, nothing is changed, and the refusal is the answer.
+    fn execute_transaction(
+        &mut self,
+        transaction: &Transaction<'_>,
+        requirements: &CommandRequirements,
+        context: &Context<'_>,
+        value_budget: &mut usize,
+        out: &mut BytesMut,
+    ) {
+        let (start, initial_budget) = (out.len(), *value_budget);
+        // Conditions after the first one that doesn't hold aren't evaluated.
+        let mut conditions = transaction.conditions();
+        let matched = conditions.try_fold(true, |all_hold, condition| {
+            Ok(all_hold && self.evaluate_condition(&condition, context)?)
+        });
+        let result = matched.and_then(|matched| {
+            put_txn_header(matched, 0, out);
+            self.execute_branch(
+                transaction.actions(matched),
+                requirements,
+                context,
+                value_budget,
+                out,
+            )
+        });
+        match result {
+            Ok(count) => out[start + TXN_COUNT_OFFSET] = count,
+            Err(rejection) => {
+                out.truncate(start);
+                *value_budget = initial_budget;
+                Response::Refused(rejection).encode(out);
+            }
+        }
+    }
+
+    fn evaluate_condition(
+        &self,
+        condition: &Condition<'_>,
+        context: &Context<'_>,
+    ) -> Result<bool, CommandRejection> {
+        let key = condition.key;
+        let current = || self.get(key);
+        let ordering = match condition.operand {
+            Comparand::Value(value) => match current() {
+                Some(item) => item.value.cmp(value),
+                None => return Ok(false),
+            },
+            Comparand::Number(number) => integer_value(current())?.cmp(&number),
+            Comparand::Version(version) => current().map_or(0, |item| item.version).cmp(&version),
+            Comparand::ModIndex(index) => {
+                current().map_or(Index::ZERO, |item| item.mod_index).cmp(&index)
+            }
+            Comparand::State { mod_index, expires_at } => {
+                let current = current().map(|item| (item.mod_index, self.expires_at(key)));
+                current.unwrap_or_default().cmp(&(mod_index, expires_at))
+            }
+            Comparand::Range { to, keys: key_count, newest: max_mod_index } => {
+                self.range_stats(key, to, key_count, context).cmp(&(key_count, max_mod_index))
+            }
+            Comparand::SessionOpened(time) => {
+                context.common.sessions.opened_at(key).unwrap_or_default().cmp(&time)
+            }
+        };
+        Ok(condition.sign.is_satisfied_by(ordering))
+    }
+
+    /// How many keys there are from `from` up to `to`, and the highest of their modification
+    /// indexes. At most one key above `limit` is counted.
+    fn range_stats(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: u32,
+        context: &Context<'_>,
+    ) -> (u32, Index) {
+        let items = self.visible_range(from, to, context).take(limit as usize + 1);
+        items.fold((0, Index::ZERO), |(key_count, max_mod_index), (_, item)| {
+            (key_count + 1, max_mod_index.max(item.mod_index))
+        })
+    }
+
+    /// The keys from `from` up to `to`, without hidden ones.
+    fn visible_range<'a>(
+        &'a self,
+        from: &[u8],
+        to: &'a [u8],
+        context: &Context<'_>,
+    ) -> impl Iterator<Item = (&'a [u8], Item<'a>)> + use<'a> {
+        let items = self.live_view(context.common).iter_from(from);
+        let range = items.take_while(move |(key, _)| to.is_empty() || *key < to);
+        range.filter_map(|(key, item)| Some((key, item?)))
+    }
+
+    /// Removes the first keys from `from` up to `to`, `limit` of them, and returns whether there were
+    /// any.
+    fn remove_range(&mut self, from: &[u8], to: &[u8], limit: u32, context: &Context<'_>) -> bool {
+        let range = self.visible_range(from, to, context).take(limit as usize);
+        let keys: Vec<Key> = range.map(|(key, _)| Key::new(key)).collect();
+        for key in &keys {
+            self.remove(key.as_bytes(), ChangeKind::DeletedWithRange);
+        }
+        self.changes.push_end_of_range();
+        !keys.is_empty()
+    }
+
+    /// The log time at which a key expires, as [`Comparand::State`] compares it.
+    fn expires_at(&self, key: &[u8]) -> LogTime {
+        match self.expiry_index.get(key) {
+            Expiry::At(time) => time,
+            Expiry::Never | Expiry::WithSession(_) => LogTime(u64::MAX),
+        }
+    }
+
+    /// Applies a list of actions, appends their answers, and returns how many there are. A refusal
+    /// changes nothing.
+    fn execute_branch<'a>(
+        &mut self,
+        actions: impl Iterator<Item = Action<'a>> + Clone,
+        requirements: &CommandRequirements,
+        context: &Context<'_>,
+        value_budget: &mut usize,
+        out: &mut BytesMut,
+    ) -> Result<u8, CommandRejection> {
+        // A clone takes no time, but while it lives, each change copies what it shares. So only a
+        // list that may have to be undone makes one.
+        let savepoint = (requirements.may_roll_back && may_need_rollback(actions.clone()))
+            .then(|| self.clone());
+        let mut count = 0;
+        for action in actions {
+            let result = match action {
+                Action::Get { key } => {
+                    Response::Found(to_previous_state(self.get(key), value_budget)).encode(out);
+                    Ok(())
+                }
+                Action::Change(operation) => {
+                    self.execute_operation(&operation, context, value_budget, out)
+                }
+                Action::Replace { key, value } => {
+                    let version = self.put(key, value, None, context.index());
+                    Response::Put { version }.encode(out);
+                    Ok(())
+                }
+                Action::PutWithSession { key, value, session } => {
+                    self.put_with_session(key, value, session, context).map(|version| {
+                        Response::Put { version }.encode(out);
+                    })
+                }
+                Action::DeleteRange { from, to, most: limit } => {
+                    let existed = self.remove_range(from, to, limit, context);
+                    Response::Deleted { existed }.encode(out);
+                    Ok(())
+                }
+                Action::Attempt(operation) => {
+                    if let Err(rejection) =
+                        self.execute_operation(&operation, context, value_budget, out)
+                    {
+                        // Redis has different errors for incrementing a map and a string that is no number.
+                        // For a map, answer with what was found, so that the gate can tell the two apart.
+                        let key = operation.key();
+                        match (rejection, self.get_typed(key)) {
+                            (CommandRejection::NotANumber, Some((TypedValue::Map(_), _))) => {
+                                Response::Found(to_previous_state(self.get(key), value_budget))
+                                    .encode(out);
+                            }
+                            _ => Response::Refused(rejection).encode(out),
+                        }
+                    }
+                    Ok(())
+                }
+                Action::Nested(transaction) => {
+                    self.execute_transaction(
+                        &transaction,
+                        requirements,
+                        context,
+                        value_budget,
+                        out,
+                    );
+                    Ok(())
+                }
+            };
+            if let Err(rejection) = result {
+                if let Some(savepoint) = savepoint {
+                    *self = savepoint;
+                }
+                return Err(rejection);
+            }
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Applies an operation and appends the answer. A refusal changes and appends nothing.
+    fn execute_operation(
+        &mut self,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        value_budget: &mut usize,
+        out: &mut BytesMut,
+    ) -> Result<(), CommandRejection> {
+        let index = context.index();
+        match *operation {
+            Operation::Put { key, value } => {
+                let version = self.put(key, value, Some(Expiry::Never), index);
+                Response::Put { version }.encode(out);
+            }
+            Operation::PutFor { key, value, lifetime: policy } => {
+                let expiry = self.resolve_expiry(key, policy, context)?;
+                let version = self.put(key, value, Some(expiry), index);
+                Response::Put { version }.encode(out);
+            }
+            Operation::Delete { key } => {
+                let existed = self.remove(key, ChangeKind::Deleted);
+                Response::Deleted { existed }.encode(out);
+            }
+            Operation::CompareAndSwap { key, expected, value } => {
+                let current = self.get(key);
+                if expected.matches(current) {
+                    let version = self.put(key, value, Some(Expiry::Never), index);
+                    Response::Swapped { version }.encode(out);
+                } else {
+                    Response::NotSwapped(to_previous_state(current, value_budget)).encode(out);
+                }
+            }
+            Operation::Increment { key, by: delta } => {
+                let (value, version) = self.increment(key, delta, index)?;
+                Response::Incremented { value, version }.encode(out);
+            }
+            Operation::SetLifetime { key, lifetime: policy } => {
+                let existed = self.get(key).is_some();
+                if existed {
+                    let expiry = self.resolve_expiry(key, policy, context)?;
+                    self.set_expiry(key, expiry);
+                }
+                Response::LifetimeSet { existed }.encode(out);
+            }
+        }
+        Ok(())
+    }
+
+    fn increment(
+        &mut self,
+        key: &[u8],
+        delta: i64,
+        index: Index,
+    ) -> Result<(i64, u64), CommandRejection> {
+        let mut sum = 0;
+        let version = self.put_with(key, None, index, |current| {
+            sum = integer_value(current)?.checked_add(delta).ok_or(CommandRejection::Overflow)?;
+            Ok(format_decimal(sum))
+        })?;
+        self.changes.mark_increment();
+        Ok((sum, version))
+    }
+
+    /// The expiry of a key that gets this lifetime now.
+    fn resolve_expiry<'c>(
+        &self,
+        key: &[u8],
+        policy: ExpiryPolicy,
+        context: &Context<'c>,
+    ) -> Result<Expiry<'c>, CommandRejection> {
+        match policy {
+            ExpiryPolicy::Permanent => Ok(Expiry::Never),
+            ExpiryPolicy::TimeToLive(ttl) => Ok(Expiry::At(context.time() + ttl)),
+            ExpiryPolicy::Session => {
+                let name =
+                    context.session().expect("such a command is decoded only with a session");
+                self.session_expiry(key, name, context)
+            }
+        }
+    }
+
+    /// Sets the value of a key that is to belong to the session of this name. Returns its version.
+    fn put_with_session(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        session: &[u8],
+        context: &Context<'_>,
+    ) -> Result<u64, CommandRejection> {
+        if context.common.sessions.opened_at(session).is_none() {
+            return Err(CommandRejection::SessionForgotten);
+        }
+        let expiry = self.session_expiry(key, session, context)?;
+        Ok(self.put(key, value, Some(expiry), context.index()))
+    }
+
+    /// The expiry of a key that is to belong to the open session of this name, unless that has too many keys.
+    fn session_expiry<'n>(
+        &self,
+        key: &[u8],
+        name: &'n [u8],
+        context: &Context<'_>,
+    ) -> Result<Expiry<'n>, CommandRejection> {
+        let expiry = Expiry::WithSession(name);
+        let is_newly_attached = self.expiry_index.get(key) != expiry;
+        if is_newly_attached
+            && self.expiry_index.session_key_count(name) >= context.common.max_session_keys(name)
+        {
+            return Err(CommandRejection::TooManyKeys);
+        }
+        Ok(expiry)
+    }
+}
+
+/// Whether an action may be refused after others have changed something. A refused action itself
+/// changes nothing.
+fn may_need_rollback<'a>(mut actions: impl Iterator<Item = Action<'a>>) -> bool {
+    let has_write = actions.any(|action| !matches!(action, Action::Get { .. }));
+    has_write && actions.any(|action| action.may_abort_transaction())
+}
+
+impl Action<'_> {
+    /// Whether a refusal of the action undoes those before it.
+    pub(super) const fn may_abort_transaction(&self) -> bool {
+        match self {
+            Action::Change(Operation::Increment { .. }) => true,
+            Action::Change(operation) => {
+                matches!(operation.expiry_policy(), Some(ExpiryPolicy::Session))
+            }
+            Action::PutWithSession { .. } => true,
+            Action::Get { .. }
+            | Action::Replace { .. }
+            | Action::DeleteRange { .. }
+            | Action::Attempt(_)
+            | Action::Nested(_) => false,
+        }
+    }
+}
+
+impl ExpectedState<'_> {
+    fn matches(&self, current: Option<Item<'_>>) -> bool {
+        match (self, current) {
+            (ExpectedState::Absent, current) => current.is_none(),
+            (ExpectedState::Value(value), Some(item)) => *value == item.value,
+            (ExpectedState::Version(version), Some(item)) => *version == item.version,
+            (_, None) => false,
+        }
+    }
+}
+
+/// What the answer says about a key. The answer may contain `value_budget` more bytes of values.
+fn to_previous_state<'a>(current: Option<Item<'a>>, value_budget: &mut usize) -> PreviousState<'a> {
+    let Some(item) = current else { return PreviousState::Absent };
+    if let Some(remaining) = value_budget.checked_sub(item.value.len()) {
+        *value_budget = remaining;
+        return PreviousState::Value(item);
+    }
+    let Item { value, version, mod_index } = item;
+    PreviousState::Longer { length: value.len() as u32, version, mod_index }
+}
+
+/// The number that is the key's value; an absent key counts as 0.
+fn integer_value(current: Option<Item<'_>>) -> Result<i64, CommandRejection> {
+    current.map_or(Ok(0), |item| parse_decimal(item.value).ok_or(CommandRejection::NotANumber))
+}
+
+/// A number as text. The longest has 20 characters.
+fn format_decimal(number: i64) -> ArrayVec<u8, 20> {
+    let mut text = ArrayVec::new();
+    write!(text, "{number}").expect("no number is longer");
+    text
+}
+
+/// Reads a number in the form in which increment writes it: decimal, without leading zeros or a
+/// plus sign.
+fn parse_decimal(value: &[u8]) -> Option<i64> {
+    let digits = value.strip_prefix(b"-").unwrap_or(value);
+    let is_canonical = match digits {
+        [b'0'] => digits.len() == value.len(),
+        [first, ..] => (b'1'..=b'9').contains(first),
+        [] => false,
+    };
+    if !is_canonical {
+        return None;
+    }
+    std::str::from_utf8(value).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::TransactionBuilder;
+
+    #[test]
+    fn rollback_is_needed_only_if_a_fallible_action_follows_a_write() {
+        let change = Action::Change;
+        let put = change(Operation::Put { key: b"k", value: b"" });
+        let increment = change(Operation::Increment { key: b"k", by: 1 });
+        let attach = change(Operation::SetLifetime { key: b"k", lifetime: ExpiryPolicy::Session });
+        let get = Action::Get { key: b"k" };
+        let empty = TransactionBuilder::default();
+        let nested = Action::Nested(empty.transaction().unwrap());
+        for (actions, expected) in [
+            (&[increment][..], false),
+            (&[get, get, increment, put, nested], false),
+            (&[put, put, nested, get], false),
+            (&[increment, increment], true),
+            (&[get, put, get, attach], true),
+            (&[nested, increment], true),
+        ] {
+            assert_eq!(may_need_rollback(actions.iter().copied()), expected, "{actions:?}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Runs a [`StateMachine`] as a [`Machine`].
+
+use std::cell::LazyCell;
+
+use bytes::BytesMut;
+use raft_model::LogTime;
+
+use crate::machine::{Context, Error, Machine, SnapshotChunks, StateMachine, default_hash};
+
+/// A machine that `Default` makes. It is made when the node first clears it, so no start makes two.
+pub struct StateMachineAdapter<M>(pub LazyCell<M>);
+
+impl<M: Default> Default for StateMachineAdapter<M> {
+    fn default() -> StateMachineAdapter<M> {
+        StateMachineAdapter(LazyCell::new(M::default))
+    }
+}
+
+impl<M: StateMachine> Machine for StateMachineAdapter<M> {
+    const NAME: &'static str = M::NAME;
+    type Command<'a> = M::Command<'a>;
+
+    fn decode(command: &[u8]) -> Result<M::Command<'_>, Error> {
+        M::decode(command)
+    }
+
+    fn apply(
+        &mut self,
+        context: &Context<'_>,
+        command: M::Command<'_>,
+        reply: &mut BytesMut,
+    ) -> Result<(), Error> {
+        self.0.apply(context, command, reply);
+        Ok(())
+    }
+
+    fn query(
+        &mut self,
+        context: &Context<'_>,
+        query: &[u8],
+        out: &mut BytesMut,
+    ) -> Result<(), Error> {
+        self.0.query(context, query, out)
+    }
+
+    fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {
+        Ok(self.0.snapshot())
+    }
+
+    fn clear(&mut self) -> Result<(), Error> {
+        // The old machine is dropped before the new one is made.
+        *self = StateMachineAdapter::default();
+        LazyCell::force(&self.0);
+        Ok(())
+    }
+
+    fn restore(&mut self, context: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
+        self.0.restore(context, chunk)
+    }
+
+    fn hash(&mut self) -> Result<u128, Error> {
+        default_hash::try_hash(&*self.0)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+
+    fn grows(command: &M::Command<'_>) -> bool {
+        M::grows(command)
+    }
+
+    fn deadline(&mut self) -> Result<Option<LogTime>, Error> {
+        Ok(self.0.deadline())
+    }
+
+    fn expire(&mut self, context: &Context<'_>) -> Result<(), Error> {
+        self.0.expire(context);
+        Ok(())
+    }
+
+    fn end_session(&mut self, context: &Context<'_>, name: &[u8]) -> Result<(), Error> {
+        self.0.end_session(context, name);
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! The one instance of a program's machine, which the node's threads use in turn.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use raft_model::Incarnation;
+
+use crate::machine::Error;
+
+/// Why a program's machine can't go on.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum MachineError {
+    #[error(
+        "the state machine can't {action}: {cause}; what was acknowledged is on disk: remove the \
+         cause, then start the node again"
+    )]
+    Failed { action: &'static str, cause: String },
+    #[error(
+        "the state machine has panicked when it was to {action}: {message}; what was acknowledged \
+         is on disk: mend the machine, then start the node again"
+    )]
+    Panicked { action: &'static str, message: String },
+    #[error("the node has stopped using its state machine")]
+    Retired,
+}
+
+/// Nobody waits for the mutex: the driver lets only one thread at a time work on the machine.
+pub struct SharedMachine<M> {
+    machine: Mutex<M>,
+    /// The first failure. It may have left half a change, so the machine is never called again.
+    failure: OnceLock<MachineError>,
+    /// The data directory to which the bookmark belongs. It is set only for a machine on disk.
+    pub incarnation: OnceLock<Incarnation>,
+    /// Whether `hash` is running. The event loop can't otherwise tell it from the rest of a batch.
+    pub is_hashing: AtomicBool,
+}
+
+impl<M> SharedMachine<M> {
+    pub const fn new(machine: M) -> SharedMachine<M> {
+        SharedMachine {
+            machine: Mutex::new(machine),
+            failure: OnceLock::new(),
+            incarnation: OnceLock::new(),
+            is_hashing: AtomicBool::new(false),
+        }
+    }
+
+    /// Calls the machine, unless it has failed. `action` completes "the state machine can't".
+    pub fn call<T>(
+        &self,
+        action: &'static str,
+        method: impl FnOnce(&mut M) -> Result<T, Error>,
+    ) -> Result<T, MachineError> {
+        let mut machine = self.machine.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check_failure()?;
+        catch_panic(action, || method(&mut machine))
+            .inspect_err(|failure| self.record_failure(failure.clone()))
+    }
+
+    /// Refuses all later calls.
+    pub fn retire(&self) {
+        self.record_failure(MachineError::Retired);
+    }
+
+    fn record_failure(&self, failure: MachineError) {
+        self.failure.get_or_init(|| failure);
+    }
+
+    /// Returns the first failure, if there was one.
+    pub fn check_failure(&self) -> Result<(), MachineError> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+}
+
+/// Runs code of the program, and catches its panic.
+pub fn catch_panic<T>(
+    action: &'static str,
+    operation: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, MachineError> {
+    match catch_unwind(AssertUnwindSafe(operation)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(MachineError::Failed { action, cause: error.to_string() }),
+        Err(payload) => Err(MachineError::Panicked { action, message: panic_message(&*payload) }),
+    }
+}
+
+/// `panic!` gives a `String` or a `&str`.
+fn panic_message(payload: &(dyn Any + Send)) -> String {
+    if let Some(message) = payload.downcast_ref::<String>() {
+        return message.clone();
+    }
+    payload.downcast_ref::<&str>().copied().unwrap_or("no message").to_owned()
+}

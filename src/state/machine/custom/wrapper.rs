@@ -1,0 +1,222 @@
+//! Lets a program's [`Machine`] run inside [`ReplicatedState`].
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::{iter, mem};
+
+use bytes::{BufMut, BytesMut};
+use raft_model::{ByteReader, DecodeError, EntryRef, LogTime};
+
+use super::shared::{MachineError, SharedMachine, catch_panic};
+use super::{
+    CUSTOM_TAG, describe_machine, encode_parts, encode_query, read_part, split_command, split_name,
+};
+use crate::machine::fields::MAX_COMMAND_BYTES;
+use crate::machine::state::ReplicatedState;
+use crate::machine::{Commit, Context, Error, Machine, NativeMachine, SnapshotChunks};
+
+const ENCODE_ACTION: &str = "encode its state";
+
+/// Keeps a machine's bytes apart from those of the node. A clone refers to the same machine.
+///
+/// Where [`NativeMachine`] allows no error, a failure stays in [`SharedMachine`]. So check that after each entry.
+pub struct CustomMachine<M> {
+    pub shared: Arc<SharedMachine<M>>,
+    /// Set from [`CustomMachine::for_restore`] until the last chunk. A long chunk is stored as several parts, which this
+    /// collects.
+    restore_buffer: Option<Vec<u8>>,
+    /// The machine's hash, from when it was computed until the next entry.
+    cached_hash: Option<u128>,
+    /// What the machine said at the last [`CustomMachine::refresh_stats`]. The event loop reads these, since it can't ask.
+    memory_bytes: u64,
+    pub disk_bytes: u64,
+    deadline: Option<LogTime>,
+}
+
+impl<M> Clone for CustomMachine<M> {
+    fn clone(&self) -> CustomMachine<M> {
+        CustomMachine { shared: Arc::clone(&self.shared), restore_buffer: None, ..*self }
+    }
+}
+
+impl<M: Machine> CustomMachine<M> {
+    pub const fn new(shared: Arc<SharedMachine<M>>) -> CustomMachine<M> {
+        CustomMachine {
+            shared,
+            restore_buffer: None,
+            cached_hash: None,
+            memory_bytes: 0,
+            disk_bytes: 0,
+            deadline: None,
+        }
+    }
+
+    /// For a machine that was cleared, and gets a snapshot next.
+    pub fn for_restore(shared: Arc<SharedMachine<M>>) -> CustomMachine<M> {
+        CustomMachine { restore_buffer: Some(Vec::new()), ..CustomMachine::new(shared) }
+    }
+
+    /// Asks the machine for its size and its deadline.
+    pub fn refresh_stats(&mut self) -> Result<(), MachineError> {
+        self.memory_bytes = self.shared.call("tell its size", |machine| Ok(machine.bytes()))?;
+        self.disk_bytes = self.shared.call("tell its size", M::disk_bytes)?;
+        self.deadline = self.shared.call("tell its deadline", |machine| machine.deadline())?;
+        Ok(())
+    }
+
+    fn compute_hash(&self) -> Result<u128, MachineError> {
+        if let Some(hash) = self.cached_hash {
+            return Ok(hash);
+        }
+        self.shared.is_hashing.store(true, Ordering::Relaxed);
+        let hash = self.shared.call(ENCODE_ACTION, M::hash);
+        self.shared.is_hashing.store(false, Ordering::Relaxed);
+        hash
+    }
+
+    /// The bytes after the name, which must be this machine's.
+    fn strip_name(bytes: &[u8]) -> Result<&[u8], Error> {
+        match split_name(bytes)? {
+            (Some(name), rest) if name == M::NAME => Ok(rest),
+            (other, _) => Err(format!("it is for {}", describe_machine(other)).into()),
+        }
+    }
+}
+
+impl<M: Machine> NativeMachine for CustomMachine<M> {
+    const CUSTOM_NAME: Option<&'static str> = Some(M::NAME);
+    type Command<'a> = M::Command<'a>;
+
+    fn decode(command: &[u8]) -> Result<M::Command<'_>, Error> {
+        let after_name = CustomMachine::<M>::strip_name(command)?;
+        let (_session, body) = split_command(after_name)?;
+        M::decode(body)
+    }
+
+    fn apply(&mut self, context: &Context<'_>, command: M::Command<'_>, out: &mut BytesMut) {
+        // `out` may have the answers to other requests, which the machine must not touch.
+        let mut reply = BytesMut::new();
+        let apply = |machine: &mut M| machine.apply(context, command, &mut reply);
+        let _ = self.shared.call("apply a command", apply);
+        out.put_u8(CUSTOM_TAG);
+        out.put(reply);
+    }
+
+    fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
+        let query = CustomMachine::<M>::strip_name(query)?;
+        let mut reply = BytesMut::new();
+        // The inner error only refuses this query.
+        self.shared
+            .call("answer a query", |machine| Ok(machine.query(context, query, &mut reply)))??;
+        if reply.len() > MAX_COMMAND_BYTES {
+            let bytes = reply.len();
+            return Err(
+                format!("its reply has {bytes} bytes, {MAX_COMMAND_BYTES} are allowed").into()
+            );
+        }
+        out.put_u8(CUSTOM_TAG);
+        out.put(reply);
+        Ok(())
+    }
+
+    fn snapshot(&self) -> SnapshotChunks {
+        let mut chunks = match self.shared.call(ENCODE_ACTION, |machine| machine.snapshot()) {
+            Ok(chunks) => chunks,
+            Err(failure) => return Box::new(iter::once(Err(failure.into()))),
+        };
+        Box::new(iter::from_fn(move || {
+            match catch_panic(ENCODE_ACTION, || chunks.next().transpose()) {
+                Ok(chunk) => Some(Ok(encode_parts(&chunk?))),
+                Err(failure) => Some(Err(failure.into())),
+            }
+        }))
+    }
+
+    fn part_len(bytes: &[u8]) -> Result<usize, DecodeError> {
+        let mut reader = ByteReader::new(bytes);
+        read_part(&mut reader).map(|_| reader.offset())
+    }
+
+    fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
+        let (is_last, bytes) = read_part(&mut ByteReader::new(part))?;
+        let chunk = self.restore_buffer.as_mut().ok_or("a bookmark contains a chunk")?;
+        chunk.extend_from_slice(bytes);
+        if !is_last {
+            return Ok(());
+        }
+        let chunk = mem::take(chunk);
+        let restore = |machine: &mut M| Ok(machine.restore(context, &chunk));
+        let result = self.shared.call("restore a snapshot", restore)?;
+        // Turn the error into text. If it kept its type, the loader might mistake it for damage to the file.
+        result.map_err(|error| {
+            format!("{} can't read it: {error}", describe_machine(Some(M::NAME))).into()
+        })
+    }
+
+    fn finish_restore(&mut self) {
+        if self.restore_buffer.take().is_some() {
+            let _ = self.shared.call("restore a snapshot", M::restored);
+        }
+    }
+
+    fn hash(&self) -> u128 {
+        self.compute_hash().unwrap_or_else(|failure| panic!("{failure}"))
+    }
+
+    fn try_hash(&mut self) -> Result<u128, Error> {
+        let hash = self.compute_hash()?;
+        self.cached_hash = Some(hash);
+        Ok(hash)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    fn grows(command: &M::Command<'_>) -> bool {
+        M::grows(command)
+    }
+
+    fn deadline(&self) -> Option<LogTime> {
+        self.deadline
+    }
+
+    fn expire(&mut self, context: &Context<'_>) {
+        // Every entry has this call.
+        self.cached_hash = None;
+        let _ = self.shared.call("do what is due", |machine| machine.expire(context));
+    }
+
+    fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
+        let _ = self.shared.call("end a session", |machine| machine.end_session(context, name));
+    }
+}
+
+/// A machine with its sessions, and without a node. The simulator uses it as the reference for the nodes' answers.
+pub struct ReferenceMachine<M>(ReplicatedState<CustomMachine<M>>);
+
+impl<M: Machine> ReferenceMachine<M> {
+    /// Clears the machine, as a node does.
+    pub fn new(mut machine: M) -> Result<ReferenceMachine<M>, Error> {
+        machine.clear()?;
+        let shared = Arc::new(SharedMachine::new(machine));
+        Ok(ReferenceMachine(ReplicatedState::new(CustomMachine::new(shared))))
+    }
+
+    /// Applies the next entry as a batch, and returns the answer that a node sends for it.
+    pub fn apply(&mut self, entry: EntryRef<'_>) -> Result<BytesMut, Error> {
+        let mut response = BytesMut::new();
+        self.0.apply(entry, &mut response)?;
+        let commit = Commit { index: entry.id().index, changes: Vec::new() };
+        self.0.machine.shared.call("commit", |machine| machine.commit(&commit))?;
+        Ok(response)
+    }
+
+    /// The answer that a node sends for a query of the machine.
+    pub fn query(&self, query: &[u8]) -> Result<BytesMut, Error> {
+        let mut encoded = Vec::new();
+        let mut response = BytesMut::new();
+        encode_query(M::NAME, query, &mut encoded);
+        self.0.query_as(None, &encoded, &mut response).map(|()| response)
+    }
+}

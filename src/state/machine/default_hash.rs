@@ -1,0 +1,41 @@
+//! The default hash of a machine, which is that of its [`SnapshotChunks`].
+//!
+//! [`StateMachine::hash`] can't return an error, and a panic may abort the embedding program. So its default
+//! leaves an error in a thread-local slot, where [`try_hash`] finds it.
+
+use std::cell::Cell;
+
+use raft_model::Hash128;
+
+use super::{Error, SnapshotChunks, StateMachine};
+
+thread_local! {
+    /// `Some` while [`try_hash`] runs.
+    static OUTCOME: Cell<Option<Result<(), Error>>> = const { Cell::new(None) };
+}
+
+pub(super) fn hash_chunks(chunks: SnapshotChunks) -> Result<u128, Error> {
+    let mut hash = Hash128::new();
+    for chunk in chunks {
+        hash = hash.bytes(&chunk?);
+    }
+    Ok(hash.finish())
+}
+
+/// The machine's hash, unless the default hash has met an error.
+pub(super) fn try_hash(machine: &impl StateMachine) -> Result<u128, Error> {
+    OUTCOME.set(Some(Ok(())));
+    let hash = machine.hash();
+    OUTCOME.take().transpose()?;
+    Ok(hash)
+}
+
+/// Outside [`try_hash`] an error panics, since the caller would trust a wrong hash.
+pub(super) fn hash_or_store_error(chunks: SnapshotChunks) -> u128 {
+    hash_chunks(chunks).unwrap_or_else(|error| {
+        let is_in_try_hash = OUTCOME.take().is_some();
+        assert!(is_in_try_hash, "the state machine can't encode its state: {error}");
+        OUTCOME.set(Some(Err(error)));
+        0
+    })
+}

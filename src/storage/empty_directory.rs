@@ -1,0 +1,177 @@
+//! A directory without a log. The log begins with a bootstrap entry or after a restored state.
+
+use raft_model::{Boot, Bootstrap, BootstrapEntry, Epoch, LogId, LogTime, PermissionEntries};
+
+use super::block::BLOCK_HEADER_BYTES;
+use super::hard_state::{DurableFloor, HardStateFile};
+use super::identity::{self, DirectoryIdentity};
+use super::open_segment::OpenSegment;
+use super::recovered::RecoveredParts;
+use super::segment::SegmentSpec;
+use super::shared::SharedStorage;
+use super::snapshot;
+use super::{
+    Disk, LoadedSnapshot, RecoveredStorage, RecoveryReport, SnapshotHeader, SnapshotSink,
+    SnapshotSource, StorageError,
+};
+
+/// A directory that was opened and is locked for this process.
+#[derive(Debug)]
+pub enum OpenOutcome<D: Disk> {
+    /// The node is part of no cluster yet.
+    Empty(Box<EmptyDirectory<D>>),
+    /// The node has a log.
+    Recovered(Box<RecoveredStorage<D>>),
+}
+
+/// A directory without a log.
+#[derive(Debug)]
+pub struct EmptyDirectory<D: Disk> {
+    pub(super) shared: SharedStorage<D>,
+    pub(super) hard_state: HardStateFile<D>,
+    pub(super) report: RecoveryReport,
+}
+
+/// The state that a restored cluster begins with.
+#[derive(Debug)]
+pub struct RestoreState {
+    /// The last entry whose effects the state contains. The log continues after it.
+    pub last: LogId,
+    /// The log time of that entry.
+    pub time: LogTime,
+    pub source: Box<dyn SnapshotSource>,
+    /// The state, already loaded.
+    pub sink: Box<dyn SnapshotSink>,
+}
+
+impl<D: Disk> EmptyDirectory<D> {
+    /// The node that the directory belongs to.
+    #[must_use]
+    pub fn identity(&self) -> DirectoryIdentity {
+        self.hard_state.record().identity
+    }
+
+    /// The number of this start, already durable.
+    #[must_use]
+    pub fn boot(&self) -> Boot {
+        self.hard_state.record().boot
+    }
+
+    /// What the start found and did.
+    #[must_use]
+    pub fn report(&self) -> &RecoveryReport {
+        &self.report
+    }
+
+    /// Durably begins the log with `bootstrap`.
+    pub fn bootstrap(
+        self,
+        bootstrap: &BootstrapEntry,
+    ) -> Result<RecoveredStorage<D>, StorageError> {
+        self.bootstrap_in_epoch(bootstrap, bootstrap.bootstrap().epoch)
+    }
+
+    /// Durably begins the log with the first entry of a cluster that has reached this epoch. This
+    /// is [`EmptyDirectory::bootstrap`] for a node that joins after a later epoch has begun.
+    pub fn bootstrap_in_epoch(
+        mut self,
+        bootstrap: &BootstrapEntry,
+        epoch: Epoch,
+    ) -> Result<RecoveredStorage<D>, StorageError> {
+        let open_segment = self.create_log(LogId::ORIGIN, (bootstrap, epoch))?;
+        let EmptyDirectory { shared, hard_state, report } = self;
+        let parts = RecoveredParts {
+            shared,
+            hard_state,
+            open_segment,
+            bootstrap: bootstrap.clone(),
+            last_time: bootstrap.time(),
+            configurations: vec![(
+                BootstrapEntry::ID.index,
+                bootstrap.bootstrap().configuration.clone(),
+            )],
+            permissions: PermissionEntries::default(),
+            snapshot: None,
+            snapshots: Vec::new(),
+            older_snapshot_time: None,
+            partial_snapshot: None,
+            report,
+        };
+        parts.assemble()
+    }
+
+    /// Durably begins the directory with the state of a restored cluster.
+    ///
+    /// After a crash before the snapshot gets its final name, the directory has no log. After a
+    /// later crash, the next start finishes the restore.
+    pub fn restore(
+        self,
+        state: RestoreState,
+        bootstrap: &BootstrapEntry,
+    ) -> Result<RecoveredStorage<D>, StorageError> {
+        let RestoreState { last, time, source, sink } = state;
+        let Bootstrap { cluster, epoch, configuration, .. } = bootstrap.bootstrap().clone();
+        let configuration = (BootstrapEntry::ID.index, configuration);
+        let bootstrap = bootstrap.clone();
+        let header =
+            SnapshotHeader { cluster, epoch, last, time, configuration, founding: bootstrap };
+        let id = snapshot::build(&self.shared, header.clone(), source)?;
+        self.create_log_after(LoadedSnapshot { id, head: header, sink })
+    }
+
+    /// Begins the log after the durable snapshot that a restored cluster begins with.
+    pub(super) fn create_log_after(
+        mut self,
+        snapshot: LoadedSnapshot,
+    ) -> Result<RecoveredStorage<D>, StorageError> {
+        let LoadedSnapshot { id, head: header, .. } = &snapshot;
+        let (id, bootstrap, last_time) = (*id, header.founding.clone(), header.time);
+        let configurations = vec![header.configuration.clone()];
+        let open_segment = self.create_log(id.last, (&bootstrap, bootstrap.bootstrap().epoch))?;
+        let EmptyDirectory { shared, hard_state, report } = self;
+        let parts = RecoveredParts {
+            shared,
+            hard_state,
+            open_segment,
+            bootstrap,
+            last_time,
+            configurations,
+            permissions: PermissionEntries::default(),
+            snapshot: Some(snapshot),
+            snapshots: vec![id],
+            older_snapshot_time: None,
+            partial_snapshot: None,
+            report,
+        };
+        parts.assemble()
+    }
+
+    /// Publishes the first segment, which begins after `prev`. After the origin, it contains the
+    /// bootstrap entry. The segment names its cluster. So if a crash interrupts what follows, the
+    /// next start can finish it.
+    fn create_log(
+        &mut self,
+        prev: LogId,
+        (bootstrap, epoch): (&BootstrapEntry, Epoch),
+    ) -> Result<OpenSegment<D>, StorageError> {
+        let EmptyDirectory { shared, hard_state, .. } = self;
+        let first_batch = Some(bootstrap.batch()).filter(|_| prev == LogId::ORIGIN);
+        let entry_bytes =
+            first_batch.map_or(0, |first_batch| BLOCK_HEADER_BYTES + first_batch.bytes_len());
+        let spare = shared.create_spare(shared.segment_bytes_for(entry_bytes as u64))?;
+        let record = hard_state.record();
+        let cluster = Some((bootstrap.bootstrap().cluster, epoch));
+        let identity = DirectoryIdentity { cluster, ..record.identity };
+        let ordinal = record.floor.ordinal + 1;
+        let spec = SegmentSpec { identity, ordinal, prev, reset: true, boot: record.boot };
+        let segment = OpenSegment::create(shared, spare, spec, first_batch)?;
+        hard_state.update(|record| {
+            record.floor = DurableFloor { ordinal, offset: segment.end() };
+            record.identity = identity;
+            // No vote was given in this term yet.
+            record.hard_state.term = record.hard_state.term.max(prev.term);
+        })?;
+        identity::write(&shared.disk, &shared.layout, &identity)?;
+        Ok(segment)
+    }
+}

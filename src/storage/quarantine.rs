@@ -1,0 +1,307 @@
+//! Sets aside data that the cluster has left behind, in a folder of `set-aside/` that is a data directory itself.
+//!
+//! A running node only records its [`QuarantineReason`] in the hard state. The next start does the work before it reads
+//! anything else, and repeats it after a crash. The hard state enters the folder last, and so marks it as complete.
+//! Files move one by one, because the data directory itself is often a mount point.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use raft_model::{BootstrapEntry, DoubtReason, Index, LogId, Provenance};
+
+use super::block::BLOCK_HEADER_BYTES;
+use super::disk::ignore_not_found;
+use super::hard_state::{
+    self, DurableFloor, HardStateFile, HardStateRecord, LoadedHardState, QuarantineReason,
+};
+use super::layout::DirectoryLayout;
+use super::log_map::LogMap;
+use super::open_segment::OpenSegment;
+use super::recover::read_log;
+use super::segment::{FIRST_BLOCK_OFFSET, SegmentSpec};
+use super::shared::{SharedStorage, SharedStorageParts};
+use super::startup::{lock_directory, sync_all_files};
+use super::{
+    AccessMode, Disk, DiskFile, OpenOptions, StorageError, SyncMode, empty_hash, snapshot,
+};
+
+/// The most folders that a node sets aside before a person must remove some.
+const MAX_QUARANTINES: usize = 4;
+
+/// How the names of the folders begin.
+const SUPERSEDED_PREFIX: &str = "superseded-";
+const FORKED_PREFIX: &str = "entries-from-";
+
+/// How many bytes are copied at once.
+const COPY_BUFFER_BYTES: u64 = 1 << 20;
+
+/// A locked directory whose judgement is yet to be carried out.
+#[derive(Debug)]
+pub struct PendingQuarantine<D: Disk> {
+    disk: D,
+    layout: DirectoryLayout,
+    lock: D::Lock,
+    seed: u64,
+    hard_state: LoadedHardState,
+}
+
+/// A folder in `set-aside/`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Quarantine {
+    /// A whole directory, which the cluster no longer needs.
+    Directory(PathBuf),
+    /// A log whose end the cluster lacks.
+    Entries(PathBuf),
+}
+
+impl Quarantine {
+    /// The folders of the data directory at `path`.
+    pub fn list<D: Disk>(disk: &D, path: &Path) -> Result<Vec<Quarantine>, StorageError> {
+        let parent = DirectoryLayout::new(path).quarantine;
+        let parse = |name: &String| match name {
+            _ if name.starts_with(SUPERSEDED_PREFIX) => {
+                Some(Quarantine::Directory(parent.join(name)))
+            }
+            _ if name.starts_with(FORKED_PREFIX) => Some(Quarantine::Entries(parent.join(name))),
+            _ => None,
+        };
+        Ok(list_if_exists(disk, &parent)?.iter().filter_map(parse).collect())
+    }
+}
+
+impl<D: Disk> PendingQuarantine<D> {
+    /// `None` if there is nothing to set aside. The start itself reports a hard state that can't be read.
+    pub fn find(
+        disk: D,
+        path: &Path,
+        options: &OpenOptions,
+    ) -> Result<Option<PendingQuarantine<D>>, StorageError> {
+        let layout = DirectoryLayout::new(path);
+        let is_pending = |loaded: &LoadedHardState| {
+            loaded.record.identity.node == options.node
+                && loaded.record.pending_quarantine.is_some()
+        };
+        // Checked before the lock, which would create a file in a directory that isn't a node's.
+        if !hard_state::read(&disk, &layout, AccessMode::Read)
+            .is_ok_and(|loaded| is_pending(&loaded))
+        {
+            return Ok(None);
+        }
+        let lock = lock_directory(&disk, &layout)?;
+        sync_all_files(&disk, &layout)?;
+        let hard_state = hard_state::read(&disk, &layout, AccessMode::ReadDirect)?;
+        let seed = options.seed;
+        Ok(is_pending(&hard_state).then_some(PendingQuarantine {
+            disk,
+            layout,
+            lock,
+            seed,
+            hard_state,
+        }))
+    }
+
+    /// Leaves an empty directory, or a log with only the bootstrap entry.
+    pub fn execute(self) -> Result<Quarantine, StorageError> {
+        match self.hard_state.record.pending_quarantine {
+            Some(QuarantineReason::Forked(fork_index)) => {
+                self.quarantine_log(fork_index).map(Quarantine::Entries)
+            }
+            _ => self.quarantine_directory().map(Quarantine::Directory),
+        }
+    }
+
+    fn quarantine_directory(self) -> Result<PathBuf, StorageError> {
+        let mut number = 1;
+        while self.is_complete(&self.target_layout(&format!("{SUPERSEDED_PREFIX}{number}")))? {
+            number += 1;
+        }
+        let target = self.target_layout(&format!("{SUPERSEDED_PREFIX}{number}"));
+        self.move_data(&target, move_file)?;
+        self.mark_stale(&target)?;
+        Ok(target.root)
+    }
+
+    fn quarantine_log(self, fork_index: Index) -> Result<PathBuf, StorageError> {
+        let target = self.target_layout(&format!(
+            "{FORKED_PREFIX}{fork_index}-boot-{}",
+            self.hard_state.record.boot
+        ));
+        if !self.is_complete(&target)? {
+            // The node stays the same member, with its term and vote.
+            self.move_data(&target, copy_file)?;
+        }
+        self.mark_stale(&target)?;
+        let bootstrap = self.read_bootstrap(&target)?;
+        self.remove_log()?;
+        self.create_log(bootstrap, fork_index)?;
+        Ok(target.root)
+    }
+
+    /// `None` if damage has destroyed every copy of the entry.
+    fn read_bootstrap(
+        &self,
+        target: &DirectoryLayout,
+    ) -> Result<Option<BootstrapEntry>, StorageError> {
+        for last in snapshot::list(&self.disk, target, AccessMode::Read)?.complete {
+            if let Ok(file) = snapshot::open(&self.disk, target, last, AccessMode::Read)? {
+                return Ok(Some(file.header().founding.clone()));
+            }
+        }
+        Ok(read_log(&self.disk, target, AccessMode::Read, &self.hard_state.record)?.bootstrap)
+    }
+
+    /// Removes the lineage, and what an interrupted start has left.
+    fn remove_log(&self) -> Result<(), StorageError> {
+        let PendingQuarantine { disk, layout, .. } = self;
+        for directory in [&layout.log, &layout.snapshots, &layout.outlines] {
+            for path in self.data_files(directory)?.iter().map(|name| directory.join(name)) {
+                disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
+            }
+            sync_if_exists(disk, directory)?;
+        }
+        ignore_not_found(disk.remove(&layout.lineage))
+            .map_err(StorageError::disk("remove", &layout.lineage))?;
+        sync_if_exists(disk, &layout.root)
+    }
+
+    /// Begins a new log, and puts the node in doubt. Without the bootstrap entry, a repair fetches the leader's log.
+    fn create_log(
+        self,
+        bootstrap: Option<BootstrapEntry>,
+        fork_index: Index,
+    ) -> Result<(), StorageError> {
+        let PendingQuarantine { disk, layout, lock, seed, hard_state: loaded } = self;
+        let mut hard_state_file = HardStateFile::open(&disk, &layout, &loaded)?;
+        let (segment_bytes, sync) = (2 * FIRST_BLOCK_OFFSET, SyncMode::Always);
+        let parts =
+            SharedStorageParts { disk, layout, lock, segment_bytes, min_free_bytes: 0, sync, seed };
+        let shared = SharedStorage::new(parts, LogMap::new(LogId::ORIGIN));
+        let HardStateRecord { identity, boot, mut floor, .. } = loaded.record;
+        if let Some(batch) = bootstrap.as_ref().map(BootstrapEntry::batch) {
+            let bytes = shared.segment_bytes_for((BLOCK_HEADER_BYTES + batch.bytes_len()) as u64);
+            let ordinal = floor.ordinal + 1;
+            let spec = SegmentSpec { identity, ordinal, prev: LogId::ORIGIN, reset: true, boot };
+            let segment =
+                OpenSegment::create(&shared, shared.create_spare(bytes)?, spec, Some(batch))?;
+            floor = DurableFloor { ordinal, offset: segment.end() };
+        }
+        hard_state_file.update(|record| {
+            record.floor = floor;
+            record.pending_quarantine = None;
+            record.provenance = Provenance::after_quarantine(fork_index);
+        })
+    }
+
+    fn target_layout(&self, name: &str) -> DirectoryLayout {
+        DirectoryLayout::new(&self.layout.quarantine.join(name))
+    }
+
+    fn is_complete(&self, target: &DirectoryLayout) -> Result<bool, StorageError> {
+        let names = list_if_exists(&self.disk, &target.root)?;
+        Ok(names.iter().any(|name| target.root.join(name) == target.hard_state))
+    }
+
+    /// Durably moves the log and the snapshots into `target`. `transfer` moves or copies the files of the root.
+    fn move_data(
+        &self,
+        target: &DirectoryLayout,
+        transfer: fn(&D, &Path, &Path) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let PendingQuarantine { disk, layout, .. } = self;
+        self.check_limit(target)?;
+        for (from, to) in [
+            (&layout.log, &target.log),
+            (&layout.snapshots, &target.snapshots),
+            (&layout.outlines, &target.outlines),
+            (&layout.root, &target.root),
+        ] {
+            disk.create_directory(to).map_err(StorageError::disk_or_no_space("create", to, 0))?;
+            let transfer = if *from == layout.root { transfer } else { move_file };
+            for name in &self.data_files(from)? {
+                transfer(disk, &from.join(name), &to.join(name))?;
+            }
+            sync_if_exists(disk, to)?;
+            sync_if_exists(disk, from)?;
+        }
+        transfer(disk, &layout.hard_state, &target.hard_state)?;
+        sync_if_exists(disk, &target.root)?;
+        sync_if_exists(disk, &layout.root)
+    }
+
+    /// The files in `directory` that go into the folder before the hard state. Foreign names, such as `lost+found`, stay.
+    fn data_files(&self, directory: &Path) -> Result<Vec<String>, StorageError> {
+        let DirectoryLayout { root, identity, lineage, .. } = &self.layout;
+        let mut names = list_if_exists(&self.disk, directory)?;
+        if directory == root {
+            names.retain(|name| {
+                [identity, lineage].contains(&&root.join(name)) || name == empty_hash::FILE_NAME
+            });
+        } else {
+            names.retain(|name| DirectoryLayout::is_data_file(name));
+        }
+        Ok(names)
+    }
+
+    /// The folder is an old copy from now on, so a node that is started on it must be in doubt.
+    fn mark_stale(&self, target: &DirectoryLayout) -> Result<(), StorageError> {
+        sync_if_exists(&self.disk, &target.root)?;
+        let loaded = hard_state::read(&self.disk, target, AccessMode::Read)?;
+        let mut file = HardStateFile::open(&self.disk, target, &loaded)?;
+        file.update(|record| {
+            record.pending_quarantine = None;
+            record.provenance.doubt = Some(DoubtReason::Regressed);
+        })
+    }
+
+    fn check_limit(&self, target: &DirectoryLayout) -> Result<(), StorageError> {
+        let parent = &self.layout.quarantine;
+        let names = list_if_exists(&self.disk, parent)?;
+        let directories = names.iter().filter(|name| parent.join(name) != target.root).count();
+        if directories >= MAX_QUARANTINES {
+            return Err(StorageError::QuarantineFull { path: parent.clone(), directories });
+        }
+        Ok(())
+    }
+}
+
+fn move_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
+    match disk.rename(from, to) {
+        // The log may have a volume of its own.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            copy_file(disk, from, to)?;
+            sync_if_exists(disk, to.parent().expect("it is in a folder"))?;
+            disk.remove(from).map_err(StorageError::disk("remove", from))
+        }
+        result => result.map_err(StorageError::disk("rename", from)),
+    }
+}
+
+/// Copies a file. The copy has its name only when it is whole.
+fn copy_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
+    let original = disk.open(from, AccessMode::Read).map_err(StorageError::disk("open", from))?;
+    let length = original.length().map_err(StorageError::disk("read the length of", from))?;
+    let temp_path = DirectoryLayout::temp_path(to);
+    let map_error = || StorageError::disk_or_no_space("write", &temp_path, length);
+    let file = disk.open(&temp_path, AccessMode::Create).map_err(map_error())?;
+    for offset in (0..length).step_by(COPY_BUFFER_BYTES as usize) {
+        let mut bytes = vec![0; COPY_BUFFER_BYTES.min(length - offset) as usize];
+        original.read_at(offset, &mut bytes).map_err(StorageError::disk("read", from))?;
+        file.write_at(offset, &bytes).map_err(map_error())?;
+    }
+    file.sync().map_err(StorageError::disk("sync", &temp_path))?;
+    disk.rename(&temp_path, to).map_err(StorageError::disk("rename", &temp_path))
+}
+
+/// The names in a directory that may be missing.
+fn list_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<Vec<String>, StorageError> {
+    let names =
+        ignore_not_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
+    Ok(names.unwrap_or_default())
+}
+
+/// Syncs a directory that may be missing.
+fn sync_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<(), StorageError> {
+    ignore_not_found(disk.sync_directory(directory))
+        .map_err(StorageError::disk("sync", directory))?;
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Keeps a copy of a damaged segment, as far as it can be read.
+
+use crate::layout::DirectoryLayout;
+use crate::{AccessMode, Disk, DiskFile, StorageError};
+
+/// How many bytes are copied at once.
+const COPY_BUFFER_BYTES: u64 = 1 << 20;
+
+/// Unreadable parts are skipped in steps of a page.
+const PAGE_BYTES: u64 = 4096;
+
+/// Durably copies the segment with this name to a file that ends in `.bad`, and returns the name of
+/// the copy. Unreadable pages are zeros there.
+pub(super) fn back_up_segment<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    name: &str,
+) -> Result<String, StorageError> {
+    let names = disk.list(&layout.log).map_err(StorageError::disk("list", &layout.log))?;
+    let mut backup_name = (1..).map(|number| DirectoryLayout::corrupt_segment_name(name, number));
+    let backup_name =
+        backup_name.find(|backup_name| !names.contains(backup_name)).expect("some number is free");
+    let (source_path, path) = (layout.log.join(name), layout.log.join(&backup_name));
+    let temp_path = DirectoryLayout::temp_path(&path);
+    let source = disk
+        .open(&source_path, AccessMode::ReadDirect)
+        .map_err(StorageError::disk("open", &source_path))?;
+    let length = source.length().map_err(StorageError::disk("read the length of", &source_path))?;
+    let map_error = || StorageError::disk_or_no_space("write", &temp_path, length);
+    let file = disk.open(&temp_path, AccessMode::Create).map_err(map_error())?;
+    let mut offset = 0;
+    while offset < length {
+        let end = (offset + COPY_BUFFER_BYTES).min(length);
+        let mut bytes = vec![0; (end - offset) as usize];
+        read_best_effort(&source, offset, &mut bytes);
+        file.write_at(offset, &bytes).map_err(map_error())?;
+        offset = end;
+    }
+    file.sync().map_err(StorageError::disk("sync", &temp_path))?;
+    disk.rename(&temp_path, &path).map_err(StorageError::disk("rename", &temp_path))?;
+    disk.sync_directory(&layout.log).map_err(StorageError::disk("sync", &layout.log))?;
+    Ok(backup_name)
+}
+
+fn read_best_effort<F: DiskFile>(file: &F, offset: u64, bytes: &mut [u8]) {
+    if file.read_at(offset, bytes).is_ok() {
+        return;
+    }
+    for (index, page) in bytes.chunks_mut(PAGE_BYTES as usize).enumerate() {
+        if file.read_at(offset + index as u64 * PAGE_BYTES, page).is_err() {
+            page.fill(0);
+        }
+    }
+}

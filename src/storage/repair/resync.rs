@@ -1,0 +1,176 @@
+//! Replaces a whole log with that of a leader.
+
+use bytes::Bytes;
+use raft_model::{Batch, HardState, LogId, SnapshotId, Term};
+
+use super::segment_writer::SegmentWriter;
+use super::{LogRepair, RepairReport, backup};
+use crate::hard_state::HardStateFile;
+use crate::layout::{DirectoryLayout, parse_segment_name};
+use crate::segment::{SegmentHeader, SegmentSpec};
+use crate::{AccessMode, DirectoryIdentity, Disk, DiskFile, SnapshotFile, StorageError, snapshot};
+
+/// A new log that is copied from a leader. It begins after a snapshot or at the origin.
+///
+/// This is safe if the leader's term is this node's or a later one, and if the leader was asked
+/// after this node had stopped. Its log then holds everything that was committed with this node's
+/// help: it held what was committed in earlier terms when it was elected, and in its own term this
+/// node has only acknowledged entries that came from it. So the log must be copied up to where it
+/// ended when the leader was asked.
+#[derive(Debug)]
+pub struct Resync<D: Disk> {
+    repair: LogRepair<D>,
+    writer: SegmentWriter<D>,
+    header: SegmentHeader,
+    term: Term,
+    last: LogId,
+    fetched_entries: u64,
+}
+
+impl<D: Disk> LogRepair<D> {
+    /// The last entries of the good snapshots, the newest first. Each of these entries is
+    /// committed.
+    pub fn valid_snapshots(&self) -> Result<Vec<LogId>, StorageError> {
+        let listing = snapshot::list(&self.disk, &self.layout, AccessMode::ReadDirect)?;
+        let mut valid = Vec::new();
+        for last in listing.complete {
+            let Ok(file) = snapshot::open(&self.disk, &self.layout, last, AccessMode::ReadDirect)?
+            else {
+                continue;
+            };
+            let is_same_cluster = file.header().belongs_to(Some(self.cluster()));
+            let mut sink = (self.sink_factory.0)();
+            if is_same_cluster
+                && file.read(&mut |payload| sink.take(payload))?.is_ok()
+                && sink.finish().is_ok()
+            {
+                valid.push(last);
+            }
+        }
+        Ok(valid)
+    }
+
+    /// Stores and verifies a snapshot of the leader. `fetch_chunk` returns its bytes from an offset on.
+    /// The snapshot stays even if the repair doesn't finish. Whether it can be loaded is decided by
+    /// the next start.
+    ///
+    /// # Errors
+    ///
+    /// The inner one if no more chunks come, or if the snapshot isn't good.
+    pub fn store_snapshot(
+        &self,
+        id: SnapshotId,
+        fetch_chunk: &mut dyn FnMut(u64) -> Result<Bytes, String>,
+    ) -> Result<Result<(), String>, StorageError> {
+        let path = self.layout.snapshot(id.last);
+        let temp_path = DirectoryLayout::temp_path(&path);
+        let map_error = || StorageError::disk_or_no_space("write", &temp_path, id.bytes);
+        let file = self.disk.open(&temp_path, AccessMode::Create).map_err(map_error())?;
+        let mut offset = 0;
+        while offset < id.bytes {
+            let bytes = match fetch_chunk(offset) {
+                Ok(bytes) if !bytes.is_empty() => bytes,
+                Ok(_) => return Ok(Err("an empty chunk arrived".to_owned())),
+                Err(reason) => return Ok(Err(reason)),
+            };
+            file.write_at(offset, &bytes).map_err(map_error())?;
+            offset += bytes.len() as u64;
+        }
+        file.sync().map_err(StorageError::disk("sync", &temp_path))?;
+        file.drop_cache().map_err(StorageError::disk("drop the cache of", &temp_path))?;
+        match SnapshotFile::open_with(&self.disk, &temp_path, AccessMode::ReadDirect)? {
+            Ok(file) if file.id() == id && file.header().belongs_to(Some(self.cluster())) => {
+                if let Err(fault) = file.read(&mut |_| Ok(()))? {
+                    return Ok(Err(fault.to_string()));
+                }
+            }
+            Ok(_) => return Ok(Err("the leader sent another snapshot".to_owned())),
+            Err(fault) => return Ok(Err(fault.to_string())),
+        }
+        self.disk.rename(&temp_path, &path).map_err(StorageError::disk("rename", &temp_path))?;
+        let snapshots = &self.layout.snapshots;
+        self.disk.sync_directory(snapshots).map_err(StorageError::disk("sync", snapshots))?;
+        Ok(Ok(()))
+    }
+
+    /// Begins a new log after `base`, which is the last entry of a good snapshot or the origin. It
+    /// will be filled with the entries of the leader of `term`. It doesn't count before
+    /// [`Resync::finish`].
+    ///
+    /// # Panics
+    ///
+    /// If `term` is lower than the node's.
+    pub fn start_resync(self, base: LogId, term: Term) -> Result<Resync<D>, StorageError> {
+        assert!(term >= self.term(), "a leader of term {term}, and the node's is {}", self.term());
+        let record = &self.hard_state.record;
+        let log = &self.layout.log;
+        let names = self.disk.list(log).map_err(StorageError::disk("list", log))?;
+        let ordinals = names.iter().filter_map(|name| parse_segment_name(name));
+        let max_ordinal = ordinals.map(|(ordinal, _)| ordinal).max().unwrap_or(0);
+        let ordinal = max_ordinal.max(record.floor.ordinal) + 1;
+        let log_cluster = self.map.segments().back().and_then(|last| last.header.identity.cluster);
+        let identity = DirectoryIdentity {
+            cluster: log_cluster.max(record.identity.cluster),
+            ..record.identity
+        };
+        let spec = SegmentSpec { identity, ordinal, prev: base, reset: true, boot: record.boot };
+        let header = spec.into_header(self.seed, 0);
+        let writer = SegmentWriter::create(&self.disk, &self.layout, header)?;
+        Ok(Resync { repair: self, writer, header, term, last: base, fetched_entries: 0 })
+    }
+}
+
+impl<D: Disk> Resync<D> {
+    /// The last entry that was copied so far.
+    #[must_use]
+    pub fn last(&self) -> LogId {
+        self.last
+    }
+
+    /// The term of the leader that the entries come from.
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    /// Adds the next entries.
+    ///
+    /// # Errors
+    ///
+    /// The inner one if they can't follow the previous ones.
+    pub fn push(&mut self, batch: &Batch) -> Result<Result<(), String>, StorageError> {
+        let (first, last) = (batch.first(), batch.last());
+        if first.index != self.last.index + 1 || first.term < self.last.term {
+            return Ok(Err(format!("entry {first} can't follow {}", self.last)));
+        }
+        if last.term > self.term {
+            return Ok(Err(format!("entry {last} is of a later term than {}", self.term)));
+        }
+        let count = u32::try_from(batch.len()).expect("a batch has less than 4 GiB");
+        self.writer.append_block(self.last, count, &batch.bytes())?;
+        self.last = last;
+        self.fetched_entries += u64::from(count);
+        Ok(Ok(()))
+    }
+
+    /// Durably replaces the log and adopts the leader's term. The damaged segment is kept.
+    pub fn finish(self) -> Result<RepairReport, StorageError> {
+        let Resync { repair, mut writer, header, term, last, fetched_entries } = self;
+        writer.pad_to(last, 0)?;
+        let verified = writer.finish(last)?;
+        let LogRepair { disk, layout, hard_state: record, .. } = &repair;
+        let name = repair.corruption.file.file_name().and_then(|name| name.to_str());
+        let is_segment = |name: &&str| parse_segment_name(name).is_some();
+        let kept = name.filter(is_segment).map(|name| backup::back_up_segment(disk, layout, name));
+        let kept = kept.transpose()?;
+        // The term of an entry must be durable before the log contains the entry.
+        if term > repair.term() {
+            let mut hard_state = HardStateFile::open(disk, layout, record)?;
+            hard_state.update(|record| {
+                record.hard_state = HardState { term, vote: None, ..record.hard_state }
+            })?;
+        }
+        verified.publish(layout)?;
+        Ok(RepairReport { segment: header.file_name(), kept, fetched: fetched_entries })
+    }
+}

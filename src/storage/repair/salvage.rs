@@ -1,0 +1,173 @@
+//! Finds the intact parts of a damaged segment, and the gaps between them.
+
+use std::collections::VecDeque;
+
+use raft_model::{Index, LogId};
+
+use crate::hard_state::HardStateRecord;
+use crate::layout::{DirectoryLayout, parse_segment_name};
+use crate::listing::{LogListing, SegmentFile};
+use crate::log_map::{BlockLocation, LogMap};
+use crate::recover::LostSegment;
+use crate::scan::{ReadWindow, SegmentScan, scan_past_corruption};
+use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK_OFFSET, SegmentHeader};
+use crate::{AccessMode, Disk, StorageError};
+
+/// What the new segment will be made of.
+#[derive(Debug)]
+pub(super) struct SalvagedSegment {
+    /// The head of the new segment. Salt and length will change.
+    pub(super) header: SegmentHeader,
+    /// The name of the old file, if it exists.
+    pub(super) name: Option<String>,
+    /// Blocks before this offset are already in the map of the damaged log.
+    pub(super) indexed_end: u64,
+    pub(super) parts: VecDeque<SegmentPart>,
+    /// Whether something is lost after the last part, and it isn't known what.
+    pub(super) is_tail_lost: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum SegmentPart {
+    /// A block of the old segment.
+    Block(BlockLocation),
+    /// A gap. The log continues after this entry.
+    GapUntil(LogId),
+}
+
+/// No disk causes such damage, so nothing may be repaired.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnrepairableError;
+
+/// Looks for the intact parts of the damaged segment. `map` is the log up to the damage. `None` if
+/// the segment can't be repaired from parts.
+pub(super) fn salvage_segment<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    record: &HardStateRecord,
+    map: &LogMap,
+    lost: &LostSegment,
+) -> Result<Result<Option<SalvagedSegment>, UnrepairableError>, StorageError> {
+    let segments = LogListing::read(disk, layout, AccessMode::ReadDirect)?.segments;
+    let later_segments: Vec<&SegmentFile> =
+        segments.iter().filter(|next| next.ordinal > lost.ordinal).collect();
+    match (lost.header, &lost.name) {
+        (Some(header), Some(name)) => {
+            let next = later_segments.first().filter(|next| next.ordinal == lost.ordinal + 1);
+            let expected_last = next.and_then(|next| next.header.ok()).map(|header| header.prev);
+            let salvager = SegmentSalvager {
+                disk,
+                layout,
+                record,
+                header,
+                expected_last,
+                is_last: later_segments.is_empty(),
+            };
+            salvager.salvage(name, map)
+        }
+        _ => Ok(Ok(rebuild_without_header(record, map, lost, &later_segments))),
+    }
+}
+
+/// What replaces a segment that is missing, or whose head is bad, so that none of its blocks can be
+/// recognised.
+fn rebuild_without_header(
+    record: &HardStateRecord,
+    map: &LogMap,
+    lost: &LostSegment,
+    later_segments: &[&SegmentFile],
+) -> Option<SalvagedSegment> {
+    let gap_end = later_segments.iter().find_map(|next| next.header.ok())?.prev;
+    let prev_header = map.segments().back()?.header;
+    // An existing file keeps its name, so that one rename replaces it.
+    let first = lost.name.as_deref().and_then(parse_segment_name).map(|(_, first)| first);
+    let prev = match first {
+        Some(first) if first > Index(0) => map.id_at(first.previous())?,
+        _ => map.last(),
+    };
+    if prev_header.ordinal + 1 != lost.ordinal || prev_header.identity.node != record.identity.node
+    {
+        return None;
+    }
+    let header = SegmentHeader {
+        ordinal: lost.ordinal,
+        prev,
+        alignment: BLOCK_ALIGNMENT,
+        reset: false,
+        ..prev_header
+    };
+    // If the previous segment was repaired, it may contain entries that belong to this one, because
+    // nothing named its end. So the log is first cut back to `prev`.
+    let parts = VecDeque::from([SegmentPart::GapUntil(prev), SegmentPart::GapUntil(gap_end)]);
+    let name = lost.name.clone();
+    Some(SalvagedSegment { header, name, indexed_end: 0, parts, is_tail_lost: false })
+}
+
+struct SegmentSalvager<'a, D: Disk> {
+    disk: &'a D,
+    layout: &'a DirectoryLayout,
+    record: &'a HardStateRecord,
+    header: SegmentHeader,
+    /// The last entry of this segment, as the next segment's head names it.
+    expected_last: Option<LogId>,
+    is_last: bool,
+}
+
+impl<D: Disk> SegmentSalvager<'_, D> {
+    fn salvage(
+        &self,
+        name: &str,
+        map: &LogMap,
+    ) -> Result<Result<Option<SalvagedSegment>, UnrepairableError>, StorageError> {
+        let path = self.layout.log.join(name);
+        let file = self.disk.open(&path, AccessMode::ReadDirect);
+        let file = file.map_err(StorageError::disk("open", &path))?;
+        let mut window = ReadWindow::new(&file, path)?;
+        let mut scans = scan_past_corruption(&mut window, &self.header)?;
+        let mut parts = VecDeque::new();
+        for scan in &mut scans {
+            for block in scan.blocks.drain(..) {
+                if block.location.check_term(self.record.hard_state.term).is_err() {
+                    return Ok(Err(UnrepairableError));
+                }
+                parts.push_back(SegmentPart::Block(block.location));
+            }
+            if let Some(next) = scan.next_header {
+                push_gap(&mut parts, next.prev);
+            }
+        }
+        if let Some(id) = self.expected_last {
+            truncate_after(&mut parts, id, map);
+        }
+        let is_truncated = self.header.check_length(window.length()).is_err();
+        let floor = self.record.floor;
+        let has_lost_tail =
+            |scan: &SegmentScan| is_truncated || scan.is_tail_lost(&self.header, floor);
+        let is_tail_lost = self.is_last && scans.last().is_some_and(has_lost_tail);
+        let (header, name) = (self.header, Some(name.to_owned()));
+        // What comes before the first gap is already in the map.
+        let indexed_end = scans.first().map_or(FIRST_BLOCK_OFFSET, |scan| scan.end);
+        Ok(Ok(Some(SalvagedSegment { header, name, indexed_end, parts, is_tail_lost })))
+    }
+}
+
+/// Adds a gap that ends with `id`, the entry that the next good block follows.
+fn push_gap(parts: &mut VecDeque<SegmentPart>, id: LogId) {
+    if let Some(SegmentPart::GapUntil(gap_end)) = parts.back_mut() {
+        *gap_end = id;
+        return;
+    }
+    parts.push_back(SegmentPart::GapUntil(id));
+}
+
+/// Removes the parts after the last block that ends with `id`, where the segment ended according to
+/// the next head.
+fn truncate_after(parts: &mut VecDeque<SegmentPart>, id: LogId, map: &LogMap) {
+    let ends_at_id =
+        |part: &SegmentPart| matches!(part, SegmentPart::Block(location) if location.last == id);
+    match parts.iter().rposition(ends_at_id) {
+        Some(position) => parts.truncate(position + 1),
+        None if parts.is_empty() && map.last() == id => {}
+        None => push_gap(parts, id),
+    }
+}

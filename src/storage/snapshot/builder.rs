@@ -1,0 +1,243 @@
+//! Writes a snapshot in short steps. It gets its final name after it was read back from the device.
+
+use std::path::PathBuf;
+
+use raft_model::SnapshotId;
+
+use super::encoder::{SnapshotEncoder, SourceState};
+use super::format::SnapshotHeader;
+use super::reader::{SnapshotFile, SnapshotReader};
+use super::{SnapshotFileError, SnapshotSource};
+use crate::layout::DirectoryLayout;
+use crate::shared::SharedStorage;
+use crate::{AccessMode, Disk, DiskFile, StorageError};
+
+/// The file is synced each time this many bytes were written.
+const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
+
+/// A snapshot that is being written.
+#[derive(Debug)]
+pub(super) struct SnapshotBuilder<D: Disk> {
+    path: PathBuf,
+    temp_path: PathBuf,
+    file: D::File,
+    header: SnapshotHeader,
+    phase: BuildPhase<D>,
+    /// The length of the file so far.
+    written_bytes: u64,
+    /// Everything before this offset is durable.
+    synced_bytes: u64,
+    encoder: SnapshotEncoder,
+    /// Encoded bytes that aren't written yet.
+    buffer: Vec<u8>,
+}
+
+#[derive(Debug)]
+enum BuildPhase<D: Disk> {
+    Writing(Box<dyn SnapshotSource>),
+    /// The file is read back from the device.
+    Verifying(Box<SnapshotReader<D>>),
+    Verified(SnapshotId),
+}
+
+/// The progress of a snapshot after one step.
+pub(super) enum BuildProgress {
+    /// It isn't finished yet. The source is returned once it has been read completely.
+    Pending(Option<Box<dyn SnapshotSource>>),
+    /// It is finished and counts.
+    Saved(SnapshotId),
+}
+
+/// Writes a complete snapshot at once.
+pub(crate) fn build<D: Disk>(
+    shared: &SharedStorage<D>,
+    header: SnapshotHeader,
+    source: Box<dyn SnapshotSource>,
+) -> Result<SnapshotId, StorageError> {
+    let mut builder = SnapshotBuilder::start(shared, header, source)?;
+    loop {
+        if let BuildProgress::Saved(id) = builder.step(shared, SYNC_INTERVAL_BYTES)? {
+            return Ok(id);
+        }
+    }
+}
+
+impl<D: Disk> SnapshotBuilder<D> {
+    pub(super) fn start(
+        shared: &SharedStorage<D>,
+        header: SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<SnapshotBuilder<D>, StorageError> {
+        let path = shared.layout.snapshot(header.last);
+        let temp_path = DirectoryLayout::temp_path(&path);
+        let mut header_bytes = Vec::new();
+        let encoder = SnapshotEncoder::start(&header, &mut header_bytes);
+        let min_bytes = (header_bytes.len() as u64).saturating_add(source.min_bytes());
+        shared.check_space(&shared.layout.snapshots, min_bytes)?;
+        let map_error =
+            StorageError::disk_or_no_space("create", &temp_path, header_bytes.len() as u64);
+        let file = shared.disk.open(&temp_path, AccessMode::Create).map_err(map_error)?;
+        let mut builder = SnapshotBuilder {
+            path,
+            temp_path,
+            file,
+            header,
+            phase: BuildPhase::Writing(source),
+            written_bytes: 0,
+            synced_bytes: 0,
+            encoder,
+            buffer: header_bytes,
+        };
+        let result = builder.flush();
+        builder.abort_if_no_space(shared, result)?;
+        Ok(builder)
+    }
+
+    /// The length of the file so far.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// Removes the unfinished file.
+    pub(super) fn abort(&self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
+        let path = &self.temp_path;
+        shared.disk.remove(path).map_err(StorageError::disk("remove", path))
+    }
+
+    /// Removes the unfinished file if the disk is full.
+    fn abort_if_no_space<T>(
+        &self,
+        shared: &SharedStorage<D>,
+        result: Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        if matches!(result, Err(StorageError::NoSpace { .. })) {
+            self.abort(shared)?;
+        }
+        result
+    }
+
+    /// Continues for about `budget` bytes.
+    ///
+    /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) the unfinished file
+    /// is removed.
+    pub(super) fn step(
+        &mut self,
+        shared: &SharedStorage<D>,
+        budget: u64,
+    ) -> Result<BuildProgress, StorageError> {
+        match &mut self.phase {
+            BuildPhase::Writing(_) => {
+                let result = self.write_step(shared, budget);
+                if !self.abort_if_no_space(shared, result)? {
+                    return Ok(BuildProgress::Pending(None));
+                }
+                let next = BuildPhase::Verifying(Box::new(self.start_verification(shared)?));
+                Ok(BuildProgress::Pending(match std::mem::replace(&mut self.phase, next) {
+                    BuildPhase::Writing(source) => Some(source),
+                    BuildPhase::Verifying(_) | BuildPhase::Verified(_) => None,
+                }))
+            }
+            BuildPhase::Verifying(reader) => {
+                match reader.step(budget, &mut |_| Ok(()))? {
+                    Ok(true) => self.phase = BuildPhase::Verified(reader.snapshot().id()),
+                    Ok(false) => {}
+                    Err(error) => return Err(self.verification_error(shared, error)),
+                }
+                Ok(BuildProgress::Pending(None))
+            }
+            BuildPhase::Verified(id) => {
+                let id = *id;
+                let publish_result = self.publish(shared);
+                self.abort_if_no_space(shared, publish_result)?;
+                Ok(BuildProgress::Saved(id))
+            }
+        }
+    }
+
+    /// Writes about `budget` bytes. `true`: everything is written and synced.
+    fn write_step(&mut self, shared: &SharedStorage<D>, budget: u64) -> Result<bool, StorageError> {
+        shared.check_space(&shared.layout.snapshots, budget)?;
+        let mut state = SourceState::Ready;
+        while state == SourceState::Ready
+            && (self.buffer.len() as u64) < budget.max(1)
+            && let BuildPhase::Writing(source) = &mut self.phase
+        {
+            state = self.encoder.encode_chunks(source.as_mut(), &mut self.buffer);
+        }
+        self.flush()?;
+        let has_ended = state == SourceState::Finished;
+        if has_ended {
+            self.check_source()?;
+            self.encoder.encode_footer(&mut self.buffer);
+            self.flush()?;
+        }
+        let unsynced = self.written_bytes - self.synced_bytes;
+        if has_ended || unsynced >= SYNC_INTERVAL_BYTES {
+            self.file.sync().map_err(StorageError::disk_or_no_space(
+                "sync",
+                &self.temp_path,
+                unsynced,
+            ))?;
+            self.synced_bytes = self.written_bytes;
+        }
+        Ok(has_ended)
+    }
+
+    /// Fails unless the source has delivered the whole, undamaged state.
+    fn check_source(&self) -> Result<(), StorageError> {
+        let BuildPhase::Writing(source) = &self.phase else { return Ok(()) };
+        if let Some(failure) = source.failure() {
+            return Err(StorageError::SourceFailed(failure.to_owned()));
+        }
+        if !source.is_intact() {
+            return Err(StorageError::StateCorrupt { last: self.header.last });
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), StorageError> {
+        let bytes = self.buffer.len() as u64;
+        let map_error = StorageError::disk_or_no_space("write", &self.temp_path, bytes);
+        self.file.write_at(self.written_bytes, &self.buffer).map_err(map_error)?;
+        self.written_bytes += bytes;
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Begins to read the written file back from the device.
+    fn start_verification(
+        &self,
+        shared: &SharedStorage<D>,
+    ) -> Result<SnapshotReader<D>, StorageError> {
+        let path = &self.temp_path;
+        self.file.drop_cache().map_err(StorageError::disk("drop the cache of", path))?;
+        match SnapshotFile::open_with(&shared.disk, path, AccessMode::ReadDirect)? {
+            Ok(file) if file.header() == &self.header => Ok(file.into_reader()),
+            Ok(_) => {
+                let what = "the head isn't the one that was written".to_owned();
+                Err(self.verification_error(shared, SnapshotFileError::Damaged { offset: 0, what }))
+            }
+            Err(error) => Err(self.verification_error(shared, error)),
+        }
+    }
+
+    /// The error of a device that returns other bytes than were synced. Nothing on it can be
+    /// trusted.
+    fn verification_error(
+        &self,
+        shared: &SharedStorage<D>,
+        error: SnapshotFileError,
+    ) -> StorageError {
+        let reason = format!("the device doesn't return the bytes that were synced: {error}");
+        shared.layout.corruption(&self.temp_path, error.offset(), reason).into()
+    }
+
+    /// Gives the file its final name, durably.
+    fn publish(&self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
+        let map_error =
+            StorageError::disk_or_no_space("rename", &self.temp_path, self.written_bytes);
+        shared.disk.rename(&self.temp_path, &self.path).map_err(map_error)?;
+        let directory = &shared.layout.snapshots;
+        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
+    }
+}

@@ -1,0 +1,298 @@
+//! Reads the file of a snapshot forward and verifies all of it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use byteorder::{ByteOrder, LittleEndian};
+use raft_model::{Hash128, SnapshotId, etcd_trailer};
+
+use super::format::{
+    CHUNK_BYTES, FOOTER_BYTES, SnapshotFooter, SnapshotHeader, SnapshotLayout, SnapshotSection,
+    decode_chunk, header_length,
+};
+use super::{PayloadError, SnapshotFileError};
+use crate::page::{PAGE_BYTES, PageError};
+use crate::{AccessMode, Disk, DiskFile, StorageError};
+
+/// How much is read at once, in whole chunks: 1 MiB or a little more.
+pub(crate) const READ_STEP_BYTES: u64 = 18 * CHUNK_BYTES as u64;
+
+/// The outer error is a failed read, the inner one is a bad file.
+pub(crate) type SnapshotResult<T> = Result<Result<T, SnapshotFileError>, StorageError>;
+
+/// The file of a snapshot. Its head and its foot are good.
+#[derive(Debug)]
+pub struct SnapshotFile<D: Disk> {
+    file: D::File,
+    path: PathBuf,
+    header: SnapshotHeader,
+    layout: SnapshotLayout,
+    footer: SnapshotFooter,
+}
+
+impl<D: Disk> SnapshotFile<D> {
+    /// Opens the file at `path`, which may be anywhere, and reads the head and the foot. The chunks
+    /// aren't read.
+    ///
+    /// # Errors
+    ///
+    /// The outer one if the file can't be read or has a newer format, the inner one if it is
+    /// damaged.
+    pub fn open(
+        disk: &D,
+        path: &Path,
+    ) -> Result<Result<SnapshotFile<D>, SnapshotFileError>, StorageError> {
+        SnapshotFile::open_with(disk, path, AccessMode::Read)
+    }
+
+    pub(crate) fn open_with(disk: &D, path: &Path, access: AccessMode) -> SnapshotResult<Self> {
+        let file = disk.open(path, access).map_err(StorageError::disk("open", path))?;
+        let file_bytes = snapshot_length(&file, path)?;
+        let (header, header_bytes) = match read_header(&file, path, file_bytes)? {
+            Ok(decoded) => decoded,
+            Err(error) => return Ok(Err(error)),
+        };
+        let Some(layout) = SnapshotLayout::new(header_bytes, file_bytes) else {
+            let what = format!("the file is cut off: no snapshot has {file_bytes} bytes");
+            return Ok(Err(SnapshotFileError::Damaged { offset: file_bytes, what }));
+        };
+        let offset = layout.footer_offset();
+        let mut footer = [0; FOOTER_BYTES];
+        if let Err(error) = read_exact_at(&file, path, offset, &mut footer)? {
+            return Ok(Err(error));
+        }
+        Ok(match SnapshotFooter::decode(&footer, &layout) {
+            Ok(footer) => Ok(SnapshotFile { file, path: path.to_owned(), header, layout, footer }),
+            Err(what) => Err(SnapshotFileError::Damaged { offset, what }),
+        })
+    }
+
+    #[must_use]
+    pub fn header(&self) -> &SnapshotHeader {
+        &self.header
+    }
+
+    #[must_use]
+    pub fn id(&self) -> SnapshotId {
+        SnapshotId {
+            last: self.header.last,
+            bytes: self.layout.file_bytes(),
+            hash: self.footer.hash,
+        }
+    }
+
+    /// The number of chunks, and the total length of their payloads in bytes.
+    #[must_use]
+    pub fn chunk_stats(&self) -> (u64, u64) {
+        (self.footer.chunk_count, self.footer.payload_bytes)
+    }
+
+    /// Reads and verifies the whole file, and passes the payload to `visit` in order.
+    ///
+    /// # Errors
+    ///
+    /// As for [`SnapshotFile::open`].
+    pub fn read(
+        self,
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,
+    ) -> Result<Result<(), SnapshotFileError>, StorageError> {
+        let mut reader = self.into_reader();
+        loop {
+            match reader.step(READ_STEP_BYTES, visit)? {
+                Ok(true) => return Ok(Ok(())),
+                Ok(false) => {}
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+    }
+
+    pub(crate) fn into_reader(self) -> SnapshotReader<D> {
+        SnapshotReader { snapshot: self, position: 0, hash: Hash128::new(), buffer: Vec::new() }
+    }
+
+    /// Reads the part that contains `offset` into `buffer` and verifies it. Returns the range
+    /// of the wanted bytes there: from `offset` on, at most `max_bytes`, and at most up to the end
+    /// of the part.
+    pub(super) fn read_section(
+        &self,
+        buffer: &mut Vec<u8>,
+        offset: u64,
+        max_bytes: usize,
+    ) -> SnapshotResult<std::ops::Range<usize>> {
+        let (section, range) = self.layout.section_at(offset);
+        buffer.resize((range.end - range.start) as usize, 0);
+        if let Err(error) = read_exact_at(&self.file, &self.path, range.start, buffer)? {
+            return Ok(Err(error));
+        }
+        if let Err(what) = self.verify_section(section, buffer) {
+            return Ok(Err(SnapshotFileError::Damaged { offset: range.start, what }));
+        }
+        let start = (offset - range.start) as usize;
+        Ok(Ok(start..buffer.len().min(start + max_bytes)))
+    }
+
+    fn verify_section(&self, section: SnapshotSection, bytes: &[u8]) -> Result<(), String> {
+        match section {
+            SnapshotSection::Chunk(number) => decode_chunk(number, bytes).map(|_| ()),
+            SnapshotSection::Header => match SnapshotHeader::decode(bytes) {
+                Ok(header) if header == self.header => Ok(()),
+                Ok(_) => Err("the head has changed".to_owned()),
+                Err(error) => Err(format!("the head is bad: {error}")),
+            },
+            SnapshotSection::Footer => match SnapshotFooter::decode(bytes, &self.layout)? {
+                footer if footer == self.footer => Ok(()),
+                _ => Err("the foot has changed".to_owned()),
+            },
+        }
+    }
+}
+
+/// Reads the head of a file of `file_bytes`, and returns it with its length.
+pub(super) fn read_header<F: DiskFile>(
+    file: &F,
+    path: &Path,
+    file_bytes: u64,
+) -> SnapshotResult<(SnapshotHeader, u64)> {
+    let corrupt = |what: String| Ok(Err(SnapshotFileError::Damaged { offset: 0, what }));
+    let mut header = vec![0; PAGE_BYTES];
+    if file_bytes < header.len() as u64 {
+        return corrupt(format!(
+            "the file has only {file_bytes} bytes: it isn't a snapshot, or is cut off"
+        ));
+    }
+    if let Err(error) = read_exact_at(file, path, 0, &mut header)? {
+        return Ok(Err(error));
+    }
+    match header_length(&header) {
+        Some(length) if length as u64 <= file_bytes => {
+            header.resize(length, 0);
+            let (_, rest) = header.split_at_mut(PAGE_BYTES);
+            if let Err(error) = read_exact_at(file, path, PAGE_BYTES as u64, rest)? {
+                return Ok(Err(error));
+            }
+        }
+        _ => {
+            return corrupt(
+                "the head is missing: the file isn't a snapshot, or is cut off".to_owned(),
+            );
+        }
+    }
+    match SnapshotHeader::decode(&header) {
+        Ok(found) => Ok(Ok((found, header.len() as u64))),
+        Err(PageError::UnsupportedFormat { found, supported }) => {
+            let (path, what) = (path.to_owned(), "a snapshot");
+            Err(StorageError::UnsupportedFormat { path, component: what, found, supported })
+        }
+        Err(error) => corrupt(format!("the head is bad: {error}")),
+    }
+}
+
+/// Fills `buffer`. A file that ends before that is damaged.
+pub(super) fn read_exact_at<F: DiskFile>(
+    file: &F,
+    path: &Path,
+    offset: u64,
+    buffer: &mut [u8],
+) -> SnapshotResult<()> {
+    if buffer.is_empty() {
+        return Ok(Ok(()));
+    }
+    match file.read_at(offset, buffer) {
+        Ok(()) => Ok(Ok(())),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            let what = "the file ends too early".to_owned();
+            Ok(Err(SnapshotFileError::Damaged { offset, what }))
+        }
+        Err(source) => Err(StorageError::disk("read", path)(source)),
+    }
+}
+
+/// Reads a file from beginning to end, in steps.
+#[derive(Debug)]
+pub(crate) struct SnapshotReader<D: Disk> {
+    snapshot: SnapshotFile<D>,
+    /// Everything before this offset was read and is good. It is the beginning of a part.
+    position: u64,
+    hash: Hash128,
+    buffer: Vec<u8>,
+}
+
+impl<D: Disk> SnapshotReader<D> {
+    pub(crate) fn snapshot(&self) -> &SnapshotFile<D> {
+        &self.snapshot
+    }
+
+    /// Everything before this offset was read and is good.
+    pub(super) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Reads about `budget` more bytes, at least one part. `true`: that was everything, and the
+    /// hash of the file is right.
+    pub(crate) fn step(
+        &mut self,
+        budget: u64,
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,
+    ) -> SnapshotResult<bool> {
+        let layout = self.snapshot.layout;
+        let chunks = (budget / CHUNK_BYTES as u64).max(1);
+        let target = match self.position {
+            0 => layout.header_bytes(),
+            position if position == layout.footer_offset() => layout.file_bytes(),
+            position => (position + chunks * CHUNK_BYTES as u64).min(layout.footer_offset()),
+        };
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.resize((target - self.position) as usize, 0);
+        let read_result =
+            read_exact_at(&self.snapshot.file, &self.snapshot.path, self.position, &mut buffer)?;
+        let result = read_result.and_then(|()| self.process_sections(&buffer, visit));
+        self.buffer = buffer;
+        Ok(result.map(|()| self.position == layout.file_bytes()))
+    }
+
+    /// Verifies the parts in `bytes`, and passes their payload to `visit`.
+    fn process_sections(
+        &mut self,
+        mut bytes: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,
+    ) -> Result<(), SnapshotFileError> {
+        while !bytes.is_empty() {
+            let (section, range) = self.snapshot.layout.section_at(self.position);
+            let corrupt = |what| SnapshotFileError::Damaged { offset: range.start, what };
+            let (section_bytes, rest) = bytes.split_at((range.end - range.start) as usize);
+            match section {
+                SnapshotSection::Chunk(number) => {
+                    visit(decode_chunk(number, section_bytes).map_err(corrupt)?)?;
+                }
+                SnapshotSection::Header | SnapshotSection::Footer => {
+                    self.snapshot.verify_section(section, section_bytes).map_err(corrupt)?
+                }
+            }
+            if section == SnapshotSection::Footer {
+                let computed = self.hash.clone().finish();
+                let found = LittleEndian::read_u128(&section_bytes[32..48]);
+                if found != computed {
+                    let what = format!("the foot says hash {found:032x}, not {computed:032x}");
+                    return Err(SnapshotFileError::Damaged { offset: 0, what });
+                }
+            } else {
+                self.hash = std::mem::take(&mut self.hash).bytes(section_bytes);
+            }
+            self.position = range.end;
+            bytes = rest;
+        }
+        Ok(())
+    }
+}
+
+/// The length of a file, without the trailer that it has if `etcdctl` has saved it.
+pub(super) fn snapshot_length(file: &impl DiskFile, path: &Path) -> Result<u64, StorageError> {
+    let file_bytes = file.length().map_err(StorageError::disk("read the length of", path))?;
+    let Some(offset) = etcd_trailer::marker_offset(file_bytes) else { return Ok(file_bytes) };
+    let mut marker = [0; etcd_trailer::MARKER_BYTES];
+    // A fault shows again when the foot is read.
+    let marked_length = read_exact_at(file, path, offset, &mut marker)?
+        .ok()
+        .and(etcd_trailer::parse_marker(&marker));
+    Ok(marked_length.filter(|length| *length <= offset).unwrap_or(file_bytes))
+}

@@ -1,0 +1,418 @@
+//! Receives a snapshot from a peer, chunk by chunk. It verifies each part, syncs in steps, and
+//! continues after a restart.
+
+use std::path::PathBuf;
+
+use bytes::BufMut;
+use raft_model::{ByteReader, Index, LogId, SnapshotId, Term};
+
+use super::format::{
+    SnapshotFooter, SnapshotHeader, SnapshotLayout, SnapshotSection, decode_chunk, header_length,
+};
+use super::reader::{read_exact_at, read_header};
+use crate::disk::ignore_not_found;
+use crate::layout::DirectoryLayout;
+use crate::page::{PAGE_BYTES, PageError, PageKind, read_counter};
+use crate::shared::SharedStorage;
+use crate::{AccessMode, Disk, DiskFile, StorageError};
+
+pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
+
+/// The file is synced each time this many bytes were written.
+const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
+
+/// The snapshot that is being received, and how much of it is durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct ProgressRecord {
+    /// Rises by one with each change.
+    sequence: u64,
+    id: SnapshotId,
+    synced_bytes: u64,
+}
+
+impl ProgressRecord {
+    fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        body.put_u64_le(self.sequence);
+        body.put_u64_le(self.id.last.index.0);
+        body.put_u64_le(self.id.last.term.0);
+        body.put_u64_le(self.id.bytes);
+        body.put_u128_le(self.id.hash);
+        body.put_u64_le(self.synced_bytes);
+        PAGE.encode(0, &body)
+    }
+
+    fn decode(page: &[u8]) -> Result<ProgressRecord, PageError> {
+        let (_, body) = PAGE.decode(page)?;
+        let mut reader = ByteReader::new(body);
+        let sequence = read_counter(&mut reader, "sequence")?;
+        let index = Index(read_counter(&mut reader, "last index")?);
+        let term = Term(read_counter(&mut reader, "last term")?);
+        let bytes = reader.u64("length")?;
+        let hash = reader.u128("hash")?;
+        let id = SnapshotId { last: LogId { term, index }, bytes, hash };
+        Ok(ProgressRecord { sequence, id, synced_bytes: reader.u64("durable")? })
+    }
+
+    /// The offset of the copy to write: always the one that doesn't hold the previous state.
+    fn file_offset(&self) -> u64 {
+        self.sequence % 2 * PAGE_BYTES as u64
+    }
+}
+
+/// An unfinished transfer that a start has found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PartialSnapshot {
+    pub(crate) id: SnapshotId,
+    /// Everything before this offset is there and good. It is the end of a part.
+    pub(crate) verified_bytes: u64,
+    sequence: u64,
+}
+
+/// Reads the record of an unfinished transfer. A start has synced all files before, so the result
+/// is durable.
+pub(super) fn find_partial<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    access: AccessMode,
+) -> Result<Option<PartialSnapshot>, StorageError> {
+    let path = layout.transfer_progress();
+    let file =
+        ignore_not_found(disk.open(&path, access)).map_err(StorageError::disk("open", &path))?;
+    let Some(file) = file else { return Ok(None) };
+    let mut newest: Option<ProgressRecord> = None;
+    for copy in 0..2 {
+        let mut page = vec![0; PAGE_BYTES];
+        if read_exact_at(&file, &path, copy * PAGE_BYTES as u64, &mut page)?.is_err() {
+            continue;
+        }
+        match ProgressRecord::decode(&page) {
+            Ok(record) if newest.is_none_or(|newest| newest.sequence < record.sequence) => {
+                newest = Some(record);
+            }
+            Err(PageError::UnsupportedFormat { found, supported }) => {
+                let component = "the record of a snapshot that is being received";
+                return Err(StorageError::UnsupportedFormat { path, component, found, supported });
+            }
+            _ => {}
+        }
+    }
+    let Some(ProgressRecord { id, synced_bytes, sequence }) = newest else { return Ok(None) };
+    let verified_bytes = verified_length(disk, layout, access, id, synced_bytes)?;
+    Ok(verified_bytes.map(|verified_bytes| PartialSnapshot { id, verified_bytes, sequence }))
+}
+
+/// The end of the good parts in the file that is being received. The parts up to `synced_bytes` were
+/// verified when they arrived, and will be verified again when the file is complete. Only later
+/// parts are verified here. `None` if there is no file.
+fn verified_length<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    access: AccessMode,
+    id: SnapshotId,
+    synced_bytes: u64,
+) -> Result<Option<u64>, StorageError> {
+    let path = layout.partial_snapshot(id.last);
+    let file =
+        ignore_not_found(disk.open(&path, access)).map_err(StorageError::disk("open", &path))?;
+    let Some(file) = file else { return Ok(None) };
+    let length =
+        file.length().map_err(StorageError::disk("read the length of", &path))?.min(id.bytes);
+    let Ok((header, header_bytes)) = read_header(&file, &path, length)? else { return Ok(Some(0)) };
+    let Some(file_layout) =
+        SnapshotLayout::new(header_bytes, id.bytes).filter(|_| header.last == id.last)
+    else {
+        return Ok(Some(0));
+    };
+    let mut verified_bytes = header_bytes;
+    while verified_bytes < length {
+        let (section, range) = file_layout.section_at(verified_bytes);
+        if range.end > length {
+            break;
+        }
+        if range.end > synced_bytes {
+            let mut bytes = vec![0; (range.end - range.start) as usize];
+            let is_read = read_exact_at(&file, &path, range.start, &mut bytes)?.is_ok();
+            if !is_read || verify_section(section, &bytes, &file_layout, &id).is_err() {
+                break;
+            }
+        }
+        verified_bytes = range.end;
+    }
+    Ok(Some(verified_bytes))
+}
+
+/// Verifies a part after the head.
+fn verify_section(
+    section: SnapshotSection,
+    bytes: &[u8],
+    layout: &SnapshotLayout,
+    id: &SnapshotId,
+) -> Result<(), String> {
+    match section {
+        SnapshotSection::Header => Ok(()),
+        SnapshotSection::Chunk(number) => decode_chunk(number, bytes).map(|_| ()),
+        SnapshotSection::Footer => match SnapshotFooter::decode(bytes, layout)? {
+            footer if footer.hash == id.hash => Ok(()),
+            _ => Err("the foot belongs to another snapshot".to_owned()),
+        },
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct SnapshotReceiver<D: Disk> {
+    id: SnapshotId,
+    path: PathBuf,
+    data_file: D::File,
+    progress_file: D::File,
+    progress_path: PathBuf,
+    sequence: u64,
+    /// Known once the head has arrived.
+    layout: Option<SnapshotLayout>,
+    /// Everything before this offset consists of good parts and is written.
+    verified_bytes: u64,
+    /// Everything before this offset is durable.
+    synced_bytes: u64,
+    /// The bytes after `good`, less than a part.
+    buffer: Vec<u8>,
+}
+
+impl<D: Disk> SnapshotReceiver<D> {
+    /// Begins to receive. No other snapshot may be in the process of being received.
+    ///
+    /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) no file is left.
+    pub(super) fn start(
+        shared: &SharedStorage<D>,
+        id: SnapshotId,
+    ) -> Result<SnapshotReceiver<D>, StorageError> {
+        shared.check_space(&shared.layout.snapshots, id.bytes)?;
+        let result = SnapshotReceiver::create_files(shared, id);
+        if matches!(result, Err(StorageError::NoSpace { .. })) {
+            let progress_path = shared.layout.transfer_progress();
+            for path in [
+                DirectoryLayout::temp_path(&progress_path),
+                shared.layout.partial_snapshot(id.last),
+            ] {
+                ignore_not_found(shared.disk.remove(&path))
+                    .map_err(StorageError::disk("remove", &path))?;
+            }
+        }
+        result
+    }
+
+    /// Creates the empty file, then the record that names it.
+    fn create_files(
+        shared: &SharedStorage<D>,
+        id: SnapshotId,
+    ) -> Result<SnapshotReceiver<D>, StorageError> {
+        let (path, progress_path) =
+            (shared.layout.partial_snapshot(id.last), shared.layout.transfer_progress());
+        let temp_path = DirectoryLayout::temp_path(&progress_path);
+        let map_error = |action| StorageError::disk_or_no_space(action, &path, id.bytes);
+        let data_file = shared.disk.open(&path, AccessMode::Create).map_err(map_error("create"))?;
+        data_file.sync().map_err(StorageError::disk("sync", &path))?;
+        let pages = ProgressRecord { sequence: 1, id, synced_bytes: 0 }.encode().repeat(2);
+        let map_error =
+            |action| StorageError::disk_or_no_space(action, &temp_path, pages.len() as u64);
+        let progress_file =
+            shared.disk.open(&temp_path, AccessMode::Create).map_err(map_error("create"))?;
+        progress_file.write_at(0, &pages).map_err(map_error("write"))?;
+        progress_file.sync().map_err(map_error("sync"))?;
+        shared.disk.rename(&temp_path, &progress_path).map_err(map_error("rename"))?;
+        let directory = &shared.layout.snapshots;
+        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
+        Ok(SnapshotReceiver {
+            id,
+            path,
+            data_file,
+            progress_file,
+            progress_path,
+            sequence: 1,
+            layout: None,
+            verified_bytes: 0,
+            synced_bytes: 0,
+            buffer: Vec::new(),
+        })
+    }
+
+    /// Continues a transfer that a start has found.
+    pub(super) fn resume(
+        shared: &SharedStorage<D>,
+        partial: &PartialSnapshot,
+    ) -> Result<SnapshotReceiver<D>, StorageError> {
+        let id = partial.id;
+        let (path, progress_path) =
+            (shared.layout.partial_snapshot(id.last), shared.layout.transfer_progress());
+        let segment = |path: &std::path::Path| {
+            shared.disk.open(path, AccessMode::Write).map_err(StorageError::disk("open", path))
+        };
+        let (data_file, progress_file) = (segment(&path)?, segment(&progress_path)?);
+        let layout = match partial.verified_bytes {
+            0 => None,
+            verified_bytes => read_header(&data_file, &path, verified_bytes)?
+                .ok()
+                .and_then(|(_, header_bytes)| SnapshotLayout::new(header_bytes, id.bytes)),
+        };
+        Ok(SnapshotReceiver {
+            id,
+            path,
+            data_file,
+            progress_file,
+            progress_path,
+            sequence: partial.sequence,
+            layout,
+            verified_bytes: if layout.is_some() { partial.verified_bytes } else { 0 },
+            synced_bytes: partial.verified_bytes,
+            buffer: Vec::new(),
+        })
+    }
+
+    pub(super) fn id(&self) -> SnapshotId {
+        self.id
+    }
+
+    /// How much has been received: the offset of the next missing byte.
+    pub(super) fn next_offset(&self) -> u64 {
+        self.verified_bytes + self.buffer.len() as u64
+    }
+
+    /// Whether everything has been received and is durable.
+    pub(super) fn is_complete(&self) -> bool {
+        self.synced_bytes == self.id.bytes
+    }
+
+    /// The path and the file that is being written.
+    pub(super) fn file(&self) -> (&std::path::Path, &D::File) {
+        (&self.path, &self.data_file)
+    }
+
+    /// Takes the bytes at `offset` if they are the next ones. If a part is bad, its bytes are
+    /// dropped, and the peer has to send them again.
+    ///
+    /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) only the bytes that
+    /// weren't written yet are lost.
+    pub(super) fn store(
+        &mut self,
+        shared: &SharedStorage<D>,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), StorageError> {
+        let fits = offset.checked_add(bytes.len() as u64).is_some_and(|end| end <= self.id.bytes);
+        if offset != self.next_offset() || bytes.is_empty() || !fits {
+            return Ok(());
+        }
+        self.buffer.extend_from_slice(bytes);
+        loop {
+            match self.next_section(shared) {
+                Ok(None) => break,
+                Ok(Some((length, layout))) => {
+                    let result = self.write_section(length);
+                    if result.is_err() {
+                        self.buffer.clear();
+                    }
+                    result?;
+                    self.layout = Some(layout);
+                }
+                Err(_) => {
+                    self.buffer.clear();
+                    break;
+                }
+            }
+        }
+        if self.next_offset() == self.id.bytes {
+            // The rest isn't a whole part, and no more bytes will come to complete it.
+            self.buffer.clear();
+        }
+        if self.verified_bytes - self.synced_bytes >= SYNC_INTERVAL_BYTES
+            || self.verified_bytes == self.id.bytes
+        {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// The length of the part at the beginning of `rest`, if it is complete, and the shape of the
+    /// file. It is an error if the part is bad.
+    fn next_section(
+        &self,
+        shared: &SharedStorage<D>,
+    ) -> Result<Option<(usize, SnapshotLayout)>, String> {
+        let Some(layout) = self.layout else { return self.parse_header(shared) };
+        if self.verified_bytes == self.id.bytes {
+            return Ok(None);
+        }
+        let (section, range) = layout.section_at(self.verified_bytes);
+        let length = (range.end - range.start) as usize;
+        let Some(bytes) = self.buffer.get(..length) else { return Ok(None) };
+        verify_section(section, bytes, &layout, &self.id)?;
+        Ok(Some((length, layout)))
+    }
+
+    fn parse_header(
+        &self,
+        shared: &SharedStorage<D>,
+    ) -> Result<Option<(usize, SnapshotLayout)>, String> {
+        let Some(first_page) = self.buffer.get(..PAGE_BYTES) else { return Ok(None) };
+        let length = header_length(first_page).ok_or("the head is missing")?;
+        let Some(bytes) = self.buffer.get(..length) else { return Ok(None) };
+        let header = SnapshotHeader::decode(bytes).map_err(|error| error.to_string())?;
+        if header.last != self.id.last || !header.belongs_to(shared.cluster()) {
+            return Err("the head belongs to another snapshot".to_owned());
+        }
+        let layout = SnapshotLayout::new(length as u64, self.id.bytes)
+            .ok_or("no snapshot has this length")?;
+        Ok(Some((length, layout)))
+    }
+
+    /// Writes the first `length` bytes of `rest`, which are a whole part.
+    fn write_section(&mut self, length: usize) -> Result<(), StorageError> {
+        let map_error = StorageError::disk_or_no_space("write", &self.path, length as u64);
+        self.data_file.write_at(self.verified_bytes, &self.buffer[..length]).map_err(map_error)?;
+        self.verified_bytes += length as u64;
+        self.buffer.drain(..length);
+        Ok(())
+    }
+
+    /// Syncs the written bytes, and notes that in the record.
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.data_file.sync().map_err(StorageError::disk("sync", &self.path))?;
+        self.save_progress(self.verified_bytes)
+    }
+
+    fn save_progress(&mut self, synced_bytes: u64) -> Result<(), StorageError> {
+        self.sequence += 1;
+        self.synced_bytes = synced_bytes;
+        let record = ProgressRecord { sequence: self.sequence, id: self.id, synced_bytes };
+        let path = &self.progress_path;
+        self.progress_file
+            .write_at(record.file_offset(), &record.encode())
+            .map_err(StorageError::disk("write", path))?;
+        self.progress_file.sync().map_err(StorageError::disk("sync", path))
+    }
+
+    /// Goes back to `offset`, where a damaged part begins. The peer has to send everything from
+    /// there on again.
+    pub(super) fn rewind(&mut self, offset: u64) -> Result<(), StorageError> {
+        self.buffer.clear();
+        self.verified_bytes = offset;
+        self.save_progress(offset)
+    }
+
+    pub(super) fn discard(self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
+        // The record goes first: it must never name another file than the one it was made for.
+        self.remove_progress_file(shared)?;
+        let SnapshotReceiver { path, data_file, .. } = self;
+        drop(data_file);
+        shared.disk.remove(&path).map_err(StorageError::disk("remove", &path))
+    }
+
+    pub(super) fn remove_progress_file(
+        &self,
+        shared: &SharedStorage<D>,
+    ) -> Result<(), StorageError> {
+        let path = &self.progress_path;
+        shared.disk.remove(path).map_err(StorageError::disk("remove", path))?;
+        let directory = &shared.layout.snapshots;
+        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))
+    }
+}

@@ -1,0 +1,79 @@
+//! Finds everything that is wrong with the file of a snapshot, for an operator.
+
+use std::path::Path;
+
+use raft_model::Hash128;
+
+use super::format::{SnapshotFooter, SnapshotLayout, SnapshotSection, decode_chunk};
+use super::reader::{SnapshotFile, read_exact_at, read_header, snapshot_length};
+use super::{PayloadError, SnapshotFileError};
+use crate::{AccessMode, Disk, StorageError};
+
+impl<D: Disk> SnapshotFile<D> {
+    /// Reads the whole file at `path`, also after damaged parts, and returns all faults in the
+    /// order of their offsets. A bad head is the only fault that is reported, because without it
+    /// the other parts can't be located. The payload goes to `visit`, up to the first fault.
+    ///
+    /// # Errors
+    ///
+    /// If the file can't be read or has a newer format.
+    pub fn find_errors(
+        disk: &D,
+        path: &Path,
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,
+    ) -> Result<Vec<SnapshotFileError>, StorageError> {
+        let file = disk.open(path, AccessMode::Read).map_err(StorageError::disk("open", path))?;
+        let file_bytes = snapshot_length(&file, path)?;
+        let header_bytes = match read_header(&file, path, file_bytes)? {
+            Ok((_, header_bytes)) => header_bytes,
+            Err(error) => return Ok(vec![error]),
+        };
+        let Some(layout) = SnapshotLayout::new(header_bytes, file_bytes) else {
+            let what = format!("the file is cut off: no snapshot has {file_bytes} bytes");
+            return Ok(vec![SnapshotFileError::Damaged { offset: file_bytes, what }]);
+        };
+        let (mut errors, mut hash) = (Vec::new(), Hash128::new());
+        let (mut offset, mut buffer) = (0, Vec::new());
+        while offset < file_bytes {
+            let (section, range) = layout.section_at(offset);
+            buffer.resize((range.end - range.start) as usize, 0);
+            let result = read_exact_at(&file, path, offset, &mut buffer)?.and_then(|()| {
+                verify_section(section, offset, &buffer, &layout, |payload| {
+                    if errors.is_empty() { visit(payload) } else { Ok(()) }
+                })
+            });
+            match result {
+                // If a part is bad, the hash over everything is certainly wrong, and says nothing
+                // new.
+                Ok(Some(footer)) if errors.is_empty() && footer.hash != hash.clone().finish() => {
+                    let what = "the hash of the file isn't the one in the foot".to_owned();
+                    errors.push(SnapshotFileError::Damaged { offset: 0, what });
+                }
+                Ok(_) => hash = hash.bytes(&buffer),
+                Err(error) => errors.push(error),
+            }
+            offset = range.end;
+        }
+        Ok(errors)
+    }
+}
+
+/// Checks the part at `offset`. Returns the foot, if this is the foot.
+fn verify_section(
+    section: SnapshotSection,
+    offset: u64,
+    bytes: &[u8],
+    layout: &SnapshotLayout,
+    mut visit: impl FnMut(&[u8]) -> Result<(), PayloadError>,
+) -> Result<Option<SnapshotFooter>, SnapshotFileError> {
+    let corrupt = |what| SnapshotFileError::Damaged { offset, what };
+    match section {
+        // The head was checked before, because it says where the other parts are.
+        SnapshotSection::Header => Ok(None),
+        SnapshotSection::Chunk(number) => {
+            visit(decode_chunk(number, bytes).map_err(corrupt)?)?;
+            Ok(None)
+        }
+        SnapshotSection::Footer => SnapshotFooter::decode(bytes, layout).map(Some).map_err(corrupt),
+    }
+}

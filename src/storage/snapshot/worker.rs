@@ -1,0 +1,381 @@
+//! The work of the file thread on snapshots: it builds one, receives and loads one, and keeps
+//! others and reads them for peers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_model::{Index, LogId, MAX_CHUNK_BYTES, SnapshotId};
+
+use super::builder::{BuildProgress, SnapshotBuilder};
+use super::reader::{SnapshotFile, SnapshotReader};
+use super::receiver::{PartialSnapshot, SnapshotReceiver};
+use super::{PayloadError, SnapshotFileError, SnapshotHeader, SnapshotSink, SnapshotSource};
+use crate::shared::SharedStorage;
+use crate::{AccessMode, Disk, DiskFile, ErrorClass, FileReport, StorageError};
+
+/// How many snapshots are kept open for reading.
+const MAX_OPEN_FILES: usize = 4;
+
+/// Builds, receives, loads, keeps and sends the snapshots of a directory.
+#[derive(Debug)]
+pub(crate) struct SnapshotWorker<D: Disk> {
+    shared: Arc<SharedStorage<D>>,
+    /// The complete ones, the newest first.
+    retained: Vec<SnapshotId>,
+    builder: Option<SnapshotBuilder<D>>,
+    receiver: Option<SnapshotReceiver<D>>,
+    load: Option<ActiveLoad<D>>,
+    /// Those that are being read for peers, the most recently used last.
+    open_files: Vec<OpenSnapshot<D>>,
+    section_buffer: Vec<u8>,
+}
+
+/// A snapshot that is being loaded.
+#[derive(Debug)]
+struct ActiveLoad<D: Disk> {
+    reader: SnapshotReader<D>,
+    sink: Box<dyn SnapshotSink>,
+    origin: LoadOrigin,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum LoadOrigin {
+    /// It gets its final name when it is loaded. The peer can send a damaged part again.
+    Received,
+    /// It has its final name, and the node relies on it.
+    Retained(SnapshotId),
+}
+
+#[derive(Debug)]
+struct OpenSnapshot<D: Disk> {
+    id: SnapshotId,
+    file: SnapshotFile<D>,
+}
+
+impl<D: Disk> SnapshotWorker<D> {
+    /// `retained` are the complete snapshots that a start has found, the newest first. `receiver` is an
+    /// unfinished transfer.
+    pub(crate) fn new(
+        shared: Arc<SharedStorage<D>>,
+        retained: Vec<SnapshotId>,
+        receiver: Option<&PartialSnapshot>,
+    ) -> Result<SnapshotWorker<D>, StorageError> {
+        let receiver =
+            receiver.map(|partial| SnapshotReceiver::resume(&shared, partial)).transpose()?;
+        let (builder, load, open_files, section_buffer) = (None, None, Vec::new(), Vec::new());
+        Ok(SnapshotWorker { shared, retained, builder, receiver, load, open_files, section_buffer })
+    }
+
+    /// The log may be removed up to this index. The older of the two newest snapshots covers it, so
+    /// there is always a second state to fall back to. With fewer than two, this is the beginning
+    /// of the log.
+    pub(crate) fn compaction_limit(&self, base: Index) -> Index {
+        self.retained.get(1).map_or(base, |older| older.last.index.max(base))
+    }
+
+    pub(crate) fn start_build(
+        &mut self,
+        header: SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<FileReport, StorageError> {
+        if let Some(old) = self.builder.take() {
+            old.abort(&self.shared)?;
+        }
+        match SnapshotBuilder::start(&self.shared, header, source) {
+            Ok(builder) => {
+                let bytes = builder.written_bytes();
+                self.builder = Some(builder);
+                Ok(FileReport::SnapshotPending { bytes, drained_source: None })
+            }
+            Err(error) => report_if_no_space(error),
+        }
+    }
+
+    /// # Panics
+    ///
+    /// If no snapshot was begun.
+    pub(crate) fn continue_build(&mut self, budget: u64) -> Result<FileReport, StorageError> {
+        let builder = self.builder.as_mut().expect("a snapshot was begun");
+        match builder.step(&self.shared, budget) {
+            Ok(BuildProgress::Pending(drained_source)) => {
+                Ok(FileReport::SnapshotPending { bytes: builder.written_bytes(), drained_source })
+            }
+            Ok(BuildProgress::Saved(id)) => {
+                self.builder = None;
+                self.retain(id);
+                Ok(FileReport::SnapshotSaved { snapshot: id })
+            }
+            Err(error) => {
+                self.builder = None;
+                report_if_no_space(error)
+            }
+        }
+    }
+
+    /// Counts this snapshot from now on. It replaces an existing one up to the same entry.
+    fn retain(&mut self, id: SnapshotId) {
+        self.retained.retain(|other| other.last != id.last);
+        self.open_files.retain(|cached| cached.id.last != id.last);
+        self.retained.push(id);
+        self.retained
+            .sort_by_key(|retained| std::cmp::Reverse((retained.last.index, retained.last.term)));
+    }
+
+    /// Reads a chunk for a peer; `None` if the snapshot was removed or is damaged.
+    pub(crate) fn read_chunk(
+        &mut self,
+        id: SnapshotId,
+        offset: u64,
+        max_bytes: usize,
+    ) -> Result<Option<Bytes>, StorageError> {
+        if offset >= id.bytes || !self.ensure_open(id)? {
+            return Ok(None);
+        }
+        let cached = self.open_files.last_mut().expect("it was just put there");
+        let max_bytes = max_bytes.clamp(1, MAX_CHUNK_BYTES);
+        match cached.file.read_section(&mut self.section_buffer, offset, max_bytes)? {
+            Ok(range) => Ok(Some(Bytes::copy_from_slice(&self.section_buffer[range]))),
+            Err(_) => {
+                self.open_files.pop();
+                Ok(None)
+            }
+        }
+    }
+
+    /// Opens this snapshot, if it exists, and moves it to the end of the open files.
+    fn ensure_open(&mut self, id: SnapshotId) -> Result<bool, StorageError> {
+        if let Some(position) = self.open_files.iter().position(|cached| cached.id == id) {
+            let cached = self.open_files.remove(position);
+            self.open_files.push(cached);
+            return Ok(true);
+        }
+        if !self.retained.contains(&id) {
+            return Ok(false);
+        }
+        let path = self.shared.layout.snapshot(id.last);
+        let file = match SnapshotFile::open_with(&self.shared.disk, &path, AccessMode::Read) {
+            Ok(Ok(file)) if file.id() == id => file,
+            Ok(_) => return Ok(false),
+            Err(StorageError::Disk { source, .. })
+                if source.kind() == std::io::ErrorKind::NotFound =>
+            {
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        };
+        if self.open_files.len() == MAX_OPEN_FILES {
+            self.open_files.remove(0);
+        }
+        self.open_files.push(OpenSnapshot { id, file });
+        Ok(true)
+    }
+
+    /// Stores a chunk from a peer, and reports how much of the snapshot has been received. A chunk
+    /// of another snapshot discards the current one, unless that is being loaded.
+    pub(crate) fn store_chunk(
+        &mut self,
+        id: SnapshotId,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<FileReport, StorageError> {
+        let is_current = self.receiver.as_ref().is_some_and(|receiver| receiver.id() == id);
+        if !is_current {
+            if matches!(self.load, Some(ActiveLoad { origin: LoadOrigin::Received, .. })) {
+                return Ok(FileReport::ChunkStored { snapshot: id, next_offset: 0 });
+            }
+            if let Some(old) = self.receiver.take() {
+                old.discard(&self.shared)?;
+            }
+        }
+        let result = match self.receiver.take() {
+            Some(receiver) => Ok(receiver),
+            None => SnapshotReceiver::start(&self.shared, id),
+        };
+        let result = result.and_then(|mut receiver| {
+            let store_result = receiver.store(&self.shared, offset, bytes);
+            self.receiver = Some(receiver);
+            store_result
+        });
+        let next_offset = self.receiver.as_ref().map_or(0, SnapshotReceiver::next_offset);
+        match result {
+            Ok(()) => Ok(FileReport::ChunkStored { snapshot: id, next_offset }),
+            Err(error) if error.class() == ErrorClass::NoSpace => {
+                Ok(FileReport::NoSpaceForChunk { snapshot: id, next_offset, error })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn discard_received(&mut self, id: SnapshotId) -> Result<FileReport, StorageError> {
+        if let Some(receiver) = self.receiver.take_if(|receiver| receiver.id() == id) {
+            receiver.discard(&self.shared)?;
+        }
+        Ok(FileReport::ReceivedDiscarded)
+    }
+
+    /// Begins to load the received snapshot.
+    pub(crate) fn load_received(
+        &mut self,
+        id: SnapshotId,
+        sink: Box<dyn SnapshotSink>,
+    ) -> Result<FileReport, StorageError> {
+        let Some(receiver) = self.receiver.as_ref().filter(|receiver| receiver.id() == id) else {
+            return Ok(report_incomplete(id, 0));
+        };
+        if !receiver.is_complete() {
+            return Ok(report_incomplete(id, receiver.next_offset()));
+        }
+        let (path, file) = receiver.file();
+        file.drop_cache().map_err(StorageError::disk("drop the cache of", path))?;
+        match self.open_to_load(path, id)? {
+            Ok(file) => {
+                self.load = Some(ActiveLoad {
+                    reader: file.into_reader(),
+                    sink,
+                    origin: LoadOrigin::Received,
+                });
+                Ok(FileReport::Loading { bytes: 0 })
+            }
+            Err(error) => self.reject_received(error),
+        }
+    }
+
+    /// Begins to load a kept snapshot.
+    pub(crate) fn load_retained(
+        &mut self,
+        id: SnapshotId,
+        sink: Box<dyn SnapshotSink>,
+    ) -> Result<FileReport, StorageError> {
+        let path = self.shared.layout.snapshot(id.last);
+        let file = self.open_to_load(&path, id)?.map_err(|error| self.load_error(id, error))?;
+        self.load =
+            Some(ActiveLoad { reader: file.into_reader(), sink, origin: LoadOrigin::Retained(id) });
+        Ok(FileReport::Loading { bytes: 0 })
+    }
+
+    fn open_to_load(
+        &self,
+        path: &Path,
+        id: SnapshotId,
+    ) -> Result<Result<SnapshotFile<D>, SnapshotFileError>, StorageError> {
+        Ok(match SnapshotFile::open_with(&self.shared.disk, path, AccessMode::ReadDirect)? {
+            Ok(file) if file.id() != id => {
+                let what = "the file belongs to another snapshot".to_owned();
+                Err(SnapshotFileError::Damaged { offset: 0, what })
+            }
+            result => result,
+        })
+    }
+
+    /// The error for a kept snapshot that can't be loaded.
+    fn load_error(&self, id: SnapshotId, file_error: SnapshotFileError) -> StorageError {
+        let path = self.shared.layout.snapshot(id.last);
+        match file_error.into_corruption(&path) {
+            Ok(corruption) => self
+                .shared
+                .layout
+                .corruption(&path, corruption.offset(), corruption.to_string())
+                .into(),
+            Err(error) => error,
+        }
+    }
+
+    /// # Panics
+    ///
+    /// If no snapshot is being loaded.
+    pub(crate) fn continue_load(&mut self, budget: u64) -> Result<FileReport, StorageError> {
+        let load = self.load.as_mut().expect("a snapshot is being loaded");
+        let outcome = match load.reader.step(budget, &mut |payload| load.sink.take(payload))? {
+            Ok(false) => return Ok(FileReport::Loading { bytes: load.reader.position() }),
+            Ok(true) => load.sink.finish().map_err(SnapshotFileError::from),
+            Err(error) => Err(error),
+        };
+        match (load.origin, outcome) {
+            (LoadOrigin::Received, Ok(())) => self.publish_received(),
+            (LoadOrigin::Received, Err(error)) => self.reject_received(error),
+            (LoadOrigin::Retained(_), Ok(())) => {
+                let ActiveLoad { reader, sink, .. } = self.load.take().expect("it was just loaded");
+                Ok(FileReport::RetainedLoaded { header: reader.snapshot().header().clone(), sink })
+            }
+            (LoadOrigin::Retained(id), Err(error)) => Err(self.load_error(id, error)),
+        }
+    }
+
+    /// Gives the received snapshot its final name. From now on it counts.
+    fn publish_received(&mut self) -> Result<FileReport, StorageError> {
+        let load = self.load.take().expect("a snapshot was loaded");
+        let receiver = self.receiver.take().expect("what is loaded was received");
+        let (id, header) = (receiver.id(), load.reader.snapshot().header().clone());
+        let (from, _) = receiver.file();
+        let (shared, to) = (&self.shared, self.shared.layout.snapshot(id.last));
+        shared.disk.rename(from, &to).map_err(StorageError::disk("rename", from))?;
+        let directory = &shared.layout.snapshots;
+        shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
+        receiver.remove_progress_file(shared)?;
+        self.retain(id);
+        Ok(FileReport::ReceivedLoaded { snapshot: id, header, sink: load.sink })
+    }
+
+    /// Discards the received snapshot from the damaged part on, so that the peer sends the rest
+    /// again.
+    fn reject_received(&mut self, error: SnapshotFileError) -> Result<FileReport, StorageError> {
+        self.load = None;
+        let mut receiver = self.receiver.take().expect("what is loaded was received");
+        let id = receiver.id();
+        let next_offset = error.offset();
+        if next_offset == 0 || next_offset >= id.bytes {
+            receiver.discard(&self.shared)?;
+        } else {
+            receiver.rewind(next_offset)?;
+            self.receiver = Some(receiver);
+        }
+        let next_offset = self.receiver.as_ref().map_or(0, SnapshotReceiver::next_offset);
+        Ok(FileReport::ReceivedInvalid { snapshot: id, reason: error, next_offset })
+    }
+
+    /// Removes the snapshots that aren't in `keep`, the oldest first. Each removal is durable
+    /// before the next one.
+    ///
+    /// # Panics
+    ///
+    /// If no remaining snapshot reaches the beginning of the log.
+    pub(crate) fn remove_all_except(
+        &mut self,
+        keep: &[SnapshotId],
+        base: LogId,
+    ) -> Result<FileReport, StorageError> {
+        let should_keep = |retained: &SnapshotId| keep.contains(retained);
+        let covers_base = self
+            .retained
+            .iter()
+            .any(|retained| should_keep(retained) && retained.last.index >= base.index);
+        assert!(base == LogId::ORIGIN || covers_base, "the log begins after {base}, and {keep:?}");
+        // An open file would keep its space, which the next snapshot may need.
+        self.open_files.retain(|cached| should_keep(&cached.id));
+        let mut removed = 0;
+        while let Some(position) = self.retained.iter().rposition(|retained| !should_keep(retained))
+        {
+            let path = self.shared.layout.snapshot(self.retained[position].last);
+            let (disk, directory) = (&self.shared.disk, &self.shared.layout.snapshots);
+            disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
+            disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
+            self.retained.remove(position);
+            removed += 1;
+        }
+        Ok(FileReport::SnapshotsDropped { snapshots: removed })
+    }
+}
+
+fn report_incomplete(snapshot: SnapshotId, next_offset: u64) -> FileReport {
+    let error = PayloadError::Malformed("it wasn't received completely".to_owned());
+    FileReport::ReceivedInvalid { snapshot, reason: error.into(), next_offset }
+}
+
+/// A full disk ends the building of a snapshot, but not the worker.
+fn report_if_no_space(error: StorageError) -> Result<FileReport, StorageError> {
+    match error.class() {
+        ErrorClass::NoSpace => Ok(FileReport::NoSpaceForSnapshot(error)),
+        _ => Err(error),
+    }
+}

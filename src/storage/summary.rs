@@ -1,0 +1,124 @@
+//! What the directory of one survivor says after a majority was lost for good.
+
+use raft_model::{Configuration, Index, Lineage, LogId, LogTime, Provenance, SnapshotId, TermRun};
+
+use super::inspect::{DirectoryMetadata, Inspector};
+use super::recover::{ScannedLog, read_log};
+use super::startup::log_cluster;
+use super::{Disk, SnapshotFileError, SnapshotHeader, StorageError, TornTail};
+
+/// Everything that the plan for a new epoch needs to know about one directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DirectorySummary {
+    /// Identity, term and vote.
+    pub meta: DirectoryMetadata,
+    /// Whether the node can vote, and for which logs.
+    pub provenance: Provenance,
+    pub lineage: Lineage,
+    /// The id before the first entry of the log.
+    pub base: LogId,
+    /// The terms of the entries after `base`, in order.
+    pub runs: Vec<TermRun>,
+    /// The last entry; `base` if there are none.
+    pub last: LogId,
+    pub last_time: LogTime,
+    /// The configuration in force, and the index of the entry that holds it; `None` if the node
+    /// is part of no cluster.
+    pub configuration: Option<(Index, Configuration)>,
+    /// The snapshots, the newest first, each of them read and verified.
+    pub snapshots: Vec<SnapshotId>,
+    /// An unfinished block at the end of the log, left by a crash. Nothing in it was acknowledged.
+    pub torn: Option<TornTail>,
+    /// What a crash has interrupted. Only a start can then decide what counts.
+    pub cut_short: Option<&'static str>,
+}
+
+impl<D: Disk> Inspector<D> {
+    /// Reads every byte of a directory that no process uses. Damage is an error.
+    pub fn summarize(&self) -> Result<DirectorySummary, StorageError> {
+        if self.is_live() {
+            return Err(StorageError::InUse { path: self.layout.root.clone() });
+        }
+        let metadata = self.metadata()?;
+        let record = self.hard_state_record()?;
+        let log = read_log(&self.disk, &self.layout, self.access_mode(), &record)?;
+        if let Some(corruption) = &log.corruption {
+            return Err(corruption.clone().into());
+        }
+        let snapshots = self.verified_snapshots(&metadata, &log)?;
+        let newest = snapshots.first();
+        let last_time = match newest {
+            Some((_, header)) if log.map.last() == header.last => header.time,
+            _ => self.entry_time(log.map.last().index)?,
+        };
+        let mut provenance = super::lineage::load_provenance(&self.disk, &self.layout, &record);
+        provenance.prune_to_log(log.map.last());
+        Ok(DirectorySummary {
+            base: log.map.base(),
+            runs: log.map.runs().to_vec(),
+            last: log.map.last(),
+            last_time,
+            configuration: effective_configuration(&log, newest.map(|(_, header)| header)),
+            cut_short: interrupted_operation(&metadata, &log, newest.map(|(_, header)| header)),
+            snapshots: snapshots.into_iter().map(|(id, _)| id).collect(),
+            torn: log.torn_tail,
+            meta: metadata,
+            lineage: provenance.lineage(log.map.last()),
+            provenance,
+        })
+    }
+
+    fn verified_snapshots(
+        &self,
+        metadata: &DirectoryMetadata,
+        log: &ScannedLog,
+    ) -> Result<Vec<(SnapshotId, SnapshotHeader)>, StorageError> {
+        let mut verified = Vec::new();
+        for stored in self.snapshots()? {
+            let fault = |fault| StorageError::from(self.snapshot_corruption(stored.last, fault));
+            let (id, header) = stored.metadata.map_err(fault)?;
+            if !header.belongs_to(log_cluster(log).or(metadata.identity.cluster)) {
+                let what = "it is a snapshot of another cluster".to_owned();
+                return Err(fault(SnapshotFileError::Damaged { offset: 0, what }));
+            }
+            let file =
+                super::snapshot::open(&self.disk, &self.layout, id.last, self.access_mode())?;
+            file.map_err(fault)?.read(&mut |_| Ok(()))?.map_err(fault)?;
+            verified.push((id, header));
+        }
+        Ok(verified)
+    }
+
+    fn entry_time(&self, index: Index) -> Result<LogTime, StorageError> {
+        let mut time = LogTime(0);
+        self.for_each_entry(index, index, &mut |entry| {
+            time = entry.header.time;
+            false
+        })?;
+        Ok(time)
+    }
+}
+
+/// The latest configuration that counts, from the log or from the newest snapshot.
+fn effective_configuration(
+    log: &ScannedLog,
+    newest: Option<&SnapshotHeader>,
+) -> Option<(Index, Configuration)> {
+    let from_snapshot = newest.map(|header| &header.configuration);
+    let from_log = log.configurations.last();
+    from_snapshot.into_iter().chain(from_log).max_by_key(|(index, _)| *index).cloned()
+}
+
+fn interrupted_operation(
+    metadata: &DirectoryMetadata,
+    log: &ScannedLog,
+    newest: Option<&SnapshotHeader>,
+) -> Option<&'static str> {
+    if log_cluster(log) != metadata.identity.cluster {
+        return Some("its bootstrap, or its change to another epoch");
+    }
+    if newest.is_some_and(|header| !log.map.contains(header.last)) {
+        return Some("the installation of a snapshot from another node");
+    }
+    None
+}

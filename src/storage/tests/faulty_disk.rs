@@ -1,0 +1,608 @@
+//! A disk that loses what wasn't synced.
+//!
+//! Each file has the bytes that programs see and the bytes that the device holds. A write changes
+//! the first and marks the sectors as dirty. A sync copies the dirty sectors to the device. A power
+//! cut keeps any subset of the dirty sectors. Of the name changes without a later sync of the
+//! directory, it keeps any subset in which the changes of each name stay in order. The end of a
+//! process keeps everything that programs see.
+//!
+//! Operations that change something are counted, and one of them can be made to fail. Either it and
+//! all later ones do nothing (the power is gone), or it alone reports an error.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use raft_model::SplitMix64;
+
+use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
+
+/// The unit that survives a power cut as a whole or not at all.
+pub(super) const SECTOR_BYTES: usize = 512;
+
+#[derive(Clone)]
+pub(super) struct FaultyDisk {
+    state: Arc<Mutex<DiskState>>,
+}
+
+/// What happens to one operation. The first one after the trouble was set has the number 1.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum DiskFault {
+    /// The power goes before the operation with this number.
+    PowerLoss(u64),
+    /// The operation with this number reports an error. If it is a sync, the data counts as clean
+    /// afterwards but isn't on the device.
+    IoError(u64),
+}
+
+#[derive(Clone, Debug, Default)]
+struct DiskState {
+    files: Vec<FileState>,
+    /// The files that programs see under each name.
+    names: BTreeMap<PathBuf, usize>,
+    /// The files that the device has under each name.
+    durable_names: BTreeMap<PathBuf, usize>,
+    /// Changes of names that the device may not have yet, in order.
+    pending: Vec<DirectoryChange>,
+    directories: BTreeSet<PathBuf>,
+    locked: BTreeSet<PathBuf>,
+    operation_count: u64,
+    /// With the number of operations before it was set.
+    fault: Option<(u64, DiskFault)>,
+    /// The limit for the total length of all files, if there is one.
+    capacity: Option<usize>,
+    /// Whether reads can't bypass the cache, as on some file systems.
+    only_cached_reads: bool,
+}
+
+#[derive(Clone, Debug)]
+struct DirectoryChange {
+    directory: PathBuf,
+    remove: Option<PathBuf>,
+    insert: Option<(PathBuf, usize)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct FileState {
+    cached: Vec<u8>,
+    device: Vec<u8>,
+    /// Sectors that were written but not synced.
+    dirty: BTreeSet<usize>,
+    /// Whether the length was changed but not synced.
+    length_dirty: bool,
+    /// Bytes that count for its length until a program tries to read them.
+    phantom_bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct FaultyFile {
+    disk: FaultyDisk,
+    file: usize,
+    bypass_cache: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct FaultyRegion {
+    disk: FaultyDisk,
+    file: usize,
+    length: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct FaultyLock {
+    disk: FaultyDisk,
+    path: PathBuf,
+}
+
+impl fmt::Debug for FaultyDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LosableDisk")
+    }
+}
+
+fn injected_error() -> io::Error {
+    io::Error::other("the disk failed")
+}
+
+impl FaultyDisk {
+    pub(super) fn new() -> FaultyDisk {
+        let mut state = DiskState::default();
+        state.directories.insert(PathBuf::from("/"));
+        FaultyDisk { state: Arc::new(Mutex::new(state)) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().unwrap()
+    }
+
+    /// An independent disk with the same contents.
+    pub(super) fn deep_clone(&self) -> FaultyDisk {
+        FaultyDisk { state: Arc::new(Mutex::new(self.state().clone())) }
+    }
+
+    pub(super) fn inject_fault(&self, fault: DiskFault) {
+        let mut state = self.state();
+        state.fault = Some((state.operation_count, fault));
+    }
+
+    /// A copy that will run into this trouble.
+    pub(super) fn with_fault(&self, fault: DiskFault) -> FaultyDisk {
+        let disk = self.deep_clone();
+        disk.inject_fault(fault);
+        disk
+    }
+
+    /// From now on, there is space for this many more bytes, also after the end of the process or a
+    /// power cut.
+    pub(super) fn set_free_space(&self, bytes: usize) {
+        let mut state = self.state();
+        state.capacity = Some(state.used_bytes() + bytes);
+    }
+
+    pub(super) fn clear_space_limit(&self) {
+        self.state().capacity = None;
+    }
+
+    pub(super) fn disable_direct_reads(&self) {
+        self.state().only_cached_reads = true;
+    }
+
+    /// The number of operations so far that change something.
+    pub(super) fn operation_count(&self) -> u64 {
+        self.state().operation_count
+    }
+
+    /// The disk after the end of the process: the locks are gone, and everything written stays
+    /// visible.
+    pub(super) fn after_process_exit(&self) -> FaultyDisk {
+        let disk = self.deep_clone();
+        let mut state = disk.state();
+        state.locked.clear();
+        state.fault = None;
+        drop(state);
+        disk
+    }
+
+    /// The disk after a power cut. `survives` decides for each unsynced sector and name change whether
+    /// it survives.
+    pub(super) fn after_power_loss(&self, survives: &mut dyn FnMut() -> bool) -> FaultyDisk {
+        let disk = self.after_process_exit();
+        let mut state = disk.state();
+        let mut lost: BTreeSet<PathBuf> = BTreeSet::new();
+        for change in std::mem::take(&mut state.pending) {
+            let names: Vec<PathBuf> = change
+                .remove
+                .iter()
+                .chain(change.insert.iter().map(|(name, _)| name))
+                .cloned()
+                .collect();
+            if names.iter().any(|name| lost.contains(name)) || !survives() {
+                lost.extend(names);
+                continue;
+            }
+            apply_change(&mut state.durable_names, &change);
+        }
+        state.names = state.durable_names.clone();
+        for file in &mut state.files {
+            if file.length_dirty && survives() {
+                file.device.resize(file.cached.len(), 0);
+            }
+            for sector in std::mem::take(&mut file.dirty) {
+                if survives() {
+                    file.write_back(sector);
+                }
+            }
+            file.length_dirty = false;
+            file.cached = file.device.clone();
+        }
+        drop(state);
+        disk
+    }
+
+    /// The number of sectors and name changes that a power cut could lose.
+    pub(super) fn unsynced_count(&self) -> usize {
+        let state = self.state();
+        let sectors: usize =
+            state.files.iter().map(|file| file.dirty.len() + usize::from(file.length_dirty)).sum();
+        sectors + state.pending.len()
+    }
+
+    /// The bytes of a file on the device.
+    pub(super) fn device_bytes(&self, path: &Path) -> Vec<u8> {
+        let state = self.state();
+        state.files[state.names[path]].device.clone()
+    }
+
+    /// The bytes of a file as programs see them.
+    pub(super) fn cached_bytes(&self, path: &Path) -> Vec<u8> {
+        let state = self.state();
+        state.files[state.names[path]].cached.clone()
+    }
+
+    /// Changes bytes of a file on the device, unnoticed by programs.
+    pub(super) fn corrupt(&self, path: &Path, modify: impl FnOnce(&mut Vec<u8>)) {
+        let mut state = self.state();
+        let file = state.names[path];
+        let file = &mut state.files[file];
+        modify(&mut file.device);
+        file.cached = file.device.clone();
+    }
+
+    /// The file seems longer by these bytes, which another program cuts off just before they are read.
+    pub(super) fn truncate_during_read(&self, path: &Path, bytes: u64) {
+        let mut state = self.state();
+        let file = state.names[path];
+        state.files[file].phantom_bytes = bytes;
+    }
+
+    /// Removes a file, unnoticed by programs.
+    pub(super) fn delete_file(&self, path: &Path) {
+        let mut state = self.state();
+        state.names.remove(path).unwrap();
+        state.durable_names.remove(path).unwrap();
+    }
+
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        self.state().names.keys().cloned().collect()
+    }
+
+    pub(super) fn files_with_extension(&self, extension: &str) -> Vec<PathBuf> {
+        let has_extension =
+            |path: &PathBuf| path.extension().is_some_and(|actual| actual == extension);
+        self.files().into_iter().filter(has_extension).collect()
+    }
+
+    /// The bytes of all files on the device.
+    pub(super) fn all_bytes(&self) -> Vec<Vec<u8>> {
+        self.files().iter().map(|path| self.device_bytes(path)).collect()
+    }
+}
+
+fn apply_change(names: &mut BTreeMap<PathBuf, usize>, change: &DirectoryChange) {
+    if let Some(name) = &change.remove {
+        names.remove(name);
+    }
+    if let Some((name, file)) = &change.insert {
+        names.insert(name.clone(), *file);
+    }
+}
+
+impl DiskState {
+    /// Counts an operation that changes something. `true` if it has to report an error.
+    fn count_operation(&mut self) -> io::Result<bool> {
+        self.operation_count += 1;
+        match self.fault {
+            Some((injected_at, DiskFault::PowerLoss(fault_op)))
+                if self.operation_count - injected_at >= fault_op =>
+            {
+                Err(injected_error())
+            }
+            Some((injected_at, DiskFault::IoError(fault_op))) => {
+                Ok(self.operation_count - injected_at == fault_op)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Counts an operation that does nothing if it fails.
+    fn try_operation(&mut self) -> io::Result<()> {
+        if self.count_operation()? { Err(injected_error()) } else { Ok(()) }
+    }
+
+    /// The total length of all files.
+    fn used_bytes(&self) -> usize {
+        self.names.values().map(|file| self.files[*file].cached.len()).sum()
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
+    }
+
+    fn record_change(&mut self, change: DirectoryChange) {
+        apply_change(&mut self.names, &change);
+        self.pending.push(change);
+    }
+}
+
+impl FileState {
+    fn write(&mut self, offset: usize, bytes: &[u8]) {
+        let end = offset + bytes.len();
+        if self.cached.len() < end {
+            self.cached.resize(end, 0);
+            self.length_dirty = true;
+        }
+        self.cached[offset..end].copy_from_slice(bytes);
+        self.dirty.extend(offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
+    }
+
+    /// Copies a sector to the device, up to the file's length there.
+    fn write_back(&mut self, sector: usize) {
+        let end = ((sector + 1) * SECTOR_BYTES).min(self.cached.len()).min(self.device.len());
+        let start = sector * SECTOR_BYTES;
+        if start < end {
+            self.device[start..end].copy_from_slice(&self.cached[start..end]);
+        }
+    }
+
+    /// Copies the dirty sectors between `from` and `to` to the device. If the sync fails, they are
+    /// marked as clean instead.
+    fn sync(&mut self, from: usize, to: usize, fails: bool) -> io::Result<()> {
+        let sectors: Vec<usize> =
+            self.dirty.range(from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES)).copied().collect();
+        if !fails && self.length_dirty {
+            self.device.resize(self.cached.len(), 0);
+        }
+        self.length_dirty = false;
+        for sector in sectors {
+            self.dirty.remove(&sector);
+            if !fails {
+                self.write_back(sector);
+            }
+        }
+        if fails { Err(injected_error()) } else { Ok(()) }
+    }
+}
+
+impl Disk for FaultyDisk {
+    type File = FaultyFile;
+    type Lock = FaultyLock;
+
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        if state.directories.contains(path) {
+            return Ok(());
+        }
+        state.try_operation()?;
+        state.directories.extend(path.ancestors().map(Path::to_owned));
+        Ok(())
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        let state = self.state();
+        if !state.directories.contains(path) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let paths = state.names.keys().chain(&state.directories);
+        let mut names: Vec<String> = paths
+            .filter(|name| name.parent() == Some(path))
+            .map(|name| name.file_name().unwrap().to_str().unwrap().to_owned())
+            .collect();
+        names.sort();
+        Ok(names)
+    }
+
+    fn open(&self, path: &Path, access: AccessMode) -> io::Result<FaultyFile> {
+        let mut state = self.state();
+        let bypass_cache = access == AccessMode::ReadDirect && !state.only_cached_reads;
+        let disk = self.clone();
+        if access != AccessMode::Create {
+            let file = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
+            return Ok(FaultyFile { disk, file, bypass_cache });
+        }
+        state.try_operation()?;
+        let file = state.files.len();
+        state.files.push(FileState::default());
+        let directory = path.parent().unwrap().to_owned();
+        state.record_change(DirectoryChange {
+            directory,
+            remove: None,
+            insert: Some((path.to_owned(), file)),
+        });
+        Ok(FaultyFile { disk, file, bypass_cache })
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.try_operation()?;
+        let file = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
+        let directory = to.parent().unwrap().to_owned();
+        let insert = Some((to.to_owned(), file));
+        state.record_change(DirectoryChange { directory, remove: Some(from.to_owned()), insert });
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.try_operation()?;
+        if !state.names.contains_key(path) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let directory = path.parent().unwrap().to_owned();
+        state.record_change(DirectoryChange {
+            directory,
+            remove: Some(path.to_owned()),
+            insert: None,
+        });
+        Ok(())
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.try_operation()?;
+        let (synced, unsynced): (Vec<DirectoryChange>, Vec<DirectoryChange>) =
+            std::mem::take(&mut state.pending).into_iter().partition(|c| c.directory == path);
+        state.pending = unsynced;
+        for change in synced {
+            apply_change(&mut state.durable_names, &change);
+        }
+        Ok(())
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<FaultyLock> {
+        if !self.state().locked.insert(path.to_owned()) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Ok(FaultyLock { disk: self.clone(), path: path.to_owned() })
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.state().locked.contains(path))
+    }
+
+    fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
+        Ok(self.state().free_bytes() as u64)
+    }
+}
+
+impl Drop for FaultyLock {
+    fn drop(&mut self) {
+        self.disk.state().locked.remove(&self.path);
+    }
+}
+
+impl DiskFile for FaultyFile {
+    type Region = FaultyRegion;
+
+    fn length(&self) -> io::Result<u64> {
+        let file = &self.disk.state().files[self.file];
+        Ok(file.cached.len() as u64 + file.phantom_bytes)
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let file = &mut self.disk.state().files[self.file];
+        let bytes = if self.bypass_cache { &file.device } else { &file.cached };
+        let end = offset as usize + buffer.len();
+        match bytes.get(offset as usize..end) {
+            Some(source) => buffer.copy_from_slice(source),
+            None => {
+                file.phantom_bytes = 0;
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.disk.state();
+        state.try_operation()?;
+        let length = state.files[self.file].cached.len();
+        if (offset as usize + bytes.len()).saturating_sub(length) > state.free_bytes() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        state.files[self.file].write(offset as usize, bytes);
+        Ok(())
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        let mut state = self.disk.state();
+        state.try_operation()?;
+        if length as usize > state.free_bytes() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let file = &mut state.files[self.file];
+        file.cached.resize(length as usize, 0);
+        file.length_dirty = true;
+        Ok(())
+    }
+
+    fn cut(&self, length: u64) -> io::Result<()> {
+        let mut state = self.disk.state();
+        state.try_operation()?;
+        let file = &mut state.files[self.file];
+        file.cached.truncate(length as usize);
+        file.length_dirty = true;
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let fails = state.count_operation()?;
+        let file = &mut state.files[self.file];
+        file.sync(0, usize::MAX / 2, fails)
+    }
+
+    fn drop_cache(&self) -> io::Result<()> {
+        let mut state = self.disk.state();
+        // A cache with mapped pages isn't dropped. This applies to every second file.
+        let mapped = self.file.is_multiple_of(2);
+        let file = &mut state.files[self.file];
+        if !mapped && file.dirty.is_empty() && !file.length_dirty {
+            file.cached = file.device.clone();
+        }
+        Ok(())
+    }
+
+    fn map(&self, length: usize) -> io::Result<FaultyRegion> {
+        assert!(self.disk.state().files[self.file].cached.len() >= length);
+        Ok(FaultyRegion { disk: self.disk.clone(), file: self.file, length })
+    }
+}
+
+impl MappedRegion for FaultyRegion {
+    fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        assert!(offset + bytes.len() <= self.length);
+        let mut state = self.disk.state();
+        state.try_operation()?;
+        state.files[self.file].write(offset, bytes);
+        Ok(())
+    }
+
+    fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let fails = state.count_operation()?;
+        // The kernel syncs whole pages.
+        let (from, to) = (offset / 4096 * 4096, (offset + length).next_multiple_of(4096));
+        state.files[self.file].sync(from, to, fails)
+    }
+}
+
+/// A sequence of pseudo-random bits.
+pub(super) struct TestRng(SplitMix64);
+
+impl TestRng {
+    pub(super) const fn new(seed: u64) -> TestRng {
+        TestRng(SplitMix64::new(seed))
+    }
+
+    pub(super) fn next_u64(&mut self) -> u64 {
+        self.0.next_u64()
+    }
+
+    /// Decides for each change whether it survives. Seed 0 loses everything, seed 1 keeps
+    /// everything, other seeds choose.
+    pub(super) fn survival_picker(seed: u64) -> impl FnMut() -> bool {
+        let mut rng = TestRng::new(seed);
+        move || match seed {
+            0 => false,
+            1 => true,
+            _ => rng.next_u64() & 1 == 1,
+        }
+    }
+}
+
+/// The disk after the process has ended, and after several possible power cuts.
+pub(super) fn crash_outcomes(disk: &FaultyDisk, seeds: std::ops::Range<u64>) -> Vec<FaultyDisk> {
+    let mut disks = vec![disk.after_process_exit()];
+    disks.extend(seeds.map(|seed| disk.after_power_loss(&mut TestRng::survival_picker(seed))));
+    disks
+}
+
+/// Does `work` on copies of `initial`, with trouble at its first operation, at its second, and so on.
+/// Each of these attempts must fail. In a last one, the work ends before the trouble.
+pub(super) fn fault_sweep<T>(
+    initial: &FaultyDisk,
+    fault: fn(u64) -> DiskFault,
+    work: impl Fn(&FaultyDisk) -> Result<T, StorageError>,
+) -> impl Iterator<Item = (u64, FaultyDisk, Option<StorageError>)> {
+    let clean_run = initial.deep_clone();
+    work(&clean_run).unwrap();
+    let operations = clean_run.operation_count() - initial.operation_count();
+    (1..=operations + 1).map(move |fault_op| {
+        let disk = initial.with_fault(fault(fault_op));
+        let error = work(&disk).err();
+        assert_eq!(error.is_some(), fault_op <= operations, "operation {fault_op}: {error:?}");
+        (fault_op, disk, error)
+    })
+}
+
+/// The [`fault_sweep`] that fail.
+pub(super) fn failed_runs<T>(
+    initial: &FaultyDisk,
+    fault: fn(u64) -> DiskFault,
+    work: impl Fn(&FaultyDisk) -> Result<T, StorageError>,
+) -> impl Iterator<Item = (u64, FaultyDisk)> {
+    fault_sweep(initial, fault, work)
+        .filter_map(|(fault_op, disk, error)| error.map(|_| (fault_op, disk)))
+}

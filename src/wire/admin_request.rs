@@ -1,0 +1,232 @@
+//! Questions about a node itself. They are sent as reads, since every version of the protocol has those.
+
+use bytes::Bytes;
+use raft_model::{AuditRecord, ByteReader, DecodeError, Index, PutBytes};
+
+use super::GateAnnouncement;
+use super::archive::{ArchiverStatus, LegacyArchiveReport, put_age, read_age};
+
+/// The first bytes of the questions. The queries of the state machine have lower ones.
+const EVENTS: u8 = 64;
+const LOG_LEVELS: u8 = 65;
+const CLIENTS: u8 = 66;
+const CHECK_PERMISSION: u8 = 67;
+const AUDIT_REPORT: u8 = 68;
+const ARCHIVE: u8 = 69;
+const OBSERVED_ADDRESSES: u8 = 70;
+const ANNOUNCE_GATE: u8 = 71;
+const ARCHIVER_REPORT: u8 = 72;
+const PEER_STATE: u8 = 73;
+
+/// The most incidents of a report.
+#[doc(hidden)]
+pub const MAX_AUDIT_RECORDS: usize = 255;
+
+/// The longest text of a log filter.
+const MAX_FILTER_BYTES: u8 = 255;
+
+/// A question about the node that is asked, or a setting of this one process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum AdminRequest {
+    /// What the node has recorded, a page at a time.
+    Events {
+        /// Where the page begins: 0, or the end of the page before.
+        from: u64,
+    },
+    /// Which events the node logs.
+    LogLevels {
+        /// What it is to log from now on, in the form of `--log`. Empty: as it was started.
+        set: Option<String>,
+    },
+    /// The clients that ask most.
+    Clients,
+    /// Whether the client may do this. The answer is empty, or the text of the refusal.
+    #[doc(hidden)]
+    CheckPermission(IntendedAction),
+    /// What a gate has refused its clients, at most [`MAX_AUDIT_RECORDS`].
+    #[doc(hidden)]
+    AuditReport(Vec<AuditRecord>),
+    /// The node's [`ArchiveState`](super::ArchiveState). An archiver of version 0.9 sends its report with this.
+    #[doc(hidden)]
+    Archive { report: Option<LegacyArchiveReport> },
+    /// At which IP addresses the node sees the members that have host names.
+    #[doc(hidden)]
+    ObservedAddresses,
+    /// A gate announces itself, and gets the [`AnnounceGate`](super::AnnounceGate) of its group.
+    #[doc(hidden)]
+    AnnounceGate(GateAnnouncement),
+    /// An archiver reports, and gets the node's [`ArchiveState`](super::ArchiveState).
+    #[doc(hidden)]
+    ArchiverReport(ArchiverStatus),
+    /// The node's [`PeerState`](super::PeerState), for the repair of another node.
+    #[doc(hidden)]
+    PeerState,
+}
+
+/// What a client would like to do.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IntendedAction {
+    /// Send this command.
+    Write(Bytes),
+    Transfer,
+    TakeSnapshot,
+    ChangeMembers,
+    ReadLog,
+    SetLogLevels,
+}
+
+impl IntendedAction {
+    /// In the order of their numbers, from 1 on. A write has 0.
+    const UNIT_VARIANTS: [IntendedAction; 5] = [
+        IntendedAction::Transfer,
+        IntendedAction::TakeSnapshot,
+        IntendedAction::ChangeMembers,
+        IntendedAction::ReadLog,
+        IntendedAction::SetLogLevels,
+    ];
+
+    fn encode(&self, out: &mut impl PutBytes) {
+        out.put_u8(
+            IntendedAction::UNIT_VARIANTS
+                .iter()
+                .position(|action| action == self)
+                .map_or(0, |position| position as u8 + 1),
+        );
+        if let IntendedAction::Write(command) = self {
+            out.put_slice(command);
+        }
+    }
+
+    fn decode(reader: &mut ByteReader<'_>) -> Result<IntendedAction, DecodeError> {
+        match reader.u8("intent")? {
+            0 => Ok(IntendedAction::Write(Bytes::copy_from_slice(reader.rest()))),
+            tag => {
+                let action = IntendedAction::UNIT_VARIANTS.get(usize::from(tag) - 1).cloned();
+                action.ok_or_else(|| reader.invalid("intent", 1, u64::from(tag)))
+            }
+        }
+    }
+}
+
+impl AdminRequest {
+    /// Appends the encoding to `out`. docs/wire-protocol.md describes it byte by byte.
+    pub fn encode(&self, out: &mut impl PutBytes) {
+        match self {
+            AdminRequest::Events { from } => {
+                out.put_u8(EVENTS);
+                out.put_u64_le(*from);
+            }
+            AdminRequest::LogLevels { set } => {
+                out.put_u8(LOG_LEVELS);
+                out.put_bool(set.is_some());
+                out.put_short_bytes(set.as_deref().unwrap_or_default().as_bytes());
+            }
+            AdminRequest::Archive { report } => {
+                out.put_u8(ARCHIVE);
+                put_age(report.map(|report| report.age), out);
+                out.put_u64_le(report.map_or(0, |report| report.last.0));
+            }
+            AdminRequest::ArchiverReport(status) => {
+                out.put_u8(ARCHIVER_REPORT);
+                status.encode(out);
+            }
+            AdminRequest::PeerState => out.put_u8(PEER_STATE),
+            AdminRequest::Clients => out.put_u8(CLIENTS),
+            AdminRequest::ObservedAddresses => out.put_u8(OBSERVED_ADDRESSES),
+            AdminRequest::AnnounceGate(announcement) => {
+                out.put_u8(ANNOUNCE_GATE);
+                announcement.encode(out);
+            }
+            AdminRequest::CheckPermission(action) => {
+                out.put_u8(CHECK_PERMISSION);
+                action.encode(out);
+            }
+            AdminRequest::AuditReport(records) => {
+                out.put_u8(AUDIT_REPORT);
+                out.put_u8(records.len().min(MAX_AUDIT_RECORDS) as u8);
+                records.iter().take(MAX_AUDIT_RECORDS).for_each(|record| record.encode(out));
+            }
+        }
+    }
+
+    /// Reads what [`AdminRequest::encode`] wrote; nothing may follow it.
+    pub fn decode(bytes: &[u8]) -> Result<AdminRequest, DecodeError> {
+        let mut reader = ByteReader::new(bytes);
+        let request = match reader.u8("question")? {
+            EVENTS => AdminRequest::Events { from: reader.u64("first event")? },
+            LOG_LEVELS => {
+                let is_set = reader.bool("whether to set levels")?;
+                let text = reader.short_text("log levels", MAX_FILTER_BYTES)?;
+                AdminRequest::LogLevels { set: is_set.then(|| text.to_owned()) }
+            }
+            ARCHIVE => {
+                let age = read_age(&mut reader)?;
+                let last = Index(reader.u64("last archived entry")?);
+                AdminRequest::Archive { report: age.map(|age| LegacyArchiveReport { age, last }) }
+            }
+            ARCHIVER_REPORT => AdminRequest::ArchiverReport(ArchiverStatus::decode(&mut reader)?),
+            PEER_STATE => AdminRequest::PeerState,
+            CLIENTS => AdminRequest::Clients,
+            OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
+            ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
+            CHECK_PERMISSION => AdminRequest::CheckPermission(IntendedAction::decode(&mut reader)?),
+            AUDIT_REPORT => {
+                let records =
+                    (0..reader.u8("incidents")?).map(|_| AuditRecord::decode(&mut reader));
+                AdminRequest::AuditReport(records.collect::<Result<_, _>>()?)
+            }
+            other => return Err(reader.invalid("question", 1, u64::from(other))),
+        };
+        reader.finish()?;
+        Ok(request)
+    }
+
+    /// Whether an encoded query is a question about the node.
+    #[must_use]
+    pub fn matches_tag(query: &[u8]) -> bool {
+        query.first().is_some_and(|tag| *tag >= EVENTS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_model::{AuditActor, AuditKind};
+
+    use super::*;
+
+    #[test]
+    fn requests_round_trip_and_truncated_ones_are_rejected() {
+        let log_levels =
+            |set: Option<&str>| AdminRequest::LogLevels { set: set.map(str::to_owned) };
+        let events = AdminRequest::Events { from: 7 };
+        let actor = AuditActor {
+            user: "ann".to_owned(),
+            address: "[::1]:7".to_owned(),
+            via: String::new(),
+        };
+        let record =
+            AuditRecord { kind: AuditKind::Login, actor, reason: "no".to_owned(), count: 3 };
+        let requests = IntendedAction::UNIT_VARIANTS.map(AdminRequest::CheckPermission).into_iter();
+        let requests = requests.chain([AdminRequest::AuditReport(vec![record; 2]), events]);
+        let reports =
+            [None, Some(LegacyArchiveReport { age: Duration::from_secs(3), last: Index(9) })];
+        let requests = requests.chain(reports.map(|report| AdminRequest::Archive { report }));
+        let requests = requests.chain([AdminRequest::AnnounceGate(GateAnnouncement::default())]);
+        let status = ArchiverStatus { archiver: 5, is_broken: true, ..reports[1].unwrap().into() };
+        let requests =
+            requests.chain([AdminRequest::ArchiverReport(status), AdminRequest::PeerState]);
+        for request in requests.chain([None, Some("info,wire=debug"), Some("")].map(log_levels)) {
+            let mut bytes = Vec::new();
+            request.encode(&mut bytes);
+            assert!(AdminRequest::matches_tag(&bytes));
+            assert_eq!(AdminRequest::decode(&bytes), Ok(request));
+            for length in 0..bytes.len() {
+                assert!(AdminRequest::decode(&bytes[..length]).is_err(), "{length}");
+            }
+        }
+    }
+}

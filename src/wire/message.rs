@@ -1,0 +1,290 @@
+//! Messages between members, as frames.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use raft_model::{
+    AppendEntries, AppendEntriesReply, Batch, BatchError, Boot, ByteReader, DecodeError,
+    ENTRY_HEADER_BYTES, Index, LogTime, MAX_MEMBERS, MessageBody, PeerMatch, PutBytes, ReadIndexId,
+    Round, Term,
+};
+
+use super::append::encode_append_header;
+use super::snapshot::{put_chunk, put_chunk_reply, read_chunk, read_chunk_reply};
+use super::{Frame, FrameBuilder, FrameKind, WireError, fields};
+
+/// The length of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
+pub(super) const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
+
+/// The offset of the term in an encoded entry.
+const ENTRY_TERM_OFFSET: usize = 20;
+
+const ACCEPTED: u8 = 1;
+const CONFLICT: u8 = 2;
+const BUSY: u8 = 3;
+
+const LAST_FIELD_NAMES: [&str; 2] = ["last term", "last index"];
+const PREV_FIELD_NAMES: [&str; 2] = ["previous term", "previous index"];
+
+/// Appends the frame of a message to `out`.
+///
+/// For an [`AppendEntries`], `out` only gets the start of the frame. The caller must send the bytes of the
+/// batch right after it, without copying them. A batch that may be longer than one frame must be
+/// split first, see [`split_append`](super::split_append).
+pub fn encode_message(term: Term, body: &MessageBody, out: &mut BytesMut) {
+    if let MessageBody::Append(append) = body {
+        return encode_append_header(term, append, out);
+    }
+    let frame = FrameBuilder::start(frame_kind(body), out);
+    out.put_u64_le(term.0);
+    match body {
+        MessageBody::PreVote { candidate_term, last } => {
+            out.put_u64_le(candidate_term.0);
+            fields::put_log_id(*last, out);
+        }
+        MessageBody::PreVoteReply { candidate_term, granted } => {
+            out.put_u64_le(candidate_term.0);
+            out.put_bool(*granted);
+        }
+        MessageBody::Vote { last, transfer } => {
+            fields::put_log_id(*last, out);
+            out.put_bool(*transfer);
+        }
+        MessageBody::VoteReply { granted } => out.put_bool(*granted),
+        MessageBody::AppendReply(reply) => put_append_reply(reply, out),
+        MessageBody::Heartbeat { round, commit, log_time, levels: peer_matches } => {
+            out.put_u64_le(round.0);
+            out.put_u64_le(commit.0);
+            out.put_u64_le(log_time.0);
+            put_peer_matches(peer_matches, out);
+        }
+        MessageBody::HeartbeatReply { round, matched, durable, pledge } => {
+            out.put_u64_le(round.0);
+            out.put_u64_le(matched.0);
+            out.put_u64_le(durable.0);
+            fields::put_duration(*pledge, out);
+        }
+        MessageBody::Piece(chunk) => put_chunk(chunk, out),
+        MessageBody::PieceReply(reply) => put_chunk_reply(reply, out),
+        MessageBody::ReadIndex(read_id) => encode_read_index_id(*read_id, out),
+        MessageBody::ReadIndexReply { question: read_id, confirmed } => {
+            encode_read_index_id(*read_id, out);
+            let (index, log_time) = confirmed.unwrap_or((Index::ZERO, LogTime(0)));
+            out.put_bool(confirmed.is_some());
+            out.put_u64_le(index.0);
+            out.put_u64_le(log_time.0);
+        }
+        MessageBody::TimeoutNow | MessageBody::Append(_) => {}
+    }
+    frame.finish(out);
+}
+
+const fn frame_kind(body: &MessageBody) -> FrameKind {
+    match body {
+        MessageBody::PreVote { .. } => FrameKind::PreVote,
+        MessageBody::PreVoteReply { .. } => FrameKind::PreVoteReply,
+        MessageBody::Vote { .. } => FrameKind::Vote,
+        MessageBody::VoteReply { .. } => FrameKind::VoteReply,
+        MessageBody::Append(_) => FrameKind::Append,
+        MessageBody::AppendReply(_) => FrameKind::AppendReply,
+        MessageBody::Heartbeat { .. } => FrameKind::Heartbeat,
+        MessageBody::HeartbeatReply { .. } => FrameKind::HeartbeatReply,
+        MessageBody::TimeoutNow => FrameKind::TimeoutNow,
+        MessageBody::Piece(_) => FrameKind::Piece,
+        MessageBody::PieceReply(_) => FrameKind::PieceReply,
+        MessageBody::ReadIndex(_) => FrameKind::ReadIndex,
+        MessageBody::ReadIndexReply { .. } => FrameKind::ReadIndexReply,
+    }
+}
+
+fn encode_read_index_id(id: ReadIndexId, out: &mut BytesMut) {
+    out.put_u64_le(id.boot.0);
+    out.put_u64_le(id.number);
+}
+
+fn put_append_reply(reply: &AppendEntriesReply, out: &mut BytesMut) {
+    match reply {
+        AppendEntriesReply::Accepted { matched, durable } => {
+            put_progress(ACCEPTED, *matched, *durable, out)
+        }
+        AppendEntriesReply::Busy { matched, durable } => {
+            put_progress(BUSY, *matched, *durable, out)
+        }
+        AppendEntriesReply::Conflict { rejected, hint } => {
+            out.put_u8(CONFLICT);
+            out.put_u64_le(rejected.0);
+            fields::put_log_id(*hint, out);
+        }
+    }
+}
+
+fn put_progress(result_tag: u8, matched: Index, durable: Index, out: &mut BytesMut) {
+    out.put_u8(result_tag);
+    out.put_u64_le(matched.0);
+    out.put_u64_le(durable.0);
+}
+
+fn put_peer_matches(matches: &[PeerMatch], out: &mut BytesMut) {
+    out.put_u32_le(matches.len() as u32);
+    for peer in matches {
+        fields::put_member(peer.member, out);
+        out.put_u64_le(peer.matched.0);
+        out.put_u64_le(peer.boot.0);
+    }
+}
+
+/// Reads the body of a message's frame.
+pub(super) fn decode(frame: &Frame) -> Result<(Term, MessageBody), WireError> {
+    let mut reader = frame.body_reader();
+    let term = frame.map_body_error(fields::read_term(&mut reader, "term"))?;
+    let body = match frame.kind() {
+        FrameKind::Append => MessageBody::Append(read_append(frame, term, &mut reader)?),
+        FrameKind::Piece => MessageBody::Piece(read_chunk(frame, term, &mut reader)?),
+        kind => frame.map_body_error(read_body(kind, term, &mut reader))?,
+    };
+    frame.map_body_error(reader.finish())?;
+    Ok((term, body))
+}
+
+fn read_body(
+    kind: FrameKind,
+    term: Term,
+    reader: &mut ByteReader<'_>,
+) -> Result<MessageBody, DecodeError> {
+    Ok(match kind {
+        FrameKind::PreVote => MessageBody::PreVote {
+            candidate_term: fields::read_term(reader, "candidate term")?,
+            last: fields::read_bounded_log_id(reader, LAST_FIELD_NAMES, term)?,
+        },
+        FrameKind::PreVoteReply => MessageBody::PreVoteReply {
+            candidate_term: fields::read_term(reader, "candidate term")?,
+            granted: reader.bool("granted")?,
+        },
+        FrameKind::Vote => MessageBody::Vote {
+            last: fields::read_bounded_log_id(reader, LAST_FIELD_NAMES, term)?,
+            transfer: reader.bool("transfer")?,
+        },
+        FrameKind::VoteReply => MessageBody::VoteReply { granted: reader.bool("granted")? },
+        FrameKind::AppendReply => MessageBody::AppendReply(read_append_reply(term, reader)?),
+        FrameKind::Heartbeat => MessageBody::Heartbeat {
+            round: Round(fields::read_counter(reader, "round")?),
+            commit: fields::read_index(reader, "commit index")?,
+            log_time: fields::read_log_time(reader, "log time")?,
+            levels: read_peer_matches(reader)?,
+        },
+        FrameKind::HeartbeatReply => {
+            let round = Round(fields::read_counter(reader, "round")?);
+            let (matched, durable) = read_progress(reader)?;
+            let pledge = fields::read_duration(reader, "pledge")?;
+            MessageBody::HeartbeatReply { round, matched, durable, pledge }
+        }
+        FrameKind::TimeoutNow => MessageBody::TimeoutNow,
+        FrameKind::PieceReply => MessageBody::PieceReply(read_chunk_reply(term, reader)?),
+        FrameKind::ReadIndex => MessageBody::ReadIndex(decode_read_index_id(reader)?),
+        FrameKind::ReadIndexReply => MessageBody::ReadIndexReply {
+            question: decode_read_index_id(reader)?,
+            confirmed: read_confirmed_index(reader)?,
+        },
+        other => unreachable!("{other} is no message of a member"),
+    })
+}
+
+fn decode_read_index_id(reader: &mut ByteReader<'_>) -> Result<ReadIndexId, DecodeError> {
+    let boot = Boot(fields::read_counter(reader, "boot")?);
+    Ok(ReadIndexId { boot, number: fields::read_counter(reader, "number")? })
+}
+
+/// Whether an index is confirmed at all, then index and log time, or zeros.
+fn read_confirmed_index(
+    reader: &mut ByteReader<'_>,
+) -> Result<Option<(Index, LogTime)>, DecodeError> {
+    let is_confirmed = reader.bool("confirmed")?;
+    let index = fields::read_index(reader, "index")?;
+    let log_time = fields::read_log_time(reader, "log time")?;
+    match (is_confirmed, index.0.max(log_time.0)) {
+        (true, _) => Ok(Some((index, log_time))),
+        (false, 0) => Ok(None),
+        (false, found) => Err(reader.invalid("index", 16, found)),
+    }
+}
+
+fn read_append_reply(
+    term: Term,
+    reader: &mut ByteReader<'_>,
+) -> Result<AppendEntriesReply, DecodeError> {
+    match reader.u8("result")? {
+        ACCEPTED => {
+            let (matched, durable) = read_progress(reader)?;
+            Ok(AppendEntriesReply::Accepted { matched, durable })
+        }
+        CONFLICT => {
+            let rejected = fields::read_index(reader, "rejected index")?;
+            let hint = fields::read_bounded_log_id(reader, ["hint term", "hint index"], term)?;
+            Ok(AppendEntriesReply::Conflict { rejected, hint })
+        }
+        BUSY => {
+            let (matched, durable) = read_progress(reader)?;
+            Ok(AppendEntriesReply::Busy { matched, durable })
+        }
+        other => Err(reader.invalid("result", 1, u64::from(other))),
+    }
+}
+
+/// Reads a matched index, and the index up to which that part is durable.
+fn read_progress(reader: &mut ByteReader<'_>) -> Result<(Index, Index), DecodeError> {
+    let matched = fields::read_index(reader, "matched index")?;
+    let offset = reader.offset();
+    let durable = fields::read_index(reader, "durable index")?;
+    if durable > matched {
+        let (found, bound) = (durable.0, matched.0);
+        return Err(DecodeError::TooLarge { field: "durable index", offset, found, bound });
+    }
+    Ok((matched, durable))
+}
+
+fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, DecodeError> {
+    let count = reader.count("levels", MAX_MEMBERS, PEER_MATCH_BYTES)?;
+    let mut matches = Vec::with_capacity(count);
+    for _ in 0..count {
+        matches.push(PeerMatch {
+            member: fields::read_member(reader, ["level node", "level incarnation"])?,
+            matched: fields::read_index(reader, "level match")?,
+            boot: Boot(fields::read_counter(reader, "level boot")?),
+        });
+    }
+    Ok(matches)
+}
+
+/// Entries with fewer bytes than this are copied. Entries are kept for long, and without the copy they
+/// would keep a receive buffer of up to 256 KiB in memory, of which they fill less than half.
+const MIN_ZERO_COPY_BYTES: usize = 128 << 10;
+
+fn read_append(
+    frame: &Frame,
+    term: Term,
+    reader: &mut ByteReader<'_>,
+) -> Result<AppendEntries, WireError> {
+    let prev = frame.map_body_error(fields::read_bounded_log_id(reader, PREV_FIELD_NAMES, term))?;
+    let commit = frame.map_body_error(fields::read_index(reader, "commit index"))?;
+    if reader.remaining() == 0 {
+        return Ok(AppendEntries { prev, commit, batch: None });
+    }
+    let start = reader.offset();
+    let mut entries = frame.take_remaining(reader);
+    if entries.len() < MIN_ZERO_COPY_BYTES {
+        entries = Bytes::copy_from_slice(&entries);
+    }
+    let batch = frame.map_entries_error(start, Batch::parse(entries))?;
+    let first = batch.first();
+    if first.index != prev.index.next() || first.term < prev.term {
+        let error = BatchError::Sequence { offset: 0, previous: prev, found: first };
+        return frame.map_entries_error(start, Err(error));
+    }
+    let (found, bound) = (batch.last().term.0, term.0);
+    if found > bound {
+        let last_entry_offset = start + batch.bytes_len() - batch.entry_bytes(batch.len() - 1);
+        let (field, offset) = ("entry term", last_entry_offset + ENTRY_TERM_OFFSET);
+        return frame.map_body_error(Err(DecodeError::TooLarge { field, offset, found, bound }));
+    }
+    Ok(AppendEntries { prev, commit, batch: Some(batch) })
+}
+
+const _: () = assert!(ENTRY_TERM_OFFSET + 8 <= ENTRY_HEADER_BYTES);

@@ -1,0 +1,88 @@
+//! Where a node sees the other members. A cache of DNS may give a member's old IP address for a long time.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use bytes::{BufMut, BytesMut};
+use raft_model::{Boot, ByteReader, DecodeError, Member};
+
+use super::fields;
+
+/// The longest list, which leaves room for the rest of an answer to a hello.
+const MAX_LIST_BYTES: usize = 5 << 10;
+
+/// The other end of a node's connection to a member. Behind NAT or a proxy, nobody may reach it there.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ObservedAddress {
+    /// The member that was seen.
+    pub member: Member,
+    /// Its boot number at that time.
+    pub boot: Boot,
+    /// The address in the member's hello, as `name:port`.
+    pub address: String,
+    /// The address at which it was seen.
+    pub ip: IpAddr,
+}
+
+impl ObservedAddress {
+    /// Encodes as many as fit into `MAX_LIST_BYTES`.
+    pub fn encode_list(observations: &[ObservedAddress]) -> BytesMut {
+        let mut out = BytesMut::new();
+        for observation in observations {
+            let prev_len = out.len();
+            observation.encode(&mut out);
+            if out.len() > MAX_LIST_BYTES {
+                out.truncate(prev_len);
+            }
+        }
+        out
+    }
+
+    /// Reads sightings until the reader is empty.
+    pub fn decode_list(reader: &mut ByteReader<'_>) -> Result<Vec<ObservedAddress>, DecodeError> {
+        let mut observations = Vec::new();
+        while reader.remaining() > 0 {
+            observations.push(ObservedAddress {
+                member: fields::read_member(reader, ["sighted node", "sighted incarnation"])?,
+                boot: Boot(fields::read_counter(reader, "sighted boot")?),
+                address: fields::read_short_text(reader, "sighted address")?,
+                ip: Ipv6Addr::from_bits(reader.u128("sighted IP address")?).to_canonical(),
+            });
+        }
+        Ok(observations)
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        let ip = match self.ip {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        fields::put_member(self.member, out);
+        out.put_u64_le(self.boot.0);
+        fields::put_short_text(&self.address, out);
+        out.put_u128_le(ip.to_bits());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::{Incarnation, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn long_list_is_truncated_at_an_item_boundary() {
+        for ip in ["10.0.0.7", "fd00::7"] {
+            let member = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(5) };
+            let address = format!("{}:3111", "n".repeat(200));
+            let observation =
+                ObservedAddress { member, boot: Boot(3), address, ip: ip.parse().unwrap() };
+            let observations = vec![observation; 64];
+            let bytes = ObservedAddress::encode_list(&observations);
+            assert_eq!(
+                ObservedAddress::decode_list(&mut ByteReader::new(&bytes)).unwrap(),
+                observations[..20]
+            );
+            assert!(ObservedAddress::decode_list(&mut ByteReader::new(&bytes[..30])).is_err());
+        }
+    }
+}

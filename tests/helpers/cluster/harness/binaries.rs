@@ -1,0 +1,131 @@
+//! The programs, which are other packages' binaries.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use super::{
+    Cluster, Process, WAIT_TIMEOUT, cargo, deadline, isolated_command, repo_path, wait_until,
+};
+
+/// The exit code of a program, and what it has printed.
+#[derive(Debug)]
+pub struct ProcessOutput {
+    pub code: i32,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl ProcessOutput {
+    /// Checks the exit code, and returns the standard output.
+    #[track_caller]
+    pub fn expect_code(self, code: i32) -> String {
+        assert_eq!(self.code, code, "{}", self.combined());
+        self.stdout
+    }
+
+    /// The standard output, then the standard error.
+    pub fn combined(&self) -> String {
+        format!("{}{}", self.stdout, self.stderr)
+    }
+}
+
+/// Runs a program to its end.
+#[track_caller]
+pub fn run(command: &mut Command) -> ProcessOutput {
+    let output =
+        command.output().unwrap_or_else(|error| panic!("this test needs {command:?}: {error}"));
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
+    ProcessOutput { code: output.status.code().expect("no signal ends it"), stdout, stderr }
+}
+
+impl Cluster {
+    /// `raft-ctl` with the words of this line. Without `--timeout` in it, no answer comes too late
+    /// only because the machine is busy.
+    pub fn ctl_command(&self, line: &str) -> Command {
+        let mut command = raft_ctl(self);
+        command.env("RAFT_TIMEOUT", format!("{}s", WAIT_TIMEOUT.as_secs())).args(line.split(' '));
+        command
+    }
+
+    pub fn try_ctl(&self, line: &str) -> ProcessOutput {
+        run(&mut self.ctl_command(line))
+    }
+
+    /// Runs `raft-ctl`, which must succeed. Returns its standard output.
+    #[track_caller]
+    pub fn ctl(&self, line: &str) -> String {
+        self.try_ctl(line).expect_code(0)
+    }
+
+    pub fn start_ctl(&self, line: &str) -> Process {
+        self.launch(self.ctl_command(line), line)
+    }
+}
+
+/// The tool, set to use the nodes of `cluster` and to run in its directory.
+pub fn raft_ctl(cluster: &Cluster) -> Command {
+    raft_ctl_with_binary(cluster, &binary_path("raft-ctl"))
+}
+
+/// The same for the `raft-ctl` at this path.
+pub(super) fn raft_ctl_with_binary(cluster: &Cluster, path: &Path) -> Command {
+    let mut command = isolated_command(path);
+    command.current_dir(cluster.directory()).arg("--config").arg(cluster.config_path());
+    command
+}
+
+/// Transfers leadership to a node, and waits until it leads.
+#[track_caller]
+pub fn make_leader(cluster: &Cluster, id: u16) {
+    wait_until("the node to lead", || {
+        cluster.try_ctl(&format!("transfer-leader {id} --timeout 5s"));
+        cluster.wait_for_leader() == id
+    });
+}
+
+/// Checks that `raft-ctl health` finds nothing except slow syncs, which are due to other tests on
+/// the same machine. They may cause an election, too, so it asks again.
+#[track_caller]
+pub fn assert_healthy(cluster: &Cluster) {
+    wait_until("the cluster to be healthy", || {
+        let report = cluster.try_ctl("health --json").combined();
+        print!("{report}");
+        let [issue_count, slow_sync_count] =
+            ["\"code\":", "\"code\":\"slow_sync\""].map(|pattern| report.matches(pattern).count());
+        report.contains("\"healthy\":") && issue_count == slow_sync_count
+    });
+}
+
+/// The path of `raft`, `raft-ctl` or `raft-gate`. A test run of one package doesn't build the binaries
+/// of others, so this builds them first. That takes no time if they are up to date, but may take minutes
+/// if not: call this before anything that has a time limit.
+pub fn binary_path(name: &str) -> PathBuf {
+    static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
+    deadline::start();
+    // With the examples, the dependencies have the same features as for the tests, and aren't built again.
+    let build = || match cfg!(debug_assertions) {
+        true => build_binaries("debug", &["--examples"]),
+        false => build_binaries("release", &["--examples", "--release"]),
+    };
+    BIN_DIR.get_or_init(build).join(name)
+}
+
+/// Builds the programs that users run, and returns their folder.
+pub fn build_release_binaries() -> PathBuf {
+    build_binaries("release", &["--release"])
+}
+
+fn build_binaries(profile_dir: &str, cargo_args: &[&str]) -> PathBuf {
+    let mut cargo = cargo::command();
+    cargo.current_dir(repo_path("")).args(["build", "--quiet", "--bins"]).args(cargo_args);
+    run(cargo.arg("--target-dir").arg(target_dir())).expect_code(0);
+    target_dir().join(profile_dir)
+}
+
+/// Cargo's target directory.
+pub(super) fn target_dir() -> PathBuf {
+    let test_binary = std::env::current_exe().expect("the test has a path");
+    test_binary.ancestors().nth(3).expect("the test is TARGET/PROFILE/deps/NAME").to_owned()
+}

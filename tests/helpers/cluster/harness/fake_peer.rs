@@ -1,0 +1,156 @@
+//! A fake node, with which a test decides what the node receives and sends.
+
+use std::io::Write;
+use std::net::{IpAddr, TcpListener, TcpStream};
+
+use bytes::BytesMut;
+use raft_model::{
+    Boot, BootstrapEntry, ClusterId, Epoch, Index, LogId, Member, MessageBody, StartNumber, Term,
+};
+use raft_wire::{
+    BootstrapReply, ConnectionKind, DecodedFrame, Frame, FrameReader, Hello, HelloReply,
+    HelloResult, PeerInfo, Recipient, encode_message,
+};
+
+use super::raw::fill_reader;
+use super::{WAIT_TIMEOUT, wait_for};
+
+/// A fake member that listens on the address of a node that doesn't run.
+pub struct FakePeer {
+    listener: TcpListener,
+    member: Member,
+    cluster: Option<ClusterId>,
+}
+
+impl FakePeer {
+    pub fn new(address: (IpAddr, u16), member: Member) -> FakePeer {
+        let listener = TcpListener::bind(address).expect("the port is free");
+        listener.set_nonblocking(true).expect("a socket can be made not to wait");
+        FakePeer { listener, member, cluster: None }
+    }
+
+    /// Plays an empty node until another node offers it a bootstrap entry. The other node never
+    /// gets an answer.
+    pub fn wait_for_offer(self) -> BootstrapEntry {
+        loop {
+            let mut connection = self.accept();
+            while let Some(frame) = connection.receive() {
+                if let DecodedFrame::Founding(offer) = frame {
+                    return offer;
+                }
+            }
+        }
+    }
+
+    /// Accepts the bootstrap entry that it is offered, and votes for the founder. Returns the
+    /// connection.
+    pub fn join_and_vote(mut self) -> TcpStream {
+        loop {
+            let mut connection = self.accept();
+            while let Some(frame) = connection.receive() {
+                match frame {
+                    DecodedFrame::Founding(offer) => {
+                        let cluster = offer.bootstrap().cluster;
+                        self.cluster = Some(cluster);
+                        let mut bytes = BytesMut::new();
+                        BootstrapReply::Stored { cluster }.encode(&mut bytes);
+                        connection.send_bytes(&bytes);
+                        // Both sides repeat the handshake, now as members.
+                        break;
+                    }
+                    DecodedFrame::Message {
+                        body: MessageBody::PreVote { candidate_term, .. },
+                        ..
+                    } => {
+                        let body = MessageBody::PreVoteReply { candidate_term, granted: true };
+                        connection.send(Term::ZERO, &body);
+                    }
+                    DecodedFrame::Message { term, body: MessageBody::Vote { .. } } => {
+                        connection.send(term, &MessageBody::VoteReply { granted: true });
+                        return connection.stream;
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Accepts the next connection and answers the hello.
+    fn accept(&self) -> InboundConnection {
+        let (stream, _) = wait_for("somebody to call", || self.listener.accept().ok());
+        stream.set_nonblocking(false).expect("a socket can be made to wait");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
+        let mut connection = InboundConnection { stream, reader: FrameReader::inbound() };
+        let hello = loop {
+            if let Some(hello) = connection.reader.read_hello().expect("a node speaks the protocol")
+            {
+                break hello;
+            }
+            assert!(
+                fill_reader(&mut connection.reader, &connection.stream),
+                "closed before it said hello"
+            );
+        };
+        let mut bytes = BytesMut::new();
+        self.hello_reply(&hello).encode(&mut bytes);
+        connection.send_bytes(&bytes);
+        connection
+    }
+
+    /// The answer of a node with the same configuration file.
+    fn hello_reply(&self, hello: &Hello) -> HelloReply {
+        let dialer = hello.party.member.expect("a node calls");
+        let peer_info = PeerInfo {
+            cluster: self.cluster,
+            epoch: self.cluster.map_or(Epoch::ZERO, |_| Epoch(1)),
+            member: Some(self.member),
+            boot: Boot(1),
+            start: StartNumber(7),
+            term: Term::ZERO,
+            last: LogId::new(Term::ZERO, Index(u64::from(self.cluster.is_some()))),
+            ..hello.party.clone()
+        };
+        HelloReply {
+            party: peer_info,
+            to: Recipient { id: Some(dialer.id), incarnation: Some(dialer.incarnation) },
+            purpose: ConnectionKind::Peer,
+            verdict: HelloResult::Accepted {
+                protocol: hello.party.protocol.highest,
+                feature_level: hello.party.features.highest,
+            },
+        }
+    }
+}
+
+/// A connection that another node has opened.
+struct InboundConnection {
+    stream: TcpStream,
+    reader: FrameReader,
+}
+
+impl InboundConnection {
+    /// The next message; `None` once the other node has closed the connection.
+    fn receive(&mut self) -> Option<DecodedFrame> {
+        loop {
+            let frame: Option<Frame> =
+                self.reader.next_frame().expect("a node speaks the protocol");
+            if let Some(frame) = frame {
+                return Some(frame.decode().expect("a node speaks the protocol"));
+            }
+            if !fill_reader(&mut self.reader, &self.stream) {
+                return None;
+            }
+        }
+    }
+
+    fn send(&mut self, term: Term, body: &MessageBody) {
+        let mut bytes = BytesMut::new();
+        encode_message(term, body, &mut bytes);
+        self.send_bytes(&bytes);
+    }
+
+    fn send_bytes(&mut self, bytes: &[u8]) {
+        // The other node may have closed the connection. Then it connects again.
+        let _ = self.stream.write_all(bytes);
+    }
+}

@@ -1,0 +1,230 @@
+//! Taps: proxies between the members of a cluster that can withhold certain messages.
+
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use raft_model::{
+    AppendEntries, ByteReader, Configuration, EntryKind, EntryRef, MessageBody, NodeId,
+};
+use raft_wire::{
+    ConnectionKind, DecodedFrame, FrameReader, Hello, HelloReply, TrafficKind, WireError,
+};
+
+/// What a tap withholds, together with everything after it on the same connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DropRule {
+    /// The configuration that begins a change of voters.
+    PreparedConfig,
+    /// The joint configuration, which has two sets of voters.
+    JointConfig,
+    /// The configuration that ends a change.
+    FinalConfig,
+    /// Any entry for this node.
+    EntriesFor(u16),
+    /// Everything that this node sends to other members.
+    From(u16),
+    /// Everything that these two members send to each other.
+    Between(u16, u16),
+}
+
+/// All taps of a cluster.
+#[derive(Clone, Default)]
+pub struct FaultInjector(Arc<Mutex<FaultState>>);
+
+#[derive(Default)]
+struct FaultState {
+    drop_rule: Option<DropRule>,
+    /// The sender of a message that was withheld.
+    dropped_sender: Option<u16>,
+    delay: Duration,
+}
+
+impl FaultInjector {
+    /// Forwards connections to a node in both directions. The tap has the node's address, and the
+    /// node listens on another one.
+    pub fn start_proxy(&self, address: (IpAddr, u16), target: (IpAddr, u16)) -> FaultProxy {
+        let listener = TcpListener::bind(address).expect("the port is free");
+        let (injector, stop) = (self.clone(), Arc::new(AtomicBool::default()));
+        let proxy = FaultProxy { address, stop: Arc::clone(&stop) };
+        thread::spawn(move || {
+            while let Ok((inbound, _)) = listener.accept()
+                && !stop.load(Ordering::Relaxed)
+            {
+                // If the node isn't running, the connection is closed.
+                let Ok(target) = TcpStream::connect(target) else { continue };
+                injector.spawn_forwarders(&inbound, &target);
+            }
+        });
+        proxy
+    }
+
+    /// Withholds this from now on, or nothing if it is `None`. Withheld messages are lost.
+    pub fn set_drop_rule(&self, rule: Option<DropRule>) {
+        let mut state = self.state();
+        (state.drop_rule, state.dropped_sender) = (rule, None);
+    }
+
+    /// Forwards everything so much later from now on.
+    pub fn set_delay(&self, delay: Duration) {
+        self.state().delay = delay;
+    }
+
+    /// The node whose message was withheld, if there was one.
+    pub fn dropped_sender(&self) -> Option<u16> {
+        self.state().dropped_sender
+    }
+
+    /// Forwards both directions of a connection, each on its own thread, until it ends.
+    fn spawn_forwarders(&self, inbound: &TcpStream, target: &TcpStream) {
+        let readers = [FrameReader::inbound(), FrameReader::outbound(ConnectionKind::Peer)];
+        for (reader, (from, to)) in readers.into_iter().zip([(inbound, target), (target, inbound)])
+        {
+            let clone_stream = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
+            let (from, to, injector) = (clone_stream(from), clone_stream(to), self.clone());
+            let decoder =
+                StreamDecoder { reader, sender: None, recipient: None, is_disabled: false };
+            thread::spawn(move || {
+                let _ = injector.forward(decoder, &from, &to);
+                let _ = from.shutdown(Shutdown::Both);
+                let _ = to.shutdown(Shutdown::Both);
+            });
+        }
+    }
+
+    /// Forwards messages until one is to be withheld.
+    fn forward(
+        &self,
+        mut decoder: StreamDecoder,
+        mut from: &TcpStream,
+        mut to: &TcpStream,
+    ) -> io::Result<()> {
+        let mut chunk = vec![0; 64 << 10];
+        loop {
+            let length = from.read(&mut chunk)?;
+            if length == 0 {
+                return Ok(());
+            }
+            if self.should_drop(&mut decoder, &chunk[..length]) {
+                // The connection stays open, as if the network had lost the messages.
+                return io::copy(&mut from, &mut io::sink()).map(drop);
+            }
+            let delay = self.state().delay;
+            thread::sleep(delay); // delays a link
+            to.write_all(&chunk[..length])?;
+        }
+    }
+
+    fn should_drop(&self, decoder: &mut StreamDecoder, bytes: &[u8]) -> bool {
+        let appends = decoder.decode_appends(bytes);
+        let mut state = self.state();
+        let matches_append =
+            |rule: DropRule| appends.iter().any(|append| rule.matches(append, decoder.recipient));
+        let matches_link = |rule: DropRule| match (rule, decoder.sender.zip(decoder.recipient)) {
+            (DropRule::From(node), Some((from, _))) => from == node,
+            (DropRule::Between(a, b), Some(link)) => link == (a, b) || link == (b, a),
+            _ => false,
+        };
+        let should_drop =
+            state.drop_rule.is_some_and(|rule| matches_append(rule) || matches_link(rule));
+        if should_drop {
+            state.dropped_sender = decoder.sender;
+        }
+        should_drop
+    }
+
+    fn state(&self) -> MutexGuard<'_, FaultState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The tap at the address of a node.
+pub struct FaultProxy {
+    address: (IpAddr, u16),
+    stop: Arc<AtomicBool>,
+}
+
+impl Drop for FaultProxy {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        // The thread is waiting for a connection.
+        let _ = TcpStream::connect(self.address);
+    }
+}
+
+/// Decodes one direction of a connection between members.
+struct StreamDecoder {
+    reader: FrameReader,
+    sender: Option<u16>,
+    recipient: Option<u16>,
+    /// The sender isn't a member.
+    is_disabled: bool,
+}
+
+impl StreamDecoder {
+    fn decode_appends(&mut self, mut bytes: &[u8]) -> Vec<AppendEntries> {
+        let mut appends = Vec::new();
+        while !bytes.is_empty() && !self.is_disabled {
+            self.reader.fill(&mut bytes, usize::MAX).expect("memory can be read");
+            if self.decode_buffered(&mut appends).is_err() {
+                self.is_disabled = true;
+            }
+        }
+        appends
+    }
+
+    fn decode_buffered(&mut self, appends: &mut Vec<AppendEntries>) -> Result<(), WireError> {
+        if self.sender.is_none() {
+            let (peer_info, to) = match self.reader.traffic() {
+                TrafficKind::Nothing => match self.reader.read_hello()? {
+                    Some(Hello { party: peer_info, to, .. }) => (peer_info, to),
+                    None => return Ok(()),
+                },
+                _ => match self.reader.read_hello_reply()? {
+                    Some(HelloReply { party: peer_info, to, .. }) => (peer_info, to),
+                    None => return Ok(()),
+                },
+            };
+            self.sender = peer_info.member.map(|member| member.id.number());
+            self.recipient = to.id.map(NodeId::number);
+            self.is_disabled = self.sender.is_none() || self.recipient.is_none();
+        }
+        while !self.is_disabled
+            && let Some(frame) = self.reader.next_frame()?
+        {
+            if let DecodedFrame::Message { body: MessageBody::Append(append), .. } =
+                frame.decode()?
+            {
+                appends.push(append);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl DropRule {
+    fn matches(self, append: &AppendEntries, recipient: Option<u16>) -> bool {
+        let mut entries = append.batch.iter().flat_map(|batch| batch.iter());
+        match self {
+            DropRule::EntriesFor(node) => recipient == Some(node) && entries.next().is_some(),
+            rule => entries.any(|entry| DropRule::for_config_entry(entry) == Some(rule)),
+        }
+    }
+
+    /// The step of a membership change that an entry begins.
+    fn for_config_entry(entry: EntryRef<'_>) -> Option<DropRule> {
+        if entry.kind() != EntryKind::CONFIGURATION {
+            return None;
+        }
+        let mut reader = ByteReader::new(entry.payload());
+        let configuration = Configuration::decode(&mut reader).expect("a member wrote it");
+        Some(match (configuration.is_joint(), configuration.is_prepared()) {
+            (true, _) => DropRule::JointConfig,
+            (_, true) => DropRule::PreparedConfig,
+            _ => DropRule::FinalConfig,
+        })
+    }
+}

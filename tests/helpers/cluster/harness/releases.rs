@@ -1,0 +1,214 @@
+//! The releases, whose sources are in the history of this project.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use super::binaries::{self, target_dir};
+use super::{Cluster, deadline, repo_path, run};
+
+/// A released version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Release {
+    V0_1,
+    /// The first one with a gate, users and TLS.
+    V0_4,
+    /// The first one with collections, etcd's gRPC, and a library for own state machines.
+    V0_8,
+    /// The first one with the continuous backup, `AutoJoin` and state machines on disk.
+    V0_9,
+    /// The first one with the Sentinel port, merged archive files and detection of copied data directories.
+    V0_10,
+}
+
+impl Release {
+    const ALL: [Release; 5] =
+        [Release::V0_1, Release::V0_4, Release::V0_8, Release::V0_9, Release::V0_10];
+    const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
+
+    const fn commit(self) -> &'static str {
+        match self {
+            Release::V0_1 => "f7046d5d12263bd6c9f055720d5de40f7875a688",
+            Release::V0_4 => "3cd7f9986fc99274f79c1402ffe719fea3ffdcdb",
+            Release::V0_8 => "0e3cd9fd72015823e36284ca184ecfa7352c01dc",
+            Release::V0_9 => "f7ab92365d1b7bc1246c5a8759dd253ef32c925d",
+            Release::V0_10 => "e344826c3317dafdaf6a0ab1764988c2c1821f8b",
+        }
+    }
+
+    pub const fn feature_level(self) -> u32 {
+        match self {
+            Release::V0_1 => 1,
+            Release::V0_4 => 5,
+            Release::V0_8 => 9,
+            Release::V0_9 => 10,
+            Release::V0_10 => 11,
+        }
+    }
+}
+
+/// The sources of a release, and its programs once they are built.
+pub struct ReleaseCheckout {
+    pub release: Release,
+    /// Everything about it is below this folder of the target directory.
+    directory: PathBuf,
+}
+
+impl ReleaseCheckout {
+    /// Unpacks the sources if they aren't there yet. That needs the git history, which an archive or
+    /// a shallow clone lacks.
+    fn unpacked(release: Release) -> &'static ReleaseCheckout {
+        static CHECKOUTS: OnceLock<[ReleaseCheckout; Release::ALL.len()]> = OnceLock::new();
+        deadline::start();
+        // The output of a failed test then names the release.
+        println!("with release {release:?}");
+        &CHECKOUTS.get_or_init(|| Release::ALL.map(unpack))[release as usize]
+    }
+
+    /// This release and all later ones.
+    pub fn unpacked_since(first: Release) -> impl Iterator<Item = &'static ReleaseCheckout> {
+        Release::ALL
+            .into_iter()
+            .filter(move |release| *release >= first)
+            .map(ReleaseCheckout::unpacked)
+    }
+
+    /// A release whose programs are built, which takes minutes the first time.
+    pub fn built(release: Release) -> &'static ReleaseCheckout {
+        let checkout = ReleaseCheckout::unpacked(release);
+        checkout.build();
+        checkout
+    }
+
+    /// The newest release, built. Under `tools/test --full`, all releases from this one on.
+    pub fn built_since(first: Release) -> impl Iterator<Item = &'static ReleaseCheckout> {
+        let is_full = std::env::var_os("FULL_TESTS").is_some();
+        let first = if is_full { first } else { Release::NEWEST };
+        ReleaseCheckout::unpacked_since(first).inspect(|checkout| checkout.build())
+    }
+
+    fn build(&self) {
+        let binaries =
+            [("raft-node", "raft"), ("raft-ctl", "raft-ctl"), ("raft-gate", "raft-gate")];
+        let mut cargo = self.cargo("sources", &["build", "--workspace"]);
+        for (package, binary) in &binaries[..if self.release == Release::V0_1 { 2 } else { 3 }] {
+            cargo.args(["--bin", binary]);
+            // Compiling them is most of the time, and they needn't be fast.
+            cargo.args(["--config", &format!("profile.dev.package.{package}.opt-level=0")]);
+        }
+        run(&mut cargo).expect_code(0);
+    }
+
+    /// Compiles its examples with the present library, and the `raft-ctl` of version 0.1. The tools of
+    /// later releases use much of what any version may change.
+    pub fn check_api_compatibility(&self) {
+        let (root, workspace) = (repo_path(""), self.directory.join("programs"));
+        let sources = self.directory.join("sources");
+        fs::create_dir_all(workspace.join("tools")).expect("a directory can be made");
+        // Cargo may write to this file.
+        fs::copy(root.join("Cargo.lock"), workspace.join("Cargo.lock")).expect("it can be copied");
+        // Earlier programs use names that are deprecated now.
+        let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("it is there");
+        let manifest = manifest.replace("\nmissing_docs", "\ndeprecated = \"allow\"\nmissing_docs");
+        // The `raft-ctl` of an earlier release has no inner crates.
+        let manifest = manifest.replace("    \"tools/raft-ctl/", "# ");
+        // A write would go through a link that an earlier run has left. A rename replaces it.
+        fs::write(workspace.join("manifest"), manifest).expect("it can be written");
+        fs::rename(workspace.join("manifest"), workspace.join("Cargo.toml"))
+            .expect("it can be renamed");
+        for name in ["src", "benches", "tests", "tools/raft-gate", "tools/raft-sim"] {
+            ensure_symlink(&root.join(name), &workspace.join(name));
+        }
+        ensure_symlink(&sources.join("examples"), &workspace.join("examples"));
+        let mut cargo = self.cargo("programs", &["check", "--package", "raft-node", "--examples"]);
+        // The same packages for each release ask for the same features of the dependencies.
+        cargo.args(["--package", "raft-ctl"]);
+        if self.release == Release::V0_1 {
+            ensure_symlink(&sources.join("tools/raft-ctl"), &workspace.join("tools/raft-ctl"));
+            cargo.arg("--bins");
+        } else {
+            ensure_symlink(&root.join("tools/raft-ctl"), &workspace.join("tools/raft-ctl"));
+        }
+        run(&mut cargo).expect_code(0);
+    }
+
+    /// The text of one of its files.
+    pub fn read_source(&self, path: &str) -> String {
+        fs::read_to_string(self.directory.join("sources").join(path)).expect("it had this file")
+    }
+
+    pub fn raft_binary(&self) -> PathBuf {
+        self.directory.join("debug/raft")
+    }
+
+    pub fn gate_binary(&self) -> PathBuf {
+        self.directory.join("debug/raft-gate")
+    }
+
+    /// Its `raft-ctl`, set to use the nodes of `cluster`.
+    pub fn raft_ctl(&self, cluster: &Cluster) -> Command {
+        binaries::raft_ctl_with_binary(cluster, &self.directory.join("debug/raft-ctl"))
+    }
+
+    /// Cargo in one of the folders. It shares the dependencies that are already built.
+    fn cargo(&self, workspace: &str, args: &[&str]) -> Command {
+        let mut cargo = super::cargo::command();
+        // In the sources of 0.8, cargo would find other flags for the C compiler. It would build the shared `ring`
+        // and mimalloc again, and so would the next command of a developer, with all that depends on them.
+        cargo.current_dir(&self.directory).args(args);
+        cargo.arg("--manifest-path").arg(self.directory.join(workspace).join("Cargo.toml"));
+        cargo.args(["--quiet", "--target-dir"]).arg(&self.directory);
+        cargo.env("CARGO_BUILD_BUILD_DIR", target_dir());
+        // With another profile, cargo would build the dependencies again.
+        let manifest = fs::read_to_string(repo_path("Cargo.toml")).expect("it is there");
+        for section in manifest.split("\n[").filter(|section| section.starts_with("profile.dev")) {
+            let (name, lines) = section.split_once("]\n").expect("the header ends");
+            for setting in lines.lines().filter(|line| line.contains(" = ")) {
+                cargo.args(["--config", &format!("{name}.{setting}")]);
+            }
+        }
+        cargo.env("CARGO_INCREMENTAL", "0");
+        // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
+        // release, it would take the build of other sources for an up-to-date one of these.
+        let codegen_units = 200 + self.release as u32;
+        let crates = manifest.lines().filter(|line| line.contains(" = { path = "));
+        for package in crates.filter_map(|line| line.split(' ').next()) {
+            cargo.args([
+                "--config",
+                &format!("profile.dev.package.{package}.codegen-units={codegen_units}"),
+            ]);
+        }
+        cargo
+    }
+}
+
+fn unpack(release: Release) -> ReleaseCheckout {
+    let directory = target_dir().join("releases").join(&release.commit()[..8]);
+    let sources = directory.join("sources");
+    if !sources.exists() {
+        let (archive, unpacked) = (directory.join("sources.tar"), directory.join("unpacked"));
+        fs::create_dir_all(&unpacked).expect("a directory can be made");
+        let mut git = Command::new("git");
+        git.current_dir(repo_path(""));
+        git.args(["archive", "--output"]).arg(&archive).arg(release.commit());
+        let git_output = git.output();
+        assert!(
+            git_output.as_ref().is_ok_and(|output| output.status.success()),
+            "this test needs the git history: use a clone, and `git fetch --unshallow`: \
+             {git_output:?}"
+        );
+        run(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked)).expect_code(0);
+        fs::rename(unpacked, &sources).expect("it can be renamed");
+    }
+    ReleaseCheckout { release, directory }
+}
+
+fn ensure_symlink(target: &Path, link: &Path) {
+    let result = symlink(target, link);
+    let already_exists =
+        result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists);
+    assert!(result.is_ok() || already_exists, "{}: {result:?}", link.display());
+}

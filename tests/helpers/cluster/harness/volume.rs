@@ -1,0 +1,136 @@
+//! Small file systems, which can be frozen, shut down and filled.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use super::{Cluster, ClusterSpec, wait_until};
+
+/// A mounted file system: ext4 in a file, or tmpfs.
+pub struct TestVolume {
+    mount_point: PathBuf,
+}
+
+/// Shuts an ext4 file system down at once, as a power failure would: nothing more reaches the
+/// device, not even the journal (`EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`).
+const SHUTDOWN_SCRIPT: &str = "\
+import fcntl, os, struct, sys
+handles = [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]
+for handle in handles:
+    fcntl.ioctl(handle, 0x8004587d, struct.pack('I', 2))
+";
+
+impl TestVolume {
+    /// Creates one and mounts it at `path`, which needs root.
+    pub fn mount(path: &Path, size_mib: u64) -> TestVolume {
+        fs::create_dir_all(path).expect("a directory can be made");
+        let file = path.with_extension("ext4");
+        let image = File::create(&file).expect("a file can be made");
+        image.set_len(size_mib << 20).expect("it can be given its length");
+        let formatted =
+            run_quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&file));
+        assert!(formatted, "this test needs mkfs.ext4; tools/setup/install-test-tools installs it");
+        let image = TestVolume { mount_point: path.to_owned() };
+        assert!(image.try_mount(), "this test needs root, with the right to mount a loop device");
+        image
+    }
+
+    /// The same in memory. It can only be filled.
+    pub fn mount_tmpfs(path: &Path, size_mib: u64) -> TestVolume {
+        fs::create_dir_all(path).expect("a directory can be made");
+        let options = ["-t", "tmpfs", "-o", &format!("size={size_mib}m"), "raft-test"];
+        let mounted = run_quietly(Command::new("mount").args(options).arg(path));
+        assert!(mounted, "this test needs root, with the right to mount a file system");
+        TestVolume { mount_point: path.to_owned() }
+    }
+
+    fn try_mount(&self) -> bool {
+        let file = self.mount_point.with_extension("ext4");
+        run_quietly(Command::new("mount").args(["-o", "loop"]).arg(file).arg(&self.mount_point))
+    }
+
+    /// Brings the power back: unmounts the file system and mounts it again, which replays its
+    /// journal.
+    pub fn remount(&self) {
+        // The kernel may still be closing the files of a process that has ended.
+        let unmount = || run_quietly(Command::new("umount").arg(&self.mount_point));
+        wait_until("the file system not to be busy", unmount);
+        wait_until("the file system to be mounted", || self.try_mount());
+    }
+
+    /// Cuts the power of all of these at once.
+    pub fn simulate_power_loss(volumes: &[TestVolume]) {
+        let paths = volumes.iter().map(|volume| &volume.mount_point);
+        let result = Command::new("python3").arg("-c").arg(SHUTDOWN_SCRIPT).args(paths).status();
+        assert!(result.is_ok_and(|status| status.success()), "python3 and ext4 are there");
+    }
+
+    /// Freezes the file system: every write waits.
+    pub fn freeze(&self) {
+        assert!(
+            run_quietly(Command::new("fsfreeze").arg("-f").arg(&self.mount_point)),
+            "it is frozen"
+        );
+    }
+
+    pub fn thaw(&self) {
+        assert!(
+            run_quietly(Command::new("fsfreeze").arg("-u").arg(&self.mount_point)),
+            "it goes on"
+        );
+    }
+
+    /// Fills the free space.
+    fn fill(&self) {
+        let mut file = File::create(self.filler_path()).expect("a file can be made");
+        for chunk_len in [1 << 20, 4096] {
+            while file.write_all(&vec![0; chunk_len]).is_ok() {}
+        }
+    }
+
+    pub fn release_space(&self) {
+        fs::remove_file(self.filler_path()).expect("the filler is there");
+    }
+
+    fn filler_path(&self) -> PathBuf {
+        self.mount_point.join("filler")
+    }
+}
+
+impl Cluster {
+    /// A running cluster whose node 1 has a small file system of its own.
+    pub fn start_on_volume(
+        spec: &ClusterSpec,
+        mount: fn(&Path, u64) -> TestVolume,
+    ) -> (Cluster, TestVolume) {
+        let mut cluster = Cluster::new(spec);
+        let volume = mount(&cluster.data_directory(1), 96);
+        cluster.start_all();
+        cluster.wait_for_leader();
+        (cluster, volume)
+    }
+
+    /// Fills that file system, and then the files that node 1 has allocated already.
+    #[track_caller]
+    pub fn fill_volume(&mut self, volume: &TestVolume) {
+        volume.fill();
+        let (mut client, value) = (self.client(), "v".repeat(900_000));
+        wait_until("the disk to be full", || {
+            client.put("key", &value);
+            self.node(1).output().contains("disk_full")
+        });
+    }
+}
+
+impl Drop for TestVolume {
+    fn drop(&mut self) {
+        run_quietly(Command::new("fsfreeze").arg("-u").arg(&self.mount_point));
+        run_quietly(Command::new("umount").arg("-l").arg(&self.mount_point));
+    }
+}
+
+fn run_quietly(command: &mut Command) -> bool {
+    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    quiet.status().is_ok_and(|status| status.success())
+}

@@ -1,0 +1,187 @@
+//! Corrects the checksums of changed bytes, so that the code after the checks is reached.
+//!
+//! It follows the pages on formats and doesn't use the code under test.
+
+/// The bytes before an entry's payload.
+const ENTRY_HEADER_BYTES: usize = 36;
+
+/// Reads a 32-bit number at `offset`; 0 if there is none.
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> usize {
+    let field = offset.checked_add(4).and_then(|end| bytes.get(offset..end));
+    field.map_or(0, |field| u32::from_le_bytes([field[0], field[1], field[2], field[3]]) as usize)
+}
+
+/// Stores the CRC-32 of the bytes before `offset` and after the four bytes there.
+fn write_crc(bytes: &mut [u8], offset: usize) {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&bytes[..offset]);
+    hasher.update(&bytes[offset + 4..]);
+    let crc = hasher.finalize();
+    bytes[offset..offset + 4].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// Corrects consecutive entries, as far as their lengths are valid.
+pub(crate) fn fix_entries(mut bytes: &mut [u8]) {
+    while bytes.len() >= ENTRY_HEADER_BYTES {
+        let length = u32_at(bytes, 0);
+        if !(ENTRY_HEADER_BYTES..=bytes.len()).contains(&length) {
+            return;
+        }
+        let (entry, rest) = bytes.split_at_mut(length);
+        let crc = crc32fast::hash(&entry[8..]);
+        entry[4..8].copy_from_slice(&crc.to_le_bytes());
+        bytes = rest;
+    }
+}
+
+/// Corrects a handshake at the front of a stream. Returns what follows.
+pub(crate) fn fix_handshake(stream: &mut [u8]) -> &mut [u8] {
+    let length = u32_at(stream, 8);
+    if !(16..=stream.len()).contains(&length) {
+        return &mut [];
+    }
+    let (handshake, rest) = stream.split_at_mut(length);
+    write_crc(handshake, 12);
+    rest
+}
+
+/// Corrects consecutive frames and the entries in them, as far as their lengths are valid.
+pub(crate) fn fix_frames(mut stream: &mut [u8]) {
+    while stream.len() >= 10 {
+        let length = u32_at(stream, 0);
+        if !(10..=stream.len()).contains(&length) {
+            return;
+        }
+        let (frame, rest) = stream.split_at_mut(length);
+        let kind = frame[8];
+        match kind {
+            // The entries of an append follow its head.
+            0x05 if length > 42 => fix_entries(&mut frame[42..]),
+            0x10 => fix_entries(&mut frame[10..]),
+            0x11 if length > 11 => fix_entries(&mut frame[11..]),
+            _ => {}
+        }
+        let checksummed_len = if kind == 0x05 { length.min(42) } else { length };
+        write_crc(&mut frame[..checksummed_len], 4);
+        stream = rest;
+    }
+}
+
+pub(crate) const PAGE_BYTES: usize = 4096;
+
+/// The offset of the second copy in the hard state's file.
+pub(crate) const SECOND_HARD_STATE_OFFSET: usize = 32_768;
+
+/// Corrects a page, or several that have one checksum.
+pub(crate) fn fix_page(page: &mut [u8]) {
+    if page.len() >= PAGE_BYTES {
+        write_crc(page, 12);
+    }
+}
+
+/// The offsets of the pages in a small file.
+pub(crate) fn page_offsets(name: &str) -> [usize; 2] {
+    if name == "hardstate" { [0, SECOND_HARD_STATE_OFFSET] } else { [0, PAGE_BYTES] }
+}
+
+/// Corrects a whole file of a directory, depending on its name.
+pub(crate) fn fix_file(name: &str, contents: &mut [u8]) {
+    if name.ends_with(".seg") {
+        fix_segment(contents);
+    } else if name.ends_with(".snap") || name.ends_with(".part") {
+        fix_snapshot(contents);
+    } else {
+        for offset in page_offsets(name) {
+            if let Some(page) = contents.get_mut(offset..offset + PAGE_BYTES) {
+                fix_page(page);
+            }
+        }
+    }
+}
+
+/// Blocks of a segment begin at multiples of this many bytes.
+const SECTOR_BYTES: usize = 512;
+
+/// The offsets of everything that looks like a block.
+pub(crate) fn block_offsets(segment: &[u8]) -> Vec<usize> {
+    let Some(salt) = segment.get(88..96) else { return Vec::new() };
+    let magic: Vec<u8> = salt.iter().zip(b"RAFTBLOK").map(|(salt, magic)| salt ^ magic).collect();
+    let offsets = (PAGE_BYTES..segment.len()).step_by(SECTOR_BYTES);
+    offsets.filter(|offset| segment[*offset..].starts_with(&magic)).collect()
+}
+
+fn fix_segment(segment: &mut [u8]) {
+    let blocks = block_offsets(segment);
+    if let Some(header) = segment.get_mut(..PAGE_BYTES) {
+        fix_page(header);
+    }
+    for offset in blocks {
+        if segment.len() < offset + 64 {
+            return;
+        }
+        let end = (offset + 64).saturating_add(u32_at(segment, offset + 48)).min(segment.len());
+        fix_entries(&mut segment[offset + 64..end]);
+        let header = &mut segment[offset..offset + 64];
+        header[16..24].copy_from_slice(&(offset as u64).to_le_bytes());
+        write_crc(header, 8);
+    }
+}
+
+/// The length of a full chunk of a snapshot, and of its foot.
+const CHUNK_BYTES: usize = 61_440;
+const FOOTER_BYTES: usize = 64;
+
+/// The offsets of the chunks in a snapshot file, with the foot last.
+pub(crate) fn snapshot_section_offsets(snapshot: &[u8]) -> Vec<usize> {
+    let header_len = u32_at(snapshot, 16);
+    let Some(footer_offset) = snapshot.len().checked_sub(FOOTER_BYTES) else { return Vec::new() };
+    if !header_len.is_multiple_of(PAGE_BYTES)
+        || !(PAGE_BYTES..=footer_offset.min(65_536)).contains(&header_len)
+    {
+        return vec![footer_offset];
+    }
+    (header_len..footer_offset).step_by(CHUNK_BYTES).chain([footer_offset]).collect()
+}
+
+fn fix_snapshot(snapshot: &mut [u8]) {
+    let sections = snapshot_section_offsets(snapshot);
+    let (Some(header), Some(footer)) = (sections.first(), sections.last()) else { return };
+    if let Some(header) = snapshot.get_mut(..*header).filter(|_| sections.len() > 1) {
+        let bootstrap_offset = bootstrap_entry_offset(header);
+        fix_entries(&mut header[bootstrap_offset..]);
+        fix_page(header);
+    }
+    for (chunk_index, bounds) in sections.windows(2).enumerate() {
+        let chunk = &mut snapshot[bounds[0]..bounds[1]];
+        if chunk.len() > 8 {
+            let length = (chunk.len() - 8) as u32;
+            chunk[..4].copy_from_slice(&length.to_le_bytes());
+            let mut hasher = crc32fast::Hasher::new();
+            hasher.update(&(chunk_index as u64).to_le_bytes());
+            hasher.update(&length.to_le_bytes());
+            hasher.update(&chunk[8..]);
+            let crc = hasher.finalize();
+            chunk[4..8].copy_from_slice(&crc.to_le_bytes());
+        }
+    }
+    let hash = raft_model::Hash128::new().bytes(&snapshot[..*footer]).finish();
+    let chunk_count = (sections.len() - 1) as u64;
+    let payload_len = ((*footer - *header) as u64).saturating_sub(8 * chunk_count);
+    let footer = &mut snapshot[*footer..];
+    footer[16..24].copy_from_slice(&chunk_count.to_le_bytes());
+    footer[24..32].copy_from_slice(&payload_len.to_le_bytes());
+    footer[32..48].copy_from_slice(&hash.to_le_bytes());
+    write_crc(footer, 8);
+}
+
+/// The offset of the bootstrap entry in the head of a snapshot: after the configuration.
+fn bootstrap_entry_offset(header: &[u8]) -> usize {
+    let [member_count, removed_count] =
+        [80, 82].map(|offset| usize::from(header[offset]) | usize::from(header[offset + 1]) << 8);
+    let mut offset = 84;
+    for _ in 0..member_count {
+        let address_len = header.get(offset + 20).copied().unwrap_or_default();
+        offset = (offset + 21 + usize::from(address_len)).min(header.len());
+    }
+    (offset + 18 * removed_count).min(header.len())
+}

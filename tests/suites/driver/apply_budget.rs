@@ -1,0 +1,63 @@
+//! Work that takes several turns: many keys that expire at once, and long transactions.
+
+use std::time::Duration;
+
+use raft_state::kv::{Action, ExpiryPolicy, MAX_STEPS, Operation, TransactionBuilder};
+
+use super::cluster::{Cluster, ClusterSpec};
+use super::permissions::transaction;
+
+#[test]
+fn mass_expiry_is_spread_over_several_iterations() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
+    for index in 0..20_000 {
+        let (key, lifetime) =
+            (format!("k{index}"), ExpiryPolicy::TimeToLive(Duration::from_secs(1)));
+        cluster
+            .send_write(leader, Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime });
+        if index % 1000 == 999 {
+            cluster.step();
+        }
+    }
+    cluster.converge();
+    assert_eq!(cluster.node(leader).store().key_count(), 20_000);
+    cluster.run_until("all keys to be due", |cluster| {
+        let driver = &cluster.node(leader).driver;
+        let first_expiry =
+            raft_kv_server::kv_state_machine(driver).next_deadline().expect("they expire");
+        driver.raft().log_time().0 > first_expiry.0 + 30_000_000
+    });
+    for _ in 0..200 {
+        cluster.send_put(leader, "another", "v");
+    }
+    let mut previous_keys = 20_000_u64;
+    cluster.run_until("all to be gone", |cluster| {
+        let keys = cluster.node(leader).store().key_count();
+        let removed = previous_keys.saturating_sub(keys);
+        assert!(removed <= 1024, "{removed} in one turn");
+        previous_keys = keys;
+        keys == 1
+    });
+}
+
+#[test]
+fn large_transactions_are_spread_over_several_iterations() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
+    let mut builder = TransactionBuilder::default();
+    for index in 0..MAX_STEPS {
+        let key = format!("k{index}");
+        builder.then_do(&Action::Change(Operation::Put { key: key.as_bytes(), value: b"v" }));
+    }
+    let mut previous_applied = cluster.applied_index(leader).0;
+    let target_index = previous_applied + 100;
+    for _ in 0..100 {
+        cluster.send(leader, 0, transaction(&builder));
+    }
+    cluster.run_until("all to be applied", |cluster| {
+        let applied = cluster.applied_index(leader).0;
+        // Four transactions, and a few short entries of a new leader.
+        assert!(applied - previous_applied <= 8, "{} in one turn", applied - previous_applied);
+        previous_applied = applied;
+        applied >= target_index
+    });
+}

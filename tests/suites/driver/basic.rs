@@ -1,0 +1,511 @@
+//! Writes, reads, elections, leadership transfers and shutdowns in a whole cluster.
+
+use std::time::Duration;
+
+use raft_consensus::Event;
+use raft_model::{Index, Time};
+use raft_server::driver::{DriverInput, FatalError, NodeEvent};
+use raft_state::kv::{CheckpointReport, Response};
+use raft_wire::{Consistency, ReplyBody, RequestBody, StatusRole};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::{CLIENT, Cluster, ClusterSpec, id, member};
+use super::permissions::put;
+use super::snapshots::checkpoint_hash;
+
+#[test]
+fn write_is_acknowledged_after_majority_stores_it_and_is_readable() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    let put = cluster.send_put(leader, "k", "v");
+    assert_eq!(cluster.outcome(put), None, "not before it is durable anywhere");
+    assert_eq!(cluster.wait_for_outcome(put), "done");
+    assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "v");
+    cluster.converge();
+    let follower = leader % 3 + 1;
+    assert_eq!(cluster.read(follower, "k", Consistency::Stale), "v");
+}
+
+#[test]
+fn single_node_cluster_accepts_writes() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
+}
+
+#[test]
+fn requests_of_one_iteration_share_one_log_write_and_read_round() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let before = cluster.node(leader).driver.raft().last_log_id().index;
+    let puts: Vec<u64> =
+        (0..100).map(|n| cluster.send_put(leader, &format!("k{n}"), "v")).collect();
+    let gets: Vec<u64> = (0..100)
+        .map(|n| cluster.send_get(leader, &format!("k{n}"), Consistency::Linearizable))
+        .collect();
+    cluster.step();
+    let last = cluster.node(leader).driver.raft().last_log_id().index;
+    assert_eq!(last.0 - before.0, 100);
+    assert_eq!(cluster.queued_write_sizes(leader), [100]);
+    for put in puts {
+        assert_eq!(cluster.wait_for_outcome(put), "done");
+    }
+    for get in gets {
+        assert!(["v", "absent"].contains(&cluster.wait_for_outcome(get).as_str()));
+    }
+}
+
+#[test]
+fn follower_redirects_writes_to_leader() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let follower = leader % 3 + 1;
+    let put = cluster.send_put(follower, "k", "v");
+    assert_eq!(cluster.wait_for_outcome(put), "not_leader");
+    let ReplyBody::Refused { leader: Some(hint), .. } = &cluster.replies[&put].body else {
+        panic!("the leader is named");
+    };
+    assert_eq!((hint.id, hint.address.clone()), (id(leader), format!("host{leader}:3111")));
+}
+
+#[test]
+fn write_to_isolated_leader_has_unknown_outcome() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.isolate(leader);
+    let put = cluster.send_put(leader, "k", "lost");
+    let get = cluster.send_get(leader, "k", Consistency::Linearizable);
+    assert_eq!(cluster.wait_for_outcome(put), "unknown");
+    assert_eq!(cluster.wait_for_outcome(get), "leadership_lost");
+    cluster.run_until("another leader", |cluster| cluster.leader() != Some(leader));
+    let new_leader = cluster.wait_for_leader();
+    assert_eq!(cluster.write(new_leader, "k", "new"), "done");
+    cluster.heal();
+    cluster.converge();
+    let is_replaced =
+        |event: &NodeEvent| matches!(event, NodeEvent::Raft(Event::LogTruncated { .. }));
+    assert!(cluster.node_events(leader).any(is_replaced));
+    assert_eq!(cluster.read(leader, "k", Consistency::Stale), "new");
+}
+
+#[test]
+fn committed_write_is_acknowledged_even_if_leadership_is_lost_at_once() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    // The write is committed shortly before the node loses its leadership.
+    let put = cluster.send_put(leader, "k", "v");
+    cluster.step();
+    cluster.run_until("the entry is committed", |cluster| {
+        let raft = cluster.nodes[&leader].driver.raft();
+        raft.commit_index() == raft.last_log_id().index
+    });
+    cluster.isolate(leader);
+    assert_eq!(cluster.wait_for_outcome(put), "done");
+}
+
+#[test]
+fn read_sees_every_acknowledged_write() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    for index in 0..50 {
+        let value = index.to_string();
+        assert_eq!(cluster.write(leader, "k", &value), "done");
+        assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), value);
+    }
+}
+
+#[test]
+fn response_contains_nothing_newer_than_its_read_index() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
+    cluster.write(leader, "k", "v");
+    for consistency in [Consistency::Stale, Consistency::Linearizable] {
+        // The state machine applies another write in the turn in which the read is answered.
+        cluster.send_put(leader, "k", "w");
+        let get = cluster.send_get(leader, "k", consistency);
+        let ReplyBody::Answer { read_index, answer: response, .. } = cluster.wait_for_reply(get)
+        else {
+            panic!()
+        };
+        let Ok(Response::Values(items)) = Response::decode(&response) else {
+            panic!("it was a get")
+        };
+        let mod_index = items[0].expect("the key is there").mod_index;
+        assert!(mod_index <= read_index, "written at {mod_index}, read at {read_index}");
+    }
+}
+
+#[test]
+fn stale_leader_serves_no_linearizable_read() {
+    let (mut cluster, old_leader) = Cluster::start_and_elect(ClusterSpec::default());
+    assert_eq!(cluster.write(old_leader, "k", "old"), "done");
+    cluster.isolate(old_leader);
+    cluster.run_until("another leader", |cluster| cluster.leader() != Some(old_leader));
+    let new_leader = cluster.wait_for_leader();
+    assert_eq!(cluster.write(new_leader, "k", "new"), "done");
+    let read = cluster.read(old_leader, "k", Consistency::Linearizable);
+    assert!(["no_leader", "leadership_lost", "not_leader"].contains(&read.as_str()));
+}
+
+#[test]
+fn restarted_node_replays_its_log() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    for n in 0..200 {
+        cluster.send_put(leader, &format!("k{n}"), "v");
+    }
+    cluster.converge();
+    for n in 1..=3 {
+        cluster.kill(n);
+        cluster.start(n);
+        assert_eq!(cluster.applied_index(n), Index::ZERO);
+        cluster.wait_for_leader();
+        cluster.converge();
+        assert!(cluster.applied_index(n) > Index(200));
+    }
+    let leader = cluster.wait_for_leader();
+    assert_eq!(cluster.read(leader, "k199", Consistency::Linearizable), "v");
+}
+
+#[test]
+fn killing_all_nodes_loses_no_acknowledged_write() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    let puts: Vec<u64> =
+        (0..300).map(|n| cluster.send_put(leader, &format!("k{n}"), "v")).collect();
+    cluster.run_ms(3);
+    let acked: Vec<usize> =
+        (0..300).filter(|n| cluster.outcome(puts[*n]).as_deref() == Some("done")).collect();
+    assert!(!acked.is_empty());
+    (1..=3).for_each(|i| cluster.kill(i));
+    (1..=3).for_each(|i| cluster.start(i));
+    let leader = cluster.wait_for_leader();
+    for i in acked {
+        assert_eq!(cluster.read(leader, &format!("k{i}"), Consistency::Linearizable), "v");
+    }
+}
+
+/// A cluster with a member that has just returned and needs entries that the others no longer hold
+/// in memory.
+fn cluster_with_returning_follower() -> (Cluster, u16) {
+    let (mut cluster, leader) =
+        Cluster::start_and_elect(ClusterSpec { recent_bytes: 8 << 10, ..ClusterSpec::default() });
+    let lagging = leader % 3 + 1;
+    cluster.kill(lagging);
+    let value = "x".repeat(200);
+    for index in 0..500 {
+        cluster.send_put(leader, &format!("k{index}"), &value);
+        cluster.step();
+    }
+    cluster.run_until("the log went on", |cluster| cluster.applied_index(leader) > Index(500));
+    cluster.start(lagging);
+    (cluster, lagging)
+}
+
+#[test]
+fn lagging_follower_catches_up_from_disk() {
+    let (mut cluster, lagging) = cluster_with_returning_follower();
+    cluster.converge();
+    assert!(cluster.applied_index(lagging) > Index(500));
+}
+
+#[test]
+fn catch_up_from_disk_survives_reconnects() {
+    let (mut cluster, lagging) = cluster_with_returning_follower();
+    cluster.pending_reconnects = [(lagging, true), (lagging, false)].repeat(2);
+    cluster
+        .run_until("the connection was renewed", |cluster| cluster.pending_reconnects.is_empty());
+    cluster.converge();
+    assert!(cluster.applied_index(lagging) > Index(500));
+}
+
+#[test]
+fn leader_rejects_writes_as_busy_above_unpersisted_limit() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec {
+        max_unpersisted_bytes: 16 << 10,
+        ..ClusterSpec::default()
+    });
+    let value = "x".repeat(1000);
+    let puts: Vec<u64> =
+        (0..50).map(|n| cluster.send_put(leader, &format!("k{n}"), &value)).collect();
+    let outcomes: Vec<String> = puts.into_iter().map(|put| cluster.wait_for_outcome(put)).collect();
+    let acked = outcomes.iter().filter(|outcome| *outcome == "done").count();
+    let busy = outcomes.iter().filter(|outcome| *outcome == "busy").count();
+    assert!(acked >= 10 && busy >= 10 && acked + busy == 50, "{acked} done, {busy} busy");
+    cluster.run_ms(50);
+    assert_eq!(cluster.write(leader, "later", "v"), "done");
+}
+
+#[test]
+fn total_size_of_pending_queries_is_limited() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    cluster.isolate(leader);
+    let query = bytes::Bytes::from(vec![0; 1 << 20]);
+    let send_read = |cluster: &mut Cluster| {
+        let (consistency, query) = (Consistency::Linearizable, query.clone());
+        cluster.send(leader, 50, RequestBody::Read { consistency, query })
+    };
+    let request_ids: Vec<u64> = (0..65).map(|_| send_read(&mut cluster)).collect();
+    cluster.step();
+    assert_eq!(cluster.outcome(request_ids[63]), None);
+    assert_eq!(cluster.outcome(request_ids[64]).as_deref(), Some("busy"));
+    assert_eq!(cluster.wait_for_outcome(request_ids[0]), "timed_out");
+    let later = send_read(&mut cluster);
+    cluster.step();
+    assert_eq!(cluster.outcome(later), None, "there is space again");
+}
+
+#[test]
+fn a_leader_with_a_stalled_disk_transfers_leadership() {
+    let (mut cluster, old_leader) = Cluster::start_and_settle(ClusterSpec::default());
+    cluster.stalled_log_threads.insert(old_leader);
+    let put = cluster.send_put(old_leader, "k", "v");
+    cluster.run_until("another leader", |cluster| {
+        cluster.leader().is_some_and(|leader| leader != old_leader)
+    });
+    // The other nodes have the entry durably, so this leader or the next one commits it.
+    assert!(["done", "unknown"].contains(&cluster.wait_for_outcome(put).as_str()));
+    cluster.stalled_log_threads.clear();
+    cluster.converge();
+}
+
+#[test]
+fn disk_stall_of_twenty_seconds_is_fatal() {
+    let (mut cluster, node) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.stalled_log_threads.insert(node);
+    cluster.send_put(node, "k", "v");
+    cluster.run_ms(5000);
+    assert!(cluster.node_events(node).any(|event| matches!(event, NodeEvent::SlowDisk(_))));
+    assert_eq!(cluster.fatal_errors, []);
+    cluster.run_ms(20_000);
+    assert!(
+        matches!(cluster.fatal_errors[..], [(failed_node, FatalError::DiskStalled(_)), ..] if failed_node == node)
+    );
+}
+
+#[test]
+fn no_client_waits_beyond_its_timeout() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.stalled_log_threads.extend(cluster.peers(leader));
+    let started_at = cluster.now;
+    let put = cluster.send(leader, 30, put(b"k"));
+    assert_eq!(cluster.wait_for_outcome(put), "unknown");
+    let waited = cluster.now.since(started_at);
+    assert!(waited >= Duration::from_millis(30) && waited < Duration::from_millis(40));
+}
+
+#[test]
+fn malformed_commands_never_reach_the_log() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let before = cluster.node(leader).driver.raft().last_log_id();
+    let garbage = RequestBody::Write(bytes::Bytes::from_static(b"\xff\xff"));
+    assert_eq!(cluster.request(leader, garbage), "bad_request");
+    let value = "x".repeat(65 << 10);
+    assert_eq!(cluster.write(leader, "k", &value), "too_large");
+    let query = bytes::Bytes::from_static(b"\xff");
+    let consistency = Consistency::Stale;
+    assert_eq!(cluster.request(leader, RequestBody::Read { consistency, query }), "bad_request");
+    assert_eq!(cluster.node(leader).driver.raft().last_log_id(), before);
+}
+
+#[test]
+fn all_replicas_report_the_same_state_at_checkpoints() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.send_put(leader, "k", "v");
+    cluster.run_ms(1500);
+    cluster.converge();
+    let checkpoints = [1, 2, 3].map(|node_id| checkpoint_hash(&mut cluster, node_id));
+    assert!(checkpoints[0].0 > Index::ZERO && checkpoints == [checkpoints[0]; 3]);
+    assert_eq!(cluster.fatal_errors, []);
+}
+
+#[test]
+fn diverged_leader_transfers_leadership_and_exits() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.wait_for_upgrade(leader);
+    cluster.send_put(leader, "k", "v");
+    cluster.converge();
+    // The others report another state at the leader's next checkpoint.
+    let checkpoint = cluster.node(leader).driver.raft().last_log_id().index.next();
+    for other in cluster.peers(leader) {
+        let report = CheckpointReport { index: checkpoint, hash: 4711 };
+        cluster.handle(leader, DriverInput::CheckpointReport { from: member(other), report });
+    }
+    cluster.run_until("the node stops", |cluster| !cluster.fatal_errors.is_empty());
+    assert!(
+        matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::StateDiverged(_))] if *failed_node == leader)
+    );
+    assert_ne!(cluster.leader(), Some(leader));
+}
+
+#[test]
+fn shutdown_completes_requests_transfers_leadership_and_closes_log() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let put = cluster.send_put(leader, "k", "v");
+    let now = cluster.now;
+    cluster.stop(leader, Duration::from_secs(5));
+    assert_eq!(cluster.write(leader, "late", "v"), "stopping");
+    assert_eq!(cluster.wait_for_outcome(put), "done");
+    cluster.run_until("it has stopped", |cluster| cluster.stopped.contains(&leader));
+    let new_leader = cluster.leader().expect("another one leads");
+    assert_ne!(new_leader, leader);
+    assert!(cluster.now.since(now) < Duration::from_millis(100), "no node waited for a timeout");
+}
+
+#[test]
+fn nodes_that_shut_down_together_do_not_wait_for_each_other() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.run_ms(50);
+    let term = cluster.node(leader).driver.raft().term_and_leader().0;
+    let now = cluster.now;
+    (1..=3).for_each(|node_id| cluster.stop(node_id, Duration::from_secs(600)));
+    cluster.run_until("all have stopped", |cluster| {
+        for node_id in cluster.stopped.clone() {
+            if cluster.nodes.contains_key(&node_id) {
+                let status = cluster.node(node_id).driver.raft().status();
+                assert_eq!(status.term, term, "no node stood for election");
+                cluster.kill(node_id);
+            }
+        }
+        cluster.stopped.len() == 3
+    });
+    assert!(cluster.now < now + Duration::from_millis(50), "{:?}", cluster.now.since(now));
+}
+
+#[test]
+fn transfer_picks_another_target_if_the_first_is_killed() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.run_ms(50);
+    let now = cluster.now;
+    cluster.stop(leader, Duration::from_secs(5));
+    cluster.handle(leader, DriverInput::Tick);
+    while cluster.node(leader).driver.poll().is_some() {}
+    let target = cluster
+        .node(leader)
+        .driver
+        .raft()
+        .status()
+        .transfer_target
+        .expect("it transfers leadership");
+    cluster.kill(target.id.number());
+    let remaining_node = 6 - leader - target.id.number();
+    cluster.run_until("the last one leads", |cluster| cluster.leader() == Some(remaining_node));
+    let elapsed = cluster.now.since(now);
+    assert!(elapsed < Duration::from_millis(100), "it was transferred, not lost: {elapsed:?}");
+    cluster.run_until("the old one has stopped", |cluster| cluster.stopped.contains(&leader));
+}
+
+#[test]
+fn leadership_goes_to_the_requested_node() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let target = leader % 3 + 1;
+    let request = cluster.send(leader, 0, RequestBody::Transfer(Some(id(target))));
+    assert_eq!(cluster.wait_for_outcome(request), format!("leader {target}"));
+    assert_eq!(cluster.wait_for_leader(), target);
+}
+
+#[test]
+fn leader_outputs_match_indexes_of_all_members() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.run_ms(50);
+    let last = cluster.nodes[&leader].driver.raft().last_log_id().index;
+    let is_reported = |other: u16| {
+        cluster.match_reports.iter().any(|(from, peer)| {
+            *from == leader && peer.member.id == id(other) && peer.matched == last
+        })
+    };
+    assert!((1..=3).all(is_reported));
+}
+
+#[test]
+fn a_node_reports_its_status() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.run_ms(50);
+    let ReplyBody::Status(status) = cluster.call(leader, RequestBody::Status) else { panic!() };
+    assert_eq!(status.role, StatusRole::Leader);
+    assert_eq!(status.leader, Some(id(leader)));
+    assert_eq!((status.peers.len(), status.configuration.members().len()), (2, 3));
+    assert!(status.peers.iter().all(|peer| peer.connected && peer.matched == status.last));
+    assert!(status.disk_ok && status.reasons.is_empty());
+}
+
+#[test]
+fn client_that_does_not_read_replies_gets_backpressure() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    let value = "x".repeat(60 << 10);
+    assert_eq!(cluster.write(leader, "k", &value), "done");
+    let gets: Vec<u64> =
+        (0..200).map(|_| cluster.send_get(leader, "k", Consistency::Stale)).collect();
+    cluster.handle(leader, DriverInput::Tick);
+    let driver = &mut cluster.node(leader).driver;
+    // The socket takes none of the replies, so the driver must stop producing them.
+    let mut produced_bytes = 0;
+    let mut unsent_replies = Vec::new();
+    while let Some(output) = driver.poll() {
+        if let raft_server::driver::DriverOutput::SendToClient { replies, .. } = output {
+            produced_bytes += replies.len();
+            unsent_replies.push(replies);
+        }
+    }
+    assert!(produced_bytes > 1 << 20 && produced_bytes < 2 << 20, "{produced_bytes} bytes");
+    assert!(!driver.can_accept_requests(CLIENT));
+    // When the client reads again, it gets the other replies.
+    unsent_replies.iter().for_each(|replies| cluster.read_replies(leader, CLIENT, replies));
+    for get in gets {
+        assert_eq!(cluster.wait_for_outcome(get), value);
+    }
+    assert!(cluster.node(leader).driver.can_accept_requests(CLIENT));
+}
+
+#[test]
+fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
+    for seed in 1..=8 {
+        let mut cluster =
+            Cluster::new(ClusterSpec { seed, recent_bytes: 4 << 10, ..ClusterSpec::default() });
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut draw = |bound: u16| rng.random_range(0..bound);
+        let mut puts = Vec::new();
+        for round in 0..60 {
+            match draw(6) {
+                0 => cluster.isolate(draw(3) + 1),
+                1 => {
+                    let node = draw(3) + 1;
+                    cluster.heal();
+                    cluster.kill(node);
+                    cluster.run_ms(draw(50).into());
+                    cluster.start(node);
+                }
+                2 => {
+                    cluster.stalled_log_threads.insert(draw(3) + 1);
+                }
+                _ => {
+                    cluster.heal();
+                    cluster.stalled_log_threads.clear();
+                }
+            }
+            for index in 0..5 {
+                if let Some(leader) = cluster.leader() {
+                    let key = format!("{round}-{index}");
+                    puts.push((key.clone(), cluster.send_put(leader, &key, &key)));
+                }
+                cluster.run_ms(draw(20).into());
+            }
+        }
+        cluster.heal();
+        cluster.stalled_log_threads.clear();
+        let leader = cluster.wait_for_leader();
+        cluster.converge();
+        assert_eq!(cluster.fatal_errors, []);
+        for (key, put) in puts {
+            if cluster.outcome(put).as_deref() == Some("done") {
+                let leader = cluster.leader().unwrap_or(leader);
+                assert_eq!(
+                    cluster.read(leader, &key, Consistency::Linearizable),
+                    key,
+                    "seed {seed}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn idle_leader_has_a_deadline_within_the_heartbeat_interval() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
+    cluster.run_ms(200);
+    let now = cluster.now;
+    let deadline = cluster.node(leader).driver.deadline().expect("a heartbeat is due");
+    assert!(deadline > now && deadline <= now + Duration::from_millis(10), "{deadline:?} {now:?}");
+    assert!(deadline > Time::ZERO);
+}

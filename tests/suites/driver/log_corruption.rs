@@ -1,0 +1,169 @@
+//! Nodes that can no longer read what they once wrote.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_server::driver::{DownloadKind, FatalError, NodeEvent};
+use raft_storage::{AccessMode, Disk, DiskFile};
+use raft_wire::{Consistency, LogRequest, ReplyBody, RequestBody};
+
+use super::cluster::{Cluster, ClusterSpec};
+use super::cluster_with_lagging_follower;
+
+impl Cluster {
+    /// The first segment of a node's log.
+    fn first_segment(&self, node_id: u16) -> PathBuf {
+        let log = Path::new("/data/log");
+        let mut names = self.disks[&node_id].list(log).expect("it is there");
+        names.retain(|name| name.ends_with(".seg"));
+        log.join(names.iter().min().expect("there is one"))
+    }
+
+    /// Damages the first entries of a node's log.
+    fn corrupt_log(&mut self, node_id: u16) {
+        let path = self.first_segment(node_id);
+        let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("it is there");
+        file.write_at(4096 + 200, &[0xA5; 64]).expect("it is long enough");
+    }
+
+    /// Cuts off the first entries of a node's log, so that they can't be read.
+    fn truncate_first_segment(&mut self, node_id: u16) {
+        let path = self.first_segment(node_id);
+        let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("it is there");
+        file.cut(4096).expect("it is longer");
+    }
+}
+
+/// A follower lags so far behind that the leader has to read entries from its disk for it. Returns
+/// the leader, that follower and the third node.
+fn cluster_needing_disk_reads() -> (Cluster, u16, u16, u16) {
+    let spec =
+        ClusterSpec { recent_bytes: 4 << 10, segment_bytes: 16 << 10, ..ClusterSpec::default() };
+    let (cluster, leader, lagging) = cluster_with_lagging_follower(spec);
+    (cluster, leader, lagging, 6 - leader - lagging)
+}
+
+fn has_reported_bad_read(cluster: &Cluster, node: u16) -> bool {
+    cluster.node_events(node).any(|event| matches!(event, NodeEvent::ReadFailed(_)))
+}
+
+#[test]
+fn leader_with_corrupt_log_sends_no_bad_entries_transfers_leadership_and_exits() {
+    let (mut cluster, old_leader, lagging, _) = cluster_needing_disk_reads();
+    cluster.corrupt_log(old_leader);
+    cluster.heal();
+    cluster.run_until("the old leader ends", |cluster| !cluster.fatal_errors.is_empty());
+    let [(failed_node, FatalError::Corrupt(text))] = &cluster.fatal_errors[..] else {
+        panic!("{:?}", cluster.fatal_errors);
+    };
+    assert_eq!(*failed_node, old_leader);
+    assert!(text.contains("offset") && text.contains("repairs itself"), "{text}");
+    assert!(has_reported_bad_read(&cluster, old_leader));
+    let new_leader = cluster.leader().expect("another one leads before the old one ends");
+    assert_ne!(new_leader, old_leader);
+    cluster.kill(old_leader);
+    cluster.converge();
+    assert_eq!(cluster.read(lagging, "k7", Consistency::Stale), "v".repeat(200));
+}
+
+#[test]
+fn leader_with_read_error_transfers_leadership_and_exits() {
+    let (mut cluster, old_leader, _, _) = cluster_needing_disk_reads();
+    cluster.truncate_first_segment(old_leader);
+    cluster.heal();
+    cluster.run_until("the old leader ends", |cluster| !cluster.fatal_errors.is_empty());
+    assert!(
+        matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::Disk(_))] if *failed_node == old_leader)
+    );
+    assert!(cluster.leader().is_some_and(|new_leader| new_leader != old_leader));
+    cluster.kill(old_leader);
+    cluster.converge();
+}
+
+#[test]
+fn leader_with_corrupt_log_exits_even_without_a_successor() {
+    let (mut cluster, leader, _, follower) = cluster_needing_disk_reads();
+    cluster.corrupt_log(leader);
+    cluster.heal();
+    cluster.kill(follower);
+    cluster.run_until("it tells", |cluster| has_reported_bad_read(cluster, leader));
+    let reported_at = cluster.now;
+    cluster.run_until("it ends", |cluster| !cluster.fatal_errors.is_empty());
+    assert!(
+        matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::Corrupt(_))] if *failed_node == leader)
+    );
+    let elapsed = cluster.now.since(reported_at);
+    assert!(elapsed <= Duration::from_millis(250), "that is two election timeouts: {elapsed:?}");
+}
+
+/// A damaged node asks this one for the first entries of its log, and gets none.
+fn assert_log_fetch_is_empty(cluster: &mut Cluster, node: u16) {
+    let behind = vec![cluster.node(node).driver.raft().log_base()];
+    let reply = cluster.call(node, RequestBody::Log(LogRequest { behind, until: None }));
+    let ReplyBody::Log(page) = reply else { panic!("{reply:?}") };
+    assert!(page.behind.is_none() && page.entries.is_empty(), "{page:?}");
+}
+
+#[test]
+fn log_download_is_reported_once_per_client() {
+    let (mut cluster, leader, ..) = cluster_needing_disk_reads();
+    for _ in 0..3 {
+        let behind = vec![cluster.node(leader).driver.raft().log_base()];
+        cluster.call(leader, RequestBody::Log(LogRequest { behind, until: None }));
+    }
+    let is_report =
+        |event: &&NodeEvent| matches!(event, NodeEvent::Downloaded(_, DownloadKind::Log));
+    assert_eq!(cluster.node_events(leader).filter(is_report).count(), 1);
+}
+
+#[test]
+fn follower_reports_corruption_found_by_log_fetch_and_keeps_running() {
+    for inject_fault in [Cluster::corrupt_log, Cluster::truncate_first_segment] {
+        let (mut cluster, leader, lagging, follower) = cluster_needing_disk_reads();
+        inject_fault(&mut cluster, follower);
+        assert_log_fetch_is_empty(&mut cluster, follower);
+        assert!(has_reported_bad_read(&cluster, follower));
+        // Without this follower there would be no majority.
+        cluster.kill(lagging);
+        assert_eq!(cluster.write(leader, "k", "v"), "done");
+        assert_eq!(cluster.fatal_errors, []);
+    }
+}
+
+#[test]
+fn leader_transfers_leadership_on_corruption_found_by_log_fetch_and_keeps_running() {
+    let (mut cluster, old_leader, lagging, new_leader) = cluster_needing_disk_reads();
+    cluster.kill(lagging);
+    cluster.corrupt_log(old_leader);
+    assert_log_fetch_is_empty(&mut cluster, old_leader);
+    cluster.run_until("another one leads", |cluster| cluster.leader() == Some(new_leader));
+    cluster.wait_for_leader();
+    assert_eq!(cluster.write(new_leader, "k", "v"), "done");
+    assert_eq!(cluster.fatal_errors, []);
+}
+
+#[test]
+fn corrupt_leader_transfers_only_once_so_leadership_settles() {
+    let (mut cluster, old_leader, lagging, new_leader) = cluster_needing_disk_reads();
+    cluster.kill(lagging);
+    cluster.corrupt_log(old_leader);
+    cluster.corrupt_log(new_leader);
+    for (node, other) in [(old_leader, new_leader), (new_leader, old_leader)] {
+        assert_log_fetch_is_empty(&mut cluster, node);
+        cluster.run_until("another one leads", |cluster| cluster.leader() == Some(other));
+        cluster.wait_for_leader();
+    }
+    assert_log_fetch_is_empty(&mut cluster, old_leader);
+    cluster.run_ms(1000);
+    assert_eq!(cluster.leader(), Some(old_leader));
+    assert_eq!(cluster.fatal_errors, []);
+}
+
+#[test]
+fn leader_continues_if_entries_are_compacted_before_it_reads_them() {
+    let (mut cluster, leader, _, _) = cluster_needing_disk_reads();
+    cluster.compacted_reads.insert(leader, 1);
+    cluster.heal();
+    cluster.converge();
+    assert!(cluster.compacted_reads.is_empty(), "it has read some");
+}

@@ -1,0 +1,208 @@
+//! Membership changes: by operators, and by the leader on its own when nodes arrive.
+
+use raft_model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
+use raft_server::driver::DriverInput;
+use raft_state::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
+use raft_wire::{ReplyBody, RequestBody};
+
+use super::cluster::{Cluster, ClusterSpec, member, voter};
+use super::permissions::transaction;
+
+/// Asks for these nodes as the voters.
+fn set_voters(expected: u64, voters: &[u16]) -> RequestBody {
+    let members = Configuration::new(voters.iter().map(|node_id| voter(*node_id)).collect());
+    RequestBody::ChangeMembers { expected: Index(expected), members }
+}
+
+fn member_ids(cluster: &Cluster, node_id: u16) -> Vec<u16> {
+    let (_, configuration) = cluster.nodes[&node_id].driver.raft().configuration();
+    configuration.members().iter().map(|member| member.id.number()).collect()
+}
+
+#[track_caller]
+fn wait_for_members(cluster: &mut Cluster, node_id: u16, expected: &[u16]) {
+    cluster.run_until("the change is over", |cluster| {
+        let status = cluster.nodes[&node_id].driver.raft().status();
+        status.membership_change.is_none() && member_ids(cluster, node_id) == expected
+    });
+}
+
+/// Connects `peer` to the node `node_id`.
+fn connect_peer(cluster: &mut Cluster, node_id: u16, peer: Member, address: &str) {
+    let (boot, address, max_feature_level) = (Boot(1), address.to_owned(), FEATURE_LEVEL);
+    let max_memory = None;
+    let input = DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
+    cluster.handle(node_id, input);
+}
+
+#[test]
+fn member_is_removed_and_retry_returns_index_of_that_change() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let follower = leader % 3 + 1;
+    let mut remaining = [leader, follower];
+    remaining.sort_unstable();
+    let reply = cluster.call(leader, set_voters(1, &remaining));
+    let ReplyBody::Members { index } = reply else { panic!("{reply:?}") };
+    wait_for_members(&mut cluster, leader, &remaining);
+    assert_eq!(
+        cluster.call(leader, set_voters(1, &remaining)),
+        ReplyBody::Members { index: index.next() }
+    );
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
+}
+
+#[test]
+fn invalid_membership_changes_are_rejected_with_specific_codes() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    for (node_id, expected, nodes, code) in [
+        (leader % 3 + 1, 1, &[1, 2][..], "not_leader"),
+        (leader, 9, &[1, 2], "members_changed"),
+        (leader, 1, &[], "bad_members"),
+    ] {
+        assert_eq!(cluster.request(node_id, set_voters(expected, nodes)), code);
+    }
+    let down = leader % 3 + 1;
+    cluster.kill(down);
+    assert_eq!(cluster.request(leader, set_voters(1, &[leader, down])), "no_live_quorum");
+    assert_eq!(member_ids(&cluster, leader), [1, 2, 3]);
+}
+
+#[test]
+fn removed_leader_responds_and_is_replaced() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let remaining = cluster.peers(leader);
+    assert!(matches!(cluster.call(leader, set_voters(1, &remaining)), ReplyBody::Members { .. }));
+    cluster.run_until("another one leads", |cluster| {
+        let is_leader = |node_id: &u16| {
+            let status = cluster.nodes[node_id].driver.raft().status();
+            status.has_committed_in_term && status.membership_change.is_none()
+        };
+        remaining.iter().any(is_leader)
+            && cluster.nodes[&leader].driver.raft().leadership_term().is_none()
+    });
+    for node_id in remaining.clone() {
+        wait_for_members(&mut cluster, node_id, &remaining);
+    }
+}
+
+#[test]
+fn the_new_address_of_a_member_is_recorded() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let moved = leader % 3 + 1;
+    connect_peer(&mut cluster, leader, member(moved), "elsewhere:3111");
+    cluster.run_until("all know where it is", |cluster| {
+        cluster.nodes.values().all(|node| {
+            let (_, configuration) = node.driver.raft().committed_configuration();
+            let info = configuration.member(member(moved)).expect("it is a member");
+            info.address == "elsewhere:3111"
+        })
+    });
+    assert_eq!(member_ids(&cluster, leader), [1, 2, 3]);
+}
+
+#[test]
+fn a_node_without_a_disk_replaces_its_old_incarnation_when_it_returns() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let replaced = leader % 3 + 1;
+    let new_incarnation = Member { incarnation: Incarnation(77), ..member(replaced) };
+    let target_config = |cluster: &Cluster| {
+        let (_, configuration) = cluster.nodes[&leader].driver.raft().committed_configuration();
+        (configuration.target_members(), configuration.is_prepared())
+    };
+    connect_peer(&mut cluster, leader, new_incarnation, "host:3111");
+    cluster.run_ms(1500);
+    let (members, _) = target_config(&cluster);
+    assert!(
+        members.contains(&voter(replaced)),
+        "the old incarnation is still connected: {members:?}"
+    );
+    cluster.kill(replaced);
+    cluster.run_until("its place is prepared", |cluster| {
+        let (members, is_prepared) = target_config(cluster);
+        is_prepared && members.iter().any(|info| info.identity() == Some(new_incarnation))
+    });
+    let (members, _) = target_config(&cluster);
+    assert!(!members.contains(&voter(replaced)));
+}
+
+#[test]
+fn the_feature_level_is_raised_only_when_learners_support_it_too() {
+    let mut cluster = Cluster::new(ClusterSpec::default());
+    cluster.kill(3);
+    let leader = cluster.wait_for_leader();
+    cluster.run_ms(20);
+    let learner = MemberInfo { standing: MemberRole::Learner, ..voter(3) };
+    let members = Configuration::new(vec![voter(1), voter(2), learner]);
+    cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
+    wait_for_members(&mut cluster, leader, &[1, 2, 3]);
+    cluster.run_ms(5000);
+    assert_eq!(
+        cluster.feature_level(leader),
+        0,
+        "the leader doesn't know yet what the learner supports"
+    );
+    cluster.start(3);
+    cluster.run_until("the level is raised", |cluster| cluster.feature_level(leader) > 0);
+}
+
+#[test]
+fn advertised_memory_limit_applies_once_node_is_a_member() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let (peer, boot, address) = (member(4), Boot(1), "host4:3111".to_owned());
+    let (max_feature_level, max_memory) = (FEATURE_LEVEL, Some(0));
+    let connected =
+        DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
+    cluster.handle(leader, connected);
+    let other = leader % 3 + 1;
+    connect_peer(&mut cluster, leader, member(other), &format!("host{other}:3111"));
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
+    let learner = MemberInfo { standing: MemberRole::Learner, ..voter(4) };
+    let members = Configuration::new(vec![voter(1), voter(2), voter(3), learner]);
+    cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
+    assert_eq!(cluster.write(leader, "other", "v"), "disk_full");
+}
+
+#[test]
+fn new_command_is_rejected_until_older_member_is_upgraded() {
+    let mut cluster = Cluster::new(ClusterSpec::default());
+    cluster.kill(3);
+    let leader = cluster.wait_for_leader();
+    let follower = 3 - leader;
+    let (peer, boot, address) = (member(3), Boot(1), "host3:3111".to_owned());
+    let (max_feature_level, max_memory) = (2, None);
+    let connected =
+        DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
+    cluster.handle(leader, connected);
+    cluster.run_ms(5000);
+    let mut builder = TransactionBuilder::default();
+    builder.then_do(&Action::Replace { key: b"stock", value: b"10" });
+    assert_eq!(cluster.feature_level(leader), 2, "all support that");
+    let last = cluster.node(leader).driver.raft().last_log_id();
+    assert_eq!(cluster.request(leader, transaction(&builder)), "unsupported");
+    assert_eq!(cluster.request(follower, transaction(&builder)), "not_leader");
+    assert_eq!(cluster.node(leader).driver.raft().last_log_id(), last, "nobody gets to see it");
+    cluster.handle(leader, DriverInput::PeerDisconnected(peer));
+    assert_eq!(
+        cluster.request(leader, transaction(&builder)),
+        "unsupported",
+        "it may be of any version"
+    );
+    cluster.start(3);
+    cluster.wait_for_upgrade(leader);
+    assert_eq!(cluster.request(leader, transaction(&builder)), "done");
+    cluster.converge();
+}
+
+#[test]
+fn cluster_starts_at_feature_level_of_initial_members_even_if_one_is_down() {
+    for level in [FEATURE_LEVEL - 1, FEATURE_LEVEL] {
+        let mut cluster = Cluster::new(ClusterSpec::default());
+        cluster.kill(3);
+        cluster.nodes.values_mut().for_each(|node| node.driver.set_initial_members_level(level));
+        let leader = cluster.wait_for_leader();
+        cluster.run_ms(20);
+        assert_eq!(cluster.feature_level(leader), level);
+        cluster.run_ms(5000);
+        assert_eq!(cluster.feature_level(leader), level, "and no higher");
+    }
+}

@@ -1,0 +1,159 @@
+//! The preferred leader. The election timeout is 100 ms, so a node is steady after a second.
+
+use std::time::Duration;
+
+use raft_server::driver::DriverInput;
+use raft_wire::RequestBody;
+
+use super::cluster::{Cluster, ClusterSpec, id};
+
+/// Tells all nodes the priority of one, as its hellos do.
+fn set_priority(cluster: &mut Cluster, node: u16, priority: u16) {
+    for recipient in cluster.peers(0) {
+        cluster.handle(recipient, DriverInput::Priority { node: id(node), priority });
+    }
+}
+
+/// A cluster, its leader, and a follower that has just been given the priority 5.
+fn cluster_with_preferred_follower(spec: ClusterSpec) -> (Cluster, u16, u16) {
+    let (mut cluster, leader) = Cluster::start_and_settle(spec);
+    let preferred = leader % spec.nodes + 1;
+    set_priority(&mut cluster, preferred, 5);
+    (cluster, leader, preferred)
+}
+
+/// How many whole seconds pass until this node leads.
+#[track_caller]
+fn seconds_until_leading(cluster: &mut Cluster, node: u16) -> u64 {
+    let started_at = cluster.now;
+    cluster.run_until("it leads", |cluster| cluster.leader() == Some(node));
+    cluster.now.since(started_at).as_secs()
+}
+
+#[track_caller]
+fn assert_keeps_leadership(
+    cluster: &mut Cluster,
+    leader: u16,
+    mut between_runs: impl FnMut(&mut Cluster),
+) {
+    let term = cluster.node(leader).driver.raft().leadership_term().expect("it leads");
+    for _ in 0..6 {
+        cluster.run_ms(700);
+        between_runs(cluster);
+    }
+    assert_eq!(cluster.node(leader).driver.raft().leadership_term(), Some(term));
+}
+
+#[test]
+fn leadership_moves_once_to_the_highest_priority_and_not_between_equal_ones() {
+    let (mut cluster, leader, runner_up) = cluster_with_preferred_follower(ClusterSpec::default());
+    let (top_priority, term) =
+        (6 - leader - runner_up, cluster.node(leader).driver.raft().leadership_term().unwrap());
+    set_priority(&mut cluster, top_priority, 9);
+    assert_eq!(seconds_until_leading(&mut cluster, top_priority), 1);
+    assert_eq!(cluster.node(top_priority).driver.raft().leadership_term(), Some(term.next()));
+    set_priority(&mut cluster, runner_up, 9);
+    assert_keeps_leadership(&mut cluster, top_priority, |_| {});
+}
+
+#[test]
+fn transfer_to_node_ahead_of_quorum_leaves_no_write_unknown() {
+    let spec = ClusterSpec { nodes: 5, ..ClusterSpec::default() };
+    let (mut cluster, leader, preferred) = cluster_with_preferred_follower(spec);
+    cluster.run_ms(980);
+    cluster.stalled_log_threads.extend((1..=5).filter(|node| ![leader, preferred].contains(node)));
+    let write = cluster.send_put(leader, "key", "value");
+    cluster.run_until("the transfer begins", |cluster| {
+        cluster.node(leader).driver.raft().status().transfer_target.is_some()
+    });
+    cluster.run_ms(10);
+    cluster.stalled_log_threads.clear();
+    assert_eq!(cluster.wait_for_outcome(write), "done");
+    assert_eq!(seconds_until_leading(&mut cluster, preferred), 0);
+}
+
+#[test]
+fn node_with_flapping_connection_is_not_preferred() {
+    let (mut cluster, leader, preferred) = cluster_with_preferred_follower(ClusterSpec::default());
+    assert_keeps_leadership(&mut cluster, leader, |cluster| {
+        cluster.cut_link(leader, preferred);
+        cluster.heal();
+    });
+    assert_eq!(seconds_until_leading(&mut cluster, preferred), 1);
+}
+
+#[test]
+fn node_with_full_disk_is_unfit_to_lead_until_it_has_space() {
+    let (mut cluster, leader, preferred) = cluster_with_preferred_follower(ClusterSpec::default());
+    cluster.no_space_for_log.insert(preferred);
+    assert_keeps_leadership(&mut cluster, leader, |cluster| {
+        assert_eq!(cluster.write(leader, "key", "value"), "done");
+    });
+    assert!(!cluster.node(preferred).driver.is_eligible_leader());
+    cluster.no_space_for_log.clear();
+    seconds_until_leading(&mut cluster, preferred);
+    assert!(cluster.node(preferred).driver.is_eligible_leader());
+}
+
+#[test]
+fn node_without_memory_or_client_slots_is_unfit_to_lead() {
+    let (cluster, leader) = Cluster::start_and_settle(ClusterSpec {
+        max_memory: Some(1 << 20),
+        ..ClusterSpec::single_node()
+    });
+    assert!(!cluster.nodes[&leader].driver.is_eligible_leader());
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::single_node());
+    assert!(cluster.node(leader).driver.is_eligible_leader());
+    cluster.handle(leader, DriverInput::ClientsFull(true));
+    assert!(!cluster.node(leader).driver.is_eligible_leader());
+}
+
+#[test]
+fn transfers_to_crashing_node_back_off_exponentially() {
+    let (mut cluster, _, preferred) = cluster_with_preferred_follower(ClusterSpec::default());
+    for expected_secs in [1, 1, 2, 4, 8] {
+        assert_eq!(seconds_until_leading(&mut cluster, preferred), expected_secs);
+        cluster.run_ms(20);
+        cluster.kill(preferred);
+        cluster.wait_for_leader();
+        cluster.start(preferred);
+        set_priority(&mut cluster, preferred, 5);
+    }
+}
+
+#[test]
+fn failed_transfers_back_off_exponentially() {
+    let (mut cluster, leader, preferred) = cluster_with_preferred_follower(ClusterSpec::default());
+    let is_transferring = |cluster: &mut Cluster| {
+        cluster.node(leader).driver.raft().status().transfer_target.is_some()
+    };
+    for expected_secs in [1, 1, 2, 4] {
+        let started_at = cluster.now;
+        // The node never stores the last entry, which it would need.
+        cluster.run_ms(expected_secs * 1000 - 20);
+        cluster.stalled_log_threads.insert(preferred);
+        cluster.send_put(leader, "key", "value");
+        cluster.run_until("a transfer", is_transferring);
+        assert_eq!(cluster.now.since(started_at).as_secs(), u64::from(expected_secs));
+        cluster.run_until("its failure", |cluster| !is_transferring(cluster));
+        cluster.stalled_log_threads.clear();
+    }
+    assert_eq!(cluster.write(leader, "key", "value"), "done");
+}
+
+#[test]
+fn leadership_returns_after_manual_transfer_but_not_after_shutdown() {
+    let (mut cluster, first_leader, preferred) =
+        cluster_with_preferred_follower(ClusterSpec::default());
+    seconds_until_leading(&mut cluster, preferred);
+    cluster.run_ms(20);
+    let transfer = RequestBody::Transfer(Some(id(first_leader)));
+    assert_eq!(cluster.request(preferred, transfer), format!("leader {first_leader}"));
+    assert_eq!(seconds_until_leading(&mut cluster, preferred), 1);
+    cluster.run_ms(20);
+    cluster.stop(preferred, Duration::from_secs(1));
+    cluster.run_until("it has stopped", |cluster| cluster.stopped.contains(&preferred));
+    cluster.kill(preferred);
+    let leader = cluster.wait_for_leader();
+    assert_keeps_leadership(&mut cluster, leader, |_| {});
+}

@@ -1,0 +1,160 @@
+//! Sessions that belong to the user who has opened them, in a whole cluster.
+
+use raft_model::LogTime;
+use raft_server::driver::{ClientId, ClientIdentity};
+use raft_state::kv::{
+    Command, KeyRange, Operation, PermissionChange, Query, SessionHeader, SessionId,
+};
+use raft_wire::{FOREIGN_SESSION, ReplyBody, RequestBody};
+
+use super::access::{ALICE, ROOT, authenticate_clients, cluster_with_auth, request_as};
+use super::cluster::{Cluster, ClusterSpec};
+use super::permissions::{command, permission_request, read, token, user_setup_changes, watch};
+
+/// A user who may read and write all keys.
+const READ_WRITE_USER: ClientId = ClientId(102);
+
+fn start_cluster() -> (Cluster, u16) {
+    let (mut cluster, leader) = cluster_with_auth(ClusterSpec::default());
+    cluster.authenticate(READ_WRITE_USER, leader, &ClientIdentity::Token(token("both")));
+    (cluster, leader)
+}
+
+const fn session_id(name: &[u8]) -> SessionId<'_> {
+    SessionId { name, opened_at: LogTime(5) }
+}
+
+fn put_in_session(name: &[u8], seq: u64, value: &[u8]) -> RequestBody {
+    let session = Some(SessionHeader { id: session_id(name), number: seq, lowest: 1 });
+    command(Command::Change { session, operation: Operation::Put { key: b"a/b/1", value } })
+}
+
+fn call_as(cluster: &mut Cluster, client: ClientId, node_id: u16, body: RequestBody) -> ReplyBody {
+    let request = cluster.send_as(client, node_id, 0, body);
+    cluster.wait_for_reply(request)
+}
+
+fn is_foreign_session_error(reply: &ReplyBody) -> bool {
+    matches!(reply, ReplyBody::Refused { text, .. } if text == FOREIGN_SESSION)
+}
+
+#[test]
+fn second_user_to_open_same_session_name_is_rejected() {
+    let (mut cluster, leader) = start_cluster();
+    let watch_id = cluster.send_as(ROOT, leader, 0, watch(&KeyRange::all()));
+    cluster.run_ms(5);
+    let first = cluster.send_as(ALICE, leader, 0, put_in_session(b"job", 1, b"first"));
+    assert!(is_foreign_session_error(&call_as(
+        &mut cluster,
+        READ_WRITE_USER,
+        leader,
+        put_in_session(b"job", 1, b"second")
+    )));
+    assert_eq!(cluster.wait_for_outcome(first), "done");
+    assert_eq!(
+        request_as(&mut cluster, ALICE, leader, put_in_session(b"job", 2, b"third")),
+        "done"
+    );
+    let received = |cluster: &Cluster| format!("{:?}", cluster.received_replies(watch_id));
+    cluster.run_until("the watch tells it", |cluster| received(cluster).contains("third"));
+    assert!(received(&cluster).contains("first") && !received(&cluster).contains("second"));
+    cluster.converge();
+}
+
+#[test]
+fn admin_may_only_read_and_close_session_of_another_user() {
+    let (mut cluster, leader) = start_cluster();
+    assert_eq!(request_as(&mut cluster, ALICE, leader, put_in_session(b"job", 1, b"v")), "done");
+    let open = command(Command::OpenSession { id: session_id(b"job"), timeout: None });
+    let close = command(Command::CloseSession(session_id(b"job")));
+    let outcome = read(&Query::Outcome { name: b"job", number: 1 });
+    for (request, [user_allowed, admin_allowed]) in [
+        (put_in_session(b"job", 2, b"v"), [false, false]),
+        (open, [false, false]),
+        (read(&Query::Session { name: b"job" }), [true, true]),
+        (outcome, [false, true]),
+        (close, [false, true]),
+    ] {
+        for (client, allowed) in [(READ_WRITE_USER, user_allowed), (ROOT, admin_allowed)] {
+            let reply = call_as(&mut cluster, client, leader, request.clone());
+            let succeeded = matches!(reply, ReplyBody::Done { .. } | ReplyBody::Answer { .. });
+            assert_eq!(
+                (succeeded, is_foreign_session_error(&reply)),
+                (allowed, !allowed),
+                "{request:?}: {reply:?}"
+            );
+        }
+    }
+    assert!(cluster.node(leader).driver.state().session(b"job").unwrap().is_closed());
+}
+
+#[test]
+fn restarted_leader_enforces_session_ownership() {
+    // Permissions are turned on long before the upgrade, so the leader applies that first.
+    let mut cluster = Cluster::new(ClusterSpec::default());
+    cluster.kill(3);
+    cluster.nodes.values_mut().for_each(|node| node.driver.set_initial_members_level(5));
+    let leader = cluster.wait_for_leader();
+    cluster.run_ms(20);
+    authenticate_clients(&mut cluster);
+    for change in user_setup_changes().into_iter().chain([PermissionChange::Enable { by: "root" }])
+    {
+        let needs_upgrade =
+            matches!(change, PermissionChange::SetRole { name: "watcher" | "saver", .. });
+        let expected = if needs_upgrade { "unsupported" } else { "done" };
+        assert_eq!(request_as(&mut cluster, ROOT, leader, permission_request(&change)), expected);
+    }
+    for _ in 0..2000 {
+        cluster.send_as(ALICE, leader, 0, put_in_session(b"earlier", 1, b"v"));
+    }
+    cluster.start(3);
+    cluster.run_until("the upgrade", |request| request.feature_level(leader) > 5);
+    assert_eq!(request_as(&mut cluster, ALICE, leader, put_in_session(b"job", 1, b"v")), "done");
+    assert_eq!(
+        request_as(&mut cluster, ROOT, leader, put_in_session(b"earlier", 2, b"v")),
+        "done",
+        "it goes on"
+    );
+    cluster.converge();
+    (1..=3).for_each(|node_id| cluster.kill(node_id));
+    (1..=3).for_each(|node_id| cluster.start(node_id));
+    authenticate_clients(&mut cluster);
+    let leader = cluster.wait_for_leader();
+    let attempts: Vec<u64> = (0..100)
+        .map(|_| {
+            cluster.step();
+            cluster.send_as(ROOT, leader, 0, put_in_session(b"job", 2, b"v"))
+        })
+        .collect();
+    let outcomes: Vec<String> =
+        attempts.into_iter().map(|request| cluster.wait_for_outcome(request)).collect();
+    assert!(
+        !outcomes.contains(&"done".to_owned()) && outcomes[99] == "unsupported",
+        "{outcomes:?}"
+    );
+}
+
+#[test]
+fn only_gate_sessions_are_shared_between_users() {
+    let (mut cluster, leader) = start_cluster();
+    for (name, second_outcome) in [
+        ("gate-0123456789abcdef-1", "done"),
+        ("gate-etcd-0123456789abcdef", "done"),
+        ("gate-1", "unsupported"),
+        ("gate-of-the-payments1", "unsupported"),
+    ] {
+        assert_eq!(
+            request_as(&mut cluster, ALICE, leader, put_in_session(name.as_bytes(), 1, b"v")),
+            "done"
+        );
+        assert_eq!(
+            request_as(
+                &mut cluster,
+                READ_WRITE_USER,
+                leader,
+                put_in_session(name.as_bytes(), 2, b"v")
+            ),
+            second_outcome
+        );
+    }
+}

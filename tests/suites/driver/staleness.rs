@@ -1,0 +1,64 @@
+//! How old a node says that its state may be.
+
+use std::time::Duration;
+
+use raft_wire::{Consistency, ReplyBody};
+
+use super::cluster::{Cluster, ClusterSpec};
+
+#[test]
+fn deposed_leader_reports_staleness_since_its_isolation() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let isolated_at = cluster.now;
+    cluster.isolate(leader);
+    cluster.run_until("it leads no more", |cluster| {
+        cluster.nodes[&leader].driver.raft().leadership_term().is_none()
+    });
+    cluster.run_ms(500);
+    let stale_read = cluster.send_get(leader, "k", Consistency::Stale);
+    let ReplyBody::Answer { heard_ago: Some(staleness), .. } = cluster.wait_for_reply(stale_read)
+    else {
+        panic!("it has led since it was started");
+    };
+    let isolated_for = cluster.now.since(isolated_at);
+    let tolerance = Duration::from_millis(50);
+    assert!(
+        staleness <= isolated_for + tolerance && isolated_for <= staleness + tolerance,
+        "{staleness:?} of {isolated_for:?}"
+    );
+}
+
+#[test]
+fn messages_queued_during_pause_do_not_reset_staleness() {
+    let staleness = |cluster: &mut Cluster, node_id| {
+        let stale_read = cluster.send_get(node_id, "k", Consistency::Stale);
+        let ReplyBody::Answer { heard_ago, .. } = cluster.wait_for_reply(stale_read) else {
+            panic!()
+        };
+        heard_ago.expect("it has heard a leader")
+    };
+    for is_leader in [true, false] {
+        let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+        let paused = if is_leader { leader } else { leader % 3 + 1 };
+        cluster.paused.insert(paused);
+        cluster.run_ms(1000);
+        // All that the others have sent it is ten seconds old when it goes on.
+        cluster.paused.extend(cluster.peers(paused));
+        cluster.run_ms(10_000);
+        cluster.paused.remove(&paused);
+        for _ in 0..10 {
+            let staleness = staleness(&mut cluster, paused);
+            assert!(
+                staleness >= Duration::from_secs(10),
+                "{staleness:?}, as the leader: {is_leader}"
+            );
+            cluster.run_ms(50);
+        }
+        cluster.paused.clear();
+        cluster.run_ms(2000);
+        assert!(
+            staleness(&mut cluster, paused) < Duration::from_millis(50),
+            "it hears a leader again"
+        );
+    }
+}

@@ -1,0 +1,155 @@
+//! Peers that are refused: the wrong node, the wrong cluster, the wrong protocol.
+
+use std::fs;
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpListener;
+
+use raft_test_cluster::harness::raw::{self, client_hello_with};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory};
+use raft_wire::{RequestBody, VersionRange};
+
+#[test]
+fn second_process_on_same_directory_is_rejected() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
+    let port = cluster.allocate_port().to_string();
+    let mut second = cluster.spawn_node(1, &["--port", &port]);
+    second.expect_exit(75, &["another process uses this directory"]);
+    cluster.client().put_until_acked("greeting", "hello");
+    assert!(cluster.is_running(1));
+}
+
+#[test]
+fn port_in_use_error_includes_address() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    let listener = TcpListener::bind(cluster.address(1)).expect("the port is free");
+    cluster.start_node(1);
+    let address = listener.local_addr().expect("it is bound").to_string();
+    cluster.node(1).expect_exit(75, &[&address, "nothing was changed"]);
+    assert!(!cluster.data_directory(1).exists());
+}
+
+#[test]
+fn non_local_address_is_distinguished_from_port_in_use() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    // This address belongs to a block that is reserved for documentation.
+    cluster.start_node_with(1, &["--host", "192.0.2.1"]);
+    cluster.node(1).expect_exit(75, &["isn't an address of this machine"]);
+    assert!(!cluster.data_directory(1).exists());
+}
+
+#[test]
+fn node_of_other_cluster_is_rejected_without_disruption() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    // A cluster with the same addresses but another name and another directory.
+    let mut other_cluster =
+        Cluster::new(&ClusterSpec { name: "another", ..ClusterSpec::default() });
+    other_cluster.write_config(&cluster.config().replace("Name = test", "Name = another"));
+    cluster.node(3).kill();
+    let data_dir = other_cluster.data_directory(3).display().to_string();
+    other_cluster.start_node_with(3, &["--data", &data_dir]);
+    other_cluster.node(3).wait_for_output("another");
+    // The killed node may have been the leader.
+    client.put_until_acked("greeting", "hello again");
+    other_cluster.node(3).kill();
+    cluster.start_node(3);
+    cluster.wait_for_convergence();
+}
+
+#[test]
+fn wiped_node_is_rejected_with_recovery_advice() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    cluster.wait_for_convergence();
+    cluster.node(2).kill();
+    let saved_dir = cluster.directory().join("kept");
+    fs::rename(cluster.data_directory(2), &saved_dir).expect("the directory can be moved");
+    cluster.start_node(2);
+    cluster
+        .node(2)
+        .expect_exit(6, &["refuses this node", "a different data directory", "Put the old"]);
+    client.put_until_acked("greeting", "hello again");
+    fs::remove_dir_all(cluster.data_directory(2)).expect("the new directory can be removed");
+    fs::rename(&saved_dir, cluster.data_directory(2)).expect("the directory can be put back");
+    cluster.start_node(2);
+    cluster.wait_for_convergence();
+}
+
+#[test]
+fn node_running_on_copied_directory_is_detected() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    cluster.wait_for_convergence();
+    cluster.node(3).kill();
+    let copy_dir = cluster.directory().join("copy");
+    copy_directory(&cluster.data_directory(3), &copy_dir);
+    cluster.start_node(3);
+    cluster.wait_for_convergence();
+    let (port, data) = (cluster.allocate_port().to_string(), copy_dir.display().to_string());
+    let mut second = cluster.spawn_node(3, &["--port", &port, "--data", &data]);
+    // A copy that is as new as the original is reported as a clone, any other as an older copy.
+    second.expect_exit(6, &["copy of its directory"]);
+    client.put_until_acked("greeting", "hello again");
+    assert!(cluster.is_running(3), "the original goes on");
+    cluster.wait_for_convergence();
+}
+
+/// Sends bytes to a node and waits until it closes the connection. Returns what it answered.
+fn send_raw(cluster: &Cluster, id: u16, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = raw::connect(cluster, id);
+    // The node may close before it has read everything.
+    let _ = stream.write_all(bytes);
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
+        Ok(_) => {}
+        Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset, "not closed: {error}"),
+    }
+    response
+}
+
+#[test]
+fn foreign_protocol_closes_only_its_own_connection() {
+    let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
+    let leader = cluster.wait_for_leader();
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    let garbage: Vec<u8> = (0..100_000_u32).map(|n| n.wrapping_mul(2_654_435_761) as u8).collect();
+    let http = b"GET / HTTP/1.1\r\nHost: raft\r\n\r\n";
+    let tls = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
+    // A valid magic byte, then a length that would take all memory.
+    let huge_frame = [&[0xf7][..], &[0xff; 64]].concat();
+    for bytes in [&garbage[..], http, tls, &huge_frame, &[0; 4096]] {
+        for id in cluster.ids() {
+            send_raw(&cluster, id, bytes);
+        }
+    }
+    // A silent connection is closed, too.
+    send_raw(&cluster, leader, b"");
+    assert_eq!(client.get("greeting").as_deref(), Some("hello"));
+    client.put_until_acked("greeting", "hello again");
+    assert!(cluster.ids().all(|id| cluster.is_running(id)));
+    assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
+}
+
+#[test]
+fn rejected_client_that_keeps_sending_does_not_block_others() {
+    let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
+    let leader = cluster.wait_for_leader();
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    let unsupported_version = VersionRange { lowest: 999, highest: 999 };
+    let mut requests = client_hello_with(|hello| hello.party.protocol = unsupported_version);
+    requests.extend(raw::repeat_request(20_000, &RequestBody::Ping));
+    for id in cluster.ids() {
+        // The answer to the hello arrives, whatever the client sends after it.
+        let mut stream = raw::connect(&cluster, id);
+        stream.write_all(&requests).expect("the node goes on reading");
+        let rejection = raw::read_hello_reply(&mut stream).expect_err("it is refused");
+        assert!(rejection.contains("versions"), "{rejection}");
+    }
+    assert_eq!(client.get("greeting").as_deref(), Some("hello"));
+    assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
+}

@@ -1,0 +1,79 @@
+//! Restores by time, when log time and the wall clock differ.
+
+use std::time::{Duration, SystemTime};
+
+use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, wait_until};
+use rustix::process::Signal;
+
+use super::{Archive, format_time, json_u64, put_keys, put_mebibytes, restore_cluster};
+
+/// Returns once the idle cluster's log time has advanced by so much.
+fn wait_for_log_time(cluster: &Cluster, duration: Duration) {
+    let deadline = cluster.wait_for_leader_status().log_time + duration;
+    wait_until("log time to pass", || cluster.wait_for_leader_status().log_time >= deadline);
+}
+
+/// Writes 55 keys, more than fit into one file, which are archived only after a restart. Returns a time
+/// between the two.
+fn archive_after_restart(cluster: &mut Cluster, archive: &Archive) -> String {
+    let mut archiver = archive.start_archiver(cluster, "");
+    archive.wait_until_caught_up(cluster);
+    archiver.kill();
+    put_mebibytes(cluster, 5);
+    put_keys(cluster, "key-", 50);
+    wait_for_log_time(cluster, Duration::from_millis(500));
+    let restore_time = format_time(SystemTime::now());
+    wait_for_log_time(cluster, Duration::from_secs(2));
+    cluster.stop_all(Signal::TERM);
+    cluster.start_all();
+    cluster.client().put_until_acked("later", "value");
+    let _archiver = archive.start_archiver(cluster, "");
+    archive.wait_until_caught_up(cluster);
+    restore_time
+}
+
+#[test]
+fn writes_archived_after_outage_keep_original_dates() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec {
+        extra_settings: "MaxArchiveAge = 1m",
+        ..ClusterSpec::SINGLE_NODE
+    });
+    let archive = Archive::local().with_short_interval();
+    let restore_time = archive_after_restart(&mut cluster, &archive);
+    assert_eq!(archive.keys(&cluster, &format!("--until {restore_time}")).len(), 55);
+    let log =
+        archive.run(&cluster, &format!("log --from {restore_time} --type put")).expect_code(0);
+    assert!(log.contains("later") && !log.contains("key-"), "{log}");
+}
+
+#[test]
+fn restore_warns_if_log_has_no_dates() {
+    let settings = "MaxArchiveAge = 1m\nMaxFeatureLevel = 10";
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec {
+        extra_settings: settings,
+        ..ClusterSpec::SINGLE_NODE
+    });
+    let archive = Archive::local().with_short_interval();
+    let restore_time = archive_after_restart(&mut cluster, &archive);
+    let restored = archive.run(&cluster, &format!("restore any.snap --until {restore_time}"));
+    assert_contains(&restored.stderr, &["may lack writes"]);
+    assert_eq!(archive.run(&cluster, "restore newest.snap").stderr, "");
+}
+
+#[test]
+fn ttls_resume_from_restored_time() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    cluster.ctl("put token value --ttl 100s");
+    wait_for_log_time(&cluster, Duration::from_secs(3));
+    let until = format_time(SystemTime::now());
+    wait_for_log_time(&cluster, Duration::from_millis(500));
+    archive.put(&cluster, "later");
+    archiver.kill();
+    archive.run(&cluster, &format!("restore restored.snap --until {until}")).expect_code(0);
+    restore_cluster(&mut cluster, "restored.snap");
+    let remaining = json_u64(&cluster.ctl("ttl token --json"), "ttl_seconds");
+    assert!((60..=97).contains(&remaining), "{remaining} s");
+}

@@ -1,0 +1,225 @@
+//! The archiver mends its archive, or `health` says that it can't.
+
+use std::fs;
+use std::time::SystemTime;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, TestVolume, assert_contains, assert_healthy, find_in_file, flip_file_bit,
+    wait_until,
+};
+use rustix::process::Signal;
+
+use super::s3::mock::{Fault, MockS3, Operation};
+use super::{
+    Archive, FIRST_REPORT_MESSAGE, compact, format_time, json_u64, log_file_containing,
+    put_mebibytes, wait_for_alarm,
+};
+
+fn reject_full_backups(mock: &MockS3) {
+    mock.inject_faults(|request| {
+        let is_full_backup = request.operation == Operation::Put && request.path.ends_with(".snap");
+        is_full_backup.then_some(Fault::Reject(403, "AccessDenied"))
+    });
+}
+
+#[test]
+fn lost_file_is_fetched_again() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "--json");
+    for key in ["a-first", "b-lost", "c-last"] {
+        archive.put(&cluster, key);
+    }
+    fs::remove_file(log_file_containing(&cluster, "b-lost")).unwrap();
+    archiver.wait_for_outputs(&[r#""event":"missing""#, r#""event":"mended""#]);
+    assert_healthy(&cluster);
+    assert_eq!(archive.keys(&cluster, ""), ["a-first", "b-lost", "c-last"]);
+    assert_eq!(json_u64(&archive.run(&cluster, "verify --json").expect_code(0), "bases"), 1);
+}
+
+#[test]
+fn full_backup_covers_lost_entries_that_nodes_have_compacted() {
+    let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Snapshot]\nKeepEntries = 0");
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    archive.put(&cluster, "lost");
+    compact(&cluster);
+    archive.wait_until_caught_up(&cluster);
+    fs::remove_file(log_file_containing(&cluster, "lost")).unwrap();
+    archive.wait_until_caught_up(&cluster);
+    assert_eq!(archive.periods(&cluster).len(), 2);
+    assert_eq!(archive.keys(&cluster, "lost"), ["lost"]);
+}
+
+#[test]
+fn health_fails_after_loss_until_new_full_backup() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    let archive = mock.archive().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.put(&cluster, "before");
+    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    assert_healthy(&cluster);
+
+    reject_full_backups(&mock);
+    mock.with_files(|files| files.clear());
+    wait_for_alarm(&cluster, "archive_broken");
+    archiver.wait_for_output("has lost all bases");
+    mock.inject_faults(|_| None);
+    assert_healthy(&cluster);
+    assert_eq!(archive.keys(&cluster, "before"), ["before"]);
+
+    // A new process has never seen a base, but the nodes have.
+    archiver.kill();
+    reject_full_backups(&mock);
+    mock.with_files(|files| files.clear());
+    let _archiver = archive.start_archiver(&cluster, "");
+    wait_for_alarm(&cluster, "archive_broken");
+}
+
+#[test]
+fn nothing_is_written_to_unmounted_target() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archiver.wait_for_output(FIRST_REPORT_MESSAGE);
+    let [target, unmounted] = ["archive", "away"].map(|name| cluster.directory().join(name));
+    fs::rename(&target, &unmounted).unwrap();
+    cluster.client().put_until_acked("meanwhile", "value");
+    archiver.wait_for_output("has vanished");
+    wait_for_alarm(&cluster, "archive_broken");
+    assert!(!target.exists());
+
+    fs::rename(&unmounted, &target).unwrap();
+    archiver.wait_for_output("can be restored again");
+    archive.put(&cluster, "then");
+    assert_healthy(&cluster);
+    assert_eq!(archive.keys(&cluster, ""), ["meanwhile", "then"]);
+    archive.run(&cluster, "verify").expect_code(0);
+
+    archiver.kill();
+    fs::rename(&target, &unmounted).unwrap();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archiver.wait_for_outputs(&["the nodes know of an archive", "stored a base"]);
+    archive.put(&cluster, "hidden");
+    assert_healthy(&cluster);
+    archiver.freeze();
+    fs::remove_dir_all(&target).unwrap();
+    fs::rename(&unmounted, &target).unwrap();
+    archiver.signal(Signal::CONT);
+    archiver.wait_for_output("stored entries");
+    archive.wait_until_caught_up(&cluster);
+    assert_eq!(archive.periods(&cluster).len(), 1);
+}
+
+#[test]
+fn remedies_suggested_by_verify_work() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    archive.run(&cluster, "base").expect_code(1);
+    let _archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    archive.put(&cluster, "damaged");
+    archive.put(&cluster, "later");
+    let file = log_file_containing(&cluster, "damaged");
+    flip_file_bit(&file, find_in_file(&file, "damaged"));
+    assert_contains(
+        &archive.run(&cluster, "verify --json").expect_code(7),
+        &["move the bad files", "raft-ctl backup base"],
+    );
+    archive
+        .run(&cluster, &format!("verify --since {}", format_time(SystemTime::now())))
+        .expect_code(7);
+
+    assert_contains(&archive.run(&cluster, "base").expect_code(0), &["stored a base"]);
+    assert_eq!(archive.keys(&cluster, ""), ["damaged", "later"]);
+    let report = archive.run(&cluster, "verify --json").expect_code(7);
+    let since = report.split(' ').skip_while(|word| *word != "--since").nth(1).unwrap();
+    archive.run(&cluster, &format!("verify --since {since}")).expect_code(0);
+}
+
+#[test]
+fn overdue_full_backup_fails_health_and_verify() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    let archive = mock.archive().with_short_interval();
+    let _archiver = archive.start_archiver(&cluster, "--base-interval 1s");
+    archive.wait_until_caught_up(&cluster);
+    reject_full_backups(&mock);
+    archive.put(&cluster, "key");
+    wait_for_alarm(&cluster, "archive_base_overdue");
+    wait_until("verify to fail", || archive.run(&cluster, "verify").code == 7);
+    assert_contains(&archive.run(&cluster, "verify --json").stdout, &[r#""kind":"overdue""#]);
+
+    mock.inject_faults(|_| None);
+    assert_healthy(&cluster);
+    archive.run(&cluster, "verify").expect_code(0);
+}
+
+#[test]
+fn acknowledged_but_unlisted_full_backup_counts_as_failed() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    let archive = mock.archive().with_short_interval();
+    let _archiver = archive.start_archiver(&cluster, "--base-interval 1s");
+    archive.wait_until_caught_up(&cluster);
+    mock.inject_faults(|request| request.path.ends_with(".snap").then_some(Fault::Discard));
+    archive.put(&cluster, "key");
+    wait_for_alarm(&cluster, "archive_base_overdue");
+}
+
+#[test]
+fn restarted_nodes_retain_entries_while_archiver_is_down() {
+    let shape = ClusterSpec { extra_settings: "MaxArchiveAge = 1m", ..ClusterSpec::DEFAULT };
+    let mut cluster =
+        Cluster::start_with(&shape, "[Snapshot]\nMaxLagSize = 1GiB\nMinLogSize = 2MiB");
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    assert_healthy(&cluster);
+    archiver.kill();
+    put_mebibytes(&cluster, 18);
+    cluster.stop_all(Signal::TERM);
+    cluster.start_all();
+    for _ in 0..2 {
+        put_mebibytes(&cluster, 1);
+        cluster.ctl("snapshot trigger");
+    }
+
+    let archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    assert_eq!(archive.periods(&cluster).len(), 1, "{}", archiver.output());
+}
+
+#[test]
+fn archiver_exits_on_expired_token() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    let archive = mock.archive().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    mock.inject_faults(|_| Some(Fault::Reject(400, "ExpiredToken")));
+    archiver.expect_exit(3, &["ExpiredToken", "new credentials"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn full_target_with_one_backup_is_freed_as_far_as_keep_allows() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let _volume = TestVolume::mount_tmpfs(&cluster.directory().join("archive"), 8);
+    let archive = Archive::local().with_short_interval();
+    let mut archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    archive.put(&cluster, "kept");
+    (0..12).for_each(|_| put_mebibytes(&cluster, 1));
+    archiver.wait_for_output("No space left");
+    wait_for_alarm(&cluster, "archive_broken");
+    archiver.kill();
+    assert_eq!(archive.keys(&cluster, "kept"), ["kept"]);
+
+    let _archiver = archive.start_archiver(&cluster, "--keep 1s");
+    archive.put(&cluster, "new");
+    assert_eq!(archive.keys(&cluster, ""), ["kept", "large-0", "new"]);
+    archive.run(&cluster, "verify").expect_code(0);
+}

@@ -1,0 +1,92 @@
+//! The async client with real nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use raft_client::{AsyncClient, SwapResult};
+use raft_state::kv::{
+    Action, Condition, ExpectedState, ExpiryPolicy, Operation, Scan, TransactionBuilder,
+};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_for_more_successes};
+use tokio::task::JoinSet;
+
+async fn client_with_session(cluster: &Cluster) -> AsyncClient {
+    let client = AsyncClient::new(cluster.retrying_options());
+    client.open_session(b"async").await.expect("there is a leader");
+    client
+}
+
+#[tokio::test]
+async fn async_client_supports_the_blocking_clients_operations() {
+    let cluster = Cluster::start(&ClusterSpec::default());
+    let client = client_with_session(&cluster).await;
+    assert_eq!(client.put(b"a", b"1").await.unwrap().answer, 1);
+    let swap = client.compare_and_swap(b"a", ExpectedState::Value(b"1"), b"2").await.unwrap();
+    assert_eq!(swap.answer, SwapResult::Swapped { version: 2 });
+    let mut builder = TransactionBuilder::default();
+    builder.require(&Condition::absent(b"b"));
+    builder.then_do(&Action::Change(Operation::Put { key: b"b", value: b"3" }));
+    for matched in [true, false] {
+        let response = client.transact(&builder.transaction().unwrap()).await.unwrap();
+        assert_eq!(response.answer.matched, matched);
+    }
+    assert!(client.delete(b"a").await.unwrap().answer);
+    let values = client.get(&[b"a", b"b"]).await.unwrap().answer;
+    let values: Vec<_> = values.into_iter().map(|entry| Some(entry?.value)).collect();
+    assert_eq!(values, [None, Some(b"3".to_vec())]);
+    client.put_with_expiry(b"c", b"4", ExpiryPolicy::Session).await.unwrap();
+    client.keep_session_alive().await.unwrap();
+    assert_eq!(client.scan(&Scan::ALL).await.unwrap().answer.records.len(), 2);
+    client.close_session().await.unwrap();
+    assert_eq!(client.get_one(b"c").await.unwrap().answer, None);
+}
+
+/// Each key is incremented by one call. Every other future is dropped after a millisecond.
+#[tokio::test]
+async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    let client = client_with_session(&cluster).await;
+    let (completed, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let mut tasks = JoinSet::new();
+    for task in 0..16 {
+        let (client, completed, stop) = (client.clone(), Arc::clone(&completed), Arc::clone(&stop));
+        tasks.spawn(async move {
+            let mut cancelled_keys = Vec::new();
+            while !stop.load(Ordering::Relaxed) {
+                let key = format!("{task}:{}", cancelled_keys.len());
+                let increment = client.increment(key.as_bytes(), 1);
+                let _ = tokio::time::timeout(Duration::from_millis(1), increment).await;
+                cancelled_keys.push(key);
+                let sum = client.increment(&[task], 1).await.expect("it is retried").answer;
+                assert_eq!(sum.value, cancelled_keys.len() as i64, "none is lost or doubled");
+                completed.fetch_add(1, Ordering::Relaxed);
+            }
+            cancelled_keys
+        });
+    }
+    let killer = thread::spawn(move || {
+        for remaining_kills in (0..3).rev() {
+            wait_for_more_successes(&completed, 100);
+            if remaining_kills > 0 {
+                let leader = cluster.wait_for_leader();
+                cluster.node(leader).kill();
+                cluster.start_node(leader);
+            }
+        }
+        stop.store(true, Ordering::Relaxed);
+        cluster
+    });
+    let cancelled_keys = tasks.join_all().await.concat();
+    let _cluster = killer.join().unwrap();
+    let mut applied = 0;
+    for keys in cancelled_keys.chunks(100) {
+        let keys: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();
+        for value in client.get(&keys).await.unwrap().answer.into_iter().flatten() {
+            assert_eq!(value.value, b"1");
+            applied += 1;
+        }
+    }
+    assert!(applied > 0);
+}

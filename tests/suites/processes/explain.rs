@@ -1,0 +1,296 @@
+//! `raft-ctl explain` names the cause after trouble of each kind.
+
+mod advice;
+mod ambiguous_causes;
+mod scripts;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, DropRule, Process, TestVolume, make_leader, raft_ctl, run, wait_for,
+};
+use rustix::process::Signal;
+
+use crate::load::Load;
+use crate::members::change_members;
+use crate::membership_failover::TappedCluster;
+
+/// Waits until `explain` names this cause in the first line about some incident. Returns all that it
+/// says.
+#[track_caller]
+fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> String {
+    wait_for(&format!("this cause: {cause}"), || {
+        let text =
+            run(raft_ctl(cluster).args(["explain", "--all", "--since", "1h"]).args(directories))
+                .stdout;
+        let has_cause = text.lines().any(|line| !line.starts_with(' ') && line.contains(cause));
+        has_cause.then_some(text)
+    })
+}
+
+/// Waits until `explain` says this anywhere. Returns all that it says.
+#[track_caller]
+fn wait_for_explanation(cluster: &Cluster, expected: &str) -> String {
+    let explain = || Some(cluster.try_ctl("explain --all --since 1h").stdout);
+    wait_for(expected, || explain().filter(|text| text.contains(expected)))
+}
+
+/// A cluster whose nodes have all found each other, and its leader. That stays until the test causes
+/// its trouble, even if the machine is busy.
+fn start_cluster() -> (Cluster, u16) {
+    let cluster = Cluster::start(&ClusterSpec { election_timeout: "1s", ..ClusterSpec::DEFAULT });
+    cluster.wait_for_convergence();
+    let leader = cluster.wait_for_leader();
+    (cluster, leader)
+}
+
+/// Lets each sync of a node take 1.5 s longer, until the returned process ends.
+fn slow_down_disk(cluster: &mut Cluster, id: u16) -> Process {
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,msync", "-e"]);
+    strace.arg("inject=fsync,fdatasync,msync:delay_exit=1500000");
+    strace.arg("-p").arg(cluster.node(id).pid().as_raw_pid().to_string());
+    cluster.launch(strace, "strace")
+}
+
+#[test]
+fn explains_killed_leader_before_and_after_restart() {
+    let (mut cluster, leader) = start_cluster();
+    cluster.client().put_until_acked("key", "value");
+    cluster.node(leader).kill();
+    let new_leader = cluster.wait_for_successor(leader).node.id;
+    let cause = format!("node {leader}, the leader, ended without shutting down");
+    let text = wait_for_cause(&cluster, &[], &cause);
+    for expected in [
+        format!(
+            "Node {new_leader} stood because its connection to node {leader} had ended, and the \
+             port"
+        ),
+        format!(" voted for node {new_leader}."),
+        "Writes stopped for ".to_owned(),
+        format!("The events of node {leader} are missing"),
+    ] {
+        assert!(text.contains(&expected), "{expected}: {text}");
+    }
+    let text = wait_for_cause(&cluster, &[cluster.data_directory(leader)], &cause);
+    assert!(!text.contains("are missing"), "{text}");
+    cluster.start_node(leader);
+    wait_for_cause(&cluster, &[], &format!("{cause}: it was killed or crashed, and was started"));
+}
+
+#[test]
+fn explains_leader_shutdown() {
+    let (mut cluster, leader) = start_cluster();
+    cluster.node(leader).shut_down();
+    cluster.wait_for_successor(leader);
+    let cause = format!("node {leader}, the leader, was told to stop");
+    wait_for_cause(&cluster, &[], &cause);
+    wait_for_cause(&cluster, &[cluster.data_directory(leader)], &cause);
+}
+
+#[test]
+#[ignore = "needs root and strace"]
+fn explains_slow_disk_with_sync_duration() {
+    let (mut cluster, _) = start_cluster();
+    make_leader(&cluster, 1);
+    let _load = Load::start_and_warm_up(&cluster);
+    let mut strace = slow_down_disk(&mut cluster, 1);
+    cluster.wait_for_successor(1);
+    wait_for_cause(&cluster, &[], "the disk of node 1, the leader, ");
+    strace.signal(Signal::TERM);
+    strace.wait();
+    wait_for_cause(&cluster, &[], "the disk of node 1, the leader, took ");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn explains_full_disk_of_leader() {
+    let (mut cluster, disk) =
+        Cluster::start_on_volume(&ClusterSpec::STABLE_LEADER, TestVolume::mount_tmpfs);
+    make_leader(&cluster, 1);
+    cluster.fill_volume(&disk);
+    wait_for_cause(&cluster, &[], "the disk of node 1, the leader, has been full since ");
+    disk.release_space();
+    wait_for_cause(&cluster, &[], "the disk of node 1, the leader, was full from ");
+    cluster.node(1).kill();
+}
+
+#[test]
+fn explains_one_way_partition_with_direction() {
+    let tapped = TappedCluster::start(ClusterSpec::DEFAULT);
+    let leader = tapped.cluster.wait_for_leader();
+    tapped.taps.set_drop_rule(Some(DropRule::From(leader)));
+    let cause = format!("the network lost what node {leader}, the leader, sent to node");
+    let text = wait_for_cause(&tapped.cluster, &[], &cause);
+    assert!(text.contains("the other direction worked"), "{text}");
+}
+
+#[test]
+fn explains_paused_process() {
+    let (mut cluster, leader) = start_cluster();
+    cluster.node(leader).signal(Signal::STOP);
+    cluster.wait_for_successor(leader);
+    wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, fell silent"));
+    cluster.node(leader).signal(Signal::CONT);
+    let text = wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, stood still"));
+    assert!(text.contains("its process was stopped, or its host was suspended"), "{text}");
+}
+
+#[test]
+fn explains_heartbeat_interval_above_election_timeout() {
+    let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
+    let slow_timers =
+        ["--set", "Cluster.HeartbeatInterval=4s", "--set", "Cluster.ElectionTimeout=40s"];
+    cluster.start_node_with(1, &slow_timers);
+    cluster.start_all();
+    cluster.wait_for_convergence();
+    let cause = ": node 1, the leader, has a HeartbeatInterval of 4.0 s, but node ";
+    // On a busy machine, another cause may come first.
+    wait_for(cause, || {
+        cluster.try_ctl("transfer-leader 1");
+        cluster.wait_for_successor(1);
+        cluster.try_ctl("explain").stdout.contains(cause).then_some(())
+    });
+}
+
+/// A processor that this process may use.
+fn allowed_cpu() -> String {
+    let status = fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
+    let allowed = allowed.expect("Linux says it").trim();
+    allowed.split(['-', ',']).next().expect("there is at least one").to_owned()
+}
+
+#[test]
+fn explains_overloaded_host() {
+    let cpu = allowed_cpu();
+    let taskset = ["taskset", "-c", &cpu];
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    cluster.start_node_with_wrapper(1, &taskset);
+    cluster.start_all();
+    make_leader(&cluster, 1);
+    // From now on node 1 only gets what others leave of its processor, and they leave nothing.
+    let pid = cluster.node(1).pid().as_raw_pid().to_string();
+    run(Command::new("chrt").args(["--all-tasks", "--idle", "--pid", "0", &pid])).expect_code(0);
+    let spin = |_| {
+        let mut command = Command::new(taskset[0]);
+        command.args(&taskset[1..]).args(["sh", "-c", "while :; do :; done"]);
+        cluster.launch(command, "others")
+    };
+    let spinners: Vec<Process> = (0..16).map(spin).collect();
+    cluster.wait_for_successor(1);
+    drop(spinners);
+    wait_for_cause(&cluster, &[], "because its host was overloaded: it waited ");
+}
+
+/// Starts all nodes, and lets no two of them elect a leader before the last one runs.
+fn start_together(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        cluster.start_node(id);
+        wait_for("the node to answer", || cluster.status(id));
+        cluster.node(id).freeze();
+    }
+    cluster.ids().for_each(|id| cluster.node(id).signal(Signal::CONT));
+}
+
+#[test]
+fn explains_restart_of_all_nodes() {
+    let (mut cluster, _) = start_cluster();
+    cluster.client().put_until_acked("key", "value");
+    for (signal, cause) in [
+        (Signal::TERM, "all nodes were told to stop, and were started again"),
+        (Signal::KILL, "all nodes ended without shutting down, as when the power fails"),
+    ] {
+        cluster.wait_for_convergence();
+        cluster.stop_all(signal);
+        start_together(&mut cluster);
+        cluster.wait_for_leader();
+        wait_for_cause(&cluster, &[], cause);
+    }
+}
+
+#[test]
+fn explains_requested_leadership_transfer() {
+    let (cluster, old_leader) = start_cluster();
+    make_leader(&cluster, old_leader % 3 + 1);
+    wait_for_cause(
+        &cluster,
+        &[],
+        &format!("a client asked node {old_leader} to transfer leadership"),
+    );
+}
+
+#[test]
+fn explains_removed_leader_without_its_events() {
+    let (cluster, leader) = start_cluster();
+    change_members(&cluster, &["rm", &leader.to_string()]);
+    let cause = format!("node {leader}, the leader, was removed from the cluster's voters");
+    wait_for_cause(&cluster, &[], &cause);
+}
+
+#[test]
+fn explains_lost_majority_during_and_after_outage() {
+    let (mut cluster, leader) = start_cluster();
+    let followers: Vec<u16> = cluster.ids().filter(|id| *id != leader).collect();
+    for id in &followers {
+        cluster.node(*id).kill();
+    }
+    let cause = format!(
+        "node {leader}, the leader, lost its majority, because nodes {} and {} ",
+        followers[0], followers[1]
+    );
+    let text = wait_for_cause(&cluster, &[], &cause);
+    assert!(text.contains("There has been no leader since "), "{text}");
+    cluster.start_all();
+    cluster.wait_for_leader();
+    wait_for_cause(&cluster, &[], &format!("{cause}ended without shutting down"));
+}
+
+/// Replaces the C library's function that reads the wall clock. It is an hour ahead as soon as the
+/// file `ahead` is in the working directory.
+const FAKE_CLOCK_SOURCE: &str = r#"
+#define _GNU_SOURCE
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME && access("ahead", F_OK) == 0)
+        time->tv_sec += 3600;
+    return result;
+}
+"#;
+
+/// Compiles [`FAKE_CLOCK_SOURCE`] to a library.
+fn build_fake_clock(directory: &Path) -> PathBuf {
+    let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
+    fs::write(&source, FAKE_CLOCK_SOURCE).expect("a file can be written");
+    run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source))
+        .expect_code(0);
+    library
+}
+
+#[test]
+fn clock_jump_is_reported_without_affecting_diagnosis() {
+    let mut cluster = Cluster::new(&ClusterSpec::default());
+    let library = build_fake_clock(cluster.directory());
+    let preload = format!("LD_PRELOAD={}", library.display());
+    cluster.start_node_with_wrapper(1, &["env", &preload]);
+    cluster.start_all();
+    make_leader(&cluster, 1);
+    fs::write(cluster.directory().join("ahead"), "").expect("a file can be written");
+    // What a process that is killed hasn't written to the disk yet is lost.
+    let events = cluster.data_directory(1).join("events.jsonl");
+    wait_for("the record of the new time", || {
+        fs::read_to_string(&events).ok().filter(|text| text.contains("clock_set"))
+    });
+    cluster.node(1).kill();
+    cluster.wait_for_successor(1);
+    let cause = "node 1, the leader, ended without shutting down";
+    let text = wait_for_cause(&cluster, &[cluster.data_directory(1)], cause);
+    let clock_note = "The clock of node 1 was set forward by 1h 0m. Elections don't depend on it.";
+    assert!(text.contains(clock_note), "{text}");
+}

@@ -1,0 +1,154 @@
+//! Emptied nodes, and limits that are used up. Each test carries the advice out, and counts the writes.
+
+use std::fs;
+use std::path::PathBuf;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, assert_contains, assert_healthy, json_string_field, make_leader, raw,
+    wait_until,
+};
+use raft_wire::RequestBody;
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
+
+use super::{wait_for_cause, wait_for_explanation};
+
+const WRITES: usize = 20;
+const AUTO_JOIN: &str = "AutoJoin = True";
+const NO_MAJORITY: &str = "no leader can be elected";
+
+/// A cluster that node 1 leads, and whose nodes all have the writes.
+fn populated_cluster(settings: &'static str) -> Cluster {
+    let cluster =
+        Cluster::start(&ClusterSpec { extra_settings: settings, ..ClusterSpec::STABLE_LEADER });
+    cluster.wait_for_convergence();
+    make_leader(&cluster, 1);
+    let mut client = cluster.client();
+    for number in 0..WRITES {
+        client.put_until_acked(&format!("key-{number}"), "value");
+    }
+    cluster.wait_for_convergence();
+    cluster
+}
+
+fn unmounted_path(cluster: &Cluster, id: u16) -> PathBuf {
+    cluster.directory().join(format!("volume-{id}"))
+}
+
+fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
+    for &id in ids {
+        cluster.node(id).freeze();
+    }
+    for &id in ids {
+        cluster.node(id).kill();
+        fs::rename(cluster.data_directory(id), unmounted_path(cluster, id))
+            .expect("the directory can be changed");
+    }
+    for &id in ids {
+        cluster.start_node(id);
+    }
+}
+
+/// All is well again, and `explain` no longer gives advice about data.
+#[track_caller]
+fn assert_recovered(cluster: &Cluster) {
+    assert_healthy(cluster);
+    cluster.client().put_until_acked("one more", "value");
+    assert_eq!(cluster.client().scan().len(), WRITES + 1);
+    let text = cluster.ctl("explain --all --since 1h");
+    for advice in ["directory back", "members replace", "recover plan", "has no vote"] {
+        assert!(!text.contains(advice), "{text}");
+    }
+}
+
+#[test]
+fn two_wiped_followers_are_reported_and_recover_with_old_directories() {
+    let mut cluster = populated_cluster(AUTO_JOIN);
+    restart_empty(&mut cluster, &[2, 3]);
+    let text = wait_for_cause(&cluster, &[], "nodes 2 and 3 came back without data");
+    assert_contains(&text, &[NO_MAJORITY, "restart nodes 2 and 3 on it"]);
+    assert!(!text.contains("network") && !text.contains("members replace"), "{text}");
+    for id in [2, 3] {
+        cluster.node(id).kill();
+        fs::remove_dir_all(cluster.data_directory(id)).unwrap();
+        fs::rename(unmounted_path(&cluster, id), cluster.data_directory(id)).unwrap();
+    }
+    cluster.start_all();
+    assert_recovered(&cluster);
+}
+
+#[test]
+fn wiped_majority_including_leader_is_reported_and_recovered() {
+    let mut cluster = populated_cluster(AUTO_JOIN);
+    restart_empty(&mut cluster, &[1, 2]);
+    let text = wait_for_explanation(&cluster, NO_MAJORITY);
+    assert_contains(&text, &["stop all nodes", "`raft-ctl recover plan` on the data of node 3"]);
+    assert!(!text.contains("network") && !text.contains("members replace"), "{text}");
+    cluster.stop_all(Signal::TERM);
+    let plan = cluster.ctl("recover plan --json data/3");
+    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    cluster.ctl(&format!("recover apply --plan {hash} data/3"));
+    cluster.start_all();
+    assert_recovered(&cluster);
+}
+
+#[test]
+fn wiped_leader_that_auto_joined_needs_no_action() {
+    let mut cluster = populated_cluster(AUTO_JOIN);
+    restart_empty(&mut cluster, &[1]);
+    assert_recovered(&cluster);
+    wait_for_cause(&cluster, &[], "has rejoined the cluster since");
+}
+
+#[test]
+fn wiped_leader_is_replaced_as_advised() {
+    let mut cluster = populated_cluster("");
+    restart_empty(&mut cluster, &[1]);
+    cluster.node(1).expect_exit(6, &[]);
+    let text = wait_for_cause(&cluster, &[], "node 1, the leader, came back without its data");
+    assert_contains(&text, &["with --join", "`raft-ctl members replace 1`"]);
+    cluster.start_node_with(1, &["--join"]);
+    cluster.wait_for_status(1);
+    cluster.wait_for_successor(1);
+    assert_contains(&cluster.ctl("explain"), &["`raft-ctl members replace 1`"]);
+    cluster.ctl("members replace 1 --yes");
+    assert_recovered(&cluster);
+}
+
+#[test]
+fn leader_at_connection_limit_is_reported_during_and_after_incident() {
+    let mut cluster = populated_cluster("[Client]\nMaxConnections = 8");
+    let mut idle = Vec::new();
+    wait_until("the leader to be full", || {
+        let mut stream = raw::connect_with_hello(&cluster, 1);
+        raw::read_hello_reply(&mut stream).expect("there is a place");
+        idle.push(stream);
+        idle.len() >= 8 && cluster.try_ctl("health").stdout.contains("clients_full")
+    });
+    let text = wait_for_cause(&cluster, &[], "node 1, the leader, has used up its connections");
+    assert_contains(&text, &["raise MaxConnections"]);
+    wait_until("a client to be refused", || {
+        assert_ne!(cluster.try_ctl("put refused value --timeout 1s").code, 0);
+        cluster.node(1).output().contains("clients_full")
+    });
+    cluster.replace_in_config("MaxConnections = 8", "MaxConnections = 64");
+    cluster.node(1).signal(Signal::HUP);
+    assert_recovered(&cluster);
+    wait_for_cause(&cluster, &[], "node 1, the leader, had used up its connections");
+}
+
+#[test]
+fn file_descriptor_exhaustion_is_not_reported_as_disk_failure() {
+    let mut cluster = populated_cluster("");
+    let mut operator = raw::Client::connect(&cluster, 1, &raw::client_hello());
+    let zero_limit = Rlimit { current: Some(0), maximum: Some(0) };
+    prlimit(Some(cluster.node(1).pid()), Resource::Nofile, zero_limit).unwrap();
+    let _pending_connection = raw::connect(&cluster, 1);
+    cluster.node(1).wait_for_output("Too many open files");
+    operator.send(RequestBody::TakeSnapshot);
+    cluster.node(1).expect_exit(74, &["ran out of file descriptors"]);
+    let text = wait_for_cause(&cluster, &[cluster.data_directory(1)], "out of file descriptors");
+    assert_contains(&text, &["LimitNOFILE", "couldn't accept connections: Too many open files"]);
+    assert!(!text.contains("the disk failed"), "{text}");
+    cluster.start_node(1);
+    assert_recovered(&cluster);
+}

@@ -1,0 +1,247 @@
+//! Clients of two gates wait for keys and for messages, while leaders fail.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, binary_path, number_after, wait_for_more_successes, wait_until,
+};
+use rustix::process::Signal;
+
+use super::{Gate, cluster_with_gate, start_with_gate_flags, users};
+
+/// A client that can send a command without reading its reply.
+struct RawRedisClient(BufReader<TcpStream>);
+
+impl RawRedisClient {
+    fn connect(gate: &Gate) -> RawRedisClient {
+        let stream = TcpStream::connect((gate.host, gate.port)).expect("the gate accepts it");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("it isn't zero");
+        RawRedisClient(BufReader::new(stream))
+    }
+
+    /// A client whose command waits.
+    fn blocked_on(gate: &Gate, line: &str) -> RawRedisClient {
+        let (before, mut client) = (blocked_clients(gate), RawRedisClient::connect(gate));
+        client.send(line);
+        wait_until("the client to wait", || blocked_clients(gate) > before);
+        sync_with_leader(gate);
+        client
+    }
+
+    fn send(&mut self, line: &str) {
+        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("the gate reads");
+    }
+
+    /// The next reply, with spaces between its items. It is empty at the end of the connection.
+    fn read_reply(&mut self) -> String {
+        let mut line = String::new();
+        self.0.read_line(&mut line).expect("a reply comes");
+        match line.trim_end().split_at_checked(1).unwrap_or_default() {
+            (_, "-1") => "nil".to_owned(),
+            ("*", count) => {
+                let items =
+                    (0..count.parse().expect("it is a number")).map(|_: u32| self.read_reply());
+                items.collect::<Vec<_>>().join(" ")
+            }
+            ("$", length) => {
+                let (length, mut text) = (length.parse().expect("it is a number"), String::new());
+                while text.len() < length + 2
+                    && self.0.read_line(&mut text).expect("it goes on") > 0
+                {}
+                text[..length].to_owned()
+            }
+            (_, text) => text.to_owned(),
+        }
+    }
+
+    fn call(&mut self, line: &str) -> String {
+        self.send(line);
+        self.read_reply()
+    }
+}
+
+fn blocked_clients(gate: &Gate) -> u64 {
+    number_after(&RawRedisClient::connect(gate).call("INFO clients"), "blocked_clients:")
+}
+
+/// Waits until the present leader knows the gate's waiting clients. A gate tells it everything in order.
+fn sync_with_leader(gate: &Gate) {
+    wait_until("the link", || {
+        RawRedisClient::connect(gate).call("SUBSCRIBE probe") == "subscribe probe 1"
+    });
+}
+
+/// Kills a leader and pauses the next one. `wait_for_progress` waits for progress without them.
+fn disrupt_leaders(cluster: &mut Cluster, mut wait_for_progress: impl FnMut()) {
+    let leader = cluster.wait_for_leader();
+    cluster.node(leader).kill();
+    wait_for_progress();
+    cluster.start_node(leader);
+    cluster.wait_until_all_respond();
+    let leader = cluster.wait_for_leader();
+    cluster.node(leader).signal(Signal::STOP);
+    wait_for_progress();
+    cluster.node(leader).signal(Signal::CONT);
+    wait_for_progress();
+}
+
+/// With these flags, a gate leaves a silent leader after two seconds.
+const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "6s"];
+
+#[test]
+fn blocked_clients_of_both_gates_are_served_in_order_unless_disconnected() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut gates = [(); 2].map(|()| Gate::start(&cluster));
+    let [mut first, disconnected, mut second, mut third] =
+        [1, 0, 0, 1].map(|index| RawRedisClient::blocked_on(&gates[index], "BLPOP other jobs 0"));
+    drop(disconnected);
+    wait_until("the gate to notice", || blocked_clients(&gates[0]) == 1);
+    let mut pusher = RawRedisClient::connect(&gates[0]);
+    for (number, client) in [&mut first, &mut second, &mut third].into_iter().enumerate() {
+        assert_eq!(pusher.call(&format!("RPUSH jobs {number}")), "1");
+        assert_eq!(client.read_reply(), format!("jobs {number}"));
+    }
+    assert_eq!(first.call("BLPOP jobs 0.05"), "nil");
+
+    let mut earlier = RawRedisClient::blocked_on(&gates[1], "BLMOVE jobs done LEFT LEFT 0");
+    assert_eq!(second.call("RPUSH jobs a\r\nBLPOP jobs 0"), "1");
+    assert_eq!(earlier.read_reply(), "a");
+    assert_eq!(pusher.call("RPUSH jobs b"), "1");
+    assert_eq!(second.read_reply(), "jobs b");
+
+    assert_eq!(pusher.call("XGROUP CREATE log group $ MKSTREAM"), "OK");
+    let mut reader = RawRedisClient::blocked_on(&gates[1], "XREAD BLOCK 0 STREAMS log $");
+    assert_eq!(pusher.call("XADD log 1-1 f v"), "1-1");
+    assert_eq!(reader.read_reply(), "log 1-1 f v");
+    assert_eq!(pusher.call("XGROUP SETID log group $"), "OK");
+    let mut consumer =
+        RawRedisClient::blocked_on(&gates[1], "XREADGROUP GROUP group me BLOCK 0 STREAMS log >");
+    assert_eq!(pusher.call("DEL log"), "1");
+    assert!(consumer.read_reply().starts_with("NOGROUP"));
+
+    let mut last = RawRedisClient::blocked_on(&gates[1], "BZPOPMIN ranks 0");
+    gates[1].process.shut_down();
+    assert_eq!([last.read_reply(), last.read_reply()], ["nil", ""]);
+}
+
+#[test]
+fn nothing_is_popped_for_client_that_disconnects_during_leader_search() {
+    let (mut cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    let [mut pusher, mut popper] = [(); 2].map(|()| RawRedisClient::connect(&gate));
+    assert_eq!(pusher.call("RPUSH jobs a b"), "2");
+    cluster.node(1).kill();
+    // Each reply takes a turn of the gate's event loop.
+    let mut wait_for_gate = || assert_eq!(pusher.call("PING"), "PONG");
+    wait_for_gate();
+    popper.send("BLPOP jobs 0");
+    (0..2).for_each(|_| wait_for_gate());
+    drop(popper);
+    (0..2).for_each(|_| wait_for_gate());
+    cluster.start_node(1);
+    assert_eq!(pusher.call("RPUSH jobs c"), "3");
+}
+
+#[test]
+fn blocked_clients_keep_their_order_across_leader_kill_and_pause() {
+    let (mut cluster, gate) = start_with_gate_flags(&SHORT_TIMEOUT);
+    let gates = [gate, Gate::start_with(&cluster, &SHORT_TIMEOUT)];
+    let mut clients =
+        [0, 1, 0].map(|index| RawRedisClient::blocked_on(&gates[index], "BRPOP jobs 0"));
+    let (mut pusher, mut number) = (RawRedisClient::connect(&gates[1]), 0);
+    disrupt_leaders(&mut cluster, || {
+        gates.iter().for_each(sync_with_leader);
+        let line = format!("RAFT.ONCE pusher {} LPUSH jobs {number}", number + 1);
+        wait_until("the push", || pusher.call(&line) == "1");
+        assert_eq!(clients[number].read_reply(), format!("jobs {number}"));
+        number += 1;
+    });
+    assert_eq!(pusher.call("LLEN jobs"), "0");
+}
+
+#[test]
+fn no_message_is_lost_or_duplicated_across_leader_kill_and_pause() {
+    let (mut cluster, gate) = start_with_gate_flags(&SHORT_TIMEOUT);
+    let other_gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
+    let [mut channel_subscriber, mut pattern_subscriber, mut publisher] =
+        [&gate, &other_gate, &gate].map(RawRedisClient::connect);
+    assert_eq!(publisher.call("PUBLISH news early"), "0");
+    assert_eq!(channel_subscriber.call("SUBSCRIBE news"), "subscribe news 1");
+    assert_eq!(pattern_subscriber.call("PSUBSCRIBE n?w*"), "psubscribe n?w* 1");
+    let (published, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                let number = published.load(Ordering::Relaxed) + 1;
+                let line = format!("RAFT.ONCE publisher {number} PUBLISH news {number}");
+                wait_until("the message", || publisher.call(&line).parse::<u8>().is_ok());
+                published.store(number, Ordering::Relaxed);
+            }
+        });
+        disrupt_leaders(&mut cluster, || wait_for_more_successes(&published, 30));
+        stop.store(true, Ordering::Relaxed);
+    });
+    for number in 1..=published.into_inner() {
+        assert_eq!(channel_subscriber.read_reply(), format!("message news {number}"));
+        assert_eq!(pattern_subscriber.read_reply(), format!("pmessage n?w* news {number}"));
+    }
+    assert_eq!(channel_subscriber.call("UNSUBSCRIBE"), "unsubscribe news 0");
+    assert_eq!(pattern_subscriber.call("PING"), "pong ");
+}
+
+#[test]
+fn subscribers_are_counted_across_gates() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let gates = [(); 2].map(|()| Gate::start(&cluster));
+    let [mut first, mut second, mut publisher] =
+        [0, 1, 1].map(|index| RawRedisClient::connect(&gates[index]));
+    assert_eq!(first.call("SUBSCRIBE c"), "subscribe c 1");
+    assert_eq!(first.call("SSUBSCRIBE c"), "ssubscribe c 1");
+    assert_eq!(second.call("SUBSCRIBE c"), "subscribe c 1");
+    assert_eq!(second.call("PSUBSCRIBE *"), "psubscribe * 2");
+    let lines =
+        ["PUBSUB NUMSUB c d", "PUBSUB NUMPAT", "PUBSUB CHANNELS", "SPUBLISH c s", "PUBLISH c m"];
+    assert_eq!(lines.map(|line| publisher.call(line)), ["c 2 d 0", "1", "c", "1", "3"]);
+    assert_eq!([first.read_reply(), first.read_reply()], ["smessage c s", "message c m"]);
+    assert_eq!([second.read_reply(), second.read_reply()], ["message c m", "pmessage * c m"]);
+    assert_eq!(first.call("UNSUBSCRIBE c"), "unsubscribe c 0");
+    assert_eq!(publisher.call("PUBSUB NUMSUB c"), "c 1");
+    drop(second);
+    wait_until("the subscriber to be gone", || publisher.call("PUBLISH c m") == "0");
+}
+
+#[test]
+fn subscriptions_and_blocking_commands_respect_permissions() {
+    let (cluster, gate, [bot, cat]) = users::start_with_users(&binary_path("raft-gate"));
+    let [mut subscriber, mut waiter, mut publisher, mut other_user] =
+        [&bot, &bot, &bot, &cat].map(|token| {
+            let mut client = RawRedisClient::connect(&gate);
+            assert_eq!(client.call(&format!("AUTH {token}")), "OK");
+            client
+        });
+    assert_eq!(subscriber.call("PSUBSCRIBE bot/*"), "psubscribe bot/* 1");
+    for line in [
+        "SUBSCRIBE cat/1 bot/1",
+        "PSUBSCRIBE *",
+        "PUBLISH bot/1 m",
+        "BLPOP bot/1 0",
+        "PUBSUB NUMSUB bot/1",
+    ] {
+        assert!(other_user.call(line).starts_with("NOPERM"), "{line}");
+    }
+    assert_eq!(other_user.call("SUBSCRIBE cat/2"), "subscribe cat/2 1");
+    assert_eq!([publisher.call("PUBSUB CHANNELS"), publisher.call("PUBLISH bot/1 m")], ["", "1"]);
+    assert_eq!(subscriber.read_reply(), "pmessage bot/* bot/1 m");
+
+    waiter.send("BLPOP bot/jobs 0");
+    wait_until("the client to wait", || {
+        publisher.call("INFO clients").contains("blocked_clients:1")
+    });
+    cluster.ctl("role set bot --read bot/other/ --write bot/");
+    assert!(waiter.read_reply().starts_with("NOPERM"));
+    assert_eq!(subscriber.read_reply(), "");
+    assert_eq!(other_user.call("PING"), "pong ");
+}

@@ -1,0 +1,419 @@
+//! The gate of a release: it works with present nodes and during an upgrade, and the present gate has
+//! all that it had.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use raft_state::kv::FEATURE_LEVEL;
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, binary_path,
+    json_string_field, make_leader, run, wait_until,
+};
+use redis::{RedisResult, Value};
+
+use super::etcd::EtcdClient;
+use super::{Gate, redis_query};
+use crate::bootstrap::wait_for_feature_level;
+use crate::collections::{self, ALL_TYPES, export, import};
+use crate::upgrade::assert_same_state;
+use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
+
+/// "app/leased" in base64.
+const KEY: &str = "YXBwL2xlYXNlZA==";
+
+/// A user who has logged in to both sides of a gate.
+struct LoggedInUser {
+    redis: redis::Connection,
+    etcd: EtcdClient,
+    authorization: String,
+}
+
+impl LoggedInUser {
+    #[track_caller]
+    fn log_in(gate: &Gate, (name, token): &(&str, String)) -> LoggedInUser {
+        let (mut redis, mut etcd) = (gate.connect(), EtcdClient::connect(gate));
+        assert_eq!(redis_query(&mut redis, &format!("AUTH {name} {token}")), Ok(()));
+        let login = format!(r#"{{"name":"{name}","password":"{token}"}}"#);
+        let response = etcd.call("auth/authenticate", &login);
+        let token = json_string_field(&response, "token").unwrap_or_else(|| panic!("{response}"));
+        LoggedInUser { redis, etcd, authorization: format!("Authorization: {token}\r\n") }
+    }
+
+    fn post(&mut self, path: &str, body: &str) -> String {
+        self.etcd.send_with_headers(&self.authorization, path, body);
+        self.etcd.read_response()
+    }
+
+    /// Increments the counter of a session as its request `seq`.
+    fn increment_once(&mut self, session: &str, seq: u64) -> RedisResult<u64> {
+        redis_query(&mut self.redis, &format!("RAFT.ONCE {session} {seq} INCR app/{session}"))
+    }
+
+    fn grant_lease(&mut self) -> String {
+        let granted = self.post("lease/grant", r#"{"TTL":"3600"}"#);
+        json_string_field(&granted, "ID").unwrap_or_else(|| panic!("{granted}")).to_owned()
+    }
+
+    /// Puts the key with this lease, and returns the answer.
+    fn put(&mut self, lease: &str) -> String {
+        self.post("kv/put", &format!(r#"{{"key":"{KEY}","value":"YQ==","lease":"{lease}"}}"#))
+    }
+
+    fn range(&mut self) -> String {
+        self.post("kv/range", &format!(r#"{{"key":"{KEY}"}}"#))
+    }
+}
+
+/// A session of `RAFT.ONCE`, and a lease that has the key.
+struct SessionAndLease {
+    session: &'static str,
+    /// The last number that was used in the session.
+    last_seq: u64,
+    lease: String,
+}
+
+impl SessionAndLease {
+    #[track_caller]
+    fn open(user: &mut LoggedInUser, session: &'static str) -> SessionAndLease {
+        assert_eq!(user.increment_once(session, 1), Ok(1));
+        let lease = user.grant_lease();
+        let put = user.put(&lease);
+        assert!(json_string_field(&put, "revision").is_some(), "{put}");
+        SessionAndLease { session, last_seq: 1, lease }
+    }
+
+    /// Checks that the session has its answers and the lease its key, and uses both.
+    #[track_caller]
+    fn verify_and_use(&mut self, user: &mut LoggedInUser) {
+        for seq in [1, self.last_seq, self.last_seq + 1] {
+            assert_eq!(user.increment_once(self.session, seq), Ok(seq));
+        }
+        self.last_seq += 1;
+        assert_eq!(
+            redis_query(&mut user.redis, &format!("GET app/{}", self.session)),
+            Ok(self.last_seq)
+        );
+        let range = user.range();
+        assert_eq!(json_string_field(&range, "lease"), Some(self.lease.as_str()), "{range}");
+        let keep_alive = user.post("lease/keepalive", &format!(r#"{{"ID":"{}"}}"#, self.lease));
+        assert_eq!(json_string_field(&keep_alive, "TTL"), Some("3600"), "{keep_alive}");
+        let put = user.put(&self.lease);
+        assert!(json_string_field(&put, "revision").is_some(), "{put}");
+        // The gate numbers such changes of all users in sessions of its own.
+        assert_eq!(redis_query(&mut user.redis, "INCR app/plain"), Ok(()));
+    }
+
+    /// Checks that the key ends with the lease.
+    #[track_caller]
+    fn revoke(self, user: &mut LoggedInUser) {
+        let revoked = user.post("lease/revoke", &format!(r#"{{"ID":"{}"}}"#, self.lease));
+        let range = user.range();
+        assert!(range.contains("revision") && !range.contains(KEY), "{revoked}{range}");
+    }
+}
+
+/// A cluster of a release, with TLS and permissions. Returns the names and tokens of two users who may
+/// use the keys that begin with `app/`.
+fn start_old_cluster(programs: &ReleaseCheckout) -> (Cluster, [(&'static str, String); 2]) {
+    // The same leader must stay while a request is tried.
+    let mut cluster =
+        Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
+    let directory = cluster.directory().join("tls");
+    cluster.append_config(&format!("[Tls]\nMode = prefer\nDirectory = {}", directory.display()));
+    let ctl = |cluster: &Cluster, args: &str| {
+        let mut command = programs.raft_ctl(cluster);
+        run(command.args(args.split(' ')).args(LONG_TIMEOUT_ARGS))
+            .expect_code(0)
+            .trim_end()
+            .to_owned()
+    };
+    ctl(&cluster, "tls init");
+    for id in cluster.ids() {
+        cluster.start_node_with_binary(id, &programs.raft_binary());
+    }
+    wait_for_feature_level(&cluster, programs.release.feature_level());
+    ctl(&cluster, "role set root --admin");
+    ctl(&cluster, "role set app --read app/ --write app/");
+    ctl(&cluster, "user add admin --role root");
+    let users = ["bot", "cat"].map(|name| {
+        ctl(&cluster, &format!("user add {name} --role app"));
+        (name, ctl(&cluster, &format!("user token {name}")))
+    });
+    ctl(&cluster, "user enable admin");
+    (cluster, users)
+}
+
+fn start_gate(cluster: &Cluster, path: &Path) -> Gate {
+    Gate::start_binary(cluster, path, &["--require-login"])
+}
+
+/// Restarts a node with the present version.
+fn upgrade_node(cluster: &mut Cluster, id: u16) {
+    cluster.node(id).shut_down();
+    cluster.start_node(id);
+    cluster.wait_until_all_respond();
+}
+
+#[test]
+#[ignore = "needs the git history and --full"]
+fn user_sessions_and_leases_survive_upgrade() {
+    let programs = ReleaseCheckout::built(Release::V0_4);
+    let (mut cluster, [bot, cat]) = start_old_cluster(programs);
+    let old_gate = start_gate(&cluster, &programs.gate_binary());
+    // Two users share the session and the lease, which level 5 allows. Their connections stay open.
+    let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&old_gate, user));
+    let mut resources = SessionAndLease::open(&mut users[0], "before");
+    let mut verify_with_leader = |cluster: &Cluster, leader| {
+        make_leader(cluster, leader);
+        users.iter_mut().for_each(|user| resources.verify_and_use(user));
+        assert_same_state(cluster);
+    };
+    for id in [1, 2] {
+        upgrade_node(&mut cluster, id);
+        verify_with_leader(&cluster, id);
+        verify_with_leader(&cluster, 3);
+    }
+    upgrade_node(&mut cluster, 3);
+    wait_for_feature_level(&cluster, FEATURE_LEVEL);
+    verify_with_leader(&cluster, 1);
+    // This leader has its state from a snapshot of the new level.
+    upgrade_node(&mut cluster, 2);
+    verify_with_leader(&cluster, 2);
+    // The gates are replaced last. The present one repeats answers that were stored for the old one.
+    let paths = [programs.gate_binary(), binary_path("raft-gate")];
+    let gate = start_gate(&cluster, &paths[1]);
+    let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
+    users.iter_mut().for_each(|user| resources.verify_and_use(user));
+    resources.revoke(&mut users[0]);
+
+    // What is opened now has an owner, through a gate of either version that starts now.
+    for (path, [session, other_session]) in paths.iter().zip([["a", "b"], ["c", "d"]]) {
+        let gate = start_gate(&cluster, path);
+        let [mut bot, mut cat] = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
+        let mut resources = SessionAndLease::open(&mut bot, session);
+        assert_eq!(cat.increment_once(session, 2).expect_err("it is bot's").code(), Some("NOPERM"));
+        let rejection = cat.put(&resources.lease);
+        assert!(rejection.contains("permission denied"), "{rejection}");
+        resources.verify_and_use(&mut bot);
+        resources.revoke(&mut bot);
+        SessionAndLease::open(&mut cat, other_session).verify_and_use(&mut cat);
+    }
+    assert_same_state(&cluster);
+}
+
+/// Writes through both sides of a gate, and checks that nothing is missing after this many `rounds`.
+#[track_caller]
+fn exercise_gate(gate: &Gate, rounds: &mut u64) {
+    *rounds += 1;
+    let mut redis = gate.connect();
+    let mut push = redis::cmd("EVAL");
+    push.arg("return redis.call('RPUSH', KEYS[1], 'job')").arg(1).arg("jobs");
+    assert_eq!(push.query(&mut redis), Ok(*rounds));
+    assert_eq!(redis_query(&mut redis, &format!("HSET fields {rounds} value")), Ok(1));
+    let fields = redis::Commands::hscan::<_, (u64, String)>(&mut redis, "fields");
+    assert_eq!(fields.expect("it is a hash").count() as u64, *rounds);
+    let mut etcd = EtcdClient::connect(gate);
+    etcd.call("kv/put", &format!(r#"{{"key":"{KEY}"}}"#));
+    let range = etcd.call("kv/range", &format!(r#"{{"key":"{KEY}"}}"#));
+    assert_eq!(json_string_field(&range, "version"), Some(&*rounds.to_string()), "{range}");
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() {
+    for programs in ReleaseCheckout::built_since(Release::V0_8) {
+        let mut cluster =
+            Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
+        for id in cluster.ids() {
+            cluster.start_node_with_binary(id, &programs.raft_binary());
+        }
+        wait_for_feature_level(&cluster, programs.release.feature_level());
+        let paths = [programs.gate_binary(), binary_path("raft-gate")];
+        let gates = paths.map(|path| Gate::start_binary(&cluster, &path, &[]));
+        let mut rounds = 0;
+        let [_, current_gate] = &gates;
+        let mut client = current_gate.connect();
+        let newer_commands = ["CLIENT TRACKING ON", "CONFIG SET notify-keyspace-events KEA"];
+        for id in cluster.ids() {
+            for command in newer_commands {
+                let reply = redis_query::<()>(&mut client, command);
+                if programs.release >= Release::V0_9 {
+                    assert_eq!(reply, Ok(()));
+                } else {
+                    assert_contains(&reply.unwrap_err().to_string(), &["must be upgraded"]);
+                }
+            }
+            gates.iter().for_each(|gate| exercise_gate(gate, &mut rounds));
+            upgrade_node(&mut cluster, id);
+            make_leader(&cluster, id);
+        }
+        wait_for_feature_level(&cluster, FEATURE_LEVEL);
+        for command in newer_commands {
+            assert_eq!(redis_query(&mut client, command), Ok(()));
+        }
+        gates.iter().for_each(|gate| exercise_gate(gate, &mut rounds));
+        assert_same_state(&cluster);
+    }
+}
+
+/// Commands in an order in which they have these replies. Many would have another one if they ran twice.
+const ONCE_COMMANDS: &[(&str, Value)] = &[
+    ("SET a 1 NX EX 900", Value::Okay),
+    ("SETNX b 1", Value::Int(1)),
+    ("SETNX b 2", Value::Int(0)),
+    ("SETEX c 900 1", Value::Okay),
+    ("MSET d 1 e 1", Value::Okay),
+    ("MSETNX f 1 g 1", Value::Int(1)),
+    ("INCRBY a 9", Value::Int(10)),
+    ("DECR a", Value::Int(9)),
+    ("DECRBY a 4", Value::Int(5)),
+    ("EXPIRE b 900", Value::Int(1)),
+    ("PEXPIREAT b 1", Value::Int(1)),
+    ("DELEX c", Value::Int(1)),
+    ("DELEX d IFEQ 1", Value::Int(1)),
+    ("UNLINK e f", Value::Int(2)),
+    ("DEL a g", Value::Int(2)),
+];
+
+#[test]
+#[ignore = "needs the git history"]
+fn retried_once_command_gets_first_reply_through_either_gate_version() {
+    for programs in ReleaseCheckout::built_since(Release::V0_8) {
+        let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+        let paths = [programs.gate_binary(), binary_path("raft-gate")];
+        let [old, current] = paths.map(|path| Gate::start_binary(&cluster, &path, &[]));
+        for (session, gates) in [("forth", [&old, &current]), ("back", [&current, &old])] {
+            let mut clients = gates.map(Gate::connect);
+            for (seq, (command, reply)) in (1..).zip(ONCE_COMMANDS) {
+                let line = format!("RAFT.ONCE {session} {seq} {command}");
+                for client in &mut clients {
+                    assert_eq!(redis_query::<Value>(client, &line).as_ref(), Ok(reply), "{line}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the git history and --full"]
+fn old_gate_reads_collection_as_empty_value() {
+    let programs = ReleaseCheckout::built(Release::V0_4);
+    let cluster = collections::start_single_node();
+    import(&cluster, ALL_TYPES).expect_code(0);
+    let gate = Gate::start_binary(&cluster, &programs.gate_binary(), &[]);
+    let mut client = gate.connect();
+    for key in ["hash", "list", "set", "zset", "stream"] {
+        assert_eq!(redis_query(&mut client, &format!("GET {key}")), Ok(Some(String::new())));
+        assert!(redis_query::<i64>(&mut client, &format!("INCR {key}")).is_err());
+    }
+    assert_eq!(redis_query(&mut client, "GET string"), Ok("text".to_owned()));
+    assert_eq!(export(&cluster), ALL_TYPES);
+}
+
+/// Requests to all routes of version 0.4 but those of watches, metrics and logins, in an order in which
+/// each succeeds.
+const ROUTES_V0_4: &[(&str, &str)] = &[
+    ("GET /version", ""),
+    ("GET /health", ""),
+    ("POST /v3/cluster/member/list", "{}"),
+    ("POST /v3/maintenance/status", "{}"),
+    ("POST /v3/lease/grant", r#"{"ID":"7","TTL":"600"}"#),
+    ("POST /v3/kv/put", r#"{"key":"YQ==","value":"YQ==","lease":"7"}"#),
+    ("POST /v3/kv/put", r#"{"key":"YQ==","value":"Yg==","lease":"7","prev_kv":true}"#),
+    ("POST /v3/kv/range", r#"{"key":"YQ=="}"#),
+    ("POST /v3/kv/txn", r#"{"success":[{"request_range":{"key":"YQ=="}}]}"#),
+    ("POST /v3/lease/keepalive", r#"{"ID":"7"}"#),
+    ("POST /v3/lease/timetolive", r#"{"ID":"7","keys":true}"#),
+    ("POST /v3/kv/lease/timetolive", r#"{"ID":"7"}"#),
+    ("POST /v3/kv/deleterange", r#"{"key":"YQ==","prev_kv":true}"#),
+    ("POST /v3/lease/revoke", r#"{"ID":"7"}"#),
+    ("POST /v3/lease/grant", r#"{"ID":"8","TTL":"600"}"#),
+    ("POST /v3/kv/lease/revoke", r#"{"ID":"8"}"#),
+];
+
+/// The routes that version 0.8 has added, in the same way.
+const ROUTES_V0_8: &[(&str, &str)] = &[
+    ("POST /v3/maintenance/alarm", "{}"),
+    ("POST /v3/kv/compaction", r#"{"revision":"3"}"#),
+    ("POST /v3/lease/grant", r#"{"ID":"9","TTL":"600"}"#),
+    ("POST /v3/lease/leases", "{}"),
+    ("POST /v3/kv/lease/leases", "{}"),
+    ("POST /v3/lock/lock", r#"{"name":"YQ==","lease":"9"}"#),
+    ("POST /v3/lock/unlock", r#"{"key":"YS85"}"#),
+    ("POST /v3/election/campaign", r#"{"name":"Yg==","lease":"9","value":"YQ=="}"#),
+    ("POST /v3/election/leader", r#"{"name":"Yg=="}"#),
+    ("POST /v3/election/resign", r#"{"leader":{"name":"Yg==","key":"Yi85","lease":"9"}}"#),
+];
+
+/// Those of version 0.9 that answer with one message.
+const ROUTES_V0_9: &[(&str, &str)] = &[("POST /v3/maintenance/defragment", "{}")];
+
+/// The names at the beginning of lines of metrics or of `INFO`.
+fn line_names(text: &str) -> BTreeSet<&str> {
+    let lines = text.lines().filter(|line| line.starts_with(char::is_lowercase));
+    lines.filter_map(|line| line.split([' ', ':', '{']).next()).collect()
+}
+
+/// The names of the commands that a gate knows, as lines.
+fn command_names(client: &mut redis::Connection) -> String {
+    let entries: Vec<Vec<Value>> = redis_query(client, "COMMAND").expect("it lists its commands");
+    let name = |entry: &Vec<Value>| redis::from_redis_value_ref::<String>(&entry[0]);
+    entries.iter().map(|entry| name(entry).expect("it begins with a name") + "\n").collect()
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn gate_keeps_commands_routes_and_metrics_of_releases() {
+    for programs in ReleaseCheckout::built_since(Release::V0_4) {
+        // Each has a cluster of its own, since both grant the same leases.
+        let deployments = [programs.gate_binary(), binary_path("raft-gate")].map(|path| {
+            let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
+            let gate = Gate::start_binary(&cluster, &path, &[]);
+            wait_until("the gate", || gate.output().contains("cluster_serves"));
+            (gate, cluster)
+        });
+        let gates = deployments.each_ref().map(|(gate, _)| gate);
+        let request_both = |route, body| {
+            gates.map(|gate| {
+                let mut client = EtcdClient::connect(gate);
+                client.send_request(route, "", body);
+                client.read_response()
+            })
+        };
+        let routes_by_release = [
+            (Release::V0_4, ROUTES_V0_4),
+            (Release::V0_8, ROUTES_V0_8),
+            (Release::V0_9, ROUTES_V0_9),
+        ];
+        let supported = routes_by_release.iter().filter(|(since, _)| *since <= programs.release);
+        for (route, body) in supported.flat_map(|(_, routes)| *routes) {
+            let [old, new] = request_both(route, body);
+            assert!(!old.contains("\"error\""), "{route}: {old}");
+            assert_none_removed(&format!("{route}: {new}"), &json_keys(&old), &json_keys(&new));
+        }
+        let [old, new] = gates.map(|gate| {
+            let mut watch = EtcdClient::connect(gate);
+            watch.send("watch", r#"{"create_request":{"key":"YQ=="}}"#);
+            let created = watch.wait_for("\"created\"");
+            assert_eq!(redis_query(&mut gate.connect(), "SET a b"), Ok(()));
+            created + &watch.wait_for("\"events\"")
+        });
+        assert_none_removed("a watch", &json_keys(&old), &json_keys(&new));
+
+        if programs.release >= Release::V0_9 {
+            for check in ["GET /livez", "GET /readyz"] {
+                let [old, new] = request_both(check, "");
+                assert_eq!(old, new, "{check}");
+            }
+        }
+        let [old, new] = request_both("GET /metrics", "");
+        assert_none_removed("/metrics", &line_names(&old), &line_names(&new));
+        for command in ["RAFT.METRICS", "INFO everything"] {
+            let [old, new]: [String; 2] = gates
+                .map(|gate| redis_query(&mut gate.connect(), command).expect("it is a command"));
+            assert_none_removed(command, &line_names(&old), &line_names(&new));
+        }
+        let [old, new] = gates.map(|gate| command_names(&mut gate.connect()));
+        assert_none_removed("COMMAND", &line_names(&old), &line_names(&new));
+    }
+}

@@ -1,0 +1,50 @@
+//! Tests that the check of client histories finds a stale answer.
+
+use raft_client::Client;
+use raft_sim::check::{CheckKind, CheckReport, Freshness};
+use raft_state::kv::Operation;
+use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_until};
+
+use crate::recorder::Recorder;
+
+const KEY: &[u8] = b"key";
+
+/// A node misses an acknowledged write, and answers a read while it is alone. The check then
+/// expects answers of this freshness.
+fn check_read_from_lagging_node(freshness: Freshness) -> CheckReport {
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    let recorder = Recorder::new();
+    let mut client = cluster.library_client();
+    put(&recorder, &mut client, b"old");
+    cluster.wait_for_convergence();
+    cluster.node(3).kill();
+    put(&recorder, &mut client, b"new");
+    cluster.node(1).kill();
+    cluster.node(2).kill();
+    cluster.start_node(3);
+    let mut stale_client = cluster.stale_client_for([3]);
+    wait_until("node 3 to answer", || {
+        recorder.get_with_freshness(&mut stale_client, 2, &[KEY], freshness)
+    });
+    cluster.start_all();
+    recorder.check(&mut client, KEY)
+}
+
+fn put(recorder: &Recorder, client: &mut Client, value: &[u8]) {
+    let put = Operation::Put { key: KEY, value };
+    wait_until("a put to be done", || recorder.write(client, 1, put));
+}
+
+#[test]
+fn stale_read_is_legal_when_requested() {
+    let report = check_read_from_lagging_node(Freshness::Stale);
+    assert!(report.is_legal(), "{report}");
+}
+
+#[test]
+fn stale_read_recorded_as_fresh_is_a_violation() {
+    let report = check_read_from_lagging_node(Freshness::Fresh);
+    let checks: Vec<CheckKind> =
+        report.violations.iter().map(|violation| violation.check).collect();
+    assert!(checks.contains(&CheckKind::RealTime), "{report}");
+}

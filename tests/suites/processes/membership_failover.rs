@@ -1,0 +1,242 @@
+//! The leader dies at each step of a membership change: the next one completes the change, or it
+//! has never begun.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use raft_model::{MemberInfo, MemberRole};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, DropRule, FaultInjector, FaultProxy, node_label, wait_for, wait_until,
+};
+use raft_wire::{StatusReply, StatusRole};
+
+use crate::load::Load;
+
+/// A membership change that an operator asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum MembershipOp {
+    /// Node 4 is added.
+    Add,
+    /// The follower with the highest number is removed.
+    Remove,
+    /// The follower with the highest number has lost its disk and is replaced.
+    Replace,
+}
+
+/// What becomes of a change whose leader dies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ExpectedOutcome {
+    /// No other node has received it.
+    NeverStarted,
+    /// The next leader completes it while the dead one stays down.
+    Completes,
+    /// The same, but the dead leader's vote is needed.
+    CompletesAfterRestart,
+}
+
+/// A cluster whose members talk to each other through taps.
+pub(crate) struct TappedCluster {
+    pub(crate) taps: FaultInjector,
+    /// For each node, the tap at its address, and the flag that makes the node listen at another
+    /// one.
+    nodes: BTreeMap<u16, (FaultProxy, String)>,
+    pub(crate) cluster: Cluster,
+}
+
+impl TappedCluster {
+    pub(crate) fn start(shape: ClusterSpec) -> TappedCluster {
+        let cluster = Cluster::new(&ClusterSpec { spares: 1, ..shape });
+        let taps = FaultInjector::default();
+        let tap = |id| {
+            let (host, port) = cluster.address(id);
+            let backend_port = cluster.allocate_port();
+            let listen = format!("Node.{}.Listen={host}:{backend_port}", node_label(id));
+            (id, (taps.start_proxy((host, port), (host, backend_port)), listen))
+        };
+        let tapped = cluster.ids().map(tap).collect();
+        let mut tapped = TappedCluster { taps, nodes: tapped, cluster };
+        for id in 1..=shape.nodes {
+            tapped.start_node(id, &[]);
+        }
+        tapped.cluster.wait_for_leader();
+        tapped
+    }
+
+    pub(crate) fn start_node(&mut self, id: u16, flags: &[&str]) {
+        let (_, listen) = &self.nodes[&id];
+        let flags = [&["--set", listen], flags].concat();
+        self.cluster.start_node_with(id, &flags);
+    }
+
+    /// The status of the leader.
+    fn leader_status(&self) -> Option<StatusReply> {
+        let statuses = self.cluster.ids().filter_map(|id| self.cluster.status(id));
+        let leaders = statuses.filter(|status| status.role == StatusRole::Leader);
+        leaders.max_by_key(|status| status.term)
+    }
+
+    /// The configuration, once a leader reports it as committed.
+    fn committed_members(&self) -> Vec<MemberInfo> {
+        wait_for("a leader to be sure of the members", || {
+            let leader = self.leader_status()?;
+            let is_fully_applied = leader.commit == leader.last && leader.applied == leader.commit;
+            (is_fully_applied || leader.commit > leader.configuration_index).then_some(leader)
+        })
+        .configuration
+        .members()
+        .to_vec()
+    }
+
+    fn wait_for_voters(&self, voters: &[u16]) {
+        wait_for("the change to be over", || {
+            let leader = self.leader_status()?;
+            let members = leader.configuration.members();
+            let is_complete = members.iter().all(|member| member.standing == MemberRole::Voter)
+                && members.iter().map(|member| member.id.number()).eq(voters.iter().copied());
+            (is_complete && leader.commit >= leader.configuration_index).then_some(())
+        });
+    }
+}
+
+impl MembershipOp {
+    /// Prepares the change. Returns the arguments for `raft-ctl`, and the voters after the
+    /// change.
+    fn prepare(self, tapped: &mut TappedCluster) -> (String, Vec<u16>) {
+        let leader = tapped.cluster.wait_for_leader();
+        let new_node = tapped.cluster.ids().last().expect("there is a spare node");
+        let member_ids = 1..new_node;
+        let follower = member_ids.clone().rfind(|id| *id != leader).expect("there are several");
+        match self {
+            MembershipOp::Add => {
+                tapped.start_node(new_node, &["--join"]);
+                tapped.cluster.wait_for_status(new_node);
+                let (host, port) = tapped.cluster.address(new_node);
+                (format!("members add {host}:{port}"), (1..=new_node).collect())
+            }
+            MembershipOp::Remove => {
+                let remaining = member_ids.filter(|id| *id != follower);
+                (format!("members rm {follower}"), remaining.collect())
+            }
+            MembershipOp::Replace => {
+                tapped.cluster.node(follower).kill();
+                let data_dir = tapped.cluster.data_directory(follower);
+                fs::remove_dir_all(data_dir).expect("it can be removed");
+                tapped.start_node(follower, &["--join"]);
+                tapped.cluster.wait_for_status(follower);
+                (format!("members replace {follower}"), member_ids.collect())
+            }
+        }
+    }
+}
+
+/// Kills the leader when it has appended the entry that is withheld, so that no other node has it.
+fn kill_leader_during(op: MembershipOp, withheld: DropRule, outcome: ExpectedOutcome) {
+    kill_leader_in_cluster_of(3, op, withheld, outcome);
+}
+
+fn kill_leader_in_cluster_of(
+    nodes: u16,
+    op: MembershipOp,
+    withheld: DropRule,
+    outcome: ExpectedOutcome,
+) {
+    // The test must kill the leader before the others miss it.
+    let mut tapped =
+        TappedCluster::start(ClusterSpec { nodes, election_timeout: "2s", ..ClusterSpec::DEFAULT });
+    let load = Load::start_and_warm_up(&tapped.cluster);
+    let (args, voters) = op.prepare(&mut tapped);
+    let initial_members = tapped.committed_members();
+    tapped.taps.set_drop_rule(Some(withheld));
+    let operator = tapped.cluster.start_ctl(&format!("{args} --no-wait"));
+    let leader = wait_for("an entry to be withheld", || tapped.taps.dropped_sender());
+    // Otherwise it would retry at the next leader.
+    drop(operator);
+    if matches!(withheld, DropRule::EntriesFor(_)) {
+        wait_for("the change to be prepared", || {
+            let leader =
+                tapped.leader_status().filter(|leader| leader.configuration.is_prepared())?;
+            (leader.commit >= leader.configuration_index).then_some(())
+        });
+    }
+    if (op, outcome) == (MembershipOp::Replace, ExpectedOutcome::NeverStarted) {
+        let replacement =
+            voters.iter().copied().rfind(|id| *id != leader).expect("there are several");
+        tapped.cluster.node(replacement).wait_for_output(" serving ");
+    }
+    tapped.cluster.node(leader).kill();
+    tapped.taps.set_drop_rule(None);
+    match outcome {
+        ExpectedOutcome::NeverStarted => {
+            assert_eq!(tapped.committed_members(), initial_members, "{op:?} {withheld:?}");
+            tapped.start_node(leader, &[]);
+            retry_change(&tapped, &args);
+        }
+        ExpectedOutcome::Completes => {
+            tapped.wait_for_voters(&voters);
+            load.wait_for_writes(30);
+            tapped.start_node(leader, &[]);
+        }
+        ExpectedOutcome::CompletesAfterRestart => tapped.start_node(leader, &[]),
+    }
+    tapped.wait_for_voters(&voters);
+    load.wait_for_writes(30);
+    load.stop_and_check(&tapped.cluster);
+    // A retry reports that the change is done.
+    retry_change(&tapped, &args);
+}
+
+fn retry_change(tapped: &TappedCluster, args: &str) {
+    let line = format!("{args} --timeout 10s");
+    wait_until("the change to be done", || tapped.cluster.try_ctl(&line).code == 0);
+}
+
+#[test]
+fn add_leaves_no_trace_if_leader_dies_before_replicating_it() {
+    kill_leader_during(MembershipOp::Add, DropRule::PreparedConfig, ExpectedOutcome::NeverStarted);
+}
+
+#[test]
+fn add_completes_if_leader_dies_during_catch_up() {
+    kill_leader_during(MembershipOp::Add, DropRule::EntriesFor(4), ExpectedOutcome::Completes);
+}
+
+#[test]
+fn add_completes_if_leader_dies_before_replicating_joint_configuration() {
+    kill_leader_during(MembershipOp::Add, DropRule::JointConfig, ExpectedOutcome::Completes);
+}
+
+#[test]
+fn add_completes_if_leader_dies_before_replicating_final_configuration() {
+    kill_leader_during(MembershipOp::Add, DropRule::FinalConfig, ExpectedOutcome::Completes);
+}
+
+#[test]
+fn remove_leaves_no_trace_if_leader_dies_before_replicating_it() {
+    kill_leader_during(MembershipOp::Remove, DropRule::JointConfig, ExpectedOutcome::NeverStarted);
+}
+
+#[test]
+fn remove_completes_if_leader_dies_after_committing_joint_configuration() {
+    kill_leader_during(
+        MembershipOp::Remove,
+        DropRule::FinalConfig,
+        ExpectedOutcome::CompletesAfterRestart,
+    );
+}
+
+#[test]
+fn replacement_admitted_only_by_dead_leader_waits_for_other_members() {
+    kill_leader_in_cluster_of(
+        5,
+        MembershipOp::Replace,
+        DropRule::PreparedConfig,
+        ExpectedOutcome::NeverStarted,
+    );
+}
+
+#[test]
+fn replace_completes_if_leader_dies_at_any_step() {
+    for withheld in [DropRule::PreparedConfig, DropRule::JointConfig, DropRule::FinalConfig] {
+        kill_leader_during(MembershipOp::Replace, withheld, ExpectedOutcome::CompletesAfterRestart);
+    }
+}

@@ -1,0 +1,26 @@
+//! The unchanged raft.ini of the Python project that this one grew from.
+
+use std::fs;
+
+use raft_test_cluster::harness::{Cluster, ClusterSpec, node_label, raft_command};
+
+#[test]
+fn python_projects_config_starts_cluster_unmodified() {
+    // Flags set only the addresses, so that other tests don't use the same ones.
+    let cluster = Cluster::new(&ClusterSpec { nodes: 5, ..ClusterSpec::default() });
+    let original = include_str!("../../../src/ops/config/tests/original.ini");
+    fs::write(cluster.directory().join("original.ini"), original).expect("a file can be written");
+    let mut command = raft_command();
+    command.args(["-c", "original.ini", "--all"]);
+    for id in cluster.ids() {
+        let ((host, port), label) = (cluster.address(id), node_label(id));
+        command.args(["--set", &format!("Node.{label}.Host={host}")]);
+        command.args(["--set", &format!("Node.{label}.Port={port}")]);
+    }
+    let mut nodes = cluster.launch(command, "all nodes");
+    nodes.wait_for_output("debug");
+    // Its election timeout is 12 to 24 seconds.
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    assert_eq!(client.get("greeting").as_deref(), Some("hello"));
+}

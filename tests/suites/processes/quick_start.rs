@@ -1,0 +1,197 @@
+//! `tools/run`, what follows it in the README, and the tutorial.
+
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
+
+use raft_test_cluster::harness::{
+    Process, ProcessOutput, assert_contains, binary_path, deadline, isolated_command, repo_path,
+    run, wait_until,
+};
+use rustix::process::{Signal, kill_process_group};
+use tempfile::TempDir;
+
+const README: &str = include_str!("../../../README.md");
+const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
+
+/// A clone with the scripts and raft.ini. Its folder `bin` has mock programs.
+struct Checkout(TempDir);
+
+impl Checkout {
+    fn new() -> Checkout {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
+        let checkout = Checkout(directory.expect("a directory can be made"));
+        for subdir in ["bin", "target", "tools"] {
+            fs::create_dir(checkout.path(subdir)).expect("a directory can be made");
+        }
+        for file in ["tools/run", "raft.ini"] {
+            let original = repo_path(file);
+            symlink(original, checkout.path(file)).expect("a link can be made");
+        }
+        checkout
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write_script(&self, name: &str, text: &str) {
+        // Nobody may have the file open for writing when it runs, so this process never opens it.
+        let mut write = Command::new("sh");
+        write.args(["-c", "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\""]).arg(self.path(name));
+        assert!(write.arg(text).status().expect("sh starts").success());
+        let executable = fs::Permissions::from_mode(0o755);
+        fs::set_permissions(self.path(name), executable).expect("it was written");
+    }
+}
+
+/// A clone on a machine of its own, on which the README's ports are free: a network namespace.
+struct FreshHost {
+    /// Keeps the namespace.
+    network: Process,
+    checkout: Checkout,
+}
+
+impl FreshHost {
+    fn new() -> FreshHost {
+        let (gate, checkout) = (binary_path("raft-gate"), Checkout::new());
+        // The programs under test stand in for a release build.
+        let bin_dir = gate.parent().expect("it is in a folder").display();
+        let build = format!("[ \"$1\" = build ] && ln -sfn '{bin_dir}' target/release");
+        checkout.write_script("bin/cargo", &build);
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep infinity"]);
+        let mut network = Process::start(unshare, "unshare", checkout.path("network.log"));
+        network.wait_for_output("up\n");
+        FreshHost { network, checkout }
+    }
+
+    /// Types commands in the clone. As at a terminal, they have a process group of their own.
+    fn spawn_shell(&self, name: &str, commands: &str) -> Process {
+        let mut shell = isolated_command(Path::new("nsenter"));
+        shell.args(["--net", "--target", &self.network.pid().to_string()]);
+        shell.args(["setsid", "env", "--default-signal", "bash", "-ec", commands]);
+        let path = env::var("PATH").expect("there is one");
+        shell.env("PATH", format!("{}:{path}", self.checkout.path("bin").display()));
+        shell.current_dir(self.checkout.path(""));
+        Process::start(shell, name, self.checkout.path(&format!("{name}.log")))
+    }
+
+    /// What the commands print. All must succeed.
+    #[track_caller]
+    fn output(&self, commands: &str) -> String {
+        let mut terminal = self.spawn_shell("other", commands);
+        assert_eq!(terminal.wait(), 0, "{commands}");
+        terminal.output()
+    }
+
+    /// Types the README's first command. Also returns the commands that it says to type next.
+    fn start_cluster(&self) -> (Process, String) {
+        let mut cluster = self.spawn_shell("run", &format!("exec {}", shell_blocks(README)[0]));
+        cluster.wait_for_output("  redis-cli -p ");
+        let output = cluster.output();
+        let next_commands: Vec<&str> =
+            output.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        (cluster, next_commands.join("\n"))
+    }
+
+    fn listeners(&self) -> String {
+        self.output("ss -Hltn")
+    }
+}
+
+/// The blocks of commands in this part of a page.
+fn shell_blocks(text: &str) -> Vec<&str> {
+    text.split("```").filter_map(|part| part.strip_prefix("sh\n")).collect()
+}
+
+#[track_caller]
+fn press_ctrl_c(terminal: &mut Process) {
+    kill_process_group(terminal.pid(), Signal::INT).expect("it takes signals");
+    assert_eq!(terminal.wait(), 0);
+}
+
+#[test]
+#[ignore = "needs root and redis-cli"]
+fn readme_and_tutorial_work_on_one_host() {
+    let host = FreshHost::new();
+    let (mut cluster, next_commands) = host.start_cluster();
+    let output = host.output(&format!("cd /\n{next_commands}"));
+    assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
+
+    let ["tools/run\n", usage, "cargo test\n", redis] = shell_blocks(README)[..] else {
+        panic!("the README has other commands now: {:?}", shell_blocks(README))
+    };
+    // Five debug builds beside other tests can't take the full load.
+    let usage = usage.replace("bench put", "bench put --clients 2 --depth 2");
+    let output = host.output(&(usage + redis));
+    assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
+    assert_contains(&output, &[r#"put   "greeting" = "hello""#, "put  5 nodes", "  throughput "]);
+
+    let (tutorial, _) = TUTORIAL.split_once("## Three hosts").expect("it has this heading");
+    let ["tools/run\n", first, kill, stop] = shell_blocks(tutorial)[..] else {
+        panic!("the tutorial has other commands now: {:?}", shell_blocks(tutorial))
+    };
+    // A reader looks at the result before typing the next command.
+    let wait_for_restart = "until raft-ctl wait --applied 1 > /dev/null; do :; done\n";
+    let output = host.output(&[first, kill, wait_for_restart, stop].concat());
+    assert_eq!(output.lines().filter(|line| *line == "hello").count(), 1, "{output}");
+    cluster.wait_for_output("4 nodes are up");
+    press_ctrl_c(&mut cluster);
+    assert_eq!(host.listeners(), "");
+
+    let (mut cluster, _) = host.start_cluster();
+    assert_eq!(host.output("redis-cli -p 6390 get greeting"), "hello\n");
+    cluster.kill();
+    wait_until("the nodes and the gate to end", || host.listeners().is_empty());
+}
+
+#[test]
+#[ignore = "needs root, python3, redis-cli and etcdctl"]
+fn tutorial_works_on_three_hosts() {
+    let gate = binary_path("raft-gate");
+    let mut script = isolated_command(Path::new("python3"));
+    script.arg(repo_path("tests/suites/processes/tutorial.py"));
+    let ran = run(script.arg(gate.parent().expect("it is in a folder")));
+    assert_eq!(ran.code, 0, "{}", ran.combined());
+}
+
+#[test]
+#[ignore = "needs root, redis-server and redis-cli"]
+fn run_script_avoids_gate_port_in_use_and_does_not_start_nodes_twice() {
+    let host = FreshHost::new();
+    let mut redis = host.spawn_shell("redis", "exec redis-server --port 6390 --save ''");
+    redis.wait_for_output("Ready to accept connections");
+    let (mut cluster, next_commands) = host.start_cluster();
+    assert!(host.output(&next_commands).ends_with("\nhello\n"), "{next_commands}");
+
+    let mut second = host.spawn_shell("second", "exec tools/run");
+    assert_eq!(second.wait(), 75);
+    let output = second.output();
+    assert!(output.contains("the nodes run already") && !output.contains("is ready"), "{output}");
+    assert!(host.output(&next_commands).ends_with("\nhello\n"), "{next_commands}");
+    press_ctrl_c(&mut cluster);
+}
+
+#[test]
+fn hung_test_fails_with_its_name_and_leaks_no_process() {
+    /// Set in the process that hangs.
+    const CHILD_ENV: &str = "RAFT_TEST_HANGS";
+    if env::var_os(CHILD_ENV).is_some() {
+        let sleep = Command::new("sleep").arg("infinity").spawn();
+        deadline::start_with_timeout(Duration::from_millis(1));
+        let _ = sleep.expect("it starts").wait();
+        // The deadline kills the processes first.
+        loop {
+            std::thread::park();
+        }
+    }
+    let name = std::thread::current().name().expect("a test has one").to_owned();
+    let mut test = isolated_command(&env::current_exe().expect("it is running"));
+    // The pipes close only when `sleep` has ended, too.
+    let ProcessOutput { code, stderr, .. } = run(test.args(["--exact", &name]).env(CHILD_ENV, "1"));
+    assert_eq!(code, 101, "{stderr}");
+    assert!(stderr.contains(&format!("test {name} FAILED: it still runs")), "{stderr}");
+}

@@ -1,0 +1,91 @@
+//! Many clients that connect at the same moment.
+
+use std::io::ErrorKind;
+use std::sync::Barrier;
+use std::sync::atomic::AtomicUsize;
+use std::time::{Duration, Instant};
+
+use raft_client::Endpoint;
+use raft_ops::daemon::raise_file_limit;
+use raft_wire::HelloResult;
+
+use super::client::NodeConnection;
+use super::*;
+
+/// How many clients connect at once.
+const CLIENTS: usize = 2000;
+
+/// Connects as soon as the node lets it.
+fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeConnection {
+    let mut backoff_ms = 100;
+    loop {
+        match NodeConnection::new(endpoint, credentials, Instant::now() + WAIT_TIMEOUT) {
+            Ok((mut connection, hello_reply)) => {
+                let is_accepted = matches!(hello_reply.verdict, HelloResult::Accepted { .. });
+                if is_accepted && connection.ping().is_ok() {
+                    return connection;
+                }
+            }
+            Err(error) => assert_ne!(error.kind(), ErrorKind::ConnectionRefused, "the node ended"),
+        }
+        // Without back-off, these threads would leave the node no processor for any handshake.
+        thread::sleep(Duration::from_millis(rand::random_range(0..backoff_ms))); // polls
+        backoff_ms = (2 * backoff_ms).min(10_000);
+    }
+}
+
+/// Waits until all clients have connected. On a busy machine, all of them together may take longer than
+/// a test waits for one thing.
+fn wait_until_all_connected(connected: &AtomicUsize) {
+    let mut last_count = 0;
+    while last_count < CLIENTS {
+        last_count = wait_for("another client to connect", || {
+            Some(connected.load(Ordering::Relaxed)).filter(|count| *count > last_count)
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs tools/test"]
+fn connection_storm_causes_no_election() {
+    raise_file_limit();
+    let mut cluster = tls_cluster(&ClusterSpec::STABLE_LEADER, &TestCa::new("CA"), "require");
+    cluster.append_config("[Client]\nMaxConnections = 3000");
+    cluster.start_all();
+    let mut observer = tls_client(&cluster);
+    wait_for("a write", || observer.put("key", "value").ok());
+    let leader_and_term = wait_for("a leader", || {
+        let status = observer.status().ok()?;
+        status.leader.map(|leader| (leader, status.term))
+    });
+    let load = WriteLoad::start(tls_client(&cluster));
+    load.wait_for_writes();
+    let endpoint = cluster.client_options([leader_and_term.0.number()]).endpoints.remove(0);
+    let credentials = load_credentials(&cluster, "client");
+    let shared = Arc::new((Barrier::new(CLIENTS), AtomicUsize::new(0)));
+    let spawn_client = |_| {
+        let (endpoint, credentials, shared) =
+            (endpoint.clone(), credentials.clone(), shared.clone());
+        let client = move || {
+            let (barrier, connected) = &*shared;
+            barrier.wait();
+            let connection = connect_with_retry(&endpoint, &credentials);
+            connected.fetch_add(1, Ordering::Relaxed);
+            connection
+        };
+        thread::Builder::new().stack_size(256 << 10).spawn(client).expect("a thread can be started")
+    };
+    let clients: Vec<JoinHandle<NodeConnection>> = (0..CLIENTS).map(spawn_client).collect();
+    wait_until_all_connected(&shared.1);
+    let connected: Vec<NodeConnection> =
+        clients.into_iter().map(|client| client.join().expect("it has connected")).collect();
+    assert_eq!(connected.len(), CLIENTS);
+    load.wait_for_writes();
+    load.stop();
+    let status = observer.status().expect("the node answers");
+    assert_eq!(
+        (status.leader, status.term),
+        (Some(leader_and_term.0), leader_and_term.1),
+        "nobody was elected"
+    );
+}

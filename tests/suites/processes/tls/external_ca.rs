@@ -1,0 +1,253 @@
+//! Certificates of a company's CA, made with the commands of docs/security.md.
+
+use raft_client::ClientAuthFiles;
+use raft_ops::config::CertificateNames;
+use raft_test_cluster::harness::{
+    assert_contains, binary_path, isolated_command, number_after, run,
+};
+use redis::Commands;
+
+use super::*;
+use crate::gate::Gate;
+
+const BILLING: ClusterSpec = ClusterSpec { name: "billing", ..SHAPE };
+
+/// The blocks of code in the section of the page.
+struct GuideSnippets {
+    settings: String,
+    make_ca: String,
+    trust: String,
+    issue: String,
+    permissions: String,
+    both_names: String,
+}
+
+impl GuideSnippets {
+    fn read() -> GuideSnippets {
+        let guide = include_str!("../../../../docs/security.md");
+        let (_, section) = guide.split_once("\n## Your company's CA").expect("it has this section");
+        let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
+            block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()
+        });
+        let [settings, make_ca, trust, issue, permissions, both_names] =
+            std::array::from_fn(|_| blocks.next().expect("it has this block"));
+        GuideSnippets { settings, make_ca, trust, issue, permissions, both_names }
+    }
+
+    /// Runs commands that may call the page's function `issue`.
+    #[track_caller]
+    fn run(&self, cluster: &Cluster, commands: &str) {
+        let (function, _) = self.issue.split_once("\nfor ").expect("a loop follows the function");
+        run_shell(cluster, &format!("{function}\n{commands}"));
+    }
+
+    /// A cluster with the page's settings and files. No node runs yet.
+    fn create_cluster(&self, shape: &ClusterSpec) -> Cluster {
+        let cluster = Cluster::new(shape);
+        cluster.append_config(&self.settings);
+        let issue = match shape.nodes {
+            1 => self.issue.replace("1 2 3", "1"),
+            _ => self.issue.clone(),
+        };
+        let output = run_shell(&cluster, &[&self.make_ca[..], &self.trust, &issue].concat());
+        assert_contains(&output, &["node 1", "user admin", "user invoices"]);
+        cluster
+    }
+}
+
+#[track_caller]
+fn run_shell(cluster: &Cluster, commands: &str) -> String {
+    let mut shell = isolated_command("sh".as_ref());
+    shell
+        .current_dir(cluster.directory())
+        .env("RAFT_TIMEOUT", format!("{}s", WAIT_TIMEOUT.as_secs()));
+    shell.arg("-ec").arg(format!("PATH=${{0%/*}}:$PATH\n{commands}")).arg(binary_path("raft-ctl"));
+    run(&mut shell).expect_code(0)
+}
+
+/// A refused client tries again until its time is over. On a busy machine that may pass before any answer.
+#[track_caller]
+fn assert_ctl_fails(cluster: &Cluster, args: &str, code: i32, texts: &[&str]) {
+    wait_until("a refusal", || {
+        let (actual_code, output) = try_ctl(cluster, &format!("{args} --timeout 300ms"));
+        print!("{args}: exit {actual_code}: {output}");
+        assert_ne!(actual_code, 0);
+        actual_code == code && texts.iter().all(|expected| output.contains(expected))
+    });
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn documented_external_ca_setup_works() {
+    let guide = GuideSnippets::read();
+    let mut cluster = guide.create_cluster(&BILLING);
+    cluster.start_all();
+    run_shell(&cluster, &guide.permissions);
+    assert_ctl_fails(&cluster, "--cert tls/invoices.pem put other 1", 6, &["invoices"]);
+    assert_ctl_fails(&cluster, "tls issue user-bob", 2, &["company's CA", "nothing was written"]);
+    assert_eq!(Gate::start(&cluster).connect().incr("billing/next", 1), Ok(2));
+
+    let (rules, (host, port)) = ("DNS:raft-{node}.example.com", cluster.address(1));
+    let get_command = format!("raft-ctl -e {host}:{port} --ca tls/ca.pem get billing/next");
+    assert_eq!(run_shell(&cluster, &format!("{get_command} --node-names {rules}")), "2\n");
+    wait_until("a refusal", || {
+        let output = run_shell(&cluster, &format!("! {get_command} --timeout 300ms 2>&1"));
+        output.contains("DNS:raft-1.example.com") && output.contains("NodeNames")
+    });
+
+    let files =
+        ClientAuthFiles { ca: Some(ca_only_files(&cluster).ca), ..ClientAuthFiles::default() };
+    let names = CertificateNames::default().with_nodes(rules).expect("it is a rule");
+    let auth = files.load_with(None, names).expect("the files are right");
+    let mut client = raft_client::Client::from_setup(cluster.retrying_options().with_auth(&auth));
+    client.put(b"key", b"value").expect("it is the admin");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn certificates_matching_no_name_rule_are_rejected() {
+    let guide = GuideSnippets::read();
+    let mut cluster = guide.create_cluster(&ClusterSpec { nodes: 1, ..BILLING });
+    cluster.start_all();
+    for name in [
+        "DNS:www.example.com",
+        "DNS:*.example.com",
+        "DNS:raft-2.example.com",
+        "DNS:node-1.billing.raft.internal",
+        "DNS:user-admin.billing.raft.internal",
+        "URI:spiffe://example.com/billing/other/admin",
+        "URI:ann@example.com",
+    ] {
+        guide.run(&cluster, &format!("issue admin '{name}' serverAuth,clientAuth"));
+        let texts = ["neither a node nor a user", name, "CN:admin", "UserNames"];
+        assert_ctl_fails(&cluster, "--cert tls/admin.pem get key", 6, &texts);
+        assert_ctl_fails(&cluster, "tls check --json", 1, &texts);
+    }
+
+    // A reload takes a user away, also from a client that is connected.
+    let mut watch = cluster.start_ctl("--cert tls/invoices.pem watch key");
+    wait_until("the watch", || {
+        ctl(&cluster, "put key seen");
+        watch.output().contains("seen")
+    });
+    cluster.replace_in_config("billing/{user}", "sales/{user}");
+    assert!(reload(&mut cluster, 1));
+    cluster.node(1).wait_for_output("is no longer one of user invoices");
+    watch.kill();
+    assert_ctl_fails(
+        &cluster,
+        "--cert tls/invoices.pem get key",
+        6,
+        &["neither a node nor a user"],
+    );
+
+    cluster.replace_in_config("DNS:raft-{node}", "DNS:db-{node}");
+    assert_ctl_fails(
+        &cluster,
+        "get key",
+        6,
+        &["this side called node 1", "DNS:raft-1.example.com"],
+    );
+    assert!(!reload(&mut cluster, 1), "its own certificate would be nobody's");
+    cluster.node(1).wait_for_output("use its own certificate, with DNS:db-1.example.com");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn node_accepts_common_name_types_and_key_formats() {
+    let guide = GuideSnippets::read();
+    let mut cluster = guide.create_cluster(&ClusterSpec { nodes: 1, ..BILLING });
+    let (host, config) = (cluster.address(1).0, cluster.config());
+    let sign = "openssl req -x509 -key tls/node-1.key -out tls/node-1.pem -CA company/issuing.pem \
+                -CAkey company/issuing.key -addext basicConstraints=CA:FALSE";
+    let chain = "cat company/issuing.pem >> tls/node-1.pem";
+    for (rule, commands) in [
+        ("IP:{host}", format!("issue node-1 DNS:x.example.com,IP:{host} serverAuth,clientAuth")),
+        // RSA in PKCS #1, no subject, and no extended key usage.
+        (
+            "URI:spiffe://example.com/raft/{node}",
+            format!(
+                "openssl genrsa -traditional -out tls/node-1.key 2048
+                 {sign} -subj / -addext subjectAltName=critical,URI:spiffe://example.com/raft/1; {chain}"
+            ),
+        ),
+        // RSA in PKCS #8, no alternative name, and the whole chain without line breaks at the ends.
+        (
+            "1=CN:Database One",
+            format!(
+                "openssl pkey -in tls/node-1.key -out key; cat key > tls/node-1.key
+                 {sign} -subj '/O=Example/CN=Database One'
+                 printf %s \"$(cat company/issuing.pem)\" \"$(cat company/root.pem)\" >> tls/node-1.pem"
+            ),
+        ),
+        // Only the intermediate CA is trusted.
+        (
+            "email:db{node}@example.com",
+            format!(
+                "{sign} -subj /CN=x -addext subjectAltName=email:db1@EXAMPLE.com
+                 cp company/issuing.pem tls/ca.pem"
+            ),
+        ),
+    ] {
+        cluster.write_config(&config.replace("DNS:raft-{node}.example.com", rule));
+        guide.run(&cluster, &commands);
+        assert_contains(&ctl(&cluster, "tls show"), &["node 1"]);
+        cluster.start_node(1);
+        ctl(&cluster, "put key value");
+        cluster.node(1).kill();
+    }
+    for usage in ["serverAuth", "clientAuth"] {
+        guide.run(&cluster, &format!("issue node-1 email:db1@example.com {usage}"));
+        assert_ctl_fails(&cluster, "tls show --json", 1, &["isn't for this purpose"]);
+    }
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn running_cluster_switches_to_external_ca_without_failed_requests() {
+    let guide = GuideSnippets::read();
+    let mut cluster = cluster_with_permissions(&BILLING);
+    let (original_config, mut gate) = (cluster.config(), Gate::start(&cluster));
+    let term = |cluster: &Cluster| number_after(&ctl(cluster, "status --json"), "\"term\":");
+    let (first_term, mut redis) = (term(&cluster), gate.connect());
+    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
+    let (should_stop, writer_count) = (stop.clone(), count.clone());
+    let writer = thread::spawn(move || {
+        while !should_stop.load(Ordering::Relaxed) {
+            assert_eq!(redis.incr("n", 1), Ok(writer_count.fetch_add(1, Ordering::Relaxed) + 1));
+        }
+    });
+    let mut finish_step = |cluster: &mut Cluster| {
+        assert!(cluster.ids().all(|id| reload(cluster, id)));
+        let reload_count = |gate: &Gate| gate.process.output().matches(" reloaded ").count();
+        let previous_reloads = reload_count(&gate);
+        gate.process.signal(Signal::HUP);
+        wait_until("the gate to reload", || reload_count(&gate) > previous_reloads);
+        let target = count.load(Ordering::Relaxed) + 20;
+        wait_until("writes", || writer.is_finished() || count.load(Ordering::Relaxed) >= target);
+    };
+
+    run_shell(&cluster, &format!("{}cp tls/client.* company", guide.make_ca));
+    cluster.append_config(&guide.both_names);
+    finish_step(&mut cluster);
+    run_shell(&cluster, &guide.trust);
+    finish_step(&mut cluster);
+    run_shell(&cluster, &guide.issue);
+    finish_step(&mut cluster);
+    ctl(&cluster, "--cert company/client.pem user ls");
+    let (_, names) = guide.settings.split_once("require\n").expect("the names follow the mode");
+    cluster.write_config(&format!("{original_config}{names}"));
+    run_shell(&cluster, "cp tls/ca.pem company/both.pem; cp company/root.pem tls/ca.pem");
+    finish_step(&mut cluster);
+
+    stop.store(true, Ordering::Relaxed);
+    writer.join().expect("each increment was applied once");
+    assert!(!gate.process.output().contains("not_reloaded"));
+    assert_eq!(term(&cluster), first_term, "nobody was elected");
+    assert_ctl_fails(
+        &cluster,
+        "--ca company/both.pem --cert company/client.pem user ls",
+        6,
+        &["CAs"],
+    );
+}

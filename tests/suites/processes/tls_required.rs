@@ -1,0 +1,62 @@
+//! A cluster that takes only connections with TLS, with the certificates of `raft-ctl tls init`, and
+//! everything that connects to it.
+
+use raft_client::{Client, ClientAuthFiles, Watch};
+use raft_ops::config::{self, Overrides};
+use raft_state::kv::KeyRange;
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, WAIT_TIMEOUT, raft_command, wait_for, wait_until,
+};
+use redis::Commands;
+
+use crate::corruption::corrupt_first_segment;
+use crate::gate::Gate;
+use crate::members::node_address;
+
+#[test]
+fn tls_init_provides_certificates_for_nodes_and_all_clients() {
+    let cluster = Cluster::with_tls(&ClusterSpec::STABLE_LEADER, "require");
+    let mut supervisor = cluster.supervise(raft_command(), &[]);
+    // It has asked them with TLS, too.
+    supervisor.wait_for_output("3 nodes are up");
+
+    cluster.ctl("put a 1");
+    assert_eq!(cluster.ctl("get a"), "1\n");
+    let gate = Gate::start(&cluster);
+    let value: i64 = gate.connect().incr("a", 1).expect("the gate reaches the cluster");
+    assert_eq!(value, 2);
+
+    let environment: [(&str, &str); 0] = [];
+    let loaded = config::load(&cluster.config_path(), &Overrides::default(), environment);
+    let loaded = loaded.expect("the file is right");
+    let auth = ClientAuthFiles::default().load(Some(loaded.tls())).expect("the files are right");
+    let setup = cluster.retrying_options().with_auth(&auth);
+    let mut watch =
+        Watch::open_with(setup.clone(), KeyRange::all(), None).expect("a node serves it");
+    Client::from_setup(setup).put(b"b", b"2").expect("the cluster serves");
+    // The node that serves the watch may apply the changes of `a` only now.
+    wait_for("the watch to report the change", || {
+        let batch = watch.next(WAIT_TIMEOUT).expect("the watch lives on")?;
+        batch.events.iter().any(|event| event.key == b"b").then_some(())
+    });
+}
+
+#[test]
+fn join_and_log_repair_work_over_tls() {
+    let mut cluster =
+        Cluster::with_tls(&ClusterSpec { spares: 1, ..ClusterSpec::DEFAULT }, "require");
+    cluster.ctl("tls issue node-4");
+    cluster.start_all();
+    wait_until("the cluster to serve", || cluster.try_ctl("put key one").code == 0);
+
+    cluster
+        .start_node_with(4, &["--join", "--set", "Tls.Mode=require", "--set", "Tls.Directory=tls"]);
+    cluster.ctl(&format!("members add {}", node_address(&cluster, 4)));
+
+    corrupt_first_segment(&mut cluster, 2);
+    cluster.start_node(2);
+    cluster.node(2).wait_for_output("log_repaired");
+    wait_until("the repaired node to serve", || {
+        cluster.try_ctl("--node 2 get key").stdout == "one\n"
+    });
+}

@@ -1,0 +1,175 @@
+//! Watches on real nodes: they miss nothing when a node fails, and a slow one doesn't hold up
+//! others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use raft_client::{KeyEvent, KeyEventKind, Watch, WatchError};
+use raft_model::Index;
+use raft_state::kv::{KeyRange, Scan};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for, wait_until};
+use raft_wire::{ReplyBody, RequestBody};
+use rustix::process::Signal;
+
+use crate::load::Load;
+
+/// The prefix of all keys of a load.
+const PREFIX: &[u8] = b"load/";
+
+/// The state according to a watch: version, value and entry of each key.
+type WatchedState = BTreeMap<Vec<u8>, (u64, Vec<u8>, Index)>;
+
+/// Records a change. Versions must rise by one, so a missed or repeated change is found.
+fn apply_event(state: &mut WatchedState, event: KeyEvent) {
+    let KeyEvent { index, key, kind } = event;
+    let previous = state.get(&key).map_or(0, |previous| previous.0);
+    let key_text = String::from_utf8_lossy(&key).into_owned();
+    match kind {
+        KeyEventKind::Put { version, value } => {
+            assert_eq!(version, previous + 1, "{key_text} at entry {index}");
+            state.insert(key, (version, value, index));
+        }
+        KeyEventKind::Deleted | KeyEventKind::Expired => {
+            assert!(state.remove(&key).is_some(), "{key_text} has gone twice, at entry {index}");
+        }
+    }
+}
+
+/// Watches the keys of a load from the first entry on. `until` is the last entry, once it is known.
+fn spawn_watcher(cluster: &Cluster, until: &Arc<AtomicU64>) -> JoinHandle<WatchedState> {
+    let (options, until) = (cluster.client_options(cluster.ids()), Arc::clone(until));
+    thread::spawn(move || {
+        let keys = KeyRange::prefix(PREFIX);
+        let mut watch =
+            wait_for("a watch", || Watch::open(options.clone(), keys.clone(), Some(Index(1))).ok());
+        let mut state = WatchedState::new();
+        while watch.next_index().0 <= until.load(Ordering::Relaxed) {
+            match watch.next(Duration::from_millis(200)) {
+                Ok(batch) => {
+                    let events = batch.into_iter().flat_map(|batch| batch.events);
+                    events.for_each(|event| apply_event(&mut state, event));
+                }
+                // Without a leader there are no events.
+                Err(WatchError::Failed(_)) => {}
+                Err(error) => panic!("{error}"),
+            }
+        }
+        state
+    })
+}
+
+#[test]
+fn non_blocking_watch_poll_sees_changes_whichever_node_fails() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
+    let options = cluster.client_options(cluster.ids());
+    let mut watch =
+        wait_for("a watch", || Watch::open(options.clone(), KeyRange::all(), None).ok());
+    for id in cluster.ids() {
+        let put = wait_for("a write", || cluster.library_client().put(b"k", b"v").ok());
+        wait_until("the change", || {
+            let _ = watch.next(Duration::ZERO);
+            watch.next_index() > put.id.index
+        });
+        cluster.node(id).kill();
+        cluster.start_node(id);
+        cluster.wait_until_all_respond();
+    }
+}
+
+#[test]
+fn watches_have_no_gaps_or_duplicates_across_twenty_leader_changes() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
+    let until = Arc::new(AtomicU64::new(u64::MAX));
+    let watchers: Vec<_> = (0..3).map(|_| spawn_watcher(&cluster, &until)).collect();
+    let load = Load::start(&cluster, 4);
+    for round in 0..20 {
+        load.wait_for_writes(30);
+        let leader = cluster.wait_for_leader();
+        if round % 2 == 0 {
+            cluster.node(leader).kill();
+            load.wait_for_writes(10);
+            cluster.start_node(leader);
+            cluster.wait_until_all_respond();
+        } else {
+            cluster.try_ctl("transfer-leader --timeout 5s");
+        }
+    }
+    load.stop_and_check(&cluster);
+    let scan = Scan { prefix: PREFIX, ..Scan::ALL };
+    let stored = wait_for("a scan", || cluster.library_client().scan(&scan).ok());
+    until.store(stored.read_index.0, Ordering::Relaxed);
+    let expected: WatchedState = stored
+        .answer
+        .records
+        .into_iter()
+        .map(|record| {
+            let value = record.value.expect("it was asked for");
+            (record.key, (record.version, value, record.mod_index))
+        })
+        .collect();
+    for watcher in watchers {
+        assert!(watcher.join().expect("it misses nothing") == expected);
+    }
+}
+
+#[test]
+fn slow_watcher_is_cancelled_with_restart_index_and_blocks_no_writer() {
+    let shape =
+        ClusterSpec { nodes: 1, extra_settings: "RecentBytes = 1MiB", ..ClusterSpec::default() };
+    let cluster = Cluster::start(&shape);
+    let leader = cluster.wait_for_leader();
+    let mut slow_client = raw::Client::connect(&cluster, leader, &raw::client_hello());
+    let mut keys = BytesMut::new();
+    KeyRange::all().encode(&mut keys);
+    slow_client.send(RequestBody::Watch { from: None, keys: keys.freeze() });
+    // More than the socket buffers and the node's memory of recent changes can hold.
+    let mut client = cluster.client();
+    let value = "v".repeat(200_000);
+    for number in 0..200 {
+        client.put_until_acked(&format!("key-{}", number % 10), &value);
+    }
+    let mut replies = std::iter::repeat_with(|| slow_client.read_reply().body);
+    let last_reply = replies.find(|body| !matches!(body, ReplyBody::Events { .. }));
+    let Some(ReplyBody::Gone { first }) = last_reply else { panic!("{last_reply:?}") };
+    assert!(first > Index(100), "{first}");
+}
+
+#[test]
+fn ctl_watch_prints_changes_until_interrupted() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut client = cluster.client();
+    client.put_until_acked("user:1", "ann");
+    client.put_until_acked("other", "value");
+    let mut watch = cluster.start_ctl("watch user: --since 1 --json");
+    watch.wait_for_output("\"key\":\"user:1\",\"type\":\"put\",\"value\":\"ann\",\"version\":1}");
+    client.put_until_acked("user:2", "ben");
+    watch.wait_for_output("\"key\":\"user:2\",\"type\":\"put\",\"value\":\"ben\",\"version\":1}");
+    watch.signal(Signal::INT);
+    assert_eq!(watch.wait(), 0);
+    assert_eq!(watch.output().lines().count(), 2, "{}", watch.output());
+}
+
+#[test]
+fn ctl_watch_reports_start_index_in_the_future() {
+    let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
+    cluster.client().put_until_acked("k", "v");
+    cluster.wait_for_convergence();
+    let last_index = cluster.retrying_client().get(&[b"k"]).expect("it is read").read_index;
+    let watch = |since: Index| cluster.start_ctl(&format!("watch --json --since {since}"));
+    let future_index = Index(last_index.0 + 1000);
+    let mut future_watch = watch(future_index);
+    future_watch.wait_for_output(&format!("entry {future_index} isn't there yet"));
+    future_watch.wait_for_output("\"type\":\"waiting\"");
+    let mut next_watch = watch(last_index.next());
+    cluster.client().put_until_acked("k", "w");
+    next_watch.wait_for_output("\"value\":\"w\"");
+    assert!(!next_watch.output().contains("waiting"), "{}", next_watch.output());
+    for watch in [&mut future_watch, &mut next_watch] {
+        watch.signal(Signal::INT);
+        assert_eq!(watch.wait(), 0);
+    }
+}

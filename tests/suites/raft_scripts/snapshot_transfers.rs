@@ -1,0 +1,71 @@
+//! Snapshot transfers that are interrupted again and again.
+
+use raft_sim::script;
+
+const SETUP: &[&str] = &[
+    "cluster 3 inflight=160",
+    "quietly campaign 1",
+    "quietly stabilize",
+    "cut 3",
+    "quietly propose 1 a bytes=500",
+    "quietly stabilize 1 2",
+    "snapshot 1",
+    "quietly propose 1 b bytes=300",
+    "quietly stabilize 1 2",
+    "snapshot 1",
+    "compact 1 to=99",
+    "heal 3",
+    "connect 1 3",
+    "quietly deliver 3",
+    "quietly deliver 1",
+    "quietly deliver 3",
+    "deliver 1",
+];
+
+/// One chunk of 40 bytes arrives, and two more are lost with the connection.
+const INTERRUPTION: &[&str] = &[
+    "read-piece 1",
+    "read-piece 1",
+    "read-piece 1",
+    "deliver 3 count=1",
+    "store 3",
+    "deliver 1",
+    "quietly drop 1->3",
+    "disconnect 1 3",
+    "connect 1 3",
+    "deliver 3",
+    "deliver 1",
+];
+
+/// Runs the beginning, then these commands ten times, and then lets the transfer finish.
+fn run_with_ten_interruptions(commands: &[&str]) -> String {
+    script::run(&[SETUP, &commands.repeat(10), &["stabilize", "status 3"]].concat().join("\n\n"))
+}
+
+#[test]
+fn transfer_interrupted_ten_times_stores_each_byte_once() {
+    let output = run_with_ten_interruptions(INTERRUPTION);
+    for attempt in 1..=10 {
+        let resumed = format!("to 3 goes on, {} bytes there", attempt * 40);
+        assert_eq!(output.matches(&resumed).count(), 1, "{resumed}\n{output}");
+    }
+    let mut stored = 0;
+    for line in output.lines().filter_map(|line| line.strip_prefix("  3: store ")) {
+        let (offset, length) = line.split(' ').next().unwrap().split_once('+').unwrap();
+        assert_eq!(offset.parse::<u64>().unwrap(), stored, "{output}");
+        stored += length.parse::<u64>().unwrap();
+    }
+    assert!(output.contains(&format!("installed 4@1 ({stored} bytes)")), "{output}");
+    assert!(output.contains("3: follower t1 vote=1 leader=1 last=4@1 durable=4"), "{output}");
+}
+
+#[test]
+fn transfer_resumes_after_each_of_ten_receiver_restarts() {
+    let restart = "crash 3\n\nquietly drop 3->1\n\nstart 3";
+    let output = run_with_ten_interruptions(&[&INTERRUPTION
+        .join("\n\n")
+        .replace("disconnect 1 3", restart)]);
+    assert_eq!(output.matches("receiving 4@1").count(), 10, "{output}");
+    assert_eq!(output.matches("goes on, 400 bytes here").count(), 1, "{output}");
+    assert!(output.contains("3: follower t1 vote=1 leader=1 last=4@1 durable=4"), "{output}");
+}

@@ -1,0 +1,235 @@
+//! Sends the same commands to the executor and to a real Redis, and compares replies and keyspace notifications.
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use raft_commands::redis::{LocalExecutor, RespVersion};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tempfile::TempDir;
+
+/// A reply as it was sent.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum RespValue {
+    /// The first byte, and the text or the escaped bytes.
+    Scalar(char, String),
+    /// The first byte, and the items. A map has two for each pair.
+    Aggregate(char, Vec<RespValue>),
+}
+
+impl RespValue {
+    pub(crate) fn read(input: &mut impl BufRead) -> RespValue {
+        let mut line = Vec::new();
+        input.read_until(b'\n', &mut line).expect("a reply comes");
+        let (kind, text) =
+            (char::from(line[0]), String::from_utf8_lossy(line[1..].trim_ascii_end()));
+        match (kind, text.parse::<usize>()) {
+            ('$' | '=', Ok(length)) => {
+                let mut bytes = vec![0; length + 2];
+                input.read_exact(&mut bytes).expect("the reply is whole");
+                RespValue::Scalar(kind, bytes[..length].escape_ascii().to_string())
+            }
+            ('*' | '~' | '%' | '>', Ok(count)) => {
+                let count = if kind == '%' { 2 * count } else { count };
+                RespValue::Aggregate(kind, (0..count).map(|_| RespValue::read(input)).collect())
+            }
+            _ => RespValue::Scalar(kind, text.into_owned()),
+        }
+    }
+
+    /// The same list in sorted order, in which `width` items stay together.
+    pub(crate) fn sorted(self, width: usize) -> RespValue {
+        let RespValue::Aggregate(kind, items) = self else { return self };
+        let mut groups: Vec<&[RespValue]> = items.chunks(width).collect();
+        groups.sort();
+        RespValue::Aggregate(kind, groups.concat())
+    }
+}
+
+pub(crate) struct CommandGenerator(pub(crate) StdRng);
+
+impl CommandGenerator {
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.0.random_range(0..choices.len())]
+    }
+
+    /// Makes a command from a template. Of `a|b|` it takes one, which may be nothing. `$name` stands for
+    /// the template of that name in `placeholders`, and a comma for a space. A word `""` is empty.
+    pub(crate) fn expand(&mut self, template: &str, placeholders: &[(&str, &str)]) -> Vec<String> {
+        let mut args = Vec::new();
+        for choices in template.split(' ') {
+            for arg in self.pick(&choices.split('|').collect::<Vec<_>>()).split(',') {
+                match placeholders.iter().find(|(name, _)| arg.strip_prefix('$') == Some(name)) {
+                    Some((_, nested)) => args.extend(self.expand(nested, placeholders)),
+                    None if arg.is_empty() => {}
+                    None => args.push(if arg == "\"\"" { "" } else { arg }.to_owned()),
+                }
+            }
+        }
+        args
+    }
+}
+
+pub(crate) struct RedisHarness {
+    pub(crate) store: LocalExecutor,
+    pub(crate) version: RespVersion,
+    redis: BufReader<UnixStream>,
+    /// Another connection to Redis, which subscribes to all channels.
+    subscriber: BufReader<UnixStream>,
+    /// The commands of this round, for the report of a difference.
+    history: Vec<String>,
+    child: Child,
+    _directory: TempDir,
+}
+
+/// A store without scripts.
+pub(crate) fn new_store() -> LocalExecutor {
+    LocalExecutor::new(Box::new(()))
+}
+
+impl RedisHarness {
+    pub(crate) fn start() -> RedisHarness {
+        raft_test_support::deadline::start();
+        let directory = TempDir::new().expect("a directory can be made");
+        let socket = directory.path().join("socket");
+        let mut command = Command::new("redis-server");
+        command.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
+        let child = command
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("tools/setup/install-test-tools installs redis-server");
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let stream = loop {
+            match UnixStream::connect(&socket) {
+                Ok(stream) => break stream,
+                Err(error) => assert!(Instant::now() < deadline, "Redis doesn't listen: {error}"),
+            }
+            std::thread::sleep(Duration::from_millis(10)); // polls
+        };
+        let redis = BufReader::new(stream);
+        let mut subscriber = BufReader::new(UnixStream::connect(&socket).expect("Redis listens"));
+        subscriber.get_mut().write_all(b"PSUBSCRIBE __key*\r\n").expect("Redis reads");
+        RespValue::read(&mut subscriber);
+        RedisHarness {
+            store: new_store(),
+            version: RespVersion::Resp2,
+            redis,
+            subscriber,
+            history: Vec::new(),
+            child,
+            _directory: directory,
+        }
+    }
+
+    /// Takes `steps` steps in each round. Rounds begin without keys, and alternate between the versions.
+    /// Every third one has no notifications.
+    pub(crate) fn run_rounds(
+        &mut self,
+        rounds: u64,
+        steps: usize,
+        step: impl Fn(&mut RedisHarness, &mut CommandGenerator),
+    ) {
+        for round in 0..rounds {
+            self.version = if round % 2 == 0 { RespVersion::Resp2 } else { RespVersion::Resp3 };
+            self.call_redis(&["HELLO", &(self.version as u8).to_string()]);
+            self.call_redis(&["FLUSHALL"]);
+            (self.store, self.history) = (new_store(), Vec::new());
+            let event_flags = if round % 3 == 2 { "" } else { "AKEn" };
+            self.call_redis(&["CONFIG", "SET", "notify-keyspace-events", event_flags]);
+            self.store.call(&["RAFT.NOTIFICATIONS", event_flags]);
+            let mut generator = CommandGenerator(StdRng::seed_from_u64(round));
+            (0..steps).for_each(|_| step(self, &mut generator));
+        }
+    }
+
+    pub(crate) fn call_redis<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
+        let arg = |arg: &W| format!("${}\r\n{}\r\n", arg.as_ref().len(), arg.as_ref());
+        let request = format!("*{}\r\n{}", args.len(), args.iter().map(arg).collect::<String>());
+        self.redis.get_mut().write_all(request.as_bytes()).expect("Redis reads");
+        RespValue::read(&mut self.redis)
+    }
+
+    pub(crate) fn call_store<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
+        let (args, mut out) = (args.iter().map(W::as_ref).collect::<Vec<_>>(), BytesMut::new());
+        self.history.push(args.join(" "));
+        self.store.call(&args).encode(self.version, &mut out);
+        RespValue::read(&mut &out[..])
+    }
+
+    /// Both give the same reply.
+    pub(crate) fn assert_same<W: AsRef<str>>(&mut self, args: &[W]) {
+        self.assert_same_by(args, |reply| reply);
+    }
+
+    /// Both give the same reply, but for what `normalize` takes out, such as an order that Redis doesn't promise.
+    pub(crate) fn assert_same_by<W: AsRef<str>>(
+        &mut self,
+        args: &[W],
+        normalize: impl Fn(RespValue) -> RespValue,
+    ) {
+        // These are left from commands that only one of the two has got.
+        self.take_redis_events();
+        self.take_store_events();
+        let (actual, expected) =
+            (normalize(self.call_store(args)), normalize(self.call_redis(args)));
+        assert_eq!(
+            actual,
+            expected,
+            "ours is left; {:?} after {}",
+            self.version,
+            self.history.join("; ")
+        );
+        if events_may_differ(args) {
+            return;
+        }
+        let actual = self.take_store_events();
+        let expected = self.take_redis_events();
+        assert_eq!(actual, expected, "our events are left; after {}", self.history.join("; "));
+    }
+
+    /// Takes the notifications of the last write, each as its channel and its message.
+    fn take_store_events(&mut self) -> Vec<String> {
+        let published = self.store.published.drain(..);
+        let events = published.filter(|(channel, _)| channel.starts_with(b"__key"));
+        events
+            .map(|(channel, text)| format!("{} {}", channel.escape_ascii(), text.escape_ascii()))
+            .collect()
+    }
+
+    fn take_redis_events(&mut self) -> Vec<String> {
+        self.subscriber.get_mut().write_all(b"PING\r\n").expect("Redis reads");
+        let mut events = Vec::new();
+        // The reply to `PING` follows the messages, and has only two parts.
+        while let RespValue::Aggregate(_, parts) = RespValue::read(&mut self.subscriber)
+            && let [_, _, RespValue::Scalar(_, channel), RespValue::Scalar(_, text)] = &parts[..]
+        {
+            events.push(format!("{channel} {text}"));
+        }
+        // Here no command publishes these: the leader derives them from its record of changes.
+        events.retain(|event| !event.contains("expired"));
+        events
+    }
+}
+
+fn events_may_differ<W: AsRef<str>>(args: &[W]) -> bool {
+    match args[0].as_ref() {
+        // Ours notifies exactly if the value has changed. Redis goes by the single operations.
+        "BITFIELD" => true,
+        // Redis 7.0 creates the consumer only if it claims something, and 7.2 always.
+        "XAUTOCLAIM" => true,
+        // After a date in the past, Redis sets the key and lets it expire. Ours deletes it.
+        "SET" => args.iter().any(|arg| ["EXAT", "PXAT"].contains(&arg.as_ref())),
+        _ => false,
+    }
+}
+
+impl Drop for RedisHarness {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

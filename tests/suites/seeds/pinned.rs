@@ -1,0 +1,98 @@
+//! The pinned seeds of cases.txt.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use raft_sim::simulation::{Fault, Scenario, ScenarioOverrides, marker_names, run};
+
+const CASES_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/seeds/cases.txt");
+
+/// How many seeds are tried in place of one that misses a marker.
+const MAX_CANDIDATES: usize = 300;
+
+/// They are those with the most faults among so many.
+const SEED_POOL_SIZE: u64 = 10_000;
+
+struct PinnedCase<'a> {
+    line: &'a str,
+    seed: u64,
+    options: ScenarioOverrides,
+    markers: Vec<&'a str>,
+}
+
+impl<'a> PinnedCase<'a> {
+    fn parse(line: &'a str) -> Option<PinnedCase<'a>> {
+        let (scenario, markers) = line.split_once(": ")?;
+        let [seed, seconds, faults] = Vec::from_iter(scenario.split(' '))[..] else { return None };
+        let time = Duration::from_secs(seconds.parse().ok()?);
+        let faults = parse_faults(faults)?;
+        let options = ScenarioOverrides {
+            faults: Some(faults),
+            duration: Some(time),
+            ..ScenarioOverrides::default()
+        };
+        let find_marker = |name| marker_names().find(|marker| *marker == name);
+        let markers = markers.split("; ").map(find_marker).collect::<Option<_>>()?;
+        Some(PinnedCase { line, seed: seed.parse().ok()?, options, markers })
+    }
+
+    /// Runs the world of a seed, which must have no finding.
+    fn is_reached_by(&self, seed: u64) -> bool {
+        let report = run(&Scenario::generate(seed, &self.options), false);
+        assert_eq!(report.violation, None, "{}", self.line_with_seed(seed));
+        self.markers.iter().all(|marker| report.markers.contains_key(marker))
+    }
+
+    fn line_with_seed(&self, seed: u64) -> String {
+        format!("{seed}{}", self.line.trim_start_matches(char::is_numeric))
+    }
+
+    /// Writes a seed that reaches the case into the file. Returns whether it has found one.
+    fn repin(&self) -> bool {
+        let mut seeds = Vec::from_iter(0..SEED_POOL_SIZE);
+        seeds.sort_by_cached_key(|seed| {
+            Reverse(Scenario::generate(*seed, &self.options).faults.len())
+        });
+        let mut candidates = seeds.into_iter().take(MAX_CANDIDATES);
+        let Some(seed) = candidates.find(|seed| self.is_reached_by(*seed)) else { return false };
+        let text = fs::read_to_string(CASES_PATH).expect("it was read before");
+        fs::write(CASES_PATH, text.replace(self.line, &self.line_with_seed(seed)))
+            .expect("it is writable");
+        true
+    }
+}
+
+fn parse_faults(text: &str) -> Option<Vec<Fault>> {
+    let all_faults = Fault::all();
+    let find_fault = |name| all_faults.iter().copied().find(|fault| fault.name() == name);
+    match text.parse::<usize>() {
+        Ok(count) => Some(all_faults.get(..count)?.to_vec()),
+        Err(_) => text.split(',').map(find_fault).collect(),
+    }
+}
+
+#[test]
+fn pinned_seeds_reach_their_markers_without_violations() {
+    let text = fs::read_to_string(CASES_PATH).unwrap();
+    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let parse =
+        |line| PinnedCase::parse(line).unwrap_or_else(|| panic!("a wrong word or marker: {line}"));
+    let mut missed: Vec<PinnedCase<'_>> = thread::scope(|scope| {
+        let cases = lines.map(parse);
+        let runs =
+            cases.map(|case| scope.spawn(|| (!case.is_reached_by(case.seed)).then_some(case)));
+        Vec::from_iter(runs).into_iter().filter_map(|run| run.join().unwrap()).collect()
+    });
+    if env::var_os("UPDATE_GOLDEN").is_some() {
+        missed.retain(|case| !case.repin());
+    }
+    let missed = Vec::from_iter(missed.iter().map(|case| case.line));
+    assert!(missed.is_empty(), "UPDATE_GOLDEN=1 looks for seeds that reach these: {missed:#?}");
+}
+
+#[test]
+fn case_is_not_reached_without_its_fault() {
+    let case = PinnedCase::parse("3 1 delays: founds a cluster; has a full disk").unwrap();
+    assert!(!case.is_reached_by(case.seed));
+}

@@ -1,0 +1,160 @@
+//! The rules for tests: each one runs, says what it needs, and waits for conditions.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use crate::{assert_no_violations, collect_rust_files, repo_root};
+
+/// What a test that calls this can't do without.
+const PREREQUISITES: &[(&str, &str)] = &[
+    ("Earlier::", "the git history"),
+    ("Earlier::built(", "--full"),
+    ("release_programs(", "--full"),
+    ("FakeTree::new", "git"),
+    ("Image::mount", "root"),
+    ("Python::start", "redis-py"),
+    ("Redis::start", "redis-server"),
+    ("Twin::start", "redis-server"),
+    (" python()", "redis-py"),
+    ("(python()", "redis-py"),
+    ("run_scenario(", "etcdctl"),
+    ("run_scenario(\"apiserver\")", "kube-apiserver"),
+    ("new(\"python3\")", "python3"),
+    ("new(\"redis-cli\")", "redis-cli"),
+    ("new(\"strace\")", "strace"),
+];
+
+const IGNORE_PREFIX: &str = "#[ignore = \"needs ";
+
+fn read_file(name: &str) -> String {
+    fs::read_to_string(repo_root().join(name)).expect("the file is there")
+}
+
+/// The name and the text of each Rust file in these folders, except this one.
+fn rust_files(dirs: &[&str]) -> Vec<(String, String)> {
+    let mut paths = Vec::new();
+    for dir in dirs {
+        collect_rust_files(&repo_root().join(dir), &mut paths);
+    }
+    paths.retain(|path| !path.ends_with(file!()));
+    let names = paths.iter().map(|path| path.display().to_string());
+    names.map(|name| (name.clone(), read_file(&name))).collect()
+}
+
+/// What a line with `#[ignore]` names.
+fn parse_prerequisites(line: &str) -> Vec<&str> {
+    let list = line.strip_prefix(IGNORE_PREFIX).and_then(|rest| rest.strip_suffix("\"]"));
+    list.iter().flat_map(|list| list.split(", ")).flat_map(|part| part.split(" and ")).collect()
+}
+
+#[test]
+fn the_readme_and_ci_have_the_same_test_command() {
+    for text in [read_file("README.md"), read_file(".ci/run")] {
+        assert!(text.lines().any(|line| line == "cargo test"), "{text}");
+    }
+}
+
+#[test]
+fn every_suite_and_benchmark_is_listed_in_a_manifest() {
+    let manifests = read_file("Cargo.toml") + &read_file("tests/Cargo.toml");
+    for dir in ["tests/suites", "benches"] {
+        for entry in fs::read_dir(repo_root().join(dir)).unwrap() {
+            let path = entry.unwrap().path();
+            let is_source = path.extension().is_some_and(|extension| extension == "rs");
+            if is_source || path.join("main.rs").exists() {
+                let name = path.file_stem().unwrap();
+                assert!(
+                    manifests.contains(&format!("name = {name:?}")),
+                    "no Cargo.toml has {name:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_library_of_every_release_is_compiled() {
+    let source = read_file("tests/suites/library/lib.rs");
+    for dir in fs::read_dir(repo_root().join("tests/data/versions")).unwrap() {
+        let name = dir.unwrap().file_name().into_string().unwrap();
+        if name == "0.1" || name.ends_with("-released") {
+            assert!(source.contains(&format!("/{name}/library.txt")), "{name} is missing");
+        }
+    }
+}
+
+#[test]
+fn tests_declare_their_prerequisites_and_never_skip_themselves() {
+    let mut violations = Vec::new();
+    for (file, text) in rust_files(&["src", "tests", "tools"]) {
+        if text.contains("\"not tested") || text.contains("\"skipped:") {
+            violations.push(format!("{file}: a test passes without having checked anything"));
+        }
+        let tests = text.split("\n#[test]\n").skip(1);
+        for test in tests.filter_map(|rest| rest.split("\n}\n").next()) {
+            let first_line = test.lines().next().unwrap_or_default();
+            for (fragment, prerequisite) in PREREQUISITES {
+                if test.contains(fragment)
+                    && !parse_prerequisites(first_line).contains(prerequisite)
+                {
+                    violations.push(format!(
+                        "{file}: {first_line} lacks {IGNORE_PREFIX}{prerequisite}\"]"
+                    ));
+                }
+            }
+        }
+    }
+    assert_no_violations(&violations);
+}
+
+#[test]
+fn ignored_tests_are_selectable_and_have_known_prerequisites() {
+    let table = read_file("tools/setup/test-needs");
+    let rows = table.lines().filter_map(|line| line.split_once(" | "));
+    let known: BTreeSet<&str> = rows
+        .map(|(prerequisite, _)| prerequisite.trim_end())
+        .chain(["tools/test", "--full"])
+        .collect();
+    let files = rust_files(&["src", "tests", "tools"]);
+    let mut tests = Vec::new();
+    for (file, text) in &files {
+        let pairs = text.lines().zip(text.lines().skip(1));
+        for (line, next) in pairs.filter(|(line, _)| line.trim_start().starts_with("#[ignore")) {
+            let prerequisites = parse_prerequisites(line);
+            assert!(
+                !prerequisites.is_empty(),
+                "{file}: {line} isn't at the top level, or names no need"
+            );
+            for prerequisite in &prerequisites {
+                assert!(
+                    known.contains(prerequisite),
+                    "{file}: tools/setup/test-needs lacks {prerequisite}"
+                );
+            }
+            let name = next.strip_prefix("fn ").and_then(|rest| rest.split('(').next());
+            let name = name.unwrap_or_else(|| panic!("{file}: `fn` must follow {line}"));
+            tests.push((name, prerequisites));
+        }
+    }
+    for (name, prerequisites) in &tests {
+        for (other, other_prerequisites) in tests.iter().filter(|(other, _)| other.contains(name)) {
+            assert_eq!(prerequisites, other_prerequisites, "{name} also selects {other}");
+        }
+    }
+}
+
+#[test]
+fn no_test_sleeps_instead_of_waiting_for_a_condition() {
+    let allowed_reasons =
+        ["// polls", "// delays a link", "// pauses a process", "// is the work of a slow machine"];
+    let mut violations = Vec::new();
+    for (file, text) in rust_files(&["tests"]) {
+        for (line_number, line) in (1..).zip(text.lines()) {
+            let is_justified = allowed_reasons.iter().any(|reason| line.contains(reason));
+            if line.contains("thread::sleep") && !is_justified {
+                violations.push(format!("{file}:{line_number}: a sleep"));
+            }
+        }
+    }
+    assert_no_violations(&violations);
+}

@@ -1,0 +1,38 @@
+//! The options of `du`.
+
+use std::ffi::OsString;
+
+use clap::Args;
+
+/// `du`
+#[derive(Args, Debug)]
+pub struct DuArgs {
+    /// Only keys that begin with this
+    #[arg(default_value = "", hide_default_value = true)]
+    pub prefix: OsString,
+    #[command(flatten)]
+    pub grouping: GroupingArgs,
+}
+
+#[derive(Args, Debug)]
+pub struct GroupingArgs {
+    /// How many parts of the keys to tell apart, after PREFIX
+    #[arg(long, value_name = "N", default_value_t = 1,
+          value_parser = clap::value_parser!(u32).range(1..))]
+    pub depth: u32,
+    /// Characters that end a part of a key
+    #[arg(long, value_name = "CHARS", default_value = "/:", value_parser = parse_delimiters)]
+    pub delimiter: String,
+    /// Print at most this many prefixes
+    #[arg(long, value_name = "N", default_value_t = 20,
+          value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub limit: u32,
+}
+
+/// Keys are split by bytes, and only these characters have one byte each.
+fn parse_delimiters(text: &str) -> Result<String, String> {
+    match text.is_ascii() && !text.is_empty() {
+        true => Ok(text.to_owned()),
+        false => Err("expected characters of ASCII, for example / or :".to_owned()),
+    }
+}

@@ -1,0 +1,98 @@
+//! The options of `import` and `export`.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args, ValueEnum};
+use raft_state::kv::ExpiryPolicy;
+
+use super::{KeyRangeArgs, parse};
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("input").args(["file", "from"]).required(true))]
+#[command(
+    override_usage = "raft-ctl import [OPTIONS] FILE\n       raft-ctl import [OPTIONS] --from URL"
+)]
+pub struct ImportArgs {
+    /// JSON lines, dump.rdb, or an export of etcd or Consul; - for standard input
+    file: Option<PathBuf>,
+    /// redis://HOST:PORT[/DATABASE], etcd://HOST:PORT, or a file
+    ///
+    /// rediss:// and etcds:// connect with TLS. USER@ or USER:PASSWORD@ before the host logs in.
+    #[arg(long, value_name = "URL")]
+    from: Option<PathBuf>,
+    /// Keep up with the server's changes until Ctrl-C
+    #[arg(long)]
+    pub follow: bool,
+    /// First delete the cluster's keys where the source has its own
+    #[arg(long)]
+    pub replace: bool,
+    /// Go on although some of the source can't be imported
+    #[arg(long)]
+    pub skip_unsupported: bool,
+    /// Only compare the source with the cluster
+    #[arg(long, conflicts_with_all = ["follow", "replace"])]
+    pub compare: bool,
+    /// Take only the keys of etcd or Consul that begin with this
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: Option<OsString>,
+    /// Time to live for the keys with a lease in a file of etcdctl; ever: no limit
+    #[arg(long, value_name = "TIME", value_parser = parse::expiry_policy)]
+    pub lease_ttl: Option<ExpiryPolicy>,
+    /// File with the password for the server; or set RAFT_FROM_PASSWORD
+    #[arg(long, value_name = "FILE")]
+    pub from_password_file: Option<PathBuf>,
+    /// Certificates of the server's CA (default: those of the system)
+    #[arg(long, value_name = "FILE")]
+    pub from_ca: Option<PathBuf>,
+    /// Certificate to show to the server
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    pub from_cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    pub from_key: Option<PathBuf>,
+    /// Number of connections
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 4,
+        value_parser = clap::value_parser!(u16).range(1..=256)
+    )]
+    pub clients: u16,
+}
+
+impl ImportArgs {
+    /// The file or the URL. A URL may contain a password.
+    pub fn input(&self) -> &Path {
+        self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
+    }
+
+    /// The bytes of `--prefix`. Without that option they are empty, so that every key matches.
+    pub fn prefix_bytes(&self) -> Vec<u8> {
+        self.prefix.as_ref().map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec())
+    }
+
+    /// Whether JSON lines are written as they arrive, without a check before and a comparison after.
+    pub fn is_streaming(&self) -> bool {
+        self.from.is_none() && !(self.replace || self.skip_unsupported || self.compare)
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct ExportArgs {
+    #[command(flatten)]
+    pub keys: KeyRangeArgs,
+    /// Keep times to live: add expires_at_ms to the keys that expire
+    #[arg(long)]
+    pub ttl: bool,
+    /// json: lines for import; redis: commands for redis-cli --pipe, with times to live
+    #[arg(long, value_name = "FORMAT", default_value = "json", hide_possible_values = true)]
+    pub format: ExportFormat,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExportFormat {
+    Json,
+    Redis,
+}

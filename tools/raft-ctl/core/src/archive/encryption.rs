@@ -1,0 +1,171 @@
+//! Encryption with age: the public keys for which an archiver writes, and the private ones that read.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
+
+use age::stream::StreamWriter;
+use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
+use bytes::Bytes;
+use raft_archive::{CheckedResult, Decrypt, FileError, FileErrorKind, FileName, KeySetId, Upload};
+use rustix::process::{Resource, Rlimit, setrlimit};
+
+use crate::error::CliError;
+
+pub(crate) const MISSING_KEY_HINT: &str =
+    "put all private keys, old and new, into the one file for --identity";
+
+/// Public keys. Without any, files aren't encrypted.
+pub(crate) struct Recipients {
+    keys: Vec<PublicKey>,
+    /// `None` without keys.
+    pub(crate) id: Option<KeySetId>,
+}
+
+type PublicKey = Box<dyn Recipient + Send + Sync>;
+
+/// Private keys.
+#[derive(Default)]
+pub(crate) struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
+
+struct EncryptedUpload<'a>(StreamWriter<Box<dyn Upload + 'a>>);
+
+impl Recipients {
+    pub(crate) fn parse(args: &[String]) -> Result<Recipients, CliError> {
+        let parsed: Option<Vec<PublicKey>> = args.iter().map(|arg| parse_public_key(arg)).collect();
+        // The message leaves the text out, since it may be the private key.
+        let keys = parsed.ok_or_else(|| {
+            CliError::usage("--recipient needs a public key of age, which begins with age1")
+                .hint("`age-keygen -o FILE` makes a private key, and prints its public one")
+        })?;
+        let checksums = args.iter().map(|arg| crc32fast::hash(arg.as_bytes()));
+        let recipients = Recipients { keys, id: checksums.reduce(u32::wrapping_add).map(KeySetId) };
+        // age doesn't mix classic keys with post-quantum ones.
+        if !args.is_empty()
+            && let Err(error) = recipients.encrypt(io::sink())
+        {
+            return Err(CliError::usage(format!("--recipient: {error}")));
+        }
+        Ok(recipients)
+    }
+
+    pub(crate) fn encrypt_upload<'a>(
+        &self,
+        upload: Box<dyn Upload + 'a>,
+    ) -> io::Result<Box<dyn Upload + 'a>> {
+        Ok(Box::new(EncryptedUpload(self.encrypt(upload)?)))
+    }
+
+    fn encrypt<W: Write>(&self, out: W) -> io::Result<StreamWriter<W>> {
+        let recipients = self.keys.iter().map(|recipient| &**recipient as &dyn Recipient);
+        Encryptor::with_recipients(recipients).map_err(io::Error::other)?.wrap_output(out)
+    }
+}
+
+impl Identities {
+    /// Reads a file as `age-keygen` writes it. It may have several keys.
+    pub(crate) fn load(path: &Path) -> Result<Identities, CliError> {
+        let read = || {
+            // A core file would have the keys.
+            setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
+            let file = IdentityFile::from_buffer(BufReader::new(File::open(path)?))?;
+            file.into_identities().map_err(io::Error::other)
+        };
+        read()
+            .map(Identities)
+            .map_err(|error| CliError::file_io(path, "read as keys of age", &error))
+    }
+
+    pub(super) fn require_key_for(&self, name: &FileName) -> Result<(), CliError> {
+        if name.is_encrypted() && self.0.is_empty() {
+            return Err(CliError::usage("the archive is encrypted")
+                .hint("name the file with the private key: --identity FILE"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn decrypt_reader(&self, input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
+        let identities = self.0.iter().map(|identity| &**identity as &dyn Identity);
+        let decryptor = Decryptor::new_buffered(BufReader::new(input));
+        match decryptor.and_then(|decryptor| decryptor.decrypt(identities)) {
+            Ok(plaintext) => Ok(Box::new(plaintext)),
+            Err(DecryptError::Io(error)) => Err(error),
+            Err(DecryptError::NoMatchingKeys) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "no key in --identity decrypts it",
+            )),
+            Err(other) => {
+                let message = format!("it can't be decrypted with this --identity: {other}");
+                Err(io::Error::new(io::ErrorKind::InvalidData, message))
+            }
+        }
+    }
+}
+
+impl Decrypt for Identities {
+    fn decrypt(&self, name: &FileName, content: Bytes) -> CheckedResult<Bytes> {
+        self.require_key_for(name)?;
+        let mut plaintext = Vec::new();
+        let input = self.decrypt_reader(Box::new(io::Cursor::new(content)));
+        Ok(match input.and_then(|mut input| input.read_to_end(&mut plaintext)) {
+            Ok(_) => Ok(plaintext.into()),
+            Err(error) => Err(decryption_issue(name, &error)),
+        })
+    }
+}
+
+impl Write for EncryptedUpload<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl Upload for EncryptedUpload<'_> {
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        self.0.finish()?.finish()
+    }
+}
+
+pub(super) fn decryption_issue(name: &FileName, error: &io::Error) -> FileError {
+    let is_key_missing = error.kind() == io::ErrorKind::PermissionDenied;
+    FileError::new(
+        if is_key_missing { FileErrorKind::Undecryptable } else { FileErrorKind::Corrupt },
+        name,
+        error,
+    )
+}
+
+#[allow(deprecated, reason = "the age-keygen of most systems makes only classic keys")]
+fn parse_public_key(text: &str) -> Option<PublicKey> {
+    match text.parse::<pq::Recipient>() {
+        Ok(post_quantum) => Some(Box::new(post_quantum)),
+        Err(_) => Some(Box::new(text.parse::<x25519::Recipient>().ok()?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use age::secrecy::ExposeSecret;
+
+    use super::*;
+
+    #[test]
+    fn post_quantum_key_round_trips_and_private_key_is_rejected_as_recipient() {
+        let identity = pq::Identity::generate();
+        let recipients = Recipients::parse(&[identity.to_public().to_string()]).unwrap();
+        let mut writer = recipients.encrypt(Vec::new()).unwrap();
+        writer.write_all(b"entries").unwrap();
+        let encrypted = Box::new(io::Cursor::new(writer.finish().unwrap()));
+
+        let secret = identity.to_string().expose_secret().to_owned();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, &secret).unwrap();
+        let plaintext = Identities::load(file.path()).unwrap().decrypt_reader(encrypted).unwrap();
+        assert_eq!(io::read_to_string(plaintext).unwrap(), "entries");
+        assert!(!Recipients::parse(&[secret]).err().unwrap().to_json().contains("AGE-SECRET"));
+    }
+}

@@ -1,0 +1,98 @@
+//! Downloads and checks a base.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::{env, process};
+
+use raft_archive::{ArchiveTarget, CheckedResult, ClusterHash, FileError, FileErrorKind, FileName};
+use raft_storage::{RealDisk, SnapshotFile};
+
+use super::encryption::{Identities, decryption_issue};
+use crate::error::CliError;
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Where a base is kept while it is loaded, unless `TMPDIR` is set. `/tmp` is often in memory.
+const DEFAULT_SPOOL_DIR: &str = "/var/tmp";
+
+/// A verified base in a local file. That has no name, so no decrypted data outlasts this process.
+pub(crate) struct FullBackupFile(File);
+
+/// Passes on a download, and marks its errors as those of the target.
+struct TargetReader(Box<dyn Read>);
+
+impl Read for TargetReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(io::Error::other)
+    }
+}
+
+impl FullBackupFile {
+    /// `on_progress` gets the number of bytes that have arrived.
+    pub(crate) fn download(
+        target: &ArchiveTarget,
+        name: &FileName,
+        identities: &Identities,
+        on_progress: &mut dyn FnMut(u64),
+    ) -> CheckedResult<FullBackupFile> {
+        identities.require_key_for(name)?;
+        let spool_dir =
+            env::var_os("TMPDIR").map_or_else(|| DEFAULT_SPOOL_DIR.into(), PathBuf::from);
+        let write_error = |error| {
+            CliError::file_io(&spool_dir, "written to", &error)
+                .hint("set TMPDIR to a directory with room for a snapshot")
+        };
+        let read_error = |error: io::Error| match error.kind() {
+            io::ErrorKind::Other => Err(target.read_error(name, error)),
+            _ => Ok(Err(decryption_issue(name, &error))),
+        };
+        let mut file = tempfile::tempfile_in(&spool_dir).map_err(write_error)?;
+        let Some(input) = target.open(name)? else { return Ok(Err(FileError::deleted(name))) };
+        let mut input: Box<dyn Read> = Box::new(TargetReader(input));
+        if name.is_encrypted() {
+            input = match identities.decrypt_reader(input) {
+                Ok(plaintext) => plaintext,
+                Err(error) => return read_error(error),
+            };
+        }
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut total_bytes = 0;
+        loop {
+            let length = match input.read(&mut buffer) {
+                Ok(0) => return Ok(FullBackupFile(file).verify(name)?),
+                Ok(length) => length,
+                Err(error) => return read_error(error),
+            };
+            file.write_all(&buffer[..length]).map_err(write_error)?;
+            total_bytes += length as u64;
+            on_progress(total_bytes);
+        }
+    }
+
+    /// A path by which this process and its children can open it.
+    pub(crate) fn path(&self) -> PathBuf {
+        format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd()).into()
+    }
+
+    /// Checks every byte, and that it is the base in its name.
+    fn verify(self, name: &FileName) -> Result<Result<FullBackupFile, FileError>, CliError> {
+        let corruption_issue = |error| FileError::new(FileErrorKind::Corrupt, name, error);
+        let snapshot = match SnapshotFile::open(&RealDisk, &self.path())? {
+            Ok(snapshot) => snapshot,
+            Err(error) => return Ok(Err(corruption_issue(error))),
+        };
+        let header = snapshot.header();
+        if ClusterHash::from_bootstrap_entry(&header.founding.batch().bytes()) != name.cluster_hash
+        {
+            return Ok(Err(FileError::foreign_cluster(name)));
+        }
+        if header.last != name.last {
+            let message = format!("it has the state after entry {}", header.last.index);
+            return Ok(Err(FileError::new(FileErrorKind::Swapped, name, message)));
+        }
+        let result = snapshot.read(&mut |_| Ok(()))?;
+        Ok(result.map(|()| self).map_err(corruption_issue))
+    }
+}

@@ -1,0 +1,451 @@
+//! A thread of the load generator: many connections in one event loop.
+//!
+//! Without a rate, the load is *closed-loop*: each reply makes room for the next request. With one, it is
+//! *open-loop*: requests begin on a fixed schedule, however slow the replies are.
+//!
+//! A request that is late, retried or never sent keeps its start time. Otherwise the latencies would omit
+//! the very moments in which the cluster was slow.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use mio::{Events, Poll, Token};
+use raft_client::{HandshakeOptions, ReplyReader};
+use raft_model::{Index, StartNumber};
+use rustix::time::{ClockId, clock_gettime};
+
+use super::cluster::TargetCluster;
+use super::connection::BenchConnection;
+use super::ledger::WriteLedger;
+use super::plan::{BenchPlan, DataGenerator};
+use super::request::{self, AttemptError, BenchRequest, Completion};
+use super::schedule::Schedule;
+use super::session::BenchSession;
+use super::shared::{DRAIN_TIMEOUT, SharedState};
+use super::targets::TargetSelector;
+use super::timeline::{LatencyKind, StatsRecorder};
+
+/// How often connections are checked, opened, and resumed after a pause.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The longest wait of the event loop.
+const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// How often to look for replies while the next request is due within a millisecond. Replies in
+/// that time are seen up to this much later.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(100);
+
+/// The results of a thread, other than those of its [`StatsRecorder`].
+#[derive(Default)]
+pub(super) struct WorkerStats {
+    /// How long it has measured.
+    pub(super) duration: Duration,
+    pub(super) reconnects: u64,
+    pub(super) retries: u64,
+    pub(super) unsent: u64,
+    /// The share of the window in which the thread was running.
+    pub(super) cpu_utilization: f64,
+    /// The last entry that was acknowledged, if watchers must reach it.
+    pub(super) last_index: Index,
+    /// The writes, if they are to be checked.
+    pub(super) ledger: WriteLedger,
+}
+
+impl WorkerStats {
+    /// Adds the results of another thread.
+    pub(super) fn merge(&mut self, other: WorkerStats) {
+        self.duration = self.duration.max(other.duration);
+        self.reconnects += other.reconnects;
+        self.retries += other.retries;
+        self.unsent += other.unsent;
+        self.cpu_utilization = self.cpu_utilization.max(other.cpu_utilization);
+        self.last_index = self.last_index.max(other.last_index);
+        self.ledger.merge(other.ledger);
+    }
+}
+
+/// One thread of the load generator.
+pub(super) struct Worker<'a> {
+    plan: &'a BenchPlan,
+    shared: &'a SharedState,
+    handshake: HandshakeOptions,
+    targets: TargetSelector<'a>,
+    connections: Vec<BenchConnection>,
+    generator: DataGenerator,
+    poll: Poll,
+    recorder: StatsRecorder,
+    stats: WorkerStats,
+    /// Only an open loop has one.
+    schedule: Option<Schedule>,
+    /// The connection that got the last open-loop request, modulo their number.
+    round_robin: usize,
+    /// Whether the run has ended, so that nothing more is sent.
+    is_draining: bool,
+}
+
+impl<'a> Worker<'a> {
+    /// Creates the thread of this number, with its share of the connections.
+    pub(super) fn new(
+        worker_id: u16,
+        plan: &'a BenchPlan,
+        cluster: &'a TargetCluster,
+        shared: &'a SharedState,
+        recorder: StatsRecorder,
+    ) -> io::Result<Worker<'a>> {
+        let connection_count =
+            plan.clients / plan.threads + u16::from(worker_id < plan.clients % plan.threads);
+        let new_connection = |index| {
+            let session =
+                shared.session_opened_at.map(|opened_at| BenchSession::new(opened_at, plan));
+            BenchConnection::new(Token(index), plan.depth, session)
+        };
+        let share = f64::from(connection_count) / f64::from(plan.clients);
+        // Each request is due in the middle of its interval, so none is due at the very end.
+        let phase = (f64::from(worker_id) + 0.5) / f64::from(plan.threads);
+        let ledger = if plan.check { WriteLedger::new(plan.keys) } else { WriteLedger::default() };
+        Ok(Worker {
+            plan,
+            shared,
+            handshake: HandshakeOptions::new(None, StartNumber(rand::random()))
+                .with_auth(&cluster.auth),
+            targets: TargetSelector::new(cluster, plan.routing()),
+            connections: (0..usize::from(connection_count)).map(new_connection).collect(),
+            generator: DataGenerator::new(plan, rand::random()),
+            poll: Poll::new()?,
+            recorder,
+            stats: WorkerStats { ledger, ..WorkerStats::default() },
+            schedule: plan.rate.map(|rate| Schedule::new(shared.window.start, rate * share, phase)),
+            round_robin: 0,
+            is_draining: false,
+        })
+    }
+
+    pub(super) fn run(mut self) -> io::Result<WorkerStats> {
+        let window = self.shared.window;
+        let mut events = Events::with_capacity(1024);
+        let mut cpu_before = None;
+        let mut next_maintenance = window.start;
+        let end = loop {
+            let now = Instant::now();
+            if cpu_before.is_none() && now >= window.warm_up_end {
+                cpu_before = Some((cpu_time(), now));
+            }
+            if now >= window.end || self.is_finished() {
+                break now.min(window.end);
+            }
+            if now >= next_maintenance {
+                next_maintenance = now + MAINTENANCE_INTERVAL;
+                self.recorder.advance(now);
+                self.maintain_connections(now);
+            }
+            self.issue_scheduled(now);
+            self.poll_once(&mut events, self.poll_timeout(now))?;
+        };
+        if let Some((cpu, started_at)) = cpu_before {
+            let wall_seconds = started_at.elapsed().as_secs_f64().max(1e-9);
+            self.stats.cpu_utilization =
+                cpu_time().saturating_sub(cpu).as_secs_f64() / wall_seconds;
+        }
+        self.stats.duration = end.saturating_duration_since(window.warm_up_end);
+        self.recorder.end = end;
+        self.recorder.advance(end);
+        // A request that became due since the last round isn't late.
+        self.issue_scheduled(end);
+        self.drain(&mut events)?;
+        self.record_unsent(end);
+        Ok(self.stats)
+    }
+
+    /// Gives the requests in flight some time to end. The others took at least until then.
+    fn drain(&mut self, events: &mut Events) -> io::Result<()> {
+        self.is_draining = true;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while self.in_flight() > 0 && Instant::now() < deadline {
+            self.poll_once(events, MAX_POLL_TIMEOUT)?;
+        }
+        let now = Instant::now();
+        for index in 0..self.connections.len() {
+            self.close(index, "unanswered");
+            for request in self.connections[index].take_retries() {
+                self.record_unfinished(request.kind(), now - request.start, 1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the requests that were due and never sent. They took at least until the end.
+    fn record_unsent(&mut self, end: Instant) {
+        let Some(schedule) = &mut self.schedule else { return };
+        let mut unsent = schedule.backlog(end);
+        if let Some(requests) = self.plan.requests {
+            unsent = unsent.min(requests.saturating_sub(self.shared.claim(unsent)));
+        }
+        self.stats.unsent = unsent;
+        for (scheduled_at, count) in schedule.take_groups(unsent) {
+            let kind = if self.generator.random_bool(self.plan.read_ratio) {
+                LatencyKind::Read
+            } else {
+                LatencyKind::Write
+            };
+            self.record_unfinished(kind, end - scheduled_at, count);
+        }
+    }
+
+    fn record_unfinished(&mut self, kind: LatencyKind, waited: Duration, count: u64) {
+        self.recorder.record_latency(kind, waited, count);
+        if self.plan.watchers > 0 {
+            self.recorder.record_latency(
+                LatencyKind::WatchEvent,
+                waited,
+                count * u64::from(self.plan.watchers),
+            );
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        let is_idle =
+            |connection: &BenchConnection| connection.in_flight() == 0 && !connection.has_retries();
+        let all_started = self.plan.requests.is_some_and(|total| self.shared.claimed() >= total);
+        let is_stopped = self.shared.stop.load(Ordering::Relaxed);
+        is_stopped || (all_started && self.connections.iter().all(is_idle))
+    }
+
+    fn in_flight(&self) -> usize {
+        self.connections.iter().map(BenchConnection::in_flight).sum()
+    }
+
+    /// Polls once, and serves every connection that has events.
+    fn poll_once(&mut self, events: &mut Events, timeout: Duration) -> io::Result<()> {
+        // The poll's timeout is in milliseconds and would be rounded up. Then requests would begin
+        // late, and seem to take longer.
+        let truncated = Duration::from_millis(timeout.as_millis() as u64);
+        match self.poll.poll(events, Some(truncated)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
+            result => result?,
+        }
+        if truncated.is_zero() && events.is_empty() {
+            thread::sleep(timeout.min(BUSY_POLL_INTERVAL));
+        }
+        for event in events.iter() {
+            self.handle_readiness(event.token().0, event.is_read_closed() || event.is_error());
+        }
+        Ok(())
+    }
+
+    /// Reads replies, begins as many requests as fit, and writes once.
+    fn handle_readiness(&mut self, index: usize, is_closed: bool) {
+        if !self.connections[index].is_connected() {
+            return;
+        }
+        let mut reader = ReplyReader::new(!is_closed);
+        let now = Instant::now();
+        self.recorder.advance(now);
+        let mut completed = 0;
+        let mut leader_hint = None;
+        let is_usable = loop {
+            let (request, reply) = match self.connections[index].read_reply(&mut reader) {
+                Ok(Some(received)) => received,
+                Ok(None) => break true,
+                Err(_) => break false,
+            };
+            match (request, request::interpret_reply(&reply, self.plan)) {
+                (Some(request), Ok(success)) => {
+                    self.record_success(index, &request, &success, now);
+                    completed += 1;
+                }
+                (Some(request), Err(error)) => {
+                    self.record_error(index, request, &error);
+                    self.connections[index].back_off();
+                    leader_hint = error.leader.or(leader_hint);
+                }
+                // These answer the opening of the session.
+                (None, Ok(_)) => {}
+                (None, Err(error)) => {
+                    self.recorder.record_error(error.code);
+                    leader_hint = error.leader;
+                    break false;
+                }
+            }
+        };
+        self.shared.completed.fetch_add(completed, Ordering::Relaxed);
+        if let Some(leader) = leader_hint {
+            self.targets.on_leader_hint(&leader);
+            self.close_for_reconnect(index);
+        } else if is_usable {
+            self.refill(index);
+        } else {
+            self.on_connection_error(index);
+        }
+    }
+
+    fn record_success(
+        &mut self,
+        index: usize,
+        request: &BenchRequest,
+        success: &Completion,
+        now: Instant,
+    ) {
+        self.recorder.record_latency(request.kind(), now - request.start, 1);
+        self.recorder.record_completion(success.keys);
+        if self.plan.session {
+            self.connections[index].finish_request(request);
+        }
+        if self.plan.watchers > 0 {
+            self.stats.last_index = self.stats.last_index.max(success.index);
+        }
+        if self.plan.check {
+            request
+                .puts(self.plan)
+                .for_each(|put| self.stats.ledger.record_ack(put, success.index));
+        }
+    }
+
+    fn record_error(&mut self, index: usize, request: BenchRequest, error: &AttemptError) {
+        self.recorder.record_error(error.code);
+        if error.is_outcome_unknown {
+            request.puts(self.plan).for_each(|put| self.stats.ledger.record_unknown(put));
+        }
+        if error.is_permanent {
+            self.connections[index].finish_request(&request);
+        } else {
+            self.connections[index].retry_later(request);
+        }
+    }
+
+    fn flush(&mut self, index: usize) {
+        if self.connections[index].flush().is_err() {
+            self.on_connection_error(index);
+        }
+    }
+
+    /// Closes a connection that has failed. Another node may lead by now.
+    fn on_connection_error(&mut self, index: usize) {
+        self.targets.clear_leader();
+        self.close_for_reconnect(index);
+    }
+
+    /// Closes a connection, to open it again.
+    fn close_for_reconnect(&mut self, index: usize) {
+        self.close(index, "cut");
+        self.stats.reconnects += 1;
+    }
+
+    /// Closes a connection. The requests in flight on it have failed with this code.
+    fn close(&mut self, index: usize, code: &'static str) {
+        for request in self.connections[index].close() {
+            self.record_error(index, request, &AttemptError::unknown_outcome(code));
+        }
+    }
+
+    /// Opens closed connections, and closes those that have timed out or lead to the wrong node.
+    fn maintain_connections(&mut self, now: Instant) {
+        self.targets.update();
+        for index in 0..self.connections.len() {
+            let connection = &self.connections[index];
+            if !connection.is_backoff_over(now) {
+                continue;
+            }
+            if !connection.is_connected() {
+                self.connect(index);
+            } else if connection.has_connect_timed_out(now, self.plan.timeout) {
+                self.on_connection_error(index);
+            } else if connection.node.is_some_and(|node| self.targets.should_disconnect(node)) {
+                self.close_for_reconnect(index);
+            } else if connection.in_flight() == 0 || connection.has_retries() {
+                // No event would end the poll after a pause.
+                self.refill(index);
+            }
+        }
+    }
+
+    fn connect(&mut self, index: usize) {
+        let connection = &mut self.connections[index];
+        let connect = |target| {
+            connection.connect(target, &self.handshake, self.poll.registry(), self.plan.timeout)
+        };
+        if self.targets.next_target().and_then(connect).is_err() {
+            self.on_connection_error(index);
+        }
+    }
+
+    /// Sends the retries of a connection, and as many closed-loop requests as fit.
+    fn refill(&mut self, index: usize) {
+        let now = Instant::now();
+        if !self.is_draining && now < self.shared.window.end {
+            let connection = &mut self.connections[index];
+            self.stats.retries += connection.resend(now, self.plan, &mut self.generator);
+            let capacity =
+                if self.schedule.is_none() { connection.available_slots(now) } else { 0 };
+            for _ in 0..capacity {
+                let Some(key) = self.next_key() else { break };
+                self.start_request(index, key, now);
+            }
+        }
+        self.flush(index);
+    }
+
+    /// The key of the next request, unless all requests have begun.
+    fn next_key(&mut self) -> Option<u64> {
+        let Some(requests) = self.plan.requests else { return Some(self.generator.random_key()) };
+        match self.shared.claim(1) {
+            request_index if request_index >= requests => None,
+            request_index if self.plan.is_sequential => Some(request_index),
+            _ => Some(self.generator.random_key()),
+        }
+    }
+
+    fn start_request(&mut self, index: usize, key: u64, start: Instant) {
+        let tag = if self.generator.random_bool(self.plan.read_ratio) {
+            None
+        } else if self.plan.watchers > 0 {
+            Some(self.shared.timestamp_tag(start))
+        } else {
+            Some(self.generator.random_tag())
+        };
+        let request = BenchRequest { start, key, tag, seq: None };
+        self.connections[index].start_request(request, self.plan, &mut self.generator);
+    }
+
+    /// Begins the open-loop requests that are due. If all connections are full, the requests wait, and
+    /// their latency grows.
+    fn issue_scheduled(&mut self, now: Instant) {
+        let Some(mut schedule) = self.schedule.take() else { return };
+        let count = self.connections.len();
+        let first = self.round_robin + 1;
+        for _ in 0..schedule.backlog(now) {
+            let Some(index) = self.next_available_connection(now) else { break };
+            let Some(key) = self.next_key() else { break };
+            self.start_request(index, key, schedule.take(1));
+        }
+        self.schedule = Some(schedule);
+        for position in (first..=self.round_robin).take(count) {
+            self.flush(position % count);
+        }
+    }
+
+    fn next_available_connection(&mut self, now: Instant) -> Option<usize> {
+        let count = self.connections.len();
+        let mut positions = self.round_robin + 1..self.round_robin + 1 + count;
+        self.round_robin = positions
+            .find(|position| self.connections[position % count].available_slots(now) > 0)?;
+        Some(self.round_robin % count)
+    }
+
+    /// How long the poll may wait.
+    fn poll_timeout(&self, now: Instant) -> Duration {
+        let remaining = self.shared.window.end.saturating_duration_since(now).min(MAX_POLL_TIMEOUT);
+        match &self.schedule {
+            // Requests that are due wait for a free slot, which the poll reports.
+            Some(schedule) if schedule.backlog(now) > 0 => remaining.min(Duration::from_millis(1)),
+            Some(schedule) => remaining.min(schedule.next_time().saturating_duration_since(now)),
+            None => remaining,
+        }
+    }
+}
+
+/// The processor time that this thread has used.
+fn cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
+}

@@ -1,0 +1,118 @@
+//! A state machine that replays an archive: the store within this process, or another machine in its own
+//! program.
+
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use raft_archive::{ArchiveError, ArchiveTarget, CheckedResult, FileName};
+use raft_kv_server::KV_STORE;
+use raft_model::{Batch, LogTime};
+use raft_server::replay::{self, ReplayEngine, ReplayRequest};
+use raft_state::kv;
+
+use crate::archive::{FullBackupFile, Identities};
+use crate::error::CliError;
+use crate::output;
+use crate::progress::Progress;
+
+pub(super) struct ReplayMachine<'a> {
+    backend: ReplayBackend,
+    identities: &'a Identities,
+}
+
+enum ReplayBackend {
+    InProcess(Box<ReplayEngine>),
+    /// The program exits when this connection is closed.
+    ChildProcess(UnixStream),
+}
+
+impl raft_archive::Replayable for ReplayMachine<'_> {
+    fn load(&mut self, target: &ArchiveTarget, name: &FileName) -> CheckedResult<()> {
+        let mut progress = Progress::message_spinner();
+        let mut on_progress = |bytes| {
+            progress.set_message(format!("reading a base: {}", output::format_bytes(bytes)))
+        };
+        let fetched = FullBackupFile::download(target, name, self.identities, &mut on_progress)?;
+        if let Ok(backup) = &fetched {
+            self.execute(ReplayRequest::Load(backup.path()))
+                .map_err(|error| error.detail(name.path()))?;
+        }
+        Ok(fetched.map(drop))
+    }
+
+    fn apply(&mut self, entries: Batch, file: &FileName) -> Result<(), ArchiveError> {
+        self.execute(ReplayRequest::Apply(entries)).map_err(|error| error.detail(file.path()))?;
+        Ok(())
+    }
+
+    fn state_hash(&mut self) -> Result<u128, ArchiveError> {
+        Ok(self.execute(ReplayRequest::Hash)?)
+    }
+}
+
+impl<'a> ReplayMachine<'a> {
+    pub(super) fn start(
+        program: Option<&Path>,
+        identities: &'a Identities,
+    ) -> Result<ReplayMachine<'a>, CliError> {
+        let backend = match program {
+            None => ReplayBackend::InProcess(Box::new(ReplayEngine::new(KV_STORE))),
+            Some(path) => {
+                let connection =
+                    spawn_program(path).map_err(|error| CliError::file_io(path, "started", &error));
+                ReplayBackend::ChildProcess(connection?)
+            }
+        };
+        Ok(ReplayMachine { backend, identities })
+    }
+
+    /// Lets lifetimes run until a log time. A program that was built with version 0.9 can't.
+    pub(super) fn idle_until(&mut self, time: LogTime) {
+        if let Err(error) = self.send(ReplayRequest::AdvanceTime(time)) {
+            log::warn!("lifetimes will resume from the last entry, since {error}");
+        }
+    }
+
+    /// Writes a snapshot into an empty file, and returns its state hash.
+    pub(super) fn save_snapshot(&mut self, path: &Path) -> Result<u128, CliError> {
+        let result = self.send(ReplayRequest::Save(path.to_owned()));
+        result.map_err(|error| {
+            CliError::local_io(format!("{} can't be written", path.display()), error)
+        })
+    }
+
+    /// The state, unless another program has it.
+    pub(super) fn store(&self) -> Option<&kv::Machine> {
+        match &self.backend {
+            ReplayBackend::InProcess(replay) => replay.machine(),
+            ReplayBackend::ChildProcess(_) => None,
+        }
+    }
+
+    /// Sends a request about files whose checksums are right. So a failure is that of the machine.
+    fn execute(&mut self, request: ReplayRequest) -> Result<u128, CliError> {
+        self.send(request).map_err(|error| {
+            CliError::usage(format!("the replay has failed: {error}")).hint(
+                "use the version that the nodes run; if they have another state machine, name \
+                 their program with --program",
+            )
+        })
+    }
+
+    fn send(&mut self, request: ReplayRequest) -> Result<u128, String> {
+        match &mut self.backend {
+            ReplayBackend::InProcess(replay) => replay.handle_request(request),
+            ReplayBackend::ChildProcess(connection) => request.send(connection),
+        }
+    }
+}
+
+fn spawn_program(program: &Path) -> std::io::Result<UnixStream> {
+    let (parent_socket, child_socket) = UnixStream::pair()?;
+    let mut command = Command::new(program);
+    command.arg(replay::REPLAY_FLAG).stdin(OwnedFd::from(child_socket)).stdout(Stdio::null());
+    command.spawn()?;
+    Ok(parent_socket)
+}

@@ -1,0 +1,187 @@
+//! Reads every file of a timeline, and replays all entries. The state must have the cluster's hash at each
+//! recorded checkpoint, and that of each base.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft_archive::{
+    ArchiveError, ArchiveTarget, Catalog, FULL_BACKUP_DIR, FileError, FileErrorKind, FileName,
+    LogFile, LogFileReader, Replayable as _, Replayer, Timeline,
+};
+use raft_model::Index;
+
+use crate::archive::Identities;
+use crate::commands::backup::replay_machine::ReplayMachine;
+use crate::progress::Progress;
+
+pub(super) struct TimelineReport {
+    pub(super) file_errors: Vec<FileError>,
+    /// The good files.
+    pub(super) restorable: Catalog,
+    pub(super) matched_hashes: u64,
+}
+
+struct TimelineVerifier<'a> {
+    target: &'a ArchiveTarget,
+    catalog: &'a Catalog,
+    replayer: Replayer<ReplayMachine<'a>>,
+    /// The bases that the replay hasn't come to.
+    pending_backups: VecDeque<FileName>,
+    /// The [holes](Catalog::holes) whose files nobody has named so far.
+    holes: Vec<(Index, FileName)>,
+    /// By the path of the file.
+    file_errors: BTreeMap<String, FileError>,
+}
+
+pub(super) fn verify_timeline(
+    timeline: &Timeline,
+    identities: &Identities,
+    machine: ReplayMachine<'_>,
+) -> Result<TimelineReport, ArchiveError> {
+    let Timeline { target, catalog, .. } = timeline;
+    let mut verifier = TimelineVerifier {
+        target,
+        catalog,
+        replayer: Replayer::new(machine),
+        pending_backups: catalog.full_backups.iter().copied().collect(),
+        holes: catalog.holes(),
+        file_errors: BTreeMap::new(),
+    };
+    verifier.read_all(identities)?;
+    verifier.finish()
+}
+
+impl TimelineVerifier<'_> {
+    fn read_all(&mut self, identities: &Identities) -> Result<(), ArchiveError> {
+        let logs = &self.catalog.logs;
+        let mut progress = Progress::percent("verifying");
+        let mut reader = LogFileReader::new(self.target, identities, logs);
+        while let Some(result) = reader.next_from(Index::ZERO)? {
+            progress.set_position_and_total(
+                (logs.len() - reader.unread_files()) as u64,
+                logs.len() as u64,
+            );
+            match result {
+                Ok(file) => self.check_log_file(&file)?,
+                Err(error) => self.record_error(error),
+            }
+        }
+        while let Some(backup) = self.pending_backups.pop_front() {
+            self.check_full_backup(&backup)?;
+        }
+        Ok(())
+    }
+
+    fn check_log_file(&mut self, file: &LogFile) -> Result<(), ArchiveError> {
+        self.check_references(file);
+        while let Some(backup) = self.pending_backups.front().copied()
+            && backup.last.index <= file.name.last.index
+        {
+            self.pending_backups.pop_front();
+            self.replay_up_to(file, backup.last.index)?;
+            self.check_full_backup(&backup)?;
+        }
+        self.replay_up_to(file, file.name.last.index)
+    }
+
+    /// Replays a file up to an entry. After a break, the replay rests until the next base.
+    fn replay_up_to(&mut self, file: &LogFile, last: Index) -> Result<(), ArchiveError> {
+        if self.replayer.can_apply(&file.name)
+            && let Err(error) = self.replayer.advance(file, last)?
+        {
+            self.record_error(error);
+        }
+        Ok(())
+    }
+
+    /// Compares a base with the replay, which then continues from the base.
+    fn check_full_backup(&mut self, name: &FileName) -> Result<(), ArchiveError> {
+        let is_reached = self.replayer.applied_index == Some(name.last.index);
+        let replayed_hash = is_reached.then(|| self.replayer.machine.state_hash()).transpose()?;
+        if let Err(error) = self.replayer.load(self.target, name)? {
+            self.record_error(error);
+            return Ok(());
+        }
+        let backup_hash = self.replayer.machine.state_hash()?;
+        if let Some(replayed_hash) = replayed_hash
+            && let Err(error) = self.replayer.verify_hash(name, replayed_hash, backup_hash)
+        {
+            self.record_error(error);
+        }
+        Ok(())
+    }
+
+    /// Looks for the files that the writer of this one knew.
+    fn check_references(&mut self, file: &LogFile) {
+        if let Some(backup) =
+            file.full_backup.filter(|backup| !self.catalog.full_backups.contains(backup))
+        {
+            self.record_error(FileError::new(
+                FileErrorKind::Missing,
+                &backup,
+                "this base is missing",
+            ));
+        }
+        let Some(previous) = file.previous else { return };
+        let is_within_previous = |(_, next): &(Index, FileName)| {
+            previous.after < next.after && next.after <= previous.last.index
+        };
+        if let Some((first, _)) = self.holes.iter().copied().find(is_within_previous) {
+            self.holes.retain(|hole| !is_within_previous(hole));
+            let message =
+                format!("it is missing: no file has entries {first} to {}", previous.last.index);
+            self.record_error(FileError::new(FileErrorKind::Missing, &previous, message));
+        }
+    }
+
+    fn record_error(&mut self, error: FileError) {
+        self.file_errors.insert(error.file.clone(), error);
+    }
+
+    fn finish(mut self) -> Result<TimelineReport, ArchiveError> {
+        let Catalog { full_backups, logs, foreign_paths, .. } = self.catalog;
+        // An archiver may have added a base since the archive was listed, and deleted what has expired.
+        let mut names = self.target.list_files(FULL_BACKUP_DIR)?;
+        names.retain(|name| !foreign_paths.contains(&name.path()));
+        let fresh_catalog = Catalog::from_names(names);
+        let horizon = fresh_catalog.horizon.max(self.catalog.horizon);
+        // The finding for an original also discredits the merged file that has it.
+        let mismatched =
+            self.file_errors.values().filter(|error| error.kind == FileErrorKind::StateMismatch);
+        let mismatched: Vec<FileName> =
+            mismatched.filter_map(|error| FileName::parse(&error.file)).collect();
+        let is_intact = |name: &&FileName| {
+            !self.file_errors.contains_key(&name.path())
+                && !mismatched.iter().any(|original| name.may_contain(original))
+        };
+        let restorable = Catalog::from_names(
+            full_backups.iter().chain(logs).filter(is_intact).copied().collect(),
+        );
+        self.file_errors.retain(|path, error| {
+            let is_false_alarm = |name: FileName| {
+                name.has_expired(horizon) || fresh_catalog.full_backups.contains(&name)
+            };
+            error.kind != FileErrorKind::Missing
+                || !FileName::parse(path).is_some_and(is_false_alarm)
+        });
+
+        let mut file_errors: Vec<FileError> = self.file_errors.into_values().collect();
+        let holes = self.holes.iter().filter(|(_, next)| next.after > horizon);
+        file_errors.extend(holes.map(|(first, next)| FileError::hole(*first, next)));
+        for path in foreign_paths {
+            let message = "it belongs to another cluster".to_owned();
+            file_errors.push(FileError {
+                kind: FileErrorKind::ForeignCluster,
+                file: path.clone(),
+                message,
+            });
+        }
+        if let Some(marker) = fresh_catalog.overdue_marker {
+            let message = format!(
+                "the archiver fails to store bases; the last is of {}",
+                marker.timestamp.wall
+            );
+            file_errors.push(FileError::new(FileErrorKind::Overdue, &marker, message));
+        }
+        Ok(TimelineReport { file_errors, restorable, matched_hashes: self.replayer.matched_hashes })
+    }
+}

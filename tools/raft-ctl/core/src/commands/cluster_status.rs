@@ -1,0 +1,380 @@
+//! Asks all nodes for their status at once, and compares the answers.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use raft_client::tls::Certificate;
+use raft_client::{
+    AttemptResult, Client, ClientError, Endpoint, NodeInfo, Options, query_each_node,
+};
+use raft_model::{Index, LogTime, MemberInfo, NodeId};
+use raft_wire::{PeerReport, StatusReply, StatusRole};
+
+use super::exclusion::ExclusionReason;
+use crate::codes::Code;
+use crate::context::Context;
+use crate::diagnose::{self, short_reason, unreachable_hint};
+use crate::error::CliError;
+use crate::output;
+use crate::parallel::parallel_map;
+
+/// How long a node may take to answer without --timeout.
+const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often to ask the nodes for the leader.
+pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// After this time, a command that keeps asking prints what it waits for.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a node may take to answer, for commands that keep asking.
+pub const STATUS_POLL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// All known nodes, by number if they have one.
+pub struct ClusterStatus {
+    pub nodes: Vec<QueriedNode>,
+}
+
+pub struct QueriedNode {
+    pub endpoint: Endpoint,
+    /// The node's status, or why it didn't answer.
+    pub response: Result<Box<StatusReply>, ClientError>,
+    /// The node's certificate, if it answered over TLS.
+    pub certificate: Option<Certificate>,
+    pub info: NodeInfo,
+    pub exclusion: Option<ExclusionReason>,
+}
+
+/// A leader that a follower hears, and that this program can't connect to.
+pub struct UnreachableLeader<'a> {
+    pub node: &'a QueriedNode,
+    follower: &'a StatusReply,
+}
+
+impl UnreachableLeader<'_> {
+    pub fn message(&self) -> String {
+        format!(
+            "{} leads, but can't be reached from here at {}: {}",
+            self.node.name(),
+            self.node.endpoint.address,
+            self.node.down_reason().unwrap_or_default()
+        )
+    }
+
+    fn to_error(&self) -> CliError {
+        let format_last_contact = |elapsed| {
+            format!(
+                "node {} heard from it {} ago",
+                self.follower.node.id,
+                output::format_duration(elapsed)
+            )
+        };
+        CliError::new(Code::NoLeader, self.message()).details(self.follower.heard_ago.map(format_last_contact)).hint(
+            "give --endpoints an address of each node that works from here, or run raft-ctl in the \
+             cluster's network; nothing was written",
+        )
+    }
+}
+
+/// The error if the nodes follow a leader that can't be reached from here. Asks them within this time.
+pub(crate) fn unreachable_leader_error(context: &Context, timeout: Duration) -> Option<CliError> {
+    ClusterStatus::query_with_timeout(context, timeout)
+        .unreachable_leader()
+        .map(|leader| leader.to_error())
+}
+
+impl QueriedNode {
+    /// The node's status, unless it is down.
+    pub fn status(&self) -> Option<&StatusReply> {
+        self.response.as_deref().ok().filter(|_| self.exclusion.is_none())
+    }
+
+    pub fn id(&self) -> Option<NodeId> {
+        self.response.as_ref().map_or(self.endpoint.node, |status| Some(status.node.id))
+    }
+
+    pub fn raw_id(&self) -> Option<u16> {
+        self.id().map(NodeId::number)
+    }
+
+    /// `node 3`, or its address if the number isn't known.
+    pub fn name(&self) -> String {
+        self.id().map_or_else(|| self.endpoint.address.to_string(), |id| format!("node {id}"))
+    }
+
+    pub fn label(&self) -> Option<&str> {
+        let reported = self.response.as_ref().ok().map(|status| status.label.as_str());
+        reported.filter(|label| !label.is_empty()).or(self.endpoint.label.as_deref())
+    }
+
+    pub fn client(&self, context: &Context) -> Client {
+        context.direct_client(&self.endpoint, context.timeout_or(DEFAULT_STATUS_TIMEOUT))
+    }
+
+    /// Why it counts as down.
+    pub fn down_reason(&self) -> Option<String> {
+        match &self.response {
+            Err(error) => Some(short_reason(error)),
+            Ok(_) => Some(self.exclusion.as_ref()?.describe().to_owned()),
+        }
+    }
+}
+
+impl ClusterStatus {
+    /// Asks all nodes that the options name and, unless --node selects one, the members that these
+    /// name.
+    pub fn query(context: &Context) -> ClusterStatus {
+        ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_STATUS_TIMEOUT))
+    }
+
+    /// The same, but fails if no node answers.
+    pub fn query_reachable(context: &Context) -> Result<ClusterStatus, CliError> {
+        let cluster = ClusterStatus::query(context);
+        cluster.require_reachable()?;
+        Ok(cluster)
+    }
+
+    /// The leader. Waits for one as long as any other command would.
+    pub fn wait_for_leader(context: &Context) -> Result<StatusReply, CliError> {
+        // With --node, only that node is asked. If it follows another one, waiting is useless.
+        let followed_leader = |cluster: &ClusterStatus| match context.fixed_endpoints {
+            true => cluster.live_statuses().find_map(|status| status.leader),
+            false => None,
+        };
+        let mut any_responded = false;
+        let cluster = ClusterStatus::poll_until(context, |cluster| {
+            any_responded |= cluster.live_statuses().next().is_some();
+            cluster.leader().is_some() || followed_leader(cluster).is_some()
+        });
+        if let Some(leader) = cluster.leader() {
+            return Ok(leader.clone());
+        }
+        if let Some(leader) = followed_leader(&cluster) {
+            let node = context.global.node.as_deref().unwrap_or_default();
+            let message = format!("node {node} doesn't lead: node {leader} does");
+            return Err(CliError::new(Code::NotLeader, message)
+                .hint("leave out --node to use the leader; nothing was written"));
+        }
+        // The last attempt may have been too short for an answer.
+        if !any_responded {
+            cluster.require_reachable()?;
+        }
+        Err(diagnose::no_leader_error(context))
+    }
+
+    /// Asks again and again, until `is_done` or the end of --timeout. Returns the last answers.
+    pub fn poll_until(
+        context: &Context,
+        mut is_done: impl FnMut(&ClusterStatus) -> bool,
+    ) -> ClusterStatus {
+        let start = Instant::now();
+        let remaining = || context.timeout().saturating_sub(start.elapsed());
+        loop {
+            let cluster = ClusterStatus::query_with_timeout(
+                context,
+                remaining().clamp(LEADER_POLL_INTERVAL, STATUS_POLL_TIMEOUT),
+            );
+            if start.elapsed() >= WAIT_NOTICE_DELAY && cluster.leader().is_none() {
+                let endpoints: Vec<_> =
+                    cluster.nodes.iter().map(|node| node.endpoint.to_string()).collect();
+                log::info!("no leader yet; asking {}", endpoints.join(", "));
+            }
+            if is_done(&cluster) || remaining() <= LEADER_POLL_INTERVAL {
+                return cluster;
+            }
+            thread::sleep(LEADER_POLL_INTERVAL);
+        }
+    }
+
+    pub fn query_with_timeout(context: &Context, timeout: Duration) -> ClusterStatus {
+        let options = Options { timeout, ..context.options() };
+        let mut nodes = query_endpoints(&options, context);
+        if !context.fixed_endpoints {
+            let discovered = unqueried_members(&nodes);
+            if !discovered.is_empty() {
+                // A node that didn't answer at its old address is replaced by the new attempt.
+                nodes.retain(|node| !discovered.iter().any(|endpoint| node.id() == endpoint.node));
+                nodes.extend(query_endpoints(
+                    &Options { endpoints: discovered, ..options },
+                    context,
+                ));
+            }
+        }
+        nodes.sort_by_key(QueriedNode::id);
+        let mut nodes = ClusterStatus { nodes };
+        nodes.mark_excluded_nodes();
+        nodes
+    }
+
+    /// Sends a further request to the nodes that answered, all at once. The results are in the
+    /// order of the nodes.
+    pub fn request_each<T: Send>(
+        &self,
+        context: &Context,
+        send: impl Fn(&mut Client) -> Result<T, ClientError> + Sync,
+    ) -> Vec<Option<Result<T, ClientError>>> {
+        parallel_map(&self.nodes, |node| node.status().map(|_| send(&mut node.client(context))))
+    }
+
+    pub fn live_statuses(&self) -> impl Iterator<Item = &StatusReply> {
+        self.nodes.iter().filter_map(QueriedNode::status)
+    }
+
+    /// The leader: if several nodes claim to lead, the one with the highest term.
+    pub fn leader(&self) -> Option<&StatusReply> {
+        self.live_statuses()
+            .filter(|status| status.role == StatusRole::Leader)
+            .max_by_key(|status| status.term)
+    }
+
+    /// The leader, if the nodes that answer follow one that can't be reached from here.
+    pub fn unreachable_leader(&self) -> Option<UnreachableLeader<'_>> {
+        let follower = self
+            .live_statuses()
+            .filter(|status| status.leader.is_some())
+            .max_by_key(|status| status.term)?;
+        let node = self.nodes.iter().find(|node| node.id() == follower.leader)?;
+        let error = node.response.as_ref().err()?;
+        let result = &error.attempts().last()?.result;
+        // A leader that hangs accepts connections, and is about to be replaced.
+        let is_unreachable =
+            matches!(result, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_));
+        is_unreachable.then_some(UnreachableLeader { node, follower })
+    }
+
+    /// The node with the latest knowledge of the members.
+    pub fn most_up_to_date(&self) -> Option<&StatusReply> {
+        self.leader().or_else(|| {
+            self.live_statuses().max_by_key(|status| (status.configuration_index, status.term))
+        })
+    }
+
+    pub fn members(&self) -> &[MemberInfo] {
+        self.most_up_to_date().map_or(&[], |status| status.configuration.members())
+    }
+
+    /// Whether the node is a member, as far as the leader knows. Without a leader, any node may be.
+    pub fn may_be_member(&self, id: Option<NodeId>) -> bool {
+        let (Some(id), Some(leader)) = (id, self.leader()) else { return true };
+        leader.configuration.members().iter().any(|member| member.id == id)
+    }
+
+    /// What the leader knows about a node.
+    pub fn peer_report(&self, id: Option<NodeId>) -> Option<&PeerReport> {
+        self.leader()?.peers.iter().find(|peer| Some(peer.member.id) == id)
+    }
+
+    /// The voters of the configuration, and those that are up.
+    pub fn voters(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+        let members = self.members();
+        let voting = members.iter().filter(|member| member.standing.votes());
+        let mut voters: BTreeSet<NodeId> = voting.clone().map(|member| member.id).collect();
+        if voters.is_empty() {
+            voters = self.nodes.iter().filter_map(QueriedNode::id).collect();
+        }
+        // While a member is being replaced, its successor has the same number, but no vote yet.
+        let is_voter = |status: &&StatusReply| {
+            members.is_empty() || voting.clone().any(|voter| voter.identity() == Some(status.node))
+        };
+        let live_voters =
+            self.live_statuses().filter(is_voter).map(|status| status.node.id).collect();
+        (voters, live_voters)
+    }
+
+    /// Whether a quorum of the voters follows the leader.
+    pub fn has_quorum(&self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        let (voters, _) = self.voters();
+        let follows = |status: &&StatusReply| {
+            status.term == leader.term
+                && status.leader == Some(leader.node.id)
+                && voters.contains(&status.node.id)
+        };
+        self.live_statuses().filter(follows).count() > voters.len() / 2
+    }
+
+    /// The highest index that any node knows as committed.
+    pub fn commit_index(&self) -> Option<Index> {
+        self.live_statuses().map(|status| status.commit).max()
+    }
+
+    /// How far a node lags: the committed entries that it isn't known to hold or hasn't applied
+    /// yet, and the log time that they span.
+    pub fn lag(&self, status: &StatusReply) -> (u64, Duration) {
+        let commit = self.commit_index().unwrap_or_default();
+        // A follower learns of a commit only with the next heartbeat. The leader knows sooner what
+        // the follower holds.
+        let matched =
+            self.peer_report(Some(status.node.id)).map_or(Index::ZERO, |peer| peer.matched);
+        let replicated = matched.max(status.applied).max(status.commit);
+        let missing = commit.0.saturating_sub(replicated.0);
+        let unapplied = status.commit.0.saturating_sub(status.applied.0);
+        let entries = missing.max(unapplied);
+        let newest_time =
+            self.live_statuses().map(|status| status.applied_time).max().unwrap_or(LogTime(0));
+        // For a node that hasn't applied anything yet, there is no time to compare.
+        let lag_nanos = match (entries, status.applied_time) {
+            (0, _) | (_, LogTime(0)) => 0,
+            (_, applied) => newest_time.0.saturating_sub(applied.0),
+        };
+        (entries, Duration::from_nanos(lag_nanos))
+    }
+
+    /// Fails if no node answered.
+    pub fn require_reachable(&self) -> Result<(), CliError> {
+        if self.nodes.iter().any(|node| node.response.is_ok()) {
+            return Ok(());
+        }
+        let format_node = |node: &QueriedNode| {
+            format!("{}  {}", node.endpoint, node.down_reason().unwrap_or_default())
+        };
+        let message = match self.nodes.len() {
+            1 => "the node doesn't answer".to_owned(),
+            count => format!("none of {count} nodes answers"),
+        };
+        Err(CliError::new(Code::CannotConnect, message)
+            .details(self.nodes.iter().map(format_node))
+            .hint(unreachable_hint(
+                self.nodes.iter().filter_map(|node| node.response.as_ref().err()),
+            )))
+    }
+}
+
+fn query_endpoints(options: &Options, context: &Context) -> Vec<QueriedNode> {
+    let query = |client: &mut Client| {
+        (client.status(), client.node_certificate().cloned(), client.node_info())
+    };
+    let node = |(endpoint, (response, certificate, info))| QueriedNode {
+        endpoint,
+        response,
+        certificate,
+        info,
+        exclusion: None,
+    };
+    query_each_node(options, &context.auth, query).into_iter().map(node).collect()
+}
+
+/// The members that the nodes name and that weren't asked at their present address: the file may
+/// have an older one.
+fn unqueried_members(nodes: &[QueriedNode]) -> Vec<Endpoint> {
+    let recency =
+        |status: &&StatusReply| (status.role == StatusRole::Leader, status.configuration_index);
+    let newest = nodes.iter().filter_map(QueriedNode::status).max_by_key(recency);
+    let Some(newest) = newest else { return Vec::new() };
+    let mut unqueried: Vec<Endpoint> = Vec::new();
+    for member in newest.configuration.members() {
+        let queried = nodes.iter().find(|node| node.id() == Some(member.id));
+        if queried.is_some_and(|node| node.response.is_ok()) {
+            continue;
+        }
+        let Ok(endpoint) = Endpoint::parse(&member.address) else { continue };
+        let mut known_endpoints = unqueried.iter().chain(nodes.iter().map(|node| &node.endpoint));
+        let is_known_address = known_endpoints.any(|known| known.address == endpoint.address);
+        if !is_known_address {
+            let label = queried.and_then(|node| node.endpoint.label.clone());
+            unqueried.push(Endpoint { node: Some(member.id), label, ..endpoint });
+        }
+    }
+    unqueried
+}

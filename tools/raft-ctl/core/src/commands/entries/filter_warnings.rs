@@ -1,0 +1,33 @@
+//! Notices that a filter asks for users or dates which the log doesn't have.
+
+use super::decoded::DecodedEntry;
+use super::filter::{EntryDate, EntryFilter};
+
+#[derive(Default)]
+pub(in crate::commands) struct FilterWarnings {
+    has_seen_user: bool,
+    has_seen_undated: bool,
+}
+
+impl FilterWarnings {
+    pub(in crate::commands) const fn observe(
+        &mut self,
+        decoded: &DecodedEntry<'_>,
+        date: EntryDate,
+    ) {
+        self.has_seen_user |= decoded.user.is_some();
+        self.has_seen_undated |= date.wall_clock().is_none();
+    }
+
+    /// Says why the filter may have missed entries.
+    pub(in crate::commands) fn print(&self, filter: &EntryFilter) {
+        if filter.filters_by_time() && self.has_seen_undated {
+            log::warn!(
+                "some entries have no date, so their log time was compared, which may be much earlier"
+            );
+        }
+        if filter.filters_by_user() && !self.has_seen_user {
+            log::warn!("no entry names a user: the log has users only while permissions are on");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Formats the entries that aren't commands: members, settings, users and the like.
+
+use std::time::Duration;
+
+use raft_model::{Bootstrap, ByteReader, ClockOffset, Configuration, EntryKind, EntryRef};
+use raft_state::kv::{Checkpoint, FeatureLevel, PermissionChange, Settings};
+use serde_json::{Value, json};
+
+use crate::commands::member_list::{format_members, members_json};
+use crate::output::{self, Blob};
+
+pub(super) struct EntryDescription {
+    pub(super) text: String,
+    pub(super) fields: Value,
+}
+
+impl EntryDescription {
+    pub(super) fn from_entry(entry: EntryRef<'_>) -> EntryDescription {
+        let payload = entry.payload();
+        let description = match entry.kind() {
+            EntryKind::BOOTSTRAP => Bootstrap::decode(payload).ok().map(describe_bootstrap),
+            EntryKind::CONFIGURATION => describe_configuration(payload),
+            EntryKind::SETTINGS => Settings::decode(payload).ok().map(describe_settings),
+            EntryKind::CHECKPOINT => Checkpoint::decode(payload).ok().map(describe_checkpoint),
+            EntryKind::FEATURE_LEVEL => {
+                FeatureLevel::decode(payload).ok().map(describe_feature_level)
+            }
+            EntryKind::PERMISSIONS => {
+                PermissionChange::decode(payload).ok().map(describe_permissions)
+            }
+            EntryKind::CLOCK => ClockOffset::decode(payload).ok().map(describe_clock),
+            EntryKind::NOOP => Some(EntryDescription::new(String::new(), json!({}))),
+            _ => None,
+        };
+        description.unwrap_or_else(|| describe_unknown(payload))
+    }
+
+    const fn new(text: String, fields: Value) -> EntryDescription {
+        EntryDescription { text, fields }
+    }
+}
+
+/// An entry of a kind or layout that this version doesn't know.
+fn describe_unknown(payload: &[u8]) -> EntryDescription {
+    let text = format!("unknown to this version: {}", output::quote_short(payload));
+    EntryDescription::new(text, json!({ "payload": Blob(payload), "known": false }))
+}
+
+fn describe_clock(offset: ClockOffset) -> EntryDescription {
+    let skew = output::format_duration(Duration::from_nanos(offset.nanos.unsigned_abs()));
+    let direction = if offset.nanos < 0 { "ahead" } else { "behind" };
+    let text = format!("log time is {skew} {direction} since entry {}", offset.first_index);
+    EntryDescription::new(
+        text,
+        json!({ "offset_nanoseconds": offset.nanos, "since_index": offset.first_index.0 }),
+    )
+}
+
+fn describe_bootstrap(bootstrap: Bootstrap) -> EntryDescription {
+    let text = format!(
+        "cluster {} \"{}\" epoch {} by node {}: {}",
+        bootstrap.cluster,
+        bootstrap.name.escape_debug(),
+        bootstrap.epoch,
+        bootstrap.founder,
+        format_members(bootstrap.configuration.members())
+    );
+    let fields = json!({
+        "cluster": bootstrap.cluster.to_string(),
+        "epoch": bootstrap.epoch.0,
+        "founder": bootstrap.founder.number(),
+        "cluster_name": bootstrap.name,
+        "seats": members_json(bootstrap.configuration.members()),
+        "settings": Settings::decode_bootstrap(&bootstrap.settings).ok().map(|(settings, _)| settings_json(settings)),
+    });
+    EntryDescription::new(text, fields)
+}
+
+fn describe_configuration(payload: &[u8]) -> Option<EntryDescription> {
+    let mut reader = ByteReader::new(payload);
+    let configuration = Configuration::decode(&mut reader).ok()?;
+    reader.finish().ok()?;
+    let fields = json!({ "seats": members_json(configuration.members()) });
+    Some(EntryDescription::new(format_members(configuration.members()), fields))
+}
+
+fn describe_settings(settings: Settings) -> EntryDescription {
+    let text = format!(
+        "session timeout {}, {} sessions, {} of answers",
+        output::format_exact_duration(settings.session_timeout),
+        settings.max_sessions,
+        output::format_bytes(settings.max_answer_bytes)
+    );
+    EntryDescription::new(text, settings_json(settings))
+}
+
+fn settings_json(settings: Settings) -> Value {
+    json!({
+        "session_timeout_seconds": settings.session_timeout.as_secs_f64(),
+        "max_sessions": settings.max_sessions,
+        "max_answer_bytes": settings.max_answer_bytes,
+    })
+}
+
+fn describe_checkpoint(checkpoint: Checkpoint) -> EntryDescription {
+    let text = if checkpoint.snapshot { "hash and snapshot here" } else { "hash here" };
+    EntryDescription::new(text.to_owned(), json!({ "snapshot": checkpoint.snapshot }))
+}
+
+fn describe_feature_level(level: FeatureLevel<'_>) -> EntryDescription {
+    let text = format!("{} (supported since version {})", level.level, level.version);
+    let fields = json!({ "feature_level": level.level, "since_version": level.version });
+    EntryDescription::new(text, fields)
+}
+
+fn describe_permissions(change: PermissionChange<'_>) -> EntryDescription {
+    let subject = change.subject();
+    EntryDescription::new(subject.unwrap_or_default().to_owned(), json!({ "name": subject }))
+}

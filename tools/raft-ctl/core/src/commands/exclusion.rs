@@ -1,0 +1,147 @@
+//! Finds the nodes that answer under a member's number without being that member.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use raft_model::{Configuration, NodeId};
+use raft_server::identity::lost_member_advice;
+use raft_wire::{StatusReply, StorageKind};
+
+use super::cluster_status::{ClusterStatus, QueriedNode};
+use crate::output::{self, pluralize};
+
+/// The code of the health reason with which a node reports an older copy of its own directory.
+const DATA_LOST: &str = "data_lost";
+
+/// Why a node that answers has no vote, and so counts as down.
+pub enum ExclusionReason {
+    /// With the remedy.
+    LostData(String),
+    OtherCluster,
+}
+
+impl ExclusionReason {
+    pub(super) fn describe(&self) -> &str {
+        match self {
+            ExclusionReason::LostData(text) => text,
+            ExclusionReason::OtherCluster => "it holds the data of another cluster",
+        }
+    }
+}
+
+impl QueriedNode {
+    /// Its status, if it is in a cluster.
+    fn bootstrapped_status(&self) -> Option<&StatusReply> {
+        self.response.as_deref().ok().filter(|status| status.cluster.is_some())
+    }
+
+    /// Whether both are in clusters, and not in the same one.
+    fn is_in_different_cluster(&self, other: &QueriedNode) -> bool {
+        let Some((left, right)) = self.bootstrapped_status().zip(other.bootstrapped_status())
+        else {
+            return false;
+        };
+        let histories = self.info.history.zip(other.info.history);
+        left.cluster != right.cluster || histories.is_some_and(|(left, right)| left != right)
+    }
+}
+
+impl ClusterStatus {
+    /// Marks the nodes that aren't the members with their numbers.
+    pub(super) fn mark_excluded_nodes(&mut self) {
+        let Some(reference) = self.most_up_to_date() else { return };
+        let is_reference =
+            |node: &&QueriedNode| node.status().is_some_and(|status| status.node == reference.node);
+        let Some(reference_node) = self.nodes.iter().find(is_reference) else { return };
+        let members = &reference.configuration;
+        let has_lost_data = |node: &&QueriedNode| {
+            node.status().and_then(|status| detect_data_loss(status, members)).is_some()
+        };
+        let mut lost_ids: Vec<NodeId> =
+            self.nodes.iter().filter(has_lost_data).filter_map(QueriedNode::id).collect();
+        // Nodes that have exited are known only to the members that have refused them.
+        let reasons = self.live_statuses().flat_map(|status| &status.reasons);
+        lost_ids.extend(
+            reasons.filter(|reason| reason.code == DATA_LOST).filter_map(|reason| reason.node),
+        );
+        let exclusion = |node: &QueriedNode| {
+            let status = node.status()?;
+            if node.is_in_different_cluster(reference_node) {
+                return Some(ExclusionReason::OtherCluster);
+            }
+            if let Some(message) = self_reported_data_loss(status) {
+                return Some(ExclusionReason::LostData(message.to_owned()));
+            }
+            let description = detect_data_loss(status, members)?;
+            let remedy = lost_member_advice(status.node.id, &lost_ids, members);
+            Some(ExclusionReason::LostData(format!("{description}, so it has no vote. {remedy}")))
+        };
+        let exclusions: Vec<_> = self.nodes.iter().map(exclusion).collect();
+        for (node, exclusion) in self.nodes.iter_mut().zip(exclusions) {
+            node.exclusion = exclusion;
+        }
+    }
+
+    /// Describes the clusters, if the nodes are in several. Only a person knows which is the right one.
+    pub fn describe_cluster_conflict(&self) -> Option<String> {
+        let mut clusters: Vec<Vec<&QueriedNode>> = Vec::new();
+        for node in self.nodes.iter().filter(|node| node.bootstrapped_status().is_some()) {
+            match clusters.iter_mut().find(|nodes| !nodes[0].is_in_different_cluster(node)) {
+                Some(nodes) => nodes.push(node),
+                None => clusters.push(vec![node]),
+            }
+        }
+        let descriptions: Vec<String> =
+            clusters.iter().filter_map(|nodes| describe_cluster(nodes)).collect();
+        (clusters.len() > 1).then(|| {
+            format!(
+                "the nodes are in different clusters: {}. Delete nothing. If a cluster was formed \
+                 while volumes were missing, stop its nodes, move their directories away, mount the \
+                 volumes, and start them with FormCluster = False",
+                descriptions.join("; ")
+            )
+        })
+    }
+}
+
+/// What a node on an older copy of its directory says about that, with its advice.
+fn self_reported_data_loss(status: &StatusReply) -> Option<&str> {
+    let mut reasons = status.reasons.iter().filter(|_| status.cluster.is_some());
+    let data_loss =
+        reasons.find(|reason| reason.code == DATA_LOST && reason.node == Some(status.node.id));
+    data_loss.map(|reason| reason.message.as_str())
+}
+
+/// What a node lacks to be the member with its number.
+fn detect_data_loss(status: &StatusReply, members: &Configuration) -> Option<&'static str> {
+    let id = status.node.id;
+    // A node that keeps its log in memory is a new one after each start. The leader knows that and replaces it.
+    let is_persistent = status.storage != StorageKind::Memory;
+    let is_listed = members.members().iter().any(|member| member.id == id);
+    (is_persistent && is_listed && !members.has_slot_for(status.node))
+        .then_some("it has lost its data or is new")
+}
+
+/// A cluster's nodes, age and size. The log counts too, because a node without a leader doesn't apply it.
+fn describe_cluster(nodes: &[&QueriedNode]) -> Option<String> {
+    let newest = nodes
+        .iter()
+        .filter_map(|node| node.bootstrapped_status())
+        .max_by_key(|status| (status.applied, status.last))?;
+    let names: Vec<String> = nodes.iter().map(|node| node.name()).collect();
+    let history = nodes.iter().find_map(|node| node.info.history);
+    let bootstrapped_at =
+        history.map(|history| UNIX_EPOCH + Duration::from_nanos(history.created_at.0));
+    let age = match bootstrapped_at.and_then(|bootstrapped_at| bootstrapped_at.elapsed().ok()) {
+        Some(age) => format!("{} old", output::format_elapsed(age)),
+        None => "of unknown age".to_owned(),
+    };
+    let mut size = format!(
+        "{} and a log of {}",
+        pluralize(newest.last.0, "entry", "entries"),
+        output::format_bytes(newest.log_bytes)
+    );
+    if newest.keys > 0 || newest.leader.is_some() {
+        size = format!("{}, {size}", pluralize(newest.keys, "key", "keys"));
+    }
+    Some(format!("cluster {} of {}, {age}, with {size}", newest.cluster?, names.join(" and ")))
+}

@@ -1,0 +1,36 @@
+//! Check that nothing listens at the addresses of the members: a running node must not be given up.
+
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use super::survivor::MemberRecord;
+use crate::codes::Code;
+use crate::error::CliError;
+use crate::parallel::parallel_map;
+
+/// How long to try each address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Fails if something listens at one of these addresses.
+pub(super) fn ensure_unreachable<'a>(
+    members: impl Iterator<Item = &'a MemberRecord>,
+) -> Result<(), CliError> {
+    let probe = |member: &MemberRecord| {
+        is_listening(&member.address).then(|| format!("node {}  {}", member.id, member.address))
+    };
+    let reachable: Vec<String> = parallel_map(members, probe).into_iter().flatten().collect();
+    if reachable.is_empty() {
+        return Ok(());
+    }
+    let message =
+        "something listens at the address of a member, so not all nodes are stopped or lost";
+    Err(CliError::new(Code::NotLost, message).details(reachable).hint(
+        "don't give up a node that runs: with it there may be a majority. Stop it. If another \
+         program listens there, skip this check with --no-probe; nothing was changed",
+    ))
+}
+
+fn is_listening(address: &str) -> bool {
+    let Ok(addresses) = address.to_socket_addrs() else { return false };
+    addresses.into_iter().any(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok())
+}

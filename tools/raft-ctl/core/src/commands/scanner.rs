@@ -1,0 +1,250 @@
+//! Scans keys in order, with their types.
+//!
+//! One request returns many pages, all as of the same entry of the log. If its node fails in the middle,
+//! a new request continues at another node, as of a later entry.
+//!
+//! A large collection arrives as several records, its *parts*. The new request resumes after the
+//! last part. If the collection has changed meanwhile, the node sends it again from its start: a
+//! *restart*.
+
+use raft_client::{Client, ClientError, ReadResponse, RejectionReason};
+use raft_commands::redis::typed_scan::{
+    RecordContent, ResumePosition, ScanDetail, TypedPage, TypedRecord, TypedScan,
+};
+use raft_model::Index;
+use raft_state::kv::{RangeQuery, Scan};
+use raft_wire::RejectionCode;
+
+use crate::codes::Code;
+use crate::context::Context;
+use crate::diagnose;
+use crate::error::CliError;
+use crate::output;
+
+/// How often a collection is read again from its start because it changed during an interruption.
+const MAX_RESTARTS: u32 = 3;
+
+/// The pages of one request. An error says why they ended early.
+type Pages<'a> = Box<dyn Iterator<Item = Result<ReadResponse<TypedPage>, String>> + 'a>;
+
+/// The kind of request that is sent. Nodes before version 0.6 have no collections, and no typed scan.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    TypedScan,
+    /// For older nodes.
+    PlainScan,
+    /// For older nodes, if the lengths of values are needed without the values.
+    Inspection,
+}
+
+/// The lowest and the highest entry as of which a page was read. They differ only after a failure.
+#[derive(Clone, Copy)]
+struct ReadIndexRange {
+    lowest: Index,
+    highest: Index,
+}
+
+/// A scan, and how far it is.
+pub struct KeyScanner<'a> {
+    context: &'a Context,
+    pub(super) scan: Scan<'a>,
+    detail: ScanDetail,
+    /// The most keys to read.
+    pub limit: u64,
+    /// Whether the lengths of values are needed although only keys are read.
+    pub needs_lengths: bool,
+    /// Where the next page begins, or `None` after the last page. In reverse order, the next page
+    /// begins below this key.
+    pub cursor: Option<Vec<u8>>,
+    /// Where to continue within a collection. It is set while the last record announces a further
+    /// part.
+    resume: Option<ResumePosition>,
+    /// How often that collection was restarted. A record of another key resets it.
+    restarts: u32,
+    /// How many keys were read completely.
+    pub(super) keys_read: u64,
+    /// `None` before the first page.
+    read_indexes: Option<ReadIndexRange>,
+}
+
+impl<'a> KeyScanner<'a> {
+    pub fn new(context: &'a Context, scan: Scan<'a>, detail: ScanDetail) -> KeyScanner<'a> {
+        KeyScanner {
+            context,
+            scan,
+            detail,
+            limit: u64::MAX,
+            needs_lengths: false,
+            cursor: Some(scan.cursor().to_vec()),
+            resume: None,
+            restarts: 0,
+            keys_read: 0,
+            read_indexes: None,
+        }
+    }
+
+    /// Passes every page to `on_page`, with the number of keys read so far.
+    pub fn for_each_page(
+        &mut self,
+        mut on_page: impl FnMut(&ReadResponse<TypedPage>, u64) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let mut client = self.context.client();
+        let mut kind = RequestKind::TypedScan;
+        // Each round is one request.
+        while self.keys_read < self.limit {
+            let Some(cursor) = self.cursor.clone() else { break };
+            let limit = u32::try_from(self.limit - self.keys_read).unwrap_or(u32::MAX);
+            let scan = Scan { limit, ..self.scan.next_page(&cursor) };
+            let pages = match self.request_pages(&mut client, kind, scan) {
+                Ok(pages) => pages,
+                Err(error) if kind == RequestKind::TypedScan && is_unsupported_query(&error) => {
+                    kind = self.fallback_request_kind();
+                    continue;
+                }
+                Err(error) => return Err(diagnose::to_cli_error(&error, self.context)),
+            };
+            for (pages_read, page) in pages.enumerate() {
+                // Without progress, new requests could follow each other for ever.
+                let is_making_progress = pages_read > 0 && self.restarts < MAX_RESTARTS;
+                let page = match page {
+                    Ok(page) => page,
+                    // The next round continues at the cursor.
+                    Err(_) if is_making_progress => break,
+                    Err(reason) => return Err(incomplete_scan_error(&reason)),
+                };
+                for record in &page.answer.records {
+                    self.advance_past(record);
+                }
+                self.record_read_index(page.read_index);
+                on_page(&page, self.keys_read)?;
+                // The cursor moves last, so after an error of `on_page` it still points to this page.
+                self.cursor = page.answer.cursor;
+            }
+        }
+        Ok(())
+    }
+
+    fn fallback_request_kind(&self) -> RequestKind {
+        if self.needs_lengths { RequestKind::Inspection } else { RequestKind::PlainScan }
+    }
+
+    /// Updates `restarts` and `resume`, and counts the key if this is its last record.
+    fn advance_past(&mut self, record: &TypedRecord) {
+        let continues_key = self.resume.as_ref().is_some_and(|resume| resume.key == record.key);
+        let is_first_part = record.collection().is_some_and(|part| part.offset == 0);
+        if !continues_key {
+            self.restarts = 0;
+        } else if is_first_part {
+            self.restarts += 1;
+        }
+        self.resume = record.resume_position();
+        if self.resume.is_none() {
+            self.keys_read += 1;
+        }
+    }
+
+    fn record_read_index(&mut self, index: Index) {
+        let range =
+            self.read_indexes.get_or_insert(ReadIndexRange { lowest: index, highest: index });
+        range.lowest = range.lowest.min(index);
+        range.highest = range.highest.max(index);
+    }
+
+    /// The earliest entry as of which a page was read; 0 before the first page.
+    pub(super) fn lowest_read_index(&self) -> Index {
+        self.read_indexes.map_or(Index::ZERO, |indexes| indexes.lowest)
+    }
+
+    fn request_pages<'c>(
+        &self,
+        client: &'c mut Client,
+        kind: RequestKind,
+        scan: Scan<'_>,
+    ) -> Result<Pages<'c>, ClientError> {
+        match kind {
+            RequestKind::TypedScan => {
+                let resume = self.resume.clone().unwrap_or_default();
+                let query = TypedScan { scan, detail: self.detail, resume }.encode();
+                let pages = client.encoded_pages(query, TypedPage::decode)?;
+                Ok(Box::new(pages.map(|page| page.map_err(|reason| reason.to_string()))))
+            }
+            RequestKind::PlainScan => plain_pages(client, &scan),
+            RequestKind::Inspection => inspected_pages(client, &scan),
+        }
+    }
+
+    /// Prints a note if not all keys were read as of the same entry.
+    pub(super) fn warn_if_inconsistent(&self) {
+        let Some(ReadIndexRange { lowest, highest }) = self.read_indexes else { return };
+        if lowest == highest {
+            return;
+        }
+        let lowest = output::format_count(lowest.0);
+        let highest = output::format_count(highest.0);
+        output::print_note(&format!(
+            "note: a node failed in the middle, so the keys were read between entries {lowest} and \
+             {highest}, not at one moment: of a key that was changed meanwhile, you may see the old \
+             or the new value"
+        ));
+    }
+}
+
+fn incomplete_scan_error(reason: &str) -> CliError {
+    CliError::new(Code::TimedOut, format!("the scan ended before its last page: {reason}"))
+        .hint("try again, or see `raft-ctl status`")
+}
+
+/// Whether a node has refused a query because it is too old to know it.
+fn is_unsupported_query(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::BadRequest, .. })
+}
+
+/// Sends a plain scan, and converts its pages.
+fn plain_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, ClientError> {
+    let pages = client.pages(scan)?.map(|page| {
+        let ReadResponse { read_index, log_time, heard_ago, answer } =
+            page.map_err(|error| error.why.to_string())?;
+        let records = answer.records.into_iter().map(|record| TypedRecord {
+            key: record.key.into(),
+            version: record.version,
+            mod_index: record.mod_index,
+            content: match record.value {
+                Some(value) => RecordContent::Value(value.into()),
+                // The length is unknown, and the caller doesn't need it.
+                None => RecordContent::Length(0),
+            },
+        });
+        let answer = TypedPage { records: records.collect(), cursor: answer.cursor };
+        Ok(ReadResponse { read_index, log_time, heard_ago, answer })
+    });
+    Ok(Box::new(pages))
+}
+
+/// Sends an inspection, and converts its pages.
+fn inspected_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, ClientError> {
+    let range = scan.range();
+    let query = RangeQuery::new(range.start(), range.end().unwrap_or_default());
+    let mut pages = client.inspected_pages(&RangeQuery { keys_only: true, ..query })?.peekable();
+    Ok(Box::new(std::iter::from_fn(move || {
+        let ReadResponse { read_index, log_time, heard_ago, answer } = match pages.next()? {
+            Ok(page) => page,
+            Err(error) => return Some(Err(error.why.to_string())),
+        };
+        // These pages have no cursor of their own. Only an interruption says where to continue.
+        let cursor = match pages.peek() {
+            None => None,
+            Some(Err(error)) => Some(error.next.clone()),
+            // This cursor only says that there is more: the next page replaces it before it is used.
+            Some(Ok(_)) => Some(Vec::new()),
+        };
+        let records = answer.into_iter().map(|key| TypedRecord {
+            key: key.key.into(),
+            version: key.version,
+            mod_index: key.mod_index,
+            content: RecordContent::Length(key.length),
+        });
+        let answer = TypedPage { records: records.collect(), cursor };
+        Some(Ok(ReadResponse { read_index, log_time, heard_ago, answer }))
+    })))
+}

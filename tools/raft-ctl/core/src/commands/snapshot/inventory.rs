@@ -1,0 +1,128 @@
+//! Ask all nodes at once which snapshots they keep, and compare them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raft_client::Endpoint;
+use raft_model::{Index, SnapshotId};
+use raft_wire::RetainedSnapshot;
+
+use crate::commands::cluster_status::{ClusterStatus, QueriedNode};
+use crate::context::Context;
+use crate::diagnose::{self, short_reason};
+use crate::error::CliError;
+
+/// The snapshots of all nodes.
+pub(in crate::commands) struct SnapshotInventory {
+    nodes: ClusterStatus,
+    /// The snapshots of each node, or why it didn't answer, in the order of the nodes.
+    responses: Vec<Result<Vec<RetainedSnapshot>, String>>,
+}
+
+/// A node that keeps a snapshot.
+#[derive(Clone, Debug)]
+pub(in crate::commands) struct DownloadSource {
+    pub(super) id: Option<u16>,
+    pub(super) name: String,
+    pub(super) endpoint: Endpoint,
+}
+
+impl SnapshotInventory {
+    /// Asks the nodes. Fails if none answers, or if they only refuse for lack of a permission.
+    pub(in crate::commands) fn query(context: &Context) -> Result<SnapshotInventory, CliError> {
+        let nodes = ClusterStatus::query_reachable(context)?;
+        let results = nodes.request_each(context, |client| client.snapshots());
+        let responses = || results.iter().flatten();
+        let mut errors = responses().filter_map(|response| response.as_ref().err());
+        if !responses().any(Result::is_ok)
+            && let Some(denied) = errors.find(|error| error.is_permission_denied())
+        {
+            return Err(diagnose::to_cli_error(denied, context));
+        }
+        let responses = nodes.nodes.iter().zip(results).map(|(node, response)| match response {
+            Some(response) => response.map_err(|error| short_reason(&error)),
+            None => Err(node.down_reason().unwrap_or_default()),
+        });
+        Ok(SnapshotInventory { responses: responses.collect(), nodes })
+    }
+
+    /// Each node with its snapshots, or why it didn't answer.
+    pub(super) fn by_node(
+        &self,
+    ) -> impl Iterator<Item = (&QueriedNode, Result<&[RetainedSnapshot], &str>)> {
+        let responses =
+            self.responses.iter().map(|response| response.as_deref().map_err(String::as_str));
+        self.nodes.nodes.iter().zip(responses)
+    }
+
+    /// Each snapshot with the node that keeps it.
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = (&QueriedNode, RetainedSnapshot)> {
+        self.by_node().flat_map(|(node, snapshots)| {
+            snapshots.unwrap_or_default().iter().map(move |snapshot| (node, *snapshot))
+        })
+    }
+
+    /// The snapshots of this entry, the leader's first.
+    pub(super) fn at_index(&self, index: Index) -> Vec<(&QueriedNode, RetainedSnapshot)> {
+        let leader = self.nodes.leader().map(|leader| leader.node.id);
+        let mut snapshots: Vec<_> =
+            self.snapshots().filter(|(_, snapshot)| snapshot.id.last.index == index).collect();
+        snapshots.sort_by_key(|(node, _)| node.id() != leader);
+        snapshots
+    }
+
+    /// The nodes that keep this snapshot, the leader first.
+    pub(in crate::commands) fn sources(&self, id: SnapshotId) -> Vec<DownloadSource> {
+        let holders =
+            self.at_index(id.last.index).into_iter().filter(|(_, snapshot)| snapshot.id == id);
+        let to_source = |node: &QueriedNode| DownloadSource {
+            id: node.raw_id(),
+            name: node.name(),
+            endpoint: node.endpoint.clone(),
+        };
+        holders.map(|(node, _)| to_source(node)).collect()
+    }
+
+    pub(super) fn has_custom_machine(&self) -> bool {
+        self.nodes.nodes.iter().any(|node| node.status().is_some() && node.info.has_own_machine)
+    }
+
+    /// Whether two snapshots count as the same state.
+    ///
+    /// A program's own machine may write other bytes on each node. But the nodes compare their state hashes at each
+    /// snapshot's entry: one that differs from the majority sets its snapshots aside, and without a majority all report
+    /// a dispute.
+    pub(super) fn is_same_state(&self, left: SnapshotId, right: SnapshotId) -> bool {
+        let mut reasons = self.nodes.live_statuses().flat_map(|status| &status.reasons);
+        let is_disputed = reasons.any(|reason| reason.code == "state_disputed");
+        left == right || (left.last == right.last && self.has_custom_machine() && !is_disputed)
+    }
+
+    /// Whether all snapshots of the same entry agree, or `None` if no two are of the same entry;
+    /// and the entries whose snapshots differ.
+    pub(super) fn compare(&self) -> (Option<bool>, BTreeSet<Index>) {
+        let mut ids_by_index: BTreeMap<Index, Vec<SnapshotId>> = BTreeMap::new();
+        for (_, snapshot) in self.snapshots() {
+            ids_by_index.entry(snapshot.id.last.index).or_default().push(snapshot.id);
+        }
+        let has_mismatch =
+            |ids: &[SnapshotId]| ids.iter().any(|id| !self.is_same_state(*id, ids[0]));
+        let mismatches: BTreeSet<Index> = ids_by_index
+            .iter()
+            .filter(|(_, ids)| has_mismatch(ids))
+            .map(|(index, _)| *index)
+            .collect();
+        let is_comparable = ids_by_index.values().any(|ids| ids.len() > 1);
+        (is_comparable.then_some(mismatches.is_empty()), mismatches)
+    }
+
+    /// The present log time, in nanoseconds; 0 if no node tells it.
+    pub(super) fn log_time(&self) -> u64 {
+        self.nodes.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0)
+    }
+
+    /// The log time that has passed since the snapshot's last entry.
+    pub(super) fn age(&self, snapshot: &RetainedSnapshot) -> Duration {
+        Duration::from_nanos(self.log_time().saturating_sub(snapshot.log_time.0))
+    }
+}

@@ -1,0 +1,313 @@
+//! Explains a failed request: the cause, what happened to the data, and what to do next.
+
+use std::time::Duration;
+
+use raft_client::{
+    Attempt, AttemptResult, ClientError, Options, RejectedError, RejectionReason,
+    UnknownOutcomeError, UnknownOutcomeReason, survey_with,
+};
+use raft_state::kv::CommandRejection;
+use raft_wire::{HelloRejection, RejectionCause, RejectionCode, StatusReply, StatusRole};
+
+use crate::codes::Code;
+use crate::commands::cluster_status::unreachable_leader_error;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::output;
+
+/// How long nodes may take to say why there is no leader.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What helps a client that a node doesn't let in.
+const AUTH_HINT: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
+
+const RETRY_HINT: &str = "try again; nothing was written";
+
+/// Turns a failed request into an error for people.
+pub fn to_cli_error(error: &ClientError, context: &Context) -> CliError {
+    match error {
+        ClientError::Refused(rejection) => self::rejection_error(rejection, context),
+        ClientError::Unknown(unknown) => self::unknown_outcome_error(unknown, context),
+    }
+}
+
+fn rejection_error(rejection: &RejectedError, context: &Context) -> CliError {
+    let text = rejection.reason.to_string();
+    match &rejection.reason {
+        RejectionReason::CannotConnect => connect_error(&rejection.tried),
+        RejectionReason::NoLeader => no_leader_error(context),
+        RejectionReason::TimedOut(_) => CliError::new(Code::TimedOut, text)
+            .details(format_attempts(&rejection.tried))
+            .hint("`raft-ctl status` shows the nodes; --timeout gives more time"),
+        RejectionReason::Node { code, text } => node_error(*code, text, context),
+        RejectionReason::Door { code, text } => handshake_error(*code, text),
+        RejectionReason::Store(store_rejection) => store_error(*store_rejection),
+        RejectionReason::TooLarge { .. } => CliError::new(Code::TooLarge, text),
+        RejectionReason::SessionName => CliError::usage(text).hint("see --client-id"),
+        RejectionReason::Answer(_) => CliError::new(Code::Corrupt, text)
+            .hint("raft-ctl and the nodes may have different versions; nothing was changed"),
+    }
+}
+
+fn connect_error(attempts: &[Attempt]) -> CliError {
+    let message = match attempts {
+        [attempt] => format!("{} can't be reached: {}", attempt.endpoint, attempt.result),
+        _ => format!("none of {} nodes can be reached", attempts.len()),
+    };
+    let error = CliError::new(Code::CannotConnect, message);
+    let error = if attempts.len() > 1 { error.details(format_attempts(attempts)) } else { error };
+    let pronoun = if attempts.len() > 1 { "them" } else { "it" };
+    error.hint(format!(
+        "start raft on {pronoun}, or see --config and --endpoints; nothing was written"
+    ))
+}
+
+/// What to do if no node has answered, for these reasons.
+pub fn unreachable_hint<'a>(mut errors: impl Iterator<Item = &'a ClientError>) -> &'static str {
+    let is_auth_error = |error: &ClientError| match error {
+        ClientError::Refused(rejection) => {
+            matches!(
+                rejection.reason,
+                RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. }
+            )
+        }
+        ClientError::Unknown(_) => false,
+    };
+    match errors.any(is_auth_error) {
+        true => AUTH_HINT,
+        false => "start raft on them, or see --config and --endpoints",
+    }
+}
+
+/// One line for each node that was tried.
+fn format_attempts(attempts: &[Attempt]) -> Vec<String> {
+    let mut attempts: Vec<&Attempt> = attempts.iter().collect();
+    attempts.sort_by_key(|attempt| &attempt.endpoint);
+    attempts.iter().map(|attempt| format!("{}  {}", attempt.endpoint, attempt.result)).collect()
+}
+
+/// Asks the nodes why there is no leader.
+pub fn no_leader_error(context: &Context) -> CliError {
+    let options = Options { timeout: STATUS_TIMEOUT, ..context.options() };
+    let responses = survey_with(&options, &context.auth);
+    let statuses: Vec<&StatusReply> =
+        responses.iter().filter_map(|(_, response)| response.as_deref().ok()).collect();
+    if !statuses.is_empty() && statuses.iter().all(|status| status.role == StatusRole::Forming) {
+        return not_bootstrapped_error(&statuses);
+    }
+    if statuses.iter().any(|status| status.leader.is_some())
+        && let Some(error) = unreachable_leader_error(context, STATUS_TIMEOUT)
+    {
+        return error;
+    }
+    // A node that is in no cluster has no vote.
+    let is_bootstrapping = |status: &StatusReply| status.role == StatusRole::Forming;
+    let statuses: Vec<&StatusReply> =
+        statuses.into_iter().filter(|status| !is_bootstrapping(status)).collect();
+    let voters = statuses.iter().map(|status| status.configuration.members().len()).max();
+    let voters = voters.unwrap_or(responses.len()).max(statuses.len());
+    let quorum = voters / 2 + 1;
+    let summaries: Vec<String> = statuses
+        .iter()
+        .map(|status| {
+            format!("node {}, {}, term {}", status.node.id, status.role.name(), status.term)
+        })
+        .collect();
+    let message = match context.fixed_endpoints {
+        true => format!("no leader: {}", summaries.join("; ")),
+        false => format!(
+            "no leader: {} of {voters} voters answered ({}); {quorum} are needed",
+            statuses.len(),
+            summaries.join("; ")
+        ),
+    };
+    let details = responses.iter().filter_map(|(endpoint, response)| match response {
+        Err(failure) => Some(format!("{endpoint}  {}", short_reason(failure))),
+        Ok(status) if is_bootstrapping(status) => {
+            Some(format!("{endpoint}  has lost its data or is new, so it has no vote"))
+        }
+        Ok(_) => None,
+    });
+    let down = responses.iter().filter(|(_, response)| response.is_err());
+    let down_names: Vec<String> = down
+        .map(|(target, _)| target.node.map_or_else(|| target.to_string(), |id| id.to_string()))
+        .collect();
+    let mut reasons = statuses.iter().flat_map(|status| &status.reasons);
+    let votes_missing = reasons.find(|reason| reason.code == "votes_missing");
+    let hint = match (votes_missing, statuses.len() >= quorum, &down_names[..]) {
+        (Some(reason), ..) => reason.message.clone(),
+        (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
+        (None, false, [others @ .., last]) => {
+            format!("start raft on nodes {} or {last}, then `raft-ctl status`", others.join(", "))
+        }
+        (None, false, []) if responses.len() > statuses.len() => {
+            "most voters have lost their data: see docs/lost-majority.md".to_owned()
+        }
+        _ => "an election is probably in progress: try again, or see `raft-ctl status`".to_owned(),
+    };
+    CliError::new(Code::NoLeader, message)
+        .details(details)
+        .hint(format!("{hint}; nothing was written"))
+}
+
+fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
+    let mut details: Vec<String> = Vec::new();
+    for missing in statuses.iter().flat_map(|status| &status.waits_for) {
+        let line = format!("node {} {}  {}", missing.id, missing.address, missing.why);
+        if !details.contains(&line) {
+            details.push(line);
+        }
+    }
+    CliError::new(Code::NotFormed, "the cluster hasn't formed yet; its nodes wait for others")
+        .details(details)
+        .hint("start raft on them, then `raft-ctl wait --leader`; nothing was written")
+}
+
+/// Why a node didn't answer, in a few words.
+pub fn short_reason(error: &ClientError) -> String {
+    match error.attempts().last() {
+        Some(Attempt { result: AttemptResult::Refused { text, .. }, .. }) => text.clone(),
+        Some(attempt) => attempt.result.to_string(),
+        None => error.to_string(),
+    }
+}
+
+/// The name of the error if a node has refused a request.
+pub(crate) fn rejection_code_name(code: RejectionCode, text: &str) -> &'static str {
+    refine_rejection(code, text).map_or(code.name(), |(code, _)| code.name())
+}
+
+/// An error that shares its code with another one, with a hint.
+fn refine_rejection(code: RejectionCode, text: &str) -> Option<(Code, &'static str)> {
+    let cause = RejectionCause::from_rejection(code, text)?;
+    if cause.is_permission_denied() {
+        let hint = "an admin sees with `raft-ctl role ls` what is permitted, and can change it";
+        return Some((Code::PermissionDenied, hint));
+    }
+    if cause == RejectionCause::OtherMachine {
+        return Some((Code::Unsupported, "use the client of the program that the nodes run"));
+    }
+    if cause == RejectionCause::VolumeFull {
+        return Some((Code::DiskFull, "delete keys, which still works, or enlarge the volumes"));
+    }
+    let hint = "delete keys, which still works, or give the nodes more memory (MaxMemory in \
+                raft.ini, or the limit of their cgroup)";
+    (cause == RejectionCause::MemoryFull).then_some((Code::MemoryFull, hint))
+}
+
+fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
+    let error = |code| CliError::new(code, text);
+    if let Some((code, hint)) = refine_rejection(code, text) {
+        return error(code).hint(hint);
+    }
+    match code {
+        // A node that is in no cluster says so even if the others have formed one.
+        RejectionCode::NoLeader | RejectionCode::NotFormed => no_leader_error(context),
+        RejectionCode::NotLeader => error(Code::NotLeader).hint(
+            "leave out --node to use the leader, or read from this node with --consistency stale; \
+             nothing was written",
+        ),
+        RejectionCode::Busy => {
+            error(Code::Busy).hint("try again later, or reduce the load; nothing was written")
+        }
+        RejectionCode::DiskFull => error(Code::DiskFull).hint(
+            "free space in the leader's data directory, or make another node the leader with \
+             `raft-ctl transfer-leader`; nothing was written",
+        ),
+        RejectionCode::TooLarge => error(Code::TooLarge)
+            .hint("MaxValueSize in raft.ini sets the limit; nothing was written"),
+        RejectionCode::BadRequest => error(Code::BadRequest)
+            .hint("raft-ctl and the node may have different versions; nothing was written"),
+        RejectionCode::Transferring => error(Code::Transferring).hint(RETRY_HINT),
+        RejectionCode::LeadershipLost => error(Code::LeadershipLost).hint("try again"),
+        RejectionCode::TimedOut => {
+            error(Code::TimedOut).hint("`raft-ctl health` shows what is slow; nothing was written")
+        }
+        RejectionCode::Stopping => error(Code::Stopping).hint(RETRY_HINT),
+        RejectionCode::NoTarget => error(Code::NoTarget)
+            .hint("`raft-ctl status` shows which nodes are up and how far behind they are"),
+        RejectionCode::TransferFailed => {
+            error(Code::TransferFailed).hint("try again, or see `raft-ctl status`")
+        }
+        RejectionCode::NotYet => error(Code::NotYet).hint("try again; nothing was changed"),
+        RejectionCode::Unsupported => error(Code::Unsupported).hint(
+            "all members, learners too, must run the newer version and be connected first; nothing \
+             was written",
+        ),
+        RejectionCode::SnapshotGone => {
+            error(Code::SnapshotGone).hint("`raft-ctl snapshot ls` shows those that are kept")
+        }
+        RejectionCode::ChangeUnderWay => error(Code::ChangeUnderWay)
+            .hint("`raft-ctl members ls` shows its progress; try again when it is complete"),
+        RejectionCode::MembersChanged => error(Code::MembersChanged)
+            .hint("check `raft-ctl members ls`, then run the command again if it still fits"),
+        RejectionCode::NoLiveQuorum => error(Code::NoLiveQuorum)
+            .hint("start the nodes that are down, or leave them out; nothing was changed"),
+        RejectionCode::UsedBefore => error(Code::UsedBefore).hint(
+            "empty its data directory and start it with --join: then it can join as a new node",
+        ),
+        RejectionCode::BadMembers => error(Code::BadMembers).hint("nothing was changed"),
+        RejectionCode::ScanExpired => error(Code::TimedOut).hint("continue from there with --from"),
+    }
+}
+
+fn handshake_error(code: HelloRejection, text: &str) -> CliError {
+    match code {
+        HelloRejection::PROTOCOL | HelloRejection::FEATURE_LEVEL | HelloRejection::ROLE => {
+            CliError::new(Code::Incompatible, text)
+                .hint("check that a raft node of this version listens there; nothing was written")
+        }
+        HelloRejection::AUTHENTICATION => CliError::new(Code::Authentication, text)
+            .hint(format!("{AUTH_HINT}; nothing was written")),
+        HelloRejection::TOO_MANY => CliError::new(Code::Busy, text)
+            .hint("MaxConnections in raft.ini sets the limit; nothing was written"),
+        HelloRejection::STOPPING => CliError::new(Code::Stopping, text).hint(RETRY_HINT),
+        _ => CliError::new(Code::WrongCluster, text).hint(
+            "check that --config or --endpoints names the right cluster; nothing was written",
+        ),
+    }
+}
+
+fn store_error(rejection: CommandRejection) -> CliError {
+    let text = rejection.to_string();
+    match rejection {
+        CommandRejection::NotANumber => {
+            CliError::new(Code::NotANumber, text).hint("`raft-ctl get` shows the value")
+        }
+        CommandRejection::Overflow => CliError::new(Code::Overflow, text),
+        CommandRejection::TooManyKeys => CliError::new(Code::TooLarge, text),
+        CommandRejection::AboveWindow { .. } => CliError::new(Code::SessionWindow, text),
+        CommandRejection::SessionInUse { .. } | CommandRejection::OpeningAhead { .. } => {
+            CliError::new(Code::SessionInUse, text).hint("run the command again")
+        }
+        CommandRejection::SessionForgotten | CommandRejection::NumberForgotten { .. } => {
+            session_forgotten_error(rejection)
+        }
+    }
+}
+
+fn session_forgotten_error(rejection: CommandRejection) -> CliError {
+    CliError::new(Code::SessionForgotten, rejection.to_string()).hint(
+        "`raft-ctl get` shows the present value. Open a new session with `raft-ctl session open`, \
+         and number its requests from 2 on. Give it another name if requests of the old session \
+         may still be repeated",
+    )
+}
+
+fn unknown_outcome_error(error: &UnknownOutcomeError, context: &Context) -> CliError {
+    if let UnknownOutcomeReason::Forgotten(rejection) = error.doubt {
+        return session_forgotten_error(rejection);
+    }
+    let hint = match (&context.global.client_id, context.global.seq) {
+        (Some(id), Some(seq)) => format!(
+            "run the command again with --client-id {} --seq {seq}: it takes effect only once",
+            output::shell_quote(id.as_bytes())
+        ),
+        _ => "`raft-ctl get` shows the present value; with --client-id and --seq, a request can \
+              be repeated safely"
+            .to_owned(),
+    };
+    // With a single attempt, the message already describes it.
+    let details = if error.tried.len() > 1 { format_attempts(&error.tried) } else { Vec::new() };
+    CliError::new(Code::Unknown, error.to_string()).details(details).hint(hint)
+}

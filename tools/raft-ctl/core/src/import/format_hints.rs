@@ -1,0 +1,135 @@
+//! Recognizes input that isn't meant for `import`, and says what to do with it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+// What a line of another store is, and how to convert it.
+
+const CONSUL_KEY_HINT: &str = "a key of Consul, whose value is in base64: convert these lines with \
+    `jq -c '{key, value: {b64: .value}}'`, or with `jq -c '{key, value}'` if they are plain text";
+
+const CONSUL_API_HINT: &str = "a key of Consul's HTTP API: convert these lines with \
+    `jq -c '{key: .Key, value: {b64: (.Value // \"\")}}'`";
+
+const ETCD_KEY_HINT: &str = "a key of etcd, in base64: convert these lines with \
+    `jq -c '{key: {b64: .key}, value: {b64: (.value // \"\")}}'`, or with `jq -c '{key, value}'` if \
+    they are plain text";
+
+const ETCD_RESPONSE_HINT: &str = "an answer of etcd: convert it with \
+    `jq -c '.kvs[] | {key: {b64: .key}, value: {b64: (.value // \"\")}}'`";
+
+/// A kind of binary file, which is recognized by its magic bytes.
+struct BinaryFormat {
+    /// Where in the file the magic bytes are.
+    offset: usize,
+    magic: &'static [u8],
+    /// What the file is, and what to do with it. It completes the sentence "the input is ...".
+    description: &'static str,
+}
+
+const fn with_leading_magic(magic: &'static [u8], description: &'static str) -> BinaryFormat {
+    BinaryFormat { offset: 0, magic, description }
+}
+
+const BINARY_FORMATS: &[BinaryFormat] = &[
+    with_leading_magic(
+        b"RAFTSNAP",
+        "a snapshot: `raft --restore FILE` makes a new cluster from it",
+    ),
+    with_leading_magic(
+        b"RAFTSEGM",
+        "a segment of a node's log: `raft-ctl log dump` shows its entries",
+    ),
+    BinaryFormat {
+        offset: 16,
+        magic: b"\xed\xda\x0c\xed",
+        description: "a database of etcd (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
+    },
+    with_leading_magic(b"SQLite format 3\0", "a database of SQLite, not JSON lines"),
+    with_leading_magic(
+        b"\x1f\x8b",
+        "compressed with gzip: use `gzip -dc FILE | raft-ctl import -`",
+    ),
+    with_leading_magic(
+        b"\x28\xb5\x2f\xfd",
+        "compressed with zstd: use `zstd -dc FILE | raft-ctl import -`",
+    ),
+    with_leading_magic(b"\xfd7zXZ\0", "compressed with xz: use `xz -dc FILE | raft-ctl import -`"),
+    with_leading_magic(b"BZh", "compressed with bzip2: use `bzip2 -dc FILE | raft-ctl import -`"),
+    with_leading_magic(b"PK\x03\x04", "a zip file: unpack it first"),
+    BinaryFormat { offset: 256, magic: b"\0ustar", description: "a tarball: unpack it first" },
+];
+
+/// The fields by which the exports of other stores are recognized.
+#[derive(Deserialize)]
+struct MarkerFields {
+    /// A key from `consul kv export` has this.
+    flags: Option<IgnoredAny>,
+    /// A key from Consul's HTTP API has this.
+    #[serde(rename = "Flags")]
+    api_flags: Option<IgnoredAny>,
+    /// A key of etcd has one of these two.
+    create_revision: Option<IgnoredAny>,
+    #[serde(alias = "modRevision")]
+    mod_revision: Option<IgnoredAny>,
+    /// A whole answer of etcd has this.
+    kvs: Option<IgnoredAny>,
+}
+
+/// The fields that may be in base64. One that is missing is `Null`.
+#[derive(Deserialize)]
+struct KeyValueFields {
+    #[serde(default)]
+    key: Value,
+    #[serde(default)]
+    value: Value,
+}
+
+/// Advice for a line that is a key of Consul or etcd. Their base64 would otherwise be imported as text.
+///
+/// The import doesn't decode it: the user may have done that already, and text such as `true` is valid
+/// base64, too.
+pub(super) fn other_store_hint(object: &[u8]) -> Option<&'static str> {
+    let fields: MarkerFields = serde_json::from_slice(object).ok()?;
+    let is_etcd_key = fields.create_revision.is_some() || fields.mod_revision.is_some();
+    let is_etcd_response = fields.kvs.is_some();
+    let is_consul_key = fields.flags.is_some();
+    let is_consul_api_key = fields.api_flags.is_some();
+    // An ordinary line ends here, without a copy of its key and value.
+    if !(is_etcd_key || is_etcd_response || is_consul_key || is_consul_api_key) {
+        return None;
+    }
+    let KeyValueFields { key, value } = serde_json::from_slice(object).ok()?;
+    match key {
+        Value::Null if is_etcd_response => Some(ETCD_RESPONSE_HINT),
+        // That API spells the field "Key".
+        Value::Null if is_consul_api_key => Some(CONSUL_API_HINT),
+        Value::Null => None,
+        _ if is_etcd_key => (is_base64(&key) || is_base64(&value)).then_some(ETCD_KEY_HINT),
+        _ if is_consul_key => is_base64(&value).then_some(CONSUL_KEY_HINT),
+        _ => None,
+    }
+}
+
+fn is_base64(field: &Value) -> bool {
+    field.as_str().is_some_and(|text| !text.is_empty() && STANDARD.decode(text).is_ok())
+}
+
+/// What a file with this first line is, if it is a binary one of a known kind.
+pub(super) fn binary_file_hint(line: &[u8]) -> Option<String> {
+    let format = BINARY_FORMATS.iter().find(|format| {
+        let from_offset = line.get(format.offset..).unwrap_or_default();
+        from_offset.starts_with(format.magic)
+    })?;
+    Some(format!("the input is {}", format.description))
+}
+
+/// Whether a line begins like ASCII in UTF-16: every other byte is 0.
+pub(super) fn is_utf16(line: &[u8]) -> bool {
+    const CHECKED_PAIRS: usize = 8;
+    let has_one_zero = |pair: &[u8]| (pair[0] == 0) != (pair[1] == 0);
+    line.windows(2).take(CHECKED_PAIRS).all(has_one_zero)
+}

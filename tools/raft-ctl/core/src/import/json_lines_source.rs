@@ -1,0 +1,80 @@
+//! A file of JSON lines as a source, for an import that checks all lines before it writes any.
+//!
+//! A large collection has several lines in a row. It is identified by the number of its first line,
+//! which each of them has as `key_start`.
+
+use std::collections::HashSet;
+
+use super::lease_resolver::LeaseResolver;
+use super::lines::LineReader;
+use super::rereadable::RereadableFile;
+use super::source::{ImportSource, ItemSink, SourceItem};
+use crate::context::Context;
+use crate::diagnose;
+use crate::error::CliError;
+
+pub(super) struct JsonLinesSource {
+    file: RereadableFile,
+    /// The first lines of the collections that the first pass has found to lack their last line. Later
+    /// passes omit these collections, so that none is written in part.
+    incomplete_collections: HashSet<u64>,
+    leases: LeaseResolver,
+    context: Context,
+}
+
+impl JsonLinesSource {
+    pub(super) fn new(file: RereadableFile, context: &Context) -> JsonLinesSource {
+        let leases = LeaseResolver::new(context.client_setup());
+        JsonLinesSource {
+            file,
+            incomplete_collections: HashSet::new(),
+            leases,
+            context: context.clone(),
+        }
+    }
+}
+
+impl ImportSource for JsonLinesSource {
+    fn name(&self) -> String {
+        self.file.name.clone()
+    }
+
+    fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
+        let (reader, file_bytes) = self.file.reader()?;
+        let mut lines = LineReader::new(reader);
+        // The first line of the collection that the next line must continue.
+        let mut open_collection = None;
+        while let Some(parsed) = lines.next_line().map_err(|error| self.file.read_error(&error))? {
+            if let Some(first_line) = open_collection.take() {
+                let is_continued =
+                    parsed.as_ref().is_ok_and(|line| line.key_start_line == first_line);
+                if !is_continued {
+                    self.incomplete_collections.insert(first_line);
+                }
+            }
+            match parsed {
+                Ok(line) => {
+                    if !line.record.is_last() {
+                        open_collection = Some(line.key_start_line);
+                    }
+                    if self.incomplete_collections.contains(&line.key_start_line) {
+                        continue;
+                    }
+                    let to_cli_error =
+                        |client_error| diagnose::to_cli_error(&client_error, &self.context);
+                    if let Some(line) = self.leases.resolve(line).map_err(to_cli_error)? {
+                        sink(SourceItem::Record(line.record))?;
+                    }
+                }
+                Err(line_error) => {
+                    sink(SourceItem::Unsupported(format!(
+                        "line {}: {}",
+                        line_error.number, line_error.reason
+                    )))?;
+                }
+            }
+            sink(SourceItem::Progress { done: lines.bytes_read(), total: file_bytes })?;
+        }
+        self.leases.warning().map(SourceItem::Warning).map_or(Ok(()), sink)
+    }
+}

@@ -1,0 +1,279 @@
+//! Turns the keys of an RDB file into the items of an import.
+//!
+//! An import reads the file several times (*passes*): to check, to write and to compare. Each pass
+//! gives the items to a *sink*. A string becomes one record, and a collection one for each *part*,
+//! so that it needn't fit into memory. A key that the cluster can't hold is *unfit*, and is
+//! reported as unsupported.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::BufReader;
+use std::mem;
+
+use raft_commands::redis::Database;
+use raft_commands::redis::elements::{self, Element};
+use raft_state::kv::MapKind;
+
+use super::ImportMode;
+use super::databases::{DatabaseFilter, no_such_database_message};
+use super::expiry::postpone_expiry;
+use super::rdb::{self, RdbKey, RdbReader, RdbRecord};
+use crate::error::CliError;
+use crate::import::source::{
+    CollectionPart, ImportRecord, ItemSink, RecordExpiry, RecordValue, SourceItem,
+};
+use crate::{input, output};
+
+/// A collection is passed on in parts, each with at most so many elements or bytes.
+const MAX_PART_ELEMENTS: usize = 1000;
+const MAX_PART_BYTES: usize = 64 << 10;
+
+/// What a word adds to the size of a part, apart from its bytes.
+const STRING_OVERHEAD_BYTES: usize = 4;
+
+/// Progress is reported after so many bytes of the file.
+const PROGRESS_STEP_BYTES: u64 = 64 << 10;
+
+const READ_BUFFER_BYTES: usize = 64 << 10;
+
+pub(super) struct DumpFile {
+    reader: RdbReader<BufReader<File>>,
+    databases: DatabaseFilter,
+    mode: ImportMode,
+    /// Whether keys of the cluster may have [`postpone_expiry`] deadlines. With `--follow`, deadlines are
+    /// moved into the future, so that only Redis lets keys expire. The owner clears this when it
+    /// restores them.
+    pub(super) has_postponed_expiries: bool,
+    /// The file offsets of the collections that turned out to be unfit after their first part was
+    /// passed on. Later passes, such as the one that writes, pass on none of their parts.
+    unsupported_collections: HashSet<u64>,
+}
+
+/// Where a key goes in the cluster, and for how long.
+struct TargetKey {
+    database: Database,
+    /// The name with the prefix of the database.
+    key: Vec<u8>,
+    expiry: RecordExpiry,
+}
+
+/// What became of a key's value.
+enum ValueOutcome {
+    Accepted,
+    /// The cluster can't hold it, for this reason.
+    Unsupported(String),
+}
+
+impl DumpFile {
+    pub(super) fn open(
+        file: File,
+        databases: DatabaseFilter,
+        mode: ImportMode,
+    ) -> Result<DumpFile, CliError> {
+        let reader = RdbReader::open(BufReader::with_capacity(READ_BUFFER_BYTES, file))?;
+        let unsupported_collections = HashSet::new();
+        Ok(DumpFile {
+            reader,
+            databases,
+            mode,
+            has_postponed_expiries: false,
+            unsupported_collections,
+        })
+    }
+
+    /// The database that is selected when the replication stream begins.
+    pub(super) fn stream_database(&self) -> i64 {
+        self.reader.stream_database
+    }
+
+    /// Makes one pass over the file, from its beginning.
+    pub(super) fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
+        self.reader.rewind()?;
+        let mut reported_position = 0;
+        loop {
+            match self.reader.next_record()? {
+                RdbRecord::Key(key) => self.read_key(&key, sink)?,
+                RdbRecord::Unsupported(description) => sink(SourceItem::Unsupported(description))?,
+                RdbRecord::Eof => return Ok(()),
+            }
+            if self.reader.position() >= reported_position + PROGRESS_STEP_BYTES {
+                reported_position = self.reader.position();
+                sink(SourceItem::Progress { done: reported_position, total: self.reader.size() })?;
+            }
+        }
+    }
+
+    /// Passes on the items of a key. Each path reads or skips its value, since the next key follows
+    /// that.
+    fn read_key(&mut self, key: &RdbKey, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
+        let is_excluded = self.databases != DatabaseFilter::All
+            && self.databases.get(key.database.cast_signed()).is_none();
+        if is_excluded {
+            return self.skip_value(key);
+        }
+        let expiry = match key.expires_at_ms {
+            None => RecordExpiry::Permanent,
+            Some(expires_at_ms) if self.mode == ImportMode::Follow => {
+                self.has_postponed_expiries = true;
+                RecordExpiry::At(postpone_expiry(expires_at_ms))
+            }
+            Some(expires_at_ms) => RecordExpiry::At(expires_at_ms),
+        };
+        let target = TargetKey::new(key, expiry);
+        if expiry.is_expired() {
+            self.skip_value(key)?;
+            // An expired key is deleted, not just skipped: an interrupted import may have left its
+            // first parts, which have no deadline yet.
+            if let Ok(target) = target
+                && input::validate_key(&target.key).is_ok()
+            {
+                sink(target.make_record(RecordValue::Absent))?;
+            }
+            return Ok(());
+        }
+        let outcome = match target {
+            Ok(target) => self.read_value(key, &target, sink)?,
+            Err(reason) => {
+                self.skip_value(key)?;
+                ValueOutcome::Unsupported(reason)
+            }
+        };
+        match outcome {
+            ValueOutcome::Accepted => Ok(()),
+            ValueOutcome::Unsupported(reason) => {
+                sink(SourceItem::Unsupported(format!("{}: {reason}", describe_key(key))))
+            }
+        }
+    }
+
+    fn skip_value(&mut self, key: &RdbKey) -> Result<(), CliError> {
+        self.reader.read_value(key, &mut |_kind, _element| Ok(()))?;
+        Ok(())
+    }
+
+    /// Passes on the records of a key.
+    fn read_value(
+        &mut self,
+        key: &RdbKey,
+        target: &TargetKey,
+        sink: &mut ItemSink<'_>,
+    ) -> Result<ValueOutcome, CliError> {
+        // A collection that an earlier pass has found unfit is parsed again, but its parts are
+        // discarded.
+        let start = self.reader.position();
+        let discard = &mut |_item| Ok(());
+        let is_known_unsupported = self.unsupported_collections.contains(&start);
+        let sink: &mut ItemSink<'_> = if is_known_unsupported { discard } else { sink };
+
+        let mut parts = PartBuilder::new(target);
+        let value =
+            self.reader.read_value(key, &mut |kind, element| parts.push(kind, element, sink))?;
+        let unsupported_reason = match (value, parts.first_error) {
+            (rdb::RdbValue::Unsupported(reason), _) => reason,
+            (_, Some(reason)) => reason.to_owned(),
+            (rdb::RdbValue::String(string), None) => {
+                sink(target.make_record(RecordValue::String(string.into())))?;
+                return Ok(ValueOutcome::Accepted);
+            }
+            (rdb::RdbValue::Collection, None) => {
+                parts.finish(sink)?;
+                return Ok(ValueOutcome::Accepted);
+            }
+        };
+        let has_emitted_parts = parts.part.offset > 0;
+        if has_emitted_parts {
+            self.unsupported_collections.insert(start);
+        }
+        Ok(ValueOutcome::Unsupported(unsupported_reason))
+    }
+}
+
+/// Names a key in a message.
+fn describe_key(key: &RdbKey) -> String {
+    let name = output::quote_short(&key.name);
+    match key.database.cast_signed() {
+        0 => format!("the key {name}"),
+        number => format!("the key {name} of database {number}"),
+    }
+}
+
+impl TargetKey {
+    /// The error says why the cluster has no place for the key.
+    fn new(key: &RdbKey, expiry: RecordExpiry) -> Result<TargetKey, String> {
+        let number = key.database.cast_signed();
+        let database = Database::new(number).map_err(|_| no_such_database_message(number))?;
+        let prefixed = database.store_key(&key.name).map_err(|error| error.to_string())?;
+        Ok(TargetKey { database, key: prefixed.to_vec(), expiry })
+    }
+
+    fn make_record(&self, value: RecordValue) -> SourceItem {
+        SourceItem::Record(ImportRecord { key: self.key.clone(), value, expiry: self.expiry })
+    }
+}
+
+/// Gathers the elements of a collection into parts.
+struct PartBuilder<'a> {
+    target: &'a TargetKey,
+    /// The part that is being filled, and its size.
+    part: CollectionPart,
+    part_bytes: usize,
+    /// What is wrong with the first invalid element. No element is added from then on.
+    first_error: Option<&'static str>,
+}
+
+impl PartBuilder<'_> {
+    fn new(target: &TargetKey) -> PartBuilder<'_> {
+        let part = CollectionPart {
+            kind: MapKind::Set, // a placeholder until the first element
+            database: target.database,
+            elements: Vec::new(),
+            offset: 0,
+            has_more: true,
+        };
+        PartBuilder { target, part, part_bytes: 0, first_error: None }
+    }
+
+    /// A full part is passed on only when the next element arrives, so the last part is never empty.
+    fn push(
+        &mut self,
+        kind: MapKind,
+        element: Element,
+        sink: &mut ItemSink<'_>,
+    ) -> Result<(), CliError> {
+        if self.first_error.is_none() {
+            self.first_error = elements::validate(kind, &element).err();
+        }
+        let element_bytes: usize =
+            element.iter().map(|string| STRING_OVERHEAD_BYTES + string.len()).sum();
+        let count = self.part.elements.len();
+        let would_overflow = count > 0 && self.part_bytes + element_bytes > MAX_PART_BYTES;
+        if count == MAX_PART_ELEMENTS || would_overflow {
+            self.emit_part(sink)?;
+        }
+        if self.first_error.is_none() {
+            self.part.kind = kind;
+            self.part.elements.push(element);
+            self.part_bytes += element_bytes;
+        }
+        Ok(())
+    }
+
+    /// Passes on the last part.
+    fn finish(mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
+        // Some versions of Redis wrote empty collections, which Redis ignores.
+        if self.part.elements.is_empty() {
+            return Ok(());
+        }
+        self.part.has_more = false;
+        self.emit_part(sink)
+    }
+
+    /// Passes on the current part, and begins the next.
+    fn emit_part(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
+        let elements = mem::take(&mut self.part.elements);
+        let full_part = CollectionPart { elements, ..self.part };
+        self.part.offset += full_part.elements.len() as u64;
+        self.part_bytes = 0;
+        sink(self.target.make_record(RecordValue::Part(full_part)))
+    }
+}

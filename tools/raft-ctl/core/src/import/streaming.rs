@@ -1,0 +1,221 @@
+//! Imports JSON lines as they arrive. Wrong lines are reported, and the others written.
+
+use std::io::{self, BufRead};
+use std::sync::Arc;
+
+use raft_client::{ClientError, ClientSetup};
+
+use super::lease_resolver::LeaseResolver;
+use super::lines::{ImportLine, LineError, LineReader};
+use super::pool::WorkerPool;
+use super::probe::{ClusterProbe, Permission};
+use super::source::RecordValue;
+use crate::codes::Code;
+use crate::context::Context;
+use crate::diagnose;
+use crate::error::CliError;
+
+/// The import gives up after this many wrong lines.
+const MAX_LINE_ERRORS: usize = 1000;
+
+/// The result of an import, or of its dry run.
+#[derive(Default)]
+pub struct ImportReport {
+    /// Lines that were read, without empty ones.
+    pub(crate) lines: u64,
+    /// Lines that the cluster has acknowledged.
+    pub(crate) written: u64,
+    /// Bytes of their values.
+    pub(crate) value_bytes: u64,
+    /// Lines that can't be imported, in their order.
+    pub(crate) errors: Vec<LineError>,
+    /// Further wrong lines. A check reads on to the end, and only counts them.
+    pub(crate) omitted_errors: u64,
+    /// Whether other tools split the input into the same lines. Only then can the operator cut off
+    /// the lines that are done, and resume with the rest.
+    pub(crate) is_splittable: bool,
+    /// Says how many lines were left out because their lease has ended.
+    pub(crate) warning: Option<String>,
+    /// Why the import ended early, if it did.
+    pub(crate) interruption: Option<ImportInterruption>,
+}
+
+/// An import that ended early.
+pub struct ImportInterruption {
+    pub(crate) reason: StopReason,
+    /// Every line before this one is done or wrong.
+    pub(crate) resume_line: u64,
+    /// How many lines were in flight: they may be done.
+    pub(crate) uncertain_lines: u64,
+}
+
+/// Why an import ended early.
+pub enum StopReason {
+    /// The input can't be read.
+    Input(io::Error),
+    /// The cluster didn't answer.
+    Cluster(ClientError),
+    /// Too many lines were wrong.
+    TooManyErrors,
+}
+
+impl ImportReport {
+    /// Counts a line that was read. Returns it unless it is wrong.
+    fn add_line(&mut self, line: Result<ImportLine, LineError>) -> Option<ImportLine> {
+        self.lines += 1;
+        match line {
+            Ok(line) => return Some(line),
+            Err(line_error) if self.errors.len() < MAX_LINE_ERRORS => self.errors.push(line_error),
+            Err(_) => self.omitted_errors += 1,
+        }
+        None
+    }
+}
+
+/// The dry run: reads and checks all lines, and writes nothing. With a `context`, it also asks whether
+/// the cluster would accept them. `on_progress` gets the number of bytes read.
+pub fn check<R: BufRead>(
+    input: R,
+    context: Option<&Context>,
+    mut on_progress: impl FnMut(u64),
+) -> Result<ImportReport, CliError> {
+    let mut lines = LineReader::new(input);
+    let mut probe = context.map(ClusterProbe::new);
+    let mut leases = context.map(|context| LeaseResolver::new(context.client_setup()));
+    let mut report = ImportReport { is_splittable: true, ..ImportReport::default() };
+    let read_error = loop {
+        let mut parsed = match lines.next_line() {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => {
+                report.warning = leases.as_ref().and_then(LeaseResolver::warning);
+                return Ok(report);
+            }
+            Err(error) => break error,
+        };
+        if let Ok(line) = &parsed
+            && let Some(reason) = probe_line(&mut probe, line)?
+        {
+            parsed = Err(LineError { number: line.number, reason });
+        }
+        if let Some(line) = report.add_line(parsed) {
+            report.value_bytes += line.record.value_bytes();
+            // Without a probe, the cluster doesn't answer.
+            if let (Some(leases), Some(context), Some(_)) = (&mut leases, context, &probe) {
+                leases
+                    .resolve(line)
+                    .map_err(|client_error| diagnose::to_cli_error(&client_error, context))?;
+            }
+        }
+        on_progress(lines.bytes_read());
+    };
+    let stop_reason = StopReason::Input(read_error);
+    report.interruption = Some(ImportInterruption {
+        reason: stop_reason,
+        resume_line: lines.resume_line(),
+        uncertain_lines: 0,
+    });
+    Ok(report)
+}
+
+/// Returns why the cluster would refuse a line. If the cluster doesn't answer, this drops the probe, and
+/// the dry run goes on without it.
+fn probe_line(
+    probe: &mut Option<ClusterProbe<'_>>,
+    line: &ImportLine,
+) -> Result<Option<String>, CliError> {
+    let Some(active_probe) = probe else { return Ok(None) };
+    let permission = match line.record.value {
+        // Collections are written with commands of Redis, which also read the key.
+        RecordValue::Part(_) => Permission::ReadWrite,
+        RecordValue::String(_) | RecordValue::Absent => Permission::Write,
+    };
+    match active_probe.rejection_reason(&line.record, permission) {
+        Err(error) if error.code() != Code::PermissionDenied => {
+            log::warn!("permissions and limits aren't checked: {}", error.message());
+            *probe = None;
+            Ok(None)
+        }
+        result => result,
+    }
+}
+
+/// Writes every line. `on_progress` gets the number of bytes read, and of lines done.
+pub fn import<R: BufRead>(
+    input: R,
+    setup: &ClientSetup,
+    connections: u16,
+    mut on_progress: impl FnMut(u64, u64),
+) -> Result<ImportReport, ClientError> {
+    let mut pool = WorkerPool::start(setup, connections)?;
+    let stats = Arc::clone(&pool.stats);
+    let mut lines = LineReader::new(input);
+    let mut report = ImportReport::default();
+    let mut leases = LeaseResolver::new(setup.clone());
+    let mut unresolved_line = None;
+    // The loop yields `None` at the end of the input, and if a worker has failed.
+    let stop_reason = loop {
+        let parsed = match lines.next_line() {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => break None,
+            Err(error) => break Some(StopReason::Input(error)),
+        };
+        if let Some(line) = report.add_line(parsed) {
+            let number = line.number;
+            let line = match leases.resolve(line) {
+                Ok(Some(line)) => line,
+                Ok(None) => continue,
+                Err(client_error) => {
+                    unresolved_line = Some(number);
+                    break Some(StopReason::Cluster(client_error));
+                }
+            };
+            // If a worker has ended, `finish` returns the reason.
+            let Ok(()) = pool.enqueue(line) else { break None };
+        }
+        if report.errors.len() + stats.rejected().len() >= MAX_LINE_ERRORS {
+            break Some(StopReason::TooManyErrors);
+        }
+        on_progress(lines.bytes_read(), stats.lines_written());
+    };
+    let worker_errors = pool.finish(|| on_progress(lines.bytes_read(), stats.lines_written()));
+
+    report.warning = leases.warning();
+    report.is_splittable = lines.is_splittable();
+    report.written = stats.lines_written();
+    report.value_bytes = stats.value_bytes();
+    report.errors.extend(stats.rejected().drain(..).map(|rejected| rejected.line));
+    report.errors.sort_by_key(|line_error| line_error.number);
+
+    // A line may be undone because it wasn't read, wasn't sent to its worker, or wasn't written by it.
+    let has_unread_lines = stop_reason.is_some() || !lines.is_eof;
+    let first_unread = has_unread_lines.then_some(lines.resume_line());
+    let first_unwritten =
+        worker_errors.iter().filter_map(|worker_error| worker_error.resume_line).min();
+    let candidates = [first_unread, unresolved_line, pool.first_unsent, first_unwritten];
+    let resume_line = candidates.into_iter().flatten().min().unwrap_or(u64::MAX);
+
+    let uncertain_lines =
+        worker_errors.iter().map(|worker_error| worker_error.uncertain_lines).sum();
+    let reason = match worker_errors.into_iter().next() {
+        Some(worker_error) => Some(StopReason::Cluster(worker_error.cause)),
+        None => stop_reason,
+    };
+    report.interruption =
+        reason.map(|reason| ImportInterruption { reason, resume_line, uncertain_lines });
+    Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dry_run_counts_all_errors_but_stores_only_up_to_limit() {
+        let report =
+            check("no value\n".repeat(3 * MAX_LINE_ERRORS).as_bytes(), None, |_| ()).unwrap();
+        assert_eq!(
+            (report.errors.len(), report.omitted_errors),
+            (MAX_LINE_ERRORS, 2 * MAX_LINE_ERRORS as u64)
+        );
+    }
+}

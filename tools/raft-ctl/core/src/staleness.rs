@@ -1,0 +1,50 @@
+//! The age of a stale read.
+
+use std::time::Duration;
+
+use raft_client::ReadResponse;
+use raft_ctl_args::Consistency;
+use serde::{Serialize, Serializer};
+
+use crate::context::Context;
+use crate::output::{self, Seconds};
+
+/// How long before its answer a node last heard from a leader; `None` if it hasn't since its start.
+/// The answer may lack everything that was written after that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Staleness(Option<Duration>);
+
+impl Staleness {
+    /// The age of a stale answer; other answers have none.
+    pub fn from_response<T>(response: &ReadResponse<T>, context: &Context) -> Option<Staleness> {
+        (context.global.consistency == Some(Consistency::Stale))
+            .then_some(Staleness(response.heard_ago))
+    }
+
+    /// The greater of two ages.
+    pub fn max_with(self, other: Option<Staleness>) -> Staleness {
+        let Some(other) = other else { return self };
+        Staleness(self.0.zip(other.0).map(|(elapsed, other)| elapsed.max(other)))
+    }
+
+    /// Prints the age beside the answer.
+    pub fn print(self) {
+        output::print_note(&format!("note: stale: {}", self.describe()));
+    }
+
+    pub fn describe(self) -> String {
+        match self.0 {
+            Some(Duration::ZERO) => "the answer of a node that believes it leads".into(),
+            Some(elapsed) => {
+                format!("the node heard from a leader {} ago", output::format_duration(elapsed))
+            }
+            None => "the node has heard from no leader since its start".into(),
+        }
+    }
+}
+
+impl Serialize for Staleness {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.map(Seconds).serialize(serializer)
+    }
+}

@@ -1,0 +1,156 @@
+//! The *story* of a cluster: the events that show how it finds its leader, each as a sentence.
+//! `diagram.rs` draws it, and the page of `raft-ctl ui` lists it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_model::NodeId;
+use serde::Serialize;
+
+use super::Event;
+
+/// The reason with which a pre-candidate withdraws.
+const REASON_BETTER_CANDIDATE: &str = "another node is the better candidate";
+
+/// A node's role, as far as the story distinguishes them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DisplayRole {
+    Follower,
+    /// Also a pre-candidate.
+    Candidate,
+    Leader,
+    Down,
+}
+
+/// One event of the story.
+pub(super) struct NarrativeRow<'a> {
+    pub(super) event: &'a Event,
+    /// What its node does: the words after "Node 2".
+    pub(super) action: String,
+    /// The node's role from now on.
+    pub(super) role: DisplayRole,
+    pub(super) voted_for: Option<NodeId>,
+    /// Another node that seems to have ended, since its connection was lost.
+    pub(super) lost_peer: Option<NodeId>,
+}
+
+/// A [`NarrativeRow`] for the page of `raft-ctl ui`.
+#[derive(Serialize)]
+pub(crate) struct NarrativeStep {
+    time: String,
+    node: u16,
+    term: Option<u64>,
+    voted_for: Option<u16>,
+    sentence: String,
+}
+
+impl<'a> NarrativeRow<'a> {
+    fn new(event: &'a Event, role: DisplayRole, action: String) -> NarrativeRow<'a> {
+        NarrativeRow { event, action, role, voted_for: None, lost_peer: None }
+    }
+
+    pub(super) fn sentence(&self) -> String {
+        format!("Node {} {}.", self.event.node, self.action)
+    }
+}
+
+/// The last rows of the story, the newest first.
+pub(crate) fn latest_steps(events: &[Event], limit: usize) -> Vec<NarrativeStep> {
+    let to_step = |row: &NarrativeRow<'_>| NarrativeStep {
+        time: humantime::format_rfc3339_millis(row.event.time).to_string(),
+        node: row.event.node.number(),
+        term: row.event.term,
+        voted_for: row.voted_for.map(NodeId::number),
+        sentence: row.sentence(),
+    };
+    build_rows(events).iter().rev().take(limit).map(to_step).collect()
+}
+
+/// The story of these events, which must be in the order of their times.
+pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
+    let mut roles: BTreeMap<NodeId, DisplayRole> = BTreeMap::new();
+    // The nodes whose end the story has already shown, until they have a row of their own again.
+    let mut known_down = BTreeSet::new();
+    let mut rows = Vec::new();
+    for event in events {
+        let Some(row) = row_for_event(event, roles.get(&event.node).copied()) else { continue };
+        if let Some(peer) = row.lost_peer {
+            // All nodes lose their connections to that peer. Only the first loss is shown.
+            let is_first_loss = known_down.insert(peer);
+            if !is_first_loss {
+                continue;
+            }
+        }
+        if row.role == DisplayRole::Down {
+            known_down.insert(event.node);
+        } else {
+            known_down.remove(&event.node);
+        }
+        roles.insert(event.node, row.role);
+        rows.push(row);
+    }
+    rows
+}
+
+/// Returns `None` if the event is no part of the story. `previous_role` is `None` at a node's first row.
+fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<NarrativeRow<'_>> {
+    let current_role = previous_role.unwrap_or(DisplayRole::Follower);
+    let term = event.term.unwrap_or_default();
+    Some(match event.name.as_str() {
+        "node_started" => {
+            let action = if previous_role.is_some() { "starts again" } else { "starts" };
+            NarrativeRow::new(event, DisplayRole::Follower, action.to_owned())
+        }
+        "stopped" => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
+        // A node that is killed records nothing, so this is the only sign of its end.
+        "connection_dropped" => {
+            let peer = event.node_detail("peer")?;
+            let action = format!("loses its connection to node {peer}");
+            NarrativeRow { lost_peer: Some(peer), ..NarrativeRow::new(event, current_role, action) }
+        }
+        "role" => row_for_role_change(event, current_role)?,
+        "voted" => {
+            let candidate = event.node_detail("candidate")?;
+            let action = format!("votes for node {candidate} in term {term}");
+            NarrativeRow {
+                voted_for: Some(candidate),
+                ..NarrativeRow::new(event, current_role, action)
+            }
+        }
+        "leader" => {
+            let leader = event.node_detail("leader").filter(|leader| *leader != event.node)?;
+            NarrativeRow::new(
+                event,
+                DisplayRole::Follower,
+                format!("hears from node {leader} and follows it"),
+            )
+        }
+        _ => return None,
+    })
+}
+
+fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<NarrativeRow<'_>> {
+    let term = event.term.unwrap_or_default();
+    let (role, action) = match event.role.as_deref() {
+        Some("pre_candidate") => {
+            let next_term = term + 1;
+            let action =
+                format!("has no leader. It asks who would vote for it in term {next_term}");
+            (DisplayRole::Candidate, action)
+        }
+        Some("candidate") => {
+            (DisplayRole::Candidate, format!("begins term {term} and asks for votes"))
+        }
+        Some("leader") => {
+            (DisplayRole::Leader, format!("has the votes of a majority and leads term {term}"))
+        }
+        _ if event.detail("reason").is_some_and(|reason| reason == REASON_BETTER_CANDIDATE) => {
+            (DisplayRole::Follower, "gives way to a better candidate".to_owned())
+        }
+        _ if matches!(previous_role, DisplayRole::Leader | DisplayRole::Candidate) => {
+            (DisplayRole::Follower, format!("hears of term {term} and gives way"))
+        }
+        // A follower that enters a new term gets its row with its vote.
+        _ => return None,
+    };
+    Some(NarrativeRow::new(event, role, action))
+}

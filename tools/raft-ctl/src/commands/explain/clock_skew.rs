@@ -1,0 +1,177 @@
+//! Corrects the times of events for clocks that differ between hosts, or that were set.
+//!
+//! Elections tie the clocks together. A node votes after the candidate has asked, and at most
+//! shortly after the candidate has won. It hears of a leader only after the election. This bounds
+//! the offset of its clock from the winner's:
+//!
+//! ```text
+//! winner   --- asked ------------- won ---------------
+//!                  \               /   \
+//! voter    -------- voted --------      heard of it --
+//! ```
+//!
+//! A clock is corrected only by as much as it lies outside these bounds.
+
+use std::collections::BTreeMap;
+
+use super::timeline::{EventsByNode, TimedEvent};
+
+/// How long after the end of an election a vote may still be cast. Only a node that was paused is later.
+pub(super) const MAX_VOTE_DELAY_MILLIS: i64 = 100;
+
+/// A vote is taken to be delayed if a pause or a start is among this many events before it.
+const VOTE_LOOKBACK_EVENTS: usize = 6;
+
+/// A lower bound that bounds nothing. Subtracting from it can't overflow.
+const UNBOUNDED: i64 = i64::MIN / 4;
+
+/// An election by the clock of its winner.
+struct ElectionWin {
+    winner: u16,
+    candidacy_at: i64,
+    won_at: i64,
+}
+
+/// By how many milliseconds a node's clock is at least and at most ahead of that of a winner.
+#[derive(Clone, Copy)]
+struct OffsetBounds {
+    min: i64,
+    max: i64,
+}
+
+/// Converts all times to the clock of the latest leader. Returns by how many milliseconds the clock of
+/// each node was ahead of it.
+pub(super) fn correct_times(events: &mut EventsByNode<'_>) -> BTreeMap<u16, i64> {
+    for node_events in events.values_mut() {
+        compensate_clock_steps(node_events);
+    }
+    let offsets = estimate_offsets(events);
+    for (node, node_events) in events {
+        let offset = offsets.get(node).copied().unwrap_or_default();
+        for event in node_events {
+            event.at -= offset;
+        }
+    }
+    offsets
+}
+
+/// Shifts the events before each setting of the clock by as much as the clock was set.
+fn compensate_clock_steps(events: &mut [TimedEvent<'_>]) {
+    let mut later_steps_millis = 0;
+    for event in events.iter_mut().rev() {
+        event.at += later_steps_millis;
+        if event.has_name("clock_set") {
+            later_steps_millis += event.millis_detail("by_seconds").unwrap_or_default();
+        }
+    }
+}
+
+/// By how many milliseconds each clock is ahead of the latest winner's. The elections are taken in
+/// the order of their terms: each places the winner's clock, and then the others relative to it. A
+/// node that took part in none gets no offset.
+fn estimate_offsets(events: &EventsByNode<'_>) -> BTreeMap<u16, i64> {
+    let wins = find_wins(events);
+    // Until the end of this function, the offsets are from the clock of the first winner.
+    let mut offsets: BTreeMap<u16, i64> = BTreeMap::new();
+    for (&term, win) in &wins {
+        let mut all_bounds = Vec::new();
+        for (&node, node_events) in events.iter().filter(|(node, _)| **node != win.winner) {
+            if let Some(bounds) = offset_bounds(node_events, term, win) {
+                all_bounds.push((node, bounds));
+            }
+        }
+        let winner_offset = match offsets.get(&win.winner) {
+            Some(known_offset) => *known_offset,
+            None => estimate_winner_offset(&all_bounds, &offsets),
+        };
+        offsets.insert(win.winner, winner_offset);
+        for (node, bounds) in all_bounds {
+            let min = winner_offset + bounds.min;
+            let max = winner_offset + bounds.max;
+            let offset = match offsets.get(&node) {
+                // This clock was compared before, so only the upper bound applies. A vote that
+                // seems too late may have been delayed, but nothing can happen before its cause.
+                Some(known_offset) => (*known_offset).min(max),
+                // A new clock is taken to agree with the winner's, as far as the bounds allow.
+                None => clamp_lenient(winner_offset, min, max),
+            };
+            offsets.insert(node, offset);
+        }
+    }
+    let latest_winner = wins.values().next_back().map(|win| win.winner);
+    let latest_offset = latest_winner.and_then(|node| offsets.get(&node).copied()).unwrap_or(0);
+    for offset in offsets.values_mut() {
+        *offset -= latest_offset;
+    }
+    offsets
+}
+
+/// Derives the offset of a winner that has none yet from the known offsets of the other nodes.
+fn estimate_winner_offset(all_bounds: &[(u16, OffsetBounds)], offsets: &BTreeMap<u16, i64>) -> i64 {
+    let mut winner_offset = 0;
+    for (node, bounds) in all_bounds {
+        if let Some(known_offset) = offsets.get(node) {
+            winner_offset =
+                clamp_lenient(winner_offset, known_offset - bounds.max, known_offset - bounds.min);
+        }
+    }
+    winner_offset
+}
+
+/// The elections that their winners have recorded, by term.
+fn find_wins(events: &EventsByNode<'_>) -> BTreeMap<u64, ElectionWin> {
+    let mut wins = BTreeMap::new();
+    for (&node, node_events) in events {
+        let mut candidate_since = None;
+        for event in node_events {
+            if event.is_role_change_to("candidate") {
+                candidate_since = Some(event.at);
+            } else if event.is_role_change_to("leader") {
+                let candidacy_at = candidate_since.take().unwrap_or(event.at);
+                wins.insert(
+                    event.term(),
+                    ElectionWin { winner: node, candidacy_at, won_at: event.at },
+                );
+            }
+        }
+    }
+    wins
+}
+
+/// Compares a node's clock with the winner's. `None` if its events show nothing of the election.
+fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Option<OffsetBounds> {
+    let find_event = |name: &str, winner_detail: &str| {
+        events.iter().position(|event| {
+            let names_winner = event.node_detail(winner_detail) == Some(win.winner);
+            event.has_name(name) && event.term() == term && names_winner
+        })
+    };
+    let vote_index = find_event("voted", "candidate");
+    let leader_event_index = find_event("leader", "leader");
+
+    // If the clock were further ahead, the node would have voted before it was asked, or would have
+    // heard of the leader before the election.
+    let max_by_vote = vote_index.map(|index| events[index].at - win.candidacy_at);
+    let max_by_leader_event = leader_event_index.map(|index| events[index].at - win.won_at);
+    let max = max_by_vote.into_iter().chain(max_by_leader_event).min()?;
+    // If the clock were further behind, the node would have voted long after the election.
+    let min = match vote_index {
+        Some(index) if !is_delayed(events, index) => {
+            events[index].at - win.won_at - MAX_VOTE_DELAY_MILLIS
+        }
+        _ => UNBOUNDED,
+    };
+    Some(OffsetBounds { min: min.min(max), max })
+}
+
+/// Whether the event at `index` follows a pause (`was_away`) or a start. Such a node hears late of
+/// everything.
+fn is_delayed(events: &[TimedEvent<'_>], index: usize) -> bool {
+    let preceding = &events[index.saturating_sub(VOTE_LOOKBACK_EVENTS)..index];
+    preceding.iter().any(|event| event.has_name("was_away") || event.has_name("node_started"))
+}
+
+/// Like `clamp`, but it doesn't panic if `min` is above `max`.
+fn clamp_lenient(value: i64, min: i64, max: i64) -> i64 {
+    value.min(max).max(min)
+}

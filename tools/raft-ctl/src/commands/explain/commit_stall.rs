@@ -1,0 +1,365 @@
+//! Stalls: times in which the leader stayed, but couldn't commit, because no majority stored its writes.
+//!
+//! For each leader's time in office, [`find_pauses`] does this:
+//!
+//! 1. It collects the [`FollowerFault`]s of the followers: the times in which one of them stored no writes.
+//! 2. Where so many faults overlap that no majority was left, there is a stall.
+//! 3. Each slow commit that the leader reports, and that no such overlap accounts for, is a stall, too.
+//! 4. Stalls that another incident accounts for are dropped, and repeats are merged into one [`WritePause`].
+
+use std::collections::BTreeSet;
+
+use raft_ctl_core::output::Seconds;
+
+use super::cause::{Cause, CauseCode};
+use super::condition::{NodeCondition, describe_conditions};
+use super::election::Election;
+use super::formatting::{format_millis, format_nodes, format_timestamp};
+use super::leader_change::{Leadership, find_leaderships};
+use super::node_fault::disk_full_span;
+use super::time_span::{ONGOING, TimeSpan};
+use super::timeline::Timeline;
+use super::write_pause::WritePause;
+
+/// A shorter stall is ignored. The times of two nodes aren't much more exact.
+const MIN_STALL_MILLIS: i64 = 250;
+
+/// Stalls with the same cause are reported together if they are at most this far apart.
+const MAX_GAP_MILLIS: i64 = 30_000;
+
+/// What was found before the stalls. The same time isn't reported a second time as a stall.
+pub(super) struct KnownIncidents<'a> {
+    pub(super) elections: &'a [Election],
+    pub(super) leader_pauses: &'a [WritePause],
+    pub(super) slow_executions: &'a [WritePause],
+}
+
+/// A time in which a follower stored no writes.
+#[derive(Clone, Copy, Debug)]
+struct FollowerFault {
+    follower: u16,
+    span: TimeSpan,
+    condition: NodeCondition,
+}
+
+/// A stall, or a series of stalls with the same cause.
+#[derive(Debug)]
+struct CommitStall {
+    /// In their order; at least one.
+    spans: Vec<TimeSpan>,
+    /// What was wrong with which node meanwhile.
+    conditions: BTreeSet<(u16, NodeCondition)>,
+    evidence: StallEvidence,
+}
+
+/// How a stall was found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum StallEvidence {
+    /// The faults of the followers left no majority. So the stall's conditions are its cause.
+    NoMajority,
+    /// It is only known that the leader waited for a commit. The stall's conditions, if there are
+    /// any, may have contributed.
+    SlowCommit,
+}
+
+/// All stalls that haven't ended before `start`.
+pub(super) fn find_pauses(
+    timeline: &Timeline<'_>,
+    known_incidents: &KnownIncidents<'_>,
+    start: i64,
+) -> Vec<WritePause> {
+    let leaderships = find_leaderships(timeline);
+    let mut pauses = Vec::new();
+    for (index, leadership) in leaderships.iter().enumerate() {
+        let tenure =
+            leader_tenure(leadership, leaderships.get(index + 1), known_incidents.elections);
+        if tenure.end <= start {
+            continue;
+        }
+        let voters = timeline.voters_at(tenure.end);
+        let mut stalls = stalls_during_tenure(timeline, leadership.leader, &voters, tenure);
+        stalls.retain(|stall| stall.extent().end > start && !known_incidents.explains(stall));
+        for series in merge_repeats(stalls) {
+            pauses.push(series.to_pause(leadership, &voters));
+        }
+    }
+    pauses
+}
+
+/// The time in which a leader is known to have served.
+fn leader_tenure(
+    leadership: &Leadership,
+    next: Option<&Leadership>,
+    elections: &[Election],
+) -> TimeSpan {
+    let start = leadership.ready_at.unwrap_or(leadership.elected_at);
+    let replaced_at = next.map_or(ONGOING, |next| next.elected_at);
+    let loss = elections.iter().find(|election| election.previous_term == Some(leadership.term));
+    let end = loss.map_or(replaced_at, |election| election.worked_until.min(replaced_at));
+    TimeSpan { start, end }
+}
+
+impl KnownIncidents<'_> {
+    /// Whether one of these incidents already reports the time of this stall.
+    fn explains(&self, stall: &CommitStall) -> bool {
+        let is_due_to = |pauses: &[WritePause]| {
+            pauses.iter().any(|pause| stall.extent().may_be_due_to(pause.span))
+        };
+        // A slow script makes commits late, but doesn't excuse faults of the followers.
+        is_due_to(self.leader_pauses)
+            || (stall.evidence == StallEvidence::SlowCommit && is_due_to(self.slow_executions))
+    }
+}
+
+fn merge_repeats(stalls: Vec<CommitStall>) -> Vec<CommitStall> {
+    let mut merged: Vec<CommitStall> = Vec::new();
+    for stall in stalls {
+        match merged.last_mut() {
+            Some(series) if stall.is_repeat_of(series) => series.spans.extend(stall.spans),
+            _ => merged.push(stall),
+        }
+    }
+    merged
+}
+
+/// The stalls while this node led, in their order.
+fn stalls_during_tenure(
+    timeline: &Timeline<'_>,
+    leader: u16,
+    voters: &[u16],
+    tenure: TimeSpan,
+) -> Vec<CommitStall> {
+    let followers: Vec<u16> = voters.iter().copied().filter(|node| *node != leader).collect();
+    let mut faults = Vec::new();
+    for &follower in &followers {
+        faults.extend(follower_faults(timeline, follower, leader, tenure));
+    }
+    // The leader itself completes the majority.
+    let needed_followers = voters.len() / 2;
+    let tolerated_faults = followers.len().saturating_sub(needed_followers);
+    let mut stalls = stalls_without_majority(&faults, tolerated_faults);
+    stalls.retain(|stall| stall.extent().duration_millis() >= MIN_STALL_MILLIS);
+
+    for wait in slow_commits(timeline, leader, tenure) {
+        let explains_wait = |stall: &CommitStall| {
+            stall.evidence == StallEvidence::NoMajority && wait.may_be_due_to(stall.extent())
+        };
+        if stalls.iter().any(explains_wait) {
+            continue;
+        }
+        let mut span = wait;
+        // Several writes wait at once. The time that the previous one has covered must not count twice.
+        if let Some(previous) = stalls.last()
+            && previous.evidence == StallEvidence::SlowCommit
+        {
+            span.start = span.start.max(previous.extent().end);
+        }
+        let concurrent_faults = faults.iter().filter(|fault| wait.may_be_due_to(fault.span));
+        let mut conditions: BTreeSet<_> =
+            concurrent_faults.map(|fault| (fault.follower, fault.condition)).collect();
+        if let Some(disk_fault) = timeline.disk_fault(leader, wait) {
+            conditions.insert((leader, disk_fault.condition()));
+        }
+        stalls.push(CommitStall {
+            spans: vec![span],
+            conditions,
+            evidence: StallEvidence::SlowCommit,
+        });
+    }
+    stalls.sort_by_key(|stall| stall.extent().start);
+    stalls
+}
+
+/// The times for which the leader reports that a write waited for its commit.
+fn slow_commits(timeline: &Timeline<'_>, leader: u16, tenure: TimeSpan) -> Vec<TimeSpan> {
+    let reports = timeline.node_events(leader).iter().filter(|event| event.has_name("slow_commit"));
+    let waits = reports.filter_map(|report| report.reported_span("seconds")?.intersection(tenure));
+    waits.filter(|wait| wait.duration_millis() >= MIN_STALL_MILLIS).collect()
+}
+
+/// The times in which a follower stored nothing while this leader was in office.
+fn follower_faults(
+    timeline: &Timeline<'_>,
+    follower: u16,
+    leader: u16,
+    tenure: TimeSpan,
+) -> Vec<FollowerFault> {
+    let mut faults = Vec::new();
+    let mut add_fault = |span: TimeSpan, condition: NodeCondition| {
+        if let Some(span) = span.intersection(tenure) {
+            faults.push(FollowerFault { follower, span, condition });
+        }
+    };
+
+    // What the follower reports about itself.
+    let follower_events = timeline.node_events(follower);
+    for (index, event) in follower_events.iter().enumerate() {
+        if let Some(full_span) = disk_full_span(&follower_events[index..]) {
+            add_fault(full_span, NodeCondition::FullDisk);
+        } else if let Some(stall) = event.event_loop_stall() {
+            add_fault(stall.span, NodeCondition::Stalled);
+        } else if let Some(sync) = event.slow_sync()
+            // An operation that isn't known to have ended may be one of a snapshot, which holds up no write.
+            && sync.is_finished
+        {
+            add_fault(sync.span, NodeCondition::SlowDisk);
+        }
+    }
+
+    // What the leader reports about its connections. A disconnection alone proves nothing, since it may
+    // concern only one of the two connections between the nodes.
+    let disconnections = timeline.disconnections(leader, follower);
+    for disconnection in &disconnections {
+        let span = disconnection.span;
+        if !span.overlaps(tenure) {
+            continue;
+        }
+        let was_down_without_events = disconnection.was_port_closed && follower_events.is_empty();
+        let is_still_gone = span.is_ongoing() && !timeline.is_running(follower);
+        if let Some(exit) = timeline.process_exit(follower, span) {
+            add_fault(span, exit.condition());
+        } else if was_down_without_events || is_still_gone {
+            add_fault(span, NodeCondition::WasUnreachable);
+        }
+    }
+    for link_failure in timeline.link_failures(leader, follower) {
+        add_fault(link_failure.span, NodeCondition::DisconnectedFromLeader);
+    }
+
+    // A follower that hangs now can't be asked, and its connections stay open. Only the leader's
+    // report of its silence shows since when it hangs.
+    let is_connected = disconnections.last().is_none_or(|last| !last.span.is_ongoing());
+    if is_connected
+        && timeline.is_unresponsive(follower)
+        && let Some(last_contact_at) = silent_since(timeline, follower, leader)
+    {
+        add_fault(TimeSpan::ongoing_since(last_contact_at), NodeCondition::Unresponsive);
+    }
+    faults
+}
+
+/// When the leader last heard a follower, if it has reported its silence, and no new connection since.
+fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i64> {
+    let last_report = timeline.node_events(leader).iter().rfind(|event| {
+        event.has_peer(follower) && (event.has_name("peer_silent") || event.has_name("connected"))
+    })?;
+    // The event `connected` has no detail `seconds`, so the result is `None` after a new connection.
+    let silence = last_report.reported_span("seconds")?;
+    Some(silence.start)
+}
+
+/// The times in which more than `tolerated_faults` followers had a fault, in their order.
+fn stalls_without_majority(faults: &[FollowerFault], tolerated_faults: usize) -> Vec<CommitStall> {
+    // Between two neighbours of these times, no fault begins or ends.
+    let boundaries: BTreeSet<i64> =
+        faults.iter().flat_map(|fault| [fault.span.start, fault.span.end]).collect();
+    let mut stalls: Vec<CommitStall> = Vec::new();
+    for (&start, &end) in boundaries.iter().zip(boundaries.iter().skip(1)) {
+        let active =
+            faults.iter().filter(|fault| fault.span.start <= start && end <= fault.span.end);
+        let conditions: BTreeSet<_> =
+            active.map(|fault| (fault.follower, fault.condition)).collect();
+        let faulty_followers: BTreeSet<u16> = conditions.iter().map(|(node, _)| *node).collect();
+        if faulty_followers.len() <= tolerated_faults {
+            continue;
+        }
+        match stalls.last_mut() {
+            // A stall that ends where this interval begins is extended.
+            Some(previous) if previous.extent().end == start => {
+                previous.spans = vec![TimeSpan { start: previous.extent().start, end }];
+                previous.conditions.extend(conditions);
+            }
+            _ => stalls.push(CommitStall {
+                spans: vec![TimeSpan { start, end }],
+                conditions,
+                evidence: StallEvidence::NoMajority,
+            }),
+        }
+    }
+    stalls
+}
+
+impl CommitStall {
+    /// From the start of the first span to the end of the last.
+    fn extent(&self) -> TimeSpan {
+        let first = self.spans.first().expect("a stall has a span");
+        let last = self.spans.last().unwrap_or(first);
+        TimeSpan { start: first.start, end: last.end }
+    }
+
+    /// Whether this stall is merged into the earlier one. An ongoing stall never is, so that it
+    /// gets a report of its own.
+    fn is_repeat_of(&self, earlier: &CommitStall) -> bool {
+        let has_same_cause =
+            self.conditions == earlier.conditions && self.evidence == earlier.evidence;
+        let gap_millis = self.extent().start - earlier.extent().end;
+        has_same_cause && gap_millis <= MAX_GAP_MILLIS && !self.extent().is_ongoing()
+    }
+
+    fn to_pause(&self, leadership: &Leadership, voters: &[u16]) -> WritePause {
+        let extent = self.extent();
+        let cause = self.cause().with_writes_stopped_at(extent.start);
+        let time = format_timestamp(extent.start);
+        let downtime_millis = match extent.is_ongoing() {
+            true => None,
+            false => Some(self.spans.iter().map(|span| span.duration_millis()).sum()),
+        };
+        let verb = match self.evidence {
+            StallEvidence::NoMajority => "stopped",
+            StallEvidence::SlowCommit => "waited",
+        };
+        let effect = match (downtime_millis.map(format_millis), self.spans.len()) {
+            (None, _) => format!("Writes have been waiting since {time}"),
+            (Some(length), 1) => format!("Writes {verb} for {length} from {time} on"),
+            // "At least", because a node records only so many repeats of an event.
+            (Some(length), count) => {
+                format!("Writes {verb} at least {count} times from {time} on, for {length} in all")
+            }
+        };
+        let mut sentences = vec![format!("{effect}: {}.", cause.message)];
+        if self.evidence == StallEvidence::SlowCommit && !self.conditions.is_empty() {
+            sentences.push(self.describe_contributing_faults(voters));
+        }
+        sentences.push(format!("Node {} stayed the leader.", leadership.leader));
+        WritePause {
+            time,
+            term: Some(leadership.term),
+            leader: Some(leadership.leader),
+            cause,
+            writes_stopped_seconds: downtime_millis.map(Seconds::from_millis),
+            sentences,
+            span: extent,
+        }
+    }
+
+    fn cause(&self) -> Cause {
+        if self.evidence == StallEvidence::SlowCommit {
+            let message = "no majority stored them sooner; the events don't show why";
+            return Cause::for_cluster(CauseCode::Unknown, message.to_owned());
+        }
+        let all_have =
+            |expected| self.conditions.iter().all(|(_, condition)| *condition == expected);
+        let code = if all_have(NodeCondition::SlowDisk) {
+            CauseCode::SlowDisk
+        } else if all_have(NodeCondition::FullDisk) {
+            CauseCode::FullDisk
+        } else {
+            CauseCode::LostMajority
+        };
+        let conditions = describe_conditions(self.conditions.clone());
+        Cause::for_cluster(code, format!("no majority stored them, because {conditions}"))
+    }
+
+    /// Describes faults that left a majority, but may have contributed.
+    fn describe_contributing_faults(&self, voters: &[u16]) -> String {
+        let conditions = describe_conditions(self.conditions.clone());
+        let is_healthy = |voter: &u16| self.conditions.iter().all(|(node, _)| node != voter);
+        let healthy: Vec<u16> = voters.iter().copied().filter(is_healthy).collect();
+        let quorum_size = voters.len() / 2 + 1;
+        if healthy.len() == quorum_size {
+            format!("Meanwhile {conditions}, so every write needed {}.", format_nodes(&healthy))
+        } else {
+            format!("Meanwhile {conditions}.")
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Times in which the leader turned new clients away, because its connections were used up.
+
+use raft_ctl_core::output::Seconds;
+
+use super::cause::{Cause, CauseCode};
+use super::formatting::{format_leader, format_time_of_day, format_timestamp};
+use super::time_span::TimeSpan;
+use super::timeline::{TimedEvent, Timeline};
+use super::write_pause::WritePause;
+
+/// Refusals that are at most this far apart are one incident. A node doesn't record each of them.
+const MAX_GAP_MILLIS: i64 = 30_000;
+
+const ADVICE: &str = "Clients that were already connected could go on. Close idle connections, or \
+                      raise MaxConnections and the limit of open files (LimitNOFILE).";
+
+/// All such times that haven't ended before `start`.
+pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
+    let pauses = timeline.nodes().flat_map(|node| node_pauses(timeline, node));
+    pauses.filter(|pause| pause.span.end >= start).collect()
+}
+
+fn node_pauses(timeline: &Timeline<'_>, node: u16) -> Vec<WritePause> {
+    let leader_events =
+        || timeline.node_events(node).iter().filter(|event| event.role() == "leader");
+    let rejections: Vec<_> = leader_events().filter(|event| is_rejection(event)).collect();
+    let mut pauses: Vec<WritePause> = rejections
+        .chunk_by(|earlier, later| is_repeat(earlier, later))
+        .map(|series| past_pause(series[0], series[series.len() - 1]))
+        .collect();
+    if let Some(observed_at) = timeline.leader_saturated_at(node) {
+        let recent = pauses.pop_if(|last| observed_at - last.span.end <= MAX_GAP_MILLIS);
+        let since = recent.map_or(observed_at, |recent| recent.span.start);
+        let term = leader_events().next_back().map(TimedEvent::term);
+        pauses.push(ongoing_pause(node, term, since));
+    }
+    pauses
+}
+
+fn is_rejection(event: &TimedEvent<'_>) -> bool {
+    event.has_name("clients_full") || event.has_name("accept_failed")
+}
+
+fn is_repeat(earlier: &TimedEvent<'_>, later: &TimedEvent<'_>) -> bool {
+    later.has_name(earlier.name())
+        && later.term() == earlier.term()
+        && later.at - earlier.at <= MAX_GAP_MILLIS
+}
+
+fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
+    let leader = first.node_id();
+    let span = TimeSpan { start: first.at, end: last.at };
+    let time = format_timestamp(span.start);
+    let message = if first.has_name("accept_failed") {
+        format!(
+            "{} couldn't accept connections: {}",
+            format_leader(leader),
+            first.str_detail("reason")
+        )
+    } else {
+        format!("{} had used up its connections", format_leader(leader))
+    };
+    let sentences = vec![
+        format!("New clients couldn't write from {time} on: {message}."),
+        format!(
+            "It last recorded that at {}; no event says when it ended.",
+            format_time_of_day(span.end)
+        ),
+        ADVICE.to_owned(),
+    ];
+    WritePause {
+        time,
+        term: Some(first.term()),
+        leader: Some(leader),
+        cause: Cause::for_node(CauseCode::FullConnections, leader, message),
+        writes_stopped_seconds: Some(Seconds::from_millis(span.duration_millis())),
+        sentences,
+        span,
+    }
+}
+
+fn ongoing_pause(leader: u16, term: Option<u64>, since: i64) -> WritePause {
+    let time = format_timestamp(since);
+    let message = format!("{} has used up its connections", format_leader(leader));
+    let headline = format!("New clients can't write, since {time} or earlier: {message}.");
+    WritePause {
+        time,
+        term,
+        leader: Some(leader),
+        cause: Cause::for_node(CauseCode::FullConnections, leader, message),
+        writes_stopped_seconds: None,
+        sentences: vec![headline, ADVICE.to_owned()],
+        span: TimeSpan::ongoing_since(since),
+    }
+}

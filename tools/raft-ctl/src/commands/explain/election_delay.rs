@@ -1,0 +1,114 @@
+//! What kept the other nodes from electing a leader, once the old one was lost.
+
+use super::formatting::{format_millis, format_nodes, to_sentence};
+use super::leader_change::LeaderChange;
+use super::silence::REACTION_TIME_MILLIS;
+use super::time_span::TimeSpan;
+use super::timeline::is_majority;
+
+/// Sentences about what was wrong while there was no leader.
+pub(super) struct ElectionObstacles {
+    /// About single voters.
+    pub(super) node_faults: Vec<String>,
+    /// About the connections between them.
+    pub(super) network_faults: Vec<String>,
+}
+
+impl LeaderChange<'_> {
+    /// What was wrong from `lost_at`, when the old leader was lost, until a new one was elected.
+    /// Returns `None` if there is no delay to explain.
+    pub(super) fn obstacles(&self, lost_at: i64) -> Option<ElectionObstacles> {
+        let old = self.old?;
+        let last_time = self.timeline.last_event_time().unwrap_or(lost_at);
+        let leaderless = TimeSpan { start: lost_at, end: self.ended_at().min(last_time) };
+        if self.new.is_some() && leaderless.duration_millis() < REACTION_TIME_MILLIS {
+            return None;
+        }
+        let mut other_voters = self.timeline.voters_at(self.ended_at());
+        other_voters.retain(|node| *node != old.leader);
+
+        // A node that is down now seems to have ended at its last event. That may be its vote for
+        // the new leader, and then it was no obstacle. So only trouble in the first half of the
+        // time counts.
+        let first_half =
+            TimeSpan { start: lost_at, end: lost_at + leaderless.duration_millis() / 2 };
+        let mut node_faults = Vec::new();
+        for &node in &other_voters {
+            let inactivity = self.timeline.inactivity_fault(node, first_half);
+            if let Some(fault) = inactivity.or_else(|| self.timeline.disk_fault(node, first_half)) {
+                node_faults.push(format!("Meanwhile {}.", fault.describe(&format!("node {node}"))));
+            }
+        }
+        let mut network_faults = self.timeline.describe_link_failures(
+            &other_voters,
+            TimeSpan { start: lost_at, end: self.ended_at() },
+        );
+        if node_faults.is_empty() && network_faults.is_empty() {
+            network_faults.extend(self.describe_unanswered_requests(&other_voters));
+        }
+        Some(ElectionObstacles { node_faults, network_faults })
+    }
+
+    /// A sentence if a majority asked for votes for a long time, and got no answer: not even a refusal.
+    fn describe_unanswered_requests(&self, other_voters: &[u16]) -> Option<String> {
+        let requests =
+            other_voters.iter().filter_map(|&node| Some((node, self.first_pre_vote_at(node)?)));
+        let (pre_candidates, start_times): (Vec<u16>, Vec<i64>) = requests.unzip();
+        // The time in which all of them were asking: it begins when the last one has begun.
+        let campaign_span =
+            TimeSpan { start: start_times.into_iter().max()?, end: self.ended_at() };
+
+        // The answers just before the end are those that elected the new leader.
+        let before_election = campaign_span.start..campaign_span.end - REACTION_TIME_MILLIS;
+        let got_response = self.timeline.all_events().any(|event| {
+            let is_response = event.has_name("vote_refused") || event.has_name("voted");
+            is_response && before_election.contains(&event.at)
+        });
+        // The silence before the loss is about one election timeout.
+        let election_timeout = self.best_silence()?.span.duration_millis();
+        let took_long = campaign_span.duration_millis() > 2 * election_timeout;
+        let voter_count = self.timeline.voters_at(campaign_span.end).len();
+        if got_response || !took_long || !is_majority(pre_candidates.len(), voter_count) {
+            return None;
+        }
+        let pre_candidates = format_nodes(&pre_candidates);
+        Some(to_sentence(&match self.new {
+            Some(_) => format!(
+                "{pre_candidates} asked for votes for {}, but no event shows that they heard each \
+                 other",
+                format_millis(campaign_span.duration_millis())
+            ),
+            None => format!(
+                "{pre_candidates} ask for votes, but no event shows that they hear each other: \
+                 check the network between them"
+            ),
+        }))
+    }
+
+    /// When a node began to ask for pre-votes.
+    fn first_pre_vote_at(&self, node: u16) -> Option<i64> {
+        // While there is no leader, the sentence is about the present. A node that is down no longer asks.
+        if self.new.is_none() && !self.timeline.is_running(node) {
+            return None;
+        }
+        let events = self.events_since_following(node);
+        events.iter().find(|event| event.is_role_change_to("pre_candidate")).map(|event| event.at)
+    }
+
+    /// A sentence that says until when writes will fail. It is for a cluster that still has no
+    /// leader.
+    pub(super) fn describe_outlook(&self) -> String {
+        if let Some(advice) = self.timeline.advice_for_lost_majority() {
+            return advice;
+        }
+        let voters = self.timeline.voters_at(self.ended_at());
+        let running = voters.iter().filter(|node| self.timeline.is_running(**node));
+        let eligible_voters = running.filter(|node| !self.timeline.has_lost_data(**node));
+        if is_majority(eligible_voters.count(), voters.len()) {
+            "A majority of the voters is up, but writes fail until it has elected a leader."
+                .to_owned()
+        } else {
+            "Writes fail until a majority of the voters is up.".to_owned()
+        }
+    }
+}

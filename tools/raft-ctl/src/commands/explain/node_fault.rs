@@ -1,0 +1,311 @@
+//! What was wrong with a node at a certain time, as far as its own events show.
+
+use super::cause::{Cause, CauseCode};
+use super::condition::NodeCondition;
+use super::fd_limit;
+use super::formatting::{format_leader, format_millis, format_time_of_day};
+use super::time_span::{ONGOING, TimeSpan};
+use super::timeline::{TimedEvent, Timeline};
+
+/// An exit code above this one means that a signal has ended the process.
+const SIGNAL_EXIT_BASE: u64 = 128;
+
+/// The exit code for SIGABRT, with which a node ends after a bug.
+const ABORT_EXIT_CODE: u64 = 134;
+
+/// What was wrong with a node.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum NodeFault<'a> {
+    /// The process ended without shutting down.
+    Killed {
+        restarted_at: Option<i64>,
+    },
+    /// The process was told to stop.
+    Stopped {
+        at: i64,
+        restarted_at: Option<i64>,
+    },
+    /// The process ended with an error.
+    Failed {
+        at: i64,
+        exit_code: u64,
+        reason: &'a str,
+    },
+    Stalled(EventLoopStall),
+    FullDisk(TimeSpan),
+    SlowDisk(SlowSync),
+}
+
+/// A time in which the process existed, but its event loop answered nobody.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct EventLoopStall {
+    pub(super) span: TimeSpan,
+    reason: StallReason,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum StallReason {
+    /// For most of the time, the process neither ran nor wanted to.
+    Suspended,
+    /// For most of the time, it waited for a processor.
+    CpuStarved {
+        waited_millis: i64,
+    },
+    /// For most of the time, it ran.
+    Busy,
+    Unknown,
+}
+
+/// A sync of the disk that took long.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct SlowSync {
+    /// If the sync hasn't ended, this ends with the report.
+    pub(super) span: TimeSpan,
+    pub(super) is_finished: bool,
+}
+
+impl<'a> Timeline<'a> {
+    /// Why a node did nothing at all in this span, if its events show that: it had ended, or stood still.
+    pub(super) fn inactivity_fault(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
+        self.process_exit(node, period).or_else(|| {
+            let stalls = self.node_events(node).iter().filter_map(TimedEvent::event_loop_stall);
+            let relevant = stalls.filter(|stall| period.may_be_due_to(stall.span));
+            relevant.max_by_key(|stall| stall.span.duration_millis()).map(NodeFault::Stalled)
+        })
+    }
+
+    pub(super) fn was_stalled(&self, node: u16, period: TimeSpan) -> bool {
+        self.inactivity_fault(node, period).is_some_and(|trouble| trouble.is_stall())
+    }
+
+    /// How the node's process ended, if it had none at some time of this span.
+    pub(super) fn process_exit(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
+        let period = period.with_tolerance();
+        // Each `node_started` begins the events of a new process.
+        let mut processes =
+            self.node_events(node).chunk_by(|_, next| !next.has_name("node_started")).peekable();
+        while let Some(process_events) = processes.next() {
+            let restarted_at = processes.peek().map(|next_process| next_process[0].at);
+            let has_exited = restarted_at.is_some() || self.is_down(node);
+            if has_exited
+                && let Some(last_event) = final_event(process_events)
+                && last_event.at <= period.end
+                && restarted_at.is_none_or(|at| at >= period.start)
+            {
+                return Some(classify_exit(last_event, restarted_at));
+            }
+        }
+        None
+    }
+
+    /// What was wrong with the disk of a node in this span.
+    pub(super) fn disk_fault(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
+        let events = self.node_events(node);
+        let widened = period.with_tolerance();
+        let last_shortage = (0..events.len())
+            .filter_map(|index| disk_full_span(&events[index..]))
+            .rfind(|full_span| full_span.start <= widened.end && full_span.end >= widened.start);
+        if let Some(full_span) = last_shortage {
+            return Some(NodeFault::FullDisk(full_span));
+        }
+        let slow_syncs = events.iter().filter_map(TimedEvent::slow_sync);
+        let relevant = slow_syncs.filter(|sync| period.may_be_due_to(sync.span));
+        relevant.max_by_key(|sync| sync.span.duration_millis()).map(NodeFault::SlowDisk)
+    }
+}
+
+/// The event with which a process ended, or its last sign of life.
+fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e TimedEvent<'a>> {
+    // After a bug, other threads may still record something after `stop_event`.
+    let stop_event = process_events.iter().rfind(|event| event.has_name("stopped"));
+    // The next process may log something before its `node_started`, but only in these roles.
+    let is_startup_event =
+        |event: &TimedEvent<'_>| matches!(event.role(), "" | "forming" | "repairing");
+    stop_event.or_else(|| process_events.iter().rfind(|event| !is_startup_event(event)))
+}
+
+/// How a process ended whose last event is this one.
+fn classify_exit<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> NodeFault<'a> {
+    if !last_event.has_name("stopped") {
+        return NodeFault::Killed { restarted_at };
+    }
+    let at = last_event.at;
+    let exit_code = last_event.u64_detail("code").unwrap_or_default();
+    let is_by_signal = exit_code > SIGNAL_EXIT_BASE && exit_code != ABORT_EXIT_CODE;
+    if exit_code == 0 || is_by_signal {
+        NodeFault::Stopped { at, restarted_at }
+    } else {
+        NodeFault::Failed { at, exit_code, reason: last_event.str_detail("reason") }
+    }
+}
+
+/// For how long a node's disk was full, if the first of these events reports that it is.
+pub(super) fn disk_full_span(events: &[TimedEvent<'_>]) -> Option<TimeSpan> {
+    let (first, later_events) = events.split_first()?;
+    first
+        .has_name("disk_full")
+        .then(|| TimeSpan { start: first.at, end: shortage_end(later_events, "disk_has_room") })
+}
+
+/// When a shortage of a node ends: with the event named `recovery_event` among its later ones, or with a restart.
+/// A node that still has no room after a start reports a new shortage.
+pub(super) fn shortage_end(later_events: &[TimedEvent<'_>], recovery_event: &str) -> i64 {
+    let end = later_events
+        .iter()
+        .find(|event| event.has_name(recovery_event) || event.has_name("node_started"));
+    end.map_or(ONGOING, |event| event.at)
+}
+
+impl TimedEvent<'_> {
+    /// The slow sync that the event reports.
+    pub(super) fn slow_sync(&self) -> Option<SlowSync> {
+        match self.name() {
+            "slow_sync" => {
+                // If the event sums up several syncs, `took_seconds` may be the time of an earlier one.
+                let last_sync = self.reported_span("last_seconds");
+                let span = last_sync.or_else(|| self.reported_span("took_seconds"))?;
+                Some(SlowSync { span, is_finished: true })
+            }
+            "disk_waits" => {
+                Some(SlowSync { span: self.reported_span("since_seconds")?, is_finished: false })
+            }
+            _ => None,
+        }
+    }
+
+    /// The standstill that the event reports.
+    pub(super) fn event_loop_stall(&self) -> Option<EventLoopStall> {
+        if !self.has_name("was_away") {
+            return None;
+        }
+        let span = self.reported_span("seconds")?;
+        // The kernel's counters may include some time before the standstill.
+        let clamped_millis =
+            |detail| self.millis_detail(detail).map(|millis| millis.min(span.duration_millis()));
+        let (Some(ran_millis), Some(waited_millis)) =
+            (clamped_millis("ran_seconds"), clamped_millis("waited_seconds"))
+        else {
+            return Some(EventLoopStall { span, reason: StallReason::Unknown });
+        };
+        let is_most_of_span = |millis: i64| 2 * millis >= span.duration_millis();
+        let reason = if is_most_of_span(waited_millis) {
+            StallReason::CpuStarved { waited_millis }
+        } else if is_most_of_span(ran_millis) {
+            StallReason::Busy
+        } else if is_most_of_span(ran_millis + waited_millis) {
+            StallReason::Unknown
+        } else {
+            StallReason::Suspended
+        };
+        Some(EventLoopStall { span, reason })
+    }
+}
+
+impl NodeFault<'_> {
+    pub(super) fn is_stall(&self) -> bool {
+        matches!(self, NodeFault::Stalled(_))
+    }
+
+    /// The trouble in a few words.
+    pub(super) fn condition(&self) -> NodeCondition {
+        match self {
+            NodeFault::Killed { .. } => NodeCondition::Killed,
+            NodeFault::Stopped { .. } => NodeCondition::ShutDown,
+            NodeFault::Failed { .. } => NodeCondition::Failed,
+            NodeFault::Stalled(_) => NodeCondition::Stalled,
+            NodeFault::FullDisk(_) => NodeCondition::FullDisk,
+            NodeFault::SlowDisk(_) => NodeCondition::SlowDisk,
+        }
+    }
+
+    /// The cause of an incident in which the leader had this trouble, and writes stopped at `stopped_at`.
+    pub(super) fn to_leader_cause(&self, leader: u16, stopped_at: i64) -> Cause {
+        let stopped_at = match self {
+            // A leader refuses writes as soon as its disk is full.
+            NodeFault::FullDisk(full_span) => stopped_at.min(full_span.start),
+            _ => stopped_at,
+        };
+        Cause::for_node(self.cause_code(), leader, self.describe(&format_leader(leader)))
+            .with_writes_stopped_at(stopped_at)
+    }
+
+    fn cause_code(&self) -> CauseCode {
+        match self {
+            NodeFault::Killed { .. } => CauseCode::Killed,
+            NodeFault::Stopped { .. } => CauseCode::Stopped,
+            NodeFault::Failed { .. } => CauseCode::Failed,
+            NodeFault::Stalled(stall) => match stall.reason {
+                StallReason::Suspended | StallReason::Unknown => CauseCode::Paused,
+                StallReason::CpuStarved { .. } => CauseCode::Overloaded,
+                StallReason::Busy => CauseCode::Busy,
+            },
+            NodeFault::FullDisk(_) => CauseCode::FullDisk,
+            NodeFault::SlowDisk(_) => CauseCode::SlowDisk,
+        }
+    }
+
+    /// The trouble in full, as a clause about the node with this name.
+    pub(super) fn describe(&self, node: &str) -> String {
+        let restart_suffix = |restarted_at: Option<i64>| match restarted_at {
+            Some(at) => format!(", and was started again at {}", format_time_of_day(at)),
+            None => String::new(),
+        };
+        let format_span = |span: TimeSpan| {
+            format!("{} to {}", format_time_of_day(span.start), format_time_of_day(span.end))
+        };
+        match *self {
+            NodeFault::Killed { restarted_at } => {
+                let restart_suffix = restart_suffix(restarted_at);
+                format!(
+                    "{node} ended without shutting down: it was killed or crashed{restart_suffix}"
+                )
+            }
+            NodeFault::Stopped { restarted_at, .. } => {
+                format!("{node} was told to stop{}", restart_suffix(restarted_at))
+            }
+            NodeFault::Failed { exit_code, reason, .. } => {
+                format!("{node} ended with code {exit_code}: {}", fd_limit::correct_advice(reason))
+            }
+            NodeFault::Stalled(stall) => format!("{node} {}", stall.describe()),
+            NodeFault::FullDisk(full_span) if full_span.is_ongoing() => {
+                format!(
+                    "the disk of {node} has been full since {}",
+                    format_time_of_day(full_span.start)
+                )
+            }
+            NodeFault::FullDisk(full_span) => {
+                format!("the disk of {node} was full from {}", format_span(full_span))
+            }
+            NodeFault::SlowDisk(SlowSync { span, is_finished: true }) => {
+                let length = format_millis(span.duration_millis());
+                format!("the disk of {node} took {length} for one sync ({})", format_span(span))
+            }
+            NodeFault::SlowDisk(SlowSync { span, is_finished: false }) => {
+                format!(
+                    "the disk of {node} was stuck in one sync from {} on",
+                    format_time_of_day(span.start)
+                )
+            }
+        }
+    }
+}
+
+impl EventLoopStall {
+    /// The words that follow the name of the node.
+    fn describe(&self) -> String {
+        let length = format_millis(self.span.duration_millis());
+        match self.reason {
+            StallReason::Suspended => format!(
+                "stood still for {length}: its process was stopped, or its host was suspended or swapping"
+            ),
+            StallReason::CpuStarved { waited_millis } => format!(
+                "stood still for {length}, because its host was overloaded: it waited {} for a processor",
+                format_millis(waited_millis)
+            ),
+            StallReason::Busy => {
+                format!("answered nobody for {length}, because its own work kept it busy")
+            }
+            StallReason::Unknown => format!("stood still for {length}"),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Times in which writes waited, because the leader executed slow scripts or commands, or had a slow state machine.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_ctl_core::output::Seconds;
+use raft_state::machine::custom::SNAPSHOT_CHUNKS_METHOD;
+
+use super::cause::{Cause, CauseCode};
+use super::formatting::{format_leader, format_millis, format_timestamp, join_with_and};
+use super::time_span::TimeSpan;
+use super::timeline::{TimedEvent, Timeline};
+use super::write_pause::WritePause;
+
+/// Reports that are at most this far apart belong to one incident. During a long series of slow
+/// executions, a node records only one report in ten seconds.
+const MAX_GAP_MILLIS: i64 = 11_000;
+
+/// The most scripts that a sentence names.
+const MAX_LISTED_SCRIPTS: usize = 3;
+
+/// Events `slow_execution` or `slow_machine` of one leader that follow each other closely.
+struct SlowExecutionSeries<'a> {
+    leader: u16,
+    term: u64,
+    span: TimeSpan,
+    /// How long the executor was busy within `span`.
+    busy_millis: i64,
+    /// The longest run of each script in milliseconds, by the script's digest.
+    longest_runs: BTreeMap<&'a str, i64>,
+    /// The methods that a program's own machine was busy with.
+    methods: BTreeSet<&'a str>,
+}
+
+/// A pause for each series of slow executions that hasn't ended before `start`.
+pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
+    let mut all_series: Vec<SlowExecutionSeries<'_>> = Vec::new();
+    for report in timeline.all_events().filter_map(SlowExecutionSeries::from_event) {
+        // An execution also takes long if the whole process stands still. That is another incident.
+        if timeline.was_stalled(report.leader, report.span) {
+            continue;
+        }
+        match all_series.last_mut() {
+            Some(series) if report.is_continuation_of(series) => series.append(report),
+            _ => all_series.push(report),
+        }
+    }
+    all_series
+        .iter()
+        .filter(|series| series.span.end > start)
+        .map(SlowExecutionSeries::to_pause)
+        .collect()
+}
+
+impl<'a> SlowExecutionSeries<'a> {
+    /// The series that consists only of this event, if it is such a report.
+    fn from_event(event: &TimedEvent<'a>) -> Option<SlowExecutionSeries<'a>> {
+        let mut methods = BTreeSet::new();
+        // The machine of a follower holds up no write, nor does the iterator of a snapshot.
+        if event.has_name("slow_machine")
+            && event.role() == "leader"
+            && event.str_detail("method") != SNAPSHOT_CHUNKS_METHOD
+        {
+            methods.insert(event.str_detail("method"));
+        } else if !event.has_name("slow_execution") {
+            return None;
+        }
+        let busy_millis = event.millis_detail("seconds")?;
+        let mut longest_runs = BTreeMap::new();
+        if let Some(run_millis) = event.millis_detail("script_seconds") {
+            longest_runs.insert(event.str_detail("script"), run_millis);
+        }
+        let span = TimeSpan::ending_at(event.at, busy_millis);
+        Some(SlowExecutionSeries {
+            leader: event.node_id(),
+            term: event.term(),
+            span,
+            busy_millis,
+            longest_runs,
+            methods,
+        })
+    }
+
+    fn is_continuation_of(&self, earlier: &SlowExecutionSeries<'a>) -> bool {
+        let has_same_leader = self.leader == earlier.leader && self.term == earlier.term;
+        has_same_leader && self.span.start - earlier.span.end <= MAX_GAP_MILLIS
+    }
+
+    fn append(&mut self, later: SlowExecutionSeries<'a>) {
+        self.span.end = later.span.end;
+        // A stalled machine reports the same call again and again.
+        let length = self.span.end.saturating_sub(self.span.start);
+        self.busy_millis = self.busy_millis.saturating_add(later.busy_millis).min(length);
+        self.methods.extend(later.methods);
+        for (digest, run_millis) in later.longest_runs {
+            let longest = self.longest_runs.entry(digest).or_insert(run_millis);
+            *longest = run_millis.max(*longest);
+        }
+    }
+
+    /// `the script 9f3c (up to 190 ms a call) and ...`, the slowest first.
+    fn describe_scripts(&self) -> String {
+        let mut slowest_first: Vec<_> = self.longest_runs.iter().collect();
+        slowest_first.sort_by_key(|(_digest, run_millis)| Reverse(**run_millis));
+        let mut names = Vec::new();
+        for (digest, run_millis) in slowest_first.into_iter().take(MAX_LISTED_SCRIPTS) {
+            let longest_run = format_millis(*run_millis);
+            names
+                .push(format!("the script {} (up to {longest_run} a call)", digest.escape_debug()));
+        }
+        if self.longest_runs.len() > MAX_LISTED_SCRIPTS {
+            names.push("others".to_owned());
+        }
+        join_with_and(&names)
+    }
+
+    fn describe_methods(&self) -> String {
+        let quote_method = |method: &&str| format!("`{}`", method.escape_debug());
+        let methods: Vec<String> = self.methods.iter().map(quote_method).collect();
+        format!("slow calls of its state machine's {}", join_with_and(&methods))
+    }
+
+    fn to_pause(&self) -> WritePause {
+        let has_scripts = !self.longest_runs.is_empty();
+        let (code, work) = match has_scripts {
+            true => (CauseCode::SlowScript, self.describe_scripts()),
+            false if !self.methods.is_empty() => (CauseCode::SlowMachine, self.describe_methods()),
+            false => (CauseCode::SlowCommand, "slow commands of Redis or etcd clients".to_owned()),
+        };
+        let message = format!("{} was running {work}", format_leader(self.leader));
+        let time = format_timestamp(self.span.start);
+        let busy_time = format_millis(self.busy_millis);
+        let headline =
+            format!("Writes were held up for at least {busy_time} from {time} on: {message}.");
+        let mut background =
+            "The leader runs one at a time, and other writes wait meanwhile.".to_owned();
+        if has_scripts {
+            background += " A script's name is the SHA-1 of its text.";
+        }
+        WritePause {
+            time,
+            term: Some(self.term),
+            leader: Some(self.leader),
+            cause: Cause::for_node(code, self.leader, message)
+                .with_writes_stopped_at(self.span.start),
+            writes_stopped_seconds: Some(Seconds::from_millis(self.busy_millis)),
+            sentences: vec![headline, background],
+            span: self.span,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Times in which writes stopped although the leader stayed. This file has their common type, and finds
+//! those that the leader's own trouble has caused.
+
+use raft_ctl_core::output::Seconds;
+use serde::Serialize;
+
+use super::cause::Cause;
+use super::election::Election;
+use super::formatting::{format_millis, format_timestamp};
+use super::node_fault::{NodeFault, disk_full_span};
+use super::time_span::TimeSpan;
+use super::timeline::{TimedEvent, Timeline};
+
+/// The loss of a leader within this time after its trouble is taken for the consequence of that.
+const MAX_FAULT_TO_LOSS_MILLIS: i64 = 1000;
+
+/// A time in which writes were refused or waited, although there was a leader.
+#[derive(Serialize, Debug)]
+pub(super) struct WritePause {
+    /// When it began, as a timestamp.
+    pub(super) time: String,
+    pub(super) term: Option<u64>,
+    /// `None` if the leader's events are missing.
+    pub(super) leader: Option<u16>,
+    pub(super) cause: Cause,
+    /// How long writes waited or were refused. `None` if that is ongoing.
+    pub(super) writes_stopped_seconds: Option<Seconds>,
+    /// The same for people. The first sentence names the cause.
+    pub(super) sentences: Vec<String>,
+    #[serde(skip)]
+    pub(super) span: TimeSpan,
+}
+
+/// The pauses that the leaders' own events report. Trouble that has led to one of the `elections` is left
+/// out, since it is described there.
+pub(super) fn find_leader_pauses(
+    timeline: &Timeline<'_>,
+    elections: &[Election],
+) -> Vec<WritePause> {
+    let mut pauses = Vec::new();
+    for node in timeline.nodes() {
+        let events = timeline.node_events(node);
+        for (index, event) in events.iter().enumerate() {
+            if event.role() != "leader" {
+                continue;
+            }
+            let Some((mut span, fault)) = write_blocking_fault(&events[index..]) else { continue };
+            let mut may_cause_loss_until = span.end;
+            if let NodeFault::FullDisk(_) = fault {
+                // A leader with a full disk gives up at once or not at all. A later loss has another cause.
+                may_cause_loss_until = span.start;
+                // The pause then ends with that loss, since the next leader has room.
+                let losses = elections.iter().map(|election| election.lost_at);
+                if let Some(next_loss) = losses.filter(|lost_at| *lost_at > span.start).min() {
+                    span.end = span.end.min(next_loss);
+                }
+            }
+            let latest_loss = may_cause_loss_until.saturating_add(MAX_FAULT_TO_LOSS_MILLIS);
+            let caused_election = elections.iter().any(|election| {
+                let ended_before_fault =
+                    election.ready_at.is_some_and(|ready_at| ready_at < span.start);
+                !ended_before_fault && election.lost_at <= latest_loss
+            });
+            if !caused_election {
+                pauses.push(build_leader_pause(event, &fault, span));
+            }
+        }
+    }
+    pauses
+}
+
+/// What keeps a leader from accepting writes, and for how long, if the first of these events reports that.
+fn write_blocking_fault<'a>(events: &[TimedEvent<'a>]) -> Option<(TimeSpan, NodeFault<'a>)> {
+    let (report, later_events) = events.split_first()?;
+    match report.name() {
+        "was_away" => {
+            let stall = report.event_loop_stall()?;
+            Some((stall.span, NodeFault::Stalled(stall)))
+        }
+        "disk_full" => {
+            let full_span = disk_full_span(events)?;
+            Some((full_span, NodeFault::FullDisk(full_span)))
+        }
+        // Writes did wait for this sync: if a majority had stored them without the leader, it would have
+        // given up. The next `slow_sync` says how long the sync took in the end.
+        "disk_waits" => {
+            let sync =
+                later_events.iter().find(|event| event.has_name("slow_sync"))?.slow_sync()?;
+            let is_same_sync = (sync.span.start..=sync.span.end).contains(&report.at);
+            is_same_sync.then_some((sync.span, NodeFault::SlowDisk(sync)))
+        }
+        _ => None,
+    }
+}
+
+fn build_leader_pause(
+    report: &TimedEvent<'_>,
+    fault: &NodeFault<'_>,
+    span: TimeSpan,
+) -> WritePause {
+    let leader = report.node_id();
+    let cause = fault.to_leader_cause(leader, span.start);
+    let time = format_timestamp(span.start);
+    let effect = match span.final_duration_millis() {
+        Some(millis) => format!("Writes stopped for {} from {time} on", format_millis(millis)),
+        None => format!("Writes have been refused since {time}"),
+    };
+    let sentences = vec![
+        format!("{effect}: {}.", cause.message),
+        format!("Node {leader} stayed the leader; no other node could do better."),
+    ];
+    WritePause {
+        time,
+        term: report.raw.term,
+        leader: Some(leader),
+        cause,
+        writes_stopped_seconds: span.final_duration_millis().map(Seconds::from_millis),
+        sentences,
+        // An ongoing span would seem to explain all later stalls.
+        span: if span.is_ongoing() { TimeSpan::instant(span.start) } else { span },
+    }
+}

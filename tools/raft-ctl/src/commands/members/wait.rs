@@ -1,0 +1,138 @@
+//! Waits until a change of members is complete.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use raft_client::Endpoint;
+use raft_ctl_core::codes::Code;
+use raft_ctl_core::commands::cluster_status::{ClusterStatus, STATUS_POLL_TIMEOUT};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output::{self, pluralize};
+use raft_ctl_core::progress::Progress;
+use raft_model::{Index, MemberInfo, MemberRole};
+use raft_server::identity::unfinished_change_advice;
+use raft_wire::StatusReply;
+
+use super::target::TargetMembership;
+
+/// How long to wait for a change without --timeout: a new node may have to receive many GiB.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+/// A joining node that runs has connected after this time.
+const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// How often to ask the nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the members are as requested. The configuration at `start_index` is the first one of the
+/// change. Returns the index of the last one.
+pub(super) fn wait_for_completion(
+    target: &TargetMembership<'_>,
+    start_index: Index,
+    context: &Context,
+) -> Result<Index, CliError> {
+    let started = Instant::now();
+    let deadline = started + context.timeout_or(DEFAULT_TIMEOUT);
+    let mut progress = Progress::message_spinner();
+    let poll_context = with_target_endpoints(target, context);
+    loop {
+        let nodes = ClusterStatus::query_with_timeout(&poll_context, STATUS_POLL_TIMEOUT);
+        if let Some(leader) =
+            nodes.leader().filter(|leader| leader.configuration_index >= start_index)
+        {
+            let configuration = &leader.configuration;
+            if !is_same_membership(&configuration.target_members(), &target.members) {
+                let message = "another change of members has replaced this one";
+                return Err(CliError::new(Code::MembersChanged, message)
+                    .hint("`raft-ctl members ls` shows the present members"));
+            }
+            let index = leader.configuration_index;
+            if is_same_membership(configuration.members(), &target.members)
+                && leader.commit >= index
+            {
+                return Ok(index);
+            }
+            progress.set_message(describe_progress(leader));
+            if started.elapsed() >= CONNECT_GRACE_PERIOD {
+                warn_about_disconnected_joiners(leader);
+            }
+        }
+        if Instant::now() + POLL_INTERVAL >= deadline {
+            return Err(timeout_error(nodes.leader(), context));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// A change waits for all joining nodes, also for one that an earlier change has left behind.
+fn warn_about_disconnected_joiners(leader: &StatusReply) {
+    let disconnected = leader.peers.iter().filter(|peer| !peer.connected);
+    let disconnected = disconnected.filter_map(|peer| leader.configuration.member(peer.member));
+    for member in disconnected.filter(|member| member.standing == MemberRole::Joining) {
+        log::warn!("this waits, because {}", unfinished_change_advice(member.id));
+    }
+}
+
+/// The nodes to ask. The ones that the options name may all have left when the change is complete.
+fn with_target_endpoints(target: &TargetMembership<'_>, context: &Context) -> Context {
+    let mut extended = context.clone();
+    if !context.fixed_endpoints {
+        let addresses = target.members.iter().map(|member| &member.address);
+        for endpoint in addresses.filter_map(|address| Endpoint::parse(address).ok()) {
+            if extended.endpoints.iter().all(|other| other.address != endpoint.address) {
+                extended.endpoints.push(endpoint);
+            }
+        }
+    }
+    extended
+}
+
+/// Addresses don't count: a node that comes back at another address is recorded there.
+fn is_same_membership(left: &[MemberInfo], right: &[MemberInfo]) -> bool {
+    let without_address = |member: &MemberInfo| (member.identity(), member.standing);
+    left.iter().map(without_address).eq(right.iter().map(without_address))
+}
+
+/// The last entry that the leader knows the member to hold, and how many it lacks.
+pub(super) fn replication_progress(
+    member: &MemberInfo,
+    leader: &StatusReply,
+) -> Option<(u64, u64)> {
+    let peer = leader.peers.iter().find(|peer| Some(peer.member) == member.identity())?;
+    (peer.matched.0 > 0).then(|| (peer.matched.0, leader.last.0.saturating_sub(peer.matched.0)))
+}
+
+/// What the change waits for, in a few words.
+pub(super) fn describe_progress(leader: &StatusReply) -> String {
+    if leader.configuration.is_joint() {
+        return "entries need a majority of the old and of the new voters".to_owned();
+    }
+    let describe_joiner = |member: &MemberInfo| match replication_progress(member, leader) {
+        Some((_, behind)) => {
+            format!(
+                "node {} catches up: {} behind",
+                member.id,
+                pluralize(behind, "entry", "entries")
+            )
+        }
+        None => format!("node {} catches up: waiting to hear from it", member.id),
+    };
+    let members = leader.configuration.members().iter();
+    let joiners: Vec<_> = members
+        .filter(|member| member.standing == MemberRole::Joining)
+        .map(describe_joiner)
+        .collect();
+    if joiners.is_empty() { "waiting for a majority".to_owned() } else { joiners.join("; ") }
+}
+
+fn timeout_error(leader: Option<&StatusReply>, context: &Context) -> CliError {
+    let timeout = output::format_exact_duration(context.timeout_or(DEFAULT_TIMEOUT));
+    let message = format!("the change has begun, but isn't complete after {timeout}");
+    let details = leader.map(describe_progress);
+    CliError::new(Code::Unknown, message).details(details).hint(
+        "the cluster will finish it. Run the same command again to wait, or `raft-ctl members ls` \
+         to see the progress; `raft-ctl members rm` of a node that doesn't catch up undoes the \
+         change",
+    )
+}

@@ -1,0 +1,53 @@
+//! Tells the operator if the nodes no longer have the data that the gate has served.
+//!
+//! The thread that probes the leader with linearizable reads passes each result to [`DataLossDetector`]. That logs
+//! `cluster_emptied` if the log has become shorter, and `cluster_replaced` if only another cluster answers.
+
+use log::error;
+use raft_client::{ClientError, RejectionReason};
+use raft_model::Index;
+use raft_wire::HelloRejection;
+
+const CLUSTER_REPLACED_DETAIL: &str = "no node of this gate's cluster answers, and nodes of \
+                                       another cluster do; the gate refuses all requests. Check \
+                                       the addresses, and that the nodes haven't come back with \
+                                       empty directories. If the cluster was restored or begun \
+                                       anew on purpose, restart the gate";
+
+const CLUSTER_EMPTIED_DETAIL: &str = "the cluster has a shorter log than before: its nodes have \
+                                      come back with older or empty directories, and clients now \
+                                      use that state. Check that their volumes are mounted, or \
+                                      restore a backup";
+
+/// What the gate's regular linearizable reads have shown.
+#[derive(Default)]
+pub(super) struct DataLossDetector {
+    /// The index of the latest read. It never falls unless the cluster has lost data.
+    read_index: Index,
+    /// Whether `cluster_replaced` was logged since the cluster last answered.
+    is_replaced: bool,
+}
+
+impl DataLossDetector {
+    /// Notes that a probe was answered at this read index.
+    pub(super) fn on_probe_success(&mut self, read_index: Index) {
+        if read_index < self.read_index {
+            let before = self.read_index.0;
+            error!(index = read_index.0, before, detail = CLUSTER_EMPTIED_DETAIL; "cluster_emptied");
+        }
+        *self = DataLossDetector { read_index, is_replaced: false };
+    }
+
+    /// Notes that a probe has failed. `RejectionReason::Door` is the refusal of a handshake.
+    pub(super) fn on_probe_error(&mut self, error: &ClientError) {
+        // A request fails with this reason only if no node at all has accepted the gate's handshake.
+        if let ClientError::Refused(rejection) = error
+            && let RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, text } =
+                &rejection.reason
+            && !self.is_replaced
+        {
+            error!(reason = text, detail = CLUSTER_REPLACED_DETAIL; "cluster_replaced");
+            self.is_replaced = true;
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The gate's certificates and token. A thread warns before a certificate expires. On SIGHUP it reads their
+//! files again, and also `NodeNames` of raft.ini, the names by which the gate recognises nodes' certificates.
+
+use std::env;
+use std::io::{self, Read};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use log::{error, info, warn};
+use raft_client::ClientAuth;
+use raft_client::tls::{ServerCertificate, Validity};
+use raft_ops::config::{self, CertificateNames, LoadedConfig, Overrides};
+use signal_hook::consts::SIGHUP;
+
+use crate::exit::ExitReason;
+use crate::metrics::Metric;
+
+/// How often the certificates are compared with the clock.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The files of this process. They are global, because the metrics of Redis and of etcd both report them.
+static CREDENTIALS: OnceLock<GateCredentials> = OnceLock::new();
+
+/// The credentials that the gate has loaded from files. Each reloads itself when its files change.
+pub(crate) struct GateCredentials {
+    /// The certificate and token with which the gate connects to the nodes.
+    pub(crate) auth: ClientAuth,
+    /// The certificate that the gate shows to its clients, if they use TLS.
+    pub(crate) certificate: Option<ServerCertificate>,
+}
+
+/// A socket that receives a byte for each SIGHUP.
+pub(crate) struct SighupReceiver(UnixStream);
+
+impl SighupReceiver {
+    /// Installs the handler for SIGHUP, which would otherwise end the process.
+    pub(crate) fn install() -> io::Result<SighupReceiver> {
+        let (receiver, sender) = UnixStream::pair()?;
+        receiver.set_read_timeout(Some(CHECK_INTERVAL))?;
+        signal_hook::low_level::pipe::register(SIGHUP, sender)?;
+        Ok(SighupReceiver(receiver))
+    }
+}
+
+/// The raft.ini with which the gate was started.
+pub(crate) struct ConfigFile {
+    pub(crate) path: PathBuf,
+    pub(crate) loaded: LoadedConfig,
+    /// The option that overrides `NodeNames`.
+    pub(crate) node_names: Option<String>,
+}
+
+impl ConfigFile {
+    /// Reads raft.ini again, and gives `auth` its `NodeNames`. Returns whether other settings have changed,
+    /// which needs a restart.
+    fn reload_node_names(&self, auth: &ClientAuth) -> Result<bool, String> {
+        let loaded = config::load(&self.path, &Overrides::default(), env::vars_os());
+        let new = loaded.map_err(|errors| errors.format_list())?;
+        let old = &self.loaded;
+        let names =
+            CertificateNames::from_config_and_flag(Some(new.tls()), self.node_names.as_deref())?;
+        auth.set_names(names);
+        // The names have just been applied, so they are left out of the comparison.
+        let mut new_tls = new.tls().clone();
+        new_tls.names = old.tls().names.clone();
+        let new_settings = (&new.config, new.gate(), &new_tls);
+        let old_settings = (&old.config, old.gate(), old.tls());
+        Ok(new_settings != old_settings)
+    }
+}
+
+impl GateCredentials {
+    /// Starts the thread that warns and reloads.
+    pub(crate) fn spawn_watcher(
+        self,
+        mut sighup: SighupReceiver,
+        config: Option<ConfigFile>,
+    ) -> Result<(), ExitReason> {
+        let credentials = CREDENTIALS.get_or_init(|| self);
+        let run = move || {
+            // The warnings of the last check. Each is logged only when it first appears.
+            let mut logged = Vec::new();
+            loop {
+                let warnings = credentials.expiry_warnings();
+                for detail in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+                    warn!(detail; "certificate_ends");
+                }
+                logged = warnings;
+                // The read times out when the next check is due. Several signals cause one reload.
+                let has_signal = sighup.0.read(&mut [0; 64]).is_ok();
+                if has_signal {
+                    credentials.reload(config.as_ref());
+                }
+            }
+        };
+        let spawned = thread::Builder::new().name("files".to_owned()).spawn(run);
+        spawned.map(drop).map_err(|error| ExitReason::System { action: "a thread", error })
+    }
+
+    /// The validity periods of the certificates that the gate shows to nodes and to clients, in this order.
+    fn validity_periods(&self) -> [Option<Validity>; 2] {
+        [self.auth.validity(), self.certificate.as_ref().map(ServerCertificate::validity)]
+    }
+
+    fn expiry_warnings(&self) -> Vec<String> {
+        let validities = self.validity_periods().into_iter().flatten();
+        validities.filter_map(|validity| validity.warning(SystemTime::now())).collect()
+    }
+
+    /// Reads all files again, and logs the result. An error in one file doesn't keep the others from loading.
+    fn reload(&self, config: Option<&ConfigFile>) {
+        let needs_restart = config.map_or(Ok(false), |config| config.reload_node_names(&self.auth));
+        let access_error = self.auth.reload().err().map(|error| error.to_string());
+        let certificate_error =
+            self.certificate.as_ref().and_then(|certificate| certificate.reload().err());
+        let errors = [
+            needs_restart.clone().err(),
+            access_error,
+            certificate_error.map(|error| error.to_string()),
+        ];
+        if errors.iter().all(Option::is_none) {
+            info!(detail = "the certificates and the token were read again"; "reloaded");
+        }
+        for error in errors.into_iter().flatten() {
+            error!(reason = format!("{error}; what was loaded earlier stays in use"); "not_reloaded");
+        }
+        if needs_restart == Ok(true) {
+            let reason = "raft.ini has changed, and all but NodeNames is read only at the start: restart the gate";
+            warn!(reason; "not_reloaded");
+        }
+    }
+}
+
+/// When the gate's certificates end. Without TLS there are no such metrics.
+pub(crate) fn certificate_metrics() -> Vec<Metric> {
+    let Some(credentials) = CREDENTIALS.get() else { return Vec::new() };
+    let names = [
+        (
+            "client_certificate_end_timestamp_seconds",
+            "When the certificate for the cluster, or one of its CAs, ends, in seconds since 1970.",
+        ),
+        (
+            "server_certificate_end_timestamp_seconds",
+            "When the certificate for clients, or a CA in its file, ends, in seconds since 1970.",
+        ),
+    ];
+    let expiry_metrics = names.into_iter().zip(credentials.validity_periods()).filter_map(
+        |((name, help), validity)| {
+            let expiry = validity?.expires_at().duration_since(UNIX_EPOCH).ok()?;
+            Some((name, help, expiry.as_secs()))
+        },
+    );
+    let mut metrics: Vec<Metric> = expiry_metrics.collect();
+    if !metrics.is_empty() {
+        let help = "Certificates of the gate that end soon, or aren't valid.";
+        metrics.push(("ending_certificates", help, credentials.expiry_warnings().len() as u64));
+    }
+    metrics
+}

@@ -1,0 +1,87 @@
+//! The errors of etcd for requests to the cluster that have failed.
+
+use std::time::Duration;
+
+use raft_client::{ClientError, RejectionReason};
+use raft_commands::etcd::error::{
+    BAD_TOKEN, BUSY, Code, DENIED, EtcdError, NO_LEADER, NO_SPACE, TIMED_OUT, TOO_LARGE,
+};
+use raft_state::kv::CommandRejection;
+use raft_wire::{HelloRejection, RejectionCode};
+
+use super::api::{CallContext, UserIdentity};
+use super::log_rate_limit::LogRateLimit;
+
+/// The pause before a request is repeated. Most have already waited for their timeout by then.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Whether a request may succeed if it is repeated.
+pub(super) fn is_transient(error: &EtcdError) -> bool {
+    error.code == Code::Unavailable || *error == BUSY
+}
+
+/// The error of etcd for a request to the cluster that has failed.
+pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
+    if error.is_unknown_user() {
+        return BAD_TOKEN;
+    }
+    if error.is_permission_denied() {
+        return DENIED;
+    }
+    // The read is valid, but clients mustn't repeat it by themselves, as they do after `Unavailable`.
+    if error.may_have_crashed_node() && matches!(error, ClientError::Refused(_)) {
+        return EtcdError::new(Code::Aborted, error.to_string());
+    }
+    // Unless it was refused, the request may have taken effect. In etcd, `TIMED_OUT` says that.
+    let ClientError::Refused(rejection) = error else { return TIMED_OUT };
+    match rejection.reason {
+        RejectionReason::NoLeader => NO_LEADER,
+        RejectionReason::CannotConnect | RejectionReason::TimedOut(_) => TIMED_OUT,
+        RejectionReason::TooLarge { .. } => TOO_LARGE,
+        RejectionReason::Node { code, text } => match code {
+            RejectionCode::TooLarge => TOO_LARGE,
+            RejectionCode::DiskFull => NO_SPACE,
+            RejectionCode::Busy => BUSY,
+            RejectionCode::NoLeader | RejectionCode::NotLeader => NO_LEADER,
+            _ if code.retry_safe() => TIMED_OUT,
+            // The cluster is being upgraded, or has only just formed.
+            RejectionCode::Unsupported => EtcdError::new(Code::Unavailable, text),
+            _ => EtcdError::new(Code::InvalidArgument, text),
+        },
+        // `Door` means that a node has refused the handshake.
+        RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. } => BAD_TOKEN,
+        // `OpeningAhead`: the opening time of a session is later than log time, which will catch up.
+        reason @ (RejectionReason::Door { .. }
+        | RejectionReason::Store(CommandRejection::OpeningAhead { .. })) => {
+            EtcdError::new(Code::Unavailable, reason.to_string())
+        }
+        reason => EtcdError::new(Code::Internal, reason.to_string()),
+    }
+}
+
+impl CallContext {
+    /// Like [`to_etcd_error`], with what is known of the cluster's version and of the client.
+    pub(super) fn map_error(&self, error: ClientError) -> EtcdError {
+        let error = self.api.cluster.add_upgrade_hint(error);
+        let UserIdentity::Certificate(user) = &self.user else { return to_etcd_error(error) };
+        // A client with a certificate has no token that it could renew, so `BAD_TOKEN` would mislead it.
+        let reason = error.to_string();
+        if error.is_unknown_user() {
+            // The client learns no reason, and the operator needs one.
+            static DENIAL_LOG_LIMIT: LogRateLimit = LogRateLimit::new();
+            if DENIAL_LOG_LIMIT.try_acquire() {
+                log::warn!(user = &**user, reason; "certificate_denied");
+            }
+            return DENIED;
+        }
+        let etcd_error = to_etcd_error(error);
+        // The gate acts for this user with its own credentials. So a refused token is the gate's, and the
+        // client can only try another gate.
+        if etcd_error == BAD_TOKEN { EtcdError::new(Code::Unavailable, reason) } else { etcd_error }
+    }
+}
+
+/// A node has answered with something else than what was asked for.
+pub(super) fn invalid_response_error() -> EtcdError {
+    EtcdError::new(Code::Internal, "the answer of a node can't be read")
+}

@@ -1,0 +1,225 @@
+//! The commands that `RAFT.ONCE session number command ...` sends as transactions of the store.
+//!
+//! The cluster stores the answer to such a *numbered* command in the session. A retry may go through another
+//! gate, and gets that stored answer. So gates of all versions must send a numbered command in the same form.
+//! A gate of version 0.8 sends the commands of this file as transactions. If it found the answer of an
+//! execution by the leader, it would tell its client that nothing was done.
+//!
+//! This is the only reason for the file. Without `RAFT.ONCE`, the leader executes all but the [`DirectCommand`] ones.
+//!
+//! [`SequencedCommand::append_to`] builds the transaction, and returns what is [`ExpectedResponse`] of its answer.
+
+use bytes::Bytes;
+use raft_commands::redis::expiry::{ExpiryArg, TimeBase};
+use raft_commands::redis::set_options::{SetCondition, SetReplyKind, parse_set, positive_expiry};
+use raft_commands::redis::{ArgError, Args, Reply};
+use raft_model::DecodeError;
+use raft_state::kv::{self, Action, MAX_STEPS, Operation, Response, TransactionBuilder};
+
+use super::direct::{
+    CommandSteps, DirectCommand, SetMode, delete_reply, set_reply, time_unit, was_applied,
+};
+
+/// A command after `RAFT.ONCE` that becomes a transaction of the store, instead of a call.
+#[derive(Debug)]
+pub(crate) enum SequencedCommand {
+    /// A direct command, or one that can be rewritten as such, like `SETEX` or `DECR`.
+    Direct(DirectCommand),
+    /// `SETNX` and `MSETNX`, which answer 1 or 0.
+    SetIfAbsent(Vec<(Bytes, Bytes)>),
+    /// `MSET`, with its keys and values.
+    SetAll(Vec<(Bytes, Bytes)>),
+}
+
+/// What the cluster can answer to a numbered command. Any other answer belongs to another command, for which
+/// the client has used the same number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExpectedResponse {
+    pub(crate) steps: CommandSteps,
+    action_kind: ActionKind,
+    /// Whether its only step is a nested transaction, which has the actions.
+    is_conditional: bool,
+}
+
+/// What each action of a numbered command does to its key. That decides which answers it can have.
+#[derive(Clone, Copy, Debug)]
+enum ActionKind {
+    Put(ExpiryArg),
+    Increment,
+    Delete,
+    Expire(ExpiryArg),
+}
+
+impl SequencedCommand {
+    /// Reads the words after a command's name. `None` if it must be executed.
+    pub(crate) fn parse(
+        name: &'static str,
+        args: &mut Args<'_>,
+    ) -> Result<Option<SequencedCommand>, ArgError> {
+        let fits_in_transaction = args.len() <= 2 * MAX_STEPS;
+        let command = match name {
+            "setnx" | "msetnx" if fits_in_transaction => {
+                SequencedCommand::SetIfAbsent(parse_pairs(args, name)?)
+            }
+            "mset" if fits_in_transaction => SequencedCommand::SetAll(parse_pairs(args, name)?),
+            "setex" | "psetex" => {
+                let key = args.next_key()?;
+                let expiry =
+                    positive_expiry(args.next_integer()?, time_unit(name), TimeBase::Now, name)?;
+                let value = args.next()?;
+                SequencedCommand::Direct(DirectCommand::Set {
+                    key,
+                    value,
+                    mode: SetMode::Always,
+                    expiry,
+                })
+            }
+            "decr" => SequencedCommand::Direct(DirectCommand::Increment {
+                key: args.next_key()?,
+                delta: -1,
+            }),
+            "decrby" => {
+                let key = args.next_key()?;
+                let negated = args.next_integer()?.checked_neg();
+                let delta = negated.ok_or(ArgError::Other("decrement would overflow"))?;
+                SequencedCommand::Direct(DirectCommand::Increment { key, delta })
+            }
+            "delex" if args.len() == 1 => return SequencedCommand::parse("del", args),
+            _ => return Ok(DirectCommand::parse(name, args)?.map(SequencedCommand::Direct)),
+        };
+        Ok(Some(command))
+    }
+
+    /// Adds its steps to an empty transaction. `unix_millis` is the wall clock, in milliseconds since 1970.
+    pub(crate) fn append_to(
+        &self,
+        unix_millis: i64,
+        txn: &mut TransactionBuilder,
+    ) -> Result<ExpectedResponse, DecodeError> {
+        let steps = match self {
+            SequencedCommand::Direct(direct) => direct.append_to(unix_millis, txn)?,
+            SequencedCommand::SetAll(pairs) => {
+                for (key, value) in pairs {
+                    txn.then_do(&Action::Change(Operation::Put { key, value }));
+                }
+                CommandSteps { count: pairs.len(), build_reply: |_| Reply::OK }
+            }
+            SequencedCommand::SetIfAbsent(pairs) => {
+                let mut nested = TransactionBuilder::default();
+                for (key, value) in pairs {
+                    nested.require(&kv::Condition::absent(key));
+                    nested.then_do(&Action::Change(Operation::Put { key, value }));
+                }
+                txn.then_do(&Action::Nested(nested.transaction()?));
+                CommandSteps {
+                    count: 1,
+                    build_reply: |responses| Reply::Integer(was_applied(responses).into()),
+                }
+            }
+        };
+        Ok(ExpectedResponse {
+            steps,
+            action_kind: self.action_kind(),
+            is_conditional: self.is_conditional(),
+        })
+    }
+
+    const fn action_kind(&self) -> ActionKind {
+        match self {
+            SequencedCommand::Direct(DirectCommand::Set { expiry, .. }) => ActionKind::Put(*expiry),
+            SequencedCommand::Direct(DirectCommand::Increment { .. }) => ActionKind::Increment,
+            SequencedCommand::Direct(DirectCommand::Delete { .. }) => ActionKind::Delete,
+            SequencedCommand::SetIfAbsent(_) | SequencedCommand::SetAll(_) => {
+                ActionKind::Put(ExpiryArg::Never)
+            }
+            SequencedCommand::Direct(DirectCommand::Expire { expiry, .. }) => {
+                ActionKind::Expire(*expiry)
+            }
+        }
+    }
+
+    fn is_conditional(&self) -> bool {
+        match self {
+            SequencedCommand::Direct(DirectCommand::Set { mode, .. }) => *mode != SetMode::Always,
+            SequencedCommand::SetIfAbsent(_) => true,
+            _ => false,
+        }
+    }
+}
+
+impl ExpectedResponse {
+    /// For `SET` or `DELEX` with `IFEQ` or `IFNE`, and `None` for other commands. These are executed, but a
+    /// session may have the answer from a gate of version 0.5 or earlier, which sent them as transactions.
+    pub(crate) fn for_comparison(name: &str, args: &mut Args<'_>) -> Option<ExpectedResponse> {
+        let (action_kind, steps) = match name {
+            "set" => {
+                let set = parse_set(args).ok()?;
+                let is_comparison =
+                    matches!(set.condition, SetCondition::Equal(_) | SetCondition::NotEqual(_));
+                if !is_comparison || set.reply_kind == SetReplyKind::OldValue {
+                    return None;
+                }
+                (ActionKind::Put(set.expiry), CommandSteps { count: 1, build_reply: set_reply })
+            }
+            "delex" => {
+                let [_key, option, _value] = args.remaining() else { return None };
+                if !option.eq_ignore_ascii_case(b"ifeq") && !option.eq_ignore_ascii_case(b"ifne") {
+                    return None;
+                }
+                (
+                    ActionKind::Delete,
+                    CommandSteps { count: 1, build_reply: conditional_delete_reply },
+                )
+            }
+            _ => return None,
+        };
+        Some(ExpectedResponse { steps, action_kind, is_conditional: true })
+    }
+
+    /// The reply for these answers to a whole transaction; `None` if they belong to another command.
+    pub(crate) fn build_reply(&self, responses: &[Response<'_>]) -> Option<Reply> {
+        // The actions of a conditional command are in a nested transaction, and so are their answers.
+        let action_responses = match responses {
+            [Response::Transacted { answers: responses, .. }] if self.is_conditional => responses,
+            _ if self.is_conditional => return None,
+            responses => responses,
+        };
+        let matches_command = responses.len() == self.steps.count
+            && action_responses.iter().all(|response| self.action_kind.matches_response(response));
+        matches_command.then(|| (self.steps.build_reply)(responses))
+    }
+}
+
+impl ActionKind {
+    /// Whether the store can give this answer to an action of this kind.
+    const fn matches_response(self, response: &Response<'_>) -> bool {
+        match (self, response) {
+            (ActionKind::Put(_), Response::Put { .. })
+            | (ActionKind::Increment, Response::Incremented { .. })
+            | (ActionKind::Increment, Response::Refused(_) | Response::Found(..))
+            | (ActionKind::Delete, Response::Deleted { .. })
+            | (ActionKind::Expire(_), Response::LifetimeSet { .. }) => true,
+            // If the time had passed at the first attempt, that has deleted the key.
+            (ActionKind::Put(expiry) | ActionKind::Expire(expiry), Response::Deleted { .. }) => {
+                matches!(expiry, ExpiryArg::At(_) | ExpiryArg::After(..=0))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Reads keys with their values.
+fn parse_pairs(args: &mut Args<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)>, ArgError> {
+    if !args.len().is_multiple_of(2) {
+        return Err(ArgError::WrongArity(name));
+    }
+    (0..args.len() / 2).map(|_| Ok((args.next_key()?, args.next()?))).collect()
+}
+
+/// The reply to a conditional `DELEX`. Its nested transaction has no answers if the condition failed.
+fn conditional_delete_reply(responses: &[Response<'_>]) -> Reply {
+    match responses {
+        [Response::Transacted { answers: responses, .. }] => delete_reply(responses),
+        _ => Reply::UNREADABLE,
+    }
+}

@@ -1,0 +1,396 @@
+//! Blocking commands, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
+//! again, so nothing is popped for a client that has gone.
+//!
+//! Each execution of the command is an *attempt*. If the first attempt finds nothing, the client gets a
+//! *ticket*: its position among the blocked clients, which it keeps through later attempts. The ticket
+//! and the keys make up a *waiter*, which the user's *registry* sends to the leader.
+//!
+//! ```text
+//!             finds nothing (`block`), or the cluster isn't ready (`retry_or_end_wait`)
+//! attempt  ------------------------------------------------------------------------->  asleep
+//! under way <-------------------------------------------------------------------------   |
+//!     |       the leader wakes the client, or the pause is over (`fire_timer`)           |
+//!     | any other reply                                            timeout, or `unblock` |
+//!     '--------------------------------> `end_wait` <------------------------------------'
+//! ```
+//!
+//! A client's *place* is its index in `Gate::clients`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_commands::redis::link::{MAX_UPDATE_WEIGHT, WaitTicket, Waiter, WakeCondition};
+use raft_commands::redis::{ArgError, Args, ErrorCode, Reply, WaitCondition};
+use raft_model::Time;
+
+use super::Gate;
+use super::batch::{Batch, BatchCommand};
+use super::calls::CallJob;
+use super::clients::{Client, ClientId, ClientState, ClientTimer, ReplyMode};
+use crate::redis::resp::RequestReader;
+
+/// The pause before the next attempt, if the cluster has refused one.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Longer timeouts are cut to this, about 100 years, so that deadlines don't overflow.
+const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+/// A client whose command has found nothing so far, or no leader.
+#[derive(Debug, Default)]
+pub(super) struct BlockedState {
+    /// Its command, while the client is asleep. `None` while an attempt is under way: then a batch has it.
+    job: Option<CallJob>,
+    /// `None` until a leader has executed an attempt.
+    waiter: Option<Waiter>,
+    /// When the command times out; `None` if it waits for ever.
+    deadline: Option<Time>,
+    /// Set if the wait must end while an attempt is under way. The client gets this reply if that attempt
+    /// finds nothing.
+    final_reply: Option<Reply>,
+    /// Why the cluster has refused the last attempt, if it has.
+    last_rejection: Option<Reply>,
+}
+
+impl BlockedState {
+    /// The reply when the command times out. Nil would claim that the keys were empty, so if the last
+    /// attempt was refused, the client gets that error instead.
+    fn take_timeout_reply(&mut self) -> Reply {
+        self.last_rejection.take().unwrap_or(Reply::NullArray)
+    }
+}
+
+impl Client {
+    /// Whether an attempt has found nothing, so that the client has a ticket.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.waiter().is_some()
+    }
+
+    /// Whether it is blocked, and has no attempt under way.
+    pub(super) fn is_parked(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.job.is_some())
+    }
+
+    fn waiter(&self) -> Option<&Waiter> {
+        self.blocked.as_ref()?.waiter.as_ref()
+    }
+
+    /// The reply that ends its wait, if no further attempt is to be made.
+    pub(super) fn take_final_reply(&mut self) -> Option<Reply> {
+        self.blocked.as_mut()?.final_reply.take()
+    }
+
+    /// Ends its connection without a reply. A pipeline still gets one, because the client would repeat its
+    /// earlier commands.
+    fn close_without_reply(&mut self) {
+        if self.pipeline.is_single_command() {
+            self.reply_mode = ReplyMode::Off;
+            self.deferred_request = None;
+            self.input = RequestReader::default();
+            self.is_closing = true;
+        }
+    }
+
+    /// If the client has hung up during its blocking command, discards the requests after that command.
+    fn discard_input_if_hung_up(&mut self) {
+        if self.has_hung_up {
+            self.input = RequestReader::default();
+            self.is_closing = true;
+        }
+    }
+}
+
+impl Gate {
+    /// Blocks a client whose attempt has found nothing. `attempt` has the entry of this attempt and the
+    /// call's position there. It becomes the client's ticket, unless the client has one already.
+    pub(super) fn block(
+        &mut self,
+        id: ClientId,
+        mut job: CallJob,
+        wait: WaitCondition,
+        attempt: WaitTicket,
+    ) {
+        let Some(client) = self.client_mut(id) else { return };
+        // Copies, since the originals would keep the buffers that they came in.
+        let copy = |args: &[Bytes]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        // A first attempt leaves elements for the clients that wait already. Later attempts needn't.
+        job.call.is_first_attempt = false;
+        let args = &mut job.call.commands[0];
+        // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
+        *args = copy(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
+        let condition = WakeCondition::for_command(wait.kind, &args[0]);
+        let ticket = client.waiter().map_or(attempt, |waiter| waiter.ticket);
+        let WaitTicket(attempt_index, _) = attempt;
+        let waiter = Waiter { ticket, condition, attempt_index, keys: copy(&wait.keys) };
+        let blocked = client.blocked.get_or_insert_default();
+        blocked.waiter = Some(waiter.clone());
+        blocked.last_rejection = None;
+        let user = client.user;
+        // The waiter must fit into one request to the leader.
+        if waiter.weight() > MAX_UPDATE_WEIGHT {
+            return self.end_wait(id, &Reply::error("the command waits for too many keys"));
+        }
+        // The leader will wake the client, so no retry is scheduled.
+        let retry_at = None;
+        let is_parked = self.park(id, job, wait.timeout, retry_at);
+        if is_parked {
+            self.users[user].registry.add_waiter(id, waiter);
+        }
+    }
+
+    /// Handles the reply to an attempt, or the error of its batch. While the cluster isn't ready, the
+    /// gate keeps the client blocked and retries. Any other reply ends the wait.
+    pub(super) fn retry_or_end_wait(&mut self, id: ClientId, job: CallJob, reply: &Reply) {
+        // If earlier commands of its pipeline were refused, this one mustn't be carried out.
+        let may_retry = reply.error_code() == Some(ErrorCode::Loading)
+            && self.clients[id.slot].pipeline.rejection_reply().is_none();
+        if !may_retry {
+            return self.end_wait(id, reply);
+        }
+        let Some(timeout) = parse_timeout(&job.call.commands[0]) else {
+            return self.end_wait(id, reply);
+        };
+        // In Redis, 0 means for ever.
+        let timeout = if timeout.is_zero() { None } else { Some(timeout) };
+        let blocked = self.clients[id.slot].blocked.get_or_insert_default();
+        blocked.last_rejection = Some(reply.clone());
+        let retry_at = Some(self.now.time + RETRY_DELAY);
+        self.park(id, job, timeout, retry_at);
+    }
+
+    /// Lets the waiting clients of a refused batch get this error, in place of further attempts.
+    pub(super) fn disable_retries(&mut self, batch: &Batch, error: &Reply) {
+        for id in batch.blocking_clients() {
+            if let Some(client) = self.client_mut(id) {
+                client.blocked.get_or_insert_default().final_reply = Some(error.clone());
+            }
+        }
+    }
+
+    /// Lets a client wait until it is woken, or until `retry_at`. Returns false if its wait has ended instead.
+    /// `timeout` counts from the command's arrival, and `None` means for ever.
+    fn park(
+        &mut self,
+        id: ClientId,
+        job: CallJob,
+        timeout: Option<Duration>,
+        retry_at: Option<Time>,
+    ) -> bool {
+        let client = &mut self.clients[id.slot];
+        let deadline = job
+            .blocking_since()
+            .zip(timeout)
+            .map(|(since, timeout)| since + timeout.min(MAX_TIMEOUT));
+        let has_timed_out = deadline.is_some_and(|deadline| deadline <= self.now.time);
+        let should_end = has_timed_out || client.has_hung_up || self.is_stopping;
+        let blocked = client.blocked.get_or_insert_default();
+        blocked.deadline = deadline;
+        if let Some(reply) = blocked.final_reply.take() {
+            self.end_wait(id, &reply);
+            return false;
+        }
+        if should_end {
+            let reply = blocked.take_timeout_reply();
+            self.end_wait(id, &reply);
+            return false;
+        }
+        blocked.job = Some(job);
+        client.state = ClientState::Suspended;
+        let earliest = deadline.into_iter().chain(retry_at).min();
+        self.set_timer(id.slot, earliest);
+        // Published messages may have been held back during the attempt, and can be sent now.
+        self.wake(id);
+        true
+    }
+
+    /// Sets or clears a client's timer. [`Gate::handle_timeouts`] fires timers with the same time in ticket order.
+    pub(super) fn set_timer(&mut self, slot: usize, time: Option<Time>) {
+        let client = &mut self.clients[slot];
+        let ticket = client.waiter().map(|waiter| waiter.ticket).unwrap_or_default();
+        if let Some(old_timer) = client.timer.take() {
+            self.timers.remove(&old_timer);
+        }
+        client.timer = time.map(|deadline| ClientTimer { deadline, ticket, client: client.id });
+        self.timers.extend(client.timer);
+    }
+
+    /// Handles a client's timer: its command times out, or its next attempt is due.
+    pub(super) fn fire_timer(&mut self, id: ClientId) {
+        self.set_timer(id.slot, None);
+        let Some(blocked) = &mut self.clients[id.slot].blocked else {
+            // A client that isn't blocked has a timer only while it changes its subscriptions.
+            return self.abort_subscription_change(id, &super::not_ready_reply());
+        };
+        if blocked.deadline.is_some_and(|deadline| deadline <= self.now.time) {
+            let reply = blocked.take_timeout_reply();
+            self.end_wait(id, &reply);
+        } else if let Some(job) = blocked.job.take() {
+            self.resubmit(id.slot, job, self.now);
+        }
+    }
+
+    /// Ends a client's blocking command with this reply.
+    pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
+        let prefers_disconnect = self.prefers_disconnect(&self.clients[id.slot], reply);
+        let client = &mut self.clients[id.slot];
+        if prefers_disconnect {
+            client.close_without_reply();
+        }
+        if client.blocked.is_some() {
+            client.discard_input_if_hung_up();
+        }
+        self.clear_blocked_state(id.slot);
+        self.finish_command(id, reply);
+    }
+
+    /// Whether a worker would fail at this end of its wait, whereas it survives a lost connection.
+    fn prefers_disconnect(&self, client: &Client, reply: &Reply) -> bool {
+        let has_timeout = client.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
+        match reply {
+            // Programs don't expect nil from a command without a timeout.
+            Reply::NullArray => client.must_reconnect && !has_timeout,
+            // Celery exits at this error, although another gate may work.
+            _ => reply.error_code() == Some(ErrorCode::Unknown) && self.uses_sentinel(client),
+        }
+    }
+
+    /// Removes the client's blocked state, its waiter and its timer, without a reply.
+    fn clear_blocked_state(&mut self, slot: usize) {
+        let client = &mut self.clients[slot];
+        let Some(blocked) = client.blocked.take() else { return };
+        if let Some(Waiter { ticket, .. }) = blocked.waiter {
+            self.users[client.user].registry.remove_waiter(ticket);
+        }
+        self.set_timer(slot, None);
+    }
+
+    /// Ends a client's wait from outside, with this reply. An attempt that was sent already may pop an
+    /// element, which must not be lost. So the client then gets `reply` only if that attempt finds nothing.
+    pub(super) fn unblock(&mut self, slot: usize, reply: Reply) {
+        let Client { id, user, state, blocked: Some(blocked), .. } = &mut self.clients[slot] else {
+            return;
+        };
+        let id = *id;
+        // The client is asleep, or its attempt is set aside until it reads its replies.
+        let is_unsent = blocked.job.is_some() || matches!(state, ClientState::Throttled { .. });
+        if is_unsent {
+            return self.end_wait(id, &reply);
+        }
+        // Otherwise the attempt is in a batch, which may still be in the outbox.
+        let was_withdrawn = self.users[*user].outbox.withdraw(id);
+        if was_withdrawn {
+            self.end_wait(id, &reply);
+        } else {
+            blocked.final_reply = Some(reply);
+        }
+    }
+
+    /// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped for
+    /// them. The batch must certainly have had no effect. Returns whether any attempt was removed.
+    pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
+        let calls_before = batch.calls.calls.len();
+        for id in batch.blocking_clients() {
+            if self.client_mut(id).is_some_and(|client| !client.has_hung_up) {
+                continue;
+            }
+            batch.withdraw(id);
+            let Some(client) = self.client_mut(id) else { continue };
+            client.discard_input_if_hung_up();
+            let has_earlier_commands = batch.clients().any(|other| other == id);
+            if has_earlier_commands {
+                // The reply must follow theirs.
+                batch.add(id, BatchCommand::LocalReply(Reply::NullArray));
+            } else {
+                self.end_wait(id, &Reply::NullArray);
+            }
+        }
+        batch.calls.calls.len() < calls_before
+    }
+
+    /// The client has closed its side of the connection.
+    pub(crate) fn on_hangup(&mut self, slot: usize) {
+        self.clients[slot].has_hung_up = true;
+        self.unblock(slot, Reply::NullArray);
+    }
+
+    /// Ends the wait of a client that is being disconnected. An attempt that was sent keeps `unblock` from
+    /// ending it, so the rest is removed here.
+    pub(super) fn abandon_wait(&mut self, slot: usize) {
+        self.unblock(slot, Reply::NullArray);
+        self.clear_blocked_state(slot);
+    }
+
+    /// Unblocks all clients, because the gate shuts down.
+    pub(crate) fn unblock_all(&mut self) {
+        self.is_stopping = true;
+        let slots: Vec<usize> = self.clients.iter().map(|(slot, _)| slot).collect();
+        for slot in slots {
+            self.unblock(slot, Reply::NullArray);
+        }
+    }
+
+    /// The lines of `INFO` about the clients of this gate that wait.
+    pub(super) fn blocked_clients_info(&self) -> String {
+        let mut clients = 0;
+        // For each awaited key: whether deleting it unblocks a client, as it does for `XREADGROUP`.
+        let mut keys = BTreeMap::new();
+        for waiter in self.clients.iter().filter_map(|(_, client)| client.waiter()) {
+            clients += 1;
+            for key in &waiter.keys {
+                *keys.entry(key).or_insert(false) |= waiter.condition == WakeCondition::Group;
+            }
+        }
+        let total_keys = keys.len();
+        let unblock_on_delete_keys = keys.values().filter(|unblocks| **unblocks).count();
+        format!(
+            "blocked_clients:{clients}\r\ntotal_blocking_keys:{total_keys}\r\n\
+             total_blocking_keys_on_nokey:{unblock_on_delete_keys}\r\n"
+        )
+    }
+
+    /// Carries out `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, if this client may manage that connection.
+    pub(super) fn handle_client_unblock(
+        &mut self,
+        slot: usize,
+        args: &mut Args<'_>,
+    ) -> Result<Reply, ArgError> {
+        let serial = args.next_integer()?.cast_unsigned();
+        let reply = match args.remaining() {
+            [] => Reply::NullArray,
+            [_] if args.consume_option("TIMEOUT") => Reply::NullArray,
+            [_] if args.consume_option("ERROR") => {
+                Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
+            }
+            [_] => return Err(ArgError::Other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+            _ => return Err(ArgError::Syntax),
+        };
+        let is_target = |other: &Client| {
+            other.id.serial == serial && other.blocked.is_some() && self.can_manage(slot, other)
+        };
+        let target =
+            self.clients.iter().find(|(_, client)| is_target(client)).map(|(slot, _)| slot);
+        if let Some(target_slot) = target {
+            self.unblock(target_slot, reply);
+        }
+        Ok(Reply::Integer(target.is_some().into()))
+    }
+}
+
+/// Parses the timeout of a blocking command. Usually the leader does that, but a refused attempt has
+/// reached none. Returns `None` if the timeout is malformed.
+fn parse_timeout(args: &[Bytes]) -> Option<Duration> {
+    let is_keyword = |arg: &Bytes, name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
+    let parse_number = |arg: &Bytes| str::from_utf8(arg).ok()?.parse::<f64>().ok();
+    let seconds = match &args[0].to_ascii_lowercase()[..] {
+        // `BLMPOP seconds numkeys key ...`
+        b"blmpop" | b"bzmpop" => parse_number(args.get(1)?)?,
+        // `XREAD ... BLOCK milliseconds ...`
+        b"xread" | b"xreadgroup" => {
+            let mut options = args.windows(2).filter(|pair| is_keyword(&pair[0], "block"));
+            options.find_map(|pair| parse_number(&pair[1]))? / 1000.0
+        }
+        // `BLPOP key ... seconds`
+        _ => parse_number(args.last()?)?,
+    };
+    Duration::try_from_secs_f64(seconds).ok()
+}

@@ -1,0 +1,216 @@
+//! Fairness and back-pressure: how many requests of a client begin in one turn of the event loop, and how
+//! much memory its buffers may take.
+//!
+//! Clients share a memory budget, `max_held_bytes`. When half of it is used, the limits of each client
+//! shrink. When it is exceeded, the event loop disconnects the client that takes the most.
+//!
+//! In a client's turn the event loop calls [`Gate::receive`] if [`Gate::wants_input`] allows it, then
+//! [`Gate::serve`], and then [`Gate::update_memory_usage`]. A client's *place* is its index in `Gate::clients`.
+
+use std::io::{self, Read};
+
+use super::clients::{DiscardState, InputBacklog};
+use super::{ClockReading, Gate};
+use crate::redis::resp::{ReadStatus, Request};
+
+/// The most requests of a client that begin in one turn.
+const MAX_REQUESTS_PER_ITERATION: usize = 1024;
+
+/// A client's turn ends when it has produced this many bytes of replies.
+const MAX_OUTPUT_BYTES_PER_ITERATION: usize = 1 << 20;
+
+/// While a client has this many bytes of unread replies, its next requests wait.
+const MAX_OUTPUT_BYTES: usize = 32 << 20;
+
+/// Replaces [`MAX_OUTPUT_BYTES`] while more than half of the memory budget is used.
+const REDUCED_OUTPUT_BYTES: usize = 1 << 20;
+
+/// The most bytes of a client's requests that wait to begin. Many clients send a whole pipeline before
+/// they read, and send it again if that takes too long.
+const MAX_INPUT_BYTES: usize = 64 << 20;
+
+impl Gate {
+    /// Reads once from a client, as much as fits into `scratch`.
+    pub(crate) fn receive(
+        &mut self,
+        slot: usize,
+        socket: &mut impl Read,
+        scratch: &mut [u8],
+        now: ClockReading,
+    ) -> io::Result<ReadStatus> {
+        let client = &mut self.clients[slot];
+        let buffered_before = client.input.buffered();
+        let fill_result = client.input.fill(socket, scratch)?;
+        let received_bytes = client.input.buffered() - buffered_before;
+        if received_bytes > 0 {
+            client.pipeline.record_input(received_bytes, now.time);
+            self.counters.input_bytes += received_bytes as u64;
+        }
+        // After `drop_requests` the buffer must not grow. So the oldest requests are discarded to make up
+        // for the new bytes, and counted, because each of them is owed an error.
+        if let Some(discarding) = &mut client.discarding {
+            while client.input.buffered() > buffered_before && client.input.next_request().is_some()
+            {
+                discarding.pending_errors += 1;
+            }
+        }
+        Ok(fill_result)
+    }
+
+    /// Discards all further requests of a client, and answers each with an error.
+    ///
+    /// This ends a deadlock: the client sends a huge pipeline before it reads any reply, while the gate has
+    /// stopped reading until the client takes its replies. Disconnecting the client would be worse: it
+    /// would send the pipeline again, including the writes that have taken effect.
+    pub(crate) fn start_discarding(&mut self, slot: usize) {
+        self.clients[slot].discarding.get_or_insert_default();
+    }
+
+    /// Gives a client its turn: begins its buffered requests, up to the limits of one turn. Afterwards its
+    /// [`InputBacklog`] says why the turn has ended.
+    pub(crate) fn serve(&mut self, slot: usize, now: ClockReading) {
+        self.now = now;
+        // The client may have read replies, or got some, since its last turn. So what has waited for that
+        // goes on first: its calls that were set aside, and the invalidations and messages that were held back.
+        self.resume_throttled(slot, now);
+        if self.clients[slot].can_receive_invalidations() {
+            self.send_client_invalidations(slot);
+        }
+        let client = &mut self.clients[slot];
+        client.release_messages();
+        if client.is_idle() {
+            // All its requests are answered, so they no longer take memory.
+            client.in_flight_bytes = 0;
+        }
+        let iteration_output_limit = client.output.len() + MAX_OUTPUT_BYTES_PER_ITERATION;
+        let output_limit = iteration_output_limit.min(self.max_output());
+        let backlog = self.start_requests(slot, output_limit, now);
+        self.clients[slot].backlog = backlog;
+    }
+
+    /// Begins requests until none is left, one must wait, or the unsent replies reach `max_output` bytes.
+    fn start_requests(
+        &mut self,
+        slot: usize,
+        max_output: usize,
+        now: ClockReading,
+    ) -> InputBacklog {
+        for _ in 0..MAX_REQUESTS_PER_ITERATION {
+            if self.clients[slot].output.len() >= max_output {
+                return InputBacklog::Yielded;
+            }
+            if !self.can_start_request(slot) {
+                return InputBacklog::Waiting;
+            }
+            let Some(request) = self.next_request(slot) else { return InputBacklog::Empty };
+            if let Err(request) = self.start_request(slot, request, now) {
+                self.clients[slot].deferred_request = Some(request);
+                return InputBacklog::Waiting;
+            }
+        }
+        InputBacklog::Yielded
+    }
+
+    /// Takes the client's next request: the one that had to wait, or else the next one in its input.
+    fn next_request(&mut self, slot: usize) -> Option<Request> {
+        let client = &mut self.clients[slot];
+        if let Some(request) = client.deferred_request.take() {
+            return Some(request);
+        }
+        // After an error the gate refuses the rest of a pipeline. That rest may end before this request.
+        client.maybe_clear_rejection();
+        let request = match &mut client.discarding {
+            None => client.input.next_request()?,
+            // The discarded requests came first, so they get their errors first. `TooLarge` stands in for
+            // each: `begin` answers it with the error for a pipeline that is too long.
+            Some(DiscardState { pending_errors }) if *pending_errors > 0 => {
+                *pending_errors -= 1;
+                Request::TooLarge
+            }
+            // The requests that are still in the buffer get the same error.
+            Some(_) => client.input.next_request().map(|_| Request::TooLarge)?,
+        };
+        client.pipeline.record_request();
+        self.counters.commands += 1;
+        Some(request)
+    }
+
+    /// Whether another request of this client can begin: it has none under way, or its earlier ones are
+    /// in an unsent batch that has room for more.
+    fn can_start_request(&mut self, slot: usize) -> bool {
+        self.clients[slot].is_idle()
+            || self.unsent_batch(slot).is_some_and(|batch| batch.can_grow())
+    }
+
+    /// Whether more than half of the memory budget is used.
+    pub(super) const fn is_memory_low(&self) -> bool {
+        self.client_memory > self.settings.max_client_memory / 2
+    }
+
+    /// How many bytes of unread replies a client may have now before its next requests wait.
+    pub(super) const fn max_output(&self) -> usize {
+        if self.is_memory_low() { REDUCED_OUTPUT_BYTES } else { MAX_OUTPUT_BYTES }
+    }
+
+    /// Whether more may be read from this client.
+    pub(crate) fn wants_input(&self, slot: usize) -> bool {
+        let client = &self.clients[slot];
+        // The limit doesn't apply if the buffer has only a part of a request, which can't begin without its
+        // rest, or if requests are discarded as they arrive.
+        let ignores_limit = client.backlog == InputBacklog::Empty || client.discarding.is_some();
+        !client.is_closing && (ignores_limit || !self.is_input_full(slot))
+    }
+
+    /// Whether nothing more is read from this client, or done for it, until it reads its replies.
+    pub(crate) fn is_stalled(&self, slot: usize) -> bool {
+        let client = &self.clients[slot];
+        client.output.len() >= self.max_output() && !client.is_closing && !self.wants_input(slot)
+    }
+
+    /// Whether the gate has buffered as much input of this client as it may.
+    pub(super) fn is_input_full(&self, slot: usize) -> bool {
+        let client = &self.clients[slot];
+        let quarter_of_budget = self.settings.max_client_memory / 4;
+        // A client with too many unread replies may not read them before it has sent its whole pipeline.
+        // To avoid that deadlock, the gate keeps reading from it for longer than from others.
+        let has_full_output = client.output.len() >= self.max_output();
+        let read_ahead_budget =
+            if has_full_output { 3 * quarter_of_budget } else { 2 * quarter_of_budget };
+        if self.client_memory <= read_ahead_budget {
+            client.input.buffered() >= MAX_INPUT_BYTES
+        } else {
+            // Memory is scarce, so the gate reads more only when the buffer is empty.
+            client.input.buffered() > 0
+        }
+    }
+
+    /// Whether more of what this client has sent can begin in the next turn.
+    pub(crate) fn has_ready_requests(&self, slot: usize) -> bool {
+        let client = &self.clients[slot];
+        client.backlog == InputBacklog::Yielded && client.output.len() < self.max_output()
+    }
+
+    /// Updates how much memory a connection takes. If the budget is exceeded, returns the place of the
+    /// connection that takes the most.
+    pub(crate) fn update_memory_usage(&mut self, slot: usize) -> Option<usize> {
+        let client = &mut self.clients[slot];
+        self.client_memory -= client.memory_bytes;
+        client.memory_bytes = client.trim_and_measure();
+        self.client_memory += client.memory_bytes;
+        let response_bytes = 0;
+        self.client_to_evict(response_bytes)
+    }
+
+    /// The place of the connection that takes the most memory, if the budget is exceeded. `response_bytes`
+    /// is the memory that answers of the cluster take at the moment.
+    pub(crate) fn client_to_evict(&self, response_bytes: usize) -> Option<usize> {
+        let budget = self.settings.max_client_memory;
+        // Without this cap, one huge answer would disconnect all clients, even the idle ones.
+        let capped_response_bytes = response_bytes.min(budget / 2);
+        if self.client_memory + capped_response_bytes <= budget {
+            return None;
+        }
+        let (slot, _) = self.clients.iter().max_by_key(|(_, client)| client.memory_bytes)?;
+        Some(slot)
+    }
+}

@@ -1,0 +1,287 @@
+//! Turns the cluster's answer to a batch into the replies to its clients.
+//!
+//! The event loop calls [`Gate::handle_response`]. A *direct* batch is a transaction of the store, and gets an
+//! answer for each step. Any other batch has *calls*, Redis commands that the leader executes, and gets
+//! an outcome for each. If the batch has failed, its commands get an error. Replies leave through
+//! [`Gate::finish_command`].
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use raft_client::{ClientError, RejectionReason};
+use raft_commands::redis::link::WaitTicket;
+use raft_commands::redis::report::CallReport;
+use raft_commands::redis::{Call, CallOutcome, ErrorCode, Reply};
+use raft_model::Index;
+use raft_state::kv::Response;
+use raft_wire::{RejectionCause, RejectionCode, ReplyBody};
+
+use super::batch::{Batch, BatchCommand, BatchKind, ReplySource};
+use super::clients::{ClientId, ClientState};
+use super::once::{legacy_cached_reply, reused_seq_error};
+use super::resend::{ResendContext, may_be_command_specific};
+use super::{ClockReading, Gate, WorkItem, error_reply, not_ready_reply};
+
+/// Whether the gate logs the lines that scripts write with `redis.log`.
+pub(super) fn is_script_log_enabled() -> bool {
+    log::log_enabled!(log::Level::Debug)
+}
+
+/// Logs a line of a script, which has the form `level text`.
+fn log_script_line(line: &[u8]) {
+    let line = String::from_utf8_lossy(line);
+    let (level, text) = line.split_once(' ').unwrap_or_default();
+    log::debug!(level, text = text.trim_end(); "script_log");
+}
+
+/// Whether a full disk has caused a refusal. Nodes use the same code if they only lack room for more data.
+fn is_disk_full(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::DiskFull, .. })
+        && !error.cause().is_some_and(RejectionCause::is_out_of_space)
+}
+
+impl Gate {
+    /// Handles the cluster's answer to a piece of work, and replies to its clients.
+    pub(crate) fn handle_response(
+        &mut self,
+        work: WorkItem,
+        result: Result<ReplyBody, ClientError>,
+        now: ClockReading,
+    ) {
+        self.now = now;
+        match (work, result) {
+            // A batch of changes was applied.
+            (WorkItem::Batch(batch), Ok(ReplyBody::Done { answer: response, at: entry_id })) => {
+                self.reply_or_hold(batch, response, entry_id.index)
+            }
+            // A batch of reads was answered.
+            (
+                WorkItem::Batch(batch),
+                Ok(ReplyBody::Answer { answer: response, read_index, .. }),
+            ) => {
+                self.reply_to_calls(batch, &response, read_index, now);
+            }
+            (WorkItem::Logins(logins), Ok(ReplyBody::Answer { answer: response, .. })) => {
+                self.handle_login_response(logins, &response);
+            }
+            (WorkItem::Batch(batch), Err(error))
+                if may_be_command_specific(&error) && batch.is_shared_transaction() =>
+            {
+                self.resend_as_calls(batch, now);
+            }
+            (work, Err(error)) => {
+                let reply = error_reply(&error, work.user());
+                // Blocking commands such as `BLPOP` are usually retried after a refusal. But only an operator
+                // can make room on the disks, so here they get the error.
+                if let WorkItem::Batch(batch) = &work
+                    && is_disk_full(&error)
+                {
+                    self.disable_retries(batch, &reply);
+                }
+                self.fail_work(work, &reply, now);
+            }
+            (work, Ok(_)) => self.fail_work(work, &Reply::UNREADABLE, now),
+        }
+        self.send_invalidations();
+    }
+
+    /// Replies to the commands of a batch that was applied at the entry `index`.
+    pub(super) fn reply_to_writes(&mut self, batch: Batch, response: &Bytes, index: Index) {
+        if let Some(id) = self.sole_writer(&batch) {
+            self.drop_own_invalidations(id, index);
+        }
+        for item in &batch.items {
+            if let Some(client) = self.client_mut(item.client) {
+                client.has_unknown_outcome = false;
+            }
+        }
+        let user = batch.user;
+        match batch.kind {
+            BatchKind::Direct => self.reply_to_direct_batch(batch, response, self.now),
+            _ => self.reply_to_calls(batch, response, index, self.now),
+        }
+        self.flush_invalidations(user, index);
+    }
+
+    fn fail_work(&mut self, work: WorkItem, error: &Reply, now: ClockReading) {
+        match work {
+            WorkItem::Batch(batch) => {
+                for item in &batch.items {
+                    self.audit_unknown_user(item.client, error);
+                }
+                self.fail_batch(batch, error, now);
+            }
+            WorkItem::Logins(logins) => self.fail_logins(&logins, error),
+        }
+    }
+
+    /// Answers the commands of a failed batch with `error`. Those that the gate has answered itself keep
+    /// their replies.
+    pub(super) fn fail_batch(&mut self, batch: Batch, error: &Reply, now: ClockReading) {
+        if batch.kind != BatchKind::Direct {
+            for (id, command) in batch.into_commands() {
+                match command {
+                    BatchCommand::LocalReply(reply) => self.finish_command(id, &reply),
+                    BatchCommand::Job(job) => self.finish_call(id, job, error.clone(), now),
+                }
+            }
+            return;
+        }
+        for item in &batch.items {
+            match &item.source {
+                ReplySource::Local(reply) => self.finish_command(item.client, reply),
+                _ => self.finish_command(item.client, error),
+            }
+        }
+    }
+
+    /// Replies to a client, unless it has disconnected, and lets its next commands begin.
+    pub(super) fn finish_command(&mut self, id: ClientId, reply: &Reply) {
+        self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
+        let now = self.now.time;
+        let Some(client) = self.client_mut(id) else { return };
+        // The cluster doesn't answer, so each later command of the pipeline would wait for its timeout, too.
+        // The client would give up and send everything again. So the rest is refused at once.
+        if reply.error_code() == Some(ErrorCode::Unknown) {
+            client.reject_rest_of_pipeline(not_ready_reply());
+            client.has_unknown_outcome = true;
+        }
+        client.state = ClientState::Idle;
+        client.last_reply_at = now;
+        client.record_rejection(reply, now);
+        self.count_reply(id.slot, reply);
+        self.deliver_reply(id.slot, reply);
+        self.wake(id);
+    }
+
+    /// Lets the event loop look at a connection: it can go on, or takes more memory.
+    pub(super) fn wake(&mut self, id: ClientId) {
+        if self.woken.last() != Some(&id) {
+            self.woken.push(id);
+        }
+    }
+
+    /// Replies to the commands of a direct batch that was applied. `response` has one answer for each step
+    /// of the transaction, and each command takes as many of them as it has added steps.
+    fn reply_to_direct_batch(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
+        let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response) else {
+            return self.handle_mismatched_response(batch, response, now);
+        };
+        let mut remaining = &responses[..];
+        for item in &batch.items {
+            let (step_responses, rest) = remaining.split_at(item.step_count().min(remaining.len()));
+            remaining = rest;
+            match &item.source {
+                ReplySource::Local(reply) => self.finish_command(item.client, reply),
+                ReplySource::Steps { steps, .. } => {
+                    self.finish_command(item.client, &(steps.build_reply)(step_responses))
+                }
+                ReplySource::Sequenced(expected) => match expected.build_reply(&responses) {
+                    Some(reply) => self.finish_command(item.client, &reply),
+                    None => return self.handle_mismatched_response(batch, response, now),
+                },
+                ReplySource::Call(..) => unreachable!("a direct batch has no calls"),
+            }
+        }
+    }
+
+    /// Replies to the calls that the leader has executed at entry `index`. It may have stopped before the
+    /// end of the batch: then the remaining calls are sent again.
+    fn reply_to_calls(&mut self, batch: Batch, response: &Bytes, index: Index, now: ClockReading) {
+        let sent_calls = batch.calls.calls.len();
+        // The leader executes at least one call.
+        let (mut outcomes, report) = match CallOutcome::decode_for_forwarding(response) {
+            Ok((outcomes, appendix)) if (1..=sent_calls).contains(&outcomes.len()) => {
+                appendix.script_log.iter().for_each(|line| log_script_line(line));
+                (outcomes.into_iter(), appendix.report)
+            }
+            _ => return self.handle_mismatched_response(batch, response, now),
+        };
+        if let Some(report) = &report {
+            self.statistics.add_report(report);
+        }
+        let report = report.unwrap_or_default();
+        let read_at = self.effective_read_index(&batch, index);
+        let executed_calls = outcomes.len();
+        let is_complete = executed_calls == sent_calls;
+        let context =
+            ResendContext { user: batch.user, kind: batch.kind, deadline: batch.deadline };
+        let mut commands = batch.into_commands();
+        // The clients that have got a reply. Only needed if the rest must be sent again.
+        let mut served_clients = BTreeSet::new();
+        while let Some((id, command)) = commands.next() {
+            let job = match command {
+                BatchCommand::LocalReply(reply) => {
+                    self.finish_command(id, &reply);
+                    continue;
+                }
+                BatchCommand::Job(job) => job,
+            };
+            let call_index = executed_calls - outcomes.len();
+            match outcomes.next() {
+                Some(CallOutcome::Reply(reply)) => {
+                    self.record_call_report(id, &job.call, report.find_call(call_index), read_at);
+                    self.repeat_broadcasts(context.user, &job.call, read_at);
+                    self.finish_call(id, job, reply, now);
+                }
+                // A blocking command has found nothing.
+                Some(CallOutcome::Wait(wait)) if job.blocking_since().is_some() => {
+                    // Blocked clients are served in the order of their tickets: by entry, and then by the
+                    // position of the call in it, counted from 1.
+                    let position = call_index as u32 + 1;
+                    self.block(id, job, wait, WaitTicket(index, position));
+                }
+                // After `RAFT.ONCE`, a command never waits.
+                Some(CallOutcome::Wait(_)) => self.finish_command(id, &Reply::NullArray),
+                // The leader has stopped before this call.
+                None => {
+                    let remaining =
+                        [(id, BatchCommand::Job(job))].into_iter().chain(commands).collect();
+                    return self.resend_remaining(context, remaining, &served_clients, now);
+                }
+            }
+            if !is_complete {
+                served_clients.insert(id);
+            }
+        }
+    }
+
+    /// Takes what the node has reported of a call: its time, and the keys that it has read.
+    fn record_call_report(
+        &mut self,
+        id: ClientId,
+        call: &Call,
+        report: Option<&CallReport>,
+        read_at: Index,
+    ) {
+        if let Some(duration) = report.and_then(|report| report.slow_duration) {
+            self.log_slow_call(id, call, duration);
+        }
+        if call.is_tracked {
+            self.track_reads(id, report.and_then(|report| report.read_keys.as_deref()), read_at);
+        }
+    }
+
+    /// Handles an answer that doesn't fit the batch. That happens if a client reuses a number of
+    /// `RAFT.ONCE`: the cluster then executes nothing, and repeats its answer to the earlier command.
+    fn handle_mismatched_response(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
+        // The command may be the same after all, if an older gate has sent it in another form.
+        if let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response)
+            && let Some(reply) = legacy_cached_reply(&batch, &responses)
+        {
+            return self.finish_command(batch.items[0].client, &reply);
+        }
+        // A well-formed answer to calls, or to a command of the store, belongs to another command.
+        let has_outcomes =
+            CallOutcome::decode_all(response).is_ok_and(|outcomes| !outcomes.is_empty());
+        let is_for_other_command = has_outcomes
+            || Response::decode(response)
+                .is_ok_and(|response| !matches!(response, Response::Refused(_)));
+        let error = match batch.session_seq {
+            Some((_, seq)) if is_for_other_command => reused_seq_error(seq),
+            _ => Reply::UNREADABLE,
+        };
+        self.fail_batch(batch, &error, now);
+    }
+}

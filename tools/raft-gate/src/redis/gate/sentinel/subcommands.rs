@@ -1,0 +1,110 @@
+//! The subcommands of `SENTINEL`. Their maps have only strings, and Predis finds the fields by position.
+
+use bytes::Bytes;
+use raft_commands::redis::{ArgError, Args, Reply};
+use raft_ops::config::Address;
+use raft_wire::GateInfo;
+
+use super::run_id;
+use crate::redis::command::{help_reply, parse_subcommand};
+use crate::redis::gate::Gate;
+use crate::redis::gate::clients::Client;
+
+impl Gate {
+    pub(crate) fn handle_sentinel_command(
+        &mut self,
+        slot: usize,
+        args: &mut Args<'_>,
+    ) -> Result<Reply, ArgError> {
+        let client = &self.clients[slot];
+        Ok(match parse_subcommand("sentinel", args)? {
+            "sentinel|get-master-addr-by-name" => match self.look_up_master(slot)? {
+                Some(Address { host, port }) => {
+                    Reply::Array(vec![Reply::bulk(host), Reply::bulk(port.to_string())])
+                }
+                None => Reply::NullArray,
+            },
+            "sentinel|master" => match self.look_up_master(slot)? {
+                Some(address) => self.describe_master(args.next()?, &address),
+                None => Reply::error("No such master with that name"),
+            },
+            "sentinel|masters" => match self.look_up_master(slot)? {
+                Some(address) => {
+                    let names =
+                        self.settings.sentinel.master_names.iter().cloned().map(Bytes::from);
+                    Reply::Array(names.map(|name| self.describe_master(name, &address)).collect())
+                }
+                None => Reply::Array(Vec::new()),
+            },
+            "sentinel|sentinels" if client.is_on_sentinel_port => Reply::Array(
+                self.other_gates().map(|gate| describe_sentinel(gate, client)).collect(),
+            ),
+            "sentinel|ckquorum" => self.check_quorum(),
+            "sentinel|help" => help_reply("sentinel"),
+            // There are no replicas, and the data port lists no other sentinels.
+            _ => Reply::Array(Vec::new()),
+        })
+    }
+
+    /// Answers a question for the master, and remembers that the client's host has asked.
+    fn look_up_master(&mut self, slot: usize) -> Result<Option<Address>, ArgError> {
+        self.record_sentinel_host(slot);
+        let client = &self.clients[slot];
+        let address = self
+            .master_address(client)
+            .ok_or(ArgError::Other("SENTINEL needs a TCP connection"))?;
+        // The Sentinel port never says "none", which Predis takes as final. It soon disconnects instead.
+        let has_master = client.is_on_sentinel_port || self.health.check_leader_contact().is_ok();
+        Ok(has_master.then_some(address))
+    }
+
+    /// The address that this client should use for data.
+    pub(super) fn master_address(&self, client: &Client) -> Option<Address> {
+        match client.is_on_sentinel_port {
+            true => self.roster.first().map(|master| client.resolve_gate_address(&master.data)),
+            false => self.settings.sentinel.address.clone().or_else(|| client.dialed_address()),
+        }
+    }
+
+    fn other_gates(&self) -> impl Iterator<Item = &GateInfo> {
+        self.roster.iter().filter(|gate| self.settings.sentinel.is_other_gate(gate))
+    }
+
+    fn describe_master(&self, name: Bytes, address: &Address) -> Reply {
+        // Clients may demand that enough sentinels watch a master. The voters do that even for the last gate.
+        let quorum = self.quorum_size.unwrap_or(1);
+        let other_voters = 2 * (quorum - 1);
+        let other_sentinels = self.other_gates().count().max(other_voters);
+        Reply::map([
+            ("name", Reply::Bulk(name)),
+            ("ip", Reply::bulk(address.host.clone())),
+            ("port", Reply::bulk(address.port.to_string())),
+            ("flags", Reply::bulk("master")),
+            ("role-reported", Reply::bulk("master")),
+            ("config-epoch", Reply::bulk("0")),
+            ("num-slaves", Reply::bulk("0")),
+            ("num-other-sentinels", Reply::bulk(other_sentinels.to_string())),
+            ("quorum", Reply::bulk(quorum.to_string())),
+        ])
+    }
+
+    /// A fail-over needs a majority of the nodes, not of the gates.
+    fn check_quorum(&self) -> Reply {
+        if self.health.check_leader_contact().is_err() {
+            return Reply::Error("NOQUORUM 0 usable Sentinels. The gate reaches no leader".into());
+        }
+        let usable = self.other_gates().count() + 1;
+        Reply::Status(format!("OK {usable} usable Sentinels. The nodes have a quorum").into())
+    }
+}
+
+fn describe_sentinel(gate: &GateInfo, client: &Client) -> Reply {
+    let Address { host, port } = client.resolve_gate_address(&gate.sentinel);
+    Reply::map([
+        ("name", Reply::bulk(run_id(gate))),
+        ("ip", Reply::bulk(host)),
+        ("port", Reply::bulk(port.to_string())),
+        ("runid", Reply::bulk(run_id(gate))),
+        ("flags", Reply::bulk("sentinel")),
+    ])
+}

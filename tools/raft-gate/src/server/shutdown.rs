@@ -1,0 +1,129 @@
+//! How the event loop ends, for a shutdown or a [restart](crate::restart).
+
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+
+use raft_model::Time;
+use raft_ops::daemon::SIGNAL_DEBOUNCE;
+
+use super::{Listener, Server, drain, now};
+use crate::cluster;
+use crate::etcd::EtcdServer;
+use crate::exit::ExitReason;
+use crate::redis::gate::ClockReading;
+use crate::redis::upstream::Upstream;
+use crate::restart::RestartHandle;
+
+/// How often the gate checks its clients during shutdown, and signals while it closes its sessions.
+pub(super) const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The time for the first commands of the connections that were accepted just before a restart.
+const RESTART_GRACE: Duration = Duration::from_millis(250);
+
+impl Server {
+    /// The first signal begins an orderly shutdown. A later one ends the process at once.
+    pub(super) fn handle_signals(&mut self, now: ClockReading) -> Result<(), ExitReason> {
+        let signals: Vec<i32> = self.signals.pending().collect();
+        for signal in signals {
+            match self.signalled_at {
+                None => self.start_shutdown(now),
+                // Signals in quick succession count as one request to stop.
+                Some(since) if now.time.since(since) < SIGNAL_DEBOUNCE => {}
+                Some(_) => return Err(ExitReason::Forced { signal }),
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the ports, and begins to stop. This cancels a restart.
+    fn start_shutdown(&mut self, now: ClockReading) {
+        self.signalled_at = Some(now.time);
+        self.restart = None;
+        log::info!(clients = self.gate.clients.len(); "stopping");
+        self.service_manager.notify_stopping();
+        // The system has accepted some connections already, and they may have sent something.
+        self.has_pending_accepts = true;
+        while self.has_pending_accepts {
+            self.accept_connections();
+        }
+        self.listeners.clear();
+        if self.stopping_since.is_none() {
+            self.start_draining(now);
+        }
+    }
+
+    /// Leaves new connections to the next program once a restart is due, and begins to stop a little later.
+    pub(super) fn advance_restart(&mut self, now: ClockReading) {
+        if self.stopping_since.is_some()
+            || !self.restart.as_ref().is_some_and(RestartHandle::is_requested)
+        {
+            return;
+        }
+        match self.restarting_since {
+            None => {
+                log::info!(clients = self.gate.clients.len(); "restarting");
+                self.service_manager.notify_reloading();
+                self.etcd.iter().for_each(EtcdServer::stop_accepting);
+                self.restarting_since = Some(now.time);
+                self.next_check = now.time + RESTART_GRACE;
+            }
+            Some(since) if now.time.since(since) >= RESTART_GRACE => self.start_draining(now),
+            Some(_) => {}
+        }
+    }
+
+    /// Lets each connection end once nothing more arrives from it and everything is answered.
+    fn start_draining(&mut self, now: ClockReading) {
+        for (_, client) in &mut self.gate.clients {
+            client.must_reconnect |= self.restart.is_some();
+        }
+        // This lets another gate become the master.
+        self.roster_rx = None;
+        self.gate.unblock_all();
+        self.etcd.iter().for_each(EtcdServer::start_shutdown);
+        self.stopping_since = Some(now.time);
+        self.next_check = now.time;
+        for slot in 0..self.sockets.len() {
+            if let Some(socket) = &mut self.sockets[slot] {
+                socket.is_readable = true;
+                self.schedule_client(slot);
+            }
+        }
+    }
+
+    /// When the gate stops even if something isn't answered. For half of this time it reads what
+    /// clients send, and a command that was read takes no longer than the other half.
+    pub(super) fn stop_deadline(&self) -> Option<Time> {
+        self.stopping_since.map(|since| since + self.gate.timeout() * 2)
+    }
+
+    /// Whether the gate was told to stop, and everything is answered or took too long.
+    pub(super) fn has_stopped(&self) -> bool {
+        let is_done = || {
+            self.gate.clients.is_empty()
+                && self.upstreams.iter().all(Upstream::is_idle)
+                && self.etcd.as_ref().is_none_or(EtcdServer::has_stopped)
+        };
+        self.stop_deadline().is_some_and(|deadline| is_done() || now().time >= deadline)
+    }
+
+    /// Cleans up after the event loop. Returns the restart, if that has ended it.
+    pub(super) fn finish(mut self) -> Result<Option<RestartHandle>, ExitReason> {
+        drain::discard_input(std::mem::take(&mut self.draining_sockets));
+        self.close_sessions()?;
+        // After a shutdown none is left.
+        self.listeners.iter_mut().for_each(Listener::keep_socket_file);
+        Ok(self.restart)
+    }
+
+    /// Closes the sessions in the cluster.
+    fn close_sessions(&mut self) -> Result<(), ExitReason> {
+        let sessions = self.upstreams.iter().filter_map(Upstream::session_to_close);
+        let sessions = sessions.chain(self.etcd.iter().flat_map(EtcdServer::sessions)).collect();
+        let done_rx = cluster::close_sessions(self.options.clone(), sessions);
+        while done_rx.recv_timeout(SHUTDOWN_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            self.handle_signals(now())?;
+        }
+        Ok(())
+    }
+}

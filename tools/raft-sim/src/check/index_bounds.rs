@@ -1,0 +1,110 @@
+//! What real time demands of the indexes: an operation that is called after another one has
+//! returned gets a higher index.
+//!
+//! The index of a stale read may be as low as it likes. But what the read showed existed, so later
+//! operations, other than stale reads, can't have a lower index.
+
+use super::history::History;
+use super::records::{ReadRecord, WriteAck, WriteRecord};
+use super::{CheckKind, CheckReport};
+
+/// Something at an index, and its time.
+#[derive(Clone, Copy, Debug)]
+struct IndexedOperation {
+    called_us: u64,
+    returned_us: u64,
+    index: u64,
+    is_write: bool,
+    is_stale: bool,
+    call_id: usize,
+}
+
+/// Everything that an answer puts at an index.
+pub(super) struct IndexBounds {
+    operations: Vec<IndexedOperation>,
+    /// By the time of return: the highest index until then, and the place of the call that proves
+    /// it.
+    floors: Vec<(u64, u64, usize)>,
+    /// By the time of call: the highest index possible for anything that returned before.
+    ceilings: Vec<(u64, u64)>,
+}
+
+impl IndexBounds {
+    pub(super) fn new(writes: &[WriteRecord], reads: &[ReadRecord]) -> IndexBounds {
+        let from_write = |write: &WriteRecord| {
+            let WriteAck { returned_us, entry_id, .. } = write.ack?;
+            let (called_us, call_id) = (write.called_us, write.call_id);
+            let (index, is_write, is_stale) = (entry_id?.index.0, true, false);
+            Some(IndexedOperation { called_us, returned_us, index, is_write, is_stale, call_id })
+        };
+        let from_read = |read: &ReadRecord| IndexedOperation {
+            called_us: read.called_us,
+            returned_us: read.returned_us,
+            index: read.index.0,
+            is_write: false,
+            is_stale: !read.is_fresh,
+            call_id: read.call_id,
+        };
+        let operations: Vec<IndexedOperation> =
+            writes.iter().filter_map(from_write).chain(reads.iter().map(from_read)).collect();
+        let mut floors: Vec<(u64, u64, usize)> = operations
+            .iter()
+            .map(|operation| (operation.returned_us, operation.index, operation.call_id))
+            .collect();
+        floors.sort_unstable();
+        let mut highest = (0, 0);
+        for (_, index, call_id) in &mut floors {
+            highest = highest.max((*index, *call_id));
+            (*index, *call_id) = highest;
+        }
+        let ceiling = |operation: &IndexedOperation| {
+            (operation.called_us, operation.index.saturating_sub(u64::from(operation.is_write)))
+        };
+        let fresh = operations.iter().filter(|operation| !operation.is_stale);
+        let mut ceilings: Vec<(u64, u64)> = fresh.map(ceiling).collect();
+        ceilings.sort_unstable();
+        let mut lowest = u64::MAX;
+        for (_, index) in ceilings.iter_mut().rev() {
+            lowest = lowest.min(*index);
+            *index = lowest;
+        }
+        IndexBounds { operations, floors, ceilings }
+    }
+
+    /// The highest index of anything that had returned before this time, or 0.
+    pub(super) fn floor(&self, called_us: u64) -> u64 {
+        self.floor_with_call_id(called_us).map_or(0, |(index, _)| index)
+    }
+
+    fn floor_with_call_id(&self, called_us: u64) -> Option<(u64, usize)> {
+        let count = self.floors.partition_point(|(returned_us, ..)| *returned_us < called_us);
+        let (_, index, call_id) = self.floors.get(count.checked_sub(1)?)?;
+        Some((*index, *call_id))
+    }
+
+    /// The highest index possible for a change that had returned at this time.
+    pub(super) fn ceiling(&self, returned_us: u64) -> u64 {
+        let count = self.ceilings.partition_point(|(called_us, _)| *called_us <= returned_us);
+        self.ceilings.get(count).map_or(u64::MAX, |(_, index)| *index)
+    }
+
+    /// Checks that later operations have higher indexes.
+    pub(super) fn check(&self, history: &History, report: &mut CheckReport) {
+        for operation in self.operations.iter().filter(|operation| !operation.is_stale) {
+            let Some((floor, earlier_call_id)) = self.floor_with_call_id(operation.called_us)
+            else {
+                continue;
+            };
+            if operation.index < floor || operation.is_write && operation.index == floor {
+                let message = "an operation that was called later has a lower index";
+                report.add_violation(
+                    history,
+                    CheckKind::Indexes,
+                    None,
+                    message,
+                    &[earlier_call_id, operation.call_id],
+                );
+            }
+        }
+    }
+}

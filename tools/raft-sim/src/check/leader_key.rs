@@ -1,0 +1,139 @@
+//! A key that says who leads, as Patroni uses it: a client puts it with its lease if the key is absent,
+//! and leads as long as the lease lasts. There must never be two leaders.
+
+use std::collections::BTreeMap;
+
+use raft_model::{Index, LogTime};
+
+/// What the clients know of the leader key.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderKeyHistory {
+    tenures: BTreeMap<LeaderIdentity, Tenure>,
+    observations: Vec<Observation>,
+}
+
+/// Who leads: the entry that created the key, and the name in it.
+pub type LeaderIdentity = (Index, Vec<u8>);
+
+/// The time in which a client leads.
+#[derive(Clone, Debug)]
+struct Tenure {
+    /// The last entry after which it is known to lead.
+    confirmed_index: Index,
+    /// The log time at which its lease ends, as far as it knows.
+    lease_expiry: LogTime,
+    has_resigned: bool,
+}
+
+/// What the state was after one entry.
+#[derive(Clone, Debug)]
+struct Observation {
+    index: Index,
+    log_time: LogTime,
+    leader: Option<LeaderIdentity>,
+}
+
+impl LeaderKeyHistory {
+    /// After the entry `index`, which had this log time, this client led, or none.
+    pub fn record_observation(
+        &mut self,
+        index: Index,
+        log_time: LogTime,
+        leader: Option<LeaderIdentity>,
+    ) {
+        self.observations.push(Observation { index, log_time, leader });
+    }
+
+    /// After the entry `index`, a client knew that it led, with a lease until this log time.
+    pub fn record_leadership(
+        &mut self,
+        leader: LeaderIdentity,
+        index: Index,
+        lease_expiry: LogTime,
+    ) {
+        let tenure = Tenure { confirmed_index: index, lease_expiry, has_resigned: false };
+        let tenure = self.tenures.entry(leader).or_insert(tenure);
+        // It may have another lease since, which is shorter.
+        (tenure.confirmed_index, tenure.lease_expiry) = (index, lease_expiry);
+    }
+
+    /// The client that leads is about to put the key with another lease. Until it has seen that, it
+    /// doesn't know how long it leads.
+    pub fn record_lease_change(&mut self, leader: &LeaderIdentity) {
+        if let Some(tenure) = self.tenures.get_mut(leader) {
+            tenure.lease_expiry = LogTime(0);
+        }
+    }
+
+    /// The client that leads is about to delete the key, or to end its lease.
+    pub fn record_resignation(&mut self, leader: &LeaderIdentity) {
+        if let Some(tenure) = self.tenures.get_mut(leader) {
+            tenure.has_resigned = true;
+        }
+    }
+
+    /// Two leaders at one time, if there were any.
+    #[must_use]
+    pub fn check(&self) -> Option<String> {
+        self.tenures.iter().find_map(|(leader, tenure)| {
+            let differing = self.observations.iter().filter(|observation| observation.leader.as_ref() != Some(leader));
+            let mut since_election = differing.filter(|observation| observation.index >= leader.0);
+            let conflict = since_election.find(|observation| {
+                let is_lease_valid = !tenure.has_resigned && observation.log_time < tenure.lease_expiry;
+                observation.index <= tenure.confirmed_index || is_lease_valid
+            })?;
+            let format_leader = |(create_index, name): &LeaderIdentity| {
+                format!("\"{}\" since entry {create_index}", name.escape_ascii())
+            };
+            let observed_leader = conflict.leader.as_ref().map_or("nobody".to_owned(), format_leader);
+            Some(format!(
+                "{} leads until entry {} and log time {:?}, but after entry {} at log time {:?} \
+                 {observed_leader} leads",
+                format_leader(leader),
+                tenure.confirmed_index,
+                tenure.lease_expiry,
+                conflict.index,
+                conflict.log_time
+            ))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The server `a` leads since entry 5, as it saw after entry 8, and has a lease until 100. After
+    /// another entry, another one leads or none.
+    fn has_violation(
+        resigns: bool,
+        index: u64,
+        log_time: u64,
+        observed_leader: Option<(u64, &str)>,
+    ) -> bool {
+        let leader =
+            |(create_index, name): (u64, &str)| (Index(create_index), name.as_bytes().to_vec());
+        let mut history = LeaderKeyHistory::default();
+        history.record_leadership(leader((5, "a")), Index(8), LogTime(100));
+        if resigns {
+            history.record_resignation(&leader((5, "a")));
+        }
+        history.record_observation(Index(index), LogTime(log_time), observed_leader.map(leader));
+        history.check().is_some()
+    }
+
+    #[test]
+    fn leader_cannot_change_before_lease_expiry_or_resignation() {
+        assert!(!has_violation(false, 4, 90, None), "that was before");
+        assert!(!has_violation(false, 9, 99, Some((5, "a"))));
+        assert!(!has_violation(false, 10, 100, Some((10, "b"))));
+        assert!(!has_violation(true, 9, 99, Some((9, "b"))));
+        for observed_leader in [None, Some((9, "b")), Some((9, "a")), Some((5, "b"))] {
+            assert!(
+                has_violation(false, 9, 99, observed_leader),
+                "the lease lasts until 100: {observed_leader:?}"
+            );
+        }
+        assert!(has_violation(true, 8, 90, Some((7, "b"))), "it led after entry 8");
+    }
+}

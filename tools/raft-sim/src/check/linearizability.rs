@@ -1,0 +1,89 @@
+//! Checks whether some order explains all answers about a key.
+//!
+//! It first tries the order of the indexes: that must respect the times of all calls and explain
+//! every answer, whatever indexes the answers name. If it doesn't, a search looks for any other
+//! order and ignores the indexes.
+
+use super::history::History;
+use super::index_order::IndexOrder;
+use super::normalize::MentionedTexts;
+use super::records::{ReadRecord, WriteRecord};
+use super::search::{SearchResult, Step, StepKind, find_linearization, is_linearization};
+use super::values::KeyId;
+use super::{CheckKind, CheckReport, UndecidedCheck};
+
+/// How many operations the search looks at before it gives up on a key.
+const MAX_STEPS: u64 = 20_000_000;
+
+/// A step, the place of the call that proves it, and its place by index: a read comes after the
+/// change with its index. A change with unknown outcome that the indexes don't need has no place.
+type OrderedStep = (usize, Option<(u64, bool)>, Step);
+
+pub(super) fn check(
+    history: &History,
+    writes: &[WriteRecord],
+    reads: &[ReadRecord],
+    order: &IndexOrder,
+    report: &mut CheckReport,
+) {
+    let mut steps_by_key: Vec<Vec<OrderedStep>> = vec![Vec::new(); history.keys.len()];
+    let mentioned = MentionedTexts::new(writes, reads);
+    for write in writes {
+        let kind = match write.ack {
+            Some(ack) => StepKind::Write(write.op, ack.result),
+            None => StepKind::UnknownWrite(mentioned.normalize(write.op)),
+        };
+        let returned_us = write.ack.map(|ack| ack.returned_us);
+        let step = Step { called_us: write.called_us, returned_us, kind };
+        let acked_index = write.ack.and_then(|ack| ack.entry_id).map(|entry_id| entry_id.index.0);
+        let index = acked_index.or_else(|| order.indexes.get(&write.call_id).copied());
+        let log_position = index.map(|index| (index, false));
+        steps_by_key[write.key.0 as usize].push((write.call_id, log_position, step));
+    }
+    for read in reads.iter().filter(|read| read.is_fresh) {
+        for (key, observation) in read.observations.iter().copied() {
+            let (called_us, returned_us) = (read.called_us, Some(read.returned_us));
+            let step = Step { called_us, returned_us, kind: StepKind::Read(observation) };
+            steps_by_key[key.0 as usize].push((read.call_id, Some((read.index.0, true)), step));
+        }
+    }
+    for (id, steps) in steps_by_key.iter_mut().enumerate() {
+        let key = KeyId(u32::try_from(id).expect("keys are numbered so"));
+        if order.unexplained_keys.contains(&key) || !is_index_order_valid(steps) {
+            steps.sort_by_key(|(call_id, _, step)| (step.called_us, *call_id));
+            check_key(history, key, steps, report);
+        }
+    }
+}
+
+/// Whether the order of the indexes explains the answers.
+fn is_index_order_valid(steps: &mut [OrderedStep]) -> bool {
+    steps.sort_by_key(|(_, log_position, step)| (*log_position, step.called_us));
+    let is_completed_but_unplaced = |(_, log_position, step): &OrderedStep| {
+        log_position.is_none() && step.returned_us.is_some()
+    };
+    let placed = steps.iter().filter(|(_, log_position, _)| log_position.is_some());
+    !steps.iter().any(is_completed_but_unplaced) && is_linearization(placed.map(|(.., step)| *step))
+}
+
+fn check_key(history: &History, key: KeyId, steps: &[OrderedStep], report: &mut CheckReport) {
+    let bare_steps: Vec<Step> = steps.iter().map(|(.., step)| *step).collect();
+    match find_linearization(&bare_steps, MAX_STEPS) {
+        SearchResult::Linearizable => {}
+        SearchResult::NotLinearizable { last_steps, failed_step } => {
+            let step_ids = last_steps.into_iter().chain([failed_step]);
+            let call_ids: Vec<usize> = step_ids.map(|step_id| steps[step_id].0).collect();
+            let message =
+                "no order of the calls explains the answers; the longest one ends like this";
+            report.add_violation(history, CheckKind::RealTime, Some(key), message, &call_ids);
+        }
+        SearchResult::Undecided(step_count) => {
+            let key = history.keys.resolve(key.0).to_vec();
+            report.undecided.push(UndecidedCheck {
+                check: CheckKind::RealTime,
+                key,
+                steps: step_count,
+            });
+        }
+    }
+}

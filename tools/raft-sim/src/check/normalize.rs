@@ -1,0 +1,69 @@
+//! Treats all texts that no answer mentions as the same text.
+
+use std::collections::BTreeSet;
+
+use super::history::{SwapCondition, WriteOp, WriteResult};
+use super::records::{ReadRecord, WriteRecord};
+use super::values::{InternedValue, KeyObservation, ObservedValue};
+
+/// The texts that an answer or an expectation mentions.
+pub(super) struct MentionedTexts {
+    texts: BTreeSet<u32>,
+    lengths: BTreeSet<u32>,
+}
+
+impl MentionedTexts {
+    pub(super) fn new(writes: &[WriteRecord], reads: &[ReadRecord]) -> MentionedTexts {
+        let mut mentioned = MentionedTexts { texts: BTreeSet::new(), lengths: BTreeSet::new() };
+        for write in writes {
+            if let WriteOp::Swap { expected: SwapCondition::Value(value), .. } = write.op {
+                mentioned.add_value(value);
+            }
+            if let Some(WriteResult::NotSwapped(observation)) = write.ack.map(|ack| ack.result) {
+                mentioned.add_observation(observation);
+            }
+        }
+        for (_, observation) in reads.iter().flat_map(|read| &read.observations) {
+            mentioned.add_observation(*observation);
+        }
+        mentioned
+    }
+
+    fn add_observation(&mut self, observation: KeyObservation) {
+        match observation {
+            KeyObservation::Present { observed: ObservedValue::Full(value), .. } => {
+                self.add_value(value)
+            }
+            KeyObservation::Present { observed: ObservedValue::Length(length), .. } => {
+                self.lengths.insert(length);
+            }
+            KeyObservation::Present { observed: ObservedValue::Omitted, .. }
+            | KeyObservation::Absent => {}
+        }
+    }
+
+    fn add_value(&mut self, value: InternedValue) {
+        if let InternedValue::Text { id, .. } = value {
+            self.texts.insert(id);
+        }
+    }
+
+    /// Replaces a text that no client has seen by one that stands for all such texts.
+    pub(super) fn normalize(&self, op: WriteOp) -> WriteOp {
+        let normalize_value = |original| match original {
+            InternedValue::Text { id, length }
+                if !self.texts.contains(&id) && !self.lengths.contains(&length) =>
+            {
+                InternedValue::Unobserved
+            }
+            original => original,
+        };
+        match op {
+            WriteOp::Put(original) => WriteOp::Put(normalize_value(original)),
+            WriteOp::Swap { expected, value } => {
+                WriteOp::Swap { expected, value: normalize_value(value) }
+            }
+            WriteOp::Delete | WriteOp::Increment(_) => op,
+        }
+    }
+}

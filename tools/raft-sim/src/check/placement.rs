@@ -1,0 +1,612 @@
+//! Searches for entries for the changes whose answers name none, so that together they explain
+//! every answer about some keys.
+//!
+//! The search follows a key by index. Where each event follows from the one before, there is
+//! nothing to search. Where it doesn't, something must have happened between: the search places
+//! changes with unknown outcome there, as few as can help. What a key holds after a known change or
+//! a read doesn't depend on earlier changes, so more of them never explain more. A refused sum is
+//! the exception: there the search tries everything.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap, HashSet};
+
+use super::history::WriteOp;
+use super::model;
+use super::timeline::{
+    IndexedValue, KeyTimeline, OccupiedIndexes, Prerequisite, TimelineEvent, apply_write,
+};
+use super::values::InternedValue;
+
+/// An entry for a change whose answer names none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct Placement {
+    pub(super) index: u64,
+    /// The highest index that would do as well.
+    max_index: u64,
+    /// The place of the call that proves the change.
+    pub(super) call_id: usize,
+    called_us: u64,
+    returned_us: Option<u64>,
+    write: WriteRef,
+}
+
+/// Identifies a change of a key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+enum WriteRef {
+    Unknown(usize),
+    Rejected(usize),
+}
+
+/// The result of a search.
+pub(super) enum PlacementResult {
+    /// These entries explain all answers.
+    Found(Vec<Placement>),
+    /// No entries do. This is how far the answers can be explained.
+    Impossible(DeadEnd),
+    /// The search was given up.
+    Undecided,
+}
+
+/// The event that can't be explained.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DeadEnd {
+    /// The number of the course and of its event. The event after the last one stands for a refusal
+    /// without a reason.
+    pub(super) position: (usize, usize),
+    /// The state there, and the call that proves it.
+    pub(super) state: Option<IndexedValue>,
+    pub(super) witness_call: Option<usize>,
+}
+
+/// The position of the search.
+#[derive(Clone, Copy, Debug)]
+struct Cursor {
+    timeline: usize,
+    event: usize,
+    state: Option<IndexedValue>,
+    /// The next change gets an index higher than this.
+    floor: u64,
+    /// Whether nothing was placed since the last event.
+    is_first_in_gap: bool,
+    witness_call: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Choice {
+    /// The next event is possible as it is.
+    AcceptEvent,
+    /// A change with unknown outcome happens.
+    PlaceUnknown { class: usize, index: u64 },
+    /// A change with unknown outcome wrote what was seen here.
+    MatchInferred { class: usize },
+    /// The state machine refuses a change.
+    PlaceRejected { position: usize, index: u64 },
+}
+
+/// A choice that was made, and the remaining ones.
+struct ChoicePoint {
+    cursor: Cursor,
+    placement_count: usize,
+    remaining: Vec<Choice>,
+}
+
+type VisitedKey = (usize, usize, Option<IndexedValue>, u64, bool, Vec<usize>, Vec<Placement>);
+
+/// How many choices a search tries before it gives up.
+pub(super) const MAX_STEPS: u64 = 500_000;
+
+/// Searches for entries that explain these courses.
+pub(super) fn find_placements(
+    timelines: &[&KeyTimeline],
+    occupied: &OccupiedIndexes,
+) -> PlacementResult {
+    PlacementSearch {
+        timelines,
+        occupied,
+        placed_counts: timelines
+            .iter()
+            .map(|timeline| vec![0; timeline.unknown_classes.len()])
+            .collect(),
+        placements: Vec::new(),
+        visited: HashSet::default(),
+        furthest_dead_end: None,
+    }
+    .run()
+}
+
+/// Gives each of these changes an entry of its own, between its present index and its last possible
+/// one. Each free entry goes to the change with the lowest limit. Returns `None` if that is
+/// impossible, or if changes would have to move although a sum was refused: moving could change the
+/// state before the refusal.
+pub(super) fn resolve_conflicts(
+    mut placements: Vec<Placement>,
+    occupied: &OccupiedIndexes,
+) -> Option<Vec<Placement>> {
+    placements.sort_unstable();
+    if placements.iter().any(|placements| placements.returned_us.is_some()) {
+        let mut pairs =
+            (0..placements.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
+        let all_compatible =
+            pairs.all(|(first, second)| are_compatible(&placements[first], &placements[second]));
+        return all_compatible.then_some(placements);
+    }
+    let (mut resolved, movable): (Vec<Placement>, Vec<Placement>) =
+        placements.into_iter().partition(|placements| placements.index == placements.max_index);
+    let mut taken: BTreeSet<u64> = resolved.iter().map(|placements| placements.index).collect();
+    if taken.len() < resolved.len() {
+        return None;
+    }
+    let mut upcoming = movable.into_iter().peekable();
+    let mut eligible: BinaryHeap<Reverse<(u64, Placement)>> = BinaryHeap::new();
+    let mut index = 0;
+    loop {
+        let first = upcoming.peek().map_or(u64::MAX, |placements| placements.index);
+        index = match eligible.is_empty() {
+            true if first == u64::MAX => break,
+            true => first,
+            false => occupied.next_free_after(index),
+        };
+        while let Some(placements) = upcoming.next_if(|placements| placements.index <= index) {
+            eligible.push(Reverse((placements.max_index, placements)));
+        }
+        if taken.insert(index)
+            && let Some(Reverse((max_index, placements))) = eligible.pop()
+        {
+            if max_index < index {
+                return None;
+            }
+            resolved.push(Placement { index, ..placements });
+        }
+    }
+    Some(resolved)
+}
+
+/// Whether two changes can both have their entries.
+fn are_compatible(left: &Placement, right: &Placement) -> bool {
+    let is_before = |first: &Placement, second: &Placement| {
+        first.returned_us.is_some_and(|returned_us| returned_us < second.called_us)
+    };
+    left.index != right.index
+        && !(is_before(left, right) && left.index > right.index)
+        && !(is_before(right, left) && right.index > left.index)
+}
+
+struct PlacementSearch<'a> {
+    timelines: &'a [&'a KeyTimeline],
+    occupied: &'a OccupiedIndexes,
+    /// How many changes are placed, for each course and class. They are placed in the order of
+    /// their calls: a later change fits nowhere that an earlier one doesn't.
+    placed_counts: Vec<Vec<usize>>,
+    placements: Vec<(usize, Placement)>,
+    visited: HashSet<VisitedKey>,
+    furthest_dead_end: Option<DeadEnd>,
+}
+
+impl PlacementSearch<'_> {
+    fn run(mut self) -> PlacementResult {
+        let mut cursor = self.advance(Cursor::at_timeline_start(0));
+        let mut stack: Vec<ChoicePoint> = Vec::new();
+        let mut budget = MAX_STEPS;
+        loop {
+            if cursor.timeline == self.timelines.len() {
+                return PlacementResult::Found(
+                    self.placements.into_iter().map(|(_, placed)| placed).collect(),
+                );
+            }
+            let mut remaining =
+                if self.mark_visited(&cursor) { self.choices(&cursor) } else { Vec::new() };
+            remaining.reverse();
+            stack.push(ChoicePoint { cursor, placement_count: self.placements.len(), remaining });
+            cursor = loop {
+                let Some(remaining) = budget.checked_sub(1) else {
+                    return PlacementResult::Undecided;
+                };
+                budget = remaining;
+                let Some(point) = stack.last_mut() else {
+                    return PlacementResult::Impossible(
+                        self.furthest_dead_end.expect("it was noted where it got stuck"),
+                    );
+                };
+                let (origin, placed) = (point.cursor, point.placement_count);
+                let Some(choice) = point.remaining.pop() else {
+                    stack.pop();
+                    continue;
+                };
+                self.truncate_placements(placed);
+                let next = self.apply_choice(origin, choice);
+                break self.advance(next);
+            };
+        }
+    }
+
+    /// Continues as long as everything is explained.
+    fn advance(&mut self, mut cursor: Cursor) -> Cursor {
+        while let Some(timeline) = self.timelines.get(cursor.timeline) {
+            let event = timeline.events.get(cursor.event);
+            let next_state = match event {
+                Some(event) => event.apply(cursor.state),
+                None if self.are_all_rejections_placed(cursor.timeline) => Some(cursor.state),
+                None => None,
+            };
+            let Some(state) = next_state else {
+                self.record_dead_end(cursor);
+                return cursor;
+            };
+            if self.may_place_rejection(&cursor)
+                || event.is_some_and(|event| event.prerequisite() == Prerequisite::AnyWrite)
+            {
+                return cursor;
+            }
+            cursor = self.step_past_event(cursor, event, state);
+        }
+        cursor
+    }
+
+    fn step_past_event(
+        &self,
+        cursor: Cursor,
+        event: Option<&TimelineEvent>,
+        state: Option<IndexedValue>,
+    ) -> Cursor {
+        let Some(event) = event else { return Cursor::at_timeline_start(cursor.timeline + 1) };
+        let witness_call =
+            if state == cursor.state { cursor.witness_call } else { Some(event.call_id) };
+        let floor = event.max_preceding_index().max(cursor.floor);
+        Cursor {
+            event: cursor.event + 1,
+            state,
+            floor,
+            is_first_in_gap: true,
+            witness_call,
+            ..cursor
+        }
+    }
+
+    fn record_dead_end(&mut self, cursor: Cursor) {
+        let position = (cursor.timeline, cursor.event);
+        if self.furthest_dead_end.is_none_or(|furthest| furthest.position < position) {
+            self.furthest_dead_end =
+                Some(DeadEnd { position, state: cursor.state, witness_call: cursor.witness_call });
+        }
+    }
+
+    /// Whether the search is at this position for the first time.
+    fn mark_visited(&mut self, cursor: &Cursor) -> bool {
+        let is_multi_key = self.timelines.len() > 1;
+        let mut placements: Vec<Placement> = Vec::new();
+        if is_multi_key || !self.timelines[cursor.timeline].rejected_writes.is_empty() {
+            placements.extend(self.placements.iter().map(|(_, placements)| placements));
+            placements.sort_unstable();
+        }
+        let placed_counts = self.placed_counts[cursor.timeline].clone();
+        self.visited.insert((
+            cursor.timeline,
+            cursor.event,
+            cursor.state,
+            cursor.floor,
+            cursor.is_first_in_gap,
+            placed_counts,
+            placements,
+        ))
+    }
+
+    /// All choices for the next step.
+    fn choices(&self, cursor: &Cursor) -> Vec<Choice> {
+        let timeline = self.timelines[cursor.timeline];
+        let event = timeline.events.get(cursor.event);
+        let max_index = event.map_or(u64::MAX, TimelineEvent::max_preceding_index);
+        let may_place_rejection = self.may_place_rejection(cursor);
+        let prerequisite = match event {
+            _ if may_place_rejection => Prerequisite::AnyWrite,
+            Some(event) => event.prerequisite(),
+            None => Prerequisite::Unsatisfiable,
+        };
+        let mut choices = Vec::new();
+        if event.is_some_and(|event| event.apply(cursor.state).is_some()) {
+            choices.push(Choice::AcceptEvent);
+        }
+        if let Some(event) = event {
+            choices.extend(self.inferred_write_choices(cursor, event));
+        }
+        if prerequisite != Prerequisite::Unsatisfiable
+            && self.has_enough_unknown_writes(cursor, event, prerequisite, max_index)
+        {
+            choices.extend(self.unknown_write_choices(cursor, prerequisite, max_index));
+        }
+        if may_place_rejection {
+            choices.extend(self.rejected_write_choices(cursor, max_index));
+        }
+        choices
+    }
+
+    fn inferred_write_choices(&self, cursor: &Cursor, event: &TimelineEvent) -> Vec<Choice> {
+        let classes = self.timelines[cursor.timeline].unknown_classes.iter().enumerate();
+        let to_choice = |(class, group): (usize, &super::timeline::UnknownWriteClass)| {
+            event.apply_inferred_write(cursor.state, group.op)?;
+            self.try_place(cursor.timeline, WriteRef::Unknown(class), event.index)?;
+            Some(Choice::MatchInferred { class })
+        };
+        classes.filter_map(to_choice).collect()
+    }
+
+    fn unknown_write_choices(
+        &self,
+        cursor: &Cursor,
+        prerequisite: Prerequisite,
+        max_index: u64,
+    ) -> Vec<Choice> {
+        let version = cursor.state.map_or(0, |value| value.versioned.version);
+        let mut choices = Vec::new();
+        for (class, group) in self.timelines[cursor.timeline].unknown_classes.iter().enumerate() {
+            let may_help = match (prerequisite, group.op) {
+                (Prerequisite::Unsatisfiable, _) => false,
+                (Prerequisite::AnyWrite, _) => true,
+                // Changes before a deletion make no difference.
+                (Prerequisite::Version(_), WriteOp::Delete) => cursor.is_first_in_gap,
+                (Prerequisite::Version(needed), _) => version < needed,
+            };
+            let has_effect = apply_write(cursor.state, group.op, 0).is_some();
+            if may_help && has_effect && self.can_go_unobserved(cursor, group.op) {
+                let indexes = self.candidate_indexes(cursor, WriteRef::Unknown(class), max_index);
+                choices
+                    .extend(indexes.into_iter().map(|index| Choice::PlaceUnknown { class, index }));
+            }
+        }
+        choices
+    }
+
+    /// Whether a change may happen without being read: there are enough others to explain every
+    /// later read of its text.
+    fn can_go_unobserved(&self, cursor: &Cursor, op: WriteOp) -> bool {
+        let timeline = self.timelines[cursor.timeline];
+        let Some(text) = written_text(op) else { return true };
+        let demand = timeline.observed_texts.get(&text).map_or(0, |events| {
+            events.len() - events.partition_point(|event| *event < cursor.event)
+        });
+        let writes_text =
+            |class: &usize| written_text(timeline.unknown_classes[*class].op) == Some(text);
+        let unplaced_count = |class: usize| {
+            timeline.unknown_classes[class].writes.len()
+                - self.placed_counts[cursor.timeline][class]
+        };
+        let supply: usize =
+            (0..timeline.unknown_classes.len()).filter(writes_text).map(unplaced_count).sum();
+        supply > demand
+    }
+
+    /// Whether enough changes with unknown outcome are possible before this index, and whether they
+    /// can make up the sum.
+    fn has_enough_unknown_writes(
+        &self,
+        cursor: &Cursor,
+        event: Option<&TimelineEvent>,
+        prerequisite: Prerequisite,
+        max_index: u64,
+    ) -> bool {
+        let (Some(event), Prerequisite::Version(needed)) = (event, prerequisite) else {
+            return true;
+        };
+        let timeline = self.timelines[cursor.timeline];
+        let version = cursor.state.map_or(0, |value| value.versioned.version);
+        let classes = timeline.unknown_classes.iter().zip(&self.placed_counts[cursor.timeline]);
+        let available: Vec<(WriteOp, u64)> = classes
+            .map(|(group, placed_count)| {
+                let eligible_count = group.writes.partition_point(|write| write.floor <= max_index);
+                (group.op, eligible_count.saturating_sub(*placed_count) as u64)
+            })
+            .collect();
+        let missing = if version < needed { needed - version } else { needed + 1 };
+        if available.iter().map(|(_, count)| count).sum::<u64>() < missing {
+            return false;
+        }
+        match event.required_increments(cursor.state) {
+            Some((count, sum)) if timeline.has_only_unknown_increments => {
+                is_sum_in_reach(&available, count, sum)
+            }
+            _ => true,
+        }
+    }
+
+    fn rejected_write_choices(&self, cursor: &Cursor, max_index: u64) -> Vec<Choice> {
+        let state = cursor.state.map(|value| value.versioned);
+        let mut choices = Vec::new();
+        for (position, rejected) in
+            self.timelines[cursor.timeline].rejected_writes.iter().enumerate()
+        {
+            let write = WriteRef::Rejected(position);
+            let is_unplaced = !self.is_placed(cursor.timeline, write);
+            if is_unplaced
+                && model::apply_with_result(state, rejected.op, rejected.result).is_some()
+            {
+                let indexes =
+                    self.candidate_indexes(cursor, write, max_index.min(rejected.ceiling));
+                choices.extend(
+                    indexes.into_iter().map(|index| Choice::PlaceRejected { position, index }),
+                );
+            }
+        }
+        choices
+    }
+
+    /// The indexes to try for a change: the first free one, and if other courses may need it, as
+    /// many more as there are others.
+    fn candidate_indexes(&self, cursor: &Cursor, write: WriteRef, max_index: u64) -> Vec<u64> {
+        let Some(floor) = self.floor(cursor.timeline, write) else { return Vec::new() };
+        let count_writes = |timeline: &&KeyTimeline| {
+            let unknown: usize =
+                timeline.unknown_classes.iter().map(|unknown| unknown.writes.len()).sum();
+            unknown + timeline.rejected_writes.len()
+        };
+        let max_candidates = if self.timelines.len() > 1 {
+            self.timelines.iter().map(count_writes).sum()
+        } else {
+            1
+        };
+        let placed_indexes = self.placements.iter().map(|(_, placement)| placement.index);
+        let highest = placed_indexes.max().unwrap_or(0);
+        let mut indexes = Vec::new();
+        let mut index = self.occupied.next_free_after(cursor.floor.max(floor));
+        while index <= max_index && indexes.len() < max_candidates {
+            match self.try_place(cursor.timeline, write, index) {
+                Some(_) => indexes.push(index),
+                None if index > highest => break,
+                None => {}
+            }
+            index = self.occupied.next_free_after(index);
+        }
+        indexes
+    }
+
+    fn floor(&self, timeline_id: usize, write: WriteRef) -> Option<u64> {
+        let timeline = self.timelines[timeline_id];
+        match write {
+            WriteRef::Unknown(class) => Some(
+                timeline.unknown_classes[class]
+                    .writes
+                    .get(self.placed_counts[timeline_id][class])?
+                    .floor,
+            ),
+            WriteRef::Rejected(position) => Some(timeline.rejected_writes[position].floor),
+        }
+    }
+
+    /// A change at this entry, if it can be there.
+    fn try_place(&self, timeline_id: usize, write: WriteRef, index: u64) -> Option<Placement> {
+        let timeline = self.timelines[timeline_id];
+        let (call_id, called_us, returned_us) = match write {
+            WriteRef::Unknown(class) => {
+                let unknown = timeline.unknown_classes[class]
+                    .writes
+                    .get(self.placed_counts[timeline_id][class])?;
+                (unknown.call_id, unknown.called_us, None)
+            }
+            WriteRef::Rejected(position) => {
+                let rejected = timeline.rejected_writes[position];
+                (rejected.call_id, rejected.called_us, Some(rejected.returned_us))
+            }
+        };
+        let max_index = index;
+        let placement = Placement { index, max_index, call_id, called_us, returned_us, write };
+        let mut existing = self.placements.iter().map(|(_, other)| other);
+        let is_above_floor = self.floor(timeline_id, write).is_some_and(|floor| floor < index);
+        (is_above_floor && existing.all(|other| are_compatible(&placement, other)))
+            .then_some(placement)
+    }
+
+    fn is_placed(&self, timeline_id: usize, write: WriteRef) -> bool {
+        self.placements
+            .iter()
+            .any(|(owner_id, placement)| *owner_id == timeline_id && placement.write == write)
+    }
+
+    fn are_all_rejections_placed(&self, timeline_id: usize) -> bool {
+        let count = self.timelines[timeline_id].rejected_writes.len();
+        (0..count).all(|position| self.is_placed(timeline_id, WriteRef::Rejected(position)))
+    }
+
+    /// Whether a change may have been refused between here and the next event.
+    fn may_place_rejection(&self, cursor: &Cursor) -> bool {
+        let timeline = self.timelines[cursor.timeline];
+        let max_index =
+            timeline.events.get(cursor.event).map_or(u64::MAX, TimelineEvent::max_preceding_index);
+        timeline.rejected_writes.iter().enumerate().any(|(position, rejected)| {
+            rejected.floor < max_index
+                && rejected.ceiling > cursor.floor
+                && !self.is_placed(cursor.timeline, WriteRef::Rejected(position))
+        })
+    }
+
+    fn apply_choice(&mut self, cursor: Cursor, choice: Choice) -> Cursor {
+        let event = self.timelines[cursor.timeline].events.get(cursor.event);
+        let (write, index) = match choice {
+            Choice::AcceptEvent => {
+                let state = event.and_then(|event| event.apply(cursor.state));
+                return self.step_past_event(cursor, event, state.expect("it was right as it is"));
+            }
+            Choice::PlaceUnknown { class, index } => (WriteRef::Unknown(class), index),
+            Choice::MatchInferred { class } => {
+                (WriteRef::Unknown(class), event.expect("something was written there").index)
+            }
+            Choice::PlaceRejected { position, index } => (WriteRef::Rejected(position), index),
+        };
+        let placement =
+            self.try_place(cursor.timeline, write, index).expect("it was found to be free");
+        let max_index = match choice {
+            Choice::AcceptEvent | Choice::MatchInferred { .. } => index,
+            Choice::PlaceUnknown { .. } => {
+                event.map_or(u64::MAX, TimelineEvent::max_preceding_index)
+            }
+            Choice::PlaceRejected { position, .. } => {
+                let ceiling = self.timelines[cursor.timeline].rejected_writes[position].ceiling;
+                event.map_or(u64::MAX, TimelineEvent::max_preceding_index).min(ceiling)
+            }
+        };
+        self.placements.push((cursor.timeline, Placement { max_index, ..placement }));
+        let cursor = Cursor { floor: index, is_first_in_gap: false, ..cursor };
+        let WriteRef::Unknown(class) = write else {
+            return Cursor { is_first_in_gap: true, ..cursor };
+        };
+        self.placed_counts[cursor.timeline][class] += 1;
+        let op = self.timelines[cursor.timeline].unknown_classes[class].op;
+        let state = apply_write(cursor.state, op, index).expect("it has an effect");
+        let witness_call = Some(placement.call_id);
+        match choice {
+            Choice::MatchInferred { .. } => Cursor {
+                event: cursor.event + 1,
+                state,
+                is_first_in_gap: true,
+                witness_call,
+                ..cursor
+            },
+            _ => Cursor { state, witness_call, ..cursor },
+        }
+    }
+
+    fn truncate_placements(&mut self, len: usize) {
+        for (timeline_id, placement) in self.placements.drain(len..) {
+            if let WriteRef::Unknown(class) = placement.write {
+                self.placed_counts[timeline_id][class] -= 1;
+            }
+        }
+    }
+}
+
+/// The text that a key has after a change.
+const fn written_text(op: WriteOp) -> Option<InternedValue> {
+    match op {
+        WriteOp::Put(text @ InternedValue::Text { .. })
+        | WriteOp::Swap { value: text @ InternedValue::Text { .. }, .. } => Some(text),
+        _ => None,
+    }
+}
+
+/// Whether this many of the additions, sorted by amount, may make up the sum: it must lie between
+/// the sums of the smallest and of the largest ones.
+fn is_sum_in_reach(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
+    let sum_of_first = |increments: &mut dyn Iterator<Item = &(WriteOp, u64)>| {
+        let (mut missing, mut sum) = (count, 0);
+        for (op, available) in increments {
+            let WriteOp::Increment(by) = op else { continue };
+            let taken = missing.min(*available);
+            sum += i128::from(*by) * i128::from(taken);
+            missing -= taken;
+        }
+        (missing == 0).then_some(sum)
+    };
+    let min_sum = sum_of_first(&mut classes.iter());
+    let max_sum = sum_of_first(&mut classes.iter().rev());
+    min_sum.zip(max_sum).is_some_and(|(min_sum, max_sum)| (min_sum..=max_sum).contains(&sum))
+}
+
+impl Cursor {
+    const fn at_timeline_start(timeline: usize) -> Cursor {
+        Cursor {
+            timeline,
+            event: 0,
+            state: None,
+            floor: 0,
+            is_first_in_gap: true,
+            witness_call: None,
+        }
+    }
+}

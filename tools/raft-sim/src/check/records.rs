@@ -1,0 +1,169 @@
+//! The changes of a history, with repeated calls merged by their number, and what was read of each
+//! key.
+
+use std::collections::BTreeMap;
+
+use raft_model::{Index, LogId};
+
+use super::history::{
+    CallCompletion, Freshness, History, Operation, ReadCoverage, RecordedRequest, WriteOp,
+    WriteResult,
+};
+use super::values::{KeyId, KeyObservation};
+use super::{CheckKind, CheckReport};
+
+/// A change of one key, however often it was sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteRecord {
+    pub(super) key: KeyId,
+    pub(super) op: WriteOp,
+    pub(super) called_us: u64,
+    /// When it was certainly done, and its answer.
+    pub(super) ack: Option<WriteAck>,
+    /// The place of the call that proves it.
+    pub(super) call_id: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteAck {
+    pub(super) returned_us: u64,
+    /// Absent if the state machine refused the change: then no answer names an entry.
+    pub(super) entry_id: Option<LogId>,
+    pub(super) result: WriteResult,
+}
+
+/// The state of some keys that a client has read.
+#[derive(Clone, Debug)]
+pub(super) struct ReadRecord {
+    pub(super) call_id: usize,
+    pub(super) called_us: u64,
+    pub(super) returned_us: u64,
+    pub(super) index: Index,
+    /// What it says of each key: of those that it names, and that there is nothing under the others
+    /// in its range.
+    pub(super) observations: Vec<(KeyId, KeyObservation)>,
+    pub(super) is_fresh: bool,
+    pub(super) is_final_state: bool,
+}
+
+/// All changes that may have had an effect, in the order of their calls. Reports contradictions
+/// between calls that have the same number.
+pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec<WriteRecord> {
+    let mut writes: Vec<WriteRecord> = Vec::new();
+    let mut positions_by_request: BTreeMap<u32, usize> = BTreeMap::new();
+    for (call_id, operation) in history.operations.iter().enumerate() {
+        let RecordedRequest::Write { key, op, request_id } = operation.request else { continue };
+        let ack = match operation.outcome {
+            CallCompletion::Unknown => None,
+            CallCompletion::Applied { entry_id, result } => {
+                let returned_us = operation.returned_us.expect("what is done has returned");
+                Some(WriteAck { returned_us, entry_id, result })
+            }
+            CallCompletion::Rejected
+            | CallCompletion::Read { .. }
+            | CallCompletion::Mismatched(_) => continue,
+        };
+        let write = WriteRecord { key, op, called_us: operation.called_us, ack, call_id };
+        let first =
+            request_id.and_then(|request_id| positions_by_request.get(&request_id).copied());
+        let Some(first) = first else {
+            if let Some(request_id) = request_id {
+                positions_by_request.insert(request_id, writes.len());
+            }
+            writes.push(write);
+            continue;
+        };
+        let first = &mut writes[first];
+        first.called_us = first.called_us.min(write.called_us);
+        if (first.key, first.op) != (key, op) {
+            let message = "one number was given to two changes";
+            report.add_violation(
+                history,
+                CheckKind::SequenceNumbers,
+                Some(key),
+                message,
+                &[first.call_id, call_id],
+            );
+            continue;
+        }
+        match (first.ack, ack) {
+            (Some(first_ack), Some(retry_ack))
+                if (first_ack.entry_id, first_ack.result)
+                    != (retry_ack.entry_id, retry_ack.result) =>
+            {
+                let message = "one number was answered in two ways";
+                report.add_violation(
+                    history,
+                    CheckKind::SequenceNumbers,
+                    Some(key),
+                    message,
+                    &[first.call_id, call_id],
+                );
+            }
+            (Some(first_ack), Some(retry_ack))
+                if first_ack.returned_us <= retry_ack.returned_us => {}
+            (_, None) => {}
+            (_, Some(_)) => (first.ack, first.call_id) = (ack, call_id),
+        }
+    }
+    writes
+}
+
+/// All reads, in the order of their calls.
+pub(super) fn collect_reads(history: &History) -> Vec<ReadRecord> {
+    let operations = history.operations.iter().enumerate();
+    operations
+        .filter_map(|(call_id, operation)| to_read_record(history, call_id, operation))
+        .collect()
+}
+
+fn to_read_record(history: &History, call_id: usize, operation: &Operation) -> Option<ReadRecord> {
+    let CallCompletion::Read { index, observations, coverage } = &operation.outcome else {
+        return None;
+    };
+    let full_range: (&[u8], &[u8]) = (&[], &[]);
+    let (freshness, range) = match &operation.request {
+        RecordedRequest::Get { freshness, .. } => (*freshness, None),
+        RecordedRequest::Scan { page, freshness } => {
+            (*freshness, Some((&*page.prefix, &*page.from)))
+        }
+        RecordedRequest::FinalState => (Freshness::Fresh, Some(full_range)),
+        RecordedRequest::Write { .. } => return None,
+    };
+    let observations = match range {
+        Some((prefix, from)) => expand_range_read(history, observations, coverage, prefix, from),
+        None => observations.clone(),
+    };
+    Some(ReadRecord {
+        call_id,
+        called_us: operation.called_us,
+        returned_us: operation.returned_us.expect("what was seen has returned"),
+        index: *index,
+        observations,
+        is_fresh: freshness == Freshness::Fresh,
+        is_final_state: matches!(operation.request, RecordedRequest::FinalState),
+    })
+}
+
+/// What a read of a range says of every key in the range: those that it doesn't name are absent.
+fn expand_range_read(
+    history: &History,
+    observations: &[(KeyId, KeyObservation)],
+    coverage: &ReadCoverage,
+    prefix: &[u8],
+    from: &[u8],
+) -> Vec<(KeyId, KeyObservation)> {
+    let returned: BTreeMap<KeyId, KeyObservation> = observations.iter().copied().collect();
+    let is_covered = |name: &[u8]| match coverage {
+        ReadCoverage::NamedKeys => false,
+        ReadCoverage::FullRange => name.starts_with(prefix),
+        ReadCoverage::Below(cursor) => name.starts_with(prefix) && name < cursor.as_slice(),
+    };
+    let covered_keys =
+        history.keys.iter_from(from.max(prefix)).filter(|(name, _)| is_covered(name));
+    let observe = |(_, id)| {
+        let key = KeyId(id);
+        (key, returned.get(&key).copied().unwrap_or(KeyObservation::Absent))
+    };
+    covered_keys.map(observe).collect()
+}

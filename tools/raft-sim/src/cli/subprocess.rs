@@ -1,0 +1,83 @@
+//! Runs one simulation in a process of its own, since it may end that process or never finish.
+
+use std::io;
+use std::time::Duration;
+
+use raft_sim::simulation::ScenarioOverrides;
+
+use super::pool::{PoolConfig, WorkerPool};
+
+/// A simulation that takes longer counts as one that never finishes.
+const SIMULATION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What was found in a simulation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct SeedFailure {
+    pub(super) message: String,
+    /// When, in simulated time, if the simulation could still tell.
+    pub(super) failed_at: Option<Duration>,
+}
+
+pub(super) fn run_in_subprocess(
+    seed: u64,
+    overrides: &ScenarioOverrides,
+) -> io::Result<Option<SeedFailure>> {
+    let (seeds, overrides) = (seed..=seed, overrides.clone());
+    let mut pool = WorkerPool::start(PoolConfig {
+        seeds,
+        jobs: 1,
+        overrides,
+        seed_timeout: SIMULATION_TIMEOUT,
+        detach_workers: false,
+    })?;
+    loop {
+        if let Some((_, report)) = pool.poll_report()? {
+            return Ok(report
+                .finding
+                .map(|message| SeedFailure { message, failed_at: report.found_at }));
+        }
+    }
+}
+
+impl SeedFailure {
+    /// The kind of the finding: the words that don't depend on this simulation.
+    pub(super) fn signature(&self) -> Vec<&str> {
+        let message =
+            match self.message.strip_prefix("at ").and_then(|message| message.split_once(": ")) {
+                Some((_, message)) => message,
+                None => &self.message,
+            };
+        let words = message.split(' ').map(|word| word.trim_matches([':', ',', ';', '.']));
+        let is_word = |word: &&str| {
+            !word.is_empty() && word.chars().all(|letter| letter.is_ascii_lowercase())
+        };
+        words.filter(is_word).take(SIGNATURE_WORDS).collect()
+    }
+}
+
+/// How many words make up the kind of a finding.
+const SIGNATURE_WORDS: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn signature(message: &str) -> Vec<String> {
+        let failure = SeedFailure { message: message.to_owned(), failed_at: None };
+        failure.signature().into_iter().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn signature_ignores_time_node_and_key() {
+        let first = "at 3.200000 s: node 2: the log has another entry at 17";
+        let second = "at 0.100000 s: node 1: the log has another entry at 5";
+        assert_eq!(signature(first), signature(second));
+        assert_ne!(
+            signature(first),
+            signature("at 3.200000 s: liveness: no node leads 5s after all")
+        );
+        let key_messages =
+            ["at 1.0 s: real time, key \"k1\": no order", "real time, key \"k2\": no order"];
+        assert_eq!(signature(key_messages[0]), signature(key_messages[1]));
+    }
+}

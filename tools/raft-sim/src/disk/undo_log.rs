@@ -1,0 +1,136 @@
+//! Undoes operations that would have ended after a crash.
+
+use super::directory::{DirChange, DirEntries, DirState};
+use super::file::{FileState, PAGE_SIZE, Page};
+
+/// An operation that was carried out, and how to undo it.
+#[derive(Clone, Debug)]
+pub(super) struct UndoEntry {
+    pub(super) start: u64,
+    pub(super) end: u64,
+    pub(super) undo: UndoAction,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum UndoAction {
+    /// Bytes were stored. `masks` are the masks of each touched page before: dirty, stale.
+    Write { file_id: u32, offset: u64, old_bytes: Vec<u8>, masks: Vec<(u8, u8)>, grew: bool },
+    /// Dirty sectors were written to the device, or pages were changed in another way.
+    PageUpdate { file_id: u32, before: Vec<(u32, Page)>, had_writeback_error: bool },
+    /// The same for the fast case: the masks of each page before (dirty, bad), and the
+    /// device's bytes in the dirty sectors.
+    FileSync { file_id: u32, masks: Vec<(u32, [u8; 2])>, device_bytes: Vec<u8> },
+    /// The length of a file changed, or something rare happened to it.
+    FileUpdate { file_id: u32, before: Box<FileState> },
+    /// Names were changed.
+    DirUpdate { dir_id: u32, before: DirChange },
+    /// A directory was synced.
+    DirSync { dir_id: u32, durable: DirEntries, pending: Vec<DirChange> },
+    /// A directory was made.
+    CreateDir { dir_id: u32 },
+}
+
+impl UndoAction {
+    pub(super) fn file_id(&self) -> Option<u32> {
+        match self {
+            UndoAction::Write { file_id, .. }
+            | UndoAction::PageUpdate { file_id, .. }
+            | UndoAction::FileSync { file_id, .. }
+            | UndoAction::FileUpdate { file_id, .. } => Some(*file_id),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_sync(&self) -> bool {
+        matches!(
+            self,
+            UndoAction::FileSync { .. }
+                | UndoAction::PageUpdate { .. }
+                | UndoAction::DirSync { .. }
+        )
+    }
+
+    /// Undoes the operation. Of a plain store, the first `keep_len` bytes stay.
+    pub(super) fn apply(
+        self,
+        files: &mut [FileState],
+        directories: &mut [DirState],
+        keep_len: usize,
+    ) {
+        match self {
+            UndoAction::Write { file_id: file, offset, old_bytes, masks, grew } => {
+                let file = &mut files[file as usize];
+                let keep_len = if grew { 0 } else { keep_len.min(old_bytes.len()) };
+                undo_write(file, offset, &old_bytes, &masks, keep_len);
+            }
+            UndoAction::PageUpdate { file_id: file, before, had_writeback_error } => {
+                let file = &mut files[file as usize];
+                file.has_writeback_error = had_writeback_error;
+                for (page_index, page) in before {
+                    if page.dirty != 0 {
+                        file.dirty_pages.push(page_index);
+                    }
+                    *file.page_mut(page_index as usize) = page;
+                }
+            }
+            UndoAction::FileSync { file_id: file, masks, device_bytes } => {
+                let file = &mut files[file as usize];
+                let mut saved = &device_bytes[..];
+                for (page_index, [dirty, corrupt]) in masks {
+                    let page = file.page_mut(page_index as usize);
+                    (page.dirty, page.corrupt) = (dirty, corrupt);
+                    let target = page.device_mut();
+                    for range in super::file::sector_ranges(dirty) {
+                        let (sector, rest) = saved.split_at(range.len());
+                        target[range].copy_from_slice(sector);
+                        saved = rest;
+                    }
+                    file.dirty_pages.push(page_index);
+                }
+            }
+            UndoAction::FileUpdate { file_id: file, before } => {
+                let file = &mut files[file as usize];
+                let (map_count, handle_count, busy_until) =
+                    (file.map_count, file.handle_count, file.busy_until);
+                *file = FileState { map_count, handle_count, busy_until, ..*before };
+            }
+            UndoAction::DirUpdate { dir_id: directory, before } => {
+                let directory = &mut directories[directory as usize];
+                super::directory::apply_change(&mut directory.entries, &before);
+                directory.pending.pop();
+            }
+            UndoAction::DirSync { dir_id: directory, durable, pending } => {
+                let directory = &mut directories[directory as usize];
+                directory.durable = durable;
+                directory.pending = pending;
+            }
+            UndoAction::CreateDir { dir_id: directory } => {
+                directories[directory as usize].exists = false
+            }
+        }
+    }
+}
+
+/// Restores what was there before a store, except for its first `keep_len` bytes.
+fn undo_write(
+    file: &mut FileState,
+    offset: u64,
+    old_bytes: &[u8],
+    masks: &[(u8, u8)],
+    keep_len: usize,
+) {
+    let (start, end) = (offset as usize, offset as usize + old_bytes.len());
+    for (page_index, (dirty, stale)) in (start / PAGE_SIZE..).zip(masks) {
+        let chunk_start = start.max(page_index * PAGE_SIZE);
+        let chunk_end = end.min((page_index + 1) * PAGE_SIZE);
+        let page = file.page_mut(page_index);
+        let restore_start = (start + keep_len).clamp(chunk_start, chunk_end);
+        page.cache_mut()
+            [restore_start - page_index * PAGE_SIZE..chunk_end - page_index * PAGE_SIZE]
+            .copy_from_slice(&old_bytes[restore_start - start..chunk_end - start]);
+        if restore_start == chunk_start {
+            (page.dirty, page.stale) = (*dirty, *stale);
+        }
+    }
+    file.prune_dirty_pages();
+}

@@ -1,0 +1,154 @@
+//! The states of nodes together with the packets in flight to them.
+//!
+//! The packets of one sender are in the order in which they were sent. Packets that can't change
+//! anything any more are forgotten.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use foldhash::HashMap;
+use raft_model::Message;
+
+use super::event::{DeliveryMode, LimitKind, ModelEvent};
+use super::node_states::{Interner, NodeStateCache, NodeStateId};
+use super::scope::Scope;
+
+/// The number of a node's state with its messages.
+pub(super) type LocalStateId = u32;
+
+/// Something that can happen at a place.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Transition {
+    pub(super) event: ModelEvent,
+    pub(super) limit_kind: Option<LimitKind>,
+    pub(super) outcome: Result<TransitionEffect, Rc<str>>,
+}
+
+/// The outcome of a move. `mail` and `answers` are numbers as in [`super::node_states::Step`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct TransitionEffect {
+    pub(super) next: LocalStateId,
+    pub(super) outbox_id: u32,
+    pub(super) reads_id: u32,
+}
+
+pub(super) struct LocalStateCache {
+    pub(super) nodes: NodeStateCache,
+    inboxes: Interner<Vec<u32>>,
+    states: Vec<(NodeStateId, u32)>,
+    ids: HashMap<(NodeStateId, u32), LocalStateId>,
+    transitions: Vec<Option<Rc<[Transition]>>>,
+    enqueue_cache: HashMap<(LocalStateId, u32), LocalStateId>,
+}
+
+/// The packets that are still in flight after an event.
+fn inbox_after(inbox: &[u32], event: ModelEvent) -> Vec<u32> {
+    let removed_id = match event {
+        ModelEvent::Deliver {
+            packet_id,
+            mode: DeliveryMode::InOrder | DeliveryMode::Reordered,
+            ..
+        }
+        | ModelEvent::Lose(packet_id) => packet_id,
+        _ => return inbox.to_vec(),
+    };
+    let mut remaining = inbox.to_vec();
+    remaining.remove(
+        inbox.iter().position(|packet_id| *packet_id == removed_id).expect("it was in flight"),
+    );
+    remaining
+}
+
+impl LocalStateCache {
+    pub(super) fn new(scope: Scope, cut: BTreeSet<(u16, u16)>) -> LocalStateCache {
+        LocalStateCache {
+            nodes: NodeStateCache::new(scope, cut),
+            inboxes: Interner::default(),
+            states: Vec::new(),
+            ids: HashMap::default(),
+            transitions: Vec::new(),
+            enqueue_cache: HashMap::default(),
+        }
+    }
+
+    pub(super) fn node_state_id(&self, local_id: LocalStateId) -> NodeStateId {
+        self.states[local_id as usize].0
+    }
+
+    /// The number of a node with these packets in flight to it, without those that are spent.
+    pub(super) fn intern(
+        &mut self,
+        node_state_id: NodeStateId,
+        mut inbox: Vec<u32>,
+    ) -> LocalStateId {
+        inbox.retain(|packet_id| !self.nodes.is_obsolete(node_state_id, *packet_id));
+        let key = (node_state_id, self.inboxes.intern(inbox));
+        let next_id = self.states.len() as LocalStateId;
+        let id = *self.ids.entry(key).or_insert(next_id);
+        if id == next_id {
+            self.states.push(key);
+            self.transitions.push(None);
+        }
+        id
+    }
+
+    /// The place once this mail is in flight. Only packets to this node count.
+    pub(super) fn enqueue(&mut self, local_id: LocalStateId, outbox_id: u32) -> LocalStateId {
+        if let Some(cached) = self.enqueue_cache.get(&(local_id, outbox_id)) {
+            return *cached;
+        }
+        let (node_state_id, inbox_id) = self.states[local_id as usize];
+        let recipient = self.nodes.host(node_state_id).local_member();
+        let mut inbox = self.inboxes.get(inbox_id).to_vec();
+        let is_for_recipient = |packet_id: &&u32| self.nodes.packet(**packet_id)[0].to == recipient;
+        inbox.extend(self.nodes.outbox(outbox_id).iter().filter(is_for_recipient));
+        inbox.sort_by_key(|packet_id| self.nodes.packet(*packet_id)[0].from);
+        let next = self.intern(node_state_id, inbox);
+        self.enqueue_cache.insert((local_id, outbox_id), next);
+        next
+    }
+
+    /// All messages in flight to these places.
+    pub(super) fn in_flight(&self, local_ids: &[LocalStateId]) -> Vec<Message> {
+        let inboxes =
+            local_ids.iter().map(|local_id| self.inboxes.get(self.states[*local_id as usize].1));
+        let packets = inboxes.flat_map(|inbox| inbox.iter());
+        packets.flat_map(|packet| self.nodes.packet(*packet).iter().cloned()).collect()
+    }
+
+    /// Everything that can happen at a place and changes anything. Of several events with the same
+    /// outcome, the first one counts.
+    pub(super) fn transitions(&mut self, local_id: LocalStateId) -> Rc<[Transition]> {
+        if let Some(cached) = &self.transitions[local_id as usize] {
+            return Rc::clone(cached);
+        }
+        let (node_state_id, inbox) = self.states[local_id as usize];
+        let inbox = Rc::clone(self.inboxes.get(inbox));
+        let mut transitions: Vec<Transition> = Vec::new();
+        for event in self.nodes.enabled_events(node_state_id, &inbox) {
+            let limit_kind = event.limit_kind(self.nodes.host(node_state_id));
+            let outcome = match self.nodes.transition(node_state_id, event) {
+                Ok(step) => {
+                    let next = self.intern(step.next, inbox_after(&inbox, event));
+                    Ok(TransitionEffect {
+                        next,
+                        outbox_id: step.outbox_id,
+                        reads_id: step.reads_id,
+                    })
+                }
+                Err(violation) => Err(violation),
+            };
+            let has_effect =
+                outcome != Ok(TransitionEffect { next: local_id, outbox_id: 0, reads_id: 0 });
+            let is_duplicate = transitions
+                .iter()
+                .any(|existing| existing.limit_kind == limit_kind && existing.outcome == outcome);
+            if has_effect && !is_duplicate {
+                transitions.push(Transition { event, limit_kind, outcome });
+            }
+        }
+        let transitions: Rc<[Transition]> = transitions.into();
+        self.transitions[local_id as usize] = Some(Rc::clone(&transitions));
+        transitions
+    }
+}

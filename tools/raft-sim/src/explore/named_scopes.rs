@@ -1,0 +1,304 @@
+//! The scopes that have names.
+
+use super::scope::Scope;
+
+/// A scope that `raft-sim explore` knows by its name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NamedScope {
+    /// Its name.
+    pub name: &'static str,
+    /// What it is about.
+    pub description: &'static str,
+    /// The scope itself.
+    pub scope: Scope,
+}
+
+/// A leader of term 1 whose first entry all nodes have committed.
+const ELECT_LEADER: &[&str] =
+    &["quietly campaign 1", "quietly stabilize", "quietly tick 1 20ms", "quietly stabilize"];
+
+/// The same, and two more entries that only the leader has.
+const APPEND_UNREPLICATED: &[&str] = &["cut 1", "quietly propose 1 x y", "persist 1", "heal 1"];
+
+/// Node 3 lacks entries that the leader's log no longer holds.
+const COMPACT_PAST_FOLLOWER: &[&str] = &[
+    "cut 3",
+    "quietly propose 1 a",
+    "quietly stabilize 1 2",
+    "quietly snapshot 1 2",
+    "quietly propose 1 b",
+    "quietly stabilize 1 2",
+    "quietly snapshot 1 2",
+    "quietly compact 1 to=99",
+    "heal 3",
+    "connect 1 3",
+];
+
+/// The leader replaces itself by node 4.
+const REPLACE_LEADER: &[&str] = &["quietly members 1 voters=2,3,4", "quietly stabilize 1 4"];
+
+/// Node 1 leads four nodes, and has begun to remove node 4 when it is cut off. From then on it only
+/// reaches node 2, and node 3 only node 4.
+const PARTITION_DURING_REMOVAL: &[&str] =
+    &["cut 1", "quietly members 1 voters=1,2,3", "persist 1", "heal 1", "cut 1-3 1-4 2-3"];
+
+/// The leader replaces node 3 by node 4, which has caught up. Nodes 2 and 3 know nothing of it yet.
+const REPLACE_FOLLOWER: &[&str] = &["quietly members 1 voters=1,2,4", "quietly stabilize 1 4"];
+
+fn setup_script(cluster_args: &str, commands: &[&[&str]]) -> String {
+    format!("cluster {cluster_args} election=40ms\n\n{}", commands.concat().join("\n\n"))
+}
+
+/// All scopes with names.
+#[must_use]
+pub fn predefined_scopes() -> Vec<NamedScope> {
+    let fresh = Scope::two_elections();
+    let with_leader = Scope {
+        elections: 1,
+        setup: setup_script("3 pre-vote=off", &[ELECT_LEADER]),
+        ..fresh.clone()
+    };
+    [
+        election_scopes(&fresh, &with_leader),
+        closed_port_scopes(),
+        request_scopes(&with_leader),
+        membership_scopes(&fresh, &with_leader),
+        snapshot_scopes(&with_leader),
+        rollback_scopes(),
+    ]
+    .concat()
+}
+
+/// An old image of a node, with the rules that protect against it.
+fn rollback_scopes() -> Vec<NamedScope> {
+    let base =
+        Scope { elections: 1, crashes: 1, recovery_interval: 5, ..Scope::with_setup("cluster 3") };
+    vec![
+        NamedScope {
+            name: "rollback",
+            description: "a node returns on an old image, and the only witness has restarted",
+            scope: Scope { rollback_terms: Some(0), elections: 2, ..base.clone() },
+        },
+        NamedScope {
+            name: "rollback-one-term",
+            description: "the image lacks a vote, so a term may get two leaders",
+            scope: Scope { rollback_terms: Some(1), entries: 1, ..base.clone() },
+        },
+        NamedScope {
+            name: "rollback-two-terms",
+            description: "the witness may return with a higher term than the majority's",
+            scope: Scope { rollback_terms: Some(2), heartbeats: 1, ..base },
+        },
+    ]
+}
+
+/// Elections, crashes and logs that differ.
+fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
+    vec![
+        NamedScope {
+            name: "elections",
+            description: "three elections, also with two candidates at a time",
+            scope: Scope { elections: 3, ..fresh.clone() },
+        },
+        NamedScope {
+            name: "split-votes",
+            description: "nodes whose clocks run in step, so that only chance ends a split vote",
+            scope: Scope { recovery_interval: 5, ..fresh.clone() },
+        },
+        NamedScope {
+            name: "crashes",
+            description: "two elections and a crash",
+            scope: Scope { crashes: 1, ..fresh.clone() },
+        },
+        NamedScope {
+            name: "entries",
+            description: "two elections and an entry, with a message that arrives twice or out of order",
+            scope: Scope { entries: 1, duplicates: 1, reorderings: 1, ..with_leader.clone() },
+        },
+        NamedScope {
+            name: "logs",
+            description: "two elections after a leader has written entries that nobody else has",
+            scope: Scope {
+                elections: 2,
+                recovery_interval: 5,
+                setup: setup_script("3 pre-vote=off", &[ELECT_LEADER, APPEND_UNREPLICATED]),
+                ..fresh.clone()
+            },
+        },
+        NamedScope {
+            name: "pre-vote",
+            description: "nodes that ask whether they would win, before they stand for election",
+            scope: Scope {
+                elections: 2,
+                recovery_interval: 20,
+                setup: setup_script("3", &[ELECT_LEADER, APPEND_UNREPLICATED]),
+                ..fresh.clone()
+            },
+        },
+    ]
+}
+
+/// Followers that don't wait for the timeout, although their leader may still run.
+fn closed_port_scopes() -> Vec<NamedScope> {
+    let connect_followers: &[&str] = &["connect 2 3", "connect 3 2"];
+    let scope = |cluster_args| Scope {
+        closed_ports: 2,
+        recovery_interval: 50,
+        ..Scope::with_setup(&setup_script(cluster_args, &[ELECT_LEADER, connect_followers]))
+    };
+    vec![
+        NamedScope {
+            name: "closed-ports",
+            description: "followers that find their leader's port closed, whether or not it runs",
+            scope: scope("3"),
+        },
+        NamedScope {
+            name: "leases",
+            description: "the same with followers that have granted leases",
+            scope: Scope { elections: 1, ..scope("3 leases=on") },
+        },
+    ]
+}
+
+/// What clients and disks do to a leader.
+fn request_scopes(with_leader: &Scope) -> Vec<NamedScope> {
+    vec![
+        NamedScope {
+            name: "reads",
+            description: "a read at any node, while a leader is replaced",
+            scope: Scope { reads: 1, entries: 1, ..with_leader.clone() },
+        },
+        NamedScope {
+            name: "reads-and-crashes",
+            description: "two reads at nodes that crash",
+            scope: Scope { elections: 0, reads: 2, entries: 1, crashes: 1, ..with_leader.clone() },
+        },
+        NamedScope {
+            name: "full-disks",
+            description: "nodes that have room for term and vote, but not for entries at first",
+            scope: Scope { full_disks: 1, entries: 1, ..with_leader.clone() },
+        },
+        NamedScope {
+            name: "transfers",
+            description: "a leader that transfers its leadership, or should because its disk stands still",
+            scope: Scope {
+                elections: 0,
+                transfers: 1,
+                stalls: 1,
+                entries: 1,
+                heartbeats: 1,
+                recovery_interval: 500,
+                ..with_leader.clone()
+            },
+        },
+    ]
+}
+
+/// Changes of members.
+fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
+    vec![
+        NamedScope {
+            name: "members",
+            description: "a change from three voters to others",
+            scope: Scope {
+                membership_changes: 1,
+                voter_sets: vec![0b1011, 0b1110],
+                elections: 0,
+                recovery_interval: 100,
+                setup: setup_script("3 spare=1 pre-vote=off", &[ELECT_LEADER]),
+                ..with_leader.clone()
+            },
+        },
+        NamedScope {
+            name: "two-changes",
+            description: "changes that two leaders of four nodes make",
+            scope: Scope {
+                membership_changes: 2,
+                voter_sets: vec![0b0111, 0b1110],
+                setup: setup_script("4 pre-vote=off", &[ELECT_LEADER]),
+                ..with_leader.clone()
+            },
+        },
+        NamedScope {
+            name: "joint",
+            description: "the steps of a change of members, each with the leader or another node gone",
+            scope: Scope {
+                elections: 0,
+                recovery_interval: 1,
+                setup: setup_script("3 spare=1 pre-vote=off", &[ELECT_LEADER, REPLACE_FOLLOWER]),
+                ..fresh.clone()
+            },
+        },
+        NamedScope {
+            name: "leaving",
+            description: "a leader that is to be removed, and crashes",
+            scope: Scope {
+                elections: 0,
+                crashes: 1,
+                recovery_interval: 500,
+                setup: setup_script("3 spare=1 pre-vote=off", &[ELECT_LEADER, REPLACE_LEADER]),
+                ..fresh.clone()
+            },
+        },
+        NamedScope {
+            name: "last-voter",
+            description: "a leader of two nodes that removes itself, and crashes",
+            scope: Scope {
+                elections: 2,
+                crashes: 1,
+                recovery_interval: 1,
+                setup: setup_script(
+                    "2 pre-vote=off",
+                    &[ELECT_LEADER, &["quietly members 1 voters=2"]],
+                ),
+                ..with_leader.clone()
+            },
+        },
+        NamedScope {
+            name: "replaced-change",
+            description: "a change of members that another leader replaces by its own",
+            scope: Scope {
+                elections: 2,
+                heartbeats: 1,
+                membership_changes: 1,
+                voter_sets: vec![0b1110],
+                setup: setup_script("4 pre-vote=off", &[ELECT_LEADER, PARTITION_DURING_REMOVAL]),
+                ..fresh.clone()
+            },
+        },
+    ]
+}
+
+/// Snapshots and removed entries.
+fn snapshot_scopes(with_leader: &Scope) -> Vec<NamedScope> {
+    vec![
+        NamedScope {
+            name: "snapshots",
+            description: "a snapshot for a member that lacks removed entries, while a leader is replaced",
+            scope: Scope {
+                recovery_interval: 50,
+                setup: setup_script(
+                    "3 pre-vote=off inflight=1600",
+                    &[ELECT_LEADER, COMPACT_PAST_FOLLOWER],
+                ),
+                ..with_leader.clone()
+            },
+        },
+        NamedScope {
+            name: "compaction",
+            description: "nodes that remove entries which snapshots cover, and crash",
+            scope: Scope {
+                elections: 0,
+                entries: 1,
+                heartbeats: 1,
+                crashes: 1,
+                recovery_interval: 500,
+                setup: setup_script(
+                    "3 pre-vote=off inflight=1600",
+                    &[ELECT_LEADER, COMPACT_PAST_FOLLOWER],
+                ),
+                ..with_leader.clone()
+            },
+        },
+    ]
+}

@@ -1,0 +1,92 @@
+//! Logs as single numbers, which are quick to compare.
+
+use raft_model::{Index, LogId, Term};
+
+/// The longest log that an exploration can reach.
+pub(super) const MAX_ENTRIES: u64 = 16;
+
+/// The terms of a log's entries from the first one on, a byte for each: the term plus one, or 0
+/// after the end.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+pub(super) struct PackedLog(u128);
+
+impl PackedLog {
+    /// The log with these entries, which must begin with the first one.
+    ///
+    /// # Panics
+    ///
+    /// If there are more than 16 entries.
+    pub(super) fn new(ids: impl Iterator<Item = LogId>) -> PackedLog {
+        let mut packed = 0;
+        for LogId { term, index } in ids {
+            assert!(index.0 <= MAX_ENTRIES, "an exploration reaches at most {MAX_ENTRIES} entries");
+            packed |= u128::from(term.0 + 1) << ((index.0 - 1) * 8);
+        }
+        PackedLog(packed)
+    }
+
+    /// The log without the entries above `last_index`.
+    pub(super) fn prefix(self, last_index: Index) -> PackedLog {
+        let end_bit = 1_u128.checked_shl(last_index.0 as u32 * 8);
+        PackedLog(self.0 & end_bit.map_or(u128::MAX, |bit| bit - 1))
+    }
+
+    /// The index of the last entry.
+    pub(super) fn last_index(self) -> Index {
+        Index(u64::from(u128::BITS - self.0.leading_zeros()).div_ceil(8))
+    }
+
+    /// The term of the entry at `index`.
+    pub(super) fn term_at(self, index: Index) -> Option<Term> {
+        let byte = self.0 >> ((index.0 - 1) * 8) & 0xff;
+        (byte as u64).checked_sub(1).map(Term)
+    }
+
+    /// Whether this log begins with the entries of the other one.
+    pub(super) fn starts_with(self, other: PackedLog) -> bool {
+        self.prefix(other.last_index()) == other
+    }
+
+    /// Whether both logs are the same up to the last entry that they have in common (log matching:
+    /// paper, figure 3).
+    pub(super) fn satisfies_log_matching(self, other: PackedLog) -> bool {
+        let min_last_index = self.last_index().min(other.last_index());
+        let common = (1..=min_last_index.0)
+            .map(Index)
+            .rfind(|index| self.term_at(*index) == other.term_at(*index));
+        common.is_none_or(|common| self.prefix(common) == other.prefix(common))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn log(terms: &[u64]) -> PackedLog {
+        let ids = terms.iter().zip(1..).map(|(term, index)| LogId::new(Term(*term), Index(index)));
+        PackedLog::new(ids)
+    }
+
+    #[test]
+    fn packed_log_preserves_terms() {
+        let terms = [0, 1, 1, 3];
+        let packed = log(&terms);
+        assert_eq!(packed.last_index(), Index(4));
+        for (term, index) in terms.into_iter().zip(1..) {
+            assert_eq!(packed.term_at(Index(index)), Some(Term(term)));
+        }
+        assert_eq!(packed.term_at(Index(5)), None);
+        assert_eq!(packed.prefix(Index(2)), log(&[0, 1]));
+        assert_eq!(packed.prefix(Index(16)), packed);
+        assert_eq!((log(&[]).last_index(), log(&[0; 16]).last_index()), (Index(0), Index(16)));
+    }
+
+    #[test]
+    fn logs_match_if_nothing_differs_below_a_common_entry() {
+        assert!(log(&[0, 1, 2]).starts_with(log(&[0, 1])));
+        assert!(!log(&[0, 1]).starts_with(log(&[0, 1, 2])));
+        assert!(log(&[0, 1, 1]).satisfies_log_matching(log(&[0, 1, 2, 2])));
+        assert!(log(&[0, 1, 1]).satisfies_log_matching(log(&[0, 2])));
+        assert!(!log(&[0, 1, 3]).satisfies_log_matching(log(&[0, 2, 3])));
+    }
+}

@@ -1,0 +1,233 @@
+//! What has happened in a cluster, as far as the checks need it, and the checks.
+
+use raft_model::Index;
+
+use super::event::{LIMIT_KIND_COUNT, LimitKind};
+use super::node_states::{NodeView, ReadOutcome};
+use super::packed_log::PackedLog;
+
+/// The highest term that an exploration can reach.
+pub(super) const MAX_TERM: usize = 7;
+
+/// The most reads.
+pub(super) const MAX_READS: usize = 2;
+
+/// What has happened on the way to a state of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+pub(super) struct SafetyHistory {
+    /// All entries that were ever committed.
+    committed: PackedLog,
+    /// The last one of them that was committed by then in each term.
+    commit_index_by_term: [u8; MAX_TERM + 1],
+    /// The number of the node that led each term, from 1. Zero if none did.
+    leader_by_term: [u8; MAX_TERM + 1],
+    /// How many of the limited events have happened.
+    event_counts: [u8; LIMIT_KIND_COUNT],
+    reads: [ReadStatus; MAX_READS],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+enum ReadStatus {
+    #[default]
+    NotRequested,
+    /// The last entry that was committed when the client asked. The answer must include it.
+    Pending(u8),
+    Completed,
+}
+
+impl SafetyHistory {
+    /// What these nodes know of the time before the exploration.
+    pub(super) fn from_nodes(nodes: &[&NodeView]) -> SafetyHistory {
+        let mut history = SafetyHistory::default();
+        for node in nodes {
+            let committed = node.log.prefix(node.commit);
+            if committed.starts_with(history.committed) {
+                history.committed = committed;
+                history.commit_index_by_term[node.term.0 as usize] = node.commit.0 as u8;
+            }
+            if node.is_leader {
+                history.leader_by_term[node.term.0 as usize] = node.node_index + 1;
+            }
+        }
+        history
+    }
+
+    /// How many events of this kind have happened.
+    pub(super) const fn event_count(&self, kind: LimitKind) -> u8 {
+        self.event_counts[kind as usize]
+    }
+
+    /// Counts an event. A read is asked for when all entries up to now are committed.
+    pub(super) fn record_event(&mut self, kind: LimitKind) {
+        if kind == LimitKind::Read {
+            self.reads[usize::from(self.event_count(kind))] =
+                ReadStatus::Pending(self.committed.last_index().0 as u8);
+        }
+        self.event_counts[kind as usize] += 1;
+    }
+
+    /// Checks the answers to reads.
+    pub(super) fn check_read_results(&mut self, results: &[ReadOutcome]) -> Result<(), String> {
+        for (read_id, index) in results {
+            let read = &mut self.reads[usize::from(*read_id) - 1];
+            let previous = std::mem::replace(read, ReadStatus::Completed);
+            if let (ReadStatus::Pending(committed), Some(index)) = (previous, index)
+                && index.0 < committed.into()
+            {
+                return Err(format!(
+                    "a read is answered as of entry {index}, although entry {committed} was \
+                     committed before the client asked"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a cluster after a step of the node `after`, which was in the state `before`. `nodes` are
+    /// the nodes after the step.
+    pub(super) fn check_step(
+        &mut self,
+        before: &NodeView,
+        after: &NodeView,
+        nodes: &[&NodeView],
+    ) -> Result<(), String> {
+        let node_id = after.node_index + 1;
+        if after.log != before.log
+            && let Some(other) =
+                nodes.iter().find(|other| !after.log.satisfies_log_matching(other.log))
+        {
+            let other = other.node_index + 1;
+            return Err(format!("the logs of nodes {node_id} and {other} differ below a match"));
+        }
+        if after.is_leader && !(before.is_leader && before.term == after.term) {
+            let leader = &mut self.leader_by_term[after.term.0 as usize];
+            if *leader != 0 && *leader != node_id {
+                return Err(format!("nodes {leader} and {node_id} both lead term {}", after.term));
+            }
+            *leader = node_id;
+            let earlier_commit = self.commit_index_by_term[..after.term.0 as usize].iter().max();
+            let before = earlier_commit.map_or(PackedLog::default(), |last_index| {
+                self.committed.prefix(Index((*last_index).into()))
+            });
+            if !after.log.starts_with(before) {
+                return Err(format!(
+                    "node {node_id} leads term {} without an entry that was committed before",
+                    after.term
+                ));
+            }
+        }
+        if after.commit > before.commit { self.check_commit(before, after, nodes) } else { Ok(()) }
+    }
+
+    /// The node has learned that more entries are committed.
+    fn check_commit(
+        &mut self,
+        before: &NodeView,
+        after: &NodeView,
+        nodes: &[&NodeView],
+    ) -> Result<(), String> {
+        let (node_id, commit) = (after.node_index + 1, after.commit);
+        let prefix = after.log.prefix(commit);
+        if self.committed.starts_with(prefix) {
+            return Ok(());
+        }
+        if !prefix.starts_with(self.committed) {
+            return Err(format!(
+                "node {node_id} commits other entries up to {commit} than another"
+            ));
+        }
+        let holders = nodes.iter().filter(|node| node.durable_log.starts_with(prefix));
+        let holders = holders.fold(0_u8, |mask, node| mask | 1 << node.node_index);
+        for voters in before.voters {
+            if (holders & voters).count_ones() * 2 <= voters.count_ones() {
+                return Err(format!(
+                    "node {node_id} commits entry {commit} without a quorum of disks"
+                ));
+            }
+        }
+        let later_leader = nodes
+            .iter()
+            .find(|node| node.is_leader && node.term > after.term && !node.log.starts_with(prefix));
+        if let Some(later_leader) = later_leader {
+            let (leader, term) = (later_leader.node_index + 1, later_leader.term);
+            return Err(format!(
+                "node {node_id} commits entry {commit}, which the leader of term {term}, node \
+                 {leader}, lacks"
+            ));
+        }
+        self.committed = prefix;
+        self.commit_index_by_term[after.term.0 as usize] = commit.0 as u8;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::{LogId, Term};
+
+    use super::*;
+
+    fn node_view(node_index: u8, term: u64, is_leader: bool, log: &[u64], commit: u64) -> NodeView {
+        let ids = log.iter().zip(1..).map(|(term, index)| LogId::new(Term(*term), Index(index)));
+        let log = PackedLog::new(ids);
+        let (term, commit, voters) = (Term(term), Index(commit), [0b111; 2]);
+        NodeView { node_index, term, is_leader, log, durable_log: log, commit, voters }
+    }
+
+    fn check(
+        history: &mut SafetyHistory,
+        before: &NodeView,
+        nodes: &[NodeView],
+    ) -> Result<(), String> {
+        history.check_step(
+            before,
+            &nodes[usize::from(before.node_index)],
+            &nodes.iter().collect::<Vec<_>>(),
+        )
+    }
+
+    #[test]
+    fn detects_second_leader_in_term_after_first_stepped_down() {
+        let mut history = SafetyHistory::default();
+        let followers = [0, 1, 2].map(|node_index| node_view(node_index, 1, false, &[0], 0));
+        let mut first = followers;
+        first[0] = node_view(0, 1, true, &[0, 1], 0);
+        assert_eq!(check(&mut history, &followers[0], &first), Ok(()));
+        let mut second = followers;
+        second[2] = node_view(2, 1, true, &[0, 1], 0);
+        let violation = check(&mut history, &followers[2], &second).unwrap_err();
+        assert_eq!(violation, "nodes 1 and 3 both lead term 1");
+    }
+
+    #[test]
+    fn committed_entries_must_be_durable_on_quorum_and_never_lost() {
+        let mut history = SafetyHistory::default();
+        let mut nodes =
+            [0, 1, 2].map(|node_index| node_view(node_index, 1, node_index == 0, &[0, 1, 1], 0));
+        (nodes[1].durable_log, nodes[2].durable_log) = (PackedLog::default(), PackedLog::default());
+        let before = nodes[0];
+        nodes[0].commit = Index(3);
+        let violation = check(&mut history.clone(), &before, &nodes).unwrap_err();
+        assert_eq!(violation, "node 1 commits entry 3 without a quorum of disks");
+        nodes[1].durable_log = nodes[1].log;
+        assert_eq!(check(&mut history, &before, &nodes), Ok(()));
+        let follower = node_view(2, 2, false, &[0, 1], 0);
+        nodes[2] = node_view(2, 2, true, &[0, 1, 2], 0);
+        let violation = check(&mut history.clone(), &follower, &nodes).unwrap_err();
+        assert_eq!(violation, "node 3 leads term 2 without an entry that was committed before");
+        nodes[2] = node_view(2, 2, false, &[0, 1, 2], 3);
+        let violation = check(&mut history, &follower, &nodes).unwrap_err();
+        assert_eq!(violation, "node 3 commits other entries up to 3 than another");
+    }
+
+    #[test]
+    fn read_must_include_entries_committed_before_it() {
+        let mut history = SafetyHistory::from_nodes(&[&node_view(0, 1, true, &[0, 1, 1], 3)]);
+        history.record_event(LimitKind::Read);
+        assert_eq!(history.clone().check_read_results(&[(1, Some(Index(3)))]), Ok(()));
+        assert_eq!(history.clone().check_read_results(&[(1, None)]), Ok(()));
+        assert!(
+            history.check_read_results(&[(1, Some(Index(2)))]).unwrap_err().contains("entry 3")
+        );
+    }
+}

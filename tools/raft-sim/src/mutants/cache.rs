@@ -1,0 +1,75 @@
+//! Remembers the results of planted bugs from earlier runs with the same sources.
+
+use std::fs::{self, OpenOptions};
+use std::io::{ErrorKind, Write as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Mutant, MutantError, MutantLimits, MutantReport, MutantResult};
+
+/// A file with one line for each planted bug that was judged.
+#[derive(Debug)]
+pub struct ResultCache {
+    path: PathBuf,
+    /// The tag of the simulator's sources.
+    source_tag: String,
+    records: Vec<Value>,
+}
+
+impl ResultCache {
+    /// Reads the file, if there is one.
+    pub fn open(path: PathBuf, source_tag: String) -> Result<ResultCache, MutantError> {
+        let text = match fs::read_to_string(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(MutantError::with_path(&path)(error)),
+        };
+        // A run that was interrupted may have left an incomplete line. It is ignored.
+        let records = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        Ok(ResultCache { path, source_tag, records })
+    }
+
+    /// Returns the result of a planted bug if the same sources and patch were already judged within
+    /// these limits.
+    pub fn get(
+        &self,
+        mutant: &Mutant,
+        limits: MutantLimits,
+    ) -> Result<Option<MutantReport>, MutantError> {
+        let key = self.key(mutant)?;
+        let has_key = |line: &&Value| line["key"] == key.as_str();
+        let reports = self.records.iter().rev().filter(has_key).filter_map(|line| {
+            let seeds_tried = line["seeds"].as_u64()?;
+            let result = match line["verdict"].as_str()? {
+                "found" if seeds_tried <= limits.seeds => {
+                    let violation = line["text"].as_str()?.to_owned();
+                    MutantResult::Found { seed: line["seed"].as_u64()?, seeds_tried, violation }
+                }
+                "not_found" if seeds_tried >= limits.seeds => {
+                    MutantResult::NotFound { seeds_tried }
+                }
+                _ => return None,
+            };
+            let elapsed = Duration::from_secs(line["took_s"].as_u64()?);
+            Some(MutantReport { mutant: mutant.clone(), result, elapsed })
+        });
+        Ok(reports.into_iter().next())
+    }
+
+    /// Stores the result of a planted bug.
+    pub fn insert(&self, report: &MutantReport) -> Result<(), MutantError> {
+        let mut line = report.to_json();
+        line["key"] = json!(self.key(&report.mutant)?);
+        let file = OpenOptions::new().create(true).append(true).open(&self.path);
+        // One write, so that the lines of several processes don't mix.
+        let result = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
+        result.map_err(MutantError::with_path(&self.path))
+    }
+
+    fn key(&self, mutant: &Mutant) -> Result<String, MutantError> {
+        let patch = mutant.read_patch()?;
+        Ok(format!("{} {patch}", self.source_tag))
+    }
+}

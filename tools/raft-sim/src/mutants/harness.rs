@@ -1,0 +1,263 @@
+//! Judges planted bugs with a simulator that has all of them, each behind a switch.
+
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+use super::required_markers::required_marker;
+use super::subprocess::{command_error, run_command};
+use super::{ExplorationResult, Mutant, MutantError, PatchError, SourceTree, read_mutants, switch};
+
+/// The result of a planted bug.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MutantResult {
+    /// A seed finds something with the bug that it doesn't find without it.
+    Found {
+        /// The seed.
+        seed: u64,
+        /// How many seeds were tried.
+        seeds_tried: u64,
+        /// The finding.
+        violation: String,
+    },
+    /// A scope of the explorer has a finding with the bug, and none without it.
+    FoundInScope {
+        /// The name of the scope.
+        scope: String,
+        /// The finding.
+        violation: String,
+    },
+    /// No seed has found the bug.
+    NotFound {
+        /// How many seeds were tried.
+        seeds_tried: u64,
+    },
+    /// The patch doesn't fit the tree.
+    NotApplied(String),
+    /// The patch can't be put behind a switch.
+    NotBuilt(String),
+}
+
+impl MutantResult {
+    /// Whether it was found.
+    #[must_use]
+    pub const fn is_found(&self) -> bool {
+        matches!(self, MutantResult::Found { .. } | MutantResult::FoundInScope { .. })
+    }
+}
+
+/// The commands that build the simulator, and the program that they build.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BuildConfig {
+    /// The command that builds in a tree, program and arguments.
+    pub build_command: Vec<String>,
+    /// The path of the simulator in the target directory.
+    pub simulator_path: PathBuf,
+}
+
+impl Default for BuildConfig {
+    fn default() -> BuildConfig {
+        let build =
+            ["cargo", "build", "--message-format=short", "--package=raft-sim", "--profile=sim"];
+        BuildConfig {
+            build_command: build.map(str::to_owned).to_vec(),
+            simulator_path: Path::new("sim").join("raft-sim"),
+        }
+    }
+}
+
+/// How long to look for a planted bug.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MutantLimits {
+    /// The number of seeds, from 0 on.
+    pub seeds: u64,
+    /// The number of parallel processes.
+    pub jobs: u16,
+}
+
+/// A simulator that was built with all planted bugs.
+#[derive(Debug)]
+pub struct MutantHarness {
+    /// The source without them.
+    pub(super) original_tree: SourceTree,
+    simulator_path: PathBuf,
+}
+
+impl MutantHarness {
+    /// Copies the tree at `root` into `work_dir`, plants its bugs there and builds the copy, unless an
+    /// earlier run has done so.
+    pub fn prepare(
+        root: &Path,
+        work_dir: &Path,
+        config: BuildConfig,
+    ) -> Result<MutantHarness, MutantError> {
+        let original_tree = SourceTree::read(root)?;
+        let mutants = read_mutants(root)?;
+        let tree_dir = work_dir.join("tree");
+        let target_dir = work_dir.join("target");
+        let simulator_path = target_dir.join(&config.simulator_path);
+
+        let _lock = lock_work_dir(work_dir)?;
+        let stamp_path = work_dir.join("built-from");
+        let fingerprint = original_tree.fingerprint(&mutants)?.to_string();
+        let is_current = fs::read_to_string(&stamp_path).is_ok_and(|stored| stored == fingerprint);
+        if !is_current || !simulator_path.exists() {
+            // After an interruption, the stamp must not vouch for another simulator.
+            fs::write(&stamp_path, "").map_err(MutantError::with_path(&stamp_path))?;
+            original_tree.with_mutants(&mutants)?.write_to(&tree_dir)?;
+            build_simulator(&config, &tree_dir, &target_dir)?;
+            fs::write(&stamp_path, fingerprint).map_err(MutantError::with_path(&stamp_path))?;
+        }
+        Ok(MutantHarness { original_tree, simulator_path })
+    }
+
+    /// The tag of the simulator's sources.
+    pub fn source_tag(&self) -> Result<String, MutantError> {
+        let sweep_output =
+            self.run_simulator(None, &["sweep", "--seeds", "0..1", "--time", "1ms", "--json"])?;
+        let report: Value = serde_json::from_slice(&sweep_output.stdout).unwrap_or_default();
+        let tag = report["tag"].as_str().map(str::to_owned);
+        tag.ok_or_else(|| command_error("a sweep without bugs", &sweep_output))
+    }
+
+    /// Looks for a bug: first where its patch says, and then with all seeds within the limit.
+    pub fn evaluate(
+        &self,
+        mutant: &Mutant,
+        limits: MutantLimits,
+    ) -> Result<MutantResult, MutantError> {
+        match self.original_tree.find_patch_error(mutant)? {
+            Some(PatchError::NotApplied(reason)) => return Ok(MutantResult::NotApplied(reason)),
+            Some(PatchError::NotBuilt(reason)) => return Ok(MutantResult::NotBuilt(reason)),
+            None => {}
+        }
+        if let Some(name) = &mutant.scope
+            && let ExplorationResult::Found { scope, violation, .. } =
+                self.explore_scopes(Some(mutant), &[name])?
+            && self.explore_scopes(None, &[name])? == ExplorationResult::NotFound
+        {
+            return Ok(MutantResult::FoundInScope { scope, violation });
+        }
+        if let Some(recorded_seed) = mutant.seed
+            && let Some((seed, violation)) =
+                self.find_failing_seed(mutant, single_seed(recorded_seed), 1)?
+        {
+            return Ok(MutantResult::Found { seed, seeds_tried: 1, violation });
+        }
+        Ok(match self.find_failing_seed(mutant, 0..limits.seeds, limits.jobs)? {
+            Some((seed, violation)) => {
+                MutantResult::Found { seed, seeds_tried: seed + 1, violation }
+            }
+            None => MutantResult::NotFound { seeds_tried: limits.seeds },
+        })
+    }
+
+    /// Sweeps until a seed finds something that it doesn't find without the bug.
+    fn find_failing_seed(
+        &self,
+        mutant: &Mutant,
+        mut seeds: Range<u64>,
+        jobs: u16,
+    ) -> Result<Option<(u64, String)>, MutantError> {
+        while !seeds.is_empty() {
+            let mutant_output = self.sweep(Some(mutant), seeds.clone(), jobs)?;
+            let Some((seed, violation)) = first_violation(&mutant_output)? else { break };
+            let baseline_output = self.sweep(None, single_seed(seed), 1)?;
+            if first_violation(&baseline_output)?.is_none() {
+                check_required_marker(mutant, seed, &baseline_output)?;
+                return Ok(Some((seed, violation)));
+            }
+            seeds.start = seed + 1;
+        }
+        Ok(None)
+    }
+
+    fn sweep(
+        &self,
+        mutant: Option<&Mutant>,
+        seeds: Range<u64>,
+        jobs: u16,
+    ) -> Result<Output, MutantError> {
+        let range = format!("{}..{}", seeds.start, seeds.end);
+        self.run_simulator(
+            mutant,
+            &["sweep", "--seeds", &range, "--jobs", &jobs.to_string(), "--json"],
+        )
+    }
+
+    /// Runs the simulator with one bug switched on, or with none.
+    pub(super) fn run_simulator(
+        &self,
+        mutant: Option<&Mutant>,
+        args: &[&str],
+    ) -> Result<Output, MutantError> {
+        let mut command = Command::new(&self.simulator_path);
+        command.args(args);
+        command.env(switch::MUTANT_ENV_VAR, mutant.map(Mutant::full_name).unwrap_or_default());
+        run_command(&mut command)
+    }
+}
+
+const fn single_seed(seed: u64) -> Range<u64> {
+    seed..seed.saturating_add(1)
+}
+
+/// Creates the work directory, and waits until no other process is building there.
+fn lock_work_dir(work_dir: &Path) -> Result<fs::File, MutantError> {
+    fs::create_dir_all(work_dir).map_err(MutantError::with_path(work_dir))?;
+    let directory = fs::File::open(work_dir).map_err(MutantError::with_path(work_dir))?;
+    directory.lock().map_err(MutantError::with_path(work_dir))?;
+    Ok(directory)
+}
+
+fn build_simulator(config: &BuildConfig, tree: &Path, target: &Path) -> Result<(), MutantError> {
+    let (program, args) = config.build_command.split_first().expect("the tools name a program");
+    let mut command = Command::new(program);
+    command.args(args).env("CARGO_TARGET_DIR", target).current_dir(tree);
+    let build_output = run_command(&mut command)?;
+    if build_output.status.success() {
+        return Ok(());
+    }
+    // Any patch may be the cause, and only the compiler's messages show which.
+    let messages = String::from_utf8_lossy(&build_output.stderr);
+    Err(MutantError::new(tree.display(), format!("the build has failed:\n{messages}")))
+}
+
+/// Checks that a seed which has found the bug reaches the state that the bug is said to need.
+/// Until then the bug changes nothing, so the seed also reaches the state without it.
+fn check_required_marker(
+    mutant: &Mutant,
+    seed: u64,
+    baseline_output: &Output,
+) -> Result<(), MutantError> {
+    let Some(marker) = required_marker(&mutant.full_name()) else { return Ok(()) };
+    let report: Value = serde_json::from_slice(&baseline_output.stdout).unwrap_or_default();
+    if report["markers"][marker].as_u64().is_some_and(|count| count > 0) {
+        return Ok(());
+    }
+    let message =
+        format!("seed {seed} finds it without the state that required_markers.rs names: {marker}");
+    Err(MutantError::new(mutant.path.display(), message))
+}
+
+/// The lowest seed with a finding in a sweep. A simulation that died or timed out is an error: no check has
+/// judged it, and the machine may be the cause.
+fn first_violation(sweep_output: &Output) -> Result<Option<(u64, String)>, MutantError> {
+    if sweep_output.status.success() {
+        return Ok(None);
+    }
+    let parse_error = || command_error("a sweep", sweep_output);
+    let report: Value = serde_json::from_slice(&sweep_output.stdout).map_err(|_| parse_error())?;
+    let violations = report["findings"].as_array().ok_or_else(parse_error)?;
+    let first = violations.iter().min_by_key(|violation| violation["seed"].as_u64());
+    let first = first.ok_or_else(parse_error)?;
+    let seed = first["seed"].as_u64().ok_or_else(parse_error)?;
+    let text = first["text"].as_str().ok_or_else(parse_error)?;
+    if first["is_unfinished"] == true {
+        return Err(MutantError::new(format!("seed {seed}"), format!("no verdict, since {text}")));
+    }
+    Ok(Some((seed, text.to_owned())))
+}

@@ -1,0 +1,132 @@
+//! Shows the results of the planted bugs as text and JSON.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Mutant, MutantResult};
+
+/// The longest line, in characters.
+const MAX_LINE_WIDTH: usize = 80;
+
+/// The width of the column of names, in characters. Longer names take more.
+const NAME_COLUMN_WIDTH: usize = 52;
+
+/// A planted bug and its result.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MutantReport {
+    /// The bug.
+    pub mutant: Mutant,
+    /// The result.
+    pub result: MutantResult,
+    /// How long the search took.
+    pub elapsed: Duration,
+}
+
+impl MutantReport {
+    /// Two lines: first the name, the number of seeds and the time, then the finding.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let (seeds_tried, detail) = match &self.result {
+            MutantResult::Found { seed, seeds_tried, violation } => {
+                (seeds_tried.to_string(), format!("seed {seed}, {violation}"))
+            }
+            MutantResult::FoundInScope { scope, violation } => {
+                ("-".to_owned(), format!("scope {scope}, {violation}"))
+            }
+            MutantResult::NotFound { seeds_tried } => {
+                (format!("> {seeds_tried}"), "NOT FOUND".to_owned())
+            }
+            MutantResult::NotApplied(text) => ("-".to_owned(), format!("DOESN'T APPLY: {text}")),
+            MutantResult::NotBuilt(text) => ("-".to_owned(), format!("CAN'T BE PLANTED: {text}")),
+        };
+        let (name, elapsed) = (self.mutant.full_name(), self.elapsed.as_secs());
+        format!(
+            "{name:NAME_COLUMN_WIDTH$} {seeds_tried:>7} seeds {elapsed:>5} s\n    {}",
+            truncate(&detail, MAX_LINE_WIDTH - 4)
+        )
+    }
+
+    /// One JSON value.
+    #[must_use]
+    pub fn to_json(&self) -> Value {
+        let (verdict, seed, seeds_tried, text) = match &self.result {
+            MutantResult::Found { seed, seeds_tried, violation } => {
+                ("found", Some(*seed), Some(*seeds_tried), Some(violation))
+            }
+            MutantResult::FoundInScope { violation, .. } => ("found", None, None, Some(violation)),
+            MutantResult::NotFound { seeds_tried } => ("not_found", None, Some(*seeds_tried), None),
+            MutantResult::NotApplied(text) => ("not_applied", None, None, Some(text)),
+            MutantResult::NotBuilt(text) => ("not_built", None, None, Some(text)),
+        };
+        let scope = match &self.result {
+            MutantResult::FoundInScope { scope, .. } => Some(scope),
+            _ => None,
+        };
+        json!({
+            "row": self.mutant.catalogue_id,
+            "name": self.mutant.name,
+            "breaks": self.mutant.broken_behavior,
+            "verdict": verdict,
+            "scope": scope,
+            "seed": seed,
+            "seeds": seeds_tried,
+            "text": text,
+            "took_s": self.elapsed.as_secs(),
+        })
+    }
+}
+
+/// The first `width` characters.
+fn truncate(text: &str, width: usize) -> String {
+    let line = text.replace('\n', "; ");
+    match line.chars().count() > width {
+        true => line.chars().take(width - 3).chain("...".chars()).collect(),
+        false => line,
+    }
+}
+
+/// All results, and how many bugs were found.
+#[must_use]
+pub fn format_text(reports: &[MutantReport]) -> String {
+    let text: String = reports.iter().map(|report| report.to_text() + "\n").collect();
+    let found = reports.iter().filter(|report| report.result.is_found()).count();
+    text + &format!("{found} of {} found", reports.len())
+}
+
+/// One JSON object.
+#[must_use]
+pub fn format_json(reports: &[MutantReport]) -> String {
+    let mutants: Vec<Value> = reports.iter().map(MutantReport::to_json).collect();
+    let found = reports.iter().filter(|report| report.result.is_found()).count();
+    json!({ "mutants": mutants, "found": found, "of": reports.len() }).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample_report(result: MutantResult) -> MutantReport {
+        let mutant = Mutant {
+            catalogue_id: "C1".to_owned(),
+            name: "a-fault".to_owned(),
+            broken_behavior: "it".to_owned(),
+            user_impact: "all".to_owned(),
+            scope: None,
+            seed: None,
+            path: "C1-a-fault.patch".into(),
+        };
+        MutantReport { mutant, result, elapsed: Duration::from_secs(61) }
+    }
+
+    #[test]
+    fn text_report_fits_terminal_width() {
+        let violation = "something that takes many words to say".repeat(9);
+        let found = sample_report(MutantResult::Found { seed: 3, seeds_tried: 4, violation });
+        let text =
+            format_text(&[found, sample_report(MutantResult::NotFound { seeds_tried: 5000 })]);
+        assert!(text.lines().all(|line| line.chars().count() <= MAX_LINE_WIDTH), "{text}");
+        assert!(text.contains("      4 seeds    61 s\n    seed 3, something"), "{text}");
+        assert!(text.contains(" > 5000 seeds    61 s\n    NOT FOUND\n1 of 2 found"), "{text}");
+    }
+}

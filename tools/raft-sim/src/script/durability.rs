@@ -1,0 +1,36 @@
+//! What a message says about its sender's disk.
+
+use raft_model::{
+    AppendEntriesReply, Index, InstallSnapshotReply, Member, Message, MessageBody, SnapshotProgress,
+};
+
+use super::host::ScriptHost;
+
+/// What this message says about the sender's disk and isn't true. `host` is the sender, at the
+/// moment when the message leaves.
+#[must_use]
+pub fn find_durability_violation(host: &ScriptHost, message: &Message) -> Option<&'static str> {
+    let hard_state = host.disk.hard_state;
+    let has_voted =
+        |candidate: Member| (hard_state.term, hard_state.vote) == (message.term, Some(candidate));
+    let is_durable =
+        |index: Index| host.entry(index).is_none_or(|entry| host.disk.contains(entry.header.id));
+    let is_claim_durable = match &message.body {
+        MessageBody::Vote { .. } => has_voted(host.local_member()),
+        MessageBody::VoteReply { granted: true } => has_voted(message.to),
+        MessageBody::PieceReply(InstallSnapshotReply {
+            snapshot,
+            receipt: SnapshotProgress::Done,
+        }) => host.disk.contains(snapshot.last),
+        MessageBody::AppendReply(
+            AppendEntriesReply::Accepted { durable, .. } | AppendEntriesReply::Busy { durable, .. },
+        )
+        | MessageBody::HeartbeatReply { durable, .. } => is_durable(*durable),
+        _ => true,
+    };
+    if hard_state.term < message.term {
+        Some("it names a term that isn't durable")
+    } else {
+        (!is_claim_durable).then_some("it promises what isn't durable")
+    }
+}

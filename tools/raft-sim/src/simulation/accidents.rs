@@ -1,0 +1,357 @@
+//! The fault `Accidents`: one mishap with disks or names hits three healthy nodes with `AutoJoin`. They are restarted
+//! after every exit, and nobody else helps them. The network is calm, so the simulator knows what each could prevent.
+
+use raft_model::{ClusterId, Index, Member};
+use raft_storage::Quarantine;
+
+use super::event_queue::SimEvent;
+use super::invariants::CheckError;
+use super::process::CrashKind;
+use super::random::Random;
+use super::{Fault, Scenario, Simulation, recorder};
+use crate::disk::SimulatedDisk;
+
+pub(super) const SECOND: u64 = 1_000_000_000;
+
+/// How long each step may take. Clients of quiet worlds seldom write.
+const STEP_TIMEOUT_NANOS: u64 = 600 * SECOND;
+
+/// How long it is watched that nothing happens. That exceeds an election, and the silence before a replacement.
+pub(super) const OBSERVATION_NANOS: u64 = 10 * SECOND;
+
+/// How many entries are at stake.
+const ENTRIES_AT_RISK: u64 = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Accident {
+    /// A node returns on an old copy, and the only other one with the latest entries can tell.
+    Rollback,
+    /// The same, but that one was restarted, and knows only what is committed.
+    RollbackAfterRestart,
+    /// The same, but that one is down or cut off until the others have a leader.
+    Fork,
+    /// A node joins without its volume, and gets it back afterwards.
+    LateVolume,
+    /// A copy of an idle node runs beside it.
+    Clone,
+    /// An empty node of a second cluster reaches this one, while the member with its number is down.
+    ForeignNode,
+    /// A node has the directory of a second cluster with the same `ClusterId`.
+    ForeignHistory,
+    /// See [`super::random_copies`].
+    Mixed,
+}
+
+/// The three machines.
+#[derive(Clone, Copy)]
+struct AccidentRoles {
+    victim: usize,
+    witness: usize,
+    /// It misses the latest entries.
+    absentee: usize,
+}
+
+impl Scenario {
+    pub(super) fn accident(&self) -> Option<Accident> {
+        use Accident::*;
+        let accidents =
+            [Rollback, RollbackAfterRestart, Fork, LateVolume, Clone, ForeignNode, ForeignHistory];
+        if self.has_fault(Fault::Copies) {
+            return Some(Mixed);
+        }
+        self.has_fault(Fault::Accidents).then_some(())?;
+        Random::stream(self.seed, "accident").pick(&accidents).copied()
+    }
+
+    /// The `ClusterId` of raft.ini.
+    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
+        (self.accident() == Some(Accident::ForeignHistory)).then_some(ClusterId(7))
+    }
+}
+
+impl Simulation {
+    /// Runs the whole world.
+    pub(super) fn run_accident(&mut self, accident: Accident) {
+        let victim = self.faults.rng.below(3) as usize;
+        let witness = (victim + 1 + self.faults.rng.below(2) as usize) % 3;
+        let roles = AccidentRoles { victim, witness, absentee: 3 - victim - witness };
+        let result = self.commit_entries().and_then(|()| match accident {
+            Accident::Rollback => self.run_rollback(roles),
+            Accident::RollbackAfterRestart => self.run_rollback_after_restart(roles),
+            Accident::Fork => self.run_fork(roles),
+            Accident::LateVolume => self.run_late_volume(victim),
+            Accident::Clone => self.run_clone(victim),
+            Accident::ForeignNode => self.run_foreign_node(victim),
+            Accident::ForeignHistory => self.run_foreign_history(victim),
+            Accident::Mixed => self.run_random_copies(),
+        });
+        if let Err(message) = result {
+            self.report_violation_even_if_forked(format!(
+                "{accident:?} of node {}: {message}",
+                victim + 1
+            ));
+        }
+    }
+
+    fn run_rollback(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
+        let AccidentRoles { victim, witness, absentee } = roles;
+        self.roll_back_victim(roles)?;
+        self.start_process(victim);
+        if self.faults.rng.flip_coin() {
+            // One meeting must be enough, also after a restart.
+            self.run_for(SECOND);
+            self.kill_if_alive(witness, CrashKind::ProcessKill);
+            self.kill_if_alive(victim, CrashKind::PowerLoss);
+            self.start_process(victim);
+            self.start_process(absentee);
+            self.run_for(OBSERVATION_NANOS);
+        } else {
+            // The other two could elect a leader sooner than this one answers.
+            self.hosts[witness].paused_until = self.now + self.faults.rng.below(SECOND);
+        }
+        self.start_process(absentee);
+        self.start_process(witness);
+        self.recover_without_loss()
+    }
+
+    fn run_rollback_after_restart(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
+        self.roll_back_victim(roles)?;
+        self.kill_if_alive(roles.witness, CrashKind::ProcessKill);
+        self.start_process(roles.witness);
+        self.run_for(SECOND);
+        if self.faults.rng.flip_coin() {
+            // The witness is elected, and fails before the victim has caught up.
+            self.start_process(roles.victim);
+            self.wait_until("the witness leads", |sim| sim.has_leader(roles.victim))?;
+            self.kill_if_alive(roles.witness, CrashKind::ProcessKill);
+            self.run_for(SECOND);
+            self.kill_if_alive(roles.victim, CrashKind::PowerLoss);
+            self.start_process(roles.victim);
+            self.start_process(roles.absentee);
+            self.run_for(OBSERVATION_NANOS);
+        }
+        self.recover_without_loss()
+    }
+
+    fn recover_without_loss(&mut self) -> Result<(), CheckError> {
+        self.heal_and_finish();
+        if self.is_forked {
+            return Err("the log has forked, although a member has warned the copy".to_owned());
+        }
+        Ok(())
+    }
+
+    fn run_fork(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
+        self.roll_back_victim(roles)?;
+        match self.faults.rng.flip_coin() {
+            true => self.kill_if_alive(roles.witness, CrashKind::ProcessKill),
+            false => self.isolate(roles.witness, 3, self.now + OBSERVATION_NANOS),
+        }
+        self.start_process(roles.victim);
+        self.start_process(roles.absentee);
+        self.wait_until("the others elect a leader", Simulation::leader_can_commit)?;
+        let downtime = self.faults.rng.log_uniform(SECOND, OBSERVATION_NANOS);
+        self.run_for(downtime);
+        self.reconverge()?;
+        if !matches!(self.list_quarantines(roles.witness)[..], [Quarantine::Entries(_)]) {
+            return Err("committed entries are lost, and nobody sets them aside".to_owned());
+        }
+        Ok(())
+    }
+
+    fn run_late_volume(&mut self, victim: usize) -> Result<(), CheckError> {
+        let old_member = self.ledgers.member(victim);
+        self.kill_if_alive(victim, CrashKind::ProcessKill);
+        let volume = self.copy_directory(victim);
+        self.wipe_directory(victim);
+        self.start_process(victim);
+        self.wait_until("the empty node joins", |sim| sim.has_replaced_member(victim, old_member))?;
+        self.kill_if_alive(victim, CrashKind::ProcessKill);
+        self.wipe_directory(victim);
+        self.restore_directory(victim, &volume);
+        self.start_process(victim);
+        self.expect_replaced(victim, old_member)
+    }
+
+    fn run_clone(&mut self, victim: usize) -> Result<(), CheckError> {
+        self.heal_and_finish();
+        self.run_for(OBSERVATION_NANOS);
+        let copy = self.copy_directory(victim);
+        let clone_host = self.install_intruder(self.node_count(), victim, &copy);
+        let generation = self.hosts[victim].generation;
+        self.start_process(clone_host);
+        self.expect_stable("the original stays, and the clone stays out", |sim| {
+            let is_voting = sim.hosts[victim].raft().is_some_and(|raft| !raft.is_abstaining());
+            is_voting && sim.hosts[victim].generation == generation && !sim.has_leader(clone_host)
+        })
+    }
+
+    fn run_foreign_node(&mut self, victim: usize) -> Result<(), CheckError> {
+        self.heal_and_finish();
+        self.kill_if_alive(victim, CrashKind::ProcessKill);
+        let clone_host = self.install_intruder(
+            self.node_count(),
+            victim,
+            &SimulatedDisk::for_host(&self.scenario, victim),
+        );
+        for node in &mut self.hosts[clone_host].config.nodes {
+            // The network ignores this part of an address, as a stale name would.
+            node.host = node.host.replace("10.0.0.", "10.0.1.");
+        }
+        self.start_process(clone_host);
+        self.expect_stable("the stranger stays out", |sim| sim.hosts[clone_host].driver().is_none())
+    }
+
+    fn run_foreign_history(&mut self, victim: usize) -> Result<(), CheckError> {
+        self.heal_and_finish();
+        let mut foreign = Simulation::new(&self.scenario, false);
+        foreign.rng = Random::stream(self.scenario.seed, "second cluster");
+        foreign.commit_entries()?;
+        // A longer log counts as proof of membership.
+        let local_commit = self.cluster.commit_index();
+        foreign.wait_until("it is ahead", |foreign| {
+            foreign.observed[victim].commit > local_commit + ENTRIES_AT_RISK
+        })?;
+        self.kill_if_alive(victim, CrashKind::ProcessKill);
+        let clone_host =
+            self.install_intruder(self.node_count(), victim, &foreign.copy_directory(victim));
+        self.start_process(clone_host);
+        self.expect_stable("the two histories stay apart", |sim| {
+            let Some(raft) = sim.hosts[clone_host].raft() else { return true };
+            let (_, foreign_members) = raft.configuration();
+            let mut admitted =
+                sim.hosts[..3].iter().flat_map(|host| host.process.admission.admitted_members());
+            !admitted.any(|member| foreign_members.member(member).is_some())
+                && !sim.has_leader(clone_host)
+        })
+    }
+
+    /// Leaves the witness with the only copy of some committed entries, and the other two nodes down.
+    fn roll_back_victim(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
+        if self.faults.rng.flip_coin() {
+            self.kill_if_alive(roles.victim, CrashKind::ProcessKill);
+        }
+        let copy = self.copy_directory(roles.victim);
+        self.start_process(roles.victim);
+        self.kill_if_alive(roles.absentee, CrashKind::ProcessKill);
+        self.commit_entries()?;
+        // The witness hears of the commit with the next heartbeat.
+        self.run_for(SECOND);
+        self.kill_if_alive(roles.victim, CrashKind::ProcessKill);
+        self.restore_directory(roles.victim, &copy);
+        let outage = self.faults.rng.below(4 * self.faults.election_timeout);
+        self.run_for(outage);
+        Ok(())
+    }
+
+    /// Readies the spare machine to run as the victim's node, outside the usual checks.
+    pub(super) fn install_intruder(
+        &mut self,
+        clone_host: usize,
+        victim: usize,
+        directory: &SimulatedDisk,
+    ) -> usize {
+        self.install_copy(clone_host, victim, directory);
+        self.hosts[clone_host].is_intruder = true;
+        recorder::mark("world", "an intruder calls");
+        clone_host
+    }
+
+    fn expect_replaced(
+        &mut self,
+        victim: usize,
+        old_member: Option<Member>,
+    ) -> Result<(), CheckError> {
+        self.wait_until("the node votes again", |sim| sim.has_replaced_member(victim, old_member))?;
+        if !matches!(self.list_quarantines(victim)[..], [Quarantine::Directory(_), ..]) {
+            return Err("its old directory isn't set aside".to_owned());
+        }
+        self.heal_and_finish();
+        Ok(())
+    }
+
+    /// Whether a committed change has made the machine's node a voter in place of `old_member`.
+    fn has_replaced_member(&self, host_id: usize, old_member: Option<Member>) -> bool {
+        let Some(raft) = self.hosts[host_id].raft() else { return false };
+        let (_, members) = raft.committed_configuration();
+        let new_member = self.ledgers.member(host_id).filter(|member| Some(*member) != old_member);
+        !members.is_joint() && new_member.is_some_and(|member| members.is_voter(member))
+    }
+
+    fn has_leader(&self, host_id: usize) -> bool {
+        self.hosts[host_id].raft().is_some_and(|raft| raft.term_and_leader().1.is_some())
+    }
+
+    fn list_quarantines(&mut self, host_id: usize) -> Vec<Quarantine> {
+        let disk = self.copy_directory(host_id);
+        self.quarantines_on(&disk, host_id)
+    }
+
+    /// Cuts the power, in half of the cases, while a start sets data aside.
+    pub(super) fn maybe_interrupt_quarantine(&mut self, host_id: usize, starts_at: u64) {
+        if (self.is_fault_active(Fault::Accidents) || self.is_fault_active(Fault::Copies))
+            && self.faults.rng.flip_coin()
+        {
+            let (_, max_sync_us) = self.scenario.sync_us;
+            let at = starts_at + self.faults.rng.below(30 * 1000 * max_sync_us);
+            self.schedule_kill(host_id, at, CrashKind::PowerLoss);
+        }
+    }
+
+    /// Starts all nodes, and lets the clients finish. Then the usual checks judge what they were told.
+    pub(super) fn heal_and_finish(&mut self) {
+        self.heal();
+        self.process_network_events();
+        self.run_to_completion();
+    }
+
+    fn commit_entries(&mut self) -> Result<(), CheckError> {
+        let last =
+            self.observed.iter().map(|observed| observed.last.index).max().unwrap_or(Index::ZERO);
+        self.wait_until("entries are committed", |sim| {
+            let mut running =
+                (0..sim.node_count()).filter(|host_id| sim.hosts[*host_id].is_alive());
+            sim.is_bootstrapped()
+                && running.all(|host_id| sim.observed[host_id].commit > last + ENTRIES_AT_RISK)
+        })
+    }
+
+    fn wait_until(
+        &mut self,
+        description: &str,
+        condition: impl Fn(&Simulation) -> bool,
+    ) -> Result<(), CheckError> {
+        self.run_until(STEP_TIMEOUT_NANOS, condition)
+            .then_some(())
+            .ok_or_else(|| format!("expected that {description}"))
+    }
+
+    pub(super) fn expect_stable(
+        &mut self,
+        description: &str,
+        condition: impl Fn(&Simulation) -> bool,
+    ) -> Result<(), CheckError> {
+        let has_failed = self.run_until(OBSERVATION_NANOS, |sim| !condition(sim));
+        (!has_failed).then_some(()).ok_or_else(|| format!("expected that {description}"))
+    }
+
+    pub(super) fn run_for(&mut self, duration: u64) {
+        self.run_until(duration, |_| false);
+    }
+
+    /// Returns whether the condition has come true within this time.
+    pub(super) fn run_until(
+        &mut self,
+        duration: u64,
+        condition: impl Fn(&Simulation) -> bool,
+    ) -> bool {
+        self.process_network_events();
+        let deadline = self.now + duration;
+        // The queue must not run empty.
+        self.queue.push(deadline, SimEvent::FollowUpFault);
+        while self.now < deadline && self.violation.is_none() && !condition(self) {
+            self.advance();
+        }
+        condition(self)
+    }
+}

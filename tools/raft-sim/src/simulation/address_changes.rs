@@ -1,0 +1,110 @@
+//! Nodes that return at another address. A known address is only a hint: a call there fails, or
+//! another node answers. The others find a moved node again because it calls them itself.
+
+use super::event_queue::SimEvent;
+use super::host::build_config;
+use super::process::CrashKind;
+use super::{Fault, Simulation, recorder};
+
+/// How many addresses are free at first if nodes move.
+pub(super) const FREE_ADDRESSES: usize = 2;
+
+impl Simulation {
+    /// Moves a machine to a free address, or exchanges its address with that of another machine.
+    /// The raft.ini files of these machines then have all present addresses, and the other files
+    /// stay as they are.
+    pub(super) fn move_host(&mut self, host_id: usize) {
+        // While a cluster forms, all files must be equal. A node that can't be called must find all
+        // others, so these stay where they are.
+        let firewalled =
+            self.network.borrow().hosts.iter().position(|host_id| host_id.is_firewalled);
+        let host_id = firewalled.unwrap_or(host_id);
+        if !self.is_bootstrapped() || !self.can_move(host_id) {
+            return;
+        }
+        let node_count = self.node_count() as u64;
+        let rng = &mut self.faults.rng;
+        let should_swap = rng.permille(500) && firewalled.is_none();
+        let other_host = rng.below(node_count) as usize;
+        if should_swap && other_host != host_id && self.can_move(other_host) {
+            self.crash_and_restart(other_host, CrashKind::ProcessKill);
+            self.crash_and_restart(host_id, CrashKind::ProcessKill);
+            let (address, other_address) =
+                (self.hosts[host_id].address_index, self.hosts[other_host].address_index);
+            recorder::mark("world", "addresses exchanged");
+            self.assign_address(host_id, other_address);
+            self.assign_address(other_host, address);
+            self.update_addresses(other_host);
+        } else {
+            let occupants = self.network.borrow().host_by_address.clone();
+            let free: Vec<usize> =
+                (0..occupants.len()).filter(|index| occupants[*index].is_none()).collect();
+            let Some(address_index) = self.faults.rng.pick(&free).copied() else { return };
+            self.crash_and_restart(host_id, CrashKind::ProcessKill);
+            recorder::mark("world", "moved to another address");
+            self.network.borrow_mut().host_by_address[self.hosts[host_id].address_index] = None;
+            self.assign_address(host_id, address_index);
+        }
+        self.update_addresses(host_id);
+    }
+
+    /// Whether the machine runs a node, at the node's own address.
+    fn can_move(&self, host_id: usize) -> bool {
+        let Some(host) = self.hosts.get(host_id).filter(|_| host_id < self.node_count()) else {
+            return false;
+        };
+        let owns_address =
+            self.network.borrow().host_by_address[host.address_index] == Some(host_id);
+        owns_address && !host.is_retired() && !host.is_clone && self.ledgers[host_id].has_entries()
+    }
+
+    fn assign_address(&mut self, host_id: usize, address_index: usize) {
+        self.hosts[host_id].address_index = address_index;
+        self.network.borrow_mut().host_by_address[address_index] = Some(host_id);
+        self.log_event(Some(host_id), || {
+            format!("is reached at address {} from now on", address_index + 1)
+        });
+    }
+
+    /// The raft.ini of a machine now names all nodes, at their present addresses.
+    pub(super) fn update_addresses(&mut self, host_id: usize) {
+        let address_indexes: Vec<usize> =
+            self.hosts[..self.node_count()].iter().map(|peer| peer.address_index).collect();
+        let host = &mut self.hosts[host_id];
+        host.config = build_config(&self.scenario, host.node_index(), &address_indexes);
+    }
+
+    /// An empty node can't apply if its raft.ini has the present address of no member. After the faults, somebody
+    /// corrects such a file and restarts the node.
+    pub(super) fn fix_joiner_configs(&mut self) {
+        for host_id in 0..self.node_count() {
+            let is_empty = self.is_up(host_id) && self.hosts[host_id].driver().is_none();
+            if is_empty && !self.knows_member_address(host_id) {
+                recorder::mark_regression("has an applicant that knows no address");
+                self.log_event(Some(host_id), || "gets the present addresses".to_owned());
+                self.update_addresses(host_id);
+                self.kill(host_id, CrashKind::ProcessKill);
+                self.queue.push(self.now, SimEvent::Start { host_id });
+            }
+        }
+    }
+
+    fn knows_member_address(&self, host_id: usize) -> bool {
+        let mut members =
+            (0..self.node_count()).filter(|other| *other != host_id && self.is_member(*other));
+        members.any(|member| {
+            let member = &self.hosts[member];
+            let configured = self.hosts[host_id].config.node_by_id(member.id);
+            configured.is_some_and(|node| node.address().to_string() == member.address())
+        })
+    }
+
+    /// Adds free addresses after the present ones.
+    pub(super) fn add_free_addresses(&mut self) {
+        if self.scenario.has_fault(Fault::Moves) {
+            let mut network = self.network.borrow_mut();
+            let count = network.host_by_address.len() + FREE_ADDRESSES;
+            network.host_by_address.resize(count, None);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! A target that loses, delays and refuses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor, ErrorKind, Read, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_archive::{FULL_BACKUP_DIR, FileName, ObjectStore, Upload};
+use raft_model::Time;
+
+use super::process::SimProcess;
+
+/// A listing takes a request for so many names, and files come and go between those.
+const LIST_PAGE_SIZE: usize = 24;
+
+#[derive(Default)]
+pub(super) struct Bucket {
+    pub(super) files: BTreeMap<String, Bytes>,
+    pub(super) fault: Option<BucketFault>,
+    pub(super) max_files: Option<usize>,
+    /// When it has last lost a file.
+    pub(super) last_loss_at: Option<Time>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum BucketFault {
+    /// Requests take seconds.
+    Slow,
+    /// Some requests fail, before or after they take effect.
+    Flaky,
+    Rejects(BucketOp),
+    /// It acknowledges merged files without storing them. That is no loss while their originals stay.
+    DropsMergedFiles,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum BucketOp {
+    List,
+    Read,
+    WriteLog,
+    WriteFullBackup,
+    Delete,
+}
+
+struct PendingUpload<'a> {
+    process: &'a SimProcess,
+    path: String,
+    content: Vec<u8>,
+}
+
+impl SimProcess {
+    fn access_bucket<T>(
+        &self,
+        op: BucketOp,
+        apply: impl FnOnce(&mut Bucket) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if self.bypasses_faults {
+            return apply(&mut self.sim().bucket);
+        }
+        let max_ms = if self.sim().bucket.fault == Some(BucketFault::Slow) { 8000 } else { 60 };
+        let delay = Duration::from_millis(self.sim().rng.log_uniform(5, max_ms));
+        self.wait(delay).map_err(|_| ErrorKind::InvalidInput)?;
+        let mut sim = self.sim();
+        let should_fail = sim.bucket.fault == Some(BucketFault::Flaky) && sim.rng.permille(200);
+        if sim.bucket.fault == Some(BucketFault::Rejects(op)) || should_fail && sim.rng.flip_coin()
+        {
+            return Err(ErrorKind::ConnectionRefused.into());
+        }
+        let result = apply(&mut sim.bucket);
+        if should_fail { Err(ErrorKind::TimedOut.into()) } else { result }
+    }
+}
+
+impl Bucket {
+    /// The files and folders directly within a folder, from after this path on.
+    fn list_page(&self, directory: &str, start_after: &str) -> BTreeSet<String> {
+        let mut page = BTreeSet::new();
+        let candidates = self.files.range(start_after.to_owned()..).map(|(path, _)| path);
+        for path in candidates.take_while(|path| path.starts_with(directory)) {
+            let end = path[directory.len()..]
+                .find('/')
+                .map_or(path.len(), |slash| directory.len() + slash + 1);
+            if &path[..end] > start_after && !page.contains(&path[..end]) {
+                page.insert(path[..end].to_owned());
+            }
+            if page.len() == LIST_PAGE_SIZE {
+                break;
+            }
+        }
+        page
+    }
+}
+
+impl ObjectStore for SimProcess {
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
+        let mut paths: Vec<String> = Vec::new();
+        loop {
+            let start_after = paths.last().map_or(directory, String::as_str);
+            let page = self.access_bucket(BucketOp::List, |bucket| {
+                Ok(bucket.list_page(directory, start_after))
+            })?;
+            let is_last_page = page.len() < LIST_PAGE_SIZE;
+            paths.extend(page);
+            if is_last_page {
+                return Ok(paths);
+            }
+        }
+    }
+
+    fn open(&self, path: &str) -> io::Result<Box<dyn Read>> {
+        let content =
+            self.access_bucket(BucketOp::Read, |bucket| Ok(bucket.files.get(path).cloned()))?;
+        Ok(Box::new(Cursor::new(content.ok_or(ErrorKind::NotFound)?)))
+    }
+
+    fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
+        Ok(Box::new(PendingUpload { process: self, path: path.to_owned(), content: Vec::new() }))
+    }
+
+    fn delete(&self, path: &str) -> io::Result<()> {
+        self.access_bucket(BucketOp::Delete, |bucket| Ok(bucket.files.remove(path)))?;
+        self.sim().log_event(|| format!("deletes {path}"));
+        Ok(())
+    }
+}
+
+impl Write for PendingUpload<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.content.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Upload for PendingUpload<'_> {
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        let PendingUpload { process, path, content } = *self;
+        let is_full_backup = path.contains(FULL_BACKUP_DIR) && !content.is_empty();
+        let log_file = path.find("log/").and_then(|start| FileName::parse(&path[start..]));
+        let is_merged = log_file.is_some_and(|name| name.tag.is_merged());
+        let result = process.access_bucket(
+            if is_full_backup { BucketOp::WriteFullBackup } else { BucketOp::WriteLog },
+            |bucket| {
+                if bucket.max_files.is_some_and(|max_files| bucket.files.len() >= max_files) {
+                    return Err(ErrorKind::StorageFull.into());
+                }
+                if !is_merged || bucket.fault != Some(BucketFault::DropsMergedFiles) {
+                    bucket.files.insert(path.clone(), content.into());
+                }
+                Ok(())
+            },
+        );
+        let mut sim = process.sim();
+        sim.log_event(|| format!("stores {path}: {result:?}"));
+        if is_merged && result.is_ok() {
+            sim.mark("merges archived files");
+        }
+        result
+    }
+}

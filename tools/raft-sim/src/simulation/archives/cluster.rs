@@ -1,0 +1,222 @@
+//! A model of the cluster: one committed log, whose state is a hash of all its entries. Only the node's
+//! judgement of the archive is the real code.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use raft_archive::archiver::LogHead;
+use raft_archive::{DualTimestamp, WallTime};
+use raft_model::{
+    ClockOffset, EntryHeader, EntryKind, Hash128, Index, LogId, LogTime, SnapshotId, Term, Time,
+};
+use raft_ops::config::MaxArchiveAge;
+use raft_server::driver::ArchiveMonitor;
+use raft_state::kv::CheckpointReport;
+use raft_wire::{LogPage, LogRequest, RetainedSnapshot};
+
+/// Five minutes before a full hour, so that the archive soon has a second folder.
+const START_NANOS: u64 = 1_798_329_300_000_000_000;
+
+/// The most entries in one reply.
+const MAX_PAGE_ENTRIES: usize = 16;
+
+/// The log always keeps so many entries.
+const MIN_RETAINED_ENTRIES: u64 = 3;
+
+pub(super) struct ClusterModel {
+    /// The entry at each index, from 0 on.
+    log: Vec<ModelEntry>,
+    compacted: Index,
+    checkpoint: Index,
+    /// How many entries it keeps for the archiver.
+    max_lag: u64,
+    /// When the leader began, and its log time then. `None` without a leader.
+    leader_since: Option<(Time, LogTime)>,
+    /// Rises with each outage, which breaks all connections.
+    pub(super) outage_count: u64,
+    pub(super) max_age: Duration,
+    pub(super) archive_monitor: ArchiveMonitor,
+    /// By their hashes.
+    pub(super) states: BTreeMap<u128, ValidityPeriod>,
+}
+
+struct ModelEntry {
+    header: EntryHeader,
+    bytes: Bytes,
+    hash: u128,
+}
+
+/// When the cluster had a state.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ValidityPeriod {
+    pub(super) from: WallTime,
+    pub(super) until: Option<WallTime>,
+}
+
+pub(super) const fn wall_time(now: Time) -> WallTime {
+    WallTime::from_nanos(START_NANOS + now.as_nanos())
+}
+
+pub(super) fn next_hash(hash: u128, entry: &[u8]) -> u128 {
+    Hash128::new().bytes(&hash.to_le_bytes()).bytes(entry).finish()
+}
+
+impl ClusterModel {
+    pub(super) fn new(max_age: Duration, max_lag: u64) -> ClusterModel {
+        let header =
+            EntryHeader { kind: EntryKind::NOOP, id: LogId::ORIGIN, time: LogTime(START_NANOS) };
+        ClusterModel {
+            log: vec![ModelEntry { header, bytes: Bytes::new(), hash: 0 }],
+            compacted: Index::ZERO,
+            checkpoint: Index::ZERO,
+            max_lag,
+            leader_since: None,
+            outage_count: 0,
+            max_age,
+            archive_monitor: ArchiveMonitor::default(),
+            states: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn is_up(&self) -> bool {
+        self.leader_since.is_some()
+    }
+
+    pub(super) fn is_archive_healthy(&self, now: Time) -> bool {
+        self.is_up() && self.archive_monitor.health_reasons(now, self.compacted).is_empty()
+    }
+
+    pub(super) fn last_id(&self) -> LogId {
+        self.last_entry().header.id
+    }
+
+    pub(super) const fn stop(&mut self) {
+        self.leader_since = None;
+        self.outage_count += 1;
+    }
+
+    /// Puts an earlier copy of the stopped nodes back.
+    pub(super) fn roll_back(&mut self, entry_count: u64, now: Time) {
+        self.close_validity_period(now);
+        let last_index = Index(self.last_id().index.0.saturating_sub(entry_count).max(1));
+        self.log.truncate(last_index.0 as usize + 1);
+        self.compacted =
+            self.compacted.min(Index(last_index.0.saturating_sub(MIN_RETAINED_ENTRIES)));
+        self.checkpoint = self.checkpoint.min(last_index);
+    }
+
+    /// Log time continues from the last entry, and the nodes have forgotten the archiver.
+    pub(super) fn start(&mut self, now: Time) {
+        self.archive_monitor = ArchiveMonitor::new(MaxArchiveAge::Limit(self.max_age));
+        self.leader_since = Some((now, self.last_entry().header.time));
+        let term = Term(self.last_id().term.0 + 1);
+        self.append(term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
+    }
+
+    pub(super) fn write(&mut self, command: &[u8], now: Time) {
+        self.append(self.last_id().term, EntryKind::COMMAND, command, now);
+    }
+
+    /// Like a checkpoint, its entry repeats the clock offset.
+    pub(super) fn take_snapshot(&mut self, now: Time) -> RetainedSnapshot {
+        self.append(self.last_id().term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
+        let last = self.last_id();
+        let before_last = |count: u64| Index(last.index.0.saturating_sub(count));
+        let needed_after = self
+            .archive_monitor
+            .retain_after()
+            .unwrap_or(last.index)
+            .max(before_last(self.max_lag));
+        self.compacted = self
+            .compacted
+            .max(needed_after.min(before_last(MIN_RETAINED_ENTRIES)).min(self.checkpoint));
+        self.checkpoint = last.index;
+        let id = SnapshotId { last, bytes: size_of::<u128>() as u64, hash: self.last_entry().hash };
+        RetainedSnapshot { id, log_time: self.log_time(now) }
+    }
+
+    pub(super) fn has_snapshot(&self, id: SnapshotId) -> bool {
+        self.log.get(id.last.index.0 as usize).is_some_and(|entry| entry.hash == id.hash)
+    }
+
+    pub(super) fn log_head(&self, now: Time) -> LogHead {
+        LogHead {
+            last: self.last_id(),
+            last_time: self.last_entry().header.time,
+            timestamp: DualTimestamp::new(wall_time(now), self.log_time(now)),
+            checkpoint: CheckpointReport {
+                index: self.checkpoint,
+                hash: self.entry(self.checkpoint).hash,
+            },
+            compacted: self.entry(self.compacted).header.id,
+        }
+    }
+
+    pub(super) fn read_log(&self, request: &LogRequest) -> LogPage {
+        let last = self.last_id();
+        let is_in_log = |id: &LogId| {
+            (self.compacted..=last.index).contains(&id.index)
+                && self.entry(id.index).header.id == *id
+        };
+        let until = request.until.unwrap_or(last);
+        let behind = request.behind.iter().copied().find(is_in_log).filter(|_| is_in_log(&until));
+        let indexes = behind.into_iter().flat_map(|behind| behind.index.0 + 1..=until.index.0);
+        let entries: Vec<&[u8]> =
+            indexes.take(MAX_PAGE_ENTRIES).map(|index| &*self.entry(Index(index)).bytes).collect();
+        let base = self.entry(self.compacted).header.id;
+        LogPage {
+            term: last.term,
+            leads: true,
+            base,
+            last,
+            behind,
+            entries: entries.concat().into(),
+        }
+    }
+
+    fn append(&mut self, term: Term, kind: EntryKind, payload: &[u8], now: Time) {
+        self.close_validity_period(now);
+        let header = EntryHeader {
+            kind,
+            id: LogId::new(term, self.last_id().index.next()),
+            time: self.log_time(now),
+        };
+        let mut bytes = BytesMut::new();
+        header.encode(payload, &mut bytes);
+        let hash = next_hash(self.last_entry().hash, &bytes);
+        self.states.insert(hash, ValidityPeriod { from: wall_time(now), until: None });
+        self.log.push(ModelEntry { header, bytes: bytes.freeze(), hash });
+    }
+
+    fn close_validity_period(&mut self, now: Time) {
+        let hash = self.last_entry().hash;
+        if let Some(validity) = self.states.get_mut(&hash) {
+            validity.until = Some(wall_time(now));
+        }
+    }
+
+    fn encode_clock_offset(&self, now: Time) -> BytesMut {
+        let offset = ClockOffset::new(
+            self.last_id().index.next(),
+            self.log_time(now),
+            START_NANOS + now.as_nanos(),
+        );
+        let mut payload = BytesMut::new();
+        offset.encode(&mut payload);
+        payload
+    }
+
+    fn log_time(&self, now: Time) -> LogTime {
+        let (since, log_time) = self.leader_since.expect("it is up");
+        log_time + now.since(since)
+    }
+
+    fn entry(&self, index: Index) -> &ModelEntry {
+        &self.log[index.0 as usize]
+    }
+
+    fn last_entry(&self) -> &ModelEntry {
+        self.log.last().expect("it has the origin")
+    }
+}

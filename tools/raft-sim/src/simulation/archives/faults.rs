@@ -1,0 +1,158 @@
+//! What happens to the bucket, the cluster and the archivers. Each of these runs as a process until it is
+//! killed, and then leaves no fault behind.
+
+use std::mem;
+use std::time::Duration;
+
+use raft_archive::ArchiveError;
+use raft_archive::archiver::ArchiverConfig;
+
+use super::bucket::{BucketFault, BucketOp};
+use super::process::SimProcess;
+
+/// One round of a fault: a pause, the fault, and its end.
+pub(super) type FaultFn = fn(&SimProcess) -> Result<(), ArchiveError>;
+
+pub(super) const FAULTS: [FaultFn; 6] = [
+    inject_bucket_fault,
+    lose_files,
+    unmount_bucket,
+    fill_bucket,
+    restart_cluster,
+    roll_back_cluster,
+];
+
+const BUCKET_FAULTS: [BucketFault; 8] = [
+    BucketFault::Slow,
+    BucketFault::Flaky,
+    BucketFault::DropsMergedFiles,
+    BucketFault::Rejects(BucketOp::List),
+    BucketFault::Rejects(BucketOp::Read),
+    BucketFault::Rejects(BucketOp::WriteLog),
+    BucketFault::Rejects(BucketOp::WriteFullBackup),
+    BucketFault::Rejects(BucketOp::Delete),
+];
+
+/// Entries of this size fill more than one file after an outage.
+const LARGE_COMMAND_BYTES: usize = 300 << 10;
+
+impl SimProcess {
+    fn wait_random_secs(&self, min: u64, max: u64) -> Result<(), ArchiveError> {
+        let millis = self.sim().rng.log_uniform(min * 1000, max * 1000);
+        self.wait(Duration::from_millis(millis))
+    }
+}
+
+/// Clients write in bursts, and the nodes take snapshots.
+pub(super) fn write_burst(process: &SimProcess) -> Result<(), ArchiveError> {
+    let is_large = process.sim().rng.permille(10);
+    let write_count = process.sim().rng.log_uniform(1, 30);
+    for _ in 0..write_count {
+        let delay_nanos = process.sim().rng.log_uniform(100_000_000, 2_000_000_000);
+        process.wait(Duration::from_nanos(delay_nanos))?;
+        let mut sim = process.sim();
+        let now = process.scheduler.now();
+        let mut command = sim.rng.next_u64().to_le_bytes().to_vec();
+        command.resize(if is_large { LARGE_COMMAND_BYTES } else { command.len() }, 0);
+        match sim.rng.permille(50) {
+            _ if !sim.cluster.is_up() => {}
+            true => _ = sim.cluster.take_snapshot(now),
+            false => sim.cluster.write(&command, now),
+        }
+    }
+    process.wait_random_secs(1, 40)
+}
+
+/// Runs an archiver for a while, and kills it.
+pub(super) fn run_and_kill_archiver(
+    process: &SimProcess,
+    config: ArchiverConfig,
+) -> Result<(), ArchiveError> {
+    let id = process.sim().rng.next_u64() as u32;
+    let archiver = process.spawn(move |child| child.run_archiver(ArchiverConfig { id, ..config }));
+    let result = process.wait_random_secs(10, 300);
+    archiver.kill();
+    process.sim().log_event(|| "an archiver is killed".to_owned());
+    result?;
+    process.wait_random_secs(1, 80)
+}
+
+fn inject_bucket_fault(process: &SimProcess) -> Result<(), ArchiveError> {
+    process.wait_random_secs(5, 100)?;
+    let fault = process.sim().rng.pick(&BUCKET_FAULTS).copied();
+    process.sim().log_event(|| format!("the bucket has {fault:?}"));
+    process.sim().bucket.fault = fault;
+    let result = process.wait_random_secs(3, 120);
+    process.sim().bucket.fault = None;
+    result
+}
+
+fn lose_files(process: &SimProcess) -> Result<(), ArchiveError> {
+    process.wait_random_secs(50, 250)?;
+    let sim = &mut *process.sim();
+    let permille = sim.rng.log_uniform(20, 1000);
+    sim.bucket.files.retain(|_, _| !sim.rng.permille(permille));
+    sim.bucket.last_loss_at = Some(process.scheduler.now());
+    sim.log_event(|| format!("the bucket loses {permille} of 1000 files"));
+    Ok(())
+}
+
+/// What is written meanwhile goes to the empty directory below the mount.
+fn unmount_bucket(process: &SimProcess) -> Result<(), ArchiveError> {
+    let mount = |files| {
+        let mut sim = process.sim();
+        sim.log_event(|| "the mount changes".to_owned());
+        sim.bucket.last_loss_at = Some(process.scheduler.now());
+        mem::replace(&mut sim.bucket.files, files)
+    };
+    process.wait_random_secs(100, 300)?;
+    let original_files = mount(Default::default());
+    let result = process.wait_random_secs(1, 60);
+    mount(original_files);
+    result
+}
+
+fn fill_bucket(process: &SimProcess) -> Result<(), ArchiveError> {
+    process.wait_random_secs(100, 300)?;
+    let file_count = process.sim().bucket.files.len();
+    process.sim().bucket.max_files = Some(file_count);
+    let result = process.wait_random_secs(10, 200);
+    process.sim().bucket.max_files = None;
+    result
+}
+
+fn restart_cluster(process: &SimProcess) -> Result<(), ArchiveError> {
+    process.wait_random_secs(20, 200)?;
+    inject_outage(process, 0)
+}
+
+/// The nodes are stopped for a copy, run for a while, and begin from the copy again, with the same term.
+fn roll_back_cluster(process: &SimProcess) -> Result<(), ArchiveError> {
+    process.wait_random_secs(50, 300)?;
+    let copied_index = process.sim().cluster.last_id().index;
+    inject_outage(process, 0)?;
+    process.wait_random_secs(1, 40)?;
+    let last_index = process.sim().cluster.last_id().index;
+    inject_outage(process, last_index.0 - copied_index.0)
+}
+
+fn inject_outage(process: &SimProcess, lost_entries: u64) -> Result<(), ArchiveError> {
+    let mut sim = process.sim();
+    if !sim.cluster.is_up() {
+        return Ok(());
+    }
+    sim.cluster.stop();
+    let last = sim.cluster.last_id();
+    sim.log_event(|| format!("the nodes stop at {last}, and lose {lost_entries} entries"));
+    drop(sim);
+    let result = process.wait_random_secs(1, 30);
+    let mut sim = process.sim();
+    let now = process.scheduler.now();
+    if lost_entries > 0 {
+        sim.cluster.roll_back(lost_entries, now);
+        sim.rollback_count += 1;
+    }
+    sim.cluster.start(now);
+    sim.log_event(|| "the nodes start".to_owned());
+    result
+}

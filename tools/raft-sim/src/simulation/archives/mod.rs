@@ -1,0 +1,181 @@
+//! The fault `Archives`: the real archiver and the real restore, between a bucket that loses, delays and
+//! refuses, and a model of the cluster. Its times are minutes, which simulated nodes would make too slow.
+
+mod bucket;
+mod checks;
+mod cluster;
+mod faults;
+mod process;
+mod scheduler;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_archive::archiver::ArchiverConfig;
+use raft_archive::{ArchiveError, KeySetId};
+use raft_model::Time;
+
+use self::bucket::Bucket;
+use self::checks::RestoreChecker;
+use self::cluster::ClusterModel;
+use self::process::SimProcess;
+use self::scheduler::Scheduler;
+use super::random::Random;
+use super::trace::Trace;
+use super::{RunReport, Scenario, Violation};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The longest fault, the longest backoff, and some time to catch up.
+const MAX_RECOVERY_TIME: Duration = Duration::from_secs(700);
+
+/// In the end, health must stay green for so long, which is enough to find any loss.
+const MIN_HEALTHY_TIME: Duration = Duration::from_secs(70);
+
+struct ArchiveSimulation {
+    scheduler: Scheduler,
+    rng: Random,
+    cluster: ClusterModel,
+    rollback_count: u32,
+    bucket: Bucket,
+    retention_period: Duration,
+    violation: Option<Violation>,
+    markers: BTreeMap<&'static str, u64>,
+    trace: Trace,
+    /// `None` unless it is recorded.
+    timeline: Option<Vec<String>>,
+}
+
+pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
+    let mut rng = Random::stream(scenario.seed, "archiver");
+    let config = random_config(&mut rng);
+    let main = SimProcess::new_main(ArchiveSimulation::new(
+        scenario.seed,
+        config.retention_period,
+        is_verbose,
+    ));
+    main.sim().log_event(|| format!("{config:?}"));
+    let start_archiver = || main.spawn(move |process| process.run_archiver(config));
+    let mut background =
+        vec![spawn_loop(&main, faults::write_burst), main.spawn(checks::run_concurrent_restores)];
+    let enabled_faults = faults::FAULTS.into_iter().filter(|_| rng.permille(400));
+    let mut faults: Vec<SimProcess> =
+        enabled_faults.map(|fault| spawn_loop(&main, fault)).collect();
+    // The one that never crashes must mend the archive without the help of a restart.
+    let has_stable_archiver = rng.flip_coin();
+    background.extend(has_stable_archiver.then(start_archiver));
+    for _ in u64::from(has_stable_archiver)..rng.between(1, 2) {
+        faults
+            .push(spawn_loop(&main, move |process| faults::run_and_kill_archiver(process, config)));
+    }
+
+    let mut checker = RestoreChecker::default();
+    check_until(&main, &mut checker, |_, now| now.since(Time::ZERO) >= scenario.duration);
+    faults.iter().for_each(SimProcess::kill);
+    background.extend((!has_stable_archiver).then(start_archiver));
+    check_recovery(&main, &mut checker);
+    background.iter().for_each(SimProcess::kill);
+    let simulated_time = main.scheduler.now().since(Time::ZERO);
+    let steps = main.scheduler.join_all();
+    main.sim().take_report(scenario.seed, simulated_time, steps)
+}
+
+fn random_config(rng: &mut Random) -> ArchiverConfig {
+    ArchiverConfig {
+        interval: Duration::from_millis(rng.log_uniform(700, 3000)),
+        full_backup_interval: Duration::from_secs(rng.log_uniform(30, 2000)),
+        retention_period: Duration::from_secs(rng.log_uniform(30, 1000)),
+        files_per_merge: rng.log_uniform(1, 40) as usize,
+        key_set: rng.flip_coin().then_some(KeySetId(1)),
+        allows_plaintext: false,
+        id: 1,
+    }
+}
+
+fn spawn_loop(
+    main: &SimProcess,
+    body: impl Fn(&SimProcess) -> Result<(), ArchiveError> + Send + 'static,
+) -> SimProcess {
+    main.spawn(move |process| while body(&process).is_ok() {})
+}
+
+fn check_until(
+    main: &SimProcess,
+    checker: &mut RestoreChecker,
+    mut is_done: impl FnMut(&mut ArchiveSimulation, Time) -> bool,
+) {
+    while main.sim().violation.is_none() && !is_done(&mut main.sim(), main.scheduler.now()) {
+        main.scheduler.sleep(CHECK_INTERVAL);
+        checker.run(main);
+    }
+}
+
+fn check_recovery(main: &SimProcess, checker: &mut RestoreChecker) {
+    let healed_at = main.scheduler.now();
+    let mut last_unhealthy_at = healed_at;
+    check_until(main, checker, |sim, now| {
+        if !sim.cluster.is_archive_healthy(now) {
+            last_unhealthy_at = now;
+        }
+        if last_unhealthy_at.since(healed_at) > MAX_RECOVERY_TIME {
+            sim.report_violation(format!(
+                "the archive doesn't mend itself: {:?}",
+                sim.cluster.archive_monitor
+            ));
+        }
+        now.since(last_unhealthy_at) >= MIN_HEALTHY_TIME
+    });
+}
+
+impl ArchiveSimulation {
+    fn new(seed: u64, retention_period: Duration, is_verbose: bool) -> ArchiveSimulation {
+        let mut rng = Random::stream(seed, "world");
+        let max_age = Duration::from_secs(rng.between(10, 60));
+        let mut cluster = ClusterModel::new(max_age, rng.log_uniform(20, 1000));
+        cluster.start(Time::ZERO);
+        ArchiveSimulation {
+            scheduler: Scheduler::default(),
+            rng,
+            cluster,
+            rollback_count: 0,
+            bucket: Bucket::default(),
+            retention_period,
+            violation: None,
+            markers: BTreeMap::new(),
+            trace: Trace::new(false),
+            timeline: is_verbose.then(Vec::new),
+        }
+    }
+
+    fn report_violation(&mut self, message: String) {
+        let at = self.scheduler.now().since(Time::ZERO);
+        self.violation.get_or_insert(Violation { at, text: message });
+    }
+
+    fn mark(&mut self, name: &'static str) {
+        *self.markers.entry(name).or_default() += 1;
+    }
+
+    fn log_event(&mut self, message: impl FnOnce() -> String) {
+        let now = self.scheduler.now();
+        self.trace.mix(now.as_nanos());
+        if let Some(timeline) = self.timeline.as_mut().filter(|_| self.violation.is_none()) {
+            timeline.push(format!("{:>12.6}  {}", now.since(Time::ZERO).as_secs_f64(), message()));
+        }
+    }
+
+    fn take_report(&mut self, seed: u64, simulated_time: Duration, steps: u64) -> RunReport {
+        RunReport {
+            seed,
+            hash: self.trace.hash(),
+            violation: self.violation.take(),
+            undecided_checks: Vec::new(),
+            steps,
+            simulated_time,
+            commits: self.cluster.states.len() as u64,
+            response_count: 0,
+            markers: self.markers.clone(),
+            timeline: self.timeline.take().unwrap_or_default(),
+        }
+    }
+}

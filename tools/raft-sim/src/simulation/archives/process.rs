@@ -1,0 +1,190 @@
+//! A process that uses the archive, and what it sees of the world.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use raft_archive::archiver::{
+    Archiver, ArchiverConfig, ArchiverEvent, ArchiverIo, ByteSink, LeaderConnection, LogHead,
+};
+use raft_archive::{ArchiveError, ArchiveTarget, ClusterHash, Upload, WallTime};
+use raft_model::{SnapshotId, Time};
+use raft_wire::{ArchiverStatus, LogPage, LogRequest, RetainedSnapshot};
+
+use super::ArchiveSimulation;
+use super::cluster::{ClusterModel, wall_time};
+use super::scheduler::Scheduler;
+
+const ROUND_TRIP_TIME: Duration = Duration::from_millis(2);
+
+#[derive(Clone)]
+pub(super) struct SimProcess {
+    sim: Arc<Mutex<ArchiveSimulation>>,
+    pub(super) scheduler: Scheduler,
+    is_killed: Arc<AtomicBool>,
+    /// Whether it sees the bucket as it is, without delays and refusals.
+    pub(super) bypasses_faults: bool,
+}
+
+/// It breaks with an outage, unless the client reconnects in time.
+struct SimConnection {
+    process: SimProcess,
+    outage_count: u64,
+}
+
+impl SimProcess {
+    /// The process of the faults and checks.
+    pub(super) fn new_main(sim: ArchiveSimulation) -> SimProcess {
+        let scheduler = sim.scheduler.clone();
+        SimProcess {
+            sim: Arc::new(Mutex::new(sim)),
+            scheduler,
+            is_killed: Arc::default(),
+            bypasses_faults: true,
+        }
+    }
+
+    pub(super) fn spawn(&self, run: impl FnOnce(SimProcess) + Send + 'static) -> SimProcess {
+        let process =
+            SimProcess { is_killed: Arc::default(), bypasses_faults: false, ..self.clone() };
+        let child = process.clone();
+        self.scheduler.spawn(move || run(child));
+        process
+    }
+
+    pub(super) fn run_archiver(self, config: ArchiverConfig) {
+        let archiver = match Archiver::start(Box::new(self.clone()), self.target(), config) {
+            Ok(archiver) => Arc::new(archiver),
+            Err(error) => return self.on_archiver_exit(&error),
+        };
+        for task in Archiver::TASKS {
+            let (process, archiver) = (self.clone(), Arc::clone(&archiver));
+            self.scheduler.spawn(move || process.on_archiver_exit(&task(&archiver)));
+        }
+    }
+
+    fn on_archiver_exit(&self, error: &ArchiveError) {
+        if !self.is_killed.load(Ordering::Relaxed) {
+            self.sim().report_violation(format!("the archiver has exited: {error}"));
+        }
+    }
+
+    /// From now on, all that it tries fails.
+    pub(super) fn kill(&self) {
+        self.is_killed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn sim(&self) -> MutexGuard<'_, ArchiveSimulation> {
+        self.sim.lock().expect("nobody panics while holding it")
+    }
+
+    pub(super) fn target(&self) -> ArchiveTarget {
+        ArchiveTarget::new("bucket", Arc::new(self.clone()), |count, job| (0..count).for_each(job))
+    }
+
+    pub(super) fn wait(&self, duration: Duration) -> Result<(), ArchiveError> {
+        self.scheduler.sleep(duration);
+        match self.is_killed.load(Ordering::Relaxed) {
+            true => Err(ArchiveError::External { source: "killed".into(), is_fatal: true }),
+            false => Ok(()),
+        }
+    }
+
+    fn call_cluster<T>(
+        &self,
+        handler: impl FnOnce(&mut ClusterModel, Time) -> T,
+    ) -> Result<T, ArchiveError> {
+        self.wait(ROUND_TRIP_TIME)?;
+        let cluster = &mut self.sim().cluster;
+        cluster.is_up().then(|| handler(cluster, self.now())).ok_or(ArchiveError::NoLeader)
+    }
+}
+
+impl ArchiverIo for SimProcess {
+    fn now(&self) -> Time {
+        self.scheduler.now()
+    }
+
+    fn wall_time(&self) -> WallTime {
+        wall_time(self.now())
+    }
+
+    fn sleep(&self, duration: Duration) -> Result<(), ArchiveError> {
+        self.wait(duration)
+    }
+
+    fn find_leader(&self) -> Result<Box<dyn LeaderConnection>, ArchiveError> {
+        let outage_count = self.call_cluster(|cluster, _| cluster.outage_count)?;
+        Ok(Box::new(SimConnection { process: self.clone(), outage_count }))
+    }
+
+    fn take_snapshot(&self) -> Result<RetainedSnapshot, ArchiveError> {
+        self.call_cluster(ClusterModel::take_snapshot)
+    }
+
+    fn copy_snapshot(&self, id: SnapshotId, write: ByteSink<'_>) -> Result<(), ArchiveError> {
+        if !self.call_cluster(|cluster, _| cluster.has_snapshot(id))? {
+            return Err(ArchiveError::Transient("the snapshot is gone"));
+        }
+        let duration = Duration::from_millis(self.sim().rng.log_uniform(10, 15_000));
+        self.wait(duration)?;
+        write(&id.hash.to_le_bytes())
+    }
+
+    fn report_status(&self, status: &(dyn Fn() -> ArchiverStatus + Sync)) {
+        let _ =
+            self.call_cluster(|cluster, now| cluster.archive_monitor.record_report(now, status()));
+    }
+
+    fn encrypt<'a>(&self, upload: Box<dyn Upload + 'a>) -> io::Result<Box<dyn Upload + 'a>> {
+        Ok(upload)
+    }
+
+    fn emit_event(&self, event: ArchiverEvent) {
+        let mut sim = self.sim();
+        sim.log_event(|| format!("{event:?}"));
+        match event {
+            ArchiverEvent::Gap { .. } => sim.mark("has a gap in its archive"),
+            ArchiverEvent::Expired { .. } => sim.mark("deletes expired archived files"),
+            ArchiverEvent::Repaired { .. } => sim.mark("archives lost entries again"),
+            ArchiverEvent::RolledBack { .. } if sim.rollback_count == 0 => {
+                sim.report_violation(format!("a false alarm: {event:?}"))
+            }
+            ArchiverEvent::RolledBack { .. } => sim.mark("begins another timeline"),
+            ArchiverEvent::Started { .. }
+            | ArchiverEvent::FullBackupStored { .. }
+            | ArchiverEvent::Missing { .. }
+            | ArchiverEvent::CaughtUp => {}
+        }
+    }
+}
+
+impl SimConnection {
+    fn call_leader<T>(
+        &mut self,
+        response: impl FnOnce(&ClusterModel, Time) -> T,
+    ) -> Result<T, ArchiveError> {
+        let (outage_count, response) = self
+            .process
+            .call_cluster(|cluster, now| (cluster.outage_count, response(cluster, now)))?;
+        let is_intact = std::mem::replace(&mut self.outage_count, outage_count) == outage_count;
+        (is_intact || self.process.sim().rng.flip_coin())
+            .then_some(response)
+            .ok_or(ArchiveError::NoLeader)
+    }
+}
+
+impl LeaderConnection for SimConnection {
+    fn cluster_hash(&self) -> ClusterHash {
+        ClusterHash::from_bootstrap_entry(b"simulated")
+    }
+
+    fn log_head(&mut self) -> Result<LogHead, ArchiveError> {
+        self.call_leader(ClusterModel::log_head)
+    }
+
+    fn read_log(&mut self, request: LogRequest) -> Result<LogPage, ArchiveError> {
+        self.call_leader(|cluster, _| cluster.read_log(&request))
+    }
+}

@@ -1,0 +1,86 @@
+//! Runs blocking code deterministically. Each task has a thread, but only one runs at a time: when it sleeps,
+//! the simulated clock jumps to the task that wakes next.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use raft_model::Time;
+
+#[derive(Clone, Default)]
+pub(super) struct Scheduler(Arc<Mutex<SchedulerState>>);
+
+#[derive(Default)]
+struct SchedulerState {
+    now: Time,
+    /// By the time at which they wake, and the step in which they fell asleep.
+    sleeping: BTreeMap<(Time, u64), Sender<()>>,
+    steps: u64,
+    threads: Vec<JoinHandle<()>>,
+}
+
+/// Wakes the next task when this one ends, even by a panic.
+struct ExitGuard(Scheduler);
+
+impl Scheduler {
+    pub(super) fn now(&self) -> Time {
+        self.state().now
+    }
+
+    pub(super) fn sleep(&self, duration: Duration) {
+        let wake_rx = self.state().enqueue(duration);
+        self.wake_next();
+        wake_rx.recv().expect("each task is woken");
+    }
+
+    pub(super) fn spawn(&self, task: impl FnOnce() + Send + 'static) {
+        let wake_rx = self.state().enqueue(Duration::ZERO);
+        let guard = ExitGuard(self.clone());
+        let thread = thread::spawn(move || {
+            wake_rx.recv().expect("each task is woken");
+            task();
+            drop(guard);
+        });
+        self.state().threads.push(thread);
+    }
+
+    /// Lets all other tasks run to their ends. Returns how many steps there were.
+    pub(super) fn join_all(&self) -> u64 {
+        while !self.state().sleeping.is_empty() {
+            self.sleep(Duration::from_secs(3600));
+        }
+        let threads = std::mem::take(&mut self.state().threads);
+        threads.into_iter().for_each(|thread| thread.join().expect("no task panics"));
+        self.state().steps
+    }
+
+    fn wake_next(&self) {
+        let mut state = self.state();
+        let ((wake_at, _), wake_tx) =
+            state.sleeping.pop_first().expect("the first task outlives the others");
+        state.now = wake_at;
+        drop(state);
+        wake_tx.send(()).expect("that task waits");
+    }
+
+    fn state(&self) -> MutexGuard<'_, SchedulerState> {
+        self.0.lock().expect("nobody panics while holding it")
+    }
+}
+
+impl SchedulerState {
+    fn enqueue(&mut self, delay: Duration) -> Receiver<()> {
+        let (sender, receiver) = channel();
+        self.steps += 1;
+        self.sleeping.insert((self.now + delay, self.steps), sender);
+        receiver
+    }
+}
+
+impl Drop for ExitGuard {
+    fn drop(&mut self) {
+        self.0.wake_next();
+    }
+}

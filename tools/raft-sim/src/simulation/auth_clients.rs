@@ -1,0 +1,325 @@
+//! Permissions: an admin who changes all the time what a guest may do, and the guest, who tries it.
+//!
+//! In these worlds, all other clients are admins. Entries and answers have indexes, so the log says
+//! exactly which requests of the guest were permitted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use raft_client::ClientAuth;
+use raft_client::rules::HandshakeOptions;
+use raft_model::{
+    Batch, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber, Term,
+};
+use raft_state::kv::{
+    AccessRight, Command, Machine, Operation, PermissionChange, Permissions, Query, Role, TokenHash,
+};
+use raft_wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
+
+use super::client_connection::{ClientConnection, ConnectionEvent, Timer, endpoint};
+use super::random::Random;
+use super::recorder;
+use super::scenario::Scenario;
+use super::sim_io::SharedNetwork;
+
+const ADMIN_TOKEN: &[u8] = b"the token of root";
+
+const GUEST_TOKEN: &[u8] = b"the token of guest";
+
+/// The key that the guest reads and writes. Keys from "t" on have checks of their own.
+const GUEST_KEY: &[u8] = b"visited";
+
+/// How long a visitor waits for an answer.
+const TIMEOUT_NANOS: u64 = 2_000_000_000;
+
+/// Whether there are users in this world. Where committed data may be lost, so may permissions.
+pub(super) fn has_users(scenario: &Scenario) -> bool {
+    let is_allowed = scenario.limits_data_loss && scenario.runs_store();
+    is_allowed && Random::stream(scenario.seed, "users").permille(250)
+}
+
+/// What the clients of this world prove. In a cluster with users they are admins.
+pub(super) fn client_auth(scenario: &Scenario) -> ClientAuth {
+    if has_users(scenario) { token_auth(ADMIN_TOKEN) } else { ClientAuth::new() }
+}
+
+fn token_auth(token: &[u8]) -> ClientAuth {
+    ClientAuth::new().token(token).expect("it has a token's length")
+}
+
+/// The changes before permissions are in force.
+fn setup_changes() -> [PermissionChange<'static>; 8] {
+    let role = |rights: &[AccessRight]| {
+        let mut role = Role::default();
+        for right in rights {
+            role.permit(GUEST_KEY, *right);
+        }
+        role
+    };
+    let token = TokenHash::from_token;
+    [
+        PermissionChange::SetRole { name: "admin", role: Role::admin() },
+        PermissionChange::SetRole { name: "reader", role: role(&[AccessRight::Read]) },
+        PermissionChange::SetRole { name: "writer", role: role(&[AccessRight::Write]) },
+        PermissionChange::SetUser { name: "root", roles: ["admin"].into() },
+        PermissionChange::AddToken { user: "root", token: token(ADMIN_TOKEN) },
+        PermissionChange::SetUser { name: "guest", roles: [].into() },
+        PermissionChange::AddToken { user: "guest", token: token(GUEST_TOKEN) },
+        PermissionChange::Enable { by: "root" },
+    ]
+}
+
+/// What the guest was told, and the changes that it depends on.
+#[derive(Debug, Default)]
+pub(super) struct AuthHistory {
+    /// The changes of users and roles that any node had in its log, by their index and term.
+    changes: BTreeMap<(Index, Term), Vec<u8>>,
+    /// The last entry that any node had in its log.
+    last_index: Index,
+    /// The last change whose answer has arrived.
+    acknowledged: Index,
+    responses: Vec<GuestResponse>,
+}
+
+/// An answer to the guest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum GuestResponse {
+    /// It saw the state after this entry.
+    Read(Index),
+    /// This entry is its write.
+    Write(Index),
+    /// A confirmed read was refused, by a state between these two.
+    Denied { min_index: Index, max_index: Index },
+}
+
+impl AuthHistory {
+    /// A node writes to its log.
+    pub(super) fn record_batches(&mut self, batches: &[Batch]) {
+        for batch in batches {
+            self.last_index = self.last_index.max(batch.last().index);
+            let is_change = |entry: &EntryRef<'_>| entry.kind() == EntryKind::PERMISSIONS;
+            for entry in batch.iter().filter(is_change) {
+                let id = entry.id();
+                self.changes.insert((id.index, id.term), entry.payload().to_vec());
+            }
+        }
+    }
+
+    /// Finds an answer that the guest must not have got. `is_committed` says whether an entry is.
+    pub(super) fn check(&self, is_committed: impl Fn(Index, Term) -> bool) -> Option<String> {
+        let mut state_machine = Machine::new();
+        // What the guest may do from each index on.
+        let mut states = vec![(Index::ZERO, true, true)];
+        for ((index, term), payload) in &self.changes {
+            if !is_committed(*index, *term) {
+                continue;
+            }
+            let id = LogId::new(Term(1), state_machine.applied().index.next());
+            let mut entry = BytesMut::new();
+            let header = EntryHeader { kind: EntryKind::PERMISSIONS, id, time: LogTime(0) };
+            header.encode(payload, &mut entry);
+            let entry = EntryRef::read(&entry).expect("it was just encoded");
+            state_machine.apply(entry, &mut BytesMut::new()).expect("nodes have applied it");
+            let has_right = |right| guest_has_right(state_machine.permissions(), right);
+            states.push((*index, has_right(AccessRight::Read), has_right(AccessRight::Write)));
+        }
+        let state_at =
+            |index: Index| states.partition_point(|(min_index, ..)| *min_index <= index) - 1;
+        self.responses.iter().find_map(|response| match *response {
+            GuestResponse::Read(index) if !states[state_at(index)].1 => {
+                Some(format!("permissions: the guest read the state at {index}, where it may not"))
+            }
+            GuestResponse::Write(index) if !states[state_at(index.previous())].2 => {
+                Some(format!("permissions: the guest wrote entry {index}, when it might not"))
+            }
+            GuestResponse::Denied { min_index, max_index }
+                if states[state_at(min_index)..=state_at(max_index)].iter().all(|(_, may_read, _)| *may_read) =>
+            {
+                Some(format!(
+                    "permissions: the guest was refused a read that every state from {min_index} \
+                     to {max_index} permits"
+                ))
+            }
+            _ => None,
+        })
+    }
+}
+
+fn guest_has_right(permissions: &Permissions, right: AccessRight) -> bool {
+    let roles = permissions.user_roles("guest").unwrap_or_default();
+    !permissions.is_enabled() || roles.iter().any(|role| role.permits_key(right, GUEST_KEY))
+}
+
+/// A request in progress.
+#[derive(Debug)]
+struct PendingRequest {
+    connection: ClientConnection,
+    kind: AuthRequestKind,
+    /// The last change of permissions that was acknowledged before the request.
+    min_index: Index,
+}
+
+/// What a visitor asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AuthRequestKind {
+    ChangePermissions,
+    Write,
+    Read(Consistency),
+}
+
+/// The admin or the guest. Each request has a connection of its own, to any node.
+pub(crate) struct AuthClient {
+    client_index: usize,
+    is_admin: bool,
+    node_count: u64,
+    rng: Random,
+    /// The leader, as far as the last answer has named it.
+    leader: Option<u16>,
+    /// How many of the first changes are done.
+    completed_changes: usize,
+    pending: Option<PendingRequest>,
+    pub(super) timer: Timer,
+    /// Whether it sends no more requests.
+    pub(crate) is_done: bool,
+}
+
+impl AuthClient {
+    /// The visitors of a world: none, or an admin and a guest. For the network they are the clients
+    /// from `first_index` on.
+    pub(super) fn create_all(scenario: &Scenario, first_index: usize) -> Vec<AuthClient> {
+        let count = if has_users(scenario) { 2 } else { 0 };
+        let new_client = |offset| AuthClient {
+            client_index: first_index + offset,
+            is_admin: offset == 0,
+            node_count: scenario.nodes as u64,
+            rng: Random::stream(scenario.seed, &format!("visitor {offset}")),
+            leader: None,
+            completed_changes: 0,
+            pending: None,
+            timer: Timer::default(),
+            is_done: false,
+        };
+        (0..count).map(new_client).collect()
+    }
+
+    /// Its time has come: sends a request, or gives up the present one.
+    pub(super) fn handle_timeout(&mut self, network: &SharedNetwork, history: &AuthHistory) {
+        if self.pending.take().is_some() {
+            self.leader = None;
+            return self.schedule_next_request(network);
+        }
+        if self.is_done {
+            return;
+        }
+        let (kind, body) = self.next_request();
+        let random_node = self.rng.between(1, self.node_count) as u16;
+        let is_read = matches!(kind, AuthRequestKind::Read(_));
+        let node_id = self.leader.filter(|_| !is_read).unwrap_or(random_node);
+        let auth = token_auth(if self.is_admin { ADMIN_TOKEN } else { GUEST_TOKEN });
+        let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(1)).with_auth(&auth);
+        let target = endpoint(node_id.into());
+        let Some(mut connection) =
+            ClientConnection::open(network, self.client_index, target, &handshake)
+        else {
+            return self.schedule_next_request(network);
+        };
+        connection.channel.queue_request(1, Duration::from_secs(1), body);
+        self.pending = Some(PendingRequest { connection, kind, min_index: history.acknowledged });
+        self.timer.set(network.borrow().now + TIMEOUT_NANOS);
+    }
+
+    fn next_request(&mut self) -> (AuthRequestKind, RequestBody) {
+        let mut command = BytesMut::new();
+        if self.is_admin {
+            let roles = [&[][..], &["reader"], &["writer"], &["reader", "writer"]];
+            let roles = roles[self.rng.below(4) as usize].iter().copied().collect();
+            let setup_change = setup_changes().into_iter().nth(self.completed_changes);
+            let change = setup_change.unwrap_or(PermissionChange::SetUser { name: "guest", roles });
+            change.encode(&mut command);
+            return (AuthRequestKind::ChangePermissions, RequestBody::Write(command.freeze()));
+        }
+        if self.rng.permille(500) {
+            let operation = Operation::Put { key: GUEST_KEY, value: b"v" };
+            Command::Change { session: None, operation }.encode(&mut command);
+            return (AuthRequestKind::Write, RequestBody::Write(command.freeze()));
+        }
+        let consistency = match self.rng.below(4) {
+            0 => Consistency::Stale,
+            1 => Consistency::Lease,
+            _ => Consistency::Linearizable,
+        };
+        Query::Get { keys: vec![GUEST_KEY] }.encode(&mut command);
+        (
+            AuthRequestKind::Read(consistency),
+            RequestBody::Read { consistency, query: command.freeze() },
+        )
+    }
+
+    /// Something has happened to the connection with this number.
+    pub(super) fn on_readiness(
+        &mut self,
+        network: &SharedNetwork,
+        connection_id: usize,
+        history: &mut AuthHistory,
+    ) {
+        let Some(PendingRequest { ref mut connection, kind, min_index }) = self.pending else {
+            return;
+        };
+        match connection.poll(connection_id) {
+            None => return,
+            Some(ConnectionEvent::Accepted) => {
+                return self.on_readiness(network, connection_id, history);
+            }
+            Some(ConnectionEvent::Reply(reply)) => {
+                self.handle_response(kind, min_index, &reply.body, history)
+            }
+            // The outcome is unknown.
+            Some(ConnectionEvent::Closed(_)) => self.leader = None,
+        }
+        self.pending = None;
+        self.schedule_next_request(network);
+    }
+
+    fn handle_response(
+        &mut self,
+        kind: AuthRequestKind,
+        min_index: Index,
+        reply: &ReplyBody,
+        history: &mut AuthHistory,
+    ) {
+        if let ReplyBody::Refused { leader, .. } = reply {
+            self.leader = leader.as_ref().map(|leader| leader.id.number()).or(self.leader);
+        }
+        match (kind, reply) {
+            (AuthRequestKind::ChangePermissions, ReplyBody::Done { at, .. }) => {
+                history.acknowledged = history.acknowledged.max(at.index);
+                self.completed_changes += 1;
+            }
+            (AuthRequestKind::Write, ReplyBody::Done { at, .. }) => {
+                history.responses.push(GuestResponse::Write(at.index))
+            }
+            (AuthRequestKind::Read(_), ReplyBody::Answer { read_index, .. }) => {
+                recorder::mark("world", "a guest is served");
+                history.responses.push(GuestResponse::Read(*read_index));
+            }
+            (AuthRequestKind::Read(consistency), ReplyBody::Refused { text, .. })
+                if text.starts_with(PERMISSION_DENIED) =>
+            {
+                recorder::mark("world", "a guest is refused");
+                if consistency != Consistency::Stale {
+                    history
+                        .responses
+                        .push(GuestResponse::Denied { min_index, max_index: history.last_index });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn schedule_next_request(&mut self, network: &SharedNetwork) {
+        let max_delay = if self.is_admin { 50_000_000 } else { 100_000_000 };
+        let delay = self.rng.between(1_000_000, max_delay);
+        self.timer.set(network.borrow().now + delay);
+    }
+}

@@ -1,0 +1,97 @@
+//! The fault `Bootstraps`: worlds in which a cluster forms as soon as there is a quorum, with many faults
+//! meanwhile. A node *bootstraps* a cluster by writing the first entry of the log. Here it often crashes or is
+//! cut off before it has told any other node, so the others bootstrap a rival cluster. In the end one
+//! bootstrap entry must remain.
+
+use raft_server::BootstrapMode;
+
+use super::event_queue::SimEvent;
+use super::{Fault, Scenario, Simulation, SimulationPhase};
+
+/// The planned faults happen within this time from the start of the world, in nanoseconds. The processes start
+/// within its first half.
+const FAULT_WINDOW_NANOS: u64 = 2_000_000_000;
+
+/// In worlds without this fault, all processes start within this time, in nanoseconds.
+const DEFAULT_START_WINDOW_NANOS: u64 = 50_000_000;
+
+/// Of a thousand nodes that bootstrap a cluster, how many are then cut off from the others.
+const ISOLATION_PERMILLE: u64 = 800;
+
+/// Of a thousand such absences, how many are a pause of the process. The others are partitions.
+const PAUSE_PERMILLE: u64 = 200;
+
+/// The bounds of such an absence, in nanoseconds. The others bootstrap the cluster after a second.
+const ISOLATION_NANOS: (u64, u64) = (2_500_000_000, 8_000_000_000);
+
+/// The kinds of the planned faults.
+const BOOTSTRAP_FAULTS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
+
+/// How an initial member starts with an empty directory.
+pub(super) fn initial_start_mode(scenario: &Scenario) -> BootstrapMode {
+    match scenario.has_fault(Fault::Bootstraps) {
+        true => BootstrapMode::Quorum,
+        false => BootstrapMode::AllNodes,
+    }
+}
+
+impl Simulation {
+    /// The time by which all processes have had their first start.
+    pub(super) fn start_window(&self) -> u64 {
+        if self.scenario.has_fault(Fault::Bootstraps) {
+            FAULT_WINDOW_NANOS / 2
+        } else {
+            DEFAULT_START_WINDOW_NANOS
+        }
+    }
+
+    /// Whether the cluster has formed without this node, and keeps a place for it. The node must take that place,
+    /// even if it has a rival bootstrap entry. Where nodes move, it may never learn the others' addresses.
+    pub(super) fn has_vacancy_for(&self, host_id: usize) -> bool {
+        if !self.scenario.has_fault(Fault::Bootstraps) || self.scenario.has_fault(Fault::Moves) {
+            return false;
+        }
+        let Some(leader) = self.leader_raft() else { return false };
+        let (_, configuration) = leader.configuration();
+        let mut vacancies = configuration.members().iter().filter(|info| info.identity().is_none());
+        vacancies.any(|vacancy| vacancy.id == self.hosts[host_id].id)
+    }
+
+    /// Schedules up to three faults for the time in which the cluster forms.
+    pub(super) fn schedule_bootstrap_faults(&mut self) {
+        if !self.scenario.has_fault(Fault::Bootstraps) {
+            return;
+        }
+        for _ in 0..self.rng.between(0, 3) {
+            let at =
+                self.rng.below(FAULT_WINDOW_NANOS.min(self.scenario.duration.as_nanos() as u64));
+            self.queue.push(at, SimEvent::BootstrapFault);
+        }
+    }
+
+    /// Handles an [`SimEvent::BootstrapFault`]: strikes a random node with a fault from [`BOOTSTRAP_FAULTS`].
+    pub(super) fn inject_bootstrap_fault(&mut self) {
+        if self.phase != SimulationPhase::Faulty {
+            return;
+        }
+        let host_id = self.faults.rng.below(self.scenario.nodes as u64) as usize;
+        if let Some(kind) = self.faults.rng.pick(&BOOTSTRAP_FAULTS).copied() {
+            self.inject_fault(kind, host_id);
+        }
+    }
+
+    /// Called when a node bootstraps a cluster. Often cuts the node off for so long that the others
+    /// bootstrap a rival one.
+    pub(super) fn on_bootstrap(&mut self, host_id: usize) {
+        if !self.is_fault_active(Fault::Bootstraps) || !self.faults.rng.permille(ISOLATION_PERMILLE)
+        {
+            return;
+        }
+        let duration = self.faults.rng.log_uniform(ISOLATION_NANOS.0, ISOLATION_NANOS.1);
+        if self.faults.rng.permille(PAUSE_PERMILLE) {
+            return self.inject_fault_for(Fault::Pauses, host_id, duration);
+        }
+        let initial_members = self.scenario.nodes;
+        self.isolate(host_id, initial_members, self.now + duration);
+    }
+}

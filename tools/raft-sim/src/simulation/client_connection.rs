@@ -1,0 +1,233 @@
+//! What all kinds of simulated clients share: the addresses of the nodes, a [`ClientConnection`], which is a connection
+//! to a node, and an [`Timer`], which schedules their next run.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use raft_client::{
+    CallEvent, Channel, ChannelEvent, ConnectError, Connection, ConnectionLostError, Endpoint,
+    HandshakeOptions,
+};
+use raft_model::NodeId;
+use raft_ops::config::Address;
+use raft_wire::{FillStopReason, HelloResult, Reply};
+
+use super::address_changes::FREE_ADDRESSES;
+use super::network::{SocketOwner, socket_addr, to_address_index};
+use super::scenario::{Fault, Scenario};
+use super::sim_io::{SharedNetwork, SimStream};
+
+/// A client's connection breaks if bytes that it has sent stay unacknowledged for this long.
+const SEND_TIMEOUT_NANOS: u64 = 5_000_000_000;
+
+/// The most bytes of one read.
+const MAX_READ_BYTES: usize = 64 << 10;
+
+/// When to run a client next. Events can't be removed from the world's queue, so each carries the `number`
+/// that the alarm had when it was set. An event with an older number is ignored.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Timer {
+    /// The time of the planned run, in nanoseconds. `None` if no run is planned.
+    pub(super) deadline: Option<u64>,
+    /// It rises whenever the alarm is set or cleared.
+    pub(super) generation: u64,
+}
+
+impl Timer {
+    /// Replaces the planned run. It happens only once an event with the new number is in the world's queue.
+    pub(super) const fn set(&mut self, deadline: u64) {
+        *self = Timer { deadline: Some(deadline), generation: self.generation + 1 };
+    }
+
+    /// Cancels the planned run.
+    pub(super) const fn clear(&mut self) {
+        *self = Timer { deadline: None, generation: self.generation + 1 };
+    }
+
+    /// Moves the alarm to `deadline` and returns its new number. Returns `None` if it is already set to go off
+    /// by then.
+    pub(super) fn set_if_earlier(&mut self, deadline: u64) -> Option<u64> {
+        if self.deadline.is_some_and(|current| current <= deadline) {
+            return None;
+        }
+        self.set(deadline);
+        Some(self.generation)
+    }
+}
+
+/// The address at which the node with this number, counted from 1, first runs. A client accepts any node there.
+pub(super) fn endpoint(node_id: usize) -> Endpoint {
+    let address = socket_addr(node_id - 1);
+    let address = Address { host: address.ip().to_string(), port: address.port() };
+    Endpoint { node: None, label: None, address }
+}
+
+/// The same address, at which a client accepts only that node.
+fn pinned_endpoint(node_id: usize) -> Endpoint {
+    Endpoint { node: NodeId::new(node_id as u16), ..endpoint(node_id) }
+}
+
+/// All addresses at which a client may find a node.
+pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
+    let has_moves = scenario.has_fault(Fault::Moves);
+    let host_count = scenario.nodes + scenario.spares;
+    // A node may also move to a free address, or to that of the extra machine on which a clone runs.
+    let clone_hosts = usize::from(scenario.has_fault(Fault::Clones));
+    let address_count = host_count + if has_moves { clone_hosts + FREE_ADDRESSES } else { 0 };
+    // If nodes move, any node may answer at an address.
+    let make_endpoint = if has_moves { endpoint } else { pinned_endpoint };
+    (1..=address_count).map(make_endpoint).collect()
+}
+
+/// Begins to connect a socket. The network wakes `owner`, the socket's owner, when something happens on it.
+/// Fails at once if no machine has the address.
+pub(super) fn dial(
+    network: &SharedNetwork,
+    owner: SocketOwner,
+    target: &Address,
+) -> io::Result<SimStream> {
+    let host = target.host.parse().map_err(|_| ErrorKind::HostUnreachable)?;
+    // The simulated network knows an address by its number, its *place*.
+    let address_index = to_address_index(SocketAddr::new(host, target.port));
+    SimStream::dial(network, owner, address_index, SEND_TIMEOUT_NANOS)
+        .ok_or_else(|| ErrorKind::HostUnreachable.into())
+}
+
+/// What a client is told if no machine has the address that it calls.
+pub(super) fn unreachable_event() -> CallEvent {
+    CallEvent::Unopened(ConnectError::Unreachable(ErrorKind::HostUnreachable.into()))
+}
+
+/// A client's connection to a node.
+///
+/// The client calls [`ClientConnection::open`], and then [`ClientConnection::poll`] whenever the network wakes it. The first news is
+/// [`ConnectionEvent::Accepted`], unless the connection fails. From then on the client writes requests into `channel`, and
+/// calls [`ClientConnection::flush`]. It closes the connection by dropping the line.
+#[derive(Debug)]
+pub(super) struct ClientConnection {
+    /// The simulated socket.
+    stream: SimStream,
+    /// The client library's end of the wire protocol. It buffers the bytes in both directions, and does no I/O.
+    pub(super) channel: Channel,
+    pub(super) address: Address,
+    /// The node that has accepted the handshake. `None` until one has.
+    pub(super) accepted_by: Option<raft_wire::PeerInfo>,
+    /// Why the last read from the socket has stopped. The line acts on that only after it has handed out the
+    /// frames of that read, so that a reply isn't lost to the end of the stream that follows it.
+    last_read: Option<FillStopReason>,
+}
+
+/// What has happened to a line.
+pub(super) enum ConnectionEvent {
+    Accepted,
+    Reply(Reply),
+    /// The connection has ended, with [`CallEvent::Unopened`] or [`CallEvent::Lost`].
+    Closed(CallEvent),
+}
+
+/// The result of [`ClientConnection::perform_io`].
+enum IoProgress {
+    /// The channel may have new frames.
+    Read,
+    /// There is nothing to do until the next wake-up.
+    Blocked,
+}
+
+impl ClientConnection {
+    /// Begins to connect to a node. Returns `None` if no machine has its address.
+    pub(super) fn open(
+        network: &SharedNetwork,
+        client: usize,
+        target: Endpoint,
+        handshake: &HandshakeOptions,
+    ) -> Option<ClientConnection> {
+        let stream = dial(network, SocketOwner::Client(client), &target.address).ok()?;
+        // Only the channel is kept, so the connection gets a dummy socket. The peer poses as localhost, since
+        // without TLS the client sends its token only there.
+        let connection =
+            Connection::new(handshake, target.node, io::empty(), Ipv4Addr::LOCALHOST.into());
+        let channel = connection.expect("tokens are sent to the own host").channel;
+        Some(ClientConnection {
+            stream,
+            channel,
+            address: target.address,
+            accepted_by: None,
+            last_read: None,
+        })
+    }
+
+    /// Returns the next news, after the network has woken the client for its `connection_id` of this number. Call
+    /// it until it returns `None` or [`ConnectionEvent::Closed`].
+    pub(super) fn poll(&mut self, connection_id: usize) -> Option<ConnectionEvent> {
+        if self.stream.connection_id != connection_id {
+            // The wake-up is for an earlier connection of the same client.
+            return None;
+        }
+        loop {
+            // First hand out what is already buffered, then read more.
+            match self.channel.next_event() {
+                Ok(None) => {}
+                Ok(Some(event)) => return Some(self.handle_channel_event(event)),
+                Err(error) => {
+                    return Some(ConnectionEvent::Closed(CallEvent::Lost(
+                        ConnectionLostError::Malformed(error),
+                    )));
+                }
+            }
+            match self.perform_io() {
+                Ok(IoProgress::Read) => {}
+                Ok(IoProgress::Blocked) => return None,
+                Err(error) => return Some(ConnectionEvent::Closed(self.error_event(error))),
+            }
+        }
+    }
+
+    /// Sends the channel's output. Returns how the line has ended if that fails.
+    pub(super) fn flush(&mut self) -> Option<CallEvent> {
+        self.channel.write_to(&mut self.stream).err().map(|error| self.error_event(error))
+    }
+
+    /// Writes what the channel has to send, and reads what has arrived.
+    fn perform_io(&mut self) -> io::Result<IoProgress> {
+        match self.last_read.take() {
+            Some(FillStopReason::Closed) => return Err(ErrorKind::UnexpectedEof.into()),
+            Some(FillStopReason::Blocked) => return Ok(IoProgress::Blocked),
+            Some(FillStopReason::Budget) | None => {}
+        }
+        if !self.stream.has_connected()? {
+            return Ok(IoProgress::Blocked);
+        }
+        self.channel.write_to(&mut self.stream)?;
+        self.last_read = Some(self.channel.read_from(&mut self.stream, MAX_READ_BYTES)?);
+        Ok(IoProgress::Read)
+    }
+
+    fn handle_channel_event(&mut self, event: ChannelEvent) -> ConnectionEvent {
+        match event {
+            ChannelEvent::Greeted(hello_reply) => match hello_reply.verdict {
+                HelloResult::Accepted { .. } => {
+                    self.accepted_by = Some(hello_reply.party);
+                    ConnectionEvent::Accepted
+                }
+                HelloResult::Refused { code, text, .. } => {
+                    ConnectionEvent::Closed(CallEvent::Unopened(ConnectError::Refused {
+                        code,
+                        text,
+                    }))
+                }
+            },
+            ChannelEvent::Reply(reply) => ConnectionEvent::Reply(reply),
+            ChannelEvent::Goodbye(text) => {
+                ConnectionEvent::Closed(CallEvent::Lost(ConnectionLostError::Goodbye(text)))
+            }
+        }
+    }
+
+    /// The event for an error of the socket. Before the handshake is accepted, the node counts as unreachable.
+    fn error_event(&self, error: io::Error) -> CallEvent {
+        match self.accepted_by {
+            Some(_) => CallEvent::Lost(ConnectionLostError::Cut),
+            None => CallEvent::Unopened(ConnectError::Unreachable(error)),
+        }
+    }
+}

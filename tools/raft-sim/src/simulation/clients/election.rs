@@ -1,0 +1,284 @@
+//! A client that wants to lead, as Patroni does: it opens a lease, takes the leader key with it,
+//! and keeps the lease alive. Sometimes it gives up, is too slow, or starts again with another lease.
+
+use std::time::Duration;
+
+use raft_client::{ClientError, ClientRequest};
+use raft_model::{Index, LogTime};
+use raft_state::kv::{
+    Action, Command, Comparand, CompareOp, Condition, Expiry, InspectedPage, InspectedPart,
+    Inspection, Operation, RangeQuery, SessionId, TransactionBuilder,
+};
+use raft_wire::{Consistency, ReplyBody};
+
+use super::SimClient;
+use crate::check::LeaderKeyHistory;
+use crate::simulation::random::Random;
+use crate::simulation::recorder;
+use crate::simulation::scenario::Scenario;
+
+/// The leader key, and the first key after it.
+const LEADER_KEY: &[u8] = b"the leader";
+const LEADER_KEY_END: &[u8] = b"the leader\0";
+
+/// The shortest and the longest lease, in milliseconds.
+const MIN_LEASE_MS: u64 = 1000;
+const MAX_LEASE_MS: u64 = 3000;
+
+/// What a client does to lead.
+#[derive(Debug)]
+pub(super) struct ElectionWorkload {
+    /// How many of a thousand calls are about that.
+    rate_permille: u64,
+    /// What it writes into the leader key.
+    name: Vec<u8>,
+    lease_count: u64,
+    lease: Option<Lease>,
+    /// What comes next. After everything else, it looks what has become of it.
+    next_step: ElectionStep,
+    rng: Random,
+}
+
+#[derive(Debug)]
+struct Lease {
+    name: Vec<u8>,
+    opened_at: LogTime,
+    timeout: Duration,
+    /// It may still be closed at any time.
+    is_closing: bool,
+    /// A request that takes the key with this lease may still take effect.
+    may_still_acquire: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ElectionStep {
+    /// Read the key and the lease.
+    Inspect,
+    /// Open the lease, or keep it alive.
+    Renew,
+    /// Take the key, if nobody else has it. This entry has written it last; 0 if it is absent.
+    Acquire(Index),
+    /// Delete the key, if nobody has written it after this entry.
+    Delete(Index),
+    /// End the lease.
+    Close,
+}
+
+impl ElectionWorkload {
+    pub(super) fn new(scenario: &Scenario, index: usize, is_old_client: bool) -> ElectionWorkload {
+        let mut rng = Random::stream(scenario.seed, &format!("leader key of {index}"));
+        let participates = rng.permille(500) && !is_old_client;
+        let rate_permille = if participates { rng.between(50, 500) } else { 0 };
+        let name = format!("server {index}").into_bytes();
+        ElectionWorkload {
+            rate_permille,
+            name,
+            lease_count: 0,
+            lease: None,
+            next_step: ElectionStep::Inspect,
+            rng,
+        }
+    }
+
+    /// The longest time for which it does nothing.
+    pub(super) const fn max_stall(&self) -> Duration {
+        Duration::from_millis(if self.rate_permille > 0 { 2 * MAX_LEASE_MS } else { 0 })
+    }
+
+    /// Whether the client's next call is about the leader key.
+    pub(super) const fn should_run(&mut self) -> bool {
+        self.rng.permille(self.rate_permille)
+    }
+
+    pub(super) fn next_request(&mut self) -> ClientRequest {
+        let Some(lease) = &self.lease else { return self.inspect_request() };
+        let id = SessionId { name: &lease.name, opened_at: lease.opened_at };
+        let request = match self.next_step {
+            ElectionStep::Inspect => return self.inspect_request(),
+            ElectionStep::Renew => {
+                ClientRequest::command(&Command::OpenSession { id, timeout: Some(lease.timeout) })
+            }
+            ElectionStep::Acquire(mod_index) => {
+                txn_request(&match (self.lease_count / 2).is_multiple_of(2) {
+                    true => acquire_txn(&self.name, lease),
+                    false => acquire_if_unchanged_txn(&self.name, lease, mod_index),
+                })
+            }
+            ElectionStep::Delete(mod_index) => {
+                txn_request(&delete_txn(mod_index, self.rng.permille(500)))
+            }
+            ElectionStep::Close => ClientRequest::command(&Command::CloseSession(id)),
+        };
+        request.expect("it is short")
+    }
+
+    fn inspect_request(&self) -> ClientRequest {
+        let sessions = self.lease.iter().map(|lease| &lease.name[..]).collect();
+        let inspection =
+            Inspection { ranges: vec![RangeQuery::new(LEADER_KEY, LEADER_KEY_END)], sessions };
+        ClientRequest::inspection(&inspection, Consistency::Linearizable).expect("it is short")
+    }
+
+    /// Takes the result of a call. Returns how long the client does nothing then.
+    fn handle_result(
+        &mut self,
+        result: &Result<ReplyBody, ClientError>,
+        checker: &mut LeaderKeyHistory,
+    ) -> Duration {
+        let step = std::mem::replace(&mut self.next_step, ElectionStep::Inspect);
+        match result {
+            Ok(ReplyBody::Answer { log_time, answer, .. }) => {
+                return self.handle_inspection(*log_time, answer, checker);
+            }
+            Err(ClientError::Unknown(_)) if matches!(step, ElectionStep::Acquire(_)) => {
+                self.lease.iter_mut().for_each(|lease| lease.may_still_acquire = true);
+            }
+            _ => {}
+        }
+        Duration::ZERO
+    }
+
+    /// Takes the answer to a look.
+    fn handle_inspection(
+        &mut self,
+        log_time: LogTime,
+        page: &[u8],
+        checker: &mut LeaderKeyHistory,
+    ) -> Duration {
+        let page = InspectedPage::decode(page).expect("nodes answer inspections");
+        let (mut key, mut session) = (None, None);
+        for part in &page.parts {
+            match part {
+                InspectedPart::Key(info) => key = Some(info),
+                InspectedPart::Session(info) => session = *info,
+                _ => {}
+            }
+        }
+        let leader = key.map(|key| (key.created, key.value.unwrap_or_default().to_vec()));
+        checker.record_observation(page.id.index, page.log_time, leader.clone());
+        let roll = self.rng.below(12);
+        let session = session.filter(|session| {
+            self.lease.as_ref().is_some_and(|lease| lease.opened_at == session.opened_at)
+        });
+        let (Some(lease), Some(session)) = (&mut self.lease, session) else {
+            self.start_new_lease(log_time);
+            return Duration::ZERO;
+        };
+        let timeout = lease.timeout;
+        let owned_key = key.filter(|key| key.end == Expiry::WithSession(&lease.name));
+        let can_acquire = key.is_none_or(|key| key.value == Some(&self.name[..]));
+        lease.is_closing |= roll == 0;
+        // Like a server that starts again while its last lease is still open.
+        let restarts = roll == 2 && !lease.is_closing && !lease.may_still_acquire;
+        if let (Some(_), Some(leader)) = (owned_key, leader) {
+            recorder::mark("world", "the leader key is held");
+            checker.record_leadership(leader.clone(), page.id.index, session.expires_at);
+            if lease.is_closing || roll == 1 {
+                checker.record_resignation(&leader);
+            } else if restarts {
+                checker.record_lease_change(&leader);
+            }
+        }
+        self.next_step = match (roll, owned_key) {
+            _ if lease.is_closing => ElectionStep::Close,
+            (1, Some(owned_key)) => ElectionStep::Delete(owned_key.mod_index),
+            (_, None) if can_acquire => {
+                ElectionStep::Acquire(key.map_or(Index::ZERO, |key| key.mod_index))
+            }
+            (3..8, _) => ElectionStep::Renew,
+            _ => ElectionStep::Inspect,
+        };
+        if restarts {
+            self.start_new_lease(log_time);
+        }
+        // Now and then it is too slow to keep its lease.
+        match self.rng.permille(100) {
+            true => timeout * self.rng.between(1, 2) as u32,
+            false => Duration::ZERO,
+        }
+    }
+
+    fn start_new_lease(&mut self, log_time: LogTime) {
+        // The name of every second lease begins with that of the one before.
+        let name = format!(" {}{}", self.lease_count | 1, ["", "'"][self.lease_count as usize % 2]);
+        let name = [&self.name[..], name.as_bytes()].concat();
+        self.lease_count += 1;
+        let timeout = Duration::from_millis(self.rng.between(MIN_LEASE_MS, MAX_LEASE_MS));
+        self.lease = Some(Lease {
+            name,
+            opened_at: log_time,
+            timeout,
+            is_closing: false,
+            may_still_acquire: false,
+        });
+        self.next_step = ElectionStep::Renew;
+    }
+}
+
+/// Patroni's transaction for a server with another lease: if the key has the server's name, it is put
+/// again; otherwise a nested transaction puts it if it is absent.
+fn acquire_txn(name: &[u8], lease: &Lease) -> TransactionBuilder {
+    let lease_open = lease_open_condition(lease);
+    let has_own_name =
+        Condition { key: LEADER_KEY, sign: CompareOp::Equal, operand: Comparand::Value(name) };
+    let put = Action::PutWithSession { key: LEADER_KEY, value: name, session: &lease.name };
+    let mut if_absent = TransactionBuilder::default();
+    if_absent.require(&lease_open).require(&Condition::absent(LEADER_KEY)).then_do(&put);
+    let mut builder = TransactionBuilder::default();
+    builder.require(&lease_open).require(&has_own_name).then_do(&put);
+    builder.otherwise_do(&Action::Nested(if_absent.transaction().expect("it is short")));
+    builder
+}
+
+/// The same as `raft-gate` does it: the comparisons have held for what was read, and the key is put if no
+/// entry after this one has written or deleted it.
+fn acquire_if_unchanged_txn(name: &[u8], lease: &Lease, mod_index: Index) -> TransactionBuilder {
+    let mut builder = TransactionBuilder::default();
+    let operand = Comparand::ModIndex(mod_index);
+    builder.require(&lease_open_condition(lease)).require(&Condition {
+        key: LEADER_KEY,
+        sign: CompareOp::Equal,
+        operand,
+    });
+    builder.then_do(&Action::PutWithSession { key: LEADER_KEY, value: name, session: &lease.name });
+    builder
+}
+
+fn lease_open_condition(lease: &Lease) -> Condition<'_> {
+    let operand = Comparand::SessionOpened(lease.opened_at);
+    Condition { key: &lease.name, sign: CompareOp::Equal, operand }
+}
+
+/// Deletes the key, by its name or as a range, if nobody has written it after this entry.
+fn delete_txn(mod_index: Index, is_range: bool) -> TransactionBuilder {
+    let mut builder = TransactionBuilder::default();
+    let operand = Comparand::Range { to: LEADER_KEY_END, keys: 1, newest: mod_index };
+    builder.require(&Condition { key: LEADER_KEY, sign: CompareOp::Equal, operand });
+    builder.then_do(&match is_range {
+        true => Action::DeleteRange { from: LEADER_KEY, to: LEADER_KEY_END, most: 1 },
+        false => Action::Change(Operation::Delete { key: LEADER_KEY }),
+    });
+    builder
+}
+
+fn txn_request(builder: &TransactionBuilder) -> Result<ClientRequest, ClientError> {
+    let transaction = builder.transaction().expect("it is short");
+    ClientRequest::command(&Command::Transact { session: None, transaction })
+}
+
+impl SimClient {
+    pub(super) fn handle_election_result(
+        &mut self,
+        now: u64,
+        result: &Result<ReplyBody, ClientError>,
+        checker: &mut LeaderKeyHistory,
+    ) {
+        if result.is_ok() {
+            self.count_response(now / 1000);
+        }
+        let stall = self.election.handle_result(result, checker);
+        if !stall.is_zero() {
+            self.timer.set(now + stall.as_nanos() as u64);
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! A simulated client of etcd with one stream of watches. It talks directly to the `WatchFeed`, the part of
+//! `raft-gate` that serves watches. `watch_gate.rs` owns both, and decides when the client acts.
+//!
+//! Like etcd's Go client, it creates its watches one at a time. A watch moves through three fields:
+//!
+//! ```text
+//! add_watch -> `unsent` -> begin_check, create -> `unconfirmed` -> the client reads "created" -> `open`
+//! ```
+//!
+//! Between `begin_check` and `create`, the gate asks the cluster whether the user may read the keys. A watch
+//! ends when the client reads "canceled". If the stream breaks, all watches go back to `unsent`, and each
+//! resumes after its last event or progress message.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+use std::task::{Poll, Waker};
+
+use raft_commands::etcd::messages::ResponseHeader;
+use raft_gate::simulation::watch::{
+    Filter, Permit, Serial, WatchCreateRequest, WatchFeed, WatchResponse,
+};
+use raft_model::Index;
+
+use crate::check::etcd_history::{EtcdHistory, EtcdObservation, WatchDelivery};
+use crate::simulation::random::Random;
+use crate::simulation::recorder;
+
+/// The `key` and `range_end` of watches. An empty end means a single key, "\0" means no end, and "{"
+/// follows "z". Their first bytes differ, so that a feed's poll grows and shrinks.
+const KEY_RANGES: [(&str, &str); 7] =
+    [("y", "\0"), ("y", "z"), ("z", "{"), ("y3", "z2"), ("y1", ""), ("z1", ""), ("z2", "")];
+
+/// The most watches of one client.
+const MAX_WATCHES: usize = 3;
+
+/// The id in a progress message for all watches of the stream.
+const BROADCAST_WATCH_ID: i64 = -1;
+
+/// A watch, as the request that would resume it: `start_revision` is the first revision that it still needs.
+/// Until the watch is created, that may be 0, which means "from now".
+type Watch = WatchCreateRequest;
+
+pub(super) struct WatchClient {
+    /// The number of its present stream in the feed.
+    pub(super) stream_id: Serial,
+    /// Whether it asks the gate to end its stream when the cluster has no leader.
+    requires_leader: bool,
+    /// How often the client reads when it has the chance, in thousandths. A low rate makes it slow.
+    read_permille: u64,
+    /// The watches that the feed hasn't got yet.
+    unsent: VecDeque<Watch>,
+    /// Whether the gate's access check for the first of `unsent` is in progress.
+    is_check_pending: bool,
+    /// The watches that the feed has got, until the client has read their ids.
+    unconfirmed: VecDeque<Watch>,
+    /// The confirmed watches, by the ids that the feed has given them.
+    active: BTreeMap<i64, Watch>,
+}
+
+impl WatchClient {
+    pub(super) fn connect(feed: &mut WatchFeed, rng: &mut Random) -> WatchClient {
+        let requires_leader = rng.flip_coin();
+        WatchClient {
+            stream_id: feed.open_stream(requires_leader),
+            requires_leader,
+            read_permille: if rng.flip_coin() { 1000 } else { rng.log_uniform(20, 300) },
+            unsent: VecDeque::new(),
+            is_check_pending: false,
+            unconfirmed: VecDeque::new(),
+            active: BTreeMap::new(),
+        }
+    }
+
+    /// Opens a new stream for all its watches. What it hasn't read of the old one is lost.
+    pub(super) fn resume(&mut self, feed: &mut WatchFeed) {
+        if !self.active.is_empty() {
+            recorder::mark("world", "a watch of etcd resumes");
+        }
+        self.stream_id = feed.open_stream(self.requires_leader);
+        self.is_check_pending = false;
+        self.unsent.append(&mut self.unconfirmed);
+        self.unsent.extend(take(&mut self.active).into_values());
+    }
+
+    /// Plans another watch: from now, from the past, or from the near future. `latest` is the highest revision
+    /// that any client has seen.
+    pub(super) fn add_watch(&mut self, rng: &mut Random, latest: Index) {
+        if self.unsent.len() + self.unconfirmed.len() + self.active.len() >= MAX_WATCHES {
+            return;
+        }
+        let from_now = 0;
+        let start = match rng.below(10) {
+            0..4 => from_now,
+            4..9 => latest.0.saturating_sub(rng.log_uniform(1, 200)).max(1),
+            _ => latest.0 + rng.log_uniform(1, 20),
+        };
+        let (key, range_end) = *rng.pick(&KEY_RANGES).expect("there are ranges");
+        let filters = [Filter::Noput, Filter::Nodelete].into_iter().map(i32::from);
+        let filters = filters.filter(|_| rng.permille(100)).collect();
+        self.unsent.push_back(Watch {
+            key: key.into(),
+            range_end: range_end.into(),
+            start_revision: start.cast_signed(),
+            progress_notify: rng.permille(700),
+            filters,
+            prev_kv: rng.flip_coin(),
+            ..Watch::default()
+        });
+    }
+
+    /// Returns the watch whose access the gate must check next, unless a check is in progress. The check lasts
+    /// until [`WatchClient::create_watch`], or until the stream breaks.
+    pub(super) fn start_access_check(&mut self) -> Option<&Watch> {
+        if self.is_check_pending {
+            return None;
+        }
+        let watch = self.unsent.front()?;
+        self.is_check_pending = true;
+        Some(watch)
+    }
+
+    /// Hands the feed the watch that the gate has checked at this revision. `permit` is the watch's share of the
+    /// gate's limit on watches.
+    pub(super) fn create_watch(
+        &mut self,
+        feed: &mut WatchFeed,
+        revision: u64,
+        permit: Option<Permit>,
+    ) {
+        let watch = self.unsent.pop_front().expect("a watch was being checked");
+        self.is_check_pending = false;
+        feed.create_watch(self.stream_id, &watch, revision, permit);
+        self.unconfirmed.push_back(watch);
+    }
+
+    /// Asks the feed to cancel a random watch. The watch stays open until the client reads "canceled".
+    pub(super) fn cancel_random_watch(&self, feed: &mut WatchFeed, rng: &mut Random) {
+        let ids: Vec<i64> = self.active.keys().copied().collect();
+        if let Some(&id) = rng.pick(&ids) {
+            feed.cancel_watch(self.stream_id, id);
+        }
+    }
+
+    pub(super) fn should_read(&self, rng: &mut Random) -> bool {
+        rng.permille(self.read_permille)
+    }
+
+    /// Reads all messages that the feed has for the stream. If the stream has ended, resumes on a new one.
+    pub(super) fn read_responses(&mut self, feed: &mut WatchFeed, revisions: &mut EtcdHistory) {
+        while let Poll::Ready(messages) = feed.poll_take(self.stream_id, Waker::noop()) {
+            // Each message puts its own revision into this header. The client looks at no other field.
+            let header = Some(ResponseHeader::default());
+            let responses =
+                messages.into_iter().map(|message| message.into_responses(header.clone()));
+            for response in responses.flatten() {
+                let Ok(response) = response else {
+                    feed.close_stream(self.stream_id);
+                    return self.resume(feed);
+                };
+                self.handle_response(response, revisions);
+            }
+        }
+    }
+
+    fn handle_response(&mut self, response: WatchResponse, revisions: &mut EtcdHistory) {
+        let id = response.watch_id;
+        if response.created {
+            assert!(!response.canceled, "a watch is refused: {response:?}");
+            let mut watch = self.unconfirmed.pop_front().expect("the client has asked for it");
+            // A watch "from now" gets its position here, so that it can resume without a gap.
+            if watch.start_revision == 0 {
+                watch.start_revision = header_revision(&response) + 1;
+            }
+            assert!(self.active.insert(id, watch).is_none(), "the id {id} is in use");
+        } else if response.canceled {
+            assert!(response.cancel_reason.is_empty(), "a watch fails: {response:?}");
+            let mut watch = self.active.remove(&id).expect("only an open watch ends");
+            // Without a `compact_revision`, this only confirms the client's own cancellation.
+            if response.compact_revision != 0 {
+                recorder::mark("world", "a watch of etcd is compacted");
+                record_delivery(&mut watch, response, revisions);
+            }
+        } else if id == BROADCAST_WATCH_ID {
+            for watch in self.active.values_mut() {
+                recorder::mark("world", "a stream is told its progress");
+                record_delivery(watch, response.clone(), revisions);
+            }
+        } else {
+            // A response without events is a progress notification for this one watch.
+            match response.events.is_empty() {
+                true => recorder::mark("world", "a watch of etcd is notified"),
+                false => recorder::mark("world", "a watch of etcd gets events"),
+            }
+            let watch = self.active.get_mut(&id).expect("only an open watch gets messages");
+            record_delivery(watch, response, revisions);
+        }
+    }
+}
+
+/// Records a response for the check at the end of the world, and moves the watch past it.
+fn record_delivery(watch: &mut Watch, response: WatchResponse, revisions: &mut EtcdHistory) {
+    let index = Index(header_revision(&response).cast_unsigned());
+    let delivery = WatchDelivery { watch: watch.clone(), response };
+    watch.start_revision = delivery.last_revision() + 1;
+    revisions.record(index, EtcdObservation::Watched(Box::new(delivery)));
+}
+
+fn header_revision(response: &WatchResponse) -> i64 {
+    response.header.as_ref().expect("each response has a header").revision
+}

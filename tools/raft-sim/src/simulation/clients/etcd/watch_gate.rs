@@ -1,0 +1,349 @@
+//! A simulated gate that serves etcd's watches to a few [`WatchClient`]s. It runs the real [`WatchFeed`] of
+//! `raft-gate`, which has the rules for watches, but no sockets or clocks.
+//!
+//! The gate has no connection either. It belongs to a *worker*, a simulated client that carries its questions
+//! to the nodes, one per call. Each question is a [`GateTask`], and moves through three fields:
+//!
+//! 1. `unasked`: the feed or a client needs an answer from the cluster.
+//! 2. `in_flight`: [`WatchGate::next_request`] has chosen the task at random, and given it to the worker.
+//! 3. `answered`: [`WatchGate::handle_response`] has got the answer, or the call has failed.
+//!
+//! Some later random step hands the result to the feed. So the feed sees its jobs overlap and overtake each
+//! other, as they do on a real gate's connections, although the worker makes only one call at a time.
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use prost::Message;
+use raft_client::ClientRequest;
+use raft_commands::etcd::error::{EtcdError, NO_LEADER, TIMED_OUT};
+use raft_commands::etcd::messages::ResponseHeader;
+use raft_commands::etcd::{EtcdResponse, KeySpan, PollResponse};
+use raft_gate::simulation::watch::{
+    Backlog, FeedJob, JobRequest, JobResult, Quota, Serial, WatchFeed, access_check_request,
+};
+use raft_model::{Index, Time};
+use raft_wire::{Consistency, ReplyBody};
+
+use super::watch_client::WatchClient;
+use crate::check::etcd_history::{EtcdHistory, EtcdObservation};
+use crate::simulation::random::Random;
+use crate::simulation::scenario::Scenario;
+
+/// How many of a thousand calls of the worker are for the gate, while that has questions.
+const GATE_REQUEST_PERMILLE: u64 = 850;
+
+/// How many of a thousand answers the gate loses, as if its connection had broken.
+const LOSS_PERMILLE: u64 = 20;
+
+/// The most steps of the gate and its clients before each call of the worker.
+const MAX_STEPS: u64 = 16;
+
+const MAX_CLIENTS: u64 = 3;
+
+/// The bounds of the size of an outbox, in which a stream's messages wait for its client. Outboxes are small,
+/// so that slow clients fall behind.
+const OUTBOX_BYTES: (u64, u64) = (128, 16 << 10);
+
+/// The bounds of how far the feed's clock advances for each call, in milliseconds. That clock only spaces
+/// notifications. It runs faster than the world's, so that a short run reaches their long pauses.
+const CLOCK_STEP_MS: (u64, u64) = (5, 5_000);
+
+/// Something for which the gate must ask the cluster.
+enum GateTask {
+    /// A job of the feed: a poll for changes, or a new check of the access to watched keys.
+    FeedJob(FeedJob),
+    /// The client of this stream wants to watch these keys. The gate must check its access first.
+    CreateWatch(Serial, KeySpan),
+    /// The client of this stream asks for progress. The gate needs the cluster's revision for that.
+    Progress(Serial),
+}
+
+/// What the cluster has answered to a task.
+enum TaskResponse {
+    /// The answer to a poll.
+    Changes(PollResponse),
+    /// The answer to any other task. These are all access checks, whose header tells the revision.
+    Header(ResponseHeader),
+}
+
+pub(super) struct WatchGate {
+    rng: Random,
+    /// The feed's own clock: see [`CLOCK_STEP_MS`].
+    now: Time,
+    /// A restart of the gate replaces the feed.
+    feed: WatchFeed,
+    /// The gate's limit on the number of watches. It is never reached here.
+    quota: Arc<Quota>,
+    /// Counts and limits the bytes in all outboxes.
+    backlog: Arc<Backlog>,
+    clients: Vec<WatchClient>,
+    pending: Vec<GateTask>,
+    /// The task of the last call, until its answer arrives or the next call begins.
+    in_flight: Option<GateTask>,
+    /// How many calls the worker has made for the gate. That is also the number of the last one.
+    last_request_id: u64,
+    /// The tasks whose result the feed hasn't got yet.
+    completed: Vec<(GateTask, Result<TaskResponse, EtcdError>)>,
+}
+
+impl WatchGate {
+    /// The gate of the client with this index. Only the last worker has one.
+    pub(super) fn for_client(scenario: &Scenario, index: usize) -> Option<WatchGate> {
+        if index + 1 != scenario.total_clients() {
+            return None;
+        }
+        let mut rng = Random::stream(scenario.seed, "watches of etcd");
+        let outbox_bytes = rng.log_uniform(OUTBOX_BYTES.0, OUTBOX_BYTES.1) as usize;
+        let backlog_bytes = outbox_bytes * rng.log_uniform(1, 16) as usize;
+        let backlog = Arc::new(Backlog::new(backlog_bytes, outbox_bytes));
+        let mut feed = WatchFeed::new(Arc::clone(&backlog));
+        let mut clients = Vec::new();
+        for _ in 0..rng.between(1, MAX_CLIENTS) {
+            let mut client = WatchClient::connect(&mut feed, &mut rng);
+            client.add_watch(&mut rng, Index::ZERO);
+            clients.push(client);
+        }
+        Some(WatchGate {
+            rng,
+            now: Time::ZERO,
+            feed,
+            quota: Quota::new(usize::MAX),
+            backlog,
+            clients,
+            pending: Vec::new(),
+            in_flight: None,
+            last_request_id: 0,
+            completed: Vec::new(),
+        })
+    }
+
+    /// Lets the gate and its clients act. Returns the worker's next call with its number, unless the worker
+    /// is free for one of its own.
+    pub(super) fn next_request(
+        &mut self,
+        revisions: &mut EtcdHistory,
+    ) -> Option<(ClientRequest, u64)> {
+        // The worker reports no failures. If a task is still in flight, its call has failed.
+        if let Some(task) = self.in_flight.take() {
+            self.completed.push((task, Err(TIMED_OUT)));
+        }
+        self.now = self.now
+            + Duration::from_millis(self.rng.log_uniform(CLOCK_STEP_MS.0, CLOCK_STEP_MS.1));
+        for _ in 0..self.rng.between(1, MAX_STEPS) {
+            self.step(revisions);
+            self.collect_tasks();
+        }
+        if !self.rng.permille(GATE_REQUEST_PERMILLE) {
+            return None;
+        }
+        let task = remove_random(&mut self.pending, &mut self.rng)?;
+        let request = task.to_request();
+        self.in_flight = Some(task);
+        self.last_request_id += 1;
+        Some((request, self.last_request_id))
+    }
+
+    /// Takes the answer to the call with this number. Returns the index of the entry whose state it shows.
+    pub(super) fn handle_response(
+        &mut self,
+        request_id: u64,
+        body: ReplyBody,
+        revisions: &mut EtcdHistory,
+    ) -> Result<Index, String> {
+        let ReplyBody::Answer { read_index, answer: payload, .. } = body else {
+            return Err(format!("a question of a gate is answered with {body:?}"));
+        };
+        // An answer to an earlier call is ignored: its task has already counted as timed out.
+        let Some(task) = self.in_flight.take_if(|_| request_id == self.last_request_id) else {
+            return Ok(read_index);
+        };
+        let response =
+            if let GateTask::FeedJob(FeedJob { request: JobRequest::Poll(poll), .. }) = &task {
+                let changes = PollResponse::decode(payload).map_err(|error| error.to_string())?;
+                revisions
+                    .record(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
+                TaskResponse::Changes(changes)
+            } else {
+                let header = EtcdResponse::parse(payload)
+                    .and_then(|payload| payload.into_result().ok()?.header);
+                TaskResponse::Header(header.ok_or("an access check of a gate fails")?)
+            };
+        let is_lost = self.rng.permille(LOSS_PERMILLE);
+        self.completed.push((task, if is_lost { Err(TIMED_OUT) } else { Ok(response) }));
+        Ok(read_index)
+    }
+
+    /// Makes one random thing happen. Actions that cause tasks are rare, because each call of the worker
+    /// carries only one task, and they would pile up.
+    fn step(&mut self, revisions: &mut EtcdHistory) {
+        let WatchGate { feed, rng, clients, .. } = self;
+        let index = rng.below(clients.len() as u64) as usize;
+        let client = &mut clients[index];
+        match rng.below(1000) {
+            0..20 => client.add_watch(rng, revisions.last_observed_index()),
+            20..26 => client.cancel_random_watch(feed, rng),
+            26..36 => self.pending.push(GateTask::Progress(client.stream_id)),
+            // The client's connection breaks.
+            36..39 => {
+                feed.close_stream(client.stream_id);
+                client.resume(feed);
+            }
+            // The client leaves for good, and another one comes.
+            39 => {
+                feed.close_stream(client.stream_id);
+                *client = WatchClient::connect(feed, rng);
+            }
+            40 => self.restart(revisions),
+            41..500 => self.deliver_random_result(),
+            _ => {
+                if client.should_read(rng) {
+                    client.read_responses(feed, revisions);
+                }
+            }
+        }
+    }
+
+    /// The gate is stopped or killed, and its clients resume at a new one.
+    fn restart(&mut self, revisions: &mut EtcdHistory) {
+        let is_graceful = self.rng.flip_coin();
+        if is_graceful {
+            // Unlike a kill, a clean stop lets the clients read their last messages.
+            for client in &mut self.clients {
+                // Clients resume after any error, so it needn't be that of a real stop.
+                self.feed.end_stream(client.stream_id, NO_LEADER);
+                client.read_responses(&mut self.feed, revisions);
+            }
+        }
+        self.feed = WatchFeed::new(Arc::clone(&self.backlog));
+        self.pending.clear();
+        self.completed.clear();
+        for client in &mut self.clients {
+            client.resume(&mut self.feed);
+        }
+    }
+
+    /// Adds the new questions of the feed and of the clients to `unasked`.
+    fn collect_tasks(&mut self) {
+        while let Some(job) = self.feed.next_job(Waker::noop()) {
+            self.pending.push(GateTask::FeedJob(job));
+        }
+        for client in &mut self.clients {
+            if let Some(watch) = client.start_access_check() {
+                let span = KeySpan { key: watch.key.clone(), range_end: watch.range_end.clone() };
+                self.pending.push(GateTask::CreateWatch(client.stream_id, span));
+            }
+        }
+    }
+
+    /// Hands the result of a random answered task to the feed.
+    fn deliver_random_result(&mut self) {
+        let Some(completed) = remove_random(&mut self.completed, &mut self.rng) else { return };
+        match completed {
+            (GateTask::FeedJob(job), response) => {
+                let result = to_job_result(&job.request, response);
+                self.feed.finish_job(job, result, self.now);
+            }
+            (GateTask::CreateWatch(stream_id, _), Ok(TaskResponse::Header(header))) => {
+                self.feed.observe_header(&header);
+                // The stream may have ended meanwhile.
+                let client = self.clients.iter_mut().find(|client| client.stream_id == stream_id);
+                if let Some(client) = client {
+                    let revision = header.revision.cast_unsigned();
+                    client.create_watch(&mut self.feed, revision, self.quota.try_acquire());
+                }
+            }
+            (GateTask::Progress(stream_id), Ok(TaskResponse::Header(header))) => {
+                self.feed.observe_header(&header);
+                self.feed.request_progress(stream_id, header.revision.cast_unsigned());
+            }
+            // The check for a client's request has failed. The gate repeats it until it succeeds.
+            (task, _) => self.pending.push(task),
+        }
+    }
+}
+
+impl fmt::Debug for WatchGate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchGate").field("calls", &self.last_request_id).finish_non_exhaustive()
+    }
+}
+
+impl GateTask {
+    /// The request to the cluster: a poll, or else an access check.
+    fn to_request(&self) -> ClientRequest {
+        let span = match self {
+            GateTask::FeedJob(job) => match &job.request {
+                JobRequest::Poll(poll) => return ClientRequest::poll(poll),
+                // The worker may read all keys, so one check stands for all.
+                JobRequest::CheckAccess(spans) => spans.first().cloned(),
+            },
+            GateTask::CreateWatch(_, span) => Some(span.clone()),
+            GateTask::Progress(_) => None,
+        };
+        ClientRequest::etcd_read(&access_check_request(span), Consistency::Linearizable)
+            .expect("it is short")
+    }
+}
+
+/// Puts the result of a job into the form that the feed takes. One access check counts for all its spans.
+fn to_job_result(query: &JobRequest, response: Result<TaskResponse, EtcdError>) -> JobResult {
+    match (query, response) {
+        (JobRequest::Poll(_), Ok(TaskResponse::Changes(changes))) => JobResult::Poll(Ok(changes)),
+        (JobRequest::Poll(_), Err(error)) => JobResult::Poll(Err(error)),
+        (JobRequest::CheckAccess(spans), Ok(TaskResponse::Header(header))) => {
+            JobResult::CheckAccess(vec![Ok(header); spans.len()])
+        }
+        (JobRequest::CheckAccess(spans), Err(error)) => {
+            JobResult::CheckAccess(vec![Err(error); spans.len()])
+        }
+        (_, Ok(_)) => unreachable!("a reply is decoded by its question"),
+    }
+}
+
+/// Removes a random item.
+fn remove_random<T>(items: &mut Vec<T>, rng: &mut Random) -> Option<T> {
+    // The number is drawn even if there are no items. Skipping that would change the world of each seed.
+    let index = rng.below(items.len() as u64) as usize;
+    (!items.is_empty()).then(|| items.swap_remove(index))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::simulation::{Fault, ScenarioOverrides, run};
+
+    #[test]
+    fn watch_workload_reaches_all_markers_and_is_deterministic() {
+        let mut missing = BTreeSet::from([
+            "sends a watch of etcd events",
+            "notifies a watch of etcd",
+            "tells a stream of watches its progress",
+            "resumes a watch of etcd",
+            "ends a watch of etcd as compacted",
+        ]);
+        let faults = Some(vec![Fault::Etcd, Fault::Crashes]);
+        let overrides = ScenarioOverrides {
+            faults,
+            duration: Some(Duration::from_secs(4)),
+            ..ScenarioOverrides::default()
+        };
+        let scenarios = (0..300).map(|seed| Scenario::generate(seed, &overrides));
+        for scenario in scenarios.filter(|scenario| scenario.has_fault(Fault::Etcd)) {
+            let report = run(&scenario, false);
+            assert_eq!(report.violation, None, "seed {}", scenario.seed);
+            missing.retain(|marker| !report.markers.contains_key(marker));
+            if missing.is_empty() {
+                // The feed has hash maps, whose order differs from run to run.
+                let rerun = run(&scenario, false);
+                assert_eq!((rerun.hash, rerun.markers), (report.hash, report.markers));
+                return;
+            }
+        }
+        panic!("no world has reached {missing:?}");
+    }
+}

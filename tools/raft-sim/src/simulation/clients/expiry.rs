@@ -1,0 +1,142 @@
+//! A key that expires: the client puts it, asks when it will expire, and reads it at about that time.
+//! No answer may show the key once its time has come.
+
+use std::mem;
+use std::time::Duration;
+
+use raft_client::ClientRequest;
+use raft_model::{Index, LogTime};
+use raft_state::kv::{Command, Expiry, ExpiryPolicy, Operation, Query, Response, Scan};
+use raft_wire::{Consistency, ReplyBody};
+
+use super::SimClient;
+use crate::simulation::random::Random;
+use crate::simulation::scenario::Scenario;
+
+/// The client's key that expires.
+#[derive(Debug)]
+pub(super) struct ExpiryWorkload {
+    key: Vec<u8>,
+    state: KeyState,
+    /// How many of a thousand calls put the key.
+    rate_permille: u64,
+    rng: Random,
+}
+
+/// What the client knows of its key.
+#[derive(Clone, Copy, Debug, Default)]
+enum KeyState {
+    /// The key may not exist.
+    #[default]
+    Unknown,
+    /// This entry has put it.
+    Written(Index),
+    /// This entry has put it, and it expires at this log time.
+    Expires(Index, LogTime),
+}
+
+impl ExpiryWorkload {
+    pub(super) fn new(scenario: &Scenario, index: usize) -> ExpiryWorkload {
+        let mut rng = Random::stream(scenario.seed, &format!("expiring key of {index}"));
+        ExpiryWorkload {
+            key: format!("x{index}").into_bytes(),
+            state: KeyState::Unknown,
+            rate_permille: if rng.permille(500) { rng.between(20, 200) } else { 0 },
+            rng,
+        }
+    }
+
+    /// Whether the client's next call is about this key.
+    pub(super) const fn should_run(&mut self) -> bool {
+        !matches!(self.state, KeyState::Unknown) || self.rng.permille(self.rate_permille)
+    }
+}
+
+impl SimClient {
+    pub(super) fn next_expiry_request(&mut self) -> ClientRequest {
+        let ExpiryWorkload { key, state, rng, .. } = &mut self.expiry;
+        let query = match state {
+            KeyState::Unknown => {
+                let ttl = Duration::from_nanos(rng.log_uniform(10_000_000, 2_000_000_000));
+                let lifetime = ExpiryPolicy::TimeToLive(ttl);
+                let operation = Operation::PutFor { key, value: b"", lifetime };
+                let command = Command::Change { session: None, operation };
+                return ClientRequest::command(&command).expect("it is short");
+            }
+            KeyState::Written(_) => Query::Lifetime { key },
+            KeyState::Expires(..) if rng.permille(300) => {
+                Query::Scan(Scan { prefix: key, ..Scan::ALL })
+            }
+            KeyState::Expires(..) => Query::Get { keys: vec![key] },
+        };
+        let is_lease_read = rng.permille(300);
+        let consistency =
+            if is_lease_read { Consistency::Lease } else { Consistency::Linearizable };
+        ClientRequest::query(&query, consistency).expect("the key is short")
+    }
+
+    /// Takes the answer to a call about the key. While the key exists, the next call comes when it is
+    /// about to expire.
+    pub(super) fn handle_expiry_response(&mut self, now: u64, body: &ReplyBody) {
+        let state = mem::take(&mut self.expiry.state);
+        if let (KeyState::Unknown, ReplyBody::Done { at, .. }) = (state, body) {
+            self.expiry.state = KeyState::Written(at.index);
+        }
+        let ReplyBody::Answer { log_time, answer, .. } = body else { return };
+        let Some((index, expires_at)) = observed_expiry(state, answer) else { return };
+        if expires_at <= *log_time {
+            let key = self.expiry.key.escape_ascii();
+            self.violation = Some(format!(
+                "a read at log time {log_time:?} shows the key \"{key}\", which expires at \
+                 {expires_at:?}"
+            ));
+        }
+        self.expiry.state = KeyState::Expires(index, expires_at);
+        self.timer.set(now + expires_at.0.saturating_sub(log_time.0));
+    }
+}
+
+/// If the answer shows the key as it was put: by which entry, and when it expires.
+fn observed_expiry(state: KeyState, response: &[u8]) -> Option<(Index, LogTime)> {
+    match (state, Response::decode(response).ok()?) {
+        (KeyState::Written(index), Response::KeyEnd(Some(Expiry::At(expires_at)))) => {
+            Some((index, expires_at))
+        }
+        (KeyState::Expires(index, expires_at), Response::Values(items)) => {
+            let is_present = items.iter().flatten().any(|item| item.mod_index == index);
+            is_present.then_some((index, expires_at))
+        }
+        (KeyState::Expires(index, expires_at), Response::Page { items, .. }) => {
+            let is_present = items.iter().any(|item| item.mod_index == index);
+            is_present.then_some((index, expires_at))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use raft_state::kv::Item;
+
+    use super::*;
+    use crate::simulation::ScenarioOverrides;
+
+    #[test]
+    fn read_of_expired_key_is_a_violation() {
+        let mut client = SimClient::new(&Scenario::generate(1, &ScenarioOverrides::default()), 0);
+        let mut is_violation = |mod_index, log_time| {
+            client.expiry.state = KeyState::Expires(Index(5), LogTime(100));
+            let item = Item { value: b"", version: 1, mod_index: Index(mod_index) };
+            let mut answer = BytesMut::new();
+            Response::Values(vec![Some(item)]).encode(&mut answer);
+            let (read_index, log_time, answer) = (Index(9), LogTime(log_time), answer.freeze());
+            let body = ReplyBody::Answer { read_index, log_time, heard_ago: None, answer };
+            client.handle_expiry_response(0, &body);
+            client.violation.take().is_some()
+        };
+        assert!(!is_violation(5, 99));
+        assert!(is_violation(5, 100));
+        assert!(!is_violation(6, 100), "a later entry has put it again");
+    }
+}

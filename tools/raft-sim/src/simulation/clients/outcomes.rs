@@ -1,0 +1,78 @@
+//! A client of an earlier version, which asks for the outcomes of other clients' requests. Nodes
+//! must refuse to tell it what it couldn't read.
+
+use raft_client::{ClientError, ClientRequest, HandshakeOptions, RejectionReason};
+use raft_model::StartNumber;
+use raft_state::kv::{Query, has_nested_response};
+use raft_wire::{Consistency, RejectionCode, ReplyBody};
+
+use super::SimClient;
+use crate::check::PaymentHistory;
+use crate::simulation::random::Random;
+use crate::simulation::recorder;
+use crate::simulation::scenario::{Fault, Scenario};
+
+/// The highest feature level without nested transactions.
+const OLD_FEATURE_LEVEL: u32 = 2;
+
+/// How a client of an earlier version asks for outcomes.
+#[derive(Debug)]
+pub(super) struct OutcomeWorkload {
+    /// Whether the client is of an earlier version.
+    pub(super) is_old_client: bool,
+    client_count: u64,
+    rng: Random,
+}
+
+impl OutcomeWorkload {
+    pub(super) fn new(scenario: &Scenario, index: usize) -> OutcomeWorkload {
+        let mut rng = Random::stream(scenario.seed, &format!("version of client {index}"));
+        let is_old_client =
+            scenario.has_fault(Fault::Upgrades) && index < scenario.clients && rng.permille(300);
+        OutcomeWorkload { is_old_client, client_count: scenario.total_clients() as u64, rng }
+    }
+
+    /// What the client says in the handshake.
+    pub(super) fn handshake_options(&self, start: StartNumber) -> HandshakeOptions {
+        let options = HandshakeOptions::new(Some("simulated"), start);
+        if self.is_old_client { options.with_feature_level(OLD_FEATURE_LEVEL) } else { options }
+    }
+
+    /// Whether the client's next call asks for an outcome.
+    pub(super) const fn should_run(&mut self) -> bool {
+        self.is_old_client && self.rng.permille(400)
+    }
+
+    /// Asks for the outcome of any request, or of a payment. Only those have nested transactions.
+    pub(super) fn next_request(&mut self, payments: &PaymentHistory) -> ClientRequest {
+        let client = self.rng.below(self.client_count);
+        let session = self.rng.between(1, 3);
+        let random_id =
+            (format!("client {client} {session}").into_bytes(), self.rng.log_uniform(1, 64));
+        let payment_id = payments.last_session_seq.clone().filter(|_| self.rng.flip_coin());
+        let (name, seq) = payment_id.unwrap_or(random_id);
+        let query = Query::Outcome { name: &name, number: seq };
+        ClientRequest::query(&query, Consistency::Linearizable).expect("the name is short")
+    }
+}
+
+impl SimClient {
+    pub(super) fn handle_outcome_result(&mut self, result: &Result<ReplyBody, ClientError>) {
+        match result {
+            Ok(ReplyBody::Answer { answer, .. }) if has_nested_response(answer) => {
+                let message =
+                    "a client of an earlier version is told an outcome that it can't read";
+                self.violation = Some(message.to_owned());
+            }
+            Err(ClientError::Refused(rejection))
+                if matches!(
+                    rejection.reason,
+                    RejectionReason::Node { code: RejectionCode::Unsupported, .. }
+                ) =>
+            {
+                recorder::mark("world", "newer answer refused");
+            }
+            _ => {}
+        }
+    }
+}

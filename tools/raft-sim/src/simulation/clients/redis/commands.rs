@@ -1,0 +1,169 @@
+//! Draws the Redis commands that [workers](super) send. They use a few lists as job queues: they push *jobs*,
+//! which are unique strings, pop them, and move them to the next list. A hash counts the moves.
+//!
+//! Each function returns one `Call`: a single command, or a `MULTI` transaction. A batch is a list of calls.
+//! The model in `check/redis_model.rs` must know every command that is drawn here.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use raft_commands::redis::{self, Batch, Call, CallOutcome, Database, ExecutionEnv, WatchedKey};
+use raft_state::kv::State;
+
+use crate::check::redis_batches::{BatchHistory, RedisObservation, SHARED_COUNTER_KEY};
+use crate::simulation::random::Random;
+
+/// The job queues that all workers share.
+const LIST_KEYS: [&str; 3] = ["w0", "w1", "w2"];
+
+/// The hash whose only field counts the moves.
+const HASH_KEY: &str = "wh";
+const MOVES_FIELD: &str = "moves";
+
+/// The keys that get a time to live.
+const EXPIRING_KEYS: [&str; 2] = [LIST_KEYS[2], HASH_KEY];
+
+/// The bounds of that time to live, in milliseconds.
+const MIN_TTL_MS: u64 = 5;
+const MAX_TTL_MS: u64 = 2_000;
+
+/// A session remembers each answer for retries: a short one always, and a long one only if it has room. A
+/// reply with a job of this length makes an answer long.
+const LONG_JOB_BYTES: usize = 7_400;
+
+/// How many of a thousand jobs are that long.
+const LONG_JOB_PERMILLE: u64 = 60;
+
+/// `EXISTS` with so many keys is more work than a node does on its event loop, and ends its batch early.
+const LARGE_KEY_COUNT: usize = 8_200;
+
+/// Makes names for one worker's jobs and mailboxes, which are unique in the world.
+#[derive(Debug)]
+pub(super) struct NameGenerator {
+    worker_index: usize,
+    /// How many names were made so far.
+    count: u64,
+}
+
+impl NameGenerator {
+    pub(super) const fn new(worker_index: usize) -> NameGenerator {
+        NameGenerator { worker_index, count: 0 }
+    }
+
+    fn next_name(&mut self) -> String {
+        self.count += 1;
+        format!("{}.{}", self.worker_index, self.count)
+    }
+}
+
+/// Draws a call for a batch of writes. Such a batch may also contain reads.
+///
+/// A *mailbox* is a list for which only one worker ever waits, so a push to it must wake that worker.
+/// `mailboxes` are those whose workers are waiting now.
+pub(super) fn random_write(
+    rng: &mut Random,
+    names: &mut NameGenerator,
+    mailboxes: &[Bytes],
+) -> Call {
+    let list = pick_key(rng, &LIST_KEYS);
+    match rng.below(100) {
+        0..30 => {
+            let job = random_job(rng, names);
+            // Half of the jobs go to a waiting worker instead of the list, if any worker is waiting.
+            let mailbox = rng.pick(mailboxes).filter(|_| rng.flip_coin());
+            let key = mailbox.cloned().unwrap_or_else(|| Bytes::from(list));
+            Call::single(Database::default(), vec![Bytes::from("RPUSH"), key, job])
+        }
+        30..58 => single_call(&["LPOP", list]),
+        58..66 => {
+            // If this blocks, `list_wait.rs` takes the last key as the worker's mailbox.
+            let mailbox = format!("wm{}", names.next_name());
+            let no_timeout = "0";
+            single_call(&["BLPOP", list, &mailbox, no_timeout])
+        }
+        66..78 => random_move(rng, Vec::new()),
+        78..86 => {
+            let ttl_ms = rng.log_uniform(MIN_TTL_MS, MAX_TTL_MS).to_string();
+            single_call(&["PEXPIRE", pick_key(rng, &EXPIRING_KEYS), &ttl_ms])
+        }
+        86..94 => single_call(&["INCR", SHARED_COUNTER_KEY]),
+        _ => random_read(rng),
+    }
+}
+
+fn random_job(rng: &mut Random, names: &mut NameGenerator) -> Bytes {
+    let padding_bytes = if rng.permille(LONG_JOB_PERMILLE) { LONG_JOB_BYTES } else { 0 };
+    Bytes::from(names.next_name() + &"j".repeat(padding_bytes))
+}
+
+/// Draws a transaction that moves a job to the next list and counts the move. The transaction aborts if one
+/// of the `watched` keys has changed.
+pub(super) fn random_move(rng: &mut Random, watched: Vec<WatchedKey>) -> Call {
+    let from = rng.below(LIST_KEYS.len() as u64) as usize;
+    let to = (from + 1) % LIST_KEYS.len();
+    let commands = vec![
+        to_args(&["LMOVE", LIST_KEYS[from], LIST_KEYS[to], "LEFT", "RIGHT"]),
+        to_args(&["HINCRBY", HASH_KEY, MOVES_FIELD, "1"]),
+    ];
+    Call { is_transaction: true, watched, commands, ..Call::default() }
+}
+
+/// Draws a call that only reads.
+pub(super) fn random_read(rng: &mut Random) -> Call {
+    let list = pick_key(rng, &LIST_KEYS);
+    match rng.below(100) {
+        0..2 => single_call(&[&["EXISTS"], &vec![list; LARGE_KEY_COUNT][..]].concat()),
+        2..40 => single_call(&["LRANGE", list, "0", "-1"]),
+        40..55 => single_call(&["HGET", HASH_KEY, MOVES_FIELD]),
+        55..70 => single_call(&["GET", SHARED_COUNTER_KEY]),
+        // This is the read with which a gate serves a client's `WATCH`.
+        _ => single_call(&["RAFT.WATCH", pick_key(rng, &[list, HASH_KEY])]),
+    }
+}
+
+/// Reads every key that a worker has written from the state that the nodes end with. The replies are recorded
+/// in `batches` as if a worker had got them, so the check at the end also compares that state with the model.
+pub(in crate::simulation) fn record_final_state(
+    state: &State,
+    batches: &mut BatchHistory,
+) -> Result<(), String> {
+    // The keys of all pushes include the mailboxes.
+    let commands = batches.sent.values().flatten().flat_map(|call| &call.commands);
+    let pushed_keys = commands.filter(|args| args[0] == "RPUSH").map(|args| &args[1][..]);
+    let lists = BTreeSet::from_iter(pushed_keys.chain(LIST_KEYS.map(str::as_bytes)));
+    let mut calls = vec![
+        single_call(&["HGET", HASH_KEY, MOVES_FIELD]),
+        single_call(&["GET", SHARED_COUNTER_KEY]),
+    ];
+    for list in lists {
+        calls.push(single_call(&["LRANGE", &String::from_utf8_lossy(list), "0", "-1"]));
+    }
+    // Each call is a batch of its own, since a node may execute only the beginning of a longer one.
+    for calls in calls.chunks(1) {
+        let time = state.log_time();
+        let response =
+            redis::read(state, time, &build_batch(calls), &ExecutionEnv::default(), None).map_err(
+                |read_error| format!("the last state doesn't answer {calls:?}: {read_error:?}"),
+            )?;
+        let outcomes =
+            CallOutcome::decode_all(&response.into()).map_err(|error| error.to_string())?;
+        batches.record(state.applied().index, RedisObservation::Read(calls.into(), time, outcomes));
+    }
+    Ok(())
+}
+
+pub(super) fn build_batch(calls: &[Call]) -> Batch {
+    Batch { calls: calls.into(), ..Batch::default() }
+}
+
+fn pick_key(rng: &mut Random, keys: &[&'static str]) -> &'static str {
+    keys[rng.below(keys.len() as u64) as usize]
+}
+
+fn single_call(args: &[&str]) -> Call {
+    Call::single(Database::default(), to_args(args))
+}
+
+fn to_args(args: &[&str]) -> Vec<Bytes> {
+    args.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect()
+}

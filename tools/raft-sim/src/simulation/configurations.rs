@@ -1,0 +1,111 @@
+//! The configurations that may be in force, as seen when nodes enter them.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use raft_model::{Configuration, Index, LogId, Member, Term};
+
+/// The place of a bootstrap entry. At first there may be several.
+const BOOTSTRAP_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
+
+/// The latest committed configuration, and all that were seen after it.
+#[derive(Debug, Default)]
+pub(crate) struct ConfigurationTracker {
+    committed: Option<(Index, Rc<Configuration>)>,
+    /// Those that may still be committed.
+    uncommitted: BTreeMap<LogId, Rc<Configuration>>,
+    /// All that leaders have created.
+    created: BTreeMap<LogId, Rc<Configuration>>,
+    /// All bootstrap entries, also those that have given way to another.
+    bootstraps: Vec<Rc<Configuration>>,
+}
+
+impl ConfigurationTracker {
+    /// A leader has created a configuration, or a node has stored a bootstrap entry.
+    pub(crate) fn record_created(&mut self, id: LogId, members: &Rc<Configuration>) {
+        if id != BOOTSTRAP_ID {
+            self.created.entry(id).or_insert_with(|| Rc::clone(members));
+        } else if !self.bootstraps.contains(members) {
+            self.bootstraps.push(Rc::clone(members));
+        }
+    }
+
+    /// Whether a leader has created this one. If it is in a snapshot, only its index is known.
+    pub(crate) fn was_created(
+        &self,
+        id: Option<LogId>,
+        index: Index,
+        members: &Configuration,
+    ) -> bool {
+        let is_match = |created: &Rc<Configuration>| created.as_ref() == members;
+        if index == BOOTSTRAP_ID.index {
+            return self.bootstraps.iter().any(is_match);
+        }
+        match id {
+            Some(id) => self.created.get(&id).is_some_and(is_match),
+            None => {
+                let mut at_index = self.created.iter().filter(|(id, _)| id.index == index);
+                at_index.any(|(_, created)| is_match(created))
+            }
+        }
+    }
+
+    /// A node enters a configuration that isn't known to be committed.
+    pub(crate) fn record_adopted(&mut self, id: LogId, members: &Rc<Configuration>) {
+        let adopted = self.uncommitted.entry(id).or_insert_with(|| Rc::clone(members));
+        if id == BOOTSTRAP_ID {
+            // A node that gives up its bootstrap entry enters another one.
+            *adopted = Rc::clone(members);
+        }
+    }
+
+    /// This bootstrap entry is the final one, because something after it is committed.
+    pub(crate) fn finalize_bootstrap(&mut self, bootstrap: &Configuration) {
+        self.uncommitted.insert(BOOTSTRAP_ID, Rc::new(bootstrap.clone()));
+    }
+
+    /// Everything up to `commit` is committed. `term_at` returns the term of an entry.
+    pub(crate) fn advance_commit(
+        &mut self,
+        commit: Index,
+        term_at: impl Fn(Index) -> Option<Term>,
+    ) {
+        let decided: Vec<LogId> =
+            self.uncommitted.keys().copied().filter(|id| id.index <= commit).collect();
+        for id in decided {
+            let members = self.uncommitted.remove(&id);
+            let is_later = self.committed.as_ref().is_none_or(|(index, _)| *index < id.index);
+            if let Some(members) =
+                members.filter(|_| is_later && term_at(id.index) == Some(id.term))
+            {
+                self.committed = Some((id.index, members));
+            }
+        }
+    }
+
+    /// The latest configuration that is known to be committed, and its index.
+    pub(crate) fn committed(&self) -> Option<(Index, &Configuration)> {
+        self.committed.as_ref().map(|(index, members)| (*index, members.as_ref()))
+    }
+
+    /// Whether the removal of this member is final.
+    pub(crate) fn was_removed(&self, member: Member) -> bool {
+        self.committed().is_some_and(|(_, members)| members.was_removed(member))
+    }
+
+    /// Whether it is final that this node is a member.
+    pub(crate) fn is_member(&self, member: Member) -> bool {
+        self.committed().is_some_and(|(_, configuration)| configuration.member(member).is_some())
+    }
+
+    /// All configurations that may be in force.
+    pub(crate) fn possibly_active(&self) -> impl Iterator<Item = &Configuration> {
+        let committed = self.committed.iter().map(|(_, members)| members.as_ref());
+        committed.chain(self.uncommitted.values().map(Rc::as_ref))
+    }
+
+    /// Whether this member is in any of them.
+    pub(crate) fn may_be_member(&self, member: Member) -> bool {
+        self.possibly_active().any(|configuration| configuration.member(member).is_some())
+    }
+}

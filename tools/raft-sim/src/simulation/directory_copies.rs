@@ -1,0 +1,288 @@
+//! Copies of data directories: an old one that is restored, and one that runs as a second process
+//! of the same node.
+//!
+//! Only other nodes can recognise a copy, by what they know of the original (see
+//! docs/rollback-protocol.md). A node that admits a copy it could have recognised is reported, and so
+//! is a copy that isn't in doubt after a member has told it of its loss. An unexposed copy votes, and
+//! [`super::forks`] checks what follows.
+
+use raft_model::Configuration;
+use raft_wire::PeerInfo;
+
+use super::accidents::Accident;
+use super::admission::{AdmissionChecker, MatchReport};
+use super::event_queue::SimEvent;
+use super::forks::DirectoryView;
+use super::host::{HostState, SimHost};
+use super::invariants::{CheckError, ObservedState};
+use super::process::CrashKind;
+use super::recorder;
+use super::tap::ObservedEvent;
+use super::{Fault, Scenario, Simulation};
+use crate::disk::SimulatedDisk;
+
+impl Scenario {
+    /// Whether a node may lose durable state without knowing it.
+    pub(super) fn has_copies(&self) -> bool {
+        let faults = [Fault::Backups, Fault::Clones, Fault::Misdirects];
+        let is_single_cluster = |accident| accident != Accident::ForeignHistory;
+        faults.iter().any(|fault| self.has_fault(*fault))
+            || self.accident().is_some_and(is_single_cluster)
+    }
+}
+
+impl Simulation {
+    /// Copies a machine's directory, or restores its last copy.
+    pub(super) fn back_up_or_restore(&mut self) {
+        let Some(host_id) = self.choose_corruption_victim() else { return };
+        if !self.ledgers[host_id].has_entries() || self.hosts[host_id].is_clone {
+            return;
+        }
+        let should_restore = self.faults.rng.permille(500);
+        let Some(copy) = self.backups.get(&host_id).filter(|_| should_restore).cloned() else {
+            let copy = self.copy_directory(host_id);
+            self.backups.insert(host_id, copy);
+            return self.log_event(Some(host_id), || "has its directory copied".to_owned());
+        };
+        self.crash_and_restart(host_id, CrashKind::ProcessKill);
+        self.restore_directory(host_id, &copy);
+    }
+
+    pub(super) fn restore_directory(&mut self, host_id: usize, copy: &SimulatedDisk) {
+        let host = &mut self.hosts[host_id];
+        host.disk.restore_from(copy);
+        host.is_tainted = true;
+        host.directory = DirectoryView::for_copy();
+        // The copy may be from a time before the node belonged to a cluster.
+        self.observed[host_id] = ObservedState::default();
+        self.ledgers[host_id].mark_lost();
+        recorder::mark("world", "copy put back");
+        self.log_event(Some(host_id), || "has an older copy of its directory put back".to_owned());
+    }
+
+    pub(super) fn copy_directory(&mut self, host_id: usize) -> SimulatedDisk {
+        let seed = self.faults.rng.next_u64();
+        self.hosts[host_id].disk.clone_files(self.now, seed)
+    }
+
+    /// A copy of a machine's directory, present or old, will run on another machine. Sometimes that
+    /// machine takes over the address of the first.
+    pub(super) fn clone_node(&mut self) {
+        let Some(clone_host) =
+            self.clone_host.filter(|clone_host| self.hosts[*clone_host].is_retired())
+        else {
+            return;
+        };
+        let Some(host_id) = self.choose_corruption_victim() else { return };
+        if !self.ledgers[host_id].has_entries() || self.hosts[host_id].is_clone {
+            return;
+        }
+        let uses_backup = self.faults.rng.permille(300);
+        let backup = self.backups.get(&host_id).filter(|_| uses_backup).cloned();
+        let copy = backup.unwrap_or_else(|| self.copy_directory(host_id));
+        let takes_address = self.faults.rng.permille(400);
+        self.install_copy(clone_host, host_id, &copy);
+        let SimHost { id, address_index, .. } = self.hosts[host_id];
+        if takes_address {
+            self.network.borrow_mut().host_by_address[address_index] = Some(clone_host);
+        }
+        recorder::mark("world", "copy runs as well");
+        self.log_event(Some(clone_host), || {
+            let suffix = if takes_address { ", at its address" } else { "" };
+            format!("has a copy of the directory of node {id}{suffix}")
+        });
+        let delay = self.choose_fault_duration();
+        self.queue.push(self.now + delay, SimEvent::Start { host_id: clone_host });
+    }
+
+    /// Gives the spare machine this directory, and the node of `host_id`.
+    pub(super) fn install_copy(&mut self, clone_host: usize, host_id: usize, copy: &SimulatedDisk) {
+        let SimHost { id, config, start_mode, .. } = &self.hosts[host_id];
+        let (id, config, start_mode) = (*id, config.clone(), start_mode.clone());
+        let host = &mut self.hosts[clone_host];
+        if host.is_clone && host.id != id {
+            recorder::mark_regression("has copies of two nodes on one machine");
+        }
+        host.disk.restore_from(copy);
+        (host.id, host.config, host.start_mode, host.state) =
+            (id, config, start_mode, HostState::Stopped);
+        (host.is_clone, host.is_tainted) = (true, true);
+        host.directory = DirectoryView::for_copy();
+        self.observed[clone_host] = ObservedState::default();
+        self.ledgers.clear(clone_host);
+        self.network.borrow_mut().hosts[clone_host].node_index = host_id;
+    }
+
+    /// A process begins with the content of its disk. If that was restored or damaged, it may lack
+    /// something that the other nodes have to notice.
+    pub(super) fn check_recovered_state(&mut self, host_id: usize) -> Result<(), CheckError> {
+        let host = &mut self.hosts[host_id];
+        host.misdirected_writes += host.disk.take_misdirected_segment_writes();
+        let Some(raft) = host.raft() else { return Ok(()) };
+        let ledger = &mut self.ledgers[host_id];
+        let expected = ledger.lost_state().unwrap_or(ledger);
+        let missing = expected.find_missing_state(raft);
+        if missing.is_some() && ledger.lost_state().is_none() {
+            // The end of a log looks like the result of a crash. So a node can't tell that it lacks
+            // the last write, or what a misdirected write has overwritten.
+            let is_explained = host.misdirected_writes > 0
+                && expected.term() <= raft.status().term
+                && expected.lost_at_most(raft.last_log_id(), 2 * host.misdirected_writes);
+            if !is_explained {
+                return missing.map_or(Ok(()), Err);
+            }
+            recorder::mark("world", "the last write is gone");
+            ledger.mark_lost();
+            host.directory = DirectoryView::for_copy();
+        }
+        if missing.is_none() {
+            self.ledgers[host_id].unmark_lost();
+        }
+        (host.misdirected_writes, host.has_lost_file) = (0, false);
+        self.hosts[host_id].process.witnesses = self.find_loss_witnesses(host_id);
+        Ok(())
+    }
+
+    /// The running processes that can prove a loss to the node of this machine, with their epochs.
+    fn find_loss_witnesses(&self, host_id: usize) -> Vec<(usize, u64)> {
+        // In such worlds, a hello may be meant for another node or incarnation.
+        let has_stable_peers =
+            !self.scenario.has_fault(Fault::Moves) && !self.scenario.has_fault(Fault::Changes);
+        let raft = self.hosts[host_id].raft().filter(|_| has_stable_peers);
+        let Some((raft, member)) = raft.zip(self.ledgers.member(host_id)) else {
+            return Vec::new();
+        };
+        let (term, last) = raft.on_disk_position();
+        let can_prove_loss = |(_, host): &(usize, &SimHost)| {
+            host.id != member.id && host.process.admission.proves_loss(member, term, last.index)
+        };
+        self.hosts
+            .iter()
+            .enumerate()
+            .filter(can_prove_loss)
+            .map(|(witness, host)| (witness, host.generation))
+            .collect()
+    }
+
+    /// Whether the process on `witness` has just proved a loss to a node that hasn't counted towards a quorum yet.
+    fn was_notified_of_loss(&self, host_id: usize, witness: usize) -> bool {
+        let (host, witness_host) = (&self.hosts[host_id], &self.hosts[witness]);
+        let Some((raft, member)) = host.raft().zip(self.ledgers.member(host_id)) else {
+            return false;
+        };
+        host.process.witnesses.contains(&(witness, witness_host.generation))
+            && !host.process.view.has_counted_in_quorum
+            && witness_host.process.admission.proves_loss(
+                member,
+                raft.hard_state().term,
+                raft.last_log_id().index,
+            )
+    }
+
+    /// Checks which nodes this one has admitted in a turn.
+    pub(super) fn check_admissions(
+        &mut self,
+        host_id: usize,
+        events: &[ObservedEvent],
+    ) -> Result<(), CheckError> {
+        // A node may have heard the leader's match indexes before or after a handshake in the same
+        // turn. So removed members are forgotten before it, and match indexes are learned after it.
+        self.apply_match_reports(host_id, events, AdmissionChecker::remove_former_members);
+        let mut last_hello = None;
+        for event in events {
+            match event {
+                ObservedEvent::HelloReceived { host_id: peer_host, peer } => {
+                    last_hello = Some((*peer_host, peer));
+                    let was_notified = self.was_notified_of_loss(host_id, *peer_host)
+                        && !events.contains(&ObservedEvent::ReadFailed);
+                    if was_notified && !self.hosts[host_id].directory.was_in_doubt {
+                        return Err(
+                            "it isn't in doubt, although it was told of its loss".to_owned()
+                        );
+                    }
+                }
+                ObservedEvent::DoubtRaised
+                    if !self.hosts[host_id].is_tainted && !self.is_non_member(host_id) =>
+                {
+                    return Err("a false alarm: a sound member stops voting".to_owned());
+                }
+                ObservedEvent::PeerAdmitted => {
+                    // A handshake is judged as soon as it is read.
+                    if let Some((peer_host, peer)) = last_hello.take() {
+                        self.check_admission(host_id, peer_host, peer)?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        // With a broken connection, a node drops the frames that it has read just before the failure.
+        if !events.contains(&ObservedEvent::ReadFailed) {
+            self.apply_match_reports(host_id, events, AdmissionChecker::record_matches);
+        } else if events.iter().any(|event| matches!(event, ObservedEvent::MatchIndexes { .. })) {
+            recorder::mark_regression("drops heartbeats with a connection");
+        }
+        Ok(())
+    }
+
+    fn apply_match_reports(
+        &mut self,
+        host_id: usize,
+        events: &[ObservedEvent],
+        apply: fn(&mut AdmissionChecker, &MatchReport<'_>, Option<&Configuration>),
+    ) {
+        for event in events {
+            if let ObservedEvent::MatchIndexes { term, commit, matches } = event {
+                let SimHost { process, server, .. } = &mut self.hosts[host_id];
+                let driver = server.as_ref().and_then(|server| server.driver());
+                let members = driver.map(|driver| driver.raft().configuration().1);
+                apply(
+                    &mut process.admission,
+                    &MatchReport { term: *term, commit: *commit, matches },
+                    members,
+                );
+            }
+        }
+    }
+
+    fn check_admission(
+        &mut self,
+        host_id: usize,
+        peer_host: usize,
+        peer: &PeerInfo,
+    ) -> Result<(), CheckError> {
+        if let Some(member) = peer.member.filter(|_| self.hosts[peer_host].directory.was_in_doubt) {
+            self.hosts[host_id].process.admission.remove_match(member);
+        }
+        if let Some(message) = self.hosts[host_id].process.admission.record_admission(peer) {
+            return Err(format!("a copy that can be told: {message}"));
+        }
+        if self.hosts[peer_host].is_clone {
+            // This node will object to the original's start.
+            let original = self.hosts[peer_host].node_index();
+            self.hosts[original].is_tainted = true;
+        }
+        Ok(())
+    }
+
+    /// A machine doesn't return.
+    pub(super) fn retire_host(&mut self, host_id: usize, reason: String) {
+        self.hosts[host_id].state = HostState::Retired(reason);
+        if self.scenario.has_fault(Fault::Changes) {
+            recorder::mark_regression("ends for good while members change");
+        }
+        if let Some(member) = self.ledgers.member(host_id).filter(|_| !self.hosts[host_id].is_clone)
+        {
+            self.operators().for_each(|operator| operator.on_node_retired(member));
+        }
+        // If it had taken over an address, the original gets it back.
+        let address = |host: &SimHost| (!host.is_clone).then_some(host.address_index);
+        let addresses: Vec<Option<usize>> = self.hosts.iter().map(address).collect();
+        for (address, occupant) in self.network.borrow_mut().host_by_address.iter_mut().enumerate()
+        {
+            if *occupant == Some(host_id) {
+                let owner = addresses.iter().position(|candidate| *candidate == Some(address));
+                *occupant = owner.or(*occupant);
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Clients that share the client library's `Dispatcher`, as the tasks of a program share an `AsyncClient`.
+//! Their requests are in flight together, on one connection.
+//!
+//! A dispatcher has neither sockets nor a clock, so this file is the loop around it:
+//!
+//! 1. A client leaves a [`Submission`], and [`Simulation::dispatch_request`] gives that to the dispatcher.
+//! 2. [`Simulation::run_dispatcher`] runs the dispatcher then, whenever something happens on its socket, and when
+//!    its timer is due. The dispatcher finds the leader and retries by itself.
+//! 3. When a request ends, `run_dispatcher` hands the result back to the client.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_client::{ClientRequest, Dispatcher, Endpoint, HandshakeOptions, Options};
+use raft_model::{StartNumber, Time};
+
+use super::auth_clients::client_auth;
+use super::client_connection::{Timer, dial, endpoints};
+use super::event_queue::SimEvent;
+use super::leader_probe::SimLeaderProbe;
+use super::network::SocketOwner;
+use super::random::Random;
+use super::scenario::{Fault, Scenario};
+use super::sim_io::{SharedNetwork, SimStream};
+use super::{Simulation, recorder};
+
+/// How many dispatchers a world has, if it has any.
+const DISPATCHER_COUNT: usize = 2;
+
+/// How many of a thousand clients use one of them.
+const SHARING_PERMILLE: u64 = 750;
+
+/// A request that a client gives to its dispatcher.
+#[derive(Debug)]
+pub(super) struct Submission {
+    /// The number of that dispatcher.
+    pub(super) dispatcher_index: usize,
+    pub(super) request: ClientRequest,
+    pub(super) timeout: Duration,
+    /// The node to ask first, if the client wants another one than the last.
+    pub(super) preferred_endpoint: Option<Endpoint>,
+}
+
+/// A dispatcher, and the loop around it.
+pub(super) struct SharedDispatcher {
+    /// Its name in the simulated network, which wakes it for the events of its sockets.
+    socket_owner: SocketOwner,
+    /// The dispatcher returns each result with the tag of its request, which here is the index of the client.
+    dispatcher: Dispatcher<SimStream, usize>,
+    /// Tells the dispatcher which node leads, if its own is silent.
+    leader_probe: Arc<SimLeaderProbe>,
+    /// The socket that is being connected. Once it is, the dispatcher owns it.
+    dialing: Option<SimStream>,
+    /// How many requests haven't ended. This serves only to mark worlds in which requests overlap.
+    pending_requests: usize,
+    /// It is set to the dispatcher's timer, or to an earlier time.
+    timer: Timer,
+}
+
+/// The number of the dispatcher that the client with this index uses, if it uses one.
+pub(super) fn dispatcher_for_client(scenario: &Scenario, client_index: usize) -> Option<usize> {
+    let mut rng = Random::stream(scenario.seed, &format!("dispatcher of client {client_index}"));
+    let uses_dispatcher = scenario.has_fault(Fault::Dispatchers) && rng.permille(SHARING_PERMILLE);
+    uses_dispatcher.then(|| rng.below(DISPATCHER_COUNT as u64) as usize)
+}
+
+impl SharedDispatcher {
+    /// The dispatchers of a world.
+    pub(super) fn create_all(scenario: &Scenario) -> Vec<SharedDispatcher> {
+        let count = if scenario.has_fault(Fault::Dispatchers) { DISPATCHER_COUNT } else { 0 };
+        (0..count).map(|index| SharedDispatcher::new(scenario, index)).collect()
+    }
+
+    fn new(scenario: &Scenario, index: usize) -> SharedDispatcher {
+        let mut rng = Random::stream(scenario.seed, &format!("dispatcher {index}"));
+        let options = Options::new(endpoints(scenario));
+        let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(rng.next_u64()));
+        let handshake = handshake.with_auth(&client_auth(scenario));
+        let leader_probe = Arc::new(SimLeaderProbe::default());
+        let dispatcher =
+            Dispatcher::with_probe(options, handshake, rng.next_u64(), Some(leader_probe.clone()));
+        SharedDispatcher {
+            socket_owner: SocketOwner::Dispatcher(index),
+            dispatcher,
+            leader_probe,
+            dialing: None,
+            pending_requests: 0,
+            timer: Timer::default(),
+        }
+    }
+
+    /// Reads, lets time pass, and sends.
+    fn run_iteration(&mut self, network: &SharedNetwork, now: Time) {
+        self.finish_dialing();
+        self.dispatcher.read();
+        self.dispatcher.handle_timeout(now);
+        while let Some(target) = self.dispatcher.send(now) {
+            // The dispatcher asks for a new connection, so it has given up the one being dialed.
+            self.dialing = None;
+            match dial(network, self.socket_owner, &target.address) {
+                Ok(stream) => self.dialing = Some(stream),
+                Err(error) => self.dispatcher.on_dialed(Err(error)),
+            }
+        }
+    }
+
+    /// Hands the dispatcher the socket that is being connected, or its error, once the attempt has ended.
+    fn finish_dialing(&mut self) {
+        let Some(stream) = self.dialing.take() else { return };
+        match stream.has_connected() {
+            Ok(false) => self.dialing = Some(stream),
+            // The peer poses as localhost, since without TLS the client sends its token only there.
+            Ok(true) => self.dispatcher.on_dialed(Ok((stream, Ipv4Addr::LOCALHOST.into()))),
+            Err(error) => self.dispatcher.on_dialed(Err(error)),
+        }
+    }
+}
+
+impl Simulation {
+    /// Passes on the request that a client has just made, if it has one for a dispatcher.
+    pub(super) fn dispatch_request(&mut self, client: usize) {
+        let submission = self.clients.get_mut(client).and_then(|client| client.submission.take());
+        let Some(Submission { dispatcher_index: index, request, timeout, preferred_endpoint }) =
+            submission
+        else {
+            return;
+        };
+        let shared = &mut self.dispatchers[index];
+        if let Some(endpoint) = preferred_endpoint {
+            shared.dispatcher.prefer_endpoint(&endpoint);
+        }
+        shared.dispatcher.submit(request, client, Time::from_nanos(self.now), timeout);
+        shared.pending_requests += 1;
+        if shared.pending_requests > 1 {
+            recorder::mark("world", "requests share a dispatcher");
+        }
+        self.run_dispatcher(index);
+    }
+
+    /// Runs a dispatcher whose alarm has gone off. An alarm that was replaced meanwhile is ignored.
+    pub(super) fn on_dispatcher_timer(&mut self, index: usize, timer_generation: u64) {
+        if self.dispatchers[index].timer.generation == timer_generation {
+            self.steps += 1;
+            self.dispatchers[index].timer.clear();
+            self.run_dispatcher(index);
+        }
+    }
+
+    /// Gives a dispatcher a turn, and its clients their outcomes.
+    pub(super) fn run_dispatcher(&mut self, index: usize) {
+        self.dispatchers[index].leader_probe.set_leader(self.visible_leader());
+        self.dispatchers[index].run_iteration(&self.network, Time::from_nanos(self.now));
+        while let Some((client, result)) = self.dispatchers[index].dispatcher.take_completed() {
+            let shared = &mut self.dispatchers[index];
+            shared.pending_requests -= 1;
+            let node = shared.dispatcher.endpoint().node;
+            self.clients[client].on_dispatch_result(self.now, &mut self.history, node, result);
+            self.schedule_client(client);
+            if let Some(violation) = self.clients[client].violation.take() {
+                self.report_violation(violation);
+            }
+        }
+        self.schedule_dispatcher(index);
+    }
+
+    /// Schedules the next run of a dispatcher, for when its timer is due.
+    fn schedule_dispatcher(&mut self, index: usize) {
+        let shared = &mut self.dispatchers[index];
+        let Some(deadline) = shared.dispatcher.next_deadline() else { return };
+        let at = deadline.as_nanos().max(self.now);
+        if let Some(timer_generation) = shared.timer.set_if_earlier(at) {
+            self.queue.push(at, SimEvent::DispatcherTimer { index, timer_generation });
+        }
+    }
+}

@@ -1,0 +1,383 @@
+//! Drills: one fault at a time hits the leader of a healthy cluster, so it is known what must follow, and how
+//! soon. A world with drills has no other faults.
+//!
+//! ```text
+//! Event::Drill                                             Event::Drill
+//!      |---- the fault lasts ----|---- the cluster recovers ----|---- the next fault ...
+//! ```
+//!
+//! [`Simulation::start_drill`] causes the fault. Until the next drill, [`Simulation::check_drill`] looks at the cluster after
+//! every event, and [`Simulation::drill_violation`] has the rules. All times are in nanoseconds of simulated time, and
+//! `self.faults.election` is the election timeout.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use raft_consensus::Input;
+use raft_model::{LogTime, Term};
+
+use super::event_queue::SimEvent;
+use super::process::CrashKind;
+use super::random::Random;
+use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
+
+/// For how many election timeouts the fault of a drill lasts.
+const FAULT_TIMEOUTS: u64 = 8;
+
+/// The least time from the end of a fault to the next drill, in nanoseconds. All connections come back in it.
+const RECOVERY_NANOS: u64 = 5_000_000_000;
+
+/// How long the messages and syncs of an election may take on the slowest disks, in nanoseconds.
+const ELECTION_ALLOWANCE_NANOS: u64 = 60_000_000;
+
+/// The fault of a drill.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum DrillKind {
+    /// The leader's process is killed.
+    Crash,
+    /// The leader's process ends unnoticed, and is started again at once.
+    Restart,
+    /// The leader's machine loses its power.
+    PowerLoss,
+    /// A firewall rejects all connections between the leader and its followers.
+    Firewall,
+    /// All connections of the leader break, but its port stays open.
+    Reset,
+    /// The link between the leader and one follower drops or rejects packets again and again.
+    FlappingLink,
+    /// All followers pause until the leader nearly gives up. Then all its links drop packets again and again.
+    FlappingLeader,
+}
+
+const DRILL_KINDS: [DrillKind; 7] = [
+    DrillKind::Crash,
+    DrillKind::Restart,
+    DrillKind::PowerLoss,
+    DrillKind::Firewall,
+    DrillKind::Reset,
+    DrillKind::FlappingLink,
+    DrillKind::FlappingLeader,
+];
+
+/// A drill, and what the cluster has done in it so far.
+#[derive(Clone, Copy, Debug)]
+struct Drill {
+    kind: DrillKind,
+    started_at: u64,
+    /// The leader's term when the drill began.
+    old_term: u64,
+    /// How long it took until a new leader had committed an entry of its own term. `None` while none has.
+    failover_nanos: Option<u64>,
+    /// By how much the highest term of any node has risen.
+    elections: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct DrillState {
+    rng: Random,
+    /// The drill that is being checked. `None` before the first, after the last, and if one was skipped.
+    current: Option<Drill>,
+    /// The earlier drills, whose times the tests below look at.
+    completed: Vec<Drill>,
+}
+
+impl DrillState {
+    pub(super) fn new(scenario: &Scenario) -> DrillState {
+        DrillState {
+            rng: Random::stream(scenario.seed, "drill"),
+            current: None,
+            completed: Vec::new(),
+        }
+    }
+}
+
+/// What a broken link does with packets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum OutageMode {
+    /// They vanish, and the sender notices nothing.
+    Drop,
+    /// The sender gets an error at once.
+    Reject,
+}
+
+/// A time in which the link between two machines doesn't work.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkOutage {
+    /// The two machines. Both directions fail.
+    link: (usize, usize),
+    until: u64,
+    mode: OutageMode,
+}
+
+impl Simulation {
+    /// In a world with drills, schedules the next one: after `delay`, and up to an election timeout later.
+    pub(super) fn schedule_drill(&mut self, delay: u64) {
+        if self.scenario.has_fault(Fault::Drills) {
+            let delay = delay + self.drills.rng.below(self.faults.election_timeout);
+            self.queue.push(self.now + delay, SimEvent::Drill);
+        }
+    }
+
+    /// Whether a node's last entry is outside the leader's log, so that it must catch up by a snapshot. Such a
+    /// cluster isn't healthy yet: the world may slow the transfer down, and a new leader may need that node.
+    fn any_node_needs_snapshot(&self) -> bool {
+        let Some(leader) = self.leader_raft() else { return false };
+        let nodes = &self.observed[..self.scenario.nodes];
+        nodes.iter().any(|node| leader.log_id_at(node.last.index).is_none())
+    }
+
+    /// Ends the present drill and begins the next one. That one is skipped if the cluster isn't healthy.
+    pub(super) fn start_drill(&mut self) {
+        self.drills.completed.extend(self.drills.current.take());
+        let now = self.now;
+        let duration = FAULT_TIMEOUTS * self.faults.election_timeout;
+        let has_time = now + duration <= self.scenario.duration.as_nanos() as u64;
+        if self.phase != SimulationPhase::Faulty || !has_time || self.scenario.nodes < 3 {
+            return;
+        }
+        self.schedule_drill(duration + RECOVERY_NANOS);
+        let Some(leader) = self.leader_host().filter(|_| self.leader_can_commit()) else { return };
+        if self.any_node_needs_snapshot() {
+            return;
+        }
+        let kind = DRILL_KINDS[self.drills.rng.below(DRILL_KINDS.len() as u64) as usize];
+        let old_term = self.observed[leader].term.0;
+        self.drills.current =
+            Some(Drill { kind, started_at: now, old_term, failover_nanos: None, elections: 0 });
+        self.log_event(Some(leader), || format!("leads at the start of the drill {kind:?}"));
+        recorder::mark("world", "drill");
+        self.inject_drill_fault(kind, leader, now + duration);
+    }
+
+    /// Causes the fault of a drill at the machine `leader`, from now until `end`.
+    fn inject_drill_fault(&mut self, kind: DrillKind, leader: usize, end: u64) {
+        let now = self.now;
+        let peers: Vec<usize> = (0..self.scenario.nodes).filter(|node| *node != leader).collect();
+        match kind {
+            DrillKind::Crash | DrillKind::Restart | DrillKind::PowerLoss => {
+                // The peers of a killed process see its connections close. A power cut tells them nothing.
+                let crash_kind = if kind == DrillKind::Crash {
+                    CrashKind::ProcessKill
+                } else {
+                    CrashKind::PowerLoss
+                };
+                self.kill(leader, crash_kind);
+                let restart_at = if kind == DrillKind::Restart { now } else { end };
+                self.queue.push(restart_at, SimEvent::Start { host_id: leader });
+            }
+            DrillKind::Firewall => {
+                self.schedule_outages(leader, &peers, now..end, OutageMode::Reject)
+            }
+            // An outage without duration only breaks the existing connections.
+            DrillKind::Reset => self.schedule_outages(leader, &peers, now..now, OutageMode::Reject),
+            DrillKind::FlappingLink => {
+                let peer = peers[self.drills.rng.below(peers.len() as u64) as usize];
+                let rejects = self.drills.rng.permille(500);
+                let mode = if rejects { OutageMode::Reject } else { OutageMode::Drop };
+                self.schedule_flapping(leader, &[peer], now..end, mode);
+            }
+            DrillKind::FlappingLeader => {
+                self.pause_until_quorum_timeout(&peers);
+                let flaps_from = now + 2 * self.faults.election_timeout;
+                self.schedule_flapping(leader, &peers, flaps_from..end, OutageMode::Drop);
+            }
+        }
+    }
+
+    /// Pauses followers so that they answer about when their leader would step down.
+    fn pause_until_quorum_timeout(&mut self, followers: &[usize]) {
+        let heartbeat = self.scenario.heartbeat_interval.as_nanos() as u64;
+        let until = self.now + self.faults.election_timeout - self.faults.rng.below(heartbeat);
+        for follower in followers {
+            self.hosts[*follower].paused_until = until;
+        }
+    }
+
+    /// Plans outages of the links from `host_id` to `peers` within `period`, with random lengths and gaps.
+    fn schedule_flapping(
+        &mut self,
+        host_id: usize,
+        peers: &[usize],
+        period: Range<u64>,
+        mode: OutageMode,
+    ) {
+        let election_timeout = self.faults.election_timeout;
+        let mut at = period.start;
+        while at < period.end {
+            let until = period
+                .end
+                .min(at + self.drills.rng.log_uniform(election_timeout / 20, 3 * election_timeout));
+            self.schedule_outages(host_id, peers, at..until, mode);
+            at = until + self.drills.rng.log_uniform(election_timeout / 4, 3 * election_timeout);
+        }
+    }
+
+    /// Plans one outage of each link from `host_id` to `peers`.
+    fn schedule_outages(
+        &mut self,
+        host_id: usize,
+        peers: &[usize],
+        period: Range<u64>,
+        mode: OutageMode,
+    ) {
+        for peer in peers {
+            let outage = LinkOutage { link: (host_id, *peer), until: period.end, mode };
+            self.queue.push(period.start, SimEvent::Outage(outage));
+        }
+    }
+
+    pub(super) fn start_outage(&mut self, outage: LinkOutage) {
+        let LinkOutage { link: (a, b), until, mode } = outage;
+        if mode == OutageMode::Reject {
+            self.network.borrow_mut().reject_connections(a, b, until);
+            self.log_event(None, || format!("rejects the link of {} and {}", a + 1, b + 1));
+        } else {
+            self.cut_link(a, b, until);
+            self.cut_link(b, a, until);
+        }
+    }
+
+    /// Updates the present drill after an event, and reports a finding if the cluster has broken a rule.
+    pub(super) fn check_drill(&mut self) {
+        let Some(mut drill) = self.drills.current else { return };
+        let highest_term =
+            self.observed.iter().map(|observed| observed.term.0).max().unwrap_or_default();
+        drill.elections = drill.elections.max(highest_term.saturating_sub(drill.old_term));
+        let leader_term = self.leader_raft().and_then(|raft| raft.leadership_term());
+        let has_new_leader = leader_term.is_some_and(|term| term.0 > drill.old_term);
+        let elapsed = self.now - drill.started_at;
+        if drill.failover_nanos.is_none() && has_new_leader && self.leader_can_commit() {
+            drill.failover_nanos = Some(elapsed);
+            self.log_event(None, || format!("a new leader commits after {elapsed} ns"));
+        }
+        self.drills.current = Some(drill);
+        if let Some(message) = self.drill_violation(drill, elapsed) {
+            let elapsed = Duration::from_nanos(elapsed);
+            self.report_violation(format!("drill {:?}, after {elapsed:?}: {message}", drill.kind));
+        }
+    }
+
+    /// The term and the present log time of a leader whose links flap. Its log time stops whenever it hears
+    /// no quorum. This copies the core, which would take too long in every turn of every world.
+    pub(super) fn flapping_log_time(&self, host_id: usize) -> Option<(Term, LogTime)> {
+        self.drills.current.filter(|drill| drill.kind == DrillKind::FlappingLeader)?;
+        let term = self.hosts[host_id].raft()?.leadership_term()?;
+        let core = self.probe_core(host_id, self.local_time(host_id), Input::ClockUpdate)?;
+        Some((term, core.log_time()))
+    }
+
+    /// Checks that a turn hasn't advanced such a leader's log time: the clocks stand still during a turn.
+    pub(super) fn check_log_time(&mut self, host_id: usize, before: Option<(Term, LogTime)>) {
+        let Some((term_before, before)) = before else { return };
+        let Some((term, after)) = self.flapping_log_time(host_id) else { return };
+        if term == term_before && after > before {
+            let jump = Duration::from_nanos(after.0 - before.0);
+            self.report_violation(format!(
+                "node {}: its log time jumps ahead by {jump:?}",
+                host_id + 1
+            ));
+        }
+    }
+
+    /// The rule that the cluster has broken, `elapsed` nanoseconds into this drill, if it has broken one.
+    fn drill_violation(&self, drill: Drill, elapsed: u64) -> Option<&'static str> {
+        let election_timeout = self.faults.election_timeout;
+        let has_leases = self.scenario.lease_reads;
+        // How long the followers may wait before they begin an election.
+        let allowed_wait = match drill.kind {
+            // Such a leader may be replaced or not, so there is no rule.
+            DrillKind::FlappingLeader => return None,
+            // A majority can still reach the leader.
+            DrillKind::Reset | DrillKind::FlappingLink => {
+                return (drill.elections > 0).then_some("a working leader is deposed");
+            }
+            // A closed port shows at once that the leader is gone. Only its lease is a reason to wait.
+            DrillKind::Crash | DrillKind::Firewall if !has_leases => 0,
+            DrillKind::Crash | DrillKind::Firewall | DrillKind::Restart | DrillKind::PowerLoss => {
+                election_timeout
+            }
+        };
+        // Followers grant the lease for an election timeout from the last heartbeat. This allows for a
+        // heartbeat that came up to two intervals before the drill.
+        let lease_remaining =
+            election_timeout - 2 * self.scenario.heartbeat_interval.as_nanos() as u64;
+        if drill.elections > 1 {
+            Some("it takes more than one election")
+        } else if drill.elections > 0 && has_leases && elapsed < lease_remaining {
+            Some("an election begins while the leader has its lease")
+        } else {
+            let is_late =
+                drill.failover_nanos.is_none() && elapsed > allowed_wait + ELECTION_ALLOWANCE_NANOS;
+            is_late.then_some("no new leader has committed")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::ScenarioOverrides;
+
+    /// The drills of some worlds with the timings of raft.ini. `DRILL_SEEDS=100` runs more.
+    fn run_drills(lease_reads: bool) -> Vec<Drill> {
+        let seeds =
+            std::env::var("DRILL_SEEDS").map_or(2, |value| value.parse().expect("a number"));
+        let run = |seed: u64| {
+            let scenario = Scenario {
+                nodes: if seed.is_multiple_of(2) { 3 } else { 5 },
+                clients: 2,
+                duration: Duration::from_secs(200),
+                faults: vec![Fault::Drills],
+                election_timeout: Duration::from_millis(500),
+                heartbeat_interval: Duration::from_millis(50),
+                think_nanos: 300_000_000,
+                lease_reads,
+                ..Scenario::generate(
+                    seed,
+                    &ScenarioOverrides { faults: Some(Vec::new()), ..ScenarioOverrides::default() },
+                )
+            };
+            let mut sim = Simulation::new(&scenario, false);
+            sim.run_to_completion();
+            assert_eq!(sim.violation, None, "seed {seed}");
+            sim.drills.completed.clone()
+        };
+        (0..seeds).flat_map(run).collect()
+    }
+
+    /// The median and the longest time until a new leader had committed, in milliseconds.
+    fn failover_times(drills: &[Drill], kind: DrillKind) -> (u64, u64) {
+        let drills: Vec<&Drill> = drills.iter().filter(|drill| drill.kind == kind).collect();
+        let mut times: Vec<u64> =
+            drills.iter().map(|drill| drill.failover_nanos.unwrap_or(0) / 1_000_000).collect();
+        times.sort_unstable();
+        let elections: u64 = drills.iter().map(|drill| drill.elections).sum();
+        let count = times.len();
+        let median = times[count / 2];
+        let max = times[count - 1];
+        println!("{kind:?}: {count} drills, {elections} elections, {median} ms, at most {max} ms");
+        (median, max)
+    }
+
+    #[test]
+    fn crashed_leader_is_replaced_immediately_and_silent_leader_after_one_timeout() {
+        let drills = run_drills(false);
+        let [crash, restart, power_loss, ..] =
+            DRILL_KINDS.map(|kind| failover_times(&drills, kind));
+        let (median, max) = crash;
+        assert!(median <= 30 && max <= 50, "{crash:?}");
+        let (median, max) = restart;
+        assert!(median <= 50 && max < 450, "{restart:?}");
+        let (median, max) = power_loss;
+        assert!((450..=525).contains(&median) && max <= 550, "{power_loss:?}");
+    }
+
+    #[test]
+    fn closed_port_does_not_speed_up_failover_with_leases() {
+        let drills = run_drills(true);
+        for kind in [DrillKind::Crash, DrillKind::Firewall] {
+            let (median, max) = failover_times(&drills, kind);
+            assert!(median >= 450 && max <= 550, "{kind:?}: {median}, {max}");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! No promise before it is durable: compares what a node sends with what is on its disk.
+
+use raft_model::{Index, LogId, Term};
+
+use super::Simulation;
+use super::invariants::{CheckError, GrantedVote};
+use super::tap::{DurabilityClaim, ObservedEvent, ObservedResponse};
+
+impl Simulation {
+    /// Checks what a node has sent in a turn, after all changes of that turn.
+    pub(super) fn check_sent_messages(
+        &mut self,
+        host_id: usize,
+        events: &[ObservedEvent],
+    ) -> Result<(), CheckError> {
+        for event in events {
+            match event {
+                ObservedEvent::MessageSent { to, term, claim } => {
+                    self.check_claim(host_id, *to, *term, *claim)?
+                }
+                ObservedEvent::ResponseSent(response) => self.check_response(*response)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_claim(
+        &mut self,
+        host_id: usize,
+        to: usize,
+        term: Term,
+        claim: DurabilityClaim,
+    ) -> Result<(), CheckError> {
+        let ledger = &self.ledgers[host_id];
+        if term > ledger.term() {
+            return Err(format!(
+                "no promise before it is durable: it speaks in term {term}, and on its disk is {}",
+                ledger.term()
+            ));
+        }
+        let Some(local_member) = self.ledgers.member(host_id) else {
+            return Err("it speaks and has no directory".to_owned());
+        };
+        match claim {
+            DurabilityClaim::SelfVote => {
+                self.check_vote(GrantedVote { voter: local_member, term, candidate: local_member })
+            }
+            DurabilityClaim::Vote => {
+                let durable_vote = ledger.vote(term);
+                let matching =
+                    durable_vote.filter(|member| usize::from(member.id.number()) == to + 1);
+                let Some(candidate) = matching else {
+                    return Err(format!(
+                        "no promise before it is durable: it votes for node {} in term {term}, \
+                         and on its disk is {durable_vote:?}",
+                        to + 1
+                    ));
+                };
+                let vote = GrantedVote { voter: local_member, term, candidate };
+                let host = &self.hosts[host_id];
+                if !host.is_tainted && !host.disk.has_durable_vote(self.now, &vote) {
+                    return Err(format!("it gives a vote that isn't on its disk: {vote:?}"));
+                }
+                self.check_vote(vote)
+            }
+            DurabilityClaim::Durable(index) => self.check_durable_index(host_id, to, term, index),
+            DurabilityClaim::TermOnly => Ok(()),
+        }
+    }
+
+    /// An unexposed copy may have forgotten its vote.
+    fn check_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
+        match self.cluster.record_vote(vote) {
+            Err(second_vote) if self.forks.has_undetected_copy_voted => {
+                self.record_fork(&second_vote);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// A node tells the leader of this term up to where its log is durable.
+    fn check_durable_index(
+        &self,
+        host_id: usize,
+        leader: usize,
+        term: Term,
+        index: Index,
+    ) -> Result<(), CheckError> {
+        let Some(raft) = self.hosts[leader].raft() else { return Ok(()) };
+        if index == Index::ZERO || raft.leadership_term() != Some(term) {
+            return Ok(());
+        }
+        if index > raft.last_log_id().index {
+            return Err(format!(
+                "it says that the log of term {term} is durable up to {index}, and that ends at {}",
+                raft.last_log_id()
+            ));
+        }
+        match raft.log_id_at(index) {
+            Some(id) if !self.ledgers[host_id].was_ever_durable(id) => Err(format!(
+                "no promise before it is durable: it says that {id} is durable, and its disk has {}",
+                self.ledgers[host_id].last()
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whatever a client is told must be committed, and so durable on a quorum.
+    fn check_response(&self, response: ObservedResponse) -> Result<(), CheckError> {
+        let is_committed = match response {
+            ObservedResponse::Write(LogId { term, index }) => {
+                self.cluster.committed_term(index) == Some(term)
+            }
+            ObservedResponse::Read(index) => index <= self.cluster.commit_index(),
+        };
+        match is_committed {
+            true => Ok(()),
+            false => Err(format!(
+                "no answer before it is committed: a client is told {response:?}, and up to {} all \
+                 is committed",
+                self.cluster.commit_index()
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_model::{HardState, WriteSeq};
+    use raft_storage::LogWork;
+
+    use super::*;
+    use crate::simulation::durability_ledger::LogWorkOutcome;
+    use crate::simulation::{Scenario, ScenarioOverrides};
+
+    /// A world without faults that has committed something.
+    fn running_simulation() -> Simulation {
+        let overrides = ScenarioOverrides {
+            nodes: Some(3),
+            faults: Some(Vec::new()),
+            duration: Some(Duration::from_secs(60)),
+            ..ScenarioOverrides::default()
+        };
+        let mut sim = Simulation::new(&Scenario::generate(5, &overrides), false);
+        while sim.cluster.commit_index() < Index(30) && sim.violation.is_none() {
+            sim.advance();
+        }
+        assert_eq!(sim.violation, None);
+        sim
+    }
+
+    /// The leader, its term, and a follower.
+    fn leader_and_follower(sim: &Simulation) -> (usize, Term, usize) {
+        let leader = sim.leader_host().expect("something was committed");
+        (leader, sim.observed[leader].term, (leader + 1) % 3)
+    }
+
+    fn violation_for(sim: &mut Simulation, host_id: usize, event: ObservedEvent) -> String {
+        sim.check_sent_messages(host_id, &[event]).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn non_durable_vote_is_detected() {
+        let mut sim = running_simulation();
+        let (_, term, follower) = leader_and_follower(&sim);
+        let to = (follower + 1) % 3;
+        let wrong_vote =
+            ObservedEvent::MessageSent { to: follower, term, claim: DurabilityClaim::Vote };
+        assert!(violation_for(&mut sim, follower, wrong_vote).contains("it votes for node"));
+        let later_term = ObservedEvent::MessageSent {
+            to,
+            term: Term(term.0 + 1),
+            claim: DurabilityClaim::TermOnly,
+        };
+        assert!(violation_for(&mut sim, follower, later_term).contains("it speaks in term"));
+        let same_term = ObservedEvent::MessageSent { to, term, claim: DurabilityClaim::TermOnly };
+        assert_eq!(violation_for(&mut sim, follower, same_term), "");
+    }
+
+    #[test]
+    fn non_durable_acknowledgement_is_detected() {
+        let mut sim = running_simulation();
+        let (leader, term, follower) = leader_and_follower(&sim);
+        let ack = |index| ObservedEvent::MessageSent {
+            to: leader,
+            term,
+            claim: DurabilityClaim::Durable(index),
+        };
+        let last = sim.ledgers[follower].last().index;
+        assert_eq!(violation_for(&mut sim, follower, ack(last)), "");
+        // This node has the term but no entries.
+        let hard_state = Some(HardState { term, vote: None, ..HardState::default() });
+        let (seq, prev, batches) = (WriteSeq(1), LogId::ORIGIN, Vec::new());
+        sim.ledgers[follower] = Default::default();
+        sim.ledgers[follower].start_work(&LogWork::Write { seq, hard_state, prev, batches });
+        sim.ledgers[follower].finish_work(LogWorkOutcome::Durable);
+        assert!(
+            violation_for(&mut sim, follower, ack(last)).contains("is durable, and its disk has")
+        );
+        let beyond_log = ack(Index(1 << 40));
+        assert!(violation_for(&mut sim, follower, beyond_log).contains("and that ends at"));
+    }
+
+    #[test]
+    fn response_before_commit_is_detected() {
+        let mut sim = running_simulation();
+        let (leader, _, _) = leader_and_follower(&sim);
+        let committed = sim.cluster.commit_index();
+        let term = sim.cluster.committed_term(committed).expect("it is committed");
+        let write =
+            |index| ObservedEvent::ResponseSent(ObservedResponse::Write(LogId::new(term, index)));
+        assert_eq!(violation_for(&mut sim, leader, write(committed)), "");
+        assert!(
+            violation_for(&mut sim, leader, write(committed.next())).contains("no answer before")
+        );
+        let read = ObservedEvent::ResponseSent(ObservedResponse::Read(committed.next()));
+        assert!(violation_for(&mut sim, leader, read).contains("no answer before"));
+    }
+}

@@ -1,0 +1,149 @@
+//! Processes that end, by themselves or because they are killed.
+
+use std::mem;
+
+use raft_server::ExitReason;
+
+use super::event_queue::SimEvent;
+use super::host::HostState;
+use super::network::SocketOwner;
+use super::process::CrashKind;
+use super::{Fault, Simulation, SimulationPhase, recorder};
+
+impl Simulation {
+    /// A process has ended by itself.
+    pub(super) fn on_exit(&mut self, host_id: usize, exit: &ExitReason) {
+        self.on_exit_at(host_id, exit, self.hosts[host_id].busy_until.max(self.now));
+    }
+
+    /// A process has ended by itself. Its disk finished the work at `at`.
+    pub(super) fn on_exit_at(&mut self, host_id: usize, exit: &ExitReason, at: u64) {
+        self.log_event(Some(host_id), || format!("ends with code {}: {exit}", exit.code()));
+        let is_read_only = self.hosts[host_id].disk.is_read_only();
+        // After the faults, somebody repairs such machines.
+        let needs_power_cycle = is_read_only && self.phase != SimulationPhase::Faulty;
+        self.drop_process(
+            host_id,
+            if needs_power_cycle { CrashKind::PowerLoss } else { CrashKind::ProcessKill },
+            at,
+        );
+        if !self.is_expected_exit(host_id, exit) {
+            let message = format!("node {} ends with code {}: {exit}", host_id + 1, exit.code());
+            return self.report_violation_even_if_forked(message);
+        }
+        if matches!(exit, ExitReason::Rejected(_)) && self.try_schedule_rejoin(host_id) {
+            return;
+        }
+        // A node whose clone has taken its place is started until that clone is gone.
+        let is_displaced =
+            host_id < self.node_count() && exit.to_string().contains("still answers");
+        let should_restart = is_displaced
+            || self.hosts[host_id].is_intruder
+            || self.scenario.has_fault(Fault::Copies);
+        if matches!(exit, ExitReason::Rejected(_) | ExitReason::Corrupt(_)) && !should_restart {
+            if self.try_replace_node(host_id) {
+                return;
+            }
+            return self.retire_host(host_id, exit.to_string());
+        }
+        if matches!(exit, ExitReason::Clean) {
+            self.maybe_lose_log_tail(host_id);
+        }
+        let restart_delay = self.rng.log_uniform(1_000_000, 2_000_000_000);
+        self.queue.push(at + restart_delay, SimEvent::Start { host_id });
+        self.maybe_interrupt_quarantine(host_id, at + restart_delay);
+    }
+
+    /// Whether the faults of this world explain this exit.
+    fn is_expected_exit(&self, host_id: usize, exit: &ExitReason) -> bool {
+        let is_tainted = self.hosts[host_id].is_tainted;
+        let may_be_damaged = is_tainted && self.scenario.accident().is_none();
+        match exit {
+            ExitReason::Clean => {
+                recorder::mark("world", "stopped in good order");
+                true
+            }
+            ExitReason::Rejected(_) => {
+                if self.hosts[host_id].is_clone {
+                    recorder::mark("world", "copy told and refused");
+                }
+                is_tainted || self.is_forked || self.is_non_member(host_id)
+            }
+            ExitReason::Restart(_) => is_tainted || self.is_forked || self.is_non_member(host_id),
+            ExitReason::Corrupt(_) => {
+                let marker = match self.hosts[host_id].has_lost_file {
+                    true => "start refused for a lost file",
+                    false => "start refused a rotten disk",
+                };
+                recorder::mark("world", marker);
+                may_be_damaged
+            }
+            ExitReason::Disk(message) => {
+                recorder::mark("world", "ended by a disk error");
+                if !self.ledgers[host_id].has_entries() {
+                    recorder::mark_regression("has a disk error before it is a member");
+                }
+                self.scenario.has_fault(Fault::DiskErrors)
+                    || self.scenario.has_fault(Fault::FullDisks) && message.contains("no room for")
+                    || may_be_damaged
+            }
+            ExitReason::DiskStalled(_) => self.scenario.has_fault(Fault::SlowDisks),
+            _ => false,
+        }
+    }
+
+    pub(super) fn kill(&mut self, host_id: usize, crash_kind: CrashKind) {
+        recorder::mark("world", "crashed");
+        let host = &self.hosts[host_id];
+        if host.state == HostState::Starting {
+            recorder::mark("world", "crashed while starting");
+        }
+        if host.process.log_report.is_some() {
+            recorder::mark("world", "crashed with a write on its way");
+        }
+        if self.observed[host_id].leader_term.is_some() {
+            recorder::mark("world", "crashed as leader");
+        }
+        self.drop_process(host_id, crash_kind, self.now);
+    }
+
+    /// Kills the process, if it is still the intended one, and starts it again after a while.
+    pub(super) fn on_scheduled_kill(
+        &mut self,
+        host_id: usize,
+        generation: u64,
+        crash_kind: CrashKind,
+    ) {
+        if self.phase == SimulationPhase::Faulty && self.hosts[host_id].generation == generation {
+            self.crash_and_restart(host_id, crash_kind);
+        }
+    }
+
+    /// The process has ended. Its disk has done everything that was due until `at`.
+    pub(super) fn drop_process(&mut self, host_id: usize, crash_kind: CrashKind, at: u64) {
+        let now = self.now;
+        let host = &mut self.hosts[host_id];
+        if crash_kind == CrashKind::PowerLoss {
+            self.network.borrow_mut().hosts[host_id].is_up = false;
+        }
+        let process = (mem::take(&mut host.process), host.server.take());
+        match &self.custom_machine {
+            Some(custom) => custom.files.crash(host_id, crash_kind, || drop(process)),
+            None => drop(process),
+        }
+        host.state = HostState::Stopped;
+        host.generation += 1;
+        match crash_kind {
+            CrashKind::ProcessKill => host.disk.crash_process(at),
+            CrashKind::PowerLoss => host.disk.lose_power(at),
+        }
+        host.disk_busy_until = at;
+        self.observed[host_id].leader_term = None;
+        self.ledgers[host_id].on_process_exit();
+        let mut network = self.network.borrow_mut();
+        network.on_process_exit(host_id);
+        let owner = SocketOwner::Host(host_id);
+        self.queue
+            .retain_transits(|transit| !network.cancel_if_sent_after_crash(transit, owner, now));
+    }
+}

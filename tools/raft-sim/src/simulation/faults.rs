@@ -1,0 +1,410 @@
+//! Causes faults and ends them.
+
+use std::time::Duration;
+
+use super::event_queue::SimEvent;
+use super::host::HostState;
+use super::process::CrashKind;
+use super::random::Random;
+use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
+
+/// The faults that keep a node from hearing the others.
+const ISOLATING_FAULTS: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
+
+/// The faults that last for a whole world, or have times of their own.
+const SEPARATELY_SCHEDULED_FAULTS: [Fault; 19] = [
+    Fault::Delays,
+    Fault::DiskErrors,
+    Fault::FullDisks,
+    Fault::Changes,
+    Fault::Walls,
+    Fault::Losses,
+    Fault::Latecomers,
+    Fault::Bootstraps,
+    Fault::Upgrades,
+    Fault::Executions,
+    Fault::Etcd,
+    Fault::Drills,
+    Fault::Priorities,
+    Fault::Dispatchers,
+    Fault::Gates,
+    Fault::SlowReplays,
+    Fault::AutoJoins,
+    Fault::Accidents,
+    Fault::Copies,
+];
+
+#[derive(Debug)]
+pub(super) struct FaultInjector {
+    pub(super) rng: Random,
+    /// The kinds that happen at random times.
+    kinds: Vec<Fault>,
+    mean_interval: u64,
+    /// How long the next fault lasts, if that isn't random.
+    fixed_duration: Option<u64>,
+    /// The election timeout, in nanoseconds.
+    pub(super) election_timeout: u64,
+    /// The machine that the last fault was meant for.
+    last_target: usize,
+    /// The machines whose disks may lose durable data. They are a minority, so each committed entry
+    /// has a good copy in every quorum of the others.
+    pub(super) victims: Vec<usize>,
+}
+
+impl FaultInjector {
+    pub(super) fn new(scenario: &Scenario) -> FaultInjector {
+        let is_randomly_timed = |fault: &Fault| !SEPARATELY_SCHEDULED_FAULTS.contains(fault);
+        let mut rng = Random::stream(scenario.seed, "faults");
+        // If all nodes were wiped, they would correctly form a new cluster.
+        let max_victims = match scenario.limits_data_loss {
+            true if scenario.has_fault(Fault::Changes) || scenario.has_fault(Fault::Bootstraps) => {
+                0
+            }
+            true => (scenario.nodes - 1) / 2,
+            false => scenario.nodes - 1,
+        };
+        let mut victims: Vec<usize> = (0..scenario.nodes).collect();
+        while victims.len() > max_victims {
+            victims.remove(rng.below(victims.len() as u64) as usize);
+        }
+        FaultInjector {
+            victims,
+            rng,
+            kinds: scenario.faults.iter().copied().filter(is_randomly_timed).collect(),
+            mean_interval: scenario.fault_interval,
+            fixed_duration: None,
+            election_timeout: scenario.election_timeout.as_nanos() as u64,
+            last_target: 0,
+        }
+    }
+
+    /// Chooses one of the machines whose disks may lose durable data.
+    pub(super) fn choose_victim(&mut self) -> Option<usize> {
+        self.rng.pick(&self.victims).copied()
+    }
+}
+
+impl Simulation {
+    /// Whether the world has this fault, and faults haven't ended.
+    pub(super) fn is_fault_active(&self, fault: Fault) -> bool {
+        self.phase == SimulationPhase::Faulty && self.scenario.has_fault(fault)
+    }
+
+    /// Plans to kill the present process of a machine.
+    pub(super) fn schedule_kill(&mut self, host_id: usize, at: u64, crash_kind: CrashKind) {
+        self.queue.push(
+            at,
+            SimEvent::Kill { host_id, generation: self.hosts[host_id].generation, crash_kind },
+        );
+    }
+
+    pub(super) fn schedule_next_fault(&mut self) {
+        if self.faults.kinds.is_empty() || self.phase != SimulationPhase::Faulty {
+            return;
+        }
+        // Sometimes the next fault comes while the cluster is still busy with this one.
+        let interval = match self.faults.rng.permille(300) {
+            true => self.faults.mean_interval.min(self.faults.election_timeout),
+            false => self.faults.mean_interval,
+        };
+        let interval = self.faults.rng.below(2 * interval) + 1;
+        self.queue.push(self.now + interval, SimEvent::Fault);
+    }
+
+    /// A machine does something rare that takes a while. Often another fault follows at once, there
+    /// or at its leader.
+    pub(super) fn schedule_follow_up_faults(&mut self, host_id: usize) {
+        self.faults.last_target = host_id;
+        while self.faults.rng.permille(500) {
+            let delay = self.faults.rng.log_uniform(100_000, self.faults.election_timeout);
+            self.queue.push(self.now + delay, SimEvent::FollowUpFault);
+        }
+    }
+
+    pub(super) fn inject_random_fault(&mut self) {
+        if self.phase != SimulationPhase::Faulty {
+            return;
+        }
+        if self.scenario.has_short_logs && self.faults.rng.permille(400) {
+            return self.inject_long_outage();
+        }
+        let has_interruptions = self.scenario.has_fault(Fault::Interruptions);
+        if has_interruptions && !self.scenario.has_short_logs && self.faults.rng.permille(300) {
+            return self.silence_leader();
+        }
+        let Some(kind) = self.faults.rng.pick(&self.faults.kinds).copied() else { return };
+        let host_id = self.faults.rng.below(self.hosts.len() as u64) as usize;
+        let host_id = self.choose_preferred_target().unwrap_or(host_id);
+        self.inject_fault(kind, host_id);
+    }
+
+    /// A node other than the leader is away so long that it needs a snapshot, and returns while
+    /// there are still faults.
+    fn inject_long_outage(&mut self) {
+        let leader = self.leader_host();
+        let followers: Vec<usize> =
+            (0..self.scenario.nodes).filter(|host_id| Some(*host_id) != leader).collect();
+        let Some(host_id) = self.faults.rng.pick(&followers).copied() else { return };
+        let kinds =
+            self.faults.kinds.iter().copied().filter(|fault| ISOLATING_FAULTS.contains(fault));
+        let kinds: Vec<Fault> = kinds.collect();
+        let Some(kind) = self.faults.rng.pick(&kinds).copied() else { return };
+        let (min_duration, max_duration) =
+            (3 * self.faults.election_timeout, self.scenario.duration.as_nanos() as u64 / 4);
+        let duration =
+            self.faults.rng.log_uniform(min_duration, max_duration.max(min_duration + 1));
+        self.inject_fault_for(kind, host_id, duration);
+        if self.faults.rng.permille(500) {
+            // The next leader may have kept less of its log than the one that waited for this node.
+            let at = self.now + self.faults.rng.below(duration);
+            self.queue.push(at, SimEvent::DisruptLeader);
+        }
+    }
+
+    /// Causes a fault that lasts this long.
+    pub(super) fn inject_fault_for(&mut self, kind: Fault, host_id: usize, duration: u64) {
+        self.faults.fixed_duration = Some(duration);
+        self.inject_fault(kind, host_id);
+        self.faults.fixed_duration = None;
+    }
+
+    pub(super) fn inject_fault(&mut self, kind: Fault, host_id: usize) {
+        self.faults.last_target = host_id;
+        match kind {
+            Fault::Breaks => {
+                let both_ends = self.faults.rng.permille(600);
+                let owners = self.network.borrow_mut().reset_random_connection(both_ends);
+                if let Some((a, b)) = owners {
+                    self.log_event(None, || format!("breaks the connection of {a:?} and {b:?}"));
+                }
+            }
+            Fault::Cuts => self.inject_partition(host_id),
+            Fault::Crashes => self.inject_crash(host_id, CrashKind::ProcessKill),
+            Fault::SlowDisks => {
+                let until = self.now + self.choose_fault_duration();
+                self.stall_disk(host_id, until);
+            }
+            Fault::Rot => self.inject_bit_rot(),
+            Fault::Misdirects => self.inject_misdirected_write(),
+            Fault::LostFiles => self.inject_file_loss(),
+            Fault::Wipes => self.inject_wipe(),
+            Fault::Backups => self.back_up_or_restore(),
+            Fault::Clones => self.clone_node(),
+            Fault::Moves => self.move_host(host_id),
+            Fault::PowerCuts => self.inject_power_loss(host_id),
+            Fault::Pauses => self.inject_pause(host_id),
+            Fault::Clocks => {
+                self.log_event(Some(host_id), || {
+                    "has another clock from its next start on".to_owned()
+                });
+                self.inject_clock_jump(host_id);
+            }
+            Fault::Stops => self.request_shutdown(host_id),
+            Fault::Interruptions => self.silence_leader(),
+            _ => {}
+        }
+    }
+
+    /// Chooses a machine. Leaders are more likely than others, and one machine often has several
+    /// faults in a row.
+    fn choose_preferred_target(&mut self) -> Option<usize> {
+        match self.faults.rng.below(10) {
+            0..5 => self.leader_host(),
+            5..7 => Some(self.faults.last_target),
+            _ => None,
+        }
+    }
+
+    pub(super) fn choose_fault_duration(&mut self) -> u64 {
+        if let Some(duration) = self.faults.fixed_duration {
+            return duration;
+        }
+        let election_timeout = self.faults.election_timeout;
+        // Some faults last so long that the node needs a snapshot afterwards.
+        match self.faults.rng.permille(250) {
+            true => self.faults.rng.log_uniform(election_timeout * 5, election_timeout * 80),
+            false => self.faults.rng.log_uniform(election_timeout / 20 + 1, election_timeout * 30),
+        }
+    }
+
+    /// Cuts one link, isolates one node, or splits the nodes into two groups, in one direction or
+    /// in both.
+    fn inject_partition(&mut self, host_id: usize) {
+        recorder::mark("world", "partitioned");
+        let count = self.hosts.len();
+        let (shape, is_symmetric) = (self.faults.rng.below(5), self.faults.rng.permille(500));
+        let group_mask = self.faults.rng.below(1 << count);
+        let peer = (host_id + 1 + self.faults.rng.below(count as u64 - 1) as usize) % count;
+        let is_cut = |from: usize, to: usize| match shape {
+            0 => (from, to) == (host_id, peer),
+            1 | 2 => from == host_id,
+            3 => to == host_id,
+            _ => group_mask >> from & 1 == 1 && group_mask >> to & 1 == 0,
+        };
+        let until = self.now + self.choose_fault_duration();
+        for from in 0..count {
+            for to in 0..count {
+                if from != to && (is_cut(from, to) || is_symmetric && is_cut(to, from)) {
+                    self.cut_link(from, to, until);
+                }
+            }
+        }
+    }
+
+    pub(super) fn cut_link(&mut self, from: usize, to: usize, until: u64) {
+        self.network.borrow_mut().set_link_cut(from, to, true);
+        self.queue.push(until, SimEvent::RestoreLink { from, to });
+        self.log_event(None, || format!("cuts the way from {} to {}", from + 1, to + 1));
+    }
+
+    /// Cuts a machine off from the first `count` machines, in both directions.
+    pub(super) fn isolate(&mut self, host_id: usize, count: usize, until: u64) {
+        for peer in (0..count).filter(|peer| *peer != host_id) {
+            self.cut_link(host_id, peer, until);
+            self.cut_link(peer, host_id, until);
+        }
+    }
+
+    /// Kills a process, in half of the cases exactly when its disk is doing something.
+    fn inject_crash(&mut self, host_id: usize, crash_kind: CrashKind) {
+        let at = self.hosts[host_id].disk.pick_crash_time(self.now, &mut self.faults.rng);
+        match at.filter(|_| self.faults.rng.permille(500)) {
+            Some(at) => self.schedule_kill(host_id, at, crash_kind),
+            None => self.crash_and_restart(host_id, crash_kind),
+        }
+    }
+
+    pub(super) fn stall_disk(&mut self, host_id: usize, until: u64) {
+        self.hosts[host_id].disk.stall_until(until);
+        self.log_event(Some(host_id), || format!("has a disk that stalls until {until} ns"));
+    }
+
+    /// The machines that never return after the faults end. Before a cluster exists, all are
+    /// needed.
+    pub(super) fn choose_lost_hosts(&mut self) -> Vec<usize> {
+        let may_lose_hosts =
+            self.scenario.has_fault(Fault::Losses) && self.scenario.limits_data_loss;
+        if !may_lose_hosts || !self.is_bootstrapped() {
+            return Vec::new();
+        }
+        let FaultInjector { victims, rng, .. } = &mut self.faults;
+        victims.iter().copied().filter(|_| rng.permille(700)).collect()
+    }
+
+    pub(super) fn crash_and_restart(&mut self, host_id: usize, crash_kind: CrashKind) {
+        if !self.hosts[host_id].is_alive() {
+            return;
+        }
+        self.log_event(Some(host_id), || match crash_kind {
+            CrashKind::ProcessKill => "is killed".to_owned(),
+            CrashKind::PowerLoss => "loses its power".to_owned(),
+        });
+        self.kill(host_id, crash_kind);
+        let starts_at = self.now + self.choose_fault_duration();
+        self.queue.push(starts_at, SimEvent::Start { host_id });
+        self.maybe_crash_again(host_id, starts_at);
+    }
+
+    /// A process that has crashed may crash again soon after its start, or during it.
+    fn maybe_crash_again(&mut self, host_id: usize, starts_at: u64) {
+        if !self.faults.rng.permille(250) {
+            return;
+        }
+        let Some(crash_kind) = self.choose_crash_kind() else { return };
+        let delay = self.faults.rng.log_uniform(100_000, 2 * self.faults.election_timeout);
+        self.schedule_kill(host_id, starts_at + delay, crash_kind);
+    }
+
+    /// Chooses one of the ways in which processes of this world die.
+    pub(super) fn choose_crash_kind(&mut self) -> Option<CrashKind> {
+        let mut crash_kinds = vec![
+            (Fault::Crashes, CrashKind::ProcessKill),
+            (Fault::PowerCuts, CrashKind::PowerLoss),
+        ];
+        crash_kinds.retain(|(fault, _)| self.scenario.has_fault(*fault));
+        self.faults.rng.pick(&crash_kinds).map(|(_, crash_kind)| *crash_kind)
+    }
+
+    /// Cuts the power of one machine, or of all.
+    fn inject_power_loss(&mut self, host_id: usize) {
+        if self.faults.rng.permille(200) {
+            for host_id in 0..self.hosts.len() {
+                self.crash_and_restart(host_id, CrashKind::PowerLoss);
+            }
+        } else {
+            self.inject_crash(host_id, CrashKind::PowerLoss);
+        }
+    }
+
+    fn inject_pause(&mut self, host_id: usize) {
+        // A virtual machine that is moved continues before the others find it in its new place.
+        let is_migrated = self.faults.rng.permille(300);
+        let election_timeout = self.faults.election_timeout;
+        let duration = match is_migrated {
+            true => self.faults.rng.log_uniform(election_timeout, election_timeout * 30),
+            false => self.choose_fault_duration(),
+        };
+        let host = &mut self.hosts[host_id];
+        let resumes_at = self.now + duration;
+        host.paused_until = host.paused_until.max(resumes_at);
+        let pause = Duration::from_nanos(duration);
+        self.log_event(Some(host_id), || format!("is paused for {pause:?}"));
+        if is_migrated {
+            let until = resumes_at + self.choose_fault_duration() / 4;
+            self.isolate(host_id, self.hosts.len(), until);
+            self.schedule_requests_before_resume(host_id, resumes_at);
+        }
+    }
+
+    /// How long a process is paused that has just read the clock, if it is. What it reads next may
+    /// have arrived long after that.
+    pub(super) fn choose_mid_iteration_pause(&mut self) -> Option<u64> {
+        let is_active = self.is_fault_active(Fault::Pauses);
+        let rng = &mut self.faults.rng;
+        let election_timeout = self.faults.election_timeout;
+        (is_active && rng.below(2000) == 0)
+            .then(|| rng.log_uniform(election_timeout / 10, 4 * election_timeout))
+    }
+
+    /// Lets some idle clients that are connected to a machine send their next request shortly
+    /// before its process continues. They don't know that there may be another leader by then.
+    fn schedule_requests_before_resume(&mut self, host_id: usize, resumes_at: u64) {
+        let id = self.hosts[host_id].id;
+        for client in 0..self.clients.len() {
+            let rng = &mut self.faults.rng;
+            if self.clients[client].is_idle_at(id) && rng.permille(500) {
+                let lead_time = rng.log_uniform(500_000, self.faults.election_timeout / 2);
+                self.clients[client].timer.set(resumes_at - lead_time);
+                self.schedule_client(client);
+            }
+        }
+    }
+
+    /// The wall time jumps at once. A new speed of the clock applies from the next start on.
+    fn inject_clock_jump(&mut self, host_id: usize) {
+        if self.hosts[host_id].state == HostState::Stopped {
+            return self.randomize_clock(host_id);
+        }
+        let offset = self.faults.rng.log_uniform(1_000_000, 3_600_000_000_000) as i64;
+        let host = &self.hosts[host_id];
+        let mut clock = host.clock.get();
+        clock.wall_offset = if self.faults.rng.permille(500) { offset } else { -offset };
+        host.clock.set(clock);
+    }
+
+    pub(super) fn request_shutdown(&mut self, host_id: usize) {
+        let host = &mut self.hosts[host_id];
+        let Some(server) = host.server.as_mut().filter(|_| host.state == HostState::Running) else {
+            return;
+        };
+        if server.shutdown_elapsed().is_some() {
+            return;
+        }
+        let result = server.start_shutdown();
+        self.log_event(Some(host_id), || "is asked to stop".to_owned());
+        match result {
+            Ok(()) => self.schedule_iteration(host_id, self.now),
+            Err(exit) => self.on_exit(host_id, &exit),
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! What must hold even if copies of directories fork the log.
+//!
+//! The other checks assume one history. A copy that nobody could expose may end that, as docs/guarantees.md says. These
+//! checks notice that moment, report it if no such copy has voted, and go on afterwards. They use no node's lineage.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use raft_consensus::Raft;
+use raft_model::{Index, LogId, Term};
+use raft_storage::{Inspector, Quarantine};
+
+use super::disks::DATA_DIR;
+use super::invariants::CheckError;
+use super::tap::ObservedEvent;
+use super::{Simulation, recorder};
+use crate::disk::SimulatedDisk;
+
+/// How long a node with a working disk may take to make its commit index durable, in nanoseconds.
+const COMMIT_SYNC_NANOS: u64 = 1_500_000_000;
+
+/// A machine, and the number of a process on it.
+type ProcessId = (usize, u64);
+
+/// All logs that leaders have made.
+#[derive(Debug, Default)]
+pub(super) struct ForkChecker {
+    /// For each leader of each term, the last entry of its log when it was elected.
+    elections: BTreeMap<Term, Vec<LogId>>,
+    /// The latest entry that the leader of each term has committed.
+    commits: BTreeMap<Term, LogId>,
+    /// The state hash after each entry. If its term had several leaders, the key includes whom the node followed.
+    state_hashes: BTreeMap<(LogId, Option<ProcessId>), u128>,
+    /// Whether a process has counted towards quorums although it lacks promises of its member, and knows nothing of it.
+    pub(super) has_undetected_copy_voted: bool,
+    has_forked: bool,
+}
+
+/// What is known of the directory on one machine.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DirectoryView {
+    /// Whether it lacks promises that its member has made on another copy.
+    pub(crate) lacks_acked_state: bool,
+    /// Whether its node has been in doubt since the directory came here.
+    pub(crate) was_in_doubt: bool,
+    /// The latest entry that its node must remember as committed, also after a power cut.
+    durable_commit: LogId,
+}
+
+/// What the last check found in a process.
+#[derive(Debug, Default)]
+pub(crate) struct ProcessView {
+    pub(crate) is_in_doubt: bool,
+    pub(crate) has_counted_in_quorum: bool,
+    leader_term: Option<Term>,
+    applied: LogId,
+    commit: LogId,
+    /// An earlier commit, and when it was seen.
+    unsynced_commit: (LogId, u64),
+}
+
+impl DirectoryView {
+    pub(super) fn for_copy() -> DirectoryView {
+        DirectoryView { lacks_acked_state: true, ..DirectoryView::default() }
+    }
+}
+
+impl ForkChecker {
+    /// Whether a log that ends with `last` may contain `id`. If a term had two leaders, either may have made the log.
+    pub(super) fn may_contain(&self, last: LogId, id: LogId) -> bool {
+        if last.term <= id.term {
+            return last.term == id.term && id.index <= last.index;
+        }
+        self.elections.get(&last.term).is_none_or(|elections| {
+            elections.iter().any(|last_at_election| self.may_contain(*last_at_election, id))
+        })
+    }
+
+    /// The same, if it doesn't depend on which of two leaders has made an entry.
+    pub(super) fn must_contain(&self, last: LogId, id: LogId) -> bool {
+        self.may_contain(last, id)
+            && self.elections.range(id.term..=last.term).all(|(_, elections)| elections.len() == 1)
+    }
+
+    /// The nodes have one log again, so only commits from now on must survive.
+    pub(super) fn reset(&mut self) {
+        self.commits.clear();
+        self.has_undetected_copy_voted = false;
+    }
+
+    /// Takes in what a leader does. Returns how that contradicts another leader, if it does.
+    fn observe_leader(&mut self, raft: &Raft, is_new_leader: bool) -> Option<String> {
+        let term = raft.leadership_term()?;
+        if is_new_leader {
+            let last_at_election =
+                raft.log_id_at(raft.term_runs().next_back()?.first.previous())?;
+            self.elections.entry(term).or_default().push(last_at_election);
+            if self.elections[&term].len() > 1 {
+                return Some(format!("term {term} has two leaders"));
+            }
+            let (_, earlier_commit) = self.commits.range(..term).next_back()?;
+            return (!self.may_contain(last_at_election, *earlier_commit))
+                .then(|| format!("the leader of term {term} lacks {earlier_commit}"));
+        }
+        let commit = raft.log_id_at(raft.commit_index()).filter(|id| id.term == term)?;
+        self.commits.insert(term, commit);
+        let (later_term, later_elections) = self.elections.range(term.next()..).next()?;
+        (!self.may_contain(later_elections[0], commit))
+            .then(|| format!("the leader of term {later_term} lacks {commit}"))
+    }
+}
+
+impl Simulation {
+    /// Checks a node after one of its turns, in a world with copies.
+    pub(super) fn check_fork_invariants(&mut self, host_id: usize, events: &[ObservedEvent]) {
+        self.track_doubt(host_id, events);
+        let host = &mut self.hosts[host_id];
+        let Some(raft) =
+            host.server.as_ref().and_then(|server| server.driver()).map(|driver| driver.raft())
+        else {
+            return;
+        };
+        let is_new_leader =
+            std::mem::replace(&mut host.process.view.leader_term, raft.leadership_term())
+                != raft.leadership_term();
+        if let Some(fork) = self.forks.observe_leader(raft, is_new_leader) {
+            self.record_fork(&fork);
+        }
+        if let Err(message) =
+            self.check_commit_retained(host_id).and_then(|()| self.check_state_hash(host_id))
+        {
+            self.report_violation_even_if_forked(format!("node {}: {message}", host_id + 1));
+        }
+    }
+
+    /// The cluster has no single history any more.
+    pub(super) fn record_fork(&mut self, reason: &str) {
+        if !self.forks.has_undetected_copy_voted {
+            self.report_violation_even_if_forked(format!(
+                "{reason}, although no unexposed copy has voted"
+            ));
+        }
+        if !std::mem::replace(&mut self.forks.has_forked, true) {
+            recorder::mark("world", "the log forks");
+        }
+        self.is_forked = true;
+    }
+
+    pub(super) fn track_doubt(&mut self, host_id: usize, events: &[ObservedEvent]) {
+        let host = &mut self.hosts[host_id];
+        for event in events {
+            match event {
+                ObservedEvent::DoubtRaised => {
+                    (host.process.view.is_in_doubt, host.directory.was_in_doubt) = (true, true)
+                }
+                ObservedEvent::DoubtCleared => {
+                    (host.process.view.is_in_doubt, host.directory.lacks_acked_state) =
+                        (false, false)
+                }
+                _ => {}
+            }
+        }
+        if host.raft().is_none_or(Raft::is_abstaining) {
+            return;
+        }
+        host.process.view.has_counted_in_quorum = true;
+        if host.directory.lacks_acked_state
+            && !host.process.view.is_in_doubt
+            && !self.forks.has_undetected_copy_voted
+        {
+            recorder::mark("world", "a copy that can't be told");
+            self.forks.has_undetected_copy_voted = true;
+        }
+        let member = self.ledgers.member(host_id);
+        for clone_host in (0..self.hosts.len())
+            .filter(|other| *other != host_id && self.ledgers.member(*other) == member)
+        {
+            self.hosts[clone_host].directory.lacks_acked_state = true;
+        }
+    }
+
+    /// A node keeps what it has committed, until it quarantines its log.
+    fn check_commit_retained(&mut self, host_id: usize) -> Result<(), CheckError> {
+        let has_reliable_disk = self.scenario.accident().is_some();
+        let host = &mut self.hosts[host_id];
+        let Some(raft) = host.raft() else { return Ok(()) };
+        let (last, commit) =
+            (raft.last_log_id(), raft.log_id_at(raft.commit_index().min(raft.durable_index())));
+        let view = &mut host.process.view;
+        let known_commit = view.commit.max(host.directory.durable_commit);
+        if !self.forks.may_contain(last, known_commit) {
+            return Err(format!(
+                "it had committed {known_commit}, and has dropped it for a log up to {last}"
+            ));
+        }
+        view.commit = known_commit.max(commit.unwrap_or_default());
+        let (earlier_commit, seen_at) = view.unsynced_commit;
+        if has_reliable_disk && self.now > seen_at.max(host.paused_until) + COMMIT_SYNC_NANOS {
+            host.directory.durable_commit = host.directory.durable_commit.max(earlier_commit);
+            view.unsynced_commit = (view.commit, self.now);
+        }
+        Ok(())
+    }
+
+    /// An entry leads to the same state on every node, unless two logs were spliced.
+    fn check_state_hash(&mut self, host_id: usize) -> Result<(), CheckError> {
+        let host = &self.hosts[host_id];
+        let Some(driver) = host.driver().filter(|driver| !driver.is_loading_in_place()) else {
+            return Ok(());
+        };
+        let applied = driver.state().applied();
+        if applied == host.process.view.applied || applied.index <= Index(1) {
+            return Ok(());
+        }
+        let mut leader = None;
+        if self.forks.elections.get(&applied.term).is_some_and(|elections| elections.len() > 1) {
+            let [sole_leader] = self.possible_leaders(driver.raft())[..] else { return Ok(()) };
+            leader = Some(sole_leader);
+        }
+        let hash = driver.state_hash();
+        if *self.forks.state_hashes.entry((applied, leader)).or_insert(hash) != hash {
+            return Err(format!("two logs were spliced: the states after {applied} differ"));
+        }
+        self.hosts[host_id].process.view.applied = applied;
+        Ok(())
+    }
+
+    /// The processes that this core may be following. A leader's clone may lead the same term.
+    fn possible_leaders(&self, raft: &Raft) -> Vec<ProcessId> {
+        let is_leader = |other: &Raft| {
+            other.leadership_term().is_some() && other.term_and_leader() == raft.term_and_leader()
+        };
+        let leaders =
+            self.hosts.iter().enumerate().filter(|(_, host)| host.raft().is_some_and(is_leader));
+        leaders.map(|(host_id, host)| (host_id, host.generation)).collect()
+    }
+
+    /// A start has found the log quarantined. What the node had committed must be readable there.
+    pub(super) fn check_quarantine(&mut self, host_id: usize) {
+        let committed = std::mem::take(&mut self.hosts[host_id].directory.durable_commit);
+        let disk = self.copy_directory(host_id);
+        let contains_commit =
+            |(Quarantine::Entries(path) | Quarantine::Directory(path)): &Quarantine| {
+                let summary =
+                    Inspector::open(disk.clone(), path).and_then(|inspector| inspector.summarize());
+                summary.is_ok_and(|summary| {
+                    let mut last_ids = summary
+                        .snapshots
+                        .iter()
+                        .map(|snapshot| snapshot.last)
+                        .chain([summary.last]);
+                    last_ids.any(|last| self.forks.may_contain(last, committed))
+                })
+            };
+        if committed != LogId::ORIGIN
+            && !self.quarantines_on(&disk, host_id).iter().any(contains_commit)
+        {
+            self.report_violation_even_if_forked(format!(
+                "node {} keeps no readable copy of {committed}",
+                host_id + 1
+            ));
+        }
+    }
+
+    pub(super) fn quarantines_on(&self, disk: &SimulatedDisk, host_id: usize) -> Vec<Quarantine> {
+        let directory = Path::new(DATA_DIR).join(self.hosts[host_id].id.to_string());
+        Quarantine::list(disk, &directory).expect("the disk has no faults")
+    }
+}

@@ -1,0 +1,203 @@
+//! A simulated Redis client with a cache, which `CLIENT TRACKING` keeps right. It reads two of the counters that
+//! all clients increment, and increments them itself.
+//!
+//! An invalidation may be late, so a stale value alone is no finding. But the gate promises that the reply to a write
+//! comes with the invalidations of all earlier writes. So after each of its increments, the cache must have no value
+//! that was outdated when the increment was sent. In the texts of findings, "it" is the gate.
+
+use std::collections::VecDeque;
+
+use raft_gate::simulation::RedisGate;
+
+use super::client::ClientContext;
+use super::resp::{self, RespValue};
+use super::workload;
+use crate::check::gates::{
+    ConnectionCounts, CounterKind, GateOperation, HASH_KEY, OperationResult, PendingOperation,
+    STRING_KEY,
+};
+use crate::simulation::invariants::CheckError;
+use crate::simulation::random::Random;
+use crate::simulation::recorder;
+use crate::simulation::scenario::Scenario;
+use crate::simulation::sim_io::SimStream;
+
+/// The counters in the cache, with their keys.
+const CACHED_COUNTERS: [(CounterKind, &str); 2] =
+    [(CounterKind::String, STRING_KEY), (CounterKind::Hash, HASH_KEY)];
+
+const TRACKING_COMMANDS: [&str; 2] = ["CLIENT TRACKING ON", "CLIENT TRACKING ON BCAST PREFIX x"];
+
+/// The most operations of a pipeline.
+const MAX_PIPELINE_DEPTH: u64 = 3;
+
+/// How many of a thousand operations are increments.
+const INCREMENT_PERMILLE: u64 = 350;
+
+pub(super) struct CachingClient {
+    /// The number of its connection in the gate.
+    pub(super) connection_id: u64,
+    is_tracking: bool,
+    /// The value of each of the [`CACHED_COUNTERS`] counters.
+    cache: [Option<u64>; CACHED_COUNTERS.len()],
+    /// The highest values that any client had been told when the present pipeline was sent.
+    min_counts: [u64; CACHED_COUNTERS.len()],
+    /// Whether an increment of that pipeline was acknowledged.
+    has_written: bool,
+    pending: VecDeque<PendingCommand>,
+    last_seen: ConnectionCounts,
+    /// When it sends its next pipeline, in nanoseconds.
+    pub(super) send_at: Option<u64>,
+    mean_think_nanos: u64,
+    rng: Random,
+}
+
+/// A command without a reply.
+enum PendingCommand {
+    Hello,
+    Tracking,
+    Operation(PendingOperation),
+}
+
+impl CachingClient {
+    pub(super) fn new(scenario: &Scenario, gate: &mut RedisGate<SimStream>) -> CachingClient {
+        CachingClient {
+            connection_id: gate.connect(),
+            is_tracking: false,
+            cache: [None; CACHED_COUNTERS.len()],
+            min_counts: [0; CACHED_COUNTERS.len()],
+            has_written: false,
+            pending: VecDeque::new(),
+            last_seen: ConnectionCounts::default(),
+            send_at: Some(0),
+            mean_think_nanos: scenario.think_nanos,
+            rng: Random::stream(scenario.seed, "client with a cache"),
+        }
+    }
+
+    pub(super) fn is_awaiting_reply(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Sends a pipeline, if the time for that has come.
+    pub(super) fn tick(
+        &mut self,
+        gate: &mut RedisGate<SimStream>,
+        context: &mut ClientContext<'_>,
+    ) {
+        if self.send_at.take_if(|at| *at <= context.now).is_none() || context.is_draining {
+            return;
+        }
+        let mut bytes = Vec::new();
+        if !self.is_tracking {
+            resp::encode("HELLO 3", &mut bytes);
+            resp::encode(self.rng.pick(&TRACKING_COMMANDS).expect("there are some"), &mut bytes);
+            self.pending.extend([PendingCommand::Hello, PendingCommand::Tracking]);
+            return gate.receive(self.connection_id, &bytes);
+        }
+        self.min_counts =
+            CACHED_COUNTERS.map(|(counter, _)| context.history.highest_observed(counter));
+        for _ in 0..self.rng.between(1, MAX_PIPELINE_DEPTH) {
+            let (counter, _) = *self.rng.pick(&CACHED_COUNTERS).expect("there are counters");
+            let is_write = self.rng.permille(INCREMENT_PERMILLE);
+            let operation = if is_write {
+                GateOperation::Increment(counter)
+            } else {
+                GateOperation::Read(counter)
+            };
+            resp::encode(&workload::to_commands(operation)[0], &mut bytes);
+            self.pending.push_back(PendingCommand::Operation(
+                context.history.start(operation, context.now),
+            ));
+        }
+        gate.receive(self.connection_id, &bytes);
+    }
+
+    /// Takes all that the gate has sent in one turn.
+    pub(super) fn receive(
+        &mut self,
+        bytes: &[u8],
+        context: &mut ClientContext<'_>,
+    ) -> Result<(), CheckError> {
+        let was_waiting = self.is_awaiting_reply();
+        let text = String::from_utf8_lossy(bytes);
+        let mut rest = &*text;
+        while !rest.is_empty() {
+            let (value, tail) = resp::decode(rest).map_err(|_| format!("it sends {rest:?}"))?;
+            rest = tail;
+            match value {
+                RespValue::Push(parts) => self.invalidate(&parts)?,
+                reply => self.handle_reply(reply, context)?,
+            }
+        }
+        if was_waiting && !self.is_awaiting_reply() {
+            self.send_at = Some(context.now + self.rng.below(2 * self.mean_think_nanos));
+            if std::mem::take(&mut self.has_written) {
+                return self.check_cache();
+            }
+        }
+        Ok(())
+    }
+
+    fn invalidate(&mut self, message: &[RespValue]) -> Result<(), CheckError> {
+        match message {
+            [kind, RespValue::Nil] if kind.eq_str("invalidate") => {
+                recorder::mark("world", "a cache is flushed");
+                self.cache.fill(None);
+            }
+            [kind, RespValue::Array(keys)] if kind.eq_str("invalidate") => {
+                for (value, (_, key)) in self.cache.iter_mut().zip(CACHED_COUNTERS) {
+                    if keys.iter().any(|invalidated| invalidated.eq_str(key)) {
+                        *value = None;
+                    }
+                }
+            }
+            _ => return Err(format!("it sends {message:?} to a client with a cache")),
+        }
+        Ok(())
+    }
+
+    fn handle_reply(
+        &mut self,
+        reply: RespValue,
+        context: &mut ClientContext<'_>,
+    ) -> Result<(), CheckError> {
+        let invocation = match self.pending.pop_front() {
+            Some(PendingCommand::Operation(invocation)) => invocation,
+            Some(PendingCommand::Hello) => return Ok(()),
+            Some(PendingCommand::Tracking) => {
+                self.is_tracking = reply.eq_str("OK");
+                return Ok(());
+            }
+            None => return Err(format!("it sends {reply:?}, which answers nothing")),
+        };
+        let operation = invocation.operation;
+        let replies = [reply];
+        let outcome = workload::parse_outcome(operation, &replies)
+            .ok_or_else(|| format!("it answers {operation:?} with {replies:?}"))?;
+        match (operation, outcome) {
+            (GateOperation::Read(counter), OperationResult::Count(count)) => {
+                // The older value stays, as if it were another field of the key.
+                self.cache[counter as usize].get_or_insert(count);
+            }
+            (_, OperationResult::Count(_)) => self.has_written = true,
+            _ => {}
+        }
+        context.history.finish(invocation, outcome, context.now, &mut self.last_seen)
+    }
+
+    fn check_cache(&self) -> Result<(), CheckError> {
+        for (counter, key) in CACHED_COUNTERS {
+            let Some(cached) = self.cache[counter as usize] else { continue };
+            let min_count = self.min_counts[counter as usize];
+            if cached < min_count {
+                return Err(format!(
+                    "it leaves {key} at {cached} in a cache, after a write that was sent when \
+                     it was {min_count}"
+                ));
+            }
+            recorder::mark("world", "a cached value is right");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,468 @@
+//! A simulated Redis client of a gate. An [`GateOperation`] is one command or a few, and a *pipeline* is a list of
+//! operations that are sent together. The client has one pipeline in progress at a time:
+//!
+//! 1. At `send_at`, [`RedisClient::tick`] draws a pipeline and sends it. Some pipelines are cut into two pieces,
+//!    of which a later call of `act` sends the second.
+//! 2. [`RedisClient::receive`] matches the gate's replies with the operations, in order, and reports the outcome
+//!    of each to the [`GateHistory`], which checks it.
+//! 3. After the last reply, the client pauses. Like redis-py, it then sends the whole pipeline again if a reply
+//!    was the error `LOADING`.
+//!
+//! At `leave_at`, the client closes its connection, even in the middle of a pipeline. The next pipeline makes a
+//! new one. All times are in nanoseconds. In the texts of errors, which are findings, "it" is the gate.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem::take;
+
+use raft_gate::simulation::RedisGate;
+
+use super::resp::{self, RespError, RespValue};
+use super::workload;
+use crate::check::gates::{
+    ConnectionCounts, GateHistory, GateOperation, OperationResult, PendingOperation, QUEUE_KEYS,
+    SubscriptionId,
+};
+use crate::simulation::invariants::CheckError;
+use crate::simulation::random::Random;
+use crate::simulation::recorder;
+use crate::simulation::scenario::Scenario;
+use crate::simulation::sim_io::SimStream;
+
+/// The most operations of a pipeline.
+const MAX_PIPELINE_DEPTH: u64 = 6;
+
+/// Of a thousand pipelines: how many arrive in two pieces, and after how many the client leaves.
+const SPLIT_PERMILLE: u64 = 150;
+const DISCONNECT_PERMILLE: u64 = 80;
+
+/// Of a thousand pipelines: how many are `SUBSCRIBE`, and how many `WATCH`.
+const SUBSCRIBE_PERMILLE: u64 = 30;
+const WATCH_PERMILLE: u64 = 50;
+
+/// The bounds of the time between the two pieces of a pipeline, in nanoseconds.
+const SPLIT_DELAY_NANOS: (u64, u64) = (20_000, 50_000_000);
+
+/// The bounds of the time from sending a pipeline to leaving, in nanoseconds.
+const DISCONNECT_DELAY_NANOS: (u64, u64) = (20_000, 1_000_000_000);
+
+/// The bounds of the time for which a client stays subscribed, in nanoseconds.
+const SUBSCRIPTION_NANOS: (u64, u64) = (200_000_000, 6_000_000_000);
+
+/// When the world ends, a [producer](RedisClient::is_producer) looks for blocked clients this often, in nanoseconds.
+const UNBLOCK_INTERVAL_NANOS: u64 = 100_000_000;
+
+/// What a client needs of the world.
+pub(super) struct ClientContext<'a> {
+    pub(super) now: u64,
+    /// Whether the world is about to end. Then clients only wait for what the gate owes them.
+    pub(super) is_draining: bool,
+    pub(super) history: &'a mut GateHistory,
+}
+
+pub(super) struct RedisClient {
+    /// Each gate has one *producer*, which never blocks or subscribes. When the world ends, it pushes jobs until
+    /// no client is blocked in `BLPOP` any more.
+    is_producer: bool,
+    /// The average pause between two pipelines, in nanoseconds.
+    mean_think_nanos: u64,
+    rng: Random,
+    /// `None` at first and after a connection has ended, until the client sends its next pipeline.
+    connection: Option<GateConnection>,
+    /// The next pipeline, if the last one decides it: the transaction after `WATCH`, or the repetition after
+    /// `LOADING`. If this is empty, the next pipeline is drawn.
+    planned: Vec<GateOperation>,
+    /// When it sends next: a pipeline, or the second piece of one. `None` while it only waits for replies,
+    /// and once it has nothing more to send.
+    send_at: Option<u64>,
+    /// When it closes its connection, if it has planned to.
+    disconnect_at: Option<u64>,
+    /// The connections that it has closed while its `BLPOP` certainly had no job yet.
+    canceled_pops: BTreeSet<u64>,
+    /// When it last got a reply that shows that the cluster serves it.
+    pub(super) last_served_at: u64,
+}
+
+/// The state that ends with a connection to the gate.
+#[derive(Default)]
+struct GateConnection {
+    /// Its number in the gate.
+    id: u64,
+    /// The most operations of its pipelines.
+    max_depth: u64,
+    /// The pipeline in progress. Between two pipelines it is empty.
+    pipeline: Pipeline,
+    /// What has arrived of the next reply.
+    read_buffer: String,
+    /// The last value of each counter in a reply on this connection.
+    last_seen: ConnectionCounts,
+    /// It is set from the reply to `SUBSCRIBE` until that to `UNSUBSCRIBE`.
+    subscription: Option<SubscriptionId>,
+}
+
+/// Each operation moves from `open` to `ended` when it has a reply to each of its commands.
+#[derive(Default)]
+struct Pipeline {
+    pending: VecDeque<InFlightOperation>,
+    /// The replies that the first open operation has got so far.
+    replies: Vec<RespValue>,
+    completed: Vec<(GateOperation, OperationResult)>,
+    /// The second piece of a split pipeline, until it is sent. Otherwise this is empty.
+    unsent: Vec<u8>,
+    /// Whether it is sent in two pieces.
+    is_split: bool,
+    /// Whether any reply so far was the error `LOADING`.
+    has_loading_error: bool,
+}
+
+/// An operation that awaits replies.
+struct InFlightOperation {
+    invocation: PendingOperation,
+    /// How many commands it has. Each gets one reply.
+    command_count: usize,
+    /// Whether its last byte is in the second piece of the pipeline.
+    ends_in_second_chunk: bool,
+}
+
+impl RedisClient {
+    pub(super) fn new(scenario: &Scenario, gate_index: usize, index: usize) -> RedisClient {
+        let mut rng =
+            Random::stream(scenario.seed, &format!("client {index} of gate {gate_index}"));
+        // A pipeline has several operations, so this client pauses longer than others.
+        let mean_think_nanos = 2 * scenario.think_nanos;
+        RedisClient {
+            is_producer: index == 0,
+            mean_think_nanos,
+            connection: None,
+            planned: Vec::new(),
+            send_at: Some(rng.below(mean_think_nanos)),
+            disconnect_at: None,
+            canceled_pops: BTreeSet::new(),
+            last_served_at: 0,
+            rng,
+        }
+    }
+
+    pub(super) fn has_connection(&self, connection_id: u64) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.id == connection_id)
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.subscription.is_some())
+    }
+
+    /// When [`RedisClient::tick`] has something to do.
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.send_at.into_iter().chain(self.disconnect_at).min()
+    }
+
+    /// Describes the reply or the message that it waits for, if it waits.
+    pub(super) fn describe_pending(&self, history: &GateHistory) -> Option<String> {
+        let connection = self.connection.as_ref()?;
+        if let Some(in_flight) = connection.pipeline.pending.front() {
+            return Some(format!(
+                "a gate's client has no reply to {:?}",
+                in_flight.invocation.operation
+            ));
+        }
+        let message = history.missing_message(connection.subscription?)?;
+        Some(format!("a gate's subscriber hasn't got message {message}"))
+    }
+
+    /// Leaves or sends, if the time for that has come.
+    pub(super) fn tick(
+        &mut self,
+        gate: &mut RedisGate<SimStream>,
+        context: &mut ClientContext<'_>,
+    ) {
+        if context.is_draining {
+            // The client stays to the end. If it left, a reply that never comes would go unnoticed.
+            self.disconnect_at = None;
+        }
+        if self.disconnect_at.is_some_and(|at| at <= context.now) {
+            return self.disconnect(gate, context);
+        }
+        if self.send_at.is_none_or(|at| context.now < at) {
+            return;
+        }
+        self.send_at = None;
+        if let Some(GateConnection { id, pipeline, .. }) = &mut self.connection
+            && !pipeline.unsent.is_empty()
+        {
+            let second_chunk = take(&mut pipeline.unsent);
+            gate.receive(*id, &second_chunk);
+            return;
+        }
+        let operations = self.next_pipeline(context);
+        if !operations.is_empty() {
+            self.send(&operations, gate, context);
+        } else if self.is_producer {
+            self.send_at = Some(context.now + UNBLOCK_INTERVAL_NANOS);
+        }
+    }
+
+    /// Chooses the next pipeline. It is empty if the world is ending and the client has nothing more to send.
+    fn next_pipeline(&mut self, context: &mut ClientContext<'_>) -> Vec<GateOperation> {
+        let history = &mut *context.history;
+        if context.is_draining {
+            let Some(queue) = history.queue_with_blocked_pop().filter(|_| self.is_producer) else {
+                return Vec::new();
+            };
+            return vec![GateOperation::Push { queue, job: history.next_token() }];
+        }
+        if !self.planned.is_empty() {
+            return take(&mut self.planned);
+        }
+        if self.is_subscribed() {
+            return vec![GateOperation::Unsubscribe];
+        }
+        let may_block = !self.is_producer;
+        if may_block && self.rng.permille(SUBSCRIBE_PERMILLE) {
+            return vec![GateOperation::Subscribe];
+        }
+        if self.rng.permille(WATCH_PERMILLE) {
+            return vec![GateOperation::Watch];
+        }
+        let max_depth =
+            self.connection.as_ref().map_or(MAX_PIPELINE_DEPTH, |connection| connection.max_depth);
+        let count = self.rng.between(1, max_depth);
+        (0..count).map(|_| workload::random_operation(&mut self.rng, may_block, history)).collect()
+    }
+
+    /// Sends a pipeline, or its first piece. Connects if it has no connection.
+    fn send(
+        &mut self,
+        operations: &[GateOperation],
+        gate: &mut RedisGate<SimStream>,
+        context: &mut ClientContext<'_>,
+    ) {
+        let rng = &mut self.rng;
+        let connection = self.connection.get_or_insert_with(|| GateConnection {
+            id: gate.connect(),
+            max_depth: rng.log_uniform(1, MAX_PIPELINE_DEPTH),
+            ..GateConnection::default()
+        });
+        let mut bytes = Vec::new();
+        // Each operation with the number of its commands, and the offset in `bytes` at which they end.
+        let mut encoded = Vec::new();
+        for operation in operations {
+            let command_count = workload::to_commands(*operation);
+            command_count.iter().for_each(|command| resp::encode(command, &mut bytes));
+            encoded.push((*operation, command_count.len(), bytes.len()));
+        }
+
+        let mut pipeline =
+            Pipeline { is_split: rng.permille(SPLIT_PERMILLE), ..Pipeline::default() };
+        if pipeline.is_split {
+            let first_chunk_len = rng.between(1, bytes.len() as u64 - 1) as usize;
+            pipeline.unsent = bytes.split_off(first_chunk_len);
+            self.send_at =
+                Some(context.now + rng.log_uniform(SPLIT_DELAY_NANOS.0, SPLIT_DELAY_NANOS.1));
+        }
+        // From here on, `bytes` is only what is sent now.
+        for (operation, command_count, end) in encoded {
+            let invocation = context.history.start(operation, context.now);
+            pipeline.pending.push_back(InFlightOperation {
+                invocation,
+                command_count,
+                ends_in_second_chunk: end > bytes.len(),
+            });
+        }
+        connection.pipeline = pipeline;
+        gate.receive(connection.id, &bytes);
+
+        if self.disconnect_at.is_none() && rng.permille(DISCONNECT_PERMILLE) {
+            self.disconnect_at = Some(
+                context.now + rng.log_uniform(DISCONNECT_DELAY_NANOS.0, DISCONNECT_DELAY_NANOS.1),
+            );
+        }
+    }
+
+    /// Closes its connection, and tells the history for each open operation whether it may have taken effect.
+    pub(super) fn disconnect(
+        &mut self,
+        gate: &mut RedisGate<SimStream>,
+        context: &mut ClientContext<'_>,
+    ) {
+        let Some(GateConnection { id, pipeline, .. }) = self.take_connection(context.now) else {
+            return;
+        };
+        for in_flight in pipeline.pending {
+            recorder::mark("world", "a client leaves before its reply");
+            // The gate never gets the end of such an operation, so it can't carry it out.
+            let is_incomplete = in_flight.ends_in_second_chunk && !pipeline.unsent.is_empty();
+            // The gate doesn't retry the `BLPOP` of a client that has left. So unless an attempt is in
+            // flight right now, it can't have taken a job.
+            let is_blocking =
+                matches!(in_flight.invocation.operation, GateOperation::BlockingPop { .. });
+            let is_canceled = is_blocking && !gate.has_batch_in_flight();
+            if is_canceled {
+                self.canceled_pops.insert(id);
+            }
+            if is_incomplete || is_canceled {
+                context.history.finish_without_effect(in_flight.invocation.operation);
+            } else {
+                context.history.finish_unknown(in_flight.invocation.operation);
+            }
+        }
+        gate.on_hangup(id);
+    }
+
+    /// Fails if these bytes bring a job to a `BLPOP` that this client has given up. The count of jobs at the end
+    /// seldom shows that, since each pop of unknown outcome excuses a missing one.
+    pub(super) fn check_canceled_pop(
+        &self,
+        connection_id: u64,
+        bytes: &[u8],
+    ) -> Result<(), CheckError> {
+        // No other reply has the name of a queue.
+        let is_in_reply = |queue: &&str| String::from_utf8_lossy(bytes).contains(queue);
+        if self.canceled_pops.contains(&connection_id) && QUEUE_KEYS.iter().any(is_in_reply) {
+            return Err("it pops a job for a client that has left".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The gate has closed the connection. It may do that only to a subscriber that would miss a message.
+    pub(super) fn on_closed_by_gate(
+        &mut self,
+        context: &ClientContext<'_>,
+    ) -> Result<(), CheckError> {
+        if !self.is_subscribed() {
+            return Err("it closes the connection of a client that doesn't subscribe".to_owned());
+        }
+        recorder::mark("world", "a subscriber is disconnected");
+        self.take_connection(context.now);
+        Ok(())
+    }
+
+    /// Forgets its connection, and plans when to make the next one.
+    fn take_connection(&mut self, now: u64) -> Option<GateConnection> {
+        self.planned.clear();
+        self.disconnect_at = None;
+        self.send_at = Some(now + self.rng.below(2 * self.mean_think_nanos));
+        self.connection.take()
+    }
+
+    /// Takes bytes from the gate. They may end in the middle of a reply.
+    pub(super) fn receive(
+        &mut self,
+        bytes: &[u8],
+        context: &mut ClientContext<'_>,
+    ) -> Result<(), CheckError> {
+        let connection = self.connection.as_mut().expect("the bytes are for its connection");
+        let input = take(&mut connection.read_buffer) + &String::from_utf8_lossy(bytes);
+        let mut rest = input.as_str();
+        loop {
+            match resp::decode(rest) {
+                Ok((value, tail)) => {
+                    rest = tail;
+                    let outcome = connection.handle_value(value, context)?;
+                    // These outcomes can't come from the gate alone, unlike an echo or an error.
+                    if let Some(OperationResult::Count(_) | OperationResult::Empty) = outcome {
+                        self.last_served_at = context.now;
+                    }
+                }
+                Err(RespError::Incomplete) => break,
+                Err(RespError::Malformed) => return Err(format!("it sends {rest:?}")),
+            }
+        }
+        connection.read_buffer = rest.to_owned();
+        // A message for a subscriber may also arrive between two pipelines. Then both lists are empty.
+        let is_pipeline_complete =
+            connection.pipeline.pending.is_empty() && !connection.pipeline.completed.is_empty();
+        if is_pipeline_complete {
+            let pipeline = take(&mut connection.pipeline);
+            self.on_pipeline_complete(&pipeline, context.now)?;
+        }
+        Ok(())
+    }
+
+    /// Plans what follows a pipeline that has all its replies.
+    fn on_pipeline_complete(&mut self, pipeline: &Pipeline, now: u64) -> Result<(), CheckError> {
+        let delay = match self.is_subscribed() {
+            true => self.rng.log_uniform(SUBSCRIPTION_NANOS.0, SUBSCRIPTION_NANOS.1),
+            false => self.rng.below(2 * self.mean_think_nanos),
+        };
+        self.send_at = Some(now + delay);
+        if let [(GateOperation::Watch, outcome)] = pipeline.completed[..] {
+            match outcome {
+                OperationResult::Count(expected) => {
+                    self.planned.push(GateOperation::IncrementWatched { expected })
+                }
+                // `WATCH` may have taken effect despite the error, and would abort a later transaction.
+                // A new connection has no watch.
+                _ => self.disconnect_at = Some(now),
+            }
+            return Ok(());
+        }
+        // A split pipeline is neither repeated nor checked: to the gate it looks like two pipelines.
+        if pipeline.has_loading_error && !pipeline.is_split {
+            return self.plan_retry(pipeline);
+        }
+        Ok(())
+    }
+
+    /// Plans to send a pipeline again after `LOADING`. Real clients do that, so the gate may send that error only
+    /// if none of the pipeline's commands had an effect. Fails if one may have had.
+    fn plan_retry(&mut self, pipeline: &Pipeline) -> Result<(), CheckError> {
+        recorder::mark("world", "a pipeline is repeated");
+        for (operation, outcome) in &pipeline.completed {
+            if operation.may_have_had_effect(*outcome) {
+                return Err(format!(
+                    "it answers LOADING in a pipeline with {operation:?}, which ends as \
+                     {outcome:?} and would be repeated"
+                ));
+            }
+            // A watched increment isn't repeated: its `EXEC` has ended the watch.
+            if !matches!(operation, GateOperation::IncrementWatched { .. }) {
+                self.planned.push(*operation);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl GateConnection {
+    /// Takes a published message or a reply. If that is the last reply of an operation, returns its outcome.
+    fn handle_value(
+        &mut self,
+        value: RespValue,
+        context: &mut ClientContext<'_>,
+    ) -> Result<Option<OperationResult>, CheckError> {
+        if let Some(message) = workload::parse_message(&value) {
+            let subscription = self.subscription.ok_or("it sends a message to no subscriber")?;
+            recorder::mark("world", "a subscriber gets a message");
+            context.history.record_message(subscription, message);
+            return Ok(None);
+        }
+        let pipeline = &mut self.pipeline;
+        let Some(in_flight) = pipeline.pending.front() else {
+            return Err(format!("it sends {value:?}, which answers nothing"));
+        };
+        let invocation = in_flight.invocation;
+        pipeline.has_loading_error |= value.error_code() == Some("LOADING");
+        pipeline.replies.push(value);
+        if pipeline.replies.len() < in_flight.command_count {
+            return Ok(None);
+        }
+        pipeline.pending.pop_front();
+
+        let operation = invocation.operation;
+        let replies = take(&mut pipeline.replies);
+        let outcome = workload::parse_outcome(operation, &replies)
+            .ok_or_else(|| format!("it answers {operation:?} with {replies:?}"))?;
+        context.history.finish(invocation, outcome, context.now, &mut self.last_seen)?;
+        pipeline.completed.push((operation, outcome));
+        match (operation, outcome) {
+            (GateOperation::Subscribe, OperationResult::Done) => {
+                self.subscription = Some(context.history.record_subscription());
+            }
+            (GateOperation::Unsubscribe, OperationResult::Done) => self.subscription = None,
+            (GateOperation::BlockingPop { .. }, OperationResult::Job(_)) => {
+                recorder::mark("world", "BLPOP gets a job");
+            }
+            _ => {}
+        }
+        Ok(Some(outcome))
+    }
+}

@@ -1,0 +1,132 @@
+//! The last trial of a world with gates: the nodes have no memory for more data.
+//!
+//! In each *round*, new clients send writes that must be refused. In their midst, another takes a lock and deletes
+//! it. That must succeed, and soon be *cheap*: the gate sends the commands at most twice, and stays with its leader.
+//! Counts decide this, since the speed of disks and links differs from world to world.
+
+use std::mem::take;
+
+use super::resp;
+use super::workload::REJECTION_CODES;
+use crate::simulation::invariants::CheckError;
+use crate::simulation::{Simulation, SimulationPhase, recorder};
+
+/// What a node needs without any data.
+const MEMORY_LIMIT_BYTES: u64 = 24 << 20;
+
+/// The refused writes before the lock, and after it.
+const REJECTED_WRITES: usize = 20;
+
+/// So many rounds in a row must be cheap. Earlier ones may have to find the leader, or time out on a slow disk.
+const REQUIRED_CHEAP_ROUNDS: u32 = 3;
+const MAX_ROUNDS: u32 = 100;
+
+/// A refused transaction, and its commands as calls.
+const MAX_BATCHES_PER_CHEAP_ROUND: u64 = 2;
+
+/// How long a round may take, in nanoseconds.
+const ROUND_TIMEOUT_NANOS: u64 = 120_000_000_000;
+
+/// A command, and how its reply must begin.
+type CommandCase = (String, &'static str);
+
+impl Simulation {
+    /// Runs the trial, after the checks of the history.
+    pub(in crate::simulation) fn check_full_store(&mut self) {
+        if self.gates.instances.is_empty()
+            || self.violation.is_some()
+            || self.phase != SimulationPhase::Finished
+        {
+            return;
+        }
+        self.log_event(None, || "the memory is full".to_owned());
+        for gate_index in 0..self.gates.instances.len() {
+            if let Err(message) = self.run_lock_rounds(gate_index) {
+                return self
+                    .report_violation(format!("gate {gate_index}, with a full store: {message}"));
+            }
+        }
+        recorder::mark("world", "a full store serves locks");
+    }
+
+    fn run_lock_rounds(&mut self, gate_index: usize) -> Result<(), CheckError> {
+        let mut cheap_rounds = 0;
+        for round in 0..MAX_ROUNDS {
+            self.limit_memory();
+            let is_cheap =
+                self.run_lock_round(gate_index, &format!("x-lock-{gate_index}-{round}"))?;
+            cheap_rounds = if is_cheap { cheap_rounds + 1 } else { 0 };
+            if cheap_rounds == REQUIRED_CHEAP_ROUNDS {
+                return Ok(());
+            }
+        }
+        Err("refused writes delay locks and deletions".to_owned())
+    }
+
+    fn limit_memory(&mut self) {
+        for host_id in 0..self.hosts.len() {
+            if self.is_up(host_id)
+                && let Some(server) = &mut self.hosts[host_id].server
+            {
+                server.set_max_memory(Some(MEMORY_LIMIT_BYTES));
+                self.schedule_iteration(host_id, self.now);
+            }
+        }
+    }
+
+    /// Returns whether the round was cheap.
+    fn run_lock_round(&mut self, gate_index: usize, lock_key: &str) -> Result<bool, CheckError> {
+        let rejected_writes = vec![("SET x-more 1".to_owned(), "-OOM"); REJECTED_WRITES];
+        let lock_commands =
+            [(format!("SET {lock_key} me NX EX 600"), "+OK"), (format!("DEL {lock_key}"), ":1")];
+        let pipelines = [&rejected_writes[..], &lock_commands, &rejected_writes];
+        let dials_before = self.gates.instances[gate_index].dial_count;
+        let batches_before = self.gates.instances[gate_index].process.sent_batches();
+        let replies = self.run_pipelines(gate_index, &pipelines)?;
+        if replies.lines().any(is_timeout) {
+            return Ok(false);
+        }
+        for ((command, expected), reply) in pipelines.concat().iter().zip(replies.lines()) {
+            if !reply.starts_with(expected) {
+                return Err(format!("it answers {command} with {reply}"));
+            }
+        }
+        let gate = &self.gates.instances[gate_index];
+        let batch_count = gate.process.sent_batches() - batches_before;
+        Ok(gate.dial_count == dials_before && batch_count <= MAX_BATCHES_PER_CHEAP_ROUND)
+    }
+
+    /// Sends each pipeline on a new connection. Returns the replies of one after the other, a line each.
+    fn run_pipelines(
+        &mut self,
+        gate_index: usize,
+        pipelines: &[&[CommandCase]],
+    ) -> Result<String, CheckError> {
+        let gate = &mut self.gates.instances[gate_index];
+        for pipeline in pipelines {
+            let mut bytes = Vec::new();
+            pipeline.iter().for_each(|(command, _)| resp::encode(command, &mut bytes));
+            let connection_id = gate.process.connect();
+            gate.process.receive(connection_id, &bytes);
+            gate.inboxes.insert(connection_id, String::new());
+        }
+        self.schedule_gate(gate_index);
+        let command_count: usize = pipelines.iter().map(|pipeline| pipeline.len()).sum();
+        let has_all_replies = |sim: &Simulation| {
+            let inboxes = sim.gates.instances[gate_index].inboxes.values();
+            inboxes.flat_map(|inbox| inbox.lines()).count() == command_count
+        };
+        if !self.run_until(ROUND_TIMEOUT_NANOS, has_all_replies) {
+            return Err("a command gets no reply".to_owned());
+        }
+        let gate = &mut self.gates.instances[gate_index];
+        let inboxes = take(&mut gate.inboxes);
+        inboxes.keys().for_each(|connection_id| gate.process.on_hangup(*connection_id));
+        Ok(inboxes.into_values().collect())
+    }
+}
+
+fn is_timeout(reply: &str) -> bool {
+    let Some(error) = reply.strip_prefix('-') else { return false };
+    error.starts_with("UNKNOWN") || REJECTION_CODES.iter().any(|code| error.starts_with(code))
+}

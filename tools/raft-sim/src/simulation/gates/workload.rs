@@ -1,0 +1,160 @@
+//! What the simulated clients of a gate ask for. An [`GateOperation`] is one Redis command or a few, such as a
+//! transaction. This file draws operations, turns each into its commands, and turns the replies into an
+//! [`OperationResult`] for the checks in `check/gates.rs`. Each job, message and echo is a unique number, a *token*.
+
+use super::resp::RespValue;
+use crate::check::gates::{
+    CHANNEL, CounterKind, GateHistory, GateOperation, HASH_KEY, OperationResult, PAIR_KEYS,
+    QUEUE_KEYS, STRING_KEY,
+};
+use crate::simulation::random::Random;
+
+/// The bounds of the timeout of `BLPOP`, in milliseconds.
+const POP_TIMEOUT_MS: (u64, u64) = (5, 2_000);
+
+/// How many of a thousand `BLPOP`s have no timeout, if their client may wait for ever.
+const NO_TIMEOUT_PERMILLE: u64 = 300;
+
+/// The codes of the gate's errors which say that nothing was done. `UNKNOWN` says that the gate can't tell.
+pub(super) const REJECTION_CODES: [&str; 2] = ["LOADING", "NOTREADY"];
+
+/// Draws an operation that can be anywhere in a pipeline. `may_block` says whether the client may block.
+pub(super) fn random_operation(
+    rng: &mut Random,
+    may_block: bool,
+    history: &mut GateHistory,
+) -> GateOperation {
+    let counter = *rng.pick(&CounterKind::ALL).expect("there are counters");
+    let queue = rng.below(QUEUE_KEYS.len() as u64) as usize;
+    match rng.below(100) {
+        0..30 => GateOperation::Increment(counter),
+        30..45 => GateOperation::Read(counter),
+        // There are fewer jobs than pops, so that clients have to wait.
+        45..60 => GateOperation::Push { queue, job: history.next_token() },
+        60..75 if may_block => {
+            let blocks_forever = rng.permille(NO_TIMEOUT_PERMILLE);
+            let timeout_ms = rng.log_uniform(POP_TIMEOUT_MS.0, POP_TIMEOUT_MS.1);
+            GateOperation::BlockingPop {
+                queue,
+                timeout_ms: (!blocks_forever).then_some(timeout_ms),
+            }
+        }
+        // A client that may not wait pops without blocking instead, so the ranges overlap.
+        60..78 => GateOperation::Pop { queue },
+        78..95 => GateOperation::Publish { message: history.next_token() },
+        _ => GateOperation::Echo(history.next_token()),
+    }
+}
+
+/// The commands of an operation. Each gets one reply.
+pub(super) fn to_commands(operation: GateOperation) -> Vec<String> {
+    let transaction = |command: &str| {
+        let [first, second] = PAIR_KEYS.map(|key| format!("{command} {key}"));
+        vec!["MULTI".to_owned(), first, second, "EXEC".to_owned()]
+    };
+    match operation {
+        GateOperation::Increment(CounterKind::String) => vec![format!("INCR {STRING_KEY}")],
+        GateOperation::Increment(CounterKind::Hash) => vec![format!("HINCRBY {HASH_KEY} count 1")],
+        GateOperation::Increment(CounterKind::Pair) | GateOperation::IncrementWatched { .. } => {
+            transaction("INCR")
+        }
+        GateOperation::Read(CounterKind::String) => vec![format!("GET {STRING_KEY}")],
+        GateOperation::Read(CounterKind::Hash) => vec![format!("HGET {HASH_KEY} count")],
+        GateOperation::Read(CounterKind::Pair) => transaction("GET"),
+        GateOperation::Watch => {
+            vec![format!("WATCH {}", PAIR_KEYS[0]), format!("GET {}", PAIR_KEYS[0])]
+        }
+        GateOperation::Push { queue, job } => vec![format!("RPUSH {} {job}", QUEUE_KEYS[queue])],
+        GateOperation::Pop { queue } => vec![format!("LPOP {}", QUEUE_KEYS[queue])],
+        GateOperation::BlockingPop { queue, timeout_ms } => {
+            // Redis takes the timeout in seconds, and 0 means none.
+            let ms = timeout_ms.unwrap_or(0);
+            vec![format!("BLPOP {} {}.{:03}", QUEUE_KEYS[queue], ms / 1000, ms % 1000)]
+        }
+        GateOperation::Publish { message } => vec![format!("PUBLISH {CHANNEL} {message}")],
+        GateOperation::Subscribe => vec![format!("SUBSCRIBE {CHANNEL}")],
+        GateOperation::Unsubscribe => vec![format!("UNSUBSCRIBE {CHANNEL}")],
+        GateOperation::Echo(token) => vec![format!("ECHO {token}")],
+    }
+}
+
+/// What the replies to the commands of an operation mean. `None` if no correct server could give them.
+pub(super) fn parse_outcome(
+    operation: GateOperation,
+    replies: &[RespValue],
+) -> Option<OperationResult> {
+    if let Some(code) = replies.iter().find_map(RespValue::error_code) {
+        return match code {
+            "UNKNOWN" => Some(OperationResult::Unknown),
+            _ => REJECTION_CODES.contains(&code).then_some(OperationResult::NoEffect),
+        };
+    }
+    let (last, acks) = replies.split_last()?;
+    // Only the last reply has a result. The others acknowledge `MULTI`, `WATCH` or a queued command.
+    if !acks.iter().all(|reply| reply.eq_str("OK") || reply.eq_str("QUEUED")) {
+        return None;
+    }
+    match (operation, last) {
+        // `EXEC` has aborted, because the watched key has changed.
+        (GateOperation::IncrementWatched { .. }, RespValue::Nil) => Some(OperationResult::NoEffect),
+        // The keys of the pair only change together, so a transaction must show them with equal values.
+        (
+            GateOperation::Increment(CounterKind::Pair) | GateOperation::IncrementWatched { .. },
+            RespValue::Array(pair),
+        ) => match pair[..] {
+            [RespValue::Integer(first), RespValue::Integer(second)] if first == second => {
+                Some(OperationResult::Count(first))
+            }
+            _ => None,
+        },
+        (GateOperation::Read(CounterKind::Pair), RespValue::Array(pair)) => match &pair[..] {
+            [first, second] if first == second => parse_count(first),
+            _ => None,
+        },
+        (GateOperation::Increment(_), RespValue::Integer(count)) => {
+            Some(OperationResult::Count(*count))
+        }
+        (GateOperation::Read(_) | GateOperation::Watch, value) => parse_count(value),
+        (GateOperation::Push { .. } | GateOperation::Publish { .. }, RespValue::Integer(_)) => {
+            Some(OperationResult::Done)
+        }
+        (GateOperation::Pop { .. } | GateOperation::BlockingPop { .. }, RespValue::Nil) => {
+            Some(OperationResult::Empty)
+        }
+        (GateOperation::Pop { .. }, job) => job.parse_u64().map(OperationResult::Job),
+        (GateOperation::BlockingPop { queue, .. }, RespValue::Array(pair)) => match &pair[..] {
+            [key, job] if key.eq_str(QUEUE_KEYS[queue]) => {
+                job.parse_u64().map(OperationResult::Job)
+            }
+            _ => None,
+        },
+        (GateOperation::Subscribe, value) => {
+            pubsub_payload(value, "subscribe").map(|_| OperationResult::Done)
+        }
+        (GateOperation::Unsubscribe, value) => {
+            pubsub_payload(value, "unsubscribe").map(|_| OperationResult::Done)
+        }
+        (GateOperation::Echo(token), echo) => {
+            (echo.parse_u64() == Some(token)).then_some(OperationResult::Done)
+        }
+        _ => None,
+    }
+}
+
+/// The published message that this value delivers. `None` if the value is a reply to a command.
+pub(super) fn parse_message(value: &RespValue) -> Option<u64> {
+    pubsub_payload(value, "message")?.parse_u64()
+}
+
+/// Subscribers get arrays `[kind, channel, content]`. Returns the content, if kind and channel match.
+fn pubsub_payload<'a>(value: &'a RespValue, expected_kind: &str) -> Option<&'a RespValue> {
+    let RespValue::Array(parts) = value else { return None };
+    let [kind, channel, payload] = &parts[..] else { return None };
+    (kind.eq_str(expected_kind) && channel.eq_str(CHANNEL)).then_some(payload)
+}
+
+/// The count in the reply to a read. A counter that nobody has incremented is absent, which counts as 0.
+fn parse_count(value: &RespValue) -> Option<OperationResult> {
+    let count = if *value == RespValue::Nil { 0 } else { value.parse_u64()? };
+    Some(OperationResult::Count(count))
+}

@@ -1,0 +1,395 @@
+//! What must be true of the cluster after every step. Only what a step has changed is checked.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use raft_consensus::Raft;
+use raft_model::{Configuration, Index, LogId, Member, MemberInfo, Term, TermRun};
+use raft_server::driver::Driver;
+
+use super::configurations::ConfigurationTracker;
+use super::durability_ledger::DurabilityLedger;
+use super::ledger_set::LedgerSet;
+use super::quorum::is_quorum;
+
+/// The last seen state of a machine's process.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ObservedState {
+    pub(crate) term: Term,
+    pub(crate) leader_term: Option<Term>,
+    pub(crate) last: LogId,
+    pub(crate) commit: Index,
+    pub(crate) applied: LogId,
+    pub(crate) config_index: Index,
+    /// The configuration that was in force, and its index.
+    members: Option<(Index, Rc<Configuration>)>,
+    /// Up to where the process believes that its log is durable.
+    durable: Index,
+    /// Where the latest term of its log began at the last check.
+    last_run: Option<TermRun>,
+    /// Whether the process has just started, so that it counts committed and applied entries anew.
+    has_just_started: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct GrantedVote {
+    pub(crate) voter: Member,
+    pub(crate) term: Term,
+    pub(crate) candidate: Member,
+}
+
+/// What is known of the whole cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterChecker {
+    /// The leader of each term.
+    leaders: BTreeMap<Term, Member>,
+    /// Where the entries of each term begin, and the term before.
+    term_starts: BTreeMap<Term, (Index, Term)>,
+    /// The terms of the committed entries, by index from 1. There is none at 0.
+    committed_terms: Vec<Term>,
+    /// Up to where the leaders of each term had committed the log.
+    commit_by_term: BTreeMap<Term, Index>,
+    /// The state hash at each index at which a node was checked.
+    state_hashes: BTreeMap<Index, u128>,
+    /// The vote of each member in each term.
+    votes: BTreeMap<(Member, Term), Member>,
+    pub(crate) configurations: ConfigurationTracker,
+}
+
+/// Describes an invariant that doesn't hold.
+pub(crate) type CheckError = String;
+
+impl ClusterChecker {
+    pub(crate) fn commit_index(&self) -> Index {
+        Index(self.committed_terms.len() as u64)
+    }
+
+    /// The term of the committed entry at an index, if there is one.
+    pub(crate) fn committed_term(&self, index: Index) -> Option<Term> {
+        let position = usize::try_from(index.0).ok()?.checked_sub(1)?;
+        self.committed_terms.get(position).copied()
+    }
+
+    /// A node grants a vote.
+    pub(crate) fn record_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
+        let GrantedVote { voter, term, candidate } = vote;
+        let first_choice = *self.votes.entry((voter, term)).or_insert(candidate);
+        if first_choice != candidate {
+            return Err(format!(
+                "one vote per term: node {} votes for {} in term {term}, after {}",
+                voter.id, candidate.id, first_choice.id
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks a node after one of its turns.
+    pub(crate) fn check_node(
+        &mut self,
+        host_id: usize,
+        driver: &Driver,
+        observed: &mut ObservedState,
+        ledgers: &LedgerSet,
+    ) -> Result<(), CheckError> {
+        let raft = driver.raft();
+        raft.check_invariants();
+        let (term, _) = raft.term_and_leader();
+        let (leader_term, last, commit) =
+            (raft.leadership_term(), raft.last_log_id(), raft.commit_index());
+        if term < observed.term || (commit < observed.commit && !observed.has_just_started) {
+            return Err(format!(
+                "terms and commit never go back: {} {} after {} {}",
+                term, commit, observed.term, observed.commit
+            ));
+        }
+        // In one turn a node may win an election or commit something, and enter the next
+        // configuration.
+        let previous_members = observed.members.as_ref().map(|(_, members)| Rc::clone(members));
+        let previous_members = previous_members.as_deref().unwrap_or(raft.configuration().1);
+        if leader_term != observed.leader_term
+            && let Some(term) = leader_term
+        {
+            self.check_election(raft, term, previous_members)?;
+        }
+        let last_run = raft.term_runs().next_back();
+        if last_run != observed.last_run {
+            self.check_log_matching(raft)?;
+        }
+        if raft.durable_index() != observed.durable || last_run != observed.last_run {
+            check_claimed_durability(raft, &ledgers[host_id])?;
+        }
+        let commit_changed = commit != observed.commit;
+        (observed.last_run, observed.durable) = (last_run, raft.durable_index());
+        (observed.term, observed.leader_term, observed.last, observed.commit) =
+            (term, leader_term, last, commit);
+        if commit_changed {
+            self.check_commit(host_id, raft, commit, (ledgers, previous_members))?;
+        }
+        let (index, members) = raft.configuration();
+        // A follower that lags may not know yet what is committed.
+        let committed = self.commit_index();
+        // The last configuration may have been cut off in the same turn.
+        let is_previous_retained = || {
+            let previous = raft.configuration_as_of(index.previous());
+            previous.is_none_or(|(previous_index, _)| previous_index >= observed.config_index)
+        };
+        if index > observed.config_index
+            && observed.config_index > committed
+            && is_previous_retained()
+        {
+            return Err(format!(
+                "two configurations that aren't committed: {} and {index}, commit {committed}",
+                observed.config_index
+            ));
+        }
+        if observed.members.as_ref().is_none_or(|(known_index, _)| *known_index != index) {
+            let members = Rc::new(members.clone());
+            self.check_new_configuration(raft, index, &members, ledgers.member(host_id))?;
+            observed.members = Some((index, members));
+        }
+        observed.config_index = index;
+        self.check_applied(driver, observed)
+    }
+
+    /// A node enters another configuration. A leader must have created it, at the same index.
+    fn check_new_configuration(
+        &mut self,
+        raft: &Raft,
+        index: Index,
+        members: &Rc<Configuration>,
+        local_member: Option<Member>,
+    ) -> Result<(), CheckError> {
+        let local_entry = raft.log_id_at(index);
+        let is_creator = |id: LogId| {
+            id.index <= Index(1)
+                || local_member.is_some() && self.leaders.get(&id.term).copied() == local_member
+        };
+        if let Some(id) = local_entry.filter(|id| is_creator(*id)) {
+            self.configurations.record_created(id, members);
+        }
+        if index > Index::ZERO && !self.configurations.was_created(local_entry, index, members) {
+            return Err(format!(
+                "configurations are made by leaders: none made {local_entry:?}, and here is \
+                 {members:?}"
+            ));
+        }
+        // Configurations in a snapshot are committed.
+        let id = local_entry.or_else(|| Some(LogId::new(self.committed_term(index)?, index)));
+        if let Some(id) = id {
+            self.configurations.record_adopted(id, members);
+        }
+        self.commit_configurations();
+        Ok(())
+    }
+
+    /// Takes in the configurations that may have been committed by now.
+    fn commit_configurations(&mut self) {
+        let committed = &self.committed_terms;
+        let term_at = |index: Index| committed.get(index.0 as usize - 1).copied();
+        self.configurations.advance_commit(Index(committed.len() as u64), term_at);
+    }
+
+    fn check_election(
+        &mut self,
+        raft: &Raft,
+        term: Term,
+        previous_members: &Configuration,
+    ) -> Result<(), CheckError> {
+        let (_, Some(leader)) = raft.term_and_leader() else {
+            return Err("a leader that doesn't know itself".to_owned());
+        };
+        let known_leader = *self.leaders.entry(term).or_insert(leader);
+        if known_leader != leader {
+            return Err(format!(
+                "one leader per term: {known_leader:?} and {leader:?} lead term {term}"
+            ));
+        }
+        self.check_vote_quorum(raft, leader, term, previous_members)?;
+        // A leader that was elected long ago and learns of it late needn't have later entries.
+        let Some((_, committed)) = self.commit_by_term.range(..term).next_back() else {
+            return Ok(());
+        };
+        let expected = LogId::new(self.committed_terms[committed.0 as usize - 1], *committed);
+        if raft.log_base().index <= *committed && raft.log_id_at(*committed) != Some(expected) {
+            return Err(format!(
+                "leader completeness: the leader of term {term} has {:?} where {expected} is \
+                 committed",
+                raft.log_id_at(*committed)
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that a quorum granted its votes to a leader in this term. The leader needn't send its
+    /// own.
+    fn check_vote_quorum(
+        &self,
+        raft: &Raft,
+        leader: Member,
+        term: Term,
+        previous_members: &Configuration,
+    ) -> Result<(), CheckError> {
+        let has_voted = |member: &MemberInfo| {
+            let voted_for_leader =
+                |voter| voter == leader || self.votes.get(&(voter, term)) == Some(&leader);
+            member.identity().is_some_and(voted_for_leader)
+        };
+        let (_, members) = raft.configuration();
+        if !is_quorum(members, has_voted) && !is_quorum(previous_members, has_voted) {
+            return Err(format!("{leader:?} leads term {term} without the votes of a quorum"));
+        }
+        Ok(())
+    }
+
+    /// Log matching: all nodes that have entries of a term have them from the same index on, after
+    /// the same entry.
+    fn check_log_matching(&mut self, raft: &Raft) -> Result<(), CheckError> {
+        let base = raft.log_base();
+        let mut prev_term = base.term;
+        for run in raft.term_runs() {
+            if base.index > Index::ZERO && run.term == base.term {
+                // The beginning of the term is no longer in the log.
+                if self.term_starts.get(&run.term).is_some_and(|(first, _)| *first > run.first) {
+                    return Err(format!("log matching: term {} is here at {base}", run.term));
+                }
+                continue;
+            }
+            let (first, known_prev_term) =
+                *self.term_starts.entry(run.term).or_insert((run.first, prev_term));
+            if (first, known_prev_term) != (run.first, prev_term) {
+                return Err(format!(
+                    "log matching: term {} begins at {} after term {prev_term} here, at {first} \
+                     after term {known_prev_term} elsewhere",
+                    run.term, run.first
+                ));
+            }
+            prev_term = run.term;
+        }
+        Ok(())
+    }
+
+    fn check_commit(
+        &mut self,
+        host_id: usize,
+        raft: &Raft,
+        commit: Index,
+        quorum: (&LedgerSet, &Configuration),
+    ) -> Result<(), CheckError> {
+        let known_commit = self.commit_index();
+        let common_commit = known_commit.min(commit);
+        if common_commit > Index::ZERO && common_commit >= raft.log_base().index {
+            let (expected, actual) =
+                (self.committed_terms[common_commit.0 as usize - 1], raft.log_id_at(common_commit));
+            if actual != Some(LogId::new(expected, common_commit)) {
+                return Err(format!(
+                    "state machine safety: node {} has committed {actual:?} at {common_commit}, \
+                     others term {expected}",
+                    host_id + 1
+                ));
+            }
+        }
+        if commit <= known_commit {
+            return Ok(());
+        }
+        self.check_durable_on_quorum(raft, commit, quorum)?;
+        if let Some((Index(1), bootstrap)) = raft.configuration_as_of(Index(1))
+            && known_commit == Index::ZERO
+        {
+            self.configurations.finalize_bootstrap(bootstrap);
+        }
+        for index in known_commit.0 + 1..=commit.0 {
+            let Some(id) = raft.log_id_at(Index(index)) else {
+                return Err(format!("entry {index} is committed and isn't in the log"));
+            };
+            self.committed_terms.push(id.term);
+        }
+        if let Some(term) = self.committed_terms.last() {
+            self.commit_by_term.insert(*term, commit);
+        }
+        self.commit_configurations();
+        Ok(())
+    }
+
+    /// An entry that is committed for the first time must be durable on a quorum.
+    fn check_durable_on_quorum(
+        &self,
+        raft: &Raft,
+        commit: Index,
+        (ledgers, previous_members): (&LedgerSet, &Configuration),
+    ) -> Result<(), CheckError> {
+        let Some(id) = raft.log_id_at(commit) else {
+            return Err(format!("entry {commit} is committed and isn't in the log"));
+        };
+        let (_, members) = raft.configuration();
+        let has_entry = |info: &MemberInfo| {
+            info.identity()
+                .is_some_and(|member| ledgers.for_member(member).any(|ledger| ledger.contains(id)))
+        };
+        if !is_quorum(members, has_entry) && !is_quorum(previous_members, has_entry) {
+            let last_ids = ledgers.last_ids();
+            return Err(format!(
+                "{id} is committed and not durable on a quorum: the durable logs end at \
+                 {last_ids:?}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_applied(
+        &mut self,
+        driver: &Driver,
+        observed: &mut ObservedState,
+    ) -> Result<(), CheckError> {
+        let applied = driver.state().applied();
+        if driver.is_loading_in_place() || applied == observed.applied && !observed.has_just_started
+        {
+            return Ok(());
+        }
+        if applied.index < observed.applied.index && !observed.has_just_started {
+            return Err(format!("applied fell from {} to {applied}", observed.applied));
+        }
+        observed.applied = applied;
+        observed.has_just_started = false;
+        if applied.index == Index::ZERO {
+            return Ok(());
+        }
+        if applied.index > self.commit_index() {
+            return Err(format!("{applied} is applied and not committed"));
+        }
+        let hash = driver.state_hash();
+        let expected_hash = *self.state_hashes.entry(applied.index).or_insert(hash);
+        if expected_hash != hash {
+            return Err(format!("the states at entry {} differ", applied.index));
+        }
+        Ok(())
+    }
+}
+
+/// What a node believes to be durable must be durable.
+fn check_claimed_durability(raft: &Raft, ledger: &DurabilityLedger) -> Result<(), CheckError> {
+    let (term, _) = raft.on_disk_position();
+    let missing_entry =
+        raft.log_id_at(raft.durable_index()).filter(|id| !ledger.was_ever_durable(*id));
+    if term > ledger.term() || missing_entry.is_some() {
+        return Err(format!(
+            "it takes term {term} and the log up to {} for durable, and its disk has {} and {}",
+            raft.durable_index(),
+            ledger.term(),
+            ledger.last()
+        ));
+    }
+    Ok(())
+}
+
+impl ObservedState {
+    /// A process begins with this log.
+    pub(crate) fn reset(&mut self, raft: &Raft) {
+        let (term, _) = raft.term_and_leader();
+        *self = ObservedState {
+            term,
+            last: raft.last_log_id(),
+            has_just_started: true,
+            ..ObservedState::default()
+        };
+    }
+}

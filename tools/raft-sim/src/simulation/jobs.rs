@@ -1,0 +1,256 @@
+//! Simulates a node's executor thread, which runs Redis commands and etcd's calls as *jobs*.
+//!
+//! [`Simulation::start_job`] only keeps the job and draws its duration. The job really runs when that time is over, in
+//! [`Simulation::on_job_done`]. It works on a clone of the state from the time when it began.
+//! Some jobs take so long that faults and other entries overlap them. The world then often plans an
+//! [`SimEvent::DisruptLeader`], a fault that is meant to replace the leader.
+//!
+//! The jobs of the snapshot thread, which only a program's own machine has, take as long.
+//!
+//! When a world ends, [`Simulation::check_batches`] checks the replies of all jobs.
+
+use std::time::Duration;
+
+use raft_model::Term;
+use raft_server::{Job, WorkerReport};
+#[cfg(feature = "store")]
+use raft_state::kv::State;
+
+#[cfg(feature = "store")]
+use super::clients::record_final_state;
+#[cfg(feature = "store")]
+use super::disks::has_small_disk;
+use super::event_queue::SimEvent;
+#[cfg(feature = "store")]
+use super::invariants::CheckError;
+use super::{Fault, Simulation, SimulationPhase, recorder};
+#[cfg(feature = "store")]
+use crate::check::etcd_history::EtcdHistory;
+
+/// The shortest and the longest duration of a usual job.
+const TYPICAL_JOB_NANOS: (u64, u64) = (20_000, 2_000_000);
+
+/// A job sees one call of a program's machine take less than this. Some calls use up its time.
+const MAX_CALL_MILLIS: u64 = 25;
+
+/// How many of a thousand jobs take long.
+const LONG_JOB_PERMILLE: u64 = 30;
+
+/// During how many of a thousand long jobs a fault strikes the leader.
+const LEADER_FAULT_PERMILLE: u64 = 300;
+
+/// Of a thousand jobs that would end on a deposed leader, how many go on instead.
+const EXTEND_JOB_PERMILLE: u64 = 800;
+
+/// The job that an executor thread is working on.
+pub(crate) struct RunningJob {
+    job: Job,
+    /// The term that the node led when the job began.
+    leader_term: Option<Term>,
+    /// Whether it takes up to several election timeouts.
+    pub(super) is_long: bool,
+}
+
+impl Simulation {
+    /// Draws how long a job takes, and whether that counts as long.
+    fn choose_job_duration(&mut self) -> (u64, bool) {
+        let election_timeout = self.faults.election_timeout;
+        let is_long =
+            self.phase == SimulationPhase::Faulty && self.job_rng.permille(LONG_JOB_PERMILLE);
+        let long_nanos = (election_timeout / 8, 4 * election_timeout);
+        let (min, max) = if is_long { long_nanos } else { TYPICAL_JOB_NANOS };
+        (self.job_rng.log_uniform(min, max), is_long)
+    }
+
+    pub(super) fn start_snapshot_job(&mut self, host_id: usize, job: Job) {
+        let (duration, _) = self.choose_job_duration();
+        let host = &mut self.hosts[host_id];
+        host.process.snapshot_job = Some(job);
+        self.queue.push(
+            self.now + duration,
+            SimEvent::SnapshotJobDone { host_id, generation: host.generation },
+        );
+    }
+
+    pub(super) fn on_snapshot_job_done(&mut self, host_id: usize, generation: u64) {
+        let host = &mut self.hosts[host_id];
+        let Some(job) = host.process.snapshot_job.take_if(|_| host.generation == generation) else {
+            return;
+        };
+        host.process.reports.push(WorkerReport::SnapshotJob(job.run(&mut || Duration::ZERO)));
+        self.maybe_write_back(host_id);
+        self.schedule_iteration(host_id, self.now);
+    }
+
+    /// Hands a job to the executor of a machine, and schedules its end.
+    pub(super) fn start_job(&mut self, host_id: usize, job: Job) {
+        let (duration, is_long) = self.choose_job_duration();
+        let rng = &mut self.job_rng;
+        if is_long && rng.permille(LEADER_FAULT_PERMILLE) {
+            self.queue.push(self.now + rng.below(duration / 2), SimEvent::DisruptLeader);
+        }
+        let host = &mut self.hosts[host_id];
+        let leader_term = self.observed[host_id].leader_term;
+        host.process.job = Some(RunningJob { job, leader_term, is_long });
+        self.queue
+            .push(self.now + duration, SimEvent::JobDone { host_id, generation: host.generation });
+    }
+
+    /// Runs a job whose time is over, and reports its result to the node. A host's `generation` counts its
+    /// processes, so it identifies the one that began the job.
+    pub(super) fn on_job_done(&mut self, host_id: usize, generation: u64) {
+        let has_process_died = self.hosts[host_id].generation != generation;
+        if has_process_died {
+            return;
+        }
+        if self.should_extend_job(host_id) {
+            let election_timeout = self.faults.election_timeout;
+            self.queue
+                .push(self.now + self.job_rng.below(election_timeout), SimEvent::DisruptLeader);
+            self.queue
+                .push(self.now + 2 * election_timeout, SimEvent::JobDone { host_id, generation });
+            return;
+        }
+        let host = &mut self.hosts[host_id];
+        let Some(RunningJob { job, leader_term, .. }) = host.process.job.take() else { return };
+        self.steps += 1;
+        self.trace.mix(self.now);
+        recorder::mark("world", "a job is done");
+        match (leader_term, self.observed[host_id].leader_term) {
+            (Some(_), None) => recorder::mark("world", "a job outlasts its leadership"),
+            (Some(start_term), Some(current_term)) if start_term < current_term => {
+                recorder::mark("world", "a job spans terms")
+            }
+            _ => {}
+        }
+        // Only a program's own machine reads the stopwatch: after each command or query.
+        let mut elapsed = Duration::ZERO;
+        let report = job.run(&mut || {
+            self.maybe_write_back(host_id);
+            elapsed += Duration::from_millis(self.job_rng.below(MAX_CALL_MILLIS));
+            elapsed
+        });
+        self.maybe_write_back(host_id);
+        self.hosts[host_id].process.reports.push(WorkerReport::Executed(report));
+        self.schedule_iteration(host_id, self.now);
+    }
+
+    /// Draws whether the job of a deposed leader goes on. The caller then strikes the new leader, so that
+    /// the old one may win again before its job ends. It must then discard the result of the earlier term.
+    fn should_extend_job(&mut self, host_id: usize) -> bool {
+        let job = self.hosts[host_id].process.job.as_ref();
+        let started_as_leader = job.is_some_and(|job| job.leader_term.is_some());
+        let is_deposed = started_as_leader && self.observed[host_id].leader_term.is_none();
+        is_deposed
+            && self.phase == SimulationPhase::Faulty
+            && self.job_rng.permille(EXTEND_JOB_PERMILLE)
+    }
+
+    /// Checks the *workers*, the clients whose requests become jobs. Their replies, and the `state` that all
+    /// nodes end with, must agree with a replay of the committed log on a model.
+    #[cfg(feature = "store")]
+    pub(super) fn check_batches(&mut self, state: &State) -> Result<(), CheckError> {
+        if self.scenario.worker_count() == 0 {
+            return Ok(());
+        }
+        record_final_state(state, &mut self.history.batches)?;
+        self.history.batches.check(self.committed_entries())?;
+        match self.scenario.has_fault(Fault::Etcd) {
+            true => self.check_revisions(&self.history.batches.etcd),
+            false => Ok(()),
+        }
+    }
+
+    /// The same for the workers that send etcd's calls. This replay needs the bootstrap entry, too.
+    #[cfg(feature = "store")]
+    fn check_revisions(&self, revisions: &EtcdHistory) -> Result<(), CheckError> {
+        let driver = self.leader_host().and_then(|leader| self.hosts[leader].driver());
+        let driver = driver.expect("the cluster has a leader when a world ends");
+        let mut host_ids = 0..self.hosts.len();
+        let may_lack_space = host_ids.any(|host_id| has_small_disk(&self.scenario, host_id));
+        let bootstrap = driver.bootstrap().batch();
+        revisions.check(bootstrap.iter().chain(self.committed_entries()), may_lack_space)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_commands::etcd::EtcdResponse;
+    use raft_commands::redis::{CallOutcome, Reply};
+
+    use super::*;
+    use crate::check::etcd_history;
+    use crate::check::redis_batches::{BatchHistory, RedisObservation};
+    use crate::simulation::{Scenario, ScenarioOverrides};
+
+    #[test]
+    fn replies_inconsistent_with_log_are_detected() {
+        let duration = Some(Duration::from_secs(2));
+        let faults = Some(vec![Fault::Executions]);
+        recorder::start(false);
+        let scenario = Scenario::generate(
+            4,
+            &ScenarioOverrides { duration, faults, ..ScenarioOverrides::default() },
+        );
+        let mut sim = Simulation::new(&scenario, false);
+        sim.run_to_completion();
+        assert_eq!(sim.violation, None);
+        let violation_after = |mutate: &dyn Fn(&mut BatchHistory)| {
+            let mut batches = sim.history.batches.clone();
+            mutate(&mut batches);
+            batches.check(sim.committed_entries()).unwrap_err()
+        };
+        let last = sim.cluster.commit_index();
+        let uncommitted = violation_after(&|batches| {
+            batches.record(last.next(), RedisObservation::Incremented(1))
+        });
+        assert!(uncommitted.contains("isn't committed"), "{uncommitted}");
+        let rejected =
+            violation_after(&|batches| batches.rejected.extend(batches.sent.keys().cloned()));
+        assert!(rejected.contains("although it was refused"), "{rejected}");
+        let reordered =
+            violation_after(&|batches| batches.sent.values_mut().for_each(|calls| calls.reverse()));
+        assert!(reordered.contains("and the model"), "{reordered}");
+        let observation =
+            RedisObservation::Executed((b"nobody".into(), 1), vec![CallOutcome::Reply(Reply::OK)]);
+        let invented = violation_after(&|batches| batches.record(last, observation.clone()));
+        assert!(invented.contains("and hasn't"), "{invented}");
+    }
+
+    #[test]
+    fn wrong_revisions_and_missing_changes_are_detected() {
+        let duration = Some(Duration::from_secs(3));
+        let faults = Some(vec![Fault::Etcd]);
+        recorder::start(false);
+        let scenario = Scenario::generate(
+            1,
+            &ScenarioOverrides { duration, faults, ..ScenarioOverrides::default() },
+        );
+        let mut sim = Simulation::new(&scenario, false);
+        sim.run_to_completion();
+        assert_eq!(sim.violation, None);
+        let assert_detects = |expected: &str, mutate: fn(&mut etcd_history::EtcdObservation)| {
+            let mut revisions = sim.history.batches.etcd.clone();
+            revisions.observations.values_mut().flatten().for_each(mutate);
+            let violation = sim.check_revisions(&revisions).unwrap_err();
+            assert!(violation.contains(expected), "{violation}");
+        };
+        assert_detects("the change after the last one", |observation| {
+            if let etcd_history::EtcdObservation::Polled(_, changes) = observation {
+                changes.events.clear();
+            }
+        });
+        // Pretends that each read has asked for the present. Then the answers from the past are wrong.
+        assert_detects("an answer is Ok", |observation| {
+            if let etcd_history::EtcdObservation::Read(request, EtcdResponse { code: 0, .. }) =
+                observation
+            {
+                for operation in request.txn.iter_mut().flat_map(|txn| &mut txn.success) {
+                    if let Some(range) = &mut operation.request_range {
+                        range.revision = 0;
+                    }
+                }
+            }
+        });
+    }
+}

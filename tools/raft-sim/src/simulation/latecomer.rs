@@ -1,0 +1,66 @@
+//! An initial member that crashes before it has stored the bootstrap entry, and returns much later.
+
+use super::event_queue::SimEvent;
+use super::process::CrashKind;
+use super::random::Random;
+use super::recorder;
+use super::{Fault, Scenario, Simulation, SimulationPhase};
+
+/// The machine of the late node, and its state.
+#[derive(Debug)]
+pub(super) struct Latecomer {
+    host_id: usize,
+    /// How much of the remaining time it stays away, in thousandths.
+    downtime_permille: u64,
+    /// Until when it stays away, once the others have bootstrapped the cluster without it.
+    down_until: Option<u64>,
+}
+
+impl Latecomer {
+    /// Chooses the late node, if the world has one. The lowest node bootstraps the cluster, so it
+    /// is one of the others.
+    pub(super) fn choose(scenario: &Scenario) -> Option<Latecomer> {
+        let mut rng = Random::stream(scenario.seed, "latecomer");
+        let host_id = rng.between(1, scenario.nodes as u64 - 1) as usize;
+        let downtime_permille = rng.between(300, 990);
+        scenario.has_fault(Fault::Latecomers).then_some(Latecomer {
+            host_id,
+            downtime_permille,
+            down_until: None,
+        })
+    }
+}
+
+impl Simulation {
+    /// Whether a machine must not be started yet.
+    pub(super) fn is_start_delayed(&self, host_id: usize) -> bool {
+        let latecomer = self.latecomer.as_ref().filter(|latecomer| latecomer.host_id == host_id);
+        let until = latecomer.and_then(|latecomer| latecomer.down_until);
+        self.phase == SimulationPhase::Faulty && until.is_some_and(|until| self.now < until)
+    }
+
+    /// Once a node has stored a bootstrap entry, the late node crashes.
+    pub(super) fn maybe_crash_latecomer(&mut self) {
+        let Some(Latecomer { host_id, downtime_permille, down_until: None }) = self.latecomer
+        else {
+            return;
+        };
+        let is_member = |host_id: usize| self.hosts[host_id].driver().is_some();
+        if is_member(host_id) || self.phase != SimulationPhase::Faulty {
+            self.latecomer = None;
+            return;
+        }
+        if !(0..self.scenario.nodes).any(is_member) {
+            return;
+        }
+        let remaining = (self.scenario.duration.as_nanos() as u64).saturating_sub(self.now);
+        let until = self.now + remaining / 1000 * downtime_permille;
+        self.log_event(Some(host_id), || {
+            "crashes before it has stored the founding entry".to_owned()
+        });
+        self.latecomer = Some(Latecomer { host_id, downtime_permille, down_until: Some(until) });
+        recorder::mark_regression("has a founder that comes late");
+        self.kill_if_alive(host_id, CrashKind::ProcessKill);
+        self.queue.push(until, SimEvent::Start { host_id });
+    }
+}

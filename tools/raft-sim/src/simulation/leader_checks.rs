@@ -1,0 +1,249 @@
+//! What leaders owe the cluster. A leader that hears no quorum, whose disk stalls, or that waits
+//! for a successor must not delay the others for long. This is checked twice in each election
+//! timeout.
+
+use std::time::Duration;
+
+use raft_consensus::Raft;
+use raft_model::{Member, MemberInfo, SnapshotId, Term};
+
+use super::event_queue::SimEvent;
+use super::quorum::is_quorum;
+use super::slow_replays::is_replaying;
+use super::{Simulation, SimulationPhase, recorder};
+
+/// How many checks in a row may find a leader in a state that must end within two election
+/// timeouts.
+const MAX_STUCK_CHECKS: u32 = 8;
+
+/// For how many of its own election timeouts a leader must keep a snapshot transfer that makes no
+/// progress. It keeps one for ten, by a clock that may be fast.
+const TRANSFER_STALL_TIMEOUTS: u32 = 8;
+
+/// A snapshot that is being sent to a member.
+#[derive(Clone, Copy, Debug)]
+struct SnapshotTransfer {
+    term: Term,
+    to: Member,
+    snapshot: SnapshotId,
+    received_bytes: u64,
+    /// How many checks in a row have found no progress.
+    stalled_checks: u32,
+}
+
+/// What the last check of a machine found.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LeaderCheckState {
+    snapshot_transfers: Vec<SnapshotTransfer>,
+    /// The largest size of the log on disk since it was last to be shortened.
+    peak_log_bytes: u64,
+    /// The term in which it leads, and the target of its leadership transfer.
+    transferee: Option<(Term, Member)>,
+    /// How many checks in a row have found the same transfer.
+    transferee_checks: u32,
+    /// How many checks in a row have found its disk stalled while a quorum of the others had more
+    /// entries and could store others.
+    stalled_checks: u32,
+}
+
+impl Simulation {
+    pub(super) fn schedule_leader_check(&mut self) {
+        let interval = self.faults.election_timeout / 2;
+        self.queue.push(self.now + interval, SimEvent::CheckLeaders);
+    }
+
+    pub(super) fn check_leaders(&mut self) {
+        if self.phase == SimulationPhase::Finished {
+            return;
+        }
+        self.sample_leadership();
+        self.mark_regression_states();
+        self.check_availability();
+        self.check_leases();
+        for host_id in 0..self.hosts.len() {
+            let previous = std::mem::take(&mut self.leader_checks[host_id]);
+            let snapshot_transfers = self.check_snapshot_transfers(host_id, &previous);
+            let state = self.check_leader(host_id, &previous).unwrap_or_default();
+            let LeaderCheckState { transferee, transferee_checks, stalled_checks, .. } = state;
+            self.leader_checks[host_id] = LeaderCheckState { snapshot_transfers, ..state };
+            if transferee_checks > MAX_STUCK_CHECKS {
+                let problem = "doesn't finish its leadership transfer";
+                self.report_violation(format!("node {} {problem}: {transferee:?}", host_id + 1));
+            }
+            if stalled_checks > MAX_STUCK_CHECKS {
+                self.report_violation(format!(
+                    "node {} stays leader while its disk stalls",
+                    host_id + 1
+                ));
+            }
+        }
+        self.schedule_leader_check();
+    }
+
+    /// A node is about to remove what it no longer needs.
+    pub(super) fn record_log_size(&mut self, host_id: usize) {
+        let log_bytes = self.hosts[host_id].disk.log_bytes();
+        let state = &mut self.leader_checks[host_id];
+        state.peak_log_bytes = state.peak_log_bytes.max(log_bytes);
+    }
+
+    /// What a leader is doing, if this node is one and has had time to do anything.
+    fn check_leader(
+        &mut self,
+        host_id: usize,
+        previous: &LeaderCheckState,
+    ) -> Option<LeaderCheckState> {
+        let election_timeout = self.scenario.election_timeout;
+        let host = &self.hosts[host_id];
+        let server = host.server.as_ref()?;
+        let raft = server.driver()?.raft();
+        let term = raft.leadership_term()?;
+        // After a pause, timeouts wait for the second turn, and the next pause may come before that.
+        if host.paused_until.max(host.busy_until) > self.now {
+            if host.paused_until > self.now + 2 * self.faults.election_timeout {
+                recorder::mark_regression("is paused for long as leader");
+            }
+            return None;
+        }
+        if let Some(message) = check_quorum_contact(raft, term, election_timeout) {
+            self.report_violation(message);
+            return None;
+        }
+        if server.shutdown_elapsed().is_some() {
+            return None;
+        }
+        let transferee = raft.status().transfer_target.map(|target| (term, target));
+        let is_stalled = self.has_stalled_disk(host_id);
+        let should_step_down = is_stalled && self.is_quorum_ahead(raft);
+        // A leader with a stalled disk tries again and again, until another node can store its entries.
+        // So does one that replays its log.
+        let may_retry = is_stalled && !should_step_down || is_replaying(host);
+        if is_stalled && !should_step_down && transferee.is_some() {
+            recorder::mark_regression("hands over while the other disks stall too");
+        }
+        let is_same_transfer =
+            transferee.is_some() && transferee == previous.transferee && !may_retry;
+        Some(LeaderCheckState {
+            snapshot_transfers: Vec::new(),
+            peak_log_bytes: 0,
+            transferee,
+            transferee_checks: if is_same_transfer { previous.transferee_checks + 1 } else { 0 },
+            stalled_checks: if should_step_down { previous.stalled_checks + 1 } else { 0 },
+        })
+    }
+
+    /// Whether a slow or full disk has held up the log thread of a node for an election timeout.
+    fn has_stalled_disk(&self, host_id: usize) -> bool {
+        self.hosts[host_id]
+            .process
+            .log_busy_since
+            .is_some_and(|since| self.now > since + self.faults.election_timeout)
+    }
+
+    /// Whether a quorum of the others told this leader that they have more durable entries than it, and
+    /// their disks go on.
+    fn is_quorum_ahead(&self, raft: &Raft) -> bool {
+        let (status, (_, members)) = (raft.status(), raft.configuration());
+        let has_working_disk = |member: Member| {
+            let mut host_ids = 0..self.hosts.len();
+            let host_id = host_ids.find(|host_id| self.ledgers.member(*host_id) == Some(member));
+            host_id.is_some_and(|host_id| !self.has_stalled_disk(host_id))
+        };
+        is_quorum(members, |info| {
+            let mut peers = status.peers.iter();
+            let peer = peers.find(|peer| Some(peer.member) == info.identity());
+            peer.is_some_and(|peer| {
+                peer.match_index > raft.durable_index() && has_working_disk(peer.member)
+            })
+        })
+    }
+
+    /// Checks the snapshots that a leader sends. If it removes the entries after a snapshot during
+    /// the transfer, the member can't continue with that snapshot: it needs the next one at once,
+    /// and perhaps forever. How far a member may lag is limited, so this only counts if the log
+    /// stayed far below the limit. It doesn't count either if the snapshot was damaged.
+    fn check_snapshot_transfers(
+        &mut self,
+        host_id: usize,
+        previous: &LeaderCheckState,
+    ) -> Vec<SnapshotTransfer> {
+        let host = &self.hosts[host_id];
+        let Some((raft, term)) = host.raft().and_then(|raft| Some((raft, raft.leadership_term()?)))
+        else {
+            return Vec::new();
+        };
+        let status = raft.status();
+        let mut transfers = Vec::new();
+        let mut abandoned = None;
+        let check_interval = self.scenario.election_timeout / 2;
+        let stall_timeout = TRANSFER_STALL_TIMEOUTS * self.scenario.host_election_timeout(host_id);
+        for peer in &status.peers {
+            let Some((snapshot, received_bytes)) = peer.snapshot else { continue };
+            let mut prior = previous.snapshot_transfers.iter();
+            let prior = prior.find(|previous| (previous.term, previous.to) == (term, peer.member));
+            let stalled_checks = prior.filter(|transfer| {
+                (transfer.snapshot, transfer.received_bytes) == (snapshot, received_bytes)
+            });
+            let stalled_checks = stalled_checks.map_or(0, |transfer| transfer.stalled_checks + 1);
+            transfers.push(SnapshotTransfer {
+                term,
+                to: peer.member,
+                snapshot,
+                received_bytes,
+                stalled_checks,
+            });
+            if stalled_checks * check_interval >= stall_timeout {
+                recorder::mark_regression("has a stalled snapshot transfer");
+            }
+            abandoned = abandoned.or(prior.copied().filter(|prior| {
+                let was_progressing = prior.received_bytes > 0
+                    && prior.stalled_checks * check_interval < stall_timeout;
+                snapshot.last.index > prior.snapshot.last.index
+                    && was_progressing
+                    && prior.received_bytes < prior.snapshot.bytes
+                    && !self.was_rolled_back(peer.member)
+            }));
+        }
+        let max_lag_bytes = self.scenario.snapshots.max_lag_bytes;
+        let margin = 4 * self.scenario.segment_bytes + self.scenario.max_batch_bytes;
+        let log_bytes = host.disk.log_bytes().max(previous.peak_log_bytes);
+        if host.is_tainted || log_bytes + margin >= max_lag_bytes {
+            return transfers;
+        }
+        if let Some(fallback) = status.snapshots.get(1)
+            && transfers.iter().any(|transfer| transfer.snapshot.last.index < fallback.last.index)
+        {
+            recorder::mark("world", "a log waits for a transfer");
+        }
+        if let Some(SnapshotTransfer { to, snapshot, received_bytes, .. }) = abandoned {
+            self.report_violation(format!(
+                "node {} gives up snapshot {snapshot}, of which {to:?} has {received_bytes} \
+                 bytes, and its log begins at {}",
+                host_id + 1,
+                status.log_base
+            ));
+        }
+        transfers
+    }
+
+    /// A leader forgets what it has sent to a member once it learns of the member's rollback.
+    fn was_rolled_back(&self, member: Member) -> bool {
+        self.hosts.iter().enumerate().any(|(host_id, host)| {
+            host.directory.was_in_doubt && self.ledgers.member(host_id) == Some(member)
+        })
+    }
+}
+
+/// What is wrong with a leader that no quorum has answered for two election timeouts.
+fn check_quorum_contact(raft: &Raft, term: Term, election_timeout: Duration) -> Option<String> {
+    let status = raft.status();
+    let (_, members) = raft.configuration();
+    let is_silent = |member: &MemberInfo| {
+        let mut peers = status.peers.iter();
+        let peer = peers.find(|peer| Some(peer.member) == member.identity());
+        peer.and_then(|peer| peer.since_last_contact)
+            .is_some_and(|elapsed| elapsed > 2 * election_timeout)
+    };
+    is_quorum(members, is_silent)
+        .then(|| format!("most voters are silent, and the leader of {term} stays leader"))
+}

@@ -1,0 +1,81 @@
+//! If the node of a dispatcher (the client library's request loop) is silent, the dispatcher asks its *lookout*
+//! which node leads now. The real lookout has threads that ask the other nodes. The simulated one needs no
+//! messages: the world *feeds* it the leader before each turn of the dispatcher, or of the gate that owns it.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use raft_client::{Endpoint, HandshakeOptions, LeaderInfo, LeaderProbe};
+use raft_model::Term;
+
+use super::client_connection::endpoint;
+use super::{Simulation, recorder};
+
+/// The lookout of one simulated dispatcher or gate. The mutex is there only because a lookout must be `Sync`.
+#[derive(Debug, Default)]
+pub(super) struct SimLeaderProbe(Mutex<ProbeState>);
+
+#[derive(Debug, Default)]
+struct ProbeState {
+    /// The leader that the world has fed last. The dispatcher learns of it only by calling `find_leader`.
+    current: Option<LeaderInfo>,
+    /// The last leader that `find_leader` has returned. It may have been replaced long ago.
+    last_reported: Option<LeaderInfo>,
+}
+
+impl SimLeaderProbe {
+    /// Sets what the next calls of `find_leader` return.
+    pub(super) fn set_leader(&self, leader: Option<LeaderInfo>) {
+        self.lock().current = leader;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ProbeState> {
+        self.0.lock().expect("a world ends at the first panic")
+    }
+}
+
+impl LeaderProbe for SimLeaderProbe {
+    fn find_leader(
+        self: Arc<Self>,
+        unresponsive: &Endpoint,
+        _: &HandshakeOptions,
+    ) -> Option<LeaderInfo> {
+        let mut state = self.lock();
+        let leader = state.current.clone()?;
+        if leader.endpoint().address != unresponsive.address {
+            recorder::mark("world", "a lookout sees another leader");
+        }
+        state.last_reported = Some(leader.clone());
+        Some(leader)
+    }
+
+    /// Returns nothing if the caller already knows the leader of that term.
+    fn last_seen_leader(&self, known_term: Term) -> Option<LeaderInfo> {
+        self.lock().last_reported.clone().filter(|leader| leader.term() != known_term)
+    }
+
+    /// The simulated lookout makes no connections, so it is the same for any credentials.
+    fn for_handshake(self: Arc<Self>, _: &HandshakeOptions) -> Arc<dyn LeaderProbe> {
+        self
+    }
+}
+
+impl Simulation {
+    /// The running leader with the highest term. It may be paused or cut off, as may a leader that real
+    /// nodes report to a lookout.
+    pub(super) fn visible_leader(&self) -> Option<LeaderInfo> {
+        let host_id = self.leader_host()?;
+        let host = &self.hosts[host_id];
+        let term = host.raft()?.leadership_term()?;
+        // `homes` has the machine at each address. A *place* is a position in that list.
+        let address_index = self
+            .network
+            .borrow()
+            .host_by_address
+            .iter()
+            .position(|occupant| *occupant == Some(host_id))?;
+        // Places count from 0, and `endpoint` counts from 1. The node may have moved, so its id is set
+        // here instead of being derived from the place.
+        let endpoint = Endpoint { node: Some(host.id), ..endpoint(address_index + 1) };
+        Some(LeaderInfo::new(term, host.id, endpoint))
+    }
+}

@@ -1,0 +1,116 @@
+//! Checks that a leader answers reads by its lease only while the grants of a quorum last.
+//!
+//! Clients hardly ever show a wrong lease: a new leader must commit a write, and a client must read that key at
+//! the old one, all within a fraction of an election timeout. So the world asks copies of the cores instead.
+
+use raft_consensus::{Input, Output, Raft, RequestToken};
+use raft_model::{Member, MemberInfo, Time};
+
+use super::Simulation;
+use super::quorum::is_quorum;
+
+/// No client's request has this token.
+const PROBE_TOKEN: RequestToken = RequestToken(u64::MAX);
+
+impl Simulation {
+    /// Checks what each leader would do with a read that arrives now.
+    pub(super) fn check_leases(&mut self) {
+        for host_id in 0..self.hosts.len() {
+            self.check_lease(host_id, self.local_time(host_id));
+        }
+    }
+
+    /// A process has ended a turn in the middle of which it was paused. Checks what it would have done with a
+    /// read that arrived during the pause.
+    pub(super) fn check_lease_after_pause(&mut self, host_id: usize) {
+        // A core's time never goes back, so it keeps the one that it had in this turn.
+        self.check_lease(host_id, Time::ZERO);
+    }
+
+    /// While a leader would answer a read at once, a quorum must be bound to vote for nobody else.
+    fn check_lease(&mut self, host_id: usize, time: Time) {
+        if self.would_serve_lease_read(host_id, time) && !self.has_lease_quorum(host_id) {
+            let problem = "would answer a read alone, while the others may elect a leader";
+            self.report_violation(format!("node {} {problem}", host_id + 1));
+        }
+    }
+
+    fn would_serve_lease_read(&self, host_id: usize, time: Time) -> bool {
+        if self.observed[host_id].leader_term.is_none() {
+            return false;
+        }
+        let read = Input::Read { token: PROBE_TOKEN, allow_lease: true };
+        let Some(mut core) = self.probe_core(host_id, time, read) else { return false };
+        let mut outputs = std::iter::from_fn(|| core.poll());
+        outputs.any(|output| matches!(output, Output::ReadAt { token: PROBE_TOKEN, .. }))
+    }
+
+    fn has_lease_quorum(&self, leader: usize) -> bool {
+        let (_, configuration) = self.hosts[leader].raft().expect("it leads").configuration();
+        let local_member = self.ledgers.member(leader);
+        let has_granted = |voter| Some(voter) == local_member || !self.may_vote_for_another(voter);
+        is_quorum(configuration, |info: &MemberInfo| info.identity().is_some_and(has_granted))
+    }
+
+    /// Whether a member runs without a lease grant. One that may have lost its promises isn't blamed for that.
+    fn may_vote_for_another(&self, member: Member) -> bool {
+        let host_id = usize::from(member.id.number()) - 1;
+        let has_clone = self
+            .clone_host
+            .is_some_and(|clone_host| self.ledgers.member(clone_host) == Some(member));
+        if self.ledgers.member(host_id) != Some(member)
+            || self.hosts[host_id].is_tainted
+            || has_clone
+        {
+            return false;
+        }
+        let core = self.probe_core(host_id, self.local_time(host_id), Input::ClockUpdate);
+        core.is_some_and(|core| !core.has_granted_lease())
+    }
+
+    /// A copy of a machine's core that has just got this input. `None` if no core runs there.
+    pub(super) fn probe_core(&self, host_id: usize, time: Time, input: Input) -> Option<Raft> {
+        let mut core = self.hosts[host_id].raft()?.clone();
+        core.handle(time, input);
+        Some(core)
+    }
+
+    pub(super) fn local_time(&self, host_id: usize) -> Time {
+        self.hosts[host_id].clock.get().monotonic_time(self.now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::clock::SimClock;
+    use crate::simulation::{Fault, Scenario, ScenarioOverrides};
+
+    #[test]
+    fn lease_outlasting_quorum_grants_is_detected() {
+        let overrides = ScenarioOverrides {
+            nodes: Some(3),
+            faults: Some(Vec::new()),
+            ..ScenarioOverrides::default()
+        };
+        // With drills, all nodes grant leases.
+        let scenario = Scenario {
+            lease_reads: true,
+            faults: vec![Fault::Drills],
+            ..Scenario::generate(5, &overrides)
+        };
+        let mut sim = Simulation::new(&scenario, false);
+        while sim.now < 3 * sim.faults.election_timeout {
+            sim.advance();
+        }
+        let leader = sim.leader_host().unwrap();
+        assert!(sim.would_serve_lease_read(leader, sim.local_time(leader)));
+        for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+            assert_eq!(sim.violation, None);
+            let clock = &sim.hosts[follower].clock;
+            clock.set(SimClock { drift_ppm: 1_000_000, ..clock.get() });
+            sim.check_leases();
+        }
+        assert!(sim.violation.take().unwrap().text.contains("would answer a read alone"));
+    }
+}

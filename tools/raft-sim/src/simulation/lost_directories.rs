@@ -1,0 +1,245 @@
+//! Machines whose directory is lost or deleted. Their nodes return empty and wait until an operator
+//! adds them, as new members with their old numbers.
+
+use raft_model::{Configuration, Index, Member, MemberInfo};
+use raft_server::BootstrapMode;
+
+use super::event_queue::SimEvent;
+use super::forks::DirectoryView;
+use super::host::HostState;
+use super::invariants::ObservedState;
+use super::process::CrashKind;
+use super::quorum::is_quorum;
+use super::{Fault, Simulation, SimulationPhase, recorder};
+
+impl Simulation {
+    /// The operators see a node start.
+    pub(super) fn notify_operators_of_start(&mut self, host_id: usize) {
+        let host = &self.hosts[host_id];
+        let Some(member) = self.ledgers.member(host_id).filter(|_| !host.is_clone) else { return };
+        let address = host.address();
+        self.operators().for_each(|operator| operator.on_node_started(member, &address));
+    }
+
+    /// Plans to delete the directories of members whose removal has become final since the last
+    /// call.
+    pub(super) fn schedule_removed_member_wipes(&mut self) {
+        let committed = self.cluster.configurations.committed().map(|(index, _)| index);
+        if committed == Some(self.checked_config_index) {
+            return;
+        }
+        self.checked_config_index = committed.unwrap_or(Index::ZERO);
+        for host_id in 0..self.node_count() {
+            let Some(member) = self.ledgers.member(host_id) else { continue };
+            if self.cluster.configurations.was_removed(member)
+                && !self.hosts[host_id].is_wipe_scheduled
+            {
+                self.hosts[host_id].is_wipe_scheduled = true;
+                let delay = self.choose_fault_duration();
+                self.queue.push(self.now + delay, SimEvent::Reprovision { host_id, member });
+            }
+        }
+    }
+
+    /// A node has opened its directory, which belongs to this member. If that is a new one, the files
+    /// that named the last one have disappeared, one after the other, or were set aside.
+    pub(super) fn on_directory_opened(&mut self, host_id: usize, member: Member) {
+        if self.ledgers.member(host_id).is_some_and(|previous| previous != member) {
+            self.hosts[host_id].directory.lacks_acked_state = false;
+            self.hosts[host_id].is_wipe_scheduled = false;
+            if self.scenario.may_lose_members() {
+                self.backups.remove(&host_id);
+            }
+            self.ledgers.retire(host_id);
+            self.observed[host_id] = ObservedState::default();
+        }
+        self.ledgers.set_member(host_id, member);
+    }
+
+    /// Whether the node of this machine certainly isn't a member.
+    pub(super) fn is_non_member(&self, host_id: usize) -> bool {
+        let member = self.ledgers.member(host_id);
+        let configurations = &self.cluster.configurations;
+        self.scenario.has_fault(Fault::Changes)
+            && member.is_some_and(|member| !configurations.is_member(member))
+    }
+
+    /// Whether a refused node returns empty. If so, this plans it.
+    pub(super) fn try_schedule_rejoin(&mut self, host_id: usize) -> bool {
+        let may_rejoin = self.phase == SimulationPhase::Faulty && host_id < self.node_count();
+        let Some(member) = self.ledgers.member(host_id).filter(|_| may_rejoin) else {
+            return false;
+        };
+        if !self.is_non_member(host_id) {
+            return false;
+        }
+        let at = self.now + self.choose_fault_duration();
+        // If its membership isn't settled, the node may be admitted the next time.
+        match self.cluster.configurations.may_be_member(member) {
+            true => self.queue.push(at, SimEvent::Start { host_id }),
+            false => self.queue.push(at, SimEvent::Reprovision { host_id, member }),
+        }
+        true
+    }
+
+    /// Empties a machine if it still has the directory of this member, and starts it again.
+    pub(super) fn reprovision(&mut self, host_id: usize, member: Member) {
+        if self.phase != SimulationPhase::Faulty || self.ledgers.member(host_id) != Some(member) {
+            return;
+        }
+        self.kill_if_alive(host_id, CrashKind::ProcessKill);
+        self.wipe_and_restart(host_id);
+    }
+
+    /// Deletes the directory of a machine, which no process uses. Its node returns as a new member.
+    pub(super) fn wipe_and_restart(&mut self, host_id: usize) {
+        recorder::mark("world", "comes back empty");
+        self.hosts[host_id].state = HostState::Stopped;
+        self.reset_as_joiner(host_id);
+        let delay =
+            if self.phase == SimulationPhase::Faulty { self.choose_fault_duration() } else { 0 };
+        self.queue.push(self.now + delay, SimEvent::Start { host_id });
+    }
+
+    /// Whether operators replace a node whose directory is unusable: they do as long as they are
+    /// there.
+    pub(super) fn will_be_replaced(&self, host_id: usize) -> bool {
+        let has_operators = matches!(self.phase, SimulationPhase::Faulty | SimulationPhase::Healed);
+        self.scenario.may_lose_members() && has_operators && host_id < self.node_count()
+    }
+
+    /// A node has ended because its directory is unusable. Its operators repair that if they can.
+    pub(super) fn try_replace_node(&mut self, host_id: usize) -> bool {
+        let will_replace = self.will_be_replaced(host_id);
+        let Some(member) = self.ledgers.member(host_id).filter(|_| will_replace) else {
+            return false;
+        };
+        if self.phase == SimulationPhase::Faulty {
+            let at = self.now + self.choose_fault_duration();
+            self.queue.push(at, SimEvent::Reprovision { host_id, member });
+        } else {
+            self.wipe_and_restart(host_id);
+        }
+        true
+    }
+
+    /// In a world with member changes, any member may lose its directory, but only one at a time:
+    /// the others have everything committed and decide without it. The next one may lose its
+    /// directory when no configuration counts on the last one any more.
+    pub(super) fn wipe_random_member(&mut self) {
+        let node_count = self.node_count() as u64;
+        let host_id = self.faults.rng.below(node_count) as usize;
+        let Some(member) = self.ledgers.member(host_id) else { return };
+        if !self.is_bootstrapped() || !self.can_tolerate_loss(member) {
+            return;
+        }
+        self.crash_and_restart(host_id, CrashKind::ProcessKill);
+        if self.hosts[host_id].state != HostState::Stopped {
+            return;
+        }
+        let is_member = self.cluster.configurations.may_be_member(member);
+        recorder::mark("world", if is_member { "member wiped" } else { "stranger wiped" });
+        self.reset_as_joiner(host_id);
+    }
+
+    /// The machine begins with an empty directory and waits to be added.
+    fn reset_as_joiner(&mut self, host_id: usize) {
+        self.wipe_directory(host_id);
+        self.update_addresses(host_id);
+        (self.hosts[host_id].start_mode, self.hosts[host_id].is_wipe_scheduled) =
+            (BootstrapMode::Join(None), false);
+    }
+
+    /// A member's machine that may lose durable data: the one that has already lost something, or
+    /// any.
+    pub(super) fn choose_expendable_host(&mut self) -> Option<usize> {
+        let node_count = self.node_count();
+        let host_id = match (0..node_count).find(|host_id| self.is_degraded(*host_id)) {
+            Some(host_id) => host_id,
+            None => self.faults.rng.below(node_count as u64) as usize,
+        };
+        self.is_expendable(host_id).then_some(host_id)
+    }
+
+    /// Whether a machine may lose durable data, because the others can do without it.
+    pub(super) fn is_expendable(&self, host_id: usize) -> bool {
+        self.ledgers.member(host_id).is_some_and(|member| {
+            self.cluster.configurations.may_be_member(member) && self.can_tolerate_loss(member)
+        })
+    }
+
+    /// Whether the node of a machine may have lost something, or may be displaced by its
+    /// clone, while it may still be a member.
+    fn is_degraded(&self, host_id: usize) -> bool {
+        let has_clone = self.clone_host.is_some_and(|clone_host| {
+            !self.hosts[clone_host].is_retired() && self.hosts[clone_host].node_index() == host_id
+        });
+        let Some(member) = self.ledgers.member(host_id) else { return false };
+        let was_removed = self.cluster.configurations.was_removed(member);
+        (self.hosts[host_id].is_tainted || has_clone) && !was_removed
+    }
+
+    /// Whether each set of voters has a majority without this member, in every configuration that
+    /// may be in force or follows from one. No member with a lost directory may be listed there,
+    /// and no other member may lose data.
+    fn can_tolerate_loss(&self, member: Member) -> bool {
+        let is_other = |host_id: &usize| self.ledgers.member(*host_id) != Some(member);
+        if (0..self.node_count()).filter(is_other).any(|host_id| self.is_degraded(host_id)) {
+            return false;
+        }
+        self.cluster.configurations.possibly_active().all(|configuration| {
+            let mut configured = configuration.members().iter().filter_map(|info| info.identity());
+            let is_intact = configured.all(|configured| !self.ledgers.is_retired(configured));
+            let remains = |info: &MemberInfo| info.identity() != Some(member);
+            let target = Configuration::new(configuration.target_members());
+            is_intact && is_quorum(configuration, remains) && is_quorum(&target, remains)
+        })
+    }
+
+    /// A machine loses everything on its disk. No process uses it.
+    pub(super) fn wipe_directory(&mut self, host_id: usize) {
+        let host = &mut self.hosts[host_id];
+        host.disk.wipe();
+        (host.is_tainted, host.has_lost_file, host.misdirected_writes) = (false, false, 0);
+        host.directory = DirectoryView::default();
+        if self.scenario.may_lose_members() {
+            // The directory of an earlier incarnation is never restored.
+            self.backups.remove(&host_id);
+        }
+        self.ledgers.retire(host_id);
+        self.observed[host_id] = ObservedState::default();
+        self.log_event(Some(host_id), || "has lost its directory".to_owned());
+    }
+
+    /// Whether the node of a machine is a member, according to the leader.
+    pub(super) fn is_member(&self, host_id: usize) -> bool {
+        let Some(leader) = self.leader_raft() else { return false };
+        let (_, configuration) = leader.configuration();
+        let member = self.ledgers.member(host_id);
+        member.is_some_and(|member| configuration.member(member).is_some())
+    }
+
+    /// Whether operators have something to repair: the leader has a member whose directory is lost,
+    /// or an outdated address of one. A node that was away may not know the nodes that could tell
+    /// the leader.
+    pub(super) fn needs_repair(&self) -> bool {
+        if !self.scenario.has_fault(Fault::Changes) {
+            return false;
+        }
+        let Some(leader) = self.leader_raft() else { return true };
+        leader.configuration().1.members().iter().any(|member| self.is_stale_member(member))
+    }
+
+    fn is_stale_member(&self, info: &MemberInfo) -> bool {
+        let Some(member) = info.identity() else { return false };
+        let host_id = usize::from(info.id.number()) - 1;
+        let has_moved = self.ledgers.member(host_id) == Some(member)
+            && self.hosts[host_id].address() != info.address;
+        has_moved || self.ledgers.is_retired(member)
+    }
+
+    /// The number of machines with nodes. A copy of a directory runs on a machine after these.
+    pub(super) const fn node_count(&self) -> usize {
+        self.scenario.nodes + self.scenario.spares
+    }
+}

@@ -1,0 +1,536 @@
+//! A world: machines with disks and clocks, the network between them, clients, and faults. One seed
+//! decides everything.
+
+mod accidents;
+mod address_changes;
+mod admission;
+#[cfg(feature = "store")]
+mod archives;
+mod auth_clients;
+mod auto_joins;
+mod bootstraps;
+mod client_connection;
+mod clients;
+mod clock;
+mod configurations;
+mod corruption;
+pub(crate) mod custom_machine;
+mod directory_copies;
+mod disks;
+mod dispatchers;
+mod drills;
+mod durability;
+mod durability_ledger;
+mod event_queue;
+mod exits;
+mod faults;
+mod forks;
+#[cfg_attr(not(feature = "store"), path = "no_gates.rs")]
+mod gates;
+mod host;
+mod interruptions;
+mod invariants;
+mod jobs;
+mod latecomer;
+mod leader_checks;
+mod leader_probe;
+mod leadership_transfers;
+mod leases;
+mod ledger_set;
+mod lost_directories;
+mod markers;
+mod network;
+mod operator;
+mod process;
+mod queue_limits;
+mod quorum;
+pub(crate) mod random;
+mod random_copies;
+pub(crate) mod recorder;
+mod recovery;
+mod regression_markers;
+mod report;
+mod scenario;
+mod sim_io;
+mod slow_replays;
+mod snapshot_transfers;
+mod state_machine_files;
+mod tap;
+mod trace;
+mod upgrades;
+mod voter_checks;
+mod watcher;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use raft_model::{Batch, EntryRef, Index, LogId};
+
+use self::auth_clients::{AuthClient, AuthHistory};
+use self::client_connection::Timer;
+use self::clients::SimClient;
+use self::custom_machine::CustomMachineHooks;
+use self::dispatchers::SharedDispatcher;
+use self::drills::DrillState;
+use self::event_queue::{EventQueue, SimEvent};
+use self::faults::FaultInjector;
+use self::forks::ForkChecker;
+use self::gates::Gates;
+use self::host::{HostState, SimHost};
+use self::invariants::{ClusterChecker, ObservedState};
+use self::latecomer::Latecomer;
+use self::leader_checks::LeaderCheckState;
+use self::ledger_set::LedgerSet;
+use self::network::{Network, SocketOwner};
+use self::operator::Operator;
+use self::random::Random;
+pub use self::report::{RunReport, Violation};
+pub use self::scenario::{Fault, Scenario, ScenarioOverrides};
+use self::sim_io::SharedNetwork;
+use self::slow_replays::SlowReplayState;
+use self::trace::Trace;
+use self::voter_checks::VoterCheckState;
+use self::watcher::Watcher;
+use crate::check::History;
+use crate::disk::SimulatedDisk;
+
+/// The names of all markers, as used in the tables.
+pub fn marker_names() -> impl Iterator<Item = &'static str> {
+    markers::all_markers().map(|(_, name)| name)
+}
+
+/// Takes the timeline of this thread's world so far. It is for a world that ends with a panic.
+#[must_use]
+pub fn take_timeline() -> Vec<String> {
+    recorder::take_timeline()
+}
+
+/// Runs the world of a scenario until it ends or a check fails. With `is_verbose`, the outcome
+/// includes the timeline.
+#[must_use]
+pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
+    recorder::start(is_verbose);
+    #[cfg(feature = "store")]
+    if scenario.has_fault(Fault::Archives) {
+        return archives::run(scenario, is_verbose);
+    }
+    let mut sim = Simulation::new(scenario, is_verbose);
+    match scenario.accident() {
+        Some(accident) => sim.run_accident(accident),
+        None => sim.run_to_completion(),
+    }
+    if !sim.is_forked {
+        sim.check_full_store();
+        sim.check_wiped_majority();
+    }
+    sim.into_report()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum SimulationPhase {
+    /// There are faults.
+    Faulty,
+    /// The faults have ended, and the clients continue.
+    Healed,
+    /// The clients are done, and all nodes reach the same state.
+    Draining,
+    /// The world has ended.
+    Finished,
+}
+
+/// Creates the watchers: in some of the worlds, and never where committed data may be lost.
+fn create_watchers(scenario: &Scenario) -> Vec<Watcher> {
+    let has_watchers = Random::stream(scenario.seed, "watchers").permille(400);
+    let count =
+        if has_watchers && scenario.limits_data_loss && scenario.runs_store() { 2 } else { 0 };
+    (0..count).map(|index| Watcher::new(scenario, scenario.total_clients() + index)).collect()
+}
+
+struct Simulation {
+    scenario: Scenario,
+    now: u64,
+    queue: EventQueue,
+    network: SharedNetwork,
+    hosts: Vec<SimHost>,
+    observed: Vec<ObservedState>,
+    ledgers: LedgerSet,
+    /// Copies of machines' directories, to be restored later.
+    backups: BTreeMap<usize, SimulatedDisk>,
+    /// The machine on which a copy of a directory can run.
+    clone_host: Option<usize>,
+    leader_checks: Vec<LeaderCheckState>,
+    voter_checks: Vec<VoterCheckState>,
+    clients: Vec<SimClient>,
+    dispatchers: Vec<SharedDispatcher>,
+    gates: Gates,
+    /// The watchers. For the network, they are the clients after the last real one.
+    watchers: Vec<Watcher>,
+    /// The visitors. For the network, they are the clients after the watchers.
+    auth_clients: Vec<AuthClient>,
+    auth_history: AuthHistory,
+    history: History,
+    cluster: ClusterChecker,
+    /// `None` if the nodes run the store.
+    custom_machine: Option<CustomMachineHooks>,
+    /// With such a machine, workers or gates, all entries that any node has written.
+    written_batches: Vec<Batch>,
+    faults: FaultInjector,
+    drills: DrillState,
+    replays: SlowReplayState,
+    latecomer: Option<Latecomer>,
+    /// The index of the committed configuration that was last checked.
+    checked_config_index: Index,
+    phase: SimulationPhase,
+    healed_at: u64,
+    /// Whether there was a leader after the faults ended. From then on, leadership may be
+    /// transferred at any time.
+    has_had_leader: bool,
+    forks: ForkChecker,
+    /// Whether the cluster may have several histories, so that only the checks of `branches` apply.
+    is_forked: bool,
+    violation: Option<Violation>,
+    undecided_checks: Vec<String>,
+    trace: Trace,
+    steps: u64,
+    rng: Random,
+    job_rng: Random,
+}
+
+impl Simulation {
+    fn new(scenario: &Scenario, is_verbose: bool) -> Simulation {
+        let seed = scenario.seed;
+        let conditions = scenario.network_conditions.clone();
+        // A copy of a directory runs on a machine of its own.
+        let host_count = scenario.nodes + scenario.spares;
+        let clone_host = (scenario.has_fault(Fault::Clones) || scenario.accident().is_some())
+            .then_some(host_count);
+        let clone_count = if scenario.has_fault(Fault::Copies) {
+            host_count
+        } else {
+            usize::from(clone_host.is_some())
+        };
+        let host_count = host_count + clone_count;
+        let network = Network::new(host_count, conditions, Random::stream(seed, "network"));
+        let watchers = create_watchers(scenario);
+        let mut sim = Simulation {
+            now: 0,
+            queue: EventQueue::default(),
+            network: Rc::new(RefCell::new(network)),
+            hosts: (0..host_count).map(|host_id| SimHost::new(scenario, host_id)).collect(),
+            observed: vec![ObservedState::default(); host_count],
+            ledgers: LedgerSet::new(host_count),
+            backups: BTreeMap::new(),
+            clone_host,
+            leader_checks: vec![LeaderCheckState::default(); host_count],
+            voter_checks: vec![VoterCheckState::default(); host_count],
+            clients: (0..scenario.total_clients())
+                .map(|index| SimClient::new(scenario, index))
+                .collect(),
+            dispatchers: SharedDispatcher::create_all(scenario),
+            gates: Gates::new(scenario),
+            auth_clients: AuthClient::create_all(
+                scenario,
+                scenario.total_clients() + watchers.len(),
+            ),
+            auth_history: AuthHistory::default(),
+            watchers,
+            history: History::new(),
+            cluster: ClusterChecker::default(),
+            custom_machine: None,
+            written_batches: Vec::new(),
+            faults: FaultInjector::new(scenario),
+            drills: DrillState::new(scenario),
+            replays: SlowReplayState::new(scenario),
+            latecomer: Latecomer::choose(scenario),
+            checked_config_index: Index::ZERO,
+            phase: SimulationPhase::Faulty,
+            healed_at: u64::MAX,
+            has_had_leader: false,
+            forks: ForkChecker::default(),
+            is_forked: false,
+            violation: None,
+            undecided_checks: Vec::new(),
+            trace: Trace::new(is_verbose),
+            steps: 0,
+            rng: Random::stream(seed, "world"),
+            job_rng: Random::stream(seed, "jobs"),
+            scenario: scenario.clone(),
+        };
+        sim.add_free_addresses();
+        for host_id in 0..sim.node_count() {
+            sim.network.borrow_mut().hosts[host_id].is_up = true;
+            sim.randomize_clock(host_id);
+            let start_at = sim.rng.below(sim.first_start_window(host_id));
+            sim.queue.push(start_at, SimEvent::Start { host_id });
+        }
+        for clone_host in sim.node_count()..host_count {
+            sim.retire_host(clone_host, "nothing runs on it".to_owned());
+        }
+        sim.start_clients();
+        sim.start_gates();
+        sim.schedule_faults();
+        sim
+    }
+
+    fn schedule_faults(&mut self) {
+        // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
+        // added later.
+        if self.scenario.has_fault(Fault::Walls) && self.scenario.spares == 0 {
+            let host_id = self.rng.below(self.scenario.nodes as u64) as usize;
+            self.network.borrow_mut().hosts[host_id].is_firewalled = true;
+            self.log_event(Some(host_id), || "can't be called by the others".to_owned());
+        }
+        if self.scenario.accident().is_none() {
+            self.queue.push(self.scenario.duration.as_nanos() as u64, SimEvent::Heal);
+        }
+        self.schedule_bootstrap_faults();
+        self.schedule_upgrades();
+        self.schedule_next_fault();
+        self.schedule_drill(2 * self.start_window() + 4 * self.faults.election_timeout);
+        self.schedule_leader_check();
+    }
+
+    /// Plans the first run of each client, watcher and visitor.
+    fn start_clients(&mut self) {
+        for client in 0..self.clients.len() + self.watchers.len() {
+            let at = self.rng.below(200_000_000);
+            self.queue.push(at, SimEvent::ClientTimer { client, timer_generation: 0 });
+        }
+        for auth_client in 0..self.auth_clients.len() {
+            let client = self.clients.len() + self.watchers.len() + auth_client;
+            self.queue.push(0, SimEvent::ClientTimer { client, timer_generation: 0 });
+        }
+    }
+
+    fn run_to_completion(&mut self) {
+        while self.violation.is_none() && self.phase != SimulationPhase::Finished {
+            self.advance();
+            if self.is_forked && self.phase != SimulationPhase::Faulty {
+                self.phase = SimulationPhase::Finished;
+                if let Err(message) = self.reconverge() {
+                    self.report_violation_even_if_forked(message);
+                }
+            }
+        }
+    }
+
+    /// Carries out the next event.
+    fn advance(&mut self) {
+        let Some((at, event)) = self.queue.pop() else {
+            return self.report_violation_even_if_forked(
+                "the world is stuck: no event is planned".to_owned(),
+            );
+        };
+        self.now = at;
+        self.network.borrow_mut().now = at;
+        self.handle_event(event);
+        self.process_network_events();
+        self.check_drill();
+    }
+
+    fn handle_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Transit(transit) => {
+                self.steps += 1;
+                self.trace.record_transit(self.now, &transit);
+                self.network.borrow_mut().handle_event(transit);
+            }
+            SimEvent::Iteration { host_id, iteration } => {
+                let log_time = self.flapping_log_time(host_id);
+                self.run_iteration(host_id, iteration);
+                self.check_log_time(host_id, log_time);
+            }
+            SimEvent::LogDone { host_id, generation } => self.on_log_done(host_id, generation),
+            SimEvent::FileDone { host_id, generation } => self.on_file_done(host_id, generation),
+            SimEvent::JobDone { host_id, generation } => self.on_job_done(host_id, generation),
+            SimEvent::SnapshotJobDone { host_id, generation } => {
+                self.on_snapshot_job_done(host_id, generation)
+            }
+            SimEvent::Start { host_id } => self.start_process(host_id),
+            SimEvent::Reprovision { host_id, member } => self.reprovision(host_id, member),
+            SimEvent::Started { host_id, generation } => self.on_started(host_id, generation),
+            SimEvent::ClientTimer { client, timer_generation }
+                if self.client_timer(client).generation == timer_generation =>
+            {
+                self.steps += 1;
+                self.client_timer(client).deadline = None;
+                self.run_client(client, None);
+            }
+            SimEvent::DispatcherTimer { index, timer_generation } => {
+                self.on_dispatcher_timer(index, timer_generation)
+            }
+            SimEvent::GateTimer { index, timer_generation } => {
+                self.on_gate_timer(index, timer_generation)
+            }
+            SimEvent::Fault => {
+                self.inject_random_fault();
+                self.schedule_next_fault();
+            }
+            SimEvent::FollowUpFault => self.inject_random_fault(),
+            SimEvent::Drill => self.start_drill(),
+            SimEvent::Outage(outage) => self.start_outage(outage),
+            SimEvent::DisruptLeader => self.disrupt_leader(),
+            SimEvent::BootstrapFault => self.inject_bootstrap_fault(),
+            SimEvent::Upgrade { host_id } => self.upgrade(host_id),
+            SimEvent::Kill { host_id, generation, crash_kind } => {
+                self.on_scheduled_kill(host_id, generation, crash_kind)
+            }
+            SimEvent::RestoreLink { from, to } if self.phase == SimulationPhase::Faulty => {
+                self.network.borrow_mut().set_link_cut(from, to, false);
+            }
+            SimEvent::ClientTimer { .. } | SimEvent::RestoreLink { .. } => {}
+            SimEvent::CheckLeaders => self.check_leaders(),
+            SimEvent::Heal => self.heal(),
+            SimEvent::CheckRecovery => self.check_recovery(),
+        }
+    }
+
+    /// Handles what the network reports, and plans when the sent bytes arrive.
+    fn process_network_events(&mut self) {
+        loop {
+            let mut network = self.network.borrow_mut();
+            for (at, transit) in network.scheduled_events.drain(..) {
+                self.queue.push(at, SimEvent::Transit(transit));
+            }
+            if network.readiness_events.is_empty() {
+                return;
+            }
+            let wakes = std::mem::take(&mut network.readiness_events);
+            drop(network);
+            for wake in wakes {
+                match wake.owner {
+                    SocketOwner::Host(host_id) => self.wake_host(host_id, wake),
+                    SocketOwner::Client(client) => {
+                        self.run_client(client, Some(wake.connection_id))
+                    }
+                    SocketOwner::Dispatcher(index) => self.run_dispatcher(index),
+                    SocketOwner::Gate(index) => self.wake_gate(index, wake.connection_id),
+                }
+            }
+        }
+    }
+
+    /// Runs a client, watcher or visitor, because something has happened to its connection, or else
+    /// because its time has come.
+    fn run_client(&mut self, client: usize, connection: Option<usize>) {
+        let (network, history, auth_history) =
+            (&self.network, &mut self.history, &mut self.auth_history);
+        let watcher = client.checked_sub(self.clients.len());
+        let auth_client = watcher.and_then(|watcher| watcher.checked_sub(self.watchers.len()));
+        match (auth_client, watcher, connection) {
+            (Some(index), _, Some(connection_id)) => {
+                self.auth_clients[index].on_readiness(network, connection_id, auth_history)
+            }
+            (Some(index), _, None) => {
+                self.auth_clients[index].handle_timeout(network, auth_history)
+            }
+            (_, Some(index), Some(connection_id)) => {
+                self.watchers[index].on_readiness(network, connection_id)
+            }
+            (_, Some(index), None) => self.watchers[index].handle_timeout(network),
+            (_, _, Some(connection_id)) => {
+                self.clients[client].on_readiness(network, history, connection_id)
+            }
+            (_, _, None) => self.clients[client].handle_timeout(network, history),
+        }
+        self.schedule_client(client);
+        self.dispatch_request(client);
+        let violation = self.clients.iter_mut().find_map(|actor| actor.violation.take());
+        if let Some(violation) =
+            violation.or(self.watchers.iter_mut().find_map(|actor| actor.violation.take()))
+        {
+            self.report_violation(violation);
+        }
+    }
+
+    fn client_timer(&mut self, client: usize) -> &mut Timer {
+        let clients = self.clients.iter_mut().map(|actor| &mut actor.timer);
+        let watchers = self.watchers.iter_mut().map(|actor| &mut actor.timer);
+        let auth_clients = self.auth_clients.iter_mut().map(|actor| &mut actor.timer);
+        clients.chain(watchers).chain(auth_clients).nth(client).expect("the client exists")
+    }
+
+    fn schedule_client(&mut self, client: usize) {
+        if let Timer { deadline: Some(at), generation } = *self.client_timer(client) {
+            self.queue.push(
+                at.max(self.now),
+                SimEvent::ClientTimer { client, timer_generation: generation },
+            );
+        }
+    }
+
+    fn operators(&mut self) -> impl Iterator<Item = &mut Operator> {
+        self.clients.iter_mut().filter_map(|client| client.operator.as_mut())
+    }
+
+    /// Whether something after the bootstrap entry is committed.
+    fn is_bootstrapped(&self) -> bool {
+        self.cluster.commit_index() > Index(1)
+    }
+
+    /// The committed entries after the bootstrap entry, in order, if this world keeps them.
+    fn committed_entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
+        let entries = self
+            .written_batches
+            .iter()
+            .flat_map(Batch::iter)
+            .filter(|written| is_committed(written.id()));
+        let by_index = BTreeMap::from_iter(entries.map(|entry| (entry.id().index, entry)));
+        by_index.into_values().filter(|entry| entry.id().index > Index(1))
+    }
+
+    /// Reports the failure of a check that assumes one history.
+    fn report_violation(&mut self, message: String) {
+        if !self.is_forked {
+            self.report_violation_even_if_forked(message);
+        }
+    }
+
+    fn report_violation_even_if_forked(&mut self, message: String) {
+        if self.violation.is_none() {
+            self.violation = Some(Violation { at: Duration::from_nanos(self.now), text: message });
+        }
+    }
+
+    fn log_event(&mut self, host_id: Option<usize>, message: impl FnOnce() -> String) {
+        self.trace.log_event(self.now, host_id, message);
+    }
+
+    fn into_report(mut self) -> RunReport {
+        let commits = self.cluster.commit_index().0;
+        let response_count = self.clients.iter().map(|client| client.response_count).sum();
+        // The processes are dropped before the things they use.
+        for host in &mut self.hosts {
+            host.server = None;
+        }
+        let mut markers = recorder::take_markers();
+        for host in &self.hosts {
+            self.trace.mix(host.disk.trace_hash());
+            for (marker, count) in host.disk.markers().0 {
+                *markers.entry(("disk", marker.name())).or_default() += count;
+            }
+        }
+        let counts = markers::all_markers()
+            .map(|(marker, name)| (name, markers.get(&marker).copied().unwrap_or_default()));
+        let markers: BTreeMap<&'static str, u64> = counts.filter(|(_, count)| *count > 0).collect();
+        RunReport {
+            seed: self.scenario.seed,
+            hash: self.trace.hash(),
+            violation: self.violation,
+            undecided_checks: self.undecided_checks,
+            steps: self.steps,
+            simulated_time: Duration::from_nanos(self.now),
+            commits,
+            response_count,
+            markers,
+            timeline: take_timeline(),
+        }
+    }
+
+    fn is_up(&self, host_id: usize) -> bool {
+        self.hosts[host_id].state == HostState::Running
+    }
+}

@@ -1,0 +1,327 @@
+//! The network. A connection is two streams of bytes, which arrive late, in pieces, or not at all.
+//!
+//! The system resends what a link loses, as TCP does. So a cut link holds bytes back, and in the
+//! end the sender gets an error because it has waited too long. Messages are duplicated, lost and
+//! reordered when connections break and new ones are opened.
+
+mod delivery;
+mod sockets;
+mod types;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+
+pub(crate) use self::types::{NetworkConditions, NetworkEvent, ReadinessEvent, SocketOwner};
+use super::random::Random;
+
+/// The shortest and the longest time until lost bytes are sent again.
+const MIN_RETRANSMIT_NANOS: u64 = 200_000_000;
+const MAX_RETRANSMIT_NANOS: u64 = 2_000_000_000;
+
+/// How long a system takes to notice that nobody is at the other end of a silent connection.
+const KEEPALIVE_TIMEOUT_NANOS: u64 = 19_000_000_000;
+
+#[derive(Debug)]
+struct SocketState {
+    owner: SocketOwner,
+    /// The process of that party.
+    generation: u64,
+    token: Option<usize>,
+    is_open: bool,
+    is_connected: bool,
+    error: Option<ErrorKind>,
+    /// How long bytes may stay unacknowledged.
+    ack_timeout: u64,
+}
+
+#[derive(Debug, Default)]
+struct Pipe {
+    recv_buffer: VecDeque<u8>,
+    in_flight_bytes: usize,
+    retransmit_queue: VecDeque<Box<[u8]>>,
+    last_arrival_at: u64,
+    /// The sender has ended its output.
+    is_fin_sent: bool,
+    /// The receiver knows that the output has ended.
+    is_fin_received: bool,
+    /// Whether the end is held back, too.
+    is_fin_queued: bool,
+    unacked_since: Option<u64>,
+    is_writer_blocked: bool,
+    is_retransmit_scheduled: bool,
+}
+
+#[derive(Debug)]
+struct ConnectionState {
+    sockets: [SocketState; 2],
+    /// The two directions, by the end that writes.
+    pipes: [Pipe; 2],
+    is_established: bool,
+    /// The address that is called.
+    address_index: usize,
+}
+
+/// A machine as the network sees it.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkHost {
+    /// Whether it has power.
+    pub(crate) is_up: bool,
+    /// Whether a process listens.
+    pub(crate) is_listening: bool,
+    /// Whether other machines can't call it; it can call them.
+    pub(crate) is_firewalled: bool,
+    /// The present process, or the last one.
+    pub(crate) generation: u64,
+    /// The number of its node, counted from 0.
+    pub(crate) node_index: usize,
+    backlog: VecDeque<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Network {
+    pub(crate) now: u64,
+    pub(crate) conditions: NetworkConditions,
+    pub(crate) hosts: Vec<NetworkHost>,
+    /// The machine at each address, if there is one.
+    pub(crate) host_by_address: Vec<Option<usize>>,
+    /// Where an address leads instead, for a machine on another network.
+    pub(crate) route_overrides: BTreeMap<(usize, usize), usize>,
+    connections: Vec<Option<Box<ConnectionState>>>,
+    /// How many cuts there are at present from one machine to another.
+    cut_counts: Vec<u32>,
+    /// Until when a firewall rejects calls from one party to another.
+    rejected_until: BTreeMap<(SocketOwner, SocketOwner), u64>,
+    rng: Random,
+    /// The planned events and their times.
+    pub(crate) scheduled_events: Vec<(u64, NetworkEvent)>,
+    pub(crate) readiness_events: Vec<ReadinessEvent>,
+}
+
+impl Network {
+    pub(crate) fn new(host_count: usize, conditions: NetworkConditions, rng: Random) -> Network {
+        Network {
+            now: 0,
+            conditions,
+            hosts: (0..host_count)
+                .map(|node_index| NetworkHost { node_index, ..NetworkHost::default() })
+                .collect(),
+            host_by_address: (0..host_count).map(Some).collect(),
+            route_overrides: BTreeMap::new(),
+            connections: Vec::new(),
+            cut_counts: vec![0; host_count * host_count],
+            rejected_until: BTreeMap::new(),
+            rng,
+            scheduled_events: Vec::new(),
+            readiness_events: Vec::new(),
+        }
+    }
+
+    /// Cuts the link from one machine to another, or ends one such cut.
+    pub(crate) fn set_link_cut(&mut self, from: usize, to: usize, is_cut: bool) {
+        let link_index = from * self.hosts.len() + to;
+        let cut_count = &mut self.cut_counts[link_index];
+        *cut_count = if is_cut { *cut_count + 1 } else { cut_count.saturating_sub(1) };
+    }
+
+    /// Resets all connections between two machines, and refuses new ones until then.
+    pub(crate) fn reject_connections(&mut self, first: usize, second: usize, until: u64) {
+        let (first, second) = (SocketOwner::Host(first), SocketOwner::Host(second));
+        let links = [(first, second), (second, first)];
+        self.rejected_until.extend(links.map(|link| (link, until)));
+        for connection_id in 0..self.connections.len() {
+            let Some(ConnectionState { sockets, .. }) = self.connections[connection_id].as_deref()
+            else {
+                continue;
+            };
+            if links.contains(&(sockets[0].owner, sockets[1].owner)) {
+                (0..2).for_each(|side| {
+                    self.fail_socket(connection_id, side, ErrorKind::ConnectionReset)
+                });
+            }
+        }
+    }
+
+    /// Repairs all links, and tells each end whether the other one still exists.
+    pub(crate) fn heal(&mut self) {
+        self.cut_counts.fill(0);
+        for connection_id in 0..self.connections.len() {
+            for side in 0..2 {
+                self.reset_if_half_open(connection_id, side);
+            }
+        }
+    }
+
+    /// Tells an end that its other side has disappeared.
+    fn reset_if_half_open(&mut self, connection_id: usize, side: usize) {
+        let is_half_open = self.connections[connection_id].as_ref().is_some_and(|connection| {
+            connection.is_established
+                && connection.sockets[side].is_open
+                && !connection.sockets[1 - side].is_open
+                && !connection.pipes[1 - side].is_fin_sent
+        });
+        if is_half_open {
+            self.schedule(NetworkEvent::Reset { connection_id, side });
+        }
+    }
+
+    fn is_reachable(&self, from: SocketOwner, to: SocketOwner) -> bool {
+        let is_cut = match (from, to) {
+            (SocketOwner::Host(from), SocketOwner::Host(to)) => {
+                self.cut_counts[from * self.hosts.len() + to] > 0
+            }
+            _ => false,
+        };
+        self.has_power(from) && self.has_power(to) && !is_cut
+    }
+
+    fn has_power(&self, owner: SocketOwner) -> bool {
+        !matches!(owner, SocketOwner::Host(host_id) if !self.hosts[host_id].is_up)
+    }
+
+    fn random_delay(&mut self) -> u64 {
+        let (min, max) = self.conditions.delay_nanos;
+        let mut delay = self.rng.between(min, max);
+        if self.rng.permille(self.conditions.spike_permille) {
+            delay += self.rng.below(self.conditions.max_spike_nanos);
+        }
+        delay
+    }
+
+    fn schedule(&mut self, event: NetworkEvent) {
+        let delay = self.random_delay();
+        self.scheduled_events.push((self.now + delay, event));
+    }
+
+    /// Breaks a connection between hosts, if there is one. With `notify_both`, both ends are told,
+    /// otherwise only one.
+    pub(crate) fn reset_random_connection(
+        &mut self,
+        notify_both: bool,
+    ) -> Option<(SocketOwner, SocketOwner)> {
+        let open_ids: Vec<usize> = (0..self.connections.len())
+            .filter(|connection_id| {
+                let connection = self.connections[*connection_id].as_ref();
+                connection.is_some_and(|connection| {
+                    connection.is_established
+                        && connection.sockets.iter().all(|socket| socket.is_open)
+                })
+            })
+            .collect();
+        let connection_id = *self.rng.pick(&open_ids)?;
+        let owners = self.connections[connection_id]
+            .as_ref()
+            .map(|connection| [connection.sockets[0].owner, connection.sockets[1].owner])?;
+        let first_side = self.rng.below(2) as usize;
+        self.fail_socket(connection_id, first_side, ErrorKind::ConnectionReset);
+        if notify_both {
+            self.fail_socket(connection_id, 1 - first_side, ErrorKind::ConnectionReset);
+        }
+        Some((owners[0], owners[1]))
+    }
+
+    /// The machine of the process at the other end.
+    pub(crate) fn peer_host(&self, connection_id: usize, side: usize) -> Option<usize> {
+        match self.connections[connection_id].as_ref()?.sockets[1 - side].owner {
+            SocketOwner::Host(host_id) => Some(host_id),
+            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => None,
+        }
+    }
+
+    /// The process on a machine has ended, so nobody accepts its waiting calls.
+    pub(crate) fn on_process_exit(&mut self, host_id: usize) {
+        self.hosts[host_id].is_listening = false;
+        self.hosts[host_id].generation += 1;
+        for connection_id in std::mem::take(&mut self.hosts[host_id].backlog) {
+            self.close(connection_id, 1);
+        }
+    }
+
+    /// Takes back what the process of `owner` would have sent after it was killed at `crashed_at`, in
+    /// the middle of its turn. The bytes never left, and the system closes the connection. Returns
+    /// whether this was such a case.
+    pub(crate) fn cancel_if_sent_after_crash(
+        &mut self,
+        event: &NetworkEvent,
+        owner: SocketOwner,
+        crashed_at: u64,
+    ) -> bool {
+        let (NetworkEvent::Data { connection_id, direction, sent_at, .. }
+        | NetworkEvent::Fin { connection_id, direction, sent_at }) = event
+        else {
+            return false;
+        };
+        let Some(connection) = &self.connections[*connection_id] else { return false };
+        if *sent_at <= crashed_at || connection.sockets[*direction].owner != owner {
+            return false;
+        }
+        self.schedule(NetworkEvent::Reset { connection_id: *connection_id, side: 1 - *direction });
+        true
+    }
+}
+
+/// The address with this number, counted from 0. At first each machine has the address with its own
+/// number.
+pub(crate) fn socket_addr(address_index: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, address_index as u8 + 1], 3111))
+}
+
+/// The number of an address.
+pub(crate) fn to_address_index(address: SocketAddr) -> usize {
+    match address {
+        SocketAddr::V4(address) => usize::from(address.ip().octets()[3]).saturating_sub(1),
+        SocketAddr::V6(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reliable_network() -> Network {
+        let conditions = NetworkConditions { split_permille: 0, ..NetworkConditions::BASELINE };
+        let mut network = Network::new(2, conditions, Random::stream(1, "network"));
+        for host in &mut network.hosts {
+            (host.is_up, host.is_listening) = (true, true);
+        }
+        network
+    }
+
+    /// Carries out all events until `deadline`.
+    fn run_until(network: &mut Network, deadline: u64) {
+        while let Some(next_index) =
+            (0..network.scheduled_events.len()).min_by_key(|at| network.scheduled_events[*at].0)
+            && network.scheduled_events[next_index].0 <= deadline
+        {
+            let (at, event) = network.scheduled_events.swap_remove(next_index);
+            network.now = at;
+            network.handle_event(event);
+        }
+        network.now = deadline;
+    }
+
+    #[test]
+    fn peer_exit_is_detected_despite_cut_link() {
+        let (second, ack_timeout) = (1_000_000_000, 3_000_000_000);
+        for should_heal in [false, true] {
+            let mut network = reliable_network();
+            let connection_id = network.dial(SocketOwner::Host(0), 1, ack_timeout).unwrap();
+            run_until(&mut network, second);
+            network.accept(1);
+            network.set_ack_timeout(connection_id, 1, ack_timeout);
+            network.set_link_cut(1, 0, true);
+            network.close(connection_id, 1);
+            run_until(&mut network, 10 * second);
+            network.set_link_cut(1, 0, false);
+            run_until(&mut network, 15 * second);
+            assert!(network.is_connected(connection_id).is_ok(), "nobody tells it");
+            if should_heal {
+                network.heal();
+                run_until(&mut network, 16 * second);
+            } else {
+                run_until(&mut network, 10 * second + KEEPALIVE_TIMEOUT_NANOS);
+            }
+            assert!(network.is_connected(connection_id).is_err());
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Takes the place of `gates.rs` without the feature `store`, where no world has a gate.
+
+use super::{Scenario, Simulation};
+
+pub(super) struct Gates;
+
+impl Gates {
+    pub(super) const fn new(_: &Scenario) -> Gates {
+        Gates
+    }
+
+    pub(super) const fn all_served_after(&self, _time: u64) -> bool {
+        true
+    }
+
+    pub(super) const fn pending_work(&self) -> Option<String> {
+        None
+    }
+}
+
+impl Simulation {
+    pub(super) const fn start_gates(&self) {}
+
+    pub(super) const fn check_full_store(&self) {}
+
+    pub(super) const fn wake_gate(&self, _gate_index: usize, _connection: usize) {}
+
+    pub(super) const fn on_gate_timer(&self, _gate_index: usize, _timer_generation: u64) {}
+}

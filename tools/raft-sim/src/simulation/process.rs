@@ -1,0 +1,495 @@
+//! Starts the processes, and runs their turns.
+
+use std::mem;
+use std::time::Duration;
+
+use raft_consensus::Raft;
+use raft_model::Index;
+use raft_ops::config::TlsMode;
+use raft_server::{
+    BootstrapMode, DataDirectory, INCONSISTENT_MACHINE, Readiness, Server, WorkerReport,
+    open_on_disk,
+};
+use raft_storage::{
+    ErrorClass, FileReport, FileWork, LogOutcome, LogWork, RecoveryReport, SegmentRotation,
+};
+
+use super::auto_joins::AutoJoinMode;
+use super::clock::SimClock;
+use super::durability_ledger::LogWorkOutcome;
+use super::event_queue::SimEvent;
+use super::host::{HostState, SimHost};
+use super::invariants::CheckError;
+use super::network::ReadinessEvent;
+use super::random::Random;
+use super::sim_io::SimIo;
+use super::tap::ObservedEvent;
+use super::{Fault, Simulation, recorder};
+
+/// The shortest and the longest duration of a turn, in nanoseconds.
+const ITERATION_NANOS: (u64, u64) = (5_000, 60_000);
+
+/// How a process ends unexpectedly.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CrashKind {
+    /// The process is killed. The system's cache stays.
+    ProcessKill,
+    /// The machine loses power.
+    PowerLoss,
+}
+
+impl Simulation {
+    /// Starts the process of a machine, which first reads its disk.
+    pub(super) fn start_process(&mut self, host_id: usize) {
+        if self.hosts[host_id].state != HostState::Stopped || self.is_start_delayed(host_id) {
+            return;
+        }
+        let now = self.now;
+        let seed = self.rng.next_u64();
+        let state_machine = self.open_state_machine(host_id);
+        let host = &mut self.hosts[host_id];
+        self.network.borrow_mut().hosts[host_id].is_up = true;
+        self.network.borrow_mut().hosts[host_id].generation = host.generation;
+        host.clock.set(SimClock { origin: now, ..host.clock.get() });
+        host.state = HostState::Starting;
+        let mut rng = Random::stream(seed, "process");
+        let entropy =
+            (u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()), rng.next_u64());
+        let node = host.config.node_by_id(host.id).cloned().expect("the file names it");
+        host.disk.start_work(now);
+        let opened = state_machine.and_then(|state_machine| {
+            open_on_disk(host.disk.clone(), &host.config, &node, state_machine, entropy, None)
+        });
+        let ready_at = host.disk.completion_time().max(now);
+        self.log_event(Some(host_id), || "starts".to_owned());
+        let (store, report) = match opened {
+            Ok(opened) => opened,
+            Err(exit) => return self.on_exit_at(host_id, &exit, ready_at),
+        };
+        self.record_recovery(host_id, &report);
+        if host_id >= self.node_count()
+            && self.ledgers.member(host_id).is_some_and(|previous| previous != store.member())
+        {
+            // A clone has set its directory aside while the original was away. Two machines never share a number for good.
+            drop(store);
+            self.drop_process(host_id, CrashKind::ProcessKill, ready_at);
+            return self.retire_host(host_id, "it is no clone any more".to_owned());
+        }
+        self.on_directory_opened(host_id, store.member());
+        let feature_level = self.supported_feature_level(host_id);
+        let host = &mut self.hosts[host_id];
+        let io = SimIo {
+            network: self.network.clone(),
+            host_id,
+            clock: host.clock.clone(),
+            rng,
+            feature_level,
+            treats_as_large: self.scenario.treats_as_large(host_id),
+            workers: None,
+            log_work: None,
+            file_work: None,
+            job: None,
+            snapshot_job: None,
+        };
+        let auto_join_mode = self.scenario.auto_join_mode();
+        let start_mode =
+            if auto_join_mode.is_some() { &BootstrapMode::AllNodes } else { &host.start_mode };
+        let mut server = Server::new(io, host.config.clone(), host.id, &store, start_mode);
+        server.set_auto_join(auto_join_mode.is_some() || self.scenario.accident().is_some());
+        if auto_join_mode == Some(AutoJoinMode::WithoutCertificates) {
+            server.set_tls(TlsMode::Allow, None);
+        }
+        server.set_priority(self.scenario.node_priority(host.node_index()));
+        host.server = Some(Box::new(server));
+        host.process.store = Some(store);
+        host.disk_busy_until = ready_at;
+        self.queue.push(ready_at, SimEvent::Started { host_id, generation: host.generation });
+    }
+
+    fn record_recovery(&mut self, host_id: usize, report: &RecoveryReport) {
+        if report.torn_tail.is_some() {
+            recorder::mark("world", "torn end cut at start");
+        }
+        if report.notes.iter().any(|note| note.starts_with("the log begins anew")) {
+            recorder::mark("world", "log begun anew at start");
+        }
+        if report.notes.iter().any(|note| note.starts_with("the state machine resumes")) {
+            recorder::mark("world", "a machine resumed");
+        }
+        if let Some(note) = report.notes.iter().find(|note| note.ends_with(INCONSISTENT_MACHINE)) {
+            self.report_node_result(host_id, Err(note.clone()));
+        }
+        self.log_event(Some(host_id), || {
+            let torn = report.torn_tail.as_ref().map_or(0, |torn| torn.bytes);
+            format!("has {} entries on disk, {torn} bytes torn: {:?}", report.entries, report.notes)
+        });
+    }
+
+    pub(super) fn on_started(&mut self, host_id: usize, generation: u64) {
+        let host = &mut self.hosts[host_id];
+        if host.generation != generation || host.state != HostState::Starting {
+            return;
+        }
+        self.steps += 1;
+        host.state = HostState::Running;
+        self.network.borrow_mut().hosts[host_id].is_listening = true;
+        let store: DataDirectory = host.process.store.take().expect("it was opened");
+        let Some(server) = host.server.as_mut() else { return };
+        let result = server.start(store);
+        // The next turn, which would take these, may be another node's.
+        let events = recorder::take_events();
+        let check_result = self.check_new_member(host_id);
+        self.track_doubt(host_id, &events);
+        if self.hosts[host_id].raft().is_none_or(|raft| raft.last_log_id().index == Index(1)) {
+            self.check_quarantine(host_id);
+        }
+        self.report_node_result(host_id, check_result);
+        self.trace.collect_log_lines(self.now, host_id);
+        if let Err(exit) = result {
+            return self.on_exit(host_id, &exit);
+        }
+        self.hosts[host_id].busy_until = self.now;
+        self.schedule_iteration(host_id, self.now);
+        // A leader may still rely on the grant of this node's previous process.
+        self.check_leases();
+        self.notify_operators_of_start(host_id);
+        self.maybe_disrupt_join(host_id);
+    }
+
+    /// An event requires a turn of a process.
+    pub(super) fn wake_host(&mut self, host_id: usize, wake: ReadinessEvent) {
+        let host = &mut self.hosts[host_id];
+        if host.state != HostState::Running {
+            return;
+        }
+        match wake.token {
+            Some(token) => {
+                let ReadinessEvent { readable, read_closed, writable, .. } = wake;
+                let readiness = Readiness { readable, closed: read_closed, writable };
+                host.process.ready_connections.push((token, readiness));
+            }
+            None => host.process.has_pending_accept = true,
+        }
+        self.schedule_iteration(host_id, self.now);
+    }
+
+    /// Plans a turn at this time, or as soon as the process is free.
+    pub(super) fn schedule_iteration(&mut self, host_id: usize, at: u64) {
+        let host = &mut self.hosts[host_id];
+        let at = at.max(host.busy_until).max(host.paused_until).max(self.now);
+        if host.process.next_iteration_at.is_some_and(|scheduled| scheduled <= at) {
+            return;
+        }
+        host.iteration += 1;
+        host.process.next_iteration_at = Some(at);
+        self.queue.push(at, SimEvent::Iteration { host_id, iteration: host.iteration });
+    }
+
+    /// Runs one turn of a process, like the event loop does.
+    pub(super) fn run_iteration(&mut self, host_id: usize, iteration: u64) {
+        let now = self.now;
+        let host = &mut self.hosts[host_id];
+        if host.iteration != iteration || host.state != HostState::Running {
+            return;
+        }
+        host.process.next_iteration_at = None;
+        if host.paused_until > now {
+            return self.schedule_iteration(host_id, now);
+        }
+        let Some(server) = host.server.as_mut() else { return };
+        if host.process.ready_connections.is_empty() && host.process.reports.is_empty() {
+            self.steps += 1;
+        }
+        let was_paused = mem::take(&mut host.process.is_mid_iteration);
+        if !was_paused {
+            server.start_iteration(host.process.poll_timeout);
+            if let Some(pause) = self.choose_mid_iteration_pause() {
+                let host = &mut self.hosts[host_id];
+                host.process.is_mid_iteration = true;
+                host.paused_until = host.paused_until.max(now + pause);
+                return self.schedule_iteration(host_id, now);
+            }
+        }
+        let first_transit = self.network.borrow().scheduled_events.len();
+        let host = &mut self.hosts[host_id];
+        let Some(server) = host.server.as_mut() else { return };
+        host.disk.start_work(now);
+        for (token, readiness) in host.process.ready_connections.drain(..) {
+            server.on_readiness(raft_server::ConnectionId(token), readiness);
+        }
+        if mem::take(&mut host.process.has_pending_accept) {
+            server.on_listener_ready();
+        }
+        let mut result = Ok(());
+        for report in host.process.reports.drain(..) {
+            result = result.and_then(|()| server.handle_report(report));
+        }
+        let result = result.and_then(|()| server.finish_iteration());
+        if let Err(exit) = &result {
+            server.send_goodbyes(exit);
+        }
+        let mut busy_until = now + self.rng.between(ITERATION_NANOS.0, ITERATION_NANOS.1);
+        if host.disk.has_performed_io() {
+            // The process itself has waited for the disk, as it does when it bootstraps a cluster.
+            let until = host.disk.completion_time().max(now);
+            self.network.borrow_mut().delay_events(first_transit, until - now);
+            busy_until = busy_until.max(until);
+        }
+        host.busy_until = busy_until;
+        self.start_background_work(host_id);
+        self.check_after_iteration(host_id);
+        if let Err(exit) = result {
+            return self.on_exit(host_id, &exit);
+        }
+        if was_paused {
+            self.check_lease_after_pause(host_id);
+        }
+        let host = &mut self.hosts[host_id];
+        let Some(server) = host.server.as_mut() else { return };
+        host.process.poll_timeout = server.poll_timeout();
+        if let Some(timeout) = host.process.poll_timeout {
+            let at = host.clock.get().deadline_after(now, timeout);
+            self.schedule_iteration(host_id, at);
+        }
+    }
+
+    /// Carries out the work that the process gave to its other threads, and plans the reports.
+    fn start_background_work(&mut self, host_id: usize) {
+        let Some(server) = self.hosts[host_id].server.as_mut() else { return };
+        let io = server.io();
+        if io.workers.is_none() {
+            return;
+        }
+        let (log_work, file_work) = (io.log_work.take(), io.file_work.take());
+        let snapshot_job = io.snapshot_job.take();
+        if let Some(job) = io.job.take() {
+            self.start_job(host_id, job);
+        }
+        if let Some(job) = snapshot_job {
+            self.start_snapshot_job(host_id, job);
+        }
+        if let Some(work) = log_work {
+            self.start_log_work(host_id, work);
+        }
+        if let Some(work) = file_work {
+            self.start_file_work(host_id, work);
+        }
+    }
+
+    fn start_log_work(&mut self, host_id: usize, work: LogWork) {
+        self.report_node_result(host_id, self.check_feature_levels(host_id, &work));
+        self.maybe_stall_idle_follower(host_id, &work);
+        let is_reset = matches!(work, LogWork::Reset { .. });
+        let overwrites = self.overwrites_entries(host_id, &work);
+        let (started_at, host) = (self.now, &mut self.hosts[host_id]);
+        let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
+        let Some(workers) = workers else { return };
+        self.ledgers[host_id].start_work(&work);
+        if let LogWork::Write { batches, .. } = &work {
+            self.auth_history.record_batches(batches);
+            batches.iter().for_each(|batch| self.history.expiry.record_write(batch, started_at));
+            let is_replayed = self.custom_machine.is_some()
+                || self.scenario.worker_count() > 0
+                || self.scenario.has_gates();
+            self.written_batches.extend(batches.iter().filter(|_| is_replayed).cloned());
+        }
+        host.disk.start_work(started_at);
+        let result = (workers.log)(work);
+        let at = host.disk.completion_time().max(started_at);
+        let elapsed = Duration::from_nanos(at - started_at);
+        host.process.log_report = Some(WorkerReport::Log(result, elapsed));
+        host.process.log_busy_since.get_or_insert(started_at);
+        host.disk_busy_until = host.disk_busy_until.max(at);
+        self.queue.push(at, SimEvent::LogDone { host_id, generation: host.generation });
+        if is_reset {
+            self.on_log_reset(host_id);
+        } else if overwrites {
+            self.on_entries_overwritten(host_id, at);
+        }
+    }
+
+    fn start_file_work(&mut self, host_id: usize, work: FileWork) {
+        let delay =
+            self.choose_file_delay(host_id, &work) + self.choose_replay_delay(host_id, &work);
+        self.mark_large_chunk(&work);
+        if matches!(work, FileWork::Compact { .. }) {
+            self.record_log_size(host_id);
+        }
+        let host = &mut self.hosts[host_id];
+        let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
+        let Some(workers) = workers else { return };
+        host.disk.start_work(self.now);
+        let result = (workers.files)(work);
+        let finished_at = host.disk.completion_time().max(self.now);
+        let at = finished_at + delay;
+        self.maybe_write_back(host_id);
+        self.maybe_interrupt_log_reset(host_id, &result, (finished_at, at));
+        let host = &mut self.hosts[host_id];
+        host.process.file_report = Some(WorkerReport::File(result));
+        host.disk_busy_until = host.disk_busy_until.max(at);
+        self.queue.push(at, SimEvent::FileDone { host_id, generation: host.generation });
+    }
+
+    pub(super) fn on_log_done(&mut self, host_id: usize, generation: u64) {
+        let host = &mut self.hosts[host_id];
+        if host.generation != generation {
+            return;
+        }
+        self.steps += 1;
+        self.trace.mix(self.now);
+        let Some(report) = host.process.log_report.take() else { return };
+        let outcome = match &report {
+            WorkerReport::Log(Ok(_), _) => LogWorkOutcome::Durable,
+            WorkerReport::Log(Err(error), _) if error.class() == ErrorClass::NoSpace => {
+                LogWorkOutcome::NoSpace
+            }
+            _ => LogWorkOutcome::Unknown,
+        };
+        if !matches!(outcome, LogWorkOutcome::NoSpace) {
+            host.process.log_busy_since = None;
+        }
+        self.ledgers[host_id].finish_work(outcome);
+        self.record_misdirected_writes(host_id);
+        if let WorkerReport::Log(Ok(report), _) = &report
+            && let LogOutcome::Written { rotation, .. } = report.outcome
+        {
+            let must_be_synced = |name: &str| name.ends_with(".seg") || name == "hardstate";
+            let unsynced = self.hosts[host_id].disk.find_unsynced_file(must_be_synced);
+            if let Some(path) = unsynced {
+                let path = path.display();
+                self.report_violation_even_if_forked(format!(
+                    "node {}: no promise before it is durable: {path} isn't, and the write is \
+                     reported as done",
+                    host_id + 1
+                ));
+            }
+            match rotation {
+                SegmentRotation::None => {}
+                SegmentRotation::WithSpare => recorder::mark("world", "segment begun"),
+                SegmentRotation::WithoutSpare => {
+                    recorder::mark("world", "segment begun without a spare")
+                }
+            }
+        }
+        self.hosts[host_id].process.reports.push(report);
+        self.schedule_iteration(host_id, self.now);
+    }
+
+    pub(super) fn on_file_done(&mut self, host_id: usize, generation: u64) {
+        let host = &mut self.hosts[host_id];
+        if host.generation != generation {
+            return;
+        }
+        self.steps += 1;
+        self.trace.mix(self.now);
+        let Some(report) = host.process.file_report.take() else { return };
+        match &report {
+            WorkerReport::File(Ok(FileReport::Entries { .. })) => {
+                recorder::mark("world", "a follower is sent entries from disk");
+            }
+            WorkerReport::File(Ok(FileReport::ReceivedLoaded { snapshot, .. }))
+                if snapshot.last.index <= self.observed[host_id].applied.index =>
+            {
+                recorder::mark("world", "a snapshot was overtaken");
+            }
+            _ => {}
+        }
+        host.process.reports.push(report);
+        self.schedule_iteration(host_id, self.now);
+    }
+
+    /// The process of a machine is now a member, with what its disk holds.
+    fn check_new_member(&mut self, host_id: usize) -> Result<(), CheckError> {
+        let host = &mut self.hosts[host_id];
+        if host.driver().is_none() || mem::replace(&mut host.process.is_member, true) {
+            return Ok(());
+        }
+        let result = self.check_recovered_state(host_id);
+        if let Some(raft) = self.hosts[host_id].raft() {
+            self.ledgers[host_id].on_process_start(raft);
+            self.observed[host_id].reset(raft);
+            self.hosts[host_id].process.last_index_at_start = raft.last_log_id().index;
+        }
+        result
+    }
+
+    /// Makes a finding of what a node has broken.
+    fn report_node_result(&mut self, host_id: usize, check_result: Result<(), CheckError>) {
+        if let Err(message) = check_result {
+            self.report_violation(format!("node {}: {message}", host_id + 1));
+        }
+    }
+
+    /// The checks after each turn.
+    fn check_after_iteration(&mut self, host_id: usize) {
+        self.trace.collect_log_lines(self.now, host_id);
+        let events = recorder::take_events();
+        if self.scenario.has_copies() {
+            self.check_fork_invariants(host_id, &events);
+        }
+        if self.is_forked || self.hosts[host_id].is_intruder {
+            return;
+        }
+        if events.contains(&ObservedEvent::SnapshotReceiving) {
+            self.on_snapshot_receiving(host_id);
+        }
+        if events.contains(&ObservedEvent::Bootstrapped) {
+            self.on_bootstrap(host_id);
+        }
+        if events.contains(&ObservedEvent::ConfigurationChanged)
+            && self.observed[host_id].leader_term.is_some()
+        {
+            self.schedule_follow_up_faults(host_id);
+        }
+        if events.contains(&ObservedEvent::PriorityTransfer) {
+            self.check_priority_transfer(host_id);
+        }
+        if events.contains(&ObservedEvent::LeadershipTransfer) {
+            self.on_leadership_transfer(host_id);
+        }
+        let mut result =
+            self.check_new_member(host_id).and_then(|()| self.check_custom_invariant(host_id));
+        if let Some(driver) = self.hosts[host_id].driver() {
+            let observed = &mut self.observed[host_id];
+            let node_result = self.cluster.check_node(host_id, driver, observed, &self.ledgers);
+            result = result.and(node_result);
+            self.trace.mix(observed.last.index.0 << 20 ^ observed.commit.0);
+            self.trace.mix(observed.term.0 << 20 ^ observed.applied.index.0);
+        }
+        let result = result.and_then(|()| self.check_sent_messages(host_id, &events));
+        let result = result.and_then(|()| self.check_admissions(host_id, &events));
+        let result = result.and_then(|()| self.check_queue_limits(host_id));
+        let result = result.and_then(|()| self.check_voters(host_id));
+        let result = result.and_then(|()| self.check_auto_join(host_id, &events));
+        self.report_node_result(host_id, result);
+        self.maybe_crash_latecomer();
+        self.schedule_removed_member_wipes();
+        self.upgrade_if_too_old(host_id);
+    }
+
+    /// Chooses the speed and wall time of a machine's clock.
+    pub(super) fn randomize_clock(&mut self, host_id: usize) {
+        if !self.is_fault_active(Fault::Clocks) {
+            return;
+        }
+        let host = &self.hosts[host_id];
+        let mut clock = host.clock.get();
+        let drift = self.rng.log_uniform(1, self.scenario.max_drift_ppm()) as i64;
+        clock.drift_ppm = if self.rng.permille(500) { drift } else { -drift };
+        let offset = self.rng.log_uniform(1_000_000, 3_600_000_000_000) as i64;
+        clock.wall_offset = if self.rng.permille(500) { offset } else { -offset };
+        host.clock.set(clock);
+    }
+
+    /// The machine that leads the latest term.
+    pub(super) fn leader_host(&self) -> Option<usize> {
+        let leader_term =
+            |(host_id, host): (usize, &SimHost)| Some((host.raft()?.leadership_term()?, host_id));
+        self.hosts.iter().enumerate().filter_map(leader_term).max().map(|(_, host_id)| host_id)
+    }
+
+    /// The core of that machine.
+    pub(super) fn leader_raft(&self) -> Option<&Raft> {
+        self.hosts[self.leader_host()?].raft()
+    }
+}

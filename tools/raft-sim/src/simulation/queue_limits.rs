@@ -1,0 +1,90 @@
+//! Checks that the queues in a node keep within their limits, whatever the other nodes do.
+
+use raft_server::SendQueueStats;
+use raft_wire::MAX_BULK_FRAME_BYTES;
+
+use super::Simulation;
+use super::invariants::CheckError;
+
+/// The most bytes other than entries that may wait for another node, and the most that may wait for
+/// a client before the node stops reading from it.
+const MAX_URGENT_BYTES: usize = 1 << 20;
+
+/// A generous limit for one answer in these worlds.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// A generous limit for the size of an entry without its value, including what the core adds.
+const MAX_ENTRY_OVERHEAD_BYTES: u64 = 8 << 10;
+
+/// The allowance for etcd's large values, in worlds with a long history. An answer may have all of them, and an
+/// entry holds the answer to its transaction.
+const LARGE_VALUES_BYTES: u64 = 256 << 10;
+
+/// A poll's answer ends with the entry that makes it longer than this, as `kv_server/polls.rs` says. Only a long
+/// history fills it.
+const MAX_POLL_BYTES: usize = 1 << 20;
+
+/// The most queries that may wait, and their total size.
+const MAX_QUERIES: usize = 1 << 16;
+const MAX_QUERY_BYTES: usize = 64 << 20;
+
+/// The most unanswered requests on one client connection.
+const MAX_PENDING_REQUESTS: usize = 4096;
+
+impl Simulation {
+    /// Checks the queues of a node after one of its turns.
+    pub(super) fn check_queue_limits(&self, host_id: usize) -> Result<(), CheckError> {
+        let Some(server) = self.hosts[host_id].server.as_ref() else { return Ok(()) };
+        let large_values = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
+        // An entry is never cut, so a large one makes a larger frame.
+        let max_frame = MAX_BULK_FRAME_BYTES as u64 + large_values;
+        let max_poll = if self.scenario.has_long_history() { MAX_POLL_BYTES } else { 0 };
+        let max_response = MAX_RESPONSE_BYTES + max_poll + large_values as usize;
+        let window = self.scenario.max_inflight_bytes;
+        let mut connections = 0;
+        for unsent in server.send_queue_stats() {
+            connections += 1;
+            let SendQueueStats { is_node, urgent_bytes, entry_bytes } = unsent;
+            let max_urgent =
+                if is_node { MAX_URGENT_BYTES } else { MAX_URGENT_BYTES + max_response };
+            check_limit("bytes unsent before entries", urgent_bytes as u64, max_urgent as u64)?;
+            let max_entry_bytes =
+                if is_node { 2 * window + 2 * max_frame + MAX_ENTRY_OVERHEAD_BYTES } else { 0 };
+            check_limit("bytes of entries unsent", entry_bytes as u64, max_entry_bytes)?;
+        }
+        let Some(driver) = server.driver() else { return Ok(()) };
+        let memory = driver.raft().memory_usage();
+        let max_unpersisted =
+            self.scenario.max_unpersisted_bytes.max(max_frame) + MAX_ENTRY_OVERHEAD_BYTES;
+        check_limit("bytes that aren't durable", memory.unpersisted_bytes, max_unpersisted)?;
+        let pinned_bytes = memory.unpersisted_bytes.max(memory.uncommitted_bytes);
+        let max_recent = self.scenario.recent_bytes.max(pinned_bytes);
+        check_limit("bytes of entries in memory", memory.bytes, max_recent)?;
+        let pending = driver.pending_work();
+        // Entries that arrived together are dropped together.
+        let max_held = max_recent + max_unpersisted;
+        check_limit("bytes of entries held", pending.entry_bytes as u64, max_held)?;
+        check_limit("queries", pending.queries as u64, MAX_QUERIES as u64)?;
+        check_limit("bytes of queries", pending.query_bytes as u64, MAX_QUERY_BYTES as u64)?;
+        let max_proposals = MAX_PENDING_REQUESTS * (connections + self.clients.len());
+        check_limit("proposals", pending.proposals as u64, max_proposals as u64)
+    }
+}
+
+fn check_limit(description: &str, count: u64, limit: u64) -> Result<(), CheckError> {
+    if count <= limit {
+        return Ok(());
+    }
+    Err(format!("bounded queues: {count} {description}, and no more than {limit} are allowed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_count_above_limit_is_violation() {
+        assert_eq!(check_limit("bytes", 7, 7), Ok(()));
+        assert!(check_limit("bytes", 8, 7).unwrap_err().contains("8 bytes, and no more than 7"));
+    }
+}

@@ -1,0 +1,151 @@
+//! Collects the log lines of the nodes for timelines and for the markers of rare states, and what
+//! was heard on their connections.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use log::kv::{Key, Value, VisitSource};
+use log::{LevelFilter, Log, Metadata, Record};
+
+use super::tap::ObservedEvent;
+
+thread_local! {
+    static RECORDING: RefCell<Recording> = RefCell::default();
+}
+
+/// Everything that was written in this world and not taken yet.
+#[derive(Debug, Default)]
+struct Recording {
+    keeps_lines: bool,
+    lines: Vec<String>,
+    timeline: Vec<String>,
+    events: Vec<ObservedEvent>,
+    markers: BTreeMap<MarkerKey, u64>,
+}
+
+/// An event of a node, and the reason that it gives.
+pub(crate) type MarkerKey = (&'static str, &'static str);
+
+struct RecordingLogger;
+
+/// Begins a new page. With `keeps_lines` the text of every line is kept.
+pub(crate) fn start(keeps_lines: bool) {
+    // If the log writer was already set, it is the same one.
+    let _ = log::set_logger(&RecordingLogger);
+    log::set_max_level(LevelFilter::Debug);
+    RECORDING.set(Recording { keeps_lines, ..Recording::default() });
+}
+
+/// The log lines since the last call.
+pub(crate) fn take_lines() -> Vec<String> {
+    RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.lines))
+}
+
+pub(crate) fn add_to_timeline(line: String) {
+    RECORDING.with_borrow_mut(|recording| recording.timeline.push(line));
+}
+
+pub(crate) fn take_timeline() -> Vec<String> {
+    let take = |recording: &RefCell<Recording>| match recording.try_borrow_mut() {
+        Ok(mut recording) => std::mem::take(&mut recording.timeline),
+        // A node was writing when it ended.
+        Err(_) => Vec::new(),
+    };
+    RECORDING.with(take)
+}
+
+/// Something was heard on a connection.
+pub(crate) fn record_event(event: ObservedEvent) {
+    RECORDING.with_borrow_mut(|recording| recording.events.push(event));
+}
+
+/// What was heard since the last call.
+pub(crate) fn take_events() -> Vec<ObservedEvent> {
+    RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.events))
+}
+
+/// How often each marker was reached since the last call.
+pub(crate) fn take_markers() -> BTreeMap<MarkerKey, u64> {
+    RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.markers))
+}
+
+/// Notes that a marker was reached.
+pub(crate) fn mark(event: &'static str, reason: &'static str) {
+    RECORDING
+        .with_borrow_mut(|recording| *recording.markers.entry((event, reason)).or_default() += 1);
+}
+
+/// The same for a marker of [`super::regression_markers`].
+pub(crate) fn mark_regression(name: &'static str) {
+    mark("case", name);
+}
+
+impl Log for RecordingLogger {
+    fn enabled(&self, _: &Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        let text = || Cow::Owned(record.args().to_string());
+        let event = &*record.args().as_str().map_or_else(text, Cow::Borrowed);
+        RECORDING.with_borrow_mut(|recording| {
+            let mut visitor =
+                FieldVisitor { reason: None, text: recording.keeps_lines.then(String::new) };
+            let result = record.key_values().visit(&mut visitor);
+            debug_assert!(result.is_ok(), "pairs take every value");
+            if let Some(marker) = super::markers::find_marker(event, visitor.reason.as_deref()) {
+                *recording.markers.entry(marker).or_default() += 1;
+            }
+            match (event, visitor.reason.as_deref()) {
+                ("connected", _) => recording.events.push(ObservedEvent::PeerAdmitted),
+                ("founding", _) => recording.events.push(ObservedEvent::Bootstrapped),
+                ("transfer", Some(reason)) if reason.contains("higher priority") => {
+                    recording.events.extend([
+                        ObservedEvent::PriorityTransfer,
+                        ObservedEvent::LeadershipTransfer,
+                    ]);
+                }
+                ("transfer", _) => recording.events.push(ObservedEvent::LeadershipTransfer),
+                ("auto_join_begun", _) => recording.events.push(ObservedEvent::AutoJoinStarted),
+                ("regressed" | "suspended", _) => recording.events.push(ObservedEvent::DoubtRaised),
+                ("vote_restored", _) => recording.events.push(ObservedEvent::DoubtCleared),
+                ("configuration", _) => recording.events.push(ObservedEvent::ConfigurationChanged),
+                ("snapshot_receiving", Some("begins")) => {
+                    recording.events.push(ObservedEvent::SnapshotReceiving)
+                }
+                _ => {}
+            }
+            if let Some(text) = visitor.text {
+                recording.lines.push(format!("{event}{text}"));
+            }
+        });
+    }
+
+    fn flush(&self) {}
+}
+
+/// Reads the key-value pairs of one line.
+struct FieldVisitor {
+    reason: Option<String>,
+    text: Option<String>,
+}
+
+impl<'kvs> VisitSource<'kvs> for FieldVisitor {
+    fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), log::kv::Error> {
+        match key.as_str() {
+            "reason" | "what" | "detail" => {
+                self.reason = value.to_borrowed_str().map(str::to_owned)
+            }
+            "applied_before" if value.to_u64() == Some(0) => {
+                self.reason = Some("nothing was applied".to_owned());
+            }
+            _ => {}
+        }
+        if let Some(message) = &mut self.text {
+            write!(message, " {key}={value}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,590 @@
+//! What a seed chooses: the size of the world, its faults, and how frequent they are.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use raft_state::kv::FEATURE_LEVEL;
+
+use super::network::NetworkConditions;
+use super::random::Random;
+
+/// With so many `RecentBytes`, the history is too long for the answer to one poll.
+const LONG_HISTORY_BYTES: u64 = 4 << 20;
+
+/// The kinds of faults. A seed has each kind or not.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
+pub enum Fault {
+    /// Long delays, low bandwidth, writes that arrive in pieces.
+    Delays,
+    /// Connections that break, at both ends or at one.
+    Breaks,
+    /// Links that are cut, in one or both directions.
+    Cuts,
+    /// Processes that are killed and started again.
+    Crashes,
+    /// Machines that lose their power.
+    PowerCuts,
+    /// Processes that are paused for a while.
+    Pauses,
+    /// Clocks that run fast or slow, and wall time that jumps.
+    Clocks,
+    /// Slow syncs, and disks that stall.
+    SlowDisks,
+    /// Disk operations that fail.
+    DiskErrors,
+    /// Disks that fill up.
+    FullDisks,
+    /// Flipped bits.
+    Rot,
+    /// Writes that go to the place of another page of their file.
+    Misdirects,
+    /// Files that disappear while the node is down.
+    LostFiles,
+    /// A node that loses its directory.
+    Wipes,
+    /// An old copy of a node's directory that is restored.
+    Backups,
+    /// A copy of a node's directory that runs as a second process.
+    Clones,
+    /// Processes that are asked to shut down, and leadership transfers.
+    Stops,
+    /// Changes of the members: other nodes vote, and nodes are added and removed. Then no disk
+    /// loses durable data, because every other voter may be needed. Only together with
+    /// [`Fault::Wipes`], any one member at a time may lose its data.
+    Changes,
+    /// Nodes that return at another address, or exchange their addresses.
+    Moves,
+    /// A node that the others can never call. It hears only what arrives on its own calls.
+    Walls,
+    /// Machines that never return after the faults end: a minority, chosen from those that may lose
+    /// durable data.
+    Losses,
+    /// An initial member that crashes before it has stored the bootstrap entry, and returns much
+    /// later.
+    Latecomers,
+    /// Nodes that form a cluster as soon as there is a quorum, while links are cut and initial
+    /// members crash. Then no disk loses durable data: no node bootstraps a cluster beside nodes
+    /// with data.
+    #[value(name = "foundings")]
+    Bootstraps,
+    /// Nodes of an earlier version, which are upgraded one by one.
+    Upgrades,
+    /// Leaders whose latest entries are replaced, and processes that are killed soon after that, or
+    /// before their log has begun anew after a snapshot.
+    Interruptions,
+    /// Workers send batches of Redis commands, and some jobs of the executor thread take long.
+    Executions,
+    /// Workers send the calls of etcd's API, read earlier revisions and poll for changes.
+    Etcd,
+    /// The leader of a healthy cluster fails, or only seems to, and the time until the next one
+    /// commits is checked. Such a world has no other faults.
+    Drills,
+    /// Nodes have priorities, so leadership moves to the preferred ones.
+    Priorities,
+    /// Most clients share the client library's dispatcher, with its lookout.
+    Dispatchers,
+    /// Two gates serve Redis clients that pipeline, wait, subscribe, retry and leave.
+    Gates,
+    /// Nodes that start take long to apply their logs. In some of these worlds only crashes and stops
+    /// happen besides, and it is checked how long clients wait.
+    SlowReplays,
+    /// Nodes join and take their places again by themselves, usually without any operator. Such a
+    /// world always has `changes` and `wipes`.
+    AutoJoins,
+    /// One accident with an old copy, a clone, a late volume or a second cluster hits three nodes,
+    /// and nothing is excused. Such a world has no other faults.
+    Accidents,
+    /// Archivers write to a target that loses, delays and refuses. Such a world has no other faults,
+    /// and only a model of the nodes.
+    Archives,
+    /// Rollbacks, clones of one or all nodes, power cuts, partitions and replaced members, in any
+    /// order, so that the log often forks. Such a world has no other faults.
+    Copies,
+}
+
+/// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
+const CALM_FAULTS: [Fault; 8] = [
+    Fault::Crashes,
+    Fault::Stops,
+    Fault::Executions,
+    Fault::Etcd,
+    Fault::Priorities,
+    Fault::Dispatchers,
+    Fault::Gates,
+    Fault::SlowReplays,
+];
+
+impl Fault {
+    /// All kinds.
+    #[must_use]
+    pub fn all() -> &'static [Fault] {
+        Fault::value_variants()
+    }
+
+    /// The name of the fault on the command line.
+    #[must_use]
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("none is skipped").get_name().to_owned()
+    }
+
+    /// The number of worlds in a thousand that have this fault.
+    const fn probability_permille(self) -> u64 {
+        match self {
+            // In these worlds the other nodes are without one for long.
+            Fault::Latecomers => 150,
+            // Here too, and nodes that bootstrap a cluster by quorum can't have disks that lose
+            // data.
+            Fault::Bootstraps => 100,
+            Fault::AutoJoins => 120,
+            // Most worlds should be of the newest version alone.
+            Fault::Upgrades => 200,
+            Fault::Drills | Fault::Archives => 40,
+            Fault::Accidents | Fault::Copies => 60,
+            Fault::Gates => 250,
+            Fault::Etcd | Fault::Priorities | Fault::SlowReplays => 300,
+            Fault::Interruptions | Fault::Executions => 400,
+            _ => 500,
+        }
+    }
+}
+
+/// Values that the user chose instead of random ones.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ScenarioOverrides {
+    /// The number of nodes.
+    pub nodes: Option<usize>,
+    /// The number of clients.
+    pub clients: Option<usize>,
+    /// How long faults happen, in simulated time.
+    pub duration: Option<Duration>,
+    /// The faults that may happen. The seed chooses among them as it does without this.
+    pub faults: Option<Vec<Fault>>,
+    /// Without the atlas, more may fail than a cluster can survive. Then nodes must refuse to work,
+    /// and the cluster needn't recover at the end.
+    pub no_atlas: bool,
+}
+
+/// A world as its seed chooses it.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    /// The seed.
+    pub seed: u64,
+    /// How many nodes bootstrap the cluster.
+    pub nodes: usize,
+    /// How many more nodes wait to be added.
+    pub spares: usize,
+    /// The number of clients.
+    pub clients: usize,
+    /// How long faults happen.
+    pub duration: Duration,
+    /// The faults that happen.
+    pub faults: Vec<Fault>,
+    /// Whether there is always a good copy of everything committed.
+    pub limits_data_loss: bool,
+    /// The name of the state machine that the nodes run; `None` for the store.
+    pub(crate) machine_name: Option<&'static str>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) heartbeat_interval: Duration,
+    /// Whether reads may use leases. Then clocks differ by nearly as much as is allowed.
+    pub(crate) lease_reads: bool,
+    pub(crate) segment_bytes: u64,
+    pub(crate) max_batch_bytes: u64,
+    pub(crate) max_inflight_bytes: u64,
+    pub(crate) max_unpersisted_bytes: u64,
+    pub(crate) recent_bytes: u64,
+    pub(crate) snapshots: SnapshotSettings,
+    pub(crate) network_conditions: NetworkConditions,
+    /// The average pause between two faults, in nanoseconds.
+    pub(crate) fault_interval: u64,
+    /// Whether logs are short, so that a node that was away for a while needs a snapshot.
+    pub(crate) has_short_logs: bool,
+    /// Whether replays are slow, and nothing but crashes and stops can keep clients waiting.
+    pub(crate) is_calm: bool,
+    pub(crate) key_count: u64,
+    pub(crate) value_bytes: u64,
+    /// The average pause of a client between two operations, in nanoseconds.
+    pub(crate) think_nanos: u64,
+    /// The shortest and the usual longest duration of a sync, in microseconds.
+    pub(crate) sync_us: (u64, u64),
+}
+
+/// When snapshots are taken, and how much of the log is kept.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SnapshotSettings {
+    pub(crate) min_log_bytes: u64,
+    pub(crate) log_ratio: u64,
+    pub(crate) max_age: Duration,
+    pub(crate) keep_entries: u64,
+    pub(crate) max_lag_bytes: u64,
+}
+
+impl Scenario {
+    /// Creates the world of a seed.
+    #[must_use]
+    #[cfg(feature = "store")]
+    pub fn generate(seed: u64, overrides: &ScenarioOverrides) -> Scenario {
+        Scenario::generate_for(None, seed, overrides)
+    }
+
+    fn generate_for(
+        machine_name: Option<&'static str>,
+        seed: u64,
+        overrides: &ScenarioOverrides,
+    ) -> Scenario {
+        let mut rng = Random::stream(seed, "scenario");
+        let nodes = if rng.permille(500) { 3 } else { 5 };
+        let mut lag_rng = Random::stream(seed, "lags");
+        let (faults, has_short_logs) = choose_faults(seed, overrides, &mut lag_rng);
+        let nodes = if faults == [Fault::Accidents] { 3 } else { nodes };
+        let is_calm = !has_short_logs
+            && faults.contains(&Fault::SlowReplays)
+            && faults.iter().all(|fault| CALM_FAULTS.contains(fault));
+        let is_low_traffic = rng.permille(50);
+        let election_ms = rng.log_uniform(100, 800);
+        let seconds = if is_low_traffic { rng.between(60, 300) } else { rng.between(3, 20) };
+        let seconds = seconds.max(min_duration_secs(&faults));
+        let has_delays = faults.contains(&Fault::Delays);
+        let network_conditions = generate_network_conditions(&mut rng, election_ms, has_delays);
+        let segment_bytes = rng.log_uniform(8 << 10, 256 << 10) & !4095;
+        let segment_bytes = match has_short_logs {
+            true => 8 << 10,
+            // What replaces entries then usually follows them in the same file.
+            false if faults.contains(&Fault::Interruptions) => 256 << 10,
+            false => segment_bytes,
+        };
+        // Some worlds write so much that a node that was away for a while needs a snapshot.
+        let is_write_heavy = Random::stream(seed, "values").permille(250);
+        let spares = choose_spare_count(seed, &faults);
+        let max_value_bytes = if is_write_heavy { segment_bytes / 4 } else { 2048 };
+        let allows_long_history = faults.contains(&Fault::Etcd) && segment_bytes >= 64 << 10;
+        let has_long_history = allows_long_history && Random::stream(seed, "history").permille(500);
+        Scenario {
+            seed,
+            nodes: overrides.nodes.unwrap_or(nodes),
+            spares,
+            clients: overrides.clients.unwrap_or(rng.between(2, 8) as usize),
+            duration: overrides.duration.unwrap_or(Duration::from_secs(seconds)),
+            faults,
+            limits_data_loss: !overrides.no_atlas,
+            machine_name,
+            election_timeout: Duration::from_millis(election_ms),
+            heartbeat_interval: Duration::from_millis((election_ms / rng.between(5, 10)).max(10)),
+            lease_reads: Random::stream(seed, "leases").permille(400),
+            segment_bytes,
+            max_batch_bytes: rng.log_uniform(1 << 10, if has_short_logs { 8 } else { 256 } << 10),
+            max_inflight_bytes: match has_short_logs {
+                // A snapshot is sent in many pieces.
+                true => lag_rng.log_uniform(4 << 10, 32 << 10),
+                false => rng.log_uniform(4 << 10, 1 << 20),
+            },
+            max_unpersisted_bytes: rng.log_uniform(4 << 10, 1 << 20),
+            recent_bytes: rng.log_uniform(1 << 10, 1 << 20)
+                + u64::from(has_long_history) * LONG_HISTORY_BYTES,
+            snapshots: match has_short_logs {
+                true => generate_short_log_settings(&mut lag_rng),
+                false => generate_snapshot_settings(&mut Random::stream(seed, "snapshots")),
+            },
+            network_conditions,
+            fault_interval: rng
+                .log_uniform(election_ms / 2, election_ms * if has_short_logs { 5 } else { 10 })
+                * 1_000_000
+                * if is_low_traffic { 20 } else { 1 },
+            has_short_logs,
+            is_calm,
+            key_count: rng.log_uniform(2, 64),
+            value_bytes: match has_short_logs {
+                true => 4096,
+                false => rng.log_uniform(8, max_value_bytes),
+            },
+            think_nanos: match has_short_logs && !is_low_traffic {
+                true => lag_rng.log_uniform(3_000_000, 40_000_000),
+                false => {
+                    rng.log_uniform(3_000_000, 200_000_000) * if is_low_traffic { 10 } else { 1 }
+                }
+            },
+            sync_us: (rng.log_uniform(50, 400), rng.log_uniform(400, 4000)),
+        }
+    }
+
+    /// Creates the world of a seed for a program's own machine. It always has crashes and
+    /// partitions, and logs so short that a node that was away needs a snapshot.
+    pub(super) fn for_custom_machine(machine_name: &'static str, seed: u64) -> Scenario {
+        let faults = vec![Fault::Delays, Fault::Breaks, Fault::Pauses, Fault::Clocks];
+        let overrides = ScenarioOverrides {
+            clients: Some(3),
+            faults: Some(faults),
+            ..ScenarioOverrides::default()
+        };
+        let mut scenario = Scenario::generate_for(Some(machine_name), seed, &overrides);
+        scenario.faults.extend([Fault::Cuts, Fault::Crashes, Fault::PowerCuts]);
+        // Times are in election timeouts, so that every seed does about as much work.
+        let election_timeout = scenario.election_timeout.as_nanos() as u64;
+        Scenario {
+            duration: 80 * scenario.election_timeout,
+            fault_interval: 8 * election_timeout,
+            think_nanos: election_timeout / 8,
+            has_short_logs: true,
+            segment_bytes: 8 << 10,
+            snapshots: SnapshotSettings {
+                min_log_bytes: 4 << 10,
+                log_ratio: 1,
+                max_age: 10 * scenario.election_timeout,
+                keep_entries: 0,
+                max_lag_bytes: 256,
+            },
+            ..scenario
+        }
+    }
+
+    /// Whether the nodes run the key-value store.
+    pub(super) const fn runs_store(&self) -> bool {
+        self.machine_name.is_none()
+    }
+
+    /// Whether nodes keep many changes. Then the clients of etcd write large values.
+    pub(super) const fn has_long_history(&self) -> bool {
+        self.recent_bytes >= LONG_HISTORY_BYTES
+    }
+
+    /// How many more clients this fault adds: none where committed data may be lost.
+    pub(super) fn worker_count_for(&self, fault: Fault) -> usize {
+        if self.has_fault(fault) && self.limits_data_loss { 3 } else { 0 }
+    }
+
+    /// How many more clients send what the leader executes. Those of etcd's API are the last ones.
+    pub(super) fn worker_count(&self) -> usize {
+        self.worker_count_for(Fault::Executions) + self.worker_count_for(Fault::Etcd)
+    }
+
+    /// Whether there are gates: not where committed data may be lost, or nodes are too old for them.
+    pub(super) fn has_gates(&self) -> bool {
+        self.has_fault(Fault::Gates) && self.limits_data_loss && !self.has_fault(Fault::Upgrades)
+    }
+
+    /// The number of clients, with the workers. These are the last ones.
+    pub(super) fn total_clients(&self) -> usize {
+        self.clients + self.worker_count()
+    }
+
+    /// The election timeout in a machine's raft.ini. With leases the files differ: each voter
+    /// decides for itself what it promises.
+    pub(crate) fn host_election_timeout(&self, host_id: usize) -> Duration {
+        let mut rng = Random::stream(self.seed, &format!("timeout {host_id}"));
+        let varies = self.lease_reads && !self.has_fault(Fault::Drills);
+        let percent = if varies { rng.between(70, 100) } else { 100 };
+        self.election_timeout * percent as u32 / 100
+    }
+
+    /// Whether a machine's raft.ini allows lease reads. In one of the files that may be missing.
+    pub(crate) fn host_allows_lease_reads(&self, host_id: usize) -> bool {
+        let mut rng = Random::stream(self.seed, &format!("leases {host_id}"));
+        self.lease_reads && (rng.permille(850) || self.has_fault(Fault::Drills))
+    }
+
+    /// The priority of a node, counted from 0. Some are equal.
+    pub(crate) fn node_priority(&self, node_index: usize) -> u16 {
+        let priority = Random::stream(self.seed, &format!("priority {node_index}")).between(0, 3);
+        if self.has_fault(Fault::Priorities) { priority as u16 } else { 0 }
+    }
+
+    /// Whether a machine's node handles small snapshots and entries as it does large ones.
+    pub(crate) fn treats_as_large(&self, host_id: usize) -> bool {
+        Random::stream(self.seed, &format!("memory {host_id}")).permille(400)
+    }
+
+    /// The highest feature level that a machine's program supports at first.
+    pub(crate) fn initial_feature_level(&self, host_id: usize) -> u32 {
+        let newest = u64::from(FEATURE_LEVEL);
+        let older = Random::stream(self.seed, "earlier version").between(1, newest - 1) as u32;
+        let is_older = Random::stream(self.seed, &format!("version {host_id}")).permille(700);
+        if self.has_fault(Fault::Upgrades) && is_older { older } else { FEATURE_LEVEL }
+    }
+
+    /// How many entries a machine keeps before its snapshots. The raft.ini files may differ.
+    pub(crate) fn keep_entries(&self, host_id: usize) -> u64 {
+        let mut rng = Random::stream(self.seed, &format!("file {host_id}"));
+        // If most logs are short, a node with a long one sends entries instead of a snapshot.
+        let per_host = if self.has_short_logs { (100, 1000) } else { (1, 500) };
+        let per_host = rng.log_uniform(per_host.0, per_host.1) - 1;
+        if rng.permille(500) && self.runs_store() { per_host } else { self.snapshots.keep_entries }
+    }
+
+    /// Whether the disk of any member, one at a time, may lose durable data, so that operators
+    /// replace it. Not in worlds with several bootstraps: there a node that seems to belong to the
+    /// cluster may not have stored anything yet.
+    pub(crate) fn may_lose_members(&self) -> bool {
+        let has_both = self.has_fault(Fault::Changes) && self.has_fault(Fault::Wipes);
+        self.limits_data_loss && has_both && !self.has_fault(Fault::Bootstraps)
+    }
+
+    /// Whether this fault happens.
+    #[must_use]
+    pub fn has_fault(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+
+    /// By how many millionths a node's clock may run fast or slow.
+    pub(crate) fn max_drift_ppm(&self) -> u64 {
+        match (self.has_fault(Fault::Clocks), self.lease_reads) {
+            (false, _) => 0,
+            (true, false) => 20_000,
+            (true, true) => 50_000,
+        }
+    }
+}
+
+/// Chooses the faults, and whether logs are short. Then nodes that were away need a snapshot again and
+/// again, and there are fewer other faults, so that much is written meanwhile.
+fn choose_faults(
+    seed: u64,
+    overrides: &ScenarioOverrides,
+    lag_rng: &mut Random,
+) -> (Vec<Fault>, bool) {
+    // Each fault has its own random stream, so that a new kind doesn't affect the others.
+    let is_selected =
+        |fault: &Fault| Random::stream(seed, &fault.name()).permille(fault.probability_permille());
+    let is_allowed =
+        |fault: &Fault| overrides.faults.as_ref().is_none_or(|faults| faults.contains(fault));
+    if is_selected(&Fault::Drills) && is_allowed(&Fault::Drills) {
+        return (vec![Fault::Drills], false);
+    }
+    let uses_defaults =
+        overrides.nodes.is_none() && overrides.clients.is_none() && !overrides.no_atlas;
+    let exclusive = [Fault::Accidents, Fault::Archives, Fault::Copies];
+    for fault in exclusive {
+        let is_requested = overrides.faults.as_deref() == Some(&[fault]);
+        if uses_defaults && (is_requested || is_selected(&fault) && is_allowed(&fault)) {
+            return (vec![fault], false);
+        }
+    }
+    let is_selected = |fault: &Fault| !exclusive.contains(fault) && is_selected(fault);
+    let has_slow_replays = is_selected(&Fault::SlowReplays) && is_allowed(&Fault::SlowReplays);
+    if has_slow_replays && Random::stream(seed, "calm").permille(200) {
+        let is_enabled =
+            |fault: &Fault| matches!(fault, Fault::Crashes | Fault::Stops) || is_selected(fault);
+        return (CALM_FAULTS.into_iter().filter(is_enabled).filter(is_allowed).collect(), false);
+    }
+    let mut faults: Vec<Fault> = Fault::all().iter().copied().filter(is_selected).collect();
+    // Some interruptions need short logs, the others long ones.
+    let has_interruptions = is_selected(&Fault::Interruptions) && is_allowed(&Fault::Interruptions);
+    let has_short_logs =
+        lag_rng.permille(300) || has_interruptions && Random::stream(seed, "short").permille(300);
+    if has_short_logs {
+        let always_kept = [
+            Fault::Upgrades,
+            Fault::Interruptions,
+            Fault::Executions,
+            Fault::Etcd,
+            Fault::Priorities,
+            Fault::Dispatchers,
+            Fault::Gates,
+            Fault::SlowReplays,
+            Fault::AutoJoins,
+        ];
+        faults.retain(|fault| always_kept.contains(fault) || lag_rng.permille(500));
+    }
+    faults.retain(is_allowed);
+    if faults.contains(&Fault::AutoJoins) {
+        // `AutoJoin` rules out `--form`.
+        faults.retain(|fault| *fault != Fault::Bootstraps);
+        faults.extend([Fault::Changes, Fault::Wipes]);
+        faults.sort();
+        faults.dedup();
+    }
+    (faults, has_short_logs)
+}
+
+/// Chooses how many nodes wait to be added.
+fn choose_spare_count(seed: u64, faults: &[Fault]) -> usize {
+    if !faults.contains(&Fault::Changes) {
+        return 0;
+    }
+    // Of three nodes only one may be lost, so none can be removed.
+    let min = u64::from(faults.contains(&Fault::Wipes));
+    Random::stream(seed, "spares").between(min, 2) as usize
+}
+
+/// How long these faults must last at least to have their effects.
+fn min_duration_secs(faults: &[Fault]) -> u64 {
+    match faults {
+        [Fault::Drills] => 60,
+        [Fault::Archives] => 600,
+        // A member is replaced only after some seconds of silence.
+        _ if faults.contains(&Fault::AutoJoins) => 20,
+        _ => 0,
+    }
+}
+
+fn generate_snapshot_settings(rng: &mut Random) -> SnapshotSettings {
+    SnapshotSettings {
+        min_log_bytes: rng.log_uniform(500, 50_000),
+        // 0 stands for `LogRatio = auto`.
+        log_ratio: rng.between(0, 4),
+        max_age: Duration::from_millis(rng.log_uniform(500, 60_000)),
+        keep_entries: rng.log_uniform(1, 500) - 1,
+        max_lag_bytes: rng.log_uniform(1 << 8, 1 << 20),
+    }
+}
+
+/// Chooses snapshots that follow each other closely. For members that lag, the leader keeps next to
+/// nothing of the log, or the entries of some seconds, or everything. With the last, a node needs a
+/// snapshot only when it meets another leader.
+fn generate_short_log_settings(rng: &mut Random) -> SnapshotSettings {
+    SnapshotSettings {
+        min_log_bytes: rng.log_uniform(500, 4_000),
+        log_ratio: 1,
+        max_age: Duration::from_millis(rng.log_uniform(500, 4_000)),
+        keep_entries: rng.log_uniform(1, 20) - 1,
+        max_lag_bytes: match rng.below(3) {
+            0 => rng.log_uniform(1 << 8, 1 << 13),
+            1 => rng.between(100 << 10, 250 << 10),
+            _ => rng.log_uniform(1 << 18, 1 << 22),
+        },
+    }
+}
+
+fn generate_network_conditions(
+    rng: &mut Random,
+    election_ms: u64,
+    has_delays: bool,
+) -> NetworkConditions {
+    let min_delay = rng.log_uniform(20_000, 200_000);
+    let max_delay = min_delay + rng.log_uniform(20_000, election_ms * 50_000);
+    let spike_permille = rng.log_uniform(1, 200);
+    let max_spike_nanos = rng.log_uniform(1_000_000, election_ms * 4_000_000);
+    let nanos_per_byte = rng.log_uniform(1, 2000);
+    let window_bytes = rng.log_uniform(4 << 10, 256 << 10) as usize;
+    let split_permille = rng.log_uniform(1, 500);
+    match has_delays {
+        true => NetworkConditions {
+            delay_nanos: (min_delay, max_delay),
+            spike_permille,
+            max_spike_nanos,
+            nanos_per_byte,
+            window_bytes,
+            split_permille,
+        },
+        false => NetworkConditions::BASELINE,
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has_fault(Fault::Archives) {
+            return write!(f, "{:?}, faults: archives", self.duration);
+        }
+        let names: Vec<String> = self.faults.iter().map(|fault| fault.name()).collect();
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(" ") };
+        write!(
+            f,
+            "{} nodes and {} that wait, {} clients, {:?}, election timeout {:?}, segments of {} bytes, faults: {names}",
+            self.nodes,
+            self.spares,
+            self.clients,
+            self.duration,
+            self.election_timeout,
+            self.segment_bytes
+        )
+    }
+}

@@ -1,0 +1,250 @@
+//! The surroundings of a simulated node: network, clock, randomness, and the work for its disk.
+
+use std::cell::{Cell, RefCell};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use raft_model::{LogTime, Time};
+use raft_ops::config::Address;
+use raft_server::{ConnectionId, DialTarget, DiskWorkers, Io, Job};
+use raft_storage::{FileWork, LogWork};
+
+use super::clock::SimClock;
+use super::network::{Network, SocketOwner, socket_addr, to_address_index};
+use super::random::Random;
+use super::recorder;
+use super::tap::{ObservedEvent, TapDirection, WireTap};
+
+/// The network, shared by all that have a connection.
+pub(crate) type SharedNetwork = Rc<RefCell<Network>>;
+
+/// One end of a connection.
+#[derive(Debug)]
+pub(crate) struct SimStream {
+    network: SharedNetwork,
+    pub(crate) connection_id: usize,
+    side: usize,
+    /// Listens to what a node sends at this end.
+    outbound_tap: Option<WireTap>,
+    /// Listens to what a node receives from another.
+    inbound_tap: Option<WireTap>,
+}
+
+impl SimStream {
+    /// Calls the machine with the address `address_index`, if there is one.
+    pub(crate) fn dial(
+        network: &SharedNetwork,
+        owner: SocketOwner,
+        address_index: usize,
+        ack_timeout: u64,
+    ) -> Option<SimStream> {
+        let connection_id = network.borrow_mut().dial(owner, address_index, ack_timeout)?;
+        let (outbound_tap, inbound_tap) = match owner {
+            SocketOwner::Host(_) => {
+                // It is known who answers when the call has arrived.
+                (
+                    Some(WireTap::new(TapDirection::ToNode(address_index))),
+                    Some(WireTap::new(TapDirection::FromHost(address_index))),
+                )
+            }
+            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => {
+                (None, None)
+            }
+        };
+        Some(SimStream {
+            network: Rc::clone(network),
+            connection_id,
+            side: 0,
+            outbound_tap,
+            inbound_tap,
+        })
+    }
+
+    pub(crate) fn has_connected(&self) -> io::Result<bool> {
+        self.network.borrow().is_connected(self.connection_id)
+    }
+}
+
+impl Drop for SimStream {
+    fn drop(&mut self) {
+        // During a panic the network may be in use.
+        if let Ok(mut network) = self.network.try_borrow_mut() {
+            network.close(self.connection_id, self.side);
+        }
+    }
+}
+
+impl Read for SimStream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let result = self.network.borrow_mut().read(self.connection_id, self.side, buffer);
+        let has_failed =
+            result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock);
+        if has_failed && self.inbound_tap.is_some() {
+            recorder::record_event(ObservedEvent::ReadFailed);
+        }
+        let count = result?;
+        if let Some(tap) = &mut self.inbound_tap {
+            if let Some(host_id) = self.network.borrow().peer_host(self.connection_id, self.side) {
+                tap.correct_peer(TapDirection::FromHost(host_id));
+            }
+            tap.observe(&buffer[..count]);
+        }
+        Ok(count)
+    }
+}
+
+impl Write for SimStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, buffers: &[IoSlice<'_>]) -> io::Result<usize> {
+        let count = self.network.borrow_mut().write(self.connection_id, self.side, buffers)?;
+        if let Some(tap) = &mut self.outbound_tap {
+            let network = self.network.borrow();
+            if let Some(host_id) = network.peer_host(self.connection_id, self.side) {
+                tap.correct_peer(TapDirection::ToNode(network.hosts[host_id].node_index));
+            }
+            let mut remaining = count;
+            for slice in buffers {
+                let len = slice.len().min(remaining);
+                tap.observe(&slice[..len]);
+                remaining -= len;
+            }
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The surroundings of one process.
+pub(crate) struct SimIo {
+    pub(crate) network: SharedNetwork,
+    pub(crate) host_id: usize,
+    pub(crate) clock: Rc<Cell<SimClock>>,
+    pub(crate) rng: Random,
+    /// The highest feature level that the process supports.
+    pub(crate) feature_level: u32,
+    pub(crate) treats_as_large: bool,
+    pub(crate) workers: Option<DiskWorkers>,
+    /// The next work for the log thread.
+    pub(crate) log_work: Option<LogWork>,
+    /// The next work for the file thread.
+    pub(crate) file_work: Option<FileWork>,
+    /// The next job for the executor thread.
+    pub(crate) job: Option<Job>,
+    /// The next job for the snapshot thread.
+    pub(crate) snapshot_job: Option<Job>,
+}
+
+impl Io for SimIo {
+    type Stream = SimStream;
+
+    fn now(&self) -> Time {
+        self.clock.get().monotonic_time(self.network.borrow().now)
+    }
+
+    fn wall_time(&self) -> LogTime {
+        self.clock.get().wall_time(self.network.borrow().now)
+    }
+
+    fn random(&mut self) -> u128 {
+        u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64())
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
+    fn treats_data_as_large(&self) -> bool {
+        self.treats_as_large
+    }
+
+    fn resolve(&mut self, _: DialTarget, address: &Address) -> Option<SocketAddr> {
+        let host = address.host.parse().ok()?;
+        Some(SocketAddr::new(host, address.port))
+    }
+
+    fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<SimStream> {
+        let owner = SocketOwner::Host(self.host_id);
+        let ack_timeout = ack_timeout.as_nanos() as u64;
+        let stream = SimStream::dial(&self.network, owner, to_address_index(address), ack_timeout);
+        stream.ok_or_else(|| ErrorKind::HostUnreachable.into())
+    }
+
+    fn is_connected(&mut self, stream: &SimStream) -> io::Result<bool> {
+        stream.has_connected()
+    }
+
+    fn accept(&mut self) -> io::Result<(SimStream, SocketAddr)> {
+        let accepted = self.network.borrow_mut().accept(self.host_id);
+        let (connection_id, dialer) = accepted.ok_or(ErrorKind::WouldBlock)?;
+        let remote = match dialer {
+            SocketOwner::Host(host_id) => socket_addr(host_id),
+            SocketOwner::Client(client) => SocketAddr::from(([10, 0, 1, client as u8 + 1], 40_000)),
+            SocketOwner::Dispatcher(index) => {
+                SocketAddr::from(([10, 0, 2, index as u8 + 1], 40_000))
+            }
+            SocketOwner::Gate(index) => SocketAddr::from(([10, 0, 3, index as u8 + 1], 40_000)),
+        };
+        let (peer, inbound_tap) = match dialer {
+            SocketOwner::Host(host_id) => {
+                let node = self.network.borrow().hosts[host_id].node_index;
+                (TapDirection::ToNode(node), Some(WireTap::new(TapDirection::FromHost(host_id))))
+            }
+            SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => {
+                (TapDirection::ToClient, None)
+            }
+        };
+        let outbound_tap = Some(WireTap::new(peer));
+        let network = Rc::clone(&self.network);
+        Ok((SimStream { network, connection_id, side: 1, outbound_tap, inbound_tap }, remote))
+    }
+
+    fn set_ack_timeout(&mut self, stream: &SimStream, ack_timeout: Duration) -> io::Result<()> {
+        let ack_timeout = ack_timeout.as_nanos() as u64;
+        self.network.borrow_mut().set_ack_timeout(stream.connection_id, stream.side, ack_timeout);
+        Ok(())
+    }
+
+    fn register(&mut self, stream: &mut SimStream, id: ConnectionId) -> io::Result<()> {
+        self.network.borrow_mut().register(stream.connection_id, stream.side, id.0);
+        Ok(())
+    }
+
+    fn shutdown_write(&mut self, stream: &mut SimStream) -> io::Result<()> {
+        self.network.borrow_mut().shutdown_write(stream.connection_id, stream.side);
+        Ok(())
+    }
+
+    fn deregister(&mut self, _: &mut SimStream) {}
+
+    fn start_disk_threads(&mut self, workers: DiskWorkers) -> io::Result<()> {
+        self.workers = Some(workers);
+        Ok(())
+    }
+
+    fn submit_log_work(&mut self, work: LogWork) {
+        assert!(self.log_work.replace(work).is_none(), "the log thread has one work at a time");
+    }
+
+    fn submit_file_work(&mut self, work: FileWork) {
+        assert!(self.file_work.replace(work).is_none(), "the file thread has one work at a time");
+    }
+
+    fn submit_executor_job(&mut self, job: Job) {
+        assert!(self.job.replace(job).is_none(), "the executor thread has one job at a time");
+    }
+
+    fn submit_snapshot_job(&mut self, job: Job) {
+        assert!(
+            self.snapshot_job.replace(job).is_none(),
+            "the snapshot thread has one job at a time"
+        );
+    }
+}

@@ -1,0 +1,162 @@
+//! Slow replays: a node that starts takes many election timeouts to apply its log. Meanwhile it stores entries
+//! and votes, so it may be elected.
+//!
+//! In a *calm* world, only crashes and stops disturb the cluster. There it is known how long clients may have to
+//! wait while a node could serve them. That is checked twice in each election timeout.
+
+use raft_model::{Index, Term};
+use raft_server::driver::Driver;
+use raft_storage::FileWork;
+
+use super::host::SimHost;
+use super::random::Random;
+use super::{Fault, Scenario, Simulation, recorder};
+
+/// The least and the most election timeouts that a slow replay takes. The most is below the time after which a
+/// node takes its disk for stalled.
+const REPLAY_TIMEOUTS: (u64, u64) = (4, 20);
+
+/// How many of a thousand replays are slow.
+const SLOW_PERMILLE: u64 = 700;
+
+/// How many checks in a row may find no node that serves. That allows for a lease and several split votes.
+const MAX_UNAVAILABLE_CHECKS: u32 = 14;
+
+/// How many of these may find the same leader, which still replays its log.
+const MAX_REPLAYING_LEADER_CHECKS: u32 = 3;
+
+#[derive(Debug)]
+pub(super) struct SlowReplayState {
+    rng: Random,
+    /// `None` if the last check found a node that serves, or none that could.
+    outage: Option<ServiceOutage>,
+}
+
+/// A time in which no node serves clients, although one could.
+#[derive(Clone, Copy, Debug)]
+struct ServiceOutage {
+    /// How many processes had ended when it began. The next end is a new fault, and begins a new wait.
+    exit_count: u64,
+    checks: u32,
+    /// The term of the leader at the last check, if that replayed its log.
+    replaying_leader: Option<Term>,
+    /// How many checks in a row have found that leader.
+    leader_checks: u32,
+}
+
+impl SlowReplayState {
+    pub(super) fn new(scenario: &Scenario) -> SlowReplayState {
+        SlowReplayState { rng: Random::stream(scenario.seed, "replays"), outage: None }
+    }
+}
+
+impl Simulation {
+    /// How much longer the file thread takes for this work, if it is the first read of a replay.
+    pub(super) fn choose_replay_delay(&mut self, host_id: usize, work: &FileWork) -> u64 {
+        let FileWork::ReadEntries { first, .. } = work else { return 0 };
+        let is_active = self.is_fault_active(Fault::SlowReplays);
+        let host = &mut self.hosts[host_id];
+        let is_replay = is_replaying(host) && *first == applied_index(host).next();
+        if !is_active || !is_replay || std::mem::replace(&mut host.process.has_started_replay, true)
+        {
+            return 0;
+        }
+        if !self.replays.rng.permille(SLOW_PERMILLE) {
+            return 0;
+        }
+        let (min, max) = REPLAY_TIMEOUTS;
+        let delay = self.replays.rng.between(min, max) * self.faults.election_timeout;
+        recorder::mark("world", "slow replay");
+        self.log_event(Some(host_id), || format!("takes {delay} ns to replay its log"));
+        delay
+    }
+
+    /// In a calm world, checks that clients don't wait for long while a node could serve them.
+    pub(super) fn check_availability(&mut self) {
+        let previous = self.replays.outage.take();
+        if !self.scenario.is_calm || !self.is_bootstrapped() || self.is_leader_serving() {
+            return;
+        }
+        let Some(ready_host) = self.find_ready_node() else { return };
+        let exit_count = self.hosts.iter().map(|host| host.generation).sum();
+        let previous = previous.filter(|outage| outage.exit_count == exit_count);
+        let leader = self.leader_host().map(|host_id| &self.hosts[host_id]);
+        let replaying_leader = leader
+            .filter(|host| is_replaying(host))
+            .and_then(|host| host.raft()?.leadership_term());
+        let with_same_leader = previous.filter(|outage| {
+            replaying_leader.is_some() && outage.replaying_leader == replaying_leader
+        });
+        let checks = previous.map_or(0, |outage| outage.checks + 1);
+        let leader_checks = with_same_leader.map_or(0, |outage| outage.leader_checks + 1);
+        self.replays.outage =
+            Some(ServiceOutage { exit_count, checks, replaying_leader, leader_checks });
+        let problem = if leader_checks > MAX_REPLAYING_LEADER_CHECKS {
+            "for a leader that replays its log"
+        } else if checks > MAX_UNAVAILABLE_CHECKS {
+            "too long for a leader"
+        } else {
+            return;
+        };
+        self.report_violation(format!(
+            "clients wait {problem}, although node {} could serve",
+            ready_host + 1
+        ));
+    }
+
+    /// Whether there is a leader that has applied an entry of its own term.
+    fn is_leader_serving(&self) -> bool {
+        let driver = self.leader_host().and_then(|host_id| self.hosts[host_id].driver());
+        driver.is_some_and(|driver| {
+            driver.raft().leadership_term() == Some(driver.state().applied().term)
+        })
+    }
+
+    /// A node that has applied all that any running node has to replay, if a majority runs. It must need
+    /// no entry from a disk that is busy with a replay. There is none while a node stops, since a leader
+    /// may then take its time to answer requests.
+    fn find_ready_node(&self) -> Option<usize> {
+        let running = || self.hosts.iter().filter(|host| host.driver().is_some());
+        let is_stopping = |host: &SimHost| {
+            host.server.as_ref().is_some_and(|server| server.shutdown_elapsed().is_some())
+        };
+        if running().count() <= self.scenario.nodes / 2 || running().any(is_stopping) {
+            return None;
+        }
+        let replay_end = running().map(|host| host.process.last_index_at_start).max()?;
+        self.hosts.iter().position(|host| {
+            // A long job, such as one that applies a heavy entry, gives a node a backlog of its own.
+            let has_long_job = host.process.job.as_ref().is_some_and(|job| job.is_long);
+            let is_free = host.driver().is_some() && !has_long_job;
+            if has_long_job {
+                recorder::mark_regression("can't take over because of a long job");
+            }
+            is_free
+                && applied_index(host) >= replay_end
+                && !self.needs_disk_of_replaying_leader(host)
+        })
+    }
+
+    /// Whether a node lacks an entry that the leader got after its start, but has dropped from memory since.
+    fn needs_disk_of_replaying_leader(&self, host: &SimHost) -> bool {
+        let leader = self.leader_host().map(|host_id| &self.hosts[host_id]);
+        let replaying = leader.filter(|leader| is_replaying(leader)).and_then(SimHost::raft);
+        let Some((leader, node)) = replaying.zip(host.raft()) else { return false };
+        let needs_disk = node.last_log_id().index.next() < leader.first_in_memory();
+        if needs_disk {
+            recorder::mark_regression("needs an entry from the disk of a leader that replays");
+        }
+        needs_disk
+    }
+}
+
+/// Whether a node hasn't applied the log that its process began with. The bootstrap entry alone needs no
+/// replay.
+pub(super) fn is_replaying(host: &SimHost) -> bool {
+    let last = host.process.last_index_at_start;
+    last > Index(1) && applied_index(host) < last
+}
+
+fn applied_index(host: &SimHost) -> Index {
+    host.driver().map(Driver::state).map_or(Index::ZERO, |state| state.applied().index)
+}

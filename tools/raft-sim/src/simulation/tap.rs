@@ -1,0 +1,363 @@
+//! Listens to what nodes send and receive, at the moment when bytes leave a node or are read by it.
+//! A decision inside a node isn't a promise yet: the node doesn't send it before it is durable, and
+//! may forget it until then.
+
+use raft_model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
+use raft_wire::{
+    ConnectionKind, FRAME_HEADER_BYTES, FrameKind, FrameReader, HELLO_MAGIC, PeerInfo,
+};
+
+use super::recorder;
+
+/// The magic number of a handshake and its length.
+const HELLO_HEADER_BYTES: usize = 12;
+
+/// The size of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
+const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
+
+/// Something that was heard on a connection.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum ObservedEvent {
+    /// The node received a handshake from the process on this machine.
+    HelloReceived { host_id: usize, peer: Box<PeerInfo> },
+    /// The node admits the sender of the last handshake.
+    PeerAdmitted,
+    /// The node sends a message of this term to the node `to`, counted from 0.
+    MessageSent { to: usize, term: Term, claim: DurabilityClaim },
+    /// The node answers a client.
+    ResponseSent(ObservedResponse),
+    /// The node begins to receive a snapshot.
+    SnapshotReceiving,
+    /// The node bootstraps a cluster.
+    Bootstrapped,
+    /// The node logs that it adds an empty node by `AutoJoin`.
+    AutoJoinStarted,
+    /// The node stops voting because of what another has said about its directory.
+    DoubtRaised,
+    /// That doubt ends.
+    DoubtCleared,
+    /// Another configuration is now in force at the node.
+    ConfigurationChanged,
+    /// The node transfers leadership.
+    LeadershipTransfer,
+    /// It does so because of the other node's priority.
+    PriorityTransfer,
+    /// A read from another node fails.
+    ReadFailed,
+    /// The node sends or receives the leader's match indexes of the members.
+    MatchIndexes { term: Term, commit: Index, matches: Vec<PeerMatch> },
+}
+
+/// The promise that a message between nodes contains.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DurabilityClaim {
+    /// The sender stands for election, and so has voted for itself.
+    SelfVote,
+    /// The sender grants its vote.
+    Vote,
+    /// The sender has the leader's log up to here, and it is durable.
+    Durable(Index),
+    /// The sender is in this term.
+    TermOnly,
+}
+
+/// The promise in an answer to a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ObservedResponse {
+    /// This entry is committed.
+    Write(LogId),
+    /// The read shows the state after this entry.
+    Read(Index),
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum TapDirection {
+    /// The node with this number, counted from 0.
+    ToNode(usize),
+    /// A client.
+    ToClient,
+    /// The process on this machine. The node receives from it.
+    FromHost(usize),
+}
+
+/// Listens to one direction of a connection.
+#[derive(Debug)]
+pub(crate) struct WireTap {
+    direction: TapDirection,
+    has_seen_hello: bool,
+    buffer: Vec<u8>,
+    needed_len: usize,
+    /// How many bytes to skip before the next frame.
+    skip_len: usize,
+}
+
+impl WireTap {
+    /// Listens to what a node sends to another node or a client, or to what it receives from a
+    /// machine.
+    pub(crate) fn new(direction: TapDirection) -> WireTap {
+        WireTap {
+            direction,
+            has_seen_hello: false,
+            buffer: Vec::new(),
+            needed_len: HELLO_HEADER_BYTES,
+            skip_len: 0,
+        }
+    }
+
+    /// The other end may turn out not to be the one that was called.
+    pub(crate) const fn correct_peer(&mut self, direction: TapDirection) {
+        if !self.has_seen_hello {
+            self.direction = direction;
+        }
+    }
+
+    pub(crate) fn observe(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let skipped = bytes.len().min(self.skip_len);
+            self.skip_len -= skipped;
+            bytes = &bytes[skipped..];
+            let count = bytes.len().min(self.needed_len - self.buffer.len());
+            self.buffer.extend_from_slice(&bytes[..count]);
+            bytes = &bytes[count..];
+            if self.buffer.len() == self.needed_len {
+                self.process_buffer();
+            }
+        }
+    }
+
+    /// The wanted part of a handshake or frame has arrived.
+    fn process_buffer(&mut self) {
+        let needed_len =
+            if self.has_seen_hello { self.frame_prefix_len() } else { self.hello_len() };
+        if needed_len > self.buffer.len() {
+            self.needed_len = needed_len;
+            return;
+        }
+        if self.has_seen_hello {
+            self.decode_frame();
+            self.skip_len = self.frame_len().saturating_sub(self.buffer.len());
+        } else {
+            self.decode_hello();
+            self.has_seen_hello = true;
+        }
+        self.buffer.clear();
+        self.needed_len = FRAME_HEADER_BYTES;
+    }
+
+    fn hello_len(&self) -> usize {
+        decode_uint_le(&self.buffer[8..12]) as usize
+    }
+
+    fn frame_len(&self) -> usize {
+        decode_uint_le(&self.buffer[..4]) as usize
+    }
+
+    fn frame_kind(&self) -> Option<FrameKind> {
+        FrameKind::from_number(self.buffer[8])
+    }
+
+    /// How many bytes of this frame are needed.
+    fn frame_prefix_len(&self) -> usize {
+        let body_len = match self.frame_kind() {
+            Some(FrameKind::Heartbeat) => {
+                let count = self.buffer.get(FRAME_HEADER_BYTES + 32..FRAME_HEADER_BYTES + 36);
+                36 + count.map_or(0, |count| decode_uint_le(count) as usize * PEER_MATCH_BYTES)
+            }
+            _ if matches!(self.direction, TapDirection::FromHost(_)) => 0,
+            Some(FrameKind::Reply | FrameKind::AppendReply) => 25,
+            Some(FrameKind::HeartbeatReply) => 40,
+            Some(FrameKind::VoteReply) => 9,
+            Some(FrameKind::PieceReply) => 49,
+            Some(
+                FrameKind::PreVote
+                | FrameKind::PreVoteReply
+                | FrameKind::Vote
+                | FrameKind::Append
+                | FrameKind::TimeoutNow
+                | FrameKind::Piece
+                | FrameKind::ReadIndex
+                | FrameKind::ReadIndexReply,
+            ) => 8,
+            _ => 0,
+        };
+        self.frame_len().min(FRAME_HEADER_BYTES + body_len)
+    }
+
+    fn decode_hello(&self) {
+        let TapDirection::FromHost(host_id) = self.direction else { return };
+        let is_hello = self.buffer.starts_with(&HELLO_MAGIC);
+        let mut reader = match is_hello {
+            true => FrameReader::inbound(),
+            false => FrameReader::outbound(ConnectionKind::Peer),
+        };
+        let result = reader.fill(&mut &self.buffer[..], self.buffer.len());
+        debug_assert!(result.is_ok(), "bytes in memory can be read");
+        let peer = match is_hello {
+            true => reader.read_hello().ok().flatten().map(|hello| hello.party),
+            false => reader.read_hello_reply().ok().flatten().map(|reply| reply.party),
+        };
+        if let Some(peer) = peer {
+            recorder::record_event(ObservedEvent::HelloReceived { host_id, peer: Box::new(peer) });
+        }
+    }
+
+    fn decode_frame(&self) {
+        let body = &self.buffer[FRAME_HEADER_BYTES..];
+        let u64_at = |offset: usize| decode_uint_le(&body[offset..offset + 8]);
+        if self.frame_kind() == Some(FrameKind::Heartbeat) {
+            let matches =
+                body[36..].chunks_exact(PEER_MATCH_BYTES).filter_map(decode_peer_match).collect();
+            let (term, commit) = (Term(u64_at(0)), Index(u64_at(16)));
+            recorder::record_event(ObservedEvent::MatchIndexes { term, commit, matches });
+        }
+        match self.direction {
+            TapDirection::ToClient
+                if self.frame_kind() == Some(FrameKind::Reply) && body.len() == 25 =>
+            {
+                let response = match body[8] {
+                    1 => ObservedResponse::Write(LogId::new(Term(u64_at(9)), Index(u64_at(17)))),
+                    2 => ObservedResponse::Read(Index(u64_at(9))),
+                    _ => return,
+                };
+                recorder::record_event(ObservedEvent::ResponseSent(response));
+            }
+            TapDirection::ToNode(to) => {
+                let claim = match self.frame_kind() {
+                    Some(FrameKind::Vote) => DurabilityClaim::SelfVote,
+                    Some(FrameKind::VoteReply) if body[8] != 0 => DurabilityClaim::Vote,
+                    // A reply other than a conflict says how much is durable.
+                    Some(FrameKind::AppendReply) if body[8] != 2 => {
+                        DurabilityClaim::Durable(Index(u64_at(17)))
+                    }
+                    Some(FrameKind::HeartbeatReply) => DurabilityClaim::Durable(Index(u64_at(24))),
+                    // The node has everything that the snapshot contains.
+                    Some(FrameKind::PieceReply) if body[48] == 2 => {
+                        DurabilityClaim::Durable(Index(u64_at(16)))
+                    }
+                    _ if body.len() >= 8 => DurabilityClaim::TermOnly,
+                    _ => return,
+                };
+                recorder::record_event(ObservedEvent::MessageSent {
+                    to,
+                    term: Term(u64_at(0)),
+                    claim,
+                });
+            }
+            TapDirection::ToClient | TapDirection::FromHost(_) => {}
+        }
+    }
+}
+
+/// Reads a little-endian number.
+pub(super) fn decode_uint_le(field: &[u8]) -> u64 {
+    field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+fn decode_peer_match(field: &[u8]) -> Option<PeerMatch> {
+    let id = NodeId::new(decode_uint_le(&field[..2]) as u16)?;
+    let incarnation = u128::from(decode_uint_le(&field[10..18])) << 64
+        | u128::from(decode_uint_le(&field[2..10]));
+    let member = Member { id, incarnation: Incarnation(incarnation) };
+    let (matched, boot) =
+        (Index(decode_uint_le(&field[18..26])), Boot(decode_uint_le(&field[26..34])));
+    Some(PeerMatch { member, matched, boot })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::slice;
+    use std::time::Duration;
+
+    use bytes::{Bytes, BytesMut};
+    use raft_model::{AppendEntriesReply, LogTime, MessageBody, Round};
+    use raft_wire::{encode_goodbye, encode_message, encode_write_reply};
+
+    use super::*;
+
+    /// A handshake that the tap can't decode. It only has to skip the bytes.
+    fn dummy_hello() -> BytesMut {
+        let mut stream = BytesMut::from(&b"\xf7RAFT\r\nH"[..]);
+        stream.extend_from_slice(&20_u32.to_le_bytes());
+        stream.extend_from_slice(&[0xf7; 8]);
+        stream
+    }
+
+    fn assert_events_for_all_chunk_sizes(
+        stream: &Bytes,
+        direction: TapDirection,
+        expected: &[ObservedEvent],
+    ) {
+        for chunk_size in 1..stream.len() {
+            let mut tap = WireTap::new(direction);
+            stream.chunks(chunk_size).for_each(|bytes| tap.observe(bytes));
+            assert_eq!(recorder::take_events(), expected, "in pieces of {chunk_size}");
+        }
+    }
+
+    #[test]
+    fn claims_are_observed_for_any_chunk_size() {
+        let mut stream = dummy_hello();
+        for (term, granted) in [(3, true), (4, false), (5, true)] {
+            encode_message(Term(term), &MessageBody::VoteReply { granted }, &mut stream);
+        }
+        let body = MessageBody::Vote { last: LogId::ORIGIN, transfer: false };
+        encode_message(Term(6), &body, &mut stream);
+        encode_goodbye("it is over", &mut stream);
+        let accepted = AppendEntriesReply::Accepted { matched: Index(9), durable: Index(8) };
+        encode_message(Term(7), &MessageBody::AppendReply(accepted), &mut stream);
+        let conflict = AppendEntriesReply::Conflict { rejected: Index(9), hint: LogId::ORIGIN };
+        encode_message(Term(7), &MessageBody::AppendReply(conflict), &mut stream);
+        let (round, matched, durable) = (Round(2), Index(9), Index(9));
+        let body = MessageBody::HeartbeatReply { round, matched, durable, pledge: Duration::ZERO };
+        encode_message(Term(7), &body, &mut stream);
+        let sent = |term, claim| ObservedEvent::MessageSent { to: 1, term: Term(term), claim };
+        let expected = [
+            sent(3, DurabilityClaim::Vote),
+            sent(4, DurabilityClaim::TermOnly),
+            sent(5, DurabilityClaim::Vote),
+            sent(6, DurabilityClaim::SelfVote),
+            sent(7, DurabilityClaim::Durable(Index(8))),
+            sent(7, DurabilityClaim::TermOnly),
+            sent(7, DurabilityClaim::Durable(Index(9))),
+        ];
+        assert_events_for_all_chunk_sizes(&stream.freeze(), TapDirection::ToNode(1), &expected);
+    }
+
+    #[test]
+    fn match_indexes_are_observed_in_both_directions() {
+        let mut stream = dummy_hello();
+        let member =
+            Member { id: NodeId::new(3).unwrap(), incarnation: Incarnation(u128::MAX - 5) };
+        let matches = vec![PeerMatch { member, matched: Index(7), boot: Boot(2) }; 2];
+        let (round, commit, log_time) = (Round(1), Index(6), LogTime(8));
+        let body = MessageBody::Heartbeat { round, commit, log_time, levels: matches.clone() };
+        encode_message(Term(4), &body, &mut stream);
+        let mut tap = WireTap::new(TapDirection::FromHost(1));
+        tap.observe(&stream);
+        let match_event = ObservedEvent::MatchIndexes { term: Term(4), commit: Index(6), matches };
+        assert_eq!(recorder::take_events(), slice::from_ref(&match_event));
+        let sent =
+            ObservedEvent::MessageSent { to: 1, term: Term(4), claim: DurabilityClaim::TermOnly };
+        assert_events_for_all_chunk_sizes(
+            &stream.freeze(),
+            TapDirection::ToNode(1),
+            &[match_event, sent],
+        );
+    }
+
+    #[test]
+    fn client_responses_are_observed() {
+        let mut stream = dummy_hello();
+        let id = LogId::new(Term(2), Index(11));
+        encode_write_reply(5, id, b"a long answer", &mut stream);
+        encode_goodbye("it is over", &mut stream);
+        encode_write_reply(6, id, b"", &mut stream);
+        let event = ObservedEvent::ResponseSent(ObservedResponse::Write(id));
+        assert_events_for_all_chunk_sizes(
+            &stream.freeze(),
+            TapDirection::ToClient,
+            &[event.clone(), event],
+        );
+    }
+}

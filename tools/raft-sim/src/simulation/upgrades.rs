@@ -1,0 +1,153 @@
+//! Nodes of an earlier version, which operators upgrade one by one while faults happen.
+//!
+//! The sources of that version aren't here: such a node is one that supports only an earlier feature
+//! level. What it couldn't read must never reach it, unless it is added to the cluster too late.
+
+use raft_model::{EntryKind, EntryRef, Member};
+use raft_server::driver::Driver;
+use raft_state::kv::{
+    ExecutedCommand, FEATURE_LEVEL, FeatureLevel, MAPS_LEVEL, required_feature_level,
+};
+use raft_storage::LogWork;
+
+use super::event_queue::SimEvent;
+use super::host::HostState;
+use super::invariants::CheckError;
+use super::process::CrashKind;
+use super::random::Random;
+use super::{Fault, Simulation, SimulationPhase, recorder};
+
+impl Simulation {
+    /// Plans when each node of the earlier version is upgraded. Some keep it as long as there are
+    /// faults.
+    pub(super) fn schedule_upgrades(&mut self) {
+        let mut rng = Random::stream(self.scenario.seed, "times of upgrades");
+        let window = self.scenario.duration.as_nanos() as u64 / 100 * rng.between(10, 150);
+        for host_id in 0..self.node_count() {
+            if self.hosts[host_id].feature_level < FEATURE_LEVEL {
+                self.queue.push(rng.below(window), SimEvent::Upgrade { host_id });
+            }
+        }
+    }
+
+    /// An operator replaces the program on a machine and restarts the node.
+    pub(super) fn upgrade(&mut self, host_id: usize) {
+        if self.phase != SimulationPhase::Faulty
+            || self.hosts[host_id].feature_level == FEATURE_LEVEL
+        {
+            return;
+        }
+        recorder::mark("world", "upgraded");
+        self.log_event(Some(host_id), || "gets the new version".to_owned());
+        self.hosts[host_id].feature_level = FEATURE_LEVEL;
+        let is_up = self.hosts[host_id].state == HostState::Running;
+        match is_up && self.faults.rng.permille(500) {
+            true => self.request_shutdown(host_id),
+            false => self.crash_and_restart(host_id, CrashKind::ProcessKill),
+        }
+    }
+
+    /// The highest feature level that the node with this machine's number supports. A copy of its
+    /// directory runs with the same program.
+    pub(super) fn supported_feature_level(&self, host_id: usize) -> u32 {
+        self.hosts[self.hosts[host_id].node_index()].feature_level
+    }
+
+    /// Whether the process of a machine is of the earlier version.
+    pub(super) fn runs_earlier_version(&mut self, host_id: usize) -> bool {
+        let server = self.hosts[host_id].server.as_mut();
+        server.is_some_and(|server| server.io().feature_level < FEATURE_LEVEL)
+    }
+
+    /// A node gives its log thread some work. A leader must write no command of a higher feature
+    /// level than the cluster's, and must not raise that above what a member supports.
+    pub(super) fn check_feature_levels(
+        &self,
+        host_id: usize,
+        work: &LogWork,
+    ) -> Result<(), CheckError> {
+        let LogWork::Write { batches, .. } = work else { return Ok(()) };
+        let driver =
+            self.hosts[host_id].driver().filter(|_| self.scenario.has_fault(Fault::Upgrades));
+        let Some(driver) = driver else { return Ok(()) };
+        let is_created_here =
+            |entry: &EntryRef<'_>| driver.raft().leadership_term() == Some(entry.id().term);
+        let mut created = batches.iter().flat_map(|batch| batch.iter()).filter(is_created_here);
+        created.try_for_each(|entry| self.check_entry_feature_level(driver, &entry))
+    }
+
+    fn check_entry_feature_level(
+        &self,
+        driver: &Driver,
+        entry: &EntryRef<'_>,
+    ) -> Result<(), CheckError> {
+        let (id, cluster_level) = (entry.id(), driver.state().feature_level());
+        match entry.kind() {
+            _ if ExecutedCommand::from_entry(*entry).is_some() => match cluster_level {
+                MAPS_LEVEL.. => Ok(()),
+                _ => Err(format!(
+                    "{id} was executed, and the cluster has feature level {cluster_level}"
+                )),
+            },
+            EntryKind::COMMAND => match required_feature_level(entry.payload(), u64::MAX) {
+                Ok(level) if level <= cluster_level => Ok(()),
+                Ok(level) => Err(format!(
+                    "{id} needs feature level {level}, and the cluster has reached {cluster_level}"
+                )),
+                Err(error) => Err(format!("{id} can't be read: {error}")),
+            },
+            EntryKind::USER_COMMAND if cluster_level < 6 => {
+                Err(format!("{id} names a user, and the cluster has feature level {cluster_level}"))
+            }
+            EntryKind::FEATURE_LEVEL => {
+                let decoded = FeatureLevel::decode(entry.payload());
+                let level = decoded.map_err(|error| error.to_string())?.level;
+                let configuration = driver.raft().configuration_as_of(id.index);
+                let members =
+                    configuration.iter().flat_map(|(_, configuration)| configuration.members());
+                let outdated = members.filter_map(|info| info.identity()).find(|member| {
+                    self.find_host_id(*member)
+                        .is_some_and(|host_id| self.supported_feature_level(host_id) < level)
+                });
+                outdated.map_or(Ok(()), |member| {
+                    let id = member.id;
+                    Err(format!("the feature level rises to {level}, too high for node {id}"))
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A node of the earlier version that was added after the feature level had been raised ends at
+    /// the entry that raised it, and is upgraded.
+    pub(super) fn upgrade_if_too_old(&mut self, host_id: usize) {
+        let Some(server) = self.hosts[host_id].server.as_mut() else { return };
+        let supported = server.io().feature_level;
+        if server.driver().is_none_or(|driver| driver.state().feature_level() <= supported) {
+            return;
+        }
+        recorder::mark("world", "too old for an entry");
+        self.log_event(Some(host_id), || "is too old for an entry that it has got".to_owned());
+        let node_index = self.hosts[host_id].node_index();
+        self.hosts[node_index].feature_level = FEATURE_LEVEL;
+        self.crash_and_restart(host_id, CrashKind::ProcessKill);
+    }
+
+    /// Whether the cluster has the newest feature level, unless a member is missing that would have
+    /// to support it.
+    pub(super) fn has_newest_feature_level(&self, leader: usize) -> bool {
+        let Some(driver) = self.hosts[leader].driver() else { return false };
+        let (_, configuration) = driver.raft().configuration();
+        let is_running =
+            |member| self.find_host_id(member).is_some_and(|host_id| self.is_up(host_id));
+        let is_missing =
+            configuration.members().iter().any(|info| !info.identity().is_some_and(is_running));
+        is_missing || driver.state().feature_level() == FEATURE_LEVEL
+    }
+
+    /// The machine that has this member's own directory.
+    fn find_host_id(&self, member: Member) -> Option<usize> {
+        let host_id = usize::from(member.id.number()) - 1;
+        (self.ledgers.member(host_id) == Some(member)).then_some(host_id)
+    }
+}

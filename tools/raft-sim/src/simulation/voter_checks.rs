@@ -1,0 +1,146 @@
+//! What changes of the members must guarantee. A node that becomes a voter has nearly the whole
+//! log, since otherwise nothing is committed until it does. And without faults, no node ends the
+//! term of a leader that most voters know.
+
+use std::collections::VecDeque;
+
+use raft_model::{Index, Member, MemberRole, Term};
+
+use super::invariants::CheckError;
+use super::quorum::is_quorum;
+use super::{Simulation, SimulationPhase};
+
+/// How many checks of a leader are remembered. There are two in each election timeout. A node has
+/// caught up if it has all entries that existed two timeouts ago.
+const SAMPLE_COUNT: usize = 8;
+
+/// What is known of a node that leads.
+#[derive(Clone, Debug, Default)]
+pub(super) struct VoterCheckState {
+    /// The end of its log at the last checks, and the term in which it led.
+    log_end_samples: VecDeque<(Option<Term>, Index)>,
+    /// Its configuration after its last turn.
+    config_index: Index,
+    /// The term in which it led at the last check, and its configuration, if no node had a reason
+    /// to end that term.
+    stable_leadership: Option<(Term, Index)>,
+    /// The last term in which it transferred leadership, or began to.
+    last_transfer_term: Option<Term>,
+    /// When it last heard a leader, as it knew after its last turn.
+    last_leader_contact: Option<u64>,
+}
+
+impl Simulation {
+    /// Checks all nodes, twice in each election timeout.
+    pub(super) fn sample_leadership(&mut self) {
+        for host_id in 0..self.hosts.len() {
+            // When it goes on, it may finish a turn for which it has read the clock long ago.
+            if self.hosts[host_id].paused_until > self.now {
+                self.voter_checks[host_id].log_end_samples.clear();
+            }
+            let (leader_term, last) =
+                (self.observed[host_id].leader_term, self.observed[host_id].last.index);
+            let stable = self.stable_leadership(host_id);
+            let state = &mut self.voter_checks[host_id];
+            state.log_end_samples.push_back((leader_term, last));
+            if state.log_end_samples.len() > SAMPLE_COUNT {
+                state.log_end_samples.pop_front();
+            }
+            state.stable_leadership = stable;
+        }
+    }
+
+    /// The term of a leader that no node has a reason to replace: most voters have just heard from
+    /// it, there are no faults, no node is in a later term, and neither a leadership transfer nor a
+    /// change of the members is in progress. An answer of the voters proves nothing, because it may
+    /// have been sent before the faults ended. So may the request to take over, from a transfer
+    /// that was given up since.
+    fn stable_leadership(&self, host_id: usize) -> Option<(Term, Index)> {
+        let term = self.observed[host_id].leader_term?;
+        if self.voter_checks[host_id].last_transfer_term == Some(term) {
+            return None;
+        }
+        let is_undisturbed =
+            matches!(self.phase, SimulationPhase::Healed | SimulationPhase::Draining)
+                && self.observed.iter().all(|observed| observed.term <= term);
+        let driver = self.hosts[host_id].server.as_ref().filter(|_| is_undisturbed)?.driver()?;
+        let status = driver.raft().status();
+        let (index, members) = driver.raft().configuration();
+        if status.transfer_target.is_some() || members.is_joint() || members.is_prepared() {
+            return None;
+        }
+        let contact_window = self.faults.election_timeout / 3;
+        let local_member = self.ledgers.member(host_id)?;
+        let has_recent_contact = |member: Member| {
+            (0..self.hosts.len()).any(|voter| {
+                let last_contact = self.voter_checks[voter].last_leader_contact;
+                self.ledgers.member(voter) == Some(member)
+                    && self.is_up(voter)
+                    && self.observed[voter].term == term
+                    && last_contact.is_some_and(|at| self.now < at + contact_window)
+            })
+        };
+        let is_voter = members.is_voter(local_member);
+        let has_quorum_contact =
+            is_quorum(members, |info| info.identity().is_some_and(has_recent_contact));
+        (is_voter && has_quorum_contact).then_some((term, index))
+    }
+
+    /// A leader transfers leadership, for whatever reason.
+    pub(super) fn on_leadership_transfer(&mut self, host_id: usize) {
+        let term = self.hosts[host_id].raft().and_then(|raft| raft.leadership_term());
+        let state = &mut self.voter_checks[host_id];
+        (state.stable_leadership, state.last_transfer_term) = (None, term);
+        self.maybe_delay_leadership_transfer(host_id);
+    }
+
+    /// Checks a node after one of its turns.
+    pub(super) fn check_voters(&mut self, host_id: usize) -> Result<(), CheckError> {
+        let Some(raft) = self.hosts[host_id].raft() else { return Ok(()) };
+        let (index, configuration) = raft.configuration();
+        let (leader_term, term) = (raft.leadership_term(), self.observed[host_id].term);
+        // A node that led itself in an earlier term may not have heard this one's leader yet.
+        let since_contact = raft.term_and_leader().1.and_then(|_| raft.since_leader_contact());
+        let since_contact = since_contact.map(|elapsed| elapsed.as_nanos() as u64);
+        let last_contact = since_contact.map(|elapsed| self.now.saturating_sub(elapsed));
+        let state = &mut self.voter_checks[host_id];
+        let is_new_config = std::mem::replace(&mut state.config_index, index) != index;
+        state.last_leader_contact = last_contact;
+        if let Some((stable, config_index)) = state.stable_leadership
+            && leader_term.is_none()
+        {
+            state.stable_leadership = None;
+            if term > stable && config_index == index {
+                return Err(format!(
+                    "term {term} ends term {stable} while its leader is heard, without any fault"
+                ));
+            }
+        }
+        let Some(term) = leader_term.filter(|_| is_new_config && configuration.is_joint()) else {
+            return Ok(());
+        };
+        let has_led_throughout = state.log_end_samples.len() == SAMPLE_COUNT
+            && state.log_end_samples.iter().all(|(leader_term, _)| *leader_term == Some(term));
+        let Some((_, old_last_index)) =
+            state.log_end_samples.front().copied().filter(|_| has_led_throughout)
+        else {
+            return Ok(());
+        };
+        for info in
+            configuration.members().iter().filter(|info| info.standing == MemberRole::Incoming)
+        {
+            let ledger = info.identity().and_then(|member| {
+                self.ledgers.for_member(member).max_by_key(|ledger| ledger.last())
+            });
+            let last = ledger.map_or(Index::ZERO, |ledger| ledger.last().index);
+            if last < old_last_index && info.identity() != self.ledgers.member(host_id) {
+                return Err(format!(
+                    "node {} is to vote with a log up to {last}, and more than three election \
+                     timeouts ago the leader's ended at {old_last_index}",
+                    info.id
+                ));
+            }
+        }
+        Ok(())
+    }
+}
